@@ -427,7 +427,7 @@ components:
             - "null"
         last_break:
           $ref: "#/components/schemas/Break"
-          description: The last claim that was broken within an hour, or given up at a limit.
+          description: The last claim that was broken, or exceeded a time limit, in the past hour.
         last_run:
           $ref: "#/components/schemas/Run"
           description: The last run, if this is the lock of a scheduled job.

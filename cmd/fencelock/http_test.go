@@ -154,7 +154,7 @@ func TestConsoleWithACertificate(t *testing.T) {
 
 	servers[0].end(t, syscall.SIGKILL)
 	servers[1].end(t, syscall.SIGKILL)
-	says("/console/cluster", "No quorum: 1 of 3 members answers")
+	says("/console/cluster", "No quorum: 1 of 3 members is responding")
 	says("/console", "orders")
 	says("/console/lock?name=ann/orders", "was held by hand")
 	says("/console/history", "orders")

@@ -17,7 +17,7 @@ func newCompletionCommand(a *app.App) *cobra.Command {
 		Short: "Print a completion script for a shell",
 		Long: `Print a script that completes commands and flags.
 
-  bash   source <(fencelock completion bash)          in ~/.bashrc; needs the package bash-completion
+  bash   source <(fencelock completion bash)          in ~/.bashrc; requires the bash-completion package
   zsh    source <(fencelock completion zsh)           in ~/.zshrc, after compinit
   fish   fencelock completion fish > ~/.config/fish/completions/fencelock.fish`,
 		ValidArgs: []string{"bash", "zsh", "fish"},

@@ -79,8 +79,8 @@ func newConfigValidateCommand(a *app.App) *cobra.Command {
 		Use:   "validate [FILE]",
 		Short: "Check a configuration file",
 		Long: `Check FILE, or the configuration file named by --config or ` + config.FileVariable + `.
-The command reports unknown keys, invalid values, conflicting settings, and TLS
-files that cannot be read. If it finds any, the exit code is 1.`,
+The command reports unknown keys, invalid values, conflicting settings, and TLS files
+that cannot be read. If it finds a problem, the exit code is 1.`,
 		Example: `  fencelock config validate /etc/fencelock.yaml`,
 		Args:    app.Args(0, 1, "an optional FILE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {

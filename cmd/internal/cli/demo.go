@@ -30,8 +30,8 @@ The demo starts a three-member cluster in this process, on free ports of 127.0.0
 workers, A and B, each add money to an account. Just before A writes, it is paused with
 SIGSTOP until its lock has expired and B has acquired it.
 
-There are two cases. Each runs twice: first with the balance in a file that only the lock
-protects, and then with the balance behind the lock's fence.
+The demo runs each of the following cases twice. The first time, the balance is in a file
+that is protected only by the lock. The second time, it is behind the lock's fence.
 
   late-writer   A writes after B has written
   crossing      A writes between B's read and B's write
@@ -41,7 +41,7 @@ update is lost without the fence and none is lost with it, and 1 otherwise.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error { return runDemo(a, cmd, html) }),
 	}
-	cmd.Flags().StringVar(&html, "html", "", "draw the runs as a self-contained HTML page in `FILE`")
+	cmd.Flags().StringVar(&html, "html", "", "save a diagram of the runs as a self-contained HTML page in `FILE`")
 	cmd.AddCommand(newDemoWorkerCommand(a))
 	return cmd
 }

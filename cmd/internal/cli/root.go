@@ -31,10 +31,10 @@ func newRootCommand(a *app.App) *cobra.Command {
 		Short: "A distributed lock service with fencing tokens",
 		Long: `A distributed lock service with fencing tokens.
 
-If a process pauses until its lock expires, it may wake up, assume that it still holds
-the lock, and overwrite the next holder's work. fencelock gives each holder a higher
-number than the previous one, called a token. A fence, in your database or in fencelock's
-own store, rejects writes that carry an older token.
+If a process pauses until its lock expires, it may wake up, assume that it still holds the
+lock, and overwrite the next holder's work. fencelock gives each holder a higher number
+than the previous one, called a token. A fence, in your database or in fencelock's own
+store, refuses writes that carry an older token.
 
   fencelock demo                    watch a fence prevent a lost update
   fencelock server                  start a single-member cluster

@@ -22,7 +22,7 @@ func (v Voters) Tolerance() string {
 	counts := fmt.Sprintf("%d of %d voting members %s available, and a quorum needs %d.", v.Available, v.All, verb, quorum)
 	switch spare := v.Available - quorum; {
 	case v.Available == v.All && spare > 0:
-		return fmt.Sprintf("%s The cluster can tolerate losing %d.", counts, spare)
+		return fmt.Sprintf("%s The cluster can tolerate losing %d of them.", counts, spare)
 	case v.Available == v.All:
 		return counts + " Losing either would stop the cluster."
 	case spare > 0:

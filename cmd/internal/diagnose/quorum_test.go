@@ -10,7 +10,7 @@ func TestTolerance(t *testing.T) {
 	for voters, want := range map[Voters]string{
 		{All: 1, Available: 1}:             "Losing it would stop the cluster.",
 		{All: 2, Available: 2}:             "Losing either would stop the cluster.",
-		{All: 3, Available: 3}:             "can tolerate losing 1.",
+		{All: 3, Available: 3}:             "can tolerate losing 1 of them.",
 		{All: 3, Available: 2}:             "Losing one more would stop the cluster.",
 		{All: 3, Available: 2, Unknown: 1}: "Assume that losing one more would stop the cluster.",
 		{All: 3, Available: 1, Unknown: 2}: "Assume that losing one more would stop the cluster.",

@@ -14,7 +14,7 @@ type Report struct {
 	Lock
 	Fence     *Fence   `json:"fence" doc:"The fence of the lock's records. Null if it has not admitted a token yet."`
 	LastRun   *Run     `json:"last_run,omitempty" doc:"The last run, if this is the lock of a scheduled job."`
-	LastBreak *Break   `json:"last_break,omitempty" doc:"The last claim that was broken within an hour, or given up at a limit."`
+	LastBreak *Break   `json:"last_break,omitempty" doc:"The last claim that was broken, or exceeded a time limit, in the past hour."`
 	WhyStuck  string   `json:"why_stuck,omitempty" doc:"Why the lock is stuck. Absent if no cause is known, as with a holder that hangs."`
 	Findings  []string `json:"findings" doc:"What may be wrong with the lock, and what to do about it. The wording may change."`
 	Deadlock  []string `json:"deadlock" doc:"The owners of sessions that wait for each other in a cycle."`
@@ -113,7 +113,7 @@ func InspectSemaphore(ctx context.Context, c *core.Core, name string) (Report, e
 	}
 	r := newReport(SemaphoreOf(info, Sessions(ctx, c, info.Holders, info.Waiters)))
 	if info.Limit == 0 && len(info.Holders)+len(info.Waiters) > 0 {
-		r.addf("The limit is missing or invalid, so no permits are granted. To set it, run: fencelock semaphore %s --limit N",
+		r.addf("The limit is missing or invalid, so no permits can be acquired. To set it, run: fencelock semaphore %s --limit N",
 			Visible(ShellQuote(name)))
 	}
 	r.readLastBreak(ctx, c)
@@ -130,7 +130,7 @@ func (r *Report) readGraph(ctx context.Context, c *core.Core) *Graph {
 	graph := NewGraph()
 	for info, err := range c.List(ctx, "") {
 		if err != nil {
-			r.addf("Deadlocks were not checked, because the other locks could not be read: %v", err)
+			r.addf("The deadlock check was skipped because the other locks could not be read: %v", err)
 			return NewGraph()
 		}
 		graph.Add(LockOf(info, nil))
@@ -149,8 +149,8 @@ func (r *Report) checkClaims(contended bool) {
 		case h.Lease == 0:
 			r.addf("%s If it is no longer in use, run: %s", h.DescribeSession(), breakCommand(h))
 		case h.State == Alive && h.Manual():
-			r.addf("%s holds the lock without a process, for this reason: %s. The hold expires in %d s unless it is renewed. "+
-				"To end it sooner, run: %s --reason TEXT", h.Who(), Visible(h.Reason), h.Left, breakCommand(h))
+			r.addf("%s holds the lock manually, so it is not tied to a process. Reason: %s. The lock expires in %d s unless it is renewed. "+
+				"To free it sooner, run: %s --reason TEXT", h.Who(), Visible(h.Reason), h.Left, breakCommand(h))
 		case h.Stale() || contended:
 			r.addf("%s", h.DescribeSession())
 			if !h.Stale() && h.Limits() != "" {

@@ -60,7 +60,7 @@ func (r Run) Duration() time.Duration {
 // Status returns the outcome, and whether that is final although it is no success.
 func (r Run) Status() string {
 	if r.AtMostOnce && (r.Outcome == keys.Failed || r.Outcome == keys.Interrupted) {
-		return string(r.Outcome) + "; the tick is not tried again"
+		return string(r.Outcome) + "; the tick will not be retried"
 	}
 	return string(r.Outcome)
 }

@@ -31,7 +31,7 @@ func (g *Graph) WhyStuck(ctx context.Context, l Lock) string {
 	return strings.Join(waits, ", ") + ". " + maybeDeadlock
 }
 
-const maybeDeadlock = "This is a deadlock, unless one of them holds its lock in one task and waits in another."
+const maybeDeadlock = "This is a deadlock, unless one of these clients is holding and waiting in separate threads or tasks."
 
 // Blocker returns the holder that decides whether the waiters can proceed. The lock must have one.
 func (l Lock) Blocker() Claim {
@@ -46,11 +46,11 @@ func (l Lock) Blocker() Claim {
 func (c Claim) DescribeSession() string {
 	switch {
 	case c.Lease == 0:
-		return c.Who() + " has a claim that has no lease, so it never expires."
+		return c.Who() + " has a claim with no lease, so it never expires."
 	case c.State == Ended:
 		return c.Who() + " has lost its session, so its claim is about to be removed."
 	case c.Unchecked():
-		return "The session of " + c.Who() + " could not be checked, so it is not known whether it is being renewed."
+		return "The session of " + c.Who() + " could not be checked. It is not known whether the session is being renewed."
 	case c.Overdue() > 0:
 		return fmt.Sprintf("%s has not renewed its session for about %.0f s. Its process may be paused, dead or disconnected. "+
 			"Unless renewed, its claim expires in %d s.", c.Who(), c.Overdue().Seconds(), c.Left)

@@ -50,7 +50,7 @@ func TestInspectAndBreak(t *testing.T) {
 	a.take("a/2", "")
 	a.take("b", "")
 	one := a.want(200, "GET /v1/locks/a/1", "")
-	for _, want := range []string{`"owner":"me"`, `"kind":"hold","reason":"test"`, `"ttl_left_seconds":`, "without a process"} {
+	for _, want := range []string{`"owner":"me"`, `"kind":"hold","reason":"test"`, `"ttl_left_seconds":`, "not tied to a process"} {
 		if !strings.Contains(one.body, want) {
 			t.Errorf("got %s, want it to contain %s", one.body, want)
 		}

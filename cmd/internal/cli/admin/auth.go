@@ -18,16 +18,17 @@ import (
 func NewAuthCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "auth",
-		Short: "Manage users and their rights",
-		Long: `Manage users and their rights. A user logs in either with a password (--user and the
-variable FENCELOCK_CLIENT_PASSWORD) or with a certificate whose common name is the user name.
+		Short: "Manage users and their permissions",
+		Long: `Manage users and their permissions. A user logs in either with a password (--user and the
+variable FENCELOCK_CLIENT_PASSWORD) or with a certificate whose common name is the user
+name.
 
 "auth grant" gives a user everything that a client needs for the locks under a prefix, and
-nothing else. Rights are not enforced until you run "auth enable". After that, only root
-can use these commands. Changes are recorded in "fencelock history".
+nothing else. Permissions are not enforced until you run "auth enable". After that, only
+root can use these commands. Changes are recorded in "fencelock history".
 
-A user's rights are stored in the etcd role USER.locks. Use etcdctl to share a role between
-users, or to give another user the root role.`,
+A user's permissions are stored in the etcd role USER.locks. Use etcdctl to share a role
+between users, or to give another user the root role.`,
 		Example: `  fencelock auth user add root
   fencelock auth grant billing --prefix orders/
   fencelock auth enable`,
@@ -57,20 +58,21 @@ func newAuthGrantCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "grant USER {--prefix PREFIX/ | --all}",
 		Short: "Give a user access to the locks under a prefix, or to all locks",
-		Long: `Give a user access to the locks under a prefix, or to all locks in the namespace. This
-covers their queues, fences and records, and the semaphores with those names. The prefix
-orders/ does not include the lock named orders.
+		Long: `Give a user access to the locks under a prefix, or to all locks in the namespace. The grant
+covers the locks' queues, fences and records, as well as any semaphores under the prefix.
+The prefix orders/ does not include the lock named orders.
 
 The user is created if it does not exist. A grant replaces an earlier one for the same
-prefix. Afterwards, the command prints all the user's prefixes.
+prefix. When it is done, the command lists every prefix that the user can access.
 
 With --read-only, the user can see the locks, their history and their records, but cannot
-take, break or write them. Use --all --read-only for on-call staff and auditors. A user
-who can read all locks also sees the administrative actions in the history.
+acquire or break locks, or write records. Use --all --read-only for on-call staff and
+auditors. A user who can read all locks also sees the administrative actions in the
+history.
 
 ` + passwordHelp,
-		Example: `  fencelock auth grant billing --prefix orders/                  # asks for its password
-  fencelock auth grant billing --prefix orders/ --no-password    # its certificate's common name is billing
+		Example: `  fencelock auth grant billing --prefix orders/                  # prompts for a password
+  fencelock auth grant billing --prefix orders/ --no-password    # logs in with a certificate for billing
   fencelock auth grant oncall --all --read-only                  # sees every lock, but changes nothing`,
 		Args:    app.Args(1, 1, "USER"),
 		PreRunE: locks.check,
@@ -88,7 +90,7 @@ who can read all locks also sees the administrative actions in the history.
 		}),
 	}
 	locks.addFlags(cmd)
-	cmd.Flags().BoolVar(&readOnly, "read-only", false, "allow reading the locks, but not taking, breaking or writing them")
+	cmd.Flags().BoolVar(&readOnly, "read-only", false, "allow viewing locks, but not acquiring or breaking them, or writing records")
 	secret.addFlag(cmd)
 	return cmd
 }
@@ -98,9 +100,9 @@ func newAuthRevokeCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "revoke USER {--prefix PREFIX/ | --all}",
 		Short: "Undo a grant",
-		Long: `Undo one "auth grant", and print the prefixes that the user still has. Grants of wider or
-narrower prefixes are not affected, so --all undoes only a grant that was made with --all.
-If there was no such grant, the exit code is 4.`,
+		Long: `Undo one "auth grant" and list the prefixes that the user can still access. Grants for
+longer or shorter prefixes are not affected. In particular, --all undoes only a grant that
+was made with --all. If no grant matches, the exit code is 4.`,
 		Args:    app.Args(1, 1, "USER"),
 		PreRunE: locks.check,
 		RunE: operate(a, func(ctx context.Context, op operator, args []string) error {
@@ -200,8 +202,8 @@ func newAuthEnableCommand(a *app.App) *cobra.Command {
 		}
 		return op.printText("authentication is on")
 	})
-	cmd.Long = `Turn authentication on. The user root must already exist, and is given the root role.
-Afterwards, every client must log in with a password or a certificate.`
+	cmd.Long = `Turn authentication on. The user root must already exist; this command gives it the root
+role. From then on, every client must log in with a password or a certificate.`
 	return cmd
 }
 

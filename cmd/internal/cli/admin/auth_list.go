@@ -14,9 +14,9 @@ import (
 )
 
 func newAuthListCommand(a *app.App) *cobra.Command {
-	cmd := authCommand(a, "list", "List users and their rights", listUsers)
-	cmd.Long = `List users and their rights, and show whether authentication is on. Rights in other
-namespaces and rights granted by other tools are shown as key ranges.`
+	cmd := authCommand(a, "list", "List users and their permissions", listUsers)
+	cmd.Long = `List users and their permissions, and show whether authentication is on. Permissions that
+apply to other namespaces or were granted by other tools are shown as key ranges.`
 	return cmd
 }
 

@@ -30,8 +30,8 @@ func newUserAddCommand(a *app.App) *cobra.Command {
 		}
 		return op.cluster.AddUser(ctx, args[0], text)
 	})
-	cmd.Long = `Add a user that has no rights. Use this to create root. You do not need it for other
-users, because "auth grant" creates them.` + "\n\n" + passwordHelp
+	cmd.Long = `Add a user with no permissions. Use this command to create root. You do not need it for
+other users, because "auth grant" creates them.` + "\n\n" + passwordHelp
 	secret.addFlag(cmd)
 	return cmd
 }
@@ -49,7 +49,7 @@ func newUserPasswordCommand(a *app.App) *cobra.Command {
 }
 
 func newUserDeleteCommand(a *app.App) *cobra.Command {
-	cmd := authCommand(a, "delete USER", "Delete a user and its rights", func(ctx context.Context, op operator, args []string) error {
+	cmd := authCommand(a, "delete USER", "Delete a user and its permissions", func(ctx context.Context, op operator, args []string) error {
 		user := args[0]
 		others, err := op.cluster.DeleteUser(ctx, user)
 		if err == nil && len(others) > 0 {

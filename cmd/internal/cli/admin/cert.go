@@ -60,12 +60,12 @@ or to ./fencelock-certs by default.
 There are two certificate authorities (CAs). The first is for the client port. It signs a
 certificate for each member in --peers, valid for that address and for localhost, and a
 certificate for each --client, with the user's name as its common name. The second CA is
-for the peer port. It signs another certificate for each member, and never signs clients.
+for the peer port. It signs a second certificate for each member, but none for clients.
 
-Copy each member's files to its host, make the user that runs the member their owner, and
-pass their directory as --tls-dir. Only this command needs ca.key and peer-ca.key, so do
-not copy those. Every client has full access until you create users and run "fencelock
-auth enable".
+Copy each member's files to a directory on its host, and pass that directory as --tls-dir.
+The files must be owned by the user that runs the member. Do not copy ca.key or
+peer-ca.key, which only this command needs. Every client has full access until you create
+users and run "fencelock auth enable".
 
 Existing files are kept. Run the command with --renew before the certificates expire.
 Members and clients use the new files for new connections, without a restart.`,
@@ -98,13 +98,14 @@ Members and clients use the new files for new connections, without a restart.`,
 		}),
 	}
 	config.AddFlags(cmd.Flags(), "server.peers")
+	cmd.Flags().Lookup("peers").Usage = "peer addresses of all members, as passed to \"fencelock server --peers\""
 	made.Days = certs.DefaultDays
-	cmd.Flags().Var(&app.IntValue{To: &made.Days, Min: 1, Max: certs.MaxDays}, "days", "how long certificates are valid")
-	cmd.Flags().StringSliceVar(&made.Clients, "client", nil, "name of a client's user; may be given more than once")
+	cmd.Flags().Var(&app.IntValue{To: &made.Days, Min: 1, Max: certs.MaxDays}, "days", "number of days for which the certificates are valid")
+	cmd.Flags().StringSliceVar(&made.Clients, "client", nil, "user to create a client certificate for; may be repeated")
 	cmd.Flags().StringSliceVar(&made.Also, "also", nil, "additional host name or address of the members")
-	cmd.Flags().BoolVar(&made.JWT, "jwt", false, "create a key pair with which members sign login tokens")
+	cmd.Flags().BoolVar(&made.JWT, "jwt", false, "create a key pair for signing login tokens")
 	cmd.Flags().BoolVar(&made.Renew, "renew", false, "replace certificates that these CAs have signed")
-	cmd.Flags().BoolVar(&made.Force, "force", false, "replace all files except those of the CAs")
+	cmd.Flags().BoolVar(&made.Force, "force", false, "replace all existing files except the CAs' certificates and keys")
 	return cmd
 }
 

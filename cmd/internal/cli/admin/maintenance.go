@@ -25,7 +25,7 @@ Members are defragmented one at a time, followers first. The leader transfers le
 before its turn. A member does not respond while it is being defragmented, so clients use
 the other members during that time.
 
-A member whose database is at least half full is skipped, unless you pass --now.`,
+A member is skipped if at least half of its database file is in use, unless you pass --now.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: operate(a, func(ctx context.Context, op operator, _ []string) error {
 			results, err := op.cluster.Defragment(ctx, now)
@@ -73,14 +73,15 @@ func NewAlarmCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "alarm",
 		Short: "List and clear the members' alarms",
-		Long: `List and clear the members' alarms.
+		Long: `List and clear the members' alarms. A member raises an alarm when a problem prevents the
+cluster from accepting writes. There are two kinds:
 
   NOSPACE   The store has reached the members' --quota. Nothing can be written,
             but locks can still be released, or renewed with their current TTL.
             Use "fencelock store" to find and delete what is using the space.
-  CORRUPT   The members have different data, and no majority agrees on which is
-            correct. Start all members. The damaged member then stops, and the
-            alarm clears.`,
+  CORRUPT   The members' copies of the data differ, and no majority agrees on
+            which copy is correct. Start any members that are down. The member
+            with the damaged copy then stops, which clears the alarm.`,
 		Args: app.NoSuchCommand,
 		RunE: app.CommandMissing,
 	}
@@ -112,13 +113,14 @@ func newAlarmListCommand(a *app.App) *cobra.Command {
 func newAlarmClearCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "clear",
-		Short: "Free space in a full store and clear its alarm",
-		Long: `Free space in a full store and clear its alarm. This command discards old revisions, and
-then defragments the members one at a time, with the leader last.
+		Short: "Reclaim space in a full store and clear its alarm",
+		Long: `Reclaim space in a full store and clear the NOSPACE alarm. The command discards old
+revisions of keys and then defragments the members one at a time, ending with the leader.
 
-The alarm stays active if less than a tenth of the quota is free afterwards, because it
-would soon be raised again. It also stays active if a "fencelock store purge" was
-interrupted, until you run that purge again.`,
+If less than a tenth of the quota is free afterward, the alarm is not cleared, because the
+store would soon fill up again. Use "fencelock store purge" to delete records that you no
+longer need. If a purge was interrupted, you must run it again before the alarm can be
+cleared.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: operate(a, func(ctx context.Context, op operator, _ []string) error {
 			results, err := op.cluster.ClearAlarms(ctx)

@@ -40,7 +40,7 @@ type changeOptions struct {
 
 func (o *changeOptions) addFlags(cmd *cobra.Command, asks bool) {
 	o.wait = changeWait
-	cmd.Flags().Var(&app.DurationValue{To: &o.wait, Given: true}, "wait", "how long to wait until the cluster allows the change")
+	cmd.Flags().Var(&app.DurationValue{To: &o.wait, Given: true}, "wait", "how long to wait for the cluster to allow the change")
 	if asks {
 		cmd.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	}
@@ -124,9 +124,9 @@ func newMemberRemoveCommand(a *app.App) *cobra.Command {
 		Use:   "remove NAME|ID",
 		Short: "Remove a member permanently",
 		Long: `Remove a member permanently, whether or not it is running. The command fails if the
-remaining members would not have a quorum. If the member is the leader, it hands over
-leadership first. The removed member exits automatically, and you can then move its data
-directory away.`,
+remaining members would not have a quorum (a majority that is up). If the member is the
+leader, it hands over leadership first. The removed member exits automatically, and you can
+then move its data directory away.`,
 		Args: app.Args(1, 1, "NAME or ID"),
 		RunE: o.action(a, func(ctx context.Context, op operator, args []string) error { return op.remove(ctx, args[0], o) }),
 	}

@@ -160,22 +160,23 @@ func newMemberReplaceCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "replace NAME|ID",
 		Short: "Replace a dead member whose data is lost",
-		Long: `Replace a dead member whose data is lost. This removes the old member, and adds a new one
-at the same peer address. Then start the member on its host as usual, for example with
-systemctl, but with an empty data directory. It copies the data from the other members.
+		Long: `Replace a dead member whose data is lost. The command removes the old member and adds a new
+one at the same peer address. When it is done, start the new member on its host as usual,
+for example with systemctl, but with an empty data directory. It copies the data from the
+other members.
 
-To give the new member a different address, pass --peer, and start the member with the
-command that is printed.
+To give the new member a different address, pass --peer and start the member with the
+command shown in the output.
 
-The old member's history is lost. Events from before the replacement remain available only
-from the other members (docs/history.md).
+The old member's copy of the lock history is lost. Events from before the replacement
+remain available only from the other members (docs/history.md).
 
 If the command is interrupted, run it again.`,
 		Args: app.Args(1, 1, "NAME or ID"),
 		RunE: o.action(a, func(ctx context.Context, op operator, args []string) error { return op.replace(ctx, args[0], o) }),
 	}
 	o.addFlags(cmd, true)
-	cmd.Flags().StringVar(&o.peer, "peer", "", "peer address of the new member (default: that of the old one)")
+	cmd.Flags().StringVar(&o.peer, "peer", "", "peer address of the new member (default: the old member's address)")
 	cmd.Flags().BoolVar(&o.force, "force", false, "replace a member that is still running")
 	return cmd
 }

@@ -23,8 +23,8 @@ const (
 	passwordSources = "The new password is read from " + passwordVariable + `, from the first line of
 standard input, or from a prompt on a terminal.`
 
-	passwordHelp = passwordSources + ` With --no-password the user can only log in
-with a certificate whose common name is its name.`
+	passwordHelp = passwordSources + ` With --no-password, the user can log in
+only with a certificate whose common name matches the user name.`
 
 	// maxPassword is bcrypt's limit, in bytes.
 	maxPassword = 72
@@ -36,7 +36,7 @@ type password struct {
 }
 
 func (p *password) addFlag(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&p.none, "no-password", false, "the user logs in with a certificate, whose common name is its name")
+	cmd.Flags().BoolVar(&p.none, "no-password", false, "set no password; log in with a certificate whose common name is the user name")
 }
 
 // read returns the password of a new user, or "" if it is to have none.

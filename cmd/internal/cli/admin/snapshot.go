@@ -66,13 +66,14 @@ func (s snapshotState) Table(w io.Writer) {
 }
 
 const snapshotSaveHelp = `Save a snapshot of the cluster to a file, and verify it. Members that have fallen behind
-are skipped. If authentication is enabled, only root can take a snapshot. It contains all
-data, including password hashes, so the file's mode is 0600.
+are skipped. If authentication is enabled, only root can take a snapshot. The file is
+created with mode 0600 because it contains all the data, including password hashes.
 
 With --keep N, the argument is an existing directory. The snapshot is saved there under a
-name with the time in UTC, such as fencelock-20260131T020000.000Z.db. After it has been
-verified and stored, older files with names of exactly that form are deleted until N are
-left. If the snapshot fails, nothing is deleted. Use a separate directory for each cluster.
+name that includes the time in UTC, such as fencelock-20260131T020000.000Z.db. After it has
+been verified and stored, the oldest files with names of exactly that form are deleted,
+leaving N snapshots. If the snapshot fails, nothing is deleted. Use a separate directory
+for each cluster.
 
 If FILE is -, the snapshot is written to standard output, and only its checksum is
 verified. Discard the output unless the exit code is 0, and run "fencelock snapshot verify"
@@ -134,7 +135,8 @@ func newSnapshotSaveCommand(a *app.App) *cobra.Command {
 		}),
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "replace FILE if it exists")
-	cmd.Flags().Var(&app.IntValue{To: &keep, Min: 1, Max: 100000}, "keep", "save a dated file in DIRECTORY, and keep this many there")
+	cmd.Flags().Var(&app.IntValue{To: &keep, Min: 1, Max: 100000}, "keep",
+		"save a timestamped file in DIRECTORY, and keep only this many snapshots there")
 	return cmd
 }
 
@@ -223,8 +225,9 @@ func newSnapshotRestoreCommand(a *app.App) *cobra.Command {
 		Use:   "restore FILE",
 		Short: "Start a new cluster from a snapshot",
 		Long: `Restore a snapshot into an empty data directory, from which "fencelock server" then starts
-a new cluster. All locks are free in the new cluster. Its tokens are higher than all earlier
-ones, so fences can reject the old holders.
+a new cluster. All locks are free in the new cluster. It issues tokens above --token-floor,
+which must be higher than every earlier token so that fences refuse the old holders. The
+default is high enough unless the clocks are behind.
 
 First stop all members of the old cluster. Then run this command on one host of the new
 cluster. It prints the command for the other hosts, which must use the same snapshot and
@@ -261,7 +264,7 @@ If FILE is -, the snapshot is read from standard input, which is useful in a con
 		}),
 	}
 	cmd.Flags().Int64Var(&floor, "token-floor", 0,
-		"issue only tokens above this number (default: the microseconds since 1970)")
+		"issue only tokens above this number (default: the current Unix time in microseconds)")
 	config.AddFlags(cmd.Flags(), "server.data-dir")
 	return cmd
 }

@@ -42,14 +42,14 @@ In PostgreSQL, the fence is installed in its own schema, "fencelock". If you can
 schemas, name an existing one with --schema. The fence can be used only by the role that
 installs it and by the roles that you name with --grant, now or in an earlier installation.
 
-With --protect, the output also creates triggers on a table. They reject any write from a
-transaction that has not passed the fence.
+With --protect, the output also creates triggers on a table. The triggers refuse any write
+from a transaction that has not passed the fence.
 
 With --prune, the output is a single statement that deletes the fence's rows for unused
 locks under a prefix. The prefix "" means all locks. To build the statement, fencelock asks
-the cluster for its oldest live token. Every lock under the prefix must belong to this
-cluster and namespace, or the database will reject its holders. As a safeguard, the command
-fails if nobody holds a lock under the prefix.
+the cluster for the oldest token that is still in use. Every lock under the prefix must
+belong to this cluster and namespace, or the database will refuse its holders. As a
+safeguard, the command fails if nobody holds a lock under the prefix.
 
 If a fence was raised to a token that was never issued, lower it to the token of the lock's
 current holder, which "fencelock inspect" shows. If the fence is not in the "fencelock"

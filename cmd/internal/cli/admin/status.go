@@ -27,8 +27,8 @@ func NewStatusCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "status",
 		Short: "Show the members and their state",
-		Long: `Show each member's role and state, how many log entries it is behind the leader, and how
-many more members the cluster can lose. Members are queried at their own addresses and
+		Long: `Show each member's role and state, how many Raft log entries it is behind the leader, and
+how many more members the cluster can lose. Members are queried at their own addresses and
 at --endpoints. STATE is one of:
 
   ok            it responded, has a leader, and reports no alarm
@@ -36,9 +36,10 @@ at --endpoints. STATE is one of:
   unreachable   it did not respond; it may be down, or only unreachable from here
   not joined    it was added to the cluster, but has not joined yet
 
-The exit code is 0 if the cluster has a quorum, even if some members are not ok. Without
-a quorum it is 1, and the list comes from a single member and may be out of date. It is
-also 1 if the endpoints belong to different clusters or reject the user.`,
+The exit code is 0 if the cluster has a quorum (a majority of the voting members), even if
+some members are not ok. Without a quorum, the exit code is 1 and the list may be out of
+date, because it comes from a single member. The exit code is also 1 if the endpoints
+belong to different clusters or refuse the user.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {

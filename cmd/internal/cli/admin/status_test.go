@@ -54,7 +54,7 @@ func TestStatus(t *testing.T) {
 
 	patient, began := c.With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=20s"), time.Now()
 	out := patient.Run("status").Want(t, app.ExitOK).Stdout
-	for _, want := range []string{"ETCD VERSION", "endpoint " + dead + ": connection refused", "can tolerate losing 1."} {
+	for _, want := range []string{"ETCD VERSION", "endpoint " + dead + ": connection refused", "can tolerate losing 1 of them."} {
 		if !strings.Contains(out, want) {
 			t.Errorf("table %q, want %q in it", out, want)
 		}

@@ -23,7 +23,9 @@ func NewStoreCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "store",
 		Short: "Find and delete what is using space in the store",
-		Long:  `Find and delete what is using space in the store. Both commands work even when the store is full.`,
+		Long: `Find out what is using space in the store, and delete what you no longer need. The store is
+the cluster's database, which contains the locks, their fences, and the records written
+with "fencelock kv". Both subcommands work even when the store is full.`,
 		Example: `  fencelock store usage
   fencelock store purge --prefix orders/2025/
   fencelock alarm clear`,
@@ -38,13 +40,18 @@ func newStoreUsageCommand(a *app.App) *cobra.Command {
 	top := 20
 	cmd := &cobra.Command{
 		Use:   "usage [PREFIX]",
-		Short: "Show which prefixes fill the store",
-		Long: `Show the size of the locks and semaphores whose names begin with PREFIX, grouped by their
-names up to the next slash, the largest first. Without PREFIX it covers the whole store,
-including other namespaces, which only root may read.
+		Short: "Show which prefixes use the most space",
+		Long: `Show how much space is used by the locks and semaphores whose names begin with PREFIX.
+Names are grouped by the part up to the next slash, and the largest group is listed first.
+For example, with the prefix orders/, the locks orders/2025/1 and orders/2025/2 are counted
+together as orders/2025/.
 
-Sizes are those of the current keys and values, all of which it reads once. The database
-is larger: it also has their history, and free space ("fencelock status").`,
+Without PREFIX, the command covers the whole store, including other namespaces. If
+authentication is enabled, only root can do this.
+
+The sizes include only current keys and values, which the command reads in full to measure
+them. The database itself is larger, because it also contains old revisions and free space.
+Use "fencelock status" to see its size.`,
 		Example: `  fencelock store usage
   fencelock store usage orders/`,
 		Args: app.Args(0, 1, "an optional PREFIX"),
@@ -125,20 +132,25 @@ func newStorePurgeCommand(a *app.App) *cobra.Command {
 	var prefix string
 	cmd := &cobra.Command{
 		Use:   "purge {NAME | --prefix PREFIX}",
-		Short: "Delete the records of locks, even if the store is full",
-		Long: `Delete all records and the fence of the lock NAME, and the limit of the semaphore NAME; or
-those of all names that begin with PREFIX. This cannot be undone. It needs no sequencer,
-and works when the store is full; run "fencelock alarm clear" afterwards.
+		Short: "Delete a lock's records, even if the store is full",
+		Long: `Delete a lock's records and fence. If there is a semaphore with the same name, its limit is
+deleted too. With --prefix, the command purges every lock and semaphore whose name begins
+with PREFIX. A purge cannot be undone.
 
-A lock that somebody holds, waits for or writes to meanwhile is skipped, and the exit
-code is 1. With --force it is purged, too, unless it keeps changing hands: its holders
-and waiters lose it, as with "fencelock break". Fences outside fencelock are not affected.
+You do not need to hold the lock, and the command works even when the store is full. In
+that case, run "fencelock alarm clear" afterward to allow writes again.
 
-Up to 5,000 records of a lock are deleted at once. More go in batches, and nobody gets
-the lock until all are gone. If that is interrupted, run the command again: the lock
-stays closed until then, and a full store keeps its alarm.
+If a lock has a holder or a waiter, or is written to during the purge, the command skips it
+and exits with 1. With --force, the lock is purged anyway, and its holders and waiters are
+removed as if by "fencelock break". Even --force skips a lock that keeps changing hands.
+Fences outside fencelock are not affected.
 
-It asks for confirmation on a terminal, and needs -y otherwise.`,
+A lock with more than 5,000 records is purged in batches and cannot be acquired until the
+last batch is done. If such a purge is interrupted, run the command again. Until you do,
+the lock cannot be acquired and a NOSPACE alarm cannot be cleared.
+
+On a terminal, the command asks for confirmation unless you pass -y. Without a terminal, -y
+is required.`,
 		Example: `  fencelock store purge orders/17
   fencelock store purge --prefix orders/2025/`,
 		Args: app.Args(0, 1, "NAME or --prefix"),
@@ -166,7 +178,7 @@ It asks for confirmation on a terminal, and needs -y otherwise.`,
 		},
 	}
 	cmd.Flags().StringVar(&prefix, "prefix", "", "purge all names with this prefix; orders also matches orders2, but orders/ does not")
-	cmd.Flags().BoolVar(&o.Force, "force", false, "also purge locks that are in use, and take them from their holders")
+	cmd.Flags().BoolVar(&o.Force, "force", false, "also purge locks that are in use, removing their holders and waiters")
 	cmd.Flags().StringVar(&o.Break.Reason, "reason", "the lock was purged", "with --force, the reason shown to holders and in the history")
 	cmd.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	return cmd
@@ -177,7 +189,7 @@ func (o *purgeOptions) run(ctx context.Context, op operator, _ []string) error {
 	o.Break.By = op.owner
 	question := fmt.Sprintf("Permanently delete all records of the lock %q?", o.Name)
 	if o.Prefix {
-		question = fmt.Sprintf("Permanently delete the records of all locks that begin with %q?", o.Name)
+		question = fmt.Sprintf("Permanently delete the records of all locks whose names begin with %q?", o.Name)
 	}
 	if o.Force {
 		question += " Current holders will lose their locks."

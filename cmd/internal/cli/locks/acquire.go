@@ -47,9 +47,10 @@ func NewAcquireCommand(a *app.App) *cobra.Command {
 	var reason string
 	cmd := &cobra.Command{
 		Use:   "acquire NAME --ttl DURATION --reason TEXT",
-		Short: "Take a lock and keep it after this command exits",
-		Long: `Take a lock, print its sequencer, and exit. The sequencer is the lock's name and fencing
-token, written as NAME#TOKEN. The lock stays held until it is released or its --ttl runs out.
+		Short: "Acquire a lock and keep it after this command exits",
+		Long: `Acquire a lock, print its sequencer, and exit. The sequencer is the lock's name and fencing
+token, written as NAME#TOKEN. The lock stays held until it is released or its --ttl runs
+out.
 
 Anyone who has the sequencer, such as the next step of a pipeline, can renew or release
 the lock. "fencelock locks" shows the lock with its reason and remaining time. A leader
@@ -64,9 +65,10 @@ example to a closed pipe or a full disk, the lock is released and the exit code 
 Discarding the output with >/dev/null or >&- is not an error: the lock is still held, and
 "fencelock locks" shows its name and token.
 
-If the cluster stops responding, the exit code is 5, and the lock may have been taken anyway.
-In that case, the lock stays held for at most a minute. However, if the error message
-includes a sequencer, the lock may stay held until you release it or --ttl runs out.`,
+If the cluster stops responding, the exit code is 5. The lock may have been acquired
+anyway, in which case it normally stays held for at most a minute. The exception is when
+the error message includes a sequencer: the lock may then stay held until you release it or
+--ttl runs out.`,
 		Example: `  held=$(fencelock acquire deploy/prod --ttl 2h --reason "database migration")
   fencelock renew "$held" --ttl 30m
   fencelock release "$held"`,
@@ -101,7 +103,7 @@ includes a sequencer, the lock may stay held until you release it or --ttl runs 
 		}),
 	}
 	cmd.Flags().DurationVar(&ttl, "ttl", 0, "how long to hold the lock unless it is renewed, up to 168h")
-	cmd.Flags().StringVar(&reason, "reason", "", "why you are taking the lock; shown to anyone who inspects it")
+	cmd.Flags().StringVar(&reason, "reason", "", "why you need the lock; shown to anyone who inspects it")
 	cmd.Flags().DurationVar(&wait, "wait", 0, "how long to wait for the lock")
 	return cmd
 }
@@ -145,10 +147,10 @@ func NewRenewCommand(a *app.App) *cobra.Command {
 	var ttl time.Duration
 	cmd := &cobra.Command{
 		Use:   "renew SEQUENCER",
-		Short: "Renew a lock that was taken with acquire",
-		Long: `Renew a lock that was taken with "fencelock acquire" or over HTTP. The lock's time to live
-(TTL) starts again, with the new value if you pass --ttl. If the lock is no longer held,
-the exit code is 3.
+		Short: "Renew a lock that was obtained with acquire",
+		Long: `Renew a lock that was obtained with "fencelock acquire" or over HTTP. This resets the
+lock's time to live (TTL). Pass --ttl to change the TTL as well. If the lock is no longer
+held, the exit code is 3.
 
 The TTL cannot be changed while the store is full or the cluster is overloaded. In that
 case the lock is renewed with its previous TTL, and the exit code is 1.`,
@@ -174,10 +176,10 @@ case the lock is renewed with its previous TTL, and the exit code is 1.`,
 func NewReleaseCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "release SEQUENCER",
-		Short: "Release a lock that was taken with acquire",
-		Long: `Release a lock that was taken with "fencelock acquire" or over HTTP. If the lock is no
-longer held, the exit code is 3. To take a lock away from someone else, use
-"fencelock break".`,
+		Short: "Release a lock that was obtained with acquire",
+		Long: `Release a lock that was obtained with "fencelock acquire" or over HTTP. If the lock is no
+longer held, the exit code is 3. To take a lock away from someone else, use "fencelock
+break".`,
 		Example: `  fencelock release deploy/prod#1234`,
 		Args:    app.Args(1, 1, "SEQUENCER"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {

@@ -27,7 +27,7 @@ func TestAcquireRenewRelease(t *testing.T) {
 	if out := c.Run("locks").Want(t, app.ExitOK).Stdout; !strings.Contains(out, "hold: database migration") || !strings.Contains(out, "of 7200s") {
 		t.Errorf("locks does not show the reason and the end:\n%s", out)
 	}
-	if out := c.Run("inspect", "deploy/prod").Want(t, app.ExitOK).Stdout; !strings.Contains(out, "holds the lock without a process") ||
+	if out := c.Run("inspect", "deploy/prod").Want(t, app.ExitOK).Stdout; !strings.Contains(out, "holds the lock manually") ||
 		!strings.Contains(out, "fencelock break deploy/prod --token") {
 		t.Errorf("inspect does not show the hold:\n%s", out)
 	}

@@ -45,18 +45,20 @@ func NewBreakCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "break NAME --token N [--reason TEXT]",
 		Short: "Take a lock away from its holder",
-		Long: `Remove the holder or waiter that has this token. "fencelock inspect NAME" shows the
-tokens. If NAME is a semaphore, remove the permit that has this token.
+		Long: `Remove the holder or waiter identified by --token. "fencelock inspect NAME" shows the
+tokens. If NAME is a semaphore, the token identifies the permit to remove.
 
 A break does not stop the holder's process, so stop it first if you can. The fenced store
 ("fencelock kv") refuses the old holder immediately. A fence in a database, Redis, a file
-or a service keeps accepting its writes until a newer holder has used that fence.
+or a service keeps accepting the old holder's writes until a newer holder has used that
+fence.
 
-Your user name and the reason appear in the old holder's error, in "fencelock watch" and
-in "fencelock history".
+Your user name and the reason appear in the old holder's error, in "fencelock watch" and in
+"fencelock history". If the store is full, you can still remove a holder, but your name and
+the reason cannot be recorded.
 
-On a terminal, the command asks for confirmation unless you pass -y. If no claim has the
-token, the exit code is 3.`,
+On a terminal, the command asks for confirmation unless you pass -y. If no holder or waiter
+has the token, the exit code is 3.`,
 		Example: `  fencelock break nightly-report --token 33 --reason "hung since 02:00"`,
 		Args:    app.Args(1, 1, "NAME"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) (err error) {
@@ -76,7 +78,7 @@ token, the exit code is 3.`,
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error { return o.run(cmd.Context(), c, cfg.Output) })
 		}),
 	}
-	cmd.Flags().StringVar(&token, "token", "", "the token of the claim to break")
+	cmd.Flags().StringVar(&token, "token", "", "the token of the holder or waiter to remove")
 	cmd.Flags().StringVar(&o.reason, "reason", "", "the reason to give the holder and the history (one line, at most 512 bytes)")
 	cmd.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	return cmd

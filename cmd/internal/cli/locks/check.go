@@ -31,8 +31,8 @@ func NewCheckCommand(a *app.App) *cobra.Command {
 		Use:   "check SEQUENCER",
 		Short: "Check whether a sequencer still holds its lock",
 		Long: `Check whether a sequencer (NAME#TOKEN) belongs to the lock's current holder. The exit code
-is 0 if it does, and 3 if it does not. The answer may already be out of date when it
-arrives, so use a fence, not this command, to protect data.
+is 0 if it does, and 3 if it does not. Because the answer may be out of date by the time it
+arrives, do not rely on this command to protect data. Use a fence for that.
 
 Append "/shared" to the sequencer for a shared lock, or "/permit" for a semaphore permit.`,
 		Args: app.Args(1, 1, "SEQUENCER"),

@@ -35,19 +35,22 @@ func NewHistoryCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "history [NAME | PREFIX/]",
 		Short: "Show who held a lock, and who broke it",
-		Long: `Show the history of one lock or semaphore, of those whose names begin with PREFIX/,
-or of all of them. Members keep the history for 30 days by default. Reading it does
-not require a quorum, except to log in.
+		Long: `Show the history of all locks and semaphores. Pass NAME to see only one of them, or PREFIX/
+to see those whose names begin with that prefix.
 
-  acquired   the owner was granted the lock
-  released   the owner released it, or someone else did with its sequencer
+Members keep the history for 30 days by default. You can read it even without a quorum (a
+majority of the members), although logging in requires one. The kinds of events are:
+
+  acquired   the owner acquired the lock
+  released   the owner, or someone who had its sequencer, released the lock
   expired    its TTL ran out, or someone revoked its lease
   broken     someone broke it; the line shows who and why
   ended      another tool deleted it, or it ended while the store was full
   refused    fencelock's store refused a write with this token
-  ran        a run of a scheduled job finished; the line shows tick and outcome
-  admin      a change of users, roles or members, a snapshot, or a purge; shown only
-             without NAME or PREFIX/
+  ran        a run of a scheduled job finished; the line shows its scheduled time
+             and outcome
+  admin      someone changed users, roles or members, took a snapshot or purged
+             records; shown only if you omit NAME and PREFIX/
 
 Only the newest --limit events are shown, which on a busy cluster may cover just a
 few seconds. To find a rare event such as a break, use --event: the limit then
@@ -56,9 +59,9 @@ counts only the matching events.
 OWNER is the name that the lock's holder chose for itself. If the cluster has users,
 USER is the authenticated user who acquired, released or broke the lock.
 
-A TIME can be "2026-12-25 14:05", "14:05" or "2026-12-25" in this machine's time
-zone, an RFC 3339 timestamp, or a time ago such as 90m or 3d. With "-o json", each
-event is printed as one object per line.`,
+A TIME can be "2026-12-25 14:05", "14:05" or "2026-12-25" in this machine's time zone, an
+RFC 3339 timestamp, or a duration such as 90m or 3d, meaning that long ago. With "-o json",
+each event is printed as one object per line.`,
 		Example: `  fencelock history billing
   fencelock history --event broken --since 24h
   fencelock history --event admin --since 30d

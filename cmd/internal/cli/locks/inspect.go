@@ -40,18 +40,20 @@ func NewInspectCommand(a *app.App) *cobra.Command {
 		Use:   "inspect NAME",
 		Short: "Show who holds a lock, who is waiting, and what may be blocking it",
 		Long: `Show the holders of a lock and their tokens, the waiters in queue order, and the longest
-wait. If a claim was broken or given up at a limit within the last hour, show why. For the
-lock of a job ("fencelock once"), also show the last run.
+wait. If the lock was broken in the last hour, or its holder exceeded a time limit and gave
+it up, the reason is shown too. For a scheduled job ("fencelock once"), the output includes
+the last run.
 
-Lines that begin with "!" point out what may be blocking the lock: a holder that has stopped
-renewing its session, a claim without a lease, a holder that is waiting for another lock,
-or a deadlock.
+Lines that begin with "!" point out what may be blocking the lock: a holder that has
+stopped renewing its session, a holder or waiter that never expires because it has no
+lease, a holder that is waiting for another lock, or a deadlock.
 
-The cluster sees renewals, not processes. A hung holder can keep renewing, and a crashed
-one looks normal for about a third of its TTL. The only fence that the cluster can see is
-the one in its own store ("fencelock kv").
+The cluster knows whether a holder is renewing its session, but not whether its process is
+healthy. A hung holder can keep renewing, and a crashed holder looks normal for about a
+third of its time to live (TTL). The only fence that the cluster can see is the one in its
+own store ("fencelock kv").
 
-If NAME is a semaphore or a group of partitions, show that instead.`,
+NAME can also be a semaphore or a group of partitions.`,
 		Args: app.Args(1, 1, "NAME"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			if err := keys.CheckName(args[0]); err != nil {

@@ -128,7 +128,7 @@ func TestInspectOfForeignClaims(t *testing.T) {
 	}
 	token := fmt.Sprint(put.Header.Revision)
 	r := clitest.At(cluster.Endpoint(0)).Run("inspect", "a").Want(t, app.ExitOK)
-	for _, want := range []string{"unnamed, key fencelock/lock/a/@/1", "forever", "has no lease, so it never expires",
+	for _, want := range []string{"unnamed, key fencelock/lock/a/@/1", "forever", "with no lease, so it never expires",
 		"fencelock break a --token " + token} {
 		if !strings.Contains(r.Stdout, want) {
 			t.Errorf("%q does not contain %q", r.Stdout, want)

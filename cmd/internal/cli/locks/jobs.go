@@ -33,15 +33,15 @@ func NewJobsCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "jobs [PREFIX]",
 		Short: "List scheduled jobs and their last runs",
-		Long: `List the scheduled jobs that have run through "fencelock once" or a client library's Once.
-With PREFIX, list only the jobs whose names begin with it.
+		Long: `List the scheduled jobs that have run through "fencelock once" or a client library's Once
+function. With PREFIX, list only the jobs whose names begin with it.
 
 Each line shows the last run's tick (its scheduled time), outcome and owner, and when the
 last successful run finished. Use "fencelock history NAME" to see earlier runs. A job that
 is marked "invalid" cannot run, and its line explains how to fix it.
 
-This command reads the key of every record under PREFIX, so pass a prefix if the store
-holds millions of records.`,
+If the store holds millions of records, pass a PREFIX, because the command reads the key of
+every record under it.`,
 		Args: app.Args(0, 1, "an optional PREFIX"),
 		RunE: runList(a, "cron/", readJobs),
 	}

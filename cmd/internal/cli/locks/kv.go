@@ -27,8 +27,8 @@ func NewKVCommand(a *app.App) *cobra.Command {
 
 GUARD is the name of the lock that guards the records. Each command requires the holder's
 sequencer (NAME#TOKEN). "fencelock lock GUARD -- COMMAND" passes it to COMMAND in
-` + sequencerVariable + `, or in ` + sequencersVariable + ` if it takes several locks. After the lock is
-released or lost, the store rejects its sequencer, and the exit code is 3.`,
+` + sequencerVariable + `, or in ` + sequencersVariable + ` if you name several locks. After the lock
+is released or lost, the store refuses its sequencer and these commands exit with 3.`,
 		Example: `  fencelock lock acct -- sh -c 'fencelock kv put acct balance 10'
   fencelock kv get acct balance --sequencer acct#33
   fencelock kv list acct --peek`,
@@ -144,7 +144,7 @@ binary values are quoted, unless you pass --raw. If the key does not exist, the 
 is 4.
 
 With "-o json" or "-o yaml", the output contains the key, the value and its revision. A
-value that is not valid UTF-8 is encoded in base64, and the "encoding" field shows this.`,
+value that is not valid UTF-8 is encoded in base64, as the "encoding" field indicates.`,
 		Args: app.Args(2, 2, "GUARD and KEY"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			o.guard, o.key = args[0], args[1]
@@ -200,9 +200,9 @@ func newKVListCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "list GUARD [PREFIX]",
 		Short: "Print several records",
-		Long: `Print all records, or those whose keys begin with PREFIX, sorted by key. Unprintable
-text is quoted. With "-o json" and "-o yaml", keys and values that are not UTF-8 are in
-base64, and the "key_encoding" and "encoding" fields show this.`,
+		Long: `Print all records, or those whose keys begin with PREFIX, sorted by key. Unprintable text
+is quoted. With "-o json" and "-o yaml", keys and values that are not valid UTF-8 are
+encoded in base64, as the "key_encoding" and "encoding" fields indicate.`,
 		Args: app.Args(1, 2, "GUARD and an optional PREFIX"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			o.guard = args[0]
@@ -252,10 +252,10 @@ func newKVPutCommand(a *app.App) *cobra.Command {
 		Long: `Write one record. If VALUE is "-", the value is read from standard input. Write "--"
 before a value that begins with "-": fencelock kv put acct balance -- -5
 
-Exit code 5 means that the cluster did not respond. The write may have been applied, or
-may still be applied later. Retry the same command until it succeeds, or take the lock
-again and then read the record. Do not rely on a read with the same sequencer, because it
-can overtake the pending write.`,
+Exit code 5 means that the cluster did not respond. The write may have been applied, or may
+still be applied later. Retry the same command until it succeeds, or acquire the lock again
+and then read the record. Do not rely on a read with the same sequencer, because the
+pending write could still be applied after that read.`,
 		Args: app.Args(3, 3, "GUARD, KEY and VALUE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			o.guard, o.key = args[0], args[1]

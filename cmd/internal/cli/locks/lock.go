@@ -53,9 +53,9 @@ func NewLockCommand(a *app.App) *cobra.Command {
 	o.addFlags(flags)
 	flags.BoolVarP(&o.shared, "shared", "s", false, "share the lock with other commands that use --shared")
 	flags.Var(&app.IntValue{To: &o.limit, Min: 1, Max: client.MaxLimit}, "limit",
-		"treat NAME as a semaphore with this many permits, and take one")
-	flags.BoolVar(&o.anyOne, "any", false, "take any one free lock, and pass its name in FENCELOCK_LOCK")
-	flags.BoolVar(&o.noCommand, "no-command", false, "treat all arguments as lock names, and hold until standard input closes")
+		"treat NAME as a semaphore with this many permits, and acquire one")
+	flags.BoolVar(&o.anyOne, "any", false, "acquire any one of the named locks, and pass its name in FENCELOCK_LOCK")
+	flags.BoolVar(&o.noCommand, "no-command", false, "treat all arguments as lock names, and hold the locks until standard input is closed")
 	return cmd
 }
 
@@ -117,15 +117,15 @@ func notifySignals() chan os.Signal {
 
 const lockHelp = `Run a command while holding a lock.
 
-This waits for the lock, runs COMMAND, releases the lock, and exits with COMMAND's
-exit code. COMMAND uses fencelock's standard input, output, error and terminal, and
-receives any signals that are sent to fencelock. For a cron job that starts on every host
-but should run on only one, use "fencelock once" instead.
+fencelock waits for the lock, runs COMMAND, releases the lock, and exits with COMMAND's
+exit code. COMMAND uses fencelock's standard input, output, error and terminal. Signals
+sent to fencelock are forwarded to COMMAND. For a cron job that starts on every host but
+should run on only one, use "fencelock once" instead.
 
 Environment:
 
   FENCELOCK_LOCK         the lock's name
-  FENCELOCK_TOKEN        its fencing token, which is higher than that of any earlier holder
+  FENCELOCK_TOKEN        its fencing token, which is higher than any earlier holder's
   FENCELOCK_SEQUENCER    NAME#TOKEN, for "fencelock kv" and other fences
 
 The endpoints, namespace and TLS files are passed on too, so that fencelock commands inside
@@ -135,30 +135,31 @@ the environment. --user is passed on if FENCELOCK_CLIENT_PASSWORD is already set
 
 Waiting:
 
-While it waits, fencelock reports on standard error who holds the lock. If the cluster
-does not respond, fencelock reports that too, and keeps retrying until --wait runs out.
-With --try, and during the first login with --user, it gives up after --request-timeout.
+While it waits, fencelock reports on standard error who holds the lock. If the cluster does
+not respond, fencelock reports that too and keeps retrying until --wait runs out. It gives
+up sooner, after --request-timeout, if you pass --try or if it is still trying to log in as
+--user for the first time.
 
 Several locks, pools and semaphores:
 
-If you name several locks, fencelock takes either all of them or none, which avoids
+If you name several locks, fencelock acquires either all of them or none, which avoids
 deadlocks. The locks share one token. COMMAND gets FENCELOCK_TOKEN, and
 FENCELOCK_SEQUENCERS with one sequencer per line.
 
-With --any, the names form a pool, such as the devices in a test lab. fencelock takes one
-free lock, waiting if necessary, and passes its name in FENCELOCK_LOCK. Callers queue on a
-semaphore named NAME.pool-HASH. A holder that crashes keeps its permit in that semaphore
-until its time to live (TTL) expires, even if you break its lock.
+With --any, the names form a pool, such as the devices in a test lab. fencelock acquires
+one free lock, waiting if necessary, and passes its name in FENCELOCK_LOCK. Callers queue
+on a semaphore named NAME.pool-HASH. A holder that crashes keeps its permit in that
+semaphore until its time to live (TTL) expires, even if you break its lock.
 
 With --shared, other commands that use --shared can hold the lock at the same time. With
---limit N, NAME is a semaphore that up to N commands can hold at the same time. Neither
-mode has tokens, so COMMAND gets only FENCELOCK_LOCK.
+--limit N, NAME is a semaphore that up to N commands can hold at the same time. Because
+neither mode provides a fencing token, COMMAND gets only FENCELOCK_LOCK.
 
 Losing the lock:
 
-If the lock cannot be renewed, COMMAND receives SIGTERM and then, after --grace, SIGKILL,
-before anyone else can take the lock. If someone breaks the lock, or fencelock itself is
-killed, COMMAND is killed immediately.
+If the lock cannot be renewed, COMMAND receives SIGTERM, followed by SIGKILL after --grace.
+Both signals are sent before anyone else can acquire the lock. If someone breaks the lock,
+or fencelock itself is killed, COMMAND is killed immediately.
 
 Signals go to COMMAND's whole process group, including any background processes. They do
 not reach processes that run under sudo, so write "sudo fencelock lock …" rather than
@@ -170,7 +171,7 @@ By default, a command that hangs keeps its lock. To prevent this, limit the time
 output (--max-silence) or the total running time (--max-duration). When a limit is reached,
 fencelock sends SIGKILL to COMMAND's process group, gives up the lock, and exits with 123.
 Work that COMMAND started elsewhere, such as a database query, may continue, and only a
-fence can stop its writes. Both limits stop counting when COMMAND exits.
+fence can stop its writes. Neither limit applies after COMMAND has exited.
 
 For --max-silence, only output on standard output or standard error counts as progress.
 Writes with "fencelock kv" do not count. A command that is blocked because nobody reads its
@@ -178,8 +179,8 @@ output is considered silent.
 
 If the output goes to a terminal, COMMAND writes to it directly, and anything that appears
 on that terminal counts. Otherwise, COMMAND writes to a pipe that fencelock copies without
-delay. Many programs buffer their output when it does not go to a terminal, as under cron,
-so they appear silent while they are working. Make them flush each line ("python -u",
+delay. When their output is not a terminal, as under cron, many programs buffer it and
+therefore appear silent while they are working. Make them flush each line ("python -u",
 "stdbuf -oL", "grep --line-buffered"), or print progress on standard error.
 
 Holding a lock without a command:
@@ -191,7 +192,7 @@ that none of the arguments is a command.
 Exit codes:
 
   any   COMMAND's own exit code, or 128+n if it was killed by signal n
-  123   the lock was lost, or given up at a limit, before COMMAND exited
+  123   the lock was lost, or a time limit was exceeded, before COMMAND exited
   124   someone else holds the lock (--wait, --try); -E changes this code
   125   fencelock failed or was used incorrectly
   126   COMMAND cannot be executed
@@ -201,6 +202,6 @@ const lockExample = `  fencelock lock nightly-report -- ./report.sh
   fencelock lock --max-silence 5m mirror -- rsync -av src/ dst/
   fencelock lock accounts/1 accounts/2 -- ./transfer.sh
   fencelock lock --any phones/1 phones/2 -- sh -c './test.sh "$FENCELOCK_LOCK"'
-  fencelock lock --shared catalogue -- ./export.sh
+  fencelock lock --shared catalog -- ./export.sh
   fencelock lock --limit 3 uploads -- ./upload.sh
   fencelock lock acct -- sh -c 'fencelock kv put acct balance 10'`

@@ -50,16 +50,17 @@ STATE is one of:
 
   held      an exclusive lock
   shared    a shared lock
-  permit    a permit of a semaphore
+  permit    a semaphore permit
   leader    the leader of an election; its waiters are on standby
   worker    a worker in a group that shares partitions
-  STUCK     others are waiting, and either the holder has stopped renewing its
-            session or the listed locks are in a deadlock
+  STUCK     others are waiting, and the holder has stopped renewing its session,
+            never expires, or is in a deadlock with other listed locks
 
-The longest wait, and the reason for each STUCK, are shown below the list. A holder that
-hangs but keeps renewing is not marked STUCK, so check any wait that seems too long.
+Below the list, the command shows the longest wait and explains why each STUCK lock is
+stuck. A holder that hangs but keeps renewing is not marked STUCK, so check any wait that
+seems too long.
 
-CLAIMED is when the holder asked for the lock. TTL LEFT is the time until its session
+CLAIMED is when the holder requested the lock. TTL LEFT is the time until its session
 expires, unless it is renewed. Use "-o json" to list the waiters too, and "fencelock
 inspect NAME" for the details of one lock.`,
 		Args: app.Args(0, 1, "at most PREFIX"),

@@ -234,14 +234,16 @@ const onceHelp = `Run a scheduled command on only one of the hosts that start it
 
 Put the same line in the crontab of every host. Each host computes the same tick, which is
 the time for which the run is scheduled. One host runs COMMAND under the lock NAME and
-records the outcome. The other hosts wait for it, and then skip the tick. "fencelock jobs"
-shows the last run of each job, and "fencelock history NAME" shows earlier runs.
+records the outcome. The other hosts wait for that run to finish and then skip the tick.
+"fencelock jobs" shows the last run of each job, and "fencelock history NAME" shows earlier
+runs.
 
 Choosing the tick:
 
 With --every 1h, the tick is the current time, rounded down to the hour. A host that starts
-up to 5 s early (and at most half a period) gets the upcoming tick. The period must not be
-longer than the time between two runs, and all hosts must start within the same period.
+slightly early gets the upcoming tick, as long as it is early by no more than 5 s or half a
+period, whichever is less. The period must not be longer than the time between two runs,
+and all hosts must start within the same period.
 
 For a daily, weekly or monthly job, use --every day, which makes the tick the most recent
 midnight. To set the tick yourself, use --tick. It can be at most an hour in the future.
@@ -250,19 +252,20 @@ Time zones:
 
 Periods are counted in UTC, unless you pass the schedule's time zone with --zone. A period
 of 24h, or one that divides 24h evenly, such as 5m or 12h, follows that zone's clock across
-daylight saving changes, as cron does. Other periods are counted from 1970, and only in UTC.
+daylight saving changes, as cron does. Other periods are counted from the Unix epoch and
+work only in UTC.
 
-"day" means 24h in this machine's time zone by default, so pass --zone if the hosts are in
-different zones.
+By default, "day" means 24h in this machine's time zone. If the hosts are in different
+zones, pass --zone.
 
-If this machine's time zone changes its UTC offset within a year, a period longer than 1h
-requires --zone, because a run could otherwise be lost. Pass the schedule's zone, or UTC if
-the job starts at fixed intervals.
+If this machine's time zone changes its UTC offset within a year, as with daylight saving
+time, a period longer than 1h requires --zone, because a run could otherwise be lost. Pass
+the schedule's zone, or UTC if the job starts at fixed intervals.
 
 Success and failure:
 
-A run succeeds if COMMAND exits with 0. After a success is recorded, that tick never starts
-again. A tick also never starts after a later tick has started.
+A run succeeds if COMMAND exits with 0. After a success is recorded, the job never runs
+again for that tick. Nor does it start for an earlier tick after a later one has started.
 
 If COMMAND fails, or its host crashes before the success is recorded, the next host retries
 the same tick. With --at-most-once there is no retry, unless COMMAND could not be started.
@@ -271,8 +274,9 @@ If the lock stays held or the cluster stays unavailable for a whole period (an h
 --tick), the tick expires and fencelock exits with an error. --wait changes this timeout.
 
 If the cluster is unavailable when COMMAND exits, fencelock reports that it cannot record
-the outcome, and keeps retrying for as long as it holds the lock. If the store is full,
-fencelock waits to record a success until there is space or it receives a signal.
+the outcome and keeps retrying for as long as it holds the lock. If the store is full,
+fencelock keeps trying to record a successful run until space is available or it receives a
+signal.
 
 Signals and pauses:
 
@@ -286,9 +290,10 @@ A run that reaches --max-silence or --max-duration before COMMAND exits never co
 success. Under cron, many programs buffer their output, and --max-silence sees only the
 output that they flush.
 
-A host that is paused for longer than --ttl can overlap with the next one, because COMMAND
-keeps running after the pause until fencelock notices the loss. Only a fence can stop its
-writes, so pass FENCELOCK_SEQUENCER to whatever COMMAND writes to.
+If a host is paused for longer than --ttl, its run can overlap with the next host's,
+because COMMAND resumes after the pause and keeps running until fencelock notices that the
+lock is lost. Since only a fence can stop COMMAND's writes, pass FENCELOCK_SEQUENCER to
+whatever COMMAND writes to.
 
 Environment and output:
 
@@ -304,8 +309,8 @@ Exit codes:
   0     the tick succeeded, on this host or another
   any   COMMAND's own exit code if it failed on this host, or 128+n if it was killed by signal n
   121   skipped: a later tick has started, and this one may never have run
-  122   skipped: the tick failed or was interrupted, and may run at most once
-  123   the lock was lost or reached a limit before the outcome was recorded
+  122   skipped: the tick failed or was interrupted, and --at-most-once prevents a retry
+  123   the lock was lost, or a time limit was exceeded, before the outcome was recorded
   124   the tick expired, or the lock was held (--try); -E changes this code
   125   fencelock failed, could not reach the cluster in time, or was used incorrectly
   126   COMMAND cannot be executed

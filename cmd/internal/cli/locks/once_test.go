@@ -379,7 +379,7 @@ func TestInspectShowsTheLastRun(t *testing.T) {
 	require.NoError(t, l.Unlock(clitest.Context(t)))
 
 	seen, _ := clitest.OnTerminal(t, c.Endpoint(0), "", []string{"NO_COLOR=1"}, "inspect", "job")
-	for _, want := range []string{"job: free", "failed; the tick is not tried again", monday, `"ann\x1b`, "duration", `"no disk\x1b`} {
+	for _, want := range []string{"job: free", "failed; the tick will not be retried", monday, `"ann\x1b`, "duration", `"no disk\x1b`} {
 		if !strings.Contains(seen, want) {
 			t.Errorf("on the screen %q, want it to contain %q", seen, want)
 		}

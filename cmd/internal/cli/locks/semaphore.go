@@ -32,8 +32,9 @@ func NewSemaphoreCommand(a *app.App) *cobra.Command {
 		Long: `Show who holds a semaphore's permits and who is waiting for one. The first client to use
 a semaphore sets its limit, either with "fencelock lock --limit N NAME" or from Go.
 
---limit changes the limit for everyone. Lowering the limit does not revoke any permits, so
-the semaphore can have more holders than the new limit until enough of them release theirs.`,
+--limit changes the limit for everyone. Because lowering the limit does not revoke any
+permits, the semaphore can exceed the new limit until enough holders have released their
+permits.`,
 		Example: `  fencelock semaphore uploads
   fencelock semaphore uploads --limit 5`,
 		Args: app.Args(1, 1, "NAME"),

@@ -24,14 +24,14 @@ func NewWatchCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "watch [PREFIX]",
 		Short: "Follow the history: show events as they happen",
-		Long: `Show events as they happen, until interrupted. By default the command follows all
-locks and semaphores. With PREFIX, it follows those whose names begin with PREFIX.
-See "fencelock history --help" for the kinds of events. If the cluster has users,
-a line also names the user who acquired, released or broke the lock.
+		Long: `Show events as they happen, until interrupted. By default, the command follows all locks
+and semaphores. With PREFIX, it follows those whose names begin with PREFIX. See "fencelock
+history --help" for the kinds of events. If the cluster has users, a line also names the
+user who acquired, released or broke the lock.
 
 If a member fails, the command switches to another one. If the whole cluster is
-unavailable, it keeps retrying. A "gap" line means that events may be missing.
-Plain etcd keeps no history, so this command does not work with it.
+unavailable, it keeps retrying. A "gap" line means that events may be missing. This command
+does not work with plain etcd, which keeps no history.
 
 With "-o json", each event is printed as one object per line.`,
 		Args: app.Args(0, 1, "at most PREFIX"),

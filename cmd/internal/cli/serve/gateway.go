@@ -21,11 +21,12 @@ func NewGatewayCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "gateway",
 		Short: "Serve the HTTP API and the console for a remote cluster",
-		Long: `Serve the HTTP API and the console for a remote cluster or a plain etcd cluster, until
-SIGINT or SIGTERM. fencelock's own members already serve both, by default at 127.0.0.1:2382.
+		Long: `Serve the HTTP API and the console for a remote cluster or a plain etcd cluster, until the
+command receives SIGINT or SIGTERM. Every fencelock member already serves the API and the
+console, by default at 127.0.0.1:2382.
 
-The gateway has no user of its own, so each caller logs in with its own credentials. To
-serve over TLS, pass --client-cert and --client-key.`,
+The gateway has no credentials of its own. Each caller logs in separately. To serve over
+TLS, pass --client-cert and --client-key.`,
 		Example: `  fencelock gateway --endpoints a.example:2379,b.example:2379 --listen-http 127.0.0.1:8080`,
 		Args:    app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {

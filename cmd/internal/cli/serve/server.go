@@ -38,15 +38,15 @@ own address in the list. If it cannot, pass that address as --name.
   fencelock server --peers a.example:2380,b.example:2380,c.example:2380
 
 On the first start, each member waits up to a minute for the others (--start-timeout). To
-restart a member, run the same command again. The log shows whether the member is starting
-a new, empty cluster, starting a restored cluster, or restarting. If a member has lost its
-data, replace it with "fencelock member replace".
+restart a member, run the same command again. The member logs whether it is starting a new,
+empty cluster, starting a restored cluster, or restarting. If a member has lost its data,
+replace it with "fencelock member replace".
 
 To use TLS on all ports, set --tls-dir to the directory that "fencelock cert create" wrote.
 Clients then need a certificate, unless you add --client-cert-auth=false.
 ` + joinHelp + `
-The log goes to standard error, and so do the lines "ready name=NAME client=URL
-console=URL" and "stopped name=NAME".`,
+The member logs to standard error. It also prints "ready name=NAME client=URL console=URL"
+there when it is ready, and "stopped name=NAME" when it has stopped.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
 			direct := a.QueueStderr()

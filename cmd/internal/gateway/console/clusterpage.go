@@ -79,16 +79,16 @@ func problems(s *snapshot) []problem {
 	}
 	if corrupt := alarmed(s.members, etcdserverpb.AlarmType_CORRUPT); len(corrupt) > 0 && !s.outage {
 		list = append(list, problem{
-			Summary: "The data of " + strings.Join(corrupt, ", ") + " differs from the other members’",
+			Summary: "The data on " + strings.Join(corrupt, ", ") + " differs from the other members’",
 			Impact:  "Until this is fixed, no lock can be acquired.",
-			Steps:   []step{{"Start all members, and replace any that stops or is named here.", "fencelock member replace --help"}},
+			Steps:   []step{{"Start all members. Replace any member that then stops or is named here.", "fencelock member replace --help"}},
 		})
 	}
 	full := len(alarmed(s.members, etcdserverpb.AlarmType_NOSPACE)) > 0
 	if full {
 		list = append(list, problem{
 			Summary: "The store is full: no lock can be acquired",
-			Impact:  "No record can be written either. Holders can still renew and release their locks.",
+			Impact:  "Records cannot be written either. Holders can still renew and release their locks.",
 			Steps: []step{{
 				"Purge what you no longer need, or give the members a larger --quota. Then run fencelock alarm clear.",
 				"fencelock store usage",
@@ -106,7 +106,7 @@ func problems(s *snapshot) []problem {
 				expires = " expired on "
 			}
 			list = append(list, problem{
-				Summary: "The certificate of " + m.Name + expires + m.Expires.Format("2 January"),
+				Summary: m.Name + "’s certificate" + expires + m.Expires.Format("2 January"),
 				Impact:  "Clients cannot connect to a member whose certificate has expired.",
 				Steps:   []step{{"Replace the certificate. The member reloads it automatically.", "fencelock cert create --help"}},
 			})
@@ -117,7 +117,7 @@ func problems(s *snapshot) []problem {
 	}
 	if len(nearlyFull) > 0 && !full {
 		list = append(list, problem{
-			Summary: "The store of " + strings.Join(nearlyFull, ", ") + " is nearly full",
+			Summary: "The store on " + strings.Join(nearlyFull, ", ") + " is nearly full",
 			Impact:  "While a store is full, no lock can be acquired.",
 			Steps: []step{{
 				"Purge what you no longer need and run fencelock alarm clear, or give the members a larger --quota.",
@@ -161,33 +161,33 @@ func outageProblem(members []member) problem {
 	}
 	const stopped = "No lock can be acquired, renewed or released. Running clients treat their locks as lost when their TTL runs out."
 	restore := step{
-		"Only if a majority has lost its disks permanently: stop the other members, and restore the latest snapshot on all hosts. " +
-			"Members cannot be replaced without a quorum.",
+		"As a last resort, and only if a majority of the members have permanently lost their disks, " +
+			"stop the others and restore the latest snapshot on all hosts. Members cannot be replaced without a quorum.",
 		"fencelock snapshot restore --help",
 	}
 	switch {
 	case up == 0:
 		return problem{
-			Summary: "No member answers",
+			Summary: "No member is responding",
 			Impact:  "Either all members are down, or this console is cut off from them.",
-			Steps:   []step{{"Check from another host. Start the members that are down, with their usual commands.", "fencelock status"}},
+			Steps:   []step{{"Check from another host. If members are down, start them with their usual commands.", "fencelock status"}},
 		}
 	case slices.ContainsFunc(members, func(m member) bool { return m.LeaderID != 0 }):
 		return problem{
 			Summary: "This console cannot read the locks",
 			Impact: "A member still reports a leader, so other clients may be unaffected. " +
-				"The quorum may also have just been lost, or the member that this console uses may be overloaded or disconnected.",
-			Steps: []step{{"Check all members, or open the console of another member.", "fencelock status"}},
+				"It is also possible that the quorum was just lost, or that this console’s member is overloaded or disconnected.",
+			Steps: []step{{"Check all members, or open another member’s console.", "fencelock status"}},
 		}
 	case up > all/2 && slices.ContainsFunc(members, func(m member) bool { return m.Up && !m.Reachable }):
 		return problem{
 			Summary: "This console cannot read the locks",
-			Impact:  "Its own member has no leader. Other members accept connections, but whether they have a quorum is not known.",
-			Steps:   []step{{"Check all members, or open the console of another member.", "fencelock status"}},
+			Impact:  "This console’s member has no leader. Other members accept connections, but they may or may not have a quorum.",
+			Steps:   []step{{"Check all members, or open another member’s console.", "fencelock status"}},
 		}
 	case up <= all/2 && all-up-down > all/2:
 		return problem{
-			Summary: fmt.Sprintf("No quorum here: %d of %d members %s, and %d are needed", up, all, answer(up), all/2+1),
+			Summary: fmt.Sprintf("No quorum here: %d of %d members %s, and %d are needed", up, all, responding(up), all/2+1),
 			Impact: "If the others are down, no lock can be acquired, renewed or released. " +
 				"They may also be running with a quorum of their own, out of this console’s reach.",
 			Steps: []step{
@@ -197,7 +197,7 @@ func outageProblem(members []member) problem {
 		}
 	case up <= all/2:
 		return problem{
-			Summary: fmt.Sprintf("No quorum: %d of %d members %s, and %d are needed", up, all, answer(up), all/2+1),
+			Summary: fmt.Sprintf("No quorum: %d of %d members %s, and %d are needed", up, all, responding(up), all/2+1),
 			Impact:  stopped,
 			Steps: []step{
 				{"Start " + strings.Join(silent, " and ") + " with the usual commands and data, or repair the network.", ""},
@@ -212,11 +212,11 @@ func outageProblem(members []member) problem {
 	}
 }
 
-func answer(members int) string {
+func responding(members int) string {
 	if members == 1 {
-		return "answers"
+		return "is responding"
 	}
-	return "answer"
+	return "are responding"
 }
 
 // memberProblem describes a member that does not answer or has no leader, while the locks can be read.
@@ -240,7 +240,7 @@ func memberProblem(m member, members []member) problem {
 		}
 	case !m.Down():
 		p.Summary = m.String() + " cannot be reached from here"
-		p.Impact = "Treat it as down until you have checked. It may have crashed or hung, or the network may hide it from this console."
+		p.Impact = "Treat it as down until you have checked. It may have crashed or hung, or a network problem may be hiding it."
 		p.Steps = []step{
 			{"Check it on its own host, and restart it if it is not responding there.", "fencelock status"},
 			{"If it responds at another address, as in a container network, add that address to --endpoints.", ""},

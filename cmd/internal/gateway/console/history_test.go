@@ -183,9 +183,9 @@ func TestHeadlineSaysWhatItCovers(t *testing.T) {
 		none + "in the last hour.":                                     {at: now},
 		none + "in the hour before 14:29:00.":                          {at: earlier},
 		none + "since 14:29:00.":                                       {at: now, Result: history.Result{Gaps: []history.Event{{To: earlier}}}},
-		none + "on record in the last hour, but the record has 1 gap.": {at: now, Result: history.Result{Gaps: []history.Event{{From: earlier}}}},
+		none + "recorded in the last hour, but the history has 1 gap.": {at: now, Result: history.Result{Gaps: []history.Event{{From: earlier}}}},
 		"2 expiries since 14:29:00.":                                   {at: now, Result: history.Result{Since: earlier, Events: expiries, Next: "more"}},
-		"The events of the last hour could not be counted in time.":    {},
+		"Events in the last hour could not be counted in time.":        {},
 	} {
 		var page historyPage
 		page.describePeriod(&read, unusualKinds(), option{Name: "hour"}, now)

@@ -167,7 +167,7 @@ func (p *historyPage) describeMoment(moment *past, q history.Query, now time.Tim
 	case len(moment.Gaps) > 0:
 		p.Headline = "The holders at " + clock(q.Until, now) + " are not known."
 		if n > 0 {
-			p.Subline = "The record has a gap. These were the holders when it began."
+			p.Subline = "The history has a gap. These were the holders when the gap began."
 		}
 	case moment.MoreHolders:
 		p.Headline = at + "there were more than " + thousands(n) + " holders."
@@ -194,7 +194,7 @@ func below(prefix string) string {
 // describePeriod counts the events of some kinds. The headline names the period only if the count covers all of it.
 func (p *historyPage) describePeriod(read *past, kinds []history.Kind, period option, now time.Time) {
 	if !read.known() {
-		p.Headline = "The events of the last " + period.Name + " could not be counted in time."
+		p.Headline = "Events in the last " + period.Name + " could not be counted in time."
 		p.Subline = "Try a shorter period."
 		return
 	}
@@ -208,14 +208,14 @@ func (p *historyPage) describePeriod(read *past, kinds []history.Kind, period op
 	switch {
 	case read.Next != "":
 		covered = "since " + clock(read.Since, now) + until
-		p.Subline = "There are too many to count further back."
+		p.Subline = "There are too many events to count any further back."
 	case len(gaps) > 0 && gaps[0].From.IsZero():
 		covered = "since " + clock(gaps[0].To, now) + until
 		p.Subline = "Nothing is recorded before that."
 		gaps = gaps[1:]
 	}
 	if len(gaps) > 0 {
-		covered = "on record " + covered + ", but the record has " + count(len(gaps), "gap", "gaps")
+		covered = "recorded " + covered + ", but the history has " + count(len(gaps), "gap", "gaps")
 	}
 	p.Headline = summarize(read.Events, kinds) + " " + covered + "."
 }

@@ -76,7 +76,7 @@ func TestLimits(t *testing.T) {
 	}
 	const why = "<q>the holder gave it up after 1s without progress</q>"
 	const limit = "It is configured to give up the lock after 1h0m0s without progress."
-	for _, want := range []string{why, limit, "only it knows when it last made progress"} {
+	for _, want := range []string{why, limit, "Only the holder knows when it last made progress"} {
 		await(t, s, "/lock?name=job", want)
 	}
 	await(t, s, "/history?of=job", why)

@@ -186,7 +186,7 @@ func (m member) Store() string {
 	if m.Quota == 0 {
 		return "unknown"
 	}
-	return fmt.Sprintf("%d of %d MB", m.DBSize>>20+1, m.Quota>>20)
+	return fmt.Sprintf("%d of %d MiB", m.DBSize>>20+1, m.Quota>>20)
 }
 
 // Certificate returns how long the member's certificate remains valid.

@@ -70,13 +70,13 @@ func TestAdviceAboutMembers(t *testing.T) {
 		{false, []member{leader, follower, down}, "is down", true},
 		{false, []member{leader, down, down}, "is down", false},
 		{false, []member{leader, follower, alone}, "has no leader", false},
-		{true, []member{alone, down, down}, "No quorum: 1 of 3 members answers", false},
+		{true, []member{alone, down, down}, "No quorum: 1 of 3 members is responding", false},
 		{true, []member{alone, {}, {}}, "No quorum here", false},
 		{true, []member{alone, alone, down}, "No quorum: the members have no leader", false},
 		{true, []member{leader, follower, down}, "This console cannot read the locks", false},
 		{true, []member{follower, {}, {}}, "This console cannot read the locks", false},
 		{true, []member{alone, {Up: true}, {Up: true}}, "This console cannot read the locks", false},
-		{true, []member{down, down, down}, "No member answers", false},
+		{true, []member{down, down, down}, "No member is responding", false},
 	} {
 		list := problems(&snapshot{outage: c.outage, members: c.members})
 		if !strings.Contains(list[0].Summary, c.summary) || strings.Contains(fmt.Sprint(list), "member replace") != c.replace {

@@ -198,7 +198,7 @@ func (w gzipResponse) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // writeError responds with a page that explains an error.
 func writeError(w http.ResponseWriter, err error) {
-	status, text := http.StatusServiceUnavailable, "The cluster did not respond. It may have lost its quorum, or be unreachable from here."
+	status, text := http.StatusServiceUnavailable, "The cluster did not respond. It may have lost its quorum or be unreachable from here."
 	switch {
 	case errors.Is(err, errMayNotBreak):
 		status, text = http.StatusForbidden, "Your roles do not allow you to break this lock."
@@ -210,7 +210,8 @@ func writeError(w http.ResponseWriter, err error) {
 		status, text = http.StatusUnauthorized, "This cluster requires you to log in."
 		w.Header().Set("WWW-Authenticate", `Basic realm="fencelock"`)
 	case errors.Is(err, rpctypes.ErrNoSpace):
-		status, text = http.StatusInsufficientStorage, "The store is full, so only holders can be broken. The cluster page says what to do."
+		status = http.StatusInsufficientStorage
+		text = "While the store is full, you can remove a holder but not a waiter. See the Cluster page to free space."
 	case errors.Is(err, errNoLock):
 		status, text = http.StatusNotFound, "Choose a lock from the list."
 	}

@@ -30,7 +30,7 @@ function follow() {
 function lost() {
   const live = document.querySelector(".live"), at = live.querySelector("time");
   if (at) {
-    live.textContent = `Not live: the connection is lost. Showing the state as of ${at.textContent}.`;
+    live.textContent = `Not live: the connection was lost. Showing the state as of ${at.textContent}.`;
     live.classList.add("lost");
     document.querySelector("main").classList.add("old");
   }

@@ -50,7 +50,7 @@ func TestUsersWithoutAQuorum(t *testing.T) {
 		{"locks", "/", "h1", "1 lock was held. Its current state is unknown."},
 		{"lock", "/lock?name=orders/1", "h1", "was held"},
 		{"history", "/history", "#events", "payments:1"},
-		{"cluster", "/cluster", "h1", "No quorum: 1 of 3 members answers"},
+		{"cluster", "/cluster", "h1", "No quorum: 1 of 3 members is responding"},
 	} {
 		b.open(as("mara:word") + "/console" + page.path)
 		b.says(page.selector, page.text)
@@ -58,7 +58,7 @@ func TestUsersWithoutAQuorum(t *testing.T) {
 		b.screenshot("no-quorum-user-" + page.name)
 	}
 	for _, login := range []string{"mara:guess", "root:secret"} {
-		if status, page := get(login); status != http.StatusServiceUnavailable || !strings.Contains(page, "password needs a quorum") {
+		if status, page := get(login); status != http.StatusServiceUnavailable || !strings.Contains(page, "password requires a quorum") {
 			t.Errorf("%s: got %d, want 503 and the reason: %s", login, status, page)
 		}
 	}

@@ -159,7 +159,7 @@ func TestNoQuorum(t *testing.T) {
 	s.cluster.Kill(1)
 	s.cluster.Kill(2)
 
-	const fault = "No quorum: 1 of 3 members answers, and 2 are needed."
+	const fault = "No quorum: 1 of 3 members is responding, and 2 are needed."
 	cold := s.serve(true)
 	for _, page := range []struct{ name, path, selector, text string }{
 		{"locks", "", ".locks", "3 of 5 permits"},

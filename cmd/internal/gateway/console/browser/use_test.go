@@ -47,10 +47,10 @@ func TestLeaderFails(t *testing.T) {
 	b.says(".reason", "Losing one more would stop the cluster.")
 	b.until(`document.querySelector("code").textContent.startsWith("fencelock member replace")`)
 	s.cluster.Kill((leader + 1) % 3)
-	b.says("h1", "No quorum: 1 of 3 members answers")
+	b.says("h1", "No quorum: 1 of 3 members is responding")
 	b.lacks("member replace")
 	s.cluster.Kill((leader + 2) % 3)
-	b.says("h1", "No member answers")
+	b.says("h1", "No member is responding")
 	b.says("nav", "0 of 3 up")
 }
 
@@ -88,7 +88,7 @@ func TestTabsAndLostConnections(t *testing.T) {
 	b.until(`document.querySelector("h1").textContent == "1 lock is held. Nobody is waiting."`)
 	require.NoError(t, server.Listener.Close())
 	server.CloseClientConnections()
-	b.until(`document.querySelector(".lost").textContent.startsWith("Not live: the connection is lost. Showing the state as of ")`)
+	b.until(`document.querySelector(".lost").textContent.startsWith("Not live: the connection was lost. Showing the state as of ")`)
 	b.screenshot("lost")
 }
 
@@ -149,7 +149,7 @@ func TestBreakAnyHolder(t *testing.T) {
 	b := newBrowser(t)
 	address := s.serve(true)
 	for _, c := range []struct{ page, fenced string }{
-		{"name=uploads&kind=semaphore", "Nothing: permits have no tokens"},
+		{"name=uploads&kind=semaphore", "Nowhere. Fences cannot check permits"},
 		{"name=prices", "Other fences do not track shared holders"},
 		{"name=deploy/search", "tell ben:2 first"},
 	} {
