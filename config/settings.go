@@ -144,7 +144,7 @@ func tlsSettings(side string, t *cluster.TLS) []setting {
 		{key: "server." + side + "-cert", value: text(&t.CertFile), usage: "PEM file of the certificate presented to " + side + "s"},
 		{key: "server." + side + "-key", value: text(&t.KeyFile), usage: "PEM file of the key for --" + side + "-cert"},
 		{key: "server." + side + "-cacert", value: text(&t.CAFile),
-			usage: "PEM file of the CA that signed the certificates of " + side + "s"},
+			usage: "PEM file of the CA that signed the " + side + "s' certificates"},
 		{key: "server." + side + "-cert-auth", value: boolean(&t.ClientCertAuth), def: "false", usage: certAuth},
 	}
 }

@@ -156,7 +156,7 @@ func TestConsoleWithACertificate(t *testing.T) {
 	servers[1].end(t, syscall.SIGKILL)
 	says("/console/cluster", "No quorum: 1 of 3 members is responding")
 	says("/console", "orders")
-	says("/console/lock?name=ann/orders", "was held by hand")
+	says("/console/lock?name=ann/orders", "was held manually")
 	says("/console/history", "orders")
 	if status, text := request(t, certified(t, ca, "127.0.0.1"), "GET", "https://"+at+"/console"); status == 200 {
 		t.Errorf("a certificate without a user gets the page: %s", text)

@@ -117,7 +117,7 @@ func notifySignals() chan os.Signal {
 
 const lockHelp = `Run a command while holding a lock.
 
-fencelock waits for the lock, runs COMMAND, releases the lock, and exits with COMMAND's
+This command waits for the lock, runs COMMAND, releases the lock, and exits with COMMAND's
 exit code. COMMAND uses fencelock's standard input, output, error and terminal. Signals
 sent to fencelock are forwarded to COMMAND. For a cron job that starts on every host but
 should run on only one, use "fencelock once" instead.
