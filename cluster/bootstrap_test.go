@@ -120,7 +120,7 @@ func TestWipedMemberStartsFirst(t *testing.T) {
 	}
 	began := time.Now()
 	err := refused(t, t.Context(), configs[0])
-	wants(t, "wiped, started after the others", err, cluster.ErrReplace, "runs etcd cluster", "member replace")
+	wants(t, "wiped, started after the others", err, cluster.ErrReplace, "runs etcd cluster", "member replace http://")
 	if took := time.Since(began); took > 2*atOnce {
 		t.Errorf("refused after %v", took)
 	}

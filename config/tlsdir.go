@@ -15,6 +15,10 @@ func (c Client) withTLSDir() (Client, error) {
 	if err != nil {
 		return c, fmt.Errorf("--tls-dir: %w", err)
 	}
+	if c.TLSDir != "" && c.Cert == "" && login.User != "" && login.Password == "" {
+		return c, fmt.Errorf("user %q: no password, and no certificate (%[1]s.pem and %[1]s.key) in %s; "+
+			`create one with "fencelock cert create --client %[1]s", or set %[3]sCLIENT_PASSWORD`, c.User, c.TLSDir, prefix)
+	}
 	c.CACert, c.Cert, c.Key, c.User = login.CA, login.Cert, login.Key, login.User
 	return c, nil
 }

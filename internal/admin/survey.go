@@ -76,6 +76,9 @@ func (c *Client) Survey(ctx context.Context, list List) []State {
 			for i, known := range states {
 				if !known.Reachable && slices.Contains(known.Clients, s.Endpoint) {
 					states[i].Err = s.Err
+					if s.Down() { // the address is the member's own, so --endpoints is not at fault
+						states[i].Err = fmt.Errorf("%w: nothing is listening at %s; start the member", syscall.ECONNREFUSED, hostOf(s.Endpoint))
+					}
 				}
 			}
 			continue
@@ -166,7 +169,8 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 		return status, err
 	}
 	if quorumErr != nil && ctx.Err() == nil && !refused(quorumErr) {
-		return status, fmt.Errorf("no quorum: %w for %v; are a majority of the members running, and can they reach each other?",
+		return status, fmt.Errorf("no quorum: %w (gave up after %v); "+
+			"are a majority of the members running, and can they reach each other?",
 			fencing.ErrUnavailable, c.timeout)
 	}
 	return status, quorumErr

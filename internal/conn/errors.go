@@ -162,10 +162,8 @@ func Refused(op string, err error) error {
 		return fmt.Errorf("%s: this cluster has users (%w): give a user name and password, "+
 			"in a shell with --user, or a client certificate", op, err)
 	case errors.Is(err, rpctypes.ErrPermissionDenied):
-		return fmt.Errorf("%s: permission denied (%w): this user has no rights here, or is read-only and may not take, break or write; "+
-			"unless the lock has moved to another cluster, "+
-			"grant this user read and write on its keys, under lock/, fence/, kv/ and semaphore/ in the namespace, "+
-			"as \"fencelock auth grant USER --prefix PREFIX/\" does", op, err)
+		return fmt.Errorf("%s: permission denied (%w): this user is read-only or has no rights here; "+
+			`unless the lock has moved to another cluster, root can run "fencelock auth grant USER --prefix PREFIX/"`, op, err)
 	}
 	return fmt.Errorf("%s: %w", op, err)
 }

@@ -27,11 +27,15 @@ var (
 	ErrDisagree = errors.New("the members do not agree")
 )
 
-// replaceAdvice is the end of all ErrReplace errors.
-const replaceAdvice = "if its disk was lost, run `fencelock member replace` against the running members"
+// replaceAdvice returns the end of all ErrReplace errors. It identifies this member by a peer URL,
+// because the cluster may know it by another name.
+func replaceAdvice(self Answer) string {
+	address, _, _ := strings.Cut(self.Member, ",")
+	return "if this member's disk was lost, run `fencelock member replace " + address + "` against the running members"
+}
 
 func lostData(self Answer) error {
-	return fmt.Errorf("%w: member %s has run in it before, and its data is gone; %s", ErrReplace, self.Member, replaceAdvice)
+	return fmt.Errorf("%w: member %s has run in it before, and its data is gone; %s", ErrReplace, self.Member, replaceAdvice(self))
 }
 
 // hasRun returns an error if etcd is running, or has run, at a peer.
@@ -43,16 +47,17 @@ func hasRun(self Answer, heard map[string]Heard) error {
 			return fmt.Errorf("%w: it holds a restored snapshot, and %s has already run; "+
 				"if that is the old cluster, stop all its members and move their directories away before you restore; "+
 				"if it is the restored one, empty this directory, and %s",
-				ErrReplace, member, replaceAdvice)
+				ErrReplace, member, replaceAdvice(self))
 		case h.Cluster != "" && self.Decision != nil:
-			return fmt.Errorf("%w: %s runs in cluster %s, and this directory belongs to another; %s", ErrReplace, member, h.Cluster, replaceAdvice)
+			return fmt.Errorf("%w: %s runs in cluster %s, and this directory belongs to another; %s",
+				ErrReplace, member, h.Cluster, replaceAdvice(self))
 		case h.Cluster != "":
 			return fmt.Errorf("%w: %s runs etcd cluster %s, and this directory is empty; %s; "+
 				"if that member is not part of your cluster, correct --peers",
-				ErrReplace, member, h.Cluster, replaceAdvice)
+				ErrReplace, member, h.Cluster, replaceAdvice(self))
 		case ran:
 			return fmt.Errorf("%w: %s ran once and has lost its data, and this directory is empty; start the members that have data, then %s",
-				ErrReplace, member, replaceAdvice)
+				ErrReplace, member, replaceAdvice(self))
 		}
 	}
 	return nil

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
@@ -132,7 +131,7 @@ func describeCerts(files []certs.Made, dir string, peers []string) certFiles {
 // prefix. They use root's certificate, so nobody can turn authentication on without having it.
 func authCommands(clients []string, dir string) (commands []string) {
 	asRoot := " --tls-dir " + shellWord(dir) + " --user root"
-	if !slices.Contains(clients, admin.Root) {
+	if _, found, _ := certs.FindClient(dir, admin.Root); found != admin.Root {
 		commands = append(commands, "fencelock cert create --tls-dir "+shellWord(dir)+" --client root")
 	}
 	commands = append(commands, "fencelock auth user add root --no-password"+asRoot)

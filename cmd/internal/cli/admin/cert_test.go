@@ -84,3 +84,15 @@ func TestCertCreateNamesTheNextStep(t *testing.T) {
 		}
 	}
 }
+
+// A user that is added later is told about its own missing certificate, and not about root's, which exists.
+func TestCertificateForAnotherUser(t *testing.T) {
+	dir, c := t.TempDir(), clitest.Caller{}
+	c.Run("cert", "create", "--tls-dir", dir, "--client", "root").Want(t, app.ExitOK)
+	if r := c.Run("status", "--tls-dir", dir, "--user", "oncall"); !strings.Contains(r.Stderr, "(oncall.pem and oncall.key) in "+dir) {
+		t.Errorf("got %+v, want it to name the missing certificate", r)
+	}
+	if out := c.Run("cert", "create", "--tls-dir", dir, "--client", "oncall").Want(t, app.ExitOK).Stdout; strings.Contains(out, "--client root") {
+		t.Errorf("printed %q, want no advice to create root's certificate", out)
+	}
+}

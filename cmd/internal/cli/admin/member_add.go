@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -16,6 +17,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/admin"
 )
 
@@ -227,9 +229,14 @@ func (op operator) removeReplaced(ctx context.Context, list admin.List, old admi
 	if err := op.Confirm(ctx, o.yes, question); err != nil {
 		return err
 	}
-	op.report(fmt.Sprintf("removing %s; if this is interrupted, finish it with: fencelock member replace %s --peer %s",
-		old, output.Visible(old.Name), strings.Join(peers, ",")))
+	resume := fmt.Sprintf("fencelock member replace %s --peer %s", output.Visible(old.Name), strings.Join(peers, ","))
 	_, err := op.cluster.Remove(ctx, old.ID)
+	switch {
+	case err == nil:
+		op.report(fmt.Sprintf("removed %s; if this is interrupted, finish it with: %s", old, resume))
+	case errors.Is(err, fencing.ErrUncertain), ctx.Err() != nil:
+		return fmt.Errorf("%w; to finish the replacement, run: %s", err, resume)
+	}
 	return err
 }
 

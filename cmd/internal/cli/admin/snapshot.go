@@ -329,8 +329,8 @@ func (r restored) Table(w io.Writer) {
 	fmt.Fprintf(w, "Restored revision %d from %s into %s.\n", r.Snapshot.Revision, r.Snapshot.Path, r.DataDir)
 	fmt.Fprintf(w, "Dropped %s of locks and leases, and closed %s. Every new token will be above %d.\n\n",
 		output.Count(r.Dropped, "key"), output.Count(r.Fences, "fence"), r.Floor)
-	fmt.Fprintf(w, "Run this on every other host of the new cluster, with that host's copy of the snapshot\n"+
-		"and its member's data directory:\n\n  %s\n\n", r.Others)
+	fmt.Fprintf(w, "If any hosts of the new cluster have not been restored yet, run this on each of them,\n"+
+		"with that host's copy of the snapshot and its member's data directory:\n\n  %s\n\n", r.Others)
 	fmt.Fprint(w, "If the member runs as another user, make that user the owner of the directory (chown -R).\n"+
 		"Then start all members as usual.\n")
 }

@@ -62,7 +62,7 @@ func TestStatus(t *testing.T) {
 	cluster.Kill(0)
 	cluster.Leader(clitest.Context(t))
 	out = patient.Run("status").Want(t, app.ExitOK).Stdout
-	if strings.Count(out, "connection refused") != 2 {
+	if strings.Count(out, "connection refused") != 2 || strings.Count(out, "check --endpoints") != 1 {
 		t.Errorf("table %q, want the dead member and the dead endpoint explained once each", out)
 	}
 	if !strings.Contains(out, "one more would stop the cluster") || !strings.Contains(out, "unknown") {

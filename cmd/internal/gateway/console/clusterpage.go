@@ -18,7 +18,6 @@ type clusterPage struct {
 	Members           []member
 	Surveyed          string // when the members were queried
 	Tolerance         string // how many more of them may fail; "" in an outage
-	Unasked           bool   // some have only accepted a connection
 }
 
 // problem is something that is wrong, and how to fix it.
@@ -36,9 +35,8 @@ func newClusterPage(_ *viewer, s *snapshot, f *frame) error {
 	f.Title = "Cluster"
 	f.Page = p
 
-	p.Unasked = slices.ContainsFunc(s.members, func(m member) bool { return m.Up && !m.Reachable })
 	if !s.outage && len(s.members) > 0 {
-		p.Tolerance = countVoters(s.members).Tolerance()
+		p.Tolerance = tolerance(s.members)
 	}
 	p.Headline = "The cluster has a quorum."
 	switch {
@@ -49,8 +47,24 @@ func newClusterPage(_ *viewer, s *snapshot, f *frame) error {
 		}
 	case len(p.Members) == 0:
 		p.Subline = "The members could not be queried. Try fencelock status."
+	case slices.ContainsFunc(s.members, member.unasked):
+		p.Subline = "The state of the other members is not known."
 	}
 	return nil
+}
+
+// tolerance says how many more members the cluster can lose, or why that is not known.
+func tolerance(members []member) string {
+	v := countVoters(members)
+	if !slices.ContainsFunc(members, member.unasked) {
+		return v.Tolerance()
+	}
+	const unknown = "Because you logged in with a certificate, this console cannot ask the other members for their state or version. " +
+		"A member that accepts connections may still be hung. Run fencelock status to check them."
+	if v.Available <= v.All/2+1 { // even if all that accept connections are healthy
+		return "Assume that losing one more member would stop the cluster. " + unknown
+	}
+	return unknown
 }
 
 // countVoters counts the voting members by what is known about them.
@@ -179,7 +193,7 @@ func outageProblem(members []member) problem {
 				"It is also possible that the quorum was just lost, or that this console’s member is overloaded or disconnected.",
 			Steps: []step{{"Check all members, or open another member’s console.", "fencelock status"}},
 		}
-	case up > all/2 && slices.ContainsFunc(members, func(m member) bool { return m.Up && !m.Reachable }):
+	case up > all/2 && slices.ContainsFunc(members, member.unasked):
 		return problem{
 			Summary: "This console cannot read the locks",
 			Impact:  "This console’s member has no leader. Other members accept connections, but they may or may not have a quorum.",
@@ -235,7 +249,8 @@ func memberProblem(m member, members []member) problem {
 		p.Summary = "The new member at " + strings.Join(m.Peers, ",") + " has not joined yet"
 		p.Impact = "It was added to the cluster, but either it has not been started or it cannot reach the other members."
 		p.Steps = []step{
-			{"Start it on its own host, with an empty data directory and the command that was printed when it was added.", ""},
+			{"Start it with an empty data directory. If it replaces a member at the same address, start it as usual, " +
+				"for example by restarting its systemd unit. Otherwise, use the command that was printed when it was added.", ""},
 			{"If you no longer want it, remove it.", "fencelock member remove " + m.Hex()},
 		}
 	case !m.Down():

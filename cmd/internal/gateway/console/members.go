@@ -156,6 +156,9 @@ func voters(members []member) (all, up int) {
 	return all, up
 }
 
+// unasked reports whether the member has only accepted a connection, which a hung member does too.
+func (m member) unasked() bool { return m.Up && !m.Reachable }
+
 // leaderless reports whether the member has said that it knows no leader.
 func (m member) leaderless() bool { return m.Reachable && m.LeaderID == 0 }
 
@@ -177,6 +180,8 @@ func (m member) Role() string {
 		return "Learner"
 	case m.Leader:
 		return "Leader"
+	case m.unasked():
+		return "Unknown"
 	}
 	return "Follower"
 }

@@ -17,21 +17,31 @@ import (
 )
 
 // The credentials of a viewer with a certificate stay with the member that has made them. The
-// console still knows which members are up, and which one leads.
+// console still knows which member leads, but does not count the others as available.
 func TestSurveyWithACertificate(t *testing.T) {
 	c := clustertest.Start(t, 3)
 	follower := (c.Leader(t.Context()) + 1) % 3
 	s := newConsole(t, client.Config{Endpoints: []string{c.Endpoint(follower)}})
 	ctx := hooks.Of(c.Members[follower]).OnBehalf(t.Context(), &x509.Certificate{})
 	roles := map[string]int{}
-	for i, m := range survey(ctx, s.admin) {
+	members := survey(ctx, s.admin)
+	for i, m := range members {
 		roles[m.Role()]++
 		if m.Reachable != (i == follower) {
 			t.Errorf("%s was asked: %v, want only m%d", m.Name, m.Reachable, follower)
 		}
 	}
-	if roles["Leader"] != 1 || roles["Follower"] != 2 {
-		t.Errorf("got %v, want a leader and two followers", roles)
+	if roles["Leader"] != 1 || roles["Follower"] != 1 || roles["Unknown"] != 1 {
+		t.Errorf("got %v, want a leader, a follower and a member whose role is unknown", roles)
+	}
+	var f frame
+	require.NoError(t, newClusterPage(nil, &snapshot{members: members}, &f))
+	if p := f.Page.(*clusterPage); !strings.Contains(p.Subline, "not known") || strings.Contains(p.Tolerance, "losing") {
+		t.Errorf("got %q and %q, want that the others' state is not known", p.Subline, p.Tolerance)
+	}
+	members[(follower+1)%3].Up = false
+	if got := tolerance(members); !strings.Contains(got, "losing one more member would stop") {
+		t.Errorf("with one member down: got %q, want a warning", got)
 	}
 }
 
