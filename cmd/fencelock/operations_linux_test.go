@@ -91,6 +91,7 @@ func runSecureCluster(t *testing.T, page *docpage.Page) {
 	s.serve(certificates[1], "a", "b", "c")
 	s.shell("a", page.Blocks(t, "Users", 1)[0])
 	s.shell("a", "! fencelock locks reports/ --user billing", "permission denied")
+	s.shell("a", "fencelock locks reports/ --user oncall")
 
 	s.shell("a", page.Blocks(t, "Renew certificates", 1)[0])
 	for _, host := range []string{"a", "b", "c"} {
@@ -99,6 +100,9 @@ func runSecureCluster(t *testing.T, page *docpage.Page) {
 	s.shell("a", "fencelock lock orders/1 --user billing -- true")
 
 	s.lose("c")
+	if out := s.shell("a", "! fencelock member replace c.example:2380 --yes --user oncall", "role root"); strings.Contains(out, "finish") {
+		t.Errorf("got %s, want no advice to finish a replacement that was refused", out)
+	}
 	if out := s.shell("a", page.Blocks(t, "Replace a dead member", 2)[0]); strings.Contains(out, "fencelock-certs") {
 		t.Errorf("got %s, want none of the operator's paths", out)
 	}

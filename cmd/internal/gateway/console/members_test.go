@@ -3,6 +3,7 @@ package console
 import (
 	"crypto/x509"
 	"fmt"
+	"net/http/httptest"
 	"strings"
 	"syscall"
 	"testing"
@@ -34,7 +35,10 @@ func TestSurveyWithACertificate(t *testing.T) {
 	if roles["Leader"] != 1 || roles["Follower"] != 1 || roles["Unknown"] != 1 {
 		t.Errorf("got %v, want a leader, a follower and a member whose role is unknown", roles)
 	}
-	var f frame
+	f := newFrame(httptest.NewRequest("GET", Path, nil), &snapshot{members: members})
+	if f.Up != 1 || f.Unasked != 2 || f.Down {
+		t.Errorf("got %+v, want one member up and two unknown", f)
+	}
 	require.NoError(t, newClusterPage(nil, &snapshot{members: members}, &f))
 	if p := f.Page.(*clusterPage); !strings.Contains(p.Subline, "not known") || strings.Contains(p.Tolerance, "losing") {
 		t.Errorf("got %q and %q, want that the others' state is not known", p.Subline, p.Tolerance)

@@ -48,6 +48,8 @@ type frame struct {
 	Full     bool   // the NOSPACE alarm is active
 	Stuck    int    // the number of stuck locks
 	Up, All  int    // the numbers of members; 0 if unknown
+	Unasked  int    // the number of members that have only accepted a connection
+	Down     bool   // some member has not even done that
 	Page     any
 }
 
@@ -155,8 +157,13 @@ func newFrame(r *http.Request, s *snapshot) frame {
 		f.Unread = s.read.IsZero()
 	}
 	for _, m := range s.members {
-		if m.Up {
+		switch {
+		case m.unasked():
+			f.Unasked++
+		case m.Up:
 			f.Up++
+		default:
+			f.Down = true
 		}
 	}
 	return f
