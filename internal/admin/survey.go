@@ -77,7 +77,8 @@ func (c *Client) Survey(ctx context.Context, list List) []State {
 				if !known.Reachable && slices.Contains(known.Clients, s.Endpoint) {
 					states[i].Err = s.Err
 					if s.Down() { // the address is the member's own, so --endpoints is not at fault
-						states[i].Err = fmt.Errorf("%w: nothing is listening at %s; start the member", syscall.ECONNREFUSED, hostOf(s.Endpoint))
+						states[i].Err = fmt.Errorf("%w: nothing is listening at %s; start the member",
+							syscall.ECONNREFUSED, hostOf(s.Endpoint))
 					}
 				}
 			}

@@ -92,7 +92,8 @@ func TestCertificateForAnotherUser(t *testing.T) {
 	if r := c.Run("status", "--tls-dir", dir, "--user", "oncall"); !strings.Contains(r.Stderr, "(oncall.pem and oncall.key) in "+dir) {
 		t.Errorf("got %+v, want it to name the missing certificate", r)
 	}
-	if out := c.Run("cert", "create", "--tls-dir", dir, "--client", "oncall").Want(t, app.ExitOK).Stdout; strings.Contains(out, "--client root") {
+	out := c.Run("cert", "create", "--tls-dir", dir, "--client", "oncall").Want(t, app.ExitOK).Stdout
+	if strings.Contains(out, "--client root") {
 		t.Errorf("printed %q, want no advice to create root's certificate", out)
 	}
 }
