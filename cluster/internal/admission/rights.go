@@ -122,6 +122,9 @@ func (c *controller) checkPermissions(caller *auth.AuthInfo, method string, req 
 	}
 	switch r := req.(type) {
 	case *pb.LeaseGrantRequest:
+		if !c.account(caller.Username).mayWrite { // etcd would let a reader fill the store with leases
+			return auth.ErrPermissionDenied
+		}
 		return c.checkLease(r.ID)
 	case *pb.LeaseRevokeRequest:
 		return c.checkLease(r.ID)

@@ -92,6 +92,27 @@ func TestForbiddenRequestsDoNotReachRaft(t *testing.T) {
 	m.want("ann asks for her roles", err, nil)
 }
 
+// A lease takes space in the store, and is of no use to a user who cannot attach a key to it.
+func TestLeasesNeedAWritePermission(t *testing.T) {
+	m := start(t).withUsers()
+	auth, leases := clientv3.NewAuthFromAuthClient(pb.NewAuthClient(m.conn), nil), pb.NewLeaseClient(m.conn)
+	for _, step := range []struct {
+		access authpb.Permission_Type
+		want   error
+	}{
+		{authpb.Permission_READWRITE, nil},
+		{authpb.Permission_READ, rpctypes.ErrPermissionDenied},
+		{authpb.Permission_WRITE, nil},
+	} {
+		_, err := auth.RoleGrantPermission(m.root, "ann", "ann/", "ann0", clientv3.PermissionType(step.access))
+		require.NoError(t, err)
+		_, err = leases.LeaseGrant(m.ann, &pb.LeaseGrantRequest{TTL: 60})
+		m.want(fmt.Sprintf("a lease for a user with %v access", step.access), err, step.want)
+	}
+	_, err := leases.LeaseGrant(m.root, &pb.LeaseGrantRequest{TTL: 60})
+	m.want("a lease for root, whose role lists no permissions", err, nil)
+}
+
 // A member may be asked before it has applied the login or the grant that allows the request.
 func TestRightsCountAtOnceOnEveryMember(t *testing.T) {
 	c := clustertest.StartConfig(t, clustertest.Config{Edit: func(_ int, cfg *cluster.Config) { cfg.PasswordCost = 4 }})

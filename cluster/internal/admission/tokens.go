@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 
+	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -53,6 +54,7 @@ type account struct {
 	stamp string
 
 	noPassword bool // it was added without one
+	mayWrite   bool // one of its roles has a permission to write some key; the role root needs none
 }
 
 // account returns the current state of a user.
@@ -69,9 +71,16 @@ func (c *controller) account(name string) account {
 		sum := sha256.Sum256(user.Password)
 		found.stamp = hex.EncodeToString(sum[:12])
 		found.noPassword = user.Options.GetNoPassword()
+		found.mayWrite = slices.ContainsFunc(user.Roles, func(role string) bool {
+			return slices.ContainsFunc(tx.UnsafeGetRole(role).GetKeyPermission(), allowsWrites)
+		})
 		c.accounts.Add(name, found)
 	}
 	return found
+}
+
+func allowsWrites(p *authpb.Permission) bool {
+	return p.GetPermType() == authpb.Permission_WRITE || p.GetPermType() == authpb.Permission_READWRITE
 }
 
 // checkPassword returns nil if the password is that of the account. It takes a bcrypt.
