@@ -1,5 +1,5 @@
 // Package audit records administrative actions in the history: changes of users, roles and members,
-// snapshots, and purges.
+// snapshots, alarms, and purges.
 //
 //	request ──▶ etcd ──▶ put keys.AuditKey ──Raft──▶ every member's recorder ──▶ an event of the kind "admin"
 //
@@ -16,12 +16,15 @@
 // The action and its record are two entries in the Raft log. The record comes second, so that it does not
 // report what was refused. It is lost if the member crashes in between, if the store is full, or if there is
 // no quorum. The action is never refused for that reason, since it may be the one that repairs the cluster.
-// The member also writes each action to its own log. Two records come before their actions:
+// The member also writes each action to its own log. Three records come before their actions:
 //
 //   - A member that removes itself cannot write afterwards, so it records the request.
+//   - An alarm stops all writes, so a client's request to raise one is recorded first. Otherwise root could
+//     raise one, act, and clear it without a trace.
 //   - A purge is a series of ordinary deletes, which a member cannot distinguish from others. The command
 //     therefore announces it, and the member checks that the user may delete all that it names. Deletes
-//     by other tools are not recorded.
+//     by other tools are not recorded. Nothing shows that the deletes follow, so the announcements of
+//     users other than root are limited in rate.
 package audit
 
 import (
@@ -35,6 +38,7 @@ import (
 	"go.etcd.io/etcd/server/v3/auth"
 	etcderrors "go.etcd.io/etcd/server/v3/etcdserver/errors"
 	"go.uber.org/zap"
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/cluster/internal/admission"
@@ -46,14 +50,23 @@ import (
 // that follows the removal of a leader.
 const attempts = 4
 
+// Users other than root may together announce purgeBurst purges to a member at once, and then one per purgeInterval.
+const (
+	purgeBurst    = 20
+	purgeInterval = time.Second
+)
+
 // Trail records the actions that one member serves. Its interceptors must come after those of package admission.
 type Trail struct {
 	node     *node.Node
 	election time.Duration
+	purges   *rate.Limiter
 }
 
 // New returns the trail of a node that need not have been started yet, given its election timeout.
-func New(n *node.Node, election time.Duration) *Trail { return &Trail{node: n, election: election} }
+func New(n *node.Node, election time.Duration) *Trail {
+	return &Trail{node: n, election: election, purges: rate.NewLimiter(rate.Every(purgeInterval), purgeBurst)}
+}
 
 // Unary is the interceptor for calls.
 func (t *Trail) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
@@ -75,8 +88,15 @@ func (t *Trail) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, nex
 		t.record(ctx, action, "asked "+t.member(remove.ID)+" to remove itself")
 		return next(ctx, req)
 	}
+	if alarm, ok := req.(*pb.AlarmRequest); ok && alarm.Action == pb.AlarmRequest_ACTIVATE {
+		t.record(ctx, action, detail)
+		return next(ctx, req)
+	}
 
 	resp, err := next(ctx, req)
+	if cleared, ok := resp.(*pb.AlarmResponse); ok && err == nil && len(cleared.Alarms) == 0 { // there was no such alarm
+		return resp, nil
+	}
 	switch {
 	case err == nil:
 		t.record(ctx, action, detail)

@@ -20,6 +20,7 @@ import (
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
@@ -212,6 +213,10 @@ func TestActionsCannotBeForgedOrErased(t *testing.T) {
 	}
 	s.do(core.Of(writer).Etcd().Delete(ctx, keys.AuditKey))
 
+	if _, err := reader.Lock(ctx, "orders/1"); !errors.Is(err, rpctypes.ErrPermissionDenied) || !strings.Contains(err.Error(), "read-only") {
+		t.Errorf("a reader's lock: got %v, want it denied with an explanation", err)
+	}
+
 	// These two are recorded before they take effect.
 	if _, err := adminOf(reader).Purge(ctx, admin.Purge{Space: s.space, Name: "orders/1"}); !errors.Is(err, rpctypes.ErrPermissionDenied) {
 		t.Errorf("a reader's purge: got %v, want it denied", err)
@@ -248,11 +253,69 @@ func TestRemovalIsRecorded(t *testing.T) {
 	}
 }
 
-func TestActionInAFullStoreSucceeds(t *testing.T) {
+// An action succeeds in a full store, but is not recorded. The alarms before and after it show where one may be missing.
+func TestAlarmsAreRecorded(t *testing.T) {
+	s := start(t, 1)
+	etcd, id := core.Of(s.ann).Etcd(), s.Members[0].ID()
+	writer := s.grant("writer", "", "orders/", admin.ReadWrite)
+	raise := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: id, Alarm: pb.AlarmType_NOSPACE}
+	_, err := pb.NewMaintenanceClient(core.Of(writer).Etcd().ActiveConnection()).Alarm(s.ctx, raise)
+	if !errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
+		t.Errorf("an alarm without root: got %v, want it denied", err)
+	}
+	s.do(pb.NewMaintenanceClient(etcd.ActiveConnection()).Alarm(s.ctx, raise))
+	s.do(etcd.RoleAdd(s.ctx, "unrecorded"))
+	for range 2 { // the second request finds no alarm to clear
+		s.do(etcd.AlarmDisarm(s.ctx, &clientv3.AlarmMember{MemberID: id, Alarm: pb.AlarmType_NOSPACE}))
+	}
+	s.do(etcd.AlarmList(s.ctx))
+	s.do(etcd.RoleAdd(s.ctx, "r"))
+
+	member := fmt.Sprintf("the member %q (%x)", s.Members[0].Name(), id)
+	s.wantLast(s.ann,
+		`ann: user-grant-role: granted the role "writer.locks" to the user "writer"`,
+		"ann: alarm-raise: asked to raise the alarm NOSPACE for "+member,
+		"ann: alarm-clear: cleared the alarm NOSPACE for "+member+"; actions may be missing from the time that it was raised",
+		`ann: role-add: added the role "r"`)
+}
+
+func TestLongNamesHideNothingElse(t *testing.T) {
 	s := start(t, 1)
 	etcd := core.Of(s.ann).Etcd()
-	full := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: s.Members[0].ID(), Alarm: pb.AlarmType_NOSPACE}
-	s.do(pb.NewMaintenanceClient(etcd.ActiveConnection()).Alarm(s.ctx, full))
-	s.do(etcd.RoleAdd(s.ctx, "r"))
-	s.wantLast(s.ann, ": auth-enable: turned authentication on")
+	for filler, shown := range map[string]string{
+		" ":      strings.Repeat(" ", 256),
+		`"`:      strings.Repeat(`\"`, 64),
+		"\x00":   strings.Repeat(`\x00`, 51),
+		"\ufffd": strings.Repeat("\ufffd", 42),
+	} {
+		long := strings.Repeat(filler, 1100)
+		s.do(etcd.RoleAdd(s.ctx, long))
+		s.do(etcd.RoleGrantPermission(s.ctx, long, long, long+"z", clientv3.PermissionType(clientv3.PermReadWrite)))
+		s.do(etcd.UserGrantRole(s.ctx, "ann", long))
+		name := func(size int) string { return fmt.Sprintf(`"%s"… (%d bytes)`, shown, size) }
+		s.wantLast(s.ann,
+			fmt.Sprintf("ann: role-grant-permission: granted the role %[1]s readwrite access to the keys from %[1]s to %[2]s",
+				name(len(long)), name(len(long)+1)),
+			fmt.Sprintf(`ann: user-grant-role: granted the role %s to the user "ann"`, name(len(long))))
+	}
+}
+
+func TestPurgesAreLimitedExceptForRoot(t *testing.T) {
+	s := start(t, 1)
+	writer := adminOf(s.grant("writer", "", "orders/", admin.ReadWrite))
+	purge := admin.Purge{Space: s.space, Name: "orders/1"}
+	var err error
+	for i := 0; err == nil && i < 500; i++ {
+		_, err = writer.Purge(s.ctx, purge)
+	}
+	if err == nil || !strings.Contains(err.Error(), "try again") || errors.Is(err, fencing.ErrUnavailable) {
+		t.Fatalf("got %v, want a refusal that says to try again", err)
+	}
+	for range 3 {
+		s.do(adminOf(s.ann).Purge(s.ctx, purge))
+	}
+	require.Eventually(t, timeout, 100*time.Millisecond, "the user to be allowed another purge", func() bool {
+		_, err := writer.Purge(s.ctx, purge)
+		return err == nil
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -30,37 +31,45 @@ func (t *Trail) describe(req any) (action, detail string) {
 		return "auth-disable", "turned authentication off"
 
 	case *pb.AuthUserAddRequest:
-		return "user-add", fmt.Sprintf("added the user %q", r.Name)
+		return "user-add", fmt.Sprintf("added the user %s", quote(r.Name))
 	case *pb.AuthUserDeleteRequest:
-		return "user-delete", fmt.Sprintf("deleted the user %q", r.Name)
+		return "user-delete", fmt.Sprintf("deleted the user %s", quote(r.Name))
 	case *pb.AuthUserChangePasswordRequest:
-		return "user-passwd", fmt.Sprintf("changed the password of the user %q", r.Name)
+		return "user-passwd", fmt.Sprintf("changed the password of the user %s", quote(r.Name))
 	case *pb.AuthUserGrantRoleRequest:
-		return "user-grant-role", fmt.Sprintf("granted the role %q to the user %q", r.Role, r.User)
+		return "user-grant-role", fmt.Sprintf("granted the role %s to the user %s", quote(r.Role), quote(r.User))
 	case *pb.AuthUserRevokeRoleRequest:
-		return "user-revoke-role", fmt.Sprintf("revoked the role %q from the user %q", r.Role, r.Name)
+		return "user-revoke-role", fmt.Sprintf("revoked the role %s from the user %s", quote(r.Role), quote(r.Name))
 
 	case *pb.AuthRoleAddRequest:
-		return "role-add", fmt.Sprintf("added the role %q", r.Name)
+		return "role-add", fmt.Sprintf("added the role %s", quote(r.Name))
 	case *pb.AuthRoleDeleteRequest:
-		return "role-delete", fmt.Sprintf("deleted the role %q", r.Role)
+		return "role-delete", fmt.Sprintf("deleted the role %s", quote(r.Role))
 	case *pb.AuthRoleGrantPermissionRequest:
 		access, which := strings.ToLower(r.Perm.GetPermType().String()), keyRange(r.Perm.GetKey(), r.Perm.GetRangeEnd())
-		return "role-grant-permission", fmt.Sprintf("granted the role %q %s access to %s", r.Name, access, which)
+		return "role-grant-permission", fmt.Sprintf("granted the role %s %s access to %s", quote(r.Name), access, which)
 	case *pb.AuthRoleRevokePermissionRequest:
-		return "role-revoke-permission", fmt.Sprintf("revoked the access of the role %q to %s", r.Role, keyRange(r.Key, r.RangeEnd))
+		return "role-revoke-permission", fmt.Sprintf("revoked the access of the role %s to %s", quote(r.Role), keyRange(r.Key, r.RangeEnd))
 
 	case *pb.MemberAddRequest:
 		if r.IsLearner {
-			return "member-add", fmt.Sprintf("added a learner at %q", strings.Join(r.PeerURLs, ","))
+			return "member-add", fmt.Sprintf("added a learner at %s", quote(strings.Join(r.PeerURLs, ",")))
 		}
-		return "member-add", fmt.Sprintf("added a voter at %q", strings.Join(r.PeerURLs, ","))
+		return "member-add", fmt.Sprintf("added a voter at %s", quote(strings.Join(r.PeerURLs, ",")))
 	case *pb.MemberPromoteRequest:
 		return "member-promote", "promoted " + t.member(r.ID)
 	case *pb.MemberUpdateRequest:
-		return "member-update", fmt.Sprintf("moved %s to %q", t.member(r.ID), strings.Join(r.PeerURLs, ","))
+		return "member-update", fmt.Sprintf("moved %s to %s", t.member(r.ID), quote(strings.Join(r.PeerURLs, ",")))
 	case *pb.MemberRemoveRequest:
 		return "member-remove", "removed " + t.member(r.ID)
+
+	case *pb.AlarmRequest:
+		switch r.Action {
+		case pb.AlarmRequest_ACTIVATE:
+			return "alarm-raise", "asked to raise " + t.alarm(r) // it is recorded in advance
+		case pb.AlarmRequest_DEACTIVATE:
+			return "alarm-clear", "cleared " + t.alarm(r) + "; actions may be missing from the time that it was raised"
+		}
 	}
 	return "", ""
 }
@@ -69,23 +78,54 @@ func (t *Trail) describe(req any) (action, detail string) {
 func keyRange(from, to []byte) string {
 	switch string(to) {
 	case "":
-		return fmt.Sprintf("the key %q", from)
+		return fmt.Sprintf("the key %s", quote(string(from)))
 	case "\x00":
-		return fmt.Sprintf("all keys from %q on", from)
+		return fmt.Sprintf("all keys from %s on", quote(string(from)))
 	}
-	return fmt.Sprintf("the keys from %q to %q", from, to)
+	return fmt.Sprintf("the keys from %s to %s", quote(string(from)), quote(string(to)))
 }
 
 // member describes a member by its ID, and by its name if it has one.
 func (t *Trail) member(id uint64) string {
 	if m := t.node.Server.Cluster().Member(types.ID(id)); m != nil && m.Name != "" {
-		return fmt.Sprintf("the member %q (%x)", m.Name, id)
+		return fmt.Sprintf("the member %s (%x)", quote(m.Name), id)
 	}
 	return fmt.Sprintf("the member %x", id)
 }
 
+// alarm describes the alarm that a request raises or clears.
+func (t *Trail) alarm(r *pb.AlarmRequest) string {
+	return fmt.Sprintf("the alarm %v for %s", r.Alarm, t.member(r.MemberID))
+}
+
+// maxName is how many bytes a name may take in a line of the history. A description has at most three names, so it
+// stays below the 1,024 bytes at which the recorder would cut off its end.
+const maxName = 256
+
+// quote returns a name in quotes. It shortens a long one, so that it cannot hide the rest of a description.
+func quote(name string) string {
+	size := 0
+	for i, r := range name {
+		escaped := strconv.Quote(string(r))
+		escaped = escaped[1 : len(escaped)-1]
+		if r == utf8.RuneError {
+			size += len(`\ufffd`) // no less than an invalid byte takes
+		} else {
+			size += len(escaped) + strings.Count(escaped, `\`) + strings.Count(escaped, `"`) // JSON escapes these again
+		}
+		if size > maxName {
+			return fmt.Sprintf("%q… (%d bytes)", name[:i], len(name))
+		}
+	}
+	return strconv.Quote(name)
+}
+
+// errTooManyPurges has a code that clients take for a refusal. With ResourceExhausted, they would report an outage.
+var errTooManyPurges = status.Error(codes.FailedPrecondition,
+	"users other than root have started too many purges: try again in a second, or purge a whole prefix at once")
+
 // recordPurge records the purge that a request announces, if any. It returns an error if the user may not delete
-// all that the purge names.
+// all that the purge names, or has to wait.
 func (t *Trail) recordPurge(ctx context.Context) error {
 	announced := metadata.ValueFromIncomingContext(ctx, keys.PurgeHeader)
 	if len(announced) == 0 {
@@ -116,9 +156,13 @@ func (t *Trail) recordPurge(ctx context.Context) error {
 		}
 	}
 
-	detail += strconv.Quote(purge.Name)
+	if t.node.Server.AuthStore().IsAdminPermitted(&user) != nil && !t.purges.Allow() {
+		return errTooManyPurges
+	}
+
+	detail += quote(purge.Name)
 	if space.String() != keys.DefaultNamespace {
-		detail += fmt.Sprintf(" in the namespace %q", space)
+		detail += " in the namespace " + quote(space.String())
 	}
 	if purge.Force {
 		detail += ", with --force"
