@@ -251,6 +251,13 @@ components:
           type:
             - array
             - "null"
+        failures:
+          description: An error for each member that responded, but could not provide its history.
+          items:
+            type: string
+          type:
+            - array
+            - "null"
         gaps:
           description: Periods from which events may be missing.
           items:

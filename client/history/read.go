@@ -56,6 +56,10 @@ type Result struct {
 	// to the end of the query's period.
 	Gaps []Event
 
+	// Failures has a message for each member that is up, but whose record is left out: it cannot read its files,
+	// or is too old to filter by Kinds. Such a member may know more about the gaps.
+	Failures []string
+
 	Unanswered []string // the names of the members that gave no answer; they may know more about the gaps
 	Next       string   // set if the limit has cut the answer: the Cursor for the earlier events
 }
@@ -97,6 +101,7 @@ func Read(ctx context.Context, c *client.Client, q Query) (Result, error) {
 				Events:      slices.Concat(convert(part.Events, eventOf), h.Events),
 				Gaps:        slices.Concat(convert(part.Gaps, gapOf), h.Gaps),
 				Unanswered:  members.Unanswered(),
+				Failures:    members.Failures(),
 			}
 			if !part.Cut {
 				return h, nil

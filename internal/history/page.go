@@ -3,7 +3,8 @@ package history
 import "time"
 
 // Service and Method name the gRPC call with which a member's client port hands out its record. It takes
-// a [Request] and returns a [Page], each as JSON in a google.protobuf.BytesValue.
+// a [Request] and returns a [Page], each as JSON in a google.protobuf.BytesValue. A member that cannot read
+// its files returns the code Aborted, with its ID in a google.protobuf.UInt64Value as the only detail.
 const (
 	Service = "fencelock.History"
 	Method  = "Read"
@@ -63,6 +64,9 @@ type Page struct {
 	// First is the revision at which the cluster was created empty, so that nothing precedes it. It is zero
 	// if the cluster was restored, or if the member has joined it later.
 	First int64 `json:"first,omitempty,string"`
+
+	// Filtered confirms that the member has applied the request's Kinds. Earlier versions ignore them.
+	Filtered bool `json:"filtered,omitempty"`
 
 	Cut      bool `json:"cut,omitempty"`      // the page is full, or took long: another request can go further back
 	Complete bool `json:"complete,omitempty"` // nothing has happened between the last span and the end of the period

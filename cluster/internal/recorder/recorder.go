@@ -75,6 +75,8 @@ type Recorder struct {
 	stalled  atomic.Bool               // a stall was logged, and no poll has been completed since
 	damaged  sync.Map                  // has the segments whose damage was logged
 
+	unreadable atomic.Value // the text of the last error from reading the files that was logged
+
 	first atomic.Int64 // as given to Start
 
 	stop    context.CancelFunc // nil before Start

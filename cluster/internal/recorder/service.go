@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"hash/maphash"
+	"io/fs"
 	"slices"
 	"strings"
 	"time"
@@ -12,6 +13,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/server/v3/auth"
+	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -85,12 +87,30 @@ func (r *Recorder) serveRead(ctx context.Context, req history.Request) (history.
 	}
 	defer done()
 	page, err := read(ctx, r.cfg.Dir, req, selectFor(req, visible), r.progress.Load(), upToDate)
-	if err != nil {
-		return history.Page{}, status.Errorf(codes.Aborted, "the member cannot read its history: %v", err)
+	if ctx.Err() != nil {
+		return history.Page{}, status.FromContextError(ctx.Err()).Err()
 	}
+	if err != nil {
+		return history.Page{}, r.reportUnreadable(err)
+	}
+	page.Filtered = len(req.Kinds) > 0
 	page.First = r.first.Load()
 	page.Cluster, page.Member = uint64(r.node.Server.Cluster().ID()), uint64(r.node.Server.MemberID())
 	return page, nil
+}
+
+// reportUnreadable logs an error from reading the files, unless it was the last one logged, and returns it as a status.
+func (r *Recorder) reportUnreadable(err error) error {
+	text := err.Error()
+	if errors.Is(err, fs.ErrPermission) {
+		text += "; the files must belong to the user that the member runs as"
+	}
+	if r.unreadable.Swap(text) != text {
+		r.node.Log.Warn("cannot read the history; locks are not affected", zap.String("error", text))
+	}
+	failure := status.New(codes.Aborted, "cannot read its history: "+text)
+	failure, _ = failure.WithDetails(wrapperspb.UInt64(uint64(r.node.Server.MemberID()))) // fails only for the code OK
+	return failure.Err()
 }
 
 // checkSubject returns the namespace of a valid subject.

@@ -76,7 +76,7 @@ func (r *Recorder) serveTail(ctx context.Context, req history.TailRequest) (hist
 		err = r.readTail(selectFor(history.Request{Subject: req.Subject}, visible), live, &tail)
 		time.AfterFunc(tailRest*time.Since(began), done)
 		if err != nil {
-			return tail, status.Errorf(codes.Aborted, "the member cannot read its history: %v", err)
+			return tail, r.reportUnreadable(err)
 		}
 	}
 	if live := r.progress.Load(); tail.Next == req.From && (live == nil || time.Since(live.current) > maxLag) {

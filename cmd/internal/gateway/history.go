@@ -31,6 +31,7 @@ type historyPage struct {
 	Events      []history.Event `json:"events" doc:"Kinds: acquired, released, expired, broken, ended, refused, ran and admin; held for who held after a gap."`
 	Gaps        []history.Event `json:"gaps" doc:"Periods from which events may be missing."`
 	Unanswered  []string        `json:"unanswered" doc:"The members that did not respond. They may have events from the gaps."`
+	Failures    []string        `json:"failures,omitempty" doc:"An error for each member that responded, but could not provide its history."`
 	Note        string          `json:"note,omitempty" doc:"Present if the unanswered members were not asked: why, and what to do."`
 	Next        string          `json:"next,omitempty" doc:"The cursor for the page with the earlier events. Absent on the last page."`
 }
@@ -55,6 +56,7 @@ func (a *API) history(ctx context.Context, in *historyInput) (*historyOutput, er
 		Events:      append([]history.Event{}, h.Events...),
 		Gaps:        append([]history.Event{}, h.Gaps...),
 		Unanswered:  append([]string{}, h.Unanswered...),
+		Failures:    h.Failures,
 		Note:        note,
 		Next:        h.Next,
 	}}, nil

@@ -24,6 +24,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/history"
 	"github.com/fencelock/fencelock/internal/keys"
@@ -51,7 +52,21 @@ type Members struct {
 	addresses []*grpc.ClientConn // that are still asked
 	all       []*grpc.ClientConn
 	missed    map[uint64]bool // the members that have left a request unanswered
+
+	failed map[uint64]memberError // the members that have answered with something other than their record
 }
+
+// memberError means that a member is up, but cannot provide the record that was asked for.
+type memberError struct {
+	member uint64
+	name   string // set by [Members.named]
+	reason string // continues a sentence that begins with the member's name
+}
+
+func (e memberError) Error() string { return "member " + e.name + " " + e.reason }
+
+// Is matches ErrUnavailable, whose text would be wrong here: only the history is unavailable, not the cluster.
+func (e memberError) Is(target error) bool { return target == fencing.ErrUnavailable }
 
 // Dial lists the members, which needs no quorum. The caller must close the result.
 func Dial(ctx context.Context, c *conn.Conn) (*Members, error) {
@@ -61,7 +76,7 @@ func Dial(ctx context.Context, c *conn.Conn) (*Members, error) {
 	if err != nil {
 		return nil, err
 	}
-	m := &Members{conn: c, cluster: list.Header.GetClusterId(), missed: map[uint64]bool{}}
+	m := &Members{conn: c, cluster: list.Header.GetClusterId(), missed: map[uint64]bool{}, failed: map[uint64]memberError{}}
 	m.voters = slices.DeleteFunc(list.Members, func(member *pb.Member) bool { return member.IsLearner })
 
 	addresses := c.Etcd.Endpoints()
@@ -95,12 +110,37 @@ func (m *Members) Close() {
 // Unanswered returns the sorted names of the members that have left a request unanswered.
 func (m *Members) Unanswered() (names []string) {
 	for _, member := range m.voters {
-		if m.missed[member.ID] {
-			names = append(names, cmp.Or(member.Name, fmt.Sprintf("%x", member.ID)))
+		if _, failed := m.failed[member.ID]; m.missed[member.ID] && !failed {
+			names = append(names, m.name(member.ID))
 		}
 	}
 	slices.Sort(names)
 	return names
+}
+
+// Failures says, for each member that has answered with something other than its record, what is wrong.
+func (m *Members) Failures() (failures []string) {
+	for _, e := range m.failed {
+		failures = append(failures, m.named(e).Error())
+	}
+	slices.Sort(failures)
+	return failures
+}
+
+// named adds the name of its member to an error.
+func (m *Members) named(e memberError) error {
+	e.name = m.name(e.member)
+	return e
+}
+
+// name returns the name of a member, or its ID if the name is not known.
+func (m *Members) name(id uint64) string {
+	for _, member := range m.voters {
+		if member.ID == id && member.Name != "" {
+			return member.Name
+		}
+	}
+	return fmt.Sprintf("%x", id)
 }
 
 // Read returns a page of each member that answers in time, and an error if none does. Later calls
@@ -121,6 +161,9 @@ func (m *Members) Read(ctx context.Context, req history.Request) ([]history.Page
 		if stragglers == nil && (a.Err == nil || conn.Answered(a.Err)) {
 			stragglers = time.AfterFunc(grace+time.Since(began), cancel)
 			defer stragglers.Stop()
+		}
+		if e, ok := errors.AsType[memberError](a.Err); ok {
+			m.failed[e.member] = e
 		}
 		if a.Err != nil {
 			if failure == nil || rank(a.Err) > rank(failure) {
@@ -153,6 +196,9 @@ func (m *Members) explain(ctx context.Context, failure error) error {
 	if status.Code(failure) == codes.Unimplemented {
 		return fmt.Errorf("%s: %w: they are plain etcd, or run with --history-age off", op, ErrNotKept)
 	}
+	if e, ok := errors.AsType[memberError](failure); ok {
+		return fmt.Errorf("%s: %w", op, m.named(e))
+	}
 	return m.conn.ReadError(ctx, op, clientv3.ContextError(ctx, failure))
 }
 
@@ -162,6 +208,8 @@ var errNoMember = status.Error(codes.Unavailable, "no member of this cluster is 
 func rank(err error) int {
 	switch {
 	case conn.Answered(err):
+		return 3
+	case errors.As(err, new(memberError)):
 		return 2
 	case status.Code(err) == codes.Unimplemented:
 		return 1
@@ -176,6 +224,9 @@ func (m *Members) ask(ctx context.Context, to *grpc.ClientConn, req history.Requ
 	if page.Cluster != m.cluster { // an advertised address may mean something else on this host
 		return page, errNoMember
 	}
+	if len(req.Kinds) > 0 && !page.Filtered { // its other events would fill the limit, and cut off what the others have found
+		return page, memberError{member: page.Member, reason: "is too old to filter events by kind; upgrade it, or leave out the filter"}
+	}
 	return page, nil
 }
 
@@ -184,6 +235,11 @@ func invoke(ctx context.Context, to *grpc.ClientConn, method string, req, answer
 	text, _ := json.Marshal(req) // cannot fail: its times have been checked
 	var reply wrapperspb.BytesValue
 	err := to.Invoke(ctx, "/"+history.Service+"/"+method, wrapperspb.Bytes(text), &reply, grpc.MaxCallRecvMsgSize(maxPageBytes))
+	if failure := status.Convert(err); failure.Code() == codes.Aborted && len(failure.Details()) == 1 {
+		if member, ok := failure.Details()[0].(*wrapperspb.UInt64Value); ok {
+			return memberError{member: member.Value, reason: failure.Message()}
+		}
+	}
 	if err != nil {
 		return err
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -42,6 +43,7 @@ Members keep the history for 30 days by default. You can read it even without a 
 majority of the members), although logging in requires one. The kinds of events are:
 
   acquired   the owner acquired the lock
+  held       the owner already held it at the start of the period, or after a gap
   released   the owner, or someone who had its sequencer, released the lock
   expired    its TTL ran out, or someone revoked its lease
   broken     someone broke it; the line shows who and why
@@ -88,6 +90,7 @@ each event is printed as one object per line.`,
 				slices.SortStableFunc(h.Holders, func(a, b history.Event) int { return diagnose.CompareNames(a.Lock, b.Lock) })
 				result := historyResult{Result: h, query: q, zone: time.Local}
 				if cfg.Output == "table" {
+					result.Events = foldPermissions(h.Events, core.Of(c).Space)
 					return a.Print(cfg.Output, result)
 				}
 				return result.stream(a, cfg.Output)
@@ -204,6 +207,9 @@ func (r historyResult) Table(w io.Writer) {
 		instant && slices.ContainsFunc(r.Holders, func(e history.Event) bool { return e.AcquiredLate }) {
 		output.Row(w, `"<" means at or before that time: the members recorded the event late.`)
 	}
+	if !instant && (len(r.Holders) > 0 || slices.ContainsFunc(r.Events, func(e history.Event) bool { return e.Kind == history.Held })) {
+		output.Row(w, `"held" means already held at the start of the period, or after a gap.`)
+	}
 	if !instant {
 		output.Row(w, "Writes refused by other fences (SQL, Redis, files, services) are not recorded.")
 	}
@@ -213,6 +219,9 @@ func (r historyResult) Table(w io.Writer) {
 func (r historyResult) omissions() (notes []string) {
 	if len(r.Unanswered) > 0 {
 		notes = append(notes, "No answer from "+output.Visible(strings.Join(r.Unanswered, ", "))+"; showing what the other members recorded.")
+	}
+	for _, failure := range r.Failures {
+		notes = append(notes, "Showing only what the other members recorded, because "+output.Visible(failure)+".")
 	}
 	if r.Next != "" {
 		notes = append(notes, r.limitNote())

@@ -2,10 +2,16 @@ package locks
 
 import (
 	"encoding/json"
+	"os"
+	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
@@ -121,6 +127,46 @@ func TestHistoryFindsABreakOnABusyCluster(t *testing.T) {
 	caller.Run("history", "--event", "broken", "--at", "1m").Want(t, app.ExitUsage, "--at cannot be used")
 }
 
+func TestHistoryNamesAnUnreadableFile(t *testing.T) {
+	t.Parallel()
+	observed, logs := observer.New(zap.WarnLevel)
+	members := clustertest.StartConfig(t, clustertest.Config{Edit: func(_ int, cfg *cluster.Config) { cfg.Logger = zap.New(observed) }})
+	caller := clitest.At(members.Endpoints()...)
+	spoil := func(i int) { // not even root can read a directory as a file
+		require.NoError(t, os.MkdirAll(filepath.Join(members.Config(i).DataDir, "history", "20200101T000000.000Z-0.jsonl"), 0o700))
+	}
+	awaitHistory(t, caller, `^[^!]*$`)
+	spoil(1)
+	awaitHistory(t, caller, `^[^!]*! Showing only .* member m1 cannot read its history: .*-0\.jsonl[^!]*$`)
+	require.Eventually(t, clitest.Timeout, 10*time.Millisecond, "a warning in the log", func() bool {
+		return logs.FilterMessageSnippet("cannot read the history").Len() == 1
+	})
+	spoil(0)
+	spoil(2)
+	caller.Run("history").Want(t, app.ExitFailure, "read the history: member m", "cannot read its history: ")
+}
+
+func TestHistoryShowsAGrantAsOneRow(t *testing.T) {
+	t.Parallel()
+	members := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) { cfg.PasswordCost = 4 }})
+	caller := clitest.At(members.Endpoints()...)
+	operator := admin.New(admin.Config{Etcd: members.Client(t), Timeout: clitest.Timeout})
+	space, _ := keys.NewSpace("")
+	require.NoError(t, operator.Grant(t.Context(), "alice", space, "shop/", admin.ReadWrite, func() (string, error) { return "secret", nil }))
+	require.NoError(t, operator.Revoke(t.Context(), "alice", space, "shop/"))
+
+	shown := awaitHistory(t, caller, `(?s)readwrite access to the prefix "shop/"\n.*revoked the access .* to the prefix "shop/"\n`)
+	if strings.Contains(shown, "the keys from") {
+		t.Errorf("got ranges of keys in the table:\n%s", shown)
+	}
+	lines := caller.Run("history", "-o", "json").Stdout
+	if got, want := strings.Count(lines, "role-grant-permission"), len(space.Ranges("shop/")); got != want {
+		t.Errorf("got %d grants in JSON, want %d", got, want)
+	}
+	cut := strconv.Itoa(len(space.Ranges("shop/")) - 1)
+	awaitHistory(t, caller, "the keys from", "--limit", cut)
+}
+
 func TestWatchNamesTheUser(t *testing.T) {
 	for _, kind := range []history.Kind{history.Acquired, history.Released, history.Broken} {
 		line := eventLine(history.Event{Kind: kind, Lock: "a", User: "alice"}, output.Screen{})
@@ -166,6 +212,7 @@ TIME       EVENT     TOKEN             OWNER             USER   HELD FOR
 ! No record from 2026-12-25 14:06:00 to 2026-12-25 14:08:00.
 ! No answer from m2; showing what the other members recorded.
 "<" means at or before that time: the members recorded the event late.
+"held" means already held at the start of the period, or after a gap.
 Writes refused by other fences (SQL, Redis, files, services) are not recorded.
 `: period,
 		`The holders of all locks at 2026-12-25 14:07:00 CET are not known.

@@ -84,16 +84,33 @@ func (p *past) fault(now time.Time) string {
 		return "Your roles do not allow you to read this history."
 	case errors.Is(p.err, history.ErrInvalidQuery):
 		return "This URL is not valid. Submit the form again."
+	case !p.known() && !p.timedOut():
+		return "The history could not be read: " + p.cause()
 	case !p.known():
 		return "The history could not be read in time. If the members are up, try a shorter period."
 	case p.err != nil:
 		return "The history could not be refreshed. It is shown as of " + clock(p.at, now) + "."
-	case len(p.Unanswered) > 0 && len(p.Gaps) > 0 && p.ownOnly:
-		return auth.OwnHistoryOnly
-	case len(p.Unanswered) > 0 && len(p.Gaps) > 0:
-		return strings.Join(p.Unanswered, " and ") + " did not answer and may have the missing events."
 	}
-	return ""
+	var faults []string
+	for _, failure := range p.Failures {
+		faults = append(faults, capitalize(failure)+".")
+	}
+	switch {
+	case len(p.Unanswered) > 0 && len(p.Gaps) > 0 && p.ownOnly:
+		faults = append(faults, auth.OwnHistoryOnly)
+	case len(p.Unanswered) > 0 && len(p.Gaps) > 0:
+		faults = append(faults, strings.Join(p.Unanswered, " and ")+" did not answer and may have the missing events.")
+	}
+	return strings.Join(faults, " ")
+}
+
+// timedOut reports whether the last attempt ran out of time.
+func (p *past) timedOut() bool { return errors.Is(p.err, context.DeadlineExceeded) }
+
+// cause returns the error of the last attempt as the end of a sentence.
+func (p *past) cause() string {
+	text := strings.TrimPrefix(fmt.Sprint(p.err), "read the history: ")
+	return strings.TrimRight(text, ".?") + "."
 }
 
 // heldSoFar says how long the holder with a token has held, or returns "" if the history does not know.

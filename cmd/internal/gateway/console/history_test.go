@@ -7,6 +7,8 @@ import (
 	"errors"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -177,6 +179,7 @@ func TestHeadlineCountsTheWholePeriod(t *testing.T) {
 func TestHeadlineSaysWhatItCovers(t *testing.T) {
 	now := time.Date(2026, 12, 25, 14, 30, 0, 0, time.UTC)
 	earlier := now.Add(-time.Minute)
+	timedOut := past{err: context.DeadlineExceeded}
 	const none = "No breaks, expiries or refused writes "
 	expiries := []history.Event{{Kind: history.Expired}, {Kind: history.Expired}}
 	for want, read := range map[string]past{
@@ -185,7 +188,8 @@ func TestHeadlineSaysWhatItCovers(t *testing.T) {
 		none + "since 14:29:00.":                                       {at: now, Result: history.Result{Gaps: []history.Event{{To: earlier}}}},
 		none + "recorded in the last hour, but the history has 1 gap.": {at: now, Result: history.Result{Gaps: []history.Event{{From: earlier}}}},
 		"2 expiries since 14:29:00.":                                   {at: now, Result: history.Result{Since: earlier, Events: expiries, Next: "more"}},
-		"Events in the last hour could not be counted in time.":        {},
+		"Events in the last hour could not be counted in time.":        timedOut,
+		"Events in the last hour could not be counted.":                {err: errors.New("no permission")},
 	} {
 		var page historyPage
 		page.describePeriod(&read, unusualKinds(), option{Name: "hour"}, now)
@@ -193,6 +197,31 @@ func TestHeadlineSaysWhatItCovers(t *testing.T) {
 			t.Errorf("got %q, want %q", page.Headline, want)
 		}
 	}
+}
+
+// A new member sees old events while it catches up, after its record has begun.
+func TestHeadlineDoesNotDateLateEvents(t *testing.T) {
+	now := time.Date(2026, 12, 25, 14, 30, 0, 0, time.UTC)
+	read := &past{at: now, Result: history.Result{
+		Gaps:   []history.Event{{To: now}},
+		Events: []history.Event{{Time: now, Kind: history.Broken, Late: true}},
+	}}
+	var page historyPage
+	page.describePeriod(read, unusualKinds(), option{Name: "hour"}, now)
+	const want = "1 break recorded since 14:30:00. Events that were recorded late may have happened earlier."
+	if got := page.Headline + " " + page.Subline; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestUnreadableFileIsNoTimeout(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
+	await(t, s, "/history", "No breaks")
+	// Not even root can read a directory as a file.
+	require.NoError(t, os.Mkdir(filepath.Join(cluster.Config(0).DataDir, "history", "20200101T000000.000Z-0.jsonl"), 0o700))
+	await(t, s, "/history", "The history could not be read: member m0 cannot read its history: ")
 }
 
 func TestRunIsListed(t *testing.T) {

@@ -115,7 +115,11 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 	}
 	switch {
 	case p.At == "":
-		p.describePeriod(c.whole(v, q, counted, historyTimeout), counted, period, s.at)
+		whole := c.whole(v, q, counted, historyTimeout)
+		p.describePeriod(whole, counted, period, s.at)
+		if p.Events.Fault == "" && len(whole.Failures) > 0 {
+			p.Events.Fault = whole.fault(s.at)
+		}
 	case v.moment.known():
 		p.describeMoment(&v.moment, q, s.at)
 	default:
@@ -193,6 +197,11 @@ func below(prefix string) string {
 
 // describePeriod counts the events of some kinds. The headline names the period only if the count covers all of it.
 func (p *historyPage) describePeriod(read *past, kinds []history.Kind, period option, now time.Time) {
+	if !read.known() && !read.timedOut() {
+		p.Headline = "Events in the last " + period.Name + " could not be counted."
+		p.Subline = capitalize(read.cause())
+		return
+	}
 	if !read.known() {
 		p.Headline = "Events in the last " + period.Name + " could not be counted in time."
 		p.Subline = "Try a shorter period."
@@ -204,6 +213,8 @@ func (p *historyPage) describePeriod(read *past, kinds []history.Kind, period op
 		covered = "in the " + period.Name + " before " + clock(read.at, now)
 		until = ", as of " + clock(read.at, now)
 	}
+	// The time of an event that was recorded late is only an upper bound, so the event may precede the period.
+	late := slices.ContainsFunc(read.Events, func(e history.Event) bool { return e.Late && slices.Contains(kinds, e.Kind) })
 	gaps := read.Gaps
 	switch {
 	case read.Next != "":
@@ -211,11 +222,19 @@ func (p *historyPage) describePeriod(read *past, kinds []history.Kind, period op
 		p.Subline = "There are too many events to count any further back."
 	case len(gaps) > 0 && gaps[0].From.IsZero():
 		covered = "since " + clock(gaps[0].To, now) + until
-		p.Subline = "Nothing is recorded before that."
+		if !late {
+			p.Subline = "Nothing is recorded before that."
+		}
 		gaps = gaps[1:]
 	}
+	if late || len(gaps) > 0 {
+		covered = "recorded " + covered
+	}
+	if late {
+		p.Subline = strings.TrimSpace("Events that were recorded late may have happened earlier. " + p.Subline)
+	}
 	if len(gaps) > 0 {
-		covered = "recorded " + covered + ", but the history has " + count(len(gaps), "gap", "gaps")
+		covered += ", but the history has " + count(len(gaps), "gap", "gaps")
 	}
 	p.Headline = summarize(read.Events, kinds) + " " + covered + "."
 }

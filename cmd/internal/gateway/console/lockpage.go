@@ -178,6 +178,12 @@ func (p *lockPage) listEvents(read, breaks *past) {
 	p.Events = read.list(own, shownEvents, p.snapshot.at)
 	if p.Events.Fault == "" && breaks.err != nil {
 		p.Events.Fault = "The search for earlier breaks did not finish in time."
+		if !breaks.timedOut() {
+			p.Events.Fault = "The search for earlier breaks failed: " + breaks.cause()
+		}
+	}
+	if p.Events.Fault == "" && len(breaks.Failures) > 0 {
+		p.Events.Fault = breaks.fault(p.snapshot.at)
 	}
 	for _, e := range slices.Backward(slices.Concat(breaks.Events, read.Events)) {
 		if own(e) && e.Kind == history.Broken && !e.Waiting {
