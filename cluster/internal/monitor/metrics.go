@@ -19,8 +19,9 @@ func gauges() []gauge {
 	return []gauge{
 		newGauge("locks_held", "Locks that are currently held.", func(s Stats) int { return s.Held }),
 		newGauge("waiters", "Requests that are waiting for a lock or a semaphore.", func(s Stats) int { return s.Waiters }),
-		newGauge("locks_stuck", "Locks and semaphores whose waiters are blocked by a deadlock or by a holder that is not renewing. "+
-			"Only the leader sees missed renewals, so use the maximum across members.", func(s Stats) int { return s.Stuck }),
+		newGauge("locks_stuck", "Locks and semaphores whose waiters are blocked by a deadlock, by a claim that never expires, "+
+			"or by a holder that is not renewing. Only the leader sees missed renewals, so use the maximum across members.",
+			func(s Stats) int { return s.Stuck }),
 		newGauge("permits_held", "Requests that currently hold a semaphore.", func(s Stats) int { return s.Permits }),
 		newGauge("sessions", "Open sessions. Each has one etcd lease.", func(s Stats) int { return s.Leases }),
 		newGauge("fences", "Fences in the store that have accepted a token.", func(s Stats) int { return s.Fences }),
