@@ -45,6 +45,13 @@ func awaitCallers(t *testing.T, c *client.Client, n int) {
 	})
 }
 
+func awaitSilence(t *testing.T, proxy *netfault.Proxy) {
+	t.Helper()
+	eventually(t, limit, "the callers send nothing for half a second", func() bool {
+		return errors.Is(proxy.AwaitUp(within(t, 500*time.Millisecond), proxy.BytesUp()+1), context.DeadlineExceeded)
+	})
+}
+
 func TestLockAnyTakesAFreeOne(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
@@ -119,9 +126,7 @@ func TestLockAnyWaitsForLocksTakenByName(t *testing.T) {
 			}()
 		}
 		awaitCallers(t, holder, size)
-		eventually(t, limit, "the callers send nothing for half a second", func() bool {
-			return errors.Is(proxy.AwaitUp(within(t, 500*time.Millisecond), proxy.BytesUp()+1), context.DeadlineExceeded)
-		})
+		awaitSilence(t, proxy)
 		awaitQueue(t, etcd, names[0], 1)
 
 		unlock(t, one)
@@ -143,6 +148,7 @@ func TestLockAnyLosesOneLockToADeadCaller(t *testing.T) {
 	proxy := netfault.New(t, cluster.Endpoint(0))
 	defer proxy.Pass()
 	goLockAny(t, connect(t, client.Config{Endpoints: []string{proxy.Addr()}, TTL: time.Hour}), names, 1)
+	awaitSilence(t, proxy) // or a request that is on its way could still take a lock
 	proxy.Stall()
 	unlock(t, all)
 	for range 2 {

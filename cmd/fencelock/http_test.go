@@ -64,7 +64,7 @@ func TestHTTP(t *testing.T) {
 	var own string
 	_, _ = fmt.Fscan(out, &own)
 	for _, address := range []string{own, "http://" + direct, "http://" + beside} {
-		if status, text := request(t, http.DefaultClient, "GET", address); status != 200 || !strings.Contains(text, "1 is held.") {
+		if status, text := request(t, http.DefaultClient, "GET", address); status != 200 || !strings.Contains(text, "1 lock is held.") {
 			t.Errorf("the console at %q: %d %s", address, status, text)
 		}
 	}

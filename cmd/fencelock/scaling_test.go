@@ -99,10 +99,11 @@ func (r *runbook) restore() (members []*process) {
 	peers := []string{clustertest.FreeAddress(r.t), clustertest.FreeAddress(r.t), clustertest.FreeAddress(r.t)}
 	dirs := []string{r.t.TempDir(), r.t.TempDir(), r.t.TempDir()}
 	onHost := func(i int, command string) string {
-		return strings.NewReplacer("/var/lib/fencelock", dirs[i], dirs[0], dirs[i],
+		return strings.NewReplacer("/var/lib/fencelock", dirs[i],
 			"d.example:2380", peers[0], "e.example:2380", peers[1], "f.example:2380", peers[2]).Replace(command)
 	}
 	printed := regexp.MustCompile("fencelock snapshot restore .*").FindString(r.shell(onHost(0, blocks[0])))
+	printed = strings.NewReplacer("FILE", "move.db", "DIR", "/var/lib/fencelock").Replace(printed)
 	r.shell(onHost(1, printed))
 	r.shell(onHost(2, printed))
 	for i, peer := range peers {

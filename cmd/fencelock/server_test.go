@@ -18,7 +18,7 @@ func node(dir, client, peer string) []string {
 	return []string{"server", "--data-dir", dir, "--listen-client", client, "--listen-peer", peer}
 }
 
-// A single node says which start it is and when it is ready, and nothing else. It has exclusive use
+// A single node says its version, which start it is and when it is ready, and nothing else. It has exclusive use
 // of its directory, and exits cleanly.
 func TestServer(t *testing.T) {
 	t.Parallel()
@@ -29,8 +29,9 @@ func TestServer(t *testing.T) {
 		if want := "ready name=default client=http://" + client; !strings.HasPrefix(line, want) {
 			t.Errorf("ready line %q, want %q", line, want)
 		}
-		if want := []string{"NEW, EMPTY cluster", "restarting"}[i]; len(before) != 1 || !strings.Contains(before[0], want) {
-			t.Errorf("before the ready line: %q, want one line with %q", before, want)
+		want := []string{"NEW, EMPTY cluster", "restarting"}[i]
+		if len(before) != 2 || !strings.Contains(before[0], `"version"`) || !strings.Contains(before[1], want) {
+			t.Errorf("before the ready line: %q, want one line with the version and one with %q", before, want)
 		}
 		run(t, "status", "--endpoints", client).want(t, 0)
 
