@@ -31,7 +31,7 @@ func (g *Graph) WhyStuck(ctx context.Context, l Lock) string {
 	return strings.Join(waits, ", ") + ". " + maybeDeadlock
 }
 
-const maybeDeadlock = "This is a deadlock, unless one of these clients is holding and waiting in separate threads or tasks."
+const maybeDeadlock = "This is a deadlock, unless one of these clients holds its lock in one thread or task and is waiting in another."
 
 // Blocker returns the holder that decides whether the waiters can proceed. The lock must have one.
 func (l Lock) Blocker() Claim {

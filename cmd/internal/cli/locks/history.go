@@ -40,7 +40,8 @@ func NewHistoryCommand(a *app.App) *cobra.Command {
 to see those whose names begin with that prefix.
 
 Members keep the history for 30 days by default. You can read it even without a quorum (a
-majority of the members), although logging in requires one. The kinds of events are:
+majority of the members), although a login with a password requires one. The kinds of
+events are:
 
   acquired   the owner acquired the lock
   held       the owner already held it at the start of the period, or after a gap

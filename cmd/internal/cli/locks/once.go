@@ -241,9 +241,9 @@ runs.
 Choosing the tick:
 
 With --every 1h, the tick is the current time, rounded down to the hour. A host that starts
-slightly early gets the upcoming tick, as long as it is early by no more than 5 s or half a
-period, whichever is less. The period must not be longer than the time between two runs,
-and all hosts must start within the same period.
+up to 5 s early (or half a period, if that is shorter) gets the upcoming tick. The period
+must not be longer than the time between two runs, and all hosts must start within the same
+period.
 
 For a daily, weekly or monthly job, use --every day, which makes the tick the most recent
 midnight. To set the tick yourself, use --tick. It can be at most an hour in the future.

@@ -255,7 +255,7 @@ func memberProblem(m member, members []member) problem {
 		}
 	case !m.Down():
 		p.Summary = m.String() + " cannot be reached from here"
-		p.Impact = "Treat it as down until you have checked. It may have crashed or hung, or a network problem may be hiding it."
+		p.Impact = "Treat it as down until you have checked. It may have crashed or hung, or there may be a network problem."
 		p.Steps = []step{
 			{"Check it on its own host, and restart it if it is not responding there.", "fencelock status"},
 			{"If it responds at another address, as in a container network, add that address to --endpoints.", ""},
