@@ -138,6 +138,10 @@ func TestCopyOfDamagedLeader(t *testing.T) {
 	c.Stop(lost)
 	_, err := admin.New(admin.Config{Etcd: c.MemberClient(t, bad)}).Remove(t.Context(), id)
 	require.NoError(t, err)
+	eventually(t, "the record of the removal is in the file", func() bool { // until then, its commit would undo the damage
+		data, _ := os.ReadFile(database(c.Config(bad)))
+		return strings.Contains(string(data), "member-remove")
+	})
 	damageValue(t, c.Config(bad))
 
 	ctx, cancel := context.WithCancel(t.Context())

@@ -136,7 +136,7 @@ func TestGarbageInTheStore(t *testing.T) {
 	a.want(409, "POST /v1/locks/a/s?limit=2", "")
 	for what, want := range map[string]string{
 		"GET /v1/locks/a/huge":       "xx…",
-		"GET /v1/locks/a/key":        "has no lease",
+		"GET /v1/locks/a/key":        "no lease",
 		"GET /v1/locks/a/fence":      "no fence value",
 		"POST /v1/locks/a/s?limit=2": "is not a number from 1 to",
 	} {
