@@ -116,10 +116,14 @@ func TestDeadWorkersPartitionsGoToTheOthersFirst(t *testing.T) {
 	maps.DeleteFunc(g.locks, func(partition int, _ *client.Lock) bool { return g.owners[partition] == "life0" })
 	g.mu.Unlock()
 	expired := time.Now()
+	leases := map[int64]bool{} // it may have died while it was replacing its claim, and so have two
 	for _, claim := range queueOf(t, etcd, "orders/workers") {
 		if bytes.Contains(claim.Value, []byte("life0")) {
-			must(etcd.Revoke(bounded(t), clientv3.LeaseID(claim.Lease)))(t)
+			leases[claim.Lease] = true
 		}
+	}
+	for lease := range leases {
+		must(etcd.Revoke(bounded(t), clientv3.LeaseID(lease)))(t)
 	}
 	g.awaitShare("life1", 16)
 	if took := time.Since(expired); took < assign.SettleTime {

@@ -120,7 +120,8 @@ func (g *group) balanced(workers int) (starts int) {
 func rebalance(t testing.TB, cluster *clustertest.Cluster, ttl time.Duration) (join, exit, death time.Duration, moved int) {
 	g := newGroup(t, cluster, 256)
 	for i := range 15 {
-		defer g.join(client.Config{Owner: fmt.Sprint(i)})()
+		// The first worker may have to write 240 offsets at once, which is slow under the race detector.
+		defer g.join(client.Config{Owner: fmt.Sprint(i), RequestTimeout: limit})()
 	}
 	g.balanced(15)
 	timed := func(workers int, change func()) time.Duration {
@@ -130,7 +131,7 @@ func rebalance(t testing.TB, cluster *clustertest.Cluster, ttl time.Duration) (j
 		return time.Since(began)
 	}
 	var leave func()
-	join = timed(16, func() { leave = g.join(client.Config{Owner: "guest"}) })
+	join = timed(16, func() { leave = g.join(client.Config{Owner: "guest", RequestTimeout: limit}) })
 	exit = timed(15, leave)
 
 	proxy := netfault.New(t, cluster.Endpoint(0))
