@@ -1,14 +1,17 @@
 package grpcfence
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 
+	spb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/dedup"
@@ -121,4 +124,22 @@ func (s clientStream) Header() (metadata.MD, error) {
 
 func (s clientStream) CloseSend() error    { return callError(s.fenced, s.ClientStream.CloseSend()) }
 func (s clientStream) SendMsg(m any) error { return callError(s.fenced, s.ClientStream.SendMsg(m)) }
-func (s clientStream) RecvMsg(m any) error { return callError(s.fenced, s.ClientStream.RecvMsg(m)) }
+
+// RecvMsg does not trust io.EOF, which means success. When gRPC retries a stream, and the service refuses it before the
+// messages have been sent again, gRPC returns the io.EOF of that send instead of the refusal. The trailer still has it.
+func (s clientStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	if err == io.EOF && s.fenced {
+		err = cmp.Or(statusIn(s.Trailer()), err)
+	}
+	return callError(s.fenced, err)
+}
+
+// statusIn returns the error in a trailer, or nil. Only a status with details, as every refusal has, is kept there.
+func statusIn(trailer metadata.MD) error {
+	var stored spb.Status
+	if values := trailer.Get("grpc-status-details-bin"); len(values) == 0 || proto.Unmarshal([]byte(values[0]), &stored) != nil {
+		return nil
+	}
+	return status.ErrorProto(&stored)
+}

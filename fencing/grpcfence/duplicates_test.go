@@ -53,6 +53,26 @@ func TestRetryPolicyRepeatsACall(t *testing.T) {
 	}
 }
 
+// gRPC can hide the refusal of a retried stream behind io.EOF. That takes a race, so the test makes many attempts.
+func TestRefusedRetryOfAStreamIsNoSuccess(t *testing.T) {
+	s := &store{unary: func(context.Context, []string) (string, error) { return "", status.Error(codes.Unavailable, "gone") }}
+	s.stream = s.talk
+	conn := s.serve(t, guardOf, memfence.New(memfence.Config{}), grpc.WithDefaultServiceConfig(retries))
+	ctx := fencing.NewContext(t.Context(), fencing.Sequencer{Lock: guard, Token: 33})
+	for range 20 {
+		stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, streamMethod)
+		for i := 0; err == nil && i < 200; i++ { // sending these again takes longer than the refusal
+			err = stream.SendMsg(message("write", guard, "k", "v"))
+		}
+		if err == nil || err == io.EOF {
+			err = stream.RecvMsg(message())
+		}
+		if !errors.Is(err, fencing.ErrUncertain) {
+			t.Fatalf("got %v, want ErrUncertain", err)
+		}
+	}
+}
+
 // Only calls that have a name and may have effects are deduplicated, and only those without
 // effects pass on their handler's refusal.
 func TestCallsThatMayComeTwice(t *testing.T) {
