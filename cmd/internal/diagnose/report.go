@@ -170,7 +170,8 @@ func (r *Report) checkClaims(contended bool) {
 	}
 	for _, w := range r.Waiters {
 		if w.Lease == 0 {
-			r.addf("The waiting claim %s has no lease, so it never expires. If it is no longer in use, run: %s", Visible(w.Key), breakCommand(w))
+			r.addf("The waiting claim %s has no lease, so it never expires. If it is no longer in use, run: %s",
+				Visible(w.Key), breakCommand(w))
 		}
 	}
 }

@@ -175,8 +175,11 @@ func (s clusterState) Table(w io.Writer) {
 			revision = strconv.FormatInt(m.Revision, 10)
 			size = output.Bytes(m.DBSize)
 		}
-		output.Row(w, output.VisibleOr(m.Name, "-"), m.Role, m.state(), output.VisibleOr(m.Version, "unknown"), behind, revision, size,
-			output.VisibleOr(strings.Join(m.Clients, ","), "-"), output.Visible(strings.Join(m.Peers, ",")), m.ID, output.VisibleOr(m.Etcd, "-"))
+		name := output.VisibleOr(m.Name, "-")
+		version := output.VisibleOr(m.Version, "unknown")
+		clients := output.VisibleOr(strings.Join(m.Clients, ","), "-")
+		peers := output.Visible(strings.Join(m.Peers, ","))
+		output.Row(w, name, m.Role, m.state(), version, behind, revision, size, clients, peers, m.ID, output.VisibleOr(m.Etcd, "-"))
 		if m.Name == "" {
 			problems = append(problems, "member "+m.ID+": it was added at "+strings.Join(m.Peers, ",")+", but has not joined yet")
 		} else if len(m.Errors) > 0 {

@@ -219,7 +219,8 @@ func (r historyResult) Table(w io.Writer) {
 // omissions returns a sentence for each reason, besides gaps, why the result may not be all there is.
 func (r historyResult) omissions() (notes []string) {
 	if len(r.Unanswered) > 0 {
-		notes = append(notes, "No answer from "+output.Visible(strings.Join(r.Unanswered, ", "))+"; showing what the other members recorded.")
+		silent := output.Visible(strings.Join(r.Unanswered, ", "))
+		notes = append(notes, "No answer from "+silent+"; showing what the other members recorded.")
 	}
 	for _, failure := range r.Failures {
 		notes = append(notes, "Showing only what the other members recorded, because "+output.Visible(failure)+".")
