@@ -7,6 +7,7 @@ import (
 	"math"
 	"reflect"
 	"sync"
+	"testing"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -16,6 +17,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/bootstrap"
 	"github.com/fencelock/fencelock/cluster/internal/maintenance"
 	"github.com/fencelock/fencelock/cluster/internal/stall"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // The errors for which callers have no decision of their own to make.
@@ -54,7 +56,14 @@ func (m *Member) Occupy(ctx context.Context) (leave func(), err error) {
 }
 
 // BlockApply stops the apply loop at its next write, until unblock is called.
-func (m *Member) BlockApply() (unblock func()) {
+//
+// It first waits until etcd has written the version of a new cluster, which can happen after the member is ready.
+// That write holds the lock of the member list. If it were the one to be stopped, no request would pass etcd's interceptors.
+func (m *Member) BlockApply(t testing.TB) (unblock func()) {
+	t.Helper()
+	require.Eventually(t, time.Minute, time.Millisecond, "the cluster has a version", func() bool {
+		return m.node.Server.ClusterVersion() != nil
+	})
 	tx := m.node.Server.Backend().BatchTx()
 	tx.LockOutsideApply()
 	return sync.OnceFunc(tx.Unlock)

@@ -29,7 +29,7 @@ func TestOverloadRefusesOnlyNewWork(t *testing.T) {
 	c := monitored(t, 1, nil)
 	m, etcd := c.Members[0], c.Client(t)
 	lease := grant(t, etcd, 200) // a longer one would get checkpoints, and its renewal would wait for them
-	unblock := m.BlockApply()
+	unblock := m.BlockApply(t)
 	defer unblock()
 
 	var writing sync.WaitGroup
@@ -85,7 +85,7 @@ func TestRenewalsDoNotWaitForEachOther(t *testing.T) {
 	m := start(t, single(t))
 	etcd := dial(t, m)
 	alive, dying := grant(t, etcd, 200), grant(t, etcd, 3)
-	unblock := m.BlockApply()
+	unblock := m.BlockApply(t)
 	defer unblock()
 	require.Eventually(t, time.Minute, 10*time.Millisecond, "a revocation is in the log", func() bool { return m.Backlog() > 0 })
 
@@ -121,7 +121,7 @@ func TestRevocationsArePaced(t *testing.T) {
 		})
 	}
 	granting.Wait()
-	unblock, began := m.BlockApply(), time.Now()
+	unblock, began := m.BlockApply(t), time.Now()
 	defer unblock()
 
 	const batch = 8 // while nothing is applied, one more follows after each election timeout, which is a second

@@ -25,7 +25,7 @@ func TestStalledLeaderStepsAside(t *testing.T) {
 	c := monitored(t, 3, nil)
 	i := c.Leader(t.Context())
 	leader, other := c.Members[i], dial(t, c.Members[(i+1)%3])
-	unblock := leader.BlockApply()
+	unblock := leader.BlockApply(t)
 	defer unblock()
 	abandoned, err := other.Grant(t.Context(), 2)
 	if err != nil {

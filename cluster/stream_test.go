@@ -178,7 +178,7 @@ func TestOverloadRefusesOnlyNewWorkOnAStream(t *testing.T) {
 	var faults grpcfault.Injector
 	c := streaming(t, &faults, m.ClientAddrs()...)
 	holder := rawstream.Open(t, t.Context(), cc)
-	unblock := m.BlockApply()
+	unblock := m.BlockApply(t)
 	defer unblock()
 	for _, name := range []string{"a", "b", "c"} {
 		sendClaims(rawstream.Open(t, t.Context(), cc), name, 100)
@@ -214,7 +214,7 @@ func TestAbandonedRequestsAreCanceled(t *testing.T) {
 	var faults grpcfault.Injector
 	c := streaming(t, &faults, m.ClientAddrs()...)
 	full := rawstream.Open(t, t.Context(), cc)
-	defer m.BlockApply()()
+	defer m.BlockApply(t)()
 
 	sendClaims(full, "a", txnstream.MaxUnanswered+10) // the member stops reading, and must still notice the end
 	awaitPending(t, m, txnstream.MaxUnanswered)
@@ -241,7 +241,7 @@ func TestDrainAnswersWhatItHasBegun(t *testing.T) {
 	t.Parallel()
 	m, cc := patientMember(t)
 	s := rawstream.Open(t, t.Context(), cc)
-	unblock := m.BlockApply()
+	unblock := m.BlockApply(t)
 	defer unblock()
 	sendClaims(s, "begun", 1)
 	awaitPending(t, m, 1)
@@ -251,14 +251,21 @@ func TestDrainAnswersWhatItHasBegun(t *testing.T) {
 		m.Drain()
 		close(drained)
 	}()
-	require.Eventually(t, time.Minute, time.Millisecond, "the member refuses streams", func() bool {
+	refusesStreams := func() bool {
 		another := rawstream.Ask(t, t.Context(), cc)
 		defer another.Close()
-		return another.Refusal() != nil
-	})
+		err := another.Refusal()
+		if err != nil && status.Code(err) != codes.Unavailable {
+			t.Fatalf("another stream: got %v, want it accepted, or refused with Unavailable", err)
+		}
+		return err != nil
+	}
+	require.Eventually(t, pendingLimit, time.Millisecond, "the member refuses streams", refusesStreams)
 	for range 20 { // the round trips give the member time to read the requests
 		sendClaims(s, "late", 1)
-		_ = rawstream.Ask(t, t.Context(), cc).Refusal()
+		if !refusesStreams() {
+			t.Fatal("a member that drains has accepted a stream")
+		}
 	}
 	unblock()
 
