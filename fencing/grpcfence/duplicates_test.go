@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"sync"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -73,9 +74,8 @@ func TestRefusedRetryOfAStreamIsNoSuccess(t *testing.T) {
 	}
 }
 
-// Only calls that have a name and may have effects are deduplicated, and only those without
-// effects pass on their handler's refusal.
-func TestCallsThatMayComeTwice(t *testing.T) {
+// declareService registers a service with a method that has no effects, and one that is idempotent.
+var declareService = sync.OnceValue(func() error {
 	method := func(name string, level descriptorpb.MethodOptions_IdempotencyLevel) *descriptorpb.MethodDescriptorProto {
 		message := proto.String(".google.protobuf.ListValue")
 		return &descriptorpb.MethodDescriptorProto{Name: &name, InputType: message, OutputType: message,
@@ -86,10 +86,16 @@ func TestCallsThatMayComeTwice(t *testing.T) {
 		Service: []*descriptorpb.ServiceDescriptorProto{{Name: proto.String("Declared"), Method: []*descriptorpb.MethodDescriptorProto{
 			method("Read", descriptorpb.MethodOptions_NO_SIDE_EFFECTS), method("Write", descriptorpb.MethodOptions_IDEMPOTENT)}}},
 	}, protoregistry.GlobalFiles)
-	if err == nil {
-		err = protoregistry.GlobalFiles.RegisterFile(file)
-	}
 	if err != nil {
+		return err
+	}
+	return protoregistry.GlobalFiles.RegisterFile(file)
+})
+
+// Only calls that have a name and may have effects are deduplicated, and only those without
+// effects pass on their handler's refusal.
+func TestCallsThatMayComeTwice(t *testing.T) {
+	if err := declareService(); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {

@@ -20,6 +20,9 @@ func (v AuditValue) Encode() []byte {
 	return text
 }
 
+// Prefix returns what the encodings of all values with this ID begin with.
+func (v AuditValue) Prefix() string { return `{"id":"` + v.ID + `"` }
+
 // DecodeAudit is the inverse of [AuditValue.Encode].
 func DecodeAudit(value []byte) (v AuditValue, err error) {
 	err = json.Unmarshal(value, &v)

@@ -14,13 +14,15 @@
 // the events. Descriptions are built from named fields, so a password cannot get into one.
 //
 // The action and its record are two entries in the Raft log. The record comes second, so that it does not
-// report what was refused. It is lost if the member crashes in between, if the store is full, or if there is
-// no quorum. The action is never refused for that reason, since it may be the one that repairs the cluster.
-// The member also writes each action to its own log. Three records come before their actions:
+// report what was refused. An action is never refused for lack of a record, since it may be the one that repairs
+// the cluster. While the store is full or there is no quorum, records wait in a queue in memory, which the goroutine
+// of [Trail.Run] empties in order. They are lost if the member stops first, so it also writes each action to its own log.
+//
+// Three records come before their actions:
 //
 //   - A member that removes itself cannot write afterwards, so it records the request.
 //   - An alarm stops all writes, so a client's request to raise one is recorded first. Otherwise root could
-//     raise one, act, and clear it without a trace.
+//     raise one, act, and restart the member without a trace.
 //   - A purge is a series of ordinary deletes, which a member cannot distinguish from others. The command
 //     therefore announces it, and the member checks that the user may delete all that it names. Deletes
 //     by other tools are not recorded. Nothing shows that the deletes follow, so the announcements of
@@ -29,26 +31,18 @@ package audit
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/server/v3/auth"
-	etcderrors "go.etcd.io/etcd/server/v3/etcdserver/errors"
-	"go.uber.org/zap"
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/cluster/internal/admission"
 	"github.com/fencelock/fencelock/cluster/internal/node"
-	"github.com/fencelock/fencelock/internal/keys"
 )
-
-// attempts is how often a record is proposed, for one election timeout each. That outlasts the election
-// that follows the removal of a leader.
-const attempts = 4
 
 // Users other than root may together announce purgeBurst purges to a member at once, and then one per purgeInterval.
 const (
@@ -61,11 +55,17 @@ type Trail struct {
 	node     *node.Node
 	election time.Duration
 	purges   *rate.Limiter
+	queue    chan *entry // the records that have yet to be stored
 }
 
 // New returns the trail of a node that need not have been started yet, given its election timeout.
 func New(n *node.Node, election time.Duration) *Trail {
-	return &Trail{node: n, election: election, purges: rate.NewLimiter(rate.Every(purgeInterval), purgeBurst)}
+	return &Trail{
+		node:     n,
+		election: election,
+		purges:   rate.NewLimiter(rate.Every(purgeInterval), purgeBurst),
+		queue:    make(chan *entry, maxQueued),
+	}
 }
 
 // Unary is the interceptor for calls.
@@ -138,46 +138,4 @@ type observedStream struct {
 func (s *observedStream) SendMsg(msg any) error {
 	s.began = true
 	return s.ServerStream.SendMsg(msg)
-}
-
-// record logs an action of the request's user, and stores it for the recorders, even if the caller has left.
-func (t *Trail) record(ctx context.Context, action, detail string) {
-	value := keys.AuditValue{ID: rand.Text(), User: admission.User(ctx).Username, Action: action, Detail: detail}
-	log := t.node.Log.With(zap.String("user", value.User), zap.String("action", action), zap.String("detail", detail))
-	if err := t.put(admission.AsUser(context.WithoutCancel(ctx), "root"), value.Encode()); err != nil {
-		log.Warn("an administrative action may be missing from the history", zap.Error(err))
-		return
-	}
-	log.Info("an administrative action was recorded")
-}
-
-// put stores a value under the audit key. A retry changes nothing if the key already has that value.
-func (t *Trail) put(ctx context.Context, value []byte) (err error) {
-	if !t.node.HasLeader() { // do not delay a backup during an outage
-		return etcderrors.ErrNoLeader
-	}
-	key := []byte(keys.AuditKey)
-	txn := &pb.TxnRequest{
-		Compare: []*pb.Compare{{Key: key, Target: pb.Compare_VALUE, Result: pb.Compare_EQUAL, TargetUnion: &pb.Compare_Value{Value: value}}},
-		Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: value}}}},
-	}
-	for range attempts {
-		attempt, cancel := context.WithTimeout(ctx, t.election)
-		for {
-			_, err = t.node.Server.Txn(attempt, txn)
-			if !errors.Is(err, auth.ErrAuthOldRevision) { // somebody's rights have changed while it was in flight
-				break
-			}
-		}
-		final := err == nil || errors.Is(err, etcderrors.ErrNoSpace) || errors.Is(err, etcderrors.ErrCorrupt) ||
-			errors.Is(err, etcderrors.ErrStopped)
-		if !final {
-			<-attempt.Done() // Raft drops proposals at once during a change of leader
-		}
-		cancel()
-		if final {
-			break
-		}
-	}
-	return err
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -32,6 +33,8 @@ const (
 	password = "a secret"
 	timeout  = time.Minute
 )
+
+var timestamp = regexp.MustCompile(`\d{4}-\d\d-\d\dT[\d:]{8}Z`)
 
 func TestMain(m *testing.M) { clustertest.Main(m) }
 
@@ -93,7 +96,7 @@ func (s *secured) actions(c *client.Client, q history.Query) (lines []string) {
 	require.NoError(s.t, err)
 	for _, e := range h.Events {
 		if e.Kind == history.Admin {
-			lines = append(lines, fmt.Sprintf("%s: %s: %s", e.User, e.Action, e.Detail))
+			lines = append(lines, fmt.Sprintf("%s: %s: %s", e.User, e.Action, timestamp.ReplaceAllString(e.Detail, "TIME")))
 		}
 	}
 	return lines
@@ -253,8 +256,8 @@ func TestRemovalIsRecorded(t *testing.T) {
 	}
 }
 
-// An action succeeds in a full store, but is not recorded. The alarms before and after it show where one may be missing.
-func TestAlarmsAreRecorded(t *testing.T) {
+// Actions succeed in a full store, and are recorded in their order once it takes writes again.
+func TestActionsInAFullStoreAreRecorded(t *testing.T) {
 	s := start(t, 1)
 	etcd, id := core.Of(s.ann).Etcd(), s.Members[0].ID()
 	writer := s.grant("writer", "", "orders/", admin.ReadWrite)
@@ -264,7 +267,8 @@ func TestAlarmsAreRecorded(t *testing.T) {
 		t.Errorf("an alarm without root: got %v, want it denied", err)
 	}
 	s.do(pb.NewMaintenanceClient(etcd.ActiveConnection()).Alarm(s.ctx, raise))
-	s.do(etcd.RoleAdd(s.ctx, "unrecorded"))
+	s.do(etcd.RoleAdd(s.ctx, "meanwhile"))
+	s.do(adminOf(writer).Purge(s.ctx, admin.Purge{Space: s.space, Name: "orders/1"}))
 	for range 2 { // the second request finds no alarm to clear
 		s.do(etcd.AlarmDisarm(s.ctx, &clientv3.AlarmMember{MemberID: id, Alarm: pb.AlarmType_NOSPACE}))
 	}
@@ -275,8 +279,33 @@ func TestAlarmsAreRecorded(t *testing.T) {
 	s.wantLast(s.ann,
 		`ann: user-grant-role: granted the role "writer.locks" to the user "writer"`,
 		"ann: alarm-raise: asked to raise the alarm NOSPACE for "+member,
-		"ann: alarm-clear: cleared the alarm NOSPACE for "+member+"; actions may be missing from the time that it was raised",
+		`ann: role-add: added the role "meanwhile" (at TIME, recorded late)`,
+		`writer: purge: started to purge the lock "orders/1" (at TIME, recorded late)`,
+		"ann: alarm-clear: cleared the alarm NOSPACE for "+member,
 		`ann: role-add: added the role "r"`)
+}
+
+func TestSnapshotWithoutQuorumIsRecorded(t *testing.T) {
+	s := start(t, 3)
+	ann := s.logIn("ann", "", s.Endpoint(0))
+	etcd := core.Of(ann).Etcd()
+	s.do(etcd.RoleAdd(s.ctx, "before"))
+	s.Kill(1)
+	s.Kill(2)
+	require.Eventually(t, timeout, 20*time.Millisecond, "the member has no leader", func() bool {
+		state, err := pb.NewMaintenanceClient(etcd.ActiveConnection()).Status(s.ctx, &pb.StatusRequest{})
+		return err == nil && state.Leader == 0
+	})
+	snapshot, err := etcd.SnapshotWithVersion(s.ctx)
+	require.NoError(t, err)
+	s.do(io.Copy(io.Discard, snapshot.Snapshot))
+	require.NoError(t, snapshot.Snapshot.Close())
+
+	s.Restart(1, 2)
+	s.wantLast(ann,
+		`ann: role-add: added the role "before"`,
+		fmt.Sprintf(`ann: snapshot: downloaded a snapshot from the member %q (%x) (at TIME, recorded late)`,
+			s.Members[0].Name(), s.Members[0].ID()))
 }
 
 func TestLongNamesHideNothingElse(t *testing.T) {

@@ -68,7 +68,7 @@ func (t *Trail) describe(req any) (action, detail string) {
 		case pb.AlarmRequest_ACTIVATE:
 			return "alarm-raise", "asked to raise " + t.alarm(r) // it is recorded in advance
 		case pb.AlarmRequest_DEACTIVATE:
-			return "alarm-clear", "cleared " + t.alarm(r) + "; actions may be missing from the time that it was raised"
+			return "alarm-clear", "cleared " + t.alarm(r)
 		}
 	}
 	return "", ""

@@ -1,0 +1,121 @@
+package audit
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/server/v3/auth"
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/cluster/internal/admission"
+	"github.com/fencelock/fencelock/cluster/internal/node"
+	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+const (
+	// maxQueued is how many records can wait to be stored. Each takes about a kilobyte at most.
+	maxQueued = 4096
+
+	// patience is how many election timeouts a request waits for its record. That outlasts the election
+	// that follows the removal of a leader.
+	patience = 4
+)
+
+// entry is a record on its way to the store.
+type entry struct {
+	value  keys.AuditValue
+	time   time.Time
+	log    *zap.Logger
+	late   atomic.Bool   // the request has stopped waiting, so the event's time will not be that of the action
+	stored chan struct{} // closed by Run
+}
+
+// record logs an action of the request's user, and queues its record. Unless the store is known to take no writes,
+// it then waits for the record to be stored, even if the caller has left.
+func (t *Trail) record(ctx context.Context, action, detail string) {
+	user := admission.User(ctx).Username
+	e := &entry{
+		value:  keys.AuditValue{ID: rand.Text(), User: user, Action: action, Detail: detail},
+		time:   time.Now(),
+		log:    t.node.Log.With(zap.String("user", user), zap.String("action", action), zap.String("detail", detail)),
+		stored: make(chan struct{}),
+	}
+	select {
+	case t.queue <- e:
+	default:
+		e.log.Warn("an administrative action will be missing from the history, because too many are waiting to be recorded")
+		return
+	}
+	if t.writable() && wait.For(e.stored, patience*t.election) {
+		e.log.Info("an administrative action was recorded")
+		return
+	}
+	e.late.Store(true)
+	e.log.Warn("an administrative action cannot be recorded yet; it will be missing from the history if this member stops first")
+}
+
+// writable reports whether a put can succeed, as far as this member knows.
+func (t *Trail) writable() bool { return t.node.HasLeader() && len(t.node.Server.Alarms()) == 0 }
+
+// Run stores the queued records in their order, until etcd begins to stop. That is later than the end of the member's
+// other tasks, because a member that is closing still finishes the requests that it has begun.
+func (t *Trail) Run() {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	go func() {
+		<-t.node.Server.StoppingNotify()
+		cancel()
+	}()
+	for {
+		select {
+		case e := <-t.queue:
+			if !t.store(ctx, e) {
+				return
+			}
+			close(e.stored)
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// store tries to put a record until it succeeds, or ctx ends.
+func (t *Trail) store(ctx context.Context, e *entry) bool {
+	backoff := wait.Backoff{Min: node.RetryDelay, Max: t.election}
+	for t.node.Until(ctx, t.writable) == nil {
+		attempt, cancel := context.WithTimeout(admission.AsUser(ctx, "root"), t.election)
+		_, err := t.node.Server.Txn(attempt, e.put())
+		cancel()
+		switch {
+		case err == nil:
+			return true
+		case errors.Is(err, auth.ErrAuthOldRevision): // somebody's permissions have changed while it was in flight
+		case !backoff.Sleep(ctx):
+			return false
+		}
+	}
+	return false
+}
+
+// put returns the transaction that stores the record. It changes nothing if an earlier attempt has succeeded, and
+// no other record has followed.
+func (e *entry) put() *pb.TxnRequest {
+	value := e.value
+	if e.late.Load() {
+		value.Detail += " (at " + e.time.UTC().Format(time.RFC3339) + ", recorded late)"
+	}
+	key := []byte(keys.AuditKey)
+	compare := func(result pb.Compare_CompareResult, to string) *pb.Compare {
+		return &pb.Compare{Key: key, Target: pb.Compare_VALUE, Result: result, TargetUnion: &pb.Compare_Value{Value: []byte(to)}}
+	}
+	sameID := value.Prefix()
+	return &pb.TxnRequest{
+		Compare: []*pb.Compare{compare(pb.Compare_GREATER, sameID), compare(pb.Compare_LESS, sameID+"\xff")},
+		Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: value.Encode()}}}},
+	}
+}
