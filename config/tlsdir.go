@@ -8,7 +8,7 @@ import (
 	"github.com/fencelock/fencelock/internal/certs"
 )
 
-// withTLSDir returns c with the files of TLSDir in place of those that are not set.
+// withTLSDir fills in c's unset files from TLSDir.
 func (c Client) withTLSDir() (Client, error) {
 	given := certs.Login{Files: certs.Files{CA: c.CACert, Cert: c.Cert, Key: c.Key}, User: c.User, Password: c.Password}
 	login, err := given.WithDir(c.TLSDir)

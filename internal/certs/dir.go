@@ -46,7 +46,7 @@ type Login struct {
 	User, Password string
 }
 
-// WithDir returns l with the files of a directory, unless that is "", in place of those that are not set. A User without a
+// WithDir fills in l's unset files from dir. An empty dir changes nothing. A User without a
 // password only chooses the certificate, and is cleared.
 func (l Login) WithDir(dir string) (Login, error) {
 	if dir == "" {

@@ -120,7 +120,7 @@ func quote(name string) string {
 	return strconv.Quote(name)
 }
 
-// errTooManyPurges has a code that clients take for a refusal. With ResourceExhausted, they would report an outage.
+// errTooManyPurges uses FailedPrecondition, because clients treat ResourceExhausted as an outage.
 var errTooManyPurges = status.Error(codes.FailedPrecondition,
 	"users other than root have started too many purges: try again in a second, or purge a whole prefix at once")
 

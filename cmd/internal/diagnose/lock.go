@@ -181,12 +181,15 @@ func (id *LeaseID) UnmarshalText(text []byte) error {
 	return err
 }
 
-// ShellQuote quotes a lock's name for a shell, if necessary.
-func ShellQuote(name string) string {
-	if !strings.ContainsAny(name, " '\"$`\\*?&;<>()|!~{}[]") {
-		return name
+// ShellQuote quotes a word for a shell, if necessary.
+func ShellQuote(word string) string {
+	special := func(r rune) bool {
+		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("-_./:,@%+", r)
 	}
-	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
+	if word != "" && !strings.ContainsFunc(word, special) {
+		return word
+	}
+	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }
 
 // Visible quotes a string that could disturb a table or a terminal, since other users choose

@@ -155,14 +155,14 @@ func (op operator) printPrefixes(ctx context.Context, name string, revoked ...st
 	}
 	for _, prefix := range has.ReadOnly {
 		if i := covering(has.ReadWrite, prefix); i >= 0 {
-			op.Note(fmt.Sprintf("warning: rights add up: %s may still take, break and write %s, through the right to %s",
+			op.Note(fmt.Sprintf("warning: permissions are cumulative: %s can still modify %s because of the grant on %s",
 				name, locksUnder(prefix), locksUnder(has.ReadWrite[i])))
 		}
 	}
 	all := slices.Concat(has.ReadWrite, has.ReadOnly)
 	for _, prefix := range revoked {
 		if i := covering(all, prefix); i >= 0 {
-			op.Note(fmt.Sprintf("warning: rights add up: %s still has access to %s, through the right to %s",
+			op.Note(fmt.Sprintf("warning: permissions are cumulative: %s still has access to %s because of the grant on %s",
 				name, locksUnder(prefix), locksUnder(all[i])))
 		}
 	}
@@ -176,13 +176,13 @@ func (op operator) printPrefixes(ctx context.Context, name string, revoked ...st
 		}
 	}
 	describe("use", has.ReadWrite)
-	describe("look at", has.ReadOnly)
+	describe("read", has.ReadOnly)
 	text := "user " + name + " may " + strings.Join(rights, ", and ")
 	if len(rights) == 0 {
 		text = "user " + name + " has no prefixes"
 	}
 	if has.Root || len(has.Others) > 0 {
-		text += `; it has other rights, too: see "fencelock auth list"`
+		text += `; it has other permissions too: see "fencelock auth list"`
 	}
 	return op.printText(text)
 }

@@ -382,7 +382,7 @@ func TestChangeBelowAWiderRightWarns(t *testing.T) {
 	c.Run("auth", "grant", "alice", "--prefix", "orders/", "--no-password").Want(t, app.ExitOK)
 	c.Run("auth", "grant", "alice", "--prefix", "logs/", "--read-only").Want(t, app.ExitOK) // without a warning
 	r := c.Run("auth", "grant", "alice", "--prefix", "orders/prod/", "--read-only")
-	if want := "may still take, break and write locks under orders/prod/"; r.Code != app.ExitOK || !strings.Contains(r.Stderr, want) {
+	if want := "can still modify locks under orders/prod/"; r.Code != app.ExitOK || !strings.Contains(r.Stderr, want) {
 		t.Errorf("got code %d, %q; want success, and a warning that alice %s", r.Code, r.Stderr, want)
 	}
 	r = c.Run("auth", "revoke", "alice", "--prefix", "orders/prod/")
@@ -396,7 +396,7 @@ func TestAuthGrantAllReadOnly(t *testing.T) {
 	t.Parallel()
 	cluster, root := secured(t)
 	root.With("FENCELOCK_NEW_PASSWORD=oncall").Run("auth", "grant", "oncall", "--all", "--read-only").Want(t, app.ExitOK).
-		Prints(t, "user oncall may look at all locks, records and semaphores\n")
+		Prints(t, "user oncall may read all locks, records and semaphores\n")
 	oncall := loggedInAs(root, "oncall")
 	owner, err := client.New(client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"})
 	require.NoError(t, err)

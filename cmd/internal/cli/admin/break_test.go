@@ -22,7 +22,7 @@ func TestWhoMayBreak(t *testing.T) {
 	ctx := clitest.Context(t)
 	root.With("FENCELOCK_NEW_PASSWORD=billing").Run("auth", "grant", "billing", "--prefix", "orders/").Want(t, app.ExitOK)
 	root.With("FENCELOCK_NEW_PASSWORD=alice").Run("auth", "grant", "alice", "--prefix", "orders/", "--read-only").Want(t, app.ExitOK).
-		Prints(t, "user alice may look at the locks, records and semaphores under orders/\n")
+		Prints(t, "user alice may read the locks, records and semaphores under orders/\n")
 	rights := strings.Join(strings.Fields(root.Run("auth", "list").Want(t, app.ExitOK).Stdout), " ")
 	if want := "alice read locks under orders/ billing readwrite locks under orders/"; !strings.Contains(rights, want) {
 		t.Errorf("rights: got %q, want %q", rights, want)

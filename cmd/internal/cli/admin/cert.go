@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/certs"
@@ -118,10 +119,10 @@ func describeCerts(files []certs.Made, dir string, peers []string) certFiles {
 		}
 	}
 	if len(peers) > 0 {
-		out.Server = "fencelock server --peers " + shellWord(strings.Join(peers, ",")) + " --tls-dir " + memberTLSDir
+		out.Server = "fencelock server --peers " + diagnose.ShellQuote(strings.Join(peers, ",")) + " --tls-dir " + memberTLSDir
 	}
 	if len(clients) > 0 {
-		out.Client = "fencelock status --tls-dir " + shellWord(dir) + " --user " + shellWord(clients[0])
+		out.Client = "fencelock status --tls-dir " + diagnose.ShellQuote(dir) + " --user " + diagnose.ShellQuote(clients[0])
 		out.Auth = authCommands(clients, dir)
 	}
 	return out
@@ -130,27 +131,18 @@ func describeCerts(files []certs.Made, dir string, peers []string) certFiles {
 // authCommands returns the commands that make users of the clients, each with its name as its
 // prefix. They use root's certificate, so nobody can turn authentication on without having it.
 func authCommands(clients []string, dir string) (commands []string) {
-	asRoot := " --tls-dir " + shellWord(dir) + " --user root"
+	asRoot := " --tls-dir " + diagnose.ShellQuote(dir) + " --user root"
 	if _, found, _ := certs.FindClient(dir, admin.Root); found != admin.Root {
-		commands = append(commands, "fencelock cert create --tls-dir "+shellWord(dir)+" --client root")
+		commands = append(commands, "fencelock cert create --tls-dir "+diagnose.ShellQuote(dir)+" --client root")
 	}
 	commands = append(commands, "fencelock auth user add root --no-password"+asRoot)
 	for _, name := range clients {
 		if name != admin.Root {
-			commands = append(commands, fmt.Sprintf("fencelock auth grant %s --prefix %[1]s/ --no-password%s", shellWord(name), asRoot))
+			grant := fmt.Sprintf("fencelock auth grant %s --prefix %[1]s/ --no-password", diagnose.ShellQuote(name))
+			commands = append(commands, grant+asRoot)
 		}
 	}
 	return append(commands, "fencelock auth enable"+asRoot)
-}
-
-// shellWord quotes a word for a shell if necessary.
-func shellWord(s string) string {
-	if s != "" && !strings.ContainsFunc(s, func(r rune) bool {
-		return !strings.ContainsRune("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_./:,@%+", r)
-	}) {
-		return s
-	}
-	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
 }
 
 func (c certFiles) Table(w io.Writer) {

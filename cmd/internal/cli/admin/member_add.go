@@ -16,6 +16,7 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/admin"
@@ -112,7 +113,7 @@ func joinCommand(states []admin.State, m, before admin.Member) string {
 func secureFlags(c config.Client, m admin.Member) string {
 	flags := ""
 	if c.User != "" {
-		flags += " --user " + shellWord(c.User)
+		flags += " --user " + diagnose.ShellQuote(c.User)
 	}
 	if (c.TLSDir != "" || c.CACert != "") && strings.HasPrefix(m.Peers[0], "https:") {
 		flags += " --tls-dir " + memberTLSDir

@@ -16,6 +16,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/snapshot"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
@@ -44,10 +45,6 @@ type snapshotState struct {
 	Fences   int       `json:"fences"`
 	Leases   int       `json:"leases"`
 	Version  string    `json:"version,omitempty"` // of etcd's storage
-}
-
-func snapshotStateOf(info snapshot.Info) snapshotState {
-	return snapshotState(info)
 }
 
 func (s snapshotState) Table(w io.Writer) {
@@ -91,7 +88,7 @@ func newSnapshotSaveCommand(a *app.App) *cobra.Command {
 		Example: `  fencelock snapshot save backup.db
   fencelock snapshot save --keep 24 /var/lib/fencelock-backup
   set -o pipefail; fencelock snapshot save - | gzip >backup.db.gz`,
-		Args: app.Args(1, 1, "FILE"),
+		Args: app.Args(1, 1, "FILE, or DIRECTORY with --keep"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			ctx, path := cmd.Context(), args[0]
 			switch {
@@ -131,7 +128,7 @@ func newSnapshotSaveCommand(a *app.App) *cobra.Command {
 					return fmt.Errorf("%s: saved %s, but could not delete the old snapshots: %w", app.CommandName(cmd), path, err)
 				}
 			}
-			return a.Print(cfg.Output, snapshotStateOf(info))
+			return a.Print(cfg.Output, snapshotState(info))
 		}),
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "replace FILE if it exists")
@@ -214,7 +211,7 @@ summary. This command does not need a running cluster.`,
 			if err != nil {
 				return fmt.Errorf("%s: %w", app.CommandName(cmd), err)
 			}
-			return a.Print(cfg.Output, snapshotStateOf(info))
+			return a.Print(cfg.Output, snapshotState(info))
 		}),
 	}
 }
@@ -306,7 +303,7 @@ type restored struct {
 
 func restoredState(r snapshot.Restored, cfg config.Config) restored {
 	return restored{
-		Snapshot: snapshotStateOf(r.Snapshot), DataDir: cfg.Server.DataDir, SHA256: r.SHA256,
+		Snapshot: snapshotState(r.Snapshot), DataDir: cfg.Server.DataDir, SHA256: r.SHA256,
 		Floor: r.Floor, Fences: r.Snapshot.Fences, Dropped: r.Dropped, Namespaces: r.Namespaces,
 		Others: restoreCommand(r, cfg),
 	}
@@ -320,7 +317,7 @@ func restoreCommand(r snapshot.Restored, cfg config.Config) string {
 	}
 	command := fmt.Sprintf("fencelock snapshot restore %s --data-dir DIR --token-floor %d", file, r.Floor)
 	if cfg.Client.Namespace != keys.DefaultNamespace {
-		command += " --namespace " + shellWord(cfg.Client.Namespace)
+		command += " --namespace " + diagnose.ShellQuote(cfg.Client.Namespace)
 	}
 	return command
 }

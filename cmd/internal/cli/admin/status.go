@@ -190,7 +190,7 @@ func (s clusterState) Table(w io.Writer) {
 		problems = append(problems, "endpoint "+e.Endpoint+": "+e.Error)
 	}
 	if s.Mixed {
-		problems = append(problems, "The members run different versions of fencelock. Finish the upgrade, or roll it back.")
+		problems = append(problems, "The members run different versions of fencelock. If you are upgrading, finish or roll back.")
 	}
 	if len(s.Members) > 0 && (len(problems) > 0 || s.Quorum) {
 		fmt.Fprintln(w)

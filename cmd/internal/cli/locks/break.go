@@ -67,7 +67,8 @@ has the token, the exit code is 3.`,
 				return app.WithCommand(cmd, err)
 			}
 			if token == "" {
-				return app.Usagef(cmd, "--token is missing; fencelock inspect %s shows the holder's", output.Visible(o.name))
+				return app.Usagef(cmd, "--token is missing; to find the holder's token, run: fencelock inspect %s",
+					output.Visible(diagnose.ShellQuote(o.name)))
 			}
 			if o.token, err = fencing.ParseToken(token); err != nil {
 				return app.WithCommand(cmd, fmt.Errorf("--token: %w", err))

@@ -106,7 +106,7 @@ each event is printed as one object per line.`,
 	return cmd
 }
 
-// query returns what the flags and the argument ask for. Times without a zone are in that of now.
+// query returns what the flags and the argument ask for. Times without a zone use now's location.
 func (f historyFlags) query(subject string, now time.Time) (q history.Query, err error) {
 	q.Limit, q.Name = f.limit, subject
 	if strings.HasSuffix(subject, "/") {
@@ -131,6 +131,8 @@ func (f historyFlags) query(subject string, now time.Time) (q history.Query, err
 		q.Since, q.Until = at, at
 	case f.until != "" && q.Until.Before(q.Since):
 		return q, errors.New("--until is before --since")
+	case f.until != "" && q.Until.Equal(q.Since):
+		return q, errors.New("--since and --until are the same instant (a date means its midnight); widen the period, or use --at")
 	}
 	if q.Since.After(now) {
 		return q, fmt.Errorf("%s is in the future: it is %s here", q.Since.Format(zonedLayout), now.Format(zonedLayout))
@@ -211,7 +213,7 @@ func (r historyResult) Table(w io.Writer) {
 	if !instant && (len(r.Holders) > 0 || slices.ContainsFunc(r.Events, func(e history.Event) bool { return e.Kind == history.Held })) {
 		output.Row(w, `"held" means already held at the start of the period, or after a gap.`)
 	}
-	if !instant {
+	if !instant && (len(r.query.Kinds) == 0 || slices.Contains(r.query.Kinds, history.Refused)) {
 		output.Row(w, "Writes refused by other fences (SQL, Redis, files, services) are not recorded.")
 	}
 }
@@ -234,7 +236,7 @@ func (r historyResult) omissions() (notes []string) {
 	return notes
 }
 
-// limitNote says which period a result covers that the limit has cut, and how to see more.
+// limitNote says how far back a truncated result goes, and how to see more.
 func (r historyResult) limitNote() string {
 	note := fmt.Sprintf("Stopped at --limit %d, so this only goes back to %s. ", r.query.Limit, r.format(r.Since, zonedLayout))
 	if len(r.query.Kinds) > 0 {

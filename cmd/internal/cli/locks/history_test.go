@@ -256,3 +256,12 @@ func TestHistoryTimes(t *testing.T) {
 		}
 	}
 }
+
+// The same date twice looks like a whole day. With a filter, the answer for that instant would say that all locks were free.
+func TestHistoryRefusesAnEmptyPeriod(t *testing.T) {
+	flags := historyFlags{since: "2026-12-24", until: "2026-12-24", events: []string{"broken"}, limit: 1}
+	now := time.Date(2026, 12, 25, 15, 0, 0, 0, time.UTC)
+	if _, err := flags.query("", now); err == nil || !strings.Contains(err.Error(), "the same instant") {
+		t.Errorf("got %v, want a refusal that names the same instant", err)
+	}
+}

@@ -154,8 +154,9 @@ func versionProblems(members []member) []problem {
 	}
 	return []problem{{
 		Summary: "The members run different versions of fencelock",
-		Impact:  "This is expected only during an upgrade. The versions are: " + strings.Join(versions, ", ") + ".",
-		Steps:   []step{{"Finish the upgrade or roll it back, one member at a time.", "fencelock status"}},
+		Impact: "This is expected during an upgrade, or if one untagged version was built for different platforms. " +
+			"The versions are: " + strings.Join(versions, ", ") + ".",
+		Steps: []step{{"If you are upgrading, finish the upgrade or roll it back, one member at a time.", "fencelock status"}},
 	}}
 }
 
