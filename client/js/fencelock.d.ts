@@ -66,10 +66,16 @@ export class DeniedError extends FencelockError {}
 /** TLS is set up wrongly: a file, the CA, the client certificate, or the scheme of an endpoint. */
 export class TLSError extends FencelockError {}
 
+/** A number with a unit, such as "500ms", "30s", "1.5m" or "24h". A bare number is refused. */
+export type Duration = `${number}${"ms" | "s" | "m" | "h"}`
+
 /** Options of each call. Those of a client are the defaults of its calls. */
 export interface ClaimOptions {
-  /** Seconds until others get the lock if this process dies, from 1 to 60. The default is 15. */
-  ttl?: number
+  /**
+   * How soon others get the lock if this process dies: whole seconds, from "1s" to "60s". The
+   * default is "15s".
+   */
+  ttl?: Duration
   /** Identifies the holder to operators. The default is host:pid. */
   owner?: string
   /** Up to 20 labels that operators see. Keys contain no "=" or ",", and values no ",". */
@@ -78,20 +84,20 @@ export interface ClaimOptions {
 
 export interface WaitOptions extends ClaimOptions {
   /**
-   * Seconds to wait, after which the call rejects with LockedError or UnavailableError. 0 tries
+   * How long to wait before the call rejects with LockedError or UnavailableError. "0s" tries
    * once. The cluster always has 5 seconds for its first answer. By default, there is no limit.
    */
-  timeout?: number
+  timeout?: Duration
   /** Ends the wait, and rejects with the signal's reason. It has no effect after the wait. */
   signal?: AbortSignal
   /**
-   * Seconds that the work may go without progress, at least 1; by default, there is no limit.
+   * How long the work may go without progress, at least "1s"; by default, there is no limit.
    * Progress is a write by this process behind the fence, or a call of progress. At the limit, the
    * lock is lost with OverdueError, and goes to the next holder even if the work goes on.
    */
-  maxSilence?: number
-  /** Like maxSilence, but the seconds count from the grant, whatever the progress. */
-  maxDuration?: number
+  maxSilence?: Duration
+  /** Like maxSilence, but the time counts from the grant, whatever the progress. */
+  maxDuration?: Duration
 }
 
 export interface ExclusiveOptions extends WaitOptions {
@@ -111,11 +117,11 @@ export interface AcquireOptions extends LockOptions {
 /** Pass every, tick or both. The default timeout is one period, or an hour without every. */
 export interface OnceOptions extends WaitOptions {
   /**
-   * The job's period, in whole seconds (not milliseconds), and at most 31 days. Without tick, the
+   * The job's period, such as "1h": whole seconds, and at most 366 days. Without tick, the
    * tick is the current time, rounded down to a multiple of it on the clock of zone. A start that is
    * up to 5 s early, and at most half a period, counts for the coming tick.
    */
-  every?: number
+  every?: Duration
   /**
    * The zone in which the job is scheduled, such as "Europe/Berlin". The default is "UTC", and any
    * other needs a period that divides a day. On a host that has summer time, a period longer than an
@@ -138,8 +144,8 @@ export interface ClientOptions extends ClaimOptions {
   password?: string
   /**
    * As for tls.connect: the contents of the files, not their names. The default is the files in
-   * FENCELOCK_CLIENT_CACERT, FENCELOCK_CLIENT_CERT and FENCELOCK_CLIENT_KEY, which are read again
-   * for each new connection.
+   * FENCELOCK_CLIENT_CACERT, FENCELOCK_CLIENT_CERT and FENCELOCK_CLIENT_KEY, or else those in the
+   * directory FENCELOCK_TLS_DIR. They are read again for each new connection.
    */
   tls?: {
     ca?: string | Buffer | Array<string | Buffer>

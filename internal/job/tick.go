@@ -35,7 +35,7 @@ func Schedule(tick time.Time, period time.Duration, zone *time.Location, now tim
 		return tick, unknownPeriod, nil
 	case period < time.Second || period > maxPeriod || period%time.Second != 0:
 		problem = fmt.Sprintf("the period is %v: want whole seconds, from a second to a year", period)
-	case day%period != 0 && zone != nil && zone.String() != "UTC":
+	case day%period != 0 && zone != nil && zone.String() != "UTC" && zone.String() != "Etc/UTC":
 		problem = fmt.Sprintf("a period of %v does not divide a day, so it cannot follow the clock in %v: "+
 			"choose one that does, such as 24h for a weekly job, or name the zone UTC", period, zone)
 	case !tick.IsZero():

@@ -58,6 +58,8 @@ func TestScheduleRefusesWhatCouldLoseARun(t *testing.T) {
 		{period: 7 * day, host: "Europe/Berlin", zone: "UTC"},
 		{period: day, tick: now, host: "Europe/Berlin"},
 		{period: 7 * day, host: "UTC", zone: "Europe/Berlin", want: "does not divide a day"},
+		{period: 7 * day, host: "UTC", zone: "GMT", want: "does not divide a day"},
+		{period: 366*day + time.Second, host: "UTC", want: "to a year"},
 		{tick: now, host: "UTC", zone: "UTC", want: "leave the zone out"},
 	} {
 		_, _, err := Schedule(c.tick, c.period, loadZone(t, c.zone), now.In(loadZone(t, c.host)))

@@ -7,7 +7,7 @@ import { createInterface } from "node:readline"
 import * as fencelock from "../../client/js/fencelock.js"
 
 const [endpoints, ttl] = process.argv.slice(2)
-const client = new fencelock.Client({ endpoints, ttl: Number(ttl) })
+const client = new fencelock.Client({ endpoints, ttl: `${ttl}s` })
 
 const outcomes = [
   [fencelock.UncertainError, "uncertain"],
@@ -32,7 +32,7 @@ const commands = {
         entered(lock.sequencer)
         return new Promise((resolve) => (leave = resolve))
       }
-      result = client.lock(name, block, { timeout: Number(timeout) })
+      result = client.lock(name, block, { timeout: `${timeout}s` })
       result.catch(failed)
     }),
   unlock: () => {

@@ -2,7 +2,7 @@
 
 import { Client } from "fencelock"
 
-const locks = new Client({ endpoints: process.env.FENCELOCK_HTTP, ttl: 30, logger: console })
+const locks = new Client({ endpoints: process.env.FENCELOCK_HTTP, ttl: "30s", logger: console })
 
 // locked passes the lock to the function, before the arguments of the call.
 const rename = locks.locked(
@@ -11,7 +11,7 @@ const rename = locks.locked(
 )
 await rename(7, "Ann")
 
-const held = await locks.acquire("deploy", { timeout: 60 })
+const held = await locks.acquire("deploy", { timeout: "60s" })
 try {
   await held.put("version", "2")
 } finally {

@@ -2,14 +2,15 @@
 // login as it was given, because a mistake can put a password anywhere in it.
 
 import { hostname } from "node:os"
-import { checkTLS, findTLSFiles, readTLSFiles } from "./tls.js"
+import { checkTLS, findTLSFiles, hasTLSVariables, readTLSFiles } from "./tls.js"
 
 const DEFAULT_ENDPOINT = "127.0.0.1:2382"
-const DEFAULT_TTL = 15
-const MAX_TTL = 60
+const DEFAULT_TTL = "15s"
+const MAX_TTL = 60 // seconds
 const MAX_NAME = 255 // bytes
 const MAX_LIMIT = 10_000
 const MAX_SECONDS = 1_000_000_000 // of maxSilence and maxDuration
+const MILLISECONDS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000 }
 
 // What a template makes of an object, of a Date in the local time zone, and of a missing value.
 const ACCIDENTAL_NAME =
@@ -23,18 +24,25 @@ export const WAIT_OPTIONS = [...CLAIM_DEFAULTS, "timeout", "signal", "maxSilence
 /** Returns a client's settings: those of its transport, the defaults of its locks, and warn. */
 export function parseSettings(options = {}) {
   checkKeys(options, ["endpoints", "user", "password", "tls", "logger", ...CLAIM_DEFAULTS])
-  const tlsFiles = options.tls === undefined ? findTLSFiles() : undefined
-  const { tls = tlsFiles && readTLSFiles(tlsFiles), logger, ttl, owner, labels } = options
+  const { logger, ttl, owner, labels } = options
   const given = options.endpoints ?? (process.env.FENCELOCK_HTTP || DEFAULT_ENDPOINT)
   const list = typeof given === "string" ? given.split(",") : given
   if (!Array.isArray(list) || list.length === 0) {
     throw new TypeError("endpoints must be an array of URLs, or a string with commas between them")
   }
-  const urls = list.map((text, index) => parseEndpoint(text, index, tls ? "https" : "http"))
+  const scheme = options.tls || hasTLSVariables() ? "https" : "http"
+  const urls = list.map((text, index) => parseEndpoint(text, index, scheme))
+  const plain = urls.some((url) => url.protocol !== "https:")
+  if (plain && process.env.FENCELOCK_TLS_DIR) {
+    throw new TypeError("FENCELOCK_TLS_DIR is set, but an endpoint has http://: use https://")
+  }
+  const login = parseLogin(options, urls)
+  const tlsFiles = options.tls === undefined ? findTLSFiles(login?.split(":")[0]) : undefined
+  const { tls = tlsFiles && readTLSFiles(tlsFiles) } = options
   if (tls !== undefined) {
     checkKeys(tls, ["ca", "cert", "key", "passphrase", "pfx", "servername"])
     checkTLS(tls)
-    if (options.tls && urls.some((url) => url.protocol !== "https:")) {
+    if (options.tls && plain) {
       throw new TypeError("tls is set, but an endpoint begins with http://: use https://")
     }
   }
@@ -45,7 +53,7 @@ export function parseSettings(options = {}) {
   parseTarget("defaults", defaults, {}, CLAIM_DEFAULTS)
 
   const endpoints = new Set(urls.map((url) => url.origin + url.pathname.replace(/\/+$/, "")))
-  const authorization = parseLogin(options, urls)
+  const authorization = login && `Basic ${Buffer.from(login).toString("base64")}`
   return {
     transport: { endpoints: [...endpoints], authorization, tls, tlsFiles },
     defaults,
@@ -79,7 +87,7 @@ function parseEndpoint(given, index, scheme) {
   return url
 }
 
-// Returns the Authorization header, if there is a login.
+// Returns "user:password", if there is a login.
 function parseLogin({ user, password }, urls) {
   const inURLs = urls.filter((url) => url.username)
   const logins = new Set(inURLs.map((url) => decodeURIComponent(`${url.username}:${url.password}`)))
@@ -92,26 +100,23 @@ function parseLogin({ user, password }, urls) {
   }
   if (logins.size > 1) throw new TypeError("the settings have different logins: give only one")
   const [login] = logins
-  return login && `Basic ${Buffer.from(login).toString("base64")}`
+  return login
 }
 
-/** Returns what a call wants to acquire, and how. allowed lists the options that it takes. */
+/** Returns what a call wants to acquire, with times in seconds. allowed lists its options. */
 export function parseTarget(name, options = {}, defaults, allowed) {
   checkName(name)
   checkKeys(options, allowed)
   const {
-    ttl = defaults.ttl ?? DEFAULT_TTL,
     owner = defaults.owner ?? `${hostname()}:${process.pid}`,
-    timeout = Infinity,
     shared = false,
     signal,
   } = options
+  const ttl = parseDuration("ttl", options.ttl) ?? parseDuration("ttl", defaults.ttl ?? DEFAULT_TTL)
   if (!Number.isInteger(ttl) || ttl < 1 || ttl > MAX_TTL) {
-    throw new RangeError(`ttl must be a whole number of seconds from 1 to ${MAX_TTL}, not ${ttl}`)
+    throw new RangeError(`ttl must be whole seconds, from 1s to ${MAX_TTL}s, not ${ttl}s`)
   }
-  if (typeof timeout !== "number" || !(timeout >= 0)) {
-    throw new RangeError(`timeout must be a number of seconds, 0 or more, not ${timeout}`)
-  }
+  const timeout = parseDuration("timeout", options.timeout) ?? Infinity
   if (typeof owner !== "string") throw new TypeError("owner must be a string")
   if (typeof shared !== "boolean") throw new TypeError("shared must be true or false")
   if (shared && options.limit !== undefined) {
@@ -122,17 +127,33 @@ export function parseTarget(name, options = {}, defaults, allowed) {
   }
   const labels = formatLabels(defaults.labels, options.labels)
   const limit = checkLimit(options.limit)
-  const maxSilence = checkSeconds("maxSilence", options.maxSilence)
-  const maxDuration = checkSeconds("maxDuration", options.maxDuration)
+  const maxSilence = parseTimeLimit("maxSilence", options.maxSilence)
+  const maxDuration = parseTimeLimit("maxDuration", options.maxDuration)
   return { name, ttl, owner, timeout, shared, signal, labels, limit, maxSilence, maxDuration }
 }
 
-function checkSeconds(option, seconds) {
-  if (seconds === undefined || seconds === 0) return undefined
-  if (typeof seconds === "number" && seconds >= 1 && seconds <= MAX_SECONDS) return seconds
+/**
+ * Returns the seconds of a duration such as "30s", if one is given. A bare number is refused,
+ * because it means milliseconds in most of JavaScript, and seconds in the HTTP API.
+ */
+export function parseDuration(option, text) {
+  if (text === undefined) return undefined
+  const match = typeof text === "string" && /^(\d+(?:\.\d+)?)(ms|s|m|h)$/.exec(text)
+  if (!match) {
+    throw new TypeError(
+      `${option} must be a string with a number and a unit, such as "500ms", "30s", "5m" or ` +
+        `"24h", not ${text}`,
+    )
+  }
+  const [, number, unit] = match
+  return Math.round(number * MILLISECONDS[unit]) / 1000
+}
+
+function parseTimeLimit(option, text) {
+  const seconds = parseDuration(option, text)
+  if (seconds === undefined || (seconds >= 1 && seconds <= MAX_SECONDS)) return seconds
   throw new RangeError(
-    `${option} must be a number of seconds from 1 to ${MAX_SECONDS}, not ${seconds}: ` +
-      "for no limit, leave it out",
+    `${option} must be from 1s to ${MAX_SECONDS}s, not ${text}: for no limit, leave it out`,
   )
 }
 

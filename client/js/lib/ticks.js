@@ -1,21 +1,28 @@
 // The tick of a scheduled job. Go, Python and the command line have the same rule.
 // Times are seconds since 1970, and durations are seconds.
 
+import { parseDuration } from "./options.js"
+
 const HOUR = 3600
 const DAY = 24 * HOUR
 const MAX_EARLY = 5 // how long before a tick a start already counts for it
 const UNKNOWN_PERIOD = HOUR // how long a caller waits if it has named a tick, but no period
-const MAX_PERIOD = 31 * DAY // less than an hour that is given in milliseconds
+const MAX_PERIOD = 366 * DAY
+const UTC_NAMES = ["UTC", "Etc/UTC"]
 
 /** Returns the tick of a job that starts now, formatted for the API, and how long it may wait. */
-export function schedule({ every, zone, tick, timeout = every ?? UNKNOWN_PERIOD } = {}) {
+export function schedule(options = {}) {
+  const { zone } = options
+  let { tick } = options
+  const every = parseDuration("every", options.every)
+  const timeout = parseDuration("timeout", options.timeout) ?? every ?? UNKNOWN_PERIOD
   if (every === undefined && tick === undefined) {
-    throw new TypeError("pass the job's period, such as { every: 3600 }, or its tick")
+    throw new TypeError(`pass the job's period, such as { every: "1h" }, or its tick`)
   }
   if (every !== undefined && !(Number.isInteger(every) && every >= 1 && every <= MAX_PERIOD)) {
     throw new RangeError(
-      `every is in seconds, not milliseconds, and must be a whole number from 1 to ${MAX_PERIOD} ` +
-        `(31 days), not ${every}: for a longer period, pass tick instead`,
+      `every must be whole seconds, from a second to 366 days, not ${options.every}: ` +
+        "for a longer period, pass tick instead",
     )
   }
   const offsetAt = zone === undefined ? () => 0 : loadZone(zone, every)
@@ -39,7 +46,7 @@ function loadZone(zone, every) {
   } catch (cause) {
     throw new RangeError(`unknown zone "${zone}": pass a name such as "Europe/Berlin"`, { cause })
   }
-  if (DAY % every !== 0 && format.resolvedOptions().timeZone !== "UTC") {
+  if (DAY % every !== 0 && !UTC_NAMES.includes(zone)) {
     throw new RangeError(
       `a period of ${every} s does not divide a day, so it cannot follow the clock of ${zone}: ` +
         'pass { zone: "UTC" }, or pass tick instead of every and zone',

@@ -1,6 +1,7 @@
 // Certificates and keys, and the files that they come from.
 
-import { readFileSync } from "node:fs"
+import { X509Certificate } from "node:crypto"
+import { existsSync, readFileSync, readdirSync } from "node:fs"
 import https from "node:https"
 import { resolve } from "node:path"
 import { createSecureContext } from "node:tls"
@@ -12,12 +13,75 @@ const VARIABLES = {
   key: "FENCELOCK_CLIENT_KEY",
 }
 
-/** Returns the paths of the files that the command line would use, if any, by option. */
-export function findTLSFiles() {
-  const paths = Object.entries(VARIABLES)
-    .filter(([, variable]) => process.env[variable])
-    .map(([option, variable]) => [option, resolve(process.env[variable])])
-  return paths.length > 0 ? Object.fromEntries(paths) : undefined
+// The common names of a member's certificates, as "fencelock cert create" makes them.
+const MEMBER_NAME = "CN=fencelock member"
+const PEER_NAME = "CN=fencelock peer"
+
+export function hasTLSVariables() {
+  return ["FENCELOCK_TLS_DIR", ...Object.values(VARIABLES)].some((name) => process.env[name])
+}
+
+/**
+ * Returns the paths of the files that the command line would use, if any, by option. loginUser is
+ * the user who logs in with a password, if there is one.
+ */
+export function findTLSFiles(loginUser) {
+  if (!hasTLSVariables()) return undefined
+  const paths = {}
+  for (const [option, variable] of Object.entries(VARIABLES)) {
+    if (process.env[variable]) paths[option] = resolve(process.env[variable])
+  }
+  const directory = process.env.FENCELOCK_TLS_DIR
+  if (!directory) return paths
+
+  paths.ca ??= resolve(directory, "ca.pem")
+  const user = loginUser ?? process.env.FENCELOCK_CLIENT_USER?.split(":")[0]
+  const name = paths.cert || paths.key ? undefined : chooseCertificate(directory, user)
+  if (user && !loginUser && name !== user) {
+    // Otherwise a misspelled user would act with another one's certificate.
+    throw new TLSError(
+      `FENCELOCK_CLIENT_USER: no certificate of ${user} is taken from FENCELOCK_TLS_DIR: ` +
+        "correct or unset the variable, or put the user and a password into the URL",
+    )
+  }
+  if (name) {
+    paths.cert = resolve(directory, `${name}.pem`)
+    paths.key = resolve(directory, `${name}.key`)
+  }
+  return paths
+}
+
+// Returns the name of the user's certificate, or else of the only client's, or else of root's. In a
+// directory without clients it is a member's, which is no user, or none. Go has the same rule.
+function chooseCertificate(directory, user) {
+  const { members, clients } = listCertificates(directory)
+  if (clients.includes(user)) return user
+  if (clients.length === 0) return members[0]
+  if (clients.length === 1) return clients[0]
+  if (clients.includes("root")) return "root"
+  throw new TLSError(
+    `FENCELOCK_TLS_DIR has the certificates of ${clients.join(", ")}: ` +
+      "choose one with FENCELOCK_CLIENT_USER",
+  )
+}
+
+// Returns the names of the certificates for the client port that have a key beside them.
+function listCertificates(directory) {
+  const members = []
+  const clients = []
+  try {
+    for (const file of readdirSync(directory).sort()) {
+      const name = file.slice(0, -".pem".length)
+      if (!file.endsWith(".pem") || !existsSync(resolve(directory, `${name}.key`))) continue
+      const { subject, ca } = new X509Certificate(readFileSync(resolve(directory, file)))
+      const attributes = subject.split("\n")
+      if (attributes.includes(MEMBER_NAME)) members.push(name)
+      else if (!attributes.includes(PEER_NAME) && !ca) clients.push(name)
+    }
+  } catch (cause) {
+    throw new TLSError(`read the certificates in FENCELOCK_TLS_DIR: ${cause.message}`, { cause })
+  }
+  return { members, clients }
 }
 
 export function readTLSFiles(paths) {
@@ -26,7 +90,9 @@ export function readTLSFiles(paths) {
     try {
       tls[option] = readFileSync(path)
     } catch (error) {
-      throw new TLSError(`${VARIABLES[option]} must name a file that can be read (${error.code})`)
+      const variable = VARIABLES[option]
+      if (!process.env[variable]) throw new TLSError(`FENCELOCK_TLS_DIR: ${error.message}`)
+      throw new TLSError(`${variable} must name a file that can be read (${error.code})`)
     }
   }
   return tls

@@ -15,7 +15,8 @@ const SURVEY_GRACE = 500 // how long the first lock waits for the other endpoint
 const MAX_ACTIVE = 64 // first attempts in flight, so that a burst does not open a socket per lock
 
 const TLS_ADVICE =
-  "check that the port uses TLS, and the option tls or FENCELOCK_CLIENT_CACERT, _CERT and _KEY"
+  "check that the port uses TLS, and the option tls, FENCELOCK_TLS_DIR, " +
+  "or FENCELOCK_CLIENT_CACERT, _CERT and _KEY"
 
 const IDENTIFY = { method: "GET", path: "cluster", expect: (response) => response.json?.id }
 
@@ -231,7 +232,8 @@ export class Transport {
       throw failure(endpoint, cause.message || cause.code, { cause, unsent })
     }
     if (response.status === 400 && !response.problem && response.body.includes("HTTPS")) {
-      throw failure(endpoint, "this port expects TLS: use https://", { permanent: TLSError })
+      const message = "this port expects TLS: use https://, and set FENCELOCK_TLS_DIR"
+      throw failure(endpoint, message, { permanent: TLSError })
     }
     if (response.status >= 500 && response.type !== "full") throw failure(endpoint, response.detail)
     if (response.ok ? !request.expect(response) : !response.problem) {

@@ -72,7 +72,7 @@ describe("requests", { concurrency: 4 }, () => {
       const client = connect(t, { endpoints: faults.url })
       const name = unique()
       await client.lock(name, () => {})
-      const next = await client.acquire(name, { timeout: 30 })
+      const next = await client.acquire(name, { timeout: "30s" })
       await faults.deliver()
       await next.release()
       await freed(name)
@@ -108,7 +108,7 @@ describe("requests", { concurrency: 4 }, () => {
   it("tell an absent cluster from a held lock, and warn while they wait", async (t) => {
     const client = connect(t, { endpoints: "127.0.0.1:1" })
     const waiting = assert.rejects(client.acquire("a"), /closed/)
-    await assert.rejects(client.acquire("a", { timeout: 0 }), UnavailableError)
+    await assert.rejects(client.acquire("a", { timeout: "0s" }), UnavailableError)
     await eventually("it warns", () => /ECONNREFUSED/.test(client.warnings))
     await client.close()
     await waiting
@@ -141,7 +141,7 @@ describe("requests", { concurrency: 4 }, () => {
       const client = connect(t, { endpoints: proxies.map(({ url }) => url) })
       // Each TTL has a session of its own.
       const reports = async (ttl) => {
-        await client.lock(unique(), () => {}, { ttl })
+        await client.lock(unique(), () => {}, { ttl: `${ttl}s` })
         return client.warnings.filter((text) => /cluster has been replaced/.test(text)).length
       }
       assert.deepEqual([await reports(57), await reports(58)], [0, 0])
@@ -181,7 +181,7 @@ describe("sessions", { concurrency: 4 }, () => {
 
   it("report failed renewals, which become the cause of the loss", async (t) => {
     const faults = await proxy(t)
-    const client = connect(t, { endpoints: faults.url, ttl: 15 })
+    const client = connect(t, { endpoints: faults.url, ttl: "15s" })
     await faults.inject("refuse", "PUT", "/v1/sessions/", { status: 502 })
     const lock = await client.acquire(unique())
     await aborted(lock.signal)
@@ -196,14 +196,14 @@ describe("sessions", { concurrency: 4 }, () => {
     await hanging.inject("hang", "GET", "/")
     const client = connect(t, { endpoints: [refusing.url, hanging.url] })
     const namesBoth = ({ message }) => [refusing, hanging].every(({ url }) => message.includes(url))
-    const attempt = () => assert.rejects(client.acquire(unique(), { timeout: 0 }), namesBoth)
+    const attempt = () => assert.rejects(client.acquire(unique(), { timeout: "0s" }), namesBoth)
     await Promise.all([attempt(), attempt()])
   })
 
   it("do not repeat a refused login at once", async (t) => {
     const faults = await proxy(t)
     await faults.inject("refuse", "PUT", "/v1/sessions/", { status: 401 })
-    const lock = await connect(t, { endpoints: faults.url, ttl: 6 }).acquire(unique())
+    const lock = await connect(t, { endpoints: faults.url, ttl: "6s" }).acquire(unique())
     await aborted(lock.signal)
     assert((await faults.requests("PUT", "/v1/sessions/")).length <= 3)
   })

@@ -40,7 +40,7 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
       assert.equal(await recordedReason(name, lock.sequencer), SILENT)
       await assert.rejects(lock.put("key", "late"), StaleError)
     }
-    const error = await client.lock(name, hang, { maxSilence: 1 }).catch((error) => error)
+    const error = await client.lock(name, hang, { maxSilence: "1s" }).catch((error) => error)
     assert(error instanceof OverdueError && error instanceof LostError, error)
     assert.ifError(error.cause)
     await beside.put("key", "still held")
@@ -52,7 +52,7 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
       await lock.put("key", "late")
     }
     const error = await connect(t)
-      .lock(unique(), late, { maxSilence: 1 })
+      .lock(unique(), late, { maxSilence: "1s" })
       .catch((error) => error)
     assert(error instanceof OverdueError && error.message.includes(SILENT), error)
     assert(error.cause instanceof StaleError, error.cause)
@@ -62,7 +62,7 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
     const name = unique()
     const source = `import { readSync, writeSync } from "node:fs"
       import { acquire } from "fencelock"
-      const lock = await acquire("${name}", { ttl: 60, maxSilence: 1 })
+      const lock = await acquire("${name}", { ttl: "60s", maxSilence: "1s" })
       writeSync(1, lock.sequencer + "\\n")
       readSync(0, Buffer.alloc(1))
       lock.progress()
@@ -78,7 +78,7 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
     await faults.inject("refuse", "POST", "/v1/break/", { status: 404 })
     const source = `import { readSync, writeSync } from "node:fs"
       import { acquire } from "fencelock"
-      writeSync(1, (await acquire("${name}", { ttl: 60, maxSilence: 1 })).sequencer + "\\n")
+      writeSync(1, (await acquire("${name}", { ttl: "60s", maxSilence: "1s" })).sequencer + "\\n")
       readSync(0, Buffer.alloc(1))`
     const holder = program(t, source, { env: { FENCELOCK_HTTP: faults.url } })
     assert.equal(await recordedReason(name, await holder.line()), undefined)
@@ -87,7 +87,7 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
   it("is given up by every call, in every mode", async (t) => {
     const client = connect(t)
     const name = unique()
-    const options = { maxDuration: 1 }
+    const options = { maxDuration: "1s" }
     const calls = [
       client.lock(unique(), untilAborted, { ...options, shared: true }),
       client.locked(unique(), untilAborted, options)(),
@@ -102,7 +102,7 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
   it("is not revived by late progress, and records why even if the program exits", async (t) => {
     const [name, permits] = [unique(), unique()]
     const source = `${WITH_SKIP}
-      const options = { ttl: 45, maxSilence: 20 }
+      const options = { ttl: "45s", maxSilence: "20s" }
       const lock = await fencelock.acquire("${name}", options)
       const permit = await fencelock.acquire("${permits}", { ...options, limit: 1 })
       const inspected = await fetch("${members[1]}/v1/locks/${permits}?semaphore=true")
@@ -156,12 +156,12 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
         unseen: (lock) => own(lock, unseen, (sql) => send(unseen, sql), "COMMIT"),
         repeated: (lock) => own(lock, unseen, (sql) => send(unseen, sql), "ROLLBACK"),
       }
-      const options = { ttl: 60, maxSilence: 30 }
+      const options = { ttl: "60s", maxSilence: "30s" }
       const locks = {}
       for (const step in steps) {
         locks[step] = await fencelock.acquire("${unique()}/" + step, options)
       }
-      locks.duration = await fencelock.acquire("${unique()}", { ...options, maxDuration: 30 })
+      locks.duration = await fencelock.acquire("${unique()}", { ...options, maxDuration: "30s" })
       await steps.repeated(locks.repeated)
       skip(15)
       for (const step in steps) await steps[step](locks[step])
@@ -177,7 +177,7 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
     const source = `${WITH_SKIP}
       import { once } from "node:events"
       import { setTimeout as sleep } from "node:timers/promises"
-      const options = { ttl: 60, maxSilence: 30, maxDuration: 30 }
+      const options = { ttl: "60s", maxSilence: "30s", maxDuration: "30s" }
       const run = fencelock.once("${unique()}", () => {}, { tick: new Date(${+TICK}), ...options })
       await once(process.stdin, "data")
       skip(15)
@@ -197,14 +197,14 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
     const faults = await proxy(t)
     const client = connect(t, { endpoints: [faults.url] })
     for (const option of ["maxSilence", "maxDuration"]) {
-      for (const bad of [-1, 0.999, NaN, Infinity, "30", null, true]) {
-        const refusal = { name: "RangeError", message: new RegExp(option) }
+      for (const bad of ["-1s", "0s", "999ms", "1000000h", 30_000, "30", null, true]) {
+        const refusal = new RegExp(`^(Type|Range)Error: ${option}`)
         const options = { tick: TICK, [option]: bad }
         await assert.rejects(client.once(unique(), assert.fail, options), refusal)
       }
     }
     assert.deepEqual(await faults.requests("", ""), [])
-    await client.lock(unique(), () => {}, { maxSilence: 30.5, maxDuration: 3600 })
+    await client.lock(unique(), () => {}, { maxSilence: "30.5s", maxDuration: "1h" })
     const sent = JSON.stringify(await faults.requests("POST", "/v1/locks/"))
     assert.match(sent, /max_silence=30.5&max_duration=3600/)
   })

@@ -40,7 +40,7 @@ describe("locks", { concurrency: 4 }, () => {
     const name = unique()
     const client = connect(t)
     await client.acquire(name, { owner: "first" })
-    for (const timeout of [0, 0.3]) {
+    for (const timeout of ["0s", "300ms"]) {
       const refused = answered(() => client.lock(name, assert.fail, { timeout }))
       await assert.rejects(refused, { name: "LockedError", owner: "first" })
     }
@@ -104,7 +104,7 @@ describe("locks", { concurrency: 4 }, () => {
   })
 
   it("abort their signal when they are broken, and leave the others alone", async (t) => {
-    const client = connect(t, { ttl: 21 })
+    const client = connect(t, { ttl: "21s" })
     const other = await client.acquire(unique())
     const broken = client.lock(unique(), async ({ name, signal }) => {
       await breakLock(name)
@@ -122,7 +122,7 @@ describe("locks", { concurrency: 4 }, () => {
     await client.lock(name, async () => {
       const nested = (options) => connect(t).lock(name, assert.fail, options)
       await assert.rejects(
-        answered(() => nested({ timeout: 0 })),
+        answered(() => nested({ timeout: "0s" })),
         LockedError,
       )
       await Promise.all([
@@ -173,10 +173,10 @@ describe("locks", { concurrency: 4 }, () => {
       const name = unique()
       const holds = [await client.acquire(name, options), await client.acquire(name, options)]
       assert.equal(holds[0].sequencer, undefined)
-      const refused = answered(() => client.acquire(name, { ...excluded, timeout: 0 }))
+      const refused = answered(() => client.acquire(name, { ...excluded, timeout: "0s" }))
       await assert.rejects(refused, LockedError)
       await Promise.all(holds.map((hold) => hold.release()))
-      await client.acquire(name, { ...excluded, timeout: 30 })
+      await client.acquire(name, { ...excluded, timeout: "30s" })
     }
     const { name } = await client.acquire(unique(), { limit: 2 })
     await assert.rejects(client.semaphore(name, 3, assert.fail), { status: 409, message: /limit/ })
@@ -246,7 +246,7 @@ describe("once", { concurrency: 4 }, () => {
     ]) {
       const name = unique()
       const clock = t.mock.method(Date, "now", () => monday + start * 1000)
-      const run = client.once(name, () => {}, { every, zone: "UTC", timeout: 60 })
+      const run = client.once(name, () => {}, { every: `${every}s`, zone: "UTC", timeout: "60s" })
       clock.mock.restore()
       await run
       assert.equal(Date.parse((await inspect(name)).last_run.tick), monday + want * 1000)
@@ -256,7 +256,7 @@ describe("once", { concurrency: 4 }, () => {
   it("waits for at most one period", async (t) => {
     const name = unique()
     const signal = AbortSignal.timeout(20_000)
-    const late = () => connect(t).once(name, assert.fail, { every: 1, signal })
+    const late = () => connect(t).once(name, assert.fail, { every: "1s", signal })
     const held = await connect(t).acquire(name)
     await assert.rejects(late, { name: "LockedError", message: /has expired .* has not run here/ })
     await held.release()
@@ -275,7 +275,7 @@ describe("once", { concurrency: 4 }, () => {
 
   it("says that an overdue run counts as interrupted", async (t) => {
     const late = ({ signal }) => new Promise((done) => signal.addEventListener("abort", done))
-    const run = connect(t).once(unique(), late, { tick, maxDuration: 1 })
+    const run = connect(t).once(unique(), late, { tick, maxDuration: "1s" })
     await assert.rejects(run, { name: "OverdueError", message: /counts as interrupted/ })
   })
 

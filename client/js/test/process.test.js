@@ -47,7 +47,7 @@ describe("a process", { concurrency: 4, timeout: 300_000 }, () => {
       await eventually("the lock is free after an exit", async () => {
         const name = unique()
         const source = `import { acquire } from "fencelock"
-          await acquire("${name}", { ttl: 60 })
+          await acquire("${name}", { ttl: "60s" })
           ${ending}`
         await program(t, source).exits(code)
         return (await inspect(name)).holders.length === 0
@@ -62,7 +62,7 @@ describe("a process", { concurrency: 4, timeout: 300_000 }, () => {
       `import { lock } from "fencelock"
       console.log("started")
       const idle = () => new Promise((resolve) => setTimeout(resolve, 200).unref())
-      await lock("${holder.name}", idle, { ttl: 60 })`,
+      await lock("${holder.name}", idle, { ttl: "60s" })`,
     )
     await waiter.line()
     await holder.release()
@@ -71,7 +71,7 @@ describe("a process", { concurrency: 4, timeout: 300_000 }, () => {
 
   it("lets many waits share a signal, without a warning", async (t) => {
     const source = `import { lock } from "fencelock"
-      const options = { signal: new AbortController().signal, ttl: 60 }
+      const options = { signal: new AbortController().signal, ttl: "60s" }
       await Promise.all(Array.from({ length: 12 }, () => lock("${unique()}", () => {}, options)))`
     assert.doesNotMatch(await program(t, source).exits(), /MaxListeners/)
   })
@@ -86,7 +86,7 @@ describe("a process", { concurrency: 4, timeout: 300_000 }, () => {
         fs.writeSync(1, "held\\n")
         fs.readFileSync(0)
         console.log(l.held)
-      }, { ttl: 4 }).catch((error) => console.log(error.name))`,
+      }, { ttl: "4s" }).catch((error) => console.log(error.name))`,
     )
     await paused.line()
     paused.child.kill("SIGSTOP")
@@ -99,7 +99,7 @@ describe("a process", { concurrency: 4, timeout: 300_000 }, () => {
   it("counts the time for which the machine was suspended", async (t) => {
     const source = `import os from "node:os"
       import { acquire } from "fencelock"
-      const lock = await acquire("${unique()}", { ttl: 60 })
+      const lock = await acquire("${unique()}", { ttl: "60s" })
       const { uptime } = os
       os.uptime = () => uptime() + 60
       console.log(lock.held)
@@ -123,7 +123,7 @@ describe("a process", { concurrency: 4, timeout: 300_000 }, () => {
       subscribe("http.client.response.finish", ({ request }) => {
         if (request.path.startsWith("/v1/sessions?")) skipped += 10
       })
-      const lock = await acquire("${unique()}", { ttl: 60 })
+      const lock = await acquire("${unique()}", { ttl: "60s" })
       skipped += 45
       console.log(lock.held)`
     const holder = program(t, source, { env: { FENCELOCK_HTTP: faults.url } })
@@ -136,7 +136,7 @@ describe("a process", { concurrency: 4, timeout: 300_000 }, () => {
       import { isMainThread } from "node:worker_threads"
       import { lock } from "./fencelock.js"
       if (!isMainThread) throw new Error("the application was started again")
-      await lock("${unique()}", () => once(process.stdin.resume(), "end"), { ttl: 21 })`
+      await lock("${unique()}", () => once(process.stdin.resume(), "end"), { ttl: "21s" })`
     const flags = ["--bundle", "--minify", "--platform=node", "--format=esm", "--log-level=error"]
     execFileSync("esbuild", [...flags, `--outfile=${cwd}/worker.js`], { cwd: root, input })
     writeFileSync(join(cwd, "package.json"), '{"type": "module"}')

@@ -1,9 +1,10 @@
 import assert from "node:assert/strict"
-import { readFileSync } from "node:fs"
+import { cpSync, readFileSync, rmSync } from "node:fs"
+import { dirname, join } from "node:path"
 import { describe, it } from "node:test"
 import { inspect } from "node:util"
 import { Client, DeniedError, TLSError } from "fencelock"
-import { cluster, connect, members, program, unique } from "./support.js"
+import { cluster, connect, members, program, temporaryDirectory, unique } from "./support.js"
 
 const everything = (value) => inspect(value, { depth: Infinity, showHidden: true, getters: true })
 const hidesPassword = (error) => !/hunter2|aHVudGVy|h1bnRlcj|odW50ZXIy/.test(everything(error))
@@ -44,19 +45,27 @@ describe("settings", { concurrency: 4 }, () => {
       ...[{}, new Date(), new Date(NaN), undefined, null, NaN].map(
         client.locked((id) => `users/${id}`, work),
       ),
-      ...[0, -1, 0.001, "abc", 61, NaN].map((ttl) => client.lock("a", work, { ttl })),
-      ...[-1, NaN, "5", null].map((timeout) => client.lock("a", work, { timeout })),
+      ...["0s", "-1s", "1.5s", "abc", "61s", null].map((ttl) => client.lock("a", work, { ttl })),
+      ...["-1s", NaN, "5", null].map((timeout) => client.lock("a", work, { timeout })),
       ...[0, 1.5, undefined].map((limit) => client.semaphore("a", limit, work)),
       ...[new Date(1), new Date(NaN), 1000].map((tick) => client.once("a", work, { tick })),
-      ...[undefined, null, 0, -1, 1.5, "1h", 1e9].map((every) => client.once("a", work, { every })),
+      ...[undefined, null, "0s", "1.5s", "1d"].map((every) => client.once("a", work, { every })),
       client.acquire("a", { shared: true, limit: 2 }),
       client.lock("a", work, { timeOut: 1 }),
       client.lock("a", work, { labels: { a: "b,c=d" } }),
       client.lock("a", work, { signal: new AbortController() }),
-      client.lock("a", { ttl: 5 }, work),
+      client.lock("a", { ttl: "5s" }, work),
       client.lock("a", async function* () {}),
     ]
     await Promise.all(calls.map((call) => assert.rejects(call, /^(Type|Range)Error/)))
+  })
+
+  it("need a unit for each duration", async (t) => {
+    const client = connect(t)
+    for (const option of ["every", "ttl", "timeout", "maxSilence", "maxDuration"]) {
+      const run = client.once(unique(), () => {}, { every: "1m", zone: "UTC", [option]: 60_000 })
+      await assert.rejects(run, { name: "TypeError", message: new RegExp(`^${option} .* unit`) })
+    }
   })
 
   it("take an endpoint in its common forms, and keep its path", async (t) => {
@@ -88,7 +97,7 @@ describe("settings", { concurrency: 4 }, () => {
     const plain = http[0].replace("https", "http")
     for (const [options, name, message] of [
       [{ endpoints: http }, "TLSError", /certificate/],
-      [{ endpoints: plain }, "TLSError", /use https/],
+      [{ endpoints: plain }, "TLSError", /use https.*FENCELOCK_TLS_DIR/],
       [{ endpoints: [plain, `${plain}/other`] }, "TLSError", /use https/],
       [{ endpoints: http, tls }, "DeniedError", /./],
     ]) {
@@ -103,7 +112,7 @@ describe("settings", { concurrency: 4 }, () => {
     await client.acquire("orders/1")
     await client.close() // which is done by the thread that renews
     const next = connect(t, { endpoints: http, tls: { ca, cert, key } })
-    await next.lock("orders/1", () => {}, { timeout: 30 })
+    await next.lock("orders/1", () => {}, { timeout: "30s" })
     await next.close()
     await assert.rejects(connect(t, { endpoints: http, tls: { ca } }).acquire("orders/1"), TLSError)
 
@@ -117,5 +126,50 @@ describe("settings", { concurrency: 4 }, () => {
     await program(t, source, { env }).exits()
     const missing = program(t, source, { env: { ...env, FENCELOCK_CLIENT_KEY: "missing" } })
     assert.match(await missing.exits(1), /TLSError: FENCELOCK_CLIENT_KEY/)
+  })
+
+  it("take the same certificate from FENCELOCK_TLS_DIR as Go does", async (t) => {
+    const { http, ca, cert, key } = await cluster(t, { users: true, client_certs: true })
+    const address = new URL(http[0]).host
+    const all = dirname(ca) // the files of the CAs, the member, root and ann
+    const without = (...files) => {
+      const directory = temporaryDirectory(t)
+      cpSync(all, directory, { recursive: true })
+      for (const file of files) rmSync(join(directory, file))
+      return directory
+    }
+    const ambiguous = without("root.key")
+    cpSync(cert, join(ambiguous, "bob.pem"))
+    cpSync(key, join(ambiguous, "bob.key"))
+
+    // Root may take both locks, and ann only the first.
+    const source = `import { lock } from "fencelock"
+      let who = "ann"
+      try {
+        await lock("orders/1", () => {})
+        await lock("payroll/1", () => (who = "root")).catch((error) => {
+          if (error.name !== "DeniedError") throw error
+        })
+        console.log(who)
+      } catch (error) {
+        console.log(String(error))
+      }`
+    for (const [variables, want] of [
+      [{}, /^root$/],
+      [{ FENCELOCK_CLIENT_USER: "ann" }, /^ann$/],
+      [{ FENCELOCK_TLS_DIR: without("root.key") }, /^ann$/],
+      [{ FENCELOCK_CLIENT_CERT: cert, FENCELOCK_CLIENT_KEY: key }, /^ann$/],
+      [{ FENCELOCK_TLS_DIR: without("ann.key"), FENCELOCK_HTTP: `ann:secret@${address}` }, /^ann$/],
+      [{ FENCELOCK_CLIENT_USER: "anne:secret" }, /^TLSError: FENCELOCK_CLIENT_USER: .* anne is/],
+      [{ FENCELOCK_TLS_DIR: ambiguous }, /^TLSError: .* of ann, bob: choose one/],
+      [{ FENCELOCK_TLS_DIR: without("ca.pem") }, /^TLSError: FENCELOCK_TLS_DIR.*ca\.pem/],
+      [{ FENCELOCK_TLS_DIR: join(all, "missing") }, /^TLSError: .*FENCELOCK_TLS_DIR.*missing/],
+      [{ FENCELOCK_HTTP: members[0] }, /^TypeError: FENCELOCK_TLS_DIR is set/],
+    ]) {
+      const env = { FENCELOCK_HTTP: address, FENCELOCK_TLS_DIR: all, ...variables }
+      const child = program(t, source, { env })
+      assert.match(await child.line(), want)
+      await child.exits()
+    }
   })
 })

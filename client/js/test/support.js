@@ -75,7 +75,7 @@ export async function cluster(t, options = {}) {
 export function connect(t, options) {
   const warnings = []
   const logger = { warn: (message) => warnings.push(message) }
-  const client = new Client({ ttl: 60, logger, ...options })
+  const client = new Client({ ttl: "60s", logger, ...options })
   defer(t, () => client.close())
   return Object.assign(client, { warnings })
 }

@@ -34,7 +34,7 @@ const balance: number = await client.lock("a", async (l) => {
 })
 
 await lock("a", (hold) => hold.check(), { shared: true, signal: new AbortController().signal })
-await semaphore("a", 3, (permit) => permit.progress(), { maxSilence: 30, maxDuration: 3600 })
+await semaphore("a", 3, (permit) => permit.progress(), { maxSilence: "30s", maxDuration: "1h" })
 // @ts-expect-error: a shared lock has no token
 await lock("a", (hold) => hold.sequencer, { shared: true })
 // @ts-expect-error: nor has a permit
@@ -42,14 +42,17 @@ await semaphore("a", 3, (permit) => permit.sequencer)
 // @ts-expect-error: also if it is acquired
 ;(await acquire("a", { limit: 3 })).sequencer
 
-const held = await acquire("a", { timeout: 0 })
+// @ts-expect-error: a duration needs a unit
+await acquire("a", { timeout: 5000 })
+
+const held = await acquire("a", { timeout: "0s" })
 const holder = Sequencer.parse(request.headers["fencing-token"], { name: "b" })
 await fence("postgresql", new pg.Client(), [held, holder], { schema: "app" })
 const text: string = await transaction("postgresql", pool, holder, () => "done")
 await held.transaction("postgresql", pool, (tx) => tx.query(""), { isolation: "serializable" })
 await held.release()
 
-const result = await once("a", async () => balance, { every: 3600, zone: "UTC", atMostOnce: true })
+const result = await once("a", async () => balance, { every: "1h", zone: "UTC", atMostOnce: true })
 if (result.ran) result.value.toFixed()
 
 const rename = locked(

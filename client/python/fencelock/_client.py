@@ -18,7 +18,8 @@ from ._errors import FencelockError
 from ._locks import AsyncLock, Lock
 from ._runs import Run
 from ._session import Sessions
-from ._settings import DEFAULT_TTL, TLS_VARIABLES, Options, Settings
+from ._settings import DEFAULT_TTL, Options, Settings
+from ._tls import TLS_VARIABLES
 
 
 class Client:
@@ -27,9 +28,10 @@ class Client:
     endpoints are the URLs of all members, in a list or separated by commas. The default
     is the variable FENCELOCK_HTTP, or else http://127.0.0.1:2382. A login is given by
     user and password, or in the first URL. ssl_context has the certificates for https;
-    the default loads the files in FENCELOCK_CLIENT_CACERT, _CERT and _KEY, and loads
-    them again when they have been renewed. ttl, owner and labels are the defaults of
-    its locks; a call's labels are added to these.
+    the default loads the files in FENCELOCK_CLIENT_CACERT, _CERT and _KEY, or else
+    those in the directory FENCELOCK_TLS_DIR, and loads them again when they have been
+    renewed. ttl, owner and labels are the defaults of its locks; a call's labels are
+    added to these.
 
     The client connects on first use. Invalid settings raise ValueError or TypeError.
     """
@@ -206,7 +208,7 @@ class Client:
     ) -> Run:
         """Call job under the lock, in one of all the callers, once for each tick.
 
-        every is the job's period in seconds, at most 31 days. The tick is then the
+        every is the job's period in seconds, at most 366 days. The tick is then the
         current time, rounded down to a multiple of it on the clock of zone; a start
         that is up to 5 s early, and at most half a period, counts for the coming tick.
         If your scheduler knows the time for which the run is scheduled, pass that as
@@ -370,7 +372,8 @@ class _DefaultClient(Client):
         return "<the default fencelock.Client>"
 
     def _sessions(self) -> Sessions:
-        variables = tuple(map(os.environ.get, ["FENCELOCK_HTTP", *TLS_VARIABLES]))
+        names = ["FENCELOCK_HTTP", "FENCELOCK_CLIENT_USER", *TLS_VARIABLES]
+        variables = tuple(map(os.environ.get, names))
         if variables not in self._clients:
             self._clients.setdefault(variables, Client())
         return self._clients[variables]._sessions()

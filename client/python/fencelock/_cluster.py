@@ -227,8 +227,8 @@ class Cluster:
         failed = [error for error in errors if not isinstance(error, TimeoutError)]
         if refusals and len(failed) == len(self._members) and not self.reached:
             raise TLSError(
-                f"{text}: check the URLs' scheme, and FENCELOCK_CLIENT_CACERT, _CERT"
-                " and _KEY, or the ssl_context"
+                f"{text}: check the URLs' scheme, and the ssl_context,"
+                " FENCELOCK_TLS_DIR, or FENCELOCK_CLIENT_CACERT, _CERT and _KEY"
             ) from refusals[0]
 
 

@@ -4,15 +4,13 @@ import base64
 import dataclasses
 import math
 import os
-import pathlib
 import re
 import socket
 import ssl
 import urllib.parse
 from collections.abc import Mapping, Sequence
 
-from ._engine import logger
-from ._errors import TLSError
+from ._tls import TLS_VARIABLES, TLSFiles
 
 DEFAULT_ENDPOINT = "127.0.0.1:2382"
 DEFAULT_PORT = 2382
@@ -23,7 +21,6 @@ MAX_LABELS = 20
 MAX_SECONDS = 1_000_000_000  # of max_silence and max_duration
 MAX_NAME = 255  # bytes, also of an owner
 _ACCIDENTAL_NAME = re.compile(r" at 0x[0-9a-fA-F]+|(^|[/:])None($|[/:])")
-TLS_VARIABLES = [f"FENCELOCK_CLIENT_{file}" for file in ("CACERT", "CERT", "KEY")]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -68,8 +65,10 @@ class Settings:
         tls = {endpoint.tls for endpoint in self.endpoints}
         if False in tls and (True in tls or ssl_context):
             raise ValueError("with TLS, all endpoints must begin with https://")
-        self._ssl_context = ssl_context
-        self._files = _TLSFiles() if True in tls and not ssl_context else None
+        if False in tls and os.environ.get("FENCELOCK_TLS_DIR"):
+            raise ValueError(
+                "FENCELOCK_TLS_DIR is set, but an endpoint has http://: use https://"
+            )
 
         logins = {login for _, login in parsed if login}
         if logins and not parsed[0][1]:  # or a comma in a password has split a URL
@@ -78,47 +77,17 @@ class Settings:
             logins.add((user or "", password or ""))
         if len(logins) > 1:
             raise ValueError("the URLs and arguments name different logins: pass one")
-        self.authorization = _basic(*logins.pop()) if logins else None
+        login = logins.pop() if logins else None
+        self.authorization = _basic(*login) if login else None
+
+        self._ssl_context = ssl_context
+        self._files = None
+        if True in tls and not ssl_context:
+            self._files = TLSFiles(login[0] if login else None)
 
     def ssl_context(self) -> ssl.SSLContext | None:
         """Return the context for a new connection."""
         return self._files.context() if self._files else self._ssl_context
-
-
-class _TLSFiles:
-    """The same files as the command line's. They are loaded again when they change."""
-
-    def __init__(self) -> None:
-        paths = (os.environ.get(name) for name in TLS_VARIABLES)
-        self._paths = [os.path.abspath(path) if path else None for path in paths]
-        self._contents: list[bytes] | None = None
-        _, certificate, key = self._paths
-        if key and not certificate:
-            raise TLSError(
-                "FENCELOCK_CLIENT_KEY is set: set FENCELOCK_CLIENT_CERT, too"
-            )
-        try:
-            self._load()
-        except OSError as error:
-            names = ", ".join(filter(os.environ.get, TLS_VARIABLES))
-            raise TLSError(f"load the files in {names}: {error}") from error
-
-    def context(self) -> ssl.SSLContext:
-        try:
-            self._load()
-        except OSError as error:  # as between the renewals of a certificate and its key
-            logger.warning("the previous TLS files are still in use: %s", error)
-        return self._context
-
-    def _load(self) -> None:
-        contents = [pathlib.Path(path).read_bytes() for path in self._paths if path]
-        if contents != self._contents:
-            ca, certificate, key = self._paths
-            context = ssl.create_default_context(cafile=ca)
-            if certificate:
-                context.load_cert_chain(certificate, key)
-            self._context = context
-            self._contents = contents
 
 
 def _parse_url(

@@ -1,6 +1,7 @@
 """Sessions, their renewals, and the members that serve them."""
 
 import contextlib
+import pathlib
 import shutil
 import ssl
 import time
@@ -289,7 +290,7 @@ def test_tls(connect, cluster, monkeypatch, tmp_path):
         connect(secure["http"][0].replace("https:", "http:")),
         connect(rig.members()[0].replace("http:", "https:")),
     ):
-        with pytest.raises(fencelock.TLSError):
+        with pytest.raises(fencelock.TLSError, match="FENCELOCK_TLS_DIR"):
             take(wrong, "orders/1")
 
     monkeypatch.setenv(
@@ -319,3 +320,48 @@ def test_tls(connect, cluster, monkeypatch, tmp_path):
             take(renewed, "orders/1")
         shutil.copy(secure[kind], tmp_path / file)
     take(renewed, "orders/1")
+
+
+def test_tls_directory(connect, cluster, monkeypatch, tmp_path):
+    """The client takes the same certificate from the directory as Go does."""
+    secure = cluster(users=True, client_certs=True)
+    address = secure["http"][0].removeprefix("https://")
+    everything = pathlib.Path(secure["ca"]).parent  # of the CAs, a member, root and ann
+
+    def without(file):
+        directory = shutil.copytree(everything, tmp_path / file)
+        (directory / file).unlink()
+        return directory
+
+    def identity(**variables):
+        with monkeypatch.context() as patch:
+            variables = {"HTTP": address, "TLS_DIR": everything, **variables}
+            for name, value in variables.items():
+                patch.setenv(f"FENCELOCK_{name}", str(value))
+            client = connect()
+        take(client, "orders/1")
+        try:
+            take(client, "payroll/1")
+        except fencelock.DeniedError:
+            return "ann"
+        return "root"
+
+    assert identity() == "root"
+    assert identity(CLIENT_USER="ann") == "ann"
+    assert identity(TLS_DIR=without("root.key")) == "ann"
+    assert identity(CLIENT_CERT=secure["cert"], CLIENT_KEY=secure["key"]) == "ann"
+    assert identity(TLS_DIR=without("ann.key"), HTTP=f"ann:secret@{address}") == "ann"
+
+    ambiguous = without("root.pem")
+    shutil.copy(secure["cert"], ambiguous / "bob.pem")
+    shutil.copy(secure["key"], ambiguous / "bob.key")
+    for variables, message in [
+        ({"CLIENT_USER": "anne:secret"}, "FENCELOCK_CLIENT_USER: .* anne is"),
+        ({"TLS_DIR": ambiguous}, "of ann, bob: choose one"),
+        ({"TLS_DIR": without("ca.pem")}, r"FENCELOCK_TLS_DIR.*ca\.pem/ca\.pem"),
+        ({"TLS_DIR": tmp_path / "missing"}, "FENCELOCK_TLS_DIR.*missing"),
+    ]:
+        with pytest.raises(fencelock.TLSError, match=message):
+            identity(**variables)
+    with pytest.raises(ValueError, match="FENCELOCK_TLS_DIR is set"):
+        identity(HTTP=rig.members()[0])

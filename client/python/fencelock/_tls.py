@@ -1,0 +1,128 @@
+"""Certificates and keys, and the files that they come from."""
+
+import os
+import pathlib
+import re
+import ssl
+
+from ._engine import logger
+from ._errors import TLSError
+
+_FILE_VARIABLES = [f"FENCELOCK_CLIENT_{file}" for file in ("CACERT", "CERT", "KEY")]
+TLS_VARIABLES = ["FENCELOCK_TLS_DIR", *_FILE_VARIABLES]
+
+# The common names of a member's certificates, as "fencelock cert create" encodes them:
+# the attribute's ID, the type of string, its length, and the text. The module ssl has
+# no function that parses a certificate in a file.
+_MEMBER_NAME = b"\x55\x04\x03\x13\x10fencelock member"
+_PEER_NAME = b"\x55\x04\x03\x13\x0efencelock peer"
+
+_PEM = re.compile("-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
+
+
+class TLSFiles:
+    """The same files as the command line's. They are loaded again when they change."""
+
+    def __init__(self, login_user: str | None) -> None:
+        paths = _find_files(login_user)
+        self._paths = [os.path.abspath(path) if path else None for path in paths]
+        self._contents: list[bytes] | None = None
+        _, certificate, key = self._paths
+        if key and not certificate:
+            raise TLSError(
+                "FENCELOCK_CLIENT_KEY is set: set FENCELOCK_CLIENT_CERT, too"
+            )
+        try:
+            self._load()
+        except OSError as error:
+            names = ", ".join(filter(os.environ.get, TLS_VARIABLES))
+            raise TLSError(f"load the files in {names}: {error}") from error
+
+    def context(self) -> ssl.SSLContext:
+        try:
+            self._load()
+        except OSError as error:  # as between the renewals of a certificate and its key
+            logger.warning("the previous TLS files are still in use: %s", error)
+        return self._context
+
+    def _load(self) -> None:
+        contents = [pathlib.Path(path).read_bytes() for path in self._paths if path]
+        if contents != self._contents:
+            ca, certificate, key = self._paths
+            context = ssl.create_default_context(cafile=ca)
+            if certificate:
+                context.load_cert_chain(certificate, key)
+            self._context = context
+            self._contents = contents
+
+
+def _find_files(login_user: str | None) -> list[str | None]:
+    """Return the paths of the CA, the certificate and the key, as far as there are any.
+
+    login_user is the user who logs in with a password, if there is one.
+    """
+    ca, certificate, key = map(os.environ.get, _FILE_VARIABLES)
+    directory = os.environ.get("FENCELOCK_TLS_DIR")
+    if not directory:
+        return [ca, certificate, key]
+
+    user = login_user or os.environ.get("FENCELOCK_CLIENT_USER", "").partition(":")[0]
+    name = None if certificate or key else _choose_certificate(directory, user)
+    if user and not login_user and name != user:
+        # Otherwise a misspelled user would act with another one's certificate.
+        raise TLSError(
+            f"FENCELOCK_CLIENT_USER: no certificate of {user} is taken from"
+            " FENCELOCK_TLS_DIR: correct or unset the variable, or put the user and a"
+            " password into the URL"
+        )
+    if name:
+        certificate = os.path.join(directory, f"{name}.pem")
+        key = os.path.join(directory, f"{name}.key")
+    return [ca or os.path.join(directory, "ca.pem"), certificate, key]
+
+
+def _choose_certificate(directory: str, user: str) -> str | None:
+    """Return the name of the user's certificate, or the only client's, or root's.
+
+    In a directory without clients it is a member's, which is no user, or None. Go has
+    the same rule.
+    """
+    try:
+        members, clients = _list_certificates(pathlib.Path(directory))
+    except (OSError, ValueError) as error:
+        message = f"read the certificates in FENCELOCK_TLS_DIR: {error}"
+        raise TLSError(message) from error
+    if user in clients:
+        return user
+    if not clients:
+        return members[0] if members else None
+    if len(clients) == 1:
+        return clients[0]
+    if "root" in clients:
+        return "root"
+    raise TLSError(
+        f"FENCELOCK_TLS_DIR has the certificates of {', '.join(clients)}: choose one"
+        " with FENCELOCK_CLIENT_USER"
+    )
+
+
+def _list_certificates(directory: pathlib.Path) -> tuple[list[str], list[str]]:
+    """Return the members and the clients that have a certificate and a key."""
+    members = []
+    clients = []
+    for path in sorted(directory.iterdir()):
+        if path.suffix != ".pem" or not path.with_suffix(".key").is_file():
+            continue
+        first = _PEM.search(path.read_text())
+        if not first:
+            raise ValueError(f"{path} has no certificate")
+        certificate = ssl.PEM_cert_to_DER_cert(first[0])
+        if _MEMBER_NAME in certificate:
+            members.append(path.stem)
+        elif _PEER_NAME not in certificate and not _is_ca(certificate):
+            clients.append(path.stem)
+    return members, clients
+
+
+def _is_ca(certificate: bytes) -> bool:
+    return bool(ssl.create_default_context(cadata=certificate).get_ca_certs())
