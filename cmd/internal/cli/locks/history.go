@@ -19,7 +19,6 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
-	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -77,7 +76,11 @@ each event is printed as one object per line.`,
 				return app.Usagef(cmd, "%v", err)
 			}
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
-				h, err := history.Read(cmd.Context(), c, q)
+				read := history.Read
+				if cfg.Output == "table" {
+					read = diagnose.ReadHistory
+				}
+				h, err := read(cmd.Context(), c, q)
 				if errors.Is(err, rpctypes.ErrPermissionDenied) && q.Name == "" {
 					return fmt.Errorf("%w: this user may not read the history of %s; give its prefix, as in: fencelock history orders/",
 						rpctypes.ErrPermissionDenied, historyResult{query: q}.subject())
@@ -91,7 +94,6 @@ each event is printed as one object per line.`,
 				slices.SortStableFunc(h.Holders, func(a, b history.Event) int { return diagnose.CompareNames(a.Lock, b.Lock) })
 				result := historyResult{Result: h, query: q, zone: time.Local}
 				if cfg.Output == "table" {
-					result.Events = foldPermissions(h.Events, core.Of(c).Space)
 					return a.Print(cfg.Output, result)
 				}
 				return result.stream(a, cfg.Output)

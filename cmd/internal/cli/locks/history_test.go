@@ -163,8 +163,16 @@ func TestHistoryShowsAGrantAsOneRow(t *testing.T) {
 	if got, want := strings.Count(lines, "role-grant-permission"), len(space.Ranges("shop/")); got != want {
 		t.Errorf("got %d grants in JSON, want %d", got, want)
 	}
-	cut := strconv.Itoa(len(space.Ranges("shop/")) - 1)
-	awaitHistory(t, caller, "the keys from", "--limit", cut)
+	rows := func(table string) []string {
+		return regexp.MustCompile(`(?m)^.* the (role|user) .*$`).FindAllString(table, -1)
+	}
+	all := len(rows(shown))
+	for limit := 1; limit <= all; limit++ {
+		table := awaitHistory(t, caller, "revoked the access", "--event", "admin", "--limit", strconv.Itoa(limit))
+		if got := len(rows(table)); got != limit || strings.Contains(table, "the keys from") {
+			t.Errorf("got %d rows, want %d and no ranges of keys:\n%s", got, limit, table)
+		}
+	}
 }
 
 func TestWatchNamesTheUser(t *testing.T) {

@@ -53,9 +53,12 @@ func (c *Console) cacheFor(prefixes []string) *cache {
 // get returns the latest snapshot. If that has expired, it takes a new one with the credentials in
 // ctx. During an outage, the new one has the locks as they were last read.
 func (c *cache) get(ctx context.Context, stream bool) (*snapshot, error) {
-	// In an outage, a new snapshot takes a request's timeout. That is left to the page's stream.
+	// In an outage, a new snapshot takes a request's timeout. That is left to the page's stream,
+	// unless the outage is over.
 	if s := c.latest.Load(); !stream && s != nil && s.outage && time.Since(s.at) < maxAge {
-		return s, nil
+		if time.Now().Before(s.expires) || !c.console.canList(ctx, c.prefixes[0]) {
+			return s, nil
+		}
 	}
 	select {
 	case c.busy <- struct{}{}:

@@ -259,7 +259,8 @@ func memberProblem(m member, members []member) problem {
 		p.Impact = "Treat it as down until you have checked. It may have crashed or hung, or there may be a network problem."
 		p.Steps = []step{
 			{"Check it on its own host, and restart it if it is not responding there.", "fencelock status"},
-			{"If it responds at another address, as in a container network, add that address to --endpoints.", ""},
+			{"If it responds at another address, as in a container network, start a separate console with the addresses that work.",
+				"fencelock console --endpoints ADDRESS,ADDRESS,…"},
 		}
 	case m.Learner:
 		p.Impact = "Its address refuses connections. It is a learner, so the quorum does not depend on it."

@@ -48,7 +48,7 @@ func (c *Console) readHistory(ctx context.Context, p *past, q history.Query, tim
 	select {
 	case c.readingHistory <- struct{}{}:
 		var h history.Result
-		h, p.err = history.Read(ctx, c.client, q)
+		h, p.err = diagnose.ReadHistory(ctx, c.client, q)
 		<-c.readingHistory
 		if p.err == nil {
 			p.Result = h

@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/client/recipe"
@@ -238,6 +240,22 @@ func TestRunIsListed(t *testing.T) {
 		if want := "tick 2026-01-05T02:00:00Z, failed: <q>no paper</q>"; !strings.Contains(page, want) {
 			t.Errorf("%s does not say %q: %s", path, want, page)
 		}
+	}
+}
+
+func TestGrantIsOneRow(t *testing.T) {
+	t.Parallel()
+	s := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	etcd := s.core.Etcd()
+	_, err := etcd.RoleAdd(t.Context(), "shop")
+	require.NoError(t, err)
+	for _, r := range s.space.Ranges("shop/") {
+		_, err := etcd.RoleGrantPermission(t.Context(), "shop", r.From, r.To, clientv3.PermissionType(clientv3.PermRead))
+		require.NoError(t, err)
+	}
+	page := await(t, s, "/history?show=admin", "access to the prefix &#34;shop/&#34;")
+	if strings.Contains(page, "the keys from") || !strings.Contains(page, "<h1>2 administrative actions") {
+		t.Errorf("got %s, want two actions and no ranges of keys", page)
 	}
 }
 

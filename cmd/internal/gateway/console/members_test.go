@@ -36,7 +36,7 @@ func TestSurveyWithACertificate(t *testing.T) {
 		t.Errorf("got %v, want a leader, a follower and a member whose role is unknown", roles)
 	}
 	f := newFrame(httptest.NewRequest("GET", Path, nil), &snapshot{members: members})
-	if f.Up != 1 || f.Unasked != 2 || f.Down {
+	if f.Up != 1 || f.Unasked != 2 || f.Silent != 0 {
 		t.Errorf("got %+v, want one member up and two unknown", f)
 	}
 	require.NoError(t, newClusterPage(nil, &snapshot{members: members}, &f))
@@ -46,6 +46,12 @@ func TestSurveyWithACertificate(t *testing.T) {
 	members[(follower+1)%3].Up = false
 	if got := tolerance(members); !strings.Contains(got, "losing one more member would stop") {
 		t.Errorf("with one member down: got %q, want a warning", got)
+	}
+	var body strings.Builder
+	f = newFrame(httptest.NewRequest("GET", Path, nil), &snapshot{members: members})
+	require.NoError(t, templates.ExecuteTemplate(&body, "body", f))
+	if want := "1 up, 1 unknown, 1 unreachable"; !strings.Contains(body.String(), want) {
+		t.Errorf("with one member down: got %s, want %q", &body, want)
 	}
 }
 
@@ -65,6 +71,10 @@ func TestMembersWithHiddenAddresses(t *testing.T) {
 	})
 	if text := fmt.Sprint(found); !strings.Contains(text, "m2 cannot be reached from here") || strings.Contains(text, "replace") {
 		t.Errorf("got %s, want m2 out of reach, and no advice to replace it", text)
+	}
+	// A member's own console has no --endpoints, so the advice must name the command that does.
+	if text := fmt.Sprint(found); strings.Count(text, "--endpoints") != strings.Count(text, "fencelock console --endpoints") {
+		t.Errorf("got %s, want --endpoints only as a flag of fencelock console", text)
 	}
 	await(t, s, "/cluster", "Assume that losing one more would stop the cluster.")
 }

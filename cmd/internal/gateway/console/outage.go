@@ -3,9 +3,23 @@ package console
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 )
+
+// probeTimeout is how long a page that is loaded during an outage waits to find out whether the outage is over.
+const probeTimeout = 500 * time.Millisecond
+
+// canList reports whether the first of the locks below a prefix can be read promptly.
+func (c *Console) canList(ctx context.Context, prefix string) bool {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	for _, err := range c.core.List(ctx, prefix) {
+		return err == nil
+	}
+	return true
+}
 
 // beginOutage marks the locks of s as the last known ones. It forgets their sessions: without a
 // quorum no lease is renewed or expires, so nothing is known about when a claim ends.

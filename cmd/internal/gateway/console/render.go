@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// After each rendering, a stream pauses at least renderFactor times as long as that took.
+	// After each rendering, a stream pauses at least renderFactor times as long as that took, except in an outage.
 	renderFactor = 5
 
 	maxCompressors = 16 // each takes about 1 MB; further responses are not compressed
@@ -49,7 +49,7 @@ type frame struct {
 	Stuck    int    // the number of stuck locks
 	Up, All  int    // the numbers of members; 0 if unknown
 	Unasked  int    // the number of members that have only accepted a connection
-	Down     bool   // some member has not even done that
+	Silent   int    // the number of those that have not even done that
 	Page     any
 }
 
@@ -137,7 +137,10 @@ func (c *Console) render(v *viewer, page pageFunc, name string) (html []byte, ne
 	}
 	var buf bytes.Buffer
 	err = templates.ExecuteTemplate(&buf, name, f)
-	pause := max(time.Until(s.expires), min(renderFactor*time.Since(start), maxAge))
+	pause := time.Until(s.expires)
+	if !s.outage { // in an outage, a page is slow because it waits for members, and a pause would hide their return
+		pause = max(pause, min(renderFactor*time.Since(start), maxAge))
+	}
 	return buf.Bytes(), time.Now().Add(pause), err
 }
 
@@ -163,7 +166,7 @@ func newFrame(r *http.Request, s *snapshot) frame {
 		case m.Up:
 			f.Up++
 		default:
-			f.Down = true
+			f.Silent++
 		}
 	}
 	return f

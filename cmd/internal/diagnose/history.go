@@ -1,0 +1,156 @@
+package diagnose
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
+	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/keys"
+)
+
+// lookBack is how many events before a result are searched for the beginning of a grant. A prefix has
+// about 15 ranges of keys, and the events of locks may come between them.
+const lookBack = 256
+
+// ReadHistory is [history.Read] for people. The members record an "auth grant" or "auth revoke" as one event
+// for each range of keys. ReadHistory returns a single event that names the prefix, and counts it once toward
+// the query's limit, which must be set. It exceeds the limit rather than split such an event.
+func ReadHistory(ctx context.Context, c *client.Client, q history.Query) (history.Result, error) {
+	space := core.Of(c).Space
+	h, err := history.Read(ctx, c, q)
+	if err != nil {
+		return h, err
+	}
+	if h.Next != "" && slices.ContainsFunc(h.Events, changesPermission) {
+		h, err = fillLimit(ctx, c, q, h)
+		if err != nil {
+			return h, err
+		}
+	}
+	rows := foldPermissions(h.Events, space)
+	h.Events = nil
+	for _, r := range rows {
+		h.Events = append(h.Events, r.Event)
+	}
+	return h, nil
+}
+
+// fillLimit extends the result of a query backward, until it reaches the limit even after it has been folded.
+func fillLimit(ctx context.Context, c *client.Client, q history.Query, h history.Result) (history.Result, error) {
+	// Read more than enough to find out how many earlier events are missing.
+	earlier := q
+	earlier.Cursor = h.Next
+	missing := 0
+	for earlier.Limit = 2 * lookBack; ; earlier.Limit *= 4 {
+		before, err := history.Read(ctx, c, earlier)
+		if err != nil {
+			return h, err
+		}
+		start := startOfNewest(foldPermissions(slices.Concat(before.Events, h.Events), core.Of(c).Space), q.Limit)
+		if start >= lookBack || before.Next == "" {
+			missing = len(before.Events) - start
+			break
+		}
+	}
+	if missing <= 0 {
+		return h, nil
+	}
+
+	// Then read exactly those, because only the members can say who held the locks before them.
+	earlier.Limit = missing
+	filled, err := history.Read(ctx, c, earlier)
+	filled.Events = slices.Concat(filled.Events, h.Events)
+	filled.Gaps = slices.Concat(filled.Gaps, h.Gaps)
+	return filled, err
+}
+
+// historyRow is an event that may stand for several, of which first and last are the indexes.
+type historyRow struct {
+	history.Event
+	first, last int
+}
+
+// startOfNewest returns the index of the event with which the newest n rows begin, without splitting any row.
+func startOfNewest(rows []historyRow, n int) int {
+	start := rows[len(rows)-1].first
+	for i, r := range slices.Backward(rows) {
+		if i < len(rows)-n && r.last < start {
+			break
+		}
+		start = min(start, r.first)
+	}
+	return start
+}
+
+// foldPermissions replaces the events of each grant or revocation with one row, in the place of the last of
+// them. Events that do not add up to exactly a prefix stay as they are.
+func foldPermissions(events []history.Event, space keys.Space) []historyRow {
+	type action struct{ user, change string }
+	type pending struct {
+		ranges  []keys.Range
+		indexes []int // of their events
+	}
+	unfolded := map[action]pending{}
+	folded := map[int]bool{} // the indexes of the events that a later row stands for
+	var rows []historyRow
+	for i, e := range events {
+		rows = append(rows, historyRow{Event: e, first: i, last: i})
+		change, r, ok := parsePermission(e)
+		if !ok {
+			continue
+		}
+		key := action{e.User, change}
+		p := pending{append(unfolded[key].ranges, r), append(unfolded[key].indexes, i)}
+		unfolded[key] = p
+		prefix, n := trailingPrefix(p.ranges, space)
+		if n == 0 {
+			continue
+		}
+		delete(unfolded, key)
+		parts := p.indexes[len(p.indexes)-n:]
+		for _, part := range parts[:n-1] {
+			folded[part] = true
+		}
+		rows[i].first = parts[0]
+		rows[i].Detail = fmt.Sprintf("%s to the prefix %q", change, prefix)
+		if prefix == "" {
+			rows[i].Detail = change + " to all locks"
+		}
+	}
+	return slices.DeleteFunc(rows, func(r historyRow) bool { return folded[r.last] })
+}
+
+// trailingPrefix returns the prefix whose ranges are the last n of ranges, in any order. If there is none, n is 0.
+func trailingPrefix(ranges []keys.Range, space keys.Space) (prefix string, n int) {
+	const maxRanges = 64 // more than any prefix has
+	for _, r := range ranges[max(len(ranges)-maxRanges, 0):] {
+		prefix, ok := space.PrefixOf(r)
+		if !ok {
+			continue
+		}
+		want := space.Ranges(prefix)
+		last := ranges[max(len(ranges)-len(want), 0):]
+		if !slices.ContainsFunc(want, func(part keys.Range) bool { return !slices.Contains(last, part) }) {
+			return prefix, len(last)
+		}
+	}
+	return "", 0
+}
+
+func changesPermission(e history.Event) bool {
+	return e.Action == "role-grant-permission" || e.Action == "role-revoke-permission"
+}
+
+// parsePermission splits the description of a changed permission into the change and its range of keys.
+func parsePermission(e history.Event) (change string, r keys.Range, ok bool) {
+	if !changesPermission(e) {
+		return "", r, false
+	}
+	change, rest, _ := strings.Cut(e.Detail, " to the keys from ")
+	_, err := fmt.Sscanf(rest, "%q to %q", &r.From, &r.To)
+	return change, r, err == nil && rest == fmt.Sprintf("%q to %q", r.From, r.To)
+}

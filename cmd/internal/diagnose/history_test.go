@@ -1,0 +1,37 @@
+package diagnose
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/fencelock/fencelock/client/history"
+	"github.com/fencelock/fencelock/internal/keys"
+)
+
+// On a busy cluster, the events of locks come between those of a grant.
+func TestGrantIsFoldedAroundOtherEvents(t *testing.T) {
+	space, _ := keys.NewSpace("")
+	var grant []history.Event
+	for _, r := range space.Ranges("shop/") {
+		detail := fmt.Sprintf("granted access to the keys from %q to %q", r.From, r.To)
+		grant = append(grant, history.Event{Kind: history.Admin, Action: "role-grant-permission", Detail: detail})
+	}
+	lock := []history.Event{{Kind: history.Acquired}}
+	rows := foldPermissions(slices.Concat(lock, grant[:3], lock, grant[3:], lock), space)
+	var got []string
+	for _, r := range rows {
+		got = append(got, r.Detail)
+	}
+	if want := []string{"", "", `granted access to the prefix "shop/"`, ""}; !slices.Equal(got, want) {
+		t.Fatalf("got %q, want %q", got, want)
+	}
+	for n, want := range map[int]int{1: len(grant) + 2, 2: 1, 3: 1, 4: 0, 5: 0} {
+		if got := startOfNewest(rows, n); got != want {
+			t.Errorf("the newest %d rows: got the start %d, want %d", n, got, want)
+		}
+	}
+	if got, want := len(foldPermissions(grant[1:], space)), len(grant)-1; got != want {
+		t.Errorf("an incomplete grant: got %d rows, want %d", got, want)
+	}
+}
