@@ -200,6 +200,9 @@ components:
           type: string
         owner:
           type: string
+        performed:
+          format: date-time
+          type: string
         reason:
           type: string
         revision:

@@ -93,6 +93,10 @@ type Event struct {
 	Action string `json:"action,omitempty"` // such as "user-add", "member-remove", "snapshot" or "purge"
 	Detail string `json:"detail,omitempty"` // what the user did, in words
 
+	// Performed is when an Admin action took place, by the clock of the member that served it. That is well before
+	// Time if the store was full, or the cluster had no quorum.
+	Performed time.Time `json:"performed,omitzero"`
+
 	// These are set only for Gap. From is zero if there is no record of any time before To.
 	From time.Time `json:"from,omitzero"`
 	To   time.Time `json:"to,omitzero"`
@@ -121,6 +125,7 @@ func eventOf(e wire.Event) Event {
 		By:           e.By,
 		Action:       e.Action,
 		Detail:       e.Detail,
+		Performed:    e.Performed,
 	}
 }
 

@@ -7,7 +7,7 @@
 //
 // Time. A session is trusted for its TTL, less a margin, from the moment its last successful
 // renewal was sent. Whether a lock is held is read from that deadline, never from a flag that a
-// timer sets: timers are late after a pause. Options are in seconds, as everywhere in fencelock;
+// timer sets: timers are late after a pause. Options name their unit, as in "30s";
 // inside the package, all durations are in milliseconds.
 //
 // Threads. One worker thread renews all sessions of the process, on its own sockets, and writes

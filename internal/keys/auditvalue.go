@@ -1,6 +1,9 @@
 package keys
 
-import "encoding/json"
+import (
+	"encoding/json"
+	"time"
+)
 
 // AuditKey is the key that a member puts to report an administrative action to all members' histories. Its value is
 // an [AuditValue]. It is outside of every namespace, because no namespace has the segment "@".
@@ -12,16 +15,15 @@ type AuditValue struct {
 	User   string `json:"user,omitempty"` // authenticated; empty if the cluster had no users
 	Action string `json:"action"`         // such as "user-add"
 	Detail string `json:"detail"`         // for people, such as `added the user "alice"`
+
+	Performed time.Time `json:"performed,omitzero"` // by the clock of the member that served the request
 }
 
 // Encode returns the value as it is stored.
 func (v AuditValue) Encode() []byte {
-	text, _ := json.Marshal(v) // cannot fail for strings
+	text, _ := json.Marshal(v) // cannot fail for strings and the present time
 	return text
 }
-
-// Prefix returns what the encodings of all values with this ID begin with.
-func (v AuditValue) Prefix() string { return `{"id":"` + v.ID + `"` }
 
 // DecodeAudit is the inverse of [AuditValue.Encode].
 func DecodeAudit(value []byte) (v AuditValue, err error) {

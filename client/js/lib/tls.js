@@ -35,7 +35,10 @@ export function findTLSFiles(loginUser) {
   if (!directory) return paths
 
   paths.ca ??= resolve(directory, "ca.pem")
-  const user = loginUser ?? process.env.FENCELOCK_CLIENT_USER?.split(":")[0]
+  const user = loginUser ?? process.env.FENCELOCK_CLIENT_USER
+  if (user?.includes(":")) {
+    throw new TLSError("FENCELOCK_CLIENT_USER has a password: put the login in the URL")
+  }
   const name = paths.cert || paths.key ? undefined : chooseCertificate(directory, user)
   if (user && !loginUser && name !== user) {
     // Otherwise a misspelled user would act with another one's certificate.

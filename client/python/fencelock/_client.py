@@ -208,7 +208,7 @@ class Client:
     ) -> Run:
         """Call job under the lock, in one of all the callers, once for each tick.
 
-        every is the job's period in seconds, at most 366 days. The tick is then the
+        every is the job's period in seconds, at most 31 days. The tick is then the
         current time, rounded down to a multiple of it on the clock of zone; a start
         that is up to 5 s early, and at most half a period, counts for the coming tick.
         If your scheduler knows the time for which the run is scheduled, pass that as

@@ -12,7 +12,7 @@ HOUR = 3600
 DAY = 24 * HOUR
 MAX_EARLY = 5  # how long before a tick a start already counts for it
 UNKNOWN_PERIOD = HOUR  # how long a caller waits if it has named a tick, but no period
-MAX_PERIOD = 366 * DAY
+MAX_PERIOD = 31 * DAY  # less than an hour that is given in milliseconds
 
 
 def schedule(
@@ -44,7 +44,7 @@ def _check_period(every: int) -> None:
         raise TypeError(f"every must be a whole number of seconds, not {every!r}")
     if not 1 <= every <= MAX_PERIOD:
         raise ValueError(
-            f"every is in seconds, and must be from 1 to {MAX_PERIOD} (366 days), not"
+            f"every is in seconds, and must be from 1 to {MAX_PERIOD} (31 days), not"
             f" {every}: for a longer period, pass tick instead"
         )
 

@@ -66,7 +66,9 @@ def _find_files(login_user: str | None) -> list[str | None]:
     if not directory:
         return [ca, certificate, key]
 
-    user = login_user or os.environ.get("FENCELOCK_CLIENT_USER", "").partition(":")[0]
+    user = login_user or os.environ.get("FENCELOCK_CLIENT_USER", "")
+    if ":" in user:
+        raise TLSError("FENCELOCK_CLIENT_USER has a password: put the login in the URL")
     name = None if certificate or key else _choose_certificate(directory, user)
     if user and not login_user and name != user:
         # Otherwise a misspelled user would act with another one's certificate.
@@ -113,7 +115,7 @@ def _list_certificates(directory: pathlib.Path) -> tuple[list[str], list[str]]:
     for path in sorted(directory.iterdir()):
         if path.suffix != ".pem" or not path.with_suffix(".key").is_file():
             continue
-        first = _PEM.search(path.read_text())
+        first = _PEM.search(path.read_text("latin-1"))
         if not first:
             raise ValueError(f"{path} has no certificate")
         certificate = ssl.PEM_cert_to_DER_cert(first[0])

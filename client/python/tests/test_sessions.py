@@ -356,7 +356,8 @@ def test_tls_directory(connect, cluster, monkeypatch, tmp_path):
     shutil.copy(secure["cert"], ambiguous / "bob.pem")
     shutil.copy(secure["key"], ambiguous / "bob.key")
     for variables, message in [
-        ({"CLIENT_USER": "anne:secret"}, "FENCELOCK_CLIENT_USER: .* anne is"),
+        ({"CLIENT_USER": "anne"}, "FENCELOCK_CLIENT_USER: .* anne is"),
+        ({"CLIENT_USER": "root:wrong"}, "FENCELOCK_CLIENT_USER has a password"),
         ({"TLS_DIR": ambiguous}, "of ann, bob: choose one"),
         ({"TLS_DIR": without("ca.pem")}, r"FENCELOCK_TLS_DIR.*ca\.pem/ca\.pem"),
         ({"TLS_DIR": tmp_path / "missing"}, "FENCELOCK_TLS_DIR.*missing"),

@@ -44,7 +44,7 @@ def test_summer_time_needs_a_zone(host_zone, client, name):
 def test_invalid_schedules(client, name):
     tick = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
     for options, message in [
-        ({"every": 366 * 86400 + 1}, "366 days"),
+        ({"every": 3_600_000}, "in seconds"),
         ({"every": 7 * 86400, "zone": "GMT"}, "does not divide a day"),
         ({"every": 60, "zone": "Europe/Atlantis"}, "unknown zone"),
         ({"every": 60, "zone": ""}, "unknown zone"),

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -33,8 +32,6 @@ const (
 	password = "a secret"
 	timeout  = time.Minute
 )
-
-var timestamp = regexp.MustCompile(`\d{4}-\d\d-\d\dT[\d:]{8}Z`)
 
 func TestMain(m *testing.M) { clustertest.Main(m) }
 
@@ -96,7 +93,7 @@ func (s *secured) actions(c *client.Client, q history.Query) (lines []string) {
 	require.NoError(s.t, err)
 	for _, e := range h.Events {
 		if e.Kind == history.Admin {
-			lines = append(lines, fmt.Sprintf("%s: %s: %s", e.User, e.Action, timestamp.ReplaceAllString(e.Detail, "TIME")))
+			lines = append(lines, fmt.Sprintf("%s: %s: %s", e.User, e.Action, e.Detail))
 		}
 	}
 	return lines
@@ -279,8 +276,8 @@ func TestActionsInAFullStoreAreRecorded(t *testing.T) {
 	s.wantLast(s.ann,
 		`ann: user-grant-role: granted the role "writer.locks" to the user "writer"`,
 		"ann: alarm-raise: asked to raise the alarm NOSPACE for "+member,
-		`ann: role-add: added the role "meanwhile" (at TIME, recorded late)`,
-		`writer: purge: started to purge the lock "orders/1" (at TIME, recorded late)`,
+		`ann: role-add: added the role "meanwhile"`,
+		`writer: purge: started to purge the lock "orders/1"`,
 		"ann: alarm-clear: cleared the alarm NOSPACE for "+member,
 		`ann: role-add: added the role "r"`)
 }
@@ -296,6 +293,7 @@ func TestSnapshotWithoutQuorumIsRecorded(t *testing.T) {
 		state, err := pb.NewMaintenanceClient(etcd.ActiveConnection()).Status(s.ctx, &pb.StatusRequest{})
 		return err == nil && state.Leader == 0
 	})
+	outage := time.Now()
 	snapshot, err := etcd.SnapshotWithVersion(s.ctx)
 	require.NoError(t, err)
 	s.do(io.Copy(io.Discard, snapshot.Snapshot))
@@ -304,8 +302,13 @@ func TestSnapshotWithoutQuorumIsRecorded(t *testing.T) {
 	s.Restart(1, 2)
 	s.wantLast(ann,
 		`ann: role-add: added the role "before"`,
-		fmt.Sprintf(`ann: snapshot: downloaded a snapshot from the member %q (%x) (at TIME, recorded late)`,
-			s.Members[0].Name(), s.Members[0].ID()))
+		fmt.Sprintf(`ann: snapshot: downloaded a snapshot from the member %q (%x)`, s.Members[0].Name(), s.Members[0].ID()))
+
+	h, err := history.Read(s.ctx, ann, history.Query{})
+	require.NoError(t, err)
+	if e := h.Events[len(h.Events)-1]; e.Performed.Before(outage.Truncate(time.Millisecond)) || !e.Performed.Before(e.Time) {
+		t.Errorf("got an action at %v that was recorded at %v, want it during the outage from %v on", e.Performed, e.Time, outage)
+	}
 }
 
 func TestLongNamesHideNothingElse(t *testing.T) {

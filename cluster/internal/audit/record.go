@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -29,9 +28,7 @@ const (
 // entry is a record on its way to the store.
 type entry struct {
 	value  keys.AuditValue
-	time   time.Time
 	log    *zap.Logger
-	late   atomic.Bool   // the request has stopped waiting, so the event's time will not be that of the action
 	stored chan struct{} // closed by Run
 }
 
@@ -40,8 +37,7 @@ type entry struct {
 func (t *Trail) record(ctx context.Context, action, detail string) {
 	user := admission.User(ctx).Username
 	e := &entry{
-		value:  keys.AuditValue{ID: rand.Text(), User: user, Action: action, Detail: detail},
-		time:   time.Now(),
+		value:  keys.AuditValue{ID: rand.Text(), User: user, Action: action, Detail: detail, Performed: time.Now().UTC()},
 		log:    t.node.Log.With(zap.String("user", user), zap.String("action", action), zap.String("detail", detail)),
 		stored: make(chan struct{}),
 	}
@@ -51,12 +47,9 @@ func (t *Trail) record(ctx context.Context, action, detail string) {
 		e.log.Warn("an administrative action will be missing from the history, because too many are waiting to be recorded")
 		return
 	}
-	if t.writable() && wait.For(e.stored, patience*t.election) {
-		e.log.Info("an administrative action was recorded")
-		return
+	if !t.writable() || !wait.For(e.stored, patience*t.election) {
+		e.log.Warn("an administrative action cannot be recorded yet; it will be missing from the history if this member stops first")
 	}
-	e.late.Store(true)
-	e.log.Warn("an administrative action cannot be recorded yet; it will be missing from the history if this member stops first")
 }
 
 // writable reports whether a put can succeed, as far as this member knows.
@@ -77,6 +70,7 @@ func (t *Trail) Run() {
 			if !t.store(ctx, e) {
 				return
 			}
+			e.log.Info("an administrative action was recorded")
 			close(e.stored)
 		case <-ctx.Done():
 			return
@@ -105,17 +99,9 @@ func (t *Trail) store(ctx context.Context, e *entry) bool {
 // put returns the transaction that stores the record. It changes nothing if an earlier attempt has succeeded, and
 // no other record has followed.
 func (e *entry) put() *pb.TxnRequest {
-	value := e.value
-	if e.late.Load() {
-		value.Detail += " (at " + e.time.UTC().Format(time.RFC3339) + ", recorded late)"
-	}
-	key := []byte(keys.AuditKey)
-	compare := func(result pb.Compare_CompareResult, to string) *pb.Compare {
-		return &pb.Compare{Key: key, Target: pb.Compare_VALUE, Result: result, TargetUnion: &pb.Compare_Value{Value: []byte(to)}}
-	}
-	sameID := value.Prefix()
+	key, value := []byte(keys.AuditKey), e.value.Encode()
 	return &pb.TxnRequest{
-		Compare: []*pb.Compare{compare(pb.Compare_GREATER, sameID), compare(pb.Compare_LESS, sameID+"\xff")},
-		Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: value.Encode()}}}},
+		Compare: []*pb.Compare{{Key: key, Target: pb.Compare_VALUE, Result: pb.Compare_EQUAL, TargetUnion: &pb.Compare_Value{Value: value}}},
+		Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: value}}}},
 	}
 }

@@ -83,22 +83,17 @@ func appendLine(b []byte, e history.Event) []byte {
 		b = appendField(b, `,"token":`, e.Token.String())
 	}
 	b = appendField(b, `,"owner":`, e.Owner)
-	if !e.Acquired.IsZero() {
-		b = e.Acquired.UTC().Truncate(time.Millisecond).AppendFormat(append(b, `,"acquired":"`...), time.RFC3339Nano)
-		b = append(b, '"')
-	}
+	b = appendTimeField(b, `,"acquired":"`, e.Acquired)
 	b = appendFlag(b, `,"acquired_late":true`, e.AcquiredLate)
 	b = appendField(b, `,"reason":`, e.Reason)
 	b = appendField(b, `,"user":`, e.User)
-	if !e.Tick.IsZero() {
-		b = e.Tick.UTC().Truncate(time.Millisecond).AppendFormat(append(b, `,"tick":"`...), time.RFC3339Nano)
-		b = append(b, '"')
-	}
+	b = appendTimeField(b, `,"tick":"`, e.Tick)
 	b = appendField(b, `,"outcome":`, string(e.Outcome))
 	b = appendFlag(b, `,"waiting":true`, e.Waiting)
 	b = appendField(b, `,"by":`, e.By)
 	b = appendField(b, `,"action":`, e.Action)
 	b = appendField(b, `,"detail":`, e.Detail)
+	b = appendTimeField(b, `,"performed":"`, e.Performed)
 	return append(b, "}\n"...)
 }
 
@@ -116,6 +111,15 @@ func appendField(b []byte, beginning, value string) []byte {
 		return b
 	}
 	return appendString(append(b, beginning...), value)
+}
+
+// appendTimeField appends the beginning of a field, up to its opening quote, and a time, unless that is zero.
+func appendTimeField(b []byte, beginning string, t time.Time) []byte {
+	if t.IsZero() {
+		return b
+	}
+	b = t.UTC().Truncate(time.Millisecond).AppendFormat(append(b, beginning...), time.RFC3339Nano)
+	return append(b, '"')
 }
 
 // appendString appends a string in JSON.

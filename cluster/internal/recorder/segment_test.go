@@ -22,6 +22,7 @@ func TestLinesAreJSON(t *testing.T) {
 		want := history.Event{
 			Time: at, Revision: 1 << 52, Kind: history.Broken, Late: true, Namespace: text, Lock: text, Mode: keys.Shared, Token: 7,
 			Owner: text, Acquired: at.Add(-time.Hour), AcquiredLate: true, Waiting: true, User: text, By: text, Reason: text,
+			Action: text, Detail: text, Performed: at.Add(-time.Minute),
 		}
 		written := appendLine(nil, want)
 		var got history.Event

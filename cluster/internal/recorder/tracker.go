@@ -159,7 +159,12 @@ func (t *tracker) applyRevision(events []history.Event, changes []change, now ti
 		case c.isAudit() && !c.deleted:
 			if v, err := keys.DecodeAudit(c.value); err == nil {
 				emit(history.Event{
-					Revision: c.revision, Kind: history.Admin, User: abridge(v.User), Action: abridge(v.Action), Detail: abridge(v.Detail),
+					Revision:  c.revision,
+					Kind:      history.Admin,
+					User:      abridge(v.User),
+					Action:    abridge(v.Action),
+					Detail:    abridge(v.Detail),
+					Performed: v.Performed,
 				})
 			}
 		case c.Type == keys.NoteKey && !c.deleted && c.key == c.Space.Refused(c.Name):

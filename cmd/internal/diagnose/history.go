@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
@@ -18,7 +19,8 @@ const lookBack = 256
 
 // ReadHistory is [history.Read] for people. The members record an "auth grant" or "auth revoke" as one event
 // for each range of keys. ReadHistory returns a single event that names the prefix, and counts it once toward
-// the query's limit, which must be set. It exceeds the limit rather than split such an event.
+// the query's limit, which must be set. It exceeds the limit rather than split such an event. Actions that were
+// recorded late are put in the order in which they took place, and say when that was.
 func ReadHistory(ctx context.Context, c *client.Client, q history.Query) (history.Result, error) {
 	space := core.Of(c).Space
 	h, err := history.Read(ctx, c, q)
@@ -36,7 +38,28 @@ func ReadHistory(ctx context.Context, c *client.Client, q history.Query) (histor
 	for _, r := range rows {
 		h.Events = append(h.Events, r.Event)
 	}
+	explainDelays(h.Events)
 	return h, nil
+}
+
+// maxDelay is how long after an administrative action its record is still on time. It allows for an election.
+const maxDelay = 5 * time.Second
+
+// explainDelays sorts the actions that were recorded late among themselves, and adds their times to their descriptions.
+// Each member stores its own waiting records, so those of different members arrive in any order.
+func explainDelays(events []history.Event) {
+	var places []int
+	var delayed []history.Event
+	for i, e := range events {
+		if !e.Performed.IsZero() && e.Time.Sub(e.Performed) > maxDelay {
+			e.Detail += " (at " + e.Performed.UTC().Format(time.DateTime) + " UTC, recorded late)"
+			places, delayed = append(places, i), append(delayed, e)
+		}
+	}
+	slices.SortStableFunc(delayed, func(a, b history.Event) int { return a.Performed.Compare(b.Performed) })
+	for i, e := range delayed {
+		events[places[i]] = e
+	}
 }
 
 // fillLimit extends the result of a query backward, until it reaches the limit even after it has been folded.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/internal/keys"
@@ -33,5 +34,30 @@ func TestGrantIsFoldedAroundOtherEvents(t *testing.T) {
 	}
 	if got, want := len(foldPermissions(grant[1:], space)), len(grant)-1; got != want {
 		t.Errorf("an incomplete grant: got %d rows, want %d", got, want)
+	}
+}
+
+// In this order, an auditor would conclude that the user still exists.
+func TestLateActionsAreShownInTheirOrder(t *testing.T) {
+	cleared := time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC)
+	events := []history.Event{
+		{Time: cleared, Performed: cleared.Add(-time.Minute), Detail: "deleted eve"},
+		{Time: cleared, Performed: cleared.Add(-time.Second), Detail: "cleared the alarm"},
+		{Time: cleared, Performed: cleared.Add(-time.Hour), Detail: "added eve"},
+		{Time: cleared, Kind: history.Acquired},
+	}
+	explainDelays(events)
+	var got []string
+	for _, e := range events {
+		got = append(got, e.Detail)
+	}
+	want := []string{
+		"added eve (at 2026-03-02 09:00:00 UTC, recorded late)",
+		"cleared the alarm",
+		"deleted eve (at 2026-03-02 09:59:00 UTC, recorded late)",
+		"",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -218,6 +218,9 @@ func (r historyResult) Table(w io.Writer) {
 	if !instant && (len(r.query.Kinds) == 0 || slices.Contains(r.query.Kinds, history.Refused)) {
 		output.Row(w, "Writes refused by other fences (SQL, Redis, files, services) are not recorded.")
 	}
+	if slices.Contains(r.query.Kinds, history.Admin) {
+		output.Row(w, "Actions taken while the store is full appear once its alarm has been cleared.")
+	}
 }
 
 // omissions returns a sentence for each reason, besides gaps, why the result may not be all there is.
