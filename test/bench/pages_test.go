@@ -42,6 +42,9 @@ func dryRun(command string) (variant, want string) {
 		return "make --dry-run " + target, `\bgo (run|test) `
 	}
 	if strings.HasPrefix(command, "go test ") {
+		if !strings.Contains(command, " -bench ") {
+			return command + " -list Test", `(?m)^Test`
+		}
 		return strings.Replace(command, " -bench ", " -list ", 1), `(?m)^Benchmark`
 	}
 	return command + " -help", `(?m)\A(go: .*\n)*Usage of `
