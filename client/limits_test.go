@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -60,15 +61,16 @@ func TestReasonSurvivesAnImmediateClose(t *testing.T) {
 // A program may also exit without Close, as log.Fatal does.
 func TestUnlockWaitsUntilTheLockIsGivenUp(t *testing.T) {
 	t.Parallel()
-	cluster := oneMember(t)
-	c, etcd := member(t, cluster, "silent"), cluster.Client(t)
-	revision(t, etcd) // it is connected from now on, and so quick to look
-	l := must(c.Acquire(bounded(t), client.Request{Names: []string{"job"}, MaxDuration: time.Second}))(t)
+	f := newFaulty(t, limit)
+	l := must(f.Acquire(bounded(t), client.Request{Names: []string{"job"}, MaxDuration: time.Second}))(t)
+	f.faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Before(func(grpcfault.Request) {
+		time.Sleep(time.Second) // a slow network, which an Unlock that did not wait would overtake
+	}))
 	ctx, cancel := l.Bind(bounded(t))
 	defer cancel()
 	<-ctx.Done()
 	mustBe(t, "Unlock", l.Unlock(ctx), client.ErrOverdue)
-	if claims := queueOf(t, etcd, "job"); len(claims) > 0 {
+	if claims := queueOf(t, f.etcd, "job"); len(claims) > 0 {
 		t.Errorf("got the claims %q after Unlock, want none", keysOf(claims))
 	}
 }

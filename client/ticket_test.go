@@ -146,25 +146,29 @@ func TestEnqueueWithoutAnAnswerHolds(t *testing.T) {
 // not adopt it, because its past is unknown.
 func TestExistingClaimIsNotAdopted(t *testing.T) {
 	t.Parallel()
-	f := newFaulty(t, limit)
-	unlock(t, hold(t, f, "orders"))
-	key := f.key("orders", 0)
-	if _, err := f.etcd.Put(t.Context(), key, "", clientv3.WithLease(clientv3.LeaseID(f.Lease()))); err != nil {
-		t.Fatal(err)
+	for how, names := range map[string][]string{"in a step": {"orders"}, "in a transaction": {"orders", "stock"}} {
+		t.Run(how, func(t *testing.T) {
+			f := newFaulty(t, limit)
+			unlock(t, hold(t, f, "orders"))
+			key := f.key("orders", 0)
+			if _, err := f.etcd.Put(t.Context(), key, "", clientv3.WithLease(clientv3.LeaseID(f.Lease()))); err != nil {
+				t.Fatal(err)
+			}
+			waiting := goAll(t.Context(), f, names...)
+			var queue []*mvccpb.KeyValue
+			eventually(t, limit, "it has put its claim", func() bool {
+				queue = queueOf(t, f.etcd, "orders")
+				return len(queue) != 1 || queue[0].Version > 1
+			})
+			if len(queue) != 2 {
+				t.Fatalf("got the queue %v, want a new claim behind %s", keysOf(queue), key)
+			}
+			if _, err := f.etcd.Delete(t.Context(), key); err != nil {
+				t.Fatal(err)
+			}
+			unlock(t, granted(t, waiting))
+		})
 	}
-	waiting := goLock(t.Context(), f, "orders")
-	var queue []*mvccpb.KeyValue
-	eventually(t, limit, "it has put its claim", func() bool {
-		queue = queueOf(t, f.etcd, "orders")
-		return len(queue) != 1 || queue[0].Version > 1
-	})
-	if len(queue) != 2 {
-		t.Fatalf("got the queue %v, want a new claim behind %s", keysOf(queue), key)
-	}
-	if _, err := f.etcd.Delete(t.Context(), key); err != nil {
-		t.Fatal(err)
-	}
-	unlock(t, granted(t, waiting))
 }
 
 // There is no answer at all. The caller gets an error, and nothing is left in the end.

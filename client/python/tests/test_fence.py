@@ -166,7 +166,7 @@ def test_autocommit(account, open_stack, kind):
 def test_autocommit_that_the_database_does_not_recognize(account):
     class Traced(psycopg2.extensions.cursor):
         def execute(self, sql, parameters):
-            super().execute("/* traced */ " + sql, parameters)
+            super().execute("SELECT 'traced'; " + sql, parameters)
 
     with contextlib.closing(stacks.connect(account.url, autocommit=True)) as connection:
         connection.cursor_factory = Traced
