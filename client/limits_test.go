@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // A holder that hangs loses that lock and no other, and everybody is told why.
@@ -63,9 +64,12 @@ func TestUnlockWaitsUntilTheLockIsGivenUp(t *testing.T) {
 	t.Parallel()
 	f := newFaulty(t, limit)
 	l := must(f.Acquire(bounded(t), client.Request{Names: []string{"job"}, MaxDuration: time.Second}))(t)
-	f.faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Before(func(grpcfault.Request) {
-		time.Sleep(time.Second) // a slow network, which an Unlock that did not wait would overtake
-	}))
+
+	// The break is held up until the test has looked at the queue. A correct Unlock waits for it, so that needs a limit.
+	looked := make(chan struct{})
+	defer close(looked)
+	f.faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Before(func(grpcfault.Request) { wait.For(looked, time.Second) }))
+
 	ctx, cancel := l.Bind(bounded(t))
 	defer cancel()
 	<-ctx.Done()

@@ -35,7 +35,7 @@ func New(cfg Config) (*Fence, error) {
 	return f, nil
 }
 
-// withSchemaLock changes the schema in a transaction, one change at a time.
+// withSchemaLock changes the schema in a transaction. Except in MariaDB, changes take turns.
 func (f *Fence) withSchemaLock(ctx context.Context, db DB, change func(tx *sql.Tx) error) error {
 	tx, err := db.BeginTx(ctx, nil)
 	if err != nil {

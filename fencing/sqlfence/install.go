@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+	"time"
 )
 
 //go:embed schema/*.sql
@@ -15,6 +16,9 @@ var schemas embed.FS
 
 // schemaVersion is the version that the files in schema install.
 const schemaVersion = 1
+
+// installPause is about as long as it takes to create a table.
+const installPause = 20 * time.Millisecond
 
 // Install creates the fence's tables and functions, or upgrades those of an earlier version. It
 // is for programs without a migration tool. Any number of processes may call it at once, and
@@ -32,7 +36,12 @@ func (f *Fence) Install(ctx context.Context, db DB, roles ...string) error {
 	if err != nil {
 		return err
 	}
-	err = f.withSchemaLock(ctx, db, func(tx *sql.Tx) error { return execute(ctx, tx, statements...) })
+	install := func(tx *sql.Tx) error { return execute(ctx, tx, statements...) }
+	err = f.withSchemaLock(ctx, db, install)
+	for metAnotherInstallation(err) { // once ctx has ended, the error is a different one
+		time.Sleep(installPause)
+		err = f.withSchemaLock(ctx, db, install)
+	}
 	switch {
 	case err == nil:
 		return nil
@@ -43,6 +52,12 @@ func (f *Fence) Install(ctx context.Context, db DB, roles ...string) error {
 	}
 	return fmt.Errorf("install the fence: %w; the owner of the fence or of the database has to install this version, "+
 		"and grant it to this user", err)
+}
+
+// metAnotherInstallation recognizes MariaDB's error 1684. There, installations run side by side, and information_schema
+// refuses to describe a table that another one is just creating. Every statement can be repeated.
+func metAnotherInstallation(err error) bool {
+	return err != nil && strings.Contains(err.Error(), "concurrent DDL statement")
 }
 
 // mayNotInstall reports whether an installation has failed for lack of privileges, and has changed nothing. MariaDB cannot roll

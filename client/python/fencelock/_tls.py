@@ -66,7 +66,7 @@ def _find_files(login_user: str | None) -> list[str | None]:
     if not directory:
         return [ca, certificate, key]
 
-    user = login_user or os.environ.get("FENCELOCK_CLIENT_USER", "")
+    user = login_user or os.environ.get("FENCELOCK_CLIENT_USER") or ""
     if ":" in user:
         raise TLSError("FENCELOCK_CLIENT_USER has a password: put the login in the URL")
     name = None if certificate or key else _choose_certificate(directory, user)
