@@ -674,10 +674,12 @@ describe("the fence", { concurrency: 4, timeout: 300_000 }, () => {
         await assert.rejects(branch, /FenceError: a query on the pool/)
         await audit
 
+        // Both strangers update the same row, so a serializable database may refuse the later one.
+        const addAgain = (error) => (error.code === "40001" ? add(10) : Promise.reject(error))
         const stranger = (resolve) =>
           (pool.getConnection ?? pool.connect).call(pool, (_, connection) =>
             connection.query("SELECT 1", () => {
-              resolve(add(10))
+              resolve(add(10).catch(addAgain))
               connection.release()
             }),
           )
