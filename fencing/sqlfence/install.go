@@ -17,7 +17,7 @@ var schemas embed.FS
 // schemaVersion is the version that the files in schema install.
 const schemaVersion = 1
 
-// installPause is about as long as it takes to create a table.
+// installPause is how long Install waits before it tries again, after it has met another installation.
 const installPause = 20 * time.Millisecond
 
 // Install creates the fence's tables and functions, or upgrades those of an earlier version. It

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// maxQueued is how many records can wait to be stored. Each takes about a kilobyte at most.
+	// maxQueued is how many records can wait to be stored. It bounds the memory that a long outage takes.
 	maxQueued = 4096
 
 	// patience is how many election timeouts a request waits for its record. That outlasts the election
