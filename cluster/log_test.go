@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
@@ -132,9 +133,16 @@ func TestLogOfAReplacedPlaceholder(t *testing.T) {
 			_, err := etcd.MemberRemove(t.Context(), id)
 			require.NoError(t, err)
 		}
-		added, err := etcd.MemberAddAsLearner(t.Context(), peers)
-		require.NoError(t, err)
-		id = added.Member.ID
+		// etcd derives a member's ID from its URLs and the current second, and refuses an ID that has been removed.
+		require.Eventually(t, time.Minute, 20*time.Millisecond, "the placeholder gets a new ID", func() bool {
+			added, err := etcd.MemberAddAsLearner(t.Context(), peers)
+			if errors.Is(err, rpctypes.ErrMemberNotFound) {
+				return false
+			}
+			require.NoError(t, err)
+			id = added.Member.ID
+			return true
+		})
 	}
 	require.Eventually(t, time.Minute, time.Second, "a placeholder is replaced, after the member has begun to report", func() bool {
 		replace()
