@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
@@ -127,25 +126,24 @@ func TestLogOfAReplacedPlaceholder(t *testing.T) {
 		}
 		return texts
 	}
-	var id uint64
+	var (
+		id      uint64
+		addedAt time.Time
+	)
 	replace := func() {
 		if id != 0 {
 			_, err := etcd.MemberRemove(t.Context(), id)
 			require.NoError(t, err)
 		}
-		// etcd derives a member's ID from its URLs and the current second, and refuses an ID that has been removed.
-		require.Eventually(t, time.Minute, 20*time.Millisecond, "the placeholder gets a new ID", func() bool {
-			added, err := etcd.MemberAddAsLearner(t.Context(), peers)
-			if errors.Is(err, rpctypes.ErrMemberNotFound) {
-				return false
-			}
-			require.NoError(t, err)
-			id = added.Member.ID
-			return true
-		})
+		added, err := etcd.MemberAddAsLearner(t.Context(), peers)
+		require.NoError(t, err)
+		id, addedAt = added.Member.ID, time.Now()
 	}
-	require.Eventually(t, time.Minute, time.Second, "a placeholder is replaced, after the member has begun to report", func() bool {
-		replace()
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "a placeholder is replaced, after the member has begun to report", func() bool {
+		// etcd derives a member's ID from its URLs and the current second, and refuses an ID that it has removed.
+		if time.Now().Unix() != addedAt.Unix() {
+			replace()
+		}
 		return len(lines()) >= 3
 	})
 	require.Eventually(t, time.Minute, 20*time.Millisecond, "the last line says that it was added", func() bool {
