@@ -55,15 +55,22 @@ func (m *Member) Occupy(ctx context.Context) (leave func(), err error) {
 	}
 }
 
+// AwaitIdle waits until etcd has written the version of a new cluster, which can happen up to 4 s after the member is ready,
+// and until there is no backlog. etcd answers a write before it counts it as applied.
+func (m *Member) AwaitIdle(t testing.TB) {
+	t.Helper()
+	require.Eventually(t, time.Minute, time.Millisecond, "the cluster has a version, and the member has no backlog", func() bool {
+		return m.node.Server.ClusterVersion() != nil && m.Backlog() == 0
+	})
+}
+
 // BlockApply stops the apply loop at its next write, until unblock is called.
 //
-// It first waits until etcd has written the version of a new cluster, which can happen after the member is ready.
-// That write holds the lock of the member list. If it were the one to be stopped, no request would pass etcd's interceptors.
+// It first waits until the member is idle, because the write of the cluster's version holds the lock of the member list.
+// If that write were the one to be stopped, no request would pass etcd's interceptors.
 func (m *Member) BlockApply(t testing.TB) (unblock func()) {
 	t.Helper()
-	require.Eventually(t, time.Minute, time.Millisecond, "the cluster has a version", func() bool {
-		return m.node.Server.ClusterVersion() != nil
-	})
+	m.AwaitIdle(t)
 	tx := m.node.Server.Backend().BatchTx()
 	tx.LockOutsideApply()
 	return sync.OnceFunc(tx.Unlock)

@@ -84,6 +84,7 @@ func TestRenewalsDoNotWaitForEachOther(t *testing.T) {
 	t.Parallel()
 	m := start(t, single(t))
 	etcd := dial(t, m)
+	m.AwaitIdle(t) // or the short lease could end while BlockApply waits
 	alive, dying := grant(t, etcd, 200), grant(t, etcd, 3)
 	unblock := m.BlockApply(t)
 	defer unblock()
