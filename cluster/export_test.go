@@ -76,6 +76,13 @@ func (m *Member) BlockApply(t testing.TB) (unblock func()) {
 	return sync.OnceFunc(tx.Unlock)
 }
 
+// Commit commits the database, which updates its size. measured reports whether the compactor has acted on that size, or a later one.
+func (m *Member) Commit() (measured func() bool) {
+	m.node.Server.Backend().ForceCommit()
+	committed := time.Now()
+	return func() bool { return m.compactor.MeasuredAfter(committed) }
+}
+
 // PendingWrites returns how many writes the member has taken and not yet answered.
 func (m *Member) PendingWrites() int {
 	pending, _ := m.shedder.queue()

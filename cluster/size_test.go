@@ -89,9 +89,9 @@ func TestLocksDoNotFillTheStore(t *testing.T) {
 		return err == nil && queue.Count == 2
 	})
 
-	// The claims are larger than a client's, to save time. The ticker keeps their rate below an eighth of
-	// the quota for each measurement, as the default quota does for any real rate.
-	refusals := 0
+	// The claims are larger than a client's, to save time. They never get more than an eighth of the quota ahead of
+	// the member's last measurement, however late that is. The default quota ensures the same for any real rate.
+	refusals, measured := 0, c.Members[0].Commit()
 	ticker := time.NewTicker(3 * time.Millisecond)
 	defer ticker.Stop()
 	const key = "other/lock/a/@/1-0"
@@ -106,6 +106,10 @@ func TestLocksDoNotFillTheStore(t *testing.T) {
 		_, err = etcd.Delete(ctx, key)
 		require.NoError(t, err)
 		written += claimBytes
+		if written%(quota/16) == 0 {
+			require.Eventually(t, time.Minute, time.Millisecond, "the previous sixteenth of the quota is measured", measured)
+			measured = c.Members[0].Commit()
+		}
 	}
 	t.Logf("%d claims were refused", refusals) // none, if the machine is so slow that compaction keeps up
 

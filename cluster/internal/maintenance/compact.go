@@ -46,9 +46,10 @@ const (
 
 // Compactor compacts the store by size.
 type Compactor struct {
-	node   *node.Node
-	quota  int64
-	behind atomic.Bool
+	node     *node.Node
+	quota    int64
+	behind   atomic.Bool
+	measured atomic.Pointer[time.Time] // when the measurement that has decided behind was taken
 
 	round round // belongs to Run
 }
@@ -60,6 +61,12 @@ func NewCompactor(n *node.Node, quota int64) *Compactor {
 
 // Behind reports whether compaction does not keep up with the writes. It does not block.
 func (c *Compactor) Behind() bool { return c.behind.Load() }
+
+// MeasuredAfter reports whether the answer of Behind comes from a measurement that was taken after t.
+func (c *Compactor) MeasuredAfter(t time.Time) bool {
+	at := c.measured.Load()
+	return at != nil && at.After(t)
+}
 
 // Run compacts until ctx ends. recorded returns the revision up to which the member's history is written.
 func (c *Compactor) Run(ctx context.Context, recorded func() int64) {
@@ -82,10 +89,12 @@ func (c *Compactor) Run(ctx context.Context, recorded func() int64) {
 
 func (c *Compactor) step(ctx context.Context, recorded int64) error {
 	server := c.node.Server
-	revision := c.round.advance(c.measure(), c.quota, recorded)
+	state := c.measure()
+	revision := c.round.advance(state, c.quota, recorded)
 
 	// A full store refuses new locks itself, with an error that names the cure.
 	c.behind.Store(c.round.behind && len(server.Alarms()) == 0)
+	c.measured.Store(&state.at)
 	if revision == 0 {
 		return nil
 	}
