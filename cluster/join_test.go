@@ -3,6 +3,10 @@ package cluster_test
 import (
 	"context"
 	"errors"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -10,12 +14,12 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // via returns the configuration to reach the members of c.
@@ -124,15 +128,14 @@ func TestJoinOfALearner(t *testing.T) {
 	c := clustertest.Start(t, 1)
 	cfg := guest(t, "new")
 	ctx, cancel := context.WithCancel(t.Context())
-	cfg.Logger = zap.New(zapcore.NewNopCore(), zap.WrapCore(func(zapcore.Core) zapcore.Core { return onPublish{cancel} }))
-	if m, err := cluster.Join(ctx, cfg, via(c)); err == nil {
+	interrupted := cluster.Via{Endpoints: []string{untilStarted(t, c.Endpoint(0), cfg, cancel)}}
+	if m, err := cluster.Join(ctx, cfg, interrupted); err == nil {
 		shut(t, m)
 		t.Fatal("a join that was interrupted after its start: got no error")
 	}
 	if got := members(t, c); !slices.Contains(got, "new learner") {
 		t.Fatalf("members %v, want new to be a learner", got)
 	}
-	cfg.Logger = nil
 	m, err := cluster.Join(t.Context(), cfg, cluster.Via{Endpoints: []string{"127.0.0.1:1"}})
 	if err != nil {
 		t.Fatalf("join through a member that is gone: %v", err)
@@ -143,20 +146,35 @@ func TestJoinOfALearner(t *testing.T) {
 	}
 }
 
-// onPublish is a log that cancels a context when etcd has published its name to the
-// cluster, which it does once it is running.
-type onPublish struct{ cancel context.CancelFunc }
-
-func (onPublish) Enabled(zapcore.Level) bool                 { return true }
-func (c onPublish) With([]zapcore.Field) zapcore.Core        { return c }
-func (onPublish) Write(zapcore.Entry, []zapcore.Field) error { return nil }
-func (onPublish) Sync() error                                { return nil }
-
-func (c onPublish) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
-	if strings.HasPrefix(e.Message, "published local member to cluster") {
-		c.cancel()
+// untilStarted returns an endpoint that forwards connections to target until the guest has a Raft log. The next connection
+// is the one on which the guest asks for its promotion. That one calls interrupt instead.
+func untilStarted(t *testing.T, target string, guest cluster.Config, interrupt func()) string {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = l.Close() })
+	forward := func(from net.Conn) {
+		defer from.Close()
+		if _, err := os.Stat(filepath.Join(guest.DataDir, "member", "wal")); err == nil {
+			interrupt()
+			return
+		}
+		to, err := net.Dial("tcp", target)
+		if err != nil {
+			return
+		}
+		go func() {
+			defer to.Close()
+			_, _ = io.Copy(to, from)
+		}()
+		_, _ = io.Copy(from, to)
 	}
-	return checked
+	go func() {
+		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+			go forward(conn)
+		}
+	}()
+	return l.Addr().String()
 }
 
 // Two members join at once, although the cluster allows only one learner at a time.
