@@ -53,7 +53,8 @@ func TestPortInUse(t *testing.T) {
 func TestPeersAbsent(t *testing.T) {
 	t.Parallel()
 	cfg := clustertest.Configs(t, clustertest.Config{})[0]
-	cfg.StartTimeout = time.Second
+	// The timeout includes the four syncs that a new member makes before it dials.
+	cfg.StartTimeout = 2 * time.Second
 	for range 2 { // also after a restart; ports and directory are free again
 		began := time.Now()
 		err := refused(t, t.Context(), cfg)
