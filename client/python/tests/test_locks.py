@@ -476,10 +476,12 @@ class TestOnce:
                 rig.eventually, lambda: rig.inspect(name).get("last_run")
             )
             task.cancel()
+            await asyncio.to_thread(proxy.heal)
             with pytest.raises(asyncio.CancelledError):
                 await task
 
-        proxy.inject("late-answer", "POST", "/v1/runs/", count=1)
+        # The client repeats a slow request, and an answer to that would start the job.
+        proxy.inject("late-answer", "POST", "/v1/runs/")
         asyncio.run(cancel_during_the_start())
         assert not client.once(name, print, **options).skipped
 
