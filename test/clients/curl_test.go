@@ -31,7 +31,10 @@ func TestHTTPGuide(t *testing.T) {
 	}
 	write(".curlrc", "retry = 6\n") // a stalled member answers 503
 	address, _, _ := strings.Cut(block("Acquire a lock"), "\n")
-	prelude := fmt.Sprintf("%s\ndate() { command date -d @%d \"$@\"; }\n", address, time.Now().Unix()) // or the hour could end
+	prelude := address + "\n"
+
+	// The clock of jq stands still, or the hour could end between two runs of the scheduled job.
+	write(".jq", fmt.Sprintf("def now: %d;\n", time.Now().Unix()))
 
 	// run runs commands, which must all succeed, and print each of the texts in want.
 	run := func(commands string, want ...string) {
