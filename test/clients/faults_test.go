@@ -342,26 +342,28 @@ func waiterKeepsPlace(s *scenario) {
 }
 
 // Two clusters would each grant the lock. A client does not wait long for an endpoint to name its cluster,
-// so in a stall it may get the lock from one of them: then the test starts over.
+// so in a stall it may get the lock from one of them: then the test starts over. That can also happen
+// after a refusal, because the Python client then asks all endpoints again.
 func twoClusters(s *scenario) {
 	ours := s.addresses(s.rig.cluster)[0]
 	other := s.addresses(s.ownCluster())[0]
 	hung := netfault.New(s.T, ours)
 	hung.Stall()
 	for _, addresses := range [][]string{{ours, other}, {hung.Addr(), other, ours}} {
-		var w *worker
-		var text string
-		s.await("the endpoints are refused", func() bool {
-			var got outcome
-			w = s.startAt(patient, addresses...)
-			w.send("lock", "faults/"+s.rig.nextID(), "30")
-			got, text = w.expect(failed, ok)
-			return got == failed
+		s.await("the endpoints are refused twice in a row", func() bool {
+			w := s.startAt(patient, addresses...)
+			for range 2 {
+				w.send("lock", "faults/"+s.rig.nextID(), "30")
+				got, text := w.expect(failed, ok)
+				if got == ok {
+					return false
+				}
+				if !strings.Contains(text, "two clusters") {
+					s.Errorf("got %q, want a refusal of two clusters", text)
+				}
+			}
+			return true
 		})
-		again := w.do(failed, "lock", s.lock, "30")
-		if !strings.Contains(text, "two clusters") || !strings.Contains(again, "two clusters") {
-			s.Errorf("got %q and then %q, want refusals of two clusters", text, again)
-		}
 	}
 }
 
