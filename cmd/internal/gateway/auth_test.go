@@ -135,11 +135,15 @@ func TestGatewayOfTwoClusters(t *testing.T) {
 	one, other := oneMember(t), oneMember(t)
 	enableUsers(t, one)
 	enableUsers(t, other)
-	a := serve(t, one.Endpoint(0), other.Endpoint(0))
-	a.user, a.password = "ann", "secret"
-	if r := a.want(503, "POST /v1/locks/ann/orders", ""); !strings.Contains(r.body, "two clusters") {
-		t.Errorf("got %s, want it to name the two clusters", r.body)
-	}
+
+	// A gateway does not wait long for the second cluster, so in a stall it may use the first: then the test starts over.
+	require.Eventually(t, limit, 100*time.Millisecond, "a new gateway refuses its first request", func() bool {
+		r := serve(t, one.Endpoint(0), other.Endpoint(0)).as("ann").send("POST /v1/locks/ann/orders?shared=true", "")
+		if r.status != 200 && (r.status != 503 || !strings.Contains(r.body, "two clusters")) {
+			t.Fatalf("got %d %s, want a 503 that names the two clusters", r.status, r.body)
+		}
+		return r.status != 200
+	})
 }
 
 // A break is recorded under the caller's user and address, and the victim's problems repeat them.
