@@ -143,7 +143,8 @@ func TestSessionSharedByCallersStaysSmall(t *testing.T) {
 				if n := holders[i%len(holders)].Add(1); r.status != 200 || n != 1 {
 					t.Errorf("got %d %s and %d holders, want 200 and one", r.status, r.body, n)
 				}
-				receive(t, a.polling(t.Context(), "GET "+lock)) // the work
+				// The work is a renewal, since all rounds together can outlast the TTL on a slow disk.
+				receive(t, a.polling(t.Context(), "PUT "+s.path()))
 				holders[i%len(holders)].Add(-1)
 				receive(t, a.polling(t.Context(), "DELETE "+lock, "Fencing-Token: "+r.header.Get("Fencing-Token")))
 			}
