@@ -264,12 +264,15 @@ func TestEventsOfASession(t *testing.T) {
 func TestOneRenewalKeepsAllLocks(t *testing.T) {
 	a := serve(t, oneMember(t).Endpoints()...)
 	s := a.open("ttl=2")
+	renew := func() { a.want(200, "PUT "+s.path(), "") } // also between the steps, whose commits add up on a slow disk
 	first, second := a.take("a", s.request(1)), a.take("b", s.request(2))
+	renew()
 	a.take("clock", "ttl=3")
 	require.Eventually(t, limit, 100*time.Millisecond, "a lock with a longer TTL has expired", func() bool {
-		a.want(200, "PUT "+s.path(), "")
+		renew()
 		return a.send("POST /v1/locks/clock", "").status == 200
 	})
+	renew()
 	a.want(204, "DELETE /v1/locks/a", "", first)
 	a.want(204, "DELETE /v1/locks/b", "", second)
 }
