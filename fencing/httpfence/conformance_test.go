@@ -131,6 +131,9 @@ func proxyTo(t testing.TB, h http.Handler) *httputil.ReverseProxy {
 	backend := httptest.NewServer(h)
 	t.Cleanup(backend.Close)
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: backend.Listener.Addr().String()})
+	// Closing any test server closes the idle connections of the default transport. That breaks the request of a parallel
+	// test if its answer has no body, because such a connection counts as idle just before the answer is handed over.
+	proxy.Transport = backend.Client().Transport
 	proxy.ErrorLog = log.New(io.Discard, "", 0)
 	return proxy
 }
