@@ -53,7 +53,7 @@ func TestAdvanceFirst(t *testing.T) {
 		t.Run(isolation.String(), func(t *testing.T) {
 			for _, dialect := range []sqlfence.Dialect{sqlfence.PostgreSQL, sqlfence.MySQL} {
 				n := newCounter(t, dialect)
-				n.fence = n.db.fence(t, sqlfence.Config{Isolation: isolation})
+				n.fence = n.db.patientFence(t, sqlfence.Config{Isolation: isolation}) // an eviction would break a read or a commit
 				var wait sync.WaitGroup
 				for token := range fencing.Token(2) {
 					for range 20 {
@@ -61,8 +61,8 @@ func TestAdvanceFirst(t *testing.T) {
 					}
 				}
 				wait.Wait()
-				if got := n.now(); got < n.acknowledged || got > n.acknowledged+n.uncertain {
-					t.Errorf("%s: the number is %d after %d acknowledged and %d uncertain additions", dialect, got, n.acknowledged, n.uncertain)
+				if got := n.now(); got != n.acknowledged {
+					t.Errorf("%s: the number is %d after %d acknowledged additions", dialect, got, n.acknowledged)
 				}
 				if n.acknowledged == 0 {
 					t.Errorf("%s: got no acknowledged addition, want some", dialect)
@@ -107,7 +107,6 @@ type counter struct {
 	fence        *sqlfence.Fence
 	mu           sync.Mutex
 	acknowledged int
-	uncertain    int // a newer holder that has waited for a second can end a session during its commit
 }
 
 func newCounter(t *testing.T, dialect sqlfence.Dialect) *counter {
@@ -137,8 +136,6 @@ func (n *counter) add(token fencing.Token) {
 	defer n.mu.Unlock()
 	if err == nil {
 		n.acknowledged++
-	} else if errors.Is(err, fencing.ErrUncertain) {
-		n.uncertain++
 	}
 }
 
