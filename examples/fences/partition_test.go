@@ -3,6 +3,8 @@ package fences
 import (
 	"context"
 	"errors"
+	"fmt"
+	"net/url"
 	"testing"
 	"time"
 
@@ -15,7 +17,8 @@ import (
 
 // Two workers have the partition in turn. Account 42 is owed one day's interest, and account 50 shows that each has run.
 func TestPayInterest(t *testing.T) {
-	db := bank(t, "pgx", servers.Postgres(t))
+	noon := fmt.Sprintf("UTC%+d", time.Now().UTC().Hour()-12) // in this zone, no new day begins during the test
+	db := bank(t, "pgx", servers.Postgres(t)+"&timezone="+url.QueryEscape(noon))
 	_, err := db.Exec(`ALTER TABLE accounts ADD paid_until DATE NOT NULL DEFAULT CURRENT_DATE - 1;
 		INSERT INTO accounts VALUES (50, 0, CURRENT_DATE - 100)`)
 	require.NoError(t, err)
