@@ -18,6 +18,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/redisfence"
 	"github.com/fencelock/fencelock/internal/test/netfault"
+	"github.com/fencelock/fencelock/internal/test/port"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/servers"
 )
@@ -25,7 +26,9 @@ import (
 // startCluster starts a Redis Cluster of one node.
 func startCluster(t testing.TB) (*servers.Server, *redis.Client) {
 	t.Helper()
-	s := servers.StartRedis(t, "--databases", "1", "--cluster-enabled", "yes")
+	bus, err := port.Free() // Redis would add 10000 to its own port, and could take that of another test's stopped server
+	require.NoError(t, err)
+	s := servers.StartRedis(t, "--databases", "1", "--cluster-enabled", "yes", "--cluster-port", fmt.Sprint(bus))
 	rdb := dial(t, s.DSN("0"))
 	if err := rdb.ClusterAddSlotsRange(t.Context(), 0, 16383).Err(); err != nil {
 		t.Fatal(err)
