@@ -21,7 +21,7 @@ import (
 // fn must read and write through tx only, and must neither commit nor roll back. In MySQL
 // it must not run statements that commit implicitly, such as CREATE TABLE. fn runs at
 // most once. A nested Do with the same guard would deadlock. If db is a *sql.Conn, nothing
-// else may use it until Do returns.
+// else may use it until Do returns, and it may be closed if ctx ends before that.
 //
 // Each commit counts as progress for the lock's limit on silence, even if fn has only read. The statements
 // before it do not, so in a transaction that takes longer than that limit, call the lock's Progress.

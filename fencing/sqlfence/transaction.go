@@ -25,6 +25,7 @@ import (
 type transaction struct {
 	*sql.Tx
 	dialect   Dialect
+	ctx       context.Context     // when it ends, database/sql rolls back in the background
 	conn      connection          // nil in PostgreSQL
 	release   func()              // gives conn back
 	over      bool                // the server has said that it committed or rolled back
@@ -44,7 +45,7 @@ func (f *Fence) open(ctx context.Context, db DB) (*transaction, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err // a failed prepare would cost the connection
 	}
-	t := &transaction{dialect: f.config.Dialect}
+	t := &transaction{dialect: f.config.Dialect, ctx: ctx}
 	if t.dialect != PostgreSQL {
 		if err := t.pin(ctx, db); err != nil {
 			return nil, err
@@ -185,8 +186,15 @@ func (t *transaction) close() (committed bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), restoring)
 	defer cancel()
 	err := t.restore(ctx)
-	if err != nil {
+	if err != nil || t.mayRollBackLate() {
 		_ = t.conn.Raw(func(any) error { return driver.ErrBadConn })
 	}
 	return errors.Is(err, errStillEntered)
+}
+
+// mayRollBackLate reports whether database/sql may still be about to roll back, which nobody can wait for without closing
+// the connection. That rollback could undo the next transaction on a caller's *sql.Conn just before its commit, and MySQL
+// would acknowledge the commit all the same. SQLite would refuse it.
+func (t *transaction) mayRollBackLate() bool {
+	return t.dialect == MySQL && t.Tx != nil && !t.over && t.ctx.Err() != nil
 }
