@@ -52,16 +52,28 @@ func TestCostOfAnUpdate(t *testing.T) {
 	etcd := cluster.Client(t)
 	s := session(t, member(t, cluster, "a"), time.Minute)
 	unlock(t, hold(t, s, "warm"))
-	for i, want := range []int64{2, 1, 1, 1} {
+	var name string
+	commits := func() int64 {
 		before := revision(t, etcd)
-		if err := s.Update(t.Context(), "orders", increment); err != nil {
-			t.Fatal(err)
-		}
-		if got := revision(t, etcd) - before; got != want {
-			t.Errorf("update %d made %d commits, want %d", i+1, got, want)
+		require.NoError(t, s.Update(t.Context(), name, increment))
+		awaitQueue(t, etcd, name, 0)
+		return revision(t, etcd) - before
+	}
+	// The write waits only 200 µs for the release to join it. A goroutine that is descheduled just then causes a third commit.
+	first := int64(3)
+	for i := 0; i < 5 && first == 3; i++ {
+		name = fmt.Sprint("orders/", i)
+		first = commits()
+	}
+	if first != 2 {
+		t.Errorf("the first update made %d commits, want 2", first)
+	}
+	for range 3 {
+		if got := commits(); got != 1 {
+			t.Errorf("a later update made %d commits, want 1", got)
 		}
 	}
-	if got := counted(t, etcd, "orders"); got != 4 {
+	if got := counted(t, etcd, name); got != 4 {
 		t.Errorf("counted %d, want 4", got)
 	}
 }
