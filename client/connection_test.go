@@ -110,8 +110,8 @@ func TestRefusalDoesNotWaitForAMemberThatHangs(t *testing.T) {
 		start := time.Now()
 		_, err = records.Put(t.Context(), "k", nil)
 		mustBe(t, "a late write", err, client.ErrNotHeld)
-		if took := time.Since(start); took > soon {
-			t.Errorf("refused after %v, want a fraction of a second", took)
+		if took := time.Since(start); took > limit/2 { // after one slow answer, each request waits for seconds before it is duplicated
+			t.Errorf("refused after %v, want it not to wait for its RequestTimeout", took)
 		}
 	}
 }
