@@ -119,6 +119,15 @@ func writesRecord(lock string) grpcfault.Match { return putsUnder("fencelock/kv/
 // queueRead matches the transactions with which a waiter reads its queue.
 func queueRead(txn *pb.TxnRequest) bool { return len(txn.Compare) > 0 && !grpcfault.Writes(txn) }
 
+// claimCheck matches the transactions with which a client reads its claims once it has held them for a quarter of a second.
+func claimCheck(txn *pb.TxnRequest) bool {
+	if len(txn.Compare) > 0 || len(txn.Success) == 0 {
+		return false
+	}
+	read := txn.Success[0].GetRequestRange()
+	return read.GetKeysOnly() && len(read.RangeEnd) == 0 && strings.HasPrefix(string(read.Key), "fencelock/lock/")
+}
+
 // onCall calls f with each unary request, before its sender gets the answer.
 func onCall(f func(request any)) grpc.DialOption {
 	return grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any,

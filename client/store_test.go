@@ -42,7 +42,7 @@ func TestFirstFencedOperationIsOneTransaction(t *testing.T) {
 			unlock(t, before)
 			l = hold(t, c, "orders")
 		}
-		sent := f.Set(grpcfault.All, grpcfault.Any, grpcfault.Pass)
+		sent := f.Set(grpcfault.All, func(txn *pb.TxnRequest) bool { return !claimCheck(txn) }, grpcfault.Pass)
 		if _, err := l.KV().Put(t.Context(), "x", nil); err != nil {
 			t.Errorf("%s: put: %v", how, err)
 		}

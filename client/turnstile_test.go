@@ -129,7 +129,9 @@ func TestCancelAtTheGateSendsNothing(t *testing.T) {
 	t.Parallel()
 	var requests atomic.Int64
 	count := onCall(func(request any) {
-		if _, periodic := request.(*pb.LeaseTimeToLiveRequest); !periodic { // the session checks its claims every second
+		_, ofLease := request.(*pb.LeaseTimeToLiveRequest)
+		txn, isTxn := request.(*pb.TxnRequest)
+		if watching := ofLease || isTxn && claimCheck(txn); !watching { // the holder begins to watch its claim at some point
 			requests.Add(1)
 		}
 	})
