@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -306,11 +307,10 @@ func TestBreakOfAWaiterThatIsGrantedMeanwhile(t *testing.T) {
 	waiting := waitFor(t, etcd, member(t, cluster, "victim"), "orders", 2)
 	token := fencing.Token(queueOf(t, etcd, "orders")[1].CreateRevision)
 	var victim *client.Lock
-	f.Set(1, claimDelete("orders"), func(r grpcfault.Request) error {
+	f.Set(grpcfault.All, claimDelete("orders"), grpcfault.Before(func(grpcfault.Request) {
 		unlock(t, held)
 		victim = granted(t, waiting)
-		return r.Send()
-	})
+	}))
 	breakLock(t, breaker, "orders", token)
 	if got, want := fenceOf(t, etcd, "orders"), keys.Closed(token); got != want {
 		t.Errorf("fence %q, want %s: it held when it was broken", got, want)
@@ -335,16 +335,15 @@ func TestBreakOfAClaimWhoseKeyCameBack(t *testing.T) {
 	awaitQueue(t, etcd, "orders", 2)
 	old := queueOf(t, etcd, "orders")[1]
 	var waiting <-chan result[*client.Lock]
-	f.Set(1, claimDelete("orders"), func(r grpcfault.Request) error {
+	f.Set(grpcfault.All, claimDelete("orders"), grpcfault.Before(func(grpcfault.Request) {
 		cancel()
 		mustBe(t, "Lock", receive(t, leaving, "the waiter that leaves").err, context.Canceled)
-		awaitQueue(t, etcd, "orders", 1)
+		require.NoError(t, core.Of(victim).Pending.Wait(bounded(t), "orders")) // the key is free once its deletion is answered
 		waiting = waitFor(t, etcd, victim, "orders", 2)
 		if again := queueOf(t, etcd, "orders")[1]; string(again.Key) != string(old.Key) {
 			t.Errorf("the second claim lies at %s, want %s again", again.Key, old.Key)
 		}
-		return r.Send()
-	})
+	}))
 	mustBe(t, "Break", breaker.Break(t.Context(), client.Claim{Lock: "orders", Token: fencing.Token(old.CreateRevision)}, ""), client.ErrNotHeld)
 	unlock(t, held)
 	unlock(t, granted(t, waiting))
@@ -361,7 +360,7 @@ func TestBreakWhileTheFenceMoves(t *testing.T) {
 		breaker := connect(t, client.Config{Etcd: through(t, &f, cluster)})
 		held := hold(t, member(t, cluster, "holder"), "orders")
 		want := keys.Closed(held.Token())
-		f.Set(1, claimDelete("orders"), func(r grpcfault.Request) error {
+		f.Set(grpcfault.All, claimDelete("orders"), grpcfault.Before(func(grpcfault.Request) {
 			var err error
 			if higher {
 				want = keys.Claimed(1 << 60)
@@ -372,8 +371,7 @@ func TestBreakWhileTheFenceMoves(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-			return r.Send()
-		})
+		}))
 		breakLock(t, breaker, "orders", held.Token())
 		if got := fenceOf(t, etcd, "orders"); got != want {
 			t.Errorf("fence %s, want %s", got, want)
