@@ -85,6 +85,20 @@ func notifying(fault grpcfault.Fault) (grpcfault.Fault, <-chan struct{}) {
 	}, done
 }
 
+// holdUp holds back the transactions that match, until pass is called.
+func (f *faulty) holdUp(match grpcfault.Match) (pass func()) {
+	passed := make(chan struct{})
+	f.faults.Set(grpcfault.All, match, func(r grpcfault.Request) error {
+		select {
+		case <-passed:
+			return r.Send()
+		case <-r.Ctx.Done():
+			return grpcfault.Hang(r)
+		}
+	})
+	return func() { close(passed) }
+}
+
 // firstKey returns the first key with a prefix that a transaction puts or deletes if its compares
 // hold, or "". key returns the key of those operations that count.
 func firstKey(txn *pb.TxnRequest, prefix string, key func(*pb.RequestOp) []byte) string {

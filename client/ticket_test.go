@@ -64,6 +64,7 @@ func TestEveryCancelledEnqueueThatLandsLate(t *testing.T) {
 	eachKind(t, func(t *testing.T, k kind) {
 		f := newFaulty(t, limit)
 		unlock(t, k.get(t, f.Session))
+		passDuplicates := f.holdUp(putsUnder(k.under))
 		hang, givenUp := notifying(grpcfault.Hang)
 		late := f.faults.Set(1, putsUnder(k.under), hang)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -71,6 +72,7 @@ func TestEveryCancelledEnqueueThatLandsLate(t *testing.T) {
 		request := intercepted(t, late)
 		cancel()
 		mustBe(t, "acquire", receive(t, acquiring, "the cancelled call").err, context.Canceled)
+		passDuplicates()
 		receive(t, givenUp, "the end of the enqueue")
 		grpcfault.Land(t, f.etcd, request)
 		awaitClaims(t, f.etcd, k.under, 0)
@@ -192,6 +194,7 @@ func TestEnqueuesWithoutAnyAnswerLeaveNothing(t *testing.T) {
 func TestEnqueueOfACancelledLockThatLandsLateIsRemoved(t *testing.T) {
 	t.Parallel()
 	f := newFaulty(t, 2*time.Second)
+	passDuplicates := f.holdUp(claimPut("orders"))
 	hang, givenUp := notifying(grpcfault.Hang)
 	late := f.faults.Set(1, claimPut("orders"), hang)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -199,6 +202,7 @@ func TestEnqueueOfACancelledLockThatLandsLateIsRemoved(t *testing.T) {
 	request := intercepted(t, late)
 	cancel()
 	mustBe(t, "Lock", receive(t, waiting, "the cancelled Lock").err, context.Canceled)
+	passDuplicates()
 	receive(t, givenUp, "the end of the enqueue")
 	grpcfault.Land(t, f.etcd, request)
 	awaitQueue(t, f.etcd, "orders", 0)
