@@ -239,9 +239,11 @@ func TestTimeOutWhileTheClusterIsSlow(t *testing.T) {
 		ctx, expire := withManualDeadline(t)
 		waiting := k.goGet(ctx, s)
 		awaitClaims(t, cluster.Client(t), k.under, 1+k.claims)
-		reads := f.Set(grpcfault.All, grpcfault.Any, grpcfault.Hang)
+		// Its claim may be there before it has had the answer. Once it reads its queue, it knows that it is behind another.
+		reads := f.Set(grpcfault.All, queueRead, grpcfault.Hang)
 		defer f.Clear()
-		eventually(t, limit, "the waiter reads its queue", func() bool { return len(reads.Taken()) > 0 })
+		intercepted(t, reads)
+		f.Set(grpcfault.All, grpcfault.Any, grpcfault.Hang)
 		expire()
 		err := receive(t, waiting, "the end of the wait").err
 		mustBe(t, "a wait that timed out", err, context.DeadlineExceeded, client.ErrLocked)
