@@ -102,6 +102,10 @@ func TestProcessesAlternate(t *testing.T) {
 						return
 					}
 					served.enter(t, process, l.Token())
+					// Otherwise the others could take all the turns while a process is descheduled outside the queue.
+					eventually(t, limit, "every process has a claim", func() bool {
+						return served.grants() >= grants || len(queueOf(t, etcd, "orders")) >= 3
+					})
 					unlock(t, l)
 				}
 			})
