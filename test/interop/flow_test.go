@@ -41,12 +41,23 @@ func holdInSession(t *testing.T, c *client.Client, name string) (*client.Lock, *
 	return held, session, clientv3.LeaseID(session.Lease())
 }
 
+// timeOut waits briefly for a lock that is taken, and returns the error. A slow disk can use up that time
+// before the claim is in the queue. The call has then seen no holder, so timeOut gives it more time.
+func timeOut(c *client.Client, name string) error {
+	for timeout := patience; ; timeout *= 4 {
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
+		_, err := c.Lock(ctx, name)
+		cancel()
+		if !errors.Is(err, client.ErrUnavailable) || timeout > limit/8 {
+			return err
+		}
+	}
+}
+
 func flowLock(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name string) {
 	held := hold(t, a, name)
 	mustBe(t, "TryLock", second(b.TryLock(soon(t), name)), client.ErrLocked)
-	short, cancel := context.WithTimeout(context.Background(), patience)
-	defer cancel()
-	mustBe(t, "Lock that runs out of time", second(b.Lock(short, name)), client.ErrLocked)
+	mustBe(t, "Lock that runs out of time", timeOut(b, name), client.ErrLocked)
 	awaitQueue(t, etcd, name, 1)
 
 	waiting := goLock(b, name)
