@@ -125,10 +125,13 @@ func TestDeadWorkersPartitionsGoToTheOthersFirst(t *testing.T) {
 	for lease := range leases {
 		must(etcd.Revoke(bounded(t), clientv3.LeaseID(lease)))(t)
 	}
-	g.awaitShare("life1", 16)
+
+	// Only its role shows that it has a share. It also takes partitions earlier if the healthy worker is slow to answer.
+	g.awaitRoster(observer, func(roster assign.Roster) bool { return len(roster) == 2 && roster[1].Role == assign.Working })
 	if took := time.Since(expired); took < assign.SettleTime {
 		t.Errorf("the next life has its share after %v, want %v at the earliest", took, assign.SettleTime)
 	}
+	g.awaitShare("life1", 16)
 }
 
 // The others still avoid their partitions, and a new worker avoids none. It may be in a crash loop, though.
