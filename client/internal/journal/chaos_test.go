@@ -61,6 +61,7 @@ type hunt struct {
 	mu         sync.Mutex
 	duplicates []*pb.TxnRequest
 	writes     []*journal.Write
+	sessions   int
 }
 
 // session writes through one session after the other. Each of them ends in some way.
@@ -85,6 +86,9 @@ func (h *hunt) session(ctx context.Context, i int) {
 		}
 		writers.Wait()
 		s.Flush()
+		h.mu.Lock()
+		h.sessions++
+		h.mu.Unlock()
 	}
 }
 
@@ -172,8 +176,10 @@ func (h *hunt) check() {
 			h.t.Errorf("%s: told applied = %t, %v; it has landed %d times", key, w.Applied, w.Err, got)
 		}
 	}
-	h.t.Logf("told %v", told)
-	if told["applied"] == 0 || told["unknown"] > told["applied"]/10 {
-		h.t.Errorf("told %v: want most to be applied, and few unknown", told)
+	h.t.Logf("told %v in %d sessions", told, h.sessions)
+
+	// Only the last transaction of a session can stay unknown, and it has at most one write of each of the session's writers.
+	if most := h.sessions * huntWriters / 3; told["applied"] == 0 || told["unknown"] > most {
+		h.t.Errorf("told %v: want some to be applied, and at most %d unknown", told, most)
 	}
 }
