@@ -213,8 +213,15 @@ func TestOnlyALearner(t *testing.T) {
 func TestEndpointsOfTwoClusters(t *testing.T) {
 	t.Parallel()
 	one, other := oneMember(t), oneMember(t)
-	c := connect(t, client.Config{Endpoints: append(one.Endpoints(), other.Endpoints()...)})
-	_, err := c.Lock(bounded(t), "orders")
+
+	// A client does not wait long for the second cluster, so in a stall it may use the first (see TestSecondClusterAppears).
+	var err error
+	eventually(t, limit, "a new client refuses its first lock", func() bool {
+		c := connect(t, client.Config{Endpoints: append(one.Endpoints(), other.Endpoints()...)})
+		defer c.Close()
+		_, err = c.Lock(bounded(t), "orders")
+		return err != nil
+	})
 	if !errors.Is(err, client.ErrTwoClusters) || !strings.Contains(err.Error(), "endpoints of only one cluster") {
 		t.Errorf("got %v, want ErrTwoClusters and what to do", err)
 	}

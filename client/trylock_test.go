@@ -112,8 +112,8 @@ func TestOneOfTwentyRacersWins(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	clients := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b"), member(t, cluster, "c"), member(t, cluster, "d")}
-	ctx := bounded(t)
 	for range 20 {
+		ctx := bounded(t)
 		var mu sync.Mutex
 		var won []*client.Lock
 		var refused []error

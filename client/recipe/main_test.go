@@ -102,15 +102,19 @@ func receiveWithin[T any](t testing.TB, d time.Duration, from <-chan T, what str
 
 // timeOut calls acquire, which must wait for a lock, with a timeout, and returns its error. A busy
 // machine can use up the timeout before the call has seen the holder, or be too slow to confirm it at
-// the end. Then timeOut tries again with a longer one.
+// the end. Then timeOut tries again, in the first case with a longer timeout.
 func timeOut(t testing.TB, timeout time.Duration, acquire func(context.Context) error) error {
-	for ; ; timeout *= 4 {
+	for began := time.Now(); ; {
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		err := acquire(ctx)
 		cancel()
-		confirmed := errors.Is(err, client.ErrLocked) && !strings.Contains(err.Error(), "when the cluster last answered")
-		if confirmed || !errors.Is(err, context.DeadlineExceeded) || timeout > limit/4 {
+		seen := errors.Is(err, client.ErrLocked)
+		confirmed := seen && !strings.Contains(err.Error(), "when the cluster last answered")
+		if confirmed || !errors.Is(err, context.DeadlineExceeded) || timeout > limit/4 || time.Since(began) > limit/2 {
 			return err
+		}
+		if !seen {
+			timeout *= 4
 		}
 	}
 }
