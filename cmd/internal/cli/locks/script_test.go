@@ -124,6 +124,7 @@ func known(text string) string {
 		{`\b\d\d:\d\d:\d\d\.\d{3}\b`, "TIME"},
 		{`\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z`, "TIME"},
 		{`(ttl_left_seconds"?): \d+`, `$1: LEFT`},
+		{`lease: "([0-9a-f]+)"`, `lease: $1`}, // YAML quotes an ID that looks like a number
 		{`(lease"?: "?)[0-9a-f]{6,}`, `${1}ID`},
 		{`/@/[0-9a-f]{6,}-`, `/@/ID-`},
 		{`127\.0\.0\.1:\d+`, "ADDRESS"},
