@@ -22,6 +22,13 @@ import (
 func watching(t *testing.T, endpoint string, c *client.Client, args ...string) *clitest.Process {
 	t.Helper()
 	p := clitest.Start(t, endpoint, append([]string{"watch"}, args...)...)
+	defer causeEvents(t, c)()
+	p.Line()
+	return p
+}
+
+// causeEvents takes and releases a lock until stop is called.
+func causeEvents(t *testing.T, c *client.Client) (stop func()) {
 	ctx, cancel := context.WithCancel(clitest.Context(t))
 	stopped := make(chan struct{})
 	go func() {
@@ -34,10 +41,10 @@ func watching(t *testing.T, endpoint string, c *client.Client, args ...string) *
 			}
 		}
 	}()
-	p.Line()
-	cancel()
-	<-stopped
-	return p
+	return func() {
+		cancel()
+		<-stopped
+	}
 }
 
 // next returns the next line that is not about the lock used by watching.
@@ -109,7 +116,7 @@ func TestWatchWithoutAReader(t *testing.T) {
 	c := clitest.NewClient(t, cluster.Endpoints())
 	p := watching(t, cluster.Endpoint(0), c)
 	p.Pipe.Close()
-	clitest.Lock(t, c, "acct")
+	defer causeEvents(t, c)() // one is not enough: a process that another test is starting has the pipe open until its exec
 	_ = p.Cmd.Wait()
 	status := p.Cmd.ProcessState.Sys().(syscall.WaitStatus)
 	if !status.Signaled() || status.Signal() != syscall.SIGPIPE || p.Stderr.Len() > 0 {
