@@ -4,12 +4,12 @@ package clitest
 
 import (
 	"bufio"
-	"bytes"
 	"errors"
 	"io"
 	"os"
 	"os/exec"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -23,8 +23,30 @@ type Process struct {
 	Cmd    *exec.Cmd
 	Pipe   io.Closer // its standard output
 	Stdout *bufio.Reader
-	Stderr bytes.Buffer
+	Stderr Output
 }
+
+// Output collects what a process writes. It may be read while the process runs.
+type Output struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (o *Output) Write(p []byte) (int, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.text.Write(p)
+}
+
+// String returns what has been written so far.
+func (o *Output) String() string {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.text.String()
+}
+
+// Len returns how many bytes have been written so far.
+func (o *Output) Len() int { return len(o.String()) }
 
 // Start starts this program with the given arguments. The process is killed when
 // the test ends.

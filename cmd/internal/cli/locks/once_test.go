@@ -278,11 +278,14 @@ func TestOnceInAFullStore(t *testing.T) {
 	runner := c.once(monday, "trap 'exit 0' USR1; "+untilTerm)
 	runner.Line()
 	c.SetFull(t, true)
-	require.Eventually(t, clitest.Timeout, 200*time.Millisecond, "the runner releases the lock", func() bool {
-		_ = runner.Cmd.Process.Signal(syscall.SIGUSR1)
-		return len(clitest.Inspect(t, c.client, "job").Holders) == 0
+	require.NoError(t, runner.Cmd.Process.Signal(syscall.SIGUSR1)) // ends the command
+	require.Eventually(t, clitest.Timeout, 20*time.Millisecond, "the runner tries again", func() bool {
+		return strings.Contains(runner.Stderr.String(), "record the run")
 	})
-	runner.Wait(exitLockFailure, "still trying", "the command succeeded, but this may not have been recorded")
+	runner.Stop(syscall.SIGUSR1, exitLockFailure, "still trying", "the command succeeded, but this may not have been recorded")
+	if holders := clitest.Inspect(t, c.client, "job").Holders; len(holders) > 0 {
+		t.Errorf("got the holders %+v, want the lock released", holders)
+	}
 }
 
 func TestOnceEvery(t *testing.T) {
