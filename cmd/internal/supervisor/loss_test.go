@@ -77,14 +77,14 @@ func throughProxy(t *testing.T, o other, script string) (*process, *netfault.Pro
 
 func TestUnreachableClusterTermsThenKills(t *testing.T) {
 	_, other := newMember(t)
-	p, proxy := throughProxy(t, other, `trap "echo term" TERM; sleep 1000 & echo $! $$; while :; do sleep 0.01; done`)
-	p.line()
+	p, proxy := throughProxy(t, other, `trap "echo term" TERM; sleep 1000 & echo $$; while :; do sleep 0.01; done`)
+	command := p.pid()
 	holder := other.isHeld("x")
 	granted := other.nextHolder("x")
 	proxy.Stall()
 	p.expect("term")
 	termed := time.Now()
-	p.ends(123, `lock "x": lock lost`, "deadline")
+	eventually(t, "the end of the command", func() bool { return gone(command) }) // fencelock itself takes another second
 	if took := time.Since(termed); took < ttl/5/2 {
 		t.Errorf("SIGKILL came %v after SIGTERM, want about %v", took, ttl/5)
 	}
@@ -93,6 +93,7 @@ func TestUnreachableClusterTermsThenKills(t *testing.T) {
 		t.Errorf("the lock of token %v was granted to others at %v, while the command ran", holder.Token, at)
 	default:
 	}
+	p.ends(123, `lock "x": lock lost`, "deadline")
 	if at := <-granted; at.IsZero() {
 		t.Error("the lock was not freed by its TTL")
 	}
