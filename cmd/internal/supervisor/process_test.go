@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
@@ -141,8 +142,11 @@ func (p *process) signal(s os.Signal) {
 	}
 }
 
+// slowStart matches what fencelock says if a busy machine takes over a second to grant a lock that nobody else holds.
+var slowStart = regexp.MustCompile(`^fencelock: waiting for [^:\n]+ for [1-9]\d*s\n`)
+
 // ends waits for the process, and checks the exit code and that standard error contains
-// all parts.
+// all parts. Without parts, it must be empty except for slowStart.
 func (p *process) ends(code int, parts ...string) {
 	p.t.Helper()
 	p.await("end", p.ended)
@@ -154,7 +158,7 @@ func (p *process) ends(code int, parts ...string) {
 			p.t.Errorf("%v: standard error %q, want it to contain %q", p.cmd.Args, p.stderr, part)
 		}
 	}
-	if len(parts) == 0 && p.stderr.Len() > 0 {
+	if len(parts) == 0 && slowStart.ReplaceAllString(p.stderr.String(), "") != "" {
 		p.t.Errorf("%v: standard error %q, want none", p.cmd.Args, p.stderr)
 	}
 }
