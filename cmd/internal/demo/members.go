@@ -67,14 +67,15 @@ func startOnce(ctx context.Context, dir string) (members, error) {
 }
 
 // freeAddresses returns n unused loopback addresses. Their ports are below the range that
-// systems use for outgoing connections, which could take one of them.
+// systems use for outgoing connections, which could take one of them. They are also below
+// those of internal/test/port, where an unused port may belong to a member that a test is about to start.
 func freeAddresses(n int) (addresses []string, err error) {
 	for range 100 * n {
 		if len(addresses) == n {
 			return addresses, nil
 		}
 		var l net.Listener
-		l, err = net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", 12000+rand.IntN(20000)))
+		l, err = net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", 10000+rand.IntN(2000)))
 		if err == nil {
 			defer l.Close() // keep it until all are found, so that they differ
 			addresses = append(addresses, l.Addr().String())
