@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -94,7 +95,7 @@ func (c *Client) Purge(ctx context.Context, p Purge) (Purged, error) {
 		return c.etcd.Get(ctx, p.Space.Fence(p.Name), clientv3.WithCountOnly())
 	})
 	if err != nil {
-		return Purged{}, err
+		return Purged{}, explainRights(err)
 	}
 	run := purgeRun{Purge: p, client: c, began: now.Header.Revision, inUse: map[target]bool{}}
 	err = run.all(ctx)
@@ -103,7 +104,17 @@ func (c *Client) Purge(ctx context.Context, p Purge) (Purged, error) {
 	}
 	slices.Sort(run.done.InUse)
 	run.done.InUse = slices.Compact(run.done.InUse)
-	return run.done, err
+	return run.done, explainRights(err)
+}
+
+// explainRights corrects the advice in a refusal. Unlike the other operations of this package, a purge does not need root.
+func explainRights(err error) error {
+	for _, refusal := range []error{rpctypes.ErrPermissionDenied, rpctypes.ErrUserEmpty} {
+		if errors.Is(err, refusal) {
+			return fmt.Errorf("only root, or a user who may write all of these locks, may purge them: log in as one with --user (%w)", refusal)
+		}
+	}
+	return err
 }
 
 // target is what is deleted as a whole.

@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 )
 
 // testTime is the timeout for everything that a test waits for.
@@ -27,7 +29,7 @@ type process struct {
 	cmd    *exec.Cmd
 	stdin  io.WriteCloser
 	stdout *lines
-	stderr *bytes.Buffer // read it after wait
+	stderr *clitest.Output
 	ended  chan struct{}
 }
 
@@ -71,7 +73,7 @@ func startCommand(t *testing.T, endpoint string, cmd *exec.Cmd) *process {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &process{t: t, cmd: cmd, stdin: in, stdout: &lines{out, bufio.NewReader(out)}, stderr: new(bytes.Buffer), ended: make(chan struct{})}
+	p := &process{t: t, cmd: cmd, stdin: in, stdout: &lines{out, bufio.NewReader(out)}, stderr: new(clitest.Output), ended: make(chan struct{})}
 	cmd.Stdout = theirs
 	if cmd.Stderr == nil {
 		cmd.Stderr = p.stderr

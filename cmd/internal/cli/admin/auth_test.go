@@ -146,7 +146,8 @@ func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
 	}
 	loggedInAs(root, "clerk").Run("store", "usage", "orders/").Want(t, app.ExitOK)
 	loggedInAs(root, "clerk").Run("store", "purge", "--prefix", "orders/", "--force", "-y").Want(t, app.ExitOK)
-	loggedInAs(root, "clerk").Run("store", "purge", "orders", "--force", "-y").Want(t, app.ExitFailure, "permission denied")
+	loggedInAs(root, "clerk").Run("store", "purge", "orders", "--force", "-y").
+		Want(t, app.ExitFailure, "or a user who may write all of these locks", "permission denied")
 	watchUntil(0)
 }
 
