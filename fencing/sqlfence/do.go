@@ -20,8 +20,7 @@ import (
 //
 // fn must read and write through tx only, and must neither commit nor roll back. In MySQL
 // it must not run statements that commit implicitly, such as CREATE TABLE. fn runs at
-// most once. A nested Do with the same guard would deadlock. If db is a *sql.Conn, nothing
-// else may use it until Do returns, and it may be closed if ctx ends before that.
+// most once. A nested Do with the same guard would deadlock.
 //
 // Each commit counts as progress for the lock's limit on silence, even if fn has only read. The statements
 // before it do not, so in a transaction that takes longer than that limit, call the lock's Progress.
@@ -31,10 +30,11 @@ import (
 // [fencing.ErrStale] instead of that of fn.
 //
 // If the database ends the transaction while fn runs, for example because of a deadlock,
-// nothing that fn does afterwards takes effect, and Do returns an error. In MySQL and
-// SQLite this requires a dedicated connection, so db must be a *sql.DB, a *sql.Conn or a
-// type that embeds one. The SQLite driver must support commit hooks, as
-// modernc.org/sqlite and mattn/go-sqlite3 do.
+// nothing that fn does afterwards takes effect, and Do returns an error. For this, the
+// SQLite driver must support commit hooks, as modernc.org/sqlite and mattn/go-sqlite3 do.
+//
+// The MySQL driver ignores ctx while it commits or rolls back. Set its readTimeout, or Do
+// can wait indefinitely for a server that has stopped answering.
 //
 // After any error except [fencing.ErrUncertain], nothing was written. ErrUncertain has two
 // causes:
@@ -62,11 +62,6 @@ func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *s
 	if err != nil {
 		return err
 	}
-	release, err := reserve(db)
-	if err != nil {
-		return err
-	}
-	defer release()
 	if err := f.verifyBefore(ctx, standard{db}, seqs); err != nil {
 		return err
 	}

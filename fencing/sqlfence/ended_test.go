@@ -199,30 +199,6 @@ func TestContextEndsAtAnyMoment(t *testing.T) {
 	})
 }
 
-// When a context ends, database/sql rolls back in the background. If the connection were used again, that rollback
-// could come just before the next commit, which MySQL would still acknowledge.
-func TestConnectionIsNotReusedAfterABackgroundRollback(t *testing.T) {
-	db := open(t, sqlfence.MySQL)
-	f, conn := db.fence(t, sqlfence.Config{}), db.single(t)
-	ctx, cancel := context.WithCancel(as(t, 33))
-	defer cancel()
-	err := f.Do(ctx, conn, guard, func(tx *sql.Tx) error {
-		cancel()
-		require.Eventually(t, time.Minute, time.Millisecond, "the rollback has begun", func() bool {
-			_, err := tx.ExecContext(t.Context(), "DO 1")
-			return errors.Is(err, sql.ErrTxDone)
-		})
-		return ctx.Err()
-	})
-	if !errors.Is(err, context.Canceled) {
-		t.Errorf("got %v, want context.Canceled", err)
-	}
-	if err := f.Do(as(t, 33), conn, guard, insert(db, "next")); !errors.Is(err, sql.ErrConnDone) {
-		t.Errorf("the next call on the connection: got %v, want sql.ErrConnDone", err)
-	}
-	require.NoError(t, f.Do(as(t, 33), db, guard, insert(db, "next")))
-}
-
 // fn ends the transaction, though it must not. That is reported as uncertain, also if fn then
 // fails, and the connection cannot write to a protected table afterwards.
 func TestFnCommits(t *testing.T) {
@@ -266,19 +242,9 @@ func TestFnCommits(t *testing.T) {
 	}
 }
 
-// A stale holder's Do on the same connection does not roll back the current holder's.
-func TestOverlapOnOneConnection(t *testing.T) {
-	each(t, func(t *testing.T, db *database) {
-		f, other, conn := db.fence(t, sqlfence.Config{}), db.fence(t, sqlfence.Config{}), db.single(t)
-		err := f.Do(as(t, 34), conn, guard, func(tx *sql.Tx) error {
-			err := insert(db, "current")(tx)
-			if other.Do(as(t, 33), struct{ *sql.Conn }{conn}, guard, insert(db, "stale")) == nil {
-				t.Error("the stale holder was admitted")
-			}
-			return err
-		})
-		if got := db.count(t); err != nil || got != "1" {
-			t.Errorf("got %v and %s records, want nil and 1", err, got)
-		}
-	})
+// On a caller's own connection, the late rollback of a canceled transaction could undo a write that Do acknowledges.
+func TestSingleConnectionIsNoDB(t *testing.T) {
+	if _, accepted := any(new(sql.Conn)).(sqlfence.DB); accepted {
+		t.Error("a *sql.Conn is accepted as a DB")
+	}
 }

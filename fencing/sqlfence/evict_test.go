@@ -104,8 +104,9 @@ func TestLockTimeoutEndsAWaitForTheSameToken(t *testing.T) {
 func TestMySQLEvictsOnlyWhoeverBlocks(t *testing.T) {
 	t.Parallel()
 	db := open(t, sqlfence.MySQL)
-	f, idle := db.fence(t, sqlfence.Config{}), db.single(t)
-	require.NoError(t, f.Do(as(t, 33), idle, guard, inside()))
+	f, pool := db.fence(t, sqlfence.Config{}), connect(t, db.dialect, db.dsn)
+	require.NoError(t, f.Do(as(t, 33), pool, guard, inside()))
+	idle := pool.single(t) // the one that Do has used
 	require.NoError(t, inside("SELECT * FROM fencelock_fence FOR UPDATE")(db.begin(t, sql.LevelDefault)))
 	if err := f.Advance(as(t, 34), db.begin(t, sql.LevelDefault), guard); !errors.Is(err, sqlfence.ErrRestart) {
 		t.Errorf("got %v, want ErrRestart", err)
@@ -242,8 +243,9 @@ func TestMySQLEvictsWhoeverForgesARow(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			db := open(t, sqlfence.MySQL)
-			f, victim, forger := db.fence(t, sqlfence.Config{}), db.single(t), db.begin(t, sql.LevelDefault)
-			require.NoError(t, f.Do(fencing.NewContext(t.Context(), fencing.Sequencer{Lock: otherGuard, Token: 1}), victim, otherGuard, inside()))
+			f, pool, forger := db.fence(t, sqlfence.Config{}), connect(t, db.dialect, db.dsn), db.begin(t, sql.LevelDefault)
+			require.NoError(t, f.Do(fencing.NewContext(t.Context(), fencing.Sequencer{Lock: otherGuard, Token: 1}), pool, otherGuard, inside()))
+			victim := pool.single(t) // the one that Do has used
 			var id string
 			require.NoError(t, victim.QueryRowContext(t.Context(), "SELECT CONNECTION_ID()").Scan(&id))
 			require.NoError(t, inside("SET @victim = "+id, forgery)(forger))

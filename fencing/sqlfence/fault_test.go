@@ -304,13 +304,14 @@ func TestSuccessorWithALockTimeout(t *testing.T) {
 		t.Run(string(dialect), func(t *testing.T) {
 			db := open(t, dialect)
 			f := db.fence(t, sqlfence.Config{})
-			conn := connect(t, dialect, db.dsn+option).single(t)
+			poolOfOne := connect(t, dialect, db.dsn+option)
+			poolOfOne.SetMaxOpenConns(1)
 			err := f.Do(as(t, 33), db, guard, func(tx *sql.Tx) error {
 				show := map[sqlfence.Dialect]string{sqlfence.PostgreSQL: "SHOW lock_timeout", sqlfence.MySQL: "SELECT @@innodb_lock_wait_timeout"}
 				ctx, cancel := context.WithTimeout(as(t, 34), 30*time.Second)
 				defer cancel()
 				var timeout string
-				err := f.Do(ctx, conn, guard, func(tx *sql.Tx) error {
+				err := f.Do(ctx, poolOfOne, guard, func(tx *sql.Tx) error {
 					return errors.Join(tx.QueryRow(show[dialect]).Scan(&timeout), insert(db, "successor")(tx))
 				})
 				if err != nil || strings.TrimSuffix(timeout, "ms") != "300001" {

@@ -18,8 +18,13 @@ type Fence struct {
 	waiters waiters
 }
 
-// DB is a *sql.DB, a *sql.Conn, or a type that embeds one.
+// DB is a *sql.DB, or a type that embeds one.
+//
+// A *sql.Conn is left out on purpose. When a transaction's context ends, database/sql rolls it back in the background.
+// A pool waits for that before it uses the connection again, but a *sql.Conn does not, so the rollback could undo the
+// next transaction just before its commit. MySQL would acknowledge that commit all the same.
 type DB interface {
+	Conn(ctx context.Context) (*sql.Conn, error)
 	BeginTx(ctx context.Context, opts *sql.TxOptions) (*sql.Tx, error)
 	Querier
 }

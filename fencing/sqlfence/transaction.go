@@ -25,19 +25,11 @@ import (
 type transaction struct {
 	*sql.Tx
 	dialect   Dialect
-	ctx       context.Context     // when it ends, database/sql rolls back in the background
-	conn      connection          // nil in PostgreSQL
-	release   func()              // gives conn back
+	conn      *sql.Conn           // nil in PostgreSQL
 	over      bool                // the server has said that it committed or rolled back
 	entered   []fencing.Sequencer // the fences that were entered, until Do has committed
 	onCommit  func()              // is called when the server has said that it committed
 	mayCommit atomic.Bool
-}
-
-// connection is a *sql.Conn, or a type that embeds one.
-type connection interface {
-	DB
-	Raw(f func(driverConn any) error) error
 }
 
 // open begins a transaction.
@@ -45,41 +37,24 @@ func (f *Fence) open(ctx context.Context, db DB) (*transaction, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err // a failed prepare would cost the connection
 	}
-	t := &transaction{dialect: f.config.Dialect, ctx: ctx}
+	t := &transaction{dialect: f.config.Dialect}
+	begin := db.BeginTx
 	if t.dialect != PostgreSQL {
-		if err := t.pin(ctx, db); err != nil {
+		conn, err := db.Conn(ctx)
+		if err != nil {
 			return nil, err
 		}
-		db = t.conn
+		t.conn, begin = conn, conn.BeginTx
 	}
 	err := t.prepare(ctx)
 	if err == nil {
-		t.Tx, err = db.BeginTx(ctx, &sql.TxOptions{Isolation: f.config.Isolation})
+		t.Tx, err = begin(ctx, &sql.TxOptions{Isolation: f.config.Isolation})
 	}
 	if err != nil {
 		t.close()
 		return nil, err
 	}
 	return t, nil
-}
-
-// pin takes a connection out of the pool.
-func (t *transaction) pin(ctx context.Context, db DB) error {
-	switch db := db.(type) {
-	case connection:
-		t.conn, t.release = db, func() {}
-		return nil
-	case interface {
-		Conn(ctx context.Context) (*sql.Conn, error)
-	}:
-		conn, err := db.Conn(ctx)
-		if err != nil {
-			return err
-		}
-		t.conn, t.release = conn, func() { conn.Close() }
-		return nil
-	}
-	return unsupported(fmt.Sprintf("%T is neither a *sql.DB nor a *sql.Conn, and embeds none", db))
 }
 
 func (t *transaction) prepare(ctx context.Context) error {
@@ -169,7 +144,7 @@ func (t *transaction) commit() error {
 	return nil
 }
 
-// restoring limits how long close waits for a server that does not answer.
+// restoring limits how long close waits for the answers to its own statements.
 const restoring = 2 * time.Second
 
 // close rolls back what was not committed, and returns the connection to the pool in its
@@ -182,19 +157,12 @@ func (t *transaction) close() (committed bool) {
 	if t.conn == nil {
 		return false
 	}
-	defer t.release()
+	defer t.conn.Close() // waits for a rollback that database/sql has begun in the background
 	ctx, cancel := context.WithTimeout(context.Background(), restoring)
 	defer cancel()
 	err := t.restore(ctx)
-	if err != nil || t.mayRollBackLate() {
+	if err != nil {
 		_ = t.conn.Raw(func(any) error { return driver.ErrBadConn })
 	}
 	return errors.Is(err, errStillEntered)
-}
-
-// mayRollBackLate reports whether database/sql may still be about to roll back, which nobody can wait for without closing
-// the connection. That rollback could undo the next transaction on a caller's *sql.Conn just before its commit, and MySQL
-// would acknowledge the commit all the same. SQLite would refuse it.
-func (t *transaction) mayRollBackLate() bool {
-	return t.dialect == MySQL && t.Tx != nil && !t.over && t.ctx.Err() != nil
 }

@@ -2,7 +2,6 @@ package sqlfence
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"reflect"
 	"sync"
@@ -50,24 +49,4 @@ func (w *waiters) acquire(ctx context.Context, db DB, seqs []fencing.Sequencer) 
 		}
 	}
 	return release, nil
-}
-
-// reserved has the drivers' connections that a Do is using through a *sql.Conn. It belongs
-// to the package, because several Fences can be given the same connection.
-var reserved sync.Map
-
-// reserve keeps other calls of Do off a single connection. database/sql lets two
-// transactions overlap there, and the rollback of one would discard the other's writes.
-func reserve(db DB) (release func(), err error) {
-	var key any
-	if conn, single := db.(connection); single {
-		err = conn.Raw(func(driverConn any) error { key = driverConn; return nil })
-	}
-	if key == nil || !reflect.ValueOf(key).Comparable() {
-		return func() {}, err
-	}
-	if _, busy := reserved.LoadOrStore(key, nil); busy {
-		return nil, errors.New("another Do is using this connection: pass the *sql.DB instead")
-	}
-	return func() { reserved.Delete(key) }, nil
 }
