@@ -30,6 +30,8 @@ var ErrNoTransaction = errors.New("not a transaction: begin one, and pass the fe
 // End the transaction inside the function that runs under the lock. If it is still open when
 // that returns, the client's Do, Once, Lead or Partition rolls it back, and returns an error.
 //
+// Begin it on the pool, not on a *sql.Conn that you keep: see [DB] for the reason. Advance cannot tell the difference.
+//
 // If Advance returns an error, it has rolled the transaction back. The errors are those of
 // [Fence.Do], [ErrNoTransaction] if tx has no method Rollback, and [ErrRestart]: in
 // PostgreSQL and MariaDB above READ COMMITTED if another transaction has passed since the
