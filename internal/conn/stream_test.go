@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
@@ -158,11 +159,15 @@ func TestStreamIsReplacedWhenItsLoginEnds(t *testing.T) {
 func TestHungMemberBlocksNoSender(t *testing.T) {
 	t.Parallel()
 	member := clustertest.Start(t, 1).Endpoint(0)
-	proxies := []*netfault.Proxy{netfault.New(t, member), netfault.New(t, member)}
-	slices.SortFunc(proxies, func(a, b *netfault.Proxy) int { return strings.Compare(a.Addr(), b.Addr()) }) // as the picker does
-	c := dialed(t, Config{Endpoints: []string{proxies[0].Addr(), proxies[1].Addr()}})
+	hung, other := netfault.New(t, member), netfault.New(t, member)
+	c := dialed(t, Config{Endpoints: []string{hung.Addr(), other.Addr()}})
 	s := awaitStream(t, c)
-	proxies[s.generation%2].Stall()
+
+	// Its generation does not tell where the stream goes, because it may have opened just before the second endpoint connected.
+	if to, _ := peer.FromContext(s.stream.Context()); to.Addr.String() == other.Addr() {
+		hung = other
+	}
+	hung.Stall()
 
 	waiting := make(chan []<-chan txnstream.Answer, 1)
 	go func() {
@@ -179,7 +184,7 @@ func TestHungMemberBlocksNoSender(t *testing.T) {
 	_, err := c.Write(t.Context(), "put", putOf("key", ""))
 	require.NoError(t, err)
 
-	proxies[s.generation%2].Reset()
+	hung.Reset()
 	sent := <-waiting
 	if len(sent) == 0 {
 		t.Fatal("got no request on the stream, want as many as fit")
