@@ -107,11 +107,12 @@ func (c *Client) Purge(ctx context.Context, p Purge) (Purged, error) {
 	return run.done, explainRights(err)
 }
 
-// explainRights corrects the advice in a refusal. Unlike the other operations of this package, a purge does not need root.
+// explainRights replaces the usual advice in a refusal, to log in as root, because a purge does not need that.
 func explainRights(err error) error {
 	for _, refusal := range []error{rpctypes.ErrPermissionDenied, rpctypes.ErrUserEmpty} {
 		if errors.Is(err, refusal) {
-			return fmt.Errorf("only root, or a user who may write all of these locks, may purge them: log in as one with --user (%w)", refusal)
+			return fmt.Errorf("only root, or a user who may write all of these locks, may purge them: "+
+				"log in as one with --user (%w)", refusal)
 		}
 	}
 	return err
