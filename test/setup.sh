@@ -34,7 +34,13 @@ if [[ $level == --release ]]; then
 		"/usr/share/java/zookeeper.jar:zookeeper:the comparison with other locks"
 	)
 fi
+engine=false
 if [[ $level == --all || $level == --release ]]; then
+	# Any engine that answers will do. The command "docker" alone proves nothing, since it is only a client.
+	if ! docker version >/dev/null 2>&1; then
+		needs+=("/usr/sbin/dockerd:docker.io:containers")
+		[[ $(id -u) != 0 ]] || engine=true
+	fi
 	needs+=(
 		"$spin"
 		"haproxy:haproxy:a proxy that repeats requests"
@@ -43,7 +49,6 @@ if [[ $level == --all || $level == --release ]]; then
 		"gcc:gcc libc6-dev:the race detector"
 		"curl:curl:the commands of docs/operations.md and docs/http.md"
 		"jq:jq:the commands of docs/http.md"
-		"docker:docker.io:containers"
 		"docker-compose:docker-compose:containers"
 		"busybox:busybox-static:containers"
 		"systemd-analyze:systemd:the systemd unit"
@@ -102,10 +107,8 @@ if ((${#packages[@]})) && [[ $(id -u) == 0 ]] && command -v apt-get >/dev/null; 
 	install=true
 	plan="installs ${packages[*]}"
 fi
-# Without systemd nobody starts the engine, which only the tests of containers need.
-engine=false
-if [[ " ${needs[*]}" == *" docker:"* && $(id -u) == 0 ]] && ! docker version >/dev/null 2>&1; then
-	engine=true
+# Without systemd nobody starts the engine.
+if $engine; then
 	plan+=", starts the Docker engine"
 fi
 echo "${1:-setup.sh}; it $plan"
@@ -116,6 +119,8 @@ install_missing() {
 	if [[ ${CI:-} != true ]]; then # --no-upgrade alone still upgrades dependencies
 		printf 'Package: *\nPin: release a=now\nPin-Priority: 1001\n' >"$pins"
 		apt+=(-o "Dir::Etc::Preferences=$pins")
+	else # a machine for CI need not survive a power cut, so dpkg need not wait for the disk
+		apt+=(-o Dpkg::Options::=--force-unsafe-io)
 	fi
 	apt-get -qq update || return
 	"${apt[@]}" "${packages[@]}" && return
@@ -147,9 +152,19 @@ for need in ${missing[@]+"${missing[@]}"}; do
 		lacking=1
 	fi
 done
-if $engine && command -v dockerd >/dev/null; then
-	setsid dockerd </dev/null >/var/log/dockerd.log 2>&1 &
-	timeout 30 sh -c 'until docker version; do sleep 1; done' >/dev/null 2>&1 ||
-		echo "setup: dockerd does not answer, see /var/log/dockerd.log: skipping the tests of containers" >&2
+
+# start_engine starts dockerd, and waits until it answers or has given up.
+start_engine() {
+	setsid /usr/sbin/dockerd </dev/null >/var/log/dockerd.log 2>&1 &
+	local daemon=$! deadline=$((SECONDS + 120))
+	until docker version >/dev/null 2>&1; do
+		kill -0 "$daemon" 2>/dev/null && ((SECONDS < deadline)) || return 1
+		sleep 1
+	done
+}
+
+if $engine && present /usr/sbin/dockerd && ! start_engine; then
+	echo "setup: the Docker engine does not start, see /var/log/dockerd.log: skipping the tests of containers" >&2
+	lacking=1
 fi
 [[ ${CI:-} != true || $lacking == 0 ]]
