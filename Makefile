@@ -3,10 +3,12 @@ SHELL := bash
 
 # The linters' versions are pinned in a module of their own.
 LINT := go tool -modfile=test/internal/tools/lint/go.mod
+GOVULNCHECK := go run golang.org/x/vuln/cmd/govulncheck@v1.11.0
 
 # There are three sets of tests: "make test" needs Go and databases, "make test-all" is the rest of what
 # every change must pass, and "make test-release" has what takes a large foreign build or depends on real time.
 # A package that has tests of two sets leaves out those of the later one under -short.
+# Whatever comes from PyPI, npm, Maven Central or conda-forge belongs to the last two, and test/setup.sh installs it.
 
 # Modules of their own, for the sake of their dependencies. The release modules build S3 servers, Kubernetes'
 # API server and etcd's own checker.
@@ -39,7 +41,7 @@ COMPILE := GOGC=400 go list -export -test -f '{{if false}}{{end}}'
 TEST := go run ./test/internal/reap go test
 TESTFLAGS := -vet=off -count=1 -timeout 20m
 
-.PHONY: help build dist demo check test test-all test-release sim chaos soak mutants fmt clean
+.PHONY: help build dist vulncheck demo check test test-all test-release sim chaos soak mutants fmt clean
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
@@ -49,6 +51,16 @@ build: ## bin/fencelock, one static file
 
 dist: ## release binaries for six systems, in dist/; about ten minutes the first time
 	go run ./deploy/dist
+
+# This is no part of .ci/run, because a new advisory would turn that red without any change.
+vulncheck: ## known vulnerabilities in the binaries that make dist has built; VULNDB=file:///DIR reads a local database
+	@compgen -G 'dist/fencelock-*-*-*' >/dev/null || { echo "dist/ has no binaries: run make dist first" >&2; exit 1; }
+	@status=0; \
+	for binary in dist/fencelock-*-*-*; do \
+		echo "$$binary"; \
+		$(GOVULNCHECK) $(if $(VULNDB),-db $(VULNDB)) -mode binary "$$binary" || status=1; \
+	done; \
+	exit $$status
 
 demo: build ## show both failures that a fence prevents, on a cluster of three
 	bin/fencelock demo

@@ -41,6 +41,7 @@ jobs:
       - run: make dist
       - name: Check that the tag is the version in CHANGELOG.md
         run: test -f "dist/fencelock-${GITHUB_REF_NAME#v}-linux-amd64"
+      - run: make vulncheck
       - uses: actions/upload-artifact@v4
         with:
           name: fencelock-${{ github.ref_name }}
