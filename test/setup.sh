@@ -153,9 +153,12 @@ for need in ${missing[@]+"${missing[@]}"}; do
 	fi
 done
 
-# start_engine starts dockerd, and waits until it answers or has given up.
+# start_engine starts dockerd, and waits until it answers or has given up. It gets a new directory for its process IDs,
+# because it does not start if it finds those of an engine that was killed, and they are in use again.
 start_engine() {
-	setsid /usr/sbin/dockerd </dev/null >/var/log/dockerd.log 2>&1 &
+	local state
+	state=$(mktemp -d /run/docker.XXXXXX)
+	setsid /usr/sbin/dockerd --pidfile "$state/pid" --exec-root "$state" </dev/null >/var/log/dockerd.log 2>&1 &
 	local daemon=$! deadline=$((SECONDS + 120))
 	until docker version >/dev/null 2>&1; do
 		kill -0 "$daemon" 2>/dev/null && ((SECONDS < deadline)) || return 1
