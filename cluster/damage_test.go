@@ -72,11 +72,13 @@ func eventually(t *testing.T, what string, done func() bool) {
 	require.Eventually(t, time.Minute, 10*time.Millisecond, what, done)
 }
 
+func syncedNote(m *cluster.Member) string { return filepath.Join(m.DataDir(), "member", "synced") }
+
 // awaitNoted waits until a member has noted that its log is on disk up to a revision.
 func awaitNoted(t *testing.T, m *cluster.Member, revision int64) {
 	t.Helper()
 	eventually(t, "the member has noted the write", func() bool {
-		note, _ := os.ReadFile(filepath.Join(m.DataDir(), "member", "synced"))
+		note, _ := os.ReadFile(syncedNote(m))
 		return len(note) >= 16 && int64(binary.BigEndian.Uint64(note[8:])) >= revision
 	})
 }
@@ -202,7 +204,36 @@ func TestAlarmOfRemovedMember(t *testing.T) {
 func TestLostLogDoesNotVote(t *testing.T) {
 	t.Parallel()
 	c := withValue(t)
+	wantLostLogRefused(t, c, (c.Leader(t.Context())+1)%3)
+}
+
+// A member that was cut off for a while goes on noting what is in its log, so it still notices a loss.
+func TestLostLogDoesNotVoteAfterAPartition(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3)
 	i := (c.Leader(t.Context()) + 1) % 3
+	note := syncedNote(c.Members[i])
+
+	// A member that cannot write its note keeps trying, so the partition interrupts one of its attempts.
+	eventually(t, "a directory is in the place of the note", func() bool {
+		return os.RemoveAll(note) == nil && os.Mkdir(note, 0o700) == nil
+	})
+	put(t, c.MemberClient(t, i), "k", soundValue)
+	c.Isolate(i)
+
+	// The member refuses a read only when it has had no leader for longer than such an attempt can take.
+	read := &pb.RangeRequest{Key: []byte("k")}
+	if _, err := pb.NewKVClient(connection(t, c.Endpoint(i))).Range(t.Context(), read); err == nil {
+		t.Fatal("a read from the member that is cut off: got no error, want one")
+	}
+	require.NoError(t, os.Remove(note))
+	c.Heal(i)
+	wantLostLogRefused(t, c, i)
+}
+
+// wantLostLogRefused kills all members, truncates the log of member i at soundValue, and checks that the member refuses to start.
+func wantLostLogRefused(t *testing.T, c *clustertest.Cluster, i int) {
+	t.Helper()
 	cfg := c.Config(i)
 	awaitNoted(t, c.Members[i], c.Members[i].Revision())
 	for i := range c.Members {
