@@ -267,6 +267,42 @@ func TestHoldKeepsItsPlaceBehindASession(t *testing.T) {
 	require.NoError(t, acquired(t, later).Unlock(t.Context()))
 }
 
+// The TTL of a hold counts from when it gets the lock, however much of its lease it has used up in the queue.
+func TestHoldThatWaitedLastsItsWholeTTL(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd, c := cluster.Client(t), member(t, cluster, "a")
+	for name, req := range map[string]remote.Request{
+		"minute": {TTL: time.Minute},
+		"named":  {TTL: time.Minute, Session: remote.Session{ID: "hold-x"}},
+		"hour":   {TTL: time.Hour}, // it waits with a lease of a minute
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			timeLeft := func() time.Duration { // of the last claim, rounded up to a second
+				claims := queueOf(t, etcd, name)
+				state := must(etcd.TimeToLive(bounded(t), clientv3.LeaseID(claims[len(claims)-1].Lease)))(t)
+				return time.Duration(state.TTL+1) * time.Second
+			}
+			holder := must(remote.Acquire(bounded(t), core.Of(c), remote.Request{Name: name, TTL: time.Hour}))(t)
+			req.Name, req.Wait = name, time.Hour
+			waiter := start(func() (remote.Hold, error) { return remote.Acquire(t.Context(), core.Of(c), req) })
+			awaitQueue(t, etcd, name, 2)
+			require.Eventually(t, time.Minute, 50*time.Millisecond, "the waiter has used up 3 s of its lease", func() bool {
+				return timeLeft() <= time.Minute-3*time.Second
+			})
+
+			released := time.Now()
+			require.NoError(t, remote.Release(bounded(t), core.Of(c), holder.ID))
+			held := acquired(t, waiter)
+			left := timeLeft()
+			if least := req.TTL - time.Since(released); held.TTL != req.TTL || left < least {
+				t.Errorf("got a TTL of %v with at most %v left, want %v with at least %v left", held.TTL, left, req.TTL, least)
+			}
+		})
+	}
+}
+
 // Two attempts find no claim, and each opens a session. Both get the claim of the first, and the second one's
 // transaction cannot put another, however late it is repeated.
 func TestAttemptsOfAHoldRace(t *testing.T) {
