@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"container/list"
 	"context"
 	"errors"
 	"fmt"
@@ -87,6 +88,22 @@ func (m *Member) Commit() (measured func() bool) {
 func (m *Member) PendingWrites() int {
 	pending, _ := m.shedder.queue()
 	return pending
+}
+
+// Overload puts the member behind until relieve is called, with pending writes that seem to be an hour old. It is no slower for that.
+func (m *Member) Overload() (relieve func()) {
+	s := m.shedder
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var writes []*list.Element
+	for range minPending + 1 {
+		writes = append(writes, s.pending.PushFront(time.Now().Add(-time.Hour)))
+	}
+	return func() {
+		for _, write := range writes {
+			s.remove(write)
+		}
+	}
 }
 
 // Drain does what Close begins with, but waits for up to a minute.

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/conn"
@@ -206,6 +207,42 @@ func TestOverloadRefusesOnlyNewWorkOnAStream(t *testing.T) {
 	if answer, err := holder.Receive(); err != nil || answer.Revision == 0 {
 		t.Errorf("an urgent step: got %+v, %v; want it applied", answer, err)
 	}
+}
+
+// A client's claim goes on the stream as a step. A member that is behind refuses that too, until it has caught up.
+func TestOverloadRefusesAClaimAsAStep(t *testing.T) {
+	t.Parallel()
+	m := start(t, single(t))
+	var faults grpcfault.Injector
+	c, err := client.New(client.Config{Etcd: faults.Client(t, clientv3.Config{Endpoints: m.ClientAddrs()}), RequestTimeout: time.Minute})
+	require.NoError(t, err)
+	defer c.Close()
+	session, err := c.NewSession(t.Context(), time.Hour)
+	require.NoError(t, err)
+
+	// The client also sends the claim as a call: while its stream is opening, and as a duplicate.
+	var refused atomic.Bool
+	faults.Set(grpcfault.All, grpcfault.Any, func(r grpcfault.Request) error {
+		err := r.Send()
+		if grpcfault.StreamedStep(r.Ctx) && errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+			refused.Store(true)
+		}
+		return err
+	})
+	relieve := m.Overload()
+	locked := make(chan error, 1)
+	go func() {
+		_, err := session.Lock(t.Context(), "a")
+		locked <- err
+	}()
+	eventually(t, "a step is refused", func() bool {
+		if len(locked) > 0 {
+			t.Fatalf("Lock has returned with the error %v, want it to wait while the member is behind", <-locked)
+		}
+		return refused.Load()
+	})
+	relieve()
+	require.NoError(t, <-locked)
 }
 
 func TestAbandonedRequestsAreCanceled(t *testing.T) {
