@@ -2,6 +2,7 @@ package client
 
 import (
 	"errors"
+	"time"
 
 	"github.com/fencelock/fencelock/internal/lease"
 )
@@ -27,4 +28,11 @@ func (s *Session) Retire() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.retired = true
+}
+
+// LastProgress returns the reading of the client's clock from which the lock's limit on silence counts.
+func (l *Lock) LastProgress() time.Duration {
+	l.watchdog.mu.Lock()
+	defer l.watchdog.mu.Unlock()
+	return l.watchdog.advanced
 }

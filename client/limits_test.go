@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/memfence"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wait"
@@ -125,6 +126,40 @@ func TestWhatCountsAsProgress(t *testing.T) {
 				t.Errorf("after twice the limit on silence: got %v, want that the lock lasts: %t", err, test.lasts)
 			}
 		})
+	}
+}
+
+// Locks that are held together have one limit on silence, which a write behind any of them resets.
+func TestWriteBehindEitherOfTwoLocksIsProgress(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "worker")
+	both := []string{"debit", "credit"}
+	l := must(c.Acquire(bounded(t), client.Request{Names: both, MaxSilence: time.Hour}))(t)
+	update := func(names []string, changed string) error {
+		return l.UpdateAll(bounded(t), names, func(_ context.Context, txs *client.Txs) error { return txs.Of(changed).Put("k", nil) })
+	}
+	for what, write := range map[string]func(name string) error{
+		"a put": func(name string) error { return second(l.KVOf(name).Put(bounded(t), "k", nil)) },
+		"a put with the sequencer": func(name string) error {
+			return second(must(c.KV(l.SequencerOf(name)))(t).Put(bounded(t), "k", nil))
+		},
+		"an update of that lock":  func(name string) error { return update([]string{name}, name) },
+		"an update of both locks": func(name string) error { return update(both, name) },
+		"work in another fence": func(name string) error {
+			_, leave, err := memfence.New(memfence.Config{Settle: -1}).Enter(bounded(t), name, l.SequencerOf(name))
+			if err == nil {
+				leave()
+			}
+			return err
+		},
+	} {
+		for _, name := range both {
+			before := l.LastProgress()
+			err := write(name)
+			if advanced := l.LastProgress() != before; !advanced || err != nil {
+				t.Errorf("%s, behind %q: got progress: %t, and the error %v; want progress", what, name, advanced, err)
+			}
+		}
 	}
 }
 
