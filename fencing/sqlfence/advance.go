@@ -10,6 +10,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/block"
+	"github.com/fencelock/fencelock/internal/progress"
 )
 
 // Querier is a *sql.Tx, or what a library makes of one, such as GORM's tx.Statement.ConnPool.
@@ -115,8 +116,10 @@ func (f *Fence) advanceOwn(ctx context.Context, tx querier, guards []string, rol
 		rollback()
 		return err
 	}
-	if !remembered.repeats(seqs[0], receipts[0]) {
-		noteProgress(seqs)
+	for i, seq := range seqs {
+		if !remembered.repeats(seq, receipts[i]) {
+			progress.Note(seq)
+		}
 	}
 	remembered.add(seqs, receipts)
 	for i, seq := range seqs {

@@ -71,7 +71,9 @@ func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *s
 	}
 	err = f.run(ctx, tx, seqs, fn)
 	if err == nil {
-		noteProgress(seqs)
+		for _, seq := range seqs {
+			progress.Note(seq)
+		}
 	}
 	if err == nil || errors.Is(err, fencing.ErrUncertain) {
 		return err
@@ -81,13 +83,6 @@ func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *s
 		return fmt.Errorf("%w (the transaction had failed with: %v)", refusal, err)
 	}
 	return err
-}
-
-// noteProgress tells the locks that their work has advanced.
-func noteProgress(seqs []fencing.Sequencer) {
-	for _, seq := range seqs {
-		progress.Note(seq)
-	}
 }
 
 // raise passes the fences in a transaction that does nothing else. It follows a rollback, which has

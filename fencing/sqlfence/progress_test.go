@@ -38,3 +38,31 @@ func TestCommitsAreProgress(t *testing.T) {
 		h.Silent("a stale Advance", advance((*sql.Tx).Commit))
 	})
 }
+
+// A transaction with two guards is progress for both locks. A rollback affects only the locks whose fences it has passed.
+func TestEachGuardHasItsOwnProgress(t *testing.T) {
+	const token = 7_000_002
+	each(t, func(t *testing.T, db *database) {
+		own, other := fencing.Sequencer{Lock: guard, Token: token}, fencing.Sequencer{Lock: otherGuard, Token: token}
+		ctx, fence := fencing.NewContext(as(t, token), other), db.fence(t, sqlfence.Config{})
+		first, second := progresstest.Watch(t, own), progresstest.Watch(t, other)
+		advance := func(end func(*sql.Tx) error, guards ...string) error {
+			tx := db.begin(t, sql.LevelDefault)
+			return errors.Join(fence.Advance(ctx, tx, guards...), end(tx))
+		}
+
+		err := fence.DoAll(ctx, db, []string{guard, otherGuard}, func(tx *sql.Tx) error { return put(ctx, tx, db, otherGuard, "k", "v") })
+		first.Advanced("DoAll, for the first guard", err)
+		second.Advanced("DoAll, for the second guard", err)
+
+		first.Advanced("Advance of the first guard", advance((*sql.Tx).Rollback, guard))
+		err = advance((*sql.Tx).Commit, guard, otherGuard)
+		first.Silent("Advance of both, for the first guard after its rollback", err)
+		second.Advanced("Advance of both, for the second guard after its commit", err)
+
+		second.Advanced("Advance of the second guard", advance((*sql.Tx).Rollback, otherGuard))
+		err = advance((*sql.Tx).Commit, guard, otherGuard)
+		first.Advanced("Advance of both, for the first guard after its commit", err)
+		second.Silent("Advance of both, for the second guard after its rollback", err)
+	})
+}
