@@ -34,8 +34,7 @@ func build(m *testing.M) (int, error) {
 	}
 	defer os.RemoveAll(dir)
 	binary := filepath.Join(dir, "fencelock")
-	overlay := "-overlay=" + os.Getenv("MUTANT_OVERLAY") // see test/mutants
-	if out, err := exec.Command("go", "build", overlay, "-ldflags=-s", "-o", binary, ".").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-ldflags=-s", "-o", binary, ".").CombinedOutput(); err != nil {
 		return 1, fmt.Errorf("build: %w: %s", err, out)
 	}
 	if err := os.Setenv(binaryVariable, binary); err != nil {

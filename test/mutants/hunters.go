@@ -39,7 +39,7 @@ func (h *hunt) goTest(t trial, pkg, pattern string) (verdict, error) {
 	if err != nil {
 		return verdict{}, err
 	}
-	variables := []string{"MUTANT_OVERLAY=" + t.overlay} // for tests that build a program
+	variables := []string{"MUTANT_OVERLAY=" + t.overlay} // for the tests of test/sim, which build the simulator
 	text, ok, err := h.run(pkg, variables, binary, "-test.v", "-test.failfast", "-test.run=^("+pattern+")$")
 	return goVerdict(text, ok, t.baseline.logs), err
 }

@@ -1,6 +1,6 @@
-// Mutants proves that the tests catch protocol bugs. It reopens each hole that the
-// protocol closes with one small source change (see list.go), and runs the tests that
-// must fail. Then it runs test/chaos on the few mutants that it must find as well:
+// Mutants shows that the tests guard the promises of the README. Each mutant is a small source
+// change that breaks one of those promises (see list.go), and names the tests that must then fail.
+// The command runs those tests, and then test/chaos on the few mutants that it must find as well:
 //
 //	go run ./test/mutants [-run REGEX] [-parallel N] [-chaos=false | -tests=false | -sim [-seeds N]]
 //
@@ -16,7 +16,7 @@
 // ran out, the rule had better be one whose absence stops progress.
 //
 // Mutants exits with 1 unless all are killed. With -sim, survivors are only counted: the
-// simulator does not claim to find every hole.
+// simulator does not claim to find every mutant.
 package main
 
 import (

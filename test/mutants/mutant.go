@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// mutant opens one hole in the protocol. See [entry] for its fields.
+// mutant breaks a promise of the README. See [entry] for its fields.
 type mutant struct {
 	name    string
 	tests   string

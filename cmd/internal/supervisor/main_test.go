@@ -46,9 +46,6 @@ func build() (folder string, err error) {
 		return "", err
 	}
 	args := append([]string{"build", "-ldflags=-s", "-o", filepath.Join(folder, "fencelock")}, buildFlags()...)
-	if overlay := os.Getenv("MUTANT_OVERLAY"); overlay != "" { // set by test/mutants
-		args = append(args, "-overlay="+overlay)
-	}
 	out, err := exec.Command("go", append(args, "../../fencelock")...).CombinedOutput()
 	if err != nil {
 		return folder, fmt.Errorf("go build: %w\n%s", err, out)
