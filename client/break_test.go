@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -307,7 +306,7 @@ func TestBreakOfAWaiterThatIsGrantedMeanwhile(t *testing.T) {
 	waiting := waitFor(t, etcd, member(t, cluster, "victim"), "orders", 2)
 	token := fencing.Token(queueOf(t, etcd, "orders")[1].CreateRevision)
 	var victim *client.Lock
-	f.Set(grpcfault.All, claimDelete("orders"), grpcfault.Before(func(grpcfault.Request) {
+	f.Set(1, claimDelete("orders"), grpcfault.Before(func(grpcfault.Request) {
 		unlock(t, held)
 		victim = granted(t, waiting)
 	}))
@@ -335,7 +334,7 @@ func TestBreakOfAClaimWhoseKeyCameBack(t *testing.T) {
 	awaitQueue(t, etcd, "orders", 2)
 	old := queueOf(t, etcd, "orders")[1]
 	var waiting <-chan result[*client.Lock]
-	f.Set(grpcfault.All, claimDelete("orders"), grpcfault.Before(func(grpcfault.Request) {
+	f.Set(1, claimDelete("orders"), grpcfault.Before(func(grpcfault.Request) {
 		cancel()
 		mustBe(t, "Lock", receive(t, leaving, "the waiter that leaves").err, context.Canceled)
 		require.NoError(t, core.Of(victim).Pending.Wait(bounded(t), "orders")) // the key is free once its deletion is answered
@@ -360,7 +359,7 @@ func TestBreakWhileTheFenceMoves(t *testing.T) {
 		breaker := connect(t, client.Config{Etcd: through(t, &f, cluster)})
 		held := hold(t, member(t, cluster, "holder"), "orders")
 		want := keys.Closed(held.Token())
-		f.Set(grpcfault.All, claimDelete("orders"), grpcfault.Before(func(grpcfault.Request) {
+		f.Set(1, claimDelete("orders"), grpcfault.Before(func(grpcfault.Request) {
 			var err error
 			if higher {
 				want = keys.Claimed(1 << 60)
@@ -386,17 +385,16 @@ func TestBreakOfAHolderThatKeepsWriting(t *testing.T) {
 	var f grpcfault.Injector
 	breaker := connect(t, client.Config{Etcd: through(t, &f, cluster)})
 	held := hold(t, member(t, cluster, "holder"), "orders")
-	const many = 50 // more than the hedged duplicates of one request
-	var writes atomic.Int64
-	f.Set(grpcfault.All, claimDelete("orders"), func(r grpcfault.Request) error {
-		if writes.Load() < many && put(held) == nil { // fails if an earlier attempt was applied
-			writes.Add(1)
+	const writes = 50 // then the holder stops, so that the test ends even if the break keeps starting over
+	attempts := f.Set(writes, claimDelete("orders"), func(r grpcfault.Request) error {
+		if err := put(held); err != nil {
+			t.Errorf("a put before attempt %d: %v", r.N, err)
 		}
 		return r.Send()
 	})
 	breakLock(t, breaker, "orders", held.Token())
-	if got := writes.Load(); got >= many {
-		t.Errorf("the break succeeded only when the holder had stopped after %d writes, want it to succeed before", got)
+	if got := len(attempts.Taken()); got != 1 {
+		t.Errorf("the break took %d attempts, want 1", got)
 	}
 	if got, want := fenceOf(t, cluster.Client(t), "orders"), keys.Closed(held.Token()); got != want {
 		t.Errorf("fence %s, want %s", got, want)

@@ -274,7 +274,7 @@ func TestTimeOutWhileReadsHang(t *testing.T) {
 	cluster := oneMember(t)
 	var f grpcfault.Injector
 	hold(t, member(t, cluster, "holder"), "orders")
-	c := connect(t, client.Config{Etcd: through(t, &f, cluster), RequestTimeout: timeout, TTL: time.Minute})
+	c := hedging(connect(t, client.Config{Etcd: through(t, &f, cluster), RequestTimeout: timeout, TTL: time.Minute}))
 	reads := f.Set(grpcfault.All, func(txn *pb.TxnRequest) bool { return !grpcfault.Writes(txn) }, grpcfault.Hang)
 	ctx, expire := withManualDeadline(t)
 	waiting := goLock(ctx, c, "orders")
@@ -291,7 +291,7 @@ func TestTimeOutWhileReadsHang(t *testing.T) {
 func TestTimeOutAtTheTurnstileWhileTheClusterIsSlow(t *testing.T) {
 	t.Parallel()
 	var f grpcfault.Injector
-	s := session(t, connect(t, client.Config{Etcd: through(t, &f, oneMember(t))}), time.Minute)
+	s := session(t, hedging(connect(t, client.Config{Etcd: through(t, &f, oneMember(t))})), time.Minute)
 	held := hold(t, s, "orders")
 	f.Set(grpcfault.All, grpcfault.Any, grpcfault.Hang)
 	defer f.Clear()
@@ -355,7 +355,7 @@ func TestFirstLockEndsWithItsContext(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	var f grpcfault.Injector
-	c := connect(t, client.Config{Etcd: through(t, &f, cluster)})
+	c := hedging(connect(t, client.Config{Etcd: through(t, &f, cluster)}))
 	f.Set(grpcfault.All, grpcfault.Any, grpcfault.Hang)
 	for range 2 {
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)

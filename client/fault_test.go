@@ -37,6 +37,14 @@ func newFaulty(t *testing.T, timeout time.Duration) *faulty {
 	return f
 }
 
+// newHedging is like newFaulty, but the session sends a duplicate of a request that hangs.
+func newHedging(t *testing.T, timeout time.Duration) *faulty {
+	t.Helper()
+	f := newFaulty(t, timeout)
+	hedging(f.client)
+	return f
+}
+
 // awaitStream waits until the client's first attempts go on a stream.
 func (f *faulty) awaitStream(t *testing.T) {
 	t.Helper()
@@ -83,20 +91,6 @@ func notifying(fault grpcfault.Fault) (grpcfault.Fault, <-chan struct{}) {
 		defer func() { done <- struct{}{} }()
 		return fault(r)
 	}, done
-}
-
-// holdUp holds back the transactions that match, until pass is called.
-func (f *faulty) holdUp(match grpcfault.Match) (pass func()) {
-	passed := make(chan struct{})
-	f.faults.Set(grpcfault.All, match, func(r grpcfault.Request) error {
-		select {
-		case <-passed:
-			return r.Send()
-		case <-r.Ctx.Done():
-			return grpcfault.Hang(r)
-		}
-	})
-	return func() { close(passed) }
 }
 
 // firstKey returns the first key with a prefix that a transaction puts or deletes if its compares

@@ -193,7 +193,7 @@ func TestEveryKindOverBadLinks(t *testing.T) {
 		proxy := netfault.New(t, cluster.Endpoint(0))
 		proxies = append(proxies, proxy)
 		cfg := client.Config{Endpoints: []string{proxy.Addr()}, TTL: time.Minute, RequestTimeout: 900 * time.Millisecond}
-		clients = append(clients, connect(t, cfg))
+		clients = append(clients, hedging(connect(t, cfg)))
 	}
 	all := chaos{inside: map[string]*occupants{"x": {}, "y": {}, "jobs": {}}}
 	ctx, stop := context.WithCancel(t.Context())

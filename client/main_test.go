@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
@@ -35,7 +36,8 @@ func oneMember(t testing.TB) *clustertest.Cluster {
 	return clustertest.StartConfig(t, clustertest.Config{Members: 1, Heartbeat: 20 * time.Millisecond, Election: 200 * time.Millisecond})
 }
 
-// connect returns a client that is closed at the end of the test.
+// connect returns a client that is closed at the end of the test. It hedges only if it has several endpoints, so that
+// a test with one member can count its requests or hold one up, however slow the machine is. See also [hedging].
 func connect(t testing.TB, cfg client.Config) *client.Client {
 	t.Helper()
 	c, err := client.New(cfg)
@@ -43,6 +45,13 @@ func connect(t testing.TB, cfg client.Config) *client.Client {
 		t.Fatalf("new client: %v", err)
 	}
 	t.Cleanup(func() { _ = c.Close() })
+	core.Of(c).Conn.SetHedging(len(core.Of(c).Etcd().Endpoints()) > 1)
+	return c
+}
+
+// hedging makes a client hedge although it has only one endpoint, and returns it.
+func hedging(c *client.Client) *client.Client {
+	core.Of(c).Conn.SetHedging(true)
 	return c
 }
 
@@ -465,7 +474,7 @@ func fenceOf(t testing.TB, etcd *clientv3.Client, lock string) keys.FenceValue {
 	return keys.FenceValue(resp.Kvs[0].Value)
 }
 
-// clientOf returns a client that uses an etcd client. Closing it waits until it has revoked its spare leases.
+// clientOf returns a client that uses an etcd client.
 func clientOf(t testing.TB, etcd *clientv3.Client) *client.Client {
 	t.Helper()
 	return connect(t, client.Config{Etcd: etcd})

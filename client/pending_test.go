@@ -87,7 +87,7 @@ func TestTryLockWaitsUntilAbandonedClaimsAreGone(t *testing.T) {
 	f := newFaulty(t, limit)
 	for range 10 {
 		applied := make(chan struct{})
-		slow := f.faults.Set(grpcfault.All, claimPut("orders"), func(r grpcfault.Request) error {
+		slow := f.faults.Set(1, claimPut("orders"), func(r grpcfault.Request) error {
 			<-applied
 			return r.Send()
 		})

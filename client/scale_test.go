@@ -121,15 +121,11 @@ func shortLocksLeaveNothing(t *testing.T, names int) {
 	const stages = 10
 	n := shortLocks(t) / stages
 	var heaps [stages]uint64
-	var routines, leases [stages]int
+	var routines [stages]int
 	for stage := range stages {
 		lockMany(t, c, stage*n, n, names)
 		compact(t, etcd)
-		all, err := etcd.Leases(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
-		heaps[stage], routines[stage], leases[stage] = heapNow(), runtime.NumGoroutine(), len(all.Leases)
+		heaps[stage], routines[stage] = heapNow(), runtime.NumGoroutine()
 		t.Logf("after %d locks: heap %.1f MiB, %d goroutines", (stage+1)*n, float64(heaps[stage])/(1<<20), routines[stage])
 	}
 	const slack = 6 << 20 // buffers come and go
@@ -142,9 +138,8 @@ func shortLocksLeaveNothing(t *testing.T, names int) {
 	if left := claimsUnder(t, etcd, ""); left > 0 {
 		t.Errorf("%d keys left, want none but the session's seal", left)
 	}
-	// A slow member is asked again, and grants spare leases, so there may be a few.
-	if first, last := leases[0], leases[stages-1]; last == 0 || last > min(first, 10) {
-		t.Errorf("%d leases after the first locks, %d after the last", first, last)
+	if leases, err := etcd.Leases(t.Context()); err != nil || len(leases.Leases) != 1 {
+		t.Errorf("got the leases %v, %v, want only that of the session", leases, err)
 	}
 }
 

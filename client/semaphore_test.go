@@ -332,7 +332,7 @@ func TestSemaphoreLimitWithoutAnAnswer(t *testing.T) {
 	t.Parallel()
 	for how, fault := range map[string]grpcfault.Fault{"its reply is lost": grpcfault.LoseAnswer, "it comes late": grpcfault.Hang} {
 		t.Run(how, func(t *testing.T) {
-			f := newFaulty(t, limit)
+			f := newHedging(t, limit)
 			limit := "fencelock/semaphore/jobs/limit"
 			lost := f.faults.Set(1, putsUnder(limit), fault)
 			held := permit(t, f.Semaphore("jobs", 2))

@@ -47,11 +47,7 @@ func TestFirstFencedOperationIsOneTransaction(t *testing.T) {
 			t.Errorf("%s: put: %v", how, err)
 		}
 		f.Clear()
-		different := map[string]bool{} // a slow one is sent again
-		for _, txn := range sent.Taken() {
-			different[txn.String()] = true
-		}
-		if got := len(different); got != 1 {
+		if got := len(sent.Taken()); got != 1 {
 			t.Errorf("%s: the first put took %d transactions, want 1", how, got)
 		}
 		unlock(t, l)

@@ -38,7 +38,7 @@ func TestEveryEnqueueWithoutAnAnswer(t *testing.T) {
 func TestEveryEnqueueThatLandsLate(t *testing.T) {
 	t.Parallel()
 	eachKind(t, func(t *testing.T, k kind) {
-		f := newFaulty(t, limit)
+		f := newHedging(t, limit)
 		unlock(t, k.get(t, f.Session)) // now the semaphore has its limit
 		late := f.faults.Set(1, putsUnder(k.under), grpcfault.Hang)
 		h := k.get(t, f.Session)
@@ -64,16 +64,16 @@ func TestEveryCancelledEnqueueThatLandsLate(t *testing.T) {
 	eachKind(t, func(t *testing.T, k kind) {
 		f := newFaulty(t, limit)
 		unlock(t, k.get(t, f.Session))
-		passDuplicates := f.holdUp(putsUnder(k.under))
-		hang, givenUp := notifying(grpcfault.Hang)
-		late := f.faults.Set(1, putsUnder(k.under), hang)
+		left := make(chan struct{})
+		slow, delivered := notifying(grpcfault.Before(func(grpcfault.Request) { <-left }))
+		late := f.faults.Set(1, putsUnder(k.under), slow)
 		ctx, cancel := context.WithCancel(t.Context())
 		acquiring := k.goGet(ctx, f.Session)
 		request := intercepted(t, late)
 		cancel()
 		mustBe(t, "acquire", receive(t, acquiring, "the cancelled call").err, context.Canceled)
-		passDuplicates()
-		receive(t, givenUp, "the end of the enqueue")
+		close(left)
+		receive(t, delivered, "the end of the enqueue")
 		grpcfault.Land(t, f.etcd, request)
 		awaitClaims(t, f.etcd, k.under, 0)
 		unlock(t, k.get(t, f.Session))
@@ -103,7 +103,7 @@ func TestEnqueueThatLandsLateDoesNothing(t *testing.T) {
 	t.Parallel()
 	for how, acquire := range acquirers {
 		t.Run(how, func(t *testing.T) {
-			f := newFaulty(t, limit)
+			f := newHedging(t, limit)
 			late := f.faults.Set(1, claimPut("orders"), grpcfault.Hang)
 			l, err := acquire(f, t.Context(), "orders")
 			if err != nil {
@@ -194,16 +194,16 @@ func TestEnqueuesWithoutAnyAnswerLeaveNothing(t *testing.T) {
 func TestEnqueueOfACancelledLockThatLandsLateIsRemoved(t *testing.T) {
 	t.Parallel()
 	f := newFaulty(t, 2*time.Second)
-	passDuplicates := f.holdUp(claimPut("orders"))
-	hang, givenUp := notifying(grpcfault.Hang)
-	late := f.faults.Set(1, claimPut("orders"), hang)
+	left := make(chan struct{})
+	slow, delivered := notifying(grpcfault.Before(func(grpcfault.Request) { <-left }))
+	late := f.faults.Set(1, claimPut("orders"), slow)
 	ctx, cancel := context.WithCancel(t.Context())
 	waiting := goLock(ctx, f, "orders")
 	request := intercepted(t, late)
 	cancel()
 	mustBe(t, "Lock", receive(t, waiting, "the cancelled Lock").err, context.Canceled)
-	passDuplicates()
-	receive(t, givenUp, "the end of the enqueue")
+	close(left)
+	receive(t, delivered, "the end of the enqueue")
 	grpcfault.Land(t, f.etcd, request)
 	awaitQueue(t, f.etcd, "orders", 0)
 	unlock(t, hold(t, f, "orders"))
@@ -215,7 +215,7 @@ func TestRequestsHeldByTheNetworkLeaveNothing(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	proxy := netfault.New(t, cluster.Endpoint(0))
-	c := connect(t, client.Config{Endpoints: []string{proxy.Addr()}, RequestTimeout: 2 * time.Second, TTL: time.Minute})
+	c := hedging(connect(t, client.Config{Endpoints: []string{proxy.Addr()}, RequestTimeout: 2 * time.Second, TTL: time.Minute}))
 	for _, fault := range []struct {
 		name  string
 		begin func()
@@ -265,7 +265,7 @@ func TestClaimThatFilledTheStoreHolds(t *testing.T) {
 // If the late one is applied now, the claim has an owner and does not leak.
 func TestLateClaimAfterARefusal(t *testing.T) {
 	t.Parallel()
-	f := newFaulty(t, limit)
+	f := newHedging(t, limit)
 	unlock(t, hold(t, f, "warm"))
 	refuse := grpcfault.Refuse(rpctypes.ErrGRPCPermissionDenied)
 	next := f.faults.Set(1, grpcfault.Any, refuse)

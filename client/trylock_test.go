@@ -8,10 +8,10 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/raftlog"
 )
 
 func TestTryLockTakesAFreeLock(t *testing.T) {
@@ -44,30 +44,19 @@ func TestRefusedTryWritesNothing(t *testing.T) {
 	b := member(t, cluster, "b")
 	waiting := waitFor(t, etcd, member(t, cluster, "c"), "orders", 2)
 	unlock(t, hold(t, b, "other")) // B has a session now
-	before, entries := revision(t, etcd), raftIndex(t, etcd)
-	const tries = 20
-	for range tries {
+	before, entries := revision(t, etcd), raftlog.Index(t.Context(), t, cluster.Endpoint(0))
+	for range 20 {
 		_, err := b.TryLock(t.Context(), "orders")
 		lockedError(t, "TryLock", err, "a", held.Token())
 	}
 	if got := revision(t, etcd); got != before {
 		t.Errorf("refused tries moved the revision from %d to %d, want no write", before, got)
 	}
-	if got := raftIndex(t, etcd); got-entries >= tries/2 { // a late duplicate of an earlier write is an entry, too
+	if got := raftlog.Index(t.Context(), t, cluster.Endpoint(0)); got != entries {
 		t.Errorf("refused tries made %d entries in the Raft log, want none: they would cost every member a transaction", got-entries)
 	}
 	unlock(t, held)
 	unlock(t, granted(t, waiting))
-}
-
-// raftIndex counts the entries of the Raft log.
-func raftIndex(t *testing.T, etcd *clientv3.Client) uint64 {
-	t.Helper()
-	status, err := etcd.Status(t.Context(), etcd.Endpoints()[0])
-	if err != nil {
-		t.Fatalf("status: %v", err)
-	}
-	return status.RaftIndex
 }
 
 // Another client takes the lock between a try's read and its put. The try is refused, and
@@ -90,7 +79,6 @@ func TestTryThatIsOvertakenWaitsForNobody(t *testing.T) {
 			c := connect(t, client.Config{Etcd: through(t, &f, cluster)})
 			faster := member(t, cluster, "faster")
 			var held *client.Lock
-			f.Set(grpcfault.All, claimPut("orders"), grpcfault.Hang) // hedged duplicates
 			f.Set(1, claimPut("orders"), func(r grpcfault.Request) error {
 				held = hold(t, faster, "orders")
 				return r.Send()
@@ -156,7 +144,7 @@ func TestCancelledTryLeavesNothing(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	var f grpcfault.Injector
-	c := connect(t, client.Config{Etcd: through(t, &f, cluster)})
+	c := hedging(connect(t, client.Config{Etcd: through(t, &f, cluster)}))
 	unlock(t, hold(t, c, "orders"))
 	began := time.Now()
 	ctx, cancel := context.WithCancel(t.Context())

@@ -320,7 +320,7 @@ func TestCancelDuringAHandOver(t *testing.T) {
 				awaitAtGate(t, f.Session, 2)
 			}
 			left := make(chan struct{})
-			f.faults.Set(grpcfault.All, claimPut("orders"), func(r grpcfault.Request) error {
+			f.faults.Set(1, claimPut("orders"), func(r grpcfault.Request) error {
 				cancel()
 				<-left
 				return r.Send()
@@ -344,7 +344,7 @@ func TestHandOverWithoutAnAnswer(t *testing.T) {
 		"its reply is lost": grpcfault.LoseAnswer, "it is lost": grpcfault.Drop, "it comes late": grpcfault.Hang,
 	} {
 		t.Run(how, func(t *testing.T) {
-			f := newFaulty(t, limit)
+			f := newHedging(t, limit)
 			held := hold(t, f, "orders")
 			next := goLock(t.Context(), f, "orders")
 			awaitAtGate(t, f.Session, 1)

@@ -171,7 +171,7 @@ func TestEveryUnlockWithoutAnAnswer(t *testing.T) {
 func TestEveryUnlockThatNeverArrives(t *testing.T) {
 	eachKind(t, func(t *testing.T, k kind) {
 		t.Parallel()
-		f := newFaulty(t, 2*time.Second)
+		f := newHedging(t, 2*time.Second)
 		h := k.get(t, f.Session)
 		f.faults.Set(grpcfault.All, deletesUnder(k.under), grpcfault.Hang)
 		mustBe(t, "release", h.Unlock(t.Context()), client.ErrUncertain)
@@ -189,7 +189,7 @@ func TestEveryUnlockThatNeverArrives(t *testing.T) {
 func TestEveryUnlockThatLandsLate(t *testing.T) {
 	t.Parallel()
 	eachKind(t, func(t *testing.T, k kind) {
-		f := newFaulty(t, limit)
+		f := newHedging(t, limit)
 		for _, fault := range []grpcfault.Fault{grpcfault.Pass, grpcfault.Hang, grpcfault.LoseAnswer} {
 			h := k.get(t, f.Session)
 			seen := f.faults.Set(1, deletesUnder(k.under), fault)
@@ -235,7 +235,7 @@ func TestLateDeleteLeavesTheNewerLock(t *testing.T) {
 		check(t, f, second, intercepted(t, seen))
 	})
 	t.Run("timed out", func(t *testing.T) {
-		f := newFaulty(t, limit)
+		f := newHedging(t, limit)
 		first := hold(t, f, "orders")
 		late := f.faults.Set(1, claimDelete("orders"), grpcfault.Hang)
 		unlock(t, first) // by the second attempt
@@ -251,13 +251,11 @@ func TestUnlockOfABrokenLockIsLost(t *testing.T) {
 	t.Parallel()
 	f := newFaulty(t, limit)
 	l := hold(t, f, "orders")
-	f.faults.Set(grpcfault.All, claimDelete("orders"), grpcfault.Hang) // hedged duplicates
 	f.faults.Set(1, claimDelete("orders"), func(r grpcfault.Request) error {
 		other := connect(t, client.Config{Etcd: f.etcd})
 		if err := other.Break(context.Background(), client.Claim{Lock: "orders", Token: l.Token()}, ""); err != nil {
 			t.Errorf("break: %v", err)
 		}
-		f.faults.Clear()
 		return grpcfault.Drop(r)
 	})
 	mustBe(t, "Unlock", l.Unlock(t.Context()), client.ErrLost)
@@ -320,7 +318,6 @@ func TestAmbiguousUnlock(t *testing.T) {
 			f := newFaulty(t, limit)
 			l := holdAll(t, f, c.locks...)
 			leave := deletesUnder("fencelock/lock/")
-			f.faults.Set(grpcfault.All, leave, grpcfault.Hang) // hedged duplicates
 			f.faults.Set(1, leave, func(r grpcfault.Request) error {
 				answer := grpcfault.Drop(r)
 				if c.arrives {
@@ -329,7 +326,6 @@ func TestAmbiguousUnlock(t *testing.T) {
 				for _, happens := range c.then {
 					happens(t, f, l)
 				}
-				f.faults.Clear()
 				return answer
 			})
 			err := l.Unlock(t.Context())

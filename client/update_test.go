@@ -136,7 +136,7 @@ func addOne(c *client.Client, as string) error {
 // once.
 func TestUpdateIsAppliedOnce(t *testing.T) {
 	t.Parallel()
-	f := newFaulty(t, 5*time.Second)
+	f := newHedging(t, 5*time.Second)
 	hold(t, f, "busy") // a lock that is held is updated with a claim
 	record := writesRecord("orders")
 	for i := range 12 {
@@ -215,7 +215,6 @@ func TestFirstReadsThatCross(t *testing.T) {
 		}
 		read, answer, done := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 		count := func(txn *pb.TxnRequest) bool { return strings.Contains(txn.String(), `/orders/@/n"`) }
-		f.Set(grpcfault.All, count, grpcfault.Hang) // hedged duplicates
 		f.Set(1, count, func(r grpcfault.Request) error {
 			defer func() { <-answer }()
 			defer close(read)
@@ -227,7 +226,6 @@ func TestFirstReadsThatCross(t *testing.T) {
 			t.Error(err)
 		}
 		_, err := tx.Get("another")
-		f.Clear()
 		close(answer)
 		return errors.Join(err, <-done)
 	})

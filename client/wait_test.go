@@ -331,7 +331,7 @@ func TestWaitThroughAMemberThatFails(t *testing.T) {
 			proxy := netfault.New(t, cluster.Endpoint(0))
 			own := dial(t, []string{proxy.Addr()})
 			holder := session(t, connect(t, client.Config{Endpoints: cluster.Endpoints()[1:]}), time.Minute)
-			waiter := session(t, connect(t, client.Config{Etcd: own, RequestTimeout: limit}), time.Minute)
+			waiter := session(t, hedging(connect(t, client.Config{Etcd: own, RequestTimeout: limit})), time.Minute)
 			held := hold(t, holder, "orders")
 			waiting := waitFor(t, etcd, waiter, "orders", 2)
 			own.SetEndpoints(proxy.Addr(), cluster.Endpoint(1), cluster.Endpoint(2))
@@ -385,7 +385,7 @@ func waitOn(t *testing.T, endpoints []string, name string) <-chan result[*client
 	read, answered := notifying(grpcfault.Pass)
 	f.Set(1, queueRead, read)
 	etcd := f.Client(t, clientv3.Config{Endpoints: endpoints[:1], DialOptions: []grpc.DialOption{hooks.option()}})
-	c := connect(t, client.Config{Etcd: etcd, Owner: "waiter", TTL: time.Minute})
+	c := hedging(connect(t, client.Config{Etcd: etcd, Owner: "waiter", TTL: time.Minute}))
 	waiting := goLock(context.Background(), c, name)
 	eventually(t, limit, "a watch is confirmed", confirmed.Load)
 	receive(t, answered, "a read of the queue")
@@ -478,7 +478,7 @@ func TestHandOversSurviveResets(t *testing.T) {
 	for range 3 {
 		proxy := netfault.New(t, cluster.Endpoint(0))
 		proxies = append(proxies, proxy)
-		clients = append(clients, connect(t, client.Config{Endpoints: []string{proxy.Addr()}, TTL: time.Minute}))
+		clients = append(clients, hedging(connect(t, client.Config{Endpoints: []string{proxy.Addr()}, TTL: time.Minute})))
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()

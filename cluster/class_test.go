@@ -58,6 +58,7 @@ func TestClientSaysTheClass(t *testing.T) {
 	c, err := client.New(client.Config{Etcd: etcd, RequestTimeout: time.Minute})
 	require.NoError(t, err)
 	defer c.Close()
+	core.Of(c).Conn.SetHedging(false) // a late duplicate would count for the next step
 	ctx := t.Context()
 
 	held, err := c.Lock(ctx, "a")

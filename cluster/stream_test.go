@@ -49,12 +49,13 @@ func connection(t *testing.T, endpoint string) *grpc.ClientConn {
 	return cc
 }
 
-// streaming returns a client's connection whose stream is open.
+// streaming returns a client's connection whose stream is open. It does not hedge, so a request stays on the stream.
 func streaming(t *testing.T, faults *grpcfault.Injector, endpoints ...string) *conn.Conn {
 	t.Helper()
 	c, err := conn.Dial(conn.Config{Etcd: faults.Client(t, clientv3.Config{Endpoints: endpoints}), Timeout: time.Minute})
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
+	c.SetHedging(false)
 	faults.AwaitStream(t, func() error { return c.CheckRead(t.Context()) })
 	return c
 }
@@ -259,12 +260,6 @@ func TestAbandonedRequestsAreCanceled(t *testing.T) {
 	awaitPending(t, m, 0)
 
 	faults.AwaitStream(t, func() error { return c.CheckRead(t.Context()) })
-	faults.Set(grpcfault.All, grpcfault.Any, func(r grpcfault.Request) error {
-		if !grpcfault.StreamedStep(r.Ctx) {
-			return grpcfault.Hang(r)
-		}
-		return r.Send()
-	})
 	ctx, giveUp := context.WithCancel(t.Context())
 	defer giveUp()
 	go func() { _, _ = c.Send(ctx, conn.Txn{Step: firstClaim("b", 1)}) }()

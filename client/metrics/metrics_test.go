@@ -14,6 +14,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/metrics"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 )
 
@@ -53,6 +54,7 @@ func connect(t *testing.T, cfg client.Config) *client.Client {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = c.Close() })
+	core.Of(c).Conn.SetHedging(false) // the duplicate of a grant would leave a spare lease
 	return c
 }
 
@@ -248,13 +250,11 @@ func TestAcquisitionThroughANewSessionCountsOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	leases, err := b.etcd.Leases(t.Context())
-	if err != nil || len(leases.Leases) == 0 {
-		t.Fatalf("found no lease (error: %v)", err)
+	if err != nil || len(leases.Leases) != 1 {
+		t.Fatalf("got the leases %v, %v, want only that of the session", leases, err)
 	}
-	for _, l := range leases.Leases { // a slow member is asked again, and grants spare ones
-		if _, err := b.etcd.Revoke(t.Context(), l.ID); err != nil {
-			t.Fatal(err)
-		}
+	if _, err := b.etcd.Revoke(t.Context(), leases.Leases[0].ID); err != nil {
+		t.Fatal(err)
 	}
 	b.hold(t, "second")
 	b.want(t, map[string]int{"acquisitions_total acquired": 2, "wait_seconds": 2, "hold_seconds": 1})

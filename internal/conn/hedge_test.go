@@ -58,6 +58,21 @@ func TestHedgeLeavesAMemberThatHangs(t *testing.T) {
 	})
 }
 
+// Without hedging, a slow member is waited for, whether it is asked first or after another one has failed.
+func TestWithoutHedgingOnlyFailuresAreRetried(t *testing.T) {
+	down := refuses(status.Error(codes.Unavailable, "connection refused"))
+	for _, ways := range [][]member{{slow(time.Minute), answers(1)}, {down, slow(time.Minute), answers(2)}} {
+		synctest.Test(t, func(t *testing.T) {
+			conn, send, asked := members(ways...)
+			conn.SetHedging(false)
+			want := int64(len(ways) - 1)
+			if _, err := Hedge(t.Context(), conn, send); err != nil || asked.Load() != want {
+				t.Errorf("got %v after %d requests, want an answer after %d", err, asked.Load(), want)
+			}
+		})
+	}
+}
+
 // If a member understands a request and refuses it, the refusal is final. An error from a
 // learner, or from a member that is down, is not.
 func TestHedgeTakesARefusalForAnAnswer(t *testing.T) {

@@ -30,12 +30,14 @@ import (
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
+// dialed returns a connection, which hedges only if it has several endpoints.
 func dialed(t *testing.T, cfg Config) *Conn {
 	t.Helper()
 	cfg.Timeout = time.Minute
 	c, err := Dial(cfg)
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
+	c.SetHedging(len(cfg.Endpoints) > 1)
 	return c
 }
 
@@ -268,8 +270,8 @@ func TestPlainEtcdGetsCalls(t *testing.T) {
 			t.Fatalf("got %d requests on a stream, want none", got)
 		}
 	}
-	if len(streams) > writes/2 { // a slow answer makes the client look for another member, and ask that one
-		t.Errorf("the client has asked for %d streams during %d writes, want few", len(streams), writes)
+	if len(streams) != 1 {
+		t.Errorf("the client has asked for %d streams during %d writes, want 1", len(streams), writes)
 	}
 }
 

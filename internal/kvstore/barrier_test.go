@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -57,15 +56,11 @@ func (r rights) set(s *store, may clientv3.PermissionType) {
 	}
 }
 
-// dropAfter loses the next write, after a call to f. Its duplicates wait for that call, and are delivered.
+// dropAfter loses the next write, after a call to f.
 func dropAfter(faults *grpcfault.Injector, f func()) *grpcfault.Rule {
-	f = sync.OnceFunc(f)
-	return faults.Set(grpcfault.All, grpcfault.Writes, func(r grpcfault.Request) error {
+	return faults.Set(1, grpcfault.Writes, func(r grpcfault.Request) error {
 		f()
-		if r.N == 1 {
-			return grpcfault.Drop(r)
-		}
-		return r.Send()
+		return grpcfault.Drop(r)
 	})
 }
 
@@ -247,10 +242,7 @@ func TestAppliedDeleteFromAFullStoreIsNotRefused(t *testing.T) {
 				onlyDeletes := func(txn *pb.TxnRequest) bool {
 					return len(txn.Success) == 1 && string(txn.Success[0].GetRequestDeleteRange().GetKey()) == s.space.Record(guard, "k")
 				}
-				faults.Set(grpcfault.All, onlyDeletes, func(r grpcfault.Request) error {
-					if r.N > 1 { // a hedged request must not answer first
-						return grpcfault.Hang(r)
-					}
+				faults.Set(1, onlyDeletes, func(r grpcfault.Request) error {
 					defer held.end()
 					if want != nil {
 						return grpcfault.Duplicate(r)
@@ -273,10 +265,7 @@ func TestDeleteThatFillsTheStoreIsNotRefused(t *testing.T) {
 	held := s.hold()
 	handle := held.delegatedTo(s.connect(faults))
 	mustPut(t, handle, "k", "1")
-	faults.Set(grpcfault.All, grpcfault.Puts(s.space.Fence(guard)), func(r grpcfault.Request) error {
-		if r.N > 1 {
-			return grpcfault.Hang(r)
-		}
+	faults.Set(1, grpcfault.Puts(s.space.Fence(guard)), func(r grpcfault.Request) error {
 		defer held.end()
 		return cmp.Or(r.Send(), rpctypes.ErrGRPCNoSpace)
 	})

@@ -6,13 +6,11 @@ import (
 	"sync"
 	"testing"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/protobuf/proto"
-
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/raftlog"
 )
 
 // The late writer: A pauses until its lease has ended, B writes, and then A continues and
@@ -151,19 +149,15 @@ func TestNextHolderComesAtAnyMoment(t *testing.T) {
 	}
 }
 
-// meet calls f before the n-th transaction from now on, not counting duplicates. The function that it
-// returns reports whether f was called, and otherwise makes sure that it never is.
+// meet calls f before the n-th transaction from now on. The function that it returns reports
+// whether f was called, and otherwise makes sure that it never is.
 func meet(faults *grpcfault.Injector, n int, f func()) (met func() bool) {
 	var mu sync.Mutex
-	var last *pb.TxnRequest
 	faults.Set(grpcfault.All, grpcfault.Any, func(r grpcfault.Request) error {
 		mu.Lock()
-		if !proto.Equal(r.Txn, last) {
-			last = r.Txn
-			n--
-			if n == 0 {
-				f()
-			}
+		n--
+		if n == 0 {
+			f()
 		}
 		mu.Unlock()
 		return r.Send()
@@ -248,7 +242,7 @@ func TestSteadyReadsAreReadOnly(t *testing.T) {
 	handle := s.lock().owned
 	mustPut(t, handle, "k", "1")
 	before := s.revision()
-	index := s.raftIndex()
+	index := raftlog.Index(s.ctx(), t, s.cluster.Endpoint(0))
 	for range 100 {
 		mustGet(t, handle, "k")
 	}
@@ -258,18 +252,9 @@ func TestSteadyReadsAreReadOnly(t *testing.T) {
 	if after := s.revision(); after != before {
 		t.Errorf("100 reads moved the revision from %d to %d", before, after)
 	}
-	if after := s.raftIndex(); after-index > 20 { // checkpoints of leases and the like, but not 100
+	if after := raftlog.Index(s.ctx(), t, s.cluster.Endpoint(0)); after-index > 20 { // checkpoints of leases and the like, but not 100
 		t.Errorf("100 reads made %d entries in the Raft log", after-index)
 	}
-}
-
-func (s *store) raftIndex() uint64 {
-	s.t.Helper()
-	status, err := s.etcd.Status(s.ctx(), s.cluster.Endpoints()[0])
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	return status.RaftIndex
 }
 
 // If a break or a restore has closed the fence above a token, the fence refuses that

@@ -12,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/kvstore"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
@@ -53,7 +54,7 @@ func (s *store) connect(faults *grpcfault.Injector) *client.Client {
 }
 
 // connect returns a client that does not notice when its claims are deleted, like one that is paused.
-// So its operations reach the fence.
+// So its operations reach the fence. It hedges only if it has several endpoints.
 func connect(t testing.TB, faults *grpcfault.Injector, etcd clientv3.Config, cfg client.Config) *client.Client {
 	t.Helper()
 	faults = cmp.Or(faults, &grpcfault.Injector{})
@@ -63,6 +64,7 @@ func connect(t testing.TB, faults *grpcfault.Injector, etcd clientv3.Config, cfg
 	cfg.RequestTimeout = cmp.Or(cfg.RequestTimeout, time.Minute)
 	c, err := client.New(cfg)
 	require.NoError(t, err)
+	core.Of(c).Conn.SetHedging(len(etcd.Endpoints) > 1)
 	t.Cleanup(func() {
 		faults.Clear()
 		_ = c.Close() // the test may have deleted its claims

@@ -174,8 +174,7 @@ func TestAcquireLosesAnAnswer(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			ctx, giveUp := context.WithCancel(t.Context())
 			defer giveUp()
-			var writes sync.Map // hedged duplicates count once
-			var count atomic.Int32
+			var writes atomic.Int32
 			var f grpcfault.Injector
 			f.Set(grpcfault.All, grpcfault.Any, func(r grpcfault.Request) error {
 				if ctx.Err() != nil && c.staysDown {
@@ -184,10 +183,7 @@ func TestAcquireLosesAnAnswer(t *testing.T) {
 				if !attaches(r.Txn) || ctx.Err() != nil {
 					return r.Send()
 				}
-				if _, seen := writes.LoadOrStore(r.Txn.String(), true); !seen {
-					count.Add(1)
-				}
-				if err := r.Send(); err != nil || count.Load() != c.write {
+				if err := r.Send(); err != nil || writes.Add(1) != c.write {
 					return err
 				}
 				if c.staysDown {
@@ -345,7 +341,7 @@ func TestCostOfAHold(t *testing.T) {
 		mustBe(t, "another caller's try", second(remote.Acquire(bounded(t), c, req)), client.ErrLocked)
 	}
 	require.NoError(t, remote.Release(bounded(t), c, held.ID))
-	if got := distinct(writes); got != 2 {
+	if got := len(writes.Taken()); got != 2 {
 		t.Errorf("all that took %d writes, want 2", got)
 	}
 }

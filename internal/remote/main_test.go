@@ -31,12 +31,13 @@ func oneMember(t *testing.T) *clustertest.Cluster {
 	return clustertest.StartConfig(t, clustertest.Config{Members: 1, Heartbeat: 20 * time.Millisecond, Election: 200 * time.Millisecond})
 }
 
-// connect returns a client that is closed at the end of the test. Closing it waits until it has revoked its spare leases.
+// connect returns a client that is closed at the end of the test. It does not hedge, so that tests can count its requests.
 func connect(t *testing.T, cfg client.Config) *client.Client {
 	t.Helper()
 	c, err := client.New(cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
+	core.Of(c).Conn.SetHedging(false)
 	return c
 }
 
@@ -150,13 +151,4 @@ func attaches(txn *pb.TxnRequest) bool {
 		}
 	}
 	return false
-}
-
-// distinct counts the transactions that a rule has taken. Hedged duplicates count once.
-func distinct(rule *grpcfault.Rule) int {
-	seen := map[string]bool{}
-	for _, txn := range rule.Taken() {
-		seen[txn.String()] = true
-	}
-	return len(seen)
 }

@@ -86,7 +86,7 @@ func TestCostOfALockInASession(t *testing.T) {
 	req := remote.Request{Name: "a", Session: s, Number: 1}
 	must(remote.Acquire(bounded(t), core.Of(faulty), req))(t)
 	require.NoError(t, remote.Cancel(bounded(t), core.Of(faulty), req))
-	if got := distinct(sent); got != 2 {
+	if got := len(sent.Taken()); got != 2 {
 		t.Errorf("lock and unlock took %d transactions, want 2", got)
 	}
 }

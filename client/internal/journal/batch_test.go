@@ -5,14 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/fencelock/fencelock/client/internal/journal"
 	"github.com/fencelock/fencelock/cluster/clustertest"
@@ -31,24 +29,17 @@ func behind(lock, key string) *journal.Write {
 // them wait. fault receives the transactions after the first one.
 func (s *session) together(fault grpcfault.Fault, hand func()) {
 	s.t.Helper()
-	held, release := make(chan *pb.TxnRequest, 100), make(chan struct{})
-	s.inject(func(r grpcfault.Request) error {
-		held <- r.Txn
+	held, release := make(chan struct{}), make(chan struct{})
+	s.faults.Set(1, grpcfault.Any, func(r grpcfault.Request) error {
+		close(held)
 		<-release
 		return r.Send()
 	})
 	first := put("before " + s.t.Name())
 	s.Hand(first)
-	before := <-held
+	<-held
 	hand()
-	var n atomic.Int64
-	s.inject(func(r grpcfault.Request) error {
-		if fault == nil || proto.Equal(r.Txn, before) { // a slow machine sends it again
-			return r.Send()
-		}
-		r.N = int(n.Add(1))
-		return fault(r)
-	})
+	s.inject(fault)
 	close(release)
 	await(s.t, first)
 }
@@ -185,7 +176,7 @@ func TestWritesOnOneLockSeeEachOther(t *testing.T) {
 	one.Locks, other.Locks = []string{"lock"}, []string{"more", "lock"}
 	one.If = []clientv3.Cmp{clientv3.Compare(clientv3.Version("other"), "=", 0)}
 	other.If = []clientv3.Cmp{clientv3.Compare(clientv3.Version("one"), "=", 0)}
-	s.together(nil, func() {
+	s.together(grpcfault.Pass, func() {
 		s.Hand(one)
 		s.Hand(other)
 	})
@@ -227,7 +218,7 @@ func TestWhichWritesOnOneLockShareATransaction(t *testing.T) {
 			}
 			elsewhere := put(t.Name())
 			elsewhere.Enqueues = true
-			s.together(nil, func() {
+			s.together(grpcfault.Pass, func() {
 				for _, w := range writes {
 					s.Hand(w)
 				}
@@ -265,7 +256,7 @@ func TestEveryTransactionIsWithinTheLimits(t *testing.T) {
 		all.Then = append(all.Then, clientv3.OpTxn(nil, enqueue, nil))
 	}
 	writes = slices.Insert(writes, len(writes)/2, all)
-	s.together(nil, func() {
+	s.together(grpcfault.Pass, func() {
 		for _, w := range writes {
 			s.Hand(w)
 		}

@@ -69,6 +69,7 @@ func (h *hunt) session(ctx context.Context, i int) {
 	random := rand.New(rand.NewPCG(h.seed, uint64(i)+1))
 	for n := 0; ctx.Err() == nil; n++ {
 		s := newSession(h.t, h.cluster)
+		s.conn.SetHedging(true)
 		s.inject(h.fault(rand.New(rand.NewPCG(h.seed, random.Uint64()))))
 		life, cancel := context.WithTimeout(ctx, time.Duration(500+random.IntN(2000))*time.Millisecond)
 		var writers sync.WaitGroup

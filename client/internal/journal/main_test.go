@@ -35,7 +35,7 @@ type session struct {
 	over   chan error         // the reason from the journal when it finds that the session is over
 }
 
-// newSession grants a lease and puts the seal.
+// newSession grants a lease and puts the seal. The session hedges only if it has several endpoints.
 func newSession(t testing.TB, cluster *clustertest.Cluster) *session {
 	t.Helper()
 	return newSessionWith(t, clientv3.Config{Endpoints: cluster.Endpoints()})
@@ -48,6 +48,7 @@ func newSessionWith(t testing.TB, cfg clientv3.Config) *session {
 	s.conn, err = conn.Dial(conn.Config{Etcd: s.faults.Client(t, cfg), Timeout: time.Minute})
 	require.NoError(t, err)
 	t.Cleanup(s.conn.Close)
+	s.conn.SetHedging(len(cfg.Endpoints) > 1)
 	s.awaitStream()
 	lease, err := conn.Hedge(bounded(t), s.conn, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
 		return s.conn.Etcd.Grant(ctx, 600)

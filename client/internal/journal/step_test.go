@@ -37,7 +37,9 @@ func TestEachStepLandsOnce(t *testing.T) {
 					}
 					return r.Send()
 				})
+				s.conn.SetHedging(name == "the request hangs")
 				require.NoError(t, s.Do(bounded(t), w))
+				s.conn.SetHedging(false)
 				s.faults.Clear()
 				if !w.Applied || !streamed.Load() {
 					t.Fatalf("got applied: %t, a step on the stream: %t; want both", w.Applied, streamed.Load())

@@ -2,15 +2,12 @@ package admission_test
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"net/http"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"go.etcd.io/etcd/api/v3/version"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
@@ -19,6 +16,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/test/raftlog"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -92,25 +90,10 @@ func (m *member) withToken(token string) context.Context {
 
 func (m *member) kv() clientv3.KV { return clientv3.NewKVFromKVClient(pb.NewKVClient(m.conn), nil) }
 
-// hasVersion reports whether etcd has written the version of the new cluster, which can happen after the member is ready.
-func (m *member) hasVersion() bool {
-	m.t.Helper()
-	web := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-	resp, err := web.Get("http://" + m.conn.Target() + "/version")
-	require.NoError(m.t, err)
-	defer resp.Body.Close()
-	var versions version.Versions
-	require.NoError(m.t, json.NewDecoder(resp.Body).Decode(&versions))
-	return versions.Cluster != "not_decided"
-}
-
-// raftIndex returns the number of entries in the member's log, once etcd adds none by itself.
+// raftIndex returns the number of entries in the member's log.
 func (m *member) raftIndex() uint64 {
 	m.t.Helper()
-	require.Eventually(m.t, time.Minute, 10*time.Millisecond, "the cluster has a version", m.hasVersion)
-	status, err := pb.NewMaintenanceClient(m.conn).Status(m.root, &pb.StatusRequest{})
-	require.NoError(m.t, err)
-	return status.RaftIndex
+	return raftlog.Index(m.root, m.t, m.conn.Target())
 }
 
 // want checks that a request has ended with one of etcd's errors, or with none.

@@ -255,7 +255,7 @@ func TestRequestsOfWaiters(t *testing.T) {
 	// Each looks for its claim, gets a lease, puts the claim, reads the queue, watches, and reads once more.
 	const each = 6
 	require.Eventually(t, time.Minute, 10*time.Millisecond, "all waiters watch", func() bool { return sent.n.Load()-before >= each*waiters })
-	if n := sent.n.Load() - before; n > 2*each*waiters { // a busy machine adds renewals and hedged requests
+	if n := sent.n.Load() - before; n > 2*each*waiters { // on a busy machine, the first waiters renew their leases meanwhile
 		t.Errorf("%d waiters made %d requests, want about %d each", waiters, n, each)
 	}
 	before = sent.n.Load()

@@ -45,12 +45,15 @@ func serveConfig(t testing.TB, cfg client.Config) api {
 	return serveGateway(t, gateway.Config{Client: cfg, Hosts: []string{"locks.example"}})
 }
 
+// serveGateway starts an API, which hedges only if it has several endpoints. On a slow machine, a duplicate would
+// add to the requests that a test counts, and turn the refusal of a write into an unknown outcome.
 func serveGateway(t testing.TB, cfg gateway.Config) api {
 	t.Helper()
 	handler, err := gateway.New(cfg)
 	if err != nil {
 		t.Fatalf("new API: %v", err)
 	}
+	handler.SetHedging(len(cfg.Client.Endpoints) > 1)
 	server := httptest.NewServer(handler)
 	t.Cleanup(func() {
 		server.CloseClientConnections()
