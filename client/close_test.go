@@ -343,6 +343,7 @@ func TestCloseReleasesEveryKind(t *testing.T) {
 	etcd := cluster.Client(t)
 	c, other := member(t, cluster, "a"), member(t, cluster, "b")
 	s := session(t, c, time.Minute)
+	s.SetCloseTime(2 * limit) // Close must finish because everything was released, not because it gave up
 	hold(t, other, "held by b")
 	handles := []handle{
 		hold(t, s, "lock"), share(t, s, "shared"), share(t, s, "shared"),
@@ -367,12 +368,8 @@ func TestCloseReleasesEveryKind(t *testing.T) {
 	awaitQueue(t, etcd, "held by b", 5)
 	awaitClaims(t, etcd, permitPrefix("jobs"), 3)
 	eventually(t, limit, "one waits at the turnstile", func() bool { return s.WaitersAtGate("lock") == 1 })
-	start := time.Now()
-	if err := s.Close(); err != nil {
+	if err := receive(t, goCall(s.Close), "Close"); err != nil {
 		t.Errorf("close: %v", err)
-	}
-	if took := time.Since(start); took > 2*time.Second { // client.closeTime: something was not released
-		t.Errorf("close took %v, want milliseconds", took)
 	}
 	for i, h := range handles {
 		receive(t, h.Done(), "Done")

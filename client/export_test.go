@@ -23,6 +23,9 @@ func (c *Client) HasSession() bool { return c.current.Load() != nil }
 // Lose ends a session as a missed deadline does: the cluster still has its lease.
 func (s *Session) Lose() { s.keeper.End(errors.Join(ErrLost, lease.ErrDeadline)) }
 
+// SetCloseTime changes how long Close waits for the cluster. Call it before the session is used.
+func (s *Session) SetCloseTime(d time.Duration) { s.closeTime = d }
+
 // Retire makes a session end with its last lock.
 func (s *Session) Retire() {
 	s.mu.Lock()
