@@ -119,14 +119,15 @@ func timeOut(t testing.TB, timeout time.Duration, acquire func(context.Context) 
 	}
 }
 
-// eventually polls until a condition holds. It fails the test if that takes too long.
+// eventually polls until a condition holds. It fails the test if that takes too long. It counts the ticks that it
+// gets instead of reading the clock, so the time in which a busy machine does not run this process is left out.
 func eventually(t testing.TB, within time.Duration, what string, holds func() bool) {
 	t.Helper()
-	deadline := time.Now().Add(within)
-	ticker := time.NewTicker(5 * time.Millisecond)
+	const interval = 5 * time.Millisecond
+	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
-	for !holds() {
-		if time.Now().After(deadline) {
+	for waited := time.Duration(0); !holds(); waited += interval {
+		if waited > within {
 			t.Fatalf("waited %v in vain until %s", within, what)
 		}
 		<-ticker.C
