@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"os/signal"
 	"path/filepath"
-	"syscall"
 	"testing"
+
+	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 )
 
 // TestMain builds the program and puts it first in PATH. These tests are about processes,
@@ -22,23 +22,12 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, err)
 	} else {
 		os.Setenv("PATH", folder+":"+os.Getenv("PATH"))
-		heedSignals()
+		clitest.HeedSignals()
 		_ = flag.Set("test.parallel", "4") // the tests spend most of the time waiting
 		code = m.Run()
 	}
 	os.RemoveAll(folder)
 	os.Exit(code)
-}
-
-// heedSignals makes sure that the processes started by the tests receive signals, even if
-// the tests were started under nohup or in the background: an ignored signal stays
-// ignored across exec, but a caught one does not.
-func heedSignals() {
-	for _, s := range []os.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM} {
-		if signal.Ignored(s) {
-			signal.Notify(make(chan os.Signal, 1), s)
-		}
-	}
 }
 
 func build() (folder string, err error) {

@@ -7,7 +7,9 @@ import (
 	"encoding/json"
 	"errors"
 	"os"
+	"os/signal"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -28,7 +30,19 @@ func Main(m *testing.M, run func(context.Context, app.Process) int) {
 			Args: os.Args[1:], Env: os.Environ(), Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr,
 		}))
 	}
+	HeedSignals()
 	clustertest.Main(m)
+}
+
+// HeedSignals makes sure that the processes started by the tests receive signals, even if
+// the tests were started under nohup or in the background: an ignored signal stays
+// ignored across exec, but a caught one does not.
+func HeedSignals() {
+	for _, s := range []os.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM} {
+		if signal.Ignored(s) {
+			signal.Notify(make(chan os.Signal, 1), s)
+		}
+	}
 }
 
 // Result is the result of a command.
