@@ -1,7 +1,9 @@
 package locks
 
 import (
+	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -43,6 +45,8 @@ func TestScripts(t *testing.T) {
 					env.Setenv("FENCELOCK_TEST_MAIN", "1")
 					env.Setenv("FENCELOCK_CLIENT_ENDPOINTS", members.Endpoint(0))
 					env.Setenv("FENCELOCK_CLIENT_OWNER", "me")
+					env.Setenv("FENCELOCK_CLIENT_TTL", "10m") // no renewal is due during a script, so none can be reported as late
+					env.Setenv("FENCELOCK_CLIENT_REQUEST_TIMEOUT", (clitest.Timeout / 2).String())
 					env.Setenv("NOBODY", clitest.DeadEndpoint)
 					env.Setenv("PATH", bin+string(os.PathListSeparator)+env.Getenv("PATH"))
 					if err := os.Mkdir(bin, 0o755); err != nil {
@@ -59,6 +63,7 @@ func scriptCommands() map[string]func(*testscript.TestScript, bool, []string) {
 	return map[string]func(*testscript.TestScript, bool, []string){
 		"eventually": eventually,
 		"code":       code,
+		"givesup":    givesUp,
 		"cmptext":    compareText,
 	}
 }
@@ -91,6 +96,23 @@ func code(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Check(err)
 }
 
+// givesUp runs a command whose --wait must run out behind a holder. A busy machine can use up that time before
+// the command has seen the holder. The command then reports an unavailable cluster, and givesUp runs it again.
+func givesUp(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) == 0 {
+		ts.Fatalf("usage: givesup COMMAND [ARGUMENT]...")
+	}
+	for end := time.Now().Add(clitest.Timeout / 2); ; {
+		err := ts.Exec(args[0], args[1:]...)
+		if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == exitLocked {
+			return
+		}
+		if !strings.Contains(ts.ReadFile("stderr"), "cluster unavailable") || time.Now().After(end) {
+			ts.Fatalf("%q: got %v, want exit code %d", args, err, exitLocked)
+		}
+	}
+}
+
 // compareText compares a command's output with a file: cmptext stdout FILE. It replaces
 // ages, remaining times and times of day with AGE, LEFT and TIME, and several spaces with
 // one.
@@ -105,8 +127,8 @@ func compareText(ts *testscript.TestScript, neg bool, args []string) {
 }
 
 func TestKnown(t *testing.T) {
-	got := known("a     12s ago  13s of 15s 15:04:05.123 x-1   127.0.0.1:2379")
-	if want := "a  AGE  LEFT TIME x-1  ADDRESS"; got != want {
+	got := known("a     12s ago  1m2s ago  13s of 15s 15:04:05.123 x-1   127.0.0.1:2379")
+	if want := "a  AGE  AGE  LEFT TIME x-1  ADDRESS"; got != want {
 		t.Errorf("known: %q, want %q", got, want)
 	}
 	if got := known("12 s, 13s"); got != "12 s, 13s" || strings.Contains(got, "AGE") {
@@ -118,7 +140,7 @@ func TestKnown(t *testing.T) {
 func known(text string) string {
 	for _, r := range []struct{ pattern, by string }{
 		{`\b\d+s of \d+s\b`, "LEFT"},
-		{`\b\d+ ?s ago\b`, "AGE"},
+		{`\b(\d+m)?\d+ ?s ago\b`, "AGE"},
 		{`longest wait: \w+`, "longest wait: AGE"},
 		{`expires in \d+ s`, "expires in LEFT"},
 		{`\b\d\d:\d\d:\d\d\.\d{3}\b`, "TIME"},
