@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
@@ -384,7 +385,11 @@ func waitOn(t *testing.T, endpoints []string, name string) <-chan result[*client
 	var f grpcfault.Injector
 	read, answered := notifying(grpcfault.Pass)
 	f.Set(1, queueRead, read)
-	etcd := f.Client(t, clientv3.Config{Endpoints: endpoints[:1], DialOptions: []grpc.DialOption{hooks.option()}})
+	// By default, gRPC waits longer to reconnect the longer an outage has lasted, and that depends on the machine's speed.
+	reconnect := grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: time.Second, Multiplier: 1, MaxDelay: time.Second}}
+	reconnect.MinConnectTimeout = limit
+	options := []grpc.DialOption{hooks.option(), grpc.WithConnectParams(reconnect)}
+	etcd := f.Client(t, clientv3.Config{Endpoints: endpoints[:1], DialOptions: options})
 	c := hedging(connect(t, client.Config{Etcd: etcd, Owner: "waiter", TTL: time.Minute}))
 	waiting := goLock(context.Background(), c, name)
 	eventually(t, limit, "a watch is confirmed", confirmed.Load)
