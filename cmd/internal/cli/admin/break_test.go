@@ -28,6 +28,7 @@ func TestWhoMayBreak(t *testing.T) {
 		t.Errorf("rights: got %q, want %q", rights, want)
 	}
 	alice, billing := loggedInAs(root, "alice"), loggedIn(t, cluster.Endpoints(), "billing")
+	alice.NoHedging = true // the refusal of a write that was sent twice is uncertain, which has another exit code
 	held, err := remote.Acquire(ctx, core.Of(billing), remote.Request{Name: "orders/1", TTL: time.Hour})
 	require.NoError(t, err)
 	token, sequencer := held.Token.String(), held.String()
@@ -38,10 +39,7 @@ func TestWhoMayBreak(t *testing.T) {
 	events := follow.FromNow(ctx, t, loggedIn(t, cluster.Endpoints(), "alice"), "orders/")
 	alice.Run("break", "orders/1", "--token", token).Want(t, app.ExitFailure, "is read-only")
 	for _, args := range []string{"acquire orders/2 --ttl 1h --reason r", "kv put orders/1 k v --sequencer " + sequencer, "release " + sequencer} {
-		// The code varies: on a slow machine a write is sent twice, and its refusal is then uncertain.
-		if r := alice.Run(strings.Fields(args)...); r.Code == app.ExitOK || !strings.Contains(r.Stderr, "permission denied") {
-			t.Errorf("%s: got %+v, want it denied", args, r)
-		}
+		alice.Run(strings.Fields(args)...).Want(t, app.ExitFailure, "permission denied")
 	}
 
 	root.Run("auth", "grant", "alice", "--prefix", "orders/").Want(t, app.ExitOK).

@@ -25,6 +25,9 @@ type Process struct {
 	// RedirectLogs, if set, sends the logs that libraries keep for the whole process to a writer.
 	// Commands that serve call it once, before they use those libraries.
 	RedirectLogs func(io.Writer)
+
+	// NoHedging keeps a command's clients from sending duplicates of slow requests. Only tests set it.
+	NoHedging bool
 }
 
 // App is the state of one invocation of the command line.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/internal/core"
 )
 
 // WithClient calls f with a client and closes the client.
@@ -48,7 +49,11 @@ func (a *App) NewClient(cfg config.Config) (*client.Client, error) {
 		return nil, &UsageError{Err: err}
 	}
 	settings.Logger = a.ClientLogger()
-	return client.New(settings)
+	c, err := client.New(settings)
+	if err == nil && a.NoHedging {
+		core.Of(c).Conn.SetHedging(false)
+	}
+	return c, err
 }
 
 // ClientLogger returns a logger that prints a client's errors to standard error, such as that the cluster has been

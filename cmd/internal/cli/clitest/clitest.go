@@ -53,8 +53,9 @@ type Result struct {
 
 // Caller runs commands in the test's process.
 type Caller struct {
-	Env   []string
-	Stdin string
+	Env       []string
+	Stdin     string
+	NoHedging bool // see [app.Process]
 }
 
 // At returns a caller whose commands use the given endpoints.
@@ -74,7 +75,9 @@ func (c Caller) Run(args ...string) Result { return c.RunContext(context.Backgro
 // RunContext runs a command line, which is interrupted when ctx ends.
 func (c Caller) RunContext(ctx context.Context, args ...string) Result {
 	var stdout, stderr bytes.Buffer
-	code := Run(ctx, app.Process{Args: args, Env: c.Env, Stdin: strings.NewReader(c.Stdin), Stdout: &stdout, Stderr: &stderr})
+	code := Run(ctx, app.Process{
+		Args: args, Env: c.Env, Stdin: strings.NewReader(c.Stdin), Stdout: &stdout, Stderr: &stderr, NoHedging: c.NoHedging,
+	})
 	return Result{code, stdout.String(), stderr.String()}
 }
 
