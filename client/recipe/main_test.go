@@ -119,15 +119,14 @@ func timeOut(t testing.TB, timeout time.Duration, acquire func(context.Context) 
 	}
 }
 
-// eventually polls until a condition holds. It fails the test if that takes too long. It counts the ticks that it
-// gets instead of reading the clock, so the time in which a busy machine does not run this process is left out.
+// eventually polls until a condition holds. It fails the test if that takes too long.
 func eventually(t testing.TB, within time.Duration, what string, holds func() bool) {
 	t.Helper()
-	const interval = 5 * time.Millisecond
-	ticker := time.NewTicker(interval)
+	deadline := time.Now().Add(within)
+	ticker := time.NewTicker(5 * time.Millisecond)
 	defer ticker.Stop()
-	for waited := time.Duration(0); !holds(); waited += interval {
-		if waited > within {
+	for !holds() {
+		if time.Now().After(deadline) {
 			t.Fatalf("waited %v in vain until %s", within, what)
 		}
 		<-ticker.C

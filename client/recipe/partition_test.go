@@ -96,9 +96,12 @@ func (g *group) end(partition int, l *client.Lock) {
 
 // balanced waits until all partitions are spread evenly over so many workers. It returns how many have
 // been started since the last call.
+//
+// Spreading takes seconds of processor time. So the limit is counted in ticks that this process receives, which leaves
+// out the time in which a busy machine does not run it.
 func (g *group) balanced(workers int) (starts int) {
 	g.t.Helper()
-	eventually(g.t, limit, fmt.Sprint("the partitions are spread over ", workers), func() bool {
+	isBalanced := func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		load := map[string]int{}
@@ -111,7 +114,15 @@ func (g *group) balanced(workers int) (starts int) {
 		}
 		starts, g.starts = g.starts, 0
 		return true
-	})
+	}
+	const interval = 5 * time.Millisecond
+	ticks := time.Tick(interval)
+	for waited := time.Duration(0); !isBalanced(); waited += interval {
+		if waited > limit {
+			g.t.Fatalf("waited %v in vain until the partitions are spread over %d workers", limit, workers)
+		}
+		<-ticks
+	}
 	return starts
 }
 
