@@ -34,11 +34,15 @@ if [[ $level == --release ]]; then
 		"/usr/share/java/zookeeper.jar:zookeeper:the comparison with other locks"
 	)
 fi
+
+# Any engine that answers will do. The command "docker" alone proves nothing, since it is only a client.
+engine_answers() { timeout 10 docker version >/dev/null 2>&1; }
+engine_runs() { grep -qs '^[0-9]* (dockerd) [^Z]' /proc/[0-9]*/stat; }
+
 engine=false
 if [[ $level == --all || $level == --release ]]; then
-	# Any engine that answers will do. The command "docker" alone proves nothing, since it is only a client.
-	if ! docker version >/dev/null 2>&1; then
-		needs+=("/usr/sbin/dockerd:docker.io:containers")
+	if ! engine_answers; then
+		needs+=("dockerd:docker.io:containers")
 		[[ $(id -u) != 0 ]] || engine=true
 	fi
 	needs+=(
@@ -153,21 +157,22 @@ for need in ${missing[@]+"${missing[@]}"}; do
 	fi
 done
 
-# start_engine starts dockerd, and waits until it answers or has given up. It gets a new directory for its process IDs,
-# because it does not start if it finds those of an engine that was killed, and they are in use again.
+# start_engine starts dockerd unless one is running, and waits until it answers or has given up. It gets a new directory
+# for its process IDs, because it does not start if it finds those of an engine that was killed, and they are in use again.
 start_engine() {
-	local state
-	state=$(mktemp -d /run/docker.XXXXXX)
-	setsid /usr/sbin/dockerd --pidfile "$state/pid" --exec-root "$state" </dev/null >/var/log/dockerd.log 2>&1 &
-	local daemon=$! deadline=$((SECONDS + 120))
-	until docker version >/dev/null 2>&1; do
-		kill -0 "$daemon" 2>/dev/null && ((SECONDS < deadline)) || return 1
+	local state deadline=$((SECONDS + 120))
+	if ! engine_runs; then
+		state=$(mktemp -d /run/docker.XXXXXX)
+		setsid dockerd --pidfile "$state/pid" --exec-root "$state" </dev/null >/var/log/dockerd.log 2>&1 &
+	fi
+	until engine_answers; do
 		sleep 1
+		engine_runs && ((SECONDS < deadline)) || return 1
 	done
 }
 
-if $engine && present /usr/sbin/dockerd && ! start_engine; then
-	echo "setup: the Docker engine does not start, see /var/log/dockerd.log: skipping the tests of containers" >&2
+if $engine && present dockerd && ! start_engine; then
+	echo "setup: no Docker engine answers, so the tests of containers cannot run: see docker version and /var/log/dockerd.log" >&2
 	lacking=1
 fi
 [[ ${CI:-} != true || $lacking == 0 ]]
