@@ -123,8 +123,8 @@ soak: ## two hours of faults that restart no process; checks for growth. Longer:
 	@test/setup.sh --release "make soak takes $(or $(MINUTES),120) minutes"
 	go run ./test/chaos -minutes $(or $(MINUTES),120) -clients 2 -workloads counter,bank -faults '^(network|link|lock|SIGSTOP|leadership|a client st)' -html chaos.html -json chaos.json
 
-mutants: ## break each promise of the README, and check that the tests notice; about half an hour
-	@test/setup.sh --release "make mutants takes half an hour"
+mutants: ## break each promise of the README, and check that the tests notice; about an hour
+	@test/setup.sh --release "make mutants takes an hour"
 	go run ./test/internal/reap go run ./test/mutants
 
 fmt: ## gofmt everything
