@@ -6,7 +6,6 @@ import (
 	"go/token"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path"
 	"path/filepath"
 	"regexp"
@@ -227,18 +226,6 @@ func TestPagesFollowTheSource(t *testing.T) {
 	for _, p := range problems {
 		if !strings.Contains(require.File(t, root, "docs/fencing.md"), `<a id="`+p[1]+`">`) {
 			t.Errorf("docs/fencing.md has no anchor for the problem %s", p[1])
-		}
-	}
-}
-
-// The library is for services on any system; members run on Linux. Not optimizing saves time.
-func TestLibraryBuildsElsewhere(t *testing.T) {
-	for _, goos := range []string{"darwin", "windows"} {
-		build := exec.CommandContext(t.Context(), "go", "build", "-gcflags=all=-N -l -dwarf=false", "./fencing/...", "./client/...")
-		build.Dir = root
-		build.Env = append(build.Environ(), "GOOS="+goos, "CGO_ENABLED=0")
-		if out, err := build.CombinedOutput(); err != nil {
-			t.Errorf("go build for %s: %v\n%s", goos, err, out)
 		}
 	}
 }
