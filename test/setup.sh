@@ -111,6 +111,22 @@ if ((${#packages[@]})) && [[ $(id -u) == 0 ]] && command -v apt-get >/dev/null; 
 	install=true
 	plan="installs ${packages[*]}"
 fi
+
+# Debian has no MySQL, so it comes from conda-forge. internal/test/servers looks for it in this directory.
+mysql_version=8.4.2
+mysql_home=/opt/fencelock-test/mysql-$mysql_version
+create_mysql=(micromamba create --yes --quiet --prefix "$mysql_home" --override-channels --channel conda-forge
+	"mysql-server=$mysql_version" "mysql-client=$mysql_version")
+lacks_mysql() {
+	[[ $level == --all || $level == --release ]] && [[ ! -x $mysql_home/bin/mysqld || ! -x $mysql_home/bin/mysql ]]
+}
+install_mysql=false
+if lacks_mysql && [[ $(id -u) == 0 ]] && command -v micromamba >/dev/null; then
+	install_mysql=true
+	if $install; then plan+=" and"; else plan=installs; fi
+	plan+=" MySQL $mysql_version from conda-forge into $mysql_home"
+fi
+
 # Without systemd nobody starts the engine.
 if $engine; then
 	plan+=", starts the Docker engine"
@@ -148,7 +164,15 @@ if $install; then
 	install_missing >&2 || echo "setup: apt-get failed" >&2
 fi
 
+if $install_mysql; then # the server runs as nobody, who has to read its files
+	(umask 022 && "${create_mysql[@]}") >&2 || echo "setup: micromamba failed" >&2
+fi
+
 lacking=0
+if lacks_mysql; then
+	echo "setup: no $mysql_home: skipping the tests of fences in MySQL (get micromamba, and as root: ${create_mysql[*]})" >&2
+	lacking=1
+fi
 for need in ${missing[@]+"${missing[@]}"}; do
 	IFS=: read -r command debian use <<<"$need"
 	if ! present "$command"; then

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -20,7 +21,7 @@ import (
 type kind struct {
 	name     string
 	program  string // a name to look up, or a path, which may contain wildcards
-	debian   string // the package that contains it
+	install  string // the command that installs it
 	ready    string // what it prints when it accepts connections
 	shutdown syscall.Signal
 	orphaned syscall.Signal // sent by the kernel when the test process dies
@@ -41,7 +42,7 @@ type kind struct {
 var postgres = kind{
 	name:     "PostgreSQL",
 	program:  "/usr/lib/postgresql/*/bin/postgres",
-	debian:   "postgresql",
+	install:  "apt-get install postgresql",
 	ready:    "database system is ready to accept connections",
 	shutdown: syscall.SIGINT,
 	orphaned: syscall.SIGQUIT, // also ends its child processes
@@ -76,7 +77,7 @@ func Psql(t testing.TB) string {
 var mariadb = kind{
 	name:     "MariaDB",
 	program:  "/usr/sbin/mariadbd",
-	debian:   "mariadb-server-core",
+	install:  "apt-get install mariadb-server-core",
 	ready:    "ready for connections",
 	shutdown: syscall.SIGTERM,
 	orphaned: syscall.SIGKILL,
@@ -112,10 +113,44 @@ func prepareMariaDB(s *Server) error {
 	return s.run(script, s.program, append(s.kind.args(s), "--bootstrap", "--innodb-flush-log-at-trx-commit=0")...)
 }
 
+// mysql is Oracle's server. It keeps its defaults, such as the binary log, wherever a client could tell the difference.
+var mysql = kind{
+	name:     "MySQL",
+	program:  "/opt/fencelock-test/mysql-*/bin/mysqld",
+	install:  "test/setup.sh --all",
+	ready:    "ready for connections",
+	shutdown: syscall.SIGTERM,
+	orphaned: syscall.SIGKILL,
+	dsn:      mariadb.dsn,
+	database: "test%d",
+	driver:   "mysql",
+	prepare: func(s *Server) error {
+		return s.run("", s.program, slices.Concat(s.kind.args(s), mysqlWithoutFlushes, []string{"--initialize-insecure"})...)
+	},
+	args: func(s *Server) []string {
+		args := []string{"--no-defaults", "--datadir=" + s.sub("data"), "--socket=" + s.sub("socket"), "--pid-file=" + s.sub("pid"),
+			"--bind-address=127.0.0.1", fmt.Sprintf("--port=%d", s.port), "--mysqlx=off", "--max-connections=200",
+			"--innodb-buffer-pool-size=64M", "--innodb-redo-log-capacity=16M", "--tmpdir=" + s.at.Folder,
+			"--character-set-server=utf8mb4", "--collation-server=utf8mb4_0900_ai_ci"} // conda-forge's build has other defaults
+		if !s.durable {
+			args = append(args, mysqlWithoutFlushes...)
+		}
+		return args
+	},
+}
+
+var mysqlWithoutFlushes = []string{"--innodb-flush-method=nosync", "--innodb-doublewrite=0", "--sync-binlog=0"}
+
+// MySQLShell returns the path of the mysql that belongs to the server.
+func MySQLShell(t testing.TB) string {
+	t.Helper()
+	return filepath.Join(filepath.Dir(mustFind(t, mysql)), "mysql")
+}
+
 var redis = kind{
 	name:     "Redis",
 	program:  "redis-server",
-	debian:   "redis-server",
+	install:  "apt-get install redis-server",
 	ready:    "Ready to accept connections",
 	shutdown: syscall.SIGTERM,
 	orphaned: syscall.SIGKILL,
@@ -141,7 +176,7 @@ func pgbouncer(postgresPort int) kind {
 	return kind{
 		name:     "PgBouncer",
 		program:  "/usr/sbin/pgbouncer",
-		debian:   "pgbouncer",
+		install:  "apt-get install pgbouncer",
 		ready:    "process up",
 		shutdown: syscall.SIGTERM,
 		orphaned: syscall.SIGKILL,
@@ -194,7 +229,7 @@ func (k kind) find() (string, error) {
 		found = []string{path}
 	}
 	if len(found) == 0 {
-		return "", fmt.Errorf("%s is %w: apt-get install %s", k.name, ErrNotInstalled, k.debian)
+		return "", fmt.Errorf("%s is %w: %s", k.name, ErrNotInstalled, k.install)
 	}
 	return found[len(found)-1], nil // the newest of several versions
 }

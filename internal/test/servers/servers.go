@@ -1,7 +1,7 @@
 // Package servers provides tests with real PostgreSQL, MariaDB and Redis servers, from
-// Debian's packages.
+// Debian's packages, and with MySQL from conda-forge.
 //
-//	Postgres, MariaDB, Redis    return the URL or DSN of a fresh database. All tests of
+//	Postgres, MariaDB, …        return the URL or DSN of a fresh database. All tests of
 //	                            a process share one server of each kind, which starts
 //	                            with the first test that needs it.
 //	StartPostgres, …            start a separate server for one test, as durable as in
@@ -10,8 +10,8 @@
 //	                            call [Server.Remove].
 //	RunPgBouncer, RunMember     do so for PgBouncer, and for a member of a cluster.
 //
-// If a server is not installed, its tests are skipped with the name of the package to
-// install.
+// If a server is not installed, its tests are skipped with the command that installs
+// it.
 //
 // A package that shares servers must call [Main] from TestMain to stop them and remove
 // their directories. If the process dies first, the kernel kills the servers
@@ -50,6 +50,13 @@ func Postgres(t testing.TB) string { t.Helper(); return share(t, postgres) }
 // MariaDB returns the DSN of a fresh database, for go-sql-driver/mysql.
 func MariaDB(t testing.TB) string { t.Helper(); return share(t, mariadb) }
 
+// MySQL returns the DSN of a fresh database, for go-sql-driver/mysql.
+func MySQL(t testing.TB) string { t.Helper(); return share(t, mysql) }
+
+// WantMySQL reports whether the tests of the SQL fence are to use MySQL instead of MariaDB. "make test-all"
+// asks for that with TEST_SERVER=mysql, because "make test" has already run them in MariaDB.
+func WantMySQL() bool { return os.Getenv("TEST_SERVER") == "mysql" }
+
 // Redis returns the URL of an empty database, for go-redis and rueidis.
 func Redis(t testing.TB) string { t.Helper(); return share(t, redis) }
 
@@ -58,6 +65,9 @@ func StartPostgres(t testing.TB, args ...string) *Server { t.Helper(); return st
 
 // StartMariaDB starts a separate MariaDB for the test, with additional arguments.
 func StartMariaDB(t testing.TB, args ...string) *Server { t.Helper(); return start(t, mariadb, args) }
+
+// StartMySQL starts a separate MySQL for the test, with additional arguments.
+func StartMySQL(t testing.TB, args ...string) *Server { t.Helper(); return start(t, mysql, args) }
 
 // StartRedis starts a separate Redis for the test, with additional arguments. It replies
 // only after its log is on disk.
