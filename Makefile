@@ -83,7 +83,8 @@ test: ## every package on real members and databases, in five minutes once compi
 	@$(TEST) $(TESTFLAGS) -short -p 6 -parallel 4 $(PACKAGES)
 
 # The simulator has no deadlines, so it runs beside the tests of the modules, which mostly wait.
-test-all: ## the simulator, Python, JavaScript, containers, a browser, the examples, the race detector
+# The tests of the SQL fence use MariaDB in "make test", and MySQL here.
+test-all: ## the simulator, Python, JavaScript, MySQL, containers, a browser, the examples, the race detector
 	@test/setup.sh --all "make test-all takes a quarter of an hour, and more the first time"
 	$(COMPILE) $(SUITES)
 	CGO_ENABLED=0 $(COMPILE) ./cmd/fencelock # for the image
@@ -93,7 +94,8 @@ test-all: ## the simulator, Python, JavaScript, containers, a browser, the examp
 	go run ./test/sim -gate -seeds 1 >/dev/null # compiles the simulator
 	@status=0; set -x; \
 	$(TEST) $(TESTFLAGS) -short -p 3 $(SUITES) || status=1; \
-	CGO_ENABLED=1 $(TEST) $(TESTFLAGS) $(RACE) -p 3 -parallel 4 $(CONCURRENT) || status=1; \
+	TEST_SERVER=mysql CGO_ENABLED=1 $(TEST) $(TESTFLAGS) $(RACE) -p 3 -parallel 4 $(CONCURRENT) || status=1; \
+	TEST_SERVER=mysql $(TEST) $(TESTFLAGS) ./cmd/fencelock -run TestSQLPage || status=1; \
 	nice $(TEST) $(TESTFLAGS) -v ./test/sim & \
 	for module in $(MODULES); do $(TEST) -C $$module $(TESTFLAGS) ./... || status=1; done; \
 	$(TEST) -C test/bench $(TESTFLAGS) ./migrating || status=1; \

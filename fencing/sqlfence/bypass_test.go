@@ -153,6 +153,7 @@ func TestProtectInMySQLRefusesEveryWayToWrite(t *testing.T) {
 	} {
 		b.refused(statement, b.plain(statement))
 	}
+	b.asRoot(t).exec(t, "SET GLOBAL local_infile = ON") // MySQL has it off by default
 	for how, row := range map[string]string{"": "44\t1\n", "IGNORE ": "44\t1\n", "REPLACE ": "42\t0\n"} {
 		mysql.RegisterReaderHandler("row", func() io.Reader { return strings.NewReader(row) })
 		_, err := b.Exec("LOAD DATA LOCAL INFILE 'Reader::row' " + how + "INTO TABLE accounts")

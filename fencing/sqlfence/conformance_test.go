@@ -39,6 +39,9 @@ func withAccidents(dialect sqlfence.Dialect) fencingtest.Harness {
 
 // backUp copies the records and the fences. The function that it returns puts the copies back.
 func (db *database) backUp(t testing.TB) (restore func()) {
+	if db.dialect == sqlfence.MySQL {
+		db = db.asRoot(t)
+	}
 	db.exec(t, "CREATE TABLE saved_records AS SELECT * FROM records", "CREATE TABLE saved_fence AS SELECT * FROM "+db.table("fence"))
 	return func() {
 		db.exec(t, "DELETE FROM records", "INSERT INTO records SELECT * FROM saved_records",
@@ -72,7 +75,12 @@ func configured(dialect sqlfence.Dialect, run runner, cfg sqlfence.Config) fenci
 			cfg := cfg
 			cfg.Verify = verify
 			db := open(t, dialect)
-			return &table{db, db.patientFence(t, cfg), run} // the suite would count an eviction as a wrong refusal
+			fence := db.patientFence(t, cfg) // the suite would count an eviction as a wrong refusal
+			if dialect == sqlfence.MySQL {
+				db = db.createUser(t, "holder", holderPrivileges)
+				db.asRoot(t).exec(t, "GRANT DELETE ON records TO "+db.login(t).User)
+			}
+			return &table{db, fence, run}
 		},
 		Reopen: func(t testing.TB, r fencingtest.Resource) fencingtest.Resource {
 			old := r.(*table)

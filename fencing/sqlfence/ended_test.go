@@ -106,7 +106,9 @@ func (db *database) heavy(t testing.TB, statement string) *sql.Tx {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := inside("INSERT INTO records SELECT 'heavy', seq, '' FROM seq_1_to_200", statement)(tx); err != nil {
+	const fill = `INSERT INTO records WITH RECURSIVE numbers (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 200)
+		SELECT 'heavy', n, '' FROM numbers`
+	if err := inside(fill, statement)(tx); err != nil {
 		t.Fatal(err)
 	}
 	return tx
@@ -141,9 +143,10 @@ func TestConnectionComesBackAsItWas(t *testing.T) {
 				}
 			}()
 			<-done
-			if got := db.value(t, "SELECT @@autocommit + 2 * @@in_transaction"); got != "1" {
-				t.Fatalf("%s: autocommit + 2 * in_transaction is %s, want 1", name, got)
+			if got := db.value(t, "SELECT @@autocommit"); got != "1" {
+				t.Fatalf("%s: autocommit is %s, want 1", name, got)
 			}
+			db.exec(t, "SET TRANSACTION READ WRITE") // fails inside a transaction
 			db.exec(t, "DELETE FROM records WHERE name = 'committed'")
 		}
 	}

@@ -49,9 +49,10 @@ func (db *database) with(t *testing.T, parameters string) *database {
 
 func TestOwnTransactionEvictsAStalledHolder(t *testing.T) {
 	t.Parallel()
+	isolation := byServer("tx_isolation", "transaction_isolation")
 	settings := map[sqlfence.Dialect][]string{
 		sqlfence.PostgreSQL: {"default_transaction_isolation=serializable", "lock_timeout=50&idle_in_transaction_session_timeout=60000"},
-		sqlfence.MySQL:      {"tx_isolation=%27REPEATABLE-READ%27", "tx_isolation=%27SERIALIZABLE%27&autocommit=0"},
+		sqlfence.MySQL:      {isolation + "=%27REPEATABLE-READ%27", isolation + "=%27SERIALIZABLE%27&autocommit=0"},
 	}
 	eachServer(t, func(t *testing.T, db *database) {
 		f := db.fence(t, sqlfence.Config{Verify: func(context.Context, fencing.Sequencer) error { return nil }})
@@ -72,7 +73,10 @@ func TestOwnTransactionEvictsAStalledHolder(t *testing.T) {
 // machine it may end some.
 func TestShortStatementTimeout(t *testing.T) {
 	t.Parallel()
-	settings := map[sqlfence.Dialect]string{sqlfence.PostgreSQL: "statement_timeout=800", sqlfence.MySQL: "max_statement_time=0.8"}
+	settings := map[sqlfence.Dialect]string{
+		sqlfence.PostgreSQL: "statement_timeout=800",
+		sqlfence.MySQL:      byServer("max_statement_time=0.8", "max_execution_time=800"),
+	}
 	eachServer(t, func(t *testing.T, db *database) {
 		f, hasty := db.fence(t, sqlfence.Config{}), db.with(t, settings[db.dialect])
 		db.stall(t, f, 33)
@@ -175,10 +179,11 @@ func TestHolderOfAnotherUser(t *testing.T) {
 		stalled := holder.stall(t, f, 33)
 		wantCode(t, "without the privilege", ordinary.own(within(t, 34), f, []string{guard}, inside()), "FL005")
 
-		db.exec(t, map[sqlfence.Dialect]string{
-			sqlfence.PostgreSQL: "GRANT pg_signal_backend TO ordinary",
-			sqlfence.MySQL:      "GRANT CONNECTION ADMIN ON *.* TO ordinary",
-		}[db.dialect])
+		if db.dialect == sqlfence.PostgreSQL {
+			db.exec(t, "GRANT pg_signal_backend TO ordinary")
+		} else {
+			ordinary.grantOnServer(t, byServer("CONNECTION ADMIN", "CONNECTION_ADMIN"))
+		}
 		require.NoError(t, connect(t, db.dialect, ordinary.dsn).own(within(t, 34), f, []string{guard}, inside()))
 		if err := stalled.Commit(); err == nil {
 			t.Error("the stalled holder has committed")

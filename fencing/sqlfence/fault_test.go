@@ -201,7 +201,7 @@ func TestRefusedCommitIsCertain(t *testing.T) {
 func TestKilledServerKeepsTheFence(t *testing.T) {
 	t.Parallel()
 	for dialect, start := range map[sqlfence.Dialect]func(testing.TB, ...string) *servers.Server{
-		sqlfence.PostgreSQL: servers.StartPostgres, sqlfence.MySQL: servers.StartMariaDB,
+		sqlfence.PostgreSQL: servers.StartPostgres, sqlfence.MySQL: byServer(servers.StartMariaDB, servers.StartMySQL),
 	} {
 		t.Run(string(dialect), func(t *testing.T) {
 			s := start(t)

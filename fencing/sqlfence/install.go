@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
-	"time"
 )
 
 //go:embed schema/*.sql
@@ -16,9 +15,6 @@ var schemas embed.FS
 
 // schemaVersion is the version that the files in schema install.
 const schemaVersion = 1
-
-// installPause is how long Install waits before it tries again, after it has met another installation.
-const installPause = 20 * time.Millisecond
 
 // Install creates the fence's tables and functions, or upgrades those of an earlier version. It
 // is for programs without a migration tool. Any number of processes may call it at once, and
@@ -36,11 +32,10 @@ func (f *Fence) Install(ctx context.Context, db DB, roles ...string) error {
 	if err != nil {
 		return err
 	}
-	install := func(tx *sql.Tx) error { return execute(ctx, tx, statements...) }
-	err = f.withSchemaLock(ctx, db, install)
-	for metAnotherInstallation(err) { // once ctx has ended, the error is a different one
-		time.Sleep(installPause)
-		err = f.withSchemaLock(ctx, db, install)
+	if f.config.Dialect == MySQL {
+		err = installInMySQL(ctx, db)
+	} else {
+		err = f.withSchemaLock(ctx, db, func(tx *sql.Tx) error { return execute(ctx, tx, statements...) })
 	}
 	switch {
 	case err == nil:
@@ -54,14 +49,8 @@ func (f *Fence) Install(ctx context.Context, db DB, roles ...string) error {
 		"and grant it to this user", err)
 }
 
-// metAnotherInstallation recognizes MariaDB's error 1684. There, installations run side by side, and information_schema
-// refuses to describe a table that another one is just creating. Every statement can be repeated.
-func metAnotherInstallation(err error) bool {
-	return err != nil && strings.Contains(err.Error(), "concurrent DDL statement")
-}
-
-// mayNotInstall reports whether an installation has failed for lack of privileges, and has changed nothing. MariaDB cannot roll
-// one back, so there only a refusal of the first statement counts.
+// mayNotInstall reports whether an installation has failed for lack of privileges, and has changed nothing. MariaDB and MySQL
+// cannot roll one back, so there only a refusal of the first statement counts.
 func mayNotInstall(err error) bool {
 	return hasState(err, "42501") || strings.Contains(err.Error(), "CREATE command denied")
 }
@@ -98,10 +87,9 @@ func (f *Fence) InstallSQL(roles ...string) ([]string, error) {
 			return nil, err
 		}
 	case len(roles) > 0:
-		return nil, errors.New("only PostgreSQL's installation grants to roles; docs/sql.md lists the privileges for MariaDB")
+		return nil, errors.New("only PostgreSQL's installation grants to roles; docs/sql.md lists the privileges for MariaDB and MySQL")
 	case f.config.Dialect == MySQL:
-		script = replacesProcedure.ReplaceAllString(script, dropsProcedure)
-		script = createsTrigger.ReplaceAllString(script, createsMissingTrigger)
+		return mysqlInstallation(script, nil), nil
 	}
 	return split(script), nil
 }
@@ -123,20 +111,6 @@ func grantTo(script string, roles []string) (string, error) {
 	}
 	return strings.Replace(script, "regrole[] := '{}'", "regrole[] := ARRAY["+strings.Join(quoted, ", ")+"]", 1), nil
 }
-
-// MySQL cannot replace a procedure, and has to drop it first. Each server skips the other's comment.
-var replacesProcedure = regexp.MustCompile(`((?:--.*\n)*)CREATE OR REPLACE PROCEDURE (\w+)`)
-
-const dropsProcedure = "/*!80000 DROP PROCEDURE IF EXISTS $2 */;\n\n${1}CREATE /*M! OR REPLACE */ PROCEDURE $2"
-
-// Even if the trigger exists, CREATE TRIGGER waits for every open transaction at the fence, and holds up new ones meanwhile.
-// So MariaDB looks first. MySQL has no IF outside procedures, and cannot create triggers inside them.
-var createsTrigger = regexp.MustCompile(`CREATE TRIGGER IF NOT EXISTS (\w+)[^;]*`)
-
-const createsMissingTrigger = `/*!80000 $0 */
-/*M! IF NOT EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name = '$1') THEN
-    EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 5 FOR $0';
-END IF */`
 
 // statementEnd separates the statements of a file: a blank line, and then a line that is not indented.
 var statementEnd = regexp.MustCompile(`;\n\n\S`)

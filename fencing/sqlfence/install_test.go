@@ -9,6 +9,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
 // createRole creates a role in PostgreSQL, and connects as that role. Roles belong to the server, so each test needs its own names.
@@ -41,14 +42,21 @@ func TestOverlappingInstallations(t *testing.T) {
 
 // A program installs the fence whenever it starts, while its other replicas work.
 func TestInstallDoesNotWaitForHolders(t *testing.T) {
+	t.Parallel()
 	eachServer(t, func(t *testing.T, db *database) {
 		f := db.fence(t, sqlfence.Config{})
 		working := db.stall(t, f, 33)
 		require.NoError(t, f.Install(within(t, 1), db))
 		statements, err := f.InstallSQL()
 		require.NoError(t, err)
-		require.NoError(t, inside(statements...)(db.begin(t, sql.LevelDefault))) // as a migration does
+		err = inside(statements...)(db.begin(t, sql.LevelDefault)) // as a migration does
+		if db.dialect != sqlfence.MySQL || !servers.WantMySQL() {
+			require.NoError(t, err)
+		} else if err == nil || !strings.Contains(err.Error(), "Lock wait timeout") { // there, a script cannot skip a trigger
+			t.Errorf("the migration: got %v, want it to give up waiting", err)
+		}
 		require.NoError(t, working.Commit())
+		require.NoError(t, f.Do(as(t, 34), db, guard, inside()))
 	})
 }
 
@@ -56,7 +64,7 @@ func TestInstallUpgrades(t *testing.T) {
 	admitAll := map[sqlfence.Dialect][]string{
 		sqlfence.PostgreSQL: {"CREATE OR REPLACE FUNCTION fencelock.advance(lock_name text, lock_token bigint, receipts text DEFAULT '') " +
 			"RETURNS text LANGUAGE sql RETURN ''"},
-		sqlfence.MySQL:  {"CREATE OR REPLACE PROCEDURE fencelock_pass(a TEXT, b BIGINT, c BLOB, d BOOLEAN) SELECT ''"},
+		sqlfence.MySQL:  {"DROP PROCEDURE fencelock_pass", "CREATE PROCEDURE fencelock_pass(a TEXT, b BIGINT, c BLOB, d BOOLEAN) SELECT ''"},
 		sqlfence.SQLite: {"DROP TRIGGER fencelock_pass", "CREATE TRIGGER fencelock_pass INSTEAD OF INSERT ON fencelock_pass BEGIN SELECT 1; END"},
 	}
 	each(t, func(t *testing.T, db *database) {

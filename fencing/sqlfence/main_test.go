@@ -35,16 +35,15 @@ var drivers = map[sqlfence.Dialect]string{sqlfence.PostgreSQL: "pgx", sqlfence.M
 // open returns a fresh database with a table of records.
 func open(t testing.TB, dialect sqlfence.Dialect) *database {
 	t.Helper()
-	var dsn string
+	var db *database
 	switch dialect {
 	case sqlfence.PostgreSQL:
-		dsn = servers.Postgres(t)
+		db = connect(t, dialect, servers.Postgres(t))
 	case sqlfence.MySQL:
-		dsn = servers.MariaDB(t)
+		db = openMySQL(t)
 	case sqlfence.SQLite:
-		dsn = sqliteFile(t.TempDir())
+		db = connect(t, dialect, sqliteFile(t.TempDir()))
 	}
-	db := connect(t, dialect, dsn)
 	db.exec(t, `CREATE TABLE records (guard VARCHAR(255), name VARCHAR(255), value VARCHAR(4000), PRIMARY KEY (guard, name))`)
 	return db
 }
@@ -157,7 +156,7 @@ func (db *database) table(name string) string {
 	return "fencelock_" + name
 }
 
-// eachServer runs a test in PostgreSQL and MariaDB.
+// eachServer runs a test in PostgreSQL, and in MariaDB or MySQL.
 func eachServer(t *testing.T, test func(t *testing.T, db *database)) {
 	for _, dialect := range []sqlfence.Dialect{sqlfence.PostgreSQL, sqlfence.MySQL} {
 		t.Run(string(dialect), func(t *testing.T) { test(t, open(t, dialect)) })
@@ -198,7 +197,7 @@ func (db *database) awaitWaiters(t testing.TB, n int) {
 	t.Helper()
 	query := map[sqlfence.Dialect]string{
 		sqlfence.PostgreSQL: "SELECT COUNT(*) FROM pg_locks WHERE NOT granted",
-		sqlfence.MySQL:      "SELECT variable_value FROM information_schema.global_status WHERE variable_name = 'innodb_row_lock_current_waits'",
+		sqlfence.MySQL:      statusQuery("innodb_row_lock_current_waits"),
 	}[db.dialect]
 	if query == "" {
 		return
@@ -216,7 +215,7 @@ func (db *database) awaitSecondWait(t testing.TB) {
 	t.Helper()
 	query := map[sqlfence.Dialect]string{
 		sqlfence.PostgreSQL: "SELECT waitstart::text FROM pg_locks WHERE NOT granted AND waitstart IS NOT NULL",
-		sqlfence.MySQL:      "SELECT variable_value FROM information_schema.global_status WHERE variable_name = 'innodb_row_lock_waits'",
+		sqlfence.MySQL:      statusQuery("innodb_row_lock_waits"),
 	}[db.dialect]
 	db.awaitWaiter(t)
 	first := ""
@@ -245,16 +244,11 @@ func wantCode(t testing.TB, what string, err error, code string) {
 // asOrdinaryUser connects as a user who may only read and write.
 func (db *database) asOrdinaryUser(t *testing.T) *database {
 	t.Helper()
-	admin, create := "postgres", []string{"CREATE ROLE ordinary LOGIN", "GRANT SELECT, INSERT, UPDATE ON ALL TABLES IN SCHEMA public TO ordinary"}
-	drop := []string{"DROP OWNED BY ordinary", "DROP ROLE ordinary"}
 	if db.dialect == sqlfence.MySQL {
-		admin, create = "root", []string{"CREATE USER ordinary", "GRANT SELECT, INSERT, UPDATE, EXECUTE ON * TO ordinary"}
-		drop = []string{"DROP USER ordinary"}
+		return db.createUser(t, "ordinary", holderPrivileges)
 	}
-	db.exec(t, create...)
-	t.Cleanup(func() { db.exec(t, drop...) })
-	if db.dialect == sqlfence.PostgreSQL {
-		require.NoError(t, db.fence(t, sqlfence.Config{}).Install(t.Context(), db, "ordinary"))
-	}
-	return connect(t, db.dialect, strings.Replace(db.dsn, admin+"@", "ordinary@", 1))
+	db.exec(t, "CREATE ROLE ordinary LOGIN", "GRANT SELECT, INSERT, UPDATE ON ALL TABLES IN SCHEMA public TO ordinary")
+	t.Cleanup(func() { db.exec(t, "DROP OWNED BY ordinary", "DROP ROLE ordinary") })
+	require.NoError(t, db.fence(t, sqlfence.Config{}).Install(t.Context(), db, "ordinary"))
+	return connect(t, db.dialect, strings.Replace(db.dsn, "postgres@", "ordinary@", 1))
 }

@@ -58,7 +58,7 @@ BEGIN
     BEGIN
         START TRANSACTION READ ONLY;
         SIGNAL SQLSTATE 'FL005' SET MESSAGE_TEXT =
-            'fencelock FL005: an older holder of another user blocks the fence. Use one user, or grant CONNECTION ADMIN.';
+            'fencelock FL005: an older holder of another user blocks the fence. Grant CONNECTION ADMIN (in MySQL, CONNECTION_ADMIN).';
     END;
 
     SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED;

@@ -1,0 +1,129 @@
+package sqlfence
+
+import (
+	"context"
+	"crypto/sha256"
+	"database/sql"
+	"database/sql/driver"
+	"fmt"
+	"regexp"
+	"strings"
+	"time"
+)
+
+// The statements in this file serve two servers. Only MySQL runs what is inside /*!80000 … */, and only MariaDB /*M! … */.
+
+// installPause is how long Install waits before it tries again, after it has met another installation.
+const installPause = 20 * time.Millisecond
+
+// installInMySQL leaves alone the procedures and triggers that are up to date. MySQL cannot create them again without
+// disturbing the holders, and a program calls Install whenever it starts.
+func installInMySQL(ctx context.Context, db DB) error {
+	script, err := schemas.ReadFile("schema/mysql.sql")
+	if err != nil {
+		return err
+	}
+	conn, err := db.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	// This closes the connection, whose lock and settings must not go back to the pool.
+	defer conn.Raw(func(any) error { return driver.ErrBadConn })
+
+	// Installations in MySQL take turns, or one would drop a procedure that another has just reported as installed.
+	const takeTurn = `/*!80000 DO GET_LOCK(CONCAT_WS(' ', 'fencelock', LEFT(SHA2(DATABASE(), 256), 32)), -1) */`
+	if _, err := conn.ExecContext(ctx, takeTurn); err != nil {
+		return err
+	}
+	err = installMissing(ctx, conn, string(script))
+	for metAnotherInstallation(err) { // once ctx has ended, the error is a different one
+		time.Sleep(installPause)
+		err = installMissing(ctx, conn, string(script))
+	}
+	return err
+}
+
+// metAnotherInstallation recognizes MariaDB's error 1684. There, installations run side by side, and information_schema
+// refuses to describe a table that another one is just creating. Every statement can be repeated.
+func metAnotherInstallation(err error) bool {
+	return err != nil && strings.Contains(err.Error(), "concurrent DDL statement")
+}
+
+func installMissing(ctx context.Context, conn *sql.Conn, script string) error {
+	present, err := presentInMySQL(ctx, conn)
+	if err != nil {
+		return err
+	}
+	for _, statement := range mysqlInstallation(script, present) {
+		if _, err := conn.ExecContext(ctx, statement); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// presentInMySQL returns the names of the database's triggers, and the comments of its procedures.
+func presentInMySQL(ctx context.Context, conn *sql.Conn) (map[string]bool, error) {
+	rows, err := conn.QueryContext(ctx, `SELECT trigger_name FROM information_schema.triggers WHERE trigger_schema = DATABASE()
+UNION ALL SELECT routine_comment FROM information_schema.routines WHERE routine_schema = DATABASE()`)
+	if err != nil {
+		return nil, err
+	}
+	defer rows.Close()
+	present := map[string]bool{}
+	for rows.Next() {
+		var text string
+		if err := rows.Scan(&text); err != nil {
+			return nil, err
+		}
+		present[text] = true
+	}
+	return present, rows.Err()
+}
+
+var (
+	createsProcedure = regexp.MustCompile(`CREATE OR REPLACE PROCEDURE (\w+)`)
+	createsTrigger   = regexp.MustCompile(`CREATE TRIGGER IF NOT EXISTS (\w+)[^;]*`)
+)
+
+// Even if the trigger exists, CREATE TRIGGER waits for every open transaction at the fence, and holds up new ones meanwhile.
+// So the wait is limited, and MariaDB looks first. MySQL has no IF outside procedures, and cannot create triggers inside them.
+const (
+	limitsWait   = `/*!80000 SET @fencelock_wait = @@lock_wait_timeout, lock_wait_timeout = 5 */`
+	restoresWait = `/*!80000 SET lock_wait_timeout = @fencelock_wait */`
+
+	createsMissingTrigger = `/*!80000 $0 */
+/*M! IF NOT EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name = '$1') THEN
+    EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 5 FOR $0';
+END IF */`
+)
+
+// mysqlInstallation adapts the statements of the schema to both servers, and leaves out what is present.
+// Each procedure gets a digest of its text as its comment, by which a later installation recognizes it.
+func mysqlInstallation(script string, present map[string]bool) []string {
+	var statements []string
+	for _, statement := range split(script) {
+		procedure := createsProcedure.FindStringSubmatch(statement)
+		trigger := createsTrigger.FindStringSubmatch(statement)
+		switch {
+		case procedure != nil:
+			digest := sha256.Sum256([]byte(statement))
+			comment := fmt.Sprintf("fencelock %x", digest[:8])
+			if present[comment] {
+				continue
+			}
+			statement = strings.Replace(statement, "SQL SECURITY", "COMMENT '"+comment+"' SQL SECURITY", 1)
+			statements = append(statements,
+				"/*!80000 DROP PROCEDURE IF EXISTS "+procedure[1]+" */", // MySQL cannot replace one
+				createsProcedure.ReplaceAllString(statement, "CREATE /*M! OR REPLACE */ PROCEDURE $1"))
+		case trigger != nil:
+			if present[trigger[1]] {
+				continue
+			}
+			statements = append(statements, limitsWait, createsTrigger.ReplaceAllString(statement, createsMissingTrigger), restoresWait)
+		default:
+			statements = append(statements, statement)
+		}
+	}
+	return statements
+}
