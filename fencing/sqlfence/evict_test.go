@@ -200,7 +200,7 @@ func TestEvictionAfterSetRole(t *testing.T) {
 	rotating := db.createRole(t, "rotating", "IN ROLE service")
 	db.exec(t, "ALTER ROLE rotating SET role = service")
 	f := db.fence(t, sqlfence.Config{})
-	require.NoError(t, f.Install(t.Context(), db, "service"))
+	require.NoError(t, f.Install(t.Context(), db, sqlfence.Grant{Role: "service"}))
 
 	stalled := rotating.stall(t, f, 33)
 	require.NoError(t, rotating.own(within(t, 34), f, []string{guard}, func(tx *sql.Tx) error {

@@ -16,19 +16,31 @@ var schemas embed.FS
 // schemaVersion is the version that the files in schema install.
 const schemaVersion = 1
 
+// installPause is how long Install waits before it tries again, after it has met another installation.
+const installPause = 20 * time.Millisecond
+
+// Grant lets a role of PostgreSQL, and its members, pass the fence.
+type Grant struct {
+	Role string
+
+	// Bypass also lets the role run SELECT fencelock.bypass(), which opens all protected tables to
+	// one transaction. It is for migrations, cascades and repairs; see docs/sql.md.
+	Bypass bool
+}
+
 // Install creates the fence's tables and functions, or upgrades those of an earlier version. It
 // is for programs without a migration tool. Any number of processes may call it at once, and
 // again. It fails if a newer version is installed.
 //
 // A user who may pass the fence but not install it can call Install, too. Then it changes nothing,
-// and fails unless this version is installed and roles have been named before.
+// and fails unless this version is installed and grants have been made before.
 //
 // In PostgreSQL, the first installation fails if the database has a fence in another schema than
-// Config.Schema. The owner can pass the fence, and so can roles, their members, and the roles
-// that an earlier installation has named. Everybody else's privileges are revoked. In the other
-// dialects, roles must be empty.
-func (f *Fence) Install(ctx context.Context, db DB, roles ...string) error {
-	statements, err := f.InstallSQL(roles...)
+// Config.Schema. The owner can pass the fence, and bypass it. Other roles get what
+// grants, or those of an earlier installation, give them. Everybody else's privileges are revoked.
+// In the other dialects, grants must be empty.
+func (f *Fence) Install(ctx context.Context, db DB, grants ...Grant) error {
+	statements, err := f.InstallSQL(grants...)
 	if err != nil {
 		return err
 	}
@@ -42,7 +54,7 @@ func (f *Fence) Install(ctx context.Context, db DB, roles ...string) error {
 		return nil
 	case !mayNotInstall(err):
 		return fmt.Errorf("install the fence: %w", err)
-	case f.isInstalled(ctx, db, roles):
+	case f.isInstalled(ctx, db, grants):
 		return nil
 	}
 	return fmt.Errorf("install the fence: %w; the owner of the fence or of the database has to install this version, "+
@@ -55,18 +67,18 @@ func mayNotInstall(err error) bool {
 	return hasState(err, "42501") || strings.Contains(err.Error(), "CREATE command denied")
 }
 
-// isInstalled reports whether this version is installed, for the current user and for roles. If it cannot tell, it reports false.
-func (f *Fence) isInstalled(ctx context.Context, db DB, roles []string) bool {
-	holds := func(query string, arg any) bool {
+// isInstalled reports whether this version is installed, for the current user and with grants. If it cannot tell, it reports false.
+func (f *Fence) isInstalled(ctx context.Context, db DB, grants []Grant) bool {
+	holds := func(query string, args ...any) bool {
 		var result bool
-		return db.QueryRowContext(ctx, f.localize(query), arg).Scan(&result) == nil && result
+		return db.QueryRowContext(ctx, f.localize(query), args...).Scan(&result) == nil && result
 	}
 	if f.config.Dialect == MySQL { // fencelock_prune is created last
 		return holds(`SELECT version = ? FROM fencelock_installation, information_schema.routines
 WHERE routine_schema = DATABASE() AND routine_name = 'fencelock_prune'`, schemaVersion)
 	}
-	for _, role := range roles {
-		if !holds(`SELECT true FROM fencelock.holder WHERE role_name = $1`, role) {
+	for _, grant := range grants {
+		if !holds(`SELECT may_bypass OR NOT $2 FROM fencelock.holder WHERE role_name = $1`, grant.Role, grant.Bypass) {
 			return false
 		}
 	}
@@ -75,7 +87,7 @@ WHERE routine_schema = DATABASE() AND routine_name = 'fencelock_prune'`, schemaV
 
 // InstallSQL returns the statements that [Fence.Install] runs, without final semicolons, for
 // a migration tool. "fencelock sql" prints them.
-func (f *Fence) InstallSQL(roles ...string) ([]string, error) {
+func (f *Fence) InstallSQL(grants ...Grant) ([]string, error) {
 	file, err := schemas.ReadFile("schema/" + string(f.config.Dialect) + ".sql")
 	if err != nil {
 		return nil, err
@@ -83,33 +95,37 @@ func (f *Fence) InstallSQL(roles ...string) ([]string, error) {
 	script := string(file)
 	switch {
 	case f.config.Dialect == PostgreSQL:
-		if script, err = grantTo(f.localize(script), roles); err != nil {
+		if script, err = grantTo(f.localize(script), grants); err != nil {
 			return nil, err
 		}
-	case len(roles) > 0:
-		return nil, errors.New("only PostgreSQL's installation grants to roles; docs/sql.md lists the privileges for MariaDB and MySQL")
+	case len(grants) > 0:
+		return nil, errors.New("only PostgreSQL's installation grants to roles; docs/sql.md lists the privileges for MariaDB")
 	case f.config.Dialect == MySQL:
 		return mysqlInstallation(script, nil), nil
 	}
 	return split(script), nil
 }
 
-// grantTo fills in the list of roles in PostgreSQL's schema.
-func grantTo(script string, roles []string) (string, error) {
-	var quoted []string
-	for _, role := range roles {
-		if err := checkIdentifier(role); err != nil {
-			return "", fmt.Errorf("role %q: %w", role, err)
+// grantTo fills in the lists of roles in PostgreSQL's schema.
+func grantTo(script string, grants []Grant) (string, error) {
+	var named, namedForBypass []string
+	for _, grant := range grants {
+		if err := checkIdentifier(grant.Role); err != nil {
+			return "", fmt.Errorf("role %q: %w", grant.Role, err)
 		}
-		if strings.EqualFold(role, "public") {
-			return "", fmt.Errorf("role %q: then anybody could shut out every holder; name the roles that your programs use", role)
+		if strings.EqualFold(grant.Role, "public") {
+			return "", fmt.Errorf("role %q: then anybody could shut out every holder; name the roles that your programs use", grant.Role)
 		}
-		quoted = append(quoted, `'"`+role+`"'`)
+		role := PostgreSQL.quoteName(grant.Role)
+		named = append(named, role)
+		if grant.Bypass {
+			namedForBypass = append(namedForBypass, role)
+		}
 	}
-	if len(quoted) == 0 {
-		return script, nil
-	}
-	return strings.Replace(script, "regrole[] := '{}'", "regrole[] := ARRAY["+strings.Join(quoted, ", ")+"]", 1), nil
+	return strings.NewReplacer(
+		"named CONSTANT regrole[] := '{}'", "named CONSTANT regrole[] := "+postgresArray(named),
+		"named_for_bypass CONSTANT regrole[] := '{}'", "named_for_bypass CONSTANT regrole[] := "+postgresArray(namedForBypass),
+	).Replace(script), nil
 }
 
 // statementEnd separates the statements of a file: a blank line, and then a line that is not indented.

@@ -94,7 +94,7 @@ func TestFenceThatCannotSeeItsRows(t *testing.T) {
 	t.Run("row-level security", func(t *testing.T) {
 		db := open(t, sqlfence.PostgreSQL)
 		f, app := db.fence(t, sqlfence.Config{}), db.createRole(t, "filtered", "")
-		require.NoError(t, errors.Join(f.Install(t.Context(), db, "filtered"), f.Prune(t.Context(), db, "", 34)))
+		require.NoError(t, errors.Join(f.Install(t.Context(), db, sqlfence.Grant{Role: "filtered"}), f.Prune(t.Context(), db, "", 34)))
 		db.exec(t, "ALTER TABLE fencelock.floor ENABLE ROW LEVEL SECURITY")
 		if err := f.Do(as(t, 33), app, guard, inside()); err == nil {
 			t.Error("a token below the hidden floor has passed")
@@ -112,7 +112,7 @@ func TestOnlyNamedRolesGetRights(t *testing.T) {
 				db.exec(t, "ALTER DEFAULT PRIVILEGES GRANT ALL ON "+kind+" TO anonymous")
 			}
 			f := newFence(t, sqlfence.Config{Dialect: db.dialect, Schema: schema})
-			require.NoError(t, f.Install(t.Context(), db, "named"))
+			require.NoError(t, f.Install(t.Context(), db, sqlfence.Grant{Role: "named"}))
 			require.NoError(t, f.Install(t.Context(), db)) // an upgrade keeps the roles
 
 			require.NoError(t, f.Do(as(t, 33), app, guard, inside()))
@@ -142,7 +142,7 @@ func TestLaterGrantsAdmitNobody(t *testing.T) {
 	db := open(t, sqlfence.PostgreSQL)
 	anonymous, app := db.createRole(t, "anybody", ""), db.createRole(t, "application", "")
 	f := db.fence(t, sqlfence.Config{})
-	require.NoError(t, f.Install(t.Context(), db, "application"))
+	require.NoError(t, f.Install(t.Context(), db, sqlfence.Grant{Role: "application"}))
 	require.NoError(t, f.Do(as(t, 33), app, guard, inside()))
 	for _, objects := range []string{"SCHEMA", "ALL TABLES IN SCHEMA", "ALL FUNCTIONS IN SCHEMA"} {
 		db.exec(t, "GRANT ALL ON "+objects+" fencelock TO anybody, application")
@@ -185,9 +185,9 @@ func TestInstallAsAHolder(t *testing.T) {
 			}
 		}
 		if db.dialect == sqlfence.PostgreSQL {
-			require.NoError(t, f.Install(t.Context(), app, "ordinary"))
+			require.NoError(t, f.Install(t.Context(), app, sqlfence.Grant{Role: "ordinary"}))
 			outsider := db.createRole(t, "outsider", "")
-			wantFailure("naming another role", f.Install(t.Context(), app, "outsider"))
+			wantFailure("naming another role", f.Install(t.Context(), app, sqlfence.Grant{Role: "outsider"}))
 			wantFailure("a role that was not named", f.Install(t.Context(), outsider))
 		}
 		db.exec(t, "UPDATE "+db.table("installation")+" SET version = version + 1")
@@ -240,7 +240,7 @@ func TestOneFenceInEachDatabase(t *testing.T) {
 		t.Errorf("got %v, want an error that names --schema", err)
 	}
 	f := in("billing")
-	require.NoError(t, f.Install(t.Context(), billing, "shop"))
+	require.NoError(t, f.Install(t.Context(), billing, sqlfence.Grant{Role: "shop"}))
 	wantCode(t, "a second fence", in("shop").Install(t.Context(), shop), "FL007")
 	err := in("").Install(t.Context(), db)
 	wantCode(t, "a second fence in the default schema", err, "FL007")

@@ -63,11 +63,26 @@ func (f *Fence) localize(sql string) string {
 	return ownObject.ReplaceAllString(sql, PostgreSQL.quote(f.config.Schema)+".fencelock_$1")
 }
 
-// quote returns a name, or "schema.table", as quoted identifiers of the dialect.
-func (d Dialect) quote(name string) string {
-	mark := `"`
-	if d == MySQL {
-		mark = "`"
+// quote returns "table" or "schema.table" as quoted identifiers of the dialect.
+func (d Dialect) quote(table string) string {
+	if schema, name, found := strings.Cut(table, "."); found {
+		return d.quoteName(schema) + "." + d.quoteName(name)
 	}
-	return mark + strings.ReplaceAll(name, ".", mark+"."+mark) + mark
+	return d.quoteName(table)
+}
+
+// quoteName returns a name that has passed checkIdentifier as one quoted identifier.
+func (d Dialect) quoteName(name string) string {
+	if d == MySQL {
+		return "`" + name + "`"
+	}
+	return `"` + name + `"`
+}
+
+// postgresArray returns an array of texts that need no escaping.
+func postgresArray(texts []string) string {
+	if len(texts) == 0 {
+		return "'{}'"
+	}
+	return "ARRAY['" + strings.Join(texts, "', '") + "']"
 }

@@ -6,7 +6,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/fencelock/fencelock/internal/keys"
@@ -20,89 +19,93 @@ type Protection struct {
 	// Guard is the lock's name, or the first part of it if Column is set.
 	Guard string
 
-	// Column has the rest of the name: with the guard "accounts/" and the column "id",
-	// the lock "accounts/42" guards the row with ID 42. If no column has the right text,
-	// add a generated one. Without Column, one lock guards the whole table. Rows in which
-	// Column is NULL have no guard and cannot be written.
+	// Column has the rest of the name, as the database prints it: with the guard "accounts/"
+	// and the column "id", the lock "accounts/42" guards the row with ID 42. If no column has
+	// the right text, add a generated one. Without Column, one lock guards the whole table.
+	// A row in which Column is NULL has no lock, so every write that needs one is refused.
 	Column string
+
+	// Only limits the protection against updates to these columns and Column. An update that
+	// leaves their values as they are needs no lock. Without Only, every update needs it.
+	Only []string
 }
 
+// Unfenced is the SQL state of a write that the triggers of [Fence.Protect] refuse.
+const Unfenced = "FENCE"
+
 // Protect adds triggers to a table that refuse to insert, update or delete a row unless
-// the same transaction has passed the fence of the row's guard. An update that changes
-// the guard needs both. This also refuses code that forgot to call Do, and statements
-// typed into the database's shell. Roll back the transaction of a refused statement. In
-// PostgreSQL and MySQL, the refusal has the SQL state [Unfenced].
+// the same transaction has passed the fence of the row's lock. An update that moves a row
+// to another lock needs both. An insert needs no lock if p.Column is the table's primary
+// key. Roll back the transaction of a refused statement. In PostgreSQL and MySQL, the
+// refusal has the SQL state [Unfenced].
 //
 // PostgreSQL identifies the transaction that has passed a fence by its ID, so it does not
 // matter how the fence was passed. MySQL and SQLite have no such ID. There, only
 // [Fence.Do] can write, or SQL in a block as schema/README.md describes it.
 //
-// The package comment lists what triggers cannot refuse and privileges have to. If it is
-// clear beforehand that the triggers would leave a gap, the error is
-// [errors.ErrUnsupported].
+// docs/sql.md lists what triggers cannot refuse, and says how to migrate a protected table.
+// The error is [errors.ErrUnsupported] for a table that other tables inherit from, and for
+// one of MySQL that is not in InnoDB.
 //
-// Calling Protect again is cheap, and applies a changed guard or column. The schema must be
-// installed; in MySQL, in the table's database.
+// Calling Protect again replaces the table's protection, without a gap. In MySQL, that
+// waits for the open transactions that have used the table, even if nothing changes. The
+// fence must be installed; in MySQL, in the table's database.
 func (f *Fence) Protect(ctx context.Context, db DB, p Protection) error {
-	if err := p.validate(); err != nil {
+	statements, err := f.ProtectSQL(p)
+	if err != nil {
 		return fmt.Errorf("protect: %w", err)
 	}
-	err := f.withSchemaLock(ctx, db, func(tx *sql.Tx) error { return f.exchange(ctx, tx, p.Table, &p) })
-	if err != nil {
-		return fmt.Errorf("protect %s: %w", p.Table, suggestInstall(err))
+	err = f.withSchemaLock(ctx, db, func(tx *sql.Tx) error {
+		err := execute(ctx, tx, statements...)
+		if err != nil && f.config.Dialect == MySQL {
+			_ = execute(ctx, tx, "UNLOCK TABLES") // a rollback does not; if this fails, the connection is gone
+		}
+		return err
+	})
+	switch {
+	case err == nil:
+		return nil
+	case hasState(err, "0A000"):
+		return fmt.Errorf("protect %s: %w: %w", p.Table, errors.ErrUnsupported, err)
 	}
-	return nil
+	return fmt.Errorf("protect %s: %w", p.Table, suggestInstall(err))
 }
 
-// ProtectSQL returns the statements with which [Fence.Protect] creates its triggers, for a
-// migration tool. They do not look for the gaps that Protect reports, and do not drop the
-// triggers of an earlier protection.
+// ProtectSQL returns the statements that [Fence.Protect] runs, for a migration tool. Run them
+// in order on one connection, and stop at the first error.
 func (f *Fence) ProtectSQL(p Protection) ([]string, error) {
 	if err := p.validate(); err != nil {
 		return nil, err
 	}
-	triggers, err := f.triggers(p)
-	var statements []string
-	for _, t := range triggers {
-		statements = append(statements, t.create)
-	}
-	return statements, err
-}
-
-func (f *Fence) triggers(p Protection) ([]trigger, error) {
 	switch f.config.Dialect {
 	case PostgreSQL:
-		return f.postgresTriggers(p), nil
+		call := f.localize("SELECT fencelock.protect('%s', '%s', '%s', %s)")
+		return []string{fmt.Sprintf(call, PostgreSQL.quote(p.Table), p.Guard, p.Column, postgresArray(p.Only))}, nil
 	case MySQL:
-		return mysqlTriggers(p), nil
+		return mysqlProtection(p), nil
 	default:
-		return sqliteTriggers(p)
+		return sqliteProtection(p)
 	}
 }
-
-// writes lists the events that triggers watch, and the rows whose guards each needs.
-var writes = []struct {
-	event string
-	rows  []string
-}{{"INSERT", []string{"NEW"}}, {"UPDATE", []string{"OLD", "NEW"}}, {"DELETE", []string{"OLD"}}}
 
 // Unprotect removes the triggers.
 func (f *Fence) Unprotect(ctx context.Context, db DB, table string) error {
 	if err := checkTable(table); err != nil {
 		return fmt.Errorf("unprotect: %w", err)
 	}
-	err := f.withSchemaLock(ctx, db, func(tx *sql.Tx) error { return f.exchange(ctx, tx, table, nil) })
-	if err != nil {
+	var statements []string
+	if dialect := f.config.Dialect; dialect == PostgreSQL {
+		statements = append(statements, "DROP TRIGGER IF EXISTS fencelock ON "+dialect.quote(table))
+	} else {
+		for _, write := range writes {
+			statements = append(statements, "DROP TRIGGER IF EXISTS "+dialect.quote(triggerName(table, write.event)))
+		}
+	}
+	if err := f.withSchemaLock(ctx, db, func(tx *sql.Tx) error { return execute(ctx, tx, statements...) }); err != nil {
 		return fmt.Errorf("unprotect %s: %w", table, err)
 	}
 	return nil
 }
-
-// Unfenced is the SQL state of a write that the triggers of [Fence.Protect] refuse.
-const Unfenced = "FENCE"
-
-// notEntered is the refusal in MySQL, which allows 128 characters, and in SQLite.
-const notEntered = "fencelock: refused: this transaction has not entered the fence of the row. Use the fence as a block, or in Go Fence.Do."
 
 func (p Protection) validate() error {
 	if err := checkTable(p.Table); err != nil {
@@ -111,126 +114,56 @@ func (p Protection) validate() error {
 	if err := checkLiteral(p.Guard); err != nil {
 		return err
 	}
+	for _, column := range p.columns() {
+		if err := checkIdentifier(column); err != nil {
+			return fmt.Errorf("column %q: %w", column, err)
+		}
+	}
 	if p.Column == "" {
 		return keys.CheckName(p.Guard)
-	}
-	if err := checkIdentifier(p.Column); err != nil {
-		return fmt.Errorf("column %q: %w", p.Column, err)
 	}
 	return keys.CheckPrefix(p.Guard)
 }
 
-// trigger protects a table. Its name is derived from its text, so two triggers with the
-// same name do the same.
-type trigger struct {
-	name   string
-	create string
+// columns returns every column that p names.
+func (p Protection) columns() []string {
+	if p.Column == "" {
+		return p.Only
+	}
+	return append([]string{p.Column}, p.Only...)
 }
 
-const (
-	triggerPrefix = "fencelock_"
-	ownName       = "\x00" // stands for the trigger's name in its statement
-)
-
-// named inserts a name that depends on the statement.
-func named(statement string) trigger {
-	sum := sha256.Sum256([]byte(statement))
-	name := fmt.Sprintf("%s%x", triggerPrefix, sum[:8])
-	return trigger{name: name, create: strings.ReplaceAll(statement, ownName, name)}
+// selectColumns returns a query without rows that fails if the table or one of the columns is misspelled.
+func (p Protection) selectColumns(d Dialect) string {
+	list := "1"
+	for _, column := range p.columns() {
+		list += ", t." + d.quoteName(column)
+	}
+	return "SELECT " + list + " FROM " + d.quote(p.Table) + " AS t WHERE 1 = 0"
 }
 
-// protector protects one table in one kind of database.
-type protector interface {
-	// checkGaps returns an error if triggers would not see every write.
-	checkGaps() error
-	// present returns the names of the triggers on the table that belong to any
-	// protection.
-	present() ([]string, error)
-	remove(trigger string) error
+// writes lists the events that have a trigger each in MySQL and SQLite, and the rows whose locks they need.
+var writes = []struct {
+	event string
+	rows  []string
+}{{"INSERT", []string{"NEW"}}, {"UPDATE", []string{"OLD", "NEW"}}, {"DELETE", []string{"OLD"}}}
+
+// triggerName returns a name such as fencelock_accounts_update, with the table's schema if it has one.
+// It depends only on the table, so that a new protection can replace an old one without looking for it.
+func triggerName(table, event string) string {
+	schema, name := splitTable(table)
+	trigger := "fencelock_" + name + "_" + strings.ToLower(event)
+	if len(trigger) > maxIdentifier {
+		sum := sha256.Sum256([]byte(name))
+		trigger = fmt.Sprintf("fencelock_%x_%s", sum[:8], strings.ToLower(event))
+	}
+	return schema + trigger
 }
 
-// exchange replaces a table's triggers with those of p, or removes them if p is nil. It
-// creates new triggers before it drops old ones, so the table is never unprotected.
-func (f *Fence) exchange(ctx context.Context, tx *sql.Tx, table string, p *Protection) error {
-	s := site{ctx: ctx, tx: tx, dialect: f.config.Dialect, table: table}
-	on, err := s.protector()
-	if err != nil {
-		return err
-	}
-	var wanted []trigger
-	if p != nil {
-		if wanted, err = f.triggers(*p); err != nil {
-			return err
-		}
-		if err := s.hasColumn(p.Column); err != nil {
-			return err
-		}
-		if err := on.checkGaps(); err != nil {
-			return err
-		}
-	}
-	present, err := on.present()
-	if err != nil {
-		return err
-	}
-	for _, t := range wanted {
-		if i := slices.Index(present, t.name); i >= 0 {
-			present = slices.Delete(present, i, i+1)
-		} else if err := execute(ctx, tx, t.create); err != nil {
-			return err
-		}
-	}
-	for _, name := range present {
-		if err := on.remove(name); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (s site) protector() (protector, error) {
-	switch s.dialect {
-	case PostgreSQL:
-		return postgresTable{s}, nil
-	case MySQL:
-		return onMySQL(s)
-	default:
-		return onSQLite(s)
-	}
-}
-
-// site is what protectors work with.
-type site struct {
-	ctx     context.Context
-	tx      *sql.Tx
-	dialect Dialect
-	table   string // as the caller spells it
-}
-
-// hasColumn reports a misspelled column before any trigger is created.
-func (s site) hasColumn(name string) error {
-	if name == "" {
-		return nil
-	}
-	return execute(s.ctx, s.tx, "SELECT t."+s.dialect.quote(name)+" FROM "+s.dialect.quote(s.table)+" AS t WHERE 1 = 0")
-}
-
-// names reads a column of text.
-func (s site) names(query string, args ...any) ([]string, error) {
-	rows, err := s.tx.QueryContext(s.ctx, query, args...)
-	if err != nil {
-		return nil, err
-	}
-	defer rows.Close()
-	var names []string
-	for rows.Next() {
-		var name string
-		if err := rows.Scan(&name); err != nil {
-			return nil, err
-		}
-		names = append(names, name)
-	}
-	return names, rows.Err()
+// splitTable returns "schema." or "", and the table's own name.
+func splitTable(table string) (schema, name string) {
+	start := strings.Index(table, ".") + 1
+	return table[:start], table[start:]
 }
 
 func execute(ctx context.Context, tx *sql.Tx, statements ...string) error {

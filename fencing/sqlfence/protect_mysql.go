@@ -5,46 +5,36 @@ import (
 	"strings"
 )
 
-const fenceTable = "fencelock_fence"
-
-// mysqlTable is a table in its schema.
-type mysqlTable struct {
-	site
-	schema, name string
-}
-
-func onMySQL(s site) (protector, error) {
-	var current string
-	if err := s.tx.QueryRowContext(s.ctx, "SELECT COALESCE(DATABASE(), '')").Scan(&current); err != nil {
-		return nil, err
+// mysqlProtection returns the statements that protect a table. MariaDB can replace a trigger. MySQL has to
+// drop it first, and locks the table so that no write gets in between. Each server skips the other's comments.
+func mysqlProtection(p Protection) []string {
+	schema, name := splitTable(p.Table)
+	table := MySQL.quote(p.Table)
+	statements := []string{
+		"DO EXISTS (" + p.selectColumns(MySQL) + ")",
+		"CALL " + MySQL.quote(schema+"fencelock_need_innodb") + "('" + name + "')",
+		"/*!80000 LOCK TABLES " + table + " WRITE */",
 	}
-	t := mysqlTable{site: s, schema: current, name: s.table}
-	if schema, name, found := strings.Cut(s.table, "."); found {
-		t.schema, t.name = schema, name
-	}
-	for _, table := range []string{fenceTable, t.name} {
-		if err := s.inInnoDB(t.schema, table); err != nil {
-			return nil, err
+	for _, write := range writes {
+		trigger := MySQL.quote(triggerName(p.Table, write.event))
+		body := mysqlDeclarations + mysqlExemption(p, write.event)
+		for _, row := range write.rows {
+			body += fmt.Sprintf(mysqlCheck, mysqlLock(p, row), write.event+" of "+name)
 		}
+		statements = append(statements,
+			"/*!80000 DROP TRIGGER IF EXISTS "+trigger+" */",
+			"CREATE /*M! OR REPLACE */ TRIGGER "+trigger+" AFTER "+write.event+" ON "+table+" FOR EACH ROW\nguard_row: BEGIN\n"+body+"END")
 	}
-	return t, nil
+	return append(statements, "/*!80000 UNLOCK TABLES */")
 }
 
-// inInnoDB refuses tables whose engine does not roll back.
-func (s site) inInnoDB(schema, table string) error {
-	engines, err := s.names("SELECT COALESCE(engine, 'no') FROM information_schema.tables WHERE table_schema = ? AND table_name = ?", schema, table)
-	switch {
-	case err != nil:
-		return err
-	case len(engines) == 0:
-		return fmt.Errorf("no table %s in %s", table, schema)
-	case !strings.EqualFold(engines[0], "InnoDB"):
-		return unsupported(fmt.Sprintf("%s is kept by the %s engine, which does not roll back", table, engines[0]))
-	}
-	return nil
-}
+const mysqlDeclarations = `    DECLARE lock_name VARCHAR(256) CHARACTER SET utf8mb4;
+    DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;
+    DECLARE is_entered BOOLEAN;
+`
 
-// mysqlCheck looks whether this connection has entered the fence, in three steps:
+// mysqlCheck is a format for a lock's name and a description of the write. It looks whether this
+// connection has entered the fence, in three steps:
 //
 //  1. A plain read refuses most writes. It locks nothing, because the lock would outlast
 //     the refusal, and no holder could find out whom to evict. schema/README.md lists the
@@ -53,59 +43,50 @@ func (s site) inInnoDB(schema, table string) error {
 //     block, a snapshot would not show that somebody has passed since. It waits
 //     for nobody: a row that another has locked is not ours.
 //  3. A rise of passes shows fencelock_evict who has the lock, also after such a commit.
-const mysqlCheck = `    SELECT COUNT(*) INTO is_entered FROM fencelock_fence WHERE guard = @guard AND writer = CONNECTION_ID() AND entered;
+const mysqlCheck = `    SET lock_name = LEFT(%s, 256);
+    SELECT COUNT(*) INTO is_entered FROM fencelock_fence WHERE guard = CAST(lock_name AS BINARY) AND writer = CONNECTION_ID() AND entered;
     IF is_entered THEN
-        SELECT COUNT(*) INTO is_entered FROM fencelock_fence WHERE guard = @guard AND writer = CONNECTION_ID() AND entered
-        FOR UPDATE SKIP LOCKED;
+        SELECT COUNT(*) INTO is_entered FROM fencelock_fence
+        WHERE guard = CAST(lock_name AS BINARY) AND writer = CONNECTION_ID() AND entered FOR UPDATE SKIP LOCKED;
     END IF;
     IF NOT is_entered THEN
-        SIGNAL SQLSTATE '` + Unfenced + `' SET MESSAGE_TEXT = '` + notEntered + `';
+        SET message = LEFT(CONCAT('fencelock: %s is refused: ',
+            COALESCE(CONCAT('it needs the lock ', lock_name, ', ` + inABlock + `'), 'NULL has no lock')), 128);
+        SIGNAL SQLSTATE '` + Unfenced + `' SET MESSAGE_TEXT = message;
     END IF;
-    UPDATE fencelock_fence SET passes = passes + 1 WHERE guard = @guard;
+    UPDATE fencelock_fence SET passes = passes + 1 WHERE guard = CAST(lock_name AS BINARY);
 `
 
-func mysqlTriggers(p Protection) []trigger {
-	name := ownName
-	if schema, _, found := strings.Cut(p.Table, "."); found {
-		name = MySQL.quote(schema) + "." + ownName
-	}
-	var all []trigger
-	for _, write := range writes {
-		body := "    DECLARE is_entered BOOLEAN;\n"
-		for _, row := range write.rows {
-			body += strings.ReplaceAll(mysqlCheck, "@guard", mysqlGuard(p, row))
+// inABlock ends a refusal in MySQL and SQLite, where passing the fence is not enough.
+const inABlock = "through transaction() or Fence.Do"
+
+// mysqlExemption returns the statement that ends a trigger early if the write needs no lock, or "".
+func mysqlExemption(p Protection, event string) string {
+	var condition string
+	switch {
+	case event == "INSERT" && p.Column != "":
+		_, name := splitTable(p.Table)
+		condition = fmt.Sprintf(`(SELECT COUNT(*) = 1 AND MAX(column_name) = '%s' FROM information_schema.statistics
+        WHERE table_schema = DATABASE() AND table_name = '%s' AND index_name = 'PRIMARY')`, p.Column, name)
+	case event == "UPDATE" && len(p.Only) > 0:
+		// A comparison of values may ignore case and trailing spaces, and one of their text misses the last digits of a FLOAT.
+		const format = "OLD.%[1]s <=> NEW.%[1]s AND CAST(OLD.%[1]s AS BINARY) <=> CAST(NEW.%[1]s AS BINARY)"
+		var same []string
+		for _, column := range p.columns() {
+			same = append(same, fmt.Sprintf(format, MySQL.quoteName(column)))
 		}
-		all = append(all, named("CREATE TRIGGER IF NOT EXISTS "+name+" AFTER "+write.event+" ON "+MySQL.quote(p.Table)+
-			" FOR EACH ROW\nBEGIN\n"+body+"END"))
+		condition = strings.Join(same, "\n        AND ")
+	default:
+		return ""
 	}
-	return all
+	return "    IF " + condition + " THEN\n        LEAVE guard_row;\n    END IF;\n"
 }
 
-// checkGaps refuses a table whose rows can be changed through a foreign key, because
-// such changes run no triggers.
-func (t mysqlTable) checkGaps() error {
-	keys, err := t.names(`SELECT constraint_name FROM information_schema.referential_constraints
-WHERE constraint_schema = ? AND table_name = ?
-AND (delete_rule NOT IN ('RESTRICT', 'NO ACTION') OR update_rule NOT IN ('RESTRICT', 'NO ACTION'))`, t.schema, t.name)
-	if err != nil || len(keys) == 0 {
-		return err
-	}
-	return unsupported(fmt.Sprintf("through the foreign key %s a change of another table changes this one, and runs no triggers here", keys[0]))
-}
-
-// mysqlGuard compares as UTF-8, whatever the column's character set is.
-func mysqlGuard(p Protection, row string) string {
+// mysqlLock returns the expression for the name of a row's lock, in UTF-8 whatever the column's character set is.
+func mysqlLock(p Protection, row string) string {
+	guard := "CONVERT('" + p.Guard + "' USING utf8mb4)"
 	if p.Column == "" {
-		return "CONVERT('" + p.Guard + "' USING utf8mb4)"
+		return guard
 	}
-	return "CONVERT(CONCAT('" + p.Guard + "', " + row + "." + MySQL.quote(p.Column) + ") USING utf8mb4)"
-}
-
-func (t mysqlTable) present() ([]string, error) {
-	return t.names(`SELECT trigger_name FROM information_schema.triggers
-WHERE event_object_schema = ? AND event_object_table = ? AND LEFT(trigger_name, ?) = ?`, t.schema, t.name, len(triggerPrefix), triggerPrefix)
-}
-
-func (t mysqlTable) remove(trigger string) error {
-	return execute(t.ctx, t.tx, "DROP TRIGGER IF EXISTS "+t.dialect.quote(t.schema)+"."+trigger)
+	return "CONCAT(" + guard + ", CONVERT(" + row + "." + MySQL.quoteName(p.Column) + " USING utf8mb4))"
 }

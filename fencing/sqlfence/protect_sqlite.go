@@ -1,59 +1,73 @@
 package sqlfence
 
-import "strings"
+import (
+	"fmt"
+	"strings"
+)
 
-type sqliteTable struct{ site }
-
-func onSQLite(s site) (protector, error) {
-	// This takes the write lock. SQLite does not wait for it if the transaction has read
-	// before.
-	err := execute(s.ctx, s.tx, "UPDATE fencelock_fence SET entered = 0 WHERE 1 = 0")
-	return sqliteTable{s}, err
-}
-
-// sqliteCheck looks whether the fence is entered. SQLite has one writer at a time, and
-// fencelock_leave comes before the commit, so a writer that finds it so has entered itself.
-//
-// REPLACE removes rows, whatever their guard, and runs their triggers only if
-// recursive_triggers is on.
-const sqliteCheck = `CREATE TRIGGER IF NOT EXISTS ` + ownName + ` AFTER @event ON @table
-BEGIN
-    SELECT RAISE(ABORT, 'fencelock: refused: this connection has recursive_triggers off, and REPLACE could pass a fence')
-    WHERE NOT (SELECT recursive_triggers FROM pragma_recursive_triggers);
-    SELECT RAISE(ABORT, '` + notEntered + `')
-    WHERE @unfenced;
-END`
-
-func sqliteTriggers(p Protection) ([]trigger, error) {
+// sqliteProtection returns the statements that protect a table. The savepoint makes them one
+// change, whether or not a transaction is open.
+func sqliteProtection(p Protection) ([]string, error) {
 	if strings.Contains(p.Table, ".") {
 		return nil, unsupported("triggers of SQLite reach no other database file: name the table without a schema")
 	}
-	var all []trigger
+	statements := []string{
+		"SELECT 1 FROM fencelock_fence, (" + p.selectColumns(SQLite) + ")", // SQLite does not check the names in a trigger
+		"SAVEPOINT fencelock_protect",
+	}
+	lock := p.Guard // before version 3.47, the text of an error cannot depend on the row
+	if p.Column != "" {
+		lock += "<" + p.Column + ">"
+	}
 	for _, write := range writes {
+		trigger := SQLite.quote(triggerName(p.Table, write.event))
 		var unfenced []string
 		for _, row := range write.rows {
-			unfenced = append(unfenced, "NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = "+sqliteGuard(p, row)+" AND entered)")
+			unfenced = append(unfenced, "NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = "+sqliteLock(p, row)+" AND entered)")
 		}
-		fill := strings.NewReplacer("@event", write.event, "@table", SQLite.quote(p.Table), "@unfenced", strings.Join(unfenced, " OR "))
-		all = append(all, named(fill.Replace(sqliteCheck)))
+		fill := strings.NewReplacer("@trigger", trigger, "@event", write.event, "@table", SQLite.quote(p.Table), "@name", p.Table,
+			"@lock", lock, "@needed", sqliteNeedsLock(p, write.event), "@unfenced", strings.Join(unfenced, "\n        OR "))
+		statements = append(statements, "DROP TRIGGER IF EXISTS "+trigger, fill.Replace(sqliteTrigger))
 	}
-	return all, nil
+	return append(statements, "RELEASE fencelock_protect"), nil
 }
 
-func sqliteGuard(p Protection, row string) string {
+// sqliteTrigger looks whether the fence is entered. SQLite has one writer at a time, and
+// fencelock_leave comes before the commit, so a writer that finds it so has entered itself.
+//
+// REPLACE removes rows, whatever their lock, and runs their triggers only if
+// recursive_triggers is on.
+const sqliteTrigger = `CREATE TRIGGER @trigger AFTER @event ON @table
+BEGIN
+    SELECT RAISE(ABORT, 'fencelock: @event of @name is refused: a protected table needs PRAGMA recursive_triggers = on')
+    WHERE NOT (SELECT recursive_triggers FROM pragma_recursive_triggers);
+    SELECT RAISE(ABORT, 'fencelock: @event of @name is refused: it needs the lock @lock, ` + inABlock + `')
+    WHERE (@needed)
+    AND (@unfenced);
+END`
+
+// sqliteNeedsLock returns the condition under which a write needs the lock.
+func sqliteNeedsLock(p Protection, event string) string {
+	switch {
+	case event == "INSERT" && p.Column != "":
+		const format = "NOT (SELECT count(*) = 1 AND max(name) = '%s' COLLATE NOCASE FROM pragma_table_info('%s') WHERE pk)"
+		return fmt.Sprintf(format, p.Column, p.Table)
+	case event == "UPDATE" && len(p.Only) > 0:
+		// The column's own collation may ignore case, and 1 equals 1.0.
+		const format = "OLD.%[1]s IS NOT NEW.%[1]s COLLATE BINARY OR typeof(OLD.%[1]s) <> typeof(NEW.%[1]s)"
+		var changed []string
+		for _, column := range p.columns() {
+			changed = append(changed, fmt.Sprintf(format, SQLite.quoteName(column)))
+		}
+		return strings.Join(changed, "\n        OR ")
+	}
+	return "1"
+}
+
+// sqliteLock returns the expression for the name of a row's lock.
+func sqliteLock(p Protection, row string) string {
 	if p.Column == "" {
 		return "'" + p.Guard + "'"
 	}
-	return "'" + p.Guard + "' || CAST(" + row + "." + SQLite.quote(p.Column) + " AS TEXT)"
-}
-
-func (sqliteTable) checkGaps() error { return nil }
-
-func (t sqliteTable) present() ([]string, error) {
-	return t.names(`SELECT name FROM sqlite_master WHERE type = 'trigger' AND lower(tbl_name) = lower(?) AND substr(name, 1, ?) = ?`,
-		t.table, len(triggerPrefix), triggerPrefix)
-}
-
-func (t sqliteTable) remove(trigger string) error {
-	return execute(t.ctx, t.tx, "DROP TRIGGER IF EXISTS "+trigger)
+	return "'" + p.Guard + "' || CAST(" + row + "." + SQLite.quoteName(p.Column) + " AS TEXT)"
 }

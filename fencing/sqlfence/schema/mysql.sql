@@ -220,6 +220,14 @@ BEGIN
     END IF;
 END;
 
+-- fencelock_need_innodb comes before the triggers that protect a table. Other engines keep a write that a trigger has refused.
+CREATE OR REPLACE PROCEDURE fencelock_need_innodb(target VARCHAR(64) CHARACTER SET utf8mb4) SQL SECURITY INVOKER
+BEGIN
+    IF EXISTS (SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = target AND engine <> 'InnoDB') THEN
+        SIGNAL SQLSTATE '0A000' SET MESSAGE_TEXT = 'fencelock: only InnoDB tables can be protected, because other engines do not roll back';
+    END IF;
+END;
+
 -- fencelock_prune raises the floor of the locks whose names begin with a prefix. Then it deletes their rows that are
 -- below the floor and not in use, and selects how many these were. It commits as it goes.
 CREATE OR REPLACE PROCEDURE fencelock_prune(prefix_text TEXT CHARACTER SET utf8mb4, oldest_live_token BIGINT) SQL SECURITY INVOKER

@@ -55,7 +55,8 @@ BEGIN
         id int PRIMARY KEY CHECK (id = 1),
         version int NOT NULL,
         secret uuid NOT NULL DEFAULT gen_random_uuid(), -- keeps roles without rights from interfering with evictions
-        prunes bigint NOT NULL DEFAULT 0
+        prunes bigint NOT NULL DEFAULT 0,
+        bypass xid8                                     -- the last transaction that called bypass
     );
     COMMENT ON TABLE fencelock.installation IS 'Marks the one fence of fencelock in this database.';
 
@@ -69,7 +70,7 @@ CREATE TABLE IF NOT EXISTS fencelock.fence (
     guard text COLLATE "C" PRIMARY KEY,
     token bigint NOT NULL CHECK (token > 0), -- the highest that was admitted
     xact xid8 NOT NULL,                      -- the transaction that passed last
-    predecessor text NOT NULL,               -- identifies the last pass with a lower token
+    predecessor text NOT NULL,               -- identifies the last pass with a lower token; 'bypass' retires the token
     passes bigint NOT NULL DEFAULT 1         -- rises with each pass
 );
 
@@ -82,7 +83,8 @@ CREATE TABLE IF NOT EXISTS fencelock.floor (
 -- The roles that may pass the fence. Privileges cannot record that: a later GRANT ON ALL TABLES would add roles,
 -- and so would restoring a dump without its privileges.
 CREATE TABLE IF NOT EXISTS fencelock.holder (
-    role_name name PRIMARY KEY
+    role_name name PRIMARY KEY,
+    may_bypass boolean NOT NULL DEFAULT false
 );
 
 -- is_holder reports whether an installation has named the current role, or one whose rights it inherits.
@@ -92,7 +94,8 @@ BEGIN
 END $$;
 
 -- refuse_strangers runs before every write to the fence's tables. Whatever has been granted, it admits only their owner, and
--- the writes that advance makes for a holder. Row-level security would miss TRUNCATE, and break dumps by roles that only read.
+-- the writes that advance and bypass make for a role that may call them. Row-level security would miss TRUNCATE, and break dumps
+-- by roles that only read.
 CREATE OR REPLACE FUNCTION fencelock.refuse_strangers() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF pg_has_role((SELECT relowner FROM pg_class WHERE oid = TG_RELID), 'USAGE') THEN
@@ -102,6 +105,9 @@ BEGIN
             '. The fence''s owner can let it in with "fencelock sql postgresql --grant ROLE".');
     ELSIF TG_RELID = 'fencelock.fence'::regclass AND TG_OP IN ('INSERT', 'UPDATE')
         OR TG_RELID = 'fencelock.installation'::regclass AND TG_OP = 'INSERT' THEN
+        RETURN NULL;
+    ELSIF TG_RELID = 'fencelock.installation'::regclass AND TG_OP = 'UPDATE'
+        AND EXISTS (SELECT FROM fencelock.holder WHERE may_bypass AND pg_has_role(to_regrole(quote_ident(role_name)), 'USAGE')) THEN
         RETURN NULL;
     END IF;
     RAISE insufficient_privilege USING MESSAGE = concat('fencelock: only the owner may ', TG_OP, ' ', TG_RELID::regclass);
@@ -178,10 +184,13 @@ BEGIN
     IF earlier IS NULL THEN
         RAISE SQLSTATE 'FL001' USING MESSAGE = concat('fencelock FL001: token ', lock_token, ' is stale: the fence is at ',
             (SELECT token FROM fencelock.fence WHERE guard = lock_name), ' for lock ', quote_literal(lock_name), '. ', cure);
+    ELSIF earlier = 'bypass' THEN
+        RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: a bypass has changed the rows of lock ', quote_literal(lock_name),
+            ' since an earlier transaction of this holder. Take the lock again, and read afresh.');
     ELSIF earlier = '' THEN
         -- The row is new. The floor is read after the insert: if the row was pruned, the floor was raised by then.
         IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
-            -- This locks nothing, and fails with 40001 if there has been a prune since the snapshot.
+            -- This locks nothing, and fails with 40001 if there has been a prune or a bypass since the snapshot.
             INSERT INTO fencelock.installation VALUES (1, 1) ON CONFLICT DO NOTHING;
         END IF;
         SELECT coalesce(max(token), 0) INTO lowest FROM fencelock.floor WHERE starts_with(lock_name, prefix);
@@ -189,8 +198,8 @@ BEGIN
             RAISE SQLSTATE 'FL002' USING MESSAGE = concat('fencelock FL002: token ', lock_token, ' is stale: the floor is at ',
                 lowest, ' and lock ', quote_literal(lock_name), ' has no fence. ', cure);
         END IF;
-        -- Whoever has passed before has been pruned, which has changed the floor.
-        earlier := 'floor.' || lowest;
+        -- Whoever has passed before has been pruned, which has changed the floor. A bypass has had no row to mark, so any one counts.
+        earlier := concat_ws('.', 'floor', lowest, (SELECT bypass FROM fencelock.installation));
         INSERT INTO fencelock.fence VALUES (lock_name, lock_token, pg_current_xact_id(), earlier)
         ON CONFLICT (guard) DO UPDATE SET predecessor = excluded.predecessor; -- under SERIALIZABLE, an UPDATE would also read
     END IF;
@@ -207,7 +216,8 @@ BEGIN
     -- Once the copies of the current stem are removed, any other receipt from this database shows that the predecessor has changed.
     IF strpos(replace(receipts, stem, ''), issuer) > 0 THEN
         RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: another holder of lock ', quote_literal(lock_name),
-            ' may have written since an earlier transaction of this one was rolled back. Take the lock again, and read afresh.');
+            ', or a bypass, may have written since an earlier transaction of this one was rolled back. ',
+            'Take the lock again, and read afresh.');
     END IF;
 
     -- A bare call is a single query that names this function. Strings, comments and the quotes around names are ignored.
@@ -313,10 +323,126 @@ BEGIN
     END IF;
 END $$;
 
--- refuse is what the triggers of a protected table run.
-CREATE OR REPLACE FUNCTION fencelock.refuse() RETURNS trigger LANGUAGE plpgsql AS $$
+-- bypass opens all protected tables to this transaction. It waits for every fenced transaction, and keeps new ones out until
+-- this one ends. It is recorded in a table, because any role can change a setting.
+CREATE OR REPLACE FUNCTION fencelock.bypass() RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    own_timeout CONSTANT text := current_setting('lock_timeout');
 BEGIN
-    RAISE SQLSTATE 'FENCE' USING MESSAGE = concat('fencelock: ', TG_OP, ' of ', TG_TABLE_NAME, ' is refused: ', TG_ARGV[0]);
+    -- The snapshot would be older than the wait, and hide the holders that have passed in the meantime.
+    IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
+        RAISE invalid_transaction_state USING MESSAGE = 'fencelock: a bypass needs the isolation level READ COMMITTED',
+            HINT = 'Begin the transaction with SET TRANSACTION ISOLATION LEVEL READ COMMITTED.';
+    END IF;
+    -- New holders queue behind this wait, so a stalled one must not make it last forever.
+    PERFORM set_config('lock_timeout', coalesce(nullif(own_timeout, '0'), '5s'), true);
+    LOCK fencelock.fence IN EXCLUSIVE MODE;
+    PERFORM set_config('lock_timeout', own_timeout, true);
+    UPDATE fencelock.installation SET bypass = pg_current_xact_id() WHERE id = 1;
+END $$;
+
+-- missing_column returns one of the names that the table has no column for, or NULL.
+CREATE OR REPLACE FUNCTION fencelock.missing_column(target regclass, columns name[]) RETURNS name
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    wanted name;
+BEGIN
+    FOREACH wanted IN ARRAY columns LOOP
+        IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = target AND attname = wanted AND attnum > 0) THEN
+            RETURN wanted;
+        END IF;
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+-- guard_row is the trigger of a protected table. It runs after each row, when no other trigger can change that any more.
+-- Its arguments are the prefix of the lock's name, the column that has the rest or '', and the protected columns, if not all are.
+-- They are names, because a trigger that refers to a column forbids changing its type, and is dropped with it.
+--
+-- It runs as the fence's owner, so that writers need no rights on the fence. Therefore it must never cast a column's value:
+-- a cast can be anybody's code. Its settings make a lock's name the same in every session.
+CREATE OR REPLACE FUNCTION fencelock.guard_row() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
+SET search_path = pg_catalog, pg_temp SET DateStyle = 'ISO' SET TimeZone = 'UTC' AS $$
+DECLARE
+    prefix CONSTANT text := TG_ARGV[0];
+    lock_column CONSTANT name := TG_ARGV[1];
+    columns CONSTANT name[] := array_remove(TG_ARGV[1:], '');
+    -- As in passed, the row's age tells this transaction from one with the same ID in a restored dump.
+    bypassing CONSTANT boolean := EXISTS (SELECT FROM fencelock.installation WHERE bypass = pg_current_xact_id() AND age(xmin) <= 0);
+    missing name;
+    changed boolean;
+    old_lock text := prefix;
+    new_lock text := prefix;
+    lock_name text;
+BEGIN
+    -- A new row with a key of its own overwrites nothing.
+    IF TG_OP = 'INSERT' AND NOT bypassing THEN
+        PERFORM FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND conkey = ARRAY[attnum]
+        WHERE conrelid = coalesce(pg_partition_root(TG_RELID), TG_RELID) AND contype = 'p' AND attname = lock_column;
+        IF FOUND THEN
+            RETURN NULL;
+        END IF;
+    END IF;
+
+    missing := fencelock.missing_column(TG_RELID, columns);
+    IF missing IS NOT NULL THEN
+        RAISE SQLSTATE 'FENCE' USING MESSAGE = format('fencelock: %s of %s is refused: its protection names the column %s, which is gone',
+            TG_OP, TG_TABLE_NAME, missing), HINT = 'Protect the table again, with the columns that it has now.';
+    END IF;
+
+    -- This compares the stored bytes. The operator = may ignore case, and some types have none.
+    IF TG_OP = 'UPDATE' AND TG_NARGS > 2 THEN
+        EXECUTE (SELECT format('SELECT record_image_ne(ROW(%s), ROW(%s))',
+            string_agg(format('($1).%I', name), ', '), string_agg(format('($2).%I', name), ', ')) FROM unnest(columns) AS name)
+        INTO changed USING OLD, NEW;
+        IF NOT changed THEN
+            RETURN NULL;
+        END IF;
+    END IF;
+
+    IF lock_column <> '' THEN
+        EXECUTE format('SELECT CASE WHEN ($1).%1$I IS NOT NULL THEN concat($3, ($1).%1$I) END, '
+            'CASE WHEN ($2).%1$I IS NOT NULL THEN concat($3, ($2).%1$I) END', lock_column)
+        INTO old_lock, new_lock USING OLD, NEW, prefix;
+    END IF;
+    FOREACH lock_name IN ARRAY
+        CASE TG_OP WHEN 'INSERT' THEN ARRAY[new_lock] WHEN 'DELETE' THEN ARRAY[old_lock] ELSE ARRAY[old_lock, new_lock] END
+    LOOP
+        CONTINUE WHEN fencelock.passed(lock_name) IS NOT NULL;
+        IF NOT bypassing THEN
+            RAISE SQLSTATE 'FENCE' USING MESSAGE = format('fencelock: %s of %s is refused: %s', TG_OP, TG_TABLE_NAME,
+                coalesce('it needs the lock ' || lock_name, 'a row whose ' || lock_column || ' is NULL has no lock')),
+                HINT = 'Write in a transaction that has passed the fence. In a migration or a repair, begin with SELECT fencelock.bypass().';
+        END IF;
+        -- The lock's holder may be between two transactions. If it has committed a pass, this retires its token.
+        -- If it has rolled its passes back, the new xact spoils their receipts.
+        UPDATE fencelock.fence SET predecessor = 'bypass', xact = pg_current_xact_id() WHERE guard = lock_name;
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+-- protect gives a table the trigger guard_row, in place of the one that it had.
+CREATE OR REPLACE FUNCTION fencelock.protect(target regclass, prefix text, lock_column text, only_columns text[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    arguments CONSTANT text[] := ARRAY[prefix, lock_column] || only_columns;
+    missing CONSTANT name := fencelock.missing_column(target, array_remove(arguments[2:], '')::name[]);
+BEGIN
+    IF missing IS NOT NULL THEN
+        RAISE undefined_column USING MESSAGE = format('fencelock: %s has no column %s', target, missing);
+    END IF;
+    IF EXISTS (SELECT FROM pg_inherits JOIN pg_class ON oid = inhrelid WHERE inhparent = target AND NOT relispartition) THEN
+        RAISE feature_not_supported USING MESSAGE =
+            format('fencelock: %s cannot be protected: other tables inherit from it, and their rows do not run its triggers', target);
+    END IF;
+    -- Creating a trigger waits for every open transaction that has written to the table, so it is done only for a change.
+    IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = target AND tgname = 'fencelock' AND tgenabled IN ('O', 'A') AND tgargs = (
+        SELECT string_agg(convert_to(argument, getdatabaseencoding()) || decode('00', 'hex'), '') FROM unnest(arguments) AS argument))
+    THEN
+        EXECUTE format('CREATE OR REPLACE TRIGGER fencelock AFTER INSERT OR UPDATE OR DELETE ON %s '
+            'FOR EACH ROW EXECUTE FUNCTION fencelock.guard_row(%s)',
+            target, (SELECT string_agg(quote_literal(argument), ', ') FROM unnest(arguments) AS argument));
+    END IF;
 END $$;
 
 -- prune raises the floor of the locks whose names begin with a prefix. Then it deletes their rows that are
@@ -326,6 +452,7 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS
 DECLARE
     deleted bigint;
 BEGIN
+    LOCK fencelock.fence IN ROW EXCLUSIVE MODE; -- in the same order as bypass, so that the two cannot deadlock
     UPDATE fencelock.installation SET prunes = prunes + 1;
     INSERT INTO fencelock.floor AS floor VALUES (name_prefix, oldest_live_token)
     ON CONFLICT (prefix) DO UPDATE SET token = excluded.token WHERE floor.token < excluded.token;
@@ -341,20 +468,26 @@ DO $$
 DECLARE
     schema_name CONSTANT name := 'fencelock';
     named CONSTANT regrole[] := '{}';
+    named_for_bypass CONSTANT regrole[] := '{}';
     tables CONSTANT regclass[] := ARRAY['fencelock.installation', 'fencelock.fence', 'fencelock.floor', 'fencelock.holder'];
     for_holders CONSTANT regproc[] := ARRAY['fencelock.advance', 'fencelock.advance_all', 'fencelock.check', 'fencelock.passed',
-        'fencelock.digest', 'fencelock.evict', 'fencelock.terminate_as_login', 'fencelock.refuse', 'fencelock.is_holder'];
-    for_owner CONSTANT regproc[] := ARRAY['fencelock.prune', 'fencelock.refuse_autocommit', 'fencelock.refuse_strangers'];
+        'fencelock.digest', 'fencelock.evict', 'fencelock.terminate_as_login', 'fencelock.is_holder',
+        'fencelock.protect', 'fencelock.guard_row', 'fencelock.missing_column'];
+    for_owner CONSTANT regproc[] := ARRAY['fencelock.prune', 'fencelock.bypass', 'fencelock.refuse_autocommit', 'fencelock.refuse_strangers'];
     privilege record;
     holder regrole;
+    bypasses boolean;
 BEGIN
     INSERT INTO fencelock.installation VALUES (1, 1) ON CONFLICT DO NOTHING;
     UPDATE fencelock.installation SET version = 1 WHERE version < 1;
 
-    -- A role is forgotten once it has been dropped, or has lost the right to call advance.
+    -- A role is forgotten once it has been dropped, or has lost the right to call advance. The same goes for bypass.
     DELETE FROM fencelock.holder
     WHERE has_function_privilege(to_regrole(quote_ident(role_name)), 'fencelock.advance'::regproc, 'EXECUTE') IS NOT TRUE;
     INSERT INTO fencelock.holder SELECT rolname FROM pg_roles WHERE oid = ANY (named) ON CONFLICT DO NOTHING;
+    UPDATE fencelock.holder SET may_bypass = false
+    WHERE may_bypass AND NOT has_function_privilege(role_name, 'fencelock.bypass'::regproc, 'EXECUTE');
+    UPDATE fencelock.holder SET may_bypass = true WHERE NOT may_bypass AND to_regrole(quote_ident(role_name)) = ANY (named_for_bypass);
 
     FOR privilege IN
         SELECT 'TABLE ' || oid::regclass AS object, grantee FROM pg_class, aclexplode(relacl)
@@ -367,7 +500,7 @@ BEGIN
             CASE privilege.grantee WHEN 0 THEN 'PUBLIC' ELSE privilege.grantee::regrole::text END);
     END LOOP;
 
-    FOR holder IN SELECT quote_ident(role_name) FROM fencelock.holder LOOP
+    FOR holder, bypasses IN SELECT quote_ident(role_name), may_bypass FROM fencelock.holder LOOP
         IF NOT has_schema_privilege(holder, schema_name, 'USAGE') THEN
             EXECUTE format('GRANT USAGE ON SCHEMA %I TO %s', schema_name, holder);
         END IF;
@@ -375,5 +508,9 @@ BEGIN
         EXECUTE format('GRANT SELECT, INSERT ON fencelock.installation TO %s', holder);
         EXECUTE format('GRANT SELECT ON fencelock.floor, fencelock.holder TO %s', holder);
         EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO %s', array_to_string(for_holders, ', '), holder);
+        IF bypasses THEN
+            EXECUTE format('GRANT UPDATE (bypass) ON fencelock.installation TO %s', holder);
+            EXECUTE format('GRANT EXECUTE ON FUNCTION fencelock.bypass TO %s', holder);
+        END IF;
     END LOOP;
 END $$;

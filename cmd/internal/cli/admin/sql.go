@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -28,7 +29,7 @@ const schemaVariable = "FENCELOCK_SQL_SCHEMA"
 func NewSQLCommand(a *app.App) *cobra.Command {
 	var protection sqlfence.Protection
 	var schema, prefix string
-	var roles []string
+	var roles, bypassRoles []string
 	var allowEmpty bool
 	cmd := &cobra.Command{
 		Use:   "sql postgresql|mysql|sqlite",
@@ -42,8 +43,14 @@ In PostgreSQL, the fence is installed in its own schema, "fencelock". If you can
 schemas, name an existing one with --schema. The fence can be used only by the role that
 installs it and by the roles that you name with --grant, now or in an earlier installation.
 
-With --protect, the output also creates triggers on a table. The triggers refuse any write
-from a transaction that has not passed the fence.
+With --protect, the output also creates triggers on a table, in place of its earlier
+protection. They refuse to insert, update or delete a row unless the transaction has passed
+the fence of the row's lock. With --only, an update needs the lock only if it changes one of
+those columns or --column. If --column is the table's primary key, an insert needs no lock.
+
+In PostgreSQL, a migration or a repair can write without locks if its transaction begins
+with "SELECT fencelock.bypass()". Only the role that installs the fence and the roles that
+you name with --grant-bypass may do that.
 
 With --prune, the output is a single statement that deletes the fence's rows for unused
 locks under a prefix. The prefix "" means all locks. To build the statement, fencelock asks
@@ -57,7 +64,7 @@ schema, its table is called fencelock_fence.
 
   UPDATE fencelock.fence SET token = 1234 WHERE guard = 'a/b' AND token = 999999999;`,
 		Example: `  fencelock sql postgresql --grant app | psql -1 -v ON_ERROR_STOP=1 "$ADMIN_URL"
-  fencelock sql postgresql --protect accounts --guard accounts/ --column id
+  fencelock sql postgresql --protect accounts --guard accounts/ --column id --only balance
   fencelock sql postgresql --prune accounts/ | psql -v ON_ERROR_STOP=1 "$ADMIN_URL"`,
 		Args:      app.Args(1, 1, "postgresql, mysql or sqlite"),
 		ValidArgs: []string{"postgresql", "mysql", "sqlite"},
@@ -70,13 +77,21 @@ schema, its table is called fencelock_fence.
 			if err != nil {
 				return app.Usagef(cmd, "%v", err)
 			}
-			prune, protect := cmd.Flags().Changed("prune"), protection != sqlfence.Protection{}
-			statements, err := fence.InstallSQL(roles...)
+			var grants []sqlfence.Grant
+			for _, role := range roles {
+				grants = append(grants, sqlfence.Grant{Role: role})
+			}
+			for _, role := range bypassRoles {
+				grants = append(grants, sqlfence.Grant{Role: role, Bypass: true})
+			}
+			prune := cmd.Flags().Changed("prune")
+			protect := slices.ContainsFunc([]string{"protect", "guard", "column", "only"}, cmd.Flags().Changed)
+			statements, err := fence.InstallSQL(grants...)
 			switch {
 			case err != nil:
 				return app.Usagef(cmd, "%v", err)
-			case prune && (protect || len(roles) > 0):
-				return app.Usagef(cmd, "--prune installs nothing, so it cannot be used with --protect or --grant")
+			case prune && (protect || len(grants) > 0):
+				return app.Usagef(cmd, "--prune installs nothing, so it cannot be used with --protect, --grant or --grant-bypass")
 			case prune:
 				return printPrune(a, cmd, dialect, fence, prefix, allowEmpty)
 			case protect:
@@ -95,10 +110,12 @@ schema, its table is called fencelock_fence.
 	}
 	flags := cmd.Flags()
 	flags.StringArrayVar(&roles, "grant", nil, "allow this PostgreSQL `ROLE` to use the fence; may be repeated")
+	flags.StringArrayVar(&bypassRoles, "grant-bypass", nil, "like --grant, and also allow this `ROLE` to bypass protection")
 	flags.StringVar(&schema, "schema", "", "the `NAME` of the fence's schema in PostgreSQL (default $"+schemaVariable+", or fencelock)")
 	flags.StringVar(&protection.Table, "protect", "", "add the triggers that protect `TABLE`")
 	flags.StringVar(&protection.Guard, "guard", "", "the `NAME` of the lock that guards the table; with --column, the name's prefix")
 	flags.StringVar(&protection.Column, "column", "", "the `COLUMN` that contains the rest of the lock's name")
+	flags.StringSliceVar(&protection.Only, "only", nil, "protect only these `COLUMNS` against updates, separated by commas")
 	flags.StringVar(&prefix, "prune", "", "print the statement that deletes the rows of unused locks under `PREFIX`")
 	flags.BoolVar(&allowEmpty, "allow-empty", false, "with --prune, accept a prefix under which nobody holds a lock")
 	return cmd
