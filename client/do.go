@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/block"
 )
 
 // Do runs fn while holding a lock. It waits for the lock like [Client.Lock], binds ctx to
@@ -18,9 +17,6 @@ import (
 // If fn returns the refusal of a fence that no holder of this cluster can pass, Do returns [ErrFenceAhead].
 //
 // fn runs in the caller's goroutine, so Do does not return before it, even if the lock has been lost.
-//
-// fn must contain its SQL transactions. If one that has passed the lock's fence is still open when fn
-// returns, Do rolls it back and returns an error.
 //
 // Every caller runs fn, one after the other. For a job that only one of them should run, use Once of package recipe.
 //
@@ -41,8 +37,7 @@ func (l locker) Do(ctx context.Context, name string, fn func(ctx context.Context
 }
 
 // Run is the middle step of [Client.Do], for a lock that was taken in another way. It calls fn with a context
-// that is bound to the lock, and returns fn's error, or [ErrFenceAhead] in its place. If fn leaves a fenced SQL
-// transaction open, Run rolls it back and returns an error. The lock stays held.
+// that is bound to the lock, and returns fn's error, or [ErrFenceAhead] in its place. The lock stays held.
 //
 // If the lock has already ended, Run returns its Err, and does not call fn. If it is lost, or the client is closed,
 // before fn returns, Run returns the lock's Err, joined with fn's own error, if any. That one is often context.Canceled,
@@ -66,12 +61,7 @@ func (l *Lock) run(ctx context.Context, fn func(ctx context.Context, l *Lock) er
 	}
 	bound, cancel := l.Bind(ctx)
 	defer cancel()
-	run := func(ctx context.Context) error { return fn(ctx, l) }
-	for _, name := range l.ticket.request.names { // a transaction joins the block of the lock whose fence it passes
-		inner := run
-		run = func(ctx context.Context) error { return block.Run(ctx, l.SequencerOf(name), inner) }
-	}
-	return l.explainStale(bound, run(bound))
+	return l.explainStale(bound, fn(bound, l))
 }
 
 // explainStale returns ErrFenceAhead instead of err if a fence has refused this holder for a

@@ -11,7 +11,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/block"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 )
 
@@ -246,13 +245,7 @@ func TestRunWithSeveralLocks(t *testing.T) {
 	c, ctx := member(t, oneMember(t), "a"), bounded(t)
 	l := holdAll(t, c, "a", "b")
 	for _, name := range l.Names() {
-		leftOpen := errors.New("a transaction was left open")
-		err := l.Run(ctx, func(ctx context.Context, l *client.Lock) error {
-			block.Join(ctx, l.SequencerOf(name), "db", func() error { return leftOpen }) // as sqlfence does
-			return nil
-		})
-		mustBe(t, "an open transaction behind "+name, err, leftOpen)
-		err = l.Run(ctx, func(context.Context, *client.Lock) error {
+		err := l.Run(ctx, func(context.Context, *client.Lock) error {
 			return &fencing.StaleError{Guard: name, Token: l.Token(), Highest: l.Token() + 1e9}
 		})
 		mustBe(t, "a fence that is ahead for "+name, err, client.ErrFenceAhead)

@@ -19,7 +19,6 @@ import (
 	"gorm.io/gorm/logger"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
@@ -197,82 +196,52 @@ func TestGORMNeedsATransaction(t *testing.T) {
 }
 
 // A middleware that gives each request a transaction begins it before the lock, and commits after.
+// Such a transaction keeps the fence until it ends, so it overwrites nothing.
 func TestTransactionAroundTheLock(t *testing.T) {
 	dsn := servers.Postgres(t)
 	db, fence := fencedBank(t, dsn)
 	orm := openGORM(t, dsn)
-	pool, err := pgxpool.New(t.Context(), dsn)
-	require.NoError(t, err)
-	defer pool.Close()
 	locks, err := client.New(client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
 	require.NoError(t, err)
 	defer locks.Close()
-
-	type work = func(context.Context, *client.Lock) error
-	transactions := map[string]func() (debit work, commit func() error){
-		"GORM": func() (work, func() error) {
-			tx := orm.Begin()
-			return func(ctx context.Context, _ *client.Lock) error {
-				return withGORM(ctx, fence, tx, func(tx *gorm.DB) error { return tx.Exec(debit).Error })
-			}, func() error { return tx.Commit().Error }
-		},
-		"pgxpool": func() (work, func() error) {
-			tx, err := pool.Begin(t.Context())
-			require.NoError(t, err)
-			return func(ctx context.Context, _ *client.Lock) error {
-				require.NoError(t, sqlfence.AdvancePgx(ctx, fence, tx, "accounts/42"))
-				_, err := tx.Exec(ctx, debit)
-				return err
-			}, func() error { return tx.Commit(t.Context()) }
-		},
-	}
-	balance := func() (balance int) {
-		require.NoError(t, db.QueryRow("SELECT balance FROM accounts").Scan(&balance))
-		return balance
-	}
-	before := balance()
-	job := recipe.Job{Name: "accounts/42", Tick: time.Now().Truncate(time.Hour)}
-	calls := map[string]func(work) error{
-		"Do":   func(fn work) error { return locks.Do(t.Context(), job.Name, fn) },
-		"Once": func(fn work) error { _, err := recipe.Once(t.Context(), locks, job, fn); return err },
-	}
-	for library, begin := range transactions {
-		for name, call := range calls {
-			debit, commit := begin()
-			if err := call(debit); err == nil || !strings.Contains(err.Error(), "still open") {
-				t.Errorf("%s in a transaction of %s: got %v, want a refusal", name, library, err)
-			}
-			if commit() == nil {
-				t.Errorf("%s in a transaction of %s: it was committed afterwards", name, library)
-			}
-		}
+	debitIn := func(tx *gorm.DB) error {
+		return locks.Do(t.Context(), "accounts/42", func(ctx context.Context, _ *client.Lock) error {
+			return withGORM(ctx, fence, tx, func(tx *gorm.DB) error { return tx.Exec(debit).Error })
+		})
 	}
 
+	require.NoError(t, orm.Transaction(debitIn))
+	stalled := orm.Begin()
+	require.NoError(t, debitIn(stalled))
+	require.NoError(t, debitIn(orm))
+	if stalled.Commit().Error == nil {
+		t.Error("the transaction has committed after the next holder's")
+	}
+	var balance int
+	require.NoError(t, db.QueryRow("SELECT balance FROM accounts").Scan(&balance))
+	if balance != 80 {
+		t.Errorf("the balance is %d, want 80", balance)
+	}
+}
+
+func TestPgxSavepointIsNoTransaction(t *testing.T) {
+	dsn := servers.Postgres(t)
+	_, fence := fencedBank(t, dsn)
+	pool, err := pgxpool.New(t.Context(), dsn)
+	require.NoError(t, err)
+	defer pool.Close()
 	outer, err := pool.Begin(t.Context())
 	require.NoError(t, err)
+	defer outer.Rollback(t.Context())
+	ctx := holding(t, 33)
 	for name, wrap := range map[string]func(pgx.Tx) pgx.Tx{
 		"a savepoint of pgx":  func(tx pgx.Tx) pgx.Tx { return tx },
 		"a wrapped savepoint": func(tx pgx.Tx) pgx.Tx { return &struct{ pgx.Tx }{tx} },
 	} {
-		err = calls["Once"](func(ctx context.Context, _ *client.Lock) error {
-			return pgx.BeginFunc(ctx, outer, func(tx pgx.Tx) error { return sqlfence.AdvancePgx(ctx, fence, wrap(tx), job.Name) })
-		})
+		err := pgx.BeginFunc(ctx, outer, func(tx pgx.Tx) error { return sqlfence.AdvancePgx(ctx, fence, wrap(tx), "accounts/42") })
 		if !errors.Is(err, sqlfence.ErrNoTransaction) {
 			t.Errorf("in %s: got %v, want %v", name, err, sqlfence.ErrNoTransaction)
 		}
-	}
-	require.NoError(t, outer.Rollback(t.Context()))
-
-	// The tick has not been used up, and transactions that end inside the function are left alone.
-	require.NoError(t, calls["Once"](func(ctx context.Context, _ *client.Lock) error {
-		var errs []error
-		for _, name := range []string{"GORM", "pgxpool"} {
-			errs = append(errs, recipes[name](t, fence, dsn)(ctx, func() {}))
-		}
-		return errors.Join(errs...)
-	}))
-	if after := balance(); after != before-20 {
-		t.Errorf("the balance went from %d to %d, want 20 less", before, after)
 	}
 }
 

@@ -42,8 +42,8 @@
 // way, the answer is Unknown with the reason OUTCOME_UNKNOWN, because it may have written before.
 // Only methods that are declared to have no side effects pass such a refusal on.
 //
-// A fenced SQL transaction that is still open when the handler returns is rolled back, and the call
-// fails. So commit in the handler, and not in an interceptor around this package's.
+// Commit in the handler, and not in an interceptor around this package's: a transaction that is still
+// open when the handler returns can yet fail, or be evicted.
 //
 // # Streams
 //

@@ -17,7 +17,6 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/dedup"
 	"github.com/fencelock/fencelock/fencing/internal/work"
-	"github.com/fencelock/fencelock/internal/block"
 )
 
 // MetadataKey is the metadata key of the sequencer.
@@ -76,7 +75,7 @@ func UnaryServer(guard Guard, fence Fence) grpc.UnaryServerInterceptor {
 		}
 		defer leave()
 		var resp any
-		err = run(ctx, held, name, info.FullMethod, func(ctx context.Context) (uncertain bool, err error) {
+		err = run(ctx, held, info.FullMethod, func(ctx context.Context) (uncertain bool, err error) {
 			resp, err = handler(ctx, req)
 			return isUncertain(err), err
 		})
@@ -88,8 +87,7 @@ type handlerFunc func(context.Context) (uncertain bool, err error)
 
 // run calls the handler of an admitted call, and returns the answer. The handler reports whether
 // something that it has started may still be going on, which is also assumed if it panics.
-func run(caller, held context.Context, guard, method string, handler handlerFunc) (err error) {
-	handler = contained(guard, handler)
+func run(caller, held context.Context, method string, handler handlerFunc) (err error) {
 	if onlyReads(method) {
 		ctx, cancel := work.ForRead(caller, held)
 		defer cancel()
@@ -104,21 +102,6 @@ func run(caller, held context.Context, guard, method string, handler handlerFunc
 	}()
 	uncertain, err = handler(held)
 	return outcome(method, err)
-}
-
-// contained makes handler fail if it leaves a fenced transaction open, and rolls that back.
-func contained(guard string, handler handlerFunc) handlerFunc {
-	return func(ctx context.Context) (uncertain bool, err error) {
-		seq, _ := fencing.FromContext(ctx, guard) // an unguarded call has none, and nothing joins its block
-		leftOpen := block.Run(ctx, seq, func(ctx context.Context) error {
-			uncertain, err = handler(ctx)
-			return nil
-		})
-		if err == nil && leftOpen != nil {
-			err = status.Error(codes.Internal, leftOpen.Error())
-		}
-		return uncertain, err
-	}
 }
 
 // isUncertain reports whether a handler's error leaves it unknown how its work has ended.

@@ -16,7 +16,6 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/grpcfence"
 	"github.com/fencelock/fencelock/fencing/memfence"
-	"github.com/fencelock/fencelock/internal/block"
 )
 
 const guard = "accounts/42"
@@ -236,12 +235,4 @@ func TestFenceThatCannotBeAsked(t *testing.T) {
 	if !errors.Is(err, fencing.ErrUnavailable) || strings.Contains(err.Error(), "hunter2") {
 		t.Errorf("got %v, want ErrUnavailable and no more", err)
 	}
-}
-
-func TestTransactionThatIsLeftOpen(t *testing.T) {
-	err := call(incoming(t.Context(), guard+"#33"), grpcfence.InHandler{}, func(ctx context.Context) error {
-		block.Join(ctx, fencing.Sequencer{Lock: guard, Token: 33}, "db", func() error { return errors.New("rolled back") })
-		return nil
-	})
-	wantCode(t, err, codes.Internal)
 }

@@ -32,7 +32,7 @@ func StreamServer(guard Guard, fence Fence) grpc.StreamServerInterceptor {
 			return err
 		}
 		defer leave()
-		return run(ctx, held, name, method, func(ctx context.Context) (uncertain bool, err error) {
+		return run(ctx, held, method, func(ctx context.Context) (uncertain bool, err error) {
 			s := &serverStream{ServerStream: ss, held: ctx, caller: work.NewCaller(ctx), method: method, guard: guard, name: name}
 			err = handler(srv, s)
 			if err == nil && s.caller.CutOff() { // messages are missing, so this is no success

@@ -59,8 +59,8 @@
 //     concurrently.
 //   - In the handler: [InHandler] admits every sequencer of the right lock. The handler
 //     passes it to its database's fence, inside its transaction, and answers errors
-//     with [WriteError]. A fenced SQL transaction that is still open when the handler returns is rolled
-//     back, and the answer fails or is aborted. So commit in the handler, before answering, and not in middleware.
+//     with [WriteError]. Commit in the handler, before answering, and not in middleware: a transaction
+//     that is still open can yet fail, or be evicted.
 //
 // A Handler only knows the requests that its own process has admitted. If duplicates can
 // reach another replica of the service, store the request's name in the transaction that

@@ -80,7 +80,7 @@ func Handler(guard func(*http.Request) string, fence Fence, next http.Handler) h
 		}
 		r = r.WithContext(fencing.NewContext(held, seq))
 		r.Body = body
-		serve(w, r, seq, next, leave)
+		serve(w, r, next, leave)
 	})
 }
 

@@ -17,7 +17,6 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/httpfence"
 	"github.com/fencelock/fencelock/fencing/memfence"
-	"github.com/fencelock/fencelock/internal/block"
 )
 
 // brokenCaller is a caller that has gone.
@@ -134,15 +133,10 @@ func TestWhichErrorsCloseTheGuard(t *testing.T) {
 }
 
 func TestFailedWorkIsNoSuccess(t *testing.T) {
-	leaveOpen := func(_ http.ResponseWriter, r *http.Request) {
-		block.Join(r.Context(), fencing.Sequencer{Lock: "a", Token: 33}, "db", func() error { return errors.New("rolled back") })
-	}
 	for name, next := range map[string]http.HandlerFunc{
-		"an open transaction":             leaveOpen,
-		"an open transaction with output": func(w http.ResponseWriter, r *http.Request) { leaveOpen(w, r); io.WriteString(w, "done") },
-		"an open transaction with more output than net/http buffers": func(w http.ResponseWriter, r *http.Request) {
-			leaveOpen(w, r)
+		"an error after more output than net/http buffers": func(w http.ResponseWriter, _ *http.Request) {
 			w.Write(make([]byte, 100_000))
+			httpfence.WriteError(w, fencing.ErrStale)
 		},
 		"an error after output": func(w http.ResponseWriter, _ *http.Request) {
 			io.WriteString(w, "progress")

@@ -3,16 +3,12 @@ package httpfence
 import (
 	"bufio"
 	"bytes"
-	"context"
 	"io"
-	"log"
 	"net"
 	"net/http"
 	"time"
 
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/work"
-	"github.com/fencelock/fencelock/internal/block"
 )
 
 // admittedHeader is set on the answer to a write whose handler has run, so that nothing in
@@ -32,13 +28,12 @@ const maxTransfer = 64 << 10
 const maxWithheld = 1 << 20
 
 // serve passes an admitted request to next, and calls leave when next has returned.
-func serve(w http.ResponseWriter, r *http.Request, seq fencing.Sequencer, next http.Handler, leave func()) {
+func serve(w http.ResponseWriter, r *http.Request, next http.Handler, leave func()) {
 	caller := work.NewCaller(r.Context())
 	answer := &answerWriter{ResponseWriter: w, caller: caller, mayWrite: !onlyReads(r), withholding: !onlyReads(r)}
 	if r.Body != nil && r.Body != http.NoBody {
 		r.Body = &requestBody{body: r.Body, caller: caller}
 	}
-	var leftOpen error
 	returned := false // it stays false after a panic, which is how a proxy gives up in the middle of an answer
 	defer func() {
 		gaveUp := answer.gaveUp || w.Header().Get(admittedHeader) == stillWorking
@@ -49,7 +44,7 @@ func serve(w http.ResponseWriter, r *http.Request, seq fencing.Sequencer, next h
 		if caller.CutOff() {
 			hangUp(w, caller)
 		}
-		falseSuccess := answer.status < http.StatusBadRequest && (leftOpen != nil || answer.mayWrite && (answer.failed || gaveUp))
+		falseSuccess := answer.status < http.StatusBadRequest && answer.mayWrite && (answer.failed || gaveUp)
 		if returned && (caller.CutOff() || falseSuccess) {
 			panic(http.ErrAbortHandler) // or net/http would complete the answer, perhaps as a success
 		}
@@ -58,16 +53,7 @@ func serve(w http.ResponseWriter, r *http.Request, seq fencing.Sequencer, next h
 		}
 	}()
 	answer.setHeaders()
-	leftOpen = block.Run(r.Context(), seq, func(ctx context.Context) error {
-		next.ServeHTTP(answer, r.WithContext(ctx))
-		return nil
-	})
-	if leftOpen != nil {
-		log.Printf("httpfence: the handler of %s %q: %v", r.Method, r.URL.Path, leftOpen)
-		if answer.status == 0 {
-			http.Error(answer, leftOpen.Error(), http.StatusInternalServerError)
-		}
-	}
+	next.ServeHTTP(answer, r)
 	returned = true
 	if answer.status == 0 {
 		answer.setHeaders()

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/block"
 	"github.com/fencelock/fencelock/internal/progress"
 )
 
@@ -28,8 +27,8 @@ var ErrNoTransaction = errors.New("not a transaction: begin one, and pass the fe
 // the transaction ends, no other one gets past these fences. Name all guards in one call,
 // in any order; then two transactions cannot deadlock at the fences.
 //
-// End the transaction inside the function that runs under the lock. If it is still open when
-// that returns, the client's Do, Once, Lead or Partition rolls it back, and returns an error.
+// End the transaction inside the function that runs under the lock. One that stays open overwrites
+// nothing, but the next holder may evict it after that function has reported success.
 //
 // Begin it on the pool, not on a *sql.Conn that you keep: see [DB] for the reason. Advance cannot tell the difference.
 //
@@ -58,9 +57,11 @@ func (f *Fence) Advance(ctx context.Context, tx Querier, guards ...string) error
 	if !ok {
 		return fmt.Errorf("%T is %w", tx, ErrNoTransaction)
 	}
-	return f.advanceOwn(ctx, standard{tx}, guards, func() (wasOpen bool) {
-		return !errors.Is(own.Rollback(), sql.ErrTxDone)
-	})
+	err := f.advanceOwn(ctx, standard{tx}, guards)
+	if err != nil {
+		_ = own.Rollback() // the database may have ended it already
+	}
+	return err
 }
 
 // PgxTx is a pgx.Tx. The type parameters stand for pgx's types, and are inferred.
@@ -78,19 +79,17 @@ func AdvancePgx[Tag any, Row interface{ Scan(dest ...any) error }](
 	if isSavepoint(reflect.ValueOf(tx)) {
 		return fmt.Errorf("a nested pgx.Tx is a savepoint, %w", ErrNoTransaction)
 	}
-	return f.advanceOwn(ctx, native[Tag, Row]{tx}, guards, func() (wasOpen bool) {
+	err := f.advanceOwn(ctx, native[Tag, Row]{tx}, guards)
+	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), pgxRollbackTimeout)
 		defer cancel()
-		err := tx.Rollback(ctx) // if this fails, pgx closes the connection
-		return err == nil || err.Error() != pgxTxClosed
-	})
+		_ = tx.Rollback(ctx) // if this fails, pgx closes the connection
+	}
+	return err
 }
 
-// This package imports no driver, so it knows these of pgx by their text. Tests with pgx check them.
-const (
-	pgxTxClosed  = "tx is closed" // pgx.ErrTxClosed
-	pgxSavepoint = "*pgx.dbSimulatedNestedTx"
-)
+// pgxSavepoint is the type of a nested pgx.Tx. This package imports no driver, so it knows the name only; a test with pgx checks it.
+const pgxSavepoint = "*pgx.dbSimulatedNestedTx"
 
 // isSavepoint reports whether tx is a nested pgx.Tx, or embeds one, as a wrapper for tracing does.
 func isSavepoint(tx reflect.Value) bool {
@@ -109,11 +108,10 @@ func isSavepoint(tx reflect.Value) bool {
 
 const pgxRollbackTimeout = 5 * time.Second
 
-// advanceOwn passes the fences in a transaction of the caller's, and leaves it in the care of the locks' functions.
-func (f *Fence) advanceOwn(ctx context.Context, tx querier, guards []string, rollback func() (wasOpen bool)) error {
+// advanceOwn passes the fences in a transaction of the caller's, and keeps the receipts.
+func (f *Fence) advanceOwn(ctx context.Context, tx querier, guards []string) error {
 	seqs, receipts, err := f.advance(ctx, tx, guards)
 	if err != nil {
-		rollback()
 		return err
 	}
 	for i, seq := range seqs {
@@ -122,16 +120,6 @@ func (f *Fence) advanceOwn(ctx context.Context, tx querier, guards []string, rol
 		}
 	}
 	remembered.add(seqs, receipts)
-	for i, seq := range seqs {
-		database, _ := splitReceipt(receipts[i]) // a holder gets the same stem in all its transactions there
-		block.Join(ctx, seq, database, func() error {
-			if !rollback() {
-				return nil
-			}
-			return fmt.Errorf("lock %q: a fenced transaction was still open when the lock's function returned, and was rolled back: "+
-				"begin and commit it inside that function, not around it", seq.Lock)
-		})
-	}
 	return nil
 }
 
