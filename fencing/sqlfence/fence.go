@@ -3,6 +3,7 @@ package sqlfence
 import (
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"fmt"
 
@@ -42,12 +43,22 @@ func New(cfg Config) (*Fence, error) {
 
 // withSchemaLock changes the schema in a transaction. Except in MariaDB, changes take turns.
 func (f *Fence) withSchemaLock(ctx context.Context, db DB, change func(tx *sql.Tx) error) error {
-	tx, err := db.BeginTx(ctx, nil)
+	conn, err := db.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	if f.config.Dialect == MySQL { // its locks and settings outlast a rollback, so the connection must not return to the pool
+		defer conn.Raw(func(any) error { return driver.ErrBadConn })
+	}
+	tx, err := conn.BeginTx(ctx, nil)
 	if err != nil {
 		return err
 	}
 	defer tx.Rollback() // does nothing after a commit
 	switch f.config.Dialect {
+	case MySQL: // MariaDB skips this, because some of its clusters have no named locks
+		err = execute(ctx, tx, `/*!80000 DO GET_LOCK(CONCAT_WS(' ', 'fencelock', LEFT(SHA2(DATABASE(), 256), 32)), -1) */`)
 	case PostgreSQL: // the key is an arbitrary constant, which the schema uses too
 		err = execute(ctx, tx, `SELECT pg_advisory_xact_lock(7310575183467340652)`)
 	case SQLite: // a transaction that has read cannot wait for the write lock

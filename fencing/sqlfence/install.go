@@ -44,11 +44,12 @@ func (f *Fence) Install(ctx context.Context, db DB, grants ...Grant) error {
 	if err != nil {
 		return err
 	}
-	if f.config.Dialect == MySQL {
-		err = installInMySQL(ctx, db)
-	} else {
-		err = f.withSchemaLock(ctx, db, func(tx *sql.Tx) error { return execute(ctx, tx, statements...) })
-	}
+	err = f.withSchemaLock(ctx, db, func(tx *sql.Tx) error {
+		if f.config.Dialect == MySQL {
+			return installInMySQL(ctx, tx)
+		}
+		return execute(ctx, tx, statements...)
+	})
 	switch {
 	case err == nil:
 		return nil

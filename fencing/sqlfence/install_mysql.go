@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"database/sql"
-	"database/sql/driver"
 	"fmt"
 	"regexp"
 	"strings"
@@ -18,27 +17,15 @@ const installPause = 20 * time.Millisecond
 
 // installInMySQL leaves alone the procedures and triggers that are up to date. MySQL cannot create them again without
 // disturbing the holders, and a program calls Install whenever it starts.
-func installInMySQL(ctx context.Context, db DB) error {
+func installInMySQL(ctx context.Context, tx *sql.Tx) error {
 	script, err := schemas.ReadFile("schema/mysql.sql")
 	if err != nil {
 		return err
 	}
-	conn, err := db.Conn(ctx)
-	if err != nil {
-		return err
-	}
-	// This closes the connection, whose lock and settings must not go back to the pool.
-	defer conn.Raw(func(any) error { return driver.ErrBadConn })
-
-	// Installations in MySQL take turns, or one would drop a procedure that another has just reported as installed.
-	const takeTurn = `/*!80000 DO GET_LOCK(CONCAT_WS(' ', 'fencelock', LEFT(SHA2(DATABASE(), 256), 32)), -1) */`
-	if _, err := conn.ExecContext(ctx, takeTurn); err != nil {
-		return err
-	}
-	err = installMissing(ctx, conn, string(script))
+	err = installMissing(ctx, tx, string(script))
 	for metAnotherInstallation(err) { // once ctx has ended, the error is a different one
 		time.Sleep(installPause)
-		err = installMissing(ctx, conn, string(script))
+		err = installMissing(ctx, tx, string(script))
 	}
 	return err
 }
@@ -49,22 +36,17 @@ func metAnotherInstallation(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "concurrent DDL statement")
 }
 
-func installMissing(ctx context.Context, conn *sql.Conn, script string) error {
-	present, err := presentInMySQL(ctx, conn)
+func installMissing(ctx context.Context, tx *sql.Tx, script string) error {
+	present, err := presentInMySQL(ctx, tx)
 	if err != nil {
 		return err
 	}
-	for _, statement := range mysqlInstallation(script, present) {
-		if _, err := conn.ExecContext(ctx, statement); err != nil {
-			return err
-		}
-	}
-	return nil
+	return execute(ctx, tx, mysqlInstallation(script, present)...)
 }
 
 // presentInMySQL returns the names of the database's triggers, and the comments of its procedures.
-func presentInMySQL(ctx context.Context, conn *sql.Conn) (map[string]bool, error) {
-	rows, err := conn.QueryContext(ctx, `SELECT trigger_name FROM information_schema.triggers WHERE trigger_schema = DATABASE()
+func presentInMySQL(ctx context.Context, tx *sql.Tx) (map[string]bool, error) {
+	rows, err := tx.QueryContext(ctx, `SELECT trigger_name FROM information_schema.triggers WHERE trigger_schema = DATABASE()
 UNION ALL SELECT routine_comment FROM information_schema.routines WHERE routine_schema = DATABASE()`)
 	if err != nil {
 		return nil, err
@@ -86,17 +68,19 @@ var (
 	createsTrigger   = regexp.MustCompile(`CREATE TRIGGER IF NOT EXISTS (\w+)[^;]*`)
 )
 
-// Even if the trigger exists, CREATE TRIGGER waits for every open transaction at the fence, and holds up new ones meanwhile.
-// So the wait is limited, and MariaDB looks first. MySQL has no IF outside procedures, and cannot create triggers inside them.
+// A statement that waits for the whole table of fences holds up all holders, and so keeps them from evicting the one that it
+// is waiting for. These two limit such a wait in MySQL.
 const (
 	limitsWait   = `/*!80000 SET @fencelock_wait = @@lock_wait_timeout, lock_wait_timeout = 5 */`
 	restoresWait = `/*!80000 SET lock_wait_timeout = @fencelock_wait */`
+)
 
-	createsMissingTrigger = `/*!80000 $0 */
+// CREATE TRIGGER is such a statement, even if the trigger exists. So MariaDB looks first. MySQL has no IF outside
+// procedures, and cannot create triggers inside them.
+const createsMissingTrigger = `/*!80000 $0 */
 /*M! IF NOT EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name = '$1') THEN
     EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 5 FOR $0';
 END IF */`
-)
 
 // mysqlInstallation adapts the statements of the schema to both servers, and leaves out what is present.
 // Each procedure gets a digest of its text as its comment, by which a later installation recognizes it.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/go-sql-driver/mysql"
 
@@ -20,7 +21,7 @@ import (
 const (
 	holderPrivileges    = "EXECUTE, SELECT, INSERT, UPDATE"
 	prunerPrivileges    = holderPrivileges + ", DELETE"
-	installerPrivileges = holderPrivileges + ", CREATE, CREATE ROUTINE, ALTER ROUTINE, TRIGGER"
+	installerPrivileges = holderPrivileges + ", CREATE, CREATE ROUTINE, ALTER ROUTINE, TRIGGER, LOCK TABLES"
 )
 
 // byServer chooses between what is right for MariaDB and for MySQL.
@@ -150,6 +151,38 @@ func TestMySQLInstallationWithoutSuper(t *testing.T) {
 	}
 	require.NoError(t, f.Install(t.Context(), db))
 	require.NoError(t, f.Do(as(t, 33), db, guard, inside()))
+}
+
+// Without SUPER, MySQL would let a user drop the old triggers, and then refuse the new ones.
+func TestMySQLProtectionWithoutSuper(t *testing.T) {
+	b, whole := newBank(t, sqlfence.MySQL), sqlfence.Protection{Table: "accounts", Guard: guard}
+	require.NoError(t, b.fence.Protect(t.Context(), b, whole))
+	err := b.fence.Protect(t.Context(), b.createUser(t, "installer", installerPrivileges), whole)
+	if (err != nil) != servers.WantMySQL() {
+		t.Errorf("got %v, want an error: %v", err, servers.WantMySQL())
+	}
+	b.refused("an insert", b.plain("INSERT INTO accounts VALUES (44, 1)"))
+	b.refused("an update", b.plain(debit))
+}
+
+// In MySQL, Protect waits for a stalled holder, and the successor waits behind it.
+func TestMySQLProtectDoesNotShieldAStalledHolder(t *testing.T) {
+	t.Parallel()
+	b := newBank(t, sqlfence.MySQL)
+	stalled, protected := b.stall(t, b.fence, 33), make(chan error, 1)
+	go func() { protected <- b.fence.Protect(within(t, 1), b, accounts()) }()
+	const waiters = "SELECT COUNT(*) FROM information_schema.processlist WHERE db = DATABASE() AND state LIKE '%metadata lock'"
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "Protect to wait or to end", func() bool {
+		return len(protected) > 0 || b.database.value(t, waiters) != "0"
+	})
+	require.NoError(t, b.fence.Do(within(t, 34), b, guard, inside()))
+	if err := <-protected; err != nil && !strings.Contains(err.Error(), "Lock wait timeout") {
+		t.Errorf("got %v, want Protect to succeed or to give up waiting", err)
+	}
+	if stalled.Commit() == nil {
+		t.Error("the stalled holder has committed")
+	}
+	b.refused("afterwards", b.plain(debit))
 }
 
 // Replicas start one after the other, while another one works.

@@ -55,13 +55,7 @@ func (f *Fence) Protect(ctx context.Context, db DB, p Protection) error {
 	if err != nil {
 		return fmt.Errorf("protect: %w", err)
 	}
-	err = f.withSchemaLock(ctx, db, func(tx *sql.Tx) error {
-		err := execute(ctx, tx, statements...)
-		if err != nil && f.config.Dialect == MySQL {
-			_ = execute(ctx, tx, "UNLOCK TABLES") // a rollback does not; if this fails, the connection is gone
-		}
-		return err
-	})
+	err = f.withSchemaLock(ctx, db, func(tx *sql.Tx) error { return execute(ctx, tx, statements...) })
 	switch {
 	case err == nil:
 		return nil

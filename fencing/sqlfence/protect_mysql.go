@@ -13,7 +13,9 @@ func mysqlProtection(p Protection) []string {
 	statements := []string{
 		"DO EXISTS (" + p.selectColumns(MySQL) + ")",
 		"CALL " + MySQL.quote(schema+"fencelock_need_innodb") + "('" + name + "')",
-		"/*!80000 LOCK TABLES " + table + " WRITE */",
+		limitsWait,
+		"/*!80000 LOCK TABLES " + table + " WRITE */", // also locks the table of fences, if triggers use it
+		restoresWait,
 	}
 	for _, write := range writes {
 		trigger := MySQL.quote(triggerName(p.Table, write.event))
@@ -22,6 +24,9 @@ func mysqlProtection(p Protection) []string {
 			body += fmt.Sprintf(mysqlCheck, mysqlLock(p, row), write.event+" of "+name)
 		}
 		statements = append(statements,
+			// With the binary log on, a user may be allowed to drop a trigger but not to create one. Such a user fails here.
+			"/*!80000 CREATE TRIGGER IF NOT EXISTS "+trigger+" AFTER "+write.event+" ON "+table+
+				" FOR EACH ROW SIGNAL SQLSTATE '"+Unfenced+"' */",
 			"/*!80000 DROP TRIGGER IF EXISTS "+trigger+" */",
 			"CREATE /*M! OR REPLACE */ TRIGGER "+trigger+" AFTER "+write.event+" ON "+table+" FOR EACH ROW\nguard_row: BEGIN\n"+body+"END")
 	}
