@@ -135,12 +135,13 @@ func TestAdvanceDoesNotOpenProtectedTablesToLaterTransactions(t *testing.T) {
 	})
 }
 
-// What a migration runs protects the table, and Protect recognizes it.
+// What a migration runs protects the table, and replaces an earlier protection.
 func TestTriggersForMigrations(t *testing.T) {
 	eachBank(t, func(b *bank) {
-		b.admitted(b.fence.Unprotect(b.Context(), b, "accounts"))
+		b.protect(sqlfence.Protection{Table: "accounts", Guard: otherGuard})
 		statements, err := b.fence.ProtectSQL(accounts())
 		require.NoError(b, err)
+		b.SetMaxOpenConns(1)
 		b.exec(b, statements...)
 		b.exec(b, statements...)
 		b.refused("without the fence", b.plain(debit))

@@ -112,6 +112,6 @@ func ExampleFence_Protect() {
 	})
 	fmt.Println("fenced:", err)
 	// Output:
-	// forgotten: constraint failed: fencelock: refused: this transaction has not entered the fence of the row. Use the fence as a block, or in Go Fence.Do. (1811)
+	// forgotten: constraint failed: fencelock: UPDATE of accounts is refused: it needs the lock accounts/<id>, through transaction() or Fence.Do (1811)
 	// fenced: <nil>
 }

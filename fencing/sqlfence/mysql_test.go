@@ -156,7 +156,6 @@ func TestMySQLInstallationWithoutSuper(t *testing.T) {
 // Without SUPER, MySQL would let a user drop the old triggers, and then refuse the new ones.
 func TestMySQLProtectionWithoutSuper(t *testing.T) {
 	b, whole := newBank(t, sqlfence.MySQL), sqlfence.Protection{Table: "accounts", Guard: guard}
-	require.NoError(t, b.fence.Protect(t.Context(), b, whole))
 	err := b.fence.Protect(t.Context(), b.createUser(t, "installer", installerPrivileges), whole)
 	if (err != nil) != servers.WantMySQL() {
 		t.Errorf("got %v, want an error: %v", err, servers.WantMySQL())
@@ -170,7 +169,7 @@ func TestMySQLProtectDoesNotShieldAStalledHolder(t *testing.T) {
 	t.Parallel()
 	b := newBank(t, sqlfence.MySQL)
 	stalled, protected := b.stall(t, b.fence, 33), make(chan error, 1)
-	go func() { protected <- b.fence.Protect(within(t, 1), b, accounts()) }()
+	go func() { protected <- b.fence.Protect(within(t, 1), b, balances()) }()
 	const waiters = "SELECT COUNT(*) FROM information_schema.processlist WHERE db = DATABASE() AND state LIKE '%metadata lock'"
 	require.Eventually(t, time.Minute, 20*time.Millisecond, "Protect to wait or to end", func() bool {
 		return len(protected) > 0 || b.database.value(t, waiters) != "0"

@@ -47,15 +47,20 @@ const Unfenced = "FENCE"
 // The error is [errors.ErrUnsupported] for a table that other tables inherit from, and for
 // one of MySQL that is not in InnoDB.
 //
-// Calling Protect again replaces the table's protection, without a gap. In MySQL, that
-// waits for the open transactions that have used the table, even if nothing changes. The
-// fence must be installed; in MySQL, in the table's database.
+// Calling Protect again is cheap. If p has changed, it replaces the table's protection without
+// a gap, and waits for the transactions that are using the table. The fence must be installed;
+// in MySQL, in the table's database.
 func (f *Fence) Protect(ctx context.Context, db DB, p Protection) error {
 	statements, err := f.ProtectSQL(p)
 	if err != nil {
 		return fmt.Errorf("protect: %w", err)
 	}
-	err = f.withSchemaLock(ctx, db, func(tx *sql.Tx) error { return execute(ctx, tx, statements...) })
+	err = f.withSchemaLock(ctx, db, func(tx *sql.Tx) error {
+		if f.config.Dialect == MySQL && isProtectedInMySQL(ctx, tx, p) {
+			return nil
+		}
+		return execute(ctx, tx, statements...)
+	})
 	switch {
 	case err == nil:
 		return nil
@@ -136,11 +141,13 @@ func (p Protection) selectColumns(d Dialect) string {
 	return "SELECT " + list + " FROM " + d.quote(p.Table) + " AS t WHERE 1 = 0"
 }
 
-// writes lists the events that have a trigger each in MySQL and SQLite, and the rows whose locks they need.
-var writes = []struct {
+// write is an event that has a trigger of its own in MySQL and SQLite, with the rows whose locks it needs.
+type write struct {
 	event string
 	rows  []string
-}{{"INSERT", []string{"NEW"}}, {"UPDATE", []string{"OLD", "NEW"}}, {"DELETE", []string{"OLD"}}}
+}
+
+var writes = []write{{"INSERT", []string{"NEW"}}, {"UPDATE", []string{"OLD", "NEW"}}, {"DELETE", []string{"OLD"}}}
 
 // triggerName returns a name such as fencelock_accounts_update, with the table's schema if it has one.
 // It depends only on the table, so that a new protection can replace an old one without looking for it.

@@ -1,6 +1,8 @@
 package sqlfence
 
 import (
+	"context"
+	"database/sql"
 	"fmt"
 	"strings"
 )
@@ -19,18 +21,41 @@ func mysqlProtection(p Protection) []string {
 	}
 	for _, write := range writes {
 		trigger := MySQL.quote(triggerName(p.Table, write.event))
-		body := mysqlDeclarations + mysqlExemption(p, write.event)
-		for _, row := range write.rows {
-			body += fmt.Sprintf(mysqlCheck, mysqlLock(p, row), write.event+" of "+name)
-		}
 		statements = append(statements,
 			// With the binary log on, a user may be allowed to drop a trigger but not to create one. Such a user fails here.
 			"/*!80000 CREATE TRIGGER IF NOT EXISTS "+trigger+" AFTER "+write.event+" ON "+table+
 				" FOR EACH ROW SIGNAL SQLSTATE '"+Unfenced+"' */",
 			"/*!80000 DROP TRIGGER IF EXISTS "+trigger+" */",
-			"CREATE /*M! OR REPLACE */ TRIGGER "+trigger+" AFTER "+write.event+" ON "+table+" FOR EACH ROW\nguard_row: BEGIN\n"+body+"END")
+			"CREATE /*M! OR REPLACE */ TRIGGER "+trigger+" AFTER "+write.event+" ON "+table+" FOR EACH ROW\n"+mysqlTrigger(p, write))
 	}
 	return append(statements, "/*!80000 UNLOCK TABLES */")
+}
+
+// isProtectedInMySQL reports whether the table already has the triggers of p. Replacing them would wait for every transaction
+// that has used the table, even that of a stalled holder, and a program calls Protect whenever it starts. If it cannot tell,
+// it reports false.
+func isProtectedInMySQL(ctx context.Context, tx *sql.Tx, p Protection) bool {
+	const query = `SELECT action_statement FROM information_schema.triggers
+WHERE event_object_schema = COALESCE(NULLIF(?, ''), DATABASE()) AND event_object_table = ? AND trigger_name = ?`
+	schema, name := splitTable(p.Table)
+	for _, write := range writes {
+		var body string
+		err := tx.QueryRowContext(ctx, query, strings.TrimSuffix(schema, "."), name, triggerName(name, write.event)).Scan(&body)
+		if err != nil || body != mysqlTrigger(p, write) {
+			return false
+		}
+	}
+	return true
+}
+
+// mysqlTrigger returns the body of a trigger.
+func mysqlTrigger(p Protection, w write) string {
+	_, name := splitTable(p.Table)
+	body := mysqlDeclarations + mysqlExemption(p, w.event)
+	for _, row := range w.rows {
+		body += fmt.Sprintf(mysqlCheck, mysqlLock(p, row), w.event+" of "+name)
+	}
+	return "guard_row: BEGIN\n" + body + "END"
 }
 
 const mysqlDeclarations = `    DECLARE lock_name VARCHAR(256) CHARACTER SET utf8mb4;

@@ -86,6 +86,27 @@ func TestProtectSeesForeignKeys(t *testing.T) {
 	b.admitted(b.do(33, "DELETE FROM owners WHERE id = 42"))
 }
 
+// The trigger runs as the fence's owner, and anybody who owns a type can define its casts.
+func TestProtectRunsNoCodeOfTheTablesOwner(t *testing.T) {
+	b := newBank(t, sqlfence.PostgreSQL)
+	b.exec(t, "CREATE TYPE color AS ENUM ('red', 'blue')", "CREATE TABLE paints (color color)", "INSERT INTO paints VALUES ('red')")
+	for _, target := range []string{"text", "json"} {
+		b.exec(t, "CREATE FUNCTION as_"+target+"(color) RETURNS "+target+" LANGUAGE plpgsql AS $$ BEGIN RAISE 'a cast has run'; END $$",
+			"CREATE CAST (color AS "+target+") WITH FUNCTION as_"+target+" AS IMPLICIT")
+	}
+	b.protect(sqlfence.Protection{Table: "paints", Guard: "paints/", Column: "color", Only: []string{"color"}})
+	wantRefusal(t, b.plain("UPDATE paints SET color = 'blue'"), "needs the lock paints/red")
+}
+
+// Otherwise two sessions could write one row under different locks.
+func TestLockNamesDoNotDependOnTheSession(t *testing.T) {
+	b := newBank(t, sqlfence.PostgreSQL)
+	b.exec(t, "CREATE TABLE slots (start TIMESTAMPTZ)")
+	b.protect(sqlfence.Protection{Table: "slots", Guard: "slots/", Column: "start"})
+	err := b.plain("SET LOCAL DateStyle = 'German'", "SET LOCAL TimeZone = 'Asia/Tokyo'", "INSERT INTO slots VALUES ('2031-02-03 04:05Z')")
+	wantRefusal(t, err, "needs the lock slots/2031-02-03 04:05:00+00")
+}
+
 func TestProtectPartitions(t *testing.T) {
 	b := &bank{T: t, database: open(t, sqlfence.PostgreSQL)}
 	b.fence = b.database.fence(t, sqlfence.Config{})
@@ -96,7 +117,13 @@ func TestProtectPartitions(t *testing.T) {
 	b.admitted(b.fence.Protect(t.Context(), b, accounts()))
 	b.refused("the whole", b.plain(debit))
 	b.refused("a part", b.plain(strings.ReplaceAll(debit, "accounts", "low")))
-	b.refused("to another part", b.do(33, "UPDATE accounts SET id = 44 WHERE id = 42"))
+	b.refused("to another part", b.plain("UPDATE accounts SET id = 44 WHERE id = 42"))
+	b.admitted(b.plain("INSERT INTO accounts VALUES (44, 1)", "INSERT INTO low VALUES (41, 1)"))
+	b.exec(t, "CREATE TABLE later (balance INT, id INT NOT NULL)", "INSERT INTO later VALUES (1, 100)",
+		"ALTER TABLE accounts ATTACH PARTITION later DEFAULT")
+	b.protect(balances())
+	wantRefusal(t, b.plain("UPDATE later SET balance = 2"), "needs the lock accounts/100")
+	b.admitted(b.plain("UPDATE accounts SET balance = balance"))
 	b.admitted(b.do(33, debit))
 	b.admitted(b.fence.Unprotect(t.Context(), b, "accounts"))
 	b.admitted(b.plain(debit))

@@ -9,9 +9,11 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// bank is a protected table of accounts: row 42 is guarded by "accounts/42".
+// bank is a protected table of accounts: row 42 is guarded by "accounts/42". The table has no primary key,
+// so that inserts need the lock, too.
 type bank struct {
 	*testing.T
 	*database
@@ -22,15 +24,23 @@ func accounts() sqlfence.Protection {
 	return sqlfence.Protection{Table: "accounts", Guard: "accounts/", Column: "id"}
 }
 
+// balances protects only one column of the accounts.
+func balances() sqlfence.Protection {
+	return sqlfence.Protection{Table: "accounts", Guard: "accounts/", Column: "id", Only: []string{"balance"}}
+}
+
+func (b *bank) protect(p sqlfence.Protection) {
+	b.Helper()
+	require.NoError(b, b.fence.Protect(b.Context(), b, p))
+}
+
 func newBank(t *testing.T, dialect sqlfence.Dialect) *bank {
 	t.Helper()
 	db := open(t, dialect)
 	b := &bank{t, db, db.fence(t, sqlfence.Config{})}
-	db.exec(t, "CREATE TABLE accounts (id INT PRIMARY KEY, balance INT)",
+	db.exec(t, "CREATE TABLE accounts (id INT NOT NULL UNIQUE, balance INT)",
 		"INSERT INTO accounts VALUES (42, 100), (43, 100)")
-	if err := b.fence.Protect(t.Context(), db, accounts()); err != nil {
-		t.Fatal(err)
-	}
+	b.protect(accounts())
 	return b
 }
 
@@ -198,20 +208,23 @@ func TestProtectAndSavepoints(t *testing.T) {
 	})
 }
 
-func TestProtectRefusesTruncate(t *testing.T) {
-	eachBank(t, func(b *bank) {
-		switch b.dialect {
-		case sqlfence.SQLite:
-			return // has none; TestProtectRefusesWhatPassedNone deletes all rows
-		case sqlfence.MySQL:
-			if err := b.plain("TRUNCATE accounts"); err != nil {
-				b.Errorf("got %v: the package comment says that MySQL cannot refuse it", err)
-			}
-			return
-		}
-		b.refused("without a fence", b.plain("TRUNCATE accounts"))
-		b.refused("with one", b.do(33, "TRUNCATE accounts"))
-	})
+// Test frameworks end each test with it.
+func TestTruncateIsLeftToPrivileges(t *testing.T) {
+	for _, dialect := range []sqlfence.Dialect{sqlfence.PostgreSQL, sqlfence.MySQL} {
+		b := newBank(t, dialect)
+		b.admitted(b.plain("TRUNCATE accounts"))
+	}
+}
+
+// A program protects its tables whenever it starts, perhaps because its predecessor has stalled.
+func TestUnchangedProtectionWaitsForNobody(t *testing.T) {
+	for _, dialect := range []sqlfence.Dialect{sqlfence.PostgreSQL, sqlfence.MySQL} {
+		b := newBank(t, dialect)
+		b.protect(balances())
+		b.admitted(b.fence.Do(as(t, 33), b, guard, func(tx *sql.Tx) error {
+			return errors.Join(inside(debit)(tx), b.fence.Protect(within(t, 1), b, balances()))
+		}))
+	}
 }
 
 func TestUnprotect(t *testing.T) {
@@ -272,6 +285,8 @@ func TestProtectRefusesBadInput(t *testing.T) {
 			"nothing":         {},
 			"no such table":   {Table: "nowhere", Guard: "a"},
 			"no such column":  {Table: "accounts", Column: "nothing"},
+			"nor this one":    {Table: "accounts", Column: "id", Only: []string{"nothing"}},
+			"an empty column": {Table: "accounts", Column: "id", Only: []string{""}},
 			"no guard":        {Table: "accounts"},
 			"a bad name":      {Table: "accounts", Guard: "a//b"},
 			"a bad beginning": {Table: "accounts", Guard: "/", Column: "id"},
@@ -290,16 +305,14 @@ func TestProtectRefusesBadInput(t *testing.T) {
 	})
 }
 
-// Anything that MySQL's triggers cannot see is refused up front.
-func TestProtectInMySQLRefusesGaps(t *testing.T) {
+// Such a table would keep a write that its trigger has refused.
+func TestProtectInMySQLRefusesOtherEngines(t *testing.T) {
 	b := newBank(t, sqlfence.MySQL)
-	b.exec(t, "CREATE TABLE child (id INT, account INT, FOREIGN KEY (account) REFERENCES accounts (id) ON DELETE CASCADE) ENGINE = InnoDB",
-		"CREATE TABLE other (id INT, account INT, FOREIGN KEY (account) REFERENCES accounts (id)) ENGINE = InnoDB",
-		"CREATE TABLE memory (id INT) ENGINE = MEMORY", "CREATE TABLE myisam (id INT) ENGINE = MyISAM")
-	for table, good := range map[string]bool{"child": false, "memory": false, "myisam": false, "other": true} {
-		err := b.fence.Protect(t.Context(), b, sqlfence.Protection{Table: table, Guard: "tables/", Column: "id"})
-		if good != (err == nil) || !good && !errors.Is(err, errors.ErrUnsupported) {
-			t.Errorf("%s: got %v, want it accepted: %v, or ErrUnsupported", table, err, good)
+	for _, engine := range []string{"MEMORY", "MyISAM"} {
+		b.exec(t, "CREATE TABLE in_"+engine+" (id INT) ENGINE = "+engine)
+		err := b.fence.Protect(t.Context(), b, sqlfence.Protection{Table: "in_" + engine, Guard: "tables/", Column: "id"})
+		if !errors.Is(err, errors.ErrUnsupported) {
+			t.Errorf("%s: got %v, want ErrUnsupported", engine, err)
 		}
 	}
 }
@@ -334,7 +347,7 @@ func TestProtectInSQLiteAndReplace(t *testing.T) {
 
 func TestProtectInSQLiteSeesForeignKeys(t *testing.T) {
 	b := newBank(t, sqlfence.SQLite)
-	b.exec(t, "CREATE TABLE payments (id INTEGER PRIMARY KEY, account INT REFERENCES accounts ON DELETE CASCADE)", "INSERT INTO payments VALUES (1, 42)")
+	b.exec(t, "CREATE TABLE payments (id INTEGER PRIMARY KEY, account INT REFERENCES accounts (id) ON DELETE CASCADE)", "INSERT INTO payments VALUES (1, 42)")
 	b.admitted(b.fence.Protect(t.Context(), b, sqlfence.Protection{Table: "payments", Guard: otherGuard}))
 	b.refused("a cascade to another guard", b.do(33, "DELETE FROM accounts WHERE id = 42"))
 	if err := b.fence.Protect(t.Context(), b, sqlfence.Protection{Table: "main.accounts", Guard: guard}); !errors.Is(err, errors.ErrUnsupported) {

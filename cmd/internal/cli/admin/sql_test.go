@@ -21,13 +21,15 @@ func TestSQLPrintsSchemaAndTriggers(t *testing.T) {
 	require.NoError(t, err)
 	defer db.Close()
 	db.SetMaxOpenConns(1)
-	printed := c.Run("sql", "sqlite", "--protect", "accounts", "--guard", "accounts/", "--column", "id").Want(t, app.ExitOK).Stdout
-	_, err = db.Exec("CREATE TABLE accounts (id INT);" + printed + printed)
+	printed := c.Run("sql", "sqlite", "--protect", "accounts", "--guard", "accounts/", "--column", "id",
+		"--only", "balance,limit").Want(t, app.ExitOK).Stdout
+	_, err = db.Exec(`CREATE TABLE accounts (id INT, balance INT, "limit" INT, note TEXT); INSERT INTO accounts (id) VALUES (43);` +
+		printed + printed + `UPDATE accounts SET note = 'free'`)
 	require.NoError(t, err)
-	if _, err := db.Exec("INSERT INTO accounts VALUES (42)"); err == nil {
+	if _, err := db.Exec(`UPDATE accounts SET "limit" = 1`); err == nil {
 		t.Error("a write without the fence was admitted")
 	}
-	_, err = db.Exec("BEGIN; INSERT INTO fencelock_pass VALUES ('accounts/42', 1, '', 1); INSERT INTO accounts VALUES (42); ROLLBACK")
+	_, err = db.Exec("BEGIN; INSERT INTO fencelock_pass VALUES ('accounts/43', 1, '', 1); DELETE FROM accounts; ROLLBACK")
 	require.NoError(t, err)
 
 	var mysql script
@@ -40,6 +42,8 @@ func TestSQLPrintsSchemaAndTriggers(t *testing.T) {
 	c.Run("sql", "postgresql", "--schema", "a.b").Want(t, app.ExitUsage, "lowercase")
 	c.Run("sql", "oracle").Want(t, app.ExitUsage, "postgresql")
 	c.Run("sql", "sqlite", "--guard", "a").Want(t, app.ExitUsage, "--protect TABLE")
+	c.Run("sql", "sqlite", "--only", "a").Want(t, app.ExitUsage, "--protect TABLE")
+	c.Run("sql", "sqlite", "--grant-bypass", "app").Want(t, app.ExitUsage, "PostgreSQL")
 	c.Run("sql", "sqlite", "--protect", "a").Want(t, app.ExitUsage, "--guard")
 }
 
