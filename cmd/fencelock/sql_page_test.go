@@ -15,12 +15,11 @@ import (
 	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
-// TestSQLPage runs the commands of docs/sql.md. Its code is that of examples/fences.
+// TestSQLPage runs the commands of docs/sql.md. Its script is that of examples/fences.
 func TestSQLPage(t *testing.T) {
 	t.Parallel()
 	const examples = "../../examples/fences"
 	page := docpage.Read(t, "../../docs/sql.md")
-	page.Excerpts(t, "go", examples+"/sql.go")
 	page.Excerpts(t, "sql", examples+"/withdraw.sql")
 	env := []string{
 		"PATH=" + filepath.Dir(os.Getenv(binaryVariable)) + ":" + filepath.Dir(servers.Psql(t)) + ":" + os.Getenv("PATH"),
@@ -47,8 +46,10 @@ func TestSQLPage(t *testing.T) {
 	const late = `! FENCELOCK_TOKEN=1 psql -f withdraw.sql "$DATABASE_URL"`
 	shell(late, "FL001")
 
-	shell(page.Blocks(t, "Protected tables", 1)[0], "")
-	shell("! "+psql+`'UPDATE accounts SET balance = 0'`, "is refused")
+	shell("! "+psql+`'UPDATE accounts SET balance = 0'`, "UPDATE of accounts is refused: it needs the lock accounts/42")
+	shell(page.Blocks(t, "Migrations, cascades and repairs", 1)[0], "UPDATE 1")
+	shell(psql+`'GRANT ALL ON accounts TO app'; fencelock sql postgresql --grant-bypass app | psql -1 "$DATABASE_URL"; `+
+		psql+`'SET ROLE app; SELECT fencelock.bypass(); UPDATE accounts SET balance = balance - 5'`, "UPDATE 1")
 	shell(withdraw, "UPDATE 1")
 
 	shell("fencelock acquire accounts/43 --ttl 10m --reason test", "")

@@ -22,13 +22,13 @@ import (
 func TestTutorial(t *testing.T) {
 	page := docpage.Read(t, "../../docs/tutorial.md")
 	setup := page.Blocks(t, "1.", 2)
-	last := page.Blocks(t, "4.", 2)
-	steps := setup[1] + page.Blocks(t, "2.", 1)[0] + page.Blocks(t, "3.", 1)[0] + last[0]
+	last := page.Blocks(t, "5.", 3)
+	steps := setup[1] + page.Blocks(t, "2.", 1)[0] + page.Blocks(t, "3.", 1)[0] + page.Blocks(t, "4.", 1)[0] + last[0] + last[1]
 	const install = `./fencelock sql postgresql | psql -Xq1 -v ON_ERROR_STOP=1 "$DATABASE_URL" &&
 psql -Xq -o /dev/null -c "BEGIN; SELECT fencelock.advance('account', 9000000000000000); COMMIT" "$DATABASE_URL"
 `
-	script := install + steps + steps + last[1] + `db -c "SELECT guard, token FROM fencelock.fence"`
-	want := strings.Repeat(page.Output(t, "2.")+page.Output(t, "4."), 2) + "account|9000000000000000\n"
+	script := install + steps + steps + last[2] + `db -c "SELECT guard, token FROM fencelock.fence"`
+	want := strings.Repeat(page.Output(t, "2.")+page.Output(t, "4.")+page.Output(t, "5."), 2) + "account|9000000000000000\n"
 	for _, block := range page.Unused() {
 		t.Errorf("no test runs this block:\n%s", block)
 	}

@@ -45,7 +45,7 @@ func TestOvertakenHoldersAreRefused(t *testing.T) {
 			return inSQL(ctx, locks, sqlfence.MySQL, bank(t, "mysql", servers.MariaDB(t)))
 		},
 		"SQLite": func(t *testing.T) error {
-			return inSQL(ctx, locks, sqlfence.SQLite, bank(t, "sqlite", "file:"+filepath.Join(t.TempDir(), "bank.db")))
+			return inSQL(ctx, locks, sqlfence.SQLite, bank(t, "sqlite", "file:"+filepath.Join(t.TempDir(), "bank.db?_pragma=recursive_triggers(1)")))
 		},
 		"go-redis": func(t *testing.T) error { return inRedis(ctx, locks, viaGoRedis(dial(t, servers.Redis(t)))) },
 		"rueidis":  func(t *testing.T) error { return inRedis(ctx, locks, viaRueidis(dialRueidis(t, servers.Redis(t)))) },
@@ -66,7 +66,7 @@ func TestOvertakenHoldersAreRefused(t *testing.T) {
 	}
 }
 
-// inSQL runs withdraw, and then overtakes a holder at the same fence.
+// inSQL runs withdraw, tries the same without the lock, and then overtakes a holder at the same fence.
 func inSQL(ctx context.Context, locks *client.Client, dialect sqlfence.Dialect, db *sql.DB) error {
 	fence, err := openFence(ctx, locks, db, dialect)
 	if err != nil {
@@ -74,6 +74,9 @@ func inSQL(ctx context.Context, locks *client.Client, dialect sqlfence.Dialect, 
 	}
 	if err := withdraw(ctx, locks, fence, db); err != nil {
 		return errors.New(err.Error()) // not the refusal that the test wants
+	}
+	if _, err := db.ExecContext(ctx, debit); err == nil {
+		return errors.New("a write without the lock was admitted")
 	}
 	return overtaken(ctx, locks, "accounts/42", func(ctx context.Context) error {
 		return fence.Do(ctx, db, "accounts/42", func(*sql.Tx) error { return nil })

@@ -1,12 +1,13 @@
-// Package sqlfence fences data in PostgreSQL, MariaDB and SQLite: a holder that has been
-// overtaken can neither read nor write it. MySQL itself has not been tested.
+// Package sqlfence fences data in PostgreSQL, MariaDB, MySQL and SQLite: a holder that has
+// been overtaken can neither read nor write it.
 //
 //	err := fence.Do(ctx, db, "accounts/42", func(tx *sql.Tx) error {
 //		… read and write through tx …
 //	})
 //
 // [Fence.Do] owns its transaction. In one of your own or your ORM's, call [Fence.Advance]
-// or [AdvancePgx] first. The package imports no driver.
+// or [AdvancePgx] first. [Fence.Protect] makes a table refuse writes that do neither. The
+// package imports no driver.
 //
 // # How it works
 //
@@ -96,14 +97,15 @@
 // # Writes that forget the fence
 //
 // [Fence.Protect] adds triggers to a table that refuse writes which have not passed the
-// fence. Triggers cannot refuse the following; restrict them by privileges:
+// fence. In PostgreSQL, a migration gets past them with SELECT fencelock.bypass(); see
+// [Grant]. Triggers cannot refuse TRUNCATE, nor the following; restrict them by privileges:
 //
 //   - PostgreSQL: the table's owner can disable its triggers; a superuser can set
 //     session_replication_role, and logical replication does so when it applies changes;
-//     TRUNCATE of a single partition; tables that inherit from this one later; anyone who
-//     can write to the table of fences can pose as a holder.
-//   - MariaDB: TRUNCATE, which needs the DROP privilege; foreign keys added later, which
-//     change rows of this table without running triggers.
+//     tables that inherit from this one later; anyone who can write to the table of
+//     fences can pose as a holder.
+//   - MariaDB and MySQL: cascading foreign keys, which change rows of this table without
+//     running triggers.
 //   - SQLite: anyone who can write the file can drop the triggers. Every connection that
 //     writes to the table needs PRAGMA recursive_triggers, and is refused without it.
 //

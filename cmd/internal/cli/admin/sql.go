@@ -37,7 +37,7 @@ func NewSQLCommand(a *app.App) *cobra.Command {
 		Long: `Print the SQL that installs a fence in a database. Pipe it to the database's shell, or add
 it to a migration. The SQL is safe to run again, and it upgrades an earlier version of the
 fence. With --output json, the statements are listed separately, as database drivers
-require. For MariaDB, use the mysql dialect.
+require. The mysql dialect is for MariaDB, too.
 
 In PostgreSQL, the fence is installed in its own schema, "fencelock". If you cannot create
 schemas, name an existing one with --schema. The fence can be used only by the role that
