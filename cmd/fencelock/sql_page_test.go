@@ -57,16 +57,45 @@ func TestSQLPage(t *testing.T) {
 	shell(late, "FL002")
 	shell(withdraw+psql+`'SELECT balance FROM accounts'`, " 70\n")
 
-	if _, err := exec.LookPath("mariadb"); err != nil {
-		skip.Test(t, "MariaDB's shell is not installed: apt-get install mariadb-client-core")
-	}
-	host, port, _ := net.SplitHostPort(servers.StartMariaDB(t).Addr())
-	login := fmt.Sprintf("mariadb() { command mariadb --no-defaults -u root -h %s -P %s \"$@\"; }\n", host, port)
-	install = page.Blocks(t, "MariaDB", 1)[0]
-	shell(login+"mariadb -e 'CREATE DATABASE bank'\n"+install+install, "")
-	shell(login+`! mariadb bank -e "BEGIN; CALL fencelock_advance('a', 2); COMMIT; BEGIN; CALL fencelock_advance('a', 1)"`, "FL001")
+	name, login := startMySQLDialect(t)
+	blocks := page.Blocks(t, "MariaDB and MySQL", 2)
+	install = map[string]string{"mariadb": blocks[0], "mysql": blocks[1]}[name]
+	run := func(statements string) string { return name + ` bank -e "` + statements + `"` + "\n" }
+	shell(login+install+install, "")
+	shell(login+"! "+run("BEGIN; CALL fencelock_advance('a', 2); COMMIT; BEGIN; CALL fencelock_advance('a', 1)"), "FL001")
+
+	const debit = "UPDATE accounts SET balance = balance - 10 WHERE id = 42;"
+	protect := "fencelock sql mysql --protect accounts --guard accounts/ --column id --only balance | " + name + " bank\n"
+	shell(login+protect+protect+run("INSERT INTO accounts VALUES (42, 100)"), "")
+	shell(login+"! "+run(debit), "UPDATE of accounts is refused: it needs the lock accounts/42")
+	fenced := run("BEGIN; CALL fencelock_pass('accounts/42', 2, '', TRUE); " + debit + " CALL fencelock_leave('accounts/42', 2); COMMIT")
+	shell(login+fenced+run("SELECT balance FROM accounts"), "\n90\n")
+	shell(login+"fencelock sql mysql --prune accounts/ | "+name+" bank", "deleted\n1\n")
+	shell(login+"! "+fenced, "FL002")
 
 	for _, block := range page.Unused() {
 		t.Errorf("no test runs this block:\n%s", block)
 	}
+}
+
+// startMySQLDialect starts MariaDB or MySQL with a table of accounts. It returns the name of the server's shell, and a
+// bash function of that name, which logs in as a user with no more than the privileges that the page lists.
+func startMySQLDialect(t *testing.T) (name, login string) {
+	t.Helper()
+	setup := `CREATE DATABASE bank; CREATE TABLE bank.accounts (id INT PRIMARY KEY, balance INT); CREATE USER app IDENTIFIED BY 'secret';
+		GRANT EXECUTE, SELECT, INSERT, UPDATE, DELETE, CREATE, CREATE ROUTINE, ALTER ROUTINE, TRIGGER, LOCK TABLES ON bank.* TO app;`
+	program, start := "mariadb", servers.StartMariaDB
+	if servers.WantMySQL() {
+		program, start = servers.MySQLShell(t), servers.StartMySQL
+		setup += "GRANT SUPER ON *.* TO app" // because the binary log is on
+	} else if _, err := exec.LookPath(program); err != nil {
+		skip.Test(t, "MariaDB's shell is not installed: apt-get install mariadb-client-core")
+	}
+	host, port, _ := net.SplitHostPort(start(t).Addr())
+	options := []string{"--no-defaults", "-h", host, "-P", port}
+	if out, err := exec.CommandContext(t.Context(), program, append(options, "-u", "root", "-e", setup)...).CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", setup, err, out)
+	}
+	name = filepath.Base(program)
+	return name, fmt.Sprintf("%s() { command %s %s -u app -psecret \"$@\"; }\n", name, program, strings.Join(options, " "))
 }
