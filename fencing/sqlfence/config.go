@@ -15,7 +15,7 @@ type Dialect string
 // The databases that can keep a fence.
 const (
 	PostgreSQL Dialect = "postgresql" // 14 or newer
-	MySQL      Dialect = "mysql"      // MariaDB 10.6.18, 10.11.8, 11.4.2 or newer; MySQL 8.0.29 or newer
+	MySQL      Dialect = "mysql"      // MariaDB 10.6.18, 10.11.8, 11.4.2 or newer; MySQL 8.4 or newer
 	SQLite     Dialect = "sqlite"     // 3.24 or newer
 )
 

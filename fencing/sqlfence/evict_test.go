@@ -12,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
 // stall returns a transaction that has passed the fence and written.
@@ -187,6 +188,13 @@ func TestHolderOfAnotherUser(t *testing.T) {
 		require.NoError(t, connect(t, db.dialect, ordinary.dsn).own(within(t, 34), f, []string{guard}, inside()))
 		if err := stalled.Commit(); err == nil {
 			t.Error("the stalled holder has committed")
+		}
+
+		if db.dialect == sqlfence.MySQL && servers.WantMySQL() {
+			db.asRoot(t).stall(t, f, 35)
+			wantCode(t, "behind root", connect(t, db.dialect, ordinary.dsn).own(within(t, 36), f, []string{guard}, inside()), "FL005")
+			ordinary.grantOnServer(t, "SYSTEM_USER")
+			require.NoError(t, connect(t, db.dialect, ordinary.dsn).own(within(t, 36), f, []string{guard}, inside()))
 		}
 	})
 }

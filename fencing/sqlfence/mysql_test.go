@@ -74,7 +74,7 @@ func (db *database) createInstaller(t testing.TB, name, privileges string) *data
 	return user
 }
 
-// grantOnServer gives db's user a global privilege. Only new connections get it.
+// grantOnServer gives db's user a global privilege. Open connections may not get it.
 func (db *database) grantOnServer(t testing.TB, privilege string) {
 	t.Helper()
 	db.asRoot(t).exec(t, "GRANT "+privilege+" ON *.* TO "+db.login(t).User)
