@@ -106,10 +106,14 @@ func TestLockIsNamedAfterTheTextOfTheColumn(t *testing.T) {
 }
 
 func TestInsertIsFreeUnderThePrimaryKey(t *testing.T) {
+	const (
+		upsert  = "INSERT INTO accounts VALUES (42, 0) ON CONFLICT (id) DO UPDATE SET balance = 0"
+		replace = "REPLACE INTO accounts VALUES (42, 0)"
+	)
 	overwrites := map[sqlfence.Dialect][]string{
-		sqlfence.PostgreSQL: {"INSERT INTO accounts VALUES (42, 0) ON CONFLICT (id) DO UPDATE SET balance = 0"},
-		sqlfence.MySQL:      {"INSERT INTO accounts VALUES (42, 0) ON DUPLICATE KEY UPDATE balance = 0", "REPLACE INTO accounts VALUES (42, 0)"},
-		sqlfence.SQLite:     {"INSERT INTO accounts VALUES (42, 0) ON CONFLICT (id) DO UPDATE SET balance = 0", "REPLACE INTO accounts VALUES (42, 0)"},
+		sqlfence.PostgreSQL: {upsert},
+		sqlfence.MySQL:      {"INSERT INTO accounts VALUES (42, 0) ON DUPLICATE KEY UPDATE balance = 0", replace},
+		sqlfence.SQLite:     {upsert, replace},
 	}
 	eachBank(t, func(b *bank) {
 		b.exec(b, "DROP TABLE accounts", "CREATE TABLE accounts (id INT PRIMARY KEY, balance INT)")

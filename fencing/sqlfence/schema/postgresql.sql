@@ -412,7 +412,7 @@ BEGIN
         IF NOT bypassing THEN
             RAISE SQLSTATE 'FENCE' USING MESSAGE = format('fencelock: %s of %s is refused: %s', TG_OP, TG_TABLE_NAME,
                 coalesce('it needs the lock ' || lock_name, 'a row whose ' || lock_column || ' is NULL has no lock')),
-                HINT = 'Write in a transaction that has passed the fence. In a migration or a repair, begin with SELECT fencelock.bypass().';
+                HINT = 'Write in a transaction that has passed the fence. A migration can begin with SELECT fencelock.bypass().';
         END IF;
         -- The lock's holder may be between two transactions. If it has committed a pass, this retires its token.
         -- If it has rolled its passes back, the new xact spoils their receipts.
@@ -473,7 +473,8 @@ DECLARE
     for_holders CONSTANT regproc[] := ARRAY['fencelock.advance', 'fencelock.advance_all', 'fencelock.check', 'fencelock.passed',
         'fencelock.digest', 'fencelock.evict', 'fencelock.terminate_as_login', 'fencelock.is_holder',
         'fencelock.protect', 'fencelock.guard_row', 'fencelock.missing_column'];
-    for_owner CONSTANT regproc[] := ARRAY['fencelock.prune', 'fencelock.bypass', 'fencelock.refuse_autocommit', 'fencelock.refuse_strangers'];
+    for_owner CONSTANT regproc[] := ARRAY['fencelock.prune', 'fencelock.bypass',
+        'fencelock.refuse_autocommit', 'fencelock.refuse_strangers'];
     privilege record;
     holder regrole;
     bypasses boolean;
