@@ -140,6 +140,7 @@ export interface ClientOptions extends ClaimOptions {
    * commas between them. The default is FENCELOCK_HTTP, or else 127.0.0.1:2382.
    */
   endpoints?: string | readonly string[]
+  /** The default login is FENCELOCK_CLIENT_USER with FENCELOCK_CLIENT_PASSWORD. */
   user?: string
   password?: string
   /**

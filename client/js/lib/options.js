@@ -5,6 +5,8 @@ import { hostname } from "node:os"
 import { checkTLS, findTLSFiles, hasTLSVariables, readTLSFiles } from "./tls.js"
 
 const DEFAULT_ENDPOINT = "127.0.0.1:2382"
+// Variables with which the command line and the Go client find a cluster's gRPC ports.
+const GRPC_VARIABLES = ["FENCELOCK_CLIENT_ENDPOINTS", "FENCELOCK_CONFIG"]
 const DEFAULT_TTL = "15s"
 const MAX_TTL = 60 // seconds
 const MAX_NAME = 255 // bytes
@@ -25,7 +27,7 @@ export const WAIT_OPTIONS = [...CLAIM_DEFAULTS, "timeout", "signal", "maxSilence
 export function parseSettings(options = {}) {
   checkKeys(options, ["endpoints", "user", "password", "tls", "logger", ...CLAIM_DEFAULTS])
   const { logger, ttl, owner, labels } = options
-  const given = options.endpoints ?? (process.env.FENCELOCK_HTTP || DEFAULT_ENDPOINT)
+  const given = options.endpoints ?? defaultEndpoints()
   const list = typeof given === "string" ? given.split(",") : given
   if (!Array.isArray(list) || list.length === 0) {
     throw new TypeError("endpoints must be an array of URLs, or a string with commas between them")
@@ -36,7 +38,7 @@ export function parseSettings(options = {}) {
   if (plain && process.env.FENCELOCK_TLS_DIR) {
     throw new TypeError("FENCELOCK_TLS_DIR is set, but an endpoint has http://: use https://")
   }
-  const login = parseLogin(options, urls)
+  const login = parseLogin(options, urls) ?? defaultLogin(options)
   const tlsFiles = options.tls === undefined ? findTLSFiles(login?.split(":")[0]) : undefined
   const { tls = tlsFiles && readTLSFiles(tlsFiles) } = options
   if (tls !== undefined) {
@@ -61,6 +63,17 @@ export function parseSettings(options = {}) {
       ? (message) => logger.warn(`fencelock: ${message}`)
       : (message) => process.emitWarning(message, "FencelockWarning"),
   }
+}
+
+function defaultEndpoints() {
+  if (process.env.FENCELOCK_HTTP) return process.env.FENCELOCK_HTTP
+  const name = GRPC_VARIABLES.find((variable) => process.env[variable])
+  if (!name) return DEFAULT_ENDPOINT
+  // The default might be another cluster.
+  throw new TypeError(
+    `${name} is set, but this client uses the HTTP API, which has other ports: ` +
+      "set FENCELOCK_HTTP, for example to a:2382,b:2382,c:2382",
+  )
 }
 
 function parseEndpoint(given, index, scheme) {
@@ -101,6 +114,24 @@ function parseLogin({ user, password }, urls) {
   if (logins.size > 1) throw new TypeError("the settings have different logins: give only one")
   const [login] = logins
   return login
+}
+
+// Returns the login in the environment. A user alone only chooses a certificate.
+function defaultLogin({ tls }) {
+  const { FENCELOCK_CLIENT_USER: user, FENCELOCK_CLIENT_PASSWORD: password } = process.env
+  if (user?.includes(":")) {
+    throw new TypeError("FENCELOCK_CLIENT_USER has a password: put it in FENCELOCK_CLIENT_PASSWORD")
+  }
+  if (password && !user) {
+    throw new TypeError("FENCELOCK_CLIENT_PASSWORD is set: set FENCELOCK_CLIENT_USER, too")
+  }
+  if (user && !(password || tls || process.env.FENCELOCK_TLS_DIR)) {
+    throw new TypeError(
+      "FENCELOCK_CLIENT_USER is set: set FENCELOCK_CLIENT_PASSWORD, too, " +
+        "or FENCELOCK_TLS_DIR for the user's certificate",
+    )
+  }
+  return password ? `${user}:${password}` : undefined
 }
 
 /** Returns what a call wants to acquire, with times in seconds. allowed lists its options. */

@@ -36,15 +36,12 @@ export function findTLSFiles(loginUser) {
 
   paths.ca ??= resolve(directory, "ca.pem")
   const user = loginUser ?? process.env.FENCELOCK_CLIENT_USER
-  if (user?.includes(":")) {
-    throw new TLSError("FENCELOCK_CLIENT_USER has a password: put the login in the URL")
-  }
   const name = paths.cert || paths.key ? undefined : chooseCertificate(directory, user)
   if (user && !loginUser && name !== user) {
     // Otherwise a misspelled user would act with another one's certificate.
     throw new TLSError(
       `FENCELOCK_CLIENT_USER: no certificate of ${user} is taken from FENCELOCK_TLS_DIR: ` +
-        "correct or unset the variable, or put the user and a password into the URL",
+        "correct or unset the variable, or set FENCELOCK_CLIENT_PASSWORD",
     )
   }
   if (name) {

@@ -9,6 +9,18 @@ import { cluster, connect, members, program, temporaryDirectory, unique } from "
 const everything = (value) => inspect(value, { depth: Infinity, showHidden: true, getters: true })
 const hidesPassword = (error) => !/hunter2|aHVudGVy|h1bnRlcj|odW50ZXIy/.test(everything(error))
 
+// Calls a function that does not wait, with other values of the variables FENCELOCK_*.
+function withVariables(variables, call) {
+  const { env } = process
+  process.env = { ...env }
+  for (const [name, value] of Object.entries(variables)) process.env[`FENCELOCK_${name}`] = value
+  try {
+    return call()
+  } finally {
+    process.env = env
+  }
+}
+
 describe("settings", { concurrency: 4 }, () => {
   it("are refused at once if they are wrong, without showing a password", () => {
     for (const options of [
@@ -33,6 +45,39 @@ describe("settings", { concurrency: 4 }, () => {
       const refused = (error) => /^(Type|Range)Error/.test(error) && hidesPassword(error)
       assert.throws(() => new Client(options), refused, inspect(options))
     }
+  })
+
+  it("are refused if the environment has only a part of them", () => {
+    for (const [variables, advice] of [
+      [{ CLIENT_PASSWORD: "hunter2" }, /set FENCELOCK_CLIENT_USER/],
+      [{ CLIENT_USER: "ann" }, /set FENCELOCK_CLIENT_PASSWORD/],
+      [{ CLIENT_USER: "ann:hunter2" }, /put it in FENCELOCK_CLIENT_PASSWORD/],
+      [{ HTTP: "", CLIENT_ENDPOINTS: "ann:hunter2@a:1" }, /set FENCELOCK_HTTP/],
+      [{ HTTP: "", CLIENT_ENDPOINTS: "", CONFIG: "a" }, /set FENCELOCK_HTTP/],
+    ]) {
+      const refused = (error) =>
+        error instanceof TypeError && advice.test(error.message) && hidesPassword(error)
+      withVariables(variables, () => {
+        assert.throws(() => new Client(), refused)
+        assert.doesNotThrow(() => new Client({ endpoints: "ann:secret@a:1" }))
+      })
+    }
+    assert.doesNotThrow(() => withVariables({ HTTP: "", CLIENT_ENDPOINTS: "" }, () => new Client()))
+  })
+
+  it("take a login from the environment, unless the code or the URL has one", async (t) => {
+    const [url] = (await cluster(t, { users: true })).http
+    const ann = (password, options) =>
+      withVariables({ HTTP: url, CLIENT_USER: "ann", CLIENT_PASSWORD: password }, () =>
+        connect(t, options),
+      )
+    await ann("secret").acquire("orders/1")
+    await assert.rejects(
+      ann("hunter2").acquire("orders/2"),
+      (error) => /wrong user name/.test(error.message) && hidesPassword(error),
+    )
+    await ann("hunter2", { user: "root", password: "secret" }).acquire("payroll/1")
+    await ann("hunter2", { endpoints: url.replace("//", "//root:secret@") }).acquire("payroll/2")
   })
 
   it("of a call are refused before any request", async (t) => {
@@ -141,6 +186,7 @@ describe("settings", { concurrency: 4 }, () => {
     const ambiguous = without("root.key")
     cpSync(cert, join(ambiguous, "bob.pem"))
     cpSync(key, join(ambiguous, "bob.key"))
+    const login = { FENCELOCK_CLIENT_USER: "ann", FENCELOCK_CLIENT_PASSWORD: "secret" }
 
     // Root may take both locks, and ann only the first.
     const source = `import { lock } from "fencelock"
@@ -160,8 +206,8 @@ describe("settings", { concurrency: 4 }, () => {
       [{ FENCELOCK_TLS_DIR: without("root.key") }, /^ann$/],
       [{ FENCELOCK_CLIENT_CERT: cert, FENCELOCK_CLIENT_KEY: key }, /^ann$/],
       [{ FENCELOCK_TLS_DIR: without("ann.key"), FENCELOCK_HTTP: `ann:secret@${address}` }, /^ann$/],
+      [{ FENCELOCK_TLS_DIR: without("ann.key"), ...login }, /^ann$/],
       [{ FENCELOCK_CLIENT_USER: "anne" }, /^TLSError: FENCELOCK_CLIENT_USER: .* anne is/],
-      [{ FENCELOCK_CLIENT_USER: "root:wrong" }, /^TLSError: FENCELOCK_CLIENT_USER has a password/],
       [{ FENCELOCK_TLS_DIR: ambiguous }, /^TLSError: .* of ann, bob: choose one/],
       [{ FENCELOCK_TLS_DIR: without("ca.pem") }, /^TLSError: FENCELOCK_TLS_DIR.*ca\.pem/],
       [{ FENCELOCK_TLS_DIR: join(all, "missing") }, /^TLSError: .*FENCELOCK_TLS_DIR.*missing/],

@@ -18,8 +18,7 @@ from ._errors import FencelockError
 from ._locks import AsyncLock, Lock
 from ._runs import Run
 from ._session import Sessions
-from ._settings import DEFAULT_TTL, Options, Settings
-from ._tls import TLS_VARIABLES
+from ._settings import DEFAULT_TTL, VARIABLES, Options, Settings
 
 
 class Client:
@@ -27,11 +26,11 @@ class Client:
 
     endpoints are the URLs of all members, in a list or separated by commas. The default
     is the variable FENCELOCK_HTTP, or else http://127.0.0.1:2382. A login is given by
-    user and password, or in the first URL. ssl_context has the certificates for https;
-    the default loads the files in FENCELOCK_CLIENT_CACERT, _CERT and _KEY, or else
-    those in the directory FENCELOCK_TLS_DIR, and loads them again when they have been
-    renewed. ttl, owner and labels are the defaults of its locks; a call's labels are
-    added to these.
+    user and password, or in the first URL; the default is FENCELOCK_CLIENT_USER with
+    FENCELOCK_CLIENT_PASSWORD. ssl_context has the certificates for https; the default
+    loads the files in FENCELOCK_CLIENT_CACERT, _CERT and _KEY, or else those in the
+    directory FENCELOCK_TLS_DIR, and loads them again when they have been renewed. ttl,
+    owner and labels are the defaults of its locks; a call's labels are added to these.
 
     The client connects on first use. Invalid settings raise ValueError or TypeError.
     """
@@ -372,8 +371,7 @@ class _DefaultClient(Client):
         return "<the default fencelock.Client>"
 
     def _sessions(self) -> Sessions:
-        names = ["FENCELOCK_HTTP", "FENCELOCK_CLIENT_USER", *TLS_VARIABLES]
-        variables = tuple(map(os.environ.get, names))
+        variables = tuple(map(os.environ.get, VARIABLES))
         if variables not in self._clients:
             self._clients.setdefault(variables, Client())
         return self._clients[variables]._sessions()

@@ -12,6 +12,16 @@ from collections.abc import Mapping, Sequence
 
 from ._tls import TLS_VARIABLES, TLSFiles
 
+# Variables with which the command line and the Go client find a cluster's gRPC ports.
+_GRPC_VARIABLES = ["FENCELOCK_CLIENT_ENDPOINTS", "FENCELOCK_CONFIG"]
+VARIABLES = [
+    "FENCELOCK_HTTP",
+    "FENCELOCK_CLIENT_USER",
+    "FENCELOCK_CLIENT_PASSWORD",
+    *TLS_VARIABLES,
+    *_GRPC_VARIABLES,
+]
+
 DEFAULT_ENDPOINT = "127.0.0.1:2382"
 DEFAULT_PORT = 2382
 DEFAULT_TTL = 15
@@ -52,7 +62,7 @@ class Settings:
     ) -> None:
         has_files = any(map(os.environ.get, TLS_VARIABLES))
         if endpoints is None:
-            endpoints = os.environ.get("FENCELOCK_HTTP") or DEFAULT_ENDPOINT
+            endpoints = _default_endpoints()
         urls = endpoints.split(",") if isinstance(endpoints, str) else endpoints
         if not urls:
             raise ValueError("endpoints is empty: list the URLs of the members")
@@ -77,7 +87,7 @@ class Settings:
             logins.add((user or "", password or ""))
         if len(logins) > 1:
             raise ValueError("the URLs and arguments name different logins: pass one")
-        login = logins.pop() if logins else None
+        login = logins.pop() if logins else _default_login(bool(ssl_context))
         self.authorization = _basic(*login) if login else None
 
         self._ssl_context = ssl_context
@@ -88,6 +98,38 @@ class Settings:
     def ssl_context(self) -> ssl.SSLContext | None:
         """Return the context for a new connection."""
         return self._files.context() if self._files else self._ssl_context
+
+
+def _default_endpoints() -> str:
+    if endpoints := os.environ.get("FENCELOCK_HTTP"):
+        return endpoints
+    for name in _GRPC_VARIABLES:
+        if os.environ.get(name):  # the default might be another cluster
+            raise ValueError(
+                f"{name} is set, but this client uses the HTTP API, which has other"
+                " ports: set FENCELOCK_HTTP, for example to a:2382,b:2382,c:2382"
+            )
+    return DEFAULT_ENDPOINT
+
+
+def _default_login(has_context: bool) -> tuple[str, str] | None:
+    """Return the login in the environment. A user alone only chooses a certificate."""
+    user = os.environ.get("FENCELOCK_CLIENT_USER", "")
+    password = os.environ.get("FENCELOCK_CLIENT_PASSWORD", "")
+    if ":" in user:
+        raise ValueError(
+            "FENCELOCK_CLIENT_USER has a password: put it in FENCELOCK_CLIENT_PASSWORD"
+        )
+    if password and not user:
+        raise ValueError(
+            "FENCELOCK_CLIENT_PASSWORD is set: set FENCELOCK_CLIENT_USER, too"
+        )
+    if user and not (password or has_context or os.environ.get("FENCELOCK_TLS_DIR")):
+        raise ValueError(
+            "FENCELOCK_CLIENT_USER is set: set FENCELOCK_CLIENT_PASSWORD, too, or"
+            " FENCELOCK_TLS_DIR for the user's certificate"
+        )
+    return (user, password) if password else None
 
 
 def _parse_url(
@@ -125,7 +167,9 @@ def _parse_url(
 def _basic(user: str, password: str) -> str:
     if not user or not password or ":" in user:
         raise ValueError("a login needs a user name without a colon, and a password")
-    return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
+    # A variable may not be UTF-8, and an encoding error would hold the password.
+    login = f"{user}:{password}".encode(errors="surrogateescape")
+    return "Basic " + base64.b64encode(login).decode()
 
 
 @dataclasses.dataclass(frozen=True)

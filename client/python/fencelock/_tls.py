@@ -67,15 +67,13 @@ def _find_files(login_user: str | None) -> list[str | None]:
         return [ca, certificate, key]
 
     user = login_user or os.environ.get("FENCELOCK_CLIENT_USER") or ""
-    if ":" in user:
-        raise TLSError("FENCELOCK_CLIENT_USER has a password: put the login in the URL")
     name = None if certificate or key else _choose_certificate(directory, user)
     if user and not login_user and name != user:
         # Otherwise a misspelled user would act with another one's certificate.
         raise TLSError(
             f"FENCELOCK_CLIENT_USER: no certificate of {user} is taken from"
-            " FENCELOCK_TLS_DIR: correct or unset the variable, or put the user and a"
-            " password into the URL"
+            " FENCELOCK_TLS_DIR: correct or unset the variable, or set"
+            " FENCELOCK_CLIENT_PASSWORD"
         )
     if name:
         certificate = os.path.join(directory, f"{name}.pem")

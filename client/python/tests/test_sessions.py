@@ -351,13 +351,14 @@ def test_tls_directory(connect, cluster, monkeypatch, tmp_path):
     assert identity(TLS_DIR=without("root.key")) == "ann"
     assert identity(CLIENT_CERT=secure["cert"], CLIENT_KEY=secure["key"]) == "ann"
     assert identity(TLS_DIR=without("ann.key"), HTTP=f"ann:secret@{address}") == "ann"
+    login = {"CLIENT_USER": "ann", "CLIENT_PASSWORD": "secret"}
+    assert identity(TLS_DIR=without("ann.pem"), **login) == "ann"
 
     ambiguous = without("root.pem")
     shutil.copy(secure["cert"], ambiguous / "bob.pem")
     shutil.copy(secure["key"], ambiguous / "bob.key")
     for variables, message in [
         ({"CLIENT_USER": "anne"}, "FENCELOCK_CLIENT_USER: .* anne is"),
-        ({"CLIENT_USER": "root:wrong"}, "FENCELOCK_CLIENT_USER has a password"),
         ({"TLS_DIR": ambiguous}, "of ann, bob: choose one"),
         ({"TLS_DIR": without("ca.pem")}, r"FENCELOCK_TLS_DIR.*ca\.pem/ca\.pem"),
         ({"TLS_DIR": tmp_path / "missing"}, "FENCELOCK_TLS_DIR.*missing"),

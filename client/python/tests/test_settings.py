@@ -60,6 +60,51 @@ def test_invalid_logins(settings):
         fencelock.Client("http://a:1", **settings)
 
 
+def test_login_from_the_environment(connect, cluster, monkeypatch):
+    url = cluster(users=True)["http"][0]
+    monkeypatch.setenv("FENCELOCK_HTTP", url)
+    monkeypatch.setenv("FENCELOCK_CLIENT_USER", "ann")
+    monkeypatch.setenv("FENCELOCK_CLIENT_PASSWORD", "hunter2\udcff")
+    default = fencelock._client._DefaultClient()
+    with pytest.raises(fencelock.DeniedError, match="wrong user name") as refused:
+        default.acquire("orders/1")
+    assert "hunter2" not in "".join(traceback.format_exception(refused.value))
+
+    # A login in the code or in the URL takes precedence.
+    connect(user="root", password="secret").acquire("payroll/1")
+    connect(url.replace("//", "//root:secret@")).acquire("payroll/2")
+
+    monkeypatch.setenv("FENCELOCK_CLIENT_PASSWORD", "secret")
+    default.acquire("orders/1", ttl=60).release()
+    for client in default._clients.values():
+        client.close()
+
+
+@pytest.mark.parametrize(
+    "variables, advice",
+    [
+        ({"CLIENT_PASSWORD": "hunter2"}, "set FENCELOCK_CLIENT_USER"),
+        ({"CLIENT_USER": "ann"}, "set FENCELOCK_CLIENT_PASSWORD"),
+        ({"CLIENT_USER": "ann:hunter2"}, "put it in FENCELOCK_CLIENT_PASSWORD"),
+        ({"HTTP": "", "CLIENT_ENDPOINTS": "ann:hunter2@a:1"}, "set FENCELOCK_HTTP"),
+        ({"HTTP": "", "CLIENT_ENDPOINTS": "", "CONFIG": "a"}, "set FENCELOCK_HTTP"),
+    ],
+)
+def test_incomplete_environments(monkeypatch, variables, advice):
+    for name, value in variables.items():
+        monkeypatch.setenv(f"FENCELOCK_{name}", value)
+    with pytest.raises(ValueError, match=advice) as refused:
+        fencelock.Client()
+    assert "hunter2" not in "".join(traceback.format_exception(refused.value))
+    fencelock.Client("ann:secret@a:1")
+
+
+def test_default_endpoint(monkeypatch):
+    monkeypatch.delenv("FENCELOCK_HTTP")
+    monkeypatch.delenv("FENCELOCK_CLIENT_ENDPOINTS")
+    assert "http://127.0.0.1:2382" in repr(fencelock.Client())
+
+
 @pytest.mark.parametrize(
     "options",
     [
