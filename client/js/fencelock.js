@@ -29,6 +29,7 @@
 //   lib/session.js    sessions and their claims
 //   lib/keeper.js     starts the worker thread, which runs lib/renewals.js
 //   lib/transport.js  hedges and retries requests; lib/http.js sends one
+//   lib/members.js    the addresses that the endpoints lead to
 
 export { Client, acquire, lock, locked, once, semaphore } from "./lib/client.js"
 export * from "./lib/errors.js"

@@ -342,8 +342,7 @@ func waiterKeepsPlace(s *scenario) {
 }
 
 // Two clusters would each grant the lock. A client does not wait long for an endpoint to name its cluster,
-// so in a stall it may get the lock from one of them: then the test starts over. That can also happen
-// after a refusal, because the Python client then asks all endpoints again.
+// so in a stall it may get the lock from one of them: then the test starts over.
 func twoClusters(s *scenario) {
 	ours := s.addresses(s.rig.cluster)[0]
 	other := s.addresses(s.ownCluster())[0]

@@ -1,13 +1,16 @@
 // One HTTP exchange with one member.
 //
 // This does not use fetch, whose connections the whole program shares and may limit, and which
-// resolves the host for each new one. That happens in libuv's thread pool, behind the program's own
-// work with files, crypto and zlib.
+// chooses among a host's addresses by itself.
 
-import dns from "node:dns"
 import http from "node:http"
 import https from "node:https"
 import { RenewingAgent } from "./tls.js"
+
+/** Returns an endpoint's host name or address, the latter without brackets. */
+export function hostOf(endpoint) {
+  return new URL(endpoint).hostname.replace(/^\[|\]$/g, "")
+}
 
 /** A member's answer. problem is set if it is one of fencelock's problem documents. */
 export class Response {
@@ -33,16 +36,11 @@ function parseJSON(body) {
 }
 
 export class Connections {
-  /** The last known addresses of each host. */
-  addresses
-  #resolving = new Set()
   #agents
   #authorization
 
-  constructor({ authorization, tls, tlsFiles }, addresses = new Map()) {
-    const lookup = (host, options, callback) => this.#lookup(host, options, callback)
-    const options = { keepAlive: true, lookup }
-    this.addresses = addresses
+  constructor({ authorization, tls, tlsFiles }) {
+    const options = { keepAlive: true }
     this.#agents = {
       http: new http.Agent(options),
       https: tlsFiles
@@ -53,19 +51,21 @@ export class Connections {
   }
 
   /** Sends a request, and rejects if there is no complete answer before the timeout or signal. */
-  send(endpoint, { method, path, query = {}, headers, body }, timeout, signal) {
+  send({ endpoint, address }, { method, path, query = {}, headers, body }, timeout, signal) {
     const url = new URL(endpoint)
     const parameters = Object.entries(query).filter(([, value]) => value !== undefined)
     const search = parameters.length > 0 ? `?${new URLSearchParams(parameters)}` : ""
+    const host = hostOf(endpoint)
     const secure = url.protocol === "https:"
     return new Promise((resolve, reject) => {
       signal.throwIfAborted()
       const request = (secure ? https : http).request({
-        host: url.hostname.replace(/^\[|\]$/g, ""),
+        host: address,
+        servername: host === address ? undefined : host, // the name that TLS verifies
         port: url.port,
         method,
         path: `${url.pathname.replace(/\/$/, "")}/v1/${path}${search}`,
-        headers: { ...this.#authorization, ...headers },
+        headers: { Host: url.host, ...this.#authorization, ...headers },
         agent: secure ? this.#agents.https : this.#agents.http,
       })
       const settle = (how, result) => {
@@ -96,30 +96,5 @@ export class Connections {
   close() {
     this.#agents.http.destroy()
     this.#agents.https.destroy()
-  }
-
-  // Answers with the last known addresses, and refreshes them for the next connection.
-  #lookup(host, options, callback) {
-    const answer = (addresses) => {
-      if (options.all) callback(null, addresses)
-      else callback(null, addresses[0].address, addresses[0].family)
-    }
-    const known = this.addresses.get(host)
-    if (known) {
-      setImmediate(answer, known)
-      if (this.#resolving.has(host)) return
-    }
-    this.#resolving.add(host)
-    dns.lookup(host, { ...options, all: true }, (error, addresses) => {
-      this.#resolving.delete(host)
-      if (!error) {
-        // Node.js 18 tries only the first address, and members listen on IPv4 by default.
-        addresses.sort((a, b) => a.family - b.family)
-        this.addresses.set(host, addresses)
-      }
-      if (known) return
-      if (error) callback(error)
-      else answer(addresses)
-    })
   }
 }

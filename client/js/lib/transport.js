@@ -3,6 +3,7 @@
 
 import { DeniedError, FencelockError, TLSError, UnavailableError } from "./errors.js"
 import { Connections } from "./http.js"
+import { Members, nameOf } from "./members.js"
 import { Scope, atMost, now, sleep } from "./time.js"
 
 const HEDGE_DELAY = 400
@@ -11,8 +12,13 @@ const FIRST_TIMEOUT = 2000 // of an attempt; it doubles with each retry
 const MAX_TIMEOUT = 16_000
 const FIRST_BACKOFF = 50
 const MAX_BACKOFF = 1000
-const SURVEY_GRACE = 500 // how long the first lock waits for the other endpoints' cluster IDs
 const MAX_ACTIVE = 64 // first attempts in flight, so that a burst does not open a socket per lock
+
+// A survey asks the members for their cluster's ID. The first lock waits for the others until
+// SURVEY_GRACE after one has answered, so a member that hangs delays it by that much. Those that
+// have not answered are asked again after SURVEY_INTERVAL.
+const SURVEY_GRACE = 500
+const SURVEY_INTERVAL = 10_000
 
 const TLS_ADVICE =
   "check that the port uses TLS, and the option tls, FENCELOCK_TLS_DIR, " +
@@ -39,11 +45,13 @@ export class Transport {
   #settings
   #warn
   #connections
-  #endpoints // the preferred one first
-  #clusterIds // by endpoint, as far as they are known
+  #members
   #clusterId // of the cluster that this client uses
-  #survey
+  #graceEnds = -Infinity
+  #surveyDue = -Infinity
+  #surveying = new Map() // by member, the question that it has not answered yet
   #polls = new Set() // for each long poll in flight, the function that hedges it
+  #exhausted = new Set() // the same for each request that has found no further member to try
   #probing = false
   #active = 0
   #queued = new Set() // for each request that waits for MAX_ACTIVE, the function that starts it
@@ -51,21 +59,16 @@ export class Transport {
   constructor(settings, learned = {}, warn = () => {}) {
     this.#settings = settings
     this.#warn = warn
-    this.#connections = new Connections(settings, learned.addresses)
-    this.#endpoints = learned.endpoints ?? settings.endpoints
-    this.#clusterIds = learned.clusterIds ?? new Map()
+    this.#connections = new Connections(settings)
+    this.#members = new Members(settings.endpoints, learned.members, () => {
+      for (const hedge of new Set([...this.#polls, ...this.#exhausted])) hedge()
+    })
     this.#clusterId = learned.clusterId
   }
 
   /** Returns the arguments with which another thread constructs a transport like this one. */
   snapshot() {
-    const learned = {
-      addresses: this.#connections.addresses,
-      endpoints: this.#endpoints,
-      clusterIds: this.#clusterIds,
-      clusterId: this.#clusterId,
-    }
-    return [this.#settings, learned]
+    return [this.#settings, { members: this.#members.list, clusterId: this.#clusterId }]
   }
 
   close() {
@@ -85,8 +88,9 @@ export class Transport {
   request(request, signal, onFailure) {
     return new Promise((resolve, reject) => {
       const scope = new Scope([signal])
-      const untried = new Set(this.#endpoints)
-      const failures = new Map() // the last one of each endpoint
+      const members = this.#members // a lookup may change them at any time
+      const tried = new Set()
+      const failures = new Map() // the last one of each member
       let unanswered = 0
       let hedgeTimer
       let leaveGate = () => {}
@@ -96,47 +100,54 @@ export class Transport {
         signal.removeEventListener("abort", giveUp)
         clearTimeout(hedgeTimer)
         this.#polls.delete(hedge)
+        this.#exhausted.delete(hedge)
         leaveGate()
         scope.abort()
       }
-      const silence = (endpoint) =>
-        `${endpoint}: ${untried.has(endpoint) ? "not asked yet" : "no answer"}`
+      const silence = (member) =>
+        `${nameOf(member)}: ${tried.has(member) ? "no answer" : "not asked yet"}`
       const describe = () =>
-        this.#endpoints
-          .map((endpoint) => failures.get(endpoint)?.message ?? silence(endpoint))
-          .join("; ")
+        members.list.map((member) => failures.get(member)?.message ?? silence(member)).join("; ")
       const giveUp = () =>
         finish(reject, new UnavailableError(describe(), { cause: [...failures.values()].at(-1) }))
       const hedge = () => {
         clearTimeout(hedgeTimer)
-        const endpoint = this.#endpoints.find((candidate) => untried.has(candidate))
-        if (!endpoint || scope.signal.aborted) return
-        untried.delete(endpoint)
-        hedgeTimer = setTimeout(hedge, (request.wait ?? 0) + HEDGE_DELAY).unref()
-        retry(endpoint)
+        if (scope.signal.aborted) return
+        const member = members.list.find((candidate) => !tried.has(candidate))
+        if (!member) {
+          this.#exhausted.add(hedge)
+          return
+        }
+        this.#exhausted.delete(hedge)
+        tried.add(member)
+        const onSlow = () => {
+          members.refresh(member.endpoint) // it may have moved
+          hedge()
+        }
+        hedgeTimer = setTimeout(onSlow, (request.wait ?? 0) + HEDGE_DELAY).unref()
+        retry(member)
       }
-      const retry = async (endpoint) => {
-        for (let attempt = 0; !scope.signal.aborted; attempt++) {
+      const retry = async (member) => {
+        for (let attempt = 0; !scope.signal.aborted && members.list.includes(member); attempt++) {
           const timeout = Math.min((request.timeout ?? FIRST_TIMEOUT) * 2 ** attempt, MAX_TIMEOUT)
           try {
             unanswered++
-            const response = await this.#attempt(endpoint, request, timeout, scope.signal)
+            const response = await this.#attempt(member, request, timeout, scope.signal)
             if (scope.signal.aborted) return
             unanswered--
             finish(resolve, response)
             // An old long poll that ends says less about its member than the probes do.
-            if (!request.wait) this.#prefer(endpoint)
+            if (!request.wait) this.#prefer(member)
             return
           } catch (error) {
             if (scope.signal.aborted) return
             if (error.unsent) unanswered--
-            failures.set(endpoint, error)
+            failures.set(member, error)
             onFailure?.(new Error(describe(), { cause: error }))
           }
-          if (this.#endpoints.every((other) => failures.get(other)?.permanent)) {
-            const cause = failures.get(endpoint)
-            return finish(reject, new cause.permanent(describe(), { cause }))
-          }
+          const cause = this.#permanentFailure(failures)
+          if (cause) return finish(reject, new cause.permanent(describe(), { cause }))
+          members.refresh(member.endpoint)
           leaveGate()
           if (attempt === 0) hedge()
           const backoff = Math.min(FIRST_BACKOFF * 2 ** attempt, MAX_BACKOFF)
@@ -156,105 +167,157 @@ export class Transport {
     })
   }
 
-  /** Refuses endpoints of two clusters, each of which would grant the same lock. */
+  // Returns one of a request's failures if a retry will help at no member. A name such as localhost
+  // can have an address at which no member has ever answered; its other addresses decide for it.
+  #permanentFailure(failures) {
+    const { list } = this.#members
+    const permanent = (member) => failures.get(member)?.permanent
+    const absent = (member) => failures.get(member)?.unsent && !member.clusterId
+    const hopeless = (member) =>
+      permanent(member) || (absent(member) && this.#members.of(member.endpoint).some(permanent))
+    return list.every(hopeless) ? failures.get(list.find(permanent)) : undefined
+  }
+
+  /**
+   * Refuses endpoints of two clusters, each of which would grant the same lock. An answer counts
+   * however late it comes, and until that member gives another.
+   */
   async requireOneCluster() {
-    if (this.#endpoints.length === 1) return
-    const distinct = () => new Set(this.#clusterIds.values())
-    if (!this.#survey || distinct().size > 1) {
-      // After a disagreement, ask again: a cluster that was restored has a new ID.
-      const { signal } = new Scope()
-      const ask = (endpoint) => this.#identify(endpoint, MAX_TIMEOUT, signal).catch(() => {})
-      this.#survey = atMost(SURVEY_GRACE, Promise.all(this.#endpoints.map(ask)))
+    const { endpoints } = this.#settings
+    const { monotonic } = now()
+    const due = monotonic >= this.#surveyDue
+    if (due) {
+      this.#surveyDue = monotonic + SURVEY_INTERVAL
+      for (const endpoint of endpoints) this.#members.refresh(endpoint)
     }
-    await this.#survey
-    if (distinct().size > 1) {
-      const list = [...this.#clusterIds].map(([endpoint, id]) => `${endpoint} is ${id}`).join(", ")
+    const grace = this.#clusterIds().size === 1 ? this.#graceEnds - monotonic : SURVEY_GRACE
+    if (due || grace > 0) {
+      const surveys = Promise.all(endpoints.map((endpoint) => this.#survey(endpoint)))
+      if (grace > 0) await atMost(grace, surveys)
+    }
+    if (this.#clusterIds().size > 1) {
+      const list = this.#members.list
+        .filter((member) => member.clusterId)
+        .map((member) => `${nameOf(member)} is ${member.clusterId}`)
+        .join(", ")
       throw new FencelockError(`the endpoints lead to two clusters (${list}): list those of one`)
     }
   }
 
   /** Checks the cluster that has opened a session, which may be a new one. */
   async noteSession(clusterId) {
-    if (!clusterId || clusterId === this.#clusterId) return
-    this.#adopt(clusterId)
-    this.#clusterIds.clear()
-    this.#survey = undefined
+    if (clusterId && clusterId !== this.#clusterId) {
+      this.#adopt(clusterId)
+      const { list } = this.#members
+      // An only member is never asked.
+      for (const member of list) member.clusterId = list.length === 1 ? clusterId : undefined
+    }
     await this.requireOneCluster()
   }
 
   #adopt(id) {
-    if (this.#clusterId && this.#clusterId !== id) {
+    if (id === this.#clusterId) return
+    if (this.#clusterId) {
       this.#warn(
         `the cluster has been replaced by a new or restored one (${this.#clusterId}, now ${id}): ` +
           "check that its records and users are there",
       )
     }
     this.#clusterId = id
+    this.#graceEnds = now().monotonic + SURVEY_GRACE
   }
 
-  async #identify(endpoint, timeout, signal) {
-    const response = await this.#exchange(endpoint, IDENTIFY, timeout, signal)
-    if (!response.ok) throw failure(endpoint, response.detail, { permanent: classOf(response) })
+  #clusterIds() {
+    return new Set(this.#members.list.map((member) => member.clusterId).filter(Boolean))
+  }
+
+  // Asks those members of an endpoint whose cluster is unknown. After a disagreement, it asks all
+  // of them: a restored cluster has a new ID.
+  async #survey(endpoint) {
+    const [first] = this.#members.of(endpoint)
+    if (!first.address) await this.#members.refresh(endpoint)
+    if (!first.address || this.#members.list.length === 1) return
+    const ask = (member) => {
+      if (!this.#surveying.has(member)) {
+        const over = () => this.#surveying.delete(member)
+        const question = this.#identify(member, SURVEY_INTERVAL, new Scope().signal)
+        this.#surveying.set(member, question.then(over, over))
+      }
+      return this.#surveying.get(member)
+    }
+    const inDoubt = (member) => !member.clusterId || this.#clusterIds().size > 1
+    await Promise.all(this.#members.of(endpoint).filter(inDoubt).map(ask))
+  }
+
+  async #identify(member, timeout, signal) {
+    const response = await this.#exchange(member, IDENTIFY, timeout, signal)
+    if (!response.ok) throw failure(member, response.detail, { permanent: classOf(response) })
     const { id } = response.json
-    this.#clusterIds.set(endpoint, id)
-    if (new Set(this.#clusterIds.values()).size === 1) this.#adopt(id)
-    if (id === this.#clusterId && !this.#clusterIds.has(this.#endpoints[0])) this.#prefer(endpoint)
+    member.clusterId = id
+    const ids = this.#clusterIds()
+    if (ids.size === 1 && ids.has(id)) this.#adopt(id)
+    if (id === this.#clusterId && !this.#members.list[0].clusterId) this.#prefer(member)
   }
 
-  // Sends a request once, unless the endpoint may belong to another cluster.
-  async #attempt(endpoint, request, timeout, signal) {
-    const trusted = () => this.#clusterId && this.#clusterIds.get(endpoint) === this.#clusterId
-    if (this.#endpoints.length > 1 && !trusted()) {
-      await this.#identify(endpoint, timeout, signal).catch((error) => {
+  // Sends a request once, unless the member may belong to another cluster.
+  async #attempt(member, request, timeout, signal) {
+    if (!member.address) {
+      const cause = await atMost(timeout, this.#members.refresh(member.endpoint))
+      if (!member.address) {
+        const message = cause?.message ?? "the host was not looked up in time"
+        throw failure(member, message, { cause, unsent: true })
+      }
+    }
+    const trusted = () => this.#clusterId && member.clusterId === this.#clusterId
+    if (this.#members.list.length > 1 && !trusted()) {
+      await this.#identify(member, timeout, signal).catch((error) => {
         throw Object.assign(error, { unsent: true })
       })
       if (!trusted()) {
         const message = "the endpoints lead to two clusters: list those of one"
-        throw failure(endpoint, message, { permanent: FencelockError, unsent: true })
+        throw failure(member, message, { permanent: FencelockError, unsent: true })
       }
     }
-    return this.#exchange(endpoint, request, timeout, signal)
+    return this.#exchange(member, request, timeout, signal)
   }
 
   // Returns fencelock's success or refusal, and rejects after any other outcome.
-  async #exchange(endpoint, request, timeout, signal) {
+  async #exchange(member, request, timeout, signal) {
     const sent = now()
     let response
     try {
       const limit = (request.wait ?? 0) + timeout
-      response = await this.#connections.send(endpoint, request, limit, signal)
+      response = await this.#connections.send(member, request, limit, signal)
     } catch (cause) {
       if (/CERT|SSL|TLS|EPROTO|SIGNATURE/.test(cause.code)) {
         const message = `${cause.reason ?? cause.message.trim()}: ${TLS_ADVICE}`
-        throw failure(endpoint, message, { cause, permanent: TLSError })
+        throw failure(member, message, { cause, permanent: TLSError })
       }
-      const unsent = ["connect", "getaddrinfo"].includes(cause.syscall)
-      throw failure(endpoint, cause.message || cause.code, { cause, unsent })
+      const unsent = cause.syscall === "connect"
+      throw failure(member, cause.message || cause.code, { cause, unsent })
     }
     if (response.status === 400 && !response.problem && response.body.includes("HTTPS")) {
       const message = "this port expects TLS: use https://, and set FENCELOCK_TLS_DIR"
-      throw failure(endpoint, message, { permanent: TLSError })
+      throw failure(member, message, { permanent: TLSError })
     }
-    if (response.status >= 500 && response.type !== "full") throw failure(endpoint, response.detail)
+    if (response.status >= 500 && response.type !== "full") throw failure(member, response.detail)
     if (response.ok ? !request.expect(response) : !response.problem) {
       const message = `status ${response.status}, but not from fencelock's HTTP API: check the URL`
       const transient = [408, 429].includes(response.status)
-      throw failure(endpoint, message, { permanent: transient ? undefined : classOf(response) })
+      throw failure(member, message, { permanent: transient ? undefined : classOf(response) })
     }
     return Object.assign(response, { sent })
   }
 
-  #prefer(endpoint) {
-    if (endpoint === this.#endpoints[0]) return
-    const [previous, ...others] = this.#endpoints.filter((other) => other !== endpoint)
-    this.#endpoints = [endpoint, ...others, previous]
+  #prefer(member) {
+    if (!this.#members.prefer(member)) return
     for (const hedge of this.#polls) hedge()
   }
 
   // A long poll is silent whether or not its member hangs. A short request finds out which, for all
   // of them: if another member answers it first, that one is preferred, and the polls follow.
   async #probe() {
-    if (this.#probing || this.#endpoints.length === 1) return
+    if (this.#probing || this.#members.list.length === 1) return
     this.#probing = true
     await sleep(PROBE_INTERVAL)
     while (this.#polls.size > 0) {
@@ -288,9 +351,9 @@ export class Transport {
   }
 }
 
-// The error of one attempt. If a retry at this endpoint will not help, permanent is the class of
+// The error of one attempt. If a retry at this member will not help, permanent is the class of
 // error to report. unsent means that the request cannot have arrived.
-function failure(endpoint, message, { cause, permanent, unsent = false } = {}) {
-  const error = new Error(`${endpoint}: ${message}`, cause && { cause })
+function failure(member, message, { cause, permanent, unsent = false } = {}) {
+  const error = new Error(`${nameOf(member)}: ${message}`, cause && { cause })
   return Object.assign(error, { permanent, unsent })
 }

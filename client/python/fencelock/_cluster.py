@@ -7,11 +7,14 @@ counts.
 
 import asyncio
 import itertools
+import math
 import ssl
 
+from . import _clock
 from ._engine import engine, logger
 from ._errors import FencelockError, TLSError, UnavailableError
-from ._http import Pool, Request, Response
+from ._http import Request, Response
+from ._members import Member, Members
 from ._settings import Endpoint, Settings
 
 # In seconds. A member that hangs costs a request HEDGE_DELAY, and a long poll
@@ -23,6 +26,12 @@ PROBE_TIMEOUT = 0.7
 RETRY_DELAY = 0.05  # after all members have failed
 MAX_RETRY_DELAY = 0.5
 
+# A survey asks the members for their cluster's ID. The first lock waits for the others
+# until SURVEY_GRACE after one has answered, so a member that hangs delays it by that
+# much. Those that have not answered are asked again after SURVEY_INTERVAL.
+SURVEY_GRACE = 0.5
+SURVEY_INTERVAL = 10.0
+
 # A burst of thousands of requests would be slow enough to be hedged, and use up the
 # process's file descriptors. So only a few are admitted at a time. One that takes long
 # gives up its slot, and a long poll does so early. Long polls have slots of their own,
@@ -31,45 +40,17 @@ SLOTS = 32
 POLL_SLOT_TIME = 0.2
 
 
-class _Member(Pool):
-    def __init__(self, endpoint: Endpoint, settings: Settings) -> None:
-        super().__init__(endpoint, settings)
-        self.cluster_id: str | None = None
-        self.polls = 0  # long polls in flight
-        self._probing: asyncio.Task[None] | None = None
-
-    async def identify(self) -> None:
-        request = Request("identify the cluster", "GET", "cluster", login=False)
-        self.cluster_id = str((await self.send(request)).field("id"))
-
-    def silence(self) -> asyncio.Task[None]:
-        """Return a task that ends when the member stops answering, or has no polls.
-
-        A long poll cannot tell a busy lock from a hung member. All polls share one
-        probe.
-        """
-        if self._probing is None or self._probing.done():
-            self._probing = engine().spawn(self._probe())
-        return self._probing
-
-    async def _probe(self) -> None:
-        while True:
-            await asyncio.sleep(PROBE_INTERVAL)
-            if not self.polls:
-                return
-            async with asyncio.timeout(PROBE_TIMEOUT):
-                await self.identify()
-
-
 class Cluster:
-    """The members, in the order in which they are tried."""
+    """Sends requests to the members, and only to those of one cluster."""
 
     def __init__(self, settings: Settings) -> None:
-        self._members = [_Member(endpoint, settings) for endpoint in settings.endpoints]
-        self._surveying = asyncio.Lock()
+        self._endpoints = settings.endpoints
+        self._members = Members(settings)
         self._slots = asyncio.Semaphore(SLOTS)
         self._poll_slots = asyncio.Semaphore(SLOTS)
         self._id: str | None = None
+        self._grace_ends = -math.inf
+        self._survey_due = -math.inf
         self.reached = False  # a member has answered at some time
         self.failure: Exception | None = None  # the latest, unless an answer came since
 
@@ -77,29 +58,51 @@ class Cluster:
         for member in self._members:
             member.close_idle()
 
+    def close(self) -> None:
+        for member in self._members:
+            member.close()
+            if member.surveying:
+                member.surveying.cancel()
+
     async def require_one(self) -> None:
-        """Refuse endpoints of two clusters, each of which would grant the same lock."""
-        if len(self._members) == 1:
-            return
-        async with self._surveying:
-            if self._ids() != {self._id}:  # ask again: a restored cluster has a new ID
-                await self._survey()
-            if len(self._ids()) > 1:
-                found = ", ".join(
-                    f"{m.endpoint}: {m.cluster_id}" for m in self._members
-                )
-                raise FencelockError(
-                    f"the endpoints lead to two clusters ({found}): list only one"
-                )
+        """Refuse endpoints of two clusters, each of which would grant the same lock.
+
+        An answer counts however late it comes, and until that member gives another.
+        """
+        now = _clock.now()
+        due = now >= self._survey_due
+        if due:
+            self._survey_due = now + SURVEY_INTERVAL
+            for endpoint in self._endpoints:
+                self._members.refresh(endpoint)
+        grace = self._grace_ends - now if len(self._ids()) == 1 else SURVEY_GRACE
+        if due or grace > 0:
+            surveys = [engine().spawn(self._survey(e)) for e in self._endpoints]
+            if grace > 0:
+                await asyncio.wait(surveys, timeout=grace)
+                self._members.prefer_identified()
+        if len(self._ids()) > 1:
+            found = ", ".join(
+                f"{member} is {member.cluster_id}"
+                for member in self._members
+                if member.cluster_id
+            )
+            raise FencelockError(
+                f"the endpoints lead to two clusters ({found}): list only one"
+            )
 
     async def note_session(self, cluster_id: str | None) -> None:
         """Check the cluster that has opened a session, which may be a new one."""
         if cluster_id and cluster_id != self._id:
             self._adopt(cluster_id)
-            await self.require_one()
+            for member in self._members:  # an only member is never asked
+                member.cluster_id = cluster_id if len(self._members) == 1 else None
+        await self.require_one()
 
-    def _adopt(self, cluster_id: str | None) -> None:
-        if self._id and self._id != cluster_id:
+    def _adopt(self, cluster_id: str) -> None:
+        if cluster_id == self._id:
+            return
+        if self._id:
             logger.error(
                 "the cluster has been replaced by a new or restored one (%s, now %s):"
                 " check that its records and users are there",
@@ -107,27 +110,53 @@ class Cluster:
                 cluster_id,
             )
         self._id = cluster_id
+        self._grace_ends = _clock.now() + SURVEY_GRACE
 
     def _ids(self) -> set[str]:
         return {member.cluster_id for member in self._members if member.cluster_id}
 
-    async def _survey(self) -> None:
-        """Ask all members. One that is slow is checked before its first request."""
-        for member in self._members:
-            member.cluster_id = None
-        tasks = [engine().spawn(member.identify()) for member in self._members]
-        try:
-            done, pending = await asyncio.wait(
-                tasks, timeout=MAX_HEDGE_DELAY, return_when=asyncio.FIRST_COMPLETED
-            )
-            if done and pending:
-                await asyncio.wait(pending, timeout=HEDGE_DELAY)
-        finally:
-            for task in tasks:
-                task.cancel()
-        self._members.sort(key=lambda member: member.cluster_id is None)
-        if len(self._ids()) == 1:
-            self._adopt(self._members[0].cluster_id)
+    async def _survey(self, endpoint: Endpoint) -> None:
+        """Ask those members of an endpoint whose cluster is unknown.
+
+        After a disagreement, ask all of them: a restored cluster has a new ID.
+        """
+        await self._members.resolve(self._members.of(endpoint)[0])
+        if len(self._members) == 1:
+            return
+        questions = []
+        for member in self._members.of(endpoint):
+            if member.cluster_id is None or len(self._ids()) > 1:
+                if member.surveying is None or member.surveying.done():
+                    question = self._identify(member, SURVEY_INTERVAL)
+                    member.surveying = engine().spawn(question)
+                questions.append(member.surveying)
+        if questions:
+            await asyncio.wait(questions)
+
+    async def _identify(self, member: Member, timeout: float | None = None) -> None:
+        request = Request("identify the cluster", "GET", "cluster", login=False)
+        async with asyncio.timeout(timeout):
+            await self._members.resolve(member)
+            member.cluster_id = str((await member.send(request)).field("id"))
+        if self._ids() == {member.cluster_id}:
+            self._adopt(member.cluster_id)
+
+    def _silence(self, member: Member) -> asyncio.Task[None]:
+        """Return a task that ends when the member stops answering, or has no polls.
+
+        A long poll cannot tell a busy lock from a hung member. All polls share one
+        probe.
+        """
+        if member.probing is None or member.probing.done():
+            member.probing = engine().spawn(self._probe(member))
+        return member.probing
+
+    async def _probe(self, member: Member) -> None:
+        while True:
+            await asyncio.sleep(PROBE_INTERVAL)
+            if not member.polls:
+                return
+            await self._identify(member, PROBE_TIMEOUT)
 
     async def send(self, request: Request) -> Response:
         """Return the first response that is not a server's failure.
@@ -148,28 +177,36 @@ class Cluster:
         return await hedging
 
     async def _hedge(self, request: Request) -> Response:
-        members = list(self._members)
-        attempts: dict[asyncio.Future[Response], _Member] = {}  # the oldest first
-        failures: dict[_Member, BaseException] = {}  # the latest of each member
+        members = self._members  # a lookup may change them at any time
+        first = next(iter(members))
+        tried: set[Member] = set()  # in this round
+        rounds = 0
+        warned = False
+        attempts: dict[asyncio.Future[Response], Member] = {}  # the oldest first
+        failures: dict[str, BaseException] = {}  # the latest, by the member's name
         try:
             for count in itertools.count():
-                rounds, index = divmod(count, len(members))
+                if tried.issuperset(members):
+                    tried.clear()
+                    rounds += 1
                 backoff = 2 ** min(rounds, 10)
-                if count == max(len(members), 2):
+                if rounds and count >= 2 and not warned:
+                    warned = True
                     logger.warning("%s: %s; retrying", request.purpose, request.failure)
                 if len(attempts) > 2 * len(members):
                     oldest = next(iter(attempts))
                     oldest.cancel()
                     del attempts[oldest]
 
-                member = members[index]
+                member = next(member for member in members if member not in tried)
+                tried.add(member)
                 attempts[engine().spawn(self._attempt(member, request))] = member
                 delay = request.wait + min(HEDGE_DELAY * backoff, MAX_HEDGE_DELAY)
                 events: list[asyncio.Future[Response] | asyncio.Future[None]] = [
                     *attempts
                 ]
                 if request.wait and len(attempts) < len(members):
-                    events.append(member.silence())
+                    events.append(self._silence(member))
                 await asyncio.wait(events, timeout=delay, return_when="FIRST_COMPLETED")
 
                 failure: BaseException | None = None
@@ -178,26 +215,27 @@ class Cluster:
                     failure = attempt.exception()
                     if failure is None:
                         request.answered = True
-                        self._note_answer(sender, hedged=sender is not members[0])
+                        self._note_answer(sender, hedged=sender is not first)
                         return attempt.result()
-                    failures[sender] = failure
+                    failures[str(sender)] = failure
                 if not failure:  # any other failure says more
-                    failures.setdefault(member, TimeoutError("no answer"))
+                    failures.setdefault(str(member), TimeoutError("no answer"))
                 self._note_failures(request, failures)
-                if failure and index == len(members) - 1:
+                members.refresh(member.endpoint)  # it may have moved
+                if failure and tried.issuperset(members):
                     await asyncio.sleep(min(RETRY_DELAY * backoff, MAX_RETRY_DELAY))
             raise AssertionError("unreachable")
         finally:
             for attempt in attempts:
                 attempt.cancel()
 
-    async def _attempt(self, member: _Member, request: Request) -> Response:
+    async def _attempt(self, member: Member, request: Request) -> Response:
         member.polls += bool(request.wait)
         try:
+            await self._members.resolve(member)
             if len(self._members) > 1:
-                if member.cluster_id is None:
-                    await member.identify()
-                self._id = self._id or member.cluster_id
+                if not self._id or member.cluster_id != self._id:
+                    await self._identify(member)
                 if member.cluster_id != self._id:
                     raise FencelockError("it belongs to another cluster")
             response = await member.send(request)
@@ -207,25 +245,24 @@ class Cluster:
             raise response.error()
         return response
 
-    def _note_answer(self, member: _Member, hedged: bool) -> None:
+    def _note_answer(self, member: Member, hedged: bool) -> None:
         self.reached = True
         self.failure = None
         if hedged:
-            self._members.remove(member)
-            self._members.insert(0, member)
+            self._members.prefer(member)
 
     def _note_failures(
-        self, request: Request, failures: dict[_Member, BaseException]
+        self, request: Request, failures: dict[str, BaseException]
     ) -> None:
-        text = "; ".join(f"{m.endpoint}: {error}" for m, error in failures.items())
+        text = "; ".join(f"{name}: {error}" for name, error in failures.items())
         errors = list(failures.values())
         request.failure = UnavailableError(text)
         request.failure.__cause__ = errors[0]
         self.failure = request.failure
 
         refusals = [error for error in errors if _is_tls_refusal(error)]
-        failed = [error for error in errors if not isinstance(error, TimeoutError)]
-        if refusals and len(failed) == len(self._members) and not self.reached:
+        failed = {n for n, e in failures.items() if not isinstance(e, TimeoutError)}
+        if refusals and failed.issuperset(map(str, self._members)) and not self.reached:
             raise TLSError(
                 f"{text}: check the URLs' scheme, and the ssl_context,"
                 " FENCELOCK_TLS_DIR, or FENCELOCK_CLIENT_CACERT, _CERT and _KEY"

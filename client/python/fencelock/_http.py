@@ -1,12 +1,8 @@
 """HTTP/1.1 to one member. The standard library has no client for asyncio."""
 
-import _thread
 import asyncio
-import concurrent.futures
 import dataclasses
-import ipaddress
 import json
-import socket
 import ssl
 import urllib.parse
 from collections.abc import Mapping
@@ -96,13 +92,21 @@ class _Connection:
 
 
 class Pool:
-    """The connections to one member."""
+    """The connections to one address of an endpoint. TLS verifies the host's name."""
 
-    def __init__(self, endpoint: Endpoint, settings: Settings) -> None:
+    def __init__(
+        self, endpoint: Endpoint, address: str | None, settings: Settings
+    ) -> None:
         self.endpoint = endpoint
+        self.address = address  # it must be set before the first request
         self._settings = settings
         self._idle: list[_Connection] = []
-        self._lookup: asyncio.Future[list[str]] | None = None
+        self._max_idle = MAX_IDLE
+
+    def close(self) -> None:
+        """Keep no more connections. Requests in flight go on."""
+        self._max_idle = 0
+        self.close_idle()
 
     def close_idle(self) -> None:
         while self._idle:
@@ -124,7 +128,7 @@ class Pool:
         except BaseException:
             connection.close()
             raise
-        if headers.get("connection") == "close" or len(self._idle) >= MAX_IDLE:
+        if headers.get("connection") == "close" or len(self._idle) >= self._max_idle:
             connection.close()
         else:
             connection.used = _clock.now()
@@ -154,53 +158,14 @@ class Pool:
                 return connection
             connection.close()
         context = self._settings.ssl_context()
-        failure = OSError("the host has no address")
-        for address in await self._resolve():
-            try:
-                reader, writer = await asyncio.open_connection(
-                    address,
-                    self.endpoint.port,
-                    ssl=context,
-                    server_hostname=self.endpoint.host if context else None,
-                )
-                return _Connection(reader, writer)
-            except OSError as error:
-                failure = error
-        raise failure
-
-    async def _resolve(self) -> list[str]:
-        """Look the host up, on one thread at a time.
-
-        asyncio would use an executor, which refuses work once the main thread has
-        ended, and whose hung lookups delay the exit.
-        """
-        host = self.endpoint.host
-        if _is_address(host):
-            return [host]
-        if self._lookup is None or self._lookup.done():
-            result: concurrent.futures.Future[list[str]] = concurrent.futures.Future()
-            # Thread.start would wait, and under gevent that runs other greenlets while
-            # the engine's loop is marked as running.
-            _thread.start_new_thread(_look_up, (host, result))
-            self._lookup = asyncio.wrap_future(result)
-        return await asyncio.shield(self._lookup)
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
-
-
-def _look_up(host: str, result: concurrent.futures.Future[list[str]]) -> None:
-    try:
-        # No keywords: eventlet has other names for them.
-        found = socket.getaddrinfo(host, None, socket.AF_UNSPEC, socket.SOCK_STREAM)
-        result.set_result([str(address[0]) for *_, address in found])
-    except (OSError, UnicodeError) as error:
-        result.set_exception(OSError(f"look up {host}: {error}"))
+        assert self.address
+        reader, writer = await asyncio.open_connection(
+            self.address,
+            self.endpoint.port,
+            ssl=context,
+            server_hostname=self.endpoint.host if context else None,
+        )
+        return _Connection(reader, writer)
 
 
 async def _read_response(

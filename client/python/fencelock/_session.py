@@ -239,4 +239,4 @@ class Sessions:
         )
         sessions = itertools.chain.from_iterable(self._by_ttl.values())
         await asyncio.gather(*(session.close() for session in sessions))
-        self.cluster.close_idle()
+        self.cluster.close()

@@ -168,7 +168,7 @@ def _basic(user: str, password: str) -> str:
     if not user or not password or ":" in user:
         raise ValueError("a login needs a user name without a colon, and a password")
     # A variable may not be UTF-8, and an encoding error would hold the password.
-    login = f"{user}:{password}".encode(errors="surrogateescape")
+    login = f"{user}:{password}".encode(errors="replace")
     return "Basic " + base64.b64encode(login).decode()
 
 

@@ -1,0 +1,231 @@
+"""Host names with several addresses, and endpoints of two clusters."""
+
+import contextlib
+import random
+import select
+import socket
+import ssl
+import threading
+import urllib.parse
+
+import pytest
+import rig
+
+import fencelock
+
+HOST = "members.test"
+
+
+def take(client, name):
+    client.acquire(name).release()
+
+
+def port_of(url):
+    return urllib.parse.urlsplit(url).port
+
+
+class Address:
+    """A loopback address that forwards its connections to a proxy of the rig."""
+
+    def __init__(self, host, port, target):
+        self.host = host
+        self.proxy = rig.Proxy(target)
+        self._listener = socket.create_server((host, port))
+        self.port = self._listener.getsockname()[1]
+        self._sockets = []
+        self._accepting = threading.Thread(target=self._accept, daemon=True)
+        self._accepting.start()
+
+    def _accept(self):
+        with contextlib.suppress(OSError):
+            while True:
+                near, _ = self._listener.accept()
+                far = socket.create_connection(("127.0.0.1", port_of(self.proxy.url)))
+                self._sockets += near, far
+                for pair in (near, far), (far, near):
+                    threading.Thread(target=self._copy, args=pair, daemon=True).start()
+
+    def _copy(self, source, sink):
+        with contextlib.suppress(OSError):
+            while received := source.recv(65536):
+                sink.sendall(received)
+            sink.shutdown(socket.SHUT_WR)
+
+    def refuse(self):
+        """Break all connections, and refuse new ones."""
+        self._close(self._listener)
+        self._accepting.join()
+        while self._sockets:
+            self._close(self._sockets.pop())
+
+    def drop(self):
+        """Break all connections, and let new ones hang, as a full backlog does."""
+        self.refuse()
+        self._listener = socket.create_server((self.host, self.port), backlog=0)
+        self._sockets.append(socket.create_connection((self.host, self.port)))
+        select.select([self._listener], [], [], rig.TIMEOUT)
+
+    def ignore(self):
+        """Accept connections and requests, but never answer."""
+        self.proxy.inject("hang")
+
+    def _close(self, connection):
+        with contextlib.suppress(OSError):
+            connection.shutdown(socket.SHUT_RDWR)  # which wakes its thread
+        connection.close()
+
+
+@pytest.fixture
+def hosts(monkeypatch):
+    """Return the resolver's table. The lookup of a name without addresses fails."""
+    table = {}
+    real = socket.getaddrinfo
+
+    def getaddrinfo(host, *arguments, **options):
+        addresses = table.get(host, [host])
+        if not addresses:
+            raise socket.gaierror(socket.EAI_AGAIN, "the resolver is down")
+        return [found for a in addresses for found in real(a, *arguments, **options)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    return table
+
+
+@pytest.fixture
+def serve(hosts):
+    """Return a function that gives HOST an address for each of some members."""
+    network = f"127.{random.randint(1, 254)}.{random.randint(1, 254)}"
+    addresses = []
+
+    def serve(targets):
+        for number, target in enumerate(targets, 1):
+            port = addresses[0].port if addresses else 0
+            addresses.append(Address(f"{network}.{number}", port, target))
+        hosts[HOST] = [address.host for address in addresses]
+        return f"http://{HOST}:{addresses[0].port}", addresses
+
+    yield serve
+    for address in addresses:
+        address.refuse()
+        address.proxy.close()
+
+
+def renew(lock, skip_time):
+    """Let a renewal become due, and wait until it has succeeded."""
+    session = lock._claim._session
+    deadline = session._deadline
+    skip_time(21)
+    rig.eventually(lambda: session._deadline > deadline, timeout=30)
+
+
+@pytest.mark.parametrize("fault", [Address.refuse, Address.drop, Address.ignore])
+def test_failed_address_is_passed_over(serve, connect, name, skip_time, fault):
+    url, addresses = serve(rig.members())
+    with connect(url) as holder, holder.lock(name) as lock:
+        used = next(a for a in addresses if a.proxy.requests("POST", "/v1/locks/"))
+        fault(used)
+        renew(lock, skip_time)
+        with connect(url) as newcomer:
+            take(newcomer, f"{name}/other")
+    assert rig.claims(name) == (0, 0)
+
+
+@pytest.mark.parametrize("fault", [Address.refuse, Address.ignore])
+def test_holder_follows_a_name_that_moves(
+    serve, hosts, connect, name, skip_time, fault
+):
+    url, (old, new) = serve(rig.members()[:2])
+    hosts[HOST] = [old.host]
+    with connect(url) as holder, holder.lock(name) as lock:
+        hosts[HOST] = [new.host]
+        fault(old)
+        renew(lock, skip_time)
+
+
+def test_addresses_outlast_the_resolver(serve, hosts, connect, name, skip_time):
+    url, addresses = serve(rig.members()[:2])
+    with connect(url) as holder, holder.lock(name) as lock:
+        hosts[HOST] = []
+        next(a for a in addresses if a.proxy.requests("POST", "/v1/locks/")).refuse()
+        renew(lock, skip_time)
+
+
+def test_name_that_cannot_be_looked_up(hosts, connect, name, caplog, threads):
+    hosts["localhost"] = []
+    client = connect(f"localhost:{port_of(rig.members()[0])}")
+    waiting = threads.submit(take, client, name)
+    rig.eventually(lambda: "look up localhost" in caplog.text)
+    hosts["localhost"] = ["127.0.0.1"]
+    waiting.result(rig.TIMEOUT)
+
+
+def test_tls_verifies_the_name(hosts, connect, cluster, name):
+    secure = cluster(tls=True)  # its certificate has localhost and 127.0.0.1
+    port = port_of(secure["http"][0])
+    context = ssl.create_default_context(cafile=secure["ca"])
+    hosts["localhost"] = hosts[HOST] = ["127.0.0.2", "127.0.0.1"]
+    with socket.create_server(("127.0.0.2", port)):  # it never answers
+        take(connect(f"localhost:{port}", ssl_context=context), name)
+    with pytest.raises(fencelock.TLSError, match=f"not valid for '{HOST}'"):
+        take(connect(f"{HOST}:{port}", ssl_context=context), name)
+
+
+def is_refused(client, name):
+    try:
+        take(client, name)
+    except fencelock.FencelockError as error:
+        assert "two clusters" in str(error)
+        return True
+    return False
+
+
+def test_name_of_two_clusters_is_refused(serve, connect, cluster, name):
+    url, _ = serve([rig.members()[0], cluster()["http"][0]])
+    with connect(url) as client:
+        rig.eventually(lambda: is_refused(client, name))
+
+
+def test_late_answer_of_another_cluster_counts(connect, cluster, name, monkeypatch):
+    monkeypatch.setattr("fencelock._cluster.SURVEY_INTERVAL", rig.TIMEOUT)
+    foreign = rig.Proxy(cluster()["http"][0])
+    foreign.inject("late-answer")
+    client = connect([rig.members()[0], foreign.url])
+    take(client, name)
+    foreign.heal()
+    rig.eventually(lambda: is_refused(client, name), timeout=30)
+
+    # The refusal lasts until the endpoints agree.
+    foreign.inject("late-answer")
+    assert is_refused(client, name)
+    foreign.retarget(rig.members()[1])
+    foreign.heal()
+    rig.eventually(lambda: not is_refused(client, name))
+
+
+def test_absent_member_is_asked_again(connect, cluster, name, skip_time):
+    foreign = rig.Proxy(cluster()["http"][0])
+    foreign.inject("refuse")
+    client = connect([rig.members()[0], foreign.url])
+    take(client, name)
+    skip_time(1)  # past the first survey
+    take(client, name)
+    foreign.heal()
+    skip_time(10)
+    rig.eventually(lambda: is_refused(client, name), timeout=30)
+
+
+def test_first_lock_waits_for_slow_clusters(
+    connect, cluster, name, threads, monkeypatch
+):
+    """The wait for the other endpoints begins with the first answer."""
+    ours, foreign = rig.Proxy(), rig.Proxy(cluster()["http"][0])
+    for proxy in ours, foreign:
+        proxy.inject("late-answer", "GET", "/v1/cluster")
+    refused = threads.submit(is_refused, connect([ours.url, foreign.url]), name)
+    # The second question comes from the request for a session.
+    rig.eventually(lambda: len(ours.requests()) >= 2)
+    monkeypatch.setattr("fencelock._cluster.SURVEY_GRACE", rig.TIMEOUT)
+    ours.heal()
+    rig.eventually(lambda: any(r["status"] for r in ours.requests("POST")))
+    foreign.heal()
+    assert refused.result(rig.TIMEOUT)
