@@ -19,9 +19,8 @@ export class LockedError extends FencelockError {
  */
 export class LostError extends FencelockError {
   /**
-   * The lock's function has returned, and if it was seen to write behind the fence, some of that
-   * was committed: do not repeat the work. After release, it is always false, because only the
-   * caller knows. It is also false inside a fenced transaction, and once the error has left the
+   * The lock's function has run to its end, so do not repeat it blindly. After release, it is
+   * always false, because only the caller knows. It is also false once the error has left the
    * function of an enclosing lock.
    */
   readonly completed: boolean
@@ -35,11 +34,11 @@ export class StaleError extends FencelockError {}
 
 /**
  * The fence was not passed, because the database has lost a transaction that this holder has
- * committed. Roll back, take the lock again, and check the data.
+ * committed. Take the lock again, and check the data.
  */
 export class FenceLostError extends FencelockError {}
 
-/** The fence was busy, or the transaction has read too early. Roll back, and run it again. */
+/** The fence has been busy for a minute, and the transaction has not started. Try again. */
 export class ConflictError extends FencelockError {}
 
 /** A write may or may not have been applied. Read before you write again. */
@@ -180,8 +179,8 @@ export class Client {
  * throws, so does lock. If the lock was lost meanwhile, it rejects with LostError, whose cause is
  * the error of work, if any; an error of this package is passed on as it is.
  *
- * work must contain the whole of each transaction that it fences. One that is still open when work
- * ends cannot commit, and lock rejects with FenceError.
+ * work must await its transactions. One that still runs when work ends does not commit, and lock
+ * rejects with FenceError; or with UncertainError, if the commit was already under way.
  *
  * This function and the next four use a shared client for FENCELOCK_HTTP.
  */
@@ -214,8 +213,7 @@ export function acquire(name: string, options: AcquireOptions): Promise<Hold & R
 /**
  * Runs work under a lock, unless it has succeeded for this tick, here or in another process.
  * Rejects with SkippedError if the tick is left out, and with UncertainError if its success may not
- * have been recorded. Inside a fenced transaction, it rejects with FenceError. So it does, and
- * records a failure, if the last fenced transaction of work was rolled back.
+ * have been recorded.
  *
  * If work returns while it has the lock, it has succeeded, so work that stops early must throw. A
  * run that has reached maxSilence or maxDuration never succeeds.
@@ -259,8 +257,8 @@ export interface Hold {
 
 export interface Releasable {
   /**
-   * Releases the lock. It rejects with LostError if that was lost before, and with FenceError if a
-   * transaction that it has fenced is open, which then cannot commit. May be called twice.
+   * Releases the lock. It rejects with LostError if that was lost before. It treats a transaction
+   * that still runs as lock does. May be called twice.
    */
   release(): Promise<void>
 }
@@ -279,38 +277,13 @@ export interface Lock extends Hold {
   put(key: string, value: string | Uint8Array): Promise<void>
   /** Deletes a record, if it exists. The errors are those of put. */
   delete(key: string): Promise<void>
-  /** Calls the function fence with this lock. */
-  fence(dialect: Dialect, tx: Connection | QueryFunction, options?: FenceOptions): Promise<void>
-  fence<T>(
-    dialect: Dialect,
-    tx: Connection | QueryFunction,
-    work: TransactionWork<T>,
-    options?: FenceOptions,
-  ): Promise<T>
   /** Calls the function transaction with this lock. */
-  transaction<T>(
-    dialect: Dialect,
-    db: Connection | Pool,
-    work: TransactionWork<T>,
-    options?: TransactionOptions,
+  transaction<D extends Database, T>(
+    db: D,
+    work: (tx: TransactionOf<D>) => T | PromiseLike<T>,
+    options?: TransactionOptionsOf<D>,
   ): Promise<T>
 }
-
-/** "mysql" is also for MariaDB. */
-export type Dialect = "postgresql" | "mysql" | "sqlite"
-
-/** One connection of pg, mysql, mysql2 or sqlite3, or a wrapper around one of another driver. */
-export type Connection =
-  | { query: Function; escapeLiteral: Function }
-  | { query: Function; threadId: number | null }
-  | { all: Function; interrupt: Function }
-  | { query: QueryFunction; singleConnection: true }
-
-/** A pool of pg, mysql or mysql2. */
-export type Pool = { connect: Function; totalCount: number } | { getConnection: Function }
-
-/** Runs a statement in the caller's transaction, and returns its rows in any form. */
-export type QueryFunction = (sql: string, parameters?: any) => object | PromiseLike<unknown>
 
 /** The name and token of an exclusive lock that is held elsewhere. */
 export class Sequencer {
@@ -319,68 +292,90 @@ export class Sequencer {
   constructor(name: string, token: string | bigint)
   readonly name: string
   readonly token: string
+  /** Calls the function transaction with this sequencer. */
+  transaction: Lock["transaction"]
   /** Returns the text, such as "accounts/42#1234". */
   toString(): string
 }
 
 export type Guard = Lock | Sequencer
 
-/** The handle of a fenced transaction. It refuses statements once its function has ended. */
-export interface Transaction {
-  /** Takes and returns what the driver's query does (all, for sqlite3), but always as a promise. */
-  query<Result = any>(statement: string | object, parameters?: unknown): Promise<Result>
-}
-
-export interface FenceOptions {
-  /** The fence's schema in PostgreSQL. The default is FENCELOCK_SQL_SCHEMA, or else "fencelock". */
-  schema?: string
-}
-
-export interface TransactionOptions extends FenceOptions {
-  /** The default is that of the connection. SQLite is always serializable. */
-  isolation?: "read committed" | "repeatable read" | "serializable"
-}
-
-export type TransactionWork<T> = (tx: Transaction) => T | PromiseLike<T>
-
 /**
- * Passes the fence of one or more locks. Call it first in a transaction of your own, await it at
- * once, and roll back if it rejects: with StaleError if the token is out of date, with
- * ConflictError if the transaction has to start over, with FenceError if tx is a pool, is read-only
- * or has no open transaction, or with the driver's error.
+ * Begins a transaction with the library's own call, passes the fence of each lock, calls work with
+ * the library's handle, commits, and returns what work has returned. work runs at most once. It
+ * must read and write through the handle, which is dead afterwards, and must not commit.
  *
- * It then calls work, if any, and rejects with UncertainError if the transaction ends meanwhile.
+ * If work throws, the call rolls back, passes the fence again so that what work has read stays
+ * true, and rejects with the same error. If an older holder has got in between, it rejects with
+ * StaleError instead.
+ *
+ * A holder that has been overtaken gets StaleError, or LostError if its lock is known to be lost.
+ * After any error but UncertainError, nothing was written. A call inside another one of the same
+ * lock and database rejects with FenceError after 10 seconds.
+ *
+ * If the fence is in another schema of PostgreSQL than "fencelock", set FENCELOCK_SQL_SCHEMA.
  */
-export function fence(
-  dialect: Dialect,
-  tx: Connection | QueryFunction,
+export function transaction<D extends Database, T>(
+  db: D,
   locks: Guard | readonly Guard[],
-  options?: FenceOptions,
-): Promise<void>
-export function fence<T>(
-  dialect: Dialect,
-  tx: Connection | QueryFunction,
-  locks: Guard | readonly Guard[],
-  work: TransactionWork<T>,
-  options?: FenceOptions,
+  work: (tx: TransactionOf<D>) => T | PromiseLike<T>,
+  options?: TransactionOptionsOf<D>,
 ): Promise<T>
 
-/**
- * Begins a transaction, passes the fence, calls work, and commits. If work throws, it rolls back,
- * raises the fence in a transaction of its own, and throws the same error. It has the errors of
- * fence. UncertainError means that something may have been committed. If the rollback fails, it
- * closes the connection. On a single connection, other transactions and statements wait meanwhile.
- */
-export function transaction<T>(
-  dialect: Dialect,
-  database: Connection | Pool,
-  locks: Guard | readonly Guard[],
-  work: TransactionWork<T>,
-  options?: TransactionOptions,
-): Promise<T>
+/** A pool or an ORM over PostgreSQL, MariaDB or MySQL; never one connection, or a transaction. */
+export type Database =
+  | { totalCount: number } // pg
+  | { unsafe: Function; reserve: Function } // postgres
+  | { getConnection: Function } // mysql2
+  | { $transaction: Function; $connect: Function } // Prisma
+  | { selectDistinct: Function; transaction: Function } // Drizzle
+  | { getRepository: Function } // TypeORM
+  | { transactionProvider: Function } // Knex
+  | { selectFrom: Function } // Kysely
+  | { getQueryInterface: Function } // Sequelize
 
-/**
- * Calls work, whose statements need no fence, and returns its result. They are treated like those
- * of code that was not started under a lock. Send them through a pool or another connection.
- */
-export function unfenced<T>(work: () => T): T
+/** The library's own handle of a transaction. For a pool of mysql2, it is one with promises. */
+export type TransactionOf<D> = Signature<D>[0]
+
+/** The library's own options of a transaction. */
+export type TransactionOptionsOf<D> = Signature<D>[1]
+
+/** The options for pg, mysql2 and Kysely. The default level is that of the connection. */
+export interface IsolationOptions {
+  isolationLevel?: "read committed" | "repeatable read" | "serializable"
+}
+
+// The handle and the options, read from the types of db, so that no library has to be imported.
+// Where a method has overloads, a pattern is matched with the last ones.
+// prettier-ignore
+type Signature<D> =
+  // Prisma
+  D extends { $transaction(work: (tx: infer Tx) => any, options?: infer Options): any }
+    ? [Tx, Options]
+  // postgres
+  : D extends { unsafe: Function; begin(options: string, work: (tx: infer Tx) => any): any }
+    ? [Tx, string]
+  // Kysely
+  : D extends { selectFrom: Function; transaction(): { execute(work: (tx: infer Tx) => any): any } }
+    ? [Tx, IsolationOptions]
+  // Sequelize
+  : D extends { getQueryInterface: Function; transaction(options?: infer Options): Promise<infer Tx> }
+    ? [Tx, Options]
+  // TypeORM
+  : D extends { getRepository: Function; transaction(level: infer Level, work: (tx: infer Tx) => any): any }
+    ? [Tx, Level]
+  // Drizzle and Knex
+  : D extends { transaction(work: (tx: infer Tx) => any, options?: infer Options): any }
+    ? [Tx, Options]
+  // pg
+  : D extends { totalCount: number; connect: { (): Promise<infer Tx>; (callback: any): void } }
+    ? [Tx, IsolationOptions]
+  // mysql2, with callbacks and with promises
+  : D extends { promise(): { getConnection(): Promise<infer Tx> } }
+    ? [Tx, IsolationOptions]
+  : D extends { getConnection(): Promise<infer Tx> }
+    ? [Tx, IsolationOptions]
+  : never
+
+// Without this, a declaration file exports everything, even Signature.
+export {}

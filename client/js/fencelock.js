@@ -15,24 +15,25 @@
 // sessions when the process exits. Everything else happens in the caller's thread. No socket or
 // timer keeps the process alive, except through keepAlive, while the caller awaits something.
 //
-//   lib/client.js     the calls that take locks
-//   lib/options.js    checks their arguments, and a client's settings
-//   lib/context.js    notices code that waits for its own lock
-//   lib/acquire.js    waits in a lock's queue
-//   lib/lock.js       a lock that is held
-//   lib/limits.js     its limits on silence and duration
-//   lib/records.js    the records behind it
-//   lib/runs.js       jobs that run once per tick
-//   lib/ticks.js      the tick of a period
-//   lib/sql.js        the fence in a database, with block.js, guards.js, dialects.js and drivers.js
-//   lib/spans.js      keeps a transaction inside the function of its lock
-//   lib/session.js    sessions and their claims
-//   lib/keeper.js     starts the worker thread, which runs lib/renewals.js
-//   lib/transport.js  hedges and retries requests; lib/http.js sends one
-//   lib/members.js    the addresses that the endpoints lead to
+//   lib/client.js       the calls that take locks
+//   lib/options.js      checks their arguments, and a client's settings
+//   lib/context.js      notices code that waits for its own lock or transaction
+//   lib/acquire.js      waits in a lock's queue
+//   lib/lock.js         a lock that is held
+//   lib/limits.js       its limits on silence and duration
+//   lib/records.js      the records behind it
+//   lib/runs.js         jobs that run once per tick
+//   lib/ticks.js        the tick of a period
+//   lib/transaction.js  a transaction behind the fence in a database
+//   lib/libraries.js    how each driver and ORM runs one, with pools.js and handles.js
+//   lib/dialects.js     the fence's statements; failures.js and guards.js explain their errors
+//   lib/receipts.js     what the fence has answered
+//   lib/session.js      sessions and their claims
+//   lib/keeper.js       starts the worker thread, which runs lib/renewals.js
+//   lib/transport.js    hedges and retries requests; lib/http.js sends one
+//   lib/members.js      the addresses that the endpoints lead to
 
 export { Client, acquire, lock, locked, once, semaphore } from "./lib/client.js"
 export * from "./lib/errors.js"
 export { Sequencer } from "./lib/sequencer.js"
-export { unfenced } from "./lib/spans.js"
-export { fence, transaction } from "./lib/sql.js"
+export { transaction } from "./lib/transaction.js"

@@ -6,13 +6,13 @@
 import { once } from "node:events"
 import { createServer } from "node:http"
 import pg from "pg"
-import { Sequencer, StaleError, lock, transaction } from "fencelock"
+import { Sequencer, StaleError, lock } from "fencelock"
 
 const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
 const service = createServer(async (request, response) => {
   try {
     const holder = Sequencer.parse(request.headers["fencing-token"], { name: "accounts/42" })
-    await transaction("postgresql", pool, holder, async (tx) => {
+    await holder.transaction(pool, async (tx) => {
       const name = request.headers["fencing-request"]
       await tx.query("INSERT INTO requests (name) VALUES ($1)", [name])
       await tx.query("UPDATE accounts SET balance = balance - 10 WHERE id = 42")

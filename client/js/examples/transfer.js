@@ -9,7 +9,7 @@ const [first, second] = ["accounts/7", "accounts/42"].sort()
 
 await lock(first, (a) =>
   lock(second, (b) =>
-    transaction("postgresql", pool, [a, b], async (tx) => {
+    transaction(pool, [a, b], async (tx) => {
       await tx.query("UPDATE accounts SET balance = balance - 10 WHERE id = 42")
       await tx.query("UPDATE accounts SET balance = balance + 10 WHERE id = 7")
     }),

@@ -8,9 +8,9 @@ import { Hold, Lock, confirm, release } from "./lock.js"
 import { WAIT_OPTIONS, checkFunction, checkLimit, parseSettings, parseTarget } from "./options.js"
 import { explainExpiry, runOnce } from "./runs.js"
 import { Sessions } from "./session.js"
-import { mayBeInTransaction, notCommitted, refuseInsideTransaction } from "./spans.js"
 import { schedule } from "./ticks.js"
 import { Scope, keepAlive } from "./time.js"
+import { stopTransactions } from "./transaction.js"
 import { Transport } from "./transport.js"
 
 const LOCK_OPTIONS = [...WAIT_OPTIONS, "shared"]
@@ -56,16 +56,11 @@ export class Client {
     checkFunction(work)
     const target = parseTarget(name, options, this.#defaults, ONCE_OPTIONS)
     const { tick, timeout } = schedule(options)
-    await refuseInsideTransaction()
     const claim = await this.#acquire({ ...target, timeout }).catch((error) => {
       throw explainExpiry(error, name, tick, timeout)
     })
     try {
-      const job = async () => {
-        const result = await this.#call(claim, target, work)
-        if (claim.span.undone) throw notCommitted()
-        return result
-      }
+      const job = () => this.#call(claim, target, work)
       return await keepAlive(runOnce(claim, tick, Boolean(options.atMostOnce), job))
     } finally {
       await release(claim)
@@ -83,7 +78,7 @@ export class Client {
     const claim = await this.#acquire(target)
     try {
       const result = await keepAlive(this.#call(claim, target, work))
-      await confirm(claim, !claim.span.undone && !mayBeInTransaction())
+      await confirm(claim, true)
       return result
     } finally {
       await release(claim)
@@ -94,9 +89,9 @@ export class Client {
     const hold = handleOf(claim, target)
     let result
     try {
-      result = await claim.span.run(runHolding, hold, target, this.#endpoints, work)
-    } catch (thrown) {
-      const error = await claim.span.fail(thrown)
+      result = await runHolding(hold, target, this.#endpoints, work)
+    } catch (error) {
+      stopTransactions(claim)
       if (error instanceof LostError && error.completed) {
         const message = `the loss of another lock has cut short the function of ${claim.name}`
         throw new LostError(`${message}: read before you repeat it`, { cause: error })
@@ -109,7 +104,8 @@ export class Client {
       if (ended instanceof OverdueError) throw claim.lostError(ended.message, error)
       throw await explainFailure([claim], error)
     }
-    await claim.span.end()
+    const unfinished = stopTransactions(claim)
+    if (unfinished) throw unfinished
     return result
   }
 

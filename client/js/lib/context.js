@@ -1,15 +1,17 @@
-// Notices code that waits for a lock under which it was started.
+// Notices code that waits for a lock, or a transaction, under which it was started.
 //
-// The async context is only a hint: a library with callbacks, such as the pool of mysql, runs them
-// in the context of whoever opened the connection. So no lock is ever handed out from here.
+// The async context is only a hint: a library with callbacks, such as the pool of pg, runs them in
+// the context of whoever opened the connection. So no lock is ever handed out from here, and nothing
+// is refused before it has really waited.
 
 import { AsyncLocalStorage } from "node:async_hooks"
-import { ReentrantError } from "./errors.js"
+import { FenceError, ReentrantError } from "./errors.js"
 import { Scope, sleep } from "./time.js"
 
 const REENTRY_WAIT = 10_000 // by then, most holders that only share the context have finished
 
 const storage = new AsyncLocalStorage() // an array of { hold, target, endpoints }
+const transactions = new AsyncLocalStorage() // an array of { guards, running }
 
 /** Calls work(hold) in a context that holds it. */
 export function runHolding(hold, target, endpoints, work) {
@@ -40,4 +42,32 @@ export function watchReentry({ name, limit, signal }, endpoints) {
     sleep(REENTRY_WAIT, scope.signal).then(() => blocked() && scope.abort(error))
   }
   return scope
+}
+
+/** Calls work in a context that is inside a call of transaction. */
+export async function runInTransaction({ guards }, work) {
+  const outer = (transactions.getStore() ?? []).filter((entry) => entry.running)
+  const own = { guards, running: true }
+  try {
+    return await transactions.run([...outer, own], work)
+  } finally {
+    own.running = false
+  }
+}
+
+/**
+ * Stops a call of transaction if it has not passed the fence after REENTRY_WAIT, and was started
+ * inside another call of the same holder that still runs.
+ */
+export function watchNesting(call) {
+  const isOurs = (a) => call.guards.some((b) => a.name === b.name && a.token === b.token)
+  const outer = (transactions.getStore() ?? []).filter((entry) => entry.guards.some(isOurs))
+  const blocked = () => call.phase === "passing" && outer.some((entry) => entry.running)
+  if (blocked()) {
+    const error = new FenceError(
+      "this code was started inside another transaction of the same lock, and seems to wait for " +
+        "it: pass that one's handle on, or start this one after it has ended",
+    )
+    sleep(REENTRY_WAIT, call.signal).then(() => blocked() && call.stop(error))
+  }
 }

@@ -1,16 +1,28 @@
 // The locks that a transaction is fenced with, and what a database's refusal means for them.
 
-import { fenceCode, isConflict } from "./dialects.js"
-import { textOf } from "./drivers.js"
-import { ConflictError, FenceError, FenceLostError, FencelockError } from "./errors.js"
-import { StaleError } from "./errors.js"
+import { FenceError, FenceLostError, FencelockError, StaleError } from "./errors.js"
+import { fenceCode, findMessage } from "./failures.js"
 import { Sequencer } from "./sequencer.js"
 import { Scope, atMost, keepAlive } from "./time.js"
 
 const EXPLAIN_WAIT = 15_000 // for the cluster, whose answer only improves an error
-const NO_SCHEMA = /(fencelock[._]\w+\b.*|schema ".*") does not exist|no such table: fencelock_/
-const NO_RIGHTS = /permission denied for (schema|function)|execute command denied/
-const READ_ONLY = /read[- ]?only|during recovery/i
+
+// What to do about the errors of a database in which the fence cannot even be called.
+const ADVICE = [
+  [
+    /read[- ]only (transaction|option)|during recovery/i,
+    "a transaction that cannot write cannot be fenced: use the primary, for reads as well",
+  ],
+  [
+    /permission denied for (schema|function)|execute command denied/,
+    "this role may not pass the fence: let it in with `fencelock sql --grant`",
+  ],
+  [
+    /(function|procedure) \S*fencelock[._].* does not exist|schema ".*" does not exist/i,
+    "the database has no fence: install what `fencelock sql` prints. " +
+      "If it is in another schema of PostgreSQL, set FENCELOCK_SQL_SCHEMA",
+  ],
+]
 
 /** The Claim of each Lock of this process. */
 export const claims = new WeakMap()
@@ -47,7 +59,7 @@ async function isLost(claim) {
 export async function explainFailure(claims, cause) {
   if (cause instanceof FencelockError) return cause
   for (const claim of claims) {
-    if (claim && (await isLost(claim))) {
+    if (await isLost(claim)) {
       const message = `${claim.signal.reason.message} (the work failed: ${cause?.message ?? cause})`
       return claim.lostError(message, cause)
     }
@@ -66,12 +78,10 @@ async function revisionOf(claim) {
 
 // A new grant helps unless the fence is beyond the cluster's next token. That the lock is still
 // held does not tell: after a restore, the floor is raised above the tokens of live holders.
-async function explainStale(dialect, query, guard, cause) {
-  const { name, token, claim } = guard
+async function explainStale({ name, token, claim }, cause) {
   if (claim && !(await isLost(claim))) {
-    const described = dialect.describeFence && query(dialect.describeFence(guard)).catch(() => {})
-    const text = described ? textOf(await described) : cause.message
-    const highest = /the (?:fence|floor) is at (\d+)/.exec(text)?.[1]
+    const pattern = /the (?:fence|floor) is at (\d+)/
+    const highest = pattern.exec(findMessage(cause, pattern))?.[1]
     const revision = await revisionOf(claim)
     if (highest && revision && BigInt(highest) > revision + 1n) {
       return new FenceError(
@@ -84,52 +94,26 @@ async function explainStale(dialect, query, guard, cause) {
     }
   }
   const message = `the fence of ${name} has refused token ${token} as stale`
-  return new StaleError(`${message}: roll back, and take the lock again`, { cause })
+  return new StaleError(`${message}: take the lock again`, { cause })
 }
 
 /** Returns the error to throw for the database's error at a guard's fence. */
-export async function explainRefusal(dialect, query, guard, cause) {
+export async function explainRefusal(guard, cause) {
   const code = fenceCode(cause)
-  if (["FL001", "FL002"].includes(code)) return explainStale(dialect, query, guard, cause)
-  if (code === "FL003") return noTransaction(cause)
+  if (["FL001", "FL002"].includes(code)) return explainStale(guard, cause)
   if (code === "FL006") {
     const message = `another holder of ${guard.name} may have written since a rollback of this one`
-    return new StaleError(`${message}: roll back, take the lock again, and read afresh`, { cause })
+    return new StaleError(`${message}: take the lock again, and read afresh`, { cause })
   }
   if (code === "FL008") {
     const message = `a committed transaction of this holder of ${guard.name} is gone`
-    const cure = "roll back, take the lock again, and check the data"
+    const cure = "take the lock again, and check the data"
     return new FenceLostError(`${message}, as after a failover or a restore: ${cure}`, { cause })
   }
-  if (code) return new FenceError(cause.message, { cause })
-  if (isConflict(cause)) {
-    const message = `the fence of ${guard.name} was not passed: roll back, and run the transaction`
-    const error = new ConflictError(`${message} again (${cause.message})`, { cause })
-    // By these, ORMs know to do that.
-    return Object.assign(error, { code: cause.code, errno: cause.errno })
-  }
-  if (READ_ONLY.test(cause?.message)) {
-    const message = "this connection cannot write, so it cannot be fenced: read and write on the"
-    return new FenceError(`${message} primary, not on a replica (${cause.message})`, { cause })
-  }
-  if (NO_RIGHTS.test(cause?.message)) {
-    const message = "this role may not pass the fence: let it in with `fencelock sql --grant`"
-    return new FenceError(`${message} (${cause.message})`, { cause })
-  }
-  if (NO_SCHEMA.test(cause?.message)) {
-    return new FenceError(
-      "the database has no fence: install what `fencelock sql` prints. " +
-        "If it is in another schema of PostgreSQL, set the option schema or FENCELOCK_SQL_SCHEMA",
-      { cause },
-    )
+  if (code) return new FenceError(findMessage(cause, /fencelock FL/), { cause })
+  for (const [pattern, advice] of ADVICE) {
+    const message = findMessage(cause, pattern)
+    if (message) return new FenceError(`${advice} (${message})`, { cause })
   }
   return cause
-}
-
-export function noTransaction(cause) {
-  return new FenceError(
-    "no transaction is open, so nothing would be fenced: begin one on this connection first, " +
-      "or use transaction()",
-    cause && { cause },
-  )
 }

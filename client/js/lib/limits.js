@@ -24,7 +24,6 @@ export class Watchdog {
   #state
   #silence
   #duration
-  #passes = new Map() // the number in the last receipt of each stem
 
   /** Returns the watchdog of a lock that was just granted. The limits are in seconds; 0 is none. */
   static start({ maxSilence, maxDuration }) {
@@ -76,11 +75,6 @@ export class Watchdog {
     if (this.left() > 0) this.#duration?.set(now(), this.shared.duration.limit)
   }
 
-  advanceIfNew({ stem, number }) {
-    if (this.#passes.get(stem) !== number) this.advance()
-    this.#passes.set(stem, number)
-  }
-
   /** Lifts the limits, unless one has been reached. */
   stop() {
     if (this.left() > 0) this.#leaveRunning(STOPPED)
@@ -111,16 +105,6 @@ export function watchWrites(holder, watchdog, signal) {
 /** Reports that this process has written behind the fences of these guards. */
 export function noteWrite(guards) {
   for (const guard of guards) watchdogs.get(keyOf(guard))?.forEach((each) => each.advance())
-}
-
-/**
- * Reports a pass of the fence, in a transaction whose commit cannot be seen. After a rollback, the
- * next pass gets the same receipt, and that is no progress. receipts has one for each guard.
- */
-export function notePass(receipts) {
-  for (const [guard, receipt] of receipts) {
-    watchdogs.get(keyOf(guard))?.forEach((each) => each.advanceIfNew(receipt))
-  }
 }
 
 // Writes a limit as Go does, so that all clients record the same reason.

@@ -4,8 +4,8 @@ import { randomUUID } from "node:crypto"
 import { LostError, UncertainError } from "./errors.js"
 import { claims } from "./guards.js"
 import { Records } from "./records.js"
-import { fence, transaction } from "./sql.js"
 import { atMost, keepAlive } from "./time.js"
+import { stopTransactions, transaction } from "./transaction.js"
 
 const RELEASE_WAIT = 5000 // after that, the release goes on in the background
 
@@ -14,7 +14,7 @@ export async function release(claim) {
   await keepAlive(atMost(RELEASE_WAIT, claim.withdraw()))
 }
 
-/** Throws unless the claim has held until now. completed says that its work is known to be done. */
+/** Throws unless the claim has held until now. completed says that its function has returned. */
 export async function confirm(claim, completed) {
   claim.stopLimits()
   try {
@@ -51,11 +51,18 @@ export class Hold {
   }
 
   release() {
-    this.#released ??= this.#claim.span
-      .end()
-      .then(() => confirm(this.#claim, false))
-      .finally(() => release(this.#claim))
+    this.#released ??= this.#release()
     return this.#released
+  }
+
+  async #release() {
+    try {
+      const unfinished = stopTransactions(this.#claim)
+      if (unfinished) throw unfinished
+      await confirm(this.#claim, false)
+    } finally {
+      await release(this.#claim)
+    }
   }
 }
 
@@ -88,11 +95,7 @@ export class Lock extends Hold {
     return keepAlive(this.#records.delete(key))
   }
 
-  fence(dialect, tx, ...rest) {
-    return fence(dialect, tx, this, ...rest)
-  }
-
-  transaction(dialect, database, work, options) {
-    return transaction(dialect, database, this, work, options)
+  transaction(db, work, options) {
+    return transaction(db, this, work, options)
   }
 }

@@ -227,12 +227,12 @@ function formatLabels(defaults = {}, labels = {}) {
   return pairs.join(",") || undefined
 }
 
-/** Returns the options of fence or transaction. */
-export function parseFenceOptions(options = {}, allowed) {
-  checkKeys(options, allowed)
-  const { isolation } = options
-  if (isolation === undefined || ISOLATION_LEVELS.includes(isolation)) return options
-  throw new TypeError(`isolation must be one of: ${ISOLATION_LEVELS.join(", ")}`)
+/** Returns the only option of a transaction whose library has no object of options. */
+export function parseIsolationLevel(options = {}) {
+  checkKeys(options, ["isolationLevel"])
+  const { isolationLevel } = options
+  if (isolationLevel === undefined || ISOLATION_LEVELS.includes(isolationLevel)) return isolationLevel
+  throw new TypeError(`isolationLevel must be one of: ${ISOLATION_LEVELS.join(", ")}`)
 }
 
 export function checkFunction(work) {

@@ -2,6 +2,9 @@
 // holder can get in between two transactions of a newer one. The receipts let the fence notice.
 // They also let it notice that a committed pass is gone.
 
+import { firstValue } from "./dialects.js"
+import { FenceError } from "./errors.js"
+
 const HOLDERS = 50_000 // the least number whose receipts are kept; at most twice as many are
 
 // For each name and token, a Map from each stem to the number of its last committed pass, or 0.
@@ -16,10 +19,11 @@ export function receiptsOf(guard) {
   return [...stemsOf(guard)].map(([stem, number]) => (number ? `committed-${stem}${number}` : stem))
 }
 
-/** Returns the receipt in the result of a pass. An ORM may add those that the pass has shown. */
-export function findReceipt(text) {
-  const found = /(?<!committed-)(receipt:[0-9a-f]+:[0-9a-z.]+:)(\d+)/.exec(text)
-  return found && { stem: found[1], number: BigInt(found[2]) }
+/** Returns the receipt in the result of a pass. */
+export function parseReceipt(result) {
+  const found = /^(receipt:[0-9a-f]+:[0-9a-z.]+:)(\d+)$/.exec(firstValue(result))
+  if (!found) throw new FenceError("the fence's receipt is missing: does a plugin rewrite results?")
+  return { stem: found[1], number: BigInt(found[2]) }
 }
 
 /** Keeps a Map from guards to their receipts. */

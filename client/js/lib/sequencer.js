@@ -1,6 +1,7 @@
 // The text that identifies one acquisition of an exclusive lock.
 
 import { FenceError } from "./errors.js"
+import { transaction } from "./transaction.js"
 
 const MAX_TOKEN = 2n ** 63n - 1n
 
@@ -27,6 +28,10 @@ export class Sequencer {
       )
     }
     return new Sequencer(name, token)
+  }
+
+  transaction(db, work, options) {
+    return transaction(db, this, work, options)
   }
 
   toString() {

@@ -3,7 +3,6 @@
 import { FencelockError, LostError, OverdueError, StaleError, UnavailableError } from "./errors.js"
 import { startKeeper } from "./keeper.js"
 import { Watchdog, watchWrites } from "./limits.js"
-import { Span } from "./spans.js"
 import { Deadline, Scope, WATCH_INTERVAL, sleep, untilAborted } from "./time.js"
 import { pathOf, refusal } from "./transport.js"
 
@@ -232,8 +231,10 @@ class Claim {
   /** Set once the claim has ended: a clause that says how. */
   ending
   verifying = false
-  /** The time for which the caller has the lock, and the transactions that it has fenced. */
-  span = new Span()
+  /** The calls of transaction that are running with this claim. */
+  transactions = new Set()
+  /** Set once the lock's function has ended, or release was called. No transaction may follow. */
+  workEnded = false
   #number
   #limit
   #scope = new Scope()

@@ -1,74 +1,88 @@
-// Real databases, each with the fence and one account of 100.
+// Real databases, each with the fence, a protected table of accounts, and a table of notes.
 
-import { join } from "node:path"
-import { promisify } from "node:util"
-import { cli, control, defer, modules, temporaryDirectory } from "./support.js"
+import { randomInt } from "node:crypto"
+import mysql from "mysql2/promise"
+import pg from "pg"
+import { Sequencer } from "fencelock"
+import { cli, control, defer, eventually } from "./support.js"
 
-const require = modules()
-const pg = require("pg")
-const mysql = require("mysql")
-const sqlite3 = require("sqlite3")
+const PROTECTION = "--protect accounts --guard accounts/ --column id --only balance".split(" ")
 
-const create = (kind) => control("POST", `${process.env.TEST_RIG}/databases/${kind}`)
+// What differs between the two. query takes several statements at once.
+const dialects = {
+  postgresql: {
+    pool: (url, max) => new pg.Pool({ connectionString: url, max }).on("error", () => {}),
+    rows: (result) => result.rows,
+    // A duplicate is refused only at the commit.
+    notes: "CREATE TABLE notes (id int UNIQUE DEFERRABLE INITIALLY DEFERRED)",
+    waiting: `SELECT 1 FROM pg_stat_activity
+      WHERE datname = current_database() AND wait_event_type = 'Lock'`,
+    fenceTable: "fencelock.fence",
+    queueAtFence: () => "LOCK TABLE fencelock.fence",
+    pass: ({ name, token }) => `SELECT fencelock.advance('${name}', ${token})`,
+  },
+  mysql: {
+    pool: (uri, connectionLimit) =>
+      mysql.createPool({ uri, connectionLimit, multipleStatements: true }),
+    rows: ([rows]) => rows,
+    notes: "CREATE TABLE notes (id int UNIQUE)",
+    // Unlike the tables of transactions and locks, this one is not cached.
+    waiting: `SELECT 1 FROM information_schema.processlist
+      WHERE db = DATABASE() AND info LIKE '%FOR UPDATE%' AND id <> CONNECTION_ID() AND time_ms > 50`,
+    fenceTable: "fencelock_fence",
+    queueAtFence: (name) => `SELECT 1 FROM fencelock_fence WHERE guard = '${name}' FOR UPDATE`,
+    pass: ({ name, token }) => `CALL fencelock_pass('${name}', ${token}, '', TRUE)`,
+  },
+}
 
-// Each kind returns open(), for a connection and its query function, and perhaps pool().
-async function postgresql(t, { bouncer, settings = [] }) {
-  const created = await create("postgresql")
+/** Creates a database. schema is that of the fence, and settings are for ALTER DATABASE. */
+export async function database(t, dialect, { schema, settings = [], bouncer } = {}) {
+  const { notes, waiting, rows, fenceTable, queueAtFence, pass } = dialects[dialect]
+  const created = await control("POST", `${process.env.TEST_RIG}/databases/${dialect}`)
   const url = bouncer ? created.pgbouncer : created.url
-  const open = async (connectionString = url) => {
-    const connection = new pg.Client({ connectionString }).on("error", () => {})
-    await connection.connect()
-    defer(t, () => void connection.end())
-    const query = connection.query.bind(connection)
-    return { connection, query: async (sql) => (await query(sql)).rows }
-  }
-  const { query } = await open(created.url)
-  for (const setting of settings) {
-    await query(`ALTER DATABASE "${new URL(created.url).pathname.slice(1)}" SET ${setting}`)
-  }
-  const pool = (max) => {
-    const started = new pg.Pool({ connectionString: url, max })
+  const pool = (t, size, at = url) => {
+    const started = dialects[dialect].pool(at, size)
     defer(t, () => started.end())
     return started
   }
-  return { url, open, pool }
-}
+  const admin = pool(t, 4, created.url)
+  const query = async (sql) => rows(await admin.query(sql))
 
-async function mariadb(t) {
-  const { url } = await create("mysql")
-  const open = async () => {
-    const connection = mysql.createConnection(url).on("error", () => {})
-    defer(t, () => connection.destroy())
-    return { connection, query: promisify(connection.query).bind(connection) }
+  await query("CREATE TABLE accounts (id int PRIMARY KEY, balance int)")
+  await query(notes)
+  const flags = schema ? ["--schema", schema] : []
+  const installation = await cli("sql", dialect, "--output", "json", ...PROTECTION, ...flags)
+  for (const statement of JSON.parse(installation).statements) await query(statement)
+  for (const setting of settings) {
+    await query(`ALTER DATABASE "${new URL(created.url).pathname.slice(1)}" SET ${setting}`)
   }
-  const pool = (max) => {
-    const started = mysql.createPool(`${url}?connectionLimit=${max ?? 10}`)
-    defer(t, promisify(started.end).bind(started))
-    return started
-  }
-  return { url, open, pool }
-}
 
-async function sqlite(t) {
-  const path = join(temporaryDirectory(t), "db")
-  const open = async () => {
-    const connection = new sqlite3.Database(path)
-    const query = promisify(connection.all).bind(connection)
-    await query("PRAGMA busy_timeout = 60000")
-    await query("PRAGMA recursive_triggers = 1")
-    defer(t, promisify(connection.close).bind(connection))
-    return { connection, query }
-  }
-  return { path, open }
-}
+  const blocked = () => eventually("a statement waits", async () => (await query(waiting)).length)
 
-export async function database(t, { dialect, flags = [], ...options }) {
-  const db = await { postgresql, mysql: mariadb, sqlite }[dialect](t, options)
-  const schema = await cli("sql", dialect, "--output", "json", ...flags)
-  const { query } = await db.open()
-  for (const statement of JSON.parse(schema).statements) await query(statement)
-  await query("CREATE TABLE accounts (id INT PRIMARY KEY, balance INT)")
-  await query("INSERT INTO accounts VALUES (42, 100)")
-  const balance = async () => (await query("SELECT balance FROM accounts"))[0].balance
-  return { ...db, query, balance }
+  // Creates an account with a balance of 100.
+  async function account() {
+    const id = randomInt(1000, 2 ** 31)
+    const name = `accounts/${id}`
+    const set = (balance) => `UPDATE accounts SET balance = ${balance} WHERE id = ${id}`
+    await query(`INSERT INTO accounts VALUES (${id}, 100)`)
+    return {
+      id,
+      name,
+      set,
+      note: `INSERT INTO notes VALUES (${id})`,
+      notes: async () => (await query(`SELECT id FROM notes WHERE id = ${id}`)).length,
+      balance: async () => (await query(`SELECT balance FROM accounts WHERE id = ${id}`))[0].balance,
+      holder: (token) => new Sequencer(name, BigInt(token)),
+
+      // Lets a holder write as soon as the open transaction ends, ahead of any later one.
+      async queueWrite(token, balance) {
+        const statements = [queueAtFence(name), pass({ name, token }), set(balance)]
+        const written = query(`BEGIN; ${statements.join("; ")}; COMMIT`)
+        await Promise.race([blocked(), written])
+        return { written }
+      },
+    }
+  }
+
+  return { url, fenceTable, query, pool, account, blocked }
 }

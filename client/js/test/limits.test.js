@@ -2,7 +2,7 @@ import assert from "node:assert/strict"
 import { once } from "node:events"
 import { describe, it } from "node:test"
 import { LostError, OverdueError, StaleError } from "fencelock"
-import { Watchdog } from "../lib/limits.js"
+import { Watchdog } from "../node_modules/fencelock/lib/limits.js"
 import { database } from "./databases.js"
 import { connect, eventually, inspect, members, program, proxy, unique } from "./support.js"
 
@@ -128,33 +128,19 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
   })
 
   it("counts writes and progress(), but neither reads nor rollbacks", async (t) => {
-    const db = await database(t, { dialect: "sqlite" })
+    const db = await database(t, "postgresql")
     const source = `${WITH_SKIP}
-      import { promisify } from "node:util"
-      import { createRequire } from "node:module"
-      const sqlite3 = createRequire(process.cwd() + "/test/")("sqlite3")
-      const [db, unseen] = [1, 2].map(() => new sqlite3.Database("${db.path}"))
-      const send = (db, sql) => promisify(db.all).call(db, sql)
-      const write = "UPDATE accounts SET balance = 90"
-      const own = async (lock, db, handle, end) => {
-        await send(db, "BEGIN")
-        await lock.fence("sqlite", handle)
-        await send(db, write)
-        await send(db, end)
-      }
+      import pg from "pg"
+      const pool = new pg.Pool({ connectionString: "${db.url}" })
       const steps = {
         progress: (lock) => lock.progress(),
         put: (lock) => lock.put("key", "value"),
         delete: (lock) => lock.delete("key"),
         get: (lock) => lock.get("key"),
-        transaction: (lock) => lock.transaction("sqlite", db, (tx) => tx.query(write)),
+        transaction: (lock) => lock.transaction(pool, () => {}),
         sequencer: ({ name, token }) =>
-          fencelock.transaction("sqlite", db, new fencelock.Sequencer(name, token), () => {}),
-        failure: (lock) => lock.transaction("sqlite", db, () => Promise.reject(1)).catch(() => {}),
-        commit: (lock) => own(lock, db, db, "COMMIT"),
-        rollback: (lock) => own(lock, db, db, "ROLLBACK"),
-        unseen: (lock) => own(lock, unseen, (sql) => send(unseen, sql), "COMMIT"),
-        repeated: (lock) => own(lock, unseen, (sql) => send(unseen, sql), "ROLLBACK"),
+          new fencelock.Sequencer(name, token).transaction(pool, () => {}),
+        rollback: (lock) => lock.transaction(pool, () => Promise.reject(1)).catch(() => {}),
       }
       const options = { ttl: "60s", maxSilence: "30s" }
       const locks = {}
@@ -162,13 +148,12 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
         locks[step] = await fencelock.acquire("${unique()}/" + step, options)
       }
       locks.duration = await fencelock.acquire("${unique()}", { ...options, maxDuration: "30s" })
-      await steps.repeated(locks.repeated)
       skip(15)
       for (const step in steps) await steps[step](locks[step])
       locks.duration.progress()
       skip(15.1)
       console.log(Object.keys(locks).filter((step) => !locks[step].held).join())`
-    assert.equal(await program(t, source).line(), "get,failure,rollback,repeated,duration")
+    assert.equal(await program(t, source).line(), "get,rollback,duration")
   })
 
   it("does not count a slow start of a run against its limits", async (t) => {

@@ -1,16 +1,29 @@
 import assert from "node:assert/strict"
 import { execFile } from "node:child_process"
 import { readFileSync, readdirSync } from "node:fs"
-import { dirname } from "node:path"
+import { delimiter, dirname } from "node:path"
 import { describe, it } from "node:test"
+import { fileURLToPath } from "node:url"
 import { promisify } from "node:util"
 import * as fencelock from "fencelock"
-import { database } from "./databases.js"
-import { cluster, connect, control, modules, program, root } from "./support.js"
+import { BLOCK, file, fileName, guide } from "./guide.js"
+import { stacks } from "./stacks.js"
+import { cluster, connect, control, program, project, root, tests } from "./support.js"
 
 const read = (path) => readFileSync(new URL(path, root), "utf8")
+const tool = (name) => fileURLToPath(new URL(`node_modules/.bin/${name}`, tests))
+
+async function run(command, args, options) {
+  const running = promisify(execFile)(command, args, options)
+  const { stdout } = await running.catch((error) => assert.fail(error.message + error.stdout))
+  return stdout.trim()
+}
 
 describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
+  it("is tested as it is installed", () => {
+    assert.match(import.meta.resolve("fencelock"), /\/node_modules\/fencelock\//)
+  })
+
   it("declares what it exports", () => {
     const declared = read("fencelock.d.ts").matchAll(/^export (?:class|function) (\w+)/gm)
     const names = [...declared].map(([, name]) => name)
@@ -18,44 +31,57 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
   })
 
   it("has types that accept real programs, and refuse wrong ones", async () => {
-    const tsc = modules().resolve("typescript/lib/tsc.js")
-    const options = "--strict --noEmit --target es2022 --lib es2022 --module node16 --types node"
-    const args = [tsc, ...options.split(" "), "test/usage.ts"]
-    const run = promisify(execFile)(process.execPath, args, { cwd: root })
-    await run.catch((error) => assert.fail(error.stdout + error.stderr))
+    const options = "--strict --noEmit --target es2022 --module nodenext --types node".split(" ")
+    await run(tool("tsc"), [...options, "usage.ts"], { cwd: tests })
+    // Some of the libraries' declarations refer to packages that are not installed.
+    await run(tool("tsc"), [...options, "--skipLibCheck", "public.ts"], { cwd: tests })
+  })
+
+  it("is formatted", () => run(tool("prettier"), ["--check", "."], { cwd: root }))
+
+  it("has a recipe for each library that is tested, at its version", () => {
+    const { devDependencies } = JSON.parse(read("test/package.json"))
+    const headings = [...guide.matchAll(/^### (\S+) (\S+)$/gm)]
+    const tested = new Set(stacks.map(({ library }) => library))
+    assert.deepEqual(new Set(headings.map(([, library]) => library)), tested)
+    for (const [heading, library, version] of headings) {
+      const name = library === "Drizzle" ? "drizzle-orm" : library.toLowerCase()
+      assert(devDependencies[name].startsWith(`${version}.`), heading)
+    }
   })
 
   it("runs the code of its guide and its examples", async (t) => {
     const { url } = await control("POST", `${process.env.TEST_RIG}/databases/postgresql`)
     const { http } = await cluster(t)
-    const cwd = dirname(process.env.FENCELOCK_BIN)
-    const mariadb = await database(t, { dialect: "mysql" })
-    const sqlite = await database(t, { dialect: "sqlite" })
-    const databases = { DATABASE_URL: url, MARIADB_URL: mariadb.url, SQLITE_FILE: sqlite.path }
-    const env = { ...process.env, ...databases, FENCELOCK_HTTP: http[0] }
-    const run = async (...args) => (await promisify(execFile)(...args, { cwd, env })).stdout.trim()
+    const bin = dirname(process.env.FENCELOCK_BIN)
+    const env = { ...process.env, DATABASE_URL: url, FENCELOCK_HTTP: http[0] }
     const query = (sql) => run("psql", ["-XAtc", sql, url])
 
-    const guide = read("../../docs/javascript.md")
-    const block = /^ *```(.*)\n([^]*?)^ *```/gm
-    assert.doesNotMatch(guide.replace(block, ""), /\n\n {4}/, "an indented block is not run")
-    const readme = read("README.md")
-    for (const [, language, code] of (readme + guide).matchAll(block)) {
+    assert.doesNotMatch(guide.replace(BLOCK, ""), /\n\n {4}/, "an indented block is not run")
+    for (const [, language, code] of (read("README.md") + guide).matchAll(BLOCK)) {
+      if (["db.mjs", "app.mjs"].includes(fileName(code))) continue // the scenarios run these
+      if (["member.mjs", "withdraw.test.mjs"].includes(fileName(code))) continue // see below
       if (language === "js") await program(t, code, { env }).exits()
-      else if (language === "sh") await run("sh", ["-ec", code])
+      else if (language === "sh") await run("sh", ["-ec", code], { cwd: bin, env })
       else assert.fail(`this block is not run:\n${code}`)
     }
     assert.equal(await query("SELECT balance FROM accounts WHERE id = 42"), "90")
-    assert.deepEqual([await mariadb.balance(), await sqlite.balance()], [90, 90])
-    const lock = await connect(t, { endpoints: http }).acquire("accounts/42")
-    assert.equal(String(await lock.get("balance")), "10")
-    await lock.release()
+    await assert.rejects(query("UPDATE accounts SET balance = 0"), /fencelock: .* refused/)
+    const lock = await connect(t, { endpoints: http }).acquire("visits")
+    assert.equal(String(await lock.get("count")), "2")
 
     await query("INSERT INTO accounts VALUES (7, 0); CREATE TABLE requests (name text PRIMARY KEY)")
-    for (const file of readdirSync(new URL("examples", root))) {
-      assert(guide.includes(`examples/${file}`), `the guide does not link to ${file}`)
-      await program(t, read(`examples/${file}`), { env }).exits()
+    for (const name of readdirSync(new URL("examples", root))) {
+      assert(guide.includes(`examples/${name}`), `the guide does not link to ${name}`)
+      await program(t, read(`examples/${name}`), { env }).exits()
     }
     assert.equal(await query("SELECT balance FROM accounts ORDER BY id"), "10\n60")
+
+    // Without the rig's variables, the test can only pass with the member of the guide's fixture.
+    const names = ["db.mjs", "member.mjs", "withdraw.test.mjs"]
+    const cwd = project(t, Object.fromEntries(names.map((name) => [name, file(name)])))
+    const PATH = bin + delimiter + process.env.PATH
+    await run(process.execPath, ["--test"], { cwd, env: { PATH, DATABASE_URL: url } })
+    assert.equal(await query("SELECT balance FROM accounts WHERE id = 1"), "90")
   })
 })

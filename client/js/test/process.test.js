@@ -4,7 +4,7 @@ import { writeFileSync } from "node:fs"
 import { join } from "node:path"
 import { describe, it } from "node:test"
 import { connect, eventually, inspect, members, program, proxy } from "./support.js"
-import { root, temporaryDirectory, unique } from "./support.js"
+import { temporaryDirectory, tests, unique } from "./support.js"
 
 describe("a process", { concurrency: 4, timeout: 300_000 }, () => {
   it("keeps its lock while its event loop and thread pool are blocked", async (t) => {
@@ -134,11 +134,12 @@ describe("a process", { concurrency: 4, timeout: 300_000 }, () => {
     const cwd = temporaryDirectory(t)
     const input = `import { once } from "node:events"
       import { isMainThread } from "node:worker_threads"
-      import { lock } from "./fencelock.js"
+      import { lock } from "fencelock"
       if (!isMainThread) throw new Error("the application was started again")
       await lock("${unique()}", () => once(process.stdin.resume(), "end"), { ttl: "21s" })`
     const flags = ["--bundle", "--minify", "--platform=node", "--format=esm", "--log-level=error"]
-    execFileSync("esbuild", [...flags, `--outfile=${cwd}/worker.js`], { cwd: root, input })
+    const esbuild = "node_modules/.bin/esbuild"
+    execFileSync(esbuild, [...flags, `--outfile=${cwd}/worker.js`], { cwd: tests, input })
     writeFileSync(join(cwd, "package.json"), '{"type": "module"}')
     const faults = await proxy(t, members[2])
     const holder = program(t, 'import "./worker.js"', { cwd, env: { FENCELOCK_HTTP: faults.url } })

@@ -1,16 +1,14 @@
 // What the tests share. They run in the rig of test/clients, whose README has its variables.
 
 import assert from "node:assert/strict"
-import { execFile, execFileSync, spawn } from "node:child_process"
+import { execFile, spawn } from "node:child_process"
 import { randomUUID } from "node:crypto"
 import { once } from "node:events"
-import { mkdtempSync, rmSync } from "node:fs"
-import { createRequire } from "node:module"
+import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs"
 import { tmpdir } from "node:os"
 import { join } from "node:path"
 import { createInterface } from "node:readline"
 import { setTimeout as sleep } from "node:timers/promises"
-import { fileURLToPath } from "node:url"
 import { promisify } from "node:util"
 import { Client, UnavailableError } from "fencelock"
 
@@ -18,6 +16,8 @@ assert(process.env.TEST_RIG, "run the tests in the rig: go run ../../test/client
 
 export const members = process.env.FENCELOCK_HTTP.split(",")
 export const root = new URL("..", import.meta.url)
+/** In this directory, "fencelock" is the package that pack.sh has installed. */
+export const tests = new URL(".", import.meta.url)
 
 /** Returns a lock's name that no other test uses. */
 export const unique = () => `js/${randomUUID()}`
@@ -132,8 +132,16 @@ export function deferred() {
   return { promise, resolve }
 }
 
+/** Starts an Express app, and returns its URL. */
+export async function serve(t, app) {
+  const server = app.listen(0, "127.0.0.1")
+  await once(server, "listening")
+  defer(t, () => server.close().closeAllConnections())
+  return `http://127.0.0.1:${server.address().port}`
+}
+
 /** Runs a module in a process of its own. line() returns its next line of output. */
-export function program(t, source, { env, cwd = root } = {}) {
+export function program(t, source, { env, cwd = tests } = {}) {
   const child = spawn(process.execPath, ["--input-type=module", "--eval", source], {
     cwd,
     env: { ...process.env, ...env },
@@ -155,10 +163,15 @@ export function program(t, source, { env, cwd = root } = {}) {
   }
 }
 
-/** Makes the drivers and TypeScript available, and returns a function that loads them. */
-export function modules() {
-  execFileSync(fileURLToPath(new URL("modules.sh", import.meta.url)), { stdio: "inherit" })
-  return createRequire(import.meta.url)
+/** Returns a directory with these files, in which the package and the libraries can be imported. */
+export function project(t, files) {
+  const outer = temporaryDirectory(t)
+  const directory = join(outer, "project")
+  mkdirSync(directory)
+  symlinkSync(new URL("node_modules", tests), join(outer, "node_modules"))
+  symlinkSync(new URL("node_modules", root), join(directory, "node_modules"))
+  for (const [name, text] of Object.entries(files)) writeFileSync(join(directory, name), text)
+  return directory
 }
 
 export function temporaryDirectory(t) {

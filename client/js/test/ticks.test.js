@@ -1,7 +1,7 @@
 import assert from "node:assert/strict"
 import { readFileSync } from "node:fs"
 import { describe, it } from "node:test"
-import { schedule } from "../lib/ticks.js"
+import { schedule } from "../node_modules/fencelock/lib/ticks.js"
 import { connect, root, unique } from "./support.js"
 
 // Each test file has a process of its own, so these tests may change its zone.

@@ -4,31 +4,21 @@ import { readFileSync } from "node:fs"
 import type { IncomingMessage } from "node:http"
 import pg from "pg"
 import { Client, type Lock, LockedError, LostError, Sequencer } from "fencelock"
-import { acquire, fence, lock, locked, once, semaphore, transaction } from "fencelock"
+import { acquire, lock, locked, once, semaphore, transaction } from "fencelock"
 
 declare const request: IncomingMessage
-declare const orm: { raw(sql: string): Promise<unknown[]> }
 const pool = new pg.Pool()
 const tls = { ca: readFileSync("ca.pem") }
 const client = new Client({ endpoints: ["a:2382"], tls, logger: console, labels: { team: "a" } })
 
 const balance: number = await client.lock("a", async (l) => {
   await l.put("balance", new Uint8Array())
-  await l.fence("postgresql", await pool.connect())
-  await l.fence("postgresql", new pg.Client())
-  await l.fence("mysql", (sql) => orm.raw(sql))
-  // @ts-expect-error: a pool has no transaction
-  await l.fence("postgresql", pool)
-  // @ts-expect-error: the function drops its result
-  await l.fence("mysql", (sql) => void orm.raw(sql))
-  // @ts-expect-error: no such dialect
-  await l.fence("oracle", new pg.Client())
   // @ts-expect-error: the record may be missing
   ;(await l.get("balance")).toString()
   // @ts-expect-error: only the caller of acquire releases
   await l.release()
-  return l.transaction("postgresql", pool, async (tx) => {
-    const { rows } = await tx.query<pg.QueryResult<{ balance: number }>>("SELECT $1", [1])
+  return l.transaction(pool, async (tx) => {
+    const { rows } = await tx.query<{ balance: number }>("SELECT $1", [1])
     return rows[0].balance
   })
 })
@@ -47,9 +37,8 @@ await acquire("a", { timeout: 5000 })
 
 const held = await acquire("a", { timeout: "0s" })
 const holder = Sequencer.parse(request.headers["fencing-token"], { name: "b" })
-await fence("postgresql", new pg.Client(), [held, holder], { schema: "app" })
-const text: string = await transaction("postgresql", pool, holder, () => "done")
-await held.transaction("postgresql", pool, (tx) => tx.query(""), { isolation: "serializable" })
+const text: string = await transaction(pool, [held, holder], () => "done")
+await holder.transaction(pool, (tx) => tx.query(""), { isolationLevel: "serializable" })
 await held.release()
 
 const result = await once("a", async () => balance, { every: "1h", zone: "UTC", atMostOnce: true })

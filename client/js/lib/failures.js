@@ -1,0 +1,58 @@
+// What the errors of databases mean. Each library wraps them in its own way.
+
+const MAX_CAUSES = 10 // a chain of causes may be a cycle
+
+// Returns an error and those that it wraps: in Sequelize, TypeORM, Prisma, and all the others.
+function chainOf(error) {
+  const chain = []
+  while (error && chain.length < MAX_CAUSES) {
+    chain.push(error)
+    error = error.original ?? error.driverError ?? error.meta?.driverAdapterError ?? error.cause
+  }
+  return chain
+}
+
+// Reports whether the SQLSTATE matches: that of mysql2, of Prisma's adapters, or of all the others.
+function hasState(error, pattern) {
+  return chainOf(error).some((each) => pattern.test(each.sqlState ?? each.originalCode ?? each.code))
+}
+
+/** Returns the innermost message that matches, which is the one with the least SQL around it. */
+export function findMessage(error, pattern) {
+  return chainOf(error).findLast((each) => pattern.test(each.message))?.message
+}
+
+/** Returns the fence's own code in an error, such as FL001. */
+export function fenceCode(error) {
+  const pattern = /fencelock (FL\d{3}):/
+  return pattern.exec(findMessage(error, pattern))?.[1]
+}
+
+/** Reports a serialization failure or a deadlock, after which the transaction is rolled back. */
+export function isConflict(error) {
+  return hasState(error, /^(40001|40P01|P2034)$/) // the last one is Prisma's for both
+}
+
+/** Reports a wait at the fence that was cut short: by a conflict, lock_timeout, or an eviction. */
+export function mayRetry(error) {
+  return isConflict(error) || hasState(error, /^(55P03|57P01)$/)
+}
+
+/** Reports that PostgreSQL takes no statements, because an earlier one has failed. */
+export function isAborted(error) {
+  return hasState(error, /^25P02$/)
+}
+
+/** Reports that the transaction that has passed the fence is no longer open. */
+export function hasEnded(error) {
+  const lostSavepoint = findMessage(error, /SAVEPOINT fencelock does not exist/)
+  return fenceCode(error) === "FL003" || Boolean(lostSavepoint)
+}
+
+/** Reports whether an error at the end of a transaction proves that nothing was committed. */
+export function refusesCommit(error) {
+  // Sequelize and TypeORM run hooks after the commit, whose own statements may fail.
+  const statement = error?.sql ?? error?.query
+  if (typeof statement === "string" && !/^commit/i.test(statement)) return false
+  return isConflict(error) || hasState(error, /^(40002|23...|P0...)$/)
+}

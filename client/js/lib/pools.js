@@ -1,0 +1,54 @@
+// Transactions on the pools of pg and mysql2, which have no call of their own for that.
+//
+// A connection goes back to its pool only if its transaction is known to have ended. Otherwise it
+// is closed, or its next user would commit what is left.
+
+// An eviction makes the connection emit an error, which ends the process if nobody listens. The
+// next statement reports it as well.
+function ignore() {}
+
+export async function pgTransaction(pool, isolationLevel, body) {
+  const connection = await pool.connect()
+  let reusable = false
+  connection.on("error", ignore)
+  try {
+    await connection.query(isolationLevel ? `BEGIN ISOLATION LEVEL ${isolationLevel}` : "BEGIN")
+    await body(connection)
+    await connection.query("COMMIT")
+    reusable = true
+  } catch (error) {
+    reusable = await succeeds(connection.query("ROLLBACK"))
+    throw error
+  } finally {
+    connection.release(!reusable)
+    connection.off("error", ignore)
+  }
+}
+
+export async function mysqlTransaction(pool, isolationLevel, body) {
+  const connection = await pool.getConnection()
+  let reusable = false
+  try {
+    // If the server ends the transaction, as after a deadlock, later statements must not commit.
+    await connection.query("SET @fencelock_autocommit = @@autocommit, autocommit = 0")
+    if (isolationLevel) await connection.query(`SET TRANSACTION ISOLATION LEVEL ${isolationLevel}`)
+    await connection.query("BEGIN")
+    await body(connection)
+    await connection.query("COMMIT")
+    reusable = true
+  } catch (error) {
+    reusable = await succeeds(connection.query("ROLLBACK"))
+    throw error
+  } finally {
+    reusable &&= await succeeds(connection.query("SET autocommit = @fencelock_autocommit"))
+    if (reusable) connection.release()
+    else connection.destroy()
+  }
+}
+
+function succeeds(promise) {
+  return promise.then(
+    () => true,
+    () => false,
+  )
+}

@@ -1,0 +1,259 @@
+// One call owns the transaction: it begins it, passes the fence, runs the caller's function, asks
+// the database whether the fence has lasted, and commits. The fence is a function in the database
+// (fencing/sqlfence/schema/README.md). Statements outside the call are never looked at. It is the
+// database that refuses those, if their table is protected.
+//
+// Phases. The phase in which a transaction fails decides what the caller is told:
+//
+//   passing     The function has not started, so nothing was read. A conflict starts over.
+//   running     The function runs, and then the fence is checked. A failure rolls back, which
+//               undoes the pass but not what the function has read. So the fence is passed again,
+//               in a transaction that does nothing else.
+//   committing  Only the database's refusal of the commit proves that nothing was written.
+//
+// So the outcome is uncertain in two cases: the commit has failed in any other way, or the
+// transaction that passed the fence has ended while the function ran.
+//
+// The connection belongs to the library, whose own call begins and ends the transaction
+// (libraries.js). We use its handle only inside that call. Afterwards, the connection may carry the
+// next holder's transaction, in which even a protected table would admit a late statement. So the
+// handle must be dead by then. Most libraries see to that, and handles.js does it for the others.
+//
+// Stopping. A call is stopped if one of its locks is lost, or if that lock's function ends. If it
+// is passing, it rejects at once, and its transaction is rolled back whenever the wait for the pool
+// or the fence is over. If it is running, it will not commit, but it waits for its function: a
+// rollback under a running function could let the next statement through in autocommit mode.
+//
+// Nesting. A call inside another one of the same holder waits for that, either at the pool or at
+// the fence, which never evicts an equal token. It is stopped like any other call that is passing,
+// once context.js has concluded that it waits for itself.
+
+import { runInTransaction, watchNesting } from "./context.js"
+import { dialectOf } from "./dialects.js"
+import { ConflictError, FenceError, StaleError, UncertainError } from "./errors.js"
+import { fenceCode, hasEnded, isAborted, isConflict, mayRetry, refusesCommit } from "./failures.js"
+import { explainFailure, explainRefusal, guardsOf } from "./guards.js"
+import { libraryOf } from "./libraries.js"
+import { noteWrite } from "./limits.js"
+import { checkFunction } from "./options.js"
+import { keepReceipts, parseReceipt, receiptsOf } from "./receipts.js"
+import { Scope, now, untilAborted } from "./time.js"
+
+const RETRY_LIMIT = 60_000 // for conflicts at the fence
+
+export async function transaction(db, locks, work, options) {
+  const guards = guardsOf(locks)
+  checkFunction(work)
+  return new Call(db, libraryOf(db, options), guards).run(work)
+}
+
+/** Notes that a lock's work has ended, and stops its calls. Returns an error if there were any. */
+export function stopTransactions(claim) {
+  claim.workEnded = true
+  const calls = [...claim.transactions]
+  if (calls.length === 0) return undefined
+
+  const mistake = `the work of lock ${claim.name} has ended before its transaction`
+  const stopped = new FenceError(`${mistake}, which will not commit: await the transaction`)
+  for (const call of calls) call.stop(stopped)
+  if (calls.some((call) => call.phase === "committing")) {
+    return new UncertainError(`${mistake}, which may have been committed: await the transaction`)
+  }
+  return stopped
+}
+
+/** One call of transaction. */
+class Call {
+  #claims
+  #scope
+  #attempt // the last one with the caller's function
+
+  constructor(db, library, guards) {
+    this.db = db
+    this.library = library
+    this.guards = guards
+    this.#claims = guards.map(({ claim }) => claim).filter(Boolean)
+    this.#scope = new Scope(this.#claims.map((claim) => claim.signal))
+    /** Aborted when the call is stopped, or has ended. */
+    this.signal = this.#scope.signal
+  }
+
+  get phase() {
+    return this.#attempt?.phase ?? "passing"
+  }
+
+  stop(reason) {
+    this.#scope.abort(reason)
+  }
+
+  /** Throws if the call has been stopped. */
+  check() {
+    for (const claim of this.#claims) claim.alive() // which aborts its signal if it has expired
+    this.signal.throwIfAborted()
+  }
+
+  async run(work) {
+    try {
+      this.#register()
+      watchNesting(this)
+      const result = await this.#transact(
+        (tx) => runInTransaction(this, () => this.library.lend(tx, work)),
+        (attempt) => (this.#attempt = attempt),
+      )
+      noteWrite(this.guards)
+      return result
+    } catch (error) {
+      throw this.phase === "passing" ? error : await this.#recover(error)
+    } finally {
+      for (const claim of this.#claims) claim.transactions.delete(this)
+      this.stop()
+    }
+  }
+
+  #register() {
+    this.check()
+    for (const claim of this.#claims) {
+      if (claim.workEnded) {
+        throw new FenceError(`the work of lock ${claim.name} has ended: await all of it`)
+      }
+      claim.transactions.add(this)
+    }
+  }
+
+  // Makes attempts until one has passed the fence, or was refused.
+  async #transact(work, onAttempt) {
+    const end = now().monotonic + RETRY_LIMIT
+    for (;;) {
+      this.check()
+      const attempt = new Attempt(this)
+      onAttempt?.(attempt)
+      try {
+        return await attempt.run(work)
+      } catch (cause) {
+        if (attempt.phase !== "passing") throw cause
+        if (!mayRetry(cause)) throw await explainRefusal(attempt.guard, cause)
+        if (now().monotonic > end) {
+          const message = `the fence of ${attempt.guard.name} has been busy for a minute: try again`
+          throw new ConflictError(message, { cause })
+        }
+      }
+    }
+  }
+
+  // Passes the fence again after a rollback, and returns the error for the caller. The receipts
+  // alone would not do: the holder's next transaction may run in another process.
+  async #recover(error) {
+    const { phase, disconnected } = this.#attempt
+    const uncertain = error instanceof UncertainError
+    if (uncertain && phase === "committing") return error
+    // All that an evicted holder gets from its driver is a broken connection.
+    const explained = disconnected ? await explainFailure(this.#claims, error) : error
+
+    // After a commit inside the function, this also closes MySQL's protected tables again.
+    const refusal = await this.#transact(() => {}).catch((refusal) => refusal)
+    if (uncertain) return error
+    // The caller must not act on an error that may rest on outdated reads.
+    const outdated = ["FL006", "FL008"].includes(fenceCode(refusal))
+    const evicted = disconnected && refusal instanceof StaleError
+    return outdated || evicted ? new refusal.constructor(refusal.message, { cause: error }) : explained
+  }
+}
+
+/** One transaction in the database. */
+class Attempt {
+  phase = "passing"
+  /** The guard whose fence was tried last. */
+  guard
+  /** Whether the database could not be asked about the fence after the function. */
+  disconnected = false
+  #call
+  #query
+  #dialect
+  #receipts = new Map()
+  #result
+
+  constructor(call) {
+    this.#call = call
+    this.guard = call.guards[0]
+  }
+
+  async run(work) {
+    const { signal } = this.#call
+    const ended = this.#transact(work)
+    await untilAborted(signal, ended)
+    if (this.phase === "passing") signal.throwIfAborted()
+    await ended
+    keepReceipts(this.#receipts, { committed: true })
+    return this.#result
+  }
+
+  async #transact(work) {
+    let inside
+    try {
+      await this.#call.library.begin((tx) => (inside = this.#inside(tx, work)))
+    } catch (cause) {
+      // A library may give up while the function still runs, or report a failed rollback instead
+      // of the reason for it.
+      await inside
+      if (this.phase !== "committing" || refusesCommit(cause)) throw cause
+      const message = "the transaction may have been committed: read before you run it again"
+      throw new UncertainError(`${message} (${cause?.message})`, { cause })
+    }
+    // Knex reports success as soon as the function itself commits or rolls back.
+    if (this.phase !== "committing") throw endedEarly(await inside.catch((error) => error))
+  }
+
+  // Does everything between BEGIN and COMMIT.
+  async #inside(tx, work) {
+    const call = this.#call
+    this.#query = (sql) => call.library.query(tx, sql)
+    this.#dialect = await dialectOf(call.db, this.#query)
+    await this.#pass()
+
+    call.check()
+    this.phase = "running"
+    keepReceipts(this.#receipts, { committed: false })
+    try {
+      this.#result = await work(tx)
+    } catch (error) {
+      // In MySQL, a deadlock ends the transaction too, but by rolling all of it back.
+      const failure = isConflict(error) ? undefined : await this.#leave().catch((failure) => failure)
+      throw hasEnded(failure) ? endedEarly(error) : error
+    }
+    await this.#leave().catch((failure) => {
+      throw hasEnded(failure) ? endedEarly(failure) : failure
+    })
+
+    call.check()
+    this.phase = "committing"
+  }
+
+  async #pass() {
+    for (const guard of this.#call.guards) {
+      this.#call.check()
+      this.guard = guard
+      const result = await this.#query(this.#dialect.pass(guard, receiptsOf(guard).join(" ")))
+      this.#receipts.set(guard, parseReceipt(result))
+    }
+    for (const statement of this.#dialect.afterPass) await this.#query(statement)
+  }
+
+  // Fails unless the open transaction is still the one that has passed the fence.
+  async #leave() {
+    try {
+      for (const statement of this.#dialect.leave(this.#call.guards)) await this.#query(statement)
+    } catch (error) {
+      this.disconnected = !hasEnded(error) && !isAborted(error)
+      throw error
+    }
+  }
+}
+
+function endedEarly(cause) {
+  return new UncertainError(
+    "the transaction has ended before its function did, so some statements may have been " +
+      "committed: read before you run it again. The function must not commit, roll back, " +
+      "ignore a deadlock, or run DDL in MySQL",
+    { cause },
+  )
+}

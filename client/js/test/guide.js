@@ -1,0 +1,19 @@
+// The code in docs/javascript.md.
+
+import assert from "node:assert/strict"
+import { readFileSync } from "node:fs"
+
+export const BLOCK = /^ *```(.*)\n([^]*?)^ *```/gm
+
+export const guide = readFileSync(new URL("../../../docs/javascript.md", import.meta.url), "utf8")
+
+/** Returns the name of the file that a block is to be saved as, if its first line has one. */
+export const fileName = (code) => /^\/\/ (\S+\.mjs)\n/.exec(code)?.[1]
+
+/** Returns the first block with a file's name, after a heading if one is given. */
+export function file(name, heading = "") {
+  const start = guide.indexOf(`# ${heading}`)
+  assert(start >= 0, `the guide has no heading ${heading}`)
+  const blocks = [...guide.slice(start).matchAll(BLOCK)].map(([, , code]) => code)
+  return blocks.find((code) => fileName(code) === name)
+}

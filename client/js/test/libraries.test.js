@@ -1,0 +1,197 @@
+// The shared scenarios with each library, and what is special about some of them.
+
+import assert from "node:assert/strict"
+import { describe, it } from "node:test"
+import connectPgSimple from "connect-pg-simple"
+import { eq, gt, sql } from "drizzle-orm"
+import { drizzle } from "drizzle-orm/node-postgres"
+import { integer, pgTable, union } from "drizzle-orm/pg-core"
+import express from "express"
+import session from "express-session"
+import mysql from "mysql2"
+import postgres from "postgres"
+import postgres3 from "postgres-3"
+import { FenceError, StaleError, UncertainError } from "fencelock"
+import { database } from "./databases.js"
+import { runScenarios } from "./scenarios.js"
+import { load, stackOf, stacks } from "./stacks.js"
+import { connect, defer, deferred, serve } from "./support.js"
+
+describe("the libraries", { concurrency: 3, timeout: 600_000 }, () => {
+  for (const dialect of ["postgresql", "mysql"]) {
+    it(`pass the scenarios in ${dialect}`, async (t) => {
+      const shared = await database(t, dialect)
+      for (const stack of stacks.filter((stack) => stack.dialect === dialect)) {
+        await t.test(stack.title, (t) => runScenarios(t, stack, shared))
+      }
+    })
+  }
+
+  it("work as they do without the fence", async (t) => {
+    const shared = await database(t, "postgresql")
+    for (const [title, test] of Object.entries(tests)) {
+      await t.test(title, async (t) => test(t, shared, await shared.account()))
+    }
+  })
+
+  it("include the pool of mysql2 that takes callbacks", async (t) => {
+    const { url, account } = await database(t, "mysql")
+    const { holder, set, balance } = await account()
+    const pool = mysql.createPool(url)
+    defer(t, () => pool.promise().end())
+    await holder(1).transaction(pool, (tx) => tx.query(set(90)))
+    assert.equal(await balance(), 90)
+  })
+})
+
+const accounts = pgTable("accounts", { id: integer().primaryKey(), balance: integer() })
+
+const tests = {
+  async "Express saves a session after an answer under the lock"(t, shared, account) {
+    const pool = shared.pool(t)
+    const client = connect(t)
+    const Store = connectPgSimple(session)
+    const store = new Store({ pool, createTableIfMissing: true, pruneSessionInterval: false })
+    const app = express()
+    app.use(session({ store, secret: "secret", resave: false, saveUninitialized: false }))
+    app.post("/pay", (request, response) =>
+      client.lock(account.name, async (lock) => {
+        await lock.transaction(pool, (tx) => tx.query(account.set(90)))
+        request.session.paid = true
+        response.json({ paid: true })
+      }),
+    )
+    const response = await fetch(`${await serve(t, app)}/pay`, { method: "POST" })
+    assert.deepEqual(await response.json(), { paid: true })
+    const saved = await shared.query("SELECT sess -> 'paid' AS paid FROM session")
+    assert.deepEqual(saved, [{ paid: true }])
+  },
+
+  async "Drizzle's next transaction may fail on the same connection"(t, shared, account) {
+    const db = drizzle(shared.pool(t, 1))
+    const failed = deferred()
+    const unlocked = deferred()
+    let next
+    await connect(t).lock(account.name, async (lock) => {
+      await lock.transaction(db, (tx) => tx.execute(account.set(90)))
+      next = db.transaction(async (tx) => {
+        await tx.execute("SELECT 1 / 0").catch(failed.resolve)
+        await unlocked.promise
+      })
+      await failed.promise
+    })
+    unlocked.resolve()
+    await next
+    assert.equal(await account.balance(), 90)
+  },
+
+  async "Drizzle builds all kinds of queries from the handle"(t, shared, { id, holder }) {
+    const db = drizzle(shared.pool(t), { schema: { accounts } })
+    const own = eq(accounts.id, id)
+    async function queries(tx) {
+      const select = () => tx.select().from(accounts).where(own)
+      const subquery = select().as("subquery")
+      const common = tx.$with("common").as(select())
+      return [
+        await tx.select({ id: subquery.id }).from(subquery),
+        await tx.with(common).select().from(common).where(gt(common.balance, 0)),
+        await union(select(), select()),
+        await tx.execute(sql`SELECT count(*) FROM ${select()} AS s`).then(({ rows }) => rows),
+        await tx.$count(accounts, own),
+        await tx.query.accounts.findFirst({ where: own }),
+        await select().prepare("prepared").execute(),
+        await tx.transaction((inner) => inner.select().from(accounts).where(own)),
+        select().toSQL(),
+      ]
+    }
+    assert.deepEqual(await holder(1).transaction(db, queries), await db.transaction(queries))
+  },
+
+  async "Drizzle's builders die with the handle"(t, shared, account) {
+    const db = drizzle(shared.pool(t, 1), { schema: { accounts } })
+    const update = (tx) => tx.update(accounts).set({ balance: 90 }).where(eq(accounts.id, account.id))
+    const late = await account.holder(1).transaction(db, async (tx) => {
+      const builders = [update(tx), tx.execute(account.set(90)), tx.query.accounts.findMany()]
+      const prepared = update(tx).prepare("late")
+      const inner = await tx.transaction(async (inner) => inner)
+      return [
+        ...builders.map((builder) => () => builder.then()),
+        () => prepared.execute(),
+        () => update(inner).execute(),
+        () => tx.transaction(update),
+      ]
+    })
+    await account.holder(2).transaction(db, async () => {
+      for (const send of late) await assert.rejects(send(), FenceError)
+    })
+    assert.equal(await account.balance(), 100)
+  },
+
+  async "Drizzle ends a savepoint before the connection is given back"(t, shared, account) {
+    const db = drizzle(shared.pool(t, 1))
+    let nested
+    await account.holder(1).transaction(db, (tx) => {
+      nested = tx.transaction((inner) => inner.execute(account.set(90))).catch((error) => error)
+    })
+    await account.holder(2).transaction(db, async (tx) => {
+      assert((await nested) instanceof FenceError)
+      await tx.execute(account.set(600))
+    })
+    assert.equal(await account.balance(), 600)
+  },
+
+  async "postgres sends an array of queries"(t, shared, account) {
+    const db = postgres(shared.url)
+    defer(t, () => db.end())
+    await account.holder(1).transaction(db, (tx) => [tx.unsafe(account.set(90))])
+    assert.equal(await account.balance(), 90)
+  },
+
+  async "postgres keeps its pool if a connection closes under the lock"(t, shared, account) {
+    const closed = deferred()
+    const db = postgres(shared.url, { max: 1, idle_timeout: 0.1, onclose: closed.resolve })
+    defer(t, () => db.end())
+    await connect(t).lock(account.name, async (lock) => {
+      await lock.transaction(db, (tx) => tx.unsafe(account.set(90)))
+      await closed.promise
+    })
+    await db`SELECT 1`
+  },
+
+  async "postgres sends nothing of an evicted holder among other queries"(t, shared, account) {
+    const db = postgres(shared.url, { max: 1 })
+    defer(t, () => db.end())
+    const evicted = account.holder(1).transaction(db, async (tx) => {
+      const waiting = db`SELECT 1`.execute() // it gets the connection that replaces ours
+      await account.holder(2).transaction(shared.pool(t), (tx) => tx.query(account.set(600)))
+      await waiting
+      await tx.unsafe(account.note)
+    })
+    await assert.rejects(evicted, StaleError)
+    assert.deepEqual([await account.balance(), await account.notes()], [600, 0])
+  },
+
+  async "postgres 3 is refused"(t, shared, account) {
+    const db = postgres3(shared.url)
+    await assert.rejects(account.holder(1).transaction(db, assert.fail), /use postgres 4/)
+  },
+
+  async "Sequelize's failed hook is not taken for a failed commit"(t, shared, account) {
+    const { db, withdraw } = await load(t, stackOf("Sequelize"), shared.url)
+    const hooked = account.holder(1).transaction(db, async (transaction) => {
+      transaction.afterCommit(() => db.query(`INSERT INTO accounts VALUES (${account.id}, 0)`))
+      await withdraw(transaction, account.id, 10)
+    })
+    await assert.rejects(hooked, UncertainError)
+    assert.equal(await account.balance(), 90)
+  },
+
+  async "Knex's own commit inside the function is reported"(t, shared, account) {
+    const { db, withdraw } = await load(t, stackOf("Knex"), shared.url)
+    const committing = account.holder(1).transaction(db, async (tx) => {
+      await withdraw(tx, account.id, 10)
+      await tx.commit()
+    })
+    await assert.rejects(committing, UncertainError)
+  },
+}

@@ -1,0 +1,130 @@
+// The libraries. Each is set up by its recipe in the guide, which exports db and withdraw.
+
+import assert from "node:assert/strict"
+import { join } from "node:path"
+import { file } from "./guide.js"
+import { defer, project } from "./support.js"
+
+// What the scenarios need besides the recipe:
+//
+//   send(tx, sql, db)  sends a statement through a handle, or through outside(db)
+//   outside(db)        what a program passes as the handle if it has no transaction
+//   own(db, work)      runs work with something that is inside a transaction, and its options
+//   serializable       the options for that isolation level
+const defaults = {
+  send: (tx, sql) => tx.query(sql),
+  outside: (db) => db,
+  own: (db, work) => db.transaction((tx) => work(tx)),
+  serializable: { isolationLevel: "serializable" },
+  close: (db) => db.end(),
+}
+
+const borrowing = (method) => async (db, work) => {
+  const connection = await db[method]()
+  await work(connection).finally(() => connection.release())
+}
+
+const libraries = {
+  pg: { own: borrowing("connect") },
+  postgres: {
+    send: (tx, sql) => tx.unsafe(sql),
+    own: (db, work) => db.begin((tx) => work(tx)),
+    serializable: "isolation level serializable",
+  },
+  mysql2: { own: borrowing("getConnection") },
+  Prisma: {
+    send: (tx, sql) => tx.$queryRawUnsafe(sql),
+    own: (db, work) => db.$transaction((tx) => work(tx)),
+    serializable: { isolationLevel: "Serializable" },
+    close: (db) => db.$disconnect(),
+  },
+  Drizzle: { send: (tx, sql) => tx.execute(sql), close: (db) => db.$client.end() },
+  TypeORM: {
+    outside: (db) => db.manager,
+    serializable: "SERIALIZABLE",
+    close: (db) => db.destroy(),
+  },
+  Knex: { send: (tx, sql) => tx.raw(sql), close: (db) => db.destroy() },
+  Kysely: {
+    send: async (tx, text) => (await import("kysely")).sql.raw(text).execute(tx),
+    own: (db, work) => db.transaction().execute((tx) => work(tx)),
+    close: (db) => db.destroy(),
+  },
+  Sequelize: {
+    send: (transaction, sql, db) => db.query(sql, { transaction }),
+    outside: () => undefined,
+    own: (db, work) => db.transaction((transaction) => work(db, { transaction })),
+    serializable: { isolationLevel: "SERIALIZABLE" },
+    close: (db) => db.close(),
+  },
+}
+
+const DRIZZLE_LISTENER = /db\.\$client\.on.*/g
+
+/** edits turn a recipe into the one for another driver. */
+export const stacks = [
+  { title: "pg", library: "pg" },
+  { title: "postgres", library: "postgres" },
+  { title: "Prisma", library: "Prisma" },
+  { title: "Drizzle", library: "Drizzle" },
+  { title: "TypeORM", library: "TypeORM" },
+  { title: "Knex", library: "Knex" },
+  { title: "Kysely", library: "Kysely" },
+  { title: "Sequelize", library: "Sequelize" },
+  {
+    title: "Drizzle over postgres",
+    library: "Drizzle",
+    edits: [
+      ["node-postgres", "postgres-js"],
+      [DRIZZLE_LISTENER, ""],
+    ],
+  },
+  { title: "mysql2", library: "mysql2", dialect: "mysql" },
+  {
+    title: "Drizzle over mysql2",
+    library: "Drizzle",
+    dialect: "mysql",
+    edits: [
+      ["node-postgres", "mysql2"],
+      ["pg-core", "mysql-core"],
+      ["pgTable", "mysqlTable"],
+      ["integer", "int"],
+      [DRIZZLE_LISTENER, ""],
+    ],
+  },
+  {
+    title: "TypeORM over mysql2",
+    library: "TypeORM",
+    dialect: "mysql",
+    edits: [['"postgres"', '"mariadb"']],
+  },
+  { title: "Knex over mysql2", library: "Knex", dialect: "mysql", edits: [['"pg"', '"mysql2"']] },
+  {
+    title: "Kysely over mysql2",
+    library: "Kysely",
+    dialect: "mysql",
+    edits: [
+      ["PostgresDialect", "MysqlDialect"],
+      ['pg from "pg"', 'mysql from "mysql2"'],
+      [/new pg\.Pool.*\n.*/g, "mysql.createPool(process.env.DATABASE_URL)"],
+    ],
+  },
+  { title: "Sequelize over mysql2", library: "Sequelize", dialect: "mysql" },
+].map((stack) => ({ dialect: "postgresql", ...defaults, ...libraries[stack.library], ...stack }))
+
+export const stackOf = (title) => stacks.find((stack) => stack.title === title)
+
+/** Connects a stack to a database, and returns the exports of its recipe and of the Express app. */
+export async function load(t, { library, edits = [], close }, url) {
+  let recipe = file("db.mjs", `${library} `)
+  for (const [old, replacement] of [...edits, ["process.env.DATABASE_URL", `"${url}"`]]) {
+    const edited = recipe.replaceAll(old, replacement)
+    assert.notEqual(edited, recipe, `the recipe for ${library} has no ${old}`)
+    recipe = edited
+  }
+  const directory = project(t, { "db.mjs": recipe, "app.mjs": file("app.mjs") })
+  const { db, withdraw } = await import(join(directory, "db.mjs"))
+  defer(t, () => close(db))
+  const { app } = await import(join(directory, "app.mjs"))
+  return { db, withdraw, app }
+}

@@ -1,0 +1,298 @@
+// The transaction call itself, on plain pools. scenarios.js has what each library must pass.
+
+import assert from "node:assert/strict"
+import { once } from "node:events"
+import { describe, it } from "node:test"
+import { FenceError, FenceLostError, LostError, Sequencer, StaleError } from "fencelock"
+import { UncertainError, transaction } from "fencelock"
+import { database } from "./databases.js"
+import { breakLock, connect, deferred, program } from "./support.js"
+
+const TICK = new Date("2026-01-31T02:00:00Z")
+
+const PRODUCTION = [
+  "lock_timeout = '500ms'",
+  "statement_timeout = '90s'",
+  "idle_in_transaction_session_timeout = '120s'",
+  "default_transaction_isolation = 'serializable'",
+]
+
+const declined = new RangeError("declined")
+const decline = () => Promise.reject(declined)
+const isDeclined = (error) => error === declined
+
+// Starts a transaction that writes, and then waits until it is resumed.
+async function startStalled(holder, pool, account) {
+  const stalled = deferred()
+  const resumed = deferred()
+  const call = holder.transaction(pool, async (tx) => {
+    await tx.query(account.set(90))
+    stalled.resolve()
+    await resumed.promise
+  })
+  await Promise.race([stalled.promise, call])
+  return {
+    resume() {
+      resumed.resolve()
+      return call
+    },
+  }
+}
+
+const everywhere = {
+  async "keeps all 63 bits of a token"({ pool, account }) {
+    await account.holder(2n ** 62n + 1n).transaction(pool, () => {})
+    await assert.rejects(account.holder(2n ** 62n).transaction(pool, assert.fail), StaleError)
+  },
+
+  async "takes several locks in any order"({ pool, account, db }) {
+    const other = await db.account()
+    const holders = [account.holder(1), other.holder(1)]
+    const transfer = async (tx) => {
+      await tx.query(account.set(90))
+      await tx.query(other.set(110))
+    }
+    const orders = [holders, [...holders].reverse()]
+    await Promise.all(orders.map((locks) => transaction(pool, locks, transfer)))
+    assert.deepEqual([await account.balance(), await other.balance()], [90, 110])
+  },
+
+  async "tells an evicted service that it is stale"({ pool, account }) {
+    const older = await startStalled(account.holder(1), pool, account)
+    await account.holder(2).transaction(pool, (tx) => tx.query(account.set(600)))
+    await assert.rejects(older.resume(), StaleError)
+    assert.equal(await account.balance(), 600)
+  },
+
+  async "tells a holder that its commit is gone"({ pool, account, db }) {
+    await account.holder(1).transaction(pool, () => {})
+    await db.query(`DELETE FROM ${db.fenceTable} WHERE guard = '${account.name}'`)
+    await assert.rejects(account.holder(1).transaction(pool, assert.fail), FenceLostError)
+  },
+
+  async "reports a commit also if the function then throws"({ t, account, db }) {
+    const pool = db.pool(t, 1)
+    const committing = account.holder(1).transaction(pool, async (tx) => {
+      await tx.query(account.set(90))
+      await tx.query("COMMIT")
+      await decline()
+    })
+    await assert.rejects(committing, (e) => e instanceof UncertainError && isDeclined(e.cause))
+    await assert.rejects(pool.query(account.set(80)), /fencelock: .* refused/)
+    assert.equal(await account.balance(), 90)
+  },
+
+  async "refuses the other branch of a Promise.all that has failed"({ pool, account }) {
+    const failed = deferred()
+    let late
+    const failing = account.holder(1).transaction(pool, (tx) => {
+      late = failed.promise.then(() => tx.query(account.note))
+      return Promise.all([late, decline()])
+    })
+    await assert.rejects(failing, isDeclined)
+    failed.resolve()
+    await assert.rejects(late, FenceError)
+    assert.equal(await account.notes(), 0)
+  },
+
+  async "names the cure if the fence is ahead of the cluster"({ t, pool, account }) {
+    await account.holder(2n ** 62n).transaction(pool, () => {})
+    const refused = connect(t).lock(account.name, (lock) => lock.transaction(pool, assert.fail))
+    await assert.rejects(refused, { name: "FenceError", message: /repair the fence/ })
+  },
+}
+
+const inPostgreSQL = {
+  async "fails after an error that was swallowed"({ pool, account }) {
+    const swallowing = account.holder(1).transaction(pool, async (tx) => {
+      await tx.query(account.set(90))
+      await tx.query("SELECT 1 / 0").catch(() => {})
+    })
+    await assert.rejects(swallowing, { code: "25P02" })
+  },
+
+  async "is uncertain if its commit gets no answer"({ pool, account, db }) {
+    const blocker = await pool.connect()
+    await blocker.query(`BEGIN; ${account.note}`)
+    const committing = account.holder(1).transaction(pool, (tx) => tx.query(account.note))
+    const failed = assert.rejects(committing, UncertainError)
+    await db.blocked()
+    await db.query(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+      WHERE datname = current_database() AND wait_event_type = 'Lock'`)
+    await failed.finally(() => blocker.release(true))
+  },
+
+  async "fails a lock's function that does not await it"({ t, pool, account }) {
+    const client = connect(t)
+    const acquiring = async (work) => {
+      const lock = await client.acquire(account.name)
+      await work(lock)
+      await lock.release()
+    }
+    for (const underLock of [
+      (work) => client.lock(account.name, work),
+      (work) => client.once(account.name, work, { tick: TICK }),
+      acquiring,
+    ]) {
+      let running
+      const forgetful = async (lock) => void (running = await startStalled(lock, pool, account))
+      await assert.rejects(underLock(forgetful), FenceError)
+      await assert.rejects(running.resume(), FenceError)
+    }
+    assert.equal(await account.balance(), 100)
+    assert((await client.once(account.name, () => {}, { tick: TICK })).ran)
+  },
+
+  async "does not commit after a lock's function has given up"({ t, pool, account }) {
+    let running
+    const givingUp = connect(t).lock(account.name, async (lock) => {
+      running = await startStalled(lock, pool, account)
+      await decline()
+    })
+    await assert.rejects(givingUp, isDeclined)
+    await assert.rejects(running.resume(), FenceError)
+    assert.equal(await account.balance(), 100)
+  },
+
+  async "is uncertain if a lock's function ends during the commit"({ t, pool, account, db }) {
+    const blocker = await pool.connect()
+    await blocker.query(`BEGIN; ${account.note}`)
+    let committing
+    const hasty = connect(t).lock(account.name, async (lock) => {
+      committing = lock.transaction(pool, (tx) => tx.query(account.note))
+      await db.blocked()
+    })
+    await assert.rejects(hasty, UncertainError).finally(() => blocker.release(true))
+    await committing
+  },
+
+  async "does not start after its lock's function"({ t, pool, account }) {
+    let late
+    await connect(t).lock(account.name, (lock) => {
+      const next = new Promise(setImmediate)
+      late = assert.rejects(next.then(() => lock.transaction(pool, assert.fail)), FenceError)
+    })
+    await late
+  },
+
+  async "stops waiting for the pool when its lock is lost"({ t, account, db }) {
+    const pool = db.pool(t, 1)
+    const taken = await pool.connect()
+    const client = connect(t)
+    const lock = await client.acquire(account.name)
+    const refused = assert.rejects(lock.transaction(pool, assert.fail), LostError)
+    await client.close()
+    await refused.finally(() => taken.release())
+    await pool.query("SELECT 1") // the connection has come back
+  },
+
+  async "does not commit once its lock is known to be lost"({ t, pool, account }) {
+    const lock = await connect(t).acquire(account.name)
+    const running = await startStalled(lock, pool, account)
+    const lost = once(lock.signal, "abort")
+    await breakLock(account.name)
+    await assert.rejects(lock.put("key", "value"), StaleError) // which is how it finds out
+    await lost
+    await assert.rejects(running.resume(), LostError)
+    assert.equal(await account.balance(), 100)
+  },
+
+  async "refuses wrong arguments"({ t, pool, account }) {
+    const holder = account.holder(1)
+    const shared = await connect(t).acquire(account.name, { shared: true })
+    await assert.rejects(transaction(pool, shared, assert.fail), FenceError)
+    await assert.rejects(transaction(pool, [], assert.fail), TypeError)
+    await assert.rejects(transaction(pool, [holder, holder], assert.fail), TypeError)
+    await assert.rejects(holder.transaction(undefined, assert.fail), FenceError)
+    await assert.rejects(holder.transaction(pool, assert.fail, { isolationLevel: "1;" }), TypeError)
+    await assert.rejects(holder.transaction(pool, (tx) => tx.release()), FenceError)
+    for (const text of ["other#1", `${account.name}#0`, `${account.name}#${2n ** 63n}`]) {
+      assert.throws(() => Sequencer.parse(text, account), FenceError)
+    }
+  },
+
+  async "refuses a connection that cannot write"({ t, account, db }) {
+    const pool = db.pool(t, 1)
+    await pool.query("SET default_transaction_read_only = on")
+    const refused = account.holder(1).transaction(pool, assert.fail)
+    await assert.rejects(refused, { name: "FenceError", message: /use the primary/ })
+  },
+}
+
+const inMySQL = {
+  async "writes nothing after a rollback that was ignored"({ t, account, db }) {
+    const pool = db.pool(t, 1)
+    const ignoring = account.holder(1).transaction(pool, async (tx) => {
+      await tx.query("ROLLBACK") // as the server does after a deadlock
+      await tx.query(account.note)
+    })
+    await assert.rejects(ignoring, UncertainError)
+    assert.equal(await account.notes(), 0)
+    await pool.query(account.note)
+    assert.equal(await account.notes(), 1, "autocommit is on again")
+  },
+
+  async "has the isolation level that was asked for"({ pool, account, db }) {
+    const count = async (tx) => (await tx.query("SELECT id FROM notes"))[0].length
+    const seesNewRow = async (tx) => {
+      const before = await count(tx)
+      await db.query(account.note)
+      return (await count(tx)) > before
+    }
+    const options = { isolationLevel: "read committed" }
+    assert(await account.holder(1).transaction(pool, seesNewRow, options))
+  },
+}
+
+const setups = [
+  ["in PostgreSQL", "postgresql", {}, { ...everywhere, ...inPostgreSQL }],
+  ["behind PgBouncer", "postgresql", { bouncer: true, settings: PRODUCTION }, everywhere],
+  ["in MariaDB", "mysql", {}, { ...everywhere, ...inMySQL }],
+]
+
+describe("a transaction", { concurrency: true, timeout: 300_000 }, () => {
+  for (const [where, dialect, options, tests] of setups) {
+    it(where, async (t) => {
+      const db = await database(t, dialect, options)
+      const pool = db.pool(t)
+      for (const [title, test] of Object.entries(tests)) {
+        await t.test(title, async (t) => test({ t, db, pool, account: await db.account() }))
+      }
+    })
+  }
+
+  for (const dialect of ["postgresql", "mysql"]) {
+    it(`does not wait for itself for ever in ${dialect}`, async (t) => {
+      const db = await database(t, dialect)
+      const nest = async (pool) => {
+        const account = await db.account()
+        const holder = account.holder(1)
+        const write = (tx) => tx.query(account.set(90))
+        const nested = holder.transaction(pool, () => holder.transaction(pool, write))
+        await assert.rejects(nested, { name: "FenceError", message: /inside another transaction/ })
+        assert.equal(await account.balance(), 100)
+
+        let later
+        await holder.transaction(pool, () => void (later = holder.transaction(pool, write)))
+        await later
+        assert.equal(await account.balance(), 90)
+      }
+      await Promise.all([nest(db.pool(t, 1)), nest(db.pool(t, 2))]) // at the pool, and at the fence
+    })
+  }
+
+  it("finds a fence in another schema, and says if there is none", async (t) => {
+    const db = await database(t, "postgresql", { schema: "public" })
+    const account = await db.account()
+    const missing = account.holder(1).transaction(db.pool(t), assert.fail)
+    await assert.rejects(missing, { name: "FenceError", message: /FENCELOCK_SQL_SCHEMA/ })
+
+    const source = `import pg from "pg"
+      import { lock } from "fencelock"
+      const pool = new pg.Pool({ connectionString: "${db.url}" })
+      await lock("${account.name}", (l) => l.transaction(pool, (tx) => tx.query("${account.set(90)}")))
+      await pool.end()`
+    await program(t, source, { env: { FENCELOCK_SQL_SCHEMA: "public" } }).exits()
+    assert.equal(await account.balance(), 90)
+  })
+})
