@@ -309,7 +309,7 @@ export type Guard = Lock | Sequencer
  * true, and rejects with the same error. If an older holder has got in between, it rejects with
  * StaleError instead.
  *
- * A holder that has been overtaken gets StaleError, or LostError if its lock is known to be lost.
+ * A holder that has been overtaken or evicted gets StaleError, as does one whose lock is lost.
  * After any error but UncertainError, nothing was written. A call inside another one of the same
  * lock and database rejects with FenceError after 10 seconds.
  *

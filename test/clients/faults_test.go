@@ -49,7 +49,6 @@ var scenarios = []struct {
 	{"a waiter keeps its place", waiterKeepsPlace},
 	{"an older holder writes after a rollback", crossingAfterRollback},
 	{"a committed transaction is gone", lostCommit},
-	{"a transaction outlives its block", transactionOutlivesBlock},
 	{"a renewed certificate", renewedCertificate},
 	{"two clusters are refused", twoClusters},
 	{"a full store", fullStore},

@@ -90,8 +90,6 @@ func (w *goWorker) run(command string, args []string) (string, error) {
 	case "execute":
 		_, err := w.tx.Exec(strings.Join(args, " "))
 		return "", err
-	case "commit":
-		return "", w.tx.Commit()
 	case "rollback":
 		return "", w.tx.Rollback()
 	case "transact":
@@ -150,8 +148,6 @@ func outcomeOf(err error) outcome {
 		return locked
 	case errors.Is(err, client.ErrUnavailable):
 		return unavailable
-	case strings.Contains(err.Error(), "transaction was still open"): // a mistake in the program, which has no sentinel
-		return misused
 	}
 	return failed
 }

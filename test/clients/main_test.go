@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"os/exec"
 	"sync"
 	"testing"
 	"time"
@@ -43,9 +42,6 @@ func TestMain(m *testing.M) {
 func sharedRig(t *testing.T) *rig {
 	t.Helper()
 	started.once.Do(func() {
-		// The download of JavaScript's drivers must not count against a test's limit. Whoever
-		// needs them runs the script again, and reports its failure.
-		_ = exec.Command(javaScriptDir + "/test/modules.sh").Run()
 		started.rig, started.err = startRig()
 	})
 	if errors.Is(started.err, servers.ErrNotInstalled) {

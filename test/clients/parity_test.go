@@ -36,7 +36,7 @@ for name, owner in owners.items():
     for member in set(dir(owner)) - set(dir(Exception)):
         if not member.startswith("_") and "async" not in member and member != "aclose":
             print(f"{name}.{member}")
-options("Lock.fence", fencelock.Lock.fence)
+options("Lock.transaction", fencelock.Lock.transaction)
 `
 	// The options are those that the client lists when it refuses an unknown one.
 	describeJavaScript = `
@@ -74,8 +74,6 @@ const calls = {
   semaphore: (options) => fencelock.semaphore("a", 1, work, options),
   acquire: (options) => fencelock.acquire("a", options),
   once: (options) => fencelock.once("a", work, { tick: new Date(0), ...options }),
-  fence: (options) => fencelock.fence("postgresql", work, lock, options),
-  "Lock.fence": (options) => lock.fence("postgresql", work, options),
 }
 for (const [name, call] of Object.entries(calls)) {
   const refusal = await Promise.resolve({ unknown: true }).then(call).catch((error) => error)
@@ -89,11 +87,11 @@ var differences = []struct {
 	reason             string
 	python, javaScript []string
 }{
-	{"A with statement needs objects. A callback needs only types.", []string{"Acquisition", "Fence", "Lock", "LostEvent", "Run"}, nil},
+	{"A with statement needs objects. A callback needs only types.", []string{"Acquisition", "Lock", "LostEvent", "Run", "Transaction"}, nil},
 	{"Python's lock is also a decorator, which keeps the signature.", []string{"current_lock"}, []string{"locked", "Client.locked"}},
 	{"Each has its own way to signal.", []string{"Lock.lost"}, []string{"Lock.signal", "Lock.held"}},
 	{"Python cancels the task.", nil, []string{"lock(signal)", "semaphore(signal)", "acquire(signal)", "once(signal)"}},
-	{"Python's drivers have blocks for transactions.", nil, []string{"transaction", "Lock.transaction"}},
+	{"Only Django and SQLAlchemy choose a database by the model.", []string{"transaction(model)", "Lock.transaction(model)"}, nil},
 	{"Each has its own settings for TLS.", []string{"Client(ssl_context)"}, []string{"Client(tls)"}},
 	{"Python has the module logging.", nil, []string{"Client(logger)"}},
 	{"In Python, this one may also be given by position.", nil, []string{"Client(endpoints)"}},
@@ -101,6 +99,7 @@ var differences = []struct {
 
 func TestPythonAndJavaScriptOfferTheSame(t *testing.T) {
 	t.Parallel()
+	needJavaScript(t)
 	describe := func(dir, program string, args ...string) []string {
 		need(t, program)
 		cmd := exec.CommandContext(t.Context(), program, args...)
@@ -112,7 +111,7 @@ func TestPythonAndJavaScriptOfferTheSame(t *testing.T) {
 		return strings.Fields(string(out))
 	}
 	inPython := describe(pythonDir, python, "-c", describePython)
-	inJavaScript := describe(javaScriptDir, "node", "--input-type=module", "--eval", describeJavaScript)
+	inJavaScript := describe(javaScriptTests, "node", "--input-type=module", "--eval", describeJavaScript)
 
 	var onlyPython, onlyJavaScript []string
 	for _, d := range differences {

@@ -25,25 +25,22 @@ with holder:
     connection.commit()
 `
 	raiseInJavaScript = `
-import { Sequencer, transaction } from "fencelock"
-import { modules } from "./test/support.js"
-const require = modules()
+import mysql from "mysql2/promise"
+import pg from "pg"
+import { Sequencer } from "fencelock"
 const [dialect, url, name, sequencer] = process.argv.slice(1)
-const open = {
-  postgresql: () => new (require("pg").Pool)({ connectionString: url }),
-  mysql: () => require("mysql").createPool(url),
-  sqlite: () => new (require("sqlite3").Database)(url.replace("sqlite:///", "")),
-}
+const pool = dialect === "mysql" ? mysql.createPool(url) : new pg.Pool({ connectionString: url })
 const holder = Sequencer.parse(sequencer, { name })
 if (String(holder) !== sequencer) throw new Error("the sequencer has become " + holder)
-await transaction(dialect, open[dialect](), holder, (tx) => tx.query("SELECT 1"))
-process.exit()
+await holder.transaction(pool, () => {})
+await pool.end()
 `
 )
 
 // A client that spelled a name in its own way would pass its own tests, but shut out no holder in another language.
 func TestClientsShareFences(t *testing.T) {
 	t.Parallel()
+	needJavaScript(t)
 	r := sharedRig(t)
 	name := firstDatabase + r.nextID()
 	require.NoError(t, r.postgres.CreateDatabase(name))
@@ -75,7 +72,9 @@ func TestClientsShareFences(t *testing.T) {
 				}
 			}
 			raise(pythonDir, python, "-c", raiseInPython)
-			raise(javaScriptDir, "node", "--input-type=module", "--eval", raiseInJavaScript)
+			if d.dialect != sqlfence.SQLite { // which the JavaScript client does not support
+				raise(javaScriptTests, "node", "--input-type=module", "--eval", raiseInJavaScript)
+			}
 		})
 	}
 }

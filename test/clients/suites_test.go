@@ -14,10 +14,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
-const (
-	pythonDir     = "../../client/python"
-	javaScriptDir = "../../client/js"
-)
+const pythonDir = "../../client/python"
 
 func TestPython(t *testing.T) {
 	t.Parallel()
@@ -32,18 +29,6 @@ func TestPythonFormat(t *testing.T) {
 func TestPythonTypes(t *testing.T) {
 	t.Parallel()
 	runIn(t, pythonDir, nil, "mypy", "--strict", "--cache-dir", os.DevNull, "fencelock")
-}
-
-// The tests of the JavaScript client also check its types with tsc. They fetch that and the drivers with test/modules.sh.
-func TestJavaScript(t *testing.T) {
-	t.Parallel()
-	files, err := filepath.Glob(javaScriptDir + "/test/*.test.js")
-	require.NoError(t, err)
-	args := []string{"--test"}
-	for _, file := range files {
-		args = append(args, "test/"+filepath.Base(file))
-	}
-	runIn(t, javaScriptDir, sharedRig(t).variables(), "node", args...)
 }
 
 // runIn runs a program in a directory, with additional variables, and shows its output if it fails.

@@ -3,43 +3,35 @@ package main
 import (
 	"database/sql"
 	"fmt"
-	"sync"
+	"time"
 
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// bank is the database of PostgreSQL that all scenarios share. Each client's own tests cover the other dialects.
-const bank = "bank"
-
-var createBank sync.Once
-
-// account is a scenario's row in that database.
+// account is a scenario's row, in a database of its own in PostgreSQL. Each client's own tests cover the other dialects.
 type account struct {
 	*scenario
-	db    *sql.DB
-	fence *sqlfence.Fence
+	db *sql.DB
 }
 
 // openAccount creates a row with a balance of 100, and connects a worker to its database.
 func (s *scenario) openAccount(w *worker) account {
 	s.Helper()
+	bank := "bank" + s.rig.nextID()
+	require.NoError(s, s.rig.postgres.CreateDatabase(bank))
 	db, err := sql.Open("pgx", s.rig.postgres.DSN(bank))
 	require.NoError(s, err)
 	s.Cleanup(func() { _ = db.Close() })
 	fence, err := sqlfence.New(sqlfence.Config{Dialect: sqlfence.PostgreSQL})
 	require.NoError(s, err)
-	createBank.Do(func() {
-		require.NoError(s, s.rig.postgres.CreateDatabase(bank))
-		require.NoError(s, fence.Install(s.Context(), db))
-		_, err := db.Exec("CREATE TABLE accounts (name text PRIMARY KEY, balance int)")
-		require.NoError(s, err)
-	})
+	require.NoError(s, fence.Install(s.Context(), db))
+	_, err = db.Exec("CREATE TABLE accounts (name text PRIMARY KEY, balance int)")
+	require.NoError(s, err)
 	_, err = db.Exec("INSERT INTO accounts VALUES ($1, 100)", s.lock)
 	require.NoError(s, err)
 	w.do(ok, "connect", postgresURL(s.rig.postgres, bank))
-	return account{s, db, fence}
+	return account{s, db}
 }
 
 func (a account) set(balance int) string {
@@ -63,15 +55,26 @@ func crossingAfterRollback(s *scenario) {
 	s.breakLock(older.String())
 
 	w.do(ok, "lock", s.lock, "60")
-	for range 2 { // a rollback alone is no reason to refuse
-		w.do(ok, "begin")
-		w.do(ok, "execute", "SELECT balance FROM accounts")
-		w.do(ok, "rollback")
-	}
-	require.NoError(s, a.fence.Do(fencing.NewContext(s.Context(), older), a.db, s.lock, func(tx *sql.Tx) error {
-		_, err := tx.Exec(a.set(110))
-		return err
-	}))
+	w.do(ok, "begin")
+	w.do(ok, "execute", "SELECT balance FROM accounts")
+
+	// A client may pass the fence again at once. The table's lock puts the older holder ahead of that.
+	written := make(chan error, 1)
+	go func() {
+		const statements = "BEGIN; LOCK TABLE fencelock.fence; SELECT fencelock.advance('%s', %d); %s; COMMIT"
+		_, err := a.db.Exec(fmt.Sprintf(statements, s.lock, older.Token, a.set(110)))
+		written <- err
+	}()
+	require.Eventually(s, limit, 10*time.Millisecond, "the older holder waits", func() bool {
+		var waits bool
+		const query = "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'relation'"
+		require.NoError(s, a.db.QueryRow(query).Scan(&waits))
+		return waits
+	})
+	w.send("rollback")
+	w.expect(ok, lost) // lost if it does pass again
+	require.NoError(s, <-written)
+
 	w.do(lost, "begin")
 	a.want(110)
 }
@@ -99,23 +102,4 @@ func lostCommit(s *scenario) {
 	w.do(ok, "lock", s.lock, "60")
 	w.do(ok, "transact", a.set(60))
 	a.want(60)
-}
-
-func transactionOutlivesBlock(s *scenario) {
-	w := s.start(patient)
-	a := s.openAccount(w)
-	w.do(ok, "lock", s.lock, "60")
-	w.do(ok, "begin")
-	w.do(ok, "execute", a.set(90))
-	w.do(ok, "commit")
-	w.do(ok, "unlock")
-
-	w.do(ok, "lock", s.lock, "60")
-	w.do(ok, "begin")
-	w.do(ok, "execute", a.set(80))
-	w.do(misused, "unlock")
-	s.awaitClaims(0, 0)
-	w.send("commit")
-	w.expect(ok, misused, failed) // PostgreSQL answers the commit of an aborted transaction with a rollback
-	a.want(90)
 }

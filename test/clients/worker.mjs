@@ -1,10 +1,9 @@
 // The worker of the JavaScript client. worker_test.go describes its commands.
 
-import { execFileSync } from "node:child_process"
 import { once } from "node:events"
 import { createRequire } from "node:module"
 import { createInterface } from "node:readline"
-import * as fencelock from "../../client/js/fencelock.js"
+import * as fencelock from "../../client/js/node_modules/fencelock/fencelock.js"
 
 const [endpoints, ttl] = process.argv.slice(2)
 const client = new fencelock.Client({ endpoints, ttl: `${ttl}s` })
@@ -14,7 +13,6 @@ const outcomes = [
   [fencelock.LostError, "lost"],
   [fencelock.StaleError, "lost"],
   [fencelock.FenceLostError, "gone"],
-  [fencelock.FenceError, "misused"],
   [fencelock.LockedError, "locked"],
   [fencelock.UnavailableError, "unavailable"],
 ]
@@ -22,7 +20,10 @@ const outcomes = [
 let held // the last lock
 let leave // ends its block
 let result // of its block
-let db
+let pool
+let open // the transaction that begin has started: { tx, fail, result }
+
+const rolledBack = new Error("rolled back")
 
 const commands = {
   lock: (name, timeout) =>
@@ -45,23 +46,31 @@ const commands = {
   "await-end": async () => {
     if (!held.signal.aborted) await once(held.signal, "abort")
   },
-  connect: async (connectionString) => {
-    execFileSync("../../client/js/test/modules.sh")
-    const pg = createRequire(new URL("../../client/js/", import.meta.url))("pg")
-    db = new pg.Client({ connectionString })
-    await db.connect()
+  connect: (connectionString) => {
+    const pg = createRequire(new URL("../../client/js/test/", import.meta.url))("pg")
+    pool = new pg.Pool({ connectionString })
   },
-  begin: async () => {
-    await db.query("BEGIN")
-    await held.fence("postgresql", db)
-  },
+  begin: () =>
+    new Promise((entered, failed) => {
+      const block = (tx) =>
+        new Promise((_, fail) => {
+          open = { tx, fail, result }
+          entered()
+        })
+      const result = held.transaction(pool, block)
+      result.catch(failed)
+    }),
   execute: async (...words) => {
-    await db.query(words.join(" "))
+    await open.tx.query(words.join(" "))
   },
-  commit: () => commands.execute("COMMIT"),
-  rollback: () => commands.execute("ROLLBACK"),
+  rollback: () => {
+    open.fail(rolledBack)
+    return open.result.catch((error) => {
+      if (error !== rolledBack) throw error
+    })
+  },
   transact: async (...words) => {
-    await fencelock.transaction("postgresql", db, held, (tx) => tx.query(words.join(" ")))
+    await held.transaction(pool, (tx) => tx.query(words.join(" ")))
   },
 }
 

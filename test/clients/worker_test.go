@@ -30,7 +30,7 @@ import (
 //	connect URL          connects to PostgreSQL
 //	begin                begins a transaction there, and passes the fence of the last lock
 //	execute STATEMENT    runs a statement in it
-//	commit, rollback     end it
+//	rollback             rolls it back
 //	transact STATEMENT   runs a statement in a fenced transaction of its own, whose commit the client sees
 //
 // An answer is an outcome, and then a value or the text of an error.
@@ -38,13 +38,14 @@ type language struct {
 	name    string
 	command []string
 	grpc    bool
+	prepare func(*testing.T) // installs the client, if it needs that
 }
 
 var languages = []language{
 	{name: "Go", command: []string{os.Args[0]}, grpc: true},
 	{name: "Python", command: []string{python, "worker.py"}},
 	{name: "asyncio", command: []string{python, "worker.py", "--asyncio"}},
-	{name: "JavaScript", command: []string{"node", "worker.mjs"}},
+	{name: "JavaScript", command: []string{"node", "worker.mjs"}, prepare: needJavaScript},
 }
 
 // python is Debian's, because the drivers are installed for it.
@@ -58,7 +59,6 @@ const (
 	locked      outcome = "locked"
 	lost        outcome = "lost"    // or released, or stale
 	gone        outcome = "gone"    // the fence has lost the holder's work
-	misused     outcome = "misused" // a FenceError
 	uncertain   outcome = "uncertain"
 	unavailable outcome = "unavailable"
 	failed      outcome = "failed" // any other error
@@ -86,6 +86,9 @@ type worker struct {
 func startWorker(t *testing.T, l language, cfg settings, endpoints []string, variables ...string) *worker {
 	t.Helper()
 	need(t, l.command[0])
+	if l.prepare != nil {
+		l.prepare(t)
+	}
 	args := slices.Concat(l.command[1:], []string{strings.Join(endpoints, ","), fmt.Sprint(cfg.ttl)})
 	cmd := exec.Command(l.command[0], args...)
 	cmd.Env = append(os.Environ(), fmt.Sprint(workerVariable, "=", cfg.requestTimeout), "PYTHONPATH=../../client/python")

@@ -102,7 +102,7 @@ export class Client {
       // A late write is only the symptom.
       const ended = error instanceof StaleError && !claim.alive() && claim.signal.reason
       if (ended instanceof OverdueError) throw claim.lostError(ended.message, error)
-      throw await explainFailure([claim], error)
+      throw await explainFailure(claim, error)
     }
     const unfinished = stopTransactions(claim)
     if (unfinished) throw unfinished

@@ -18,7 +18,8 @@ function postgresql() {
     throw new TypeError("FENCELOCK_SQL_SCHEMA must be a name without quotes, backslashes, $ or ?")
   }
   const prefix = schema === OWN_SCHEMA ? "fencelock." : `"${schema}".fencelock_`
-  const holder = ({ name, token }) => `convert_from(decode('${hex(name)}', 'hex'), 'UTF8'), ${token}`
+  const holder = ({ name, token }) =>
+    `convert_from(decode('${hex(name)}', 'hex'), 'UTF8'), ${token}`
   return {
     pass: (guard, receipts) => `SELECT ${prefix}advance(${holder(guard)}, '${receipts}')`,
     afterPass: [],

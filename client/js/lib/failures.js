@@ -14,7 +14,9 @@ function chainOf(error) {
 
 // Reports whether the SQLSTATE matches: that of mysql2, of Prisma's adapters, or of all the others.
 function hasState(error, pattern) {
-  return chainOf(error).some((each) => pattern.test(each.sqlState ?? each.originalCode ?? each.code))
+  return chainOf(error).some((each) =>
+    pattern.test(each.sqlState ?? each.originalCode ?? each.code),
+  )
 }
 
 /** Returns the innermost message that matches, which is the one with the least SQL around it. */

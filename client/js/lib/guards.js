@@ -45,26 +45,18 @@ function guardOf(lock) {
   return { name, token, claim: claims.get(lock) }
 }
 
-// Asks the cluster whether a claim holds, and reports whether it is known to have ended.
-async function isLost(claim) {
+/** Asks the cluster whether a claim holds, and reports whether it is known to have ended. */
+export async function isLost(claim) {
   if (!claim.alive()) return true
   await keepAlive(atMost(EXPLAIN_WAIT, claim.verify())).catch(() => {})
   return claim.signal.aborted
 }
 
-/**
- * Returns the error to throw for one of the caller's function. A holder that was evicted, for one,
- * gets only a connection error from its driver.
- */
-export async function explainFailure(claims, cause) {
-  if (cause instanceof FencelockError) return cause
-  for (const claim of claims) {
-    if (await isLost(claim)) {
-      const message = `${claim.signal.reason.message} (the work failed: ${cause?.message ?? cause})`
-      return claim.lostError(message, cause)
-    }
-  }
-  return cause
+/** Returns the error to throw for one of a lock's function, which a lost lock may have caused. */
+export async function explainFailure(claim, cause) {
+  if (cause instanceof FencelockError || !(await isLost(claim))) return cause
+  const message = `${claim.signal.reason.message} (the work failed: ${cause?.message ?? cause})`
+  return claim.lostError(message, cause)
 }
 
 // Returns the cluster's revision, above which it has issued no token, if a member answers.

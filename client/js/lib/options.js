@@ -231,7 +231,8 @@ function formatLabels(defaults = {}, labels = {}) {
 export function parseIsolationLevel(options = {}) {
   checkKeys(options, ["isolationLevel"])
   const { isolationLevel } = options
-  if (isolationLevel === undefined || ISOLATION_LEVELS.includes(isolationLevel)) return isolationLevel
+  if (isolationLevel === undefined || ISOLATION_LEVELS.includes(isolationLevel))
+    return isolationLevel
   throw new TypeError(`isolationLevel must be one of: ${ISOLATION_LEVELS.join(", ")}`)
 }
 

@@ -30,9 +30,9 @@
 
 import { runInTransaction, watchNesting } from "./context.js"
 import { dialectOf } from "./dialects.js"
-import { ConflictError, FenceError, StaleError, UncertainError } from "./errors.js"
+import { ConflictError, FenceError, LostError, StaleError, UncertainError } from "./errors.js"
 import { fenceCode, hasEnded, isAborted, isConflict, mayRetry, refusesCommit } from "./failures.js"
-import { explainFailure, explainRefusal, guardsOf } from "./guards.js"
+import { explainRefusal, guardsOf, isLost } from "./guards.js"
 import { libraryOf } from "./libraries.js"
 import { noteWrite } from "./limits.js"
 import { checkFunction } from "./options.js"
@@ -88,7 +88,9 @@ class Call {
 
   /** Throws if the call has been stopped. */
   check() {
-    for (const claim of this.#claims) claim.alive() // which aborts its signal if it has expired
+    const lost = this.#claims.find((claim) => !claim.alive())
+    // Unlike LostError, StaleError tells the caller that nothing was written.
+    if (lost && this.signal.reason instanceof LostError) throw lost.staleError()
     this.signal.throwIfAborted()
   }
 
@@ -146,8 +148,9 @@ class Call {
     const { phase, disconnected } = this.#attempt
     const uncertain = error instanceof UncertainError
     if (uncertain && phase === "committing") return error
-    // All that an evicted holder gets from its driver is a broken connection.
-    const explained = disconnected ? await explainFailure(this.#claims, error) : error
+    // All that an evicted holder gets from its driver is a broken connection. The cluster can
+    // explain that, and so can the fence.
+    if (disconnected) await Promise.all(this.#claims.map(isLost))
 
     // After a commit inside the function, this also closes MySQL's protected tables again.
     const refusal = await this.#transact(() => {}).catch((refusal) => refusal)
@@ -155,7 +158,8 @@ class Call {
     // The caller must not act on an error that may rest on outdated reads.
     const outdated = ["FL006", "FL008"].includes(fenceCode(refusal))
     const evicted = disconnected && refusal instanceof StaleError
-    return outdated || evicted ? new refusal.constructor(refusal.message, { cause: error }) : explained
+    if (outdated || evicted) return new refusal.constructor(refusal.message, { cause: error })
+    return error
   }
 }
 
@@ -178,10 +182,9 @@ class Attempt {
   }
 
   async run(work) {
-    const { signal } = this.#call
     const ended = this.#transact(work)
-    await untilAborted(signal, ended)
-    if (this.phase === "passing") signal.throwIfAborted()
+    await untilAborted(this.#call.signal, ended)
+    if (this.phase === "passing") this.#call.check()
     await ended
     keepReceipts(this.#receipts, { committed: true })
     return this.#result
@@ -217,7 +220,9 @@ class Attempt {
       this.#result = await work(tx)
     } catch (error) {
       // In MySQL, a deadlock ends the transaction too, but by rolling all of it back.
-      const failure = isConflict(error) ? undefined : await this.#leave().catch((failure) => failure)
+      const failure = isConflict(error)
+        ? undefined
+        : await this.#leave().catch((failure) => failure)
       throw hasEnded(failure) ? endedEarly(error) : error
     }
     await this.#leave().catch((failure) => {

@@ -22,10 +22,13 @@ const CHAIN = /\b(?:db|tx|pool|connection|builder|configured|object|options)((?:
 // Returns what is wrong with a module.
 function objections(source, { isAdapter }) {
   const code = withoutComments(source)
-  const found = code.match(/(\.|\[["'`])_\w+|\bprototype\b|PrototypeOf|from "(?!node:|\.\/).*/g) ?? []
+  const found =
+    code.match(/(\.|\[["'`])_\w+|\bprototype\b|PrototypeOf|from "(?!node:|\.\/).*/g) ?? []
   if (!isAdapter) return found
   const names = [...code.matchAll(CHAIN)].flatMap(([, chain]) => chain.match(/[\w$]+/g))
-  const changes = code.match(/[\w$\]](\.[\w$]+|\[.*\]) = |Object\.(assign|define)|Reflect\.|delete /g)
+  const changes = code.match(
+    /[\w$\]](\.[\w$]+|\[.*\]) = |Object\.(assign|define)|Reflect\.|delete /g,
+  )
   return [...found, ...names.filter((name) => !PUBLIC.has(name)), ...(changes ?? [])]
 }
 

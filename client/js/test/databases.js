@@ -71,7 +71,8 @@ export async function database(t, dialect, { schema, settings = [], bouncer } = 
       set,
       note: `INSERT INTO notes VALUES (${id})`,
       notes: async () => (await query(`SELECT id FROM notes WHERE id = ${id}`)).length,
-      balance: async () => (await query(`SELECT balance FROM accounts WHERE id = ${id}`))[0].balance,
+      balance: async () =>
+        (await query(`SELECT balance FROM accounts WHERE id = ${id}`))[0].balance,
       holder: (token) => new Sequencer(name, BigInt(token)),
 
       // Lets a holder write as soon as the open transaction ends, ahead of any later one.

@@ -109,7 +109,8 @@ const tests = {
 
   async "Drizzle's builders die with the handle"(t, shared, account) {
     const db = drizzle(shared.pool(t, 1), { schema: { accounts } })
-    const update = (tx) => tx.update(accounts).set({ balance: 90 }).where(eq(accounts.id, account.id))
+    const update = (tx) =>
+      tx.update(accounts).set({ balance: 90 }).where(eq(accounts.id, account.id))
     const late = await account.holder(1).transaction(db, async (tx) => {
       const builders = [update(tx), tx.execute(account.set(90)), tx.query.accounts.findMany()]
       const prepared = update(tx).prepare("late")

@@ -156,8 +156,14 @@ describe("locks", { concurrency: 4 }, () => {
     const broken = (work) =>
       client.lock(unique(), (lock) => breakLock(lock.name).then(() => work(lock)))
     const cause = new Error("connection reset")
-    await assert.rejects(broken(() => {}), { name: "LostError", completed: true })
-    await assert.rejects(broken((lock) => lock.put("a", "1")), { name: "StaleError" })
+    await assert.rejects(
+      broken(() => {}),
+      { name: "LostError", completed: true },
+    )
+    await assert.rejects(
+      broken((lock) => lock.put("a", "1")),
+      { name: "StaleError" },
+    )
     const failing = broken(() => Promise.reject(cause))
     await assert.rejects(failing, { name: "LostError", completed: false, cause })
     const outer = client.lock(unique(), () => broken(() => {}))

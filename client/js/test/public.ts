@@ -19,7 +19,8 @@ import type { Lock, TransactionOf } from "fencelock"
 declare const lock: Lock
 
 // Unlike an assignment, this is not satisfied by any or never.
-type Equal<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false
+type Equal<A, B> =
+  (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false
 type HasHandle<D, Tx> = Equal<TransactionOf<D>, Tx>
 
 export async function withPg(db: pg.Pool, connection: pg.PoolClient, single: pg.Client) {

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict"
 import { inspect } from "node:util"
-import { FenceError, LostError, StaleError, UncertainError } from "fencelock"
+import { FenceError, StaleError, UncertainError } from "fencelock"
 import { load } from "./stacks.js"
 import { breakLock, connect, deferred, serve } from "./support.js"
 
@@ -69,7 +69,7 @@ const scenarios = {
     await Promise.race([stalled.promise, older])
     await breakLock(account.name)
     const newer = client.lock(account.name, (lock) => lock.transaction(db, withdraw))
-    await Promise.all([newer.finally(overtaken.resolve), assert.rejects(older, LostError)])
+    await Promise.all([newer.finally(overtaken.resolve), assert.rejects(older, StaleError)])
     assert.equal(await account.balance(), 90)
   },
 

@@ -6,29 +6,33 @@ import { it } from "node:test"
 import { PgInstrumentation } from "@opentelemetry/instrumentation-pg"
 import * as tracing from "@opentelemetry/sdk-trace-node"
 
-it("passes the scenarios under OpenTelemetry's instrumentation", { timeout: 300_000 }, async (t) => {
-  const exporter = new tracing.InMemorySpanExporter()
-  const spanProcessors = [new tracing.SimpleSpanProcessor(exporter)]
-  const provider = new tracing.NodeTracerProvider({ spanProcessors })
-  provider.register()
-  new PgInstrumentation().setTracerProvider(provider)
-  createRequire(import.meta.url)("pg") // the instrumentation sees require, but not import
+it(
+  "passes the scenarios under OpenTelemetry's instrumentation",
+  { timeout: 300_000 },
+  async (t) => {
+    const exporter = new tracing.InMemorySpanExporter()
+    const spanProcessors = [new tracing.SimpleSpanProcessor(exporter)]
+    const provider = new tracing.NodeTracerProvider({ spanProcessors })
+    provider.register()
+    new PgInstrumentation().setTracerProvider(provider)
+    createRequire(import.meta.url)("pg") // the instrumentation sees require, but not import
 
-  const { database } = await import("./databases.js")
-  const { runScenarios } = await import("./scenarios.js")
-  const { stackOf } = await import("./stacks.js")
-  const shared = await database(t, "postgresql")
-  await runScenarios(t, stackOf("pg"), shared)
+    const { database } = await import("./databases.js")
+    const { runScenarios } = await import("./scenarios.js")
+    const { stackOf } = await import("./stacks.js")
+    const shared = await database(t, "postgresql")
+    await runScenarios(t, stackOf("pg"), shared)
 
-  const account = await shared.account()
-  const parent = await provider.getTracer("test").startActiveSpan("withdraw", async (span) => {
-    await account.holder(1).transaction(shared.pool(t), (tx) => tx.query(account.set(90)))
-    return span.spanContext().spanId
-  })
-  await provider.forceFlush()
-  const statements = exporter
-    .getFinishedSpans()
-    .filter((span) => span.parentSpanContext?.spanId === parent)
-    .map(({ attributes }) => attributes["db.query.text"] ?? attributes["db.statement"])
-  assert.match(statements.join("\n"), /BEGIN[^]*advance.*\nUPDATE accounts.*\n.*check.*\nCOMMIT/)
-})
+    const account = await shared.account()
+    const parent = await provider.getTracer("test").startActiveSpan("withdraw", async (span) => {
+      await account.holder(1).transaction(shared.pool(t), (tx) => tx.query(account.set(90)))
+      return span.spanContext().spanId
+    })
+    await provider.forceFlush()
+    const statements = exporter
+      .getFinishedSpans()
+      .filter((span) => span.parentSpanContext?.spanId === parent)
+      .map(({ attributes }) => attributes["db.query.text"] ?? attributes["db.statement"])
+    assert.match(statements.join("\n"), /BEGIN[^]*advance.*\nUPDATE accounts.*\n.*check.*\nCOMMIT/)
+  },
+)

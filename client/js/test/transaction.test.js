@@ -3,7 +3,7 @@
 import assert from "node:assert/strict"
 import { once } from "node:events"
 import { describe, it } from "node:test"
-import { FenceError, FenceLostError, LostError, Sequencer, StaleError } from "fencelock"
+import { FenceError, FenceLostError, Sequencer, StaleError } from "fencelock"
 import { UncertainError, transaction } from "fencelock"
 import { database } from "./databases.js"
 import { breakLock, connect, deferred, program } from "./support.js"
@@ -170,7 +170,10 @@ const inPostgreSQL = {
     let late
     await connect(t).lock(account.name, (lock) => {
       const next = new Promise(setImmediate)
-      late = assert.rejects(next.then(() => lock.transaction(pool, assert.fail)), FenceError)
+      late = assert.rejects(
+        next.then(() => lock.transaction(pool, assert.fail)),
+        FenceError,
+      )
     })
     await late
   },
@@ -180,7 +183,7 @@ const inPostgreSQL = {
     const taken = await pool.connect()
     const client = connect(t)
     const lock = await client.acquire(account.name)
-    const refused = assert.rejects(lock.transaction(pool, assert.fail), LostError)
+    const refused = assert.rejects(lock.transaction(pool, assert.fail), StaleError)
     await client.close()
     await refused.finally(() => taken.release())
     await pool.query("SELECT 1") // the connection has come back
@@ -193,7 +196,7 @@ const inPostgreSQL = {
     await breakLock(account.name)
     await assert.rejects(lock.put("key", "value"), StaleError) // which is how it finds out
     await lost
-    await assert.rejects(running.resume(), LostError)
+    await assert.rejects(running.resume(), StaleError)
     assert.equal(await account.balance(), 100)
   },
 
@@ -205,7 +208,10 @@ const inPostgreSQL = {
     await assert.rejects(transaction(pool, [holder, holder], assert.fail), TypeError)
     await assert.rejects(holder.transaction(undefined, assert.fail), FenceError)
     await assert.rejects(holder.transaction(pool, assert.fail, { isolationLevel: "1;" }), TypeError)
-    await assert.rejects(holder.transaction(pool, (tx) => tx.release()), FenceError)
+    await assert.rejects(
+      holder.transaction(pool, (tx) => tx.release()),
+      FenceError,
+    )
     for (const text of ["other#1", `${account.name}#0`, `${account.name}#${2n ** 63n}`]) {
       assert.throws(() => Sequencer.parse(text, account), FenceError)
     }
