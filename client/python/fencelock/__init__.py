@@ -1,12 +1,11 @@
 """Distributed locks with fencing tokens.
 
-    with fencelock.lock("accounts/42") as lock, transaction.atomic():
-        lock.fence(connection)  # refuses a holder that has been overtaken
-        ...
+    with fencelock.lock("accounts/42") as lock, lock.transaction(connection):
+        ...  # a holder that has been overtaken can neither read nor write here
 
 A lock can be lost at any moment, for example while its process is paused. What keeps
-data safe is the fence: ``lock.fence`` in a transaction of your own database, or
-``lock.get`` and ``lock.put`` for small records in the cluster.
+data safe is the fence: ``lock.transaction`` in your own database, or ``lock.get`` and
+``lock.put`` for small records in the cluster.
 
 How it works:
 
@@ -21,9 +20,9 @@ How it works:
 * Claims. A request for a lock has a number in its session. It is released by that
   number, until a member answers or the session ends (_claim).
 * Limits. A lock whose work is overdue ends, and then breaks its own claim (_limits).
-* Transactions. A lock's block contains the whole transaction. One that is still open
-  at the block's end is kept from committing (_transactions), and a write outside a
-  fenced one is refused (_scopes).
+* Transactions. One call begins a transaction, passes the fence, runs the caller's block
+  and commits (_transaction). It changes nothing in other libraries, and sees no other
+  statement. Writes that go around it are for a protected table to refuse.
 """
 
 from ._acquisition import Acquisition, current_async_lock, current_lock
@@ -44,21 +43,18 @@ from ._errors import (
     UnavailableError,
     UncertainError,
 )
-from ._fence import AsyncFence, Fence, fence, fence_async
-from ._locks import AsyncLock, AsyncLostEvent, Lock, LostEvent
+from ._locks import AsyncLock, AsyncLostEvent, Lock, LostEvent, transaction
 from ._runs import Run
-from ._scopes import unfenced
 from ._sequencer import Sequencer
+from ._transaction import Transaction
 
 __all__ = [
     "Acquisition",
-    "AsyncFence",
     "AsyncLock",
     "AsyncLostEvent",
     "Client",
     "ConflictError",
     "DeniedError",
-    "Fence",
     "FenceError",
     "FenceLostError",
     "FencelockError",
@@ -73,17 +69,16 @@ __all__ = [
     "SkippedError",
     "StaleError",
     "TLSError",
+    "Transaction",
     "UnavailableError",
     "UncertainError",
     "acquire",
     "acquire_async",
     "current_async_lock",
     "current_lock",
-    "fence",
-    "fence_async",
     "lock",
     "once",
     "once_async",
     "semaphore",
-    "unfenced",
+    "transaction",
 ]

@@ -10,7 +10,6 @@ import functools
 import inspect
 import pathlib
 import string
-import sys
 import threading
 import uuid
 import weakref
@@ -23,7 +22,6 @@ from ._claim import Claim
 from ._engine import Work, current_caller, logger
 from ._errors import FencelockError, LostError
 from ._locks import AsyncLock, BaseLock, Lock
-from ._scopes import Scope, enclosing_cures
 from ._session import Sessions
 from ._settings import Options
 
@@ -36,7 +34,6 @@ class _Entry:
 
     claim: Claim
     sessions: Sessions
-    scope: Scope
     thread: int
     task: asyncio.Task[Any] | None
     left: bool = False  # the engine may not know yet
@@ -117,14 +114,11 @@ class Acquisition:
     It raises LostError if the lock was lost meanwhile. An exception of the block is
     then its cause, unless that is one of this package's, which is passed on.
 
-    If a fenced transaction is still open at the end, it is kept from committing, and
-    a block without an exception raises FenceError.
+    If one of its transactions is still running at the end, that is kept from
+    committing, and a block without an exception raises FenceError.
     """
 
-    def __init__(
-        self, sessions: Callable[[], Sessions], options: Options, is_block: bool = True
-    ) -> None:
-        self._is_block = is_block
+    def __init__(self, sessions: Callable[[], Sessions], options: Options) -> None:
         self._in_statement = False
         self._exit: Callable[[], object] = lambda: None
         self._entry: _Entry | None = None
@@ -133,17 +127,17 @@ class Acquisition:
         self._options = options
         self._unused = threading.Lock()
 
-    def _begin(self) -> _Entry:
+    def _begin(self, blocking: bool) -> _Entry:
         if not self._unused.acquire(blocking=False):
             raise FencelockError(
                 f"call lock({self._options.name!r}) again for each with statement"
             )
         self._in_statement = self._exit() is not None
-        _fastapi.refuse_dependency(self._options.name, sys._getframe(1))
+        if blocking or not self._options.limit:  # a permit has no fence to outlive
+            _fastapi.refuse_dependency(self._options.name)
         sessions = self._sessions()
         claim = Claim(sessions, self._options)
-        scope = Scope(self._options.name, is_block=self._is_block)
-        self._entry = _Entry(claim, sessions, scope, *current_caller())
+        self._entry = _Entry(claim, sessions, *current_caller())
         return self._entry
 
     def _register(self, entry: _Entry, blocking: bool) -> Work[None]:
@@ -151,7 +145,6 @@ class Acquisition:
         acquire = functools.partial(entry.claim.acquire, *_deadlock(entry, blocking))
         live = (other for other in _enclosing.get() if other.is_live)
         _enclosing.set((*live, entry))
-        entry.scope.begin()
         if entry.task:
             _in_tasks.add(entry)
         return acquire
@@ -161,7 +154,6 @@ class Acquisition:
         entry = self._entry
         if entry and entry.claim.engine.is_running():
             entry.left = True
-            entry.scope.ended = True
             if not entry.claim.released:
                 entry.claim.engine.soon(entry.claim.release)
             _in_tasks.discard(entry)
@@ -177,22 +169,22 @@ class Acquisition:
             _in_tasks.discard(self._entry)
 
     def __enter__(self) -> Lock:
-        entry = self._begin()
+        entry = self._begin(blocking=True)
         claim = entry.claim
         try:
             claim.engine.call(self._register(entry, blocking=True))
-            self._lock = lock = Lock(claim, entry.scope)
+            self._lock = lock = Lock(claim)
             return lock
         except BaseException:
             self._abandon()
             raise
 
     async def __aenter__(self) -> AsyncLock:
-        entry = self._begin()
+        entry = self._begin(blocking=False)
         claim = entry.claim
         try:
             await claim.engine.call_async(self._register(entry, blocking=False))
-            self._lock = lock = AsyncLock(claim, entry.scope)
+            self._lock = lock = AsyncLock(claim)
             return lock
         except BaseException:
             self._abandon()
@@ -206,7 +198,7 @@ class Acquisition:
     ) -> None:
         try:
             if lock := self._lock_to_end(error):
-                with completing(lock, error):
+                with completing(error):
                     cast(Lock, lock)._end(error)
         finally:
             self._abandon()
@@ -219,7 +211,7 @@ class Acquisition:
     ) -> None:
         try:
             if lock := self._lock_to_end(error):
-                with completing(lock, error):
+                with completing(error):
                     await cast(AsyncLock, lock)._end(error)
         finally:
             self._abandon()
@@ -242,7 +234,6 @@ class Acquisition:
                 " or collected. To hold a lock without a block, call acquire",
                 lock.name,
             )
-            lock._scope.end(error)
             return None
         return lock
 
@@ -300,14 +291,14 @@ class Acquisition:
 
 
 @contextlib.contextmanager
-def completing(lock: BaseLock, error: BaseException | None) -> Iterator[None]:
-    """Note in a LostError whether the block's work is done. error is the block's."""
+def completing(error: BaseException | None) -> Iterator[None]:
+    """Note in a LostError whether the block has run to its end. error is the block's."""
+    if isinstance(error, LostError):  # that of an inner block has cut this one short
+        error.completed = False
     try:
         yield
     except LostError as lost:
-        # On its way out, the error would roll back a transaction around the block.
-        undone = lock._scope.rolled_back or enclosing_cures()
-        lost.completed = error is None and not undone
+        lost.completed = error is None
         raise
 
 

@@ -228,9 +228,8 @@ class Claim:
             self._watchdog.restart()
 
     async def _enforce_limits(self, watchdog: Watchdog) -> None:
-        with watchdog.watching(self.sequencer):
-            while left := watchdog.left():
-                await asyncio.sleep(min(left, TICK))
+        while left := watchdog.left():
+            await asyncio.sleep(min(left, TICK))
         self.give_up_if_overdue()
 
     def give_up_if_overdue(self) -> asyncio.Task[None] | None:

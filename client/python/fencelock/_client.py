@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Self
 
-from . import _runs, _scopes, _ticks
+from . import _runs, _ticks
 from ._acquisition import Acquisition, completing, require_finished
 from ._engine import Engine, engine
 from ._errors import FencelockError
@@ -114,9 +114,10 @@ class Client:
 
         max_silence is how many seconds the work may go without progress, and
         max_duration how many the lock may be held at all. Each is at least 1, and counts
-        from the grant; by default there is no limit. Progress is a write by this process
-        behind the fence, or a call of ``lock.progress()``. At a limit, the lock is lost
-        with OverdueError, and goes to the next holder even if the work goes on.
+        from the grant; by default there is no limit. Progress is a commit of
+        ``lock.transaction``, a write of a record, or a call of ``lock.progress()``. At a
+        limit, the lock is lost with OverdueError, and goes to the next holder even if
+        the work goes on.
         """
         options = self._options(
             name, timeout, ttl, max_silence, max_duration, owner, labels, shared=shared
@@ -145,7 +146,7 @@ class Client:
         options = self._options(
             name, timeout, ttl, max_silence, max_duration, owner, labels, shared, limit
         )
-        return Acquisition(self._sessions, options, is_block=False).__enter__()
+        return Acquisition(self._sessions, options).__enter__()
 
     async def acquire_async(
         self,
@@ -164,7 +165,7 @@ class Client:
         options = self._options(
             name, timeout, ttl, max_silence, max_duration, owner, labels, shared, limit
         )
-        return await Acquisition(self._sessions, options, is_block=False).__aenter__()
+        return await Acquisition(self._sessions, options).__aenter__()
 
     def semaphore(
         self,
@@ -226,11 +227,10 @@ class Client:
         has reached max_silence or max_duration never succeeds.
 
         It returns only if this tick has succeeded, here or elsewhere. Otherwise it
-        raises job's error, SkippedError, or an error of lock. The job has to begin
-        and commit its own transactions: otherwise it raises FenceError.
+        raises job's error, SkippedError, or an error of lock. If job returns while
+        one of its lock's transactions is still running, the run fails with FenceError.
         """
         due, timeout = _ticks.schedule(every, zone, tick, timeout)
-        _scopes.refuse_enclosing()
         options = self._options(
             name, timeout, ttl, max_silence, max_duration, owner, labels
         )
@@ -249,14 +249,13 @@ class Client:
                 return earlier
             try:
                 require_finished(job(lock))
-                lock._scope.end(None)
-                _runs.require_committed(lock._scope)
+                lock._stop_transactions(None)
             except BaseException as error:
                 with contextlib.suppress(FencelockError):  # it counts as interrupted
                     claim.check()
                     call(functools.partial(_runs.finish, claim, error))
                 raise
-            after_block.enter_context(completing(lock, None))
+            after_block.enter_context(completing(None))
             claim.check()
             run = call(lambda: _runs.finish(claim, None))
         return run
@@ -279,7 +278,6 @@ class Client:
     ) -> Run:
         """Like once, for a coroutine function."""
         due, timeout = _ticks.schedule(every, zone, tick, timeout)
-        _scopes.refuse_enclosing()
         options = self._options(
             name, timeout, ttl, max_silence, max_duration, owner, labels
         )
@@ -298,8 +296,7 @@ class Client:
                 return earlier
             try:
                 require_finished(await job(lock))
-                await lock._scope.end_async(None)
-                _runs.require_committed(lock._scope)
+                lock._stop_transactions(None)
             except GeneratorExit:  # what is being closed may not wait
                 raise
             except BaseException as error:
@@ -307,7 +304,7 @@ class Client:
                     claim.check()
                     await call(functools.partial(_runs.finish, claim, error))
                 raise
-            after_block.enter_context(completing(lock, None))
+            after_block.enter_context(completing(None))
             claim.check()
             run = await call(lambda: _runs.finish(claim, None))
         return run

@@ -182,7 +182,10 @@ if hasattr(os, "register_at_fork"):
 
 def current_caller() -> Caller:
     """Return the calling thread's ID, and its running task, if any."""
-    task = asyncio.current_task() if asyncio._get_running_loop() else None
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:  # no event loop is running
+        task = None
     return threading.get_ident(), task
 
 

@@ -20,9 +20,9 @@ class LostError(FencelockError):
     """
 
     completed = False
-    """True if the block ran to its end, unless all its fenced writes were undone.
+    """True if the block ran to its end, without an error.
 
-    It is false inside a transaction, and once the error has left an enclosing block.
+    It is false once the error has left the block of an enclosing lock.
     """
 
 
@@ -31,18 +31,18 @@ class OverdueError(LostError):
 
 
 class StaleError(FencelockError):
-    """The fence was not passed. Roll back, and take the lock again."""
+    """The holder was overtaken, and this transaction wrote nothing. Lock again."""
 
 
 class FenceLostError(FencelockError):
     """The fence was not passed: the database has lost a commit of this holder.
 
-    Roll back, take the lock again, and check the data.
+    Take the lock again, and check the data.
     """
 
 
 class ConflictError(FencelockError):
-    """The fence was not passed. Roll back, and run the transaction again."""
+    """The fence has stayed busy, so the block has not run. Try again later."""
 
 
 class UncertainError(FencelockError):

@@ -1,10 +1,10 @@
-"""Refuses a lock in a dependency of FastAPI that yields.
+"""Refuses a lock or a transaction in a dependency of FastAPI that yields.
 
 Such a block can end after the response has been sent, so neither a lost lock nor a
-doomed transaction would reach the client. And the waiters in a ``def`` dependency use
-up the threads that the holder needs to go on, which blocks the lock for good. So do
-those in the generator of a streamed response. FastAPI offers no way to tell where a call
-comes from, so this looks at the stack.
+failed commit would reach the client. And the waiters in a ``def`` dependency use up the
+threads that the holder needs to go on, which blocks the lock for good. So do those in
+the generator of a streamed response. FastAPI offers no way to tell where a call comes
+from, so this looks at the stack.
 """
 
 import inspect
@@ -13,7 +13,7 @@ from types import FrameType
 from ._errors import FenceError
 
 _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
-_TAKING = ("__enter__", "__aenter__", "acquire", "acquire_async")
+_TAKING = ("_begin", "__enter__", "__aenter__", "acquire", "acquire_async")
 
 
 def _module(frame: FrameType) -> str:
@@ -36,8 +36,11 @@ def _returns_with_the_lock(frame: FrameType) -> bool:
     )
 
 
-def refuse_dependency(name: str, frame: FrameType | None) -> None:
-    """Raise an error if frame, which takes a lock, leads back to such a dependency."""
+def refuse_dependency(name: str) -> None:
+    """Raise an error if the caller, which begins a block, is in such a dependency."""
+    here = inspect.currentframe()
+    frame = here.f_back if here else None
+    del here  # or the cycle would keep the callers' objects alive
     yields = False
     while frame and _returns_with_the_lock(frame):
         yields = yields or bool(frame.f_code.co_flags & _GENERATOR)
@@ -46,6 +49,5 @@ def refuse_dependency(name: str, frame: FrameType | None) -> None:
         raise FenceError(
             f"{name!r} is taken in a dependency or a response that yields, which may"
             " end only after the status is sent, and can use up FastAPI's threads. Take"
-            " the lock in the endpoint, and begin and commit the transaction inside its"
-            " block"
+            " the lock and run the transaction in the endpoint"
         )

@@ -7,12 +7,9 @@ broken with the reason (_claim). The engine does that, whatever the caller is do
 Nothing here takes a mutex, so any thread and any signal handler may report progress.
 """
 
-import contextlib
 import math
-from collections.abc import Iterable, Iterator
 
 from . import _clock
-from ._receipts import Receipt
 
 
 class Watchdog:
@@ -23,7 +20,6 @@ class Watchdog:
         self._max_duration = max_duration or math.inf
         self._granted = _clock.now()
         self._advanced = self._granted
-        self._passes: dict[str, int] = {}  # the last receipt of each stem
         self._stopped = False
         self._reason: str | None = None
 
@@ -54,11 +50,6 @@ class Watchdog:
         if not self.overdue():
             self._advanced = _clock.now()
 
-    def advance_if_new(self, receipt: Receipt) -> None:
-        if self._passes.get(receipt.stem) != receipt.number:
-            self._passes[receipt.stem] = receipt.number
-            self.advance()
-
     def stop(self) -> None:
         """Lift the limits, unless one has been reached."""
         self._stopped = not self.overdue()
@@ -68,40 +59,6 @@ class Watchdog:
         self._granted = _clock.now()
         self._advanced = self._granted
         self._stopped = False
-
-    @contextlib.contextmanager
-    def watching(self, sequencer: str) -> Iterator[None]:
-        """Count the writes with this sequencer as progress. Only for the engine."""
-        _watchdogs[sequencer] = [*_watchdogs.get(sequencer, []), self]
-        try:
-            yield
-        finally:
-            if others := [each for each in _watchdogs[sequencer] if each is not self]:
-                _watchdogs[sequencer] = others
-            else:
-                del _watchdogs[sequencer]
-
-
-# A fence may be given a Sequencer instead of its lock, so it finds the lock here.
-# Clients of two clusters may have the same sequencer.
-_watchdogs: dict[str, list[Watchdog]] = {}
-
-
-def note_write(sequencers: Iterable[object]) -> None:
-    """Report that this process has written behind the fences of these holders."""
-    for sequencer in sequencers:
-        for watchdog in _watchdogs.get(str(sequencer), []):
-            watchdog.advance()
-
-
-def note_pass(receipts: Iterable[Receipt]) -> None:
-    """Report a pass of the fence, in a transaction whose commit cannot be seen.
-
-    After a rollback, the next pass gets the same receipt, and that is no progress.
-    """
-    for receipt in receipts:
-        for watchdog in _watchdogs.get(str(receipt.holder), []):
-            watchdog.advance_if_new(receipt)
 
 
 def _format(limit: float) -> str:

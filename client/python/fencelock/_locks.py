@@ -5,14 +5,17 @@ import contextlib
 import functools
 import uuid
 from collections.abc import Iterator
+from typing import TypeVar
 
-from . import _claim, _fence
+from . import _claim, _transaction
 from ._claim import Claim
 from ._engine import Work
 from ._errors import FenceError, FencelockError, LostError, UncertainError
 from ._records import Records, encode
-from ._scopes import Scope
 from ._sequencer import Sequencer
+from ._transaction import Transaction
+
+T = TypeVar("T")
 
 
 class _LostEvent:
@@ -56,10 +59,9 @@ class AsyncLostEvent(_LostEvent):
 class BaseLock:
     """What Lock and AsyncLock have in common. Threads and tasks may share a lock."""
 
-    def __init__(self, claim: Claim, scope: Scope) -> None:
+    def __init__(self, claim: Claim) -> None:
         self._claim = claim
         self._records = Records(claim)
-        self._scope = scope
 
     def __repr__(self) -> str:
         return f"<fencelock.{type(self).__name__} {self._claim.sequencer}>"
@@ -110,9 +112,51 @@ class BaseLock:
         """
         self._claim.progress()
 
+    def transaction(self, db: T, *, model: type | None = None) -> Transaction[T]:
+        """Return a transaction behind the fence: see ``fencelock.transaction``."""
+        return transaction(db, self, model=model)
+
     def _held_sequencer(self) -> Sequencer:
         self.check()
         return self.sequencer
+
+    def _stop_transactions(self, error: BaseException | None) -> None:
+        """Stop those that still run at the end of the work. error is the work's."""
+        if _transaction.stop_all(self._claim) and error is None:
+            raise FenceError(
+                f"a transaction is still running at the end of the lock {self.name!r}:"
+                " wait for it. It is rolled back, unless it was already committing"
+            )
+
+
+def transaction(
+    db: T, *locks: BaseLock | Sequencer, model: type | None = None
+) -> Transaction[T]:
+    """Return a transaction behind the fences of these locks or sequencers.
+
+    ``with`` or ``async with`` begins it, passes the fences, runs the block, and commits.
+    If the block raises, it rolls back. The block must do neither itself. No other holder
+    passes the fences meanwhile, and an older one that has stalled there is evicted.
+
+    db is a connection of Django, SQLAlchemy, psycopg, psycopg2, asyncpg, PyMySQL or
+    sqlite3, or a session of SQLAlchemy, whose objects are reloaded. With Django and with
+    a session, model selects the database to which that model is written. The block gets
+    db, or with Django the connection that was selected.
+
+    It raises FenceError if db has an open transaction or pending changes, StaleError if
+    a lock is lost or its holder was overtaken, ConflictError if the fence stays busy for
+    a minute, and FenceLostError if the database has lost a commit of this holder. After
+    UncertainError or a cancellation, the transaction may have been committed.
+    """
+    if not locks or not all(isinstance(lock, BaseLock | Sequencer) for lock in locks):
+        raise TypeError(
+            "pass the locks that a with statement has taken, or the results of"
+            " Sequencer.parse"
+        )
+    held = [lock for lock in locks if isinstance(lock, BaseLock)]
+    sequencers = [lock for lock in locks if isinstance(lock, Sequencer)]
+    sequencers += [lock.sequencer for lock in held]
+    return Transaction(db, sequencers, [lock._claim for lock in held], model)
 
 
 @contextlib.contextmanager
@@ -145,8 +189,8 @@ class Lock(BaseLock):
 
     def _end(self, error: BaseException | None) -> None:
         try:
-            self._scope.end(error)
-        except BaseException as refusal:
+            self._stop_transactions(error)
+        except FenceError as refusal:
             error = refusal
             raise
         finally:
@@ -179,10 +223,6 @@ class Lock(BaseLock):
         self._held_sequencer()
         self._claim.engine.call(lambda: self._records.put(key, None))
 
-    def fence(self, connection: object, *, schema: str | None = None) -> _fence.Fence:
-        """Fence the connection's current transaction: see ``fencelock.fence``."""
-        return _fence.fence(connection, self, schema=schema)
-
 
 class AsyncLock(BaseLock):
     """A lock that an ``async with`` block holds. Its methods are those of Lock."""
@@ -194,8 +234,8 @@ class AsyncLock(BaseLock):
 
     async def _end(self, error: BaseException | None) -> None:
         try:
-            await self._scope.end_async(error)
-        except BaseException as refusal:
+            self._stop_transactions(error)
+        except FenceError as refusal:
             error = refusal
             raise
         finally:
@@ -227,9 +267,3 @@ class AsyncLock(BaseLock):
         """Delete a record, if it exists. The errors are those of put."""
         self._held_sequencer()
         await self._claim.engine.call_async(lambda: self._records.put(key, None))
-
-    def fence(
-        self, connection: object, *, schema: str | None = None
-    ) -> _fence.AsyncFence:
-        """Fence the connection's current transaction: see ``fencelock.fence_async``."""
-        return _fence.fence_async(connection, self, schema=schema)

@@ -38,9 +38,9 @@ def of(sequencer: "Sequencer") -> str:
         )
 
 
-def find(sequencer: "Sequencer", rows: object) -> Receipt:
-    """Return the receipt in the result of a pass, whose rows may be tuples or dicts."""
-    found = re.search(r"(receipt:[0-9a-f]+:[0-9a-z.]+:)(\d+)", repr(rows))
+def parse(sequencer: "Sequencer", answer: object) -> Receipt:
+    """Parse the result of a pass, which may be text or bytes."""
+    found = re.search(r"(receipt:[0-9a-f]+:[0-9a-z.]+:)(\d+)", str(answer))
     if not found:
         raise FenceError(
             "the fence has returned no receipt: install its newest version"

@@ -7,9 +7,8 @@ from collections.abc import Coroutine
 from typing import Any, Literal
 
 from ._claim import Claim
-from ._errors import FenceError, FencelockError, SkippedError, UncertainError
+from ._errors import FencelockError, SkippedError, UncertainError
 from ._http import Response
-from ._scopes import Scope
 from ._settings import Options
 
 MAX_ERROR = 1024  # characters that are sent; the cluster keeps as many bytes
@@ -39,16 +38,6 @@ def explain_expiry(options: Options, tick: datetime.datetime) -> Options:
         f" has expired after a wait of {options.timeout} s, and has not run here: "
     )
     return dataclasses.replace(options, timeout_prefix=prefix)
-
-
-def require_committed(scope: Scope) -> None:
-    if scope.rolled_back:
-        raise FenceError(
-            f"the job of {scope.name!r} has returned, but all its fenced statements that"
-            " may have written were rolled back, so the run has failed. Commit the"
-            " transaction, even if it only reads. To go on after an error of the"
-            " database, catch that outside a savepoint, such as a nested atomic()"
-        )
 
 
 async def _send_start(

@@ -2,12 +2,13 @@
 
 import dataclasses
 import re
-import sys
 import urllib.parse
-from typing import Any, Self
+from typing import TypeVar
 
-from . import _fastapi, _scopes
 from ._errors import FenceError
+from ._transaction import Transaction
+
+T = TypeVar("T")
 
 MAX_TOKEN = 2**63 - 1
 _UNESCAPED = bytes(byte for byte in range(0x21, 0x7F) if byte not in b"%#")
@@ -15,11 +16,7 @@ _UNESCAPED = bytes(byte for byte in range(0x21, 0x7F) if byte not in b"%#")
 
 @dataclasses.dataclass(frozen=True, order=True)
 class Sequencer:
-    """A lock's name and a token. ``str`` gives its text: ``accounts/42#1234``.
-
-    To pass a fence with it, use it in ``with`` or ``async with``. Like a lock's block,
-    that has to contain the whole transaction.
-    """
+    """A lock's name and a token. ``str`` gives its text: ``accounts/42#1234``."""
 
     name: str
     token: int
@@ -33,21 +30,9 @@ class Sequencer:
     def __str__(self) -> str:
         return f"{urllib.parse.quote(self.name, safe=_UNESCAPED)}#{self.token}"
 
-    def __enter__(self) -> Self:
-        _fastapi.refuse_dependency(self.name, sys._getframe())
-        _scopes.Scope(self.name, self).begin()
-        return self
-
-    def __exit__(self, kind: object, error: BaseException | None, trace: Any) -> None:
-        _scopes.of(self).end(error)
-
-    async def __aenter__(self) -> Self:
-        return self.__enter__()
-
-    async def __aexit__(
-        self, kind: object, error: BaseException | None, trace: Any
-    ) -> None:
-        await _scopes.of(self).end_async(error)
+    def transaction(self, db: T, *, model: type | None = None) -> Transaction[T]:
+        """Return a transaction behind the fence: see ``fencelock.transaction``."""
+        return Transaction(db, [self], [], model)
 
     @classmethod
     def parse(cls, text: str | None, *, name: str) -> "Sequencer":

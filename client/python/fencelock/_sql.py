@@ -1,10 +1,8 @@
-"""The calls of fencing/sqlfence/schema/README.md, for each database."""
+"""The calls of fencing/sqlfence/schema/README.md, and what their errors mean."""
 
-import dataclasses
 import os
 import re
-from collections.abc import Iterator, Sequence
-from typing import Literal
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from . import _receipts
 from ._errors import (
@@ -13,113 +11,120 @@ from ._errors import (
     FencelockError,
     FenceLostError,
     StaleError,
-    UncertainError,
 )
-from ._sequencer import Sequencer
-from ._transactions import MYSQL_DEADLOCK
+
+if TYPE_CHECKING:
+    from ._sequencer import Sequencer
 
 Dialect = Literal["postgresql", "mysql", "sqlite"]
-Step = Literal["advance", "enter", "leave"]  # pass the fences; begin a block; end it
 
-_POSTGRESQL_CONFLICTS = ("40001", "40P01")  # a serialization failure, a deadlock
+# Two of the fence's codes, which docs/sql.md lists.
+NOT_FENCED = "FL003"
+CROSSED = "FL006"
+
+AUTOCOMMIT = (
+    "the connection commits each statement, so the fence would protect nothing: use one"
+    " without the isolation level AUTOCOMMIT"
+)
+ENDED = (
+    "the transaction has ended inside its block, so some writes may be committed: read"
+    " before you repeat them. The block must not commit, roll back, or ignore an error"
+    " that ends the transaction"
+)
+
+# A serialization failure, a deadlock, and the end of lock_timeout.
+_POSTGRESQL_CONFLICTS = ("40001", "40P01", "55P03")
+# The first two of those, a deferred constraint, and the exception of a deferred trigger.
+_POSTGRESQL_REFUSED_COMMITS = ("40001", "40P01", "40002", "23", "P0")
+_MYSQL_DEADLOCK = 1213
 _MISSING = re.compile(
     r'no such table: \S*fencelock_|(fencelock[._]|schema ").* does(n.t| not) exist'
 )
 
-NO_TRANSACTION = (
-    "no transaction is open, so the fence would protect nothing: begin one first, with"
-    " transaction.atomic(), connection.transaction() or begin(), and without autocommit"
-)
-ENDED = (
-    "the transaction that passed the fence has ended inside its block, by a commit or a"
-    " rollback: some writes may be committed, so roll back and read before you repeat"
-    " them. Call the fence in each new transaction"
-)
 
-
-def no_transaction(step: Step) -> FencelockError:
-    return UncertainError(ENDED) if step == "leave" else FenceError(NO_TRANSACTION)
-
-
-@dataclasses.dataclass(frozen=True)
-class Statement:
+class Statement(NamedTuple):
     sql: str  # with %s for each parameter
     parameters: tuple[object, ...] = ()
-    receipt_for: Sequencer | None = None  # whose receipt it returns
 
 
-@dataclasses.dataclass(frozen=True)
-class Call:
-    """One step, for the fences of several locks."""
-
-    step: Step
-    sequencers: Sequence[Sequencer]  # sorted
-    prefix: str  # of the functions' names in PostgreSQL
-    receipts: list[_receipts.Receipt] = dataclasses.field(default_factory=list)
-
-    def note(self, statement: Statement, rows: object) -> None:
-        """Take note of a statement's result."""
-        if statement.receipt_for:
-            receipt = _receipts.find(statement.receipt_for, rows)
-            _receipts.keep(receipt, committed=False)
-            self.receipts.append(receipt)
-
-    def statements(self, dialect: Dialect) -> Iterator[Statement]:
-        for sequencer in self.sequencers:
-            holder = (sequencer.name, sequencer.token)
-            if self.step == "leave":
-                yield Statement(_LEAVE[dialect].format(self.prefix), holder)
-                continue
-            shown = (*holder, _receipts.of(sequencer))
-            entering = (*shown, self.step == "enter")
-            if dialect == "mysql":
-                yield Statement(
-                    "CALL fencelock_pass(%s, %s, %s, %s)", entering, sequencer
-                )
-            elif dialect == "sqlite":
-                yield Statement(
-                    "INSERT INTO fencelock_pass VALUES (%s, %s, %s, %s)", entering
-                )
-                select = (
-                    "SELECT stem || passes FROM main.fencelock_fence WHERE guard = %s"
-                )
-                yield Statement(select, (sequencer.name,), sequencer)
-            elif self.step == "advance":  # which always opens protected tables
-                yield Statement(
-                    f"SELECT {self.prefix}advance(%s, %s, %s)", shown, sequencer
-                )
-                if sequencer == self.sequencers[-1]:
-                    # This fails in autocommit mode, whatever hides the driver.
-                    yield Statement(f"SELECT {self.prefix}check(%s, %s)", holder)
+GET_LOCK_TIMEOUT = Statement("SELECT current_setting('lock_timeout')")
 
 
-_LEAVE = {
-    "postgresql": "SELECT {}check(%s, %s)",
-    "mysql": "CALL fencelock_leave(%s, %s)",
-    "sqlite": "INSERT INTO fencelock_leave VALUES (%s, %s)",
-}
+def set_lock_timeout(value: object) -> Statement:
+    return Statement("SELECT set_config('lock_timeout', %s, true)", (value,))
 
 
-def function_prefix(schema: str | None) -> str:
+def enter(dialect: Dialect, sequencer: "Sequencer") -> list[Statement]:
+    """Return the statements that pass a fence. The last one returns the receipt."""
+    shown = (sequencer.name, sequencer.token, _receipts.of(sequencer))
+    if dialect == "postgresql":
+        return [Statement(f"SELECT {_function_prefix()}advance(%s, %s, %s)", shown)]
+    if dialect == "mysql":
+        return [Statement("CALL fencelock_pass(%s, %s, %s, TRUE)", shown)]
+    receipt = "SELECT stem || passes FROM main.fencelock_fence WHERE guard = %s"
+    return [
+        Statement("INSERT INTO fencelock_pass VALUES (%s, %s, %s, 1)", shown),
+        Statement(receipt, (sequencer.name,)),
+    ]
+
+
+def leave(dialect: Dialect, sequencer: "Sequencer") -> Statement:
+    """Return the statement that fails unless its transaction has passed the fence."""
+    holder = (sequencer.name, sequencer.token)
+    if dialect == "postgresql":
+        return Statement(f"SELECT {_function_prefix()}check(%s, %s)", holder)
+    if dialect == "mysql":
+        return Statement("CALL fencelock_leave(%s, %s)", holder)
+    return Statement("INSERT INTO fencelock_leave VALUES (%s, %s)", holder)
+
+
+def _function_prefix() -> str:
     """Return how the names of the fence's functions begin in PostgreSQL."""
-    if schema is None:
-        schema = os.environ.get("FENCELOCK_SQL_SCHEMA") or "fencelock"
+    schema = os.environ.get("FENCELOCK_SQL_SCHEMA") or "fencelock"
     if not re.fullmatch(r"[a-z_][a-z0-9_]{0,62}", schema):
         raise ValueError(
-            f"schema {schema!r}: want up to 63 lowercase letters, digits and underscores"
+            f"FENCELOCK_SQL_SCHEMA is {schema!r}: want up to 63 lowercase letters,"
+            " digits and underscores"
         )
     return "fencelock." if schema == "fencelock" else f'"{schema}".fencelock_'
 
 
-def _is_conflict(error: BaseException) -> bool:
-    codes = (
-        getattr(candidate, attribute, None)
-        for candidate in (error, error.__cause__)  # Django wraps the driver's error
-        for attribute in ("sqlstate", "pgcode")
-    )
-    return error.args[:1] == (MYSQL_DEADLOCK,) or any(
-        code in _POSTGRESQL_CONFLICTS for code in codes
-    )
+def _original(error: BaseException) -> BaseException:
+    """Return the driver's error, which we, SQLAlchemy or Django may have wrapped."""
+    if isinstance(error, FencelockError) and error.__cause__:
+        return _original(error.__cause__)
+    if type(error).__module__.startswith("django."):
+        return error.__cause__ or error
+    return getattr(error, "orig", None) or error
+
+
+def _message(error: BaseException) -> str:
+    texts = (arg for arg in _original(error).args if isinstance(arg, str))
+    return next(texts, "").partition("\n")[0]
+
+
+def _state(error: BaseException) -> str:
+    """Return PostgreSQL's SQLSTATE, or the name of SQLite's error."""
+    names = ("sqlstate", "pgcode", "sqlite_errorname")
+    states = (getattr(_original(error), name, None) for name in names)
+    return next(filter(None, states), "")
+
+
+def refusal_code(error: BaseException) -> str | None:
+    """Return the code of the fence's refusal, if an error is one."""
+    found = re.search(r"fencelock (FL\d{3}): ", _message(error))
+    return found[1] if found else None
+
+
+def is_busy(error: BaseException) -> bool:
+    """Report whether SQLite has given up waiting for another transaction."""
+    return _state(error).startswith("SQLITE_BUSY")
+
+
+def is_refused_commit(error: BaseException) -> bool:
+    """Report whether the error of a commit proves that nothing was written."""
+    refusals = (*_POSTGRESQL_REFUSED_COMMITS, "SQLITE_CONSTRAINT", "SQLITE_BUSY")
+    return _state(error).startswith(refusals)
 
 
 def fence_level(stale: StaleError) -> int:
@@ -128,24 +133,21 @@ def fence_level(stale: StaleError) -> int:
     return int(found[1]) if found else 0
 
 
-def translate(error: Exception, step: Step) -> FencelockError | None:
-    """Return the fence's refusal, if a driver's error is one."""
+def translate(error: BaseException) -> FencelockError | None:
+    """Return our error for a driver's, if that says why the fence was not passed."""
     if isinstance(error, FencelockError):
         return None
-    original = getattr(error, "orig", None) or error  # SQLAlchemy wraps it
-    text = next((arg for arg in original.args if isinstance(arg, str)), "")
-    text = text.partition("\n")[0]
-    if found := re.search(r"fencelock (FL\d{3}): (.*)", text):
-        code, message = found.groups()
-        if code in ("FL001", "FL002", "FL006"):
-            return StaleError(message)
+    text = _message(error)
+    if code := refusal_code(error):
+        reason = text.partition(f"{code}: ")[2]
+        if code in ("FL001", "FL002", CROSSED):
+            return StaleError(reason)
         if code == "FL008":
-            return FenceLostError(message)
-        if code == "FL003":
-            return no_transaction(step)
-        return FenceError(message)
-    if step != "leave" and _is_conflict(original):
-        return ConflictError(f"roll back, and run the transaction again: {text}")
+            return FenceLostError(reason)
+        return FenceError(AUTOCOMMIT if code == NOT_FENCED else reason)
+    deadlock = _original(error).args[:1] == (_MYSQL_DEADLOCK,)
+    if deadlock or _state(error) in _POSTGRESQL_CONFLICTS:
+        return ConflictError(f"the fence has stayed busy, so try again later: {text}")
     if _MISSING.search(text):
         return FenceError(
             "the database has no fence: install the schema that"

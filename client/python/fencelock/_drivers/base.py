@@ -1,0 +1,107 @@
+"""What a call needs from a library."""
+
+import abc
+import contextlib
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from .._errors import FenceError
+from .._sql import Dialect
+
+# Called once the commit has succeeded. The argument is false if it has only released a
+# savepoint, in the transaction that a test framework will roll back.
+OnCommit = Callable[[bool], None]
+Parameters = tuple[object, ...]
+
+OPEN = (
+    "a transaction is open, but the fence has to come first in one of its own: commit or"
+    " roll back before you take the lock"
+)
+
+_DIALECTS: dict[str, Dialect] = {
+    "postgresql": "postgresql",
+    "mysql": "mysql",
+    "mariadb": "mysql",
+    "sqlite": "sqlite",
+}
+
+
+def parse_dialect(name: str) -> Dialect:
+    if name not in _DIALECTS:
+        raise FenceError(
+            f"there is no fence for {name}: use PostgreSQL, MariaDB, MySQL or SQLite"
+        )
+    return _DIALECTS[name]
+
+
+class Driver(abc.ABC):
+    """A synchronous connection, on which transactions run one after the other."""
+
+    dialect: Dialect  # known after begin
+
+    def __init__(self, handle: Any) -> None:
+        self.handle = handle  # what the block gets
+        self._open = contextlib.ExitStack()
+        self._on_commit: OnCommit = lambda durable: None
+        self._durable = True
+
+    @abc.abstractmethod
+    def transaction(self) -> contextlib.AbstractContextManager[object]:
+        """Return the library's transaction, or refuse a connection that is in one."""
+
+    def begin(self, on_commit: OnCommit) -> None:
+        self._on_commit = on_commit
+        self._open.enter_context(self.transaction())
+
+    def execute(self, sql: str, parameters: Parameters = ()) -> object:
+        """Run a statement with %s for each parameter, and return its first value."""
+        with contextlib.closing(self.handle.cursor()) as cursor:
+            cursor.execute(sql, parameters)
+            row = cursor.fetchone() if cursor.description else None
+        if isinstance(row, Mapping):  # the program has chosen another kind of cursor
+            row = list(row.values())
+        return row[0] if row else None
+
+    def reload(self) -> None:
+        """Replace what an ORM has loaded before the fence."""
+
+    def flush(self) -> None:
+        """Send the writes that an ORM has kept back."""
+
+    def commit(self) -> None:
+        """Commit. Even after an error, the transaction is over."""
+        self._open.close()
+        self._on_commit(self._durable)
+
+    def rollback(self, error: BaseException) -> bool:
+        """Roll back, if begin has succeeded. Report whether to swallow the error."""
+        return bool(self._open.__exit__(type(error), error, error.__traceback__))
+
+
+class AsyncDriver(abc.ABC):
+    """An asynchronous connection, with the methods of Driver."""
+
+    dialect: Dialect
+    handle: Any
+
+    @abc.abstractmethod
+    async def begin(self, on_commit: OnCommit) -> None: ...
+
+    @abc.abstractmethod
+    async def execute(self, sql: str, parameters: Parameters = ()) -> object: ...
+
+    async def reload(self) -> None:
+        pass
+
+    async def flush(self) -> None:
+        pass
+
+    @abc.abstractmethod
+    async def commit(self) -> None: ...
+
+    @abc.abstractmethod
+    async def rollback(self, error: BaseException) -> bool: ...
+
+    @abc.abstractmethod
+    def abort(self) -> None:
+        """Close the connection without waiting for anything, and without an error."""

@@ -1,0 +1,45 @@
+"""Django's connections."""
+
+import contextlib
+import functools
+from collections.abc import Iterator
+from typing import Any
+
+from .._errors import FenceError
+from .base import OPEN, Driver, parse_dialect
+
+
+class Django(Driver):
+    def __init__(self, connection: Any, model: type | None) -> None:
+        from django.db import connections, router
+
+        alias = connection.alias if model is None else router.db_for_write(model)
+        super().__init__(connections[alias])
+        self.dialect = parse_dialect(self.handle.vendor)
+
+    @contextlib.contextmanager
+    def transaction(self) -> Iterator[None]:
+        from django.db import transaction
+
+        alias = self.handle.alias
+        # Autocommit is off inside atomic(), where durable refuses any block but that of
+        # a TestCase. But durable does not notice if it was turned off by hand.
+        self._durable = transaction.get_autocommit(alias)
+        if not self._durable:
+            try:
+                transaction.get_rollback(alias)  # which works only inside atomic()
+            except transaction.TransactionManagementError:
+                raise FenceError(f"{OPEN}, and leave Django's AUTOCOMMIT on") from None
+
+        with contextlib.ExitStack() as atomic:
+            try:
+                atomic.enter_context(transaction.atomic(alias, durable=True))
+            except RuntimeError as error:
+                raise FenceError(
+                    f"{OPEN}. With ATOMIC_REQUESTS, decorate the view with"
+                    f" transaction.non_atomic_requests(using={alias!r})"
+                ) from error
+            if self._durable:
+                # As the first hook, this tells a failed hook from a failed commit.
+                transaction.on_commit(functools.partial(self._on_commit, True), alias)
+            yield

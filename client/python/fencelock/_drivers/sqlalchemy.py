@@ -1,0 +1,164 @@
+"""SQLAlchemy's connections and sessions."""
+
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Any, Self, TypeVar, cast
+
+from .._errors import FenceError, UncertainError
+from .._sql import AUTOCOMMIT, ENDED
+from .base import OPEN, AsyncDriver, Driver, OnCommit, Parameters, parse_dialect
+
+T = TypeVar("T")
+
+
+def _unscoped(session: Any) -> Any:
+    """Return the session that a scoped one stands for in the calling thread or task."""
+    return session() if callable(session) else session
+
+
+class SQLAlchemyConnection(Driver):
+    _connection: Any
+    _transaction: Any
+
+    @contextlib.contextmanager
+    def transaction(self) -> Iterator[None]:
+        if self.handle.in_transaction():
+            raise FenceError(OPEN)
+        with self.handle.begin() as self._transaction:
+            self._use(self.handle)
+            yield
+
+    def _use(self, connection: Any) -> None:
+        self._connection = connection
+        self.dialect = parse_dialect(connection.dialect.name)
+        # Where the driver has no such attributes, the database refuses autocommit.
+        driver = connection.connection.driver_connection
+        autocommit = getattr(driver, "autocommit", None) is True
+        if self.dialect == "sqlite":
+            explicit = autocommit or driver.isolation_level is None
+            autocommit = explicit and not driver.in_transaction
+        if autocommit:
+            raise FenceError(AUTOCOMMIT)
+
+    def execute(self, sql: str, parameters: Parameters = ()) -> object:
+        import sqlalchemy
+
+        values = {f"p{i}": value for i, value in enumerate(parameters)}
+        text = sqlalchemy.text(sql % tuple(f":{name}" for name in values))
+        result = self._connection.execute(text, values)
+        return result.scalar() if result.returns_rows else None
+
+    def flush(self) -> None:
+        if not self._transaction.is_active:
+            raise UncertainError(ENDED)
+
+
+class SQLAlchemySession(SQLAlchemyConnection):
+    def __init__(self, session: Any, model: type | None) -> None:
+        super().__init__(session)
+        self._session = _unscoped(session)
+        self._model = model
+
+    @contextlib.contextmanager
+    def transaction(self) -> Iterator[None]:
+        import sqlalchemy
+
+        session = self._session
+        # They were computed without the lock, so they can be neither sent nor dropped.
+        if session.new or session.deleted or any(map(session.is_modified, session.dirty)):
+            raise FenceError(
+                "the session has changes from before the fence, which could overwrite"
+                " another holder's: make them inside the transaction"
+            )
+        if session.in_transaction():
+            raise FenceError(f"{OPEN}. A session begins one with its first query")
+
+        routing = {"mapper": sqlalchemy.inspect(self._model)} if self._model else {}
+        try:
+            bind = session.get_bind(**routing)
+        except sqlalchemy.exc.UnboundExecutionError as error:
+            raise FenceError(
+                "the session has no default database: name a model, as in"
+                " transaction(session, model=Account)"
+            ) from error
+        if isinstance(bind, sqlalchemy.Connection) and bind.in_transaction():
+            # This mode is how SQLAlchemy's manual runs a test in a transaction.
+            if session.join_transaction_mode != "create_savepoint":
+                raise FenceError(OPEN)
+            self._durable = False
+
+        with session.begin() as self._transaction:
+            self._use(session.connection(bind_arguments=routing))
+            yield
+
+    def reload(self) -> None:
+        self._session.expire_all()
+
+    def flush(self) -> None:
+        super().flush()
+        self._session.flush()
+
+
+class _EagerSession(SQLAlchemySession):
+    """The session inside an AsyncSession, where expired attributes cannot load."""
+
+    def __init__(self, session: Any, model: type | None) -> None:
+        import sqlalchemy
+
+        super().__init__(session, model)
+        # This is noted now, because the rollback after a conflict expires everything.
+        states = [(item, sqlalchemy.inspect(item)) for item in session]
+        self._loaded = [
+            (item, set(state.attrs.keys()) - state.unloaded) for item, state in states
+        ]
+
+    def reload(self) -> None:
+        import sqlalchemy
+
+        super().reload()
+        for item, attributes in self._loaded:
+            if attributes:
+                with contextlib.suppress(sqlalchemy.exc.InvalidRequestError):  # deleted
+                    self._session.refresh(item, attributes)
+
+
+class AsyncSQLAlchemy(AsyncDriver):
+    """Runs the driver of the synchronous object that an asynchronous one wraps."""
+
+    def __init__(self, handle: Any, driver: Driver) -> None:
+        self.handle = handle
+        self._run_sync = _unscoped(handle).run_sync
+        self._driver = driver
+
+    @classmethod
+    def of_connection(cls, connection: Any) -> Self:
+        return cls(connection, SQLAlchemyConnection(connection.sync_connection))
+
+    @classmethod
+    def of_session(cls, session: Any, model: type | None) -> Self:
+        return cls(session, _EagerSession(_unscoped(session).sync_session, model))
+
+    async def _run(self, method: Callable[..., T], *arguments: object) -> T:
+        return cast(T, await self._run_sync(lambda _: method(*arguments)))
+
+    async def begin(self, on_commit: OnCommit) -> None:
+        await self._run(self._driver.begin, on_commit)
+        self.dialect = self._driver.dialect
+
+    async def execute(self, sql: str, parameters: Parameters = ()) -> object:
+        return await self._run(self._driver.execute, sql, parameters)
+
+    async def reload(self) -> None:
+        await self._run(self._driver.reload)
+
+    async def flush(self) -> None:
+        await self._run(self._driver.flush)
+
+    async def commit(self) -> None:
+        await self._run(self._driver.commit)
+
+    async def rollback(self, error: BaseException) -> bool:
+        return await self._run(self._driver.rollback, error)
+
+    def abort(self) -> None:
+        """Do nothing: SQLAlchemy closes a connection whose statement is cancelled."""

@@ -1,0 +1,419 @@
+"""One call that owns a fenced transaction, from its beginning to its commit.
+
+Phases. A call goes through these, and each decides what an error means:
+
+1. Passing. It begins a transaction and passes the fences. Nothing has been read or
+   written, so after a conflict it rolls back and starts over.
+2. Running. The caller's block runs, at most once. Then the ORM flushes, and the
+   database confirms that this is still the transaction that passed.
+3. Committing. Only the database's own refusal proves that nothing was written. Any
+   other error, such as a broken connection, becomes UncertainError.
+4. Committed. The receipts say so from now on, and the locks have made progress. A later
+   error comes from one of Django's hooks, and is passed on as it is.
+
+A rollback undoes the pass, but not what the block has learned. So after a failure in
+phase 2, or a refusal in phase 3, the call passes the fences again in an empty
+transaction. If an older holder has got in between the two, StaleError replaces the
+block's error, which may rest on what the block has read.
+
+The connection. It must be idle at the start, belongs to the call until the end, and is
+idle or closed after that. The call uses the library's own way to begin and commit
+(_drivers), and sees none of the block's statements. A block that ends the transaction
+itself, and then goes on to its end, gets UncertainError unless nothing was lost.
+
+Cancellation. A library that is interrupted in BEGIN or COMMIT can leave its connection
+in a transaction. So the call's own steps run in a task that the caller's cancellation
+does not reach. That only stops the call: it rolls back, unless it is committing already,
+and then the cancellation goes on. If that takes too long, the connection is closed.
+
+Nesting. On the same connection, a nested call finds a transaction open, and is refused.
+On another one, it waits at the fence for the outer call, which waits for it. That looks
+just like two threads that take turns, so only time can tell: a call gives up if the
+block that was running at its start is still running OWN_WAIT seconds later.
+
+The lock's end. It stops the calls that are still running, and fails if there are any.
+
+All of this is written once, in the coroutines of _Call. A synchronous driver never
+suspends them, so ``with`` runs them without an event loop.
+"""
+
+import asyncio
+import contextlib
+import enum
+import functools
+import inspect
+import time
+from collections.abc import Awaitable, Coroutine, Iterable, Sequence
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+
+from . import _drivers, _fastapi, _receipts, _sql
+from ._claim import Claim
+from ._drivers import AsyncDriver, Driver
+from ._engine import engine
+from ._errors import (
+    ConflictError,
+    FenceError,
+    FencelockError,
+    FenceLostError,
+    LostError,
+    StaleError,
+    UncertainError,
+)
+
+if TYPE_CHECKING:
+    from ._sequencer import Sequencer
+
+T = TypeVar("T")
+
+# All in seconds.
+# How long a call starts over after conflicts at the fence.
+RETRY_TIMEOUT = 60
+# How long it waits for a block of its own holder, which may be waiting for it.
+OWN_WAIT = 10
+# How long the database may take to answer a call that has been cancelled.
+CANCEL_TIMEOUT = 2
+
+
+class _Phase(enum.Enum):
+    PASSING = enum.auto()
+    RUNNING = enum.auto()
+    COMMITTING = enum.auto()
+    COMMITTED = enum.auto()
+    ENDED = enum.auto()
+
+
+# The calls of this process that have not ended. Only atomic operations touch it.
+_calls: set["_Call"] = set()
+
+
+def _calls_of(sequencers: Iterable[object]) -> list["_Call"]:
+    wanted = set(map(str, sequencers))
+    return [call for call in _calls.copy() if not wanted.isdisjoint(call.holders)]
+
+
+def stop_all(claim: Claim) -> bool:
+    """Keep a lock's running calls from committing, and report whether there are any."""
+    calls = [
+        call
+        for call in _calls_of([claim.sequencer])
+        if call.phase is not _Phase.COMMITTED
+    ]
+    for call in calls:
+        call.stop(f"it has outlived the lock {claim.options.name!r}")
+    return bool(calls)
+
+
+async def _result(value: T | Awaitable[T]) -> T:
+    """Return the result of a driver's method, whether or not that is a coroutine."""
+    return cast(T, await value if inspect.isawaitable(value) else value)
+
+
+class _Call:
+    """The decisions of one call. Other threads may read phase and call stop."""
+
+    def __init__(
+        self,
+        driver: Driver | AsyncDriver,
+        sequencers: Sequence["Sequencer"],
+        claims: Sequence[Claim],
+    ) -> None:
+        self.phase = _Phase.PASSING
+        self.holders = set(map(str, sequencers))
+        self._driver = driver
+        self._sequencers = sequencers
+        self._claims = claims
+        self._receipts: list[_receipts.Receipt] = []  # of the open transaction
+        self._stopped: str | None = None  # why it must not commit
+        # The calls whose blocks may have made this one.
+        self._outer = [c for c in _calls_of(sequencers) if c.phase is _Phase.RUNNING]
+        _calls.add(self)
+
+    def stop(self, reason: str) -> None:
+        self._stopped = reason
+
+    def end(self) -> None:
+        self.phase = _Phase.ENDED
+        _calls.discard(self)
+
+    async def enter(self) -> None:
+        """Open the transaction for the block. After an error, none is open."""
+        await self._pass()
+        try:
+            await _result(self._driver.reload())
+        except BaseException as error:
+            await self._roll_back(error)
+            raise
+        self.phase = _Phase.RUNNING
+
+    async def exit(self, error: BaseException | None) -> bool:
+        """End the transaction, and report whether to swallow the block's error."""
+        if error is not None:
+            return await self._undo(error)
+        try:
+            await _result(self._driver.flush())
+            await self._leave()
+            self._check()
+            self.phase = _Phase.COMMITTING
+            await _result(self._driver.commit())
+        except BaseException as failure:
+            if self.phase is _Phase.COMMITTED:
+                raise
+            if self.phase is _Phase.RUNNING or _sql.is_refused_commit(failure):
+                await self._undo(failure)
+            elif isinstance(failure, Exception):
+                raise UncertainError(
+                    "the transaction may have been committed: read before you repeat"
+                    f" it ({failure})"
+                ) from failure
+            raise
+        return False
+
+    def _check(self) -> None:
+        """Raise an error if the call must not go on."""
+        if self._stopped:
+            raise FenceError(f"the transaction was rolled back: {self._stopped}")
+        try:
+            for claim in self._claims:
+                claim.check()
+        except LostError as lost:
+            # Unlike LostError, this tells the caller that nothing was written.
+            raise StaleError(str(lost)) from lost
+
+    async def _pass(self) -> None:
+        """Begin a transaction that has passed the fences. After an error, none is open."""
+        began = time.monotonic()
+        while True:
+            self._check()
+            try:
+                await _result(self._driver.begin(self._note_commit))
+                await self._send_passes()
+                return
+            except BaseException as error:
+                await self._roll_back(error)
+                waited = time.monotonic() - began
+                refusal = _sql.translate(error)
+                # SQLite has waited for as long as the program allows.
+                gave_up = _sql.is_busy(error)
+                timed_out = isinstance(refusal, ConflictError) and waited >= OWN_WAIT
+                if (gave_up or timed_out) and self._may_be_nested():
+                    raise FenceError(
+                        "another transaction of this holder has blocked the fence for"
+                        f" {waited:.0f} s: if this one is nested in it, use its"
+                        " connection instead"
+                    ) from error
+                if refusal is None:
+                    raise
+                if not isinstance(refusal, ConflictError) or waited >= RETRY_TIMEOUT:
+                    raise refusal from error
+
+    def _may_be_nested(self) -> bool:
+        return any(call.phase is _Phase.RUNNING for call in self._outer)
+
+    async def _send_passes(self) -> None:
+        dialect = self._driver.dialect
+        # The other databases limit every wait by themselves.
+        limited = dialect == "postgresql" and self._may_be_nested()
+        if limited:
+            previous = await self._execute(_sql.GET_LOCK_TIMEOUT)
+            await self._execute(_sql.set_lock_timeout(f"{OWN_WAIT}s"))
+        self._receipts = []
+        for sequencer in self._sequencers:
+            for statement in _sql.enter(dialect, sequencer):
+                answer = await self._execute(statement)
+            receipt = _receipts.parse(sequencer, answer)
+            _receipts.keep(receipt, committed=False)
+            self._receipts.append(receipt)
+        if limited:
+            await self._execute(_sql.set_lock_timeout(previous))
+
+    async def _leave(self) -> None:
+        """Close the protected tables, and fail if the fenced transaction has ended."""
+        try:
+            for sequencer in self._sequencers:
+                await self._execute(_sql.leave(self._driver.dialect, sequencer))
+        except Exception as error:
+            if _sql.refusal_code(error) == _sql.NOT_FENCED:
+                raise UncertainError(_sql.ENDED) from error
+            raise
+
+    async def _execute(self, statement: _sql.Statement) -> object:
+        return await _result(self._driver.execute(*statement))
+
+    def _note_commit(self, durable: bool) -> None:
+        for receipt in self._receipts:
+            _receipts.keep(receipt, committed=durable)
+        if self.phase is _Phase.COMMITTING:  # and not the pass after a rollback
+            self.phase = _Phase.COMMITTED
+            for claim in self._claims:
+                claim.progress()
+
+    async def _roll_back(self, error: BaseException) -> bool:
+        """Roll back what is open, and report whether the library swallows the error."""
+        # A failure means that the connection is broken, and must not hide the error.
+        with contextlib.suppress(Exception):
+            return await _result(self._driver.rollback(error))
+        return False
+
+    async def _undo(self, error: BaseException) -> bool:
+        """Roll back after the block has read, and pass again. See _roll_back."""
+        swallowed = await self._roll_back(error)
+        self.phase = _Phase.PASSING
+        if not isinstance(error, Exception):  # an interruption does not wait
+            return swallowed
+        try:
+            await self._pass()
+            await self._leave()
+            await _result(self._driver.commit())
+        except BaseException as failure:
+            await self._roll_back(failure)
+            if not isinstance(failure, Exception):
+                raise
+            # After other failures, the receipts still protect this process.
+            crossed = _sql.refusal_code(failure) == _sql.CROSSED
+            overrules = crossed or isinstance(failure, FenceLostError)
+            if overrules and not isinstance(error, UncertainError):
+                raise failure from error
+        return swallowed
+
+
+def _run(steps: Coroutine[Any, Any, T]) -> T:
+    """Run the steps of a synchronous driver."""
+    try:
+        steps.send(None)
+    except StopIteration as finished:
+        return cast(T, finished.value)
+    raise AssertionError("a synchronous driver has suspended its call")
+
+
+async def _run_async(
+    call: _Call,
+    driver: AsyncDriver,
+    steps: Coroutine[Any, Any, T],
+    error: BaseException | None = None,
+) -> T:
+    """Run steps to their end, even if the caller is cancelled. error is the block's."""
+    task = asyncio.create_task(steps)
+    if not isinstance(error, asyncio.CancelledError):
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError as cancellation:
+            error = cancellation
+        else:
+            return task.result()
+
+    call.stop("it was cancelled")
+    deadline = time.monotonic() + CANCEL_TIMEOUT
+    while not task.done():
+        if time.monotonic() >= deadline:
+            task.cancel()
+            driver.abort()
+            deadline += CANCEL_TIMEOUT
+        with contextlib.suppress(asyncio.CancelledError):  # AnyIO cancels repeatedly
+            await asyncio.wait([task], timeout=deadline - time.monotonic())
+    if not task.cancelled():
+        task.exception()  # or asyncio would log it
+    raise error
+
+
+class Transaction(Generic[T]):
+    """A fenced transaction, for one ``with`` or ``async with``.
+
+    ``fencelock.transaction`` describes it.
+    """
+
+    def __init__(
+        self,
+        db: T,
+        sequencers: Iterable["Sequencer"],
+        claims: Sequence[Claim],
+        model: type | None,
+    ) -> None:
+        self._driver = _drivers.find(db, model)
+        # Code points sort as their UTF-8 does, which is the order of all other clients.
+        self._sequencers = sorted(set(sequencers))
+        self._claims = claims
+        self._call: _Call | None = None
+
+    def _begin(self) -> _Call:
+        if self._call:
+            raise FenceError("call transaction again for each with statement")
+        _fastapi.refuse_dependency(self._sequencers[0].name)
+        self._call = _Call(self._driver, self._sequencers, self._claims)
+        return self._call
+
+    def __enter__(self) -> T:
+        if isinstance(self._driver, AsyncDriver):
+            raise FenceError("the connection is asynchronous: use 'async with'")
+        call = self._begin()
+        try:
+            _run(call.enter())
+        except BaseException as error:
+            call.end()
+            if isinstance(error, StaleError):
+                engine().call(functools.partial(self._explain, error))
+            raise
+        return cast(T, self._driver.handle)
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> bool | None:
+        assert self._call
+        try:
+            return _run(self._call.exit(error))
+        finally:
+            self._call.end()
+
+    async def __aenter__(self) -> T:
+        driver = self._driver
+        if not isinstance(driver, AsyncDriver):
+            raise FenceError(
+                "the connection is synchronous: use 'with'. Django has no asynchronous"
+                " transactions, so take the lock and the transaction in one function,"
+                " and call that with sync_to_async"
+            )
+        call = self._begin()
+        try:
+            await _run_async(call, driver, call.enter())
+        except BaseException as error:
+            if call.phase is _Phase.RUNNING:  # cancelled, but the steps have succeeded
+                await self.__aexit__(type(error), error, error.__traceback__)
+            call.end()
+            if isinstance(error, StaleError):
+                await engine().call_async(functools.partial(self._explain, error))
+            raise
+        return cast(T, driver.handle)
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> bool | None:
+        call = self._call
+        assert call and isinstance(self._driver, AsyncDriver)
+        try:
+            return await _run_async(call, self._driver, call.exit(error), error)
+        finally:
+            call.end()
+
+    async def _explain(self, stale: StaleError) -> None:
+        """Raise FenceError if the fence is at a token that was never issued."""
+        if len(self._claims) < len(self._sequencers):  # their cluster is unknown
+            return
+        try:
+            revision = max([await claim.revision() for claim in self._claims])
+        except FencelockError:  # most likely, a lock is lost
+            return
+        if _sql.fence_level(stale) - 1 > revision:  # a floor can be the next token
+            raise FenceError(
+                f"the fence is ahead of the cluster, whose tokens are at {revision}, so"
+                " taking the lock again cannot help. A new cluster can start below old"
+                " tokens if it is a plain etcd, or if clocks are wrong (see"
+                " --token-floor). If that number was never issued, repair the fence"
+                " (see fencelock sql --help)."
+                f" The database says: {stale}"
+            ) from stale.__cause__
