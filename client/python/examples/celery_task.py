@@ -2,6 +2,9 @@
 
 The task's ID is the primary key of the table finished_tasks, in PostgreSQL. That makes
 it safe to retry after LostError, and when the broker delivers the task twice.
+
+The name's fields can be strings, integers, UUIDs, dates, paths and enums. For any other
+object, name an attribute, as in {account.id}.
 """
 
 import os
@@ -24,8 +27,8 @@ RETRY = (
 @app.task(bind=True, autoretry_for=RETRY, retry_backoff=True)
 @fencelock.lock("accounts/{account_id}", timeout=30)
 def withdraw(task, account_id, amount):
-    with engine.begin() as connection:
-        fencelock.current_lock().fence(connection)
+    lock = fencelock.current_lock()
+    with engine.connect() as connection, lock.transaction(connection):
         record = sqlalchemy.text(
             "INSERT INTO finished_tasks (id) VALUES (:id) ON CONFLICT DO NOTHING"
         )

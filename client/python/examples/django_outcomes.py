@@ -1,7 +1,7 @@
 """A Django view that answers for every outcome of its lock."""
 
 import fencelock
-from django.db import connections, router, transaction
+from django.db import connection, transaction
 from django.http import JsonResponse
 
 from .models import Account
@@ -9,15 +9,12 @@ from .models import Account
 
 @transaction.non_atomic_requests
 def withdraw(request, account_id):
-    db = router.db_for_write(Account)
     try:
-        with fencelock.lock(
-            f"accounts/{account_id}", timeout=30
-        ) as lock, transaction.atomic(db):
-            lock.fence(connections[db])
-            account = Account.objects.using(db).get(id=account_id)
-            account.balance -= int(request.POST["amount"])
-            account.save()
+        with fencelock.lock(f"accounts/{account_id}", timeout=30) as lock:
+            with lock.transaction(connection, model=Account) as db:
+                account = Account.objects.using(db.alias).get(id=account_id)
+                account.balance -= int(request.POST["amount"])
+                account.save(update_fields=["balance"])
     except (fencelock.LockedError, fencelock.StaleError, fencelock.ConflictError):
         return JsonResponse({"error": "nothing was withdrawn: try again"}, status=409)
     except fencelock.UnavailableError:
