@@ -13,10 +13,13 @@ OUTCOMES = {
     fencelock.LostError: "lost",
     fencelock.StaleError: "lost",
     fencelock.FenceLostError: "gone",
-    fencelock.FenceError: "misused",
     fencelock.LockedError: "locked",
     fencelock.UnavailableError: "unavailable",
 }
+
+
+class Rollback(Exception):
+    """Ends the block of a transaction."""
 
 
 def answer_error(error):
@@ -28,6 +31,7 @@ class Worker:
     def __init__(self, client):
         self.client = client
         self.block = contextlib.ExitStack()
+        self.transaction = contextlib.ExitStack()
 
     def lock(self, name, timeout):
         taking = self.client.lock(name, ttl=ttl, timeout=float(timeout))
@@ -55,20 +59,17 @@ class Worker:
         self.db = psycopg.connect(url)
 
     def begin(self):
-        self.held.fence(self.db)
+        self.transaction.enter_context(self.held.transaction(self.db))
 
     def execute(self, *words):
         self.db.execute(" ".join(words))
 
-    def commit(self):
-        self.db.commit()
-
     def rollback(self):
-        self.db.rollback()
+        with contextlib.suppress(Rollback), self.transaction:
+            raise Rollback
 
     def transact(self, *words):
-        with self.db.transaction():
-            self.begin()
+        with self.held.transaction(self.db):
             self.execute(*words)
 
 
@@ -76,6 +77,7 @@ class AsyncWorker:
     def __init__(self, client):
         self.client = client
         self.block = contextlib.AsyncExitStack()
+        self.transaction = contextlib.AsyncExitStack()
 
     async def lock(self, name, timeout):
         taking = self.client.lock(name, ttl=ttl, timeout=float(timeout))
@@ -103,20 +105,18 @@ class AsyncWorker:
         self.db = await psycopg.AsyncConnection.connect(url)
 
     async def begin(self):
-        await self.held.fence(self.db)
+        await self.transaction.enter_async_context(self.held.transaction(self.db))
 
     async def execute(self, *words):
         await self.db.execute(" ".join(words))
 
-    async def commit(self):
-        await self.db.commit()
-
     async def rollback(self):
-        await self.db.rollback()
+        with contextlib.suppress(Rollback):
+            async with self.transaction:
+                raise Rollback
 
     async def transact(self, *words):
-        async with self.db.transaction():
-            await self.begin()
+        async with self.held.transaction(self.db):
             await self.execute(*words)
 
 

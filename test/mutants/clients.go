@@ -10,6 +10,9 @@ import (
 	"sync"
 )
 
+// python has the packages that the Python client's tests need. It imports the client from its working directory.
+const python = "client/python/tests/.venv/bin/python"
+
 // clientTest runs some tests of the client for Python or JavaScript, in a copy of its folder.
 // The file of the tests is in a folder directly below that one.
 func (h *hunt) clientTest(t trial, file, pattern string) (verdict, error) {
@@ -32,7 +35,7 @@ func (h *hunt) clientTest(t trial, file, pattern string) (verdict, error) {
 	report := filepath.Join(t.folder, "report.xml")
 	program := []string{"node", "--test-reporter=junit", "--test-reporter-destination=" + report, "--test-name-pattern=" + pattern, file}
 	if filepath.Ext(file) == ".py" {
-		program = []string{"/usr/bin/python3", "-m", "pytest", "--exitfirst", "--junitxml=" + report, "-k", pattern, file}
+		program = []string{filepath.Join(h.root, python), "-m", "pytest", "--exitfirst", "--junitxml=" + report, "-k", pattern, file}
 	}
 	text, ok, err := h.run(copied, variables, program[0], program[1:]...)
 	written, _ := os.ReadFile(report) // missing after a crash

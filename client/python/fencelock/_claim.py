@@ -308,7 +308,8 @@ class Claim:
         Only a loss stops the request. A cancellation does not, and a release waits.
         """
         self.stop_limits()
-        task = self._concluding = self.engine.spawn(work)
+        task = self.engine.spawn(work)
+        self._concluding = task
 
         async def result() -> T:
             return await asyncio.shield(task)

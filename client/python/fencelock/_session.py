@@ -47,9 +47,9 @@ class Session:
         self.id: str = opened.field("session")
         self.life = Lifetime()
         self.numbers = itertools.count(1)
-        self.claims: dict[
-            SessionClaim, None
-        ] = {}  # the next to be verified comes first
+        self.claims: dict[SessionClaim, None] = (
+            {}
+        )  # the next to be verified comes first
         self.used = _clock.now()
         self._cluster = cluster
         self._renewal = self._request("renew the session", "PUT")

@@ -14,7 +14,7 @@ from fencelock import _clock
 
 def pytest_sessionstart():
     if "TEST_RIG" not in os.environ:
-        pytest.exit("run: go run ../../test/clients /usr/bin/python3 -m pytest", 2)
+        pytest.exit("run: go run ../../test/clients python -m pytest", 2)
 
 
 @pytest.fixture(autouse=True)
@@ -40,11 +40,12 @@ def unmasked_assertions(monkeypatch):
     monkeypatch.setattr("fencelock._locks._finishing", finishing)
 
 
-@pytest.fixture(autouse=True)
-def own_blocks():
-    """Forget the blocks that a test has left open."""
-    yield
-    fencelock._scopes._entries.set(())
+@pytest.fixture
+def long_ttl(monkeypatch):
+    """Let the locks of the default client, which the recipes use, outlast a stall."""
+    for function in fencelock.lock, fencelock.semaphore, fencelock.acquire:
+        with_ttl = functools.partial(function, ttl=60)
+        monkeypatch.setattr(fencelock, function.__name__, with_ttl)
 
 
 @pytest.fixture
@@ -122,16 +123,22 @@ def cluster():
 
 @pytest.fixture(scope="session")
 def databases(tmp_path_factory):
-    """Return the URLs of databases with the fence, and a table of accounts."""
+    """Return the URLs of databases with a protected table of accounts, and others."""
     postgresql = rig.control("/databases/postgresql")
+    folder = tmp_path_factory.mktemp("sqlite")
     urls = {
         "postgresql": postgresql["url"],
         "mysql": rig.control("/databases/mysql")["url"],
-        "sqlite": f"sqlite:///{tmp_path_factory.mktemp('sqlite')}/bank.db",
+        "sqlite": f"sqlite:///{folder}/bank.db",
+        "second": f"sqlite:///{folder}/second.db",
     }
     for url in urls.values():
-        stacks.install(url)
-        stacks.query(url, "CREATE TABLE accounts (id int PRIMARY KEY, balance int)")
+        stacks.query(
+            url,
+            "CREATE TABLE accounts (id int PRIMARY KEY, balance int)",
+            "CREATE TABLE notes (account int)",
+        )
+        stacks.install(url, *stacks.PROTECTION)
     stacks.query(postgresql["url"], "CREATE TABLE finished_tasks (id text PRIMARY KEY)")
     alter = f"ALTER DATABASE {postgresql['url'].rpartition('/')[2]} SET"
     stacks.query(  # as production databases have them
@@ -167,14 +174,29 @@ class Account:
             self.url, f"SELECT balance FROM accounts WHERE id = {self.id}"
         )
 
+    @property
+    def note(self):
+        """A write that needs no lock."""
+        return f"INSERT INTO notes VALUES ({self.id})"
+
+    def notes(self, url=None):
+        count = f"SELECT count(*) FROM notes WHERE account = {self.id}"
+        return stacks.query(url or self.url, count)
+
+    def holder(self, token):
+        """Return a sequencer. With a small token, it is older than any lock."""
+        return fencelock.Sequencer(self.name, token)
+
+    def write(self, holder, balance):
+        with contextlib.closing(stacks.Plain(self.url)) as stack:
+            with stack.transaction(holder):
+                stack.execute(self.set(balance))
+
     def overtake(self, client):
         """Break the account's lock, and set the balance to 500 as its next holder."""
         rig.break_lock(self.name)
-        with contextlib.closing(stacks.connect(self.url)) as connection:
-            with client.lock(self.name) as lock:
-                lock.fence(connection)
-                connection.cursor().execute(self.set(500))
-                connection.commit()
+        with client.lock(self.name) as lock:
+            self.write(lock, 500)
 
 
 @pytest.fixture
@@ -191,8 +213,8 @@ def account(open_account):
 def open_stack(account):
     opened = []
 
-    def open_stack(kind, autocommit=False):
-        opened.append(kind(account.url, autocommit))
+    def open_stack(kind, url=None, **options):
+        opened.append(kind(url or account.url, **options))
         return opened[-1]
 
     yield open_stack

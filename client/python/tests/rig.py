@@ -11,7 +11,11 @@ import urllib.error
 import urllib.parse
 import urllib.request
 
+import fencelock
+
 PACKAGE = pathlib.Path(__file__).parent.parent
+# Other processes test the same copy of the package: the wheel's, or else the sources.
+PYTHONPATH = f"{pathlib.Path(fencelock.__file__).parent.parent}:{PACKAGE / 'tests'}"
 TIMEOUT = 60  # seconds; any process can stall on a busy machine
 
 
@@ -50,6 +54,23 @@ def command(*arguments, **variables):
     ).stdout
 
 
+def run(program, **options):
+    """Run a program that finds fencelock's command and package. Return its output."""
+    folder = pathlib.Path(os.environ["FENCELOCK_BIN"]).parent
+    variables = {"PATH": f"{folder}:{os.environ['PATH']}", "PYTHONPATH": PYTHONPATH}
+    done = subprocess.run(
+        program,
+        env={**os.environ, **variables},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=2 * TIMEOUT,
+        **options,
+    )
+    assert done.returncode == 0, done.stdout
+    return done.stdout
+
+
 def inspect(name):
     return call("GET", f"{members()[0]}/v1/locks/{urllib.parse.quote(name)}")
 
@@ -78,8 +99,8 @@ def await_claims(name, holders, waiters, timeout=TIMEOUT):
 
 def start_python(program, *arguments, **options):
     return subprocess.Popen(
-        [sys.executable, "-c", textwrap.dedent(program), *arguments],
-        env={**os.environ, "PYTHONPATH": f"{PACKAGE}:{PACKAGE / 'tests'}"},
+        [sys.executable, "-P", "-c", textwrap.dedent(program), *arguments],
+        env={**os.environ, "PYTHONPATH": PYTHONPATH},
         text=True,
         **{"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **options},
     )

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import contextvars
 import json
 import sqlite3
 import urllib.parse
@@ -13,7 +12,7 @@ import django.conf
 import django.db
 import django.db.models
 import django.db.transaction
-import MySQLdb
+import httpx
 import psycopg
 import psycopg2
 import pymysql
@@ -25,6 +24,10 @@ import sqlalchemy.orm
 
 import fencelock
 
+PROTECTION = "--protect accounts --guard accounts/ --column id --only balance".split()
+PRAGMA = "PRAGMA recursive_triggers = on"
+
+pymysql.install_as_MySQLdb()  # for Django
 django.conf.settings.configure(
     DATABASES={"default": {}}, ALLOWED_HOSTS=["*"], SECRET_KEY="test"
 )
@@ -46,33 +49,33 @@ class DjangoAccount(django.db.models.Model):
         db_table = "accounts"
 
 
-class DjangoEntry(django.db.models.Model):
-    id = django.db.models.IntegerField(primary_key=True)
-    account = django.db.models.ForeignKey(
-        DjangoAccount, django.db.models.CASCADE, related_name="entries"
-    )
-
-    class Meta:
-        app_label = "bank"
-
-
-def holder(name, token):
-    """Return a sequencer whose block lasts for the rest of the test."""
-    return fencelock.Sequencer(name, token).__enter__()
-
-
 def dialect(url):
     return url.partition(":")[0]
 
 
-def connect(url, mysql=pymysql, autocommit=False):
+def set_pragmas(connection):
+    connection.execute(PRAGMA)
+    connection.execute("PRAGMA foreign_keys = on")
+    connection.execute("PRAGMA synchronous = off")
+
+
+def connect(url, autocommit=False):
+    """Return a connection of psycopg2, PyMySQL or sqlite3."""
     parts = urllib.parse.urlsplit(url)
     if parts.scheme == "sqlite":
         level = None if autocommit else ""
-        return sqlite3.connect(parts.path[1:], rig.TIMEOUT, isolation_level=level)
+        connection = sqlite3.connect(parts.path[1:], rig.TIMEOUT, isolation_level=level)
+        set_pragmas(connection)
+        return connection
     if parts.scheme == "mysql":
-        address = {"host": parts.hostname, "port": parts.port, "db": parts.path[1:]}
-        return mysql.connect(user="root", autocommit=autocommit, **address)
+        return pymysql.connect(
+            host=parts.hostname,
+            port=parts.port,
+            user=parts.username,
+            database=parts.path[1:],
+            autocommit=autocommit,
+            ssl_disabled=True,  # loading the system's certificates is slow
+        )
     connection = psycopg2.connect(url)
     connection.autocommit = autocommit
     return connection
@@ -84,7 +87,8 @@ def query(url, *statements):
         cursor = connection.cursor()
         for statement in statements:
             cursor.execute(statement)
-        return cursor.fetchone()[0] if cursor.description else None
+        row = cursor.fetchone() if cursor.description else None
+        return row and row[0]
 
 
 def install(url, *options):
@@ -92,138 +96,146 @@ def install(url, *options):
     query(url, *json.loads(schema)["statements"])
 
 
-def django_database(url, alias, **settings):
+def django_settings(url):
     parts = urllib.parse.urlsplit(url)
     backend = {"sqlite": "sqlite3"}.get(parts.scheme, parts.scheme)
-    settings.update(ENGINE=f"django.db.backends.{backend}", NAME=parts.path[1:])
-    settings.update(HOST=parts.hostname, PORT=parts.port, USER=parts.username)
-    django.db.connections.databases[alias] = settings
+    options = {"sqlite": {"init_command": PRAGMA}, "mysql": {"ssl_disabled": True}}
+    return {
+        "ENGINE": f"django.db.backends.{backend}",
+        "NAME": parts.path[1:],
+        "HOST": parts.hostname or "",
+        "PORT": parts.port or "",
+        "USER": parts.username or "",
+        "OPTIONS": options.get(parts.scheme, {}),
+    }
+
+
+def django_database(url, alias, **settings):
+    connections = django.db.connections
+    given = {"default": {**django_settings(url), **settings}}
+    connections.settings[alias] = connections.configure_settings(given)["default"]
     with contextlib.suppress(AttributeError):
-        del django.db.connections[alias]
-    return django.db.connections[alias]
+        del connections[alias]
+    return connections[alias]
 
 
-class Stack:
-    """handle is what a program passes to the fence."""
+def engine(url, **options):
+    if dialect(url) == "mysql":
+        options["connect_args"] = {"ssl_disabled": True}
+    engine = sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool, **options)
+    if dialect(url) == "sqlite":
+        sqlalchemy.event.listen(engine, "connect", lambda raw, _: set_pragmas(raw))
+    return engine
 
-    def fence(self, *locks):
-        fencelock.fence(self.handle, *locks)
 
-    def block(self, *locks):
-        return fencelock.fence(self.handle, *locks)
+def async_engine(url, **options):
+    return sqlalchemy.ext.asyncio.create_async_engine(
+        url.replace(":", "+asyncpg:", 1), poolclass=sqlalchemy.NullPool, **options
+    )
+
+
+def request(app, method, path):
+    """Send a request to an ASGI application. Its exceptions are passed on."""
+
+    async def send():
+        transport = httpx.ASGITransport(app)
+        async with httpx.AsyncClient(transport=transport, base_url="http://a") as web:
+            return await web.request(method, path)
+
+    return asyncio.run(send())
+
+
+class Plain:
+    """psycopg2, PyMySQL or sqlite3. handle is what a program passes to transaction."""
+
+    def __init__(self, url, **options):
+        self.handle = connect(url, **options)
+
+    def transaction(self, *locks):
+        return fencelock.transaction(self.handle, *locks)
+
+    @contextlib.contextmanager
+    def own_transaction(self):
+        """Run a transaction without fencelock."""
+        try:
+            yield
+        except BaseException:
+            self.handle.rollback()
+            raise
+        self.handle.commit()
 
     def execute(self, sql):
         self.handle.cursor().execute(sql)
 
-    def commit(self):
-        self.handle.commit()
-
     def close(self):
         self.handle.close()
 
 
-class DBAPI(Stack):
-    def __init__(self, url, autocommit):
-        self.handle = connect(url, autocommit=autocommit)
-
-    @contextlib.contextmanager
-    def transaction(self):
-        try:
-            yield
-            self.handle.commit()
-        except BaseException:
-            self.handle.rollback()
-            raise
+class Psycopg(Plain):
+    def __init__(self, url, **options):
+        self.handle = psycopg.connect(url, **options)
 
 
-class Mysqlclient(DBAPI):
-    def __init__(self, url, autocommit):
-        self.handle = connect(url, MySQLdb, autocommit)
-
-
-class Psycopg(DBAPI):
-    def __init__(self, url, autocommit):
-        self.handle = psycopg.connect(url, autocommit=autocommit)
-
-
-class Django(Stack):
-    def __init__(self, url, autocommit):
+class Django(Plain):
+    def __init__(self, url):
         self.handle = django_database(url, uuid.uuid4().hex)
 
-    def transaction(self):
+    def own_transaction(self):
         return django.db.transaction.atomic(self.handle.alias)
 
-    def commit(self):
-        self.execute("COMMIT")  # atomic refuses commit()
-        self.execute("BEGIN")
-
     def close(self):
-        del django.db.connections.databases[self.handle.alias]
+        del django.db.connections.settings[self.handle.alias]
         self.handle.close()
 
 
-def engine_options(autocommit):
-    options = {"poolclass": sqlalchemy.pool.NullPool, "future": True}
-    return {**options, "isolation_level": "AUTOCOMMIT"} if autocommit else options
-
-
-class AlchemyConnection(DBAPI):
-    def __init__(self, url, autocommit):
-        self.handle = sqlalchemy.create_engine(
-            url, **engine_options(autocommit)
-        ).connect()
+class AlchemyConnection(Plain):
+    def __init__(self, url, **options):
+        self.handle = engine(url, **options).connect()
 
     def execute(self, sql):
         self.handle.execute(sqlalchemy.text(sql))
 
 
 class AlchemySession(AlchemyConnection):
-    def __init__(self, url, autocommit):
-        engine = sqlalchemy.create_engine(url, **engine_options(autocommit))
-        self.handle = sqlalchemy.orm.Session(engine, future=True)
+    def __init__(self, url, **options):
+        self.handle = sqlalchemy.orm.Session(engine(url, **options))
 
 
-class AsyncStack(Stack):
-    def __init__(self, url, autocommit):
+class AsyncStack:
+    """Like Plain, on an event loop of its own. Coroutines call send, not execute."""
+
+    def __init__(self, url, **options):
         self._runner = asyncio.Runner()
-        self.handle = self.run(self.connect(url, autocommit))
+        self.handle = self.run(self.connect(url, **options))
 
     def run(self, awaitable):
         async def wait():
             return await awaitable
 
-        # The program's blocks and its statements share one context.
-        context = contextvars.copy_context()
-        try:
-            return self._runner.run(wait(), context=context)
-        finally:
-            for variable, value in context.items():
-                variable.set(value)
+        return self._runner.run(wait())
 
     @contextlib.contextmanager
-    def entered(self, manager):
-        self.run(manager.__aenter__())
+    def _entered(self, manager):
+        handle = self.run(manager.__aenter__())
         try:
-            yield
+            yield handle
         except BaseException as error:
-            self.run(manager.__aexit__(type(error), error, error.__traceback__))
-            raise
-        self.run(manager.__aexit__(None, None, None))
+            if not self.run(manager.__aexit__(type(error), error, error.__traceback__)):
+                raise
+        else:
+            self.run(manager.__aexit__(None, None, None))
 
-    def transaction(self):
-        return self.entered(self.handle.transaction())
+    def transaction(self, *locks):
+        return self._entered(fencelock.transaction(self.handle, *locks))
 
-    def fence(self, *locks):
-        self.run(fencelock.fence_async(self.handle, *locks))
+    def own_transaction(self):
+        return self._entered(self.handle.transaction())
 
-    def block(self, *locks):
-        return self.entered(fencelock.fence_async(self.handle, *locks))
+    def send(self, sql):
+        return self.handle.execute(sql)
 
     def execute(self, sql):
-        self.run(self.handle.execute(sql))
-
-    def commit(self):
-        self.execute("COMMIT; BEGIN")
+        self.run(self.send(sql))
 
     def close(self):
         with contextlib.closing(self._runner):
@@ -231,52 +243,37 @@ class AsyncStack(Stack):
 
 
 class AsyncPsycopg(AsyncStack):
-    def connect(self, url, autocommit):
-        return psycopg.AsyncConnection.connect(url, autocommit=autocommit)
+    def connect(self, url):
+        return psycopg.AsyncConnection.connect(url)
 
 
 class Asyncpg(AsyncStack):
-    def connect(self, url, autocommit):
-        return asyncpg.connect(url, statement_cache_size=0)
+    def connect(self, url):
+        return asyncpg.connect(url)
 
 
 class AsyncAlchemyConnection(AsyncStack):
-    def engine(self, url, autocommit):
-        url = url.replace(":", "+asyncpg:", 1) + "?prepared_statement_cache_size=0"
-        return sqlalchemy.ext.asyncio.create_async_engine(
-            url, connect_args={"statement_cache_size": 0}, **engine_options(autocommit)
-        )
+    def connect(self, url, **options):
+        return async_engine(url, **options).connect()
 
-    def connect(self, url, autocommit):
-        return self.engine(url, autocommit).connect()
+    def own_transaction(self):
+        return self._entered(self.handle.begin())
 
-    @contextlib.contextmanager
-    def transaction(self):
-        try:
-            yield
-            self.commit()
-        except BaseException:
-            self.run(self.handle.rollback())
-            raise
-
-    def execute(self, sql):
-        self.run(self.handle.execute(sqlalchemy.text(sql)))
-
-    def commit(self):
-        self.run(self.handle.commit())
+    def send(self, sql):
+        return self.handle.execute(sqlalchemy.text(sql))
 
 
 class AsyncAlchemySession(AsyncAlchemyConnection):
-    async def connect(self, url, autocommit):
-        return sqlalchemy.ext.asyncio.AsyncSession(self.engine(url, autocommit))
+    async def connect(self, url, **options):
+        engine = async_engine(url, **options)
+        return sqlalchemy.ext.asyncio.AsyncSession(engine, expire_on_commit=False)
 
 
 ASYNCHRONOUS = [AsyncPsycopg, Asyncpg, AsyncAlchemyConnection, AsyncAlchemySession]
-PORTABLE = [DBAPI, Django, AlchemyConnection, AlchemySession]
+PORTABLE = [Plain, Django, AlchemySession]
 BY_DATABASE = {
-    "postgresql": [*PORTABLE, Psycopg, *ASYNCHRONOUS],
-    "pgbouncer": [*PORTABLE, Psycopg, *ASYNCHRONOUS],
-    "mysql": [*PORTABLE, Mysqlclient],
+    "postgresql": [*PORTABLE, AlchemyConnection, Psycopg, *ASYNCHRONOUS],
+    "mysql": PORTABLE,
     "sqlite": PORTABLE,
 }
 
@@ -290,4 +287,5 @@ def with_stacks(*databases):
     return pytest.mark.parametrize("database, kind", cases)
 
 
-every_stack = with_stacks("postgresql", "mysql", "sqlite")
+every_stack = with_stacks(*BY_DATABASE)
+every_database = pytest.mark.parametrize("database", BY_DATABASE)

@@ -1,12 +1,11 @@
 """Programs that FastAPI would let answer before their lock or transaction has ended."""
 
 import contextlib
+import sqlite3
 
 import fastapi
-import fastapi.testclient
 import pytest
 import rig
-import sqlalchemy.orm
 import stacks
 
 import fencelock
@@ -15,24 +14,15 @@ import fencelock
 def get(endpoint):
     app = fastapi.FastAPI()
     app.get("/")(endpoint)
-    return fastapi.testclient.TestClient(app).get("/")
+    return stacks.request(app, "GET", "/")
 
 
-def test_dependency_that_commits(client, account):
-    engine = sqlalchemy.create_engine(account.url, poolclass=sqlalchemy.pool.NullPool)
+def test_semaphore_in_an_asynchronous_dependency(client, name):
+    async def three_at_a_time():
+        async with client.semaphore(name, 3):
+            yield
 
-    def begin():
-        with sqlalchemy.orm.sessionmaker(engine).begin() as session:
-            yield session
-
-    def withdraw(session=fastapi.Depends(begin)):
-        with client.lock(account.name) as lock:
-            lock.fence(session)
-            session.get(stacks.Account, account.id).balance -= 10
-
-    with pytest.raises(fencelock.FenceError, match="FastAPI"):
-        get(withdraw)
-    assert account.balance == 100
+    assert get(lambda permit=fastapi.Depends(three_at_a_time): None).status_code == 200
 
 
 def test_lock_in_a_dependency_that_yields(client, name):
@@ -54,10 +44,14 @@ def test_lock_in_a_dependency_that_yields(client, name):
         lock.release()
 
     def delegated():
-        with fencelock.Sequencer(name, 1) as sequencer:
-            yield sequencer
+        with fencelock.Sequencer(name, 1).transaction(sqlite3.connect("")) as db:
+            yield db
 
-    for dependency in plain, asynchronous, wrapped, by_hand, delegated:
+    def permit():
+        with client.semaphore(name, 3):
+            yield
+
+    for dependency in plain, asynchronous, wrapped, by_hand, delegated, permit:
         with pytest.raises(fencelock.FenceError, match="in the endpoint"):
             get(lambda lock=fastapi.Depends(dependency): None)
         assert rig.claims(name) == (0, 0)

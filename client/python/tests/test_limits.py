@@ -1,6 +1,7 @@
 """Limits on silence and duration. Most tests move the clock, by less than the TTL."""
 
 import asyncio
+import contextlib
 import datetime
 import json
 import math
@@ -117,38 +118,17 @@ def test_progress_does_not_extend_the_duration(client, name, skip_time, monkeypa
     assert recorded_reason(lock) == "the holder gave it up after holding it for 30s"
 
 
-@stacks.every_stack
-def test_fenced_commit_is_progress(client, stack, account, skip_time):
-    with client.lock(account.name, max_silence=30) as lock:
-        skip_time(15)
-        with stack.transaction():
-            stack.fence(lock)
-            stack.execute(account.set(90))
-        skip_time(15)
-
-
-@pytest.mark.parametrize("kind", [stacks.Psycopg])
-def test_rollback_is_no_progress(client, stack, account, skip_time):
+@pytest.mark.parametrize("kind", [stacks.Plain, stacks.Django, stacks.Asyncpg])
+@pytest.mark.parametrize("commits", [True, False])
+def test_only_a_commit_is_progress(client, stack, account, skip_time, commits):
     lock = client.acquire(account.name, max_silence=30)
     skip_time(15)
-    with pytest.raises(KeyError), stack.transaction():
-        stack.fence(lock)
+    with contextlib.suppress(KeyError), stack.transaction(lock):
         stack.execute(account.set(90))
-        raise KeyError
-    skip_time(15)
-    assert lock.lost.is_set()
-
-
-@pytest.mark.parametrize("database", ["postgresql", "sqlite"])
-@pytest.mark.parametrize("kind", [stacks.DBAPI])
-def test_unseen_rollback_is_no_progress(client, stack, account, skip_time):
-    lock = client.acquire(account.name, max_silence=30)
-    for _ in range(2):
-        with pytest.raises(KeyError), stack.transaction():
-            stack.fence(lock)
+        if not commits:
             raise KeyError
-        skip_time(15)
-    assert lock.lost.is_set()
+    skip_time(15)
+    assert lock.lost.is_set() != commits
 
 
 def test_released_if_the_break_fails(connect, proxy, name, skip_time, monkeypatch):

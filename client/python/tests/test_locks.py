@@ -79,6 +79,22 @@ def test_block_that_fails(client, name):
     assert not lost.value.completed
 
 
+def test_loss_is_completed_only_for_a_block_that_ran_to_its_end(client, name):
+    with pytest.raises(fencelock.LostError) as outer, client.lock(name):
+        with pytest.raises(fencelock.LostError) as inner, client.lock(name + "/inner"):
+            rig.break_lock(name + "/inner")
+        assert inner.value.completed
+        raise inner.value
+    assert not outer.value.completed
+
+
+def test_accidental_names(client):
+    for name in f"users/{None}", f"users/{object()}/cart", f"user:{None}:cart":
+        with pytest.raises(ValueError, match="None or a memory address"):
+            client.lock(name)
+    client.lock("users/Nonesuch/0x1f")
+
+
 def test_most_waiters_of_a_process_wait_locally(client, other, name):
     async def wait():
         async with client.lock(name):
@@ -377,6 +393,15 @@ class TestDecorator:
             pay(stable)
         client.lock(name + "/{day.year}")(lambda day: None)(datetime.date.today())
 
+    def test_one_name_for_one_instant(self, client, name):
+        @client.lock(name + "/{moment}")
+        def locked(moment):
+            return fencelock.current_lock().name
+
+        noon = datetime.datetime(2020, 1, 1, 12, tzinfo=datetime.UTC)
+        elsewhere = datetime.timezone(datetime.timedelta(hours=2))
+        assert locked(noon) == locked(noon.astimezone(elsewhere))
+
     def test_unknown_field(self, client):
         with pytest.raises(ValueError, match="acount"):
             client.lock("accounts/{acount}")(lambda account: None)
@@ -433,6 +458,15 @@ class TestOnce:
 
         asyncio.run(run())
         assert "no disk" in rig.inspect(name)["last_run"]["error"]
+
+    def test_finished_job_whose_lock_is_lost(self, client, name):
+        def job(lock):
+            rig.break_lock(name)
+            assert lock.lost.wait(rig.TIMEOUT)
+
+        with pytest.raises(fencelock.LostError) as lost:
+            client.once(name, job, tick=self.tick, ttl=3)
+        assert lost.value.completed
 
     def test_loss_and_unawaited_job_are_no_success(self, client, name):
         with pytest.raises((fencelock.LostError, fencelock.UncertainError)):

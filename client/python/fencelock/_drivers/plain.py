@@ -45,7 +45,9 @@ class MySQL(Driver):
     def transaction(self) -> Iterator[None]:
         connection = self.handle
         try:
-            self.execute("SET TRANSACTION READ WRITE")  # BEGIN would commit what is open
+            self.execute(
+                "SET TRANSACTION READ WRITE"
+            )  # BEGIN would commit what is open
         except connection.Error as error:
             if error.args[:1] == (_MYSQL_IN_TRANSACTION,):
                 raise FenceError(OPEN) from None
@@ -76,7 +78,9 @@ class SQLite(Driver):
         self.execute("BEGIN IMMEDIATE")
         try:
             yield
-            if connection.in_transaction:  # or the block has committed, and lost nothing
+            if (
+                connection.in_transaction
+            ):  # or the block has committed, and lost nothing
                 self.execute("COMMIT")
         finally:
             if connection.in_transaction:

@@ -65,7 +65,11 @@ class SQLAlchemySession(SQLAlchemyConnection):
 
         session = self._session
         # They were computed without the lock, so they can be neither sent nor dropped.
-        if session.new or session.deleted or any(map(session.is_modified, session.dirty)):
+        if (
+            session.new
+            or session.deleted
+            or any(map(session.is_modified, session.dirty))
+        ):
             raise FenceError(
                 "the session has changes from before the fence, which could overwrite"
                 " another holder's: make them inside the transaction"

@@ -1,0 +1,15 @@
+from django.db import migrations, models
+
+
+class Migration(migrations.Migration):
+    operations = [
+        migrations.CreateModel(
+            "Account",
+            [
+                ("id", models.AutoField(primary_key=True)),
+                ("name", models.CharField(max_length=20, default="")),
+                ("balance", models.IntegerField(default=0)),
+            ],
+            options={"db_table": "accounts"},
+        )
+    ]

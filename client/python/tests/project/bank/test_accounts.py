@@ -1,0 +1,59 @@
+from django.contrib.auth.models import User
+from django.db import DatabaseError, connection, transaction
+from django.test import TestCase, TransactionTestCase
+
+import fencelock
+
+from .models import Account
+
+
+class InOneTransaction(TestCase):
+    @classmethod
+    def setUpTestData(cls):
+        cls.account = Account.objects.create(balance=100)
+
+    def test_table_is_protected(self):
+        self.account.balance = 0
+        with self.assertRaisesMessage(DatabaseError, "needs the lock accounts/"):
+            self.account.save()
+
+    def test_atomic_inside_the_test_is_refused(self):
+        with self.assertRaisesMessage(fencelock.FenceError, "non_atomic_requests"):
+            with transaction.atomic():
+                with fencelock.Sequencer("a", 1).transaction(connection):
+                    pass
+
+    def test_only_the_programs_hooks_are_captured(self):
+        with self.captureOnCommitCallbacks() as hooks:
+            with fencelock.Sequencer("a", 1).transaction(connection):
+                transaction.on_commit(print)
+        self.assertEqual(hooks, [print])
+
+    def test_rollback_after_a_test_is_no_lost_commit(self):
+        with fencelock.Sequencer("a", 1).transaction(connection):  # as in the last test
+            pass
+
+    def test_admin(self):
+        self.client.force_login(User.objects.create_superuser("ann"))
+        for page in "add", f"{self.account.id}/change":
+            form = {"name": "ann", "balance": 5}
+            response = self.client.post(f"/admin/bank/account/{page}/", form)
+            self.assertEqual(response.status_code, 302)
+        rows = Account.objects.order_by("id").values_list("name", "balance")
+        self.assertEqual(list(rows), [("ann", 100), ("ann", 0)])
+
+
+class WithCommits(TransactionTestCase):
+    def tearDown(self):
+        if connection.vendor != "postgresql":  # where Django cleans up with TRUNCATE
+            for account in Account.objects.all():
+                with fencelock.lock(f"accounts/{account.id}", ttl=60) as lock:
+                    with lock.transaction(connection):
+                        account.delete()
+
+    def test_write_after_the_view_is_refused(self):
+        account = Account.objects.create(balance=100)
+        response = self.client.post(f"/accounts/{account.id}/withdraw", {"amount": 10})
+        self.assertEqual(response.json(), {"balance": 90})
+        with self.assertRaisesMessage(DatabaseError, "needs the lock accounts/"):
+            account.save()

@@ -1,0 +1,148 @@
+"""SQLAlchemy's sessions, and the programs around them."""
+
+import asyncio
+
+import celery
+import pytest
+import rig
+import sqlalchemy.ext.asyncio
+import sqlalchemy.orm
+import stacks
+from stacks import Account
+
+from fencelock import FenceError, StaleError
+
+
+class Note(Account.__base__):
+    __tablename__ = "notes"
+    account = sqlalchemy.Column(sqlalchemy.ForeignKey(Account.id), primary_key=True)
+    owner = sqlalchemy.orm.relationship(Account, lazy="raise")
+
+
+@pytest.fixture
+def session(account):
+    engine = stacks.engine(account.url)
+    with sqlalchemy.orm.Session(engine, expire_on_commit=False) as session:
+        yield session
+
+
+def test_objects_are_reloaded(account, session):
+    loaded = session.get(Account, account.id)
+    session.commit()
+    account.write(account.holder(1), 500)
+    with account.holder(2).transaction(session):
+        loaded.balance -= 10
+    assert account.balance == 490
+
+
+@pytest.mark.parametrize("kind", [stacks.AsyncAlchemySession])
+def test_objects_of_an_async_session_stay_usable(account, stack, open_stack):
+    session, blocker = stack.handle, open_stack(stacks.Plain)
+    stacks.query(account.url, account.note, f"INSERT INTO notes VALUES (-{account.id})")
+    with stack.own_transaction():
+        eagerly = [sqlalchemy.orm.joinedload(Note.owner)]
+        note = stack.run(session.get(Note, account.id, options=eagerly))
+        deleted = stack.run(session.get(Note, -account.id))
+    stacks.query(account.url, f"DELETE FROM notes WHERE account = -{account.id}")
+
+    # The first attempt ends in a conflict, whose rollback expires everything.
+    blocker.execute(f"SELECT fencelock.advance('{account.name}', 2)")
+    blocker.execute(account.set(500))
+    sqlalchemy.event.listen(
+        session.sync_session, "after_rollback", lambda _: blocker.handle.commit()
+    )
+    with stack.transaction(account.holder(2)):
+        note.owner.balance -= 10
+        assert deleted and stack.run(session.get(Note, -account.id)) is None
+    assert account.balance == 490
+
+
+@pytest.mark.parametrize("change", ["update", "delete", "add"])
+def test_pending_changes_are_refused_and_kept(account, session, change):
+    loaded = session.get(Account, account.id)
+    session.commit()
+    if change == "update":
+        loaded.balance -= 10
+    elif change == "delete":
+        session.delete(loaded)
+    else:
+        session.add(Note(account=account.id))
+    with pytest.raises(FenceError, match="before the fence"):
+        with account.holder(1).transaction(session):
+            pass
+    assert session.dirty or session.deleted or session.new
+
+
+def test_error_of_the_flush_is_passed_on(account, session):
+    with pytest.raises(sqlalchemy.exc.IntegrityError):
+        with account.holder(2).transaction(session):
+            session.add(Account(id=account.id))
+    with pytest.raises(StaleError):
+        account.write(account.holder(1), 500)
+
+
+def test_model_selects_the_bind(account):
+    with sqlalchemy.orm.Session(binds={Account: stacks.engine(account.url)}) as session:
+        with pytest.raises(FenceError, match="model="):
+            with account.holder(1).transaction(session):
+                pass
+        with account.holder(1).transaction(session, model=Account):
+            session.get(Account, account.id).balance -= 10
+    assert account.balance == 90
+
+
+def test_session_that_is_scoped_to_a_task(account):
+    maker = sqlalchemy.ext.asyncio.async_sessionmaker(stacks.async_engine(account.url))
+    scoped = sqlalchemy.ext.asyncio.async_scoped_session(maker, asyncio.current_task)
+
+    async def main():
+        async with account.holder(1).transaction(scoped):
+            (await scoped.get(Account, account.id)).balance -= 10
+        await scoped.remove()
+
+    asyncio.run(main())
+    assert account.balance == 90
+
+
+def test_session_in_the_transaction_of_a_connection(account):
+    holder = account.holder(1)
+    with stacks.engine(account.url).connect() as connection:
+        for _ in range(2):  # the rollback after a test is no lost commit
+            connection.begin()
+            with pytest.raises(FenceError, match="transaction is open"):
+                with holder.transaction(sqlalchemy.orm.Session(connection)):
+                    pass
+            mode = {"join_transaction_mode": "create_savepoint"}
+            with holder.transaction(sqlalchemy.orm.Session(connection, **mode)) as db:
+                db.get(Account, account.id).balance -= 10
+            connection.rollback()
+    assert account.balance == 100
+
+
+def test_celery_keeps_its_progress_in_another_database(
+    client, account, session, tmp_path
+):
+    app = celery.Celery(broker="memory://", backend=f"db+sqlite:///{tmp_path}/results")
+
+    @app.task(bind=True)
+    def withdraw(task):
+        with client.lock(account.name) as lock, lock.transaction(session):
+            session.get(Account, account.id).balance -= 10
+            task.update_state(state="HALFWAY")
+
+    task_id = withdraw.apply(throw=True).id
+    assert (account.balance, app.AsyncResult(task_id).state) == (90, "HALFWAY")
+
+
+def test_leader_leaves_the_rest_of_its_process_alone(client, account, session, threads):
+    leader = client.acquire(account.name)
+
+    def job():
+        with sqlalchemy.orm.Session(session.bind) as own, leader.transaction(own):
+            own.get(Account, account.id).balance -= 10
+
+    threads.submit(job).result(rig.TIMEOUT)
+    session.add(Note(account=account.id))  # as a request would
+    session.commit()
+    leader.release()
+    assert (account.balance, account.notes()) == (90, 1)

@@ -1,0 +1,590 @@
+"""The edges of the call that owns a transaction. test_scenarios has its main cases."""
+
+import asyncio
+import collections
+import contextlib
+import datetime
+import itertools
+import threading
+
+import psycopg
+import psycopg2.extras
+import pymysql
+import pytest
+import rig
+import sqlalchemy.orm
+import stacks
+import wrapt
+from stacks import Plain, every_database, every_stack, with_stacks
+
+import fencelock
+from fencelock import (
+    ConflictError,
+    FenceError,
+    FenceLostError,
+    LostError,
+    Sequencer,
+    StaleError,
+    UncertainError,
+)
+
+TICK = datetime.datetime(2020, 1, 1, 12, tzinfo=datetime.UTC)
+
+
+class TestFence:
+    @every_stack
+    def test_large_tokens(self, account, stack):
+        with stack.transaction(account.holder(2**53 + 1)) as handle:
+            assert handle is stack.handle
+            stack.execute(account.set(90))
+        with pytest.raises(StaleError):
+            with stack.transaction(account.holder(2**53)):  # the same, as a float
+                pytest.fail("the block has run")
+        assert account.balance == 90
+
+    @every_stack
+    def test_commit_that_is_gone(self, account, stack, database):
+        own = account.holder(1)
+        for fails in False, True, False:  # a rollback loses nothing
+            with contextlib.suppress(KeyError), stack.transaction(own):
+                if fails:
+                    raise KeyError
+        table = "fencelock.fence" if database == "postgresql" else "fencelock_fence"
+        go_back = f"UPDATE {table} SET passes = 1 WHERE guard = '{account.name}'"
+        stacks.query(account.url, go_back)
+        with pytest.raises(FenceLostError), stack.transaction(own):
+            pass
+
+    def test_receipts_are_bounded(self, account, open_stack, monkeypatch):
+        kept = collections.OrderedDict()
+        monkeypatch.setattr("fencelock._receipts._receipts", kept)
+        monkeypatch.setattr("fencelock._receipts.HOLDERS", 2)
+        stack = open_stack(Plain)
+        for token in 1, 2, 3:
+            with stack.transaction(account.holder(token)):
+                pass
+        assert [holder.token for holder in kept] == [2, 3]
+
+    @every_database
+    def test_several_locks(self, open_account, open_stack):
+        stack, a, b = open_stack(Plain), open_account(), open_account()
+        with stack.transaction(b.holder(5), a.holder(7), b.holder(5)):
+            stack.execute(a.set(90))
+            stack.execute(b.set(110))
+        for stale in (6, 5), (7, 4):
+            with pytest.raises(StaleError):
+                with stack.transaction(a.holder(stale[0]), b.holder(stale[1])):
+                    pass
+        assert (a.balance, b.balance) == (90, 110)
+
+    @pytest.mark.parametrize("database", ["sqlite"])
+    def test_locks_are_passed_in_the_order_of_their_utf8(self, open_stack):
+        stack, seen = open_stack(Plain), []
+        stack.handle.set_trace_callback(seen.append)
+        names = ["z", "\uffff", "\U0001f512"]
+        with stack.transaction(*(Sequencer(name, 1) for name in reversed(names))):
+            pass
+        assert sorted(names, key=lambda name: "".join(seen).index(f"'{name}'")) == names
+
+    def test_another_schema(self, monkeypatch):
+        url = rig.control("/databases/postgresql")["url"]
+        stacks.install(url, "--schema", "public")
+        with psycopg.connect(url, row_factory=psycopg.rows.dict_row) as db:
+            with pytest.raises(FenceError, match="SQL_SCHEMA"):
+                with Sequencer("a", 2).transaction(db):
+                    pass
+            monkeypatch.setenv("FENCELOCK_SQL_SCHEMA", "public")
+            with Sequencer("a", 2).transaction(db):
+                pass
+            with pytest.raises(StaleError), Sequencer("a", 1).transaction(db):
+                pass
+            monkeypatch.setenv("FENCELOCK_SQL_SCHEMA", 'a"b')
+            with pytest.raises(ValueError), Sequencer("a", 2).transaction(db):
+                pass
+
+    @pytest.mark.parametrize("dialect", ["mysql", "sqlite"])
+    def test_not_installed(self, open_stack, dialect):
+        url = "sqlite:///:memory:"
+        if dialect == "mysql":
+            url = rig.control("/databases/mysql")["url"]
+        with pytest.raises(FenceError, match="fencelock sql"):
+            with open_stack(Plain, url).transaction(Sequencer("a", 1)):
+                pass
+
+    @pytest.mark.parametrize("kind", [Plain, stacks.Asyncpg])
+    def test_ahead_of_the_cluster(self, client, account, stack):
+        account.write(account.holder(2**62), 90)
+        with client.lock(account.name) as lock:
+            with pytest.raises(FenceError, match="--token-floor"):
+                with stack.transaction(lock):
+                    pass
+
+    def test_stays_busy(self, account, open_stack, monkeypatch):
+        monkeypatch.setattr("fencelock._transaction.RETRY_TIMEOUT", 0.5)
+        newer = open_stack(Plain)
+        with newer.transaction(account.holder(2)), pytest.raises(ConflictError):
+            account.write(account.holder(1), 90)
+
+    @pytest.mark.parametrize("database", ["pgbouncer"])
+    @pytest.mark.parametrize("kind", [stacks.Psycopg, stacks.AsyncPsycopg])
+    def test_nothing_is_prepared_behind_pgbouncer(self, account, open_stack, kind):
+        for stack in open_stack(kind), open_stack(kind):  # one server connection
+            for _ in range(7):  # psycopg prepares what it has run five times
+                with stack.transaction(account.holder(1)):
+                    pass
+
+
+class TestStart:
+    @every_stack
+    def test_open_transaction_is_refused_and_left_alone(self, account, stack):
+        with stack.own_transaction():
+            stack.execute(account.note)
+            with pytest.raises(FenceError, match="transaction is open"):
+                with stack.transaction(account.holder(1)):
+                    pass
+            assert account.notes() == 0
+        assert account.notes() == 1
+
+    @pytest.mark.parametrize(
+        "database, kind",
+        [
+            ("postgresql", stacks.Psycopg),
+            *itertools.product(stacks.BY_DATABASE, [Plain]),
+        ],
+    )
+    def test_connection_in_autocommit_mode(self, account, open_stack, kind):
+        stack = open_stack(kind, autocommit=True)
+        with pytest.raises(KeyError), stack.transaction(account.holder(1)):
+            stack.execute(account.set(90))
+            raise KeyError
+        stack.execute(account.note)  # it commits by itself again
+        assert (account.balance, account.notes()) == (100, 1)
+
+    @pytest.mark.parametrize(
+        "database, kind",
+        [
+            ("postgresql", stacks.AsyncAlchemySession),
+            *itertools.product(stacks.BY_DATABASE, [stacks.AlchemySession]),
+        ],
+    )
+    def test_engine_in_autocommit_mode(self, account, open_stack, kind):
+        stack = open_stack(kind, isolation_level="AUTOCOMMIT")
+        with pytest.raises(FenceError, match="AUTOCOMMIT"):
+            with stack.transaction(account.holder(1)):
+                pytest.fail("the block has run")
+
+    def test_other_objects(self, account):
+        engine = stacks.engine(account.url)
+        with psycopg.connect(account.url) as connection:
+            for refused in (
+                None,
+                connection.cursor(),
+                engine,
+                sqlalchemy.orm.sessionmaker(engine),
+                stacks.async_engine(account.url),
+            ):
+                with pytest.raises(FenceError, match="pass a connection"):
+                    account.holder(1).transaction(refused)
+            with pytest.raises(TypeError, match="model"):
+                account.holder(1).transaction(connection, model=stacks.Account)
+
+    def test_what_is_no_exclusive_lock(self, client, name, open_stack):
+        stack = open_stack(Plain)
+        for locks in [], ["a#1"], [client.lock(name)]:
+            with pytest.raises(TypeError):
+                stack.transaction(*locks)
+        with client.semaphore(name, 2) as permit, pytest.raises(FenceError):
+            stack.transaction(permit)
+
+    def test_wrong_kind_of_with(self, account, open_stack):
+        holder = account.holder(1)
+        blocking, awaiting = open_stack(stacks.Django), open_stack(stacks.Asyncpg)
+        with pytest.raises(FenceError, match="async with"):
+            with holder.transaction(awaiting.handle):
+                pass
+        with pytest.raises(FenceError, match="sync_to_async"):
+            awaiting.run(holder.transaction(blocking.handle).__aenter__())
+
+    def test_second_use(self, account, open_stack):
+        transaction = open_stack(Plain).transaction(account.holder(1))
+        with transaction:
+            pass
+        with pytest.raises(FenceError, match="again"), transaction:
+            pass
+
+    @every_database
+    def test_tracing_proxy_and_rows_of_another_kind(
+        self, account, open_stack, database
+    ):
+        connection = open_stack(Plain).handle
+        if database == "postgresql":
+            connection.cursor_factory = psycopg2.extras.RealDictCursor
+        elif database == "mysql":
+            connection.cursorclass = pymysql.cursors.DictCursor
+        else:
+            connection.row_factory = lambda cursor, row: object()
+
+        class Traced(wrapt.ObjectProxy):
+            pass
+
+        with account.holder(1).transaction(Traced(connection)) as db:
+            db.cursor().execute(account.set(90))
+        assert account.balance == 90
+
+
+class TestEnd:
+    @every_stack
+    def test_later_statements_are_not_ours(self, client, account, stack):
+        with client.lock(account.name) as lock:
+            with stack.transaction(lock):
+                stack.execute(account.set(90))
+            # A second batch that has forgotten the call is for the table to refuse.
+            with pytest.raises(Exception, match="needs the lock"):
+                with stack.own_transaction():
+                    stack.execute(account.set(80))
+        with contextlib.ExitStack() as later:
+            with client.lock(account.name) as lock:
+                with stack.transaction(lock):
+                    pass
+                later.enter_context(stack.own_transaction())
+                stack.execute(account.note)
+        assert (account.balance, account.notes()) == (90, 1)
+
+    @every_stack
+    def test_rollback_inside_the_block(self, account, stack):
+        with pytest.raises(UncertainError, match="ended"):
+            with stack.transaction(account.holder(2)):
+                stack.execute(account.set(90))
+                stack.execute("ROLLBACK")
+        with pytest.raises(StaleError):
+            account.write(account.holder(1), 500)
+        assert account.balance == 100
+
+    @pytest.mark.parametrize("database", ["postgresql", "mysql"])
+    @pytest.mark.parametrize("kind", [Plain, stacks.AlchemySession])
+    def test_commit_inside_the_block(self, account, stack):
+        with pytest.raises(UncertainError, match="ended"):
+            with stack.transaction(account.holder(1)):
+                stack.execute(account.set(90))
+                stack.handle.commit()
+                account.write(account.holder(2), 500)
+        assert account.balance == 500
+
+    @every_database
+    def test_commit_and_failure_leave_the_table_protected(self, account, open_stack):
+        stack = open_stack(Plain)
+        with pytest.raises(KeyError), stack.transaction(account.holder(1)):
+            stack.handle.commit()
+            raise KeyError
+        with pytest.raises(stack.handle.Error, match="needs the lock"):
+            stack.execute(account.set(90))
+
+    @pytest.mark.parametrize("database", ["mysql"])
+    def test_connection_that_reconnects(self, account, open_stack):
+        stack = open_stack(Plain, autocommit=True)
+        with pytest.raises(UncertainError), stack.transaction(account.holder(1)):
+            account.write(account.holder(2), 500)
+            with pytest.warns(DeprecationWarning):
+                stack.handle.ping(reconnect=True)
+            stack.execute(account.note)
+            with pytest.raises(pymysql.Error, match="needs the lock"):
+                stack.execute(account.set(90))
+        assert (account.balance, account.notes()) == (500, 0)
+
+    @with_stacks("postgresql")
+    def test_swallowed_error_is_no_commit(self, account, stack):
+        with pytest.raises(Exception, match="transaction is aborted"):
+            with stack.transaction(account.holder(1)):
+                stack.execute(account.set(90))
+                with pytest.raises(Exception, match="division by zero"):
+                    stack.execute("SELECT 1 / 0")
+        with stack.transaction(account.holder(1)):  # and so it was not lost either
+            assert account.balance == 100
+
+    @pytest.mark.parametrize("kind", [stacks.Psycopg, stacks.AsyncPsycopg])
+    def test_psycopgs_rollback(self, account, stack):
+        with stack.transaction(account.holder(2)):
+            stack.execute(account.set(90))
+            raise psycopg.Rollback
+        with pytest.raises(StaleError):
+            account.write(account.holder(1), 500)
+        with stack.transaction(account.holder(2)):
+            assert account.balance == 100
+
+    @with_stacks("postgresql", "sqlite")
+    def test_commit_that_is_refused(self, account, stack, database):
+        table = f"deferred_{account.id}"
+        reference = f"REFERENCES {table} DEFERRABLE INITIALLY DEFERRED"
+        columns = f"id int PRIMARY KEY, parent int {reference}"
+        stacks.query(account.url, f"CREATE TABLE {table} ({columns})")
+        with pytest.raises(Exception, match="(?i)foreign key") as refusal:
+            with stack.transaction(account.holder(2)):
+                stack.execute(f"INSERT INTO {table} VALUES (1, 2)")
+        assert not isinstance(refusal.value, fencelock.FencelockError)
+        with pytest.raises(StaleError):
+            account.write(account.holder(1), 500)
+
+    @with_stacks("postgresql")
+    def test_commit_without_an_answer(self, account, stack):
+        table = f"fatal_{account.id}"
+        stacks.query(
+            account.url,
+            f"CREATE TABLE {table} ()",
+            f"CREATE FUNCTION {table}() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN"
+            " PERFORM pg_terminate_backend(pg_backend_pid()), pg_sleep(60); END $$",
+            f"CREATE CONSTRAINT TRIGGER fatal AFTER INSERT ON {table}"
+            f" INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION {table}()",
+        )
+        with pytest.raises(UncertainError, match="may have been committed"):
+            with stack.transaction(account.holder(1)):
+                stack.execute(f"INSERT INTO {table} DEFAULT VALUES")
+
+    def test_lock_that_is_known_to_be_lost(
+        self, client, account, open_stack, skip_time
+    ):
+        stack, lock = open_stack(Plain), client.acquire(account.name)
+        with pytest.raises(StaleError, match="lost") as stale, stack.transaction(lock):
+            stack.execute(account.set(90))
+            skip_time(60)
+        assert isinstance(stale.value.__cause__, LostError)
+        with pytest.raises(StaleError, match="lost"), stack.transaction(lock):
+            pytest.fail("the block has run")
+        assert account.balance == 100
+
+
+class TestNesting:
+    @every_stack
+    def test_on_the_same_connection(self, account, stack):
+        with stack.transaction(account.holder(1)):
+            with pytest.raises(FenceError, match="transaction is open"):
+                with stack.transaction(account.holder(1)):
+                    pass
+            stack.execute(account.set(90))
+        assert account.balance == 90
+
+    @pytest.mark.parametrize(
+        "database, kind, setting",
+        [
+            ("postgresql", Plain, "SET lock_timeout = 0"),
+            ("postgresql", stacks.Asyncpg, "SET lock_timeout = 0"),
+            ("mysql", Plain, "DO 0"),
+            ("sqlite", Plain, "PRAGMA busy_timeout = 100"),
+        ],
+    )
+    def test_on_another_connection(
+        self, account, open_stack, kind, setting, monkeypatch
+    ):
+        monkeypatch.setattr("fencelock._transaction.OWN_WAIT", 0.2)
+        outer, inner = open_stack(kind), open_stack(kind)
+        with inner.own_transaction():
+            inner.execute(setting)
+        with outer.transaction(account.holder(1)):
+            with pytest.raises(FenceError, match="nested"):
+                with inner.transaction(account.holder(1)):
+                    pass
+            outer.execute(account.set(90))
+        with inner.transaction(account.holder(1)):
+            assert account.balance == 90
+
+    @pytest.mark.parametrize("database", ["second"])
+    def test_in_another_database(self, databases, account, open_stack):
+        inner = open_stack(stacks.Psycopg, databases["postgresql"], autocommit=True)
+        inner.execute("SET lock_timeout = '7s'")
+        with open_stack(Plain).transaction(account.holder(1)):
+            with inner.transaction(account.holder(1)) as db:
+                assert db.execute("SHOW lock_timeout").fetchone() == ("7s",)
+
+    @every_database
+    def test_threads_of_one_holder_take_turns(self, client, account, threads):
+        with client.lock(account.name) as lock:
+            futures = [
+                threads.submit(account.write, lock, "balance - 10") for _ in range(5)
+            ]
+            for future in futures:
+                future.result(rig.TIMEOUT)
+        assert account.balance == 50
+
+    def test_job_that_calls_a_function_with_its_own_lock(self, client, open_account):
+        job_row, account = open_account(), open_account()
+
+        def job(lock):
+            job_row.write(lock, 1)
+            with client.lock(account.name) as own:
+                account.write(own, 90)
+
+        assert client.once(job_row.name, job, tick=TICK).outcome == "succeeded"
+        assert (job_row.balance, account.balance) == (1, 90)
+
+
+class TestOutlivedLock:
+    def test_thread(self, client, account, threads):
+        written, released = threading.Event(), threading.Event()
+
+        def write(lock):
+            with contextlib.closing(Plain(account.url)) as stack:
+                with stack.transaction(lock):
+                    stack.execute(account.set(90))
+                    written.set()
+                    released.wait(rig.TIMEOUT)
+
+        with pytest.raises(FenceError, match="still running"):
+            with client.lock(account.name) as lock:
+                writing = threads.submit(write, lock.sequencer)
+                assert written.wait(rig.TIMEOUT)
+        assert rig.claims(account.name) == (0, 0)
+        released.set()
+        with pytest.raises(FenceError, match="outlived"):
+            writing.result(rig.TIMEOUT)
+        assert account.balance == 100
+
+    @pytest.mark.parametrize("kind", [Plain])
+    def test_block_that_fails_keeps_its_error(self, client, account, stack):
+        with pytest.raises(
+            FenceError, match="outlived"
+        ), contextlib.ExitStack() as open:
+            with pytest.raises(KeyError), client.lock(account.name) as lock:
+                open.enter_context(stack.transaction(lock))
+                raise KeyError
+
+    @pytest.mark.parametrize("kind", [Plain])
+    def test_job(self, client, account, stack):
+        def job(lock):
+            left_open.enter_context(stack.transaction(lock))
+
+        with pytest.raises(FenceError, match="outlived"):
+            with contextlib.ExitStack() as left_open:
+                with pytest.raises(FenceError, match="still running"):
+                    client.once(account.name, job, tick=TICK)
+        assert rig.inspect(account.name)["last_run"]["outcome"] == "failed"
+
+    @pytest.mark.parametrize("kind", [stacks.Asyncpg])
+    def test_job_that_does_not_await_its_task(self, client, account, stack):
+        tasks, returned = [], asyncio.Event()
+
+        async def write(lock):
+            async with lock.transaction(stack.handle):
+                await stack.send(account.set(90))
+                await returned.wait()
+
+        async def job(lock):
+            tasks.append(asyncio.create_task(write(lock)))
+            await asyncio.sleep(0)
+
+        with pytest.raises(FenceError, match="still running"):
+            stack.run(client.once_async(account.name, job, tick=TICK))
+        returned.set()
+        with pytest.raises(FenceError, match="outlived"):
+            stack.run(tasks[0])
+        assert rig.inspect(account.name)["last_run"]["outcome"] == "failed"
+        assert account.balance == 100
+
+
+class TestCancellation:
+    @pytest.mark.parametrize("kind", stacks.ASYNCHRONOUS)
+    def test_at_every_await(self, account, stack, monkeypatch):
+        monkeypatch.setattr("fencelock._transaction.CANCEL_TIMEOUT", rig.TIMEOUT)
+        holder, driver = account.holder(1), fencelock._drivers.find(stack.handle, None)
+        steps = ["begin", "execute", "reload", "flush", "commit", "rollback"]
+
+        async def work(fails):
+            with contextlib.suppress(KeyError):
+                async with holder.transaction(stack.handle):
+                    await stack.send(account.set("balance - 1"))
+                    if fails:
+                        raise KeyError
+
+        async def cancel_at(step, fails):
+            """Cancel the work while the library runs that step. Return the step's name."""
+            calls, reached = itertools.count(), []
+
+            def cancel_until_done():  # again and again, as AnyIO does
+                if task.cancel():
+                    asyncio.get_running_loop().call_soon(cancel_until_done)
+
+            def counted(name):
+                real = getattr(type(driver), name)
+
+                def method(*arguments):
+                    if next(calls) == step:
+                        reached.append(name)
+                        asyncio.get_running_loop().call_soon(cancel_until_done)
+                    return real(*arguments)
+
+                return method
+
+            with pytest.MonkeyPatch.context() as patch:
+                for name in steps:
+                    patch.setattr(type(driver), name, counted(name))
+                task = asyncio.create_task(work(fails))
+                await asyncio.wait([task])
+            assert task.cancelled() if reached else task.result() is None
+            return "".join(reached)
+
+        seen = set()
+        for fails in False, True:
+            for step in itertools.count():
+                before = account.balance
+                if not (name := stack.run(cancel_at(step, fails))):
+                    break
+                seen.add(name)
+                assert before - account.balance == (name == "commit" and not fails)
+                with stack.transaction(holder):  # the connection is open and idle
+                    pass
+        assert seen == set(steps)
+
+    @pytest.mark.parametrize("kind", stacks.ASYNCHRONOUS)
+    def test_in_a_statement_of_the_block(self, account, stack, monkeypatch):
+        monkeypatch.setattr("fencelock._transaction.CANCEL_TIMEOUT", rig.TIMEOUT)
+
+        async def work():
+            async with asyncio.timeout(None) as limit:
+                async with account.holder(1).transaction(stack.handle):
+                    await stack.send(account.set(90))
+                    limit.reschedule(asyncio.get_running_loop().time() + 0.05)
+                    await stack.send("SELECT pg_sleep(50)")
+
+        with pytest.raises(TimeoutError):
+            stack.run(work())
+        with stack.transaction(account.holder(2)):
+            assert account.balance == 100
+
+    @pytest.mark.parametrize("kind", stacks.ASYNCHRONOUS)
+    def test_database_that_does_not_answer(
+        self, account, stack, open_stack, monkeypatch
+    ):
+        monkeypatch.setattr("fencelock._transaction.CANCEL_TIMEOUT", 0.1)
+        send_passes = fencelock._transaction._Call._send_passes
+
+        async def wait_without_a_limit(call):
+            await stack.send("SET LOCAL lock_timeout = 0")
+            asyncio.get_running_loop().call_soon(tasks[0].cancel)
+            await send_passes(call)
+
+        async def work():
+            tasks.append(asyncio.current_task())
+            async with account.holder(1).transaction(stack.handle):
+                pytest.fail("the block has run")
+
+        tasks, blocker = [], open_stack(Plain)
+        with blocker.own_transaction(), monkeypatch.context() as patch:
+            blocker.execute(f"SELECT fencelock.advance('{account.name}', 1)")
+            patch.setattr(
+                "fencelock._transaction._Call._send_passes", wait_without_a_limit
+            )
+            with pytest.raises(asyncio.CancelledError):
+                stack.run(asyncio.wait_for(work(), rig.TIMEOUT / 2))
+        account.write(account.holder(1), 90)  # the same token evicts nobody
+
+    @pytest.mark.parametrize("kind", [stacks.Asyncpg])
+    def test_statement_that_outlives_a_failed_block(self, account, stack):
+        async def fail():
+            raise KeyError
+
+        async def work():
+            async with account.holder(1).transaction(stack.handle):
+                await asyncio.gather(stack.send("SELECT pg_sleep(0.2)"), fail())
+
+        with pytest.raises(KeyError):
+            stack.run(work())
+        assert stack.handle.is_closed()
+        account.write(account.holder(1), 90)
