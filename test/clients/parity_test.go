@@ -99,6 +99,7 @@ var differences = []struct {
 
 func TestPythonAndJavaScriptOfferTheSame(t *testing.T) {
 	t.Parallel()
+	needPython(t)
 	needJavaScript(t)
 	describe := func(dir, program string, args ...string) []string {
 		need(t, program)

@@ -16,13 +16,11 @@ import (
 const (
 	raiseInPython = `
 import sys
+sys.path.append("tests")
 import fencelock, stacks
 dialect, url, name, sequencer = sys.argv[1:]
-connection = stacks.connect(url)
-holder = fencelock.Sequencer.parse(sequencer, name=name)
-with holder:
-    fencelock.fence(connection, holder)
-    connection.commit()
+with fencelock.Sequencer.parse(sequencer, name=name).transaction(stacks.connect(url)):
+    pass
 `
 	raiseInJavaScript = `
 import mysql from "mysql2/promise"
@@ -40,6 +38,7 @@ await pool.end()
 // A client that spelled a name in its own way would pass its own tests, but shut out no holder in another language.
 func TestClientsShareFences(t *testing.T) {
 	t.Parallel()
+	needPython(t)
 	needJavaScript(t)
 	r := sharedRig(t)
 	name := firstDatabase + r.nextID()
@@ -66,7 +65,7 @@ func TestClientsShareFences(t *testing.T) {
 			raise := func(dir string, program ...string) {
 				seq.Token++
 				args := append(program[1:], string(d.dialect), d.url, seq.Lock, seq.String())
-				runIn(t, dir, append(r.variables(), "PYTHONPATH=tests"), program[0], args...)
+				runIn(t, dir, r.variables(), program[0], args...)
 				if got, err := fence.Highest(t.Context(), db, seq.Lock); err != nil || got != seq.Token {
 					t.Errorf("after %s, Go finds the fence at %v, %v; want %v", program[0], got, err, seq.Token)
 				}

@@ -14,23 +14,6 @@ import (
 	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
-const pythonDir = "../../client/python"
-
-func TestPython(t *testing.T) {
-	t.Parallel()
-	runIn(t, pythonDir, sharedRig(t).variables(), python, "-m", "pytest", "-p", "no:cacheprovider")
-}
-
-func TestPythonFormat(t *testing.T) {
-	t.Parallel()
-	runIn(t, ".", nil, "black", "--check", "--diff", pythonDir, "worker.py")
-}
-
-func TestPythonTypes(t *testing.T) {
-	t.Parallel()
-	runIn(t, pythonDir, nil, "mypy", "--strict", "--cache-dir", os.DevNull, "fencelock")
-}
-
 // runIn runs a program in a directory, with additional variables, and shows its output if it fails.
 func runIn(t *testing.T, dir string, variables []string, program string, args ...string) {
 	t.Helper()
@@ -59,6 +42,7 @@ var skipped = regexp.MustCompile(`(?m)^=.* \d+ (skipped|xfailed)\b|^\S+ (skipped
 
 func TestSkipsAreNoticed(t *testing.T) {
 	t.Parallel()
+	needPython(t)
 	const pytest = "import pytest\n%s\ndef test_a(): pass\n"
 	const node = "import { it } from 'node:test'\nit('a', { %s }, () => {})\n"
 	for _, c := range []struct {

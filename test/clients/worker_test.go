@@ -43,13 +43,10 @@ type language struct {
 
 var languages = []language{
 	{name: "Go", command: []string{os.Args[0]}, grpc: true},
-	{name: "Python", command: []string{python, "worker.py"}},
-	{name: "asyncio", command: []string{python, "worker.py", "--asyncio"}},
+	{name: "Python", command: []string{python, "worker.py"}, prepare: needPython},
+	{name: "asyncio", command: []string{python, "worker.py", "--asyncio"}, prepare: needPython},
 	{name: "JavaScript", command: []string{"node", "worker.mjs"}, prepare: needJavaScript},
 }
-
-// python is Debian's, because the drivers are installed for it.
-const python = "/usr/bin/python3"
 
 // outcome is the first word of an answer.
 type outcome string
@@ -57,8 +54,8 @@ type outcome string
 const (
 	ok          outcome = "ok"
 	locked      outcome = "locked"
-	lost        outcome = "lost"    // or released, or stale
-	gone        outcome = "gone"    // the fence has lost the holder's work
+	lost        outcome = "lost" // or released, or stale
+	gone        outcome = "gone" // the fence has lost the holder's work
 	uncertain   outcome = "uncertain"
 	unavailable outcome = "unavailable"
 	failed      outcome = "failed" // any other error
@@ -85,13 +82,13 @@ type worker struct {
 
 func startWorker(t *testing.T, l language, cfg settings, endpoints []string, variables ...string) *worker {
 	t.Helper()
-	need(t, l.command[0])
 	if l.prepare != nil {
 		l.prepare(t)
 	}
+	need(t, l.command[0])
 	args := slices.Concat(l.command[1:], []string{strings.Join(endpoints, ","), fmt.Sprint(cfg.ttl)})
 	cmd := exec.Command(l.command[0], args...)
-	cmd.Env = append(os.Environ(), fmt.Sprint(workerVariable, "=", cfg.requestTimeout), "PYTHONPATH=../../client/python")
+	cmd.Env = append(os.Environ(), fmt.Sprint(workerVariable, "=", cfg.requestTimeout))
 	cmd.Env = append(cmd.Env, variables...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // or a stopped one is woken when the test's group is orphaned
 	var log strings.Builder

@@ -36,23 +36,26 @@ func (h *hunt) clientTest(t trial, file, pattern string) (verdict, error) {
 	program := []string{"node", "--test-reporter=junit", "--test-reporter-destination=" + report, "--test-name-pattern=" + pattern, file}
 	if filepath.Ext(file) == ".py" {
 		program = []string{filepath.Join(h.root, python), "-m", "pytest", "--exitfirst", "--junitxml=" + report, "-k", pattern, file}
+	} else if err := h.build("sh", filepath.Join(copied, "test/pack.sh")); err != nil {
+		return verdict{}, err
 	}
 	text, ok, err := h.run(copied, variables, program[0], program[1:]...)
 	written, _ := os.ReadFile(report) // missing after a crash
 	return junitVerdict(written, text, ok), err
 }
 
-// copyClient copies a client's folder. It only links to JavaScript's modules, which are large.
+// copyClient copies a client's folder. It only links to the libraries of its tests, which are large.
 func copyClient(to, from string) error {
 	entries, err := os.ReadDir(from)
 	err = errors.Join(err, os.MkdirAll(to, 0o700))
 	for _, entry := range entries {
 		source, target := filepath.Join(from, entry.Name()), filepath.Join(to, entry.Name())
 		switch {
-		case entry.Name() == "node_modules":
+		case entry.Name() == "node_modules" && filepath.Base(from) != "test": // the packed client, without the mutation
+		case entry.Name() == "node_modules", entry.Name() == ".venv":
 			err = errors.Join(err, os.Symlink(source, target))
 		case entry.IsDir():
-			err = errors.Join(err, os.CopyFS(target, os.DirFS(source)))
+			err = errors.Join(err, copyClient(target, source))
 		default:
 			text, readErr := os.ReadFile(source)
 			err = errors.Join(err, readErr, os.WriteFile(target, text, 0o600))
@@ -77,7 +80,11 @@ func (r *rig) start(h *hunt) ([]string, error) {
 
 func (r *rig) launch(h *hunt) error {
 	program := filepath.Join(h.folder, "clients")
-	err := errors.Join(h.build("go", "build", "-ldflags=-s -w", "-o", program, "./test/clients"), h.build("client/js/test/modules.sh"))
+	err := errors.Join(
+		h.build("go", "build", "-ldflags=-s -w", "-o", program, "./test/clients"),
+		h.build("client/python/tests/install.sh"),
+		h.build("client/js/test/install.sh"),
+	)
 	if err != nil {
 		return err
 	}
