@@ -2,21 +2,24 @@
 
 const MAX_CAUSES = 10 // a chain of causes may be a cycle
 
-// Returns an error and those that it wraps: in Sequelize, TypeORM, Prisma, and all the others.
+// Returns an error and those that it wraps: in Sequelize, TypeORM, and all the others.
 function chainOf(error) {
   const chain = []
   while (error && chain.length < MAX_CAUSES) {
     chain.push(error)
-    error = error.original ?? error.driverError ?? error.meta?.driverAdapterError ?? error.cause
+    error = error.original ?? error.driverError ?? error.cause
   }
   return chain
 }
 
-// Reports whether the SQLSTATE matches: that of mysql2, of Prisma's adapters, or of all the others.
+// Returns the SQLSTATE: in Prisma's raw queries, its adapters, mysql2, and all the others.
+function stateOf(error) {
+  if (error.code === "P2010") return /Code: `(\w+)`/.exec(error.message)?.[1]
+  return error.originalCode ?? error.sqlState ?? error.code
+}
+
 function hasState(error, pattern) {
-  return chainOf(error).some((each) =>
-    pattern.test(each.sqlState ?? each.originalCode ?? each.code),
-  )
+  return chainOf(error).some((each) => pattern.test(stateOf(each)))
 }
 
 /** Returns the innermost message that matches, which is the one with the least SQL around it. */

@@ -16,8 +16,9 @@ const withoutComments = (source) => source.replace(/\/\*[^]*?\*\/|(?<=^|\s)\/\/.
 const PUBLIC = new Set(withoutComments(read("public.ts", tests)).match(/(?<=\.)[\w$]+/g))
 
 // The modules that touch a library, and a chain of properties of one of its objects there.
-const ADAPTERS = ["libraries.js", "pools.js", "handles.js"]
-const CHAIN = /\b(?:db|tx|pool|connection|builder|configured|object|options)((?:\??\.[\w$]+)+)/g
+const ADAPTERS = ["libraries.js", "pools.js", "handles.js", "failures.js"]
+const CHAIN =
+  /(?<![\w/])(?:db|tx|pool|connection|builder|configured|object|options|error)((?:\??\.[\w$]+)+)/g
 
 // Returns what is wrong with a module.
 function objections(source, { isAdapter }) {
@@ -36,8 +37,9 @@ function objections(source, { isAdapter }) {
 function methodsOf(object) {
   const found = []
   for (let each = object; each; each = Object.getPrototypeOf(each)) {
-    const descriptors = Object.values(Object.getOwnPropertyDescriptors(each))
-    const values = descriptors.map(({ value, get }) => get ?? value)
+    const descriptors = Object.getOwnPropertyDescriptors(each)
+    delete descriptors.release // pg's pool sets it anew whenever it lends a connection
+    const values = Object.values(descriptors).map(({ value, get }) => get ?? value)
     found.push(each, ...values.filter((value) => typeof value === "function"))
   }
   return found

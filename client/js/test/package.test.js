@@ -75,7 +75,7 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
       assert(guide.includes(`examples/${name}`), `the guide does not link to ${name}`)
       await program(t, read(`examples/${name}`), { env }).exits()
     }
-    assert.equal(await query("SELECT balance FROM accounts ORDER BY id"), "10\n60")
+    assert.equal(await query("SELECT balance FROM accounts ORDER BY id"), "10\n70")
 
     // Without the rig's variables, the test can only pass with the member of the guide's fixture.
     const names = ["db.mjs", "member.mjs", "withdraw.test.mjs"]

@@ -4,6 +4,7 @@
 // library that the client uses. TypeScript refuses a name that is private or undeclared.
 
 import type { PrismaClient, Prisma } from "@prisma/client"
+import type { DriverAdapterError } from "@prisma/driver-adapter-utils"
 import type { MySql2Database } from "drizzle-orm/mysql2"
 import type { drizzle } from "drizzle-orm/node-postgres"
 import type { Knex } from "knex"
@@ -57,8 +58,10 @@ export async function withPrisma(db: PrismaClient, error: Prisma.PrismaClientKno
   await lock.transaction(db, (tx) => tx.orders)
   // @ts-expect-error: Prisma spells it otherwise
   await lock.transaction(db, () => {}, { isolationLevel: "serializable" })
-  return [db.$connect, db.$queryRawUnsafe, error.meta]
+  return [db.$connect, db.$queryRawUnsafe, error.code, error.message, error.cause]
 }
+
+export const withPrismaAdapter = (error: DriverAdapterError) => error.cause.originalCode
 
 export async function withDrizzle(db: ReturnType<typeof drizzle>, other: MySql2Database) {
   true satisfies HasHandle<typeof db, Parameters<Parameters<typeof db.transaction>[0]>[0]>

@@ -121,6 +121,20 @@ const postgresqlScenarios = {
     assert.match(JSON.stringify(result), /SERIALIZABLE/)
   },
 
+  async "starts over after a conflict at the fence"(scenario) {
+    const { db, withdraw, account, serializable, database } = scenario
+    const holder = account.holder(1)
+    const passed = deferred()
+    const first = holder.transaction(db, async (tx) => {
+      await withdraw(tx)
+      passed.resolve()
+      await database.blocked()
+    })
+    await Promise.race([passed.promise, first])
+    await Promise.all([first, holder.transaction(db, withdraw, serializable)])
+    assert.equal(await account.balance(), 80)
+  },
+
   async "is certain that a refused commit has written nothing"({ db, withdraw, account, send }) {
     const duplicating = async (tx) => {
       await withdraw(tx)
@@ -144,7 +158,7 @@ export async function runScenarios(t, stack, database) {
     await t.test(title, async (t) => {
       const account = await database.account()
       const withdrawTen = (tx) => withdraw(tx, account.id, 10)
-      await scenario({ ...stack, t, db, app, client, account, withdraw: withdrawTen })
+      await scenario({ ...stack, t, database, db, app, client, account, withdraw: withdrawTen })
     })
   }
 }
