@@ -134,6 +134,7 @@ class _Call:
 
     def end(self) -> None:
         self.phase = _Phase.ENDED
+        self._outer = []  # or overlapping calls would form an endless chain
         _calls.discard(self)
 
     async def enter(self) -> None:
