@@ -167,6 +167,10 @@ describe("two clusters", () => {
     await foreign.heal()
     const { bigint } = process.hrtime
     t.mock.method(process.hrtime, "bigint", () => bigint() + 10_000_000_000n)
+    // Only one lock: among many, a slow one would be hedged, which asks the member, too.
+    await isRefused(client)
+    const answered = async () => (await foreign.requests("GET", "/")).some(({ status }) => status)
+    await eventually("it is asked again", answered, 30)
     await eventually("they are refused", () => isRefused(client), 30)
   })
 

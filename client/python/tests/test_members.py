@@ -211,6 +211,9 @@ def test_absent_member_is_asked_again(connect, cluster, name, skip_time):
     take(client, name)
     foreign.heal()
     skip_time(10)
+    # Only one lock: among many, a slow one would be hedged, which asks the member, too.
+    is_refused(client, name)
+    rig.eventually(lambda: any(r["status"] for r in foreign.requests()), timeout=30)
     rig.eventually(lambda: is_refused(client, name), timeout=30)
 
 
