@@ -106,6 +106,7 @@ test-release: ## before a release: chaos, restores, an upgrade, etcd 3.5, etcd's
 	@test/setup.sh --release "make test-release takes about an hour the first time"
 	@status=0; set -x; \
 	$(TEST) $(TESTFLAGS) -p 1 ./test/chaos/... ./test/interop ./test/deploy $(UPGRADE) || status=1; \
+	$(TEST) $(TESTFLAGS) ./test/clients -run Newer || status=1; \
 	$(TEST) $(TESTFLAGS) ./test/protocol -full || status=1; \
 	$(TEST) $(TESTFLAGS) ./cluster -run TestEveryFileDamaged -full || status=1; \
 	for module in $(RELEASE_MODULES); do \

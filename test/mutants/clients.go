@@ -25,6 +25,10 @@ func (h *hunt) clientTest(t trial, file, pattern string) (verdict, error) {
 	if err := copyClient(copied, filepath.Join(h.root, client)); err != nil {
 		return verdict{}, err
 	}
+	// The tests run the recipes in the guides.
+	if err := os.Symlink(filepath.Join(h.root, "docs"), filepath.Join(t.folder, "docs")); err != nil {
+		return verdict{}, err
+	}
 	for path, text := range t.texts {
 		if err := os.WriteFile(filepath.Join(t.folder, path), []byte(text), 0o600); err != nil {
 			return verdict{}, err

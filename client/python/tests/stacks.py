@@ -121,6 +121,7 @@ def django_database(url, alias, **settings):
 
 def engine(url, **options):
     if dialect(url) == "mysql":
+        url = url.replace(":", "+pymysql:", 1)
         options["connect_args"] = {"ssl_disabled": True}
     engine = sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool, **options)
     if dialect(url) == "sqlite":

@@ -40,10 +40,11 @@ def own_names(trees):
     return names
 
 
-def objections(*sources):
-    """Return the expressions that use a private name of others, or change a library."""
-    trees = [ast.parse(source) for source in sources]
-    own = own_names(trees)
+def objections(trees, own=frozenset()):
+    """Return the expressions that use a private name of others, or change a library.
+
+    Only the names in own may be used on an object other than self.
+    """
     found = []
     for tree in trees:
         imported = set()
@@ -56,6 +57,8 @@ def objections(*sources):
                         path = ".".join(filter(None, [module, alias.name]))
                         if any(map(is_private, path.split("."))):
                             found.append(path)
+                case ast.Attribute(ast.Name("self")):
+                    pass
                 case ast.Attribute(_, name, context):
                     foreign = ast.unparse(node).partition(".")[0] in imported
                     if is_private(name) and (foreign or name not in own):
@@ -75,16 +78,22 @@ def objections(*sources):
     return sorted(set(found) - ALLOWED)
 
 
+def parse(folder):
+    trees = [ast.parse(path.read_text()) for path in folder.glob("*.py")]
+    assert trees
+    return trees
+
+
 def test_source():
-    sources = [path.read_text() for path in PACKAGE.rglob("*.py")]
-    assert len(sources) > 20
-    assert objections(*sources) == []
+    core = parse(PACKAGE)
+    assert objections(core, own_names(core)) == []
+    assert objections(parse(PACKAGE / "_drivers")) == []
 
 
 @pytest.mark.parametrize(
     "sample",
     [
-        "connection._top_xact",
+        "self.handle._top_xact",
         "import psycopg._queries",
         "from sqlalchemy.orm import _typing",
         "getattr(task, '_context', None)",
@@ -96,7 +105,8 @@ def test_source():
     ],
 )
 def test_bad_source_is_noticed(sample):
-    assert objections(sample)
+    trees = [ast.parse(sample)]
+    assert objections(trees, own_names(trees))
 
 
 def is_ours(value):
@@ -142,6 +152,6 @@ def test_replacements_are_noticed(monkeypatch):
     connection = pymysql.Connection(defer_connect=True)
     connection.commit = fencelock.transaction
     monkeypatch.setattr(pymysql.Connection, "query", fencelock.transaction)
-    monkeypatch.setattr(sqlite3, "Connection", fencelock.Lock)
+    monkeypatch.setattr(sqlite3, "Connection", fencelock.FenceError)
     names = {name for _, name in replacements(connection)}
     assert names == {"commit", "query", "Connection"}
