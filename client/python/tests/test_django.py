@@ -98,5 +98,6 @@ def test_project(databases, database, tmp_path):
     save = recipes.source("Migrations").replace("postgresql", database)
     rig.run(["sh", "-ec", save], cwd=tmp_path / "bank/migrations")
 
-    command = [sys.executable, "-m", "django", "test", "--settings=settings"]
+    options = ["--settings=settings", f"--pythonpath={tmp_path}"]
+    command = [sys.executable, "-m", "django", "test", *options]
     assert "Ran 7 tests" in rig.run(command, cwd=tmp_path)
