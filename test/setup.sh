@@ -18,6 +18,15 @@ needs=(
 	"mariadb:mariadb-client-core:the installation in MariaDB"
 	"redis-server:redis-server:fences in Redis"
 )
+
+# What Debian does not have comes from conda-forge. The tests look for it in programs_home.
+# directory:conda packages:what the tests want it for
+programs=()
+programs_home=/opt/fencelock-test
+
+# Scripts that install pinned packages from PyPI and npm into the checkout.
+libraries=()
+
 spin="spin:spin gcc libc6-dev:models of the protocol"
 level=
 if [[ ${1:-} == --* ]]; then
@@ -32,6 +41,10 @@ if [[ $level == --release ]]; then
 		"strace:strace:disks that fail or lie"
 		"etcd:etcd-server:the comparison with other locks"
 		"/usr/share/java/zookeeper.jar:zookeeper:the comparison with other locks"
+	)
+	programs+=(
+		"python-3.14.8:python=3.14.8 pip:the Python client on a newer Python"
+		"nodejs-26.10.0:nodejs=26.10.0:the JavaScript client on a newer Node.js"
 	)
 fi
 
@@ -61,33 +74,13 @@ if [[ $level == --all || $level == --release ]]; then
 		"/usr/sbin/mkfs.ext4:e2fsprogs:power cuts"
 		"/usr/sbin/losetup:mount:power cuts"
 		"chromium:chromium fonts-liberation:the console in a browser"
-		"/usr/bin/python3:python3:the Python client"
-		"/usr/lib/python3/dist-packages/psycopg2:python3-psycopg2:the Python client's fence in PostgreSQL"
-		"/usr/lib/python3/dist-packages/psycopg:python3-psycopg:the Python client's fence in PostgreSQL"
-		"/usr/lib/python3/dist-packages/pymysql:python3-pymysql:the Python client's fence in MariaDB"
-		"/usr/lib/python3/dist-packages/MySQLdb:python3-mysqldb:the Python client's fence in MariaDB"
-		"/usr/lib/python3/dist-packages/psycopg_pool:python3-psycopg-pool:connections that the Python client refuses"
-		"/usr/lib/python3/dist-packages/aiosqlite:python3-aiosqlite:connections that the Python client refuses"
-		"/usr/lib/python3/dist-packages/asyncpg:python3-asyncpg:the Python client's fence in asyncio"
-		"/usr/lib/python3/dist-packages/django:python3-django:the Python client's fence in Django"
-		"/usr/lib/python3/dist-packages/sqlalchemy:python3-sqlalchemy:the Python client's fence in SQLAlchemy"
-		"/usr/lib/python3/dist-packages/alembic:python3-alembic:the Python recipe for Alembic"
-		"/usr/lib/python3/dist-packages/fastapi:python3-fastapi:the Python recipe for FastAPI"
-		"/usr/lib/python3/dist-packages/httpx:python3-httpx:the Python recipe for FastAPI"
-		"/usr/lib/python3/dist-packages/flask_sqlalchemy:python3-flask-sqlalchemy:the Python recipe for Flask"
-		"/usr/lib/python3/dist-packages/wrapt:python3-wrapt:the Python client's fence behind a tracing proxy"
-		"/usr/lib/python3/dist-packages/celery:python3-celery:the Python recipe for Celery"
-		"/usr/lib/python3/dist-packages/redis:python3-redis:the Python recipe for Celery"
-		"/usr/lib/python3/dist-packages/apscheduler:python3-apscheduler:the Python recipe for APScheduler"
-		"/usr/lib/python3/dist-packages/gevent:python3-gevent:the Python client under gevent, and greenlet for SQLAlchemy"
 		"/usr/sbin/pgbouncer:pgbouncer:fences behind PgBouncer"
-		"/usr/lib/python3/dist-packages/eventlet:python3-eventlet:the Python client under eventlet"
-		"/usr/lib/python3/dist-packages/pytest:python3-pytest:the Python client"
-		"black:black:the format of the Python client"
-		"mypy:mypy:the types of the Python client"
+		"/usr/lib/python3.*/ensurepip:python3-venv:the Python client"
 		"node:nodejs:the JavaScript client"
-		"esbuild:esbuild:the JavaScript client in a bundle"
+		"npm:npm:the JavaScript client"
 	)
+	programs+=("mysql-8.4.2:mysql-server=8.4.2 mysql-client=8.4.2:fences in MySQL")
+	libraries=(client/python/tests/install.sh client/js/test/install.sh)
 fi
 
 present() {
@@ -105,26 +98,24 @@ for need in "${needs[@]}"; do
 	# shellcheck disable=SC2206
 	present "$command" || { packages+=($debian) && missing+=("$need"); }
 done
-plan="installs nothing"
+plan="installs no Debian package"
 install=false
 if ((${#packages[@]})) && [[ $(id -u) == 0 ]] && command -v apt-get >/dev/null; then
 	install=true
 	plan="installs ${packages[*]}"
 fi
 
-# Debian has no MySQL, so it comes from conda-forge. internal/test/servers looks for it in this directory.
-mysql_version=8.4.2
-mysql_home=/opt/fencelock-test/mysql-$mysql_version
-create_mysql=(micromamba create --yes --quiet --prefix "$mysql_home" --override-channels --channel conda-forge
-	"mysql-server=$mysql_version" "mysql-client=$mysql_version")
-lacks_mysql() {
-	[[ $level == --all || $level == --release ]] && [[ ! -x $mysql_home/bin/mysqld || ! -x $mysql_home/bin/mysql ]]
-}
-install_mysql=false
-if lacks_mysql && [[ $(id -u) == 0 ]] && command -v micromamba >/dev/null; then
-	install_mysql=true
-	if $install; then plan+=" and"; else plan=installs; fi
-	plan+=" MySQL $mysql_version from conda-forge into $mysql_home"
+missing_programs=()
+for program in ${programs[@]+"${programs[@]}"}; do
+	[[ -d $programs_home/${program%%:*}/bin ]] || missing_programs+=("$program")
+done
+install_programs=false
+if ((${#missing_programs[@]})) && [[ $(id -u) == 0 ]] && command -v micromamba >/dev/null; then
+	install_programs=true
+	plan+=", puts ${missing_programs[*]%%:*} from conda-forge into $programs_home"
+fi
+if ((${#libraries[@]})); then
+	plan+=", keeps packages from PyPI and npm in the checkout"
 fi
 
 # Without systemd nobody starts the engine.
@@ -164,15 +155,23 @@ if $install; then
 	install_missing >&2 || echo "setup: apt-get failed" >&2
 fi
 
-if $install_mysql; then # the server runs as nobody, who has to read its files
-	(umask 022 && "${create_mysql[@]}") >&2 || echo "setup: micromamba failed" >&2
-fi
-
 lacking=0
-if lacks_mysql; then
-	echo "setup: no $mysql_home: skipping the tests of fences in MySQL (get micromamba, and as root: ${create_mysql[*]})" >&2
-	lacking=1
-fi
+for program in ${missing_programs[@]+"${missing_programs[@]}"}; do
+	IFS=: read -r directory conda use <<<"$program"
+	read -ra conda <<<"$conda"
+	create=(micromamba create --yes --quiet --prefix "$programs_home/$directory" --override-channels --channel conda-forge "${conda[@]}")
+	# The MySQL server runs as nobody, who has to read its files.
+	if ! { $install_programs && (umask 022 && "${create[@]}") >&2; }; then
+		echo "setup: no $directory: skipping the tests of $use (get micromamba, and as root: ${create[*]})" >&2
+		lacking=1
+	fi
+done
+for script in ${libraries[@]+"${libraries[@]}"}; do
+	if ! "$(dirname "$0")/../$script"; then
+		echo "setup: $script failed, and so will the tests of that client. They need Python 3.11 and Node.js 20.19, or newer." >&2
+		lacking=1
+	fi
+done
 for need in ${missing[@]+"${missing[@]}"}; do
 	IFS=: read -r command debian use <<<"$need"
 	if ! present "$command"; then

@@ -13,7 +13,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 60
     # .ci/run expects to be root on Debian. Its tests start a Docker engine, and create network namespaces and loop devices.
     container:
       image: golang:1.26-bookworm
@@ -25,6 +25,15 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # The libraries in the tests of the JavaScript client need a newer Node.js than Debian's.
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      # test/setup.sh installs MySQL with it.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: .ci/run
 
   dist:
