@@ -64,7 +64,8 @@ def connect(url, autocommit=False):
     parts = urllib.parse.urlsplit(url)
     if parts.scheme == "sqlite":
         level = None if autocommit else ""
-        connection = sqlite3.connect(parts.path[1:], rig.TIMEOUT, isolation_level=level)
+        path = parts.path[1:]
+        connection = sqlite3.connect(path, timeout=rig.TIMEOUT, isolation_level=level)
         set_pragmas(connection)
         return connection
     if parts.scheme == "mysql":
