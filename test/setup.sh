@@ -43,7 +43,7 @@ if [[ $level == --release ]]; then
 		"/usr/share/java/zookeeper.jar:zookeeper:the comparison with other locks"
 	)
 	programs+=(
-		"python-3.14.8:python=3.14.8 pip:the Python client on a newer Python"
+		"python-3.13.16:python=3.13.16 pip:the Python client on a newer Python"
 		"nodejs-26.10.0:nodejs=26.10.0:the JavaScript client on a newer Node.js"
 	)
 fi
