@@ -92,6 +92,31 @@ func TestBypassIsForRolesThatWereGivenIt(t *testing.T) {
 	}
 }
 
+func TestStalledBypassIsEnded(t *testing.T) {
+	const setting = "idle_in_transaction_session_timeout"
+	b := newBank(t, sqlfence.PostgreSQL)
+	conn, err := b.Conn(t.Context())
+	require.NoError(t, err)
+	defer conn.Close()
+	for _, step := range []struct{ statements, want string }{
+		{"BEGIN; " + bypass, "30s"},
+		{"COMMIT", "0"},
+		{"BEGIN; SET LOCAL " + setting + " = '1h'; " + bypass, "1h"},
+	} {
+		_, err := conn.ExecContext(t.Context(), step.statements)
+		require.NoError(t, err)
+		var got string
+		require.NoError(t, conn.QueryRowContext(t.Context(), "SHOW "+setting).Scan(&got))
+		if got != step.want {
+			t.Errorf("after %s, the timeout is %s, want %s", step.statements, got, step.want)
+		}
+	}
+
+	_, err = conn.ExecContext(t.Context(), "SET LOCAL "+setting+" = '100ms'; "+bypass)
+	require.NoError(t, err)
+	b.admitted(b.do(33, debit))
+}
+
 func TestBypassWaitsForFencedTransactions(t *testing.T) {
 	b, bypassed := newBank(t, sqlfence.PostgreSQL), make(chan error, 1)
 	b.admitted(b.fence.Do(as(t, 33), b, guard, func(tx *sql.Tx) error {

@@ -338,6 +338,10 @@ BEGIN
     PERFORM set_config('lock_timeout', coalesce(nullif(own_timeout, '0'), '5s'), true);
     LOCK fencelock.fence IN EXCLUSIVE MODE;
     PERFORM set_config('lock_timeout', own_timeout, true);
+    -- No holder can evict this transaction, so the server must end it if its client stalls.
+    IF current_setting('idle_in_transaction_session_timeout') = '0' THEN
+        PERFORM set_config('idle_in_transaction_session_timeout', '30s', true);
+    END IF;
     UPDATE fencelock.installation SET bypass = pg_current_xact_id() WHERE id = 1;
 END $$;
 
