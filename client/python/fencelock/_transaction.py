@@ -9,7 +9,8 @@ Phases. A call goes through these, and each decides what an error means:
 3. Committing. Only the database's own refusal proves that nothing was written. Any
    other error, such as a broken connection, becomes UncertainError.
 4. Committed. The receipts say so from now on, and the locks have made progress. A later
-   error comes from one of Django's hooks, and is passed on as it is.
+   error comes from one of Django's hooks, and is passed on. If it is one of ours, it
+   becomes a plain FencelockError, since its class could say that nothing was written.
 
 A rollback undoes the pass, but not what the block has learned. So after a failure in
 phase 2, or a refusal in phase 3, the call passes the fences again in an empty
@@ -159,6 +160,11 @@ class _Call:
             await _result(self._driver.commit())
         except BaseException as failure:
             if self.phase is _Phase.COMMITTED:
+                if isinstance(failure, FencelockError):
+                    raise FencelockError(
+                        "the transaction was committed, so do not repeat it, but an"
+                        f" on_commit hook has failed: {failure}"
+                    ) from failure
                 raise
             if self.phase is _Phase.RUNNING or _sql.is_refused_commit(failure):
                 await self._undo(failure)
@@ -262,6 +268,7 @@ class _Call:
         self.phase = _Phase.PASSING
         if not isinstance(error, Exception):  # an interruption does not wait
             return swallowed
+        self._driver.leave_session()
         try:
             await self._pass()
             await self._leave()

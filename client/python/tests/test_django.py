@@ -12,7 +12,7 @@ import rig
 import stacks
 from stacks import DjangoAccount
 
-from fencelock import FenceError
+from fencelock import FenceError, FencelockError, LockedError, StaleError
 
 
 @pytest.fixture
@@ -46,6 +46,40 @@ def test_hook_that_fails_is_no_failed_commit(client, account, stack):
         stack.execute(account.set(90))
         django.db.transaction.on_commit(hook, stack.handle.alias)
     assert account.balance == 80
+
+
+@pytest.mark.parametrize("refusal, lost", [(LockedError, False), (StaleError, True)])
+def test_refusal_in_a_hook_does_not_deny_the_commit(account, long_ttl, refusal, lost):
+    def hook():
+        if lost:
+            rig.break_lock(account.name)
+        raise refusal("refused")
+
+    def enqueue(**_):
+        django.db.transaction.on_commit(hook)
+
+    recipe = recipes.load("django_outcomes.py", Account=DjangoAccount)
+    django.db.models.signals.post_save.connect(enqueue, DjangoAccount)
+    try:
+        with recipes.django_view(account, recipe) as withdraw:
+            with pytest.raises(FencelockError, match="was committed") as raised:
+                withdraw()
+    finally:
+        django.db.models.signals.post_save.disconnect(enqueue, DjangoAccount)
+    assert (raised.type, type(raised.value.__cause__)) == (FencelockError, refusal)
+    assert account.balance == 90
+
+
+def test_bypass():
+    url = rig.control("/databases/postgresql")["url"]
+    stacks.query(url, "CREATE TABLE accounts (id int PRIMARY KEY, balance int)")
+    stacks.install(url, *stacks.PROTECTION)
+    with contextlib.closing(stacks.django_database(url, "default")):
+        account = DjangoAccount.objects.create(id=1, balance=100)
+        with pytest.raises(django.db.OperationalError, match="needs the lock"):
+            account.delete()
+        recipes.load("The bypass in Django").delete(account)
+        assert not DjangoAccount.objects.exists()
 
 
 @stacks.every_database
@@ -85,10 +119,12 @@ def test_model_selects_the_database(account, stack):
 def test_project(databases, database, tmp_path):
     """Run the tests in project/, with the guide's view, admin, migration and test."""
     shutil.copytree(rig.PACKAGE / "tests/project", tmp_path, dirs_exist_ok=True)
+    migration = recipes.source("A migration for Django")
     for path, text in {
         "views.py": recipes.source("Django"),
         "admin.py": recipes.source("The admin"),
-        "migrations/0002_fence.py": recipes.source("A migration for Django"),
+        "migrations/0002_fence.py": migration,
+        "migrations/0004_fence.py": migration.replace("0001_initial", "0003_credit"),
         "test_guide.py": recipes.source("Test a Django view"),
     }.items():
         (tmp_path / "bank" / path).write_text(text)
@@ -96,7 +132,9 @@ def test_project(databases, database, tmp_path):
     with (tmp_path / "settings.py").open("a") as settings:
         print("DATABASES =", {"default": connection}, file=settings)
     save = recipes.source("Migrations").replace("postgresql", database)
-    rig.run(["sh", "-ec", save], cwd=tmp_path / "bank/migrations")
+    # The second protection names a column that does not exist at the time of the first.
+    again = save.replace("0002", "0004").replace("--only", "--only credit --only")
+    rig.run(["sh", "-ec", save + again], cwd=tmp_path / "bank/migrations")
 
     options = ["--settings=settings", f"--pythonpath={tmp_path}"]
     command = [sys.executable, "-m", "django", "test", *options]

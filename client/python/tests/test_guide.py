@@ -59,7 +59,7 @@ def test_alembic_migration(dialect, schema, tmp_path, monkeypatch):
         url = rig.control(f"/databases/{dialect}")["url"]
     stacks.query(url, "CREATE TABLE accounts (id int PRIMARY KEY, balance int)")
     save = source("Migrations").replace("postgresql", dialect)
-    rig.run(["sh", "-ec", save], cwd=tmp_path)
+    rig.run(["sh", "-ec", save.replace("0002", "1a2b")], cwd=tmp_path)
 
     recipe = load("A migration for Alembic")
     recipe.__file__ = tmp_path / "1a2b_fence.py"

@@ -1,6 +1,7 @@
 """SQLAlchemy's sessions, and the programs around them."""
 
 import asyncio
+import contextlib
 
 import celery
 import pytest
@@ -81,6 +82,61 @@ def test_error_of_the_flush_is_passed_on(account, session):
         account.write(account.holder(1), 500)
 
 
+def fail_unheard(account, session, transaction):
+    """Fail in a transaction of holder 2, whose second pass the session must not see."""
+    commits = []
+    sqlalchemy.event.listen(session, "after_commit", commits.append)
+    with pytest.raises(KeyError), transaction:
+        raise KeyError
+    assert not commits and not session.in_transaction()
+    with pytest.raises(StaleError):
+        account.write(account.holder(1), 500)
+
+
+@pytest.mark.parametrize("database", [*stacks.BY_DATABASE, "pgbouncer"])
+@pytest.mark.parametrize("kind", [stacks.AlchemySession])
+def test_session_sees_no_commit_after_a_failure(account, stack):
+    fail_unheard(account, stack.handle, stack.transaction(account.holder(2)))
+
+
+@pytest.mark.parametrize("kind", [stacks.AsyncAlchemySession])
+def test_async_session_sees_no_commit_after_a_failure(account, stack):
+    transaction = stack.transaction(account.holder(2))
+    fail_unheard(account, stack.handle.sync_session, transaction)
+
+
+@pytest.mark.parametrize("bind", ["engine", "connection", "model"])
+def test_bind_serves_the_pass_after_a_failure(account, bind):
+    engine = sqlalchemy.create_engine(account.url, pool_size=1, max_overflow=0)
+    with contextlib.ExitStack() as opened:
+        opened.callback(engine.dispose)
+        if bind == "connection":
+            session = sqlalchemy.orm.Session(opened.enter_context(engine.connect()))
+        elif bind == "model":
+            default = stacks.engine("sqlite://")
+            session = sqlalchemy.orm.Session(default, binds={Account: engine})
+        else:
+            session = sqlalchemy.orm.Session(engine)
+        transaction = account.holder(2).transaction(session, model=Account)
+        fail_unheard(account, session, transaction)
+        with account.holder(2).transaction(session, model=Account):
+            session.get(Account, account.id).balance -= 10
+    assert account.balance == 90
+
+
+def test_pool_of_one_serves_the_pass_after_a_broken_connection(account):
+    engine = sqlalchemy.create_engine(account.url, pool_size=1, max_overflow=0)
+    session = sqlalchemy.orm.Session(engine)
+    with pytest.raises(KeyError), account.holder(2).transaction(session):
+        pid = session.scalar(sqlalchemy.text("SELECT pg_backend_pid()"))
+        stacks.query(account.url, f"SELECT pg_terminate_backend({pid}, 60000)")
+        raise KeyError
+    assert engine.pool.checkedout() == 0
+    engine.dispose()
+    with pytest.raises(StaleError):
+        account.write(account.holder(1), 500)
+
+
 def test_model_selects_the_bind(account):
     with sqlalchemy.orm.Session(binds={Account: stacks.engine(account.url)}) as session:
         with pytest.raises(FenceError, match="model="):
@@ -106,6 +162,7 @@ def test_session_that_is_scoped_to_a_task(account):
 
 def test_session_in_the_transaction_of_a_connection(account):
     holder = account.holder(1)
+    balance = sqlalchemy.select(Account.balance).filter_by(id=account.id)
     with stacks.engine(account.url).connect() as connection:
         for _ in range(2):  # the rollback after a test is no lost commit
             connection.begin()
@@ -115,6 +172,9 @@ def test_session_in_the_transaction_of_a_connection(account):
             mode = {"join_transaction_mode": "create_savepoint"}
             with holder.transaction(sqlalchemy.orm.Session(connection, **mode)) as db:
                 db.get(Account, account.id).balance -= 10
+            with pytest.raises(KeyError), holder.transaction(db):
+                raise KeyError
+            assert connection.scalar(balance) == 90
             connection.rollback()
     assert account.balance == 100
 

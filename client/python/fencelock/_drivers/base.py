@@ -68,6 +68,9 @@ class Driver(abc.ABC):
     def flush(self) -> None:
         """Send the writes that an ORM has kept back."""
 
+    def leave_session(self) -> None:
+        """Hide further transactions from an ORM's session, and from its listeners."""
+
     def commit(self) -> None:
         """Commit. Even after an error, the transaction is over."""
         self._open.close()
@@ -94,6 +97,9 @@ class AsyncDriver(abc.ABC):
         pass
 
     async def flush(self) -> None:
+        pass
+
+    def leave_session(self) -> None:
         pass
 
     @abc.abstractmethod

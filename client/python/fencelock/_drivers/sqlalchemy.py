@@ -54,13 +54,38 @@ class SQLAlchemyConnection(Driver):
 
 
 class SQLAlchemySession(SQLAlchemyConnection):
+    _bind: Any  # an engine or a connection
+
     def __init__(self, session: Any, model: type | None) -> None:
         super().__init__(session)
         self._session = _unscoped(session)
         self._model = model
+        self._has_left = False
+
+    def leave_session(self) -> None:
+        self._has_left = True
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[None]:
+        with self._on_bind() if self._has_left else self._in_session():
+            yield
+
+    @contextlib.contextmanager
+    def _on_bind(self) -> Iterator[None]:
+        import sqlalchemy
+
+        with contextlib.ExitStack() as opened:
+            connection = self._bind
+            if not isinstance(connection, sqlalchemy.Connection):
+                # The session has returned its own, so a pool of one is enough.
+                connection = opened.enter_context(self._bind.connect())
+            begin = connection.begin if self._durable else connection.begin_nested
+            opened.enter_context(begin())
+            self._use(connection)
+            yield
+
+    @contextlib.contextmanager
+    def _in_session(self) -> Iterator[None]:
         import sqlalchemy
 
         session = self._session
@@ -79,7 +104,7 @@ class SQLAlchemySession(SQLAlchemyConnection):
 
         routing = {"mapper": sqlalchemy.inspect(self._model)} if self._model else {}
         try:
-            bind = session.get_bind(**routing)
+            bind = self._bind = session.get_bind(**routing)
         except sqlalchemy.exc.UnboundExecutionError as error:
             raise FenceError(
                 "the session has no default database: name a model, as in"
@@ -157,6 +182,9 @@ class AsyncSQLAlchemy(AsyncDriver):
 
     async def flush(self) -> None:
         await self._run(self._driver.flush)
+
+    def leave_session(self) -> None:
+        self._driver.leave_session()
 
     async def commit(self) -> None:
         await self._run(self._driver.commit)

@@ -35,12 +35,15 @@ class InOneTransaction(TestCase):
 
     def test_admin(self):
         self.client.force_login(User.objects.create_superuser("ann"))
+        partner = Account.objects.create(name="bob", balance=1)
+        Account.objects.filter(id=self.account.id).update(modified=None)
         for page in "add", f"{self.account.id}/change":
-            form = {"name": "ann", "balance": 5}
+            form = {"name": "ann", "balance": 5, "partners": [partner.id]}
             response = self.client.post(f"/admin/bank/account/{page}/", form)
             self.assertEqual(response.status_code, 302)
-        rows = Account.objects.order_by("id").values_list("name", "balance")
-        self.assertEqual(list(rows), [("ann", 100), ("ann", 0)])
+        rows = partner.partners.order_by("id").values_list("name", "balance")
+        self.assertEqual(list(rows), [("ann", 100), ("ann", 5)])
+        self.assertFalse(Account.objects.filter(modified=None))
 
 
 class WithCommits(TransactionTestCase):

@@ -8,7 +8,9 @@ class Migration(migrations.Migration):
             [
                 ("id", models.AutoField(primary_key=True)),
                 ("name", models.CharField(max_length=20, default="")),
-                ("balance", models.IntegerField(default=0)),
+                ("balance", models.IntegerField()),
+                ("modified", models.DateTimeField(auto_now=True, null=True)),
+                ("partners", models.ManyToManyField("self", blank=True)),
             ],
             options={"db_table": "accounts"},
         )
