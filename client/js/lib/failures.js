@@ -55,9 +55,8 @@ export function hasEnded(error) {
 }
 
 /** Reports whether an error at the end of a transaction proves that nothing was committed. */
-export function refusesCommit(error) {
-  // Sequelize and TypeORM run hooks after the commit, whose own statements may fail.
-  const statement = error?.sql ?? error?.query
-  if (typeof statement === "string" && !/^commit/i.test(statement)) return false
+export function refusesCommit(error, { hasCommitHooks }) {
+  // A hook that runs after the commit may throw anything.
+  if (hasCommitHooks && !/^commit/i.test(error?.sql ?? error?.query)) return false
   return isConflict(error) || hasState(error, /^(40002|23...|P0...)$/)
 }

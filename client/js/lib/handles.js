@@ -1,5 +1,6 @@
 // Handles that die with the caller's function, for the libraries whose own go on working: pg,
-// mysql2 and Drizzle. The function gets a proxy, and the library's object stays as it is.
+// mysql2, Drizzle, and the nested transactions of TypeORM. The function gets a proxy, and the
+// library's object stays as it is.
 //
 // A late statement fails as any other does, with a rejected promise.
 
@@ -58,6 +59,33 @@ export async function lendDrizzle(tx, work) {
   } finally {
     ended = true
     // Drizzle ends each savepoint with a statement of its own, while the connection is still ours.
+    await Promise.allSettled(nested)
+  }
+}
+
+/**
+ * Calls work with a manager of TypeORM, which refuses late statements by itself. But while a nested
+ * transaction is open, it would end that one instead of ours, and leave ours open in the pool.
+ */
+export async function lendTypeORM(tx, work) {
+  let ended = false
+  const nested = []
+
+  const handle = forward(tx, (name, args) => {
+    if (name !== "transaction") return tx[name](...args)
+    return ended ? tooLate() : nest(args.slice(0, -1), args.at(-1))
+  })
+
+  async function nest(isolationLevel, work) {
+    const result = tx.transaction(...isolationLevel, () => work(handle))
+    nested.push(result)
+    return result
+  }
+
+  try {
+    return await work(handle)
+  } finally {
+    ended = true
     await Promise.allSettled(nested)
   }
 }

@@ -6,9 +6,14 @@
 //   begin(body)     calls body(tx) in a new transaction, and commits unless it rejects
 //   query(tx, sql)  sends a statement in that transaction, and returns its result in any form
 //   lend(tx, work)  calls the caller's function with the handle
+//
+// Some have more:
+//
+//   ask(sql)        sends a statement outside any transaction, to confirm a commit (transaction.js)
+//   hasCommitHooks  whether begin also rejects with the errors of hooks that run after the commit
 
 import { FenceError } from "./errors.js"
-import { lendConnection, lendDrizzle } from "./handles.js"
+import { lendConnection, lendDrizzle, lendTypeORM } from "./handles.js"
 import { parseIsolationLevel } from "./options.js"
 import { mysqlTransaction, pgTransaction } from "./pools.js"
 
@@ -80,6 +85,7 @@ function prisma(db, options) {
   return {
     begin: (body) => db.$transaction(body, options),
     query: (tx, sql) => tx.$queryRawUnsafe(sql),
+    ask: (sql) => db.$queryRawUnsafe(sql),
     lend: lendAsItIs,
   }
 }
@@ -101,7 +107,9 @@ function typeorm(db, options) {
   return {
     begin: (body) => (options ? db.transaction(options, body) : db.transaction(body)),
     query: (tx, sql) => tx.query(sql),
-    lend: lendAsItIs,
+    ask: (sql) => db.query(sql),
+    lend: lendTypeORM,
+    hasCommitHooks: true,
   }
 }
 
@@ -110,6 +118,7 @@ function knex(db, options) {
   return {
     begin: (body) => db.transaction(body, { ...options }), // Knex writes to its options
     query: (tx, sql) => tx.raw(sql),
+    ask: (sql) => db.raw(sql),
     lend: lendAsItIs,
   }
 }
@@ -122,6 +131,7 @@ function kysely(db, options) {
   return {
     begin: (body) => configured.execute(body),
     query: (tx, sql) => tx.executeQuery(compiledQuery(sql)),
+    ask: (sql) => db.executeQuery(compiledQuery(sql)),
     lend: lendAsItIs,
   }
 }
@@ -132,11 +142,15 @@ function compiledQuery(sql) {
   return { sql, parameters: [], query, queryId: { queryId: "fencelock" } }
 }
 
+// The handle of a savepoint outlives the transaction, and no public API leads to it. The guide warns
+// of that.
 function sequelize(db, options) {
   if (options?.transaction) throw notAPool()
   return {
     begin: (body) => db.transaction({ ...options }, body),
     query: (tx, sql) => db.query(sql, { transaction: tx }),
+    ask: (sql) => db.query(sql, { transaction: null }),
     lend: lendAsItIs,
+    hasCommitHooks: true,
   }
 }

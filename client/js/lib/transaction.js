@@ -19,6 +19,10 @@
 // next holder's transaction, in which even a protected table would admit a late statement. So the
 // handle must be dead by then. Most libraries see to that, and handles.js does it for the others.
 //
+// Confirming. A handle that lives until the commit lets a statement that nobody awaits slip in after
+// the check. If that fails, PostgreSQL turns COMMIT into a rollback, which most libraries take for
+// success. So we ask the database afterwards what has become of the transaction.
+//
 // Stopping. A call is stopped if one of its locks is lost, or if that lock's function ends. If it
 // is passing, it rejects at once, and its transaction is rolled back whenever the wait for the pool
 // or the fence is over. If it is running, it will not commit, but it waits for its function: a
@@ -29,7 +33,7 @@
 // once context.js has concluded that it waits for itself.
 
 import { runInTransaction, watchNesting } from "./context.js"
-import { dialectOf } from "./dialects.js"
+import { dialectOf, firstValue } from "./dialects.js"
 import { ConflictError, FenceError, LostError, StaleError, UncertainError } from "./errors.js"
 import { fenceCode, hasEnded, isAborted, isConflict, mayRetry, refusesCommit } from "./failures.js"
 import { explainRefusal, guardsOf, isLost } from "./guards.js"
@@ -173,6 +177,7 @@ class Attempt {
   #call
   #query
   #dialect
+  #id // of the transaction, if its commit has to be confirmed
   #receipts = new Map()
   #result
 
@@ -198,12 +203,36 @@ class Attempt {
       // A library may give up while the function still runs, or report a failed rollback instead
       // of the reason for it.
       await inside
-      if (this.phase !== "committing" || refusesCommit(cause)) throw cause
-      const message = "the transaction may have been committed: read before you run it again"
-      throw new UncertainError(`${message} (${cause?.message})`, { cause })
+      if (this.phase !== "committing" || (await this.#wasRefused(cause))) throw cause
+      throw mayBeCommitted(cause)
     }
     // Knex reports success as soon as the function itself commits or rolls back.
     if (this.phase !== "committing") throw endedEarly(await inside.catch((error) => error))
+    if (this.#id) await this.#confirm()
+  }
+
+  async #wasRefused(error) {
+    if (!refusesCommit(error, this.#call.library)) return false
+    // The refused commit may be that of a hook's own transaction.
+    return !this.#id || (await this.#status()) !== "committed"
+  }
+
+  async #confirm() {
+    const status = await this.#status()
+    if (status === "committed") return
+    if (status !== "aborted") throw mayBeCommitted(new Error(`its status is "${status}"`))
+    throw new FenceError(
+      "the transaction was rolled back, because a statement failed after its function had ended: " +
+        "await all its statements",
+    )
+  }
+
+  async #status() {
+    try {
+      return firstValue(await this.#call.library.ask(this.#dialect.status(this.#id)))
+    } catch (cause) {
+      throw mayBeCommitted(cause)
+    }
   }
 
   // Does everything between BEGIN and COMMIT.
@@ -212,6 +241,9 @@ class Attempt {
     this.#query = (sql) => call.library.query(tx, sql)
     this.#dialect = await dialectOf(call.db, this.#query)
     await this.#pass()
+    if (call.library.ask && this.#dialect.transactionId) {
+      this.#id = firstValue(await this.#query(this.#dialect.transactionId))
+    }
 
     call.check()
     this.phase = "running"
@@ -252,6 +284,11 @@ class Attempt {
       throw error
     }
   }
+}
+
+function mayBeCommitted(cause) {
+  const message = "the transaction may have been committed: read before you run it again"
+  return new UncertainError(`${message} (${cause?.message})`, { cause })
 }
 
 function endedEarly(cause) {

@@ -179,12 +179,47 @@ const tests = {
 
   async "Sequelize's failed hook is not taken for a failed commit"(t, shared, account) {
     const { db, withdraw } = await load(t, stackOf("Sequelize"), shared.url)
-    const hooked = account.holder(1).transaction(db, async (transaction) => {
-      transaction.afterCommit(() => db.query(`INSERT INTO accounts VALUES (${account.id}, 0)`))
-      await withdraw(transaction, account.id, 10)
-    })
-    await assert.rejects(hooked, UncertainError)
+    const duplicate = `INSERT INTO accounts VALUES (${account.id}, 0)`
+    const refusedAtCommit = `${account.note}; ${account.note}`
+    for (const hook of [
+      () => db.query(duplicate),
+      () => shared.query(duplicate),
+      () => db.transaction((transaction) => db.query(refusedAtCommit, { transaction })),
+    ]) {
+      const hooked = account.holder(1).transaction(db, async (transaction) => {
+        transaction.afterCommit(hook)
+        await withdraw(transaction, account.id, 10)
+      })
+      await assert.rejects(hooked, UncertainError)
+    }
+    assert.equal(await account.balance(), 70)
+  },
+
+  async "TypeORM ends a nested transaction before its own"(t, shared, account) {
+    const { db, withdraw } = await load(t, stackOf("TypeORM"), shared.url)
+    async function leaveNested(tx) {
+      await withdraw(tx, account.id, 10)
+      const begun = deferred()
+      const nested = tx.transaction(async (inner) => {
+        begun.resolve()
+        for (let i = 0; i < 10; i++) await inner.query("SELECT 1") // more than it takes to commit
+      })
+      await Promise.race([begun.promise, nested])
+    }
+    const failing = (tx) => leaveNested(tx).then(() => Promise.reject(new RangeError("declined")))
+    await assert.rejects(account.holder(1).transaction(db, failing), RangeError)
+    assert.equal(await account.balance(), 100)
+    await account.holder(1).transaction(db, leaveNested)
     assert.equal(await account.balance(), 90)
+  },
+
+  async "pg's recipe survives the end of an idle connection"(t, shared) {
+    const { db } = await load(t, stackOf("pg"), shared.url)
+    const { rows } = await db.query("SELECT pg_backend_pid() AS pid")
+    const removed = new Promise((resolve) => db.once("remove", resolve))
+    await shared.query(`SELECT pg_terminate_backend(${rows[0].pid})`)
+    await removed
+    await db.query("SELECT 1")
   },
 
   async "Knex's own commit inside the function is reported"(t, shared, account) {

@@ -81,7 +81,9 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
     const names = ["db.mjs", "member.mjs", "withdraw.test.mjs"]
     const cwd = project(t, Object.fromEntries(names.map((name) => [name, file(name)])))
     const PATH = bin + delimiter + process.env.PATH
-    await run(process.execPath, ["--test"], { cwd, env: { PATH, DATABASE_URL: url } })
-    assert.equal(await query("SELECT balance FROM accounts WHERE id = 1"), "90")
+    const test = () => run(process.execPath, ["--test"], { cwd, env: { PATH, DATABASE_URL: url } })
+    await test()
+    await test()
+    assert.equal(await query("SELECT balance FROM accounts WHERE id > 42"), "90\n90")
   })
 })

@@ -106,7 +106,7 @@ export const stacks = [
     edits: [
       ["PostgresDialect", "MysqlDialect"],
       ['pg from "pg"', 'mysql from "mysql2"'],
-      [/new pg\.Pool.*\n.*/g, "mysql.createPool(process.env.DATABASE_URL)"],
+      [/new pg\.Pool.*(\npool\.on.*)+/g, "mysql.createPool(process.env.DATABASE_URL)"],
     ],
   },
   { title: "Sequelize over mysql2", library: "Sequelize", dialect: "mysql" },
