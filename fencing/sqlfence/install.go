@@ -16,9 +16,6 @@ var schemas embed.FS
 // schemaVersion is the version that the files in schema install.
 const schemaVersion = 1
 
-// installPause is how long Install waits before it tries again, after it has met another installation.
-const installPause = 20 * time.Millisecond
-
 // Grant lets a role of PostgreSQL, and its members, pass the fence.
 type Grant struct {
 	Role string
@@ -100,7 +97,7 @@ func (f *Fence) InstallSQL(grants ...Grant) ([]string, error) {
 			return nil, err
 		}
 	case len(grants) > 0:
-		return nil, errors.New("only PostgreSQL's installation grants to roles; docs/sql.md lists the privileges for MariaDB")
+		return nil, errors.New("only PostgreSQL's installation grants to roles; docs/sql.md lists the privileges for MariaDB and MySQL")
 	case f.config.Dialect == MySQL:
 		return mysqlInstallation(script, nil), nil
 	}

@@ -247,10 +247,8 @@ func (db *database) asOrdinaryUser(t *testing.T) *database {
 	if db.dialect == sqlfence.MySQL {
 		return db.createUser(t, "ordinary", holderPrivileges)
 	}
-	db.exec(t, create...)
-	t.Cleanup(func() { db.exec(t, drop...) })
-	if db.dialect == sqlfence.PostgreSQL {
-		require.NoError(t, db.fence(t, sqlfence.Config{}).Install(t.Context(), db, sqlfence.Grant{Role: "ordinary"}))
-	}
-	return connect(t, db.dialect, strings.Replace(db.dsn, admin+"@", "ordinary@", 1))
+	db.exec(t, "CREATE ROLE ordinary LOGIN", "GRANT SELECT, INSERT, UPDATE ON ALL TABLES IN SCHEMA public TO ordinary")
+	t.Cleanup(func() { db.exec(t, "DROP OWNED BY ordinary", "DROP ROLE ordinary") })
+	require.NoError(t, db.fence(t, sqlfence.Config{}).Install(t.Context(), db, sqlfence.Grant{Role: "ordinary"}))
+	return connect(t, db.dialect, strings.Replace(db.dsn, "postgres@", "ordinary@", 1))
 }
