@@ -2,7 +2,7 @@
 // mysql2, Drizzle, and the nested transactions of TypeORM. The function gets a proxy, and the
 // library's object stays as it is.
 //
-// A late statement fails as any other does, with a rejected promise.
+// A late statement fails as any other does, with a rejected promise or through its callback.
 
 import { FenceError } from "./errors.js"
 
@@ -15,7 +15,13 @@ export async function lendConnection(connection, work) {
   let ended = false
   const handle = forward(connection, (name, args) => {
     if (name === "release") throw new FenceError("the transaction releases its connection itself")
-    return ended ? tooLate() : connection[name](...args)
+    if (name === "prepare") {
+      throw new FenceError("a prepared statement would outlive the transaction: use execute")
+    }
+    if (!ended) return connection[name](...args)
+    const callback = args.at(-1)
+    if (typeof callback !== "function") return tooLate()
+    tooLate().catch(callback)
   })
   try {
     return await work(handle)

@@ -57,6 +57,12 @@ const everywhere = {
     assert.deepEqual([await account.balance(), await other.balance()], [90, 110])
   },
 
+  async "refuses a late statement through its callback"({ pool, account }) {
+    const { tx } = await account.holder(1).transaction(pool, (tx) => ({ tx }))
+    const error = await new Promise((resolve) => tx.query(account.set(90), resolve))
+    assert.ok(error instanceof FenceError)
+  },
+
   async "tells an evicted service that it is stale"({ pool, account }) {
     const older = await startStalled(account.holder(1), pool, account)
     await account.holder(2).transaction(pool, (tx) => tx.query(account.set(600)))
@@ -226,6 +232,11 @@ const inPostgreSQL = {
 }
 
 const inMySQL = {
+  async "refuses to prepare a statement, which would outlive it"({ pool, account }) {
+    const preparing = account.holder(1).transaction(pool, (tx) => tx.prepare(account.set(90)))
+    await assert.rejects(preparing, { name: "FenceError", message: /use execute/ })
+  },
+
   async "writes nothing after a rollback that was ignored"({ t, account, db }) {
     const pool = db.pool(t, 1)
     const ignoring = account.holder(1).transaction(pool, async (tx) => {
