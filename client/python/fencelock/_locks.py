@@ -122,11 +122,9 @@ class BaseLock:
 
     def _stop_transactions(self, error: BaseException | None) -> None:
         """Stop those that still run at the end of the work. error is the work's."""
-        if _transaction.stop_all(self._claim) and error is None:
-            raise FenceError(
-                f"a transaction is still running at the end of the lock {self.name!r}:"
-                " wait for it. It is rolled back, unless it was already committing"
-            )
+        mistake = _transaction.stop_all(self._claim)
+        if mistake and error is None:
+            raise mistake
 
 
 def transaction(
@@ -190,7 +188,7 @@ class Lock(BaseLock):
     def _end(self, error: BaseException | None) -> None:
         try:
             self._stop_transactions(error)
-        except FenceError as refusal:
+        except FencelockError as refusal:
             error = refusal
             raise
         finally:
@@ -235,7 +233,7 @@ class AsyncLock(BaseLock):
     async def _end(self, error: BaseException | None) -> None:
         try:
             self._stop_transactions(error)
-        except FenceError as refusal:
+        except FencelockError as refusal:
             error = refusal
             raise
         finally:

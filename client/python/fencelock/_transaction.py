@@ -20,7 +20,7 @@ block's error, which may rest on what the block has read.
 The connection. It must be idle at the start, belongs to the call until the end, and is
 idle or closed after that. The call uses the library's own way to begin and commit
 (_drivers), and sees none of the block's statements. A block that ends the transaction
-itself, and then goes on to its end, gets UncertainError unless nothing was lost.
+itself gets UncertainError if the database can tell, which PostgreSQL always can.
 
 Cancellation. A library that is interrupted in BEGIN or COMMIT can leave its connection
 in a transaction. So the call's own steps run in a task that the caller's cancellation
@@ -93,16 +93,20 @@ def _calls_of(sequencers: Iterable[object]) -> list["_Call"]:
     return [call for call in _calls.copy() if not wanted.isdisjoint(call.holders)]
 
 
-def stop_all(claim: Claim) -> bool:
-    """Keep a lock's running calls from committing, and report whether there are any."""
+def stop_all(claim: Claim) -> FencelockError | None:
+    """Keep a lock's running calls from committing. Return an error if there are any."""
+    name = claim.options.name
     calls = [
         call
         for call in _calls_of([claim.sequencer])
         if call.phase is not _Phase.COMMITTED
     ]
     for call in calls:
-        call.stop(f"it has outlived the lock {claim.options.name!r}")
-    return bool(calls)
+        call.stop(f"it has outlived the lock {name!r}")
+    mistake = f"a transaction is still running at the end of the lock {name!r}"
+    if any(call.phase in (_Phase.COMMITTING, _Phase.COMMITTED) for call in calls):
+        return UncertainError(f"{mistake}, and may be committed: wait for it")
+    return FenceError(f"{mistake}, and will not commit: wait for it") if calls else None
 
 
 async def _result(value: T | Awaitable[T]) -> T:
@@ -151,6 +155,10 @@ class _Call:
     async def exit(self, error: BaseException | None) -> bool:
         """End the transaction, and report whether to swallow the block's error."""
         if error is not None:
+            if await self._has_ended(error):
+                uncertain = UncertainError(_sql.ENDED)
+                await self._undo(uncertain)
+                raise uncertain from error
             return await self._undo(error)
         try:
             await _result(self._driver.flush())
@@ -174,6 +182,19 @@ class _Call:
                     f" it ({failure})"
                 ) from failure
             raise
+        return False
+
+    async def _has_ended(self, error: BaseException) -> bool:
+        """Report whether a block that has failed had ended the transaction before."""
+        # An interruption does not wait, and a deadlock has rolled everything back.
+        if not isinstance(error, Exception):
+            return False
+        if isinstance(_sql.translate(error), ConflictError):
+            return False
+        try:
+            await self._leave()
+        except Exception as failure:  # also if it is aborted, or the connection broken
+            return isinstance(failure, UncertainError)
         return False
 
     def _check(self) -> None:

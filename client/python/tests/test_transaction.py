@@ -271,9 +271,11 @@ class TestEnd:
         assert account.balance == 500
 
     @every_database
-    def test_commit_and_failure_leave_the_table_protected(self, account, open_stack):
+    def test_commit_and_failure(self, account, open_stack, database):
+        """Only PostgreSQL can tell, but the table stays protected everywhere."""
         stack = open_stack(Plain)
-        with pytest.raises(KeyError), stack.transaction(account.holder(1)):
+        want = UncertainError if database == "postgresql" else KeyError
+        with pytest.raises(want), stack.transaction(account.holder(1)):
             stack.handle.commit()
             raise KeyError
         with pytest.raises(stack.handle.Error, match="needs the lock"):
@@ -436,6 +438,19 @@ class TestOutlivedLock:
         with pytest.raises(FenceError, match="outlived"):
             writing.result(rig.TIMEOUT)
         assert account.balance == 100
+
+    @pytest.mark.parametrize("kind", [stacks.AlchemySession])
+    def test_call_that_is_committing(self, client, account, stack):
+        lock = client.acquire(account.name)
+
+        def release(session):
+            with pytest.raises(UncertainError, match="may be committed"):
+                lock.release()
+
+        sqlalchemy.event.listen(stack.handle, "before_commit", release)
+        with stack.transaction(lock):
+            stack.execute(account.set(90))
+        assert account.balance == 90
 
     @pytest.mark.parametrize("kind", [Plain])
     def test_block_that_fails_keeps_its_error(self, client, account, stack):
