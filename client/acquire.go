@@ -70,7 +70,8 @@ func (l locker) acquire(ctx context.Context, req request) (lock *Lock, err error
 		case errors.Is(err, errRetired), l.needsNewSession(err):
 		case !errors.Is(err, ErrUnavailable), l.client.core.Conn.HandshakeFailed():
 			return lock, err
-		case !backoff.Sleep(ctx):
+		// On a busy machine, ctx may end a moment late, and another attempt to open a session would take a whole timeout.
+		case req.try && time.Since(began) >= l.client.config.RequestTimeout, !backoff.Sleep(ctx):
 			return nil, withCause(err, conn.CallerErr(ctx))
 		}
 	}
