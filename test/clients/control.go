@@ -123,7 +123,7 @@ func (r *rig) createDatabase(req *http.Request) (any, error) {
 		urls := map[string]string{"url": postgresURL(r.postgres, name), "pgbouncer": postgresURL(r.pgbouncer, name)}
 		return urls, r.postgres.CreateDatabase(name)
 	case "mysql":
-		return map[string]string{"url": r.mysqlURL(name)}, r.mariadb.CreateDatabase(name)
+		return map[string]string{"url": r.mysqlURL(name)}, r.mysql.CreateDatabase(name)
 	default:
 		return nil, fmt.Errorf("got the kind %q, want postgresql or mysql", kind)
 	}

@@ -23,7 +23,7 @@ type rig struct {
 
 	postgres  *servers.Server
 	pgbouncer *servers.Server
-	mariadb   *servers.Server
+	mysql     *servers.Server // MariaDB, unless TEST_SERVER=mysql
 	redis     *servers.Server
 
 	// What the control API has created.
@@ -62,7 +62,11 @@ func startRig() (*rig, error) {
 		return err
 	})
 	group.Go(func() (err error) {
-		r.mariadb, err = servers.RunMariaDB(firstDatabase)
+		start := servers.RunMariaDB
+		if servers.WantMySQL() {
+			start = servers.RunMySQL
+		}
+		r.mysql, err = start(firstDatabase)
 		return err
 	})
 	group.Go(func() (err error) {
@@ -97,7 +101,7 @@ func postgresURL(server *servers.Server, database string) string {
 }
 
 func (r *rig) mysqlURL(database string) string {
-	return fmt.Sprintf("mysql://root@%s/%s", r.mariadb.Addr(), database)
+	return fmt.Sprintf("mysql://root@%s/%s", r.mysql.Addr(), database)
 }
 
 // close stops everything, and removes its files.
@@ -112,7 +116,7 @@ func (r *rig) close() {
 	if r.cluster != nil {
 		r.cluster.close()
 	}
-	for _, server := range []*servers.Server{r.pgbouncer, r.postgres, r.mariadb, r.redis} {
+	for _, server := range []*servers.Server{r.pgbouncer, r.postgres, r.mysql, r.redis} {
 		if server != nil {
 			server.Remove()
 		}

@@ -43,14 +43,14 @@ func TestClientsShareFences(t *testing.T) {
 	r := sharedRig(t)
 	name := firstDatabase + r.nextID()
 	require.NoError(t, r.postgres.CreateDatabase(name))
-	require.NoError(t, r.mariadb.CreateDatabase(name))
+	require.NoError(t, r.mysql.CreateDatabase(name))
 	file := filepath.Join(t.TempDir(), name)
 	for _, d := range []struct {
 		dialect          sqlfence.Dialect
 		driver, dsn, url string
 	}{
 		{sqlfence.PostgreSQL, "pgx", r.postgres.DSN(name), postgresURL(r.postgres, name)},
-		{sqlfence.MySQL, "mysql", r.mariadb.DSN(name), r.mysqlURL(name)},
+		{sqlfence.MySQL, "mysql", r.mysql.DSN(name), r.mysqlURL(name)},
 		{sqlfence.SQLite, "sqlite", file, "sqlite:///" + file},
 	} {
 		t.Run(string(d.dialect), func(t *testing.T) {

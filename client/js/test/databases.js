@@ -26,9 +26,11 @@ const dialects = {
       mysql.createPool({ uri, connectionLimit, multipleStatements: true }),
     rows: ([rows]) => rows,
     notes: "CREATE TABLE notes (id int UNIQUE)",
-    // Unlike the tables of transactions and locks, this one is not cached.
+    // Unlike the tables of transactions and locks, this one is not cached. MariaDB gives the age of
+    // a statement in milliseconds, and MySQL only in ticks of a second.
     waiting: `SELECT 1 FROM information_schema.processlist
-      WHERE db = DATABASE() AND info LIKE '%FOR UPDATE%' AND id <> CONNECTION_ID() AND time_ms > 50`,
+      WHERE db = DATABASE() AND info LIKE '%FOR UPDATE%' AND id <> CONNECTION_ID()
+      /*M! AND time_ms > 50 */ /*!80000 AND time > 1 */`,
     fenceTable: "fencelock_fence",
     queueAtFence: (name) => `SELECT 1 FROM fencelock_fence WHERE guard = '${name}' FOR UPDATE`,
     pass: ({ name, token }) => `CALL fencelock_pass('${name}', ${token}, '', TRUE)`,

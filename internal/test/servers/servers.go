@@ -94,6 +94,9 @@ func RunPostgresAt(at Place, database string) (*Server, error) { return run(post
 // RunMariaDB starts a MariaDB with an empty database of the given name.
 func RunMariaDB(database string) (*Server, error) { return run(mariadb, Place{}, database) }
 
+// RunMySQL starts a MySQL with an empty database of the given name.
+func RunMySQL(database string) (*Server, error) { return run(mysql, Place{}, database) }
+
 // RunRedis starts a Redis that replies only after its log is on disk.
 func RunRedis() (*Server, error) { return run(redis, Place{}) }
 
