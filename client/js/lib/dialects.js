@@ -4,6 +4,7 @@
 // name goes as hex digits and a token has only digits, so neither needs escaping.
 
 const OWN_SCHEMA = "fencelock"
+const SCHEMA_NAME = /^[a-z_][a-z0-9_]{0,62}$/ // what "fencelock sql --schema" accepts
 
 const hex = (name) => Buffer.from(name).toString("hex")
 
@@ -19,8 +20,9 @@ const hex = (name) => Buffer.from(name).toString("hex")
 //   status(id)             the statement that selects what has become of that transaction
 function postgresql() {
   const schema = process.env.FENCELOCK_SQL_SCHEMA || OWN_SCHEMA
-  if (!/^[^"`'\\$?\p{Cc}]+$/u.test(schema)) {
-    throw new TypeError("FENCELOCK_SQL_SCHEMA must be a name without quotes, backslashes, $ or ?")
+  if (!SCHEMA_NAME.test(schema)) {
+    const want = "want up to 63 lowercase letters, digits and underscores"
+    throw new TypeError(`FENCELOCK_SQL_SCHEMA is ${JSON.stringify(schema)}: ${want}`)
   }
   const prefix = schema === OWN_SCHEMA ? "fencelock." : `"${schema}".fencelock_`
   const holder = ({ name, token }) =>

@@ -310,6 +310,8 @@ describe("a transaction", { concurrency: true, timeout: 300_000 }, () => {
       await lock("${account.name}", (l) => l.transaction(pool, (tx) => tx.query("${account.set(90)}")))
       await pool.end()`
     await program(t, source, { env: { FENCELOCK_SQL_SCHEMA: "public" } }).exits()
+    const misspelled = program(t, source, { env: { FENCELOCK_SQL_SCHEMA: "Public" } })
+    assert.match(await misspelled.exits(1), /want up to 63 lowercase letters/)
     assert.equal(await account.balance(), 90)
   })
 })
