@@ -121,9 +121,8 @@ def test_apscheduler(monkeypatch):
     tokens, finished = [], []
     recipe = load("scheduler.py")
     frozen = types.SimpleNamespace(time=moment.timestamp)
-    monkeypatch.setattr(
-        "fencelock._ticks.time", frozen
-    )  # or the hour could end meanwhile
+    # Otherwise, the hour could end meanwhile.
+    monkeypatch.setattr("fencelock._ticks.time", frozen)
     recipe.fencelock = types.SimpleNamespace(
         once=lambda name, job, every: fencelock.once(
             f"{name}/{os.getpid()}", job, every=every, ttl=60

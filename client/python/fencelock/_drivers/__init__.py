@@ -31,7 +31,6 @@ _CONNECTIONS: dict[str, Callable[[Any], Driver | AsyncDriver]] = {
     "psycopg2.extensions.connection": Psycopg2,
     "asyncpg.Connection": Asyncpg,
     "pymysql.connections.Connection": MySQL,
-    "MySQLdb.connections.Connection": MySQL,
     "sqlite3.Connection": SQLite,
 }
 

@@ -45,9 +45,8 @@ class MySQL(Driver):
     def transaction(self) -> Iterator[None]:
         connection = self.handle
         try:
-            self.execute(
-                "SET TRANSACTION READ WRITE"
-            )  # BEGIN would commit what is open
+            # This fails in an open transaction, which BEGIN would commit.
+            self.execute("SET TRANSACTION READ WRITE")
         except connection.Error as error:
             if error.args[:1] == (_MYSQL_IN_TRANSACTION,):
                 raise FenceError(OPEN) from None
@@ -78,9 +77,8 @@ class SQLite(Driver):
         self.execute("BEGIN IMMEDIATE")
         try:
             yield
-            if (
-                connection.in_transaction
-            ):  # or the block has committed, and lost nothing
+            # A block that has committed by itself has lost nothing.
+            if connection.in_transaction:
                 self.execute("COMMIT")
         finally:
             if connection.in_transaction:
