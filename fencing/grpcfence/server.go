@@ -60,10 +60,7 @@ func (InHandler) Enter(ctx context.Context, _ string, _ fencing.Sequencer) (cont
 }
 
 // UnaryServer admits unary calls that fence admits. The handler finds the sequencer in
-// its context with [fencing.ForGuard]. Behind a memfence.Fence, that context has no deadline and is
-// not cancelled while the handler runs. A duplicate of a call that was already admitted is answered
-// as outcome unknown. Neither applies to a method that is declared to have no side effects.
-// UnaryServer panics if an argument is nil.
+// its context with [fencing.ForGuard]. UnaryServer panics if an argument is nil.
 func UnaryServer(guard Guard, fence Fence) grpc.UnaryServerInterceptor {
 	mustHave(guard, fence)
 	var calls dedup.Cache
@@ -104,19 +101,13 @@ func run(caller, held context.Context, method string, handler handlerFunc) (err 
 	return outcome(method, err)
 }
 
-// isUncertain reports whether a handler's error leaves it unknown how its work has ended.
+// isUncertain reports whether the status of a handler's error leaves it unknown how its work has ended.
 func isUncertain(err error) bool {
-	err = FromStatus(err)
-	if _, known := err.(*refusal); !known {
-		switch status.Code(err) {
-		case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
-			return true
-		}
-		if _, hasStatus := status.FromError(err); hasStatus {
-			return errors.Is(err, fencing.ErrUncertain)
-		}
+	switch status.Code(ToStatus(err)) {
+	case codes.Unknown, codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
+		return true
 	}
-	return work.IsUncertain(err)
+	return false
 }
 
 func mustHave(guard Guard, fence Fence) {

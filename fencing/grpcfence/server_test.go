@@ -3,15 +3,18 @@ package grpcfence_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"testing"
 	"testing/synctest"
 
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/grpcfence"
@@ -152,7 +155,8 @@ func TestWhichFailuresCloseTheGuard(t *testing.T) {
 		"Canceled":          {fail(status.Error(codes.Canceled, "")), codes.Unavailable},
 		"another's unknown": {fail(sent(grpcfence.ToStatus(fencing.ErrUncertain))), codes.Unavailable},
 		"a panic":           {func(context.Context) error { panic("bug") }, codes.Unavailable},
-		"another's refusal": {fail(sent(grpcfence.ToStatus(fencing.ErrUnavailable))), codes.OK},
+		"another's refusal": {fail(sent(grpcfence.ToStatus(fencing.ErrStale))), codes.OK},
+		"Internal":          {fail(status.Error(codes.Internal, "")), codes.OK},
 		"a plain error":     {fail(io.ErrUnexpectedEOF), codes.Unavailable},
 		"NotFound":          {fail(status.Error(codes.NotFound, "")), codes.OK},
 	} {
@@ -234,5 +238,30 @@ func TestFenceThatCannotBeAsked(t *testing.T) {
 	wantCode(t, err, codes.Unavailable)
 	if !errors.Is(err, fencing.ErrUnavailable) || strings.Contains(err.Error(), "hunter2") {
 		t.Errorf("got %v, want ErrUnavailable and no more", err)
+	}
+}
+
+// A backend's status reaches the caller as it does without the interceptors, and does not keep the next holder out.
+func TestStatusOfABackendIsPassedOn(t *testing.T) {
+	notFound, err := status.New(codes.NotFound, "no such account").WithDetails(&errdetails.ResourceInfo{ResourceName: "42"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	backend := &store{unary: func(context.Context, []string) (string, error) { return "", notFound.Err() }}
+	conn := backend.serve(t, named(guard), grpcfence.InHandler{})
+	for _, passOn := range []func(error) error{
+		func(err error) error { return err },
+		func(err error) error { return fmt.Errorf("look up: %w", err) },
+	} {
+		fence := memfence.New(memfence.Config{MaxWait: -1})
+		got := status.Convert(call(incoming(t.Context(), guard+"#33"), fence, func(ctx context.Context) error {
+			return passOn(conn.Invoke(ctx, unaryMethod, message(), message()))
+		})).Proto()
+		want := status.Convert(passOn(notFound.Err())).Proto()
+		got.Message = strings.Replace(got.Message, "outcome unknown: ", "", 1) // a wrapped error's text is the client's
+		if !proto.Equal(got, want) {
+			t.Errorf("got %v, want %v", got, want)
+		}
+		wantCode(t, call(incoming(t.Context(), guard+"#34"), fence, nothing), codes.OK)
 	}
 }

@@ -52,8 +52,9 @@ func (r *refusal) GRPCStatus() *status.Status { return r.status }
 // ToStatus returns the refusal that err is or wraps as an error with a status, which
 // still works with errors.Is. It returns nil and any other error unchanged.
 func ToStatus(err error) error {
-	switch err.(type) {
-	case *refusal, *uncertainError: // these have their status
+	_, converted := err.(*refusal)
+	_, passedOn := errors.AsType[*uncertainError](err)
+	if converted || passedOn { // these have their status
 		return err
 	}
 	for _, k := range kinds() {
