@@ -99,7 +99,8 @@ func (m serviceModel) serve(ctx context.Context, parts <-chan string, fence *mem
 	if err == nil || m.passesErrors {
 		return err
 	}
-	if m.alwaysSettles || work.IsUncertain(err) && !m.neverSettles {
+	refused := errors.Is(err, fencing.ErrStale) || errors.Is(err, fencing.ErrNotHeld) || errors.Is(err, fencing.ErrMissing)
+	if m.alwaysSettles || !refused && !m.neverSettles {
 		memfence.MarkUncertain(held)
 	}
 	return errors.Join(fencing.ErrUncertain, fmt.Errorf("handler: %s", err.Error()))

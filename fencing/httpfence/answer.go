@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/internal/work"
 )
 
 // maxProblem limits how much Error reads of a response that claims to be a problem
@@ -39,19 +38,10 @@ func Error(resp *http.Response) error {
 	err := problemError(resp)
 	if err == nil {
 		err = fmt.Errorf("%w: status %d is not a refusal by the fence", fencing.ErrUncertain, resp.StatusCode)
-		if isRejection(resp.StatusCode) {
-			err = work.Ended(err)
-		}
 	} else if wasAdmitted(resp) && !errors.Is(err, fencing.ErrUncertain) {
 		err = afterAdmission(err)
 	}
 	return fmt.Errorf("%s: %w", describe(resp), err)
-}
-
-// isRejection reports whether a failure's status says that the service has finished with the request.
-// 408 and nginx's 499 are about a request that was given up.
-func isRejection(status int) bool {
-	return status < 499 && status != http.StatusRequestTimeout
 }
 
 // wasAdmitted reports whether the handler of a write has made resp, or a redirect that led to it.

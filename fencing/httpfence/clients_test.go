@@ -82,13 +82,16 @@ func TestClientThatStandsStill(t *testing.T) {
 	const upload = "PUT / HTTP/1.1\r\nHost: x\r\nFencing-Token: a#5\r\nContent-Length: 100000\r\n\r\nhalf"
 	const download = "GET / HTTP/1.1\r\nHost: x\r\nFencing-Token: a#5\r\n\r\n"
 	for name, c := range map[string]struct {
-		request string
-		wrapped bool // in middleware that hides the connection's deadlines
+		request   string
+		wrapped   bool // in middleware that hides the connection's deadlines
+		recovered bool
 	}{
-		"upload":           {upload, false},
-		"download":         {download, false},
-		"wrapped upload":   {upload, true},
-		"wrapped download": {download, true},
+		"upload":                       {request: upload},
+		"download":                     {request: download},
+		"wrapped upload":               {request: upload, wrapped: true},
+		"wrapped download":             {request: download, wrapped: true},
+		"recovered upload":             {request: upload, recovered: true},
+		"wrapped and recovered upload": {request: upload, wrapped: true, recovered: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -106,6 +109,9 @@ func TestClientThatStandsStill(t *testing.T) {
 				if c.wrapped {
 					w = struct{ http.ResponseWriter }{w}
 				}
+				if c.recovered {
+					defer func() { _ = recover() }()
+				}
 				h.ServeHTTP(w, r)
 			}))
 			defer s.Close()
@@ -119,8 +125,8 @@ func TestClientThatStandsStill(t *testing.T) {
 			wantStatus(t, serve(h, "a#6"), 200)
 			if c.request == upload {
 				_ = conn.(*net.TCPConn).CloseWrite()
-				if answer, _ := io.ReadAll(conn); len(answer) > 0 {
-					t.Errorf("the client that was cut off got %.20q, want no answer", answer)
+				if answer, _ := io.ReadAll(conn); len(answer) > 0 && !strings.HasPrefix(string(answer), "HTTP/1.1 500") {
+					t.Errorf("the client that was cut off got %.20q, want no answer or a 500", answer)
 				}
 			}
 		})
@@ -148,6 +154,7 @@ func TestWhichRequestsAreCancelled(t *testing.T) {
 			defer hangUp()
 			r := httptest.NewRequestWithContext(ctx, c.method, "/", nil)
 			r.Header.Set(httpfence.Header, guard+"#33")
+			r.Header.Set("Grpc-Timeout", "1S")
 			httpfence.Handler(always, fence, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 				if c.overtaken {
 					_, _, _ = fence.Enter(t.Context(), guard, fencing.Sequencer{Lock: guard, Token: 34})
@@ -158,6 +165,9 @@ func TestWhichRequestsAreCancelled(t *testing.T) {
 				synctest.Wait()
 				if err := r.Context().Err(); (err != nil) != c.cancelled {
 					t.Errorf("%+v: the context has %v", c, err)
+				}
+				if timeout := r.Header.Get("Grpc-Timeout"); (timeout != "") != c.cancelled {
+					t.Errorf("%+v: the request has the time-out %q", c, timeout)
 				}
 			})).ServeHTTP(httptest.NewRecorder(), r)
 		})

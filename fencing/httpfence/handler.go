@@ -36,15 +36,12 @@ func (InHandler) Enter(ctx context.Context, _ string, _ fencing.Sequencer) (cont
 }
 
 // Handler passes requests that fence admits to next, and answers the others itself. next
-// finds the sequencer in its request's context with [fencing.ForGuard]. Behind a memfence.Fence,
-// the context of a write is not cancelled while next runs. Put time-outs around the Handler, never into next.
+// finds the sequencer in its request's context with [fencing.ForGuard]. Call Handler once, not for each
+// request as echo.WrapMiddleware would: it remembers requests in order to recognize their duplicates.
 //
 // The guard function returns the name of the lock that guards the request. It must not
 // take it from the Fencing-Token header. If it returns "", the answer is 500: routes that
 // need no fence need no Handler.
-//
-// A duplicate of a request that was already admitted is answered as outcome unknown, unless
-// its method is safe, such as GET.
 //
 // Handler panics if one of its arguments is nil.
 func Handler(guard func(*http.Request) string, fence Fence, next http.Handler) http.Handler {
@@ -78,10 +75,28 @@ func Handler(guard func(*http.Request) string, fence Fence, next http.Handler) h
 			held, cancel = work.ForRead(r.Context(), held)
 			defer cancel()
 		}
-		r = r.WithContext(fencing.NewContext(held, seq))
-		r.Body = body
-		serve(w, r, next, leave)
+		admitted := r.WithContext(fencing.NewContext(held, seq))
+		admitted.Body = body
+		if !onlyReads(r) && work.From(held) != nil { // connect-go and gRPC would cancel the write at the caller's deadline
+			admitted.Header.Del("Connect-Timeout-Ms")
+			admitted.Header.Del("Grpc-Timeout")
+		}
+		defer copyBack(r, admitted)
+		serve(w, admitted, next, leave)
 	})
+}
+
+// copyBack gives r what net/http has stored in its copy. The server removes the files of r's
+// form, and middleware logs r's pattern.
+func copyBack(r, admitted *http.Request) {
+	if admitted.Pattern != r.Pattern {
+		r.Pattern = admitted.Pattern
+	}
+	if admitted.Form != nil {
+		r.Form = admitted.Form
+		r.PostForm = admitted.PostForm
+		r.MultipartForm = admitted.MultipartForm
+	}
 }
 
 // refuse answers a request that was not admitted. To keep an HTTP/1 connection open, net/http

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
 	"strconv"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -57,42 +56,36 @@ func refusals() []refusal {
 // WriteError answers a request with the refusal that err is or wraps, as a problem
 // document. For any other error it answers 502, outcome unknown, and does not reveal the text.
 //
-// Behind a [Handler], a refusal is answered as outcome unknown, because the handler may have
-// written before it was refused. The answer to a GET, HEAD or OPTIONS stays a refusal.
-// If the answer to a write has already begun as a success, it is aborted.
+// Behind a [Handler], a write's refusal is answered as 500, outcome unknown, because the handler may have
+// written before it was refused. If the answer to a write has already begun as a success, it is aborted as by a panic.
 //
-// Any other error of a write may come from a backend that is still working, so it keeps newer holders out
-// for the settling time. The exception is what [Error] returns for a backend's 4xx status. If you know
-// that the work has ended, as for a request that is invalid or cannot be read, answer with a status of your own.
+// A 502 makes a memfence.Fence keep newer holders out. If you know that the work has ended, as for a
+// request that is invalid or cannot be read, or a backend's 404, answer with a status of your own.
 func WriteError(w http.ResponseWriter, err error) {
-	// In an admitted write, a refusal may be joined with the error of work that goes on.
 	admitted := w.Header().Get(admittedHeader) != ""
-	if work.IsUncertain(err) && (admitted || !isRefusal(err)) {
-		if admitted {
-			w.Header().Set(admittedHeader, stillWorking)
-		}
-		p := notEntered(fencing.ErrUncertain)
+	if admitted {
+		w.Header().Set(admittedHeader, failed)
+	}
+	p := notEntered(fencing.ErrUncertain)
+	switch r, ok := refusalIn(err); {
+	case !ok || r.is == fencing.ErrUncertain:
 		p.Status = http.StatusBadGateway
-		p.write(w)
-		return
+	case admitted:
+		p.Detail = afterAdmission(r.is).Error()
+	default:
+		p = r.problem(err)
 	}
-	for _, r := range refusals() {
-		if !errors.Is(err, r.is) {
-			continue
-		}
-		p := r.problem(err)
-		if admitted {
-			p = notEntered(fencing.ErrUncertain)
-			p.Detail = afterAdmission(r.is).Error()
-		}
-		p.write(w)
-		return
-	}
-	problem{Type: "about:blank", Title: http.StatusText(http.StatusInternalServerError), Status: http.StatusInternalServerError}.write(w)
+	p.write(w)
 }
 
-func isRefusal(err error) bool {
-	return !errors.Is(err, fencing.ErrUncertain) && slices.ContainsFunc(refusals(), func(r refusal) bool { return errors.Is(err, r.is) })
+// refusalIn returns the first refusal that err is or wraps.
+func refusalIn(err error) (refusal, bool) {
+	for _, r := range refusals() {
+		if errors.Is(err, r.is) {
+			return r, true
+		}
+	}
+	return refusal{}, false
 }
 
 // afterAdmission returns the error for a refusal that comes from a handler. It does not wrap it.
@@ -118,10 +111,8 @@ func (r refusal) problem(err error) problem {
 // is not a refusal means that the fence itself has failed, or that the request's context
 // has ended.
 func notEntered(err error) problem {
-	for _, r := range refusals() {
-		if errors.Is(err, r.is) {
-			return r.problem(err)
-		}
+	if r, ok := refusalIn(err); ok {
+		return r.problem(err)
 	}
 	return problem{Type: typePrefix + "unavailable", Title: "the fence could not be asked", Status: http.StatusServiceUnavailable,
 		Detail: "nothing was changed, and a retry is safe"}

@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"cmp"
 	"context"
-	"database/sql"
 	"errors"
 	"io"
 	"net"
@@ -81,8 +80,7 @@ func TestHandlerThatCallsAnotherService(t *testing.T) {
 		if err := put(r.Context(), broken.URL, 1, "notification"); err == nil {
 			t.Error("the call has not failed")
 		}
-		io.WriteString(w, "progress")
-		if err := http.NewResponseController(w).Flush(); !errors.Is(err, net.ErrClosed) {
+		if _, err := io.WriteString(w, "progress"); !errors.Is(err, net.ErrClosed) {
 			t.Errorf("writing to a caller that has gone: got %v, want its error", err)
 		}
 	})
@@ -96,57 +94,59 @@ type firstStatusOnly struct{ http.ResponseWriter }
 
 func (firstStatusOnly) WriteHeader(int) {}
 
-// sqlError is an error with an SQLSTATE, as those of pgx and lib/pq are.
-type sqlError string
-
-func (e sqlError) Error() string    { return "SQLSTATE " + string(e) }
-func (e sqlError) SQLState() string { return string(e) }
-
-func TestWhichErrorsCloseTheGuard(t *testing.T) {
-	answered := func(status int) error { return httpfence.Error(&http.Response{StatusCode: status}) }
-	stale := &fencing.StaleError{Guard: guard, Token: 33, Highest: 34}
-	for err, free := range map[error]bool{
-		io.ErrUnexpectedEOF:                     false,
-		errors.Join(stale, io.ErrUnexpectedEOF): false,
-		answered(408):                           false,
-		answered(500):                           false,
-		answered(400):                           true,
-		sql.ErrNoRows:                           true,
-		sqlError("23505"):                       true,
-		sqlError("08006"):                       false,
-		sqlError("40003"):                       false,
-		stale:                                   true,
+func TestWhichAnswersCloseTheGuard(t *testing.T) {
+	status := func(code int) http.HandlerFunc {
+		return func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(code) }
+	}
+	fail := func(err error) http.HandlerFunc {
+		return func(w http.ResponseWriter, _ *http.Request) { httpfence.WriteError(w, err) }
+	}
+	for name, c := range map[string]struct {
+		next http.HandlerFunc
+		free bool
+	}{
+		"no status":     {func(http.ResponseWriter, *http.Request) {}, true},
+		"404":           {status(404), true},
+		"500":           {status(500), true},
+		"502":           {status(502), false},
+		"503":           {status(503), false},
+		"504":           {status(504), false},
+		"505":           {status(505), true},
+		"a refusal":     {fail(fencing.ErrStale), true},
+		"another error": {fail(io.ErrUnexpectedEOF), false},
+		"a panic":       {func(http.ResponseWriter, *http.Request) { panic("bug") }, false},
+		"MarkUncertain": {func(_ http.ResponseWriter, r *http.Request) { memfence.MarkUncertain(r.Context()) }, false},
+		"an error after output": {func(w http.ResponseWriter, _ *http.Request) {
+			io.WriteString(w, "progress")
+			httpfence.WriteError(firstStatusOnly{w}, io.ErrUnexpectedEOF)
+		}, false},
 	} {
-		for _, late := range []bool{false, true} {
-			next := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-				if late {
-					io.WriteString(w, "progress")
-					w = firstStatusOnly{w}
-				}
-				httpfence.WriteError(w, err)
-			})
-			if got := serveOlder(t, next, httptest.NewRecorder(), httptest.NewRequest(http.MethodPut, "/", nil)); got != free {
-				t.Errorf("%v, after output %v: the guard is free: got %v, want %v", err, late, got, free)
-			}
+		if got := serveOlder(t, c.next, httptest.NewRecorder(), httptest.NewRequest(http.MethodPut, "/", nil)); got != c.free {
+			t.Errorf("%s: the guard is free: got %v, want %v", name, got, c.free)
 		}
 	}
 }
 
-func TestFailedWorkIsNoSuccess(t *testing.T) {
-	for name, next := range map[string]http.HandlerFunc{
-		"an error after more output than net/http buffers": func(w http.ResponseWriter, _ *http.Request) {
-			w.Write(make([]byte, 100_000))
+// swallowPanics is recovery middleware that lets the answer end normally, as gin's does.
+func swallowPanics(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer func() { _ = recover() }()
+		next.ServeHTTP(w, r)
+	})
+}
+
+func TestErrorAfterOutputIsNoSuccess(t *testing.T) {
+	for _, size := range []int{10, 100_000} { // less and more than net/http buffers
+		h := httpfence.Handler(always, httpfence.InHandler{}, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Write(make([]byte, size))
 			httpfence.WriteError(w, fencing.ErrStale)
-		},
-		"an error after output": func(w http.ResponseWriter, _ *http.Request) {
-			io.WriteString(w, "progress")
-			httpfence.WriteError(w, fencing.ErrStale)
-		},
-	} {
-		server := httptest.NewServer(httpfence.Handler(func(*http.Request) string { return "a" }, httpfence.InHandler{}, next))
-		t.Cleanup(server.Close)
-		if err := put(t.Context(), server.URL, 33, "new"); !errors.Is(err, fencing.ErrUncertain) {
-			t.Errorf("%s: got %v, want an unknown outcome", name, err)
+		}))
+		for _, http2 := range []bool{false, true} {
+			for _, h := range []http.Handler{h, swallowPanics(h)} {
+				if got := exchange(t, h, http2, http.MethodPut); !strings.HasSuffix(got, aborted) {
+					t.Errorf("after %d bytes, HTTP/2 %v: got %.80q, want an aborted answer", size, http2, got)
+				}
+			}
 		}
 	}
 }
@@ -163,6 +163,10 @@ func TestNoAnswerMayBeCached(t *testing.T) {
 		"no body": http.HandlerFunc(cacheable),
 		"a body":  http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { cacheable(w, r); io.WriteString(w, "100") }),
 		"a flush": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { cacheable(w, r); w.(http.Flusher).Flush() }),
+		"a copy": http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			cacheable(w, r)
+			w.(io.ReaderFrom).ReadFrom(strings.NewReader("100"))
+		}),
 		"a proxy": proxyTo(t, http.HandlerFunc(cacheable)),
 	} {
 		server := httptest.NewServer(httpfence.Handler(always, httpfence.InHandler{}, next))
@@ -180,6 +184,22 @@ func TestNoAnswerMayBeCached(t *testing.T) {
 		if got := strings.Join(resp.Header.Values("Cache-Control"), ","); got != "no-store" || resp.Header.Get("Surrogate-Control") != "" {
 			t.Errorf("%s: got %v, want only no-store", name, resp.Header)
 		}
+	}
+}
+
+// unwrapOnly is middleware that leaves flushing to http.ResponseController.
+type unwrapOnly struct{ http.ResponseWriter }
+
+func (u unwrapOnly) Unwrap() http.ResponseWriter { return u.ResponseWriter }
+
+func TestFlushThroughMiddlewareIsNotCached(t *testing.T) {
+	w := httptest.NewRecorder()
+	serveOlder(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Cache-Control", "max-age=60")
+		_ = http.NewResponseController(w).Flush()
+	}), unwrapOnly{w}, httptest.NewRequest(http.MethodGet, "/", nil))
+	if got := w.Result().Header.Get("Cache-Control"); got != "no-store" || !w.Flushed {
+		t.Errorf("got %q, flushed %v, want no-store and a flush", got, w.Flushed)
 	}
 }
 

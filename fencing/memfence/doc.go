@@ -1,5 +1,6 @@
 // Package memfence fences resources that only one process works on. It keeps the fences
-// in that process's memory. Packages httpfence and grpcfence use it.
+// in that process's memory, and protects only work that has ended when it leaves the fence.
+// If the data is in a store that has a fence of its own, use that one instead.
 //
 // # Check and work in one step
 //
@@ -26,9 +27,10 @@
 // # Work that does not know how it ended
 //
 // If a connection to a backend breaks during a write, nobody can tell when that write ends. The
-// fence does not guess whether this has happened: the work says so with [MarkUncertain], and then
-// counts as running for another [Config].Settle. That time is an estimate. A backend that takes
-// longer can still overwrite a newer holder, and so can work that does not say that it gave up.
+// fence does not guess whether this has happened: the work says so with [MarkUncertain], or with
+// a status that httpfence or grpcfence names, and then counts as running for another [Config].Settle.
+// That time is an estimate, not a promise. A backend that takes longer can still overwrite a newer
+// holder, and so can work that does not say that it gave up.
 //
 // # Limitations
 //

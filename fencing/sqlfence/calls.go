@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/internal/work"
 )
 
 // calls is how one dialect calls what its schema defines. See [Fence.localize] for PostgreSQL's names.
@@ -139,7 +138,7 @@ func (f *Fence) translate(ctx context.Context, tx querier, seq fencing.Sequencer
 	case code == codeEnded:
 		err = ErrNoTransaction
 	case hasState(err, "40001") || hasState(err, "40P01"):
-		err = work.Ended(fmt.Errorf("%w: %w", ErrRestart, err))
+		err = fmt.Errorf("%w: %w", ErrRestart, err)
 	}
 	return fmt.Errorf("pass the fence of %q: %w", seq.Lock, suggestInstall(err))
 }

@@ -28,8 +28,10 @@ var importRules = []struct {
 }{
 	{"fencing is the standard library only", "./fencing", "may link", "std", "./fencing", "golang.org/x/sys/unix"},
 	{"internal/keys adds only fencing", "./internal/keys", "may link", "std ./fencing", "./internal/keys", "./fencing/kv"},
-	{"fences need no driver", "./fencing/sqlfence/... ./fencing/redisfence/... ./fencing/filefence/... ./fencing/httpfence/... ./fencing/memfence/... ./fencing/s3fence",
+	{"fences need no driver", "./fencing/sqlfence/... ./fencing/redisfence/... ./fencing/filefence/... ./fencing/memfence/... ./fencing/s3fence",
 		"may link", "std ./fencing ./internal/keys ./fencing/internal/... ./internal/progress", "./fencing/sqlfence", "github.com/jackc/pgx/v5"},
+	{"the HTTP fence adds only httpsnoop", "./fencing/httpfence/...",
+		"may link", "std ./fencing ./fencing/internal/... github.com/felixge/httpsnoop", "./fencing/httpfence", "github.com/gin-gonic/gin"},
 	{"the gRPC fence needs only gRPC", "./fencing/grpcfence/...",
 		"may import", "std ./fencing ./internal/keys ./fencing/internal/... ./fencing/grpcfence/... ./internal/progress google.golang.org/...", "./fencing/grpcfence", "go.etcd.io/etcd/client/v3"},
 	{"fencing knows neither client nor cluster nor config", "./fencing/...", "must not link", "./client/... ./cluster/... ./config/... ./cmd/...", "./fencing/kv", "./client"},

@@ -179,7 +179,7 @@ func refusalOf(err error) *problem {
 	switch {
 	case parsed && errors.Is(err, fencing.ErrUncertain):
 		p.Status = http.StatusInternalServerError // 502 is for a service's backend
-	case !parsed || p.Type == "about:blank" || p.Status == http.StatusBadGateway:
+	case !parsed || p.Status == http.StatusBadGateway:
 		return newProblem(http.StatusInternalServerError, "unexpected", "unexpected error; the request may have been applied: "+err.Error())
 	}
 	return p

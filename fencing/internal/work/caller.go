@@ -21,10 +21,11 @@ var ErrCutOff = errors.New("the caller is cut off: it has left or been overtaken
 // gRPC has no way to interrupt a blocked call, and net/http's deadlines are hidden by most
 // middleware. So each operation runs in a goroutine, which the handler can leave behind.
 type Caller struct {
-	stop    <-chan struct{} // nil if this process holds no guard
-	waited  atomic.Int64    // nanoseconds since stop was closed
-	cutOff  atomic.Bool
-	running sync.RWMutex // each operation holds it for reading
+	stop     <-chan struct{} // nil if this process holds no guard
+	waited   atomic.Int64    // nanoseconds since stop was closed
+	cutOff   atomic.Bool
+	released atomic.Bool
+	running  sync.RWMutex // each operation holds it for reading
 }
 
 // NewCaller returns the caller of the work that held belongs to.
@@ -35,10 +36,16 @@ func NewCaller(held context.Context) *Caller {
 	return &Caller{}
 }
 
+// Limited reports whether the caller can be cut off, or has been.
+func (c *Caller) Limited() bool { return c.stop != nil && !c.released.Load() || c.CutOff() }
+
+// Release lifts the limit when the task ends, because nobody waits for its guard any more.
+func (c *Caller) Release() { c.released.Store(true) }
+
 // Do runs op, which reads from the caller or writes to it. If it returns ErrCutOff, op may still
 // be running, and no later op is started.
 func (c *Caller) Do(op func() error) error {
-	if c.stop == nil {
+	if !c.Limited() {
 		return op()
 	}
 	if c.CutOff() {

@@ -4,12 +4,7 @@ package work
 
 import (
 	"context"
-	"database/sql"
-	"errors"
 	"fmt"
-	"net/url"
-	"slices"
-	"strings"
 	"sync/atomic"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -89,46 +84,6 @@ func (c readContext) Value(key any) any {
 	}
 	return c.held.Value(key)
 }
-
-// IsUncertain reports whether something that a handler has started may go on after it has failed with err.
-// Every driver has its own errors for a lost backend, so that is assumed unless err is a fence's refusal,
-// a database's verdict on a statement, or [Ended].
-func IsUncertain(err error) bool {
-	switch err := err.(type) {
-	case nil, endedError:
-		return false
-	case *url.Error: // a call without an answer, even if a refusal has broken its body
-		return true
-	case interface{ SQLState() string }:
-		return !isVerdict(err.SQLState())
-	case interface{ Unwrap() error }:
-		return err.Unwrap() == nil || IsUncertain(err.Unwrap())
-	case interface{ Unwrap() []error }:
-		parts := err.Unwrap()
-		if len(parts) == 2 && parts[0] == fencing.ErrUnavailable { // the second part is its cause
-			return errors.Is(parts[1], fencing.ErrUncertain)
-		}
-		return slices.ContainsFunc(parts, IsUncertain)
-	}
-	refusals := []error{
-		fencing.ErrStale, fencing.ErrNotHeld, fencing.ErrNotIssued, fencing.ErrWrongGuard, fencing.ErrMissing,
-		fencing.ErrMalformed, fencing.ErrInvalidName, fencing.ErrUnavailable, ErrCutOff, sql.ErrNoRows,
-	}
-	return !slices.ContainsFunc(refusals, func(refusal error) bool { return errors.Is(err, refusal) })
-}
-
-// isVerdict reports whether an SQLSTATE comes from a database that has finished with the statement: bad
-// data (class 22), a violated constraint (23), a serialization failure or a deadlock. A proxy makes none of these.
-func isVerdict(state string) bool {
-	return strings.HasPrefix(state, "22") || strings.HasPrefix(state, "23") || state == "40001" || state == "40P01"
-}
-
-// Ended marks the error of a call whose work has ended, whatever it has changed.
-func Ended(err error) error { return endedError{err} }
-
-type endedError struct{ error }
-
-func (e endedError) Unwrap() error { return e.error }
 
 // BusyError is a fencing.ErrUnavailable that has nothing to do with the cluster. Its text is
 // meant for the caller.
