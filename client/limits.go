@@ -68,10 +68,14 @@ func newWatchdog(limits keys.Limits, clock lease.Clock) *watchdog {
 	return w
 }
 
+// advance resets the timer of silence, unless a limit has been reached.
 func (w *watchdog) advance() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.advanced = w.clock.Now()
+	now := w.clock.Now()
+	if left, _ := w.leftAt(now); left > 0 {
+		w.advanced = now
+	}
 }
 
 // suspend stops the timers and returns true, unless a limit has been reached.
@@ -162,6 +166,10 @@ func (l *Lock) enforceLimits() {
 // giveUp ends the lock, unless it has already ended, and takes the other two steps in the background.
 func (l *Lock) giveUp(overdue overdueError) {
 	s := l.session
+	if report := s.client.core.DeferGiveUp.Load(); report != nil {
+		(*report)(overdue)
+		return
+	}
 	if s.enter() != nil { // after a long pause, the lease has ended first
 		return
 	}
@@ -173,9 +181,6 @@ func (l *Lock) giveUp(overdue overdueError) {
 	}
 	go func() {
 		defer s.leave()
-		if stopWork := s.client.core.BeforeGiveUp.Load(); stopWork != nil {
-			(*stopWork)()
-		}
 		err := l.breakClaims(overdue.reason())
 		l.ticket.release(journal.Now)
 		decided()

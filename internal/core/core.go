@@ -53,9 +53,10 @@ type Core struct {
 	Pending     Pending
 	HoldRenewer *lease.Renewer // renews the leases of holds while they wait, so that they cannot delay those of sessions
 
-	// BeforeGiveUp, if set, is called when a lock has ended at one of its limits, before others can have it.
-	// The command line waits there until it has killed its command.
-	BeforeGiveUp atomic.Pointer[func()]
+	// DeferGiveUp, while it is set, keeps a lock that has reached a limit from being given up. The lock stays held,
+	// and the function is called with the limit's error each time the lock finds itself overdue. It must not block.
+	// Once it is unset, the next call of the lock's Err or Unlock gives it up. The command line stops its command in between.
+	DeferGiveUp atomic.Pointer[func(overdue error)]
 
 	ctx  context.Context // ends with Stop
 	stop context.CancelFunc

@@ -83,7 +83,7 @@ store, refuses writes that carry an older token.
 		admin.NewCertCommand(a),
 	)
 	root.AddCommand(newDemoCommand(a), newConfigCommand(a), newCompletionCommand(a), newVersionCommand(a))
-	root.AddCommand(admin.NewHealthCommand(a), locks.NewGateCommand(), locks.NewKeeperCommand(a)) // hidden
+	root.AddCommand(admin.NewHealthCommand(a), locks.NewGateCommand(), locks.NewKeeperCommand()) // hidden
 
 	completeChoices(root)
 	return root

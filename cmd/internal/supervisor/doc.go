@@ -3,40 +3,62 @@
 //
 // # Processes
 //
-//	fencelock ──────── waits for the command, checks the lock
-//	  ├── keeper ───── has its own session; kills the group if fencelock dies
-//	  └── COMMAND ──── leader of its own process group; starts as the gate
-//	        └── …      its children, in the same group
+//	fencelock ────────── checks the lock, and sends the signals
+//	  └── keeper ─────── reports what happens to the command; kills it if fencelock dies
+//	        ├── COMMAND ─ leader of its own process group; starts as the gate
+//	        │     └── … ─ its descendants, in any group or session
+//	        └── … ─────── those that have lost their parent
 //
-// Signals are always sent to the whole group. It is created in this order:
+// On Linux, the keeper is a subreaper: it adopts orphans in place of init. So whatever the
+// command starts stays below the keeper, and nothing else is there. fencelock itself would
+// not do: it may have inherited children from a shell, and its orphans would scatter when
+// it is killed. The processes are created in this order:
 //
-//  1. fencelock starts the keeper. They are connected by a pair of sockets, and
-//     only fencelock has its end. However fencelock ends, the kernel closes that
-//     end, and the keeper reads the end of the stream.
-//  2. fencelock starts the gate: itself again, as the leader of a new group, with
-//     the command's standard files and environment, waiting at another pair of
-//     sockets. If fencelock dies now, the gate reads the end of its stream and
-//     exits without having started the command.
-//  3. fencelock sends the group's ID to the keeper, which confirms it. If
-//     fencelock dies from now on, the keeper kills the group.
+//  1. fencelock starts the keeper in a group of its own, with the command's standard files
+//     and environment. They are connected by a pair of sockets, and only fencelock has its
+//     end. However fencelock ends, the kernel closes that end, and the keeper reads the end
+//     of the stream. It then kills everything below itself.
+//  2. The keeper starts the gate: this program again, as the leader of a new group. The gate
+//     waits at another pair of sockets. If fencelock dies now, the gate reads the end of its
+//     stream and exits without having started the command.
+//  3. The keeper reports the group's ID. If the keeper dies before that, fencelock runs
+//     nothing. If it dies later, fencelock kills the group and what descends from it.
 //  4. The group gets the terminal, and fencelock tells the gate to continue. The
 //     gate becomes the command by exec, which also closes its socket.
 //
 // So there is no moment at which a kill -9 of fencelock leaves a command behind.
 //
+// # What ends with the command
+//
+// Signals that fencelock receives are forwarded to the group, so a command can wind down
+// its workers in its own way. What has to end before the lock is released depends on why
+// the command ends:
+//
+//   - If it ends by itself, only the rest of its group has to. A daemon that has left the
+//     group lives on, and passes to init when the keeper ends.
+//   - If fencelock stops it, or has forwarded a signal that asks it to end, all its
+//     descendants have to. On macOS, only those in the group can be found.
+//
+// SIGTERM is sent once, followed by SIGCONT, so it spares the processes that a trap starts
+// in order to clean up. SIGKILL is repeated until nothing runs, because a process may fork
+// in the meantime. After three seconds, fencelock gives up and names the survivors.
+//
 // # Reuse of process IDs
 //
 // The ID of a process group is the process ID of its leader. When the leader has been
 // reaped and the group is empty, the kernel may reuse the ID, and a late kill would hit
-// other processes. Therefore fencelock waits for the leader without reaping it, and ends
-// everything in this order:
+// other processes. Therefore the keeper reaps only orphans while the command runs, and
+// nothing once it has ended. fencelock ends everything in this order:
 //
-//	the leader has ended ▷ the rest of the group has ended or was killed ▷
-//	the keeper is killed and reaped ▷ the leader is reaped ▷ the lock is released
+//	the leader has ended ▷ the rest has ended or was killed ▷
+//	the keeper reaps the leader ▷ the keeper is reaped ▷ the lock is released
 //
-// One gap remains: if fencelock is killed, init may reap the leader just before the
-// keeper kills the group. Other processes would be hit only if, within that moment, the
-// whole group ended by itself and all process IDs were used up once.
+// Other descendants are found in /proc, and identified again by their start time just before
+// a signal is sent to them, through a pidfd, or to their group.
+//
+// One gap remains: nothing reserves the ID of those groups, nor that of the command's
+// group if the keeper is killed. Other processes would be hit only if, between the check
+// and the signal, the whole group ended by itself and all process IDs were used up once.
 //
 // # Time
 //
@@ -49,10 +71,13 @@
 //
 // Each renewal moves the deadline. Once SIGTERM was sent, renewals no longer matter, and
 // the lock counts as lost. If a lock ends before its deadline, because it was broken or
-// its lease was revoked, it may already have a new holder: the group gets SIGKILL at
-// once.
+// its lease was revoked, it may already have a new holder: the command gets SIGKILL
+// at once.
 //
-// The loop must never block, because then it could not kill the group. So messages are
+// A command that has reached a limit gets SIGTERM, and SIGKILL after the grace. The lock is
+// held, renewed and checked in the meantime, so its loss cuts the grace short.
+//
+// The loop must never block, because then it could not kill the command. So messages are
 // printed only after the command has ended.
 //
 // # The terminal
@@ -69,30 +94,34 @@
 // # Output as progress
 //
 // With [Config.Progress], fencelock has to notice output without changing how the command
-// behaves. Programs choose their buffering by whether they write to a terminal, so there
-// are two cases.
+// behaves. So the command keeps its own files wherever a write leaves a trace.
 //
-// A terminal is only observed. The command keeps the real one, so input, modes, sizes and
-// job control are not affected. The price is that whatever appears on that terminal counts,
-// whoever has written it. A pseudo-terminal in between could tell them apart, but would
-// have to relay all of the above, too.
+// A regular file is only observed. fencelock shares its offset with the command, and any
+// change of the offset counts. The size would not do, because many jobs append to one log
+// file, and logrotate truncates it. Writes through another open of the file do not count,
+// even those of the command.
 //
-// Anything else is replaced by a pipe, which fencelock copies. Observing would not do here:
-// many jobs append to one log file, and /dev/null shows no trace of a write. If standard
-// output and error are the same file, they share a pipe, which keeps their order. The rest
-// of the output is copied before the lock is released, unless that takes more than a second.
+// A terminal is only observed, too, so buffering, input, modes, sizes and job control are
+// not affected. The price is that whatever appears on that terminal counts, whoever has
+// written it. A pseudo-terminal in between could tell them apart, but would have to relay
+// all of the above.
+//
+// Pipes, sockets and devices such as /dev/null show no trace of a write. They are replaced
+// by a pipe, which fencelock copies. If standard output and error are the same file, they
+// share a pipe, which keeps their order. The command cannot learn that its last writes have
+// failed, so [Result.Flush] reports that, and the run must not count as a success. The pipe
+// ends with fencelock, which says so if a daemon still has it open.
 //
 // Output counts when it has been passed on. A command that is blocked on a pipe that nobody
 // reads, or on a stopped terminal, hangs like any other.
 //
 // # Guarantees and limits
 //
-//   - While fencelock runs, the group is dead before the lease can end.
-//   - If both fencelock and the command were paused, the group is killed within 100 ms
-//     after fencelock continues. What the command does in the meantime can only be
-//     refused by a fence, with the command's sequencer.
-//   - If fencelock is killed, so is the group.
-//   - Processes that have left the group (by setsid, or as jobs of an interactive shell)
-//     and those that fencelock may not signal (sudo) are not reached.
-//   - If fencelock and the keeper are both killed, the command continues.
+//   - While fencelock runs, the command is dead before the lease can end.
+//   - If both fencelock and the command were paused, the command is killed within 100 ms
+//     after fencelock continues. What it does in the meantime, or while only fencelock is
+//     paused, can only be refused by a fence, with the command's sequencer.
+//   - If fencelock or the keeper is killed, so is the command. If both are, it continues.
+//   - Processes that fencelock may not signal (sudo) are reported, but not reached. Those that
+//     a service starts for the command (Docker, systemd, sshd) are not its descendants.
 package supervisor

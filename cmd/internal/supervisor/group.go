@@ -2,19 +2,69 @@
 
 package supervisor
 
-import "golang.org/x/sys/unix"
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// killTime is how long processes may take to die of SIGKILL. One that hangs in the kernel, or
+// runs under sudo, must not keep the lock for ever.
+const killTime = 3 * time.Second
+
+// processes are the processes that have to end: a group or a tree.
+type processes interface {
+	// send sends signals to each of them, if it may.
+	send(signals ...unix.Signal)
+
+	// kill is like send with SIGKILL, but reaches the command's group without delay.
+	kill()
+
+	// running returns those that can still run.
+	running() []process
+}
+
+// process identifies a process in a message.
+type process struct {
+	pid  int
+	name string
+}
+
+// describeSurvivors returns the message about processes that SIGKILL has not ended.
+func describeSurvivors(survivors []process) string {
+	const most = 10
+	var names []string
+	for _, p := range survivors[:min(len(survivors), most)] {
+		names = append(names, fmt.Sprintf("%d %q", p.pid, p.name))
+	}
+	if len(survivors) > most {
+		names = append(names, fmt.Sprintf("and %d more", len(survivors)-most))
+	}
+	return "these processes could not be killed, and may run beside the lock's next holder: " + strings.Join(names, ", ") +
+		"; they may belong to another user (sudo), or hang in the kernel"
+}
 
 // group is a process group, identified by the process ID of its leader. It must not be
 // used after the leader has been reaped.
 type group int
 
-// signal sends a signal to all processes of the group. EPERM means that none of them may
-// be signaled.
-func (g group) signal(s unix.Signal) error { return unix.Kill(-int(g), s) }
+func (g group) send(signals ...unix.Signal) {
+	for _, s := range signals {
+		_ = unix.Kill(-int(g), s)
+	}
+}
 
-// terminate sends SIGTERM to all processes of the group, and continues those that are
-// stopped.
-func (g group) terminate() {
-	_ = g.signal(unix.SIGTERM)
-	_ = g.signal(unix.SIGCONT)
+func (g group) kill() { g.send(unix.SIGKILL) }
+
+// tree is the command with all its descendants, as far as the system can find them.
+type tree struct {
+	keeper int // its process ID
+	group  group
+}
+
+func (t tree) kill() {
+	t.group.kill()
+	t.send(unix.SIGKILL)
 }

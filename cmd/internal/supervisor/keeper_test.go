@@ -34,14 +34,14 @@ func TestKilledFencelockTakesTheGroupAlong(t *testing.T) {
 }
 
 // The keeper is not affected by signals for fencelock: "killall -9 fencelock", or signals
-// to fencelock's group or session.
+// to fencelock's group.
 func TestKeeperIsOutOfTheWay(t *testing.T) {
 	_, other := newMember(t)
 	p := start(t, other.endpoint, shell(family())...)
 	pids := p.family()
 	keeper := p.keeper()
-	if got, own := stat(keeper)[2:4], strconv.Itoa(keeper); got[0] != own || got[1] != own {
-		t.Errorf("the keeper's group and session are %v, want its own, %s", got, own)
+	if got, own := stat(keeper)[2], strconv.Itoa(keeper); got != own {
+		t.Errorf("the keeper's group is %v, want its own, %s", got, own)
 	}
 	name, err := os.ReadFile("/proc/" + strconv.Itoa(keeper) + "/comm")
 	if err != nil || strings.Contains(string(name), "fencelock") {

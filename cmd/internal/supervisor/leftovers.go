@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// restTime is how long processes that the command has left behind in its group may
+	// restTime is how long processes that the command has left behind may
 	// take to end by themselves. For example, the tee of "> >(tee log)" has to read the
 	// rest of its pipe.
 	restTime = time.Second
@@ -18,48 +18,51 @@ const (
 	restPollInterval = 20 * time.Millisecond
 )
 
-// leftovers are processes that the command has left behind in its group. They must end
-// before the lock is released: by themselves, by SIGTERM, or by SIGKILL.
-type leftovers struct {
-	termAt, killAt time.Time // zero while the command runs
-	asked, killed  bool
-	notes          []string
+// targets returns the processes that have to end before the lock is released.
+func (r *run) targets() processes {
+	if r.lost || r.stopped != 0 || r.keeperDied {
+		return r.tree
+	}
+	return r.tree.group
 }
 
-// begin is called when the command has ended.
-func (l *leftovers) begin(grace time.Duration) {
-	l.termAt = time.Now().Add(restTime)
-	l.killAt = l.termAt.Add(grace)
+// terminate asks the targets to end, even those that are stopped. It does so only once.
+func (r *run) terminate() {
+	if !r.terminated {
+		r.terminated = true
+		r.targets().send(unix.SIGTERM, unix.SIGCONT)
+	}
 }
 
-// left reports whether the command has ended.
-func (l *leftovers) left() bool { return !l.termAt.IsZero() }
+func (r *run) kill() {
+	r.targets().kill()
+	if r.killed.IsZero() {
+		r.killed = time.Now()
+	}
+}
 
-// over reports whether the command and its leftovers have ended. It gives up on processes
-// that do not end even after SIGKILL.
-func (l *leftovers) over(g group) bool {
-	now := time.Now()
-	switch {
-	case !l.left():
-		return false
-	case !g.alive(), now.After(l.killAt.Add(restTime)):
+// over reports whether the command and its leftovers have ended: by themselves, by SIGTERM, or by SIGKILL.
+// It gives up on processes that do not end even after SIGKILL.
+func (r *run) over() bool {
+	if !r.killed.IsZero() && time.Since(r.killed) > killTime {
+		if survivors := r.targets().running(); len(survivors) > 0 {
+			r.notes = append(r.notes, describeSurvivors(survivors))
+		}
 		return true
-	case l.killed:
-	case now.After(l.killAt):
-		_ = g.signal(unix.SIGKILL)
-		l.killed = true
-	case now.After(l.termAt) && !l.asked:
-		l.asked = true
-		l.notes = append(l.notes, "the command left processes behind in its process group; terminating them before the lock is released")
-		g.terminate()
+	}
+	if r.exited.IsZero() {
+		return false
+	}
+	if len(r.targets().running()) == 0 {
+		return true
+	}
+	switch waited := time.Since(r.exited); {
+	case r.lost: // poll sends the signals
+	case r.keeperDied, waited > restTime+r.cfg.Grace:
+		r.kill()
+	case waited > restTime && !r.terminated:
+		r.notes = append(r.notes, "the command left processes behind; terminating them before the lock is released")
+		r.terminate()
 	}
 	return false
-}
-
-// next returns the time until the next check.
-func (l *leftovers) next() time.Duration {
-	if l.left() {
-		return restPollInterval
-	}
-	return pollInterval
 }

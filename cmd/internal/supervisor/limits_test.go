@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os/exec"
+	"os"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -18,7 +18,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/core"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -28,6 +27,9 @@ const (
 
 	// chatter is a script that prints dots for longer than silence.
 	chatter = "for i in 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16; do printf .; sleep 0.25; done"
+
+	// overflow is a script that prints 86,000 bytes, which is more than one pipe holds, and less than two do.
+	overflow = "head -c 66000 /dev/zero; head -c 20000 /dev/zero"
 
 	gaveUp = "the holder gave it up after 3s without progress"
 )
@@ -88,18 +90,31 @@ func TestLimits(t *testing.T) {
 				t.Errorf("Check(%v) = %v, want it to say %q", seq, err, gaveUp)
 			}
 		},
-		"the work is stopped first": func(t *testing.T, name string) {
-			holders := make(chan int, 1)
-			core.Of(other).BeforeGiveUp.Store(new(func() {
-				info, _ := other.Inspect(t.Context(), name)
-				holders <- len(info.Holders)
-			}))
-			_, err := other.Acquire(t.Context(), client.Request{Names: []string{name}, MaxDuration: silence})
-			require.NoError(t, err)
-			eventually(t, "the lock is given up", func() bool { return len(other.inspect(name).Holders) == 0 })
-			if len(holders) == 0 || <-holders != 1 {
-				t.Error("BeforeGiveUp was not called while the claim existed")
-			}
+		"the command cleans up under its lock": func(t *testing.T, name string) {
+			script := `trap 'echo term; read line; fencelock kv put ` + name + ` key value && echo cleaned; exit 0' TERM; sleep 1000 & wait`
+			p := start(t, other.endpoint, limited(name, script)...)
+			p.expect("term")
+			other.seesLocked(name)
+			p.stdin.Close()
+			p.expect("cleaned")
+			p.ends(123, gaveUp)
+		},
+		"output does not extend the grace": func(t *testing.T, name string) {
+			script := `trap 'while echo term; do sleep 0.1; done' TERM; sleep 1000 & wait`
+			p := start(t, other.endpoint, "fencelock", "lock", "--max-silence=3s", "--grace=1s", name, "--", "sh", "-c", script)
+			p.expect("term")
+			p.ends(123, gaveUp)
+		},
+		"a break ends the grace": func(t *testing.T, name string) { // which is a minute, longer than the test waits
+			p := start(t, other.endpoint, limited(name, `trap "echo term; sleep 1000" TERM; sleep 1000 & wait`)...)
+			p.expect("term")
+			other.breakLock(name)
+			p.ends(123, "broken")
+		},
+		"writes to a file are progress, even while it is rotated": func(t *testing.T, name string) {
+			log := filepath.Join(t.TempDir(), "log")
+			script := "for i in $(seq 16); do printf %${i}s; : >" + log + "; sleep 0.25; done" // the size stays 0
+			start(t, other.endpoint, redirected(limited(name, script), ">>"+log)...).ends(0, "")
 		},
 		"standard output is progress": func(t *testing.T, name string) {
 			start(t, other.endpoint, redirected(limited(name, chatter), ">/dev/null")...).ends(0, "")
@@ -129,7 +144,7 @@ func TestLimits(t *testing.T) {
 			start(t, other.endpoint, limited(name, "exec yes")...).ends(123, gaveUp)
 		},
 		"the rest of the output waits for its reader without the lock": func(t *testing.T, name string) {
-			p := start(t, other.endpoint, limited(name, "echo ready; head -c 66000 /dev/zero; head -c 20000 /dev/zero")...)
+			p := start(t, other.endpoint, limited(name, "echo ready; "+overflow)...)
 			p.expect("ready")
 			eventually(t, "the lock is released", func() bool { return len(other.inspect(name).Holders) == 0 })
 			outlast()
@@ -165,21 +180,37 @@ func wantRest(t *testing.T, p *process, bytes int64) {
 	}
 }
 
+// job returns the arguments that run a script as a job with a limit on silence.
+func job(name, maxSilence, script string) []string {
+	return []string{"fencelock", "once", name, "--tick=2026-01-05T00:00:00Z", "--max-silence", maxSilence, "--", "sh", "-c", script}
+}
+
+// wantRetry fails the test if the job's tick is recorded as a success.
+func wantRetry(t *testing.T, endpoint, name string) {
+	t.Helper()
+	start(t, endpoint, job(name, "5m", "exit 7")...).ends(7, "")
+}
+
 func TestRelay(t *testing.T) {
 	_, other := newMember(t)
 	relayed := func(name, script string) []string {
 		return []string{"fencelock", "lock", "--max-silence=5m", name, "--", "sh", "-c", script}
 	}
 	together(t, other, map[string]func(*testing.T, string){
-		"order": func(t *testing.T, name string) {
-			log := filepath.Join(t.TempDir(), "log")
-			script := `i=0; while [ $i -lt 2000 ]; do echo out $i; printf 'err\0\r\377' >&2; i=$((i+1)); done`
-			start(t, other.endpoint, redirected(relayed(name, script), ">"+log+" 2>&1")...).ends(0, "")
-			want, err := exec.Command("sh", "-c", script).CombinedOutput()
+		"a socket for both keeps the order": func(t *testing.T, name string) {
+			ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 			require.NoError(t, err)
-			if got := require.File(t, log); !strings.HasSuffix(got, string(want)) { // a note on the wait may come first
-				t.Errorf("the file has %d bytes, which differ from the %d that the command writes", len(got), len(want))
+			journal, theirs := os.NewFile(uintptr(ends[0]), "journal"), os.NewFile(uintptr(ends[1]), "output")
+			defer journal.Close()
+			args := redirected(relayed(name, "for i in $(seq 100); do echo out; echo err >&2; done"), ">&2")
+			p := startWith(t, other.endpoint, theirs, args...)
+			theirs.Close()
+			got, err := io.ReadAll(journal)
+			require.NoError(t, err)
+			if want := strings.Repeat("out\nerr\n", 100); !strings.HasSuffix(string(got), want) { // a note on the wait may come first
+				t.Errorf("got %q, want %q", got, want)
 			}
+			p.ends(0)
 		},
 		"the reader leaves": func(t *testing.T, name string) {
 			p := start(t, other.endpoint, relayed(name, "exec yes")...)
@@ -190,17 +221,36 @@ func TestRelay(t *testing.T) {
 		"the disk is full": func(t *testing.T, name string) {
 			start(t, other.endpoint, redirected(relayed(name, "echo backup"), ">/dev/full")...).ends(125, "output is lost", "no space left")
 		},
-		"a full disk does not undo the success of a job": func(t *testing.T, name string) {
-			args := []string{"fencelock", "once", name, "--tick=2026-01-05T00:00:00Z", "--max-silence=5m", "--", "echo", "done"}
-			start(t, other.endpoint, redirected(args, ">/dev/full")...).ends(0, "output is lost", "no space left")
-			start(t, other.endpoint, args...).ends(0, "is skipped", "succeeded")
+		"lost output fails a job": func(t *testing.T, name string) {
+			start(t, other.endpoint, redirected(job(name, "5m", "echo backup"), ">/dev/full")...).ends(125, "output is lost", "no space left")
+			wantRetry(t, other.endpoint, name)
+		},
+		"so does a reader that leaves before the last write": func(t *testing.T, name string) {
+			p := start(t, other.endpoint, job(name, "5m", "echo ready; read line; echo backup")...)
+			p.expect("ready")
+			p.stdout.file.Close()
+			p.stdin.Close()
+			p.ends(125, "output is lost", "broken pipe")
+			wantRetry(t, other.endpoint, name)
+		},
+		"and one that hangs": func(t *testing.T, name string) {
+			start(t, other.endpoint, job(name, "3s", overflow)...).ends(123, gaveUp, "output is lost")
+			wantRetry(t, other.endpoint, name)
+		},
+		"a job waits for a slow reader": func(t *testing.T, name string) {
+			p := start(t, other.endpoint, job(name, "5m", "echo $$; "+overflow)...)
+			pid := p.pid()
+			eventually(t, "the command ends", func() bool { return gone(pid) })
+			outlast()
+			wantRest(t, p, 86_000)
+			p.ends(0, "")
 		},
 		"a daemon keeps the pipe": func(t *testing.T, name string) {
 			p := start(t, other.endpoint, relayed(name, "setsid sh -c 'echo $$; exec sleep 1000' & read line")...)
 			daemon := p.pid()
 			defer syscall.Kill(daemon, syscall.SIGKILL)
 			_, _ = io.WriteString(p.stdin, "\n")
-			p.ends(0, "")
+			p.ends(0, "a daemon must redirect")
 		},
 		"a signal ends the wait for the reader": func(t *testing.T, name string) {
 			p := start(t, other.endpoint, relayed(name, "echo $$; exec head -c 100000 /dev/zero")...)
@@ -213,8 +263,8 @@ func TestRelay(t *testing.T) {
 			}
 		},
 		"no relay without a limit on silence": func(t *testing.T, name string) {
-			args := []string{"fencelock", "lock", "--max-duration=5m", name, "--", "test", "-f", "/dev/stdout"}
-			start(t, other.endpoint, redirected(args, ">"+filepath.Join(t.TempDir(), "log"))...).ends(0, "")
+			args := []string{"fencelock", "lock", "--max-duration=5m", name, "--", "test", "-c", "/dev/stdout"}
+			start(t, other.endpoint, redirected(args, ">/dev/null")...).ends(0, "")
 		},
 	})
 }

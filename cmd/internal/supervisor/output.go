@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"slices"
 	"sync"
@@ -19,8 +20,8 @@ import (
 )
 
 const (
-	// screenPollInterval is the interval at which a terminal is checked for output.
-	screenPollInterval = 20 * time.Millisecond
+	// tracePollInterval is the interval at which a terminal or a regular file is checked for output.
+	tracePollInterval = 20 * time.Millisecond
 
 	// startTime is how long fencelock may take to start the command, on a busy machine, before that counts as silence.
 	startTime = 10 * time.Second
@@ -36,7 +37,7 @@ const (
 // output reports the command's output as progress. The package comment says how. The zero value reports nothing.
 type output struct {
 	progress func()
-	screens  []*screen
+	unwatch  []context.CancelFunc // one for each trace
 	relays   []*relay
 	copying  sync.WaitGroup
 	copied   chan struct{} // made by close; closed when all relays have ended
@@ -67,12 +68,16 @@ func sameFile(a, b *os.File) bool {
 
 // add observes what is written to a file, and returns the file that the command gets in its place.
 func (o *output) add(file *os.File) (*os.File, error) {
+	if info, err := file.Stat(); err == nil && info.Mode().IsRegular() {
+		o.watch(&offset{file: file})
+		return file, nil
+	}
 	if fd := int(file.Fd()); term.IsTerminal(fd) {
 		s, err := watchScreen(fd)
 		if err != nil {
 			return nil, err
 		}
-		o.screens = append(o.screens, s)
+		o.watch(s)
 		return file, nil
 	}
 	r, err := newRelay(file)
@@ -83,6 +88,44 @@ func (o *output) add(file *os.File) (*os.File, error) {
 	o.copying.Go(func() { r.err = r.copy(o.progress) })
 	return r.input, nil
 }
+
+// trace is what writes leave behind in a file to which the command writes directly.
+type trace interface {
+	written() bool // reports whether there was output since the last call
+	close()
+}
+
+// watch reports changes of a trace until close is called. It has a goroutine of its own, for which nobody waits,
+// because the offset of a file cannot be read while a write hangs on a dead disk.
+func (o *output) watch(t trace) {
+	ctx, cancel := context.WithCancel(context.Background())
+	o.unwatch = append(o.unwatch, cancel)
+	go func() {
+		defer t.close()
+		for wait.Sleep(ctx, tracePollInterval) {
+			if t.written() {
+				o.progress()
+			}
+		}
+	}()
+}
+
+// offset notices output to a regular file. After a truncation, it moves backward.
+type offset struct {
+	file *os.File
+	last int64
+}
+
+func (o *offset) written() bool {
+	now, err := o.file.Seek(0, io.SeekCurrent)
+	if err != nil || now == o.last {
+		return false
+	}
+	o.last = now
+	return true
+}
+
+func (*offset) close() {}
 
 // excuseStart reports progress until started is called, because the start of the keeper and the gate is not the
 // command's silence. It stops after startTime: the exec of a file on a dead network disk hangs, too.
@@ -105,32 +148,16 @@ func (o *output) excuseStart() (started func()) {
 	}
 }
 
-// poll reports progress if a terminal has shown something.
-func (o *output) poll() {
-	for _, s := range o.screens {
-		if s.written() {
-			o.progress()
-		}
+// close is called when the run is over. It waits up to restTime for the rest of the output to be passed on,
+// so that in a shared log it comes before that of the lock's next holder. It reports whether a process that
+// lives on has lost its output.
+func (o *output) close() (cutOff bool) {
+	for _, cancel := range o.unwatch {
+		cancel()
 	}
-}
-
-// next returns the time until the next check.
-func (o *output) next() time.Duration {
-	if len(o.screens) > 0 {
-		return screenPollInterval
-	}
-	return pollInterval
-}
-
-// close is called when the group has ended. It waits up to restTime for the rest of the output to be passed on,
-// so that in a shared log it comes before that of the lock's next holder.
-func (o *output) close() {
-	for _, s := range o.screens {
-		s.close()
-	}
-	o.screens = nil
 	for _, r := range o.relays {
 		r.input.Close()
+		cutOff = cutOff || r.hasWriter()
 		_ = r.pipe.SetReadDeadline(time.Now()) // fails if the relay has ended already
 	}
 	o.copied = make(chan struct{})
@@ -142,6 +169,7 @@ func (o *output) close() {
 	case <-o.copied:
 	case <-time.After(restTime):
 	}
+	return cutOff
 }
 
 // err returns an error if some output is lost. It must not be called before copied is closed.
@@ -189,11 +217,7 @@ func (r *relay) copy(progress func()) error {
 			return nil
 		}
 		for chunk := range slices.Chunk(buffer[:n], chunkSize) {
-			_, err := r.to.Write(chunk)
-			switch {
-			case errors.Is(err, unix.EPIPE): // the reader wants no more, like head
-				return nil
-			case err != nil:
+			if _, err := r.to.Write(chunk); err != nil {
 				return fmt.Errorf("some of the command's output is lost: %w", err)
 			}
 			progress()
@@ -202,6 +226,18 @@ func (r *relay) copy(progress func()) error {
 			return nil
 		}
 	}
+}
+
+// hasWriter reports whether any process has the command's end open.
+func (r *relay) hasWriter() (open bool) {
+	if raw, err := r.pipe.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			pipe := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
+			_, err := unix.Poll(pipe, 0)
+			open = err == nil && pipe[0].Revents&unix.POLLHUP == 0
+		})
+	}
+	return open
 }
 
 // readRest reads what is in the pipe. It does not wait for the pipe's end, because a process that has left the group may keep it open.

@@ -12,8 +12,8 @@ import (
 )
 
 // socketPair returns a connected pair of sockets. Each end is closed by the kernel when
-// its process dies, which the other end notices. Processes inherit neither end unless it
-// is passed to them. Reads of ours can have a deadline.
+// its process dies, which the other end notices. The next process that is started inherits
+// theirs, but not ours. Closing ours interrupts a read.
 func socketPair() (ours, theirs *os.File, err error) {
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
@@ -22,7 +22,6 @@ func socketPair() (ours, theirs *os.File, err error) {
 		return nil, nil, fmt.Errorf("make a socket pair: %w", err)
 	}
 	unix.CloseOnExec(ends[0])
-	unix.CloseOnExec(ends[1])
 	if err := unix.SetNonblock(ends[0], true); err != nil {
 		unix.Close(ends[0])
 		unix.Close(ends[1])

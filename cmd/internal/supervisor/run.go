@@ -3,11 +3,11 @@
 package supervisor
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
 	"os/signal"
-	"sync"
 	"syscall"
 	"time"
 
@@ -24,35 +24,39 @@ func Forwarded() []os.Signal {
 
 // run is a command that runs under a lock.
 type run struct {
-	cfg     Config
-	watch   watch
-	keeper  *keeper
-	gate    *gate // the process of the command after open has returned
-	tty     *terminal
-	output  output
-	started bool // see Result
-	lost    bool // the lock was lost before the command ended
-	denied  bool // the group may not be signaled
-	stopped int  // see Result
-	rest    leftovers
+	cfg    Config
+	watch  watch
+	keeper *keeper
+	gate   *gate
+	tree   tree // its group is 0 until the keeper has reported it
+	tty    *terminal
+	output output
 
-	exited     time.Time // when the command was seen to have ended; zero before that
+	started bool     // see Result
+	stopped int      // see Result
+	notes   []string // see Result
+
+	lost       bool      // the lock was lost, or a limit was reached, before the command ended
+	keeperDied bool      // so the command's end cannot be seen, and it counts as ended
 	askedToEnd bool      // a signal has asked for it, even if that came too late to stop the command
+	terminated bool      // SIGTERM was sent
+	killed     time.Time // when SIGKILL was first sent; zero before that
+	exited     time.Time // when the command was seen to have ended; zero before that
 }
 
 // lateSignalTime is how long after the command's exit a signal still counts as its possible cause. Whoever stops a
 // whole service signals its processes one by one, and may reach the command first.
 const lateSignalTime = 500 * time.Millisecond
 
-// Run runs the command and returns when its whole group has ended. The lock must not be
-// released before that. Run may be called only once in a process.
+// Run runs the command and returns when it and its leftovers have ended. The lock must
+// not be released before that. Run may be called only once in a process.
 //
 // It returns ErrNotFound, ErrNotExecutable, or another error if the command could not be
 // started. In all these cases, nothing was run. If the result says that it has started, an
-// error means that its status is lost. In any case, the caller releases the lock and then
-// calls [Result.Flush].
+// error means that its status is lost. In any case, the caller must release the lock and
+// call [Result.Flush].
 func Run(cfg Config) (Result, error) {
-	r := &run{cfg: cfg, watch: watch{lock: cfg.Lock, grace: cfg.Grace}, tty: openTerminal()}
+	r := &run{cfg: cfg, watch: watch{lock: cfg.Lock, overdue: cfg.Overdue, grace: cfg.Grace}, tty: openTerminal()}
 	r.output.progress = cfg.Progress
 	started := r.output.excuseStart()
 	defer started()
@@ -63,7 +67,10 @@ func Run(cfg Config) (Result, error) {
 	}
 	status, waitErr := r.finish()
 	collectSignals(r.cfg.Signals, r.note)
-	r.output.close()
+	if r.output.close() {
+		r.notes = append(r.notes, "a process that the command left running still has its output open, and will get SIGPIPE if it "+
+			"writes there; with --max-silence, a daemon must redirect its standard output and error")
+	}
 	switch {
 	case r.lost: // then this is the reason for any other error
 		err = nil
@@ -75,24 +82,22 @@ func Run(cfg Config) (Result, error) {
 
 // launch performs all steps in the package comment except the last one.
 func (r *run) launch() (err error) {
-	if r.keeper, err = startKeeper(); err != nil {
-		return fmt.Errorf("start the keeper: %w", err)
-	}
 	observed, err := r.output.observe(r.cfg)
 	if err != nil {
 		return fmt.Errorf("observe the output of the command: %w", err)
 	}
-	if r.gate, err = startGate(observed); err != nil {
-		return fmt.Errorf("start a process: %w", err)
+	if r.keeper, r.gate, err = startKeeper(observed); err != nil {
+		return fmt.Errorf("start the keeper: %w", err)
 	}
 	r.tty.claim()
-	if err = r.keeper.arm(r.gate.group, r.still); err != nil {
+	r.tree.keeper = r.keeper.cmd.Process.Pid
+	if r.tree.group, err = r.keeper.awaitGroup(r.still); err != nil {
 		return fmt.Errorf("wait for the keeper: %w", err)
 	}
 	if wantedBy(r.cfg) {
-		r.tty.giveTo(r.gate.group)
+		r.tty.giveTo(r.tree.group)
 	}
-	return nil
+	return r.still()
 }
 
 // still returns an error if it is too late to start the command.
@@ -104,25 +109,18 @@ func (r *run) still() error {
 	return errNearEnd
 }
 
-// change is a change of the command's state.
-type change struct {
-	stopped unix.Signal // the signal that stopped it; 0: it has ended
-}
-
-// supervise opens the gate and returns when the whole group has ended. It returns an
+// supervise opens the gate and returns when the run is over. It returns an
 // error if the command could not be run. Signals are held back until the gate has become
 // the command, because the gate does not handle them. At that moment, it calls started.
 func (r *run) supervise(started func()) (err error) {
-	changes, opened := make(chan change), make(chan error, 1)
-	var waiting sync.WaitGroup
-	waiting.Go(func() { reportChanges(int(r.gate.group), changes) })
-	waiting.Go(func() { opened <- r.gate.open() })
-	defer waiting.Wait()
+	opened := make(chan error, 1)
+	go func() { opened <- r.gate.open() }()
+	reports := r.keeper.reports
 	var signals <-chan os.Signal
 	lost := r.cfg.Lock.Done()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	for r.poll(); !r.rest.over(r.gate.group); r.poll() {
+	for r.poll(); !r.over(); r.poll() {
 		timer.Reset(r.next())
 		select {
 		case err = <-opened:
@@ -134,15 +132,28 @@ func (r *run) supervise(started func()) (err error) {
 			r.forward(unix.SIGWINCH)
 		case <-r.tty.stops:
 			r.forward(unix.SIGTSTP)
-		case c := <-changes:
+		case stopped, alive := <-reports:
 			r.poll()
-			r.changed(c)
+			switch {
+			case !alive:
+				reports = nil
+				r.keeperDied = true
+				r.tree.send(unix.SIGKILL) // unlike kill, it finds the descendants while their parents live
+				r.commandEnded()
+			case stopped == 0:
+				r.commandEnded()
+			default:
+				r.commandStopped(unix.Signal(stopped))
+			}
 		case <-lost:
 			lost = nil
 		case <-timer.C:
 		}
 	}
-	if opened != nil { // the gate has ended, so open returns
+	if r.exited.IsZero() { // it has survived SIGKILL, and may hang in exec
+		r.gate.line.Close()
+	}
+	if opened != nil { // the gate has ended or its line is closed, so open returns
 		err = <-opened
 	}
 	return err
@@ -153,7 +164,7 @@ func (r *run) supervise(started func()) (err error) {
 func (r *run) forward(s unix.Signal) {
 	r.poll()
 	r.note(s)
-	_ = r.gate.group.signal(s)
+	r.tree.group.send(s)
 }
 
 // note records a signal that asks the command to end.
@@ -193,75 +204,79 @@ func asksToEnd(s os.Signal) bool {
 	return s == unix.SIGINT || s == unix.SIGTERM || s == unix.SIGHUP || s == unix.SIGQUIT
 }
 
-// reportChanges reports changes until the command has ended.
-func reportChanges(pid int, changes chan<- change) {
-	for {
-		c, err := awaitChange(pid)
-		changes <- c // after an error, the command counts as ended and is reaped
-		if err != nil || c.stopped == 0 {
-			return
-		}
-	}
-}
-
 // poll checks the lock, and terminates or kills the command if necessary.
 func (r *run) poll() {
-	r.output.poll()
 	switch r.watch.poll() {
 	case terminate:
-		r.lost = r.lost || !r.rest.left()
-		r.gate.group.terminate()
+		r.lost = r.lost || r.exited.IsZero()
+		r.terminate()
 	case kill:
-		r.lost = r.lost || !r.rest.left()
-		err := r.gate.group.signal(unix.SIGKILL)
-		r.denied = r.denied || !r.rest.killed && err == unix.EPERM // later, macOS also returns EPERM for dead processes
-		r.rest.killed = true
+		r.lost = r.lost || r.exited.IsZero()
+		r.kill()
 	case hold:
 	}
 }
 
-func (r *run) next() time.Duration { return min(r.watch.next(), r.rest.next(), r.output.next()) }
-
-// changed handles a change of the command's state.
-func (r *run) changed(c change) {
-	if c.stopped == 0 {
-		r.cfg.Exited()
-		r.rest.begin(r.cfg.Grace)
-		collectSignals(r.cfg.Signals, r.forward)
-		r.exited = time.Now()
-		return
+// next returns the time until the next check.
+func (r *run) next() time.Duration {
+	switch {
+	case !r.killed.IsZero():
+		return restPollInterval
+	case !r.exited.IsZero():
+		return min(r.watch.next(), restPollInterval)
 	}
+	return r.watch.next()
+}
+
+func (r *run) commandEnded() {
+	r.cfg.Exited()
+	r.exited = time.Now()
+	// These signals may have caused the end, however long it takes to collect them.
+	collectSignals(r.cfg.Signals, func(s unix.Signal) {
+		r.exited = time.Now()
+		r.forward(s)
+	})
+}
+
+// commandStopped handles a stop of the command by the given signal.
+func (r *run) commandStopped(by unix.Signal) {
 	if r.tty.fd < 0 {
 		return
 	}
-	wants := r.tty.given || c.stopped == unix.SIGTTIN || c.stopped == unix.SIGTTOU
+	wants := r.tty.given || by == unix.SIGTTIN || by == unix.SIGTTOU
 	if r.tty.given || !wants || !r.tty.foreground() {
-		r.tty.suspend()
+		if !r.lost { // otherwise nobody would send SIGKILL
+			r.tty.suspend()
+		}
 		r.poll()
 	}
 	if wants {
-		r.tty.giveTo(r.gate.group)
+		r.tty.giveTo(r.tree.group)
 	}
-	_ = r.gate.group.signal(unix.SIGCONT)
+	r.tree.group.send(unix.SIGCONT)
 }
 
 // finish ends everything that was started, in the order given in the package comment.
 func (r *run) finish() (status syscall.WaitStatus, err error) {
 	r.tty.takeBack()
-	if r.gate != nil {
-		_ = r.gate.group.signal(unix.SIGKILL)
+	if r.keeper == nil {
+		return 0, nil
 	}
-	if r.keeper != nil {
-		r.keeper.dismiss()
+	if r.tree.group != 0 {
+		r.tree.group.kill()
 	}
-	if r.gate != nil {
-		status, err = r.gate.reap()
+	if !r.exited.IsZero() {
+		if status, err = r.keeper.reap(); err != nil {
+			err = fmt.Errorf("%w; the command was terminated, and its work may be incomplete", err)
+		}
 	}
+	r.keeper.dismiss()
+	r.gate.line.Close()
 	return status, err
 }
 
 // flush implements [Result.Flush].
-func (r *run) flush() error {
+func (r *run) flush(code int, hurried <-chan struct{}) error {
 	defer r.tty.close()
 	hurry := r.lost || r.askedToEnd
 	var timeout <-chan time.Time
@@ -271,7 +286,14 @@ func (r *run) flush() error {
 		}
 		select {
 		case <-r.output.copied:
-			return r.output.err()
+			err := r.output.err()
+			if errors.Is(err, unix.EPIPE) && code != 0 { // the reader has left, like head, and the command has failed as it does then
+				return nil
+			}
+			return err
+		case <-hurried:
+			hurried = nil
+			hurry = true
 		case <-timeout:
 			return errors.New("some of the command's output is lost: it was not read in time")
 		case s := <-r.cfg.Signals:
@@ -283,18 +305,13 @@ func (r *run) flush() error {
 }
 
 func (r *run) result(status syscall.WaitStatus) Result {
-	result := Result{Started: r.started, Code: status.ExitStatus(), Stopped: r.stopped, Notes: r.rest.notes, flush: r.flush}
+	result := Result{Started: r.started, Code: status.ExitStatus(), Stopped: r.stopped, Notes: r.notes}
 	if status.Signaled() {
 		result.Code = 128 + int(status.Signal())
 	}
-	if r.denied {
-		result.Notes = append(result.Notes, "the command could not be killed: it runs with different privileges than fencelock (sudo?)")
-	}
+	result.flush = func(hurry <-chan struct{}) error { return r.flush(result.Code, hurry) }
 	if r.lost {
-		result.Lost = errNearEnd
-		if err := r.cfg.Lock.Err(); err != nil {
-			result.Lost = err
-		}
+		result.Lost = cmp.Or(r.cfg.Lock.Err(), r.cfg.Overdue(), errNearEnd)
 	}
 	return result
 }

@@ -85,8 +85,9 @@ func TestSignalWhileWaiting(t *testing.T) {
 // Under nohup, SIGHUP stays ignored, even for the command.
 func TestIgnoredSignalStaysIgnored(t *testing.T) {
 	_, other := newMember(t)
-	p := startCommand(t, other.endpoint, exec.Command("sh", "-c", `trap "" HUP; exec fencelock lock x -- sh -c 'echo $PPID; kill -HUP $PPID; kill -HUP $$; cat'`))
-	p.pid()
+	p := startCommand(t, other.endpoint, exec.Command("sh", "-c", `trap "" HUP; exec fencelock lock x -- sh -c 'kill -HUP $$; echo ready; cat'`))
+	p.expect("ready")
+	p.signal(syscall.SIGHUP)
 	p.stdin.Close()
 	p.ends(0)
 }

@@ -44,11 +44,15 @@ type Config struct {
 	Lock    Holding
 	Grace   time.Duration // time between SIGTERM and SIGKILL, see [Grace]; also for leftover processes
 
+	// Overdue returns an error once the command has reached a limit, and the command is then stopped. The lock
+	// must stay held until Run returns. Overdue is called after the lock's Err, and must not block.
+	Overdue func() error
+
 	// Signals are forwarded to the command. See [Forwarded].
 	Signals <-chan os.Signal
 
-	// These become the command's standard files. Unless Progress is set, they are inherited,
-	// not copied through pipes.
+	// These become the command's standard files. They are inherited, except that with
+	// Progress, those that are neither regular files nor terminals are copied through pipes.
 	Stdin, Stdout, Stderr *os.File
 
 	// Progress, unless it is nil, is called while the command is being started, and whenever output of
@@ -64,19 +68,19 @@ type Config struct {
 type Result struct {
 	Started bool     // if not, nothing was run
 	Code    int      // the exit code, or 128+n if signal n killed the command
-	Lost    error    // why the lock was lost, or counted as lost, before the command ended; else nil
-	Stopped int      // the number of the last signal that asked fencelock to end before the whole group had ended; else 0
+	Lost    error    // why the lock was lost, counted as lost, or overdue before the command ended; else nil
+	Stopped int      // the number of the last signal that asked fencelock to end before the command had ended; else 0
 	Notes   []string // other messages for the user
 
-	flush func() error
+	flush func(hurry <-chan struct{}) error
 }
 
 // Flush waits until the rest of the command's output has been passed on, and returns an error if some of it is lost.
-// That takes as long as the reader likes, so release the lock first. After a signal or the loss of the lock, Flush waits
-// for only a second.
-func (r Result) Flush() error {
+// The run has not succeeded then, whatever its exit code. Flush takes as long as the reader likes. After a signal or
+// the loss of the lock, or once hurry is closed, it waits for only a second. hurry may be nil.
+func (r Result) Flush(hurry <-chan struct{}) error {
 	if r.flush == nil {
 		return nil
 	}
-	return r.flush()
+	return r.flush(hurry)
 }

@@ -5,40 +5,38 @@ import "golang.org/x/sys/unix"
 // stateZombie is SZOMB of <sys/proc.h>.
 const stateZombie = 5
 
-// awaitChange waits until the process has ended, without reaping it. It does not report
-// stops, because waitid cannot do so without reaping.
-func awaitChange(pid int) (change, error) {
+// awaitChange waits until the process has ended, without reaping it, and returns 0. It does
+// not report stops, because waitid cannot do so without reaping.
+func awaitChange(pid int) unix.Signal {
 	queue, err := unix.Kqueue()
 	if err != nil {
-		return change{}, err
+		return 0
 	}
 	defer unix.Close(queue)
-	unix.CloseOnExec(queue)
 	exit := []unix.Kevent_t{{Fflags: unix.NOTE_EXIT}}
 	unix.SetKevent(&exit[0], pid, unix.EVFILT_PROC, unix.EV_ADD|unix.EV_ONESHOT)
 	for {
-		switch _, err := unix.Kevent(queue, exit, exit, nil); err {
-		case unix.EINTR:
-		case unix.ESRCH: // it has ended already
-			return change{}, nil
-		default:
-			return change{}, err
+		if _, err := unix.Kevent(queue, exit, exit, nil); err != unix.EINTR { // ESRCH: it has ended already
+			return 0
 		}
 	}
 }
 
-// alive reports whether a process of the group can still run.
-func (g group) alive() bool {
-	members, err := unix.SysctlKinfoProcSlice("kern.proc.pgrp", int(g))
-	if err != nil {
-		return false
-	}
+// adoptOrphans does nothing. macOS has no subreapers, so a tree is only its group.
+func adoptOrphans() error { return nil }
+
+func (t tree) send(signals ...unix.Signal) { t.group.send(signals...) }
+
+func (t tree) running() []process { return t.group.running() }
+
+func (g group) running() (running []process) {
+	members, _ := unix.SysctlKinfoProcSlice("kern.proc.pgrp", int(g))
 	for _, member := range members {
 		if member.Proc.P_stat != stateZombie {
-			return true
+			running = append(running, process{int(member.Proc.P_pid), unix.ByteSliceToString(member.Proc.P_comm[:])})
 		}
 	}
-	return false
+	return running
 }
 
 // foregroundOf returns the foreground group of a terminal. It fails if the descriptor is

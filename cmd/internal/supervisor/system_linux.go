@@ -1,9 +1,6 @@
 package supervisor
 
 import (
-	"bytes"
-	"os"
-	"strconv"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -16,58 +13,32 @@ const cldStopped = 5
 type childInfo struct {
 	_      [3]int32 // signal, errno, code
 	_      [0]uintptr
-	_      [2]int32 // pid, uid
+	pid    int32
+	_      int32 // uid
 	status int32
 }
 
-// awaitChange waits until the process has stopped or ended. It does not reap it.
-func awaitChange(pid int) (change, error) {
+// awaitChange waits until the process has stopped or ended, and returns the signal that has
+// stopped it, or 0. It does not reap the process, but it reaps other children in the meantime.
+func awaitChange(pid int) unix.Signal {
 	for {
 		var info unix.Siginfo
-		err := unix.Waitid(unix.P_PID, pid, &info, unix.WEXITED|unix.WSTOPPED|unix.WNOWAIT, nil)
+		err := unix.Waitid(unix.P_ALL, 0, &info, unix.WEXITED|unix.WSTOPPED|unix.WNOWAIT, nil)
+		child := (*childInfo)(unsafe.Pointer(&info))
 		switch {
 		case err == unix.EINTR:
 		case err != nil:
-			return change{}, err
+			return 0
+		case int(child.pid) != pid:
+			_ = unix.Waitid(unix.P_PID, int(child.pid), nil, unix.WEXITED|unix.WSTOPPED|unix.WNOHANG, nil)
 		case info.Code != cldStopped:
-			return change{}, nil
+			return 0
 		default:
 			// Consume the stop, or it would be reported again.
 			_ = unix.Waitid(unix.P_PID, pid, nil, unix.WSTOPPED|unix.WNOHANG, nil)
-			return change{stopped: unix.Signal((*childInfo)(unsafe.Pointer(&info)).status)}, nil
+			return unix.Signal(child.status)
 		}
 	}
-}
-
-// alive reports whether a process of the group can still run.
-func (g group) alive() bool {
-	proc, err := os.Open("/proc")
-	if err != nil {
-		return false
-	}
-	defer proc.Close()
-	names, _ := proc.Readdirnames(-1)
-	for _, name := range names {
-		pid, err := strconv.Atoi(name)
-		if err != nil {
-			continue
-		}
-		if of, err := unix.Getpgid(pid); err == nil && of == int(g) && !zombie(name) {
-			return true
-		}
-	}
-	return false
-}
-
-// zombie reports whether a process has ended but has not been reaped. Its state follows
-// its name, which may contain any character and ends at the last parenthesis.
-func zombie(pid string) bool {
-	stat, err := os.ReadFile("/proc/" + pid + "/stat")
-	if err != nil {
-		return true
-	}
-	after := bytes.LastIndexByte(stat, ')') + 2
-	return after >= len(stat) || stat[after] == 'Z' || stat[after] == 'X'
 }
 
 // foregroundOf returns the foreground group of a terminal. It fails if the descriptor is

@@ -27,4 +27,4 @@ func Run(Config) (Result, error) { return Result{}, Supported() }
 func Gate([]string) error { return Supported() }
 
 // Keeper returns the error of Supported.
-func Keeper(*os.File) error { return Supported() }
+func Keeper([]string) error { return Supported() }

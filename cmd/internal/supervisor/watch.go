@@ -16,9 +16,10 @@ const (
 
 // watch decides what to do, based on the lock and the clock.
 type watch struct {
-	lock   Holding
-	grace  time.Duration
-	killAt time.Time // the deadline when terminate was returned; zero before that
+	lock    Holding
+	overdue func() error // see [Config.Overdue]
+	grace   time.Duration
+	killAt  time.Time // set when terminate is returned
 }
 
 // poll checks the deadline before it calls Err, because a lock that notices its end
@@ -33,8 +34,8 @@ func (w *watch) poll() due {
 			return hold
 		}
 		return kill
-	case left <= w.grace:
-		w.killAt = time.Now().Add(left)
+	case left <= w.grace, w.overdue != nil && w.overdue() != nil:
+		w.killAt = time.Now().Add(min(left, w.grace))
 		return terminate
 	}
 	return hold

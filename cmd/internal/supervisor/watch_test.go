@@ -58,6 +58,14 @@ func TestRenewalAfterTerminate(t *testing.T) {
 	})
 }
 
+func TestOverdueCommandGetsItsGrace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		overdue := func() error { return errors.New("overdue") }
+		w := &watch{lock: &heldLock{deadline: time.Now().Add(time.Hour)}, overdue: overdue, grace: 3 * time.Second}
+		wantDue(t, pollAt(w, 0, 2999*time.Millisecond, 3*time.Second), []due{terminate, hold, kill})
+	})
+}
+
 func TestRenewalsMoveTheDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lock := &heldLock{}

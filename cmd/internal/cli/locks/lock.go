@@ -67,11 +67,11 @@ func (o *lockOptions) addFlags(flags *pflag.FlagSet) {
 	flags.BoolVarP(&o.try, "try", "n", false, "fail immediately if the lock is held")
 	flags.StringArrayVar(&o.labels, "label", nil, "KEY=VALUE to show with the lock; may be repeated")
 	flags.Var(&app.DurationValue{To: &o.grace}, "grace",
-		"time between SIGTERM and SIGKILL if the lock cannot be renewed, at most a third of the TTL (default: a fifth)")
+		"time between SIGTERM and SIGKILL when fencelock stops the command, at most a third of the TTL (default: a fifth)")
 	flags.Var(&app.DurationValue{To: &o.limits.MaxSilence}, "max-silence",
-		"kill the command and give up the lock after this long without output, at least 1s (default: no limit)")
+		"stop the command and give up the lock after this long without output, at least 1s (default: no limit)")
 	flags.Var(&app.DurationValue{To: &o.limits.MaxDuration}, "max-duration",
-		"kill the command and give up the lock after holding it this long, at least 1s (default: no limit)")
+		"stop the command and give up the lock after holding it this long, at least 1s (default: no limit)")
 	flags.VarP(&app.IntValue{To: &o.conflictCode, Max: 255}, "conflict-exit-code", "E", "exit code if someone else holds the lock")
 }
 
@@ -119,8 +119,8 @@ const lockHelp = `Run a command while holding a lock.
 
 This command waits for the lock, runs COMMAND, releases the lock, and exits with COMMAND's
 exit code. COMMAND uses fencelock's standard input, output, error and terminal. Signals
-sent to fencelock are forwarded to COMMAND. For a cron job that starts on every host but
-should run on only one, use "fencelock once" instead.
+sent to fencelock are forwarded to COMMAND's process group. For a cron job that starts on
+every host but should run on only one, use "fencelock once" instead.
 
 Environment:
 
@@ -161,27 +161,40 @@ If the lock cannot be renewed, COMMAND receives SIGTERM, followed by SIGKILL aft
 Both signals are sent before anyone else can acquire the lock. If someone breaks the lock,
 or fencelock itself is killed, COMMAND is killed immediately.
 
-Signals go to COMMAND's whole process group, including any background processes. They do
-not reach processes that run under sudo, so write "sudo fencelock lock …" rather than
-"fencelock lock … sudo".
+Processes that COMMAND starts:
+
+When fencelock stops COMMAND, it also stops all of COMMAND's descendants, including daemons
+and steps that run under timeout or setsid. It does the same when COMMAND exits after
+fencelock has forwarded SIGTERM, SIGINT, SIGHUP or SIGQUIT. On macOS, it reaches only
+COMMAND's process group.
+
+When COMMAND exits by itself, the rest of its process group gets a second to finish, and is
+then stopped. A daemon that has left the group, for example with setsid, keeps running.
+
+Processes that cannot be killed, such as those that run under sudo, are named on standard
+error. Write "sudo fencelock lock …" rather than "fencelock lock … sudo".
 
 Commands that hang:
 
 By default, a command that hangs keeps its lock. To prevent this, limit the time without
 output (--max-silence) or the total running time (--max-duration). When a limit is reached,
-fencelock sends SIGKILL to COMMAND's process group, gives up the lock, and exits with 123.
-Work that COMMAND started elsewhere, such as a database query, may continue, and only a
-fence can stop its writes. Neither limit applies after COMMAND has exited.
+COMMAND receives SIGTERM, followed by SIGKILL after --grace. fencelock keeps the lock until
+COMMAND has ended, and then exits with 123. Work that COMMAND started elsewhere, such as a
+database query, may continue, and only a fence can stop its writes.
 
 For --max-silence, only output on standard output or standard error counts as progress.
 Writes with "fencelock kv" do not count. A command that is blocked because nobody reads its
 output is considered silent.
 
-If the output goes to a terminal, COMMAND writes to it directly, and anything that appears
-on that terminal counts. Otherwise, COMMAND writes to a pipe that fencelock copies without
-delay. When their output is not a terminal, as under cron, many programs buffer it and
-therefore appear silent while they are working. Make them flush each line ("python -u",
-"stdbuf -oL", "grep --line-buffered"), or print progress on standard error.
+When their output is not a terminal, as under cron, many programs buffer it and therefore
+appear silent while they are working. Make them flush each line ("python -u", "stdbuf -oL",
+"grep --line-buffered"), or print progress on standard error.
+
+If the output goes to a regular file or a terminal, COMMAND writes to it directly. If it
+goes to a pipe, a socket or a device such as /dev/null, --max-silence puts a pipe in
+between, and the run fails if fencelock cannot deliver all of the output. That pipe closes
+when fencelock exits, so a daemon that COMMAND starts must redirect its own output:
+"setsid daemon >>daemon.log 2>&1 &".
 
 Holding a lock without a command:
 
@@ -194,7 +207,7 @@ Exit codes:
   any   COMMAND's own exit code, or 128+n if it was killed by signal n
   123   the lock was lost, or a time limit was exceeded, before COMMAND exited
   124   someone else holds the lock (--wait, --try); -E changes this code
-  125   fencelock failed or was used incorrectly
+  125   fencelock failed, could not deliver the output, or was used incorrectly
   126   COMMAND cannot be executed
   127   COMMAND was not found`
 

@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,10 +22,6 @@ import (
 	"github.com/fencelock/fencelock/internal/keys"
 )
 
-// killTime is how long a lock that has reached a limit waits for the end of the command's process group. A process
-// that hangs in the kernel, or runs under sudo, must not keep the lock for ever.
-const killTime = 3 * time.Second
-
 // runCommand runs the command, and releases the lock when the command has ended. It writes
 // nothing before that, because standard error may block.
 func (h *holding) runCommand(a *app.App, signals <-chan os.Signal) error {
@@ -33,7 +30,7 @@ func (h *holding) runCommand(a *app.App, signals <-chan os.Signal) error {
 	if result.Lost != nil {
 		lost = result.Lost
 	}
-	err = cmp.Or(err, result.Flush())
+	err = cmp.Or(err, result.Flush(nil))
 	a.Note(append(result.Notes, note)...)
 	return h.exit(result.Code, lost, err)
 }
@@ -44,24 +41,24 @@ func (h *holding) supervise(a *app.App, signals <-chan os.Signal) (supervisor.Re
 	if err != nil {
 		return supervisor.Result{}, err
 	}
-	ended := make(chan struct{})
-	defer close(ended)
-	core.Of(h.client).BeforeGiveUp.Store(new(func() {
-		select {
-		case <-ended:
-		case <-time.After(killTime):
-		}
-	}))
+	// At a limit, the lock stays held until the command has been stopped.
+	var overdue atomic.Value
+	core.Of(h.client).DeferGiveUp.Store(new(func(err error) { overdue.CompareAndSwap(nil, err) }))
+	defer core.Of(h.client).DeferGiveUp.Store(nil)
 	cfg := supervisor.Config{
 		Command: *h.plan.command,
 		Env:     h.environment(a.Env),
 		Lock:    h.Lock,
 		Grace:   supervisor.Grace(h.plan.grace, h.TTL()),
+		Overdue: func() error {
+			err, _ := overdue.Load().(error)
+			return err
+		},
 		Signals: signals,
 		Stdin:   files[0],
 		Stdout:  files[1],
 		Stderr:  files[2],
-		Exited:  func() { h.SuspendLimits() }, // for good: a command that has ended in time is not overdue
+		Exited:  func() { h.SuspendLimits() }, // a command that has ended in time is not overdue
 	}
 	if h.plan.limits.MaxSilence > 0 {
 		cfg.Progress = h.Progress
@@ -69,11 +66,11 @@ func (h *holding) supervise(a *app.App, signals <-chan os.Signal) (supervisor.Re
 	return supervisor.Run(cfg)
 }
 
-// exit returns the command's exit code, unless the lock was lost or err has kept the command from running.
+// exit returns the command's exit code, unless the lock was lost or err has kept the command from running or its output from arriving.
 func (h *holding) exit(code int, lost, err error) error {
 	switch {
 	case errors.Is(lost, client.ErrOverdue):
-		return h.lostError(lost, "the command was killed at its limit ("+h.plan.limitFlags()+"), and its work may be incomplete")
+		return h.lostError(lost, "the command was stopped at its limit ("+h.plan.limitFlags()+"), and its work may be incomplete")
 	case lost != nil:
 		return h.lostError(lost, "the command was terminated, and its work may be incomplete")
 	case err != nil:
@@ -231,21 +228,15 @@ func NewGateCommand() *cobra.Command {
 	}
 }
 
-// NewKeeperCommand returns the hidden command that kills the command of "lock" if
-// fencelock is killed.
-func NewKeeperCommand(a *app.App) *cobra.Command {
+// NewKeeperCommand returns the hidden command that is the parent of the command of "lock",
+// and kills it if fencelock is killed.
+func NewKeeperCommand() *cobra.Command {
 	return &cobra.Command{
-		Use:    supervisor.KeeperCommand,
-		Short:  "Kill a lock's command if its fencelock process dies",
-		Hidden: true,
-		Args:   app.Args(0, 0, "no arguments"),
-		RunE: func(*cobra.Command, []string) error {
-			line, ok := a.Stdin.(*os.File)
-			if !ok {
-				return errors.New("standard input is not a file")
-			}
-			return supervisor.Keeper(line)
-		},
+		Use:                supervisor.KeeperCommand,
+		Short:              "Start a lock's command, and kill it if its fencelock process dies",
+		Hidden:             true,
+		DisableFlagParsing: true,
+		RunE:               func(_ *cobra.Command, args []string) error { return supervisor.Keeper(args) },
 	}
 }
 

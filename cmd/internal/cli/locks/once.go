@@ -152,11 +152,7 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 	var result supervisor.Result
 	defer func() {
 		note, _ := h.release()
-		notes := append(result.Notes, note)
-		if err := result.Flush(); err != nil { // only a warning: a failure would repeat the work on every host
-			notes = append(notes, fmt.Sprintf("%v: %v", h.plan, err))
-		}
-		a.Note(notes...)
+		a.Note(append(result.Notes, note)...)
 	}()
 	recorder := job.Recorder{Lock: h.Lock, OnRetry: func(err error) {
 		a.Note(fmt.Sprintf("%v: record the run: %v; still trying", h.plan, err))
@@ -178,6 +174,7 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 	}
 
 	result, failure := h.supervise(a, signals)
+	failure = cmp.Or(failure, h.flush(result))
 	exit := h.exit(result.Code, result.Lost, failure)
 	if result.Lost != nil { // the run stays interrupted: a command may well exit with 0 on SIGTERM
 		return exit
@@ -197,6 +194,14 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 		exit = &app.ExitError{Code: 128 + result.Stopped, Err: fmt.Errorf("%v: %w; %s", h.plan, failure, advice)}
 	}
 	return h.finishRun(recorder, signals, failure, exit)
+}
+
+// flush waits for the rest of the output, because the outcome depends on its delivery. That keeps the lock, so the
+// limits start again: a reader that hangs must not hold up the job for ever.
+func (h *holding) flush(result supervisor.Result) error {
+	restart := h.SuspendLimits()
+	restart()
+	return result.Flush(h.Done())
 }
 
 // finishRun records the outcome of a run, and returns exit unless that fails. A signal ends the wait for room in a full store.
@@ -288,7 +293,8 @@ while COMMAND controls the terminal.
 
 A run that reaches --max-silence or --max-duration before COMMAND exits never counts as a
 success. Under cron, many programs buffer their output, and --max-silence sees only the
-output that they flush.
+output that they flush. If fencelock copies the output for --max-silence and cannot deliver
+all of it, the run fails.
 
 If a host is paused for longer than --ttl, its run can overlap with the next host's,
 because COMMAND resumes after the pause and keeps running until fencelock notices that the
@@ -312,7 +318,7 @@ Exit codes:
   122   skipped: the tick failed or was interrupted, and --at-most-once prevents a retry
   123   the lock was lost, or a time limit was exceeded, before the outcome was recorded
   124   the tick expired, or the lock was held (--try); -E changes this code
-  125   fencelock failed, could not reach the cluster in time, or was used incorrectly
+  125   the cluster could not be reached in time, output was lost, or fencelock failed or was used incorrectly
   126   COMMAND cannot be executed
   127   COMMAND was not found`
 

@@ -1,0 +1,117 @@
+package supervisor
+
+import (
+	"os"
+	"slices"
+
+	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
+)
+
+// adoptOrphans makes this process the parent of its descendants when they lose their own.
+func adoptOrphans() error { return unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) }
+
+// descendants returns the processes of the tree, including zombies. It starts from the group, too,
+// in case the keeper has died.
+func (t tree) descendants() (found []procfs.ProcStat) {
+	children := map[int][]procfs.ProcStat{}
+	all, _ := procfs.AllProcs() // without /proc, fencelock could not have started the keeper
+	for _, p := range all {
+		switch stat, err := p.Stat(); {
+		case err != nil: // it has just ended
+		case stat.PPID == t.keeper, stat.PGRP == int(t.group):
+			found = append(found, stat)
+		default:
+			children[stat.PPID] = append(children[stat.PPID], stat)
+		}
+	}
+	for i := 0; i < len(found); i++ {
+		found = append(found, children[found[i].PID]...)
+	}
+	return found
+}
+
+// send signals whole groups where it can, because no process escapes from that by forking. A group has only
+// descendants if one of them leads it, or if it is in a session that one of them has created.
+func (t tree) send(signals ...unix.Signal) {
+	descendants := t.descendants()
+	inTree := map[int]bool{}
+	for _, p := range descendants {
+		inTree[p.PID] = true
+	}
+	session, _ := unix.Getsid(0)
+
+	t.group.send(signals...)
+	signaled := map[int]bool{int(t.group): true}
+	for _, p := range descendants {
+		if signaled[p.PGRP] {
+			continue
+		}
+		handle, _ := os.FindProcess(p.PID) // opens a pidfd, and never fails on Unix
+		switch now, err := statOf(p.PID); {
+		case err != nil, now.Starttime != p.Starttime: // it has ended, and its ID may be another's
+		case now.PGRP > 1 && (inTree[now.PGRP] || now.Session != session): // for kill(2), 0 and -1 stand for other processes
+			if !signaled[now.PGRP] {
+				signaled[now.PGRP] = true
+				group(now.PGRP).send(signals...)
+			}
+		default:
+			for _, s := range signals {
+				_ = handle.Signal(s)
+			}
+		}
+		_ = handle.Release()
+	}
+}
+
+// running looks twice if it finds nothing, because a scan of /proc misses a process whose parent forks and exits
+// in the meantime. Such a parent is a new zombie in the second scan: the keeper reaps nothing after the command's end.
+func (t tree) running() []process {
+	first := t.descendants()
+	if running := runningOf(first); len(running) > 0 {
+		return running
+	}
+	seen := map[int]bool{}
+	for _, p := range first {
+		seen[p.PID] = true
+	}
+	var running []process
+	for _, p := range t.descendants() {
+		if !seen[p.PID] {
+			running = append(running, process{p.PID, p.Comm})
+		}
+	}
+	return running
+}
+
+func (g group) running() []process {
+	var members []procfs.ProcStat
+	all, _ := procfs.AllProcs()
+	for _, p := range all {
+		if of, err := unix.Getpgid(p.PID); err != nil || of != int(g) { // much cheaper than reading its file
+			continue
+		}
+		if stat, err := p.Stat(); err == nil {
+			members = append(members, stat)
+		}
+	}
+	return runningOf(members)
+}
+
+// runningOf leaves out the zombies. A process whose first thread has ended looks like one, but has other threads.
+func runningOf(all []procfs.ProcStat) (running []process) {
+	for _, p := range all {
+		if !slices.Contains([]string{"Z", "X"}, p.State) || p.NumThreads > 1 {
+			running = append(running, process{p.PID, p.Comm})
+		}
+	}
+	return running
+}
+
+func statOf(pid int) (procfs.ProcStat, error) {
+	p, err := procfs.NewProc(pid)
+	if err != nil {
+		return procfs.ProcStat{}, err
+	}
+	return p.Stat()
+}
