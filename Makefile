@@ -15,6 +15,9 @@ GOVULNCHECK := go run golang.org/x/vuln/cmd/govulncheck@v1.11.0
 MODULES := examples client/oteltrace cmd/internal/gateway/console/browser
 RELEASE_MODULES := test/bench test/robustness test/s3 test/kubernetes
 
+# The examples use gin, which takes three times as long to compile without this tag.
+MODULE_TAGS := -tags nomsgpack
+
 # The house rules and the models of the protocol.
 CHECKS := ./test/rules ./test/protocol
 
@@ -70,7 +73,7 @@ check: ## format, vet, linters, house rules and models of the protocol, without 
 	@test/setup.sh --check "make check takes up to ten minutes"
 	@unformatted=$$(gofmt -l .); [[ -z $$unformatted ]] || { echo "not formatted, see make fmt:"; echo "$$unformatted"; exit 1; }
 	go vet ./...
-	@for module in $(MODULES) test/bench; do go vet -C $$module ./... || exit 1; done
+	@for module in $(MODULES) test/bench; do go vet -C $$module $(MODULE_TAGS) ./... || exit 1; done
 	$(LINT) staticcheck ./...
 	$(LINT) actionlint .github/workflows/*.yaml
 	go test $(TESTFLAGS) $(CHECKS)
@@ -89,7 +92,7 @@ test-all: ## the simulator, Python, JavaScript, MySQL, containers, a browser, th
 	$(COMPILE) $(SUITES)
 	CGO_ENABLED=0 $(COMPILE) ./cmd/fencelock # for the image
 	CGO_ENABLED=1 $(COMPILE) $(RACE) $(CONCURRENT)
-	for module in $(MODULES); do (cd $$module && $(COMPILE) ./...); done
+	for module in $(MODULES); do (cd $$module && $(COMPILE) $(MODULE_TAGS) ./...); done
 	cd test/bench && $(COMPILE) ./migrating
 	go run ./test/sim -gate -seeds 1 >/dev/null # compiles the simulator
 	@status=0; set -x; \
@@ -97,7 +100,7 @@ test-all: ## the simulator, Python, JavaScript, MySQL, containers, a browser, th
 	TEST_SERVER=mysql CGO_ENABLED=1 $(TEST) $(TESTFLAGS) $(RACE) -p 3 -parallel 4 $(CONCURRENT) || status=1; \
 	TEST_SERVER=mysql $(TEST) $(TESTFLAGS) ./cmd/fencelock -run TestSQLPage || status=1; \
 	nice $(TEST) $(TESTFLAGS) -v ./test/sim & \
-	for module in $(MODULES); do $(TEST) -C $$module $(TESTFLAGS) ./... || status=1; done; \
+	for module in $(MODULES); do $(TEST) -C $$module $(TESTFLAGS) $(MODULE_TAGS) ./... || status=1; done; \
 	$(TEST) -C test/bench $(TESTFLAGS) ./migrating || status=1; \
 	wait $$! || status=1; \
 	exit $$status

@@ -50,8 +50,6 @@ func TestOvertakenHoldersAreRefused(t *testing.T) {
 		"go-redis": func(t *testing.T) error { return inRedis(ctx, locks, viaGoRedis(dial(t, servers.Redis(t)))) },
 		"rueidis":  func(t *testing.T) error { return inRedis(ctx, locks, viaRueidis(dialRueidis(t, servers.Redis(t)))) },
 		"file":     func(t *testing.T) error { return inFile(ctx, locks, filepath.Join(t.TempDir(), "report")) },
-		"HTTP":     func(*testing.T) error { return overHTTP(ctx, locks) },
-		"gRPC":     func(t *testing.T) error { return overGRPC(ctx, locks, listen(t)) },
 		"KV":       func(*testing.T) error { return inKV(ctx, locks) },
 		"S3":       func(*testing.T) error { return inObjectStore(ctx, locks, &s3test.Bucket{}) },
 		"Terraform": func(t *testing.T) error {
@@ -63,6 +61,34 @@ func TestOvertakenHoldersAreRefused(t *testing.T) {
 				t.Errorf("the overtaken holder: got %v, want %v", err, fencing.ErrStale)
 			}
 		})
+	}
+}
+
+// A service passes the token on, and its database refuses the third withdrawal. That has reached
+// the handler, so its caller is told of an unknown outcome.
+func TestServicesPassTheTokenOn(t *testing.T) {
+	locks, err := client.New(client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { locks.Close() })
+	ctx := t.Context()
+	for name, example := range map[string]func(*sqlfence.Fence, *sql.DB) error{
+		"HTTP": func(fence *sqlfence.Fence, db *sql.DB) error { return overHTTP(ctx, locks, fence, db) },
+		"gRPC": func(fence *sqlfence.Fence, db *sql.DB) error { return overGRPC(ctx, locks, fence, db, listen(t)) },
+	} {
+		db := bank(t, "sqlite", "file:"+filepath.Join(t.TempDir(), "bank.db?_pragma=recursive_triggers(1)"))
+		fence, err := openFence(ctx, locks, db, sqlfence.SQLite)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := example(fence, db); !errors.Is(err, fencing.ErrUncertain) || !strings.Contains(err.Error(), "stale") {
+			t.Errorf("%s: the overtaken holder: got %v, want an unknown outcome because of a stale token", name, err)
+		}
+		var balance int
+		if err := db.QueryRow("SELECT balance FROM accounts").Scan(&balance); balance != 80 {
+			t.Errorf("%s: got the balance %d, %v, want 80", name, balance, err)
+		}
 	}
 }
 

@@ -2,27 +2,40 @@ package fences
 
 import (
 	"context"
+	"database/sql"
 	"net"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing/grpcfence"
-	"github.com/fencelock/fencelock/fencing/memfence"
+	"github.com/fencelock/fencelock/fencing/sqlfence"
 )
 
-func overGRPC(ctx context.Context, locks *client.Client, listener net.Listener) error {
-	guard := func(_ context.Context, _ string, req any) string { // returns the lock name for a call
-		return req.(*healthpb.HealthCheckRequest).GetService() // stands in for your request
+// accounts stands in for your service, and Check for a method that withdraws from the account that its request names.
+type accounts struct {
+	healthpb.UnimplementedHealthServer
+	fence *sqlfence.Fence
+	db    *sql.DB
+}
+
+func (a accounts) Check(ctx context.Context, req *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
+	id := req.GetService()
+	err := a.fence.Do(ctx, a.db, "accounts/"+id, func(tx *sql.Tx) error { // ctx carries the caller's token
+		_, err := tx.ExecContext(ctx, "UPDATE accounts SET balance = balance - 10 WHERE id = $1", id)
+		return err
+	})
+	return &healthpb.HealthCheckResponse{}, err
+}
+
+func overGRPC(ctx context.Context, locks *client.Client, fence *sqlfence.Fence, db *sql.DB, listener net.Listener) error {
+	guard := func(_ context.Context, _ string, req any) string { // the lock name for a call
+		return "accounts/" + req.(*healthpb.HealthCheckRequest).GetService() // stands in for your request
 	}
-	fence := memfence.New(memfence.Config{Verify: locks.Check})
-	server := grpc.NewServer(grpc.UnaryInterceptor(grpcfence.UnaryServer(guard, fence)))
-	accounts := health.NewServer()
-	accounts.SetServingStatus("accounts/42", healthpb.HealthCheckResponse_SERVING)
-	healthpb.RegisterHealthServer(server, accounts)
+	server := grpc.NewServer(grpc.UnaryInterceptor(grpcfence.UnaryServer(guard, grpcfence.InHandler{})))
+	healthpb.RegisterHealthServer(server, accounts{fence: fence, db: db})
 	go func() { _ = server.Serve(listener) }()
 	defer server.Stop()
 
@@ -34,8 +47,8 @@ func overGRPC(ctx context.Context, locks *client.Client, listener net.Listener) 
 	}
 	defer conn.Close()
 	call := func(ctx context.Context) error {
-		_, err := healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{Service: "accounts/42"})
+		_, err := healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{Service: "42"})
 		return err
 	}
-	return overtaken(ctx, locks, "accounts/42", call) // FailedPrecondition, a *fencing.StaleError
+	return overtaken(ctx, locks, "accounts/42", call)
 }
