@@ -94,6 +94,31 @@ def test_nested_atomic(account, stack):
     assert account.balance == 90
 
 
+@stacks.every_database
+def test_dry_run(account, stack):
+    with stack.transaction(account.holder(2)):
+        stack.execute(account.set(90))
+        django.db.transaction.on_commit(pytest.fail, stack.handle.alias)
+        django.db.transaction.set_rollback(True, stack.handle.alias)
+    with pytest.raises(StaleError):
+        account.write(account.holder(1), 500)
+    with stack.transaction(account.holder(2)):  # no commit counts as lost
+        assert account.balance == 100
+
+
+@stacks.every_database
+def test_error_that_marks_the_transaction_for_rollback(account, stack):
+    def duplicate():
+        stack.execute(account.set(90))
+        DjangoAccount.objects.using(stack.handle.alias).create(id=account.id, balance=0)
+
+    with pytest.raises(django.db.IntegrityError), stack.transaction(account.holder(1)):
+        duplicate()
+    with stack.transaction(account.holder(1)), pytest.raises(django.db.IntegrityError):
+        duplicate()
+    assert account.balance == 100
+
+
 def test_autocommit_that_was_turned_off(account, stack):
     django.db.transaction.set_autocommit(False, stack.handle.alias)
     with pytest.raises(FenceError, match="AUTOCOMMIT"):

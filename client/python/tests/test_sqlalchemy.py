@@ -11,7 +11,7 @@ import sqlalchemy.orm
 import stacks
 from stacks import Account
 
-from fencelock import FenceError, StaleError
+from fencelock import FenceError, StaleError, UncertainError
 
 
 class Note(Account.__base__):
@@ -80,6 +80,47 @@ def test_error_of_the_flush_is_passed_on(account, session):
             session.add(Account(id=account.id))
     with pytest.raises(StaleError):
         account.write(account.holder(1), 500)
+
+
+SESSIONS = [
+    *((database, stacks.AlchemySession) for database in stacks.BY_DATABASE),
+    ("postgresql", stacks.AsyncAlchemySession),
+]
+CONNECTIONS = [
+    *((database, stacks.AlchemyConnection) for database in stacks.BY_DATABASE),
+    ("postgresql", stacks.AsyncAlchemyConnection),
+]
+
+
+def finish(stack, result):
+    """Wait for the result of a method, if the stack is asynchronous."""
+    return stack.run(result) if isinstance(stack, stacks.AsyncStack) else result
+
+
+@pytest.mark.parametrize("savepoint", [False, True])
+@pytest.mark.parametrize("database, kind", SESSIONS)
+def test_error_of_a_flush_inside_the_block_is_passed_on(account, stack, savepoint):
+    session = stack.handle
+    with pytest.raises(sqlalchemy.exc.IntegrityError):
+        with stack.transaction(account.holder(2)):
+            stack.execute(account.set(90))
+            if savepoint:
+                finish(stack, session.begin_nested())
+            session.add(Account(id=account.id, balance=0))
+            finish(stack, session.flush())
+    with pytest.raises(StaleError):
+        account.write(account.holder(1), 500)
+    assert account.balance == 100
+
+
+@pytest.mark.parametrize("database, kind", SESSIONS + CONNECTIONS)
+def test_failure_after_a_commit_inside_the_block(account, stack):
+    with pytest.raises(UncertainError) as raised, stack.transaction(account.holder(1)):
+        stack.execute(account.set(90))
+        finish(stack, stack.handle.commit())
+        raise KeyError
+    assert isinstance(raised.value.__cause__, KeyError)
+    assert account.balance == 90
 
 
 def fail_unheard(account, session, transaction):

@@ -231,8 +231,30 @@ class TestStart:
             db.cursor().execute(account.set(90))
         assert account.balance == 90
 
+    @pytest.mark.parametrize(
+        "kind, cursor",
+        [
+            (stacks.Psycopg, psycopg.RawCursor),
+            (stacks.AsyncPsycopg, psycopg.AsyncRawCursor),
+        ],
+    )
+    def test_cursor_with_other_placeholders(self, account, stack, cursor):
+        stack.handle.cursor_factory = cursor
+        with stack.transaction(account.holder(1)):
+            stack.execute(account.set(90))
+        assert account.balance == 90
+
 
 class TestEnd:
+    @every_stack
+    def test_error_of_a_statement_is_passed_on(self, account, stack):
+        with pytest.raises(Exception, match="(?i)duplicate|unique") as raised:
+            with stack.transaction(account.holder(1)):
+                stack.execute(account.set(90))
+                stack.execute(f"INSERT INTO accounts VALUES ({account.id}, 0)")
+        assert not isinstance(raised.value, fencelock.FencelockError)
+        assert account.balance == 100
+
     @every_stack
     def test_later_statements_are_not_ours(self, client, account, stack):
         with client.lock(account.name) as lock:

@@ -68,6 +68,14 @@ class Driver(abc.ABC):
     def flush(self) -> None:
         """Send the writes that an ORM has kept back."""
 
+    def has_ended(self) -> bool | None:
+        """Report whether the block has ended the transaction, if the library knows."""
+        return None
+
+    def wants_rollback(self) -> bool:
+        """Report whether the library would roll back after a block without an error."""
+        return False
+
     def leave_session(self) -> None:
         """Hide further transactions from an ORM's session, and from its listeners."""
 
@@ -98,6 +106,12 @@ class AsyncDriver(abc.ABC):
 
     async def flush(self) -> None:
         pass
+
+    def has_ended(self) -> bool | None:
+        return None
+
+    def wants_rollback(self) -> bool:
+        return False
 
     def leave_session(self) -> None:
         pass

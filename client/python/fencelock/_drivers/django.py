@@ -43,3 +43,8 @@ class Django(Driver):
                 # As the first hook, this tells a failed hook from a failed commit.
                 transaction.on_commit(functools.partial(self._on_commit, True), alias)
             yield
+
+    def wants_rollback(self) -> bool:
+        from django.db import transaction
+
+        return bool(transaction.get_rollback(self.handle.alias))

@@ -30,9 +30,11 @@ class Psycopg(Driver):
         return self.handle.transaction()
 
     def execute(self, sql: str, parameters: Parameters = ()) -> object:
+        from psycopg import Cursor
         from psycopg.rows import tuple_row
 
-        with self.handle.cursor(row_factory=tuple_row) as cursor:
+        # The connection's own kind of cursor may have other placeholders.
+        with Cursor(self.handle, row_factory=tuple_row) as cursor:
             # Behind PgBouncer, the next transaction may not find a prepared statement.
             cursor.execute(sql, parameters, prepare=False)
             return cursor.fetchone()[0]
@@ -132,9 +134,10 @@ class AsyncPsycopg(_AsyncPostgreSQL):
         return self.handle.info.transaction_status in _LIBPQ_BUSY
 
     async def execute(self, sql: str, parameters: Parameters = ()) -> object:
+        from psycopg import AsyncCursor
         from psycopg.rows import tuple_row
 
-        async with self.handle.cursor(row_factory=tuple_row) as cursor:
+        async with AsyncCursor(self.handle, row_factory=tuple_row) as cursor:
             await cursor.execute(sql, parameters, prepare=False)
             return (await cursor.fetchone())[0]
 

@@ -52,6 +52,9 @@ class SQLAlchemyConnection(Driver):
         if not self._transaction.is_active:
             raise UncertainError(ENDED)
 
+    def has_ended(self) -> bool | None:
+        return None if self.handle.get_transaction() is self._transaction else True
+
 
 class SQLAlchemySession(SQLAlchemyConnection):
     _bind: Any  # an engine or a connection
@@ -127,6 +130,12 @@ class SQLAlchemySession(SQLAlchemyConnection):
         super().flush()
         self._session.flush()
 
+    def has_ended(self) -> bool | None:
+        if self._session.get_transaction() is not self._transaction:
+            return True
+        # After a failed flush, the session has rolled back, but keeps its transaction.
+        return None if self._transaction.is_active else False
+
 
 class _EagerSession(SQLAlchemySession):
     """The session inside an AsyncSession, where expired attributes cannot load."""
@@ -182,6 +191,9 @@ class AsyncSQLAlchemy(AsyncDriver):
 
     async def flush(self) -> None:
         await self._run(self._driver.flush)
+
+    def has_ended(self) -> bool | None:
+        return self._driver.has_ended()
 
     def leave_session(self) -> None:
         self._driver.leave_session()
