@@ -13,11 +13,6 @@ const hex = (name) => Buffer.from(name).toString("hex")
 //   pass(guard, receipts)  the statement that passes a fence, and selects the new receipt
 //   afterPass              the statements that follow the last pass
 //   leave(guards)          the statements that fail unless this transaction has passed the fences
-//
-// PostgreSQL answers COMMIT without an error even if it rolls back, so it also has:
-//
-//   transactionId          the statement that selects the ID of the open transaction
-//   status(id)             the statement that selects what has become of that transaction
 function postgresql() {
   const schema = process.env.FENCELOCK_SQL_SCHEMA || OWN_SCHEMA
   if (!SCHEMA_NAME.test(schema)) {
@@ -32,8 +27,6 @@ function postgresql() {
     afterPass: [],
     // The cast is for ORMs that cannot read a column of the type void.
     leave: (guards) => guards.map((guard) => `SELECT ${prefix}check(${holder(guard)})::text`),
-    transactionId: "SELECT pg_current_xact_id()::text",
-    status: (id) => `SELECT pg_xact_status('${BigInt(id)}')`,
   }
 }
 
@@ -63,6 +56,7 @@ export async function dialectOf(db, query) {
 
 /** Returns the first column of the first row, in whatever form a library returns rows. */
 export function firstValue(result) {
+  if (Buffer.isBuffer(result)) return result.toString() // from mysql2 with typeCast: false
   if (typeof result !== "object" || result === null) return result
   return firstValue(result.rows ?? Object.values(result)[0])
 }

@@ -1,5 +1,7 @@
 // What the errors of databases mean. Each library wraps them in its own way.
 
+import { UncertainError } from "./errors.js"
+
 const MAX_CAUSES = 10 // a chain of causes may be a cycle
 
 // Returns an error and those that it wraps: in Sequelize, TypeORM, and all the others.
@@ -51,12 +53,21 @@ export function isAborted(error) {
 /** Reports that the transaction that has passed the fence is no longer open. */
 export function hasEnded(error) {
   const lostSavepoint = findMessage(error, /SAVEPOINT fencelock does not exist/)
-  return fenceCode(error) === "FL003" || Boolean(lostSavepoint)
+  const committedInSequelize = findMessage(error, /^commit has been called on this transaction/)
+  return fenceCode(error) === "FL003" || Boolean(lostSavepoint || committedInSequelize)
 }
 
-/** Reports whether an error at the end of a transaction proves that nothing was committed. */
-export function refusesCommit(error, { hasCommitHooks }) {
-  // A hook that runs after the commit may throw anything.
-  if (hasCommitHooks && !/^commit/i.test(error?.sql ?? error?.query)) return false
+/** Returns the error for a function that has ended its transaction. */
+export function endedEarly(cause) {
+  return new UncertainError(
+    "the transaction has ended before its function did, so some statements may have been " +
+      "committed: read before you run it again. The function must not commit, roll back, " +
+      "ignore a deadlock, or run DDL in MySQL",
+    { cause },
+  )
+}
+
+/** Reports whether the error of a commit proves that nothing was committed. */
+export function refusesCommit(error) {
   return isConflict(error) || hasState(error, /^(40002|23...|P0...)$/)
 }

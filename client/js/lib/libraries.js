@@ -7,12 +7,12 @@
 //   query(tx, sql)  sends a statement in that transaction, and returns its result in any form
 //   lend(tx, work)  calls the caller's function with the handle
 //
-// Some have more:
+// If begin also rejects with the errors of hooks that run after the commit, there is a fourth:
 //
-//   ask(sql)        sends a statement outside any transaction, to confirm a commit (transaction.js)
-//   hasCommitHooks  whether begin also rejects with the errors of hooks that run after the commit
+//   hookMayHaveFailed()  reports whether the last error of begin may be such a hook's
 
 import { FenceError } from "./errors.js"
+import { endedEarly } from "./failures.js"
 import { lendConnection, lendDrizzle, lendTypeORM } from "./handles.js"
 import { parseIsolationLevel } from "./options.js"
 import { mysqlTransaction, pgTransaction } from "./pools.js"
@@ -85,7 +85,6 @@ function prisma(db, options) {
   return {
     begin: (body) => db.$transaction(body, options),
     query: (tx, sql) => tx.$queryRawUnsafe(sql),
-    ask: (sql) => db.$queryRawUnsafe(sql),
     lend: lendAsItIs,
   }
 }
@@ -104,12 +103,12 @@ function drizzle(db, options) {
 // just before that runs outside any transaction, where only a protected table refuses it.
 function typeorm(db, options) {
   if (db.queryRunner) throw notAPool()
+  const { subscribers } = db.dataSource ?? db.connection ?? db // of a manager or a data source
   return {
     begin: (body) => (options ? db.transaction(options, body) : db.transaction(body)),
     query: (tx, sql) => tx.query(sql),
-    ask: (sql) => db.query(sql),
     lend: lendTypeORM,
-    hasCommitHooks: true,
+    hookMayHaveFailed: () => subscribers.some((subscriber) => subscriber.afterTransactionCommit),
   }
 }
 
@@ -118,8 +117,15 @@ function knex(db, options) {
   return {
     begin: (body) => db.transaction(body, { ...options }), // Knex writes to its options
     query: (tx, sql) => tx.raw(sql),
-    ask: (sql) => db.raw(sql),
-    lend: lendAsItIs,
+    async lend(tx, work) {
+      const result = await work(tx)
+      try {
+        if (tx.isCompleted()) await tx.executionPromise
+      } catch (cause) {
+        throw endedEarly(cause) // what the function has passed to tx.rollback
+      }
+      return result
+    },
   }
 }
 
@@ -131,7 +137,6 @@ function kysely(db, options) {
   return {
     begin: (body) => configured.execute(body),
     query: (tx, sql) => tx.executeQuery(compiledQuery(sql)),
-    ask: (sql) => db.executeQuery(compiledQuery(sql)),
     lend: lendAsItIs,
   }
 }
@@ -146,11 +151,18 @@ function compiledQuery(sql) {
 // of that.
 function sequelize(db, options) {
   if (options?.transaction) throw notAPool()
+  let inHooks = false
   return {
-    begin: (body) => db.transaction({ ...options }, body),
-    query: (tx, sql) => db.query(sql, { transaction: tx }),
-    ask: (sql) => db.query(sql, { transaction: null }),
+    begin: (body) =>
+      db.transaction({ ...options }, async (tx) => {
+        await body(tx)
+        // The hooks run in order until one fails, and they also run after a refused commit.
+        inHooks = true
+        tx.afterCommit(() => (inHooks = false))
+      }),
+    // Without a type, the program's default options would decide the form of the result.
+    query: (tx, sql) => db.query(sql, { transaction: tx, type: "RAW" }),
     lend: lendAsItIs,
-    hasCommitHooks: true,
+    hookMayHaveFailed: () => inHooks,
   }
 }

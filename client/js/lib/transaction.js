@@ -19,10 +19,6 @@
 // next holder's transaction, in which even a protected table would admit a late statement. So the
 // handle must be dead by then. Most libraries see to that, and handles.js does it for the others.
 //
-// Confirming. A handle that lives until the commit lets a statement that nobody awaits slip in after
-// the check. If that fails, PostgreSQL turns COMMIT into a rollback, which most libraries take for
-// success. So we ask the database afterwards what has become of the transaction.
-//
 // Stopping. A call is stopped if one of its locks is lost, or if that lock's function ends. If it
 // is passing, it rejects at once, and its transaction is rolled back whenever the wait for the pool
 // or the fence is over. If it is running, it will not commit, but it waits for its function: a
@@ -33,9 +29,17 @@
 // once context.js has concluded that it waits for itself.
 
 import { runInTransaction, watchNesting } from "./context.js"
-import { dialectOf, firstValue } from "./dialects.js"
+import { dialectOf } from "./dialects.js"
 import { ConflictError, FenceError, LostError, StaleError, UncertainError } from "./errors.js"
-import { fenceCode, hasEnded, isAborted, isConflict, mayRetry, refusesCommit } from "./failures.js"
+import {
+  endedEarly,
+  fenceCode,
+  hasEnded,
+  isAborted,
+  isConflict,
+  mayRetry,
+  refusesCommit,
+} from "./failures.js"
 import { explainRefusal, guardsOf, isLost } from "./guards.js"
 import { libraryOf } from "./libraries.js"
 import { noteWrite } from "./limits.js"
@@ -177,7 +181,6 @@ class Attempt {
   #call
   #query
   #dialect
-  #id // of the transaction, if its commit has to be confirmed
   #receipts = new Map()
   #result
 
@@ -203,36 +206,13 @@ class Attempt {
       // A library may give up while the function still runs, or report a failed rollback instead
       // of the reason for it.
       await inside
-      if (this.phase !== "committing" || (await this.#wasRefused(cause))) throw cause
-      throw mayBeCommitted(cause)
+      if (this.phase !== "committing") throw cause
+      // A hook that runs after the commit may throw anything, even the refusal of another commit.
+      const refused = refusesCommit(cause) && !this.#call.library.hookMayHaveFailed?.()
+      throw refused ? cause : mayBeCommitted(cause)
     }
     // Knex reports success as soon as the function itself commits or rolls back.
     if (this.phase !== "committing") throw endedEarly(await inside.catch((error) => error))
-    if (this.#id) await this.#confirm()
-  }
-
-  async #wasRefused(error) {
-    if (!refusesCommit(error, this.#call.library)) return false
-    // The refused commit may be that of a hook's own transaction.
-    return !this.#id || (await this.#status()) !== "committed"
-  }
-
-  async #confirm() {
-    const status = await this.#status()
-    if (status === "committed") return
-    if (status !== "aborted") throw mayBeCommitted(new Error(`its status is "${status}"`))
-    throw new FenceError(
-      "the transaction was rolled back, because a statement failed after its function had ended: " +
-        "await all its statements",
-    )
-  }
-
-  async #status() {
-    try {
-      return firstValue(await this.#call.library.ask(this.#dialect.status(this.#id)))
-    } catch (cause) {
-      throw mayBeCommitted(cause)
-    }
   }
 
   // Does everything between BEGIN and COMMIT.
@@ -241,9 +221,6 @@ class Attempt {
     this.#query = (sql) => call.library.query(tx, sql)
     this.#dialect = await dialectOf(call.db, this.#query)
     await this.#pass()
-    if (call.library.ask && this.#dialect.transactionId) {
-      this.#id = firstValue(await this.#query(this.#dialect.transactionId))
-    }
 
     call.check()
     this.phase = "running"
@@ -289,13 +266,4 @@ class Attempt {
 function mayBeCommitted(cause) {
   const message = "the transaction may have been committed: read before you run it again"
   return new UncertainError(`${message} (${cause?.message})`, { cause })
-}
-
-function endedEarly(cause) {
-  return new UncertainError(
-    "the transaction has ended before its function did, so some statements may have been " +
-      "committed: read before you run it again. The function must not commit, roll back, " +
-      "ignore a deadlock, or run DDL in MySQL",
-    { cause },
-  )
 }

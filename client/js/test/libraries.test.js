@@ -8,9 +8,11 @@ import { drizzle } from "drizzle-orm/node-postgres"
 import { integer, pgTable, union } from "drizzle-orm/pg-core"
 import express from "express"
 import session from "express-session"
+import knex from "knex"
 import mysql from "mysql2"
 import postgres from "postgres"
 import postgres3 from "postgres-3"
+import { Sequelize } from "sequelize"
 import { FenceError, StaleError, UncertainError } from "fencelock"
 import { database } from "./databases.js"
 import { runScenarios } from "./scenarios.js"
@@ -41,6 +43,22 @@ describe("the libraries", { concurrency: 3, timeout: 600_000 }, () => {
     defer(t, () => pool.promise().end())
     await holder(1).transaction(pool, (tx) => tx.query(set(90)))
     assert.equal(await balance(), 90)
+  })
+
+  it("may have defaults that change the form of results", async (t) => {
+    const { url, account } = await database(t, "mysql")
+    const { holder, set, balance } = await account()
+    const pool = mysql.createPool({ uri: url, typeCast: false })
+    defer(t, () => pool.promise().end())
+    await holder(1).transaction(pool, (tx) => tx.query(set(90)))
+    assert.equal(await balance(), 90)
+
+    const db = new Sequelize(url, { logging: false, query: { raw: true, nest: true } })
+    defer(t, () => db.close())
+    await holder(1).transaction(db, (transaction) =>
+      db.query(set(80), { transaction, type: "UPDATE" }),
+    )
+    assert.equal(await balance(), 80)
   })
 })
 
@@ -195,6 +213,16 @@ const tests = {
     assert.equal(await account.balance(), 70)
   },
 
+  async "TypeORM's failed hook is not taken for a failed commit"(t, shared, account) {
+    const { db, withdraw } = await load(t, stackOf("TypeORM"), shared.url)
+    const refusedAtCommit = `${account.note}; ${account.note}`
+    const afterTransactionCommit = () => db.transaction((tx) => tx.query(refusedAtCommit))
+    db.subscribers.push({ afterTransactionCommit })
+    const hooked = account.holder(1).transaction(db.manager, (tx) => withdraw(tx, account.id, 10))
+    await assert.rejects(hooked, UncertainError)
+    assert.equal(await account.balance(), 90)
+  },
+
   async "TypeORM ends a nested transaction before its own"(t, shared, account) {
     const { db, withdraw } = await load(t, stackOf("TypeORM"), shared.url)
     async function leaveNested(tx) {
@@ -222,12 +250,34 @@ const tests = {
     await db.query("SELECT 1")
   },
 
-  async "Knex's own commit inside the function is reported"(t, shared, account) {
-    const { db, withdraw } = await load(t, stackOf("Knex"), shared.url)
-    const committing = account.holder(1).transaction(db, async (tx) => {
-      await withdraw(tx, account.id, 10)
-      await tx.commit()
+  async "a library's own commit inside the function is reported"(t, shared, account) {
+    for (const library of ["Knex", "Sequelize"]) {
+      const { db, withdraw } = await load(t, stackOf(library), shared.url)
+      const committing = account.holder(1).transaction(db, async (tx) => {
+        await withdraw(tx, account.id, 10)
+        await tx.commit()
+      })
+      await assert.rejects(committing, UncertainError)
+    }
+    assert.equal(await account.balance(), 80)
+  },
+
+  async "Knex's own rollback keeps its reason"(t, shared, account) {
+    const { db } = await load(t, stackOf("Knex"), shared.url)
+    const cause = new RangeError("declined")
+    const declining = account.holder(1).transaction(db, (tx) => tx.rollback(cause))
+    await assert.rejects(declining, { name: "UncertainError", cause })
+  },
+
+  async "a commit needs no second connection from the pool"(t, shared, account) {
+    const db = knex({ client: "pg", connection: shared.url, pool: { min: 0, max: 1 } })
+    defer(t, () => db.destroy())
+    let next
+    const call = account.holder(1).transaction(db, async (tx) => {
+      next = db.transaction() // it gets the only connection, and keeps it
+      await tx.raw(account.set(90))
     })
-    await assert.rejects(committing, UncertainError)
+    await call.finally(async () => (await next).rollback())
+    assert.equal(await account.balance(), 90)
   },
 }

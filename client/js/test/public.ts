@@ -77,7 +77,8 @@ export async function withTypeORM(db: DataSource, error: QueryFailedError) {
   await lock.transaction(db, (tx) => [tx.queryRunner], "SERIALIZABLE")
   // @ts-expect-error: no such level
   await lock.transaction(db, () => {}, "STRICT")
-  return [db.getRepository, error.driverError, error.query]
+  const hooks = db.subscribers.map((subscriber) => subscriber.afterTransactionCommit)
+  return [db.getRepository, db.manager.dataSource, db.manager.connection, hooks, error.driverError]
 }
 
 export async function withKnex(db: Knex, options: Knex.TransactionConfig) {
@@ -85,6 +86,7 @@ export async function withKnex(db: Knex, options: Knex.TransactionConfig) {
   await lock.transaction(db, (tx) => tx.raw(""), { isolationLevel: "serializable" })
   // @ts-expect-error: no such option
   await lock.transaction(db, () => {}, { timeout: 1 })
+  await lock.transaction(db, (tx) => [tx.isCompleted, tx.executionPromise])
   return [db.transactionProvider, db.isTransaction, options.connection]
 }
 
@@ -102,5 +104,6 @@ export async function withSequelize(db: Sequelize, error: DatabaseError) {
   await lock.transaction(db, (transaction) => db.query("", { transaction }), { isolationLevel })
   // @ts-expect-error: no such option
   await lock.transaction(db, () => {}, { timeout: 1 })
-  return [db.getQueryInterface, error.original, error.sql]
+  await lock.transaction(db, (tx) => [tx.afterCommit, db.query("", { type: "RAW" })])
+  return [db.getQueryInterface, error.original]
 }

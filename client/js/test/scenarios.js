@@ -115,18 +115,6 @@ const scenarios = {
 }
 
 const postgresqlScenarios = {
-  async "tells the truth if a statement fails that nobody awaits"({ db, withdraw, account, send }) {
-    let stray
-    const hasty = account.holder(1).transaction(db, async (tx) => {
-      await withdraw(tx)
-      const first = Promise.resolve(send(tx, "SELECT 1", db))
-      stray = assert.rejects(first.then(() => send(tx, "SELECT 1 / 0", db)))
-    })
-    const [{ status }] = await Promise.allSettled([hasty])
-    await stray
-    assert.equal(await account.balance(), status === "fulfilled" ? 90 : 100)
-  },
-
   async "takes the library's options"({ db, account, send, serializable }) {
     const level = (tx) => send(tx, "SELECT upper(current_setting('transaction_isolation'))", db)
     const result = await account.holder(1).transaction(db, level, serializable)
