@@ -30,6 +30,9 @@ const takeoverDelay = 2 * time.Second
 // somebody has taken over or has changed the file.
 var errRetry = errors.New("prepare again")
 
+// retryLimit is how long an operation starts over after errRetry. One attempt may copy a large file, and wait for a takeover.
+const retryLimit = time.Minute
+
 // attempt is one attempt of an operation: what it has prepared, and the lock on the side
 // file.
 type attempt struct {

@@ -44,6 +44,9 @@
 // denied, or the file system is full, read-only or mounted at that name. Every other error of
 // the rename, such as EIO, and every error after it is [fencing.ErrUncertain].
 //
+// If another process changes the file or takes over first, an operation starts over with back-off.
+// After a minute of that, it returns [fencing.ErrUnavailable].
+//
 // # Files that go back
 //
 // The process remembers, for each holder and path, the count and the file's size and time of

@@ -13,6 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/memory"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // Config configures a fenced file. Path is required.
@@ -150,12 +151,16 @@ func (f *File) run(ctx context.Context, seq fencing.Sequencer, prepare, change f
 	case <-ctx.Done():
 		return fmt.Errorf("wait for another operation: %w", context.Cause(ctx))
 	}
+	retry := wait.Retry{Limit: retryLimit}
 	for {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
 		if err := f.try(ctx, seq, prepare, change); !errors.Is(err, errRetry) {
 			return err
+		}
+		if !retry.Wait(ctx) && ctx.Err() == nil {
+			return fmt.Errorf("%w: other processes have kept changing the file or its fence for %v", fencing.ErrUnavailable, retryLimit)
 		}
 	}
 }

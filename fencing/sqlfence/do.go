@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/progress"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // Do runs fn in a transaction that has passed the fence of guard, and commits it. It uses
@@ -146,7 +148,10 @@ func sequencers(ctx context.Context, guards []string) ([]fencing.Sequencer, erro
 // transient, such as a broken connection. Nothing is lost by starting over before fn has run.
 const attempts = 5
 
-// begin opens a transaction and passes every fence, waiting until ctx ends.
+// maxRestartPause limits the back-off between two waits at a fence, and thus how much it can delay a hand-over.
+const maxRestartPause = 50 * time.Millisecond
+
+// begin opens a transaction and passes every fence. Like a statement that waits for a row lock, it waits until ctx ends.
 func (f *Fence) begin(ctx context.Context, db DB, seqs []fencing.Sequencer, entering bool) (*transaction, error) {
 	release, err := f.waiters.acquire(ctx, db, seqs)
 	if err != nil {
@@ -154,6 +159,7 @@ func (f *Fence) begin(ctx context.Context, db DB, seqs []fencing.Sequencer, ente
 	}
 	defer release()
 	var cannotEvict error
+	retry := wait.Retry{Backoff: wait.Backoff{Max: maxRestartPause}}
 	for tries := 0; tries < attempts; {
 		var tx *transaction
 		tx, err = f.tryBegin(ctx, db, seqs, entering)
@@ -170,7 +176,9 @@ func (f *Fence) begin(ctx context.Context, db DB, seqs []fencing.Sequencer, ente
 			cannotEvict = err
 		case !mustRestart(err):
 			tries++
+			continue
 		}
+		retry.Wait(ctx) // if ctx ends, the next attempt reports it
 	}
 	return nil, err
 }
