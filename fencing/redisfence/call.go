@@ -1,16 +1,20 @@
 package redisfence
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/memory"
 	"github.com/fencelock/fencelock/internal/progress"
+	"github.com/fencelock/fencelock/internal/wait"
 )
+
+// retryLimit is how long a write is sent again while the fence's version keeps changing.
+const retryLimit = 10 * time.Second
 
 // operation is one run of the script.
 type operation struct {
@@ -20,13 +24,6 @@ type operation struct {
 	user   string // the user's script, for "run"
 	keys   []string
 	args   []string
-}
-
-func (op operation) script() string {
-	if op.name == "run" {
-		return withUser(op.user)
-	}
-	return script
 }
 
 // changed reports whether op has changed any data, given its result. A user's script is assumed to have.
@@ -61,24 +58,25 @@ func (h *Handle) perform(ctx context.Context, op operation) (_ any, err error) {
 			h.fence.addPending(pending{h.seq, version})
 		}
 	}()
-	for {
+	retry := wait.Retry{Limit: retryLimit}
+	for attempt := 1; ; attempt++ {
 		var verified bool
 		version, verified = h.known()
 		answer, err := h.send(ctx, op, version, verified)
 		if err != nil {
 			return nil, err
 		}
-		switch answer.at(0) {
-		case "ok":
+		switch verdict := answer.at(0); verdict {
+		case "ok", "moved":
 			reached := memory.Position{Token: h.seq.Token}
 			if _, err := fmt.Sscanf(answer.at(2), "%x %d", &reached.Origin, &reached.Count); err != nil {
 				return nil, op.unknown(fmt.Errorf("redis answers %q, want the fence's position", answer.at(2)))
 			}
 			h.holder().Remember(reached)
 			h.learn(version, answer.at(1))
-			return answer.rest(3), nil
-		case "moved":
-			h.learn(version, answer.at(1))
+			if verdict == "ok" {
+				return answer.rest(3), nil
+			}
 			if version == "" { // others have written with this token, and may have given up on a write
 				h.fence.addPending(pending{h.seq, answer.at(1)})
 				if err := h.settle(ctx); err != nil {
@@ -91,6 +89,11 @@ func (h *Handle) perform(ctx context.Context, op operation) (_ any, err error) {
 			}
 		default:
 			return nil, h.refusal(op, answer)
+		}
+		// A pause outdates what the handle has just learned, so attempts come in pairs.
+		if attempt%2 == 0 && !retry.Wait(ctx) {
+			cause := cmp.Or(context.Cause(ctx), errors.New("other writes with this token keep coming first"))
+			return nil, fmt.Errorf("%w: %w", fencing.ErrUnavailable, cause)
 		}
 	}
 }
@@ -120,17 +123,15 @@ func (h *Handle) send(ctx context.Context, op operation, version string, verifie
 		may = "raise"
 	}
 	fence := h.fence.fenceKey(h.seq.Lock)
-	keys := []string{fence, fence + "#", fence + "#" + w.name, fence + "@"}
-	args := []string{h.seq.Token.String(), version, freshVersion(), may, op.name, number, fmt.Sprint(retention.Milliseconds()), seen}
+	keys := []string{fence, fence + "#", fence + "#" + w.name}
+	life := fmt.Sprint(retention.Milliseconds())
+	args := []string{h.seq.Token.String(), version, freshVersion(), may, op.name, number, life, seen, op.user}
 	start := time.Now()
-	answer, err := h.fence.config.Eval(ctx, op.script(), append(keys, op.keys...), append(args, op.args...))
-	switch {
-	case err == nil:
-		return op.parseReply(answer, time.Since(start))
-	case op.name == "run" && strings.Contains(err.Error(), "Error compiling script"):
-		return nil, err // no attempt can have run
+	answer, err := h.fence.config.Eval(ctx, script, append(keys, op.keys...), append(args, op.args...))
+	if err != nil {
+		return nil, op.unknown(err)
 	}
-	return nil, op.unknown(err)
+	return op.parseReply(answer, time.Since(start))
 }
 
 // unknown returns the error for an answer that proves nothing.
@@ -177,6 +178,8 @@ func (h *Handle) refusal(op operation, answer words) error {
 		return h.holder().Lose()
 	case "broken":
 		return notAFence(detail)
+	case "invalid":
+		return fmt.Errorf("redis: %s", detail)
 	case "done":
 		return op.unknown(errors.New("it was done, once, and its result is lost"))
 	case "error":

@@ -12,18 +12,18 @@
 //	fencelock:{accounts/42}            the fence: the highest admitted token, a version, a count of writes
 //	fencelock:{accounts/42}/balance    data
 //	fencelock:{accounts/42}#…          the last writes, remembered for a minute
-//	fencelock:{accounts/42}@           the names of the keys that the latest holder has written
 //
 // One Lua script checks the token, raises the fence and performs the operation, and Redis
 // runs nothing else in the meantime. The braces keep all keys of a guard in the same hash
 // slot of a cluster. The fence is a separate key that does not expire, so data may be
-// deleted or expire.
+// deleted or expire. The fence does not watch the data: other programs may pop from a list
+// that the holder fills, for example.
 //
 // # Writes that fail
 //
 // Only these answers prove that a write was not applied, and never will be:
 //
-//   - It was not sent, or Redis cannot compile its script.
+//   - It was not sent, its script does not compile, or the maxmemory-policy is not supported.
 //   - The script, having looked for an earlier attempt, says that the fence is higher, has
 //     gone back or is damaged, or that the token must be verified first.
 //   - The command behind Set, Delete or CompareAndSet has failed, and Redis has recorded
@@ -36,9 +36,13 @@
 //
 // # A full Redis
 //
-// With maxmemory-policy noeviction, a full Redis refuses whatever would store data. This holder and
-// later ones can still read and delete, because a fence that exists is kept up to date beyond the limit.
-// A guard that has no fence yet cannot be used until there is room.
+// A full Redis refuses whatever would store data, with its OOM error. This holder and later ones can
+// still read and delete, because a fence that exists is kept up to date beyond the limit. A guard that
+// has no fence yet cannot be used until there is room.
+//
+// Use maxmemory-policy noeviction. volatile-… keeps the fences, but can evict what Redis remembers of the
+// last writes, so a duplicate may be mistaken for a new write if another write has come in between.
+// allkeys-… evicts fences, and is not supported: no fence is raised if INFO shows such a policy.
 //
 // # Writes without an answer
 //
@@ -48,6 +52,9 @@
 // the version first: anything still on its way is refused from then on. A Fence only
 // knows about writes that its own handles have given up. In another process with the same
 // token, wait for a minute after such an error, or take the lock again.
+//
+// A write that finds another version is sent again, with back-off. After ten seconds of
+// that, it fails with [fencing.ErrUnavailable].
 //
 // # Requests that are sent twice
 //
@@ -67,10 +74,6 @@
 //     and the fence with them. WAIT makes that less likely, but does not prevent it.
 //   - Without appendonly, or with appendfsync everysec, a crash loses the last seconds.
 //     appendfsync always loses nothing that was acknowledged.
-//   - maxmemory-policy allkeys-… evicts fences like any other key. volatile-… never does,
-//     because they do not expire, but it can evict what Redis remembers of the last
-//     writes, and a duplicate may then be mistaken for a new write, if another write has
-//     come in between. With noeviction, Redis refuses writes when it is full, and nothing is lost.
 //   - FLUSHDB, a program that deletes the key or makes it expire, an old backup.
 //
 // While a cluster moves a guard's keys from one node to another, it answers TRYAGAIN, and
@@ -86,15 +89,10 @@
 // [fencing.ErrFenceLost] from then on. Until then, a holder that was overtaken may be admitted
 // again, if there is no Verify, or if the fence has gone back to its token.
 //
-// The holder gets the same error if it uses a key that it has written, without a time to live, and that
-// has since been evicted or deleted past the fence. For that, the Redis user needs PTTL, SADD, SREM,
-// SCARD, SISMEMBER and UNLINK; everything else works with GET, SET and DEL.
-//
-// Some losses go unnoticed: that of an earlier holder's data, that of a key with a time to live, and
-// one that is hidden by writes with the same token, through another Fence or already under way, which
-// make up the count before the holder looks again. The process may also forget how far a holder has come
-// once 50,000 others have used its fences since that holder's last operation. If you cannot accept that,
-// keep the data in a store that does not forget: sqlfence or fencing/kv.
+// A loss goes unnoticed if it takes only data or an earlier holder's writes, or if writes with the same
+// token, through another Fence or already under way, make up the count before the holder looks again.
+// The process may also forget a holder once 50,000 others have used its fences since that holder's
+// last operation. If you cannot accept that, use sqlfence or fencing/kv.
 //
 // # Tokens that were never issued
 //
@@ -105,6 +103,5 @@
 //	redis-cli SET 'fencelock:{accounts/42}' '1234 0'
 //
 // Fences are never removed: a guard without a fence admits any token, and nothing tells
-// whether an older holder is left. A fence takes about two hundred bytes, and the names
-// of the keys that its latest holder has written.
+// whether an older holder is left. A fence takes about two hundred bytes.
 package redisfence

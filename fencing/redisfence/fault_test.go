@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -146,6 +147,10 @@ func TestLostWriteCannotLandAfterOtherOperations(t *testing.T) {
 		},
 		"another fence": func(t *testing.T, w *wires, _ *redisfence.Handle) string {
 			return write(t, holder(t, newFence(t, redisfence.Config{Eval: viaGoRedis(w.near)}), 33))
+		},
+		"a read in another process, a minute later": func(t *testing.T, w *wires, _ *redisfence.Handle) string {
+			w.near.Del(t.Context(), "fencelock:{accounts/42}#") // as if the version had expired
+			return value(t, holder(t, newFence(t, redisfence.Config{Eval: viaGoRedis(w.near)}), 33), "k")
 		},
 		"a read": func(t *testing.T, _ *wires, h *redisfence.Handle) string { return value(t, h, "k") },
 	} {
@@ -311,56 +316,30 @@ func TestReplicaThatTakesOver(t *testing.T) {
 	}
 }
 
-// Redis is full. Whether it forgets fences depends on its eviction policy.
-func TestEviction(t *testing.T) {
-	for policy, want := range map[string]error{"allkeys-lru": fencing.ErrFenceLost, "volatile-lru": nil, "noeviction": nil} {
-		t.Run(policy, func(t *testing.T) {
-			s := servers.StartRedis(t, "--maxmemory", "4mb", "--maxmemory-policy", policy)
-			rdb := dial(t, s.DSN("0"))
-			f := newFence(t, redisfence.Config{Eval: viaGoRedis(rdb)})
-			h := holder(t, f, 33)
-			if err := h.Advance(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-			for rdb.ObjectIdleTime(t.Context(), "fencelock:{accounts/42}").Val() == 0 { // Redis tracks ages in seconds, and breaks ties arbitrarily
-			}
-			filler := make([]byte, 16<<10)
-			for i := range 1000 { // four times the capacity
-				rdb.Set(t.Context(), fmt.Sprint("filler", i), filler, time.Hour)
-			}
-			if err := h.Advance(t.Context()); !errors.Is(err, want) {
-				t.Errorf("got %v, want %v", err, want)
-			}
-			err := h.Set(t.Context(), "k", filler, 0)
-			if full := policy == "noeviction"; full && (err == nil || !strings.Contains(err.Error(), "OOM")) {
-				t.Errorf("writing to a full Redis: got %v, want OOM", err)
-			}
-		})
+// Workers pop what a leader pushes. They use BRPOP, which no script can do, and an emptied list is no loss.
+func TestDataMayBeConsumedPastTheFence(t *testing.T) {
+	rdb, f := fresh(t)
+	leader := holder(t, f, 34)
+	for range 2 {
+		_, err := leader.Run(t.Context(), "return redis.call('LPUSH', KEYS[1], 'job')", []string{"queue"}, nil)
+		require.NoError(t, err)
+		require.NoError(t, rdb.BRPop(t.Context(), time.Second, f.Key(guard, "queue")).Err())
 	}
 }
 
-// A key is evicted or deleted, and its fence stays. What the holder itself removes or lets expire is no loss.
-func TestDataThatIsLostWithoutItsFence(t *testing.T) {
-	for _, lost := range [][]string{{"/k"}, {"/k", "@"}} {
-		rdb, f := fresh(t)
-		h := holder(t, f, 33)
-		for _, key := range []string{"k", "deleted", "expiring"} {
-			set(t, h, key, "v")
+// The fence has another version whenever the write arrives.
+func TestWriteThatNeverComesFirstGivesUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		sent := 0
+		f := newFence(t, redisfence.Config{Eval: func(context.Context, string, []string, []string) (any, error) {
+			sent++
+			if sent > 200 {
+				t.Fatal("more than 200 requests, want back-off and a limit")
+			}
+			return []any{"moved", fmt.Sprint(sent), "1 0"}, nil
+		}})
+		if err := holder(t, f, 33).Set(t.Context(), "k", nil, 0); !errors.Is(err, fencing.ErrUnavailable) {
+			t.Errorf("got %v, want ErrUnavailable", err)
 		}
-		_, err := holder(t, newFence(t, redisfence.Config{Eval: viaGoRedis(rdb)}), 33).Delete(t.Context(), "deleted")
-		require.NoError(t, errors.Join(err, h.Set(t.Context(), "expiring", nil, time.Hour)))
-		rdb.Del(t.Context(), f.Key(guard, "expiring"))
-		if got := value(t, h, "deleted") + " " + value(t, h, "expiring"); got != "nothing nothing" {
-			t.Errorf("got %q, want nothing", got)
-		}
-		for _, suffix := range lost {
-			rdb.Del(t.Context(), "fencelock:{accounts/42}"+suffix)
-		}
-		if _, _, err := h.Get(t.Context(), "k"); !errors.Is(err, fencing.ErrFenceLost) {
-			t.Errorf("without %q: got %v, want ErrFenceLost", lost, err)
-		}
-		if got := value(t, holder(t, f, 34), "k"); got != "nothing" {
-			t.Errorf("without %q: the next holder got %q, want nothing", lost, got)
-		}
-	}
+	})
 }

@@ -2,7 +2,9 @@ package redisfence_test
 
 import (
 	"errors"
+	"fmt"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -12,8 +14,15 @@ import (
 )
 
 // A full Redis stores nothing more, but can be read and emptied, whichever of these a holder tries first.
+// With a volatile-… policy, it evicts the fence's expiring keys between any two requests.
 func TestFullRedis(t *testing.T) {
-	rdb := dial(t, servers.StartRedis(t, "--maxmemory-policy", "noeviction").DSN("0"))
+	for _, policy := range []string{"noeviction", "volatile-lru"} {
+		t.Run(policy, func(t *testing.T) { testFullRedis(t, policy) })
+	}
+}
+
+func testFullRedis(t *testing.T, policy string) {
+	rdb := dial(t, servers.StartRedis(t, "--maxmemory-policy", policy).DSN("0"))
 	ctx := t.Context()
 	f := newFence(t, redisfence.Config{Eval: viaGoRedis(rdb)})
 	wantFull := func(t *testing.T, err error) {
@@ -97,5 +106,39 @@ func TestDuplicateFromAFullRedis(t *testing.T) {
 	require.NoError(t, err)
 	if got := value(t, h, "k"); got != "after" {
 		t.Errorf("k is %q: a declined write landed after a later one", got)
+	}
+}
+
+// Several processes of one holder empty a full Redis that keeps no version open.
+func TestConcurrentDeletesFromAFullRedis(t *testing.T) {
+	rdb := dial(t, servers.StartRedis(t, "--maxmemory-policy", "volatile-lru").DSN("0"))
+	const processes, each = 8, 10
+	first := holder(t, newFence(t, redisfence.Config{Eval: viaGoRedis(rdb)}), 33)
+	for i := range processes * each {
+		set(t, first, fmt.Sprint(i), "v")
+	}
+	require.NoError(t, rdb.ConfigSet(t.Context(), "maxmemory", "1").Err())
+	var deleters sync.WaitGroup
+	for p := range processes {
+		h := holder(t, newFence(t, redisfence.Config{Eval: viaGoRedis(rdb)}), 33)
+		deleters.Go(func() {
+			for i := range each {
+				if deleted, err := h.Delete(t.Context(), fmt.Sprint(p*each+i)); !deleted || err != nil {
+					t.Errorf("got %v, %v, want true", deleted, err)
+				}
+			}
+		})
+	}
+	deleters.Wait()
+}
+
+func TestPolicyThatEvictsFencesIsRefused(t *testing.T) {
+	rdb := dial(t, servers.StartRedis(t, "--maxmemory-policy", "allkeys-lru").DSN("0"))
+	err := holder(t, newFence(t, redisfence.Config{Eval: viaGoRedis(rdb)}), 33).Set(t.Context(), "k", nil, 0)
+	if err == nil || errors.Is(err, fencing.ErrUncertain) || !strings.Contains(err.Error(), "noeviction") {
+		t.Errorf("got %v, want a refusal that names the policy to use", err)
+	}
+	if keys := rdb.Keys(t.Context(), "*").Val(); len(keys) > 0 {
+		t.Errorf("Redis holds %q, want nothing", keys)
 	}
 }

@@ -25,8 +25,7 @@ type Handle struct {
 // locks, [fencing.ErrWrongGuard]. Open does not send anything.
 //
 // Keep the handle as long as the work under the lock lasts. The first write through another
-// handle with the same token, or through one that was idle for a minute, takes one or two more
-// round trips.
+// handle with the same token takes two more round trips.
 func (f *Fence) Open(ctx context.Context, guard string) (*Handle, error) {
 	if err := keys.CheckName(guard); err != nil {
 		return nil, err

@@ -58,7 +58,8 @@ func (h *Handle) CompareAndSet(ctx context.Context, key string, old, new []byte,
 
 // Run runs your own Lua script behind the fence, in the same atomic step. Its KEYS are
 // the guard's keys with these names, as Set writes them, and its ARGV are args. Run
-// returns what the script returns, in the form that Eval delivers.
+// returns what the script returns, in the form that Eval delivers. The script runs as it does
+// under EVAL, but is sent and compiled each time, and must not use SELECT or redis.set_repl.
 //
 // Redis does not roll back: if a script fails, what it has written before stays. So a script's
 // error is [fencing.ErrUncertain]. A script that declines to write should return a value.
