@@ -47,7 +47,7 @@ var (
 
 	// ErrUnavailable means that the resource could not be reached or has no quorum, and
 	// nothing was changed. It is safe to retry.
-	ErrUnavailable = errors.New("cluster unavailable")
+	ErrUnavailable = errors.New("unavailable")
 
 	// ErrInvalidName means that a lock's name or a key is not valid. This is detected
 	// before any request is sent.

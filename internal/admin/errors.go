@@ -38,7 +38,7 @@ func (c *Client) explain(op string, err error, effect effect) error {
 	case errors.Is(err, context.Canceled):
 		return fmt.Errorf("%s: %w", op, err)
 	case !refused(err):
-		return fmt.Errorf("%s: %w: no answer from %s (%w); is a majority of the members running and reachable?",
+		return fmt.Errorf("%s: cluster %w: no answer from %s (%w); is a majority of the members running and reachable?",
 			op, fencing.ErrUnavailable, endpoints, err)
 	case errors.Is(err, rpctypes.ErrUserEmpty):
 		return fmt.Errorf("%s: this cluster has users (%w), and this needs one with the role root: %s", op, err, login)

@@ -170,7 +170,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 		return status, err
 	}
 	if quorumErr != nil && ctx.Err() == nil && !refused(quorumErr) {
-		return status, fmt.Errorf("no quorum: %w (gave up after %v); "+
+		return status, fmt.Errorf("no quorum: cluster %w (gave up after %v); "+
 			"are a majority of the members running, and can they reach each other?",
 			fencing.ErrUnavailable, c.timeout)
 	}

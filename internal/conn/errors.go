@@ -82,9 +82,9 @@ const overloadText = "the members are overloaded, and refuse new work for now; t
 func (c *Conn) ReadError(ctx context.Context, op string, err error) error {
 	switch ended := CallerErr(ctx); {
 	case Overloaded(err) && ended == nil:
-		return fmt.Errorf("%s: %w: %s", op, fencing.ErrUnavailable, overloadText)
+		return fmt.Errorf("%s: cluster %w: %s", op, fencing.ErrUnavailable, overloadText)
 	case Overloaded(err) && errors.Is(ended, context.DeadlineExceeded):
-		return fmt.Errorf("%s: %w: %s: %w", op, fencing.ErrUnavailable, overloadText, ended)
+		return fmt.Errorf("%s: cluster %w: %s: %w", op, fencing.ErrUnavailable, overloadText, ended)
 	case errors.Is(ended, context.DeadlineExceeded):
 		noAnswer := errors.New("no answer")
 		if errors.As(err, new(noConnection)) {
@@ -94,14 +94,14 @@ func (c *Conn) ReadError(ctx context.Context, op string, err error) error {
 		} else if ranOut(err) {
 			noAnswer = ErrSilent
 		}
-		return fmt.Errorf("%s: %w: %w from %s in time: %w", op, fencing.ErrUnavailable, noAnswer, c.endpoints(), ended)
+		return fmt.Errorf("%s: cluster %w: %w from %s in time: %w", op, fencing.ErrUnavailable, noAnswer, c.endpoints(), ended)
 	case ended != nil:
 		return fmt.Errorf("%s: %w", op, ended)
 	case Transient(err), codeOf(err) == codes.Canceled:
 		if reason := c.unreachable.Load(); reason != nil && ranOut(err) {
 			err = *reason // gRPC knows only the last dial, and a refused certificate may look like a broken pipe
 		}
-		return fmt.Errorf("%s: %w: no answer from %s (%v); is a majority of the members running and reachable?",
+		return fmt.Errorf("%s: cluster %w: no answer from %s (%v); is a majority of the members running and reachable?",
 			op, fencing.ErrUnavailable, c.endpoints(), err)
 	}
 	return Refused(op, err)
@@ -133,9 +133,9 @@ func refusedDuplicate(op string, err error) error {
 // Unavailable returns the error for a wait in which no member has answered.
 func (c *Conn) Unavailable() error {
 	if refused := c.overloaded.Load(); refused != nil && time.Since(*refused) < 2*OverloadBackoff {
-		return fmt.Errorf("%w: %s", fencing.ErrUnavailable, overloadText)
+		return fmt.Errorf("cluster %w: %s", fencing.ErrUnavailable, overloadText)
 	}
-	err := fmt.Errorf("%w: no answer from %s", fencing.ErrUnavailable, c.endpoints())
+	err := fmt.Errorf("cluster %w: no answer from %s", fencing.ErrUnavailable, c.endpoints())
 	if reason := c.unreachable.Load(); reason != nil {
 		return fmt.Errorf("%w (%v)", err, *reason)
 	}
@@ -153,7 +153,7 @@ func Refused(op string, err error) error {
 		return fmt.Errorf("%s: too large for one request (%w); by default, a member accepts 1.5 MiB, reads 64 MiB, "+
 			"and refuses writes of a session that holds many thousands of locks; a proxy may accept less", op, err)
 	case byLearner(err):
-		return fmt.Errorf("%s: %w: only a learner answered (%w), which serves nobody before it is promoted; add other members to the endpoints",
+		return fmt.Errorf("%s: cluster %w: only a learner answered (%w), which serves nobody before it is promoted; add other members to the endpoints",
 			op, fencing.ErrUnavailable, err)
 	case withoutPassword(err):
 		return fmt.Errorf("%s: the login was refused (%w): this user has no password and authenticates with a client certificate; "+

@@ -73,7 +73,7 @@ func Renew(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (Hold, e
 		case err != nil:
 			return Hold{}, err
 		case refused:
-			err = fmt.Errorf("renewed for %v as before, not for %v: %w: %w",
+			err = fmt.Errorf("renewed for %v as before, not for %v: cluster %w: %w",
 				granted, ttl, fencing.ErrUnavailable, conn.ErrOverloaded)
 		}
 		return Hold{id, granted}, err
