@@ -2,11 +2,11 @@ package s3fence
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"io/fs"
 	"sync"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -24,36 +24,43 @@ func (o *Object) tryConditions(ctx context.Context) error {
 
 // tryConditions sends puts with both conditions where neither holds.
 func tryConditions(ctx context.Context, store Store, key string) error {
-	put := func(etag string) error {
-		for failures := 0; ; {
-			err := store.Put(ctx, key, noise(1), etag)
-			if err == nil || errors.Is(err, ErrPrecondition) {
-				return err
-			}
-			if failures++; !pause(ctx, failures) {
-				return err
-			}
-		}
-	}
-	created := put("")
-	_, etag, err := store.Get(ctx, key)
-	if errors.Is(err, fs.ErrNotExist) && created != nil {
-		err = created
+	outdated, err := replaceProbe(ctx, store, key, "")
+	if err == nil {
+		_, err = replaceProbe(ctx, store, key, outdated)
 	}
 	if err != nil {
 		return fmt.Errorf("%w: %s: %w", fencing.ErrUnavailable, key, err)
 	}
-	// After the first put, the old ETag is gone, through this put or through another
-	// writer's.
-	for i, condition := range []string{etag, etag, ""} {
-		switch err := put(condition); {
-		case err == nil && i > 0:
-			return fmt.Errorf("%w: it wrote %s under If-Match or If-None-Match, which did not hold", ErrUnsafeStore, key)
-		case err != nil && !errors.Is(err, ErrPrecondition):
-			return fmt.Errorf("%w: %s: %w", fencing.ErrUnavailable, key, err)
+	for _, condition := range []string{outdated, ""} {
+		for failures := 1; ; failures++ {
+			err := store.Put(ctx, key, noise(1), condition)
+			if err == nil {
+				return fmt.Errorf("%w: it wrote %s under If-Match or If-None-Match, which did not hold", ErrUnsafeStore, key)
+			}
+			if errors.Is(err, ErrPrecondition) {
+				break
+			}
+			if !pause(ctx, failures) {
+				return fmt.Errorf("%w: %s: %w", fencing.ErrUnavailable, key, err)
+			}
 		}
 	}
 	return nil
+}
+
+// replaceProbe makes sure that the object exists and no longer has that ETag, and returns its new one. A refused
+// put does not show that another writer came first: Amazon may answer 409 although the condition holds.
+func replaceProbe(ctx context.Context, store Store, key, etag string) (string, error) {
+	for failures := 1; ; failures++ {
+		refused := store.Put(ctx, key, noise(1), etag)
+		_, now, err := store.Get(ctx, key)
+		if err == nil && (refused == nil || now != etag) {
+			return now, nil
+		}
+		if !pause(ctx, failures) {
+			return "", cmp.Or(refused, err)
+		}
+	}
 }
 
 const rounds = 40
@@ -86,7 +93,7 @@ func Check(ctx context.Context, key string, endpoints ...Store) error {
 	return nil
 }
 
-// race has two writers put with the same ETag at the same time.
+// race has two writers put with the same ETag at the same time. A store may refuse both.
 func race(ctx context.Context, key string, stores ...Store) error {
 	_, etag, err := stores[0].Get(ctx, key)
 	if err != nil {
@@ -98,11 +105,6 @@ func race(ctx context.Context, key string, stores ...Store) error {
 		writers.Go(func() { answers[i] = stores[i].Put(ctx, key, texts[i], etag) })
 	}
 	writers.Wait()
-	if answers[0] != nil && answers[1] != nil {
-		if _, now, err := stores[0].Get(ctx, key); err == nil && now == etag {
-			return fmt.Errorf("it wrote %s under neither of two puts with its ETag: %w", key, answers[0])
-		}
-	}
 	for i, err := range answers {
 		if err != nil && !errors.Is(err, ErrPrecondition) {
 			return err

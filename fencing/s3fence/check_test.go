@@ -2,7 +2,10 @@ package s3fence_test
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -162,3 +165,38 @@ func (f *flaky) Put(ctx context.Context, key string, data []byte, etag string) e
 type readOnly struct{ *s3test.Bucket }
 
 func (readOnly) Put(context.Context, string, []byte, string) error { return errCut }
+
+// conflicting answers 409 to some puts whose condition may hold, as Amazon does.
+type conflicting struct {
+	s3test.Bucket
+	from, to int64 // the first and the last of those puts
+	puts     atomic.Int64
+}
+
+func (c *conflicting) Put(ctx context.Context, key string, data []byte, etag string) error {
+	if n := c.puts.Add(1); c.from <= n && n <= c.to {
+		return s3fence.ErrPrecondition
+	}
+	return c.Bucket.Put(ctx, key, data, etag)
+}
+
+func TestConflictsDoNotMakeAStoreUnsafe(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for from := int64(1); from <= 10; from++ {
+			for to := from; to <= from+2; to++ {
+				what := fmt.Sprintf("409 for puts %d to %d", from, to)
+				mustBe(t, "check with "+what, s3fence.Check(t.Context(), "probe", &conflicting{from: from, to: to}), nil)
+				mustBe(t, "write with "+what, open(t, &conflicting{from: from, to: to}).Write(t.Context(), holder(1), nil), nil)
+			}
+		}
+	})
+}
+
+func TestErrorsDoNotBlameTheCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		err := s3fence.Check(t.Context(), "probe", readOnly{&s3test.Bucket{}})
+		if !errors.Is(err, fencing.ErrUnavailable) || strings.Contains(err.Error(), "cluster") {
+			t.Errorf("got %v, want ErrUnavailable without a word about a cluster", err)
+		}
+	})
+}

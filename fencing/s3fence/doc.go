@@ -30,7 +30,8 @@
 // was written: a client or proxy also gets them if it resends a put whose answer was
 // lost. If the put's number is in the mark, the put was applied. If only the number
 // before it is there, the put was not applied and never will be. If the object is
-// unchanged, the put is repeated, up to three times.
+// unchanged, the put is repeated, up to three times. If another writer came first, the
+// operation starts over with back-off, and returns [fencing.ErrUnavailable] after ten seconds.
 //
 // So there are only two proofs that a write was not applied: its put was never sent, or a
 // later version's mark lacks it. No answer to a put is proof, not even 403, because an SDK

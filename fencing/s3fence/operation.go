@@ -1,6 +1,7 @@
 package s3fence
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -12,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/memory"
 	"github.com/fencelock/fencelock/internal/progress"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // version is the result of a Get. If there is no object, it is marked as deleted and has
@@ -78,6 +80,7 @@ func (o *Object) replace(ctx context.Context, op *operation) (version, error) {
 	if err != nil {
 		return version{}, err
 	}
+	retry := wait.Retry{Limit: retryLimit}
 	for put, failures := newPut(), 0; ; {
 		if err := o.admit(ctx, op, found); err != nil {
 			return version{}, err
@@ -111,9 +114,23 @@ func (o *Object) replace(ctx context.Context, op *operation) (version, error) {
 			return found, nil
 		case op.writes && !now.has(found.Puts[0]):
 			return version{}, op.unknown(lost, errors.New("the object was written too often since, or has gone back"))
+		case !retry.Wait(ctx): // another put came first, so this one will never be applied
+			return version{}, overtaken(ctx)
+		default: // the pause has outdated what was read
+			if now, err = o.look(ctx); err != nil {
+				return version{}, err
+			}
 		}
 		found = now
 	}
+}
+
+// retryLimit is how long an operation starts over while other writers come first.
+const retryLimit = 10 * time.Second
+
+// overtaken is the error of an operation that has stopped starting over. It has written nothing.
+func overtaken(ctx context.Context) error {
+	return fmt.Errorf("%w: %w", fencing.ErrUnavailable, cmp.Or(context.Cause(ctx), errors.New("other writers keep coming first")))
 }
 
 // newPut returns a number that no put has had, not even in a clone of this machine.
