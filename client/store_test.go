@@ -134,54 +134,6 @@ func TestSlowBarrierHidesNoLaterWrite(t *testing.T) {
 	}
 }
 
-// A full store refuses the barrier, so a delete could be undone by an uncertain write.
-func TestDeleteFromAFullStoreAfterAnUncertainWrite(t *testing.T) {
-	t.Parallel()
-	f := newFaulty(t, limit)
-	records := f.service(t)
-	f.uncertainPut(t, records)
-	f.fill(t)
-	_, err := records.Delete(t.Context(), "n")
-	mustBe(t, "Delete", err, rpctypes.ErrNoSpace)
-}
-
-// One duplicate of a delete is on its way, a full store refuses the other, and then nobody answers.
-func TestDeleteFromAFullStoreStaysUncertain(t *testing.T) {
-	t.Parallel()
-	f := newFaulty(t, limit)
-	records := f.service(t)
-	if _, err := records.Put(t.Context(), "n", nil); err != nil {
-		t.Fatal(err)
-	}
-	f.fill(t)
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	f.faults.Set(grpcfault.All, grpcfault.Any, func(r grpcfault.Request) error {
-		switch r.N {
-		case 1:
-			return grpcfault.Drop(r)
-		case 2:
-			return r.Send()
-		}
-		cancel()
-		return grpcfault.Hang(r)
-	})
-	_, err := records.Delete(ctx, "n")
-	mustBe(t, "Delete", err, client.ErrUncertain)
-}
-
-// fill raises the alarm of a full store.
-func (f *faulty) fill(t *testing.T) {
-	status, err := f.etcd.Status(t.Context(), f.etcd.Endpoints()[0])
-	if err != nil {
-		t.Fatal(err)
-	}
-	alarm := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: status.Header.MemberId, Alarm: pb.AlarmType_NOSPACE}
-	if _, err := pb.NewMaintenanceClient(f.etcd.ActiveConnection()).Alarm(t.Context(), alarm); err != nil {
-		t.Fatal(err)
-	}
-}
-
 // A learner refuses a duplicate of a write. That says nothing about the other duplicates, so the
 // error must not invite a retry.
 func TestUncertainIsNotUnavailable(t *testing.T) {

@@ -39,7 +39,8 @@ type Txs = kv.Txs
 // instead, and needs only one commit. If another client gets in first, or if nothing has
 // been written behind the lock yet, Update takes the lock and runs fn again. So it must
 // be safe to run fn more than once. A read from tx may end the first run with an error,
-// which fn should just return. To work on anything other than records, use [Client.Do].
+// which fn should just return: after a failed read, nothing is committed in any case. To
+// work on anything other than records, use [Client.Do].
 //
 // An update within fn fails with [ErrNestedUpdate], or with [ErrReentrant] for the same lock: it
 // would commit on its own, once for each run of fn. Use [Client.UpdateAll] for records of several
@@ -119,19 +120,15 @@ func (u *update) run(ctx context.Context) func(*kvstore.Txs) error {
 	}
 }
 
-// updateLocked takes the locks, and runs an update.
+// updateLocked takes the locks, and runs an update. It conflicts only with a service that was given the locks' token.
 func (l locker) updateLocked(ctx context.Context, u *update) error {
-	for range kvstore.MaxRuns {
+	return kvstore.Retry(ctx, u.request.names, func() (conflict bool, err error) {
 		lock, err := l.lockForUpdate(ctx, u.request)
 		if err != nil {
-			return err
+			return false, err
 		}
-		if conflict, err := lock.updateAndRelease(ctx, u); !conflict {
-			return err
-		}
-	}
-	return fmt.Errorf("update %v: %w: in each of %d runs, a service that was given the lock's token wrote in between",
-		u.request, kv.ErrConflict, kvstore.MaxRuns)
+		return lock.updateAndRelease(ctx, u)
+	})
 }
 
 // firstUpdateWait is how long an update of several locks waits in all their queues at first.

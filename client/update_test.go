@@ -234,44 +234,6 @@ func TestFirstReadsThatCross(t *testing.T) {
 	}
 }
 
-// A record is deleted while the store is full, so the fence stays as it was. An update that
-// has read the record runs again.
-func TestUpdateSeesADeleteFromAFullStore(t *testing.T) {
-	t.Parallel()
-	cluster := oneMember(t)
-	etcd := cluster.Client(t)
-	a, b := member(t, cluster, "a"), member(t, cluster, "b")
-	for range 2 {
-		if err := a.Update(t.Context(), "orders", increment); err != nil {
-			t.Fatal(err)
-		}
-	}
-	alarm := func(action pb.AlarmRequest_AlarmAction) {
-		req := &pb.AlarmRequest{Action: action, MemberID: cluster.Members[0].ID(), Alarm: pb.AlarmType_NOSPACE}
-		if _, err := pb.NewMaintenanceClient(etcd.ActiveConnection()).Alarm(t.Context(), req); err != nil {
-			t.Fatal(err)
-		}
-	}
-	runs := 0
-	err := a.Update(t.Context(), "orders", func(ctx context.Context, tx *client.Tx) error {
-		err := increment(ctx, tx)
-		runs++
-		if runs == 1 {
-			l := hold(t, b, "orders")
-			alarm(pb.AlarmRequest_ACTIVATE)
-			if _, err := l.KV().Delete(t.Context(), "n"); err != nil {
-				t.Error(err)
-			}
-			unlock(t, l)
-			alarm(pb.AlarmRequest_DEACTIVATE)
-		}
-		return err
-	})
-	if got := counted(t, etcd, "orders"); err != nil || got != 1 {
-		t.Errorf("%v, counted %d, want 1: the count had been deleted", err, got)
-	}
-}
-
 // A Tx sees its own changes, and its lists are consistent.
 func TestTxSeesItsOwnWrites(t *testing.T) {
 	t.Parallel()

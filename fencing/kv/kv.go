@@ -87,20 +87,17 @@ func (kv *KV) Put(ctx context.Context, key string, value []byte) (revision int64
 
 // Delete removes one record, and reports whether there was one.
 //
-// It works in a full store, too, with three limits. If the lock is lost during the call, the error may be
-// [fencing.ErrUncertain] instead of a refusal. After that error, the record may still be deleted after a
-// read has shown it, unless it is written again. And a service that was handed the sequencer can do
-// nothing after a refused Put until there is room, because that Put may still be applied.
+// A full store refuses it, like any other write. Use "fencelock store purge" to make room.
 func (kv *KV) Delete(ctx context.Context, key string) (deleted bool, err error) {
 	return kv.store().Delete(ctx, key)
 }
 
 // Update calls fn, and applies all changes that it has made through tx together, or none. If fn
-// returns an error, Update writes nothing and returns that error. Within another update, it
-// returns client.ErrNestedUpdate.
+// returns an error, Update writes nothing and returns that error. So it does if one of tx's methods has
+// failed, even if fn ignores that. Within another update, it returns client.ErrNestedUpdate.
 //
-// If somebody else with the same token changes what fn has read, Update runs fn again, and returns
-// [ErrConflict] after three runs. So it must be safe to run fn more than once. Writes to other records do not
+// If somebody else with the same token changes what fn has read, Update runs fn again, with back-off, and returns
+// [ErrConflict] after about ten seconds. So it must be safe to run fn more than once. Writes to other records do not
 // disturb it, unless fn has read more than about 90 records, or the KV was made from a sequencer.
 func (kv *KV) Update(ctx context.Context, fn func(tx *Tx) error) error {
 	return kv.store().Update(ctx, func(tx *kvstore.Tx) error { return fn((*Tx)(tx)) })

@@ -12,7 +12,7 @@ const (
 )
 
 // Tx reads and changes the records of one lock, within an update. Its reads all see one state, and
-// its own changes. An update can change up to [MaxChanges] records. If one change is refused, nothing
+// its own changes. An update can change up to [MaxChanges] records. If a read or a change fails, nothing
 // is written. A Tx is safe for concurrent use until the update's function returns.
 type Tx kvstore.Tx
 

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -182,18 +181,8 @@ func TestNoReadPassesAWriteThatAFullStoreRefused(t *testing.T) {
 			mustPut(t, handle, "k", "old")
 			s.cluster.SetFull(t, true)
 
-			// A delete is tried again without the put of the fence. That request is lost.
-			ctx, giveUp := context.WithCancel(t.Context())
-			defer giveUp()
-			putsFence := grpcfault.Puts(s.space.Fence(guard))
-			sent := faults.Set(grpcfault.All, grpcfault.Writes, func(r grpcfault.Request) error {
-				if putsFence(r.Txn) {
-					return r.Send()
-				}
-				giveUp()
-				return grpcfault.Hang(r)
-			})
-			if err := write(ctx, handle); !errors.Is(err, fencing.ErrUncertain) {
+			sent := faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Pass)
+			if err := write(t.Context(), handle); !errors.Is(err, fencing.ErrUncertain) {
 				t.Fatalf("got %v, want ErrUncertain", err)
 			}
 			faults.Clear()
@@ -209,52 +198,6 @@ func TestNoReadPassesAWriteThatAFullStoreRefused(t *testing.T) {
 				t.Errorf("the write was applied after a read that showed %q", seen)
 			}
 		})
-	}
-}
-
-// A service can make room in a full store, and go on reading.
-func TestServiceDeletesFromAFullStore(t *testing.T) {
-	t.Parallel()
-	s := newStore(t, 1)
-	handle := s.hold().delegated()
-	mustPut(t, handle, "k", "1")
-	s.cluster.SetFull(t, true)
-	if deleted, err := handle.Delete(t.Context(), "k"); err != nil || !deleted {
-		t.Errorf("delete: got %t, %v; want true", deleted, err)
-	}
-	if record := mustGet(t, handle, "k"); record.Found {
-		t.Errorf("k is %q, want nothing", record.Value)
-	}
-}
-
-// The claim ends just after a delete from a full store was applied. Its writer must not be told that it was refused.
-func TestAppliedDeleteFromAFullStoreIsNotRefused(t *testing.T) {
-	t.Parallel()
-	for kind, open := range handles() {
-		for answer, want := range map[string]error{"its own": nil, "that of a duplicate": fencing.ErrUncertain} {
-			t.Run(kind+"/"+answer, func(t *testing.T) {
-				s, faults := newStore(t, 1), &grpcfault.Injector{}
-				handle := open(s, s.connect(faults))
-				mustPut(t, handle, "k", "1")
-				held := claim{store: s, key: claimKey(t, s.etcd, s.space, handle.Sequencer())}
-				s.cluster.SetFull(t, true)
-
-				onlyDeletes := func(txn *pb.TxnRequest) bool {
-					return len(txn.Success) == 1 && string(txn.Success[0].GetRequestDeleteRange().GetKey()) == s.space.Record(guard, "k")
-				}
-				faults.Set(1, onlyDeletes, func(r grpcfault.Request) error {
-					defer held.end()
-					if want != nil {
-						return grpcfault.Duplicate(r)
-					}
-					return r.Send()
-				})
-				_, err := handle.Delete(t.Context(), "k")
-				if !errors.Is(err, want) || errors.Is(err, fencing.ErrNotHeld) || s.value("k") != "" {
-					t.Errorf("got %v, and k is %q; want %v, and no record", err, s.value("k"), want)
-				}
-			})
-		}
 	}
 }
 

@@ -312,22 +312,3 @@ type certain struct{ error }
 func (c certain) Is(target error) bool {
 	return target != fencing.ErrUncertain && errors.Is(c.error, target)
 }
-
-// disregard lets reads pass although a delete may still be applied. It compares the fence's
-// revision, so it cannot delete a later value.
-func (d *delegate) disregard(w write) {
-	d.kv.mu.Lock()
-	defer d.kv.mu.Unlock()
-	if d.uncertain != nil && d.uncertain.op == w.op {
-		d.uncertain = nil
-	}
-}
-
-// requireBarrier undoes [delegate.disregard] after a delete that has failed.
-func (d *delegate) requireBarrier(w write) {
-	d.kv.mu.Lock()
-	defer d.kv.mu.Unlock()
-	if d.uncertain == nil {
-		d.uncertain = &write{op: w.op, ifFence: d.kv.fence}
-	}
-}

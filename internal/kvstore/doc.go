@@ -35,6 +35,8 @@
 // An update of several locks, a [Set], is the same transaction with the compares of all of them. Each of
 // its reads reads all their fences, so that it sees one state even if it never commits.
 //
+// A delete puts the fence like any other write, so a full store refuses it. Only a purge makes room there.
+//
 // Once a lock has neither claims nor records, the members remove its fence. No token that
 // was issued before can pass again, because its claim is gone.
 //

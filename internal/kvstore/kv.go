@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"sync"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -136,11 +135,6 @@ func (kv *KV) PutIf(ctx context.Context, fenceRevision int64, key string, value 
 }
 
 // Delete removes one record, and reports whether there was one.
-//
-// It works in a full store, too, with three limits. If the lock is lost during the call, the error may be
-// [fencing.ErrUncertain] instead of a refusal. After that error, the record may still be deleted after a
-// read has shown it, unless it is written again. And a delegated handle whose Put was refused can do
-// nothing until there is room, because that Put may still be applied.
 func (kv *KV) Delete(ctx context.Context, key string) (deleted bool, err error) {
 	return kv.DeleteIf(ctx, AnyRevision, key)
 }
@@ -153,8 +147,6 @@ func (kv *KV) DeleteIf(ctx context.Context, fenceRevision int64, key string) (de
 	w := write{op: describe("delete", key), ifFence: fenceRevision, ops: []clientv3.Op{kv.records.delete(key)}}
 	resp, err := kv.write(ctx, w)
 	switch {
-	case errors.Is(err, rpctypes.ErrNoSpace):
-		return kv.deleteFromFullStore(ctx, w, key, errors.Is(err, fencing.ErrUncertain))
 	case err != nil:
 		return false, err
 	case resp.Results != nil:
@@ -166,52 +158,6 @@ func (kv *KV) DeleteIf(ctx context.Context, fenceRevision int64, key string) (de
 		return false, fmt.Errorf("%w: it was applied, but what it found was lost: %w", fencing.ErrUncertain, err)
 	}
 	return resp.first(0) != nil, nil
-}
-
-// deleteFromFullStore deletes a record without the put of the fence, which a full store refuses.
-// Instead, it compares the record's revision, so that no duplicate can delete a later value.
-//
-// uncertain says that an earlier attempt may have been applied. From then on, no error is a refusal.
-func (kv *KV) deleteFromFullStore(ctx context.Context, w write, key string, uncertain bool) (deleted bool, err error) {
-	if kv.delegate != nil {
-		kv.delegate.disregard(w)
-		defer func() {
-			if err != nil && !errors.Is(err, ErrConflict) { // the record may still be there, and be deleted later
-				kv.delegate.requireBarrier(w)
-			}
-		}()
-	}
-	fail := func(err error) (bool, error) {
-		if uncertain || errors.Is(err, fencing.ErrUnavailable) || ctx.Err() != nil {
-			err = fmt.Errorf("%s: %w: the store is full (%w), and an earlier attempt may have been applied: %v",
-				w.op, fencing.ErrUncertain, rpctypes.ErrNoSpace, err)
-		}
-		return false, err
-	}
-	for {
-		record, err := kv.Get(ctx, key)
-		fence := kv.FenceRevision()
-		switch {
-		case err != nil:
-			return fail(err)
-		case !record.Found:
-			return deleted, nil
-		case w.ifFence != AnyRevision && w.ifFence != fence:
-			return fail(fmt.Errorf("%s: %w", w.op, ErrConflict))
-		}
-		req := kv.fenced(w.op, fence, w.ops...) // so that a barrier stops it
-		req.If = append(req.If, modRevisionIs(kv.records.prefix+key, record.Revision))
-		resp, err := kv.config.Backend.Write(ctx, req)
-		switch {
-		case errors.Is(err, fencing.ErrUncertain):
-			return false, err
-		case err != nil:
-			return fail(err)
-		case resp.Succeeded:
-			return true, nil
-		}
-		deleted, uncertain = true, true // a duplicate came first, or another write, or the claim's end
-	}
 }
 
 func describe(verb, key string) string { return fmt.Sprintf("%s %q", verb, key) }

@@ -75,8 +75,8 @@ func TestTooLargeAValue(t *testing.T) {
 }
 
 // A full store certainly refuses writes. etcd applies the write that exceeds its quota
-// and returns the same error, but the journal knows the difference. Reads and deletes
-// still work.
+// and returns the same error, but the journal knows the difference. Reads still work,
+// but a delete is a write.
 func TestFullStore(t *testing.T) {
 	t.Parallel()
 	c := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) { cfg.Quota = 4 << 20 }})
@@ -96,10 +96,11 @@ func TestFullStore(t *testing.T) {
 	if records, err := handle.List(t.Context(), ""); err != nil || len(records) != acknowledged {
 		t.Errorf("%d records, %v, want the %d that were acknowledged", len(records), err, acknowledged)
 	}
-	if deleted, err := handle.Delete(t.Context(), "0"); err != nil || !deleted {
-		t.Errorf("delete: %v, %v", deleted, err)
+	deleted, err := handle.Delete(t.Context(), "0")
+	if !errors.Is(err, rpctypes.ErrNoSpace) || !strings.Contains(err.Error(), "store purge") {
+		t.Errorf("delete: got %v, %v; want ErrNoSpace, and how to make room", deleted, err)
 	}
-	if _, err := handle.List(t.Context(), ""); err != nil {
-		t.Errorf("list: %v", err)
+	if !mustGet(t, handle, "0").Found {
+		t.Error("the refused delete has removed the record")
 	}
 }

@@ -51,7 +51,7 @@ type Txs struct {
 }
 
 // Tx reads and changes the records of one lock, within an update. Its reads all see one state, and
-// its own changes. An update can change up to [MaxChanges] records. If one change is refused, nothing
+// its own changes. An update can change up to [MaxChanges] records. If a read or a change fails, nothing
 // is written. A Tx is safe for concurrent use until the update's function returns.
 type Tx struct {
 	txs     *Txs
@@ -115,6 +115,14 @@ func (txs *Txs) failure() error {
 	return txs.err
 }
 
+// fail records err, if it is the first reason why nothing may be written, and returns the first reason, or nil.
+func (txs *Txs) fail(err error) error {
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
+	txs.err = cmp.Or(txs.err, err)
+	return txs.err
+}
+
 // ReadFailed reports whether the store has left one of the update's reads unanswered. If it has not, an
 // error that the update's function returns says nothing about the cluster.
 func (txs *Txs) ReadFailed() bool {
@@ -155,6 +163,7 @@ func (txs *Txs) read(gets ...clientv3.Op) (Response, error) {
 		txs.conflict = true
 	case err != nil:
 		txs.readFailed = true
+		txs.err = cmp.Or(txs.err, err)
 		return Response{}, err
 	case !resp.Succeeded || !txs.byRecord && !txs.sameFences(Response{Results: resp.Results[len(gets):]}):
 		txs.conflict = true
@@ -183,7 +192,7 @@ func (txs *Txs) sameFences(fences Response) bool {
 // of the update in one request, since they usually need the same one.
 func (tx *Tx) Get(key string) ([]byte, error) {
 	txs := tx.txs
-	if err := cmp.Or(keys.CheckKey(key), txs.failure()); err != nil {
+	if err := txs.fail(keys.CheckKey(key)); err != nil {
 		return nil, err
 	}
 	if value, known := tx.known(key); known {
@@ -227,7 +236,7 @@ func (tx *Tx) known(key string) (value []byte, known bool) {
 
 // List returns the records whose keys begin with prefix, sorted by key.
 func (tx *Tx) List(prefix string) ([]Record, error) {
-	if err := keys.CheckKeyPrefix(prefix); err != nil {
+	if err := tx.txs.fail(keys.CheckKeyPrefix(prefix)); err != nil {
 		return nil, err
 	}
 	resp, err := tx.txs.read(tx.records.list(prefix))

@@ -5,13 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // etcd's default limit is 128 operations in a transaction. An update needs one for each change, one
@@ -24,15 +25,15 @@ const (
 	MaxUpdateLocks = 25
 )
 
-// MaxRuns is how often an update runs its function while the lock is held.
-const MaxRuns = 3
+// retryLimit is how long an update runs its function again after conflicts.
+const retryLimit = 10 * time.Second
 
 // Update calls fn, and applies all changes that it has made through tx together, or none. If fn
-// returns an error, Update writes nothing and returns that error. Within another update, it
-// returns [ErrNestedUpdate].
+// returns an error, or one of tx's methods has failed, Update writes nothing and returns that error.
+// Within another update, it returns [ErrNestedUpdate].
 //
-// If somebody else with the same token changes what fn has read, Update runs fn again, and returns
-// [ErrConflict] after [MaxRuns] runs. So it must be safe to run fn more than once. If the handle is delegated,
+// If somebody else with the same token changes what fn has read, Update runs fn again, as
+// [Retry] does. So it must be safe to run fn more than once. If the handle is delegated,
 // or fn has read more than a transaction can compare, any write behind the lock has that effect.
 func (kv *KV) Update(ctx context.Context, fn func(tx *Tx) error) error {
 	return Set{kv}.Update(ctx, func(txs *Txs) error { return fn(txs.Of(kv.seq.Lock)) })
@@ -46,12 +47,21 @@ func (s Set) Update(ctx context.Context, fn func(txs *Txs) error) error {
 	if len(s) > 1 && slices.ContainsFunc(s, func(kv *KV) bool { return kv.delegate != nil || kv.seq.Token != s[0].seq.Token }) {
 		return fmt.Errorf("update %q: the locks were not taken together: acquire them in one request, or use the client's UpdateAll", s.locks())
 	}
-	for range MaxRuns {
-		if conflict, err := s.TryUpdate(ctx, fn); !conflict {
+	return Retry(ctx, s.locks(), func() (bool, error) { return s.TryUpdate(ctx, fn) })
+}
+
+// Retry calls run, which is one run of an update of these locks, until it ends without a conflict. It backs off in
+// between, and returns [ErrConflict] after about ten seconds.
+func Retry(ctx context.Context, locks []string, run func() (conflict bool, err error)) error {
+	retry := wait.Retry{Limit: retryLimit}
+	for runs := 1; ; runs++ {
+		if conflict, err := run(); !conflict {
 			return err
 		}
+		if !retry.Wait(ctx) && ctx.Err() == nil { // if ctx has ended, the next run says why
+			return fmt.Errorf("update %s: %w with the same token, in each of %d runs", quote(locks), ErrConflict, runs)
+		}
 	}
-	return fmt.Errorf("update of %s: %w, in each of %d runs", s[0].seq, ErrConflict, MaxRuns)
 }
 
 // TryUpdate is one run of [Set.Update], without its checks. After a conflict, nothing was written.
@@ -113,11 +123,7 @@ func UpdateUnlocked(ctx context.Context, cfg Config, session Session, locks []st
 	}
 	txs := newTxs(cfg.Space, locks)
 	txs.source = func(gets ...clientv3.Op) (Response, error) {
-		unchanged, ok := txs.unchangedAndFree(cfg.Space)
-		if !ok {
-			return Response{}, nil
-		}
-		resp, err := cfg.Backend.Read(ctx, Request{Op: op, Locks: locks, If: unchanged, Then: slices.Concat(gets, fences)})
+		resp, err := cfg.Backend.Read(ctx, Request{Op: op, Locks: locks, If: txs.free(cfg.Space), Then: slices.Concat(gets, fences)})
 		for i := range locks {
 			resp.Succeeded = resp.Succeeded && resp.first(len(gets)+i) != nil
 		}
@@ -134,11 +140,7 @@ func UpdateUnlocked(ctx context.Context, cfg Config, session Session, locks []st
 		return conflict, err
 	}
 
-	unchanged, ok := txs.unchangedAndFree(cfg.Space)
-	if !ok {
-		return true, nil
-	}
-	req := Request{Op: op, Locks: locks, If: unchanged}
+	req := Request{Op: op, Locks: locks, If: txs.free(cfg.Space)}
 	closed := string(keys.Closed(fencing.Token(txs.revision)))
 	for _, tx := range txs.all {
 		fence := cfg.Space.Fence(tx.lock)
@@ -151,19 +153,12 @@ func UpdateUnlocked(ctx context.Context, cfg Config, session Session, locks []st
 	return err == nil && !resp.Succeeded, err
 }
 
-// unchangedAndFree returns compares that hold while the locks have no claims, and the records that the function has
-// seen are as they were: in a full store, a holder can delete records without updating the fence. It
-// returns false if they are too many for a transaction.
-func (txs *Txs) unchangedAndFree(space keys.Space) (compares []clientv3.Cmp, ok bool) {
+// free returns compares that hold while the update's locks have no claims.
+func (txs *Txs) free(space keys.Space) (compares []clientv3.Cmp) {
 	for _, lock := range txs.locks {
 		compares = append(compares, clientv3.Compare(clientv3.CreateRevision(space.Queue(lock)), "=", 0).WithPrefix())
 	}
-	txs.mu.Lock()
-	defer txs.mu.Unlock()
-	for _, key := range slices.Sorted(maps.Keys(txs.used)) {
-		compares = append(compares, modRevisionIs(key, txs.used[key]))
-	}
-	return compares, len(compares) < MaxChanges
+	return compares
 }
 
 // quote names one lock or several, for messages.

@@ -71,7 +71,7 @@ func TestFullStore(t *testing.T) {
 	}
 	c.Run("kv", "put", "held", "k", "w", "--sequencer", held.Sequencer().String()).Want(t, app.ExitUncertain, "store is full")
 	c.Run("kv", "get", "held", "k", "--sequencer", held.Sequencer().String()).Want(t, app.ExitOK)
-	c.Run("kv", "del", "held", "k", "--sequencer", held.Sequencer().String()).Want(t, app.ExitOK)
+	c.Run("kv", "del", "held", "k", "--sequencer", held.Sequencer().String()).Want(t, app.ExitUncertain, "store purge")
 	if err := other.Unlock(clitest.Context(t)); err != nil {
 		t.Errorf("unlock while the store is full: %v", err)
 	}
