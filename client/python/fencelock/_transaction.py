@@ -20,8 +20,7 @@ block's error, which may rest on what the block has read.
 The connection. It must be idle at the start, belongs to the call until the end, and is
 idle or closed after that. The call uses the library's own way to begin and commit
 (_drivers), and sees none of the block's statements. A block that ends the transaction
-itself gets UncertainError if the library or the database can tell, which PostgreSQL
-always can.
+itself gets UncertainError if the library or the database can tell.
 
 Cancellation. A library that is interrupted in BEGIN or COMMIT can leave its connection
 in a transaction. So the call's own steps run in a task that the caller's cancellation
@@ -161,9 +160,6 @@ class _Call:
                 await self._undo(uncertain)
                 raise uncertain from error
             return await self._undo(error)
-        if self._driver.wants_rollback():
-            await self._undo(FenceError("the transaction was marked for rollback"))
-            return False
         try:
             await _result(self._driver.flush())
             await self._leave()

@@ -95,11 +95,12 @@ def test_nested_atomic(account, stack):
 
 
 @stacks.every_database
-def test_dry_run(account, stack):
-    with stack.transaction(account.holder(2)):
-        stack.execute(account.set(90))
-        django.db.transaction.on_commit(pytest.fail, stack.handle.alias)
-        django.db.transaction.set_rollback(True, stack.handle.alias)
+def test_rollback_is_never_silent(account, stack):
+    with pytest.raises(FenceError, match="was rolled back"):
+        with stack.transaction(account.holder(2)):
+            stack.execute(account.set(90))
+            django.db.transaction.on_commit(pytest.fail, stack.handle.alias)
+            django.db.transaction.set_rollback(True, stack.handle.alias)
     with pytest.raises(StaleError):
         account.write(account.holder(1), 500)
     with stack.transaction(account.holder(2)):  # no commit counts as lost
@@ -114,8 +115,10 @@ def test_error_that_marks_the_transaction_for_rollback(account, stack):
 
     with pytest.raises(django.db.IntegrityError), stack.transaction(account.holder(1)):
         duplicate()
-    with stack.transaction(account.holder(1)), pytest.raises(django.db.IntegrityError):
-        duplicate()
+    with pytest.raises(FenceError, match="was rolled back"):
+        with stack.transaction(account.holder(1)):
+            with pytest.raises(django.db.IntegrityError):
+                duplicate()
     assert account.balance == 100
 
 

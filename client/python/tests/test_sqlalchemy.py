@@ -113,6 +113,17 @@ def test_error_of_a_flush_inside_the_block_is_passed_on(account, stack, savepoin
     assert account.balance == 100
 
 
+@pytest.mark.parametrize("database, kind", SESSIONS)
+def test_error_of_a_flush_that_the_block_catches(account, stack):
+    with pytest.raises(FenceError, match="was rolled back"):
+        with stack.transaction(account.holder(1)):
+            stack.execute(account.set(90))
+            stack.handle.add(Account(id=account.id, balance=0))
+            with pytest.raises(sqlalchemy.exc.IntegrityError):
+                finish(stack, stack.handle.flush())
+    assert account.balance == 100
+
+
 @pytest.mark.parametrize("database, kind", SESSIONS + CONNECTIONS)
 def test_failure_after_a_commit_inside_the_block(account, stack):
     with pytest.raises(UncertainError) as raised, stack.transaction(account.holder(1)):

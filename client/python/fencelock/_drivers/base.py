@@ -17,6 +17,10 @@ OPEN = (
     "a transaction is open, but the fence has to come first in one of its own: commit or"
     " roll back before you take the lock"
 )
+ABORTED = (
+    "the transaction was rolled back, because its block has caught a database error or"
+    " asked for a rollback: catch the error outside the block, or use a savepoint"
+)
 
 _DIALECTS: dict[str, Dialect] = {
     "postgresql": "postgresql",
@@ -66,15 +70,11 @@ class Driver(abc.ABC):
         """Replace what an ORM has loaded before the fence."""
 
     def flush(self) -> None:
-        """Send the writes that an ORM has kept back."""
+        """Send the writes that an ORM has kept back, or fail if it cannot commit."""
 
     def has_ended(self) -> bool | None:
         """Report whether the block has ended the transaction, if the library knows."""
         return None
-
-    def wants_rollback(self) -> bool:
-        """Report whether the library would roll back after a block without an error."""
-        return False
 
     def leave_session(self) -> None:
         """Hide further transactions from an ORM's session, and from its listeners."""
@@ -109,9 +109,6 @@ class AsyncDriver(abc.ABC):
 
     def has_ended(self) -> bool | None:
         return None
-
-    def wants_rollback(self) -> bool:
-        return False
 
     def leave_session(self) -> None:
         pass

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from .._errors import FenceError
-from .base import OPEN, Driver, parse_dialect
+from .base import ABORTED, OPEN, Driver, parse_dialect
 
 
 class Django(Driver):
@@ -44,7 +44,9 @@ class Django(Driver):
                 transaction.on_commit(functools.partial(self._on_commit, True), alias)
             yield
 
-    def wants_rollback(self) -> bool:
+    def flush(self) -> None:
         from django.db import transaction
 
-        return bool(transaction.get_rollback(self.handle.alias))
+        # atomic() would roll back without an error, even after an eviction.
+        if transaction.get_rollback(self.handle.alias):
+            raise FenceError(ABORTED)

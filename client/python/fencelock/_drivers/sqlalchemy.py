@@ -6,7 +6,15 @@ from typing import Any, Self, TypeVar, cast
 
 from .._errors import FenceError, UncertainError
 from .._sql import AUTOCOMMIT, ENDED
-from .base import OPEN, AsyncDriver, Driver, OnCommit, Parameters, parse_dialect
+from .base import (
+    ABORTED,
+    OPEN,
+    AsyncDriver,
+    Driver,
+    OnCommit,
+    Parameters,
+    parse_dialect,
+)
 
 T = TypeVar("T")
 
@@ -49,8 +57,10 @@ class SQLAlchemyConnection(Driver):
         return result.scalar() if result.returns_rows else None
 
     def flush(self) -> None:
-        if not self._transaction.is_active:
+        if self.has_ended():
             raise UncertainError(ENDED)
+        if not self._transaction.is_active:
+            raise FenceError(ABORTED)
 
     def has_ended(self) -> bool | None:
         return None if self.handle.get_transaction() is self._transaction else True
