@@ -68,9 +68,9 @@ const rounds = 40
 // Check reports whether a store can keep fences; if not, it returns ErrUnsafeStore. Some
 // stores honour a condition on a single put but not when two puts arrive at once, because
 // they check first and write later. So Check has two writers race for the object at key,
-// 40 times for each endpoint, and at most one of them may win each time. Pass every
-// address at which the store is written to: a step that is atomic in each server may not
-// be atomic across all of them.
+// 40 times for each endpoint, and at most one of them may win each time. If neither ever
+// wins, Check returns fencing.ErrUnavailable. Pass every address at which the store is
+// written to: a step that is atomic in each server may not be atomic across all of them.
 //
 // The object at key belongs to Check, and is not removed. Check takes a few seconds. That
 // it finds nothing is not a proof. Run it when you choose a store, and whenever you
@@ -84,20 +84,26 @@ func Check(ctx context.Context, key string, endpoints ...Store) error {
 			return fmt.Errorf("check endpoint %d: %w", i+1, err)
 		}
 		next := (i + 1) % len(endpoints)
+		anyWon := false
 		for round := range rounds {
-			if err := race(ctx, key, store, endpoints[next]); err != nil {
+			won, err := race(ctx, key, store, endpoints[next])
+			if err != nil {
 				return fmt.Errorf("check endpoints %d and %d, round %d: %w", i+1, next+1, round+1, err)
 			}
+			anyWon = anyWon || won
+		}
+		if !anyWon {
+			return fmt.Errorf("check endpoints %d and %d: %w: every put to %s was refused", i+1, next+1, fencing.ErrUnavailable, key)
 		}
 	}
 	return nil
 }
 
-// race has two writers put with the same ETag at the same time. A store may refuse both.
-func race(ctx context.Context, key string, stores ...Store) error {
+// race has two writers put with the same ETag at the same time, and reports whether one has won. A store may refuse both.
+func race(ctx context.Context, key string, stores ...Store) (won bool, err error) {
 	_, etag, err := stores[0].Get(ctx, key)
 	if err != nil {
-		return err
+		return false, err
 	}
 	texts, answers := [2][]byte{noise(200), noise(200)}, [2]error{}
 	var writers sync.WaitGroup
@@ -107,23 +113,24 @@ func race(ctx context.Context, key string, stores ...Store) error {
 	writers.Wait()
 	for i, err := range answers {
 		if err != nil && !errors.Is(err, ErrPrecondition) {
-			return err
+			return false, err
 		}
 		if err != nil {
 			continue
 		}
 		if answers[1-i] == nil {
-			return fmt.Errorf("%w: it wrote %s twice under If-Match with one ETag", ErrUnsafeStore, key)
+			return false, fmt.Errorf("%w: it wrote %s twice under If-Match with one ETag", ErrUnsafeStore, key)
 		}
 		for _, store := range stores {
 			if now, _, err := store.Get(ctx, key); err != nil {
-				return err
+				return false, err
 			} else if !bytes.Equal(now, texts[i]) {
-				return fmt.Errorf("%w: it does not return what it wrote to %s last", ErrUnsafeStore, key)
+				return false, fmt.Errorf("%w: it does not return what it wrote to %s last", ErrUnsafeStore, key)
 			}
 		}
+		won = true
 	}
-	return nil
+	return won, nil
 }
 
 // noise returns text that no object has had before, repeated the given number of times.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -190,6 +191,11 @@ func TestConflictsDoNotMakeAStoreUnsafe(t *testing.T) {
 			}
 		}
 	})
+}
+
+// The store passes the first four puts, which are the probe, and then refuses every put. So no race shows anything.
+func TestCheckNeedsAWinner(t *testing.T) {
+	mustBe(t, "check", s3fence.Check(t.Context(), "probe", &conflicting{from: 5, to: math.MaxInt64}), fencing.ErrUnavailable)
 }
 
 func TestErrorsDoNotBlameTheCluster(t *testing.T) {
