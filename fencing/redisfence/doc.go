@@ -42,7 +42,7 @@
 //
 // Use maxmemory-policy noeviction. volatile-… keeps the fences, but can evict what Redis remembers of the
 // last writes, so a duplicate may be mistaken for a new write if another write has come in between.
-// allkeys-… evicts fences, and is not supported: no fence is raised if INFO shows such a policy.
+// allkeys-… evicts fences, and is not supported: no fence is raised if INFO shows such a policy and a maxmemory.
 //
 // # Writes without an answer
 //

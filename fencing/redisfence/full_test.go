@@ -133,12 +133,19 @@ func TestConcurrentDeletesFromAFullRedis(t *testing.T) {
 }
 
 func TestPolicyThatEvictsFencesIsRefused(t *testing.T) {
-	rdb := dial(t, servers.StartRedis(t, "--maxmemory-policy", "allkeys-lru").DSN("0"))
+	rdb := dial(t, servers.StartRedis(t, "--maxmemory-policy", "allkeys-lru", "--maxmemory", "100mb").DSN("0"))
 	err := holder(t, newFence(t, redisfence.Config{Eval: viaGoRedis(rdb)}), 33).Set(t.Context(), "k", nil, 0)
 	if err == nil || errors.Is(err, fencing.ErrUncertain) || !strings.Contains(err.Error(), "noeviction") {
 		t.Errorf("got %v, want a refusal that names the policy to use", err)
 	}
 	if keys := rdb.Keys(t.Context(), "*").Val(); len(keys) > 0 {
 		t.Errorf("Redis holds %q, want nothing", keys)
+	}
+}
+
+func TestPolicyDoesNotMatterWithoutALimit(t *testing.T) {
+	rdb := dial(t, servers.StartRedis(t, "--maxmemory-policy", "allkeys-lru", "--maxmemory", "0").DSN("0"))
+	if err := holder(t, newFence(t, redisfence.Config{Eval: viaGoRedis(rdb)}), 33).Set(t.Context(), "k", nil, 0); err != nil {
+		t.Error(err)
 	}
 }

@@ -137,7 +137,8 @@ if lost then return {'lost'} end
 if stands ~= token then
 	if may == 'ask' then return {'ask'} end
 	local info = redis.pcall('INFO', 'memory')
-	if type(info) == 'string' and string.find(info, 'maxmemory_policy:allkeys', 1, true) then
+	if type(info) == 'string' and string.find(info, 'maxmemory_policy:allkeys', 1, true)
+		and not string.find(info, 'maxmemory:0', 1, true) then
 		return {'invalid', 'maxmemory-policy allkeys-* evicts fences, and is not supported: use noeviction'}
 	end
 	origin, count = fresh, 0
