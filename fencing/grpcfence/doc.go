@@ -18,7 +18,8 @@
 // only in one process, and only for work that has ended when its handler returns. For other work there is one
 // rule: if the handler of a write returns Unknown, Unavailable, DeadlineExceeded or Canceled, panics, or calls
 // memfence.MarkUncertain, newer holders are kept out for memfence.Config.Settle. An error without a
-// status is Unknown. The error of the handler's own stream is about its caller, and does not count.
+// status is Unknown. A refusal, even ErrUnavailable, does not count. Neither does the error of the handler's own
+// stream, which is about its caller.
 //
 // # What changes for the handler
 //
@@ -28,6 +29,7 @@
 //   - A write is never cancelled, because its handler would return while its work goes on. Its context has no
 //     deadline. To stop early, it watches memfence.StopRequested. A read is cancelled when its caller leaves or
 //     a newer holder arrives. So a method that waits for its context must be a read, or it blocks all newer holders.
+//     If a read that was cancelled for a newer holder returns no error, its answer may be incomplete, and becomes Aborted.
 //   - After either of these events, a stream waits for its caller for one more second in all. Then Recv and Send
 //     fail with Aborted, and their message must not be used again. So a paused holder does not block its successors.
 //

@@ -89,6 +89,9 @@ func run(caller, held context.Context, method string, handler handlerFunc) (err 
 		ctx, cancel := work.ForRead(caller, held)
 		defer cancel()
 		_, err = handler(ctx)
+		if err == nil && work.From(ctx).Overtaken() { // the answer may be incomplete
+			err = status.Error(codes.Aborted, work.ErrOvertaken.Error())
+		}
 		return outcome(method, err)
 	}
 	uncertain := true
@@ -103,7 +106,10 @@ func run(caller, held context.Context, method string, handler handlerFunc) (err 
 
 // isUncertain reports whether the status of a handler's error leaves it unknown how its work has ended.
 func isUncertain(err error) bool {
-	switch status.Code(ToStatus(err)) {
+	if r, ok := FromStatus(ToStatus(err)).(*refusal); ok { // even with Unavailable, a refusal has left nothing running
+		return errors.Is(r, fencing.ErrUncertain)
+	}
+	switch status.Code(err) {
 	case codes.Unknown, codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
 		return true
 	}

@@ -156,6 +156,8 @@ func TestWhichFailuresCloseTheGuard(t *testing.T) {
 		"another's unknown": {fail(sent(grpcfence.ToStatus(fencing.ErrUncertain))), codes.Unavailable},
 		"a panic":           {func(context.Context) error { panic("bug") }, codes.Unavailable},
 		"another's refusal": {fail(sent(grpcfence.ToStatus(fencing.ErrStale))), codes.OK},
+		"ErrUnavailable":    {fail(fencing.ErrUnavailable), codes.OK},
+		"a busy backend":    {fail(sent(grpcfence.ToStatus(fencing.ErrUnavailable))), codes.OK},
 		"Internal":          {fail(status.Error(codes.Internal, "")), codes.OK},
 		"a plain error":     {fail(io.ErrUnexpectedEOF), codes.Unavailable},
 		"NotFound":          {fail(status.Error(codes.NotFound, "")), codes.OK},
@@ -207,6 +209,19 @@ func TestWhichCallsAreCancelled(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A handler whose context ends assumes that its caller has left, and returns what it has so far.
+func TestCancelledReadIsNoSuccess(t *testing.T) {
+	fence := memfence.New(memfence.Config{MaxWait: -1})
+	info := &grpc.UnaryServerInfo{FullMethod: "/grpc.health.v1.Health/Watch"}
+	_, err := grpcfence.UnaryServer(named(guard), fence)(incoming(t.Context(), guard+"#33"), nil, info,
+		func(ctx context.Context, _ any) (any, error) {
+			_, _, _ = fence.Enter(t.Context(), guard, fencing.Sequencer{Lock: guard, Token: 34})
+			<-ctx.Done()
+			return nil, nil
+		})
+	wantCode(t, err, codes.Aborted)
 }
 
 // A handler without the client interceptors passes on another service's status.

@@ -155,7 +155,7 @@ func TestWhichRequestsAreCancelled(t *testing.T) {
 			r := httptest.NewRequestWithContext(ctx, c.method, "/", nil)
 			r.Header.Set(httpfence.Header, guard+"#33")
 			r.Header.Set("Grpc-Timeout", "1S")
-			httpfence.Handler(always, fence, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			httpfence.Handler(always, fence, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				if c.overtaken {
 					_, _, _ = fence.Enter(t.Context(), guard, fencing.Sequencer{Lock: guard, Token: 34})
 				} else {
@@ -169,6 +169,7 @@ func TestWhichRequestsAreCancelled(t *testing.T) {
 				if timeout := r.Header.Get("Grpc-Timeout"); (timeout != "") != c.cancelled {
 					t.Errorf("%+v: the request has the time-out %q", c, timeout)
 				}
+				w.WriteHeader(http.StatusInternalServerError) // as a success, a cancelled read would be aborted
 			})).ServeHTTP(httptest.NewRecorder(), r)
 		})
 	}

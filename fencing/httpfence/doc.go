@@ -31,6 +31,7 @@
 //   - A write is never cancelled, because its handler would return while its work goes on. Its context has no
 //     deadline, and the headers Grpc-Timeout and Connect-Timeout-Ms are removed. To stop early, it watches
 //     memfence.StopRequested. A read (GET, HEAD, OPTIONS) is cancelled when its caller leaves or a newer holder arrives.
+//     If a read that was cancelled for a newer holder ends as a success, its answer may be incomplete, and is aborted.
 //   - After either of these events, the handler waits for its caller for one more second in all. Then reading
 //     the body and writing the answer fail, and the answer is aborted. So a paused holder does
 //     not block its successors, unless the handler has hijacked the connection.

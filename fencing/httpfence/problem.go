@@ -54,13 +54,14 @@ func refusals() []refusal {
 }
 
 // WriteError answers a request with the refusal that err is or wraps, as a problem
-// document. For any other error it answers 502, outcome unknown, and does not reveal the text.
+// document. For any other error it answers outcome unknown, and does not reveal the text.
 //
 // Behind a [Handler], a write's refusal is answered as 500, outcome unknown, because the handler may have
 // written before it was refused. If the answer to a write has already begun as a success, it is aborted as by a panic.
 //
-// A 502 makes a memfence.Fence keep newer holders out. If you know that the work has ended, as for a
-// request that is invalid or cannot be read, or a backend's 404, answer with a status of your own.
+// For an error that is not a refusal, the status is 500 behind [InHandler] and for a fenced read. Otherwise it is 502,
+// which makes a memfence.Fence, here or in a proxy, keep newer holders out. If you know that the work has ended, as
+// for a request that is invalid or cannot be read, or a backend's 404, answer with a status of your own.
 func WriteError(w http.ResponseWriter, err error) {
 	admitted := w.Header().Get(admittedHeader) != ""
 	if admitted {
@@ -69,7 +70,9 @@ func WriteError(w http.ResponseWriter, err error) {
 	p := notEntered(fencing.ErrUncertain)
 	switch r, ok := refusalIn(err); {
 	case !ok || r.is == fencing.ErrUncertain:
-		p.Status = http.StatusBadGateway
+		if _, plain := w.Header()[no502]; !plain {
+			p.Status = http.StatusBadGateway
+		}
 	case admitted:
 		p.Detail = afterAdmission(r.is).Error()
 	default:

@@ -11,6 +11,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -113,6 +114,7 @@ func TestWhichAnswersCloseTheGuard(t *testing.T) {
 		"504":           {status(504), false},
 		"505":           {status(505), true},
 		"a refusal":     {fail(fencing.ErrStale), true},
+		"unavailable":   {fail(fencing.ErrUnavailable), true},
 		"another error": {fail(io.ErrUnexpectedEOF), false},
 		"a panic":       {func(http.ResponseWriter, *http.Request) { panic("bug") }, false},
 		"MarkUncertain": {func(_ http.ResponseWriter, r *http.Request) { memfence.MarkUncertain(r.Context()) }, false},
@@ -146,6 +148,78 @@ func TestErrorAfterOutputIsNoSuccess(t *testing.T) {
 				if got := exchange(t, h, http2, http.MethodPut); !strings.HasSuffix(got, aborted) {
 					t.Errorf("after %d bytes, HTTP/2 %v: got %.80q, want an aborted answer", size, http2, got)
 				}
+			}
+		}
+	}
+}
+
+// A handler whose context ends assumes that its caller has left, and returns in the middle of its answer.
+func TestCancelledReadIsNoSuccess(t *testing.T) {
+	for _, rows := range []string{"", "row 1\n"} {
+		for _, http2 := range []bool{false, true} {
+			fence := memfence.New(memfence.Config{MaxWait: -1})
+			h := httpfence.Handler(always, fence, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if rows != "" {
+					io.WriteString(w, rows)
+				}
+				_, _, _ = fence.Enter(t.Context(), guard, fencing.Sequencer{Lock: guard, Token: 34})
+				<-r.Context().Done()
+			}))
+			if got := exchange(t, h, http2, http.MethodGet); got != aborted {
+				t.Errorf("after %q, HTTP/2 %v: got %q, want an aborted answer", rows, http2, got)
+			}
+		}
+	}
+}
+
+// A deadline that is not the fence's ends a read as it does without the fence.
+func TestReadMayAnswerAtItsDeadline(t *testing.T) {
+	h := httpfence.Handler(always, memfence.New(memfence.Config{}), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		<-memfence.StopRequested(r.Context())
+		io.WriteString(w, "no news")
+	}))
+	longPoll := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), time.Minute)
+		defer cancel()
+		h.ServeHTTP(w, r.WithContext(ctx))
+	})
+	synctest.Test(t, func(t *testing.T) {
+		w := httptest.NewRecorder()
+		r := httptest.NewRequest(http.MethodGet, "/", nil)
+		r.Header.Set(httpfence.Header, guard+"#33")
+		longPoll(w, r) // an abort would panic
+		wantStatus(t, w.Result(), http.StatusOK)
+	})
+}
+
+func TestReadCannotCloseTheGuard(t *testing.T) {
+	mark := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { memfence.MarkUncertain(r.Context()) })
+	if !serveOlder(t, mark, httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/", nil)) {
+		t.Error("the guard is closed")
+	}
+}
+
+func TestWriteErrorAnswers502OnlyIfAFenceMayNeedIt(t *testing.T) {
+	fail := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		httpfence.WriteError(w, errors.New("constraint violated"))
+	})
+	inHandler := func(next http.Handler) http.Handler { return httpfence.Handler(always, httpfence.InHandler{}, next) }
+	inMemory := func(next http.Handler) http.Handler {
+		return httpfence.Handler(always, memfence.New(memfence.Config{}), next)
+	}
+	for name, c := range map[string]struct {
+		h           http.Handler
+		read, write string
+	}{
+		"InHandler":                {inHandler(fail), "500", "500"},
+		"memfence":                 {inMemory(fail), "500", "502"},
+		"memfence, then InHandler": {inMemory(inHandler(fail)), "500", "502"},
+		"InHandler, then memfence": {inHandler(inMemory(fail)), "500", "502"},
+		"perhaps behind a proxy":   {fail, "502", "502"},
+	} {
+		for method, want := range map[string]string{http.MethodGet: c.read, http.MethodPut: c.write} {
+			if got := exchange(t, c.h, false, method); !strings.HasPrefix(got, "[] "+want) {
+				t.Errorf("%s, %s: got %q, want %s", name, method, got, want)
 			}
 		}
 	}

@@ -19,6 +19,9 @@ const admittedHeader = "Fencing-Admitted"
 // so it remains only if the error came too late for that.
 const failed = "failed"
 
+// no502 is a key in the answer's header that tells WriteError that no fence needs a 502. It has no value, so it is not sent.
+const no502 = "Fencing-No-502"
+
 // maxTransfer limits one read from the caller, or one write to it. They use buffers of their
 // own, because they may outlast the handler's call.
 const maxTransfer = 64 << 10
@@ -30,15 +33,23 @@ func serve(w http.ResponseWriter, r *http.Request, next http.Handler, leave func
 	if caller.Limited() && r.Body != nil && r.Body != http.NoBody {
 		r.Body = &requestBody{body: r.Body, caller: caller}
 	}
+	if a.mayWrite && caller.Limited() {
+		delete(w.Header(), no502) // an outer Handler may have set it
+	} else {
+		w.Header()[no502] = nil
+	}
 	returned := false // it stays false after a panic, which is how a proxy gives up in the middle of an answer
 	defer func() {
-		failedLate := a.status != 0 && a.status < http.StatusBadRequest && w.Header().Get(admittedHeader) == failed
+		task := work.From(r.Context())
+		success := a.status < http.StatusBadRequest
+		failedLate := success && a.status != 0 && w.Header().Get(admittedHeader) == failed
+		cancelledRead := success && !a.mayWrite && task.Overtaken() // its answer may be incomplete
 		if a.mayWrite && (a.gaveUp || failedLate || !returned) {
-			work.From(r.Context()).MarkUncertain()
+			task.MarkUncertain()
 		}
 		caller.Release() // echo writes a handler's error after its middleware has returned
 		leave()
-		if caller.CutOff() || failedLate {
+		if caller.CutOff() || failedLate || cancelledRead {
 			a.abort()
 			if returned {
 				panic(http.ErrAbortHandler)

@@ -106,7 +106,8 @@ func StopRequested(ctx context.Context) <-chan struct{} {
 
 // MarkUncertain says that the work that ctx belongs to has started a write elsewhere, and does not
 // know whether that has ended. After leave, its guard stays closed to newer holders for
-// [Config].Settle. If ctx does not come from [Fence.Enter], MarkUncertain does nothing.
+// [Config].Settle. MarkUncertain does nothing if ctx does not come from [Fence.Enter], or if it
+// belongs to a request that httpfence or grpcfence treats as a read.
 func MarkUncertain(ctx context.Context) { work.From(ctx).MarkUncertain() }
 
 // raise makes seq's token the highest, unless the highest is already equal or higher.

@@ -4,6 +4,7 @@ package work
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync/atomic"
 
@@ -21,22 +22,25 @@ type Task struct {
 
 type taskKey struct{}
 
+// ErrOvertaken is the cause with which a task's Stop ends when a newer holder arrives.
+var ErrOvertaken = errors.New("a newer holder has arrived, and the work was asked to stop")
+
 // Start begins a task for the caller with the context ctx. overtaken ends when a newer holder
 // arrives. held has the values of ctx, and only end cancels it.
 func Start(ctx, overtaken context.Context) (task *Task, held context.Context, end func()) {
-	stop, requestStop := context.WithCancel(ctx)
+	stop, requestStop := context.WithCancelCause(ctx)
 	task = &Task{Stop: stop, outer: From(ctx)}
 	// held needs a Done channel: without one, httputil.ReverseProxy watches the caller's connection itself.
 	held, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	forget := context.AfterFunc(overtaken, requestStop)
+	forget := context.AfterFunc(overtaken, func() { requestStop(ErrOvertaken) })
 	forgetOuter := func() bool { return false }
 	if task.outer != nil {
-		forgetOuter = context.AfterFunc(task.outer.Stop, requestStop)
+		forgetOuter = context.AfterFunc(task.outer.Stop, func() { requestStop(context.Cause(task.outer.Stop)) })
 	}
 	return task, context.WithValue(held, taskKey{}, task), func() {
 		forget()
 		forgetOuter()
-		requestStop()
+		requestStop(nil)
 		cancel()
 	}
 }
@@ -57,8 +61,12 @@ func (t *Task) MarkUncertain() {
 // Uncertain reports whether MarkUncertain was called.
 func (t *Task) Uncertain() bool { return t.uncertain.Load() }
 
+// Overtaken reports whether t was asked to stop for a newer holder, and not because its caller had left. t may be nil.
+func (t *Task) Overtaken() bool { return t != nil && context.Cause(t.Stop) == ErrOvertaken }
+
 // ForRead returns the context for work that only reads, and can thus be cancelled at any time.
-// It is held with the caller's deadline, and ends when the work is asked to stop.
+// It is held with the caller's deadline, and ends when the work is asked to stop. A read leaves no
+// write behind, so the context has a task of its own, which no fence asks whether it is uncertain.
 func ForRead(caller, held context.Context) (context.Context, context.CancelFunc) {
 	task := From(held)
 	if task == nil {
@@ -66,7 +74,7 @@ func ForRead(caller, held context.Context) (context.Context, context.CancelFunc)
 	}
 	ctx, cancel := context.WithCancel(caller)
 	forget := context.AfterFunc(task.Stop, cancel)
-	return readContext{Context: ctx, held: held}, func() {
+	return context.WithValue(readContext{Context: ctx, held: held}, taskKey{}, &Task{Stop: task.Stop}), func() {
 		forget()
 		cancel()
 	}
@@ -79,7 +87,7 @@ type readContext struct {
 }
 
 func (c readContext) Value(key any) any {
-	if value := c.Context.Value(key); value != nil && key != (taskKey{}) {
+	if value := c.Context.Value(key); value != nil {
 		return value
 	}
 	return c.held.Value(key)
