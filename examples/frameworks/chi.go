@@ -7,10 +7,9 @@ import (
 	"github.com/go-chi/chi/v5/middleware"
 
 	"github.com/fencelock/fencelock/fencing/httpfence"
-	"github.com/fencelock/fencelock/fencing/memfence"
 )
 
-func withChi(fence *memfence.Fence, account http.HandlerFunc) http.Handler {
+func withChi(fence httpfence.Fence, account http.HandlerFunc) http.Handler {
 	router := chi.NewRouter()
 	router.Use(middleware.Recoverer)
 	router.Handle("/accounts/{id}", httpfence.Handler(guard, fence, account))

@@ -2,6 +2,7 @@ package frameworks
 
 import (
 	"context"
+	"errors"
 	"net/http"
 
 	"connectrpc.com/connect"
@@ -13,7 +14,7 @@ import (
 // withConnect fences the service that newHandler creates, as a generated NewAccountsServiceHandler does.
 // The fence comes before the message is decoded, so the caller names the account in a header. A method that
 // takes the account from its message must check it with fencing.ForGuard. Every POST counts as a write.
-func withConnect(fence *memfence.Fence, newHandler func(connect.HandlerOption) http.Handler) http.Handler {
+func withConnect(fence httpfence.Fence, newHandler func(connect.HandlerOption) http.Handler) http.Handler {
 	guard := func(r *http.Request) string { return "accounts/" + r.Header.Get("Account") }
 	return httpfence.Handler(guard, fence, newHandler(connect.WithInterceptors(reportUncertain{})))
 }
@@ -32,7 +33,7 @@ func (reportUncertain) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 
 func (reportUncertain) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
-		err := next(ctx, conn)
+		err := next(ctx, stream{conn})
 		report(ctx, err)
 		return err
 	}
@@ -43,11 +44,28 @@ func (reportUncertain) WrapStreamingClient(next connect.StreamingClientFunc) con
 }
 
 func report(ctx context.Context, err error) {
-	if err == nil {
+	if err == nil || errors.As(err, new(callerError)) {
 		return
 	}
 	switch connect.CodeOf(err) {
 	case connect.CodeUnknown, connect.CodeUnavailable, connect.CodeDeadlineExceeded, connect.CodeCanceled:
 		memfence.MarkUncertain(ctx)
 	}
+}
+
+// stream labels its errors. They are about a caller that has left or was cut off, not about the handler's work.
+type stream struct{ connect.StreamingHandlerConn }
+
+func (s stream) Send(msg any) error    { return ofCaller(s.StreamingHandlerConn.Send(msg)) }
+func (s stream) Receive(msg any) error { return ofCaller(s.StreamingHandlerConn.Receive(msg)) }
+
+type callerError struct{ error }
+
+func (e callerError) Unwrap() error { return e.error }
+
+func ofCaller(err error) error {
+	if err == nil {
+		return nil
+	}
+	return callerError{err}
 }

@@ -4,20 +4,23 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/emptypb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/fencelock/fencelock/fencing/httpfence"
 	"github.com/fencelock/fencelock/fencing/memfence"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 type empty = emptypb.Empty
 
 // callConnect makes one call to handle behind fence, and waits until the server has finished with it.
-func callConnect(ctx context.Context, t *testing.T, fence *memfence.Fence, protocol connect.ClientOption, streams bool,
+func callConnect(ctx context.Context, t *testing.T, fence httpfence.Fence, protocol connect.ClientOption, streams bool,
 	handle func(context.Context) error) error {
 	const method = "/bank.Accounts/Put"
 	service := withConnect(fence, func(option connect.HandlerOption) http.Handler {
@@ -95,5 +98,54 @@ func TestConnectDeadlineDoesNotReachAWrite(t *testing.T) {
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
+	}
+}
+
+func TestConnectPassesTheTokenOnToTheStore(t *testing.T) {
+	for name, protocol := range protocols() {
+		for _, streams := range []bool{false, true} {
+			write := newStore()
+			holder := callConnect(holding(t, 34), t, httpfence.InHandler{}, protocol, streams, write)
+			older := callConnect(holding(t, 33), t, httpfence.InHandler{}, protocol, streams, write)
+			if holder != nil || older == nil || !strings.Contains(older.Error(), "stale") {
+				t.Errorf("%s, stream %v: the holder: %v; an older holder: %v", name, streams, holder, older)
+			}
+		}
+	}
+}
+
+// The handler returns the error of its stream, whose caller has stopped reading or has hung up.
+func TestConnectCallerDoesNotKeepNewerHoldersOut(t *testing.T) {
+	type text = wrapperspb.StringValue
+	const method = "/bank.Accounts/Export"
+	export := func(_ context.Context, _ *connect.Request[empty], stream *connect.ServerStream[text]) error {
+		for {
+			if err := stream.Send(&text{Value: strings.Repeat("x", 1<<20)}); err != nil {
+				return err
+			}
+		}
+	}
+	for name, hangsUp := range map[string]bool{"paused": false, "gone": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			fence := memfence.New(memfence.Config{})
+			server := serve(t, withConnect(fence, func(option connect.HandlerOption) http.Handler {
+				return connect.NewServerStreamHandler(method, export, option, connect.WithCompressMinBytes(1<<30))
+			}))
+			ctx, hangUp := context.WithCancel(holding(t, 33))
+			defer hangUp()
+			req := connect.NewRequest(&empty{})
+			req.Header().Set("Account", "42")
+			sender := &http.Client{Transport: httpfence.Transport{Base: server.Client().Transport}}
+			stream, err := connect.NewClient[empty, text](sender, server.URL+method).CallServerStream(ctx, req)
+			require.NoError(t, err)
+			if !stream.Receive() {
+				t.Fatal(stream.Err())
+			}
+			if hangsUp {
+				hangUp()
+			}
+			wantAdmitted(t, fence)
+		})
 	}
 }

@@ -82,22 +82,22 @@ func isFree(t *testing.T, fence *memfence.Fence) bool {
 }
 
 // A recipe builds a service around a fence.
-type recipe func(*memfence.Fence) http.Handler
+type recipe func(httpfence.Fence) http.Handler
 
 func inMux(h http.HandlerFunc) recipe {
-	return func(f *memfence.Fence) http.Handler { return fenced(f, h) }
+	return func(f httpfence.Fence) http.Handler { return fenced(f, h) }
 }
 
 func inChi(h http.HandlerFunc) recipe {
-	return func(f *memfence.Fence) http.Handler { return withChi(f, h) }
+	return func(f httpfence.Fence) http.Handler { return withChi(f, h) }
 }
 
 func inGin(h gin.HandlerFunc) recipe {
-	return func(f *memfence.Fence) http.Handler { return withGin(f, h) }
+	return func(f httpfence.Fence) http.Handler { return withGin(f, h) }
 }
 
 func inEcho(h echo.HandlerFunc) recipe {
-	return func(f *memfence.Fence) http.Handler { return withEcho(f, h) }
+	return func(f httpfence.Fence) http.Handler { return withEcho(f, h) }
 }
 
 // Each handler fails in a way that is usual in its framework.
@@ -117,20 +117,22 @@ func TestWhichFailuresKeepNewerHoldersOut(t *testing.T) {
 		"gin, success":    {inGin(func(*gin.Context) {}), true},
 		"gin, 404":        {inGin(func(c *gin.Context) { _ = c.AbortWithError(404, errBackend) }), true},
 		"gin, 504":        {inGin(func(c *gin.Context) { c.Status(504) }), false},
-		"gin, error":      {inGin(func(c *gin.Context) { _ = c.AbortWithError(500, errBackend) }), false},
+		"gin, error":      {inGin(func(c *gin.Context) { _ = c.AbortWithError(500, errBackend) }), true},
 		"gin, abort":      {inGin(gin.WrapF(abort)), false},
 		"gin, late error": {inGin(func(c *gin.Context) {
 			c.String(200, "progress")
-			_ = c.AbortWithError(504, errBackend)
+			memfence.MarkUncertain(c)
 		}), false},
 		"echo, success": {inEcho(func(echo.Context) error { return nil }), true},
 		"echo, 404":     {inEcho(func(echo.Context) error { return echo.ErrNotFound }), true},
 		"echo, 504":     {inEcho(func(echo.Context) error { return echo.NewHTTPError(504) }), false},
-		"echo, error":   {inEcho(func(echo.Context) error { return errBackend }), false},
+		"echo, error":   {inEcho(func(echo.Context) error { return errBackend }), true},
+		"echo, own 504": {inEcho(func(c echo.Context) error { return c.NoContent(504) }), false},
 		"echo, abort":   {inEcho(echo.WrapHandler(http.HandlerFunc(abort))), false},
 		"echo, late error": {inEcho(func(c echo.Context) error {
 			_ = c.String(200, "progress")
-			return echo.NewHTTPError(504)
+			memfence.MarkUncertain(c.Request().Context())
+			return errBackend
 		}), false},
 	} {
 		fence := impatient()
@@ -163,6 +165,73 @@ func TestOnlyTheHolderReachesTheHandlerOnce(t *testing.T) {
 		if n := runs.Swap(0); n != 1 || first != nil || !errors.Is(duplicate, fencing.ErrUncertain) || !errors.Is(older, fencing.ErrStale) {
 			t.Errorf("%s: got %d runs; the holder: %v; its duplicate: %v; an older holder: %v", name, n, first, duplicate, older)
 		}
+	}
+}
+
+// newStore returns a write to a store that has a fence of its own.
+func newStore() func(context.Context) error {
+	fence := impatient()
+	return func(ctx context.Context) error {
+		seq, err := fencing.ForGuard(ctx, lock)
+		if err != nil {
+			return err
+		}
+		_, leave, err := fence.Enter(ctx, lock, seq)
+		if err == nil {
+			leave()
+		}
+		return err
+	}
+}
+
+func TestTokenReachesTheFenceOfTheStore(t *testing.T) {
+	var write func(context.Context) error
+	answer := func(ctx context.Context, w http.ResponseWriter) {
+		if err := write(ctx); err != nil {
+			httpfence.WriteError(w, err)
+		}
+	}
+	plain := func(w http.ResponseWriter, r *http.Request) { answer(r.Context(), w) }
+	for name, recipe := range map[string]recipe{
+		"net/http": inMux(plain),
+		"chi":      inChi(plain),
+		"gin":      inGin(func(c *gin.Context) { answer(c, c.Writer) }),
+		"echo":     inEcho(echo.WrapHandler(http.HandlerFunc(plain))),
+	} {
+		write = newStore()
+		server := serve(t, recipe(httpfence.InHandler{}))
+		_, holder := send(holding(t, 34), server, http.MethodPut)
+		_, olderRead := send(holding(t, 33), server, http.MethodGet)
+		_, olderWrite := send(holding(t, 33), server, http.MethodPut)
+		server.Close()
+		if holder != nil || !errors.Is(olderRead, fencing.ErrStale) || !errors.Is(olderWrite, fencing.ErrUncertain) {
+			t.Errorf("%s: the holder: %v; an older holder's read: %v; its write: %v", name, holder, olderRead, olderWrite)
+		}
+	}
+}
+
+// wantAdmitted checks that a newer holder gets in without waiting for the guard to settle.
+func wantAdmitted(t *testing.T, fence *memfence.Fence) {
+	t.Helper()
+	_, _, err := fence.Enter(t.Context(), lock, fencing.Sequencer{Lock: lock, Token: 34})
+	require.NoError(t, err)
+}
+
+// The caller does not read, so the handler fails when it is cut off.
+func TestPausedCallerDoesNotKeepNewerHoldersOut(t *testing.T) {
+	large := make([]byte, 32<<20) // more than the sockets buffer
+	for name, recipe := range map[string]recipe{
+		"gin":  inGin(func(c *gin.Context) { c.Data(200, "text/plain", large) }),
+		"echo": inEcho(func(c echo.Context) error { return c.Blob(200, "text/plain", large) }),
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			fence := memfence.New(memfence.Config{})
+			resp, err := open(holding(t, 33), serve(t, recipe(fence)), http.MethodPost)
+			require.NoError(t, err)
+			defer resp.Body.Close()
+			wantAdmitted(t, fence)
+		})
 	}
 }
 
