@@ -50,6 +50,15 @@ func TestDescendantsAreStopped(t *testing.T) {
 		wantGone(t, pids)
 		require.NoError(t, next.Unlock(t.Context()))
 	}
+	// A second SIGTERM would abort a step's cleanup. This parent passes the signal on late, so that the two cannot merge.
+	wantOneSIGTERM := func(t *testing.T, name, prefix string) {
+		step := `trap "echo term; exit" TERM; while :; do sleep 0.05; done`
+		parent := `trap "sleep 0.5; echo passing; kill \$!; wait; exit" TERM; ` + prefix + ` sh -c "$0" & wait`
+		p := start(t, other.endpoint, limited(name, `setsid sh -c '`+parent+`' '`+step+`' & wait`)...)
+		p.expect("passing")
+		p.expect("term")
+		p.ends(123, gaveUp)
+	}
 	together(t, other, map[string]func(*testing.T, string){
 		"at a limit": func(t *testing.T, name string) {
 			p := run(t, name, scattered+orphans+"wait", "--max-silence", silence.String())
@@ -62,6 +71,22 @@ func TestDescendantsAreStopped(t *testing.T) {
 			p.signal(syscall.SIGTERM)
 			wantGoneBeforeNextHolder(t, name, pids)
 			p.ends(143, "left processes behind")
+		},
+		"when the command dies of a signal": func(t *testing.T, name string) {
+			p := run(t, name, scattered+orphans+"read line; kill -KILL $$")
+			pids := p.pids(5)
+			p.stdin.Close()
+			wantGoneBeforeNextHolder(t, name, pids)
+			p.ends(137, "left processes behind")
+		},
+		"but not when it exits after a reload": func(t *testing.T, name string) {
+			p := run(t, name, `trap "exit 0" HUP; setsid sh -c 'echo $$; exec sleep 100 2>&-' & wait`)
+			daemon := p.pids(1)[0]
+			p.signal(syscall.SIGHUP)
+			p.ends(0)
+			if gone(daemon) {
+				t.Errorf("the daemon, process %d, was killed", daemon)
+			}
 		},
 		"after a break": func(t *testing.T, name string) {
 			p := run(t, name, scattered+orphans+"wait")
@@ -94,6 +119,8 @@ func TestDescendantsAreStopped(t *testing.T) {
 			p.expect("cleaned")
 			p.ends(123, gaveUp)
 		},
+		"with SIGTERM from a parent like timeout": func(t *testing.T, name string) { wantOneSIGTERM(t, name, "") },
+		"or like a nested fencelock":              func(t *testing.T, name string) { wantOneSIGTERM(t, name, "setsid") },
 		// Each generation starts the next one and exits, for as long as the test's folder exists. All of them share a flock.
 		"while they fork": func(t *testing.T, name string) {
 			file := filepath.Join(t.TempDir(), "flock")

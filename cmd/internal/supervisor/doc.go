@@ -36,12 +36,14 @@
 //
 //   - If it ends by itself, only the rest of its group has to. A daemon that has left the
 //     group lives on, and passes to init when the keeper ends.
-//   - If fencelock stops it, or has forwarded a signal that asks it to end, all its
-//     descendants have to. On macOS, only those in the group can be found.
+//   - If it dies of a signal, or fencelock stops it or has forwarded SIGTERM, SIGINT or
+//     SIGQUIT, all its descendants have to. On macOS, only those in the group can be found.
 //
 // SIGTERM is sent once, followed by SIGCONT, so it spares the processes that a trap starts
-// in order to clean up. SIGKILL is repeated until nothing runs, because a process may fork
-// in the meantime. After three seconds, fencelock gives up and names the survivors.
+// in order to clean up. Outside the group, it goes only to the group's children and to
+// orphans, which may pass it on. SIGKILL goes to all, and is repeated until nothing runs,
+// because a process may fork in the meantime. After three seconds, fencelock gives up and
+// names the survivors.
 //
 // # Reuse of process IDs
 //
@@ -97,9 +99,9 @@
 // behaves. So the command keeps its own files wherever a write leaves a trace.
 //
 // A regular file is only observed. fencelock shares its offset with the command, and any
-// change of the offset counts. The size would not do, because many jobs append to one log
-// file, and logrotate truncates it. Writes through another open of the file do not count,
-// even those of the command.
+// change of the offset counts. So does a change of the size, because copy_file_range moves
+// the offset only when it returns, after up to 2 GB. But the size of a file that is open for
+// appending is ignored: many jobs may share one log, and must not hide each other's hangs.
 //
 // A terminal is only observed, too, so buffering, input, modes, sizes and job control are
 // not affected. The price is that whatever appears on that terminal counts, whoever has

@@ -16,10 +16,10 @@ const killTime = 3 * time.Second
 
 // processes are the processes that have to end: a group or a tree.
 type processes interface {
-	// send sends signals to each of them, if it may.
-	send(signals ...unix.Signal)
+	// terminate asks them to end, even if they are stopped.
+	terminate()
 
-	// kill is like send with SIGKILL, but reaches the command's group without delay.
+	// kill sends SIGKILL to each of them, if it may. It reaches the command's group without delay.
 	kill()
 
 	// running returns those that can still run.
@@ -43,17 +43,18 @@ func describeSurvivors(survivors []process) string {
 		names = append(names, fmt.Sprintf("and %d more", len(survivors)-most))
 	}
 	return "these processes could not be killed, and may run beside the lock's next holder: " + strings.Join(names, ", ") +
-		"; they may belong to another user (sudo), or hang in the kernel"
+		"; possible causes include sudo, a hang in the kernel, and constant forking"
 }
 
 // group is a process group, identified by the process ID of its leader. It must not be
 // used after the leader has been reaped.
 type group int
 
-func (g group) send(signals ...unix.Signal) {
-	for _, s := range signals {
-		_ = unix.Kill(-int(g), s)
-	}
+func (g group) send(s unix.Signal) { _ = unix.Kill(-int(g), s) }
+
+func (g group) terminate() {
+	g.send(unix.SIGTERM)
+	g.send(unix.SIGCONT)
 }
 
 func (g group) kill() { g.send(unix.SIGKILL) }
@@ -66,5 +67,5 @@ type tree struct {
 
 func (t tree) kill() {
 	t.group.kill()
-	t.send(unix.SIGKILL)
+	t.findAndKill()
 }

@@ -21,14 +21,19 @@ var (
 	errKeeperDied = errors.New("the keeper, which is the command's parent process, has died")
 )
 
+// The keeper reports the end of the command with one of these numbers, and a stop with the number of its signal.
+const (
+	reportExited = 0
+	reportKilled = -1 // it has died of a signal
+)
+
 // keeper is fencelock's side of the command's parent process.
 type keeper struct {
 	cmd  *exec.Cmd
 	line *os.File // closed when fencelock ends
 
 	// reports has the numbers that the keeper writes to the line, and is closed when the keeper has ended.
-	// They are the group's ID, the signal of each stop of the command, 0 when the command has ended, and,
-	// on request, its wait status.
+	// They are the group's ID, each stop of the command, its end, and, on request, its wait status.
 	reports chan int
 }
 
@@ -180,9 +185,9 @@ func startGate(args []string) (int, error) {
 // reportChanges reports each stop of the command, and its end.
 func reportChanges(pid int, line *os.File) {
 	for {
-		stopped := awaitChange(pid)
-		fmt.Fprintln(line, int(stopped))
-		if stopped == 0 {
+		report := awaitChange(pid)
+		fmt.Fprintln(line, report)
+		if report == reportExited || report == reportKilled {
 			return
 		}
 	}

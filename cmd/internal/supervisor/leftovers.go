@@ -2,11 +2,7 @@
 
 package supervisor
 
-import (
-	"time"
-
-	"golang.org/x/sys/unix"
-)
+import "time"
 
 const (
 	// restTime is how long processes that the command has left behind may
@@ -20,7 +16,7 @@ const (
 
 // targets returns the processes that have to end before the lock is released.
 func (r *run) targets() processes {
-	if r.lost || r.stopped != 0 || r.keeperDied {
+	if r.lost || r.cutShort || r.keeperDied {
 		return r.tree
 	}
 	return r.tree.group
@@ -30,7 +26,7 @@ func (r *run) targets() processes {
 func (r *run) terminate() {
 	if !r.terminated {
 		r.terminated = true
-		r.targets().send(unix.SIGTERM, unix.SIGCONT)
+		r.targets().terminate()
 	}
 }
 
@@ -58,7 +54,7 @@ func (r *run) over() bool {
 	}
 	switch waited := time.Since(r.exited); {
 	case r.lost: // poll sends the signals
-	case r.keeperDied, waited > restTime+r.cfg.Grace:
+	case r.keeperDied, r.terminated && waited > restTime+r.cfg.Grace:
 		r.kill()
 	case waited > restTime && !r.terminated:
 		r.notes = append(r.notes, "the command left processes behind; terminating them before the lock is released")

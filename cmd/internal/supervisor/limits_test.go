@@ -116,6 +116,11 @@ func TestLimits(t *testing.T) {
 			script := "for i in $(seq 16); do printf %${i}s; : >" + log + "; sleep 0.25; done" // the size stays 0
 			start(t, other.endpoint, redirected(limited(name, script), ">>"+log)...).ends(0, "")
 		},
+		"so is growth, unless the file is open for appending": func(t *testing.T, name string) {
+			out := filepath.Join(t.TempDir(), "out")
+			script := chatter + " >>" + out // the offset stays 0, as during a long copy_file_range
+			start(t, other.endpoint, redirected(limited(name, script), ">"+out)...).ends(0, "")
+		},
 		"standard output is progress": func(t *testing.T, name string) {
 			start(t, other.endpoint, redirected(limited(name, chatter), ">/dev/null")...).ends(0, "")
 		},
@@ -209,6 +214,23 @@ func TestRelay(t *testing.T) {
 			require.NoError(t, err)
 			if want := strings.Repeat("out\nerr\n", 100); !strings.HasSuffix(string(got), want) { // a note on the wait may come first
 				t.Errorf("got %q, want %q", got, want)
+			}
+			p.ends(0)
+		},
+		"another process makes the pipe non-blocking": func(t *testing.T, name string) {
+			reader, shared, err := os.Pipe()
+			require.NoError(t, err)
+			defer reader.Close()
+			p := startWith(t, other.endpoint, shared, relayed(name, "echo ready; read line; exec >&2; "+overflow)...)
+			p.expect("ready")
+			require.NoError(t, unix.SetNonblock(int(shared.Fd()), true))
+			shared.Close()
+			p.stdin.Close()
+			eventually(t, "the lock is released", func() bool { return len(other.inspect(name).Holders) == 0 })
+			got, err := io.ReadAll(reader)
+			require.NoError(t, err)
+			if n := strings.Count(string(got), "\x00"); n != 86_000 {
+				t.Errorf("read %d bytes of the command's output, want 86000", n)
 			}
 			p.ends(0)
 		},

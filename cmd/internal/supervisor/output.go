@@ -69,7 +69,11 @@ func sameFile(a, b *os.File) bool {
 // add observes what is written to a file, and returns the file that the command gets in its place.
 func (o *output) add(file *os.File) (*os.File, error) {
 	if info, err := file.Stat(); err == nil && info.Mode().IsRegular() {
-		o.watch(&offset{file: file})
+		flags, err := unix.FcntlInt(file.Fd(), unix.F_GETFL, 0)
+		if err != nil {
+			return nil, err
+		}
+		o.watch(&position{file: file, appending: flags&unix.O_APPEND != 0})
 		return file, nil
 	}
 	if fd := int(file.Fd()); term.IsTerminal(fd) {
@@ -110,22 +114,26 @@ func (o *output) watch(t trace) {
 	}()
 }
 
-// offset notices output to a regular file. After a truncation, it moves backward.
-type offset struct {
-	file *os.File
-	last int64
+// position notices output to a regular file. After a truncation, it moves backward.
+type position struct {
+	file      *os.File
+	appending bool // then others may write to the file, too, and its size is ignored
+	offset    int64
+	size      int64
 }
 
-func (o *offset) written() bool {
-	now, err := o.file.Seek(0, io.SeekCurrent)
-	if err != nil || now == o.last {
-		return false
+func (p *position) written() bool {
+	before := *p
+	if offset, err := p.file.Seek(0, io.SeekCurrent); err == nil {
+		p.offset = offset
 	}
-	o.last = now
-	return true
+	if info, err := p.file.Stat(); err == nil && !p.appending {
+		p.size = info.Size()
+	}
+	return *p != before
 }
 
-func (*offset) close() {}
+func (*position) close() {}
 
 // excuseStart reports progress until started is called, because the start of the keeper and the gate is not the
 // command's silence. It stops after startTime: the exec of a file on a dead network disk hangs, too.
@@ -217,7 +225,7 @@ func (r *relay) copy(progress func()) error {
 			return nil
 		}
 		for chunk := range slices.Chunk(buffer[:n], chunkSize) {
-			if _, err := r.to.Write(chunk); err != nil {
+			if err := r.write(chunk); err != nil {
 				return fmt.Errorf("some of the command's output is lost: %w", err)
 			}
 			progress()
@@ -225,6 +233,18 @@ func (r *relay) copy(progress func()) error {
 		if last {
 			return nil
 		}
+	}
+}
+
+// write waits for a slow reader even if another process has made the file non-blocking, as Node.js does.
+func (r *relay) write(chunk []byte) error {
+	for {
+		n, err := r.to.Write(chunk)
+		if !errors.Is(err, unix.EAGAIN) {
+			return err
+		}
+		chunk = chunk[n:]
+		_, _ = unix.Poll([]unix.PollFd{{Fd: int32(r.to.Fd()), Events: unix.POLLOUT}}, -1) // the next write reports any error
 	}
 }
 

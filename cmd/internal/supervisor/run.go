@@ -39,6 +39,7 @@ type run struct {
 	lost       bool      // the lock was lost, or a limit was reached, before the command ended
 	keeperDied bool      // so the command's end cannot be seen, and it counts as ended
 	askedToEnd bool      // a signal has asked for it, even if that came too late to stop the command
+	cutShort   bool      // the command has died of a signal, or was told to end by one other than SIGHUP
 	terminated bool      // SIGTERM was sent
 	killed     time.Time // when SIGKILL was first sent; zero before that
 	exited     time.Time // when the command was seen to have ended; zero before that
@@ -132,18 +133,21 @@ func (r *run) supervise(started func()) (err error) {
 			r.forward(unix.SIGWINCH)
 		case <-r.tty.stops:
 			r.forward(unix.SIGTSTP)
-		case stopped, alive := <-reports:
+		case report, alive := <-reports:
 			r.poll()
 			switch {
 			case !alive:
 				reports = nil
 				r.keeperDied = true
-				r.tree.send(unix.SIGKILL) // unlike kill, it finds the descendants while their parents live
+				r.tree.findAndKill() // unlike kill, it finds the descendants while their parents live
 				r.commandEnded()
-			case stopped == 0:
+			case report == reportKilled:
+				r.cutShort = true
+				r.commandEnded()
+			case report == reportExited:
 				r.commandEnded()
 			default:
-				r.commandStopped(unix.Signal(stopped))
+				r.commandStopped(unix.Signal(report))
 			}
 		case <-lost:
 			lost = nil
@@ -175,6 +179,7 @@ func (r *run) note(s unix.Signal) {
 	r.askedToEnd = true
 	if r.exited.IsZero() || time.Since(r.exited) < lateSignalTime {
 		r.stopped = int(s)
+		r.cutShort = r.cutShort || s != unix.SIGHUP // which may only mean "reload"
 	}
 }
 

@@ -5,19 +5,19 @@ import "golang.org/x/sys/unix"
 // stateZombie is SZOMB of <sys/proc.h>.
 const stateZombie = 5
 
-// awaitChange waits until the process has ended, without reaping it, and returns 0. It does
-// not report stops, because waitid cannot do so without reaping.
-func awaitChange(pid int) unix.Signal {
+// awaitChange waits until the process has ended, without reaping it, and returns reportExited. It does
+// not report stops, because waitid cannot do so without reaping, nor reportKilled, which would change nothing.
+func awaitChange(pid int) int {
 	queue, err := unix.Kqueue()
 	if err != nil {
-		return 0
+		return reportExited
 	}
 	defer unix.Close(queue)
 	exit := []unix.Kevent_t{{Fflags: unix.NOTE_EXIT}}
 	unix.SetKevent(&exit[0], pid, unix.EVFILT_PROC, unix.EV_ADD|unix.EV_ONESHOT)
 	for {
 		if _, err := unix.Kevent(queue, exit, exit, nil); err != unix.EINTR { // ESRCH: it has ended already
-			return 0
+			return reportExited
 		}
 	}
 }
@@ -25,7 +25,9 @@ func awaitChange(pid int) unix.Signal {
 // adoptOrphans does nothing. macOS has no subreapers, so a tree is only its group.
 func adoptOrphans() error { return nil }
 
-func (t tree) send(signals ...unix.Signal) { t.group.send(signals...) }
+func (t tree) terminate() { t.group.terminate() }
+
+func (t tree) findAndKill() { t.group.kill() }
 
 func (t tree) running() []process { return t.group.running() }
 

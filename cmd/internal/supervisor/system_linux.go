@@ -6,8 +6,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// cldStopped is the code of a siginfo for a child that has stopped, from <signal.h>.
-const cldStopped = 5
+// These are the codes of a siginfo for a child that has exited or stopped, from <signal.h>.
+const (
+	cldExited  = 1
+	cldStopped = 5
+)
 
 // childInfo is the part of a siginfo_t that describes a child.
 type childInfo struct {
@@ -18,9 +21,9 @@ type childInfo struct {
 	status int32
 }
 
-// awaitChange waits until the process has stopped or ended, and returns the signal that has
-// stopped it, or 0. It does not reap the process, but it reaps other children in the meantime.
-func awaitChange(pid int) unix.Signal {
+// awaitChange waits until the process has stopped or ended, and returns the keeper's report
+// of that. It does not reap the process, but it reaps other children in the meantime.
+func awaitChange(pid int) int {
 	for {
 		var info unix.Siginfo
 		err := unix.Waitid(unix.P_ALL, 0, &info, unix.WEXITED|unix.WSTOPPED|unix.WNOWAIT, nil)
@@ -28,15 +31,17 @@ func awaitChange(pid int) unix.Signal {
 		switch {
 		case err == unix.EINTR:
 		case err != nil:
-			return 0
+			return reportExited
 		case int(child.pid) != pid:
 			_ = unix.Waitid(unix.P_PID, int(child.pid), nil, unix.WEXITED|unix.WSTOPPED|unix.WNOHANG, nil)
+		case info.Code == cldExited:
+			return reportExited
 		case info.Code != cldStopped:
-			return 0
+			return reportKilled
 		default:
 			// Consume the stop, or it would be reported again.
 			_ = unix.Waitid(unix.P_PID, pid, nil, unix.WSTOPPED|unix.WNOHANG, nil)
-			return unix.Signal(child.status)
+			return int(child.status)
 		}
 	}
 }

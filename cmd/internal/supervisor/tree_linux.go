@@ -31,9 +31,31 @@ func (t tree) descendants() (found []procfs.ProcStat) {
 	return found
 }
 
-// send signals whole groups where it can, because no process escapes from that by forking. A group has only
+// terminate signals the group, and those outside it whose parent is in the group or has ended. It is up to them to pass
+// the signal on. timeout and a nested fencelock do so, and a second SIGTERM would abort the cleanup of their commands.
+func (t tree) terminate() {
+	descendants := t.descendants()
+	parents := map[int]bool{t.keeper: true}
+	for _, p := range descendants {
+		parents[p.PID] = p.PGRP == int(t.group)
+	}
+	t.group.terminate()
+	for _, p := range descendants {
+		if p.PGRP == int(t.group) || !parents[p.PPID] {
+			continue
+		}
+		handle, _ := os.FindProcess(p.PID) // opens a pidfd, and never fails on Unix
+		if now, err := statOf(p.PID); err == nil && now.Starttime == p.Starttime {
+			_ = handle.Signal(unix.SIGTERM)
+			_ = handle.Signal(unix.SIGCONT)
+		}
+		_ = handle.Release()
+	}
+}
+
+// findAndKill kills whole groups where it can, because no process escapes from that by forking. A group has only
 // descendants if one of them leads it, or if it is in a session that one of them has created.
-func (t tree) send(signals ...unix.Signal) {
+func (t tree) findAndKill() {
 	descendants := t.descendants()
 	inTree := map[int]bool{}
 	for _, p := range descendants {
@@ -41,7 +63,7 @@ func (t tree) send(signals ...unix.Signal) {
 	}
 	session, _ := unix.Getsid(0)
 
-	t.group.send(signals...)
+	t.group.kill()
 	signaled := map[int]bool{int(t.group): true}
 	for _, p := range descendants {
 		if signaled[p.PGRP] {
@@ -53,12 +75,10 @@ func (t tree) send(signals ...unix.Signal) {
 		case now.PGRP > 1 && (inTree[now.PGRP] || now.Session != session): // for kill(2), 0 and -1 stand for other processes
 			if !signaled[now.PGRP] {
 				signaled[now.PGRP] = true
-				group(now.PGRP).send(signals...)
+				group(now.PGRP).kill()
 			}
 		default:
-			for _, s := range signals {
-				_ = handle.Signal(s)
-			}
+			_ = handle.Kill()
 		}
 		_ = handle.Release()
 	}

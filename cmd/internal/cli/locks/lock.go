@@ -164,8 +164,8 @@ or fencelock itself is killed, COMMAND is killed immediately.
 Processes that COMMAND starts:
 
 When fencelock stops COMMAND, it also stops all of COMMAND's descendants, including daemons
-and steps that run under timeout or setsid. It does the same when COMMAND exits after
-fencelock has forwarded SIGTERM, SIGINT, SIGHUP or SIGQUIT. On macOS, it reaches only
+and steps that run under timeout or setsid. It does the same when COMMAND dies of a signal,
+or exits after fencelock has forwarded SIGTERM, SIGINT or SIGQUIT. On macOS, it reaches only
 COMMAND's process group.
 
 When COMMAND exits by itself, the rest of its process group gets a second to finish, and is
@@ -188,13 +188,14 @@ output is considered silent.
 
 When their output is not a terminal, as under cron, many programs buffer it and therefore
 appear silent while they are working. Make them flush each line ("python -u", "stdbuf -oL",
-"grep --line-buffered"), or print progress on standard error.
+"grep --line-buffered"), or print progress on standard error. Use ">&2" for that, because
+">/dev/stderr" opens the file again, and such writes may not count.
 
 If the output goes to a regular file or a terminal, COMMAND writes to it directly. If it
 goes to a pipe, a socket or a device such as /dev/null, --max-silence puts a pipe in
 between, and the run fails if fencelock cannot deliver all of the output. That pipe closes
-when fencelock exits, so a daemon that COMMAND starts must redirect its own output:
-"setsid daemon >>daemon.log 2>&1 &".
+when fencelock exits, so a daemon that COMMAND starts must redirect its own output, even
+if fencelock's goes to /dev/null: "setsid daemon >>daemon.log 2>&1 &".
 
 Holding a lock without a command:
 
