@@ -137,14 +137,11 @@ func TestTwoWiped(t *testing.T) {
 	for _, o := range startAll(t, brief[:2]...) {
 		wants(t, "the third is down", o.err, context.DeadlineExceeded, "not answered", configs[2].ListenPeer[0])
 	}
-	brief[2].StartTimeout = 10 * time.Second // the others need an answer from its etcd
-	for i, o := range startAll(t, configs[0], configs[1], brief[2]) {
-		if i < 2 {
-			wants(t, "the third has data", o.err, cluster.ErrReplace)
-		} else {
-			wants(t, "alone", o.err, context.DeadlineExceeded, "no leader")
-		}
+	stop := startWaiting(t, configs[2]) // the others need an answer from its etcd
+	for _, o := range startAll(t, configs[:2]...) {
+		wants(t, "the third has data", o.err, cluster.ErrReplace)
 	}
+	wants(t, "alone", stop(), context.Canceled, "no leader")
 }
 
 func TestAllWiped(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -83,7 +84,9 @@ type Config struct {
 	Defrag  Defrag
 	History History
 
-	StartTimeout time.Duration // how long Start may take; default 60 s
+	// StartTimeout is how long a member without data waits for the other members to admit it;
+	// default 60 s. It does not limit a restart, or the time to catch up.
+	StartTimeout time.Duration
 
 	// Logger receives the member's log from a goroutine of its own, so it may block: up to 4 MiB
 	// of entries wait, and further ones are dropped and counted. Start and Close wait up to a
@@ -178,6 +181,13 @@ func (c Config) Check() error {
 	return err
 }
 
+// StoredAddresses returns what a data directory remembers about its member: the peer URLs of its first start, and
+// the listen URLs of its last one. They let a restart do without lookups, and are empty if the record is damaged.
+// hasData is false if a start there would be a first start. The directory is neither locked nor changed.
+func StoredAddresses(dataDir string) (peer, listen []string, hasData bool) {
+	return datadir.Addresses(dataDir)
+}
+
 // validate checks a Config that has its defaults, and returns its addresses. It reads no files.
 func (c Config) validate() (address.Set, error) {
 	addrs, addrErr := c.parseAddresses()
@@ -237,9 +247,9 @@ func (c Config) dataDir(addrs address.Set) datadir.Config {
 		peers[name] = address.Sorted(urls)
 	}
 	return datadir.Config{
-		Path:       c.DataDir,
 		Name:       c.Name,
 		Peers:      peers,
+		Listen:     address.Strings(slices.Concat(addrs.ListenPeer, addrs.ListenClient)),
 		TokenFloor: c.TokenFloor,
 		Heartbeat:  c.Heartbeat,
 		Election:   c.Election,

@@ -118,8 +118,8 @@ func TestHungPeerDelaysNoStart(t *testing.T) {
 	i := (c.Leader(t.Context()) + 1) % 3
 	c.Kill(i)
 	cfg := c.Config(i)
-	cfg.Election, cfg.StartTimeout = 40*time.Second, 80*time.Second // a request to a peer times out after 85 s
-	ctx, cancel := context.WithTimeout(t.Context(), cfg.StartTimeout)
+	cfg.Election = 40 * time.Second // a request to a peer times out after 85 s
+	ctx, cancel := context.WithTimeout(t.Context(), 80*time.Second)
 	defer cancel()
 	m, err := cluster.Start(ctx, cfg)
 	require.NoError(t, err)

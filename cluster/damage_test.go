@@ -144,7 +144,6 @@ func TestDamagedMemberStops(t *testing.T) {
 
 	c.Kill(good)
 	cfg := c.Config(bad)
-	cfg.StartTimeout = 5 * time.Second
 	c.Kill((bad + 2) % 3)
 	wantDamaged(t, refused(t, t.Context(), cfg))
 }
@@ -247,7 +246,6 @@ func wantLostLogRefused(t *testing.T, c *clustertest.Cluster, i int) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg.StartTimeout = 5 * time.Second
 	wantDamaged(t, refused(t, t.Context(), cfg))
 }
 

@@ -177,7 +177,6 @@ func TestDamagedDataDir(t *testing.T) {
 		t.Run(damage.name, func(t *testing.T) {
 			cfg := single(t)
 			shut(t, start(t, cfg))
-			cfg.StartTimeout = 5 * time.Second
 			if err := damage.do(cfg); err != nil {
 				t.Fatal(err)
 			}

@@ -12,8 +12,9 @@
 // of them are new, as described in package bootstrap. A member whose directory has data
 // starts at once.
 //
-// Within [Config.StartTimeout], Start returns either a member that has answered a
-// linearizable read, or an error, and then nothing is left running. Clients that connect
+// Start returns either a member that has answered a linearizable read, or an error, and
+// then nothing is left running. Only the wait of a member without data has a time limit,
+// [Config.StartTimeout]; a restart waits until its context ends. Clients that connect
 // earlier wait: no request is served before the member is ready, even if its etcd server
 // is already running.
 //

@@ -94,7 +94,7 @@ func (m *Member) checkReady(ctx context.Context) error {
 		return node.ErrStopping
 	}
 	if !m.serving.Load() {
-		return errors.New("the member is starting")
+		return errors.New("the member is starting: it is " + m.startState())
 	}
 	if err := m.stalls.Err(); err != nil {
 		return err

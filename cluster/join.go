@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -28,7 +29,7 @@ type Via struct {
 
 const (
 	// joinTimeout is the default of Config.StartTimeout for Join: a member may have to
-	// wait until it can be added, and then receives all data.
+	// wait until another learner has received all data.
 	joinTimeout = 10 * time.Minute
 
 	// loginTimeout is the timeout for the login to a cluster with users.
@@ -40,6 +41,9 @@ const (
 	// of the version.
 	joinAttempts = 7
 	joinPause    = 100 * time.Millisecond
+
+	// promotePause is the time between a restarted learner's requests to the client ports.
+	promotePause = 5 * time.Second
 )
 
 // Join adds this member to a running cluster and runs it. The member is added as a
@@ -53,16 +57,14 @@ const (
 // this member's address that has never run, it is replaced, because its ID may have been
 // used with a directory that is lost.
 //
-// cfg.InitialCluster and cfg.Existing need not be set. cfg.StartTimeout limits the whole
-// call and defaults to 10 min.
+// cfg.InitialCluster and cfg.Existing need not be set. cfg.StartTimeout limits the wait
+// until the member is added, and defaults to 10 min. Once the directory has data, via may be empty.
 func Join(ctx context.Context, cfg Config, via Via) (*Member, error) {
 	cfg.StartTimeout = cmp.Or(cfg.StartTimeout, joinTimeout)
 	cfg.Existing = true
 	cfg.InitialCluster = nil
 	cfg = cfg.withDefaults()
 	defer flushLog(cfg.Logger)
-	ctx, cancel := context.WithTimeout(ctx, cfg.StartTimeout)
-	defer cancel()
 	for attempt := 1; ; attempt++ {
 		m, err := start(ctx, cfg, &via)
 		if err == nil {
@@ -168,9 +170,21 @@ func (m *Member) setInitialCluster(list admin.List, me admin.Member) (err error)
 }
 
 // becomeVoter has the member promoted, and waits until it knows that. via may be nil.
-func (m *Member) becomeVoter(ctx context.Context, via *Via) error {
+//
+// A first start fails if via does, so that whoever has started it learns why. A restart cannot rely on via, whose
+// credentials may have been revoked since. It asks in both ways until one of them works.
+func (m *Member) becomeVoter(ctx context.Context, via *Via, restart bool) error {
+	var asking sync.WaitGroup
+	defer asking.Wait() // WhileRunning has ended its context by then
 	return m.node.WhileRunning(ctx, func(ctx context.Context) error {
-		if via == nil {
+		if via == nil || len(via.Endpoints) == 0 {
+			return m.promoteThroughPeers(ctx)
+		}
+		if restart {
+			asking.Go(func() {
+				for m.promoteThroughClients(ctx, *via) != nil && wait.Sleep(ctx, promotePause) {
+				}
+			})
 			return m.promoteThroughPeers(ctx)
 		}
 		if err := m.promoteThroughClients(ctx, *via); err != nil {

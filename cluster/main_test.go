@@ -4,6 +4,7 @@ import (
 	"context"
 	"flag"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
@@ -61,6 +62,8 @@ func put(t *testing.T, etcd *clientv3.Client, key, value string) {
 // refused starts a member that must fail to start, and returns the error.
 func refused(t *testing.T, ctx context.Context, cfg cluster.Config) error {
 	t.Helper()
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute) // a restart has no limit of its own
+	defer cancel()
 	m, err := cluster.Start(ctx, cfg)
 	if err == nil {
 		shut(t, m)

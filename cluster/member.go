@@ -54,6 +54,7 @@ type Member struct {
 	expiry      *monitor.Expiry // of the certificates
 	monitor     *monitor.Server // nil: none
 
+	phase      atomic.Int32    // of the start
 	serving    atomic.Bool     // all parts above are there, and etcd is ready
 	running    context.Context // ends when Close or kill begins
 	beginClose context.CancelFunc

@@ -1,6 +1,11 @@
 package cluster_test
 
 import (
+	"context"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -9,7 +14,96 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
+
+// probe returns the status and the text of a health check, or 0 if there is no answer.
+func probe(cfg cluster.Config, path string) (int, string) {
+	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	response, err := client.Get("http://" + cfg.ListenMetrics + path)
+	if err != nil {
+		return 0, ""
+	}
+	defer response.Body.Close()
+	text, _ := io.ReadAll(response.Body)
+	return response.StatusCode, string(text)
+}
+
+// startWaiting restarts a member that has no majority, and returns once it says so. stop ends the
+// member, and returns the error of its start.
+func startWaiting(t *testing.T, cfg cluster.Config) (stop func() error) {
+	t.Helper()
+	if cfg.ListenMetrics == "" {
+		cfg.ListenMetrics = clustertest.FreeAddress(t)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	result := make(chan error, 1)
+	go func() {
+		m, err := cluster.Start(ctx, cfg)
+		if err == nil {
+			<-ctx.Done()
+			err = m.Close()
+		}
+		result <- err
+	}()
+	stop = sync.OnceValue(func() error {
+		cancel()
+		return <-result
+	})
+	t.Cleanup(func() { _ = stop() })
+	eventually(t, "the member says that it waits for a majority", func() bool {
+		code, text := probe(cfg, "/readyz")
+		return code == http.StatusServiceUnavailable && strings.Contains(text, "waiting for a majority")
+	})
+	return stop
+}
+
+// A member that has data outwaits StartTimeout, is alive meanwhile, and is ready when a second one is back.
+func TestRestartWaitsForQuorum(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3)
+	for i := range c.Members {
+		c.Kill(i)
+	}
+	cfg := c.Config(0)
+	cfg.StartTimeout = time.Nanosecond
+	cfg.ListenMetrics = clustertest.FreeAddress(t)
+	wants(t, "stopped while it waits", startWaiting(t, cfg)(), context.Canceled, "waiting for a majority")
+
+	stop := startWaiting(t, cfg)
+	if code, text := probe(cfg, "/livez"); code != http.StatusOK {
+		t.Errorf("/livez: got %d %q, want 200", code, text)
+	}
+	c.Restart(1)
+	eventually(t, "the member that has waited is ready", func() bool {
+		code, _ := probe(cfg, "/readyz")
+		return code == http.StatusOK
+	})
+	require.NoError(t, stop())
+}
+
+// A learner that was interrupted catches up and is promoted without a time limit, endpoints or credentials.
+func TestRestartOfALearner(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1)
+	cfg := guest(t, "new")
+	ctx, cancel := context.WithCancel(t.Context())
+	interrupted := cluster.Via{Endpoints: []string{untilStarted(t, c.Endpoint(0), cfg, cancel)}}
+	if m, err := cluster.Join(ctx, cfg, interrupted); err == nil {
+		shut(t, m)
+		t.Fatal("a join that was interrupted after its start: got no error")
+	}
+	put(t, c.Client(t), "missed", strings.Repeat("x", 1<<20))
+
+	cfg.StartTimeout = time.Nanosecond
+	m, err := cluster.Join(t.Context(), cfg, cluster.Via{})
+	require.NoError(t, err)
+	defer shut(t, m)
+	if got := strings.Join(members(t, c), ", "); !strings.Contains(got, "new voter") {
+		t.Errorf("members %s, want new to vote", got)
+	}
+}
 
 // If the heartbeat was changed on only one member, all members have elections. A member
 // that is restarted with another heartbeat logs a warning, once.

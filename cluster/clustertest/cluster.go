@@ -120,10 +120,12 @@ func name(i int) string { return fmt.Sprintf("m%d", i) }
 func (c *Cluster) start(members []int) error {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
+	limited, stop := context.WithTimeout(ctx, limit) // a restart has no limit of its own
+	defer stop()
 	var wg sync.WaitGroup
 	for _, i := range members {
 		wg.Go(func() {
-			m, err := cluster.Start(ctx, c.configs[i])
+			m, err := cluster.Start(limited, c.configs[i])
 			if err != nil {
 				cancel(err) // keeps the first error
 				return

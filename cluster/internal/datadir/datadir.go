@@ -39,9 +39,9 @@ var (
 
 // Config describes the member that wants to use a directory.
 type Config struct {
-	Path       string
 	Name       string
 	Peers      map[string][]string // sorted peer URLs of all members, by name
+	Listen     []string            // URLs for peers and clients
 	TokenFloor int64               // 0: the clock
 
 	Heartbeat, Election time.Duration
@@ -55,29 +55,34 @@ type Dir struct {
 	lock *os.File
 }
 
-// Open creates and locks the data directory, and checks that its data, if any, is sound
-// and belongs to this member. In a directory that it refuses it only adds the lock file.
-func Open(cfg Config) (*Dir, error) {
-	path, err := filepath.Abs(cfg.Path)
+// Open creates and locks the data directory. The caller must not write there before [Dir.Claim] has succeeded.
+func Open(path string, log *zap.Logger) (*Dir, error) {
+	path, err := filepath.Abs(path)
 	if err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
 	}
 	if err := disk.CheckNotNested(path); err != nil {
 		return nil, fmt.Errorf("data directory %s: %w: %w", path, ErrForeign, err)
 	}
-	if err := create(path, cfg.Logger); err != nil {
+	if err := create(path, log); err != nil {
 		return nil, err
 	}
 	lock, err := lockFile(filepath.Join(path, "lock"))
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", path, err)
 	}
-	dir := &Dir{path: path, lock: lock}
-	if err := dir.Claim(cfg); err != nil {
-		dir.Close()
-		return nil, fmt.Errorf("data directory %s: %w", path, err)
+	return &Dir{path: path, lock: lock}, nil
+}
+
+// Addresses returns the member's own peer URLs and listen URLs from member.json, without locking the
+// directory. They are empty if that file cannot be read, which Claim will report.
+func Addresses(path string) (peer, listen []string, hasData bool) {
+	dir := Dir{path: path}
+	if !dir.HasData() {
+		return nil, nil, false
 	}
-	return dir, nil
+	id, _ := readIdentity(dir.identityPath())
+	return id.Peers[id.Name], id.Listen, true
 }
 
 // Close unlocks the directory.
@@ -108,7 +113,8 @@ func (dir *Dir) StorePath() string { return filepath.Join(dir.path, "member", "s
 // HasData reports whether the directory has a log of etcd.
 func (dir *Dir) HasData() bool { return wal.Exist(filepath.Join(dir.path, "member", "wal")) }
 
-// Claim records the owner of a new directory, or checks it.
+// Claim records the owner of a new directory. In one with data, it checks that the data is sound and
+// belongs to this member, for which it reads all of it. It changes nothing in a directory that it refuses.
 func (dir *Dir) Claim(cfg Config) error {
 	if !dir.HasData() && !dir.Ran() {
 		if err := dir.prepareOrigin(cfg); err != nil {
@@ -137,7 +143,7 @@ func (dir *Dir) Claim(cfg Config) error {
 		return err
 	}
 	warnMoved(cfg, stored.Peers)
-	return dir.noteTiming(cfg, have)
+	return dir.noteStart(cfg, have)
 }
 
 // checkData makes sure that etcd's files are sound, and returns the members in the database. There may be
@@ -163,18 +169,19 @@ func warnMoved(cfg Config, stored map[string][]string) {
 	}
 }
 
-// noteTiming warns if heartbeat or election have changed since the last start.
-func (dir *Dir) noteTiming(cfg Config, last identity) error {
+// noteStart records the settings that may differ from the last start, and warns if heartbeat or election do.
+func (dir *Dir) noteStart(cfg Config, last identity) error {
 	now := identityOf(cfg).timing
-	if last.timing == now {
+	if last.timing == now && slices.Equal(last.Listen, cfg.Listen) {
 		return nil
 	}
-	if last.timing != (timing{}) { // a file that was written by hand has none
+	if last.timing != now && last.timing != (timing{}) { // a file that was written by hand has none
 		cfg.Logger.Warn("--heartbeat or --election has changed since the last start; "+
 			"they have to be the same on all members: restart the others with the new values, one at a time",
 			zap.Stringer("last", last.timing), zap.Stringer("now", now))
 	}
 	last.timing = now
+	last.Listen = cfg.Listen
 	return writeIdentity(dir.identityPath(), last)
 }
 

@@ -24,7 +24,9 @@ type identity struct {
 
 	TokenFloor int64 `json:"tokenFloor,string,omitempty"` // as last given before there was data
 
-	timing // of the last start
+	// These are of the last start.
+	Listen []string `json:"listen,omitempty"`
+	timing
 }
 
 // timing must be the same on all members. They compare it on the first start; after that,
@@ -40,7 +42,7 @@ func (t timing) String() string {
 }
 
 func identityOf(cfg Config) identity {
-	return identity{Name: cfg.Name, Peers: cfg.Peers, TokenFloor: cfg.TokenFloor, timing: timing{cfg.Heartbeat, cfg.Election}}
+	return identity{Name: cfg.Name, Peers: cfg.Peers, Listen: cfg.Listen, TokenFloor: cfg.TokenFloor, timing: timing{cfg.Heartbeat, cfg.Election}}
 }
 
 // admits reports whether the member want may use the directory of id. The list of peers may have

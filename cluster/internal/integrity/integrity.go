@@ -38,6 +38,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	boltErrors "go.etcd.io/bbolt/errors"
 
@@ -82,7 +83,7 @@ type Members struct {
 func (f Files) Check() (Members, error) {
 	members, err := f.check()
 	_, unreadable := errors.AsType[*fs.PathError](err) // for example, for lack of permission
-	if err == nil || unreadable || errors.Is(err, ErrLocked) {
+	if err == nil || unreadable || errors.Is(err, ErrLocked) || errors.Is(err, syscall.ENOMEM) {
 		return members, err
 	}
 	return Members{}, damaged(err)

@@ -40,7 +40,7 @@ var (
 	// ErrStopping means that the member has begun to stop.
 	ErrStopping = errors.New("the member is being stopped")
 
-	// errRemovedByPeers is the only reason for which etcd's server stops by itself.
+	// errRemovedByPeers is the only reason for which etcd's server stops by itself, apart from fatal errors.
 	errRemovedByPeers = fmt.Errorf("%w: its peers no longer know it; it can only be replaced, by one with an empty directory", ErrRemoved)
 )
 
@@ -148,10 +148,10 @@ func (n *Node) wait(ctx context.Context, event <-chan struct{}) error {
 	case <-n.fatal.died:
 		return n.fatal.cause()
 	case <-n.Server.StopNotify():
-		return errRemovedByPeers
+		return n.whyStopped()
 	case err := <-n.etcd.Err():
 		if wait.Closed(n.Server.StoppingNotify()) { // listeners also end when the server stops
-			return errRemovedByPeers
+			return n.whyStopped()
 		}
 		return fmt.Errorf("serve: %w", cmp.Or(err, errors.New("a listener was closed")))
 	}
@@ -163,7 +163,7 @@ func (n *Node) Until(ctx context.Context, done func() bool) error {
 		select {
 		case <-time.After(RetryDelay):
 		case <-n.Server.StopNotify():
-			return errRemovedByPeers
+			return n.whyStopped()
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -171,22 +171,28 @@ func (n *Node) Until(ctx context.Context, done func() bool) error {
 	return nil
 }
 
-// WhileRunning calls f with a context that also ends if etcd stops. It then returns ErrRemoved.
+// whyStopped returns why etcd has stopped by itself. A fatal error during the start, such as a full disk, stops
+// it in the same way as a removal, and must not be reported as one: the directory is still good.
+func (n *Node) whyStopped() error { return cmp.Or(n.fatal.cause(), errRemovedByPeers) }
+
+// WhileRunning calls f with a context that also ends if etcd stops or fails. It then returns the reason.
 func (n *Node) WhileRunning(ctx context.Context, f func(context.Context) error) error {
-	var watching sync.WaitGroup
-	defer watching.Wait()
-	ctx, cancel := context.WithCancel(ctx)
+	running, cancel := context.WithCancel(ctx)
 	defer cancel()
+	var watching sync.WaitGroup
+	var failure error
 	watching.Go(func() {
-		select {
-		case <-n.Server.StopNotify():
-			cancel()
-		case <-ctx.Done():
-		}
+		defer cancel()
+		failure = n.Wait(running)
 	})
-	err := f(ctx)
-	if wait.Closed(n.Server.StopNotify()) {
-		return errRemovedByPeers
+	err := f(running)
+	cancel()
+	watching.Wait()
+	switch {
+	case !errors.Is(failure, running.Err()):
+		return failure
+	case wait.Closed(n.Server.StopNotify()):
+		return n.whyStopped()
 	}
 	return err
 }

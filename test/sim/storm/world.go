@@ -224,7 +224,9 @@ func (w *world) startMember(m *memberHost) <-chan struct{} {
 		cfg.InitialCluster[string(peer.name)] = []string{peer.peer}
 	}
 	return m.process.Go(func() {
-		member, err := cluster.Start(context.Background(), cfg)
+		ctx, cancel := context.WithTimeout(context.Background(), overtime)
+		defer cancel()
+		member, err := cluster.Start(ctx, cfg)
 		if err != nil {
 			w.abort("%s does not start: %v", m.name, err)
 		}
