@@ -58,7 +58,7 @@ type Server struct {
 	HistoryAge          time.Duration // negative: no history
 	HistorySize         int64         // bytes
 	Defrag              time.Duration // negative: never
-	StartTimeout        time.Duration // 0: 1 minute, or 10 with Join
+	StartTimeout        time.Duration // of a first start; 0: 1 minute, or 10 with Join
 
 	LogLevel  string // "debug", "info", "warn" or "error"
 	LogFormat string // "console" or "json"

@@ -2,6 +2,7 @@ package config
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -18,10 +19,46 @@ type host struct {
 	addresses func() (ownAddresses, error)
 	lookup    func(ctx context.Context, name string) ([]netip.Addr, error)
 	source    func(ctx context.Context, to string) (string, error) // returns the local address used to reach host:port
+
+	// These are set on a restart.
+	advertised string       // the host in the member's peer address
+	listened   []netip.Addr // where it last listened for other hosts
 }
 
 func thisHost() host {
 	return host{addresses: interfaceAddresses, lookup: lookupHost, source: sourceAddress}
+}
+
+// ErrNoAddress means that this host lacks an address that the member needs, or cannot look it up. Unlike
+// other errors in the settings, it may go away by itself: at boot, the network or the name server can be late.
+var ErrNoAddress = errors.New("no address")
+
+func addressErrorf(format string, args ...any) error {
+	return fmt.Errorf("%w: %w", ErrNoAddress, fmt.Errorf(format, args...))
+}
+
+// restarting returns h for a member that has run before. If the member's own name cannot be looked up, it
+// stands for the addresses at which the member last listened. Those must still belong to this host, so a
+// directory that has ended up on another one is not mistaken for that host's.
+func (h host) restarting(advertised, listened []string) host {
+	if len(advertised) == 0 {
+		return h
+	}
+	self, err := ParseAddress(advertised[0])
+	if err != nil {
+		return h
+	}
+	h.advertised = self.Hostname()
+	for _, address := range listened {
+		u, err := ParseAddress(address)
+		if err != nil {
+			continue
+		}
+		if ip, err := netip.ParseAddr(u.Hostname()); err == nil && !ip.IsLoopback() && !ip.IsUnspecified() {
+			h.listened = append(h.listened, ip)
+		}
+	}
+	return h
 }
 
 // ownAddresses are the addresses of a host's interfaces.
@@ -78,6 +115,9 @@ func (h host) resolve(ctx context.Context, name string) lookupResult {
 		return lookupResult{ips: []netip.Addr{ip.Unmap()}}
 	}
 	ips, err := h.lookup(ctx, name)
+	if err != nil && name == h.advertised && len(h.listened) > 0 {
+		return lookupResult{ips: h.listened}
+	}
 	return lookupResult{ips: ips, err: err}
 }
 
@@ -93,11 +133,11 @@ func (h host) listenAddress(ctx context.Context, name string) (string, error) {
 	defer cancel()
 	own, err := h.addresses()
 	if err != nil {
-		return "", fmt.Errorf("list the addresses of this host: %w", err)
+		return "", addressErrorf("list the addresses of this host: %w", err)
 	}
 	at := h.resolve(ctx, name)
 	if at.err != nil {
-		return "", fmt.Errorf("find out where to listen: %w; %s", at.err, listenAdvice)
+		return "", addressErrorf("find out where to listen: %w; %s", at.err, listenAdvice)
 	}
 	return pickOwn(name, at.ips, own)
 }
@@ -114,9 +154,9 @@ func pickOwn(name string, ips []netip.Addr, own ownAddresses) (string, error) {
 		loopback = loopback || ip.IsLoopback()
 	}
 	if loopback {
-		return "", fmt.Errorf("%s is a loopback address on this host, where the other members cannot reach it; %s", name, listenAdvice)
+		return "", addressErrorf("%s is a loopback address on this host, where the other members cannot reach it; %s", name, listenAdvice)
 	}
-	return "", fmt.Errorf("%s is not an address of this host; %s", name, listenAdvice)
+	return "", addressErrorf("%s is not an address of this host; %s", name, listenAdvice)
 }
 
 // sourceFor returns the address from which this host reaches another one.

@@ -91,9 +91,9 @@ func (l peerList) locate(ctx context.Context, s Server, here host) (int, error) 
 	case len(local) > 1:
 		return 0, fmt.Errorf("%s are all addresses of this host; %s", strings.Join(local.names(), ", "), advice)
 	case lookupErr != nil:
-		return 0, fmt.Errorf("none of %s is known to be an address of this host; %s (%w)", all, advice, lookupErr)
+		return 0, addressErrorf("none of %s is known to be an address of this host; %s (%w)", all, advice, lookupErr)
 	}
-	return 0, fmt.Errorf("none of %s is an address of this host; %s", all, advice)
+	return 0, addressErrorf("none of %s is an address of this host; %s", all, advice)
 }
 
 // indexByName returns the index of the peer with this name, or with this host if only one has
@@ -115,7 +115,7 @@ func (l peerList) indexByName(name string) int {
 func (l peerList) local(ctx context.Context, here host) (local peerList, lookupErr, err error) {
 	own, err := here.addresses()
 	if err != nil {
-		return nil, nil, fmt.Errorf("list the addresses of this host: %w", err)
+		return nil, nil, addressErrorf("list the addresses of this host: %w", err)
 	}
 	for i, found := range here.lookupAll(ctx, l) {
 		lookupErr = cmp.Or(lookupErr, found.err)
@@ -231,7 +231,7 @@ const peerPort = "2380"
 
 // withJoin completes cfg for a member that joins a cluster: with an address that the others
 // can connect to, and a name, by default that address. Unless it is set, the address is the
-// one from which this host reaches the cluster.
+// one from which this host reached the cluster when it joined.
 func (s Server) withJoin(ctx context.Context, cfg cluster.Config, here host) (cluster.Config, error) {
 	switch {
 	case len(s.Peers) > 0:
@@ -269,9 +269,13 @@ func (s Server) ownPeerAddress(ctx context.Context, here host) (string, error) {
 		}
 		port = u.Port()
 	}
+	if here.advertised != "" { // the member that it joined through may be long gone
+		_, err := here.listenAddress(ctx, here.advertised)
+		return net.JoinHostPort(here.advertised, port), err
+	}
 	ip, err := here.sourceFor(ctx, s.Join[0])
 	if err != nil {
-		return "", fmt.Errorf("find this host's address: %w; pass --advertise-peer", err)
+		return "", addressErrorf("find this host's address: %w; pass --advertise-peer", err)
 	}
 	return net.JoinHostPort(ip, port), nil
 }

@@ -2,6 +2,7 @@ package config
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -167,6 +168,31 @@ func TestPeersByAddress(t *testing.T) {
 		if err != nil || got.Name != "own" || !slices.Equal(got.InitialCluster["own"], []string{"127.0.0.1:2"}) ||
 			len(got.InitialCluster) != 2 {
 			t.Errorf("got %+v, %v; want own at 127.0.0.1:2", got, err)
+		}
+	}
+}
+
+// A restart finds its address without a name server or the member that it joined through, but only on its own host.
+func TestRestartWithoutNames(t *testing.T) {
+	peers := func(s *Server) { s.Peers = []string{"x.gone:2380", "y.gone:2380"} }
+	join := func(s *Server) { s.Join = []string{"x.gone:2379"} }
+	for _, test := range []struct {
+		change               func(*Server)
+		advertised, listened string
+		want                 string // the member's name, or empty for ErrNoAddress
+	}{
+		{peers, "y.gone:2380", "10.0.0.1:2380", "y.gone:2380"},
+		{peers, "y.gone:2380", "10.0.0.2:2380", ""},
+		{peers, "y.gone:2380", "0.0.0.0:2380", ""},
+		{join, "10.0.0.1:2380", "10.0.0.1:2380", "10.0.0.1:2380"},
+		{join, "10.0.0.2:2380", "10.0.0.2:2380", ""},
+	} {
+		last := fakeHost().restarting([]string{"http://" + test.advertised}, []string{"http://" + test.listened, "http://127.0.0.1:2379"})
+		got, err := serverWith(t, test.change).member(t.Context(), last)
+		if errors.Is(err, ErrNoAddress) != (test.want == "") || got.Name != test.want {
+			t.Errorf("%v: got %q, %v; want %q", test.listened, got.Name, err, test.want)
+		} else if err == nil && got.ListenPeer[0] != test.listened {
+			t.Errorf("%v: listens on %v, want %s", test.advertised, got.ListenPeer, test.listened)
 		}
 	}
 }

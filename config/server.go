@@ -11,9 +11,10 @@ import (
 
 // Member returns the configuration for cluster.Start, without a Logger. If there are
 // Peers, it finds out which of them this host is, unless Name or an address says so. That
-// may take a few seconds.
+// may take a few seconds, and fail with [ErrNoAddress].
 func (s Server) Member(ctx context.Context) (cluster.Config, error) {
-	return s.member(ctx, thisHost())
+	advertised, listened, _ := cluster.StoredAddresses(s.DataDir)
+	return s.member(ctx, thisHost().restarting(advertised, listened))
 }
 
 func (s Server) member(ctx context.Context, here host) (cluster.Config, error) {
@@ -79,10 +80,16 @@ func (s Server) check() error {
 	return s.withoutAddresses().Check()
 }
 
+// HealthListenAddress returns the host:port at which the member serves its health, or "".
+func (s Server) HealthListenAddress() string {
+	address, _ := optionalAddress(s.ListenMetrics, defaultMetrics)
+	return address
+}
+
 // HealthAddress returns the host:port at which commands on the same host can query the
 // member's health, or "".
 func (s Server) HealthAddress() string {
-	address, _ := optionalAddress(s.ListenMetrics, defaultMetrics)
+	address := s.HealthListenAddress()
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return address // addresses were checked by Load

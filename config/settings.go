@@ -116,7 +116,7 @@ func serverSettings(s *Server) []setting {
 		{key: "server.defrag", value: value{field: (*interval)(&s.Defrag), kind: "duration|off"},
 			def: durationText(defaults.Defrag), usage: "how often to check whether the database needs defragmenting"},
 		{key: "server.start-timeout", value: atLeast(&s.StartTimeout, time.Second),
-			usage: "how long to wait for the other members at startup (default 1m, or 10m with --join)"},
+			usage: "how long a first start waits for the other members (default 1m, or 10m with --join)"},
 		{key: "server.log-level", value: oneOf(&s.LogLevel, "debug", "info", "warn", "error"), def: "info",
 			usage: "lowest level to log; debug adds all of etcd's and Raft's messages"},
 		{key: "server.log-format", value: oneOf(&s.LogFormat, "console", "json"), def: "console", usage: "log format"},

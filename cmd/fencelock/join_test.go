@@ -157,7 +157,7 @@ func TestGrowAndShrink(t *testing.T) {
 	}
 	run(t, "member", "remove", "default", "--endpoints", first).want(t, 1, "is the last member")
 	for _, p := range servers {
-		if code, rest := p.ended(t); code != 1 || !strings.Contains(strings.Join(rest, "\n"), "removed from the cluster") {
+		if code, rest := p.ended(t); code != 6 || !strings.Contains(strings.Join(rest, "\n"), "removed from the cluster") {
 			t.Errorf("a removed member ended with code %d and %q, want 1 and the reason", code, rest)
 		}
 	}

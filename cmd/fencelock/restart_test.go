@@ -1,6 +1,8 @@
 package main
 
 import (
+	"os"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -45,4 +47,34 @@ func TestHoldsEndInSpiteOfRestarts(t *testing.T) {
 		return free
 	})
 	member.end(t, syscall.SIGTERM)
+}
+
+// A member that has joined restarts without the password that it needed for that.
+func TestRestartNeedsNoCredentials(t *testing.T) {
+	t.Parallel()
+	g := newGuest(t, clustertest.Start(t, 1).Endpoint(0))
+	for _, args := range [][]string{nil, {"--user", "root"}, {"--cert", "gone.pem", "--key", "gone.key"}} {
+		member := start(t, append(g.args, args...)...)
+		member.await(t, "ready ")
+		member.end(t, syscall.SIGTERM)
+	}
+}
+
+// A member whose data is damaged exits with the one code after which systemd leaves it alone.
+func TestDamageIsNotRestarted(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir() + "/data"
+	args := node(dir, clustertest.FreeAddress(t), clustertest.FreeAddress(t))
+	member := start(t, args...)
+	member.await(t, "ready ")
+	member.end(t, syscall.SIGTERM)
+	require.NoError(t, os.Remove(dir+"/member/snap/db"))
+	run(t, args...).want(t, 6, "damaged")
+
+	unit := require.File(t, "../../deploy/systemd/fencelock.service")
+	for _, line := range []string{"RestartPreventExitStatus=6", "Restart=always", "StartLimitIntervalSec=0"} {
+		if !strings.Contains(unit, "\n"+line+"\n") {
+			t.Errorf("the unit lacks the line %q", line)
+		}
+	}
 }

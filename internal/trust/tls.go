@@ -175,12 +175,15 @@ func readPair(certFile, keyFile string) (tls.Certificate, error) {
 	return pair, checkTime(certFile, pair.Leaf)
 }
 
+// ErrNotYetValid means that this host's clock is behind the start of a certificate's validity.
+var ErrNotYetValid = errors.New("is this host's clock right?")
+
 func checkTime(path string, cert *x509.Certificate) error {
 	switch now := time.Now(); {
 	case now.After(cert.NotAfter):
 		return fmt.Errorf("certificate %s: it expired at %v; replace it", path, cert.NotAfter)
 	case now.Before(cert.NotBefore):
-		return fmt.Errorf("certificate %s: it is not valid before %v; is this host's clock right?", path, cert.NotBefore)
+		return fmt.Errorf("certificate %s: it is not valid before %v; %w", path, cert.NotBefore, ErrNotYetValid)
 	}
 	return nil
 }

@@ -142,7 +142,7 @@ func (a added) Table(w io.Writer) {
 	output.Row(w, "added learner "+a.ID+" at "+strings.Join(a.Peers, ","))
 	if a.sameAddress {
 		fmt.Fprint(w, "\nNow start the member on its host as usual, but with an empty data directory. With systemd:\n\n"+
-			"  systemctl reset-failed 'fencelock*'; systemctl restart fencelock\n\n"+
+			"  systemctl restart fencelock\n\n"+
 			"If you have no such service, use the command below instead.\n")
 	}
 	fmt.Fprint(w, "\nThis command starts the new member on its host. Replace DIR with an empty directory. The member\n"+

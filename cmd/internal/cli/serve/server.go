@@ -24,6 +24,10 @@ import (
 	"github.com/fencelock/fencelock/internal/trust"
 )
 
+// exitUnusable is the exit code of a member whose data directory must not be used again. It is the only one after
+// which the unit in deploy/systemd gives up. Wrong usage cannot be another, since Go exits with 2 after a panic.
+const exitUnusable = 6
+
 // NewServerCommand returns "fencelock server".
 func NewServerCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
@@ -42,6 +46,11 @@ restart a member, run the same command again. The member logs whether it is star
 empty cluster, starting a restored cluster, or restarting. If a member has lost its data,
 replace it with "fencelock member replace".
 
+A restart has no time limit: the member waits for its network and for a majority, and logs
+what it is waiting for. Exit code 6 means that its data directory must not be used again,
+because it is damaged or outdated, or the member was removed. After any other failure, a
+service manager should start the member again.
+
 To use TLS on all ports, set --tls-dir to the directory that "fencelock cert create" wrote.
 Clients then need a certificate, unless you add --client-cert-auth=false.
 ` + joinHelp + `
@@ -57,14 +66,19 @@ there when it is ready, and "stopped name=NAME" when it has stopped.`,
 			if err := refuseClientFlags(cmd, len(cfg.Server.Join) > 0); err != nil {
 				return err
 			}
-			start, err := newStarter(cfg)
+			_, _, restart := cluster.StoredAddresses(cfg.Server.DataDir)
+			start, err := newStarter(cfg, restart)
 			if err != nil {
 				return err
 			}
 			setProbeTarget(a, cfg)
 			log := a.Logs.Logger(newLogger(direct, cfg.Server.LogLevel, cfg.Server.LogFormat))
 			defer runtime.KeepAlive(heapBallast())
-			return runMember(cmd.Context(), cfg, start, log, a.Stderr)
+			err = runMember(cmd.Context(), cfg, restart, start, log, a.Stderr)
+			if app.IsAny(err, cluster.ErrDamaged, cluster.ErrForgotten, cluster.ErrRemoved) {
+				return &app.ExitError{Code: exitUnusable, Err: err}
+			}
+			return err
 		}),
 	}
 	config.AddFlags(cmd.Flags(), config.ServerKeys()...)
@@ -108,11 +122,19 @@ func refuseClientFlags(cmd *cobra.Command, joins bool) error {
 }
 
 // runMember runs a member until ctx ends or the member stops by itself.
-func runMember(ctx context.Context, all config.Config, start starter, log *zap.Logger, out io.Writer) error {
-	cfg, err := all.Server.Member(ctx)
+func runMember(ctx context.Context, all config.Config, restart bool, start starter, log *zap.Logger, out io.Writer) error {
+	var cfg cluster.Config
+	var err error
+	if restart {
+		cfg, err = awaitHost(ctx, all.Server, log)
+	} else {
+		cfg, err = all.Server.Member(ctx)
+	}
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return nil // stopped by a signal while looking up its peers
+	case errors.Is(err, config.ErrNoAddress):
+		return fmt.Errorf("server: %w", err)
 	case err != nil:
 		return &app.UsageError{Err: fmt.Errorf("server: %w", err)}
 	}
@@ -163,24 +185,32 @@ pass a --user that has the root role.
 // starter starts a member: [cluster.Start] or [cluster.Join].
 type starter func(context.Context, cluster.Config) (*cluster.Member, error)
 
-func newStarter(cfg config.Config) (starter, error) {
+func newStarter(cfg config.Config, restart bool) (starter, error) {
 	if len(cfg.Server.Join) == 0 {
 		return cluster.Start, nil
 	}
+	via, err := joinVia(cfg)
+	if err != nil && !restart { // root's key or password is usually taken away once the member has joined
+		return nil, &app.UsageError{Err: err}
+	}
+	return func(ctx context.Context, member cluster.Config) (*cluster.Member, error) {
+		return cluster.Join(ctx, member, via)
+	}, nil
+}
+
+// joinVia returns the endpoints of --join, with the credentials for them.
+func joinVia(cfg config.Config) (cluster.Via, error) {
 	asClient := cfg.Client
 	asClient.Endpoints = cfg.Server.Join
 	settings, err := asClient.Config()
 	if err != nil {
-		return nil, &app.UsageError{Err: err}
+		return cluster.Via{}, err
 	}
 	tlsConfig, err := asClient.TLS()
 	if err != nil {
-		return nil, &app.UsageError{Err: err}
+		return cluster.Via{}, err
 	}
-	via := cluster.Via{Endpoints: settings.Endpoints, TLS: tlsConfig, Username: settings.Username, Password: settings.Password}
-	return func(ctx context.Context, member cluster.Config) (*cluster.Member, error) {
-		return cluster.Join(ctx, member, via)
-	}, nil
+	return cluster.Via{Endpoints: settings.Endpoints, TLS: tlsConfig, Username: settings.Username, Password: settings.Password}, nil
 }
 
 // setProbeTarget sets the endpoints to probe if there is no answer: those of the cluster that the
