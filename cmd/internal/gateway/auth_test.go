@@ -61,6 +61,8 @@ func TestCallersActAsThemselves(t *testing.T) {
 		t.Error("401 does not say how to log in")
 	}
 	wrong.want(401, "POST /v1/locks/ann/a", "")
+	wrong.password = "not UTF-8: \xff"
+	wrong.want(401, "POST /v1/locks/ann/a", "")
 	held := ann.take("ann/a", "ttl=60")
 	ann.want(423, "POST /v1/locks/ann/a?session=hold-x", "")
 	ann.want(423, "POST /v1/locks/ann/a?session=hold-y&ttl=3&wait=5", "") // its claim is renewed while it waits

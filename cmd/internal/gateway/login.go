@@ -12,6 +12,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+	"unicode/utf8"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -63,6 +64,9 @@ func newLogins(etcd *clientv3.Client) *logins {
 
 // token returns etcd's token for a user who calls from an address.
 func (l *logins) token(ctx context.Context, address, user, password string) (string, error) {
+	if !utf8.ValidString(user) || !utf8.ValidString(password) { // gRPC could not send them, so no user has them
+		return "", rpctypes.ErrAuthFailed
+	}
 	id := l.id(user, password)
 	for ctx.Err() == nil {
 		token, err, _ := l.flights.Do(id, func() (any, error) { return l.lookup(ctx, id, address, user, password) })
