@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -12,9 +13,11 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/apply"
+	etcdtxn "go.etcd.io/etcd/server/v3/etcdserver/txn"
 	"go.etcd.io/etcd/server/v3/lease"
 	"google.golang.org/grpc/peer"
 
+	"github.com/fencelock/fencelock/cluster/internal/leases"
 	"github.com/fencelock/fencelock/internal/connlimit"
 )
 
@@ -118,16 +121,23 @@ func (c *controller) checkRights(ctx context.Context, method string, req any) (i
 func (c *controller) checkPermissions(caller *auth.AuthInfo, method string, req any) error {
 	store := c.Server().AuthStore()
 	if txn := asTxn(req); txn != nil {
+		if !etcdtxn.IsTxnReadonly(txn) && !writes(txn) {
+			if err := c.checkNestedRead(caller, txn); err != nil {
+				return err
+			}
+		}
 		return apply.CheckTxnAuth(store, caller, &lease.FakeLessor{}, txn) // the keys of leases are left to etcd
 	}
 	switch r := req.(type) {
 	case *pb.LeaseGrantRequest:
-		if !c.account(caller.Username).mayWrite { // etcd would let a reader fill the store with leases
-			return auth.ErrPermissionDenied
-		}
-		return c.checkLease(r.ID)
+		return c.checkLease(caller, r.ID)
 	case *pb.LeaseRevokeRequest:
-		return c.checkLease(r.ID)
+		for _, key := range leases.Keys(c.Server(), r.ID) {
+			if err := store.IsPutPermitted(caller, []byte(key)); err != nil {
+				return err
+			}
+		}
+		return c.checkLease(caller, r.ID)
 	case *pb.LeaseLeasesRequest: // only its secret ID protects a lease that has no keys yet
 		return auth.ErrPermissionDenied
 
@@ -137,8 +147,15 @@ func (c *controller) checkPermissions(caller *auth.AuthInfo, method string, req 
 	case *v3electionpb.ResignRequest:
 		return store.IsPutPermitted(caller, r.GetLeader().GetKey())
 
-	case *pb.AuthUserGetRequest, *pb.AuthRoleGetRequest: // users may ask about themselves
-		return nil
+	// Users may ask about themselves. Other questions are refused below.
+	case *pb.AuthUserGetRequest:
+		if r.Name == caller.Username {
+			return nil
+		}
+	case *pb.AuthRoleGetRequest:
+		if store.HasRole(caller.Username, r.Role) {
+			return nil
+		}
 	}
 	if method == pb.Maintenance_Snapshot_FullMethodName {
 		return auth.ErrPermissionDenied
@@ -149,11 +166,38 @@ func (c *controller) checkPermissions(caller *auth.AuthInfo, method string, req 
 	return nil
 }
 
-func (c *controller) checkLease(id int64) error {
-	if id == c.RootLease {
+// checkLease checks the right to grant or revoke a lease. etcd would let a reader fill the store and the log that way.
+func (c *controller) checkLease(caller *auth.AuthInfo, id int64) error {
+	if id == c.RootLease || !c.account(caller.Username).mayWrite {
 		return auth.ErrPermissionDenied
 	}
 	return nil
+}
+
+// checkNestedRead checks a transaction that writes nothing, but that etcd appends to the Raft log because it
+// contains another one. It must name a key, and the caller must have the right to write all that it names.
+func (c *controller) checkNestedRead(caller *auth.AuthInfo, txn *pb.TxnRequest) error {
+	scans := planOf(txn).scans
+	if len(scans) == 0 {
+		return auth.ErrPermissionDenied
+	}
+	for _, s := range scans {
+		if err := c.Server().AuthStore().IsDeleteRangePermitted(caller, []byte(s.From), []byte(s.To)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// writes reports whether a transaction has a put or a delete, in any branch and at any depth.
+func writes(txn *pb.TxnRequest) bool {
+	isWrite := func(op *pb.RequestOp) bool {
+		if nested := op.GetRequestTxn(); nested != nil {
+			return writes(nested)
+		}
+		return op.GetRequestPut() != nil || op.GetRequestDeleteRange() != nil
+	}
+	return slices.ContainsFunc(txn.Success, isWrite) || slices.ContainsFunc(txn.Failure, isWrite)
 }
 
 // asTxn returns a request to the key-value store as a transaction, and nil for other requests.

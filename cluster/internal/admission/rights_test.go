@@ -92,6 +92,65 @@ func TestForbiddenRequestsDoNotReachRaft(t *testing.T) {
 	m.want("ann asks for her roles", err, nil)
 }
 
+// etcd sends several kinds of request through the Raft log although they write nothing.
+func TestReadersDoNotReachRaft(t *testing.T) {
+	m := start(t).withUsers()
+	auth, leases := clientv3.NewAuthFromAuthClient(pb.NewAuthClient(m.conn), nil), pb.NewLeaseClient(m.conn)
+	do := func(_ any, err error) {
+		t.Helper()
+		require.NoError(t, err)
+	}
+	denied := func(_ any, err error) {
+		t.Helper()
+		m.want("the request", err, rpctypes.ErrPermissionDenied)
+	}
+	do(auth.RoleAdd(m.root, "reader"))
+	do(auth.RoleGrantPermission(m.root, "reader", "bob/", "bob0", clientv3.PermissionType(clientv3.PermRead)))
+	do(auth.UserAdd(m.root, "reader", "secret"))
+	do(auth.UserGrantRole(m.root, "reader", "reader"))
+	do(auth.UserGrantRole(m.root, "ann", "reader"))
+	bobs, err := leases.LeaseGrant(m.root, &pb.LeaseGrantRequest{TTL: 300})
+	require.NoError(t, err)
+	do(m.kv().Put(m.root, "bob/a", "v", clientv3.WithLease(clientv3.LeaseID(bobs.ID))))
+	maintenance := pb.NewMaintenanceClient(m.conn)
+	reader := m.logIn("reader")
+	large := clientv3.Compare(clientv3.Value("bob/a"), "=", strings.Repeat("x", 1400<<10))
+	empty := clientv3.OpTxn(nil, nil, nil)
+	nestedGet := func(key string) clientv3.Op { return clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpGet(key)}, nil) }
+
+	before := m.raftIndex()
+	for _, user := range []context.Context{reader, m.ann} { // ann may write, but not these keys
+		denied(m.kv().Txn(user).If(large).Then(empty).Commit())
+		denied(m.kv().Txn(user).Else(clientv3.OpTxn([]clientv3.Cmp{large}, nil, nil)).Commit())
+		denied(m.kv().Txn(user).Then(empty).Commit())
+		denied(m.kv().Txn(user).Then(nestedGet("bob/a")).Commit())
+		denied(leases.LeaseRevoke(user, &pb.LeaseRevokeRequest{ID: bobs.ID}))
+		denied(auth.UserGet(user, "root"))
+		denied(auth.RoleGet(user, "root"))
+		do(m.kv().Txn(user).If(large).Else(clientv3.OpGet("bob/a")).Commit())
+		do(m.kv().Txn(user).Commit())
+		do(auth.RoleGet(user, "reader"))
+		do(maintenance.Alarm(user, &pb.AlarmRequest{}))
+	}
+	do(auth.UserGet(reader, "reader"))
+	for _, method := range methods() {
+		ctx, cancel := context.WithTimeout(reader, 200*time.Millisecond) // a stream may wait for more
+		_ = m.conn.Invoke(ctx, method, &emptypb.Empty{}, &emptypb.Empty{})
+		cancel()
+	}
+	do(m.kv().Txn(m.ann).Then(nestedGet("ann/a")).Commit())
+	if grown := m.raftIndex() - before; grown != 1 {
+		t.Errorf("the Raft log has grown by %d entries, want only ann's nested read of her own key", grown)
+	}
+
+	do(maintenance.Alarm(m.root, &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 1, Alarm: pb.AlarmType_NOSPACE}))
+	for only, want := range map[pb.AlarmType]int{pb.AlarmType_NONE: 1, pb.AlarmType_NOSPACE: 1, pb.AlarmType_CORRUPT: 0} {
+		if got, err := maintenance.Alarm(reader, &pb.AlarmRequest{Alarm: only}); err != nil || len(got.Alarms) != want {
+			t.Errorf("alarms of type %v: got %v, %v, want %d", only, got, err, want)
+		}
+	}
+}
+
 // A lease takes space in the store, and is of no use to a user who cannot attach a key to it.
 func TestLeasesNeedAWritePermission(t *testing.T) {
 	m := start(t).withUsers()
