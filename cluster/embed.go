@@ -145,8 +145,17 @@ func setClientTLS(c *embed.Config, cfg Config) error {
 			dir, maxSocket-len("/http.sock"))
 	}
 	c.ListenClientHttpUrls = []url.URL{{Scheme: "unix", Path: socket}}
-	c.GRPCAdditionalServerOptions = append(c.GRPCAdditionalServerOptions, grpc.Creds(credentials.NewTLS(rotating)))
+	c.GRPCAdditionalServerOptions = append(c.GRPCAdditionalServerOptions, grpc.Creds(expiringCredentials{credentials.NewTLS(rotating)}))
 	return nil
+}
+
+// expiringCredentials end each connection when its client's certificate expires.
+type expiringCredentials struct {
+	credentials.TransportCredentials
+}
+
+func (c expiringCredentials) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	return c.TransportCredentials.ServerHandshake(trust.Expiring(accepted))
 }
 
 // featureGates disables etcd's corruption checks, which package integrity replaces. The one at compactions

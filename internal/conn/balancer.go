@@ -93,7 +93,12 @@ func dialError(err error) noConnection {
 // noConnection is the reason why there was no connection.
 type noConnection string
 
-func (e noConnection) Error() string { return string(e) }
+func (e noConnection) Error() string {
+	if e == tlsPrefix+"expired certificate" { // the member's alert
+		return string(e) + `: this client's certificate or its CA has expired; renew it, as with "fencelock cert create --renew"`
+	}
+	return string(e)
+}
 
 func (e noConnection) isTLS() bool { return strings.HasPrefix(string(e), tlsPrefix) }
 

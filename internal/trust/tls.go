@@ -61,6 +61,8 @@ func (t Files) serverConfig(protocols ...string) (*tls.Config, error) {
 // Rotating returns the settings of a listener that offers these protocols, and reads the files again
 // for each connection. While they do not match, because they are being replaced, it uses the last
 // ones that did.
+//
+// It accepts only connections from [Expiring], which end when the client's certificate expires.
 func (t Files) Rotating(log *zap.Logger, protocols ...string) (*tls.Config, error) {
 	last, err := t.serverConfig(protocols...)
 	if err != nil {
@@ -70,7 +72,11 @@ func (t Files) Rotating(log *zap.Logger, protocols ...string) (*tls.Config, erro
 		mu     sync.Mutex // guards last and logged
 		logged string     // the error that was logged since the files were last good
 	)
-	current := func(*tls.ClientHelloInfo) (*tls.Config, error) {
+	current := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		conn, ok := hello.Conn.(*expiringConn)
+		if !ok {
+			return nil, errors.New("the connection would outlast its client's certificate")
+		}
 		cfg, err := t.serverConfig(protocols...)
 		mu.Lock()
 		defer mu.Unlock()
@@ -80,7 +86,9 @@ func (t Files) Rotating(log *zap.Logger, protocols ...string) (*tls.Config, erro
 			logged = err.Error()
 			log.Warn("new TLS files cannot be used; the last good ones stay in use", zap.Error(err))
 		}
-		return last, nil
+		cfg = last.Clone()
+		cfg.VerifyConnection = conn.noteExpiry
+		return cfg, nil
 	}
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: current}, nil
 }
@@ -119,7 +127,7 @@ func (t Files) Check(side string) error {
 func (t Files) Enabled() bool { return t.CertFile != "" }
 
 // HTTPConfig returns the settings for an HTTP listener that reads the files again for each
-// connection, or nil without TLS.
+// connection, or nil without TLS. The listener must be an [ExpiringListener].
 func (t Files) HTTPConfig(log *zap.Logger) (*tls.Config, error) {
 	if !t.Enabled() {
 		return nil, nil

@@ -50,6 +50,7 @@ var scenarios = []struct {
 	{"an older holder writes after a rollback", crossingAfterRollback},
 	{"a committed transaction is gone", lostCommit},
 	{"a renewed certificate", renewedCertificate},
+	{"a certificate expires", expiringCertificate},
 	{"two clusters are refused", twoClusters},
 	{"a full store", fullStore},
 }

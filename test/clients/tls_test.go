@@ -1,8 +1,17 @@
 package main
 
 import (
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"io"
+	"net/http"
 	"os"
 	"path/filepath"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 
 	"github.com/fencelock/fencelock/internal/certs"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -34,4 +43,61 @@ func renewedCertificate(s *scenario) {
 	}
 	w.retry("lock", s.lock, "60")
 	w.do(ok, "unlock")
+}
+
+// Two workers connect with a certificate that is about to expire. The one whose file is renewed in time keeps its lock.
+// The other is told what to do.
+func expiringCertificate(s *scenario) {
+	c, err := s.rig.startCluster(clusterConfig{ClientCerts: true})
+	require.NoError(s, err)
+	s.Cleanup(c.close)
+	if s.language.prepare != nil {
+		s.language.prepare(s.T) // before the time runs
+	}
+	endpoints := c.HTTP
+	if s.language.grpc {
+		endpoints = c.Endpoints
+	}
+	brief := shorten(s, c, 20*time.Second)
+	start := func(cfg settings, name string) (w *worker, cert string) {
+		cert = filepath.Join(s.TempDir(), "ann.pem")
+		require.NoError(s, os.WriteFile(cert, brief, 0o600))
+		w = startWorker(s.T, s.language, cfg, endpoints,
+			"FENCELOCK_CLIENT_CACERT="+c.CA, "FENCELOCK_CLIENT_CERT="+cert, "FENCELOCK_CLIENT_KEY="+c.Key)
+		w.retry("lock", name, "60")
+		return w, cert
+	}
+	careful, renewed := start(patient, s.lock)
+	forgetful, stale := start(impatient, s.lock+"-other")
+	require.NoError(s, os.WriteFile(renewed, []byte(require.File(s, c.Cert)), 0o600))
+
+	// A stream of events ends at the expiry.
+	tlsConfig, err := transport.TLSInfo{CertFile: stale, KeyFile: c.Key, TrustedCAFile: c.CA}.ClientConfig()
+	require.NoError(s, err)
+	web := &http.Client{Transport: &http.Transport{TLSClientConfig: tlsConfig}, Timeout: limit}
+	events, err := web.Get(c.HTTP[0] + "/v1/events")
+	require.NoError(s, err)
+	defer events.Body.Close()
+	if _, err := io.Copy(io.Discard, events.Body); err != io.ErrUnexpectedEOF {
+		s.Fatalf("events: got %s, %v, want the connection closed", events.Status, err)
+	}
+
+	careful.do(ok, "unlock")
+	s.await("the error says to renew the certificate", func() bool { // a reset can overtake the member's TLS alert
+		forgetful.send("lock", s.lock, "2")
+		_, text := forgetful.expect(unavailable, failed, uncertain)
+		return strings.Contains(text, "--renew")
+	})
+}
+
+// shorten returns a copy of ann's certificate that expires soon, in PEM.
+func shorten(s *scenario, c *cluster, left time.Duration) []byte {
+	ca, err := certs.LoadKeyPair(c.CA, filepath.Join(filepath.Dir(c.CA), "ca.key"))
+	require.NoError(s, err)
+	ann, err := certs.LoadKeyPair(c.Cert, c.Key)
+	require.NoError(s, err)
+	ann.Leaf.NotAfter = time.Now().Add(left)
+	der, err := x509.CreateCertificate(rand.Reader, ann.Leaf, ca.Leaf, ann.Leaf.PublicKey, ca.PrivateKey)
+	require.NoError(s, err)
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 }

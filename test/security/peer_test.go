@@ -32,12 +32,18 @@ import (
 // it with its own key.
 func (f folder) sign(t *testing.T, issuer, file, commonName string) {
 	t.Helper()
+	f.signUntil(t, issuer, file, commonName, time.Now().Add(time.Hour))
+}
+
+// signUntil is like sign, for a certificate that expires at the given time.
+func (f folder) signUntil(t *testing.T, issuer, file, commonName string, expiry time.Time) {
+	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(t, "generate key", err)
 	template := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: commonName},
 		NotBefore:             time.Now().Add(-time.Hour),
-		NotAfter:              time.Now().Add(time.Hour),
+		NotAfter:              expiry,
 		DNSNames:              []string{"localhost"},
 		IPAddresses:           []net.IP{net.IPv4(127, 0, 0, 1)},
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},

@@ -23,6 +23,9 @@ const SURVEY_INTERVAL = 10_000
 const TLS_ADVICE =
   "check that the port uses TLS, and the option tls, FENCELOCK_TLS_DIR, " +
   "or FENCELOCK_CLIENT_CACERT, _CERT and _KEY"
+const RENEWAL_ADVICE =
+  "this client's certificate or its CA has expired; " +
+  'renew it, as with "fencelock cert create --renew"'
 
 const IDENTIFY = { method: "GET", path: "cluster", expect: (response) => response.json?.id }
 
@@ -290,7 +293,8 @@ export class Transport {
       response = await this.#connections.send(member, request, limit, signal)
     } catch (cause) {
       if (/CERT|SSL|TLS|EPROTO|SIGNATURE/.test(cause.code)) {
-        const message = `${cause.reason ?? cause.message.trim()}: ${TLS_ADVICE}`
+        const advice = /alert certificate expired/.test(cause.message) ? RENEWAL_ADVICE : TLS_ADVICE
+        const message = `${cause.reason ?? cause.message.trim()}: ${advice}`
         throw failure(member, message, { cause, permanent: TLSError })
       }
       const unsent = cause.syscall === "connect"

@@ -255,6 +255,11 @@ class Cluster:
         self, request: Request, failures: dict[str, BaseException]
     ) -> None:
         text = "; ".join(f"{name}: {error}" for name, error in failures.items())
+        if "ALERT_CERTIFICATE_EXPIRED" in text:
+            text += (
+                ": this client's certificate or its CA has expired; renew it, as with"
+                ' "fencelock cert create --renew"'
+            )
         errors = list(failures.values())
         request.failure = UnavailableError(text)
         request.failure.__cause__ = errors[0]

@@ -17,6 +17,7 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
+	"github.com/fencelock/fencelock/internal/trust"
 )
 
 // httpServer serves the HTTP API and the console on one address.
@@ -60,7 +61,7 @@ func serveHTTP(ctx context.Context, address string, limit func(net.Listener) net
 	}
 	go func() {
 		if tlsConfig != nil {
-			s.served <- s.server.ServeTLS(listener, "", "")
+			s.served <- s.server.ServeTLS(trust.ExpiringListener(listener), "", "")
 		} else {
 			s.served <- s.server.Serve(listener)
 		}
