@@ -33,7 +33,7 @@ func marks() []patch.Mark {
 	atIf(droppedRevocation, "case <-ctx.Done():", "r.server.Term() != term")
 	in("cluster/internal/leases/renew.go")
 	atIf(refusedRenewal, "if !wait.Sleep(ctx, node.RetryDelay)", "r.node.IsLeader()")
-	at("leases: a follower forwards a renewal", "case s.forwarded <- struct{}{}:")
+	at("leases: a follower forwards a renewal", "resp, err := r.forwarder.forward(")
 	at("leases: a renewal holds up its stream", "return s.renewals.confirmLeader(")
 	in("cluster/internal/leases/checkpoint.go")
 	atIf("leases: a checkpoint lowers a hold's time", "later = append(later,", "l.TTL() <= longTTL")

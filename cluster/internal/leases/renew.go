@@ -32,34 +32,29 @@ import (
 //
 //   - the confirmation, which takes as long as the member is behind. One read then serves all
 //     renewals that have arrived before it began;
-//   - the leader, if the member is a follower;
+//   - the leader, if the member is a follower; see forward.go;
 //   - a checkpoint, if the lease has one;
 //   - the lease's revocation if it has expired, or the member's backlog if it is unknown.
 
-const (
-	// maxWaiting limits the goroutines of all streams, each of which takes about 10 KiB. It is enough for
-	// 10,000 renewals a second during an election. Beyond it, a renewal holds up its stream.
-	maxWaiting = 16 << 10
-
-	// maxForwarded limits the renewals of one stream that a follower has passed to the leader at
-	// the same time. Each takes a connection.
-	maxForwarded = 64
-)
+// maxWaiting limits the goroutines of all streams, each of which takes about 10 KiB. It is enough for
+// 10,000 renewals a second during an election. Beyond it, a renewal holds up its stream.
+const maxWaiting = 16 << 10
 
 // Renewals holds back each renewal until the member's view of the leader is confirmed, and keeps the
 // renewals of one stream from waiting for each other.
 type Renewals struct {
-	node    *node.Node
-	maxAge  time.Duration // of a confirmation
-	waiting chan struct{} // has an element for each goroutine
+	node      *node.Node
+	maxAge    time.Duration // of a confirmation
+	waiting   chan struct{} // has an element for each goroutine
+	forwarder forwarder
 
 	mu        sync.Mutex
 	confirmed time.Time // when the last linearizable read that has succeeded began
 }
 
-// NewRenewals returns the Renewals of a member with this election timeout.
-func NewRenewals(n *node.Node, election time.Duration) *Renewals {
-	return &Renewals{node: n, maxAge: election / 2, waiting: make(chan struct{}, maxWaiting)}
+// NewRenewals returns the Renewals of a member with this election timeout. user returns the name of a request's user.
+func NewRenewals(n *node.Node, election time.Duration, user func(context.Context) string) *Renewals {
+	return &Renewals{node: n, maxAge: election / 2, waiting: make(chan struct{}, maxWaiting), forwarder: forwarder{user: user}}
 }
 
 // Stream is the interceptor for streams. It must be the last one, since it calls next for single renewals, too.
@@ -73,11 +68,10 @@ func (r *Renewals) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServer
 		ServerStream: ss,
 		renewals:     r,
 		lessor:       lessorOf(r.node.Server),
-		serve:        func(single grpc.ServerStream) error { return next(srv, single) },
+		serve:        func(_ any, single grpc.ServerStream) error { return next(srv, single) },
 		ctx:          ctx,
 		fail:         fail,
 		sending:      make(chan struct{}, 1),
-		forwarded:    make(chan struct{}, maxForwarded),
 	})
 	if err != nil && ctx.Err() != nil && ss.Context().Err() == nil {
 		return context.Cause(ctx)
@@ -90,14 +84,13 @@ type renewalStream struct {
 	grpc.ServerStream
 	renewals *Renewals
 	lessor   lease.Lessor
-	serve    func(grpc.ServerStream) error // etcd's handler, which returns when the stream's context ends
+	serve    grpc.StreamHandler // etcd's handler, which returns when the stream's context ends
 
 	ctx  context.Context
 	fail context.CancelCauseFunc // ends the stream with the error of a renewal, as etcd does
 
-	aside     sync.WaitGroup // the goroutines, which end with ctx
-	sending   chan struct{}  // has an element during SendMsg, which may wait for the client
-	forwarded chan struct{}  // has an element for each renewal that is with the leader
+	aside   sync.WaitGroup // the goroutines, which end with ctx
+	sending chan struct{}  // has an element during SendMsg, which may wait for the client
 }
 
 func (s *renewalStream) Context() context.Context { return s.ctx }
@@ -132,18 +125,23 @@ func (s *renewalStream) RecvMsg(msg any) error {
 
 // renew answers a renewal that has been set aside.
 func (s *renewalStream) renew(id int64, arrived time.Time) error {
-	if err := s.renewals.confirmLeader(s.ctx, arrived); err != nil {
-		return err
-	}
-	if !s.renewals.node.IsLeader() {
-		select {
-		case s.forwarded <- struct{}{}:
-			defer func() { <-s.forwarded }()
-		case <-s.ctx.Done():
-			return s.ctx.Err()
+	r := s.renewals
+	for {
+		if err := r.confirmLeader(s.ctx, arrived); err != nil {
+			return err
+		}
+		newLeader := r.node.Server.LeaderChangedNotify()
+		if r.node.IsLeader() {
+			return s.serve(nil, &singleRenewal{ServerStream: s, id: id})
+		}
+		resp, err := r.forwarder.forward(s.ctx, newLeader, s.serve, id)
+		if err == nil {
+			return s.SendMsg(resp)
+		}
+		if !wait.Closed(newLeader) {
+			return err
 		}
 	}
-	return s.serve(&singleRenewal{ServerStream: s, id: id})
 }
 
 // SendMsg may be called from several goroutines.

@@ -1,0 +1,92 @@
+package leases
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/peer"
+)
+
+type userKey struct{}
+
+func newForwarder() *forwarder {
+	return &forwarder{user: func(ctx context.Context) string { return ctx.Value(userKey{}).(string) }}
+}
+
+// from returns the context of a user's request on the connection with this port.
+func from(t *testing.T, user string, port int) context.Context {
+	return peer.NewContext(context.WithValue(t.Context(), userKey{}, user), &peer.Peer{Addr: &net.TCPAddr{Port: port}})
+}
+
+// stuckLeader answers no renewal, and counts those that have reached it.
+type stuckLeader struct{ reached atomic.Int64 }
+
+func (l *stuckLeader) handle(_ any, stream grpc.ServerStream) error {
+	l.reached.Add(1)
+	<-stream.Context().Done()
+	return stream.Context().Err()
+}
+
+func answerRenewal(_ any, stream grpc.ServerStream) error {
+	return stream.SendMsg(&pb.LeaseKeepAliveResponse{TTL: 1})
+}
+
+// A renewal that had to wait for the stuck ones would deadlock the test.
+func TestStuckRenewalsLeavePlaces(t *testing.T) {
+	for name, c := range map[string]struct {
+		connections, places int
+		otherUser           string
+		otherPort           int
+	}{
+		"of one client":          {1, maxForwardedByClient, "a", 999},
+		"of one user":            {50, maxForwardedByUser, "b", 999},
+		"on a shared connection": {1, maxForwardedByClient, "b", 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f, leader := newForwarder(), new(stuckLeader)
+				for i := range 1000 {
+					go func() { _, _ = f.forward(from(t, "a", i%c.connections), nil, leader.handle, 1) }()
+				}
+				synctest.Wait()
+				if got := leader.reached.Load(); got != int64(c.places) {
+					t.Errorf("got %d renewals at the leader, want %d", got, c.places)
+				}
+				if _, err := f.forward(from(t, c.otherUser, c.otherPort), nil, answerRenewal, 2); err != nil {
+					t.Errorf("another renewal: got %v, want an answer", err)
+				}
+			})
+		})
+	}
+}
+
+// A leader that hangs keeps all places, until it has a successor.
+func TestNewLeaderEndsForwardedRenewals(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const renewals = 1000
+		f, leader, newLeader := newForwarder(), new(stuckLeader), make(chan struct{})
+		var failed atomic.Int64
+		for i := range renewals {
+			go func() {
+				if _, err := f.forward(from(t, fmt.Sprint("user", i), i), newLeader, leader.handle, 1); err != nil {
+					failed.Add(1)
+				}
+			}()
+		}
+		synctest.Wait()
+		if got := leader.reached.Load(); got != maxForwarded {
+			t.Errorf("got %d renewals at the leader, want %d", got, maxForwarded)
+		}
+		close(newLeader)
+		synctest.Wait()
+		if got := failed.Load(); got != renewals {
+			t.Errorf("after the election: got %d renewals that have ended, want %d", got, renewals)
+		}
+	})
+}
