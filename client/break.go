@@ -12,6 +12,7 @@ import (
 // If the claim held the lock exclusively, the store's fence refuses the token from
 // then on. The client notices the break within a second, and gets a [*fencing.BrokenError] with the
 // authenticated user, Config.Owner and the reason: one line of at most 512 bytes, or "".
+// If the client's member has just failed, it may take a few seconds to notice.
 //
 // SQL, Redis, files and other resources do not learn of a break. They refuse the client
 // as soon as the next holder has used them.

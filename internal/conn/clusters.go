@@ -108,12 +108,20 @@ func anyCluster(req any) bool {
 	return false
 }
 
+type withoutSurveyKey struct{}
+
+// WithoutSurvey keeps a request from starting any survey but the first. It is for the reads with which an idle client
+// checks its claims: they create none, and after an election a whole fleet sends them at once.
+func WithoutSurvey(ctx context.Context) context.Context {
+	return context.WithValue(ctx, withoutSurveyKey{}, true)
+}
+
 // refresh starts a survey if one is due, with the login in ctx. It returns a channel that is
 // closed when requests may go.
 func (c *clusterCheck) refresh(ctx context.Context) <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.ready != nil && (c.err != nil || time.Now().Before(c.due)) {
+	if c.ready != nil && (c.err != nil || time.Now().Before(c.due) || ctx.Value(withoutSurveyKey{}) != nil) {
 		return c.ready
 	}
 	c.due = time.Now().Add(surveyEvery)

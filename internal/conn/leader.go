@@ -9,14 +9,22 @@ import (
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// A client asks the members who leads soon after its first session, but not at once, so that
-// short-lived programs do not pay for it. From then on, it asks only after something has changed,
-// and waits for as long as an election takes: until then, a fleet's questions would only delay its renewals.
+// The leader serves writes fastest, so a client that writes stays with it. Any member will do for a client that only
+// renews and watches. After an election, a fleet of those must keep the members free for its renewals, so it asks nothing:
+//
+//	known ──a move, or a renewal is answered by another member or in another term──▶ unknown
+//	  ▲                                                                                │
+//	  └──────────────── a member says that it leads ◀── a pause ◀── a write ───────────┘
+
 const (
-	askMembersFirst = 100 * time.Millisecond
-	askMembersAgain = 2 * time.Second
-	askMembersTries = 3 // with pauses that double
-	statusTimeout   = time.Second
+	// firstLookup is the pause after a client's first session, so that short-lived programs do not look for the leader.
+	firstLookup = 100 * time.Millisecond
+
+	// Later pauses outlast an election. They grow while no leader is found, since it may not be among the endpoints.
+	minLookupPause = 2 * time.Second
+	maxLookupPause = 16 * time.Second
+
+	statusTimeout = time.Second
 )
 
 // memberInTerm identifies who has answered, and under which leader.
@@ -36,13 +44,14 @@ func (c *Conn) Failover(generation int64) { c.move(generation, 1) }
 // move moves on by n members, unless another call has moved since generation.
 func (c *Conn) move(generation, n int64) {
 	if n > 0 && c.generation.CompareAndSwap(generation, generation+n) {
+		c.leader.Store(nil)
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.signalMove()
 	}
 }
 
-// Moved returns a channel that is closed when another member takes over, or after an election.
+// Moved returns a channel that is closed when another member takes over.
 func (c *Conn) Moved() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -57,14 +66,7 @@ func (c *Conn) signalMove() {
 	if c.moved != nil {
 		close(c.moved)
 	}
-	c.moved, c.member = nil, memberInTerm{}
-}
-
-// NoteFailure notes that a stream to the current member has failed: the leader may have died.
-func (c *Conn) NoteFailure() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.signalMove()
+	c.moved, c.member = nil, 0
 }
 
 // NoteMember notes who has answered an attempt of [Hedge]. That is how a client notices an election
@@ -74,29 +76,45 @@ func (c *Conn) NoteMember(ctx context.Context, header *pb.ResponseHeader) {
 	if !ok || c.config.Etcd != nil || a.n.Load() > 1 || a.generation != c.Generation() { // not a first attempt at the current member
 		return
 	}
+	if leader := c.leader.Load(); leader != nil && *leader != memberOf(header) {
+		c.leader.CompareAndSwap(leader, nil)
+	}
+	id := header.GetMemberId()
+	c.streams.noteMember(id)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.member.id != 0 && c.member.id != header.GetMemberId() {
-		c.streams.retireCurrent() // it may lead to another member than calls do
-	}
-	if c.member != (memberInTerm{}) && c.member != memberOf(header) {
+	if c.member != 0 && c.member != id {
 		c.signalMove()
 	}
-	c.member = memberOf(header)
+	c.member = id
 }
 
-// FollowLeader keeps the requests with the leader, which serves writes and watches fastest, until ctx ends.
+// noteWrite makes FollowLeader look for the leader, unless that is known.
+func (c *Conn) noteWrite() {
+	if c.leader.Load() == nil {
+		select {
+		case c.wrote <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// FollowLeader moves the requests to the leader, and does so again for a client that writes, until ctx ends.
 func (c *Conn) FollowLeader(ctx context.Context) {
 	if c.config.Etcd != nil || len(c.Etcd.Endpoints()) < 2 { // there is no choice
 		return
 	}
-	for pause := askMembersFirst; wait.Sleep(ctx, pause) && c.CheckCluster(ctx) == nil; pause = wait.Jitter(askMembersAgain) {
-		// There may be an election. If no leader appears, it is not among the endpoints, or a renewal shows it later.
-		for tries := 1; !c.selectLeader(ctx) && tries < askMembersTries && wait.Sleep(ctx, wait.Jitter(askMembersAgain<<(tries-1))); {
-			tries++
+	backoff := wait.Backoff{Min: minLookupPause, Max: maxLookupPause}
+	for pause := firstLookup; wait.Sleep(ctx, pause) && c.CheckCluster(ctx) == nil; pause = backoff.Next() {
+		if c.selectLeader(ctx) {
+			backoff.Reset()
 		}
 		select {
-		case <-c.Moved():
+		case <-c.wrote: // this lookup has served the writes so far
+		default:
+		}
+		select {
+		case <-c.wrote:
 		case <-ctx.Done():
 		}
 	}
@@ -105,27 +123,17 @@ func (c *Conn) FollowLeader(ctx context.Context) {
 // selectLeader asks each connected member once, and selects the leader. If none of them leads, it
 // stays with the current one, and returns false.
 func (c *Conn) selectLeader(ctx context.Context) (found bool) {
-	generation, leader := c.Generation(), int64(0)
-	selected := memberInTerm{term: 1} // nobody: whoever answers next makes FollowLeader ask again
+	generation := c.Generation()
 	members := pb.NewMaintenanceClient(c.Etcd.ActiveConnection())
 	for n := range int64(len(c.Etcd.Endpoints())) {
 		ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 		status, err := members.Status(c.attempt(ctx, generation, n), &pb.StatusRequest{})
 		cancel()
-		if err != nil || status.Leader == 0 {
-			continue
-		}
-		if status.Leader == status.Header.MemberId {
-			leader, selected, found = n, memberOf(status.Header), true
-			break
-		}
-		if n == 0 {
-			selected = memberOf(status.Header)
+		if err == nil && status.Leader == status.Header.MemberId {
+			c.move(generation, n)
+			c.leader.Store(new(memberOf(status.Header))) // if another call has moved meanwhile, the next renewal shows it
+			return true
 		}
 	}
-	c.move(generation, leader)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.member = selected
-	return found
+	return false
 }

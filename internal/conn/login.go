@@ -15,8 +15,9 @@ import (
 	"github.com/fencelock/fencelock/internal/logintoken"
 )
 
-// loginTime is how long the answer to a login is reused. It is also the longest time for
-// which streams can be refused because a login has become invalid unnoticed.
+// loginTime is how long a simple token is reused: a member forgets it without notice, for example when it has not seen it for a while.
+// A signed one is valid at all members, so it is reused until this long before it expires. A fleet then needs few logins to open
+// new streams after an election.
 const loginTime = 30 * time.Second
 
 // logins caches the logins of an etcd client. By itself, that client logs in again for
@@ -97,7 +98,11 @@ func (l *logins) remember(login *pb.AuthenticateRequest, answer *pb.Authenticate
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.last, l.user, l.secret = proto.CloneOf(answer), login.Name, login.Password
-	l.until = sent.Add(min(loginTime, logintoken.Lifetime(answer.Token)/2))
+	l.until = sent.Add(loginTime)
+	if logintoken.Signed(answer.Token) {
+		lifetime := logintoken.Lifetime(answer.Token)
+		l.until = sent.Add(max(lifetime-loginTime, lifetime/2))
+	}
 }
 
 // refused forgets the login if a member no longer accepts it.

@@ -75,6 +75,7 @@ type txnStreams struct {
 type txnStream struct {
 	generation int64 // that selected the member
 	cancel     context.CancelFunc
+	member     uint64 // the ID of that member, or 0 until a renewal has shown it; under txnStreams.mu
 
 	mu        sync.Mutex
 	stream    grpc.ClientStream // nil while it is opening
@@ -139,13 +140,19 @@ func (streams *txnStreams) open(c *Conn, generation int64) {
 	streams.running.Go(func() { s.run(ctx, c) })
 }
 
-// retireCurrent makes the next request open another stream.
-func (streams *txnStreams) retireCurrent() {
+// noteMember notes who has answered a first attempt. If that changes, the current stream may lead to another member than
+// calls do, so it is retired.
+func (streams *txnStreams) noteMember(id uint64) {
 	streams.mu.Lock()
 	defer streams.mu.Unlock()
-	if streams.current != nil {
-		streams.current.retire()
+	s := streams.current
+	if s == nil {
+		return
 	}
+	if s.member != 0 && s.member != id {
+		s.retire()
+	}
+	s.member = id
 }
 
 // close closes all streams, and waits for their goroutines.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
@@ -32,8 +33,14 @@ const keepTime = 10 * time.Second
 // firstPoll is how long WaitForChange waits for an event before it looks for the first time.
 const firstPoll = 100 * time.Millisecond
 
-// watchBackoff is the pause after a watch has failed.
-const watchBackoff = 100 * time.Millisecond
+// watchBackoff returns the pause after a watch has failed. If the member has no leader, the caller's next read waits for
+// the election anyway, and a longer pause would outlast it.
+func watchBackoff(err error) time.Duration {
+	if errors.Is(etcdError(err), rpctypes.ErrNoLeader) {
+		return wait.MinBackoff
+	}
+	return 100 * time.Millisecond
+}
 
 // Watched describes what [Conn.WaitForChange] watches.
 type Watched struct {
@@ -73,7 +80,7 @@ func (c *Conn) WaitForChange(ctx context.Context, w Watched, changed func(since 
 	generation := c.Generation()
 	events, since, err := c.watchAll(ctx, w)
 	if err != nil {
-		wait.Sleep(ctx, watchBackoff)
+		wait.Sleep(ctx, watchBackoff(err))
 		return ctx.Err()
 	}
 	late := make(chan struct{}, 1)
@@ -97,7 +104,7 @@ func (c *Conn) WaitForChange(ctx context.Context, w Watched, changed func(since 
 		select {
 		case event, open := <-events:
 			if !open || event.Err() != nil {
-				wait.Sleep(ctx, watchBackoff)
+				wait.Sleep(ctx, watchBackoff(event.Err()))
 				return ctx.Err()
 			}
 			since, look = event.Header.Revision, w.wakes(event)
@@ -264,6 +271,9 @@ func (c *Conn) stream(ctx context.Context, generation int64) context.Context {
 // runs a goroutine for each watch, creates them one at a time, and resumes them in the past, which
 // makes the member read its history. The stream ends if the member loses its leader.
 func (c *Conn) OpenWatchStream(ctx context.Context) (pb.Watch_WatchClient, error) {
+	c.mu.Lock()
+	c.member = 0 // the last one may have died, and then the next answer is no reason to close [Conn.Moved] for this stream
+	c.mu.Unlock()
 	return pb.NewWatchClient(c.Etcd.ActiveConnection()).Watch(c.Stream(ctx), grpc.WaitForReady(true))
 }
 

@@ -8,17 +8,19 @@ import (
 	"time"
 )
 
+// Signed reports whether a token is a JWT.
+func Signed(token string) bool { return strings.Count(token, ".") == 2 }
+
 // Lifetime returns how long a JWT remains valid. Other tokens do not expire while they are
 // in use, so for them it returns an hour.
 func Lifetime(token string) time.Duration {
-	parts := strings.Split(token, ".")
-	if len(parts) != 3 {
+	if !Signed(token) {
 		return time.Hour
 	}
 	var claims struct {
 		Exp int64 `json:"exp"`
 	}
-	text, err := base64.RawURLEncoding.DecodeString(parts[1])
+	text, err := base64.RawURLEncoding.DecodeString(strings.Split(token, ".")[1])
 	if err != nil || json.Unmarshal(text, &claims) != nil || claims.Exp == 0 {
 		return time.Hour
 	}

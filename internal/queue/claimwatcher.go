@@ -9,8 +9,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/internal/conn"
 	"github.com/fencelock/fencelock/internal/wait"
@@ -29,7 +27,8 @@ const (
 	restFactor = 4
 
 	// monitorPause is the average pause before a stream that has failed is opened again. It outlasts most of
-	// an election, in which a client moves several times, and a fleet's renewals must come first.
+	// an election, after which a fleet's renewals must come first. If the client has only moved to another member,
+	// the pause counts from when the stream was opened, so a single move leaves no gap.
 	monitorPause = 2 * time.Second
 )
 
@@ -111,9 +110,16 @@ func (cw *ClaimWatcher) Run(ctx context.Context) {
 		if !ok {
 			return
 		}
-		err := cw.stream(ctx, fresh)
+		began, moved := time.Now(), cw.conn.Moved()
+		err := cw.stream(ctx, fresh, moved)
 		cw.unwatchAll()
-		if err != nil {
+		switch {
+		case err == nil:
+		case wait.Closed(moved):
+			if left := pause.Next() - time.Since(began); left > 0 {
+				wait.Sleep(ctx, left)
+			}
+		default:
 			pause.Sleep(ctx)
 		}
 	}
@@ -160,14 +166,13 @@ func (cw *ClaimWatcher) unwatchAll() {
 	cw.obsolete = nil
 }
 
-// stream watches the fresh claims and later ones over one stream. It returns nil when none is left, and
-// otherwise why the stream has ended.
-func (cw *ClaimWatcher) stream(ctx context.Context, fresh []*heldClaim) error {
+// stream watches the fresh claims and later ones over one stream, until moved is closed. It returns nil when none is
+// left, and otherwise why the stream has ended.
+func (cw *ClaimWatcher) stream(ctx context.Context, fresh []*heldClaim, moved <-chan struct{}) error {
 	var work sync.WaitGroup
 	defer work.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	moved := cw.conn.Moved()
 	work.Go(func() {
 		select {
 		case <-moved:
@@ -262,7 +267,7 @@ func (cw *ClaimWatcher) check(ctx context.Context, claims []*heldClaim) error {
 	for _, claim := range claims {
 		reads = append(reads, clientv3.OpGet(claim.Key, clientv3.WithKeysOnly()))
 	}
-	resp, err := cw.conn.Send(ctx, conn.Txn{Then: reads})
+	resp, err := cw.conn.Send(conn.WithoutSurvey(ctx), conn.Txn{Then: reads})
 	if err != nil {
 		return err
 	}
@@ -278,9 +283,6 @@ func (cw *ClaimWatcher) check(ctx context.Context, claims []*heldClaim) error {
 func (cw *ClaimWatcher) receive(stream pb.Watch_WatchClient, created chan<- struct{}) {
 	for {
 		resp, err := stream.Recv()
-		if status.Code(err) == codes.Unavailable {
-			cw.conn.NoteFailure()
-		}
 		if err != nil {
 			return
 		}

@@ -185,7 +185,7 @@ func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, 
 		txn.Else = reads
 	}
 
-	resp, err := c.Send(ctx, txn)
+	resp, err := c.Send(conn.WithoutSurvey(ctx), txn)
 	switch {
 	case err != nil:
 		return Position{}, err

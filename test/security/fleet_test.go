@@ -1,75 +1,101 @@
 package security
 
 import (
+	"context"
 	"fmt"
-	"sync/atomic"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/core"
-	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// lastRenewal notes when the last successful renewal of a client began.
-type lastRenewal struct {
-	client.Observers // none, for the other events
-	began            atomic.Pointer[time.Time]
+// requests counts the calls and streams that have reached the members of this process, by method.
+func requests(t *testing.T) map[string]int {
+	t.Helper()
+	families, err := prometheus.DefaultGatherer.Gather()
+	must(t, "gather metrics", err)
+	counts := map[string]int{}
+	for _, f := range families {
+		for _, m := range f.GetMetric() {
+			for _, l := range m.GetLabel() {
+				if n := int(m.GetCounter().GetValue()); n > 0 && f.GetName() == "grpc_server_started_total" && l.GetName() == "grpc_method" {
+					counts[l.GetValue()] += n
+				}
+			}
+		}
+	}
+	return counts
 }
 
-func (o *lastRenewal) Renewed(took time.Duration, err error) {
-	if err == nil {
-		o.began.Store(new(time.Now().Add(-took)))
+// awaitRenewals waits until each of the locks has been renewed for this long.
+func awaitRenewals(t *testing.T, locks []*client.Lock, d time.Duration) {
+	t.Helper()
+	var until []time.Time
+	for _, l := range locks {
+		until = append(until, l.Deadline().Add(d))
 	}
-}
-
-// Idle clients of ten users go on renewing their sessions through a grant and a change of the leader.
-// The fleet's benchmark does the same with 5,000 clients.
-func TestIdleClientsKeepTheirLocks(t *testing.T) {
-	const (
-		users, clients = 10, 30
-		ttl            = 21 * time.Second // outlasts an election on a busy machine
-	)
-	files := newFolder(t)
-	c := clustertest.StartConfig(t, clustertest.Config{Members: 3, Edit: func(_ int, cfg *cluster.Config) {
-		cfg.PasswordCost, cfg.Tokens.KeyFile = 4, files.path("jwt.key")
-	}})
-	space, err := keys.NewSpace("")
-	must(t, "namespace", err)
-	grant := func(as *client.Client, user, prefix string) {
-		password := func() (string, error) { return user, nil }
-		operator := admin.New(admin.Config{Etcd: core.Of(as).Etcd(), Timeout: testTime})
-		must(t, "grant", operator.Grant(soon(t), user, space, prefix, admin.ReadWrite, password))
-	}
-	stranger := connect(t, c, client.Config{})
-	for i := range users {
-		grant(stranger, fmt.Sprint("user", i), "orders/")
-	}
-	enableAuth(t, core.Of(stranger).Etcd(), "clerk", true)
-
-	locks := make([]*client.Lock, clients)
-	renewals := make([]lastRenewal, clients)
-	for i := range locks {
-		user := fmt.Sprint("user", i%users)
-		own := connect(t, c, client.Config{Username: user, Password: user, RequestTimeout: testTime, Observer: &renewals[i]})
-		session, err := own.NewSession(soon(t), ttl)
-		must(t, "open a session", err)
-		locks[i], err = session.Lock(soon(t), fmt.Sprint("orders/", i))
-		must(t, "lock", err)
-	}
-
-	grant(connect(t, c, client.Config{Username: "root", Password: "root", RequestTimeout: testTime}), "another", "other/")
-	c.Kill(c.Leader(soon(t)))
-	killed := time.Now()
 	for i, l := range locks {
-		require.Eventually(t, testTime, 50*time.Millisecond, "the session is renewed", func() bool {
+		require.Eventually(t, testTime, 10*time.Millisecond, "the lock is renewed", func() bool {
 			must(t, "the lock", l.Err())
-			began := renewals[i].began.Load()
-			return began != nil && began.After(killed)
+			return l.Deadline().After(until[i])
 		})
+	}
+}
+
+// Idle holders and waiters keep their claims with a few requests each, and none of them looks for the new leader.
+func TestIdleClientsAfterTheLeaderDies(t *testing.T) {
+	const pairs, ttl = 5, 9 * time.Second
+	c := withLogins(t, 3, time.Minute)
+	idleClient := func() *client.Client {
+		cfg := asClerk()
+		cfg.TTL = ttl
+		idle := connect(t, c, cfg)
+		core.Of(idle).Conn.SetHedging(false) // a busy machine would add duplicates
+		return idle
+	}
+	operator := idleClient()
+	ctx, cancel := context.WithCancel(t.Context())
+	var waiters sync.WaitGroup
+	defer waiters.Wait()
+	defer cancel()
+	var locks []*client.Lock
+	granted := make(chan error, pairs)
+	for i := range pairs {
+		name, waiter := fmt.Sprint("orders/", i), idleClient()
+		l, err := idleClient().Lock(soon(t), name)
+		must(t, "lock", err)
+		locks = append(locks, l)
+		waiters.Go(func() { granted <- second(waiter.Lock(ctx, name)) })
+		awaitWaiter(t, operator, name)
+	}
+	awaitRenewals(t, locks, time.Second) // by then, the clients have found the leader and watch their claims
+
+	leader := c.Leader(t.Context())
+	before := requests(t)
+	c.Kill(leader)
+	awaitRenewals(t, locks, ttl/2)
+	sent, total := requests(t), 0
+	for method := range sent {
+		sent[method] -= before[method]
+		total += sent[method]
+	}
+	t.Logf("%d clients sent %v", 2*pairs, sent)
+	if total == 0 || total > 5*2*pairs || sent["Status"] > 0 {
+		t.Errorf("%d clients sent %v, want at most 5 requests each, and no Status", 2*pairs, sent)
+	}
+
+	for _, l := range locks {
+		must(t, "break", operator.Break(soon(t), client.Claim{Lock: l.Name(), Token: l.Token()}, ""))
+		select {
+		case <-l.Done():
+		case <-soon(t).Done():
+			t.Fatal("the holder has not noticed the break")
+		}
+		must(t, "wait", <-granted)
 	}
 }
