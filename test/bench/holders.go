@@ -62,19 +62,24 @@ func (b *bench) idleHolders(ctx context.Context, name string) {
 func (b *bench) clientsTable() table {
 	return table{
 		title: "Idle holders that are each a client",
-		columns: []any{"workload", "members, of a core", "clients, of a core", "locks lost while idle", "after a grant",
-			"after a change of the leader", "after kill -9 of the leader"},
+		columns: []any{"workload", "members, of a core", "clients, of a core",
+			fmt.Sprintf("members' time per client in %v at rest", b.twoRenewals()), "in the same time after kill -9 of the leader",
+			"locks lost while idle", "after the kill", "after a restart, a grant and a change of the leader"},
 		rows: []row{
 			{name: "2,000 idle clients with passwords", measure: b.idleClients(2000, passwords)},
 			{name: "5,000 idle clients without users", measure: b.idleClients(5000, noSecurity), extra: true},
 			{name: "5,000 idle clients with passwords", measure: b.idleClients(5000, passwords), extra: true},
+			{name: "6,500 idle clients with passwords", measure: b.idleClients(6500, passwords), extra: true}, // just under 20,000 descriptors
 			{name: "5,000 idle clients with certificates", measure: b.idleClients(5000, certificates), extra: true},
 		},
 	}
 }
 
-// idleClients measures holders that are each a client of their own and do nothing. Then it grants
-// another user a prefix, hands the leadership to another member, and kills that one.
+// twoRenewals returns the time in which each session is renewed twice. A fleet has about as long to recover from a kill.
+func (b *bench) twoRenewals() time.Duration { return b.ttl * 2 / 3 }
+
+// idleClients measures holders that are each a client of their own and do nothing. Then it kills the leader, which all of
+// them use. Last, it restarts that member, grants another user a prefix, and hands the leadership to another member.
 func (b *bench) idleClients(clients int, kind security) func(context.Context, string) {
 	return func(ctx context.Context, name string) {
 		defer b.stopServers()
@@ -83,23 +88,31 @@ func (b *bench) idleClients(clients int, kind security) func(context.Context, st
 		servers := b.servers(ctx, s)
 		n := b.scale(clients)
 		holders := startHolders(ctx, servers, "held/", n, n, b.ttl)
+		members := servers.leaderLast(ctx)
+		leader, followers := members[2], &deployment{servers: members[:2]}
+		sleep(ctx, b.ttl/3) // each client has found the leader, and watches its claim
 
 		before := servers.usage()
-		sleep(ctx, b.ttl)
-		used := servers.usage().minus(before)
+		sleep(ctx, b.twoRenewals())
+		atRest := servers.usage().minus(before)
 		lostIdle := holders.locksLost()
 
+		before = followers.usage()
+		check(leader.Crash())
+		sleep(ctx, b.twoRenewals())
+		afterKill := followers.usage().minus(before)
+		sleep(ctx, b.outlast()-b.twoRenewals())
+		lostKilled := holders.locksLost()
+
+		check(leader.Launch())
+		servers.await(ctx)
 		servers.grant(ctx, "another", "other/")
-		sleep(ctx, b.ttl)
-		lostGranted := holders.locksLost()
 		servers.moveLeader(ctx)
 		sleep(ctx, b.outlast())
-		lostMoved := holders.locksLost()
-		check(servers.leaderLast(ctx)[2].Crash())
-		sleep(ctx, b.outlast())
 		check(ctx.Err())
-		printRow(name, used.shareOfCore(used.servers), used.shareOfCore(used.clients), lostIdle, lostGranted-lostIdle,
-			lostMoved-lostGranted, holders.locksLost()-lostMoved)
+		perClient := func(u usage) string { return short(1000*u.servers.Seconds()/float64(n)) + " ms" }
+		printRow(name, atRest.shareOfCore(atRest.servers), atRest.shareOfCore(atRest.clients), perClient(atRest), perClient(afterKill),
+			lostIdle, lostKilled-lostIdle, holders.locksLost()-lostKilled)
 	}
 }
 

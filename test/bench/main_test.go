@@ -169,9 +169,9 @@ func TestFleet(t *testing.T) {
 		`kills of the leader \| [\d.]+ s \| [\d.]+ s \| \d of 2 \| \d+ \| [\d.]+, [\d.]+ \|`,
 		`idle holders \| [\d.]+ % \| [\d.]+ % \| \d+ MiB`,
 		`holders \| 3s \| [\d.]+ s \| [\d.]+ s \| \d of 5 `,
-		`idle clients with passwords \| [\d.]+ % `,
+		`idle clients with passwords \| [\d.]+ % \| [\d.]+ % \| [\d.]+ ms \| [\d.]+ ms \| \d+ `,
 	}
-	const rows = "^1,024 clients|TLS|HTTP|of 1,024|once|pool|other follower|kills|holders|with passwords"
+	const rows = "^1,024 clients|TLS|HTTP|of 1,024|once|pool|other follower|kills|holders|2,000 idle"
 	report := expect(t, 0, strings.Join(lines, "(?s:.*)"), small(rows)...)
 	expectChart(t, report, "fleet.svg", "TLS and passwords")
 }
