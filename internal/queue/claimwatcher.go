@@ -168,10 +168,10 @@ func (cw *ClaimWatcher) unwatchAll() {
 
 // stream watches the fresh claims and later ones over one stream, until moved is closed. It returns nil when none is
 // left, and otherwise why the stream has ended.
-func (cw *ClaimWatcher) stream(ctx context.Context, fresh []*heldClaim, moved <-chan struct{}) error {
+func (cw *ClaimWatcher) stream(running context.Context, fresh []*heldClaim, moved <-chan struct{}) error {
 	var work sync.WaitGroup
 	defer work.Wait()
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(running)
 	defer cancel()
 	work.Go(func() {
 		select {
@@ -196,7 +196,8 @@ func (cw *ClaimWatcher) stream(ctx context.Context, fresh []*heldClaim, moved <-
 			if err := cw.watch(ctx, stream, claims, created); err != nil {
 				return err
 			}
-			if err := cw.check(ctx, claims); err != nil {
+			// The read outlasts the stream, or a client that keeps moving would never learn that a claim is gone.
+			if err := cw.check(running, claims); err != nil {
 				return err
 			}
 			if len(claims) == claimsPerRead {
@@ -267,7 +268,7 @@ func (cw *ClaimWatcher) check(ctx context.Context, claims []*heldClaim) error {
 	for _, claim := range claims {
 		reads = append(reads, clientv3.OpGet(claim.Key, clientv3.WithKeysOnly()))
 	}
-	resp, err := cw.conn.Send(conn.WithoutSurvey(ctx), conn.Txn{Then: reads})
+	resp, err := cw.conn.Read(conn.WithoutSurvey(ctx), "read claims", conn.Txn{Then: reads})
 	if err != nil {
 		return err
 	}
