@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"reflect"
 	"sync"
 	"testing"
 	"time"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/bootstrap"
+	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/cluster/internal/maintenance"
 	"github.com/fencelock/fencelock/cluster/internal/stall"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -114,8 +114,7 @@ func (m *Member) Backlog() uint64 { return m.node.Backlog() }
 
 // LogBytes returns the size of the Raft log's entries in memory.
 func (m *Member) LogBytes() (size int) {
-	field := reflect.ValueOf(m.node.Server).Elem().FieldByName("r").FieldByName("raftStorage")
-	storage := (*raft.MemoryStorage)(field.UnsafePointer())
+	storage := etcdinternals.RaftLog(m.node.Server)
 	for {
 		first, _ := storage.FirstIndex()
 		last, _ := storage.LastIndex()

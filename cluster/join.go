@@ -6,7 +6,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
+	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/wait"
 )
@@ -70,20 +70,12 @@ func Join(ctx context.Context, cfg Config, via Via) (*Member, error) {
 		if err == nil {
 			return m, nil
 		}
-		if attempt == joinAttempts || !listOutdated(err) || ctx.Err() != nil {
+		if attempt == joinAttempts || !etcdinternals.IsOutdatedMemberList(err) || ctx.Err() != nil {
 			return nil, fmt.Errorf("join as member %q: %w", cfg.Name, err)
 		}
 		cfg.Logger.Info("the list of members has changed: start again with the new one")
 		wait.Sleep(ctx, joinPause<<(attempt-1))
 	}
-}
-
-// listOutdated reports whether etcd refused to start because its list of members differs from
-// that of a peer, or because no peer knows the cluster's version yet. It has no error
-// values for that.
-func listOutdated(err error) bool {
-	texts := []string{"member count is unequal", "no match found for existing member", "incompatible with current running cluster"}
-	return slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(err.Error(), text) })
 }
 
 // addAsLearner makes sure that a member without data is a learner of the cluster, and that its

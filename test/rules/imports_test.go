@@ -52,6 +52,8 @@ var importRules = []struct {
 		"./internal/admin", "go.etcd.io/etcd/server/v3/embed"},
 	{"only cluster imports the etcd server", "./... -./cluster/...", "must not import", "go.etcd.io/etcd/server/...",
 		"./cmd/internal/cli", "go.etcd.io/etcd/server/v3/embed"},
+	{"only etcdinternals reaches into etcd", "./cluster/... -./cluster/internal/etcdinternals", "must not import", "unsafe reflect",
+		"./cluster/internal/leases", "unsafe"},
 	{"only cli imports cobra", "./... -./cmd/internal/cli/...", "must not import", "github.com/spf13/cobra/...",
 		"./cmd/fencelock", "github.com/spf13/cobra"},
 	{"only config imports viper", "./... -./config/...", "must not import", "github.com/spf13/viper/...",

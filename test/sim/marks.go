@@ -43,7 +43,7 @@ func marks() []patch.Mark {
 	at("sweep: a semaphore's limit is garbage", "garbage = append(garbage,")
 	in("test/sim/storm/observer.go")
 	atIf("sweep: a fence is removed", "case parsed.Type == keys.FenceKey:", "deleted")
-	in("cluster/internal/node/levels.go")
+	in("cluster/internal/etcdinternals/log.go")
 	atIf("raft: a member catches up from a snapshot", "if e.Level == zapcore.InfoLevel", `e.Message == "applied snapshot"`)
 
 	// Requests, and the journal.

@@ -18,6 +18,7 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 	"go.etcd.io/etcd/server/v3/storage/schema"
 
+	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/wait"
@@ -99,8 +100,8 @@ type proposal struct {
 func NewCheckpointer(server *etcdserver.EtcdServer) *Checkpointer {
 	c := &Checkpointer{
 		server:  server,
-		lessor:  lessorOf(server),
-		results: resultsOf(server),
+		lessor:  etcdinternals.Lessor(server),
+		results: etcdinternals.Results(server),
 		leaving: make(chan struct{}),
 		done:    make(chan struct{}),
 	}

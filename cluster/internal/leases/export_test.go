@@ -3,13 +3,16 @@ package leases
 import (
 	"cmp"
 	"context"
+	"reflect"
 
 	"go.etcd.io/etcd/server/v3/lease"
 	"go.etcd.io/etcd/server/v3/storage/schema"
 )
 
 // Of returns the Checkpointer of a *cluster.Member.
-func Of(member any) *Checkpointer { return *unexported[*Checkpointer](member, "checkpoints") }
+func Of(member any) *Checkpointer {
+	return (*Checkpointer)(reflect.ValueOf(member).Elem().FieldByName("checkpoints").UnsafePointer())
+}
 
 // AppliedIndex returns the index of the last Raft entry that the member has applied.
 func (c *Checkpointer) AppliedIndex() uint64 { return c.server.AppliedIndex() }

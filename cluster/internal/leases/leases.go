@@ -8,60 +8,26 @@
 //   - [TakeOverRevocation] keeps a former leader from revoking leases, and paces revocations.
 //   - [Renewals] keeps a former leader from renewing them, and one renewal from holding up others.
 //
-// For this, the package reaches into unexported fields of etcd.
+// For this, the package needs some unexported fields of etcd, which package etcdinternals provides.
 package leases
 
 import (
 	"context"
-	"reflect"
-	"sync"
-	"unsafe"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	etcdwait "go.etcd.io/etcd/pkg/v3/wait"
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/etcd/server/v3/etcdserver/apply"
 	"go.etcd.io/etcd/server/v3/lease"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/cluster/internal/node"
 )
 
-// unexported returns the address of a field of the struct that owner points to. If another version
-// of etcd has no such field of type T, it panics, and so does every test that starts a member.
-func unexported[T any](owner any, name string) *T {
-	whole := reflect.ValueOf(owner).Elem()
-	key := fieldName{whole.Type(), name}
-	index, known := fieldIndexes.Load(key)
-	if !known {
-		described, _ := whole.Type().FieldByName(name)
-		index, _ = fieldIndexes.LoadOrStore(key, described.Index)
-	}
-	field := whole.FieldByIndex(index.([]int))
-	return reflect.NewAt(field.Type(), unsafe.Pointer(field.UnsafeAddr())).Interface().(*T)
-}
-
-// fieldIndexes has the index of each fieldName. Every write looks at some fields, and searching for them by name is slow.
-var fieldIndexes sync.Map
-
-type fieldName struct {
-	owner reflect.Type
-	name  string
-}
-
-func lessorOf(server *etcdserver.EtcdServer) lease.Lessor {
-	return *unexported[lease.Lessor](server, "lessor")
-}
-
-// resultsOf returns where the server delivers the results of applied requests, by their IDs.
-func resultsOf(server *etcdserver.EtcdServer) etcdwait.Wait {
-	return *unexported[etcdwait.Wait](server, "w")
-}
-
 // Keys returns the keys that are attached to a lease, as far as this member knows.
 func Keys(server *etcdserver.EtcdServer, id int64) []string {
-	if l := lessorOf(server).Lookup(lease.LeaseID(id)); l != nil {
+	if l := etcdinternals.Lessor(server).Lookup(lease.LeaseID(id)); l != nil {
 		return l.Keys()
 	}
 	return nil
@@ -69,29 +35,21 @@ func Keys(server *etcdserver.EtcdServer, id int64) []string {
 
 // KeyCount returns how many keys are attached to a lease, as far as this member knows.
 func KeyCount(server *etcdserver.EtcdServer, id int64) int {
-	if l := lessorOf(server).Lookup(lease.LeaseID(id)); l != nil {
-		return keyCount(l)
+	if l := etcdinternals.Lessor(server).Lookup(lease.LeaseID(id)); l != nil {
+		return etcdinternals.KeyCount(l)
 	}
 	return 0
 }
 
-// keyCount returns len(l.Keys()) without copying the keys.
-func keyCount(l *lease.Lease) int {
-	mu := unexported[sync.RWMutex](l, "mu")
-	mu.RLock()
-	defer mu.RUnlock()
-	return len(*unexported[map[lease.LeaseItem]struct{}](l, "itemSet"))
-}
-
 // OfKey returns the ID of the lease that a key is attached to, or 0.
 func OfKey(server *etcdserver.EtcdServer, key []byte) int64 {
-	return int64(lessorOf(server).GetLease(lease.LeaseItem{Key: string(key)}))
+	return int64(etcdinternals.Lessor(server).GetLease(lease.LeaseItem{Key: string(key)}))
 }
 
 // TimeToLive returns the seconds that a lease has left, and those that it was granted; 0 and 0 if there is no
 // such lease. Only the leader knows the former: other members return the whole TTL.
 func TimeToLive(server *etcdserver.EtcdServer, id int64) (left, ttl int64) {
-	l := lessorOf(server).Lookup(lease.LeaseID(id))
+	l := etcdinternals.Lessor(server).Lookup(lease.LeaseID(id))
 	if l == nil {
 		return 0, 0
 	}
@@ -131,7 +89,7 @@ func proposeInTerm(ctx context.Context, server *etcdserver.EtcdServer, term uint
 func Apply(ctx context.Context, server *etcdserver.EtcdServer, request *pb.InternalRaftRequest) (proto.Message, error) {
 	id := server.NextRequestID()
 	request.Header = &pb.RequestHeader{ID: id}
-	results := resultsOf(server)
+	results := etcdinternals.Results(server)
 	applied := results.Register(id)
 	defer results.Trigger(id, nil) // unregisters
 

@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/server/v3/lease"
 	"google.golang.org/grpc"
 
+	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/internal/wait"
 )
@@ -67,7 +68,7 @@ func (r *Renewals) Stream(srv any, ss grpc.ServerStream, info *grpc.StreamServer
 	err := next(srv, &renewalStream{
 		ServerStream: ss,
 		renewals:     r,
-		lessor:       lessorOf(r.node.Server),
+		lessor:       etcdinternals.Lessor(r.node.Server),
 		serve:        func(_ any, single grpc.ServerStream) error { return next(srv, single) },
 		ctx:          ctx,
 		fail:         fail,
@@ -196,13 +197,7 @@ func (s localStream) SendMsg(msg any) error {
 // renewsFromMemory reports whether the member is the leader, and has a lease that has neither expired nor a checkpoint.
 func renewsFromMemory(lessor lease.Lessor, id lease.LeaseID) bool {
 	l := lessor.Lookup(id)
-	if l == nil || l.Demoted() || l.Remaining() <= 0 {
-		return false
-	}
-	mu := unexported[sync.RWMutex](lessor, "mu")
-	mu.RLock()
-	defer mu.RUnlock()
-	return *unexported[int64](l, "remainingTTL") == 0
+	return l != nil && !l.Demoted() && l.Remaining() > 0 && !etcdinternals.HasCheckpoint(lessor, l)
 }
 
 // confirmLeader returns when the member's view of the leader is recent enough for a renewal that has

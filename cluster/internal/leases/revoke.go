@@ -2,7 +2,6 @@ package leases
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -11,7 +10,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/etcd/server/v3/lease"
 
-	"github.com/fencelock/fencelock/cluster/internal/etcdmetrics"
+	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
@@ -19,21 +18,15 @@ import (
 // leader end a lease that its successor is renewing. That happens when a leader wakes from a pause:
 // before it has read of the new term, its clock says that leases have expired.
 //
-// etcd's lessor sends expired leases to a channel. The server must be ready, because it has then
-// taken the channel that it listens on, and never learns of the new one.
+// The server must be ready; see [etcdinternals.DivertExpired].
 func TakeOverRevocation(server *etcdserver.EtcdServer) {
-	lessor := lessorOf(server)
-	expired := make(chan []*lease.Lease, cap(lessor.ExpiredLeasesC()))
-	mu := unexported[sync.RWMutex](lessor, "mu")
-	mu.Lock()
-	*unexported[chan []*lease.Lease](lessor, "expiredC") = expired
-	mu.Unlock()
-
+	lessor := etcdinternals.Lessor(server)
+	expired := etcdinternals.DivertExpired(lessor)
 	r := &revoker{
 		server:  server,
 		lessor:  lessor,
-		results: resultsOf(server),
-		revoked: etcdmetrics.Counter("etcd_debugging_server_lease_expired_total", "The total number of expired leases."),
+		results: etcdinternals.Results(server),
+		revoked: etcdinternals.ExpiredLeases(),
 	}
 	server.GoAttach(func() {
 		for {
@@ -86,7 +79,7 @@ func (r *revoker) revokeAll(leases []*lease.Lease) {
 func upToBatchKeys(leases []*lease.Lease) []*lease.Lease {
 	keys := 0
 	for i, l := range leases {
-		keys += keyCount(l)
+		keys += etcdinternals.KeyCount(l)
 		if keys >= batchKeys {
 			return leases[:i+1]
 		}

@@ -2,16 +2,13 @@ package maintenance
 
 import (
 	"math"
-	"reflect"
-	"sync/atomic"
 	"time"
-	"unsafe"
 
 	"go.etcd.io/etcd/client/pkg/v3/fileutil"
-	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/raft/v3"
 	"go.uber.org/zap"
 
+	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/internal/wait"
 )
@@ -51,27 +48,25 @@ const (
 // TrimLog limits the bytes of the Raft log in memory, and since the last snapshot, until etcd stops.
 func TrimLog(n *node.Node) {
 	server := n.Server
-	storage := unexported[*raft.MemoryStorage](server, "r", "raftStorage")
-	transfers := unexported[atomic.Int64](server, "inflightSnapshots")
-	forced := unexported[bool](server, "forceDiskSnapshot")
+	storage := etcdinternals.RaftLog(server)
 
 	var (
 		log     logSizes
 		unsaved int // the bytes that were measured since a snapshot was last requested
 	)
 	for !wait.For(server.StoppingNotify(), logPoll) {
-		unsaved += log.update(*storage, server.AppliedIndex())
+		unsaved += log.update(storage, server.AppliedIndex())
 		if unsaved >= snapshotBytes {
-			requestSnapshot(forced)
+			etcdinternals.RequestSnapshot(server)
 			unsaved = 0
 		}
 		keep := catchUpBytes
-		if transfers.Load() > 0 {
+		if etcdinternals.SnapshotsInFlight(server) > 0 {
 			keep = transferBytes
 		}
 		if through := log.excess(keep); through > 0 {
-			snapshot, _ := (*storage).Snapshot()                                    // never fails
-			_ = (*storage).Compact(min(through, snapshot.GetMetadata().GetIndex())) // fails if they are gone already
+			snapshot, _ := storage.Snapshot()                                    // never fails
+			_ = storage.Compact(min(through, snapshot.GetMetadata().GetIndex())) // fails if they are gone already
 		}
 	}
 }
@@ -120,24 +115,6 @@ func (l *logSizes) excess(keep int) (through uint64) {
 		through = entry.index
 	}
 	return through
-}
-
-// requestSnapshot does what EtcdServer.ForceSnapshot does: the apply loop takes a snapshot at the end of its next round.
-//
-// No lock guards the flag, and there is no way to run code in that loop. The race is harmless, so it is hidden from the
-// detector: Go's memory model lets the loop read only true or false, and the loop clears the flag only to take a snapshot.
-//
-//go:norace
-func requestSnapshot(forced *bool) { *forced = true }
-
-// unexported returns the address of a field of the server. If another version of etcd has no such field
-// of type T, it panics, and so does every test that starts a member.
-func unexported[T any](server *etcdserver.EtcdServer, path ...string) *T {
-	field := reflect.ValueOf(server).Elem()
-	for _, name := range path {
-		field = field.FieldByName(name)
-	}
-	return reflect.NewAt(field.Type(), unsafe.Pointer(field.UnsafeAddr())).Interface().(*T)
 }
 
 // PurgeLog removes the files of the log that etcd has released, until etcd stops. etcd's own purge must be off.

@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"os"
 	"runtime"
-	"strings"
 	"sync"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
+	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/internal/logqueue"
 )
 
@@ -41,14 +41,10 @@ func (f *failStop) setServing(serving bool) {
 	f.serving = serving
 }
 
-// removedPanic is the message of etcd's panic when it is asked for its role after its
-// removal, within the second before it stops. Since no work is left half done, only the
-// request ends, and the member stops as usual.
-const removedPanic = "failed to find local ID in cluster members"
-
 // OnWrite runs in the goroutine that writes the entry, and does not return.
 func (f *failStop) OnWrite(entry *zapcore.CheckedEntry, fields []zapcore.Field) {
-	if entry.Message == removedPanic || f.survive(entry.Message, fields) {
+	// The panic of a removed member leaves no work half done, so only the request ends, and the member stops as usual.
+	if etcdinternals.IsRemovedPanic(entry.Message) || f.survive(entry.Message, fields) {
 		runtime.Goexit()
 	}
 	if entry.Level == zapcore.FatalLevel {
@@ -73,17 +69,13 @@ func (f *failStop) survive(message string, fields []zapcore.Field) bool {
 	return true
 }
 
-// forgottenPanic is part of Raft's message when the leader knows that this member has
-// confirmed entries which it no longer has.
-const forgottenPanic = "Was the raft log corrupted, truncated, or lost?"
-
 // ErrForgotten means that the data directory is older than what the member has confirmed to the others.
 var ErrForgotten = errors.New("the data directory is older than what this member has acknowledged to the others: " +
 	"it is an old copy or disk image, or its disk lost writes; treat it as lost, and run `fencelock member replace`")
 
 // fatalError returns an error with the entry's message and error, if any.
 func fatalError(message string, fields []zapcore.Field) error {
-	if strings.Contains(message, forgottenPanic) {
+	if etcdinternals.IsForgottenPanic(message) {
 		return fmt.Errorf("%w (%s)", ErrForgotten, message)
 	}
 	for _, field := range fields {

@@ -53,7 +53,7 @@ func TestFailStopOfRemovedMember(t *testing.T) {
 	ended, returned := make(chan struct{}), false
 	go func() {
 		defer close(ended)
-		f.guard(zap.NewNop()).Panic(removedPanic)
+		f.guard(zap.NewNop()).Panic("failed to find local ID in cluster members")
 		returned = true
 	}()
 	<-ended

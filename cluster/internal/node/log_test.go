@@ -13,7 +13,11 @@ import (
 
 func TestOnlyKnownSymptomsAreLowered(t *testing.T) {
 	failure := func(text string) zap.Field { return zap.Error(errors.New(text)) }
-	const readTimeout = "timed out waiting for read index response (local node might have slow network)"
+	const (
+		readTimeout   = "timed out waiting for read index response (local node might have slow network)"
+		peerInactive  = "peer became inactive (message send to peer failed)"
+		peerUnhealthy = "prober detected unhealthy status"
+	)
 	for _, c := range []struct {
 		level, want zapcore.Level
 		message     string

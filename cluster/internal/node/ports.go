@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"reflect"
 	"sync"
 	"time"
 
@@ -17,6 +16,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
+	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/internal/connlimit"
 )
 
@@ -93,10 +93,6 @@ func ownPeerURLs(etcd *embed.Etcd) []string {
 // limitClients makes etcd's ports for clients accept through pool. They must not be in use yet.
 func limitClients(etcd *embed.Etcd, pool *connlimit.Pool) {
 	for _, l := range etcd.Clients {
-		wrapper := reflect.ValueOf(l).Elem()
-		if l.Addr().Network() == "tcp" && wrapper.Type().Name() == "limitListener" { // Windows has none
-			inner := wrapper.FieldByName("Listener").Addr().Interface().(*net.Listener)
-			*inner = pool.Limit(*inner)
-		}
+		etcdinternals.WrapListener(l, func(inner net.Listener) net.Listener { return pool.Limit(inner) })
 	}
 }

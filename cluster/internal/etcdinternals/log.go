@@ -1,13 +1,15 @@
-package node
+package etcdinternals
 
 import (
+	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"go.uber.org/zap/zapcore"
 )
 
-// The messages in this file are those of etcd 3.7. If a later one rewords a warning, it shows up in the log again.
+// Every string in this file is one of etcd's, and TestUpgrade looks for it in etcd's source.
 
 // These messages tell the state of the connection to a peer.
 const (
@@ -16,8 +18,50 @@ const (
 	peerUnhealthy = "prober detected unhealthy status"
 )
 
-// levelOf returns the level that an entry of etcd deserves, whose own is info, warn or error.
-func levelOf(e zapcore.Entry, fields []zapcore.Field, leaderless bool) zapcore.Level {
+// LinkEvent is a change in the connection to a peer.
+type LinkEvent struct {
+	Kind   LinkEventKind
+	Peer   string // its ID in hex
+	Reason string // the error, if any
+}
+
+// LinkEventKind says what has happened to a connection.
+type LinkEventKind int
+
+const (
+	NoLinkEvent LinkEventKind = iota
+	LinkUp
+	LinkDown
+	ProbeFailed // etcd's periodic attempt at a new connection, which does not change the state of the link
+)
+
+// LinkEventOf returns what an entry of the level info or warn says about the connection to a peer.
+func LinkEventOf(message string, fields []zapcore.Field) LinkEvent {
+	switch message {
+	case peerActive:
+		return LinkEvent{Kind: LinkUp, Peer: fieldText(fields, "peer-id")}
+	case peerInactive:
+		return LinkEvent{Kind: LinkDown, Peer: fieldText(fields, "peer-id"), Reason: fieldText(fields, errorKey)}
+	case peerUnhealthy:
+		return LinkEvent{Kind: ProbeFailed, Peer: fieldText(fields, "remote-peer-id"), Reason: fieldText(fields, errorKey)}
+	}
+	return LinkEvent{}
+}
+
+// IsRemovedPanic reports whether etcd panics because it was asked for its role after its removal, within the second
+// before it stops.
+func IsRemovedPanic(message string) bool {
+	return message == "failed to find local ID in cluster members"
+}
+
+// IsForgottenPanic reports whether Raft panics because the leader knows that this member has confirmed entries which it
+// no longer has.
+func IsForgottenPanic(message string) bool {
+	return containsAny(message, "Was the raft log corrupted, truncated, or lost?")
+}
+
+// LevelOf returns the level that an entry of etcd deserves, whose own is info, warn or error.
+func LevelOf(e zapcore.Entry, fields []zapcore.Field, leaderless bool) zapcore.Level {
 	if e.Level == zapcore.InfoLevel && !isEvent(e.Message) || isExpected(e.Message, fields, leaderless) {
 		return zapcore.DebugLevel
 	}
@@ -36,7 +80,7 @@ func isEvent(message string) bool {
 
 // isExpected reports whether a warning or error is harmless, or a symptom of what is reported elsewhere.
 func isExpected(message string, fields []zapcore.Field, leaderless bool) bool {
-	reason := fieldText(fields, "error")
+	reason := fieldText(fields, errorKey)
 	switch message {
 	// Advice about settings that fencelock uses on purpose.
 	case "Running http and grpc server on single port. This is not recommended for production.",
@@ -53,10 +97,10 @@ func isExpected(message string, fields []zapcore.Field, leaderless bool) bool {
 		return true
 	case "server error":
 		return containsAny(reason, "permanently removed")
-	case "leadership transfer failed": // HandOver says so
+	case "leadership transfer failed": // Node.HandOver says so
 		return true
 
-	// A peer is away, or is being added, replaced or removed. ReportCluster says so.
+	// A peer is away, or is being added, replaced or removed. Node.ReportCluster says so.
 	case peerInactive, peerUnhealthy, "lost TCP streaming connection with remote peer",
 		"closed TCP streaming connection with remote peer", "failed to reach the peer URL", "failed to get version",
 		"failed to get cluster response", "failed hash kv request", "failed to get downgrade enabled status":
@@ -67,7 +111,7 @@ func isExpected(message string, fields []zapcore.Field, leaderless bool) bool {
 		return true
 	case "dropped internal Raft message since sending buffer is full (overloaded network)",
 		"dropped internal Raft message since sending buffer is full":
-		return fieldText(fields, "remote-peer-active") == "false"
+		return fieldText(fields, "remote-peer-active") == strconv.FormatBool(false)
 
 	// A request was refused, and its sender has the error.
 	case "failed to apply request":
@@ -94,11 +138,30 @@ func isExpected(message string, fields []zapcore.Field, leaderless bool) bool {
 
 // isDisconnect reports whether an error only says that a peer is not there. One about certificates says more.
 func isDisconnect(reason string) bool {
-	return containsAny(reason, "EOF", "connection refused", "connection reset", "broken pipe", "no route to host",
-		"network is unreachable", "no such host", "i/o timeout", "context canceled", "context deadline exceeded",
-		"use of closed network connection", "failed to find local node", "permanently removed", "stopped")
+	return isNetworkError(reason) || containsAny(reason, "failed to find local node", "permanently removed", "stopped")
 }
 
-func containsAny(text string, parts ...string) bool {
-	return slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(text, part) })
+// WithoutSecrets returns the fields without those in which etcd logs a token or a whole request. In the
+// summary of a request that was slow or has failed, etcd leaves out values and hashes, but not a login's token.
+func WithoutSecrets(fields []zapcore.Field) []zapcore.Field {
+	return slices.DeleteFunc(slices.Clone(fields), func(f zapcore.Field) bool {
+		switch f.Key {
+		case "token", "token-fingerprint", "raftReq", "raft-request":
+			return true
+		case "request":
+			return f.Type != zapcore.StringType || containsAny(f.String, "simple_token")
+		}
+		return false
+	})
+}
+
+// fieldText returns the value of a field as text, or "" if there is no such field.
+func fieldText(fields []zapcore.Field, key string) string {
+	i := slices.IndexFunc(fields, func(f zapcore.Field) bool { return f.Key == key })
+	if i < 0 {
+		return ""
+	}
+	values := zapcore.NewMapObjectEncoder()
+	fields[i].AddTo(values)
+	return fmt.Sprint(values.Fields[key])
 }
