@@ -2,13 +2,151 @@ package cluster_test
 
 import (
 	"errors"
+	"fmt"
 	"sync"
 	"testing"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/test/netfault"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wait"
 )
+
+// With these settings, Raft's own timeout elects nobody within 4.5 s of a leader's death, and a live leader has 1.5 s to
+// answer a probe even on a busy machine.
+const (
+	slowHeartbeat = 500 * time.Millisecond
+	slowElection  = 5 * time.Second
+)
+
+// Followers learn of the death from etcd's log, so it must not matter what they log.
+func TestDeadLeaderIsReplacedAtOnce(t *testing.T) {
+	t.Parallel()
+	onlyErrors, _ := observer.New(zap.ErrorLevel)
+	for name, logger := range map[string]*zap.Logger{"no logger": nil, "only errors": zap.New(onlyErrors)} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := clustertest.StartConfig(t, clustertest.Config{
+				Heartbeat: slowHeartbeat / 5,
+				Election:  slowElection,
+				Edit:      func(_ int, cfg *cluster.Config) { cfg.Logger = logger },
+			})
+			leader := c.Leader(t.Context())
+			tooLate := time.Now().Add(slowElection - slowHeartbeat)
+			c.Kill(leader)
+			c.Leader(t.Context())
+			if late := time.Since(tooLate); late > 0 {
+				t.Errorf("got a new leader %v after Raft's own timeout could have begun an election, want one before", late)
+			}
+		})
+	}
+}
+
+// The TTL is the shortest that the members grant. Raft's own timeout would cost these sessions.
+func TestShortSessionsSurviveADeadLeader(t *testing.T) {
+	t.Parallel()
+	const election, ttl = 4 * time.Second, 6 * time.Second
+	c := clustertest.StartConfig(t, clustertest.Config{Election: election})
+	locks, err := client.New(client.Config{Endpoints: c.Endpoints()})
+	require.NoError(t, err)
+	defer locks.Close()
+	var held []*client.Lock
+	for i := range 4 {
+		session, err := locks.NewSession(t.Context(), ttl)
+		require.NoError(t, err)
+		l, err := session.Lock(t.Context(), fmt.Sprint("lock", i))
+		require.NoError(t, err)
+		held = append(held, l)
+	}
+	lost := held[0].Context().Done()
+	wait.For(lost, ttl/4) // shortly before the first renewal, when a session has the least time left
+	c.Kill(c.Leader(t.Context()))
+	wait.For(lost, ttl) // only a renewal by the new leader gets a session past this
+	for _, l := range held {
+		require.NoError(t, l.Err())
+		require.NoError(t, l.Unlock(t.Context()))
+	}
+}
+
+// If the followers cannot replace a dead leader at once, Raft's own timeout may still do so within two election timeouts.
+func TestMajorityIsNotGivenUpEarly(t *testing.T) {
+	t.Parallel()
+	const election = time.Second
+	var logs [3]*observer.ObservedLogs
+	c := clustertest.StartConfig(t, clustertest.Config{
+		Election: election,
+		Edit: func(i int, cfg *cluster.Config) {
+			core, seen := observer.New(zap.WarnLevel)
+			cfg.Logger, logs[i] = zap.New(core), seen
+		},
+	})
+	leader := c.Leader(t.Context())
+	log := logs[(leader+2)%3]
+	log.TakeAll()
+	began := time.Now()
+	c.Kill((leader + 1) % 3)
+	c.Kill(leader)
+	warnings := func() []observer.LoggedEntry { return log.FilterMessageSnippet("no majority").All() }
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "the last member misses the majority", func() bool { return len(warnings()) > 0 })
+	if got := warnings()[0].Time.Sub(began); got < 2*election {
+		t.Errorf("the member gave up the majority after %v, want at least %v", got, 2*election)
+	}
+}
+
+func TestLiveLeaderStays(t *testing.T) {
+	t.Parallel()
+	var links []*netfault.Proxy // to each member's port for peers
+	c := clustertest.StartConfig(t, clustertest.Config{
+		Heartbeat: slowHeartbeat,
+		Election:  slowElection,
+		Edit: func(i int, cfg *cluster.Config) {
+			links = append(links[:i], netfault.New(t, cfg.ListenPeer[0]))
+			cfg.InitialCluster[cfg.Name] = []string{links[i].Addr()} // all members share this map
+		},
+	})
+	leader := c.Leader(t.Context())
+	follower := (leader + 1) % 3
+	term := c.Members[leader].Term()
+	checkTerm := func(after string) {
+		t.Helper()
+		c.WaitHealthy()
+		for i, m := range c.Members {
+			if m.Term() != term {
+				t.Fatalf("after %s: member %d is in term %d, want %d", after, i, m.Term(), term)
+			}
+		}
+	}
+
+	for range 3 {
+		for _, link := range links {
+			link.Reset()
+		}
+		wait.Sleep(t.Context(), slowHeartbeat) // four turns, in which a follower would have campaigned
+		c.WaitHealthy()
+	}
+	checkTerm("all links were reset")
+
+	// One follower loses the connections that were made to it, and cannot make a new one to the leader.
+	links[leader].Refuse()
+	links[follower].Refuse()
+	links[follower].Reset()
+	for tooLate := time.Now().Add(slowElection); c.Members[follower].Leader() != 0; wait.Sleep(t.Context(), 10*time.Millisecond) {
+		if time.Now().After(tooLate) {
+			t.Fatal("the follower has not taken its leader for dead")
+		}
+	}
+	wait.Sleep(t.Context(), 2*slowHeartbeat)
+	links[leader].Pass()
+	links[follower].Pass()
+	checkTerm("one follower took the leader for dead")
+}
 
 // A write that a follower has forwarded to a dead leader ends because of the election. Left to etcd, it would time
 // out, and the member that does not become the leader would report a lost connection.

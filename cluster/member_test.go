@@ -78,9 +78,8 @@ func TestCloseTwice(t *testing.T) {
 	}
 }
 
-// Reads continue while the leader closes; an election would interrupt them for at least 3
-// s. This is not true of writes: Raft drops those that are forwarded to the leader while
-// it transfers leadership, and etcd waits for them until the request times out.
+// The leader has a successor before it stops, and reads continue meanwhile. This is not true of writes: Raft drops those
+// that are forwarded to the leader while it transfers leadership.
 func TestCloseHandsOver(t *testing.T) {
 	t.Parallel()
 	const election = 3 * time.Second
@@ -90,13 +89,14 @@ func TestCloseHandsOver(t *testing.T) {
 	put(t, etcd, "k", "v")
 	stop, longest := make(chan struct{}), make(chan time.Duration)
 	go func() { longest <- slowestRead(t, etcd, stop) }()
+	former := c.Members[leader]
 	c.Stop(leader)
 	close(stop)
 	if got := <-longest; got >= election {
 		t.Errorf("longest read during Close: %v, want less than %v", got, election)
 	}
-	if next := c.Leader(t.Context()); next == leader {
-		t.Errorf("member %d leads after it was closed", leader)
+	if former.IsLeader() {
+		t.Errorf("member %d still led when it stopped, want a successor by then", leader)
 	}
 }
 

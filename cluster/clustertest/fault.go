@@ -16,7 +16,8 @@ func (c *Cluster) Stop(i int) {
 
 // Kill stops member i as abruptly as possible within a process: it does not hand over
 // leadership, and its requests are canceled.
-// The others notice it after an election timeout.
+// The others see its connections close, and replace it at once if it was the leader. To make them wait for an election
+// timeout, use Cut.
 func (c *Cluster) Kill(i int) {
 	c.t.Helper()
 	c.end(i, func(m *cluster.Member) error { return hooks.Of(m).Kill() })

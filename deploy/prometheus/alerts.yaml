@@ -51,7 +51,8 @@ groups:
           description: "Run 'fencelock store usage' to see what is using the space. Purge what you no longer need, or raise --quota on every member."
           runbook: "docs/operations.md#when-the-store-is-full"
       - alert: FencelockManyElections
-        expr: increase(etcd_server_leader_changes_seen_total{job="fencelock"}[15m]) > 5
+        # The median of the members, because one with a bad link counts a change each time it finds the same leader again.
+        expr: quantile without (instance) (0.5, increase(etcd_server_leader_changes_seen_total{job="fencelock"}[15m])) > 5
         labels: {severity: warning}
         annotations:
           summary: "The leader is changing frequently"

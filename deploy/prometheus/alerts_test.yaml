@@ -99,14 +99,16 @@ tests:
   - name: FencelockManyElections
     interval: 1m
     input_series:
-      - {series: 'etcd_server_leader_changes_seen_total{job="fencelock",instance="a:2381"}', values: '1x14 1+1x15'}
+      - {series: 'etcd_server_leader_changes_seen_total{job="fencelock",instance="a:2381"}', values: '1+1x30'} # has a bad link
+      - {series: 'etcd_server_leader_changes_seen_total{job="fencelock",instance="b:2381"}', values: '1x14 1+1x15'}
+      - {series: 'etcd_server_leader_changes_seen_total{job="fencelock",instance="c:2381"}', values: '1x14 1+1x15'}
       - {series: 'etcd_server_leader_changes_seen_total{job="kube-etcd",instance="k:2381"}', values: '1x14 1+1x15'}
     alert_rule_test:
       - {alertname: FencelockManyElections, eval_time: 14m, exp_alerts: []}
       - alertname: FencelockManyElections
         eval_time: 29m
         exp_alerts:
-          - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
+          - exp_labels: {severity: "warning", job: "fencelock"}
             exp_annotations:
               summary: "The leader is changing frequently"
               description: "Each election interrupts service briefly. The usual causes are a slow disk, a slow network, or an --election timeout that is too short."

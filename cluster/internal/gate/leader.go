@@ -64,7 +64,8 @@ func newLeaderWatch(election time.Duration) *leaderWatch {
 	return w
 }
 
-// WatchLeader polls hasLeader until ctx ends, because etcd only reports new leaders.
+// WatchLeader polls hasLeader until ctx ends, because etcd only reports new leaders. hasLeader must stay true for an
+// election timeout after the leader's last message, even if the member knows sooner that the leader is dead.
 func (g *Gate) WatchLeader(ctx context.Context, every time.Duration, log *zap.Logger, hasLeader func() bool) {
 	tick := time.NewTicker(every)
 	defer tick.Stop()

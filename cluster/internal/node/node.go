@@ -57,6 +57,8 @@ type Node struct {
 	etcdLog   *etcdLog
 	fatal     *failStop
 	onlyVoter atomic.Bool // as of the last CheckOnlyVoter
+
+	leaderDied atomic.Pointer[time.Time] // when ReplaceDeadLeader last took a leader for dead
 }
 
 // New returns a Node that has not been started.

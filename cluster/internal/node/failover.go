@@ -1,0 +1,144 @@
+package node
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
+	"go.etcd.io/raft/v3"
+
+	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+// When a process dies, its kernel closes its connections, so its followers need not wait for an election timeout:
+//
+//  1. A follower whose link to the leader has ended probes the leader on a new connection. A reset alone proves nothing.
+//  2. If the probe fails, the follower forgets the leader. Raft then lets it grant pre-votes.
+//  3. The followers ask for pre-votes in turns, in the order of their IDs, so that they do not split the vote. They have
+//     all seen the leader die at about the same moment, and count the turns from there.
+//
+// A follower that is wrong does no harm. Those that still hear the leader ignore its request, no term begins without a
+// majority, and the leader's next message makes it a follower again. If a majority is wrong, a live leader is replaced
+// before it knows. That is safe, because nothing in package leases depends on how long an election takes.
+//
+// Raft's own timeout keeps running, and decides whenever this gives up, or the leader hangs with its connections open.
+
+const (
+	// probeHeartbeats is how many heartbeats the leader has to answer a probe: a round trip each for TCP, TLS and HTTP.
+	probeHeartbeats = 3
+
+	// rounds is how many turns each follower gets. It may ask before the others have noticed, or lack entries.
+	rounds = 8
+)
+
+// ReplaceDeadLeader starts an election whenever the leader's process is gone, until ctx ends.
+func (n *Node) ReplaceDeadLeader(ctx context.Context) {
+	r := etcdinternals.Raft(n.Server)
+	for {
+		select {
+		case <-n.etcdLog.linkDown:
+		case <-ctx.Done():
+			return
+		}
+		if status, dead := n.leaderIsDead(ctx, r); dead {
+			n.leaderDied.Store(new(time.Now()))
+			n.campaignInTurns(ctx, r, status)
+		}
+	}
+}
+
+// ExpectsLeader reports whether the member has a leader, or took its leader for dead less than an election timeout ago.
+// So it turns false no sooner than Raft's own timeout would have noticed the loss.
+func (n *Node) ExpectsLeader() bool {
+	if n.HasLeader() {
+		return true
+	}
+	died := n.leaderDied.Load()
+	return died != nil && time.Since(*died) < n.Server.Cfg.ElectionTimeout()
+}
+
+func (n *Node) heartbeat() time.Duration {
+	return time.Duration(n.Server.Cfg.TickMs) * time.Millisecond
+}
+
+// leaderIsDead probes the leader at every heartbeat while the link to it is down, for up to an election timeout. One probe
+// is not enough, since a leader that is stopping closes its links before its port. The status is from before the last probe.
+func (n *Node) leaderIsDead(ctx context.Context, r raft.Node) (raft.Status, bool) {
+	for range n.Server.Cfg.ElectionTicks {
+		status := r.Status()
+		leader := types.ID(status.Lead)
+		if status.Lead == raft.None || status.Lead == status.ID || n.etcdLog.link(leader).up {
+			break
+		}
+		if n.failsProbe(ctx, leader) {
+			return status, ctx.Err() == nil
+		}
+		if !wait.Sleep(ctx, n.heartbeat()) {
+			break
+		}
+	}
+	return raft.Status{}, false
+}
+
+// failsProbe reports whether a peer refuses a new connection, or does not answer on it in time, at all its addresses.
+// It returns false if it cannot try.
+func (n *Node) failsProbe(ctx context.Context, id types.ID) bool {
+	timeout := probeHeartbeats * n.heartbeat()
+	peer := n.Server.Cluster().Member(id)
+	transport, err := rafthttp.NewRoundTripper(n.Server.Cfg.PeerTLSInfo, timeout)
+	if peer == nil || err != nil {
+		return false
+	}
+	client := http.Client{Transport: transport, Timeout: timeout}
+	for _, url := range peer.PeerURLs {
+		request, err := http.NewRequestWithContext(ctx, http.MethodGet, url+rafthttp.ProbingPrefix, nil)
+		if err != nil {
+			return false
+		}
+		request.Close = true
+		response, err := client.Do(request)
+		if err != nil {
+			continue
+		}
+		_ = response.Body.Close()
+		if response.StatusCode == http.StatusOK { // a proxy may answer for a dead member
+			return false
+		}
+	}
+	return true
+}
+
+// campaignInTurns asks for pre-votes in this member's turns, until the leader of the status before is back or replaced.
+func (n *Node) campaignInTurns(ctx context.Context, r raft.Node, before raft.Status) {
+	followers := slices.DeleteFunc(before.Config.Voters[0].Slice(), func(id uint64) bool { return id == before.Lead }) // sorted
+	term := before.GetTerm()
+	turnTime := n.heartbeat() / 4
+	for turn := 0; turn < rounds*len(followers); turn++ {
+		now := r.Status()
+		switch {
+		case now.Lead != raft.None && now.GetTerm() > before.GetTerm():
+			return // it has a successor
+		case now.Lead != raft.None && n.etcdLog.link(types.ID(before.Lead)).up:
+			return // it is back
+		case now.GetTerm() > before.GetTerm()+1:
+			return // a second vote has begun, and if that is split too, Raft's random timeouts do better
+		case now.GetTerm() > term:
+			// A vote is under way, which another campaign would spoil. It needs two syncs of a disk, so wait
+			// longer, and then start over with such turns in case it was split.
+			term = now.GetTerm()
+			turnTime = 2 * n.heartbeat()
+			turn = -1
+		case followers[turn%len(followers)] == before.ID:
+			_ = r.Campaign(ctx) // this and ForgetLeader fail only if the member stops
+		default:
+			_ = r.ForgetLeader(ctx) // in every turn, since a queued message of the leader makes Raft follow it again
+		}
+		if !wait.Sleep(ctx, turnTime) {
+			return
+		}
+	}
+}
