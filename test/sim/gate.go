@@ -38,11 +38,14 @@ func general() (all []trial) {
 	return append(all, trials(101, 8, "-for=40s")...)
 }
 
-// formerLeader returns seeds in which a leader wakes from a pause, and has a successor. If the members let it revoke
-// leases, nearly all of the first kind fail. If they let it renew them, about one in three of the second kind does.
+// formerLeader returns seeds in which a leader has a successor, and does not know it. If the members let it revoke leases,
+// nearly all of the first kind fail. If they let it renew them, about one in three of the second kind does, and most of the
+// third. In the third and fourth, its followers take it for dead. The fourth also has resets after which it answers.
 func formerLeader() []trial {
 	return slices.Concat(
 		trials(201, 6, "-for=2m", "-dense=taken", "-faults=beyond the TTL", "-ttl=3s", "-workload=office"),
-		trials(301, 14, "-for=2m", "-dense=taken", "-faults=with a pause", "-ttl=10s", "-workload=office"),
+		trials(301, 6, "-for=2m", "-dense=taken", "-faults=partition with a pause", "-ttl=10s", "-workload=office"),
+		trials(401, 8, "-for=2m", "-dense=taken", "-faults=dead with a pause", "-ttl=10s", "-workload=office"),
+		trials(501, 3, "-for=1m", "-dense=taken", "-faults=dead$|reset", "-ttl=2s", "-workload=office"),
 	)
 }

@@ -45,6 +45,13 @@ func marks() []patch.Mark {
 	atIf("sweep: a fence is removed", "case parsed.Type == keys.FenceKey:", "deleted")
 	in("cluster/internal/etcdinternals/log.go")
 	atIf("raft: a member catches up from a snapshot", "if e.Level == zapcore.InfoLevel", `e.Message == "applied snapshot"`)
+	in("cluster/internal/node/failover.go")
+	at("failover: the leader answers a probe", "if !wait.Sleep(ctx, n.heartbeat())")
+	at("failover: a follower campaigns", "_ = r.Campaign(ctx)")
+	at("failover: a follower forgets its leader", "_ = r.ForgetLeader(ctx)")
+	at(fastElection, "return // it has a successor")
+	in("test/sim/storm/faults.go")
+	at(twoLeaders, `w.note("", "%s and %s both believe`)
 
 	// Requests, and the journal.
 	in("internal/conn/hedge.go")
@@ -176,4 +183,6 @@ func marks() []patch.Mark {
 const (
 	droppedRevocation = "leases: a former leader's revocation is dropped"
 	refusedRenewal    = "leases: an unconfirmed leader refuses a renewal"
+	fastElection      = "failover: a leader is replaced at once"
+	twoLeaders        = "failover: a leader lives on beside its successor"
 )

@@ -66,10 +66,10 @@ func TestGate(t *testing.T) {
 	require.NoError(t, sum.checkReach())
 }
 
-// A leader that wakes from a pause neither ends nor renews leases behind its successor's back.
+// A leader that wakes from a pause, or is taken for dead, neither ends nor renews leases behind its successor's back.
 func TestFormerLeader(t *testing.T) {
 	sum := runFormerLeader(t)
-	for _, mark := range []string{droppedRevocation, refusedRenewal} {
+	for _, mark := range []string{droppedRevocation, refusedRenewal, fastElection, twoLeaders} {
 		if sum.reached[mark].times == 0 && os.Getenv("MUTANT_OVERLAY") == "" { // only a broken promise kills a mutant
 			t.Errorf("%s: got it in no seed, want at least one", mark)
 		}

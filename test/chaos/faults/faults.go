@@ -109,7 +109,7 @@ const (
 	// slack allows for a loaded machine. It is part of each cost.
 	slack = 3 * time.Second
 
-	// anElection begins 1 s to 2 s after the leader's last message.
+	// anElection begins at most 2 s after the leader's last message.
 	anElection = 2 * time.Second
 
 	// aRequest is the longest time that a request without an answer takes.

@@ -4,6 +4,7 @@ package faults
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/fencelock/fencelock/internal/test/netfault"
@@ -22,6 +23,7 @@ func networkKinds() []Kind {
 		Kind{Name: "two members cannot reach each other", Cost: nothing(aRequest), Do: on(anyMembers(2), separate)},
 		Kind{Name: "the leader's cable is pulled", Cost: sessions(silence), Do: on(leader, cut(cable))},
 		Kind{Name: "peer connections to the leader are reset", Cost: sessions(aRequest), Do: on(leader, reset)},
+		Kind{Name: "a live leader is taken for dead", Cost: sessions(aRequest), Do: takeForDead},
 		Kind{Name: "a client is cut off", Cost: sessions(ttl), Do: on(anyClients(1), cut(fromProxies, toProxies))},
 		Kind{Name: "a client cannot receive from the members", Cost: sessions(ttl), Do: on(anyClients(1), cut(fromProxies))},
 		Kind{Name: "a client cannot send to the members", Cost: sessions(ttl), Do: on(anyClients(1), cut(toProxies))},
@@ -88,8 +90,39 @@ func separate(ctx context.Context, r *Run, victims []*world.Member) error {
 
 // reset resets the followers' connections to the leader, and every new one.
 func reset(ctx context.Context, r *Run, victims []*world.Member) error {
-	undo, err := undoable(fromPeers(r, victims[0]), func(w route) (func() error, error) { return r.World.Hosts.Reset(w.from, w.to) })
+	undo, err := r.refuse(fromPeers(r, victims[0]))
 	return r.outlast(ctx, undo, err)
+}
+
+// takeForDead refuses the followers' connections to one leader after another. Each time is long enough for them to elect a
+// successor, and mostly too short for the leader to notice, so it goes on answering clients as if it led.
+func takeForDead(ctx context.Context, r *Run) error {
+	replaced := 0
+	err := r.repeat(ctx, time.Second, func() error {
+		former, err := r.World.Leader(ctx)
+		if err != nil {
+			return err
+		}
+		r.victim(former.String())
+		undo, err := r.refuse(fromPeers(r, former))
+		if err == nil {
+			err = wait(ctx, r.between(300*time.Millisecond, 900*time.Millisecond))
+		}
+		if err := errors.Join(err, undo(), r.settle(ctx)); err != nil {
+			return err
+		}
+		successor, err := r.World.Leader(ctx)
+		if err == nil && successor != former {
+			replaced++
+		}
+		return err
+	})
+	r.note("%d leaders were replaced", replaced)
+	return err
+}
+
+func (r *Run) refuse(routes []route) (undo func() error, err error) {
+	return undoable(routes, func(w route) (func() error, error) { return r.World.Hosts.Reset(w.from, w.to) })
 }
 
 func loseShare(ctx context.Context, r *Run) error {

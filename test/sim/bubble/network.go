@@ -59,8 +59,13 @@ func (n *Network) Delay(l Link, d time.Duration) (heal func()) {
 
 // Reset breaks all connections of a host. The data that is on its way is lost.
 func (n *Network) Reset(host Host) {
+	n.ResetLinks(func(l Link) bool { return l.From == host || l.To == host })
+}
+
+// ResetLinks is like Reset, for the ends of connections that send on the selected links.
+func (n *Network) ResetLinks(selected func(Link) bool) {
 	for _, c := range n.conns {
-		if c.link.From == host || c.link.To == host {
+		if selected(c.link) {
 			c.sending = nil
 			c.receive(segment{end: errReset})
 		}

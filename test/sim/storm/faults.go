@@ -61,6 +61,8 @@ func (w *world) allFaults() []faultKind {
 		{name: "cut some links", group: "network", strike: w.onLinks(cut, some)},
 		{name: "partition", group: "network", strike: w.partition},
 		{name: "partition with a pause", group: "network", strike: w.onLeader(w.partitionAndPause)},
+		{name: "taken for dead", group: "network", strike: w.onLeader(w.takenForDead(w.partition))},
+		{name: "taken for dead with a pause", group: "network", strike: w.onLeader(w.takenForDead(w.partitionAndPause))},
 		{name: "delay inbound", group: "network", lingers: 3 * time.Second, strike: w.onLinks(delay, into)},
 		{name: "delay outbound", group: "network", lingers: 3 * time.Second, strike: w.onLinks(delay, outOf)},
 		{name: "reset", group: "network", mild: true, strike: w.reset},
@@ -220,6 +222,21 @@ func (w *world) partitionAndPause(v victim, _ time.Duration, f *history.Fault) b
 	v.member.process.Pause()
 	time.AfterFunc(w.ttl/4+upTo(w.ttl/2), v.member.process.Resume)
 	return w.partition(v, 2*w.ttl, f)
+}
+
+// takenForDead resets the followers' connections to the leader at the beginning of a partition. To them, that looks like
+// the death of its process, and they replace it while it still believes that it leads.
+func (w *world) takenForDead(partition strike) strike {
+	return func(v victim, d time.Duration, f *history.Fault) bool {
+		former := v.member
+		w.network.ResetLinks(func(l bubble.Link) bool { return isMember(l.From) && l.To == former.name })
+		time.AfterFunc(election*3/4, func() { // too soon for Raft's own timeout
+			if successor := w.leader(); successor != former && former.latest.IsLeader() {
+				w.note("", "%s and %s both believe that they lead", former.name, successor.name)
+			}
+		})
+		return partition(v, pick(d, 2*w.ttl), f)
+	}
 }
 
 func (w *world) reset(v victim, _ time.Duration, _ *history.Fault) bool {
