@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -51,6 +52,43 @@ func startZooKeeper(ctx context.Context, s *deployment) {
 			return err
 		}), "ZooKeeper")
 	}
+}
+
+// zooKeeperLeader returns the index of the server that leads, once all others follow it.
+func zooKeeperLeader(ctx context.Context, endpoints []string) (index int) {
+	check(world.Until(ctx, func() error {
+		index = -1
+		for i, endpoint := range endpoints {
+			switch status, err := zooKeeperStatus(endpoint); {
+			case err != nil:
+				return err
+			case strings.Contains(status, "Mode: leader"):
+				index = i
+			case !strings.Contains(status, "Mode: follower"):
+				return fmt.Errorf("%s does not serve", endpoint)
+			}
+		}
+		if index < 0 {
+			return errors.New("no server leads")
+		}
+		return nil
+	}), "ZooKeeper")
+	return index
+}
+
+// zooKeeperStatus returns a server's answer to the command srvr.
+func zooKeeperStatus(endpoint string) (string, error) {
+	c, err := net.DialTimeout("tcp", endpoint, time.Second)
+	if err != nil {
+		return "", err
+	}
+	defer c.Close()
+	_ = c.SetDeadline(time.Now().Add(time.Second))
+	if _, err := io.WriteString(c, "srvr"); err != nil {
+		return "", err
+	}
+	status, err := io.ReadAll(c)
+	return string(status), err
 }
 
 func dialZooKeeper(endpoints []string, ttl time.Duration) *zk.Conn {

@@ -166,14 +166,22 @@ func TestFleet(t *testing.T) {
 		`1,000 hosts \| etcd Mutex \| [\d.]+ .* \| 5 \| 1 \| 0 \|`,
 		`pool beside a semaphore \| after a burst \| [\d.]+/s \| [\d.]+/s \| [\d.]+ `,
 		`other follower hangs \| fencelock \| \d+ % \| [\d.]+ s `,
-		`kills of the leader \| [\d.]+ s \| [\d.]+ s \| \d of 2 \| \d+ \| [\d.]+, [\d.]+ \|`,
 		`idle holders \| [\d.]+ % \| [\d.]+ % \| \d+ MiB`,
 		`holders \| 3s \| [\d.]+ s \| [\d.]+ s \| \d of 5 `,
 		`idle clients with passwords \| [\d.]+ % \| [\d.]+ % \| [\d.]+ ms \| [\d.]+ ms \| \d+ `,
 	}
-	const rows = "^1,024 clients|TLS|HTTP|of 1,024|once|pool|other follower|kills|holders|2,000 idle"
+	const rows = "^1,024 clients|TLS|HTTP|of 1,024|once|pool|other follower|holders|2,000 idle"
 	report := expect(t, 0, strings.Join(lines, "(?s:.*)"), small(rows)...)
 	expectChart(t, report, "fleet.svg", "TLS and passwords")
+}
+
+func TestFailover(t *testing.T) {
+	needPeers(t)
+	var lines []string
+	for _, service := range []string{"fencelock", "etcd Mutex", "ZooKeeper"} {
+		lines = append(lines, `kills \| `+service+` \| [\d.]+ s \| [\d.]+ s \| \d+ of 16 with a TTL of 2s \| [\d.]+, [\d.]+ \|`)
+	}
+	expect(t, 0, strings.Join(lines, "(?s:.*)"), small("failover.*kills", "-ttl", "15s")...)
 }
 
 func TestFailingServiceDoesNotEndTheRun(t *testing.T) {

@@ -64,78 +64,135 @@ func (b *bench) hangMember(ctx context.Context, name string, s service, index in
 	printRow(name, s.name, fmt.Sprintf("%.0f %%", 100*during/usual), seconds(time.Duration(l.longest.Load())), l.failures.Load())
 }
 
-// promptly is the time within which service should be back after the leader has died.
-const promptly = 2500 * time.Millisecond
+// leaderFault is something that happens to a leader, again and again.
+type leaderFault struct {
+	times int
+	ttl   time.Duration // of the idle holders' sessions
 
-func (b *bench) killTable() table {
+	// strike begins the fault. The function that it returns waits until the fault has been undone.
+	strike func(leader server) (undo func())
+}
+
+func kill(leader server) (undo func()) {
+	check(leader.Crash())
+	return func() { check(leader.Launch()) }
+}
+
+// pause ends by itself, since etcd's client would wait for the leader forever.
+func pause(leader server) (undo func()) {
+	check(leader.Pause())
+	resumed := make(chan error, 1)
+	time.AfterFunc(hang, func() { resumed <- leader.Resume() })
+	return func() { check(<-resumed) }
+}
+
+func (b *bench) failoverTable() table {
+	of := func(name string, fault leaderFault) row {
+		return row{name: name, measure: func(ctx context.Context, name string) { b.failLeaders(ctx, name, fault) }}
+	}
 	return table{
-		title:   "Time without service when the leader is killed, until each of 8 clients has locked and unlocked again",
-		columns: []any{"fault", "median", "worst", fmt.Sprint("within ", promptly), "sessions lost", "each time, in seconds"},
-		rows:    []row{{name: "20 kills of the leader", measure: b.killLeaders}},
+		title: fmt.Sprintf("Time without service when the leader is killed or hangs for %v, ", hang) +
+			"until each of 8 clients has locked and unlocked again",
+		columns: []any{"fault", "service", "median", "worst", "idle holders that lose their locks", "each time, in seconds"},
+		rows: []row{
+			of("failover after 20 kills", leaderFault{times: 20, ttl: 2 * time.Second, strike: kill}),
+			of("failover after 5 hangs", leaderFault{times: 5, ttl: 5 * time.Second, strike: pause}),
+		},
 	}
 }
 
-// killLeaders kills one leader after another. Each is started again, and has caught up before the next one dies.
-func (b *bench) killLeaders(ctx context.Context, name string) {
-	servers := b.servers(ctx, b.fencelock())
-	var outages []float64
-	var listed []string
-	var prompt, sessionsLost int
-	for range b.scale(20) {
-		outage, lost := b.killLeader(ctx, servers)
-		outages, listed = append(outages, outage.Seconds()), append(listed, short(outage.Seconds()))
-		sessionsLost += lost
-		if outage <= promptly {
-			prompt++
-		}
-	}
-	printRow(name, short(median(outages))+" s", short(slices.Max(outages))+" s", fmt.Sprintf("%d of %d", prompt, len(outages)),
-		sessionsLost, strings.Join(listed, ", "))
-}
+// failoverClients is the number of clients that work while a leader fails, and of those that only hold a lock.
+const failoverClients = 8
 
-// killLeader kills the leader under 8 clients that lock and unlock every 10 ms. It returns the time until each of them
-// has finished a pair that it began after the kill, or has lost its session.
-func (b *bench) killLeader(ctx context.Context, servers *deployment) (outage time.Duration, sessionsLost int) {
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
-	f := openFleet(ctx, b.fencelock(), servers, 8, 8, b.ttl)
-	defer f.close()
-	leader := servers.leaderLast(ctx)[2]
-
-	var dead atomic.Bool
-	var callers sync.WaitGroup
-	b.turns++
-	for i, s := range f.sessions {
-		name := fmt.Sprintf("busy/%d/%d", b.turns, i)
-		callers.Go(func() {
-			for ctx.Err() == nil && !s.lost() {
-				afterKill := dead.Load()
-				if err := pair(ctx, s, name); err == nil && afterKill {
-					return
-				}
-				if !dead.Load() || afterKill { // a pair that the kill has held up is followed by the next at once
-					sleep(ctx, 10*time.Millisecond)
-				}
-			}
+// failLeaders strikes one leader after another, and the services take turns. A service that fails drops out.
+func (b *bench) failLeaders(ctx context.Context, name string, fault leaderFault) {
+	services := b.selected(b.fencelock(), mutexService(false), zooKeeperService())
+	outages := map[string][]float64{}
+	lost := map[string]int{}
+	for range b.scale(fault.times) {
+		services = slices.DeleteFunc(services, func(s service) bool {
+			return !b.attempt(ctx, name, s, func() {
+				outage, holders := b.failLeader(ctx, s, fault)
+				outages[s.name] = append(outages[s.name], outage.Seconds())
+				lost[s.name] += holders
+			})
 		})
 	}
-	sleep(ctx, 500*time.Millisecond+rand.N(100*time.Millisecond)) // at any moment between two heartbeats
-	killed := time.Now()
-	check(leader.Crash())
-	dead.Store(true)
-	callers.Wait()
-	outage = time.Since(killed)
-	check(ctx.Err(), "no service after the kill")
-
-	check(leader.Launch())
-	servers.await(ctx)
-	return outage, f.sessionsLost()
+	for _, s := range services {
+		times := outages[s.name]
+		printRow(name, s.name, short(median(times))+" s", short(slices.Max(times))+" s",
+			fmt.Sprintf("%d of %d with a TTL of %v", lost[s.name], failoverClients*len(times), fault.ttl),
+			strings.Join(names(times, short), ", "))
+	}
 }
 
-// leader returns the index of the member that leads. It waits until there is one.
+// failLeader strikes the leader under clients that lock and unlock every 10 ms. It returns the time until each of them has
+// finished a pair that it began after the fault, and how many of the idle holders beside them have lost their locks.
+// The members have all caught up when it returns.
+func (b *bench) failLeader(ctx context.Context, s service, fault leaderFault) (outage time.Duration, lost int) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	defer cancel()
+	servers := b.servers(ctx, s)
+	leader := servers.leaderLast(ctx)[2]
+	b.turns++
+	idle := openFleet(ctx, s, servers, failoverClients, failoverClients, fault.ttl)
+	defer idle.close()
+	idle.hold(ctx, fmt.Sprintf("idle/%d/", b.turns))
+	busy := openFleet(ctx, s, servers, failoverClients, failoverClients, b.ttl)
+	defer busy.close()
+	defer context.AfterFunc(ctx, busy.close)() // ZooKeeper's client ignores contexts
+
+	var struck atomic.Bool
+	var callers sync.WaitGroup
+	for i, session := range busy.sessions {
+		prefix := fmt.Sprintf("busy/%d/%d-", b.turns, i)
+		callers.Go(func() { lockUntilServed(ctx, session, prefix, &struck) })
+	}
+	sleep(ctx, 300*time.Millisecond+rand.N(fault.ttl/3)) // at any moment between two heartbeats, and between two renewals
+	began := time.Now()
+	undo := fault.strike(leader)
+	struck.Store(true)
+	callers.Wait()
+	outage = time.Since(began)
+	undo()
+	check(ctx.Err(), "no service after the fault")
+	if n := busy.sessionsLost(); n > 0 {
+		check(fmt.Errorf("%d busy clients lost their sessions, so the time is unknown; raise -ttl", n))
+	}
+
+	servers.leader(ctx)
+	sleep(ctx, time.Until(began.Add(fault.ttl+time.Second))) // etcd's client looks at its deadlines once a second
+	for i, session := range idle.sessions {
+		if session.lost() || idle.locks[i].Unlock(ctx) != nil { // ZooKeeper's loss shows only in the call
+			lost++
+		}
+	}
+	return outage, lost
+}
+
+// lockUntilServed locks and unlocks until a pair succeeds that began after the fault, or the session is lost.
+func lockUntilServed(ctx context.Context, s session, prefix string, struck *atomic.Bool) {
+	for failures := 0; ctx.Err() == nil && !s.lost(); {
+		afterFault := struck.Load()
+		switch err := pair(ctx, s, fmt.Sprint(prefix, failures)); {
+		case err != nil:
+			failures++ // the next pair takes another lock, since ZooKeeper's recipe may have left a node in this one's queue
+		case afterFault:
+			return
+		case struck.Load():
+			continue // a pair that the fault has held up is followed by the next at once
+		}
+		sleep(ctx, 10*time.Millisecond)
+	}
+}
+
+// leader returns the index of the member that leads. It waits until all members serve.
 func (s *deployment) leader(ctx context.Context) (index int) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
+	if !s.isEtcd() {
+		return zooKeeperLeader(ctx, s.endpoints)
+	}
 	s.await(ctx) // a former leader has then learned of its successor
 	c := s.dialRoot()
 	defer c.Close()
