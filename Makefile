@@ -29,7 +29,7 @@ UPGRADE := ./test/upgrade
 
 # The packages of "make test". The slowest start first.
 SLOW := ./client ./cmd/fencelock ./cmd/internal/cli/locks ./cmd/internal/cli/admin ./fencing/sqlfence ./cmd/internal/supervisor \
-	./cluster ./cmd/internal/gateway ./test/security ./internal/kvstore ./client/recipe ./fencing/redisfence
+	./cluster ./cmd/internal/gateway ./test/security ./internal/engine/kvstore ./client/recipe ./fencing/redisfence
 PACKAGES = $(SLOW) $$(go list -e ./... | grep -vxFf <(go list -e $(CHECKS) $(SUITES) $(UPGRADE) ./test/sim))
 
 # Packages in which goroutines share data. The race detector needs a C compiler.

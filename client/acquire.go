@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/fencelock/fencelock/internal/conn"
-	"github.com/fencelock/fencelock/internal/keys"
-	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // locker has the methods with which a [Client] and a [Session] take locks.

@@ -9,9 +9,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client/internal/journal"
-	"github.com/fencelock/fencelock/internal/conn"
-	"github.com/fencelock/fencelock/internal/queue"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/journal"
+	"github.com/fencelock/fencelock/internal/engine/queue"
 )
 
 // enqueueAny is enqueue for a request with Any: it puts one claim, into a queue that is empty.

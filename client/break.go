@@ -3,7 +3,7 @@ package client
 import (
 	"context"
 
-	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // Break takes a lock or a permit away from its holder, or a waiter out of its queue, by deleting the claim. Pass

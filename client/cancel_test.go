@@ -82,7 +82,7 @@ func TestCancelAtARandomMoment(t *testing.T) {
 
 // Each client keeps one stream open for its renewals. These are the functions of its goroutines.
 const (
-	clientStream   = "github.com/fencelock/fencelock/internal/conn.(*txnStream).run"
+	clientStream   = "github.com/fencelock/fencelock/internal/engine/conn.(*txnStream).run"
 	grpcStream     = "google.golang.org/grpc.newClientStreamWithParams.func4"
 	memberStream   = "github.com/fencelock/fencelock/cluster.(*txnStreams).serve"
 	memberReceiver = "github.com/fencelock/fencelock/cluster.(*txnStream).receive"

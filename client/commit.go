@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/fencelock/fencelock/client/internal/journal"
-	"github.com/fencelock/fencelock/internal/kvstore"
+	"github.com/fencelock/fencelock/internal/engine/journal"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
 )
 
 // committer implements [kvstore.Session] with a function.

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/engine/lease"
 )
 
 // WaitersAtGate returns how many goroutines of a session wait at the turnstile of a lock.

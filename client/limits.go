@@ -8,12 +8,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fencelock/fencelock/client/internal/journal"
-	"github.com/fencelock/fencelock/internal/core"
-	"github.com/fencelock/fencelock/internal/keys"
-	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/journal"
+	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/progress"
 	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // A lock with a limit gives itself up when its work is overdue, whatever the caller's goroutines do:

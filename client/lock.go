@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/keys"
-	"github.com/fencelock/fencelock/internal/kvstore"
-	"github.com/fencelock/fencelock/internal/queue"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // Lock is a lock that is held: an exclusive or a shared one, several exclusive ones together, or a

@@ -7,9 +7,9 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/internal/keys"
-	"github.com/fencelock/fencelock/internal/kvstore"
-	"github.com/fencelock/fencelock/internal/queue"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // KV returns the records behind this lock's fence. Once the lock has ended, their methods return the same

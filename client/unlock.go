@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/fencelock/fencelock/client/internal/journal"
-	"github.com/fencelock/fencelock/internal/lease"
+	"github.com/fencelock/fencelock/internal/engine/journal"
+	"github.com/fencelock/fencelock/internal/engine/lease"
 )
 
 // A Lock ends in two steps, whatever ends it:

@@ -14,10 +14,10 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/datadir"
 	"github.com/fencelock/fencelock/cluster/internal/staging"
-	"github.com/fencelock/fencelock/internal/defaults"
 	"github.com/fencelock/fencelock/internal/defrag"
-	"github.com/fencelock/fencelock/internal/logqueue"
-	"github.com/fencelock/fencelock/internal/trust"
+	"github.com/fencelock/fencelock/internal/member/defaults"
+	"github.com/fencelock/fencelock/internal/member/logqueue"
+	"github.com/fencelock/fencelock/internal/secure/trust"
 )
 
 // Config configures one member. The zero value is a cluster of one member on 127.0.0.1:2379 with

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
-	"github.com/fencelock/fencelock/internal/trust"
+	"github.com/fencelock/fencelock/internal/secure/trust"
 )
 
 // embedConfig translates a valid cfg into etcd's settings. Everything that matters for safety

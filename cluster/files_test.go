@@ -15,7 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/certs"
+	"github.com/fencelock/fencelock/internal/secure/certs"
 )
 
 // Unusable files make the start fail at once, with the file and the reason.

@@ -17,7 +17,7 @@ import (
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/conn"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 

@@ -20,9 +20,9 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/gate"
 	"github.com/fencelock/fencelock/cluster/internal/leases"
 	"github.com/fencelock/fencelock/cluster/internal/node"
-	"github.com/fencelock/fencelock/internal/keys"
-	"github.com/fencelock/fencelock/internal/txnstream"
 	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
 // txnStreams serves the streams of package txnstream.

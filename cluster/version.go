@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/fencelock/fencelock/internal/keys"
-	"github.com/fencelock/fencelock/internal/version"
+	"github.com/fencelock/fencelock/internal/member/version"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // logVersion logs the member's version. It also fixes that version before an upgrade can replace the binary on disk.

@@ -6,7 +6,7 @@ import (
 	"net/netip"
 
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/internal/certs"
+	"github.com/fencelock/fencelock/internal/secure/certs"
 )
 
 // Member returns the configuration for cluster.Start, without a Logger. If there are

@@ -7,8 +7,8 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/internal/defaults"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/member/defaults"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 const prefix = "FENCELOCK_"

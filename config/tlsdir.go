@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/internal/certs"
+	"github.com/fencelock/fencelock/internal/secure/certs"
 )
 
 // withTLSDir fills in c's unset files from TLSDir.

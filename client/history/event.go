@@ -15,7 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/client/history/internal/archive"
 	"github.com/fencelock/fencelock/fencing"
-	wire "github.com/fencelock/fencelock/internal/history"
+	wire "github.com/fencelock/fencelock/internal/wire/history"
 )
 
 var (

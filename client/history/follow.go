@@ -8,8 +8,8 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history/internal/archive"
-	"github.com/fencelock/fencelock/internal/core"
-	wire "github.com/fencelock/fencelock/internal/history"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	wire "github.com/fencelock/fencelock/internal/wire/history"
 )
 
 // progressInterval is well below the minute after which proxies close a silent connection.

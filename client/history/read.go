@@ -9,9 +9,9 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history/internal/archive"
-	"github.com/fencelock/fencelock/internal/core"
-	wire "github.com/fencelock/fencelock/internal/history"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	wire "github.com/fencelock/fencelock/internal/wire/history"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 const defaultLimit = 1000

@@ -15,9 +15,9 @@ import (
 	holds "github.com/fencelock/fencelock/client/hold"
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/job"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/engine/job"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // reportAt returns the n-th tick of an hourly job.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // MaxPool is the highest number of locks that LockAny can choose from.

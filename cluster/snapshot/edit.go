@@ -14,7 +14,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/staging"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // edit writes an edited copy of tx to s. The result is what etcd would have after

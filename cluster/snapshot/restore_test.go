@@ -17,7 +17,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cluster/internal/staging"
 	"github.com/fencelock/fencelock/cluster/snapshot"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // day is a cluster at the time of a snapshot.

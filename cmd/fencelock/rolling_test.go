@@ -14,7 +14,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // rolling is a cluster of three real processes that are restarted one by one.

@@ -28,7 +28,7 @@ import (
 	"iter"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/kvstore"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
 )
 
 // ErrConflict means that somebody else with the same token kept writing behind the fence while a write

@@ -1,6 +1,6 @@
 package kv
 
-import "github.com/fencelock/fencelock/internal/kvstore"
+import "github.com/fencelock/fencelock/internal/engine/kvstore"
 
 // These limits keep an update within the 128 operations that etcd allows in a transaction by default.
 const (

@@ -7,7 +7,7 @@ import (
 	"io/fs"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // Config configures a fenced object. Store, Key and Guard are required.

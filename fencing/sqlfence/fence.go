@@ -8,7 +8,7 @@ import (
 	"fmt"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // Fence gives access to the fences in a database. It is safe for concurrent use and holds

@@ -17,7 +17,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/filefence"
 	"github.com/fencelock/fencelock/fencing/redisfence"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
-	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/servers"
 )
 

@@ -21,8 +21,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/defaults"
-	"github.com/fencelock/fencelock/internal/trust"
+	"github.com/fencelock/fencelock/internal/member/defaults"
+	"github.com/fencelock/fencelock/internal/secure/trust"
 	"github.com/fencelock/fencelock/test/chaos/traffic"
 	"github.com/fencelock/fencelock/test/chaos/world"
 )
@@ -97,7 +97,7 @@ func mutexService(tuned bool) service {
 	}
 	s.dial = func(_ context.Context, to target) serviceClient {
 		cfg := to.login.etcdConfig(to.endpoints)
-		if tuned { // as in internal/conn/balancer.go
+		if tuned { // as in internal/engine/conn/balancer.go
 			cfg.DialOptions = []grpc.DialOption{grpc.WithStaticStreamWindowSize(4 << 20), grpc.WithStaticConnWindowSize(16 << 20)}
 		}
 		c := &mutexClient{etcd: must(clientv3.New(cfg)), ttl: to.ttl}

@@ -15,8 +15,8 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/admin"
-	"github.com/fencelock/fencelock/internal/certs"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/secure/certs"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // security says how the users of fencelock or etcd log in. With users, there is TLS on all ports, and logins are signed.

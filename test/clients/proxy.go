@@ -19,7 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fencelock/fencelock/internal/txnstream"
+	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
 // fault is what happens to a request. README.md describes each.

@@ -13,7 +13,7 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 
-	"github.com/fencelock/fencelock/internal/certs"
+	"github.com/fencelock/fencelock/internal/secure/certs"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 

@@ -17,7 +17,7 @@ import (
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/internal/kvstore"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
 )
 
 // everyFlow runs every client flow in parallel under "orders/". It needs permissions only

@@ -24,10 +24,10 @@ import (
 	"github.com/fencelock/fencelock/client/metrics"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/certs"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/secure/certs"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/skip"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 const deploy = "../../deploy"

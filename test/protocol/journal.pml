@@ -1,6 +1,6 @@
 /* The journal, for spin: each write of a session is applied at most once, and its caller is
  * told the truth about it, whatever is lost, late, repeated or refused. The comment of
- * package client/internal/journal explains the rules.
+ * package internal/engine/journal explains the rules.
  *
  * protocol_test.go checks the model, then checks it again with each rule disabled:
  *   NOCOMPARE  a request does not compare the seal's revision

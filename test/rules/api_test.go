@@ -339,7 +339,7 @@ func sampleAPI(t *testing.T, declarations string) []export {
 		require.NoError(t, err)
 		return pkg
 	}
-	keys := check("./internal/keys", "package keys; type Number int", nil)
+	keys := check("./internal/wire/keys", "package keys; type Number int", nil)
 	return exportsOf(check("./sample", `package sample; import "keys"; var _ keys.Number; `+declarations, keys))
 }
 

@@ -8,7 +8,7 @@ import { connect, root, unique } from "./support.js"
 describe("ticks", () => {
   it("agree with the table that the tests of all languages read", (t) => {
     process.env.TZ = "Asia/Kolkata"
-    const table = readFileSync(new URL("../../internal/job/testdata/ticks.json", root), "utf8")
+    const table = readFileSync(new URL("../../internal/engine/job/testdata/ticks.json", root), "utf8")
     for (const { now, every, zone, tick } of JSON.parse(table)) {
       const clock = t.mock.method(Date, "now", () => Date.parse(now))
       const got = schedule({ every: `${every}s`, zone: zone || undefined }).tick

@@ -10,7 +10,7 @@ import pytest
 
 from fencelock import _ticks
 
-TABLE = pathlib.Path(__file__).parents[3] / "internal/job/testdata/ticks.json"
+TABLE = pathlib.Path(__file__).parents[3] / "internal/engine/job/testdata/ticks.json"
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fencelock/fencelock/internal/httphost"
+	"github.com/fencelock/fencelock/internal/secure/httphost"
 )
 
 // parse parses a host:port or URL. The scheme must match secure, which says

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/fencelock/fencelock/cluster/internal/leases"
-	"github.com/fencelock/fencelock/internal/connlimit"
+	"github.com/fencelock/fencelock/internal/secure/connlimit"
 )
 
 // identity is who has made a request.

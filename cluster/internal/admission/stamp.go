@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 var errKeepsValue = status.Error(codes.InvalidArgument, "a put of a claim or a seal must have a value, since that says who has put it")

@@ -15,11 +15,11 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/certs"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/secure/certs"
 	"github.com/fencelock/fencelock/internal/test/rawstream"
 	"github.com/fencelock/fencelock/internal/test/require"
-	"github.com/fencelock/fencelock/internal/txnstream"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
 // claimIn returns the step of a session that has no seal yet. After its first time, its compares fail, which is no error.

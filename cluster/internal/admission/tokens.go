@@ -30,7 +30,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/cluster/internal/leases"
-	"github.com/fencelock/fencelock/internal/trust"
+	"github.com/fencelock/fencelock/internal/secure/trust"
 )
 
 // etcd ties a JWT to the revision of all users and roles. That ends too much, since a grant to anybody

@@ -12,8 +12,8 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/admission"
 	"github.com/fencelock/fencelock/cluster/internal/node"
-	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 const (

@@ -16,7 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
-	"github.com/fencelock/fencelock/internal/connlimit"
+	"github.com/fencelock/fencelock/internal/secure/connlimit"
 )
 
 // path must not be one of etcd's.

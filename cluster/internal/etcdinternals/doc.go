@@ -38,5 +38,5 @@
 //   - [ExpiredLeases], [SentBytes] and [ReceivedBytes] stay true where a member does the job that they count. The counters.
 //
 // Clients also match a few errors that etcd sends over the wire. They work with other versions of etcd and must not link
-// its server, so that is left to internal/conn and internal/admin.
+// its server, so that is left to internal/engine/conn and internal/admin.
 package etcdinternals

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/cluster/internal/admission"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // behalfKey is the metadata key with which this process makes requests to its own member on

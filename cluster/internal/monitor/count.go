@@ -17,8 +17,8 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/defrag"
-	"github.com/fencelock/fencelock/internal/keys"
-	"github.com/fencelock/fencelock/internal/waitgraph"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/waitgraph"
 )
 
 // valuePage is the number of keys read at a time. A value can have 1.5 MiB, and a page

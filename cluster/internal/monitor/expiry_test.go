@@ -9,7 +9,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
-	"github.com/fencelock/fencelock/internal/certs"
+	"github.com/fencelock/fencelock/internal/secure/certs"
 )
 
 // A certificate with 40 days left is reported from the tenth day on, daily, until it is

@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"go.uber.org/zap"
 
-	"github.com/fencelock/fencelock/internal/connlimit"
+	"github.com/fencelock/fencelock/internal/secure/connlimit"
 )
 
 const (

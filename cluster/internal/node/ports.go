@@ -17,7 +17,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
-	"github.com/fencelock/fencelock/internal/connlimit"
+	"github.com/fencelock/fencelock/internal/secure/connlimit"
 )
 
 // etcd takes no listeners from its caller. It lets each client port use nearly all descriptors, sets no

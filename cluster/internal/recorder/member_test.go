@@ -20,11 +20,11 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/admin"
-	"github.com/fencelock/fencelock/internal/core"
-	"github.com/fencelock/fencelock/internal/keys"
-	"github.com/fencelock/fencelock/internal/remote"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 func TestMain(m *testing.M) { clustertest.Main(m) }

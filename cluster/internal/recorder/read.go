@@ -10,7 +10,7 @@ import (
 	"os"
 	"slices"
 
-	"github.com/fencelock/fencelock/internal/history"
+	"github.com/fencelock/fencelock/internal/wire/history"
 )
 
 const (

@@ -28,9 +28,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster/internal/node"
-	"github.com/fencelock/fencelock/internal/history"
-	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/history"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 const (

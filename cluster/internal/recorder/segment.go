@@ -26,7 +26,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/fencelock/fencelock/internal/history"
+	"github.com/fencelock/fencelock/internal/wire/history"
 )
 
 const (

@@ -20,9 +20,9 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/fencelock/fencelock/cluster/internal/admission"
-	"github.com/fencelock/fencelock/internal/history"
-	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/history"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // Register adds the methods that package history names to a server, behind the server's interceptors.

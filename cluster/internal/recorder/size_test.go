@@ -13,8 +13,8 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/internal/keys"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // Small writes make large events, which the recorder finds all at once.

@@ -21,8 +21,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/cluster/internal/admission"
-	"github.com/fencelock/fencelock/internal/history"
 	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/history"
 )
 
 const (

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fencelock/fencelock/internal/history"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wire/history"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // rememberedOwners is how many lost claims the tracker remembers at least, so that it can name the

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fencelock/fencelock/internal/history"
+	"github.com/fencelock/fencelock/internal/wire/history"
 )
 
 const (

@@ -3,7 +3,7 @@ package diagnose
 import (
 	"testing"
 
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // Two processes each hold one lock, and have long waited for the other's. That is a deadlock only

@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/core"
-	"github.com/fencelock/fencelock/internal/waitgraph"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/wire/waitgraph"
 )
 
 // Report is a lock, and what is unusual about it.

@@ -3,8 +3,8 @@ package diagnose
 import (
 	"context"
 
-	"github.com/fencelock/fencelock/internal/keys"
-	"github.com/fencelock/fencelock/internal/waitgraph"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/waitgraph"
 )
 
 const maxReportedWaits = 20

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/fencelock/fencelock/internal/core"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // lockOf returns a lock that some sessions hold and others wait for.

@@ -18,9 +18,9 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/internal/connlimit"
-	"github.com/fencelock/fencelock/internal/core"
-	"github.com/fencelock/fencelock/internal/httphost"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/secure/connlimit"
+	"github.com/fencelock/fencelock/internal/secure/httphost"
 )
 
 // bodyTimeout is how long a caller may take to send a body.

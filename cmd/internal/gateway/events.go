@@ -12,7 +12,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/fencelock/fencelock/client/history"
-	"github.com/fencelock/fencelock/internal/connlimit"
+	"github.com/fencelock/fencelock/internal/secure/connlimit"
 )
 
 // maxFollowers is how many streams of events can be open at the same time, if the process has enough

@@ -7,7 +7,7 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // maxClaimBytes limits the claims that are shown of one lock. A page of locks ends with the lock

@@ -21,7 +21,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
-	"github.com/fencelock/fencelock/internal/logintoken"
+	"github.com/fencelock/fencelock/internal/engine/logintoken"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 

@@ -15,7 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/fencelock/fencelock/internal/logintoken"
+	"github.com/fencelock/fencelock/internal/engine/logintoken"
 )
 
 // oneUser accepts one password, after a second.

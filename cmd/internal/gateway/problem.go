@@ -19,8 +19,8 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/httpfence"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/internal/job"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/engine/job"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // typePrefix is the beginning of the types of problems that package httpfence does not

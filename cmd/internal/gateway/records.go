@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"strconv"
 
-	"github.com/fencelock/fencelock/internal/kvstore"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
 )
 
 const maxValue = 1 << 20 // bytes; etcd accepts up to 1.5 MiB in one request

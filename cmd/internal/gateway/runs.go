@@ -10,8 +10,8 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/internal/job"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/engine/job"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 const startRunDescription = "Acquire the job's lock before this request, separately for each tick. " +

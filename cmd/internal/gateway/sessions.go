@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/fencelock/fencelock/internal/remote"
+	"github.com/fencelock/fencelock/internal/engine/remote"
 )
 
 type openSessionInput struct {

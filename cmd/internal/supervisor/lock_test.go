@@ -12,7 +12,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // ttl leaves more than a second for a pause of the machine: between SIGTERM and SIGKILL,

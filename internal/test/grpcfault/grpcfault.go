@@ -23,7 +23,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fencelock/fencelock/internal/test/require"
-	"github.com/fencelock/fencelock/internal/txnstream"
+	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
 // All is the count of a rule that takes every matching transaction until [Injector.Clear].

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/fencelock/fencelock/internal/txnstream"
+	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
 // OnStream applies an interceptor for calls to the requests on a client's stream; see package txnstream.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/remote"
+	"github.com/fencelock/fencelock/internal/engine/remote"
 )
 
 // Only the simulator uses the HTTP API. Its processes run one goroutine at a time, so there are no mutexes here.

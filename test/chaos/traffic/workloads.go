@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 	"github.com/fencelock/fencelock/test/chaos/history"
 )
 

@@ -188,6 +188,6 @@ func patchedFiles(ctx context.Context, root string) (map[string][]byte, error) {
 		}
 	}
 	// The product reads a clock of the kernel, which has no virtual time.
-	texts[filepath.Join(root, "internal/lease/clock_linux.go")], err = added.ReadFile("lease.go.txt")
+	texts[filepath.Join(root, "internal/engine/lease/clock_linux.go")], err = added.ReadFile("lease.go.txt")
 	return texts, err
 }

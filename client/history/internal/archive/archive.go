@@ -25,10 +25,10 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/conn"
-	"github.com/fencelock/fencelock/internal/history"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/history"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // ErrNotKept is history.ErrNotKept.

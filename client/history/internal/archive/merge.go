@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fencelock/fencelock/internal/history"
+	"github.com/fencelock/fencelock/internal/wire/history"
 )
 
 // Merged is what several members know about one request. Its fields are those of history.Result.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/history"
+	"github.com/fencelock/fencelock/internal/wire/history"
 )
 
 func second(n int64) time.Time { return time.Unix(n, 0) }

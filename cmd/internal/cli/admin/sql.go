@@ -13,7 +13,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
-	"github.com/fencelock/fencelock/internal/core"
+	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // script is the result of "sql".

@@ -11,9 +11,9 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
-	"github.com/fencelock/fencelock/internal/core"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // A hold outlives the command that took it. Anyone who has its sequencer can inspect,

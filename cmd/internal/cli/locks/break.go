@@ -14,8 +14,8 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/core"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // broken is the result of "break".

@@ -16,7 +16,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/config"
-	"github.com/fencelock/fencelock/internal/trust"
+	"github.com/fencelock/fencelock/internal/secure/trust"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 

@@ -7,9 +7,9 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/config"
-	"github.com/fencelock/fencelock/internal/certs"
+	"github.com/fencelock/fencelock/internal/secure/certs"
+	"github.com/fencelock/fencelock/internal/secure/trust"
 	"github.com/fencelock/fencelock/internal/test/require"
-	"github.com/fencelock/fencelock/internal/trust"
 )
 
 // A host without a battery boots in the past, and is not ready until its clock has been set.

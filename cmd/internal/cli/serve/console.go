@@ -18,8 +18,8 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
 	"github.com/fencelock/fencelock/config"
-	"github.com/fencelock/fencelock/internal/connlimit"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/secure/connlimit"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // NewConsoleCommand returns "fencelock console".

@@ -12,8 +12,8 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
 	"github.com/fencelock/fencelock/config"
-	"github.com/fencelock/fencelock/internal/connlimit"
-	"github.com/fencelock/fencelock/internal/trust"
+	"github.com/fencelock/fencelock/internal/secure/connlimit"
+	"github.com/fencelock/fencelock/internal/secure/trust"
 )
 
 // NewGatewayCommand returns "fencelock gateway".

@@ -17,7 +17,7 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
-	"github.com/fencelock/fencelock/internal/trust"
+	"github.com/fencelock/fencelock/internal/secure/trust"
 )
 
 // httpServer serves the HTTP API and the console on one address.

@@ -20,8 +20,8 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
 	"github.com/fencelock/fencelock/config"
-	"github.com/fencelock/fencelock/internal/hooks"
-	"github.com/fencelock/fencelock/internal/trust"
+	"github.com/fencelock/fencelock/internal/member/hooks"
+	"github.com/fencelock/fencelock/internal/secure/trust"
 )
 
 // exitUnusable is the exit code of a member whose data directory must not be used again. It is the only one after

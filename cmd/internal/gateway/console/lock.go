@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // lock is a lock or a semaphore, with the methods that the templates need.

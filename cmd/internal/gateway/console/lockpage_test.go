@@ -7,7 +7,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/job"
+	"github.com/fencelock/fencelock/internal/engine/job"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
-	"github.com/fencelock/fencelock/internal/keys"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 func TestMoreLocksThanRows(t *testing.T) {

@@ -1,0 +1,223 @@
+package conn
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// ErrTwoClusters means that a request was not sent because the endpoints lead to two
+// clusters.
+var ErrTwoClusters = errors.New("the endpoints lead to two clusters")
+
+const (
+	// surveyGrace is how long the first request waits for the other endpoints once one has
+	// answered: several round trips for a TLS handshake between regions. A member that hangs
+	// delays the start of every client by this much.
+	surveyGrace = 500 * time.Millisecond
+
+	// surveyTimeout is how long a survey waits for an endpoint, and surveyEvery how long its
+	// result is used: longer if all have answered.
+	surveyTimeout         = 5 * time.Second
+	surveyEvery           = 10 * time.Second
+	surveyEveryIfComplete = time.Minute
+)
+
+// clusterCheck keeps a client from using two clusters, each of which would grant the same
+// lock. Members refuse peers of another cluster, but not clients.
+//
+// A survey asks all endpoints for their cluster's ID. Requests wait for the first survey that
+// reaches a member, because a short-lived client sends all of them to one endpoint and would
+// never notice the others. Later surveys run beside the requests that start them. IDs are
+// compared within a survey only, so a client carries on after its cluster has been restored.
+type clusterCheck struct {
+	etcd          *clientv3.Client
+	latency       *latency // gets a survey's first answer if it has no other, so that the next request knows how slow the cluster is
+	onTwoClusters func(error)
+	ctx           context.Context // ends with Conn.Close
+	cancel        context.CancelFunc
+	work          sync.WaitGroup
+
+	mu    sync.Mutex
+	ready chan struct{} // closed when requests may go; nil: the next request waits for a survey
+	due   time.Time     // of the next survey
+	err   error         // once set, it stays
+}
+
+func newClusterCheck(etcd *clientv3.Client, l *latency, onTwoClusters func(error)) *clusterCheck {
+	check := &clusterCheck{etcd: etcd, latency: l, onTwoClusters: onTwoClusters}
+	check.ctx, check.cancel = context.WithCancel(context.Background())
+	return check
+}
+
+// CheckCluster returns an error that matches [ErrTwoClusters] if the endpoints are known to
+// lead to two clusters, and from then on. The first call waits for the endpoints to answer, or for
+// ctx. Unless the connection uses Config.Etcd, every request is checked, whoever sends it.
+func (c *Conn) CheckCluster(ctx context.Context) error {
+	if check := c.clusters.Load(); check != nil {
+		return check.wait(ctx)
+	}
+	return nil
+}
+
+func (c *clusterCheck) wait(ctx context.Context) error {
+	select {
+	case <-c.refresh(ctx):
+	case <-ctx.Done():
+		return status.FromContextError(ctx.Err()).Err()
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.err
+}
+
+// NoteCluster records which cluster has granted a lease, or has not known one, and reports it if that was another one before.
+// A cluster's ID is made of random numbers that are drawn when it is created or restored, so it changes
+// then, even if the addresses stay. The revision does not tell, because it goes on rising.
+func (c *Conn) NoteCluster(id uint64) {
+	if old := c.cluster.Swap(id); old != 0 && id != 0 && old != id && c.config.OnNewCluster != nil {
+		c.config.OnNewCluster(old, id)
+	}
+}
+
+// ClusterID asks one member for the ID of its cluster; see [keys.ClusterIDOnly].
+func ClusterID(ctx context.Context, etcd *clientv3.Client) (uint64, error) {
+	ctx = metadata.AppendToOutgoingContext(ctx, keys.ClusterIDOnly, "true")
+	resp, err := pb.NewMaintenanceClient(etcd.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
+	return resp.GetHeader().GetClusterId(), err
+}
+
+// anyCluster reports whether a request may go to either of two clusters: it is needed to
+// find out which they are.
+func anyCluster(req any) bool {
+	switch req.(type) {
+	case *pb.StatusRequest, *pb.MemberListRequest, *pb.AuthenticateRequest:
+		return true
+	}
+	return false
+}
+
+type withoutSurveyKey struct{}
+
+// WithoutSurvey keeps a request from starting any survey but the first. It is for the reads with which an idle client
+// checks its claims: they create none, and after an election a whole fleet sends them at once.
+func WithoutSurvey(ctx context.Context) context.Context {
+	return context.WithValue(ctx, withoutSurveyKey{}, true)
+}
+
+// refresh starts a survey if one is due, with the login in ctx. It returns a channel that is
+// closed when requests may go.
+func (c *clusterCheck) refresh(ctx context.Context) <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ready != nil && (c.err != nil || time.Now().Before(c.due) || ctx.Value(withoutSurveyKey{}) != nil) {
+		return c.ready
+	}
+	c.due = time.Now().Add(surveyEvery)
+	ready := make(chan struct{})
+	if c.ready == nil {
+		c.ready = ready
+	}
+	endpoints := len(c.etcd.Endpoints())
+	if endpoints < 2 || c.ctx.Err() != nil {
+		close(ready)
+		return c.ready
+	}
+	login, _ := metadata.FromOutgoingContext(ctx)
+	c.work.Go(func() { c.survey(login, endpoints, ready) })
+	return c.ready
+}
+
+// survey compares the clusters of all endpoints. It closes ready when all have answered or
+// failed, or surveyGrace after the first answer.
+func (c *clusterCheck) survey(login metadata.MD, endpoints int, ready chan struct{}) {
+	release := sync.OnceFunc(func() { close(ready) })
+	defer release()
+	ctx, cancel := context.WithTimeout(c.ctx, surveyTimeout)
+	defer cancel()
+	ctx = metadata.NewOutgoingContext(ctx, login)
+	began := time.Now()
+	indexes := make([]int, endpoints)
+	for i := range indexes {
+		indexes[i] = i
+	}
+	ask := func(ctx context.Context, i int) (uint64, error) {
+		return ClusterID(context.WithValue(ctx, endpointKey{}, i), c.etcd)
+	}
+	var grace *time.Timer
+	var cluster uint64
+	complete := true
+	for a := range wait.Each(ctx, indexes, ask) {
+		complete = complete && a.Value != 0
+		if grace == nil && final(a.Err) {
+			if c.latency.recent() == 0 {
+				c.latency.record(time.Since(began), false)
+			}
+			grace = time.AfterFunc(surveyGrace, release)
+		}
+		switch {
+		case a.Value == 0:
+		case cluster == 0:
+			cluster = a.Value
+		case cluster != a.Value:
+			c.refuse(twoClustersError{cluster, a.Value})
+			cancel()
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if complete {
+		c.due = began.Add(surveyEveryIfComplete)
+	}
+	if grace != nil {
+		grace.Stop()
+	} else if c.ready == ready { // no member has ever been reached
+		c.ready = nil
+	}
+}
+
+func (c *clusterCheck) refuse(err error) {
+	c.mu.Lock()
+	first := c.err == nil
+	if first {
+		c.err = err
+	}
+	c.mu.Unlock()
+	if first && c.onTwoClusters != nil {
+		c.onTwoClusters(err)
+	}
+}
+
+// close ends a survey that is under way, and waits for it.
+func (c *clusterCheck) close() {
+	c.mu.Lock()
+	c.cancel()
+	c.mu.Unlock()
+	c.work.Wait()
+}
+
+// twoClustersError has the IDs of two clusters.
+type twoClustersError struct{ one, other uint64 }
+
+func (e twoClustersError) Error() string {
+	return fmt.Sprintf("%v, %x and %x: a lock could have a holder in each; list the endpoints of only one cluster",
+		ErrTwoClusters, e.one, e.other)
+}
+
+func (e twoClustersError) Unwrap() error { return ErrTwoClusters }
+
+// GRPCStatus returns a code for which neither Hedge nor etcd's client repeats the request.
+func (e twoClustersError) GRPCStatus() *status.Status {
+	return status.New(codes.FailedPrecondition, e.Error())
+}

@@ -1,0 +1,231 @@
+// Package conn is a client's connection to an etcd cluster. It decides which member gets a
+// request, and what an error means.
+//
+// A [Conn] stays with one member, preferably the leader. If that member is slow, [Hedge] sends a
+// duplicate of the request to the next one, and the connection stays with whichever answers first.
+// So only requests that are safe to repeat may be hedged: reads, and writes that are applied at
+// most once. A duplicate may be applied long after its call has returned.
+//
+// The first attempt of a transaction or of a single renewal travels on a stream if the member has one; see stream.go.
+//
+// [Conn.ReadError] and [Conn.WriteError] turn a failure into one of three things that a caller can
+// act on: the cluster refused, it is unavailable, or the outcome of a write is unknown.
+package conn
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"math/rand/v2"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"golang.org/x/sync/semaphore"
+	"google.golang.org/grpc"
+
+	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/txnstream"
+)
+
+// Config says how to reach a cluster. Its fields are those of client.Config, without defaults.
+type Config struct {
+	Endpoints          []string
+	TLS                *tls.Config
+	TLSFiles           TLSFiles
+	Username, Password string
+	Timeout            time.Duration    // of a request
+	Etcd               *clientv3.Client // an existing client, which takes the members in turn
+
+	OnUnreachable func(reason error) // is called once for each outage, and again if TLS becomes its reason; may be nil
+	OnTwoClusters func(error)        // is called once, see [Conn.CheckCluster]; may be nil
+
+	OnNewCluster func(old, id uint64) // see [Conn.NoteCluster]; may be nil
+}
+
+// Conn is a connection to a cluster. It is safe for concurrent use.
+type Conn struct {
+	Etcd *clientv3.Client
+
+	config      Config
+	gosched     func()                       // runtime.Gosched, except in tests
+	clusters    atomic.Pointer[clusterCheck] // nil while Dial logs in
+	cluster     atomic.Uint64                // see NoteCluster; 0 at first
+	unreachable atomic.Pointer[noConnection] // nil once a request has found a connection
+	generation  atomic.Int64                 // selects the member, among those that are connected
+	connected   atomic.Int64                 // how many those were for the last request that found any
+	leader      atomic.Pointer[memberInTerm] // nil unless the current member is known to lead
+	wrote       chan struct{}                // has an element after a write while leader was nil
+	streams     *txnStreams                  // nil if all requests are calls
+
+	writes     [2]*semaphore.Weighted // by Class
+	turns      wait.Lines             // of a gateway's callers
+	hedgingOff atomic.Bool            // see SetHedging
+	budget     hedgeBudget
+	latency    latency
+	overloaded atomic.Pointer[time.Time] // when a member last said so
+
+	mu                 sync.Mutex
+	moved              chan struct{} // see Moved; nil if nobody waits
+	member             uint64        // the ID of the member that is expected to answer; 0: any
+	releaseWatchStream func()        // ends the watch that keeps a stream open
+	watchGeneration    int64
+	watchStreamUntil   time.Time
+}
+
+// Dial returns a connection. It sends no request, unless it has to log in.
+func Dial(cfg Config) (*Conn, error) {
+	c := &Conn{Etcd: cfg.Etcd, config: cfg, gosched: runtime.Gosched, wrote: make(chan struct{}, 1)}
+	c.writes[NewWork], c.writes[Urgent] = semaphore.NewWeighted(maxWrites), semaphore.NewWeighted(maxWrites)
+	c.generation.Store(rand.Int64N(256)) // clients spread over the members
+	if c.Etcd == nil {
+		settings, err := c.etcdConfig()
+		if err != nil {
+			return nil, err
+		}
+		if c.Etcd, err = clientv3.New(settings); err != nil {
+			return nil, c.ReadError(context.Background(), "connect to "+c.endpoints(), err)
+		}
+	}
+	if cfg.Etcd == nil || txnstream.Allowed(cfg.Etcd.Ctx()) {
+		c.streams = new(txnStreams)
+		c.streams.ctx, c.streams.cancel = context.WithCancel(context.Background())
+	}
+	c.clusters.Store(newClusterCheck(c.Etcd, &c.latency, cfg.OnTwoClusters))
+	return c, nil
+}
+
+// etcdConfig configures etcd's client. A member that stops answering is dropped after about 13 s,
+// because gRPC's shortest keep-alive interval is 10 s; hedged requests do not wait for that. Idle
+// connections are not probed, because members would close them with "too many pings".
+func (c *Conn) etcdConfig() (clientv3.Config, error) {
+	cfg := c.config
+	settings := clientv3.Config{
+		Endpoints:            cfg.Endpoints,
+		TLS:                  cfg.TLS,
+		Username:             cfg.Username,
+		Password:             cfg.Password,
+		DialTimeout:          cfg.Timeout,
+		DialKeepAliveTime:    10 * time.Second,
+		DialKeepAliveTimeout: 3 * time.Second,
+		DialOptions:          c.dialOptions(),
+		Logger:               zap.NewNop(), // everything that matters is returned as an error
+	}
+	if cfg.Username != "" {
+		settings.DialOptions = append(settings.DialOptions, newLogins(len(cfg.Endpoints)).options()...)
+	}
+	if cfg.TLSFiles != (TLSFiles{}) {
+		creds, err := cfg.TLSFiles.credentials()
+		if err != nil {
+			return clientv3.Config{}, err
+		}
+		settings.DialOptions = append(settings.DialOptions, grpc.WithTransportCredentials(creds))
+	}
+	return settings, nil
+}
+
+func (c *Conn) endpoints() string {
+	if c.Etcd == nil {
+		return strings.Join(c.config.Endpoints, ", ")
+	}
+	return strings.Join(c.Etcd.Endpoints(), ", ")
+}
+
+// Close ends the connection's goroutines, and closes etcd's client unless that is Config.Etcd.
+func (c *Conn) Close() {
+	c.clusters.Load().close()
+	if c.streams != nil {
+		c.streams.close()
+	}
+	c.mu.Lock()
+	c.endWatchStream()
+	c.mu.Unlock()
+	if c.config.Etcd == nil {
+		_ = c.Etcd.Close() // it fails only if it is closed twice
+	}
+}
+
+// Send hedges a transaction until it is answered or ctx ends. Its errors are etcd's own.
+func (c *Conn) Send(ctx context.Context, txn Txn) (*clientv3.TxnResponse, error) {
+	return Hedge(ctx, c, c.sender(txn))
+}
+
+// Read is [Call] for a transaction.
+func (c *Conn) Read(ctx context.Context, op string, txn Txn) (*clientv3.TxnResponse, error) {
+	return Call(ctx, c, op, c.sender(txn))
+}
+
+// Get is [Call] for one page of a scan.
+func (c *Conn) Get(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
+	resp, err := Call(ctx, c, "read claims", func(ctx context.Context) (clientv3.OpResponse, error) { return c.Etcd.Do(ctx, page) })
+	return resp.Get(), err
+}
+
+// CheckRead returns nil if the user may read all of ranges.
+func (c *Conn) CheckRead(ctx context.Context, ranges ...keys.Range) error {
+	// etcd checks the permissions for both branches, and executes only the empty one.
+	var reads []clientv3.Op
+	for _, r := range ranges {
+		reads = append(reads, clientv3.OpGet(r.From, clientv3.WithRange(r.To), clientv3.WithCountOnly(), clientv3.WithSerializable()))
+	}
+	_, err := c.Read(ctx, "read claims", Txn{Else: reads})
+	return err
+}
+
+// Write hedges a transaction that is applied at most once, for at most the request timeout. Its
+// errors are those of [Conn.WriteError].
+func (c *Conn) Write(ctx context.Context, op string, txn Txn) (*clientv3.TxnResponse, error) {
+	ctx, cancel := c.WithTimeout(ctx)
+	defer cancel()
+	c.noteWrite()
+	var attempts atomic.Int64
+	send := c.sender(txn)
+	resp, err := Hedge(ctx, c, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+		attempts.Add(1)
+		return send(ctx)
+	})
+	switch {
+	case err == nil:
+		return resp, nil
+	case attempts.Load() > 1 && Certain(err) && !unsent(err):
+		return nil, refusedDuplicate(op, err)
+	}
+	return nil, c.WriteError(ctx, op, err)
+}
+
+// Call hedges a request whose effect does not matter if it fails, for at most the request timeout.
+// op describes it, as in "read the queue". Its errors are those of [Conn.ReadError].
+func Call[T any](ctx context.Context, c *Conn, op string, send func(context.Context) (T, error)) (T, error) {
+	ctx, cancel := c.WithTimeout(ctx)
+	defer cancel()
+	resp, err := Hedge(ctx, c, send)
+	if err != nil {
+		return resp, c.ReadError(ctx, op, err)
+	}
+	return resp, nil
+}
+
+// errTimeout is the cause of a context that was ended by WithTimeout, and not by the caller.
+var errTimeout = errors.New("request took too long")
+
+// Timeout returns the request timeout.
+func (c *Conn) Timeout() time.Duration { return c.config.Timeout }
+
+// WithTimeout limits ctx to the request timeout. [Conn.ReadError] and [Conn.WriteError] can tell
+// which of the two has ended a request.
+func (c *Conn) WithTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeoutCause(ctx, c.config.Timeout, errTimeout)
+}
+
+// CallerErr is like ctx.Err, but ignores the timeout of [Conn.WithTimeout].
+func CallerErr(ctx context.Context) error {
+	if ctx.Err() == nil || errors.Is(context.Cause(ctx), errTimeout) {
+		return nil
+	}
+	return ctx.Err()
+}

@@ -1,0 +1,152 @@
+package conn
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fencelock/fencelock/internal/engine/logintoken"
+)
+
+// loginTime is how long a simple token is reused: a member forgets it without notice, for example when it has not seen it for a while.
+// A signed one is valid at all members, so it is reused until this long before it expires. A fleet then needs few logins to open
+// new streams after an election.
+const loginTime = 30 * time.Second
+
+// logins caches the logins of an etcd client. By itself, that client logs in again for
+// every stream it opens, which means for each renewal and each watch. A login needs a
+// quorum, and costs a plain etcd 60 ms of CPU time (bcrypt) and a Raft entry.
+//
+// The last answer is reused until it is too old, or until a member refuses a request
+// because of it. All sessions then need a new one at once, which could keep the members
+// busy until their leases expire. So only one login is sent to each member at a time. A
+// single one for all members would let one that hangs block the others.
+type logins struct {
+	slots []chan struct{} // one for each endpoint; full while a login is under way there
+
+	mu     sync.Mutex
+	last   *pb.AuthenticateResponse // nil: no valid one
+	user   string
+	secret string
+	until  time.Time
+}
+
+const authenticate = "/etcdserverpb.Auth/Authenticate"
+
+func newLogins(endpoints int) *logins {
+	l := &logins{}
+	for range endpoints {
+		l.slots = append(l.slots, make(chan struct{}, 1))
+	}
+	return l
+}
+
+func (l *logins) options() []grpc.DialOption {
+	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(l.unary), grpc.WithChainStreamInterceptor(l.stream)}
+}
+
+func (l *logins) unary(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn,
+	invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	login, isLogin := req.(*pb.AuthenticateRequest)
+	answer, _ := reply.(*pb.AuthenticateResponse)
+	if method != authenticate || !isLogin || answer == nil {
+		err := invoke(ctx, method, req, reply, conn, opts...)
+		l.refused(err)
+		return err
+	}
+	if l.recall(login, answer) {
+		return nil
+	}
+	slot := l.slots[destination(ctx, len(l.slots))]
+	select {
+	case slot <- struct{}{}:
+		free := sync.OnceFunc(func() { <-slot })
+		defer free()
+		defer time.AfterFunc(time.Second, free).Stop() // this login may be lost with a leader
+	case <-ctx.Done():
+		return status.FromContextError(ctx.Err()).Err()
+	}
+	if l.recall(login, answer) {
+		return nil
+	}
+	sent := time.Now()
+	err := invoke(ctx, method, req, reply, conn, opts...)
+	if err == nil {
+		l.remember(login, answer, sent)
+	}
+	return err
+}
+
+func (l *logins) recall(login *pb.AuthenticateRequest, answer *pb.AuthenticateResponse) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.last == nil || l.user != login.Name || l.secret != login.Password || !time.Now().Before(l.until) {
+		return false
+	}
+	proto.Merge(answer, l.last)
+	return true
+}
+
+func (l *logins) remember(login *pb.AuthenticateRequest, answer *pb.AuthenticateResponse, sent time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.last, l.user, l.secret = proto.CloneOf(answer), login.Name, login.Password
+	l.until = sent.Add(loginTime)
+	if logintoken.Signed(answer.Token) {
+		lifetime := logintoken.Lifetime(answer.Token)
+		l.until = sent.Add(max(lifetime-loginTime, lifetime/2))
+	}
+}
+
+// refused forgets the login if a member no longer accepts it.
+func (l *logins) refused(err error) {
+	if err != nil && loginRefused(err) {
+		l.forget()
+	}
+}
+
+// loginRefused reports whether a member has refused a request because it needs a new login.
+func loginRefused(err error) bool {
+	err = rpctypes.Error(err)
+	return errors.Is(err, rpctypes.ErrInvalidAuthToken) ||
+		errors.Is(err, rpctypes.ErrAuthOldRevision) ||
+		errors.Is(err, rpctypes.ErrUserEmpty)
+}
+
+func (l *logins) forget() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.last = nil
+}
+
+func (l *logins) stream(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn,
+	method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	s, err := open(ctx, desc, conn, method, opts...)
+	if err != nil {
+		l.refused(err)
+		return nil, err
+	}
+	return loginStream{s, l}, nil
+}
+
+// loginStream looks for refusals in the messages of a stream.
+type loginStream struct {
+	grpc.ClientStream
+	logins *logins
+}
+
+func (s loginStream) RecvMsg(m any) error {
+	err := s.ClientStream.RecvMsg(m)
+	s.logins.refused(err)
+	if resp, ok := m.(*pb.WatchResponse); ok && err == nil && resp.Canceled && resp.CancelReason != "" {
+		s.logins.forget()
+	}
+	return err
+}

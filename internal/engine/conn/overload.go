@@ -1,0 +1,154 @@
+package conn
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// A cluster that is slow must not get more requests for that reason, or it never recovers. So a client
+// holds back in three ways: it bounds the writes that are under way, it has a budget for duplicates
+// and sends them later while answers are slow or work is refused, and it backs off after such a refusal.
+// Renewals are exempt from the bound and the budget, so that whoever holds a lock keeps it.
+
+const (
+	// maxWrites is how many sessions and holds of one client write at the same time, for each Class.
+	// Members allow 4,096 streams on a connection, and renewals must not have to wait for one.
+	maxWrites = 64
+
+	// A client may send hedgeBurst duplicates at once, and then one in each hedgeInterval.
+	hedgeBurst    = 32
+	hedgeInterval = 100 * time.Millisecond
+
+	// OverloadBackoff is the longest pause after a member has refused a request because it is behind.
+	OverloadBackoff = 2 * time.Second
+)
+
+// Class is a request's priority under overload. The client states it, so that members need not guess.
+type Class int
+
+// These are the classes.
+const (
+	Urgent  Class = iota // finishes what has begun: a release, a break, or any write of a holder
+	NewWork              // a new lease or a new claim, which members refuse while they are behind
+)
+
+// String returns the name of the class, as members know it.
+func (class Class) String() string {
+	if class == NewWork {
+		return keys.ClassNew
+	}
+	return keys.ClassUrgent
+}
+
+// Label returns a context whose request tells the member its class.
+func (class Class) Label(ctx context.Context) context.Context {
+	return metadata.AppendToOutgoingContext(ctx, keys.RequestClass, class.String())
+}
+
+// AcquireWrite waits for a slot for a write, first come, first served. It fails only if ctx ends.
+//
+// A gateway's callers share the slots. Each has at most maxWrites places in the line for them, so
+// a burst of one caller delays another by one round of writes.
+func (c *Conn) AcquireWrite(ctx context.Context, p Class) (release func(), err error) {
+	c.noteWrite()
+	leave, err := c.enterLine(ctx, p.String(), maxWrites)
+	if err != nil {
+		return func() {}, err
+	}
+	if err := c.writes[p].Acquire(ctx, 1); err != nil {
+		leave()
+		return func() {}, err
+	}
+	return func() {
+		c.writes[p].Release(1)
+		leave()
+	}, nil
+}
+
+// TryAcquireWrite is like [Conn.AcquireWrite] for the client's own writes, but fails if it would have to wait.
+func (c *Conn) TryAcquireWrite(p Class) (release func(), ok bool) {
+	c.noteWrite()
+	if !c.writes[p].TryAcquire(1) {
+		return nil, false
+	}
+	return func() { c.writes[p].Release(1) }, true
+}
+
+// ErrOverloaded is how [TrySend] reports that a member is behind.
+var ErrOverloaded = errors.New(overloadText)
+
+// TrySend is like [Conn.Send], but does not retry a transaction that a member refuses because it is behind.
+// A hedged duplicate may still be applied.
+func (c *Conn) TrySend(ctx context.Context, txn Txn) (*clientv3.TxnResponse, error) {
+	return TrySend(ctx, c, c.sender(txn))
+}
+
+// TrySend is like [Hedge], but returns ErrOverloaded as soon as a member refuses the request because it is behind.
+func TrySend[T any](ctx context.Context, c *Conn, send func(context.Context) (T, error)) (T, error) {
+	return Hedge(ctx, c, func(ctx context.Context) (T, error) {
+		resp, err := send(ctx)
+		if c.noteOverload(err) {
+			err = ErrOverloaded
+		}
+		return resp, err
+	})
+}
+
+// Overloaded reports whether a member refused a request because it is behind. Others may not be.
+func Overloaded(err error) bool {
+	return err != nil && errors.Is(etcdError(err), rpctypes.ErrTooManyRequests)
+}
+
+// noteOverload is like Overloaded, and remembers the refusal for [Conn.Unavailable].
+func (c *Conn) noteOverload(err error) bool {
+	overloaded := Overloaded(err)
+	if overloaded {
+		c.overloaded.Store(new(time.Now()))
+	}
+	return overloaded
+}
+
+// refusedRecently reports whether a member has lately refused a request because it was behind.
+func (c *Conn) refusedRecently() bool {
+	refused := c.overloaded.Load()
+	return refused != nil && time.Since(*refused) < slowMemory
+}
+
+// hedgeBudget is a token bucket. The zero hedgeBudget is full.
+type hedgeBudget struct {
+	mu    sync.Mutex
+	empty time.Time // the bucket has one token for each hedgeInterval since then, up to hedgeBurst
+}
+
+func (b *hedgeBudget) take() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	now := time.Now()
+	saved := min(now.Sub(b.empty), hedgeBurst*hedgeInterval)
+	if saved < hedgeInterval {
+		return false
+	}
+	b.empty = now.Add(hedgeInterval - saved)
+	return true
+}
+
+// mayHedge reports whether a slow request may be duplicated now. That is free if another request has
+// found a better member since generation.
+func (c *Conn) mayHedge(ctx context.Context, generation int64) bool {
+	return generation != c.Generation() || ctx.Value(withoutBudgetKey{}) != nil || c.budget.take()
+}
+
+type withoutBudgetKey struct{}
+
+// WithoutBudget makes [Hedge] duplicate a slow request even if the client's budget is spent.
+func WithoutBudget(ctx context.Context) context.Context {
+	return context.WithValue(ctx, withoutBudgetKey{}, true)
+}

@@ -1,0 +1,357 @@
+package conn
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math"
+	"sync"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/txnstream"
+)
+
+// The first attempt of a transaction or of a single renewal goes on a stream to the current member; see package txnstream.
+// The stream is only an optimization: no request waits for it, and whatever cannot go on it is a call.
+//
+//	opening ──the member accepts it──▶ open ──▶ retired ──nobody waits for an answer──▶ closed
+//
+// A stream is retired when the client moves to another member, when it is idle or has a successor, and when its
+// login is refused. It is also retired when a caller gives up, because closing it is the only way to cancel a request.
+// The next request opens another one. Only a stream that has carried its share stays open until its successor is.
+// Each stream has one goroutine, which reads the answers.
+
+const (
+	// maxStreamBytes limits the requests on a stream that have no answer yet. Beyond 64 KiB, gRPC may block the
+	// sender whatever its context says, and a member that hangs would hold up the duplicates.
+	maxStreamBytes = 56 << 10
+
+	// messageOverhead is more than gRPC adds to a message.
+	messageOverhead = 16
+
+	// A stream is retired after it has carried maxCarried bytes of requests, which are some 2,500 locks. Proxies limit
+	// the size of a request's body, and apply that limit to a whole stream: nginx cuts it after 1 MiB by default.
+	// Its successor is opened after wornAfter bytes, so that a busy client need not make calls in between.
+	maxCarried = 900 << 10
+	wornAfter  = maxCarried * 7 / 8
+
+	// streamIdleTime is how long a stream stays open without a request, at least. With a TTL of up to three times
+	// as much, the renewals keep it open.
+	streamIdleTime = 30 * time.Second
+
+	// reopenPause is how long a client makes calls after a member has not accepted a stream, and
+	// plainEtcdPause how long after it has turned out not to know such streams.
+	reopenPause    = 5 * time.Second
+	plainEtcdPause = 5 * time.Minute
+)
+
+// ErrUseCall means that a request has had no effect, and has to be sent as a call.
+var ErrUseCall = errors.New("the request cannot go on the stream")
+
+// errStreamEnded is the error of a request whose stream has ended. It may have been applied.
+var errStreamEnded = status.Error(codes.Unavailable, "the stream to the member has ended")
+
+// txnStreams holds a connection's streams: the current one, and retired ones that still owe answers.
+type txnStreams struct {
+	ctx     context.Context // ends with the connection
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+
+	mu      sync.Mutex
+	current *txnStream
+	worn    *txnStream // the previous one, while it stands in for the current one; see wornAfter
+}
+
+// txnStream is a stream to one member.
+type txnStream struct {
+	generation int64 // that selected the member
+	cancel     context.CancelFunc
+	member     uint64 // the ID of that member, or 0 until a renewal has shown it; under txnStreams.mu
+
+	mu        sync.Mutex
+	stream    grpc.ClientStream // nil while it is opening
+	connected int64             // the number of connected members when it opened
+	retired   bool
+	lastID    uint64
+	waiting   map[uint64]streamWaiter // by the ID of its request
+	bytes     int                     // of those requests
+	sentBytes int                     // of all requests so far
+	message   wrapperspb.BytesValue   // is reused for each request
+}
+
+type streamWaiter struct {
+	answer chan txnstream.Answer
+	bytes  int
+	full   bool // the request is a transaction in the full form, whose answer may be large
+}
+
+// streamFor returns the stream for an attempt of [Hedge], or nil if the attempt has to be a call.
+func (c *Conn) streamFor(ctx context.Context) *txnStream {
+	a, hedged := ctx.Value(attemptKey{}).(*attempt)
+	if c.streams == nil || !hedged || a.n.Load() > 0 {
+		return nil
+	}
+	if _, hasLogin := metadata.FromOutgoingContext(ctx); hasLogin { // it is made for a caller of the gateway
+		return nil
+	}
+	streams := c.streams
+	streams.mu.Lock()
+	defer streams.mu.Unlock()
+	if streams.ctx.Err() != nil || a.generation != c.Generation() {
+		return nil
+	}
+	connected := c.connected.Load()
+	switch s := streams.current; {
+	case s == nil:
+		streams.open(c, a.generation)
+	case !s.serves(a.generation, connected):
+		s.retire()
+		streams.open(c, a.generation)
+	case s.isWorn():
+		streams.worn = s
+		streams.open(c, a.generation)
+	}
+
+	open := streams.current.ifOpen()
+	if worn := streams.worn; worn != nil {
+		if open == nil && worn.serves(a.generation, connected) {
+			return worn
+		}
+		worn.retire()
+		streams.worn = nil
+	}
+	return open
+}
+
+// open begins to open the next current stream. The caller holds streams.mu.
+func (streams *txnStreams) open(c *Conn, generation int64) {
+	ctx, cancel := context.WithCancel(streams.ctx)
+	s := &txnStream{generation: generation, cancel: cancel, waiting: map[uint64]streamWaiter{}}
+	streams.current = s
+	streams.running.Go(func() { s.run(ctx, c) })
+}
+
+// noteMember notes who has answered a first attempt. If that changes, the current stream may lead to another member than
+// calls do, so it is retired.
+func (streams *txnStreams) noteMember(id uint64) {
+	streams.mu.Lock()
+	defer streams.mu.Unlock()
+	s := streams.current
+	if s == nil {
+		return
+	}
+	if s.member != 0 && s.member != id {
+		s.retire()
+	}
+	s.member = id
+}
+
+// close closes all streams, and waits for their goroutines.
+func (streams *txnStreams) close() {
+	streams.mu.Lock()
+	streams.cancel()
+	streams.mu.Unlock()
+	streams.running.Wait()
+}
+
+// serves reports whether s goes, or will go, to the member that a call would use.
+func (s *txnStream) serves(generation, connected int64) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return !s.retired && s.generation == generation && (s.stream == nil || s.connected == connected)
+}
+
+// isWorn reports whether s needs a successor.
+func (s *txnStream) isWorn() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.sentBytes > wornAfter
+}
+
+// ifOpen returns s once the member has accepted it, and nil until then.
+func (s *txnStream) ifOpen() *txnStream {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stream == nil {
+		return nil
+	}
+	return s
+}
+
+// run opens the stream, and passes on its answers until it ends.
+func (s *txnStream) run(ctx context.Context, c *Conn) {
+	defer s.end()
+	desc := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
+	anySize := grpc.MaxCallRecvMsgSize(math.MaxInt32) // as etcd's client allows for a call
+	stream, err := c.Etcd.ActiveConnection().NewStream(c.attempt(ctx, s.generation, 0), desc, txnstream.FullMethod, anySize)
+	connected := c.connected.Load()
+	if err == nil {
+		err = awaitAccepted(stream)
+	}
+	switch {
+	case status.Code(err) == codes.Unimplemented:
+		wait.Sleep(ctx, plainEtcdPause)
+		return
+	case err != nil:
+		wait.Sleep(ctx, reopenPause)
+		return
+	}
+	stopWatching := s.retireWhenIdle()
+	defer stopWatching()
+	s.mu.Lock()
+	s.stream, s.connected = stream, connected
+	s.mu.Unlock()
+
+	var message wrapperspb.BytesValue
+	for stream.RecvMsg(&message) == nil {
+		answer, err := txnstream.ParseAnswer(message.Value)
+		if err != nil {
+			return
+		}
+		if w, ok := s.forget(answer.ID); ok {
+			w.answer <- answer
+		}
+	}
+}
+
+// awaitAccepted waits until a member has accepted a stream, and returns nil, or else the reason why it has not.
+func awaitAccepted(stream grpc.ClientStream) error {
+	header, err := stream.Header()
+	if err != nil || len(header.Get(txnstream.Accepted)) > 0 {
+		return err
+	}
+	return cmp.Or(stream.RecvMsg(new(wrapperspb.BytesValue)), errStreamEnded)
+}
+
+// retireWhenIdle retires the stream once it has had no request for a while, unless stop is called.
+func (s *txnStream) retireWhenIdle() (stop func() bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var timer *time.Timer
+	var seen uint64
+	timer = time.AfterFunc(streamIdleTime, func() {
+		s.mu.Lock()
+		idle := s.retired || s.lastID == seen
+		if !idle {
+			seen = s.lastID
+			timer.Reset(streamIdleTime)
+		}
+		s.mu.Unlock()
+		if idle {
+			s.retire()
+		}
+	})
+	return timer.Stop
+}
+
+// roundTrip sends a request, and waits for its answer. Its errors are those of a call, and ErrUseCall.
+func (s *txnStream) roundTrip(ctx context.Context, req txnstream.Request) (txnstream.Answer, error) {
+	id, answers, err := s.send(req)
+	if err != nil {
+		return txnstream.Answer{}, err
+	}
+	select {
+	case answer := <-answers:
+		if retriedByEtcd(answer.Err) {
+			s.retire()
+			return txnstream.Answer{}, ErrUseCall
+		}
+		if errors.Is(answer.Err, txnstream.ErrUnknownForm) { // the member is older, but still serves the other forms
+			return txnstream.Answer{}, ErrUseCall
+		}
+		return answer, answer.Err
+	case <-ctx.Done():
+		s.retire()
+		s.forget(id)
+		return txnstream.Answer{}, status.FromContextError(ctx.Err()).Err()
+	}
+}
+
+// retriedByEtcd reports whether err is a refusal after which etcd's client repeats a call by itself:
+// with a new login, or with another member.
+func retriedByEtcd(err error) bool {
+	return err != nil && (loginRefused(err) || rpctypes.ErrorDesc(err) == keys.NotAdmitted)
+}
+
+// send sends a request without blocking, and returns where its answer will arrive.
+func (s *txnStream) send(req txnstream.Request) (id uint64, answer <-chan txnstream.Answer, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.retired || len(s.waiting) == txnstream.MaxUnanswered || req.Renewal != nil && s.mayOweLargeAnswer() {
+		return 0, nil, ErrUseCall
+	}
+	s.lastID++
+	req.ID = s.lastID
+	data := req.Append(s.message.Value[:0])
+	w := streamWaiter{answer: make(chan txnstream.Answer, 1), bytes: len(data) + messageOverhead, full: req.Txn != nil}
+	if s.bytes+w.bytes > maxStreamBytes {
+		return 0, nil, ErrUseCall
+	}
+	s.message.Value = data
+	if err := s.stream.SendMsg(&s.message); err != nil {
+		return 0, nil, errStreamEnded
+	}
+	s.waiting[req.ID] = w
+	s.bytes += w.bytes
+	s.sentBytes += w.bytes
+	s.retired = s.sentBytes > maxCarried
+	return req.ID, w.answer, nil
+}
+
+// mayOweLargeAnswer reports whether a renewal could be held up on a slow link. gRPC interleaves the answers of different
+// streams, but not those of one. The caller holds s.mu.
+func (s *txnStream) mayOweLargeAnswer() bool {
+	for _, w := range s.waiting {
+		if w.full {
+			return true
+		}
+	}
+	return false
+}
+
+// forget removes a request from those that wait for an answer, if it is one of them.
+func (s *txnStream) forget(id uint64) (w streamWaiter, ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	w, ok = s.waiting[id]
+	delete(s.waiting, id)
+	s.bytes -= w.bytes
+	s.closeIfDone()
+	return w, ok
+}
+
+// retire stops s from accepting requests.
+func (s *txnStream) retire() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.retired = true
+	s.closeIfDone()
+}
+
+// closeIfDone closes a retired stream on which nobody waits. The caller holds s.mu.
+func (s *txnStream) closeIfDone() {
+	if s.retired && len(s.waiting) == 0 {
+		s.cancel()
+	}
+}
+
+// end fails the requests that still wait.
+func (s *txnStream) end() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.retired = true
+	for id, w := range s.waiting {
+		w.answer <- txnstream.Answer{ID: id, Err: errStreamEnded}
+	}
+	clear(s.waiting)
+	s.cancel()
+}

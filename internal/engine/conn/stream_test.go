@@ -1,0 +1,361 @@
+package conn
+
+import (
+	"context"
+	"errors"
+	"net/url"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/embed"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/test/netfault"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/txnstream"
+)
+
+// dialed returns a connection, which hedges only if it has several endpoints.
+func dialed(t *testing.T, cfg Config) *Conn {
+	t.Helper()
+	cfg.Timeout = time.Minute
+	c, err := Dial(cfg)
+	require.NoError(t, err)
+	t.Cleanup(c.Close)
+	c.SetHedging(len(cfg.Endpoints) > 1)
+	return c
+}
+
+// currentStream returns the stream that was opened last, or nil.
+func (c *Conn) currentStream() *txnStream {
+	c.streams.mu.Lock()
+	defer c.streams.mu.Unlock()
+	return c.streams.current
+}
+
+// carried returns how many requests have gone on the stream.
+func (s *txnStream) carried() uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.lastID
+}
+
+// awaitStream reads until a request has gone on a stream that is still in use, with all endpoints connected.
+func awaitStream(t *testing.T, c *Conn) (s *txnStream) {
+	t.Helper()
+	require.Eventually(t, time.Minute, time.Millisecond, "a request goes on the stream", func() bool {
+		require.NoError(t, c.CheckRead(t.Context()))
+		s = c.currentStream()
+		return s.carried() > 0 && s.serves(c.Generation(), int64(len(c.config.Endpoints)))
+	})
+	return s
+}
+
+func putOf(key, value string) Txn { return Txn{Then: []clientv3.Op{clientv3.OpPut(key, value)}} }
+
+// A duplicate of a step is a call, and has to be the same transaction.
+func TestStepIsTheSameAsItsCall(t *testing.T) {
+	for _, token := range []int64{0, 9} {
+		step := &txnstream.Step{Lease: 5, Seal: "a/@seal/5/0", SealRevision: 7, SealValue: "name", Claim: "a/@/5-1", Token: token, Value: "{}"}
+		var kv recordingKV
+		_, err := Txn{Step: step}.call(t.Context(), clientv3.NewKVFromKVClient(&kv, nil))
+		if err != nil || !proto.Equal(kv.txn, step.Txn()) {
+			t.Errorf("token %d: got %v, %v; want %v", token, kv.txn, err, step.Txn())
+		}
+	}
+}
+
+// The stream has the client's own login. A request with metadata, such as the login of a gateway's caller, must not get that.
+func TestCallersLoginKeepsARequestOffTheStream(t *testing.T) {
+	t.Parallel()
+	c := dialed(t, Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	s := awaitStream(t, c)
+	before := s.carried()
+	_, err := c.Write(metadata.AppendToOutgoingContext(t.Context(), "token", "of a caller"), "put", putOf("key", ""))
+	require.NoError(t, err)
+	if got := s.carried() - before; got > 0 {
+		t.Errorf("got %d requests on the stream, want none", got)
+	}
+}
+
+// futureStream gives every request a form that no member knows yet, as a client of a later version might.
+type futureStream struct{ grpc.ClientStream }
+
+func (s futureStream) SendMsg(m any) error {
+	message := m.(*wrapperspb.BytesValue).Value
+	_, idLength := protowire.ConsumeVarint(message)
+	message[idLength+1] = 99 // the form follows the ID and the class
+	return s.ClientStream.SendMsg(m)
+}
+
+// A member refuses only the request whose form it does not know. The client sends it as a call, and keeps the stream.
+func TestUnknownFormFallsBackToACall(t *testing.T) {
+	t.Parallel()
+	c := dialed(t, Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	s := awaitStream(t, c)
+	s.mu.Lock()
+	original := s.stream
+	s.stream = futureStream{original}
+	s.mu.Unlock()
+
+	if _, err := s.roundTrip(t.Context(), putOf("key", "").request()); !errors.Is(err, ErrUseCall) {
+		t.Fatalf("got %v, want %v", err, ErrUseCall)
+	}
+	before := s.carried()
+	_, err := c.Write(t.Context(), "put", putOf("key", "value"))
+	require.NoError(t, err)
+	read, err := c.Etcd.Get(t.Context(), "key")
+	require.NoError(t, err)
+	if len(read.Kvs) != 1 || s.carried() != before+1 {
+		t.Errorf("got %v after %d requests on the stream, want the key after one", read.Kvs, s.carried()-before)
+	}
+
+	s.mu.Lock()
+	s.stream = original
+	s.mu.Unlock()
+	if _, err := s.roundTrip(t.Context(), putOf("key", "").request()); err != nil {
+		t.Errorf("a known form on the same stream: got %v, want an answer", err)
+	}
+}
+
+// A write whose login is refused on the stream is applied once, with a new login, and the next stream has that login.
+func TestStreamIsReplacedWhenItsLoginEnds(t *testing.T) {
+	t.Parallel()
+	one := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) { cfg.PasswordCost = 4 }})
+	etcd, ctx := one.Client(t), t.Context()
+	do := func(_ any, err error) { require.NoError(t, err) }
+	do(etcd.UserAdd(ctx, "root", "secret"))
+	do(etcd.UserGrantRole(ctx, "root", "root"))
+	do(etcd.AuthEnable(ctx))
+	c := dialed(t, Config{Endpoints: one.Endpoints(), Username: "root", Password: "secret"})
+	old := awaitStream(t, c)
+	before := old.carried()
+
+	do(c.Etcd.UserChangePassword(ctx, "root", "secret")) // this ends all logins
+	resp, err := c.Write(ctx, "put", putOf("key", ""))
+	if err != nil || !resp.Succeeded || old.carried() != before+1 {
+		t.Fatalf("got %v, %v, and %d requests on the stream; want success after one", resp, err, old.carried()-before)
+	}
+	next := awaitStream(t, c)
+	if _, err := next.roundTrip(ctx, putOf("key", "").request()); err != nil || next == old {
+		t.Errorf("got %v, and the same stream: %t; want an answer on a new one", err, next == old)
+	}
+}
+
+// However much is sent to a member that hangs, no sender blocks, and requests go on to the next member.
+func TestHungMemberBlocksNoSender(t *testing.T) {
+	t.Parallel()
+	member := clustertest.Start(t, 1).Endpoint(0)
+	hung, other := netfault.New(t, member), netfault.New(t, member)
+	c := dialed(t, Config{Endpoints: []string{hung.Addr(), other.Addr()}})
+	s := awaitStream(t, c)
+
+	// Its generation does not tell where the stream goes, because it may have opened just before the second endpoint connected.
+	if to, _ := peer.FromContext(s.stream.Context()); to.Addr.String() == other.Addr() {
+		hung = other
+	}
+	hung.Stall()
+
+	waiting := make(chan []<-chan txnstream.Answer, 1)
+	go func() {
+		var all []<-chan txnstream.Answer
+		for range txnstream.MaxUnanswered {
+			if _, answer, err := s.send(putOf("key", strings.Repeat("x", 4<<10)).request()); err == nil {
+				all = append(all, answer)
+			}
+		}
+		waiting <- all
+	}()
+	const limit = 8 * time.Second // after about 13 s, gRPC drops the connection, which frees any sender
+	require.Eventually(t, limit, time.Millisecond, "all senders have returned", func() bool { return len(waiting) > 0 })
+	_, err := c.Write(t.Context(), "put", putOf("key", ""))
+	require.NoError(t, err)
+
+	hung.Reset()
+	sent := <-waiting
+	if len(sent) == 0 {
+		t.Fatal("got no request on the stream, want as many as fit")
+	}
+	for _, answer := range sent {
+		if err := (<-answer).Err; !errors.Is(err, errStreamEnded) || Certain(err) {
+			t.Errorf("a request whose stream has ended: got %v, want an unknown outcome", err)
+		}
+	}
+}
+
+// An answer may be as large as that of a call, although gRPC accepts only 4 MiB by default.
+func TestLargeAnswerOnAStream(t *testing.T) {
+	t.Parallel()
+	c := dialed(t, Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	_, err := c.Etcd.Put(t.Context(), "large", strings.Repeat("x", 1<<20))
+	require.NoError(t, err)
+	reads := Txn{Then: slices.Repeat([]clientv3.Op{clientv3.OpGet("large")}, 5)}
+	_, err = awaitStream(t, c).roundTrip(t.Context(), reads.request())
+	require.NoError(t, err)
+}
+
+// silentStream takes requests, and never answers.
+type silentStream struct{ grpc.ClientStream }
+
+func (silentStream) SendMsg(any) error { return nil }
+
+// A renewal must not wait behind a large answer, which only a transaction in the full form can have.
+func TestRenewalAvoidsLargeAnswers(t *testing.T) {
+	s := &txnStream{stream: silentStream{}, cancel: func() {}, waiting: map[uint64]streamWaiter{}}
+	for _, before := range []struct {
+		txn  Txn
+		want error
+	}{{Txn{Step: &txnstream.Step{}}, nil}, {putOf("key", ""), ErrUseCall}} {
+		_, _, err := s.send(before.txn.request())
+		require.NoError(t, err)
+		if _, _, err := s.send(txnstream.Request{Renewal: &pb.LeaseKeepAliveRequest{ID: 1}}); !errors.Is(err, before.want) {
+			t.Errorf("a renewal behind %+v: got %v, want %v", before.txn, err, before.want)
+		}
+	}
+}
+
+func TestIdleStreamIsClosed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		s := &txnStream{stream: silentStream{}, cancel: cancel, waiting: map[uint64]streamWaiter{}}
+		defer s.retireWhenIdle()()
+		for range 10 {
+			time.Sleep(streamIdleTime - time.Millisecond)
+			id, _, err := s.send(Txn{}.request())
+			require.NoError(t, err)
+			s.forget(id)
+		}
+		if !wait.For(ctx.Done(), 2*streamIdleTime) {
+			t.Errorf("the stream is open after %v without a request, want it closed", 2*streamIdleTime)
+		}
+	})
+}
+
+// A plain etcd refuses the stream. The client makes calls, and does not ask again for each of them.
+func TestPlainEtcdGetsCalls(t *testing.T) {
+	t.Parallel()
+	cfg := embed.NewConfig()
+	cfg.Dir, cfg.UnsafeNoFsync, cfg.ZapLoggerBuilder = t.TempDir(), true, embed.NewZapLoggerBuilder(zap.NewNop())
+	cfg.ListenClientUrls = []url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}
+	cfg.ListenPeerUrls = []url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}
+	cfg.EnableGRPCGateway = false
+	etcd, err := embed.StartEtcd(cfg)
+	require.NoError(t, err)
+	t.Cleanup(etcd.Close)
+	<-etcd.Server.ReadyNotify()
+
+	c := dialed(t, Config{Endpoints: []string{etcd.Clients[0].Addr().String()}})
+	streams := map[*txnStream]bool{}
+	const writes = 30
+	for range writes {
+		_, err := c.Write(t.Context(), "claim", Txn{Step: &txnstream.Step{Seal: "a/@seal/1/0", Claim: "a/@/1-0"}})
+		require.NoError(t, err)
+		streams[c.currentStream()] = true
+		if got := c.currentStream().carried(); got > 0 {
+			t.Fatalf("got %d requests on a stream, want none", got)
+		}
+	}
+	if len(streams) != 1 {
+		t.Errorf("the client has asked for %d streams during %d writes, want 1", len(streams), writes)
+	}
+}
+
+// A user's own etcd client may change keys or add credentials, so nothing may bypass it.
+func TestOwnEtcdClientGetsCalls(t *testing.T) {
+	t.Parallel()
+	var streams atomic.Int64
+	count := func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
+		open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+		streams.Add(1)
+		return open(ctx, desc, cc, method, opts...)
+	}
+	etcd, err := clientv3.New(clientv3.Config{
+		Endpoints:   clustertest.Start(t, 1).Endpoints(),
+		DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(count)},
+		Logger:      zap.NewNop(),
+	})
+	require.NoError(t, err)
+	defer etcd.Close()
+	c := dialed(t, Config{Etcd: etcd})
+	require.NoError(t, c.CheckRead(t.Context()))
+	c.Close() // it waits for a stream that is opening
+	if got := streams.Load(); got > 0 {
+		t.Errorf("got %d streams, want none", got)
+	}
+}
+
+// If members come and go, calls can reach another member than the stream does, without a move. A renewal shows that.
+func TestStreamToAnUnexpectedMemberIsReplaced(t *testing.T) {
+	t.Parallel()
+	c := dialed(t, Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	s := awaitStream(t, c)
+	attempt := c.attempt(t.Context(), c.Generation(), 0)
+	for _, answer := range []struct {
+		header *pb.ResponseHeader
+		stays  bool
+	}{
+		{&pb.ResponseHeader{MemberId: 1, RaftTerm: 1}, true},
+		{&pb.ResponseHeader{MemberId: 1, RaftTerm: 2}, true},
+		{&pb.ResponseHeader{MemberId: 2, RaftTerm: 2}, false},
+	} {
+		c.NoteMember(attempt, answer.header)
+		if got := c.streamFor(attempt) == s; got != answer.stays {
+			t.Errorf("after an answer with %v: the stream stays: got %t, want %t", answer.header, got, answer.stays)
+		}
+	}
+}
+
+// A busy client makes no calls while it replaces a stream: the worn one serves until the member has accepted the next.
+func TestWornStreamStandsIn(t *testing.T) {
+	t.Parallel()
+	proxy := netfault.New(t, clustertest.Start(t, 1).Endpoint(0))
+	c := dialed(t, Config{Endpoints: []string{proxy.Addr()}})
+	old := awaitStream(t, c)
+	old.mu.Lock()
+	old.sentBytes = wornAfter + 1
+	old.mu.Unlock()
+
+	proxy.Stall()
+	for range 2 {
+		if got := c.streamFor(c.attempt(t.Context(), c.Generation(), 0)); got != old || c.currentStream() == old {
+			t.Fatalf("got the worn stream: %t, and a successor: %t; want both", got == old, c.currentStream() != old)
+		}
+	}
+	proxy.Pass()
+	awaitStream(t, c)
+	if old.serves(c.Generation(), 1) {
+		t.Error("the worn stream serves beside its successor, want it retired")
+	}
+}
+
+// A proxy cuts a stream that has carried more than it allows for one request.
+func TestStreamIsReplacedBeforeItHasCarriedAMegabyte(t *testing.T) {
+	t.Parallel()
+	c := dialed(t, Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	s := awaitStream(t, c)
+	const size = 32 << 10
+	read := Txn{Then: []clientv3.Op{clientv3.OpGet(strings.Repeat("k", size))}}
+	before := s.carried()
+	for range 40 {
+		_, err := c.Read(t.Context(), "read", read)
+		require.NoError(t, err)
+	}
+	if got := (s.carried() - before) * size; got >= 1<<20 || awaitStream(t, c) == s {
+		t.Errorf("got %d bytes on one stream, want less than 1 MiB, and then another stream", got)
+	}
+}

@@ -1,0 +1,212 @@
+package core
+
+// A break is one transaction. It deletes the claim, closes the fence if the claim held the lock
+// exclusively, and puts a record of who did it and why, under a lease of its own.
+//
+// The victim and watchers read that record. So does the breaker: a record under its own lease shows
+// that an attempt without an answer was applied, which makes a break safe to retry.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/lease"
+	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// BreakRequest says which claim to break, and why.
+type BreakRequest struct {
+	Name      string
+	Semaphore bool // Name is that of a semaphore
+	Token     fencing.Token
+
+	Reason string // for people: one line of at most 512 bytes; may be empty
+	By     string // for whom a service breaks the claim, such as its caller's address; default Config.Owner
+}
+
+// Break deletes a claim. The public Client.Break says what follows from that.
+func (c *Core) Break(ctx context.Context, req BreakRequest) error {
+	return c.WhileOpen(ctx, func(ctx context.Context) error { return c.BreakWhileClosing(ctx, req) })
+}
+
+// BreakWhileClosing is like Break, but Stop neither cancels it nor waits for it. The caller must keep the connection open.
+func (c *Core) BreakWhileClosing(ctx context.Context, req BreakRequest) error {
+	if err := cmp.Or(keys.CheckName(req.Name), keys.CheckBreakReason(req.Reason)); err != nil {
+		return err
+	}
+	b := breaker{
+		core:   c,
+		op:     fmt.Sprintf("break %q, token %v", req.Name, req.Token),
+		victim: queue.Entry{Queue: c.Queue(req.Name, keys.Exclusive), Token: req.Token},
+		record: keys.BreakValue{By: cmp.Or(req.By, c.Owner), Reason: req.Reason},
+	}
+	if req.Semaphore {
+		b.victim.Mode = keys.Permit
+	}
+	if !req.Token.Valid() {
+		return fmt.Errorf("%s: %w: tokens are greater than zero", b.op, fencing.ErrNotHeld)
+	}
+	return b.run(ctx)
+}
+
+// breaker is the state of one call that breaks a claim.
+type breaker struct {
+	core   *Core
+	op     string
+	victim queue.Entry // without its key
+	record keys.BreakValue
+
+	lease     *lease.Lease // of the record; nil until the claim has been found
+	uncertain error        // of an attempt that may have been applied, or may still be
+}
+
+func (b *breaker) run(ctx context.Context) error {
+	ctx, cancel := b.core.Conn.WithTimeout(ctx)
+	defer cancel()
+	var backoff wait.Backoff
+	for {
+		done, err := b.attempt(ctx)
+		switch {
+		case done:
+			return nil
+		case err == nil && (b.uncertain == nil || backoff.Sleep(ctx)):
+			continue
+		case b.uncertain != nil && !errors.Is(err, fencing.ErrNotHeld):
+			return b.uncertain
+		case b.lease != nil && !errors.Is(err, fencing.ErrUncertain):
+			b.core.Revoke(ctx, b.lease)
+		}
+		return err
+	}
+}
+
+// attempt finds the claim and deletes it. It returns false and no error if anything has changed in between,
+// or if no answer came.
+//
+// It closes the fence only if the claim is exclusive and holds the lock. Closing it above the token
+// of a waiter or a shared holder would refuse the current holders, too.
+func (b *breaker) attempt(ctx context.Context) (done bool, err error) {
+	c, q, token := b.core, b.victim.Queue, b.victim.Token
+	recordKey := breakKey(b.victim)
+	resp, err := c.Conn.Read(ctx, b.op, conn.Txn{Then: []clientv3.Op{q.Tail(token), clientv3.OpGet(recordKey)}})
+	if err != nil {
+		return false, err
+	}
+	if queue.First(resp, 0).GetCreateRevision() != int64(token) {
+		return b.claimGone(queue.First(resp, 1))
+	}
+	claim := keys.ClaimOf(q.Lock, queue.First(resp, 0))
+
+	ifs := []clientv3.Cmp{queue.Entry{Key: claim.Key, Token: token}.Present()}
+	then := []clientv3.Op{clientv3.OpDelete(claim.Key)}
+	switch ahead := q.Predecessor(queue.Found(resp.Responses[0])[1:]); {
+	case q.Mode == keys.Permit, !claim.Exclusive():
+	case ahead != nil: // it must still wait when it is deleted
+		ifs = append(ifs, queue.Entry{Key: ahead.Key, Token: ahead.Token}.Present())
+	default:
+		then = append(then, closeFence(c.Space.Fence(q.Lock), token))
+	}
+
+	if b.lease == nil {
+		b.lease, err = b.grantLease(ctx)
+	}
+	if err == nil {
+		then = append(then, clientv3.OpPut(recordKey, b.record.Encode(), clientv3.WithLease(b.lease.ID)))
+		resp, err = c.Conn.Write(ctx, b.op, conn.Txn{If: ifs, Then: then})
+	}
+	switch {
+	case err == nil:
+		return resp.Succeeded, nil
+	case errors.Is(err, rpctypes.ErrNoSpace):
+		// A full store refuses leases and puts. There is no record, and the fence stays open, but every
+		// operation also compares its claim. If this compare fails, the refused transaction is the one that
+		// filled the store, and was applied; or the claim has just ended. It is gone either way.
+		if _, err = c.Conn.Etcd.Txn(ctx).If(ifs[0]).Then(then[0]).Commit(); err == nil {
+			return true, nil
+		}
+		return false, c.Conn.WriteError(ctx, b.op, err)
+	case errors.Is(err, fencing.ErrUncertain):
+		b.uncertain = err
+		return false, nil
+	}
+	return false, err
+}
+
+// grantLease grants the lease of the record. Unlike other leases, it is urgent: a break frees a lock.
+func (b *breaker) grantLease(ctx context.Context) (*lease.Lease, error) {
+	c := b.core
+	granted, err := conn.Call(ctx, c.Conn, b.op, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
+		return c.Conn.Etcd.Grant(conn.Urgent.Label(ctx), int64(keys.BreakTTL.Seconds()))
+	})
+	if err != nil {
+		return nil, err
+	}
+	return lease.Of(c.Conn, c.Clock, int64(granted.ID)), nil
+}
+
+// closeFence makes a fence refuse a token, unless it does already. The member decides that as it applies the
+// break: every write of the holder puts the fence, so what the breaker has read of it may never be current.
+func closeFence(key string, token fencing.Token) clientv3.Op {
+	refuses := clientv3.Compare(clientv3.Value(key), ">", string(keys.Claimed(token))) // false if there is no fence
+	return clientv3.OpTxn([]clientv3.Cmp{refuses}, nil, []clientv3.Op{clientv3.OpPut(key, string(keys.Closed(token)))})
+}
+
+// claimGone returns the result of a break whose claim does not exist, given the record of its break, if any.
+func (b *breaker) claimGone(record *mvccpb.KeyValue) (done bool, err error) {
+	if b.lease != nil && record.GetLease() == int64(b.lease.ID) {
+		return true, nil
+	}
+	why := cmp.Or(keys.Broken(b.victim.Lock, b.victim.Token, record.GetValue()), errors.New("no claim has this token"))
+	return false, fmt.Errorf("%s: %w: %w; inspect the lock to see who holds it now", b.op, fencing.ErrNotHeld, why)
+}
+
+func breakKey(e queue.Entry) string { return e.Space.Break(e.Lock, e.Mode == keys.Permit, e.Token) }
+
+// LastBreak returns the latest break of a lock or semaphore, or nil if none of the last [keys.BreakTTL] is recorded.
+func (c *Core) LastBreak(ctx context.Context, name string, semaphore bool) (*fencing.BrokenError, error) {
+	resp, err := c.get(ctx, clientv3.OpGet(c.Space.Breaks(name, semaphore), clientv3.WithLastCreate()...))
+	if err != nil || len(resp.Kvs) == 0 {
+		return nil, err
+	}
+	of, _, token, ok := c.Space.BreakOf(string(resp.Kvs[0].Key))
+	if !ok || of != name {
+		return nil, nil
+	}
+	broken, _ := errors.AsType[*fencing.BrokenError](keys.Broken(name, token, resp.Kvs[0].Value))
+	return broken, nil
+}
+
+// findBreakTimeout is how long an error waits to be explained by the record of a break.
+const findBreakTimeout = 2 * time.Second
+
+// FindBreak returns a *fencing.BrokenError if one of the claims, which are gone, was broken. It returns nil
+// if there is no record of that, or if it cannot be read.
+func (c *Core) FindBreak(ctx context.Context, claims ...queue.Entry) error {
+	ctx, cancel := context.WithTimeout(ctx, findBreakTimeout)
+	defer cancel()
+	var reads []clientv3.Op
+	for _, e := range claims {
+		reads = append(reads, clientv3.OpGet(breakKey(e)))
+	}
+	resp, err := c.Conn.Read(ctx, "read who broke it", conn.Txn{Then: reads})
+	if err != nil {
+		return nil
+	}
+	for i, e := range claims {
+		if broken := keys.Broken(e.Lock, e.Token, queue.First(resp, i).GetValue()); broken != nil {
+			return broken
+		}
+	}
+	return nil
+}

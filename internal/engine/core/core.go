@@ -1,0 +1,131 @@
+// Package core is the part of a client that needs no session: its connection, its namespace, and the
+// calls that read or break other clients' claims. Package client adds the sessions of a process to it.
+// The commands, the HTTP API and the packages below client reach it with [Of], so that nothing has to
+// be public for their sake.
+//
+// # Goroutines
+//
+// Every call runs within [Core.WhileOpen], and every goroutine is started by [Core.Background], or by
+// [Core.HoldRenewer] for a call. [Core.Stop] cancels them and waits, so the connection can be closed afterwards.
+package core
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/engine/lease"
+	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// ErrClosed means that the client or session was closed.
+var ErrClosed = errors.New("closed")
+
+// Config configures a Core. Only Labels may be empty.
+type Config struct {
+	Conn   *conn.Conn
+	Space  keys.Space
+	Owner  string            // names the client in its claims
+	Labels map[string]string // are added to every claim
+	Log    *slog.Logger
+
+	Refused func(context.Context, fencing.Sequencer, error) // is called when the store refuses a token
+
+	// Locked returns the public error for a request that did not acquire its lock.
+	Locked func(queue.Refusal) error
+}
+
+// Core is the part of a client that needs no session. It is safe for concurrent use.
+type Core struct {
+	Config
+	Clock       lease.Clock
+	Store       kvstore.Config
+	Pending     Pending
+	HoldRenewer *lease.Renewer // renews the leases of holds while they wait, so that they cannot delay those of sessions
+
+	// DeferGiveUp, while it is set, keeps a lock that has reached a limit from being given up. The lock stays held,
+	// and the function is called with the limit's error each time the lock finds itself overdue. It must not block.
+	// Once it is unset, the next call of the lock's Err or Unlock gives it up. The command line stops its command in between.
+	DeferGiveUp atomic.Pointer[func(overdue error)]
+
+	ctx  context.Context // ends with Stop
+	stop context.CancelFunc
+	work sync.WaitGroup // calls and goroutines that must end before the connection is closed
+
+	mu      sync.Mutex
+	stopped bool // nothing may be added to work
+}
+
+// New returns a core. The caller closes the connection after it has called Stop.
+func New(cfg Config) *Core {
+	c := &Core{Config: cfg, Clock: lease.NewClock(), Pending: Pending{byLock: map[string][]chan struct{}{}}}
+	c.Store = kvstore.Config{Backend: backend{c}, Space: cfg.Space, Timeout: cfg.Conn.Timeout(), Refused: cfg.Refused}
+	c.HoldRenewer = lease.NewRenewer(cfg.Conn, c.Clock, func(time.Duration, error) {})
+	c.ctx, c.stop = context.WithCancel(context.Background())
+	return c
+}
+
+// Ref is embedded in a *client.Client, where it adds no exported name.
+type Ref struct{ to *Core }
+
+// RefTo returns the Ref that leads to c.
+func RefTo(c *Core) Ref { return Ref{c} }
+
+func (r Ref) target() *Core { return r.to }
+
+// Of returns the core of a *client.Client.
+func Of(client interface{ target() *Core }) *Core { return client.target() }
+
+// Etcd returns the underlying etcd client. Unless the user has supplied it, a watch that a member
+// refuses ends all watches whose contexts have the same gRPC metadata, with that error.
+func (c *Core) Etcd() *clientv3.Client { return c.Conn.Etcd }
+
+// ClusterID returns the ID of the cluster. It changes when the cluster is created anew or restored.
+func (c *Core) ClusterID(ctx context.Context) (uint64, error) {
+	return Call(ctx, c, "read the cluster's ID", func(ctx context.Context) (uint64, error) { return conn.ClusterID(ctx, c.Conn.Etcd) })
+}
+
+// Queue returns the queue of a lock or semaphore, without the limit.
+func (c *Core) Queue(name string, mode keys.Mode) queue.Queue {
+	return queue.Queue{Space: c.Space, Lock: name, Mode: mode}
+}
+
+// ClaimValue returns the value of a claim that is put now, with the client's labels and these.
+func (c *Core) ClaimValue(labels map[string]string) keys.ClaimValue {
+	value := keys.ClaimValue{Owner: c.Owner, Since: Now()}
+	if len(c.Labels)+len(labels) > 0 {
+		value.Labels = map[string]string{}
+		maps.Copy(value.Labels, c.Labels)
+		maps.Copy(value.Labels, labels)
+	}
+	return value
+}
+
+// GrantLease grants a lease for keys that belong to no session of this process.
+func (c *Core) GrantLease(ctx context.Context, op string, ttl time.Duration) (*lease.Lease, error) {
+	ctx, cancel := c.Conn.WithTimeout(ctx)
+	defer cancel()
+	granted, err := lease.Grant(ctx, c.Conn, c.Clock, ttl)
+	if err != nil {
+		return nil, c.Conn.ReadError(ctx, op, err)
+	}
+	return granted, nil
+}
+
+// Revoke revokes, in the background, a lease that this client has granted and no longer needs. If that fails, it expires.
+func (c *Core) Revoke(ctx context.Context, l *lease.Lease) {
+	c.CleanUp(ctx, func(ctx context.Context) { _ = l.Revoke(ctx) })
+}
+
+// Now returns the time as claims and runs record it.
+func Now() time.Time { return time.Now().UTC().Truncate(time.Millisecond) }

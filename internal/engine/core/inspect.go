@@ -1,0 +1,209 @@
+package core
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"math"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// LockInfo describes a lock at one revision. Its claims are for display: owners, labels and
+// values of more than a kilobyte may be shortened, see [keys.ClaimValue.Abridged].
+type LockInfo struct {
+	Name     string
+	Holders  []keys.Claim // one, or several if they share the lock; none if it is free
+	Waiters  []keys.Claim // in the order in which they will get the lock
+	Revision int64        // of the store when this was read
+
+	// Fence is the highest token that the store's fence for this lock has admitted, or 0
+	// if there is none yet. Inspect sets it, List does not.
+	Fence fencing.Token
+	// FenceClosed means that the fence refuses the token in Fence, too: after a break, a
+	// restore, or an Update that did not need the lock.
+	FenceClosed bool
+
+	// LastRun is the last run, if the lock is that of a [Job], and otherwise nil. Inspect sets it, List does not.
+	LastRun *keys.Run
+}
+
+// Inspect returns who holds a lock, who waits for it, and its fence. A lock without
+// claims is free, which is not an error. If the fence is not valid, Inspect returns an
+// error and everything else.
+func (c *Core) Inspect(ctx context.Context, name string) (LockInfo, error) {
+	if err := keys.CheckName(name); err != nil {
+		return LockInfo{}, err
+	}
+	q, others, revision, err := c.readQueue(ctx, c.Space.Queue(name), c.Space.Fence(name), c.Space.Record(name, keys.RunKey))
+	if err != nil {
+		return LockInfo{}, fmt.Errorf("inspect %q: %w", name, err)
+	}
+	info := LockInfo{Name: name, Holders: q.Holders, Waiters: q.Waiters, Revision: revision}
+	info.setLastRun(others[1])
+	if err := info.setFence(others[0]); err != nil {
+		return info, fmt.Errorf("inspect %q: %w", name, err)
+	}
+	return info, nil
+}
+
+// readQueue reads the queue below prefix, and some other keys, at one revision. For a short
+// queue that is one request. It returns the zero Queue if there are no claims.
+func (c *Core) readQueue(ctx context.Context, prefix string, also ...string,
+) (q keys.Queue, others []*mvccpb.KeyValue, revision int64, _ error) {
+	r := kvstore.Scanner{Prefix: prefix}
+	get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
+		if r.Revision != 0 {
+			return c.get(ctx, page)
+		}
+		reads := []clientv3.Op{page}
+		for _, key := range also {
+			reads = append(reads, clientv3.OpGet(key))
+		}
+		resp, err := Call(ctx, c, "read claims", func(ctx context.Context) (*clientv3.TxnResponse, error) {
+			return c.Conn.Etcd.Txn(ctx).Then(reads...).Commit()
+		})
+		if err != nil {
+			return nil, err
+		}
+		others = nil
+		for i := range also {
+			others = append(others, queue.First(resp, 1+i))
+		}
+		claims := resp.Responses[0].GetResponseRange()
+		claims.Header = resp.Header
+		return (*clientv3.GetResponse)(claims), nil
+	}
+	stored := func(yield func(*mvccpb.KeyValue, error) bool) {
+		for found, err := range r.Keys(ctx, get) {
+			if !yield(found, err) || err != nil {
+				return
+			}
+		}
+		for _, found := range others { // a semaphore's limit is among them
+			if found != nil && !yield(found, nil) {
+				return
+			}
+		}
+	}
+	for only, err := range c.queues(ctx, stored) {
+		if err != nil {
+			return keys.Queue{}, nil, 0, err
+		}
+		q = only
+	}
+	return q, others, r.Revision, nil
+}
+
+// queues turns the keys of a scan into queues.
+func (c *Core) queues(ctx context.Context, stored iter.Seq2[*mvccpb.KeyValue, error]) iter.Seq2[keys.Queue, error] {
+	return keys.Queues(c.Space, stored, func(name string, set *mvccpb.KeyValue) (fencing.Token, error) {
+		return c.Queue(name, keys.Permit).LastGranted(ctx, c.Conn, set)
+	})
+}
+
+// setLastRun ignores a record that is no run: [Client.Once] reports that.
+func (info *LockInfo) setLastRun(found *mvccpb.KeyValue) {
+	run, err := keys.ParseRun(found.GetValue())
+	if err != nil {
+		return
+	}
+	var holder fencing.Token
+	if len(info.Holders) > 0 {
+		holder = info.Holders[0].Token
+	}
+	info.LastRun = new(run.SeenWith(holder))
+}
+
+func (info *LockInfo) setFence(found *mvccpb.KeyValue) error {
+	if found == nil {
+		return nil
+	}
+	fence, err := keys.ParseFence(string(found.Value))
+	if err != nil {
+		return err
+	}
+	info.Fence, info.FenceClosed = fence.Token(), fence.IsClosed()
+	return nil
+}
+
+// List yields the locks that have claims and whose names begin with prefix, in the order
+// of their keys, all at one revision. If it fails, it yields an error and stops.
+func (c *Core) List(ctx context.Context, prefix string) iter.Seq2[LockInfo, error] {
+	return c.ListAfter(ctx, prefix, "")
+}
+
+// ListAfter is like [Client.List], but begins behind the lock named after, which need not
+// exist. It does not read the locks before that one, so a list can be read in parts.
+func (c *Core) ListAfter(ctx context.Context, prefix, after string) iter.Seq2[LockInfo, error] {
+	return func(yield func(LockInfo, error) bool) {
+		if err := keys.CheckPrefix(prefix); err != nil {
+			yield(LockInfo{}, err)
+			return
+		}
+		r := kvstore.Scanner{Prefix: c.Space.Locks(prefix), Within: c.Space.LockRanges(prefix)}
+		if after != "" {
+			r.From = clientv3.GetPrefixRangeEnd(c.Space.Queue(after))
+		}
+		if r.From > r.Prefix && !strings.HasPrefix(r.From, r.Prefix) { // after lies behind all these locks
+			return
+		}
+		for q, err := range c.queues(ctx, r.Keys(ctx, c.get)) {
+			if err != nil {
+				op := "list locks"
+				if prefix != "" {
+					op += fmt.Sprintf(" that begin with %q", prefix)
+				}
+				yield(LockInfo{}, fmt.Errorf("%s: %w", op, err))
+				return
+			}
+			if !yield(LockInfo{Name: q.Name, Holders: q.Holders, Waiters: q.Waiters, Revision: r.Revision}, nil) {
+				return
+			}
+		}
+	}
+}
+
+// JobNames returns the names that begin with prefix and have the record of a job's last run. It reads the keys of all their records.
+func (c *Core) JobNames(ctx context.Context, prefix string) (names []string, _ error) {
+	if err := keys.CheckPrefix(prefix); err != nil {
+		return nil, err
+	}
+	r := kvstore.Scanner{Within: c.Space.RecordRanges(prefix), KeysOnly: true}
+	for found, err := range r.Keys(ctx, c.get) {
+		if err != nil {
+			return nil, fmt.Errorf("list jobs: %w", err)
+		}
+		if name, ok := c.Space.JobOf(string(found.Key)); ok {
+			names = append(names, name)
+		}
+	}
+	return names, nil
+}
+
+// OldestToken returns the lowest token that a lock in this namespace has or can still get: that of
+// the oldest holder or waiter, or the next one if there is none. No fence will be shown a lower
+// one again, except by holders that have lost their locks. It reads all locks.
+func (c *Core) OldestToken(ctx context.Context) (fencing.Token, error) {
+	oldest := fencing.Token(math.MaxInt64)
+	r := kvstore.Scanner{Prefix: c.Space.Locks("")}
+	for q, err := range c.queues(ctx, r.Keys(ctx, c.get)) {
+		if err != nil {
+			return 0, fmt.Errorf("find the oldest token: %w", err)
+		}
+		oldest = min(oldest, q.Holders[0].Token)
+	}
+	return min(oldest, fencing.Token(r.Revision+1)), nil
+}
+
+// get reads one page of a scan.
+func (c *Core) get(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
+	return WhileOpen(ctx, c, func(ctx context.Context) (*clientv3.GetResponse, error) { return c.Conn.Get(ctx, page) })
+}

@@ -1,0 +1,197 @@
+// Package job records the runs of scheduled jobs behind their locks, and decides which ticks may run. It has the
+// three steps of recipe.Once, so that the command line and the HTTP API can take them with a lock that is held
+// elsewhere: [Peek], [Start] and [Finish]. A process that holds the lock itself takes the last two through a [Recorder].
+package job
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// MaxTickAhead is how far a tick may be ahead of the caller's clock.
+const MaxTickAhead = time.Hour
+
+var (
+	// ErrInvalidTick means that a tick cannot be run as it was named, or that the recorded one is garbage or far ahead.
+	ErrInvalidTick = errors.New("invalid tick")
+
+	// ErrNotStarted means that Finish was called with a token that has started no run.
+	ErrNotStarted = errors.New("no run was started with this token")
+
+	// ErrInterrupted is matched by a result that Finish records as an interruption, and not as a failure.
+	ErrInterrupted = errors.New("interrupted")
+
+	// ErrNeverRan is matched by a result that Finish records as a failure that has not used up the tick, even with AtMostOnce.
+	ErrNeverRan = errors.New("nothing was run")
+)
+
+// Job names one tick of a scheduled job. Its fields are explained at recipe.Job.
+type Job struct {
+	Name       string
+	Tick       time.Time
+	AtMostOnce bool
+}
+
+// Run describes a run of a [Job].
+type Run struct {
+	keys.Run
+
+	// Skipped says that the caller must not run the job. The other fields then describe the run that caused
+	// the skip: one of the same tick, or of a later one.
+	Skipped bool
+}
+
+// Peeker reads a record without its lock, as a *client.Client does.
+type Peeker interface {
+	Peek(ctx context.Context, lock, key string) (kv.Record, error)
+}
+
+// Peek reads whether a tick has to be skipped, without the job's lock. If it does not, take the lock and call [Start].
+func Peek(ctx context.Context, c Peeker, job Job) (Run, error) {
+	if err := job.check(); err != nil {
+		return Run{}, err
+	}
+	record, err := c.Peek(ctx, job.Name, keys.RunKey)
+	if err != nil || !record.Found {
+		return Run{}, err
+	}
+	last, skip, err := job.decide(record.Value)
+	if err != nil || !skip || last.Outcome == keys.Running { // it may still fail, so wait for the lock
+		return Run{}, err
+	}
+	return Run{Run: last, Skipped: true}, nil
+}
+
+// Start records that the holder of the job's lock starts a run. If the result is Skipped, it must not run
+// the job. Otherwise, it runs the job and calls [Finish]. Its errors are [ErrInvalidTick] and those of [kv.KV].
+//
+// It is safe to repeat: it starts at most one run with each token, so a late duplicate can neither undo its
+// result nor finish another one.
+func Start(ctx context.Context, records *kv.KV, job Job, owner string) (run Run, _ error) {
+	if err := job.check(); err != nil {
+		return Run{}, err
+	}
+	seq := records.Sequencer()
+	if seq.Lock != job.Name {
+		return Run{}, fmt.Errorf("job %q: %w: %v belongs to another lock", job.Name, fencing.ErrWrongGuard, seq)
+	}
+	token := seq.Token
+	err := records.Update(ctx, func(tx *kv.Tx) error {
+		value, err := tx.Get(keys.RunKey)
+		if err != nil {
+			return err
+		}
+		var previous keys.Run
+		if value != nil {
+			last, skip, err := job.decide(value)
+			repeated := last.Token == token
+			switch {
+			case err != nil:
+				return err
+			case repeated && !last.Tick.Equal(job.Tick):
+				return fmt.Errorf("job %q: %w: token %v has run %s: release the lock, and acquire it again for each tick",
+					job.Name, ErrInvalidTick, token, last.Tick.Format(time.RFC3339))
+			case skip || repeated:
+				run = Run{Run: last.SeenWith(token), Skipped: !repeated || last.Outcome != keys.Running}
+				return nil
+			}
+			previous = last
+		}
+		started := now()
+		run = Run{Run: keys.Run{
+			Tick:       job.Tick.UTC(),
+			Owner:      keys.Abridge(owner),
+			Token:      token,
+			AtMostOnce: job.AtMostOnce,
+			Started:    started,
+			Outcome:    keys.Running,
+
+			FirstStarted: cmp.Or(previous.FirstStarted, started),
+			LastSuccess:  previous.LastSuccess,
+		}}
+		return tx.Put(keys.RunKey, run.Encode())
+	})
+	if err != nil {
+		return Run{}, err
+	}
+	return run, nil
+}
+
+// Finish records the result of the run that was started with the same token: a success if result is nil, an interruption if it
+// matches [ErrInterrupted], and otherwise a failure. It is safe to repeat, and does not release the lock. If there is no such run,
+// it returns [ErrNotStarted].
+func Finish(ctx context.Context, records *kv.KV, result error) (run Run, _ error) {
+	seq := records.Sequencer()
+	err := records.Update(ctx, func(tx *kv.Tx) error {
+		value, err := tx.Get(keys.RunKey)
+		if err != nil {
+			return err
+		}
+		run.Run, _ = keys.ParseRun(value)
+		switch {
+		case run.Token != seq.Token:
+			return fmt.Errorf("finish the run of %v: %w", seq, ErrNotStarted)
+		case run.Outcome != keys.Running: // this call is a repetition
+			return nil
+		case errors.Is(result, ErrInterrupted):
+			run.Outcome, run.Error = keys.Interrupted, keys.Abridge(result.Error())
+		case result != nil:
+			run.Outcome, run.Error = keys.Failed, keys.Abridge(result.Error())
+		default:
+			run.Outcome = keys.Succeeded
+		}
+		if errors.Is(result, ErrNeverRan) {
+			run.NeverRan, run.AtMostOnce = true, false
+		}
+		run.Ended = now()
+		if run.Outcome == keys.Succeeded {
+			run.LastSuccess = run.Ended
+		}
+		return tx.Put(keys.RunKey, run.Encode())
+	})
+	if err != nil {
+		return Run{}, err
+	}
+	return run, nil
+}
+
+func now() time.Time { return time.Now().UTC().Truncate(time.Millisecond) }
+
+// decide parses the record of the last run, and reports whether that keeps the job's tick from running.
+func (j Job) decide(record []byte) (last keys.Run, skip bool, err error) {
+	last, err = keys.ParseRun(record)
+	if err == nil && time.Until(last.Tick) > 2*MaxTickAhead {
+		err = fmt.Errorf("%s has run it for %s, which is far ahead of this clock", last.Owner, last.Tick.Format(time.RFC3339))
+	}
+	if err != nil {
+		cure := fmt.Sprintf("fencelock lock %[1]s -- fencelock kv del %[1]s %[2]s", j.Name, keys.RunKey)
+		return keys.Run{}, false, fmt.Errorf("job %q: %w: %w; if that is a mistake, run %q", j.Name, ErrInvalidTick, err, cure)
+	}
+	final := last.Outcome == keys.Succeeded || last.AtMostOnce || j.AtMostOnce && !last.NeverRan
+	return last, j.Tick.Before(last.Tick) || j.Tick.Equal(last.Tick) && final, nil
+}
+
+func (j Job) check() error {
+	if err := keys.CheckName(j.Name); err != nil {
+		return err
+	}
+	tick := j.Tick.UTC().Format(time.RFC3339Nano)
+	switch {
+	case j.Tick.Unix() <= 0:
+		return fmt.Errorf("job %q: %w: %s: pass the time for which the run is scheduled", j.Name, ErrInvalidTick, tick)
+	case j.Tick.Nanosecond() != 0:
+		return fmt.Errorf("job %q: %w: %s has a fraction of a second, so each process would name another one; "+
+			"take it from the schedule, or give the job's period instead", j.Name, ErrInvalidTick, tick)
+	case time.Until(j.Tick) > MaxTickAhead:
+		return fmt.Errorf("job %q: %w: %s is more than an hour ahead, and would keep all ticks before it from running",
+			j.Name, ErrInvalidTick, tick)
+	}
+	return nil
+}

@@ -1,0 +1,280 @@
+package journal_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/journal"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+)
+
+// behind returns a write of a key behind a lock's fence. Writes behind the same lock
+// are batched.
+func behind(lock, key string) *journal.Write {
+	fence := clientv3.OpPut("fence/"+lock, "7")
+	return &journal.Write{Locks: []string{lock}, Common: &fence, Then: []clientv3.Op{clientv3.OpPut(key, "x")}}
+}
+
+// together hands over writes that share one transaction, after a first one that makes
+// them wait. fault receives the transactions after the first one.
+func (s *session) together(fault grpcfault.Fault, hand func()) {
+	s.t.Helper()
+	held, release := make(chan struct{}), make(chan struct{})
+	s.faults.Set(1, grpcfault.Any, func(r grpcfault.Request) error {
+		close(held)
+		<-release
+		return r.Send()
+	})
+	first := put("before " + s.t.Name())
+	s.Hand(first)
+	<-held
+	hand()
+	s.inject(fault)
+	close(release)
+	await(s.t, first)
+}
+
+// The session ends when a transaction has been applied but its answer was lost. The
+// caller of one of its writes has given up. The caller of the other one learns that it
+// was applied.
+func TestLandedWithOneThatWasGivenUp(t *testing.T) {
+	t.Parallel()
+	s := newSession(t, clustertest.Start(t, 1))
+	givenUp, awaited := behind("a", "a/1"), behind("a", "a/2")
+	s.together(func(r grpcfault.Request) error {
+		defer s.end()
+		return grpcfault.LoseAnswer(r)
+	}, func() {
+		s.Submit(givenUp, journal.Now)
+		s.Hand(awaited)
+	})
+	s.want(awaited, true, nil)
+}
+
+// A member refuses a batch of two writes. A late duplicate of them is applied after all,
+// because the user was granted the permission in the meantime. Each write is applied once.
+func TestRefusedTogetherAndLandedLate(t *testing.T) {
+	t.Parallel()
+	s := newSession(t, clustertest.Start(t, 1))
+	one, other := behind("a", "a/1"), behind("a", "a/2")
+	s.together(func(r grpcfault.Request) error {
+		if r.N == 1 {
+			return rpctypes.ErrGRPCPermissionDenied
+		}
+		return r.Send()
+	}, func() {
+		s.Hand(one)
+		s.Hand(other)
+	})
+	s.want(one, true, nil)
+	s.want(other, true, nil)
+
+	one, other = behind("b", "b/1"), behind("b", "b/2")
+	s.together(func(r grpcfault.Request) error {
+		if r.N == 1 {
+			s.land(r.Txn)
+			return rpctypes.ErrGRPCPermissionDenied
+		}
+		return r.Send()
+	}, func() {
+		s.Hand(one)
+		s.Hand(other)
+	})
+	s.want(one, true, nil)
+	s.want(other, true, nil)
+}
+
+// Two writes were refused together, and the session ends before either has been sent
+// again. A duplicate of the first transaction can still be applied, so the outcome of both is
+// unknown.
+func TestRefusedTogetherAndNotRepeated(t *testing.T) {
+	t.Parallel()
+	s := newSession(t, clustertest.Start(t, 1))
+	var copied *pb.TxnRequest
+	one, other := put("one"), put("other")
+	s.together(func(r grpcfault.Request) error {
+		if r.N > 1 { // the first of the two, on its own
+			s.end()
+			return grpcfault.Hang(r)
+		}
+		copied = r.Txn
+		return rpctypes.ErrGRPCPermissionDenied
+	}, func() {
+		s.Hand(one)
+		s.Hand(other)
+	})
+	await(t, one)
+	await(t, other)
+	landed := s.land(copied)
+	for _, w := range []*journal.Write{one, other} {
+		if landed && !w.Applied && !errors.Is(w.Err, journal.ErrUnknown) {
+			t.Errorf("%s: told %v, and it has landed", w.Locks, w.Err)
+		}
+	}
+}
+
+// A batch is split, and the half with the claim is refused for overload. The holder's write in the
+// other half does not wait for the end of the overload.
+func TestUrgentHalfPassesARefusedClaim(t *testing.T) {
+	t.Parallel()
+	s := newSession(t, clustertest.Start(t, 1))
+	claim, urgent := put("claim"), put("urgent")
+	claim.Enqueues = true
+	s.together(func(r grpcfault.Request) error {
+		switch hasClaim := grpcfault.Puts("claim")(r.Txn); {
+		case hasClaim && grpcfault.Puts("urgent")(r.Txn):
+			return rpctypes.ErrGRPCRequestTooLarge
+		case hasClaim:
+			return rpctypes.ErrGRPCRequestTooManyRequests
+		}
+		return r.Send()
+	}, func() {
+		s.Hand(claim)
+		s.Hand(urgent)
+	})
+	s.want(urgent, true, nil)
+	s.want(claim, false, conn.ErrOverloaded)
+}
+
+// The journal is flushed while a write lingers, and the write is withdrawn.
+func TestFlushWhileTheLastWriteIsWithdrawn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		j := journal.New(t.Context(), nil, space, 0, nil)
+		w := put("a")
+		j.Submit(w, journal.WithNext)
+		flushed := make(chan struct{})
+		go func() {
+			j.Flush()
+			close(flushed)
+		}()
+		synctest.Wait()
+		gaveUp, cancel := context.WithCancel(t.Context())
+		cancel()
+		if err := j.Wait(gaveUp, w); !errors.Is(err, journal.ErrNotSent) {
+			t.Fatalf("got %v, want ErrNotSent", err)
+		}
+		<-flushed
+	})
+}
+
+// etcd evaluates the compares of a whole transaction before its first write. Two writes
+// on one lock still see each other.
+func TestWritesOnOneLockSeeEachOther(t *testing.T) {
+	t.Parallel()
+	s := newSession(t, clustertest.Start(t, 1))
+	one, other := put("one"), put("other")
+	one.Locks, other.Locks = []string{"lock"}, []string{"more", "lock"}
+	one.If = []clientv3.Cmp{clientv3.Compare(clientv3.Version("other"), "=", 0)}
+	other.If = []clientv3.Cmp{clientv3.Compare(clientv3.Version("one"), "=", 0)}
+	s.together(grpcfault.Pass, func() {
+		s.Hand(one)
+		s.Hand(other)
+	})
+	s.want(one, true, nil)
+	s.want(other, false, nil)
+}
+
+// Writes on one lock share a transaction, and thus a revision, only as far as Independent and Enqueues allow.
+func TestWhichWritesOnOneLockShareATransaction(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	type kind struct{ independent, enqueues bool }
+	var (
+		plain       = kind{}
+		release     = kind{independent: true}
+		claim       = kind{independent: true, enqueues: true}
+		claimIfFree = kind{enqueues: true}
+	)
+	for name, c := range map[string]struct {
+		writes []kind
+		want   []int64 // the number of each write's transaction
+	}{
+		"a write, a release and a claim":    {[]kind{plain, release, claim}, []int64{0, 0, 0}},
+		"a write after a release":           {[]kind{release, plain}, []int64{0, 1}},
+		"a claim that depends on a release": {[]kind{release, claimIfFree}, []int64{0, 1}},
+		"two claims":                        {[]kind{claim, claim}, []int64{0, 1}},
+		"a release between two claims":      {[]kind{claim, release, claim}, []int64{0, 0, 1}},
+		"a release behind a deferred write": {[]kind{plain, plain, release}, []int64{0, 1, 1}},
+		"a release behind a deferred claim": {[]kind{claim, claim, release}, []int64{0, 1, 1}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSession(t, cluster)
+			var writes []*journal.Write
+			for i, k := range c.writes {
+				w := put(fmt.Sprint(t.Name(), i))
+				w.Locks = []string{"lock"}
+				w.Independent, w.Enqueues = k.independent, k.enqueues
+				writes = append(writes, w)
+			}
+			elsewhere := put(t.Name())
+			elsewhere.Enqueues = true
+			s.together(grpcfault.Pass, func() {
+				for _, w := range writes {
+					s.Hand(w)
+				}
+				s.Hand(elsewhere)
+			})
+			s.want(elsewhere, true, nil)
+			var got []int64
+			for _, w := range writes {
+				s.want(w, true, nil)
+				got = append(got, w.Revision-elsewhere.Revision) // the claim on another lock waits for none of them
+			}
+			if !slices.Equal(got, c.want) {
+				t.Errorf("the writes went in transactions %v, want %v", got, c.want)
+			}
+		})
+	}
+}
+
+// Writes of all sizes that the client uses are batched in every way that fits.
+func TestEveryTransactionIsWithinTheLimits(t *testing.T) {
+	t.Parallel()
+	s := newSession(t, clustertest.Start(t, 1))
+	var writes []*journal.Write
+	for size := 1; size <= 100; size += 9 {
+		for _, common := range []bool{false, true} {
+			writes = append(writes, sized(size, common))
+		}
+	}
+	all := &journal.Write{Then: []clientv3.Op{clientv3.OpPut("all", "x")}} // like LockAll
+	for i := range 99 {
+		name := fmt.Sprintf("all/%d", i)
+		all.Locks = append(all.Locks, name)
+		all.If = append(all.If, clientv3.Compare(clientv3.CreateRevision(name), "=", 0))
+		enqueue := []clientv3.Op{clientv3.OpPut(name, "x"), clientv3.OpGet(name), clientv3.OpGet("fence")}
+		all.Then = append(all.Then, clientv3.OpTxn(nil, enqueue, nil))
+	}
+	writes = slices.Insert(writes, len(writes)/2, all)
+	s.together(grpcfault.Pass, func() {
+		for _, w := range writes {
+			s.Hand(w)
+		}
+	})
+	for _, w := range writes {
+		s.want(w, true, nil)
+	}
+}
+
+// sized returns a write of n keys. If common is set, it is behind a fence that other
+// writes put, too.
+func sized(n int, common bool) *journal.Write {
+	w := behind("common", fmt.Sprintf("common/%d", n))
+	if !common {
+		w = put(fmt.Sprintf("own/%d", n))
+	}
+	for i := 1; i < n; i++ {
+		w.Then = append(w.Then, clientv3.OpPut(fmt.Sprintf("%s/%d", w.Then[0].KeyBytes(), i), "x"))
+	}
+	return w
+}

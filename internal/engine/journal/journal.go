@@ -1,0 +1,326 @@
+// Package journal commits the writes of one session, each at most once, and finds out
+// whether it was applied.
+//
+// A request that gets no answer may have been applied, may still be on its way, or may be
+// repeated by a proxy minutes later. So every transaction of a session names the one
+// before it, by means of the seal, a key attached to the session's lease. With m as the
+// seal's mod revision:
+//
+//	If    ModRevision(seal) = m
+//	Then  Put seal = a new random name
+//	      for each write i:  If …  Then …  Else …, Put seal/i
+//	Else  Get seal and seal/*
+//
+// At most one transaction sent with a given m is applied, and only once, because it
+// changes m. If an answer is late, the journal can therefore send the transaction again,
+// even to another member. If the compare fails, the name in the seal shows which
+// transaction was applied, and the marks seal/i show which of its writes took their Else
+// branch. There are three outcomes:
+//
+//	the seal has a name sent with m   that transaction was applied, at the seal's revision
+//	the seal has another name         the session is over: another process writes under it,
+//	                                  for example on a copy of this machine
+//	there is no seal                  its lease has ended, and the session is over, or
+//	                                  somebody has deleted the seal, and the journal creates
+//	                                  a new one. The seal's history shows what was applied
+//	                                  before that
+//
+// # A lone write
+//
+// Most transactions have one write, whose compares hold. That one is first sent flat:
+//
+//	If    ModRevision(seal) = m, and the write's compares
+//	Then  Put seal = a new random name, and the write's Then
+//	Else  Get seal and seal/*
+//
+// If this fails although the seal has not changed, nothing is decided: a late duplicate may find
+// that the compares hold. So the write is sent again in the full form, with the same m.
+//
+// If that write puts an exclusive claim or deletes a claim, the flat transaction is a txnstream.Step, and
+// travels in its short form where it can.
+//
+// # Refusals
+//
+// etcd refuses a whole transaction because of a single write, for example if the user
+// lacks a right or a value is too large. The journal then sends each half of the
+// transaction separately, and so on, until the write that is refused is on its own. It
+// reports the refusal only after the seal has changed, because until then a late duplicate of
+// the write could still be applied.
+//
+// A full store refuses puts, including that of the seal, but not deletes. In this case,
+// the journal deletes the seal, and the next transaction creates a new one. Writes that
+// only delete what they compare, such as the end of a claim, are then sent without a seal.
+// They need none, because they can be applied only once.
+//
+// A member that is behind refuses transactions that only put claims. The journal backs off, and sends
+// them again. It gives them up as soon as any other write is in line, so that a holder never waits for them.
+//
+// # Goroutines
+//
+// While there is something to write, one goroutine sends one transaction at a time, once the
+// connection has a slot for it.
+// Writes that arrive in the meantime go with the next transaction, in order. etcd evaluates
+// the compares of all writes before it applies the first one, so a write waits for the
+// transaction after that if an earlier write on its lock could change the result.
+package journal
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+var (
+	// ErrNotSent means that the caller gave up before the write was sent. It is not
+	// applied.
+	ErrNotSent = errors.New("not sent in time")
+
+	// ErrUnanswered means that the caller gave up while the write was under way. The
+	// journal continues until the outcome is known.
+	ErrUnanswered = errors.New("no answer yet")
+
+	// ErrUnknown means that the session ended while the write was under way, and that the
+	// history which would show whether it was applied cannot be read.
+	ErrUnknown = errors.New("the session has ended, and the write may have been applied")
+
+	// ErrOver means that the session ended before the write was applied.
+	ErrOver = errors.New("the session is over")
+
+	// ErrSealLost means that the session is over because its seal is gone, and the history
+	// that would show which of its writes were applied cannot be read.
+	ErrSealLost = errors.New("the session's seal (a key below @seal/) was deleted, and its history is compacted or cannot be read")
+
+	// ErrCopied means that the session is over because another process has written under
+	// it.
+	ErrCopied = errors.New("another process writes under this session: was this machine copied, or restored from an image?")
+)
+
+// linger is how long a write that no caller waits for can wait for others to join it.
+const linger = 200 * time.Microsecond
+
+// Journal commits the writes of one session. It is safe for concurrent use.
+type Journal struct {
+	conn  *conn.Conn
+	space keys.Space
+	lease clientv3.LeaseID
+	ctx   context.Context // ends with the session
+	over  func(error)     // called once, with the reason why the session is over
+
+	at atomic.Pointer[string] // the lock or semaphore where the seal is; nil before the first seal
+
+	// The following fields belong to the writer.
+	seal    string             // the seal's key
+	n       int                // the seal's number
+	m       int64              // the seal's mod revision; 0: there is no seal
+	sent    map[string][]group // what was sent with m, by name
+	batch   []group            // what is being written, perhaps in parts
+	backoff wait.Backoff       // after refusals for overload
+
+	mu        sync.Mutex
+	waiting   []*Write // not sent yet, in order
+	writing   bool     // the writer is running
+	idle      *sync.Cond
+	interrupt func() // ends the context of untilUrgent
+}
+
+// New returns the journal of a session. Begin must be called before the first write. The
+// journal calls over when it finds that the session is over. ctx must end with the
+// session, whoever ends it.
+func New(ctx context.Context, c *conn.Conn, space keys.Space, lease clientv3.LeaseID, over func(error)) *Journal {
+	j := &Journal{conn: c, space: space, lease: lease, ctx: ctx, over: over, sent: map[string][]group{}}
+	j.interrupt = func() {}
+	j.backoff.Min, j.backoff.Max = conn.OverloadBackoff/2, conn.OverloadBackoff
+	j.idle = sync.NewCond(&j.mu)
+	return j
+}
+
+// Begin puts the seal at a lock or semaphore, see [keys.SealAt], and returns where the
+// seal is. If it was put before, this may be somewhere else. If the user has no right to
+// write there, Begin can be called again with another lock.
+func (j *Journal) Begin(ctx context.Context, at string) (string, error) {
+	if j.at.Load() == nil {
+		if err := j.Do(ctx, &Write{sealAt: at}); err != nil {
+			return "", err
+		}
+	}
+	return *j.at.Load(), nil
+}
+
+// Do submits a write and waits for it.
+func (j *Journal) Do(ctx context.Context, w *Write) error {
+	j.Submit(w, Now)
+	return j.Wait(ctx, w)
+}
+
+// Timing says when a write is sent.
+type Timing int
+
+const (
+	Now      Timing = iota // at once, since somebody waits for it
+	WithNext               // together with the next write, or after a moment if there is none
+)
+
+// Submit hands over a write.
+func (j *Journal) Submit(w *Write, when Timing) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if w.done == nil {
+		w.done = make(chan struct{})
+	}
+	j.waiting = append(j.waiting, w)
+	if w.urgent() {
+		j.interrupt()
+	}
+	switch {
+	case j.writing:
+	case when == Now:
+		j.writing = true
+		go j.run()
+	default:
+		time.AfterFunc(linger, j.wake)
+	}
+}
+
+// Wait waits for a write that was submitted. An error means that the write was not applied, or
+// that this is not known; see the errors of this package. It is not an error if the write's
+// compares do not hold; see [Write.Applied]. If ctx ends first, Wait returns ErrNotSent, which is
+// certain, or ErrUnanswered. In that case, the write is under way until [Write.Done] is closed.
+func (j *Journal) Wait(ctx context.Context, w *Write) error {
+	w.awaited.Store(true)
+	defer w.awaited.Store(false)
+	select {
+	case <-w.done:
+		return w.Err
+	case <-ctx.Done():
+	}
+	if j.withdraw(w) {
+		w.fail(ErrNotSent)
+		return w.Err
+	}
+	select {
+	case <-w.done:
+		return w.Err
+	default:
+		return ErrUnanswered
+	}
+}
+
+// Explain returns the error for a write that failed or whose outcome is unknown.
+// op describes the write, and ctx is the caller's.
+func (j *Journal) Explain(ctx context.Context, op string, err error) error {
+	switch {
+	case errors.Is(err, ErrNotSent):
+		return j.conn.ReadError(ctx, op, ctx.Err())
+	case errors.Is(err, ErrUnanswered):
+		return j.conn.WriteError(ctx, op, ctx.Err())
+	case errors.Is(err, ErrUnknown):
+		return fmt.Errorf("%s: %w: %w", op, fencing.ErrUncertain, err)
+	}
+	return conn.Refused(op, err)
+}
+
+// withdraw takes back a write that has not been sent, and reports whether it did.
+func (j *Journal) withdraw(w *Write) bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	i := slices.Index(j.waiting, w)
+	if i >= 0 {
+		j.waiting = slices.Delete(j.waiting, i, i+1)
+		j.idle.Broadcast()
+	}
+	return i >= 0
+}
+
+// Flush waits until all writes that were handed over are decided.
+func (j *Journal) Flush() {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	for j.writing || len(j.waiting) > 0 {
+		j.idle.Wait()
+	}
+}
+
+// wake starts the writer if there are still writes in line after the pause.
+func (j *Journal) wake() {
+	j.mu.Lock()
+	run := !j.writing && len(j.waiting) > 0
+	j.writing = j.writing || run
+	j.mu.Unlock()
+	if run {
+		j.run()
+	}
+}
+
+// run writes until there are no more writes in line.
+func (j *Journal) run() {
+	for !j.stopIfIdle() {
+		release := j.acquireWrite()
+		wait.GrowStack() // not earlier: thousands of writers may be waiting for a slot
+		j.batch = j.next()
+		j.write(j.batch)
+		j.batch = nil
+		release()
+	}
+}
+
+// acquireWrite waits for a slot of the connection: for new work, unless or until an urgent write is in
+// line. If the session ends first, it returns without one, and nothing will be sent.
+func (j *Journal) acquireWrite() (release func()) {
+	if release, ok := j.conn.TryAcquireWrite(conn.NewWork); ok {
+		return release
+	}
+	if !j.hasUrgent() {
+		ctx, cancel := j.untilUrgent()
+		defer cancel()
+		if release, err := j.conn.AcquireWrite(ctx, conn.NewWork); err == nil {
+			return release
+		}
+	}
+	release, _ = j.conn.AcquireWrite(j.ctx, conn.Urgent)
+	return release
+}
+
+// untilUrgent returns a context for the writer that ends once an urgent write is in line.
+func (j *Journal) untilUrgent() (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(j.ctx)
+	j.mu.Lock()
+	j.interrupt = cancel
+	j.mu.Unlock()
+	if j.hasUrgent() {
+		cancel()
+	}
+	return ctx, cancel
+}
+
+// hasUrgent tells the writer whether an urgent write is in line. That may also be in another part of its own batch,
+// if the batch was split.
+func (j *Journal) hasUrgent() bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	inLine := func(w *Write) bool { return w.urgent() && !w.finished() }
+	hasOne := func(g group) bool { return slices.ContainsFunc(g, inLine) }
+	return slices.ContainsFunc(j.waiting, inLine) || slices.ContainsFunc(j.batch, hasOne)
+}
+
+// stopIfIdle reports whether there are no writes in line. Then the writer must stop.
+func (j *Journal) stopIfIdle() bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if len(j.waiting) > 0 {
+		return false
+	}
+	j.writing = false
+	j.idle.Broadcast()
+	return true
+}

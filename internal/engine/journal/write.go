@@ -1,0 +1,299 @@
+package journal
+
+import (
+	"bytes"
+	"slices"
+	"sync/atomic"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/wire/txnstream"
+)
+
+// etcd's default limit is 128 operations per transaction: those of the transaction
+// itself, plus those of the largest transaction inside it.
+const (
+	maxOps   = 128
+	maxBatch = 100
+	maxBytes = 128 << 10 // larger writes go alone, so that others need not wait for them
+)
+
+// Write is one transaction of a session. The fields up to Optimistic describe what to do. The
+// other exported fields are the result, once the write is done.
+type Write struct {
+	Locks []string       // the locks that it concerns
+	If    []clientv3.Cmp // if one does not hold, nothing is written
+	Then  []clientv3.Op
+	Else  []clientv3.Op // reads that show why
+
+	// Step describes a write that puts one exclusive claim, or deletes a claim, instead of If and Then.
+	// The journal adds the seal.
+	Step *txnstream.Step
+
+	// Writes on one lock go in separate transactions, with two exceptions.
+	//
+	// Common is an operation that all writes under the same claim have in common, such as
+	// the put of its fence. These writes compare nothing but the claim, and go together.
+	Common *clientv3.Op
+	// Independent says that no earlier write of the session can change the result of its compares,
+	// so it can follow them in one transaction. That is how a lock is released and taken again in
+	// one commit.
+	Independent bool
+	// Enqueues says that it puts a claim. Two claims on one lock never share a transaction, since
+	// they would have the same token.
+	Enqueues bool
+	// Optimistic says that its compares often fail, so it is never sent flat.
+	Optimistic bool
+
+	Applied   bool             // whether the compares held
+	Revision  int64            // of the store when this was decided
+	Responses []*pb.ResponseOp // the answers to Then or Else; nil if they were lost
+	Unopposed bool             // it is a step that was applied and has no claim ahead of it; Responses is nil
+	Err       error
+
+	done    chan struct{}
+	sealAt  string      // where to put the seal; for a write that does nothing else, see Journal.Begin
+	notFlat bool        // its compares have failed in the flat form
+	stuck   bool        // it has been without an answer for a long time
+	onDone  func()      // called when the outcome is known, before done is closed
+	awaited atomic.Bool // a caller waits for it
+}
+
+// NewDelete returns a write that deletes a claim if it has not changed. It is applied at most
+// once even without a seal, and also in a full store. If the cluster refuses it, it fails, and the
+// journal goes on retrying it. onDone is called when the claim is gone or the session is over.
+func NewDelete(lock, key string, token fencing.Token, onDone func()) *Write {
+	return &Write{
+		Locks:       []string{lock},
+		Step:        &txnstream.Step{Claim: key, Token: int64(token)},
+		Independent: true,
+		done:        make(chan struct{}),
+		onDone:      onDone,
+	}
+}
+
+// isDelete reports whether the write comes from NewDelete.
+func (w *Write) isDelete() bool { return w.Step != nil && w.Step.Token != 0 }
+
+// expand sets If and Then for a step that cannot be sent in its short form.
+func (w *Write) expand() {
+	if w.Step != nil && w.Then == nil {
+		w.If, w.Then = conn.WriteOf(w.Step)
+	}
+}
+
+// Done returns a channel that is closed when the outcome is known.
+func (w *Write) Done() <-chan struct{} { return w.done }
+
+// urgent reports whether the write is anything but new work.
+func (w *Write) urgent() bool { return !w.Enqueues && w.sealAt == "" }
+
+func (w *Write) finished() bool {
+	select {
+	case <-w.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// fail ends a write that is not applied, or whose outcome is unknown.
+func (w *Write) fail(err error) {
+	w.Err = err
+	w.close()
+}
+
+func (w *Write) close() {
+	if w.onDone != nil {
+		w.onDone()
+	}
+	close(w.done)
+}
+
+// group is sent as one write. It is a single write, or several with a common operation;
+// see [Write.Common]. It never changes once it has been sent.
+type group []*Write
+
+// open returns the writes of the group whose outcome is not known yet.
+func (g group) open() group { return slices.DeleteFunc(slices.Clone(g), (*Write).finished) }
+
+// isFlat reports whether a batch is sent in the flat form; see the package comment.
+func isFlat(batch []group) bool {
+	return len(batch) == 1 && len(batch[0]) == 1 && !batch[0][0].Optimistic && !batch[0][0].notFlat
+}
+
+// complete ends the writes of the group with their result. found may be nil.
+func (g group) complete(revision int64, applied bool, found []*pb.ResponseOp) {
+	if found != nil && applied && g[0].Common != nil {
+		found = found[1:]
+	}
+	for _, w := range g {
+		var own []*pb.ResponseOp
+		switch {
+		case found == nil:
+		case applied && w.Step != nil: // it is a group of its own
+			own = found
+		case applied:
+			own, found = found[:len(w.Then):len(w.Then)], found[len(w.Then):]
+		default:
+			own = found[:len(w.Else)]
+		}
+		if !w.finished() {
+			w.Applied, w.Revision, w.Responses = applied, revision, own
+			w.close()
+		}
+	}
+}
+
+// thenOps returns all operations of the group.
+func (g group) thenOps() (ops []clientv3.Op) {
+	if g[0].Common != nil {
+		ops = append(ops, *g[0].Common)
+	}
+	for _, w := range g {
+		ops = append(ops, w.Then...)
+	}
+	return ops
+}
+
+// ops returns how many operations the group adds to a transaction, counted as etcd does.
+func (g group) ops() int { return max(depth(g.thenOps()), len(g[0].If), len(g[0].Else)+1) }
+
+// size estimates how many bytes the write adds to a transaction.
+func (w *Write) size() int {
+	if w.Step != nil {
+		return 3*64 + 2*len(w.Step.Claim) + len(w.Step.Value)
+	}
+	size := 64 * (len(w.If) + len(w.Then) + len(w.Else))
+	for _, op := range w.Then {
+		size += len(op.KeyBytes()) + len(op.ValueBytes())
+	}
+	return size
+}
+
+// depth counts operations as etcd does: those on one level, plus those of the largest
+// transaction among them.
+func depth(ops []clientv3.Op) int {
+	inner := 0
+	for _, op := range ops {
+		if op.IsTxn() {
+			_, then, otherwise := op.Txn()
+			inner = max(inner, depth(then), depth(otherwise))
+		}
+	}
+	return len(ops) + inner
+}
+
+// joins reports whether a write can go with the group: it is under the same claim, and
+// writes other keys.
+func (g group) joins(next *Write) bool {
+	with := g[0].Common
+	if with == nil || next.Common == nil {
+		return false
+	}
+	if !bytes.Equal(with.KeyBytes(), next.Common.KeyBytes()) || !bytes.Equal(with.ValueBytes(), next.Common.ValueBytes()) {
+		return false
+	}
+	for _, op := range g.thenOps() {
+		for _, other := range next.Then {
+			if bytes.Equal(op.KeyBytes(), other.KeyBytes()) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// next returns the writes for the next transaction: all that are in line, except those
+// that must wait for an earlier write on the same lock.
+func (j *Journal) next() []group {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if len(j.waiting) == 1 {
+		alone := j.waiting
+		j.waiting = nil
+		return []group{alone}
+	}
+	b := batch{locks: map[string]lockState{}}
+	var rest []*Write
+	for i, w := range j.waiting {
+		if b.full {
+			rest = append(rest, j.waiting[i:]...)
+			break
+		}
+		w.expand()
+		if !b.take(w) {
+			rest = append(rest, w)
+		}
+	}
+	j.waiting = rest
+	return b.groups
+}
+
+// batch is the content of one transaction.
+type batch struct {
+	groups    []group
+	locks     map[string]lockState
+	size, ops int
+	full      bool
+}
+
+// lockState is what a batch does with one lock.
+type lockState struct {
+	last     int  // the number of the last group that concerns it
+	enqueued bool // some group puts a claim
+	deferred bool // a write on it waits for the next transaction, and so must all later ones
+}
+
+// take adds a write and returns true, unless the batch is full or the write must wait for
+// an earlier one on the same lock.
+func (b *batch) take(w *Write) bool {
+	at, ok := b.place(w)
+	if !ok {
+		for _, lock := range w.Locks {
+			b.locks[lock] = lockState{deferred: true}
+		}
+		return false
+	}
+	g := group{w}
+	if at < len(b.groups) {
+		g = append(slices.Clip(b.groups[at]), w)
+	}
+	size, ops := b.size+w.size(), max(b.ops, g.ops())
+	groups := max(at+1, len(b.groups))
+	if len(b.groups) > 0 && (w.sealAt != "" || groups > maxBatch || size > maxBytes || 1+groups+ops > maxOps) {
+		b.full = true
+		return false
+	}
+
+	if at < len(b.groups) {
+		b.groups[at] = g
+	} else {
+		b.groups = append(b.groups, g)
+	}
+	b.size, b.ops = size, ops
+	for _, lock := range w.Locks {
+		b.locks[lock] = lockState{last: at, enqueued: b.locks[lock].enqueued || w.Enqueues}
+	}
+	return true
+}
+
+// place returns the number of the group for a write, which may be a new one. It returns false if
+// the write must wait.
+func (b *batch) place(w *Write) (at int, ok bool) {
+	for _, lock := range w.Locks {
+		switch earlier, concerned := b.locks[lock]; {
+		case !concerned:
+		case earlier.deferred, earlier.enqueued && w.Enqueues:
+			return 0, false
+		case b.groups[earlier.last].joins(w):
+			return earlier.last, true
+		case !w.Independent:
+			return 0, false
+		}
+	}
+	return len(b.groups), true
+}

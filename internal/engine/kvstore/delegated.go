@@ -1,0 +1,314 @@
+package kvstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+const (
+	// Services that write behind one lock at the same time conflict. They back off for a random time,
+	// up to a limit that grows from minBackoff to maxBackoff.
+	minBackoff = 5 * time.Millisecond
+	maxBackoff = 160 * time.Millisecond
+
+	// lookupInterval is how long the fence's revision is used without another lookup. The history
+	// that shows what came after it is compacted some minutes later.
+	lookupInterval = 10 * time.Second
+)
+
+// delegate is the part of a delegated handle that stands in for a session. The package comment
+// explains why its writes are applied only once.
+type delegate struct {
+	kv      *KV
+	writing chan struct{} // full during a write: each one changes the fence
+
+	// These are under kv.mu.
+	lookedUp  time.Time
+	writer    string // the value of the writer's key
+	writerAt  int64  // the fence's revision when it had that value
+	uncertain *write // may still be applied, while the fence has the revision in its ifFence
+}
+
+// Check returns nil if seq belongs to the current holder, and otherwise the error that an
+// operation with seq would return. The answer may be out of date when it arrives; only a
+// fence is certain.
+func Check(ctx context.Context, cfg Config, seq fencing.Sequencer) error {
+	kv, err := NewDelegated(cfg, seq)
+	if err != nil {
+		return err
+	}
+	return kv.delegate.lookup(ctx, "check")
+}
+
+// prepare finds the claim, and makes sure that no earlier write of the handle can still be applied.
+func (d *delegate) prepare(ctx context.Context, op string) error {
+	d.kv.mu.Lock()
+	uncertain, fresh := d.uncertain, time.Since(d.lookedUp) < lookupInterval
+	d.kv.mu.Unlock()
+	switch {
+	case uncertain != nil:
+		return d.barrier(ctx, op, uncertain)
+	case fresh:
+		return nil
+	}
+	return d.lookup(ctx, op)
+}
+
+// lookup finds the claim by its token, and refuses one that does not hold: no duplicate of a write
+// must arrive when it does.
+func (d *delegate) lookup(ctx context.Context, op string) error {
+	kv := d.kv
+	req := kv.request(op, kv.state(d.getClaim())...)
+	state, err := kv.config.Backend.Read(ctx, req)
+	if err != nil {
+		return err
+	}
+	claim := state.first(stateClaim)
+	if err := d.checkIssued(ctx, op, claim); err != nil {
+		return err
+	}
+	if err := kv.checkState(ctx, state); err != nil {
+		return fmt.Errorf("%s: %w", req.Op, err)
+	}
+	kv.mu.Lock()
+	kv.claim = string(claim.Key)
+	kv.mu.Unlock()
+	d.learn(state.Revision, state.first(stateFence).GetModRevision(), string(state.first(stateWriter).GetValue()))
+	return nil
+}
+
+// getClaim reads the claim with the token. It looks for the create revision: a hold that is
+// renewed for longer moves to another lease, which rewrites its key.
+func (d *delegate) getClaim(opts ...clientv3.OpOption) clientv3.Op {
+	token := int64(d.kv.seq.Token)
+	opts = append(opts, clientv3.WithPrefix(), clientv3.WithMinCreateRev(token), clientv3.WithMaxCreateRev(token))
+	return clientv3.OpGet(d.kv.queue(), opts...)
+}
+
+// checkIssued refuses a token that was never that of an exclusive claim. If the claim is gone, it
+// reads the queue as it was at the token's revision, as far as the history goes back.
+func (d *delegate) checkIssued(ctx context.Context, op string, claim *mvccpb.KeyValue) error {
+	seq := d.kv.seq
+	req := d.kv.request(op, d.getClaim(clientv3.WithRev(int64(seq.Token))))
+	if claim == nil {
+		past, err := d.kv.config.Backend.Read(ctx, req)
+		switch {
+		case errors.Is(err, rpctypes.ErrCompacted):
+			return nil
+		case errors.Is(err, rpctypes.ErrFutureRev):
+			return fmt.Errorf("%s: %w: token %v of %q is higher than any token of the cluster", req.Op, fencing.ErrNotIssued, seq.Token, seq.Lock)
+		case err != nil:
+			return err
+		}
+		claim = past.first(0)
+	}
+	switch {
+	case claim == nil:
+		return fmt.Errorf("%s: %w: no claim on %q ever had token %v", req.Op, fencing.ErrNotIssued, seq.Lock, seq.Token)
+	case keys.DecodeClaim(claim.Value).Mode != keys.Exclusive:
+		return fmt.Errorf("%s: %w: token %v of %q belongs to a shared claim, which has no sequencer",
+			req.Op, fencing.ErrNotIssued, seq.Token, seq.Lock)
+	}
+	return nil
+}
+
+// learn records the fence's revision and the writer's key, at a revision at which the claim held.
+func (d *delegate) learn(revision, fence int64, writer string) {
+	d.kv.admitted(revision, fence)
+	d.kv.mu.Lock()
+	defer d.kv.mu.Unlock()
+	d.lookedUp = time.Now()
+	if revision == d.kv.alive {
+		d.writer, d.writerAt = writer, fence
+	}
+}
+
+// write sends a write with the fence's latest revision, until nobody else has come first.
+func (d *delegate) write(ctx context.Context, w write) (Response, error) {
+	kv := d.kv
+	giveUp := time.After(kv.config.Timeout)
+	select {
+	case d.writing <- struct{}{}:
+		defer func() { <-d.writing }()
+	case <-giveUp:
+		return Response{}, fmt.Errorf("%s of %s: %w: earlier writes of this handle got no answer", w.op, kv.seq, fencing.ErrUnavailable)
+	case <-ctx.Done():
+		return Response{}, kv.checkHeld(ctx, w.op)
+	}
+	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
+		if err := kv.prepare(ctx, w.op); err != nil {
+			return Response{}, err
+		}
+		if w.ifFence != AnyRevision {
+			return d.writeOnce(ctx, w)
+		}
+		resp, err := d.writeOnce(ctx, write{op: w.op, ifFence: kv.FenceRevision(), ops: w.ops})
+		if !errors.Is(err, ErrConflict) {
+			return resp, err
+		}
+		select {
+		case <-time.After(rand.N(backoff)):
+		case <-ctx.Done(): // prepare reports it
+		case <-giveUp:
+			return Response{}, fmt.Errorf("%w, each time for %v; let the others pause, or write from nearer to the cluster", err, kv.config.Timeout)
+		}
+	}
+}
+
+// writeOnce sends a write that depends on the fence's revision.
+func (d *delegate) writeOnce(ctx context.Context, w write) (Response, error) {
+	kv, name := d.kv, keys.NewWrite(w.ifFence)
+	req := kv.fencedWrite(w)
+	if w.ifFence < kv.FenceRevision() { // revisions only rise
+		return Response{}, fmt.Errorf("%s: %w", req.Op, ErrConflict)
+	}
+	writer := d.earlierWrites(w.ifFence).With(name)
+	req.Then = append(req.Then, clientv3.OpPut(kv.config.Space.Writer(kv.seq.Lock), writer))
+
+	resp, err := kv.config.Backend.Write(ctx, req)
+	if errors.Is(err, fencing.ErrUncertain) {
+		kv.mu.Lock()
+		d.uncertain = &w
+		kv.mu.Unlock()
+	}
+	if err != nil {
+		return Response{}, err
+	}
+	if resp.Succeeded {
+		d.learn(resp.Revision, resp.Revision, writer)
+		return resp, nil
+	}
+
+	// The compares also fail if a duplicate of this very request came first.
+	revision, err := d.appliedAt(ctx, w, name, resp)
+	refusal := d.refusal(ctx, req.Op, resp) // in any case, or the next write would compare the same revision
+	switch {
+	case err != nil:
+		return Response{}, fmt.Errorf("%s: %w: %v", req.Op, fencing.ErrUncertain, err)
+	case revision > 0:
+		d.learn(revision, revision, writer)
+		return Response{Succeeded: true, Revision: revision}, nil
+	}
+	return Response{}, refusal
+}
+
+// refusal is [Set.refusal], and learns from a conflict what the next attempt needs.
+func (d *delegate) refusal(ctx context.Context, op string, state Response) error {
+	err := Set{d.kv}.refusal(ctx, op, state)
+	if errors.Is(err, ErrConflict) {
+		d.learn(state.Revision, state.first(stateFence).GetModRevision(), string(state.first(stateWriter).GetValue()))
+	}
+	return err
+}
+
+// earlierWrites returns the names in the writer's key at a revision of the fence, if they are known.
+// A write keeps them, so that their senders need not look them up in the history.
+func (d *delegate) earlierWrites(fence int64) keys.WriterValue {
+	d.kv.mu.Lock()
+	defer d.kv.mu.Unlock()
+	if d.writerAt != fence {
+		return nil
+	}
+	names, _, _ := keys.ParseWriter(d.writer) // what is not valid is dropped
+	return names
+}
+
+// appliedAt returns the revision at which a write was applied, or 0 if it was not and never
+// will be. Only the first write after w.ifFence can be this one. state is what its Else branch
+// has read.
+//
+// The evidence is the writer's key. It is never removed while the claim or the fence exists,
+// so it is complete if the claim is still there, or if the fence is the one that the write has
+// compared. Otherwise, it may have been removed after the write, and even created again,
+// and only the history can tell. If that is gone, too, appliedAt returns an error.
+func (d *delegate) appliedAt(ctx context.Context, w write, name string, state Response) (revision int64, err error) {
+	token, fence, writer := int64(d.kv.seq.Token), state.first(stateFence), state.first(stateWriter)
+	sameClaim := state.first(stateClaim).GetCreateRevision() == token
+	sameFence := fence != nil && fence.CreateRevision <= w.ifFence
+	if !sameClaim && !sameFence {
+		if writer, err = d.writerAtClaimEnd(ctx, w.op); err != nil {
+			return 0, fmt.Errorf("the claim is gone, and the history does not show whether the write came first: %w", err)
+		}
+	}
+	after := max(w.ifFence, token) // if there was no fence, there may have been one before the claim
+	if writer.GetModRevision() <= after || len(writer.Value) == 0 {
+		return 0, nil
+	}
+	names, since, invalid := keys.ParseWriter(string(writer.Value))
+	switch i := slices.Index(names, name); {
+	case i == 0:
+		return writer.ModRevision, nil
+	case i < 0 && invalid == nil && since <= after:
+		return 0, nil
+	}
+	first, err := d.kv.config.Backend.FirstChange(ctx, string(writer.Key), after)
+	if err == nil && len(first) > 0 && strings.HasPrefix(string(first[0].Value), name) {
+		return first[0].ModRevision, nil
+	}
+	return 0, err
+}
+
+// writerAtClaimEnd reads the writer's key as it was just before the claim was deleted, after
+// which no write with its token could be applied. It returns nil if there was no such key.
+func (d *delegate) writerAtClaimEnd(ctx context.Context, op string) (*mvccpb.KeyValue, error) {
+	kv := d.kv
+	kv.mu.Lock()
+	claim, alive := kv.claim, kv.alive
+	kv.mu.Unlock()
+	deleted, err := kv.config.Backend.DeletedAt(ctx, claim, alive)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := kv.config.Backend.Read(ctx, kv.request(op, clientv3.OpGet(kv.config.Space.Writer(kv.seq.Lock), clientv3.WithRev(deleted-1))))
+	if err != nil {
+		return nil, err
+	}
+	return resp.first(0), nil
+}
+
+// barrier changes the fence's revision, so that a write whose outcome is unknown can no longer be
+// applied.
+func (d *delegate) barrier(ctx context.Context, op string, uncertain *write) error {
+	kv := d.kv
+	req := kv.fencedWrite(write{op: op, ifFence: uncertain.ifFence})
+	resp, err := kv.config.Backend.Write(ctx, req)
+	if err != nil {
+		if gone := d.lookup(ctx, op); isRefusal(gone) {
+			return gone // without the claim, no earlier write can be applied
+		}
+		return fmt.Errorf("%s: %w: nothing was read or written, because an earlier write through this handle may still be applied, "+
+			"and the fence could not be updated to prevent that: %w", req.Op, fencing.ErrUnavailable, certain{err})
+	}
+	kv.mu.Lock()
+	if d.uncertain == uncertain { // otherwise, another call has passed the barrier, and a later write is uncertain
+		d.uncertain = nil
+	}
+	kv.mu.Unlock()
+	if resp.Succeeded {
+		kv.admitted(resp.Revision, resp.Revision)
+		return nil
+	}
+	if err := d.refusal(ctx, req.Op, resp); !errors.Is(err, ErrConflict) {
+		return err
+	}
+	return nil
+}
+
+// certain hides that the outcome of a write is unknown, where the caller has not asked for that write.
+type certain struct{ error }
+
+func (c certain) Is(target error) bool {
+	return target != fencing.ErrUncertain && errors.Is(c.error, target)
+}

@@ -1,0 +1,287 @@
+package kvstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/progress"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// write is a change of records.
+type write struct {
+	op        string         // describes it in errors
+	ifFence   int64          // the revision that the fence must have, or AnyRevision
+	ifRecords []clientv3.Cmp // further conditions, for an owned handle
+	ops       []clientv3.Op
+}
+
+// Set is the handles of locks that one session holds together, or a single handle of any kind. Its
+// operations pass all their fences in one transaction.
+type Set []*KV
+
+func (kv *KV) read(ctx context.Context, op string, reads ...clientv3.Op) (Response, error) {
+	return Set{kv}.read(ctx, op, reads...)
+}
+
+func (kv *KV) write(ctx context.Context, w write) (Response, error) { return Set{kv}.write(ctx, w) }
+
+// read passes the fences, and carries out reads. The last results are the fences.
+func (s Set) read(ctx context.Context, op string, reads ...clientv3.Op) (resp Response, err error) {
+	defer func() { s.reportRefusal(ctx, err) }()
+	req := Request{Then: slices.Clip(reads)}
+	for _, kv := range s {
+		if err := kv.prepare(ctx, op); err != nil {
+			return Response{}, err
+		}
+		// The fence is read even if nothing else is: etcd answers a transaction that only compares
+		// without a quorum, even on a member that is cut off.
+		req.add(kv.fenced(op, AnyRevision, clientv3.OpGet(kv.fenceKey())))
+	}
+	resp, err = s[0].config.Backend.Read(ctx, req)
+	switch {
+	case err != nil:
+		return Response{}, errors.Join(s[0].held(), err)
+	case !resp.Succeeded:
+		return Response{}, s.refusal(ctx, req.Op, resp)
+	}
+	for i, kv := range s {
+		kv.admitted(resp.Revision, resp.first(len(reads)+i).GetModRevision())
+	}
+	return resp, nil
+}
+
+// write passes the fences, and carries out a write for each handle. Its results begin with those of the first write.
+func (s Set) write(ctx context.Context, writes ...write) (resp Response, err error) {
+	first := s[0]
+	if first.shared {
+		return Response{}, fmt.Errorf("%s behind %q: %w: a shared holder has none, and can only read: take the lock exclusively",
+			writes[0].op, first.seq.Lock, fencing.ErrMissing)
+	}
+	if err := first.checkHeld(ctx, writes[0].op); err != nil {
+		s.reportRefusal(ctx, err)
+		return Response{}, err
+	}
+	if first.delegate != nil {
+		resp, err = first.delegate.write(ctx, writes[0])
+	} else {
+		resp, err = s.commit(ctx, writes)
+	}
+	if err == nil {
+		progress.Note(first.seq) // the others belong to the same holder
+	}
+	if s.reportRefusal(ctx, err) {
+		for _, kv := range s {
+			kv.recordRefusal(ctx)
+		}
+	}
+	return resp, err
+}
+
+// commit carries out the writes of owned handles.
+func (s Set) commit(ctx context.Context, writes []write) (Response, error) {
+	var req Request
+	for i, kv := range s {
+		req.add(kv.fencedWrite(writes[i]))
+		req.If = append(req.If, writes[i].ifRecords...)
+	}
+	req.Groupable = len(s) == 1 && writes[0].ifFence == AnyRevision && len(writes[0].ifRecords) == 0
+	resp, err := s[0].session.Commit(ctx, req)
+	if err != nil {
+		return Response{}, err
+	}
+	if resp.Succeeded {
+		for _, kv := range s {
+			kv.admitted(resp.Revision, resp.Revision)
+		}
+		return resp, nil
+	}
+	if resp.Results == nil {
+		if resp, err = s[0].config.Backend.Read(ctx, Request{Op: req.Op, Locks: req.Locks, Then: req.Else}); err != nil {
+			return Response{}, err
+		}
+	}
+	return Response{}, s.refusal(ctx, req.Op, resp)
+}
+
+// checkHeld refuses what can be refused without a request.
+func (kv *KV) checkHeld(ctx context.Context, op string) error {
+	err := kv.held()
+	if err == nil {
+		err = ctx.Err()
+	}
+	if err != nil {
+		return fmt.Errorf("%s of %s: %w", op, kv.seq, err)
+	}
+	return nil
+}
+
+// prepare does what has to precede a read.
+func (kv *KV) prepare(ctx context.Context, op string) error {
+	if err := kv.checkHeld(ctx, op); err != nil || kv.delegate == nil {
+		return err
+	}
+	return kv.delegate.prepare(ctx, op)
+}
+
+// request returns a request without any condition.
+func (kv *KV) request(op string, ops ...clientv3.Op) Request {
+	return Request{Op: fmt.Sprintf("%s of %s", op, kv.seq), Locks: []string{kv.seq.Lock}, Then: ops}
+}
+
+// fenced returns a request that is carried out only if the handle's claim holds the lock. Otherwise,
+// it reads what [Set.refusal] needs.
+func (kv *KV) fenced(op string, ifFence int64, ops ...clientv3.Op) Request {
+	kv.mu.Lock()
+	defer kv.mu.Unlock()
+	token := int64(kv.seq.Token)
+	req := kv.request(op, ops...)
+	req.If = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(kv.claim), "=", token)}
+	if !kv.first { // every key in the queue is at least as new as the claim
+		req.If = append(req.If, clientv3.Compare(clientv3.CreateRevision(kv.queue()), ">", token-1).WithPrefix())
+	}
+	if ifFence != AnyRevision {
+		req.If = append(req.If, modRevisionIs(kv.fenceKey(), ifFence))
+	}
+	req.Else = kv.state(clientv3.OpGet(kv.claim))
+	return req
+}
+
+// fencedWrite returns the request for a write, which also raises the fence.
+func (kv *KV) fencedWrite(w write) Request {
+	raise := clientv3.OpPut(kv.fenceKey(), string(keys.Claimed(kv.seq.Token)))
+	return kv.fenced(w.op, w.ifFence, append(slices.Clip(w.ops), raise)...)
+}
+
+// The results of the reads that [KV.state] returns.
+const (
+	stateFence = iota
+	stateClaim
+	stateHead
+	stateWriter
+)
+
+// state reads the state of the lock, given a read of the handle's claim. The head of the queue is
+// read with its value, which has its mode.
+func (kv *KV) state(claim clientv3.Op) []clientv3.Op {
+	reads := []clientv3.Op{clientv3.OpGet(kv.fenceKey()), claim, clientv3.OpGet(kv.queue(), clientv3.WithFirstCreate()...)}
+	if kv.delegate != nil {
+		reads = append(reads, clientv3.OpGet(kv.config.Space.Writer(kv.seq.Lock)))
+	}
+	return reads
+}
+
+// admitted records that the fence has admitted an operation.
+func (kv *KV) admitted(revision, fence int64) {
+	kv.mu.Lock()
+	defer kv.mu.Unlock()
+	kv.first = true
+	if revision >= kv.alive {
+		kv.alive, kv.fence = revision, fence
+	}
+}
+
+// refusal returns why the compares of a fenced request did not hold, given the state of each lock.
+func (s Set) refusal(ctx context.Context, op string, states Response) error {
+	each := len(states.Results) / len(s)
+	for i, kv := range s {
+		if err := kv.checkState(ctx, Response{Results: states.Results[i*each:]}); err != nil {
+			return fmt.Errorf("%s: %w", op, err)
+		}
+	}
+	return fmt.Errorf("%s: %w", op, ErrConflict)
+}
+
+// checkState returns nil if the handle's claim holds the lock.
+func (kv *KV) checkState(ctx context.Context, state Response) error {
+	token, head := kv.seq.Token, state.first(stateHead)
+	highest, err := kv.overtakenBy(state.first(stateFence), head)
+	switch exists := state.first(stateClaim).GetCreateRevision() == int64(token); {
+	case err != nil:
+		return err
+	case highest >= token:
+		stale := &fencing.StaleError{Guard: kv.seq.Lock, Token: token, Highest: highest}
+		if broken := kv.findBreak(ctx); broken != nil {
+			return fmt.Errorf("%w: %w", broken, stale)
+		}
+		return stale
+	case !exists:
+		if broken := kv.findBreak(ctx); broken != nil {
+			return fmt.Errorf("%w: %w", fencing.ErrNotHeld, broken)
+		}
+		return fmt.Errorf("%w: the claim of token %v is gone: it was released, broken, or its session ended", fencing.ErrNotHeld, token)
+	case head.CreateRevision < int64(token) && !kv.shared:
+		return fmt.Errorf("%w: token %v still waits in the queue, behind token %v", fencing.ErrNotHeld, token, head.CreateRevision)
+	}
+	return nil
+}
+
+// findBreak returns a *fencing.BrokenError if the handle's claim is known to have been broken, and otherwise nil.
+// It is a request of its own, so that only refused operations pay for it.
+func (kv *KV) findBreak(ctx context.Context) error {
+	read := clientv3.OpGet(kv.config.Space.Break(kv.seq.Lock, false, kv.seq.Token))
+	resp, err := kv.config.Backend.Read(ctx, Request{Op: "read who broke it", Then: []clientv3.Op{read}})
+	if err != nil {
+		return nil // the refusal stands without it
+	}
+	return keys.Broken(kv.seq.Lock, kv.seq.Token, resp.first(0).GetValue())
+}
+
+// overtakenBy returns a token that has overtaken the handle's: that of the fence, or that of
+// the first claim in the queue. It returns 0 if there is none.
+func (kv *KV) overtakenBy(fence, head *mvccpb.KeyValue) (highest fencing.Token, err error) {
+	if fence != nil {
+		value, err := keys.ParseFence(string(fence.Value))
+		if err != nil {
+			return 0, err
+		}
+		if value > keys.Claimed(kv.seq.Token) {
+			highest = value.Token()
+		}
+	}
+	if head.GetCreateRevision() > int64(kv.seq.Token) {
+		if bothShared := kv.shared && keys.DecodeClaim(head.Value).Mode == keys.Shared; !bothShared {
+			highest = max(highest, fencing.Token(head.CreateRevision))
+		}
+	}
+	return highest, nil
+}
+
+// reportRefusal reports whether err is a refusal by the fence, and passes that on to Config.Refused.
+func (s Set) reportRefusal(ctx context.Context, err error) bool {
+	if !isRefusal(err) {
+		return false
+	}
+	if kv := s[0]; kv.config.Refused != nil {
+		kv.config.Refused(ctx, kv.seq, err)
+	}
+	return true
+}
+
+func isRefusal(err error) bool {
+	return errors.Is(err, fencing.ErrStale) || errors.Is(err, fencing.ErrNotHeld) || errors.Is(err, fencing.ErrNotIssued)
+}
+
+// recordRefusal stores the token of a refused write, for people who look at the lock. It does so
+// once for each token.
+func (kv *KV) recordRefusal(ctx context.Context) {
+	key, token := kv.config.Space.Refused(kv.seq.Lock), kv.seq.Token.String()
+	req := kv.request("record a refusal")
+	req.If = []clientv3.Cmp{clientv3.Compare(clientv3.Value(key), "=", token)}
+	req.Else = []clientv3.Op{clientv3.OpPut(key, token)}
+	_, _ = kv.config.Backend.Write(ctx, req) // the refusal stands without it
+}
+
+func (kv *KV) fenceKey() string { return kv.config.Space.Fence(kv.seq.Lock) }
+
+func (kv *KV) queue() string { return kv.config.Space.Queue(kv.seq.Lock) }
+
+func modRevisionIs(key string, revision int64) clientv3.Cmp {
+	return clientv3.Compare(clientv3.ModRevision(key), "=", revision)
+}

@@ -1,0 +1,175 @@
+package kvstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// ErrConflict means that somebody else with the same token has written behind the fence since the
+// revision on which a write depended. Nothing was written.
+var ErrConflict = errors.New("another write came first")
+
+// KV reads and writes the records behind one lock, with one token. It is safe for concurrent use.
+//
+// The fence refuses an operation with a [*fencing.StaleError], [fencing.ErrNotHeld] or
+// [fencing.ErrNotIssued]. After those, and after [fencing.ErrUnavailable], nothing was written. After
+// [fencing.ErrUncertain], a write may have been applied; the handle's next read shows whether it was.
+type KV struct {
+	config   Config
+	seq      fencing.Sequencer
+	records  records
+	shared   bool
+	held     func() error // returns nil while the lock is held, as far as the client knows
+	session  Session      // of an owned handle
+	delegate *delegate    // of a delegated one
+
+	mu    sync.Mutex
+	claim string // the claim's key; empty until a delegated handle has found it
+	first bool   // no claim is ahead, nor ever will be; or the claim is shared, and that does not matter
+	alive int64  // the latest revision at which the claim is known to have held
+	fence int64  // the fence's mod revision at that time
+}
+
+// Grant describes a lock that a client holds.
+type Grant struct {
+	Sequencer fencing.Sequencer
+	Claim     string       // the claim's key
+	Held      func() error // returns nil while the lock is held, by the local clock
+}
+
+// NewOwned returns the handle of an exclusive lock's holder.
+func NewOwned(cfg Config, grant Grant, session Session) *KV {
+	return &KV{
+		config:  cfg,
+		seq:     grant.Sequencer,
+		records: records{prefix: cfg.Space.Records(grant.Sequencer.Lock)},
+		held:    grant.Held,
+		session: session,
+		claim:   grant.Claim,
+	}
+}
+
+// NewDelegated returns the handle of a service that was handed a sequencer. It sends no request.
+func NewDelegated(cfg Config, seq fencing.Sequencer) (*KV, error) {
+	if seq == (fencing.Sequencer{}) {
+		return nil, fmt.Errorf("sequencer: %w", fencing.ErrMissing)
+	}
+	if err := keys.CheckName(seq.Lock); err != nil {
+		return nil, err
+	}
+	if !seq.Token.Valid() {
+		return nil, fmt.Errorf("token %v of %q: %w: tokens are greater than zero", seq.Token, seq.Lock, fencing.ErrMalformed)
+	}
+	kv := NewOwned(cfg, Grant{Sequencer: seq, Held: func() error { return nil }}, nil)
+	kv.delegate = &delegate{kv: kv, writing: make(chan struct{}, 1)}
+	return kv, nil
+}
+
+// Sequencer returns the lock's name and the handle's token.
+func (kv *KV) Sequencer() fencing.Sequencer { return kv.seq }
+
+// FenceRevision returns the fence's mod revision after the handle's last operation, or 0 if there
+// was no fence. It changes with every write behind the lock; see [KV.PutIf].
+func (kv *KV) FenceRevision() int64 {
+	kv.mu.Lock()
+	defer kv.mu.Unlock()
+	return kv.fence
+}
+
+// Advance passes the fence without reading anything. It returns nil if the token is the holder's.
+func (kv *KV) Advance(ctx context.Context) error {
+	_, err := kv.read(ctx, "advance")
+	return err
+}
+
+// Get reads one record. It is not an error if there is none: see [Record.Found].
+func (kv *KV) Get(ctx context.Context, key string) (Record, error) {
+	if err := keys.CheckKey(key); err != nil {
+		return Record{}, err
+	}
+	resp, err := kv.read(ctx, describe("get", key), kv.records.get(key))
+	if err != nil {
+		return Record{}, err
+	}
+	return kv.records.one(key, resp.found(0)), nil
+}
+
+// List reads the records whose keys begin with prefix, sorted by key, in one request. For many or
+// large records, use [KV.Scan].
+func (kv *KV) List(ctx context.Context, prefix string) ([]Record, error) {
+	if err := keys.CheckKeyPrefix(prefix); err != nil {
+		return nil, err
+	}
+	resp, err := kv.read(ctx, describe("list", prefix), kv.records.list(prefix))
+	if err != nil {
+		return nil, err
+	}
+	return kv.records.all(resp.found(0)), nil
+}
+
+// Put writes one record, and returns the revision of the write. To write several at once, use
+// [KV.Update].
+func (kv *KV) Put(ctx context.Context, key string, value []byte) (revision int64, err error) {
+	return kv.PutIf(ctx, AnyRevision, key, value)
+}
+
+// AnyRevision makes [KV.PutIf] and [KV.DeleteIf] unconditional.
+const AnyRevision = -1
+
+// PutIf is like Put, but returns [ErrConflict] unless the fence has a revision that
+// [KV.FenceRevision] has returned, for any handle. At most one of all requests with the same
+// revision is applied, whichever handles, processes or proxies they pass through.
+func (kv *KV) PutIf(ctx context.Context, fenceRevision int64, key string, value []byte) (revision int64, err error) {
+	if err := keys.CheckKey(key); err != nil {
+		return 0, err
+	}
+	resp, err := kv.write(ctx, write{op: describe("put", key), ifFence: fenceRevision, ops: []clientv3.Op{kv.records.put(key, value)}})
+	return resp.Revision, err
+}
+
+// Delete removes one record, and reports whether there was one.
+func (kv *KV) Delete(ctx context.Context, key string) (deleted bool, err error) {
+	return kv.DeleteIf(ctx, AnyRevision, key)
+}
+
+// DeleteIf is like Delete, with the condition of [KV.PutIf].
+func (kv *KV) DeleteIf(ctx context.Context, fenceRevision int64, key string) (deleted bool, err error) {
+	if err := keys.CheckKey(key); err != nil {
+		return false, err
+	}
+	w := write{op: describe("delete", key), ifFence: fenceRevision, ops: []clientv3.Op{kv.records.delete(key)}}
+	resp, err := kv.write(ctx, w)
+	switch {
+	case err != nil:
+		return false, err
+	case resp.Results != nil:
+		return resp.Results[0].GetResponseDeleteRange().Deleted > 0, nil
+	}
+	before := clientv3.OpGet(kv.records.prefix+key, clientv3.WithRev(resp.Revision-1), clientv3.WithKeysOnly())
+	resp, err = kv.config.Backend.Read(ctx, kv.request(w.op, before))
+	if err != nil {
+		return false, fmt.Errorf("%w: it was applied, but what it found was lost: %w", fencing.ErrUncertain, err)
+	}
+	return resp.first(0) != nil, nil
+}
+
+func describe(verb, key string) string { return fmt.Sprintf("%s %q", verb, key) }
+
+// NewShared returns the handle of a shared lock's holder, which can only read.
+func NewShared(cfg Config, grant Grant) *KV {
+	kv := NewOwned(cfg, grant, nil)
+	kv.shared, kv.first = true, true
+	return kv
+}
+
+// NewRefused returns a handle whose operations all fail with err.
+func NewRefused(cfg Config, lock string, err error) *KV {
+	return NewOwned(cfg, Grant{Sequencer: fencing.Sequencer{Lock: lock}, Held: func() error { return err }}, nil)
+}

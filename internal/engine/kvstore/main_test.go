@@ -1,0 +1,267 @@
+package kvstore_test
+
+import (
+	"cmp"
+	"context"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+func TestMain(m *testing.M) { clustertest.Main(m) }
+
+const guard = "accounts/42"
+
+// store is a real cluster. Tests put and delete claims by hand, to control the order of the queue.
+type store struct {
+	t       *testing.T
+	cluster *clustertest.Cluster
+	etcd    *clientv3.Client
+	space   keys.Space
+	client  *client.Client // for delegated handles without faults
+	claims  int
+}
+
+func newStore(t *testing.T, members int) *store {
+	t.Helper()
+	return storeOf(t, clustertest.Start(t, members))
+}
+
+func storeOf(t *testing.T, cluster *clustertest.Cluster) *store {
+	t.Helper()
+	space, err := keys.NewSpace("")
+	require.NoError(t, err)
+	s := &store{t: t, cluster: cluster, etcd: cluster.Client(t), space: space}
+	s.client = s.connect(nil)
+	return s
+}
+
+// connect returns a new client whose requests pass through faults, if that is not nil.
+func (s *store) connect(faults *grpcfault.Injector) *client.Client {
+	s.t.Helper()
+	return connect(s.t, faults, clientv3.Config{Endpoints: s.cluster.Endpoints()}, client.Config{})
+}
+
+// connect returns a client that does not notice when its claims are deleted, like one that is paused.
+// So its operations reach the fence. It hedges only if it has several endpoints.
+func connect(t testing.TB, faults *grpcfault.Injector, etcd clientv3.Config, cfg client.Config) *client.Client {
+	t.Helper()
+	faults = cmp.Or(faults, &grpcfault.Injector{})
+	faults.Deny("LeaseTimeToLive")
+	cfg.Etcd = faults.Client(t, etcd)
+	cfg.TTL = 10 * time.Minute
+	cfg.RequestTimeout = cmp.Or(cfg.RequestTimeout, time.Minute)
+	c, err := client.New(cfg)
+	require.NoError(t, err)
+	core.Of(c).Conn.SetHedging(len(etcd.Endpoints) > 1)
+	t.Cleanup(func() {
+		faults.Clear()
+		_ = c.Close() // the test may have deleted its claims
+	})
+	return c
+}
+
+// claim is a claim in the guard's queue.
+type claim struct {
+	store  *store
+	key    string
+	token  fencing.Token
+	owned  *kv.KV // of its holder, if it came from lock
+	reader *kv.KV // of its holder, if it came from share
+}
+
+// lock takes the lock with a new client.
+func (s *store) lock() claim {
+	s.t.Helper()
+	return s.lockWith(s.connect(nil))
+}
+
+func (s *store) lockWith(c *client.Client) claim {
+	s.t.Helper()
+	lock, err := c.Lock(s.ctx(), guard)
+	require.NoError(s.t, err)
+	return claim{store: s, key: claimKey(s.t, s.etcd, s.space, lock.Sequencer()), token: lock.Token(), owned: lock.KV()}
+}
+
+// share takes the lock as a shared holder, with a new client.
+func (s *store) share() claim {
+	s.t.Helper()
+	lock, err := s.connect(nil).Acquire(s.ctx(), client.Request{Names: []string{guard}, Mode: client.Shared})
+	require.NoError(s.t, err)
+	c := claim{store: s, token: lock.Claims()[0].Token, reader: lock.KV()}
+	c.key = claimKey(s.t, s.etcd, s.space, c.sequencer())
+	return c
+}
+
+// claimKey returns the key of the claim with a token.
+func claimKey(t testing.TB, etcd *clientv3.Client, space keys.Space, seq fencing.Sequencer) string {
+	t.Helper()
+	token := int64(seq.Token)
+	found, err := etcd.Get(t.Context(), space.Queue(seq.Lock),
+		clientv3.WithPrefix(), clientv3.WithMinCreateRev(token), clientv3.WithMaxCreateRev(token))
+	if err != nil || len(found.Kvs) != 1 {
+		t.Fatalf("find the claim of %v: got %v, %v; want one key", seq, found, err)
+	}
+	return string(found.Kvs[0].Key)
+}
+
+// enqueue puts a claim without a client at the end of the queue.
+func (s *store) enqueue(mode keys.Mode) claim {
+	s.t.Helper()
+	s.claims++
+	key := s.space.Claim(guard, 0xbeef, s.claims)
+	value := keys.ClaimValue{Owner: s.t.Name(), Mode: mode}.Encode()
+	resp, err := s.etcd.Put(s.ctx(), key, value)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return claim{store: s, key: key, token: fencing.Token(resp.Header.Revision)}
+}
+
+// hold enqueues an exclusive claim without a client.
+func (s *store) hold() claim {
+	s.t.Helper()
+	return s.enqueue(keys.Exclusive)
+}
+
+// end removes the claim, like an unlock or the end of its lease.
+func (c claim) end() {
+	c.store.t.Helper()
+	if _, err := c.store.etcd.Delete(c.store.ctx(), c.key); err != nil {
+		c.store.t.Fatal(err)
+	}
+}
+
+func (c claim) sequencer() fencing.Sequencer { return fencing.Sequencer{Lock: guard, Token: c.token} }
+
+// delegated returns the handle of a service that was handed the sequencer.
+func (c claim) delegated() *kv.KV {
+	c.store.t.Helper()
+	return c.store.delegated(c.token)
+}
+
+func (c claim) delegatedTo(service *client.Client) *kv.KV {
+	c.store.t.Helper()
+	handle, err := service.KV(c.sequencer())
+	require.NoError(c.store.t, err)
+	return handle
+}
+
+func (s *store) delegated(token fencing.Token) *kv.KV {
+	s.t.Helper()
+	return claim{store: s, token: token}.delegatedTo(s.client)
+}
+
+// handles returns ways to get both kinds of handles from a client, for a lock that is free.
+func handles() map[string]func(*store, *client.Client) *kv.KV {
+	return map[string]func(*store, *client.Client) *kv.KV{
+		"owned":     func(s *store, c *client.Client) *kv.KV { return s.lockWith(c).owned },
+		"delegated": func(s *store, c *client.Client) *kv.KV { return s.hold().delegatedTo(c) },
+	}
+}
+
+// pose returns an owned handle that no client would give out, since the claim need not hold.
+func (c claim) pose(held func() error) *kv.KV {
+	backend := direct{etcd: c.store.etcd}
+	grant := kvstore.Grant{Sequencer: c.sequencer(), Claim: c.key, Held: held}
+	return (*kv.KV)(kvstore.NewOwned(kvstore.Config{Backend: backend, Space: c.store.space}, grant, backend))
+}
+
+// direct is a Backend and a Session that sends each request once, and has no history.
+type direct struct {
+	kvstore.Backend
+	etcd *clientv3.Client
+}
+
+func (d direct) Read(ctx context.Context, req kvstore.Request) (kvstore.Response, error) {
+	return d.Commit(ctx, req)
+}
+
+func (d direct) Write(ctx context.Context, req kvstore.Request) (kvstore.Response, error) {
+	return d.Commit(ctx, req)
+}
+
+func (d direct) Commit(ctx context.Context, req kvstore.Request) (kvstore.Response, error) {
+	resp, err := d.etcd.Txn(ctx).If(req.If...).Then(req.Then...).Else(req.Else...).Commit()
+	if err != nil {
+		return kvstore.Response{}, err
+	}
+	return kvstore.Response{Succeeded: resp.Succeeded, Revision: resp.Header.Revision, Results: resp.Responses}, nil
+}
+
+// briefly returns a context for an operation that gets no answer.
+func briefly(t *testing.T) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+func (s *store) ctx() context.Context {
+	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	s.t.Cleanup(cancel)
+	return ctx
+}
+
+// fence returns the value of the guard's fence, or "" if there is none.
+func (s *store) fence() keys.FenceValue {
+	s.t.Helper()
+	return keys.FenceValue(s.raw(s.space.Fence(guard)))
+}
+
+// value returns the value of a record, read without the fence.
+func (s *store) value(key string) string {
+	s.t.Helper()
+	return s.raw(s.space.Record(guard, key))
+}
+
+func (s *store) raw(key string) string {
+	s.t.Helper()
+	resp, err := s.etcd.Get(s.ctx(), key)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	if len(resp.Kvs) == 0 {
+		return ""
+	}
+	return string(resp.Kvs[0].Value)
+}
+
+// revision returns the store's current revision.
+func (s *store) revision() int64 {
+	s.t.Helper()
+	resp, err := s.etcd.Get(s.ctx(), "any")
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return resp.Header.Revision
+}
+
+func mustPut(t *testing.T, handle *kv.KV, key, value string) {
+	t.Helper()
+	if _, err := handle.Put(context.Background(), key, []byte(value)); err != nil {
+		t.Fatalf("put %s=%s: %v", key, value, err)
+	}
+}
+
+func mustGet(t *testing.T, handle *kv.KV, key string) kv.Record {
+	t.Helper()
+	record, err := handle.Get(context.Background(), key)
+	if err != nil {
+		t.Fatalf("get %s: %v", key, err)
+	}
+	return record
+}
+
+// engine returns a handle with the methods that package kv does not publish.
+func engine(records *kv.KV) *kvstore.KV { return (*kvstore.KV)(records) }

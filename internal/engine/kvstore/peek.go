@@ -1,0 +1,45 @@
+package kvstore
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// Peek reads a record without passing the fence. It is for display: the record may change at any
+// time, so a write must not depend on it.
+func Peek(ctx context.Context, cfg Config, lock, key string) (Record, error) {
+	if err := cmp.Or(keys.CheckName(lock), keys.CheckKey(key)); err != nil {
+		return Record{}, err
+	}
+	r := records{prefix: cfg.Space.Records(lock)}
+	found, err := peek(ctx, cfg, lock, r.get(key))
+	if err != nil {
+		return Record{}, err
+	}
+	return r.one(key, found), nil
+}
+
+// PeekList is like [Peek], for the records whose keys begin with prefix.
+func PeekList(ctx context.Context, cfg Config, lock, prefix string) ([]Record, error) {
+	if err := cmp.Or(keys.CheckName(lock), keys.CheckKeyPrefix(prefix)); err != nil {
+		return nil, err
+	}
+	r := records{prefix: cfg.Space.Records(lock)}
+	found, err := peek(ctx, cfg, lock, r.list(prefix))
+	return r.all(found), err
+}
+
+func peek(ctx context.Context, cfg Config, lock string, get clientv3.Op) ([]*mvccpb.KeyValue, error) {
+	req := Request{Op: fmt.Sprintf("peek at records of %q", lock), Locks: []string{lock}, Then: []clientv3.Op{get}}
+	resp, err := cfg.Backend.Read(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return resp.found(0), nil
+}

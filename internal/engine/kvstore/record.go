@@ -1,0 +1,54 @@
+package kvstore
+
+import (
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// Record is one key behind a fence.
+type Record struct {
+	Key      string
+	Value    []byte
+	Revision int64 // of its last change; 0 if there is no such key
+	Found    bool
+}
+
+// records builds requests for the records of one guard, and decodes their results.
+type records struct{ prefix string }
+
+func (r records) get(key string) clientv3.Op { return clientv3.OpGet(r.prefix + key) }
+
+func (r records) list(prefix string) clientv3.Op {
+	return clientv3.OpGet(r.prefix+prefix, clientv3.WithPrefix())
+}
+
+func (r records) put(key string, value []byte) clientv3.Op {
+	return clientv3.OpPut(r.prefix+key, string(value))
+}
+
+func (r records) delete(key string) clientv3.Op { return clientv3.OpDelete(r.prefix + key) }
+
+// one returns the record of key, given what a get of it has found.
+func (r records) one(key string, found []*mvccpb.KeyValue) Record {
+	if len(found) == 0 {
+		return Record{Key: key}
+	}
+	return Record{Key: key, Value: found[0].Value, Revision: found[0].ModRevision, Found: true}
+}
+
+// all returns the records that a list has found, without a job's last run: a program that deletes
+// what it lists would let old ticks run again.
+func (r records) all(found []*mvccpb.KeyValue) []Record {
+	list := make([]Record, 0, len(found))
+	for _, kv := range found {
+		key := strings.TrimPrefix(string(kv.Key), r.prefix)
+		if key != keys.RunKey {
+			list = append(list, r.one(key, []*mvccpb.KeyValue{kv}))
+		}
+	}
+	return list
+}

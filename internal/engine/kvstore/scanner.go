@@ -1,0 +1,137 @@
+package kvstore
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+const (
+	// The number of keys in a page.
+	minPage   = 4
+	firstPage = 16
+	maxPage   = 1024
+
+	pageBytes   = 1 << 20     // the size that pages aim for
+	largeWindow = 4 * maxPage // keys; counting fewer costs less than the requests for narrower windows
+	maxWindow   = 1536        // bytes of a window's prefix: more than any key that fencelock writes
+)
+
+// Getter sends a Get, with whatever time limit and retries the caller wants.
+type Getter func(context.Context, clientv3.Op) (*clientv3.GetResponse, error)
+
+// Scanner reads all of etcd's keys with a prefix, page by page and at one revision, in linear time
+// and with little memory. It passes no fence: it is for programs that look at a whole store.
+//
+// A limit alone does not achieve that. To answer a request, etcd counts all keys in its
+// range, whatever the limit, so reading to the end of the range each time is quadratic. A
+// scan therefore asks only for a window: the keys that share a longer prefix with the last
+// one. When a window is exhausted, the scan drops the last byte of that prefix. When it turns
+// out to be large, the scan narrows it to the prefix that the keys of the page share. A key
+// is thus counted a bounded number of times for each byte of its name.
+//
+// etcd cannot limit the bytes of a page either. Pages start small, and grow only while the
+// values are small. If large ones follow all the same, a member of fencelock refuses the page,
+// and the scan asks for a smaller one.
+type Scanner struct {
+	Prefix   string // must not be empty, unless Within is set
+	From     string // the lowest key to read, which must begin with Prefix; empty: all
+	Revision int64  // 0: the current one, which Keys stores here before it yields a key
+	KeysOnly bool   // leave out values and leases
+
+	// Within, if not nil, are the only parts of the prefix to read, in order. etcd refuses a
+	// request unless the user may read all of its range.
+	Within []keys.Range
+}
+
+// Keys yields the keys in order. If a request fails, it yields the error and stops.
+func (s *Scanner) Keys(ctx context.Context, get Getter) iter.Seq2[*mvccpb.KeyValue, error] {
+	return func(yield func(*mvccpb.KeyValue, error) bool) {
+		from, window := s.Prefix, s.Prefix
+		if s.From != "" && strings.HasPrefix(s.From, s.Prefix) {
+			from, window = s.From, s.From[:min(len(s.From), max(maxWindow, len(s.Prefix)))]
+		}
+		parts := s.Within
+		if parts == nil {
+			parts = []keys.Range{{From: s.Prefix, To: clientv3.GetPrefixRangeEnd(s.Prefix)}}
+		}
+		limit := firstPage
+		for len(parts) > 0 && len(window) >= len(s.Prefix) {
+			from = max(from, parts[0].From)
+			end := parts[0].To
+			if from >= end {
+				parts = parts[1:]
+				continue
+			}
+			if window != "" {
+				end = min(end, clientv3.GetPrefixRangeEnd(window))
+			}
+			if from >= end {
+				window = window[:len(window)-1]
+				continue
+			}
+			page, err := s.page(ctx, get, from, end, limit)
+			if errors.Is(err, rpctypes.ErrRequestTooLarge) && limit > minPage {
+				limit = max(minPage, limit/4)
+				continue
+			}
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+			size := 0
+			for _, found := range page.Kvs {
+				size += len(found.Key) + len(found.Value)
+				if !yield(found, nil) {
+					return
+				}
+			}
+			if !page.More {
+				from = end
+				continue
+			}
+			first, last := string(page.Kvs[0].Key), string(page.Kvs[len(page.Kvs)-1].Key)
+			from = last + "\x00"
+			if shared := min(sharedBytes(first, last), maxWindow); page.Count > largeWindow && shared > len(window) {
+				window = last[:shared]
+			}
+			limit = max(minPage, min(pageBytes/(size/len(page.Kvs)), 4*limit, maxPage))
+		}
+	}
+}
+
+// page reads up to limit keys. Once the revision is known, any member that has reached it
+// can answer without a quorum.
+func (s *Scanner) page(ctx context.Context, get Getter, from, end string, limit int) (*clientv3.GetResponse, error) {
+	opts := []clientv3.OpOption{clientv3.WithRange(end), clientv3.WithLimit(int64(limit)), clientv3.WithRev(s.Revision)}
+	if s.KeysOnly {
+		opts = append(opts, clientv3.WithKeysOnly())
+	}
+	if s.Revision != 0 {
+		page, err := get(ctx, clientv3.OpGet(from, append(opts, clientv3.WithSerializable())...))
+		if !errors.Is(err, rpctypes.ErrFutureRev) {
+			return page, err
+		}
+	}
+	page, err := get(ctx, clientv3.OpGet(from, opts...))
+	if err == nil && s.Revision == 0 {
+		s.Revision = page.Header.Revision
+	}
+	return page, err
+}
+
+// sharedBytes returns the length of the common prefix of a and b.
+func sharedBytes(a, b string) int {
+	n := 0
+	for n < len(a) && n < len(b) && a[n] == b[n] {
+		n++
+	}
+	return n
+}

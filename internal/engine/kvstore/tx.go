@@ -1,0 +1,303 @@
+package kvstore
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+var (
+	// errStartOver is what a function gets from a Tx that has met a conflict. Nothing looks for it
+	// in the function's result, where it may come from another Tx.
+	errStartOver = errors.New("the update starts over: return this error from its function")
+
+	errEnded = errors.New("the update has ended: its Tx can be used only until the function returns")
+)
+
+// Txs has a [Tx] for each lock of an update. Their reads all see one state, and their changes are
+// applied together.
+type Txs struct {
+	locks []string
+	all   []*Tx // in the order of locks
+
+	// source carries out reads, and then reads each fence. If it does not succeed, that is a conflict.
+	source func(gets ...clientv3.Op) (Response, error)
+
+	// byRecord says that a write behind a fence is no conflict unless it changes what the function has seen; see readset.go.
+	byRecord bool
+
+	mu       sync.Mutex       // also for the fields of all
+	revision int64            // of the store at the first read
+	used     map[string]int64 // the mod revisions of the records that the function has seen, by their keys in etcd
+	absent   map[string]bool  // the keys at which it has seen no record
+	listed   map[string]bool  // the prefixes that it has listed
+	changes  int              // how many records are changed
+	conflict bool
+
+	readFailed bool
+	err        error // why nothing may be written, whatever the function returns
+}
+
+// Tx reads and changes the records of one lock, within an update. Its reads all see one state, and
+// its own changes. An update can change up to [MaxChanges] records. If a read or a change fails, nothing
+// is written. A Tx is safe for concurrent use until the update's function returns.
+type Tx struct {
+	txs     *Txs
+	lock    string
+	records records
+	fence   int64                       // the fence's revision at the update's first read; AnyRevision before that
+	fetched map[string]*mvccpb.KeyValue // what Get has read; nil for a record that is absent
+	changes map[string]change
+}
+
+// change is a record's new value, or its deletion.
+type change struct {
+	value   []byte
+	deleted bool
+}
+
+func newTxs(space keys.Space, locks []string) *Txs {
+	txs := &Txs{locks: locks, used: map[string]int64{}, absent: map[string]bool{}, listed: map[string]bool{}}
+	for _, lock := range locks {
+		r := records{prefix: space.Records(lock)}
+		txs.all = append(txs.all, &Tx{
+			txs:     txs,
+			lock:    lock,
+			records: r,
+			fence:   AnyRevision,
+			fetched: map[string]*mvccpb.KeyValue{},
+			changes: map[string]change{},
+		})
+	}
+	return txs
+}
+
+// Of returns the Tx of one of the update's locks. With any other name, the whole update fails with
+// [fencing.ErrInvalidName], and so do the methods of the result.
+func (txs *Txs) Of(lock string) *Tx {
+	if i := slices.Index(txs.locks, lock); i >= 0 {
+		return txs.all[i]
+	}
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
+	txs.err = cmp.Or(txs.err, fmt.Errorf("update %s: %w: lock %q is not among them: add it to the names", quote(txs.locks), fencing.ErrInvalidName, lock))
+	return &Tx{txs: txs}
+}
+
+// run calls fn and ends the update, whose fields do not change after that.
+func (txs *Txs) run(fn func(*Txs) error) (conflict bool, err error) {
+	err = call(fn, txs)
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
+	err, txs.err = cmp.Or(err, txs.err), errEnded
+	if txs.conflict {
+		return true, nil
+	}
+	return false, err
+}
+
+// failure returns why nothing may be written, or nil.
+func (txs *Txs) failure() error {
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
+	return txs.err
+}
+
+// fail records err, if it is the first reason why nothing may be written, and returns the first reason, or nil.
+func (txs *Txs) fail(err error) error {
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
+	txs.err = cmp.Or(txs.err, err)
+	return txs.err
+}
+
+// ReadFailed reports whether the store has left one of the update's reads unanswered. If it has not, an
+// error that the update's function returns says nothing about the cluster.
+func (txs *Txs) ReadFailed() bool {
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
+	return txs.readFailed
+}
+
+func (txs *Txs) ended() bool { return txs.failure() == errEnded }
+
+// isBlind reports whether the update has changes, but has not read.
+func (txs *Txs) isBlind() bool {
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
+	return txs.all[0].fence == AnyRevision && txs.changes > 0 && txs.err == nil
+}
+
+// read reads records as they were at the first read. If it cannot, that is a conflict.
+func (txs *Txs) read(gets ...clientv3.Op) (Response, error) {
+	if err := txs.failure(); err != nil {
+		return Response{}, err
+	}
+	resp, err := txs.source(gets...)
+	if err == nil && txs.byRecord {
+		if first, moved := txs.pin(resp.Revision, Response{Results: resp.Results[len(gets):]}); moved {
+			resp, err = txs.source(atRevision(gets, first)...)
+		}
+	}
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
+	switch {
+	case txs.err == errEnded: // the function has returned without waiting for this read
+		return Response{}, errEnded
+	case isRefusal(err):
+		txs.err = err
+		return Response{}, err
+	case errors.Is(err, rpctypes.ErrCompacted):
+		txs.conflict = true
+	case err != nil:
+		txs.readFailed = true
+		txs.err = cmp.Or(txs.err, err)
+		return Response{}, err
+	case !resp.Succeeded || !txs.byRecord && !txs.sameFences(Response{Results: resp.Results[len(gets):]}):
+		txs.conflict = true
+	}
+	if txs.conflict {
+		return Response{}, errStartOver
+	}
+	txs.revision = cmp.Or(txs.revision, resp.Revision)
+	return resp, nil
+}
+
+// sameFences reports whether a read has found the fences of the first one. The caller holds txs.mu.
+func (txs *Txs) sameFences(fences Response) bool {
+	for i, tx := range txs.all {
+		switch fence := fences.first(i).GetModRevision(); {
+		case tx.fence == AnyRevision:
+			tx.fence = fence
+		case tx.fence != fence:
+			return false
+		}
+	}
+	return true
+}
+
+// Get returns a record's value, or nil if there is no such record. It reads that key behind all locks
+// of the update in one request, since they usually need the same one.
+func (tx *Tx) Get(key string) ([]byte, error) {
+	txs := tx.txs
+	if err := txs.fail(keys.CheckKey(key)); err != nil {
+		return nil, err
+	}
+	if value, known := tx.known(key); known {
+		return value, nil
+	}
+	var gets []clientv3.Op
+	for _, each := range txs.all {
+		gets = append(gets, each.records.get(key))
+	}
+	resp, err := txs.read(gets...)
+	if err != nil {
+		return nil, err
+	}
+	txs.mu.Lock()
+	for i, each := range txs.all {
+		each.fetched[key] = resp.first(i)
+	}
+	txs.mu.Unlock()
+	value, _ := tx.known(key)
+	return value, nil
+}
+
+// known returns a copy of a record's value, if the update has changed or read it.
+func (tx *Tx) known(key string) (value []byte, known bool) {
+	tx.txs.mu.Lock()
+	defer tx.txs.mu.Unlock()
+	if c, changed := tx.changes[key]; changed {
+		return bytes.Clone(c.value), true
+	}
+	record, known := tx.fetched[key]
+	if !known {
+		return nil, false
+	}
+	if record == nil {
+		tx.txs.absent[tx.records.prefix+key] = true
+		return nil, true
+	}
+	tx.txs.used[string(record.Key)] = record.ModRevision
+	return append([]byte{}, record.Value...), true
+}
+
+// List returns the records whose keys begin with prefix, sorted by key.
+func (tx *Tx) List(prefix string) ([]Record, error) {
+	if err := tx.txs.fail(keys.CheckKeyPrefix(prefix)); err != nil {
+		return nil, err
+	}
+	resp, err := tx.txs.read(tx.records.list(prefix))
+	if err != nil {
+		return nil, err
+	}
+	tx.txs.mu.Lock()
+	defer tx.txs.mu.Unlock()
+	tx.txs.listed[tx.records.prefix+prefix] = true
+	for _, record := range resp.found(0) {
+		tx.txs.used[string(record.Key)] = record.ModRevision
+	}
+	list := slices.DeleteFunc(tx.records.all(resp.found(0)), func(r Record) bool {
+		_, changed := tx.changes[r.Key]
+		return changed
+	})
+	for key, c := range tx.changes {
+		if strings.HasPrefix(key, prefix) && !c.deleted {
+			list = append(list, Record{Key: key, Value: bytes.Clone(c.value), Found: true})
+		}
+	}
+	slices.SortFunc(list, func(a, b Record) int { return strings.Compare(a.Key, b.Key) })
+	return list, nil
+}
+
+// Put sets a record's value. The change is applied after the function has returned.
+func (tx *Tx) Put(key string, value []byte) error {
+	return tx.change(key, change{value: append([]byte{}, value...)})
+}
+
+// Delete removes a record. The change is applied after the function has returned.
+func (tx *Tx) Delete(key string) error { return tx.change(key, change{deleted: true}) }
+
+func (tx *Tx) change(key string, c change) error {
+	txs := tx.txs
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
+	if txs.err == nil {
+		txs.err = keys.CheckKey(key)
+	}
+	if txs.err != nil {
+		return txs.err
+	}
+	if _, changed := tx.changes[key]; !changed {
+		txs.changes++
+	}
+	tx.changes[key] = c
+	if txs.changes > MaxChanges {
+		txs.err = fmt.Errorf("update %s: more than %d records are changed at once", quote(txs.locks), MaxChanges)
+	}
+	return txs.err
+}
+
+// ops returns the operations that apply the changes.
+func (tx *Tx) ops() (ops []clientv3.Op) {
+	for _, key := range slices.Sorted(maps.Keys(tx.changes)) {
+		if c := tx.changes[key]; c.deleted {
+			ops = append(ops, tx.records.delete(key))
+		} else {
+			ops = append(ops, tx.records.put(key, c.value))
+		}
+	}
+	return ops
+}

@@ -1,0 +1,170 @@
+package kvstore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// etcd's default limit is 128 operations in a transaction. An update needs one for each change, one
+// for each lock, and a few for its session.
+const (
+	// MaxChanges is how many records one update can change, behind all its locks together.
+	MaxChanges = 100
+
+	// MaxUpdateLocks is how many locks one update can have.
+	MaxUpdateLocks = 25
+)
+
+// retryLimit is how long an update runs its function again after conflicts.
+const retryLimit = 10 * time.Second
+
+// Update calls fn, and applies all changes that it has made through tx together, or none. If fn
+// returns an error, or one of tx's methods has failed, Update writes nothing and returns that error.
+// Within another update, it returns [ErrNestedUpdate].
+//
+// If somebody else with the same token changes what fn has read, Update runs fn again, as
+// [Retry] does. So it must be safe to run fn more than once. If the handle is delegated,
+// or fn has read more than a transaction can compare, any write behind the lock has that effect.
+func (kv *KV) Update(ctx context.Context, fn func(tx *Tx) error) error {
+	return Set{kv}.Update(ctx, func(txs *Txs) error { return fn(txs.Of(kv.seq.Lock)) })
+}
+
+// Update is [KV.Update] for the records of all the set's locks.
+func (s Set) Update(ctx context.Context, fn func(txs *Txs) error) error {
+	if err := cmp.Or(CheckLocks(s.locks()), CheckNotNested(ctx)); err != nil {
+		return err
+	}
+	if len(s) > 1 && slices.ContainsFunc(s, func(kv *KV) bool { return kv.delegate != nil || kv.seq.Token != s[0].seq.Token }) {
+		return fmt.Errorf("update %q: the locks were not taken together: acquire them in one request, or use the client's UpdateAll", s.locks())
+	}
+	return Retry(ctx, s.locks(), func() (bool, error) { return s.TryUpdate(ctx, fn) })
+}
+
+// Retry calls run, which is one run of an update of these locks, until it ends without a conflict. It backs off in
+// between, and returns [ErrConflict] after about ten seconds.
+func Retry(ctx context.Context, locks []string, run func() (conflict bool, err error)) error {
+	retry := wait.Retry{Limit: retryLimit}
+	for runs := 1; ; runs++ {
+		if conflict, err := run(); !conflict {
+			return err
+		}
+		if !retry.Wait(ctx) && ctx.Err() == nil { // if ctx has ended, the next run says why
+			return fmt.Errorf("update %s: %w with the same token, in each of %d runs", quote(locks), ErrConflict, runs)
+		}
+	}
+}
+
+// TryUpdate is one run of [Set.Update], without its checks. After a conflict, nothing was written.
+func (s Set) TryUpdate(ctx context.Context, fn func(txs *Txs) error) (conflict bool, err error) {
+	txs := newTxs(s[0].config.Space, s.locks())
+	txs.source = func(gets ...clientv3.Op) (Response, error) { return s.read(ctx, "read records", gets...) }
+	txs.byRecord = s[0].delegate == nil
+	if conflict, err := txs.run(fn); conflict || err != nil || txs.changes == 0 {
+		return conflict, err
+	}
+	var writes []write
+	for _, tx := range txs.all {
+		writes = append(writes, write{op: "update", ifFence: tx.fence, ops: tx.ops()})
+	}
+	if unchanged, ok := txs.unchanged(); ok && txs.byRecord {
+		for i := range writes {
+			writes[i].ifFence = AnyRevision
+		}
+		writes[0].ifRecords = unchanged
+	}
+	_, err = s.write(ctx, writes...)
+	if errors.Is(err, ErrConflict) {
+		return true, nil
+	}
+	return false, err
+}
+
+func (s Set) locks() (names []string) {
+	for _, kv := range s {
+		names = append(names, kv.seq.Lock)
+	}
+	return names
+}
+
+// CheckLocks returns an error unless one update can have these locks: 1 to [MaxUpdateLocks], and none twice.
+func CheckLocks(names []string) error {
+	if len(names) == 0 || len(names) > MaxUpdateLocks {
+		return fmt.Errorf("update %d locks together: want 1 to %d", len(names), MaxUpdateLocks)
+	}
+	for i, name := range names {
+		if slices.Contains(names[:i], name) {
+			return fmt.Errorf("update %q: %w: lock %q is named twice, so one change would overwrite the other", names, fencing.ErrInvalidName, name)
+		}
+	}
+	return nil
+}
+
+// UpdateUnlocked is like [Set.TryUpdate] for a caller without claims. It reports a conflict if one of the
+// locks has a claim at any read or at the commit, or if anything was written in between. The commit
+// makes the fences of the changed records refuse all tokens that were issued before the first read.
+//
+// A lock without a fence conflicts, too: a fence that is absent again would look like one that is
+// still absent.
+func UpdateUnlocked(ctx context.Context, cfg Config, session Session, locks []string, fn func(txs *Txs) error) (conflict bool, err error) {
+	op := "update " + quote(locks)
+	var fences []clientv3.Op
+	for _, lock := range locks {
+		fences = append(fences, clientv3.OpGet(cfg.Space.Fence(lock)))
+	}
+	txs := newTxs(cfg.Space, locks)
+	txs.source = func(gets ...clientv3.Op) (Response, error) {
+		resp, err := cfg.Backend.Read(ctx, Request{Op: op, Locks: locks, If: txs.free(cfg.Space), Then: slices.Concat(gets, fences)})
+		for i := range locks {
+			resp.Succeeded = resp.Succeeded && resp.first(len(gets)+i) != nil
+		}
+		return resp, err
+	}
+	conflict, err = txs.run(func(txs *Txs) error {
+		err := fn(txs)
+		if err == nil && txs.isBlind() {
+			_, err = txs.read(fences[0])
+		}
+		return err
+	})
+	if conflict || err != nil || txs.changes == 0 {
+		return conflict, err
+	}
+
+	req := Request{Op: op, Locks: locks, If: txs.free(cfg.Space)}
+	closed := string(keys.Closed(fencing.Token(txs.revision)))
+	for _, tx := range txs.all {
+		fence := cfg.Space.Fence(tx.lock)
+		req.If = append(req.If, modRevisionIs(fence, tx.fence))
+		if len(tx.changes) > 0 {
+			req.Then = append(append(req.Then, tx.ops()...), clientv3.OpPut(fence, closed))
+		}
+	}
+	resp, err := session.Commit(ctx, req)
+	return err == nil && !resp.Succeeded, err
+}
+
+// free returns compares that hold while the update's locks have no claims.
+func (txs *Txs) free(space keys.Space) (compares []clientv3.Cmp) {
+	for _, lock := range txs.locks {
+		compares = append(compares, clientv3.Compare(clientv3.CreateRevision(space.Queue(lock)), "=", 0).WithPrefix())
+	}
+	return compares
+}
+
+// quote names one lock or several, for messages.
+func quote(locks []string) string {
+	if len(locks) == 1 {
+		return fmt.Sprintf("%q", locks[0])
+	}
+	return fmt.Sprintf("%q", locks)
+}

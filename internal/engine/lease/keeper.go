@@ -1,0 +1,169 @@
+// Package lease keeps etcd leases alive, and reports how long their owners can trust them.
+//
+// A lease is renewed three times per TTL. Its deadline is measured on the owner's clock, from the
+// time at which the last successful renewal was sent. If it were measured from the answer, a slow
+// member would extend it beyond the lease. A [Keeper] has the deadline of one lease; once it has
+// ended, it stays ended.
+//
+//	sent          next renewal              deadline   end of the lease, at the earliest
+//	 │◀── TTL/3 ──▶│                           │◀─ margin ─▶│
+//	 │◀──────────────────────── TTL ────────────────────────▶│
+//
+// # Goroutines
+//
+// A Keeper has none, and no timer. A [Renewer] has one for all its leases, which ends
+// those whose deadline has passed, and starts one more for each batch of renewals.
+package lease
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+// minMargin is the shortest time between the local deadline and the end of the lease. It allows for
+// clocks that run at slightly different rates, and gives the process a moment to react to the loss.
+const minMargin = 500 * time.Millisecond
+
+// ErrLost means that the lease ended although its owner had not asked for it.
+var ErrLost = errors.New("lock lost")
+
+// ErrGone means that the cluster no longer knows the lease. A renewal that gets this
+// answer ends the Keeper.
+var ErrGone = errors.New("the cluster does not know the lease any more: it expired or was revoked")
+
+// ErrDeadline means that no renewal was answered in time. The cluster may still have the
+// lease.
+var ErrDeadline = errors.New("no renewal before the session's deadline")
+
+// Clock measures the time since an arbitrary origin, including time spent suspended.
+type Clock interface{ Now() time.Duration }
+
+// Keeper is a lease that a [Renewer] keeps alive. It is safe for concurrent use.
+type Keeper struct {
+	renewer *Renewer
+	id      clientv3.LeaseID
+	onEnd   func(cause error) // called once, before done is closed
+	done    chan struct{}     // closed when the Keeper has ended
+	waiter  context.Context   // if set, the call that waits with this lease; see [Renewer.KeepForWaiter]
+
+	// The following fields are under renewer.mu.
+	ttl      time.Duration // as granted
+	deadline time.Duration
+	next     time.Duration // when the Renewer has to act: to renew it, or at the deadline
+	index    int           // in the Renewer's schedule; -1 if it is not there
+	renewing bool          // a renewal is under way
+	again    bool          // and RenewNow has been called since it was sent
+	refusal  error         // the last refusal since a renewal succeeded, if any
+	backoff  wait.Backoff  // of the failures since then
+	cause    error         // why it ended; nil while it lasts
+}
+
+// trustedUntil returns the deadline that a renewal sets: 10 % of the TTL before the lease
+// can end, and at least minMargin.
+func trustedUntil(sent, ttl time.Duration) time.Duration {
+	return sent + ttl - max(ttl/10, minMargin)
+}
+
+// record records the outcome of a renewal that was sent at this time, and schedules the next one.
+// A reply after the deadline has no effect.
+func (k *Keeper) record(sent time.Duration, outcome renewal) {
+	if k.Err() != nil {
+		return
+	}
+	if errors.Is(outcome.err, ErrGone) {
+		k.End(fmt.Errorf("%w: %w", ErrLost, outcome.err))
+		return
+	}
+	r := k.renewer
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	var pause time.Duration
+	if outcome.err == nil {
+		k.ttl, k.refusal = outcome.ttl, nil
+		if k.waiter == nil {
+			k.deadline = trustedUntil(sent, outcome.ttl)
+		}
+		k.backoff.Reset()
+		if !k.again {
+			pause = k.ttl / 3
+		}
+	} else {
+		pause = min(k.backoff.Next(), (k.deadline-sent)/2) // shorter again as the deadline approaches
+	}
+	if conn.Answered(outcome.err) { // explains later why the session ended; timeouts do not overwrite it
+		k.refusal = outcome.err
+	}
+	k.renewing, k.again = false, false
+	r.schedule(k, sent+max(pause, minRenewPause))
+}
+
+// Err returns nil while the lease can be trusted, and then the reason why it cannot. It
+// reads the clock.
+func (k *Keeper) Err() error {
+	r := k.renewer
+	now := r.clock.Now()
+	r.mu.Lock()
+	cause, late, refusal := k.cause, now >= k.deadline, k.refusal
+	r.mu.Unlock()
+	switch {
+	case cause != nil || !late:
+		return cause
+	case refusal != nil:
+		k.End(fmt.Errorf("%w: %w: the cluster refused to renew: %w", ErrLost, ErrDeadline, refusal))
+	default:
+		k.End(fmt.Errorf("%w: %w: this process was paused, or no member answered", ErrLost, ErrDeadline))
+	}
+	return k.Err()
+}
+
+// End ends the Keeper, unless it has ended already.
+func (k *Keeper) End(cause error) {
+	r := k.renewer
+	r.mu.Lock()
+	first := k.cause == nil
+	if first {
+		k.cause = cause
+		r.remove(k)
+	}
+	r.mu.Unlock()
+	if first {
+		k.onEnd(cause)
+		close(k.done)
+	}
+}
+
+// Done returns a channel that is closed when the Keeper has ended.
+func (k *Keeper) Done() <-chan struct{} { return k.done }
+
+// TTL returns the time to live that the cluster granted last.
+func (k *Keeper) TTL() time.Duration {
+	k.renewer.mu.Lock()
+	defer k.renewer.mu.Unlock()
+	return k.ttl
+}
+
+// Left returns the time until the deadline. Once that has passed, it is not positive.
+func (k *Keeper) Left() time.Duration {
+	k.renewer.mu.Lock()
+	defer k.renewer.mu.Unlock()
+	return k.deadline - k.renewer.clock.Now()
+}
+
+// RenewNow requests a renewal at once, to find out whether the lease still exists.
+func (k *Keeper) RenewNow() {
+	r := k.renewer
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if k.renewing {
+		k.again = true
+		return
+	}
+	r.schedule(k, r.clock.Now())
+}

@@ -1,0 +1,93 @@
+package lease
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/internal/engine/conn"
+)
+
+// Lease is a lease in the cluster. Its methods hedge their requests until ctx ends, and return
+// etcd's own errors.
+type Lease struct {
+	ID  clientv3.LeaseID
+	TTL time.Duration // as granted; 0 if that is not known
+
+	Cluster uint64 // the ID of the cluster that has granted it; only Grant and TryGrant set it
+
+	conn  *conn.Conn
+	clock Clock
+	sent  time.Duration // when the TTL began, at the earliest
+}
+
+// Grant requests a lease. If the answer is lost or late, it requests another. The spare
+// one ends after its TTL, with nothing attached to it.
+func Grant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration) (*Lease, error) {
+	return conn.Hedge(ctx, c, granter(c, clock, ttl))
+}
+
+// TryGrant is like [Grant], but returns [conn.ErrOverloaded] instead of waiting for members that are behind.
+func TryGrant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration) (*Lease, error) {
+	return conn.TrySend(ctx, c, granter(c, clock, ttl))
+}
+
+// granter returns a function that requests a lease once. Each attempt gets a lease of its own, whose TTL
+// counts from when that attempt was sent.
+func granter(c *conn.Conn, clock Clock, ttl time.Duration) func(context.Context) (*Lease, error) {
+	return func(ctx context.Context) (*Lease, error) {
+		sent := clock.Now()
+		granted, err := c.Etcd.Grant(conn.NewWork.Label(ctx), int64((ttl+time.Second-1)/time.Second))
+		if err != nil {
+			return nil, err
+		}
+		cluster := granted.GetClusterId()
+		c.NoteCluster(cluster)
+		lifetime := time.Duration(granted.TTL) * time.Second
+		return &Lease{ID: granted.ID, TTL: lifetime, Cluster: cluster, conn: c, clock: clock, sent: sent}, nil
+	}
+}
+
+// Of returns the lease with an ID, whoever has granted it.
+func Of(c *conn.Conn, clock Clock, id int64) *Lease {
+	return &Lease{ID: clientv3.LeaseID(id), conn: c, clock: clock}
+}
+
+// Renew renews the lease once, and returns it with the TTL that has begun. If the lease has ended,
+// the error is ErrGone.
+func (l *Lease) Renew(ctx context.Context) (*Lease, error) {
+	renewed := &Lease{ID: l.ID, conn: l.conn, clock: l.clock, sent: l.clock.Now()}
+	outcome := renewAll(ctx, l.conn, []clientv3.LeaseID{l.ID})[0]
+	if outcome.err != nil {
+		return nil, outcome.err
+	}
+	renewed.TTL = outcome.ttl
+	return renewed, nil
+}
+
+// Revoke ends the lease, and deletes its keys. It is no error if it has ended already.
+func (l *Lease) Revoke(ctx context.Context) error {
+	_, err := conn.Hedge(ctx, l.conn, func(ctx context.Context) (*clientv3.LeaseRevokeResponse, error) {
+		return l.conn.Etcd.Revoke(ctx, l.ID)
+	})
+	if errors.Is(err, rpctypes.ErrLeaseNotFound) {
+		return nil
+	}
+	return err
+}
+
+// State returns the time that the lease has left, and its keys.
+func (l *Lease) State(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
+	return conn.Hedge(ctx, l.conn, func(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
+		return l.conn.Etcd.TimeToLive(ctx, l.ID, clientv3.WithAttachedKeys())
+	})
+}
+
+// These are the limits of a TTL that can be requested. Package client explains them.
+const (
+	MinTTL = time.Second
+	MaxTTL = 250_000 * time.Hour
+)

@@ -1,0 +1,305 @@
+package queue
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+const (
+	// monitorDelay is how long a claim is held before it is watched, at least; at most twice as long.
+	// Most locks are released before that, and cost no watch.
+	monitorDelay = 250 * time.Millisecond
+
+	// claimsPerRead is how many claims are checked in one transaction; etcd allows 128 operations.
+	claimsPerRead = 100
+
+	// restFactor is how much longer the ClaimWatcher rests between these than it has worked. After an election, a
+	// whole fleet watches its claims anew, and must leave the members time for its renewals.
+	restFactor = 4
+
+	// monitorPause is the average pause before a stream that has failed is opened again. It outlasts most of
+	// an election, after which a fleet's renewals must come first. If the client has only moved to another member,
+	// the pause counts from when the stream was opened, so a single move leaves no gap.
+	monitorPause = 2 * time.Second
+)
+
+// ClaimWatcher tells the holders of a client when somebody else deletes their claims. It sends nothing while
+// nothing changes.
+//
+// All claims are watched over one stream. A watch begins at the member's current revision, and the
+// claim is read after that, so no deletion is missed. If the stream fails, or the client moves on to
+// another member, all claims are watched and read anew.
+//
+// Run has one goroutine, and two more while there is a stream. A ClaimWatcher is safe for concurrent use.
+type ClaimWatcher struct {
+	conn   *conn.Conn
+	due    *time.Timer // fires when Run has to look for changes
+	prefix *string     // see conn.KeyPrefix; nil until it is known; belongs to Run
+
+	mu        sync.Mutex
+	lastID    int64
+	unwatched map[int64]*heldClaim // by the ID of its watch
+	watched   map[int64]*heldClaim
+	obsolete  []int64 // watches to cancel
+	scheduled bool    // due was set, and Run has not looked since
+}
+
+type heldClaim struct {
+	Entry
+	id    int64
+	lease clientv3.LeaseID
+	since time.Time
+	gone  func()
+}
+
+// NewClaimWatcher returns a ClaimWatcher. The caller must call Run.
+func NewClaimWatcher(c *conn.Conn) *ClaimWatcher {
+	return &ClaimWatcher{conn: c, due: time.NewTimer(monitorDelay), unwatched: map[int64]*heldClaim{}, watched: map[int64]*heldClaim{}}
+}
+
+// Add monitors a claim until Remove is called with the result. If the claim is deleted, it calls gone,
+// perhaps more than once. gone must not block.
+func (cw *ClaimWatcher) Add(e Entry, lease clientv3.LeaseID, gone func()) (id int64) {
+	cw.mu.Lock()
+	defer cw.mu.Unlock()
+	cw.lastID++
+	cw.unwatched[cw.lastID] = &heldClaim{Entry: e, id: cw.lastID, lease: lease, since: time.Now(), gone: gone}
+	cw.schedule()
+	return cw.lastID
+}
+
+// Remove stops monitoring a claim.
+func (cw *ClaimWatcher) Remove(id int64) {
+	cw.mu.Lock()
+	defer cw.mu.Unlock()
+	delete(cw.unwatched, id)
+	if cw.watched[id] != nil {
+		delete(cw.watched, id)
+		cw.obsolete = append(cw.obsolete, id)
+	}
+	cw.schedule()
+}
+
+// schedule lets the timer run while there are changes, and only then, so that a brief lock wakes no goroutine.
+// The caller holds cw.mu.
+func (cw *ClaimWatcher) schedule() {
+	changes := len(cw.unwatched)+len(cw.obsolete) > 0
+	switch {
+	case changes && !cw.scheduled:
+		cw.due.Reset(monitorDelay)
+	case !changes:
+		cw.due.Stop()
+	}
+	cw.scheduled = changes
+}
+
+// Run monitors the claims until ctx ends.
+func (cw *ClaimWatcher) Run(ctx context.Context) {
+	pause := wait.Backoff{Min: monitorPause, Max: monitorPause}
+	for {
+		fresh, _, ok := cw.awaitChanges(ctx)
+		if !ok {
+			return
+		}
+		began, moved := time.Now(), cw.conn.Moved()
+		err := cw.stream(ctx, fresh, moved)
+		cw.unwatchAll()
+		switch {
+		case err == nil:
+		case wait.Closed(moved):
+			if left := pause.Next() - time.Since(began); left > 0 {
+				wait.Sleep(ctx, left)
+			}
+		default:
+			pause.Sleep(ctx)
+		}
+	}
+}
+
+// awaitChanges waits until there are claims to watch, or watches to cancel. It returns false if ctx ends first.
+func (cw *ClaimWatcher) awaitChanges(ctx context.Context) (fresh []*heldClaim, obsolete []int64, ok bool) {
+	for ctx.Err() == nil {
+		if fresh, obsolete = cw.takeChanges(); len(fresh)+len(obsolete) > 0 {
+			return fresh, obsolete, true
+		}
+		select {
+		case <-cw.due.C:
+		case <-ctx.Done():
+		}
+	}
+	return nil, nil, false
+}
+
+// takeChanges counts the claims that are old enough as watched, and returns them with the watches to cancel.
+func (cw *ClaimWatcher) takeChanges() (fresh []*heldClaim, obsolete []int64) {
+	cw.mu.Lock()
+	defer cw.mu.Unlock()
+	now := time.Now()
+	for id, claim := range cw.unwatched {
+		if now.Sub(claim.since) >= monitorDelay {
+			delete(cw.unwatched, id)
+			cw.watched[id] = claim
+			fresh = append(fresh, claim)
+		}
+	}
+	obsolete, cw.obsolete = cw.obsolete, nil
+	cw.scheduled = false
+	cw.schedule()
+	return fresh, obsolete
+}
+
+// unwatchAll records that the stream has ended.
+func (cw *ClaimWatcher) unwatchAll() {
+	cw.mu.Lock()
+	defer cw.mu.Unlock()
+	maps.Copy(cw.unwatched, cw.watched)
+	clear(cw.watched)
+	cw.obsolete = nil
+}
+
+// stream watches the fresh claims and later ones over one stream, until moved is closed. It returns nil when none is
+// left, and otherwise why the stream has ended.
+func (cw *ClaimWatcher) stream(running context.Context, fresh []*heldClaim, moved <-chan struct{}) error {
+	var work sync.WaitGroup
+	defer work.Wait()
+	ctx, cancel := context.WithCancel(running)
+	defer cancel()
+	work.Go(func() {
+		select {
+		case <-moved:
+			cancel()
+		case <-ctx.Done():
+		}
+	})
+	stream, err := cw.conn.OpenWatchStream(ctx)
+	if err != nil {
+		return err
+	}
+	created := make(chan struct{}, claimsPerRead)
+	work.Go(func() {
+		defer cancel()
+		cw.receive(stream, created)
+	})
+
+	for {
+		for claims := range slices.Chunk(fresh, claimsPerRead) {
+			began := time.Now()
+			if err := cw.watch(ctx, stream, claims, created); err != nil {
+				return err
+			}
+			// The read outlasts the stream, or a client that keeps moving would never learn that a claim is gone.
+			if err := cw.check(running, claims); err != nil {
+				return err
+			}
+			if len(claims) == claimsPerRead {
+				wait.Sleep(ctx, restFactor*time.Since(began))
+			}
+		}
+		var obsolete []int64
+		var ok bool
+		if fresh, obsolete, ok = cw.awaitChanges(ctx); !ok {
+			return ctx.Err()
+		}
+		if cw.idle() {
+			return nil
+		}
+		for _, id := range obsolete {
+			request := &pb.WatchRequest_CancelRequest{CancelRequest: &pb.WatchCancelRequest{WatchId: id}}
+			if err := stream.Send(&pb.WatchRequest{RequestUnion: request}); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+func (cw *ClaimWatcher) idle() bool {
+	cw.mu.Lock()
+	defer cw.mu.Unlock()
+	return len(cw.watched) == 0
+}
+
+// watch returns when the member has confirmed a watch for each of the claims.
+func (cw *ClaimWatcher) watch(ctx context.Context, stream pb.Watch_WatchClient, claims []*heldClaim, created <-chan struct{}) error {
+	for _, claim := range claims {
+		key, err := cw.storedKey(ctx, claim)
+		if err != nil {
+			return err
+		}
+		create := &pb.WatchCreateRequest{WatchId: claim.id, Key: key}
+		create.Filters = append(create.Filters, pb.WatchCreateRequest_NOPUT)
+		if err := stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}); err != nil {
+			return err
+		}
+	}
+	for range claims {
+		select {
+		case <-created:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// storedKey returns a claim's key as the members know it. That may be wrong if the claim is gone.
+func (cw *ClaimWatcher) storedKey(ctx context.Context, claim *heldClaim) ([]byte, error) {
+	if cw.prefix == nil {
+		prefix, found, err := cw.conn.KeyPrefix(ctx, claim.lease, claim.Key)
+		if !found {
+			return []byte(claim.Key), err
+		}
+		cw.prefix = &prefix
+	}
+	return []byte(*cw.prefix + claim.Key), nil
+}
+
+// check reads claims, and reports those that are gone.
+func (cw *ClaimWatcher) check(ctx context.Context, claims []*heldClaim) error {
+	var reads []clientv3.Op
+	for _, claim := range claims {
+		reads = append(reads, clientv3.OpGet(claim.Key, clientv3.WithKeysOnly()))
+	}
+	resp, err := cw.conn.Read(conn.WithoutSurvey(ctx), "read claims", conn.Txn{Then: reads})
+	if err != nil {
+		return err
+	}
+	for i, claim := range claims {
+		if found := Found(resp.Responses[i]); len(found) == 0 || found[0].CreateRevision != int64(claim.Token) {
+			claim.gone()
+		}
+	}
+	return nil
+}
+
+// receive passes on what the member sends, until the stream fails or the member refuses or cancels a watch.
+func (cw *ClaimWatcher) receive(stream pb.Watch_WatchClient, created chan<- struct{}) {
+	for {
+		resp, err := stream.Recv()
+		if err != nil {
+			return
+		}
+		cw.mu.Lock()
+		claim := cw.watched[resp.WatchId]
+		cw.mu.Unlock()
+		switch {
+		case resp.Canceled && (resp.Created || claim != nil):
+			return
+		case resp.Created:
+			created <- struct{}{}
+		case claim != nil && len(resp.Events) > 0:
+			// A member that is behind also shows the end of an earlier claim with the same key.
+			if last := resp.Events[len(resp.Events)-1]; last.Kv.ModRevision > int64(claim.Token) {
+				claim.gone()
+			}
+		}
+	}
+}

@@ -1,0 +1,158 @@
+// Package queue reads and watches the queues of locks and semaphores in etcd. Sessions and holds
+// both go through it: they put claims with [Queue.Enqueue], and wait with [Wait]. A [ClaimWatcher] tells
+// holders when their claims are deleted. Those who only look at queues use [keys.Queues].
+//
+// Who holds is decided by [keys.Rule]. Queues can be long, so only as many claims are read as that
+// rule needs.
+package queue
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// Queue is the queue of a lock or semaphore, as a claim of one mode sees it.
+type Queue struct {
+	Space keys.Space
+	Lock  string // or semaphore
+	Mode  keys.Mode
+	Limit int // of a semaphore
+}
+
+// String names the lock or semaphore, for messages.
+func (q Queue) String() string {
+	if q.Mode == keys.Permit {
+		return fmt.Sprintf("semaphore %q", q.Lock)
+	}
+	return fmt.Sprintf("lock %q", q.Lock)
+}
+
+// Prefix returns the prefix of the claims' keys.
+func (q Queue) Prefix() string {
+	if q.Mode == keys.Permit {
+		return q.Space.Permits(q.Lock)
+	}
+	return q.Space.Queue(q.Lock)
+}
+
+// SealAt returns the place for a seal that a user of this queue may write.
+func (q Queue) SealAt() string { return keys.SealAt(q.Lock, q.Mode == keys.Permit) }
+
+// Enqueue returns the conditions for a new claim, and the operation that puts it.
+func (q Queue) Enqueue(key string, value keys.ClaimValue, lease clientv3.LeaseID) (ifs []clientv3.Cmp, put clientv3.Op) {
+	ifs = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(key), "=", 0)}
+	if q.Mode == keys.Permit { // the limit may be changed, and is removed while there are no claims
+		ifs = append(ifs, q.hasLimit())
+	}
+	return ifs, clientv3.OpPut(key, q.Encode(value), clientv3.WithLease(lease))
+}
+
+// Encode returns what is stored for a new claim.
+func (q Queue) Encode(value keys.ClaimValue) string {
+	value.Mode = q.Mode
+	if q.Mode == keys.Permit {
+		value.Mode = keys.Exclusive
+	}
+	return value.Encode()
+}
+
+// Tail reads the claim with a token and as many claims ahead as [Queue.Predecessor] needs, the
+// latest first. Token 0 stands for the last claim in the queue.
+func (q Queue) Tail(token fencing.Token, opts ...clientv3.OpOption) clientv3.Op {
+	return q.read(1, clientv3.SortDescend, append(opts, clientv3.WithMaxCreateRev(int64(token)))...)
+}
+
+// Place is like Tail, for [Queue.Position]. If it can, it reads only keys, which etcd has in
+// its index: that keeps long queues cheap.
+func (q Queue) Place(token fencing.Token, opts ...clientv3.OpOption) clientv3.Op {
+	opts = append(slices.Clip(opts), clientv3.WithMaxCreateRev(int64(token)))
+	if !q.placeHasValues() {
+		opts = append(opts, clientv3.WithKeysOnly())
+	}
+	return q.read(1, clientv3.SortDescend, opts...)
+}
+
+// placeHasValues reports whether a waiter needs more than keys: the modes of the claims ahead, or their leases if
+// there are too many for [Locate] to compare.
+func (q Queue) placeHasValues() bool { return q.Mode == keys.Shared || q.Limit > maxNearest }
+
+// Head reads the oldest claims: as many as decide whether a new claim would hold at once.
+func (q Queue) Head(opts ...clientv3.OpOption) clientv3.Op {
+	return q.read(0, clientv3.SortAscend, opts...)
+}
+
+func (q Queue) read(extra int, order clientv3.SortOrder, opts ...clientv3.OpOption) clientv3.Op {
+	limit := 1 + extra
+	switch q.Mode {
+	case keys.Shared:
+		limit = 0 // all: an exclusive one may be anywhere
+	case keys.Permit:
+		limit = q.Limit + extra
+	}
+	opts = append(opts, clientv3.WithPrefix(), clientv3.WithLimit(int64(limit)), clientv3.WithSort(clientv3.SortByCreateRevision, order))
+	return clientv3.OpGet(q.Prefix(), opts...)
+}
+
+// Predecessor returns the claim that a claim has to wait for, or nil if it holds. ahead are the
+// claims before it that Tail or Head has read.
+func (q Queue) Predecessor(ahead []*mvccpb.KeyValue) *keys.Claim {
+	var claims []keys.Claim
+	for _, kv := range ahead {
+		claims = append(claims, keys.ClaimOf(q.Lock, kv))
+	}
+	self := keys.Claim{ClaimValue: keys.ClaimValue{Mode: q.Mode}}
+	rule := keys.Rule{Semaphore: q.Mode == keys.Permit, Limit: q.Limit}
+	if _, waiters := rule.Split(append(slices.Clip(claims), self)); len(waiters) == 0 {
+		return nil
+	}
+	switch {
+	case len(claims) == 0: // a semaphore without a limit
+		return &keys.Claim{Lock: q.Lock, Key: q.Space.Limit(q.Lock)}
+	case q.Mode == keys.Shared:
+		return &claims[slices.IndexFunc(claims, keys.Claim.Exclusive)]
+	}
+	return &claims[len(claims)-1]
+}
+
+// Holder returns the oldest claim, or nil if there is none, and the number of claims ahead of a
+// token. Token 0 stands for a claim that is not in the queue.
+func (q Queue) Holder(ctx context.Context, c *conn.Conn, token fencing.Token) (_ *keys.Claim, ahead int, _ error) {
+	reads := []clientv3.Op{clientv3.OpGet(q.Prefix(), clientv3.WithFirstCreate()...)}
+	if token != 0 {
+		older := clientv3.WithMaxCreateRev(int64(token) - 1)
+		reads = append(reads, clientv3.OpGet(q.Prefix(), clientv3.WithPrefix(), clientv3.WithKeysOnly(), older))
+	}
+	resp, err := c.Read(ctx, "read its queue", conn.Txn{Then: reads})
+	if err != nil {
+		return nil, 0, err
+	}
+	oldest := resp.Responses[0].GetResponseRange()
+	if len(oldest.Kvs) == 0 {
+		return nil, 0, nil
+	}
+	holder := keys.ClaimOf(q.Lock, oldest.Kvs[0])
+	if token != 0 {
+		return &holder, len(Found(resp.Responses[1])), nil
+	}
+	return &holder, int(oldest.Count), nil
+}
+
+// Found returns the keys that an operation has read.
+func Found(op *pb.ResponseOp) []*mvccpb.KeyValue { return op.GetResponseRange().GetKvs() }
+
+// First returns the first key that the i-th operation of a transaction has read, or nil.
+func First(resp *clientv3.TxnResponse, i int) *mvccpb.KeyValue {
+	if found := Found(resp.Responses[i]); len(found) > 0 {
+		return found[0]
+	}
+	return nil
+}

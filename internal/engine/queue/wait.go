@@ -1,0 +1,224 @@
+package queue
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// PollInterval is how often a waiter reads its queue without an event, at least. It does not watch
+// its own claim, and so finds out in this way if that was broken.
+const PollInterval = 10 * time.Second
+
+const (
+	// maxNearest is the highest limit of a semaphore whose waiters watch and compare single claims.
+	maxNearest = 16
+
+	// longQueue is the length of a semaphore's queue, in multiples of its limit, above which waiters watch single claims.
+	longQueue = 8
+)
+
+// ErrClaimGone means that a claim left its queue before it held.
+var ErrClaimGone = errors.New("its claim left the queue while it waited")
+
+// Entry is a claim of the caller's own.
+type Entry struct {
+	Queue
+	Key   string
+	Token fencing.Token
+}
+
+// Present returns a compare that holds while the claim is in its queue.
+func (e Entry) Present() clientv3.Cmp { return present(e.Key, e.Token) }
+
+func present(key string, token fencing.Token) clientv3.Cmp {
+	return clientv3.Compare(clientv3.CreateRevision(key), "=", int64(token))
+}
+
+// Position is the place of claims that were put together, at one revision.
+type Position struct {
+	Ahead    *keys.Claim // a claim that one of them waits for, of which only the key and token may be known; nil if they all hold
+	NoLease  bool        // Ahead is known to have no lease, so it never ends by itself
+	Revision int64
+
+	nearest []*mvccpb.KeyValue // for a permit: the claims right ahead, one of which has to end first
+	length  int64              // of the queue, with the claims behind
+}
+
+// Position returns the position of a claim, given what [Queue.Place] has read at a revision.
+func (q Queue) Position(place *pb.ResponseOp, revision int64) Position {
+	ahead := Found(place)[1:] // the first one is the claim itself
+	at := q.behind(ahead, revision)
+	at.length = place.GetResponseRange().Count
+	if at.Ahead != nil && (q.placeHasValues() || len(ahead) == 0) { // keys alone lack the lease
+		at.NoLease = at.Ahead.Lease == 0
+	}
+	return at
+}
+
+// behind returns the position of a claim that has the given ones ahead of it, the latest first.
+func (q Queue) behind(ahead []*mvccpb.KeyValue, revision int64) Position {
+	if q.Mode != keys.Permit {
+		return Position{Ahead: q.Predecessor(ahead), Revision: revision}
+	}
+	nearest := ahead[:min(len(ahead), q.Limit)]
+	return Position{Ahead: q.Predecessor(nearest), Revision: revision, nearest: nearest}
+}
+
+// sameAs reports whether a waiter has to watch the same claims at both positions.
+func (at Position) sameAs(other Position) bool {
+	if at.Ahead == nil || at.NoLease || at.Ahead.Key != other.Ahead.Key || at.Ahead.Token != other.Ahead.Token {
+		return false
+	}
+	return slices.EqualFunc(at.nearest, other.nearest, func(a, b *mvccpb.KeyValue) bool { return a.CreateRevision == b.CreateRevision })
+}
+
+// Wait returns when all entries hold at one revision. It starts from a position that the caller has
+// read. If it meets a claim that would never end by itself, it returns with that one ahead.
+//
+// A waiter watches only its predecessor, so a release wakes one waiter however many there are. It
+// then reads the queue, because there may be others ahead, and its own claim may be gone. Entries
+// that were put at one revision have the same order in all their queues, so they cannot deadlock.
+//
+// If ctx ends while a read has been unanswered for the request timeout, the error matches [fencing.ErrUnavailable], too.
+// A watch is just as silent if its member hangs, so the waiter also reads its queue at lookAt, unless that is zero.
+func Wait(ctx context.Context, c *conn.Conn, entries []Entry, at Position, lookAt time.Time) (Position, error) {
+	locate := func(last *Position, since int64) (Position, error) {
+		began := time.Now()
+		at, err := Locate(ctx, c, entries, last, since)
+		if err != nil && ctx.Err() != nil && time.Since(began) >= c.Timeout() {
+			err = fmt.Errorf("%w: %w", c.Unavailable(), ctx.Err())
+		}
+		return at, err
+	}
+	for arrived := true; at.Ahead != nil && !at.NoLease; arrived = false {
+		before := at
+		w := watched(entries, before, arrived)
+		w.LookAt = lookAt
+		err := c.WaitForChange(ctx, w, func(since int64) (_ bool, err error) {
+			at, err = locate(&before, since)
+			return !at.sameAs(before), err
+		})
+		if err == nil && at.sameAs(before) { // the watch has failed
+			at, err = locate(&before, 0)
+		}
+		if err != nil {
+			return Position{}, err
+		}
+	}
+	return at, nil
+}
+
+// watched returns what a waiter watches.
+//
+// A permit cannot hold before one of the nearest claims has ended. A waiter that has arrived at the end of a long queue
+// watches each of these: if all waiters watched the whole queue, every release would send an event to each of them.
+// When one of those claims ends, the waiter is near the front, and one watch on the whole queue is cheaper.
+func watched(entries []Entry, at Position, arrived bool) conn.Watched {
+	w := conn.Watched{
+		Keys:    []string{at.Ahead.Key},
+		Options: []clientv3.OpOption{clientv3.WithFilterPut()},
+		Known:   at.Revision,
+		Poll:    PollInterval,
+	}
+	if q := entries[0].Queue; q.Mode == keys.Permit {
+		w.Keys = []string{q.WakeKey()}
+		for _, claim := range at.nearest {
+			w.Keys = append(w.Keys, string(claim.Key))
+		}
+		if far := arrived && q.Limit <= maxNearest && at.length > int64(longQueue*q.Limit); !far {
+			matters := map[string]bool{entries[0].Key: true}
+			for _, key := range w.Keys {
+				matters[key] = true
+			}
+			w.Keys, w.Options = []string{q.Prefix()}, append(w.Options, clientv3.WithPrefix())
+			w.Matters = func(key []byte) bool { return matters[string(key)] }
+		}
+	}
+	if len(entries) > 1 { // if one of them is gone, the others must not be in anybody's way
+		w.Poll /= 3
+	}
+	return w
+}
+
+// Locate reads the position of entries, and fails with [ErrClaimGone] unless they all exist. For a
+// semaphore, it updates the limit.
+//
+// last, if not nil, is their position so far. While the claims that it waits for exist, the queues are not read.
+//
+// since, if not 0, is a revision that the current member has reached, and that includes every change that
+// matters; the read then needs no quorum.
+func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, since int64) (Position, error) {
+	var opts []clientv3.OpOption
+	if since >= int64(entries[0].Token) {
+		opts = []clientv3.OpOption{clientv3.WithSerializable()}
+	}
+	var reads []clientv3.Op
+	var unchanged []clientv3.Cmp
+	for _, e := range entries {
+		reads = append(reads, e.Place(e.Token, opts...))
+		unchanged = append(unchanged, e.Present())
+	}
+	first := &entries[0]
+	if first.Mode == keys.Permit {
+		reads = append(reads, clientv3.OpGet(first.Space.Limit(first.Lock), opts...))
+		reads = append(reads, clientv3.OpGet(first.Space.LimitSet(first.Lock), opts...))
+		unchanged = append(unchanged, first.hasLimit())
+	}
+	txn := conn.Txn{Then: reads}
+	if last != nil && len(last.nearest) <= maxNearest {
+		txn.If = append(unchanged, present(last.Ahead.Key, last.Ahead.Token))
+		for _, claim := range last.nearest {
+			txn.If = append(txn.If, present(string(claim.Key), fencing.Token(claim.CreateRevision)))
+		}
+		txn.Then = []clientv3.Op{clientv3.OpGet(last.Ahead.Key, opts...)} // etcd asks a quorum only if there is something to read
+		txn.Else = reads
+	}
+
+	resp, err := c.Send(conn.WithoutSurvey(ctx), txn)
+	switch {
+	case err != nil:
+		return Position{}, err
+	case resp.Header.Revision < since: // another member has answered, and it is behind
+		return Locate(ctx, c, entries, last, 0)
+	case len(txn.If) > 0 && resp.Succeeded:
+		ahead := keys.ClaimOf(last.Ahead.Lock, Found(resp.Responses[0])[0])
+		return Position{Ahead: &ahead, NoLease: ahead.Lease == 0, Revision: resp.Header.Revision, nearest: last.nearest}, nil
+	}
+
+	var at Position
+	for i, e := range entries {
+		tail := Found(resp.Responses[i])
+		if len(tail) == 0 || string(tail[0].Key) != e.Key || tail[0].CreateRevision != int64(e.Token) {
+			return Position{}, fmt.Errorf("%v: %w", e.Queue, ErrClaimGone)
+		}
+		if at.Ahead == nil {
+			at = e.Position(resp.Responses[i], resp.Header.Revision)
+		}
+	}
+	if first.Mode != keys.Permit {
+		return at, nil
+	}
+	stored, set := single(resp.Responses[len(entries)]), single(resp.Responses[len(entries)+1])
+	if limit, err := keys.ParseLimit(stored.GetValue()); err == nil && limit != first.Limit {
+		first.Limit = limit
+		return Locate(ctx, c, entries, nil, 0)
+	}
+	if at.Ahead != nil && set.GetModRevision() > int64(first.Token) {
+		// Its turn may have come before the limit was lowered. If that cannot be found out now, waiting on is safe.
+		if last, err := first.LastGranted(ctx, c, set); err == nil && first.Token <= last {
+			return Position{Revision: at.Revision}, nil
+		}
+	}
+	return at, nil
+}

@@ -1,0 +1,183 @@
+package remote
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/lease"
+	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+// maxWaitingTTL limits a hold's TTL until it is acquired. If its caller is gone by then, nobody
+// else would release it.
+const maxWaitingTTL = time.Minute
+
+// Acquire takes a lock that outlives the client. It returns a *client.LockedError if the lock is still taken after
+// req.Wait, and ErrUnavailable if its claim cannot be put within the request timeout.
+//
+// A request that names no session leaves nothing if it fails: if ctx ends while it has a claim, it takes up to the
+// request timeout to delete that. Only after ErrUncertain may a claim be left: for at most a minute, or, if the error
+// names its sequencer, for the time that the error says. For other requests, see [Request.Session].
+//
+// An overloaded cluster refuses to raise a TTL above a minute. Acquire then keeps the lock, and retries for as long as it may wait.
+func Acquire(ctx context.Context, c *core.Core, req Request) (Hold, error) {
+	if err := req.check(); err != nil {
+		return Hold{}, err
+	}
+	r, err := newRequest(c, req)
+	if err != nil {
+		return Hold{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, min(req.Wait, lease.MaxTTL)+c.Conn.Timeout())
+	defer cancel()
+	return core.WhileOpen(ctx, c, r.acquire)
+}
+
+// acquire takes the steps of every request.
+//
+// The token is the revision at which the claim was put, so tokens rise in the order of the queue. A claim holds once it
+// has been seen, at one revision, to exist with none ahead of it. No claim can get ahead of it after that.
+func (r *request) acquire(ctx context.Context) (Hold, error) {
+	// Put the claim, or find that of an earlier attempt, and read what is ahead of it.
+	at, err := r.enqueue(ctx)
+	if err != nil {
+		return Hold{}, r.fail(ctx, err)
+	}
+
+	// Watch the claim ahead, until there is none or the time is up.
+	if at.Ahead != nil {
+		err = r.wait(ctx, at)
+	}
+
+	// The duplicates of a try have to agree on its outcome.
+	if r.claim.Tentative && !r.alone {
+		err = r.settleTry(ctx, err)
+	}
+	if err != nil {
+		return Hold{}, r.fail(ctx, err)
+	}
+
+	// The claim holds. In an open session it lasts as long as that does, whereas the TTL of a hold begins now.
+	held := Hold{ID: r.id()}
+	if r.IsHold() {
+		if held.TTL, err = r.startTTL(ctx); err != nil {
+			return Hold{}, r.fail(ctx, err)
+		}
+	}
+	return held, nil
+}
+
+// enqueue puts the claim, or finds that of an earlier attempt, and returns its position.
+func (r *request) enqueue(ctx context.Context) (queue.Position, error) {
+	c := r.core
+	if r.Wait == 0 { // a lock that this client has released must not look taken
+		if err := c.Pending.Wait(ctx, r.Name); err != nil {
+			return queue.Position{}, c.Conn.ReadError(ctx, "wait for an earlier write", err)
+		}
+	}
+	release, err := c.Conn.AcquireWrite(ctx, conn.NewWork)
+	if err != nil {
+		return queue.Position{}, c.Conn.ReadError(ctx, "put its claim", err)
+	}
+	defer release()
+	if err := r.put(ctx); err != nil || r.alone {
+		return queue.Position{}, err
+	}
+	at, err := queue.Locate(ctx, c.Conn, r.entries, nil, 0)
+	return at, r.queueError(ctx, err)
+}
+
+// wait returns nil when the claim holds, and a *LockedError if the request's time is up before that.
+func (r *request) wait(ctx context.Context, at queue.Position) error {
+	if r.Wait == 0 {
+		return r.waiter().GiveUp(ctx, true)
+	}
+	if r.IsHold() {
+		stop := r.core.HoldRenewer.KeepForWaiter(ctx, r.session.lease)
+		defer stop()
+	}
+	return r.queueError(ctx, r.waiter().Wait(ctx, at, r.Wait))
+}
+
+func (r *request) waiter() queue.Waiter {
+	return queue.Waiter{Conn: r.core.Conn, Queues: []queue.Queue{r.queue}, Entries: r.entries, Refuse: r.core.Locked}
+}
+
+// queueError returns the error for the caller after the queue could not be read or watched.
+func (r *request) queueError(ctx context.Context, err error) error {
+	if err == nil || errors.Is(err, queue.ErrLocked) || errors.Is(err, queue.ErrClaimGone) || errors.Is(err, fencing.ErrUnavailable) {
+		return err
+	}
+	return r.core.Conn.ReadError(ctx, "wait in the queue", err)
+}
+
+// settleTry makes a tentative claim final if it holds, and deletes it if the lock is taken. It returns the outcome
+// on which all duplicates agree: one of them may have done the opposite first.
+func (r *request) settleTry(ctx context.Context, outcome error) (err error) {
+	c := r.core
+	switch {
+	case outcome == nil:
+		for r.claim.Tentative {
+			final := r.claim
+			final.Tentative = false
+			r.claim, err = rewriteClaim(ctx, c, "confirm its claim", r.claim, final.put(false, clientv3.WithIgnoreLease()))
+			if err != nil {
+				return err
+			}
+		}
+		if r.claim.Token == 0 {
+			return queue.ErrClaimGone
+		}
+	case errors.Is(outcome, queue.ErrLocked):
+		r.claim, err = deleteIfUnchanged(context.WithoutCancel(ctx), c, r.queue, r.claim)
+		if err != nil {
+			return err
+		}
+		if r.claim.Token != 0 {
+			return r.checkHolds(ctx)
+		}
+	}
+	return outcome
+}
+
+// checkHolds returns nil if a claim that somebody has made final holds. Any user of the queue may have rewritten it.
+func (r *request) checkHolds(ctx context.Context) error {
+	at, err := queue.Locate(ctx, r.core.Conn, r.entries, nil, 0)
+	if err != nil || at.Ahead != nil {
+		return fmt.Errorf("%w: the claim was changed while it was withdrawn: repeat or cancel the request", fencing.ErrUnavailable)
+	}
+	return nil
+}
+
+// startTTL makes the TTL of a hold count from now, and returns it.
+func (r *request) startTTL(ctx context.Context) (time.Duration, error) {
+	c := r.core
+	if r.TTL <= maxWaitingTTL {
+		if granted := r.session.lease.TTL; granted != 0 && r.alone { // by this call, a moment ago
+			return granted, nil
+		}
+		return renewHold(ctx, c, r.id(), 0)
+	}
+
+	// While the members refuse the longer TTL because they are behind, each attempt renews the one
+	// that the claim has, so it keeps the lock.
+	r.extended = true
+	backoff := wait.Backoff{Max: time.Second}
+	for {
+		ttl, err := renewHold(ctx, c, r.id(), r.TTL)
+		if !errors.Is(err, conn.ErrOverloaded) {
+			return ttl, err
+		}
+		if !backoff.Sleep(ctx) {
+			return 0, fmt.Errorf("%w: %w: %w", fencing.ErrUnavailable, err, ctx.Err())
+		}
+	}
+}

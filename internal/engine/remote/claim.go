@@ -1,0 +1,143 @@
+package remote
+
+// A claim as it is stored: how it is found, rewritten and deleted.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// storedClaim is a claim as it was last read. The zero storedClaim is gone.
+type storedClaim struct {
+	keys.Claim
+	revision int64 // the key's mod revision, which changes with its lease and its value
+}
+
+func decodeClaim(lock string, kv *mvccpb.KeyValue) storedClaim {
+	return storedClaim{keys.ClaimOf(lock, kv), kv.ModRevision}
+}
+
+// put rewrites the claim, with or without the announcement of a move.
+func (claim storedClaim) put(moving bool, lease clientv3.OpOption) clientv3.Op {
+	claim.Moving = moving
+	claim.User = "" // a member names the caller, who may be another user than the one that has put the claim
+	return clientv3.OpPut(claim.Key, claim.Encode(), lease)
+}
+
+// checkIsRemote refuses the claim of a process's session: only that process may renew or release it.
+// The error is not ErrNotHeld, since the claim may well hold.
+func (claim storedClaim) checkIsRemote() error {
+	if claim.Kind != keys.KindHold && claim.Request <= 0 {
+		return fmt.Errorf("%w: token %v of %q belongs to a session, which renews and releases it itself",
+			fencing.ErrMalformed, claim.Token, claim.Lock)
+	}
+	return nil
+}
+
+// findClaim reads a claim of any kind, and reports whether the queue's rule admits it if read also returns the
+// claims ahead. If token is not 0, the claim must have it.
+func findClaim(ctx context.Context, c *core.Core, q queue.Queue, read clientv3.Op, token fencing.Token) (storedClaim, bool, error) {
+	resp, err := c.Conn.Read(ctx, "read its claim", conn.Txn{Then: []clientv3.Op{read}})
+	if err != nil {
+		return storedClaim{}, false, err
+	}
+	found := queue.Found(resp.Responses[0])
+	if len(found) == 0 || token != 0 && found[0].CreateRevision != int64(token) {
+		if token != 0 {
+			if broken := c.FindBreak(ctx, queue.Entry{Queue: q, Token: token}); broken != nil {
+				return storedClaim{}, false, fmt.Errorf("%w: %v: %w", fencing.ErrNotHeld, q, broken)
+			}
+		}
+		return storedClaim{}, false, fmt.Errorf("%w: there is no such claim on %v: it was released or broken, or its time has run out",
+			fencing.ErrNotHeld, q)
+	}
+	claim := decodeClaim(q.Lock, found[0])
+	return claim, q.Predecessor(found[1:]) == nil, nil
+}
+
+// findHolder is like findClaim, but refuses a claim that does not hold in the mode of q.
+func findHolder(ctx context.Context, c *core.Core, q queue.Queue, token fencing.Token) (storedClaim, error) {
+	claim, holds, err := findClaim(ctx, c, q, q.Tail(token), token)
+	if err == nil && !holds && q.Mode == keys.Permit { // it may have been granted under a higher limit
+		var last fencing.Token
+		last, err = q.ReadLastGranted(ctx, c.Conn)
+		holds = token <= last
+	}
+	switch {
+	case err != nil:
+		return storedClaim{}, err
+	case q.Mode != keys.Permit && q.Mode != claim.Mode:
+		return storedClaim{}, fmt.Errorf("%w: token %v of %q belongs to a claim in the mode %q", fencing.ErrNotHeld, token, q.Lock, claim.Mode)
+	case !holds:
+		return storedClaim{}, fmt.Errorf("%w: it still waits", fencing.ErrNotHeld)
+	}
+	return claim, nil
+}
+
+// rewriteClaim carries out operations that change or delete a claim, unless it has changed since it
+// was read. It returns the claim as it is afterwards, whoever has changed it.
+func rewriteClaim(ctx context.Context, c *core.Core, op string, claim storedClaim, ops ...clientv3.Op) (storedClaim, error) {
+	unchanged := clientv3.Compare(clientv3.ModRevision(claim.Key), "=", claim.revision)
+	resp, err := c.Conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{onlyIf(unchanged, ops...), clientv3.OpGet(claim.Key)}})
+	if err != nil {
+		return storedClaim{}, err
+	}
+	if now := queue.First(resp, 1); now.GetCreateRevision() == int64(claim.Token) {
+		return decodeClaim(claim.Lock, now), nil
+	}
+	return storedClaim{}, nil
+}
+
+// findAndDelete deletes the claim that read finds. If token is not 0, the claim must have it.
+func findAndDelete(ctx context.Context, c *core.Core, q queue.Queue, read clientv3.Op, token fencing.Token) error {
+	claim, _, err := findClaim(ctx, c, q, read, token)
+	if err != nil {
+		return err
+	}
+	if err := claim.checkIsRemote(); err != nil {
+		return err
+	}
+	return deleteClaim(ctx, c, q, claim)
+}
+
+// deleteClaim deletes a claim, however it has changed since it was read.
+func deleteClaim(ctx context.Context, c *core.Core, q queue.Queue, claim storedClaim) (err error) {
+	for claim.Token != 0 && err == nil {
+		claim, err = deleteIfUnchanged(ctx, c, q, claim)
+	}
+	return err
+}
+
+// deleteIfUnchanged deletes a claim unless it has changed since it was read, and returns it as it is afterwards.
+// A hold's session ends with its claim.
+func deleteIfUnchanged(ctx context.Context, c *core.Core, q queue.Queue, claim storedClaim) (storedClaim, error) {
+	const op = "delete its claim"
+	isHold, sealAt := claim.Kind == keys.KindHold, claim.Seal
+	if isHold {
+		sealAt = q.SealAt()
+	}
+	seal := touchSeal(c.Space.Seal(sealAt, claim.Lease)) // revokeFormer relies on a seal that was there before
+	now, err := rewriteClaim(ctx, c, op, claim, clientv3.OpDelete(claim.Key), seal)
+	if errors.Is(err, rpctypes.ErrNoSpace) { // a full store refuses puts, but not deletes
+		now, err = rewriteClaim(ctx, c, op, claim, clientv3.OpDelete(claim.Key))
+	}
+	if err == nil && now.Lease != claim.Lease && isHold {
+		revokeFormer(ctx, c, q, claim)
+	}
+	return now, err
+}
+
+func onlyIf(condition clientv3.Cmp, ops ...clientv3.Op) clientv3.Op {
+	return clientv3.OpTxn([]clientv3.Cmp{condition}, ops, nil)
+}

@@ -1,0 +1,96 @@
+package remote
+
+// What a request leaves behind when it gets no lock, and what its caller is told.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/queue"
+)
+
+// fail returns the error for a request that gets no lock. It withdraws the claim unless the caller can come back for it.
+func (r *request) fail(ctx context.Context, failure error) error {
+	if len(r.entries) == 0 { // no claim is known
+		return failure
+	}
+	if errors.Is(failure, queue.ErrClaimGone) || errors.Is(failure, fencing.ErrNotHeld) {
+		failure = r.whyGone(ctx)
+	}
+	switch {
+	case !r.repeatable():
+		return r.withdraw(ctx, failure)
+	case errors.Is(failure, queue.ErrLocked) && r.claim.Token != 0: // it is not a try that has deleted its claim
+		return cmp.Or(r.keepPlace(ctx), failure)
+	}
+	return failure
+}
+
+// keepPlace returns an error if the claim of a waiter turns out to be gone: a waiter does not watch its own claim,
+// which may have been cancelled meanwhile. A hold keeps its place for a whole TTL from now.
+func (r *request) keepPlace(ctx context.Context) error {
+	if r.IsHold() {
+		_, _ = r.session.lease.Renew(ctx) // if this fails, the next attempt may have to queue again
+	}
+	state, err := r.read(ctx)
+	if errors.Is(err, errNoSession) || err == nil && state.claim.Token == 0 {
+		return r.whyGone(ctx)
+	}
+	return nil
+}
+
+// whyGone returns the error for a request whose claim has left the queue before the caller knew that it held.
+// It is never ErrUnavailable, which callers retry: that would undo a cancellation or a break.
+func (r *request) whyGone(ctx context.Context) error {
+	broken := r.core.FindBreak(ctx, r.entries...)
+	switch {
+	case r.IsHold():
+		why := cmp.Or(broken, errors.New("its time ran out, or somebody broke or cancelled it"))
+		return fmt.Errorf("%w: the claim left the queue while it waited: %w", fencing.ErrNotHeld, why)
+	case broken != nil:
+		return fmt.Errorf("%w: %v: %w: %w", fencing.ErrNotHeld, r.queue, queue.ErrClaimGone, broken)
+	}
+	if _, err := r.read(ctx); errors.Is(err, errNoSession) {
+		return err
+	}
+	return r.numberUsed()
+}
+
+// numberUsed returns the error for a request that has no claim, and can never get one.
+func (r *request) numberUsed() error {
+	return fmt.Errorf("%w: request %d has ended, or was overtaken by a later one: acquire %v with a new number",
+		fencing.ErrNotHeld, r.Number, r.queue)
+}
+
+// withdraw deletes the claim of a hold that nobody comes back for, and returns the error for its caller.
+func (r *request) withdraw(ctx context.Context, failure error) error {
+	leftBehind := r.cancel(ctx) != nil
+	switch {
+	case errors.Is(failure, queue.ErrLocked): // if the claim is left, it does not hold
+		return failure
+	case leftBehind && r.extended:
+		return &LeftBehindError{Hold{r.id(), r.TTL}, failure}
+	case leftBehind:
+		return &LeftBehindError{Hold{r.id(), min(r.TTL, maxWaitingTTL)}, failure}
+	case errors.Is(failure, fencing.ErrUncertain) && !conn.Answered(failure): // the claim is gone, so its move no longer matters
+		return fmt.Errorf("%w: no answer came while the TTL was set, so the lock was released again; try again", fencing.ErrUnavailable)
+	}
+	return failure
+}
+
+// LeftBehindError names the hold that a failed acquisition may have left. It matches [fencing.ErrUncertain] and its cause.
+type LeftBehindError struct {
+	Hold  Hold
+	cause error
+}
+
+func (e *LeftBehindError) Error() string {
+	return fmt.Sprintf("%v; the lock may stay taken for up to %v; to release it, run: fencelock release %s",
+		e.cause, e.Hold.TTL, e.Hold.ID)
+}
+
+func (e *LeftBehindError) Unwrap() []error { return []error{fencing.ErrUncertain, e.cause} }

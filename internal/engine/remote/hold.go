@@ -1,0 +1,136 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/lease"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// Hold is a claim that has been acquired. Anyone who has its ID can release it, through any client, and
+// can renew it if it has a session of its own.
+type Hold struct {
+	ID
+	TTL time.Duration // 0 in an open session
+}
+
+// ID identifies a [Hold]. Its text form is the sequencer. Shared locks and permits have a
+// suffix after it, so that every fence refuses it: their holders do not exclude each other, and
+// must not fence each other.
+type ID struct {
+	fencing.Sequencer
+	Mode keys.Mode // empty: keys.Exclusive
+}
+
+func (id ID) String() string {
+	if id.mode() == keys.Exclusive {
+		return id.Sequencer.String()
+	}
+	return id.Sequencer.String() + "/" + string(id.Mode)
+}
+
+func (id ID) mode() keys.Mode { return cmp.Or(id.Mode, keys.Exclusive) }
+
+// ParseID parses the text form. Its errors are those of [fencing.ParseSequencer].
+func ParseID(text string) (id ID, err error) {
+	id.Mode = keys.Exclusive
+	for _, mode := range []keys.Mode{keys.Shared, keys.Permit} {
+		if rest, ok := strings.CutSuffix(text, "/"+string(mode)); ok {
+			text, id.Mode = rest, mode
+			break
+		}
+	}
+	id.Sequencer, err = fencing.ParseSequencer(text)
+	return id, err
+}
+
+// Renew extends a hold by ttl from now, or by its current TTL if ttl is 0. The token
+// stays the same. It never acquires the lock again: if the hold has ended, it returns
+// ErrNotHeld. After ErrUncertain, the hold has either TTL until it is renewed again. Of renewals
+// that overlap, any one may decide the TTL. A claim in an open session is renewed only with that session.
+//
+// A full store and an overloaded cluster refuse another TTL. Renew then renews the hold with the one
+// it has, and returns an error. Under overload, that is ErrUnavailable, and comes with the Hold and its TTL.
+func Renew(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (Hold, error) {
+	if err := cmp.Or(id.check(), checkTTL(cmp.Or(ttl, lease.MinTTL))); err != nil {
+		return Hold{}, err
+	}
+	return core.WhileOpen(ctx, c, func(ctx context.Context) (Hold, error) {
+		granted, err := renewHold(ctx, c, id, ttl)
+		refused := errors.Is(err, conn.ErrOverloaded)
+		if refused { // this also cancels an earlier change of the TTL that is still on its way
+			granted, err = renewHold(ctx, c, id, 0)
+		}
+		switch {
+		case err != nil:
+			return Hold{}, err
+		case refused:
+			err = fmt.Errorf("renewed for %v as before, not for %v: cluster %w: %w",
+				granted, ttl, fencing.ErrUnavailable, conn.ErrOverloaded)
+		}
+		return Hold{id, granted}, err
+	})
+}
+
+// Check returns nil if the claim with this ID holds, and ErrNotHeld if it waits or has ended. The claim may have
+// any mode, and may be that of a remote session or of a process. Check changes nothing. A claim never comes back, so
+// nil also means that it has held ever since it was granted.
+func Check(ctx context.Context, c *core.Core, id ID) error {
+	if err := id.check(); err != nil {
+		return err
+	}
+	return c.WhileOpen(ctx, func(ctx context.Context) error {
+		ctx, cancel := c.Conn.WithTimeout(ctx)
+		defer cancel()
+		q := c.Queue(id.Lock, id.mode())
+		if err := q.AgreeOnLimit(ctx, c.Conn); err != nil {
+			return err
+		}
+		_, err := findHolder(ctx, c, q, id.Token)
+		return err
+	})
+}
+
+// Release ends a hold. It goes on for the request timeout even if ctx ends, since nobody else
+// would release it. If the hold has ended, it returns ErrNotHeld.
+func Release(ctx context.Context, c *core.Core, id ID) error {
+	if err := id.check(); err != nil {
+		return err
+	}
+	q := c.Queue(id.Lock, id.mode())
+	return c.WhileOpen(ctx, func(ctx context.Context) error {
+		ctx, cancel := c.Conn.WithTimeout(context.WithoutCancel(ctx))
+		defer cancel()
+		return findAndDelete(ctx, c, q, q.Tail(id.Token), id.Token)
+	})
+}
+
+func (id ID) check() error {
+	if !id.Token.Valid() {
+		return fmt.Errorf("token %v of %q: %w: tokens are greater than zero", id.Token, id.Lock, fencing.ErrMalformed)
+	}
+	return cmp.Or(keys.CheckName(id.Lock), checkMode(id.Mode))
+}
+
+func checkMode(mode keys.Mode) error {
+	switch mode {
+	case "", keys.Exclusive, keys.Shared, keys.Permit:
+		return nil
+	}
+	return fmt.Errorf("mode %q: want %q, %q or %q", mode, keys.Exclusive, keys.Shared, keys.Permit)
+}
+
+func checkTTL(ttl time.Duration) error {
+	if ttl < lease.MinTTL || ttl > lease.MaxTTL {
+		return fmt.Errorf("TTL %v: want %v to %v", ttl, lease.MinTTL, lease.MaxTTL)
+	}
+	return nil
+}

@@ -1,0 +1,405 @@
+package remote_test
+
+import (
+	"context"
+	"errors"
+	"math"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/remote"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// A renewal gives up while its move is on the way. The move may land, and must leave the
+// hold intact, but not after a later renewal has promised another TTL.
+func TestMoveLandsLate(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	etcd := cluster.Client(t)
+	h := connect(t, client.Config{Etcd: etcd})
+	for name, c := range map[string]struct{ later, want time.Duration }{
+		"no-renewal": {-1, time.Minute},
+		"as-before":  {0, time.Hour},
+		"same-ttl":   {time.Hour, time.Hour},
+		"other-ttl":  {2 * time.Hour, 2 * time.Hour},
+	} {
+		t.Run(name, func(t *testing.T) {
+			held, err := remote.Acquire(t.Context(), core.Of(h), remote.Request{Name: name, TTL: time.Hour})
+			require.NoError(t, err)
+			ctx, giveUp := context.WithCancel(t.Context())
+			var f grpcfault.Injector
+			move := f.Set(grpcfault.All, attaches, func(grpcfault.Request) error {
+				giveUp()
+				return context.Canceled
+			})
+			first := through(t, &f, cluster)
+			if _, err := remote.Renew(ctx, core.Of(first), held.ID, time.Minute); !errors.Is(err, fencing.ErrUncertain) {
+				t.Errorf("the renewal that gave up: got %v, want ErrUncertain", err)
+			}
+			first.Close()
+
+			if c.later >= 0 {
+				_, err := remote.Renew(t.Context(), core.Of(h), held.ID, c.later)
+				require.NoError(t, err)
+			}
+			grpcfault.Land(t, etcd, move.Taken()...)
+			wantTTL(t, h, held.ID, c.want)
+		})
+	}
+}
+
+// Renewals with different TTLs at the same time all succeed, and none revokes the lease that
+// another has moved the claim to.
+func TestConcurrentRenewals(t *testing.T) {
+	h := connect(t, client.Config{Etcd: clustertest.Start(t, 1).Client(t)})
+	held, err := remote.Acquire(t.Context(), core.Of(h), remote.Request{Name: "a", TTL: time.Minute})
+	require.NoError(t, err)
+	var renewals sync.WaitGroup
+	for _, ttl := range []time.Duration{0, time.Hour, time.Hour, 2 * time.Hour} {
+		renewals.Go(func() {
+			for range 5 {
+				if got, err := remote.Renew(t.Context(), core.Of(h), held.ID, ttl); err != nil || ttl != 0 && got.TTL != ttl {
+					t.Errorf("renew for %v: got %v, error %v", ttl, got.TTL, err)
+				}
+			}
+		})
+	}
+	renewals.Wait()
+	require.NoError(t, h.Close())
+	require.NoError(t, remote.Release(t.Context(), core.Of(connect(t, client.Config{Etcd: core.Of(h).Etcd()})), held.ID))
+}
+
+// A move and a release revoke the lease that the claim has left, and with it the seal.
+func TestHoldLeavesNoKeys(t *testing.T) {
+	etcd := clustertest.Start(t, 1).Client(t)
+	h := connect(t, client.Config{Etcd: etcd})
+	held, err := remote.Acquire(t.Context(), core.Of(h), remote.Request{Name: "a", TTL: time.Hour})
+	require.NoError(t, err)
+	require.NoError(t, remote.Release(t.Context(), core.Of(h), held.ID))
+	h.Close()
+	left, err := etcd.Get(t.Context(), keys.DefaultNamespace, clientv3.WithPrefix())
+	if err != nil || len(left.Kvs) != 0 {
+		t.Errorf("got %v, error %v, want no keys", left, err)
+	}
+}
+
+// Somebody puts what looks like a hold under a session's lease. Ending it leaves the session
+// alone, whether that holds a lock or not.
+func TestForgedHoldKeepsSession(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	c, err := client.New(client.Config{Endpoints: cluster.Endpoints()})
+	require.NoError(t, err)
+	defer c.Close()
+	session, err := c.NewSession(t.Context(), time.Minute)
+	require.NoError(t, err)
+	etcd, lease := core.Of(c).Etcd(), clientv3.LeaseID(session.Lease())
+	space, err := keys.NewSpace("")
+	require.NoError(t, err)
+
+	endForged := func(when string) {
+		for _, renew := range []bool{false, true} {
+			h := connect(t, client.Config{Etcd: etcd})
+			value := keys.ClaimValue{Kind: keys.KindHold, Seal: keys.SealAt("forged", false)}
+			put, err := etcd.Put(t.Context(), space.Claim("forged", 1, 0), value.Encode(), clientv3.WithLease(lease))
+			require.NoError(t, err)
+			ref := remote.ID{Sequencer: fencing.Sequencer{Lock: "forged", Token: fencing.Token(put.Header.Revision)}}
+			if renew {
+				_, err := remote.Renew(t.Context(), core.Of(h), ref, time.Hour)
+				require.NoError(t, err)
+			}
+			require.NoError(t, remote.Release(t.Context(), core.Of(h), ref))
+			h.Close()
+			if state, err := etcd.TimeToLive(t.Context(), lease); err != nil || state.TTL < 0 {
+				t.Fatalf("%s, renewed %t: the session's lease is gone (error %v)", when, renew, err)
+			}
+		}
+	}
+	endForged("without a lock")
+	_, err = session.Lock(t.Context(), "a")
+	require.NoError(t, err)
+	_, err = etcd.Put(t.Context(), space.Seal(keys.SealAt("forged", false), session.Lease()), "", clientv3.WithLease(lease))
+	require.NoError(t, err)
+	endForged("with a lock and a forged seal")
+}
+
+// The limit of an unused semaphore is removed just before a claim is put. The claim does not
+// end up in a semaphore without a limit.
+func TestLimitIsRemovedBeforeTheClaim(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	etcd := cluster.Client(t)
+	space, err := keys.NewSpace("")
+	require.NoError(t, err)
+	var f grpcfault.Injector
+	f.Set(grpcfault.All, attaches, grpcfault.Before(func(grpcfault.Request) {
+		if _, err := etcd.Delete(t.Context(), space.Limit("a"), clientv3.WithPrefix()); err != nil {
+			t.Error(err)
+		}
+	}))
+	late := through(t, &f, cluster)
+	_, err = remote.Acquire(t.Context(), core.Of(late), remote.Request{Name: "a", Mode: keys.Permit, Limit: 2, TTL: time.Minute})
+	require.NoError(t, err)
+	if limit, err := etcd.Get(t.Context(), space.Limit("a")); err != nil || len(limit.Kvs) != 1 {
+		t.Errorf("got %v, error %v, want the limit of the semaphore that is held", limit, err)
+	}
+}
+
+// The answer to one of the writes of Acquire is lost, and the link may stay down. The error
+// says what is left.
+func TestAcquireLosesAnAnswer(t *testing.T) {
+	cluster := clustertest.Start(t, 1)
+	h := connect(t, client.Config{Etcd: cluster.Client(t)})
+	const week = 7 * 24 * time.Hour
+	for name, c := range map[string]struct {
+		write     int32 // 1 puts the claim, and 2 moves it to its TTL
+		session   string
+		staysDown bool
+		want      error
+		left      time.Duration // the TTL of the hold that is left
+	}{
+		"put":           {write: 1, session: "hold-x", staysDown: true, want: fencing.ErrUncertain, left: time.Minute},
+		"move":          {write: 2, staysDown: true, want: fencing.ErrUncertain, left: week},
+		"move-released": {write: 2, want: fencing.ErrUnavailable},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ctx, giveUp := context.WithCancel(t.Context())
+			defer giveUp()
+			var writes atomic.Int32
+			var f grpcfault.Injector
+			f.Set(grpcfault.All, grpcfault.Any, func(r grpcfault.Request) error {
+				if ctx.Err() != nil && c.staysDown {
+					return context.Canceled
+				}
+				if !attaches(r.Txn) || ctx.Err() != nil {
+					return r.Send()
+				}
+				if err := r.Send(); err != nil || writes.Add(1) != c.write {
+					return err
+				}
+				if c.staysDown {
+					f.Deny("LeaseRevoke")
+				}
+				giveUp()
+				return context.Canceled
+			})
+			flaky := through(t, &f, cluster)
+			req := remote.Request{Name: name, TTL: week}
+			if c.session != "" {
+				req.Session.ID, req.TTL = c.session, time.Minute
+			}
+			_, failure := remote.Acquire(ctx, core.Of(flaky), req)
+			if !errors.Is(failure, c.want) {
+				t.Fatalf("got %v, want %v", failure, c.want)
+			}
+
+			_, err := remote.Acquire(t.Context(), core.Of(h), remote.Request{Name: name, TTL: time.Minute})
+			if c.left == 0 {
+				require.NoError(t, err)
+				return
+			}
+			var locked *client.LockedError
+			if !errors.As(err, &locked) {
+				t.Fatalf("another caller: got %v, want the lock to be taken", err)
+			}
+			ref := remote.ID{Sequencer: fencing.Sequencer{Lock: name, Token: locked.Holder.Token}}
+			wantTTL(t, h, ref, c.left)
+			if want := "fencelock release " + ref.String(); c.left == week && !strings.Contains(failure.Error(), want) {
+				t.Errorf("got %q, want the advice %q", failure, want)
+			}
+		})
+	}
+}
+
+// A hold waits in the same queue as sessions. If its request names its session, it keeps its
+// place after a refusal, ahead of those that come later.
+func TestHoldKeepsItsPlaceBehindASession(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd := cluster.Client(t)
+	held := must(member(t, cluster, "holder").Lock(bounded(t), "orders"))(t)
+	request := remote.Request{Name: "orders", TTL: time.Minute, Wait: 50 * time.Millisecond}
+	_, err := remote.Acquire(t.Context(), core.Of(member(t, cluster, "a")), request)
+	lockedError(t, "a request without a name", err, "holder", held.Token())
+	if got := queueOf(t, etcd, "orders"); len(got) != 1 {
+		t.Fatalf("queue %v, want the holder's claim alone", got)
+	}
+
+	request.Session.ID = "hold-job-7"
+	_, err = remote.Acquire(t.Context(), core.Of(member(t, cluster, "a")), request)
+	lockedError(t, "a request with a name", err, "holder", held.Token())
+	third := member(t, cluster, "later")
+	later := start(func() (*client.Lock, error) { return third.Lock(t.Context(), "orders") })
+	awaitQueue(t, etcd, "orders", 3)
+	place := fencing.Token(queueOf(t, etcd, "orders")[1].CreateRevision)
+
+	var f grpcfault.Injector // the request is repeated through another client
+	other := through(t, &f, cluster)
+	reads := f.Set(grpcfault.All, grpcfault.Any, grpcfault.Pass)
+	request.Wait = limit
+	repeated := start(func() (remote.Hold, error) { return remote.Acquire(t.Context(), core.Of(other), request) })
+	require.Eventually(t, limit, time.Millisecond, "the request is repeated", func() bool { return len(reads.Taken()) >= 2 })
+	if len(repeated) > 0 {
+		t.Fatalf("the repeated request: got %+v, want it to wait", <-repeated)
+	}
+	require.NoError(t, held.Unlock(t.Context()))
+	got := acquired(t, repeated)
+	if got.Token != place || got.TTL != time.Minute {
+		t.Errorf("got token %v and TTL %v, want %v, from the first request, and 1m", got.Token, got.TTL, place)
+	}
+	if len(later) > 0 {
+		t.Fatalf("the later waiter: got %+v, want it to wait for the hold", <-later)
+	}
+	require.NoError(t, remote.Release(t.Context(), core.Of(other), got.ID))
+	require.NoError(t, acquired(t, later).Unlock(t.Context()))
+}
+
+// The TTL of a hold counts from when it gets the lock, however much of its lease it has used up in the queue.
+func TestHoldThatWaitedLastsItsWholeTTL(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd, c := cluster.Client(t), member(t, cluster, "a")
+	for name, req := range map[string]remote.Request{
+		"minute": {TTL: time.Minute},
+		"named":  {TTL: time.Minute, Session: remote.Session{ID: "hold-x"}},
+		"hour":   {TTL: time.Hour}, // it waits with a lease of a minute
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			timeLeft := func() time.Duration { // of the last claim, rounded up to a second
+				claims := queueOf(t, etcd, name)
+				state := must(etcd.TimeToLive(bounded(t), clientv3.LeaseID(claims[len(claims)-1].Lease)))(t)
+				return time.Duration(state.TTL+1) * time.Second
+			}
+			holder := must(remote.Acquire(bounded(t), core.Of(c), remote.Request{Name: name, TTL: time.Hour}))(t)
+			req.Name, req.Wait = name, time.Hour
+			waiter := start(func() (remote.Hold, error) { return remote.Acquire(t.Context(), core.Of(c), req) })
+			awaitQueue(t, etcd, name, 2)
+			require.Eventually(t, time.Minute, 50*time.Millisecond, "the waiter has used up 3 s of its lease", func() bool {
+				return timeLeft() <= time.Minute-3*time.Second
+			})
+
+			released := time.Now()
+			require.NoError(t, remote.Release(bounded(t), core.Of(c), holder.ID))
+			held := acquired(t, waiter)
+			left := timeLeft()
+			if least := req.TTL - time.Since(released); held.TTL != req.TTL || left < least {
+				t.Errorf("got a TTL of %v with at most %v left, want %v with at least %v left", held.TTL, left, req.TTL, least)
+			}
+		})
+	}
+}
+
+// Two attempts find no claim, and each opens a session. Both get the claim of the first, and the second one's
+// transaction cannot put another, however late it is repeated.
+func TestAttemptsOfAHoldRace(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd, direct := cluster.Client(t), member(t, cluster, "direct")
+	req := remote.Request{Name: "a", TTL: time.Minute, Session: remote.Session{ID: "hold-x"}}
+	var faults grpcfault.Injector
+	faults.Deny("LeaseRevoke") // the spare lease stays
+	first := make(chan result[remote.Hold], 1)
+	puts := faults.Set(grpcfault.All, attaches, grpcfault.Before(func(grpcfault.Request) {
+		first <- <-start(func() (remote.Hold, error) { return remote.Acquire(t.Context(), core.Of(direct), req) })
+	}))
+	got := must(remote.Acquire(bounded(t), core.Of(through(t, &faults, cluster)), req))(t)
+	if want := acquired(t, first); got != want {
+		t.Errorf("got %v, want %v like the first attempt", got, want)
+	}
+	require.NoError(t, remote.Cancel(bounded(t), core.Of(direct), req))
+	grpcfault.Land(t, etcd, puts.Taken()...)
+	if claims := queueOf(t, etcd, "a"); len(claims) != 0 {
+		t.Errorf("got claims %v, want none", claims)
+	}
+}
+
+// A hold takes a lease and one write. Neither a repeated request nor a try that is refused takes any.
+func TestCostOfAHold(t *testing.T) {
+	t.Parallel()
+	var faults grpcfault.Injector
+	c := core.Of(through(t, &faults, oneMember(t)))
+	writes := faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Pass)
+	req := remote.Request{Name: "a", TTL: time.Minute, Wait: limit, Session: remote.Session{ID: "hold-x"}}
+	held := must(remote.Acquire(bounded(t), c, req))(t)
+
+	faults.Deny("LeaseGrant")
+	if again := must(remote.Acquire(bounded(t), c, req))(t); again != held {
+		t.Errorf("the repeated request got %v, want %v", again, held)
+	}
+	for _, other := range []string{"", "hold-y"} {
+		req.Session.ID, req.Wait = other, 0
+		mustBe(t, "another caller's try", second(remote.Acquire(bounded(t), c, req)), client.ErrLocked)
+	}
+	require.NoError(t, remote.Release(bounded(t), c, held.ID))
+	if got := len(writes.Taken()); got != 2 {
+		t.Errorf("all that took %d writes, want 2", got)
+	}
+}
+
+// A session would be lost in this outage. A waiting hold has no deadline, and keeps its place.
+func TestWaitingHoldOutlastsAnOutage(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	etcd, c := cluster.Client(t), member(t, cluster, "a")
+	holder, err := remote.Acquire(t.Context(), core.Of(c), remote.Request{Name: "orders", TTL: time.Hour})
+	require.NoError(t, err)
+	const ttl = 5 * time.Second
+	waiter := start(func() (remote.Hold, error) {
+		return remote.Acquire(t.Context(), core.Of(c), remote.Request{Name: "orders", TTL: ttl, Wait: math.MaxInt64})
+	})
+	awaitQueue(t, etcd, "orders", 2)
+	outlast := func(d time.Duration) {
+		select {
+		case got := <-waiter:
+			t.Fatalf("the waiter has returned %v, want it to wait", got.err)
+		case <-time.After(d):
+		}
+	}
+	cluster.Stop(0)
+	outlast(ttl)
+	cluster.Restart(0)
+	outlast(2 * ttl)
+	require.NoError(t, remote.Release(t.Context(), core.Of(c), holder.ID))
+	acquired(t, waiter)
+}
+
+func TestHoldRequestsThatAreRefused(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c := member(t, cluster, "a")
+	named := remote.Session{ID: "hold-x"}
+	for what, req := range map[string]remote.Request{
+		"a number":           {Name: "a", TTL: time.Minute, Session: named, Number: 1},
+		"an empty name":      {Name: "a", TTL: time.Minute, Session: remote.Session{ID: remote.HoldPrefix}},
+		"a name and an hour": {Name: "a", TTL: time.Hour, Session: named},
+		"no TTL":             {Name: "a"},
+		"an unknown mode":    {Name: "a", TTL: time.Minute, Mode: "Shared"},
+		"a limit on a lock":  {Name: "a", TTL: time.Minute, Limit: 2},
+		"a negative wait":    {Name: "a", TTL: time.Minute, Wait: -1},
+	} {
+		if got, err := remote.Acquire(t.Context(), core.Of(c), req); err == nil {
+			t.Errorf("%s: got %v, want an error", what, got)
+		}
+	}
+
+	// An exclusive waiter behind a shared holder cannot pass for a shared one.
+	_, err := remote.Acquire(t.Context(), core.Of(c), remote.Request{Name: "b", Mode: keys.Shared, TTL: time.Minute})
+	require.NoError(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+	defer cancel()
+	_, err = remote.Acquire(ctx, core.Of(c), remote.Request{Name: "b", TTL: time.Minute, Wait: time.Hour, Session: named})
+	mustBe(t, "a wait that its context ends", err, context.DeadlineExceeded)
+	waiter := fencing.Sequencer{Lock: "b", Token: fencing.Token(queueOf(t, core.Of(c).Etcd(), "b")[1].CreateRevision)}
+	_, err = remote.Renew(t.Context(), core.Of(c), remote.ID{Sequencer: waiter, Mode: keys.Shared}, time.Hour)
+	mustBe(t, "renew it as a shared hold", err, client.ErrNotHeld)
+}

@@ -1,0 +1,154 @@
+package remote_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/remote"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+func TestMain(m *testing.M) { clustertest.Main(m) }
+
+// limit is the default timeout. Steps normally take milliseconds; the rest allows for a busy machine.
+const limit = 30 * time.Second
+
+// oneMember starts a single member with a short election timeout, which grants TTLs of 1 s.
+func oneMember(t *testing.T) *clustertest.Cluster {
+	t.Helper()
+	return clustertest.StartConfig(t, clustertest.Config{Members: 1, Heartbeat: 20 * time.Millisecond, Election: 200 * time.Millisecond})
+}
+
+// connect returns a client that is closed at the end of the test. It does not hedge, so that tests can count its requests.
+func connect(t *testing.T, cfg client.Config) *client.Client {
+	t.Helper()
+	c, err := client.New(cfg)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = c.Close() })
+	core.Of(c).Conn.SetHedging(false)
+	return c
+}
+
+// member returns a client with this owner, whose requests are patient enough for a busy machine.
+func member(t *testing.T, cluster *clustertest.Cluster, owner string) *client.Client {
+	t.Helper()
+	return connect(t, client.Config{Endpoints: cluster.Endpoints(), Owner: owner, RequestTimeout: limit})
+}
+
+// through returns a client whose requests pass through faults.
+func through(t *testing.T, faults *grpcfault.Injector, cluster *clustertest.Cluster, options ...grpc.DialOption) *client.Client {
+	t.Helper()
+	return connect(t, client.Config{Etcd: faults.Client(t, clientv3.Config{Endpoints: cluster.Endpoints(), DialOptions: options})})
+}
+
+// within returns a context that ends after d.
+func within(t *testing.T, d time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(context.Background(), d)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+// bounded returns a context for calls that must not hang.
+func bounded(t *testing.T) context.Context { return within(t, limit) }
+
+// must unwraps a call that has to succeed.
+func must[T any](value T, err error) func(*testing.T) T {
+	return func(t *testing.T) T {
+		t.Helper()
+		require.NoError(t, err)
+		return value
+	}
+}
+
+func second[A, B any](_ A, b B) B { return b }
+
+// mustBe checks that an error matches the wanted one.
+func mustBe(t *testing.T, what string, got, want error) {
+	t.Helper()
+	if !errors.Is(got, want) {
+		t.Errorf("%s: got error %v, want one that is %v", what, got, want)
+	}
+}
+
+// lockedError checks that err names the holder of the lock.
+func lockedError(t *testing.T, what string, err error, owner string, token fencing.Token) {
+	t.Helper()
+	var locked *client.LockedError
+	if !errors.As(err, &locked) || locked.Holder.Owner != owner || locked.Holder.Token != token {
+		t.Errorf("%s: got error %v, want a *LockedError that names %s and %v", what, err, owner, token)
+	}
+}
+
+// result is the result of a call that acquires something.
+type result[T any] struct {
+	value T
+	err   error
+}
+
+// start makes such a call in a goroutine.
+func start[T any](call func() (T, error)) <-chan result[T] {
+	ended := make(chan result[T], 1)
+	go func() {
+		value, err := call()
+		ended <- result[T]{value, err}
+	}()
+	return ended
+}
+
+// acquired waits for a call that must succeed.
+func acquired[T any](t *testing.T, from <-chan result[T]) T {
+	t.Helper()
+	select {
+	case got := <-from:
+		require.NoError(t, got.err)
+		return got.value
+	case <-time.After(limit):
+		t.Fatalf("no answer within %v", limit)
+		panic("unreachable")
+	}
+}
+
+// queueOf returns the claims of a lock, the oldest first.
+func queueOf(t *testing.T, etcd *clientv3.Client, name string) []*mvccpb.KeyValue {
+	t.Helper()
+	oldestFirst := clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend)
+	return must(etcd.Get(bounded(t), "fencelock/lock/"+name+"/@/", clientv3.WithPrefix(), oldestFirst))(t).Kvs
+}
+
+// awaitQueue waits until a lock has n claims.
+func awaitQueue(t *testing.T, etcd *clientv3.Client, name string, n int) {
+	t.Helper()
+	require.Eventually(t, limit, 5*time.Millisecond, "the queue has the claims expected", func() bool {
+		return len(queueOf(t, etcd, name)) == n
+	})
+}
+
+// wantTTL checks that a hold exists, and the TTL of its lease.
+func wantTTL(t *testing.T, c *client.Client, id remote.ID, want time.Duration) {
+	t.Helper()
+	if got, err := remote.Renew(t.Context(), core.Of(c), id, 0); err != nil || got.TTL != want {
+		t.Errorf("the hold has TTL %v, error %v, want %v", got.TTL, err, want)
+	}
+}
+
+// attaches reports whether a transaction puts a key under a lease.
+func attaches(txn *pb.TxnRequest) bool {
+	for _, op := range append(txn.GetSuccess(), txn.GetFailure()...) {
+		if op.GetRequestPut().GetLease() != 0 || attaches(op.GetRequestTxn()) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,94 @@
+package remote_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/remote"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+// shedLeases refuses leases of more than a minute for as long as refuse returns true, as a member does while it is behind.
+func shedLeases(refuse func() bool) grpc.DialOption {
+	return grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any,
+		conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		if grant, ok := req.(*pb.LeaseGrantRequest); ok && grant.TTL > 60 && refuse() {
+			return rpctypes.ErrGRPCRequestTooManyRequests
+		}
+		return invoke(ctx, method, req, reply, conn, opts...)
+	})
+}
+
+// The renewal does not wait for the overload to pass, since the hold could end meanwhile. It reports the TTL
+// that the hold has, and no earlier change of the TTL can shorten that.
+func TestRenewKeepsItsTTLUnderOverload(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	c := through(t, new(grpcfault.Injector), cluster, shedLeases(func() bool { return true }))
+	held := must(remote.Acquire(t.Context(), core.Of(c), remote.Request{Name: "orders", TTL: time.Minute}))(t)
+
+	ctx, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	var f grpcfault.Injector
+	late := f.Set(grpcfault.All, attaches, func(grpcfault.Request) error {
+		giveUp()
+		return context.Canceled
+	})
+	_, err := remote.Renew(ctx, core.Of(through(t, &f, cluster)), held.ID, 30*time.Second)
+	mustBe(t, "the renewal that gave up", err, client.ErrUncertain)
+
+	got, err := remote.Renew(t.Context(), core.Of(c), held.ID, 2*time.Hour)
+	mustBe(t, "the renewal", err, client.ErrUnavailable)
+	if got != held || !strings.Contains(fmt.Sprint(err), "renewed for 1m0s") {
+		t.Errorf("got %v for %v, and %v, want both to name the TTL of 1m0s", got, got.TTL, err)
+	}
+	grpcfault.Land(t, cluster.Client(t), late.Taken()...)
+	wantTTL(t, c, held.ID, time.Minute)
+}
+
+// A hold that has got the lock keeps it until it gets its whole TTL. If its caller gives up first, nothing is left.
+func TestAcquireWaitsForItsTTLUnderOverload(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	req := remote.Request{Name: "orders", TTL: 2 * time.Hour, Wait: time.Hour}
+
+	ctx, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	c := through(t, new(grpcfault.Injector), cluster, shedLeases(func() bool {
+		giveUp()
+		return true
+	}))
+	mustBe(t, "the request that gave up", second(remote.Acquire(ctx, core.Of(c), req)), context.Canceled)
+	awaitQueue(t, cluster.Client(t), "orders", 0)
+
+	// The overload lasts until the claim has been renewed three more times.
+	var grants, reads, readsAtFirstGrant atomic.Int64
+	var counted grpcfault.Injector
+	counted.Set(grpcfault.All, grpcfault.Any, func(r grpcfault.Request) error {
+		defer reads.Add(1)
+		return r.Send()
+	})
+	c = through(t, &counted, cluster, shedLeases(func() bool {
+		if grants.Add(1) == 1 {
+			readsAtFirstGrant.Store(reads.Load())
+		}
+		return reads.Load() < readsAtFirstGrant.Load()+3 // each renewal reads the claim
+	}))
+	held, err := remote.Acquire(bounded(t), core.Of(c), req)
+	require.NoError(t, err)
+	if held.TTL != req.TTL {
+		t.Errorf("got the TTL %v, want %v", held.TTL, req.TTL)
+	}
+	wantTTL(t, c, held.ID, req.TTL)
+}

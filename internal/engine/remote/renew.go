@@ -1,0 +1,121 @@
+package remote
+
+// The lease of a hold: how it is renewed, replaced and revoked.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/lease"
+	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// renewHold renews a claim that holds, and returns its TTL. A lease's TTL cannot change, so for
+// another one, the claim moves to a new lease. If the members refuse that because they are behind, the
+// error is [conn.ErrOverloaded], and the old lease has just been renewed.
+func renewHold(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (time.Duration, error) {
+	ctx, cancel := c.Conn.WithTimeout(ctx)
+	defer cancel()
+	q, token := c.Queue(id.Lock, id.mode()), id.Token
+	if err := q.AgreeOnLimit(ctx, c.Conn); err != nil {
+		return 0, err
+	}
+	for {
+		claim, err := findHolder(ctx, c, q, token)
+		if err != nil {
+			return 0, err
+		}
+		if err := claim.checkIsRemote(); err != nil {
+			return 0, err
+		}
+		if claim.Kind != keys.KindHold {
+			return 0, fmt.Errorf("%w: token %v of %q belongs to a session: renew the session instead", fencing.ErrMalformed, token, q.Lock)
+		}
+		current, err := lease.Of(c.Conn, c.Clock, claim.Lease).Renew(ctx)
+		if errors.Is(err, lease.ErrGone) {
+			continue // the claim has moved, or ended
+		}
+		if err != nil {
+			return 0, c.Conn.ReadError(ctx, "renew its lease", err)
+		}
+
+		if ttl != 0 && ttl != current.TTL {
+			var moved bool
+			if ttl, moved, err = moveHold(ctx, c, q, claim, current.TTL, ttl); moved || err != nil {
+				return ttl, err
+			}
+			continue
+		}
+		if !claim.Moving {
+			return current.TTL, nil
+		}
+		_, err = rewriteClaim(ctx, c, "cancel a change of its TTL", claim, claim.put(false, clientv3.WithIgnoreLease()))
+		if errors.Is(err, rpctypes.ErrNoSpace) { // a full store refuses the move, too
+			return current.TTL, nil
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+}
+
+// moveHold moves a claim to a new lease, and reports whether the claim is there now. It returns the
+// TTL as etcd grants it, which raises one that is too short. It revokes the leases that are certain
+// not to carry the claim.
+func moveHold(ctx context.Context, c *core.Core, q queue.Queue, claim storedClaim, from, to time.Duration) (time.Duration, bool, error) {
+	op := fmt.Sprintf("change its TTL from %v to %v", from, to)
+	next, err := lease.TryGrant(ctx, c.Conn, c.Clock, to) // the claim's lease could end while Grant retries
+	if err != nil {
+		return 0, false, c.Conn.ReadError(ctx, op, err)
+	}
+	if next.TTL != from && !claim.Moving {
+		claim, err = rewriteClaim(ctx, c, op, claim, claim.put(true, clientv3.WithIgnoreLease()))
+	}
+	if next.TTL == from || !claim.Moving {
+		c.Revoke(ctx, next)
+		return next.TTL, false, err
+	}
+
+	now, err := rewriteClaim(ctx, c, op, claim, claim.put(false, clientv3.WithLease(next.ID)), newSession(c, q.SealAt(), next).putSeal())
+	if errors.Is(err, rpctypes.ErrLeaseNotFound) { // the new lease has already ended
+		return next.TTL, false, nil
+	}
+	if err != nil {
+		return 0, false, err
+	}
+	if now.Lease != claim.Lease {
+		revokeFormer(ctx, c, q, claim)
+	}
+	if now.Lease != int64(next.ID) {
+		c.Revoke(ctx, next)
+		return next.TTL, false, nil
+	}
+	return next.TTL, true, nil
+}
+
+// revokeFormer revokes the lease that a claim had before it was moved or deleted. Anybody may have
+// put that claim, under any lease, so it revokes only a lease that carries a hold's seal and no other
+// keys. Any other lease is left to its owner.
+func revokeFormer(ctx context.Context, c *core.Core, q queue.Queue, claim storedClaim) {
+	former := newSession(c, q.SealAt(), lease.Of(c.Conn, c.Clock, claim.Lease))
+	c.CleanUp(ctx, func(ctx context.Context) {
+		state, err := former.lease.State(ctx)
+		if err != nil {
+			return
+		}
+		// The leader answers, and may not have applied the claim's change yet.
+		others := slices.DeleteFunc(state.Keys, func(key []byte) bool { return string(key) == claim.Key })
+		if len(others) == 1 && string(others[0]) == former.seal {
+			_ = former.lease.Revoke(ctx)
+		}
+	})
+}

@@ -1,0 +1,393 @@
+package remote
+
+// A request, and the transactions that put and cancel its claim.
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/lease"
+	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// lanes is how many request numbers a session remembers. More would let requests arrive further out of
+// order, but each is a key of the lease, and with users, etcd checks the rights on all of these at each put.
+const lanes = 128
+
+// HoldPrefix begins the name that a caller chooses for the session of a hold. No ID that [OpenSession] returns has
+// it, so a session that has ended is never opened again by mistake. The name counts for one user, lock and mode.
+const HoldPrefix = "hold-"
+
+// Request says which lock to acquire.
+type Request struct {
+	Name  string        // the lock or semaphore to acquire
+	Mode  keys.Mode     // default keys.Exclusive
+	Limit int           // of a semaphore
+	Wait  time.Duration // 0: do not wait
+
+	// Session is one that OpenSession has returned, or else the request is for a hold: Session.ID is then empty,
+	// or a name that begins with [HoldPrefix].
+	//
+	// A request that names its session is safe to repeat, and continues with the same claim. After ErrLocked, it keeps
+	// its place in the queue if it has a Wait, and otherwise leaves nothing. After any other failure but ErrNotHeld
+	// and ErrLost, repeat or cancel it: its claim may last as long as the session.
+	Session Session
+
+	// Number identifies the request in an open session, and is 0 for a hold. It rises with each new request. A request
+	// fails with ErrNotHeld if its claim has ended, or if a number that is higher by a multiple of 128 came first.
+	Number int64
+
+	// TTL is that of a hold, in whole seconds and at least lease.MinTTL. If the session has a name, it is at most
+	// a minute, and a repeated request keeps that of the first.
+	TTL time.Duration
+
+	Owner  string // default Config.Owner
+	Reason string // of a hold, for people; empty if a running program renews it
+	Labels map[string]string
+
+	// Limits are shown with the claim. It is the caller that keeps them, by breaking its own claim.
+	Limits keys.Limits
+}
+
+// IsHold reports whether the request opens a session of its own.
+func (r Request) IsHold() bool {
+	return r.Session.ID == "" || strings.HasPrefix(r.Session.ID, HoldPrefix)
+}
+
+// repeatable reports whether the caller can come back for the claim if this call fails.
+func (r Request) repeatable() bool { return r.Session.ID != "" }
+
+// check checks what only Acquire needs. The rest is checked by newRequest.
+func (r Request) check() error {
+	switch {
+	case !r.IsHold() && (r.TTL != 0 || r.Reason != ""):
+		return fmt.Errorf("lock %q: a request in an open session has no TTL or reason", r.Name)
+	case r.IsHold() && (r.TTL < lease.MinTTL || r.TTL > lease.MaxTTL):
+		return fmt.Errorf("hold %q: TTL %v: say how long it lasts, at least %v", r.Name, r.TTL, lease.MinTTL)
+	case r.repeatable() && r.TTL > maxWaitingTTL:
+		return fmt.Errorf("hold %q: TTL %v: a request that can be repeated asks for at most %v", r.Name, r.TTL, maxWaitingTTL)
+	case r.Wait < 0:
+		return fmt.Errorf("wait %v: want zero or more", r.Wait)
+	case r.Mode == keys.Permit && (r.Limit < 1 || r.Limit > keys.MaxLimit):
+		return fmt.Errorf("semaphore %q: limit %d: want 1 to %d", r.Name, r.Limit, keys.MaxLimit)
+	case r.Mode != keys.Permit && r.Limit != 0:
+		return fmt.Errorf("lock %q: only a semaphore has a limit: set the mode to %q", r.Name, keys.Permit)
+	}
+	return r.Limits.Check()
+}
+
+// request is a Request during one call.
+type request struct {
+	Request
+	core    *core.Core
+	queue   queue.Queue
+	session session // of a hold, it is zero until put has opened or found it
+	key     string  // of the claim
+
+	claim    storedClaim   // as it was last read
+	entries  []queue.Entry // the same claim for package queue, once it is known to have been put
+	alone    bool          // the claim is known to have been put into an empty queue
+	extended bool          // the claim may have been given a TTL above maxWaitingTTL
+}
+
+func newRequest(c *core.Core, req Request) (*request, error) {
+	if err := cmp.Or(keys.CheckName(req.Name), checkMode(req.Mode)); err != nil {
+		return nil, err
+	}
+	r := &request{Request: req, core: c, queue: c.Queue(req.Name, cmp.Or(req.Mode, keys.Exclusive))}
+	switch {
+	case req.Session.ID == HoldPrefix:
+		return nil, fmt.Errorf("%w: session %q: add a random name", fencing.ErrInvalidName, req.Session.ID)
+	case req.IsHold() && req.Number != 0:
+		return nil, fmt.Errorf("request number %d: a hold is the only request of its session, and has none", req.Number)
+	case req.IsHold():
+		r.key = holdKey(r.queue, req.Session.User, cmp.Or(req.Session.ID, rand.Text()))
+		return r, nil
+	case req.Number <= 0:
+		return nil, fmt.Errorf("request number %d: want more than zero", req.Number)
+	}
+	s, err := parseSession(c, req.Session)
+	if err != nil {
+		return nil, err
+	}
+	r.session = s
+	r.key = keys.ClaimIn(r.queue.Prefix(), int64(s.lease.ID), r.lane())
+	return r, nil
+}
+
+// holdKey returns the key of a hold's claim. It does not name the lease, which a repeated request does not
+// know, and which changes with the TTL.
+func holdKey(q queue.Queue, user, name string) string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", q.Mode, user, name))
+	return keys.ClaimIn(q.Prefix(), int64(binary.BigEndian.Uint64(sum[:8])>>1), 0)
+}
+
+// id returns the ID of the claim. Its token is 0 until the claim is known to have been put.
+func (r *request) id() ID {
+	id := ID{fencing.Sequencer{Lock: r.Name}, r.queue.Mode}
+	if len(r.entries) > 0 {
+		id.Token = r.entries[0].Token
+	}
+	return id
+}
+
+// put puts the claim, or finds that of an earlier attempt. It sends one transaction, unless the claim's key is taken,
+// or the semaphore's limit changes meanwhile.
+func (r *request) put(ctx context.Context) error {
+	const op = "put its claim"
+	c, key := r.core, r.key
+	for {
+		r.queue.Limit = r.Limit
+		if err := r.queue.AgreeOnLimit(ctx, c.Conn); err != nil {
+			return err
+		}
+		if r.IsHold() { // it gets a session, unless a read shows that it needs none
+			if err := r.look(ctx); err != nil || r.claim.Token != 0 {
+				return err
+			}
+			granted, err := c.GrantLease(ctx, op, min(r.TTL, maxWaitingTTL))
+			if err != nil {
+				return err
+			}
+			r.session = newSession(c, r.queue.SealAt(), granted)
+		}
+
+		ifs, put := r.queue.Enqueue(key, r.claimValue(), r.session.lease.ID)
+		txn := r.txn(r.atMostOnce(key, ifs, put))
+		txn.Class = conn.NewWork
+		state, err := r.stateAfter(c.Conn.Write(ctx, op, txn))
+
+		// A hold's lease is spare if the transaction has not used it, or if nobody will come back to find out.
+		if r.IsHold() && (err == nil && !r.session.carries(state.claim) || err != nil && !r.repeatable()) {
+			c.Revoke(ctx, r.session.lease)
+		}
+		switch found := state.claim; {
+		case errors.Is(err, rpctypes.ErrLeaseNotFound): // the new lease has already ended
+		case err != nil:
+			return err
+		case found.Token != 0 && (r.queue.Mode == keys.Permit || r.queue.Mode == found.Mode):
+			r.record(found)
+			r.alone = state.alone
+			return nil
+		case state.used:
+			return r.numberUsed()
+		case state.keyTaken:
+			key = r.spareKey()
+		}
+	}
+}
+
+// look spares a hold the commits for a lease and a claim. It records the claim of an earlier attempt, if there is
+// one, and returns a *LockedError if a request that does not wait finds the lock taken.
+func (r *request) look(ctx context.Context) error {
+	try := r.Wait == 0
+	if !try && !r.repeatable() {
+		return nil
+	}
+	reads := []clientv3.Op{clientv3.OpGet(r.key)}
+	if try {
+		reads = append(reads, r.queue.Head())
+	}
+	resp, err := r.core.Conn.Read(ctx, "read its queue", conn.Txn{Then: reads})
+	if err != nil {
+		return err
+	}
+	if earlier := queue.First(resp, 0); earlier != nil {
+		r.record(decodeClaim(r.Name, earlier))
+		return nil
+	}
+	if try {
+		return r.waiter().RefuseIfTaken(resp.Responses[1:])
+	}
+	return nil
+}
+
+// record records the request's claim. That of a hold may be in the session that another attempt has opened.
+func (r *request) record(claim storedClaim) {
+	c := r.core
+	r.claim = claim
+	r.entries = []queue.Entry{{Queue: r.queue, Key: claim.Key, Token: claim.Token}}
+	if r.IsHold() && !r.session.carries(claim) {
+		r.session = newSession(c, r.queue.SealAt(), lease.Of(c.Conn, c.Clock, claim.Lease))
+	}
+}
+
+func (r *request) claimValue() keys.ClaimValue {
+	value := r.core.ClaimValue(r.Labels)
+	value.Owner = cmp.Or(r.Owner, value.Owner)
+	value.Seal = r.session.sealAt
+	value.Request = r.Number
+	value.Limits = r.Limits
+	value.Tentative = r.Wait == 0 && r.repeatable()
+	if r.IsHold() {
+		value.Kind, value.Reason = keys.KindHold, r.Reason
+	}
+	return value
+}
+
+// atMostOnce puts the claim under key if the conditions hold, in a way that no duplicate can repeat. The only
+// request of a session needs no number for that, because it opens the session.
+func (r *request) atMostOnce(key string, ifs []clientv3.Cmp, put clientv3.Op) clientv3.Op {
+	if r.IsHold() {
+		return r.session.ifNoSeal(clientv3.OpTxn(ifs, []clientv3.Op{put}, nil))
+	}
+	return r.useNumber(key, ifs, put)
+}
+
+// useNumber raises the lane to the request's number and applies ops, if the lane is below it and the conditions hold.
+func (r *request) useNumber(key string, ifs []clientv3.Cmp, ops ...clientv3.Op) clientv3.Op {
+	raise := clientv3.OpPut(r.laneKey(), r.laneValue(key), clientv3.WithLease(r.session.lease.ID))
+	// The compare is inverted, because any compare of a value fails for a lane that does not exist yet.
+	used := clientv3.Compare(clientv3.Value(r.laneKey()), ">", r.paddedNumber())
+	return clientv3.OpTxn([]clientv3.Cmp{used}, nil, []clientv3.Op{clientv3.OpTxn(ifs, append(ops, raise), nil)})
+}
+
+func (r *request) lane() int { return int(r.Number % lanes) }
+
+func (r *request) laneKey() string { return fmt.Sprintf("%s/%d", r.session.seal, r.lane()) }
+
+// paddedNumber returns the request's number in a form that compares as bytes.
+func (r *request) paddedNumber() string { return fmt.Sprintf("%016x", r.Number) }
+
+// laneValue returns what the lane stores once the request has put its claim under key, or was cancelled without one.
+// It is above paddedNumber, and below every higher number.
+func (r *request) laneValue(key string) string { return r.paddedNumber() + " " + key }
+
+// spareKey returns the key of the claim if an earlier request of the lane still has the usual one.
+func (r *request) spareKey() string { return fmt.Sprintf("%s-%d", r.key, r.Number) }
+
+// requestState is what is stored about a request, at one revision.
+type requestState struct {
+	claim     storedClaim // zero if there is none
+	used      bool        // its lane has reached its number, so no claim can be put any more
+	elsewhere bool        // its number was used for a claim in another queue
+	keyTaken  bool        // some claim has the lane's key in this queue
+	alone     bool        // its claim was put at this revision, and is the only one in the queue
+}
+
+// txn returns a transaction that applies writes, and reads what stateAfter needs.
+func (r *request) txn(writes ...clientv3.Op) conn.Txn {
+	ops := append(writes,
+		clientv3.OpGet(r.key),
+		clientv3.OpGet(r.spareKey()),
+		clientv3.OpGet(r.laneKey()),
+		clientv3.OpGet(r.queue.Prefix(), clientv3.WithPrefix(), clientv3.WithCountOnly()), // reading a long queue would be slow
+	)
+	if r.IsHold() { // its key stands for its user
+		return conn.Txn{Then: ops}
+	}
+	return r.session.ifOpen(ops...)
+}
+
+// stateAfter returns the state of the request, given the outcome of a transaction from txn.
+func (r *request) stateAfter(resp *clientv3.TxnResponse, err error) (requestState, error) {
+	if err != nil {
+		return requestState{}, err
+	}
+	if !resp.Succeeded {
+		return requestState{}, errNoSession
+	}
+	reads := len(resp.Responses) - 4
+	usual, spare := queue.First(resp, reads), queue.First(resp, reads+1)
+	lane := string(queue.First(resp, reads+2).GetValue())
+	length := resp.Responses[reads+3].GetResponseRange().Count
+
+	state := requestState{keyTaken: usual != nil, used: lane > r.paddedNumber()}
+	key, sameNumber := strings.CutPrefix(lane, r.laneValue(""))
+	state.elsewhere = sameNumber && key != "" && !strings.HasPrefix(key, r.queue.Prefix())
+	for _, kv := range []*mvccpb.KeyValue{usual, spare} {
+		if kv == nil {
+			continue
+		}
+		if claim := decodeClaim(r.Name, kv); claim.Request == r.Number {
+			state.claim = claim
+			state.alone = kv.CreateRevision == resp.Header.Revision && length == 1
+		}
+	}
+	return state, nil
+}
+
+func (r *request) read(ctx context.Context) (requestState, error) {
+	return r.stateAfter(r.core.Conn.Read(ctx, "read its claim", r.txn()))
+}
+
+// Cancel is like [Release], for a request that names its session. It is no error if the request has no claim. In an
+// open session, it can put none from then on. A request for a hold that is still on its way can, for its TTL.
+//
+// A hold is cancelled in every mode: nothing remembers which one it had, so a wrong one could not be refused.
+func Cancel(ctx context.Context, c *core.Core, req Request) error {
+	asked := cmp.Or(req.Mode, keys.Exclusive)
+	modes := []keys.Mode{asked}
+	if req.IsHold() {
+		modes = []keys.Mode{keys.Exclusive, keys.Shared, keys.Permit}
+	}
+	for _, mode := range modes {
+		req.Mode = mode
+		r, err := newRequest(c, req)
+		if err != nil {
+			return err
+		}
+		err = c.WhileOpen(ctx, r.cancel)
+		if mode != asked && errors.Is(err, rpctypes.ErrPermissionDenied) {
+			continue // a role may cover only locks, or only semaphores
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// cancel deletes the request's claim, if it has one, and uses up its number. It goes on even if ctx ends.
+func (r *request) cancel(ctx context.Context) error {
+	const op = "cancel the request"
+	c := r.core
+	ctx, cancel := c.Conn.WithTimeout(context.WithoutCancel(ctx))
+	defer cancel()
+	if r.IsHold() {
+		if err := findAndDelete(ctx, c, r.queue, clientv3.OpGet(r.key), 0); !errors.Is(err, fencing.ErrNotHeld) {
+			return err
+		}
+		return nil
+	}
+
+	// While the lane names this request and a key, no other request can have put a claim there.
+	release := r.session.ifOpen(clientv3.OpDelete(r.key), touchSeal(r.session.seal))
+	release.If = append(release.If, clientv3.Compare(clientv3.Value(r.laneKey()), "=", r.laneValue(r.key)))
+	resp, err := c.Conn.Write(ctx, op, release)
+	switch {
+	case err == nil && resp.Succeeded:
+		return nil
+	case err != nil && !errors.Is(err, rpctypes.ErrNoSpace):
+		return err
+	}
+
+	// Read before raising the lane: a full store refuses that, and it is not needed once the request has arrived.
+	state, err := r.read(ctx)
+	if err == nil && !state.used {
+		state, err = r.stateAfter(c.Conn.Write(ctx, op, r.txn(r.useNumber("", nil))))
+	}
+	if err != nil {
+		return err
+	}
+	if state.elsewhere {
+		return fmt.Errorf("%w: request %d was not for %v: cancel it with the name, and the mode or limit, that it had",
+			fencing.ErrInvalidName, r.Number, r.queue)
+	}
+	return deleteClaim(ctx, c, r.queue, state.claim)
+}

@@ -1,0 +1,201 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/lease"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// deletesPerTxn is how many claims CloseSession deletes at once. etcd allows 128 operations in a transaction.
+const deletesPerTxn = 100
+
+// Session names a remote session, and says who is calling.
+type Session struct {
+	ID   string // as returned by [OpenSession], which needs no escaping in a URL; or see [Request.Session]
+	User string // the caller, as the service has authenticated it; empty if there are no users
+
+	Cluster uint64 // the cluster's ID at the time of OpenSession; other calls ignore it
+}
+
+// OpenSession opens a session for a user, and returns it with the TTL that was granted. Its state is stored with
+// the locks whose names begin with prefix, so the user needs the right to take those. Nobody renews it but the caller.
+func OpenSession(ctx context.Context, c *core.Core, user, prefix string, ttl time.Duration) (Session, time.Duration, error) {
+	const op = "open a session"
+	if err := cmp.Or(checkSessionPrefix(prefix), checkTTL(ttl)); err != nil {
+		return Session{}, 0, err
+	}
+	granted, err := core.WhileOpen(ctx, c, func(ctx context.Context) (*lease.Lease, error) {
+		granted, err := c.GrantLease(ctx, op, ttl)
+		if err != nil {
+			return nil, err
+		}
+		s := newSession(c, sessionsAt(prefix), granted)
+		putUser := clientv3.OpPut(s.userKey(), user, clientv3.WithLease(granted.ID))
+		if _, err := c.Conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{s.ifNoSeal(putUser)}}); err != nil {
+			c.Revoke(ctx, granted)
+			return nil, err
+		}
+		return granted, nil
+	})
+	if err != nil {
+		return Session{}, 0, err
+	}
+	id := strconv.FormatInt(int64(granted.ID), 16)
+	if prefix != "" {
+		id += "." + base64.RawURLEncoding.EncodeToString([]byte(prefix))
+	}
+	return Session{ID: id, User: user, Cluster: granted.Cluster}, granted.TTL, nil
+}
+
+// RenewSession extends a session and all its claims, and returns its TTL. It returns ErrLost if the session has
+// ended, or is another user's.
+func RenewSession(ctx context.Context, c *core.Core, named Session) (time.Duration, error) {
+	return core.WhileOpen(ctx, c, func(ctx context.Context) (time.Duration, error) {
+		ctx, cancel := c.Conn.WithTimeout(ctx)
+		defer cancel()
+		s, err := findSession(ctx, c, named)
+		if err != nil {
+			return 0, err
+		}
+		renewed, err := s.lease.Renew(ctx)
+		switch {
+		case errors.Is(err, lease.ErrGone):
+			return 0, errNoSession
+		case err != nil:
+			return 0, c.Conn.ReadError(ctx, "renew the session", err)
+		}
+		return renewed.TTL, nil
+	})
+}
+
+// CloseSession releases all claims of a session, and ends it. It goes on for the request timeout even if ctx ends.
+// It returns ErrLost if the session has ended, or is another user's. After any other error, the session may
+// end at any moment, and must not be used.
+func CloseSession(ctx context.Context, c *core.Core, named Session) error {
+	return c.WhileOpen(ctx, func(ctx context.Context) error {
+		ctx, cancel := c.Conn.WithTimeout(context.WithoutCancel(ctx))
+		defer cancel()
+		s, err := findSession(ctx, c, named)
+		if err != nil {
+			return err
+		}
+		releaseAll(ctx, c, s)
+		if err := s.lease.Revoke(ctx); err != nil {
+			return c.Conn.WriteError(ctx, "end the session", err)
+		}
+		return nil
+	})
+}
+
+// releaseAll deletes the claims of a session that is about to end, so that watchers see them released. If that
+// fails, they end with the lease, and count as lost.
+func releaseAll(ctx context.Context, c *core.Core, s session) {
+	state, err := s.lease.State(ctx)
+	if err != nil {
+		return
+	}
+	var deletes []clientv3.Op
+	for _, key := range state.Keys {
+		if typ := c.Space.Parse(string(key)).Type; typ == keys.ClaimKey || typ == keys.PermitKey {
+			deletes = append(deletes, clientv3.OpDelete(string(key)))
+		}
+	}
+	for some := range slices.Chunk(deletes, deletesPerTxn) {
+		if _, err := c.Conn.Write(ctx, "release its locks", conn.Txn{Then: append(some, touchSeal(s.seal))}); err != nil {
+			return
+		}
+	}
+}
+
+var errNoSession = fmt.Errorf("%w: the session has ended, or belongs to another user", lease.ErrLost)
+
+// session says where the state of a session is.
+type session struct {
+	lease  *lease.Lease
+	sealAt string // see [keys.SealAt]
+	seal   string
+	user   string // whose an open session has to be
+}
+
+func newSession(c *core.Core, sealAt string, l *lease.Lease) session {
+	return session{lease: l, sealAt: sealAt, seal: c.Space.Seal(sealAt, int64(l.ID))}
+}
+
+// sessionName returns the name under which the open sessions of a prefix keep their seals. They are in no
+// queue, so a lock may have the same name.
+func sessionName(prefix string) string { return prefix + "sessions" }
+
+func checkSessionPrefix(prefix string) error {
+	return cmp.Or(keys.CheckPrefix(prefix), keys.CheckName(sessionName(prefix)))
+}
+
+func sessionsAt(prefix string) string { return keys.SealAt(sessionName(prefix), false) }
+
+// parseSession parses a session's ID: its lease in hex and, after a dot, its prefix in base64.
+func parseSession(c *core.Core, named Session) (session, error) {
+	hex, encoded, _ := strings.Cut(named.ID, ".")
+	id, idErr := strconv.ParseInt(hex, 16, 64)
+	prefix, prefixErr := base64.RawURLEncoding.DecodeString(encoded)
+	if cmp.Or(idErr, prefixErr, checkSessionPrefix(string(prefix))) != nil {
+		return session{}, fmt.Errorf("%w: %.60q is not the ID of a session", fencing.ErrInvalidName, named.ID)
+	}
+	s := newSession(c, sessionsAt(string(prefix)), lease.Of(c.Conn, c.Clock, id))
+	s.user = named.User
+	return s, nil
+}
+
+// findSession returns a session if it exists, and belongs to the caller.
+func findSession(ctx context.Context, c *core.Core, named Session) (session, error) {
+	s, err := parseSession(c, named)
+	if err != nil {
+		return session{}, err
+	}
+	resp, err := c.Conn.Read(ctx, "read the session", s.ifOpen(clientv3.OpGet(s.userKey())))
+	if err == nil && !resp.Succeeded {
+		err = errNoSession
+	}
+	return s, err
+}
+
+func (s session) userKey() string { return s.seal + keys.SealUserSuffix }
+
+// ifOpen returns a transaction that succeeds if the session exists, and belongs to the caller.
+func (s session) ifOpen(ops ...clientv3.Op) conn.Txn {
+	return conn.Txn{If: []clientv3.Cmp{clientv3.Compare(clientv3.Value(s.userKey()), "=", s.user)}, Then: ops}
+}
+
+// ifNoSeal opens the session: it carries out operations only if there is no seal yet, and puts it.
+func (s session) ifNoSeal(ops ...clientv3.Op) clientv3.Op {
+	return onlyIf(clientv3.Compare(clientv3.CreateRevision(s.seal), "=", 0), append(ops, s.putSeal())...)
+}
+
+func (s session) putSeal() clientv3.Op {
+	return clientv3.OpPut(s.seal, rand.Text(), clientv3.WithLease(s.lease.ID))
+}
+
+// carries reports whether a claim is attached to the session's lease.
+func (s session) carries(claim storedClaim) bool {
+	return s.lease != nil && claim.Lease == int64(s.lease.ID)
+}
+
+// touchSeal rewrites a seal if it exists. It does not name the lease, for which etcd would check the user's rights
+// on all keys that are attached to it.
+func touchSeal(key string) clientv3.Op {
+	exists := clientv3.Compare(clientv3.CreateRevision(key), ">", 0)
+	return onlyIf(exists, clientv3.OpPut(key, rand.Text(), clientv3.WithIgnoreLease()))
+}

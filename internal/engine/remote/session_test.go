@@ -1,0 +1,131 @@
+package remote_test
+
+import (
+	"fmt"
+	"maps"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/remote"
+	"github.com/fencelock/fencelock/internal/test/follow"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// openSession starts a member, and returns a session with two clients: one whose requests pass through faults.
+func openSession(t *testing.T, faults *grpcfault.Injector) (s remote.Session, direct, faulty *client.Client) {
+	t.Helper()
+	cluster := oneMember(t)
+	direct = member(t, cluster, "direct")
+	faulty = through(t, faults, cluster)
+	s, _, err := remote.OpenSession(bounded(t), core.Of(direct), "", "", time.Minute)
+	require.NoError(t, err)
+	return s, direct, faulty
+}
+
+func TestClaimArrivesAfterItsCancellation(t *testing.T) {
+	var faults grpcfault.Injector
+	s, direct, faulty := openSession(t, &faults)
+	req := remote.Request{Name: "a", Session: s, Number: 1}
+	held := faults.Set(grpcfault.All, grpcfault.Any, grpcfault.Hang)
+	mustBe(t, "acquire without an answer", second(remote.Acquire(within(t, time.Second), core.Of(faulty), req)), client.ErrUncertain)
+	require.NoError(t, remote.Cancel(bounded(t), core.Of(direct), req))
+	if !grpcfault.Land(t, core.Of(direct).Etcd(), held.Taken()...) {
+		t.Fatal("no late transaction has reached the session")
+	}
+	if claims := queueOf(t, core.Of(direct).Etcd(), "a"); len(claims) != 0 {
+		t.Errorf("got claims %v, want none", claims)
+	}
+}
+
+// One duplicate finds the lock taken. Before it deletes the claim, the other one finds the lock free.
+func TestDuplicatesOfATryAgree(t *testing.T) {
+	var faults grpcfault.Injector
+	s, direct, faulty := openSession(t, &faults)
+	deletes := func(txn *pb.TxnRequest) bool {
+		return grpcfault.Writes(txn) && !attaches(txn)
+	}
+	for _, req := range []remote.Request{
+		{Name: "open", Session: s, Number: 1},
+		{Name: "hold", Session: remote.Session{ID: "hold-x"}, TTL: time.Minute},
+	} {
+		t.Run(req.Name, func(t *testing.T) {
+			defer faults.Clear()
+			holder := make(chan result[*client.Lock], 1)
+			faults.Set(grpcfault.All, attaches, grpcfault.Before(func(grpcfault.Request) { // a hold has found the lock free by now
+				holder <- <-start(func() (*client.Lock, error) { return direct.Lock(t.Context(), req.Name) })
+			}))
+			duplicate := make(chan result[remote.Hold], 1)
+			faults.Set(grpcfault.All, deletes, grpcfault.Before(func(grpcfault.Request) {
+				if err := (<-holder).value.Unlock(t.Context()); err != nil {
+					t.Error(err)
+				}
+				duplicate <- <-start(func() (remote.Hold, error) { return remote.Acquire(t.Context(), core.Of(direct), req) })
+			}))
+			got := must(remote.Acquire(bounded(t), core.Of(faulty), req))(t)
+			if want := acquired(t, duplicate); got != want {
+				t.Errorf("got %v, want %v like its duplicate", got, want)
+			}
+			require.NoError(t, remote.Release(bounded(t), core.Of(direct), got.ID))
+		})
+	}
+}
+
+func TestCostOfALockInASession(t *testing.T) {
+	var faults grpcfault.Injector
+	s, _, faulty := openSession(t, &faults)
+	faults.Deny("LeaseGrant")
+	sent := faults.Set(grpcfault.All, grpcfault.Any, grpcfault.Pass)
+	req := remote.Request{Name: "a", Session: s, Number: 1}
+	must(remote.Acquire(bounded(t), core.Of(faulty), req))(t)
+	require.NoError(t, remote.Cancel(bounded(t), core.Of(faulty), req))
+	if got := len(sent.Taken()); got != 2 {
+		t.Errorf("lock and unlock took %d transactions, want 2", got)
+	}
+}
+
+func TestEndsOfLocksInASession(t *testing.T) {
+	s, c, _ := openSession(t, &grpcfault.Injector{})
+	ctx := bounded(t)
+	events := follow.FromNow(ctx, t, c, "a/")
+	var holds []remote.Hold
+	for n := range int64(22) { // more than the ranges over one key that a member admits in a request
+		holds = append(holds, must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: fmt.Sprint("a/", n), Session: s, Number: n + 1}))(t))
+	}
+	require.NoError(t, remote.Release(ctx, core.Of(c), holds[0].ID))
+	require.NoError(t, core.Of(c).Break(ctx, core.BreakRequest{Name: holds[1].Lock, Token: holds[1].Token}))
+	must(core.Of(c).Etcd().Revoke(ctx, clientv3.LeaseID(queueOf(t, core.Of(c).Etcd(), holds[2].Lock)[0].Lease)))(t)
+
+	got, seen := map[history.Kind]int{}, 0
+	for e, err := range events {
+		require.NoError(t, err)
+		got[e.Kind]++
+		seen++
+		if seen == 2*len(holds) {
+			break
+		}
+	}
+	want := map[history.Kind]int{history.Acquired: 22, history.Released: 1, history.Broken: 1, history.Expired: 20}
+	if !maps.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+// A cancellation that looks in the wrong queue must not pass for a release.
+func TestPermitIsNotCancelledAsALock(t *testing.T) {
+	s, c, _ := openSession(t, new(grpcfault.Injector))
+	req := remote.Request{Name: "a", Session: s, Number: 1, Mode: keys.Permit, Limit: 1}
+	must(remote.Acquire(bounded(t), core.Of(c), req))(t)
+	asLock := remote.Request{Name: "a", Session: s, Number: 1}
+	mustBe(t, "cancel without the mode", remote.Cancel(bounded(t), core.Of(c), asLock), client.ErrInvalidName)
+	require.NoError(t, remote.Cancel(bounded(t), core.Of(c), req))
+	req.Number = 2
+	must(remote.Acquire(bounded(t), core.Of(c), req))(t) // the only permit is free again
+}

@@ -1,0 +1,95 @@
+// Package history is the wire format of the record of who held which lock: the events that members
+// write to their files, one JSON object a line, and the messages in which they hand them out. Programs
+// read it with package client/history.
+//
+// Every member derives the same events from the same revisions of the store, and adds the time at
+// which it saw them. Revisions therefore order and identify events; times only select them. Of
+// several members' times, readers take the median.
+package history
+
+import (
+	"time"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// Kind says what an event means.
+type Kind string
+
+// The kinds of events.
+const (
+	Acquired Kind = "acquired" // the claim holds from now on
+	Released Kind = "released" // by its owner, or by anybody with its sequencer
+	Expired  Kind = "expired"  // its lease has run out, or somebody has revoked it
+	Broken   Kind = "broken"   // somebody has taken it away, and left a record of that
+	Ended    Kind = "ended"    // the store does not show how: another tool has deleted it, or the store was full
+	Refused  Kind = "refused"  // fencelock's store has refused a write with the token
+	Ran      Kind = "ran"      // the holder's run of a scheduled job is over
+
+	// Admin is an administrative action, such as a change of users or members. It names no lock.
+	Admin Kind = "admin"
+
+	// Held is no change: it names a holder at the beginning of a period or a file, or after a gap.
+	Held Kind = "held"
+)
+
+// Ends reports whether a claim is gone after an event of this kind.
+func (k Kind) Ends() bool { return k == Released || k == Expired || k == Broken || k == Ended }
+
+// Event is one entry of the history. Its texts were chosen by users, and are cut to about 1 KiB of JSON each.
+// Members rely on the order of the first four fields to skip lines without decoding them.
+type Event struct {
+	Time      time.Time     `json:"time"`            // by a member's clock, in UTC; about 50 ms after the fact at most
+	Revision  int64         `json:"revision,string"` // of the store; several events may share one
+	Kind      Kind          `json:"kind"`
+	Late      bool          `json:"late,omitempty"`      // seen only while catching up: it happened at Time or any time before
+	Namespace string        `json:"namespace,omitempty"` // empty: keys.DefaultNamespace
+	Lock      string        `json:"lock,omitempty"`      // the name of the lock or semaphore
+	Mode      keys.Mode     `json:"mode,omitempty"`      // keys.Permit for a semaphore; empty for Refused and Ran
+	Token     fencing.Token `json:"token,omitzero"`
+	Owner     string        `json:"owner,omitempty"` // empty if it is not known
+
+	// Acquired is when the claim was acquired, for Held and for an end. It is zero if that is not known.
+	Acquired     time.Time `json:"acquired,omitzero"`
+	AcquiredLate bool      `json:"acquired_late,omitempty"` // that event was Late: it happened at Acquired or any time before
+
+	// Reason is why a hold was taken, for Acquired and Held, why the claim was Broken, or why a run has not succeeded.
+	Reason string `json:"reason,omitempty"`
+
+	// User is the authenticated user who has taken the claim, for Acquired and Held, or who has Released or Broken it.
+	// It is empty if the cluster had no users, or another tool has written the claim.
+	User string `json:"user,omitempty"`
+
+	// These are set only for Ran.
+	Tick    time.Time    `json:"tick,omitzero"`
+	Outcome keys.Outcome `json:"outcome,omitempty"` // never keys.Running
+
+	// The rest is set only for Broken.
+	Waiting bool   `json:"waiting,omitempty"` // the claim did not hold yet
+	By      string `json:"by,omitempty"`      // who broke it, in the breaker's own words
+
+	// These are set only for Admin, whose User is the one who acted.
+	Action string `json:"action,omitempty"` // such as "user-add", "member-remove", "snapshot" or "purge"
+	Detail string `json:"detail,omitempty"` // what the user did, in words
+
+	// Performed is when an Admin action took place, by the clock of the member that served it. That is well before
+	// Time if the store was full, or the cluster had no quorum.
+	Performed time.Time `json:"performed,omitzero"`
+}
+
+// ClaimID identifies a claim within a namespace.
+type ClaimID struct {
+	Lock      string
+	Semaphore bool
+	Token     fencing.Token
+}
+
+// Claim returns the claim that the event is about.
+func (e Event) Claim() ClaimID { return ClaimID{e.Lock, e.Mode == keys.Permit, e.Token} }
+
+// Gap is a period of which events may be missing.
+type Gap struct {
+	From time.Time `json:"from,omitzero"` // zero: there is no record of any time before To
+	To   time.Time `json:"to"`
+}

@@ -1,0 +1,169 @@
+// Package waitgraph finds sessions that wait for each other's locks. The members' metrics and the views for
+// people both use it, so that they call the same locks stuck.
+//
+// A queue with waiters is stuck in one of two ways. Either the holder that blocks it is stale, which
+// [keys.Rule.Blocker] decides, or its holder leads into a deadlock, see [Graph.Deadlock].
+package waitgraph
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+const (
+	maxDepth = 1000 // how far waits are followed from lock to lock
+
+	// deadlockAfter is how long a cycle of waits must have lasted before its locks count as stuck. A
+	// client takes all its locks in one session, even for unrelated tasks, so short cycles are normal.
+	deadlockAfter = 30 * time.Second
+)
+
+// Wait is one link in a chain: a session waits for a lock that another one holds.
+type Wait struct {
+	Waiter keys.Claim
+	Holder keys.Claim
+}
+
+// Graph is a wait-for graph. Both sessions and locks are nodes: with an edge from each waiter to
+// each shared holder, its size would be quadratic.
+type Graph struct {
+	waiters map[int64][]keys.Claim
+	holders map[string][]keys.Claim // by lock
+}
+
+// New returns an empty graph.
+func New() *Graph {
+	return &Graph{waiters: map[int64][]keys.Claim{}, holders: map[string][]keys.Claim{}}
+}
+
+// Add adds the waits for a lock, which must not be a semaphore.
+func (g *Graph) Add(lock string, holders, waiters []keys.Claim) {
+	for _, w := range waiters {
+		if w.Lease != 0 { // claims without a lease have nothing in common
+			g.waiters[w.Lease] = append(g.waiters[w.Lease], w)
+			g.holders[lock] = holders
+		}
+	}
+}
+
+// Chain returns a chain of waits that starts with one of holders. It prefers a chain that leads
+// into a cycle, and then the longest one. It returns nil if ctx ends.
+func (g *Graph) Chain(ctx context.Context, holders []keys.Claim) []Wait {
+	return newSearch(g).run(ctx, holders)
+}
+
+// Deadlock returns the cycle of waits into which the holders of a lock lead, if it has lasted for 30 s.
+// It returns nil if there is none, if waiting is what the lock is for, or if ctx ends.
+func (g *Graph) Deadlock(ctx context.Context, holders []keys.Claim) []Wait {
+	if keys.PurposeOf(holders) != "" {
+		return nil
+	}
+	cycle := CycleIn(g.Chain(ctx, holders))
+	recent := func(w Wait) bool { return time.Since(w.Waiter.Since) < deadlockAfter }
+	if len(cycle) < 2 || slices.ContainsFunc(cycle, recent) { // in a cycle of one, two tasks of a client take turns
+		return nil
+	}
+	return cycle
+}
+
+// search is a depth-first search of a graph. It visits each session and each lock once, and
+// stops at the first cycle.
+type search struct {
+	*Graph
+	sessions map[int64]*visit
+	locks    map[string]*visit
+	cycle    bool
+	steps    int // edges followed
+}
+
+// visit is what the search knows of a node.
+type visit struct {
+	done   bool       // false: the node is on the path that is being followed
+	length int        // the number of waits in the longest chain from here
+	next   keys.Claim // where that chain goes on: a session's waiting claim, or a lock's holder
+}
+
+func newSearch(g *Graph) *search {
+	return &search{Graph: g, sessions: map[int64]*visit{}, locks: map[string]*visit{}}
+}
+
+func (s *search) run(ctx context.Context, holders []keys.Claim) (chain []Wait) {
+	start := &visit{}
+	s.visitHolders(ctx, start, holders, 0)
+	if ctx.Err() != nil || !s.cycle && start.length == 0 {
+		return nil
+	}
+	inChain := map[int64]bool{}
+	for at := start.next.Lease; !inChain[at] && s.sessions[at] != nil && s.sessions[at].next.Lease != 0; {
+		inChain[at] = true
+		waiter := s.sessions[at].next
+		holder := s.locks[waiter.Lock].next
+		chain = append(chain, Wait{waiter, holder})
+		at = holder.Lease
+	}
+	return chain
+}
+
+// visitHolders finds the holder of a lock from which the longest chain starts.
+func (s *search) visitHolders(ctx context.Context, lock *visit, holders []keys.Claim, depth int) {
+	var best keys.Claim
+	for i, h := range holders {
+		s.steps++
+		lock.next = h // if the search comes back to this lock, the cycle goes through h
+		length := s.visitSession(ctx, h.Lease, depth)
+		if s.cycle || ctx.Err() != nil {
+			return
+		}
+		if i == 0 || length > lock.length {
+			best, lock.length = h, length
+		}
+	}
+	lock.next, lock.done = best, true
+}
+
+// visitSession returns the length of the longest chain that starts with a session.
+func (s *search) visitSession(ctx context.Context, lease int64, depth int) int {
+	if known := s.sessions[lease]; known != nil {
+		s.cycle = !known.done
+		return known.length
+	}
+	session := &visit{}
+	s.sessions[lease] = session
+	for _, w := range s.waiters[lease] {
+		if depth == maxDepth {
+			break
+		}
+		if keys.PurposeOf(s.holders[w.Lock]) != "" {
+			continue
+		}
+		s.steps++
+		lock := s.locks[w.Lock]
+		if lock == nil {
+			lock = &visit{}
+			s.locks[w.Lock] = lock
+			s.visitHolders(ctx, lock, s.holders[w.Lock], depth+1)
+		}
+		if !lock.done { // it is on the path, or a cycle was found beyond it, or ctx has ended
+			s.cycle, session.next = true, w
+			return 0
+		}
+		if lock.length+1 > session.length {
+			session.next, session.length = w, lock.length+1
+		}
+	}
+	session.done = true
+	return session.length
+}
+
+// CycleIn returns the waits at the end of a chain that form a cycle, if there is one.
+func CycleIn(chain []Wait) []Wait {
+	for i, w := range chain {
+		if w.Waiter.Lease == chain[len(chain)-1].Holder.Lease {
+			return chain[i:]
+		}
+	}
+	return nil
+}
