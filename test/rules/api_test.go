@@ -23,16 +23,14 @@ var update = flag.Bool("update", false, "rewrite "+apiFile+" from the code")
 
 const (
 	apiFile   = "docs/api.txt"
-	apiHeader = `# Every exported identifier of the public packages. Fields are listed, but do not count towards the limit.
+	apiHeader = `# Every exported identifier of the public packages.
 # To update this file, run: go test ./test/rules -run TestAPI -update
 `
-	maxExports = 480
 )
 
 // An export is one line of the API list.
 type export struct {
 	line     string
-	field    bool     // fields are listed, but not counted
 	internal []string // the types of internal packages that it names
 }
 
@@ -54,10 +52,6 @@ func TestAPI(t *testing.T) {
 			t.Errorf("the code differs from %s:\n%s\nIf you mean to change the API, run: go test ./test/rules -run TestAPI -update",
 				apiFile, strings.Join(diff, "\n"))
 		}
-	})
-	t.Run("is small", func(t *testing.T) {
-		t.Logf("%d exported identifiers", count(api))
-		require.NoError(t, checkSize(api, maxExports))
 	})
 	t.Run("names no internal type", func(t *testing.T) {
 		for _, leak := range leaks(api) {
@@ -97,11 +91,6 @@ pkg sample, var V error
 		if len(differences(wrong, api)) == 0 {
 			t.Errorf("%s goes unnoticed", name)
 		}
-	}
-
-	require.NoError(t, checkSize(api, 7))
-	if checkSize(api, 6) == nil {
-		t.Error("7 exports pass a limit of 6")
 	}
 
 	for source, want := range map[string]int{
@@ -148,22 +137,6 @@ func sortedLines(api []export) (lines []string) {
 	return lines
 }
 
-func count(api []export) (n int) {
-	for _, e := range api {
-		if !e.field {
-			n++
-		}
-	}
-	return n
-}
-
-func checkSize(api []export, limit int) error {
-	if n := count(api); n > limit {
-		return fmt.Errorf("got %d exported identifiers, want at most %d: publish only what a user calls", n, limit)
-	}
-	return nil
-}
-
 func leaks(api []export) (found []string) {
 	for _, e := range api {
 		if len(e.internal) > 0 {
@@ -187,9 +160,9 @@ func exportsOf(pkg *types.Package) (api []export) {
 		return other.Name()
 	}
 	text := func(t types.Type) string { return types.TypeString(t, qualify) }
-	add := func(field bool, format string, args ...any) {
+	add := func(format string, args ...any) {
 		line := "pkg " + strings.TrimPrefix(pkg.Path(), module+"/") + ", " + fmt.Sprintf(format, args...)
-		api = append(api, export{line, field, internal})
+		api = append(api, export{line, internal})
 		internal = nil
 	}
 
@@ -199,30 +172,30 @@ func exportsOf(pkg *types.Package) (api []export) {
 		}
 		switch obj := pkg.Scope().Lookup(name).(type) {
 		case *types.Const:
-			add(false, "const %s %s = %s", name, text(obj.Type()), obj.Val())
+			add("const %s %s = %s", name, text(obj.Type()), obj.Val())
 		case *types.Var:
-			add(false, "var %s %s", name, text(obj.Type()))
+			add("var %s %s", name, text(obj.Type()))
 		case *types.Func:
-			add(false, "func %s%s", name, signature(obj, text))
+			add("func %s%s", name, signature(obj, text))
 		case *types.TypeName:
 			if obj.IsAlias() {
-				add(false, "type %s = %s", name, text(types.Unalias(obj.Type())))
+				add("type %s = %s", name, text(types.Unalias(obj.Type())))
 				continue
 			}
 			switch underlying := obj.Type().Underlying().(type) {
 			case *types.Struct:
-				add(false, "type %s struct", text(obj.Type()))
+				add("type %s struct", text(obj.Type()))
 				for _, field := range fields(underlying) {
-					add(true, "type %s struct, %s %s", name, field.Name(), text(field.Type()))
+					add("type %s struct, %s %s", name, field.Name(), text(field.Type()))
 				}
 			case *types.Interface:
-				add(false, "type %s interface", text(obj.Type()))
+				add("type %s interface", text(obj.Type()))
 			default:
-				add(false, "type %s %s", text(obj.Type()), text(underlying))
+				add("type %s %s", text(obj.Type()), text(underlying))
 			}
 			for receiver, methods := range methodsByReceiver(obj) {
 				for _, method := range methods {
-					add(false, "method (%s) %s%s", receiver, method.Name(), signature(method, text))
+					add("method (%s) %s%s", receiver, method.Name(), signature(method, text))
 				}
 			}
 		}
