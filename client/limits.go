@@ -8,10 +8,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/engine/lease"
-	"github.com/fencelock/fencelock/internal/progress"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -151,7 +151,7 @@ func (l *Lock) endIfOverdue() (left time.Duration) {
 func (l *Lock) enforceLimits() {
 	var stops []func()
 	for _, e := range l.ticket.entries {
-		stops = append(stops, progress.Watch(sequencerOf(e), l.Progress))
+		stops = append(stops, fencing.WatchProgress(sequencerOf(e), l.Progress))
 	}
 	l.session.work.Go(func() {
 		for left := l.endIfOverdue(); left > 0 && wait.Sleep(l.ctx, left); {

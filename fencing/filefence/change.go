@@ -12,7 +12,6 @@ import (
 	"syscall"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/progress"
 )
 
 // prepareSide writes the side file that will raise the fence. The first one is modelled on the file,
@@ -164,7 +163,7 @@ func (a *attempt) finish(now fs.FileInfo) error {
 		// The cause is not wrapped, or it could look like a missing file.
 		return fmt.Errorf("%w: the change can be seen, but may not last: %v", fencing.ErrUncertain, err)
 	}
-	progress.Note(a.holder.Sequencer)
+	fencing.ReportWrite(a.holder.Sequencer)
 	return nil
 }
 

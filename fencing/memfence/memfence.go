@@ -9,7 +9,6 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/work"
-	"github.com/fencelock/fencelock/internal/progress"
 )
 
 // Config configures a fence. The zero Config is ready to use.
@@ -76,7 +75,7 @@ func (f *Fence) Enter(ctx context.Context, guard string, seq fencing.Sequencer) 
 					f.settle(seq)
 				} else {
 					f.end(seq)
-					progress.Note(seq)
+					fencing.ReportWrite(seq)
 				}
 			}), nil
 		}

@@ -9,7 +9,6 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/memory"
-	"github.com/fencelock/fencelock/internal/progress"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
@@ -44,7 +43,7 @@ func (h *Handle) do(ctx context.Context, op operation) (any, error) {
 		return nil, fmt.Errorf("%s: %w", op.label, err)
 	}
 	if op.changed(result) {
-		progress.Note(h.seq)
+		fencing.ReportWrite(h.seq)
 	}
 	return result, nil
 }

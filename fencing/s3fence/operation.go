@@ -12,7 +12,6 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/memory"
-	"github.com/fencelock/fencelock/internal/progress"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
@@ -46,7 +45,7 @@ func (o *Object) run(ctx context.Context, op operation) (version, error) {
 		return version{}, fmt.Errorf("%s %s: %w", op.label, o.config.Key, err)
 	}
 	if deletedNothing := op.deletes && found.Deleted; op.writes && !deletedNothing {
-		progress.Note(op.seq)
+		fencing.ReportWrite(op.seq)
 	}
 	return found, nil
 }

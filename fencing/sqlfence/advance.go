@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/progress"
 )
 
 // Querier is a *sql.Tx, or what a library makes of one, such as GORM's tx.Statement.ConnPool.
@@ -116,7 +115,7 @@ func (f *Fence) advanceOwn(ctx context.Context, tx querier, guards []string) err
 	}
 	for i, seq := range seqs {
 		if !remembered.repeats(seq, receipts[i]) {
-			progress.Note(seq)
+			fencing.ReportWrite(seq)
 		}
 	}
 	remembered.add(seqs, receipts)

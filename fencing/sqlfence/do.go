@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/progress"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -74,7 +73,7 @@ func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *s
 	err = f.run(ctx, tx, seqs, fn)
 	if err == nil {
 		for _, seq := range seqs {
-			progress.Note(seq)
+			fencing.ReportWrite(seq)
 		}
 	}
 	if err == nil || errors.Is(err, fencing.ErrUncertain) {

@@ -10,7 +10,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/progress"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -74,7 +73,7 @@ func (s Set) write(ctx context.Context, writes ...write) (resp Response, err err
 		resp, err = s.commit(ctx, writes)
 	}
 	if err == nil {
-		progress.Note(first.seq) // the others belong to the same holder
+		fencing.ReportWrite(first.seq) // the others belong to the same holder
 	}
 	if s.reportRefusal(ctx, err) {
 		for _, kv := range s {

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/progress"
 )
 
 // Holder sees the progress that fences report for one sequencer, as a lock does.
@@ -18,7 +17,7 @@ type Holder struct {
 // Watch returns the holder of seq. No other test of the process may use that sequencer at the same time.
 func Watch(t testing.TB, seq fencing.Sequencer) *Holder {
 	h := &Holder{t: t}
-	t.Cleanup(progress.Watch(seq, func() { h.advanced.Store(true) }))
+	t.Cleanup(fencing.WatchProgress(seq, func() { h.advanced.Store(true) }))
 	return h
 }
 
