@@ -11,6 +11,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/queue"
@@ -22,7 +23,7 @@ import (
 // when the answer arrives. Unlike Inspect, it does not read the waiters behind an exclusive holder, and does not shorten
 // that holder's value.
 func (c *Client) Holders(ctx context.Context, name string) ([]Claim, error) {
-	if err := keys.CheckName(name); err != nil {
+	if err := fencing.CheckName(name); err != nil {
 		return nil, err
 	}
 	holders, err := core.WhileOpen(ctx, c.core, func(ctx context.Context) ([]Claim, error) { return c.readHolders(ctx, name) })
@@ -50,7 +51,7 @@ func (c *Client) readHolders(ctx context.Context, name string) ([]Claim, error) 
 // or a failed TLS handshake of a client that has never been connected.
 func (c *Client) WatchHolders(ctx context.Context, name string) iter.Seq2[[]Claim, error] {
 	return func(yield func([]Claim, error) bool) {
-		if err := keys.CheckName(name); err != nil {
+		if err := fencing.CheckName(name); err != nil {
 			yield(nil, err)
 			return
 		}
@@ -103,7 +104,7 @@ func sameClaims(a, b []Claim) bool {
 // request for every 100 names. A lock may be taken by the time the answer arrives, so follow it with TryLock.
 func (c *Client) FreeLocks(ctx context.Context, names []string) ([]string, error) {
 	for _, name := range names {
-		if err := keys.CheckName(name); err != nil {
+		if err := fencing.CheckName(name); err != nil {
 			return nil, err
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/engine/queue"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -145,7 +146,7 @@ func (r request) String() string {
 // check returns an error if the request can be refused without asking the cluster.
 func (r request) check(ctx context.Context) error {
 	for _, name := range r.names {
-		if err := keys.CheckName(name); err != nil {
+		if err := fencing.CheckName(name); err != nil {
 			return err
 		}
 		switch token := tokenFrom(ctx, name); {

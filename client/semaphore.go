@@ -8,6 +8,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/queue"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -50,7 +51,7 @@ func (s *Semaphore) TryAcquire(ctx context.Context) (*Lock, error) {
 // With a lower one, nobody loses a permit: the number falls as permits are released.
 // After ErrUncertain, call it again: that keeps the earlier change from being applied later.
 func (c *Client) SetSemaphoreLimit(ctx context.Context, name string, limit int) error {
-	if err := cmp.Or(keys.CheckName(name), checkLimit(name, limit)); err != nil {
+	if err := cmp.Or(fencing.CheckName(name), checkLimit(name, limit)); err != nil {
 		return err
 	}
 	return c.core.WhileOpen(ctx, func(ctx context.Context) error {

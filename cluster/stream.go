@@ -187,7 +187,7 @@ func (s *txnStream) receive(ctx context.Context) error {
 
 // answer runs the transaction of a request.
 func (s *txnStream) answer(ctx context.Context, req txnstream.Request) {
-	wait.GrowStack()
+	txnstream.GrowStack()
 	result, err := s.member.call(ctx, req.Transaction())
 	resp, _ := result.(*pb.TxnResponse)
 	s.send(req.Answer(resp, err))
@@ -195,7 +195,7 @@ func (s *txnStream) answer(ctx context.Context, req txnstream.Request) {
 
 // answerRenewal renews the lease of a request.
 func (s *txnStream) answerRenewal(ctx context.Context, req txnstream.Request) {
-	wait.GrowStack()
+	txnstream.GrowStack()
 	resp, err := leases.RenewOne(ctx, s.member.renew, req.Renewal.ID)
 	s.send(txnstream.Answer{ID: req.ID, Renewal: resp, Err: err})
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history/internal/archive"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	wire "github.com/fencelock/fencelock/internal/wire/history"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -161,7 +162,7 @@ func (q Query) subject(space keys.Space) (wire.Subject, error) {
 	case q.Name != "" && q.Prefix != "":
 		return subject, fmt.Errorf("%w: give a name or a prefix, not both", ErrInvalidQuery)
 	case q.Name != "":
-		return subject, keys.CheckName(q.Name)
+		return subject, fencing.CheckName(q.Name)
 	}
-	return subject, keys.CheckPrefix(q.Prefix)
+	return subject, fencing.CheckPrefix(q.Prefix)
 }

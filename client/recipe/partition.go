@@ -13,6 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe/internal/assign"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -65,7 +66,7 @@ func Partition(ctx context.Context, c *client.Client, g Group, fn func(ctx conte
 		return fmt.Errorf("group %q: %d partitions: want 1 to %d", g.Name, g.Partitions, MaxPartitions)
 	}
 	limits := keys.Limits{MaxSilence: g.MaxSilence, MaxDuration: g.MaxDuration}
-	if err := cmp.Or(keys.CheckName(g.Name), keys.CheckName(w.rosterName()), limits.Check()); err != nil {
+	if err := cmp.Or(fencing.CheckName(g.Name), fencing.CheckName(w.rosterName()), limits.Check()); err != nil {
 		return fmt.Errorf("group %q: %w", g.Name, err)
 	}
 	for i := range g.Partitions {

@@ -73,7 +73,7 @@ func (p Pool) candidates(ctx context.Context) (names []string, _ error) {
 	}
 	sorted := slices.Sorted(slices.Values(p.Names))
 	for i, name := range sorted {
-		if err := keys.CheckName(name); err != nil {
+		if err := fencing.CheckName(name); err != nil {
 			return nil, err
 		}
 		if i > 0 && name == sorted[i-1] {
@@ -140,7 +140,7 @@ func (p Pool) semaphore() string {
 	sorted := slices.Sorted(slices.Values(p.Names))
 	hash := sha256.Sum256([]byte(strings.Join(sorted, "#")))
 	suffix := fmt.Sprintf(".pool-%x", hash[:4])
-	return strings.ToValidUTF8(sorted[0][:min(len(sorted[0]), keys.MaxName-len(suffix))], "") + suffix
+	return strings.ToValidUTF8(sorted[0][:min(len(sorted[0]), fencing.MaxName-len(suffix))], "") + suffix
 }
 
 // describe names the pool, for messages.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -36,7 +37,7 @@ const fenceSegment = "fence/"
 // a record behind another fence.
 func (s *spaces) isFence(key string, value []byte) bool {
 	for _, namespace := range s.named {
-		if name, ok := strings.CutPrefix(key, namespace+fenceSegment); ok && keys.CheckName(name) == nil {
+		if name, ok := strings.CutPrefix(key, namespace+fenceSegment); ok && fencing.CheckName(name) == nil {
 			return true
 		}
 	}
@@ -46,7 +47,7 @@ func (s *spaces) isFence(key string, value []byte) bool {
 	for at := range segments(key) {
 		namespace, rest := key[:at], key[at:]
 		name, ok := strings.CutPrefix(rest, fenceSegment)
-		if ok && keys.CheckName(name) == nil && keys.CheckName(strings.TrimSuffix(namespace, "/")) == nil {
+		if ok && fencing.CheckName(name) == nil && fencing.CheckName(strings.TrimSuffix(namespace, "/")) == nil {
 			s.found[namespace] = true
 			return true
 		}
@@ -58,7 +59,7 @@ func (s *spaces) isFence(key string, value []byte) bool {
 // first one, because a namespace cannot be empty, and those that would make it too long.
 func segments(key string) func(yield func(int) bool) {
 	return func(yield func(int) bool) {
-		for i := range min(len(key), keys.MaxName+1) {
+		for i := range min(len(key), fencing.MaxName+1) {
 			if key[i] == '/' && !yield(i+1) {
 				return
 			}

@@ -13,7 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/memory"
-	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/fencing/internal/retry"
 )
 
 // Config configures a fenced file. Path is required.
@@ -151,7 +151,7 @@ func (f *File) run(ctx context.Context, seq fencing.Sequencer, prepare, change f
 	case <-ctx.Done():
 		return fmt.Errorf("wait for another operation: %w", context.Cause(ctx))
 	}
-	retry := wait.Retry{Limit: retryLimit}
+	pacer := retry.Pacer{Limit: retryLimit}
 	for {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -159,7 +159,7 @@ func (f *File) run(ctx context.Context, seq fencing.Sequencer, prepare, change f
 		if err := f.try(ctx, seq, prepare, change); !errors.Is(err, errRetry) {
 			return err
 		}
-		if !retry.Wait(ctx) && ctx.Err() == nil {
+		if !pacer.Wait(ctx) && ctx.Err() == nil {
 			return fmt.Errorf("%w: other processes have kept changing the file or its fence for %v", fencing.ErrUnavailable, retryLimit)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/memory"
-	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/fencing/internal/retry"
 )
 
 // retryLimit is how long a write is sent again while the fence's version keeps changing.
@@ -57,7 +57,7 @@ func (h *Handle) perform(ctx context.Context, op operation) (_ any, err error) {
 			h.fence.addPending(pending{h.seq, version})
 		}
 	}()
-	retry := wait.Retry{Limit: retryLimit}
+	pacer := retry.Pacer{Limit: retryLimit}
 	for attempt := 1; ; attempt++ {
 		var verified bool
 		version, verified = h.known()
@@ -90,7 +90,7 @@ func (h *Handle) perform(ctx context.Context, op operation) (_ any, err error) {
 			return nil, h.refusal(op, answer)
 		}
 		// A pause outdates what the handle has just learned, so attempts come in pairs.
-		if attempt%2 == 0 && !retry.Wait(ctx) {
+		if attempt%2 == 0 && !pacer.Wait(ctx) {
 			cause := cmp.Or(context.Cause(ctx), errors.New("other writes with this token keep coming first"))
 			return nil, fmt.Errorf("%w: %w", fencing.ErrUnavailable, cause)
 		}

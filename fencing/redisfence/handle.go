@@ -6,7 +6,6 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/memory"
-	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // Handle gives one holder access to what one guard protects. It is safe for concurrent
@@ -27,7 +26,7 @@ type Handle struct {
 // Keep the handle as long as the work under the lock lasts. The first write through another
 // handle with the same token takes two more round trips.
 func (f *Fence) Open(ctx context.Context, guard string) (*Handle, error) {
-	if err := keys.CheckName(guard); err != nil {
+	if err := fencing.CheckName(guard); err != nil {
 		return nil, err
 	}
 	seq, err := fencing.ForGuard(ctx, guard)

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // Advance claims the fence without touching data. From then on, no older holder can read
@@ -69,7 +68,7 @@ func (h *Handle) Run(ctx context.Context, script string, names, args []string) (
 	}
 	full := make([]string, len(names))
 	for i, name := range names {
-		if err := keys.CheckKey(name); err != nil {
+		if err := fencing.CheckKey(name); err != nil {
 			return nil, err
 		}
 		full[i] = h.fence.Key(h.seq.Lock, name)
@@ -79,7 +78,7 @@ func (h *Handle) Run(ctx context.Context, script string, names, args []string) (
 
 // on performs an operation on one key.
 func (h *Handle) on(ctx context.Context, key string, op operation) (any, error) {
-	if err := keys.CheckKey(key); err != nil {
+	if err := fencing.CheckKey(key); err != nil {
 		return nil, err
 	}
 	op.label = fmt.Sprintf("%s %q", op.name, key)

@@ -10,7 +10,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/memory"
-	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/fencing/internal/retry"
 )
 
 // Large is fenced data that is too large to be read and written back, or whose format
@@ -47,7 +47,7 @@ func NewLarge(cfg Config) (*Large, error) {
 // Read returns the data. If there is none, it returns fs.ErrNotExist, but still claims
 // the fence.
 func (l *Large) Read(ctx context.Context, seq fencing.Sequencer) ([]byte, error) {
-	retry := wait.Retry{Limit: retryLimit}
+	pacer := retry.Pacer{Limit: retryLimit}
 	for before := ""; ; {
 		name, err := l.pointer.Read(ctx, seq)
 		if err != nil {
@@ -62,7 +62,7 @@ func (l *Large) Read(ctx context.Context, seq fencing.Sequencer) ([]byte, error)
 		case string(name) == before:
 			holder := memory.Holder{Place: l.pointer.place, Sequencer: seq}
 			return nil, fmt.Errorf("read %s: it names %s, which does not exist: %w", l.pointer.config.Key, name, holder.Lose())
-		case !retry.Wait(ctx):
+		case !pacer.Wait(ctx):
 			return nil, fmt.Errorf("read %s: %w", l.pointer.config.Key, overtaken(ctx))
 		}
 		before = string(name) // it was replaced in the meantime: look again

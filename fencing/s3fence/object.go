@@ -7,7 +7,6 @@ import (
 	"io/fs"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // Config configures a fenced object. Store, Key and Guard are required.
@@ -70,7 +69,7 @@ func (c Config) validate() error {
 	if c.Key == "" {
 		return errors.New("no Key")
 	}
-	return keys.CheckName(c.Guard)
+	return fencing.CheckName(c.Guard)
 }
 
 // Read returns the object's data. If there is none, it returns fs.ErrNotExist, but still

@@ -12,7 +12,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/memory"
-	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/fencing/internal/retry"
 )
 
 // version is the result of a Get. If there is no object, it is marked as deleted and has
@@ -79,7 +79,7 @@ func (o *Object) replace(ctx context.Context, op *operation) (version, error) {
 	if err != nil {
 		return version{}, err
 	}
-	retry := wait.Retry{Limit: retryLimit}
+	pacer := retry.Pacer{Limit: retryLimit}
 	for put, failures := newPut(), 0; ; {
 		if err := o.admit(ctx, op, found); err != nil {
 			return version{}, err
@@ -113,7 +113,7 @@ func (o *Object) replace(ctx context.Context, op *operation) (version, error) {
 			return found, nil
 		case op.writes && !now.has(found.Puts[0]):
 			return version{}, op.unknown(lost, errors.New("the object was written too often since, or has gone back"))
-		case !retry.Wait(ctx): // another put came first, so this one will never be applied
+		case !pacer.Wait(ctx): // another put came first, so this one will never be applied
 			return version{}, overtaken(ctx)
 		default: // the pause has outdated what was read
 			if now, err = o.look(ctx); err != nil {

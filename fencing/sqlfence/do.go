@@ -9,8 +9,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/wait"
-	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/fencing/internal/retry"
 )
 
 // Do runs fn in a transaction that has passed the fence of guard, and commits it. It uses
@@ -133,7 +132,7 @@ func sequencers(ctx context.Context, guards []string) ([]fencing.Sequencer, erro
 	for i, guard := range sorted {
 		seq, err := fencing.ForGuard(ctx, guard)
 		if err == nil {
-			err = keys.CheckName(guard)
+			err = fencing.CheckName(guard)
 		}
 		if err != nil {
 			return nil, err
@@ -158,7 +157,7 @@ func (f *Fence) begin(ctx context.Context, db DB, seqs []fencing.Sequencer, ente
 	}
 	defer release()
 	var cannotEvict error
-	retry := wait.Retry{Backoff: wait.Backoff{Max: maxRestartPause}}
+	pacer := retry.Pacer{MaxPause: maxRestartPause}
 	for tries := 0; tries < attempts; {
 		var tx *transaction
 		tx, err = f.tryBegin(ctx, db, seqs, entering)
@@ -177,7 +176,7 @@ func (f *Fence) begin(ctx context.Context, db DB, seqs []fencing.Sequencer, ente
 			tries++
 			continue
 		}
-		retry.Wait(ctx) // if ctx ends, the next attempt reports it
+		pacer.Wait(ctx) // if ctx ends, the next attempt reports it
 	}
 	return nil, err
 }

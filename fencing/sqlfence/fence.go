@@ -8,7 +8,6 @@ import (
 	"fmt"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // Fence gives access to the fences in a database. It is safe for concurrent use and holds
@@ -123,7 +122,7 @@ func (f *Fence) Prune(ctx context.Context, db DB, prefix string, oldest fencing.
 
 // PruneSQL returns the statement that [Fence.Prune] runs.
 func (f *Fence) PruneSQL(prefix string, oldest fencing.Token) (string, error) {
-	if err := errors.Join(keys.CheckPrefix(prefix), checkLiteral(prefix)); err != nil {
+	if err := errors.Join(fencing.CheckPrefix(prefix), checkLiteral(prefix)); err != nil {
 		return "", err
 	}
 	if !oldest.Valid() {

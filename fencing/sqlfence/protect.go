@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/fencing"
 )
 
 // Protection names the lock that guards each row of a table.
@@ -119,9 +119,9 @@ func (p Protection) validate() error {
 		}
 	}
 	if p.Column == "" {
-		return keys.CheckName(p.Guard)
+		return fencing.CheckName(p.Guard)
 	}
-	return keys.CheckPrefix(p.Guard)
+	return fencing.CheckPrefix(p.Guard)
 }
 
 // columns returns every column that p names.

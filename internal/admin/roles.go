@@ -126,7 +126,7 @@ func (c *Client) revokePrefix(ctx context.Context, role string, space keys.Space
 }
 
 func checkPrefix(prefix string) error {
-	if err := keys.CheckPrefix(prefix); err != nil {
+	if err := fencing.CheckPrefix(prefix); err != nil {
 		return err
 	}
 	if prefix != "" && !strings.HasSuffix(prefix, "/") {

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -34,7 +35,7 @@ var wholeStore = keys.Range{From: "\x00", To: "\xff"}
 // by the names up to the next slash, the largest group first. With an empty prefix, it covers
 // the whole store. It reads each key and value once.
 func (c *Client) Usage(ctx context.Context, space keys.Space, prefix string) ([]Usage, error) {
-	if err := keys.CheckPrefix(prefix); err != nil {
+	if err := fencing.CheckPrefix(prefix); err != nil {
 		return nil, err
 	}
 	ranges := space.Ranges(prefix)

@@ -1,5 +1,5 @@
-// Package wait has the pauses that end with a context or a channel, the back-off between retries,
-// the wait for the answers of several members, and lines in which callers take turns.
+// Package wait has the ways in which a goroutine waits until its context ends at the latest: for some time,
+// for its next retry, for the answers of several members, and for its turn in a line.
 package wait
 
 import (

@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fencelock/fencelock/internal/secure/httphost"
+	"github.com/fencelock/fencelock/internal/secure/trust"
 )
 
 // parse parses a host:port or URL. The scheme must match secure, which says
@@ -185,7 +185,7 @@ func OnlyPeerHosts(own func() []string, next http.Handler) http.Handler {
 				names = append(names, u.Hostname())
 			}
 		}
-		if !httphost.Allowed(r, names) {
+		if !trust.HostAllowed(r, names) {
 			http.Error(w, "unknown host: use the address that this member advertises to its peers", http.StatusMisdirectedRequest)
 			return
 		}

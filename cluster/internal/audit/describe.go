@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/cluster/internal/admission"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -134,9 +135,9 @@ func (t *Trail) recordPurge(ctx context.Context) error {
 	var purge keys.Purge
 	err := json.Unmarshal([]byte(announced[0]), &purge)
 	space, invalidSpace := keys.NewSpace(purge.Namespace)
-	check := keys.CheckName
+	check := fencing.CheckName
 	if purge.Prefix {
-		check = keys.CheckPrefix
+		check = fencing.CheckPrefix
 	}
 	if err := errors.Join(err, invalidSpace, check(purge.Name)); err != nil {
 		return status.Errorf(codes.InvalidArgument, "the announcement of a purge is invalid: %v", err)

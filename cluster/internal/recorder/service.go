@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/fencelock/fencelock/cluster/internal/admission"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/history"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -125,9 +126,9 @@ func checkSubject(req history.Subject) (keys.Space, error) {
 		}
 	}
 	if req.Name != "" {
-		return space, keys.CheckName(req.Name)
+		return space, fencing.CheckName(req.Name)
 	}
-	return space, keys.CheckPrefix(req.Prefix)
+	return space, fencing.CheckPrefix(req.Prefix)
 }
 
 // authorize returns a function that reports whether an event belongs to a request, and the user may see it. It

@@ -20,7 +20,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/secure/connlimit"
-	"github.com/fencelock/fencelock/internal/secure/httphost"
+	"github.com/fencelock/fencelock/internal/secure/trust"
 )
 
 // bodyTimeout is how long a caller may take to send a body.
@@ -326,8 +326,8 @@ func Server(handler http.Handler) *http.Server {
 // onlyHosts refuses requests for unknown host names, which may be a sign of DNS rebinding.
 func onlyHosts(names []string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !httphost.Allowed(r, names) {
-			detail := fmt.Sprintf("unknown host %.100q: add it to --http-hosts", httphost.Of(r))
+		if !trust.HostAllowed(r, names) {
+			detail := fmt.Sprintf("unknown host %.100q: add it to --http-hosts", trust.HostOf(r))
 			newProblem(http.StatusMisdirectedRequest, "unknown-host", detail).respond(w, r)
 			return
 		}

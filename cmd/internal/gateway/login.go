@@ -21,7 +21,7 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
-	"github.com/fencelock/fencelock/internal/engine/logintoken"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
@@ -147,7 +147,7 @@ func (l *logins) lookup(ctx context.Context, id, address, user, password string)
 		}
 		delete(l.cache, victim)
 	}
-	l.cache[id] = login{token: token, expires: time.Now().Add(min(loginTTL, logintoken.Lifetime(token)/2))}
+	l.cache[id] = login{token: token, expires: time.Now().Add(min(loginTTL, conn.TokenLifetime(token)/2))}
 	return token, nil
 }
 
@@ -248,7 +248,7 @@ func (c *loggedIn) Value(key any) any {
 
 // renewInTime returns when the request ends, or its password is wrong.
 func (c *loggedIn) renewInTime() {
-	for wait.Sleep(c.Context, max(logintoken.Lifetime(callerOf(c).token)/2, minRenewalPause)) {
+	for wait.Sleep(c.Context, max(conn.TokenLifetime(callerOf(c).token)/2, minRenewalPause)) {
 		if errors.Is(c.renew(), rpctypes.ErrAuthFailed) {
 			return
 		}

@@ -15,7 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/fencelock/fencelock/internal/engine/logintoken"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 )
 
 // oneUser accepts one password, after a second.
@@ -145,7 +145,7 @@ func TestRequestOutlastsItsToken(t *testing.T) {
 		defer stop()
 		for second := range 60 {
 			sent, _ := metadata.FromOutgoingContext(ctx)
-			if tokens := sent.Get(rpctypes.TokenFieldNameGRPC); len(tokens) != 1 || logintoken.Lifetime(tokens[0]) < time.Second {
+			if tokens := sent.Get(rpctypes.TokenFieldNameGRPC); len(tokens) != 1 || conn.TokenLifetime(tokens[0]) < time.Second {
 				t.Fatalf("after %d s: got the tokens %q, want one that is valid", second, tokens)
 			}
 			time.Sleep(time.Second)

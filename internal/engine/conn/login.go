@@ -11,8 +11,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
-
-	"github.com/fencelock/fencelock/internal/engine/logintoken"
 )
 
 // loginTime is how long a simple token is reused: a member forgets it without notice, for example when it has not seen it for a while.
@@ -99,8 +97,8 @@ func (l *logins) remember(login *pb.AuthenticateRequest, answer *pb.Authenticate
 	defer l.mu.Unlock()
 	l.last, l.user, l.secret = proto.CloneOf(answer), login.Name, login.Password
 	l.until = sent.Add(loginTime)
-	if logintoken.Signed(answer.Token) {
-		lifetime := logintoken.Lifetime(answer.Token)
+	if isSignedToken(answer.Token) {
+		lifetime := TokenLifetime(answer.Token)
 		l.until = sent.Add(max(lifetime-loginTime, lifetime/2))
 	}
 }

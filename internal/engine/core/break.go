@@ -42,7 +42,7 @@ func (c *Core) Break(ctx context.Context, req BreakRequest) error {
 
 // BreakWhileClosing is like Break, but Stop neither cancels it nor waits for it. The caller must keep the connection open.
 func (c *Core) BreakWhileClosing(ctx context.Context, req BreakRequest) error {
-	if err := cmp.Or(keys.CheckName(req.Name), keys.CheckBreakReason(req.Reason)); err != nil {
+	if err := cmp.Or(fencing.CheckName(req.Name), keys.CheckBreakReason(req.Reason)); err != nil {
 		return err
 	}
 	b := breaker{

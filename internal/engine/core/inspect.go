@@ -39,7 +39,7 @@ type LockInfo struct {
 // claims is free, which is not an error. If the fence is not valid, Inspect returns an
 // error and everything else.
 func (c *Core) Inspect(ctx context.Context, name string) (LockInfo, error) {
-	if err := keys.CheckName(name); err != nil {
+	if err := fencing.CheckName(name); err != nil {
 		return LockInfo{}, err
 	}
 	q, others, revision, err := c.readQueue(ctx, c.Space.Queue(name), c.Space.Fence(name), c.Space.Record(name, keys.RunKey))
@@ -144,7 +144,7 @@ func (c *Core) List(ctx context.Context, prefix string) iter.Seq2[LockInfo, erro
 // exist. It does not read the locks before that one, so a list can be read in parts.
 func (c *Core) ListAfter(ctx context.Context, prefix, after string) iter.Seq2[LockInfo, error] {
 	return func(yield func(LockInfo, error) bool) {
-		if err := keys.CheckPrefix(prefix); err != nil {
+		if err := fencing.CheckPrefix(prefix); err != nil {
 			yield(LockInfo{}, err)
 			return
 		}
@@ -173,7 +173,7 @@ func (c *Core) ListAfter(ctx context.Context, prefix, after string) iter.Seq2[Lo
 
 // JobNames returns the names that begin with prefix and have the record of a job's last run. It reads the keys of all their records.
 func (c *Core) JobNames(ctx context.Context, prefix string) (names []string, _ error) {
-	if err := keys.CheckPrefix(prefix); err != nil {
+	if err := fencing.CheckPrefix(prefix); err != nil {
 		return nil, err
 	}
 	r := kvstore.Scanner{Within: c.Space.RecordRanges(prefix), KeysOnly: true}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -20,7 +21,7 @@ type SemaphoreInfo struct {
 // InspectSemaphore returns who holds a semaphore's permits and who waits for one. It is
 // not an error if the semaphore is not in use. A limit that is not valid is reported as 0.
 func (c *Core) InspectSemaphore(ctx context.Context, name string) (SemaphoreInfo, error) {
-	if err := keys.CheckName(name); err != nil {
+	if err := fencing.CheckName(name); err != nil {
 		return SemaphoreInfo{}, err
 	}
 	q, others, revision, err := c.readQueue(ctx, c.Space.Permits(name), c.Space.Limit(name), c.Space.LimitSet(name))
@@ -34,7 +35,7 @@ func (c *Core) InspectSemaphore(ctx context.Context, name string) (SemaphoreInfo
 // ListSemaphores returns the semaphores that have claims and whose names begin with prefix,
 // sorted by name, all at one revision. A limit that is not valid is reported as 0.
 func (c *Core) ListSemaphores(ctx context.Context, prefix string) ([]SemaphoreInfo, error) {
-	if err := keys.CheckPrefix(prefix); err != nil {
+	if err := fencing.CheckPrefix(prefix); err != nil {
 		return nil, err
 	}
 	var list []SemaphoreInfo

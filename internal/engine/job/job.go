@@ -179,7 +179,7 @@ func (j Job) decide(record []byte) (last keys.Run, skip bool, err error) {
 }
 
 func (j Job) check() error {
-	if err := keys.CheckName(j.Name); err != nil {
+	if err := fencing.CheckName(j.Name); err != nil {
 		return err
 	}
 	tick := j.Tick.UTC().Format(time.RFC3339Nano)

@@ -79,6 +79,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
 var (
@@ -266,7 +267,7 @@ func (j *Journal) wake() {
 func (j *Journal) run() {
 	for !j.stopIfIdle() {
 		release := j.acquireWrite()
-		wait.GrowStack() // not earlier: thousands of writers may be waiting for a slot
+		txnstream.GrowStack() // not earlier: thousands of writers may be waiting for a slot
 		j.batch = j.next()
 		j.write(j.batch)
 		j.batch = nil

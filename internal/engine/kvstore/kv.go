@@ -9,7 +9,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // ErrConflict means that somebody else with the same token has written behind the fence since the
@@ -61,7 +60,7 @@ func NewDelegated(cfg Config, seq fencing.Sequencer) (*KV, error) {
 	if seq == (fencing.Sequencer{}) {
 		return nil, fmt.Errorf("sequencer: %w", fencing.ErrMissing)
 	}
-	if err := keys.CheckName(seq.Lock); err != nil {
+	if err := fencing.CheckName(seq.Lock); err != nil {
 		return nil, err
 	}
 	if !seq.Token.Valid() {
@@ -91,7 +90,7 @@ func (kv *KV) Advance(ctx context.Context) error {
 
 // Get reads one record. It is not an error if there is none: see [Record.Found].
 func (kv *KV) Get(ctx context.Context, key string) (Record, error) {
-	if err := keys.CheckKey(key); err != nil {
+	if err := fencing.CheckKey(key); err != nil {
 		return Record{}, err
 	}
 	resp, err := kv.read(ctx, describe("get", key), kv.records.get(key))
@@ -104,7 +103,7 @@ func (kv *KV) Get(ctx context.Context, key string) (Record, error) {
 // List reads the records whose keys begin with prefix, sorted by key, in one request. For many or
 // large records, use [KV.Scan].
 func (kv *KV) List(ctx context.Context, prefix string) ([]Record, error) {
-	if err := keys.CheckKeyPrefix(prefix); err != nil {
+	if err := checkKeyPrefix(prefix); err != nil {
 		return nil, err
 	}
 	resp, err := kv.read(ctx, describe("list", prefix), kv.records.list(prefix))
@@ -127,7 +126,7 @@ const AnyRevision = -1
 // [KV.FenceRevision] has returned, for any handle. At most one of all requests with the same
 // revision is applied, whichever handles, processes or proxies they pass through.
 func (kv *KV) PutIf(ctx context.Context, fenceRevision int64, key string, value []byte) (revision int64, err error) {
-	if err := keys.CheckKey(key); err != nil {
+	if err := fencing.CheckKey(key); err != nil {
 		return 0, err
 	}
 	resp, err := kv.write(ctx, write{op: describe("put", key), ifFence: fenceRevision, ops: []clientv3.Op{kv.records.put(key, value)}})
@@ -141,7 +140,7 @@ func (kv *KV) Delete(ctx context.Context, key string) (deleted bool, err error) 
 
 // DeleteIf is like Delete, with the condition of [KV.PutIf].
 func (kv *KV) DeleteIf(ctx context.Context, fenceRevision int64, key string) (deleted bool, err error) {
-	if err := keys.CheckKey(key); err != nil {
+	if err := fencing.CheckKey(key); err != nil {
 		return false, err
 	}
 	w := write{op: describe("delete", key), ifFence: fenceRevision, ops: []clientv3.Op{kv.records.delete(key)}}

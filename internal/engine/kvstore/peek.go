@@ -8,13 +8,13 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/fencing"
 )
 
 // Peek reads a record without passing the fence. It is for display: the record may change at any
 // time, so a write must not depend on it.
 func Peek(ctx context.Context, cfg Config, lock, key string) (Record, error) {
-	if err := cmp.Or(keys.CheckName(lock), keys.CheckKey(key)); err != nil {
+	if err := cmp.Or(fencing.CheckName(lock), fencing.CheckKey(key)); err != nil {
 		return Record{}, err
 	}
 	r := records{prefix: cfg.Space.Records(lock)}
@@ -27,7 +27,7 @@ func Peek(ctx context.Context, cfg Config, lock, key string) (Record, error) {
 
 // PeekList is like [Peek], for the records whose keys begin with prefix.
 func PeekList(ctx context.Context, cfg Config, lock, prefix string) ([]Record, error) {
-	if err := cmp.Or(keys.CheckName(lock), keys.CheckKeyPrefix(prefix)); err != nil {
+	if err := cmp.Or(fencing.CheckName(lock), checkKeyPrefix(prefix)); err != nil {
 		return nil, err
 	}
 	r := records{prefix: cfg.Space.Records(lock)}

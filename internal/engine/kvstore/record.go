@@ -6,6 +6,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -51,4 +52,12 @@ func (r records) all(found []*mvccpb.KeyValue) []Record {
 		}
 	}
 	return list
+}
+
+// checkKeyPrefix returns nil if keys can begin with prefix. The empty prefix means all keys.
+func checkKeyPrefix(prefix string) error {
+	if prefix == "" {
+		return nil
+	}
+	return fencing.CheckKey(prefix)
 }

@@ -7,8 +7,6 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-
-	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // Scan yields the records that [KV.List] would return, but reads them page by page. If after
@@ -16,7 +14,7 @@ import (
 // stops. The request timeout applies to each page.
 func (kv *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		if err := keys.CheckKeyPrefix(prefix); err != nil {
+		if err := checkKeyPrefix(prefix); err != nil {
 			yield(Record{}, err)
 			return
 		}

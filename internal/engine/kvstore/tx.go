@@ -192,7 +192,7 @@ func (txs *Txs) sameFences(fences Response) bool {
 // of the update in one request, since they usually need the same one.
 func (tx *Tx) Get(key string) ([]byte, error) {
 	txs := tx.txs
-	if err := txs.fail(keys.CheckKey(key)); err != nil {
+	if err := txs.fail(fencing.CheckKey(key)); err != nil {
 		return nil, err
 	}
 	if value, known := tx.known(key); known {
@@ -236,7 +236,7 @@ func (tx *Tx) known(key string) (value []byte, known bool) {
 
 // List returns the records whose keys begin with prefix, sorted by key.
 func (tx *Tx) List(prefix string) ([]Record, error) {
-	if err := tx.txs.fail(keys.CheckKeyPrefix(prefix)); err != nil {
+	if err := tx.txs.fail(checkKeyPrefix(prefix)); err != nil {
 		return nil, err
 	}
 	resp, err := tx.txs.read(tx.records.list(prefix))
@@ -275,7 +275,7 @@ func (tx *Tx) change(key string, c change) error {
 	txs.mu.Lock()
 	defer txs.mu.Unlock()
 	if txs.err == nil {
-		txs.err = keys.CheckKey(key)
+		txs.err = fencing.CheckKey(key)
 	}
 	if txs.err != nil {
 		return txs.err

@@ -53,12 +53,18 @@ func (s Set) Update(ctx context.Context, fn func(txs *Txs) error) error {
 // Retry calls run, which is one run of an update of these locks, until it ends without a conflict. It backs off in
 // between, and returns [ErrConflict] after about ten seconds.
 func Retry(ctx context.Context, locks []string, run func() (conflict bool, err error)) error {
-	retry := wait.Retry{Limit: retryLimit}
+	var backoff wait.Backoff
+	var deadline time.Time
 	for runs := 1; ; runs++ {
 		if conflict, err := run(); !conflict {
 			return err
 		}
-		if !retry.Wait(ctx) && ctx.Err() == nil { // if ctx has ended, the next run says why
+		switch {
+		case runs == 1: // most conflicts do not recur, so the first retry is immediate
+			deadline = time.Now().Add(retryLimit)
+		case time.Now().Before(deadline):
+			backoff.Sleep(ctx)
+		case ctx.Err() == nil: // if ctx has ended, the next run says why
 			return fmt.Errorf("update %s: %w with the same token, in each of %d runs", quote(locks), ErrConflict, runs)
 		}
 	}

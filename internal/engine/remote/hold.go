@@ -117,7 +117,7 @@ func (id ID) check() error {
 	if !id.Token.Valid() {
 		return fmt.Errorf("token %v of %q: %w: tokens are greater than zero", id.Token, id.Lock, fencing.ErrMalformed)
 	}
-	return cmp.Or(keys.CheckName(id.Lock), checkMode(id.Mode))
+	return cmp.Or(fencing.CheckName(id.Lock), checkMode(id.Mode))
 }
 
 func checkMode(mode keys.Mode) error {

@@ -106,7 +106,7 @@ type request struct {
 }
 
 func newRequest(c *core.Core, req Request) (*request, error) {
-	if err := cmp.Or(keys.CheckName(req.Name), checkMode(req.Mode)); err != nil {
+	if err := cmp.Or(fencing.CheckName(req.Name), checkMode(req.Mode)); err != nil {
 		return nil, err
 	}
 	r := &request{Request: req, core: c, queue: c.Queue(req.Name, cmp.Or(req.Mode, keys.Exclusive))}

@@ -141,7 +141,7 @@ func newSession(c *core.Core, sealAt string, l *lease.Lease) session {
 func sessionName(prefix string) string { return prefix + "sessions" }
 
 func checkSessionPrefix(prefix string) error {
-	return cmp.Or(keys.CheckPrefix(prefix), keys.CheckName(sessionName(prefix)))
+	return cmp.Or(fencing.CheckPrefix(prefix), fencing.CheckName(sessionName(prefix)))
 }
 
 func sessionsAt(prefix string) string { return keys.SealAt(sessionName(prefix), false) }

@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -46,4 +47,12 @@ func (v ClaimValue) Abridged() ClaimValue {
 	}
 	v.Labels = labels
 	return v
+}
+
+// show quotes at most 60 bytes of a stored value for an error message.
+func show(value string) string {
+	if len(value) > 60 {
+		return fmt.Sprintf("%q…", value[:60])
+	}
+	return fmt.Sprintf("%q", value)
 }

@@ -1,4 +1,4 @@
-// Package keys defines where everything is stored in etcd, and which names are valid.
+// Package keys defines where everything is stored in etcd.
 // This is the wire format that fencelock shares with clients in other languages and with
 // etcd's own lock recipe.
 //

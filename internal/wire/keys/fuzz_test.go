@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -104,7 +105,7 @@ func FuzzDecodeClaim(f *testing.F) {
 			t.Errorf("got %+v, want a known mode, and no negative token or time", v)
 		}
 		kind, name, _ := strings.Cut(v.Seal, "/")
-		if v.Seal != "" && (kind != "lock" && kind != "semaphore" || keys.CheckName(name) != nil) {
+		if v.Seal != "" && (kind != "lock" && kind != "semaphore" || fencing.CheckName(name) != nil) {
 			t.Errorf("got the seal %q, want none", v.Seal)
 		}
 		if _, err := json.Marshal(v); err != nil {
@@ -138,7 +139,7 @@ func FuzzKeyNames(f *testing.F) {
 			keys.PermitKey: strings.HasPrefix(key, space.Permits(k.Name)),
 			keys.LimitKey:  key == space.Limit(k.Name),
 		}
-		if ok, inQueue := belongs[k.Type]; inQueue && (!ok || keys.CheckName(k.Name) != nil) {
+		if ok, inQueue := belongs[k.Type]; inQueue && (!ok || fencing.CheckName(k.Name) != nil) {
 			t.Errorf("Parse(%q) = %+v, want no lock or semaphore", key, k)
 		}
 		if seal, ok := space.SealOf(key); ok && !strings.HasPrefix(key, seal) {

@@ -40,7 +40,7 @@ func (s Space) Parse(key string) Key {
 	}
 	dir, rest, _ := strings.Cut(rest, "/")
 	typ, name := typeOf(dir, rest)
-	if typ == UnknownKey || faultOfName(name) != "" {
+	if typ == UnknownKey || fencing.CheckName(name) != nil {
 		return Key{Space: s}
 	}
 	return Key{Space: s, Type: typ, Name: name}
@@ -107,12 +107,12 @@ func cutBreak(text string) (name string, token fencing.Token, ok bool) {
 // "b/fence/c" in the namespace "a/", and a note of the lock "c" in "a/kv/b/".
 func ParseAny(key string) iter.Seq[Key] {
 	return func(yield func(Key) bool) {
-		for i := range min(len(key), MaxName+1) {
+		for i := range min(len(key), fencing.MaxName+1) {
 			if key[i] != '/' {
 				continue
 			}
 			parsed := Space{prefix: key[:i+1]}.Parse(key)
-			if parsed.Type != UnknownKey && faultOfName(key[:i]) == "" && !yield(parsed) {
+			if parsed.Type != UnknownKey && fencing.CheckName(key[:i]) == nil && !yield(parsed) {
 				return
 			}
 		}

@@ -3,6 +3,8 @@ package keys
 import (
 	"slices"
 	"strings"
+
+	"github.com/fencelock/fencelock/fencing"
 )
 
 // Range is the keys from From up to, but not including, To.
@@ -61,7 +63,7 @@ func (s Space) Ranges(prefix string) []Range {
 // contains them all. It tells from a user's permissions which locks the user may list.
 func (s Space) PrefixOf(r Range) (prefix string, ok bool) {
 	prefix, ok = strings.CutPrefix(r.From, s.Locks(""))
-	if !ok || CheckPrefix(prefix) != nil {
+	if !ok || fencing.CheckPrefix(prefix) != nil {
 		return "", false
 	}
 	return prefix, r == PrefixRange(r.From) || slices.Index(s.LockRanges(prefix), r) == 0

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -41,7 +42,7 @@ func FuzzParseAny(f *testing.F) {
 	f.Add("a/semaphore//limit/@auto")
 	f.Fuzz(func(t *testing.T, key string) {
 		for k := range keys.ParseAny(key) {
-			if rest, ok := k.Space.Below(key); !ok || !strings.HasPrefix(rest, k.Name) || keys.CheckName(k.Name) != nil {
+			if rest, ok := k.Space.Below(key); !ok || !strings.HasPrefix(rest, k.Name) || fencing.CheckName(k.Name) != nil {
 				t.Errorf("%q: got %+v, want a valid name that is in the key", key, k)
 			}
 		}

@@ -21,15 +21,15 @@ const BreakSegment = "/@broken/"
 // invalid.
 type Space struct{ prefix string }
 
-// NewSpace returns the Space of a namespace, which follows the rules of [CheckName] and
+// NewSpace returns the Space of a namespace, which follows the rules of [fencing.CheckName] and
 // may end in "/". An empty namespace means [DefaultNamespace].
 func NewSpace(namespace string) (Space, error) {
 	if namespace == "" {
 		return Space{prefix: DefaultNamespace}, nil
 	}
 	whole := strings.TrimSuffix(namespace, "/")
-	if why := faultOfName(whole); why != "" {
-		return Space{}, fmt.Errorf("%w: namespace %s: %s", fencing.ErrInvalidName, show(namespace), why)
+	if err := fencing.CheckPrefix(namespace); err != nil {
+		return Space{}, fmt.Errorf("namespace: %w", err)
 	}
 	return Space{prefix: whole + "/"}, nil
 }
@@ -72,7 +72,7 @@ func SealAt(name string, semaphore bool) string {
 // validSealAt reports whether SealAt returns at for some valid name.
 func validSealAt(at string) bool {
 	kind, name, _ := strings.Cut(at, "/")
-	return (kind == "lock" || kind == "semaphore") && faultOfName(name) == ""
+	return (kind == "lock" || kind == "semaphore") && fencing.CheckName(name) == nil
 }
 
 // Seal returns the prefix of a session's seal, which its journal puts with every write.

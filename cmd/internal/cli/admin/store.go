@@ -15,6 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -161,12 +162,12 @@ is required.`,
 				return app.Usagef(cmd, "want either NAME or --prefix")
 			case prefix != "":
 				o.Name, o.Prefix = prefix, true
-				err = keys.CheckPrefix(prefix)
+				err = fencing.CheckPrefix(prefix)
 			case strings.HasSuffix(args[0], "/"):
 				return app.Usagef(cmd, "%q is not a lock name; for all locks below it, pass --prefix %s", args[0], output.Visible(args[0]))
 			default:
 				o.Name = args[0]
-				err = keys.CheckName(o.Name)
+				err = fencing.CheckName(o.Name)
 			}
 			if err := cmp.Or(err, keys.CheckBreakReason(o.Break.Reason)); err != nil {
 				return app.WithCommand(cmd, err)

@@ -21,7 +21,6 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/remote"
-	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 const longestHold = 7 * 24 * time.Hour
@@ -74,7 +73,7 @@ the error message includes a sequencer: the lock may then stay held until you re
   fencelock release "$held"`,
 		Args: app.Args(1, 1, "NAME"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
-			if err := keys.CheckName(args[0]); err != nil {
+			if err := fencing.CheckName(args[0]); err != nil {
 				return app.WithCommand(cmd, err)
 			}
 			if err := checkHold(cmd, ttl, false); err != nil {

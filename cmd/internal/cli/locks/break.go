@@ -63,7 +63,7 @@ has the token, the exit code is 3.`,
 		Args:    app.Args(1, 1, "NAME"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) (err error) {
 			o.name = args[0]
-			if err := keys.CheckName(o.name); err != nil {
+			if err := fencing.CheckName(o.name); err != nil {
 				return app.WithCommand(cmd, err)
 			}
 			if token == "" {

@@ -56,7 +56,7 @@ own store ("fencelock kv").
 NAME can also be a semaphore or a group of partitions.`,
 		Args: app.Args(1, 1, "NAME"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
-			if err := keys.CheckName(args[0]); err != nil {
+			if err := fencing.CheckName(args[0]); err != nil {
 				return app.WithCommand(cmd, err)
 			}
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {

@@ -15,7 +15,6 @@ import (
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // NewKVCommand returns "fencelock kv".
@@ -66,7 +65,7 @@ type kvAccess struct {
 
 // open checks the arguments and calls f.
 func (o *kvOptions) open(cmd *cobra.Command, f func(kvAccess) error) error {
-	if err := keys.CheckName(o.guard); err != nil {
+	if err := fencing.CheckName(o.guard); err != nil {
 		return app.WithCommand(cmd, err)
 	}
 	seq, err := o.sequencerFor(cmd)
@@ -148,7 +147,7 @@ value that is not valid UTF-8 is encoded in base64, as the "encoding" field indi
 		Args: app.Args(2, 2, "GUARD and KEY"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			o.guard, o.key = args[0], args[1]
-			if err := keys.CheckKey(o.key); err != nil {
+			if err := fencing.CheckKey(o.key); err != nil {
 				return app.WithCommand(cmd, err)
 			}
 			if o.raw && o.base64 {
@@ -209,7 +208,7 @@ encoded in base64, as the "key_encoding" and "encoding" fields indicate.`,
 			if len(args) == 2 {
 				o.key = args[1]
 			}
-			if err := keys.CheckKeyPrefix(o.key); err != nil {
+			if err := checkKeyPrefix(o.key); err != nil {
 				return app.WithCommand(cmd, err)
 			}
 			return o.open(cmd, func(store kvAccess) error { return o.list(cmd.Context(), store) })
@@ -259,7 +258,7 @@ pending write could still be applied after that read.`,
 		Args: app.Args(3, 3, "GUARD, KEY and VALUE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			o.guard, o.key = args[0], args[1]
-			if err := keys.CheckKey(o.key); err != nil {
+			if err := fencing.CheckKey(o.key); err != nil {
 				return app.WithCommand(cmd, err)
 			}
 			return o.open(cmd, func(store kvAccess) error { return o.put(cmd, store, args[2]) })
@@ -313,7 +312,7 @@ did not respond, in which case the record may or may not have been deleted.`,
 		Args: app.Args(2, 2, "GUARD and KEY"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			o.guard, o.key = args[0], args[1]
-			if err := keys.CheckKey(o.key); err != nil {
+			if err := fencing.CheckKey(o.key); err != nil {
 				return app.WithCommand(cmd, err)
 			}
 			return o.open(cmd, func(store kvAccess) error { return o.del(cmd.Context(), store) })

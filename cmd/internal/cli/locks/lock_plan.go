@@ -15,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/supervisor"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/job"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -158,7 +159,7 @@ func (o *lockOptions) split(cmd *cobra.Command, args []string) (names, command [
 func distinctNames(cmd *cobra.Command, names []string) ([]string, error) {
 	var distinct []string
 	for _, name := range names {
-		if err := keys.CheckName(name); err != nil {
+		if err := fencing.CheckName(name); err != nil {
 			return nil, app.WithCommand(cmd, err)
 		}
 		if !slices.Contains(distinct, name) {

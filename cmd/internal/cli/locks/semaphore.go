@@ -12,8 +12,8 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
-	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // semaphoreState is the result of "semaphore".
@@ -39,7 +39,7 @@ permits.`,
   fencelock semaphore uploads --limit 5`,
 		Args: app.Args(1, 1, "NAME"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
-			if err := keys.CheckName(args[0]); err != nil {
+			if err := fencing.CheckName(args[0]); err != nil {
 				return app.WithCommand(cmd, err)
 			}
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {

@@ -15,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -37,7 +38,7 @@ With "-o json", each event is printed as one object per line.`,
 		Args: app.Args(0, 1, "at most PREFIX"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			prefix := strings.Join(args, "")
-			if err := keys.CheckPrefix(prefix); err != nil {
+			if err := fencing.CheckPrefix(prefix); err != nil {
 				return app.WithCommand(cmd, err)
 			}
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {

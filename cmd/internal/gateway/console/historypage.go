@@ -11,7 +11,7 @@ import (
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
-	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/fencing"
 )
 
 // historyTimeout limits each of the page's two reads. Together with maxAge it stays below the 40 s of script.js.
@@ -134,7 +134,7 @@ func (p *historyPage) query(period option) (history.Query, error) {
 	if p.Of == "" || strings.HasSuffix(p.Of, "/") {
 		q = history.Query{Prefix: p.Of}
 	}
-	if err := keys.CheckPrefix(p.Of); err != nil {
+	if err := fencing.CheckPrefix(p.Of); err != nil {
 		return q, err
 	}
 	if p.At != "" {

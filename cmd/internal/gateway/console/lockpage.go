@@ -14,6 +14,7 @@ import (
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -54,7 +55,7 @@ type claimRow struct {
 
 func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 	name := v.FormValue("name")
-	if keys.CheckName(name) != nil {
+	if fencing.CheckName(name) != nil {
 		return errNoLock
 	}
 	// A name that the viewer may not read is in no snapshot, and would look free.

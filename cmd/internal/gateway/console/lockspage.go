@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/fencing"
 )
 
 // maxRows is the maximum number of rows in a table. If there are more locks, large
@@ -103,7 +103,7 @@ func newLocksPage(s *snapshot, query url.Values) *locksPage {
 		}
 	}
 	p.Matches = len(chosen)
-	if p.Matches == 0 && keys.CheckName(p.Query) == nil {
+	if p.Matches == 0 && fencing.CheckName(p.Query) == nil {
 		p.Unlisted = new(s.find(p.Query, false))
 	}
 	for _, kind := range []struct{ id, name string }{

@@ -1,12 +1,10 @@
-package keys
+package fencing
 
 import (
 	"fmt"
 	"strings"
 	"unicode"
 	"unicode/utf8"
-
-	"github.com/fencelock/fencelock/fencing"
 )
 
 const (
@@ -18,17 +16,17 @@ const (
 	MaxKey = 1024
 )
 
-// CheckName reports whether name is valid for a lock: 1 to 255 bytes of UTF-8 in segments
+// CheckName returns nil if name is valid for a lock: 1 to 255 bytes of UTF-8 in segments
 // separated by "/", with no segment that is empty, "@", "." or "..", and no control
-// character or "#". The error is [fencing.ErrInvalidName] with the reason.
+// character or "#". The error is [ErrInvalidName] with the reason.
 func CheckName(name string) error {
 	if why := faultOfName(name); why != "" {
-		return fmt.Errorf("%w: lock %s: %s", fencing.ErrInvalidName, show(name), why)
+		return fmt.Errorf("%w: lock %s: %s", ErrInvalidName, show(name), why)
 	}
 	return nil
 }
 
-// CheckPrefix reports whether names of locks can begin with prefix: it has to be a valid
+// CheckPrefix returns nil if names of locks can begin with prefix: it has to be a valid
 // name itself, with or without a "/" at the end. The empty prefix means all locks.
 func CheckPrefix(prefix string) error {
 	whole := strings.TrimSuffix(prefix, "/")
@@ -38,27 +36,18 @@ func CheckPrefix(prefix string) error {
 	if prefix == "" || faultOfName(whole) == "" {
 		return nil
 	}
-	return fmt.Errorf("%w: prefix %s: %s", fencing.ErrInvalidName, show(prefix), faultOfName(whole))
+	return fmt.Errorf("%w: prefix %s: %s", ErrInvalidName, show(prefix), faultOfName(whole))
 }
 
-// CheckKey reports whether a record can have this key: any 1 to 1024 bytes.
+// CheckKey returns nil if a record can have this key: any 1 to 1024 bytes.
 func CheckKey(key string) error {
 	switch {
 	case key == "":
-		return fmt.Errorf("%w: key is empty", fencing.ErrInvalidName)
+		return fmt.Errorf("%w: key is empty", ErrInvalidName)
 	case len(key) > MaxKey:
-		return fmt.Errorf("%w: key %s has %d bytes, at most %d are allowed", fencing.ErrInvalidName, show(key), len(key), MaxKey)
+		return fmt.Errorf("%w: key %s has %d bytes, at most %d are allowed", ErrInvalidName, show(key), len(key), MaxKey)
 	}
 	return nil
-}
-
-// CheckKeyPrefix reports whether keys can begin with prefix. The empty prefix means all
-// keys.
-func CheckKeyPrefix(prefix string) error {
-	if prefix == "" {
-		return nil
-	}
-	return CheckKey(prefix)
 }
 
 // faultOfName returns what is wrong with a name, or "".

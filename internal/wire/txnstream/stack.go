@@ -1,4 +1,4 @@
-package wait
+package txnstream
 
 // stackBytes is a little less than the stack that a goroutine needs for one request.
 const stackBytes = 6 << 10
