@@ -15,9 +15,22 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/datadir"
 	"github.com/fencelock/fencelock/cluster/internal/staging"
 	"github.com/fencelock/fencelock/internal/defrag"
-	"github.com/fencelock/fencelock/internal/member/defaults"
 	"github.com/fencelock/fencelock/internal/member/logqueue"
 	"github.com/fencelock/fencelock/internal/secure/trust"
+)
+
+// The defaults of a [Config], whose fields say what each of them means. The timing, the quota and the lifetime
+// of a login are as in etcd.
+const (
+	DefaultDataDir     = "fencelock-data"
+	DefaultHeartbeat   = 100 * time.Millisecond
+	DefaultElection    = time.Second
+	DefaultQuota       = 2 << 30
+	DefaultRetention   = 5 * time.Minute
+	DefaultDefrag      = time.Hour
+	DefaultHistoryAge  = 30 * 24 * time.Hour
+	DefaultHistorySize = 1 << 30
+	DefaultLoginTTL    = 5 * time.Minute
 )
 
 // Config configures one member. The zero value is a cluster of one member on 127.0.0.1:2379 with
@@ -138,27 +151,27 @@ type History struct {
 
 func (c Config) withDefaults() Config {
 	c.Name = cmp.Or(c.Name, "default")
-	c.DataDir = cmp.Or(c.DataDir, defaults.DataDir)
+	c.DataDir = cmp.Or(c.DataDir, DefaultDataDir)
 	c.ClusterToken = cmp.Or(c.ClusterToken, "fencelock")
-	c.Heartbeat = cmp.Or(c.Heartbeat, defaults.Heartbeat)
-	c.Election = cmp.Or(c.Election, defaults.Election)
-	c.Quota = cmp.Or(c.Quota, defaults.Quota)
-	c.Retention = cmp.Or(c.Retention, defaults.Retention)
+	c.Heartbeat = cmp.Or(c.Heartbeat, DefaultHeartbeat)
+	c.Election = cmp.Or(c.Election, DefaultElection)
+	c.Quota = cmp.Or(c.Quota, DefaultQuota)
+	c.Retention = cmp.Or(c.Retention, DefaultRetention)
 	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, 3<<19)
 	c.MaxConcurrentStreams = cmp.Or(c.MaxConcurrentStreams, 4096)
 	c.StartTimeout = cmp.Or(c.StartTimeout, time.Minute)
 	c.PasswordCost = cmp.Or(c.PasswordCost, 10)
-	c.Defrag.Every = cmp.Or(c.Defrag.Every, defaults.Defrag)
+	c.Defrag.Every = cmp.Or(c.Defrag.Every, DefaultDefrag)
 	c.Defrag.Share = cmp.Or(c.Defrag.Share, defrag.Share)
 	c.Defrag.Least = cmp.Or(c.Defrag.Least, 64<<20)
-	c.History.Age = cmp.Or(c.History.Age, defaults.HistoryAge)
-	c.History.Size = cmp.Or(c.History.Size, defaults.HistorySize)
+	c.History.Age = cmp.Or(c.History.Age, DefaultHistoryAge)
+	c.History.Size = cmp.Or(c.History.Size, DefaultHistorySize)
 	c.Logger = cmp.Or(c.Logger, zap.NewNop())
 	if logqueue.Of(c.Logger) == nil {
 		c.Logger = new(logqueue.Queue).Logger(c.Logger)
 	}
 	if c.Tokens.KeyFile != "" {
-		c.Tokens.TTL = cmp.Or(c.Tokens.TTL, defaults.LoginTTL)
+		c.Tokens.TTL = cmp.Or(c.Tokens.TTL, DefaultLoginTTL)
 	}
 
 	c.ListenClient = orList(c.ListenClient, []string{"127.0.0.1:2379"})

@@ -2,6 +2,8 @@
 // settings that are safe for locks. Only this package and those below it import etcd's
 // server, so a program that is only a client does not link it.
 //
+// The API of this package is not stable in 0.1: any release may change it.
+//
 // # Life of a member
 //
 //	Start ──▶ starting ──ready──▶ running ──Close──▶ stopped

@@ -1,6 +1,8 @@
 // Package config reads fencelock's settings from flags, the environment, a YAML file and
 // defaults, in this order of precedence.
 //
+// The API of this package is not stable in 0.1: any release may change it.
+//
 // Each setting has a key, from which its other names are derived:
 //
 //	key          client.request-timeout

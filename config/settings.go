@@ -7,7 +7,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/internal/member/defaults"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -78,7 +77,7 @@ func serverSettings(s *Server) []setting {
 	return []setting{
 		{key: "server.name", value: checked(&s.Name, checkNotEmpty),
 			usage: `the member's name (default "default", or its peer address with --peers or --join)`},
-		{key: "server.data-dir", value: checked(&s.DataDir, checkNotEmpty), def: defaults.DataDir, usage: "data directory"},
+		{key: "server.data-dir", value: checked(&s.DataDir, checkNotEmpty), def: cluster.DefaultDataDir, usage: "data directory"},
 		{key: "server.listen-client", value: list(&s.ListenClient, checkAddress),
 			usage: "addresses to listen on for clients (default 127.0.0.1:2379; with --peers, also port 2379 of this host's address)"},
 		{key: "server.listen-peer", value: list(&s.ListenPeer, checkAddress),
@@ -101,20 +100,20 @@ func serverSettings(s *Server) []setting {
 			usage: "extra host names that the HTTP API accepts without TLS; localhost, IP addresses and its own name always work"},
 		{key: "server.console-break", value: boolean(&s.Break), def: "false",
 			usage: "allow breaking locks from the console without logging in"},
-		{key: "server.heartbeat", value: positive(&s.Heartbeat), def: durationText(defaults.Heartbeat),
+		{key: "server.heartbeat", value: positive(&s.Heartbeat), def: durationText(cluster.DefaultHeartbeat),
 			usage: "interval between the leader's heartbeats"},
-		{key: "server.election", value: positive(&s.Election), def: durationText(defaults.Election),
+		{key: "server.election", value: positive(&s.Election), def: durationText(cluster.DefaultElection),
 			usage: "how long to wait for a heartbeat before electing a new leader; TTLs are at least 1.5 times this"},
-		{key: "server.quota", value: value{field: (*byteSize)(&s.Quota), kind: "size"}, def: sizeText(defaults.Quota),
+		{key: "server.quota", value: value{field: (*byteSize)(&s.Quota), kind: "size"}, def: sizeText(cluster.DefaultQuota),
 			usage: "maximum size of the database"},
-		{key: "server.retention", value: positive(&s.Retention), def: durationText(defaults.Retention),
+		{key: "server.retention", value: positive(&s.Retention), def: durationText(cluster.DefaultRetention),
 			usage: "how long the store keeps old revisions of keys, space permitting"},
 		{key: "server.history-age", value: value{field: (*interval)(&s.HistoryAge), kind: "duration|off"},
-			def: durationText(defaults.HistoryAge), usage: "how long to keep the history of who held which lock"},
-		{key: "server.history-size", value: value{field: (*byteSize)(&s.HistorySize), kind: "size"}, def: sizeText(defaults.HistorySize),
+			def: durationText(cluster.DefaultHistoryAge), usage: "how long to keep the history of who held which lock"},
+		{key: "server.history-size", value: value{field: (*byteSize)(&s.HistorySize), kind: "size"}, def: sizeText(cluster.DefaultHistorySize),
 			usage: "maximum size of the lock history on disk"},
 		{key: "server.defrag", value: value{field: (*interval)(&s.Defrag), kind: "duration|off"},
-			def: durationText(defaults.Defrag), usage: "how often to check whether the database needs defragmenting"},
+			def: durationText(cluster.DefaultDefrag), usage: "how often to check whether the database needs defragmenting"},
 		{key: "server.start-timeout", value: atLeast(&s.StartTimeout, time.Second),
 			usage: "how long a first start waits for the other members (default 1m, or 10m with --join)"},
 		{key: "server.log-level", value: oneOf(&s.LogLevel, "debug", "info", "warn", "error"), def: "info",
@@ -128,7 +127,7 @@ func tokenSettings(t *cluster.Tokens) []setting {
 		{key: "server.auth-jwt-key", value: text(&t.KeyFile),
 			usage: "PEM file of the private key that signs login tokens; must be the same on all members (default: etcd's simple tokens)"},
 		{key: "server.auth-jwt-pub-key", value: text(&t.PublicKeyFile), usage: "PEM file of the public key, checked against --auth-jwt-key"},
-		{key: "server.auth-jwt-ttl", value: positive(&t.TTL), def: durationText(defaults.LoginTTL),
+		{key: "server.auth-jwt-ttl", value: positive(&t.TTL), def: durationText(cluster.DefaultLoginTTL),
 			usage: "how long a signed login token is valid"},
 	}
 }

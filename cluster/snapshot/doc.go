@@ -1,6 +1,8 @@
 // Package snapshot saves the data of a running cluster, verifies snapshots, and turns
 // them into the first data of a new cluster that does not issue any token twice.
 //
+// The API of this package is not stable in 0.1: any release may change it.
+//
 //	cluster ──Save──▶ FILE ──Restore──▶ origin.db ──cluster.Start──▶ member/
 //	                                    origin.json
 //

@@ -20,8 +20,8 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 	"google.golang.org/grpc"
 
+	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/member/defaults"
 	"github.com/fencelock/fencelock/internal/secure/trust"
 	"github.com/fencelock/fencelock/test/chaos/traffic"
 	"github.com/fencelock/fencelock/test/chaos/world"
@@ -133,7 +133,7 @@ func runPlainEtcd(ctx context.Context, description string) {
 		cfg.PeerTLSInfo.CertFile, cfg.PeerTLSInfo.KeyFile = path(m.Address+"-peer.pem"), path(m.Address+"-peer.key")
 		cfg.PeerTLSInfo.TrustedCAFile, cfg.PeerTLSInfo.ClientCertAuth = path("peer-ca.pem"), true
 		cfg.PeerTLSInfo.SkipClientSANVerify = true // on this machine, all peers dial from 127.0.0.1
-		cfg.AuthToken = must(trust.Tokens{KeyFile: path("jwt.key"), TTL: defaults.LoginTTL}.Setting())
+		cfg.AuthToken = must(trust.Tokens{KeyFile: path("jwt.key"), TTL: cluster.DefaultLoginTTL}.Setting())
 	}
 
 	var peers []string

@@ -103,7 +103,7 @@ func (kv *KV) Get(ctx context.Context, key string) (Record, error) {
 // List reads the records whose keys begin with prefix, sorted by key, in one request. For many or
 // large records, use [KV.Scan].
 func (kv *KV) List(ctx context.Context, prefix string) ([]Record, error) {
-	if err := checkKeyPrefix(prefix); err != nil {
+	if err := CheckKeyPrefix(prefix); err != nil {
 		return nil, err
 	}
 	resp, err := kv.read(ctx, describe("list", prefix), kv.records.list(prefix))

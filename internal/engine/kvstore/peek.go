@@ -27,7 +27,7 @@ func Peek(ctx context.Context, cfg Config, lock, key string) (Record, error) {
 
 // PeekList is like [Peek], for the records whose keys begin with prefix.
 func PeekList(ctx context.Context, cfg Config, lock, prefix string) ([]Record, error) {
-	if err := cmp.Or(fencing.CheckName(lock), checkKeyPrefix(prefix)); err != nil {
+	if err := cmp.Or(fencing.CheckName(lock), CheckKeyPrefix(prefix)); err != nil {
 		return nil, err
 	}
 	r := records{prefix: cfg.Space.Records(lock)}

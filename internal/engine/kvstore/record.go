@@ -54,8 +54,8 @@ func (r records) all(found []*mvccpb.KeyValue) []Record {
 	return list
 }
 
-// checkKeyPrefix returns nil if keys can begin with prefix. The empty prefix means all keys.
-func checkKeyPrefix(prefix string) error {
+// CheckKeyPrefix returns nil if keys can begin with prefix. The empty prefix means all keys.
+func CheckKeyPrefix(prefix string) error {
 	if prefix == "" {
 		return nil
 	}

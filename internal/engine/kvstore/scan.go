@@ -14,7 +14,7 @@ import (
 // stops. The request timeout applies to each page.
 func (kv *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		if err := checkKeyPrefix(prefix); err != nil {
+		if err := CheckKeyPrefix(prefix); err != nil {
 			yield(Record{}, err)
 			return
 		}

@@ -236,7 +236,7 @@ func (tx *Tx) known(key string) (value []byte, known bool) {
 
 // List returns the records whose keys begin with prefix, sorted by key.
 func (tx *Tx) List(prefix string) ([]Record, error) {
-	if err := tx.txs.fail(checkKeyPrefix(prefix)); err != nil {
+	if err := tx.txs.fail(CheckKeyPrefix(prefix)); err != nil {
 		return nil, err
 	}
 	resp, err := tx.txs.read(tx.records.list(prefix))

@@ -27,11 +27,10 @@ func NewSpace(namespace string) (Space, error) {
 	if namespace == "" {
 		return Space{prefix: DefaultNamespace}, nil
 	}
-	whole := strings.TrimSuffix(namespace, "/")
 	if err := fencing.CheckPrefix(namespace); err != nil {
 		return Space{}, fmt.Errorf("namespace: %w", err)
 	}
-	return Space{prefix: whole + "/"}, nil
+	return Space{prefix: strings.TrimSuffix(namespace, "/") + "/"}, nil
 }
 
 // String returns the namespace, which ends in "/".

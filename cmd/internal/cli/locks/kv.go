@@ -15,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
 )
 
 // NewKVCommand returns "fencelock kv".
@@ -208,7 +209,7 @@ encoded in base64, as the "key_encoding" and "encoding" fields indicate.`,
 			if len(args) == 2 {
 				o.key = args[1]
 			}
-			if err := checkKeyPrefix(o.key); err != nil {
+			if err := kvstore.CheckKeyPrefix(o.key); err != nil {
 				return app.WithCommand(cmd, err)
 			}
 			return o.open(cmd, func(store kvAccess) error { return o.list(cmd.Context(), store) })
