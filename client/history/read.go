@@ -57,8 +57,8 @@ type Result struct {
 	// to the end of the query's period.
 	Gaps []Event
 
-	// Failures has a message for each member that is up, but whose record is left out: it cannot read its files,
-	// or is too old to filter by Kinds. Such a member may know more about the gaps.
+	// Failures has a message for each member that is up but cannot read its history files. Such a member may know
+	// more about the gaps.
 	Failures []string
 
 	Unanswered []string // the names of the members that gave no answer; they may know more about the gaps

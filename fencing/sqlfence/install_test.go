@@ -195,31 +195,12 @@ func TestInstallAsAHolder(t *testing.T) {
 	})
 }
 
-// The first fences had no version, and one floor for all locks. A new fence beside one of them would admit its stale tokens.
-func TestUnversionedFenceIsRefused(t *testing.T) {
-	each(t, func(t *testing.T, db *database) {
-		db.exec(t, "CREATE TABLE fencelock_fence (guard VARCHAR(255) PRIMARY KEY, token BIGINT)",
-			"CREATE TABLE fencelock_floor (id INT PRIMARY KEY, token BIGINT)")
-		configs := []sqlfence.Config{{Dialect: db.dialect}, {Dialect: db.dialect}}
-		if db.dialect == sqlfence.PostgreSQL {
-			configs[1].Schema = "public"
-		}
-		for _, cfg := range configs {
-			if err := newFence(t, cfg).Install(t.Context(), db); err == nil || !strings.Contains(err.Error(), "unversioned") {
-				t.Errorf("schema %q: got %v, want a refusal of the unversioned fence", cfg.Schema, err)
-			}
-		}
-		db.exec(t, "DROP TABLE fencelock_fence", "DROP TABLE fencelock_floor")
-		require.NoError(t, db.fence(t, sqlfence.Config{}).Do(as(t, 33), db, guard, inside()))
-	})
-}
-
 func TestImitationDoesNotBlockAnUpgrade(t *testing.T) {
 	db := open(t, sqlfence.PostgreSQL)
 	f, imitator := db.fence(t, sqlfence.Config{}), db.createRole(t, "imitator", "")
 	db.exec(t, "CREATE SCHEMA AUTHORIZATION imitator")
 	mark := db.value(t, "SELECT obj_description('fencelock.installation'::regclass)")
-	imitator.exec(t, "CREATE TABLE installation ()", "COMMENT ON TABLE installation IS '"+mark+"'", "CREATE TABLE fencelock_floor (id int)")
+	imitator.exec(t, "CREATE TABLE installation ()", "COMMENT ON TABLE installation IS '"+mark+"'")
 	require.NoError(t, f.Install(t.Context(), db))
 
 	err := newFence(t, sqlfence.Config{Dialect: db.dialect, Schema: "public"}).Install(t.Context(), db)

@@ -6,8 +6,7 @@
 // Only the member that serves a request knows its user, and these actions leave no trace in the revisions from
 // which the history is derived. So that member puts a description under one fixed key before it answers.
 // Each put is a revision, which every recorder turns into an event. The record therefore outlives the member,
-// needs no second log, and does not make the store grow. A member of an earlier version ignores the key, as
-// it ignores every key that it does not know.
+// needs no second log, and does not make the store grow.
 //
 // Nobody can forge a record, because package admission refuses a client's put of the key, even root's.
 // Deleting the key erases nothing, because the recorders read revisions. The recorder decides who may read

@@ -94,7 +94,6 @@ func (r *Recorder) serveRead(ctx context.Context, req history.Request) (history.
 	if err != nil {
 		return history.Page{}, r.reportUnreadable(err)
 	}
-	page.Filtered = len(req.Kinds) > 0
 	page.First = r.first.Load()
 	page.Cluster, page.Member = uint64(r.node.Server.Cluster().ID()), uint64(r.node.Server.MemberID())
 	return page, nil

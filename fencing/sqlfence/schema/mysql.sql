@@ -4,13 +4,12 @@ CREATE TABLE IF NOT EXISTS fencelock_installation (
     id INT NOT NULL PRIMARY KEY,
     version INT NOT NULL,
     nonce VARBINARY(36) NOT NULL, -- tells this database's receipts from those of others
-    CONSTRAINT `fencelock FL007: drop the unversioned fence, see docs/sql.md` CHECK (id = 1),
+    CHECK (id = 1),
     CONSTRAINT `fencelock FL007: a newer version of the fence is installed` CHECK (version > 0)
 ) ENGINE = InnoDB;
 
--- This violates a constraint if the fence that is there cannot be upgraded. Only an unversioned one has a floor with an id.
-INSERT INTO fencelock_installation VALUES (NOT EXISTS (SELECT 1 FROM information_schema.columns
-    WHERE table_schema = DATABASE() AND table_name = 'fencelock_floor' AND column_name = 'id'), 1, UUID())
+-- This violates a constraint if a newer version is installed.
+INSERT INTO fencelock_installation VALUES (1, 1, UUID())
 ON DUPLICATE KEY UPDATE version = IF(version > 1, 0, 1);
 
 -- One row for each lock. Names are bytes, because text would compare "a", "A" and "a " as equal.

@@ -11,20 +11,14 @@ BEGIN
     -- With two fences in one database, two holders of a lock could each pass their own, and write to the same table.
     -- Any role that has a schema can imitate a fence, so only a first installation looks for one.
     IF to_regclass('fencelock.installation') IS NULL THEN
-        SELECT nspname AS schema, rolname AS owner, relname = 'fencelock_floor' AS is_unversioned,
+        SELECT nspname AS schema, rolname AS owner,
             rolname = current_user OR rolsuper OR relowner IN (datdba, 'pg_database_owner'::regrole) AS is_trusted INTO other
         FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace JOIN pg_roles ON pg_roles.oid = relowner
             JOIN pg_database ON datname = current_database()
-        WHERE relpersistence <> 't' AND (
-            relname IN ('installation', 'fencelock_installation')
-                AND obj_description(pg_class.oid, 'pg_class') = 'Marks the one fence of fencelock in this database.'
-            OR relname = 'fencelock_floor' AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = pg_class.oid AND attname = 'id'))
+        WHERE relpersistence <> 't' AND relname IN ('installation', 'fencelock_installation')
+            AND obj_description(pg_class.oid, 'pg_class') = 'Marks the one fence of fencelock in this database.'
         ORDER BY is_trusted DESC;
-        IF other.is_unversioned THEN
-            RAISE SQLSTATE 'FL007' USING MESSAGE = concat('fencelock FL007: the schema ', other.schema, ' has an unversioned fence, ',
-                'which cannot be upgraded. Stop its holders, drop the tables and functions whose names begin with fencelock_, and ',
-                'install again. Then prune as after a restore (docs/sql.md), so that older tokens are still refused.');
-        ELSIF other.is_trusted THEN
+        IF other.is_trusted THEN
             RAISE SQLSTATE 'FL007' USING MESSAGE = concat('fencelock FL007: this database already has a fence, in the schema ',
                 other.schema, '. Drop it if no program uses it. Otherwise its owner, ', other.owner,
                 ', can let you in with "fencelock sql postgresql --schema ', other.schema, ' --grant ROLE".');

@@ -1,14 +1,13 @@
 -- The fence of fencelock, version 1. Running this again is safe, and upgrades an earlier version.
 -- This table has one row. Without it, the fence refuses everybody.
 CREATE TABLE IF NOT EXISTS fencelock_installation (
-    id INTEGER PRIMARY KEY CONSTRAINT "fencelock FL007: drop the unversioned fence, see docs/sql.md" CHECK (id = 1),
+    id INTEGER PRIMARY KEY CHECK (id = 1),
     version INTEGER NOT NULL CONSTRAINT "fencelock FL007: a newer version of the fence is installed" CHECK (version > 0),
     issuer TEXT NOT NULL -- how this database's receipts begin
 );
 
--- This violates a constraint if the fence that is there cannot be upgraded. Only an unversioned one has a floor with an id.
-INSERT INTO fencelock_installation
-VALUES (NOT EXISTS (SELECT 1 FROM pragma_table_info('fencelock_floor') WHERE name = 'id'), 1, 'receipt:' || lower(hex(randomblob(8))) || ':')
+-- This violates a constraint if a newer version is installed.
+INSERT INTO fencelock_installation VALUES (1, 1, 'receipt:' || lower(hex(randomblob(8))) || ':')
 ON CONFLICT (id) DO UPDATE SET version = CASE WHEN version > excluded.version THEN 0 ELSE excluded.version END;
 
 -- One row for each lock.

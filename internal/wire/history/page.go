@@ -65,9 +65,6 @@ type Page struct {
 	// if the cluster was restored, or if the member has joined it later.
 	First int64 `json:"first,omitempty,string"`
 
-	// Filtered confirms that the member has applied the request's Kinds. Earlier versions ignore them.
-	Filtered bool `json:"filtered,omitempty"`
-
 	Cut      bool `json:"cut,omitempty"`      // the page is full, or took long: another request can go further back
 	Complete bool `json:"complete,omitempty"` // nothing has happened between the last span and the end of the period
 }

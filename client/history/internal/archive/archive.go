@@ -224,9 +224,6 @@ func (m *Members) ask(ctx context.Context, to *grpc.ClientConn, req history.Requ
 	if page.Cluster != m.cluster { // an advertised address may mean something else on this host
 		return page, errNoMember
 	}
-	if len(req.Kinds) > 0 && !page.Filtered { // its other events would fill the limit, and cut off what the others have found
-		return page, memberError{member: page.Member, reason: "is too old to filter events by kind; upgrade it, or leave out the filter"}
-	}
 	return page, nil
 }
 
