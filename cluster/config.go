@@ -14,7 +14,6 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/datadir"
 	"github.com/fencelock/fencelock/cluster/internal/staging"
-	"github.com/fencelock/fencelock/internal/defrag"
 	"github.com/fencelock/fencelock/internal/member/logqueue"
 	"github.com/fencelock/fencelock/internal/secure/trust"
 )
@@ -162,7 +161,7 @@ func (c Config) withDefaults() Config {
 	c.StartTimeout = cmp.Or(c.StartTimeout, time.Minute)
 	c.PasswordCost = cmp.Or(c.PasswordCost, 10)
 	c.Defrag.Every = cmp.Or(c.Defrag.Every, DefaultDefrag)
-	c.Defrag.Share = cmp.Or(c.Defrag.Share, defrag.Share)
+	c.Defrag.Share = cmp.Or(c.Defrag.Share, 0.5)
 	c.Defrag.Least = cmp.Or(c.Defrag.Least, 64<<20)
 	c.History.Age = cmp.Or(c.History.Age, DefaultHistoryAge)
 	c.History.Size = cmp.Or(c.History.Size, DefaultHistorySize)

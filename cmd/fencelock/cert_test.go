@@ -38,7 +38,7 @@ func TestCertificatesAlone(t *testing.T) {
 	// A certificate without a user is told so, and not that members are down.
 	run(t, "cert", "create", "--tls-dir", dir, "--client", "stranger").want(t, 0)
 	for _, command := range []string{
-		"status", "member remove x -y", "alarm list", "alarm clear", "defrag", "store usage", "store purge x -y",
+		"status", "member remove x -y", "alarm list", "alarm clear", "store usage", "store purge x -y",
 		"auth list", "locks", "snapshot save " + dir + "/backup",
 	} {
 		r := as("stranger", strings.Fields(command)...).want(t, 1, "permission denied")

@@ -3,7 +3,7 @@
 //
 //   - Members: [Client.Members], [Client.AddLearner], [Client.Promote], [Client.Remove].
 //   - Their state: [Client.Status], which combines [Client.Survey] by member and [Client.Probe] by endpoint.
-//   - Space: [Client.Usage], [Client.Purge], [Client.Defragment], [Client.ClearAlarms].
+//   - Space: [Client.Usage], [Client.Purge], [Client.ClearAlarms].
 //   - Users and their rights: [Client.Grant], [Client.Revoke], [Client.EnableAuth], and others.
 //
 // # Errors

@@ -12,7 +12,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/internal/defrag"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -57,9 +56,9 @@ func (c *Client) ClearAlarms(ctx context.Context) ([]Defragmented, error) {
 	if err := c.compact(ctx); err != nil {
 		return nil, err
 	}
-	results, err := c.Defragment(ctx, true)
+	results, err := c.defragment(ctx)
 	if err != nil {
-		return results, err
+		return nil, err
 	}
 	for _, m := range results {
 		if m.Quota > 0 && float64(m.After) > (1-minFree)*float64(m.Quota) {
@@ -116,7 +115,7 @@ func (c *Client) compact(ctx context.Context) error {
 	for _, s := range states {
 		revision = max(revision, s.Revision)
 	}
-	ctx, cancel := context.WithTimeout(ctx, defrag.MaxDuration)
+	ctx, cancel := context.WithTimeout(ctx, rewriteTimeout)
 	defer cancel()
 	_, err = c.etcd.Compact(ctx, revision, clientv3.WithCompactPhysical())
 	if errors.Is(err, rpctypes.ErrCompacted) {

@@ -18,7 +18,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/cluster/internal/maintenance"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -77,8 +77,8 @@ func TestForbiddenRequestsDoNotReachRaft(t *testing.T) {
 	denied(m.kv().Delete(m.ann, "ann/", clientv3.WithFromKey()))
 	denied(m.kv().Txn(m.ann).Else(clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpPut("bob/a", "v")}, nil)).Commit())
 	denied(pb.NewAuthClient(m.conn).UserAdd(m.ann, &pb.AuthUserAddRequest{Name: "eve", Password: "secret"}))
-	denied(pb.NewLeaseClient(m.conn).LeaseGrant(m.ann, &pb.LeaseGrantRequest{ID: admin.DefragLease, TTL: 60}))
-	denied(pb.NewLeaseClient(m.conn).LeaseRevoke(m.ann, &pb.LeaseRevokeRequest{ID: admin.DefragLease}))
+	denied(pb.NewLeaseClient(m.conn).LeaseGrant(m.ann, &pb.LeaseGrantRequest{ID: maintenance.DefragLease, TTL: 60}))
+	denied(pb.NewLeaseClient(m.conn).LeaseRevoke(m.ann, &pb.LeaseRevokeRequest{ID: maintenance.DefragLease}))
 	denied(pb.NewLeaseClient(m.conn).LeaseLeases(m.ann, &pb.LeaseLeasesRequest{}))
 	denied(v3lockpb.NewLockClient(m.conn).Lock(m.ann, &v3lockpb.LockRequest{Name: []byte("bob/a")}))
 	denied(v3electionpb.NewElectionClient(m.conn).Proclaim(m.ann, &v3electionpb.ProclaimRequest{Leader: &v3electionpb.LeaderKey{Key: []byte("bob/a")}}))

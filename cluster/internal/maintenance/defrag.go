@@ -6,16 +6,25 @@ import (
 	"fmt"
 	"time"
 
-	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
-	"go.etcd.io/etcd/server/v3/proxy/grpcproxy/adapter"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/server/v3/lease"
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster/internal/node"
-	"github.com/fencelock/fencelock/internal/defrag"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
+// DefragLease is the ID of the lease that serves as the lock for defragmentation; it is "fencedef" in ASCII. Only one
+// member can create it, and it expires if that member dies.
+const DefragLease = 0x66656e6365646566
+
 const (
+	// defragTTL is the TTL of that lease. The largest database that etcd recommends, 8 GiB, takes a minute or two.
+	defragTTL = 10 * time.Minute
+
+	// leaseTimeout limits a grant or a revocation of the lease.
+	leaseTimeout = 5 * time.Second
+
 	// followerPoll and leaderPoll are the intervals at which a member tries to get the lock. The
 	// leader tries later and less often, so that followers go first.
 	followerPoll = time.Second
@@ -35,6 +44,9 @@ type Schedule struct {
 }
 
 // Defragment defragments the member on schedule, until ctx ends.
+//
+// A database never shrinks by itself: the space that compaction frees is reused, but stays on disk. Defragmentation rewrites
+// the database, and the member does not answer meanwhile. So only one member does it at a time, and not while it leads.
 func Defragment(ctx context.Context, n *node.Node, s Schedule) {
 	if s.Every < 0 {
 		return
@@ -60,7 +72,7 @@ func (s Schedule) run(ctx context.Context, n *node.Node) error {
 		return nil
 	}
 	if only && used > soleMemberLimit {
-		n.Log.Warn(`the database needs defragmenting, which blocks a single-member cluster: run "fencelock defrag" at a convenient time`,
+		n.Log.Warn(`not defragmenting, which would block a single-member cluster; the free space is reused, and "etcdctl defrag" returns it`,
 			zap.Int64("bytes", size), zap.Int64("free", free))
 		return nil
 	}
@@ -72,13 +84,38 @@ func (s Schedule) run(ctx context.Context, n *node.Node) error {
 			return ctx.Err()
 		}
 	}
-	return defrag.Job{
-		Leases:   adapter.LeaseServerToLeaseClient(v3rpc.NewLeaseServer(n.Server)),
-		Wait:     s.Every / 2,
-		Poll:     poll,
-		StepDown: func(ctx context.Context) error { return stepDown(ctx, n) },
-		Rewrite:  func(context.Context) error { return rewrite(n) },
-	}.Run(n.AsRoot(ctx))
+	ctx = n.AsRoot(ctx)
+	if err := lockDefrag(ctx, n, s.Every/2, poll); err != nil {
+		return fmt.Errorf("acquire the defragmentation lock: %w", err)
+	}
+	defer unlockDefrag(ctx, n)
+	if err := stepDown(ctx, n); err != nil {
+		return err
+	}
+	return rewrite(n)
+}
+
+// lockDefrag creates the lease. While another member has it, lockDefrag retries for up to maxWait.
+func lockDefrag(ctx context.Context, n *node.Node, maxWait, poll time.Duration) error {
+	deadline := time.Now().Add(maxWait)
+	for {
+		attempt, cancel := context.WithTimeout(ctx, leaseTimeout)
+		_, err := n.Server.LeaseGrant(attempt, &pb.LeaseGrantRequest{ID: DefragLease, TTL: int64(defragTTL / time.Second)})
+		cancel()
+		if !errors.Is(err, lease.ErrLeaseExists) {
+			return err
+		}
+		if time.Now().After(deadline) || !wait.Sleep(ctx, poll) {
+			return errors.New("another member is being defragmented")
+		}
+	}
+}
+
+// unlockDefrag revokes the lease, even if ctx has ended. If that fails, the lease expires.
+func unlockDefrag(ctx context.Context, n *node.Node) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaseTimeout)
+	defer cancel()
+	_, _ = n.Server.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: DefragLease})
 }
 
 func stepDown(ctx context.Context, n *node.Node) error {

@@ -14,9 +14,9 @@ import (
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 
 	"github.com/fencelock/fencelock/cluster/internal/leases"
+	"github.com/fencelock/fencelock/cluster/internal/maintenance"
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/defrag"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 	"github.com/fencelock/fencelock/internal/wire/waitgraph"
 )
@@ -160,7 +160,7 @@ func (t *tally) countLeases(ctx context.Context) error {
 		return fmt.Errorf("count leases: %w", err)
 	}
 	for _, l := range list.Leases {
-		if l.ID != defrag.LeaseID && !slices.ContainsFunc(leases.Keys(t.node.Server, l.ID), isBreakRecord) {
+		if l.ID != maintenance.DefragLease && !slices.ContainsFunc(leases.Keys(t.node.Server, l.ID), isBreakRecord) {
 			t.stats.Leases++
 		}
 	}

@@ -163,7 +163,7 @@ func (d *Detector) Err() error {
 }
 
 // stallPerGiB is how long a stall may last for each GiB of the quota, and at least, before the member
-// asks to be restarted. It is twice what a defragmentation takes, see package defrag.
+// asks to be restarted. It is twice what a defragmentation takes.
 const stallPerGiB = 30 * time.Second
 
 // CheckAlive returns an error if the member has been stalled for longer than any maintenance takes.

@@ -77,7 +77,6 @@ store, refuses writes that carry an older token.
 		admin.NewMemberCommand(a),
 		admin.NewSnapshotCommand(a),
 		admin.NewStoreCommand(a),
-		admin.NewDefragCommand(a),
 		admin.NewAlarmCommand(a),
 		admin.NewAuthCommand(a),
 		admin.NewCertCommand(a),

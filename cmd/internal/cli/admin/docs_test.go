@@ -14,7 +14,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"store usage":                    {storeUsage{}, storeGroup{}, storeSize{}},
 		"store purge":                    {purged{}},
 		"alarm list":                     {alarm{}},
-		"alarm clear, defrag":            {defragmentedMember{}},
+		"alarm clear":                    {defragmentedMember{}},
 		"snapshot save, snapshot verify": {snapshotState{}},
 		"snapshot restore":               {restored{}},
 		"cert create":                    {certFiles{}, certFile{}},

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"errors"
 	"io"
 	"time"
 
@@ -13,39 +12,12 @@ import (
 	"github.com/fencelock/fencelock/internal/admin"
 )
 
-func NewDefragCommand(a *app.App) *cobra.Command {
-	var now bool
-	cmd := &cobra.Command{
-		Use:   "defrag",
-		Short: "Defragment the members' databases",
-		Long: `Defragment the members' databases to return unused space to the file system. Members do
-this automatically (see "fencelock server --defrag"), but this command does it right away.
-
-Members are defragmented one at a time, followers first. The leader transfers leadership
-before its turn. A member does not respond while it is being defragmented, so clients use
-the other members during that time.
-
-A member is skipped if at least half of its database file is in use, unless you pass --now.`,
-		Args: app.Args(0, 0, "no arguments"),
-		RunE: operate(a, func(ctx context.Context, op operator, _ []string) error {
-			results, err := op.cluster.Defragment(ctx, now)
-			if err != nil && len(results) == 0 {
-				return err
-			}
-			return errors.Join(op.print(defragmentedOf(results)), err)
-		}),
-	}
-	cmd.Flags().BoolVar(&now, "now", false, "defragment every member, even if that frees little space")
-	return cmd
-}
-
 // defragmentedMember is the result for one member.
 type defragmentedMember struct {
-	Name    string `json:"name"`
-	Skipped bool   `json:"skipped"` // too little space would be freed
-	Before  int64  `json:"before"`  // bytes
-	After   int64  `json:"after"`
-	Took    int64  `json:"took_ms"`
+	Name   string `json:"name"`
+	Before int64  `json:"before"` // bytes
+	After  int64  `json:"after"`
+	Took   int64  `json:"took_ms"`
 }
 
 type defragmented []defragmentedMember
@@ -53,7 +25,7 @@ type defragmented []defragmentedMember
 func defragmentedOf(results []admin.Defragmented) defragmented {
 	list := defragmented{}
 	for _, m := range results {
-		list = append(list, defragmentedMember{Name: m.Name, Skipped: m.Skipped, Before: m.DBSize, After: m.After, Took: m.Took.Milliseconds()})
+		list = append(list, defragmentedMember{Name: m.Name, Before: m.DBSize, After: m.After, Took: m.Took.Milliseconds()})
 	}
 	return list
 }
@@ -62,9 +34,6 @@ func (d defragmented) Table(w io.Writer) {
 	output.Row(w, "NAME", "BEFORE", "AFTER", "TOOK")
 	for _, m := range d {
 		took := (time.Duration(m.Took) * time.Millisecond).String()
-		if m.Skipped {
-			took = "skipped"
-		}
 		output.Row(w, output.Visible(m.Name), output.Bytes(m.Before), output.Bytes(m.After), took)
 	}
 }

@@ -17,7 +17,6 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
-	"github.com/fencelock/fencelock/internal/admin"
 )
 
 const piece = 256 << 10
@@ -84,9 +83,13 @@ func TestFullStore(t *testing.T) {
 	if _, err := etcd.Delete(clitest.Context(t), "ballast", clientv3.WithPrefix()); err != nil {
 		t.Fatal(err)
 	}
-	out := c.Run("alarm", "clear").Want(t, app.ExitOK).Stdout
-	if got := strings.Count(out, "m"); got < 3 {
-		t.Errorf("alarm clear prints %q, want three members", out)
+	leader := members.Leader(t.Context())
+	list := clitest.Decode(t, c.Run("alarm", "clear", "-o", "json").Want(t, app.ExitOK).Stdout).([]any)
+	if len(list) != 3 || list[2].(map[string]any)["name"] != fmt.Sprint("m", leader) {
+		t.Errorf("alarm clear prints %v, want three members, and the leader m%d last", list, leader)
+	}
+	if members.Leader(t.Context()) == leader {
+		t.Error("the leader was defragmented while it led")
 	}
 	c.Run("alarm", "list", "-o", "json").Want(t, app.ExitOK).Prints(t, "[]\n")
 	clitest.Lock(t, holder, "new")
@@ -189,42 +192,7 @@ func passAround(ctx context.Context, t *testing.T, s *client.Session) {
 	}
 }
 
-// Defragmentation by hand does not lose any lock with a TTL of 5 s, whichever member
-// leads.
-func TestDefrag(t *testing.T) {
-	members := clustertest.Start(t, 3)
-	c, etcd := clitest.At(members.Endpoints()...), members.Client(t)
-	stop := workers(t, members.Endpoints())
-	c.Run("defrag").Want(t, app.ExitOK)
-	hollow(t, etcd)
-	leader := members.Leader(t.Context())
-	list := clitest.Decode(t, c.Run("defrag", "-o", "json").Want(t, app.ExitOK).Stdout).([]any)
-	if len(list) != 3 {
-		t.Fatalf("defrag: %v, want three members", list)
-	}
-	for i, m := range list {
-		m := m.(map[string]any)
-		if m["skipped"] != false || m["after"].(float64) > m["before"].(float64)/2 {
-			t.Errorf("member %v: want it to shrink", m)
-		}
-		if last := m["name"] == fmt.Sprintf("m%d", leader); last != (i == 2) {
-			t.Errorf("%v was number %d; the leader, m%d, should come last", m["name"], i, leader)
-		}
-		t.Logf("member %v: %v", m["name"], m["took_ms"])
-	}
-	if members.Leader(t.Context()) == leader {
-		t.Error("the leader was defragmented while it led")
-	}
-	list = clitest.Decode(t, c.Run("defrag", "-o", "json").Want(t, app.ExitOK).Stdout).([]any)
-	if m := list[0].(map[string]any); m["skipped"] != true {
-		t.Errorf("a second time: %v, want it skipped", m)
-	}
-	c.Run("defrag", "--now").Want(t, app.ExitOK)
-	stop()
-}
-
-// Members defragment themselves, one at a time, and do not lose any lock with a TTL of 5
-// s either.
+// Members defragment themselves, one at a time, and do not lose any lock with a TTL of 5 s.
 func TestScheduledDefrag(t *testing.T) {
 	members := clustertest.StartConfig(t, clustertest.Config{Edit: func(_ int, cfg *cluster.Config) {
 		cfg.Defrag = cluster.Defrag{Every: 4 * time.Second, Share: .5, Least: 8 << 20}
@@ -244,7 +212,8 @@ func TestScheduledDefrag(t *testing.T) {
 	})
 	stop()
 	await(t, "the turn is given back", func() bool {
-		ttl, err := etcd.TimeToLive(clitest.Context(t), admin.DefragLease)
+		const defragLease = 0x66656e6365646566 // see package maintenance
+		ttl, err := etcd.TimeToLive(clitest.Context(t), defragLease)
 		return err == nil && ttl.TTL < 0
 	})
 }
