@@ -11,16 +11,66 @@ import (
 	"github.com/fencelock/fencelock/client"
 )
 
-// Lead and Partition call their function again and again, and treat its failures in the same way: they log them, and retry
-// with a back-off. The function runs in a goroutine of its own, so that they can abandon a call that outlasts its lock.
+// Lead and Partition call their function again and again, by the same rules. A failure is logged, and retried with a backoff.
+// A lock never has two calls at once in one Lead or Partition. The function runs in its own goroutine only so that the
+// recipe can report a call that outlasts its lock, and can return without waiting for it.
 
 const (
-	minRetryPause = time.Second      // the first back-off
-	maxRetryPause = 30 * time.Second // the longest back-off; a call that has lasted as long resets it
-	abandonTime   = time.Second      // how long a call may go on without its lock before it is abandoned
+	minRetryPause = time.Second      // the first backoff
+	maxRetryPause = 30 * time.Second // the longest backoff; a call that lasts this long resets it
+	stopTimeout   = time.Second      // how long a call may outlast its lock before that counts as a failure
 )
 
-var errAbandoned = errors.New("the function has not returned, and is abandoned")
+var (
+	errStillRunning  = errors.New("the function has outlasted its lock, and will not be called again until it returns")
+	errReturnedEarly = errors.New("the function returned nil before its context was canceled; it must keep running until then " +
+		"(to stop for good, cancel the recipe's context; for work that finishes, use Once or Client.Do)")
+)
+
+// call is one call of a recipe's function.
+type call struct {
+	lock *client.Lock
+	done chan struct{} // closed when the function has returned
+	err  error         // its error or panic; set before done is closed
+}
+
+// startCall runs fn with a lock, in a new goroutine.
+func startCall(ctx context.Context, lock *client.Lock, fn func(context.Context, *client.Lock) error) *call {
+	c := &call{lock: lock, done: make(chan struct{}), err: errors.New("the function has called runtime.Goexit")}
+	go func() {
+		defer close(c.done)
+		defer func() {
+			if value := recover(); value != nil {
+				c.err = fmt.Errorf("panic: %v\n\n%s", value, debug.Stack())
+			}
+		}()
+		c.err = lock.Run(ctx, fn)
+	}()
+	return c
+}
+
+// result waits for the call and returns its error, or errStillRunning if it outlasts its lock by stopTimeout.
+func (c *call) result() error {
+	select {
+	case <-c.done:
+		return c.err
+	case <-c.lock.Done():
+	}
+	select {
+	case <-c.done:
+		return c.err
+	case <-time.After(stopTimeout):
+		return errStillRunning
+	}
+}
+
+// join waits until the function has returned, or ctx ends.
+func (c *call) join(ctx context.Context) {
+	select {
+	case <-c.done:
+	case <-ctx.Done():
+	}
+}
 
 // failureLog returns the log for the failures of a function. They have no other way out, so it never discards them.
 func failureLog(c *client.Client) *slog.Logger {
@@ -28,18 +78,6 @@ func failureLog(c *client.Client) *slog.Logger {
 		return log
 	}
 	return slog.Default()
-}
-
-// runAndSend runs fn with a lock, and sends its error or its panic to a channel that has room for it.
-func runAndSend(ctx context.Context, lock *client.Lock, fn func(context.Context, *client.Lock) error, returned chan<- error) {
-	err := errors.New("the function has called runtime.Goexit")
-	defer func() {
-		if value := recover(); value != nil {
-			err = fmt.Errorf("panic: %v\n\n%s", value, debug.Stack())
-		}
-		returned <- err
-	}()
-	err = lock.Run(ctx, fn)
 }
 
 // withLoss adds the reason for which a lock was lost to the error of its call, unless that already has it.

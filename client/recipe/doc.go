@@ -5,6 +5,9 @@
 //	Partition   divide a set of partitions evenly among workers
 //	LockAny     take any free lock from a pool
 //
+// Once is for work that finishes: its function returns nil when the work is done. Lead and Partition are for work that
+// goes on: their functions run until their context is canceled, and returning nil earlier is an error.
+//
 // The recipes are built on the public API of package client, and they return its errors and
 // offer the same guarantees. In particular, a process that was paused can still be running
 // after its successor has started, and only a fence stops its writes. All recipes also work

@@ -8,8 +8,6 @@ import (
 	"iter"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/wait"
 )
@@ -22,40 +20,41 @@ type Election struct {
 	Name  string // of the lock; the same for all candidates
 	Value []byte // what others see with [Leader] while this candidate leads, such as its address
 
-	// MaxSilence is how long a leader may go without progress, and MaxDuration how long one term may last. Each is at
-	// least a second; by default there is no limit. A call that reaches a limit has failed, and the next candidate
-	// leads even if it ignores its context. [client.Request] says what counts as progress.
-	MaxSilence, MaxDuration time.Duration
+	// MaxSilence is how long a leader may go without progress. It is at least a second; by default there is no limit.
+	// A call that reaches the limit has failed, and the next candidate leads even if the call ignores its context.
+	// [client.Request] says what counts as progress.
+	MaxSilence time.Duration
 }
 
-// Lead takes part in an election until ctx ends. Whenever this process leads, it calls fn in a goroutine of its own,
-// with a context that carries the token. If the leadership is lost, Lead cancels that context, and campaigns again.
-// It waits out any outage. A leader that is paused does not see its context end, and overlaps its successor. Only a fence
-// stops its writes.
+// Lead takes part in an election until ctx ends. Whenever this process leads, it calls fn in a separate goroutine, with a
+// context that carries the token. If the leadership is lost, Lead cancels that context, waits for fn to return, and
+// campaigns again. It waits out any outage, including a full store. A leader that is paused does not see its context end,
+// and overlaps its successor. Only a fence stops its writes.
 //
-// If fn returns an error, panics, or reaches a limit, Lead resigns, and campaigns again after a back-off that grows from
-// about 1 s to 30 s. The failure is logged to Config.Logger or, without one, to [log/slog.Default]. To stop for good, cancel
-// ctx or return nil: if fn returns nil while this process still leads, Lead resigns and returns nil.
+// fn must keep running until its context ends. Returning nil before that is a mistake, so Lead resigns and returns an
+// error. To stop for good, cancel ctx. For work that finishes, use [Once] or [client.Client.Do].
 //
-// Without a limit, a call that hangs stays the leader. One that has lost the leadership and does not return within
-// a second is abandoned, as in [Partition]: Lead does not wait for it, and may call fn again while it is still running.
+// If fn returns an error, panics, or reaches MaxSilence, Lead resigns, and campaigns again after a backoff that grows from
+// about 1 s to 30 s. The failure is logged to Config.Logger or, without one, to [log/slog.Default].
 //
-// When ctx ends, Lead waits until fn has returned or is abandoned, resigns, and returns an error that matches ctx.Err.
-// It also returns any error that [client.Client.Lock] does not retry, such as that of a closed client, of a full store,
-// or of TLS settings that have never worked.
+// Lead never calls fn while an earlier call is still running. Without MaxSilence, a call that hangs stays the leader. A call
+// that outlasts its leadership by a second is logged as a failure, and this process is not a candidate until it returns.
 //
-// An election is an exclusive lock with [client.PurposeElection]. For a single term, acquire that lock yourself.
+// When ctx ends, Lead waits for fn, resigns, and returns an error that matches ctx.Err. It does not wait for a call that has
+// outlasted its leadership by a second. Lead also returns errors that waiting cannot fix, such as a closed client, missing
+// rights, or TLS settings that have never worked. It never returns nil.
+//
+// An election is an exclusive lock. For a single term, acquire that lock yourself.
 func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context.Context, l *client.Lock) error) error {
 	req := client.Request{
-		Names:       []string{e.Name},
-		Purpose:     client.PurposeElection,
-		Value:       e.Value,
-		MaxSilence:  e.MaxSilence,
-		MaxDuration: e.MaxDuration,
+		Names:      []string{e.Name},
+		Purpose:    client.PurposeElection,
+		Value:      e.Value,
+		MaxSilence: e.MaxSilence,
 	}
 	backoff := wait.Backoff{Min: minRetryPause, Max: maxRetryPause}
 	for {
-		lock, err := c.Acquire(ctx, req)
+		lock, err := retryWhileFull(ctx, c, e.Name, func() (*client.Lock, error) { return c.Acquire(ctx, req) })
 		switch {
 		case err == nil:
 		case ctx.Err() != nil:
@@ -69,7 +68,8 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 		}
 
 		began := time.Now()
-		err = runTerm(ctx, lock, fn)
+		term := startCall(ctx, lock, fn)
+		err = term.result()
 		if time.Since(began) >= maxRetryPause {
 			backoff.Reset()
 		}
@@ -86,36 +86,20 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 		case errors.Is(ended, client.ErrClosed):
 			return withCause(cmp.Or(err, ended), client.ErrClosed)
 		case err == nil:
-			return nil
-		case errors.Is(ended, client.ErrLost) && !errors.Is(ended, client.ErrOverdue) && !errors.Is(err, errAbandoned):
+			return fmt.Errorf("election %q: %w", e.Name, errReturnedEarly)
+		case errors.Is(ended, client.ErrLost) && !errors.Is(ended, client.ErrOverdue) && !errors.Is(err, errStillRunning):
 			c.Logger().Warn("the leadership was lost", "lock", e.Name, "error", err)
 		default:
 			pause = backoff.Next()
 			failureLog(c).Error("the leader has failed, and will campaign again", "lock", e.Name, "error", err)
 		}
 		wait.Sleep(ctx, pause)
+		term.join(ctx)
 	}
 }
 
 // campaignPause keeps a candidate that loses its lock at once from taking it thousands of times a second.
 const campaignPause = 100 * time.Millisecond
-
-// runTerm runs fn in a goroutine of its own, and returns its error or panic, unless it has to abandon it.
-func runTerm(ctx context.Context, lock *client.Lock, fn func(context.Context, *client.Lock) error) error {
-	returned := make(chan error, 1)
-	go runAndSend(ctx, lock, fn, returned)
-	select {
-	case err := <-returned:
-		return err
-	case <-lock.Done():
-	}
-	select {
-	case err := <-returned:
-		return err
-	case <-time.After(abandonTime):
-		return errAbandoned
-	}
-}
 
 // Leader returns the leader's claim, including its value, or ErrNoLeader if there is
 // none. The leader may have changed when the answer arrives.
@@ -147,12 +131,6 @@ func WatchLeader(ctx context.Context, c *client.Client, name string) iter.Seq2[c
 			}
 		}
 	}
-}
-
-// isOutage reports whether an error says only that the cluster has not answered. The refusal of a full
-// store is uncertain, too, but does not pass by itself.
-func isOutage(err error) bool {
-	return (errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrUncertain)) && !errors.Is(err, rpctypes.ErrNoSpace)
 }
 
 // withCause returns an error that also matches cause.

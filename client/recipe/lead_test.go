@@ -48,7 +48,7 @@ func observe(ctx context.Context, c *client.Client) (<-chan client.Claim, <-chan
 	return seen, ended
 }
 
-func TestCampaignLeadsOneAtATime(t *testing.T) {
+func TestCandidatesLeadOneAtATime(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -323,35 +323,29 @@ func failures(t *testing.T) (*client.Client, <-chan error) {
 	return connect(t, client.Config{Endpoints: oneMember(t).Endpoints(), RequestTimeout: limit, Logger: log}), logged
 }
 
-// A leader that ignores its context is replaced at either limit. Its call keeps Lead neither from campaigning nor from returning.
-func TestLeadAbandonsALeaderThatHangs(t *testing.T) {
+// A leader that ignores its context is replaced at its limit, and its call does not keep Lead from returning.
+func TestLeaderThatHangsIsReplaced(t *testing.T) {
 	t.Parallel()
-	for _, e := range []recipe.Election{{Name: "silent", MaxSilence: time.Second}, {Name: "long", MaxDuration: time.Second}} {
-		t.Run(e.Name, func(t *testing.T) {
-			t.Parallel()
-			c, logged := failures(t)
-			ctx, cancel := context.WithCancel(t.Context())
-			defer cancel()
-			terms := make(chan *client.Lock, 2)
-			ended := goCall(func() error {
-				return recipe.Lead(ctx, c, e, func(_ context.Context, l *client.Lock) error {
-					terms <- l
-					<-t.Context().Done()
-					return nil
-				})
-			})
-			first := receive(t, terms, "the first term")
-			unlock(t, hold(t, c, e.Name))
-			mustBe(t, "the leader that hangs", first.Err(), client.ErrOverdue)
-			mustBe(t, "the log", receive(t, logged, "the report of the failure"), client.ErrOverdue)
-			receive(t, terms, "its next term")
-			cancel()
-			mustBe(t, "Lead", receive(t, ended, "the end of Lead"), context.Canceled, client.ErrOverdue)
+	c, logged := failures(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	terms := make(chan *client.Lock, 1)
+	ended := goCall(func() error {
+		return recipe.Lead(ctx, c, recipe.Election{Name: "scheduler", MaxSilence: time.Second}, func(_ context.Context, l *client.Lock) error {
+			terms <- l
+			<-t.Context().Done()
+			return nil
 		})
-	}
+	})
+	first := receive(t, terms, "the first term")
+	unlock(t, hold(t, c, "scheduler"))
+	mustBe(t, "the leader that hangs", first.Err(), client.ErrOverdue)
+	mustBe(t, "the log", receive(t, logged, "the report of the failure"), client.ErrOverdue)
+	cancel()
+	mustBe(t, "Lead", receive(t, ended, "the end of Lead"), context.Canceled)
 }
 
-// A leader that fails resigns, reports it, and campaigns again after a back-off. One that returns nil has finished.
+// A leader that fails resigns, reports it, and campaigns again after a back-off.
 func TestLeadRetriesAFunctionThatFails(t *testing.T) {
 	t.Parallel()
 	noDatabase := errors.New("no database")
@@ -364,7 +358,9 @@ func TestLeadRetriesAFunctionThatFails(t *testing.T) {
 			c, logged := failures(t)
 			var first *client.Lock
 			var failed time.Time
-			err := recipe.Lead(bounded(t), c, recipe.Election{Name: "scheduler"}, func(_ context.Context, l *client.Lock) error {
+			ctx, stop := context.WithCancel(bounded(t))
+			defer stop()
+			err := recipe.Lead(ctx, c, recipe.Election{Name: "scheduler"}, func(_ context.Context, l *client.Lock) error {
 				if first == nil {
 					first, failed = l, time.Now()
 					return fail()
@@ -372,9 +368,10 @@ func TestLeadRetriesAFunctionThatFails(t *testing.T) {
 				if pause := time.Since(failed); pause < 500*time.Millisecond {
 					t.Errorf("the next term began after %v, want at least 500ms", pause)
 				}
+				stop()
 				return nil
 			})
-			require.NoError(t, err)
+			mustBe(t, "Lead", err, context.Canceled)
 			mustBe(t, "the first term", first.Err(), client.ErrNotHeld)
 			if got := receive(t, logged, "the report of the failure"); !strings.Contains(got.Error(), "no database") {
 				t.Errorf("the log has %v, want %v", got, noDatabase)

@@ -21,21 +21,29 @@ import (
 // MaxPartitions is the highest number of partitions in a group.
 const MaxPartitions = 4096
 
-// ErrWrongPartitions means that the other workers of a group have another number of partitions.
+// ErrWrongPartitions means that a live worker of the group has a different number of partitions.
 var ErrWrongPartitions = errors.New("the workers disagree on the number of partitions")
 
 // Group is a set of partitions that workers share; see [Partition].
 type Group struct {
-	// Name is the prefix of the group's locks: "<name>/<partition>", and "<name>/workers", which the workers share.
+	// Name is the prefix of the group's locks, so a user needs the rights to "<name>/". Each partition has the lock
+	// "<name>/@partition-<number>", and the workers share "<name>/@workers". The "@" keeps them apart from
+	// your own locks, such as "<name>/3".
 	Name string
 
-	// Partitions is their number, from 1 to MaxPartitions. All workers must have the same; otherwise the later
-	// one gets [ErrWrongPartitions]. To change it, stop them all.
+	// Partitions is their number, from 1 to MaxPartitions, and must be the same for all workers. To change it, stop them all.
+	// A worker with a new number waits for those that are leaving or have died, which can take their TTL. If one of
+	// them turns out to be alive, it returns [ErrWrongPartitions].
 	Partitions int
 
-	// MaxSilence and MaxDuration limit each call of the function, as in [client.Request]; by default there is no limit.
-	// A call that reaches one has failed. A function that is waiting for input must call [client.Lock.Progress], too.
-	MaxSilence, MaxDuration time.Duration
+	// MaxSilence is how long a call of the function may go without progress, as in [client.Request]; by default there is no
+	// limit. A call that reaches it has failed. A function that is waiting for input must report progress, too.
+	MaxSilence time.Duration
+}
+
+// LockName returns the name of a partition's lock, which is also the name of its guard in a fence.
+func (g Group) LockName(partition int) string {
+	return g.Name + "/@partition-" + strconv.Itoa(partition)
 }
 
 // Partition makes this process one of the workers of a group, until ctx ends. For each partition that it gets, counted
@@ -44,33 +52,36 @@ type Group struct {
 // No new worker gets a share until 2 s after that, so a worker in a crash loop idles only one. A worker that dies as it takes
 // a partition cannot be told from one that holds it, so that partition waits for another TTL.
 //
-// fn should work until its context ends. That happens when the partition moves, its lock is lost, or ctx ends.
+// fn must keep running until its context ends, which happens when the partition moves, its lock is lost, or ctx ends.
+// Returning nil before that is a mistake, as in [Lead], so the worker leaves the group and Partition returns an error.
 // Unless the lock was lost, the next worker starts only after fn has returned, so fn can finish its work with
 // l.Context(), which lasts as long as the lock. A worker that is paused overlaps its successor, and only a
-// fence stops its writes. If fn returns nil while it has the partition, it is called again after a second.
+// fence stops its writes.
 //
-// If fn returns an error, panics, or reaches a limit, the other partitions go on. The failure is logged to Config.Logger
+// If fn returns an error, panics, or reaches MaxSilence, the other partitions go on. The failure is logged to Config.Logger
 // or, without one, to [slog.Default]. The partition moves to another worker, and returns a minute after the failed
-// call has ended. If it has failed at all workers, each retries it with a back-off that grows from about 1 s to 30 s.
+// call has ended. If it has failed at all workers, each retries it with a backoff that grows from about 1 s to 30 s.
 // Meanwhile it stays with the first worker where it works again, unless it becomes part of a new worker's share.
 //
-// Without a limit, a call that hangs keeps its partition. One that has lost its lock and does not return within
-// a second is abandoned: Partition does not wait for it, and may call fn again for the same partition.
+// Partition never calls fn while an earlier call for the same partition is still running. Without MaxSilence, a call that hangs
+// keeps its partition. A call that outlasts its lock by a second is logged as a failure, and the partition is left to other workers.
 //
-// Partition waits out any outage. When ctx ends, it hands each partition over as soon as its call has returned, and after
-// the last one returns an error that matches ctx.Err. It stops in the same way, and returns the reason, if the client
-// is closed, its TLS settings have never worked, or the cluster refuses a lock, as a full store does.
+// Partition waits out any outage. While the store is full, each worker keeps the partitions that it has, and gets no others.
+//
+// When ctx ends, Partition hands each partition over as soon as its call has returned, and then returns an error that matches
+// ctx.Err. It does not wait for a call that has outlasted its lock by a second. It stops in the same way on errors that waiting
+// cannot fix, such as a closed client, missing rights, or TLS settings that have never worked. It never returns nil.
 func Partition(ctx context.Context, c *client.Client, g Group, fn func(ctx context.Context, partition int, l *client.Lock) error) error {
 	w := &worker{client: c, group: g, fn: fn, log: failureLog(c), taking: make(chan struct{}, maxTaking)}
 	if g.Partitions < 1 || g.Partitions > MaxPartitions {
 		return fmt.Errorf("group %q: %d partitions: want 1 to %d", g.Name, g.Partitions, MaxPartitions)
 	}
-	limits := keys.Limits{MaxSilence: g.MaxSilence, MaxDuration: g.MaxDuration}
-	if err := cmp.Or(fencing.CheckName(g.Name), fencing.CheckName(w.rosterName()), limits.Check()); err != nil {
+	limits := keys.Limits{MaxSilence: g.MaxSilence}
+	if err := cmp.Or(fencing.CheckName(g.Name), fencing.CheckName(g.LockName(g.Partitions-1)), limits.Check()); err != nil {
 		return fmt.Errorf("group %q: %w", g.Name, err)
 	}
 	for i := range g.Partitions {
-		w.partitions = append(w.partitions, newPartition(i, g.Name+"/"+strconv.Itoa(i)))
+		w.partitions = append(w.partitions, newPartition(i, g.LockName(i)))
 	}
 
 	working, stop := context.WithCancelCause(ctx)
@@ -100,16 +111,16 @@ type worker struct {
 	taking     chan struct{} // has an element for each request for a partition that is under way
 
 	running sync.WaitGroup // all goroutines but the calls of fn
-	calls   sync.WaitGroup // the calls of fn, including the abandoned ones
 
 	// These belong to the planning goroutine.
 	rosterClaim *client.Lock  // nil until it joins
 	status      assign.Status // what that claim says
 	planner     assign.Planner
+	warned      bool // it has logged that it is waiting for workers with a different number
 }
 
 // rosterName returns the lock that all workers of the group share.
-func (w *worker) rosterName() string { return w.group.Name + "/workers" }
+func (w *worker) rosterName() string { return w.group.Name + "/@workers" }
 
 // work keeps the worker in the group, and runs its partitions, until ctx ends or it cannot go on.
 func (w *worker) work(ctx context.Context) error {
@@ -122,19 +133,27 @@ func (w *worker) work(ctx context.Context) error {
 	case roster = <-rosters:
 	case <-ctx.Done():
 	}
+	wasFull := false
 	for ctx.Err() == nil {
-		if len(roster) > 0 && roster[0].Partitions != w.group.Partitions { // a new worker has written nothing yet
-			return fmt.Errorf("%w: %s has %d, and this one %d; to change it, stop all workers first",
-				ErrWrongPartitions, cmp.Or(roster[0].Owner, "an unnamed client"), roster[0].Partitions, w.group.Partitions)
-		}
 		if w.rosterClaim != nil && w.rosterClaim.Err() != nil {
 			w.rosterClaim, w.status = nil, assign.Status{}
 			w.run(ctx, nil)
 		}
-		if err := w.announce(ctx, w.nextStatus(roster)); err != nil && !isTransient(err) {
+		if err := w.checkNumber(roster); err != nil {
 			return err
 		}
-		w.run(ctx, w.planner.Plan(roster, w.status, time.Now()))
+		err := w.announce(ctx, w.nextStatus(roster))
+		switch {
+		case isFull(err): // keep the last plan, because nobody could take a partition that this worker gave up
+			if !wasFull {
+				warnFull(w.client, w.rosterName(), err)
+			}
+		case err != nil && !isTransient(err):
+			return err
+		default:
+			w.run(ctx, w.planner.Plan(roster, w.status, time.Now()))
+		}
+		wasFull = isFull(err)
 		select {
 		case roster = <-rosters:
 		case <-tick.C:
@@ -142,6 +161,26 @@ func (w *worker) work(ctx context.Context) error {
 		}
 	}
 	return context.Cause(ctx)
+}
+
+// checkNumber returns ErrWrongPartitions if the oldest worker has a different number of partitions, and has shown that it is
+// alive by answering the roll call that this worker began when it joined. Until then, this worker gets no partitions.
+func (w *worker) checkNumber(roster assign.Roster) error {
+	if w.rosterClaim == nil || len(roster) == 0 || roster[0].Partitions == w.group.Partitions {
+		return nil
+	}
+	oldest := roster[0]
+	owner := cmp.Or(oldest.Owner, "an unnamed client")
+	if oldest.Token > w.status.ID && oldest.Role != assign.Leaving {
+		return fmt.Errorf("%w: %s has %d, and this one %d; to change it, stop all workers first",
+			ErrWrongPartitions, owner, oldest.Partitions, w.group.Partitions)
+	}
+	if !w.warned {
+		w.warned = true
+		w.log.Warn("waiting for a worker with a different number of partitions to leave or expire",
+			"lock", w.rosterName(), "worker", owner, "partitions", oldest.Partitions)
+	}
+	return nil
 }
 
 // follow keeps the latest roster in a channel, until ctx ends or the cluster refuses to show it.
@@ -166,7 +205,7 @@ func (w *worker) follow(ctx context.Context, latest chan assign.Roster) error {
 	return ctx.Err()
 }
 
-// isTransient reports whether a request that has failed may succeed later, without anybody's help.
+// isTransient reports whether a request that has failed may succeed later.
 func isTransient(err error) bool {
 	return isOutage(err) || errors.Is(err, client.ErrLost) || errors.Is(err, client.ErrLocked)
 }
@@ -261,7 +300,9 @@ func (w *worker) leave(ctx context.Context) {
 		if p.hangs() { // the claim stays until that call returns, or the client is closed
 			_ = w.announce(ctx, leaving)
 			go func() {
-				w.calls.Wait()
+				for _, p := range w.partitions {
+					p.joinLastCall(ctx)
+				}
 				w.rosterClaim.UnlockAsync()
 			}()
 			return

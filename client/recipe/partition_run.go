@@ -11,10 +11,8 @@ import (
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
-const (
-	partitionPause = time.Second // before the function is called again after it has returned nil
-	avoidTime      = time.Minute // how long after a failed call a worker leaves the partition to others
-)
+// avoidTime is how long after a failed call a worker leaves the partition to others.
+const avoidTime = time.Minute
 
 // maxTaking is how many partitions a worker asks for at a time. Its answer to a roll call must not wait behind thousands.
 const maxTaking = 100
@@ -29,13 +27,13 @@ type partition struct {
 	turn      chan struct{}
 	backoff   wait.Backoff // under turn
 	notBefore time.Time    // of the next call; under turn
+	lastCall  *call        // nil before the first call; under turn
 
-	// working is true from the start of a call until a call fails or is abandoned, or the partition moves.
-	// It stays true during the pause after a call that has returned nil.
+	// working is true from the start of a call until a call fails or outlasts its lock, or the partition moves.
 	working atomic.Bool
 
 	mu         sync.Mutex
-	abandoned  int // calls that have not returned
+	hanging    bool // lastCall has outlasted its lock, and has not returned yet
 	avoidUntil time.Time
 }
 
@@ -52,36 +50,42 @@ func (p *partition) noteFailure() {
 	p.avoidUntil = time.Now().Add(avoidTime)
 }
 
-// noteAbandoned leaves the partition to other workers until the abandoned call returns.
-func (p *partition) noteAbandoned() {
+// noteHang leaves the partition to other workers until a call has returned, and for avoidTime after that.
+func (p *partition) noteHang(c *call) {
 	p.working.Store(false)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.abandoned++
+	p.hanging = true
+	go func() {
+		<-c.done
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.hanging = false
+		p.avoidUntil = time.Now().Add(avoidTime)
+	}()
 }
 
-// noteLateReturn records that an abandoned call has returned. The partition is avoided for avoidTime more.
-func (p *partition) noteLateReturn() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.abandoned--
-	p.avoidUntil = time.Now().Add(avoidTime)
+// joinLastCall waits until no call for the partition is running, or ctx ends.
+func (p *partition) joinLastCall(ctx context.Context) {
+	if p.lastCall != nil {
+		p.lastCall.join(ctx)
+	}
 }
 
 // avoided reports whether another worker should have the partition.
 func (p *partition) avoided(now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.abandoned > 0 || now.Before(p.avoidUntil)
+	return p.hanging || now.Before(p.avoidUntil)
 }
 
 func (p *partition) hangs() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.abandoned > 0
+	return p.hanging
 }
 
-// serve works on a partition until ctx ends, or the cluster refuses its lock.
+// serve works on a partition until ctx ends, the cluster refuses its lock, or the function returns too early.
 func (w *worker) serve(ctx context.Context, p *partition) error {
 	select {
 	case p.turn <- struct{}{}:
@@ -91,6 +95,10 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 	}
 	defer p.working.Store(false)
 	for wait.Sleep(ctx, time.Until(p.notBefore)) {
+		p.joinLastCall(ctx)
+		if ctx.Err() != nil {
+			break
+		}
 		lock, err := w.take(ctx, p)
 		if err != nil {
 			return err
@@ -107,7 +115,7 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 
 		var pause time.Duration
 		switch {
-		case errors.Is(ended, client.ErrOverdue), err != nil && !stopped && !lost:
+		case errors.Is(ended, client.ErrOverdue), errors.Is(err, errStillRunning), err != nil && !stopped && !lost:
 			p.noteFailure()
 			pause = p.backoff.Next()
 			w.log.Error("the work on a partition has failed, and will be retried", "lock", p.name, "error", withLoss(err, lock))
@@ -115,8 +123,7 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 			pause = planInterval
 			w.client.Logger().Warn("the lock of a partition was lost", "lock", p.name, "error", withLoss(err, lock))
 		case !stopped:
-			p.backoff.Reset()
-			pause = partitionPause
+			return errReturnedEarly
 		case err != nil && !errors.Is(err, ctx.Err()):
 			w.log.Error("the work on a partition has failed as it ended", "lock", p.name, "error", err)
 		}
@@ -129,11 +136,10 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 // keep the partition idle for another TTL, and nobody could stand in.
 func (w *worker) take(ctx context.Context, p *partition) (*client.Lock, error) {
 	req := client.Request{
-		Names:       []string{p.name},
-		Try:         true,
-		Purpose:     client.PurposePartition,
-		MaxSilence:  w.group.MaxSilence,
-		MaxDuration: w.group.MaxDuration,
+		Names:      []string{p.name},
+		Try:        true,
+		Purpose:    client.PurposePartition,
+		MaxSilence: w.group.MaxSilence,
 	}
 	var backoff wait.Backoff
 	for {
@@ -160,29 +166,17 @@ func (w *worker) take(ctx context.Context, p *partition) (*client.Lock, error) {
 	}
 }
 
-// call runs the function in a goroutine of its own, and returns its error or panic, unless it has to abandon it.
+// call runs the function for a partition, and returns the result of that call.
 func (w *worker) call(ctx context.Context, p *partition, lock *client.Lock) error {
-	returned := make(chan error, 1)
-	w.calls.Go(func() {
-		runAndSend(ctx, lock, func(ctx context.Context, l *client.Lock) error { return w.fn(ctx, p.number, l) }, returned)
-	})
-	select {
-	case err := <-returned:
-		return err
-	case <-lock.Done():
-	}
+	c := startCall(ctx, lock, func(ctx context.Context, l *client.Lock) error { return w.fn(ctx, p.number, l) })
+	p.lastCall = c
+	c.join(lock.Context())
 	if errors.Is(lock.Err(), client.ErrOverdue) {
 		p.noteFailure() // the next worker need not wait for the call
 	}
-	select {
-	case err := <-returned:
-		return err
-	case <-time.After(abandonTime):
+	err := c.result()
+	if errors.Is(err, errStillRunning) {
+		p.noteHang(c)
 	}
-	p.noteAbandoned()
-	w.calls.Go(func() {
-		<-returned
-		p.noteLateReturn()
-	})
-	return errAbandoned
+	return err
 }

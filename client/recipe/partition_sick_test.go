@@ -16,7 +16,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/client/recipe/internal/assign"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 )
@@ -78,7 +77,7 @@ func TestCrashLoopCostsOneShare(t *testing.T) {
 // awaitRoster waits until the roster fulfills a condition.
 func (g *group) awaitRoster(observer *client.Client, holds func(assign.Roster) bool) {
 	g.t.Helper()
-	for holders, err := range observer.WatchHolders(bounded(g.t), "orders/workers") {
+	for holders, err := range observer.WatchHolders(bounded(g.t), "orders/@workers") {
 		var claims []assign.Worker
 		for _, c := range must(holders, err)(g.t) {
 			claims = append(claims, assign.Parse(int64(c.Token), c.Owner, c.Value))
@@ -117,7 +116,7 @@ func TestDeadWorkersPartitionsGoToTheOthersFirst(t *testing.T) {
 	g.mu.Unlock()
 	expired := time.Now()
 	leases := map[int64]bool{} // it may have died while it was replacing its claim, and so have two
-	for _, claim := range queueOf(t, etcd, "orders/workers") {
+	for _, claim := range queueOf(t, etcd, "orders/@workers") {
 		if bytes.Contains(claim.Value, []byte("life0")) {
 			leases[claim.Lease] = true
 		}
@@ -213,10 +212,10 @@ func TestSlowStopKeepsOnlyItsOwnPartition(t *testing.T) {
 	g.awaitShare("next", 7)
 
 	leaveNext()
-	err := recipe.Partition(bounded(t), member(t, cluster, "other"), recipe.Group{Name: "orders", Partitions: 9}, idle)
-	mustBe(t, "another number, while a function is still running", err, recipe.ErrWrongPartitions)
+	next := g.renumber(9)
 	finish()
 	_ = receive(t, left, "the end of the slow worker")
+	next.balanced(1)
 }
 
 // logged collects what a logger writes.
@@ -264,7 +263,7 @@ func TestPoisonedPartitionIsRetriedWhileTheRestGoOn(t *testing.T) {
 		return len(calls["panics"]) >= 3 && len(calls["fails"]) >= 3
 	})
 	g.awaitShare("", 7)
-	if !log.has("panic: message 17") || !log.has("message 18") || !log.has("lock=orders/3") {
+	if !log.has("panic: message 17") || !log.has("message 18") || !log.has("lock=orders/@partition-3") {
 		t.Error("the log lacks the panic, the error or the partition")
 	}
 	g.mu.Lock()
@@ -319,31 +318,42 @@ func TestPartitionsLeaveAWorkerWhereTheyHang(t *testing.T) {
 	g.balanced(1)
 	leaveHealthy := g.join(client.Config{Owner: "healthy", TTL: longTTL})
 	g.awaitShare("healthy", 4)
-	eventually(t, limit, "it is reported", func() bool { return log.has("abandoned") && log.has("1s without progress") })
+	eventually(t, limit, "it is reported", func() bool { return log.has("outlasted its lock") && log.has("1s without progress") })
 	g.awaitShare("healthy", 4)
 
 	leave() // although its calls have not returned
 	leaveHealthy()
-	err := recipe.Partition(bounded(t), member(t, cluster, "other"), recipe.Group{Name: "orders", Partitions: 9}, idle)
-	mustBe(t, "another number, while a function is still running", err, recipe.ErrWrongPartitions)
+	next := g.renumber(9)
 	wake()
-	awaitQueue(t, cluster.Client(t), "orders/workers", 0)
+	next.balanced(1)
 }
 
-// A lone worker has nobody to leave the partition to.
-func TestHungCallIsReplaced(t *testing.T) {
+// renumber starts a worker with a different number of partitions, and returns its group once it is waiting for the old workers.
+func (g *group) renumber(n int) *group {
+	g.t.Helper()
+	next, log := newGroup(g.t, g.cluster, n), new(logged)
+	next.join(client.Config{Owner: "renumbered", TTL: longTTL, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	eventually(g.t, limit, "the new worker waits", func() bool { return log.has("a different number of partitions") })
+	next.awaitShare("", 0)
+	return next
+}
+
+func TestNewNumberWaitsForDeadWorkers(t *testing.T) {
 	t.Parallel()
-	g := newGroup(t, oneMember(t), 1)
-	g.maxSilence = time.Second
-	calls := make(chan struct{}, 100)
-	hanging, wake := context.WithCancel(t.Context())
-	defer wake()
-	g.work = func(context.Context, string, int, *client.Lock) error {
-		calls <- struct{}{}
-		<-hanging.Done()
-		return nil
+	cluster := oneMember(t)
+	g, etcd := newGroup(t, cluster, 4), cluster.Client(t)
+	crash := g.crashing("dead")
+	g.balanced(1)
+	crash()
+	leases := map[clientv3.LeaseID]bool{}
+	for _, claim := range must(etcd.Get(bounded(t), "fencelock/lock/orders/", clientv3.WithPrefix()))(t).Kvs {
+		if claim.Lease != 0 {
+			leases[clientv3.LeaseID(claim.Lease)] = true
+		}
 	}
-	g.join(client.Config{Owner: "alone", TTL: longTTL, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
-	receive(t, calls, "the first call")
-	receive(t, calls, "the second call")
+	next := g.renumber(8)
+	for lease := range leases {
+		must(etcd.Revoke(bounded(t), lease))(t)
+	}
+	next.balanced(1)
 }

@@ -226,7 +226,7 @@ func TestWorkerComesBack(t *testing.T) {
 	g, operator := newGroup(t, cluster, 4), member(t, cluster, "operator")
 	g.join(client.Config{Owner: "a"})
 	g.balanced(1)
-	for _, name := range []string{"orders/2", "orders/workers"} {
+	for _, name := range []string{"orders/@partition-2", "orders/@workers"} {
 		require.NoError(t, operator.Break(bounded(t), must(recipe.Leader(bounded(t), operator, name))(t), ""))
 		eventually(t, limit, "it has "+name+" again", func() bool {
 			g.mu.Lock()
@@ -244,7 +244,6 @@ func TestWorkersMustAgreeOnTheNumber(t *testing.T) {
 	leave := g.join(client.Config{Owner: "a"})
 	g.balanced(1)
 
-	before := revision(t, etcd)
 	err := recipe.Partition(bounded(t), c, recipe.Group{Name: "orders", Partitions: 8}, idle)
 	if !errors.Is(err, recipe.ErrWrongPartitions) || !strings.Contains(err.Error(), "a has 4, and this one 8") {
 		t.Errorf("got %v, want ErrWrongPartitions with both numbers", err)
@@ -254,14 +253,13 @@ func TestWorkersMustAgreeOnTheNumber(t *testing.T) {
 		{Name: "other", Partitions: recipe.MaxPartitions + 1},
 		{Partitions: 1},
 		{Name: "other", Partitions: 1, MaxSilence: time.Millisecond},
-		{Name: "other", Partitions: 1, MaxDuration: -time.Second},
 	} {
 		if err := recipe.Partition(bounded(t), c, bad, idle); err == nil || errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("%+v: got %v, want it refused", bad, err)
 		}
 	}
-	if got := revision(t, etcd); got != before {
-		t.Errorf("it wrote %d times", got-before)
+	if starts := g.balanced(1); starts != 0 {
+		t.Errorf("%d partitions were restarted, want none", starts)
 	}
 
 	leave()
@@ -269,5 +267,18 @@ func TestWorkersMustAgreeOnTheNumber(t *testing.T) {
 	leave = g.join(client.Config{Owner: "b"})
 	g.balanced(1)
 	leave()
-	awaitQueue(t, etcd, "orders/workers", 0)
+	awaitQueue(t, etcd, "orders/@workers", 0)
+}
+
+func TestGroupLeavesNaturalNamesFree(t *testing.T) {
+	t.Parallel()
+	cluster := oneMember(t)
+	g, c := newGroup(t, cluster, 4), member(t, cluster, "b")
+	for _, name := range []string{"orders", "orders/3", "orders/workers"} {
+		hold(t, c, name)
+	}
+	g.join(client.Config{Owner: "a"})
+	g.balanced(1)
+	_, err := c.TryLock(bounded(t), recipe.Group{Name: "orders"}.LockName(3))
+	mustBe(t, "the lock of partition 3", err, client.ErrLocked)
 }

@@ -28,6 +28,7 @@ type Pool struct {
 }
 
 // LockAny takes one of the pool's locks that is free, at random, or waits until ctx ends for one to become free.
+// While it waits, it also waits out any outage, including a full store.
 // [client.Lock.Name] says which one it is. It is an ordinary lock: it has a token of its own, and excludes those who
 // take it by name. LockAny skips the exclusive locks that ctx is bound to, so a holder can take a second one.
 //
@@ -46,17 +47,21 @@ func LockAny(ctx context.Context, c *client.Client, pool Pool) (*client.Lock, er
 	if pool.Try {
 		return pool.take(ctx, c, names, nil)
 	}
+	return retryWhileFull(ctx, c, names[0], func() (*client.Lock, error) { return pool.await(ctx, c, names) })
+}
 
+// await waits for one of the named locks.
+func (p Pool) await(ctx context.Context, c *client.Client, names []string) (*client.Lock, error) {
 	// A caller never queues for a lock of the pool: it would miss the others, and in all queues at once, a dead caller would
 	// block the whole pool. It queues for a permit instead, and keeps that for as long as its lock. So a caller with a permit
 	// normally finds a free lock, and only has to watch the locks if some were taken without one.
 	//
 	// Safety comes from the locks alone. A permit that is lost only lets one more caller compete, so nobody looks at it again.
-	permit, err := c.Semaphore(pool.semaphore(), len(pool.Names)).Acquire(ctx)
+	permit, err := c.Semaphore(p.semaphore(), len(p.Names)).Acquire(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("wait for a turn at %s: %w", pool.describe(), err)
+		return nil, fmt.Errorf("wait for a turn at %s: %w", p.describe(), err)
 	}
-	lock, err := pool.take(ctx, c, names, permit)
+	lock, err := p.take(ctx, c, names, permit)
 	if err != nil {
 		permit.UnlockAsync()
 	}

@@ -74,7 +74,12 @@ func TestLeadWaitsOutAPassingTLSError(t *testing.T) {
 		return connect(t, client.Config{Endpoints: []string{front.Addr()}, TLS: config, RequestTimeout: 500 * time.Millisecond})
 	}
 	lead := func(c *client.Client) error {
-		return recipe.Lead(bounded(t), c, recipe.Election{Name: "scheduler"}, func(context.Context, *client.Lock) error { return nil })
+		ctx, stop := context.WithCancel(bounded(t))
+		defer stop()
+		return recipe.Lead(ctx, c, recipe.Election{Name: "scheduler"}, func(context.Context, *client.Lock) error {
+			stop()
+			return nil
+		})
 	}
 	wrongCA := goCall(func() error { return lead(trusting(x509.NewCertPool())) })
 	c := trusting(front.roots)
@@ -108,8 +113,9 @@ func TestLeadWaitsOutAPassingTLSError(t *testing.T) {
 		}
 	}
 	front.refusing.Store(false)
-	if err := errors.Join(receive(t, led, "Lead"), receive(t, watched, "WatchLeader")); err != nil {
-		t.Errorf("after the outage: got %v, want Lead and WatchLeader to go on", err)
+	if err := receive(t, watched, "WatchLeader"); err != nil {
+		t.Errorf("after the outage: got %v, want WatchLeader to go on", err)
 	}
+	mustBe(t, "Lead, after the outage", receive(t, led, "Lead"), context.Canceled)
 	mustBe(t, "Partition, after the outage", receive(t, worked, "Partition"), context.Canceled)
 }

@@ -14,7 +14,7 @@ func payInterest(ctx context.Context, c *client.Client, fence *sqlfence.Fence, d
 	group := recipe.Group{Name: "interest", Partitions: 8, MaxSilence: time.Minute}
 	return recipe.Partition(ctx, c, group, func(ctx context.Context, partition int, l *client.Lock) error {
 		for {
-			// The fence has the name of the partition's lock, such as "interest/2", and guards all its rows.
+			// The fence has the name of the partition's lock, such as "interest/@partition-2", and guards all its rows.
 			err := fence.Do(ctx, db, l.Name(), func(tx *sql.Tx) error {
 				_, err := tx.ExecContext(ctx, `UPDATE accounts SET balance = balance + 1, paid_until = paid_until + 1
 					WHERE id % 8 = $1 AND paid_until < CURRENT_DATE`, partition)

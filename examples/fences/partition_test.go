@@ -27,7 +27,7 @@ func TestPayInterest(t *testing.T) {
 	defer c.Close()
 	fence, err := openFence(t.Context(), c, db, sqlfence.PostgreSQL)
 	require.NoError(t, err)
-	protection := sqlfence.Protection{Table: "accounts", Guard: "interest/2"} // both accounts are in this partition
+	protection := sqlfence.Protection{Table: "accounts", Guard: "interest/@partition-2"} // both accounts are in this partition
 	require.NoError(t, fence.Protect(t.Context(), db, protection))
 
 	balance := func(account int) (n int) {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/go-co-op/gocron/v2"
@@ -28,9 +29,13 @@ func addJob(s gocron.Scheduler, c *client.Client, name, crontab string, fn func(
 		return fmt.Errorf("job %q: %w", name, err)
 	}
 
-	tick := ticks.Next(time.Now())
+	var mu sync.Mutex
+	latest := ticks.Next(time.Now())
 	task := func(ctx context.Context) {
-		tick = ticks.due(tick, time.Now())
+		mu.Lock()
+		latest = ticks.due(latest, time.Now())
+		tick := latest
+		mu.Unlock()
 
 		// The tick expires after its period, or after a day. That ends the wait for the lock or the cluster, but not a run.
 		period := min(ticks.Next(tick).Sub(tick), 24*time.Hour)
@@ -40,8 +45,8 @@ func addJob(s gocron.Scheduler, c *client.Client, name, crontab string, fn func(
 			log.Printf("job %q at %v: %v", name, tick, err)
 		}
 	}
-	// A singleton never runs beside itself, so tick needs no mutex. Ticks that pass during a run are left out.
+	// The lock keeps runs apart. In gocron's singleton mode, one run that hangs would stop this replica for good.
 	_, err := s.NewJob(gocron.CronJob(crontab, true), gocron.NewTask(task), gocron.WithCronImplementation(new(schedule)),
-		gocron.WithName(name), gocron.WithSingletonMode(gocron.LimitModeReschedule))
+		gocron.WithName(name))
 	return err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 	_ "time/tzdata"
@@ -74,6 +75,29 @@ func TestThreeSchedulersRunEachTickOnce(t *testing.T) {
 		}
 		last = c
 	}
+}
+
+// A run that ignores its context loses its lock, here by a break instead of after maxSilence. The replica goes on without it.
+func TestReplicaRunsAgainAfterAHang(t *testing.T) {
+	c, err := client.New(client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	require.NoError(t, err)
+	defer c.Close()
+	s, err := gocron.NewScheduler()
+	require.NoError(t, err)
+	defer s.Shutdown()
+	var runs atomic.Int64
+	hang := make(chan struct{})
+	defer close(hang)
+	require.NoError(t, addJob(s, c, "sync", "* * * * * *", func(ctx context.Context, _ time.Time, l *client.Lock) error {
+		if runs.Add(1) > 1 {
+			return nil
+		}
+		err := c.Break(context.WithoutCancel(ctx), client.Claim{Lock: l.Name(), Token: l.Token()}, "it hangs")
+		<-hang
+		return err
+	}))
+	s.Start()
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "a run after the one that hangs", func() bool { return runs.Load() > 1 })
 }
 
 func TestTickComesFromTheSchedule(t *testing.T) {

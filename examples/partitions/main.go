@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	group      = "orders" // the locks are orders/0 to orders/7
+	group      = "orders" // the locks are orders/@partition-0 to orders/@partition-7
 	partitions = 8
 )
 

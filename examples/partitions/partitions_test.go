@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/examples/internal/proctest"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -70,7 +71,7 @@ func TestNoAcknowledgedOffsetIsLost(t *testing.T) {
 	defer c.Close()
 	var stored [partitions]int
 	for partition := range stored {
-		record, err := c.Peek(t.Context(), group+"/"+strconv.Itoa(partition), "offset")
+		record, err := c.Peek(t.Context(), recipe.Group{Name: group}.LockName(partition), "offset")
 		require.NoError(t, err)
 		stored[partition], err = strconv.Atoi(string(record.Value))
 		require.NoError(t, err)

@@ -185,7 +185,7 @@ const (
 func AllWorkloads() []string { return append(Workloads(), Accounts, Partitions) }
 
 // Roster is the lock that the workers of the partitions share.
-const Roster = "kv/" + Partitions + "/workers"
+const Roster = "kv/" + Partitions + "/@workers"
 
 // Unrecorded reports whether the client takes a lock on its own, so that its holds are not in the history: the
 // lock that the workers of the partitions share, or the semaphore of a pool. Neither guards any data.

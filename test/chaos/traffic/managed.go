@@ -22,7 +22,16 @@ const (
 	failingCalls   = 15               // the percentage of calls of a partition's function that fail, in a simulation
 )
 
-func allPartitions() []string { return lockNames(kvTarget, history.Partitions, partitionLocks) }
+func partitionGroup() recipe.Group {
+	return recipe.Group{Name: kvTarget + "/" + history.Partitions, Partitions: partitionLocks}
+}
+
+func allPartitions() (names []string) {
+	for partition := range partitionLocks {
+		names = append(names, partitionGroup().LockName(partition))
+	}
+	return names
+}
 
 // joinGroup works for a while on the partitions that it gets. Each has a counter.
 func (t *task) joinGroup(ctx context.Context) {
@@ -41,15 +50,16 @@ func (t *task) joinGroup(ctx context.Context) {
 			t.log.Return(work)
 		})
 	}
-	group := recipe.Group{Name: kvTarget + "/" + history.Partitions, Partitions: len(requests)}
-	err := recipe.Partition(member, t.client, group, func(ctx context.Context, partition int, l *client.Lock) (err error) {
+	err := recipe.Partition(member, t.client, partitionGroup(), func(ctx context.Context, partition int, l *client.Lock) (err error) {
 		running.Add(1)
 		defer running.Done()
 		requests[partition].serve(l, func(h *hold) {
 			fails := h.cfg.Sim != nil && h.percent(failingCalls)
-			for more := true; more && !h.over; { // the last round begins after ctx has ended, and the successor waits for it
+			for more := true; more; { // the last round begins after ctx has ended, and the successor waits for it
 				more = rest(ctx, h.upTo(time.Second)) && !fails
-				h.parts[0].count(ctx)
+				if !h.over { // the function must keep its partition, even if it has stopped writing
+					h.parts[0].count(ctx)
+				}
 			}
 			if fails {
 				err = errors.New("the partition fails")
@@ -79,6 +89,9 @@ func (t *task) lead(ctx context.Context) {
 		running.Add(1)
 		defer running.Done()
 		r.serve(l, func(h *hold) { h.stay(ctx) })
+		if l.Err() == nil {
+			cancel()
+		}
 		return nil
 	})
 	running.Wait()
@@ -135,7 +148,7 @@ func (r *standingRequest) serve(l *client.Lock, work func(*hold)) {
 
 // end records that the client will not take the lock again.
 func (r *standingRequest) end(err error) {
-	r.task.notGranted(r.take(), cmp.Or(err, errors.New("it has resigned")))
+	r.task.notGranted(r.take(), err)
 }
 
 // managedLock is a handle whose Unlock leaves the release to the client.

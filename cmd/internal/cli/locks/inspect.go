@@ -28,7 +28,7 @@ type inspection struct {
 	Namesake  *semaphoreState `json:"semaphore,omitempty"`  // a semaphore with the same name
 	HeldBelow int             `json:"held_below,omitempty"` // locks below the name, if it is free; up to maxBelow
 
-	workers int // of the group of partitions with this name
+	workers, partitions int // of the group with this name; HeldBelow includes its held partitions
 }
 
 // maxBelow is how many locks below a name are counted.
@@ -97,9 +97,13 @@ func inspect(ctx context.Context, c *client.Client, name string) (inspection, er
 			return inspection{}, err
 		}
 		l := diagnose.LockOf(below, nil)
-		if path.Dir(l.Name) == name && l.Purpose() == keys.Workers {
+		switch inGroup := path.Dir(l.Name) == name; {
+		case inGroup && l.Purpose() == keys.Workers:
 			i.workers = len(l.Holders)
-		} else {
+		case inGroup && l.Purpose() == keys.Partition:
+			i.partitions++
+			i.HeldBelow++
+		default:
 			i.HeldBelow++
 		}
 	}
@@ -131,7 +135,10 @@ func (i inspection) belowRows(w io.Writer) {
 	switch {
 	case i.workers > 0:
 		what = "a group of partitions with " + output.Count(i.workers, "worker") + " and " +
-			output.Count(i.HeldBelow, "held partition")
+			output.Count(i.partitions, "held partition")
+		if others := i.HeldBelow - i.partitions; others > 0 {
+			what += ", and a prefix of " + output.Count(others, "other held lock")
+		}
 	case i.HeldBelow == maxBelow:
 		what += " or more"
 	}

@@ -233,6 +233,7 @@ func TestInspectOfWhatIsNoLock(t *testing.T) {
 	_, err := ann.Semaphore("uploads", 2).Acquire(clitest.Context(t))
 	require.NoError(t, err)
 	clitest.Lock(t, ann, "accounts/1")
+	clitest.Lock(t, ann, "orders/1")
 	var working sync.WaitGroup
 	defer working.Wait()
 	ctx, cancel := context.WithCancel(clitest.Context(t))
@@ -257,12 +258,12 @@ func TestInspectOfWhatIsNoLock(t *testing.T) {
 		t.Fatal("nobody was elected")
 	}
 	require.Eventually(t, clitest.Timeout, 20*time.Millisecond, "both partitions are held", func() bool {
-		return len(clitest.Inspect(t, ann, "orders/0").Holders)+len(clitest.Inspect(t, ann, "orders/1").Holders) == 2
+		return len(clitest.Inspect(t, ann, "orders/@partition-0").Holders)+len(clitest.Inspect(t, ann, "orders/@partition-1").Holders) == 2
 	})
 
 	for name, want := range map[string]string{
 		"uploads":   "semaphore uploads: 1 of 2 permits held, 0 waiting\n",
-		"orders":    "orders: a group of partitions with 1 worker and 2 held partitions\n",
+		"orders":    "orders: a group of partitions with 1 worker and 2 held partitions, and a prefix of 1 other held lock\n",
 		"scheduler": "lock scheduler: an election; ann leads, 0 standing by\n",
 		"accounts":  "accounts: not held itself, but a prefix of 1 held lock\n",
 	} {
