@@ -45,10 +45,10 @@ func book(account *client.Tx, amount int) error {
 	return account.Put("balance", []byte(strconv.Itoa(n+amount)))
 }
 
-func report(ctx context.Context, c *client.Client, build func(context.Context) error) error {
+func report(ctx context.Context, c *client.Client, build func(context.Context, time.Time) error) error {
 	job := recipe.Job{Name: "reports/hourly", Every: time.Hour}
-	_, err := recipe.Once(ctx, c, job, func(ctx context.Context, _ *client.Lock) error {
-		return build(ctx) // must return an error if it stops early
+	_, err := recipe.Once(ctx, c, job, func(ctx context.Context, _ *client.Lock, tick time.Time) error {
+		return build(ctx, tick) // must return an error if it stops early
 	})
 	return err // nil if this hour's run has succeeded, here or elsewhere
 }
@@ -99,10 +99,11 @@ func ExampleClient() {
 		log.Fatal(err)
 	}
 	fmt.Printf("%s\n", balance.Value)
-	for _, use := range []func(context.Context, *client.Client, func(context.Context) error) error{report, lead} {
-		if err := use(ctx, c, func(ctx context.Context) error { return ctx.Err() }); err != nil {
-			log.Fatal(err)
-		}
+	if err := report(ctx, c, func(ctx context.Context, _ time.Time) error { return ctx.Err() }); err != nil {
+		log.Fatal(err)
+	}
+	if err := lead(ctx, c, func(ctx context.Context) error { return ctx.Err() }); err != nil {
+		log.Fatal(err)
 	}
 	if err := export(ctx, c, func(context.Context) (bool, error) { return true, nil }); err != nil {
 		log.Fatal(err)

@@ -13,7 +13,7 @@ import (
 )
 
 var (
-	// ErrInvalidTick means that a job's period, zone or tick is invalid, or that the recorded tick is garbage or
+	// ErrInvalidTick means that a job's schedule, zone or tick is invalid, or that the recorded tick is garbage or
 	// far in the future. The text says what to do.
 	ErrInvalidTick = job.ErrInvalidTick
 
@@ -22,25 +22,32 @@ var (
 	ErrSkipped = errors.New("skipped")
 )
 
-// Job describes a scheduled job. Set Every, Tick or both.
+// Job describes a scheduled job. Set Cron or Every to the schedule on which your scheduler calls [Once].
+//
+// The tick of a call is the last time that the schedule names. A call that is up to 5 s early, and closer to the coming
+// tick than to the last one, counts for the coming tick. The schedule is recorded with each run, so that "fencelock jobs"
+// and the alert know when the job is overdue.
 type Job struct {
 	Name string // of its lock
 
-	// Every is the job's period, in whole seconds. It must not be longer than the time between two runs. Unless Tick
-	// is set, the tick is the current time, rounded down to a multiple of Every in Zone. A start that is up to 5 s
-	// early, and at most half a period, counts for the coming tick.
-	//
-	// Once waits at most one period for the lock or the cluster, or an hour if only Tick is set.
+	// Cron is a cron expression, such as "30 2 * * mon-fri" or "@daily". It has five fields, or six if the first is for
+	// seconds, and may begin with "CRON_TZ=zone" in place of Zone. If it restricts both the day of the month and the
+	// weekday, a day that matches either has a tick. An expression that never fires is an error.
+	Cron string
+
+	// Every is the job's period, for a job that starts once in each period, at any time within it. It must be seconds that
+	// divide a minute, minutes that divide an hour, hours that divide a day, or up to 366 whole days, which count from 1970.
 	Every time.Duration
 
-	// Zone is the time zone in which Every counts; nil means UTC. A period of 24 hours is the zone's calendar day, and one that
-	// divides a day follows its clock, as a crontab does. Other periods count from 1970, and are refused in any zone but UTC.
+	// Zone is the time zone of the schedule; nil means UTC. A time that daylight saving time skips has its tick when the
+	// clock jumps. A time that comes twice has two ticks, unless the job runs at fixed times of day, as in Debian's cron.
 	//
-	// If this host's clock changes within a year, as for summer time, a period of more than an hour needs a Zone or a Tick, or a
-	// run could be lost. Name the zone in which the job is scheduled, or time.UTC if it is started at fixed intervals.
+	// Where UTC could be the wrong guess and lose a run, Once insists on a Zone or a Tick: for Cron if this host's clock
+	// does not show UTC, and for a period of more than an hour if the host has daylight saving time.
 	Zone *time.Location
 
 	// Tick is the time for which the run is scheduled, in whole seconds. Set it if your scheduler knows that time.
+	// It takes precedence over the schedule, which is then optional; a job without one is expected to run daily.
 	// All processes must name the same one, so it is never a plain time.Now().
 	// It can be at most an hour ahead of this clock, because a recorded tick blocks all earlier ones.
 	Tick time.Time
@@ -52,9 +59,6 @@ type Job struct {
 	// that reaches one is interrupted, whatever its function returns later, and the next caller gets the lock.
 	MaxSilence, MaxDuration time.Duration
 }
-
-// tick returns the part of a job that decides whether it runs.
-func (j Job) tick() job.Job { return job.Job{Name: j.Name, Tick: j.Tick, AtMostOnce: j.AtMostOnce} }
 
 // Outcome says how far a [Run] has come.
 type Outcome string
@@ -101,7 +105,8 @@ func runOf(r job.Run) Run {
 }
 
 // Once runs fn for one tick of a job, in one of all the processes that call it. fn runs under the job's lock,
-// as with [client.Client.Do]. The other callers wait for it, and return its Run with Skipped set.
+// as with [client.Client.Do], and is passed the tick in UTC. The other callers wait for it, and return its Run with
+// Skipped set. Once starts nothing by itself: call it whenever your scheduler fires.
 //
 // If fn returns nil while it has the lock, it has succeeded, even if its context has ended. So a function that
 // stops early must return an error, such as context.Cause(ctx). A panic is recorded as a failure, and then propagates.
@@ -115,41 +120,51 @@ func runOf(r job.Run) Run {
 // Once returns nil only if this very tick has succeeded, here or elsewhere. Otherwise it returns fn's error, or
 // [ErrSkipped]. It tries to record the start and the result for as long as the lock lasts, even after ctx has ended,
 // unless the store is full. If the lock is lost first, the error matches ErrLost, and the outcome is Interrupted.
-// If the wait for the lock exceeds [Job.Every], the tick expires, and the error matches context.DeadlineExceeded.
+// Once waits for the lock or the cluster for as long as the time between this tick and the next, or for an hour if the
+// job has no schedule. Then the tick expires, and the error matches context.DeadlineExceeded.
 // The other errors are [ErrInvalidTick], and those of [client.Client.Acquire].
 //
 // The last run is kept behind the job's lock, as the record "@run"; [LastRun] returns it.
-func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Context, l *client.Lock) error) (Run, error) {
+func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Context, l *client.Lock, tick time.Time) error) (Run, error) {
 	if err := (keys.Limits{MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration}).Check(); err != nil { // even if the tick is skipped
 		return Run{}, fmt.Errorf("job %q: %w", j.Name, err)
 	}
-	tick, maxWait, err := job.Schedule(j.Tick, j.Every, j.Zone, time.Now())
+	schedule, err := job.NewSchedule(j.Every, j.Cron, j.Zone)
 	if err != nil {
 		return Run{}, fmt.Errorf("job %q: %w", j.Name, err)
 	}
-	j.Tick = tick
+	now := time.Now()
+	tick, maxWait, err := schedule.Resolve(j.Tick, now, job.Offsets(now))
+	if err != nil {
+		return Run{}, fmt.Errorf("job %q: %w", j.Name, err)
+	}
+	due := job.Job{Name: j.Name, Schedule: schedule, Tick: tick, AtMostOnce: j.AtMostOnce}
+	request := client.Request{Names: []string{j.Name}, MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration}
+	work := func(ctx context.Context, l *client.Lock) error { return fn(ctx, l, tick) }
 	waiting, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 
-	run, err := job.Peek(waiting, c, j.tick())
+	run, err := job.Peek(waiting, c, due)
 	if !run.Skipped && (err == nil || errors.Is(err, client.ErrUnavailable) && waiting.Err() == nil) { // Lock waits out an outage
-		run, err = lockAndRun(ctx, waiting, c, j, fn)
+		run, err = lockAndRun(ctx, waiting, c, request, due, work)
 	}
 	if started := run.Token != 0; !started && ctx.Err() == nil && errors.Is(err, context.DeadlineExceeded) && waiting.Err() != nil {
 		return Run{}, fmt.Errorf("job %q: tick %s has expired after a wait of %v, and has not run here: %w",
-			j.Name, j.Tick.UTC().Format(time.RFC3339), maxWait, err)
+			j.Name, tick.Format(time.RFC3339), maxWait, err)
 	}
-	if run.Skipped && (run.Outcome != keys.Succeeded || !run.Tick.Equal(j.Tick)) {
+	if run.Skipped && (run.Outcome != keys.Succeeded || !run.Tick.Equal(tick)) {
 		err = fmt.Errorf("job %q at %s: %w: %s has started the tick %s, whose outcome is %q", j.Name,
-			j.Tick.UTC().Format(time.RFC3339), ErrSkipped, run.Owner, run.Tick.Format(time.RFC3339), run.Outcome)
+			tick.Format(time.RFC3339), ErrSkipped, run.Owner, run.Tick.Format(time.RFC3339), run.Outcome)
 	}
 	return runOf(run), err
 }
 
 // lockAndRun starts over if the lock is lost before a run has started. waiting limits the wait, and ctx the run.
-func lockAndRun(ctx, waiting context.Context, c *client.Client, j Job, fn func(context.Context, *client.Lock) error) (job.Run, error) {
+func lockAndRun(ctx, waiting context.Context, c *client.Client, request client.Request, j job.Job,
+	fn func(context.Context, *client.Lock) error,
+) (job.Run, error) {
 	for {
-		lock, err := c.Acquire(waiting, client.Request{Names: []string{j.Name}, MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration})
+		lock, err := c.Acquire(waiting, request)
 		if err != nil {
 			return job.Run{}, err
 		}
@@ -162,12 +177,12 @@ func lockAndRun(ctx, waiting context.Context, c *client.Client, j Job, fn func(c
 
 // runTick records the start of a run, calls fn, records its result, and unlocks. If the start
 // cannot be recorded, it returns the zero Run.
-func runTick(ctx context.Context, l *client.Lock, j Job, fn func(context.Context, *client.Lock) error) (job.Run, error) {
+func runTick(ctx context.Context, l *client.Lock, j job.Job, fn func(context.Context, *client.Lock) error) (job.Run, error) {
 	ctx, cancel := l.Bind(ctx)
 	defer cancel()
 	defer l.Unlock(context.WithoutCancel(ctx)) // a loss after the result was recorded does not matter
 
-	run, err := job.Recorder{Lock: l}.Start(j.tick(), l.Claims()[0].Owner)
+	run, err := job.Recorder{Lock: l}.Start(j, l.Claims()[0].Owner)
 	if err != nil || run.Skipped {
 		return run, err
 	}

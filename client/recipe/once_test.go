@@ -25,12 +25,12 @@ func reportAt(n int) recipe.Job {
 	return recipe.Job{Name: "report", Tick: time.Date(2020, 1, 1, n, 0, 0, 0, time.UTC)}
 }
 
-func succeed(context.Context, *client.Lock) error { return nil }
+func succeed(context.Context, *client.Lock, time.Time) error { return nil }
 
 // skips checks that a tick does not run, and returns the reason.
 func skips(t *testing.T, c *client.Client, job recipe.Job, want recipe.Outcome) recipe.Run {
 	t.Helper()
-	run, err := recipe.Once(bounded(t), c, job, func(context.Context, *client.Lock) error { return errors.New("it has run") })
+	run, err := recipe.Once(bounded(t), c, job, func(context.Context, *client.Lock, time.Time) error { return errors.New("it has run") })
 	var wantErr error
 	if want != recipe.Succeeded || !run.Tick.Equal(job.Tick) {
 		wantErr = recipe.ErrSkipped
@@ -62,7 +62,7 @@ func TestOnceRunsEachTickInOneProcess(t *testing.T) {
 			calling.Go(func() {
 				job := reportAt(tick)
 				job.Tick = job.Tick.In(time.FixedZone("", i*3600))
-				run, err := recipe.Once(bounded(t), c, job, func(ctx context.Context, l *client.Lock) error {
+				run, err := recipe.Once(bounded(t), c, job, func(ctx context.Context, l *client.Lock, _ time.Time) error {
 					runs[tick].Add(1)
 					runners[tick].Store(fmt.Sprint("replica ", i), l.Token())
 					return l.KV().Update(ctx, func(tx *client.Tx) error { return addTo(tx, 1) })
@@ -93,7 +93,7 @@ func TestOnceAfterAFailure(t *testing.T) {
 	failure := errors.New("no paper")
 	fail := func(job recipe.Job) {
 		t.Helper()
-		run, err := recipe.Once(bounded(t), c, job, func(context.Context, *client.Lock) error { return failure })
+		run, err := recipe.Once(bounded(t), c, job, func(context.Context, *client.Lock, time.Time) error { return failure })
 		if last := lastRun(t, c); err != failure || run.Skipped || last != run || last.Outcome != recipe.Failed || last.Error != "no paper" {
 			t.Errorf("got %+v, %v and the last run %+v, want a failure", run, err, last)
 		}
@@ -121,7 +121,7 @@ func TestOnceAfterALoss(t *testing.T) {
 		job := reportAt(tick)
 		job.AtMostOnce = atMostOnce
 		var want recipe.Run // the record before the first runner returns
-		run, err := recipe.Once(bounded(t), first, job, func(_ context.Context, l *client.Lock) error {
+		run, err := recipe.Once(bounded(t), first, job, func(_ context.Context, l *client.Lock, _ time.Time) error {
 			if got := lastRun(t, next); got.Outcome != recipe.Running || got.Token != l.Token() {
 				t.Errorf("during the run: got %+v", got)
 			}
@@ -155,7 +155,7 @@ func TestOnceRecordsItsSuccessAfterAnOutage(t *testing.T) {
 	limited := reportAt(1)
 	limited.MaxSilence, limited.MaxDuration = time.Second, time.Second
 	running := start(func() (recipe.Run, error) {
-		return recipe.Once(bounded(t), c, limited, func(_ context.Context, l *client.Lock) error {
+		return recipe.Once(bounded(t), c, limited, func(_ context.Context, l *client.Lock, _ time.Time) error {
 			defer l.SuspendLimits()() // stopping a member takes its time
 			cluster.Stop(0)
 			close(stopped)
@@ -181,7 +181,7 @@ func TestOnceBelievesItsFunction(t *testing.T) {
 		outcome recipe.Outcome
 	}{{context.Canceled, recipe.Failed}, {nil, recipe.Succeeded}} {
 		ctx, cancel := context.WithCancel(bounded(t))
-		run, err := recipe.Once(ctx, c, reportAt(1), func(ctx context.Context, _ *client.Lock) error {
+		run, err := recipe.Once(ctx, c, reportAt(1), func(ctx context.Context, _ *client.Lock, _ time.Time) error {
 			cancel()
 			<-ctx.Done()
 			return want.err
@@ -207,7 +207,7 @@ func TestOnceThatNeverRanKeepsItsTick(t *testing.T) {
 		strict := reportAt(2 + step)
 		strict.AtMostOnce = true
 		runs := 0
-		work := func(context.Context, *client.Lock) error {
+		work := func(context.Context, *client.Lock, time.Time) error {
 			runs++
 			return nil
 		}
@@ -226,7 +226,7 @@ func TestTickExpires(t *testing.T) {
 	must(recipe.Once(bounded(t), first, reportAt(1), succeed))(t) // it opens the session
 	frequent := recipe.Job{Name: "report", Every: 2 * time.Second}
 	began := time.Now()
-	run := must(recipe.Once(bounded(t), first, frequent, func(ctx context.Context, _ *client.Lock) error {
+	run := must(recipe.Once(bounded(t), first, frequent, func(ctx context.Context, _ *client.Lock, _ time.Time) error {
 		_, err := recipe.Once(bounded(t), next, frequent, succeed)
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "has expired after a wait of 2s") {
 			t.Errorf("behind a run that hangs: got %v, want the tick to expire", err)
@@ -250,16 +250,43 @@ func TestTickExpiresWithoutACluster(t *testing.T) {
 func TestOnceCountsInItsZone(t *testing.T) {
 	t.Parallel()
 	c := member(t, oneMember(t), "first")
-	daily := recipe.Job{Name: "report", Every: 24 * time.Hour, Zone: time.FixedZone("India", 5*3600+30*60)}
-	if run := must(recipe.Once(bounded(t), c, daily, succeed))(t); run.Tick.Format(time.TimeOnly) != "18:30:00" {
-		t.Errorf("got the tick %v, want a midnight in India", run.Tick)
+	daily := recipe.Job{Name: "report", Cron: "0 2 * * *", Zone: time.FixedZone("India", 5*3600+30*60)}
+	var told time.Time
+	run := must(recipe.Once(bounded(t), c, daily, func(_ context.Context, _ *client.Lock, tick time.Time) error {
+		told = tick
+		return nil
+	}))(t)
+	if run.Tick.Format(time.TimeOnly) != "20:30:00" || !told.Equal(run.Tick) {
+		t.Errorf("got the tick %v, and the function got %v, want 02:00 in India for both", run.Tick, told)
+	}
+}
+
+// Only a success postpones the time at which a job is overdue.
+func TestOnceRecordsWhenTheJobIsOverdue(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "first")
+	run := func(n int, every time.Duration, result error) keys.Run {
+		j := recipe.Job{Name: "report", Tick: reportAt(n).Tick, Every: every}
+		_, _ = recipe.Once(bounded(t), c, j, func(context.Context, *client.Lock, time.Time) error { return result })
+		return must(keys.ParseRun(must(c.Peek(bounded(t), j.Name, keys.RunKey))(t).Value))(t)
+	}
+	first := run(1, time.Minute, errors.New("no paper"))
+	if want := first.Started.Add(2 * time.Minute); !first.OverdueAt.Equal(want) || first.Schedule != "every 1m" {
+		t.Errorf("got %+v, want a job that runs every 1m and is overdue at %v", first, want)
+	}
+	if failed := run(2, time.Hour, errors.New("no paper")); !failed.OverdueAt.Equal(first.OverdueAt) {
+		t.Errorf("after another failure: got %v, want %v", failed.OverdueAt, first.OverdueAt)
+	}
+	done := run(3, time.Hour, nil)
+	if want := done.Started.Add(2*time.Hour + 2*done.Ended.Sub(done.Started)); !done.OverdueAt.Equal(want) {
+		t.Errorf("after a success: got %v, want %v", done.OverdueAt, want)
 	}
 }
 
 func TestOnceRefusesBadPeriods(t *testing.T) {
 	t.Parallel()
 	c := connect(t, client.Config{Endpoints: []string{"127.0.0.1:1"}}) // nothing is sent
-	for _, every := range []time.Duration{0, -time.Hour, 3600, 1500 * time.Millisecond, 10000 * time.Hour} {
+	for _, every := range []time.Duration{0, -time.Hour, 3600, 1500 * time.Millisecond, 45 * time.Minute, 10000 * time.Hour} {
 		_, err := recipe.Once(bounded(t), c, recipe.Job{Name: "report", Every: every}, succeed)
 		mustBe(t, fmt.Sprint("every ", every), err, recipe.ErrInvalidTick)
 	}
@@ -272,7 +299,7 @@ func TestOnceRecordsAPanic(t *testing.T) {
 		recovered := make(chan any, 1)
 		go func() {
 			defer func() { recovered <- recover() }()
-			_, err := recipe.Once(bounded(t), c, reportAt(1), func(context.Context, *client.Lock) error {
+			_, err := recipe.Once(bounded(t), c, reportAt(1), func(context.Context, *client.Lock, time.Time) error {
 				end()
 				return nil
 			})
@@ -295,7 +322,7 @@ func TestOnceGivesUpARunThatHangs(t *testing.T) {
 	silent, long := reportAt(1), reportAt(2)
 	silent.MaxSilence, long.MaxDuration = time.Second, time.Second
 	for _, limited := range []recipe.Job{silent, long} {
-		run, err := recipe.Once(bounded(t), first, limited, func(context.Context, *client.Lock) error {
+		run, err := recipe.Once(bounded(t), first, limited, func(context.Context, *client.Lock, time.Time) error {
 			run, err := recipe.Once(bounded(t), next, recipe.Job{Name: limited.Name, Tick: limited.Tick, Every: 15 * time.Second}, succeed)
 			if err != nil || run.Skipped {
 				t.Errorf("the successor: got %+v, %v, want it to run", run, err)
@@ -314,7 +341,7 @@ func TestOnceGivesUpARunThatHangs(t *testing.T) {
 func TestJobThatClearsItsRecordsRunsOnce(t *testing.T) {
 	t.Parallel()
 	c := member(t, oneMember(t), "a")
-	must(recipe.Once(bounded(t), c, reportAt(1), func(ctx context.Context, l *client.Lock) error {
+	must(recipe.Once(bounded(t), c, reportAt(1), func(ctx context.Context, l *client.Lock, _ time.Time) error {
 		for record, err := range l.KV().Scan(ctx, "", "") {
 			t.Errorf("a scan has found %+v, %v", record, err)
 		}
@@ -335,7 +362,7 @@ func TestOnceInAFullStore(t *testing.T) {
 	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), TTL: time.Minute})
 	full := make(chan struct{})
 	running := start(func() (recipe.Run, error) {
-		return recipe.Once(bounded(t), c, reportAt(0), func(context.Context, *client.Lock) error {
+		return recipe.Once(bounded(t), c, reportAt(0), func(context.Context, *client.Lock, time.Time) error {
 			cluster.SetFull(t, true)
 			close(full)
 			return nil
@@ -353,7 +380,7 @@ func TestOnceInAFullStore(t *testing.T) {
 	}
 
 	ctx, cancel := context.WithCancel(bounded(t))
-	_, err := recipe.Once(ctx, c, reportAt(1), func(context.Context, *client.Lock) error {
+	_, err := recipe.Once(ctx, c, reportAt(1), func(context.Context, *client.Lock, time.Time) error {
 		cluster.SetFull(t, true)
 		cancel()
 		return nil

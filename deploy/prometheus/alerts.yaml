@@ -119,14 +119,13 @@ groups:
           summary: "No backup job is reporting to this cluster"
           description: "The cluster's metrics show no job named fencelock/backup. Set up scheduled backups, or find out why the job has never started."
           runbook: "docs/operations.md#if-a-backup-alert-fires"
-      # The threshold, in seconds, suits jobs that run at least daily. For other jobs, copy the rule and select them
-      # with {name=~"weekly/.*"} in the copy and {name!~"weekly/.*"} here.
+      # Each run records when its job is overdue, according to that job's own schedule.
       - alert: FencelockJobNotSucceeding
-        expr: min by (job, cluster, name) (fencelock_job_success_age_seconds{name!="fencelock/backup"}) > 26 * 3600
+        expr: min by (job, cluster, name) (fencelock_job_overdue_seconds{name!="fencelock/backup"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The scheduled job {{ $labels.name }} has not succeeded for {{ $value | humanizeDuration }}"
+          summary: "The scheduled job {{ $labels.name }} has been overdue for {{ $value | humanizeDuration }}"
           description: "Run 'fencelock jobs' to see its last run, and 'fencelock history' for earlier runs. If the job is retired, delete its @run record."
           runbook: "docs/operations.md#run-a-scheduled-job-on-only-one-host"
       - alert: FencelockLockBroken

@@ -256,9 +256,9 @@ tests:
   - name: FencelockJobNotSucceeding
     interval: 1m
     input_series:
-      - {series: 'fencelock_job_success_age_seconds{job="fencelock",instance="a:2381",name="backup"}', values: '93000+60x20 0+60x10'}
-      - {series: 'fencelock_job_success_age_seconds{job="fencelock",instance="b:2381",name="backup"}', values: '93000+60x31'} # cut off
-      - {series: 'fencelock_job_success_age_seconds{job="fencelock",instance="a:2381",name="report"}', values: '0+60x31'}
+      - {series: 'fencelock_job_overdue_seconds{job="fencelock",instance="a:2381",name="backup"}', values: '0x9 0+60x11 0x10'}
+      - {series: 'fencelock_job_overdue_seconds{job="fencelock",instance="b:2381",name="backup"}', values: '0x9 0+60x22'} # cut off
+      - {series: 'fencelock_job_overdue_seconds{job="fencelock",instance="a:2381",name="report"}', values: '0x31'}
     alert_rule_test:
       - {alertname: FencelockJobNotSucceeding, eval_time: 10m, exp_alerts: []}
       - alertname: FencelockJobNotSucceeding
@@ -266,7 +266,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", job: "fencelock", name: "backup"}
             exp_annotations:
-              summary: "The scheduled job backup has not succeeded for 1d 2h 10m 0s"
+              summary: "The scheduled job backup has been overdue for 10m 0s"
               description: "Run 'fencelock jobs' to see its last run, and 'fencelock history' for earlier runs. If the job is retired, delete its @run record."
               runbook: "docs/operations.md#run-a-scheduled-job-on-only-one-host"
       - {alertname: FencelockJobNotSucceeding, eval_time: 25m, exp_alerts: []}

@@ -37,10 +37,8 @@ func addJob(s gocron.Scheduler, c *client.Client, name, crontab string, fn func(
 		tick := latest
 		mu.Unlock()
 
-		// The tick expires after its period, or after a day. That ends the wait for the lock or the cluster, but not a run.
-		period := min(ticks.Next(tick).Sub(tick), 24*time.Hour)
-		job := recipe.Job{Name: name, Tick: tick, Every: period, MaxSilence: maxSilence}
-		_, err := recipe.Once(ctx, c, job, func(ctx context.Context, l *client.Lock) error { return fn(ctx, tick, l) })
+		job := recipe.Job{Name: name, Tick: tick, Cron: crontab, MaxSilence: maxSilence}
+		_, err := recipe.Once(ctx, c, job, func(ctx context.Context, l *client.Lock, tick time.Time) error { return fn(ctx, tick, l) })
 		if err != nil && ctx.Err() == nil {
 			log.Printf("job %q at %v: %v", name, tick, err)
 		}

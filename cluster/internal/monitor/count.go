@@ -135,7 +135,7 @@ func (t *tally) countJobs(ctx context.Context) error {
 		for _, record := range found.KVs {
 			if run, err := keys.ParseRun(record.Value); err == nil {
 				t.stats.Jobs++
-				t.stats.Stalest = append(t.stats.Stalest, Job{name, cmp.Or(run.LastSuccess, run.FirstStarted, run.Started)})
+				t.stats.Stalest = append(t.stats.Stalest, Job{name, cmp.Or(run.LastSuccess, run.FirstStarted, run.Started), run.OverdueAt})
 			}
 		}
 		if len(t.stats.Stalest) >= 2*maxJobs {
@@ -147,9 +147,9 @@ func (t *tally) countJobs(ctx context.Context) error {
 	return err
 }
 
-// keepStalest drops all jobs but those that have gone without a success for longest.
+// keepStalest drops all jobs but those that have been overdue for longest, or will be overdue soonest.
 func (t *tally) keepStalest() {
-	slices.SortStableFunc(t.stats.Stalest, func(a, b Job) int { return a.Since.Compare(b.Since) })
+	slices.SortStableFunc(t.stats.Stalest, func(a, b Job) int { return a.OverdueAt.Compare(b.OverdueAt) })
 	t.stats.Stalest = t.stats.Stalest[:min(len(t.stats.Stalest), maxJobs)]
 }
 

@@ -62,6 +62,7 @@ type Collector struct {
 	gauges  []gauge
 	alarm   *prometheus.Desc
 	job     *prometheus.Desc
+	overdue *prometheus.Desc
 }
 
 // NewCollector returns a Collector for counter.
@@ -70,8 +71,10 @@ func NewCollector(counter *Counter) *Collector {
 		"Whether a member has raised the alarm: NOSPACE (the store is full) or CORRUPT (members' data differ).", []string{"type"}, nil)
 	job := prometheus.NewDesc("fencelock_job_success_age_seconds",
 		fmt.Sprintf("Time since a scheduled job last succeeded or, if it never has, since it first started. "+
-			"Only the %d jobs with the highest values are exported.", maxJobs), []string{"name"}, nil)
-	return &Collector{counter, gauges(), alarm, job}
+			"Only the %d jobs that are overdue first are exported.", maxJobs), []string{"name"}, nil)
+	overdue := prometheus.NewDesc("fencelock_job_overdue_seconds",
+		"Time since a scheduled job should have succeeded again, according to its own schedule; 0 if it is not overdue.", []string{"name"}, nil)
+	return &Collector{counter, gauges(), alarm, job, overdue}
 }
 
 // Describe implements prometheus.Collector.
@@ -81,6 +84,7 @@ func (c *Collector) Describe(to chan<- *prometheus.Desc) {
 	}
 	to <- c.alarm
 	to <- c.job
+	to <- c.overdue
 }
 
 // Collect implements prometheus.Collector.
@@ -97,5 +101,6 @@ func (c *Collector) Collect(to chan<- prometheus.Metric) {
 	}
 	for _, job := range stats.Stalest { // a valid name is UTF-8, as a label must be
 		to <- prometheus.MustNewConstMetric(c.job, prometheus.GaugeValue, age(job.Since), job.Name)
+		to <- prometheus.MustNewConstMetric(c.overdue, prometheus.GaugeValue, age(job.OverdueAt), job.Name)
 	}
 }

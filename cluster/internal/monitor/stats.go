@@ -34,18 +34,19 @@ type Stats struct {
 	Ready    bool
 
 	Jobs    int   // scheduled jobs that have run
-	Stalest []Job // at most maxJobs of them: those that have gone without a success for longest
+	Stalest []Job // at most maxJobs of them: those that are overdue first
 
 	At time.Time // when it was counted; zero: never
 }
 
-// maxJobs bounds the series of the metric that has a job's name as its label.
+// maxJobs bounds the series of each metric that has a job's name as its label.
 const maxJobs = 500
 
 // Job is a scheduled job.
 type Job struct {
-	Name  string
-	Since time.Time // when it last succeeded or, if it never has, when it first started; by a runner's clock
+	Name      string
+	Since     time.Time // when it last succeeded or, if it never has, when it first started; by a runner's clock
+	OverdueAt time.Time // when it is overdue, as its runner has recorded; zero: never
 }
 
 // Counter counts in the background, on demand.

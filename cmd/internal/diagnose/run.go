@@ -18,6 +18,8 @@ type Run struct {
 	Started    time.Time     `json:"started" doc:"When it started, by the clock of the process that recorded it."`
 	DurationMS *int64        `json:"duration_ms,omitempty" doc:"How long the run took. Absent until its outcome is recorded."`
 	Error      string        `json:"error,omitempty" doc:"Why the run did not succeed."`
+	Schedule   string        `json:"schedule,omitempty" doc:"The job's cron expression or period, and its zone, for people to read."`
+	OverdueAt  time.Time     `json:"overdue_at,omitzero" required:"false" doc:"When the job is overdue, unless a run succeeds before then."`
 }
 
 // RunOf describes a run.
@@ -30,12 +32,17 @@ func RunOf(r keys.Run) Run {
 		AtMostOnce: r.AtMostOnce,
 		Started:    r.Started,
 		Error:      r.Error,
+		Schedule:   r.Schedule,
+		OverdueAt:  r.OverdueAt,
 	}
 	if !r.Ended.IsZero() {
 		run.DurationMS = new(max(r.Ended.Sub(r.Started), 0).Milliseconds()) // over HTTP, the two times may be from different clocks
 	}
 	return run
 }
+
+// Overdue reports whether the job should have succeeded again by now, according to this host's clock.
+func (r Run) Overdue() bool { return !r.OverdueAt.IsZero() && time.Now().After(r.OverdueAt) }
 
 // Who returns the name of the run's owner. It is safe to print.
 func (r Run) Who() string {

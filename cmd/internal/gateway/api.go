@@ -233,6 +233,7 @@ func (a *API) routes(cfg Config) http.Handler {
 	route(a, api, "list", "GET /v1/records/{lock...}", "Read several records at one revision", a.list, 409, 413, 428)
 	route(a, api, "put", "PUT /v1/kv/{lock...}", "Write a record that a lock guards", a.put, 409, 412, 413, 428, 500, 507)
 	route(a, api, "delete", "DELETE /v1/kv/{lock...}", "Delete a record that a lock guards", a.delete, 404, 409, 412, 428, 500, 507)
+	route(a, api, "tick", "GET /v1/tick", "Compute the tick of a scheduled job", a.tick)
 	route(a, api, "start-run", "POST /v1/runs/{lock...}", "Start the run of a scheduled job, once per tick", a.startRun, 409, 428, 500, 507)
 	route(a, api, "finish-run", "PUT /v1/runs/{lock...}", "Record the outcome of a run", a.finishRun, 409, 428, 500, 507)
 	route(a, api, "cluster", "GET /v1/cluster", "Get the cluster's ID (no login required)", a.cluster)
@@ -246,6 +247,7 @@ func (a *API) routes(cfg Config) http.Handler {
 	a.doc.Paths["/v1/sessions"].Post.Description = sessionDescription
 	describeEvents(a.doc)
 	a.doc.Paths["/v1/history"].Get.Description = historyDescription
+	a.doc.Paths["/v1/tick"].Get.Description = tickDescription
 	runs := a.doc.Paths["/v1/runs/{lock...}"]
 	runs.Post.Description = startRunDescription
 	runs.Put.Description = finishRunDescription

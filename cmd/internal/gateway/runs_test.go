@@ -48,6 +48,21 @@ func TestRunsOverHTTP(t *testing.T) {
 	a.want(409, start+monday, "", dan).has(t, "#skipped", "the later tick "+tuesday)
 }
 
+func TestTicksOverHTTP(t *testing.T) {
+	a := serve(t, oneMember(t).Endpoints()...)
+	const tick, nightly = "GET /v1/tick?now=2026-01-05T00:59:58Z&", "cron=0+2+*+*+*&zone=Europe/Berlin"
+	a.want(200, tick+nightly, "").has(t, `"tick":"2026-01-05T01:00:00Z"`, `"wait":86400`)
+	a.want(200, tick+"every=86400&utc_offsets=3600,3600", "").has(t, monday)
+	a.want(400, tick+"every=86400&utc_offsets=3600,7200", "").has(t, "#invalid-tick", "name the zone")
+	a.want(400, tick+"every=2700", "").has(t, "*/45 * * * *")
+	a.want(400, tick+"cron=0+0+30+2+*", "").has(t, "never fires")
+	a.want(400, "GET /v1/tick?now=9999-12-31T23:59:59Z&every=60", "").has(t, "the caller's clock")
+
+	held := a.take("job", "ttl=60")
+	a.want(400, "POST /v1/runs/job?cron=often&tick="+monday, "", held).has(t, "#invalid-tick")
+	a.want(200, "POST /v1/runs/job?"+nightly+"&tick="+monday, "", held).has(t, `"schedule":"0 2 * * * (Europe/Berlin)"`, `"overdue_at":`)
+}
+
 // A proxy may deliver a request again at any later time.
 func TestDuplicatesOfRunRequests(t *testing.T) {
 	a := serve(t, oneMember(t).Endpoints()...)

@@ -19,7 +19,7 @@ import (
 const MaxTickAhead = time.Hour
 
 var (
-	// ErrInvalidTick means that a tick cannot be run as it was named, or that the recorded one is garbage or far ahead.
+	// ErrInvalidTick means that a schedule or a tick cannot be used, or that the recorded tick is garbage or far ahead.
 	ErrInvalidTick = errors.New("invalid tick")
 
 	// ErrNotStarted means that Finish was called with a token that has started no run.
@@ -35,6 +35,7 @@ var (
 // Job names one tick of a scheduled job. Its fields are explained at recipe.Job.
 type Job struct {
 	Name       string
+	Schedule   Schedule // is recorded with the run; may be zero
 	Tick       time.Time
 	AtMostOnce bool
 }
@@ -105,6 +106,7 @@ func Start(ctx context.Context, records *kv.KV, job Job, owner string) (run Run,
 			previous = last
 		}
 		started := now()
+		nextBy := job.Schedule.deadline(started)
 		run = Run{Run: keys.Run{
 			Tick:       job.Tick.UTC(),
 			Owner:      keys.Abridge(owner),
@@ -112,9 +114,12 @@ func Start(ctx context.Context, records *kv.KV, job Job, owner string) (run Run,
 			AtMostOnce: job.AtMostOnce,
 			Started:    started,
 			Outcome:    keys.Running,
+			Schedule:   job.Schedule.String(),
+			NextBy:     nextBy,
 
 			FirstStarted: cmp.Or(previous.FirstStarted, started),
 			LastSuccess:  previous.LastSuccess,
+			OverdueAt:    cmp.Or(previous.OverdueAt, nextBy),
 		}}
 		return tx.Put(keys.RunKey, run.Encode())
 	})
@@ -153,6 +158,8 @@ func Finish(ctx context.Context, records *kv.KV, result error) (run Run, _ error
 		run.Ended = now()
 		if run.Outcome == keys.Succeeded {
 			run.LastSuccess = run.Ended
+			took := max(run.Ended.Sub(run.Started), 0)
+			run.OverdueAt = run.NextBy.Add(2 * took) // the next run may have to wait for this one, or be slower
 		}
 		return tx.Put(keys.RunKey, run.Encode())
 	})
@@ -188,7 +195,7 @@ func (j Job) check() error {
 		return fmt.Errorf("job %q: %w: %s: pass the time for which the run is scheduled", j.Name, ErrInvalidTick, tick)
 	case j.Tick.Nanosecond() != 0:
 		return fmt.Errorf("job %q: %w: %s has a fraction of a second, so each process would name another one; "+
-			"take it from the schedule, or give the job's period instead", j.Name, ErrInvalidTick, tick)
+			"take it from the schedule, or give the job's schedule instead", j.Name, ErrInvalidTick, tick)
 	case time.Until(j.Tick) > MaxTickAhead:
 		return fmt.Errorf("job %q: %w: %s is more than an hour ahead, and would keep all ticks before it from running",
 			j.Name, ErrInvalidTick, tick)

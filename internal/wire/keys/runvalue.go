@@ -49,9 +49,14 @@ type Run struct {
 	Error      string        `json:"error,omitempty"`     // why it has failed or was interrupted
 	NeverRan   bool          `json:"never_ran,omitempty"` // it has failed before its work could begin
 
+	// The runner evaluates the schedule and records the result, so that no reader has to parse an expression or know a zone.
+	Schedule string    `json:"schedule,omitempty"` // for people to read; empty if the runner has named only a tick
+	NextBy   time.Time `json:"next_by,omitzero"`   // when the next run should have started at the latest
+
 	// These are about the job, and each run takes them over from the one before.
 	FirstStarted time.Time `json:"first_started,omitzero"` // when its first run started
 	LastSuccess  time.Time `json:"last_success,omitzero"`  // when the last successful run ended; zero: none has
+	OverdueAt    time.Time `json:"overdue_at,omitzero"`    // when the job is overdue, unless a run succeeds before
 }
 
 // Encode returns the value of the record.
@@ -65,7 +70,7 @@ func ParseRun(value []byte) (Run, error) {
 	var r Run
 	outcomes := []Outcome{Running, Succeeded, Failed, Interrupted}
 	valid := json.Unmarshal(value, &r) == nil && r.Token.Valid() && slices.Contains(outcomes, r.Outcome)
-	for _, t := range []*time.Time{&r.Tick, &r.Started, &r.Ended, &r.FirstStarted, &r.LastSuccess} {
+	for _, t := range []*time.Time{&r.Tick, &r.Started, &r.Ended, &r.NextBy, &r.FirstStarted, &r.LastSuccess, &r.OverdueAt} {
 		*t = t.UTC()
 		valid = valid && t.Year() >= 1 && t.Year() <= 9999
 	}
@@ -73,7 +78,7 @@ func ParseRun(value []byte) (Run, error) {
 		return Run{}, fmt.Errorf("the record %q holds %s, which is not a valid run: it was written by something other than fencelock",
 			RunKey, show(string(value)))
 	}
-	r.Owner, r.Error = Abridge(r.Owner), Abridge(r.Error)
+	r.Owner, r.Error, r.Schedule = Abridge(r.Owner), Abridge(r.Error), Abridge(r.Schedule)
 	return r, nil
 }
 

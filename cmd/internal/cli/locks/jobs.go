@@ -22,6 +22,7 @@ type listedJob struct {
 	Name        string        `json:"name"`
 	LastRun     *diagnose.Run `json:"last_run,omitempty"` // nil if its record is invalid
 	LastSuccess time.Time     `json:"last_success,omitzero"`
+	Overdue     bool          `json:"overdue,omitempty"`
 	WhyInvalid  string        `json:"why_invalid,omitempty"`
 }
 
@@ -39,6 +40,10 @@ function. With PREFIX, list only the jobs whose names begin with it.
 Each line shows the last run's tick (its scheduled time), outcome and owner, and when the
 last successful run finished. Use "fencelock history NAME" to see earlier runs. A job that
 is marked "invalid" cannot run, and its line explains how to fix it.
+
+A job is overdue if the run that its schedule calls for has not succeeded in time. That run
+may be late by the time between two ticks, up to 2h, plus twice as long as the last
+successful run took. A job that has no schedule is expected to run daily.
 
 If the store holds millions of records, pass a PREFIX, because the command reads the key of
 every record under it.`,
@@ -58,7 +63,8 @@ func readJobs(ctx context.Context, c *client.Client, prefix string) (jobList, er
 		info, err := core.Of(c).Inspect(ctx, name) // only the holder shows whether a run is still going on
 		switch {
 		case info.LastRun != nil: // even if its fence is not valid
-			list = append(list, listedJob{Name: name, LastRun: new(diagnose.RunOf(*info.LastRun)), LastSuccess: info.LastRun.LastSuccess})
+			run := diagnose.RunOf(*info.LastRun)
+			list = append(list, listedJob{Name: name, LastRun: &run, LastSuccess: info.LastRun.LastSuccess, Overdue: run.Overdue()})
 		case err != nil && info.Name == "":
 			return nil, err
 		default: // the record is invalid, or has just been deleted: find out what a runner would be told
@@ -74,10 +80,11 @@ func readJobs(ctx context.Context, c *client.Client, prefix string) (jobList, er
 }
 
 func (list jobList) Table(w io.Writer) {
-	output.Row(w, "NAME", "TICK", "OUTCOME", "OWNER", "LAST SUCCESS", output.Optional("ERROR"))
+	output.Row(w, "NAME", "TICK", "OUTCOME", "OWNER", "LAST SUCCESS",
+		output.Optional("SCHEDULE"), output.Optional("OVERDUE SINCE"), output.Optional("ERROR"))
 	for _, j := range list {
 		if j.LastRun == nil {
-			output.Row(w, output.Visible(j.Name), "-", "invalid", "-", "-", output.Visible(j.WhyInvalid))
+			output.Row(w, output.Visible(j.Name), "-", "invalid", "-", "-", "", "", output.Visible(j.WhyInvalid))
 			continue
 		}
 		success := "never"
@@ -86,6 +93,11 @@ func (list jobList) Table(w io.Writer) {
 		}
 		run := j.LastRun
 		tick := run.Tick.Format(time.RFC3339)
-		output.Row(w, output.Visible(j.Name), tick, string(run.Outcome), run.Who(), success, output.VisibleOr(run.Error, ""))
+		overdue := ""
+		if j.Overdue {
+			overdue = run.OverdueAt.Format(time.RFC3339)
+		}
+		output.Row(w, output.Visible(j.Name), tick, string(run.Outcome), run.Who(), success,
+			output.VisibleOr(run.Schedule, ""), overdue, output.VisibleOr(run.Error, ""))
 	}
 }

@@ -21,16 +21,16 @@ func TestRunsAreListedAndInTheHistory(t *testing.T) {
 	t.Parallel()
 	c := newCron(t)
 	host, cli := owned(t, c.Endpoint(0), "host-1", time.Minute), clitest.At(c.Endpoint(0))
-	run := func(name string, date int, fn func(context.Context, *client.Lock) error) {
+	run := func(name string, date int, fn func(context.Context, *client.Lock, time.Time) error) {
 		defer func() { _ = recover() }() // as schedulers do
 		_, _ = recipe.Once(clitest.Context(t), host, recipe.Job{Name: name, Tick: time.Date(2026, 1, date, 0, 0, 0, 0, time.UTC)}, fn)
 	}
-	run("cron/backup", 5, func(context.Context, *client.Lock) error { return nil })
-	run("cron/backup", 6, func(context.Context, *client.Lock) error { panic("nil map") })
-	run("cron/backup", 7, func(ctx context.Context, l *client.Lock) error {
+	run("cron/backup", 5, func(context.Context, *client.Lock, time.Time) error { return nil })
+	run("cron/backup", 6, func(context.Context, *client.Lock, time.Time) error { panic("nil map") })
+	run("cron/backup", 7, func(ctx context.Context, l *client.Lock, _ time.Time) error {
 		return c.client.Break(clitest.Context(t), l.Claims()[0], "it hangs")
 	})
-	run("report", 6, func(context.Context, *client.Lock) error { return errors.New("no paper") })
+	run("report", 6, func(context.Context, *client.Lock, time.Time) error { return errors.New("no paper") })
 	require.NoError(t, clitest.PutRecord(t, c.client, "no/job", 1))
 	_, err := c.Client(t).Put(clitest.Context(t), "fencelock/kv/garbage/@/@run", "garbage")
 	require.NoError(t, err)
@@ -48,6 +48,14 @@ func TestRunsAreListedAndInTheHistory(t *testing.T) {
 		if got := cli.Run("jobs", prefix).Want(t, app.ExitOK).Stdout; !regexp.MustCompile(want).MatchString(got) {
 			t.Errorf("jobs %q: got\n%swant it to match %s", prefix, got, want)
 		}
+	}
+
+	late := `{"token":"1","outcome":"failed","schedule":"@daily\u001b[2J","overdue_at":"` + tuesday + `"}`
+	_, err = c.Client(t).Put(clitest.Context(t), "fencelock/kv/late/@/@run", late)
+	require.NoError(t, err)
+	const overdue = `SCHEDULE +OVERDUE SINCE *\nlate .* never +"?@daily[^\x1b]* ` + tuesday
+	if got := cli.Run("jobs", "late").Want(t, app.ExitOK).Stdout; !regexp.MustCompile(overdue).MatchString(got) {
+		t.Errorf("jobs: got\n%swant it to match %s", got, overdue)
 	}
 	cli.Run("jobs", "none/", "-o", "json").Prints(t, "[]\n")
 }

@@ -25,6 +25,7 @@ import (
 // onceOptions are the flags of once.
 type onceOptions struct {
 	lockOptions
+	cron       string
 	every      string
 	zone       string
 	tick       string
@@ -37,7 +38,7 @@ type onceOptions struct {
 func NewOnceCommand(a *app.App) *cobra.Command {
 	o := &onceOptions{lockOptions: lockOptions{conflictCode: exitLocked}}
 	cmd := &cobra.Command{
-		Use:         "once NAME (--every PERIOD [--zone ZONE] | --tick TIME) -- COMMAND [ARGUMENT]...",
+		Use:         "once NAME (--cron EXPRESSION | --every PERIOD | --tick TIME) -- COMMAND [ARGUMENT]...",
 		Short:       "Run a scheduled command on only one of the hosts that start it",
 		Long:        onceHelp,
 		Example:     onceExample,
@@ -47,28 +48,30 @@ func NewOnceCommand(a *app.App) *cobra.Command {
 			if len(names) != 1 || len(command) == 0 {
 				return app.Usagef(cmd, `want one NAME, then "--" and the command`)
 			}
-			tick, period, err := o.chooseTick(cmd, time.Now())
+			due, wait, err := o.chooseTick(cmd, time.Now())
 			if err != nil {
-				return err
+				return app.Usagef(cmd, "%w", err)
 			}
 			p, err := o.plan(a, cmd, names, command)
 			if err != nil {
 				return err
 			}
 			p.trustExitCode = o.trust
-			p.job = &job.Job{Name: names[0], Tick: tick, AtMostOnce: o.atMostOnce}
+			due.Name, due.AtMostOnce = names[0], o.atMostOnce
+			p.job = &due
 			p.quiet = o.quiet
 			if !p.try && p.wait == 0 {
-				p.wait = period
+				p.wait = wait
 			}
 			return runLock(cmd.Context(), a, p)
 		},
 	}
 	flags := cmd.Flags()
 	o.addFlags(flags)
-	flags.Lookup("wait").Usage = "how long to wait for the lock or the cluster (default: one period, or 1h with --tick)"
+	flags.Lookup("wait").Usage = "how long to wait for the lock or the cluster (default: the time between two ticks, or 1h)"
+	flags.StringVar(&o.cron, "cron", "", "the cron `EXPRESSION` that starts the job, such as '30 2 * * mon-fri'")
 	flags.StringVar(&o.every, "every", "", `run the job once per `+"`PERIOD`"+`: a duration such as 5m or 1h, or "day"`)
-	flags.StringVar(&o.zone, "zone", "", "count the period in this time `ZONE`, such as Europe/Berlin or UTC")
+	flags.StringVar(&o.zone, "zone", "", "the time `ZONE` of the schedule, such as Europe/Berlin or UTC")
 	flags.StringVar(&o.tick, "tick", "", "the time for which the run is scheduled, such as 2026-01-31T02:00:00Z")
 	flags.BoolVar(&o.atMostOnce, "at-most-once", false, "do not retry the tick if its run fails or is interrupted")
 	flags.BoolVar(&o.trust, "trust-exit-code", false, "treat exit code 0 as success even if fencelock received a signal such as SIGTERM")
@@ -76,41 +79,43 @@ func NewOnceCommand(a *app.App) *cobra.Command {
 	return cmd
 }
 
-// chooseTick returns the tick that the flags name, in UTC, and its period. The client checks the tick's range.
-func (o *onceOptions) chooseTick(cmd *cobra.Command, now time.Time) (tick time.Time, period time.Duration, err error) {
+// chooseTick returns the schedule and the tick that the flags name, and how long that tick may wait for the lock.
+func (o *onceOptions) chooseTick(cmd *cobra.Command, now time.Time) (due job.Job, wait time.Duration, err error) {
+	flags := cmd.Flags()
 	var zone *time.Location
-	if cmd.Flags().Changed("zone") {
-		zone, err = time.LoadLocation(o.zone)
-		if err != nil || o.zone == "" || zone == time.Local {
-			return time.Time{}, 0, app.Usagef(cmd, "--zone %q: unknown zone: want a name such as Europe/Berlin or UTC", app.Shorten(o.zone))
+	if flags.Changed("zone") {
+		zone, err = job.LoadZone(o.zone)
+		if err != nil {
+			return job.Job{}, 0, err
 		}
 	}
-	every := cmd.Flags().Changed("every")
+	var period time.Duration
 	switch {
-	case every == cmd.Flags().Changed("tick"):
-		return time.Time{}, 0, app.Usagef(cmd, "give either --every, such as 1h for an hourly job, or --tick")
 	case o.every == "day":
 		period, zone = 24*time.Hour, cmp.Or(zone, now.Location())
-	case every:
+	case flags.Changed("every"):
 		period, err = time.ParseDuration(o.every)
 		if err != nil || period < time.Second {
-			return time.Time{}, 0, app.Usagef(cmd, `--every %q: want whole seconds, at least 1s, as in 90s, 5m or 1h; or "day"`,
-				app.Shorten(o.every))
+			return job.Job{}, 0, fmt.Errorf(`--every %q: want whole seconds, at least 1s, as in 30s, 5m or 1h; or "day"`, app.Shorten(o.every))
 		}
-	default:
-		tick, err = time.Parse(time.RFC3339, o.tick)
-		if err != nil || tick.Nanosecond() != 0 {
-			return time.Time{}, 0, app.Usagef(cmd, "--tick %q: want whole seconds and a time zone, as in 2026-01-31T02:00:00Z",
-				app.Shorten(o.tick))
+	case o.cron == "" && !flags.Changed("tick"):
+		return job.Job{}, 0, errors.New(`give --cron, such as "0 2 * * *", or --every, such as 1h, or --tick`)
+	}
+	if flags.Changed("tick") {
+		due.Tick, err = time.Parse(time.RFC3339, o.tick)
+		if err != nil || due.Tick.Nanosecond() != 0 {
+			return job.Job{}, 0, fmt.Errorf("--tick %q: want whole seconds and a time zone, as in 2026-01-31T02:00:00Z", app.Shorten(o.tick))
 		}
-		if tick.IsZero() { // Schedule would take it for no tick at all
-			return time.Time{}, 0, app.Usagef(cmd, "%w: pass the time for which the run is scheduled", job.ErrInvalidTick)
+		if due.Tick.IsZero() { // Resolve would take it for no tick at all
+			return job.Job{}, 0, fmt.Errorf("%w: pass the time for which the run is scheduled", job.ErrInvalidTick)
 		}
 	}
-	if tick, period, err = job.Schedule(tick.UTC(), period, zone, now); err != nil {
-		return time.Time{}, 0, app.Usagef(cmd, "%w", err)
+	due.Schedule, err = job.NewSchedule(period, o.cron, zone)
+	if err != nil {
+		return job.Job{}, 0, err
 	}
-	return tick, period, nil
+	due.Tick, wait, err = due.Schedule.Resolve(due.Tick, now, job.Offsets(now))
+	return due, wait, err
 }
 
 // lockJob acquires the job's lock, unless the tick is known to be skipped. If the cluster is
@@ -245,27 +250,33 @@ runs.
 
 Choosing the tick:
 
-With --every 1h, the tick is the current time, rounded down to the hour. A host that starts
-up to 5 s early (or half a period, if that is shorter) gets the upcoming tick. The period
-must not be longer than the time between two runs, and all hosts must start within the same
-period.
+fencelock starts nothing by itself. Pass the schedule on which cron or a timer starts it.
+The schedule is recorded with the run, so "fencelock jobs" shows when the job is overdue.
 
-For a daily, weekly or monthly job, use --every day, which makes the tick the most recent
-midnight. To set the tick yourself, use --tick. It can be at most an hour in the future.
+With --cron, the tick is the last time that the expression names. It has five fields, or six
+if the first is for seconds, or is a name such as @daily. If it restricts both the day of
+the month and the weekday, a day that matches either has a tick.
+
+With --every 1h, the tick is the current time, rounded down to the hour, and with --every
+day it is the most recent midnight. A period must be seconds that divide a minute, minutes
+that divide an hour, hours that divide a day, or whole days, which count from 1970.
+
+A host that starts up to 5 s early gets the upcoming tick, unless the last one is closer. A
+host that starts late gets the same tick as the others until the next one is due.
+
+To set the tick yourself, use --tick. It can be at most an hour in the future. Without a
+schedule beside it, the job is expected to run daily.
 
 Time zones:
 
-Periods are counted in UTC, unless you pass the schedule's time zone with --zone. A period
-of 24h, or one that divides 24h evenly, such as 5m or 12h, follows that zone's clock across
-daylight saving changes, as cron does. Other periods are counted from the Unix epoch and
-work only in UTC.
+The schedule is in UTC unless you pass --zone, except that "day" follows this machine's
+zone. --zone is required where UTC could be the wrong guess and lose a run: with --cron if
+this machine's clock does not show UTC, and with a period longer than 1h if it has daylight
+saving time. Pass UTC if the job starts at fixed intervals.
 
-By default, "day" means 24h in this machine's time zone. If the hosts are in different
-zones, pass --zone.
-
-If this machine's time zone changes its UTC offset within a year, as with daylight saving
-time, a period longer than 1h requires --zone, because a run could otherwise be lost. Pass
-the schedule's zone, or UTC if the job starts at fixed intervals.
+Daylight saving time is handled as in Debian's cron. A time that the clock skips has its
+tick when the clock jumps. A time that comes twice has two ticks, unless the job runs at
+fixed times of day.
 
 Success and failure:
 
@@ -275,8 +286,9 @@ again for that tick. Nor does it start for an earlier tick after a later one has
 If COMMAND fails, or its host crashes before the success is recorded, the next host retries
 the same tick. With --at-most-once there is no retry, unless COMMAND could not be started.
 
-If the lock stays held or the cluster stays unavailable for a whole period (an hour with
---tick), the tick expires and fencelock exits with an error. --wait changes this timeout.
+If the lock stays held or the cluster stays unavailable for the whole time between two
+ticks (an hour with only --tick), the tick expires and fencelock exits with an error. --wait
+changes this timeout.
 
 If the cluster is unavailable when COMMAND exits, fencelock reports that it cannot record
 the outcome and keeps retrying for as long as it holds the lock. If the store is full,
@@ -324,5 +336,5 @@ Exit codes:
 
 const onceExample = `  fencelock once cron/backup --every 1h --quiet -- backup
   fencelock once cron/invoices --every day --at-most-once -- ./send-invoices.sh
-  fencelock once cron/sync --every 6h --zone Europe/Berlin -- ./sync.sh
+  fencelock once cron/sync --cron '30 2 * * mon-fri' --zone Europe/Berlin -- ./sync.sh
   fencelock once reports --tick 2026-01-31T02:00:00Z -- sh -c 'report $FENCELOCK_TICK'`

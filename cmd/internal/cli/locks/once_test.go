@@ -303,7 +303,7 @@ func TestOnceEvery(t *testing.T) {
 func TestOnceCountsInItsZone(t *testing.T) {
 	t.Parallel()
 	c := newCron(t)
-	job := clitest.Start(t, c.Endpoint(0), "once", "job", "--every", "day", "--zone", "Asia/Kolkata", "--", "printenv", tickVariable)
+	job := clitest.Start(t, c.Endpoint(0), "once", "job", "--cron", "0 0 * * *", "--zone", "Asia/Kolkata", "--", "printenv", tickVariable)
 	if got := job.Line(); !strings.HasSuffix(got, "T18:30:00Z") {
 		t.Errorf("tick %s, want a midnight in India", got)
 	}
@@ -324,7 +324,7 @@ func TestOnceOnAHostWithSummerTime(t *testing.T) {
 		if err := cmd.Flags().Set("every", every); err != nil {
 			t.Fatal(err)
 		}
-		if got, _, err := o.chooseTick(cmd, midnight.Add(3*time.Hour)); !got.Equal(want) || (err != nil) != want.IsZero() {
+		if got, _, err := o.chooseTick(cmd, midnight.Add(3*time.Hour)); !got.Tick.Equal(want) || (err != nil) != want.IsZero() {
 			t.Errorf("--every %s: got %v, %v, want %v, or an error for the zero time", every, got, err, want)
 		}
 	}
@@ -345,8 +345,8 @@ func TestTickExpires(t *testing.T) {
 func TestWrongUsageOfOnce(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{
-		"once job -- true": "give either --every",
-		"once job --every 1h --tick " + monday + " -- true": "give either --every",
+		"once job -- true":                                  "give --cron",
+		"once job --every 1h --cron @daily -- true":         "not both",
 		"once job --every 0 -- true":                        "want whole seconds",
 		"once job --every fortnight -- true":                `or "day"`,
 		"once job --every -1h -- true":                      "at least 1s",
@@ -357,7 +357,7 @@ func TestWrongUsageOfOnce(t *testing.T) {
 		"once job --tick 0001-01-01T00:00:00Z -- true":      "invalid tick",
 		"once job --every 1h --zone Mars/Olympus -- true":   "unknown zone",
 		"once job --every 1h --zone Local -- true":          "unknown zone",
-		"once job --every 7h --zone Asia/Tokyo -- true":     "does not divide a day",
+		"once job --every 45m -- true":                      `"*/45 * * * *"`,
 		"once job --zone UTC --tick " + monday + " -- true": "leave the zone out",
 		"once job --every 1h true":                          `want one NAME, then "--"`,
 		"once a b --every 1h -- true":                       `want one NAME, then "--"`,

@@ -1,0 +1,268 @@
+package job
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"sort"
+	"strings"
+	"time"
+
+	cron "github.com/netresearch/go-cron"
+
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+const (
+	day       = 24 * time.Hour
+	maxPeriod = 366 * day
+
+	// maxGapYears is the longest time between two ticks: that between the leap days of 2096 and 2104.
+	maxGapYears = 8
+
+	// maxEarly is how long before a tick a start already counts for it. Timers fire early by fractions of a second, and
+	// late by much more. Schedules name whole minutes, so none of them puts a start near this border.
+	maxEarly = 5 * time.Second
+
+	// maxGrace is how late a run may be before its job is overdue. It is longer than a change of daylight saving time.
+	maxGrace = 2 * time.Hour
+
+	// defaultWait is how long a caller waits if its job has no schedule.
+	defaultWait = time.Hour
+)
+
+// Schedule says when a job has its ticks. The zero Schedule has none, so the caller has to name each tick.
+//
+// This is the only place that computes ticks. The clients for other languages ask for them through the HTTP API.
+//
+// A schedule names times on the wall clock of a zone. Daylight saving time is handled as in Debian's cron: a time that
+// the clock skips has its tick when the clock jumps, and a time that comes twice has two ticks unless the job runs at
+// fixed times of day. The cron library has other rules, so it only ever sees wall clock times, written as UTC.
+type Schedule struct {
+	text    string
+	period  time.Duration      // 0 for a cron expression
+	spec    *cron.SpecSchedule // nil for a period
+	zone    *time.Location     // nil if none was named, which means UTC
+	repeats bool               // a time that comes twice has two ticks
+}
+
+// NewSchedule returns the schedule with a period or a cron expression, which are explained at recipe.Job. With neither,
+// it returns the zero Schedule. Its errors match [ErrInvalidTick].
+func NewSchedule(period time.Duration, expression string, zone *time.Location) (s Schedule, err error) {
+	switch {
+	case period != 0 && expression != "":
+		err = errors.New("give either a period or a cron expression, not both")
+	case period != 0:
+		s, err = newPeriodic(period, zone)
+	case expression != "":
+		s, err = parseCron(expression, zone)
+		if err != nil {
+			err = fmt.Errorf("cron expression %.100q: %w", expression, err)
+		}
+	case zone != nil:
+		err = errors.New("a zone needs a period or a cron expression: give one, or leave the zone out")
+	}
+	if err != nil {
+		return Schedule{}, fmt.Errorf("%w: %w", ErrInvalidTick, err)
+	}
+	return s, nil
+}
+
+// LoadZone returns the zone with an IANA name. It refuses "Local", which means something else on each host.
+func LoadZone(name string) (*time.Location, error) {
+	zone, err := time.LoadLocation(name)
+	if err != nil || name == "" || zone == time.Local {
+		return nil, fmt.Errorf("%w: unknown zone %.60q: want a name such as Europe/Berlin or UTC", ErrInvalidTick, name)
+	}
+	return zone, nil
+}
+
+// newPeriodic refuses a period that does not divide the next larger unit. Cron restarts a step such as */45 with each
+// hour, so two of its starts would fall into one such period, and the second would be skipped.
+func newPeriodic(period time.Duration, zone *time.Location) (Schedule, error) {
+	if period < time.Second || period > maxPeriod || period%time.Second != 0 {
+		return Schedule{}, fmt.Errorf("the period is %v: want whole seconds, from a second to a year", period)
+	}
+	unit, larger, symbol, step := day, period, "d", ""
+	switch {
+	case period < time.Minute:
+		unit, larger, symbol, step = time.Second, time.Minute, "s", "*/%d * * * * *"
+	case period < time.Hour:
+		unit, larger, symbol, step = time.Minute, time.Hour, "m", "*/%d * * * *"
+	case period < day:
+		unit, larger, symbol, step = time.Hour, day, "h", "0 */%d * * *"
+	}
+
+	const rule = "a period must be seconds that divide a minute, minutes that divide an hour, hours that divide a day, or whole days"
+	count := int64(period / unit)
+	switch {
+	case period%unit != 0:
+		return Schedule{}, fmt.Errorf("the period is %v, but %s: give the cron expression that starts the job, or a shorter period",
+			period, rule)
+	case larger%period != 0:
+		return Schedule{}, fmt.Errorf("the period is %d%s, but %s: use the cron expression %q", count, symbol, rule, fmt.Sprintf(step, count))
+	}
+	return Schedule{text: fmt.Sprintf("every %d%s", count, symbol), period: period, zone: zone, repeats: period < day}, nil
+}
+
+func parseCron(expression string, zone *time.Location) (Schedule, error) {
+	// With DowOrDom, a day matches if either its day of the month or its weekday does, as in cron and Kubernetes.
+	const syntax = cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor | cron.DowOrDom
+	parsed, err := cron.NewParser(syntax).WithMaxSearchYears(maxGapYears).Parse(expression)
+	if err != nil {
+		return Schedule{}, err
+	}
+	spec, ok := parsed.(*cron.SpecSchedule)
+	if !ok {
+		return Schedule{}, errors.New(`it names no times of day: write it like "*/5 * * * *", or give a period instead`)
+	}
+	fields := strings.Fields(expression)
+	if strings.Contains(fields[0], "TZ=") {
+		if zone != nil || spec.Location == time.Local {
+			return Schedule{}, errors.New("name one zone, such as Europe/Berlin, either in the expression or beside it")
+		}
+		zone, fields = spec.Location, fields[1:]
+	}
+	spec.Location = time.UTC
+	if spec.Prev(time.Now().UTC()).IsZero() {
+		return Schedule{}, errors.New("it never fires")
+	}
+
+	const allHours = 1<<24 - 1
+	repeats := spec.Hour&allHours == allHours
+	if n := len(fields); n >= 5 {
+		minute, hour := fields[n-5], fields[n-4]
+		repeats = repeats || strings.HasPrefix(minute, "*") || strings.HasPrefix(hour, "*")
+	}
+	return Schedule{text: strings.Join(fields, " "), spec: spec, zone: zone, repeats: repeats}, nil
+}
+
+// String describes the schedule for people, as in "0 2 * * * (Europe/Berlin)". It is empty for the zero Schedule.
+func (s Schedule) String() string {
+	if s.zone == nil {
+		return keys.Abridge(s.text)
+	}
+	return keys.Abridge(fmt.Sprintf("%s (%v)", s.text, s.zone))
+}
+
+// Resolve returns the tick of a caller that starts at now, and how long it may wait for the lock. If the caller has named
+// a tick, that is the result. offsets are the UTC offsets that the caller's host has during a year, in seconds. They never
+// change the tick, but they can make it necessary to name a zone. Its errors match [ErrInvalidTick].
+func (s Schedule) Resolve(named, now time.Time, offsets []int) (tick time.Time, wait time.Duration, _ error) {
+	if s.text == "" {
+		if named.IsZero() {
+			return time.Time{}, 0, fmt.Errorf("%w: give the job's period, its cron expression or its tick", ErrInvalidTick)
+		}
+		return named.UTC(), defaultWait, nil
+	}
+	tick = named.UTC()
+	if named.IsZero() {
+		if err := s.checkHost(offsets); err != nil {
+			return time.Time{}, 0, err
+		}
+		tick = s.current(now)
+	}
+	return tick, s.interval(tick), nil
+}
+
+// checkHost refuses to assume UTC if the scheduler on the caller's host may follow another clock.
+func (s Schedule) checkHost(offsets []int) error {
+	if s.zone != nil || len(offsets) == 0 {
+		return nil
+	}
+	least, most := slices.Min(offsets), slices.Max(offsets)
+	switch {
+	case s.spec != nil && (least != 0 || most != 0):
+		return fmt.Errorf("%w: this host's clock does not show UTC all year, so a run could be lost: "+
+			"name the zone in which the cron expression is meant", ErrInvalidTick)
+	case s.period > time.Hour && least != most:
+		return fmt.Errorf("%w: this host's clock changes within a year, as for summer time, so a run could be lost: "+
+			"name the zone in which the job is scheduled, or UTC if it is started at fixed intervals", ErrInvalidTick)
+	}
+	return nil
+}
+
+// Offsets returns the UTC offsets that the zone of now has in the coming year, in seconds.
+func Offsets(now time.Time) []int {
+	var offsets []int
+	for ahead := time.Duration(0); ahead <= maxPeriod; ahead += 7 * day {
+		_, offset := now.Add(ahead).Zone()
+		offsets = append(offsets, offset)
+	}
+	return offsets
+}
+
+// current returns the tick that a start at now counts for: the last one, unless the start is a little early for the next.
+func (s Schedule) current(now time.Time) time.Time {
+	last := s.last(now)
+	if s.last(now.Add(maxEarly)).Equal(last) {
+		return last
+	}
+	next := s.next(now)
+	if next.Sub(now) <= now.Sub(last) {
+		return next
+	}
+	return last
+}
+
+// interval returns the period or, for a cron expression, the time from tick to the next one.
+func (s Schedule) interval(tick time.Time) time.Duration {
+	if s.spec == nil {
+		return s.period
+	}
+	return min(s.next(tick).Sub(tick), maxPeriod)
+}
+
+// deadline returns the time by which the next run should start after one that has started at the given time.
+// A job without a schedule is taken for a daily one.
+func (s Schedule) deadline(started time.Time) time.Time {
+	if s.spec == nil { // the job may start anywhere in its period
+		period := cmp.Or(s.period, day)
+		return started.Add(period + min(period, maxGrace))
+	}
+	next := s.next(s.current(started))
+	return next.Add(min(s.interval(next), maxGrace))
+}
+
+// next returns the first tick after t. It searches with last, so that the rules for daylight saving time exist only once.
+func (s Schedule) next(t time.Time) time.Time {
+	after := func(seconds int) time.Time { return time.Unix(t.Unix()+int64(seconds), 0).UTC() }
+	const limit = int(maxGapYears * maxPeriod / time.Second)
+	return after(sort.Search(limit, func(seconds int) bool { return s.last(after(seconds)).After(t) }))
+}
+
+// last returns the last tick up to t, in UTC. It goes back through the spans in which the zone's offset is constant.
+func (s Schedule) last(t time.Time) time.Time {
+	t = t.In(cmp.Or(s.zone, time.UTC))
+	for {
+		offset := zoneOffset(t)
+		tick := s.lastOnWallClock(t.UTC().Add(offset)).Add(-offset)
+		changed, _ := t.ZoneBounds()
+		if changed.IsZero() {
+			return tick
+		}
+		t = changed.Add(-time.Second)
+		jump := offset - zoneOffset(t) // negative if the clock was put back
+		switch since := tick.Sub(changed); {
+		case since >= 0 && (s.repeats || since >= -jump):
+			return tick
+		case since < 0 && since >= -jump: // the clock has skipped that time
+			return changed.UTC()
+		}
+	}
+}
+
+// lastOnWallClock returns the last time, up to wall, that the schedule names. Both are wall clock times, written as UTC.
+func (s Schedule) lastOnWallClock(wall time.Time) time.Time {
+	if s.spec != nil {
+		return s.spec.Prev(wall.Add(time.Second))
+	}
+	return time.Unix(wall.Unix()-wall.Unix()%int64(s.period/time.Second), 0).UTC()
+}
+
+// zoneOffset returns how far the clock of t's zone is ahead of UTC.
+func zoneOffset(t time.Time) time.Duration {
+	_, seconds := t.Zone()
+	return time.Duration(seconds) * time.Second
+}

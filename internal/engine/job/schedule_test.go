@@ -1,0 +1,168 @@
+package job
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+	_ "time/tzdata"
+
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+// schedule parses a period, such as "1h", or a cron expression. zone may be empty.
+func schedule(text, zone string) (s Schedule, err error) {
+	var location *time.Location
+	if zone != "" {
+		location, err = LoadZone(zone)
+		if err != nil {
+			return Schedule{}, err
+		}
+	}
+	if period, err := time.ParseDuration(text); err == nil {
+		return NewSchedule(period, "", location)
+	}
+	return NewSchedule(0, text, location)
+}
+
+func at(t *testing.T, text string) time.Time {
+	t.Helper()
+	parsed, err := time.Parse(time.RFC3339, text)
+	require.NoError(t, err)
+	return parsed
+}
+
+func TestTicks(t *testing.T) {
+	const berlin = "Europe/Berlin" // skips 02:00 to 03:00 on 2026-03-29, and repeats it on 2026-10-25
+	for _, c := range []struct {
+		text, zone, now, tick string
+		wait                  time.Duration
+	}{
+		// Early and late starts.
+		{"1h", "", "2026-01-04T23:59:59.3Z", "2026-01-05T00:00:00Z", time.Hour},
+		{"1h", "", "2026-01-04T23:59:54Z", "2026-01-04T23:00:00Z", time.Hour},
+		{"2s", "", "2026-01-05T00:00:00.9Z", "2026-01-05T00:00:00Z", 2 * time.Second},
+		{"2s", "", "2026-01-05T00:00:01Z", "2026-01-05T00:00:02Z", 2 * time.Second},
+		{"*/45 * * * *", "", "2026-01-05T00:44:56Z", "2026-01-05T00:45:00Z", 15 * time.Minute},
+		{"*/45 * * * *", "", "2026-01-05T01:44:00Z", "2026-01-05T01:00:00Z", 45 * time.Minute},
+		{"*/45 * * * * *", "", "2026-01-05T01:00:46Z", "2026-01-05T01:00:45Z", 15 * time.Second},
+
+		// Days.
+		{"168h", "", "2026-01-05T04:00:00Z", "2026-01-01T00:00:00Z", 7 * day},
+		{"168h", berlin, "2026-01-05T04:00:00Z", "2026-01-01T00:00:00+01:00", 7 * day},
+		{"0 0 * * 7", "", "2026-01-05T04:00:00Z", "2026-01-04T00:00:00Z", 7 * day},
+		{"0 0 13 * fri", "", "2026-01-12T04:00:00Z", "2026-01-09T00:00:00Z", 4 * day},
+		{"@monthly", "Asia/Kolkata", "2026-02-20T04:00:00Z", "2026-02-01T00:00:00+05:30", 28 * day},
+		{"CRON_TZ=Asia/Tokyo 0 9 * * *", "", "2026-01-05T04:00:00Z", "2026-01-05T09:00:00+09:00", day},
+		{"0 0 29 2 *", berlin, "2104-02-28T00:00:00Z", "2096-02-29T00:00:00+01:00", maxPeriod},
+
+		// Daylight saving time.
+		{"30 2 * * *", berlin, "2026-03-29T01:59:00+01:00", "2026-03-28T02:30:00+01:00", day - 30*time.Minute},
+		{"30 2 * * *", berlin, "2026-03-29T03:00:00+02:00", "2026-03-29T03:00:00+02:00", day - 30*time.Minute},
+		{"30 2 * * *", berlin, "2026-10-25T02:30:00+01:00", "2026-10-25T02:30:00+02:00", day + time.Hour},
+		{"30 * * * *", berlin, "2026-10-25T02:30:00+01:00", "2026-10-25T02:30:00+01:00", time.Hour},
+		{"0 */2 * * *", berlin, "2026-10-25T02:00:00+01:00", "2026-10-25T02:00:00+01:00", 2 * time.Hour},
+		{"@hourly", berlin, "2026-10-25T02:00:00+02:00", "2026-10-25T02:00:00+02:00", time.Hour},
+		{"24h", "America/Havana", "2026-11-01T00:30:00-05:00", "2026-11-01T00:00:00-04:00", day},
+		{"24h", "America/Havana", "2026-03-08T01:30:00-04:00", "2026-03-08T01:00:00-04:00", day},
+	} {
+		s, err := schedule(c.text, c.zone)
+		require.NoError(t, err)
+		tick, wait, err := s.Resolve(time.Time{}, at(t, c.now), nil)
+		if err != nil || !tick.Equal(at(t, c.tick)) || wait != c.wait {
+			t.Errorf("%v at %s: got %v, %v, %v, want %s and %v", s, c.now, tick, wait, err, c.tick, c.wait)
+		}
+	}
+}
+
+func TestScheduleRefusesWhatCouldLoseARun(t *testing.T) {
+	for _, c := range []struct{ text, zone, host, want string }{
+		{text: "45s", want: `"*/45 * * * * *"`},
+		{text: "45m", want: `"*/45 * * * *"`},
+		{text: "7h", want: `"0 */7 * * *"`},
+		{text: "90m", want: "give the cron expression"},
+		{text: "36h", want: "whole days"},
+		{text: "8808h", want: "to a year"},
+		{text: "0 0 30 2 *", want: "never fires"},
+		{text: ", * * * *", want: "never fires"},
+		{text: "@every 5m", want: "give a period"},
+		{text: "@reboot", want: "descriptor"},
+		{text: "CRON_TZ=UTC", want: "cron expression"},
+		{text: strings.Repeat("1,", 1<<20) + "1 * * * *", want: "too long"},
+		{text: "CRON_TZ=Asia/Tokyo @daily", zone: "UTC", want: "name one zone"},
+		{text: "@daily", zone: "../../etc/passwd", want: "unknown zone"},
+		{zone: "UTC", want: "leave the zone out"},
+		{want: "or its tick"},
+		{text: "2h", host: "Europe/Berlin", want: "name the zone"},
+		{text: "0 9,17 * * *", host: "Asia/Tokyo", want: "name the zone"},
+		{text: "0 9,17 * * *", host: "Europe/London", want: "name the zone"},
+		{text: "0 9,17 * * *", zone: "UTC", host: "Asia/Tokyo"},
+		{text: "1h", host: "Europe/Berlin"},
+		{text: "24h", host: "Asia/Tokyo"},
+	} {
+		host, err := time.LoadLocation(c.host)
+		require.NoError(t, err)
+		now := time.Date(2026, 1, 5, 0, 0, 0, 0, host)
+		s, err := schedule(c.text, c.zone)
+		if err == nil {
+			_, _, err = s.Resolve(time.Time{}, now, Offsets(now))
+		}
+		if c.want == "" && err != nil || c.want != "" && !(errors.Is(err, ErrInvalidTick) && strings.Contains(err.Error(), c.want)) {
+			t.Errorf("%.40q in %q on a host in %q: got %v, want %q", c.text, c.zone, c.host, err, c.want)
+		}
+	}
+}
+
+func TestDeadlineFollowsTheSchedule(t *testing.T) {
+	friday := at(t, "2026-01-09T02:00:01Z")
+	for text, want := range map[string]string{
+		"*/5 * * * *":     "2026-01-09T02:10:00Z",
+		"0 2 * * mon-fri": "2026-01-12T04:00:00Z",
+		"0 2 9 * *":       "2026-02-09T04:00:00Z",
+		"1h":              "2026-01-09T04:00:01Z",
+		"":                "2026-01-10T04:00:01Z",
+	} {
+		s, err := schedule(text, "")
+		require.NoError(t, err)
+		if got := s.deadline(friday); !got.Equal(at(t, want)) {
+			t.Errorf("%q: got %v, want %s", text, got, want)
+		}
+	}
+}
+
+// A crontab starts a job whenever the clock shows certain times of day. Each start has a later tick than the one before.
+func TestSummerTimeLosesNoRun(t *testing.T) {
+	for _, name := range []string{"Europe/London", "Europe/Berlin", "America/Havana", "America/St_Johns", "Australia/Lord_Howe"} {
+		zone, err := LoadZone(name)
+		require.NoError(t, err)
+		_, first := time.Date(2027, 1, 1, 0, 0, 0, 0, zone).ZoneBounds()
+		_, second := first.ZoneBounds()
+		for _, hours := range []time.Duration{1, 2, 3, 6, 8, 12} {
+			period := hours * time.Hour
+			for late := time.Duration(0); late < period; late += 15 * time.Minute {
+				wantNewTicks(t, first, period, late)
+				wantNewTicks(t, second, period, late)
+			}
+		}
+	}
+}
+
+// wantNewTicks follows a job through the days around a change of the clocks. It starts late after each multiple of period.
+func wantNewTicks(t *testing.T, change time.Time, period, late time.Duration) {
+	t.Helper()
+	s, err := NewSchedule(period, "", change.Location())
+	require.NoError(t, err)
+	var last, lastStart time.Time
+	for now := change.Add(-day); now.Before(change.Add(day)); now = now.Add(15 * time.Minute) {
+		timeOfDay := time.Duration(now.Hour())*time.Hour + time.Duration(now.Minute())*time.Minute
+		if timeOfDay%period != late {
+			continue
+		}
+		tick := s.current(now)
+		repeated := now.Format(time.DateTime) == lastStart.Format(time.DateTime) && late > 0 // the clocks were put back
+		if !tick.After(last) && !repeated || tick.After(now) {
+			t.Fatalf("every %v at %v: got the tick %v, want one after %v that is not ahead", period, now, tick, last)
+		}
+		last, lastStart = tick, now
+	}
+}
