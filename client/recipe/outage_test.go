@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -48,11 +47,10 @@ func TestWorkersKeepTheirPartitionsInAFullStore(t *testing.T) {
 
 	makeRoom := fillStore(t, cluster)
 	leave()
+	logs[0].awaitFullStore(t)
+	logs[1].awaitFullStore(t)
 	join(2)
-	for _, log := range logs {
-		log.awaitFullStore(t)
-	}
-	time.Sleep(2 * assign.AnswerTime) // nothing is supposed to happen, so there is no event to wait for
+	logs[2].awaitFullStore(t)
 	g.awaitShare("stays", 40)
 	makeRoom()
 	g.balanced(3)
