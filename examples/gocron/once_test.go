@@ -78,7 +78,7 @@ func TestThreeSchedulersRunEachTickOnce(t *testing.T) {
 }
 
 // A run that ignores its context loses its lock, here by a break instead of after maxSilence. The replica goes on without it.
-func TestReplicaRunsAgainAfterAHang(t *testing.T) {
+func TestHungRunDoesNotStopItsReplica(t *testing.T) {
 	c, err := client.New(client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
 	require.NoError(t, err)
 	defer c.Close()
