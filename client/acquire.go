@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/wait"
@@ -31,28 +33,55 @@ type locker struct {
 // returns ErrLocked at once. If the TLS handshake fails, and this client has never been connected, it returns
 // ErrUnavailable after the request timeout. Later, a failed handshake is logged, and waited out like any outage.
 func (l locker) Lock(ctx context.Context, name string) (*Lock, error) {
-	return l.acquire(ctx, request{names: []string{name}, mode: keys.Exclusive})
+	return l.Acquire(ctx, name, Options{})
 }
 
 // TryLock takes an exclusive lock if it is free. Otherwise it returns ErrLocked (a *LockedError that names
 // the holder), or ErrUnavailable after the request timeout. Its other errors are those of Lock.
 func (l locker) TryLock(ctx context.Context, name string) (*Lock, error) {
-	return l.acquire(ctx, request{names: []string{name}, mode: keys.Exclusive, try: true})
+	return l.Acquire(ctx, name, Options{Try: true})
 }
 
-// Acquire is the general form of Lock and TryLock, and has their errors. It can also take a shared lock,
-// a permit, or several locks together, attach labels or a value to the claim, and limit how long it is held.
-func (l locker) Acquire(ctx context.Context, r Request) (*Lock, error) {
-	req, err := r.parse()
+// Acquire is [Client.Lock] with options. With Try, it has the errors of [Client.TryLock].
+func (l locker) Acquire(ctx context.Context, name string, opts Options) (*Lock, error) {
+	h, err := l.acquire(ctx, opts.request(keys.Exclusive, name))
 	if err != nil {
 		return nil, err
 	}
-	return l.acquire(ctx, req)
+	return &Lock{holder: h, store: (*kv.KV)(h.newStore(h.ticket.entries[0]))}, nil
+}
+
+// AcquireShared is like [Client.Acquire], for a reader. A shared claim holds as soon as no exclusive one is ahead
+// of it. Exclusive claims that come later wait for it, and shared claims behind those wait for them.
+func (l locker) AcquireShared(ctx context.Context, name string, opts Options) (*SharedLock, error) {
+	h, err := l.acquire(ctx, opts.request(keys.Shared, name))
+	if err != nil {
+		return nil, err
+	}
+	return &SharedLock{holder: h, store: (*kv.KV)(h.newStore(h.ticket.entries[0]))}, nil
+}
+
+// AcquireAll is like [Client.Acquire], for 1 to [MaxLocks] exclusive locks. It takes all of them or none. Their
+// claims enter all queues at once, so callers that hold no other locks cannot deadlock, whatever the order of the names.
+// A name that is given twice is refused with ErrInvalidName.
+func (l locker) AcquireAll(ctx context.Context, names []string, opts Options) (*LockSet, error) {
+	if len(names) == 0 || len(names) > MaxLocks {
+		return nil, fmt.Errorf("lock %d names together: want 1 to %d", len(names), MaxLocks)
+	}
+	h, err := l.acquire(ctx, opts.request(keys.Exclusive, slices.Sorted(slices.Values(names))...))
+	if err != nil {
+		return nil, err
+	}
+	set := &LockSet{holder: h, stores: map[string]*kv.KV{}}
+	for _, e := range h.ticket.entries {
+		set.stores[e.Lock] = (*kv.KV)(h.newStore(e))
+	}
+	return set, nil
 }
 
 // acquire takes the locks of a request. It starts over while the cluster is unavailable, until ctx ends;
 // a try gets only the request timeout.
-func (l locker) acquire(ctx context.Context, req request) (lock *Lock, err error) {
+func (l locker) acquire(ctx context.Context, req request) (lock *holder, err error) {
 	if err := req.check(ctx); err != nil {
 		return nil, err
 	}
@@ -87,7 +116,7 @@ func (l locker) acquire(ctx context.Context, req request) (lock *Lock, err error
 //     can get ahead of it after that.
 //   - From the moment that a claim may exist, its ticket owns its deletion: it is withdrawn here if
 //     the caller gets no lock, and otherwise released by the holder.
-func (l locker) attempt(caller context.Context, req request) (_ *Lock, err error) {
+func (l locker) attempt(caller context.Context, req request) (_ *holder, err error) {
 	s, err := l.currentSession(caller)
 	if err != nil {
 		return nil, fmt.Errorf("%v: %w", req, err)
@@ -109,10 +138,7 @@ func (l locker) attempt(caller context.Context, req request) (_ *Lock, err error
 
 	// Enqueue: one transaction puts the claims, and reads what is ahead of them.
 	enqueue := t.enqueue
-	switch {
-	case req.anyOne:
-		enqueue = t.enqueueAny
-	case req.try:
+	if req.try {
 		enqueue = t.enqueueIfFree
 	}
 	at, err := enqueue(ctx)
@@ -133,10 +159,8 @@ func (l locker) attempt(caller context.Context, req request) (_ *Lock, err error
 	}
 
 	// Hold: from now on, the claims last until they are released, or their lease ends.
-	t.outer = req.outer
-	lock := newLock(ctx, t)
+	lock := newHolder(ctx, t)
 	if err := s.addLock(lock); err != nil {
-		t.outer = nil
 		return nil, err
 	}
 	if lock.watchdog != nil {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -62,7 +63,7 @@ func TestTokenIsTheCreateRevisionOfTheClaim(t *testing.T) {
 	etcd := cluster.Client(t)
 	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), Owner: "web-1", Labels: map[string]string{"zone": "x", "job": "none"}})
 	s := session(t, c, 5*time.Second)
-	l, err := s.Acquire(t.Context(), client.Request{Names: []string{"a/b"}, Labels: map[string]string{"job": "7"}, Value: []byte("v")})
+	l, err := s.Acquire(t.Context(), "a/b", client.Options{Labels: map[string]string{"job": "7"}, Value: []byte("v")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -196,7 +197,7 @@ func TestWaitThroughAnOutage(t *testing.T) {
 	calls := map[string]func(name string) error{
 		"Lock": func(name string) error { return second(c.Lock(t.Context(), name)) },
 		"Campaign": func(name string) error {
-			return second(c.Acquire(t.Context(), client.Request{Names: []string{name}, Purpose: client.PurposeElection, Value: []byte("me")}))
+			return second(c.Acquire(t.Context(), name, seam.WithPurpose(client.Options{Value: []byte("me")}, keys.Election)))
 		},
 		"Update": func(name string) error { return c.Update(t.Context(), name, increment) },
 	}

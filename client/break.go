@@ -22,5 +22,5 @@ import (
 // Break returns ErrNotHeld if there is no such claim, ErrMalformed for an invalid reason,
 // ErrUnavailable, or ErrUncertain, after which it is safe to call it again.
 func (c *Client) Break(ctx context.Context, claim Claim, reason string) error {
-	return c.core.Break(ctx, core.BreakRequest{Name: claim.Lock, Semaphore: claim.Mode == Permit, Token: claim.Token, Reason: reason})
+	return c.core.Break(ctx, core.BreakRequest{Name: claim.Lock, Semaphore: claim.Mode == ModePermit, Token: claim.Token, Reason: reason})
 }

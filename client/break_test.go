@@ -142,7 +142,7 @@ func TestBreakFencesNobodyElse(t *testing.T) {
 		etcd := cluster.Client(t)
 		breaker := member(t, cluster, "breaker")
 		first, second := share(t, member(t, cluster, "victim"), "orders"), share(t, breaker, "orders")
-		for _, l := range []*client.Lock{first, second} {
+		for _, l := range []*client.SharedLock{first, second} {
 			if _, err := l.KV().Get(t.Context(), "k"); err != nil {
 				t.Fatal(err)
 			}

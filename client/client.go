@@ -38,7 +38,7 @@ type Config struct {
 	TTL       time.Duration     // of the default session, in whole seconds, at least MinTTL; default DefaultTTL
 	Namespace string            // prefix of all keys; default "fencelock/"
 	Owner     string            // name of this client, for people who look at a lock; default "host:pid"
-	Labels    map[string]string // added to every claim, besides those of a Request
+	Labels    map[string]string // added to every claim, besides those of its Options
 
 	TLS      *tls.Config // nil: no TLS
 	TLSFiles TLSFiles    // used instead of TLS; the files can be rotated
@@ -221,10 +221,6 @@ func (cfg Config) withDefaults() Config {
 	}
 	return cfg
 }
-
-// Logger returns Config.Logger, or a logger that discards everything. Code that works on the client's
-// behalf, as package recipe does, reports there what it cannot return.
-func (c *Client) Logger() *slog.Logger { return c.config.Logger }
 
 // Close releases everything that the client holds and ends its goroutines. It returns
 // within a few seconds even if no member answers. Locks that could not be released by

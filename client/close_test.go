@@ -14,7 +14,9 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/netfault"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 func TestCloseReleasesEverythingAtOnce(t *testing.T) {
@@ -349,20 +351,20 @@ func TestCloseReleasesEveryKind(t *testing.T) {
 		hold(t, s, "lock"), share(t, s, "shared"), share(t, s, "shared"),
 		holdAll(t, s, manyNames(client.MaxLocks)...), holdAll(t, s, "x", "y"),
 		permit(t, s.Semaphore("jobs", 2)), permit(t, s.Semaphore("jobs", 2)),
-		must(s.Acquire(bounded(t), client.Request{Names: []string{"leader"}, Value: []byte("me")}))(t),
+		must(s.Acquire(bounded(t), "leader", client.Options{Value: []byte("me")}))(t),
 	}
 	waits := map[string]<-chan error{
 		"at the turnstile": goCall(func() error { return second(s.Lock(context.Background(), "lock")) }),
 		"Lock":             goCall(func() error { return second(s.Lock(context.Background(), "held by b")) }),
 		"shared": goCall(func() error {
-			return second(s.Acquire(context.Background(), client.Request{Names: []string{"held by b"}, Mode: client.Shared}))
+			return second(s.AcquireShared(context.Background(), "held by b", client.Options{}))
 		}),
 		"LockAll": goCall(func() error {
-			return second(s.Acquire(context.Background(), client.Request{Names: []string{"free", "held by b"}}))
+			return second(s.AcquireAll(context.Background(), []string{"free", "held by b"}, client.Options{}))
 		}),
 		"permit": goCall(func() error { return second(s.Semaphore("jobs", 2).Acquire(context.Background())) }),
 		"Campaign": goCall(func() error {
-			return second(s.Acquire(context.Background(), client.Request{Names: []string{"held by b"}, Purpose: client.PurposeElection}))
+			return second(s.Acquire(context.Background(), "held by b", seam.WithPurpose(client.Options{}, keys.Election)))
 		}),
 	}
 	awaitQueue(t, etcd, "held by b", 5)

@@ -20,7 +20,7 @@ func (f committer) Commit(ctx context.Context, req kvstore.Request) (kvstore.Res
 // commit commits a write of the fenced store through the session's journal. If release is not nil,
 // that lock's claims are deleted in the same transaction. If the session ends before the write is
 // applied, the error matches journal.ErrOver.
-func (s *Session) commit(ctx context.Context, req kvstore.Request, release *Lock) (kvstore.Response, error) {
+func (s *Session) commit(ctx context.Context, req kvstore.Request, release *holder) (kvstore.Response, error) {
 	over := func() error {
 		return fmt.Errorf("%s: %w: %w", req.Op, cmp.Or(lockError(s.Err()), ErrLost), journal.ErrOver)
 	}

@@ -22,8 +22,21 @@ import (
 //
 // Do does not interpret fn's error. If that may be about another lock, ask l.Err, which
 // matches ErrLost only if this lock was lost.
-func (l locker) Do(ctx context.Context, name string, fn func(ctx context.Context, l *Lock) error) (err error) {
-	lock, err := l.Lock(ctx, name)
+func (l locker) Do(ctx context.Context, name string, fn func(ctx context.Context, l *Lock) error) error {
+	return l.DoWith(ctx, name, Options{}, fn)
+}
+
+// DoWith is [Client.Do] with options, such as a limit on silence:
+//
+//	err := c.DoWith(ctx, "export", client.Options{MaxSilence: time.Minute}, func(ctx context.Context, _ *client.Lock) error {
+//		for _, page := range pages {
+//			…
+//			fencing.Progress(ctx)
+//		}
+//		return nil
+//	})
+func (l locker) DoWith(ctx context.Context, name string, opts Options, fn func(ctx context.Context, l *Lock) error) (err error) {
+	lock, err := l.Acquire(ctx, name, opts)
 	if err != nil {
 		return err
 	}
@@ -33,7 +46,7 @@ func (l locker) Do(ctx context.Context, name string, fn func(ctx context.Context
 			err = errors.Join(err, ended)
 		}
 	}()
-	return lock.run(ctx, fn)
+	return lock.run(ctx, func(ctx context.Context) error { return fn(ctx, lock) })
 }
 
 // Run is the middle step of [Client.Do], for a lock that was taken in another way. It calls fn with a context
@@ -43,7 +56,16 @@ func (l locker) Do(ctx context.Context, name string, fn func(ctx context.Context
 // before fn returns, Run returns the lock's Err, joined with fn's own error, if any. That one is often context.Canceled,
 // so test for [ErrLost] first.
 func (l *Lock) Run(ctx context.Context, fn func(ctx context.Context, l *Lock) error) error {
-	err := l.run(ctx, fn)
+	return l.withLoss(l.run(ctx, func(ctx context.Context) error { return fn(ctx, l) }))
+}
+
+// Run is [Lock.Run] for several locks.
+func (l *LockSet) Run(ctx context.Context, fn func(ctx context.Context, l *LockSet) error) error {
+	return l.withLoss(l.run(ctx, func(ctx context.Context) error { return fn(ctx, l) }))
+}
+
+// withLoss joins the result of the work with the lock's Err, if the lock was lost or the client closed.
+func (l *holder) withLoss(err error) error {
 	switch ended := l.Err(); {
 	case !errors.Is(ended, ErrLost) && !errors.Is(ended, ErrClosed), errors.Is(err, ended):
 		return err
@@ -55,20 +77,20 @@ func (l *Lock) Run(ctx context.Context, fn func(ctx context.Context, l *Lock) er
 }
 
 // run is Run without the report of a loss, which Do gets from Unlock.
-func (l *Lock) run(ctx context.Context, fn func(ctx context.Context, l *Lock) error) error {
+func (l *holder) run(ctx context.Context, fn func(context.Context) error) error {
 	if err := l.Err(); err != nil {
 		return err
 	}
 	bound, cancel := l.Bind(ctx)
 	defer cancel()
-	return l.explainStale(bound, fn(bound, l))
+	return l.explainStale(bound, fn(bound))
 }
 
 // explainStale returns ErrFenceAhead instead of err if a fence has refused this holder for a
 // token that the cluster has not reached.
-func (l *Lock) explainStale(ctx context.Context, err error) error {
+func (l *holder) explainStale(ctx context.Context, err error) error {
 	stale, ok := errors.AsType[*fencing.StaleError](err)
-	if !ok || !slices.Contains(l.ticket.request.names, stale.Guard) || stale.Token != l.Token() || stale.Highest <= stale.Token {
+	if !ok || !slices.Contains(l.ticket.request.names, stale.Guard) || stale.Token != l.ticket.token() || stale.Highest <= stale.Token {
 		return err
 	}
 	info, unknown := l.session.client.Inspect(ctx, stale.Guard)

@@ -245,14 +245,14 @@ func TestRunWithSeveralLocks(t *testing.T) {
 	c, ctx := member(t, oneMember(t), "a"), bounded(t)
 	l := holdAll(t, c, "a", "b")
 	for _, name := range l.Names() {
-		err := l.Run(ctx, func(context.Context, *client.Lock) error {
+		err := l.Run(ctx, func(context.Context, *client.LockSet) error {
 			return &fencing.StaleError{Guard: name, Token: l.Token(), Highest: l.Token() + 1e9}
 		})
 		mustBe(t, "a fence that is ahead for "+name, err, client.ErrFenceAhead)
 	}
 
 	unlock(t, l)
-	mustBe(t, "Run after Unlock", l.Run(ctx, func(context.Context, *client.Lock) error { return nil }), client.ErrNotHeld)
+	mustBe(t, "Run after Unlock", l.Run(ctx, func(context.Context, *client.LockSet) error { return nil }), client.ErrNotHeld)
 	bound, cancel := l.Bind(ctx)
 	defer cancel()
 	mustBe(t, "a context that is bound after Unlock", context.Cause(bound), client.ErrNotHeld)
@@ -269,7 +269,7 @@ func TestRunSaysWhyTheLockHasEnded(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			l := must(c.Acquire(bounded(t), client.Request{Names: []string{name}, MaxSilence: time.Second}))(t)
+			l := must(c.Acquire(bounded(t), name, client.Options{MaxSilence: time.Second}))(t)
 			var own error
 			err := l.Run(bounded(t), func(ctx context.Context, _ *client.Lock) error {
 				<-ctx.Done()

@@ -17,7 +17,9 @@
 //
 //	Do              run a function under a lock, with a fencing token; start here
 //	Lock, TryLock   take a lock that you release yourself with Unlock
-//	Acquire         like Lock, with options: shared mode, several locks, labels, a value
+//	DoWith, Acquire like Do and Lock, with options: a limit on silence, labels, a value
+//	AcquireShared   share a lock with other readers
+//	AcquireAll      take several locks together
 //	Update          read and change a lock's records; the fastest safe way to do so
 //	UpdateAll       like Update, for several locks in one commit, as in a transfer
 //	Semaphore       allow a limited number of holders, which get no tokens

@@ -27,8 +27,8 @@ var (
 	// new Lock with a new token.
 	ErrLost = lease.ErrLost
 
-	// ErrOverdue means that the holder has given up its lock because it had reached [Request.MaxSilence] or
-	// [Request.MaxDuration]. The error matches ErrLost, too.
+	// ErrOverdue means that the holder has given up its lock because it had reached [Options.MaxSilence] or
+	// [Options.MaxDuration]. The error matches ErrLost, too.
 	ErrOverdue = errors.New("the work is overdue")
 
 	// ErrReentrant means that the context already carries this lock. Locks are not
@@ -55,7 +55,7 @@ var (
 	// has not issued. Unlike after ErrStale, taking the lock again cannot help; the message says what does.
 	ErrFenceAhead = errors.New("the fence is ahead of the cluster")
 
-	// ErrWrongLimit means that a semaphore has another limit than the caller has passed, or an invalid one.
+	// ErrWrongLimit means that a semaphore is in use with a different limit, or that the limit is invalid.
 	ErrWrongLimit = queue.ErrWrongLimit
 )
 
@@ -112,7 +112,7 @@ func newLockedError(r queue.Refusal) error {
 		shown.ClaimValue = shown.Abridged()
 		e.Holder = claimOf(shown)
 		if r.Queues[0].Mode == keys.Permit {
-			e.Holder.Mode = Permit
+			e.Holder.Mode = ModePermit
 		}
 	}
 	return e

@@ -68,10 +68,10 @@ func ExampleClient_Acquire() {
 	c := newClient(endpoints, "a")
 	defer c.Close()
 
-	l := check(c.Acquire(ctx, client.Request{Names: []string{"deploy"}, Try: true, Labels: map[string]string{"version": "7"}, Value: []byte("10.0.0.1")}))
+	l := check(c.Acquire(ctx, "deploy", client.Options{Try: true, Labels: map[string]string{"version": "7"}, Value: []byte("10.0.0.1")}))
 	defer l.Unlock(ctx)
 	holder := check(c.Inspect(ctx, "deploy")).Holders[0]
-	fmt.Printf("%s %v %s %t\n", holder.Owner, holder.Labels, holder.Value, holder.Mode == client.Exclusive)
+	fmt.Printf("%s %v %s %t\n", holder.Owner, holder.Labels, holder.Value, holder.Mode == client.ModeExclusive)
 	// Output: a map[version:7] 10.0.0.1 true
 }
 
@@ -83,10 +83,10 @@ func ExampleClient_Acquire_tryShared() {
 	c := newClient(endpoints, "a")
 	defer c.Close()
 
-	reader := check(c.Acquire(ctx, client.Request{Names: []string{"catalog"}, Mode: client.Shared, Try: true}))
+	reader := check(c.AcquireShared(ctx, "catalog", client.Options{Try: true}))
 	check(0, reader.Unlock(ctx))
 	check(c.TryLock(ctx, "catalog"))
-	_, err := c.Acquire(ctx, client.Request{Names: []string{"catalog"}, Mode: client.Shared, Try: true})
+	_, err := c.AcquireShared(ctx, "catalog", client.Options{Try: true})
 	fmt.Println("a writer holds it:", errors.Is(err, client.ErrLocked))
 	// Output: a writer holds it: true
 }
@@ -100,7 +100,7 @@ func ExampleClient_Acquire_trySeveral() {
 	defer c.Close()
 
 	check(c.TryLock(ctx, "b"))
-	_, err := c.Acquire(ctx, client.Request{Names: []string{"a", "b", "c"}, Try: true})
+	_, err := c.AcquireAll(ctx, []string{"a", "b", "c"}, client.Options{Try: true})
 	var locked *client.LockedError
 	if errors.As(err, &locked) {
 		fmt.Println("in the way:", locked.Holder.Lock)
@@ -152,7 +152,7 @@ func Example_whoLeads() {
 
 	_, err := recipe.Leader(ctx, c, "scheduler")
 	fmt.Println(err)
-	check(c.Acquire(ctx, client.Request{Names: []string{"scheduler"}, Purpose: client.PurposeElection, Value: []byte("10.0.0.1:8080")}))
+	check(c.Acquire(ctx, "scheduler", client.Options{Value: []byte("10.0.0.1:8080")}))
 	fmt.Printf("%s\n", check(recipe.Leader(ctx, c, "scheduler")).Value)
 	// Output:
 	// leader of "scheduler": no leader
@@ -224,7 +224,7 @@ func ExampleClient_List() {
 	c := newClient(endpoints, "a")
 	defer c.Close()
 
-	l := check(c.Acquire(ctx, client.Request{Names: []string{"jobs/1", "jobs/2", "other"}}))
+	l := check(c.AcquireAll(ctx, []string{"jobs/1", "jobs/2", "other"}, client.Options{}))
 	fmt.Println("one token:", l.Token() == l.SequencerOf("other").Token)
 	var names []string
 	for info, err := range c.List(ctx, "jobs/") {
@@ -322,33 +322,6 @@ func ExampleClient_Update() {
 		log.Fatal(err)
 	}
 	// Output: balance: 30
-}
-
-// The first user of a semaphore sets its limit. SetSemaphoreLimit changes it for all
-// users.
-func ExampleClient_SetSemaphoreLimit() {
-	endpoints, stop := startMember()
-	defer stop()
-	ctx := context.Background()
-	c := newClient(endpoints, "host-1")
-	defer c.Close()
-
-	jobs := c.Semaphore("jobs", 1)
-	first, err := jobs.Acquire(ctx)
-	if err != nil {
-		log.Fatal(err)
-	}
-	_, err = jobs.TryAcquire(ctx)
-	fmt.Println("one permit, and it is taken:", errors.Is(err, client.ErrLocked))
-	if err := c.SetSemaphoreLimit(ctx, "jobs", 2); err != nil {
-		log.Fatal(err)
-	}
-	second, err := jobs.TryAcquire(ctx)
-	fmt.Println("two permits:", err)
-	_, _ = first.Unlock(ctx), second.Unlock(ctx)
-	// Output:
-	// one permit, and it is taken: true
-	// two permits: <nil>
 }
 
 // Peek reads a record even while another client has the lock.

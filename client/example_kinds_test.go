@@ -45,12 +45,12 @@ func ExampleClient_Acquire_shared() {
 		log.Fatal(err)
 	}
 
-	one, other := check(c.Acquire(ctx, client.Request{Names: []string{"catalog"}, Mode: client.Shared})), check(c.Acquire(ctx, client.Request{Names: []string{"catalog"}, Mode: client.Shared}))
+	one, other := check(c.AcquireShared(ctx, "catalog", client.Options{})), check(c.AcquireShared(ctx, "catalog", client.Options{}))
 	price := check(one.KV().Get(ctx, "price/apple"))
 	fmt.Printf("%s %s\n", price.Key, price.Value)
 	_, err := c.TryLock(ctx, "catalog")
 	fmt.Println("a writer has to wait:", errors.Is(err, client.ErrLocked))
-	for _, l := range []*client.Lock{one, other} {
+	for _, l := range []*client.SharedLock{one, other} {
 		if err := l.Unlock(ctx); err != nil {
 			log.Fatal(err)
 		}
@@ -60,9 +60,9 @@ func ExampleClient_Acquire_shared() {
 	// a writer has to wait: true
 }
 
-// LockAll takes the locks of several accounts, or none of them. The order of the names
+// AcquireAll takes the locks of several accounts, or none of them. The order of the names
 // does not matter, and there can be no deadlock.
-func ExampleClient_Acquire_several() {
+func ExampleClient_AcquireAll() {
 	endpoints, stop := startMember()
 	defer stop()
 	ctx := context.Background()
@@ -70,7 +70,7 @@ func ExampleClient_Acquire_several() {
 	defer c.Close()
 
 	transfer := func(from, to string) error {
-		l, err := c.Acquire(ctx, client.Request{Names: []string{from, to}})
+		l, err := c.AcquireAll(ctx, []string{from, to}, client.Options{})
 		if err != nil {
 			return err
 		}
@@ -87,7 +87,7 @@ func ExampleClient_Acquire_several() {
 	both.Go(func() { check(0, transfer("accounts/2", "accounts/1")) })
 	both.Wait()
 
-	l := check(c.Acquire(ctx, client.Request{Names: []string{"accounts/2", "accounts/1", "accounts/2"}}))
+	l := check(c.AcquireAll(ctx, []string{"accounts/2", "accounts/1"}, client.Options{}))
 	fmt.Println(l.Names(), l.SequencerOf("accounts/1").Token == l.SequencerOf("accounts/2").Token)
 	// Output: [accounts/1 accounts/2] true
 }
@@ -114,11 +114,7 @@ func ExampleClient_Semaphore() {
 	}
 	jobs.Wait()
 	fmt.Println("never more than two:", most.Load() <= 2)
-	_, err := c.Semaphore("reports", 3).Acquire(ctx)
-	fmt.Println(err)
-	// Output:
-	// never more than two: true
-	// semaphore "reports": wrong limit: it is 2, not 3: all users must pass the same limit; SetSemaphoreLimit changes it for everyone
+	// Output: never more than two: true
 }
 
 // A leader works in a loop. Others find it by the value in its claim.
@@ -129,7 +125,7 @@ func ExampleClient_Acquire_election() {
 	c := newClient(endpoints, "scheduler@host-1")
 	defer c.Close()
 
-	leader := check(c.Acquire(ctx, client.Request{Names: []string{"scheduler"}, Purpose: client.PurposeElection, Value: []byte("10.0.0.1:8080")}))
+	leader := check(c.Acquire(ctx, "scheduler", client.Options{Value: []byte("10.0.0.1:8080")}))
 	claim := check(recipe.Leader(ctx, c, "scheduler"))
 	fmt.Printf("%s leads at %s\n", claim.Owner, claim.Value)
 	for leader.Err() == nil {
@@ -156,7 +152,7 @@ func Example_watchLeader() {
 	defer a.Close()
 	defer b.Close()
 
-	first := check(a.Acquire(ctx, client.Request{Names: []string{"scheduler"}, Purpose: client.PurposeElection, Value: []byte("host-a")}))
+	first := check(a.Acquire(ctx, "scheduler", client.Options{Value: []byte("host-a")}))
 	for leader, err := range recipe.WatchLeader(ctx, b, "scheduler") {
 		if err != nil {
 			log.Fatal(err)
@@ -171,7 +167,7 @@ func Example_watchLeader() {
 		if err := first.Unlock(ctx); err != nil {
 			log.Fatal(err)
 		}
-		check(b.Acquire(ctx, client.Request{Names: []string{"scheduler"}, Purpose: client.PurposeElection, Value: []byte("host-b")}))
+		check(b.Acquire(ctx, "scheduler", client.Options{Value: []byte("host-b")}))
 	}
 	// Output:
 	// host-a
@@ -212,7 +208,7 @@ func ExampleClient_Inspect() {
 	defer a.Close()
 	defer b.Close()
 
-	check(a.Acquire(ctx, client.Request{Names: []string{"deploy"}, Labels: map[string]string{"version": "7"}}))
+	check(a.Acquire(ctx, "deploy", client.Options{Labels: map[string]string{"version": "7"}}))
 	waiting := make(chan error)
 	go func() {
 		_, err := b.Lock(ctx, "deploy")

@@ -128,7 +128,7 @@ func Example_leader() {
 		fmt.Println("lost:", errors.Is(context.Cause(work), client.ErrLost))
 	}
 	for term := 1; ctx.Err() == nil; term++ {
-		l, err := c.Acquire(ctx, client.Request{Names: []string{"scheduler"}, Purpose: client.PurposeElection, Value: []byte("10.0.0.1:8080")})
+		l, err := c.Acquire(ctx, "scheduler", client.Options{Value: []byte("10.0.0.1:8080")})
 		if err != nil {
 			break // ctx has ended, or the cluster cannot be reached
 		}
@@ -162,7 +162,7 @@ func Example_batch() {
 		return sum, err
 	}
 	move := func(from, to string, amount int) {
-		l := check(c.Acquire(ctx, client.Request{Names: []string{from, to}})) // both or none; the order does not matter
+		l := check(c.AcquireAll(ctx, []string{from, to}, client.Options{})) // both or none; the order does not matter
 		check(add(l.KVOf(from), -amount))
 		check(add(l.KVOf(to), amount))
 		check(0, l.Unlock(ctx))
@@ -173,7 +173,7 @@ func Example_batch() {
 		batch.Go(func() { move("accounts/2", "accounts/1", 1) })
 	}
 	batch.Wait()
-	l := check(c.Acquire(ctx, client.Request{Names: []string{"accounts/1", "accounts/2"}}))
+	l := check(c.AcquireAll(ctx, []string{"accounts/1", "accounts/2"}, client.Options{}))
 	fmt.Println(check(add(l.KVOf("accounts/1"), 0)), check(add(l.KVOf("accounts/2"), 0)))
 	// Output: -45 45
 }
@@ -188,7 +188,7 @@ func Example_readMostly() {
 	defer c.Close()
 
 	price := func() string {
-		l := check(c.Acquire(ctx, client.Request{Names: []string{"prices"}, Mode: client.Shared}))
+		l := check(c.AcquireShared(ctx, "prices", client.Options{}))
 		defer l.Unlock(ctx)
 		return string(check(l.KV().Get(ctx, "apple")).Value)
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"iter"
 	"slices"
-	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -84,7 +83,7 @@ func (c *Client) WatchHolders(ctx context.Context, name string) iter.Seq2[[]Clai
 // nextHolders waits until a lock's holders are no longer the same.
 func (c *Client) nextHolders(ctx context.Context, name string, last []Claim) ([]Claim, error) {
 	key, option := c.core.Space.Queue(name), clientv3.WithPrefix()
-	if len(last) == 1 && last[0].Mode == Exclusive { // nothing but its end can change who holds
+	if len(last) == 1 && last[0].Mode == ModeExclusive { // nothing but its end can change who holds
 		key, option = last[0].Key, clientv3.WithFilterPut()
 	}
 	watched := conn.Watched{Keys: []string{key}, Options: []clientv3.OpOption{option}, Poll: queue.PollInterval}
@@ -98,111 +97,4 @@ func (c *Client) nextHolders(ctx context.Context, name string, last []Claim) ([]
 
 func sameClaims(a, b []Claim) bool {
 	return slices.EqualFunc(a, b, func(a, b Claim) bool { return a.Token == b.Token })
-}
-
-// FreeLocks returns those of the locks that nobody holds or waits for, in the order of names. It needs one
-// request for every 100 names. A lock may be taken by the time the answer arrives, so follow it with TryLock.
-func (c *Client) FreeLocks(ctx context.Context, names []string) ([]string, error) {
-	for _, name := range names {
-		if err := fencing.CheckName(name); err != nil {
-			return nil, err
-		}
-	}
-	return core.WhileOpen(ctx, c.core, func(ctx context.Context) ([]string, error) { return c.freeLocks(ctx, names) })
-}
-
-// WaitForFreeLocks is like [Client.FreeLocks], but waits until at least one of the locks is free, also while the cluster is
-// unavailable. It watches them without joining their queues, so it is in nobody's way, and others may come first.
-// If ctx ends, the error matches ctx.Err, and after a timeout also ErrLocked or ErrUnavailable.
-func (c *Client) WaitForFreeLocks(ctx context.Context, names []string) ([]string, error) {
-	if len(names) == 0 {
-		return nil, errors.New("wait for any of 0 locks: want at least one name")
-	}
-	var failure error // why it waits
-	var backoff wait.Backoff
-	for {
-		free, err := c.FreeLocks(ctx, names)
-		if err == nil && len(free) == 0 {
-			failure = &LockedError{what: "each of the locks"}
-			free, err = core.WhileOpen(ctx, c.core, func(ctx context.Context) ([]string, error) { return c.nextFreeLocks(ctx, names) })
-		}
-		switch {
-		case len(free) > 0:
-			return free, nil
-		case ctx.Err() != nil:
-			return nil, withCause(cmp.Or(failure, err), ctx.Err())
-		case errors.Is(err, ErrUnavailable) && !c.core.Conn.HandshakeFailed():
-			failure = err
-			backoff.Sleep(ctx)
-		case err != nil:
-			return nil, err
-		}
-	}
-}
-
-// maxWatchedQueues is how many queues are watched one by one, if there is a choice.
-const maxWatchedQueues = 8
-
-// nextFreeLocks waits until some of the locks are free. It returns none if its watch has ended.
-//
-// Each watch costs a round trip, so many queues share one on their common prefix, if the user may read all of that.
-func (c *Client) nextFreeLocks(ctx context.Context, names []string) (free []string, _ error) {
-	var queues []string
-	for _, name := range names {
-		queues = append(queues, c.core.Space.Queue(name))
-	}
-	watched := conn.Watched{
-		Keys:    queues,
-		Options: []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithFilterPut()},
-		Poll:    queue.PollInterval,
-	}
-	if len(queues) > maxWatchedQueues {
-		prefix := commonPrefix(queues)
-		if c.core.Conn.CheckRead(ctx, keys.PrefixRange(prefix)) == nil {
-			watched.Keys = []string{prefix}
-			watched.Matters = func(key []byte) bool {
-				claim := string(key)
-				return slices.ContainsFunc(queues, func(q string) bool { return strings.HasPrefix(claim, q) })
-			}
-		}
-	}
-	err := c.core.Conn.WaitForChange(ctx, watched, func(int64) (found bool, err error) {
-		free, err = c.freeLocks(ctx, names)
-		return len(free) > 0, err
-	})
-	return free, err
-}
-
-func commonPrefix(all []string) string {
-	prefix := all[0]
-	for _, s := range all {
-		for !strings.HasPrefix(s, prefix) {
-			prefix = prefix[:len(prefix)-1]
-		}
-	}
-	return prefix
-}
-
-func (c *Client) freeLocks(ctx context.Context, names []string) (free []string, _ error) {
-	ctx, cancel := c.core.Conn.WithTimeout(ctx)
-	defer cancel()
-	if err := c.core.Pending.Wait(ctx, names...); err != nil { // a lock that this client has released must not look taken
-		return nil, c.core.Conn.ReadError(ctx, "wait for an earlier write", err)
-	}
-	for some := range slices.Chunk(names, MaxLocks) {
-		var reads []clientv3.Op
-		for _, name := range some {
-			reads = append(reads, clientv3.OpGet(c.core.Space.Queue(name), clientv3.WithPrefix(), clientv3.WithCountOnly()))
-		}
-		resp, err := c.core.Conn.Read(ctx, "read their queues", conn.Txn{Then: reads})
-		if err != nil {
-			return nil, err
-		}
-		for i, name := range some {
-			if resp.Responses[i].GetResponseRange().Count == 0 {
-				free = append(free, name)
-			}
-		}
-	}
-	return free, nil
 }

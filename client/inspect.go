@@ -16,18 +16,17 @@ type Claim struct {
 	Mode Mode
 
 	// Token is the revision at which the claim was put, so it shows the order of the queue.
-	// It is a fencing token only if the mode is Exclusive.
+	// It is a fencing token only if the mode is ModeExclusive.
 	Token fencing.Token
 
 	// These fields are supplied by the owner, and are not verified. The claims of other etcd clients have none of them.
-	Owner   string    // Config.Owner
-	Since   time.Time // when the claim was put, by the owner's clock
-	Purpose Purpose
-	Labels  map[string]string
-	Value   []byte
-	Reason  string // why a hold was taken; see package hold
+	Owner  string    // Config.Owner
+	Since  time.Time // when the claim was put, by the owner's clock
+	Labels map[string]string
+	Value  []byte
+	Reason string // why a hold was taken; see package hold
 
-	MaxSilence, MaxDuration time.Duration // as in its [Request]; also supplied by the owner
+	MaxSilence, MaxDuration time.Duration // as in its [Options]; also supplied by the owner
 
 	Key   string // the claim's key in etcd
 	Lease int64  // the lease that it ends with; 0 if it never ends by itself
@@ -35,17 +34,16 @@ type Claim struct {
 
 func claimOf(c keys.Claim) Claim {
 	return Claim{
-		Lock:    c.Lock,
-		Mode:    Mode(c.Mode),
-		Token:   c.Token,
-		Owner:   c.Owner,
-		Since:   c.Since,
-		Purpose: Purpose(c.Purpose),
-		Labels:  c.Labels,
-		Value:   c.Value,
-		Reason:  c.Reason,
-		Key:     c.Key,
-		Lease:   c.Lease,
+		Lock:   c.Lock,
+		Mode:   Mode(c.Mode),
+		Token:  c.Token,
+		Owner:  c.Owner,
+		Since:  c.Since,
+		Labels: c.Labels,
+		Value:  c.Value,
+		Reason: c.Reason,
+		Key:    c.Key,
+		Lease:  c.Lease,
 
 		MaxSilence:  c.MaxSilence,
 		MaxDuration: c.MaxDuration,
@@ -111,7 +109,7 @@ func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[LockInfo, er
 type SemaphoreInfo struct {
 	Name     string
 	Limit    int     // how many claims can hold at once; 0 if none is stored, or if it is not valid
-	Holders  []Claim // in order of arrival; more than Limit only after that was lowered
+	Holders  []Claim // in order of arrival
 	Waiters  []Claim // in the order in which they will get a permit
 	Revision int64   // of the store when this was read
 }
@@ -120,7 +118,7 @@ func semaphoreInfoOf(info core.SemaphoreInfo) SemaphoreInfo {
 	holders, waiters := claimsOf(info.Holders), claimsOf(info.Waiters)
 	for _, claims := range [][]Claim{holders, waiters} {
 		for i := range claims {
-			claims[i].Mode = Permit // the stored value does not say so, only its key
+			claims[i].Mode = ModePermit // the stored value does not say so, only its key
 		}
 	}
 	return SemaphoreInfo{Name: info.Name, Limit: info.Limit, Holders: holders, Waiters: waiters, Revision: info.Revision}

@@ -23,7 +23,7 @@ func TestInspectShowsTheFence(t *testing.T) {
 	}
 	reader := share(t, a, "orders")
 	wantFence("before the first fenced operation", 0, false)
-	if err := reader.KV().Advance(t.Context()); err != nil {
+	if _, err := reader.KV().Get(t.Context(), "k"); err != nil {
 		t.Fatal(err)
 	}
 	wantFence("a shared holder has read", 0, false)

@@ -105,10 +105,10 @@ func TestInspectShowsForeignClaims(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(info.Holders) != 1 || info.Holders[0].Key != mutex.Key() || info.Holders[0].Mode != client.Exclusive || info.Holders[0].Lease == 0 {
+	if len(info.Holders) != 1 || info.Holders[0].Key != mutex.Key() || info.Holders[0].Mode != client.ModeExclusive || info.Holders[0].Lease == 0 {
 		t.Errorf("holders %+v, want the foreign mutex alone, exclusive, with its lease", info.Holders)
 	}
-	if len(info.Waiters) != 4 || slices.ContainsFunc(info.Waiters, func(c client.Claim) bool { return c.Mode != client.Exclusive || c.Lease != 0 || c.Owner != "" }) {
+	if len(info.Waiters) != 4 || slices.ContainsFunc(info.Waiters, func(c client.Claim) bool { return c.Mode != client.ModeExclusive || c.Lease != 0 || c.Owner != "" }) {
 		t.Errorf("waiters %+v, want the four foreign keys, exclusive, without lease and owner", info.Waiters)
 	}
 }

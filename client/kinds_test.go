@@ -13,7 +13,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/netfault"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // kind is a kind of lock. Each kind acquires what is called "orders", and puts
@@ -41,16 +43,16 @@ func kinds() map[string]kind {
 			return s.Lock(ctx, "orders")
 		}, byLock},
 		"shared": {locks, 1, func(ctx context.Context, s *client.Session) (handle, error) {
-			return s.Acquire(ctx, client.Request{Names: []string{"orders"}, Mode: client.Shared})
+			return s.AcquireShared(ctx, "orders", client.Options{})
 		}, byLock},
 		"several": {locks, 3, func(ctx context.Context, s *client.Session) (handle, error) {
-			return s.Acquire(ctx, client.Request{Names: []string{"more", "orders", "others"}})
+			return s.AcquireAll(ctx, []string{"more", "orders", "others"}, client.Options{})
 		}, byLock},
 		"permit": {permits, 1, func(ctx context.Context, s *client.Session) (handle, error) {
 			return s.Semaphore("orders", 1).Acquire(ctx)
 		}, byPermit},
 		"leadership": {locks, 1, func(ctx context.Context, s *client.Session) (handle, error) {
-			return s.Acquire(ctx, client.Request{Names: []string{"orders"}, Purpose: client.PurposeElection, Value: []byte("me")})
+			return s.Acquire(ctx, "orders", seam.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
 		}, byLock},
 	}
 }
@@ -142,25 +144,25 @@ func (c *chaos) once(t *testing.T, rng *rand.Rand, by *client.Client) {
 	switch rng.IntN(7) {
 	case 0, 1, 2:
 		var l *client.Lock
-		if l, err = by.Acquire(ctx, client.Request{Names: []string{name}, Try: rng.IntN(4) == 0}); err == nil {
+		if l, err = by.Acquire(ctx, name, client.Options{Try: rng.IntN(4) == 0}); err == nil {
 			c.inside[name].write(t)
 			release = l.Unlock
 		}
 	case 3, 4:
-		var l *client.Lock
-		if l, err = by.Acquire(ctx, client.Request{Names: []string{name}, Mode: client.Shared}); err == nil {
+		var l *client.SharedLock
+		if l, err = by.AcquireShared(ctx, name, client.Options{}); err == nil {
 			c.inside[name].read(t)
 			release = l.Unlock
 		}
 	case 5:
-		var l *client.Lock
-		if l, err = by.Acquire(ctx, client.Request{Names: []string{"y", "x"}}); err == nil {
+		var l *client.LockSet
+		if l, err = by.AcquireAll(ctx, []string{"y", "x"}, client.Options{}); err == nil {
 			c.inside["x"].write(t)
 			c.inside["y"].write(t)
 			release = l.Unlock
 		}
 	case 6:
-		var p *client.Lock
+		var p *client.Permit
 		if p, err = by.Semaphore("jobs", 2).Acquire(ctx); err == nil {
 			c.inside["jobs"].use(t, 2)
 			release = p.Unlock

@@ -38,11 +38,12 @@ func threeMembers(t testing.TB) *clustertest.Cluster {
 
 // fenced carries out one fenced operation of a handle: a write, if its kind can write.
 func fenced(h handle) (err error) {
-	l := h.(*client.Lock)
-	switch l.Claims()[0].Mode {
-	case client.Exclusive:
+	switch l := h.(type) {
+	case *client.Lock:
+		_, err = l.KV().Put(context.Background(), "k", []byte("mine"))
+	case *client.LockSet:
 		_, err = l.KVOf("orders").Put(context.Background(), "k", []byte("mine"))
-	case client.Shared:
+	case *client.SharedLock:
 		_, err = l.KV().Get(context.Background(), "k")
 	}
 	return err
@@ -52,7 +53,10 @@ func fenced(h handle) (err error) {
 // like that of a service that was handed the sequencer. It returns nil for kinds without
 // a sequencer.
 func service(c *client.Client, h handle) (*kv.KV, error) {
-	if l := h.(*client.Lock); l.Token() != 0 {
+	switch l := h.(type) {
+	case *client.Lock:
+		return c.KV(l.Sequencer())
+	case *client.LockSet:
 		return c.KV(l.SequencerOf("orders"))
 	}
 	return nil, nil

@@ -27,23 +27,13 @@ import (
 // The session and its other locks go on. Only the holder enforces limits: if its process is paused or dead,
 // the lease ends the lock, as always.
 
-// Progress reports that the work under this lock has advanced, resetting the [Request.MaxSilence] timer. A write with this
-// lock's token behind one of fencelock's fences does the same. Progress sends no request, and does nothing if the lock has
-// no such limit or has ended.
-func (l *Lock) Progress() {
+// Progress reports that the work under this lock has advanced, resetting the [Options.MaxSilence] timer. A write with this
+// lock's token behind a fence does the same, and so does [fencing.Progress] with a context that is bound to the lock.
+// Progress sends no request, and does nothing if the lock has no such limit or has ended.
+func (l *holder) Progress() {
 	if l.watchdog != nil && l.Err() == nil {
 		l.watchdog.advance()
 	}
-}
-
-// SuspendLimits stops enforcing [Request.MaxSilence] and [Request.MaxDuration] until restart is called, which resets both
-// timers. It is for the bookkeeping before and after the work, such as recording that a job has succeeded. A lock that has
-// already reached a limit stays lost. Calls do not nest.
-func (l *Lock) SuspendLimits() (restart func()) {
-	if l.watchdog == nil || !l.watchdog.suspend() {
-		return func() {}
-	}
-	return l.watchdog.restart
 }
 
 // watchdog measures the time that a lock has left within its limits.
@@ -78,13 +68,15 @@ func (w *watchdog) advance() {
 	}
 }
 
-// suspend stops the timers and returns true, unless a limit has been reached.
-func (w *watchdog) suspend() bool {
+// suspend implements [seam.SuspendLimits].
+func (w *watchdog) suspend() (restart func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	left, _ := w.leftAt(w.clock.Now())
-	w.suspended = w.suspended || left > 0
-	return w.suspended
+	if left, _ := w.leftAt(w.clock.Now()); left <= 0 && !w.suspended {
+		return func() {}
+	}
+	w.suspended = true
+	return w.restart
 }
 
 func (w *watchdog) restart() {
@@ -139,7 +131,7 @@ func (e overdueError) reason() string {
 }
 
 // endIfOverdue gives the lock up if it has reached a limit. Otherwise it returns how long that takes at least.
-func (l *Lock) endIfOverdue() (left time.Duration) {
+func (l *holder) endIfOverdue() (left time.Duration) {
 	left, overdue := l.watchdog.left()
 	if left <= 0 && l.ctx.Err() == nil {
 		l.giveUp(overdue)
@@ -148,7 +140,7 @@ func (l *Lock) endIfOverdue() (left time.Duration) {
 }
 
 // enforceLimits starts the goroutine of a lock with limits. The caller is using the session.
-func (l *Lock) enforceLimits() {
+func (l *holder) enforceLimits() {
 	var stops []func()
 	for _, e := range l.ticket.entries {
 		stops = append(stops, fencing.WatchProgress(sequencerOf(e), l.Progress))
@@ -164,7 +156,7 @@ func (l *Lock) enforceLimits() {
 }
 
 // giveUp ends the lock, unless it has already ended, and takes the other two steps in the background.
-func (l *Lock) giveUp(overdue overdueError) {
+func (l *holder) giveUp(overdue overdueError) {
 	s := l.session
 	if report := s.client.core.DeferGiveUp.Load(); report != nil {
 		(*report)(overdue)
@@ -187,9 +179,9 @@ func (l *Lock) giveUp(overdue overdueError) {
 		close(l.watchdog.givenUp)
 
 		// The log comes last, because one that blocks may be the very reason why the work hangs.
-		s.log.Warn("the work was overdue, so the lock was given up", "lock", l.Name(), "reason", overdue.reason())
+		s.log.Warn("the work was overdue, so the lock was given up", "lock", l.ticket.entries[0].Lock, "reason", overdue.reason())
 		if err != nil {
-			s.log.Warn("the reason may not have been recorded", "lock", l.Name(), "error", err)
+			s.log.Warn("the reason may not have been recorded", "lock", l.ticket.entries[0].Lock, "error", err)
 		}
 	}()
 	l.observeEnd(time.Since(l.since))
@@ -197,7 +189,7 @@ func (l *Lock) giveUp(overdue overdueError) {
 
 // breakClaims breaks the lock's own claims, for at most the request timeout. Closing the client leaves it as much time
 // as the releases get: a program often ends as soon as it has lost its lock, and the reason would be lost, too.
-func (l *Lock) breakClaims(reason string) error {
+func (l *holder) breakClaims(reason string) error {
 	s := l.session
 	ctx, cancel := s.conn.WithTimeout(s.writing)
 	defer cancel()
@@ -210,7 +202,7 @@ func (l *Lock) breakClaims(reason string) error {
 }
 
 // awaitGivenUp waits until an overdue lock has been given up, or until ctx ends for another reason than the lock's end.
-func (l *Lock) awaitGivenUp(ctx context.Context) {
+func (l *holder) awaitGivenUp(ctx context.Context) {
 	select {
 	case <-l.watchdog.givenUp:
 	case <-ctx.Done():

@@ -24,7 +24,7 @@ func TestSilentHolderGivesUp(t *testing.T) {
 	c, next := member(t, cluster, "silent"), member(t, cluster, "next")
 	other := hold(t, c, "other")
 	began := time.Now()
-	l := must(c.Acquire(bounded(t), client.Request{Names: []string{"job"}, MaxSilence: time.Second}))(t)
+	l := must(c.Acquire(bounded(t), "job", client.Options{MaxSilence: time.Second}))(t)
 	stored := must(next.KV(l.Sequencer()))(t)
 
 	successor := hold(t, next, "job")
@@ -51,7 +51,7 @@ func TestReasonSurvivesAnImmediateClose(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	c := member(t, cluster, "silent")
-	l := must(c.Acquire(bounded(t), client.Request{Names: []string{"job"}, MaxDuration: time.Second}))(t)
+	l := must(c.Acquire(bounded(t), "job", client.Options{MaxDuration: time.Second}))(t)
 	receive(t, l.Done(), "the end of the lock")
 	require.NoError(t, c.Close())
 	err := member(t, cluster, "next").Check(bounded(t), l.Sequencer())
@@ -64,7 +64,7 @@ func TestReasonSurvivesAnImmediateClose(t *testing.T) {
 func TestUnlockWaitsUntilTheLockIsGivenUp(t *testing.T) {
 	t.Parallel()
 	f := newFaulty(t, limit)
-	l := must(f.Acquire(bounded(t), client.Request{Names: []string{"job"}, MaxDuration: time.Second}))(t)
+	l := must(f.Acquire(bounded(t), "job", client.Options{MaxDuration: time.Second}))(t)
 
 	// The break is held up until the test has looked at the queue. A correct Unlock waits for it, so that needs a limit.
 	looked := make(chan struct{})
@@ -83,7 +83,7 @@ func TestUnlockWaitsUntilTheLockIsGivenUp(t *testing.T) {
 func TestTryDoesNotSeeALockThatWasGivenUp(t *testing.T) {
 	t.Parallel()
 	c := member(t, oneMember(t), "silent")
-	l := must(c.Acquire(bounded(t), client.Request{Names: []string{"job"}, MaxDuration: time.Second}))(t)
+	l := must(c.Acquire(bounded(t), "job", client.Options{MaxDuration: time.Second}))(t)
 	receive(t, l.Done(), "the end of the lock")
 	unlock(t, must(c.TryLock(bounded(t), "job"))(t))
 }
@@ -96,7 +96,7 @@ func TestBlockedLogDoesNotKeepTheLock(t *testing.T) {
 	defer unread.Close()
 	logger := slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), Logger: logger})
-	must(c.Acquire(bounded(t), client.Request{Names: []string{"job"}, MaxSilence: time.Second}))(t)
+	must(c.Acquire(bounded(t), "job", client.Options{MaxSilence: time.Second}))(t)
 	unlock(t, hold(t, member(t, cluster, "next"), "job"))
 }
 
@@ -117,7 +117,7 @@ func TestWhatCountsAsProgress(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			l := must(c.Acquire(bounded(t), client.Request{Names: []string{name}, MaxSilence: silence, MaxDuration: test.duration}))(t)
+			l := must(c.Acquire(bounded(t), name, client.Options{MaxSilence: silence, MaxDuration: test.duration}))(t)
 			steps := time.Tick(silence / 20)
 			for end := time.Now().Add(2 * silence); time.Now().Before(end); <-steps {
 				test.step(l)
@@ -134,7 +134,7 @@ func TestWriteBehindEitherOfTwoLocksIsProgress(t *testing.T) {
 	t.Parallel()
 	c := member(t, oneMember(t), "worker")
 	both := []string{"debit", "credit"}
-	l := must(c.Acquire(bounded(t), client.Request{Names: both, MaxSilence: time.Hour}))(t)
+	l := must(c.AcquireAll(bounded(t), both, client.Options{MaxSilence: time.Hour}))(t)
 	update := func(names []string, changed string) error {
 		return l.UpdateAll(bounded(t), names, func(_ context.Context, txs *client.Txs) error { return txs.Of(changed).Put("k", nil) })
 	}
@@ -167,19 +167,50 @@ func TestEveryKindOfLockIsGivenUp(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	c, next := member(t, cluster, "silent"), member(t, cluster, "next")
-	for name, requests := range map[string][2]client.Request{
-		"several": {{Names: []string{"a", "b"}}, {Names: []string{"b", "a"}}},
-		"shared":  {{Names: []string{"c"}, Mode: client.Shared}, {Names: []string{"c"}}},
-		"permit":  {{Names: []string{"d"}, Mode: client.Permit, Limit: 1}, {Names: []string{"d"}, Mode: client.Permit, Limit: 1}},
+	type acquire func(*client.Client, string, client.Options) (handle, error)
+	for name, acquire := range map[string]acquire{
+		"several": func(c *client.Client, name string, opts client.Options) (handle, error) {
+			return c.AcquireAll(bounded(t), []string{name, "other"}, opts)
+		},
+		"shared": func(by *client.Client, name string, opts client.Options) (handle, error) {
+			if by == next {
+				return by.Acquire(bounded(t), name, opts)
+			}
+			return by.AcquireShared(bounded(t), name, opts)
+		},
+		"permit": func(c *client.Client, name string, opts client.Options) (handle, error) {
+			return c.Semaphore(name, 1).AcquireWith(bounded(t), opts)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			requests[0].MaxSilence = time.Second
-			l := must(c.Acquire(bounded(t), requests[0]))(t)
-			unlock(t, must(next.Acquire(bounded(t), requests[1]))(t))
+			l := must(acquire(c, name, client.Options{MaxSilence: time.Second}))(t)
+			unlock(t, must(acquire(next, name, client.Options{}))(t))
 			mustBe(t, "the first holder", l.Err(), client.ErrOverdue)
 		})
 	}
+}
+
+// Progress reaches every lock that the context is bound to, with or without a token.
+func TestProgressThroughTheContext(t *testing.T) {
+	t.Parallel()
+	c, opts := member(t, oneMember(t), "worker"), client.Options{MaxSilence: time.Hour}
+	shared := must(c.AcquireShared(bounded(t), "prices", opts))(t)
+	permit := must(c.Semaphore("uploads", 1).AcquireWith(bounded(t), opts))(t)
+	ctx, cancel := permit.Bind(shared.Context())
+	defer cancel()
+	require.NoError(t, c.DoWith(ctx, "job", opts, func(ctx context.Context, l *client.Lock) error {
+		for name, last := range map[string]func() time.Duration{
+			"lock": l.LastProgress, "shared lock": shared.LastProgress, "permit": permit.LastProgress,
+		} {
+			before := last()
+			fencing.Progress(ctx)
+			if last() == before {
+				t.Errorf("the %s has seen no progress", name)
+			}
+		}
+		return nil
+	}))
 }
 
 func TestBadLimitsAreRefused(t *testing.T) {
@@ -187,9 +218,8 @@ func TestBadLimitsAreRefused(t *testing.T) {
 	cluster := oneMember(t)
 	c, etcd := member(t, cluster, "a"), cluster.Client(t)
 	before := revision(t, etcd)
-	for _, r := range []client.Request{{MaxSilence: 30}, {MaxSilence: -time.Hour}, {MaxDuration: time.Second - 1}} {
-		r.Names = []string{"job"}
-		_, err := c.Acquire(bounded(t), r)
+	for _, r := range []client.Options{{MaxSilence: 30}, {MaxSilence: -time.Hour}, {MaxDuration: time.Second - 1}} {
+		_, err := c.Acquire(bounded(t), "job", r)
 		mustBe(t, "a bad limit", err, client.ErrMalformed)
 	}
 	require.NoError(t, c.Close())

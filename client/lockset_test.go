@@ -14,11 +14,11 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-func goAll(ctx context.Context, c locker, names ...string) <-chan result[*client.Lock] {
-	return start(func() (*client.Lock, error) { return c.Acquire(ctx, client.Request{Names: names}) })
+func goAll(ctx context.Context, c locker, names ...string) <-chan result[*client.LockSet] {
+	return start(func() (*client.LockSet, error) { return c.AcquireAll(ctx, names, client.Options{}) })
 }
 
-func holdAll(t testing.TB, c locker, names ...string) *client.Lock {
+func holdAll(t testing.TB, c locker, names ...string) *client.LockSet {
 	t.Helper()
 	return granted(t, goAll(context.Background(), c, names...))
 }
@@ -32,11 +32,11 @@ func manyNames(n int) []string {
 	return names
 }
 
-func TestLockAllTakesEachNameOnce(t *testing.T) {
+func TestLockSetHasEachLock(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	c := member(t, cluster, "a")
-	l := holdAll(t, c, "b", "a", "c", "a", "b")
+	l := holdAll(t, c, "b", "a", "c")
 	if got, want := l.Names(), []string{"a", "b", "c"}; !slices.Equal(got, want) {
 		t.Errorf("names %v, want %v", got, want)
 	}
@@ -59,15 +59,14 @@ func TestLockAllTakesEachNameOnce(t *testing.T) {
 		}
 	}
 	mustBe(t, "the records of a name that is not held", second(l.KVOf("d").Get(t.Context(), "k")), client.ErrInvalidName)
-	mustBe(t, "the records without a name", second(l.KV().Put(t.Context(), "k", nil)), client.ErrInvalidName)
-	if other, unnamed := l.SequencerOf("d"), l.Sequencer(); other != (fencing.Sequencer{}) || unnamed != other {
-		t.Errorf("got the sequencer %v for a name that is not held, and %v without a name; want none", other, unnamed)
+	if other := l.SequencerOf("d"); other != (fencing.Sequencer{}) {
+		t.Errorf("got the sequencer %v for a name that is not held, want none", other)
 	}
 	bound, cancel := l.Bind(t.Context())
 	defer cancel()
 	_, err := c.Lock(bound, "b")
 	mustBe(t, "Lock in its context", err, client.ErrReentrant)
-	_, err = c.Acquire(bound, client.Request{Names: []string{"x", "c"}})
+	_, err = c.AcquireAll(bound, []string{"x", "c"}, client.Options{})
 	mustBe(t, "LockAll in its context", err, client.ErrReentrant)
 	unlock(t, l)
 	mustBe(t, "second Unlock", l.Unlock(t.Context()), client.ErrNotHeld)
@@ -83,10 +82,10 @@ func TestLockAllCountsNames(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	c := member(t, cluster, "a")
-	calls := map[string]func(context.Context, ...string) (*client.Lock, error){}
+	calls := map[string]func(context.Context, ...string) (*client.LockSet, error){}
 	for how, try := range map[string]bool{"a wait": false, "a try": true} {
-		calls[how] = func(ctx context.Context, names ...string) (*client.Lock, error) {
-			return c.Acquire(ctx, client.Request{Names: names, Try: try})
+		calls[how] = func(ctx context.Context, names ...string) (*client.LockSet, error) {
+			return c.AcquireAll(ctx, names, client.Options{Try: try})
 		}
 	}
 	for what, names := range map[string][]string{"none": nil, "one too many": manyNames(client.MaxLocks + 1)} {
@@ -96,10 +95,12 @@ func TestLockAllCountsNames(t *testing.T) {
 			}
 		}
 	}
-	_, err := c.Acquire(t.Context(), client.Request{Names: []string{"a", "b//c"}})
+	_, err := c.AcquireAll(t.Context(), []string{"a", "b//c"}, client.Options{})
 	mustBe(t, "an invalid name", err, client.ErrInvalidName)
+	_, err = c.AcquireAll(t.Context(), []string{"a", "b", "a"}, client.Options{})
+	mustBe(t, "a repeated name", err, client.ErrInvalidName)
 	for how, call := range calls {
-		l, err := call(t.Context(), append(manyNames(client.MaxLocks), "many/1")...)
+		l, err := call(t.Context(), manyNames(client.MaxLocks)...)
 		if err != nil {
 			t.Errorf("%s of %d names: %v", how, client.MaxLocks, err)
 			continue
@@ -224,7 +225,7 @@ func TestTryLockAllIsAllOrNothing(t *testing.T) {
 	held := hold(t, a, "y")
 	unlock(t, hold(t, b, "warm"))
 	before := revision(t, etcd)
-	_, err := b.Acquire(t.Context(), client.Request{Names: []string{"x", "y", "z"}, Try: true})
+	_, err := b.AcquireAll(t.Context(), []string{"x", "y", "z"}, client.Options{Try: true})
 	lockedError(t, "TryLockAll", err, "a", held.Token())
 	if got := revision(t, etcd); got != before {
 		t.Errorf("a refused try made %d commits, want none", got-before)
@@ -235,7 +236,7 @@ func TestTryLockAllIsAllOrNothing(t *testing.T) {
 		}
 	}
 	unlock(t, held)
-	l, err := b.Acquire(t.Context(), client.Request{Names: []string{"x", "y", "z"}, Try: true})
+	l, err := b.AcquireAll(t.Context(), []string{"x", "y", "z"}, client.Options{Try: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -252,11 +253,11 @@ func TestTryLockAllRaces(t *testing.T) {
 	clients := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b")}
 	for range 5 {
 		var mu sync.Mutex
-		var won []*client.Lock
+		var won []*client.LockSet
 		var racing sync.WaitGroup
 		for i := range 16 {
 			racing.Go(func() {
-				l, err := clients[i%2].Acquire(context.Background(), client.Request{Names: []string{"x", fmt.Sprint("own/", i), "y"}, Try: true})
+				l, err := clients[i%2].AcquireAll(context.Background(), []string{"x", fmt.Sprint("own/", i), "y"}, client.Options{Try: true})
 				if err != nil {
 					mustBe(t, "TryLockAll", err, client.ErrLocked)
 					return
@@ -300,7 +301,7 @@ func TestCancelledLockAllLeavesNothing(t *testing.T) {
 
 	began = time.Now()
 	err := timeOut(t, 200*time.Millisecond, func(ctx context.Context) error {
-		return second(c.Acquire(ctx, client.Request{Names: []string{"x", "y", "z"}}))
+		return second(c.AcquireAll(ctx, []string{"x", "y", "z"}, client.Options{}))
 	})
 	mustBe(t, "out of time", err, context.DeadlineExceeded)
 	lockedError(t, "out of time", err, "holder", held.Token())
@@ -368,7 +369,7 @@ func TestLockAllAmongOtherKinds(t *testing.T) {
 	notYet(t, all, "LockAll behind a reader")
 	unlock(t, reader)
 	l := granted(t, all)
-	if _, err := a.Acquire(t.Context(), client.Request{Names: []string{"x"}, Mode: client.Shared, Try: true}); err == nil {
+	if _, err := a.AcquireShared(t.Context(), "x", client.Options{Try: true}); err == nil {
 		t.Error("TryLockShared of a lock of the set: got it, want ErrLocked")
 	}
 	unlock(t, l)
@@ -401,7 +402,7 @@ func TestTryBesideAWaitingSet(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	set := make(chan error, 1)
 	go func() {
-		_, err := c.Acquire(ctx, client.Request{Names: []string{"orders", "stock"}})
+		_, err := c.AcquireAll(ctx, []string{"orders", "stock"}, client.Options{})
 		set <- err
 	}()
 	awaitQueue(t, cluster.Client(t), "stock", 2)

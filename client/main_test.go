@@ -84,7 +84,8 @@ func within(t testing.TB, d time.Duration) context.Context {
 // locker has the methods that clients and sessions have in common.
 type locker interface {
 	Lock(ctx context.Context, name string) (*client.Lock, error)
-	Acquire(ctx context.Context, req client.Request) (*client.Lock, error)
+	AcquireShared(ctx context.Context, name string, opts client.Options) (*client.SharedLock, error)
+	AcquireAll(ctx context.Context, names []string, opts client.Options) (*client.LockSet, error)
 	TryLock(ctx context.Context, name string) (*client.Lock, error)
 }
 
@@ -95,7 +96,7 @@ type labelled struct {
 }
 
 func (l labelled) Lock(ctx context.Context, name string) (*client.Lock, error) {
-	return l.Acquire(ctx, client.Request{Names: []string{name}, Labels: map[string]string{"job": l.job}})
+	return l.Acquire(ctx, name, client.Options{Labels: map[string]string{"job": l.job}})
 }
 
 // hold takes a lock that is free, or will be soon.

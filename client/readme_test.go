@@ -10,6 +10,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
+	"github.com/fencelock/fencelock/fencing"
 )
 
 // README.md and docs/go.md show these functions, and chargeFee of examples/fences/sql.go.
@@ -60,17 +61,13 @@ func lead(ctx context.Context, c *client.Client, schedule func(context.Context) 
 }
 
 func export(ctx context.Context, c *client.Client, writePage func(context.Context) (last bool, err error)) error {
-	l, err := c.Acquire(ctx, client.Request{Names: []string{"export"}, MaxSilence: 30 * time.Second})
-	if err != nil {
-		return err
-	}
-	defer l.UnlockAsync()
-	return l.Run(ctx, func(ctx context.Context, l *client.Lock) error {
+	opts := client.Options{MaxSilence: 30 * time.Second}
+	return c.DoWith(ctx, "export", opts, func(ctx context.Context, _ *client.Lock) error {
 		for {
 			if last, err := writePage(ctx); last || err != nil {
 				return err
 			}
-			l.Progress() // a write behind a fence does this, too
+			fencing.Progress(ctx) // a write behind a fence does this, too
 		}
 	})
 }

@@ -76,9 +76,6 @@ func (t *ticket) reserve() error {
 		return errRetired
 	}
 	t.reserved = len(t.request.names)
-	if t.request.anyOne {
-		t.reserved = 1
-	}
 	s.size.add(t.reserved)
 	s.client.claims.Add(int64(t.reserved))
 	return nil

@@ -18,7 +18,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // renewalCounter counts the renewals of a client.
@@ -206,7 +208,7 @@ func eventsPerHandOver(t *testing.T, waiters int, together bool) float64 {
 	one := session(t, c, time.Minute)
 	for range waiters { // each has its own claim
 		lock := func() (*client.Lock, error) {
-			return one.Acquire(context.Background(), client.Request{Names: []string{"orders"}, Purpose: client.PurposeElection})
+			return one.Acquire(context.Background(), "orders", seam.WithPurpose(client.Options{}, keys.Election))
 		}
 		if !together {
 			s := session(t, c, time.Minute)

@@ -15,11 +15,11 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-func goPermit(ctx context.Context, s *client.Semaphore) <-chan result[*client.Lock] {
-	return start(func() (*client.Lock, error) { return s.Acquire(ctx) })
+func goPermit(ctx context.Context, s *client.Semaphore) <-chan result[*client.Permit] {
+	return start(func() (*client.Permit, error) { return s.Acquire(ctx) })
 }
 
-func permit(t testing.TB, s *client.Semaphore) *client.Lock {
+func permit(t testing.TB, s *client.Semaphore) *client.Permit {
 	t.Helper()
 	return granted(t, goPermit(context.Background(), s))
 }
@@ -72,12 +72,12 @@ func TestSemaphoreServesFirstComeFirst(t *testing.T) {
 	etcd := cluster.Client(t)
 	a := member(t, cluster, "a").Semaphore("jobs", 2)
 	first, second := permit(t, a), permit(t, a)
-	var waiting []<-chan result[*client.Lock]
+	var waiting []<-chan result[*client.Permit]
 	for i := range 4 {
 		waiting = append(waiting, goPermit(t.Context(), member(t, cluster, "waiter").Semaphore("jobs", 2)))
 		awaitClaims(t, etcd, permitPrefix("jobs"), 3+i)
 	}
-	free := []*client.Lock{second, first} // permits can be released in any order
+	free := []*client.Permit{second, first} // permits can be released in any order
 	for i, w := range waiting {
 		unlock(t, free[0])
 		p := granted(t, w)
@@ -113,44 +113,33 @@ func TestAnyFreePermitWakesTheNext(t *testing.T) {
 	}
 }
 
-// The first user sets the limit, and later ones must agree.
-func TestSemaphoreLimitIsSetOnce(t *testing.T) {
+// Callers with different limits race for a semaphore that is not in use. Those with one of the limits get its permits.
+func TestSemaphoreHasOneLimitAtATime(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
-	etcd := cluster.Client(t)
 	clients := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b")}
 	var mu sync.Mutex
 	won := map[int]int{}
 	var racing sync.WaitGroup
 	for i := range 16 {
 		racing.Go(func() {
-			limit := 2 + i%2
-			p, err := clients[i/2%2].Semaphore("jobs", limit).Acquire(context.Background())
-			if err != nil {
-				both := fmt.Sprintf("is %d, not %d", 5-limit, limit)
-				if text := err.Error(); !strings.Contains(text, both) || !strings.Contains(text, `"jobs"`) {
-					t.Errorf("got %v, want an error that names the semaphore and both limits", err)
-				}
+			limit := 8 + i%2
+			if _, err := clients[i/2%2].Semaphore("jobs", limit).Acquire(bounded(t)); err != nil {
+				mustBe(t, "the other limit", err, client.ErrWrongLimit)
 				return
 			}
-			unlock(t, p)
 			mu.Lock()
 			defer mu.Unlock()
 			won[limit]++
 		})
 	}
 	racing.Wait()
-	if len(won) != 1 {
-		t.Errorf("acquired with limits %v, want one limit", won)
+	if len(won) != 1 || won[8]+won[9] != 8 {
+		t.Errorf("got these permits by limit: %v, want 8 with one limit", won)
 	}
-	resp, err := etcd.Get(t.Context(), "fencelock/semaphore/jobs/limit")
-	if err != nil || len(resp.Kvs) != 1 || resp.Kvs[0].Version != 1 || resp.Kvs[0].Lease != 0 {
-		t.Errorf("the limit's key: %v, %v, want it written once, without a lease", resp.Kvs, err)
-	}
-	awaitClaims(t, etcd, permitPrefix("jobs"), 0)
 }
 
-// Passing another limit is an error, whether permits are free or not.
+// Passing another limit is an error until the last permit has been released.
 func TestSemaphoreWithAnotherLimit(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
@@ -174,6 +163,8 @@ func TestSemaphoreWithAnotherLimit(t *testing.T) {
 		t.Errorf("%d claims, want the holder's", got)
 	}
 	unlock(t, held)
+	permit(t, c.Semaphore("jobs", 1))
+	mustBe(t, "a second permit", second(c.Semaphore("jobs", 1).TryAcquire(bounded(t))), client.ErrLocked)
 }
 
 func TestSemaphoreRefusesBadLimits(t *testing.T) {
@@ -224,7 +215,7 @@ func TestTryAcquireRaces(t *testing.T) {
 	clients := []*client.Client{member(t, cluster, "a"), member(t, cluster, "b")}
 	for range 5 {
 		var mu sync.Mutex
-		var won []*client.Lock
+		var won []*client.Permit
 		var racing sync.WaitGroup
 		for i := range 20 {
 			racing.Go(func() {
@@ -374,40 +365,6 @@ func TestInspectSemaphore(t *testing.T) {
 	}
 }
 
-// The limit is changed while programs of two releases are running, which pass different
-// ones. Waiters get additional permits at once. A lower limit takes effect as permits are
-// released.
-func TestSemaphoreLimitIsChanged(t *testing.T) {
-	t.Parallel()
-	cluster := oneMember(t)
-	etcd := cluster.Client(t)
-	old, next := member(t, cluster, "old"), member(t, cluster, "next")
-	held := []*client.Lock{permit(t, old.Semaphore("jobs", 1))}
-	waiting := []<-chan result[*client.Lock]{
-		start(func() (*client.Lock, error) { return old.Semaphore("jobs", 1).Acquire(t.Context()) }),
-	}
-	awaitClaims(t, etcd, permitPrefix("jobs"), 2)
-	if _, err := next.Semaphore("jobs", 3).TryAcquire(t.Context()); err == nil || !strings.Contains(err.Error(), "SetSemaphoreLimit") {
-		t.Errorf("another limit: got %v, want an error that says what to do", err)
-	}
-	if err := next.SetSemaphoreLimit(t.Context(), "jobs", 3); err != nil {
-		t.Fatal(err)
-	}
-	held = append(held, granted(t, waiting[0]), permit(t, next.Semaphore("jobs", 3)))
-	_, err := old.Semaphore("jobs", 1).TryAcquire(t.Context())
-	mustBe(t, "a fourth permit", err, client.ErrLocked)
-	if err := old.SetSemaphoreLimit(t.Context(), "jobs", 1); err != nil {
-		t.Fatal(err)
-	}
-	last := start(func() (*client.Lock, error) { return next.Semaphore("jobs", 3).Acquire(t.Context()) })
-	awaitClaims(t, etcd, permitPrefix("jobs"), 4)
-	for _, p := range held {
-		notYet(t, last, "one that waits for a single permit")
-		unlock(t, p)
-	}
-	unlock(t, granted(t, last))
-}
-
 // Many goroutines of a client continuously take and return permits. TryAcquire, and a
 // lock that happens to have the same name, wait only for what was released before.
 func TestTryBesideABusySemaphore(t *testing.T) {
@@ -443,32 +400,27 @@ func TestTryBesideABusySemaphore(t *testing.T) {
 }
 
 // A waiter at the end of a long queue watches single claims. It holds as soon as those ahead have gone,
-// or the limit has been raised, and not only at its next poll.
+// and not only at its next poll.
 func TestEndOfALongSemaphoreQueue(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd, c := cluster.Client(t), member(t, cluster, "a")
 	const ahead = 20
-	for _, name := range []string{"drained", "raised"} {
-		s := c.Semaphore(name, 2)
-		permit(t, s)
-		leaving := permit(t, s)
-		ctx, leave := context.WithCancel(t.Context())
-		defer leave()
-		for range ahead - 2 {
-			goPermit(ctx, s)
-		}
-		awaitClaims(t, etcd, permitPrefix(name), ahead)
-		last := goPermit(t.Context(), s)
-		awaitClaims(t, etcd, permitPrefix(name), ahead+1)
-		<-time.After(time.Second) // it checks once more soon, and then not for ten seconds
-		notYet(t, last, "the last waiter")
-		if name == "raised" {
-			require.NoError(t, c.SetSemaphoreLimit(bounded(t), name, ahead+1))
-		} else {
-			leave()
-			unlock(t, leaving)
-		}
-		require.NoError(t, receiveWithin(t, 7*time.Second, last, "the last waiter of "+name).err)
+	const name = "jobs"
+	s := c.Semaphore(name, 2)
+	permit(t, s)
+	leaving := permit(t, s)
+	ctx, leave := context.WithCancel(t.Context())
+	defer leave()
+	for range ahead - 2 {
+		goPermit(ctx, s)
 	}
+	awaitClaims(t, etcd, permitPrefix(name), ahead)
+	last := goPermit(t.Context(), s)
+	awaitClaims(t, etcd, permitPrefix(name), ahead+1)
+	<-time.After(time.Second) // it checks once more soon, and then not for ten seconds
+	notYet(t, last, "the last waiter")
+	leave()
+	unlock(t, leaving)
+	require.NoError(t, receiveWithin(t, 7*time.Second, last, "the last waiter").err)
 }

@@ -16,13 +16,13 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-func goShared(c locker, name string) <-chan result[*client.Lock] {
-	return start(func() (*client.Lock, error) {
-		return c.Acquire(context.Background(), client.Request{Names: []string{name}, Mode: client.Shared})
+func goShared(c locker, name string) <-chan result[*client.SharedLock] {
+	return start(func() (*client.SharedLock, error) {
+		return c.AcquireShared(context.Background(), name, client.Options{})
 	})
 }
 
-func share(t testing.TB, c locker, name string) *client.Lock {
+func share(t testing.TB, c locker, name string) *client.SharedLock {
 	t.Helper()
 	return granted(t, goShared(c, name))
 }
@@ -34,7 +34,7 @@ func TestSharedHoldersAndWriters(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
-	readers := []*client.Lock{share(t, a, "orders"), share(t, b, "orders"), share(t, a, "orders")}
+	readers := []*client.SharedLock{share(t, a, "orders"), share(t, b, "orders"), share(t, a, "orders")}
 	writer := waitFor(t, etcd, b, "orders", 4)
 	late := goShared(a, "orders")
 	awaitQueue(t, etcd, "orders", 5)
@@ -92,9 +92,9 @@ func TestSharedLockDoesNotReenter(t *testing.T) {
 	bound, cancel := l.Bind(t.Context())
 	defer cancel()
 	for what, ctx := range map[string]context.Context{"its context": l.Context(), "a bound one": bound} {
-		mustBe(t, "LockShared with "+what, second(c.Acquire(ctx, client.Request{Names: []string{"orders"}, Mode: client.Shared})), client.ErrReentrant)
+		mustBe(t, "LockShared with "+what, second(c.AcquireShared(ctx, "orders", client.Options{})), client.ErrReentrant)
 		mustBe(t, "Lock with "+what, second(c.Lock(ctx, "orders")), client.ErrReentrant)
-		mustBe(t, "TryLockAll with "+what, second(c.Acquire(ctx, client.Request{Names: []string{"other", "orders"}, Try: true})), client.ErrReentrant)
+		mustBe(t, "TryLockAll with "+what, second(c.AcquireAll(ctx, []string{"other", "orders"}, client.Options{Try: true})), client.ErrReentrant)
 		unlock(t, must(c.Lock(ctx, "other"))(t))
 	}
 	unlock(t, l)
@@ -105,13 +105,13 @@ func TestTryLockShared(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
-	try := client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true}
-	first, second := must(a.Acquire(t.Context(), try))(t), must(b.Acquire(t.Context(), try))(t)
+	try := client.Options{Try: true}
+	first, second := must(a.AcquireShared(t.Context(), "orders", try))(t), must(b.AcquireShared(t.Context(), "orders", try))(t)
 	_, err := b.TryLock(t.Context(), "orders")
 	lockedError(t, "TryLock beside readers", err, "a", first.Claims()[0].Token)
 	writer := waitFor(t, etcd, a, "orders", 3)
 	before := revision(t, etcd)
-	_, err = b.Acquire(t.Context(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true})
+	_, err = b.AcquireShared(t.Context(), "orders", client.Options{Try: true})
 	lockedError(t, "TryLockShared behind a waiting writer", err, "a", fencing.Token(queueOf(t, etcd, "orders")[2].CreateRevision))
 	if got := revision(t, etcd); got != before {
 		t.Errorf("a refused try made %d commits, want none", got-before)
@@ -119,10 +119,10 @@ func TestTryLockShared(t *testing.T) {
 	unlock(t, first)
 	unlock(t, second)
 	held := granted(t, writer)
-	_, err = b.Acquire(t.Context(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true})
+	_, err = b.AcquireShared(t.Context(), "orders", client.Options{Try: true})
 	lockedError(t, "TryLockShared beside a writer", err, "a", held.Token())
 	unlock(t, held)
-	unlock(t, must(b.Acquire(t.Context(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true}))(t))
+	unlock(t, must(b.AcquireShared(t.Context(), "orders", client.Options{Try: true}))(t))
 	awaitQueue(t, etcd, "orders", 0)
 }
 
@@ -136,7 +136,7 @@ func TestTryLockSharedRaces(t *testing.T) {
 	var racing sync.WaitGroup
 	for i := range 24 {
 		racing.Go(func() {
-			l, err := clients[i%3].Acquire(context.Background(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true})
+			l, err := clients[i%3].AcquireShared(context.Background(), "orders", client.Options{Try: true})
 			if err != nil {
 				t.Errorf("racer %d: %v", i, err)
 				return
@@ -159,7 +159,7 @@ func TestTryLockSharedRaces(t *testing.T) {
 		return l.Unlock(context.Background())
 	}
 	read := func(c *client.Client) error {
-		l, err := c.Acquire(context.Background(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true})
+		l, err := c.AcquireShared(context.Background(), "orders", client.Options{Try: true})
 		if err != nil {
 			return err
 		}
@@ -208,7 +208,7 @@ func TestSharedWaiterFindsAWriterFarAhead(t *testing.T) {
 			awaitQueue(t, etcd, name, between+2)
 			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 			defer cancel()
-			_, err := c.Acquire(ctx, client.Request{Names: []string{name}, Mode: client.Shared})
+			_, err := c.AcquireShared(ctx, name, client.Options{})
 			mustBe(t, "a second reader", err, context.DeadlineExceeded)
 			notYet(t, waiting, "a reader far behind a writer")
 			if _, err := etcd.Delete(t.Context(), writer); err != nil {
@@ -231,7 +231,7 @@ func TestSharedClaimBehindManySharedOnesHolds(t *testing.T) {
 	}
 	c := member(t, cluster, "a")
 	unlock(t, share(t, c, "orders"))
-	unlock(t, must(c.Acquire(t.Context(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true}))(t))
+	unlock(t, must(c.AcquireShared(t.Context(), "orders", client.Options{Try: true}))(t))
 }
 
 // The writer that a reader waits for leaves. The reader now waits for another writer
@@ -256,8 +256,8 @@ func TestSharedWaiterBehindTwoWriters(t *testing.T) {
 	awaitQueue(t, etcd, "orders", 0)
 }
 
-// waitForShared calls LockShared in a goroutine and returns when its claim is the n-th.
-func waitForShared(t testing.TB, etcd *clientv3.Client, c locker, n int) <-chan result[*client.Lock] {
+// waitForShared calls AcquireShared in a goroutine and returns when its claim is the n-th.
+func waitForShared(t testing.TB, etcd *clientv3.Client, c locker, n int) <-chan result[*client.SharedLock] {
 	t.Helper()
 	waiting := goShared(c, "orders")
 	awaitQueue(t, etcd, "orders", n)
@@ -274,7 +274,7 @@ func TestForeignMutexExcludesSharedLocks(t *testing.T) {
 	if err := mutex.Lock(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	_, err := c.Acquire(t.Context(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true})
+	_, err := c.AcquireShared(t.Context(), "orders", client.Options{Try: true})
 	mustBe(t, "TryLockShared", err, client.ErrLocked)
 	reader := waitForShared(t, etcd, c, 2)
 	notYet(t, reader, "a reader behind a foreign mutex")
@@ -332,24 +332,4 @@ func TestReadersAndWritersAtRandom(t *testing.T) {
 	working.Wait()
 	t.Logf("%d readers held at once", most.Load())
 	awaitQueue(t, etcd, "orders", 0)
-}
-
-// Only an exclusive holder has a token. The API refuses what the others cannot do safely.
-func TestOnlyAnExclusiveHolderWrites(t *testing.T) {
-	t.Parallel()
-	c, ctx := member(t, oneMember(t), "a"), bounded(t)
-	shared, ofSemaphore := share(t, c, "orders"), permit(t, c.Semaphore("orders", 2))
-	for what, l := range map[string]*client.Lock{"a shared lock": shared, "a permit": ofSemaphore} {
-		if l.Token() != 0 || l.Sequencer() != (fencing.Sequencer{}) {
-			t.Errorf("%s: got the token %v and the sequencer %v, want none", what, l.Token(), l.Sequencer())
-		}
-		put := func(tx *client.Tx) error { return tx.Put("k", nil) }
-		mustBe(t, "Put with "+what, second(l.KV().Put(ctx, "k", nil)), client.ErrMissing)
-		mustBe(t, "Delete with "+what, second(l.KV().Delete(ctx, "k")), client.ErrMissing)
-		mustBe(t, "Update with "+what, l.KV().Update(ctx, put), client.ErrMissing)
-	}
-	mustBe(t, "Get with a permit", second(ofSemaphore.KV().Get(ctx, "k")), client.ErrMissing)
-	if record := must(shared.KV().Get(ctx, "k"))(t); record.Found {
-		t.Errorf("got the record %+v, want none", record)
-	}
 }

@@ -2,8 +2,6 @@ package client
 
 import (
 	"context"
-	"fmt"
-	"slices"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
@@ -12,39 +10,10 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// KV returns the records behind this lock's fence. Once the lock has ended, their methods return the same
-// error as Err. If it ends right after that check, the store refuses the operation.
-//
-// A shared holder can only read. A permit has no records, and the holder of several locks must name one
-// with [Lock.KVOf]. In these cases, the methods return an error that says so.
-func (l *Lock) KV() *kv.KV {
-	if len(l.stores) > 1 {
-		return l.refusedKV(l.Name(), fmt.Errorf("%w: %v are held: choose one with KVOf", ErrInvalidName, l.ticket.request))
-	}
-	return (*kv.KV)(l.stores[0])
-}
-
-// KVOf is [Lock.KV] for one of several locks that are held together. For any other name, the methods
-// of the result return ErrInvalidName.
-func (l *Lock) KVOf(name string) *kv.KV {
-	i := slices.Index(l.ticket.request.names, name)
-	if i < 0 {
-		return l.refusedKV(name, fmt.Errorf("%w: lock %q is not held, only %v", ErrInvalidName, name, l.ticket.request))
-	}
-	return (*kv.KV)(l.stores[i])
-}
-
-func (l *Lock) refusedKV(name string, err error) *kv.KV {
-	return (*kv.KV)(kvstore.NewRefused(l.session.client.core.Store, name, err))
-}
-
 // newStore returns the records behind one of the lock's claims.
-func (l *Lock) newStore(e queue.Entry) *kvstore.KV {
+func (l *holder) newStore(e queue.Entry) *kvstore.KV {
 	s := l.session
-	switch e.Mode {
-	case keys.Permit:
-		return kvstore.NewRefused(s.client.core.Store, e.Lock, errPermitHasNoRecords)
-	case keys.Shared:
+	if e.Mode == keys.Shared {
 		return kvstore.NewShared(s.client.core.Store, l.grant(e))
 	}
 	commit := committer(func(ctx context.Context, req kvstore.Request) (kvstore.Response, error) {
@@ -55,10 +24,8 @@ func (l *Lock) newStore(e queue.Entry) *kvstore.KV {
 	return kvstore.NewOwned(s.client.core.Store, l.grant(e), commit)
 }
 
-var errPermitHasNoRecords = fmt.Errorf("%w: a permit has no token, and so no records: take a lock", ErrMissing)
-
 // grant describes one of the claims to the store.
-func (l *Lock) grant(e queue.Entry) kvstore.Grant {
+func (l *holder) grant(e queue.Entry) kvstore.Grant {
 	return kvstore.Grant{Sequencer: sequencerOf(e), Claim: e.Key, Held: l.Err}
 }
 

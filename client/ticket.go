@@ -27,7 +27,6 @@ type ticket struct {
 	turnstile *turnstile // the one that this ticket has passed, or nil
 	movable   bool       // its caller has not chosen the session
 	reserved  int        // how many claims count towards the session's size
-	outer     *Lock      // is released with the claims, once they have been granted; or nil
 
 	entries []queue.Entry   // one for each lock; their tokens are 0 until they have been put
 	value   keys.ClaimValue // of all its claims
@@ -107,9 +106,7 @@ func (t *ticket) putClaims(ctx context.Context, freeAt int64) (at queue.Position
 // agreeOnLimit makes the request's limit that of its semaphore. It does nothing for a lock.
 func (t *ticket) agreeOnLimit(ctx context.Context) error {
 	q := t.queue(t.request.names[0])
-	err := q.AgreeOnLimit(ctx, t.session.conn)
-	t.request.limit = q.Limit
-	return err
+	return q.AgreeOnLimit(ctx, t.session.conn)
 }
 
 // newPut chooses the keys of the claims, and returns the write that puts them and reads the claims
@@ -202,15 +199,12 @@ func (t *ticket) release(when journal.Timing) (deletions []*journal.Write) {
 			s.slots.free(e.Prefix(), t.slots[i])
 			decided()
 		})
-		if i < len(t.entries)-1 || t.outer != nil {
+		if i < len(t.entries)-1 {
 			s.journal.Submit(deletion, journal.WithNext)
 		} else {
 			s.journal.Submit(deletion, when)
 		}
 		deletions = append(deletions, deletion)
-	}
-	if t.outer != nil {
-		t.outer.release(when)
 	}
 	t.unreserve()
 	s.turnstiles.leave(t.turnstile)

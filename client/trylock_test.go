@@ -66,10 +66,10 @@ func TestTryThatIsOvertakenWaitsForNobody(t *testing.T) {
 	for name, try := range map[string]func(*client.Client) error{
 		"TryLock": func(c *client.Client) error { return second(c.TryLock(context.Background(), "orders")) },
 		"TryLockShared": func(c *client.Client) error {
-			return second(c.Acquire(context.Background(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true}))
+			return second(c.AcquireShared(context.Background(), "orders", client.Options{Try: true}))
 		},
 		"TryLockAll": func(c *client.Client) error {
-			return second(c.Acquire(context.Background(), client.Request{Names: []string{"orders", "stock"}, Try: true}))
+			return second(c.AcquireAll(context.Background(), []string{"orders", "stock"}, client.Options{Try: true}))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -203,7 +203,7 @@ func TestRefusedTryNamesTheHolder(t *testing.T) {
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
 	held := hold(t, a, "orders")
 	waitFor(t, cluster.Client(t), b, "orders", 2)
-	_, err := b.Acquire(t.Context(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true})
+	_, err := b.AcquireShared(t.Context(), "orders", client.Options{Try: true})
 	lockedError(t, "TryLockShared", err, "a", held.Token())
 	p := permit(t, a.Semaphore("jobs", 1))
 	waiting := goPermit(t.Context(), b.Semaphore("jobs", 1))
@@ -226,7 +226,7 @@ func TestTriesThatDoNotExcludeEachOther(t *testing.T) {
 	c, other := connect(t, client.Config{Etcd: through(t, &f, cluster)}), member(t, cluster, "other")
 	for name, try := range map[string]func(c *client.Client) error{
 		"lock": func(c *client.Client) error {
-			return second(c.Acquire(t.Context(), client.Request{Names: []string{"orders"}, Mode: client.Shared, Try: true}))
+			return second(c.AcquireShared(t.Context(), "orders", client.Options{Try: true}))
 		},
 		"semaphore": func(c *client.Client) error { return second(c.Semaphore("jobs", 1000).TryAcquire(t.Context())) },
 	} {

@@ -27,7 +27,7 @@ import (
 // released. If ctx ends or the request timeout passes first, it returns ErrUncertain. The lock is
 // released all the same: the session keeps trying until the claim is gone. A ctx from Bind ends with
 // the lock, so with that one, only the request timeout applies.
-func (l *Lock) Unlock(ctx context.Context) error {
+func (l *holder) Unlock(ctx context.Context) error {
 	held := time.Since(l.since)
 	deletions, err := l.endAndRelease(journal.Now)
 	if err == nil {
@@ -49,16 +49,16 @@ func (l *Lock) Unlock(ctx context.Context) error {
 // this. If the program ends without Close, the lock may stay taken for its TTL. Other
 // clients may still see the lock as taken when it returns, so use Unlock before you
 // tell anyone that it is free.
-func (l *Lock) UnlockAsync() { l.release(journal.WithNext) }
+func (l *holder) UnlockAsync() { l.release(journal.WithNext) }
 
-func (l *Lock) release(when journal.Timing) {
+func (l *holder) release(when journal.Timing) {
 	if _, err := l.endAndRelease(when); err == nil {
 		l.observeEnd(time.Since(l.since))
 	}
 }
 
 // endAndRelease ends the lock and releases its ticket. If it has already ended, it returns why.
-func (l *Lock) endAndRelease(when journal.Timing) ([]*journal.Write, error) {
+func (l *holder) endAndRelease(when journal.Timing) ([]*journal.Write, error) {
 	if l.watchdog != nil {
 		l.endIfOverdue()
 	}
@@ -84,7 +84,7 @@ func (releasedError) Unwrap() error { return ErrNotHeld }
 
 // awaitDeletions waits until the cluster has deleted the claims. It returns an error if one of
 // them was already gone.
-func (l *Lock) awaitDeletions(ctx context.Context, deletions []*journal.Write) error {
+func (l *holder) awaitDeletions(ctx context.Context, deletions []*journal.Write) error {
 	s := l.session
 	ctx, cancel := s.conn.WithTimeout(ctx)
 	defer cancel()
@@ -118,7 +118,7 @@ var errClaimGone = errors.New("is gone: it was broken, or the session's lease en
 
 // claimDeleted ends a lock whose claim somebody else has deleted. A quick renewal first finds
 // out whether the whole lease has ended.
-func (l *Lock) claimDeleted() {
+func (l *holder) claimDeleted() {
 	s := l.session
 	s.client.core.Background(func() {
 		ctx, cancel := context.WithTimeout(l.ctx, stopTimeout)
@@ -132,7 +132,7 @@ func (l *Lock) claimDeleted() {
 }
 
 // claimGone returns the error for a claim that somebody else has deleted.
-func (l *Lock) claimGone(ctx context.Context) error {
+func (l *holder) claimGone(ctx context.Context) error {
 	if broken := l.session.client.core.FindBreak(ctx, l.ticket.entries...); broken != nil {
 		return fmt.Errorf("%w: %w", ErrLost, broken)
 	}
@@ -141,7 +141,7 @@ func (l *Lock) claimGone(ctx context.Context) error {
 }
 
 // wasLost corrects the reason why the lock ended: it was lost, not released.
-func (l *Lock) wasLost(cause error) error {
+func (l *holder) wasLost(cause error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.err = cause
@@ -149,7 +149,7 @@ func (l *Lock) wasLost(cause error) error {
 }
 
 // lose ends a lock that was not released. If only some of its claims are gone, that deletes the others.
-func (l *Lock) lose(cause error) {
+func (l *holder) lose(cause error) {
 	if l.end(cause) {
 		l.observeEnd(time.Since(l.since))
 		l.ticket.release(journal.WithNext)
@@ -158,7 +158,7 @@ func (l *Lock) lose(cause error) {
 
 // end ends the lock with a cause. It returns false if the lock has already ended. Otherwise, the
 // caller must release the ticket.
-func (l *Lock) end(cause error) bool {
+func (l *holder) end(cause error) bool {
 	l.mu.Lock()
 	first := l.err == nil
 	if first {
@@ -173,6 +173,6 @@ func (l *Lock) end(cause error) bool {
 }
 
 // observeEnd reports to the observer how long the lock lasted and why it ended.
-func (l *Lock) observeEnd(held time.Duration) {
+func (l *holder) observeEnd(held time.Duration) {
 	l.session.client.config.Observer.Ended(l.caller, l.ticket.request.names, held, l.Err())
 }

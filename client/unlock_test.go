@@ -262,11 +262,11 @@ func TestUnlockOfABrokenLockIsLost(t *testing.T) {
 }
 
 // meanwhile is what happens to the locks while the first delete of Unlock is lost.
-type meanwhile func(t *testing.T, f *faulty, l *client.Lock)
+type meanwhile func(t *testing.T, f *faulty, l *client.LockSet)
 
 // taken lets another client take a lock that is free, and work behind its fence.
 func taken(lock string) meanwhile {
-	return func(t *testing.T, f *faulty, _ *client.Lock) {
+	return func(t *testing.T, f *faulty, _ *client.LockSet) {
 		next := hold(t, connect(t, client.Config{Etcd: f.etcd, Owner: "next"}), lock)
 		if _, err := next.KV().Put(context.Background(), "balance", []byte("9")); err != nil {
 			t.Errorf("put of the next holder: %v", err)
@@ -276,7 +276,7 @@ func taken(lock string) meanwhile {
 }
 
 func broken(lock string) meanwhile {
-	return func(t *testing.T, f *faulty, l *client.Lock) {
+	return func(t *testing.T, f *faulty, l *client.LockSet) {
 		if err := connect(t, client.Config{Etcd: f.etcd}).Break(context.Background(), client.Claim{Lock: lock, Token: l.Token()}, ""); err != nil {
 			t.Errorf("break: %v", err)
 		}
@@ -284,14 +284,14 @@ func broken(lock string) meanwhile {
 }
 
 func deleted(lock string) meanwhile {
-	return func(t *testing.T, f *faulty, _ *client.Lock) {
+	return func(t *testing.T, f *faulty, _ *client.LockSet) {
 		if _, err := f.etcd.Delete(context.Background(), f.key(lock, 0)); err != nil {
 			t.Errorf("delete: %v", err)
 		}
 	}
 }
 
-func revoked(t *testing.T, f *faulty, _ *client.Lock) { revoke(t, f.etcd, f.Session) }
+func revoked(t *testing.T, f *faulty, _ *client.LockSet) { revoke(t, f.etcd, f.Session) }
 
 // If the first delete has arrived, and only its answer is lost, Unlock succeeds. Otherwise
 // the lock was lost.

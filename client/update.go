@@ -64,7 +64,7 @@ func (l locker) Update(ctx context.Context, name string, fn func(ctx context.Con
 //		return errors.Join(add(txs.Of(from), -10), add(txs.Of(to), +10))
 //	})
 //
-// If somebody else wants one of the locks, UpdateAll takes all of them in one [Request], so the order
+// If somebody else wants one of the locks, UpdateAll takes all of them together, so the order
 // of the names cannot cause a deadlock. While one of them stays taken, it does not keep the others.
 // There can be 1 to 25 names ([kv.MaxUpdateLocks]), and 100 changed records in all.
 // A name that is given twice is refused with ErrInvalidName.
@@ -91,7 +91,7 @@ func (l locker) UpdateAll(ctx context.Context, names []string, fn func(ctx conte
 
 // UpdateAll is [Client.UpdateAll] for the holder of several locks, and has the same limits: it changes the records of
 // some of them in one commit, or not at all. The locks stay held. If they have ended, its errors are those of [kv.KV].
-func (l *Lock) UpdateAll(ctx context.Context, names []string, fn func(ctx context.Context, txs *Txs) error) error {
+func (l *LockSet) UpdateAll(ctx context.Context, names []string, fn func(ctx context.Context, txs *Txs) error) error {
 	var set kvstore.Set
 	for _, name := range names {
 		if !slices.Contains(l.ticket.request.names, name) {
@@ -137,7 +137,7 @@ const firstUpdateWait = 250 * time.Millisecond
 // lockForUpdate takes the locks of an update. While it waits for one of them, it is in the way at the others, so
 // one dead holder would stall ever more updates of other locks. It therefore leaves the queues after a while,
 // and waits for that lock alone. Each time it stays twice as long, so that it is not overtaken forever.
-func (l locker) lockForUpdate(ctx context.Context, req request) (*Lock, error) {
+func (l locker) lockForUpdate(ctx context.Context, req request) (*holder, error) {
 	if len(req.names) == 1 {
 		return l.acquire(ctx, req)
 	}
@@ -196,7 +196,7 @@ func (l locker) updateUnlocked(caller context.Context, u *update) (retry bool, e
 }
 
 // updateAndRelease runs an update while its locks are held. The commit also releases them.
-func (l *Lock) updateAndRelease(caller context.Context, u *update) (conflict bool, err error) {
+func (l *holder) updateAndRelease(caller context.Context, u *update) (conflict bool, err error) {
 	defer l.UnlockAsync()         // if nothing was committed
 	ctx, cancel := l.bind(caller) // without a sequencer: a service that was handed it could write during the update
 	defer cancel()

@@ -125,7 +125,7 @@ func TestTransfersAmidEverything(t *testing.T) {
 				return c.Update(ctx, names[0], func(_ context.Context, tx *client.Tx) error { return touch(tx) })
 			},
 			func(ctx context.Context, names []string) error {
-				set, err := c.Acquire(ctx, client.Request{Names: names})
+				set, err := c.AcquireAll(ctx, names, client.Options{})
 				if err != nil {
 					return err
 				}
@@ -233,7 +233,7 @@ func TestUpdateAllOfAHolder(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd, c := cluster.Client(t), member(t, cluster, "a")
-	set := must(c.Acquire(bounded(t), client.Request{Names: []string{"a", "b", "c"}}))(t)
+	set := must(c.AcquireAll(bounded(t), []string{"a", "b", "c"}, client.Options{}))(t)
 	names := []string{"a", "b"}
 	require.NoError(t, set.UpdateAll(bounded(t), names, move("a", "b")))
 	require.NoError(t, set.Err())
@@ -269,7 +269,7 @@ func TestLargestUpdateAll(t *testing.T) {
 	}
 	require.NoError(t, c.UpdateAll(bounded(t), names, fill))
 	require.NoError(t, c.UpdateAll(bounded(t), names, fill))
-	require.NoError(t, must(c.Acquire(bounded(t), client.Request{Names: names}))(t).UpdateAll(bounded(t), names, fill))
+	require.NoError(t, must(c.AcquireAll(bounded(t), names, client.Options{}))(t).UpdateAll(bounded(t), names, fill))
 }
 
 func TestUpdateAllRefusesBadInput(t *testing.T) {
@@ -312,7 +312,7 @@ func TestNestedUpdateWithAnotherContext(t *testing.T) {
 	t.Parallel()
 	c, ctx := member(t, oneMember(t), "a"), bounded(t)
 	kinds := func(prefix string) map[string]func(body func() error) error {
-		set, l := must(c.Acquire(ctx, client.Request{Names: []string{prefix + "/a", prefix + "/b"}}))(t), hold(t, c, prefix+"/c")
+		set, l := must(c.AcquireAll(ctx, []string{prefix + "/a", prefix + "/b"}, client.Options{}))(t), hold(t, c, prefix+"/c")
 		return map[string]func(func() error) error{
 			"Update": func(body func() error) error {
 				return c.Update(ctx, prefix+"/d", func(context.Context, *client.Tx) error { return body() })

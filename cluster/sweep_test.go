@@ -62,7 +62,6 @@ func TestSweep(t *testing.T) {
 		"fencelock/fence/unwritten/@/refused": "1", "fencelock/lock/unwritten/@/1-0": "{}",
 		"fencelock/fence/data": oldFence, "fencelock/fence/data/@/refused": "1", "fencelock/kv/data/@/k": "",
 		"fencelock/semaphore/busy/limit": "2", "fencelock/semaphore/busy/limit/@auto": "", "fencelock/semaphore/busy/@/1-0": "{}",
-		"fencelock/semaphore/set/limit": "2", "fencelock/semaphore/set/limit/@auto": "", "fencelock/semaphore/set/limit/@set": "",
 		"fencelock/semaphore/edited/limit": "2", "fencelock/semaphore/edited/limit/@auto": "",
 
 		// These would be garbage in another namespace.

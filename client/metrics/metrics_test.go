@@ -15,7 +15,9 @@ import (
 	"github.com/fencelock/fencelock/client/metrics"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/netfault"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 func TestMain(m *testing.M) { clustertest.Main(m) }
@@ -127,7 +129,7 @@ func TestAcquisitions(t *testing.T) {
 	b := newBench(t, client.Config{})
 	b.want(t, nil)
 	l := b.hold(t, "secret-name")
-	s, err := b.Acquire(t.Context(), client.Request{Names: []string{"shared"}, Mode: client.Shared})
+	s, err := b.AcquireShared(t.Context(), "shared", client.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -135,7 +137,7 @@ func TestAcquisitions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	all, err := b.Acquire(t.Context(), client.Request{Names: []string{"x", "y"}})
+	all, err := b.AcquireAll(t.Context(), []string{"x", "y"}, client.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -147,7 +149,7 @@ func TestAcquisitions(t *testing.T) {
 	cancelled, cancel := context.WithCancel(t.Context())
 	waiting := make(chan error)
 	go func() {
-		_, err := b.Acquire(cancelled, client.Request{Names: []string{"secret-name"}, Purpose: client.PurposeElection})
+		_, err := b.Acquire(cancelled, "secret-name", seam.WithPurpose(client.Options{}, keys.Election))
 		waiting <- err
 	}()
 	for info, err := b.Inspect(t.Context(), "secret-name"); len(info.Waiters) == 0; info, err = b.Inspect(t.Context(), "secret-name") {
@@ -158,10 +160,10 @@ func TestAcquisitions(t *testing.T) {
 	cancel()
 	receive(t, waiting, "a cancelled Campaign")
 	_, _ = b.Semaphore("jobs", 2).Acquire(t.Context())
-	_, _ = b.Lock(t.Context(), "a//b")                                        // not counted: refused before any request
-	_, _ = b.Lock(cancelled, "other")                                         // nor is this
-	_, _ = b.Lock(l.Context(), l.Name())                                      // nor is this
-	_, _ = b.Acquire(t.Context() /*none*/, client.Request{Names: []string{}}) // nor is this
+	_, _ = b.Lock(t.Context(), "a//b")                             // not counted: refused before any request
+	_, _ = b.Lock(cancelled, "other")                              // nor is this
+	_, _ = b.Lock(l.Context(), l.Name())                           // nor is this
+	_, _ = b.AcquireAll(t.Context(), []string{}, client.Options{}) // nor is this
 	outcomes := map[string]int{
 		"acquisitions_total acquired": 4, "wait_seconds": 4,
 		"acquisitions_total locked": 2, "acquisitions_total cancelled": 1, "acquisitions_total failed": 1,

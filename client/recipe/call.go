@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // Lead and Partition call their function again and again, by the same rules. A failure is logged, and retried with a backoff.
@@ -74,7 +75,7 @@ func (c *call) join(ctx context.Context) {
 
 // failureLog returns the log for the failures of a function. They have no other way out, so it never discards them.
 func failureLog(c *client.Client) *slog.Logger {
-	if log := c.Logger(); log.Handler() != slog.DiscardHandler {
+	if log := core.Of(c).Log; log.Handler() != slog.DiscardHandler {
 		return log
 	}
 	return slog.Default()

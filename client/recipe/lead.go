@@ -9,7 +9,10 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // ErrNoLeader means that the election has no leader at the moment.
@@ -22,7 +25,7 @@ type Election struct {
 
 	// MaxSilence is how long a leader may go without progress. It is at least a second; by default there is no limit.
 	// A call that reaches the limit has failed, and the next candidate leads even if the call ignores its context.
-	// [client.Request] says what counts as progress.
+	// [client.Options] says what counts as progress.
 	MaxSilence time.Duration
 }
 
@@ -46,21 +49,16 @@ type Election struct {
 //
 // An election is an exclusive lock. For a single term, acquire that lock yourself.
 func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context.Context, l *client.Lock) error) error {
-	req := client.Request{
-		Names:      []string{e.Name},
-		Purpose:    client.PurposeElection,
-		Value:      e.Value,
-		MaxSilence: e.MaxSilence,
-	}
+	opts := seam.WithPurpose(client.Options{Value: e.Value, MaxSilence: e.MaxSilence}, keys.Election)
 	backoff := wait.Backoff{Min: minRetryPause, Max: maxRetryPause}
 	for {
-		lock, err := retryWhileFull(ctx, c, e.Name, func() (*client.Lock, error) { return c.Acquire(ctx, req) })
+		lock, err := retryWhileFull(ctx, c, e.Name, func() (*client.Lock, error) { return c.Acquire(ctx, e.Name, opts) })
 		switch {
 		case err == nil:
 		case ctx.Err() != nil:
 			return withCause(err, ctx.Err())
 		case errors.Is(err, client.ErrLost):
-			c.Logger().Warn("the place in an election was lost", "lock", e.Name, "error", err)
+			core.Of(c).Log.Warn("the place in an election was lost", "lock", e.Name, "error", err)
 			wait.Sleep(ctx, campaignPause)
 			continue
 		default:
@@ -88,7 +86,7 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 		case err == nil:
 			return fmt.Errorf("election %q: %w", e.Name, errReturnedEarly)
 		case errors.Is(ended, client.ErrLost) && !errors.Is(ended, client.ErrOverdue) && !errors.Is(err, errStillRunning):
-			c.Logger().Warn("the leadership was lost", "lock", e.Name, "error", err)
+			core.Of(c).Log.Warn("the leadership was lost", "lock", e.Name, "error", err)
 		default:
 			pause = backoff.Next()
 			failureLog(c).Error("the leader has failed, and will campaign again", "lock", e.Name, "error", err)

@@ -196,7 +196,7 @@ func mustBe(t testing.TB, what string, got error, want ...error) {
 	}
 }
 
-func unlock(t testing.TB, h *client.Lock) {
+func unlock(t testing.TB, h interface{ Unlock(context.Context) error }) {
 	t.Helper()
 	if err := h.Unlock(context.Background()); err != nil {
 		t.Fatalf("unlock: %v", err)

@@ -55,7 +55,7 @@ type Job struct {
 	// AtMostOnce says that nobody tries the tick again if its run fails or is interrupted.
 	AtMostOnce bool
 
-	// MaxSilence and MaxDuration limit a run as those of [client.Request] do; by default there is no limit. A run
+	// MaxSilence and MaxDuration limit a run as those of [client.Options] do; by default there is no limit. A run
 	// that reaches one is interrupted, whatever its function returns later, and the next caller gets the lock.
 	MaxSilence, MaxDuration time.Duration
 }
@@ -139,14 +139,14 @@ func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Cont
 		return Run{}, fmt.Errorf("job %q: %w", j.Name, err)
 	}
 	due := job.Job{Name: j.Name, Schedule: schedule, Tick: tick, AtMostOnce: j.AtMostOnce}
-	request := client.Request{Names: []string{j.Name}, MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration}
+	opts := client.Options{MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration}
 	work := func(ctx context.Context, l *client.Lock) error { return fn(ctx, l, tick) }
 	waiting, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 
 	run, err := job.Peek(waiting, c, due)
 	if !run.Skipped && (err == nil || errors.Is(err, client.ErrUnavailable) && waiting.Err() == nil) { // Lock waits out an outage
-		run, err = lockAndRun(ctx, waiting, c, request, due, work)
+		run, err = lockAndRun(ctx, waiting, c, opts, due, work)
 	}
 	if started := run.Token != 0; !started && ctx.Err() == nil && errors.Is(err, context.DeadlineExceeded) && waiting.Err() != nil {
 		return Run{}, fmt.Errorf("job %q: tick %s has expired after a wait of %v, and has not run here: %w",
@@ -160,11 +160,11 @@ func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Cont
 }
 
 // lockAndRun starts over if the lock is lost before a run has started. waiting limits the wait, and ctx the run.
-func lockAndRun(ctx, waiting context.Context, c *client.Client, request client.Request, j job.Job,
+func lockAndRun(ctx, waiting context.Context, c *client.Client, opts client.Options, j job.Job,
 	fn func(context.Context, *client.Lock) error,
 ) (job.Run, error) {
 	for {
-		lock, err := c.Acquire(waiting, request)
+		lock, err := c.Acquire(waiting, j.Name, opts)
 		if err != nil {
 			return job.Run{}, err
 		}

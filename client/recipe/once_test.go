@@ -16,6 +16,7 @@ import (
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/job"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -156,7 +157,7 @@ func TestOnceRecordsItsSuccessAfterAnOutage(t *testing.T) {
 	limited.MaxSilence, limited.MaxDuration = time.Second, time.Second
 	running := start(func() (recipe.Run, error) {
 		return recipe.Once(bounded(t), c, limited, func(_ context.Context, l *client.Lock, _ time.Time) error {
-			defer l.SuspendLimits()() // stopping a member takes its time
+			defer seam.SuspendLimits(l)() // stopping a member takes its time
 			cluster.Stop(0)
 			close(stopped)
 			return nil

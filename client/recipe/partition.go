@@ -14,6 +14,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe/internal/assign"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -36,7 +37,7 @@ type Group struct {
 	// them turns out to be alive, it returns [ErrWrongPartitions].
 	Partitions int
 
-	// MaxSilence is how long a call of the function may go without progress, as in [client.Request]; by default there is no
+	// MaxSilence is how long a call of the function may go without progress, as in [client.Options]; by default there is no
 	// limit. A call that reaches it has failed. A function that is waiting for input must report progress, too.
 	MaxSilence time.Duration
 }
@@ -113,8 +114,8 @@ type worker struct {
 	running sync.WaitGroup // all goroutines but the calls of fn
 
 	// These belong to the planning goroutine.
-	rosterClaim *client.Lock  // nil until it joins
-	status      assign.Status // what that claim says
+	rosterClaim *client.SharedLock // nil until it joins
+	status      assign.Status      // what that claim says
 	planner     assign.Planner
 	warned      bool // it has logged that it is waiting for workers with a different number
 }
@@ -191,7 +192,7 @@ func (w *worker) follow(ctx context.Context, latest chan assign.Roster) error {
 		}
 		var claims []assign.Worker
 		for _, c := range holders {
-			if c.Mode == client.Shared {
+			if c.Mode == client.ModeShared {
 				claims = append(claims, assign.Parse(int64(c.Token), c.Owner, c.Value))
 			}
 		}
@@ -241,13 +242,9 @@ func (w *worker) announce(ctx context.Context, status assign.Status) error {
 	if w.rosterClaim != nil && bytes.Equal(value, w.status.Encode()) {
 		return nil
 	}
-	claim, err := w.client.Acquire(ctx, client.Request{
-		Names:   []string{w.rosterName()},
-		Mode:    client.Shared,
-		Try:     true, // an exclusive claim in between would wait for the old claim, and the new one for that
-		Purpose: client.PurposeWorkers,
-		Value:   value,
-	})
+	// It must not wait: an exclusive claim in between would wait for the old claim, and the new one for that.
+	opts := seam.WithPurpose(client.Options{Try: true, Value: value}, keys.Workers)
+	claim, err := w.client.AcquireShared(ctx, w.rosterName(), opts)
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,10 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // avoidTime is how long after a failed call a worker leaves the partition to others.
@@ -121,7 +124,7 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 			w.log.Error("the work on a partition has failed, and will be retried", "lock", p.name, "error", withLoss(err, lock))
 		case lost:
 			pause = planInterval
-			w.client.Logger().Warn("the lock of a partition was lost", "lock", p.name, "error", withLoss(err, lock))
+			core.Of(w.client).Log.Warn("the lock of a partition was lost", "lock", p.name, "error", withLoss(err, lock))
 		case !stopped:
 			return errReturnedEarly
 		case err != nil && !errors.Is(err, ctx.Err()):
@@ -135,12 +138,7 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 // take waits for the lock of a partition without queueing: the claim of a waiter that has died would
 // keep the partition idle for another TTL, and nobody could stand in.
 func (w *worker) take(ctx context.Context, p *partition) (*client.Lock, error) {
-	req := client.Request{
-		Names:      []string{p.name},
-		Try:        true,
-		Purpose:    client.PurposePartition,
-		MaxSilence: w.group.MaxSilence,
-	}
+	opts := seam.WithPurpose(client.Options{Try: true, MaxSilence: w.group.MaxSilence}, keys.Partition)
 	var backoff wait.Backoff
 	for {
 		select {
@@ -148,7 +146,7 @@ func (w *worker) take(ctx context.Context, p *partition) (*client.Lock, error) {
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
-		lock, err := w.client.Acquire(ctx, req)
+		lock, err := w.client.Acquire(ctx, p.name, opts)
 		<-w.taking
 		switch {
 		case errors.Is(err, client.ErrLocked):

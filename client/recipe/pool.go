@@ -12,6 +12,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -23,7 +24,7 @@ type Pool struct {
 	Names []string // 1 to MaxPool different names, in any order
 	Try   bool     // do not wait: return ErrLocked if all the locks are taken
 
-	// MaxSilence and MaxDuration limit the lock that is taken, as in [client.Request]. By default there is no limit.
+	// MaxSilence and MaxDuration limit the lock that is taken, as in [client.Options]. By default there is no limit.
 	MaxSilence, MaxDuration time.Duration
 }
 
@@ -45,7 +46,7 @@ func LockAny(ctx context.Context, c *client.Client, pool Pool) (*client.Lock, er
 		return nil, err
 	}
 	if pool.Try {
-		return pool.take(ctx, c, names, nil)
+		return pool.take(ctx, c, names)
 	}
 	return retryWhileFull(ctx, c, names[0], func() (*client.Lock, error) { return pool.await(ctx, c, names) })
 }
@@ -54,18 +55,21 @@ func LockAny(ctx context.Context, c *client.Client, pool Pool) (*client.Lock, er
 func (p Pool) await(ctx context.Context, c *client.Client, names []string) (*client.Lock, error) {
 	// A caller never queues for a lock of the pool: it would miss the others, and in all queues at once, a dead caller would
 	// block the whole pool. It queues for a permit instead, and keeps that for as long as its lock. So a caller with a permit
-	// normally finds a free lock, and only has to watch the locks if some were taken without one.
+	// normally finds a free lock, and only has to watch the locks if a release is still on its way, or if some
+	// were taken without a permit.
 	//
 	// Safety comes from the locks alone. A permit that is lost only lets one more caller compete, so nobody looks at it again.
 	permit, err := c.Semaphore(p.semaphore(), len(p.Names)).Acquire(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("wait for a turn at %s: %w", p.describe(), err)
 	}
-	lock, err := p.take(ctx, c, names, permit)
+	lock, err := p.take(ctx, c, names)
 	if err != nil {
 		permit.UnlockAsync()
+		return nil, err
 	}
-	return lock, err
+	context.AfterFunc(lock.Context(), permit.UnlockAsync)
+	return lock, nil
 }
 
 // candidates checks the pool, and returns the names of the locks that the caller may get.
@@ -76,14 +80,10 @@ func (p Pool) candidates(ctx context.Context) (names []string, _ error) {
 	if err := (keys.Limits{MaxSilence: p.MaxSilence, MaxDuration: p.MaxDuration}).Check(); err != nil {
 		return nil, fmt.Errorf("%s: %w", p.describe(), err)
 	}
-	sorted := slices.Sorted(slices.Values(p.Names))
-	for i, name := range sorted {
-		if err := fencing.CheckName(name); err != nil {
-			return nil, err
-		}
-		if i > 0 && name == sorted[i-1] {
-			return nil, fmt.Errorf("%w: lock %q is in the pool twice", client.ErrInvalidName, name)
-		}
+	if err := keys.CheckNames(p.Names); err != nil {
+		return nil, err
+	}
+	for _, name := range p.Names {
 		if _, held := fencing.FromContext(ctx, name); !held {
 			names = append(names, name)
 		}
@@ -94,31 +94,20 @@ func (p Pool) candidates(ctx context.Context) (names []string, _ error) {
 	return names, nil
 }
 
-// maxOffered is how many locks the cluster chooses from in one request. The request carries a claim for each of them.
-const maxOffered = 16
+// sampleSize is how many locks a caller looks at before it reads the whole pool. Even if three locks in
+// four are taken, one of them is free in 99 cases of 100.
+const sampleSize = 16
 
-// take takes one of the named locks. The permit, which a try does not have, is released with it.
-func (p Pool) take(ctx context.Context, c *client.Client, names []string, permit *client.Lock) (*client.Lock, error) {
-	// A caller with a permit can count on a free lock, so in a small pool it does not look first.
-	look := p.Try || len(names) > maxOffered
-	for ; ; look = true {
-		offered := names
-		if look {
-			free, err := p.findFree(ctx, c, names)
-			if err != nil {
-				return nil, fmt.Errorf("take a lock of %s: %w", p.describe(), err)
-			}
-			rand.Shuffle(len(free), func(i, j int) { free[i], free[j] = free[j], free[i] })
-			offered = free[:min(len(free), maxOffered)]
+// take takes one of the named locks. It reorders names.
+func (p Pool) take(ctx context.Context, c *client.Client, names []string) (*client.Lock, error) {
+	opts := client.Options{Try: true, MaxSilence: p.MaxSilence, MaxDuration: p.MaxDuration}
+	for {
+		rand.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
+		free, err := p.findFree(ctx, core.Of(c), names)
+		if err != nil {
+			return nil, fmt.Errorf("take a lock of %s: %w", p.describe(), err)
 		}
-		lock, err := c.Acquire(ctx, client.Request{
-			Names:       offered,
-			Any:         true,
-			Try:         true,
-			ReleaseWith: permit,
-			MaxSilence:  p.MaxSilence,
-			MaxDuration: p.MaxDuration,
-		})
+		lock, err := c.Acquire(ctx, free[0], opts)
 		if again := errors.Is(err, client.ErrLocked) || errors.Is(err, client.ErrUnavailable) && !p.Try; !again {
 			return lock, err
 		}
@@ -128,8 +117,14 @@ func (p Pool) take(ctx context.Context, c *client.Client, names []string, permit
 	}
 }
 
-// findFree returns at least one lock that was free a moment ago.
-func (p Pool) findFree(ctx context.Context, c *client.Client, names []string) ([]string, error) {
+// findFree returns at least one lock that was free a moment ago. It looks at the first few names before it reads them all.
+func (p Pool) findFree(ctx context.Context, c *core.Core, names []string) ([]string, error) {
+	if len(names) > sampleSize {
+		free, err := c.FreeLocks(ctx, names[:sampleSize])
+		if len(free) > 0 || err != nil && p.Try { // a caller that waits also waits out an outage, below
+			return free, err
+		}
+	}
 	if !p.Try {
 		return c.WaitForFreeLocks(ctx, names)
 	}

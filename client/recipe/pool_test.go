@@ -72,7 +72,7 @@ func TestLockAnyTakesAFreeOne(t *testing.T) {
 	for _, name := range pool.Names {
 		awaitQueue(t, etcd, name, 1)
 	}
-	mustBe(t, "its own lock alone", second(recipe.LockAny(last.Context(), c, recipe.Pool{Names: last.Names()})), client.ErrReentrant)
+	mustBe(t, "its own lock alone", second(recipe.LockAny(last.Context(), c, recipe.Pool{Names: []string{last.Name()}})), client.ErrReentrant)
 }
 
 func TestLockAnyRefusesBadPools(t *testing.T) {
@@ -115,7 +115,7 @@ func TestLockAnyWaitsForLocksTakenByName(t *testing.T) {
 	for _, size := range []int{3, 24} { // a watch for each lock, and one for all
 		cluster, names := oneMember(t), devices(size)
 		etcd, holder := cluster.Client(t), member(t, cluster, "holder")
-		one, rest := hold(t, holder, names[size-1]), must(holder.Acquire(bounded(t), client.Request{Names: names[:size-1]}))(t)
+		one, rest := hold(t, holder, names[size-1]), must(holder.AcquireAll(bounded(t), names[:size-1], client.Options{}))(t)
 		proxy := netfault.New(t, cluster.Endpoint(0))
 		c := connect(t, client.Config{Endpoints: []string{proxy.Addr()}, TTL: time.Hour, RequestTimeout: limit})
 		got := make(chan result[*client.Lock], size)
@@ -144,7 +144,7 @@ func TestLockAnyLosesOneLockToADeadCaller(t *testing.T) {
 	t.Parallel()
 	cluster, names := oneMember(t), devices(3)
 	c := member(t, cluster, "a")
-	all := must(c.Acquire(bounded(t), client.Request{Names: names}))(t)
+	all := must(c.AcquireAll(bounded(t), names, client.Options{}))(t)
 	proxy := netfault.New(t, cluster.Endpoint(0))
 	defer proxy.Pass()
 	goLockAny(t, connect(t, client.Config{Endpoints: []string{proxy.Addr()}, TTL: time.Hour}), names, 1)

@@ -195,7 +195,6 @@ func TestMovePrefix(t *testing.T) {
 	}
 	hold, err := remote.Acquire(ctx, core.Of(forgotten), remote.Request{Name: "orders/migration", TTL: 24 * time.Hour})
 	require.NoError(t, err)
-	r.shell("fencelock semaphore orders/uploads --limit 2 --endpoints $OLD")
 	file, err := filefence.New(filefence.Config{Path: filepath.Join(t.TempDir(), "ledger"), Guard: "orders/ledger"})
 	require.NoError(t, err)
 	permit, err := session(8*time.Second).Semaphore("orders/uploads", 2).Acquire(ctx) // outlasts the locks

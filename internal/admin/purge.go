@@ -168,7 +168,7 @@ func (r *purgeRun) add(ctx context.Context, key string) error {
 	switch parsed.Type {
 	case keys.RecordKey, keys.FenceKey, keys.NoteKey, keys.ClaimKey:
 		t = target{wholeLock, parsed.Name}
-	case keys.PermitKey, keys.LimitKey, keys.LimitSetKey, keys.LimitAutoKey:
+	case keys.PermitKey, keys.LimitKey, keys.LimitAutoKey:
 		t = target{wholeSemaphore, parsed.Name}
 	}
 	if r.inUse[t] {
@@ -467,7 +467,7 @@ func (r *purgeRun) deletion(a attempt, breakRecords []clientv3.Op) clientv3.Op {
 			below(space.Records(name)), clientv3.OpDelete(space.Fence(name)), below(space.FenceNotes(name)), below(space.Queue(name)))
 	case a.kind == wholeSemaphore:
 		return ifUnused(space.Permits(name), space.Limit(name),
-			clientv3.OpDelete(space.Limit(name)), clientv3.OpDelete(space.LimitSet(name)), clientv3.OpDelete(space.LimitAuto(name)),
+			clientv3.OpDelete(space.Limit(name)), clientv3.OpDelete(space.LimitAuto(name)),
 			below(space.Permits(name)))
 	}
 	conditions := []clientv3.Cmp{unchanged(name)}

@@ -28,15 +28,20 @@ func (b *bench) poolTable() table {
 }
 
 // taker takes a lock of the pool, or a permit.
-type taker func(context.Context, *client.Client) (*client.Lock, error)
+type taker func(context.Context, *client.Client) (taken, error)
+
+type taken interface {
+	Unlock(context.Context) error
+	UnlockAsync()
+}
 
 func (b *bench) poolBesideSemaphore(ctx context.Context, name string) {
 	var pool recipe.Pool
 	for i := range poolSize {
 		pool.Names = append(pool.Names, fmt.Sprint("devices/", i))
 	}
-	lockAny := func(ctx context.Context, c *client.Client) (*client.Lock, error) { return recipe.LockAny(ctx, c, pool) }
-	permit := func(ctx context.Context, c *client.Client) (*client.Lock, error) {
+	lockAny := func(ctx context.Context, c *client.Client) (taken, error) { return recipe.LockAny(ctx, c, pool) }
+	permit := func(ctx context.Context, c *client.Client) (taken, error) {
 		return c.Semaphore("devices", poolSize).Acquire(ctx)
 	}
 	for _, s := range b.selected(b.fencelock()) {

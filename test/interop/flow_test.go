@@ -18,6 +18,8 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/engine/seam"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // everyFlow runs every client flow in parallel under "orders/". It needs permissions only
@@ -85,28 +87,28 @@ func flowShared(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name s
 	writer := hold(t, a, name)
 	must(t, "put", second(writer.KV().Put(soon(t), "k", []byte("v"))))
 	unlock(t, writer)
-	first, err := a.Acquire(soon(t), client.Request{Names: []string{name}, Mode: client.Shared})
+	first, err := a.AcquireShared(soon(t), name, client.Options{})
 	must(t, "lock shared", err)
-	also, err := b.Acquire(soon(t), client.Request{Names: []string{name}, Mode: client.Shared, Try: true})
+	also, err := b.AcquireShared(soon(t), name, client.Options{Try: true})
 	must(t, "lock shared, together with another", err)
-	for _, l := range []*client.Lock{first, also} {
+	for _, l := range []*client.SharedLock{first, also} {
 		if got, err := l.KV().Get(soon(t), "k"); err != nil || string(got.Value) != "v" {
 			t.Errorf("a shared holder reads %q, %v, want v", got.Value, err)
 		}
 	}
 	waiting := goLock(b, name)
 	awaitQueue(t, etcd, name, 3)
-	mustBe(t, "TryLockShared behind an exclusive waiter", second(a.Acquire(soon(t), client.Request{Names: []string{name}, Mode: client.Shared, Try: true})), client.ErrLocked)
+	mustBe(t, "TryLockShared behind an exclusive waiter", second(a.AcquireShared(soon(t), name, client.Options{Try: true})), client.ErrLocked)
 	unlock(t, first)
 	unlock(t, also)
 	unlock(t, receive(t, waiting))
 }
 
 func flowSeveral(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name string) {
-	all, err := a.Acquire(soon(t), client.Request{Names: []string{name + "/a", name + "/b"}})
+	all, err := a.AcquireAll(soon(t), []string{name + "/a", name + "/b"}, client.Options{})
 	must(t, "lock all", err)
 	must(t, "put", second(all.KVOf(name+"/b").Put(soon(t), "k", []byte("v"))))
-	mustBe(t, "TryLockAll", second(b.Acquire(soon(t), client.Request{Names: []string{name + "/b", name + "/c"}, Try: true})), client.ErrLocked)
+	mustBe(t, "TryLockAll", second(b.AcquireAll(soon(t), []string{name + "/b", name + "/c"}, client.Options{Try: true})), client.ErrLocked)
 	waiting := goLock(b, name+"/b")
 	awaitQueue(t, etcd, name+"/b", 2)
 	unlock(t, all)
@@ -221,7 +223,7 @@ func flowBreak(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name st
 
 func flowElection(t *testing.T, _ *clientv3.Client, a, b *client.Client, name string) {
 	mustBe(t, "leader before the election", second(recipe.Leader(soon(t), b, name)), recipe.ErrNoLeader)
-	led, err := a.Acquire(soon(t), client.Request{Names: []string{name}, Purpose: client.PurposeElection, Value: []byte("a")})
+	led, err := a.Acquire(soon(t), name, seam.WithPurpose(client.Options{Value: []byte("a")}, keys.Election))
 	must(t, "campaign", err)
 	if leader, err := recipe.Leader(soon(t), b, name); err != nil || string(leader.Value) != "a" {
 		t.Errorf("leader: got %q, %v, want a", leader.Value, err)
@@ -237,7 +239,7 @@ func flowElection(t *testing.T, _ *clientv3.Client, a, b *client.Client, name st
 			break
 		}
 		unlock(t, led)
-		must(t, "campaign", second(b.Acquire(soon(t), client.Request{Names: []string{name}, Purpose: client.PurposeElection, Value: []byte("b")})))
+		must(t, "campaign", second(b.Acquire(soon(t), name, seam.WithPurpose(client.Options{Value: []byte("b")}, keys.Election))))
 	}
 	if want := []string{"a", "b"}; !slices.Equal(seen, want) {
 		t.Errorf("leaders seen: %q, want %q", seen, want)

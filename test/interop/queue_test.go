@@ -38,8 +38,8 @@ var (
 	ourShared = way{"ours, shared", own(lockShared)}
 )
 
-func lockShared(c *client.Client, ctx context.Context, name string) (*client.Lock, error) {
-	return c.Acquire(ctx, client.Request{Names: []string{name}, Mode: client.Shared})
+func lockShared(c *client.Client, ctx context.Context, name string) (*client.SharedLock, error) {
+	return c.AcquireShared(ctx, name, client.Options{})
 }
 
 func own[L interface{ Unlock(context.Context) error }](lock func(*client.Client, context.Context, string) (L, error)) func(*testing.T, server, string) acquire {

@@ -20,6 +20,7 @@ import (
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -81,10 +82,10 @@ func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 		attempts := map[string]error{
 			"Lock":          second(c.Lock(soon(t), name)),
 			"TryLock":       second(c.TryLock(soon(t), name)),
-			"LockShared":    second(c.Acquire(soon(t), client.Request{Names: []string{name}, Mode: client.Shared})),
-			"TryLockShared": second(c.Acquire(soon(t), client.Request{Names: []string{name}, Mode: client.Shared, Try: true})),
-			"LockAll":       second(c.Acquire(soon(t), client.Request{Names: []string{name, name + "/more"}})),
-			"Campaign":      second(c.Acquire(soon(t), client.Request{Names: []string{name}, Purpose: client.PurposeElection})),
+			"LockShared":    second(c.AcquireShared(soon(t), name, client.Options{})),
+			"TryLockShared": second(c.AcquireShared(soon(t), name, client.Options{Try: true})),
+			"LockAll":       second(c.AcquireAll(soon(t), []string{name, name + "/more"}, client.Options{})),
+			"Campaign":      second(c.Acquire(soon(t), name, seam.WithPurpose(client.Options{}, keys.Election))),
 			"Locks":         firstError(c.List(soon(t), name)),
 			"Break":         c.Break(soon(t), client.Claim{Lock: name, Token: theirs.Token()}, ""),
 			"Check":         c.Check(soon(t), store.Sequencer()),
@@ -98,7 +99,7 @@ func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 			mustBeDenied(t, what+" of "+name, err, name)
 		}
 	}
-	mustBeDenied(t, "LockAll of one lock with and one without rights", second(c.Acquire(soon(t), client.Request{Names: []string{"orders/1", "bills/free"}})), "bills/free")
+	mustBeDenied(t, "LockAll of one lock with and one without rights", second(c.AcquireAll(soon(t), []string{"orders/1", "bills/free"}, client.Options{})), "bills/free")
 	mustBeDenied(t, "Acquire of a semaphore", second(c.Semaphore("orders/1", 2).Acquire(soon(t))), "orders/1")
 	mustBeDenied(t, "Locks of all names", firstError(c.List(soon(t), "")), "")
 	must(t, "the holder meanwhile", theirs.Err())
@@ -182,14 +183,14 @@ func TestReadyClientInANamespace(t *testing.T) {
 }
 
 func semaphore(t *testing.T, etcd *clientv3.Client, a, b *client.Client) {
-	var permits []*client.Lock
+	var permits []*client.Permit
 	for _, c := range []*client.Client{a, b} {
 		p, err := c.Semaphore("orders/semaphore", 2).Acquire(soon(t))
 		must(t, "acquire", err)
 		permits = append(permits, p)
 	}
 	mustBe(t, "TryAcquire of a third permit", second(a.Semaphore("orders/semaphore", 2).TryAcquire(soon(t))), client.ErrLocked)
-	third := make(chan *client.Lock, 1)
+	third := make(chan *client.Permit, 1)
 	go func() {
 		p, _ := b.Semaphore("orders/semaphore", 2).Acquire(context.Background())
 		third <- p

@@ -1,6 +1,7 @@
 package security
 
 import (
+	"context"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"fmt"
@@ -65,18 +66,16 @@ func TestHistoryNamesUsers(t *testing.T) {
 
 func checkUsersInHistory(t *testing.T, clerk, root *client.Client) {
 	ctx := soon(t)
-	for _, r := range []client.Request{
-		{Names: []string{"orders/lock"}, Labels: map[string]string{"user": "root"}},
-		{Names: []string{"orders/shared"}, Mode: client.Shared},
-		{Names: []string{"orders/permit"}, Mode: client.Permit, Limit: 2},
-		{Names: []string{"orders/one", "orders/two"}},
-	} {
-		l, err := clerk.Acquire(ctx, r)
+	unlock := func(l interface{ Unlock(context.Context) error }, err error) {
 		must(t, "acquire", err)
 		must(t, "unlock", l.Unlock(ctx))
-		for _, name := range r.Names {
-			wantUsers(t, root, history.Query{Name: name}, "acquired clerk", "released clerk")
-		}
+	}
+	unlock(clerk.Acquire(ctx, "orders/lock", client.Options{Labels: map[string]string{"user": "root"}}))
+	unlock(clerk.AcquireShared(ctx, "orders/shared", client.Options{}))
+	unlock(clerk.Semaphore("orders/permit", 2).Acquire(ctx))
+	unlock(clerk.AcquireAll(ctx, []string{"orders/one", "orders/two"}, client.Options{}))
+	for _, name := range []string{"lock", "shared", "permit", "one", "two"} {
+		wantUsers(t, root, history.Query{Name: "orders/" + name}, "acquired clerk", "released clerk")
 	}
 
 	// Another user moves a hold to a new lease, and releases it.

@@ -31,7 +31,7 @@ func TestPoolAcrossPrefixes(t *testing.T) {
 		names = append(names, fmt.Sprint("orders/", i), fmt.Sprint("phones/", i))
 	}
 	holder := connect(t, members, asClerk())
-	all, err := holder.Acquire(soon(t), client.Request{Names: names})
+	all, err := holder.AcquireAll(soon(t), names, client.Options{})
 	must(t, "take all locks by name", err)
 
 	const heldFor = time.Second // the caller is normally watching by then; if it is not, the test only proves less

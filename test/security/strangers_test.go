@@ -82,6 +82,6 @@ func TestUserHoldsThousandsOfLocks(t *testing.T) {
 		for i := range 100 {
 			names = append(names, fmt.Sprint("orders/", group, "/", i))
 		}
-		must(t, "lock 100 more", second(clerk.Acquire(soon(t), client.Request{Names: names})))
+		must(t, "lock 100 more", second(clerk.AcquireAll(soon(t), names, client.Options{})))
 	}
 }

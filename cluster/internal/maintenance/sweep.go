@@ -188,7 +188,7 @@ func Removal(ctx context.Context, store mvcc.KV, key []byte) (*pb.TxnRequest, er
 			empty = append(empty, keys.KeyRange(space.Fence(name)), keys.PrefixRange(space.Queue(name)))
 		case keys.LimitAutoKey:
 			candidates = append(candidates, k)
-			empty = append(empty, keys.PrefixRange(space.Permits(name)), keys.KeyRange(space.LimitSet(name)))
+			empty = append(empty, keys.PrefixRange(space.Permits(name)))
 		case keys.RecordKey: // it only looks like a note; a record always has a fence
 			empty = append(empty, keys.KeyRange(space.Fence(name)))
 		}

@@ -16,7 +16,6 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/leases"
 	"github.com/fencelock/fencelock/cluster/internal/maintenance"
 	"github.com/fencelock/fencelock/cluster/internal/node"
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 	"github.com/fencelock/fencelock/internal/wire/waitgraph"
 )
@@ -51,12 +50,8 @@ type tally struct {
 func (t *tally) run(ctx context.Context) error {
 	t.stats.Revision = t.node.Server.KV().Rev()
 	t.stats.Alarms = raisedAlarms(t.node)
-	// While a limit is being changed, it is not recorded who keeps a permit. Until then, only the limit counts.
-	recorded := func(_ string, set *mvccpb.KeyValue) (fencing.Token, error) {
-		return keys.ParseLastGranted(set.Value, set.ModRevision), nil
-	}
 	for _, prefix := range []string{t.space.Locks(""), t.space.Semaphores()} {
-		for q, err := range keys.Queues(t.space, t.read(ctx, prefix), recorded) {
+		for q, err := range keys.Queues(t.space, t.read(ctx, prefix)) {
 			if err != nil {
 				return fmt.Errorf("count %s: %w", prefix, err)
 			}

@@ -82,7 +82,7 @@ func (h holders) sorted() []history.Event {
 }
 
 // newTracker returns a tracker for the keys of one revision. known are the holders at that or an earlier
-// revision, with the times of their grants. They still hold if they exist, even above a limit that was lowered.
+// revision, with the times of their grants. They still hold if they exist.
 func newTracker(state []change, known holders) *tracker {
 	t := &tracker{limits: map[string]int{}, held: holders{}, running: map[string]history.Event{}}
 	slices.SortStableFunc(state, func(a, b change) int { return cmp.Compare(a.token, b.token) })

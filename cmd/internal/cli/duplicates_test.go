@@ -29,6 +29,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/remote"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -336,12 +337,11 @@ func duplicateOnce(d duplicated) {
 }
 
 func duplicateSemaphore(d duplicated) {
-	permit, err := d.client.Semaphore("s", 1).Acquire(d.ctx)
+	d.http(204, "DELETE /v1/locks/s", d.http(200, "POST /v1/locks/s?limit=3&ttl=60", "", ""), "")
+	permit, err := d.client.Semaphore("s", 2).Acquire(d.ctx)
 	require.NoError(d, err)
-	d.Run("semaphore", "s", "--limit", "3")
-	d.Run("semaphore", "s", "--limit", "2")
-	seq := d.http(200, "POST /v1/locks/s?limit=1&ttl=60", "", "")
-	d.http(423, "POST /v1/locks/s?limit=1", "", "")
+	seq := d.http(200, "POST /v1/locks/s?limit=2&ttl=60", "", "")
+	d.http(423, "POST /v1/locks/s?limit=2", "", "")
 	d.Want("semaphore/s/limit=2 semaphore/s:15s semaphore/s:60s")
 	require.NoError(d, permit.Unlock(d.ctx))
 	d.http(204, "DELETE /v1/locks/s", seq, "")
@@ -351,16 +351,16 @@ func duplicateSemaphore(d duplicated) {
 func duplicateSession(d duplicated) {
 	lock, err := d.client.TryLock(d.ctx, "a")
 	require.NoError(d, err)
-	shared, err := d.client.Acquire(d.ctx, client.Request{Names: []string{"b"}, Mode: client.Shared})
+	shared, err := d.client.AcquireShared(d.ctx, "b", client.Options{})
 	require.NoError(d, err)
-	all, err := d.client.Acquire(d.ctx, client.Request{Names: []string{"c", "d"}})
+	all, err := d.client.AcquireAll(d.ctx, []string{"c", "d"}, client.Options{})
 	require.NoError(d, err)
 	d.Want("lock/a:15s lock/b:15s lock/c:15s lock/d:15s")
 	require.NoError(d, lock.Unlock(d.ctx))
 	require.NoError(d, shared.Unlock(d.ctx))
 	require.NoError(d, all.Unlock(d.ctx))
 	d.Want("")
-	_, err = d.client.Acquire(d.ctx, client.Request{Names: []string{"a"}, Purpose: client.PurposeElection, Value: []byte("me")})
+	_, err = d.client.Acquire(d.ctx, "a", seam.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
 	require.NoError(d, err)
 	d.Want("lock/a:15s")
 	require.NoError(d, d.client.Close())
@@ -395,7 +395,7 @@ func TestDuplicatesOfAPurge(t *testing.T) {
 	members := clustertest.Start(t, 1)
 	ctx, locks := clitest.Context(t), clitest.NewClient(t, members.Endpoints())
 	proxy := &duplicator{member: members.Client(t).ActiveConnection()}
-	direct, proxied := clitest.At(members.Endpoints()...), clitest.At(proxy.listen(t))
+	proxied := clitest.At(proxy.listen(t))
 
 	require.NoError(t, clitest.PutRecord(t, locks, "a", 1))
 	held := clitest.Lock(t, locks, "a")
@@ -403,12 +403,13 @@ func TestDuplicatesOfAPurge(t *testing.T) {
 	require.NoError(t, held.Unlock(ctx))
 	require.NoError(t, clitest.PutRecord(t, locks, "a", 2))
 
-	direct.Run("semaphore", "s", "--limit", "1").Want(t, app.ExitOK)
 	permit, err := locks.Semaphore("s", 1).Acquire(ctx)
 	require.NoError(t, err)
 	proxied.Run("store", "purge", "s", "-y").Want(t, app.ExitFailure, "in use")
 	require.NoError(t, permit.Unlock(ctx))
-	direct.Run("semaphore", "s", "--limit", "2").Want(t, app.ExitOK)
+	permit, err = locks.Semaphore("s", 2).Acquire(ctx)
+	require.NoError(t, err)
+	require.NoError(t, permit.Unlock(ctx))
 
 	clitest.Lock(t, clitest.NewClient(t, members.Endpoints()), "b")
 	proxied.Run("store", "purge", "b", "--force", "-y").Want(t, app.ExitOK)

@@ -113,8 +113,7 @@ func InspectSemaphore(ctx context.Context, c *core.Core, name string) (Report, e
 	}
 	r := newReport(SemaphoreOf(info, Sessions(ctx, c, info.Holders, info.Waiters)))
 	if info.Limit == 0 && len(info.Holders)+len(info.Waiters) > 0 {
-		r.addf("The limit is missing or invalid, so no permits can be acquired. To set it, run: fencelock semaphore %s --limit N",
-			Visible(ShellQuote(name)))
+		r.addf("The limit is missing or invalid, so no permits can be acquired. Once all claims have ended, the next caller sets it.")
 	}
 	r.readLastBreak(ctx, c)
 	r.WhyStuck = NewGraph().WhyStuck(ctx, r.Lock)

@@ -165,15 +165,6 @@ func TestSharedLocksAndSemaphores(t *testing.T) {
 	if r := receive(t, third); r.status != 200 || !strings.HasSuffix(r.text("sequencer"), "/permit") {
 		t.Errorf("the next one got %d %s", r.status, r.body)
 	}
-	last := a.polling(t.Context(), "POST /v1/locks/s?limit=2&wait=60")
-	for !strings.Contains(a.want(200, "GET /v1/locks/s?semaphore=true", "").body, `"waiters":[{`) {
-	}
-	if err := c.SetSemaphoreLimit(t.Context(), "s", 3); err != nil {
-		t.Fatal(err)
-	}
-	if r := receive(t, last); r.status != 200 {
-		t.Errorf("after the limit was raised: %d %s", r.status, r.body)
-	}
 	a.want(200, "POST /v1/locks/s", "") // the lock of the same name is independent
 }
 

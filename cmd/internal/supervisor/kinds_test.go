@@ -34,7 +34,7 @@ func TestSharedLock(t *testing.T) {
 func TestSeveralLocks(t *testing.T) {
 	_, other := newMember(t)
 	script := outputs + `fencelock kv put a k v && fencelock kv put "b c" k v && fencelock kv get a k; echo; fencelock kv put d k v; echo $?; cat`
-	p := start(t, other.endpoint, append(inherited, "fencelock", "lock", "b c", "a", "a", "--", "sh", "-c", script)...)
+	p := start(t, other.endpoint, append(inherited, "fencelock", "lock", "b c", "a", "--", "sh", "-c", script)...)
 	token := other.tokenFrom(p)
 	p.expect("v")
 	p.expect("3") // there is no sequencer of d
@@ -44,6 +44,7 @@ func TestSeveralLocks(t *testing.T) {
 		}
 	}
 	start(t, other.endpoint, "fencelock", "lock", "-n", "z", "a", "--", "true").ends(124, `lock "a" is held by`)
+	start(t, other.endpoint, "fencelock", "lock", "z", "z", "--", "true").ends(125, "named twice")
 	other.isFree("z")
 	p.stdin.Close()
 	p.ends(0, "sequencer of another lock")

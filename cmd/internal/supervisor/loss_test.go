@@ -175,7 +175,7 @@ func TestPausedPastTheTTL(t *testing.T) {
 	p := startCommand(t, other.endpoint, cmd)
 	pids := p.family()
 	p.signal(syscall.SIGSTOP)
-	next, err := other.Acquire(other.context(), client.Request{Names: []string{"x"}})
+	next, err := other.Acquire(other.context(), "x", client.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -93,20 +93,13 @@ func (c *Core) readQueue(ctx context.Context, prefix string, also ...string,
 			}
 		}
 	}
-	for only, err := range c.queues(ctx, stored) {
+	for only, err := range keys.Queues(c.Space, stored) {
 		if err != nil {
 			return keys.Queue{}, nil, 0, err
 		}
 		q = only
 	}
 	return q, others, r.Revision, nil
-}
-
-// queues turns the keys of a scan into queues.
-func (c *Core) queues(ctx context.Context, stored iter.Seq2[*mvccpb.KeyValue, error]) iter.Seq2[keys.Queue, error] {
-	return keys.Queues(c.Space, stored, func(name string, set *mvccpb.KeyValue) (fencing.Token, error) {
-		return c.Queue(name, keys.Permit).LastGranted(ctx, c.Conn, set)
-	})
 }
 
 // setLastRun ignores a record that is no run: [Client.Once] reports that.
@@ -155,7 +148,7 @@ func (c *Core) ListAfter(ctx context.Context, prefix, after string) iter.Seq2[Lo
 		if r.From > r.Prefix && !strings.HasPrefix(r.From, r.Prefix) { // after lies behind all these locks
 			return
 		}
-		for q, err := range c.queues(ctx, r.Keys(ctx, c.get)) {
+		for q, err := range keys.Queues(c.Space, r.Keys(ctx, c.get)) {
 			if err != nil {
 				op := "list locks"
 				if prefix != "" {
@@ -194,7 +187,7 @@ func (c *Core) JobNames(ctx context.Context, prefix string) (names []string, _ e
 func (c *Core) OldestToken(ctx context.Context) (fencing.Token, error) {
 	oldest := fencing.Token(math.MaxInt64)
 	r := kvstore.Scanner{Prefix: c.Space.Locks("")}
-	for q, err := range c.queues(ctx, r.Keys(ctx, c.get)) {
+	for q, err := range keys.Queues(c.Space, r.Keys(ctx, c.get)) {
 		if err != nil {
 			return 0, fmt.Errorf("find the oldest token: %w", err)
 		}

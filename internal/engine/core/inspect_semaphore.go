@@ -13,7 +13,7 @@ import (
 type SemaphoreInfo struct {
 	Name     string
 	Limit    int          // how many claims can hold at once; 0 if none is stored, as for a semaphore that is not in use
-	Holders  []keys.Claim // in order of arrival; more than Limit only after that was lowered
+	Holders  []keys.Claim // in order of arrival
 	Waiters  []keys.Claim // in the order in which they will get a permit
 	Revision int64        // of the store when this was read
 }
@@ -24,7 +24,7 @@ func (c *Core) InspectSemaphore(ctx context.Context, name string) (SemaphoreInfo
 	if err := fencing.CheckName(name); err != nil {
 		return SemaphoreInfo{}, err
 	}
-	q, others, revision, err := c.readQueue(ctx, c.Space.Permits(name), c.Space.Limit(name), c.Space.LimitSet(name))
+	q, others, revision, err := c.readQueue(ctx, c.Space.Permits(name), c.Space.Limit(name))
 	if err != nil {
 		return SemaphoreInfo{}, fmt.Errorf("inspect semaphore %q: %w", name, err)
 	}
@@ -40,7 +40,7 @@ func (c *Core) ListSemaphores(ctx context.Context, prefix string) ([]SemaphoreIn
 	}
 	var list []SemaphoreInfo
 	r := kvstore.Scanner{Prefix: c.Space.Semaphores() + prefix, Within: c.Space.SemaphoreRanges(prefix)}
-	for q, err := range c.queues(ctx, r.Keys(ctx, c.get)) {
+	for q, err := range keys.Queues(c.Space, r.Keys(ctx, c.get)) {
 		if err != nil {
 			return nil, fmt.Errorf("list semaphores: %w", err)
 		}

@@ -97,9 +97,9 @@ func (s *store) lockWith(c *client.Client) claim {
 // share takes the lock as a shared holder, with a new client.
 func (s *store) share() claim {
 	s.t.Helper()
-	lock, err := s.connect(nil).Acquire(s.ctx(), client.Request{Names: []string{guard}, Mode: client.Shared})
+	lock, err := s.connect(nil).AcquireShared(s.ctx(), guard, client.Options{})
 	require.NoError(s.t, err)
-	c := claim{store: s, token: lock.Claims()[0].Token, reader: lock.KV()}
+	c := claim{store: s, token: lock.Claims()[0].Token, reader: lock.KV().(*kv.KV)}
 	c.key = claimKey(s.t, s.etcd, s.space, c.sequencer())
 	return c
 }

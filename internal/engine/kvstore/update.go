@@ -107,12 +107,7 @@ func CheckLocks(names []string) error {
 	if len(names) == 0 || len(names) > MaxUpdateLocks {
 		return fmt.Errorf("update %d locks together: want 1 to %d", len(names), MaxUpdateLocks)
 	}
-	for i, name := range names {
-		if slices.Contains(names[:i], name) {
-			return fmt.Errorf("update %q: %w: lock %q is named twice, so one change would overwrite the other", names, fencing.ErrInvalidName, name)
-		}
-	}
-	return nil
+	return keys.CheckNames(names)
 }
 
 // UpdateUnlocked is like [Set.TryUpdate] for a caller without claims. It reports a conflict if one of the

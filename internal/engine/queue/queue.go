@@ -50,7 +50,7 @@ func (q Queue) SealAt() string { return keys.SealAt(q.Lock, q.Mode == keys.Permi
 // Enqueue returns the conditions for a new claim, and the operation that puts it.
 func (q Queue) Enqueue(key string, value keys.ClaimValue, lease clientv3.LeaseID) (ifs []clientv3.Cmp, put clientv3.Op) {
 	ifs = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(key), "=", 0)}
-	if q.Mode == keys.Permit { // the limit may be changed, and is removed while there are no claims
+	if q.Mode == keys.Permit { // while there are no claims, the limit may be replaced or removed
 		ifs = append(ifs, q.hasLimit())
 	}
 	return ifs, clientv3.OpPut(key, q.Encode(value), clientv3.WithLease(lease))

@@ -132,7 +132,7 @@ func watched(entries []Entry, at Position, arrived bool) conn.Watched {
 		Poll:    PollInterval,
 	}
 	if q := entries[0].Queue; q.Mode == keys.Permit {
-		w.Keys = []string{q.WakeKey()}
+		w.Keys = nil
 		for _, claim := range at.nearest {
 			w.Keys = append(w.Keys, string(claim.Key))
 		}
@@ -151,8 +151,7 @@ func watched(entries []Entry, at Position, arrived bool) conn.Watched {
 	return w
 }
 
-// Locate reads the position of entries, and fails with [ErrClaimGone] unless they all exist. For a
-// semaphore, it updates the limit.
+// Locate reads the position of entries, and fails with [ErrClaimGone] unless they all exist.
 //
 // last, if not nil, is their position so far. While the claims that it waits for exist, the queues are not read.
 //
@@ -168,12 +167,6 @@ func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, 
 	for _, e := range entries {
 		reads = append(reads, e.Place(e.Token, opts...))
 		unchanged = append(unchanged, e.Present())
-	}
-	first := &entries[0]
-	if first.Mode == keys.Permit {
-		reads = append(reads, clientv3.OpGet(first.Space.Limit(first.Lock), opts...))
-		reads = append(reads, clientv3.OpGet(first.Space.LimitSet(first.Lock), opts...))
-		unchanged = append(unchanged, first.hasLimit())
 	}
 	txn := conn.Txn{Then: reads}
 	if last != nil && len(last.nearest) <= maxNearest {
@@ -204,20 +197,6 @@ func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, 
 		}
 		if at.Ahead == nil {
 			at = e.Position(resp.Responses[i], resp.Header.Revision)
-		}
-	}
-	if first.Mode != keys.Permit {
-		return at, nil
-	}
-	stored, set := single(resp.Responses[len(entries)]), single(resp.Responses[len(entries)+1])
-	if limit, err := keys.ParseLimit(stored.GetValue()); err == nil && limit != first.Limit {
-		first.Limit = limit
-		return Locate(ctx, c, entries, nil, 0)
-	}
-	if at.Ahead != nil && set.GetModRevision() > int64(first.Token) {
-		// Its turn may have come before the limit was lowered. If that cannot be found out now, waiting on is safe.
-		if last, err := first.LastGranted(ctx, c, set); err == nil && first.Token <= last {
-			return Position{Revision: at.Revision}, nil
 		}
 	}
 	return at, nil

@@ -69,11 +69,6 @@ func findClaim(ctx context.Context, c *core.Core, q queue.Queue, read clientv3.O
 // findHolder is like findClaim, but refuses a claim that does not hold in the mode of q.
 func findHolder(ctx context.Context, c *core.Core, q queue.Queue, token fencing.Token) (storedClaim, error) {
 	claim, holds, err := findClaim(ctx, c, q, q.Tail(token), token)
-	if err == nil && !holds && q.Mode == keys.Permit { // it may have been granted under a higher limit
-		var last fencing.Token
-		last, err = q.ReadLastGranted(ctx, c.Conn)
-		holds = token <= last
-	}
 	switch {
 	case err != nil:
 		return storedClaim{}, err

@@ -147,7 +147,7 @@ func (r *request) id() ID {
 }
 
 // put puts the claim, or finds that of an earlier attempt. It sends one transaction, unless the claim's key is taken,
-// or the semaphore's limit changes meanwhile.
+// or the semaphore's limit is removed or replaced meanwhile.
 func (r *request) put(ctx context.Context) error {
 	const op = "put its claim"
 	c, key := r.core, r.key

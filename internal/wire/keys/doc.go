@@ -12,7 +12,6 @@
 //	semaphore/<name>/@/<lease>-<n>                  a claim on a semaphore
 //	semaphore/<name>/@seal/<lease>/…                the same, if the session's first lock was a semaphore
 //	semaphore/<name>/limit                          how many can hold the semaphore, in decimal
-//	semaphore/<name>/limit/@set                     present if an operator has set the limit
 //	semaphore/<name>/limit/@auto                    put with the limit by the semaphore's first user
 //	fence/<name>                                    the highest token that has written
 //	fence/<name>/@/refused                          the token whose write was refused last

@@ -17,7 +17,6 @@ const (
 	PermitKey                   // a claim on a semaphore
 	SealKey                     // a session's seal, or one of its marks
 	LimitKey                    // a semaphore's limit
-	LimitSetKey                 // see [Space.LimitSet]
 	LimitAutoKey                // see [Space.LimitAuto]
 	FenceKey                    // a lock's fence
 	NoteKey                     // a key beside the fence: [Space.Refused] or [Space.Writer]
@@ -74,9 +73,6 @@ func typeOf(dir, rest string) (typ KeyType, name string) {
 	if dir == "semaphore" {
 		if name, ok := strings.CutSuffix(rest, "/limit"); ok {
 			return LimitKey, name
-		}
-		if name, ok := strings.CutSuffix(rest, "/limit/@set"); ok {
-			return LimitSetKey, name
 		}
 		if name, ok := strings.CutSuffix(rest, "/limit/@auto"); ok {
 			return LimitAutoKey, name

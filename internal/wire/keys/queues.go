@@ -4,8 +4,6 @@ import (
 	"iter"
 	"maps"
 	"slices"
-
-	"github.com/fencelock/fencelock/fencing"
 )
 
 // Queue is the state of a lock or semaphore, for those who only look at it. Its claims are
@@ -14,7 +12,7 @@ type Queue struct {
 	Name string
 	Rule // its Limit is 0 if none is stored, or an invalid one
 
-	Holders []Claim // of a semaphore: more than Limit only after that was lowered
+	Holders []Claim
 	Waiters []Claim // in the order in which they will hold
 }
 
@@ -24,16 +22,11 @@ type Queue struct {
 // The claims on a lock must follow each other, as they do in the order of keys. The lock is yielded
 // after the last one, so a scan of many locks takes little memory. Semaphores come at the end, sorted
 // by name, because the keys of other semaphores may lie between a limit and its claims.
-//
-// lastGranted is called with the [Space.LimitSet] of each semaphore that has that key and claims. It
-// returns the token up to which they hold whatever the limit is: see [ParseLastGranted].
-func Queues[K Stored](s Space, stored iter.Seq2[K, error], lastGranted func(name string, set K) (fencing.Token, error),
-) iter.Seq2[Queue, error] {
+func Queues[K Stored](s Space, stored iter.Seq2[K, error]) iter.Seq2[Queue, error] {
 	return func(yield func(Queue, error) bool) {
 		var claims []Claim // on the lock that is being read
 		permits := map[string][]Claim{}
 		limits := map[string]int{}
-		sets := map[string]K{}
 		for kv, err := range stored {
 			if err != nil {
 				yield(Queue{}, err)
@@ -42,7 +35,7 @@ func Queues[K Stored](s Space, stored iter.Seq2[K, error], lastGranted func(name
 			switch key := s.Parse(string(kv.GetKey())); key.Type {
 			case ClaimKey:
 				if len(claims) > 0 && claims[0].Lock != key.Name {
-					if !yield(queueOf(Rule{}, claims, 0), nil) {
+					if !yield(queueOf(Rule{}, claims), nil) {
 						return
 					}
 					claims = nil
@@ -52,39 +45,25 @@ func Queues[K Stored](s Space, stored iter.Seq2[K, error], lastGranted func(name
 				permits[key.Name] = append(permits[key.Name], abridgedClaimOf(key.Name, kv))
 			case LimitKey:
 				limits[key.Name], _ = ParseLimit(kv.GetValue()) // an invalid one admits nobody
-			case LimitSetKey:
-				sets[key.Name] = kv
 			}
 		}
-		if len(claims) > 0 && !yield(queueOf(Rule{}, claims, 0), nil) {
+		if len(claims) > 0 && !yield(queueOf(Rule{}, claims), nil) {
 			return
 		}
 
 		for _, name := range slices.Sorted(maps.Keys(permits)) {
-			var granted fencing.Token
-			if set, ok := sets[name]; ok {
-				var err error
-				if granted, err = lastGranted(name, set); err != nil {
-					yield(Queue{}, err)
-					return
-				}
-			}
-			if !yield(queueOf(Rule{Semaphore: true, Limit: limits[name]}, permits[name], granted), nil) {
+			if !yield(queueOf(Rule{Semaphore: true, Limit: limits[name]}, permits[name]), nil) {
 				return
 			}
 		}
 	}
 }
 
-// queueOf sorts claims, of which there is at least one, into a queue. Those up to the token granted hold in any case.
-func queueOf(rule Rule, claims []Claim, granted fencing.Token) Queue {
+// queueOf sorts claims, of which there is at least one, into a queue.
+func queueOf(rule Rule, claims []Claim) Queue {
 	Sort(claims)
-	holders, _ := rule.Split(claims)
-	n := len(holders)
-	for n < len(claims) && claims[n].Token <= granted {
-		n++
-	}
-	return Queue{Name: claims[0].Lock, Rule: rule, Holders: claims[:n:n], Waiters: claims[n:]}
+	holders, waiters := rule.Split(claims)
+	return Queue{Name: claims[0].Lock, Rule: rule, Holders: holders, Waiters: waiters}
 }
 
 func abridgedClaimOf(lock string, kv Stored) Claim {

@@ -24,18 +24,14 @@ func TestQueues(t *testing.T) {
 		put(space.Locks("a/no claim"), "", 4),
 		put(space.Queue("b")+"x", shared, 5),
 		put(space.Queue("b")+"y", shared, 6),
-		put(space.Permits("lowered")+"x", "", 7),
-		put(space.Permits("lowered")+"y", "", 8),
-		put(space.Permits("lowered")+"z", "", 9),
-		put(space.Permits("lowered/inner")+"x", "", 10),
-		put(space.Limit("lowered"), "1", 11),
-		put(space.LimitSet("lowered"), "8", 12),
+		put(space.Permits("jobs")+"x", "", 7),
+		put(space.Permits("jobs")+"y", "", 8),
+		put(space.Permits("jobs")+"z", "", 9),
+		put(space.Permits("jobs/inner")+"x", "", 10),
+		put(space.Limit("jobs"), "2", 11),
 		put(space.Limit("unused"), "5", 13),
 	}
 	errRead := errors.New("no answer")
-	lastGranted := func(_ string, set *mvccpb.KeyValue) (fencing.Token, error) {
-		return keys.ParseLastGranted(set.Value, set.ModRevision), nil
-	}
 	scan := func(failAt int) (lines []string) {
 		stored := func(yield func(*mvccpb.KeyValue, error) bool) {
 			for i, kv := range store {
@@ -48,7 +44,7 @@ func TestQueues(t *testing.T) {
 				}
 			}
 		}
-		for q, err := range keys.Queues(space, stored, lastGranted) {
+		for q, err := range keys.Queues(space, stored) {
 			if err != nil {
 				return append(lines, err.Error())
 			}
@@ -60,8 +56,8 @@ func TestQueues(t *testing.T) {
 	want := []string{
 		"a, limit 0: [2] hold, [3] wait",
 		"b, limit 0: [5 6] hold, [] wait",
-		"lowered, limit 1: [7 8] hold, [9] wait",
-		"lowered/inner, limit 0: [] hold, [10] wait",
+		"jobs, limit 2: [7 8] hold, [9] wait",
+		"jobs/inner, limit 0: [] hold, [10] wait",
 	}
 	if got := scan(len(store)); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)

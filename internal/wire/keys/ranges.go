@@ -37,10 +37,10 @@ func (s Space) SemaphoreRanges(prefix string) []Range {
 	return rangesOf(s.Semaphores(), prefix, func(parent string) []Range {
 		gaps := []Range{
 			PrefixRange(s.Permits(parent)), PrefixRange(s.Breaks(parent, true)), PrefixRange(s.seals(SealAt(parent, true))),
-			KeyRange(s.Limit(parent)), KeyRange(s.LimitAuto(parent)), KeyRange(s.LimitSet(parent)),
+			KeyRange(s.Limit(parent)), KeyRange(s.LimitAuto(parent)),
 		}
-		if above, ok := strings.CutSuffix(parent, "/limit"); ok { // two keys of the semaphore "a" begin with "a/limit/"
-			gaps = append(gaps, KeyRange(s.LimitAuto(above)), KeyRange(s.LimitSet(above)))
+		if above, ok := strings.CutSuffix(parent, "/limit"); ok { // a key of the semaphore "a" begins with "a/limit/"
+			gaps = append(gaps, KeyRange(s.LimitAuto(above)))
 		}
 		return gaps
 	})

@@ -18,7 +18,7 @@ func TestKeysBelongToTheirNames(t *testing.T) {
 		for key, kind := range map[string]keys.KeyType{
 			space.Claim(name, 1, 0): keys.ClaimKey, keys.ClaimIn(space.Permits(name), 1, 0): keys.PermitKey,
 			space.Seal(keys.SealAt(name, false), 1) + "/0": keys.SealKey, space.Seal(keys.SealAt(name, true), 1): keys.SealKey,
-			space.Limit(name): keys.LimitKey, space.LimitSet(name): keys.LimitSetKey, space.LimitAuto(name): keys.LimitAutoKey,
+			space.Limit(name): keys.LimitKey, space.LimitAuto(name): keys.LimitAutoKey,
 			space.Fence(name): keys.FenceKey, space.Refused(name): keys.NoteKey, space.Writer(name): keys.NoteKey,
 			space.Break(name, false, 7): keys.BreakKey, space.Break(name, true, 7): keys.BreakKey,
 			space.Record(name, "\xff/@/limit"): keys.RecordKey,

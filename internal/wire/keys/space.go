@@ -122,11 +122,6 @@ func (s Space) Permits(name string) string { return s.prefix + "semaphore/" + na
 // Limit returns the key of a semaphore's limit, which is in decimal.
 func (s Space) Limit(name string) string { return s.prefix + "semaphore/" + name + "/limit" }
 
-// LimitSet returns the key that exists if an operator has set the semaphore's limit.
-// Otherwise, the limit is the one that the semaphore's first user gave. Its value is the token of
-// the last claim that held when the limit was set, in decimal, or empty until that is recorded.
-func (s Space) LimitSet(name string) string { return s.Limit(name) + "/@set" }
-
 // LimitAuto returns the key that a semaphore's first user puts together with the limit. It
 // lets the members remove both once nobody uses the semaphore.
 func (s Space) LimitAuto(name string) string { return s.Limit(name) + "/@auto" }

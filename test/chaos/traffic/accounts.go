@@ -59,7 +59,7 @@ func (t *task) updateAccounts(ctx context.Context, names []string) {
 // useAccount does one round of a holder or of an Update. With a single account, it writes the
 // balance that it has read: if a transfer could come in between, that would change the sum.
 func (p *part) useAccount(ctx context.Context) {
-	if set, ok := p.handle.(*client.Lock); ok && p.mode == history.All && len(p.parts) > 1 && p.percent(heldTransfers) {
+	if set, ok := p.handle.(*client.LockSet); ok && p.mode == history.All && len(p.parts) > 1 && p.percent(heldTransfers) {
 		within, cancel := context.WithTimeout(context.Background(), p.cfg.Think+p.patienceFor())
 		defer cancel()
 		if err := p.transferBetween(within, set); err != nil {
@@ -174,7 +174,7 @@ func (h *hold) returnAll(calls []history.Event, err error) {
 func (h *hold) audit(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, finalWait)
 	defer cancel()
-	return h.handle.(*client.Lock).UpdateAll(ctx, h.names(), func(_ context.Context, txs *client.Txs) error {
+	return h.handle.(*client.LockSet).UpdateAll(ctx, h.names(), func(_ context.Context, txs *client.Txs) error {
 		_, err := h.readBalances(ctx, txs)
 		return err
 	})

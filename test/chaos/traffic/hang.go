@@ -23,7 +23,7 @@ func (t *task) holdAndHang(ctx context.Context) {
 		w.mode = history.Bare
 	}
 	w.take = func(ctx context.Context) (handle, error) {
-		return t.client.Acquire(ctx, client.Request{Names: w.names, Try: w.try, MaxSilence: w.maxSilence})
+		return t.client.Acquire(ctx, t.lock, client.Options{Try: w.try, MaxSilence: w.maxSilence})
 	}
 	h := t.acquire(ctx, w)
 	if h == nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/test/chaos/history"
 )
 
@@ -58,6 +59,8 @@ func (t *task) newHold(h handle, mode string, calls []history.Event) *hold {
 		p := &part{hold: now, lock: call.Lock, id: call.ID}
 		switch l := h.(type) {
 		case *client.Lock:
+			p.seq = l.Sequencer()
+		case *client.LockSet:
 			p.seq = l.SequencerOf(p.lock)
 		case *managedLock:
 			p.seq = l.lock.Sequencer()
@@ -69,7 +72,7 @@ func (t *task) newHold(h handle, mode string, calls []history.Event) *hold {
 			}
 		}
 		now.token, now.claim = int64(p.seq.Token), int64(p.seq.Token)
-		if l, ok := h.(*client.Lock); ok && mode == history.Shared {
+		if l, ok := h.(*client.SharedLock); ok {
 			now.claim = int64(l.Claims()[0].Token)
 		}
 		if l, ok := h.(*httpHold); ok && mode == history.Shared {
@@ -92,14 +95,18 @@ func (p *part) open() (store, error) {
 		if l.Record.Load != nil {
 			return &documentStore{Record: l.Record, reread: true}, nil
 		}
+	case *client.Permit:
+		return nil, nil
+	case *client.SharedLock:
+		return newKVStore(l.KV().(*kv.KV), nil) // the traffic of a shared holder only reads
+	case *client.LockSet:
+		return newKVStore(l.KVOf(p.lock), nil)
 	case *client.Lock:
 		switch {
-		case p.mode == history.Permit:
-			return nil, nil
 		case p.mode == history.Bare: // a service that was handed the sequencer
 			return newKVStore(p.client.KV(p.seq))
-		case target == kvTarget, p.mode == history.Shared, p.mode == history.All:
-			return newKVStore(l.KVOf(p.lock), nil)
+		case target == kvTarget:
+			return newKVStore(l.KV(), nil)
 		}
 	}
 	return p.targets[target].open(p.seq)
@@ -177,7 +184,7 @@ func (h *hold) release() {
 		calls = append(calls, h.log.Call(p.own(history.Event{Kind: history.Release, Deadline: deadlineOf(h.handle)})))
 	}
 	var err error
-	if l, ok := h.handle.(*client.Lock); ok && h.cfg.Sim != nil && h.percent(unawaitedRelease) {
+	if l, ok := h.handle.(interface{ UnlockAsync() }); ok && h.cfg.Sim != nil && h.percent(unawaitedRelease) {
 		l.UnlockAsync()
 		err = fencing.ErrUncertain
 	} else {

@@ -104,7 +104,7 @@ func (s *httpSession) newRequest(t *task, mode string) *numbered {
 	case history.Shared:
 		path += "&shared=true"
 	case history.Permit:
-		path += fmt.Sprint("&limit=", t.limit())
+		path += fmt.Sprint("&limit=", history.Permits)
 	}
 	return &numbered{httpSession: s, path: path, closes: t.percent(closers)}
 }

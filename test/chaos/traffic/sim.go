@@ -10,6 +10,8 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/seam"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 	"github.com/fencelock/fencelock/test/chaos/history"
 )
 
@@ -26,9 +28,6 @@ type Sim struct {
 	OverHTTP  int      // the percentage of the other acquisitions that use the HTTP API
 	APIs      []string // URLs of the HTTP API; the first is asked first
 	Transport http.RoundTripper
-
-	// LimitIsSet says that an operator has set the semaphore's limit, so programs may pass any other.
-	LimitIsSet bool
 
 	Revision func() int64 // returns the last revision that any member has applied
 	Idle     func()       // is called when all tasks have ended, before the client is closed
@@ -70,12 +69,12 @@ func (t *task) chooseOther() (w way, ok bool) {
 	case workload == permits:
 	case workload == office:
 		w.take = func(ctx context.Context) (handle, error) {
-			return t.client.Acquire(ctx, client.Request{Names: []string{t.lock}, Purpose: client.PurposeElection, Value: []byte(t.cfg.Client)})
+			return t.client.Acquire(ctx, t.lock, seam.WithPurpose(client.Options{Value: []byte(t.cfg.Client)}, keys.Election))
 		}
 	case n < 7:
 		w.mode, w.try = history.Shared, true
 		w.take = func(ctx context.Context) (handle, error) {
-			return t.client.Acquire(ctx, client.Request{Names: []string{t.lock}, Mode: client.Shared, Try: true})
+			return t.client.AcquireShared(ctx, t.lock, client.Options{Try: true})
 		}
 	case n < 14:
 		w.try = true
@@ -84,8 +83,8 @@ func (t *task) chooseOther() (w way, ok bool) {
 		w.wait = t.upTo(2 * time.Millisecond) // it ends in the middle of a request
 	case n < 30: // no other goroutine can take over a claim with these labels
 		w.wait = t.upTo(2*t.cfg.Think + 5*time.Millisecond)
-		request := client.Request{Names: []string{t.lock}, Labels: map[string]string{"task": strconv.Itoa(t.number)}}
-		w.take = func(ctx context.Context) (handle, error) { return t.client.Acquire(ctx, request) }
+		opts := client.Options{Labels: map[string]string{"task": strconv.Itoa(t.number)}}
+		w.take = func(ctx context.Context) (handle, error) { return t.client.Acquire(ctx, t.lock, opts) }
 	case n < 41 && t.inPair():
 		w = t.lockAll(pair())
 	case n < 55 && t.inPair():
@@ -148,18 +147,10 @@ func (h *hold) stay(ctx context.Context) {
 	}
 }
 
-func (t *task) permit(wait time.Duration, acquire func(*client.Semaphore, context.Context) (*client.Lock, error)) way {
+func (t *task) permit(wait time.Duration, acquire func(*client.Semaphore, context.Context) (*client.Permit, error)) way {
 	return way{names: []string{t.lock}, mode: history.Permit, wait: wait, take: func(ctx context.Context) (handle, error) {
-		return acquire(t.client.Semaphore(t.lock, t.limit()), ctx)
+		return acquire(t.client.Semaphore(t.lock, history.Permits), ctx)
 	}}
-}
-
-// limit returns the limit to pass for the semaphore.
-func (t *task) limit() int {
-	if t.cfg.Sim.LimitIsSet {
-		return history.Permits + t.rand.IntN(2)
-	}
-	return history.Permits
 }
 
 // probe presents a token that this task was not granted: that of any claim in the queue, or a made-up one.

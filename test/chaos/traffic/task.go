@@ -290,7 +290,7 @@ func (t *task) choose() way {
 	case onKV && n < 24:
 		w.mode = history.Shared
 		w.take = func(ctx context.Context) (handle, error) {
-			return t.client.Acquire(ctx, client.Request{Names: []string{t.lock}, Mode: client.Shared})
+			return t.client.AcquireShared(ctx, t.lock, client.Options{})
 		}
 	case onKV && n < 30 && t.inPair():
 		w = t.lockAll(pair())
@@ -317,7 +317,7 @@ func pair() []string { return []string{lockName(kvTarget, "counter"), lockName(k
 
 func (t *task) lockAll(names []string) way {
 	return way{names: names, mode: history.All, wait: longWait, take: func(ctx context.Context) (handle, error) {
-		return t.client.Acquire(ctx, client.Request{Names: names})
+		return t.client.AcquireAll(ctx, names, client.Options{})
 	}}
 }
 
@@ -336,7 +336,7 @@ func (t *task) acquire(ctx context.Context, w way) *hold {
 		t.notGranted(calls, err)
 		return nil
 	}
-	if l, ok := got.(*client.Lock); ok && len(calls) > 1 && w.mode != history.All { // LockAny
+	if l, ok := got.(*client.Lock); ok && len(calls) > 1 { // LockAny
 		i := slices.Index(w.names, l.Name())
 		t.notGranted(slices.Concat(calls[:i], calls[i+1:]), errors.New("it has got another lock"))
 		calls = calls[i : i+1]

@@ -54,9 +54,6 @@ func newObserver(w *world) *observer {
 		w.abort("observer: %v", err)
 	}
 	o.log.Revision = w.revision
-	if w.limitSet {
-		insist(func(ctx context.Context) error { return c.SetSemaphoreLimit(ctx, traffic.Semaphore, history.Permits) })
-	}
 	go o.follow()
 	return o
 }

@@ -60,7 +60,6 @@ type world struct {
 	lull      time.Duration // the longest time between two faults
 	aim       int           // one in so many requests gets a fault of its own
 	noise     int           // one in so many requests is disturbed; 0: none
-	limitSet  bool          // the operator sets the semaphore's limit
 
 	working context.Context // ends when the clients are to stop working
 	closing chan struct{}   // closed when they are to close
@@ -127,12 +126,11 @@ func newWorld(network *bubble.Network, opts options) *world {
 		lull:     pick(10*time.Second, 15*time.Second, 40*time.Second),
 		aim:      pick(60, 250, 2000),
 		noise:    pick(0, 40, 10),
-		limitSet: oneIn(2),
 		closing:  make(chan struct{}),
 	}
 	clients, service := 2+rand.IntN(4), oneIn(2) // service: the first client uses only the HTTP API
 	if w.dense != "" {
-		clients, service, w.limitSet = 4, true, false
+		clients, service = 4, true
 		w.together, w.lull, w.aim, w.noise = 2, 2*time.Second, 30, 12
 		w.think, w.pause = 200*time.Millisecond, time.Second
 		if w.dense == "free" {
@@ -284,12 +282,11 @@ func (w *world) trafficConfig(life string) traffic.Config {
 		Folder:    ".",
 		Think:     w.think,
 		Sim: &traffic.Sim{
-			Pause:      w.pause,
-			Updates:    w.updates,
-			APIs:       apis,
-			LimitIsSet: w.limitSet,
-			Revision:   w.revision,
-			Idle:       func() {},
+			Pause:    w.pause,
+			Updates:  w.updates,
+			APIs:     apis,
+			Revision: w.revision,
+			Idle:     func() {},
 		},
 	}
 }

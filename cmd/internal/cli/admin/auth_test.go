@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/follow"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -95,7 +96,7 @@ func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
 		space.Claim("orders", 1, 0), space.Seal(keys.SealAt("orders", false), 1), space.Record("orders", "k"),
 		space.Fence("orders"), space.Writer("orders"), space.Refused("orders"),
 		space.Permits("orders") + "1-0", space.Seal(keys.SealAt("orders", true), 1),
-		space.Limit("orders"), space.LimitSet("orders"), space.LimitAuto("orders"),
+		space.Limit("orders"), space.LimitAuto("orders"),
 	} {
 		_, read := core.Of(clerk).Etcd().Get(ctx, key)
 		_, write := core.Of(clerk).Etcd().Put(ctx, key, "")
@@ -249,16 +250,16 @@ func useLocks(t *testing.T, endpoints []string, user, prefix string) {
 	must("inspect", err)
 	must("check", c.Check(ctx, l.Sequencer()))
 	must("break", c.Break(ctx, client.Claim{Lock: prefix + "1", Token: l.Token()}, ""))
-	shared, err := c.Acquire(ctx, client.Request{Names: []string{prefix + "2"}, Mode: client.Shared})
+	shared, err := c.AcquireShared(ctx, prefix+"2", client.Options{})
 	must("lock shared", err)
 	must("unlock shared", shared.Unlock(ctx))
-	all, err := c.Acquire(ctx, client.Request{Names: []string{prefix + "1", prefix + "2"}})
+	all, err := c.AcquireAll(ctx, []string{prefix + "1", prefix + "2"}, client.Options{})
 	must("lock all", err)
 	must("unlock all", all.Unlock(ctx))
 	permit, err := c.Semaphore(prefix+"s", 2).Acquire(ctx)
 	must("acquire a permit", err)
 	must("release it", permit.Unlock(ctx))
-	leader, err := c.Acquire(ctx, client.Request{Names: []string{prefix + "e"}, Purpose: client.PurposeElection, Value: []byte("me")})
+	leader, err := c.Acquire(ctx, prefix+"e", seam.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
 	must("campaign", err)
 	_, err = recipe.Leader(ctx, c, prefix+"e")
 	must("leader", err)
@@ -279,7 +280,7 @@ func mustBeDenied(t *testing.T, endpoints []string, user, name string) {
 	t.Helper()
 	c := loggedIn(t, endpoints, user)
 	_, lock := c.Lock(clitest.Context(t), name)
-	_, all := c.Acquire(clitest.Context(t), client.Request{Names: []string{"orders/1", name}})
+	_, all := c.AcquireAll(clitest.Context(t), []string{"orders/1", name}, client.Options{})
 	_, permit := c.Semaphore(name, 1).Acquire(clitest.Context(t))
 	for what, err := range map[string]error{"lock": lock, "lock all": all, "semaphore": permit} {
 		if !errors.Is(err, rpctypes.ErrPermissionDenied) || !strings.Contains(err.Error(), name) || !strings.Contains(err.Error(), "fencelock auth grant") {

@@ -59,7 +59,7 @@ func TestSessionIsNoHold(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
 	c, owner := clitest.At(cluster.Endpoints()...), clitest.NewClient(t, cluster.Endpoints())
 	labels := map[string]string{"hold": "on", "kind": "hold"}
-	labelled, err := owner.Acquire(clitest.Context(t), client.Request{Names: []string{"labelled"}, Labels: labels})
+	labelled, err := owner.Acquire(clitest.Context(t), "labelled", client.Options{Labels: labels})
 	require.NoError(t, err)
 	rewritten := clitest.Lock(t, owner, "rewritten")
 	info, err := core.Of(owner).Inspect(clitest.Context(t), "rewritten")
@@ -93,7 +93,6 @@ func TestCommandsRefuseTwoClusters(t *testing.T) {
 		{"check", seq},
 		{"kv", "put", "a", "key", "value", "--sequencer", seq},
 		{"break", "a", "--token", strings.TrimPrefix(seq, "a#")},
-		{"semaphore", "s", "--limit", "2"},
 		{"auth", "user", "add", "u", "--no-password"},
 	} {
 		t.Run(args[0], func(t *testing.T) { c.Run(args...).Want(t, app.ExitFailure, "two clusters") })

@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"slices"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -23,6 +22,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/remote"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -167,12 +167,12 @@ func TestEveryDoorVerifiesEveryHolder(t *testing.T) {
 	d := openDoors(t)
 	c := d.client
 	campaign := func(ctx context.Context, name string) (*client.Lock, error) {
-		return c.Acquire(ctx, client.Request{Names: []string{name}, Purpose: client.PurposeElection, Value: []byte("me")})
+		return c.Acquire(ctx, name, seam.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
 	}
-	share := func(ctx context.Context, name string) (*client.Lock, error) {
-		return c.Acquire(ctx, client.Request{Names: []string{name}, Mode: client.Shared})
+	share := func(ctx context.Context, name string) (*client.SharedLock, error) {
+		return c.AcquireShared(ctx, name, client.Options{})
 	}
-	permit := func(ctx context.Context, name string) (*client.Lock, error) {
+	permit := func(ctx context.Context, name string) (*client.Permit, error) {
 		return c.Semaphore(name, 1).Acquire(ctx)
 	}
 	for mode, takers := range map[keys.Mode]map[string]taker{
@@ -213,29 +213,5 @@ func TestEveryDoorVerifiesEveryHolder(t *testing.T) {
 				d.wantHeld(t, "a former holder", id, false)
 			})
 		}
-	}
-}
-
-// Permits above a lowered limit are kept, and every door says so.
-func TestEveryDoorVerifiesPermitsAboveTheLimit(t *testing.T) {
-	t.Parallel()
-	d := openDoors(t)
-	for range 2 {
-		_, err := d.client.Semaphore("s", 3).Acquire(t.Context())
-		require.NoError(t, err)
-	}
-	d.send(t.Context(), "POST", "locks/s?limit=3&ttl=60", "")
-	d.send(t.Context(), "POST", "locks/s?limit=3&ttl=60&session=hold-waits&wait=1", "")
-	ids := d.awaitClaims(t, "s", keys.Permit, 4)
-
-	shown := clitest.At(d.endpoint).Run("semaphore", "s", "--limit", "1").Want(t, app.ExitOK).Stdout
-	if want := "3 of 1 permits held, 1 waiting"; !strings.Contains(shown, want) {
-		t.Errorf("got %q, want %q", shown, want)
-	}
-	for i, id := range ids {
-		d.wantHeld(t, fmt.Sprint("claim ", i), id, i < 3)
-	}
-	if got := d.send(t.Context(), "PUT", "locks/s", ids[2].String()); got.Code != http.StatusOK {
-		t.Errorf("renew the third permit: got %d %s, want 200", got.Code, got.Body)
 	}
 }

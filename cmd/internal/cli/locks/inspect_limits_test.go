@@ -16,13 +16,16 @@ import (
 func TestInspectShowsLimitsAndWhyAHolderGaveUp(t *testing.T) {
 	t.Parallel()
 	c := clitest.NewClient(t, clustertest.Start(t, 1).Endpoints())
-	for name, request := range map[string]client.Request{"lock": {}, "semaphore": {Mode: client.Permit, Limit: 1}} {
-		request.Names, request.MaxSilence = []string{name}, time.Second
-		_, err := c.Acquire(t.Context(), request)
-		require.NoError(t, err)
-		request.MaxSilence, request.MaxDuration = time.Hour, 2*time.Hour
-		_, err = c.Acquire(t.Context(), request)
-		require.NoError(t, err)
+	for _, name := range []string{"lock", "semaphore"} {
+		for _, opts := range []client.Options{{MaxSilence: time.Second}, {MaxSilence: time.Hour, MaxDuration: 2 * time.Hour}} {
+			var err error
+			if name == "lock" {
+				_, err = c.Acquire(t.Context(), name, opts)
+			} else {
+				_, err = c.Semaphore(name, 1).AcquireWith(t.Context(), opts)
+			}
+			require.NoError(t, err)
+		}
 
 		result, err := inspect(t.Context(), c, name)
 		require.NoError(t, err)

@@ -13,11 +13,26 @@ import (
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 )
+
+// held is what all kinds of locks and permits have in common.
+type held interface {
+	seam.Timed
+	Context() context.Context
+	Done() <-chan struct{}
+	Err() error
+	Deadline() time.Time
+	TTL() time.Duration
+	Claims() []client.Claim
+	Progress()
+	Unlock(context.Context) error
+}
 
 // holding is what a lockPlan has acquired.
 type holding struct {
-	*client.Lock
+	held
+	lock       *client.Lock // held, if that is one exclusive lock
 	client     *client.Client
 	plan       *lockPlan
 	sequencers []fencing.Sequencer // in the order of the arguments; none for a shared lock or a permit
@@ -78,24 +93,30 @@ func acquire(ctx context.Context, a *app.App, c *client.Client, p *lockPlan) (*h
 
 // lock takes the locks, or the permit.
 func (p *lockPlan) lock(ctx context.Context, c *client.Client) (*holding, error) {
-	req := client.Request{Names: p.names, Limit: p.limit, Try: p.try, MaxSilence: p.limits.MaxSilence, MaxDuration: p.limits.MaxDuration}
+	opts := client.Options{Try: p.try, MaxSilence: p.limits.MaxSilence, MaxDuration: p.limits.MaxDuration}
 	switch {
 	case p.anyOne:
-		return p.lockAny(ctx, c, recipe.Pool{Names: req.Names, Try: req.Try, MaxSilence: req.MaxSilence, MaxDuration: req.MaxDuration})
+		return p.lockAny(ctx, c, recipe.Pool{Names: p.names, Try: p.try, MaxSilence: opts.MaxSilence, MaxDuration: opts.MaxDuration})
 	case p.limit > 0:
-		req.Mode = client.Permit
+		permit, err := c.Semaphore(p.names[0], p.limit).AcquireWith(ctx, opts)
+		return &holding{held: permit, plan: p}, err
 	case p.shared:
-		req.Mode = client.Shared
+		l, err := c.AcquireShared(ctx, p.names[0], opts)
+		return &holding{held: l, plan: p}, err
+	case len(p.names) == 1:
+		l, err := c.Acquire(ctx, p.names[0], opts)
+		if err != nil {
+			return nil, err
+		}
+		return p.holdingOf(l), nil
 	}
-	l, err := c.Acquire(ctx, req)
+	set, err := c.AcquireAll(ctx, p.names, opts)
 	if err != nil {
 		return nil, err
 	}
-	h := &holding{Lock: l, plan: p}
-	if l.Token() != 0 {
-		for _, name := range p.names {
-			h.sequencers = append(h.sequencers, l.SequencerOf(name))
-		}
+	h := &holding{held: set, plan: p}
+	for _, name := range p.names {
+		h.sequencers = append(h.sequencers, set.SequencerOf(name))
 	}
 	return h, nil
 }
@@ -107,8 +128,12 @@ func (p *lockPlan) lockAny(ctx context.Context, c *client.Client, pool recipe.Po
 		return nil, err
 	}
 	chosen := *p
-	chosen.names = l.Names()
-	return &holding{Lock: l, plan: &chosen, sequencers: []fencing.Sequencer{l.Sequencer()}}, nil
+	chosen.names = []string{l.Name()}
+	return chosen.holdingOf(l), nil
+}
+
+func (p *lockPlan) holdingOf(l *client.Lock) *holding {
+	return &holding{held: l, lock: l, plan: p, sequencers: []fencing.Sequencer{l.Sequencer()}}
 }
 
 // release releases the lock. If the lock had been lost, it returns the reason. A release with

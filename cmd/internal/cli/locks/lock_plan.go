@@ -15,7 +15,6 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/supervisor"
 	"github.com/fencelock/fencelock/config"
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/job"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -38,7 +37,7 @@ type lockOptions struct {
 // cluster has been checked, so no lock is taken for a command that does not exist.
 type lockPlan struct {
 	config       config.Config
-	names        []string // without duplicates
+	names        []string
 	owner        string
 	labels       map[string]string
 	shared       bool
@@ -59,9 +58,11 @@ type lockPlan struct {
 
 // plan checks the arguments, the flags and the configuration.
 func (o *lockOptions) plan(a *app.App, cmd *cobra.Command, names, command []string) (*lockPlan, error) {
-	names, err := distinctNames(cmd, names)
-	if err != nil {
-		return nil, err
+	if err := keys.CheckNames(names); err != nil {
+		return nil, app.WithCommand(cmd, err)
+	}
+	if len(names) > client.MaxLocks {
+		return nil, app.Usagef(cmd, "%d locks requested; want at most %d", len(names), client.MaxLocks)
 	}
 	if err := o.check(cmd, names, command); err != nil {
 		return nil, err
@@ -153,23 +154,6 @@ func (o *lockOptions) split(cmd *cobra.Command, args []string) (names, command [
 		return nil, nil, app.Usagef(cmd, `there is no command after "--"; leave out "--" to hold the lock without one`)
 	}
 	return names, command, nil
-}
-
-// distinctNames checks the names of locks, and removes duplicates.
-func distinctNames(cmd *cobra.Command, names []string) ([]string, error) {
-	var distinct []string
-	for _, name := range names {
-		if err := fencing.CheckName(name); err != nil {
-			return nil, app.WithCommand(cmd, err)
-		}
-		if !slices.Contains(distinct, name) {
-			distinct = append(distinct, name)
-		}
-	}
-	if len(distinct) > client.MaxLocks {
-		return nil, app.Usagef(cmd, "%d locks requested; want at most %d", len(distinct), client.MaxLocks)
-	}
-	return distinct, nil
 }
 
 // check returns an error if flags contradict each other.

@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/supervisor"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -48,7 +49,7 @@ func (h *holding) supervise(a *app.App, signals <-chan os.Signal) (supervisor.Re
 	cfg := supervisor.Config{
 		Command: *h.plan.command,
 		Env:     h.environment(a.Env),
-		Lock:    h.Lock,
+		Lock:    h.held,
 		Grace:   supervisor.Grace(h.plan.grace, h.TTL()),
 		Overdue: func() error {
 			err, _ := overdue.Load().(error)
@@ -58,7 +59,7 @@ func (h *holding) supervise(a *app.App, signals <-chan os.Signal) (supervisor.Re
 		Stdin:   files[0],
 		Stdout:  files[1],
 		Stderr:  files[2],
-		Exited:  func() { h.SuspendLimits() }, // a command that has ended in time is not overdue
+		Exited:  func() { seam.SuspendLimits(h) }, // a command that has ended in time is not overdue
 	}
 	if h.plan.limits.MaxSilence > 0 {
 		cfg.Progress = h.Progress

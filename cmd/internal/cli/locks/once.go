@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/supervisor"
 	"github.com/fencelock/fencelock/internal/engine/job"
+	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -159,7 +160,7 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 		note, _ := h.release()
 		a.Note(append(result.Notes, note)...)
 	}()
-	recorder := job.Recorder{Lock: h.Lock, OnRetry: func(err error) {
+	recorder := job.Recorder{Lock: h.lock, OnRetry: func(err error) {
 		a.Note(fmt.Sprintf("%v: record the run: %v; still trying", h.plan, err))
 	}}
 
@@ -204,7 +205,7 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 // flush waits for the rest of the output, because the outcome depends on its delivery. That keeps the lock, so the
 // limits start again: a reader that hangs must not hold up the job for ever.
 func (h *holding) flush(result supervisor.Result) error {
-	restart := h.SuspendLimits()
+	restart := seam.SuspendLimits(h)
 	restart()
 	return result.Flush(h.Done())
 }

@@ -25,29 +25,19 @@ type semaphoreState struct {
 
 // NewSemaphoreCommand returns "fencelock semaphore".
 func NewSemaphoreCommand(a *app.App) *cobra.Command {
-	limit := 0
-	cmd := &cobra.Command{
+	return &cobra.Command{
 		Use:   "semaphore NAME",
-		Short: "Show who holds a semaphore, or change its limit",
-		Long: `Show who holds a semaphore's permits and who is waiting for one. The first client to use
-a semaphore sets its limit, either with "fencelock lock --limit N NAME" or from Go.
-
---limit changes the limit for everyone. Because lowering the limit does not revoke any
-permits, the semaphore can exceed the new limit until enough holders have released their
-permits.`,
-		Example: `  fencelock semaphore uploads
-  fencelock semaphore uploads --limit 5`,
-		Args: app.Args(1, 1, "NAME"),
+		Short: "Show who holds a semaphore",
+		Long: `Show who holds a semaphore's permits and who is waiting for one. The limit is the one that its
+users pass, either with "fencelock lock --limit N NAME" or from a program. A different limit
+is refused for as long as anyone holds or waits for a permit.`,
+		Example: `  fencelock semaphore uploads`,
+		Args:    app.Args(1, 1, "NAME"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			if err := fencing.CheckName(args[0]); err != nil {
 				return app.WithCommand(cmd, err)
 			}
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
-				if limit > 0 {
-					if err := c.SetSemaphoreLimit(cmd.Context(), args[0], limit); err != nil {
-						return err
-					}
-				}
 				state, err := readSemaphore(cmd.Context(), c, args[0])
 				if err != nil {
 					return err
@@ -56,8 +46,6 @@ permits.`,
 			})
 		}),
 	}
-	cmd.Flags().Var(&app.IntValue{To: &limit, Min: 1, Max: client.MaxLimit}, "limit", "set the number of permits")
-	return cmd
 }
 
 func readSemaphore(ctx context.Context, c *client.Client, name string) (semaphoreState, error) {

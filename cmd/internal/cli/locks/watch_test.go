@@ -65,11 +65,11 @@ func TestWatch(t *testing.T) {
 	held := clitest.Lock(t, c, "acct")
 	token := held.Token().String()
 	clitest.At(cluster.Endpoint(0)).Run("break", "acct", "--token", token, "--reason", "hangs").Want(t, app.ExitOK)
-	shared, err := c.Acquire(clitest.Context(t), client.Request{Names: []string{"read\x7f"}, Mode: client.Shared}) // refused
+	shared, err := c.AcquireShared(clitest.Context(t), "read\x7f", client.Options{}) // refused
 	if err == nil {
 		t.Fatalf("locked %v", shared.Name())
 	}
-	if shared, err = c.Acquire(clitest.Context(t), client.Request{Names: []string{"read"}, Mode: client.Shared}); err != nil {
+	if shared, err = c.AcquireShared(clitest.Context(t), "read", client.Options{}); err != nil {
 		t.Fatal(err)
 	}
 	if err := shared.Unlock(clitest.Context(t)); err != nil {

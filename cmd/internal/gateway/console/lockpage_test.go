@@ -71,7 +71,7 @@ func TestLimits(t *testing.T) {
 	require.NoError(t, err)
 	defer c.Close()
 	for _, limit := range []time.Duration{time.Second, time.Hour} {
-		_, err := c.Acquire(t.Context(), client.Request{Names: []string{"job"}, MaxSilence: limit})
+		_, err := c.Acquire(t.Context(), "job", client.Options{MaxSilence: limit})
 		require.NoError(t, err)
 	}
 	const why = "<q>the holder gave it up after 1s without progress</q>"

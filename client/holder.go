@@ -1,0 +1,141 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/engine/seam"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// holder is what all kinds of locks have in common: the claims of one request, from their grant to their end.
+type holder struct {
+	seamTimers
+
+	session *Session
+	ticket  *ticket
+	caller  context.Context // has the values of the caller's context, for the observer
+	since   time.Time       // when it was acquired
+	ctx     context.Context // ends with the lock
+	cancel  context.CancelCauseFunc
+
+	watchdog *watchdog // nil without limits
+	watched  []int64   // its claims in the client's ClaimWatcher; under session.mu
+
+	mu  sync.Mutex
+	err error // why it ended: ErrLost or ErrNotHeld with the reason; nil while it is held
+}
+
+// seamTimers lets the recipes and the commands suspend a holder's limits.
+type seamTimers = seam.Timers
+
+// newHolder returns the holder of a ticket whose claims hold.
+func newHolder(caller context.Context, t *ticket) *holder {
+	l := &holder{session: t.session, ticket: t, caller: context.WithoutCancel(caller), since: time.Now()}
+	l.watchdog = newWatchdog(t.request.limits, t.session.client.core.Clock)
+	if l.watchdog != nil {
+		l.seamTimers = seam.NewTimers(l.watchdog.suspend)
+	}
+	l.ctx, l.cancel = context.WithCancelCause(l.withValues(context.Background()))
+	return l
+}
+
+// Claims returns the holder's own entries in the queues, as others see them: one for each lock, sorted by name.
+func (l *holder) Claims() []Claim {
+	t := l.ticket
+	claims := make([]Claim, len(t.entries))
+	for i, e := range t.entries {
+		claims[i] = claimOf(keys.Claim{ClaimValue: t.value, Lock: e.Lock, Key: e.Key, Token: e.Token, Lease: l.session.Lease()})
+		claims[i].Mode = Mode(e.Mode)
+	}
+	return claims
+}
+
+// Context returns a context that ends with the lock and has the lock's Err as its cause.
+// It carries the lock's sequencer, if there is one; see fencing.FromContext. If only Unlock finds out that
+// the lock had been lost, Err says so afterwards, but the cause still says that it was released.
+func (l *holder) Context() context.Context { return l.ctx }
+
+// Done returns a channel that is closed when the lock has ended, whether it was lost or
+// released.
+func (l *holder) Done() <-chan struct{} { return l.ctx.Done() }
+
+// Err returns nil while the lock is held. After that, it returns ErrLost, or ErrNotHeld
+// if the lock was released, with the reason. It reads the clock, so it is right as soon
+// as a paused process continues. But the process can also pause right after calling Err,
+// so only a fence protects a write.
+func (l *holder) Err() error {
+	if l.watchdog != nil {
+		l.endIfOverdue()
+	}
+	l.mu.Lock()
+	err := l.err
+	l.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	return lockError(l.session.Err())
+}
+
+// Deadline returns the time until which the lock can be trusted if no further renewal
+// succeeds. Each renewal extends it. It is the session's deadline, so it says nothing about a lock
+// that has ended: ask Err for that.
+func (l *holder) Deadline() time.Time { return time.Now().Add(l.session.keeper.Left()) }
+
+// TTL returns how long the lock stays taken after its holder has died, as granted by the cluster.
+func (l *holder) TTL() time.Duration { return l.session.TTL() }
+
+// Bind returns a child of ctx that carries the lock's sequencer, if there is one. When
+// the lock ends, the child is cancelled with the lock's Err as its cause. Call cancel
+// when the work is done.
+func (l *holder) Bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
+	return l.bind(l.withValues(ctx))
+}
+
+func (l *holder) bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
+	bound, end := context.WithCancelCause(ctx)
+	if err := l.Err(); err != nil { // AfterFunc would cancel it only later, in another goroutine
+		end(err)
+	}
+	stop := context.AfterFunc(l.ctx, func() { end(context.Cause(l.ctx)) })
+	return bound, func() {
+		stop()
+		end(nil)
+	}
+}
+
+// sharedKey is the context key for the token of a shared lock. The token is not passed as
+// a sequencer, because services would mistake it for that of an exclusive holder.
+type sharedKey struct{ lock string }
+
+// withValues returns a child of ctx that carries the tokens of the claims, and through which progress can be reported.
+func (l *holder) withValues(ctx context.Context) context.Context {
+	if l.watchdog != nil && l.ticket.request.mode != keys.Exclusive { // it has no sequencer to report progress with
+		ctx = fencing.WithProgress(ctx, l.Progress)
+	}
+	for _, e := range l.ticket.entries {
+		switch e.Mode {
+		case keys.Exclusive:
+			ctx = fencing.NewContext(ctx, sequencerOf(e))
+		case keys.Shared:
+			ctx = context.WithValue(ctx, sharedKey{e.Lock}, e.Token)
+		}
+	}
+	return ctx
+}
+
+// tokenFrom returns the token of the lock in ctx, exclusive or shared, or 0 if ctx does not
+// carry the lock.
+func tokenFrom(ctx context.Context, lock string) fencing.Token {
+	exclusive, _ := fencing.FromContext(ctx, lock)
+	shared, _ := ctx.Value(sharedKey{lock}).(fencing.Token)
+	return cmp.Or(exclusive.Token, shared)
+}
+
+func sequencerOf(e queue.Entry) fencing.Sequencer {
+	return fencing.Sequencer{Lock: e.Lock, Token: e.Token}
+}

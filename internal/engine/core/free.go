@@ -1,0 +1,122 @@
+package core
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// maxQueueReads is how many queues one request reads. etcd allows 128 operations.
+const maxQueueReads = 100
+
+// FreeLocks returns those of the locks that nobody holds or waits for, in the order of names. The names
+// must be valid. A lock may be taken by the time the answer arrives.
+func (c *Core) FreeLocks(ctx context.Context, names []string) ([]string, error) {
+	return WhileOpen(ctx, c, func(ctx context.Context) ([]string, error) { return c.freeLocks(ctx, names) })
+}
+
+// WaitForFreeLocks is like [Core.FreeLocks], but waits until at least one of the locks is free, also while the cluster is
+// unavailable. It watches them without joining their queues, so it is in nobody's way, and others may come first.
+// If ctx ends, the error matches ctx.Err, and after a timeout also ErrLocked or ErrUnavailable.
+func (c *Core) WaitForFreeLocks(ctx context.Context, names []string) ([]string, error) {
+	var failure error // why it waits
+	var backoff wait.Backoff
+	for {
+		free, err := c.FreeLocks(ctx, names)
+		if err == nil && len(free) == 0 {
+			failure = fmt.Errorf("all of them are %w", queue.ErrLocked)
+			free, err = WhileOpen(ctx, c, func(ctx context.Context) ([]string, error) { return c.nextFreeLocks(ctx, names) })
+		}
+		switch {
+		case len(free) > 0:
+			return free, nil
+		case ctx.Err() != nil && failure == nil && errors.Is(err, ctx.Err()):
+			return nil, err
+		case ctx.Err() != nil:
+			return nil, fmt.Errorf("%w: %w", cmp.Or(failure, err), ctx.Err())
+		case errors.Is(err, fencing.ErrUnavailable) && !c.Conn.HandshakeFailed():
+			failure = err
+			backoff.Sleep(ctx)
+		case err != nil:
+			return nil, err
+		}
+	}
+}
+
+// maxWatchedQueues is how many queues are watched one by one, if there is a choice.
+const maxWatchedQueues = 8
+
+// nextFreeLocks waits until some of the locks are free. It returns none if its watch has ended.
+//
+// Each watch costs a round trip, so many queues share one on their common prefix, if the user may read all of that.
+func (c *Core) nextFreeLocks(ctx context.Context, names []string) (free []string, _ error) {
+	var queues []string
+	for _, name := range names {
+		queues = append(queues, c.Space.Queue(name))
+	}
+	watched := conn.Watched{
+		Keys:    queues,
+		Options: []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithFilterPut()},
+		Poll:    queue.PollInterval,
+	}
+	if len(queues) > maxWatchedQueues {
+		prefix := commonPrefix(queues)
+		if c.Conn.CheckRead(ctx, keys.PrefixRange(prefix)) == nil {
+			watched.Keys = []string{prefix}
+			watched.Matters = func(key []byte) bool {
+				claim := string(key)
+				return slices.ContainsFunc(queues, func(q string) bool { return strings.HasPrefix(claim, q) })
+			}
+		}
+	}
+	err := c.Conn.WaitForChange(ctx, watched, func(int64) (found bool, err error) {
+		free, err = c.freeLocks(ctx, names)
+		return len(free) > 0, err
+	})
+	return free, err
+}
+
+func commonPrefix(all []string) string {
+	prefix := all[0]
+	for _, s := range all {
+		for !strings.HasPrefix(s, prefix) {
+			prefix = prefix[:len(prefix)-1]
+		}
+	}
+	return prefix
+}
+
+func (c *Core) freeLocks(ctx context.Context, names []string) (free []string, _ error) {
+	ctx, cancel := c.Conn.WithTimeout(ctx)
+	defer cancel()
+	if err := c.Pending.Wait(ctx, names...); err != nil { // a lock that this client has released must not look taken
+		return nil, c.Conn.ReadError(ctx, "wait for an earlier write", err)
+	}
+	for some := range slices.Chunk(names, maxQueueReads) {
+		var reads []clientv3.Op
+		for _, name := range some {
+			reads = append(reads, clientv3.OpGet(c.Space.Queue(name), clientv3.WithPrefix(), clientv3.WithCountOnly()))
+		}
+		resp, err := c.Conn.Read(ctx, "read their queues", conn.Txn{Then: reads})
+		if err != nil {
+			return nil, err
+		}
+		for i, name := range some {
+			if resp.Responses[i].GetResponseRange().Count == 0 {
+				free = append(free, name)
+			}
+		}
+	}
+	return free, nil
+}
