@@ -2,10 +2,13 @@ package node
 
 import (
 	"context"
+	"errors"
+	"net"
 	"net/http"
 	"slices"
 	"time"
 
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"go.etcd.io/raft/v3"
@@ -28,8 +31,10 @@ import (
 // Raft's own timeout keeps running, and decides whenever this gives up, or the leader hangs with its connections open.
 
 const (
-	// probeHeartbeats is how many heartbeats the leader has to answer a probe: a round trip each for TCP, TLS and HTTP.
-	probeHeartbeats = 3
+	// The leader has dialHeartbeats to accept a probe's connection, and probeHeartbeats in all to answer. A probe takes
+	// a round trip each for TCP, TLS and HTTP, and a heartbeat is at least one round trip.
+	dialHeartbeats  = 3
+	probeHeartbeats = 6
 
 	// rounds is how many turns each follower gets. It may ask before the others have noticed, or lack entries.
 	rounds = 8
@@ -74,7 +79,8 @@ func (n *Node) leaderIsDead(ctx context.Context, r raft.Node) (raft.Status, bool
 		if status.Lead == raft.None || status.Lead == status.ID || n.etcdLog.link(leader).up {
 			break
 		}
-		if n.failsProbe(ctx, leader) {
+		peer := n.Server.Cluster().Member(leader)
+		if peer != nil && failsProbe(ctx, peer.PeerURLs, n.Server.Cfg.PeerTLSInfo, n.heartbeat()) {
 			return status, ctx.Err() == nil
 		}
 		if !wait.Sleep(ctx, n.heartbeat()) {
@@ -86,21 +92,22 @@ func (n *Node) leaderIsDead(ctx context.Context, r raft.Node) (raft.Status, bool
 
 // failsProbe reports whether a peer refuses a new connection, or does not answer on it in time, at all its addresses.
 // It returns false if it cannot try.
-func (n *Node) failsProbe(ctx context.Context, id types.ID) bool {
-	timeout := probeHeartbeats * n.heartbeat()
-	peer := n.Server.Cluster().Member(id)
-	transport, err := rafthttp.NewRoundTripper(n.Server.Cfg.PeerTLSInfo, timeout)
-	if peer == nil || err != nil {
+func failsProbe(ctx context.Context, urls []string, tls transport.TLSInfo, heartbeat time.Duration) bool {
+	roundTripper, err := rafthttp.NewRoundTripper(tls, dialHeartbeats*heartbeat)
+	if err != nil {
 		return false
 	}
-	client := http.Client{Transport: transport, Timeout: timeout}
-	for _, url := range peer.PeerURLs {
+	client := http.Client{Transport: roundTripper, Timeout: probeHeartbeats * heartbeat}
+	for _, url := range urls {
 		request, err := http.NewRequestWithContext(ctx, http.MethodGet, url+rafthttp.ProbingPrefix, nil)
 		if err != nil {
 			return false
 		}
 		request.Close = true
 		response, err := client.Do(request)
+		if lookup, ok := errors.AsType[*net.DNSError](err); ok && lookup.IsTimeout {
+			return false // a slow name server says nothing about the peer
+		}
 		if err != nil {
 			continue
 		}
