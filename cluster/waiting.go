@@ -54,6 +54,9 @@ func (m *Member) logWaiting(ctx context.Context) (stop func()) {
 	logging.Go(func() {
 		began := time.Now()
 		for pause := first; wait.Sleep(ctx, pause); pause = next {
+			if phase(m.phase.Load()) == findingCluster {
+				continue // that step logs whom it is waiting for
+			}
 			m.log.Warn("not ready after " + time.Since(began).Round(time.Second).String() + ": this member is " + m.startState())
 		}
 	})
