@@ -48,7 +48,7 @@ func (l locker) Acquire(ctx context.Context, name string, opts Options) (*Lock, 
 	if err != nil {
 		return nil, err
 	}
-	return &Lock{holder: h, store: (*kv.KV)(h.newStore(h.ticket.entries[0]))}, nil
+	return &Lock{holder: h, store: h.newStore(h.ticket.entries[0])}, nil
 }
 
 // AcquireShared is like [Client.Acquire], for a reader. A shared claim holds as soon as no exclusive one is ahead
@@ -58,7 +58,7 @@ func (l locker) AcquireShared(ctx context.Context, name string, opts Options) (*
 	if err != nil {
 		return nil, err
 	}
-	return &SharedLock{holder: h, store: (*kv.KV)(h.newStore(h.ticket.entries[0]))}, nil
+	return &SharedLock{holder: h, store: h.newStore(h.ticket.entries[0])}, nil
 }
 
 // AcquireAll is like [Client.Acquire], for 1 to [MaxLocks] exclusive locks. It takes all of them or none. Their
@@ -74,7 +74,7 @@ func (l locker) AcquireAll(ctx context.Context, names []string, opts Options) (*
 	}
 	set := &LockSet{holder: h, stores: map[string]*kv.KV{}}
 	for _, e := range h.ticket.entries {
-		set.stores[e.Lock] = (*kv.KV)(h.newStore(e))
+		set.stores[e.Lock] = h.newStore(e)
 	}
 	return set, nil
 }

@@ -80,5 +80,5 @@ func (l *LockSet) KVOf(name string) *kv.KV {
 		return store
 	}
 	err := fmt.Errorf("%w: lock %q is not held, only %v", ErrInvalidName, name, l.ticket.request)
-	return (*kv.KV)(kvstore.NewRefused(l.session.client.core.Store, name, err))
+	return kvstore.NewRefused(l.session.client.core, name, err)
 }

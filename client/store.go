@@ -14,14 +14,9 @@ import (
 func (l *holder) newStore(e queue.Entry) *kvstore.KV {
 	s := l.session
 	if e.Mode == keys.Shared {
-		return kvstore.NewShared(s.client.core.Store, l.grant(e))
+		return kvstore.NewShared(s.client.core, l.grant(e))
 	}
-	commit := committer(func(ctx context.Context, req kvstore.Request) (kvstore.Response, error) {
-		ctx, cancel := s.conn.WithTimeout(ctx)
-		defer cancel()
-		return s.commit(ctx, req, nil)
-	})
-	return kvstore.NewOwned(s.client.core.Store, l.grant(e), commit)
+	return kvstore.NewOwned(s.client.core, l.grant(e), s.store)
 }
 
 // grant describes one of the claims to the store.
@@ -35,33 +30,23 @@ func (c *Client) KV(seq fencing.Sequencer) (*kv.KV, error) {
 	if err := c.core.ErrIfClosed(); err != nil {
 		return nil, err
 	}
-	store, err := kvstore.NewDelegated(c.core.Store, seq)
-	return (*kv.KV)(store), err
+	return kvstore.NewDelegated(c.core, seq)
 }
 
 // Check returns nil if seq belongs to the current holder; otherwise a
 // *fencing.StaleError, ErrNotHeld or ErrNotIssued. The answer may be out of date when it
 // arrives, so use Check only to refuse work early. To protect data, use a fence.
 func (c *Client) Check(ctx context.Context, seq fencing.Sequencer) error {
-	return kvstore.Check(ctx, c.core.Store, seq)
+	return kvstore.Check(ctx, c.core, seq)
 }
 
 // Peek reads a record without taking its lock. Use it for display only: the record may
 // change at any time, so a write must not depend on it. See [Client.Update].
 func (c *Client) Peek(ctx context.Context, lock, key string) (kv.Record, error) {
-	record, err := kvstore.Peek(ctx, c.core.Store, lock, key)
-	return kv.Record(record), err
+	return kvstore.Peek(ctx, c.core, lock, key)
 }
 
 // PeekList is like [Client.Peek], for the records whose keys begin with prefix.
 func (c *Client) PeekList(ctx context.Context, lock, prefix string) ([]kv.Record, error) {
-	stored, err := kvstore.PeekList(ctx, c.core.Store, lock, prefix)
-	if err != nil {
-		return nil, err
-	}
-	records := make([]kv.Record, len(stored))
-	for i, record := range stored {
-		records[i] = kv.Record(record)
-	}
-	return records, nil
+	return kvstore.PeekList(ctx, c.core, lock, prefix)
 }

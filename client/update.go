@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/journal"
@@ -97,9 +96,9 @@ func (l *LockSet) UpdateAll(ctx context.Context, names []string, fn func(ctx con
 		if !slices.Contains(l.ticket.request.names, name) {
 			return fmt.Errorf("update %q: %w: it is not among the %v that are held", name, ErrInvalidName, l.ticket.request)
 		}
-		set = append(set, (*kvstore.KV)(l.KVOf(name)))
+		set = append(set, l.KVOf(name))
 	}
-	return set.Update(ctx, func(txs *kvstore.Txs) error { return fn(kvstore.NewContext(ctx, txs), (*Txs)(txs)) })
+	return set.Update(ctx, func(txs *Txs) error { return fn(kvstore.NewContext(ctx, txs), txs) })
 }
 
 // update is one call of UpdateAll.
@@ -112,10 +111,10 @@ type update struct {
 }
 
 // run returns the function for one run with a context.
-func (u *update) run(ctx context.Context) func(*kvstore.Txs) error {
-	return func(txs *kvstore.Txs) error {
-		u.fnErr = u.fn(kvstore.NewContext(ctx, txs), (*Txs)(txs))
-		u.failedByItself = u.fnErr != nil && !txs.ReadFailed()
+func (u *update) run(ctx context.Context) func(*Txs) error {
+	return func(txs *Txs) error {
+		u.fnErr = u.fn(kvstore.NewContext(ctx, txs), txs)
+		u.failedByItself = u.fnErr != nil && !kvstore.ReadFailed(txs)
 		return u.fnErr
 	}
 }
@@ -184,10 +183,7 @@ func (l locker) updateUnlocked(caller context.Context, u *update) (retry bool, e
 		return true, nil
 	}
 
-	commit := committer(func(_ context.Context, req kvstore.Request) (kvstore.Response, error) {
-		return s.commit(caller, req, nil) // after the session's end, the journal still finds out what was applied
-	})
-	conflict, err := kvstore.UpdateUnlocked(ctx, l.client.core.Store, commit, u.request.names, u.run(ctx))
+	conflict, err := kvstore.UpdateUnlocked(ctx, caller, s.store, u.request.names, u.run(ctx))
 	if caller.Err() != nil || errors.Is(err, ErrUncertain) {
 		return conflict, err
 	}
@@ -202,14 +198,12 @@ func (l *holder) updateAndRelease(caller context.Context, u *update) (conflict b
 	defer cancel()
 
 	var refused atomic.Bool
-	store := l.session.client.core.Store
-	store.Refused = func(context.Context, fencing.Sequencer, error) { refused.Store(true) }
-	commit := committer(func(_ context.Context, req kvstore.Request) (kvstore.Response, error) {
-		return l.session.commit(caller, req, l)
-	})
 	var set kvstore.Set
 	for _, e := range l.ticket.entries {
-		set = append(set, kvstore.NewOwned(store, l.grant(e), commit))
+		grant := l.grant(e)
+		grant.Release = func() { l.release(journal.Now) }
+		grant.Refused = func() { refused.Store(true) }
+		set = append(set, kvstore.NewOwned(l.session.client.core, grant, l.session.store))
 	}
 	conflict, err = set.TryUpdate(caller, u.run(ctx))
 	if err != nil && refused.Load() && l.session.Err() == nil {

@@ -13,7 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/engine/scan"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -96,7 +96,7 @@ func (c *Client) eachKey(ctx context.Context, r keys.Range, keysOnly bool, f fun
 		resp, err := read(ctx, c, "read keys", func(ctx context.Context) (clientv3.OpResponse, error) { return c.etcd.Do(ctx, page) })
 		return resp.Get(), err
 	}
-	rest := kvstore.Scanner{Within: []keys.Range{r}, KeysOnly: keysOnly}
+	rest := scan.Scanner{Within: []keys.Range{r}, KeysOnly: keysOnly}
 scan:
 	for {
 		rest.Revision = 0

@@ -11,7 +11,9 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -37,7 +39,8 @@ type export struct {
 // Each exported identifier is a promise to users, so adding one shows in a review.
 func TestAPI(t *testing.T) {
 	var api []export
-	for _, pkg := range slices.Concat(loadPackages(t, ".", publicPackages(t)...), loadPackages(t, "client/oteltrace", ".")) {
+	pkgs := slices.Concat(loadPackages(t, ".", publicPackages(t)...), loadPackages(t, "client/oteltrace", "."))
+	for _, pkg := range pkgs {
 		api = append(api, exportsOf(pkg)...)
 	}
 	file := filepath.Join(root, apiFile)
@@ -51,6 +54,20 @@ func TestAPI(t *testing.T) {
 		if diff := differences(string(list), api); len(diff) > 0 {
 			t.Errorf("the code differs from %s:\n%s\nIf you mean to change the API, run: go test ./test/rules -run TestAPI -update",
 				apiFile, strings.Join(diff, "\n"))
+		}
+	})
+	t.Run("documents its aliases", func(t *testing.T) { // go doc does not follow them
+		for _, pkg := range pkgs {
+			for _, alias := range aliasesOf(pkg) {
+				doc, err := exec.CommandContext(t.Context(), "go", "doc", pkg.Path(), alias).Output()
+				require.NoError(t, err)
+				member := regexp.MustCompile(`, (?:method \(\*?` + alias + `\)|type ` + alias + ` struct,) (\w+)`)
+				for _, e := range exportsOf(pkg) {
+					if m := member.FindStringSubmatch(e.line); m != nil && !strings.Contains(string(doc), "    "+m[1]) {
+						t.Errorf("the doc comment of %s.%s does not list %s", pkg.Name(), alias, m[1])
+					}
+				}
+			}
 		}
 	})
 	t.Run("names no internal type", func(t *testing.T) {
@@ -98,7 +115,8 @@ pkg sample, var V error
 		`func F() map[string][]*keys.Number`:                       1,
 		`var V func(keys.Number)`:                                  1,
 		`const C = keys.Number(1)`:                                 1,
-		`type A = keys.Number`:                                     1,
+		`type A = keys.Number; func F(keys.Number)`:                0,
+		`type A = []keys.Number`:                                   1,
 		`type T []keys.Number`:                                     1,
 		`type T struct { F keys.Number }`:                          1,
 		`type T struct { keys.Number }`:                            1,
@@ -140,7 +158,7 @@ func sortedLines(api []export) (lines []string) {
 func leaks(api []export) (found []string) {
 	for _, e := range api {
 		if len(e.internal) > 0 {
-			found = append(found, fmt.Sprintf("%s: names a type of %s, which a user cannot import", e.line, e.internal[0]))
+			found = append(found, fmt.Sprintf("%s: names %s, which a user cannot import", e.line, e.internal[0]))
 		}
 	}
 	return found
@@ -150,16 +168,25 @@ func leaks(api []export) (found []string) {
 // exported types, including those that are promoted from embedded types.
 func exportsOf(pkg *types.Package) (api []export) {
 	var internal []string // of the line that is being written
+	published := aliasesOf(pkg)
 	qualify := func(other *types.Package) string {
 		if other == pkg {
 			return ""
 		}
 		if isInternal(other.Path()) {
-			internal = append(internal, other.Path())
+			return other.Path()
 		}
 		return other.Name()
 	}
-	text := func(t types.Type) string { return types.TypeString(t, qualify) }
+	text := func(t types.Type) string {
+		return internalType.ReplaceAllStringFunc(types.TypeString(t, qualify), func(name string) string {
+			if alias, ok := published[name]; ok {
+				return alias
+			}
+			internal = append(internal, name)
+			return path.Base(name)
+		})
+	}
 	add := func(format string, args ...any) {
 		line := "pkg " + strings.TrimPrefix(pkg.Path(), module+"/") + ", " + fmt.Sprintf(format, args...)
 		api = append(api, export{line, internal})
@@ -178,13 +205,13 @@ func exportsOf(pkg *types.Package) (api []export) {
 		case *types.Func:
 			add("func %s%s", name, signature(obj, text))
 		case *types.TypeName:
-			if obj.IsAlias() {
-				add("type %s = %s", name, text(types.Unalias(obj.Type())))
+			if obj.IsAlias() && published[types.Unalias(obj.Type()).String()] != name {
+				add("type %s = %s", name, text(obj.Type().(*types.Alias).Rhs()))
 				continue
 			}
 			switch underlying := obj.Type().Underlying().(type) {
 			case *types.Struct:
-				add("type %s struct", text(obj.Type()))
+				add("type %s struct", name)
 				for _, field := range fields(underlying) {
 					add("type %s struct, %s %s", name, field.Name(), text(field.Type()))
 				}
@@ -201,6 +228,24 @@ func exportsOf(pkg *types.Package) (api []export) {
 		}
 	}
 	return api
+}
+
+var internalType = regexp.MustCompile(regexp.QuoteMeta(module) + `[\w/]*/internal/[\w/]+\.\w+`)
+
+// aliasesOf returns the internal types that a package publishes, each with the name of its alias. They
+// count as the package's own, so their fields and methods are listed.
+func aliasesOf(pkg *types.Package) map[string]string {
+	aliases := map[string]string{}
+	for _, name := range pkg.Scope().Names() {
+		alias, ok := pkg.Scope().Lookup(name).Type().(*types.Alias)
+		if !ok || !token.IsExported(name) || alias.Obj().Name() != name {
+			continue
+		}
+		if target, ok := alias.Rhs().(*types.Named); ok && internalType.MatchString(target.String()) {
+			aliases[target.String()] = name
+		}
+	}
+	return aliases
 }
 
 // signature leaves out the names of parameters, which are no part of the promise.

@@ -67,8 +67,7 @@ func (a *API) records(in Holder, lock string) (*kvstore.KV, error) {
 	if err != nil {
 		return nil, err
 	}
-	records, err := a.client.KV(seq)
-	return (*kvstore.KV)(records), err // with the conditional writes, which only this API offers
+	return a.client.KV(seq)
 }
 
 // revision returns the fence revision that a write depends on. huma has checked its form.
@@ -88,7 +87,7 @@ func (a *API) get(ctx context.Context, in *RecordPath) (*recordOutput, error) {
 	if err != nil {
 		return nil, err
 	}
-	revision := records.FenceRevision()
+	revision := kvstore.FenceRevision(records)
 	if !found.Found {
 		return nil, notFound(revision)
 	}
@@ -119,7 +118,7 @@ func (a *API) list(ctx context.Context, in *listInput) (*listOutput, error) {
 		out.Body.Records = append(out.Body.Records, record{r.Key, append([]byte{}, r.Value...)}) // encode an empty value as "", not as null
 		size += recordOverhead + len(r.Key) + len(r.Value)
 	}
-	out.Fenced = Fenced{records.FenceRevision()}
+	out.Fenced = Fenced{kvstore.FenceRevision(records)}
 	return out, nil
 }
 
@@ -134,10 +133,10 @@ func (a *API) put(ctx context.Context, in *putInput) (*Fenced, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := records.PutIf(ctx, in.revision(), in.Key, in.RawBody); err != nil {
+	if _, err := kvstore.PutIf(ctx, records, in.revision(), in.Key, in.RawBody); err != nil {
 		return nil, err
 	}
-	return &Fenced{records.FenceRevision()}, nil
+	return &Fenced{kvstore.FenceRevision(records)}, nil
 }
 
 type deleteInput struct {
@@ -150,14 +149,14 @@ func (a *API) delete(ctx context.Context, in *deleteInput) (*Fenced, error) {
 	if err != nil {
 		return nil, err
 	}
-	deleted, err := records.DeleteIf(ctx, in.revision(), in.Key)
+	deleted, err := kvstore.DeleteIf(ctx, records, in.revision(), in.Key)
 	if err != nil {
 		return nil, err
 	}
 	if !deleted {
-		return nil, notFound(records.FenceRevision())
+		return nil, notFound(kvstore.FenceRevision(records))
 	}
-	return &Fenced{records.FenceRevision()}, nil
+	return &Fenced{kvstore.FenceRevision(records)}, nil
 }
 
 func notFound(fence int64) error {

@@ -10,7 +10,6 @@ import (
 	_ "time/tzdata" // zones must work on a member without a zone database
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
-	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/job"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -125,7 +124,7 @@ func (a *API) startRun(ctx context.Context, in *startRunInput) (*runOutput, erro
 	if len(holders) > 0 { // the fence refuses a caller that is not this holder
 		owner = holders[0].Owner
 	}
-	started, err := job.Start(ctx, (*kv.KV)(records), job.Job{Name: in.Lock, Schedule: schedule, Tick: tick, AtMostOnce: in.AtMostOnce}, owner)
+	started, err := job.Start(ctx, records, job.Job{Name: in.Lock, Schedule: schedule, Tick: tick, AtMostOnce: in.AtMostOnce}, owner)
 	if err != nil {
 		return nil, err
 	}
@@ -153,7 +152,7 @@ func (a *API) finishRun(ctx context.Context, in *finishRunInput) (*runOutput, er
 		return nil, newProblem(http.StatusBadRequest, "outcome",
 			"a successful run cannot have error or never_ran: omit them, or pass outcome=failed")
 	}
-	run, err := job.Finish(ctx, (*kv.KV)(records), result)
+	run, err := job.Finish(ctx, records, result)
 	if err != nil {
 		return nil, err
 	}

@@ -22,7 +22,6 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/conn"
-	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/engine/queue"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -49,7 +48,6 @@ type Config struct {
 type Core struct {
 	Config
 	Clock       lease.Clock
-	Store       kvstore.Config
 	Pending     Pending
 	HoldRenewer *lease.Renewer // renews the leases of holds while they wait, so that they cannot delay those of sessions
 
@@ -69,7 +67,6 @@ type Core struct {
 // New returns a core. The caller closes the connection after it has called Stop.
 func New(cfg Config) *Core {
 	c := &Core{Config: cfg, Clock: lease.NewClock(), Pending: Pending{byLock: map[string][]chan struct{}{}}}
-	c.Store = kvstore.Config{Backend: backend{c}, Space: cfg.Space, Timeout: cfg.Conn.Timeout(), Refused: cfg.Refused}
 	c.HoldRenewer = lease.NewRenewer(cfg.Conn, c.Clock, func(time.Duration, error) {})
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	return c

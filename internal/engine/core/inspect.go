@@ -11,8 +11,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/engine/scan"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -58,7 +58,7 @@ func (c *Core) Inspect(ctx context.Context, name string) (LockInfo, error) {
 // queue that is one request. It returns the zero Queue if there are no claims.
 func (c *Core) readQueue(ctx context.Context, prefix string, also ...string,
 ) (q keys.Queue, others []*mvccpb.KeyValue, revision int64, _ error) {
-	r := kvstore.Scanner{Prefix: prefix}
+	r := scan.Scanner{Prefix: prefix}
 	get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
 		if r.Revision != 0 {
 			return c.get(ctx, page)
@@ -141,7 +141,7 @@ func (c *Core) ListAfter(ctx context.Context, prefix, after string) iter.Seq2[Lo
 			yield(LockInfo{}, err)
 			return
 		}
-		r := kvstore.Scanner{Prefix: c.Space.Locks(prefix), Within: c.Space.LockRanges(prefix)}
+		r := scan.Scanner{Prefix: c.Space.Locks(prefix), Within: c.Space.LockRanges(prefix)}
 		if after != "" {
 			r.From = clientv3.GetPrefixRangeEnd(c.Space.Queue(after))
 		}
@@ -169,7 +169,7 @@ func (c *Core) JobNames(ctx context.Context, prefix string) (names []string, _ e
 	if err := fencing.CheckPrefix(prefix); err != nil {
 		return nil, err
 	}
-	r := kvstore.Scanner{Within: c.Space.RecordRanges(prefix), KeysOnly: true}
+	r := scan.Scanner{Within: c.Space.RecordRanges(prefix), KeysOnly: true}
 	for found, err := range r.Keys(ctx, c.get) {
 		if err != nil {
 			return nil, fmt.Errorf("list jobs: %w", err)
@@ -186,7 +186,7 @@ func (c *Core) JobNames(ctx context.Context, prefix string) (names []string, _ e
 // one again, except by holders that have lost their locks. It reads all locks.
 func (c *Core) OldestToken(ctx context.Context) (fencing.Token, error) {
 	oldest := fencing.Token(math.MaxInt64)
-	r := kvstore.Scanner{Prefix: c.Space.Locks("")}
+	r := scan.Scanner{Prefix: c.Space.Locks("")}
 	for q, err := range keys.Queues(c.Space, r.Keys(ctx, c.get)) {
 		if err != nil {
 			return 0, fmt.Errorf("find the oldest token: %w", err)

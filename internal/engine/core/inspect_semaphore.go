@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/engine/scan"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -39,7 +39,7 @@ func (c *Core) ListSemaphores(ctx context.Context, prefix string) ([]SemaphoreIn
 		return nil, err
 	}
 	var list []SemaphoreInfo
-	r := kvstore.Scanner{Prefix: c.Space.Semaphores() + prefix, Within: c.Space.SemaphoreRanges(prefix)}
+	r := scan.Scanner{Prefix: c.Space.Semaphores() + prefix, Within: c.Space.SemaphoreRanges(prefix)}
 	for q, err := range keys.Queues(c.Space, r.Keys(ctx, c.get)) {
 		if err != nil {
 			return nil, fmt.Errorf("list semaphores: %w", err)

@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -44,8 +45,8 @@ type delegate struct {
 // Check returns nil if seq belongs to the current holder, and otherwise the error that an
 // operation with seq would return. The answer may be out of date when it arrives; only a
 // fence is certain.
-func Check(ctx context.Context, cfg Config, seq fencing.Sequencer) error {
-	kv, err := NewDelegated(cfg, seq)
+func Check(ctx context.Context, c *core.Core, seq fencing.Sequencer) error {
+	kv, err := NewDelegated(c, seq)
 	if err != nil {
 		return err
 	}
@@ -71,7 +72,7 @@ func (d *delegate) prepare(ctx context.Context, op string) error {
 func (d *delegate) lookup(ctx context.Context, op string) error {
 	kv := d.kv
 	req := kv.request(op, kv.state(d.getClaim())...)
-	state, err := kv.config.Backend.Read(ctx, req)
+	state, err := sendRead(ctx, kv.core, req)
 	if err != nil {
 		return err
 	}
@@ -103,7 +104,7 @@ func (d *delegate) checkIssued(ctx context.Context, op string, claim *mvccpb.Key
 	seq := d.kv.seq
 	req := d.kv.request(op, d.getClaim(clientv3.WithRev(int64(seq.Token))))
 	if claim == nil {
-		past, err := d.kv.config.Backend.Read(ctx, req)
+		past, err := sendRead(ctx, d.kv.core, req)
 		switch {
 		case errors.Is(err, rpctypes.ErrCompacted):
 			return nil
@@ -138,7 +139,7 @@ func (d *delegate) learn(revision, fence int64, writer string) {
 // write sends a write with the fence's latest revision, until nobody else has come first.
 func (d *delegate) write(ctx context.Context, w write) (Response, error) {
 	kv := d.kv
-	giveUp := time.After(kv.config.Timeout)
+	giveUp := time.After(kv.core.Conn.Timeout())
 	select {
 	case d.writing <- struct{}{}:
 		defer func() { <-d.writing }()
@@ -154,7 +155,7 @@ func (d *delegate) write(ctx context.Context, w write) (Response, error) {
 		if w.ifFence != AnyRevision {
 			return d.writeOnce(ctx, w)
 		}
-		resp, err := d.writeOnce(ctx, write{op: w.op, ifFence: kv.FenceRevision(), ops: w.ops})
+		resp, err := d.writeOnce(ctx, write{op: w.op, ifFence: FenceRevision(kv), ops: w.ops})
 		if !errors.Is(err, ErrConflict) {
 			return resp, err
 		}
@@ -162,7 +163,7 @@ func (d *delegate) write(ctx context.Context, w write) (Response, error) {
 		case <-time.After(rand.N(backoff)):
 		case <-ctx.Done(): // prepare reports it
 		case <-giveUp:
-			return Response{}, fmt.Errorf("%w, each time for %v; let the others pause, or write from nearer to the cluster", err, kv.config.Timeout)
+			return Response{}, fmt.Errorf("%w, each time for %v; let the others pause, or write from nearer to the cluster", err, kv.core.Conn.Timeout())
 		}
 	}
 }
@@ -171,13 +172,13 @@ func (d *delegate) write(ctx context.Context, w write) (Response, error) {
 func (d *delegate) writeOnce(ctx context.Context, w write) (Response, error) {
 	kv, name := d.kv, keys.NewWrite(w.ifFence)
 	req := kv.fencedWrite(w)
-	if w.ifFence < kv.FenceRevision() { // revisions only rise
+	if w.ifFence < FenceRevision(kv) { // revisions only rise
 		return Response{}, fmt.Errorf("%s: %w", req.Op, ErrConflict)
 	}
 	writer := d.earlierWrites(w.ifFence).With(name)
-	req.Then = append(req.Then, clientv3.OpPut(kv.config.Space.Writer(kv.seq.Lock), writer))
+	req.Then = append(req.Then, clientv3.OpPut(kv.core.Space.Writer(kv.seq.Lock), writer))
 
-	resp, err := kv.config.Backend.Write(ctx, req)
+	resp, err := sendWrite(ctx, kv.core, req)
 	if errors.Is(err, fencing.ErrUncertain) {
 		kv.mu.Lock()
 		d.uncertain = &w
@@ -253,7 +254,7 @@ func (d *delegate) appliedAt(ctx context.Context, w write, name string, state Re
 	case i < 0 && invalid == nil && since <= after:
 		return 0, nil
 	}
-	first, err := d.kv.config.Backend.FirstChange(ctx, string(writer.Key), after)
+	first, err := d.kv.core.Conn.FirstChange(ctx, string(writer.Key), after)
 	if err == nil && len(first) > 0 && strings.HasPrefix(string(first[0].Value), name) {
 		return first[0].ModRevision, nil
 	}
@@ -267,11 +268,11 @@ func (d *delegate) writerAtClaimEnd(ctx context.Context, op string) (*mvccpb.Key
 	kv.mu.Lock()
 	claim, alive := kv.claim, kv.alive
 	kv.mu.Unlock()
-	deleted, err := kv.config.Backend.DeletedAt(ctx, claim, alive)
+	deleted, err := kv.core.Conn.DeletedAt(ctx, claim, alive)
 	if err != nil {
 		return nil, err
 	}
-	resp, err := kv.config.Backend.Read(ctx, kv.request(op, clientv3.OpGet(kv.config.Space.Writer(kv.seq.Lock), clientv3.WithRev(deleted-1))))
+	resp, err := sendRead(ctx, kv.core, kv.request(op, clientv3.OpGet(kv.core.Space.Writer(kv.seq.Lock), clientv3.WithRev(deleted-1))))
 	if err != nil {
 		return nil, err
 	}
@@ -283,7 +284,7 @@ func (d *delegate) writerAtClaimEnd(ctx context.Context, op string) (*mvccpb.Key
 func (d *delegate) barrier(ctx context.Context, op string, uncertain *write) error {
 	kv := d.kv
 	req := kv.fencedWrite(write{op: op, ifFence: uncertain.ifFence})
-	resp, err := kv.config.Backend.Write(ctx, req)
+	resp, err := sendWrite(ctx, kv.core, req)
 	if err != nil {
 		if gone := d.lookup(ctx, op); isRefusal(gone) {
 			return gone // without the claim, no earlier write can be applied

@@ -11,6 +11,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -178,14 +179,14 @@ func TestNewDelegatedRefusesBadInput(t *testing.T) {
 		"token 0":      {fencing.Sequencer{Lock: "a"}, fencing.ErrMalformed},
 		"token -1":     {fencing.Sequencer{Lock: "a", Token: -1}, fencing.ErrMalformed},
 	} {
-		if _, err := kvstore.NewDelegated(kvstore.Config{}, c.seq); !errors.Is(err, c.want) {
+		if _, err := kvstore.NewDelegated(&core.Core{}, c.seq); !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v, want %v", name, err, c.want)
 		}
 	}
 	if _, err := client.New(client.Config{Namespace: "//"}); !errors.Is(err, fencing.ErrInvalidName) {
 		t.Errorf("a bad namespace: got %v, want ErrInvalidName", err)
 	}
-	handle, err := kvstore.NewDelegated(kvstore.Config{}, fencing.Sequencer{Lock: "a", Token: 1})
+	handle, err := kvstore.NewDelegated(&core.Core{}, fencing.Sequencer{Lock: "a", Token: 1})
 	if err != nil {
 		t.Fatal(err)
 	}

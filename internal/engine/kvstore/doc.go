@@ -1,6 +1,9 @@
 // Package kvstore is the fenced store: records in etcd that only the holder of a lock can read and
-// write. It has the store's rules, as etcd transactions, and is given a [Backend] that sends them.
-// Package fencing/kv is its public face.
+// write. Package fencing/kv publishes [KV], [Tx], [Txs] and [Record] as aliases, so their methods and fields are
+// public API. What only this module may call is a function.
+//
+// A write goes straight down. [KV.Put] in kv.go describes the change, fence.go adds the compares and the put of
+// the fence, and [Session.Commit] in send.go hands the transaction to the session's journal, which sends it.
 //
 // # A live claim is the fence
 //
@@ -26,7 +29,7 @@
 // revision is a version of all records behind the lock, and a write can be made to depend on it.
 // That one compare has four uses:
 //
-//   - [KV.PutIf] and [KV.DeleteIf] offer it to callers whose requests may be duplicated.
+//   - [PutIf] and [DeleteIf] offer it to callers whose requests may be duplicated.
 //   - A [Tx] commits only if nothing was written since it first read. That of an owned handle compares
 //     the records that it has read instead, unless they are too many; see readset.go.
 //   - [UpdateUnlocked] does the same without a claim, and compares that the queue is empty instead.

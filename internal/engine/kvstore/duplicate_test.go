@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -188,9 +189,9 @@ func TestCopyArrivesFirst(t *testing.T) {
 			for _, suffix := range []string{"1", "2", "3"} {
 				require.NoError(t, handle.Update(t.Context(), appendTo("k", suffix)))
 			}
-			old := engine(handle).FenceRevision()
+			old := kvstore.FenceRevision(handle)
 			mustPut(t, s.delegated(handle.Sequencer().Token), "other", "")
-			if _, err := engine(handle).PutIf(t.Context(), old, "k", nil); !errors.Is(err, kv.ErrConflict) {
+			if _, err := kvstore.PutIf(t.Context(), handle, old, "k", nil); !errors.Is(err, kv.ErrConflict) {
 				t.Errorf("a put whose condition does not hold: got %v, want ErrConflict", err)
 			}
 			if got, want := s.value("k"), "0123"; got != want {

@@ -43,7 +43,7 @@ func (s Set) read(ctx context.Context, op string, reads ...clientv3.Op) (resp Re
 		// without a quorum, even on a member that is cut off.
 		req.add(kv.fenced(op, AnyRevision, clientv3.OpGet(kv.fenceKey())))
 	}
-	resp, err = s[0].config.Backend.Read(ctx, req)
+	resp, err = sendRead(ctx, s[0].core, req)
 	switch {
 	case err != nil:
 		return Response{}, errors.Join(s[0].held(), err)
@@ -91,7 +91,7 @@ func (s Set) commit(ctx context.Context, writes []write) (Response, error) {
 		req.If = append(req.If, writes[i].ifRecords...)
 	}
 	req.Groupable = len(s) == 1 && writes[0].ifFence == AnyRevision && len(writes[0].ifRecords) == 0
-	resp, err := s[0].session.Commit(ctx, req)
+	resp, err := s[0].send(ctx, req)
 	if err != nil {
 		return Response{}, err
 	}
@@ -102,11 +102,22 @@ func (s Set) commit(ctx context.Context, writes []write) (Response, error) {
 		return resp, nil
 	}
 	if resp.Results == nil {
-		if resp, err = s[0].config.Backend.Read(ctx, Request{Op: req.Op, Locks: req.Locks, Then: req.Else}); err != nil {
+		if resp, err = sendRead(ctx, s[0].core, Request{Op: req.Op, Locks: req.Locks, Then: req.Else}); err != nil {
 			return Response{}, err
 		}
 	}
 	return Response{}, s.refusal(ctx, req.Op, resp)
+}
+
+// send commits the request of an owned handle. The request timeout applies, except to the commit that ends an update:
+// that one waits for as long as its caller does.
+func (kv *KV) send(ctx context.Context, req Request) (Response, error) {
+	if kv.release != nil {
+		return kv.session.Commit(ctx, req, kv.release)
+	}
+	ctx, cancel := kv.core.Conn.WithTimeout(ctx)
+	defer cancel()
+	return kv.session.Commit(ctx, req, nil)
 }
 
 // checkHeld refuses what can be refused without a request.
@@ -171,7 +182,7 @@ const (
 func (kv *KV) state(claim clientv3.Op) []clientv3.Op {
 	reads := []clientv3.Op{clientv3.OpGet(kv.fenceKey()), claim, clientv3.OpGet(kv.queue(), clientv3.WithFirstCreate()...)}
 	if kv.delegate != nil {
-		reads = append(reads, clientv3.OpGet(kv.config.Space.Writer(kv.seq.Lock)))
+		reads = append(reads, clientv3.OpGet(kv.core.Space.Writer(kv.seq.Lock)))
 	}
 	return reads
 }
@@ -224,8 +235,8 @@ func (kv *KV) checkState(ctx context.Context, state Response) error {
 // findBreak returns a *fencing.BrokenError if the handle's claim is known to have been broken, and otherwise nil.
 // It is a request of its own, so that only refused operations pay for it.
 func (kv *KV) findBreak(ctx context.Context) error {
-	read := clientv3.OpGet(kv.config.Space.Break(kv.seq.Lock, false, kv.seq.Token))
-	resp, err := kv.config.Backend.Read(ctx, Request{Op: "read who broke it", Then: []clientv3.Op{read}})
+	read := clientv3.OpGet(kv.core.Space.Break(kv.seq.Lock, false, kv.seq.Token))
+	resp, err := sendRead(ctx, kv.core, Request{Op: "read who broke it", Then: []clientv3.Op{read}})
 	if err != nil {
 		return nil // the refusal stands without it
 	}
@@ -252,13 +263,15 @@ func (kv *KV) overtakenBy(fence, head *mvccpb.KeyValue) (highest fencing.Token, 
 	return highest, nil
 }
 
-// reportRefusal reports whether err is a refusal by the fence, and passes that on to Config.Refused.
+// reportRefusal reports whether err is a refusal by the fence, and if so, tells the client.
 func (s Set) reportRefusal(ctx context.Context, err error) bool {
 	if !isRefusal(err) {
 		return false
 	}
-	if kv := s[0]; kv.config.Refused != nil {
-		kv.config.Refused(ctx, kv.seq, err)
+	if kv := s[0]; kv.refused != nil {
+		kv.refused()
+	} else {
+		kv.core.Refused(ctx, kv.seq, err)
 	}
 	return true
 }
@@ -270,16 +283,16 @@ func isRefusal(err error) bool {
 // recordRefusal stores the token of a refused write, for people who look at the lock. It does so
 // once for each token.
 func (kv *KV) recordRefusal(ctx context.Context) {
-	key, token := kv.config.Space.Refused(kv.seq.Lock), kv.seq.Token.String()
+	key, token := kv.core.Space.Refused(kv.seq.Lock), kv.seq.Token.String()
 	req := kv.request("record a refusal")
 	req.If = []clientv3.Cmp{clientv3.Compare(clientv3.Value(key), "=", token)}
 	req.Else = []clientv3.Op{clientv3.OpPut(key, token)}
-	_, _ = kv.config.Backend.Write(ctx, req) // the refusal stands without it
+	_, _ = sendWrite(ctx, kv.core, req) // the refusal stands without it
 }
 
-func (kv *KV) fenceKey() string { return kv.config.Space.Fence(kv.seq.Lock) }
+func (kv *KV) fenceKey() string { return kv.core.Space.Fence(kv.seq.Lock) }
 
-func (kv *KV) queue() string { return kv.config.Space.Queue(kv.seq.Lock) }
+func (kv *KV) queue() string { return kv.core.Space.Queue(kv.seq.Lock) }
 
 func modRevisionIs(key string, revision int64) clientv3.Cmp {
 	return clientv3.Compare(clientv3.ModRevision(key), "=", revision)

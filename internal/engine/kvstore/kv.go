@@ -9,6 +9,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // ErrConflict means that somebody else with the same token has written behind the fence since the
@@ -21,12 +22,14 @@ var ErrConflict = errors.New("another write came first")
 // [fencing.ErrNotIssued]. After those, and after [fencing.ErrUnavailable], nothing was written. After
 // [fencing.ErrUncertain], a write may have been applied; the handle's next read shows whether it was.
 type KV struct {
-	config   Config
+	core     *core.Core
 	seq      fencing.Sequencer
 	records  records
 	shared   bool
 	held     func() error // returns nil while the lock is held, as far as the client knows
-	session  Session      // of an owned handle
+	session  *Session     // of an owned handle
+	release  func()       // see Grant
+	refused  func()       // see Grant
 	delegate *delegate    // of a delegated one
 
 	mu    sync.Mutex
@@ -41,14 +44,20 @@ type Grant struct {
 	Sequencer fencing.Sequencer
 	Claim     string       // the claim's key
 	Held      func() error // returns nil while the lock is held, by the local clock
+
+	// These are set only if an update has taken the lock for itself.
+	Release func() // releases the lock with the commit; see [Session.Commit]
+	Refused func() // is told of a refusal, instead of the client's observer
 }
 
 // NewOwned returns the handle of an exclusive lock's holder.
-func NewOwned(cfg Config, grant Grant, session Session) *KV {
+func NewOwned(c *core.Core, grant Grant, session *Session) *KV {
 	return &KV{
-		config:  cfg,
+		core:    c,
+		release: grant.Release,
+		refused: grant.Refused,
 		seq:     grant.Sequencer,
-		records: records{prefix: cfg.Space.Records(grant.Sequencer.Lock)},
+		records: records{prefix: c.Space.Records(grant.Sequencer.Lock)},
 		held:    grant.Held,
 		session: session,
 		claim:   grant.Claim,
@@ -56,7 +65,7 @@ func NewOwned(cfg Config, grant Grant, session Session) *KV {
 }
 
 // NewDelegated returns the handle of a service that was handed a sequencer. It sends no request.
-func NewDelegated(cfg Config, seq fencing.Sequencer) (*KV, error) {
+func NewDelegated(c *core.Core, seq fencing.Sequencer) (*KV, error) {
 	if seq == (fencing.Sequencer{}) {
 		return nil, fmt.Errorf("sequencer: %w", fencing.ErrMissing)
 	}
@@ -66,7 +75,7 @@ func NewDelegated(cfg Config, seq fencing.Sequencer) (*KV, error) {
 	if !seq.Token.Valid() {
 		return nil, fmt.Errorf("token %v of %q: %w: tokens are greater than zero", seq.Token, seq.Lock, fencing.ErrMalformed)
 	}
-	kv := NewOwned(cfg, Grant{Sequencer: seq, Held: func() error { return nil }}, nil)
+	kv := NewOwned(c, Grant{Sequencer: seq, Held: func() error { return nil }}, nil)
 	kv.delegate = &delegate{kv: kv, writing: make(chan struct{}, 1)}
 	return kv, nil
 }
@@ -75,8 +84,8 @@ func NewDelegated(cfg Config, seq fencing.Sequencer) (*KV, error) {
 func (kv *KV) Sequencer() fencing.Sequencer { return kv.seq }
 
 // FenceRevision returns the fence's mod revision after the handle's last operation, or 0 if there
-// was no fence. It changes with every write behind the lock; see [KV.PutIf].
-func (kv *KV) FenceRevision() int64 {
+// was no fence. It changes with every write behind the lock; see [PutIf].
+func FenceRevision(kv *KV) int64 {
 	kv.mu.Lock()
 	defer kv.mu.Unlock()
 	return kv.fence
@@ -116,16 +125,16 @@ func (kv *KV) List(ctx context.Context, prefix string) ([]Record, error) {
 // Put writes one record, and returns the revision of the write. To write several at once, use
 // [KV.Update].
 func (kv *KV) Put(ctx context.Context, key string, value []byte) (revision int64, err error) {
-	return kv.PutIf(ctx, AnyRevision, key, value)
+	return PutIf(ctx, kv, AnyRevision, key, value)
 }
 
-// AnyRevision makes [KV.PutIf] and [KV.DeleteIf] unconditional.
+// AnyRevision makes [PutIf] and [DeleteIf] unconditional.
 const AnyRevision = -1
 
-// PutIf is like Put, but returns [ErrConflict] unless the fence has a revision that
-// [KV.FenceRevision] has returned, for any handle. At most one of all requests with the same
+// PutIf is like [KV.Put], but returns [ErrConflict] unless the fence has a revision that
+// [FenceRevision] has returned, for any handle. At most one of all requests with the same
 // revision is applied, whichever handles, processes or proxies they pass through.
-func (kv *KV) PutIf(ctx context.Context, fenceRevision int64, key string, value []byte) (revision int64, err error) {
+func PutIf(ctx context.Context, kv *KV, fenceRevision int64, key string, value []byte) (revision int64, err error) {
 	if err := fencing.CheckKey(key); err != nil {
 		return 0, err
 	}
@@ -134,12 +143,14 @@ func (kv *KV) PutIf(ctx context.Context, fenceRevision int64, key string, value 
 }
 
 // Delete removes one record, and reports whether there was one.
+//
+// A full store refuses it, like any other write. Use "fencelock store purge" to make room.
 func (kv *KV) Delete(ctx context.Context, key string) (deleted bool, err error) {
-	return kv.DeleteIf(ctx, AnyRevision, key)
+	return DeleteIf(ctx, kv, AnyRevision, key)
 }
 
-// DeleteIf is like Delete, with the condition of [KV.PutIf].
-func (kv *KV) DeleteIf(ctx context.Context, fenceRevision int64, key string) (deleted bool, err error) {
+// DeleteIf is like [KV.Delete], with the condition of [PutIf].
+func DeleteIf(ctx context.Context, kv *KV, fenceRevision int64, key string) (deleted bool, err error) {
 	if err := fencing.CheckKey(key); err != nil {
 		return false, err
 	}
@@ -152,7 +163,7 @@ func (kv *KV) DeleteIf(ctx context.Context, fenceRevision int64, key string) (de
 		return resp.Results[0].GetResponseDeleteRange().Deleted > 0, nil
 	}
 	before := clientv3.OpGet(kv.records.prefix+key, clientv3.WithRev(resp.Revision-1), clientv3.WithKeysOnly())
-	resp, err = kv.config.Backend.Read(ctx, kv.request(w.op, before))
+	resp, err = sendRead(ctx, kv.core, kv.request(w.op, before))
 	if err != nil {
 		return false, fmt.Errorf("%w: it was applied, but what it found was lost: %w", fencing.ErrUncertain, err)
 	}
@@ -162,13 +173,13 @@ func (kv *KV) DeleteIf(ctx context.Context, fenceRevision int64, key string) (de
 func describe(verb, key string) string { return fmt.Sprintf("%s %q", verb, key) }
 
 // NewShared returns the handle of a shared lock's holder, which can only read.
-func NewShared(cfg Config, grant Grant) *KV {
-	kv := NewOwned(cfg, grant, nil)
+func NewShared(c *core.Core, grant Grant) *KV {
+	kv := NewOwned(c, grant, nil)
 	kv.shared, kv.first = true, true
 	return kv
 }
 
 // NewRefused returns a handle whose operations all fail with err.
-func NewRefused(cfg Config, lock string, err error) *KV {
-	return NewOwned(cfg, Grant{Sequencer: fencing.Sequencer{Lock: lock}, Held: func() error { return err }}, nil)
+func NewRefused(c *core.Core, lock string, err error) *KV {
+	return NewOwned(c, Grant{Sequencer: fencing.Sequencer{Lock: lock}, Held: func() error { return err }}, nil)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -173,31 +174,14 @@ func handles() map[string]func(*store, *client.Client) *kv.KV {
 
 // pose returns an owned handle that no client would give out, since the claim need not hold.
 func (c claim) pose(held func() error) *kv.KV {
-	backend := direct{etcd: c.store.etcd}
-	grant := kvstore.Grant{Sequencer: c.sequencer(), Claim: c.key, Held: held}
-	return (*kv.KV)(kvstore.NewOwned(kvstore.Config{Backend: backend, Space: c.store.space}, grant, backend))
-}
-
-// direct is a Backend and a Session that sends each request once, and has no history.
-type direct struct {
-	kvstore.Backend
-	etcd *clientv3.Client
-}
-
-func (d direct) Read(ctx context.Context, req kvstore.Request) (kvstore.Response, error) {
-	return d.Commit(ctx, req)
-}
-
-func (d direct) Write(ctx context.Context, req kvstore.Request) (kvstore.Response, error) {
-	return d.Commit(ctx, req)
-}
-
-func (d direct) Commit(ctx context.Context, req kvstore.Request) (kvstore.Response, error) {
-	resp, err := d.etcd.Txn(ctx).If(req.If...).Then(req.Then...).Else(req.Else...).Commit()
-	if err != nil {
-		return kvstore.Response{}, err
-	}
-	return kvstore.Response{Succeeded: resp.Succeeded, Revision: resp.Header.Revision, Results: resp.Responses}, nil
+	t, engine := c.store.t, core.Of(c.store.client)
+	granted, err := c.store.etcd.Grant(c.store.ctx(), 600)
+	require.NoError(t, err)
+	j := journal.New(t.Context(), engine.Conn, engine.Space, granted.ID, func(error) {})
+	_, err = j.Begin(c.store.ctx(), engine.Queue(guard, keys.Exclusive).SealAt())
+	require.NoError(t, err)
+	session := &kvstore.Session{Core: engine, Journal: j, Enter: func() error { return nil }, Leave: func() {}}
+	return kvstore.NewOwned(engine, kvstore.Grant{Sequencer: c.sequencer(), Claim: c.key, Held: held}, session)
 }
 
 // briefly returns a context for an operation that gets no answer.
@@ -262,6 +246,3 @@ func mustGet(t *testing.T, handle *kv.KV, key string) kv.Record {
 	}
 	return record
 }
-
-// engine returns a handle with the methods that package kv does not publish.
-func engine(records *kv.KV) *kvstore.KV { return (*kvstore.KV)(records) }

@@ -9,16 +9,17 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // Peek reads a record without passing the fence. It is for display: the record may change at any
 // time, so a write must not depend on it.
-func Peek(ctx context.Context, cfg Config, lock, key string) (Record, error) {
+func Peek(ctx context.Context, c *core.Core, lock, key string) (Record, error) {
 	if err := cmp.Or(fencing.CheckName(lock), fencing.CheckKey(key)); err != nil {
 		return Record{}, err
 	}
-	r := records{prefix: cfg.Space.Records(lock)}
-	found, err := peek(ctx, cfg, lock, r.get(key))
+	r := records{prefix: c.Space.Records(lock)}
+	found, err := peek(ctx, c, lock, r.get(key))
 	if err != nil {
 		return Record{}, err
 	}
@@ -26,18 +27,18 @@ func Peek(ctx context.Context, cfg Config, lock, key string) (Record, error) {
 }
 
 // PeekList is like [Peek], for the records whose keys begin with prefix.
-func PeekList(ctx context.Context, cfg Config, lock, prefix string) ([]Record, error) {
+func PeekList(ctx context.Context, c *core.Core, lock, prefix string) ([]Record, error) {
 	if err := cmp.Or(fencing.CheckName(lock), CheckKeyPrefix(prefix)); err != nil {
 		return nil, err
 	}
-	r := records{prefix: cfg.Space.Records(lock)}
-	found, err := peek(ctx, cfg, lock, r.list(prefix))
+	r := records{prefix: c.Space.Records(lock)}
+	found, err := peek(ctx, c, lock, r.list(prefix))
 	return r.all(found), err
 }
 
-func peek(ctx context.Context, cfg Config, lock string, get clientv3.Op) ([]*mvccpb.KeyValue, error) {
+func peek(ctx context.Context, c *core.Core, lock string, get clientv3.Op) ([]*mvccpb.KeyValue, error) {
 	req := Request{Op: fmt.Sprintf("peek at records of %q", lock), Locks: []string{lock}, Then: []clientv3.Op{get}}
-	resp, err := cfg.Backend.Read(ctx, req)
+	resp, err := sendRead(ctx, c, req)
 	if err != nil {
 		return nil, err
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -23,22 +24,22 @@ func TestWritesUnderOneRevision(t *testing.T) {
 		}
 		look := a.delegated()
 		mustGet(t, look, "k")
-		revision := engine(look).FenceRevision()
+		revision := kvstore.FenceRevision(look)
 
 		lost := a.delegatedTo(s.connect(faults))
 		mustGet(t, lost, "k")
 		held := faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Drop)
-		if _, err := engine(lost).PutIf(briefly(t), revision, "k", []byte("lost")); !errors.Is(err, fencing.ErrUncertain) {
+		if _, err := kvstore.PutIf(briefly(t), lost, revision, "k", []byte("lost")); !errors.Is(err, fencing.ErrUncertain) {
 			t.Fatalf("got %v, want ErrUncertain", err)
 		}
 		next := a.delegated()
-		_, err := engine(next).PutIf(t.Context(), revision, "k", []byte("acknowledged"))
+		_, err := kvstore.PutIf(t.Context(), next, revision, "k", []byte("acknowledged"))
 		require.NoError(t, err)
 		if grpcfault.Land(t, s.etcd, held.Taken()...) {
 			t.Errorf("first write: %v: the lost write was applied after the acknowledged one", first)
 		}
 		late := a.delegated()
-		if _, err := engine(late).PutIf(t.Context(), revision, "k", []byte("copy")); !errors.Is(err, kv.ErrConflict) {
+		if _, err := kvstore.PutIf(t.Context(), late, revision, "k", []byte("copy")); !errors.Is(err, kv.ErrConflict) {
 			t.Errorf("a late duplicate: got %v, want ErrConflict", err)
 		}
 		if got := s.value("k"); got != "acknowledged" {
@@ -60,7 +61,7 @@ func TestPutIfAfterACompaction(t *testing.T) {
 		t.Fatal(err)
 	}
 	handle := a.delegated()
-	if _, err := engine(handle).PutIf(t.Context(), 0, "k", nil); !errors.Is(err, kv.ErrConflict) {
+	if _, err := kvstore.PutIf(t.Context(), handle, 0, "k", nil); !errors.Is(err, kv.ErrConflict) {
 		t.Errorf("got %v, want ErrConflict", err)
 	}
 }
@@ -72,20 +73,20 @@ func TestPutIfAndDeleteIf(t *testing.T) {
 			s := newStore(t, 1)
 			handle := handleOf(s, s.client)
 			mustPut(t, handle, "k", "1")
-			old := engine(handle).FenceRevision()
+			old := kvstore.FenceRevision(handle)
 			mustPut(t, s.delegated(handle.Sequencer().Token), "other", "")
-			if _, err := engine(handle).PutIf(t.Context(), old, "k", []byte("2")); !errors.Is(err, kv.ErrConflict) {
+			if _, err := kvstore.PutIf(t.Context(), handle, old, "k", []byte("2")); !errors.Is(err, kv.ErrConflict) {
 				t.Errorf("put with an old revision: got %v, want ErrConflict", err)
 			}
-			if _, err := engine(handle).DeleteIf(t.Context(), old, "k"); !errors.Is(err, kv.ErrConflict) {
+			if _, err := kvstore.DeleteIf(t.Context(), handle, old, "k"); !errors.Is(err, kv.ErrConflict) {
 				t.Errorf("delete with an old revision: got %v, want ErrConflict", err)
 			}
 			if got := mustGet(t, handle, "k").Value; string(got) != "1" {
 				t.Errorf("k is %q, want 1", got)
 			}
-			revision, err := engine(handle).PutIf(t.Context(), engine(handle).FenceRevision(), "k", []byte("3"))
+			revision, err := kvstore.PutIf(t.Context(), handle, kvstore.FenceRevision(handle), "k", []byte("3"))
 			require.NoError(t, err)
-			if deleted, err := engine(handle).DeleteIf(t.Context(), revision, "k"); err != nil || !deleted {
+			if deleted, err := kvstore.DeleteIf(t.Context(), handle, revision, "k"); err != nil || !deleted {
 				t.Errorf("delete with the put's revision: got %t, %v; want true", deleted, err)
 			}
 		})

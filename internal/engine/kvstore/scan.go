@@ -7,6 +7,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/internal/engine/scan"
 )
 
 // Scan yields the records that [KV.List] would return, but reads them page by page. If after
@@ -25,7 +27,7 @@ func (kv *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[Record, 
 			yield(Record{}, err)
 			return
 		}
-		r := Scanner{Prefix: kv.records.prefix + prefix, Revision: admitted.Revision}
+		r := scan.Scanner{Prefix: kv.records.prefix + prefix, Revision: admitted.Revision}
 		switch {
 		case after != "" && strings.HasPrefix(after, prefix):
 			r.From = kv.records.prefix + after + "\x00"
@@ -33,7 +35,7 @@ func (kv *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[Record, 
 			return
 		}
 		get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
-			resp, err := kv.config.Backend.Read(ctx, kv.request(op, page))
+			resp, err := sendRead(ctx, kv.core, kv.request(op, page))
 			if err != nil {
 				return nil, err
 			}

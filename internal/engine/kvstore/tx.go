@@ -125,7 +125,7 @@ func (txs *Txs) fail(err error) error {
 
 // ReadFailed reports whether the store has left one of the update's reads unanswered. If it has not, an
 // error that the update's function returns says nothing about the cluster.
-func (txs *Txs) ReadFailed() bool {
+func ReadFailed(txs *Txs) bool {
 	txs.mu.Lock()
 	defer txs.mu.Unlock()
 	return txs.readFailed

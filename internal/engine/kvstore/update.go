@@ -72,7 +72,7 @@ func Retry(ctx context.Context, locks []string, run func() (conflict bool, err e
 
 // TryUpdate is one run of [Set.Update], without its checks. After a conflict, nothing was written.
 func (s Set) TryUpdate(ctx context.Context, fn func(txs *Txs) error) (conflict bool, err error) {
-	txs := newTxs(s[0].config.Space, s.locks())
+	txs := newTxs(s[0].core.Space, s.locks())
 	txs.source = func(gets ...clientv3.Op) (Response, error) { return s.read(ctx, "read records", gets...) }
 	txs.byRecord = s[0].delegate == nil
 	if conflict, err := txs.run(fn); conflict || err != nil || txs.changes == 0 {
@@ -116,15 +116,18 @@ func CheckLocks(names []string) error {
 //
 // A lock without a fence conflicts, too: a fence that is absent again would look like one that is
 // still absent.
-func UpdateUnlocked(ctx context.Context, cfg Config, session Session, locks []string, fn func(txs *Txs) error) (conflict bool, err error) {
+//
+// The reads end with ctx. The commit ends with caller instead: after the session's end, the journal still finds out what was applied.
+func UpdateUnlocked(ctx, caller context.Context, session *Session, locks []string, fn func(txs *Txs) error) (conflict bool, err error) {
+	c := session.Core
 	op := "update " + quote(locks)
 	var fences []clientv3.Op
 	for _, lock := range locks {
-		fences = append(fences, clientv3.OpGet(cfg.Space.Fence(lock)))
+		fences = append(fences, clientv3.OpGet(c.Space.Fence(lock)))
 	}
-	txs := newTxs(cfg.Space, locks)
+	txs := newTxs(c.Space, locks)
 	txs.source = func(gets ...clientv3.Op) (Response, error) {
-		resp, err := cfg.Backend.Read(ctx, Request{Op: op, Locks: locks, If: txs.free(cfg.Space), Then: slices.Concat(gets, fences)})
+		resp, err := sendRead(ctx, c, Request{Op: op, Locks: locks, If: txs.free(c.Space), Then: slices.Concat(gets, fences)})
 		for i := range locks {
 			resp.Succeeded = resp.Succeeded && resp.first(len(gets)+i) != nil
 		}
@@ -141,16 +144,16 @@ func UpdateUnlocked(ctx context.Context, cfg Config, session Session, locks []st
 		return conflict, err
 	}
 
-	req := Request{Op: op, Locks: locks, If: txs.free(cfg.Space)}
+	req := Request{Op: op, Locks: locks, If: txs.free(c.Space)}
 	closed := string(keys.Closed(fencing.Token(txs.revision)))
 	for _, tx := range txs.all {
-		fence := cfg.Space.Fence(tx.lock)
+		fence := c.Space.Fence(tx.lock)
 		req.If = append(req.If, modRevisionIs(fence, tx.fence))
 		if len(tx.changes) > 0 {
 			req.Then = append(append(req.Then, tx.ops()...), clientv3.OpPut(fence, closed))
 		}
 	}
-	resp, err := session.Commit(ctx, req)
+	resp, err := session.Commit(caller, req, nil)
 	return err == nil && !resp.Succeeded, err
 }
 

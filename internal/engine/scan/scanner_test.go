@@ -1,4 +1,4 @@
-package kvstore_test
+package scan_test
 
 import (
 	"context"
@@ -11,9 +11,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/engine/scan"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
+
+func TestMain(m *testing.M) { clustertest.Main(m) }
 
 // meter counts what requests cost a member.
 type meter struct {
@@ -37,7 +39,7 @@ func (m *meter) get(ctx context.Context, op clientv3.Op) (*clientv3.GetResponse,
 }
 
 // read returns up to n keys of a range.
-func (m *meter) read(t *testing.T, r kvstore.Scanner, n int) (keys []string) {
+func (m *meter) read(t *testing.T, r scan.Scanner, n int) (keys []string) {
 	t.Helper()
 	for found, err := range r.Keys(t.Context(), m.get) {
 		require.NoError(t, err)
@@ -80,15 +82,15 @@ func TestScan(t *testing.T) {
 			put(t, etcd, append([]string{name + ".", name + "0"}, want...), "") // with its neighbours
 
 			whole := &meter{etcd: etcd}
-			if got := whole.read(t, kvstore.Scanner{Prefix: prefix}, -1); !slices.Equal(got, want) {
+			if got := whole.read(t, scan.Scanner{Prefix: prefix}, -1); !slices.Equal(got, want) {
 				t.Errorf("got %d keys, want %d in order", len(got), n)
 			}
 
 			// Reading to the end of the range for each part would count each key 100 times or more.
 			parts := &meter{etcd: etcd}
-			got := parts.read(t, kvstore.Scanner{Prefix: prefix}, 100)
+			got := parts.read(t, scan.Scanner{Prefix: prefix}, 100)
 			for len(got) < n {
-				part := parts.read(t, kvstore.Scanner{Prefix: prefix, From: got[len(got)-1] + "\x00"}, 100)
+				part := parts.read(t, scan.Scanner{Prefix: prefix, From: got[len(got)-1] + "\x00"}, 100)
 				if len(part) == 0 {
 					break
 				}
@@ -111,7 +113,7 @@ func TestScan(t *testing.T) {
 		put(t, etcd, keys[:380], "")
 		put(t, etcd, keys[380:], strings.Repeat("x", 1<<20))
 		m := &meter{etcd: etcd}
-		if got := m.read(t, kvstore.Scanner{Prefix: "mixed/"}, -1); !slices.Equal(got, keys) || m.largestPage > 64<<20 {
+		if got := m.read(t, scan.Scanner{Prefix: "mixed/"}, -1); !slices.Equal(got, keys) || m.largestPage > 64<<20 {
 			t.Errorf("got %d keys in pages of up to %d bytes, want %d and at most 64 MiB", len(got), m.largestPage, len(keys))
 		}
 	})
@@ -122,7 +124,7 @@ func TestScan(t *testing.T) {
 		}
 		put(t, etcd, keys, strings.Repeat("x", 100_000))
 		m := &meter{etcd: etcd}
-		if got := m.read(t, kvstore.Scanner{Prefix: "large/"}, -1); len(got) != 100 || m.largestPage > 2<<20 {
+		if got := m.read(t, scan.Scanner{Prefix: "large/"}, -1); len(got) != 100 || m.largestPage > 2<<20 {
 			t.Errorf("got %d keys in pages of up to %d bytes, want 100 and at most 2 MiB", len(got), m.largestPage)
 		}
 	})

@@ -1,4 +1,5 @@
-package kvstore
+// Package scan reads large ranges of keys from etcd, page by page.
+package scan
 
 import (
 	"context"
