@@ -494,8 +494,15 @@ components:
             - failed
             - interrupted
           type: string
+        overdue_at:
+          description: When the job is overdue, unless a run succeeds before then.
+          format: date-time
+          type: string
         owner:
           description: The owner of the lock under which it ran.
+          type: string
+        schedule:
+          description: The job's cron expression or period, and its zone, for people to read.
           type: string
         started:
           description: When it started, by the clock of the process that recorded it.
@@ -532,6 +539,21 @@ components:
       required:
         - session
         - ttl
+      type: object
+    Tick:
+      additionalProperties: false
+      properties:
+        tick:
+          description: The last time that the schedule names, or the next if the caller is up to 5 s early.
+          format: date-time
+          type: string
+        wait:
+          description: The time between this tick and the next, in seconds. Wait no longer than that for the lock.
+          format: int64
+          type: integer
+      required:
+        - tick
+        - wait
       type: object
 info:
   description: Distributed locks with fencing tokens, and records that only the holder of a lock can write.
@@ -1925,7 +1947,7 @@ paths:
       summary: Read several records at one revision
   /v1/runs/{lock}:
     post:
-      description: Acquire the job's lock before this request, separately for each tick. Run the job only if the response is 200. A 409 of type skipped includes the run that caused the skip, which belongs to the same tick or a later one. The request is safe to retry.
+      description: Acquire the job's lock before this request, separately for each tick. Run the job only if the response is 200. A 409 of type skipped includes the run that caused the skip, which belongs to the same tick or a later one. Pass the job's schedule too, so that the cluster knows when the job is overdue. The request is safe to retry.
       operationId: start-run
       parameters:
         - description: The name of the lock. It may contain slashes.
@@ -1941,6 +1963,30 @@ paths:
           name: Fencing-Token
           schema:
             description: The sequencer returned when the lock was acquired.
+            type: string
+        - description: "The cron expression that starts the job: five fields, or six if the first is for seconds."
+          explode: false
+          in: query
+          name: cron
+          schema:
+            description: "The cron expression that starts the job: five fields, or six if the first is for seconds."
+            type: string
+        - description: The job's period in seconds, instead of cron. It must divide the next larger unit, or be whole days.
+          explode: false
+          in: query
+          name: every
+          schema:
+            description: The job's period in seconds, instead of cron. It must divide the next larger unit, or be whole days.
+            format: int64
+            maximum: 31622400
+            minimum: 1
+            type: integer
+        - description: The time zone of the schedule, such as Europe/Berlin. The default is UTC.
+          explode: false
+          in: query
+          name: zone
+          schema:
+            description: The time zone of the schedule, such as Europe/Berlin. The default is UTC.
             type: string
         - description: "The time for which the run is scheduled: RFC 3339, in whole seconds."
           explode: false
@@ -2358,6 +2404,105 @@ paths:
                 $ref: "#/components/schemas/ErrorModel"
           description: Service Unavailable
       summary: Renew a session and all its locks
+  /v1/tick:
+    get:
+      description: Call this when your scheduler fires, before you wait for the job's lock, and pass the tick to start-run. It changes nothing. The caller's clock decides, because that is the clock that its scheduler follows.
+      operationId: tick
+      parameters:
+        - description: "The cron expression that starts the job: five fields, or six if the first is for seconds."
+          explode: false
+          in: query
+          name: cron
+          schema:
+            description: "The cron expression that starts the job: five fields, or six if the first is for seconds."
+            type: string
+        - description: The job's period in seconds, instead of cron. It must divide the next larger unit, or be whole days.
+          explode: false
+          in: query
+          name: every
+          schema:
+            description: The job's period in seconds, instead of cron. It must divide the next larger unit, or be whole days.
+            format: int64
+            maximum: 31622400
+            minimum: 1
+            type: integer
+        - description: The time zone of the schedule, such as Europe/Berlin. The default is UTC.
+          explode: false
+          in: query
+          name: zone
+          schema:
+            description: The time zone of the schedule, such as Europe/Berlin. The default is UTC.
+            type: string
+        - description: "The time on the caller's clock: RFC 3339."
+          explode: false
+          in: query
+          name: now
+          required: true
+          schema:
+            description: "The time on the caller's clock: RFC 3339."
+            type: string
+        - description: The UTC offsets of the caller's host in winter and summer, in seconds. If they make UTC an unsafe default, zone is required.
+          explode: false
+          in: query
+          name: utc_offsets
+          schema:
+            description: The UTC offsets of the caller's host in winter and summer, in seconds. If they make UTC an unsafe default, zone is required.
+            items:
+              format: int64
+              type: integer
+            type:
+              - array
+              - "null"
+      responses:
+        "200":
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/Tick"
+          description: OK
+        "400":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Bad Request
+        "401":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unauthorized
+        "403":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Forbidden
+        "422":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Unprocessable Entity
+        "429":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Too Many Requests
+        "500":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Internal Server Error
+        "503":
+          content:
+            application/problem+json:
+              schema:
+                $ref: "#/components/schemas/ErrorModel"
+          description: Service Unavailable
+      summary: Compute the tick of a scheduled job
   /v1/verify/{lock}:
     get:
       description: Returns 204 for a current holder, whether it took the lock over HTTP, from Go or on the command line. Returns 409 for a waiter or a former holder. The sequencer of a shared lock ends in /shared, and that of a permit in /permit. The answer may already be out of date when it arrives, so use a fence, not this request, to protect data.

@@ -113,18 +113,21 @@ export interface AcquireOptions extends LockOptions {
   limit?: number
 }
 
-/** Pass every, tick or both. The default timeout is one period, or an hour without every. */
+/**
+ * Pass the schedule on which once is called, as cron or every. The tick is the last time that it
+ * names; a call that is up to 5 s early counts for the coming one. With tick, the schedule is
+ * optional, and only says when the job is overdue. The default timeout is the time between two
+ * ticks, or an hour without a schedule.
+ */
 export interface OnceOptions extends WaitOptions {
-  /**
-   * The job's period, such as "1h": whole seconds, and at most 366 days. Without tick, the
-   * tick is the current time, rounded down to a multiple of it on the clock of zone. A start that is
-   * up to 5 s early, and at most half a period, counts for the coming tick.
-   */
+  /** A cron expression, such as "30 2 * * mon-fri": five fields, or six with seconds first. */
+  cron?: string
+  /** The job's period, such as "1h". It must divide the next larger unit, or be whole days. */
   every?: Duration
   /**
-   * The zone in which the job is scheduled, such as "Europe/Berlin". The default is "UTC", and any
-   * other needs a period that divides a day. On a host that has summer time, a period longer than an
-   * hour is refused without it.
+   * The zone in which the job is scheduled, such as "Europe/Berlin". The default is "UTC". It is
+   * required with cron if this host's clock does not show UTC, and with a period longer than an
+   * hour if the host has daylight saving time.
    */
   zone?: string
   /** The time for which the run is scheduled, in whole seconds: the same in all processes. */
@@ -220,7 +223,7 @@ export function acquire(name: string, options: AcquireOptions): Promise<Hold & R
  */
 export function once<T>(
   name: string,
-  work: (lock: Lock) => T | PromiseLike<T>,
+  work: (lock: Lock, tick: Date) => T | PromiseLike<T>,
   options: OnceOptions,
 ): Promise<OnceResult<T>>
 

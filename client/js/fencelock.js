@@ -23,7 +23,6 @@
 //   lib/limits.js       its limits on silence and duration
 //   lib/records.js      the records behind it
 //   lib/runs.js         jobs that run once per tick
-//   lib/ticks.js        the tick of a period
 //   lib/transaction.js  a transaction behind the fence in a database
 //   lib/libraries.js    how each driver and ORM runs one, with pools.js and handles.js
 //   lib/dialects.js     the fence's statements; failures.js and guards.js explain their errors

@@ -5,7 +5,7 @@ import { Scope, atMost, sleep } from "./time.js"
 import { refusal } from "./transport.js"
 
 const POLL_SECONDS = 10
-const MIN_TRY = 5000 // how long the cluster has for its first answer, however short the timeout
+export const MIN_TRY = 5000 // the time for the cluster's first answer, however short the timeout
 const WARN_AFTER = 2000 // of failed attempts
 const QUOTA_DELAY = 1000
 const WITHDRAW_WAIT = 1000 // after that, the claim is withdrawn in the background

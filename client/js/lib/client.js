@@ -6,15 +6,14 @@ import { FencelockError, LostError, OverdueError, StaleError } from "./errors.js
 import { explainFailure } from "./guards.js"
 import { Hold, Lock, confirm, release } from "./lock.js"
 import { WAIT_OPTIONS, checkFunction, checkLimit, parseSettings, parseTarget } from "./options.js"
-import { explainExpiry, runOnce } from "./runs.js"
+import { explainExpiry, parseSchedule, resolveTick, runOnce } from "./runs.js"
 import { Sessions } from "./session.js"
-import { schedule } from "./ticks.js"
 import { Scope, keepAlive } from "./time.js"
 import { stopTransactions } from "./transaction.js"
 import { Transport } from "./transport.js"
 
 const LOCK_OPTIONS = [...WAIT_OPTIONS, "shared"]
-const ONCE_OPTIONS = [...WAIT_OPTIONS, "every", "zone", "tick", "atMostOnce"]
+const ONCE_OPTIONS = [...WAIT_OPTIONS, "cron", "every", "zone", "tick", "atMostOnce"]
 
 export class Client {
   #endpoints
@@ -55,13 +54,16 @@ export class Client {
   async once(name, work, options) {
     checkFunction(work)
     const target = parseTarget(name, options, this.#defaults, ONCE_OPTIONS)
-    const { tick, timeout } = schedule(options)
-    const claim = await this.#acquire({ ...target, timeout }).catch((error) => {
+    const schedule = parseSchedule(options)
+    const client = { transport: this.#transport, closed: this.#scope.signal }
+    const { tick, timeout, left } = await keepAlive(resolveTick(client, target, schedule))
+    const claim = await this.#acquire({ ...target, timeout: left }).catch((error) => {
       throw explainExpiry(error, name, tick, timeout)
     })
     try {
-      const job = () => this.#call(claim, target, work)
-      return await keepAlive(runOnce(claim, tick, Boolean(options.atMostOnce), job))
+      const job = () => this.#call(claim, target, (lock) => work(lock, new Date(tick)))
+      const start = { ...schedule, tick, at_most_once: Boolean(options.atMostOnce) }
+      return await keepAlive(runOnce(claim, start, job))
     } finally {
       await release(claim)
     }

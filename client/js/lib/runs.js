@@ -1,10 +1,85 @@
 // Jobs that run once per tick, under their lock.
 
 import { LockedError, LostError, SkippedError, UnavailableError, UncertainError } from "./errors.js"
+import { MIN_TRY } from "./acquire.js"
+import { parseDuration } from "./options.js"
+import { Scope } from "./time.js"
 import { refusal } from "./transport.js"
 
 const MAX_ERROR = 1024 // the member keeps no more
 const EXCUSE_INTERVAL = 250 // a quarter of the shortest limit
+const DEFAULT_WAIT = 3600 // in seconds, if the time between two ticks is not known
+
+/** Checks the options that say which tick a call runs. Returns them as the API takes them. */
+export function parseSchedule(options = {}) {
+  const { cron, zone, tick } = options
+  const every = parseDuration("every", options.every)
+  if (cron === undefined && every === undefined) {
+    if (tick === undefined) throw new TypeError('pass cron, such as "0 2 * * *", or every, or tick')
+    if (zone !== undefined) {
+      throw new TypeError("a zone needs cron or every: pass one, or leave it out")
+    }
+  }
+  if (every !== undefined && !(Number.isInteger(every) && every >= 1)) {
+    throw new RangeError(`every must be whole seconds, at least 1s, not ${options.every}`)
+  }
+  for (const [option, text] of Object.entries({ cron, zone })) {
+    if (text === undefined || (typeof text === "string" && text !== "")) continue
+    throw new TypeError(`${option} must be a string that is not empty`)
+  }
+  return { cron, every, zone, tick: tick === undefined ? undefined : formatTick(tick) }
+}
+
+function formatTick(tick) {
+  if (!(tick instanceof Date) || tick.getTime() % 1000 !== 0) {
+    throw new TypeError(
+      "tick must be a Date in whole seconds, and the same in all processes: " +
+        "pass the time for which the run is scheduled, not the current time",
+    )
+  }
+  return tick.toISOString().replace(".000", "")
+}
+
+/**
+ * Returns the tick that is due, how many seconds it may wait, and how many of those are left.
+ * A member computes the tick, but from this host's clock, which the scheduler follows.
+ */
+export async function resolveTick({ transport, closed }, target, { tick, ...schedule }) {
+  const waitOr = (usual) => (target.timeout === Infinity ? usual : target.timeout)
+  if (!schedule.cron && !schedule.every) {
+    return { tick, timeout: waitOr(DEFAULT_WAIT), left: waitOr(DEFAULT_WAIT) }
+  }
+  const began = performance.now()
+  const date = new Date(Date.now())
+  const offsetIn = (month) => -60 * new Date(date.getFullYear(), month).getTimezoneOffset()
+  const offsets = tick ? undefined : `${offsetIn(0)},${offsetIn(6)}`
+  const request = {
+    method: "GET",
+    path: "tick",
+    query: { ...schedule, now: date.toISOString(), utc_offsets: offsets },
+    expect: (response) => response.json?.tick,
+  }
+  const limit = waitOr(schedule.every ?? DEFAULT_WAIT)
+  const scope = new Scope([target.signal, closed], Math.max(limit * 1000, MIN_TRY))
+  let response
+  try {
+    await transport.requireOneCluster()
+    response = await transport.request(request, scope.signal)
+  } catch (error) {
+    target.signal?.throwIfAborted()
+    closed.throwIfAborted()
+    throw explainExpiry(error, target.name, `of ${date.toISOString()}`, limit)
+  } finally {
+    scope.abort()
+  }
+  if (response.type === "invalid-tick" || response.status === 422) {
+    throw new RangeError(`job ${target.name}: ${response.detail}`)
+  }
+  if (!response.ok) throw refusal(`find the tick of ${target.name}`, response)
+  const timeout = waitOr(response.json.wait)
+  const left = Math.max(timeout - (performance.now() - began) / 1000, 0)
+  return { tick: tick ?? response.json.tick, timeout, left }
+}
 
 /** Adds to the error of a wait for the lock that the tick has expired, if that is what it means. */
 export function explainExpiry(error, name, tick, timeout) {
@@ -14,11 +89,11 @@ export function explainExpiry(error, name, tick, timeout) {
   return Object.assign(new error.constructor(message, { cause: error.cause }), error)
 }
 
-/** Calls work unless the tick has had its run, and records the outcome. */
-export async function runOnce(claim, tick, atMostOnce, work) {
+/** Starts a run with these parameters, calls work unless it is skipped, and records the outcome. */
+export async function runOnce(claim, start, work) {
   // A wait for the cluster does not count against the limits of the job.
   const excusing = setInterval(() => claim.restartLimits(), EXCUSE_INTERVAL).unref()
-  const started = await send(claim, "POST", { tick, at_most_once: atMostOnce })
+  const started = await send(claim, "POST", start)
     .catch((error) => {
       claim.check()
       throw error
@@ -26,7 +101,7 @@ export async function runOnce(claim, tick, atMostOnce, work) {
     .finally(() => clearInterval(excusing))
   if (started.type === "skipped") {
     const { run } = started.problem
-    const sameTick = Date.parse(run.tick) === Date.parse(tick)
+    const sameTick = Date.parse(run.tick) === Date.parse(start.tick)
     if (sameTick && run.outcome === "succeeded") return { ran: false }
     throw new SkippedError(`${claim.name}: ${started.detail}`)
   }

@@ -240,22 +240,29 @@ describe("once", { concurrency: 4 }, () => {
     await assert.rejects(client.once(strict, assert.fail, { tick }), SkippedError)
   })
 
-  it("derives the tick from the period, and allows for an early start", async (t) => {
-    const monday = Date.parse("2026-01-05T00:00:00Z")
+  it("tells the job its tick, which follows the caller's clock", async (t) => {
+    const [name, noon] = [unique(), new Date("2026-01-05T12:00:00Z")]
     const client = connect(t)
-    for (const [every, start, want] of [
-      [3600, -0.7, 0],
-      [3600, -6, -3600],
-      [3600, 3540, 0],
-      [2, 0.9, 0],
-      [7 * 86400, 360_000, 3 * 86400],
+    const clock = t.mock.method(Date, "now", () => noon - 700)
+    const run = client.once(name, (_, tick) => tick, { cron: "0 13 * * *", zone: "Europe/Berlin" })
+    clock.mock.restore()
+    assert.deepEqual(await run, { ran: true, value: noon })
+    assert.equal((await inspect(name)).last_run.schedule, "0 13 * * * (Europe/Berlin)")
+  })
+
+  it("refuses a schedule that could lose a run", async (t) => {
+    const client = connect(t)
+    t.mock.method(Date.prototype, "getTimezoneOffset", () => -540)
+    for (const [options, message] of [
+      [{ every: "45m" }, /"\*\/45 \* \* \* \*"/],
+      [{ cron: "0 9,17 * * *" }, /name the zone/],
+      [{ cron: "0 0 30 2 *" }, /never fires/],
+      [{ every: "60s", zone: "Europe/Atlantis" }, /unknown zone/],
     ]) {
-      const name = unique()
-      const clock = t.mock.method(Date, "now", () => monday + start * 1000)
-      const run = client.once(name, () => {}, { every: `${every}s`, zone: "UTC", timeout: "60s" })
-      clock.mock.restore()
-      await run
-      assert.equal(Date.parse((await inspect(name)).last_run.tick), monday + want * 1000)
+      await assert.rejects(client.once(unique(), assert.fail, options), {
+        name: "RangeError",
+        message,
+      })
     }
   })
 

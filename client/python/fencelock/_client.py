@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Self
 
-from . import _runs, _ticks
+from . import _runs
 from ._acquisition import Acquisition, completing, require_finished
 from ._engine import Engine, engine
 from ._errors import FencelockError
@@ -193,8 +193,9 @@ class Client:
     def once(
         self,
         name: str,
-        job: Callable[[Lock], object],
+        job: Callable[[Lock, datetime.datetime], object],
         *,
+        cron: str | None = None,
         every: int | None = None,
         zone: str | None = None,
         tick: datetime.datetime | None = None,
@@ -206,21 +207,24 @@ class Client:
         owner: str | None = None,
         labels: Mapping[str, str] | None = None,
     ) -> Run:
-        """Call job under the lock, in one of all the callers, once for each tick.
+        """Call job(lock, tick) in one of all the callers, once for each tick.
 
-        every is the job's period in seconds, at most 31 days. The tick is then the
-        current time, rounded down to a multiple of it on the clock of zone; a start
-        that is up to 5 s early, and at most half a period, counts for the coming tick.
+        Call it whenever your scheduler fires, and pass that schedule: either cron, an
+        expression such as "30 2 * * mon-fri", or every, a period in seconds that
+        divides the next larger unit or is whole days. The tick is the last time that
+        the schedule names; a call that is up to 5 s early counts for the coming one.
         If your scheduler knows the time for which the run is scheduled, pass that as
-        tick.
+        tick. The schedule is then optional, and only says when the job is overdue.
 
         zone is where the job is scheduled, such as "Europe/Berlin". The default is
-        "UTC", and any other needs a period that divides a day. On a host that has
-        summer time, a period longer than an hour is refused without it.
+        "UTC". It is required with cron if this host's clock does not show UTC, and
+        with a period longer than an hour if the host has daylight saving time. An
+        invalid schedule raises ValueError.
 
         The others wait, and get a Run with skipped set. If job raises, or its process
         dies, the next caller runs the same tick, unless at_most_once is set. timeout
-        limits the wait: by default to one period, or to an hour without every.
+        limits the wait: by default to the time between two ticks, or to an hour
+        without a schedule.
 
         A job that returns while it has the lock has succeeded, even if its caller is
         interrupted or cancelled then. So a job that stops early must raise. One that
@@ -230,25 +234,27 @@ class Client:
         raises job's error, SkippedError, or an error of lock. If job returns while
         one of its lock's transactions is still running, the run fails with FenceError.
         """
-        due, timeout = _ticks.schedule(every, zone, tick, timeout)
+        schedule = _runs.Schedule(cron, every, zone, tick)
         options = self._options(
             name, timeout, ttl, max_silence, max_duration, owner, labels
         )
-        taking = Acquisition(self._sessions, _runs.explain_expiry(options, due))
+        sessions = self._sessions()
+        due = engine().call(lambda: schedule.resolve(sessions, options, at_most_once))
+        taking = Acquisition(self._sessions, due.options)
         with contextlib.ExitStack() as after_block, taking as lock:
             claim = lock._claim
             call = claim.engine.call
             try:
-                earlier = call(lambda: _runs.start(claim, due, at_most_once))
+                earlier = call(lambda: _runs.start(claim, due))
             except FencelockError:
                 raise
             except BaseException as error:  # the caller was interrupted
-                _runs.abandon(claim, due, at_most_once, error)
+                _runs.abandon(claim, due, error)
                 raise
             if earlier:
                 return earlier
             try:
-                require_finished(job(lock))
+                require_finished(job(lock, due.tick))
                 lock._stop_transactions(None)
             except BaseException as error:
                 with contextlib.suppress(FencelockError):  # it counts as interrupted
@@ -263,8 +269,9 @@ class Client:
     async def once_async(
         self,
         name: str,
-        job: Callable[[AsyncLock], Awaitable[object]],
+        job: Callable[[AsyncLock, datetime.datetime], Awaitable[object]],
         *,
+        cron: str | None = None,
         every: int | None = None,
         zone: str | None = None,
         tick: datetime.datetime | None = None,
@@ -277,25 +284,29 @@ class Client:
         labels: Mapping[str, str] | None = None,
     ) -> Run:
         """Like once, for a coroutine function."""
-        due, timeout = _ticks.schedule(every, zone, tick, timeout)
+        schedule = _runs.Schedule(cron, every, zone, tick)
         options = self._options(
             name, timeout, ttl, max_silence, max_duration, owner, labels
         )
-        taking = Acquisition(self._sessions, _runs.explain_expiry(options, due))
+        sessions = self._sessions()
+        due = await engine().call_async(
+            lambda: schedule.resolve(sessions, options, at_most_once)
+        )
+        taking = Acquisition(self._sessions, due.options)
         async with contextlib.AsyncExitStack() as after_block, taking as lock:
             claim = lock._claim
             call = claim.engine.call_async
             try:
-                earlier = await call(lambda: _runs.start(claim, due, at_most_once))
+                earlier = await call(lambda: _runs.start(claim, due))
             except FencelockError:
                 raise
             except BaseException as error:  # the caller was interrupted
-                _runs.abandon(claim, due, at_most_once, error)
+                _runs.abandon(claim, due, error)
                 raise
             if earlier:
                 return earlier
             try:
-                require_finished(await job(lock))
+                require_finished(await job(lock, due.tick))
                 lock._stop_transactions(None)
             except GeneratorExit:  # what is being closed may not wait
                 raise

@@ -1,17 +1,22 @@
 """The runs of a scheduled job: one for each tick."""
 
+import asyncio
 import contextlib
 import dataclasses
 import datetime
+import time
 from collections.abc import Coroutine
 from typing import Any, Literal
 
-from ._claim import Claim
-from ._errors import FencelockError, SkippedError, UncertainError
-from ._http import Response
+from . import _clock
+from ._claim import ANSWER_TIMEOUT, Claim
+from ._errors import FencelockError, SkippedError, UnavailableError, UncertainError
+from ._http import Request, Response
+from ._session import Sessions
 from ._settings import Options
 
 MAX_ERROR = 1024  # characters that are sent; the cluster keeps as many bytes
+DEFAULT_WAIT = 3600  # seconds, if the time between two ticks is not known
 
 
 @dataclasses.dataclass(frozen=True)
@@ -31,52 +36,129 @@ def _parse(document: dict[str, Any], skipped: bool) -> Run:
     return Run(tick, document["outcome"], owner, int(document["token"]), skipped)
 
 
-def explain_expiry(options: Options, tick: datetime.datetime) -> Options:
-    """Return options with which a timeout says that the tick has expired."""
-    prefix = (
-        f"job {options.name!r}: tick {tick.astimezone(datetime.UTC):%Y-%m-%dT%H:%M:%SZ}"
-        f" has expired after a wait of {options.timeout} s, and has not run here: "
-    )
-    return dataclasses.replace(options, timeout_prefix=prefix)
+@dataclasses.dataclass(frozen=True)
+class Due:
+    """A run that is due."""
+
+    tick: datetime.datetime  # in UTC
+    query: dict[str, object]  # the other parameters that start the run
+    options: Options  # of its lock, with the time that it may still wait
 
 
-async def _send_start(
-    claim: Claim, tick: datetime.datetime, at_most_once: bool
-) -> Response:
+class Schedule:
+    """The arguments of a call that say which tick it runs.
+
+    A member computes the tick, but from this host's clock, which the scheduler follows.
+    """
+
+    def __init__(
+        self,
+        cron: str | None,
+        every: int | None,
+        zone: str | None,
+        tick: datetime.datetime | None,
+    ) -> None:
+        if cron is None and every is None:
+            if tick is None:
+                raise TypeError('pass cron, such as "0 2 * * *", or every, or tick')
+            if zone is not None:
+                raise TypeError("a zone needs cron or every: pass one, or leave it out")
+        if every is not None and (type(every) is not int or every < 1):
+            raise TypeError(f"every must be a positive number of seconds: {every!r}")
+        for name, text in ("cron", cron), ("zone", zone):
+            if text is not None and not (isinstance(text, str) and text):
+                raise TypeError(f"{name} must be a string that is not empty: {text!r}")
+        if tick is not None:
+            _check_tick(tick)
+        given = {"cron": cron, "every": every, "zone": zone}
+        self._query: dict[str, object] = {k: v for k, v in given.items() if v}
+        self._every = every
+        self._tick = tick
+        self._now = datetime.datetime.fromtimestamp(time.time(), datetime.UTC)
+
+    async def resolve(
+        self, sessions: Sessions, options: Options, at_most_once: bool
+    ) -> Due:
+        """Find out which tick is due. The time that this takes counts as waiting."""
+        tick, wait, spent = self._tick, float(DEFAULT_WAIT), 0.0
+        if self._query:
+            began = _clock.now()
+            response = await self._ask(sessions, options)
+            tick = tick or datetime.datetime.fromisoformat(response.field("tick"))
+            wait, spent = response.field("wait"), _clock.now() - began
+        assert tick is not None
+        tick = tick.astimezone(datetime.UTC)
+        if options.timeout is not None:
+            wait = options.timeout
+        prefix = (
+            f"job {options.name!r}: tick {tick:%Y-%m-%dT%H:%M:%SZ} has expired after a"
+            f" wait of {wait:g} s, and has not run here: "
+        )
+        left = max(wait - spent, 0)
+        options = dataclasses.replace(options, timeout=left, timeout_prefix=prefix)
+        query = {**self._query, "at_most_once": str(bool(at_most_once)).lower()}
+        return Due(tick, query, options)
+
+    async def _ask(self, sessions: Sessions, options: Options) -> Response:
+        query = {**self._query, "now": self._now.isoformat()}
+        if self._tick is None:
+            query["utc_offsets"] = f"{-time.timezone},{-time.altzone}"
+        request = Request(f"find the tick of {options.name!r}", "GET", "tick", query)
+        timeout = options.timeout
+        if timeout is None:
+            timeout = self._every or DEFAULT_WAIT
+        try:
+            async with asyncio.timeout(max(timeout, ANSWER_TIMEOUT)):
+                response = await sessions.send(request)
+        except TimeoutError:
+            raise UnavailableError(
+                f"job {options.name!r}: its tick has expired after a wait of {timeout}"
+                f" s, and has not run here: no member has answered ({request.failure})"
+            ) from request.failure
+        if response.problem == "invalid-tick" or response.status == 422:
+            raise ValueError(f"job {options.name!r}: {response.detail}")
+        return response
+
+
+def _check_tick(tick: datetime.datetime) -> None:
+    if not isinstance(tick, datetime.datetime):
+        raise TypeError(f"the tick must be a datetime, not {type(tick).__name__}")
+    if tick.utcoffset() is None or tick.microsecond:
+        raise ValueError(
+            "the tick must have a time zone, and be in whole seconds: it is the time"
+            " for which the run is scheduled, the same on all hosts, and never a plain"
+            " now()"
+        )
+
+
+async def _send_start(claim: Claim, due: Due) -> Response:
     request = claim.holder_request("start a run of", "POST", "runs")
-    request.query = {
-        "tick": tick.astimezone(datetime.UTC).isoformat(),
-        "at_most_once": str(bool(at_most_once)).lower(),
-    }
+    request.query = {**due.query, "tick": due.tick.isoformat()}
     return await claim.send(request)
 
 
-async def start(
-    claim: Claim, tick: datetime.datetime, at_most_once: bool
-) -> Run | None:
+async def start(claim: Claim, due: Due) -> Run | None:
     """Start a run. If the tick has succeeded already, return that run instead."""
     claim.stop_limits()  # a wait for the cluster is not the job's fault
-    response = await _send_start(claim, tick, at_most_once)
+    response = await _send_start(claim, due)
     if response.problem != "skipped":
         response.field("tick")
         claim.restart_limits()
         return None
     run = _parse(response.json()["run"], skipped=True)
-    if run.outcome != "succeeded" or run.tick.timestamp() != tick.timestamp():
+    if run.outcome != "succeeded" or run.tick.timestamp() != due.tick.timestamp():
         raise SkippedError(response.detail)
     claim.release()  # a loss from now on does not matter
     return run
 
 
-def abandon(
-    claim: Claim, tick: datetime.datetime, at_most_once: bool, error: BaseException
-) -> None:
+def abandon(claim: Claim, due: Due, error: BaseException) -> None:
     """Record in the background that the job was never called, which frees its tick."""
 
     async def record() -> None:
         with contextlib.suppress(FencelockError):  # then it counts as interrupted
             # The first request may still be on its way. This one settles the matter.
-            if (await _send_start(claim, tick, at_most_once)).problem != "skipped":
+            if (await _send_start(claim, due)).problem != "skipped":
                 await _record(claim, error, never_ran=True)
 
     if claim.engine.is_running():

@@ -196,6 +196,15 @@ class Sessions:
         session.claims[claim] = None
         return session
 
+    async def send(self, request: Request) -> Response:
+        """Send a request that needs no session. Closing the client ends the wait."""
+
+        async def send() -> Response:
+            await self.cluster.require_one()
+            return await self.cluster.send(request)
+
+        return await self._life.run(send)
+
     def _find(self, ttl: int) -> Session | None:
         sessions = self._by_ttl.setdefault(ttl, [])
         sessions[:] = [session for session in sessions if session.is_alive()]

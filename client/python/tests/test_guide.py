@@ -120,17 +120,19 @@ def test_apscheduler(monkeypatch):
     moment = datetime.datetime.now(datetime.UTC)
     tokens, finished = [], []
     recipe = load("scheduler.py")
-    frozen = types.SimpleNamespace(time=moment.timestamp)
+    frozen = types.SimpleNamespace(time=moment.timestamp, timezone=0, altzone=0)
     # Otherwise, the hour could end meanwhile.
-    monkeypatch.setattr("fencelock._ticks.time", frozen)
+    monkeypatch.setattr("fencelock._runs.time", frozen)
     recipe.fencelock = types.SimpleNamespace(
-        once=lambda name, job, every: fencelock.once(
-            f"{name}/{os.getpid()}", job, every=every, ttl=60
+        once=lambda name, job, **schedule: fencelock.once(
+            f"{name}/{os.getpid()}", job, ttl=60, **schedule
         )
     )
     with contextlib.ExitStack() as running:
         for _ in range(3):
-            scheduler = recipe.start_scheduler(lambda lock: tokens.append(lock.token))
+            scheduler = recipe.start_scheduler(
+                lambda lock, _: tokens.append(lock.token)
+            )
             running.callback(scheduler.shutdown)
             scheduler.add_listener(
                 finished.append, apscheduler.events.EVENT_JOB_EXECUTED

@@ -64,10 +64,10 @@ def test_late_progress_revives_nothing(client, name, skip_time, mode):
 
 
 def test_every_call_takes_limits(client, name, skip_time):
-    def hang(lock=None):
+    def hang(*_):
         skip_time(2)
 
-    async def hang_async(lock=None):
+    async def hang_async(*_):
         hang()
 
     async def release_async(name, **limits):
@@ -152,7 +152,7 @@ def test_limits_end_with_the_work(client, other, name, skip_time, monkeypatch):
     monkeypatch.setattr("fencelock._claim.Claim.send", slow)
     with client.lock(name, max_duration=20):
         ended.append(True)
-    assert not other.once(name, ended.append, tick=TICK, max_duration=20).skipped
+    assert not other.once(name, print, tick=TICK, max_duration=20).skipped
 
 
 def test_limits_begin_with_the_job(client, name, skip_time, monkeypatch):

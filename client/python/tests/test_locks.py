@@ -412,20 +412,24 @@ class TestOnce:
 
     def test_one_of_all_callers_runs(self, client, name, threads):
         ran = []
+
+        def job(lock, tick):
+            ran.append((tick, lock.token))
+
         futures = [
-            threads.submit(client.once, name, ran.append, tick=self.tick)
-            for _ in range(3)
+            threads.submit(client.once, name, job, tick=self.tick) for _ in range(3)
         ]
         runs = [future.result(rig.TIMEOUT) for future in futures]
         assert len(ran) == 1
         assert sorted(run.skipped for run in runs) == [False, True, True]
-        assert {(run.tick, run.token) for run in runs} == {(self.tick, ran[0].token)}
+        assert {(run.tick, run.token) for run in runs} == set(ran)
+        assert ran[0][0] == self.tick
         with pytest.raises(fencelock.SkippedError):
-            client.once(name, ran.append, tick=self.tick - datetime.timedelta(hours=1))
+            client.once(name, job, tick=self.tick - datetime.timedelta(hours=1))
 
     @pytest.mark.parametrize("at_most_once", [False, True])
     def test_failure(self, client, name, at_most_once):
-        async def fail(lock):
+        async def fail(lock, tick):
             raise KeyError("no report")
 
         with pytest.raises(KeyError):
@@ -441,7 +445,7 @@ class TestOnce:
             assert not client.once(name, print, tick=self.tick).skipped
 
     def test_job_that_returns_has_succeeded_despite_a_cancellation(self, client, name):
-        async def finish_too_late(lock):
+        async def finish_too_late(lock, tick):
             asyncio.current_task().cancel()  # as by a timeout, while the job blocks
 
         with pytest.raises(asyncio.CancelledError):
@@ -449,7 +453,7 @@ class TestOnce:
         assert client.once(name, print, tick=self.tick).skipped
 
     def test_exit_is_a_failure(self, client, name):
-        async def leave(lock):
+        async def leave(lock, tick):
             raise SystemExit("no disk")
 
         async def run():
@@ -460,7 +464,7 @@ class TestOnce:
         assert "no disk" in rig.inspect(name)["last_run"]["error"]
 
     def test_finished_job_whose_lock_is_lost(self, client, name):
-        def job(lock):
+        def job(lock, tick):
             rig.break_lock(name)
             assert lock.lost.wait(rig.TIMEOUT)
 
@@ -470,27 +474,25 @@ class TestOnce:
 
     def test_loss_and_unawaited_job_are_no_success(self, client, name):
         with pytest.raises((fencelock.LostError, fencelock.UncertainError)):
-            client.once(name, lambda lock: rig.break_lock(name), tick=self.tick)
+            client.once(name, lambda *_: rig.break_lock(name), tick=self.tick)
         with pytest.raises(TypeError, match="once_async"):
-            client.once(name, lambda lock: asyncio.sleep(0), tick=self.tick)
+            client.once(name, lambda *_: asyncio.sleep(0), tick=self.tick)
         assert not client.once(name, print, tick=self.tick).skipped
 
-    @pytest.mark.parametrize(
-        "every, start, want",
-        [
-            (3600, -0.7, 0),
-            (3600, -6, -3600),
-            (3600, 3540, 0),
-            (2, 0.9, 0),
-            (7 * 86400, 360_000, 3 * 86400),
-        ],
-    )
-    def test_tick_of_a_period(self, client, name, monkeypatch, every, start, want):
-        monday = datetime.datetime(2026, 1, 5, tzinfo=datetime.UTC)
-        clock = types.SimpleNamespace(time=lambda: monday.timestamp() + start)
-        monkeypatch.setattr("fencelock._ticks.time", clock)
-        run = client.once(name, print, every=every, zone="UTC", timeout=rig.TIMEOUT)
-        assert run.tick == monday + datetime.timedelta(seconds=want)
+    def test_tick_follows_the_clock_of_the_caller(self, client, name, monkeypatch):
+        early = self.tick.timestamp() - 0.7
+        berlin = types.SimpleNamespace(
+            time=lambda: early, timezone=-3600, altzone=-7200
+        )
+        monkeypatch.setattr("fencelock._runs.time", berlin)
+        with pytest.raises(ValueError, match="name the zone"):
+            client.once(name, print, cron="0 13 * * *")
+        told = []
+        schedule = {"cron": "0 13 * * *", "zone": "Europe/Berlin"}
+        client.once(name, lambda lock, tick: told.append(tick), **schedule)
+        assert told == [self.tick]
+        assert rig.inspect(name)["last_run"]["schedule"] == "0 13 * * * (Europe/Berlin)"
+        assert client.once(name, print, every=3600).skipped
 
     def test_tick_expires(self, client, other, name):
         held = other.acquire(name, max_duration=20)  # a longer wait would get the lock
@@ -523,6 +525,17 @@ class TestOnce:
         for every in None, 0, -1, 1.5, True, "1h", 10**9:
             with pytest.raises((TypeError, ValueError), match="every"):
                 client.once(name, print, every=every)
+
+    def test_invalid_schedules(self, client, name):
+        for options, message in [
+            ({"every": 2700}, r"\*/45 \* \* \* \*"),
+            ({"cron": "0 0 30 2 *"}, "never fires"),
+            ({"every": 60, "zone": "Europe/Atlantis"}, "unknown zone"),
+            ({"every": 60, "zone": ""}, "not empty"),
+            ({"tick": self.tick, "zone": "UTC"}, "needs cron or every"),
+        ]:
+            with pytest.raises((TypeError, ValueError), match=message):
+                client.once(name, print, **options)
 
     def test_invalid_ticks(self, client, name):
         for tick in self.tick.replace(tzinfo=None), self.tick.replace(microsecond=1):

@@ -431,7 +431,7 @@ class TestNesting:
     def test_job_that_calls_a_function_with_its_own_lock(self, client, open_account):
         job_row, account = open_account(), open_account()
 
-        def job(lock):
+        def job(lock, tick):
             job_row.write(lock, 1)
             with client.lock(account.name) as own:
                 account.write(own, 90)
@@ -485,7 +485,7 @@ class TestOutlivedLock:
 
     @pytest.mark.parametrize("kind", [Plain])
     def test_job(self, client, account, stack):
-        def job(lock):
+        def job(lock, tick):
             left_open.enter_context(stack.transaction(lock))
 
         with pytest.raises(FenceError, match="outlived"):
@@ -503,7 +503,7 @@ class TestOutlivedLock:
                 await stack.send(account.set(90))
                 await returned.wait()
 
-        async def job(lock):
+        async def job(lock, tick):
             tasks.append(asyncio.create_task(write(lock)))
             await asyncio.sleep(0)
 

@@ -84,7 +84,7 @@ func (list jobList) Table(w io.Writer) {
 		output.Optional("SCHEDULE"), output.Optional("OVERDUE SINCE"), output.Optional("ERROR"))
 	for _, j := range list {
 		if j.LastRun == nil {
-			output.Row(w, output.Visible(j.Name), "-", "invalid", "-", "-", "", "", output.Visible(j.WhyInvalid))
+			output.Row(w, output.Visible(j.Name), "-", "invalid", "-", "-", "-", "-", output.Visible(j.WhyInvalid))
 			continue
 		}
 		success := "never"
@@ -93,11 +93,11 @@ func (list jobList) Table(w io.Writer) {
 		}
 		run := j.LastRun
 		tick := run.Tick.Format(time.RFC3339)
-		overdue := ""
+		overdue := "-"
 		if j.Overdue {
 			overdue = run.OverdueAt.Format(time.RFC3339)
 		}
 		output.Row(w, output.Visible(j.Name), tick, string(run.Outcome), run.Who(), success,
-			output.VisibleOr(run.Schedule, ""), overdue, output.VisibleOr(run.Error, ""))
+			output.VisibleOr(run.Schedule, "-"), overdue, output.VisibleOr(run.Error, ""))
 	}
 }

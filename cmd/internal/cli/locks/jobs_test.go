@@ -39,10 +39,10 @@ func TestRunsAreListedAndInTheHistory(t *testing.T) {
 		`.*ran +\d+ +host-1 +tick `+tuesday+` failed: "panic: nil map"\n`+
 		`.*broken .*ran +\d+ +host-1 +tick 2026-01-07T00:00:00Z interrupted: "it hangs"\n`, "cron/backup")
 
-	const header, backup = `^NAME .*\n`, `cron/backup +2026-01-07T00:00:00Z +interrupted +host-1 +20\S+Z *\n`
-	const garbage = `garbage +- +invalid +- +- +.*not a valid run.*fencelock kv del garbage @run.*\n`
+	const header, backup = `^NAME .*\n`, `cron/backup +2026-01-07T00:00:00Z +interrupted +host-1 +20\S+Z +- +- *\n`
+	const garbage = `garbage +- +invalid +- +- +- +- +.*not a valid run.*fencelock kv del garbage @run.*\n`
 	for prefix, want := range map[string]string{
-		"":      header + backup + garbage + `report +` + tuesday + ` +failed +host-1 +never +no paper\n$`,
+		"":      header + backup + garbage + `report +` + tuesday + ` +failed +host-1 +never +- +- +no paper\n$`,
 		"cron/": header + backup + `$`,
 	} {
 		if got := cli.Run("jobs", prefix).Want(t, app.ExitOK).Stdout; !regexp.MustCompile(want).MatchString(got) {
@@ -53,7 +53,7 @@ func TestRunsAreListedAndInTheHistory(t *testing.T) {
 	late := `{"token":"1","outcome":"failed","schedule":"@daily\u001b[2J","overdue_at":"` + tuesday + `"}`
 	_, err = c.Client(t).Put(clitest.Context(t), "fencelock/kv/late/@/@run", late)
 	require.NoError(t, err)
-	const overdue = `SCHEDULE +OVERDUE SINCE *\nlate .* never +"?@daily[^\x1b]* ` + tuesday
+	const overdue = `SCHEDULE +OVERDUE SINCE .*\nlate .* never +"?@daily[^\x1b]* ` + tuesday
 	if got := cli.Run("jobs", "late").Want(t, app.ExitOK).Stdout; !regexp.MustCompile(overdue).MatchString(got) {
 		t.Errorf("jobs: got\n%swant it to match %s", got, overdue)
 	}
