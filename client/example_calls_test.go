@@ -76,7 +76,7 @@ func ExampleClient_Acquire() {
 }
 
 // TryLockShared takes a shared lock only if it does not have to wait.
-func ExampleClient_Acquire_tryShared() {
+func ExampleClient_AcquireShared_try() {
 	endpoints, stop := startMember()
 	defer stop()
 	ctx := context.Background()
@@ -92,7 +92,7 @@ func ExampleClient_Acquire_tryShared() {
 }
 
 // TryLockAll takes all of the locks or none.
-func ExampleClient_Acquire_trySeveral() {
+func ExampleClient_AcquireAll_try() {
 	endpoints, stop := startMember()
 	defer stop()
 	ctx := context.Background()

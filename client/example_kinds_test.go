@@ -31,7 +31,7 @@ func check[V any](v V, err error) V {
 
 // Readers share a lock, and a writer holds it alone. A reader that a writer has overtaken
 // is refused.
-func ExampleClient_Acquire_shared() {
+func ExampleClient_AcquireShared() {
 	endpoints, stop := startMember()
 	defer stop()
 	ctx := context.Background()

@@ -132,9 +132,9 @@ func TestLockAllDoesNotDeadlock(t *testing.T) {
 		rng := rand.New(rand.NewPCG(rng.Uint64(), 0))
 		working.Go(func() {
 			for range 10 {
-				set := make([]string, 1+rng.IntN(4))
-				for j := range set {
-					set[j] = names[rng.IntN(len(names))]
+				var set []string
+				for _, j := range rng.Perm(len(names))[:1+rng.IntN(4)] {
+					set = append(set, names[j])
 				}
 				if rng.IntN(4) == 0 { // single locks take part, too
 					l := hold(t, clients[i%3], set[0])
