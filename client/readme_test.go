@@ -99,7 +99,9 @@ func ExampleClient() {
 	if err := report(ctx, c, func(ctx context.Context, _ time.Time) error { return ctx.Err() }); err != nil {
 		log.Fatal(err)
 	}
-	if err := lead(ctx, c, func(ctx context.Context) error { return ctx.Err() }); err != nil {
+	term, resign := context.WithCancel(ctx)
+	defer resign()
+	if err := lead(term, c, func(context.Context) error { resign(); return nil }); !errors.Is(err, context.Canceled) {
 		log.Fatal(err)
 	}
 	if err := export(ctx, c, func(context.Context) (bool, error) { return true, nil }); err != nil {
