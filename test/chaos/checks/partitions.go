@@ -32,7 +32,7 @@ func anyWorker(r *run) bool { return len(r.workers) > 0 }
 func partitionsAreWorked(r *run, result *Result) {
 	limit := time.Duration(float64(r.TTL)/(1-maxDrift)) + takeover
 	for _, l := range r.locks {
-		if l.workload != history.Partitions {
+		if l.workload != history.Partitions || l.name == history.Roster { // a break puts the roster into the history
 			continue
 		}
 		busy := r.worked(l)
