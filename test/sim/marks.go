@@ -175,7 +175,7 @@ func marks() []patch.Mark {
 	at("partition: its function fails", "pause = p.backoff.Next()")
 	at("partition: its lock is lost", "pause = planInterval")
 	in("client/recipe/lead.go")
-	at("Lead: it starts over after a loss", `Log.Warn("the leadership was lost"`)
+	at("Lead: it starts over after a loss", `core.Of(c).Log.Warn("the leadership was lost"`)
 	return all
 }
 
