@@ -73,7 +73,8 @@ func NewCollector(counter *Counter) *Collector {
 		fmt.Sprintf("Time since a scheduled job last succeeded or, if it never has, since it first started. "+
 			"Only the %d jobs that are overdue first are exported.", maxJobs), []string{"name"}, nil)
 	overdue := prometheus.NewDesc("fencelock_job_overdue_seconds",
-		"Time since a scheduled job should have succeeded again, according to its own schedule; 0 if it is not overdue.", []string{"name"}, nil)
+		"Time since a scheduled job should have succeeded again, according to its own schedule; 0 if it is not overdue.",
+		[]string{"name"}, nil)
 	return &Collector{counter, gauges(), alarm, job, overdue}
 }
 

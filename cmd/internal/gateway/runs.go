@@ -86,7 +86,8 @@ func (a *API) tick(_ context.Context, in *tickInput) (*tickOutput, error) {
 		return nil, err
 	}
 	if now.Unix() <= 0 || time.Until(now) > job.MaxTickAhead {
-		return nil, fmt.Errorf("%w: the caller's clock shows %s, which is far from this member's", job.ErrInvalidTick, now.Format(time.RFC3339))
+		return nil, fmt.Errorf("%w: the caller's clock shows %s, which is far from this member's",
+			job.ErrInvalidTick, now.Format(time.RFC3339))
 	}
 	tick, wait, err := schedule.Resolve(time.Time{}, now, in.Offsets)
 	if err != nil {
@@ -98,7 +99,8 @@ func (a *API) tick(_ context.Context, in *tickInput) (*tickOutput, error) {
 func parseJobTime(text string) (time.Time, error) {
 	t, err := time.Parse(time.RFC3339, text)
 	if err != nil {
-		return time.Time{}, fmt.Errorf("%w %.60q: want a time such as 2026-01-31T02:00:00Z; in a URL, write + as %%2B", job.ErrInvalidTick, text)
+		return time.Time{}, fmt.Errorf("%w %.60q: want a time such as 2026-01-31T02:00:00Z; in a URL, write + as %%2B",
+			job.ErrInvalidTick, text)
 	}
 	return t, nil
 }

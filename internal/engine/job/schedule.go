@@ -101,7 +101,8 @@ func newPeriodic(period time.Duration, zone *time.Location) (Schedule, error) {
 		return Schedule{}, fmt.Errorf("the period is %v, but %s: give the cron expression that starts the job, or a shorter period",
 			period, rule)
 	case larger%period != 0:
-		return Schedule{}, fmt.Errorf("the period is %d%s, but %s: use the cron expression %q", count, symbol, rule, fmt.Sprintf(step, count))
+		return Schedule{}, fmt.Errorf("the period is %d%s, but %s: use the cron expression %q",
+			count, symbol, rule, fmt.Sprintf(step, count))
 	}
 	return Schedule{text: fmt.Sprintf("every %d%s", count, symbol), period: period, zone: zone, repeats: period < day}, nil
 }

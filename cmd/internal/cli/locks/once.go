@@ -97,7 +97,8 @@ func (o *onceOptions) chooseTick(cmd *cobra.Command, now time.Time) (due job.Job
 	case flags.Changed("every"):
 		period, err = time.ParseDuration(o.every)
 		if err != nil || period < time.Second {
-			return job.Job{}, 0, fmt.Errorf(`--every %q: want whole seconds, at least 1s, as in 30s, 5m or 1h; or "day"`, app.Shorten(o.every))
+			return job.Job{}, 0, fmt.Errorf(`--every %q: want whole seconds, at least 1s, as in 30s, 5m or 1h; or "day"`,
+				app.Shorten(o.every))
 		}
 	case o.cron == "" && !flags.Changed("tick"):
 		return job.Job{}, 0, errors.New(`give --cron, such as "0 2 * * *", or --every, such as 1h, or --tick`)
