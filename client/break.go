@@ -3,7 +3,7 @@ package client
 import (
 	"context"
 
-	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/breaks"
 )
 
 // Break takes a lock or a permit away from its holder, or a waiter out of its queue, by deleting the claim. Pass
@@ -22,5 +22,5 @@ import (
 // Break returns ErrNotHeld if there is no such claim, ErrMalformed for an invalid reason,
 // ErrUnavailable, or ErrUncertain, after which it is safe to call it again.
 func (c *Client) Break(ctx context.Context, claim Claim, reason string) error {
-	return c.core.Break(ctx, core.BreakRequest{Name: claim.Lock, Semaphore: claim.Mode == ModePermit, Token: claim.Token, Reason: reason})
+	return breaks.Break(ctx, c.core, breaks.Request{Name: claim.Lock, Semaphore: claim.Mode == ModePermit, Token: claim.Token, Reason: reason})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/test/follow"
@@ -65,8 +66,8 @@ func TestVictimsLearnWhoAndWhy(t *testing.T) {
 
 	for mode, limit := range map[keys.Mode]int{keys.Exclusive: 0, keys.Permit: 2} {
 		h := must(remote.Acquire(ctx, core.Of(victim), remote.Request{Name: "hold", Mode: mode, Limit: limit, TTL: time.Minute}))(t)
-		req := core.BreakRequest{Name: "hold", Semaphore: limit > 0, Token: h.Token, By: "breaker", Reason: whyBroken}
-		require.NoError(t, core.Of(victim).Break(ctx, req))
+		req := breaks.Request{Name: "hold", Semaphore: limit > 0, Token: h.Token, By: "breaker", Reason: whyBroken}
+		require.NoError(t, breaks.Break(ctx, core.Of(victim), req))
 		wantBroken(t, "RenewHold", second(remote.Renew(ctx, core.Of(victim), h.ID, 0)), client.ErrNotHeld)
 		wantBroken(t, "CheckHold", remote.Check(ctx, core.Of(victim), h.ID), client.ErrNotHeld)
 		wantBroken(t, "ReleaseHold", remote.Release(ctx, core.Of(victim), h.ID), client.ErrNotHeld)

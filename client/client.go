@@ -222,6 +222,11 @@ func (cfg Config) withDefaults() Config {
 	return cfg
 }
 
+// Etcd returns the underlying etcd client, for everything else that the cluster can do. Do not close it.
+// Unless it is Config.Etcd, a watch that a member refuses ends all watches whose contexts have the same
+// gRPC metadata, with that error.
+func (c *Client) Etcd() *clientv3.Client { return c.core.Conn.Etcd }
+
 // Close releases everything that the client holds and ends its goroutines. It returns
 // within a few seconds even if no member answers. Locks that could not be released by
 // then become free after their TTL. Close may be called twice.

@@ -13,7 +13,6 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -276,7 +275,7 @@ func TestCloseLeavesTheCallersEtcdClientOpen(t *testing.T) {
 	etcd := cluster.Client(t)
 	c := connect(t, client.Config{Etcd: etcd})
 	unlock(t, hold(t, c, "orders"))
-	if core.Of(c).Etcd() != etcd {
+	if c.Etcd() != etcd {
 		t.Error("Etcd returned another client than the one in Config")
 	}
 	if err := c.Close(); err != nil {
@@ -291,7 +290,7 @@ func TestCloseLeavesTheCallersEtcdClientOpen(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	defer cancel()
-	if resp, err := core.Of(own).Etcd().Get(ctx, "k"); err == nil {
+	if resp, err := own.Etcd().Get(ctx, "k"); err == nil {
 		t.Errorf("its own etcd client after Close: got %v, want it closed", resp)
 	}
 }

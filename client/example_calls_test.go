@@ -11,7 +11,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
-	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // New does not connect. The first request shows whether the cluster can be reached.
@@ -241,13 +240,13 @@ func ExampleClient_List() {
 }
 
 // Etcd returns the underlying client, for everything else that the cluster can do.
-func Example_etcd() {
+func ExampleClient_Etcd() {
 	endpoints, stop := startMember()
 	defer stop()
 	c := newClient(endpoints, "a")
 	defer c.Close()
 
-	members := check(core.Of(c).Etcd().MemberList(context.Background()))
+	members := check(c.Etcd().MemberList(context.Background()))
 	fmt.Println(len(members.Members))
 	// Output: 1
 }

@@ -50,7 +50,7 @@ func (l *holder) Claims() []Claim {
 	claims := make([]Claim, len(t.entries))
 	for i, e := range t.entries {
 		claims[i] = claimOf(keys.Claim{ClaimValue: t.value, Lock: e.Lock, Key: e.Key, Token: e.Token, Lease: l.session.Lease()})
-		claims[i].Mode = Mode(e.Mode)
+		claims[i].Mode = e.Mode
 	}
 	return claims
 }

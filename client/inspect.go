@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -32,10 +32,11 @@ type Claim struct {
 	Lease int64  // the lease that it ends with; 0 if it never ends by itself
 }
 
+// claimOf returns the public part of a claim. The stored one also has the fields of the protocol, which may change.
 func claimOf(c keys.Claim) Claim {
 	return Claim{
 		Lock:   c.Lock,
-		Mode:   Mode(c.Mode),
+		Mode:   c.Mode,
 		Token:  c.Token,
 		Owner:  c.Owner,
 		Since:  c.Since,
@@ -74,7 +75,7 @@ type LockInfo struct {
 	FenceClosed bool
 }
 
-func lockInfoOf(info core.LockInfo) LockInfo {
+func lockInfoOf(info inspect.LockInfo) LockInfo {
 	return LockInfo{
 		Name:        info.Name,
 		Holders:     claimsOf(info.Holders),
@@ -89,7 +90,7 @@ func lockInfoOf(info core.LockInfo) LockInfo {
 // claims is free, which is not an error. If the fence is not valid, Inspect returns an
 // error and everything else.
 func (c *Client) Inspect(ctx context.Context, name string) (LockInfo, error) {
-	info, err := c.core.Inspect(ctx, name)
+	info, err := inspect.Lock(ctx, c.core, name)
 	return lockInfoOf(info), err
 }
 
@@ -97,7 +98,7 @@ func (c *Client) Inspect(ctx context.Context, name string) (LockInfo, error) {
 // of their keys, all at one revision. If it fails, it yields an error and stops.
 func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[LockInfo, error] {
 	return func(yield func(LockInfo, error) bool) {
-		for info, err := range c.core.List(ctx, prefix) {
+		for info, err := range inspect.Locks(ctx, c.core, prefix) {
 			if !yield(lockInfoOf(info), err) {
 				return
 			}
@@ -114,7 +115,7 @@ type SemaphoreInfo struct {
 	Revision int64   // of the store when this was read
 }
 
-func semaphoreInfoOf(info core.SemaphoreInfo) SemaphoreInfo {
+func semaphoreInfoOf(info inspect.SemaphoreInfo) SemaphoreInfo {
 	holders, waiters := claimsOf(info.Holders), claimsOf(info.Waiters)
 	for _, claims := range [][]Claim{holders, waiters} {
 		for i := range claims {
@@ -127,14 +128,14 @@ func semaphoreInfoOf(info core.SemaphoreInfo) SemaphoreInfo {
 // InspectSemaphore returns who holds a semaphore's permits and who waits for one. It is
 // not an error if the semaphore is not in use.
 func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreInfo, error) {
-	info, err := c.core.InspectSemaphore(ctx, name)
+	info, err := inspect.Semaphore(ctx, c.core, name)
 	return semaphoreInfoOf(info), err
 }
 
 // ListSemaphores is [Client.List] for semaphores, which it sorts by name.
 func (c *Client) ListSemaphores(ctx context.Context, prefix string) iter.Seq2[SemaphoreInfo, error] {
 	return func(yield func(SemaphoreInfo, error) bool) {
-		all, err := c.core.ListSemaphores(ctx, prefix)
+		all, err := inspect.Semaphores(ctx, c.core, prefix)
 		if err != nil {
 			yield(SemaphoreInfo{}, err)
 			return
@@ -151,5 +152,5 @@ func (c *Client) ListSemaphores(ctx context.Context, prefix string) iter.Seq2[Se
 // the oldest holder or waiter, or the next one if there is none. No fence will be shown a lower
 // one again, except by holders that have lost their locks. It reads all locks.
 func (c *Client) OldestToken(ctx context.Context) (fencing.Token, error) {
-	return c.core.OldestToken(ctx)
+	return inspect.OldestToken(ctx, c.core)
 }

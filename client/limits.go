@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/wait"
@@ -195,8 +195,8 @@ func (l *holder) breakClaims(reason string) error {
 	defer cancel()
 	var errs []error
 	for _, e := range l.ticket.entries {
-		req := core.BreakRequest{Name: e.Lock, Semaphore: e.Mode == keys.Permit, Token: e.Token, Reason: reason}
-		errs = append(errs, s.client.core.BreakWhileClosing(ctx, req))
+		req := breaks.Request{Name: e.Lock, Semaphore: e.Mode == keys.Permit, Token: e.Token, Reason: reason}
+		errs = append(errs, breaks.BreakWhileClosing(ctx, s.client.core, req))
 	}
 	return errors.Join(errs...)
 }

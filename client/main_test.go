@@ -45,7 +45,7 @@ func connect(t testing.TB, cfg client.Config) *client.Client {
 		t.Fatalf("new client: %v", err)
 	}
 	t.Cleanup(func() { _ = c.Close() })
-	core.Of(c).Conn.SetHedging(len(core.Of(c).Etcd().Endpoints()) > 1)
+	core.Of(c).Conn.SetHedging(len(c.Etcd().Endpoints()) > 1)
 	return c
 }
 

@@ -37,8 +37,8 @@ type Options struct {
 // seamOptions lets the recipes state the purpose of their locks.
 type seamOptions = seam.Options
 
-// Mode says with whom the holder of a [Claim] shares its lock.
-type Mode string
+// Mode says with whom the holder of a [Claim] shares its lock. It is a string.
+type Mode = keys.Mode
 
 // These are the modes. Only an exclusive holder has a fencing token: the others do not
 // exclude each other, and so must not fence each other.

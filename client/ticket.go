@@ -9,6 +9,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/engine/queue"
@@ -257,7 +258,7 @@ func (t *ticket) explain(ctx context.Context, err error) error {
 	case lost != nil:
 		return fmt.Errorf("%v: %w", req, lost)
 	case errors.Is(err, queue.ErrClaimGone):
-		if broken := s.client.core.FindBreak(ctx, t.entries...); broken != nil {
+		if broken := breaks.Find(ctx, s.client.core, t.entries...); broken != nil {
 			return fmt.Errorf("%w: %w: %w", ErrLost, err, broken)
 		}
 		s.keeper.RenewNow() // to find out whether the whole lease is gone

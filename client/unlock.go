@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/engine/lease"
 )
@@ -133,7 +134,7 @@ func (l *holder) claimDeleted() {
 
 // claimGone returns the error for a claim that somebody else has deleted.
 func (l *holder) claimGone(ctx context.Context) error {
-	if broken := l.session.client.core.FindBreak(ctx, l.ticket.entries...); broken != nil {
+	if broken := breaks.Find(ctx, l.session.client.core, l.ticket.entries...); broken != nil {
 		return fmt.Errorf("%w: %w", ErrLost, broken)
 	}
 	l.session.keeper.RenewNow() // to find out whether the whole lease is gone

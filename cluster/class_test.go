@@ -16,6 +16,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
@@ -69,5 +70,5 @@ func TestClientSaysTheClass(t *testing.T) {
 
 	hold, err := remote.Acquire(ctx, core.Of(c), remote.Request{Name: "b", TTL: time.Minute})
 	want("a hold", err, "new lease", "new write")
-	want("a break", core.Of(c).Break(ctx, core.BreakRequest{Name: "b", Token: hold.Token}), "urgent lease", "urgent write")
+	want("a break", breaks.Break(ctx, core.Of(c), breaks.Request{Name: "b", Token: hold.Token}), "urgent lease", "urgent write")
 }

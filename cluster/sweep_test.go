@@ -14,7 +14,6 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -111,7 +110,7 @@ func TestSweep(t *testing.T) {
 		}
 	}()
 	require.Eventually(t, sweepLimit, 100*time.Millisecond, "the garbage is gone", func() bool {
-		got = storedKeys(t, core.Of(root).Etcd())
+		got = storedKeys(t, root.Etcd())
 		return !slices.ContainsFunc(got, func(key string) bool { return !slices.Contains(want, key) })
 	})
 }

@@ -26,8 +26,11 @@ var (
 	ErrInvalidQuery = errors.New("invalid query")
 )
 
-// Kind says what an event means.
-type Kind string
+// Kind says what an event means. It is a string, with one method that reports whether a claim
+// is gone after an event of this kind:
+//
+//	Ends() bool
+type Kind = wire.Kind
 
 // The kinds of events that are about a claim.
 const (
@@ -55,9 +58,6 @@ const (
 func selectableKinds() []Kind {
 	return []Kind{Acquired, Released, Expired, Broken, Ended, Refused, Ran, Admin}
 }
-
-// Ends reports whether a claim is gone after an event of this kind.
-func (k Kind) Ends() bool { return wire.Kind(k).Ends() }
 
 // Event is one entry of the history. Its texts were chosen by users, and are cut to about 1 KiB each.
 type Event struct {
@@ -105,11 +105,13 @@ type Event struct {
 	Cursor string `json:"cursor,omitempty"`
 }
 
+// eventOf returns the public form of an event. The members' files have a format of their own, with a namespace, and without
+// gaps or cursors.
 func eventOf(e wire.Event) Event {
 	return Event{
 		Time:         e.Time,
 		Revision:     e.Revision,
-		Kind:         Kind(e.Kind),
+		Kind:         e.Kind,
 		Late:         e.Late,
 		Lock:         e.Lock,
 		Mode:         string(e.Mode),

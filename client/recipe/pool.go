@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -120,15 +121,15 @@ func (p Pool) take(ctx context.Context, c *client.Client, names []string) (*clie
 // findFree returns at least one lock that was free a moment ago. It looks at the first few names before it reads them all.
 func (p Pool) findFree(ctx context.Context, c *core.Core, names []string) ([]string, error) {
 	if len(names) > sampleSize {
-		free, err := c.FreeLocks(ctx, names[:sampleSize])
+		free, err := inspect.FreeLocks(ctx, c, names[:sampleSize])
 		if len(free) > 0 || err != nil && p.Try { // a caller that waits also waits out an outage, below
 			return free, err
 		}
 	}
 	if !p.Try {
-		return c.WaitForFreeLocks(ctx, names)
+		return inspect.WaitForFreeLocks(ctx, c, names)
 	}
-	free, err := c.FreeLocks(ctx, names)
+	free, err := inspect.FreeLocks(ctx, c, names)
 	if err == nil && len(free) == 0 {
 		err = fmt.Errorf("all of them are %w", client.ErrLocked)
 	}

@@ -14,7 +14,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // rolling is a cluster of three real processes that are restarted one by one.
@@ -64,7 +63,7 @@ func (c *rolling) leader(t *testing.T, etcd *client.Client) int {
 	t.Helper()
 	for end := time.Now().Add(testTime); time.Now().Before(end); { // there may be an election
 		for i, endpoint := range c.clients {
-			s, err := core.Of(etcd).Etcd().Status(t.Context(), endpoint)
+			s, err := etcd.Etcd().Status(t.Context(), endpoint)
 			if err == nil && s.Leader == s.Header.MemberId {
 				return i
 			}

@@ -375,9 +375,9 @@ func BenchmarkStore(b *testing.B) {
 			require.NoError(b, err)
 			defer c.Close()
 			size := func() int64 {
-				_, err := pb.NewMaintenanceClient(core.Of(c).Etcd().ActiveConnection()).Hash(b.Context(), &pb.HashRequest{}) // forces a commit
+				_, err := pb.NewMaintenanceClient(c.Etcd().ActiveConnection()).Hash(b.Context(), &pb.HashRequest{}) // forces a commit
 				require.NoError(b, err)
-				status, err := core.Of(c).Etcd().Status(b.Context(), member.Endpoint(0))
+				status, err := c.Etcd().Status(b.Context(), member.Endpoint(0))
 				require.NoError(b, err)
 				return status.DbSizeInUse
 			}
@@ -443,7 +443,7 @@ func BenchmarkDistance(b *testing.B) {
 				{"unlock", func() error { return l.Unlock(ctx) }},
 				{"update", func() error { return s.Update(ctx, "a", increment) }},
 				{"renewal", func() (err error) {
-					_, err = core.Of(c).Etcd().KeepAliveOnce(ctx, clientv3.LeaseID(s.Lease()))
+					_, err = c.Etcd().KeepAliveOnce(ctx, clientv3.LeaseID(s.Lease()))
 					return err
 				}},
 			}

@@ -17,7 +17,6 @@ import (
 	"github.com/fencelock/fencelock/fencing/filefence"
 	"github.com/fencelock/fencelock/fencing/redisfence"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
@@ -148,13 +147,13 @@ func storeOperation(put bool) fencedWrite {
 		c := must(client.New(client.Config{Endpoints: s.endpoints}))
 		s.cleanup(func() { c.Close() })
 		l := must(c.Lock(ctx, "store"))
-		plainPut := func() error { _, err := core.Of(c).Etcd().Put(ctx, "plain", string(value())); return err }
+		plainPut := func() error { _, err := c.Etcd().Put(ctx, "plain", string(value())); return err }
 		fencedPut := func() error { _, err := l.KV().Put(ctx, "k", value()); return err }
 		if put {
 			return plainPut, fencedPut
 		}
 		check(errors.Join(plainPut(), fencedPut()))
-		return func() error { _, err := core.Of(c).Etcd().Get(ctx, "plain"); return err },
+		return func() error { _, err := c.Etcd().Get(ctx, "plain"); return err },
 			func() error { _, err := l.KV().Get(ctx, "k"); return err }
 	}
 }

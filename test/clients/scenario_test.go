@@ -15,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -205,7 +206,7 @@ func (s *scenario) awaitClaims(wantHolders, wantWaiters int) {
 func (s *scenario) awaitQueue(n int) {
 	s.Helper()
 	s.await(fmt.Sprint(n, " claims wait"), func() bool {
-		info, err := core.Of(s.observer).Inspect(s.Context(), s.lock)
+		info, err := inspect.Lock(s.Context(), core.Of(s.observer), s.lock)
 		return err == nil && len(slices.DeleteFunc(info.Waiters, func(c keys.Claim) bool { return c.Tentative })) == n
 	})
 }
@@ -217,7 +218,7 @@ func (s *scenario) balance() (value string, writes int64) {
 	require.NoError(s, err)
 	var found *pb.RangeResponse
 	s.await("the record can be read", func() bool {
-		resp, err := core.Of(s.observer).Etcd().Get(s.Context(), space.Record(s.lock, "balance"))
+		resp, err := s.observer.Etcd().Get(s.Context(), space.Record(s.lock, "balance"))
 		found = (*pb.RangeResponse)(resp)
 		return err == nil
 	})

@@ -10,7 +10,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -143,7 +142,7 @@ func (h *holder) leader(t *testing.T) string {
 	require.Eventually(t, limit, poll, "there is a leader", func() bool {
 		for i, endpoint := range h.containers.endpoints() {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-			status, err := core.Of(h.client).Etcd().Status(ctx, endpoint)
+			status, err := h.client.Etcd().Status(ctx, endpoint)
 			cancel()
 			if err == nil && status.Leader == status.Header.MemberId {
 				leader = members[i]

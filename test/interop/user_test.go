@@ -19,7 +19,6 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -167,7 +166,7 @@ func TestReadyClientInANamespace(t *testing.T) {
 		inside.Lease = namespace.NewLease(inside.Lease, "tenant/")
 		cfg := client.Config{Etcd: inside, Endpoints: []string{"127.0.0.1:1"}}
 		a, b := connect(t, cfg), connect(t, cfg)
-		if core.Of(a).Etcd() != inside {
+		if a.Etcd() != inside {
 			t.Error("Etcd is another client than the one given")
 		}
 		t.Run("flows", func(t *testing.T) { everyFlow(t, inside, a, b) })

@@ -63,7 +63,7 @@ var importRules = []struct {
 	{"only cli imports config", "./... -./cmd/internal/cli/... -./config/...", "must not import", "./config/...",
 		"./test/bench", "./config"},
 	{"the core lies below the rest of the engine", "./internal/engine/core", "must not link",
-		"./internal/engine/... -./internal/engine/conn -./internal/engine/lease -./internal/engine/queue -./internal/engine/scan",
+		"./internal/engine/... -./internal/engine/conn -./internal/engine/lease -./internal/engine/queue",
 		"./internal/engine/core", "./internal/engine/kvstore"},
 	{"the store knows nothing of members and connections", "./internal/engine/kvstore", "must not import", "google.golang.org/grpc/...",
 		"./internal/engine/kvstore", "google.golang.org/grpc"},

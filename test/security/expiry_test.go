@@ -14,7 +14,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -44,7 +43,7 @@ func TestConnectionsEndWithTheirCertificates(t *testing.T) {
 			write(t, f.path("ca.pem"), require.File(t, f.path("ca.pem"))+require.File(t, f.path("root-ca.pem")))
 			c := withTLS(t, 1, f)
 			if users {
-				enableAuth(t, core.Of(connect(t, c, client.Config{TLSFiles: f.client("root")})).Etcd(), "clerk", false)
+				enableAuth(t, connect(t, c, client.Config{TLSFiles: f.client("root")}).Etcd(), "clerk", false)
 			}
 			expiry := time.Now().Add(8 * time.Second).Truncate(time.Second)
 			f.signUntil(t, "root-ca", "brief", "root", expiry)

@@ -52,7 +52,7 @@ func TestHistoryNamesUsers(t *testing.T) {
 			cfg.ClientTLS = files.member()
 		}})
 		root := connect(t, c, client.Config{TLSFiles: files.client("root")})
-		enableAuth(t, core.Of(root).Etcd(), "clerk", false)
+		enableAuth(t, root.Etcd(), "clerk", false)
 		checkUsersInHistory(t, connect(t, c, client.Config{TLSFiles: files.client("clerk")}), root)
 
 		// This is how a member's HTTP API acts for a caller with a certificate.
@@ -94,7 +94,7 @@ func checkUsersInHistory(t *testing.T, clerk, root *client.Client) {
 func TestHistoryBlamesNoOtherUser(t *testing.T) {
 	c := withLogins(t, 1, 0)
 	root := connect(t, c, client.Config{Username: "root", Password: "root"})
-	clerk, ctx := core.Of(connect(t, c, asClerk())).Etcd(), soon(t)
+	clerk, ctx := connect(t, c, asClerk()).Etcd(), soon(t)
 	space, err := keys.NewSpace("")
 	must(t, "namespace", err)
 	keep := clientv3.WithIgnoreLease()

@@ -10,7 +10,6 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -24,7 +23,7 @@ func TestReplaceCA(t *testing.T) {
 		cfg.Tokens = cluster.Tokens{KeyFile: f.path("jwt.key"), TTL: time.Hour}
 		cfg.PasswordCost = 4
 	}})
-	enableAuth(t, core.Of(connect(t, c, client.Config{TLSFiles: f.client("root")})).Etcd(), "clerk", true)
+	enableAuth(t, connect(t, c, client.Config{TLSFiles: f.client("root")}).Etcd(), "clerk", true)
 	withPassword := asClerk()
 	withPassword.TLSFiles = f.client("clerk")
 	var held []*client.Lock

@@ -21,7 +21,6 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/member/hooks"
 	"github.com/fencelock/fencelock/internal/secure/certs"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -174,7 +173,7 @@ func TestMemberIsNoUser(t *testing.T) {
 	if _, err := connect(t, c, client.Config{TLSFiles: f.client("127.0.0.1-peer"), RequestTimeout: time.Second}).Lock(soon(t), "a"); err == nil {
 		t.Error("a peer's certificate takes a lock")
 	}
-	enableAuth(t, core.Of(connect(t, c, client.Config{TLSFiles: f.client("root")})).Etcd(), "127.0.0.1", false)
+	enableAuth(t, connect(t, c, client.Config{TLSFiles: f.client("root")}).Etcd(), "127.0.0.1", false)
 	if err := use(t, connect(t, c, client.Config{TLSFiles: f.client("127.0.0.1")}), "orders/1"); err == nil {
 		t.Error("a member's certificate has the rights of a user named like its host")
 	}

@@ -21,7 +21,6 @@ import (
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/secure/certs"
 	"github.com/fencelock/fencelock/internal/test/follow"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -236,7 +235,7 @@ func TestSessionsShareALogin(t *testing.T) {
 	for logins(t) == before && !t.Failed() {
 		var renewals sync.WaitGroup
 		for range 40 {
-			renewals.Go(func() { _, _ = core.Of(c).Etcd().KeepAliveOnce(soon(t), clientv3.LeaseID(session.Lease())) })
+			renewals.Go(func() { _, _ = c.Etcd().KeepAliveOnce(soon(t), clientv3.LeaseID(session.Lease())) })
 		}
 		renewals.Wait()
 	}
@@ -277,7 +276,7 @@ func TestVoidLogins(t *testing.T) {
 	for name, ttl := range map[string]time.Duration{"simple": 0, "signed": time.Minute} {
 		t.Run(name, func(t *testing.T) {
 			c := withLogins(t, 1, ttl)
-			root := core.Of(connect(t, c, client.Config{Username: "root", Password: "root"})).Etcd()
+			root := connect(t, c, client.Config{Username: "root", Password: "root"}).Etcd()
 			own := connect(t, c, asClerk())
 			must(t, "lock", use(t, own, "orders/1"))
 			must(t, "add a role", second(root.RoleAdd(soon(t), "another")))
@@ -317,7 +316,7 @@ func withTLS(t *testing.T, members int, f folder) *clustertest.Cluster {
 func TestCommonNameIsTheUser(t *testing.T) {
 	f := newFolder(t, "root", "clerk", "stranger")
 	c := withTLS(t, 1, f)
-	enableAuth(t, core.Of(connect(t, c, client.Config{TLSFiles: f.client("root")})).Etcd(), "clerk", false)
+	enableAuth(t, connect(t, c, client.Config{TLSFiles: f.client("root")}).Etcd(), "clerk", false)
 	own := connect(t, c, client.Config{TLSFiles: f.client("clerk")})
 	must(t, "lock", use(t, own, "orders/1"))
 	if _, err := own.Lock(soon(t), "orders2/1"); err == nil {

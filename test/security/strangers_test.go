@@ -13,14 +13,13 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 func TestCertificateWithoutUser(t *testing.T) {
 	files := newFolder(t, "root", "clerk")
 	c := withTLS(t, 1, files)
-	root := core.Of(connect(t, c, client.Config{TLSFiles: files.client("root")})).Etcd()
-	clerk, ctx := core.Of(connect(t, c, client.Config{TLSFiles: files.client("clerk")})).Etcd(), soon(t)
+	root := connect(t, c, client.Config{TLSFiles: files.client("root")}).Etcd()
+	clerk, ctx := connect(t, c, client.Config{TLSFiles: files.client("clerk")}).Etcd(), soon(t)
 	enableAuth(t, root, "clerk", false)
 	lease, err := clerk.Grant(ctx, 60)
 	must(t, "grant as clerk", err)

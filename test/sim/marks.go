@@ -119,7 +119,7 @@ func marks() []patch.Mark {
 	at("claim watcher: a watch shows a holder its loss", "if last := resp.Events[len(resp.Events)-1]; last.Kv.ModRevision > int64(claim.Token) {")
 	in("internal/engine/core/free.go")
 	at("pool: a caller with a permit watches the locks", "free, err = c.freeLocks(ctx, names)")
-	in("internal/engine/core/break.go")
+	in("internal/engine/breaks/breaks.go")
 	at("break: of a holder", "then = append(then, closeFence(")
 	at("break: of a waiter", "case ahead != nil:")
 

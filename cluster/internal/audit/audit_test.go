@@ -22,7 +22,6 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/admin"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/follow"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -84,7 +83,7 @@ func (s *secured) grant(user, namespace, prefix string, access admin.Access) *cl
 	return s.logIn(user, namespace, s.Endpoints()...)
 }
 
-func adminOf(c *client.Client) *admin.Client { return admin.New(admin.Config{Etcd: core.Of(c).Etcd()}) }
+func adminOf(c *client.Client) *admin.Client { return admin.New(admin.Config{Etcd: c.Etcd()}) }
 
 // actions returns the administrative actions that a query shows to a client.
 func (s *secured) actions(c *client.Client, q history.Query) (lines []string) {
@@ -118,7 +117,7 @@ func (s *secured) wantLast(c *client.Client, want ...string) {
 // These are the requests that etcdctl makes.
 func TestActionsAreRecorded(t *testing.T) {
 	s := start(t, 1)
-	ctx, etcd := s.ctx, core.Of(s.ann).Etcd()
+	ctx, etcd := s.ctx, s.ann.Etcd()
 	events := follow.FromNow(ctx, t, s.ann, "")
 	s.do(etcd.UserAdd(ctx, "bob", password))
 	if _, err := etcd.UserAdd(ctx, "bob", password); !errors.Is(err, rpctypes.ErrUserAlreadyExist) {
@@ -199,7 +198,7 @@ func TestWhoMayReadActions(t *testing.T) {
 
 func TestActionsCannotBeForgedOrErased(t *testing.T) {
 	s := start(t, 1)
-	ctx, etcd := s.ctx, core.Of(s.ann).Etcd()
+	ctx, etcd := s.ctx, s.ann.Etcd()
 	reader := s.grant("reader", "", "", admin.ReadOnly)
 	writer := s.grant("writer", "", "orders/", admin.ReadWrite)
 	s.do(etcd.RoleGrantPermission(ctx, "writer.locks", "@", "A", clientv3.PermissionType(clientv3.PermReadWrite)))
@@ -207,11 +206,11 @@ func TestActionsCannotBeForgedOrErased(t *testing.T) {
 	put := clientv3.OpPut(keys.AuditKey, string(keys.AuditValue{User: "root", Action: "auth-disable"}.Encode()))
 	replay := clientv3.OpPut(keys.AuditKey, "", clientv3.WithIgnoreValue())
 	for _, op := range []clientv3.Op{put, clientv3.OpTxn(nil, []clientv3.Op{put}, nil), replay} {
-		if _, err := core.Of(writer).Etcd().Do(ctx, op); status.Code(err) != codes.InvalidArgument {
+		if _, err := writer.Etcd().Do(ctx, op); status.Code(err) != codes.InvalidArgument {
 			t.Errorf("a put of the members' key: got %v, want it refused", err)
 		}
 	}
-	s.do(core.Of(writer).Etcd().Delete(ctx, keys.AuditKey))
+	s.do(writer.Etcd().Delete(ctx, keys.AuditKey))
 
 	if _, err := reader.Lock(ctx, "orders/1"); !errors.Is(err, rpctypes.ErrPermissionDenied) || !strings.Contains(err.Error(), "read-only") {
 		t.Errorf("a reader's lock: got %v, want it denied with an explanation", err)
@@ -221,7 +220,7 @@ func TestActionsCannotBeForgedOrErased(t *testing.T) {
 	if _, err := adminOf(reader).Purge(ctx, admin.Purge{Space: s.space, Name: "orders/1"}); !errors.Is(err, rpctypes.ErrPermissionDenied) {
 		t.Errorf("a reader's purge: got %v, want it denied", err)
 	}
-	if _, err := core.Of(writer).Etcd().MemberRemove(ctx, s.Members[0].ID()); !errors.Is(err, rpctypes.ErrPermissionDenied) {
+	if _, err := writer.Etcd().MemberRemove(ctx, s.Members[0].ID()); !errors.Is(err, rpctypes.ErrPermissionDenied) {
 		t.Errorf("a removal without root: got %v, want it denied", err)
 	}
 
@@ -235,7 +234,7 @@ func TestRemovalIsRecorded(t *testing.T) {
 	for name, self := range map[string]bool{"of the member that serves it": true, "of the leader": false} {
 		t.Run(name, func(t *testing.T) {
 			s := start(t, 3)
-			state, err := core.Of(s.ann).Etcd().Status(s.ctx, s.Endpoint(0))
+			state, err := s.ann.Etcd().Status(s.ctx, s.Endpoint(0))
 			require.NoError(t, err)
 			leader := slices.IndexFunc(s.Members, func(m *cluster.Member) bool { return m.ID() == state.Leader })
 			server, reader := (leader+1)%3, (leader+2)%3
@@ -243,7 +242,7 @@ func TestRemovalIsRecorded(t *testing.T) {
 			if self {
 				removed, format = s.Members[server], "ann: member-remove: asked the member %q (%x) to remove itself"
 			}
-			members := pb.NewClusterClient(core.Of(s.logIn("ann", "", s.Endpoint(server))).Etcd().ActiveConnection())
+			members := pb.NewClusterClient(s.logIn("ann", "", s.Endpoint(server)).Etcd().ActiveConnection())
 			require.Eventually(t, timeout, 500*time.Millisecond, "etcd to allow the removal", func() bool {
 				_, err := members.MemberRemove(s.ctx, &pb.MemberRemoveRequest{ID: removed.ID()})
 				return !errors.Is(err, rpctypes.ErrGRPCUnhealthy)
@@ -256,10 +255,10 @@ func TestRemovalIsRecorded(t *testing.T) {
 // Actions succeed in a full store, and are recorded in their order once it takes writes again.
 func TestActionsInAFullStoreAreRecorded(t *testing.T) {
 	s := start(t, 1)
-	etcd, id := core.Of(s.ann).Etcd(), s.Members[0].ID()
+	etcd, id := s.ann.Etcd(), s.Members[0].ID()
 	writer := s.grant("writer", "", "orders/", admin.ReadWrite)
 	raise := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: id, Alarm: pb.AlarmType_NOSPACE}
-	_, err := pb.NewMaintenanceClient(core.Of(writer).Etcd().ActiveConnection()).Alarm(s.ctx, raise)
+	_, err := pb.NewMaintenanceClient(writer.Etcd().ActiveConnection()).Alarm(s.ctx, raise)
 	if !errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
 		t.Errorf("an alarm without root: got %v, want it denied", err)
 	}
@@ -285,7 +284,7 @@ func TestActionsInAFullStoreAreRecorded(t *testing.T) {
 func TestSnapshotWithoutQuorumIsRecorded(t *testing.T) {
 	s := start(t, 3)
 	ann := s.logIn("ann", "", s.Endpoint(0))
-	etcd := core.Of(ann).Etcd()
+	etcd := ann.Etcd()
 	s.do(etcd.RoleAdd(s.ctx, "before"))
 	s.Kill(1)
 	s.Kill(2)
@@ -313,7 +312,7 @@ func TestSnapshotWithoutQuorumIsRecorded(t *testing.T) {
 
 func TestLongNamesHideNothingElse(t *testing.T) {
 	s := start(t, 1)
-	etcd := core.Of(s.ann).Etcd()
+	etcd := s.ann.Etcd()
 	for filler, shown := range map[string]string{
 		" ":      strings.Repeat(" ", 256),
 		`"`:      strings.Repeat(`\"`, 64),

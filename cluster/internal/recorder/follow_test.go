@@ -20,7 +20,6 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/admin"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/follow"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -256,7 +255,7 @@ func TestFollowEndsWithItsRights(t *testing.T) {
 		_, err := ann.next()
 		ended <- err
 	}()
-	must(core.Of(root).Etcd().UserRevokeRole(ctx, "ann", "ann.locks"))(t)
+	must(root.Etcd().UserRevokeRole(ctx, "ann", "ann.locks"))(t)
 	hold(t, root, "a/2", "x")
 	if err := <-ended; !errors.Is(err, rpctypes.ErrPermissionDenied) {
 		t.Errorf("after the right was revoked: got %v, want a refusal", err)

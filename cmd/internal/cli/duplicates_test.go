@@ -28,6 +28,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -218,7 +219,7 @@ func (d duplicated) breakClaim(claim keys.Claim) {
 	d.cli.Run("break", claim.Lock, "--token", claim.Token.String()).Want(d.T, app.ExitOK)
 }
 
-func (d duplicated) inspect(name string) core.LockInfo {
+func (d duplicated) inspect(name string) inspect.LockInfo {
 	d.Helper()
 	return clitest.Inspect(d.T, d.client, name)
 }
@@ -320,7 +321,7 @@ func duplicateBreak(d duplicated) {
 
 func duplicateOnce(d duplicated) {
 	once := []string{"once", "a", "--namespace", d.namespace, "--tick", "2026-01-01T00:00:00Z", "--", "sh", "-c"}
-	endpoint := core.Of(d.client).Etcd().Endpoints()[0]
+	endpoint := d.client.Etcd().Endpoints()[0]
 	clitest.Start(d.T, endpoint, append(once, "exit 7")...).Wait(7)
 	d.Want("kv/a/@/@run=failed")
 	job := clitest.Start(d.T, endpoint, append(once, "trap 'exit 0' USR1; echo runs; while :; do sleep 1; done")...)
@@ -417,7 +418,7 @@ func TestDuplicatesOfAPurge(t *testing.T) {
 
 	proxy.replay(ctx)
 	for _, key := range []string{"fencelock/kv/a/@/k", "fencelock/kv/b/@/k", "fencelock/semaphore/s/limit"} {
-		if found, err := core.Of(locks).Etcd().Get(ctx, key); err != nil || found.Count != 1 {
+		if found, err := locks.Etcd().Get(ctx, key); err != nil || found.Count != 1 {
 			t.Errorf("%s: got %v, %v after the duplicates, want it kept", key, found, err)
 		}
 	}

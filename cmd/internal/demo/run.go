@@ -19,7 +19,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // scenario is one of the four runs.
@@ -93,7 +92,7 @@ func runScenario(ctx context.Context, s scenario, c *client.Client, command []st
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("timed out after %v", timeout))
 	defer cancel()
 	r := &run{ctx: ctx, start: time.Now(), command: command}
-	r.job = job{Endpoints: core.Of(c).Etcd().Endpoints(), Lock: "accounts/" + s.String()}
+	r.job = job{Endpoints: c.Etcd().Endpoints(), Lock: "accounts/" + s.String()}
 	if !s.fenced {
 		r.job.File = filepath.Join(dir, s.name)
 	}

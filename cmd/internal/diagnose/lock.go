@@ -21,7 +21,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -61,7 +61,7 @@ type Claim struct {
 const ModePermit = "permit"
 
 // LockOf describes a lock. Claims whose leases are not in sessions get the zero [Session].
-func LockOf(info core.LockInfo, sessions map[int64]Session) Lock {
+func LockOf(info inspect.LockInfo, sessions map[int64]Session) Lock {
 	return Lock{
 		Name:     info.Name,
 		Holders:  claimsOf(info.Holders, sessions),
@@ -71,8 +71,8 @@ func LockOf(info core.LockInfo, sessions map[int64]Session) Lock {
 }
 
 // SemaphoreOf is like [LockOf], for a semaphore.
-func SemaphoreOf(info core.SemaphoreInfo, sessions map[int64]Session) Lock {
-	l := LockOf(core.LockInfo{Name: info.Name, Holders: info.Holders, Waiters: info.Waiters, Revision: info.Revision}, sessions)
+func SemaphoreOf(info inspect.SemaphoreInfo, sessions map[int64]Session) Lock {
+	l := LockOf(inspect.LockInfo{Name: info.Name, Holders: info.Holders, Waiters: info.Waiters, Revision: info.Revision}, sessions)
 	l.Semaphore = true
 	l.Limit = info.Limit
 	for _, claims := range [][]Claim{l.Holders, l.Waiters} {

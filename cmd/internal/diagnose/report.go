@@ -5,7 +5,9 @@ import (
 	"fmt"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wire/waitgraph"
 )
 
@@ -35,7 +37,7 @@ func (b Break) String() string {
 
 // readLastBreak adds the last break, if there is one and it can be read.
 func (r *Report) readLastBreak(ctx context.Context, c *core.Core) {
-	if b, _ := c.LastBreak(ctx, r.Name, r.Semaphore); b != nil {
+	if b, _ := breaks.Last(ctx, c, r.Name, r.Semaphore); b != nil {
 		r.LastBreak = &Break{Token: b.Token, User: b.User, By: b.By, Reason: b.Reason}
 	}
 }
@@ -73,7 +75,7 @@ const (
 // Inspect reads a lock and finds out why it does not change hands. If only its fence is invalid,
 // that is one of the findings. If the lock has waiters, Inspect reads all other locks, too.
 func Inspect(ctx context.Context, c *core.Core, name string) (Report, error) {
-	info, err := c.Inspect(ctx, name)
+	info, err := inspect.Lock(ctx, c, name)
 	if err != nil && info.Name == "" {
 		return Report{}, err
 	}
@@ -107,7 +109,7 @@ func Inspect(ctx context.Context, c *core.Core, name string) (Report, error) {
 
 // InspectSemaphore reads a semaphore. Its report has no fence.
 func InspectSemaphore(ctx context.Context, c *core.Core, name string) (Report, error) {
-	info, err := c.InspectSemaphore(ctx, name)
+	info, err := inspect.Semaphore(ctx, c, name)
 	if err != nil {
 		return Report{}, err
 	}
@@ -127,7 +129,7 @@ func newReport(l Lock) Report {
 // readGraph returns the graph of all locks. If they cannot be read, it adds a finding and returns an empty graph.
 func (r *Report) readGraph(ctx context.Context, c *core.Core) *Graph {
 	graph := NewGraph()
-	for info, err := range c.List(ctx, "") {
+	for info, err := range inspect.Locks(ctx, c, "") {
 		if err != nil {
 			r.addf("The deadlock check was skipped because the other locks could not be read: %v", err)
 			return NewGraph()

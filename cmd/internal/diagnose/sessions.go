@@ -53,7 +53,7 @@ func Sessions(ctx context.Context, c *core.Core, holders, waiters []keys.Claim) 
 	queries.SetLimit(parallelQueries)
 	for i, lease := range leases {
 		queries.Go(func() error {
-			results[i] = querySession(ctx, c.Etcd(), lease)
+			results[i] = querySession(ctx, c.Conn.Etcd, lease)
 			return nil
 		})
 	}

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -17,7 +17,7 @@ func lockOf(name string, holders, waiters []int64) Lock {
 		}
 		return list
 	}
-	return LockOf(core.LockInfo{Name: name, Holders: claims(holders), Waiters: claims(waiters)}, nil)
+	return LockOf(inspect.LockInfo{Name: name, Holders: claims(holders), Waiters: claims(waiters)}, nil)
 }
 
 func graphOf(locks ...Lock) *Graph {

@@ -108,7 +108,7 @@ func New(cfg Config) (*API, error) {
 	a := &API{
 		client:    c,
 		core:      core.Of(c),
-		logins:    newLogins(core.Of(c).Etcd()),
+		logins:    newLogins(c.Etcd()),
 		console:   cfg.Console,
 		waiting:   newWaiterQuota(min(maxWaiting, connlimit.ForClients()*3/4)),
 		following: newWaiterQuota(min(maxFollowers, connlimit.ForClients()/8)),

@@ -16,7 +16,6 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/member/hooks"
 	"github.com/fencelock/fencelock/internal/secure/certs"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -199,7 +198,7 @@ func TestWaiterWhosePasswordIsChanged(t *testing.T) {
 	answer := ann.polling(t.Context(), "POST /v1/locks/ann/a?wait=60&ttl=60")
 	awaitClaims(t, root, "ann/a", 2)
 
-	_, err = core.Of(root).Etcd().UserChangePassword(t.Context(), "ann", "new")
+	_, err = root.Etcd().UserChangePassword(t.Context(), "ann", "new")
 	require.NoError(t, err)
 	require.NoError(t, held.Unlock(t.Context()))
 	if r := receive(t, answer); r.status != 401 {

@@ -16,7 +16,6 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -84,7 +83,7 @@ func (a api) as(user string) api {
 
 // addColleagues adds users with the rights of ann, and returns their names and root's client.
 func addColleagues(t *testing.T, cluster *clustertest.Cluster, n int) (users []string, root *clientv3.Client) {
-	root = core.Of(newClient(t, client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"})).Etcd()
+	root = newClient(t, client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"}).Etcd()
 	for i := range n {
 		user := fmt.Sprint("colleague", i)
 		_, err := root.UserAdd(t.Context(), user, "secret")

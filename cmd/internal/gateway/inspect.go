@@ -7,7 +7,8 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/breaks"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 )
 
 // maxClaimBytes limits the claims that are shown of one lock. A page of locks ends with the lock
@@ -67,7 +68,7 @@ type locksOutput struct{ Body lockPage }
 func (a *API) listLocks(ctx context.Context, in *locksInput) (*locksOutput, error) {
 	page := lockPage{Locks: []diagnose.Lock{}}
 	size := 0
-	for info, err := range a.core.ListAfter(ctx, in.Prefix, in.After) {
+	for info, err := range inspect.LocksAfter(ctx, a.core, in.Prefix, in.After) {
 		if err != nil {
 			return nil, err
 		}
@@ -104,19 +105,19 @@ func (a *API) breakLock(ctx context.Context, in *breakInput) (*breakOutput, erro
 	if err != nil {
 		return nil, err
 	}
-	var info core.LockInfo
+	var info inspect.LockInfo
 	if in.Semaphore {
-		var semaphore core.SemaphoreInfo
-		semaphore, err = a.core.InspectSemaphore(ctx, in.Lock)
+		var semaphore inspect.SemaphoreInfo
+		semaphore, err = inspect.Semaphore(ctx, a.core, in.Lock)
 		info.Holders, info.Waiters = semaphore.Holders, semaphore.Waiters
 	} else {
-		info, err = a.core.Inspect(ctx, in.Lock)
+		info, err = inspect.Lock(ctx, a.core, in.Lock)
 	}
 	if err != nil {
 		return nil, err
 	}
-	req := core.BreakRequest{Name: in.Lock, Semaphore: in.Semaphore, Token: token, Reason: in.Reason, By: callerOf(ctx).address}
-	if err := a.core.Break(ctx, req); err != nil {
+	req := breaks.Request{Name: in.Lock, Semaphore: in.Semaphore, Token: token, Reason: in.Reason, By: callerOf(ctx).address}
+	if err := breaks.Break(ctx, a.core, req); err != nil {
 		return nil, err
 	}
 	broken := brokenClaim{Lock: in.Lock, Token: token, Fenced: []string{}, NotFenced: []string{}}

@@ -13,7 +13,6 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -163,7 +162,7 @@ func TestSessionBelongsToItsUser(t *testing.T) {
 	ann := serve(t, members.Endpoints()...)
 	enableUsers(t, members)
 	ann.user, ann.password = "ann", "secret"
-	root := core.Of(newClient(t, client.Config{Endpoints: members.Endpoints(), Username: "root", Password: "secret"})).Etcd()
+	root := newClient(t, client.Config{Endpoints: members.Endpoints(), Username: "root", Password: "secret"}).Etcd()
 	do := func(_ any, err error) { require.NoError(t, err) }
 	do(root.UserAdd(t.Context(), "bob", "secret"))
 	do(root.UserGrantRole(t.Context(), "bob", "ann"))
@@ -216,7 +215,7 @@ func TestHoldBelongsToItsUser(t *testing.T) {
 func TestReleaseByNameNeedsNoRightToSemaphores(t *testing.T) {
 	members := oneMember(t)
 	enableUsers(t, members)
-	root := core.Of(newClient(t, client.Config{Endpoints: members.Endpoints(), Username: "root", Password: "secret"})).Etcd()
+	root := newClient(t, client.Config{Endpoints: members.Endpoints(), Username: "root", Password: "secret"}).Etcd()
 	space, _ := keys.NewSpace("")
 	for _, r := range space.LockRanges("locks/") {
 		_, err := root.RoleGrantPermission(t.Context(), "ann", r.From, r.To, clientv3.PermissionType(clientv3.PermReadWrite))

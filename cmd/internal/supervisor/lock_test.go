@@ -12,7 +12,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // ttl leaves more than a second for a pause of the machine: between SIGTERM and SIGKILL,
@@ -85,7 +84,7 @@ func (o other) isHeld(name string) client.Claim {
 // revoke revokes the lease of a lock's holder.
 func (o other) revoke(name string) {
 	o.t.Helper()
-	if _, err := core.Of(o).Etcd().Revoke(o.context(), clientv3.LeaseID(o.isHeld(name).Lease)); err != nil {
+	if _, err := o.Etcd().Revoke(o.context(), clientv3.LeaseID(o.isHeld(name).Lease)); err != nil {
 		o.t.Fatal(err)
 	}
 }
@@ -93,7 +92,7 @@ func (o other) revoke(name string) {
 // breakLock deletes the holder's claim, but not its session.
 func (o other) breakLock(name string) {
 	o.t.Helper()
-	if _, err := core.Of(o).Etcd().Delete(o.context(), o.isHeld(name).Key); err != nil {
+	if _, err := o.Etcd().Delete(o.context(), o.isHeld(name).Key); err != nil {
 		o.t.Fatal(err)
 	}
 }

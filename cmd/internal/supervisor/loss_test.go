@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 )
 
@@ -153,7 +152,7 @@ func TestSessionOutlivesTheCommand(t *testing.T) {
 	lease := other.isHeld("x").Lease
 	other.breakLock("x")
 	for leaseEnded := false; !leaseEnded; {
-		leases, err := core.Of(other).Etcd().Leases(other.context())
+		leases, err := other.Etcd().Leases(other.context())
 		if err != nil {
 			t.Fatal(err)
 		}

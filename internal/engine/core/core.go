@@ -1,7 +1,6 @@
-// Package core is the part of a client that needs no session: its connection, its namespace, and the
-// calls that read or break other clients' claims. Package client adds the sessions of a process to it.
-// The commands, the HTTP API and the packages below client reach it with [Of], so that nothing has to
-// be public for their sake.
+// Package core is what all parts of one client share: its connection, its namespace, its lifetime, and the
+// writes that are still under way. The packages above it, such as kvstore, remote, inspect and breaks, are
+// given a [Core]. The commands and the subpackages of client get that of a client with [Of].
 //
 // # Goroutines
 //
@@ -17,8 +16,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/conn"
@@ -44,7 +41,7 @@ type Config struct {
 	Locked func(queue.Refusal) error
 }
 
-// Core is the part of a client that needs no session. It is safe for concurrent use.
+// Core is what all parts of one client share. It is safe for concurrent use.
 type Core struct {
 	Config
 	Clock       lease.Clock
@@ -82,10 +79,6 @@ func (r Ref) target() *Core { return r.to }
 
 // Of returns the core of a *client.Client.
 func Of(client interface{ target() *Core }) *Core { return client.target() }
-
-// Etcd returns the underlying etcd client. Unless the user has supplied it, a watch that a member
-// refuses ends all watches whose contexts have the same gRPC metadata, with that error.
-func (c *Core) Etcd() *clientv3.Client { return c.Conn.Etcd }
 
 // ClusterID returns the ID of the cluster. It changes when the cluster is created anew or restored.
 func (c *Core) ClusterID(ctx context.Context) (uint64, error) {

@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/queue"
@@ -55,7 +56,7 @@ func findClaim(ctx context.Context, c *core.Core, q queue.Queue, read clientv3.O
 	found := queue.Found(resp.Responses[0])
 	if len(found) == 0 || token != 0 && found[0].CreateRevision != int64(token) {
 		if token != 0 {
-			if broken := c.FindBreak(ctx, queue.Entry{Queue: q, Token: token}); broken != nil {
+			if broken := breaks.Find(ctx, c, queue.Entry{Queue: q, Token: token}); broken != nil {
 				return storedClaim{}, false, fmt.Errorf("%w: %v: %w", fencing.ErrNotHeld, q, broken)
 			}
 		}

@@ -9,6 +9,7 @@ import (
 	"fmt"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/queue"
 )
@@ -46,7 +47,7 @@ func (r *request) keepPlace(ctx context.Context) error {
 // whyGone returns the error for a request whose claim has left the queue before the caller knew that it held.
 // It is never ErrUnavailable, which callers retry: that would undo a cancellation or a break.
 func (r *request) whyGone(ctx context.Context) error {
-	broken := r.core.FindBreak(ctx, r.entries...)
+	broken := breaks.Find(ctx, r.core, r.entries...)
 	switch {
 	case r.IsHold():
 		why := cmp.Or(broken, errors.New("its time ran out, or somebody broke or cancelled it"))

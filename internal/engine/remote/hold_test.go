@@ -77,7 +77,7 @@ func TestConcurrentRenewals(t *testing.T) {
 	}
 	renewals.Wait()
 	require.NoError(t, h.Close())
-	require.NoError(t, remote.Release(t.Context(), core.Of(connect(t, client.Config{Etcd: core.Of(h).Etcd()})), held.ID))
+	require.NoError(t, remote.Release(t.Context(), core.Of(connect(t, client.Config{Etcd: h.Etcd()})), held.ID))
 }
 
 // A move and a release revoke the lease that the claim has left, and with it the seal.
@@ -103,7 +103,7 @@ func TestForgedHoldKeepsSession(t *testing.T) {
 	defer c.Close()
 	session, err := c.NewSession(t.Context(), time.Minute)
 	require.NoError(t, err)
-	etcd, lease := core.Of(c).Etcd(), clientv3.LeaseID(session.Lease())
+	etcd, lease := c.Etcd(), clientv3.LeaseID(session.Lease())
 	space, err := keys.NewSpace("")
 	require.NoError(t, err)
 
@@ -399,7 +399,7 @@ func TestHoldRequestsThatAreRefused(t *testing.T) {
 	defer cancel()
 	_, err = remote.Acquire(ctx, core.Of(c), remote.Request{Name: "b", TTL: time.Minute, Wait: time.Hour, Session: named})
 	mustBe(t, "a wait that its context ends", err, context.DeadlineExceeded)
-	waiter := fencing.Sequencer{Lock: "b", Token: fencing.Token(queueOf(t, core.Of(c).Etcd(), "b")[1].CreateRevision)}
+	waiter := fencing.Sequencer{Lock: "b", Token: fencing.Token(queueOf(t, c.Etcd(), "b")[1].CreateRevision)}
 	_, err = remote.Renew(t.Context(), core.Of(c), remote.ID{Sequencer: waiter, Mode: keys.Shared}, time.Hour)
 	mustBe(t, "renew it as a shared hold", err, client.ErrNotHeld)
 }

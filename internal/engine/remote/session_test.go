@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
+	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/test/follow"
@@ -37,10 +38,10 @@ func TestClaimArrivesAfterItsCancellation(t *testing.T) {
 	held := faults.Set(grpcfault.All, grpcfault.Any, grpcfault.Hang)
 	mustBe(t, "acquire without an answer", second(remote.Acquire(within(t, time.Second), core.Of(faulty), req)), client.ErrUncertain)
 	require.NoError(t, remote.Cancel(bounded(t), core.Of(direct), req))
-	if !grpcfault.Land(t, core.Of(direct).Etcd(), held.Taken()...) {
+	if !grpcfault.Land(t, direct.Etcd(), held.Taken()...) {
 		t.Fatal("no late transaction has reached the session")
 	}
-	if claims := queueOf(t, core.Of(direct).Etcd(), "a"); len(claims) != 0 {
+	if claims := queueOf(t, direct.Etcd(), "a"); len(claims) != 0 {
 		t.Errorf("got claims %v, want none", claims)
 	}
 }
@@ -100,8 +101,8 @@ func TestEndsOfLocksInASession(t *testing.T) {
 		holds = append(holds, must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: fmt.Sprint("a/", n), Session: s, Number: n + 1}))(t))
 	}
 	require.NoError(t, remote.Release(ctx, core.Of(c), holds[0].ID))
-	require.NoError(t, core.Of(c).Break(ctx, core.BreakRequest{Name: holds[1].Lock, Token: holds[1].Token}))
-	must(core.Of(c).Etcd().Revoke(ctx, clientv3.LeaseID(queueOf(t, core.Of(c).Etcd(), holds[2].Lock)[0].Lease)))(t)
+	require.NoError(t, breaks.Break(ctx, core.Of(c), breaks.Request{Name: holds[1].Lock, Token: holds[1].Token}))
+	must(c.Etcd().Revoke(ctx, clientv3.LeaseID(queueOf(t, c.Etcd(), holds[2].Lock)[0].Lease)))(t)
 
 	got, seen := map[history.Kind]int{}, 0
 	for e, err := range events {

@@ -14,7 +14,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 	"github.com/fencelock/fencelock/test/chaos/history"
 	"github.com/fencelock/fencelock/test/chaos/traffic"
@@ -62,7 +61,7 @@ func newObserver(w *world) *observer {
 func (o *observer) follow() {
 	for {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second) // its member may be cut off
-		for resp := range core.Of(o).Etcd().Watch(ctx, o.space.String(), clientv3.WithPrefix(), clientv3.WithRev(o.revision+1)) {
+		for resp := range o.Etcd().Watch(ctx, o.space.String(), clientv3.WithPrefix(), clientv3.WithRev(o.revision+1)) {
 			if resp.CompactRevision != 0 {
 				o.world.abort("the observer has missed the revisions from %d to %d", o.revision+1, resp.CompactRevision)
 			}
@@ -163,18 +162,18 @@ func (o *observer) finalFacts() (facts history.Facts) {
 	// a request for a hold puts a claim, too, and may do so just after the leases were counted.
 	var last *clientv3.PutResponse
 	for deadline := time.Now().Add(3 * time.Minute); ; time.Sleep(time.Second) {
-		leases, err := core.Of(o).Etcd().Leases(ctx)
+		leases, err := o.Etcd().Leases(ctx)
 		if err != nil && time.Now().Before(deadline) { // the last fault may still cause an election
 			continue
 		}
 		check(err)
 		facts.Leases = 0
 		for _, l := range leases.Leases { // that of a break's record is meant to last for an hour; no workload uses that TTL
-			if state, err := core.Of(o).Etcd().TimeToLive(ctx, l.ID); err != nil || state.GrantedTTL != int64(keys.BreakTTL.Seconds()) {
+			if state, err := o.Etcd().TimeToLive(ctx, l.ID); err != nil || state.GrantedTTL != int64(keys.BreakTTL.Seconds()) {
 				facts.Leases++
 			}
 		}
-		last, err = core.Of(o).Etcd().Put(ctx, o.space.String()+"end", "")
+		last, err = o.Etcd().Put(ctx, o.space.String()+"end", "")
 		if err != nil && time.Now().Before(deadline) {
 			continue
 		}
@@ -197,7 +196,7 @@ func (o *observer) finalFacts() (facts history.Facts) {
 			for m.member.Revision() < last.Header.Revision {
 				time.Sleep(100 * time.Millisecond)
 			}
-			hash, err := core.Of(o).Etcd().HashKV(ctx, m.client, last.Header.Revision)
+			hash, err := o.Etcd().HashKV(ctx, m.client, last.Header.Revision)
 			check(err)
 			compacted[hash.CompactRevision] = true
 			facts.Members = append(facts.Members, history.MemberFacts{Name: string(m.name), Hash: hash.Hash, Revision: hash.HashRevision})

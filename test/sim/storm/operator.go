@@ -15,7 +15,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 	"github.com/fencelock/fencelock/test/chaos/history"
 	"github.com/fencelock/fencelock/test/chaos/traffic"
@@ -84,7 +83,7 @@ func (w *world) revoke(v victim, _ time.Duration, f *history.Fault) bool {
 	}
 	f.Victims, f.Detail, f.Cost.Sessions = []string{claim.Owner}, fmt.Sprintf("%x", claim.lease), true
 	attempt(func(ctx context.Context) error {
-		_, err := core.Of(w.observer).Etcd().Revoke(ctx, claim.lease)
+		_, err := w.observer.Etcd().Revoke(ctx, claim.lease)
 		return err
 	})
 	w.awaitEnd(claim)
@@ -110,7 +109,7 @@ func (w *world) deleteSeals(_ victim, d time.Duration, f *history.Fault) bool {
 			deletes = append(deletes, clientv3.OpDelete(seals, clientv3.WithPrefix()))
 		}
 		attempt(func(ctx context.Context) error {
-			_, err := core.Of(w.observer).Etcd().Txn(ctx).Then(deletes...).Commit()
+			_, err := w.observer.Etcd().Txn(ctx).Then(deletes...).Commit()
 			return err
 		})
 	}
@@ -128,7 +127,7 @@ func (w *world) putForeignClaim(v victim, d time.Duration, f *history.Fault) boo
 	key := pick(queue+"foreign", keys.ClaimIn(queue, int64(beside.lease), pick(0, 1)))
 	lease := pick(beside.lease, clientv3.NoLease)
 	f.Victims, f.Detail, f.Cost.Sessions = nil, key, false
-	etcd := core.Of(w.observer).Etcd()
+	etcd := w.observer.Etcd()
 	attempt(func(ctx context.Context) error {
 		absent := clientv3.Compare(clientv3.CreateRevision(key), "=", 0)
 		_, err := etcd.Txn(ctx).If(absent).Then(clientv3.OpPut(key, "", clientv3.WithLease(lease))).Commit()
@@ -146,7 +145,7 @@ func (w *world) removeForeignClaims() {
 		}
 		insist(func(ctx context.Context) error {
 			same := clientv3.Compare(clientv3.CreateRevision(c.key), "=", c.Token)
-			_, err := core.Of(w.observer).Etcd().Txn(ctx).If(same).Then(clientv3.OpDelete(c.key)).Commit()
+			_, err := w.observer.Etcd().Txn(ctx).If(same).Then(clientv3.OpDelete(c.key)).Commit()
 			return err
 		})
 	}
@@ -164,7 +163,7 @@ func (w *world) fillStore(_ victim, d time.Duration, f *history.Fault) bool {
 func (w *world) setAlarm(action pb.AlarmRequest_AlarmAction) func(context.Context) error {
 	return func(ctx context.Context) error {
 		request := &pb.AlarmRequest{Action: action, MemberID: 1, Alarm: pb.AlarmType_NOSPACE}
-		_, err := pb.NewMaintenanceClient(core.Of(w.observer).Etcd().ActiveConnection()).Alarm(ctx, request)
+		_, err := pb.NewMaintenanceClient(w.observer.Etcd().ActiveConnection()).Alarm(ctx, request)
 		return err
 	}
 }
@@ -184,7 +183,7 @@ func (w *world) compact(_ victim, _ time.Duration, f *history.Fault) bool {
 // compactSeen removes all history that the observer has seen. It may be gone already.
 func (w *world) compactSeen() {
 	attempt(func(ctx context.Context) error {
-		_, err := core.Of(w.observer).Etcd().Compact(ctx, w.observer.revision)
+		_, err := w.observer.Etcd().Compact(ctx, w.observer.revision)
 		return err
 	})
 }

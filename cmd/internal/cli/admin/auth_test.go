@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/follow"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -98,8 +99,8 @@ func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
 		space.Permits("orders") + "1-0", space.Seal(keys.SealAt("orders", true), 1),
 		space.Limit("orders"), space.LimitAuto("orders"),
 	} {
-		_, read := core.Of(clerk).Etcd().Get(ctx, key)
-		_, write := core.Of(clerk).Etcd().Put(ctx, key, "")
+		_, read := clerk.Etcd().Get(ctx, key)
+		_, write := clerk.Etcd().Put(ctx, key, "")
 		if !errors.Is(read, rpctypes.ErrPermissionDenied) || !errors.Is(write, rpctypes.ErrPermissionDenied) {
 			t.Errorf("%s: got %v for a read and %v for a write, want both denied", key, read, write)
 		}
@@ -134,7 +135,7 @@ func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
 	watchUntil(len(names))
 	for i, after := range names {
 		var listed []string
-		for info, err := range core.Of(clerk).ListAfter(ctx, "orders/", after) {
+		for info, err := range inspect.LocksAfter(ctx, core.Of(clerk), "orders/", after) {
 			require.NoError(t, err)
 			listed = append(listed, info.Name)
 		}
@@ -142,7 +143,7 @@ func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
 			t.Errorf("locks after %s: got %q, want %q", after, listed, want)
 		}
 	}
-	if semaphores, err := core.Of(clerk).ListSemaphores(ctx, "orders/"); err != nil || len(semaphores) != len(names) {
+	if semaphores, err := inspect.Semaphores(ctx, core.Of(clerk), "orders/"); err != nil || len(semaphores) != len(names) {
 		t.Errorf("got %d semaphores, %v, want %d", len(semaphores), err, len(names))
 	}
 	loggedInAs(root, "clerk").Run("store", "usage", "orders/").Want(t, app.ExitOK)
@@ -418,7 +419,7 @@ func TestAuthGrantAllReadOnly(t *testing.T) {
 		oncall.Run(strings.Fields(command)...).Want(t, app.ExitFailure, "permission denied")
 	}
 	space, _ := keys.NewSpace("")
-	_, err = core.Of(loggedIn(t, cluster.Endpoints(), "oncall")).Etcd().Put(clitest.Context(t), space.Record("billing", "k"), "")
+	_, err = loggedIn(t, cluster.Endpoints(), "oncall").Etcd().Put(clitest.Context(t), space.Record("billing", "k"), "")
 	if !errors.Is(err, rpctypes.ErrPermissionDenied) {
 		t.Errorf("a write: got %v, want it denied", err)
 	}

@@ -40,7 +40,7 @@ func operate(a *app.App, run operation) app.Action {
 			}
 			op := operator{App: a, name: app.CommandName(cmd), owner: core.Of(c).Owner, cfg: cfg, space: space}
 			onWait := func(reason string) { op.report("waiting for " + reason) }
-			op.cluster = admin.New(admin.Config{Etcd: core.Of(c).Etcd(), Timeout: cfg.Client.RequestTimeout, OnWait: onWait})
+			op.cluster = admin.New(admin.Config{Etcd: c.Etcd(), Timeout: cfg.Client.RequestTimeout, OnWait: onWait})
 			if err := run(cmd.Context(), op, args); err != nil {
 				return app.WithCommand(cmd, err)
 			}

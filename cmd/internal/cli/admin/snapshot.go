@@ -18,7 +18,6 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -162,7 +161,7 @@ func fromMember(ctx context.Context, a *app.App, cfg config.Config, endpoint str
 		return err
 	}
 	asking, cancel := context.WithTimeout(ctx, cfg.Client.RequestTimeout)
-	revision, err := snapshot.Revision(asking, core.Of(c).Etcd())
+	revision, err := snapshot.Revision(asking, c.Etcd())
 	cancel()
 	switch {
 	case err == nil:
@@ -178,7 +177,7 @@ func fromMember(ctx context.Context, a *app.App, cfg config.Config, endpoint str
 		return errors.Join(fmt.Errorf("%w: %w; "+
 			"are a majority of the members running and reachable?", snapshot.ErrSource, err), c.Close())
 	}
-	return errors.Join(take(core.Of(c).Etcd(), endpoint, revision), c.Close())
+	return errors.Join(take(c.Etcd(), endpoint, revision), c.Close())
 }
 
 // progress shows on a terminal how much of a snapshot has been received.

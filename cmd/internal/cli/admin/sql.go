@@ -13,7 +13,6 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
-	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // script is the result of "sql".
@@ -142,7 +141,7 @@ func printPrune(a *app.App, cmd *cobra.Command, dialect sqlfence.Dialect, fence 
 
 // checkInUse returns an error if the client's namespace has no locks under prefix.
 func checkInUse(ctx context.Context, c *client.Client, prefix string) error {
-	for _, err := range core.Of(c).List(ctx, prefix) {
+	for _, err := range c.List(ctx, prefix) {
 		return err
 	}
 	return fmt.Errorf("nobody holds a lock under %q: check the prefix, --endpoints and --namespace, "+

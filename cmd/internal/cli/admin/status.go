@@ -20,7 +20,6 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/internal/admin"
-	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 func NewStatusCommand(a *app.App) *cobra.Command {
@@ -43,7 +42,7 @@ belong to different clusters or refuse the user.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
-				status, err := admin.New(admin.Config{Etcd: core.Of(c).Etcd(), Timeout: cfg.Client.RequestTimeout}).Status(cmd.Context())
+				status, err := admin.New(admin.Config{Etcd: c.Etcd(), Timeout: cfg.Client.RequestTimeout}).Status(cmd.Context())
 				if app.IsAny(err, rpctypes.ErrUserEmpty, rpctypes.ErrPermissionDenied) { // that says nothing about the members
 					return app.WithCommand(cmd, err)
 				}

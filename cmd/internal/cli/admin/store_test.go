@@ -19,7 +19,6 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/admin"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -77,9 +76,9 @@ func TestForcedPurgeKeepsOtherLocks(t *testing.T) {
 	require.NoError(t, clitest.Lock(t, locks, "orders/1").Unlock(clitest.Context(t)))
 	leader := clitest.Lock(t, locks, "payments/leader")
 	c.Run("store", "purge", "--prefix", "orders/", "--force", "-y").Want(t, app.ExitOK)
-	put, err := core.Of(locks).Etcd().Put(clitest.Context(t), "any", "")
+	put, err := locks.Etcd().Put(clitest.Context(t), "any", "")
 	require.NoError(t, err)
-	_, err = core.Of(locks).Etcd().Compact(clitest.Context(t), put.Header.Revision)
+	_, err = locks.Etcd().Compact(clitest.Context(t), put.Header.Revision)
 	require.NoError(t, err)
 	if _, err := leader.KV().Put(clitest.Context(t), "k", nil); err != nil {
 		t.Errorf("a write behind a lock outside the prefix: got %v, want no error", err)

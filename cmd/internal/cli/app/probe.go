@@ -15,7 +15,6 @@ import (
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/admin"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
@@ -70,7 +69,7 @@ func (a *App) probe(ctx context.Context, cfg config.Client) []admin.State {
 		return nil
 	}
 	defer c.Close()
-	return admin.New(admin.Config{Etcd: core.Of(c).Etcd(), Timeout: probeTimeout}).Probe(clientv3.WithRequireLeader(ctx))
+	return admin.New(admin.Config{Etcd: c.Etcd(), Timeout: probeTimeout}).Probe(clientv3.WithRequireLeader(ctx))
 }
 
 // faultsOf returns a line for each endpoint that does not serve. Asking for a login is no fault.

@@ -17,6 +17,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 )
 
 // Run is cli.Main. [Main] sets it, because the packages of the commands could not use this one in their tests if it imported cli.
@@ -159,9 +160,9 @@ func PutRecord(t *testing.T, c *client.Client, name string, size int) error {
 }
 
 // Inspect returns the state of a lock.
-func Inspect(t *testing.T, c *client.Client, name string) core.LockInfo {
+func Inspect(t *testing.T, c *client.Client, name string) inspect.LockInfo {
 	t.Helper()
-	info, err := core.Of(c).Inspect(Context(t), name)
+	info, err := inspect.Lock(Context(t), core.Of(c), name)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -62,11 +63,11 @@ func TestSessionIsNoHold(t *testing.T) {
 	labelled, err := owner.Acquire(clitest.Context(t), "labelled", client.Options{Labels: labels})
 	require.NoError(t, err)
 	rewritten := clitest.Lock(t, owner, "rewritten")
-	info, err := core.Of(owner).Inspect(clitest.Context(t), "rewritten")
+	info, err := inspect.Lock(clitest.Context(t), core.Of(owner), "rewritten")
 	require.NoError(t, err)
 	claim := info.Holders[0]
 	claim.Kind, claim.Reason = keys.KindHold, "forged"
-	_, err = core.Of(owner).Etcd().Put(clitest.Context(t), claim.Key, claim.Encode(), clientv3.WithIgnoreLease())
+	_, err = owner.Etcd().Put(clitest.Context(t), claim.Key, claim.Encode(), clientv3.WithIgnoreLease())
 	require.NoError(t, err)
 
 	for _, l := range []*client.Lock{labelled, rewritten} {

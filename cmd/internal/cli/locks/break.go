@@ -14,7 +14,9 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -86,14 +88,14 @@ has the token, the exit code is 3.`,
 }
 
 func (o *breakOptions) run(ctx context.Context, c *client.Client, format string) error {
-	info, err := core.Of(c).Inspect(ctx, o.name)
+	info, err := inspect.Lock(ctx, core.Of(c), o.name)
 	if err != nil && info.Name == "" { // otherwise, only the fence could not be read
 		return err
 	}
 	claim, found := o.find(info.Holders, info.Waiters)
 	isPermit := false
 	if !found { // a token belongs to one claim only, so there is no doubt which is meant
-		semaphore, err := core.Of(c).InspectSemaphore(ctx, o.name)
+		semaphore, err := inspect.Semaphore(ctx, core.Of(c), o.name)
 		if errors.Is(err, client.ErrUnavailable) {
 			return err
 		}
@@ -109,7 +111,7 @@ func (o *breakOptions) run(ctx context.Context, c *client.Client, format string)
 			return fmt.Errorf("break %q: %w", o.name, err)
 		}
 	}
-	if err := core.Of(c).Break(ctx, core.BreakRequest{Name: o.name, Semaphore: isPermit, Token: o.token, Reason: o.reason}); err != nil {
+	if err := breaks.Break(ctx, core.Of(c), breaks.Request{Name: o.name, Semaphore: isPermit, Token: o.token, Reason: o.reason}); err != nil {
 		return err
 	}
 	return o.Print(format, claim)

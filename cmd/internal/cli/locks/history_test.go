@@ -68,7 +68,7 @@ func TestHistoryOfAnIncident(t *testing.T) {
 	root, err := client.New(client.Config{Endpoints: members.Endpoints(), Username: "root", Password: "secret", RequestTimeout: clitest.Timeout})
 	require.NoError(t, err)
 	defer root.Close()
-	require.NoError(t, admin.New(admin.Config{Etcd: core.Of(root).Etcd(), Timeout: clitest.Timeout}).DisableAuth(ctx)) // for Join, which has no login
+	require.NoError(t, admin.New(admin.Config{Etcd: root.Etcd(), Timeout: clitest.Timeout}).DisableAuth(ctx)) // for Join, which has no login
 
 	_, err = remote.Acquire(ctx, core.Of(c), remote.Request{Name: "shop/billing", Owner: "worker-2", TTL: time.Hour})
 	require.NoError(t, err)

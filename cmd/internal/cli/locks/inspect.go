@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -60,7 +61,7 @@ NAME can also be a semaphore or a group of partitions.`,
 				return app.WithCommand(cmd, err)
 			}
 			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
-				result, err := inspect(cmd.Context(), c, args[0])
+				result, err := inspectLock(cmd.Context(), c, args[0])
 				if err != nil {
 					return err
 				}
@@ -70,8 +71,8 @@ NAME can also be a semaphore or a group of partitions.`,
 	}
 }
 
-// inspect reads the lock, and whatever else the user may mean by its name, as far as the user may read that.
-func inspect(ctx context.Context, c *client.Client, name string) (inspection, error) {
+// inspectLock reads the lock, and whatever else the user may mean by its name, as far as the user may read that.
+func inspectLock(ctx context.Context, c *client.Client, name string) (inspection, error) {
 	report, err := diagnose.Inspect(ctx, core.Of(c), name)
 	if err != nil {
 		return inspection{}, err
@@ -89,7 +90,7 @@ func inspect(ctx context.Context, c *client.Client, name string) (inspection, er
 	if len(i.Holders) > 0 {
 		return i, nil
 	}
-	for below, err := range core.Of(c).List(ctx, name+"/") {
+	for below, err := range inspect.Locks(ctx, core.Of(c), name+"/") {
 		if app.IsAny(err, rpctypes.ErrPermissionDenied, fencing.ErrInvalidName) || i.HeldBelow == maxBelow {
 			break
 		}

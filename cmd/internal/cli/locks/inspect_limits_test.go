@@ -27,7 +27,7 @@ func TestInspectShowsLimitsAndWhyAHolderGaveUp(t *testing.T) {
 			require.NoError(t, err)
 		}
 
-		result, err := inspect(t.Context(), c, name)
+		result, err := inspectLock(t.Context(), c, name)
 		require.NoError(t, err)
 		var shown strings.Builder
 		result.Table(&shown)

@@ -14,6 +14,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/engine/job"
 )
 
@@ -53,14 +54,14 @@ every record under it.`,
 }
 
 func readJobs(ctx context.Context, c *client.Client, prefix string) (jobList, error) {
-	names, err := core.Of(c).JobNames(ctx, prefix)
+	names, err := inspect.JobNames(ctx, core.Of(c), prefix)
 	if err != nil {
 		return nil, err
 	}
 	slices.SortFunc(names, diagnose.CompareNames)
 	list := jobList{}
 	for _, name := range names {
-		info, err := core.Of(c).Inspect(ctx, name) // only the holder shows whether a run is still going on
+		info, err := inspect.Lock(ctx, core.Of(c), name) // only the holder shows whether a run is still going on
 		switch {
 		case info.LastRun != nil: // even if its fence is not valid
 			run := diagnose.RunOf(*info.LastRun)

@@ -16,6 +16,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -156,10 +157,10 @@ func (r *waitReporter) position(claims []keys.Claim) int {
 
 func (r *waitReporter) queue(ctx context.Context, name string) (holders, waiters []keys.Claim, err error) {
 	if r.plan.limit > 0 {
-		info, err := core.Of(r.client).InspectSemaphore(ctx, name)
+		info, err := inspect.Semaphore(ctx, core.Of(r.client), name)
 		return info.Holders, info.Waiters, err
 	}
-	info, err := core.Of(r.client).Inspect(ctx, name)
+	info, err := inspect.Lock(ctx, core.Of(r.client), name)
 	if info.Name != "" { // at most the fence could not be read
 		err = nil
 	}

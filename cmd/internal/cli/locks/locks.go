@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -89,16 +90,16 @@ func runList[List output.Tabular](a *app.App, example string, read func(context.
 }
 
 func readLocks(ctx context.Context, c *client.Client, prefix string) (lockList, error) {
-	var locks []core.LockInfo
+	var locks []inspect.LockInfo
 	var holders []keys.Claim
-	for info, err := range core.Of(c).List(ctx, prefix) {
+	for info, err := range inspect.Locks(ctx, core.Of(c), prefix) {
 		if err != nil {
 			return nil, err
 		}
 		locks = append(locks, info)
 		holders = append(holders, info.Holders...)
 	}
-	semaphores, err := core.Of(c).ListSemaphores(ctx, prefix)
+	semaphores, err := inspect.Semaphores(ctx, core.Of(c), prefix)
 	if err != nil {
 		return nil, err
 	}

@@ -19,7 +19,6 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/job"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -69,7 +68,7 @@ func (c cron) awaitWaiters(n int) {
 func (c cron) expireHolder() {
 	c.t.Helper()
 	holder := clitest.Inspect(c.t, c.client, "job").Holders[0]
-	_, err := core.Of(c.client).Etcd().Revoke(clitest.Context(c.t), clientv3.LeaseID(holder.Lease))
+	_, err := c.client.Etcd().Revoke(clitest.Context(c.t), clientv3.LeaseID(holder.Lease))
 	require.NoError(c.t, err)
 }
 

@@ -22,7 +22,6 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -85,7 +84,7 @@ func TestStopDespiteStuckReader(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	server, err := serveHTTP(ctx, "127.0.0.1:0", unlimited, gateway.Config{Client: client.Config{Endpoints: core.Of(c).Etcd().Endpoints()}},
+	server, err := serveHTTP(ctx, "127.0.0.1:0", unlimited, gateway.Config{Client: client.Config{Endpoints: c.Etcd().Endpoints()}},
 		console.Config{}, nil)
 	if err != nil {
 		t.Fatal(err)

@@ -12,7 +12,8 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/breaks"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 )
 
 var errMayNotBreak = errors.New("the viewer may not break this lock")
@@ -22,7 +23,7 @@ func (c *Console) mayBreak(r *http.Request) bool { return c.config.Break || auth
 // breakClaim deletes a claim and redirects to the lock's page.
 func (c *Console) breakClaim(w http.ResponseWriter, r *http.Request) {
 	if !c.mayBreak(r) {
-		if err := c.core.CheckRead(r.Context(), ""); auth.NeedsLogin(err) { // a browser may send its login only when asked
+		if err := inspect.CheckRead(r.Context(), c.core, ""); auth.NeedsLogin(err) { // a browser may send its login only when asked
 			writeError(w, err)
 			return
 		}
@@ -35,8 +36,8 @@ func (c *Console) breakClaim(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	l := lock{Lock: diagnose.Lock{Name: r.PostFormValue("name"), Semaphore: r.PostFormValue("kind") == kindSemaphore}}
-	req := core.BreakRequest{Name: l.Name, Semaphore: l.Semaphore, Token: token, Reason: r.PostFormValue("reason"), By: r.RemoteAddr}
-	switch err := c.core.Break(r.Context(), req); {
+	req := breaks.Request{Name: l.Name, Semaphore: l.Semaphore, Token: token, Reason: r.PostFormValue("reason"), By: r.RemoteAddr}
+	switch err := breaks.Break(r.Context(), c.core, req); {
 	case err == nil, errors.Is(err, client.ErrNotHeld): // the claim has already ended, and the page shows how
 		http.Redirect(w, r, l.Link(), http.StatusSeeOther)
 	case errors.Is(err, fencing.ErrMalformed), errors.Is(err, fencing.ErrInvalidName):
@@ -59,6 +60,6 @@ func (c *Console) readOnly(ctx context.Context, name string, semaphore bool) boo
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	put := clientv3.OpPut(c.space.Break(name, semaphore, 1), "")
-	_, err := c.core.Etcd().Txn(ctx).Else(put, put).Commit()
+	_, err := c.core.Conn.Etcd.Txn(ctx).Else(put, put).Commit()
 	return errors.Is(err, rpctypes.ErrPermissionDenied)
 }

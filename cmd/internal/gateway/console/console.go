@@ -67,7 +67,7 @@ func New(cfg Config) (*Console, error) {
 		config:         cfg,
 		client:         locks,
 		core:           core.Of(locks),
-		admin:          admin.New(admin.Config{Etcd: core.Of(locks).Etcd(), Timeout: requestTimeout}),
+		admin:          admin.New(admin.Config{Etcd: locks.Etcd(), Timeout: requestTimeout}),
 		space:          space,
 		compressing:    make(chan struct{}, maxCompressors),
 		listing:        make(chan struct{}, 1),

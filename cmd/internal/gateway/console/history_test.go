@@ -246,7 +246,7 @@ func TestRunIsListed(t *testing.T) {
 func TestGrantIsOneRow(t *testing.T) {
 	t.Parallel()
 	s := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
-	etcd := s.core.Etcd()
+	etcd := s.core.Conn.Etcd
 	_, err := etcd.RoleAdd(t.Context(), "shop")
 	require.NoError(t, err)
 	for _, r := range s.space.Ranges("shop/") {

@@ -15,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -122,7 +123,7 @@ func (c *Console) readStore(ctx context.Context, p *lockPage) error {
 	defer cancel()
 	var found [3][]*mvccpb.KeyValue
 	for i, key := range []string{c.space.Fence(p.Name), c.space.Refused(p.Name), c.space.Record(p.Name, keys.RunKey)} {
-		resp, err := c.core.Etcd().Get(ctx, key, clientv3.WithSerializable()) // a transaction would need a leader
+		resp, err := c.core.Conn.Etcd.Get(ctx, key, clientv3.WithSerializable()) // a transaction would need a leader
 		if err != nil {
 			return err
 		}
@@ -165,7 +166,7 @@ func (c *Console) lastRun(ctx context.Context, p *lockPage, record []byte) *diag
 	}
 	// Such a run was interrupted, or is newer than the snapshot. Inspect reads record and holder at one revision.
 	if run.Outcome == keys.Running && run.Token != p.Holder().Token && !p.snapshot.outage {
-		if info, _ := c.core.Inspect(ctx, p.Name); info.LastRun != nil {
+		if info, _ := inspect.Lock(ctx, c.core, p.Name); info.LastRun != nil {
 			run = *info.LastRun
 		}
 	}

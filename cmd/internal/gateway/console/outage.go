@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 )
 
 // probeTimeout is how long a page that is loaded during an outage waits to find out whether the outage is over.
@@ -15,7 +16,7 @@ const probeTimeout = 500 * time.Millisecond
 func (c *Console) canList(ctx context.Context, prefix string) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	for _, err := range c.core.List(ctx, prefix) {
+	for _, err := range inspect.Locks(ctx, c.core, prefix) {
 		return err == nil
 	}
 	return true

@@ -9,6 +9,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -33,15 +34,15 @@ type snapshot struct {
 }
 
 // list reads all locks and semaphores below the prefixes.
-func (c *Console) list(ctx context.Context, prefixes []string) (locks []core.LockInfo, semaphores []core.SemaphoreInfo, _ error) {
+func (c *Console) list(ctx context.Context, prefixes []string) (locks []inspect.LockInfo, semaphores []inspect.SemaphoreInfo, _ error) {
 	for _, prefix := range prefixes {
-		for info, err := range c.core.List(ctx, prefix) {
+		for info, err := range inspect.Locks(ctx, c.core, prefix) {
 			if err != nil {
 				return nil, nil, err
 			}
 			locks = append(locks, info)
 		}
-		found, err := c.core.ListSemaphores(ctx, prefix)
+		found, err := inspect.Semaphores(ctx, c.core, prefix)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -51,7 +52,7 @@ func (c *Console) list(ctx context.Context, prefixes []string) (locks []core.Loc
 }
 
 // describe adds the sessions of up to maxSessions holders. Those for whom others wait come first.
-func describe(ctx context.Context, c *client.Client, locks []core.LockInfo, semaphores []core.SemaphoreInfo) []diagnose.Lock {
+func describe(ctx context.Context, c *client.Client, locks []inspect.LockInfo, semaphores []inspect.SemaphoreInfo) []diagnose.Lock {
 	var holders []keys.Claim
 	leases := map[int64]bool{}
 	choose := func(claims []keys.Claim) {

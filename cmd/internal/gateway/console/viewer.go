@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/cmd/internal/gateway/internal/auth"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -61,7 +62,7 @@ func (c *Console) readablePrefixes(r *http.Request) ([]string, error) {
 
 // grantedPrefixes returns the prefixes whose locks a user's roles allow it to read.
 func (c *Console) grantedPrefixes(ctx context.Context, name string) ([]string, error) {
-	user, err := c.core.Etcd().UserGet(ctx, name)
+	user, err := c.core.Conn.Etcd.UserGet(ctx, name)
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +71,7 @@ func (c *Console) grantedPrefixes(ctx context.Context, name string) ([]string, e
 	}
 	var prefixes []string
 	for _, name := range user.Roles {
-		role, err := c.core.Etcd().RoleGet(ctx, name)
+		role, err := c.core.Conn.Etcd.RoleGet(ctx, name)
 		if err != nil {
 			return nil, err
 		}
@@ -98,7 +99,7 @@ func outermost(prefixes []string) []string {
 // checkRead returns nil if the viewer may read everything below the prefixes.
 func (c *Console) checkRead(ctx context.Context, prefixes []string) error {
 	for _, prefix := range prefixes {
-		if err := c.core.CheckRead(ctx, prefix); err != nil {
+		if err := inspect.CheckRead(ctx, c.core, prefix); err != nil {
 			return err
 		}
 	}

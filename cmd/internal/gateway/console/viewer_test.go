@@ -16,7 +16,6 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/admin"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -75,9 +74,9 @@ func TestUsersShareSnapshots(t *testing.T) {
 	root, err := client.New(client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"})
 	require.NoError(t, err)
 	defer root.Close()
-	do(core.Of(root).Etcd().UserRevokeRole(ctx, "ann", "team")) // with whose login the snapshots were taken
+	do(root.Etcd().UserRevokeRole(ctx, "ann", "team")) // with whose login the snapshots were taken
 	awaitPage("ann", http.StatusForbidden, "")
-	putClaim(t, core.Of(root).Etcd(), space.Queue("team/second"), "somebody", 0)
+	putClaim(t, root.Etcd(), space.Queue("team/second"), "somebody", 0)
 	awaitPage("bob", http.StatusOK, "second")
 }
 

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -67,7 +66,7 @@ func TestUsersWithoutAQuorum(t *testing.T) {
 	root, err := client.New(client.Config{Endpoints: s.cluster.Endpoints(), Username: "root", Password: "secret"})
 	require.NoError(t, err)
 	defer root.Close()
-	require.NoError(t, second(core.Of(root).Etcd().UserChangePassword(t.Context(), "mara", "other")))
+	require.NoError(t, second(root.Etcd().UserChangePassword(t.Context(), "mara", "other")))
 	for login, want := range map[string]int{"mara:word": http.StatusUnauthorized, "mara:other": http.StatusOK} {
 		require.Eventually(t, time.Minute, 100*time.Millisecond, fmt.Sprint(login, " gets ", want), func() bool {
 			status, _ := get(login)

@@ -1,16 +1,19 @@
-package core
+// Package inspect reads who holds and who waits for locks and semaphores. It needs no session, and changes nothing.
+package inspect
 
 import (
 	"context"
 	"fmt"
 	"iter"
 	"math"
+	"slices"
 	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/queue"
 	"github.com/fencelock/fencelock/internal/engine/scan"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -25,24 +28,24 @@ type LockInfo struct {
 	Revision int64        // of the store when this was read
 
 	// Fence is the highest token that the store's fence for this lock has admitted, or 0
-	// if there is none yet. Inspect sets it, List does not.
+	// if there is none yet. [Lock] sets it, [Locks] does not.
 	Fence fencing.Token
 	// FenceClosed means that the fence refuses the token in Fence, too: after a break, a
 	// restore, or an Update that did not need the lock.
 	FenceClosed bool
 
-	// LastRun is the last run, if the lock is that of a [Job], and otherwise nil. Inspect sets it, List does not.
+	// LastRun is the last run, if the lock is that of a job, and otherwise nil. [Lock] sets it, [Locks] does not.
 	LastRun *keys.Run
 }
 
-// Inspect returns who holds a lock, who waits for it, and its fence. A lock without
+// Lock returns who holds a lock, who waits for it, and its fence. A lock without
 // claims is free, which is not an error. If the fence is not valid, Inspect returns an
 // error and everything else.
-func (c *Core) Inspect(ctx context.Context, name string) (LockInfo, error) {
+func Lock(ctx context.Context, c *core.Core, name string) (LockInfo, error) {
 	if err := fencing.CheckName(name); err != nil {
 		return LockInfo{}, err
 	}
-	q, others, revision, err := c.readQueue(ctx, c.Space.Queue(name), c.Space.Fence(name), c.Space.Record(name, keys.RunKey))
+	q, others, revision, err := readQueue(ctx, c, c.Space.Queue(name), c.Space.Fence(name), c.Space.Record(name, keys.RunKey))
 	if err != nil {
 		return LockInfo{}, fmt.Errorf("inspect %q: %w", name, err)
 	}
@@ -56,18 +59,18 @@ func (c *Core) Inspect(ctx context.Context, name string) (LockInfo, error) {
 
 // readQueue reads the queue below prefix, and some other keys, at one revision. For a short
 // queue that is one request. It returns the zero Queue if there are no claims.
-func (c *Core) readQueue(ctx context.Context, prefix string, also ...string,
+func readQueue(ctx context.Context, c *core.Core, prefix string, also ...string,
 ) (q keys.Queue, others []*mvccpb.KeyValue, revision int64, _ error) {
 	r := scan.Scanner{Prefix: prefix}
 	get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
 		if r.Revision != 0 {
-			return c.get(ctx, page)
+			return pages(c)(ctx, page)
 		}
 		reads := []clientv3.Op{page}
 		for _, key := range also {
 			reads = append(reads, clientv3.OpGet(key))
 		}
-		resp, err := Call(ctx, c, "read claims", func(ctx context.Context) (*clientv3.TxnResponse, error) {
+		resp, err := core.Call(ctx, c, "read claims", func(ctx context.Context) (*clientv3.TxnResponse, error) {
 			return c.Conn.Etcd.Txn(ctx).Then(reads...).Commit()
 		})
 		if err != nil {
@@ -102,7 +105,7 @@ func (c *Core) readQueue(ctx context.Context, prefix string, also ...string,
 	return q, others, r.Revision, nil
 }
 
-// setLastRun ignores a record that is no run: [Client.Once] reports that.
+// setLastRun ignores a record that is no run: recipe.Once reports that.
 func (info *LockInfo) setLastRun(found *mvccpb.KeyValue) {
 	run, err := keys.ParseRun(found.GetValue())
 	if err != nil {
@@ -127,15 +130,15 @@ func (info *LockInfo) setFence(found *mvccpb.KeyValue) error {
 	return nil
 }
 
-// List yields the locks that have claims and whose names begin with prefix, in the order
+// Locks yields the locks that have claims and whose names begin with prefix, in the order
 // of their keys, all at one revision. If it fails, it yields an error and stops.
-func (c *Core) List(ctx context.Context, prefix string) iter.Seq2[LockInfo, error] {
-	return c.ListAfter(ctx, prefix, "")
+func Locks(ctx context.Context, c *core.Core, prefix string) iter.Seq2[LockInfo, error] {
+	return LocksAfter(ctx, c, prefix, "")
 }
 
-// ListAfter is like [Client.List], but begins behind the lock named after, which need not
+// LocksAfter is like [Locks], but starts after the given name, which need not
 // exist. It does not read the locks before that one, so a list can be read in parts.
-func (c *Core) ListAfter(ctx context.Context, prefix, after string) iter.Seq2[LockInfo, error] {
+func LocksAfter(ctx context.Context, c *core.Core, prefix, after string) iter.Seq2[LockInfo, error] {
 	return func(yield func(LockInfo, error) bool) {
 		if err := fencing.CheckPrefix(prefix); err != nil {
 			yield(LockInfo{}, err)
@@ -148,7 +151,7 @@ func (c *Core) ListAfter(ctx context.Context, prefix, after string) iter.Seq2[Lo
 		if r.From > r.Prefix && !strings.HasPrefix(r.From, r.Prefix) { // after lies behind all these locks
 			return
 		}
-		for q, err := range keys.Queues(c.Space, r.Keys(ctx, c.get)) {
+		for q, err := range keys.Queues(c.Space, r.Keys(ctx, pages(c))) {
 			if err != nil {
 				op := "list locks"
 				if prefix != "" {
@@ -165,12 +168,12 @@ func (c *Core) ListAfter(ctx context.Context, prefix, after string) iter.Seq2[Lo
 }
 
 // JobNames returns the names that begin with prefix and have the record of a job's last run. It reads the keys of all their records.
-func (c *Core) JobNames(ctx context.Context, prefix string) (names []string, _ error) {
+func JobNames(ctx context.Context, c *core.Core, prefix string) (names []string, _ error) {
 	if err := fencing.CheckPrefix(prefix); err != nil {
 		return nil, err
 	}
 	r := scan.Scanner{Within: c.Space.RecordRanges(prefix), KeysOnly: true}
-	for found, err := range r.Keys(ctx, c.get) {
+	for found, err := range r.Keys(ctx, pages(c)) {
 		if err != nil {
 			return nil, fmt.Errorf("list jobs: %w", err)
 		}
@@ -184,10 +187,10 @@ func (c *Core) JobNames(ctx context.Context, prefix string) (names []string, _ e
 // OldestToken returns the lowest token that a lock in this namespace has or can still get: that of
 // the oldest holder or waiter, or the next one if there is none. No fence will be shown a lower
 // one again, except by holders that have lost their locks. It reads all locks.
-func (c *Core) OldestToken(ctx context.Context) (fencing.Token, error) {
+func OldestToken(ctx context.Context, c *core.Core) (fencing.Token, error) {
 	oldest := fencing.Token(math.MaxInt64)
 	r := scan.Scanner{Prefix: c.Space.Locks("")}
-	for q, err := range keys.Queues(c.Space, r.Keys(ctx, c.get)) {
+	for q, err := range keys.Queues(c.Space, r.Keys(ctx, pages(c))) {
 		if err != nil {
 			return 0, fmt.Errorf("find the oldest token: %w", err)
 		}
@@ -196,7 +199,20 @@ func (c *Core) OldestToken(ctx context.Context) (fencing.Token, error) {
 	return min(oldest, fencing.Token(r.Revision+1)), nil
 }
 
-// get reads one page of a scan.
-func (c *Core) get(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
-	return WhileOpen(ctx, c, func(ctx context.Context) (*clientv3.GetResponse, error) { return c.Conn.Get(ctx, page) })
+// pages returns the function that reads the pages of a scan.
+func pages(c *core.Core) scan.Getter {
+	return func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
+		return core.WhileOpen(ctx, c, func(ctx context.Context) (*clientv3.GetResponse, error) { return c.Conn.Get(ctx, page) })
+	}
+}
+
+// CheckRead returns nil if the user may read all locks and semaphores whose names begin with
+// prefix. Otherwise it returns the cluster's refusal, or ErrUnavailable. It reads nothing, takes
+// constant time, and needs no quorum.
+func CheckRead(ctx context.Context, c *core.Core, prefix string) error {
+	if err := fencing.CheckPrefix(prefix); err != nil {
+		return err
+	}
+	ranges := slices.Concat(c.Space.LockRanges(prefix), c.Space.SemaphoreRanges(prefix))
+	return c.WhileOpen(ctx, func(ctx context.Context) error { return c.Conn.CheckRead(ctx, ranges...) })
 }

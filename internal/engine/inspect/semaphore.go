@@ -1,10 +1,11 @@
-package core
+package inspect
 
 import (
 	"context"
 	"fmt"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/scan"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -18,13 +19,13 @@ type SemaphoreInfo struct {
 	Revision int64        // of the store when this was read
 }
 
-// InspectSemaphore returns who holds a semaphore's permits and who waits for one. It is
+// Semaphore returns who holds a semaphore's permits and who waits for one. It is
 // not an error if the semaphore is not in use. A limit that is not valid is reported as 0.
-func (c *Core) InspectSemaphore(ctx context.Context, name string) (SemaphoreInfo, error) {
+func Semaphore(ctx context.Context, c *core.Core, name string) (SemaphoreInfo, error) {
 	if err := fencing.CheckName(name); err != nil {
 		return SemaphoreInfo{}, err
 	}
-	q, others, revision, err := c.readQueue(ctx, c.Space.Permits(name), c.Space.Limit(name))
+	q, others, revision, err := readQueue(ctx, c, c.Space.Permits(name), c.Space.Limit(name))
 	if err != nil {
 		return SemaphoreInfo{}, fmt.Errorf("inspect semaphore %q: %w", name, err)
 	}
@@ -32,15 +33,15 @@ func (c *Core) InspectSemaphore(ctx context.Context, name string) (SemaphoreInfo
 	return SemaphoreInfo{Name: name, Limit: limit, Holders: q.Holders, Waiters: q.Waiters, Revision: revision}, nil
 }
 
-// ListSemaphores returns the semaphores that have claims and whose names begin with prefix,
+// Semaphores returns the semaphores that have claims and whose names begin with prefix,
 // sorted by name, all at one revision. A limit that is not valid is reported as 0.
-func (c *Core) ListSemaphores(ctx context.Context, prefix string) ([]SemaphoreInfo, error) {
+func Semaphores(ctx context.Context, c *core.Core, prefix string) ([]SemaphoreInfo, error) {
 	if err := fencing.CheckPrefix(prefix); err != nil {
 		return nil, err
 	}
 	var list []SemaphoreInfo
 	r := scan.Scanner{Prefix: c.Space.Semaphores() + prefix, Within: c.Space.SemaphoreRanges(prefix)}
-	for q, err := range keys.Queues(c.Space, r.Keys(ctx, c.get)) {
+	for q, err := range keys.Queues(c.Space, r.Keys(ctx, pages(c))) {
 		if err != nil {
 			return nil, fmt.Errorf("list semaphores: %w", err)
 		}

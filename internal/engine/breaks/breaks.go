@@ -1,10 +1,11 @@
-package core
-
+// Package breaks takes a claim away from its owner, and reads the record of that.
+//
 // A break is one transaction. It deletes the claim, closes the fence if the claim held the lock
 // exclusively, and puts a record of who did it and why, under a lease of its own.
 //
 // The victim and watchers read that record. So does the breaker: a record under its own lease shows
 // that an attempt without an answer was applied, which makes a break safe to retry.
+package breaks
 
 import (
 	"cmp"
@@ -19,29 +20,30 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/engine/queue"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// BreakRequest says which claim to break, and why.
-type BreakRequest struct {
+// Request says which claim to break, and why.
+type Request struct {
 	Name      string
 	Semaphore bool // Name is that of a semaphore
 	Token     fencing.Token
 
 	Reason string // for people: one line of at most 512 bytes; may be empty
-	By     string // for whom a service breaks the claim, such as its caller's address; default Config.Owner
+	By     string // for whom a service breaks the claim, such as its caller's address; default the client's owner
 }
 
 // Break deletes a claim. The public Client.Break says what follows from that.
-func (c *Core) Break(ctx context.Context, req BreakRequest) error {
-	return c.WhileOpen(ctx, func(ctx context.Context) error { return c.BreakWhileClosing(ctx, req) })
+func Break(ctx context.Context, c *core.Core, req Request) error {
+	return c.WhileOpen(ctx, func(ctx context.Context) error { return BreakWhileClosing(ctx, c, req) })
 }
 
-// BreakWhileClosing is like Break, but Stop neither cancels it nor waits for it. The caller must keep the connection open.
-func (c *Core) BreakWhileClosing(ctx context.Context, req BreakRequest) error {
+// BreakWhileClosing is like Break, but the core's Stop neither cancels it nor waits for it. The caller must keep the connection open.
+func BreakWhileClosing(ctx context.Context, c *core.Core, req Request) error {
 	if err := cmp.Or(fencing.CheckName(req.Name), keys.CheckBreakReason(req.Reason)); err != nil {
 		return err
 	}
@@ -62,7 +64,7 @@ func (c *Core) BreakWhileClosing(ctx context.Context, req BreakRequest) error {
 
 // breaker is the state of one call that breaks a claim.
 type breaker struct {
-	core   *Core
+	core   *core.Core
 	op     string
 	victim queue.Entry // without its key
 	record keys.BreakValue
@@ -173,9 +175,10 @@ func (b *breaker) claimGone(record *mvccpb.KeyValue) (done bool, err error) {
 
 func breakKey(e queue.Entry) string { return e.Space.Break(e.Lock, e.Mode == keys.Permit, e.Token) }
 
-// LastBreak returns the latest break of a lock or semaphore, or nil if none of the last [keys.BreakTTL] is recorded.
-func (c *Core) LastBreak(ctx context.Context, name string, semaphore bool) (*fencing.BrokenError, error) {
-	resp, err := c.get(ctx, clientv3.OpGet(c.Space.Breaks(name, semaphore), clientv3.WithLastCreate()...))
+// Last returns the latest break of a lock or semaphore, or nil if none of the last [keys.BreakTTL] is recorded.
+func Last(ctx context.Context, c *core.Core, name string, semaphore bool) (*fencing.BrokenError, error) {
+	last := clientv3.OpGet(c.Space.Breaks(name, semaphore), clientv3.WithLastCreate()...)
+	resp, err := core.WhileOpen(ctx, c, func(ctx context.Context) (*clientv3.GetResponse, error) { return c.Conn.Get(ctx, last) })
 	if err != nil || len(resp.Kvs) == 0 {
 		return nil, err
 	}
@@ -190,9 +193,9 @@ func (c *Core) LastBreak(ctx context.Context, name string, semaphore bool) (*fen
 // findBreakTimeout is how long an error waits to be explained by the record of a break.
 const findBreakTimeout = 2 * time.Second
 
-// FindBreak returns a *fencing.BrokenError if one of the claims, which are gone, was broken. It returns nil
+// Find returns a *fencing.BrokenError if one of the claims, which are gone, was broken. It returns nil
 // if there is no record of that, or if it cannot be read.
-func (c *Core) FindBreak(ctx context.Context, claims ...queue.Entry) error {
+func Find(ctx context.Context, c *core.Core, claims ...queue.Entry) error {
 	ctx, cancel := context.WithTimeout(ctx, findBreakTimeout)
 	defer cancel()
 	var reads []clientv3.Op

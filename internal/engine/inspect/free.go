@@ -1,4 +1,4 @@
-package core
+package inspect
 
 import (
 	"cmp"
@@ -12,6 +12,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/queue"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -22,21 +23,21 @@ const maxQueueReads = 100
 
 // FreeLocks returns those of the locks that nobody holds or waits for, in the order of names. The names
 // must be valid. A lock may be taken by the time the answer arrives.
-func (c *Core) FreeLocks(ctx context.Context, names []string) ([]string, error) {
-	return WhileOpen(ctx, c, func(ctx context.Context) ([]string, error) { return c.freeLocks(ctx, names) })
+func FreeLocks(ctx context.Context, c *core.Core, names []string) ([]string, error) {
+	return core.WhileOpen(ctx, c, func(ctx context.Context) ([]string, error) { return freeLocks(ctx, c, names) })
 }
 
-// WaitForFreeLocks is like [Core.FreeLocks], but waits until at least one of the locks is free, also while the cluster is
+// WaitForFreeLocks is like [FreeLocks], but waits until at least one of the locks is free, also while the cluster is
 // unavailable. It watches them without joining their queues, so it is in nobody's way, and others may come first.
 // If ctx ends, the error matches ctx.Err, and after a timeout also ErrLocked or ErrUnavailable.
-func (c *Core) WaitForFreeLocks(ctx context.Context, names []string) ([]string, error) {
+func WaitForFreeLocks(ctx context.Context, c *core.Core, names []string) ([]string, error) {
 	var failure error // why it waits
 	var backoff wait.Backoff
 	for {
-		free, err := c.FreeLocks(ctx, names)
+		free, err := FreeLocks(ctx, c, names)
 		if err == nil && len(free) == 0 {
 			failure = fmt.Errorf("all of them are %w", queue.ErrLocked)
-			free, err = WhileOpen(ctx, c, func(ctx context.Context) ([]string, error) { return c.nextFreeLocks(ctx, names) })
+			free, err = core.WhileOpen(ctx, c, func(ctx context.Context) ([]string, error) { return nextFreeLocks(ctx, c, names) })
 		}
 		switch {
 		case len(free) > 0:
@@ -60,7 +61,7 @@ const maxWatchedQueues = 8
 // nextFreeLocks waits until some of the locks are free. It returns none if its watch has ended.
 //
 // Each watch costs a round trip, so many queues share one on their common prefix, if the user may read all of that.
-func (c *Core) nextFreeLocks(ctx context.Context, names []string) (free []string, _ error) {
+func nextFreeLocks(ctx context.Context, c *core.Core, names []string) (free []string, _ error) {
 	var queues []string
 	for _, name := range names {
 		queues = append(queues, c.Space.Queue(name))
@@ -81,7 +82,7 @@ func (c *Core) nextFreeLocks(ctx context.Context, names []string) (free []string
 		}
 	}
 	err := c.Conn.WaitForChange(ctx, watched, func(int64) (found bool, err error) {
-		free, err = c.freeLocks(ctx, names)
+		free, err = freeLocks(ctx, c, names)
 		return len(free) > 0, err
 	})
 	return free, err
@@ -97,7 +98,7 @@ func commonPrefix(all []string) string {
 	return prefix
 }
 
-func (c *Core) freeLocks(ctx context.Context, names []string) (free []string, _ error) {
+func freeLocks(ctx context.Context, c *core.Core, names []string) (free []string, _ error) {
 	ctx, cancel := c.Conn.WithTimeout(ctx)
 	defer cancel()
 	if err := c.Pending.Wait(ctx, names...); err != nil { // a lock that this client has released must not look taken
