@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strconv"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/internal/engine/conn"
@@ -27,23 +28,29 @@ func (q *Queue) AgreeOnLimit(ctx context.Context, c *conn.Conn) error {
 		return nil
 	}
 	key := q.Space.Limit(q.Lock)
-	txn := conn.Txn{
-		If:   []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(key), "=", 0)},
-		Else: []clientv3.Op{clientv3.OpGet(key)},
-	}
+	txn := conn.Txn{Else: []clientv3.Op{clientv3.OpGet(key)}}
 	if q.Limit > 0 {
 		txn.Then = []clientv3.Op{clientv3.OpPut(key, strconv.Itoa(q.Limit)), clientv3.OpPut(q.Space.LimitAuto(q.Lock), "")}
 	}
-	resp, err := c.Read(ctx, "agree on the limit", txn)
-	if err == nil && !resp.Succeeded && q.Limit > 0 && string(First(resp, 0).GetValue()) != strconv.Itoa(q.Limit) {
-		// A late duplicate does no harm: it also needs an empty queue, and every new claim compares the limit.
-		txn.If = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(q.Prefix()), "=", 0).WithPrefix()}
-		resp, err = c.Read(ctx, "replace the limit", txn)
+
+	// It first expects that there is no limit. Comparing the revision keeps a late duplicate from undoing a later change.
+	var found *mvccpb.KeyValue
+	for {
+		expected := found.GetModRevision()
+		txn.If = []clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(key), "=", expected)}
+		if found != nil {
+			txn.If = append(txn.If, clientv3.Compare(clientv3.CreateRevision(q.Prefix()), "=", 0).WithPrefix())
+		}
+		resp, err := c.Read(ctx, "agree on the limit", txn)
+		if err != nil || resp.Succeeded {
+			return err
+		}
+		found = First(resp, 0)
+		if inUse := found.GetModRevision() == expected; inUse || q.Limit == 0 || string(found.GetValue()) == strconv.Itoa(q.Limit) {
+			break
+		}
 	}
-	if err != nil || resp.Succeeded {
-		return err
-	}
-	stored, err := keys.ParseLimit(First(resp, 0).GetValue())
+	stored, err := keys.ParseLimit(found.GetValue())
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrWrongLimit, err)
 	}
