@@ -11,23 +11,23 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// Querier is a *sql.Tx, or what a library makes of one, such as GORM's tx.Statement.ConnPool.
+// Querier is a *sql.Tx, or a library's wrapper around one, such as GORM's tx.Statement.ConnPool.
 type Querier interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
 }
 
-// ErrNoTransaction means that [Fence.Advance] was given a pool or a connection, where the
-// fence would be passed and left in one statement.
+// ErrNoTransaction means that [Fence.Advance] was given a pool or a connection instead of a
+// transaction, so the fence would be held for only one statement.
 var ErrNoTransaction = errors.New("not a transaction: begin one, and pass the fence first in it")
 
-// Advance passes the fences of guards in a transaction of your own, with their sequencers
-// in ctx. It must come first: anything read before it may be older than the fence. Until
-// the transaction ends, no other one gets past these fences. Name all guards in one call,
-// in any order; then two transactions cannot deadlock at the fences.
+// Advance passes the fences of guards in your own transaction, using their sequencers in ctx. Call
+// it first: anything read before it may be out of date. Until the transaction ends, no other
+// transaction gets past these fences. Name all guards in one call, in any order, so that two
+// transactions cannot deadlock at the fences.
 //
-// End the transaction inside the function that runs under the lock. One that stays open overwrites
-// nothing, but the next holder may evict it after that function has reported success.
+// End the transaction inside the function that runs under the lock. A transaction that stays open cannot
+// overwrite a newer holder's data, but the next holder may evict it after that function has reported success.
 //
 // Begin it on the pool, not on a *sql.Conn that you keep: see [DB] for the reason. Advance cannot tell the difference.
 //
@@ -36,21 +36,20 @@ var ErrNoTransaction = errors.New("not a transaction: begin one, and pass the fe
 // PostgreSQL and MariaDB above READ COMMITTED if another transaction has passed since the
 // snapshot began, and in MariaDB after a second at a busy fence.
 //
-// A rollback undoes Advance, so an older holder can write between two transactions of a
-// newer one. The second then fails with [fencing.ErrStale], provided that both run in this
-// process. A service with several replicas cannot rely on that: it must use Do, or commit
-// transactions that only read, too.
+// A rollback undoes Advance, so an older holder can write between two transactions of a newer
+// holder. The second transaction then fails with [fencing.ErrStale], provided that both run in this
+// process. A service with several replicas cannot rely on that: it must use Do, or commit its
+// read-only transactions too.
 //
-// Advance cannot see whether you commit. So if the database loses this transaction, the
-// holder does not get [fencing.ErrFenceLost], as it would after Do. For the same reason, it is
-// Advance itself that counts as progress for the lock's limit on silence, unless the holder's
-// previous transaction was rolled back. To count from the commit, call the lock's Progress after it.
+// Advance cannot see whether you commit. So if the database loses this transaction, the holder does not
+// get [fencing.ErrFenceLost], as it would after Do. For the same reason, the call to Advance, not the
+// commit, counts as progress for the lock's MaxSilence limit, unless the holder's previous transaction
+// was rolled back. To count from the commit, call the lock's Progress method after committing.
 //
-// Rolling back to a savepoint from before Advance undoes it. MySQL ends the transaction
-// after a deadlock (error 1213), and SQLite after ON CONFLICT ROLLBACK or on a full disk;
-// the statements that follow are committed one by one, without the fence. So after any
-// error, roll back; never retry a single statement. In these two, only Do can write to
-// tables under [Fence.Protect].
+// Rolling back to a savepoint from before Advance undoes Advance. MySQL ends the transaction after
+// a deadlock (error 1213), and SQLite after ON CONFLICT ROLLBACK or on a full disk; the statements
+// that follow are committed one by one, without the fence. So after any error, roll back; never
+// retry a single statement. In MySQL and SQLite, only Do can write to tables under [Fence.Protect].
 func (f *Fence) Advance(ctx context.Context, tx Querier, guards ...string) error {
 	own, ok := tx.(interface{ Rollback() error })
 	if !ok {
@@ -70,8 +69,8 @@ type PgxTx[Tag any, Row interface{ Scan(dest ...any) error }] interface {
 	Rollback(ctx context.Context) error
 }
 
-// AdvancePgx is [Fence.Advance] for a transaction of pgx or pgxpool, version 5.7 or newer.
-// It refuses a nested one with [ErrNoTransaction]: that is only a savepoint, whose Commit commits nothing.
+// AdvancePgx is [Fence.Advance] for a pgx or pgxpool transaction, version 5.7 or newer. It refuses a nested
+// transaction with [ErrNoTransaction], because that is only a savepoint, whose Commit commits nothing.
 func AdvancePgx[Tag any, Row interface{ Scan(dest ...any) error }](
 	ctx context.Context, f *Fence, tx PgxTx[Tag, Row], guards ...string,
 ) error {
@@ -87,7 +86,7 @@ func AdvancePgx[Tag any, Row interface{ Scan(dest ...any) error }](
 	return err
 }
 
-// pgxSavepoint is the type of a nested pgx.Tx. This package imports no driver, so it knows the name only; a test with pgx checks it.
+// pgxSavepoint is the type name of a nested pgx.Tx. This package imports no driver, so it compares names; a test checks this against pgx.
 const pgxSavepoint = "*pgx.dbSimulatedNestedTx"
 
 // isSavepoint reports whether tx is a nested pgx.Tx, or embeds one, as a wrapper for tracing does.
@@ -107,7 +106,7 @@ func isSavepoint(tx reflect.Value) bool {
 
 const pgxRollbackTimeout = 5 * time.Second
 
-// advanceOwn passes the fences in a transaction of the caller's, and keeps the receipts.
+// advanceOwn passes the fences in the caller's transaction, and stores the receipts.
 func (f *Fence) advanceOwn(ctx context.Context, tx querier, guards []string) error {
 	seqs, receipts, err := f.advance(ctx, tx, guards)
 	if err != nil {
@@ -147,8 +146,8 @@ func (f *Fence) advance(ctx context.Context, tx querier, guards []string) (seqs 
 	return seqs, receipts, nil
 }
 
-// verifyBefore asks Verify about the tokens that would raise a fence. A fence never falls,
-// so one that has admitted the token before admits or refuses it without asking.
+// verifyBefore calls Verify for the tokens that would raise a fence. A fence never decreases, so
+// once it has reached a token, it can admit or refuse that token without Verify.
 func (f *Fence) verifyBefore(ctx context.Context, db querier, seqs []fencing.Sequencer) error {
 	return f.verify(ctx, seqs, func(seq fencing.Sequencer) (bool, error) {
 		highest, err := f.highest(ctx, db, seq.Lock)
@@ -156,7 +155,7 @@ func (f *Fence) verifyBefore(ctx context.Context, db querier, seqs []fencing.Seq
 	})
 }
 
-// verifyAfter asks Verify about the tokens that have raised a fence in this transaction of MySQL.
+// verifyAfter calls Verify for the tokens that have raised a fence in this MySQL transaction.
 func (f *Fence) verifyAfter(ctx context.Context, tx querier, seqs []fencing.Sequencer) error {
 	return f.verify(ctx, seqs, func(seq fencing.Sequencer) (raised bool, err error) {
 		err = tx.queryRow(ctx, `SELECT raised FROM fencelock_fence WHERE guard = ? FOR UPDATE`, seq.Lock).Scan(&raised)

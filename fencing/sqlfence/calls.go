@@ -11,7 +11,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// calls is how one dialect calls what its schema defines. See [Fence.localize] for PostgreSQL's names.
+// calls holds one dialect's statements for using its schema. See [Fence.localize] for PostgreSQL's names.
 type calls struct {
 	leave   string // (guard, token) closes protected tables, and fails if the transaction that entered has ended
 	highest string // (guard)
@@ -58,7 +58,7 @@ const (
 // the SQLSTATE.
 var refusalText = regexp.MustCompile(`fencelock (FL\d{3}): (?:token \d+ is stale: the \w+ is at (\d+))?`)
 
-// parseRefusal returns the code in err, or "", and where the fence or the floor is, or 0.
+// parseRefusal returns the error code in err, or "", and the token of the fence or floor, or 0.
 func parseRefusal(err error) (code string, at fencing.Token) {
 	match := refusalText.FindStringSubmatch(err.Error())
 	if match == nil {
@@ -90,7 +90,7 @@ func (f *Fence) callLeave(ctx context.Context, tx querier, seq fencing.Sequencer
 	return tx.exec(ctx, f.calls.leave, seq.Lock, int64(seq.Token))
 }
 
-// callPass passes a fence, and returns the receipt. With entering, it also opens protected tables until callLeave.
+// callPass passes a fence, and returns the receipt. If entering is set, it also makes protected tables writable until callLeave.
 func (f *Fence) callPass(ctx context.Context, tx querier, seq fencing.Sequencer, entering bool) (receipt string, err error) {
 	earlier := remembered.of(seq)
 	switch f.config.Dialect {
@@ -107,7 +107,7 @@ func (f *Fence) callPass(ctx context.Context, tx querier, seq fencing.Sequencer,
 	return receipt, err
 }
 
-// pass passes the fences in order, and returns a receipt for each. The caller keeps these if the holder gets to read anything.
+// pass passes the fences in order, and returns a receipt for each. The caller must store them before the holder reads anything.
 func (f *Fence) pass(ctx context.Context, tx querier, seqs []fencing.Sequencer, entering bool) ([]string, error) {
 	var receipts []string
 	for _, seq := range seqs {
@@ -120,7 +120,7 @@ func (f *Fence) pass(ctx context.Context, tx querier, seqs []fencing.Sequencer, 
 	return receipts, nil
 }
 
-// translate turns the database's error at a fence into one of ours.
+// translate converts a database error from passing a fence to one of this package's errors.
 func (f *Fence) translate(ctx context.Context, tx querier, seq fencing.Sequencer, err error) error {
 	code, at := parseRefusal(err)
 	switch {
@@ -167,7 +167,7 @@ func hasState(err error, state string) bool {
 // missingSchema matches what the three databases say about a schema, table or function that does not exist.
 var missingSchema = regexp.MustCompile(`no such table: \S*fencelock_|(fencelock[._]\w+|schema "\w+")[\w(), ."']* (does not|doesn't) exist`)
 
-// deniedSchema matches what PostgreSQL says to a role that the installation has not named.
+// deniedSchema matches PostgreSQL's error for a role that was not granted access when the schema was installed.
 var deniedSchema = regexp.MustCompile(`permission denied for (schema fencelock|function (fencelock_)?advance)`)
 
 func suggestInstall(err error) error {

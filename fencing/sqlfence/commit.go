@@ -27,7 +27,7 @@ func commit(tx *sql.Tx) error {
 const failedBefore = "commit unexpectedly resulted in rollback"
 
 // refused reports whether the database itself said that the transaction was rolled back. The package
-// comment lists these answers. Any other may come from a proxy, or from a server that has committed.
+// comment lists these errors. Any other error may come from a proxy, or from a server that has committed.
 func refused(err error) bool {
 	switch state := sqlState(err); {
 	case state == "40001", state == "40002", state == "40P01":

@@ -31,16 +31,16 @@ type Config struct {
 	// Dialect has no default.
 	Dialect Dialect
 
-	// Schema is the schema of PostgreSQL in which the fence is installed; the default is
+	// Schema is the PostgreSQL schema in which the fence is installed; the default is
 	// "fencelock", a schema of its own. Name another one only if you cannot create schemas.
 	// A database has one fence, so all programs must agree. The other dialects use the
 	// current database, and Schema must be empty.
 	Schema string
 
-	// Verify is called with each token that would raise a fence; if it returns an error,
-	// the token is refused. The client's Check method is one. Without Verify, every
-	// number is admitted, and one that was never issued locks out all later holders until
-	// [Fence.Repair]. Verify costs one read in each transaction.
+	// Verify is called with each token that would raise a fence; if it returns an error, the token is
+	// refused. The client's Check method can be used here. Without Verify, every token is admitted,
+	// and one that was never issued locks out all later holders until you call [Fence.Repair]. Verify
+	// costs one read in each transaction.
 	Verify func(ctx context.Context, seq fencing.Sequencer) error
 
 	// Isolation is the level of the transactions that Do opens; the default is the

@@ -22,12 +22,12 @@ import (
 // it must not run statements that commit implicitly, such as CREATE TABLE. fn runs at
 // most once. A nested Do with the same guard would deadlock.
 //
-// Each commit counts as progress for the lock's limit on silence, even if fn has only read. The statements
-// before it do not, so in a transaction that takes longer than that limit, call the lock's Progress.
+// Each commit counts as progress for the lock's MaxSilence limit, even if fn only read. Individual statements
+// do not count, so call the lock's Progress method in a transaction that takes longer than the limit.
 //
-// If fn fails, Do rolls back, and then raises the fence in a transaction of its own, so that
-// what fn has read stays true. If another holder has slipped in between the two, the error is
-// [fencing.ErrStale] instead of that of fn.
+// If fn fails, Do rolls back, and then raises the fence in a separate transaction, so that what fn
+// read remains valid. If another holder got in between the two transactions, Do returns
+// [fencing.ErrStale] instead of fn's error.
 //
 // If the database ends the transaction while fn runs, for example because of a deadlock,
 // nothing that fn does afterwards takes effect, and Do returns an error. For this, the
@@ -42,14 +42,13 @@ import (
 //   - The answer to the commit was lost. If the transaction is still running, it holds the
 //     fence's row, so its outcome is settled before the next Do with this guard, by any
 //     holder, can read or write.
-//   - The transaction ended while fn ran, so a part of its writes may be committed, even
-//     without the fence; only [Fence.Protect] refuses those. The error wraps that of fn.
-//     A deadlock that fn returns is not uncertain: call Do again.
+//   - The transaction ended while fn ran, so some of fn's writes may have been committed, even
+//     without the fence; only [Fence.Protect] refuses such writes. The error wraps fn's error. If
+//     fn returns a deadlock error, the outcome is not uncertain: call Do again.
 //
-// A commit by fn can go unreported if Do cannot ask the database any more: ctx has ended,
-// the connection is broken, or PostgreSQL has aborted the next transaction. Do then fails
-// with that error. In MySQL, Do succeeds after a commit by fn if nobody has passed the
-// fence since, because nothing was lost.
+// If fn commits, Do may be unable to detect it, because ctx has ended, the connection is broken, or
+// PostgreSQL has aborted the next transaction. Do then fails with that error. In MySQL, Do succeeds
+// after a commit by fn if nobody has passed the fence since, because nothing was lost.
 func (f *Fence) Do(ctx context.Context, db DB, guard string, fn func(tx *sql.Tx) error) error {
 	return f.DoAll(ctx, db, []string{guard}, fn)
 }
@@ -79,14 +78,14 @@ func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *s
 		return err
 	}
 	if refusal := f.raise(ctx, db, seqs); errors.Is(refusal, errCrossed) || errors.Is(refusal, errLost) {
-		// The caller must not act on fn's error, which may rest on what fn has read.
+		// The caller must not act on fn's error, which may be based on outdated reads.
 		return fmt.Errorf("%w (the transaction had failed with: %v)", refusal, err)
 	}
 	return err
 }
 
-// raise passes the fences in a transaction that does nothing else. It follows a rollback, which has
-// undone the pass but not what the holder has learned: its next transaction may reach another process.
+// raise passes the fences in a transaction that does nothing else. It is called after a rollback, which undoes the pass although the
+// holder may still act on what it read. Receipts are not enough, because the holder's next transaction may run in another process.
 func (f *Fence) raise(ctx context.Context, db DB, seqs []fencing.Sequencer) error {
 	tx, err := f.begin(ctx, db, seqs, false)
 	if err != nil {

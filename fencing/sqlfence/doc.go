@@ -11,9 +11,9 @@
 //
 // # How it works
 //
-// The fence is a function in the database, which [Fence.Install] or "fencelock sql" puts
-// there. The directory schema has its text and contract, and docs/sql.md its settings and
-// upkeep. This package calls it, as the clients in other languages do.
+// The fence is a function in the database, installed by [Fence.Install] or "fencelock sql". The
+// schema directory contains its source and contract, and docs/sql.md describes its settings and
+// maintenance. This package calls that function, as the clients in other languages do.
 //
 // A table has one row for each guard, with the highest token that was admitted:
 //
@@ -28,25 +28,25 @@
 //
 // # Reads that are rolled back
 //
-// A rollback undoes the raising of the fence, but the holder still knows what it has read.
-// If an older holder now writes, the newer one's next transaction would overwrite that. So
-// each pass returns a receipt, whose stem identifies the last pass with a lower token. As long as
-// no older holder gets in, all passes with one token get the same stem. Each pass shows the
-// database the holder's earlier receipts, and the database refuses the holder if the stems differ.
+// A rollback undoes the raising of the fence, but the holder still knows what it has read. If an
+// older holder now writes, the newer holder's next transaction would overwrite that write. So each
+// pass returns a receipt, whose stem identifies the last pass with a lower token. As long as no
+// older holder gets in, all passes with one token get the same stem. Each pass sends the holder's
+// earlier receipts to the database, which refuses the holder if the stems differ.
 //
 // Receipts are kept in memory, for at least the last 50,000 holders. They do not help if a
 // holder's requests reach several processes. So [Fence.Do] also raises the fence again after
 // a rollback, before it returns.
 //
-// # Commits that are gone
+// # Lost commits
 //
-// A receipt ends with the number of its pass. Once [Fence.Do] has committed, the holder shows
-// that receipt as committed. If a later pass gets another stem, or no higher number, the database
-// has gone back, as after a failover or a restore, and the holder gets [fencing.ErrFenceLost].
+// A receipt ends with the number of its pass. Once [Fence.Do] has committed, the holder presents that receipt
+// as committed. If a later pass gets a different stem, or a number that is not higher, the database has
+// reverted to an earlier state, as in a failover or a restore, and the holder gets [fencing.ErrFenceLost].
 //
-// This misses a transaction whose commit was uncertain, and one that you have committed yourself
-// after [Fence.Advance]. It also misses a loss if passes with the same token, from another process
-// or already under way, make up for the lost ones before the holder comes again.
+// This check does not cover a transaction whose commit was uncertain, or one that you committed
+// yourself after [Fence.Advance]. It also misses a loss if passes with the same token, from another
+// process or already in flight, restore the count before the holder's next pass.
 //
 // # The fence comes first
 //
@@ -75,11 +75,11 @@
 //
 // # Stopped and disconnected holders
 //
-// A transaction holds its fence until it ends, even if its process is stopped or its
-// network is gone. A newer holder that has waited for a second ends the sessions of lower
-// tokens at its fence, with its own privileges. A session with the same token is never
-// ended, so a holder whose connection was cut waits until the server gives that one up.
-// SQLite's lock belongs to the stopped process, and no other process can release it: kill
+// A transaction holds its fence until it ends, even if its process is stopped or its network is
+// down. After waiting for a second, a newer holder uses its own privileges to terminate the
+// sessions that hold the fence with lower tokens. A session with the same token is never
+// terminated, so a holder whose connection was cut must wait until the server drops the old
+// session. SQLite's lock belongs to the stopped process, and no other process can release it: kill
 // the process.
 //
 // # Tokens that were never issued
@@ -111,11 +111,10 @@
 //
 // # Limitations
 //
-// A fence is as durable as its database. A replica that takes over without the last
-// commits, and a restored backup, have fences as old as their data, and none for newer
-// guards. With Config.Verify, a holder that has been overtaken since then is still
-// refused, unless its own token is the one that the fence has gone back to. Without
-// Verify, it is admitted until the current holder comes back. So after a failover or a
-// restore, before you let clients in, call [Fence.Prune] with the lock cluster's revision,
-// which "fencelock status" shows, and then have the holders take their locks again.
+// A fence is as durable as its database. A restored backup, or a replica that takes over without
+// the last commits, has fences as old as its data, and none for newer guards. With Config.Verify, a
+// holder that has been overtaken since then is still refused, unless the fence has reverted to that
+// holder's own token. Without Verify, it is admitted until the current holder comes back. So after
+// a failover or a restore, before you let clients in, call [Fence.Prune] with the lock cluster's
+// revision, which "fencelock status" shows, and then have the holders take their locks again.
 package sqlfence

@@ -20,9 +20,9 @@ type Fence struct {
 
 // DB is a *sql.DB, or a type that embeds one.
 //
-// A *sql.Conn is left out on purpose. When a transaction's context ends, database/sql rolls it back in the background.
-// A pool waits for that before it uses the connection again, but a *sql.Conn does not, so the rollback could undo the
-// next transaction just before its commit. MySQL would acknowledge that commit all the same.
+// *sql.Conn is excluded on purpose. When a transaction's context ends, database/sql rolls it back in the
+// background. A pool waits for the rollback before it reuses the connection, but a *sql.Conn does not, so the
+// rollback could undo the next transaction just before its commit. MySQL would still acknowledge that commit.
 type DB interface {
 	Conn(ctx context.Context) (*sql.Conn, error)
 	BeginTx(ctx context.Context, opts *sql.TxOptions) (*sql.Tx, error)
@@ -40,7 +40,7 @@ func New(cfg Config) (*Fence, error) {
 	return f, nil
 }
 
-// withSchemaLock changes the schema in a transaction. Except in MariaDB, changes take turns.
+// withSchemaLock changes the schema in a transaction. Concurrent changes are serialized, except in MariaDB.
 func (f *Fence) withSchemaLock(ctx context.Context, db DB, change func(tx *sql.Tx) error) error {
 	conn, err := db.Conn(ctx)
 	if err != nil {
@@ -99,9 +99,9 @@ func (f *Fence) Repair(ctx context.Context, db DB, guard string, wrong, right fe
 	})
 }
 
-// Prune deletes the rows of the locks whose names begin with prefix and which were last used
-// with a token below oldest, except those that a transaction holds. First it raises the floor
-// of that prefix to oldest: from then on, such a lock without a row refuses lower tokens.
+// Prune deletes the rows of locks whose names begin with prefix and that were last used with a
+// token below oldest, except rows that a transaction has locked. It first raises the prefix's floor
+// to oldest: from then on, a fence under that prefix that has no row refuses lower tokens.
 //
 // Pass the result of Client.OldestToken; a higher number would refuse live holders. For the same
 // reason, all locks under prefix must belong to that client's cluster and namespace. The

@@ -16,7 +16,7 @@ var schemas embed.FS
 // schemaVersion is the version that the files in schema install.
 const schemaVersion = 1
 
-// Grant lets a role of PostgreSQL, and its members, pass the fence.
+// Grant allows a PostgreSQL role and its members to pass the fence.
 type Grant struct {
 	Role string
 
@@ -25,17 +25,17 @@ type Grant struct {
 	Bypass bool
 }
 
-// Install creates the fence's tables and functions, or upgrades those of an earlier version. It
-// is for programs without a migration tool. Any number of processes may call it at once, and
-// again. It fails if a newer version is installed.
+// Install creates the fence's tables and functions, or upgrades those of an earlier version. It is
+// for programs without a migration tool. It is idempotent, and any number of processes may call it
+// at once. It fails if a newer version is installed.
 //
-// A user who may pass the fence but not install it can call Install, too. Then it changes nothing,
-// and fails unless this version is installed and grants have been made before.
+// A user who may pass the fence but not install it can also call Install. In that case Install
+// changes nothing, and fails unless this version is already installed with the given grants.
 //
-// In PostgreSQL, the first installation fails if the database has a fence in another schema than
-// Config.Schema. The owner can pass the fence, and bypass it. Other roles get what
-// grants, or those of an earlier installation, give them. Everybody else's privileges are revoked.
-// In the other dialects, grants must be empty.
+// In PostgreSQL, the first installation fails if the database has a fence in a schema other than
+// Config.Schema. The owner can pass the fence and bypass it. Other roles get the privileges in
+// grants, and keep those from earlier installations. All other privileges are revoked. In the other
+// dialects, grants must be empty.
 func (f *Fence) Install(ctx context.Context, db DB, grants ...Grant) error {
 	statements, err := f.InstallSQL(grants...)
 	if err != nil {
@@ -59,8 +59,8 @@ func (f *Fence) Install(ctx context.Context, db DB, grants ...Grant) error {
 		"and grant it to this user", err)
 }
 
-// mayNotInstall reports whether an installation has failed for lack of privileges, and has changed nothing. MariaDB and MySQL
-// cannot roll one back, so there only a refusal of the first statement counts.
+// mayNotInstall reports whether an installation failed for lack of privileges, without changing anything.
+// MariaDB and MySQL cannot roll an installation back, so for them only a refusal of the first statement counts.
 func mayNotInstall(err error) bool {
 	return hasState(err, "42501") || strings.Contains(err.Error(), "CREATE command denied")
 }

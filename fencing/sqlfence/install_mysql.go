@@ -12,11 +12,11 @@ import (
 
 // The statements in this file serve two servers. Only MySQL runs what is inside /*!80000 … */, and only MariaDB /*M! … */.
 
-// installPause is how long Install waits before it tries again, after it has met another installation.
+// installPause is how long Install waits before retrying after a conflict with a concurrent installation.
 const installPause = 20 * time.Millisecond
 
-// installInMySQL leaves alone the procedures and triggers that are up to date. MySQL cannot create them again without
-// disturbing the holders, and a program calls Install whenever it starts.
+// installInMySQL installs the schema, skipping procedures and triggers that are up to date. MySQL
+// cannot recreate them without disturbing the holders, and a program calls Install whenever it starts.
 func installInMySQL(ctx context.Context, tx *sql.Tx) error {
 	script, err := schemas.ReadFile("schema/mysql.sql")
 	if err != nil {
@@ -30,8 +30,8 @@ func installInMySQL(ctx context.Context, tx *sql.Tx) error {
 	return err
 }
 
-// metAnotherInstallation recognizes MariaDB's error 1684. There, installations run side by side, and information_schema
-// refuses to describe a table that another one is just creating. Every statement can be repeated.
+// metAnotherInstallation recognizes MariaDB's error 1684. In MariaDB, installations run concurrently, and
+// information_schema refuses to describe a table that another installation is creating. Every statement is safe to retry.
 func metAnotherInstallation(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "concurrent DDL statement")
 }
@@ -68,15 +68,15 @@ var (
 	createsTrigger   = regexp.MustCompile(`CREATE TRIGGER IF NOT EXISTS (\w+)[^;]*`)
 )
 
-// A statement that waits for the whole table of fences holds up all holders, and so keeps them from evicting the one that it
-// is waiting for. These two limit such a wait in MySQL.
+// A statement that waits to lock the whole fence table blocks all holders, which keeps them from
+// evicting the stalled holder that it is waiting for. These two statements limit such a wait in MySQL.
 const (
 	limitsWait   = `/*!80000 SET @fencelock_wait = @@lock_wait_timeout, lock_wait_timeout = 5 */`
 	restoresWait = `/*!80000 SET lock_wait_timeout = @fencelock_wait */`
 )
 
-// CREATE TRIGGER is such a statement, even if the trigger exists. So MariaDB looks first. MySQL has no IF outside
-// procedures, and cannot create triggers inside them.
+// CREATE TRIGGER locks the whole table, even if the trigger exists, so in MariaDB the statement checks for the
+// trigger first. MySQL cannot do that: it has no IF outside procedures, and cannot create triggers inside them.
 const createsMissingTrigger = `/*!80000 $0 */
 /*M! IF NOT EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name = '$1') THEN
     EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 5 FOR $0';

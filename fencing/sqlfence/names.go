@@ -47,7 +47,7 @@ func checkLiteral(name string) error {
 	return nil
 }
 
-// ownSchema is the schema of PostgreSQL that the fence has to itself.
+// ownSchema is the name of the fence's dedicated PostgreSQL schema.
 const ownSchema = "fencelock"
 
 // ownObject matches the name of a table or function in that schema.
@@ -79,7 +79,7 @@ func (d Dialect) quoteName(name string) string {
 	return `"` + name + `"`
 }
 
-// postgresArray returns an array of texts that need no escaping.
+// postgresArray returns an array literal of strings, which must not need escaping.
 func postgresArray(texts []string) string {
 	if len(texts) == 0 {
 		return "'{}'"

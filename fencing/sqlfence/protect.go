@@ -19,14 +19,14 @@ type Protection struct {
 	// Guard is the lock's name, or the first part of it if Column is set.
 	Guard string
 
-	// Column has the rest of the name, as the database prints it: with the guard "accounts/"
-	// and the column "id", the lock "accounts/42" guards the row with ID 42. If no column has
-	// the right text, add a generated one. Without Column, one lock guards the whole table.
-	// A row in which Column is NULL has no lock, so every write that needs one is refused.
+	// Column holds the rest of the name, as the database prints it: with the guard "accounts/" and the
+	// column "id", the lock "accounts/42" guards the row with ID 42. If no column has the right text,
+	// add a generated one. Without Column, one lock guards the whole table. A row in which Column is
+	// NULL has no lock, so every write to it that needs a lock is refused.
 	Column string
 
-	// Only limits the protection against updates to these columns and Column. An update that
-	// leaves their values as they are needs no lock. Without Only, every update needs it.
+	// Only restricts update protection to the listed columns and Column: an update that leaves their
+	// values unchanged needs no lock. If Only is empty, every update needs the lock.
 	Only []string
 }
 
@@ -39,13 +39,13 @@ const Unfenced = "FENCE"
 // key. Roll back the transaction of a refused statement. In PostgreSQL and MySQL, the
 // refusal has the SQL state [Unfenced].
 //
-// PostgreSQL identifies the transaction that has passed a fence by its ID, so it does not
-// matter how the fence was passed. MySQL and SQLite have no such ID. There, only
-// [Fence.Do] can write, or SQL in a block as schema/README.md describes it.
+// PostgreSQL identifies the transaction that has passed a fence by its ID, so it does not matter
+// how the fence was passed. MySQL and SQLite have no such ID, so the only ways to write are
+// [Fence.Do] and an SQL block as described in schema/README.md.
 //
-// docs/sql.md lists what triggers cannot refuse, and says how to migrate a protected table.
-// The error is [errors.ErrUnsupported] for a table that other tables inherit from, and for
-// one of MySQL that is not in InnoDB.
+// docs/sql.md lists what triggers cannot refuse, and explains how to migrate a protected table. The
+// error is [errors.ErrUnsupported] for a table that other tables inherit from, and for a MySQL
+// table that does not use InnoDB.
 //
 // Calling Protect again is cheap. If p has changed, it replaces the table's protection without
 // a gap, and waits for the transactions that are using the table. The fence must be installed;

@@ -63,16 +63,16 @@ const mysqlDeclarations = `    DECLARE lock_name VARCHAR(256) CHARACTER SET utf8
     DECLARE is_entered BOOLEAN;
 `
 
-// mysqlCheck is a format for a lock's name and a description of the write. It looks whether this
-// connection has entered the fence, in three steps:
+// mysqlCheck is a format string that takes a lock's name and a description of the write. It checks
+// whether this connection has entered the fence, in three steps:
 //
-//  1. A plain read refuses most writes. It locks nothing, because the lock would outlast
-//     the refusal, and no holder could find out whom to evict. schema/README.md lists the
-//     settings under which InnoDB locks all the same.
-//  2. A locking read confirms it: after a commit inside a
-//     block, a snapshot would not show that somebody has passed since. It waits
-//     for nobody: a row that another has locked is not ours.
-//  3. A rise of passes shows fencelock_evict who has the lock, also after such a commit.
+//  1. A plain read refuses most writes. It locks nothing, because the lock would outlast the
+//     refusal, and no holder could find out which session to evict. schema/README.md lists the
+//     settings under which InnoDB takes a lock anyway.
+//  2. A locking read confirms the result: after a commit inside a block, a snapshot would not show
+//     that another holder has passed since. The read never waits, because a row that another
+//     session has locked cannot be ours.
+//  3. Incrementing passes shows fencelock_evict which session has the lock, even after such a commit.
 const mysqlCheck = `    SET lock_name = LEFT(%s, 256);
     SELECT COUNT(*) INTO is_entered FROM fencelock_fence WHERE guard = CAST(lock_name AS BINARY) AND writer = CONNECTION_ID() AND entered;
     IF is_entered THEN
@@ -87,7 +87,7 @@ const mysqlCheck = `    SET lock_name = LEFT(%s, 256);
     UPDATE fencelock_fence SET passes = passes + 1 WHERE guard = CAST(lock_name AS BINARY);
 `
 
-// inABlock ends a refusal in MySQL and SQLite, where passing the fence is not enough.
+// inABlock is the end of a refusal's message in MySQL and SQLite, where passing the fence is not enough.
 const inABlock = "through transaction() or Fence.Do"
 
 // mysqlExemption returns the statement that ends a trigger early if the write needs no lock, or "".
@@ -99,7 +99,7 @@ func mysqlExemption(p Protection, event string) string {
 		condition = fmt.Sprintf(`(SELECT COUNT(*) = 1 AND MAX(column_name) = '%s' FROM information_schema.statistics
         WHERE table_schema = DATABASE() AND table_name = '%s' AND index_name = 'PRIMARY')`, p.Column, name)
 	case event == "UPDATE" && len(p.Only) > 0:
-		// A comparison of values may ignore case and trailing spaces, and one of their text misses the last digits of a FLOAT.
+		// Comparing values may ignore case and trailing spaces, and comparing their text misses the last digits of a FLOAT.
 		const format = "OLD.%[1]s <=> NEW.%[1]s AND CAST(OLD.%[1]s AS BINARY) <=> CAST(NEW.%[1]s AS BINARY)"
 		var same []string
 		for _, column := range p.columns() {

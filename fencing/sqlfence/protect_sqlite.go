@@ -32,8 +32,8 @@ func sqliteProtection(p Protection) ([]string, error) {
 	return append(statements, "RELEASE fencelock_protect"), nil
 }
 
-// sqliteTrigger looks whether the fence is entered. SQLite has one writer at a time, and
-// fencelock_leave comes before the commit, so a writer that finds it so has entered itself.
+// sqliteTrigger checks whether the fence is entered. SQLite has one writer at a time, and fencelock_leave
+// comes before the commit, so a writer that finds the fence entered must have entered it itself.
 //
 // REPLACE removes rows, whatever their lock, and runs their triggers only if
 // recursive_triggers is on.

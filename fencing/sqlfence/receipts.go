@@ -10,11 +10,11 @@ import (
 	"github.com/fencelock/fencelock/fencing/internal/memory"
 )
 
-// remembered belongs to the process, so that it also protects a holder who creates a Fence for each transaction.
+// remembered is process-wide, so that it also protects a holder that creates a Fence for each transaction.
 var remembered = receipts{recent: memory.Recent[fencing.Sequencer, []receipt]{Size: memory.Holders}}
 
-// receipts has what the database has answered to the passes of the most recent holders: one
-// receipt for each database in which a holder has passed. The package comment says what they are for.
+// receipts stores the receipts of the most recent holders: one for each database in which a holder
+// has passed a fence. The package comment explains what they are for.
 type receipts struct {
 	mu     sync.Mutex
 	recent memory.Recent[fencing.Sequencer, []receipt]
@@ -27,14 +27,14 @@ type receipt struct {
 	committed uint64 // the highest number of a pass that is known to have been committed, or 0
 }
 
-// splitReceipt separates the number of the pass from what comes before it.
+// splitReceipt splits a receipt into its stem and the number of the pass.
 func splitReceipt(issued string) (stem string, number uint64) {
 	end := strings.LastIndex(issued, ":") + 1
-	number, _ = strconv.ParseUint(issued[end:], 10, 64) // 0 claims nothing
+	number, _ = strconv.ParseUint(issued[end:], 10, 64) // 0, after an error, claims no pass
 	return issued[:end], number
 }
 
-// of returns a holder's receipts as the database wants to see them.
+// of returns a holder's receipts in the format that the database expects.
 func (r *receipts) of(seq fencing.Sequencer) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -49,8 +49,8 @@ func (r *receipts) of(seq fencing.Sequencer) string {
 	return strings.Join(shown, " ")
 }
 
-// repeats reports whether the holder has had a receipt with this number before. A rollback undoes the
-// counting, so its previous transaction in that database was not committed.
+// repeats reports whether the holder has already had a receipt with this number. If so, its previous
+// transaction in that database was not committed, because only a rollback undoes the count.
 func (r *receipts) repeats(seq fencing.Sequencer, issued string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

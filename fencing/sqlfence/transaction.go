@@ -28,14 +28,14 @@ type transaction struct {
 	conn      *sql.Conn           // nil in PostgreSQL
 	over      bool                // the server has said that it committed or rolled back
 	entered   []fencing.Sequencer // the fences that were entered, until Do has committed
-	onCommit  func()              // is called when the server has said that it committed
+	onCommit  func()              // called once the server has confirmed the commit
 	mayCommit atomic.Bool
 }
 
 // open begins a transaction.
 func (f *Fence) open(ctx context.Context, db DB) (*transaction, error) {
 	if err := ctx.Err(); err != nil {
-		return nil, err // a failed prepare would cost the connection
+		return nil, err // a failed prepare would discard the connection
 	}
 	t := &transaction{dialect: f.config.Dialect}
 	begin := db.BeginTx
@@ -87,8 +87,8 @@ func (t *transaction) restore(ctx context.Context) error {
 
 var errStillEntered = errors.New("the connection has still entered a fence")
 
-// checkLeft returns errStillEntered if the rollback in MySQL has not undone the pass that entered,
-// because fn has committed. Protected tables would be open to the connection's next user.
+// checkLeft returns errStillEntered if the connection is still inside a fence after a rollback in MySQL,
+// which happens if fn has committed. Protected tables would then be writable for the connection's next user.
 func (t *transaction) checkLeft(ctx context.Context) error {
 	if len(t.entered) == 0 {
 		return nil

@@ -9,11 +9,11 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// waiters lets only one goroutine at a time wait in the database for the fence of one
-// holder. Otherwise each of them would take up a connection, and above READ COMMITTED
-// PostgreSQL would refuse all of them whenever one gets through.
+// waiters lets only one goroutine per holder wait for the fence in the database at a time.
+// Otherwise each waiting goroutine would take up a connection, and above READ COMMITTED PostgreSQL
+// would fail all the others whenever one gets through.
 type waiters struct {
-	waiting sync.Map // from waiterKey to a chan struct{} that is closed when it is free again
+	waiting sync.Map // maps a waiterKey to a chan struct{} that is closed when the key is released
 }
 
 type waiterKey struct {
