@@ -22,15 +22,15 @@ const (
 	longestWait  = 32 * time.Millisecond
 )
 
-// takeoverDelay is how long to wait for the lock before taking it over. What is done under the
+// takeoverDelay is how long to wait for the lock before taking it over. The work done under the
 // lock, renaming files and syncing the directory, takes milliseconds.
 const takeoverDelay = 2 * time.Second
 
-// errRetry means that the prepared files are gone or have become useless, because
-// somebody has taken over or has changed the file.
+// errRetry means that the prepared files are gone or out of date, because another operation has
+// taken over or changed the file.
 var errRetry = errors.New("prepare again")
 
-// retryLimit is how long an operation starts over after errRetry. One attempt may copy a large file, and wait for a takeover.
+// retryLimit is how long an operation keeps retrying after errRetry. One attempt may copy a large file and wait for a takeover.
 const retryLimit = time.Minute
 
 // attempt is one attempt of an operation: what it has prepared, and the lock on the side
@@ -39,10 +39,10 @@ type attempt struct {
 	*File
 	workspace
 	holder   memory.Holder
-	recalled memory.Position // where the holder has seen the file before this operation
+	recalled memory.Position // the last position that the holder saw before this operation
 
-	record record   // what the side file says; zero if there is none yet
-	raised record   // what the prepared side file says
+	record record   // the side file's contents; zero if there is no side file yet
+	raised record   // the prepared side file's contents
 	side   *os.File // locked
 	source *os.File // the file that an append has copied; nil if there was none
 }
@@ -86,8 +86,8 @@ func (a *attempt) precheck(ctx context.Context, seq fencing.Sequencer) error {
 	return a.prepareSide(seq)
 }
 
-// staleBehindLink returns a StaleError if the file's name is a link to a neighbour whose fence refuses seq.
-// The real name would not help that holder.
+// staleBehindLink returns a StaleError if the file is a symbolic link to a file in the same
+// directory whose fence refuses seq. Telling that holder to use the real name would not help.
 func (a *attempt) staleBehindLink(seq fencing.Sequencer) error {
 	target, err := a.dir.Readlink(a.name)
 	if err != nil || target != filepath.Base(target) {
@@ -100,7 +100,7 @@ func (a *attempt) staleBehindLink(seq fencing.Sequencer) error {
 	return real.compare(seq)
 }
 
-// openSide opens the side file, and says what to do if this user may not.
+// openSide opens the side file. If permission is denied, the error explains how to share the file.
 func (a *attempt) openSide(flag int) (*os.File, error) {
 	side, err := a.dir.open(a.sideName(), flag)
 	if errors.Is(err, fs.ErrPermission) {
@@ -183,9 +183,8 @@ func (a *attempt) tryLock() (done bool, err error) {
 	if locked, err := tryFlock(side); err != nil || !locked {
 		return false, err
 	}
-	// Stop everybody who is about to take over. Somebody may have done so already: look
-	// for them first, and then check whether the side file is still the one that was
-	// locked.
+	// Stop all operations that are about to take over. One may have taken over already, so stop them
+	// first, and then check that the locked file is still the side file.
 	if err := a.stopOthers(); err != nil {
 		return false, err
 	}
@@ -199,12 +198,12 @@ func (a *attempt) tryLock() (done bool, err error) {
 // create puts the side file in place if there is none.
 func (a *attempt) create() (done bool, err error) {
 	if a.prepared[newSide] == nil {
-		return false, errRetry // it existed before
+		return false, errRetry // the side file existed during the precheck
 	}
 	a.step("link the side file")
 	switch err := a.dir.Link(a.at(newSide), a.sideName()); {
 	case errors.Is(err, fs.ErrExist):
-		return false, nil // somebody else was faster: lock that one
+		return false, nil // another process created it first: lock that file
 	case errors.Is(err, fs.ErrNotExist):
 		return false, errRetry
 	case err != nil:
@@ -223,13 +222,13 @@ func (a *attempt) clearDead() {
 	_ = a.clearOthers(false) // if this fails, the next operation that raises the fence does it
 }
 
-// takeOver takes the lock from a process that does not release it, perhaps because it is
-// stopped. All that a process does under the lock is rename what it has prepared. Once
-// that is removed, it can do nothing.
+// takeOver takes the lock from a process that does not release it, perhaps because it is stopped.
+// Under the lock, a process only renames files that it has prepared, so removing those files makes
+// it harmless.
 //
-// Two operations may take over at once, or one may take over while another gets the lock.
-// Each announces itself before it looks for others, so at least one finds the other and
-// removes its side file. Whoever remains reads the fence afterwards, and that decides.
+// Two operations may take over at once, or one may take over while another gets the lock. Each
+// announces itself before it looks for others, so at least one finds the other and removes the other's
+// prepared side file. The survivor then reads the fence, which decides whether it is admitted.
 func (a *attempt) takeOver(seq fencing.Sequencer) (done bool, err error) {
 	if a.prepared[newSide] == nil { // the same token needs a new side file too, for the lock on it
 		if err := a.prepareSide(seq); err != nil {
@@ -251,7 +250,7 @@ func (a *attempt) takeOver(seq fencing.Sequencer) (done bool, err error) {
 	if err := a.compare(seq); err != nil {
 		return false, err
 	}
-	if seq.Token == a.record.Token { // the holder goes on from where it is
+	if seq.Token == a.record.Token { // keep the holder's current position
 		a.raised = a.record
 		if err := a.raised.writeCount(a.prepared[newSide]); err != nil {
 			return false, err
@@ -286,8 +285,8 @@ func (a *attempt) admit(seq fencing.Sequencer) error {
 	return a.syncFence()
 }
 
-// position returns how far the holder has come. It returns errRetry if somebody has taken over, because
-// the file may then be newer than the count.
+// position returns the holder's current position. It returns errRetry if another operation has
+// taken over, because the file may then be newer than the count.
 func (a *attempt) position() (memory.Position, error) {
 	info, err := a.info()
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -299,7 +298,7 @@ func (a *attempt) position() (memory.Position, error) {
 	return a.positionOf(info), nil
 }
 
-// positionOf returns the position at which the file is as info says, or does not exist if info is nil.
+// positionOf returns the position for the file that info describes. A nil info means that the file does not exist.
 func (a *attempt) positionOf(info fs.FileInfo) memory.Position {
 	p := memory.Position{Token: a.record.Token, Origin: a.record.origin, Count: a.record.count}
 	if info != nil {
@@ -308,7 +307,7 @@ func (a *attempt) positionOf(info fs.FileInfo) memory.Position {
 	return p
 }
 
-// countChange precedes each change of the file. Other processes with the same token can then tell it from a loss.
+// countChange is called before each change to the file, so that other processes with the same token can tell the change from data loss.
 func (a *attempt) countChange() error {
 	if checkOneName(a.side) != nil {
 		a.clearSecondName(a.side)
@@ -320,8 +319,8 @@ func (a *attempt) countChange() error {
 	return a.record.writeCount(a.side)
 }
 
-// raise replaces the side file with the prepared one. That one was locked before it got
-// the name, so nobody gets in between.
+// raise replaces the side file with the prepared one. The prepared file is locked before it is
+// renamed, so no other process can get in between.
 func (a *attempt) raise(prepared string) error {
 	a.step("rename .side")
 	side, err := a.put(newSide, prepared, a.sideName())

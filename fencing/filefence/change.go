@@ -14,8 +14,8 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// prepareSide writes the side file that will raise the fence. The first one is modelled on the file,
-// so that everybody who may use that can use its fence.
+// prepareSide writes the side file that will raise the fence. The first side file copies the data
+// file's owner and mode, so that everyone who can use the file can use its fence.
 func (a *attempt) prepareSide(seq fencing.Sequencer) error {
 	old, err := a.dir.stat(a.sideName(), 0)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -64,8 +64,8 @@ func (a *attempt) openContents() (*os.File, error) {
 	return file, nil
 }
 
-// openFile opens the file for reading, unless somebody has taken over and may have
-// changed it. Reading needs no lock, because files are replaced, never changed.
+// openFile opens the file for reading, unless another operation has taken over and may have changed
+// it. Reading needs no lock, because files are replaced, never modified in place.
 func (a *attempt) openFile() (*os.File, error) {
 	file, err := a.openContents()
 	held, lost := a.dir.isAt(a.side, a.sideName())
@@ -143,7 +143,7 @@ func (a *attempt) remove() error {
 	return err
 }
 
-// renameError returns the error for a rename of the file. The package comment lists those that prove that nothing has changed.
+// renameError wraps a rename's error in fencing.ErrUncertain, unless it proves that nothing changed; see the package comment.
 func renameError(err error) error {
 	for _, proof := range []error{
 		nil, errRetry, fs.ErrNotExist, fs.ErrPermission,
@@ -156,7 +156,7 @@ func renameError(err error) error {
 	return fmt.Errorf("%w: %w", fencing.ErrUncertain, err)
 }
 
-// finish makes a change that is already visible durable. now describes the file, or is nil if it is gone.
+// finish makes a visible change durable. now describes the file, or is nil if the file was deleted.
 func (a *attempt) finish(now fs.FileInfo) error {
 	a.holder.Remember(a.positionOf(now))
 	if err := a.syncDir(); err != nil {
@@ -199,12 +199,12 @@ func (a *attempt) prepare(name string, old fs.FileInfo, contents io.Reader) erro
 	if _, err := io.Copy(next, contents); err != nil {
 		return err
 	}
-	_ = touch(next) // without it, a position is only less exact
+	_ = touch(next) // a failure only makes the position less precise
 	a.step("sync " + name)
 	return next.Sync()
 }
 
-// syncDir syncs the directory, and fails if that has been moved away: the change is then not where it belongs.
+// syncDir syncs the directory. It fails if the directory has been moved, because the change is then not at the expected path.
 func (a *attempt) syncDir() error {
 	a.step("sync the directory")
 	dir, err := a.dir.Open(".")

@@ -8,19 +8,18 @@
 //	fence 1 reports/daily#1234 d28d6d02
 //	5c1f09e2a7b3d846 0000000000000003
 //
-// The first consists of the format's version, the sequencer that raised the fence last, and
-// a CRC-32 of that. The second counts that holder's changes. The lock named there guards the
-// file. It is set by the first operation, or by [Config].Guard; from then on, a sequencer of
-// another lock gets fencing.ErrWrongGuard. The side file is never removed, not even with the
-// file, because without it there is no fence. If it is empty or its checksum is wrong, nobody
-// is admitted. That cannot happen in normal operation: a side file has its lines before it
-// has its name.
+// The first line consists of the format's version, the sequencer that raised the fence last, and a
+// CRC-32 of the sequencer. The second counts that holder's changes. The lock named in the side file
+// guards the file. It is set by the first operation, or by [Config].Guard; from then on, a
+// sequencer of another lock gets fencing.ErrWrongGuard. The side file is never removed, not even
+// with the file, because without it there is no fence. If it is empty or its checksum is wrong,
+// nobody is admitted. That cannot happen in normal operation, because a side file is written in
+// full before it is moved into place.
 //
 // # One atomic step
 //
-// Every operation holds a flock(2) on the side file from the check to the change, so for
-// all processes on the machine the two are one step. Everything that takes time happens
-// before:
+// Every operation holds a flock(2) on the side file from the check to the change, so the two are
+// atomic for all processes on the machine. All slow work happens before the lock is taken:
 //
 //	prepare   if the token is higher, call Verify and write a new side file;
 //	          write a new file; fsync both
@@ -39,20 +38,20 @@
 //
 // # Changes that fail
 //
-// A change is one rename. Only these errors prove that it was not made: any error before the
-// rename, and a rename that fails because a name is missing or of the wrong kind, permission is
-// denied, or the file system is full, read-only or mounted at that name. Every other error of
-// the rename, such as EIO, and every error after it is [fencing.ErrUncertain].
+// A change is a single rename. The only errors that prove that it did not happen are those before
+// the rename, and a rename that fails because a name is missing or of the wrong kind, permission is
+// denied, or the file system is full, read-only or mounted at that name. Every other error from the
+// rename, such as EIO, and every error after it is [fencing.ErrUncertain].
 //
-// If another process changes the file or takes over first, an operation starts over with back-off.
-// After a minute of that, it returns [fencing.ErrUnavailable].
+// If another process changes the file or takes over first, the operation retries with backoff.
+// After a minute of retries, it returns [fencing.ErrUnavailable].
 //
-// # Files that go back
+// # Restored or modified files
 //
-// The process remembers, for each holder and path, the count and the file's size and time of
-// modification. If the fence or its count has gone back, or the file has changed and the count
-// has not, then somebody has restored, removed, rotated or edited one of the two, and the holder
-// gets [fencing.ErrFenceLost] from then on. The next holder starts from what is there. A change
+// For each holder and path, the process remembers the count and the file's size and modification
+// time. If the fence or its count has decreased, or the file has changed and the count has not,
+// then somebody has restored, removed, rotated or edited the file or its side file, and the holder
+// gets [fencing.ErrFenceLost] from then on. The next holder starts from the current state. A change
 // by another process with the same token can hide the loss, and the process may forget a holder
 // once 50,000 others have used its fences since that holder's last operation.
 //
@@ -72,10 +71,10 @@
 // to whoever has written it last. If the group may not write the file, an operation that cannot
 // keep the owner fails. Reading raises the fence, and needs the same rights as writing.
 //
-// Whoever may write to the directory could replace the side file, so that is open to all of them,
-// whatever the file's mode, unless the directory has the sticky bit. It therefore does not matter
-// who comes first, or when the file is shared. If the directory is shared later, the side file
-// follows when its owner next raises the fence.
+// Anyone who can write to the directory could replace the side file, so the side file is readable
+// and writable by all such users, whatever the file's mode, unless the directory has the sticky bit.
+// It therefore does not matter which user comes first, or when the file is shared. If the directory
+// is shared later, the side file's permissions are updated when its owner next raises the fence.
 //
 // # Stopped processes
 //

@@ -32,9 +32,9 @@ type Config struct {
 	// least this mode; see "Several users" in the package comment.
 	Mode fs.FileMode
 
-	// Verify is called with each token that would raise the fence; if it returns an
-	// error, the token is refused and nothing changes. The client's Check method is one.
-	// Without Verify, every token is accepted; see the package comment.
+	// Verify is called with each token that would raise the fence; if it returns an error, the token
+	// is refused and nothing changes. The client's Check method can be used here. Without Verify,
+	// every token is accepted; see the package comment.
 	Verify func(ctx context.Context, seq fencing.Sequencer) error
 }
 
@@ -52,7 +52,7 @@ type File struct {
 	busy   chan struct{} // holds one element while an operation of this File runs
 	step   func(string)  // called before each step that others can see; tests crash the process there
 
-	takeoverDelay time.Duration // the constant of this name, except in tests
+	takeoverDelay time.Duration // the takeoverDelay constant, except in tests
 
 	// durable is the fence that this File knows to be on disk. It
 	// belongs to the operation that is running.
@@ -140,7 +140,7 @@ func (f *File) do(ctx context.Context, seq fencing.Sequencer, op string, prepare
 func (f *File) run(ctx context.Context, seq fencing.Sequencer, prepare, change func(*attempt) error) error {
 	guard := f.config.Guard
 	if guard == "" {
-		guard = seq.Lock // the side file knows whether it is the right one
+		guard = seq.Lock // checked against the side file later
 	}
 	if err := seq.CheckGuard(guard); err != nil {
 		return err
@@ -202,7 +202,7 @@ func (f *File) try(ctx context.Context, seq fencing.Sequencer, prepare, change f
 	return change(a)
 }
 
-// notClaimed keeps a missing directory from looking like a missing file behind a claimed fence.
+// notClaimed hides fs.ErrNotExist, so that a missing directory is not mistaken for a missing file whose fence was claimed.
 func notClaimed(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("the fence was not claimed: %v", err)

@@ -38,7 +38,7 @@ func owner(info fs.FileInfo) (user, group int) {
 
 func links(info fs.FileInfo) int { return int(info.Sys().(*syscall.Stat_t).Nlink) }
 
-// touch sets f's times to the microsecond. The kernel's own clock for files may tick only every few milliseconds.
+// touch sets f's times with microsecond precision. The clock that the kernel uses for files may tick only every few milliseconds.
 func touch(f *os.File) error {
 	now := syscall.NsecToTimeval(time.Now().UnixNano())
 	return os.NewSyscallError("futimes", syscall.Futimes(int(f.Fd()), []syscall.Timeval{now, now}))

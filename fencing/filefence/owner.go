@@ -8,8 +8,8 @@ import (
 	"slices"
 )
 
-// imitate gives f the owner and group of old, and the mode perm. Only root can give a file away. For
-// other users it is enough if the owner can go on using the file as a member of its group, or as anybody.
+// imitate gives f the owner and group of old, and the mode perm. Only root can change a file's owner.
+// For other users, it is enough that the old owner keeps access through the group or world permissions.
 func imitate(f *os.File, old fs.FileInfo, perm fs.FileMode) error {
 	info, err := f.Stat()
 	if err != nil {
@@ -32,8 +32,8 @@ func imitate(f *os.File, old fs.FileInfo, perm fs.FileMode) error {
 	return f.Chmod(perm)
 }
 
-// share gives the mode perm to something new in d, whatever the umask. If a group may write to both,
-// it also gets the group of d, as if d had the setgid bit.
+// share sets the mode of f, a new entry in d, to perm, ignoring the umask. If both f and d are
+// group-writable, f also gets d's group, as if d had the setgid bit.
 func (d directory) share(f *os.File, perm fs.FileMode) error {
 	parent, err := d.Stat(".")
 	if err != nil {
@@ -41,12 +41,12 @@ func (d directory) share(f *os.File, perm fs.FileMode) error {
 	}
 	if perm&parent.Mode()&0o020 != 0 {
 		_, group := owner(parent)
-		_ = f.Chown(-1, group) // only its members are allowed to
+		_ = f.Chown(-1, group) // only members of the group may do this
 	}
 	return f.Chmod(perm)
 }
 
-// admitWriters lets those read and write f who could replace it anyway, because they may write to d.
+// admitWriters gives read and write access to f to all users who can write to d, since they could replace f anyway.
 func (d directory) admitWriters(f *os.File) error {
 	parent, err := d.Stat(".")
 	if err != nil || parent.Mode()&fs.ModeSticky != 0 {
@@ -65,14 +65,14 @@ func (d directory) admitWriters(f *os.File) error {
 	case parent.Mode()&0o002 != 0:
 		perm |= 0o666
 	case parent.Mode()&0o020 != 0 && perm&0o020 == 0: // a group that already shares f keeps it
-		if f.Chown(-1, dirGroup) == nil { // only its members are allowed to
+		if f.Chown(-1, dirGroup) == nil { // only members of the group may do this
 			perm |= 0o660
 		}
 	}
 	return f.Chmod(perm)
 }
 
-// mkdir creates a subdirectory, and opens it. All who can write to d can write to it.
+// mkdir creates and opens a subdirectory that is writable by everyone who can write to d.
 func (d directory) mkdir(name string) (*os.File, error) {
 	parent, err := d.Stat(".")
 	if err != nil {
@@ -86,7 +86,7 @@ func (d directory) mkdir(name string) (*os.File, error) {
 		return nil, retryIfGone(err)
 	}
 	defer sub.Close()
-	// Somebody may have put a directory of their choice in its place, which must not be opened up.
+	// Another user may have swapped in a different directory, whose permissions must not be widened.
 	names, err := sub.names()
 	if err != nil {
 		return nil, retryIfGone(err)

@@ -26,12 +26,12 @@ func checkPath(path string) error {
 	return nil
 }
 
-// directory is the file's directory. All names are relative to it. An os.Root keeps links from leading
-// out of it, but follows those that stay inside, so whatever exists is opened through these methods.
+// directory is the file's directory. All names are relative to it. An os.Root rejects links that lead out
+// of the directory but follows those that stay inside, so existing files are opened through these methods.
 type directory struct{ *os.Root }
 
-// stat describes a file, or a directory if kind is fs.ModeDir. It refuses everything else: a link, and
-// what a rename would destroy or a read would block on.
+// stat describes a regular file, or a directory if kind is fs.ModeDir. It refuses everything else:
+// symbolic links, and special files that a rename would destroy or a read would block on.
 func (d directory) stat(name string, kind fs.FileMode) (fs.FileInfo, error) {
 	info, err := d.Lstat(name)
 	switch {
@@ -68,7 +68,7 @@ func (d directory) open(name string, flag int) (*os.File, error) {
 	return f, nil
 }
 
-// enter opens a subdirectory. It returns errRetry if that is replaced meanwhile.
+// enter opens a subdirectory. It returns errRetry if the subdirectory is replaced in the meantime.
 func (d directory) enter(name string) (directory, error) {
 	if _, err := d.stat(name, fs.ModeDir); err != nil {
 		return directory{}, err
@@ -88,7 +88,7 @@ func (d directory) enter(name string) (directory, error) {
 	return directory{sub}, nil
 }
 
-// confirm makes sure that what was opened has that name itself, and was not reached through a link.
+// confirm checks that name refers directly to the opened file, which was therefore not reached through a link.
 func (d directory) confirm(name string, opened fs.FileInfo, kind fs.FileMode) error {
 	there, err := d.stat(name, kind)
 	if err == nil && !os.SameFile(opened, there) {

@@ -14,10 +14,10 @@ import (
 // maxRecord is larger than any record: the text of a sequencer has at most 785 bytes.
 const maxRecord = 1024
 
-// record is what a side file says. The zero record stands for none.
+// record is the contents of a side file. The zero record means that there is no side file.
 type record struct {
 	fencing.Sequencer
-	origin, count uint64 // those of a memory.Position
+	origin, count uint64 // as in memory.Position
 }
 
 // newRecord returns the record with which seq raises a fence.
@@ -29,11 +29,11 @@ func (r record) fenceLine() string {
 	return fmt.Sprintf("fence 1 %s %08x\n", text, crc32.ChecksumIEEE([]byte(text)))
 }
 
-// countLine returns the second line, which is overwritten. It is well-formed even if that is cut short.
-// It need not be synced, because it only matters to processes that have not crashed with the machine.
+// countLine returns the second line, which is overwritten in place and stays well-formed even after a partial
+// write. It need not be synced: it matters only to running processes, and none of those survives a machine crash.
 func (r record) countLine() string { return fmt.Sprintf("%016x %016x\n", r.origin, r.count) }
 
-// writeCount overwrites the second line of a side file that has r's first.
+// writeCount overwrites the second line of a side file whose first line is r.fenceLine().
 func (r record) writeCount(side *os.File) error {
 	_, err := side.WriteAt([]byte(r.countLine()), int64(len(r.fenceLine())))
 	return err
@@ -46,7 +46,7 @@ func (r record) encode() string { return r.fenceLine() + r.countLine() }
 // failure in which the file system kept its name and lost its contents.
 func decode(text string) (record, error) {
 	if words := strings.Fields(text); len(words) == 6 {
-		// A word that cannot be parsed does not come out of encode again.
+		// Parse errors are ignored: an invalid field fails the comparison with encode below.
 		var r record
 		r.Sequencer, _ = fencing.ParseSequencer(words[2])
 		r.origin, _ = strconv.ParseUint(words[4], 16, 64)

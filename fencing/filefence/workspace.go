@@ -25,9 +25,9 @@ const idLength = 10
 // these files leaves the operation with nothing to rename.
 type workspace struct {
 	dir      directory
-	name     string // the file's
+	name     string // the data file's name
 	id       string
-	prepared map[string]*os.File // by the end of its name; locked as long as the process lives
+	prepared map[string]*os.File // keyed by suffix; locked as long as the process lives
 }
 
 func newWorkspace(dir directory, name string) workspace {
@@ -66,7 +66,7 @@ func (w workspace) clear() {
 	}
 }
 
-// discard removes what an operation has prepared, and nothing below it but the file that it has deleted.
+// discard removes a file or directory that an operation prepared. Inside a directory, it removes only the file that was deleted.
 func (w workspace) discard(id, name string) error {
 	full := w.name + sideSuffix + "." + id + name
 	err := w.dir.Remove(full)
@@ -116,7 +116,7 @@ func (w workspace) clearOthers(all bool) error {
 	return err
 }
 
-// clearSecondName removes the name under which the side file was prepared, if its creator has died before it could.
+// clearSecondName removes the side file's temporary name, in case its creator died before removing it.
 func (w workspace) clearSecondName(side *os.File) {
 	entries, _ := w.dir.names()
 	for _, entry := range entries {
@@ -198,8 +198,8 @@ func (w workspace) stopOthers() error {
 	return err
 }
 
-// inTaking runs a step that needs access to the directory of a takeover. Another user may have created that,
-// and been stopped before sharing it. Then it is still empty, and can be removed.
+// inTaking runs a step that needs access to the takeover directory. Another user may have created the
+// directory and been stopped before making it shared. In that case it is still empty, and can be removed.
 func (w workspace) inTaking(step func() error) error {
 	err := step()
 	if errors.Is(err, fs.ErrPermission) {
