@@ -12,7 +12,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// tryConditions runs the function of that name once for each Object.
+// tryConditions runs the package-level tryConditions until it has succeeded once for this Object.
 func (o *Object) tryConditions(ctx context.Context) error {
 	if o.tried {
 		return nil
@@ -22,7 +22,7 @@ func (o *Object) tryConditions(ctx context.Context) error {
 	return err
 }
 
-// tryConditions sends puts with both conditions where neither holds.
+// tryConditions checks that the store rejects a put whose If-Match or If-None-Match condition does not hold.
 func tryConditions(ctx context.Context, store Store, key string) error {
 	outdated, err := replaceProbe(ctx, store, key, "")
 	if err == nil {
@@ -48,8 +48,8 @@ func tryConditions(ctx context.Context, store Store, key string) error {
 	return nil
 }
 
-// replaceProbe makes sure that the object exists and no longer has that ETag, and returns its new one. A refused
-// put does not show that another writer came first: Amazon may answer 409 although the condition holds.
+// replaceProbe makes sure that the object exists and no longer has the given ETag, and returns its new ETag. A refused
+// put does not prove that another writer came first: Amazon S3 may return 409 even though the condition holds.
 func replaceProbe(ctx context.Context, store Store, key, etag string) (string, error) {
 	for failures := 1; ; failures++ {
 		refused := store.Put(ctx, key, noise(1), etag)
@@ -72,9 +72,9 @@ const rounds = 40
 // wins, Check returns fencing.ErrUnavailable. Pass every address at which the store is
 // written to: a step that is atomic in each server may not be atomic across all of them.
 //
-// The object at key belongs to Check, and is not removed. Check takes a few seconds. That
-// it finds nothing is not a proof. Run it when you choose a store, and whenever you
-// upgrade it.
+// The object at key belongs to Check, and is not removed. Check takes a few seconds. Passing it
+// does not prove that a store is safe. Run it when you choose a store, and whenever you upgrade the
+// store.
 func Check(ctx context.Context, key string, endpoints ...Store) error {
 	if len(endpoints) == 0 {
 		return errors.New("check a store: no endpoints")

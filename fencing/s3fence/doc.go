@@ -26,37 +26,37 @@
 //
 // # Puts that fail
 //
-// After any failed put, the object is read again. 412 and 409 do not mean that nothing
-// was written: a client or proxy also gets them if it resends a put whose answer was
-// lost. If the put's number is in the mark, the put was applied. If only the number
-// before it is there, the put was not applied and never will be. If the object is
-// unchanged, the put is repeated, up to three times. If another writer came first, the
-// operation starts over with back-off, and returns [fencing.ErrUnavailable] after ten seconds.
+// After any failed put, the object is read again. 412 and 409 do not mean that nothing was written:
+// a client or proxy also gets them if it resends a put whose response was lost. If the put's number
+// is in the mark, the put was applied. If the mark has the previous put's number but not this
+// one's, the put was not applied and never will be. If the object is unchanged, the put is retried,
+// up to three times. If another writer came first, the operation starts over with backoff, and
+// returns [fencing.ErrUnavailable] after ten seconds.
 //
-// So there are only two proofs that a write was not applied: its put was never sent, or a
-// later version's mark lacks it. No answer to a put is proof, not even 403, because an SDK
-// may have sent the put before. In every other case the error is [fencing.ErrUncertain]:
-// the object is still unchanged or cannot be read, or too many puts have followed.
+// So only two things prove that a write was not applied: its put was never sent, or a later
+// version's mark does not list it. No response to a put is proof, not even 403, because an SDK may
+// have sent the put before. In every other case the error is [fencing.ErrUncertain]: the object is
+// still unchanged or cannot be read, or too many puts have followed.
 //
-// A put that was given up can still be applied until something else is written. So the
-// first read of an Object writes the data back, and so does the next read after a
-// [fencing.ErrUncertain]: what a holder has read does not change unnoticed. This holds if
-// the holder does all its work through one Object at a time.
+// An abandoned put can still be applied until something else is written. So the first read of an
+// Object writes the data back, and so does the next read after a [fencing.ErrUncertain]. That way,
+// data that a holder has read cannot change unnoticed, provided that the holder does all its work
+// through one Object at a time.
 //
-// # Objects that go back
+// # Deleted or restored objects
 //
-// Deleting the object, by hand or by a lifecycle rule, deletes its fence, and restoring an
-// older version restores the old fence. The process remembers how far each holder has come,
-// and a holder that finds less gets [fencing.ErrFenceLost] from then on. That works across
-// Objects whose Stores are equal (==), so create the Store once. It does not work across
-// processes: there, an older holder is admitted again unless Verify refuses it, and writes
-// with the same token can hide the loss.
+// Deleting the object, by hand or by a lifecycle rule, deletes its fence, and restoring an older
+// version restores the old fence. The process remembers the last state that each holder has seen,
+// and a holder that finds an earlier state gets [fencing.ErrFenceLost] from then on. This works
+// across Objects whose Stores are equal (==), so create the Store once. It does not work across
+// processes: in another process, an older holder is admitted again unless Verify refuses it, and
+// writes with the same token can hide the loss.
 //
 // That memory is bounded. A new Object may know nothing of earlier ones if 100 other Stores have
 // been passed to [New] in between, and the process may forget a holder once 50,000 others have
 // used its fences since that holder's last operation.
 //
-// # Which stores
+// # Supported stores
 //
 // The store must refuse a PUT whose If-Match or If-None-Match does not hold, and do so
 // atomically with the write. Before its first put, an Object tries both conditions on a

@@ -26,9 +26,9 @@ type Large struct {
 	pointer *Object
 }
 
-// NewLarge returns the data that the object at cfg.Key names, without sending anything.
-// cfg.Store must be a [Bucket]. Adopt must not be set, because an existing object has
-// data, not a key.
+// NewLarge returns the Large whose pointer object is at cfg.Key, without sending anything.
+// cfg.Store must be a [Bucket]. Adopt must not be set, because an existing object contains data,
+// not a key.
 func NewLarge(cfg Config) (*Large, error) {
 	bucket, ok := cfg.Store.(Bucket)
 	if cfg.Store != nil && !ok {
@@ -71,7 +71,7 @@ func (l *Large) Read(ctx context.Context, seq fencing.Sequencer) ([]byte, error)
 
 // Write replaces the data.
 func (l *Large) Write(ctx context.Context, seq fencing.Sequencer, data []byte) error {
-	if err := l.pointer.Advance(ctx, seq); err != nil { // before uploading a lot for nothing
+	if err := l.pointer.Advance(ctx, seq); err != nil { // avoid a large upload if the token is stale
 		return err
 	}
 	name, err := l.upload(ctx, seq.Token, data)
@@ -86,8 +86,8 @@ func (l *Large) Write(ctx context.Context, seq fencing.Sequencer, data []byte) e
 	return nil
 }
 
-// upload writes data under a name that has never been used. Once the object is listed,
-// the upload has succeeded, whatever the store has answered.
+// upload writes data under a name that has never been used. If the object appears in a listing, the
+// upload has succeeded, even if the put returned an error.
 func (l *Large) upload(ctx context.Context, token fencing.Token, data []byte) (name string, err error) {
 	name = fmt.Sprintf("%s%v-%s", l.folder(), token, rand.Text())
 	for failures := 0; ; {

@@ -17,12 +17,12 @@ type mark struct {
 	Guard   [8]byte       // see guardDigest; zero if there is no fence
 	Token   fencing.Token // the highest admitted token
 	Origin  uint64        // the put that raised the fence to Token
-	Count   uint64        // of the puts since then
+	Count   uint64        // the number of puts since then
 	Deleted bool
 	Puts    [8]uint64 // random numbers that identify the last puts, the latest first
 }
 
-// guardDigest stands for a lock's name, which would take up to two thousand lines.
+// guardDigest returns a short hash of a lock's name. The full name would take up to two thousand lines of the mark.
 func guardDigest(lock string) [8]byte {
 	sum := sha256.Sum256([]byte(lock))
 	return [8]byte(sum[:8])
@@ -46,9 +46,9 @@ func (m mark) position() memory.Position {
 // the first put.
 func (m mark) has(put uint64) bool { return slices.Contains(m.Puts[:], put) }
 
-// appendMark writes each bit as a line after the data, an empty one for 0 and one with a
-// space for 1. JSON, YAML and TOML documents keep their meaning. Two spaces in a row
-// would not: they would be text in a YAML document that ends with a block scalar.
+// appendMark appends m to the data as one line per bit: an empty line for 0, and a line with one
+// space for 1. This does not change the meaning of JSON, YAML and TOML documents. Two spaces in a
+// row would: they would become text in a YAML document that ends with a block scalar.
 func appendMark(data []byte, m mark) []byte {
 	record, _ := binary.Append(nil, binary.BigEndian, m) // cannot fail: the size is fixed
 	record = binary.BigEndian.AppendUint32(record, crc32.ChecksumIEEE(record))

@@ -22,15 +22,14 @@ type Config struct {
 	// fence, which refuses the holders of all other locks from then on.
 	Guard string
 
-	// Adopt accepts an object without a fence and gives it one. Otherwise, such an object
-	// is ErrUnmarked. Set Adopt to fence an existing object, and remove it after the
-	// first operation: as long as it is set, nobody notices when another program removes
-	// the fence.
+	// Adopt accepts an object without a fence and gives it one. Otherwise, such an object causes
+	// ErrUnmarked. Set Adopt to fence an existing object, and unset it after the first operation:
+	// while it is set, the removal of the fence by another program goes unnoticed.
 	Adopt bool
 
-	// Verify is called with each token that would raise the fence; if it returns an
-	// error, the token is refused and nothing changes. The client's Check method is one.
-	// Without Verify, every token is accepted; see the package comment.
+	// Verify is called with each token that would raise the fence; if it returns an error, the token
+	// is refused and nothing changes. The client's Check method can be used here. Without Verify,
+	// every token is accepted; see the package comment.
 	Verify func(ctx context.Context, seq fencing.Sequencer) error
 }
 

@@ -30,7 +30,7 @@ type operation struct {
 	verified bool // whether the token may raise the fence
 
 	holder   memory.Holder
-	recalled memory.Position // where the holder has seen the fence before this operation
+	recalled memory.Position // the last position that the holder saw before this operation
 
 	// An operation that does not write puts back the existing data, if it puts anything.
 	writes  bool
@@ -71,9 +71,9 @@ func (o *Object) inTurn(ctx context.Context, op *operation) (version, error) {
 	return o.replace(ctx, op)
 }
 
-// replace replaces the version that it finds with op's, on condition of that version's
-// ETag. ETags never repeat, so once the object has changed, no put that was sent before
-// can be applied any more; the marks of later versions tell whether one was.
+// replace replaces the current version with op's, using a put that is conditional on the current
+// ETag. ETags never repeat, so once the object has changed, no earlier put can be applied any more;
+// the marks of later versions show whether it was applied.
 func (o *Object) replace(ctx context.Context, op *operation) (version, error) {
 	found, err := o.look(ctx)
 	if err != nil {
@@ -104,7 +104,7 @@ func (o *Object) replace(ctx context.Context, op *operation) (version, error) {
 		}
 		o.settled = now.etag != found.etag
 		switch {
-		case !o.settled: // repeat it; only one of the two can be applied
+		case !o.settled: // retry the put; at most one attempt can be applied
 			if failures++; !pause(ctx, failures) {
 				return version{}, op.unknown(lost, err)
 			}
@@ -115,7 +115,7 @@ func (o *Object) replace(ctx context.Context, op *operation) (version, error) {
 			return version{}, op.unknown(lost, errors.New("the object was written too often since, or has gone back"))
 		case !pacer.Wait(ctx): // another put came first, so this one will never be applied
 			return version{}, overtaken(ctx)
-		default: // the pause has outdated what was read
+		default: // read again, since the object may have changed during the pause
 			if now, err = o.look(ctx); err != nil {
 				return version{}, err
 			}
@@ -124,10 +124,10 @@ func (o *Object) replace(ctx context.Context, op *operation) (version, error) {
 	}
 }
 
-// retryLimit is how long an operation starts over while other writers come first.
+// retryLimit is how long an operation keeps retrying while it conflicts with other writers.
 const retryLimit = 10 * time.Second
 
-// overtaken is the error of an operation that has stopped starting over. It has written nothing.
+// overtaken returns the error for an operation that has given up retrying. The operation has written nothing.
 func overtaken(ctx context.Context) error {
 	return fmt.Errorf("%w: %w", fencing.ErrUnavailable, cmp.Or(context.Cause(ctx), errors.New("other writers keep coming first")))
 }

@@ -50,7 +50,7 @@ var (
 	ErrUnsafeStore = errors.New("the store does not honour conditions")
 )
 
-// storeNames has a random name for each Store that was opened recently. It is small, because it keeps them alive.
+// storeNames maps each recently used Store to a random name. It is kept small, because it keeps the Stores from being collected.
 var (
 	storeNamesMu sync.Mutex
 	storeNames   = memory.Recent[Store, string]{Size: 100}

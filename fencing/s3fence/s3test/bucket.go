@@ -1,5 +1,5 @@
-// Package s3test has a bucket in memory, for tests of what uses package s3fence, and
-// the tests that a bucket of another kind has to pass to hold fences.
+// Package s3test provides an in-memory bucket for testing code that uses package s3fence, and the
+// tests that any other bucket must pass before it can hold fences.
 package s3test
 
 import (
@@ -15,9 +15,9 @@ import (
 	"github.com/fencelock/fencelock/fencing/s3fence"
 )
 
-// Bucket is an s3fence.Bucket that honours conditions as Amazon S3 does: an object
-// that gets its old content back has its old ETag again. The zero Bucket is empty
-// and ready to use, by several goroutines.
+// Bucket is an s3fence.Bucket that honours conditions as Amazon S3 does: an object that is
+// rewritten with its old content gets its old ETag again. The zero Bucket is empty and ready to
+// use. It is safe for concurrent use.
 type Bucket struct {
 	mu      sync.Mutex
 	objects map[string][]byte
@@ -39,8 +39,8 @@ func (b *Bucket) Get(ctx context.Context, key string) (data []byte, etag string,
 	return bytes.Clone(object), tag(object), nil
 }
 
-// Put writes an object that still has that ETag, or, if it is empty, one that is
-// not there. Otherwise it returns s3fence.ErrPrecondition.
+// Put writes an object if it still has the given ETag or, if etag is empty, if it does not exist.
+// Otherwise it returns s3fence.ErrPrecondition.
 func (b *Bucket) Put(ctx context.Context, key string, data []byte, etag string) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()

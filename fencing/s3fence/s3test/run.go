@@ -14,9 +14,8 @@ import (
 	"github.com/fencelock/fencelock/fencing/s3fence"
 )
 
-// Run runs the conformance suite of fences with s3fence on a bucket, to see that
-// the bucket, and the code that leads to it, do what a fence needs. empty returns
-// one that holds nothing yet.
+// Run runs the fencingtest conformance suite against s3fence on a bucket, to check that the bucket
+// and its client code behave as a fence requires. The function empty must return an empty bucket.
 func Run(t *testing.T, empty func(t testing.TB) s3fence.Bucket) {
 	t.Helper()
 	for name, open := range map[string]func(s3fence.Config) (resource, error){
@@ -55,7 +54,7 @@ func harness(open func(s3fence.Bucket, fencingtest.Verify) *store, empty func(te
 	}
 }
 
-// spoiler is a bucket that can be made to deny a put that it has applied, as it would a second attempt.
+// spoiler is a bucket that can be made to return an error for a put that it has applied, as happens when a retry is rejected.
 type spoiler struct {
 	s3fence.Bucket
 	armed atomic.Bool
@@ -93,7 +92,7 @@ func backUp(t testing.TB, bucket s3fence.Bucket) (restore func()) {
 			check(bucket.Delete(t.Context(), key))
 		}
 		for key, data := range copies {
-			// A bucket may answer with an error although it has applied the put, so look.
+			// A bucket may return an error even though it applied the put, so check with Get.
 			for tries := 1; ; tries++ {
 				failed := bucket.Put(t.Context(), key, data, "")
 				if _, _, err := bucket.Get(t.Context(), key); err == nil {
@@ -117,9 +116,9 @@ type resource interface {
 // store is a bucket as the suite sees it: one resource for each key.
 type store struct {
 	open   func(s3fence.Config) (resource, error)
-	apart  bool // each holder opens its own
+	apart  bool // each holder opens its own resource
 	bucket *spoiler
-	guard  string // if set, the lock that it takes for the guard of all keys
+	guard  string // if set, the lock that is configured as the guard of all keys
 	verify fencingtest.Verify
 
 	mu     sync.Mutex
