@@ -7,17 +7,17 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// pending stands for writes that got no answer and can still be applied: their holder, and
-// the version with which they were sent.
+// pending identifies unanswered writes that can still be applied, by their holder and the version
+// with which they were sent.
 type pending struct {
 	seq     fencing.Sequencer
 	version string
 }
 
-// settle makes sure that no unanswered write can be applied any more. Such a write can sit
-// in a buffer and arrive on its old connection after the holder's next write, which went
-// through a new connection with the same token, from this handle or another. So the
-// barrier changes the version, if the fence still has it. Versions never repeat.
+// settle makes sure that no unanswered write can be applied any more. Such a write can sit in a
+// buffer and arrive on its old connection after the holder's next write, which used a new
+// connection and the same token, from this handle or another. So settle sends a barrier, which
+// changes the fence's version if it still matches the write's. Versions never repeat.
 //
 // A write without a version needs no barrier: it is only admitted if it raises the fence,
 // and by then the holder's next operation has done that.

@@ -12,7 +12,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/internal/retry"
 )
 
-// retryLimit is how long a write is sent again while the fence's version keeps changing.
+// retryLimit is how long a write is retried while the fence's version keeps changing.
 const retryLimit = 10 * time.Second
 
 // operation is one run of the script.
@@ -25,7 +25,7 @@ type operation struct {
 	args   []string
 }
 
-// changed reports whether op has changed any data, given its result. A user's script is assumed to have.
+// changed reports whether op changed any data, given its result. A user's script always counts as a change.
 func (op operation) changed(result any) bool {
 	return op.writes && (op.name == "run" || result != int64(0))
 }
@@ -48,8 +48,8 @@ func (h *Handle) do(ctx context.Context, op operation) (any, error) {
 	return result, nil
 }
 
-// perform sends op until it is done or refused. It only repeats op after an answer that
-// says that nothing was done.
+// perform sends op until it succeeds or is refused. It retries only after a reply that says that
+// nothing was done.
 func (h *Handle) perform(ctx context.Context, op operation) (_ any, err error) {
 	var version string
 	defer func() {
@@ -89,7 +89,7 @@ func (h *Handle) perform(ctx context.Context, op operation) (_ any, err error) {
 		default:
 			return nil, h.refusal(op, answer)
 		}
-		// A pause outdates what the handle has just learned, so attempts come in pairs.
+		// The version that the handle just learned is out of date after a pause, so pause only after every second attempt.
 		if attempt%2 == 0 && !pacer.Wait(ctx) {
 			cause := cmp.Or(context.Cause(ctx), errors.New("other writes with this token keep coming first"))
 			return nil, fmt.Errorf("%w: %w", fencing.ErrUnavailable, cause)
@@ -97,8 +97,8 @@ func (h *Handle) perform(ctx context.Context, op operation) (_ any, err error) {
 	}
 }
 
-// send runs the script. However often the client library sends the request, a write is
-// applied once.
+// send runs the script. However often the client library sends the request, a write is applied at
+// most once.
 func (h *Handle) send(ctx context.Context, op operation, version string, verified bool) (words, error) {
 	if ctx.Err() != nil {
 		return nil, fmt.Errorf("nothing was sent: %w", context.Cause(ctx))
@@ -141,9 +141,9 @@ func (op operation) unknown(err error) error {
 	return fmt.Errorf("%w: %w", fencing.ErrUnavailable, err)
 }
 
-// parseReply reads an answer that took the given time. An answer that nothing was done
-// refers to the last attempt of the request. If Redis may have forgotten an earlier attempt by
-// then, it proves nothing.
+// parseReply parses a reply that took the given time to arrive. A reply that nothing was done
+// describes only the request's last attempt, so it proves nothing if Redis may have forgotten an
+// earlier attempt by then.
 func (op operation) parseReply(answer any, after time.Duration) (words, error) {
 	words, err := list(answer)
 	if err != nil {

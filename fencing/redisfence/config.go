@@ -12,8 +12,8 @@ import (
 // Eval runs a Lua script in Redis, using EVALSHA if the client library can, and returns
 // its answer: a []any of strings, []byte, int64, nil and lists.
 //
-// The library may resend the script if it gets no answer, as go-redis does. A duplicate has no
-// effect and gets the first one's answer.
+// The library may resend the script if it gets no reply, as go-redis does. A duplicate has no
+// effect and gets the same reply as the original.
 type Eval func(ctx context.Context, script string, keys []string, args []string) (any, error)
 
 // Config says how to reach Redis, and where it keeps the fences.
@@ -21,13 +21,12 @@ type Config struct {
 	// Eval is required.
 	Eval Eval
 
-	// Prefix begins every key; the default is "fencelock:". It must not contain braces.
+	// Prefix is prepended to every key; the default is "fencelock:". It must not contain braces.
 	Prefix string
 
-	// Verify is called with each token that would raise a fence; if it returns an error,
-	// the token is refused. The client's Check method is one. Without Verify, every
-	// number is admitted, and one that was never issued locks out all later holders until
-	// [Fence.Repair].
+	// Verify is called with each token that would raise a fence; if it returns an error, the token is
+	// refused. The client's Check method can be used here. Without Verify, every token is admitted,
+	// and one that was never issued locks out all later holders until you call [Fence.Repair].
 	Verify func(ctx context.Context, seq fencing.Sequencer) error
 }
 

@@ -24,37 +24,37 @@
 // Only these answers prove that a write was not applied, and never will be:
 //
 //   - It was not sent, its script does not compile, or the maxmemory-policy is not supported.
-//   - The script, having looked for an earlier attempt, says that the fence is higher, has
-//     gone back or is damaged, or that the token must be verified first.
+//   - The script has checked for an earlier attempt, and reports that the fence is higher, has
+//     reverted or is damaged, or that the token must be verified first.
 //   - The command behind Set, Delete or CompareAndSet has failed, and Redis has recorded
 //     that for the request's duplicates.
 //
-// Everything else is [fencing.ErrUncertain]. No other error of Eval is proof: twemproxy says
-// "ERR Connection timed out" of a command that still runs, and Redis may have refused only the
-// second attempt. That goes for a replica, too. Your own script's error is no proof either, since
-// it may have written before.
+// Everything else is [fencing.ErrUncertain]. No other error from Eval is proof: twemproxy returns
+// "ERR Connection timed out" for a command that is still running, and Redis, or a replica, may have
+// refused only the second attempt. An error from your own script is not proof either, since the
+// script may already have written something.
 //
 // # A full Redis
 //
-// A full Redis refuses whatever would store data, with its OOM error. This holder and later ones can
-// still read and delete, because a fence that exists is kept up to date beyond the limit. A guard that
-// has no fence yet cannot be used until there is room.
+// A full Redis refuses any command that would store data, with an OOM error. The current holder and
+// later ones can still read and delete, because an existing fence is updated even above the memory
+// limit. A guard that has no fence yet cannot be used until there is room.
 //
-// Use maxmemory-policy noeviction. volatile-… keeps the fences, but can evict what Redis remembers of the
-// last writes, so a duplicate may be mistaken for a new write if another write has come in between.
-// allkeys-… evicts fences, and is not supported: no fence is raised if INFO shows such a policy and a maxmemory.
+// Use maxmemory-policy noeviction. The volatile-… policies keep the fences, but can evict the records of recent
+// writes, so a duplicate may be mistaken for a new write if another write has come in between. The allkeys-… policies
+// evict fences, and are not supported: no fence is raised if INFO shows such a policy and a maxmemory limit.
 //
 // # Writes without an answer
 //
-// A write that was given up can still sit in a buffer somewhere, and reach Redis after
-// the holder's next write was acknowledged on another connection. So requests carry the
-// fence's version, and after a [fencing.ErrUncertain] the holder's next operation changes
-// the version first: anything still on its way is refused from then on. A Fence only
-// knows about writes that its own handles have given up. In another process with the same
-// token, wait for a minute after such an error, or take the lock again.
+// An abandoned write can still sit in a buffer somewhere, and reach Redis after the holder's next
+// write was acknowledged on another connection. So requests carry the fence's version, and after a
+// [fencing.ErrUncertain] the holder's next operation changes the version first: any write still in
+// flight is refused from then on. A Fence only knows about writes that its own handles have
+// abandoned. In another process with the same token, wait for a minute after such an error, or take
+// the lock again.
 //
-// A write that finds another version is sent again, with back-off. After ten seconds of
-// that, it fails with [fencing.ErrUnavailable].
+// A write that finds a different version is retried with backoff. After ten seconds of retries, it
+// fails with [fencing.ErrUnavailable].
 //
 // # Requests that are sent twice
 //
@@ -84,15 +84,15 @@
 // another has taken over looks just like the current one. min-replicas-to-write makes it
 // refuse writes, and with them a holder's first operation.
 //
-// The holder notices at its next operation. The fence counts writes, and a [Fence] remembers how
-// far each holder has come, through whichever handle. A holder that finds less gets
-// [fencing.ErrFenceLost] from then on. Until then, a holder that was overtaken may be admitted
-// again, if there is no Verify, or if the fence has gone back to its token.
+// The holder detects a loss at its next operation. The fence counts writes, and a [Fence] remembers
+// the count that each holder has seen, across all its handles. A holder that finds a lower count
+// gets [fencing.ErrFenceLost] from then on. Until then, a holder that was overtaken may be admitted
+// again, if Verify is not set or if the fence has reverted to that holder's token.
 //
-// A loss goes unnoticed if it takes only data or an earlier holder's writes, or if writes with the same
-// token, through another Fence or already under way, make up the count before the holder looks again.
-// The process may also forget a holder once 50,000 others have used its fences since that holder's
-// last operation. If you cannot accept that, use sqlfence or fencing/kv.
+// A loss goes unnoticed if it affects only data or an earlier holder's writes, or if writes with
+// the same token, through another Fence or already in flight, restore the count before the holder's
+// next operation. The process may also forget a holder once 50,000 others have used its fences
+// since that holder's last operation. If you cannot accept that, use sqlfence or fencing/kv.
 //
 // # Tokens that were never issued
 //
@@ -102,6 +102,6 @@
 //
 //	redis-cli SET 'fencelock:{accounts/42}' '1234 0'
 //
-// Fences are never removed: a guard without a fence admits any token, and nothing tells
-// whether an older holder is left. A fence takes about two hundred bytes.
+// Fences are never removed: a guard without a fence admits any token, and there is no way to tell
+// whether an older holder still exists. A fence takes about two hundred bytes.
 package redisfence

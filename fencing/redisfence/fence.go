@@ -12,19 +12,19 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// Fence gives access to the fences in one Redis. It is safe for concurrent use. Create it
-// once: it is the Fence that notices when Redis has lost a holder's writes.
+// Fence gives access to the fences in one Redis. It is safe for concurrent use. Create one and
+// share it: a Fence can only detect the loss of writes that went through it.
 type Fence struct {
 	config  Config
-	place   string    // a random name, under which the process remembers the holders here
+	place   string    // a random name that identifies this Fence in package memory
 	writers sync.Pool // of *writer
 
 	mu      sync.Mutex
 	pending map[fencing.Sequencer]map[string]bool // see pending
 }
 
-// writer sends one write after the other and numbers them, so that Redis can tell a new
-// write from a duplicate of an earlier one.
+// writer sends writes one at a time and numbers them, so that Redis can tell a new write from a
+// duplicate of an earlier one.
 type writer struct {
 	name   string
 	writes int

@@ -15,7 +15,7 @@ type Handle struct {
 	seq   fencing.Sequencer
 
 	mu       sync.Mutex
-	version  string // of the fence, as last seen; "": not seen yet
+	version  string // the fence's version as last seen, or "" if it is not known yet
 	verified bool   // whether the token may raise the fence
 }
 
@@ -43,16 +43,16 @@ func (h *Handle) holder() memory.Holder {
 	return memory.Holder{Place: h.fence.place, Sequencer: h.seq}
 }
 
-// known returns what a request says about the fence.
+// known returns the version and the verification state to send with a request.
 func (h *Handle) known() (version string, verified bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.version, h.verified
 }
 
-// learn stores the version from the answer to a request that was sent with another one.
-// An answer that arrives late, after others, is outdated: the handle's version only moves
-// forward, like the fence's.
+// learn stores the version told, from the reply to a request that carried the version sent. It
+// ignores a late reply that arrives after newer ones, so the handle's version only moves forward,
+// like the fence's.
 func (h *Handle) learn(sent, told string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -55,13 +55,13 @@ func (h *Handle) CompareAndSet(ctx context.Context, key string, old, new []byte,
 	return yes(h.on(ctx, key, operation{name: "cas", writes: true, args: args}))
 }
 
-// Run runs your own Lua script behind the fence, in the same atomic step. Its KEYS are
-// the guard's keys with these names, as Set writes them, and its ARGV are args. Run
-// returns what the script returns, in the form that Eval delivers. The script runs as it does
-// under EVAL, but is sent and compiled each time, and must not use SELECT or redis.set_repl.
+// Run runs your own Lua script behind the fence, in the same atomic step. Its KEYS are the guard's
+// keys with the given names, the same keys that Set writes, and its ARGV are args. Run returns the
+// script's result as Eval delivers it. The script runs as it does under EVAL, but is sent and
+// compiled each time, and must not use SELECT or redis.set_repl.
 //
-// Redis does not roll back: if a script fails, what it has written before stays. So a script's
-// error is [fencing.ErrUncertain]. A script that declines to write should return a value.
+// Redis does not roll back: if a script fails, its earlier writes remain. A script's error is therefore
+// [fencing.ErrUncertain]. A script that decides not to write should return a value rather than an error.
 func (h *Handle) Run(ctx context.Context, script string, names, args []string) (any, error) {
 	if strings.HasPrefix(script, "#!") {
 		return nil, errors.New("run script: it begins with a line of its own for Redis (#!), which has no place inside another script")

@@ -35,16 +35,16 @@ const retention = time.Minute
 // Errors are caught and returned this way so that it does not matter how a client library
 // distinguishes errors of the server from those of the network.
 //
-// No write is applied twice. A write is applied only with an open version, which stays
-// open for the duration of retention, and every write with that version is remembered for at
-// least as long. Anything forgotten was therefore sent with a version that has been
-// closed. A closed version still admits a write if the fence is where its holder last saw it, because
-// the write would have moved it. That lets deletes pass while Redis evicts every key that expires.
+// No write is applied twice. A write is applied only with an open version, which stays open for the
+// retention period, and every write with that version is remembered for at least as long. Any
+// forgotten write was therefore sent with a version that is now closed. A closed version still admits
+// a write if the fence is where its holder last saw it, because an earlier attempt of the write would
+// have moved the fence. This lets deletes succeed while Redis is evicting every key that expires.
 // Every other operation replaces a closed version, so such a write cannot land after a read.
 //
-// A full Redis refuses commands that need memory, but only until a script has sent its first
-// write command, which may be a DEL. The script uses that to keep its own small records, so that
-// data can still be read and deleted. It never runs the command of a write after such a DEL.
+// A full Redis refuses commands that need memory, but only until a script has run its first write
+// command, which may be a DEL. The script uses this to update its own small records, so that data
+// can still be read and deleted. It never runs the caller's write after such a DEL.
 const script = parseFence + `
 local function take(list, n)
 	local taken = {}
@@ -197,7 +197,7 @@ if failed(result) then return {'error', result.err, 'noted'} end
 return {'ok', version, position(), result}
 `
 
-// parseFence begins every script. Its function returns the parts of a fence's value, or nil.
+// parseFence is the prelude of every script. It defines parse, which returns the parts of a fence's value, or nil.
 const parseFence = `
 local function parse(value)
 	if string.match(value, '^%d+ %x+$') then value = value .. ' 0 0 0' end
