@@ -17,14 +17,14 @@ import (
 	"github.com/fencelock/fencelock/fencing/internal/dedup"
 )
 
-// UnaryClient adds the context's sequencer to unary calls, and a name by which the
-// service recognizes duplicates of a call. It returns refusals as errors of package fencing.
-// Every other failure of a call with a sequencer is fencing.ErrUncertain, and keeps its status.
-// If the outgoing metadata already has a sequencer, only the name is added.
+// UnaryClient adds the context's sequencer to unary calls, along with a unique name that lets the
+// service recognize duplicates. It returns refusals as errors of package fencing. Every other
+// failure of a call with a sequencer is fencing.ErrUncertain, and keeps its status. If the outgoing
+// metadata already has a sequencer, only the name is added.
 //
-// If guard is nil, UnaryClient uses the only sequencer in the context. If there are
-// several, the call fails without being sent, with fencing.ErrWrongGuard. If there is
-// none, the call is sent without, and a fenced service refuses it.
+// If guard is nil, UnaryClient uses the only sequencer in the context. If there are several, the
+// call fails with fencing.ErrWrongGuard and is not sent. If there is none, the call is sent without
+// a sequencer, and a fenced service refuses it.
 func UnaryClient(guard Guard) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker,
 		opts ...grpc.CallOption) error {
@@ -125,8 +125,8 @@ func (s clientStream) Header() (metadata.MD, error) {
 func (s clientStream) CloseSend() error    { return callError(s.fenced, s.ClientStream.CloseSend()) }
 func (s clientStream) SendMsg(m any) error { return callError(s.fenced, s.ClientStream.SendMsg(m)) }
 
-// RecvMsg does not trust io.EOF, which means success. When gRPC retries a stream, and the service refuses it before the
-// messages have been sent again, gRPC returns the io.EOF of that send instead of the refusal. The trailer still has it.
+// RecvMsg double-checks io.EOF, which normally means success. If gRPC retries a stream and the service refuses it before
+// the messages are resent, gRPC returns the send's io.EOF instead of the refusal. The refusal is still in the trailer.
 func (s clientStream) RecvMsg(m any) error {
 	err := s.ClientStream.RecvMsg(m)
 	if err == io.EOF && s.fenced {
@@ -135,7 +135,7 @@ func (s clientStream) RecvMsg(m any) error {
 	return callError(s.fenced, err)
 }
 
-// statusIn returns the error in a trailer, or nil. Only a status with details, as every refusal has, is kept there.
+// statusIn returns the error in a trailer, or nil. The trailer keeps a status only if it has details, which every refusal does.
 func statusIn(trailer metadata.MD) error {
 	var stored spb.Status
 	if values := trailer.Get("grpc-status-details-bin"); len(values) == 0 || proto.Unmarshal([]byte(values[0]), &stored) != nil {

@@ -22,8 +22,8 @@ import (
 // MetadataKey is the metadata key of the sequencer.
 const MetadataKey = "fencing-token"
 
-// RequestKey is the metadata key that distinguishes a call from its duplicates: a unique text
-// that the client interceptors set.
+// RequestKey is the metadata key that identifies a call, so that its duplicates can be recognized.
+// The client interceptors set it to a unique string.
 const RequestKey = "fencing-request"
 
 // Guard returns the name of the lock that guards a message, or [Unguarded]. If it returns
@@ -43,9 +43,9 @@ const Unguarded = "@"
 
 // Fence admits work behind a guard. *memfence.Fence and [InHandler] implement it.
 type Fence interface {
-	// Enter admits work under seq behind guard, or returns why it does not. The work must
-	// run with held, and call leave when it is done. held has the values of ctx. If the fence
-	// holds the guard meanwhile, only leave cancels it: package memfence explains why.
+	// Enter admits work under seq behind guard, or returns the reason for refusing it. The work must
+	// use the context held, which has the values of ctx, and call leave when it is done. If the fence
+	// holds the guard during the work, only leave cancels held; package memfence explains why.
 	Enter(ctx context.Context, guard string, seq fencing.Sequencer) (held context.Context, leave func(), err error)
 }
 
@@ -82,8 +82,8 @@ func UnaryServer(guard Guard, fence Fence) grpc.UnaryServerInterceptor {
 
 type handlerFunc func(context.Context) (uncertain bool, err error)
 
-// run calls the handler of an admitted call, and returns the answer. The handler reports whether
-// something that it has started may still be going on, which is also assumed if it panics.
+// run calls the handler of an admitted call, and returns the error to send. The handler reports
+// whether work that it started may still be running; a panic is treated the same way.
 func run(caller, held context.Context, method string, handler handlerFunc) (err error) {
 	if onlyReads(method) {
 		ctx, cancel := work.ForRead(caller, held)
@@ -104,7 +104,7 @@ func run(caller, held context.Context, method string, handler handlerFunc) (err 
 	return outcome(method, err)
 }
 
-// isUncertain reports whether the status of a handler's error leaves it unknown how its work has ended.
+// isUncertain reports whether the status of a handler's error leaves the outcome of its work unknown.
 func isUncertain(err error) bool {
 	if r, ok := FromStatus(ToStatus(err)).(*refusal); ok { // even with Unavailable, a refusal has left nothing running
 		return errors.Is(r, fencing.ErrUncertain)
@@ -172,7 +172,7 @@ func onlyReads(method string) bool {
 	return options.GetIdempotencyLevel() == descriptorpb.MethodOptions_NO_SIDE_EFFECTS
 }
 
-// callName returns what distinguishes a call from its duplicates, or "" if duplicates do no harm.
+// callName returns the name that a call shares with its duplicates, or "" if it has none or duplicates are harmless.
 func callName(ctx context.Context, method string) string {
 	names := metadata.ValueFromIncomingContext(ctx, RequestKey)
 	if len(names) == 0 || onlyReads(method) {
@@ -181,8 +181,8 @@ func callName(ctx context.Context, method string) string {
 	return names[0]
 }
 
-// outcome returns the answer to a call whose handler returned err. A refusal that the handler
-// has met, as an error or as another service's status, does not prove that it has written nothing.
+// outcome returns the error to send for a call whose handler returned err. A refusal that the handler
+// received, as an error or as another service's status, does not prove that the handler wrote nothing.
 func outcome(method string, err error) error {
 	err = FromStatus(ToStatus(err))
 	r, ok := err.(*refusal)

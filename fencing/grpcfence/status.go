@@ -49,12 +49,12 @@ func (r *refusal) Error() string              { return r.status.Message() }
 func (r *refusal) Unwrap() error              { return r.is }
 func (r *refusal) GRPCStatus() *status.Status { return r.status }
 
-// ToStatus returns the refusal that err is or wraps as an error with a status, which
-// still works with errors.Is. It returns nil and any other error unchanged.
+// ToStatus converts a refusal, or an error that wraps one, to an error that has a status and still
+// works with errors.Is. It returns nil and any other error unchanged.
 func ToStatus(err error) error {
 	_, converted := err.(*refusal)
 	_, passedOn := errors.AsType[*uncertainError](err)
-	if converted || passedOn { // these have their status
+	if converted || passedOn { // these already have a status
 		return err
 	}
 	for _, k := range kinds() {
@@ -99,8 +99,8 @@ func notEntered(ctx context.Context, err error) error {
 	return ToStatus(fencing.ErrUnavailable)
 }
 
-// FromStatus converts err's status back to the error of package fencing that it was made
-// from, which still has the status. It returns nil and any other error unchanged.
+// FromStatus converts err's status back to the original error of package fencing. The result keeps
+// the status. It returns nil and any other error unchanged.
 func FromStatus(err error) error {
 	st, ok := status.FromError(err)
 	if err == nil || !ok {

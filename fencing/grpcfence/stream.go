@@ -35,7 +35,7 @@ func StreamServer(guard Guard, fence Fence) grpc.StreamServerInterceptor {
 		return run(ctx, held, method, func(ctx context.Context) (uncertain bool, err error) {
 			s := &serverStream{ServerStream: ss, held: ctx, caller: work.NewCaller(ctx), method: method, guard: guard, name: name}
 			err = handler(srv, s)
-			if err == nil && s.caller.CutOff() { // messages are missing, so this is no success
+			if err == nil && s.caller.CutOff() { // messages are missing, so the call has failed
 				err = status.Error(codes.Aborted, work.ErrCutOff.Error())
 			}
 			return isUncertain(err) && !s.failedWith(err), err
@@ -50,7 +50,7 @@ type serverStream struct {
 	caller *work.Caller
 	method string
 	guard  Guard
-	name   string // of the lock behind which it was admitted, or Unguarded
+	name   string // the lock that guards the stream, or Unguarded
 
 	received         bool                  // whether there was a message
 	recvErr, sendErr atomic.Pointer[error] // the last failure in each direction
@@ -70,8 +70,8 @@ func (s *serverStream) failedWith(err error) bool {
 	return false
 }
 
-// transfer receives or sends a message with op, and records a failure in last. An op that is left
-// behind ends with the stream, when the handler returns.
+// transfer receives or sends a message with op, and records a failure in last. An abandoned op ends
+// with the stream, when the handler returns.
 func (s *serverStream) transfer(op func(any) error, m any, last *atomic.Pointer[error]) error {
 	err := s.caller.Do(func() error { return op(m) })
 	if err == work.ErrCutOff {
@@ -86,8 +86,8 @@ func (s *serverStream) transfer(op func(any) error, m any, last *atomic.Pointer[
 // SendMsg fails if the caller does not read while a newer holder waits.
 func (s *serverStream) SendMsg(m any) error { return s.transfer(s.ServerStream.SendMsg, m, &s.sendErr) }
 
-// RecvMsg fails for a message about the data of another lock than the stream's, and if the caller
-// does not finish while a newer holder waits.
+// RecvMsg fails if the message is guarded by a different lock than the stream, or if the caller
+// does not finish sending while a newer holder waits.
 func (s *serverStream) RecvMsg(m any) error {
 	err := s.transfer(s.ServerStream.RecvMsg, m, &s.recvErr)
 	// A guard that only looks at messages must not let an empty upload through, so it is asked about the empty m.

@@ -17,13 +17,13 @@ import (
 // document.
 const maxProblem = 64 << 10
 
-// Error returns what a response says about its request, as an error of package fencing:
+// Error returns the outcome that a response reports, as an error of package fencing:
 //
 //   - nil if the status is below 400, unless a redirect has dropped a write or turned it into a GET;
 //   - the refusal, for a stale token a *fencing.StaleError, if it proves that nothing was written;
 //   - fencing.ErrUncertain for every other failure, such as a proxy's 504 or the handler's own 500.
 //
-// If you know what a status of your service means, such as 404, look for that first. The body
+// If your service gives a status such as 404 its own meaning, check for that status first. The body
 // can still be read, and must be closed.
 func Error(resp *http.Response) error {
 	if first := firstRequest(resp.Request); first != nil && !onlyReads(first) {
@@ -44,7 +44,7 @@ func Error(resp *http.Response) error {
 	return fmt.Errorf("%s: %w", describe(resp), err)
 }
 
-// wasAdmitted reports whether the handler of a write has made resp, or a redirect that led to it.
+// wasAdmitted reports whether resp, or a redirect that led to it, came from the handler of a write.
 func wasAdmitted(resp *http.Response) bool {
 	for resp != nil {
 		if resp.Header.Get(admittedHeader) != "" {
@@ -82,7 +82,7 @@ func problemError(resp *http.Response) error {
 	return nil
 }
 
-// rest is a body of which a part was read that must be read again.
+// rest is a response body that replays the part that was already read.
 type rest struct {
 	io.Reader
 	io.Closer
@@ -107,7 +107,7 @@ func refused(is error, detail, guard, token, highest string) error {
 	return &answered{is, detail}
 }
 
-// answered is a refusal in the server's words.
+// answered is a refusal with the server's error message.
 type answered struct {
 	is     error
 	detail string

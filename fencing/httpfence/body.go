@@ -7,8 +7,8 @@ import (
 )
 
 const (
-	// aheadDelay is how long a request waits at the fence before its body is read ahead.
-	// Most requests are admitted sooner, and keep their body as it is.
+	// aheadDelay is how long a request waits at the fence before its body is read ahead. Most requests
+	// are admitted sooner, and their bodies are left untouched.
 	aheadDelay = 10 * time.Millisecond
 
 	// These limit what is read ahead to 64 KiB.
@@ -16,9 +16,9 @@ const (
 	aheadReadSize = 4 << 10
 )
 
-// readAhead reads the start of body while its request waits at the fence. net/http notices a
-// caller that has hung up only after the end of the body, and such a request should not be
-// admitted later. The returned function ends the wait, and returns the body for the handler.
+// readAhead reads the start of body while its request waits at the fence. net/http detects a
+// disconnected caller only once the body has been read, and such a request should not be admitted
+// later. Call the returned function when the wait is over, to get the body for the handler.
 func readAhead(body io.ReadCloser) (waited func() io.ReadCloser) {
 	if body == nil || body == http.NoBody {
 		return func() io.ReadCloser { return body }
@@ -49,9 +49,9 @@ type part struct {
 	err   error
 }
 
-// aheadBody returns each part that was read ahead as soon as it is there, and then the rest of
-// the body. It keeps a part's error, because net/http reports a body that was cut short only
-// once, and io.EOF after that.
+// aheadBody returns each part that was read ahead as soon as it is available, and then the rest of
+// the body. It keeps a part's error, because net/http reports a truncated body only once, and
+// returns io.EOF after that.
 type aheadBody struct {
 	io.ReadCloser
 	parts   <-chan part

@@ -13,15 +13,15 @@ import (
 // Header is the request header that carries the sequencer.
 const Header = "Fencing-Token"
 
-// RequestHeader is the request header that distinguishes a request from its duplicates: a
-// unique text that [Transport] sets.
+// RequestHeader is the header that identifies a request, so that its duplicates can be recognized.
+// [Transport] sets it to a unique string.
 const RequestHeader = "Fencing-Request"
 
 // Fence admits work behind a guard. *memfence.Fence and [InHandler] implement it.
 type Fence interface {
-	// Enter admits work under seq behind guard, or returns why it does not. The work must
-	// run with held, and call leave when it is done. held has the values of ctx. If the fence
-	// holds the guard meanwhile, only leave cancels it: package memfence explains why.
+	// Enter admits work under seq behind guard, or returns the reason for refusing it. The work must
+	// use the context held, which has the values of ctx, and call leave when it is done. If the fence
+	// holds the guard during the work, only leave cancels held; package memfence explains why.
 	Enter(ctx context.Context, guard string, seq fencing.Sequencer) (held context.Context, leave func(), err error)
 }
 
@@ -39,9 +39,9 @@ func (InHandler) Enter(ctx context.Context, _ string, _ fencing.Sequencer) (cont
 // finds the sequencer in its request's context with [fencing.ForGuard]. Call Handler once, not for each
 // request as echo.WrapMiddleware would: it remembers requests in order to recognize their duplicates.
 //
-// The guard function returns the name of the lock that guards the request. It must not
-// take it from the Fencing-Token header. If it returns "", the answer is 500: routes that
-// need no fence need no Handler.
+// The guard function returns the name of the lock that guards the request. It must not take the
+// name from the Fencing-Token header. If it returns "", the response is a 500; do not wrap routes
+// that need no fence in a Handler.
 //
 // Handler panics if one of its arguments is nil.
 func Handler(guard func(*http.Request) string, fence Fence, next http.Handler) http.Handler {
@@ -86,8 +86,8 @@ func Handler(guard func(*http.Request) string, fence Fence, next http.Handler) h
 	})
 }
 
-// copyBack gives r what net/http has stored in its copy. The server removes the files of r's
-// form, and middleware logs r's pattern.
+// copyBack copies to r the fields that net/http has set on admitted. The server needs r's form to
+// remove its temporary files, and middleware logs r's pattern.
 func copyBack(r, admitted *http.Request) {
 	if admitted.Pattern != r.Pattern {
 		r.Pattern = admitted.Pattern
@@ -99,9 +99,9 @@ func copyBack(r, admitted *http.Request) {
 	}
 }
 
-// refuse answers a request that was not admitted. To keep an HTTP/1 connection open, net/http
-// would first wait for the end of the body, which the sender of a stream does not send before
-// it has an answer.
+// refuse responds to a request that was not admitted. It closes an HTTP/1 connection if the request
+// has a body: otherwise net/http would first wait for the end of the body, which a streaming client
+// does not send until it has a response.
 func refuse(w http.ResponseWriter, r *http.Request, p problem) {
 	if r.ProtoMajor == 1 && r.ContentLength != 0 {
 		w.Header().Set("Connection", "close")
@@ -113,7 +113,7 @@ func onlyReads(r *http.Request) bool {
 	return r.Method == "" || r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions
 }
 
-// requestName returns what distinguishes r from its duplicates, or "" if duplicates do no harm.
+// requestName returns the name that r shares with its duplicates, or "" if it has none or duplicates are harmless.
 func requestName(r *http.Request) string {
 	if onlyReads(r) {
 		return ""

@@ -53,15 +53,15 @@ func refusals() []refusal {
 	}
 }
 
-// WriteError answers a request with the refusal that err is or wraps, as a problem
-// document. For any other error it answers outcome unknown, and does not reveal the text.
+// WriteError responds with a problem document for the refusal that err is or wraps. For any other
+// error it responds with "outcome unknown", and does not reveal the error's text.
 //
-// Behind a [Handler], a write's refusal is answered as 500, outcome unknown, because the handler may have
-// written before it was refused. If the answer to a write has already begun as a success, it is aborted as by a panic.
+// Behind a [Handler], a refusal during a write is sent as a 500, "outcome unknown", because the handler may already have
+// written something. If a successful response to the write has already begun, it is aborted as if the handler had panicked.
 //
-// For an error that is not a refusal, the status is 500 behind [InHandler] and for a fenced read. Otherwise it is 502,
-// which makes a memfence.Fence, here or in a proxy, keep newer holders out. If you know that the work has ended, as
-// for a request that is invalid or cannot be read, or a backend's 404, answer with a status of your own.
+// For an error that is not a refusal, the status is 500 behind [InHandler] and for a fenced read. Otherwise it is
+// 502, which makes a memfence.Fence, here or in a proxy, keep newer holders out. If you know that the work has ended,
+// for example because the request is invalid or unreadable or a backend returned 404, send your own status instead.
 func WriteError(w http.ResponseWriter, err error) {
 	admitted := w.Header().Get(admittedHeader) != ""
 	if admitted {
@@ -91,7 +91,7 @@ func refusalIn(err error) (refusal, bool) {
 	return refusal{}, false
 }
 
-// afterAdmission returns the error for a refusal that comes from a handler. It does not wrap it.
+// afterAdmission returns the error for a refusal that comes from a handler. The result does not wrap the refusal.
 func afterAdmission(refusal error) error {
 	return fmt.Errorf("%w: the handler may have written before it failed: %s", fencing.ErrUncertain, refusal.Error())
 }

@@ -11,19 +11,19 @@ import (
 	"github.com/fencelock/fencelock/fencing/internal/work"
 )
 
-// admittedHeader is set on the answer to a write whose handler has run, so that nothing in
-// that answer is taken for a refusal.
+// admittedHeader is set on the response to a write whose handler has run, so that the response is
+// never mistaken for a refusal.
 const admittedHeader = "Fencing-Admitted"
 
-// failed is the value that WriteError gives admittedHeader. It is replaced when the answer begins,
-// so it remains only if the error came too late for that.
+// failed is the value that WriteError gives admittedHeader. It is overwritten when the response
+// begins, so it remains only if WriteError was called after that.
 const failed = "failed"
 
-// no502 is a key in the answer's header that tells WriteError that no fence needs a 502. It has no value, so it is not sent.
+// no502 is a response header key that tells WriteError that no fence depends on a 502. It has no value, so it is not sent.
 const no502 = "Fencing-No-502"
 
-// maxTransfer limits one read from the caller, or one write to it. They use buffers of their
-// own, because they may outlast the handler's call.
+// maxTransfer limits the size of one read from or write to the caller. Transfers use their own
+// buffers, because they may outlive the handler's Read or Write call.
 const maxTransfer = 64 << 10
 
 // serve passes an admitted request to next, and calls leave when next has returned.
@@ -38,7 +38,7 @@ func serve(w http.ResponseWriter, r *http.Request, next http.Handler, leave func
 	} else {
 		w.Header()[no502] = nil
 	}
-	returned := false // it stays false after a panic, which is how a proxy gives up in the middle of an answer
+	returned := false // stays false after a panic, which is how a proxy aborts a response
 	defer func() {
 		task := work.From(r.Context())
 		success := a.status < http.StatusBadRequest
@@ -64,13 +64,13 @@ func serve(w http.ResponseWriter, r *http.Request, next http.Handler, leave func
 	returned = true
 }
 
-// answer is the answer to an admitted request.
+// answer tracks the response to an admitted request.
 type answer struct {
 	w        http.ResponseWriter
 	caller   *work.Caller
 	mayWrite bool
-	status   int  // 0 until the answer has begun
-	gaveUp   bool // whether the handler has named 502, 503 or 504, even too late
+	status   int  // 0 until the response has begun
+	gaveUp   bool // whether the handler has set status 502, 503 or 504, even after the response began
 }
 
 // writer returns the handler's writer, which has the methods of a.w.
@@ -89,7 +89,7 @@ func (a *answer) writer() http.ResponseWriter {
 	})
 }
 
-// flushThrough keeps http.ResponseController from unwrapping the handler's writer to flush, which would bypass it.
+// flushThrough keeps http.ResponseController from bypassing the handler's writer by unwrapping it to flush.
 type flushThrough struct{ http.ResponseWriter }
 
 func (f flushThrough) Unwrap() http.ResponseWriter { return f.ResponseWriter }
@@ -149,7 +149,7 @@ func (a *answer) Write(p []byte) (written int, err error) {
 }
 
 func (a *answer) readFrom(src io.Reader) (int64, error) {
-	if a.caller.Limited() { // only the time spent waiting for the caller counts, not that for src
+	if a.caller.Limited() { // count only the time spent waiting for the caller, not for src
 		return io.Copy(a, src)
 	}
 	if a.status == 0 {
@@ -167,9 +167,9 @@ func (a *answer) flush() error {
 	return a.caller.Do(http.NewResponseController(a.w).Flush)
 }
 
-// abort keeps the answer from ending as a success, even if middleware recovers from the panic that follows. It also ends
-// the reads and writes that still wait for the caller. If middleware hides the deadlines, those last as long as the
-// connection, but the guard is already free.
+// abort keeps the response from completing successfully, even if middleware recovers from the panic that
+// follows. It also interrupts reads and writes that are still waiting for the caller. If middleware hides
+// the deadline methods, they block until the connection closes, but the guard has already been released.
 func (a *answer) abort() {
 	control := http.NewResponseController(a.w)
 	past := time.Unix(1, 0)

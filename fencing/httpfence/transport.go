@@ -10,8 +10,8 @@ import (
 	"github.com/fencelock/fencelock/fencing/internal/dedup"
 )
 
-// Transport adds the sequencer in a request's context to the request, and a name by which
-// the service recognizes duplicates. It asks caches not to answer such a request. The zero
+// Transport adds the sequencer in a request's context to the request, along with a unique name that
+// lets the service recognize duplicates. It asks caches not to serve such a request. The zero
 // Transport is ready to use.
 //
 // If a request already has a Fencing-Token header, Transport keeps it.
@@ -23,15 +23,15 @@ type Transport struct {
 	// without a sequencer. If the context has no sequencer of that lock, the request
 	// fails without being sent.
 	//
-	// If Guard is nil, Transport uses the only sequencer in the context. If there are
-	// several, the request fails without being sent, with fencing.ErrWrongGuard. If there
-	// is none, the request is sent without, and a fenced service answers 428. Redirects
-	// to another host get no sequencer: the caller has not chosen that host, which should
-	// learn neither the lock's name nor a valid token.
+	// If Guard is nil, Transport uses the only sequencer in the context. If there are several, the
+	// request fails with fencing.ErrWrongGuard and is not sent. If there is none, the request is sent
+	// without a sequencer, and a fenced service responds with 428. Redirects to another host get no
+	// sequencer: the caller did not choose that host, so it should learn neither the lock's name nor a
+	// valid token.
 	Guard func(*http.Request) string
 }
 
-// RoundTrip sends a request. If one with a sequencer gets no answer, the error is
+// RoundTrip sends a request. If a request with a sequencer gets no response, the error is
 // fencing.ErrUncertain, and wraps the cause.
 func (t Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	text, err := t.choose(r)
@@ -68,7 +68,7 @@ type noAnswerError struct{ cause error }
 func (e noAnswerError) Error() string   { return fmt.Sprintf("%v: %v", fencing.ErrUncertain, e.cause) }
 func (e noAnswerError) Unwrap() []error { return []error{fencing.ErrUncertain, e.cause} }
 
-// Timeout is for url.Error, which does not unwrap errors to find it.
+// Timeout exists because url.Error does not unwrap errors when it looks for this method.
 func (e noAnswerError) Timeout() bool { return os.IsTimeout(e.cause) }
 
 // choose returns the header's text, or "" for none.
@@ -105,7 +105,7 @@ func led(r *http.Request) bool {
 	return first != r && first.URL.Host != r.URL.Host
 }
 
-// firstRequest returns the request from which redirects have led to r, which may be nil.
+// firstRequest returns the original request in the chain of redirects that led to r. r may be nil.
 func firstRequest(r *http.Request) *http.Request {
 	for r != nil && r.Response != nil && r.Response.Request != nil {
 		r = r.Response.Request
