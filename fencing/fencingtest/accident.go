@@ -6,7 +6,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// accidentCases check that a fence tells the truth when something around it goes wrong.
+// accidentCases check that a fence reports the outcome correctly when its environment fails.
 func accidentCases() []testCase {
 	backUp := func(h Harness) (string, bool) { return "BackUp", h.BackUp != nil }
 	spoilAnswer := func(h Harness) (string, bool) { return "SpoilAnswer", h.SpoilAnswer != nil }
@@ -31,7 +31,7 @@ func spoiledAnswer(p *probe) {
 	p.holds(token, "new")
 }
 
-// lostWrite leaves the fence at the holder's token.
+// lostWrite restores a backup that undoes a write but leaves the fence at the holder's token.
 func lostWrite(p *probe) {
 	token := p.next()
 	p.write(token, "100")
@@ -41,7 +41,7 @@ func lostWrite(p *probe) {
 	p.toldOfLoss(token, "100")
 }
 
-// lostPass is the crossing, made possible by a restore.
+// lostPass runs the crossing scenario with a restore that undoes the newer holder's read.
 func lostPass(p *probe) {
 	a := p.next()
 	p.write(a, "100")
@@ -64,7 +64,7 @@ func lostEverything(p *probe) {
 	p.toldOfLoss(token, "")
 }
 
-// toldOfLoss checks that the holder of token can do nothing any more, and that the next one starts from what is left.
+// toldOfLoss checks that every operation with token is refused, and that the next holder starts from the value that is left.
 func (p *probe) toldOfLoss(token fencing.Token, left string) {
 	p.Helper()
 	for _, kind := range p.kinds() {

@@ -20,7 +20,7 @@ const crashVariable = "FENCINGTEST_CRASH"
 
 const (
 	killedAt  = "killed before step: " // printed by a process before it dies
-	maxKills  = 100                    // far more than an operation has
+	maxKills  = 100                    // far more steps than any operation has
 	workFails = 3                      // exit code of a process whose operation was refused
 )
 
@@ -115,7 +115,7 @@ func (c crash) process(dir string, n int) (step string, killed bool) {
 	return strings.TrimSpace(step), killed
 }
 
-// die runs in the process that was started by process.
+// die runs in the child process that crash.process starts.
 func (h CrashHarness) die(t testing.TB, text string) {
 	var kind Kind
 	var fatal, n int

@@ -25,13 +25,13 @@
 //
 // # Nothing is skipped silently
 //
-// If a resource cannot do something, list it in [Harness.Without] with the reason, which
-// the suite prints. Everything else is checked, and fails if it does not work. Only the
-// cases that need an accident, such as [Harness.BackUp], depend on the harness to offer one.
+// If a resource cannot do something, list it in [Harness.Without] with the reason, which the suite
+// prints. Everything else is checked, and fails if it does not work. The only exceptions are the cases
+// that inject a fault, such as [Harness.BackUp]: they run only if the harness provides the function.
 //
-// [Crash] is separate: it kills an adapter's process before each of its steps. So is
-// [RunService], for middleware: empty and streamed requests, callers that pause or hang up, and
-// handlers that fail.
+// Two suites are separate from Run. [Crash] kills an adapter's process before each of its steps.
+// [RunService] tests middleware with empty and streamed requests, callers that pause or hang up,
+// and handlers that fail.
 //
 // The package's own tests run the cases of Run and RunService against fences and services that
 // are deliberately wrong, and make sure that each case rejects at least one of them.

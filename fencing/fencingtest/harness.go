@@ -52,7 +52,7 @@ type Op struct {
 	Text string
 }
 
-// Resource is a fenced store of short texts. It must be safe for concurrent use.
+// Resource is a fenced store of short strings. It must be safe for concurrent use.
 type Resource interface {
 	// Do performs op, and returns what a Read found, or "" if there is nothing. Deleting
 	// a missing key is not an error. Return the adapter's errors unchanged, so that the
@@ -92,18 +92,18 @@ type Harness struct {
 	// tokens can be chosen freely, and may be set only if Without contains AnyToken.
 	NextToken func(t testing.TB, r Resource, guard string) fencing.Token
 
-	// The next three functions cause accidents. If one is nil, the suite logs the cases that it leaves out.
+	// The next three functions inject faults. If one is nil, the suite skips the cases that need it, and logs them.
 
-	// BackUp copies what r has stored, without the help of the fence. The function that it
-	// returns replaces everything with that copy, as a restore or a failover does.
+	// BackUp copies what r has stored, bypassing the fence. The returned function replaces all of r's
+	// data with that copy, as a restore or a failover does.
 	BackUp func(t testing.TB, r Resource) (restore func())
 
-	// SpoilAnswer lets r's next write take effect, and makes the store, or a proxy in front of
-	// it, answer with an error all the same. It is called after a write with the same token.
+	// SpoilAnswer lets r's next write take effect, but makes the store, or a proxy in front of it,
+	// respond with an error anyway. It is called after a write with the same token.
 	SpoilAnswer func(t testing.TB, r Resource)
 
-	// Misconfigure returns the data of r as seen by a program that believes that lock guards it. It is
-	// for fences whose data has a name of its own, such as a path, which does not follow from the guard.
+	// Misconfigure returns r's data as seen by a program that is configured with lock as the guard. It
+	// applies to fences whose data has its own name, such as a path, that is not derived from the guard.
 	Misconfigure func(t testing.TB, r Resource, lock string) Resource
 
 	// Without lists what the resource cannot do, with reasons.

@@ -2,7 +2,7 @@ package fencingtest
 
 import "github.com/fencelock/fencelock/fencing"
 
-// orderCases check what a fence is for: lower, equal and higher tokens.
+// orderCases check a fence's main job: handling lower, equal and higher tokens.
 func orderCases() []testCase {
 	return []testCase{
 		{name: "lower is refused", check: lowerIsRefused},
@@ -86,8 +86,8 @@ func crossingAfterAdvance(p *probe) {
 	p.cross(func(b fencing.Token) { p.admit(as(b, Advance, "")) })
 }
 
-// crossingAfterRollback lets B's read end with a rollback. If that undoes the fence and A's write
-// is admitted, then B must be refused before it overwrites it.
+// crossingAfterRollback ends B's read with a rollback. If the rollback lowers the fence again and
+// A's write is admitted, B must be refused before it overwrites that write.
 func crossingAfterRollback(p *probe) {
 	for _, guarded := range []bool{false, true} { // whether A has passed the fence before
 		fresh := newProbe(p.TB, p.harness)

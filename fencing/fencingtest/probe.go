@@ -35,8 +35,8 @@ func newVerifyingProbe(t testing.TB, h Harness, verify Verify) *probe {
 	return &probe{TB: t, harness: h, resource: h.Open(t, verify), issued: map[string]fencing.Token{}}
 }
 
-// next grants the lock, and returns a token higher than all before. The previous holder
-// must have finished its work as a holder.
+// next grants the lock, and returns a token higher than all earlier ones. The previous holder must
+// have finished its work as a holder.
 func (p *probe) next() fencing.Token { p.Helper(); return p.nextOf(guard) }
 
 func (p *probe) nextOf(guard string) fencing.Token {

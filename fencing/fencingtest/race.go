@@ -16,7 +16,7 @@ import (
 
 const racers = 50
 
-// seedVariable takes the seed that a failed race has printed.
+// seedVariable names the environment variable that sets the seed, to replay a failed race.
 const seedVariable = "FENCINGTEST_SEED"
 
 // raceCases check holders that overlap. The value is a list to which each racer appends,
@@ -43,8 +43,8 @@ type ledger struct {
 	errors  []string
 }
 
-// anyOrder starts all racers at once, each with three appends. Only a few of them are
-// admitted: those whose tokens are higher than all before.
+// anyOrder starts all racers at once, each with three appends. Only a few are admitted: those whose
+// token is the highest so far.
 func anyOrder(p *probe) {
 	tokens := make([]fencing.Token, racers)
 	for i := range tokens {
@@ -192,7 +192,7 @@ func parseList(text string) ([]entry, error) {
 	return list, nil
 }
 
-// equalRacers checks that none is refused: one holder may work in many goroutines.
+// equalRacers checks that racers with the same token are all admitted: one holder may work in many goroutines.
 func equalRacers(p *probe) {
 	token := p.next()
 	var wait sync.WaitGroup

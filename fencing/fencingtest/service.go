@@ -20,7 +20,7 @@ type Service struct {
 	// Start serves handle behind fence and guard until the test ends, and returns a client.
 	Start func(t testing.TB, fence *memfence.Fence, guard string, handle ServiceHandler) ServiceCaller
 
-	// Unary says that a request is only sent when it is complete.
+	// Unary indicates that a request is not sent until it is complete.
 	Unary bool
 }
 
@@ -29,12 +29,12 @@ type Service struct {
 type ServiceHandler func(ctx context.Context, receive func() (string, error)) error
 
 // ServiceCaller makes one request that may write, with the sequencer in ctx, if there is one. It
-// sends each part, a word, as it comes, and ends the request when parts is closed. It hangs up
-// when ctx ends. It returns the error that a user of the middleware's client would see.
+// sends each part (a single word) as it arrives, and ends the request when parts is closed. It
+// hangs up when ctx ends. It returns the error that a user of the middleware's client would see.
 type ServiceCaller func(ctx context.Context, parts <-chan string) error
 
-// RunService checks what a fence in front of a handler must do, in addition to [Run]: the guard is
-// free only when the older holder's work has ended, and a refusal means that no handler has run.
+// RunService checks what a fence in front of a handler must do in addition to [Run]: the guard is
+// released only when the older holder's work has ended, and a refusal means that no handler ran.
 func RunService(t *testing.T, s Service) {
 	t.Helper()
 	for _, c := range serviceCases() {
@@ -66,21 +66,21 @@ func serviceCases() []serviceCase {
 	}
 }
 
-// serviceWait is how long a newer holder waits at the fence. It is also the time in which a
-// wrong service has to pass a cancellation on.
+// serviceWait is how long a newer holder waits at the fence. It is also how long a faulty service
+// has to propagate a cancellation.
 const serviceWait = 50 * time.Millisecond
 
 type serviceProbe struct {
 	testing.TB
 	service Service
-	timeout time.Duration // for something that must happen
+	timeout time.Duration // how long to wait for an event that must happen
 }
 
 func (p serviceProbe) start(handle ServiceHandler) ServiceCaller {
 	return p.startSettling(serviceWait, handle)
 }
 
-// startSettling is start with a fence that stays closed for settle after an unknown outcome.
+// startSettling is like start, but the fence stays closed for settle after an unknown outcome.
 func (p serviceProbe) startSettling(settle time.Duration, handle ServiceHandler) ServiceCaller {
 	return p.service.Start(p, memfence.New(memfence.Config{MaxWait: serviceWait, Settle: settle}), guard, handle)
 }
@@ -215,7 +215,7 @@ func handlerError(p serviceProbe) {
 		if errors.Is(err, failure) || errors.Is(err, fencing.ErrStale) {
 			p.Errorf("got %v, which also passes for %q", err, failure)
 		}
-		if failure != fencing.ErrUnavailable { // a proxy cannot tell its 503 from that of a time-out
+		if failure != fencing.ErrUnavailable { // a proxy cannot tell this 503 from a timeout's
 			p.getsIn(call, 34)
 		}
 	}

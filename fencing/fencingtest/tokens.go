@@ -17,10 +17,10 @@ func tokenCases() []testCase {
 // pairs returns pairs of a lower and a higher token that some representation confuses.
 func pairs() [][2]fencing.Token {
 	return [][2]fencing.Token{
-		{9, 10},                              // as text "9" is higher
-		{99, 100},                            // the same, one digit on
-		{15, 16},                             // as hex text of any width "f" is higher than "10"
-		{1<<31 - 1, 1 << 31},                 // 32 bits with a sign
+		{9, 10},                              // as strings, "9" sorts higher
+		{99, 100},                            // the same with one more digit
+		{15, 16},                             // in unpadded hex, "f" sorts higher than "10"
+		{1<<31 - 1, 1 << 31},                 // overflows a signed 32-bit integer
 		{5, 1 << 32},                         // 32 bits
 		{999_999_999_999, 1_000_000_000_000}, // printed as 1e+12 by some
 		{1 << 53, 1<<53 + 1},                 // the same float64

@@ -20,8 +20,8 @@ func verifyCases() []testCase {
 	}
 }
 
-// service stands for the lock service that a fence asks. It knows all tokens up to a
-// highest one, and records which tokens it was asked about.
+// service is a fake lock service for a fence to verify tokens with. It accepts all tokens up to
+// highest, and records which tokens it was asked about.
 type service struct {
 	mu      sync.Mutex
 	highest fencing.Token
