@@ -7,24 +7,24 @@ import (
 	"strings"
 )
 
-// BrokenError says who has taken a lock away from its holder, and why. Find it with errors.As. It comes
-// with the error that says what to do: client.ErrLost for a session's lock or a waiter, [ErrNotHeld] for a hold,
-// and [ErrStale] or ErrNotHeld from fencelock's own store. Other fences know nothing of breaks.
+// BrokenError reports who took a lock away from its holder, and why. Find it with errors.As. It accompanies
+// the error that tells the caller what to do: client.ErrLost for a session's lock or a waiter, [ErrNotHeld]
+// for a hold, and [ErrStale] or ErrNotHeld from fencelock's own store. Other fences do not know about breaks.
 //
-// It is absent if the break is more than an hour old, if the store was full, or if the session was
-// lost before the holder noticed the break. The cause of a lock's context also lacks it if the cluster
-// is slow, because the holder has to stop first; Unlock then looks again.
+// There is no BrokenError if the break is more than an hour old, if the store was full, or if the session
+// was lost before the holder noticed the break. If the cluster is slow, it is also missing from the cause
+// of the lock's context, because stopping the holder comes first; Unlock then looks it up again.
 type BrokenError struct {
-	Lock  string // or semaphore
+	Lock  string // the name of the lock or semaphore
 	Token Token
 
 	User   string // the authenticated user, or "" if the cluster has no users; a plain etcd does not verify it
 	By     string // what the breaker calls itself, such as "host:pid"; not verified
-	Reason string // for people; may be empty
+	Reason string // human-readable; may be empty
 }
 
-// Who names the breaker: "alice (host:pid)", "host:pid", or "an unnamed client". It quotes a By
-// that could pass for more than a name.
+// Who names the breaker: "alice (host:pid)", "host:pid", or "an unnamed client". By is quoted if it
+// could be mistaken for more than a name.
 func (e *BrokenError) Who() string {
 	by := e.By
 	if strings.ContainsFunc(by, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`"(),`, r) }) {

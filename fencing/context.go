@@ -4,15 +4,15 @@ import "context"
 
 type contextKey struct{}
 
-// carried is a list of sequencers, the latest first. The context has it as one value, so
-// that all of them can be found.
+// carried is a list of sequencers, most recent first. The context stores the whole list as one
+// value, so that the sequencers can be enumerated.
 type carried struct {
 	sequencer Sequencer
 	earlier   *carried
 }
 
-// NewContext returns a child of ctx that carries seq in addition to the sequencers that
-// ctx already carries. Of two for the same lock, the later one is used.
+// NewContext returns a child of ctx that carries seq in addition to the sequencers that ctx already
+// carries. If two sequencers are for the same lock, the one added last is used.
 func NewContext(ctx context.Context, seq Sequencer) context.Context {
 	earlier, _ := ctx.Value(contextKey{}).(*carried)
 	return context.WithValue(ctx, contextKey{}, &carried{sequencer: seq, earlier: earlier})

@@ -31,18 +31,18 @@ var (
 	// guards the resource.
 	ErrWrongGuard = errors.New("sequencer of another lock")
 
-	// ErrFenceLost means that the resource no longer has what this holder has read or written
-	// there before, as after a failover, an eviction, a restore or a delete. An older holder
-	// may have been admitted since. This operation has written nothing, and the holder's later
-	// ones are refused, too. Take the lock again, and check the data.
+	// ErrFenceLost means that the resource has lost data that this holder previously read or wrote,
+	// for example in a failover, an eviction, a restore or a delete. An older holder may have been
+	// admitted since. The operation wrote nothing, and the holder's later operations are refused too.
+	// Take the lock again, and check the data.
 	ErrFenceLost = errors.New("the fence has gone back")
 
-	// ErrUncertain means that no answer proves what has happened, so the operation may or may
-	// not have been applied. Each fence lists the answers that it takes as proof.
+	// ErrUncertain means that the operation may or may not have been applied: no response proved
+	// either outcome. Each fence documents the responses that it accepts as proof.
 	//
-	// The operation is applied at most once, and not after a later operation of the same
-	// handle has been acknowledged. Read through that handle before you decide whether to
-	// repeat it: a read elsewhere may come before the operation.
+	// The operation is applied at most once, and never after a later operation on the same handle has
+	// been acknowledged. Read through that handle before you decide whether to retry: a read by any
+	// other route may run before the operation is applied.
 	ErrUncertain = errors.New("outcome unknown")
 
 	// ErrUnavailable means that the resource could not be reached or has no quorum, and

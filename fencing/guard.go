@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// CheckGuard reports whether s can be used behind guard, without asking the fence. Every
-// fence calls it first. The zero Sequencer is [ErrMissing], one that cannot have been
-// issued is [ErrMalformed], and one of another lock is [ErrWrongGuard].
+// CheckGuard returns an error if s cannot be used behind guard. It does not consult the fence;
+// every fence calls it first. The error is [ErrMissing] for the zero Sequencer, [ErrMalformed] for
+// one that cannot have been issued, and [ErrWrongGuard] for one of another lock.
 func (s Sequencer) CheckGuard(guard string) error {
 	switch {
 	case s == Sequencer{}:

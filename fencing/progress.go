@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// Progress reports that the work under ctx has advanced. It resets the limit on silence of every lock that ctx
-// is bound to, or whose sequencer it carries. It sends no request, and does nothing if there is no such lock.
+// Progress reports that the work under ctx has advanced. It resets the MaxSilence timer of every lock that ctx
+// is bound to, or whose sequencer ctx carries. It sends no request, and does nothing if there is no such lock.
 func Progress(ctx context.Context) {
 	if report, ok := ctx.Value(progressKey{}).(func()); ok {
 		report()
@@ -19,8 +19,8 @@ func Progress(ctx context.Context) {
 
 type progressKey struct{}
 
-// WithProgress returns a child of ctx with which [Progress] also calls report. A lock service uses it for
-// holders that have no sequencer, such as the readers of a shared lock.
+// WithProgress returns a child of ctx for which [Progress] also calls report. A lock service uses
+// it for holders that have no sequencer, such as the readers of a shared lock.
 func WithProgress(ctx context.Context, report func()) context.Context {
 	earlier, _ := ctx.Value(progressKey{}).(func())
 	return context.WithValue(ctx, progressKey{}, func() {
@@ -31,16 +31,16 @@ func WithProgress(ctx context.Context, report func()) context.Context {
 	})
 }
 
-// watchers has an entry for each lock with a limit on silence that this process holds. It is a table, and not a value
-// in the context, because a program may hand a fence its sequencer with any context, and must not lose its lock for that.
-// Clients of two clusters may have the same sequencer.
+// watchers has an entry for each lock with a MaxSilence limit that this process holds. It is a global table rather than
+// a context value, because a program may pass its sequencer to a fence with any context, and must not lose its lock as
+// a result. A sequencer can have several watchers, because clients of two clusters may be given the same sequencer.
 var watchers struct {
 	sync.RWMutex
 	of map[Sequencer][]*func()
 }
 
-// ReportWrite reports progress for the holder of seq, if that is in this process. A fence calls it after a write
-// has succeeded, and not after a read or a refusal. The fences of this module do so, and your own should, too.
+// ReportWrite reports progress for the holder of seq, if the holder is in this process. A fence calls it after a
+// successful write, but not after a read or a refusal. The fences in this module do so, and your own should too.
 func ReportWrite(seq Sequencer) {
 	watchers.RLock()
 	all := watchers.of[seq]

@@ -1,6 +1,6 @@
-// Package memfence fences resources that only one process works on. It keeps the fences
-// in that process's memory, and protects only work that has ended when it leaves the fence.
-// If the data is in a store that has a fence of its own, use that one instead.
+// Package memfence fences resources that only one process works on. It keeps the fences in that
+// process's memory, and protects only work that is complete by the time it leaves the fence. If the
+// data is in a store that has its own fence, use that fence instead.
 //
 // # Check and work in one step
 //
@@ -15,22 +15,22 @@
 //
 // # Admitted work is never cancelled
 //
-// Neither a newer holder nor the caller's context cancels the work under 33. Cancelling does
-// not end work, it only ends the wait for it: a proxy, a database driver or
-// http.TimeoutHandler returns at once, while the write that it has started goes on, and would
-// land after those of 34. For the same reason, time-outs belong outside the fence.
+// Neither a newer holder nor the caller's context cancels the work under token 33. Cancellation
+// does not stop the work, only the wait for it: a proxy, a database driver or http.TimeoutHandler
+// returns at once, while the write that it started continues, and could land after the writes of
+// token 34. For the same reason, timeouts belong outside the fence.
 //
-// So work that never ends blocks all newer holders. They get fencing.ErrUnavailable after
-// [Config].MaxWait, and are never admitted beside it. Work that can stop early should watch
-// [StopRequested]. Reads are safe to cancel, and httpfence and grpcfence do that.
+// Work that never ends therefore blocks all newer holders. They get fencing.ErrUnavailable after
+// [Config].MaxWait, and are never admitted while it runs. Work that can stop early should watch
+// [StopRequested]. Reads are safe to cancel, and httpfence and grpcfence do cancel them.
 //
-// # Work that does not know how it ended
+// # Work with an unknown outcome
 //
-// If a connection to a backend breaks during a write, nobody can tell when that write ends. The
-// fence does not guess whether this has happened: the work says so with [MarkUncertain], or with
-// a status that httpfence or grpcfence names, and then counts as running for another [Config].Settle.
-// That time is an estimate, not a promise. A backend that takes longer can still overwrite a newer
-// holder, and so can work that does not say that it gave up.
+// If a connection to a backend breaks during a write, there is no way to tell when the write ends.
+// The fence does not try to detect this. The work reports it with [MarkUncertain], or with one of
+// the statuses that httpfence and grpcfence document, and then counts as running for another
+// [Config].Settle. That time is an estimate, not a guarantee. A backend that takes longer can still
+// overwrite a newer holder's data, and so can work that gives up without reporting it.
 //
 // # Limitations
 //

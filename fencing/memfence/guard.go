@@ -9,11 +9,11 @@ import (
 
 // guard is the state of one guard. Its methods must be called with Fence.mu held.
 type guard struct {
-	highest fencing.Token // never falls
-	current int           // the number of tasks at work under highest
-	older   int           // the number of tasks at work under lower tokens
+	highest fencing.Token // never decreases
+	current int           // the number of running tasks with the highest token
+	older   int           // the number of running tasks with lower tokens
 	freed   chan struct{} // closed when older reaches zero
-	settled time.Time     // when the last task with an unknown outcome stops counting as at work
+	settled time.Time     // when the last task with an unknown outcome stops counting as running
 
 	overtaken context.Context // ends when highest rises
 	overtake  context.CancelFunc

@@ -13,19 +13,19 @@ import (
 
 // Config configures a fence. The zero Config is ready to use.
 type Config struct {
-	// Verify is called with each token that would raise the fence; if it returns an
-	// error, the token is refused and the fence stays as it is. The client's Check method
-	// is one. Without Verify, every token is accepted, and an invented huge one locks out all
-	// holders until the process restarts.
+	// Verify is called with each token that would raise the fence; if it returns an error, the token
+	// is refused and the fence stays as it is. The client's Check method can be used here. Without
+	// Verify, every token is accepted, and a huge made-up token locks out all holders until the
+	// process restarts.
 	Verify func(ctx context.Context, seq fencing.Sequencer) error
 
 	// MaxWait is how long a newer holder waits for older work to end, before it gets
 	// fencing.ErrUnavailable. The default is 10 s. If it is negative, nobody waits.
 	MaxWait time.Duration
 
-	// Settle is how long a guard stays closed to newer holders after work whose outcome is
-	// unknown; see [MarkUncertain]. Set it to the longest time for which whatever is behind
-	// the work can go on with a write. The default is 30 s. If it is negative, the guard opens at once.
+	// Settle is how long a guard stays closed to newer holders after work whose outcome is unknown;
+	// see [MarkUncertain]. Set it to the longest time that the backend can keep processing a write.
+	// The default is 30 s. If it is negative, the guard opens at once.
 	Settle time.Duration
 }
 
@@ -45,11 +45,11 @@ func New(cfg Config) *Fence {
 	return &Fence{config: cfg, guards: map[string]*guard{}}
 }
 
-// Enter admits work under seq behind guard. It waits until older work is done, as long as
-// ctx and [Config].MaxWait allow. The work must run with held, and must call leave when it
-// is done. held has the values of ctx, but not its deadline, and only leave cancels it.
-// leave may be called more than once. If this process holds the lock, leaving counts as progress
-// for its limit on silence, unless the work has called [MarkUncertain].
+// Enter admits work under seq behind guard. It waits until older work is done, as long as ctx and
+// [Config].MaxWait allow. The work must use the context held, and must call leave when it is done.
+// held has the values of ctx but not its deadline, and only leave cancels it. leave may be called
+// more than once. If this process holds the lock, calling leave counts as progress for the lock's
+// MaxSilence limit, unless the work has called [MarkUncertain].
 //
 // In addition to the errors of [fencing.Sequencer.CheckGuard], Enter returns a
 // *fencing.StaleError, fencing.ErrUnavailable, the error that Verify returned, or ctx's
@@ -92,10 +92,10 @@ func (f *Fence) Enter(ctx context.Context, guard string, seq fencing.Sequencer) 
 	}
 }
 
-// StopRequested returns a channel that is closed when a newer holder waits for the work that ctx
-// belongs to, or when the work's caller has left. Long work can use it to stop early, at a point
-// where nothing that it has started is still running. If ctx does not come from [Fence.Enter], the
-// channel is ctx.Done().
+// StopRequested returns a channel that is closed when a newer holder is waiting for the work that
+// ctx belongs to, or when the work's caller has gone away. Long-running work can use it to stop
+// early, at a point where nothing that it started is still running. If ctx does not come from
+// [Fence.Enter], the channel is ctx.Done().
 func StopRequested(ctx context.Context) <-chan struct{} {
 	if task := work.From(ctx); task != nil {
 		return task.Stop.Done()
@@ -103,8 +103,8 @@ func StopRequested(ctx context.Context) <-chan struct{} {
 	return ctx.Done()
 }
 
-// MarkUncertain says that the work that ctx belongs to has started a write elsewhere, and does not
-// know whether that has ended. After leave, its guard stays closed to newer holders for
+// MarkUncertain reports that the work that ctx belongs to has started a remote write, and does not
+// know whether the write has finished. After leave, the guard stays closed to newer holders for
 // [Config].Settle. MarkUncertain does nothing if ctx does not come from [Fence.Enter], or if it
 // belongs to a request that httpfence or grpcfence treats as a read.
 func MarkUncertain(ctx context.Context) { work.From(ctx).MarkUncertain() }
@@ -142,9 +142,9 @@ func (f *Fence) wouldRaise(seq fencing.Sequencer) bool {
 	return g == nil || seq.Token > g.highest
 }
 
-// begin starts work under seq, which has been raised before, and returns a context that ends when
-// it is overtaken. While older work is still running, it returns freed instead, which is closed when
-// that work is done.
+// begin starts work under seq, after the fence has been raised, and returns a context that ends
+// when seq is overtaken. If older work is still running, it instead returns freed, which is closed
+// when that work is done.
 func (f *Fence) begin(seq fencing.Sequencer) (overtaken context.Context, freed <-chan struct{}, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -167,7 +167,7 @@ func (f *Fence) settle(seq fencing.Sequencer) {
 	time.AfterFunc(f.config.Settle, func() { f.end(seq) })
 }
 
-// busy returns the error for a holder that has waited in vain.
+// busy returns the error for a holder whose wait has timed out.
 func (f *Fence) busy(guard string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

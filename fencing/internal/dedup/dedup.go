@@ -44,14 +44,14 @@ type key [sha256.Size]byte
 
 type request struct {
 	admitted bool
-	done     chan struct{} // closed when the work on it has ended; nil if it has, or if there was none
+	done     chan struct{} // closed when the request's work ends; nil afterwards, or if it was refused
 }
 
-// Fence wraps fence for the request with that name. "" means that duplicates of the request
-// cannot be recognized. No duplicate is admitted, because the sender may have moved on:
+// Fence wraps fence for the request with the given name. An empty name turns duplicate detection
+// off. A duplicate is never admitted, because the sender may have moved on:
 //
-//   - If the original was admitted, a duplicate gets [fencing.ErrUncertain], but not
-//     before the work on the original has ended, so that nothing of it can follow.
+//   - If the original was admitted, a duplicate gets [fencing.ErrUncertain], but only after the
+//     original's work has ended, so that none of that work can follow the response.
 //   - If the original was refused, so is a duplicate.
 func (c *Cache) Fence(fence Fence, name string) Fence {
 	if name == "" {
@@ -96,8 +96,8 @@ func (f requestFence) Enter(ctx context.Context, guard string, seq fencing.Seque
 	return nil, nil, err
 }
 
-// lookupOrAdd returns the earlier request with this key. If there is none, it records and
-// returns this one, unless this one was refused and its sender is no longer waiting to learn that.
+// lookupOrAdd returns the earlier request with this key. If there is none, it records and returns the
+// new request. A refused request is not recorded if its sender has stopped waiting for the response.
 func (c *Cache) lookupOrAdd(k key, admitted, senderWaits bool) (original request, duplicate bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -120,8 +120,8 @@ func (c *Cache) lookupOrAdd(k key, admitted, senderWaits bool) (original request
 	return original, false
 }
 
-// finish wakes up waiting duplicates, and drops the channel, which later ones do not need.
-// After work that took longer than the retention, the key may belong to a duplicate.
+// finish wakes up waiting duplicates, and drops the channel, which later duplicates do not need. If
+// the work outlasted the retention period, the key may now belong to a duplicate.
 func (c *Cache) finish(k key, done chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -1,15 +1,15 @@
-// Package memory is what a process remembers of its holders, so that it notices when a resource goes back.
+// Package memory tracks what each holder in this process has seen, to detect when a resource reverts to an earlier state.
 //
-// A failover, an eviction, a restore or a delete can take a fence back together with its data, and what is
-// left looks like any other state. Only the holder knows that there was more. So a fence stores a [Position],
-// which moves forward with each write, and the process remembers the last position that each holder has seen
-// in each place. A holder that finds the fence anywhere but there or ahead of it gets [fencing.ErrFenceLost],
-// then and from then on. The next holder has no past, and starts from what is there.
+// A failover, an eviction, a restore or a delete can roll a fence back together with its data, and the
+// result looks like any valid state. Only the holder knows that something is missing. So a fence stores a
+// [Position], which advances with each write, and the process remembers the last position that each
+// holder has seen at each fence. Unless the fence is at or ahead of that position, the holder gets
+// [fencing.ErrFenceLost] from then on. The next holder has no history, and starts from the current state.
 //
-// The memory belongs to the process, so that it also protects a holder that opens its resource for each
-// operation. It has one blind spot: if writes with the same token, from another process or already under way,
-// make up for the lost ones before the holder looks again, the count is right again. It is also bounded:
-// a holder may be forgotten once [Holders] others have been admitted since its last operation.
+// The state is process-wide, so that it also protects a holder that reopens its resource for each
+// operation. There is one blind spot: a loss goes unnoticed if writes with the same token, from another
+// process or already in flight, restore the count before the holder's next operation. The state is also
+// bounded: a holder may be forgotten once [Holders] others have been admitted since its last operation.
 package memory
 
 import (
@@ -19,24 +19,24 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// Position says how far the holder at a fence has come. The zero Position is that of no fence.
+// Position records the progress of a fence's current holder. The zero Position means that there is no fence.
 type Position struct {
 	Token  fencing.Token
 	Origin uint64 // a random number, chosen when the fence was raised to Token
 	Count  uint64 // rises with each write
 
-	// Stamp identifies the data, where that can go back without its fence. It only changes with Count.
+	// Stamp identifies the data, for resources whose data can revert independently of the fence. It changes only when Count does.
 	Stamp string
 }
 
-// follows reports whether p is the earlier position, or ahead of it.
+// follows reports whether p is equal to or ahead of earlier.
 func (p Position) follows(earlier Position) bool {
 	return p == earlier || p.Token == earlier.Token && p.Origin == earlier.Origin && p.Count > earlier.Count
 }
 
 // Holder is the holder of a sequencer at one fence.
 type Holder struct {
-	Place     string // tells the fence from all others that the process uses
+	Place     string // distinguishes the fence from all others that the process uses
 	Sequencer fencing.Sequencer
 }
 
@@ -50,8 +50,8 @@ var (
 	pasts = Recent[Holder, past]{Size: Holders}
 )
 
-// Recall returns the last position that h has seen, or an error if h is known to have lost something.
-// Call it before looking at the fence: h's other operations may get further in the meantime.
+// Recall returns the last position that h has seen, or an error if h is known to have lost data. Call it
+// before reading the fence, because h's concurrent operations may advance the position in the meantime.
 func (h Holder) Recall() (Position, error) {
 	mu.Lock()
 	defer mu.Unlock()

@@ -1,11 +1,11 @@
 package memory
 
-// Holders is the least number of holders that a process remembers. At most twice as many are kept,
-// at about 200 bytes each.
+// Holders is the minimum number of holders that a process remembers. At most twice as many are
+// kept, at about 200 bytes each.
 const Holders = 50_000
 
-// Recent is a map that keeps at least the Size entries that were set last, and at most twice as many.
-// It is not safe for concurrent use.
+// Recent is a map that keeps at least the Size most recently set entries, and at most twice as
+// many. It is not safe for concurrent use.
 type Recent[K comparable, V any] struct {
 	Size int
 

@@ -1,4 +1,4 @@
-// Package retry paces a fence's operation that starts over because somebody else came first.
+// Package retry provides backoff for fence operations that retry after a conflict.
 package retry
 
 import (

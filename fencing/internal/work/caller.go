@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// grace is the total time for which work that was asked to stop still waits for its caller. It
-// lets a healthy caller finish its request and read its answer.
+// grace is how long, in total, a task still waits for its caller after being asked to stop. It lets
+// a healthy caller finish its request and read the response.
 const grace = time.Second
 
 // ErrCutOff is the error of reading from or writing to a caller whose grace period is over.
@@ -18,8 +18,8 @@ var ErrCutOff = errors.New("the caller is cut off: it has left or been overtaken
 // Caller limits how long a task waits for the other end of its request, so that a paused
 // holder cannot block its successors. It is safe for concurrent use.
 //
-// gRPC has no way to interrupt a blocked call, and net/http's deadlines are hidden by most
-// middleware. So each operation runs in a goroutine, which the handler can leave behind.
+// gRPC has no way to interrupt a blocked call, and most middleware hides net/http's deadlines. So
+// each operation runs in its own goroutine, which the handler can abandon.
 type Caller struct {
 	stop     <-chan struct{} // nil if this process holds no guard
 	waited   atomic.Int64    // nanoseconds since stop was closed
@@ -39,7 +39,7 @@ func NewCaller(held context.Context) *Caller {
 // Limited reports whether the caller can be cut off, or has been.
 func (c *Caller) Limited() bool { return c.stop != nil && !c.released.Load() || c.CutOff() }
 
-// Release lifts the limit when the task ends, because nobody waits for its guard any more.
+// Release lifts the limit when the task ends, because the task no longer holds the guard.
 func (c *Caller) Release() { c.released.Store(true) }
 
 // Do runs op, which reads from the caller or writes to it. If it returns ErrCutOff, op may still
@@ -81,7 +81,7 @@ func (c *Caller) Do(op func() error) error {
 // CutOff reports whether Do has returned ErrCutOff.
 func (c *Caller) CutOff() bool { return c.cutOff.Load() }
 
-// Wait waits for the operations that Do has left behind.
+// Wait waits for the operations that Do has abandoned.
 func (c *Caller) Wait() {
 	c.running.Lock()
 	defer c.running.Unlock()

@@ -1,5 +1,5 @@
-// Package work has what memfence, httpfence and grpcfence share about admitted work: how it is
-// asked to stop, how it says that its outcome is unknown, and how long it waits for its caller.
+// Package work contains the handling of admitted work that memfence, httpfence and grpcfence share: how
+// a task is asked to stop, how it reports an unknown outcome, and how long it waits for its caller.
 package work
 
 import (
@@ -16,7 +16,7 @@ type Task struct {
 	// Stop ends when a newer holder has arrived, or the caller has left.
 	Stop context.Context
 
-	outer     *Task // the work that this one is part of, behind another guard
+	outer     *Task // the enclosing task, behind another guard
 	uncertain atomic.Bool
 }
 
@@ -25,8 +25,8 @@ type taskKey struct{}
 // ErrOvertaken is the cause with which a task's Stop ends when a newer holder arrives.
 var ErrOvertaken = errors.New("a newer holder has arrived, and the work was asked to stop")
 
-// Start begins a task for the caller with the context ctx. overtaken ends when a newer holder
-// arrives. held has the values of ctx, and only end cancels it.
+// Start begins a task for a caller whose context is ctx. The overtaken context ends when a newer
+// holder arrives. The returned context held has the values of ctx, and is cancelled only by end.
 func Start(ctx, overtaken context.Context) (task *Task, held context.Context, end func()) {
 	stop, requestStop := context.WithCancelCause(ctx)
 	task = &Task{Stop: stop, outer: From(ctx)}
@@ -51,7 +51,7 @@ func From(ctx context.Context) *Task {
 	return task
 }
 
-// MarkUncertain records that t, and all work that it is part of, may go on after it has ended. t may be nil.
+// MarkUncertain records that the work of t and its enclosing tasks may still be running after they end. t may be nil.
 func (t *Task) MarkUncertain() {
 	for ; t != nil; t = t.outer {
 		t.uncertain.Store(true)
@@ -64,9 +64,9 @@ func (t *Task) Uncertain() bool { return t.uncertain.Load() }
 // Overtaken reports whether t was asked to stop for a newer holder, and not because its caller had left. t may be nil.
 func (t *Task) Overtaken() bool { return t != nil && context.Cause(t.Stop) == ErrOvertaken }
 
-// ForRead returns the context for work that only reads, and can thus be cancelled at any time.
-// It is held with the caller's deadline, and ends when the work is asked to stop. A read leaves no
-// write behind, so the context has a task of its own, which no fence asks whether it is uncertain.
+// ForRead returns the context for read-only work, which can be cancelled at any time. The context has
+// the values of held and the caller's deadline, and ends when the work is asked to stop. A read leaves
+// no write running, so the context gets its own task, on which MarkUncertain does not affect any fence.
 func ForRead(caller, held context.Context) (context.Context, context.CancelFunc) {
 	task := From(held)
 	if task == nil {
