@@ -99,7 +99,7 @@ func TestNewerWaitsForOlderWork(t *testing.T) {
 	})
 }
 
-// Case 2: once a newer token has been seen, no older one is admitted, and no waiting
+// Once a newer token has been seen, no older one is admitted, and no waiting
 // token overtakes a newer one.
 func TestOlderIsRefusedWhileNewerWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
