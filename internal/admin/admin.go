@@ -1,5 +1,5 @@
-// Package admin does what an operator does to a running cluster, through etcd's client API.
-// It does not link etcd's server.
+// Package admin performs an operator's tasks on a running cluster, through etcd's client API. It
+// does not link etcd's server.
 //
 //   - Members: [Client.Members], [Client.AddLearner], [Client.Promote], [Client.Remove].
 //   - Their state: [Client.Status], which combines [Client.Survey] by member and [Client.Probe] by endpoint.
@@ -8,9 +8,9 @@
 //
 // # Errors
 //
-// If a read gets no answer, the error matches [fencing.ErrUnavailable]. If a write gets none, it
-// matches [fencing.ErrUncertain]. Any other error is a refusal: it wraps etcd's own error, and
-// says what to do. An operation of several requests can be run again after any error.
+// If a read gets no response, the error matches [fencing.ErrUnavailable]. If a write gets no response,
+// it matches [fencing.ErrUncertain]. Any other error is a refusal: it wraps etcd's own error, and says
+// what to do. An operation that takes several requests is safe to retry after any error.
 package admin
 
 import (
@@ -24,10 +24,10 @@ import (
 // Config configures a [Client].
 type Config struct {
 	Etcd    *clientv3.Client // required; the caller closes it
-	Timeout time.Duration    // of one request; default 10 s
+	Timeout time.Duration    // per request; default 10 s
 
-	// OnWait, if set, is called when a change of members has to wait, once for each reason. The
-	// reason completes the words "waiting for".
+	// OnWait, if set, is called when a membership change has to wait, once for each reason. The reason
+	// completes the phrase "waiting for".
 	OnWait func(reason string)
 }
 
@@ -47,7 +47,7 @@ func New(cfg Config) *Client {
 	return c
 }
 
-// read sends a request that changes nothing. op describes it, as in "list users".
+// read sends a read-only request. op describes it, as in "list users".
 func read[T any](ctx context.Context, c *Client, op string, request func(context.Context) (T, error)) (T, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -55,7 +55,7 @@ func read[T any](ctx context.Context, c *Client, op string, request func(context
 	return resp, c.explain(op, err, readOnly)
 }
 
-// write sends a request that changes something, once, and drops the response.
+// write sends a mutating request once, and discards the response.
 func (c *Client) write(ctx context.Context, op string, request func(context.Context) (any, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()

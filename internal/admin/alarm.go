@@ -16,11 +16,11 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// minFree is the share of the quota that must be free before an alarm is cleared. With less, it
-// would soon be raised again.
+// minFree is the fraction of the quota that must be free before an alarm is cleared. With less, the
+// alarm would soon be raised again.
 const minFree = 0.1
 
-// agreementTimeout is how long the members get to disarm the alarm CORRUPT. They compare their data once per election timeout.
+// agreementTimeout is how long to wait for the members to disarm a CORRUPT alarm. They compare their data once per election timeout.
 const agreementTimeout = 3 * time.Second
 
 // Alarm is an alarm that a member has raised.
@@ -42,9 +42,9 @@ func (c *Client) Alarms(ctx context.Context) ([]Alarm, error) {
 	return alarms, nil
 }
 
-// ClearAlarms makes room in a full store and ends its alarms: it compacts, defragments and disarms.
-// It fails, and the alarms stay, if less than a tenth of the quota is free then, if the members' data differ,
-// or if a purge is unfinished.
+// ClearAlarms frees space in a full store and clears its alarms: it compacts, defragments and
+// disarms. It fails and leaves the alarms in place if less than a tenth of the quota is free
+// afterward, if the members' data differ, or if a purge is unfinished.
 func (c *Client) ClearAlarms(ctx context.Context) ([]Defragmented, error) {
 	alarms, err := c.awaitAgreement(ctx)
 	if err != nil || len(alarms) == 0 {
@@ -70,7 +70,7 @@ func (c *Client) ClearAlarms(ctx context.Context) ([]Defragmented, error) {
 	return results, c.disarm(ctx)
 }
 
-// awaitAgreement returns the alarms once none of them is CORRUPT. Only the members disarm that one, when their hashes agree.
+// awaitAgreement returns the alarms once none of them is CORRUPT. Only the members disarm that alarm, when their hashes agree.
 func (c *Client) awaitAgreement(ctx context.Context) ([]Alarm, error) {
 	for deadline := time.Now().Add(agreementTimeout); ; {
 		alarms, err := c.Alarms(ctx)
@@ -85,10 +85,10 @@ func (c *Client) awaitAgreement(ctx context.Context) ([]Alarm, error) {
 	}
 }
 
-// checkPurges returns an error if a lock in any namespace has records but no fence. Every write of a record puts the
-// fence, so a purge has closed that lock in a full store, and only the alarm keeps the next holder from the rest of them.
+// checkPurges returns an error if a lock in any namespace has records but no fence. Every write of a record also puts the fence,
+// so such a lock was closed by a purge in a full store. Only the alarm keeps its next holder from seeing the remaining records.
 func (c *Client) checkPurges(ctx context.Context) error {
-	fences := map[string]bool{} // each sorts before its records
+	fences := map[string]bool{} // a fence sorts before its records
 	return c.eachKey(ctx, wholeStore, true, func(kv *mvccpb.KeyValue) error {
 		key := string(kv.Key)
 		meanings := slices.Collect(keys.ParseAny(key))
@@ -105,7 +105,7 @@ func (c *Client) checkPurges(ctx context.Context) error {
 	})
 }
 
-// compact drops all history, and waits until its space is free.
+// compact discards all old revisions, and waits until their space has been freed.
 func (c *Client) compact(ctx context.Context) error {
 	states, err := c.surveyAll(ctx)
 	if err != nil {
@@ -124,8 +124,8 @@ func (c *Client) compact(ctx context.Context) error {
 	return c.explain("compact", err, mayWrite)
 }
 
-// disarm clears the alarms of a full store. It lists them again, because each member raises its
-// own, some a little later.
+// disarm clears the NOSPACE alarms. It lists them again, because each member raises its own, and
+// some do so a little later.
 func (c *Client) disarm(ctx context.Context) error {
 	alarms, err := c.Alarms(ctx)
 	if err != nil {

@@ -15,13 +15,13 @@ const rewriteTimeout = 10 * time.Minute
 
 // Defragmented is the result of defragmenting one member.
 type Defragmented struct {
-	State       // as it was before
-	After int64 // bytes of its database now
+	State       // before defragmentation
+	After int64 // database size afterward, in bytes
 	Took  time.Duration
 }
 
-// defragment defragments the members of a full store one by one, the leader last. Their own schedule
-// does not interfere, because its lock is a lease, which a full store does not grant.
+// defragment defragments the members of a full store one by one, the leader last. Scheduled
+// defragmentation cannot interfere, because its lock needs a lease, and a full store grants no leases.
 func (c *Client) defragment(ctx context.Context) ([]Defragmented, error) {
 	states, err := c.surveyAll(ctx)
 	if err != nil {
@@ -45,7 +45,7 @@ func (c *Client) defragment(ctx context.Context) ([]Defragmented, error) {
 	return results, nil
 }
 
-// defragmentMember makes a member step down if it leads, defragments it, and returns when it answers again.
+// defragmentMember makes a member step down if it is the leader, defragments it, and waits until it responds again.
 func (c *Client) defragmentMember(ctx context.Context, member State) (Defragmented, error) {
 	ctx, cancel := context.WithTimeout(ctx, rewriteTimeout)
 	defer cancel()

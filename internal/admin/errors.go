@@ -26,7 +26,7 @@ const (
 	mayWrite effect = true
 )
 
-// explain turns an error of etcd's client into one of this package; see the package comment.
+// explain translates an error from etcd's client into one of the errors that the package comment describes.
 func (c *Client) explain(op string, err error, effect effect) error {
 	const login = "log in with --user root and the password in FENCELOCK_CLIENT_PASSWORD, or with root's certificate"
 	endpoints := strings.Join(c.etcd.Endpoints(), ", ")
@@ -52,8 +52,8 @@ func (c *Client) explain(op string, err error, effect effect) error {
 	return fmt.Errorf("%s: %w", op, err)
 }
 
-// refused reports whether err proves that a request was understood and not applied. A timeout, a
-// lost connection or a proxy's error proves nothing, and another member may do better than a learner.
+// refused reports whether err proves that a request was understood and not applied. A timeout, a lost connection or a
+// proxy's error proves nothing. A learner's refusal does not count either, because another member may accept the request.
 func refused(err error) bool {
 	if strings.Contains(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCNotSupportedForLearner)) {
 		return false
@@ -70,7 +70,7 @@ func refused(err error) bool {
 	return false
 }
 
-// A connection that is closed does not say why. [Client.Probe] tells these two apart.
+// A closed connection carries no reason. [Client.Probe] tells these two causes apart.
 var (
 	errClosed = errors.New("it closes the connection; is it a proxy, or a published port, with no member behind it? " +
 		"In a container, a member needs --listen-client 0.0.0.0:2379")
@@ -78,7 +78,7 @@ var (
 		"pass --tls-dir, or --cacert, --cert and --key")
 )
 
-// connectionAdvice says what to do about a failed connection. gRPC passes on its cause only as text.
+// connectionAdvice says what to do about a failed connection. gRPC reports the cause only as text.
 var connectionAdvice = []struct {
 	causes []string
 	advice error
@@ -94,7 +94,7 @@ var connectionAdvice = []struct {
 	{[]string{"EOF", "connection reset", "broken pipe", "use of closed network connection"}, errClosed},
 }
 
-// explainEndpoint says why one endpoint has not told its status.
+// explainEndpoint explains why a status request to one endpoint failed.
 func explainEndpoint(err error) error {
 	switch {
 	case errors.Is(err, rpctypes.ErrNoLeader):

@@ -31,7 +31,7 @@ func (m Member) String() string {
 // Hex returns the ID in the format of etcd's tools.
 func (m Member) Hex() string { return strconv.FormatUint(m.ID, 16) }
 
-// List has all members of one cluster.
+// List holds all members of one cluster.
 type List struct {
 	Cluster uint64 // the cluster's ID
 	Members []Member
@@ -47,12 +47,12 @@ func listOf(resp *pb.MemberListResponse) List {
 	return list
 }
 
-// ByID returns the member with an ID.
+// ByID returns the member with the given ID.
 func (l List) ByID(id uint64) (Member, bool) {
 	return l.first(func(m Member) bool { return m.ID == id })
 }
 
-// Named returns the member with a name.
+// Named returns the member with the given name.
 func (l List) Named(name string) (Member, bool) {
 	return l.first(func(m Member) bool { return name != "" && m.Name == name })
 }
@@ -96,8 +96,8 @@ func (l List) Voters() []Member {
 	return l.filter(func(m Member) bool { return !m.Learner })
 }
 
-// ExposedPeers returns the peer URLs that have no TLS and are not on loopback. Whoever can reach
-// one of them can become root.
+// ExposedPeers returns the peer URLs that do not use TLS and are not on loopback. Anyone who can
+// reach one of them can become root.
 func (l List) ExposedPeers() []string {
 	var exposed []string
 	for _, m := range l.Members {

@@ -18,10 +18,10 @@ import (
 )
 
 const (
-	// changeTimeout is the timeout of one change. etcd allows it 5 s plus two election timeouts.
+	// changeTimeout is the timeout for one membership change. etcd allows a change 5 s plus two election timeouts.
 	changeTimeout = 8 * time.Second
 
-	// maxSilence is how long a change is attempted while no member answers.
+	// maxSilence is how long a change is retried while no member responds.
 	maxSilence = 15 * time.Second
 
 	// retryDelay is the time between two attempts.
@@ -31,20 +31,20 @@ const (
 	leaderTimeout = 2 * time.Second
 )
 
-// Members returns the members, as a majority knows them. It gives up when ctx ends, or no member
-// has answered for 15 s.
+// Members returns the member list, using a linearizable read. It gives up when ctx ends, or when no
+// member has responded for 15 s.
 func (c *Client) Members(ctx context.Context) (List, error) {
 	return c.apply(ctx, change{op: "list the members", done: func(List) (bool, error) { return true, nil }})
 }
 
-// LocalMembers returns the members as any one of them knows them. It needs no quorum, and may be
-// out of date.
+// LocalMembers returns the member list of whichever member responds first. It needs no quorum, and
+// the list may be stale.
 func (c *Client) LocalMembers(ctx context.Context) (List, error) {
 	list, err := c.readMembers(ctx, &pb.MemberListRequest{})
 	return list, c.explain("list the members", err, readOnly)
 }
 
-// readMembers returns the first answer that any endpoint gives.
+// readMembers returns the first successful response from any endpoint.
 func (c *Client) readMembers(ctx context.Context, req *pb.MemberListRequest) (List, error) {
 	send := func(ctx context.Context, conn *grpc.ClientConn) (*pb.MemberListResponse, error) {
 		return pb.NewClusterClient(conn).MemberList(ctx, req)
@@ -62,8 +62,8 @@ func (c *Client) readMembers(ctx context.Context, req *pb.MemberListRequest) (Li
 	return List{}, err
 }
 
-// AddLearner adds a learner with these peer URLs, unless it has been added already. Like all
-// changes of members, it waits until etcd allows it, or ctx ends; see [Config.OnWait].
+// AddLearner adds a learner with these peer URLs, unless it has been added already. Like every
+// membership change, it waits until etcd allows the change or ctx ends; see [Config.OnWait].
 func (c *Client) AddLearner(ctx context.Context, peers []string) (Member, List, error) {
 	list, err := c.apply(ctx, change{
 		op: "add a learner at " + strings.Join(peers, ","),
@@ -109,7 +109,7 @@ func (c *Client) Remove(ctx context.Context, id uint64) (List, error) {
 		if err := CheckRemove(states, id); err != nil {
 			return list, fmt.Errorf("remove member %s: %w", m, err)
 		}
-		_ = c.stepDown(ctx, states, id) // a leader can be removed, too; that costs an election
+		_ = c.stepDown(ctx, states, id) // removing the leader also works, but costs an election
 		c.avoid(states, id)
 	}
 	return c.apply(ctx, change{
@@ -136,7 +136,7 @@ func (c *Client) avoid(states []State, id uint64) {
 	c.etcd.SetEndpoints(others...)
 }
 
-// CheckRemove returns an error if the members that remain without id would have no quorum.
+// CheckRemove returns an error if removing the member id would leave the cluster without a quorum.
 func CheckRemove(states []State, id uint64) error {
 	var rest, alive []Member
 	for _, s := range states {
@@ -162,8 +162,8 @@ func CheckRemove(states []State, id uint64) error {
 	return nil
 }
 
-// stepDown moves leadership away from the member id, if it leads and has a successor. It returns
-// when the successor knows that it leads.
+// stepDown transfers leadership away from the member id, if it is the leader and has a successor.
+// It returns once the successor reports itself as the leader.
 func (c *Client) stepDown(ctx context.Context, states []State, id uint64) error {
 	to, ok := successor(states, id)
 	if !ok {
@@ -204,15 +204,15 @@ func successor(states []State, id uint64) (State, bool) {
 	return best, leads && best.ID != 0
 }
 
-// change is a change of members: its request, and how to tell from the list that it is done.
+// change is a membership change: its request, and a way to tell from the member list that it has been applied.
 type change struct {
 	op   string
 	done func(List) (bool, error)
 	send func(context.Context, clientv3.Cluster) (any, error)
 }
 
-// apply retries a change until it is done or refused for good, no member answers, or ctx ends. It
-// reads the list of members before each attempt, so a lost response does no harm.
+// apply retries a change until it is applied or permanently refused, no member responds, or ctx
+// ends. It reads the member list before each attempt, so a lost response does no harm.
 func (c *Client) apply(ctx context.Context, ch change) (List, error) {
 	var (
 		list     List

@@ -23,49 +23,49 @@ import (
 //	If    the lock has no claim, and its fence has not changed since the purge began
 //	Then  Delete the records, the fence and its notes
 //
-// Nobody sees a part of the records. An Update without a claim that has read them finds the
-// fence gone, and starts over. Every write of a record also puts the fence, so a late duplicate
-// of the transaction deletes nothing that was written after the purge began.
+// No reader sees a partial set of records. An Update without a claim that has already read them
+// finds the fence gone, and starts over. Every write of a record also puts the fence, so a late
+// duplicate of the transaction deletes nothing that was written after the purge began.
 //
-// A forced purge deletes the claims as well: every operation with a token compares its claim,
-// so the holder is refused from then on. It accepts claims that are older than the purge. If the
-// lock has been used since, it retries with another condition, which a duplicate cannot meet
-// either once the purge is over:
+// A forced purge deletes the claims as well. Every operation with a token checks that its claim
+// exists, so the holder is refused from then on. The first attempt tolerates claims that are older
+// than the purge. If the lock has been used since, the purge retries with another condition, which
+// a duplicate also cannot meet once the purge is over:
 //
-//   - If the lock has a holder, that this claim still exists. The transaction deletes it, and
-//     tokens are not reused. Comparing the fence would never succeed against a busy holder.
-//   - Otherwise the first condition, with the revision at which the last attempt failed.
+//   - If the lock has a holder, that holder's claim must still exist. The transaction deletes the
+//     claim, and tokens are not reused. Comparing the fence would never succeed against a busy holder.
+//   - Otherwise, the original condition applies, at the revision at which the last attempt failed.
 //
-// The same transaction puts the record of a break for each claim that was read just before, unless
-// the store is full.
+// Unless the store is full, the same transaction puts a break record for each claim that was read
+// just before.
 //
-// A lock with more than purgeKeys records is too large for one transaction: all other writes would
-// wait for it. Its transaction has the same conditions, but only closes the lock, and the records
-// then go in batches, each on condition that the lock is still closed:
+// A lock with more than purgeKeys records is too large for one transaction, which would block all
+// other writes. Its transaction has the same conditions, but only closes the lock. The records are
+// then deleted in batches, each on condition that the lock is still closed:
 //
-//   - The purge puts a claim of its own into the empty queue, so no token passes the fence, and nobody
-//     sees a part of the records. The claim has no lease. It goes with the fence, after the last batch:
-//     an interrupted purge leaves the lock closed, until the next one finishes the work.
-//   - In a full store it cannot put that claim, but nobody else can take the lock either. It deletes the
-//     fence instead, without which an Update reads nothing unless it has the lock. The alarm is not
-//     cleared while there are records without a fence; see checkPurges.
+//   - The purge puts a claim of its own into the empty queue, so no token passes the fence, and no reader sees
+//     a partial set of records. The claim has no lease, and is deleted together with the fence in the last
+//     batch. An interrupted purge therefore leaves the lock closed until the next purge finishes the work.
+//   - In a full store the purge cannot put that claim, but nobody else can take the lock either. It
+//     deletes the fence instead, without which an Update reads nothing unless it holds the lock.
+//     The alarm is not cleared while there are records without a fence; see checkPurges.
 //
 // The closing transaction also requires that one of the records still exists, so that a late duplicate
 // does not close the lock again.
 
 const (
-	// A commit ends with purgeBatch locks, of at most 128 operations that etcd allows, or
-	// once it deletes purgeKeys keys, because other writes wait for it.
+	// A batch is committed once it has purgeBatch locks (etcd allows 128 operations per transaction),
+	// or once it covers purgeKeys keys, because other writes have to wait for it.
 	purgeBatch = 50
 	purgeKeys  = 5_000
 
-	// purgeClaim ends the key of the claim that closes a large lock.
+	// purgeClaim is the key suffix of the claim that closes a large lock.
 	purgeClaim = "purge"
 
-	// forceAttempts bounds the commits for a lock whose users keep changing.
+	// forceAttempts limits the attempts to purge a lock whose holders keep changing.
 	forceAttempts = 10
 
-	// recordedClaims is how many claims of a queue get the record of a break, the oldest first. They
+	// recordedClaims is how many claims in a queue get a break record, oldest first. These records
 	// share the limit of 128 operations with the batch that they are nested in.
 	recordedClaims = 64
 )
@@ -73,21 +73,21 @@ const (
 // Purge selects the locks to delete.
 type Purge struct {
 	Space  keys.Space
-	Name   string // of one lock and semaphore
-	Prefix bool   // Name is the beginning of names
+	Name   string // selects the lock and the semaphore of this name
+	Prefix bool   // treat Name as a prefix
 	Force  bool   // also delete claims
 
-	Break keys.BreakValue // what their owners are told; members set the User
+	Break keys.BreakValue // what the claims' owners are told; members set the User
 }
 
 // Purged is the result of a purge.
 type Purged struct {
-	Keys, Records int64    // that were deleted
+	Keys, Records int64    // numbers deleted
 	InUse         []string // the locks and semaphores that were skipped, sorted
 }
 
-// Purge deletes the records, fences and limits of locks and semaphores, even if the store is
-// full. If it fails, it also returns what it is known to have deleted; it can be run again.
+// Purge deletes the records, fences and limits of locks and semaphores, even if the store is full.
+// If it fails, it still returns what it is known to have deleted, and it is safe to run again.
 func (c *Client) Purge(ctx context.Context, p Purge) (Purged, error) {
 	announcement, _ := json.Marshal(keys.Purge{Namespace: p.Space.String(), Name: p.Name, Prefix: p.Prefix, Force: p.Force}) // cannot fail
 	now, err := read(ctx, c, "start the purge", func(ctx context.Context) (*clientv3.GetResponse, error) {
@@ -107,7 +107,7 @@ func (c *Client) Purge(ctx context.Context, p Purge) (Purged, error) {
 	return run.done, explainRights(err)
 }
 
-// explainRights replaces the usual advice in a refusal, to log in as root, because a purge does not need that.
+// explainRights replaces the usual advice to log in as root, because a purge does not require root.
 func explainRights(err error) error {
 	for _, refusal := range []error{rpctypes.ErrPermissionDenied, rpctypes.ErrUserEmpty} {
 		if errors.Is(err, refusal) {
@@ -118,7 +118,7 @@ func explainRights(err error) error {
 	return err
 }
 
-// target is what is deleted as a whole.
+// target is a unit of deletion: a lock, a semaphore or a single key.
 type target struct {
 	kind targetKind
 	name string // or key
@@ -135,7 +135,7 @@ const (
 type purgeRun struct {
 	Purge
 	client *Client
-	began  int64 // the store's revision
+	began  int64 // the store's revision when the purge began
 	full   bool  // the store has refused a put
 
 	batch []target
@@ -161,7 +161,7 @@ func (r *purgeRun) all(ctx context.Context) error {
 	return nil
 }
 
-// add adds the target to which a key belongs to the batch.
+// add finds the target that a key belongs to, and adds it to the batch.
 func (r *purgeRun) add(ctx context.Context, key string) error {
 	parsed := r.Space.Parse(key)
 	t := target{singleKey, key}
@@ -212,13 +212,13 @@ func (r *purgeRun) commit(ctx context.Context) error {
 // attempt is a target, and what must still be true of it when it is deleted.
 type attempt struct {
 	target
-	revision int64            // nothing has been written since
+	revision int64            // the target must not have been written after this revision
 	holder   *mvccpb.KeyValue // if not nil, the only condition is that this claim exists
 	witness  *mvccpb.KeyValue // one of the records of a large lock; nil for all other targets
 }
 
-// measure finds the large locks among the attempts. It finishes those that an earlier purge has
-// closed, and returns the other attempts.
+// measure marks the large locks among the attempts. It finishes deleting any lock that an earlier
+// purge closed, and returns the remaining attempts.
 func (r *purgeRun) measure(ctx context.Context, batch []attempt) (rest []attempt, _ error) {
 	var gets []clientv3.Op
 	for _, a := range batch {
@@ -258,11 +258,11 @@ func (r *purgeRun) measure(ctx context.Context, batch []attempt) (rest []attempt
 
 func (r *purgeRun) ownClaim(lock string) string { return r.Space.Queue(lock) + purgeClaim }
 
-// errOpened means that somebody has broken the claim of a purge, or has taken a lock that had none.
+// errOpened means that someone broke the purge's claim, or took a lock that was closed without a claim.
 var errOpened = errors.New("the lock was opened during its purge")
 
-// deleteClosed deletes the records of a closed lock in batches, and then the rest of it. token is that of the purge's
-// claim, or 0 if the store was too full for one.
+// deleteClosed deletes the records of a closed lock in batches, and then its other keys. token is
+// the token of the purge's claim, or 0 if the store was too full to put one.
 func (r *purgeRun) deleteClosed(ctx context.Context, lock target, token int64) error {
 	fence, claim := r.Space.Fence(lock.name), r.ownClaim(lock.name)
 	closed := []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(claim), "=", token)}
@@ -309,7 +309,7 @@ func (r *purgeRun) deleteClosed(ctx context.Context, lock target, token int64) e
 	return err
 }
 
-// delete makes the attempts, and returns the next ones for the locks and semaphores in use.
+// delete executes the attempts, and returns retries for the locks and semaphores that were in use.
 func (r *purgeRun) delete(ctx context.Context, batch []attempt) (retries []attempt, err error) {
 	if len(batch) == 0 {
 		return nil, nil
@@ -407,12 +407,12 @@ func (r *purgeRun) breakRecords(ctx context.Context, batch []attempt) (map[targe
 	return records, nil
 }
 
-// urgent tells members that a request frees locks, so that they admit it even while they are behind.
+// urgent tells members that a request frees locks, so that they admit it even when they are overloaded.
 func urgent(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, keys.RequestClass, keys.ClassUrgent)
 }
 
-// grantBreakLease returns a lease for the records of breaks, or notes that the store is full.
+// grantBreakLease returns a lease for break records, or sets r.full if the store is full.
 func (r *purgeRun) grantBreakLease(ctx context.Context) (clientv3.LeaseID, error) {
 	granted, err := read(ctx, r.client, "grant a lease", func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
 		return r.client.etcd.Grant(urgent(ctx), int64(keys.BreakTTL.Seconds()))
@@ -427,8 +427,8 @@ func (r *purgeRun) grantBreakLease(ctx context.Context) (clientv3.LeaseID, error
 	return granted.ID, nil
 }
 
-// deletion returns the transaction for one attempt. For a lock, it deletes the records first, or
-// closes the lock if it is large. If it fails for a lock or a semaphore, it reads the oldest claim.
+// deletion returns the transaction for one attempt. For a lock, the transaction deletes the records first, or
+// closes the lock if it is large. If its conditions fail for a lock or a semaphore, it reads the oldest claim.
 func (r *purgeRun) deletion(a attempt, breakRecords []clientv3.Op) clientv3.Op {
 	space, name := r.Space, a.name
 	unchanged := func(key string) clientv3.Cmp { return clientv3.Compare(clientv3.ModRevision(key), "<", a.revision+1) }
@@ -472,8 +472,8 @@ func (r *purgeRun) deletion(a attempt, breakRecords []clientv3.Op) clientv3.Op {
 	}
 	conditions := []clientv3.Cmp{unchanged(name)}
 	if typ := space.Parse(name).Type; typ == keys.SealKey || typ == keys.BreakKey {
-		// A session needs its seal for all its locks, whatever their names, and a victim the record of
-		// its break. Both end with their leases.
+		// A session needs its seal for all its locks, whatever their names, and the owner of a broken
+		// claim needs the break record. Both keys expire with their leases.
 		conditions = append(conditions, clientv3.Compare(clientv3.LeaseValue(name), "=", clientv3.NoLease))
 	}
 	return clientv3.OpTxn(conditions, []clientv3.Op{clientv3.OpDelete(name)}, nil)

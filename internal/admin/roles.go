@@ -14,7 +14,7 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// Permission is the right to a range of keys. If To is empty, it is for the key From only.
+// Permission grants access to a range of keys. If To is empty, it covers only the key From.
 type Permission struct {
 	keys.Range
 	Type Access
@@ -25,12 +25,12 @@ type Access string
 
 // The kinds of access.
 const (
-	ReadWrite Access = "readwrite" // to take, break and write
-	ReadOnly  Access = "read"      // to look, and nothing else
+	ReadWrite Access = "readwrite" // take and break locks, and write records
+	ReadOnly  Access = "read"      // inspect only
 	WriteOnly Access = "write"     // only other tools grant it
 )
 
-// rightsOf sorts permissions into the prefixes for which they include all that [Client.Grant] gives, and the rest.
+// rightsOf splits permissions into prefixes that have everything [Client.Grant] would give, and the remaining permissions.
 func rightsOf(permissions []Permission, space keys.Space) Rights {
 	prefixes := map[Access][]string{}
 	covered := map[Permission]bool{}
@@ -55,7 +55,7 @@ func rightsOf(permissions []Permission, space keys.Space) Rights {
 	return Rights{ReadWrite: prefixes[ReadWrite], ReadOnly: prefixes[ReadOnly], Others: others}
 }
 
-// permissions returns those of a role, or an error that matches [ErrNotFound].
+// permissions returns a role's permissions, or an error that matches [ErrNotFound].
 func (c *Client) permissions(ctx context.Context, role string) ([]Permission, error) {
 	resp, err := read(ctx, c, "read role "+role, func(ctx context.Context) (*clientv3.AuthRoleGetResponse, error) {
 		return c.etcd.RoleGet(ctx, role)
@@ -79,7 +79,7 @@ func (c *Client) ensureRole(ctx context.Context, name string) error {
 	return nil
 }
 
-// deleteRole deletes a role, and takes it from all users.
+// deleteRole deletes a role, which also removes it from all users.
 func (c *Client) deleteRole(ctx context.Context, name string) error {
 	return c.write(ctx, "delete role "+name, func(ctx context.Context) (any, error) { return c.etcd.RoleDelete(ctx, name) })
 }

@@ -23,16 +23,16 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// State is what a member says about itself.
+// State is the status that a member reports about itself.
 type State struct {
 	Member
-	Endpoint  string // at which it was asked
-	Err       error  // why the endpoint has not answered, with advice; may match syscall.ECONNREFUSED
+	Endpoint  string // the address that was queried
+	Err       error  // why the endpoint did not respond, with advice; may match syscall.ECONNREFUSED
 	Reachable bool   // if false, the fields below are not set
 
 	Cluster  uint64 // the ID of its cluster
 	Leader   bool
-	LeaderID uint64 // as far as it knows; 0: none
+	LeaderID uint64 // according to this member; 0: none
 	Term     uint64
 	Revision int64  // of its own data
 	Index    uint64 // of the last Raft log entry that it has applied
@@ -58,13 +58,13 @@ func Versions(members []State) []string {
 	return slices.Compact(versions)
 }
 
-// Down reports whether the member is known not to run: its own address refuses connections. A member
-// that is neither Reachable nor Down may be healthy behind a firewall, or inside a container network.
+// Down reports whether the member is known to be stopped, because its own address refuses connections. A
+// member that is neither Reachable nor Down may be healthy behind a firewall, or inside a container network.
 func (s State) Down() bool { return errors.Is(s.Err, syscall.ECONNREFUSED) }
 
-// Survey returns the state of each member of list, in its order. It asks at the members' own
-// addresses and at the client's endpoints, matches the answers by member ID, and waits for at most
-// the timeout of a request. For a member without an answer, Err is the error of its own address.
+// Survey returns the state of each member of list, in the same order. It queries both the members'
+// own addresses and the client's endpoints, matches the responses by member ID, and waits for at
+// most one request timeout. If a member does not respond, Err is the error from its own address.
 func (c *Client) Survey(ctx context.Context, list List) []State {
 	states := make([]State, len(list.Members))
 	for i, m := range list.Members {
@@ -98,8 +98,8 @@ func (c *Client) Survey(ctx context.Context, list List) []State {
 	return states
 }
 
-// Probe returns the state of each of the client's endpoints, in their order. Of Member, only ID and
-// Learner are set. With [clientv3.WithRequireLeader], a member without a leader reports an error.
+// Probe returns the state of each of the client's endpoints, in order. Only the ID and Learner fields
+// of Member are set. With [clientv3.WithRequireLeader], a member without a leader reports an error.
 func (c *Client) Probe(ctx context.Context) []State {
 	endpoints := c.etcd.Endpoints()
 	states := slices.SortedFunc(c.states(ctx, endpoints), func(a, b State) int {
@@ -135,12 +135,12 @@ func (c *Client) usesTLS(ctx context.Context, endpoint string) bool {
 // Status is the state of a cluster, as seen through the client's endpoints.
 type Status struct {
 	Cluster uint64  // its ID; 0 if no member has answered
-	Members []State // without a quorum, those that one member knows of
-	Silent  []State // the endpoints that have not answered, unless a member's error says so already
+	Members []State // without a quorum, based on one member's local list
+	Silent  []State // endpoints that did not respond, unless a member's error already reports that
 }
 
-// Status asks all members and endpoints for their state. Its error is nil if the endpoints belong to one
-// cluster, which has a quorum and knows the user. The status is returned in any case.
+// Status queries all members and endpoints for their state. The error is nil if the endpoints belong to a
+// single cluster that has a quorum and accepts the user. The status is returned even if there is an error.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	bounded, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
@@ -185,7 +185,7 @@ func hostOf(endpoint string) string {
 	return endpoint
 }
 
-// checkEndpoints returns an error if an endpoint refuses the user, or they belong to several clusters.
+// checkEndpoints returns an error if an endpoint refuses the user, or if the endpoints belong to different clusters.
 func checkEndpoints(states []State) error {
 	var first State
 	for _, s := range states {

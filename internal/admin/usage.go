@@ -17,10 +17,10 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// Usage is what a group of keys takes in the store, without history.
+// Usage is the space that a group of keys takes up in the store, not counting old revisions.
 type Usage struct {
-	// Name is the name of one lock or, if it ends in "/", a prefix of names. If Outside is
-	// set, it is the beginning of keys that are not in the namespace.
+	// Name is the name of one lock or, if it ends in "/", a prefix of names. If Outside is set, it is
+	// a prefix of keys outside the namespace.
 	Name    string
 	Outside bool
 
@@ -28,7 +28,7 @@ type Usage struct {
 	Bytes         int64 // of keys and values
 }
 
-// wholeStore contains the keys of all namespaces: no text begins with the byte 0xff.
+// wholeStore contains the keys of all namespaces, because UTF-8 text never begins with the byte 0xff.
 var wholeStore = keys.Range{From: "\x00", To: "\xff"}
 
 // Usage returns the usage of the locks and semaphores whose names begin with prefix, grouped
@@ -45,7 +45,7 @@ func (c *Client) Usage(ctx context.Context, space keys.Space, prefix string) ([]
 	groups := map[Usage]Usage{} // by Name and Outside
 	for _, r := range ranges {
 		err := c.eachKey(ctx, r, false, func(kv *mvccpb.KeyValue) error {
-			if string(kv.Key) == keys.AuditKey { // the members' own, and nothing to purge
+			if string(kv.Key) == keys.AuditKey { // written by the members, and cannot be purged
 				return nil
 			}
 			parsed := space.Parse(string(kv.Key))
@@ -68,8 +68,8 @@ func (c *Client) Usage(ctx context.Context, space keys.Space, prefix string) ([]
 	}), nil
 }
 
-// groupOf returns the Name and Outside of a key's group. A key that fencelock has not written
-// counts for the prefix whose user can write it.
+// groupOf returns the Name and Outside of a key's group. A key that fencelock did not write is
+// attributed to the prefix whose permissions cover it.
 func groupOf(parsed keys.Key, key, prefix string) Usage {
 	name := parsed.Name
 	if parsed.Type == keys.UnknownKey {
@@ -89,8 +89,8 @@ func upToSlash(s string, from int) string {
 	return s
 }
 
-// eachKey calls f for the keys in r, in order. If a compaction interrupts it, it goes on at the
-// current revision.
+// eachKey calls f for each key in r, in order. If a compaction interrupts the scan, it resumes at
+// the current revision.
 func (c *Client) eachKey(ctx context.Context, r keys.Range, keysOnly bool, f func(*mvccpb.KeyValue) error) error {
 	get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
 		resp, err := read(ctx, c, "read keys", func(ctx context.Context) (clientv3.OpResponse, error) { return c.etcd.Do(ctx, page) })

@@ -55,7 +55,7 @@ func (c *Client) Users(ctx context.Context) ([]User, error) {
 	return readEach(ctx, resp.Users, c.User)
 }
 
-// readEach reads users or roles by name, and leaves out those that have been deleted meanwhile.
+// readEach reads users or roles by name, and skips any that have been deleted in the meantime.
 func readEach[T any](ctx context.Context, names []string, get func(context.Context, string) (T, error)) ([]T, error) {
 	var list []T
 	for _, name := range names {
@@ -71,8 +71,8 @@ func readEach[T any](ctx context.Context, names []string, get func(context.Conte
 	return list, nil
 }
 
-// AddUser adds a user without rights. With an empty password, the user can only log in with a
-// certificate whose common name is its name.
+// AddUser adds a user without rights. If password is empty, the user can log in only with a
+// certificate whose common name is the user's name.
 func (c *Client) AddUser(ctx context.Context, name, password string) error {
 	if err := CheckName(name); err != nil {
 		return err
@@ -98,8 +98,8 @@ func (c *Client) grantRole(ctx context.Context, user, role string) error {
 // OwnRole returns the name of the role that [Client.Grant] creates for a user.
 func OwnRole(user string) string { return user + ".locks" }
 
-// Grant gives a user access to the locks under a prefix, or to all if it is empty, through its [OwnRole]. If the user
-// does not exist, Grant calls password and adds it, as [Client.AddUser] does.
+// Grant gives a user access to the locks under a prefix, or to all locks if the prefix is empty, through the
+// user's [OwnRole]. If the user does not exist, Grant calls password and adds the user, as [Client.AddUser] does.
 func (c *Client) Grant(ctx context.Context, user string, space keys.Space, prefix string, access Access,
 	password func() (string, error)) error {
 	if err := errors.Join(checkPrefix(prefix), CheckName(user)); err != nil {
@@ -168,8 +168,8 @@ func (c *Client) ensureUser(ctx context.Context, user string, password func() (s
 	return nil
 }
 
-// DeleteUser deletes a user and its [OwnRole], which a later user of that name would inherit. If
-// other users have that role, it is kept, and DeleteUser returns their names.
+// DeleteUser deletes a user and its [OwnRole], which a later user of the same name would otherwise
+// inherit. If other users have that role, the role is kept, and DeleteUser returns their names.
 func (c *Client) DeleteUser(ctx context.Context, user string) (sharedWith []string, err error) {
 	users, err := c.Users(ctx)
 	if err != nil {

@@ -7,15 +7,15 @@ import (
 	"time"
 )
 
-// MinBackoff and maxBackoff limit the pause between attempts that fail: short enough not to matter in
-// an election, long enough not to burden a member that refuses.
+// MinBackoff and maxBackoff bound the delay between failed attempts. It is short enough not to
+// matter during an election, and long enough not to overload a member that is refusing requests.
 const (
 	MinBackoff = 20 * time.Millisecond
 	maxBackoff = 320 * time.Millisecond
 )
 
-// Backoff is the pause before a retry. It doubles with each one, and has jitter, so that clients
-// that have failed together do not come back together. The zero Backoff is ready to use.
+// Backoff computes the delay before a retry. The delay doubles with each retry, and has jitter so
+// that clients that failed together do not retry together. The zero Backoff is ready to use.
 type Backoff struct {
 	Min time.Duration // default MinBackoff
 	Max time.Duration // default maxBackoff

@@ -13,8 +13,8 @@ type Answer[M, T any] struct {
 	Err   error
 }
 
-// Each calls ask for all members at once, so that one that hangs delays no other, and yields the
-// answers as they arrive. Ending the loop cancels the remaining calls, and waits for them to return.
+// Each calls ask for all members concurrently, so that a hung member does not delay the others, and yields the
+// answers as they arrive. Breaking out of the loop cancels the remaining calls, and waits for them to return.
 func Each[M, T any](ctx context.Context, members []M, ask func(context.Context, M) (T, error)) iter.Seq[Answer[M, T]] {
 	return func(yield func(Answer[M, T]) bool) {
 		var calls sync.WaitGroup

@@ -5,10 +5,10 @@ import (
 	"sync"
 )
 
-// Lines is a set of semaphores, each of which exists while somebody uses it. The zero Lines is ready to use.
+// Lines is a set of named semaphores, each of which exists only while it is in use. The zero Lines is ready to use.
 //
-// It makes callers take turns for something that they share. If each has to pass a line of its own first,
-// its burst waits behind itself, and delays the others by no more than the places in that line.
+// It makes callers take turns at a shared resource. If each caller has to pass through its own line first, a burst
+// from one caller queues up there, and the others wait behind at most as many of its requests as the line has places.
 type Lines struct {
 	mu    sync.Mutex
 	lines map[string]*line
@@ -16,11 +16,11 @@ type Lines struct {
 
 type line struct {
 	places chan struct{} // has an element for each place that is taken
-	length int           // those that have a place, or wait for one
+	length int           // number of callers that have a place or are waiting for one
 }
 
-// Enter waits for a place in the line of this name, first come, first served. All who enter a line must
-// give the same number of places. It fails only if ctx ends.
+// Enter waits for a place in the named line, first come, first served. All callers of the same line
+// must pass the same number of places. Enter fails only if ctx ends.
 func (ls *Lines) Enter(ctx context.Context, name string, places int) (leave func(), err error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err

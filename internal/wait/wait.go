@@ -1,5 +1,5 @@
-// Package wait has the ways in which a goroutine waits until its context ends at the latest: for some time,
-// for its next retry, for the answers of several members, and for its turn in a line.
+// Package wait provides cancelable ways for a goroutine to wait: for a duration, for its next
+// retry, for responses from several members, and for its turn in a line.
 package wait
 
 import (

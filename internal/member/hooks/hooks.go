@@ -1,4 +1,4 @@
-// Package hooks gives the command and the tests those controls of a running member that are not for users.
+// Package hooks gives the command and the tests access to controls of a running member that are not part of the public API.
 package hooks
 
 import (
@@ -7,7 +7,7 @@ import (
 	"net"
 )
 
-// Member has the controls of one member.
+// Member holds the controls of one member.
 type Member struct {
 	// OnBehalf returns a context whose gRPC requests are treated by this member as if the
 	// owner of a verified certificate had sent them. Other members ignore it.
@@ -17,8 +17,8 @@ type Member struct {
 	// for requests that the process makes on its own behalf.
 	AsMember func(ctx context.Context) context.Context
 
-	// Limit returns a listener whose connections share the process's file descriptors with those of the
-	// member's clients. If they run out, idle connections are closed, and the member's files have a reserve.
+	// Limit returns a listener whose connections share a file descriptor budget with the member's client connections.
+	// When the budget runs out, idle connections are closed. Some descriptors are reserved for the member's files.
 	Limit func(net.Listener) net.Listener
 
 	// Kill stops the member without handing over leadership, and cancels its requests.
@@ -33,7 +33,7 @@ type Member struct {
 // Ref is embedded in cluster.Member, so that [Of] finds the controls without an exported method.
 type Ref struct{ to *Member }
 
-// RefTo returns the Ref that leads to m.
+// RefTo returns a Ref that points to m.
 func RefTo(m *Member) Ref { return Ref{m} }
 
 func (r Ref) target() *Member { return r.to }

@@ -1,9 +1,9 @@
 // Package logqueue makes logging non-blocking.
 //
-// Standard error blocks when its reader does: journald, a container's log driver, a paused
-// terminal. etcd logs from its Raft and apply loops, so a member would stop with its log. A
-// [Queue] passes lines to one goroutine, which writes them in order and ends when none is left.
-// Lines that do not fit are dropped and counted, and the count is logged once the log moves again.
+// Standard error blocks when its reader does, be it journald, a container's log driver or a paused
+// terminal. etcd logs from its Raft and apply loops, so a blocked log would stall the member. A
+// [Queue] passes lines to one goroutine, which writes them in order and exits when the queue is empty.
+// Lines that do not fit are dropped and counted, and the count is logged once writes succeed again.
 package logqueue
 
 import (
@@ -17,20 +17,20 @@ import (
 )
 
 const (
-	// capacity is how many bytes may wait: about 10,000 of etcd's lines.
+	// capacity is how many bytes may be queued: about 10,000 of etcd's lines.
 	capacity = 4 << 20
 
-	// reserve is extra room for flushes, and for the entry with which a process ends.
+	// reserve is extra room for flushes, and for the last entry before a process exits.
 	reserve = 1 << 20
 
-	// lineCost is roughly what a waiting line takes besides its text, in bytes.
+	// lineCost is the approximate overhead of a queued line, in bytes.
 	lineCost = 256
 
-	// flushWait is how long Flush waits. A log that is being read takes milliseconds.
+	// flushWait is how long Flush waits. Flushing takes milliseconds unless the log is blocked.
 	flushWait = time.Second
 )
 
-// ErrBlocked means that the log has not taken the waiting lines within a second.
+// ErrBlocked means that the queued lines could not be written within a second.
 var ErrBlocked = errors.New("the log is blocked")
 
 // Queue holds up to 4 MiB of lines that wait to be written. The zero value is ready to use, and
@@ -38,10 +38,10 @@ var ErrBlocked = errors.New("the log is blocked")
 type Queue struct {
 	mu       sync.Mutex
 	lines    []line
-	size     int         // of lines, and of those that the goroutine has taken but not written
+	size     int         // bytes in lines, plus those that the goroutine has taken but not written
 	writing  bool        // the goroutine is running
 	dropped  uint64      // since the start
-	reported uint64      // how many of the dropped lines the log has been told about
+	reported uint64      // how many of the dropped lines have been reported in the log
 	report   *zap.Logger // writes directly, not through the queue; nil until Logger is called
 }
 
@@ -69,7 +69,7 @@ func (w writer) Write(p []byte) (int, error) {
 // [ErrBlocked].
 func (q *Queue) Flush() error { return q.flush(func() {}) }
 
-// flush is Flush, and calls last after those lines.
+// flush is like Flush, but also calls last once those lines have been written.
 func (q *Queue) flush(last func()) error {
 	done := make(chan struct{})
 	q.add(0, capacity+reserve, func() {

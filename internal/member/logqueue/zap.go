@@ -8,9 +8,9 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// Logger returns a logger that passes its entries to log through the queue, and makes log the
-// place where dropped lines are reported. Entries above the level Error, after which the process
-// may end, are followed by a [Queue.Flush]. The logger's Sync flushes, too.
+// Logger returns a logger that passes its entries to log through the queue. Dropped lines are
+// reported to log. Entries above the Error level, after which the process may exit, are followed by
+// a [Queue.Flush]. The logger's Sync also flushes.
 func (q *Queue) Logger(log *zap.Logger) *zap.Logger {
 	q.mu.Lock()
 	q.report = log
@@ -58,7 +58,7 @@ func (c core) Sync() error {
 // fieldCost is the size of a zapcore.Field in bytes.
 const fieldCost = 64
 
-// snapshot returns fields that refer to nothing that the caller may change, and their size in
+// snapshot returns copies of fields that share no mutable data with the caller, and their size in
 // bytes. zap reads slices, objects and Stringers only when it encodes an entry.
 func snapshot(fields []zapcore.Field) (copied []zapcore.Field, size int) {
 	for _, f := range fields {

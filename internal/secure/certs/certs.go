@@ -9,8 +9,8 @@
 //	HOST-peer.pem  HOST-peer.key  of a member at the peer port
 //	jwt.pub        jwt.key        the key pair for login tokens
 //
-// There are two CAs because whoever is accepted at the peer port can do everything. They
-// are created once, and never replaced. No member needs their keys: store those elsewhere.
+// There are two CAs because anyone who is accepted at the peer port has full control. The CAs are
+// created once, and never replaced. No member needs their keys, which should be stored elsewhere.
 //
 // Keys have mode 0600. Existing files are overwritten only if [Config] says so. Files are
 // written under a temporary name and renamed, so a member that reloads them sees either
@@ -61,7 +61,7 @@ type Made struct {
 	Kept    bool      // it existed before
 }
 
-// Create creates everything that is missing in the directory, and returns all of it.
+// Create creates whatever is missing from the directory, and returns both the new and the existing entries.
 func Create(cfg Config) ([]Made, error) {
 	if err := cfg.Check(); err != nil {
 		return nil, err

@@ -9,17 +9,17 @@ import (
 	"strings"
 )
 
-// Files has the paths with which one end of a connection uses TLS.
+// Files holds the paths of the TLS files for one end of a connection.
 type Files struct{ CA, Cert, Key string }
 
-// MemberFiles has the paths that one member uses.
+// MemberFiles holds the paths of the files that one member uses.
 type MemberFiles struct {
 	Client, Peer Files  // for its two ports
 	JWTKey       string // empty if the directory has none
 }
 
-// FindMember returns a member's files in a directory that [Create] made, or in a copy of some of
-// it: those named after host, or else those of the only member there.
+// FindMember returns a member's files in a directory that [Create] made, or in a partial copy of
+// one. It picks the files named after host or, if the directory has only one member's files, those.
 func FindMember(dir, host string) (MemberFiles, error) {
 	members, _, err := list(dir)
 	if err != nil {
@@ -40,7 +40,7 @@ func FindMember(dir, host string) (MemberFiles, error) {
 	return found, nil
 }
 
-// Login is what a client proves its identity with.
+// Login holds a client's credentials.
 type Login struct {
 	Files
 	User, Password string
@@ -67,9 +67,9 @@ func (l Login) WithDir(dir string) (Login, error) {
 	return l, nil
 }
 
-// FindClient returns a client's files in such a directory, and the name of its certificate. That is
-// the first of these that is there: user's, the only client's, root's. In a directory without clients
-// it is a member's, which is no user, or none, and the name is empty.
+// FindClient returns a client's files in such a directory, and the name of its certificate. It picks the first that
+// exists of the user's certificate, the only client certificate, and root's. If the directory has no client certificates,
+// the name is empty, and the files have a member's certificate (which names no user) or no certificate at all.
 func FindClient(dir, user string) (files Files, name string, err error) {
 	members, clients, err := list(dir)
 	switch {

@@ -20,8 +20,7 @@ const (
 	// MaxDays is the validity of a CA, and the maximum for other certificates: ten years.
 	MaxDays = 3650
 
-	// clockSkew is how far a host's clock may be behind when a new certificate is used at
-	// once.
+	// clockSkew is how far a host's clock may lag and still accept a certificate that was just issued.
 	clockSkew = time.Hour
 )
 
@@ -152,8 +151,8 @@ func (cfg Config) issue(a authority, t template) (Made, error) {
 	return made, writeFile(made.Cert, 0o644, "CERTIFICATE", cert.Raw)
 }
 
-// existing returns the certificate that exists, or nil if there is none. It fails if
-// another CA signed that certificate, which must not be replaced.
+// existing returns the existing certificate, or nil if there is none. It fails if the certificate
+// was signed by another CA, because it must not be replaced in that case.
 func (a authority) existing(made Made) (*x509.Certificate, error) {
 	there, err := bothThere(made.Cert, made.Key)
 	if err != nil || !there {

@@ -15,9 +15,9 @@ import (
 // all public CAs is a fifth of that.
 const maxPEM = 1 << 20
 
-// ReadPEM reads a PEM file. It refuses pipes, devices and directories, which could block or
-// never end. Its errors name the file and say what to do, because most TLS problems are wrong
-// or half-written files; kind is what they call it: "certificate", "key" or "CA".
+// ReadPEM reads a PEM file. It refuses pipes, devices and directories, which could block or never
+// end. Its errors name the file and say what to do, because most TLS problems are wrong or
+// half-written files. kind describes the file in errors: "certificate", "key" or "CA".
 func ReadPEM(kind, path string) ([]byte, error) {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -46,8 +46,8 @@ func ReadPEM(kind, path string) ([]byte, error) {
 	return text, nil
 }
 
-// blocks returns the number of complete blocks in a PEM file. Parsers ignore incomplete
-// ones: if there are two CAs, the second could be missing.
+// blocks returns the number of complete blocks in a PEM file. Parsers ignore incomplete blocks, so
+// the second of two CAs could go missing unnoticed.
 func blocks(text []byte) (n int) {
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		n++

@@ -1,16 +1,16 @@
-// Package connlimit divides a process's file descriptors among its listeners, so that connections
-// never take those that it needs for its files, and idle ones never keep a client out.
+// Package connlimit divides a process's file descriptors among its listeners, so that connections never
+// use up the descriptors that are needed for files, and idle connections never lock a client out.
 //
-// The descriptors are divided into three parts. One is for all ports of clients together, one for the
-// ports of peers and health checks, and the rest for files and outgoing connections.
+// The descriptors are divided into three parts: one is shared by all client ports, one is for peers
+// and health checks, and the rest is for files and outgoing connections.
 //
-// A [Pool] that is full goes on accepting, because it cannot tell a client from a stranger before it has
-// heard from it. It makes room by closing a connection that no server has vouched for with [Trust] or [Keep].
-// Those are grouped by port, by remote host, and by whether they have sent anything, and the largest group
-// loses its oldest. So a flood displaces its own connections, and a new client has time to log in.
+// A full [Pool] keeps accepting connections, because it cannot tell a client from a stranger until it has received
+// data. It makes room by closing a connection that no server has protected with [Trust] or [Keep]. Unprotected
+// connections are grouped by port, by remote host, and by whether they have sent anything, and the oldest one in the
+// largest group is closed. A flood therefore displaces its own connections, and a new client has time to log in.
 //
-// A user's connections are protected only while they are fewer than the places that are not protected. So one user
-// gets at most half of what the others leave. It can have more connections, but they count as a stranger's.
+// A user's connections are protected only while they number fewer than the unprotected slots, so one user gets at most
+// half of what the others leave free. The user may open more connections, but those are treated like a stranger's.
 package connlimit
 
 import (
@@ -27,16 +27,16 @@ import (
 	"time"
 )
 
-// acceptDelay is the pause of a listener if the process is out of descriptors all the same.
+// acceptDelay is how long a listener pauses if the process runs out of descriptors despite the limits.
 const acceptDelay = 50 * time.Millisecond
 
 // reserve returns how many of a process's descriptors are not for clients.
 func reserve(descriptors int) int { return min(192+descriptors/8, descriptors*3/4) }
 
-// ForClients returns how many connections of clients this process can have.
+// ForClients returns how many client connections this process can have open.
 func ForClients() int { return descriptors() - reserve(descriptors()) }
 
-// ForPeers returns how many connections of peers and health checks this process can accept.
+// ForPeers returns how many peer and health check connections this process can accept.
 func ForPeers() int { return reserve(descriptors()) / 2 }
 
 // Pool limits the connections of several listeners together.
@@ -46,7 +46,7 @@ type Pool struct {
 	mu        sync.Mutex
 	open      int
 	protected int
-	byUser    map[string]int // the protected connections
+	byUser    map[string]int // number of protected connections per user
 	groups    map[origin]*group
 	largest   groupHeap
 	joined    uint64 // counts the connections that have joined a group
@@ -60,9 +60,9 @@ func New(size int) *Pool {
 // Limit returns a listener whose connections count against the pool.
 func (p *Pool) Limit(l net.Listener) net.Listener { return &listener{Listener: l, pool: p} }
 
-// Trust protects a connection for as long as it lasts, unless its user has its share already. The user "" has no limit:
-// it is a peer, or anybody in a cluster without users. local is the result of the connection's LocalAddr, which
-// servers pass on to their handlers. Connections without a pool are ignored.
+// Trust protects a connection until it closes, unless the user has already used up its share. The user "" has no
+// limit; it stands for a peer, or for anyone in a cluster without users. local is the result of the connection's
+// LocalAddr, which servers pass on to their handlers. Connections that belong to no pool are ignored.
 func Trust(local net.Addr, user string) {
 	if a, ok := local.(address); ok && !a.conn.trusted.Load() && a.conn.keep(user) {
 		a.conn.trusted.Store(true)
@@ -83,7 +83,7 @@ type listener struct {
 	pool *Pool
 }
 
-// Accept does not report a lack of descriptors, since etcd's listeners take every error as final.
+// Accept retries when the process is out of descriptors, because etcd's listeners treat every error as fatal.
 func (l *listener) Accept() (net.Conn, error) {
 	for {
 		accepted, err := l.Listener.Accept()
@@ -194,8 +194,8 @@ type conn struct {
 
 	// These are protected by the pool's mutex.
 	origin origin
-	kept   int    // how often it is protected
-	user   string // for whom
+	kept   int    // number of active protections
+	user   string // the user that they count against
 	closed bool
 	place  *list.Element // in its group; nil while it is protected or closed
 	joined uint64
@@ -210,7 +210,7 @@ func (c *conn) update(change func()) {
 	c.pool.join(c)
 }
 
-// keep protects c once more, and reports whether it has done so.
+// keep adds a protection to c if the user's share allows it, and reports whether it did.
 func (c *conn) keep(user string) (kept bool) {
 	p := c.pool
 	c.update(func() {
@@ -250,7 +250,7 @@ func (c *conn) NetConn() net.Conn { return c.Conn }
 
 func (c *conn) LocalAddr() net.Addr { return address{c.Conn.LocalAddr(), c} }
 
-// address leads from a request back to its connection, through all that TLS, HTTP and gRPC wrap around it.
+// address lets a handler find the connection of a request, through all the layers that TLS, HTTP and gRPC wrap around it.
 type address struct {
 	net.Addr
 	conn *conn
@@ -270,7 +270,7 @@ type group struct {
 
 func (g *group) oldest() *conn { return g.conns.Front().Value.(*conn) }
 
-// groupHeap has the largest group first, and among equals the one with the oldest connection.
+// groupHeap orders groups by size, largest first. Ties go to the group with the oldest connection.
 type groupHeap []*group
 
 func (h groupHeap) Len() int { return len(h) }

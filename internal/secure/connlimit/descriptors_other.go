@@ -2,5 +2,5 @@
 
 package connlimit
 
-// descriptors returns the limit of the systemd unit, for a system that has none of its own.
+// descriptors returns the limit that our systemd unit sets, because this system has no limit of its own.
 func descriptors() int { return 65536 }

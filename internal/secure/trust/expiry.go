@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-// TLS checks a client's certificate only during the handshake, and a connection can last for ever. So a server
-// closes each connection when the certificate that it was opened with expires.
+// TLS checks a client's certificate only during the handshake, but a connection can last forever.
+// So a server closes each connection when the certificate that it was opened with expires.
 //
-// This happens below TLS, so it covers every protocol, every request and both directions of every stream, with or without
-// users. It is also what a correct client needs. An error in response to a request would leave it on a connection that
-// can never work again. A closed connection makes it dial again, with the files that it has by then. If those have
-// expired too, the handshake tells it so.
+// This happens below TLS, so it covers every protocol, every request and both directions of every
+// stream, with or without users. It is also what a correct client needs. An error response would
+// leave the client on a connection that can never work again, whereas a closed connection makes it
+// redial with its current certificate. If that has also expired, the handshake fails and says so.
 //
 // A timer closes the connection, which also cancels the requests that are waiting on it. Timers ignore a clock that is
 // set forward, and may stand still while the host is suspended, so each read and write checks the wall clock as well.
@@ -36,10 +36,10 @@ func (l expiringListener) Accept() (net.Conn, error) {
 	return Expiring(accepted), nil
 }
 
-// expiringConn passes no data after the client's certificate has expired.
+// expiringConn stops passing data once the client's certificate has expired.
 type expiringConn struct {
 	net.Conn
-	expiry atomic.Pointer[time.Time] // nil unless the client has shown a certificate
+	expiry atomic.Pointer[time.Time] // nil unless the client has presented a certificate
 
 	mu     sync.Mutex
 	timer  *time.Timer
@@ -61,7 +61,7 @@ func (c *expiringConn) noteExpiry(state tls.ConnectionState) error {
 	return nil
 }
 
-// expiryOf returns the time until which at least one of the chains has only valid certificates.
+// expiryOf returns the time at which the last of the chains expires. A chain expires as soon as any of its certificates does.
 func expiryOf(chains [][]*x509.Certificate) (latest time.Time) {
 	for _, chain := range chains {
 		earliest := chain[0].NotAfter

@@ -8,10 +8,10 @@ import (
 	"strings"
 )
 
-// HostAllowed reports whether a request is for one of these host names, or cannot have been rebound. IP addresses
-// and localhost cannot, and with TLS the caller has checked the name against the certificate.
+// HostAllowed reports whether a request is for one of the given host names, or is immune to DNS rebinding. IP
+// addresses and localhost are immune, and so is TLS, where the caller has checked the name against the certificate.
 //
-// It protects ports without TLS from DNS rebinding, by which a web page reaches them under a name of its own.
+// It protects ports without TLS from DNS rebinding, in which a web page reaches them under its own domain name.
 func HostAllowed(r *http.Request, names []string) bool {
 	host := HostOf(r)
 	_, err := netip.ParseAddr(host)

@@ -44,11 +44,11 @@ func (t Files) VerifyAsPeer(dialed []url.URL) error {
 	return nil
 }
 
-// CheckPeerCA returns an error if the peers' CA is known to sign clients, too.
+// CheckPeerCA returns an error if the peers' CA is known to sign client certificates too.
 //
-// The peer port knows no users: whoever completes its TLS handshake can propose Raft
-// entries in root's name. So the handshake alone must keep clients out, and that takes a
-// CA for members only, such as the one that package certs creates.
+// The peer port has no authentication beyond TLS: anyone who completes the handshake can propose
+// Raft entries as root. So the handshake alone must keep clients out, which requires a CA for
+// members only, such as the one that package certs creates.
 //
 // The peers' CA is known to sign clients if it overlaps with the clients' CA, or if this
 // member's peer certificate is the one that package certs created for the client port.

@@ -12,8 +12,8 @@ import (
 // maxVerified is how many tokens a Signer remembers as verified. Each takes about 500 bytes.
 const maxVerified = 20_000
 
-// Login is what a signed token says. It has etcd's own claims, too, because a leader checks by
-// itself the token with which a follower asks it to promote a learner.
+// Login holds the claims of a signed token. They include etcd's own claims, because when a follower
+// asks the leader to promote a learner, etcd on the leader verifies the token itself.
 type Login struct {
 	User     string `json:"username"`
 	Revision uint64 `json:"revision"` // of users and roles
@@ -26,10 +26,10 @@ type Signer struct {
 	key      crypto.Signer
 	method   jwt.SigningMethod
 	ttl      time.Duration
-	verified *lru.Cache // by token: its Login
+	verified *lru.Cache // maps a token to its Login
 }
 
-// Signer reads the private key. It returns nil if there is none.
+// Signer reads the private key and returns a Signer for it, or nil if no key is configured.
 func (t Tokens) Signer() (*Signer, error) {
 	if t.KeyFile == "" {
 		return nil, nil
@@ -51,7 +51,7 @@ func (s *Signer) Sign(login Login) (string, error) {
 	return jwt.NewWithClaims(s.method, login).SignedString(s.key)
 }
 
-// Verify returns what a token says, and whether it was signed with this key and has not expired.
+// Verify returns a token's claims, and reports whether it was signed with this key and has not expired.
 func (s *Signer) Verify(token string) (login Login, ok bool) {
 	if known, ok := s.verified.Get(token); ok {
 		login = known.(Login)

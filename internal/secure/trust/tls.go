@@ -1,4 +1,4 @@
-// Package trust reads a member's certificates and keys, and decides whom they let in.
+// Package trust reads a member's certificates and keys, and uses them to decide which clients and peers to accept.
 package trust
 
 import (
@@ -16,14 +16,14 @@ import (
 	"github.com/fencelock/fencelock/internal/secure/certs"
 )
 
-// Files has the PEM files of one port; see cluster.TLS.
+// Files names the PEM files of one port; see cluster.TLS.
 type Files struct {
 	CertFile, KeyFile string
 	CAFile            string
 	ClientCertAuth    bool
 }
 
-// Load reads the files once, so that a member with invalid ones fails at its start instead of
+// Load reads the files once, so that a member with invalid files fails at startup instead of
 // refusing every connection.
 func (t Files) Load() error {
 	if !t.Enabled() {
@@ -33,8 +33,8 @@ func (t Files) Load() error {
 	return err
 }
 
-// serverConfig returns a configuration with the current content of the files. Unlike in etcd, a CA
-// alone does not make clients show a certificate.
+// serverConfig returns a configuration with the current contents of the files. Unlike in etcd,
+// setting a CA does not by itself require clients to present a certificate.
 func (t Files) serverConfig(protocols ...string) (*tls.Config, error) {
 	pair, err := readPair(t.CertFile, t.KeyFile)
 	if err != nil {
@@ -58,8 +58,8 @@ func (t Files) serverConfig(protocols ...string) (*tls.Config, error) {
 	return cfg, nil
 }
 
-// Rotating returns the settings of a listener that offers these protocols, and reads the files again
-// for each connection. While they do not match, because they are being replaced, it uses the last
+// Rotating returns the settings for a listener that offers the given protocols and rereads the files for each
+// connection. While the files are inconsistent because they are being replaced, it uses the last good ones.
 // ones that did.
 //
 // It accepts only connections from [Expiring], which end when the client's certificate expires.
@@ -135,9 +135,9 @@ func (t Files) HTTPConfig(log *zap.Logger) (*tls.Config, error) {
 	return t.Rotating(log, "h2", "http/1.1")
 }
 
-// Loopback returns the settings with which a process connects to its own member, or nil without TLS.
-// It recognizes the member by its certificate, no matter which CA has signed it, and uses the same
-// certificate for itself. Other members must have a certificate signed by the clients' CA.
+// Loopback returns the settings with which a process connects to its own member, or nil without
+// TLS. It recognizes the member by its certificate, whichever CA signed it, and presents the same
+// certificate as a client. Other members must have a certificate signed by the clients' CA.
 func (t Files) Loopback() *tls.Config {
 	if !t.Enabled() {
 		return nil
@@ -148,7 +148,7 @@ func (t Files) Loopback() *tls.Config {
 			pair, err := readPair(t.CertFile, t.KeyFile)
 			return &pair, err
 		},
-		InsecureSkipVerify: true, // VerifyConnection checks more
+		InsecureSkipVerify: true, // VerifyConnection does the verification instead
 		VerifyConnection: func(state tls.ConnectionState) error {
 			pair, err := readPair(t.CertFile, t.KeyFile)
 			if err == nil && !bytes.Equal(state.PeerCertificates[0].Raw, pair.Certificate[0]) {

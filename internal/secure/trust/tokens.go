@@ -15,7 +15,7 @@ import (
 	"github.com/fencelock/fencelock/internal/secure/certs"
 )
 
-// Tokens has the keys that sign login tokens; see cluster.Tokens.
+// Tokens names the keys that sign login tokens; see cluster.Tokens.
 type Tokens struct {
 	KeyFile       string
 	PublicKeyFile string

@@ -1,5 +1,5 @@
-// Package docpage ties the blocks in a page of docs/ to tests: it hands out commands, so that a test can
-// run them, and checks that code is an excerpt of tested source files.
+// Package docpage ties the code blocks in a page of docs/ to tests. It extracts commands so that a
+// test can run them, and checks that sample code is an excerpt of tested source files.
 package docpage
 
 import (
@@ -31,7 +31,7 @@ func Parse(text string) *Page {
 		p                 Page
 		heading, previous string
 		open              *block
-		margin            string // of the open block's fence, in a list
+		margin            string // indentation of the open block's fence, inside a list
 	)
 	for line := range strings.Lines(text) {
 		language, isFence := strings.CutPrefix(strings.TrimSpace(line), "```")
@@ -70,7 +70,7 @@ func (p *Page) Blocks(t testing.TB, title string, want int) (texts []string) {
 	return texts
 }
 
-// Unused returns the blocks of any kind that neither Blocks nor Excerpts has seen, except under the given headings.
+// Unused returns the blocks that Blocks, Excerpts and Output have not seen, except for shell blocks under the given headings.
 func (p *Page) Unused(except ...string) (texts []string) {
 	for _, b := range p.blocks {
 		if !b.used && !(b.language == "sh" && slices.Contains(except, b.heading)) {

@@ -9,9 +9,9 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// Excerpts checks that the page has blocks in a language, and that each is an excerpt of a file that
-// matches one of the patterns. An excerpt consists of whole, consecutive lines, which may be
-// moved to the left together. Name only files whose code a test runs.
+// Excerpts checks that the page has blocks in the given language, and that each is an excerpt of a
+// file that matches one of the patterns. An excerpt consists of whole, consecutive lines, which may
+// be uniformly dedented. Name only files whose code a test runs.
 func (p *Page) Excerpts(t testing.TB, language string, patterns ...string) {
 	t.Helper()
 	var sources []string

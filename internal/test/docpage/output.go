@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// Output returns the first block marked "text" under the heading that begins with title: what the page
-// says that its commands print.
+// Output returns the first block marked "text" under the heading that begins with title. That block
+// is the documented output of the section's commands.
 func (p *Page) Output(t testing.TB, title string) string {
 	t.Helper()
 	for _, b := range p.blocks {

@@ -1,4 +1,4 @@
-// Package follow lets a test see the events of the history that it causes.
+// Package follow lets a test observe the history events that it causes.
 package follow
 
 import (

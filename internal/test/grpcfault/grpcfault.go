@@ -1,7 +1,7 @@
-// Package grpcfault injects faults into the transactions of an etcd client. It does at a moment that
-// the test chooses what a bad network does by chance: it loses requests and answers, duplicates
-// requests, and delivers them after their sender has given up. It does the same to
-// calls and to the requests on a stream.
+// Package grpcfault injects faults into the transactions of an etcd client. It does on demand what
+// a bad network does by chance: it loses requests and responses, duplicates requests, and delivers
+// them after their sender has given up. Faults apply both to unary calls and to requests on a
+// stream.
 package grpcfault
 
 import (
@@ -26,14 +26,14 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
-// All is the count of a rule that takes every matching transaction until [Injector.Clear].
+// All is the count for a rule that applies to every matching transaction until [Injector.Clear].
 const All = -1
 
 // landTimeout limits a late delivery. It allows for an election on an overloaded machine.
 const landTimeout = 30 * time.Second
 
-// Injector is part of a client's connection. The zero Injector passes everything. It is safe for
-// concurrent use.
+// Injector intercepts the requests on a client's connection. The zero Injector passes everything
+// through. It is safe for concurrent use.
 type Injector struct {
 	mu     sync.Mutex
 	rules  []*Rule
@@ -64,10 +64,10 @@ type Request struct {
 	Send func() error    // delivers the request, and keeps the answer for the sender
 }
 
-// Client returns an etcd client whose requests pass through the injector. It is closed with the test.
+// Client returns an etcd client whose requests pass through the injector. The client is closed when the test ends.
 //
-// A fencelock client on top of it sends its first attempts on a stream, as it does on a connection of its own. It makes
-// only calls if cfg has dial options, because their interceptors would not see the stream's transactions.
+// A fencelock client built on it sends first attempts on a stream, as it does on its own connection. If cfg has
+// dial options, it uses only unary calls, because their interceptors would not see the stream's transactions.
 func (in *Injector) Client(t testing.TB, cfg clientv3.Config) *clientv3.Client {
 	t.Helper()
 	cfg.Logger = zap.NewNop()
@@ -84,8 +84,8 @@ func (in *Injector) Client(t testing.TB, cfg clientv3.Config) *clientv3.Client {
 	return etcd
 }
 
-// AwaitStream calls read, which sends a transaction through the injector, until one has gone on a stream.
-// A client's first transactions are calls, because its stream is still opening.
+// AwaitStream calls read, which must send a transaction through the injector, until a transaction is
+// sent on a stream. A client's first transactions are unary calls, because its stream is still opening.
 func (in *Injector) AwaitStream(t testing.TB, read func() error) {
 	t.Helper()
 	var open atomic.Bool
@@ -165,8 +165,8 @@ func (r *Rule) Taken() []*pb.TxnRequest {
 	return slices.Clone(r.taken)
 }
 
-// Land delivers transactions that were held back, or duplicates of some that have passed. It reports
-// whether the compares of any of them held.
+// Land delivers transactions that were held back, or duplicates of ones that were already
+// delivered. It reports whether any of them succeeded.
 func Land(t testing.TB, etcd *clientv3.Client, txns ...*pb.TxnRequest) (applied bool) {
 	t.Helper()
 	if len(txns) == 0 {
@@ -199,14 +199,14 @@ func Puts(key string) Match {
 	}
 }
 
-// does reports whether the Then branch of a transaction, or of one inside it, has such an operation.
+// does reports whether the Then branch of a transaction, or of a nested one, has a matching operation.
 func does(txn *pb.TxnRequest, match func(*pb.RequestOp) bool) bool {
 	return slices.ContainsFunc(txn.GetSuccess(), func(op *pb.RequestOp) bool { return match(op) || does(op.GetRequestTxn(), match) })
 }
 
 var errBroken = status.Error(codes.Unavailable, "error reading from server: EOF")
 
-// Pass delivers the request. Its rule only records it.
+// Pass delivers the request unchanged. Use it for a rule that only records requests.
 func Pass(r Request) error { return r.Send() }
 
 // Drop breaks the connection before the request is delivered.

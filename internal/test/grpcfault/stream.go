@@ -13,10 +13,10 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
-// OnStream applies an interceptor for calls to the requests on a client's stream; see package txnstream.
+// OnStream applies a unary interceptor to the requests on a client's stream; see package txnstream.
 //
-// The interceptor sees each request as a call of Txn or LeaseKeepAlive, whose context is that of the stream. Whenever it invokes
-// that call, the request is sent in its original form: on the client's stream while that lasts, and later on a stream of its own.
+// The interceptor sees each request as a Txn or LeaseKeepAlive call with the stream's context. Each time it invokes the
+// call, the request is sent in its original form: on the client's stream while that is open, and on a new stream afterward.
 func OnStream(intercept grpc.UnaryClientInterceptor) grpc.StreamClientInterceptor {
 	return func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string,
 		streamer grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
@@ -45,7 +45,7 @@ func OnStream(intercept grpc.UnaryClientInterceptor) grpc.StreamClientIntercepto
 	}
 }
 
-// streamed is a request on a stream. The context of the call that stands for it has it under streamedKey.
+// streamed describes a request on a stream. It is stored under streamedKey in the context that the interceptor sees.
 type streamed struct {
 	on     *relay
 	isStep bool
@@ -62,7 +62,7 @@ func StreamedStep(ctx context.Context) bool {
 	return request.isStep
 }
 
-// BreakStream ends the stream of the request with this context, and so all others on it. It does nothing to a call.
+// BreakStream ends the stream of the request with this context, which fails all requests on it. It has no effect on a unary call.
 func BreakStream(ctx context.Context) {
 	if request, ok := ctx.Value(streamedKey{}).(streamed); ok {
 		request.on.cancel()
@@ -145,7 +145,7 @@ func (r *relay) deliver(ctx context.Context, req txnstream.Request) (proto.Messa
 	return newUpstream(stream).roundTrip(ctx, req)
 }
 
-// upstream is a stream to a member. It numbers the requests anew, since one may be delivered several times.
+// upstream is a stream to a member. It renumbers the requests, since the same request may be delivered several times.
 type upstream struct {
 	stream grpc.ClientStream
 	ended  chan struct{}

@@ -15,7 +15,7 @@ const (
 	chunkSize = 32 << 10
 	maxHeld   = 64 // chunks: 2 MiB
 
-	// patience bounds one write, and so how long a change of the faults may take.
+	// patience is the deadline for one write, and therefore bounds how long it takes to change the faults.
 	patience = 10 * time.Millisecond
 )
 
@@ -26,7 +26,7 @@ type link struct {
 	server *net.TCPConn // nil until the target has answered
 	ctx    context.Context
 	cancel context.CancelFunc
-	torn   bool // replies were discarded: none may follow them
+	torn   bool // replies were discarded, so no later reply may be delivered
 }
 
 // run returns when the link and its goroutines have ended.
@@ -73,7 +73,7 @@ type chunk struct {
 	at    time.Time
 }
 
-// read continues while the direction is held, so that what the sender sends is counted.
+// read keeps reading while the direction is held, so that the sender's bytes are still counted.
 func (l *link) read(from *net.TCPConn, to chan<- chunk, count *atomic.Int64) {
 	for {
 		buf := make([]byte, chunkSize)
@@ -136,7 +136,7 @@ func (l *link) deliver(to *net.TCPConn, c chunk, direction func(faults) mode) bo
 	}
 }
 
-// attempt delivers what it can of c within patience. The proxy's mu must be read-locked.
+// attempt delivers as much of c as it can before the write deadline. The proxy's mu must be read-locked.
 func (l *link) attempt(to *net.TCPConn, c *chunk, m mode) (done bool, err error) {
 	if m == drop {
 		l.torn = true

@@ -17,9 +17,8 @@ const (
 	block = 200
 )
 
-// given is the state of Free. A process reserves a block of ports by listening on the
-// first until it exits, so no other test takes a port whose user is still starting or
-// restarting.
+// given is the state of Free. A process reserves a block of ports by listening on the first of them
+// until it exits, so no other test can take a port whose server is still starting or restarting.
 var given struct {
 	sync.Mutex
 	guards []net.Listener

@@ -8,7 +8,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// Holder sees the progress that fences report for one sequencer, as a lock does.
+// Holder observes the progress that fences report for one sequencer, as a lock does.
 type Holder struct {
 	t        testing.TB
 	advanced atomic.Bool

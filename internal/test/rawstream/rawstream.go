@@ -1,4 +1,4 @@
-// Package rawstream lets a test speak the protocol of package txnstream itself, without a client's limits and fallbacks.
+// Package rawstream lets a test speak the txnstream protocol directly, without a client's limits and fallbacks.
 package rawstream
 
 import (
@@ -23,7 +23,7 @@ type Stream struct {
 	lastID uint64
 }
 
-// Ask asks a member for a stream with the metadata of ctx. It does not wait until the member accepts it.
+// Ask requests a stream from a member, with the metadata of ctx. It does not wait for the member to accept the stream.
 func Ask(t testing.TB, ctx context.Context, conn *grpc.ClientConn) *Stream {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
@@ -42,7 +42,7 @@ func Open(t testing.TB, ctx context.Context, conn *grpc.ClientConn) *Stream {
 	return s
 }
 
-// Refusal waits until the member has accepted the stream, and returns nil, or else the reason why it has not.
+// Refusal waits for the member to accept or refuse the stream. It returns the reason for a refusal, or nil.
 func (s *Stream) Refusal() error {
 	header, err := s.stream.Header()
 	if err == nil && len(header.Get(txnstream.Accepted)) == 0 {
@@ -51,7 +51,7 @@ func (s *Stream) Refusal() error {
 	return err
 }
 
-// Send sends a request with the next ID, from 1 on.
+// Send sends a request with the next ID. IDs start at 1.
 func (s *Stream) Send(req txnstream.Request) {
 	s.lastID++
 	req.ID = s.lastID
@@ -70,7 +70,7 @@ func (s *Stream) Receive() (txnstream.Answer, error) {
 	return txnstream.ParseAnswer(message.Value)
 }
 
-// Do sends a request, and returns its answer. No other request may be waiting for one.
+// Do sends a request and returns its answer. No other request may be outstanding.
 func (s *Stream) Do(req txnstream.Request) txnstream.Answer {
 	s.t.Helper()
 	s.Send(req)

@@ -30,7 +30,7 @@ type kind struct {
 	dsn      string // with an address and a database
 	database string // with a number
 	driver   string // for statements that create and drop databases; empty: not needed
-	admin    string // the database for these
+	admin    string // the database to connect to for those statements
 	force    string // drops a database with open connections
 
 	prepare   func(s *Server) error                   // fills an empty directory

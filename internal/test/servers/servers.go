@@ -53,8 +53,8 @@ func MariaDB(t testing.TB) string { t.Helper(); return share(t, mariadb) }
 // MySQL returns the DSN of a fresh database, for go-sql-driver/mysql.
 func MySQL(t testing.TB) string { t.Helper(); return share(t, mysql) }
 
-// WantMySQL reports whether the tests of the SQL fence are to use MySQL instead of MariaDB. "make test-all"
-// asks for that with TEST_SERVER=mysql, because "make test" has already run them in MariaDB.
+// WantMySQL reports whether the SQL fence's tests should use MySQL instead of MariaDB. "make test-all"
+// asks for that with TEST_SERVER=mysql, because "make test" has already run them against MariaDB.
 func WantMySQL() bool { return os.Getenv("TEST_SERVER") == "mysql" }
 
 // Redis returns the URL of an empty database, for go-redis and rueidis.
@@ -253,7 +253,7 @@ func removeOrphans() {
 	}
 }
 
-// CreateDatabase creates an empty database. Those of Redis are numbers, and exist already.
+// CreateDatabase creates an empty database. It does nothing for Redis, whose databases are numbered and already exist.
 func (s *Server) CreateDatabase(name string) error { return s.execute("CREATE DATABASE " + name) }
 
 // DSN returns a database's address for clients. It does not change across restarts.

@@ -1,10 +1,10 @@
-// Package history is the wire format of the record of who held which lock: the events that members
-// write to their files, one JSON object a line, and the messages in which they hand them out. Programs
-// read it with package client/history.
+// Package history defines the wire format of the record of who held which lock: the events that
+// members write to their files, one JSON object per line, and the messages in which members serve
+// them. Programs read the history with package client/history.
 //
 // Every member derives the same events from the same revisions of the store, and adds the time at
-// which it saw them. Revisions therefore order and identify events; times only select them. Of
-// several members' times, readers take the median.
+// which it saw them. Revisions therefore order and identify events; times are used only to select
+// them, and differ slightly between members.
 package history
 
 import (
@@ -19,26 +19,26 @@ type Kind string
 
 // The kinds of events.
 const (
-	Acquired Kind = "acquired" // the claim holds from now on
+	Acquired Kind = "acquired" // the claim became a holder
 	Released Kind = "released" // by its owner, or by anybody with its sequencer
 	Expired  Kind = "expired"  // its lease has run out, or somebody has revoked it
-	Broken   Kind = "broken"   // somebody has taken it away, and left a record of that
-	Ended    Kind = "ended"    // the store does not show how: another tool has deleted it, or the store was full
+	Broken   Kind = "broken"   // someone broke it, and left a break record
+	Ended    Kind = "ended"    // the cause is unknown: another tool deleted it, or the store was full
 	Refused  Kind = "refused"  // fencelock's store has refused a write with the token
 	Ran      Kind = "ran"      // the holder's run of a scheduled job is over
 
 	// Admin is an administrative action, such as a change of users or members. It names no lock.
 	Admin Kind = "admin"
 
-	// Held is no change: it names a holder at the beginning of a period or a file, or after a gap.
+	// Held is not a change. It names a current holder at the beginning of a period or a file, or after a gap.
 	Held Kind = "held"
 )
 
 // Ends reports whether a claim is gone after an event of this kind.
 func (k Kind) Ends() bool { return k == Released || k == Expired || k == Broken || k == Ended }
 
-// Event is one entry of the history. Its texts were chosen by users, and are cut to about 1 KiB of JSON each.
-// Members rely on the order of the first four fields to skip lines without decoding them.
+// Event is one entry of the history. Its strings come from users, and are truncated to about 1 KiB of
+// JSON each. Members rely on the order of the first four fields to skip lines without decoding them.
 type Event struct {
 	Time      time.Time     `json:"time"`            // by a member's clock, in UTC; about 50 ms after the fact at most
 	Revision  int64         `json:"revision,string"` // of the store; several events may share one
@@ -50,23 +50,23 @@ type Event struct {
 	Token     fencing.Token `json:"token,omitzero"`
 	Owner     string        `json:"owner,omitempty"` // empty if it is not known
 
-	// Acquired is when the claim was acquired, for Held and for an end. It is zero if that is not known.
+	// Acquired is when the claim was acquired, for Held and for events that end a claim. It is zero if the time is unknown.
 	Acquired     time.Time `json:"acquired,omitzero"`
 	AcquiredLate bool      `json:"acquired_late,omitempty"` // that event was Late: it happened at Acquired or any time before
 
-	// Reason is why a hold was taken, for Acquired and Held, why the claim was Broken, or why a run has not succeeded.
+	// Reason is why a hold was taken (for Acquired and Held), why the claim was Broken, or why a run did not succeed.
 	Reason string `json:"reason,omitempty"`
 
-	// User is the authenticated user who has taken the claim, for Acquired and Held, or who has Released or Broken it.
-	// It is empty if the cluster had no users, or another tool has written the claim.
+	// User is the authenticated user who took the claim (for Acquired and Held), or who released or
+	// broke it. It is empty if the cluster had no users, or if another tool wrote the claim.
 	User string `json:"user,omitempty"`
 
 	// These are set only for Ran.
 	Tick    time.Time    `json:"tick,omitzero"`
 	Outcome keys.Outcome `json:"outcome,omitempty"` // never keys.Running
 
-	// The rest is set only for Broken.
-	Waiting bool   `json:"waiting,omitempty"` // the claim did not hold yet
+	// These are set only for Broken.
+	Waiting bool   `json:"waiting,omitempty"` // the claim was still waiting
 	By      string `json:"by,omitempty"`      // who broke it, in the breaker's own words
 
 	// These are set only for Admin, whose User is the one who acted.
@@ -88,7 +88,7 @@ type ClaimID struct {
 // Claim returns the claim that the event is about.
 func (e Event) Claim() ClaimID { return ClaimID{e.Lock, e.Mode == keys.Permit, e.Token} }
 
-// Gap is a period of which events may be missing.
+// Gap is a period for which events may be missing.
 type Gap struct {
 	From time.Time `json:"from,omitzero"` // zero: there is no record of any time before To
 	To   time.Time `json:"to"`

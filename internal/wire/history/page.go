@@ -2,15 +2,15 @@ package history
 
 import "time"
 
-// Service and Method name the gRPC call with which a member's client port hands out its record. It takes
-// a [Request] and returns a [Page], each as JSON in a google.protobuf.BytesValue. A member that cannot read
+// Service and Method name the gRPC call that serves a member's history on its client port. It takes a
+// [Request] and returns a [Page], each as JSON in a google.protobuf.BytesValue. A member that cannot read
 // its files returns the code Aborted, with its ID in a google.protobuf.UInt64Value as the only detail.
 const (
 	Service = "fencelock.History"
 	Method  = "Read"
 )
 
-// MaxPage is the highest number of events that a member is asked for at once, and of the holders that it names.
+// MaxPage is the maximum number of events that one request may ask for, and the maximum number of holders in the response.
 const MaxPage = 10_000
 
 // Subject selects locks and semaphores.
@@ -31,7 +31,7 @@ type Request struct {
 	// finding them would mean decoding all other events too.
 	Kinds []Kind `json:"kinds,omitempty"`
 
-	// Through, if set, is the revision at which the period ends. Until then only says when that was.
+	// Through, if set, is the revision at which the period ends. In that case, Until only gives the time of that revision.
 	Through int64 `json:"through,omitempty,string"`
 }
 
@@ -41,7 +41,7 @@ type Point struct {
 	Time     time.Time `json:"time"`
 }
 
-// Span is the revisions after From, up to and including To, of which a member has recorded all.
+// Span is a range of revisions that a member has recorded completely: those after From, up to and including To.
 type Span struct {
 	From Point `json:"from"`
 	To   Point `json:"to"`
@@ -61,8 +61,8 @@ type Page struct {
 
 	Begins time.Time `json:"begins,omitzero"` // when the member's whole record begins; zero if it has none
 
-	// First is the revision at which the cluster was created empty, so that nothing precedes it. It is zero
-	// if the cluster was restored, or if the member has joined it later.
+	// First is the revision at which the cluster was created empty, so that nothing precedes it. It is
+	// zero if the cluster was restored, or if the member joined later.
 	First int64 `json:"first,omitempty,string"`
 
 	Cut      bool `json:"cut,omitempty"`      // the page is full, or took long: another request can go further back

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// TailMethod is the method of [Service] that followers call again and again. It takes a [TailRequest] and
-// returns a [Tail].
+// TailMethod is the method of [Service] that clients poll to follow the history. It takes a
+// [TailRequest] and returns a [Tail].
 const TailMethod = "Tail"
 
 // TailWait is how long a member lets a TailRequest wait for events.
@@ -16,7 +16,7 @@ const TailWait = time.Second
 // derive the same events from a revision, in the same order.
 type Position struct {
 	Revision int64 `json:"revision,string"` // the events of all earlier revisions are before the position
-	Index    int   `json:"index,omitempty"` // and so many of this one, whoever may see them
+	Index    int   `json:"index,omitempty"` // as are this many events of this revision, visible or not
 }
 
 // Before reports whether p comes before other.
@@ -27,7 +27,7 @@ func (p Position) Before(other Position) bool {
 // TailRequest asks one member for the oldest events after a position.
 type TailRequest struct {
 	Subject
-	From Position `json:"from"` // zero: the answer only says which position is now
+	From Position `json:"from"` // zero: the response only reports the current position
 }
 
 // Tail is a member's answer to a [TailRequest]. It has events, or a gap, or neither.

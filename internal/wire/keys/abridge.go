@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// A claim can be as large as any value in etcd, 1.5 MiB. Those who only look at it keep no
-// more than this many bytes.
+// A claim can be as large as any value in etcd, 1.5 MiB. Code that only displays claims keeps at
+// most this many bytes.
 const (
 	maxText   = 1024 // of an owner, a reason, a label's name or its value
 	maxLabels = 4096 // of all labels together

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// AuditKey is the key that a member puts to report an administrative action to all members' histories. Its value is
-// an [AuditValue]. It is outside of every namespace, because no namespace has the segment "@".
+// AuditKey is the key that a member puts to record an administrative action in every member's history. Its
+// value is an [AuditValue]. It lies outside every namespace, because no namespace has the segment "@".
 const AuditKey = "@/audit"
 
 // AuditValue describes an administrative action.
@@ -38,6 +38,6 @@ const PurgeHeader = "fencelock-purge-bin"
 type Purge struct {
 	Namespace string `json:"namespace"`
 	Name      string `json:"name"`
-	Prefix    bool   `json:"prefix,omitempty"` // Name is the beginning of names
+	Prefix    bool   `json:"prefix,omitempty"` // treat Name as a prefix
 	Force     bool   `json:"force,omitempty"`  // locks that are in use are purged too
 }

@@ -23,7 +23,7 @@ const (
 // that deletes the claim.
 type BreakValue struct {
 	// User is the authenticated user, or "" if the cluster has no users. Members set it in every
-	// record that is put, so it cannot be forged. Plain etcd leaves it as the client has sent it.
+	// record that is put, so it cannot be forged. Plain etcd stores whatever the client sent.
 	User string `json:"user,omitempty"`
 
 	By     string `json:"by,omitempty"`     // what the breaker calls itself, such as "host:pid"; not verified
@@ -69,8 +69,8 @@ func Broken(lock string, token fencing.Token, record []byte) error {
 	return v.broken(lock, token)
 }
 
-// CheckBreakReason reports whether a reason is one line of UTF-8, of at most [MaxBreakReason]
-// bytes. It may be empty.
+// CheckBreakReason returns an error unless reason is one line of UTF-8, of at most [MaxBreakReason]
+// bytes. The reason may be empty.
 func CheckBreakReason(reason string) error {
 	switch {
 	case len(reason) > MaxBreakReason:

@@ -9,12 +9,12 @@ import (
 
 // Claim is an entry in the queue of a lock or semaphore.
 type Claim struct {
-	ClaimValue // what the claim says about itself
+	ClaimValue // the claim's stored value
 
 	Lock  string        // the name of the lock or semaphore
 	Key   string        // the claim's key in etcd
 	Token fencing.Token // the revision at which the claim was created
-	Lease int64         // the lease that it ends with; 0: it never ends by itself
+	Lease int64         // the lease that it is attached to; 0: it never expires
 }
 
 // Stored is a key as etcd returns it. *mvccpb.KeyValue implements it; this package does not link etcd.
@@ -25,8 +25,8 @@ type Stored interface {
 	GetLease() int64
 }
 
-// ClaimOf decodes a claim on a lock. Whoever may write to a queue can rewrite a claim's value,
-// but not its key, so a session's claim is never taken for a hold, whatever its value says.
+// ClaimOf decodes a claim on a lock. Anyone who may write to a queue can rewrite a claim's value,
+// but not its key, so a session's claim is never mistaken for a hold, whatever its value says.
 func ClaimOf(lock string, kv Stored) Claim {
 	c := Claim{
 		ClaimValue: DecodeClaim(kv.GetValue()),
@@ -60,9 +60,9 @@ func PurposeOf(holders []Claim) Purpose {
 	return holders[0].Purpose
 }
 
-// Rule decides which claims of a queue hold. They are always the oldest ones. The zero Rule is
-// that of a lock: the oldest claim holds, and if it is shared, so does every shared claim with no
-// exclusive one before it.
+// Rule decides which claims in a queue are holders. The holders are always the oldest claims. The
+// zero Rule is the rule for a lock: the oldest claim holds it, and if that claim is shared, so does
+// every shared claim with no exclusive claim ahead of it.
 //
 //	token   33        34       37          41
 //	mode    shared    shared   exclusive   shared
@@ -72,8 +72,8 @@ type Rule struct {
 	Limit     int
 }
 
-// Admits reports whether next holds, too, if the n claims ahead of it all hold. first is the
-// oldest claim of the queue.
+// Admits reports whether next is also a holder, given that the n claims ahead of it all are. first
+// is the oldest claim in the queue.
 func (r Rule) Admits(n int, first, next Claim) bool {
 	if r.Semaphore {
 		return n < r.Limit

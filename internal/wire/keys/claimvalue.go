@@ -6,22 +6,22 @@ import (
 	"time"
 )
 
-// Mode says with whom a claim shares what it holds.
+// Mode says which other claims may hold a lock or semaphore at the same time as a claim.
 type Mode string
 
 // These are the modes.
 const (
-	Exclusive Mode = "exclusive" // with nobody
-	Shared    Mode = "shared"    // with other shared claims on a lock
-	Permit    Mode = "permit"    // with other claims on a semaphore, up to its limit
+	Exclusive Mode = "exclusive" // none
+	Shared    Mode = "shared"    // other shared claims on a lock
+	Permit    Mode = "permit"    // other claims on a semaphore, up to its limit
 )
 
-// known reports whether fencelock stores this mode. A value without such a mode is another tool's.
+// known reports whether fencelock stores this mode. A value with any other mode was written by another tool.
 func (m Mode) known() bool { return m == Exclusive || m == Shared }
 
-// Purpose says what a claim is for, if that changes what the waiters of its lock mean. It is "" for an
-// ordinary lock. With any other purpose, waiting is normal operation: the lock is not contended, and its waits
-// are no part of a deadlock. A lock has the purpose of its first holder. It is not verified, and gives no rights.
+// Purpose says what a claim is for, in cases where that changes the meaning of waiting for its lock. It is "" for an
+// ordinary lock. With any other purpose, waiting is normal: the lock does not count as contended, and its waits are never
+// part of a deadlock. A lock has the purpose of its first holder. The purpose is not verified, and grants no rights.
 type Purpose string
 
 // These are the purposes.
@@ -40,8 +40,8 @@ func (p Purpose) Valid() bool {
 // can renew or release it. A claim without a kind shares its session with others.
 const KindHold = "hold"
 
-// ClaimValue is what a claim says about itself, in JSON. Except for Moving, Tentative and User, it is
-// written once, with the claim, and never changed.
+// ClaimValue is the value of a claim's key, stored as JSON. Except for Moving, Tentative and User,
+// it is written once, with the claim, and never changed.
 type ClaimValue struct {
 	Owner  string            `json:"owner,omitempty"`  // who has put the claim; "host:pid" by default
 	Mode   Mode              `json:"mode"`             // Exclusive or Shared; a permit is known by its key
@@ -52,23 +52,23 @@ type ClaimValue struct {
 	Value  []byte            `json:"value,omitzero"`   // for others to read, such as a leader's address
 	Seal   string            `json:"seal,omitempty"`   // where the session writes its seal, see SealAt
 
-	// Purpose says what the claim is for, unless it is that of an ordinary lock.
+	// Purpose says what the claim is for. It is empty for an ordinary lock.
 	Purpose Purpose `json:"purpose,omitempty"`
 
-	// Limits are those that the holder has said it keeps.
+	// Limits are the limits that the holder says it enforces.
 	Limits
 
 	// Moving announces that a renewal is about to move a hold to another lease.
 	Moving bool `json:"moving,omitempty"`
 
-	// Request is the number of the request that has put the claim, in a remote session. For a hold, it is 0.
+	// Request is the number of the request that put the claim, in a remote session. For a hold, it is 0.
 	Request int64 `json:"request,omitempty"`
 
 	// Tentative says that this request does not wait, and deletes the claim if it finds the lock taken.
 	Tentative bool `json:"tentative,omitempty"`
 
-	// User is the authenticated user who has put the claim last, or "" if the cluster had no users. It is safe to print.
-	// Members set it, see [Stamp]; clients leave it empty. Plain etcd stores whatever a client has sent.
+	// User is the authenticated user who last put the claim, or "" if the cluster had no users. It is safe to
+	// print. Members set it (see [Stamp]), and clients leave it empty. Plain etcd stores whatever a client sent.
 	User string `json:"user,omitempty"`
 }
 
@@ -120,8 +120,8 @@ func decodeAnyClaim(value []byte) (v ClaimValue, ok bool) {
 	return v, err == nil
 }
 
-// decodePlainClaim is a shortcut for decodeAnyClaim. It parses only the value of an ordinary lock's claim, exactly as Encode
-// and [Stamp] write it. Every member decodes every claim for its history, and encoding/json is slow enough to show in the benchmark.
+// decodePlainClaim is a fast path for decodeAnyClaim. It parses only an ordinary lock's claim, exactly as Encode and [Stamp]
+// write it. Every member decodes every claim for its history, and encoding/json is slow enough to show in the benchmark.
 func decodePlainClaim(text string) (v ClaimValue, ok bool) {
 	if strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' || r == '\\' }) {
 		return ClaimValue{}, false

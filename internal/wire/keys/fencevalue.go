@@ -28,8 +28,8 @@ func Claimed(t fencing.Token) FenceValue { return FenceValue(fmt.Sprintf("%016x"
 // Closed returns the value that refuses token t and everything below it.
 func Closed(t fencing.Token) FenceValue { return Claimed(t) + closedMark }
 
-// ParseFence parses a fence's value. It returns an error for a value that this protocol
-// never writes: a fence that cannot be read admits nothing.
+// ParseFence parses a fence's value. It returns an error for a value that this protocol never
+// writes, so an unreadable fence refuses every write.
 func ParseFence(value string) (FenceValue, error) {
 	digits := strings.TrimSuffix(value, closedMark)
 	n, err := strconv.ParseInt(digits, 16, 64)

@@ -9,11 +9,11 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// MinLimit is the shortest limit on silence or on a hold's duration. One write may take that long during an election.
+// MinLimit is the smallest allowed MaxSilence or MaxDuration. A single write may take that long during an election.
 const MinLimit = time.Second
 
-// Limits say when a holder gives up its lock by itself. Zero means no limit. The holder enforces them, and members do not.
-// In JSON, they are in nanoseconds.
+// Limits say when a holder gives up its lock by itself. Zero means no limit. They are enforced by
+// the holder, not by the members. In JSON, they are in nanoseconds.
 type Limits struct {
 	MaxSilence  time.Duration `json:"max_silence,omitempty"`  // since the work has last advanced, or the lock was granted
 	MaxDuration time.Duration `json:"max_duration,omitempty"` // since the lock was granted

@@ -31,7 +31,7 @@ type Key struct {
 	Name  string // of the lock or semaphore; empty for UnknownKey
 }
 
-// Parse returns what a key is in this namespace. It accepts any bytes.
+// Parse returns the meaning of a key in this namespace. It accepts arbitrary bytes.
 func (s Space) Parse(key string) Key {
 	rest, ok := strings.CutPrefix(key, s.prefix)
 	if !ok {
@@ -98,9 +98,9 @@ func cutBreak(text string) (name string, token fencing.Token, ok bool) {
 	return text[:i], token, err == nil && token.String() == digits
 }
 
-// ParseAny yields what a key is in each namespace in which it means something, the shortest
-// namespace first. There can be several: "a/kv/b/fence/c/@/writer" is a record of the lock
-// "b/fence/c" in the namespace "a/", and a note of the lock "c" in "a/kv/b/".
+// ParseAny yields the meaning of a key in each namespace in which it has one, shortest namespace
+// first. There can be several: "a/kv/b/fence/c/@/writer" is a record of the lock "b/fence/c" in the
+// namespace "a/", and a note of the lock "c" in "a/kv/b/".
 func ParseAny(key string) iter.Seq[Key] {
 	return func(yield func(Key) bool) {
 		for i := range min(len(key), fencing.MaxName+1) {

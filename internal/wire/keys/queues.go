@@ -6,21 +6,21 @@ import (
 	"slices"
 )
 
-// Queue is the state of a lock or semaphore, for those who only look at it. Its claims are
-// abridged: see [ClaimValue.Abridged].
+// Queue is the state of a lock or semaphore, for display. Its claims are abridged: see
+// [ClaimValue.Abridged].
 type Queue struct {
 	Name string
-	Rule // its Limit is 0 if none is stored, or an invalid one
+	Rule // its Limit is 0 if the stored limit is missing or invalid
 
 	Holders []Claim
-	Waiters []Claim // in the order in which they will hold
+	Waiters []Claim // in the order in which they will be granted
 }
 
-// Queues turns the keys of one revision into queues, and skips the keys that are part of none. If
-// stored yields an error, so does Queues, and stops.
+// Queues groups the keys of one revision into queues, and skips keys that belong to no queue. If
+// stored yields an error, Queues yields it and stops.
 //
-// The claims on a lock must follow each other, as they do in the order of keys. The lock is yielded
-// after the last one, so a scan of many locks takes little memory. Semaphores come at the end, sorted
+// The claims on a lock must be consecutive, as they are in key order. Each lock is yielded after
+// its last claim, so a scan of many locks takes little memory. Semaphores come at the end, sorted
 // by name, because the keys of other semaphores may lie between a limit and its claims.
 func Queues[K Stored](s Space, stored iter.Seq2[K, error]) iter.Seq2[Queue, error] {
 	return func(yield func(Queue, error) bool) {
@@ -59,7 +59,7 @@ func Queues[K Stored](s Space, stored iter.Seq2[K, error]) iter.Seq2[Queue, erro
 	}
 }
 
-// queueOf sorts claims, of which there is at least one, into a queue.
+// queueOf sorts claims into a queue. There must be at least one claim.
 func queueOf(rule Rule, claims []Claim) Queue {
 	Sort(claims)
 	holders, waiters := rule.Split(claims)

@@ -21,9 +21,9 @@ func PrefixRange(prefix string) Range {
 // KeyRange returns the range that contains only key.
 func KeyRange(key string) Range { return Range{key, key + "\x00"} }
 
-// LockRanges returns the sorted ranges of the claims, seals and breaks of all locks whose
-// names begin with prefix. The keys of the lock "a" begin with "a/", too, but "a" does not: the
-// ranges of the prefix "a/" leave them out.
+// LockRanges returns the sorted ranges of the claims, seals and breaks of all locks whose names
+// begin with prefix. The keys of the lock "a" also begin with "a/", although its name does not, so
+// the ranges for the prefix "a/" exclude them.
 func (s Space) LockRanges(prefix string) []Range {
 	return rangesOf(s.Locks(""), prefix, func(parent string) []Range {
 		return []Range{
@@ -59,8 +59,8 @@ func (s Space) Ranges(prefix string) []Range {
 	return slices.Concat(s.RecordRanges(prefix), fences, s.LockRanges(prefix), s.SemaphoreRanges(prefix))
 }
 
-// PrefixOf returns the prefix of names for which r is the first of [Space.LockRanges], or
-// contains them all. It tells from a user's permissions which locks the user may list.
+// PrefixOf returns the name prefix for which r is the first of [Space.LockRanges], or contains them
+// all. It is used to work out from a user's permissions which locks the user may list.
 func (s Space) PrefixOf(r Range) (prefix string, ok bool) {
 	prefix, ok = strings.CutPrefix(r.From, s.Locks(""))
 	if !ok || fencing.CheckPrefix(prefix) != nil {
@@ -69,8 +69,8 @@ func (s Space) PrefixOf(r Range) (prefix string, ok bool) {
 	return prefix, r == PrefixRange(r.From) || slices.Index(s.LockRanges(prefix), r) == 0
 }
 
-// rangesOf returns the range of dir+prefix without the keys of the prefix's parent, the name
-// before its last slash. keysOf returns these.
+// rangesOf returns the range of dir+prefix without the keys of the prefix's parent, which is the
+// name before its last slash. keysOf returns the parent's keys.
 func rangesOf(dir, prefix string, keysOf func(parent string) []Range) []Range {
 	rest := PrefixRange(dir + prefix)
 	slash := strings.LastIndexByte(prefix, '/')

@@ -10,8 +10,8 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// RunKey is the key of the record, behind a job's lock, that has the job's last [Run]. Lists of
-// records leave it out. Deleting it makes the job forget which ticks have run.
+// RunKey is the key of the record, behind a job's lock, that holds the job's last [Run]. It is
+// omitted when records are listed. Deleting it makes the job forget which ticks have run.
 const RunKey = "@run"
 
 // JobOf returns the name of the job whose last run is stored under key. For other keys, ok is false.
@@ -23,7 +23,7 @@ func (s Space) JobOf(key string) (name string, ok bool) {
 	return k.Name, k.Type == RecordKey && key == s.Record(k.Name, RunKey)
 }
 
-// Outcome says how far a run has come.
+// Outcome is the state or result of a run.
 type Outcome string
 
 // These are the outcomes.
@@ -32,8 +32,8 @@ const (
 	Succeeded Outcome = "succeeded"
 	Failed    Outcome = "failed"
 
-	// Interrupted is a run that was stopped from outside: it may have done nothing, everything, or still
-	// be at work. If its lock has ended before it recorded that, it is stored as Running.
+	// Interrupted means that the run was stopped from outside. It may have done nothing, finished its work,
+	// or still be running. If it lost its lock before it could record this outcome, it is stored as Running.
 	Interrupted Outcome = "interrupted"
 )
 
@@ -46,17 +46,17 @@ type Run struct {
 	Started    time.Time     `json:"started"`
 	Ended      time.Time     `json:"ended,omitzero"`
 	Outcome    Outcome       `json:"outcome"`
-	Error      string        `json:"error,omitempty"`     // why it has failed or was interrupted
-	NeverRan   bool          `json:"never_ran,omitempty"` // it has failed before its work could begin
+	Error      string        `json:"error,omitempty"`     // why it failed or was interrupted
+	NeverRan   bool          `json:"never_ran,omitempty"` // it failed before its work could begin
 
 	// The runner evaluates the schedule and records the result, so that no reader has to parse an expression or know a zone.
 	Schedule string    `json:"schedule,omitempty"` // for people to read; empty if the runner has named only a tick
 	NextBy   time.Time `json:"next_by,omitzero"`   // when the next run should have started at the latest
 
-	// These are about the job, and each run takes them over from the one before.
+	// These describe the job as a whole, and are carried over from one run to the next.
 	FirstStarted time.Time `json:"first_started,omitzero"` // when its first run started
 	LastSuccess  time.Time `json:"last_success,omitzero"`  // when the last successful run ended; zero: none has
-	OverdueAt    time.Time `json:"overdue_at,omitzero"`    // when the job is overdue, unless a run succeeds before
+	OverdueAt    time.Time `json:"overdue_at,omitzero"`    // when the job becomes overdue, unless a run succeeds first
 }
 
 // Encode returns the value of the record.
@@ -82,7 +82,7 @@ func ParseRun(value []byte) (Run, error) {
 	return r, nil
 }
 
-// SeenWith returns the run as it appears while a token holds the job's lock, or nobody if that is 0.
+// SeenWith returns the run as it appears while the given token holds the job's lock. A holder of 0 means that the lock is free.
 func (r Run) SeenWith(holder fencing.Token) Run {
 	if r.Outcome == Running && r.Token != holder {
 		r.Outcome = Interrupted

@@ -1,7 +1,7 @@
 package keys
 
-// SealChanges collects what transactions did to seals, which shows how a claim has ended. A session
-// puts its seal in the transaction that deletes a claim, and the end of its lease deletes both:
+// SealChanges records what transactions did to seals, which shows how a claim ended. A session puts
+// its seal in the transaction that deletes a claim, whereas the end of its lease deletes both:
 //
 //	the seal was put at that revision       the session deleted its own claim
 //	the seal was deleted at that revision   the lease had ended
@@ -13,7 +13,7 @@ type sealChange struct {
 	revision int64
 }
 
-// Note notes that a key was put or deleted at a revision. It ignores keys that belong to no seal.
+// Note records that a key was put or deleted at a revision. It ignores keys that are not part of a seal.
 func (c SealChanges) Note(s Space, key string, revision int64, put bool) {
 	if seal, ok := s.SealOf(key); ok {
 		at := sealChange{seal, revision}

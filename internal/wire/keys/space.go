@@ -14,10 +14,10 @@ const DefaultNamespace = "fencelock/"
 // separator ends a lock's name inside a key. No name contains it.
 const separator = "/@/"
 
-// BreakSegment stands between a name and a token in the key of a break's record.
+// BreakSegment separates the name from the token in the key of a break record.
 const BreakSegment = "/@broken/"
 
-// Space returns the keys of one namespace. Create it with [NewSpace]; the zero Space is
+// Space builds and parses the keys of one namespace. Create it with [NewSpace]; the zero Space is
 // invalid.
 type Space struct{ prefix string }
 
@@ -95,13 +95,13 @@ func (s Space) SealOf(key string) (seal string, ok bool) {
 // seals returns the prefix of all seals at one lock or semaphore.
 func (s Space) seals(at string) string { return s.prefix + at + "/@seal/" }
 
-// Break returns the key of the record that the claim with this token, on a lock or on a
-// semaphore, was broken. Its value is a [BreakValue].
+// Break returns the key of the break record for the claim with this token, on a lock or a
+// semaphore. Its value is a [BreakValue].
 func (s Space) Break(name string, semaphore bool, token fencing.Token) string {
 	return s.Breaks(name, semaphore) + token.String()
 }
 
-// Breaks returns the prefix of all records of breaks on one lock or semaphore.
+// Breaks returns the prefix of all break records of one lock or semaphore.
 func (s Space) Breaks(name string, semaphore bool) string {
 	return s.prefix + SealAt(name, semaphore) + BreakSegment
 }
@@ -136,11 +136,11 @@ func (s Space) Fence(name string) string { return s.prefix + "fence/" + name }
 // [Space.Refused].
 func (s Space) FenceNotes(name string) string { return s.Fence(name) + separator }
 
-// Writer returns the key with the names of the last writes by services that were handed the
-// holder's sequencer.
+// Writer returns the key that lists the latest writes by services that were handed the holder's
+// sequencer.
 func (s Space) Writer(name string) string { return s.FenceNotes(name) + "writer" }
 
-// Refused is the key of the token whose write a fence has refused last.
+// Refused returns the key that holds the token whose write the fence most recently refused.
 func (s Space) Refused(name string) string { return s.FenceNotes(name) + "refused" }
 
 // Record returns the key of a record behind a guard's fence.

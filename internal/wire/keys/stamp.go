@@ -1,7 +1,7 @@
 package keys
 
-// Members write the authenticated user into claims and seals. This file has both ends of that: what a member
-// changes, and what a reader may believe. Members overwrite every field that readers trust as a user.
+// Members write the authenticated user into claims and seals. This file has both sides of that: what a member
+// changes, and what a reader may trust. Members overwrite every field that readers trust to name a user.
 
 import (
 	"bytes"
@@ -10,15 +10,15 @@ import (
 	"strings"
 )
 
-// SealUserSuffix follows the seal of a remote session in the key that says whose session it is.
+// SealUserSuffix is appended to a remote session's seal to form the key that names the session's user.
 const SealUserSuffix = "/user"
 
-// Stamp returns the value that a member stores if user puts value under key, with a lease. The user is "" if the cluster has
-// no users. Claims and seals then name that user and no other, in any namespace. All other values are returned as they are.
-// Stamp is idempotent, and does not write to the memory of value.
+// Stamp returns the value that a member stores when user puts value under key, with a lease. The user
+// is "" if the cluster has no users. Stamped claims and seals name that user and no other, in any
+// namespace. All other values are returned unchanged. Stamp is idempotent, and does not modify value.
 //
-// A put without a lease is not stamped, and names nobody: the key of a record can read as that of a claim in another
-// namespace, and the user's data must never change.
+// A put without a lease is not stamped, and names no user. That is because a record's key can parse
+// as a claim's key in another namespace, and the user's data must never be changed.
 func Stamp(key, value []byte, user string) []byte {
 	if name, named, ok := cutSeal(value); ok {
 		switch {
@@ -56,8 +56,8 @@ func isSeal(key string) bool {
 	return false
 }
 
-// stampClaim makes the user the last field of a claim. Of fields with the same name, the last one counts, however the
-// others are spelled. Nothing else changes, so a claim keeps the fields that this release does not know.
+// stampClaim appends the user as the last field of a claim. When a field is repeated, the last one wins, however
+// the others are spelled. Nothing else changes, so a claim keeps any fields that this release does not know.
 func stampClaim(value []byte, user string) []byte {
 	var claim struct {
 		Mode Mode            `json:"mode"`
@@ -75,16 +75,16 @@ func stampClaim(value []byte, user string) []byte {
 	return slices.Concat(body, field, quoted, []byte{'}'})
 }
 
-// mayNameUser reports whether JSON may have a key that encoding/json takes for "user". It spares a cluster without users the
-// decoding. Such a key has an escape, or begins with "u" in either case.
+// mayNameUser reports whether the JSON may have a key that encoding/json would match to "user". Such a key
+// contains an escape, or begins with "u" or "U". This check lets a cluster without users skip decoding.
 func mayNameUser(value []byte) bool {
 	return bytes.IndexByte(value, '\\') >= 0 || bytes.Contains(value, []byte(`"u`)) || bytes.Contains(value, []byte(`"U`))
 }
 
 // SealValue is the value of a seal: "<name>", or "<name>@<user>" once a member has stamped it.
 type SealValue struct {
-	Name string // of the transaction that has put it: random ASCII letters and digits
-	User string // who has sent that, as in [ClaimValue]; safe to print
+	Name string // of the transaction that put it: random ASCII letters and digits
+	User string // who sent that transaction, as in [ClaimValue]; safe to print
 }
 
 // ParseSeal parses a key of the type [SealKey] and its value. It returns the zero SealValue for the other keys of
@@ -100,7 +100,7 @@ func ParseSeal(key string, value []byte, lease int64) SealValue {
 	return SealValue{Name: string(name), User: printable(string(user))}
 }
 
-// cutSeal splits the value of a seal. It refuses that of a mark, which is empty, and that of a lane, which has a space.
+// cutSeal splits the value of a seal. It rejects a mark's value, which is empty, and a lane's, which contains a space.
 func cutSeal(value []byte) (name, user []byte, ok bool) {
 	name, user, _ = bytes.Cut(value, []byte{'@'})
 	for _, c := range name {

@@ -16,7 +16,7 @@ func (v ClaimValue) Overdue(left, ttl int64) time.Duration {
 	return time.Duration(ttl-left) * time.Second
 }
 
-// Blocker returns the index of the holder that decides whether the waiters of a queue will get on.
+// Blocker returns the index of the holder that determines whether the waiters in a queue can advance.
 // The queue is stuck if it has waiters and that holder is stale: it has no lease, or its lease has
 // ended or is overdue. A holder that renews is never stale, however long others have waited.
 //

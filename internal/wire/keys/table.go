@@ -67,7 +67,7 @@ func (t *Table) Remove(key string) (c Claim, ok bool) {
 	return e.Claim, true
 }
 
-// Grant returns the claims in a queue that hold by its rule now, and did not at the last call.
+// Grant returns the claims in a queue that have become holders under rule since the last call.
 func (t *Table) Grant(lock string, rule Rule) (granted []Claim) {
 	q := t.queues[lock]
 	for q != nil && q.waiter != nil {

@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	maxWrites = 16 // that a WriterValue names
-	maxWrite  = 32 // bytes of one name
+	maxWrites = 16 // number of writes that a WriterValue lists
+	maxWrite  = 32 // length of one name, in bytes
 )
 
 // WriterValue is the value of [Space.Writer]: the names of the last writes by services that
@@ -20,9 +20,8 @@ type WriterValue []string
 // "<m in base 36>/<random text>".
 func NewWrite(m int64) string { return strconv.FormatInt(m, 36) + "/" + rand.Text()[:12] }
 
-// ParseWriter parses the value of [Space.Writer]. It also returns the fence's revision with
-// which the oldest write was sent. For a value that names no write, or is not valid, it
-// returns no writes and an error.
+// ParseWriter parses the value of [Space.Writer]. It also returns the fence revision that the
+// oldest write was sent with. If the value is empty or invalid, it returns no writes and an error.
 func ParseWriter(value string) (writes WriterValue, since int64, _ error) {
 	for name := range strings.SplitSeq(value, " ") {
 		revision, _, ok := strings.Cut(name, "/")

@@ -3,8 +3,8 @@ package txnstream
 // stackBytes is a little less than the stack that a goroutine needs for one request.
 const stackBytes = 6 << 10
 
-// GrowStack gives a new goroutine the stack that it needs for a request. The runtime would otherwise double the stack
-// several times, and copy all of its frames each time: that took a twentieth of a busy member's time, and more of a client's.
+// GrowStack grows a new goroutine's stack to the size that a request needs. The runtime would otherwise double the stack
+// several times, copying all of its frames each time. That took 5% of a busy member's time, and more of a client's.
 func GrowStack() { largeFrame(-1) }
 
 // largeFrame has a large frame, which it does not touch if i is negative.

@@ -20,7 +20,7 @@ type Step struct {
 	Value string // of the claim to put
 }
 
-// Txn returns the transaction that a step means. Nothing else turns a step into operations, in a client or in a member.
+// Txn returns the transaction that a step stands for. It is the only place, in client or member, that expands a step into operations.
 //
 //	If    ModRevision(seal) = SealRevision, and the step's Write.If
 //	Then  Put seal = SealValue, and the step's Write.Then
@@ -36,7 +36,7 @@ func (s *Step) Txn() *pb.TxnRequest {
 	}
 }
 
-// Write returns the step without its seal, for a transaction that has other writes, too.
+// Write returns the step without its seal, for use in a transaction that also has other writes.
 //
 //	to put a claim      If CreateRevision(claim) = 0      Then Put claim; Get the keys of the queue's last two claims
 //	to delete a claim   If CreateRevision(claim) = Token  Then Delete claim
@@ -57,7 +57,7 @@ func (s *Step) Write() (condition *pb.Compare, then []*pb.RequestOp) {
 	return condition, []*pb.RequestOp{put(claim, s.Value, s.Lease), get(lastTwo)}
 }
 
-// unopposed reports whether a step was applied, and has not put a claim behind another.
+// unopposed reports whether a step was applied and, if it put a claim, whether that claim is alone in its queue.
 func (s *Step) unopposed(resp *pb.TxnResponse) bool {
 	if !resp.Succeeded || s.Token != 0 {
 		return resp.Succeeded
@@ -74,8 +74,8 @@ func get(r *pb.RangeRequest) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: r}}
 }
 
-// withPrefix returns a request for the keys that begin with a prefix. Ours end with a slash or a digit. Any other
-// prefix gives some range, which is checked like every range that a caller asks for.
+// withPrefix returns a request for the keys that begin with prefix. Our prefixes end with a slash or a hex digit.
+// Any other prefix yields an arbitrary range, which is checked like any other range that a caller asks for.
 func withPrefix(prefix []byte) *pb.RangeRequest {
 	r := &pb.RangeRequest{Key: prefix, RangeEnd: bytes.Clone(prefix)}
 	if last := len(prefix) - 1; last >= 0 {

@@ -1,15 +1,15 @@
 // Package txnstream is the wire format of the gRPC stream on which a client sends transactions and renewals to a member.
 //
-// A gRPC call costs both sides more processor time than the small transaction that it carries. A message on a stream
-// that is already open costs little, and a [Step] even less. The stream is only a transport:
+// A gRPC call costs both sides more CPU time than the small transaction that it carries. A message on
+// a stream that is already open costs little, and a [Step] even less. The stream is only a transport:
 //
-//   - Each request means one transaction, or the renewal of one lease. The member treats it as it treats a call of etcd's Txn
-//     or LeaseKeepAlive with the metadata of the stream. That includes the login, which is checked for every request.
+//   - Each request is one transaction, or the renewal of one lease. The member treats it like a call to etcd's Txn
+//     or LeaseKeepAlive with the stream's metadata. That includes the login, which is checked for every request.
 //   - Requests cannot be canceled individually. Closing the stream, or its sending side, cancels all that have no answer yet.
 //   - If the stream ends, the outcome of those requests is unknown, as it is for a call whose connection breaks.
 //
-// Clients use it for first attempts only. They send duplicates as calls, and everything else, too, while no stream is open.
-// A member accepts a stream by sending the header [Accepted]; a plain etcd refuses it.
+// Clients use the stream only for first attempts. They send duplicates as unary calls, and do the same with all requests
+// while no stream is open. A member accepts a stream by sending the header [Accepted]; plain etcd refuses the stream.
 //
 // # Messages
 //
@@ -49,10 +49,10 @@ const (
 // Accepted is the key of the header with which a member says that it serves the stream.
 const Accepted = "fencelock-stream"
 
-// MaxUnanswered is how many requests of a stream may be without an answer. A member reads no more until it has answered one.
+// MaxUnanswered is how many requests may be outstanding on a stream. At that limit, a member stops reading until it has answered one.
 const MaxUnanswered = 128
 
-// These say what follows in a message.
+// These tags identify the form of the rest of a message.
 const (
 	full    = 0
 	short   = 1
@@ -66,7 +66,7 @@ var errMalformed = errors.New("malformed message on the stream of transactions")
 // Clients recognize the error by its code and its text, so neither may change.
 var ErrUnknownForm = status.Error(codes.Unimplemented, "fencelock: unknown form of request on the stream; send it as a call")
 
-// Request is a transaction, in one of its two forms, or a renewal. One of its last three fields is set.
+// Request is a transaction, in one of its two forms, or a renewal. Exactly one of its last three fields is set.
 type Request struct {
 	ID      uint64
 	NewWork bool // its class; see keys.RequestClass
@@ -112,7 +112,7 @@ func ParseRequest(data []byte, unmarshal func([]byte, proto.Message) error) (Req
 	return r, nil
 }
 
-// Transaction returns the transaction that the request means, or nil for a renewal.
+// Transaction returns the transaction that the request stands for, or nil for a renewal.
 func (r Request) Transaction() *pb.TxnRequest {
 	if r.Step != nil {
 		return r.Step.Txn()
@@ -135,7 +135,7 @@ func (r Request) Answer(resp *pb.TxnResponse, err error) Answer {
 type Answer struct {
 	ID uint64
 
-	// Revision is the whole answer to a step that was applied, unless it has put a claim behind another.
+	// Revision is the whole answer to a step that was applied, unless the step queued a claim behind another.
 	Revision int64
 
 	Txn     *pb.TxnResponse
@@ -185,7 +185,7 @@ func ParseAnswer(data []byte) (Answer, error) {
 	return a, nil
 }
 
-// Response returns the answer to a transaction as a call would. If that is only a revision, the response has no results of operations.
+// Response returns a transaction's result as a unary call would. If the answer is only a revision, the response has no operation results.
 func (a Answer) Response() (*pb.TxnResponse, error) {
 	if a.Revision > 0 {
 		return &pb.TxnResponse{Header: &pb.ResponseHeader{Revision: a.Revision}, Succeeded: true}, nil
@@ -216,7 +216,7 @@ func (r *reader) text() string {
 	return value
 }
 
-// skip moves on by n bytes. A negative n is how package protowire reports an error.
+// skip advances by n bytes. A negative n is how package protowire reports an error.
 func (r *reader) skip(n int) {
 	if n < 0 {
 		r.rest, r.malformed = nil, true
@@ -227,8 +227,8 @@ func (r *reader) skip(n int) {
 
 type allowKey struct{}
 
-// Allow returns a context for clientv3.Config. It says that the stream may be used with that client, although it is not
-// our own. That is for tests: a user's client may change keys or add credentials, and the stream would bypass that.
+// Allow returns a context for clientv3.Config that permits using the stream with that etcd client, although fencelock did not
+// create it. It is meant for tests: a user's client may rewrite keys or add credentials, and the stream would bypass that.
 func Allow(ctx context.Context) context.Context { return context.WithValue(ctx, allowKey{}, true) }
 
 // Allowed reports whether ctx comes from [Allow].

@@ -1,5 +1,5 @@
-// Package waitgraph finds sessions that wait for each other's locks. The members' metrics and the views for
-// people both use it, so that they call the same locks stuck.
+// Package waitgraph finds sessions that wait for each other's locks. Both the members' metrics and
+// the user-facing views use it, so that they agree on which locks are stuck.
 //
 // A queue with waiters is stuck in one of two ways. Either the holder that blocks it is stale, which
 // [keys.Rule.Blocker] decides, or its holder leads into a deadlock, see [Graph.Deadlock].
@@ -55,8 +55,8 @@ func (g *Graph) Chain(ctx context.Context, holders []keys.Claim) []Wait {
 	return newSearch(g).run(ctx, holders)
 }
 
-// Deadlock returns the cycle of waits into which the holders of a lock lead, if it has lasted for 30 s.
-// It returns nil if there is none, if waiting is what the lock is for, or if ctx ends.
+// Deadlock returns the cycle of waits that the holders of a lock lead into, if it has lasted for 30 s. It
+// returns nil if there is no such cycle, if waiting is normal for the lock (see [keys.Purpose]), or if ctx ends.
 func (g *Graph) Deadlock(ctx context.Context, holders []keys.Claim) []Wait {
 	if keys.PurposeOf(holders) != "" {
 		return nil
@@ -83,7 +83,7 @@ type search struct {
 type visit struct {
 	done   bool       // false: the node is on the path that is being followed
 	length int        // the number of waits in the longest chain from here
-	next   keys.Claim // where that chain goes on: a session's waiting claim, or a lock's holder
+	next   keys.Claim // the next link in that chain: a session's waiting claim, or a lock's holder
 }
 
 func newSearch(g *Graph) *search {
