@@ -9,9 +9,9 @@
 // read the same prefixes share snapshots through a cache, but each viewer's own permissions are
 // checked before every rendering. The cache is dropped a minute after the last viewer has left.
 //
-// The past of locks comes from client.Client.History, with the viewer's own credentials. That makes
-// the members read files, so only pages that show it ask for it, and spend at most about a
-// twentieth of their time on it.
+// The history of locks comes from diagnose.ReadHistory, with the viewer's own credentials. That makes
+// the members read files, so only pages that show the history ask for it, and they spend at most
+// about 5% of their time on it.
 //
 // # Outages
 //
