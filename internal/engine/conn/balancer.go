@@ -18,14 +18,14 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// reconnect sets how often to try a member that cannot be reached. gRPC's default pauses
-// grow to two minutes, so after a long outage, locks would be out of reach for that long.
+// reconnect sets how often to redial an unreachable member. gRPC's default backoff grows to two minutes, so
+// locks would stay unavailable for that long after a long outage.
 var reconnect = grpc.ConnectParams{
 	Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 3, Jitter: 0.2, MaxDelay: 2 * time.Second},
 	MinConnectTimeout: 5 * time.Second,
 }
 
-// The windows of flow control are fixed. To adapt them, gRPC would follow nearly every answer with a ping.
+// The flow control windows are fixed. To size them dynamically, gRPC would follow nearly every response with a ping.
 const (
 	streamWindow = 4 << 20
 	connWindow   = 16 << 20
@@ -69,8 +69,8 @@ func (c *Conn) routeStream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.
 	return strictStream{stream}, nil
 }
 
-// withReason returns why there was no connection, if a request has waited for one in
-// vain. etcd's client would only report a timeout.
+// withReason returns the dial error if a request timed out while waiting for a connection. etcd's client
+// would report only the timeout.
 func withReason(err error) error {
 	if status.Code(err) == codes.DeadlineExceeded && dialError(err) != "" {
 		return dialError(err)
@@ -102,21 +102,20 @@ func (e noConnection) Error() string {
 
 func (e noConnection) isTLS() bool { return strings.HasPrefix(string(e), tlsPrefix) }
 
-// errHungUp is the reason if a connection without TLS ends during the preface of HTTP/2. A member with TLS does that, but
-// so does a proxy whose members are down, and so the client keeps trying.
+// errHungUp is the reason given when a plaintext connection is closed during the HTTP/2 preface. A member
+// that uses TLS does that, but so does a proxy whose members are down, so the client keeps trying.
 const errHungUp noConnection = "the connection was closed without an answer; if the cluster uses TLS, this client needs certificates: " +
 	"set FENCELOCK_TLS_DIR and use client.ConfigFromEnv, or set Config.TLSFiles"
 
-// needsOperator reports whether the reason may well be a mistake in the settings.
+// needsOperator reports whether the likely cause is a configuration mistake.
 func (e noConnection) needsOperator() bool { return e.isTLS() || e == errHungUp }
 
 // GRPCStatus returns a code for which Hedge tries another member, but etcd's client does
 // not repeat the request itself.
 func (e noConnection) GRPCStatus() *status.Status { return status.New(codes.Aborted, string(e)) }
 
-// attempt selects the member for a request: the current one, or the n-th after it. If a
-// learner refuses a request, etcd's client repeats it, and each repetition goes to the
-// next member.
+// attempt selects the member for a request: the current one, or the n-th after it. If a learner refuses a
+// request, etcd's client retries it, and each retry goes to the next member.
 type attempt struct {
 	context.Context // the request's own
 
@@ -133,7 +132,7 @@ func (c *Conn) attempt(ctx context.Context, generation, n int64) context.Context
 	return a
 }
 
-// Value makes an attempt the context that carries it.
+// Value returns the attempt itself for attemptKey, so that an attempt serves as its own context.
 func (a *attempt) Value(key any) any {
 	if key == (attemptKey{}) {
 		return a
@@ -212,7 +211,7 @@ func (p endpointPicker) Pick(info balancer.PickInfo) (balancer.PickResult, error
 	return p.Picker.Pick(info)
 }
 
-// picker has the connected members, sorted by address.
+// picker picks among the connected members, which are sorted by address.
 type picker []endpointsharding.ChildState
 
 func (p picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
@@ -243,7 +242,7 @@ func (p failedPicker) Pick(info balancer.PickInfo) (balancer.PickResult, error) 
 	}
 	if reason != "" {
 		before := a.conn.unreachable.Swap(&reason)
-		news := before == nil || reason.needsOperator() && !before.needsOperator() // a member may come back with other settings
+		news := before == nil || reason.needsOperator() && !before.needsOperator() // a member may restart with different settings
 		if report := a.conn.config.OnUnreachable; news && report != nil {
 			report(reason)
 		}

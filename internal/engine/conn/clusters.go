@@ -27,8 +27,8 @@ const (
 	// delays the start of every client by this much.
 	surveyGrace = 500 * time.Millisecond
 
-	// surveyTimeout is how long a survey waits for an endpoint, and surveyEvery how long its
-	// result is used: longer if all have answered.
+	// surveyTimeout is how long a survey waits for an endpoint. Its result is used for surveyEvery, or for
+	// surveyEveryIfComplete if all endpoints answered.
 	surveyTimeout         = 5 * time.Second
 	surveyEvery           = 10 * time.Second
 	surveyEveryIfComplete = time.Minute
@@ -37,22 +37,22 @@ const (
 // clusterCheck keeps a client from using two clusters, each of which would grant the same
 // lock. Members refuse peers of another cluster, but not clients.
 //
-// A survey asks all endpoints for their cluster's ID. Requests wait for the first survey that
-// reaches a member, because a short-lived client sends all of them to one endpoint and would
-// never notice the others. Later surveys run beside the requests that start them. IDs are
-// compared within a survey only, so a client carries on after its cluster has been restored.
+// A survey asks all endpoints for their cluster ID. Requests wait for the first survey that reaches a member,
+// because a short-lived client sends all its requests to one endpoint and would never notice the others.
+// Later surveys run concurrently with the requests that trigger them. IDs are compared only within a survey,
+// so a client keeps working after its cluster has been restored.
 type clusterCheck struct {
 	etcd          *clientv3.Client
-	latency       *latency // gets a survey's first answer if it has no other, so that the next request knows how slow the cluster is
+	latency       *latency // if empty, is seeded with a survey's first answer, so the next request knows how slow the cluster is
 	onTwoClusters func(error)
 	ctx           context.Context // ends with Conn.Close
 	cancel        context.CancelFunc
 	work          sync.WaitGroup
 
 	mu    sync.Mutex
-	ready chan struct{} // closed when requests may go; nil: the next request waits for a survey
+	ready chan struct{} // closed when requests may proceed; if nil, the next request waits for a survey
 	due   time.Time     // of the next survey
-	err   error         // once set, it stays
+	err   error         // never cleared once set
 }
 
 func newClusterCheck(etcd *clientv3.Client, l *latency, onTwoClusters func(error)) *clusterCheck {
@@ -61,9 +61,9 @@ func newClusterCheck(etcd *clientv3.Client, l *latency, onTwoClusters func(error
 	return check
 }
 
-// CheckCluster returns an error that matches [ErrTwoClusters] if the endpoints are known to
-// lead to two clusters, and from then on. The first call waits for the endpoints to answer, or for
-// ctx. Unless the connection uses Config.Etcd, every request is checked, whoever sends it.
+// CheckCluster returns an error that matches [ErrTwoClusters] once the endpoints have been found to lead to
+// two clusters. The error is permanent. The first call blocks until the endpoints answer or ctx ends. Unless
+// the connection uses Config.Etcd, every request is checked, whoever sends it.
 func (c *Conn) CheckCluster(ctx context.Context) error {
 	if check := c.clusters.Load(); check != nil {
 		return check.wait(ctx)
@@ -82,9 +82,9 @@ func (c *clusterCheck) wait(ctx context.Context) error {
 	return c.err
 }
 
-// NoteCluster records which cluster has granted a lease, or has not known one, and reports it if that was another one before.
-// A cluster's ID is made of random numbers that are drawn when it is created or restored, so it changes
-// then, even if the addresses stay. The revision does not tell, because it goes on rising.
+// NoteCluster records the ID of the cluster that granted a lease or reported one as unknown, and calls OnNewCluster if
+// the ID has changed. The ID is derived from random numbers drawn when the cluster is created or restored, so it
+// changes even if the addresses stay the same. The revision cannot reveal a restore, because it keeps rising.
 func (c *Conn) NoteCluster(id uint64) {
 	if old := c.cluster.Swap(id); old != 0 && id != 0 && old != id && c.config.OnNewCluster != nil {
 		c.config.OnNewCluster(old, id)
@@ -98,8 +98,8 @@ func ClusterID(ctx context.Context, etcd *clientv3.Client) (uint64, error) {
 	return resp.GetHeader().GetClusterId(), err
 }
 
-// anyCluster reports whether a request may go to either of two clusters: it is needed to
-// find out which they are.
+// anyCluster reports whether a request is exempt from the cluster check, because it is needed to identify the
+// clusters.
 func anyCluster(req any) bool {
 	switch req.(type) {
 	case *pb.StatusRequest, *pb.MemberListRequest, *pb.AuthenticateRequest:
@@ -110,14 +110,14 @@ func anyCluster(req any) bool {
 
 type withoutSurveyKey struct{}
 
-// WithoutSurvey keeps a request from starting any survey but the first. It is for the reads with which an idle client
-// checks its claims: they create none, and after an election a whole fleet sends them at once.
+// WithoutSurvey keeps a request from starting any survey but the first. It is meant for the reads that an idle client
+// uses to check its claims: they create no claims, and after an election a whole fleet sends them at once.
 func WithoutSurvey(ctx context.Context) context.Context {
 	return context.WithValue(ctx, withoutSurveyKey{}, true)
 }
 
-// refresh starts a survey if one is due, with the login in ctx. It returns a channel that is
-// closed when requests may go.
+// refresh starts a survey if one is due, using the login in ctx. It returns a channel that is closed when
+// requests may proceed.
 func (c *clusterCheck) refresh(ctx context.Context) <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -199,7 +199,7 @@ func (c *clusterCheck) refuse(err error) {
 	}
 }
 
-// close ends a survey that is under way, and waits for it.
+// close cancels any running survey and waits for it to return.
 func (c *clusterCheck) close() {
 	c.mu.Lock()
 	c.cancel()
@@ -207,7 +207,7 @@ func (c *clusterCheck) close() {
 	c.work.Wait()
 }
 
-// twoClustersError has the IDs of two clusters.
+// twoClustersError holds the IDs of the two clusters.
 type twoClustersError struct{ one, other uint64 }
 
 func (e twoClustersError) Error() string {

@@ -6,7 +6,7 @@
 // So only requests that are safe to repeat may be hedged: reads, and writes that are applied at
 // most once. A duplicate may be applied long after its call has returned.
 //
-// The first attempt of a transaction or of a single renewal travels on a stream if the member has one; see stream.go.
+// The first attempt of a transaction or of a single renewal is sent on a stream if the member supports that; see stream.go.
 //
 // [Conn.ReadError] and [Conn.WriteError] turn a failure into one of three things that a caller can
 // act on: the cluster refused, it is unavailable, or the outcome of a write is unknown.
@@ -33,17 +33,17 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
-// Config says how to reach a cluster. Its fields are those of client.Config, without defaults.
+// Config says how to reach a cluster. Its fields mirror those of client.Config, but have no defaults.
 type Config struct {
 	Endpoints          []string
 	TLS                *tls.Config
 	TLSFiles           TLSFiles
 	Username, Password string
 	Timeout            time.Duration    // of a request
-	Etcd               *clientv3.Client // an existing client, which takes the members in turn
+	Etcd               *clientv3.Client // an existing client, which uses the members round-robin
 
-	OnUnreachable func(reason error) // is called once for each outage, and again if TLS becomes its reason; may be nil
-	OnTwoClusters func(error)        // is called once, see [Conn.CheckCluster]; may be nil
+	OnUnreachable func(reason error) // called once per outage, and again if TLS becomes the cause; may be nil
+	OnTwoClusters func(error)        // called once, see [Conn.CheckCluster]; may be nil
 
 	OnNewCluster func(old, id uint64) // see [Conn.NoteCluster]; may be nil
 }
@@ -58,21 +58,21 @@ type Conn struct {
 	cluster     atomic.Uint64                // see NoteCluster; 0 at first
 	unreachable atomic.Pointer[noConnection] // nil once a request has found a connection
 	generation  atomic.Int64                 // selects the member, among those that are connected
-	connected   atomic.Int64                 // how many those were for the last request that found any
+	connected   atomic.Int64                 // how many members were connected for the last request that found any
 	leader      atomic.Pointer[memberInTerm] // nil unless the current member is known to lead
-	wrote       chan struct{}                // has an element after a write while leader was nil
-	streams     *txnStreams                  // nil if all requests are calls
+	wrote       chan struct{}                // signaled by a write that is made while leader is nil
+	streams     *txnStreams                  // nil if all requests are unary calls
 
-	writes     [2]*semaphore.Weighted // by Class
-	turns      wait.Lines             // of a gateway's callers
+	writes     [2]*semaphore.Weighted // write slots, by Class
+	turns      wait.Lines             // the lines in which a gateway's callers wait
 	hedgingOff atomic.Bool            // see SetHedging
 	budget     hedgeBudget
 	latency    latency
-	overloaded atomic.Pointer[time.Time] // when a member last said so
+	overloaded atomic.Pointer[time.Time] // when a member last reported overload
 
 	mu                 sync.Mutex
 	moved              chan struct{} // see Moved; nil if nobody waits
-	member             uint64        // the ID of the member that is expected to answer; 0: any
+	member             uint64        // the ID of the member that is expected to answer, or 0 for any
 	releaseWatchStream func()        // ends the watch that keeps a stream open
 	watchGeneration    int64
 	watchStreamUntil   time.Time
@@ -198,8 +198,8 @@ func (c *Conn) Write(ctx context.Context, op string, txn Txn) (*clientv3.TxnResp
 	return nil, c.WriteError(ctx, op, err)
 }
 
-// Call hedges a request whose effect does not matter if it fails, for at most the request timeout.
-// op describes it, as in "read the queue". Its errors are those of [Conn.ReadError].
+// Call hedges a request, for at most the request timeout. It must not matter whether a failed request took
+// effect. op describes the request, as in "read the queue". The errors are those of [Conn.ReadError].
 func Call[T any](ctx context.Context, c *Conn, op string, send func(context.Context) (T, error)) (T, error) {
 	ctx, cancel := c.WithTimeout(ctx)
 	defer cancel()
@@ -216,8 +216,8 @@ var errTimeout = errors.New("request took too long")
 // Timeout returns the request timeout.
 func (c *Conn) Timeout() time.Duration { return c.config.Timeout }
 
-// WithTimeout limits ctx to the request timeout. [Conn.ReadError] and [Conn.WriteError] can tell
-// which of the two has ended a request.
+// WithTimeout limits ctx to the request timeout. [Conn.ReadError] and [Conn.WriteError] can tell whether a
+// request was ended by this timeout or by the caller's context.
 func (c *Conn) WithTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeoutCause(ctx, c.config.Timeout, errTimeout)
 }

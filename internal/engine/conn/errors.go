@@ -43,7 +43,7 @@ func Answered(err error) bool {
 	return false
 }
 
-// etcdError returns the error of etcd's own that err contains, or nil if there is none.
+// etcdError returns the rpctypes.EtcdError that err contains, or nil if there is none.
 func etcdError(err error) error {
 	var known rpctypes.EtcdError
 	if errors.As(err, &known) {
@@ -70,8 +70,8 @@ func Transient(err error) bool {
 	return Overloaded(err) || errors.Is(err, context.DeadlineExceeded)
 }
 
-// ErrSilent means that the caller's deadline passed while a request was under way, and that nothing else
-// went wrong. It is no proof of an outage: the cluster, or this process, may only be slow.
+// ErrSilent means that the caller's deadline passed while a request was in flight, and that nothing else went
+// wrong. It does not prove an outage: the cluster, or this process, may just be slow.
 var ErrSilent = errors.New("no answer")
 
 const overloadText = "the members are overloaded, and refuse new work for now; try again later, or see docs/scaling.md"
@@ -107,9 +107,9 @@ func (c *Conn) ReadError(ctx context.Context, op string, err error) error {
 	return Refused(op, err)
 }
 
-// WriteError returns the error for a request that may have changed something. If it
-// certainly has not, this is the error of [Refused]. Otherwise it matches
-// [fencing.ErrUncertain], and the error of ctx if that has ended.
+// WriteError returns the error for a request that may have changed something. If the request certainly had no
+// effect, the result is that of [Refused]. Otherwise it matches [fencing.ErrUncertain], and also ctx.Err if
+// ctx has ended.
 func (c *Conn) WriteError(ctx context.Context, op string, err error) error {
 	switch ended := CallerErr(ctx); {
 	case Certain(err):
@@ -123,14 +123,14 @@ func (c *Conn) WriteError(ctx context.Context, op string, err error) error {
 		op, fencing.ErrUncertain, c.endpoints(), err)
 }
 
-// refusedDuplicate returns the error for a write of which several duplicates were sent. It does
-// not use [Refused], whose error may match ErrUnavailable, which says that nothing was changed.
+// refusedDuplicate returns the error for a write that was sent several times and refused once. It does not
+// use [Refused], whose error may match ErrUnavailable and so imply that nothing was changed.
 func refusedDuplicate(op string, err error) error {
 	return fmt.Errorf("%s: %w: one duplicate of the request was refused (%w), but another may have been applied",
 		op, fencing.ErrUncertain, err)
 }
 
-// Unavailable returns the error for a wait in which no member has answered.
+// Unavailable returns the error for a wait during which no member answered.
 func (c *Conn) Unavailable() error {
 	if refused := c.overloaded.Load(); refused != nil && time.Since(*refused) < 2*OverloadBackoff {
 		return fmt.Errorf("cluster %w: %s", fencing.ErrUnavailable, overloadText)
@@ -168,22 +168,22 @@ func Refused(op string, err error) error {
 	return fmt.Errorf("%s: %w", op, err)
 }
 
-// HandshakeFailed reports whether there has never been a connection, because the TLS handshake fails. That is a mistake in
-// the settings, which waiting does not correct. Once the settings have worked, a failed handshake is an outage like any
-// other: a proxy may have lost its members, or a certificate may be about to be replaced.
+// HandshakeFailed reports whether the client has never connected because the TLS handshake fails. That is a
+// configuration mistake, which waiting will not fix. Once a connection has succeeded, a failed handshake is
+// an outage like any other: a proxy may have lost its members, or a certificate may be about to be replaced.
 func (c *Conn) HandshakeFailed() bool {
 	reason := c.unreachable.Load()
 	return reason != nil && reason.isTLS() && c.connected.Load() == 0
 }
 
-// byLearner reports whether a learner has refused a request. etcd's client then tries
-// another endpoint by itself, if it has one.
+// byLearner reports whether a learner refused a request. etcd's client then tries another endpoint on its
+// own, if it has one.
 func byLearner(err error) bool {
 	return errors.Is(etcdError(err), rpctypes.Error(rpctypes.ErrGRPCNotSupportedForLearner))
 }
 
-// withoutPassword reports whether a login was refused because the user has no password.
-// etcd has no error of its own for this, and returns an unknown one.
+// withoutPassword reports whether a login was refused because the user has no password. etcd has no dedicated
+// error for this, and returns the code Unknown.
 func withoutPassword(err error) bool {
 	return codeOf(err) == codes.Unknown && strings.Contains(err.Error(), "password was given for no password user")
 }
@@ -194,8 +194,8 @@ func tooLarge(err error) bool {
 	return unsent(err) || codeOf(err) == codes.Unknown && strings.Contains(err.Error(), "HTTP status code received from server: 413")
 }
 
-// unsent reports whether gRPC refused to send a request because of its size. It refuses all
-// duplicates alike.
+// unsent reports whether gRPC refused to send a request because of its size. In that case it refuses every
+// duplicate, too.
 func unsent(err error) bool {
 	return codeOf(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "trying to send message larger than max")
 }

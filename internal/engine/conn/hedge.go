@@ -15,34 +15,34 @@ import (
 )
 
 const (
-	// minHedgeDelay is how long a member can take before a duplicate is sent, and duplicateInterval
-	// the least time between further ones.
+	// minHedgeDelay is the minimum time to wait for a member before a duplicate is sent, and
+	// duplicateInterval is the minimum time between further duplicates.
 	minHedgeDelay     = 100 * time.Millisecond
 	duplicateInterval = time.Second
 
-	// While answers are slow, the delay is slowFactor times as long as the slowest recent one took, up to maxSlowDelay.
-	// A fleet of small clients would otherwise multiply an overload, each within its own budget. The last answer alone
-	// says too little: a busy member's queue comes and goes.
+	// While responses are slow, the hedge delay is slowFactor times the highest recent latency, up to
+	// maxSlowDelay. Otherwise a fleet of small clients would amplify an overload, each staying within its own
+	// budget. The latest sample alone is not enough, because a busy member's queue grows and shrinks.
 	slowFactor   = 3
 	maxSlowDelay = 4 * time.Second
-	slowMemory   = 10 * time.Second // how long an answer counts
-	peakMemory   = 3 * time.Second  // how long it counts although faster ones have followed
+	slowMemory   = 10 * time.Second // how long a latency sample is remembered
+	peakMemory   = 3 * time.Second  // how long a peak is remembered after faster responses
 
-	// maxDuplicates is how many duplicates can be under way at the same time. If a leader dies, a member may
-	// keep a request for good, so the oldest makes room for the next. None has a timeout of its own: canceling
-	// a request wastes the work that a slow member has already done on it.
+	// maxDuplicates is how many duplicates can be in flight at once. If a leader dies, a member may never answer a
+	// request, so the oldest duplicate is canceled to make room for the next. Duplicates have no timeout of their own,
+	// because canceling a request wastes the work that a slow member has already done on it.
 	maxDuplicates = 4
 
-	// A process is starved if a goroutine waits this long for a processor. A request and its answer
-	// take fewer than handOvers such waits, as they pass between the goroutines of gRPC.
+	// A process is starved if a goroutine waits this long to be scheduled. A request and its response incur
+	// fewer than handOvers such waits as they pass between gRPC's goroutines.
 	starved   = 10 * time.Millisecond
 	handOvers = 16
 )
 
-// errReplaced ends the oldest duplicate; see maxDuplicates.
+// errReplaced is the cause with which the oldest duplicate is canceled; see maxDuplicates.
 var errReplaced = errors.New("replaced by a later duplicate")
 
-// errAnswered is the cause with which the context of a first attempt ends if no duplicate is needed any more.
+// errAnswered is the cause with which a first attempt's context is canceled once duplicates are no longer needed.
 var errAnswered = errors.New("the request has been answered")
 
 // answer is the answer of one member.
@@ -50,18 +50,18 @@ type answer[T any] struct {
 	value    T
 	err      error
 	n        int64             // this is the n-th member after the first one
-	took     time.Duration     // this attempt alone
+	took     time.Duration     // the duration of this attempt alone
 	panicked *panics.Recovered // if the attempt has panicked
 }
 
-// final reports whether no other member needs to be asked after an attempt that has ended with err.
+// final reports whether an attempt that ended with err settles the request, so that no other member needs to be asked.
 func final(err error) bool { return err == nil || !Transient(err) && !byLearner(err) }
 
-// Hedge sends a request that can safely be sent several times: a read, or a write that is
-// applied at most once. If no answer comes in time, Hedge sends duplicates to other members, and
-// returns the first answer; see overload.go for their budget. From then on, the member that gave it is asked first. Hedge
-// returns when there is an answer, or when ctx ends. If an attempt in another goroutine panics
-// before that, Hedge panics in the caller's, which can recover.
+// Hedge sends a request that can safely be sent several times: a read, or a write that is applied at most
+// once. If no answer comes in time, Hedge sends duplicates to other members (see overload.go for their
+// budget) and returns the first answer. Later requests go first to the member that answered. Hedge returns
+// when there is an answer or when ctx ends. If an attempt panics in another goroutine before then, Hedge
+// panics in the caller's goroutine, where the panic can be recovered.
 func Hedge[T any](ctx context.Context, c *Conn, send func(context.Context) (T, error)) (T, error) {
 	leave, err := c.awaitTurn(ctx)
 	if err != nil {
@@ -88,7 +88,7 @@ func Hedge[T any](ctx context.Context, c *Conn, send func(context.Context) (T, e
 		return a.value, a.err
 	}
 
-	silent := first.Err() != nil // it has not failed by itself
+	silent := first.Err() != nil // the attempt was canceled rather than failing on its own
 	endFirst(nil)
 	overloaded := c.noteOverload(a.err)
 	if hedging.Stop() {
@@ -105,8 +105,8 @@ func Hedge[T any](ctx context.Context, c *Conn, send func(context.Context) (T, e
 	if !final(a.err) {
 		return a.value, a.err
 	}
-	// Don't switch members because of overload: the load would just move with us. A member is only slow, and
-	// does not hang, if the duplicate was slow too, or if it has answered another request in the meantime.
+	// Don't switch members because of overload: the load would just move with us. A member counts as slow rather than
+	// hung if the duplicate was slow too, or if the member has answered another request in the meantime.
 	slow := silent && (time.Since(sent) < slowFactor*a.took || c.latency.answeredWithin(a.took))
 	c.latency.record(a.took, false)
 	if !overloaded && !errors.Is(a.err, ErrOverloaded) && !slow {
@@ -115,8 +115,8 @@ func Hedge[T any](ctx context.Context, c *Conn, send func(context.Context) (T, e
 	return a.value, a.err
 }
 
-// duplicateIfSlow sends duplicates of a request whose first attempt is slow: when the budget allows it, or that attempt
-// has failed. It gives up if the attempt is answered.
+// duplicateIfSlow sends duplicates of a request whose first attempt is slow, as soon as the budget allows or
+// that attempt fails. It gives up if the first attempt is answered.
 func duplicateIfSlow[T any](ctx, first context.Context, c *Conn, generation int64, send func(context.Context) (T, error)) answer[T] {
 	if d := c.readingTime(first); d > 0 {
 		wait.Sleep(first, d)
@@ -135,8 +135,8 @@ func duplicateIfSlow[T any](ctx, first context.Context, c *Conn, generation int6
 	return sendDuplicates(ctx, c, generation, send)
 }
 
-// orElse returns b, unless the error in a says more: for example, that a member refused
-// the connection, and not only that time ran out.
+// orElse returns b, unless the error in a is more informative: for example, a refused connection rather than
+// a mere timeout.
 func orElse[T any](a, b answer[T]) answer[T] {
 	if b.err != nil && !final(b.err) && a.err != nil && ranOut(b.err) && !ranOut(a.err) {
 		return a
@@ -144,9 +144,8 @@ func orElse[T any](a, b answer[T]) answer[T] {
 	return b
 }
 
-// sendDuplicates sends a request to one member after the other, until one of them answers. If the second
-// member is silent, too, the cause is rarely one that a third could help with. So it waits longer, and
-// then for as long as all have been silent.
+// sendDuplicates sends a request to one member after another until one answers. If the second member is
+// silent too, a third can rarely help, so the delay doubles with each further duplicate, up to a maximum.
 func sendDuplicates[T any](ctx context.Context, c *Conn, generation int64, send func(context.Context) (T, error)) answer[T] {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // ends the attempts that are still under way
@@ -162,7 +161,7 @@ func sendDuplicates[T any](ctx context.Context, c *Conn, generation int64, send 
 		if due {
 			sent++
 			if sent > 2 && sent == int64(len(c.config.Endpoints)) {
-				sent++ // not the first member yet: if all are silent, it is most likely a leader that hangs
+				sent++ // skip the first member for now: if all are silent, it is most likely a hung leader
 			}
 			a := answer[T]{n: sent}
 			ctx, cancel := context.WithCancelCause(ctx)
@@ -200,7 +199,7 @@ func sendDuplicates[T any](ctx context.Context, c *Conn, generation int64, send 
 		if final(a.err) || !backoff.Sleep(ctx) {
 			return last
 		}
-		due = len(answers) == 0 // attempts that fail together, as after an election, are followed by one
+		due = len(answers) == 0 // attempts that fail together, as after an election, cause only one retry
 	}
 	return last
 }
@@ -218,9 +217,9 @@ func receive[T any](answers <-chan answer[T], limit time.Duration) (answer[T], b
 	}
 }
 
-// readingTime returns how long this process may need to read an answer that has arrived. Usually
-// that is no time at all. But if goroutines wait for a processor, the silence may be the client's own, and
-// a duplicate would take more of its time.
+// readingTime returns how long this process may need to read a response that has already arrived. Usually
+// that is zero. But if goroutines are waiting for a CPU, the delay may be the client's own fault, and a
+// duplicate would only add to its load.
 func (c *Conn) readingTime(ctx context.Context) time.Duration {
 	began := time.Now()
 	c.gosched()
@@ -237,7 +236,7 @@ func ranOut(err error) bool {
 		errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
 }
 
-// latency remembers how quickly the members have answered. The zero latency knows no answer.
+// latency tracks how quickly the members have answered. The zero value has no samples.
 type latency struct {
 	mu         sync.Mutex
 	slowest    time.Duration // of the recent answers
@@ -269,35 +268,35 @@ func (l *latency) recent() time.Duration {
 	return l.slowest
 }
 
-// answeredWithin reports whether the last answer was to a first attempt, and is more recent than d.
+// answeredWithin reports whether the last answer was to a first attempt and arrived within the last d.
 func (l *latency) answeredWithin(d time.Duration) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return time.Since(l.unhedgedAt) < d
 }
 
-// SetHedging turns hedging off, or on again, for the requests that begin afterwards. While it is off, a request is
-// sent again only if it has failed. That is for tests that count requests or hold one up: a client that does not hedge
-// stays with a member that hangs.
+// SetHedging turns hedging off or on for subsequent requests. While it is off, a request is resent only if it
+// fails. It is meant for tests that count or delay requests; a client that does not hedge stays with a hung
+// member.
 func (c *Conn) SetHedging(on bool) { c.hedgingOff.Store(!on) }
 
-// hedgeDelay returns how long to wait for an answer before a duplicate is sent. It allows for a
-// slow disk or link, where a duplicate would only add to the load, but takes at most half of the time
-// that ctx has left, unless that is less than minHedgeDelay.
+// hedgeDelay returns how long to wait for an answer before sending a duplicate. It allows for a slow disk or
+// link, where a duplicate would only add to the load. The delay is at most half the time that ctx has left,
+// but never less than minHedgeDelay.
 func (c *Conn) hedgeDelay(ctx context.Context) time.Duration {
 	if c.hedgingOff.Load() {
 		return 24 * time.Hour // longer than any test
 	}
 	size, _ := ctx.Value(sizeKey{}).(int)
 	delay := max(minHedgeDelay, min(slowFactor*c.latency.recent(), maxSlowDelay))
-	if c.refusedRecently() { // a refusal is quick, so the answers say little
+	if c.refusedRecently() { // refusals are fast, so the latency samples are misleading
 		delay = maxSlowDelay
 	}
 	return max(share(ctx, 2, delay+time.Duration(size)*time.Microsecond), minHedgeDelay)
 }
 
-// share returns d, or the n-th part of the time that ctx has left if that is less. However slow the cluster
-// is, a member may hang, so there must be time left for a duplicate.
+// share returns d, or 1/n of the time that ctx has left if that is less. However slow the cluster is, a
+// member may hang, so there must be time left for a duplicate.
 func share(ctx context.Context, n, d time.Duration) time.Duration {
 	if deadline, ok := ctx.Deadline(); ok {
 		return min(d, time.Until(deadline)/n)

@@ -13,10 +13,9 @@ import (
 // historyTimeout limits a search in the store's history.
 const historyTimeout = 2 * time.Second
 
-// FirstChange reads from the history what the first transaction after a revision did to the
-// keys with this prefix. It returns those that the transaction has put, sorted, or none if
-// it only deleted some. It returns an error if there was no change yet, or if the history
-// does not go back far enough.
+// FirstChange looks up in the history the first transaction after the given revision that changed keys with
+// this prefix. It returns the keys that the transaction put, sorted, or none if it only deleted keys. It
+// returns an error if there has been no change yet, or if the history does not go back far enough.
 func (c *Conn) FirstChange(ctx context.Context, prefix string, after int64) ([]*mvccpb.KeyValue, error) {
 	ctx, cancel := context.WithTimeout(ctx, historyTimeout)
 	defer cancel()
@@ -38,8 +37,8 @@ func (c *Conn) FirstChange(ctx context.Context, prefix string, after int64) ([]*
 	return nil, cmp.Or(ctx.Err(), ErrWatchClosed)
 }
 
-// DeletedAt returns the first revision after another one at which a key was deleted, with the
-// errors of [Conn.FirstChange].
+// DeletedAt returns the revision at which a key was first deleted after the given revision. Its errors are
+// those of [Conn.FirstChange].
 func (c *Conn) DeletedAt(ctx context.Context, key string, after int64) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, historyTimeout)
 	defer cancel()

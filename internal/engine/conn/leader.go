@@ -9,15 +9,15 @@ import (
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// The leader serves writes fastest, so a client that writes stays with it. Any member will do for a client that only
-// renews and watches. After an election, a fleet of those must keep the members free for its renewals, so it asks nothing:
+// The leader serves writes fastest, so a client that writes stays with it. A client that only renews and watches can use any
+// member, and does not look for the new leader after an election, when the members must be free to serve the fleet's renewals:
 //
 //	known ──a move, or a renewal is answered by another member or in another term──▶ unknown
 //	  ▲                                                                                │
 //	  └──────────────── a member says that it leads ◀── a pause ◀── a write ───────────┘
 
 const (
-	// firstLookup is the pause after a client's first session, so that short-lived programs do not look for the leader.
+	// firstLookup is the delay after a client's first session, which keeps short-lived programs from looking for the leader.
 	firstLookup = 100 * time.Millisecond
 
 	// Later pauses outlast an election. They grow while no leader is found, since it may not be among the endpoints.
@@ -27,15 +27,15 @@ const (
 	statusTimeout = time.Second
 )
 
-// memberInTerm identifies who has answered, and under which leader.
+// memberInTerm identifies the member that answered, and its Raft term.
 type memberInTerm struct{ id, term uint64 }
 
 func memberOf(header *pb.ResponseHeader) memberInTerm {
 	return memberInTerm{header.GetMemberId(), header.GetRaftTerm()}
 }
 
-// Generation returns a number that changes whenever another member takes over. Streams that
-// were started before should then be started again.
+// Generation returns a number that changes whenever the connection switches to another member. Streams that
+// were opened earlier should then be reopened.
 func (c *Conn) Generation() int64 { return c.generation.Load() }
 
 // Failover moves on to the next member, unless another call has done so since generation.
@@ -51,7 +51,7 @@ func (c *Conn) move(generation, n int64) {
 	}
 }
 
-// Moved returns a channel that is closed when another member takes over.
+// Moved returns a channel that is closed when the connection switches to another member.
 func (c *Conn) Moved() <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -69,8 +69,8 @@ func (c *Conn) signalMove() {
 	c.moved, c.member = nil, 0
 }
 
-// NoteMember notes who has answered an attempt of [Hedge]. That is how a client notices an election
-// without asking, and that the same generation now selects another member, since one has come or gone.
+// NoteMember records which member answered an attempt of [Hedge]. This lets a client notice, without extra requests, that there
+// was an election, or that the same generation now selects another member because one has connected or disconnected.
 func (c *Conn) NoteMember(ctx context.Context, header *pb.ResponseHeader) {
 	a, ok := ctx.Value(attemptKey{}).(*attempt)
 	if !ok || c.config.Etcd != nil || a.n.Load() > 1 || a.generation != c.Generation() { // not a first attempt at the current member
@@ -89,7 +89,7 @@ func (c *Conn) NoteMember(ctx context.Context, header *pb.ResponseHeader) {
 	c.member = id
 }
 
-// noteWrite makes FollowLeader look for the leader, unless that is known.
+// noteWrite makes FollowLeader look for the leader, unless the leader is already known.
 func (c *Conn) noteWrite() {
 	if c.leader.Load() == nil {
 		select {
@@ -99,7 +99,7 @@ func (c *Conn) noteWrite() {
 	}
 }
 
-// FollowLeader moves the requests to the leader, and does so again for a client that writes, until ctx ends.
+// FollowLeader directs requests to the leader and, as long as the client writes, follows leader changes until ctx ends.
 func (c *Conn) FollowLeader(ctx context.Context) {
 	if c.config.Etcd != nil || len(c.Etcd.Endpoints()) < 2 { // there is no choice
 		return
@@ -120,8 +120,8 @@ func (c *Conn) FollowLeader(ctx context.Context) {
 	}
 }
 
-// selectLeader asks each connected member once, and selects the leader. If none of them leads, it
-// stays with the current one, and returns false.
+// selectLeader asks each connected member once, and switches to the leader. If none of them is the leader, it
+// stays with the current member and returns false.
 func (c *Conn) selectLeader(ctx context.Context) (found bool) {
 	generation := c.Generation()
 	members := pb.NewMaintenanceClient(c.Etcd.ActiveConnection())

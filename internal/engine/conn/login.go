@@ -13,19 +13,18 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// loginTime is how long a simple token is reused: a member forgets it without notice, for example when it has not seen it for a while.
-// A signed one is valid at all members, so it is reused until this long before it expires. A fleet then needs few logins to open
-// new streams after an election.
+// loginTime is how long a simple token is reused; a member forgets such a token without notice, for example
+// after it has gone unused. A signed token is valid on all members, so it is reused until loginTime before it
+// expires. A fleet then needs few logins to open new streams after an election.
 const loginTime = 30 * time.Second
 
 // logins caches the logins of an etcd client. By itself, that client logs in again for
 // every stream it opens, which means for each renewal and each watch. A login needs a
 // quorum, and costs a plain etcd 60 ms of CPU time (bcrypt) and a Raft entry.
 //
-// The last answer is reused until it is too old, or until a member refuses a request
-// because of it. All sessions then need a new one at once, which could keep the members
-// busy until their leases expire. So only one login is sent to each member at a time. A
-// single one for all members would let one that hangs block the others.
+// The last token is reused until it is too old or a member rejects it. All sessions then need a new token at
+// once, which could keep the members busy until the sessions' leases expire. So only one login at a time is
+// sent to each member. With a single login for all members, one hung member would block the others.
 type logins struct {
 	slots []chan struct{} // one for each endpoint; full while a login is under way there
 
@@ -67,7 +66,7 @@ func (l *logins) unary(ctx context.Context, method string, req, reply any, conn 
 	case slot <- struct{}{}:
 		free := sync.OnceFunc(func() { <-slot })
 		defer free()
-		defer time.AfterFunc(time.Second, free).Stop() // this login may be lost with a leader
+		defer time.AfterFunc(time.Second, free).Stop() // this login may never be answered if the leader dies
 	case <-ctx.Done():
 		return status.FromContextError(ctx.Err()).Err()
 	}

@@ -13,21 +13,21 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// A cluster that is slow must not get more requests for that reason, or it never recovers. So a client
-// holds back in three ways: it bounds the writes that are under way, it has a budget for duplicates
-// and sends them later while answers are slow or work is refused, and it backs off after such a refusal.
-// Renewals are exempt from the bound and the budget, so that whoever holds a lock keeps it.
+// A slow cluster must not receive more requests because it is slow, or it will never recover. So a client
+// limits itself in three ways: it bounds the writes in flight; it has a budget for duplicates, and delays
+// them while responses are slow or work is refused; and it backs off after such a refusal. Renewals are
+// exempt from the bound and the budget, so that holders keep their locks.
 
 const (
 	// maxWrites is how many sessions and holds of one client write at the same time, for each Class.
 	// Members allow 4,096 streams on a connection, and renewals must not have to wait for one.
 	maxWrites = 64
 
-	// A client may send hedgeBurst duplicates at once, and then one in each hedgeInterval.
+	// A client may send hedgeBurst duplicates at once, and then one per hedgeInterval.
 	hedgeBurst    = 32
 	hedgeInterval = 100 * time.Millisecond
 
-	// OverloadBackoff is the longest pause after a member has refused a request because it is behind.
+	// OverloadBackoff is the maximum backoff after a member has refused a request because it is behind.
 	OverloadBackoff = 2 * time.Second
 )
 
@@ -36,7 +36,7 @@ type Class int
 
 // These are the classes.
 const (
-	Urgent  Class = iota // finishes what has begun: a release, a break, or any write of a holder
+	Urgent  Class = iota // finishes work that has begun: a release, a break, or any write by a holder
 	NewWork              // a new lease or a new claim, which members refuse while they are behind
 )
 
@@ -48,15 +48,15 @@ func (class Class) String() string {
 	return keys.ClassUrgent
 }
 
-// Label returns a context whose request tells the member its class.
+// Label returns a context that tells the member the request's class.
 func (class Class) Label(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, keys.RequestClass, class.String())
 }
 
 // AcquireWrite waits for a slot for a write, first come, first served. It fails only if ctx ends.
 //
-// A gateway's callers share the slots. Each has at most maxWrites places in the line for them, so
-// a burst of one caller delays another by one round of writes.
+// A gateway's callers share the slots. Each caller may have at most maxWrites places in the line for them, so
+// a burst from one caller delays the others by only one round of writes.
 func (c *Conn) AcquireWrite(ctx context.Context, p Class) (release func(), err error) {
 	c.noteWrite()
 	leave, err := c.enterLine(ctx, p.String(), maxWrites)
@@ -102,7 +102,7 @@ func TrySend[T any](ctx context.Context, c *Conn, send func(context.Context) (T,
 	})
 }
 
-// Overloaded reports whether a member refused a request because it is behind. Others may not be.
+// Overloaded reports whether a member refused a request because it is behind. Other members may not be behind.
 func Overloaded(err error) bool {
 	return err != nil && errors.Is(etcdError(err), rpctypes.ErrTooManyRequests)
 }
@@ -140,8 +140,8 @@ func (b *hedgeBudget) take() bool {
 	return true
 }
 
-// mayHedge reports whether a slow request may be duplicated now. That is free if another request has
-// found a better member since generation.
+// mayHedge reports whether a slow request may be duplicated now. The duplicate does not count against the
+// budget if another request has found a better member since generation.
 func (c *Conn) mayHedge(ctx context.Context, generation int64) bool {
 	return generation != c.Generation() || ctx.Value(withoutBudgetKey{}) != nil || c.budget.take()
 }

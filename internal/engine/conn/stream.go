@@ -20,47 +20,47 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
-// The first attempt of a transaction or of a single renewal goes on a stream to the current member; see package txnstream.
-// The stream is only an optimization: no request waits for it, and whatever cannot go on it is a call.
+// The first attempt of a transaction or of a single renewal is sent on a stream to the current member; see package txnstream. The
+// stream is only an optimization: no request waits for it, and a request that cannot use it is sent as a unary call.
 //
 //	opening ──the member accepts it──▶ open ──▶ retired ──nobody waits for an answer──▶ closed
 //
-// A stream is retired when the client moves to another member, when it is idle or has a successor, and when its
-// login is refused. It is also retired when a caller gives up, because closing it is the only way to cancel a request.
-// The next request opens another one. Only a stream that has carried its share stays open until its successor is.
-// Each stream has one goroutine, which reads the answers.
+// A stream is retired when the client moves to another member, when it is idle or has been replaced, and when
+// its login is refused. It is also retired when a caller gives up, because closing the stream is the only way
+// to cancel a request. The next request opens a new one. A stream near its byte limit stays in use until its
+// replacement is ready. Each stream has one goroutine, which reads the answers.
 
 const (
-	// maxStreamBytes limits the requests on a stream that have no answer yet. Beyond 64 KiB, gRPC may block the
-	// sender whatever its context says, and a member that hangs would hold up the duplicates.
+	// maxStreamBytes limits the total size of the unanswered requests on a stream. Beyond 64 KiB, gRPC may
+	// block the sender regardless of its context, so a hung member would hold up the duplicates.
 	maxStreamBytes = 56 << 10
 
-	// messageOverhead is more than gRPC adds to a message.
+	// messageOverhead is an upper bound on the bytes that gRPC adds to a message.
 	messageOverhead = 16
 
-	// A stream is retired after it has carried maxCarried bytes of requests, which are some 2,500 locks. Proxies limit
-	// the size of a request's body, and apply that limit to a whole stream: nginx cuts it after 1 MiB by default.
-	// Its successor is opened after wornAfter bytes, so that a busy client need not make calls in between.
+	// A stream is retired after it has carried maxCarried bytes of requests, or about 2,500 locks. Proxies limit the
+	// size of a request body and apply that limit to a whole stream: by default, nginx cuts it off after 1 MiB. The
+	// replacement is opened after wornAfter bytes, so that a busy client need not fall back to unary calls.
 	maxCarried = 900 << 10
 	wornAfter  = maxCarried * 7 / 8
 
-	// streamIdleTime is how long a stream stays open without a request, at least. With a TTL of up to three times
-	// as much, the renewals keep it open.
+	// streamIdleTime is the minimum time that an idle stream stays open. If the TTL is at most three times as
+	// long, renewals keep the stream open.
 	streamIdleTime = 30 * time.Second
 
-	// reopenPause is how long a client makes calls after a member has not accepted a stream, and
-	// plainEtcdPause how long after it has turned out not to know such streams.
+	// reopenPause is how long a client uses unary calls after a member has failed to accept a stream.
+	// plainEtcdPause applies instead if the member does not implement such streams.
 	reopenPause    = 5 * time.Second
 	plainEtcdPause = 5 * time.Minute
 )
 
-// ErrUseCall means that a request has had no effect, and has to be sent as a call.
+// ErrUseCall means that a request had no effect and must be sent as a unary call.
 var ErrUseCall = errors.New("the request cannot go on the stream")
 
 // errStreamEnded is the error of a request whose stream has ended. It may have been applied.
 var errStreamEnded = status.Error(codes.Unavailable, "the stream to the member has ended")
 
-// txnStreams holds a connection's streams: the current one, and retired ones that still owe answers.
+// txnStreams holds a connection's streams: the current one, and retired ones with unanswered requests.
 type txnStreams struct {
 	ctx     context.Context // ends with the connection
 	cancel  context.CancelFunc
@@ -73,9 +73,9 @@ type txnStreams struct {
 
 // txnStream is a stream to one member.
 type txnStream struct {
-	generation int64 // that selected the member
+	generation int64 // the generation that selected the member
 	cancel     context.CancelFunc
-	member     uint64 // the ID of that member, or 0 until a renewal has shown it; under txnStreams.mu
+	member     uint64 // that member's ID, or 0 until a renewal reveals it; guarded by txnStreams.mu
 
 	mu        sync.Mutex
 	stream    grpc.ClientStream // nil while it is opening
@@ -85,7 +85,7 @@ type txnStream struct {
 	waiting   map[uint64]streamWaiter // by the ID of its request
 	bytes     int                     // of those requests
 	sentBytes int                     // of all requests so far
-	message   wrapperspb.BytesValue   // is reused for each request
+	message   wrapperspb.BytesValue   // reused for each request
 }
 
 type streamWaiter struct {
@@ -94,13 +94,13 @@ type streamWaiter struct {
 	full   bool // the request is a transaction in the full form, whose answer may be large
 }
 
-// streamFor returns the stream for an attempt of [Hedge], or nil if the attempt has to be a call.
+// streamFor returns the stream for an attempt of [Hedge], or nil if the attempt must be a unary call.
 func (c *Conn) streamFor(ctx context.Context) *txnStream {
 	a, hedged := ctx.Value(attemptKey{}).(*attempt)
 	if c.streams == nil || !hedged || a.n.Load() > 0 {
 		return nil
 	}
-	if _, hasLogin := metadata.FromOutgoingContext(ctx); hasLogin { // it is made for a caller of the gateway
+	if _, hasLogin := metadata.FromOutgoingContext(ctx); hasLogin { // the request is made on behalf of a gateway's caller
 		return nil
 	}
 	streams := c.streams
@@ -132,7 +132,7 @@ func (c *Conn) streamFor(ctx context.Context) *txnStream {
 	return open
 }
 
-// open begins to open the next current stream. The caller holds streams.mu.
+// open starts opening a new stream and makes it the current one. The caller holds streams.mu.
 func (streams *txnStreams) open(c *Conn, generation int64) {
 	ctx, cancel := context.WithCancel(streams.ctx)
 	s := &txnStream{generation: generation, cancel: cancel, waiting: map[uint64]streamWaiter{}}
@@ -140,8 +140,8 @@ func (streams *txnStreams) open(c *Conn, generation int64) {
 	streams.running.Go(func() { s.run(ctx, c) })
 }
 
-// noteMember notes who has answered a first attempt. If that changes, the current stream may lead to another member than
-// calls do, so it is retired.
+// noteMember records which member answered a first attempt. If the member changes, the current stream and
+// unary calls may lead to different members, so the stream is retired.
 func (streams *txnStreams) noteMember(id uint64) {
 	streams.mu.Lock()
 	defer streams.mu.Unlock()
@@ -163,7 +163,7 @@ func (streams *txnStreams) close() {
 	streams.running.Wait()
 }
 
-// serves reports whether s goes, or will go, to the member that a call would use.
+// serves reports whether s leads, or will lead, to the member that a unary call would use.
 func (s *txnStream) serves(generation, connected int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -223,7 +223,7 @@ func (s *txnStream) run(ctx context.Context, c *Conn) {
 	}
 }
 
-// awaitAccepted waits until a member has accepted a stream, and returns nil, or else the reason why it has not.
+// awaitAccepted waits for the member to accept a stream. It returns nil, or the reason why the member did not.
 func awaitAccepted(stream grpc.ClientStream) error {
 	header, err := stream.Header()
 	if err != nil || len(header.Get(txnstream.Accepted)) > 0 {
@@ -232,7 +232,7 @@ func awaitAccepted(stream grpc.ClientStream) error {
 	return cmp.Or(stream.RecvMsg(new(wrapperspb.BytesValue)), errStreamEnded)
 }
 
-// retireWhenIdle retires the stream once it has had no request for a while, unless stop is called.
+// retireWhenIdle retires the stream once it has been idle for streamIdleTime, unless stop is called first.
 func (s *txnStream) retireWhenIdle() (stop func() bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -253,7 +253,7 @@ func (s *txnStream) retireWhenIdle() (stop func() bool) {
 	return timer.Stop
 }
 
-// roundTrip sends a request, and waits for its answer. Its errors are those of a call, and ErrUseCall.
+// roundTrip sends a request and waits for its answer. It returns the same errors as a unary call, or ErrUseCall.
 func (s *txnStream) roundTrip(ctx context.Context, req txnstream.Request) (txnstream.Answer, error) {
 	id, answers, err := s.send(req)
 	if err != nil {
@@ -276,13 +276,13 @@ func (s *txnStream) roundTrip(ctx context.Context, req txnstream.Request) (txnst
 	}
 }
 
-// retriedByEtcd reports whether err is a refusal after which etcd's client repeats a call by itself:
-// with a new login, or with another member.
+// retriedByEtcd reports whether err is a refusal that etcd's client would retry on its own, with a new login
+// or another member.
 func retriedByEtcd(err error) bool {
 	return err != nil && (loginRefused(err) || rpctypes.ErrorDesc(err) == keys.NotAdmitted)
 }
 
-// send sends a request without blocking, and returns where its answer will arrive.
+// send sends a request without blocking, and returns the channel on which its answer will arrive.
 func (s *txnStream) send(req txnstream.Request) (id uint64, answer <-chan txnstream.Answer, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -307,8 +307,8 @@ func (s *txnStream) send(req txnstream.Request) (id uint64, answer <-chan txnstr
 	return req.ID, w.answer, nil
 }
 
-// mayOweLargeAnswer reports whether a renewal could be held up on a slow link. gRPC interleaves the answers of different
-// streams, but not those of one. The caller holds s.mu.
+// mayOweLargeAnswer reports whether a large pending answer could delay a renewal on a slow link. gRPC
+// interleaves the messages of different streams, but not those within one stream. The caller holds s.mu.
 func (s *txnStream) mayOweLargeAnswer() bool {
 	for _, w := range s.waiting {
 		if w.full {
@@ -318,7 +318,7 @@ func (s *txnStream) mayOweLargeAnswer() bool {
 	return false
 }
 
-// forget removes a request from those that wait for an answer, if it is one of them.
+// forget removes a request from the set of unanswered requests, if it is there.
 func (s *txnStream) forget(id uint64) (w streamWaiter, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -337,14 +337,14 @@ func (s *txnStream) retire() {
 	s.closeIfDone()
 }
 
-// closeIfDone closes a retired stream on which nobody waits. The caller holds s.mu.
+// closeIfDone closes a retired stream that has no unanswered requests. The caller holds s.mu.
 func (s *txnStream) closeIfDone() {
 	if s.retired && len(s.waiting) == 0 {
 		s.cancel()
 	}
 }
 
-// end fails the requests that still wait.
+// end closes the stream and fails its unanswered requests.
 func (s *txnStream) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -7,12 +7,12 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// A gateway's callers share one connection, with its streams and its slots for writes. So that a burst of one
-// caller does not use them up, each caller waits for them in lines of its own. Callers differ in the metadata of
-// their requests, which has their login. A request without metadata is the client's own, and takes no turn.
+// A gateway's callers share one connection, with its streams and write slots. To keep a burst from one caller from
+// using them up, each caller waits in lines of its own. Callers are told apart by their request metadata, which
+// contains their login. A request without metadata is the client's own, and does not wait in any line.
 
-// maxRequests is how many requests of one caller are under way, and as many renewals. It is half of the
-// writes that may always be pending at a member, so one caller's burst does not make that refuse others.
+// maxRequests is how many requests one caller may have in flight; the same limit applies separately to its renewals. It is half
+// the number of pending writes that a member always allows, so one caller's burst does not make the member refuse others.
 const maxRequests = 128
 
 // These name the lines of a caller, besides one for each Class.

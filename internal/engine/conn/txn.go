@@ -17,12 +17,12 @@ type Txn struct {
 	Then, Else []clientv3.Op
 	Class      Class // default Urgent
 
-	// Step is the transaction in its short form, instead of If, Then and Else. If it was applied, and has not put
-	// a claim behind another, the response may lack the results of its operations.
+	// Step is the transaction in its short form, and replaces If, Then and Else. If the step was applied and
+	// did not put a claim behind another, the response may lack the results of its operations.
 	Step *txnstream.Step
 }
 
-// sender returns the function that makes one attempt at a transaction: on the stream if it can, and otherwise as a call.
+// sender returns a function that makes one attempt at a transaction: on the stream if possible, and otherwise as a unary call.
 func (c *Conn) sender(t Txn) func(context.Context) (*clientv3.TxnResponse, error) {
 	return func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		if stream := c.streamFor(ctx); stream != nil {
@@ -42,7 +42,7 @@ func (c *Conn) sender(t Txn) func(context.Context) (*clientv3.TxnResponse, error
 	}
 }
 
-// RenewOnStream makes an attempt of [Hedge] at renewing a lease, if that can go on the stream. Otherwise it returns ErrUseCall.
+// RenewOnStream sends one [Hedge] attempt to renew a lease on the stream. It returns ErrUseCall if the stream cannot be used.
 func (c *Conn) RenewOnStream(ctx context.Context, id clientv3.LeaseID) (*pb.LeaseKeepAliveResponse, error) {
 	stream := c.streamFor(ctx)
 	if stream == nil {
@@ -83,7 +83,7 @@ func (kv *recordingKV) Txn(_ context.Context, txn *pb.TxnRequest, _ ...grpc.Call
 	return nil, nil
 }
 
-// WriteOf returns [txnstream.Step.Write] in the terms of etcd's client.
+// WriteOf converts the result of [txnstream.Step.Write] to the types of etcd's client.
 func WriteOf(step *txnstream.Step) (ifs []clientv3.Cmp, then []clientv3.Op) {
 	condition, ops := step.Write()
 	return compares(condition), operations(ops)

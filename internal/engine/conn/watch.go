@@ -30,7 +30,7 @@ var errWatchLate = errors.New("watch not confirmed in time")
 // keepTime is how long a stream stays open without other watches.
 const keepTime = 10 * time.Second
 
-// firstPoll is how long WaitForChange waits for an event before it looks for the first time.
+// firstPoll is how long WaitForChange waits for an event before it first polls.
 const firstPoll = 100 * time.Millisecond
 
 // watchBackoff returns the pause after a watch has failed. If the member has no leader, the caller's next read waits for
@@ -47,9 +47,9 @@ type Watched struct {
 	Keys    []string // each costs a watch
 	Options []clientv3.OpOption
 	Matters func(key []byte) bool // whether a change of this key requires a read; nil: any does
-	Known   int64                 // the revision at which the caller has read it
-	Poll    time.Duration         // how often to look without an event, at least; the intervals are random, up to twice as long
-	LookAt  time.Time             // when to look once more, if that is still to come
+	Known   int64                 // the revision at which the caller last read the keys
+	Poll    time.Duration         // the minimum polling interval; actual intervals are random, up to twice as long
+	LookAt  time.Time             // the time of one extra poll; ignored if it is in the past
 }
 
 // wakes reports whether a response requires a read.
@@ -67,13 +67,13 @@ func (w Watched) nextPoll() time.Duration {
 	return interval
 }
 
-// WaitForChange calls changed soon after its watch has begun, and then whenever the watched keys may have
-// changed, until that returns true or an error.
-// changed gets a revision that the current member has reached and that includes the
-// change, so it can read there without a quorum; or 0, and then it needs one.
+// WaitForChange calls changed soon after the watch has started, and then whenever the watched keys may have
+// changed, until changed returns true or an error. The argument since is a revision that includes the change
+// and that the current member has reached, so changed can read from that member without a quorum. If since is
+// 0, the read needs a quorum.
 //
-// WaitForChange also returns, without an error, if the watch fails or another member takes over.
-// So the caller reads what it waits for again, whatever has ended the wait.
+// WaitForChange also returns nil if the watch fails or the connection switches to another member. So the
+// caller must always check its condition again afterwards.
 func (c *Conn) WaitForChange(ctx context.Context, w Watched, changed func(since int64) (bool, error)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -118,7 +118,7 @@ func (c *Conn) WaitForChange(ctx context.Context, w Watched, changed func(since 
 	}
 }
 
-// watchAll is [Conn.watch] for several keys. If one of their watches ends, the result has a canceled response.
+// watchAll is [Conn.watch] for several keys. If any of the watches ends, the channel delivers a canceled response.
 func (c *Conn) watchAll(ctx context.Context, w Watched) (_ clientv3.WatchChan, from int64, _ error) {
 	if len(w.Keys) == 1 {
 		return c.watch(ctx, w.Keys[0], w.Options...)
@@ -174,17 +174,17 @@ func (c *Conn) watch(ctx context.Context, key string, opts ...clientv3.OpOption)
 	return events, from, nil
 }
 
-// standbyAfter is how long a watch lasts before another member watches, too.
+// standbyAfter is how long a watch runs before a standby watch is started on another member.
 const standbyAfter = 100 * time.Millisecond
 
-// standbyWatch watches the same key as a call to watch, on another member. late
-// gets a value when that watch begins or fails, and after each change, a moment later than it
-// should have been reported: if the caller has not heard of it, its member may hang.
+// standbyWatch watches the same key as a call to watch, but on another member. It signals late when the
+// standby watch starts or fails, and after each change, shortly after the primary watch should have reported
+// it. If the caller has not seen the change by then, its member may be hung.
 func (c *Conn) standbyWatch(ctx context.Context, w Watched, key string, late chan<- struct{}) {
 	opts := append(slices.Clip(w.Options), clientv3.WithCreatedNotify())
 	time.AfterFunc(standbyAfter, func() {
 		for ctx.Err() == nil {
-			pause := keepTime // if that member is cut off
+			pause := keepTime // in case that member is cut off
 			for r := range c.Etcd.Watch(c.stream(ctx, c.Generation()+1), key, opts...) {
 				if r.Created {
 					pause = standbyAfter
@@ -192,7 +192,7 @@ func (c *Conn) standbyWatch(ctx context.Context, w Watched, key string, late cha
 				if w.wakes(r) && wait.Sleep(ctx, c.hedgeDelay(ctx)) {
 					select {
 					case late <- struct{}{}:
-					default: // the caller will look anyway
+					default: // a signal is already pending
 					}
 				}
 			}
@@ -201,12 +201,12 @@ func (c *Conn) standbyWatch(ctx context.Context, w Watched, key string, late cha
 	})
 }
 
-// keepWatchStream keeps the stream of the current watches open for a while. etcd's client closes
-// a stream with its last watch, and a new one costs as much as a write. So another watch
-// stays, which never reports anything.
+// keepWatchStream keeps the stream of the current watches open for a while. etcd's client closes a stream
+// when its last watch ends, and opening a new one costs as much as a write. So keepWatchStream adds a watch
+// that never reports anything.
 //
-// A stream keeps the login that it was opened with. At a plain etcd, signed logins end with any change
-// of users, and it then refuses new watches on the stream, so it is not kept.
+// A stream keeps the login that it was opened with. On a plain etcd, any change to the users invalidates signed tokens,
+// after which new watches on the stream are refused. So a stream with a login is not kept open.
 func (c *Conn) keepWatchStream(key string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -267,19 +267,19 @@ func (c *Conn) stream(ctx context.Context, generation int64) context.Context {
 	return clientv3.WithRequireLeader(c.attempt(ctx, generation, 0))
 }
 
-// OpenWatchStream opens a stream of watches at the current member, without etcd's client: that one
-// runs a goroutine for each watch, creates them one at a time, and resumes them in the past, which
-// makes the member read its history. The stream ends if the member loses its leader.
+// OpenWatchStream opens a watch stream to the current member. It bypasses etcd's client, which runs a
+// goroutine for each watch, creates watches one at a time, and resumes them at a past revision, forcing the
+// member to read its history. The stream ends if the member loses its leader.
 func (c *Conn) OpenWatchStream(ctx context.Context) (pb.Watch_WatchClient, error) {
 	c.mu.Lock()
-	c.member = 0 // the last one may have died, and then the next answer is no reason to close [Conn.Moved] for this stream
+	c.member = 0 // the previous member may have died; an answer from a new one must not close [Conn.Moved] for this stream
 	c.mu.Unlock()
 	return pb.NewWatchClient(c.Etcd.ActiveConnection()).Watch(c.Stream(ctx), grpc.WaitForReady(true))
 }
 
-// KeyPrefix returns what Config.Etcd puts before every key, as it does if etcd's package namespace wraps
-// it. A stream of OpenWatchStream has to add that itself. key must be attached to the lease; if it
-// is not, found is false.
+// KeyPrefix returns the prefix that Config.Etcd adds to every key, as it does when wrapped by etcd's
+// namespace package. Users of OpenWatchStream must add the prefix themselves. key must be attached to the
+// lease; if it is not, found is false.
 func (c *Conn) KeyPrefix(ctx context.Context, lease clientv3.LeaseID, key string) (prefix string, found bool, err error) {
 	if c.config.Etcd == nil {
 		return "", true, nil
