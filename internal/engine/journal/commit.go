@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// stuckTime is how long a transaction can go without an answer before another one is
-	// tried: the transaction itself may be what does not get through.
+	// stuckTime is how long a transaction may go unanswered before a different one is tried, in case
+	// something about the transaction itself keeps it from getting through.
 	stuckTime = 4 * time.Second
 
 	// retryDelay is the pause before a refused request is retried.
@@ -52,7 +52,7 @@ func (j *Journal) write(batch []group) {
 		j.putFirstSeal(batch[0][0])
 		j.write(batch[1:])
 		return
-	case j.m == 0: // the last one was deleted because the store was full
+	case j.m == 0: // the previous seal was deleted because the store was full
 		if err := j.putSeal(); err != nil {
 			j.refuseAll(batch, err)
 			return
@@ -87,7 +87,7 @@ func (j *Journal) write(batch []group) {
 	}
 }
 
-// unfinished returns what is left of a batch. Some writes may have been applied with an
+// unfinished returns the writes of a batch that are still undecided. The others may have been applied by an
 // earlier duplicate.
 func unfinished(batch []group) (left []group) {
 	if !slices.ContainsFunc(batch, func(g group) bool { return slices.ContainsFunc(g, (*Write).finished) }) {
@@ -142,9 +142,9 @@ func (j *Journal) transaction(batch []group, name string) conn.Txn {
 	return j.ifSealUnchanged(ifs, then...)
 }
 
-// ifSealUnchanged returns a transaction that carries out operations if the seal has not changed and ifs
-// hold, and otherwise reads the seal. It is fixed before the first attempt, because a late duplicate must not
-// include what the writer does next.
+// ifSealUnchanged returns a transaction that applies the operations if the seal is unchanged and ifs hold,
+// and otherwise reads the seal. The transaction is built before the first attempt, because a late duplicate
+// must not pick up the writer's later state.
 func (j *Journal) ifSealUnchanged(ifs []clientv3.Cmp, then ...clientv3.Op) conn.Txn {
 	unmoved := clientv3.Compare(clientv3.ModRevision(j.seal), "=", j.m)
 	seal := clientv3.OpGet(j.seal, clientv3.WithPrefix())
@@ -159,7 +159,7 @@ func (j *Journal) setSealRevision(revision int64) {
 	j.backoff.Reset()
 }
 
-// putFirstSeal puts the first seal where a write wants it, unless there is one already.
+// putFirstSeal creates the first seal at the place that w names, unless a seal already exists.
 func (j *Journal) putFirstSeal(w *Write) {
 	if j.at.Load() == nil {
 		j.seal = j.sealKey(w.sealAt)
@@ -172,8 +172,8 @@ func (j *Journal) putFirstSeal(w *Write) {
 	group{w}.complete(j.m, true, nil)
 }
 
-// putSeal creates a seal, or changes the existing one. It sends no writes: what is sent
-// while there is no seal could be applied again after the seal was deleted.
+// putSeal creates a seal or changes the existing one. It includes no writes, because a write sent while there
+// is no seal could be applied a second time after the seal is deleted.
 func (j *Journal) putSeal() error {
 	resp, err := j.send(nil)
 	switch {
@@ -189,8 +189,8 @@ func (j *Journal) putSeal() error {
 	return nil
 }
 
-// reconcile handles a seal that has changed. It ends the writes that were applied, and
-// reports whether the session continues.
+// reconcile handles a seal that has changed. It completes the writes that were applied, and reports whether
+// the session continues.
 func (j *Journal) reconcile(found []*mvccpb.KeyValue) bool {
 	applied, mine := j.sent[nameIn(found[0])]
 	if string(found[0].Key) != j.seal || !mine {
@@ -202,8 +202,8 @@ func (j *Journal) reconcile(found []*mvccpb.KeyValue) bool {
 	return true
 }
 
-// resolve ends the writes of a transaction that was applied at the seal's revision, but
-// whose answer was lost. Writes that have left a mark took their Else branch.
+// resolve completes the writes of a transaction that was applied at the seal's revision, but whose response
+// was lost. Writes that left a mark took their Else branch.
 func (j *Journal) resolve(applied []group, marks []*mvccpb.KeyValue) {
 	not := map[string]bool{}
 	for _, mark := range marks {
@@ -214,8 +214,8 @@ func (j *Journal) resolve(applied []group, marks []*mvccpb.KeyValue) {
 	}
 }
 
-// endIfLeaseGone reports whether the session is over. It is if etcd does not know the
-// lease any more, and then endIfLeaseGone ends it.
+// endIfLeaseGone ends the session if err says that etcd no longer knows the lease. It reports whether the
+// session is over.
 func (j *Journal) endIfLeaseGone(err error) bool {
 	if errors.Is(err, rpctypes.ErrLeaseNotFound) {
 		j.over(lease.ErrGone)
@@ -231,8 +231,8 @@ func (j *Journal) endWith(batch []group) {
 	j.refuseAll(batch, ErrOver)
 }
 
-// readHistory finds out from the seal's history what was applied with the seal's last known
-// revision. Once the seal has changed or was deleted, nothing else can be applied.
+// readHistory uses the seal's history to find out which transaction, if any, was applied on top of the seal's
+// last known revision. Once the seal has changed or been deleted, no other can be applied.
 func (j *Journal) readHistory() error {
 	first, err := j.conn.FirstChange(context.Background(), j.seal, j.m)
 	if err != nil {
@@ -269,8 +269,8 @@ func (j *Journal) Copied(ctx context.Context) (bool, error) {
 	return !mine, nil
 }
 
-// handleRefusal deals with a transaction that was refused or got no answer. If one of its writes may
-// be the cause, it finds that one.
+// handleRefusal deals with a transaction that was refused or not answered. If one of its writes may be the
+// cause, handleRefusal isolates that write.
 func (j *Journal) handleRefusal(batch []group, refusal error) {
 	switch first := batch[0]; {
 	case errors.Is(refusal, conn.ErrOverloaded) && somebodyWaits(batch) && j.backOff():
@@ -303,17 +303,17 @@ func (j *Journal) handleRefusal(batch []group, refusal error) {
 	}
 }
 
-// backOff waits before claims are sent again. It returns false as soon as an urgent write is in line.
+// backOff waits before claims are resent. It returns false as soon as an urgent write is queued.
 func (j *Journal) backOff() bool {
 	ctx, cancel := j.untilUrgent()
 	defer cancel()
 	return j.backoff.Sleep(ctx) || j.ctx.Err() != nil // write deals with a session that is over
 }
 
-// advanceSeal changes the seal, so that nothing sent before can be applied any more. If the
-// store refuses puts, advanceSeal deletes the seal. If the cluster refuses that, too, for
-// example because the user has lost a right, advanceSeal ends the session after some tries: the
-// end of its lease removes what a late duplicate may still put.
+// advanceSeal changes the seal, so that nothing sent earlier can still be applied. If the store refuses puts,
+// it deletes the seal instead. If the cluster refuses that too, for example because the user has lost a
+// permission, it ends the session after a few tries; the end of the lease then removes whatever a late
+// duplicate may still put.
 func (j *Journal) advanceSeal() error {
 	for try := 1; ; try++ {
 		resp, err := j.send(nil)
@@ -340,7 +340,7 @@ func (j *Journal) advanceSeal() error {
 // sealChanged records that the seal has changed or was deleted.
 func (j *Journal) sealChanged(resp *clientv3.TxnResponse) error {
 	switch {
-	case resp.Succeeded, j.sealDeleted(rangeOf(resp)): // now, by a duplicate of this request, by hand, or with the lease
+	case resp.Succeeded, j.sealDeleted(rangeOf(resp)): // deleted just now, by a duplicate, by hand, or with the lease
 		if !resp.Succeeded {
 			_, err := conn.Hedge(j.ctx, j.conn, func(ctx context.Context) (*clientv3.LeaseKeepAliveResponse, error) {
 				return j.conn.Etcd.KeepAliveOnce(ctx, j.lease)
@@ -367,8 +367,8 @@ func (j *Journal) sealUnchanged(found []*mvccpb.KeyValue) bool {
 	return len(found) > 0 && string(found[0].Key) == j.seal && found[0].ModRevision == j.m
 }
 
-// sealDeleted reports whether the seal has been deleted, given a read of it. If it is newer than its
-// last known revision, a late duplicate of the request that created it has created it again.
+// sealDeleted reports whether the seal has been deleted, given a read of it. A seal created after its last
+// known revision was deleted and then recreated by a late duplicate of the request that first created it.
 func (j *Journal) sealDeleted(found []*mvccpb.KeyValue) bool {
 	return len(found) == 0 || j.m > 0 && string(found[0].Key) == j.seal && found[0].CreateRevision > j.m
 }
@@ -395,9 +395,9 @@ func (j *Journal) mayBeApplied(w *Write) bool {
 	return false
 }
 
-// refuse ends a write that cannot be sent with a seal. If the store is full, a delete
-// is sent without one. If it is refused for another reason, it is tried again until the
-// session ends, because nothing else would do it.
+// refuse ends a write that cannot be sent with a seal. If the store is full, a delete is sent without the
+// seal. A delete that is refused for any other reason is retried until the session ends, because nothing else
+// would remove the claim.
 func (j *Journal) refuse(w *Write, err error) {
 	switch {
 	case !w.isDelete():
@@ -433,7 +433,7 @@ func (j *Journal) retryLater(w *Write) {
 	time.AfterFunc(retryDelay, func() { j.Submit(retry, Now) })
 }
 
-// nameIn returns the name of the transaction that has put a seal. A member may have added the user to it.
+// nameIn returns the name of the transaction that put a seal. A member may have added the user to the seal's value.
 func nameIn(seal *mvccpb.KeyValue) string {
 	return keys.ParseSeal(string(seal.Key), seal.Value, seal.Lease).Name
 }

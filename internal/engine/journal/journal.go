@@ -27,7 +27,7 @@
 //
 // # A lone write
 //
-// Most transactions have one write, whose compares hold. That one is first sent flat:
+// Most transactions contain a single write whose compares hold. Such a write is first sent in a flat form:
 //
 //	If    ModRevision(seal) = m, and the write's compares
 //	Then  Put seal = a new random name, and the write's Then
@@ -52,16 +52,15 @@
 // only delete what they compare, such as the end of a claim, are then sent without a seal.
 // They need none, because they can be applied only once.
 //
-// A member that is behind refuses transactions that only put claims. The journal backs off, and sends
-// them again. It gives them up as soon as any other write is in line, so that a holder never waits for them.
+// A member that is behind refuses transactions that only put claims. The journal backs off and resends them.
+// It abandons them as soon as any other write is queued, so that a holder never waits behind them.
 //
 // # Goroutines
 //
-// While there is something to write, one goroutine sends one transaction at a time, once the
-// connection has a slot for it.
-// Writes that arrive in the meantime go with the next transaction, in order. etcd evaluates
-// the compares of all writes before it applies the first one, so a write waits for the
-// transaction after that if an earlier write on its lock could change the result.
+// While there is something to write, one goroutine sends one transaction at a time, as soon as the connection
+// has a slot for it. Writes that arrive in the meantime join the next transaction, in order. etcd evaluates
+// the compares of all writes before it applies the first, so a write is deferred to a later transaction if an
+// earlier write on its lock could change the result of its compares.
 package journal
 
 import (
@@ -107,7 +106,7 @@ var (
 	ErrCopied = errors.New("another process writes under this session: was this machine copied, or restored from an image?")
 )
 
-// linger is how long a write that no caller waits for can wait for others to join it.
+// linger is how long a write submitted with WithNext waits for other writes to join it.
 const linger = 200 * time.Microsecond
 
 // Journal commits the writes of one session. It is safe for concurrent use.
@@ -146,9 +145,9 @@ func New(ctx context.Context, c *conn.Conn, space keys.Space, lease clientv3.Lea
 	return j
 }
 
-// Begin puts the seal at a lock or semaphore, see [keys.SealAt], and returns where the
-// seal is. If it was put before, this may be somewhere else. If the user has no right to
-// write there, Begin can be called again with another lock.
+// Begin creates the seal at a lock or semaphore (see [keys.SealAt]) and returns the seal's location, which
+// may differ from at if the seal already exists. If the user has no permission to write there, Begin can be
+// called again with another lock.
 func (j *Journal) Begin(ctx context.Context, at string) (string, error) {
 	if j.at.Load() == nil {
 		if err := j.Do(ctx, &Write{sealAt: at}); err != nil {
@@ -168,11 +167,11 @@ func (j *Journal) Do(ctx context.Context, w *Write) error {
 type Timing int
 
 const (
-	Now      Timing = iota // at once, since somebody waits for it
+	Now      Timing = iota // at once, because a caller is waiting
 	WithNext               // together with the next write, or after a moment if there is none
 )
 
-// Submit hands over a write.
+// Submit queues a write.
 func (j *Journal) Submit(w *Write, when Timing) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -193,10 +192,10 @@ func (j *Journal) Submit(w *Write, when Timing) {
 	}
 }
 
-// Wait waits for a write that was submitted. An error means that the write was not applied, or
-// that this is not known; see the errors of this package. It is not an error if the write's
-// compares do not hold; see [Write.Applied]. If ctx ends first, Wait returns ErrNotSent, which is
-// certain, or ErrUnanswered. In that case, the write is under way until [Write.Done] is closed.
+// Wait waits for a submitted write. An error means that the write was not applied or that its outcome is
+// unknown; see this package's errors. Failed compares are not an error; see [Write.Applied]. If ctx ends
+// first, Wait returns ErrNotSent, which is definite, or ErrUnanswered, in which case the write remains in
+// flight until [Write.Done] is closed.
 func (j *Journal) Wait(ctx context.Context, w *Write) error {
 	w.awaited.Store(true)
 	defer w.awaited.Store(false)
@@ -243,7 +242,7 @@ func (j *Journal) withdraw(w *Write) bool {
 	return i >= 0
 }
 
-// Flush waits until all writes that were handed over are decided.
+// Flush waits until all submitted writes are decided.
 func (j *Journal) Flush() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -275,8 +274,8 @@ func (j *Journal) run() {
 	}
 }
 
-// acquireWrite waits for a slot of the connection: for new work, unless or until an urgent write is in
-// line. If the session ends first, it returns without one, and nothing will be sent.
+// acquireWrite waits for one of the connection's write slots: a NewWork slot, or an Urgent one as soon as an
+// urgent write is queued. If the session ends first, it returns without a slot, and nothing will be sent.
 func (j *Journal) acquireWrite() (release func()) {
 	if release, ok := j.conn.TryAcquireWrite(conn.NewWork); ok {
 		return release
@@ -304,8 +303,8 @@ func (j *Journal) untilUrgent() (context.Context, context.CancelFunc) {
 	return ctx, cancel
 }
 
-// hasUrgent tells the writer whether an urgent write is in line. That may also be in another part of its own batch,
-// if the batch was split.
+// hasUrgent reports whether an urgent write is waiting, either in the queue or, if the current batch was
+// split, in another part of that batch.
 func (j *Journal) hasUrgent() bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -314,7 +313,7 @@ func (j *Journal) hasUrgent() bool {
 	return slices.ContainsFunc(j.waiting, inLine) || slices.ContainsFunc(j.batch, hasOne)
 }
 
-// stopIfIdle reports whether there are no writes in line. Then the writer must stop.
+// stopIfIdle reports whether no writes are queued, in which case the writer must stop.
 func (j *Journal) stopIfIdle() bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()

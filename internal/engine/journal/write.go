@@ -38,20 +38,20 @@ type Write struct {
 	// Common is an operation that all writes under the same claim have in common, such as
 	// the put of its fence. These writes compare nothing but the claim, and go together.
 	Common *clientv3.Op
-	// Independent says that no earlier write of the session can change the result of its compares,
-	// so it can follow them in one transaction. That is how a lock is released and taken again in
-	// one commit.
+	// Independent means that no earlier write of the session can change the result of this write's compares,
+	// so it can follow them in the same transaction. That is how a lock is released and reacquired in one
+	// commit.
 	Independent bool
-	// Enqueues says that it puts a claim. Two claims on one lock never share a transaction, since
+	// Enqueues means that the write puts a claim. Two claims on one lock never share a transaction, since
 	// they would have the same token.
 	Enqueues bool
-	// Optimistic says that its compares often fail, so it is never sent flat.
+	// Optimistic means that the write's compares often fail, so it is never sent in the flat form.
 	Optimistic bool
 
 	Applied   bool             // whether the compares held
 	Revision  int64            // of the store when this was decided
 	Responses []*pb.ResponseOp // the answers to Then or Else; nil if they were lost
-	Unopposed bool             // it is a step that was applied and has no claim ahead of it; Responses is nil
+	Unopposed bool             // the write is an applied step with no claim ahead of it; Responses is nil
 	Err       error
 
 	done    chan struct{}
@@ -62,9 +62,9 @@ type Write struct {
 	awaited atomic.Bool // a caller waits for it
 }
 
-// NewDelete returns a write that deletes a claim if it has not changed. It is applied at most
-// once even without a seal, and also in a full store. If the cluster refuses it, it fails, and the
-// journal goes on retrying it. onDone is called when the claim is gone or the session is over.
+// NewDelete returns a write that deletes a claim if the claim is unchanged. It is applied at most once even
+// without a seal, and works in a full store. If the cluster refuses it, the write fails but the journal keeps
+// retrying the delete. onDone is called when the claim is gone or the session is over.
 func NewDelete(lock, key string, token fencing.Token, onDone func()) *Write {
 	return &Write{
 		Locks:       []string{lock},
@@ -187,8 +187,7 @@ func depth(ops []clientv3.Op) int {
 	return len(ops) + inner
 }
 
-// joins reports whether a write can go with the group: it is under the same claim, and
-// writes other keys.
+// joins reports whether a write can join the group: it must be under the same claim and write different keys.
 func (g group) joins(next *Write) bool {
 	with := g[0].Common
 	if with == nil || next.Common == nil {
@@ -243,7 +242,7 @@ type batch struct {
 
 // lockState is what a batch does with one lock.
 type lockState struct {
-	last     int  // the number of the last group that concerns it
+	last     int  // the index of the last group that touches the lock
 	enqueued bool // some group puts a claim
 	deferred bool // a write on it waits for the next transaction, and so must all later ones
 }
@@ -281,8 +280,8 @@ func (b *batch) take(w *Write) bool {
 	return true
 }
 
-// place returns the number of the group for a write, which may be a new one. It returns false if
-// the write must wait.
+// place returns the index of the group for a write, which may be a new group. It returns false if the write
+// must wait.
 func (b *batch) place(w *Write) (at int, ok bool) {
 	for _, lock := range w.Locks {
 		switch earlier, concerned := b.locks[lock]; {

@@ -19,13 +19,13 @@ import (
 )
 
 const (
-	// Services that write behind one lock at the same time conflict. They back off for a random time,
-	// up to a limit that grows from minBackoff to maxBackoff.
+	// Services that write behind the same lock at the same time conflict with each other. They back off for a
+	// random time, up to a limit that grows from minBackoff to maxBackoff.
 	minBackoff = 5 * time.Millisecond
 	maxBackoff = 160 * time.Millisecond
 
-	// lookupInterval is how long the fence's revision is used without another lookup. The history
-	// that shows what came after it is compacted some minutes later.
+	// lookupInterval is how long the fence's revision is used without another lookup. The history after that
+	// revision is compacted a few minutes later.
 	lookupInterval = 10 * time.Second
 )
 
@@ -33,13 +33,13 @@ const (
 // explains why its writes are applied only once.
 type delegate struct {
 	kv      *KV
-	writing chan struct{} // full during a write: each one changes the fence
+	writing chan struct{} // held during a write, since every write changes the fence
 
-	// These are under kv.mu.
+	// These fields are guarded by kv.mu.
 	lookedUp  time.Time
 	writer    string // the value of the writer's key
 	writerAt  int64  // the fence's revision when it had that value
-	uncertain *write // may still be applied, while the fence has the revision in its ifFence
+	uncertain *write // a write that may still be applied while the fence's revision equals its ifFence
 }
 
 // Check returns nil if seq belongs to the current holder, and otherwise the error that an
@@ -67,8 +67,8 @@ func (d *delegate) prepare(ctx context.Context, op string) error {
 	return d.lookup(ctx, op)
 }
 
-// lookup finds the claim by its token, and refuses one that does not hold: no duplicate of a write
-// must arrive when it does.
+// lookup finds the claim by its token, and refuses a claim that does not hold the lock. Otherwise a duplicate
+// of a write sent now could be applied later, once the claim holds.
 func (d *delegate) lookup(ctx context.Context, op string) error {
 	kv := d.kv
 	req := kv.request(op, kv.state(d.getClaim())...)
@@ -90,16 +90,16 @@ func (d *delegate) lookup(ctx context.Context, op string) error {
 	return nil
 }
 
-// getClaim reads the claim with the token. It looks for the create revision: a hold that is
-// renewed for longer moves to another lease, which rewrites its key.
+// getClaim reads the claim with the handle's token. It searches by create revision, because a hold that is
+// renewed with a different TTL moves to another lease, which rewrites its key.
 func (d *delegate) getClaim(opts ...clientv3.OpOption) clientv3.Op {
 	token := int64(d.kv.seq.Token)
 	opts = append(opts, clientv3.WithPrefix(), clientv3.WithMinCreateRev(token), clientv3.WithMaxCreateRev(token))
 	return clientv3.OpGet(d.kv.queue(), opts...)
 }
 
-// checkIssued refuses a token that was never that of an exclusive claim. If the claim is gone, it
-// reads the queue as it was at the token's revision, as far as the history goes back.
+// checkIssued refuses a token that never belonged to an exclusive claim. If the claim is gone, it reads the
+// queue as of the token's revision, provided that the history goes back that far.
 func (d *delegate) checkIssued(ctx context.Context, op string, claim *mvccpb.KeyValue) error {
 	seq := d.kv.seq
 	req := d.kv.request(op, d.getClaim(clientv3.WithRev(int64(seq.Token))))
@@ -136,7 +136,7 @@ func (d *delegate) learn(revision, fence int64, writer string) {
 	}
 }
 
-// write sends a write with the fence's latest revision, until nobody else has come first.
+// write sends a write conditional on the fence's latest revision, and retries if another write gets in first.
 func (d *delegate) write(ctx context.Context, w write) (Response, error) {
 	kv := d.kv
 	giveUp := time.After(kv.core.Conn.Timeout())
@@ -194,7 +194,7 @@ func (d *delegate) writeOnce(ctx context.Context, w write) (Response, error) {
 
 	// The compares also fail if a duplicate of this very request came first.
 	revision, err := d.appliedAt(ctx, w, name, resp)
-	refusal := d.refusal(ctx, req.Op, resp) // in any case, or the next write would compare the same revision
+	refusal := d.refusal(ctx, req.Op, resp) // even if the write was applied, or the next one would compare the same revision
 	switch {
 	case err != nil:
 		return Response{}, fmt.Errorf("%s: %w: %v", req.Op, fencing.ErrUncertain, err)
@@ -205,7 +205,7 @@ func (d *delegate) writeOnce(ctx context.Context, w write) (Response, error) {
 	return Response{}, refusal
 }
 
-// refusal is [Set.refusal], and learns from a conflict what the next attempt needs.
+// refusal is like [Set.refusal], but after a conflict it also records what the next attempt needs.
 func (d *delegate) refusal(ctx context.Context, op string, state Response) error {
 	err := Set{d.kv}.refusal(ctx, op, state)
 	if errors.Is(err, ErrConflict) {
@@ -214,26 +214,25 @@ func (d *delegate) refusal(ctx context.Context, op string, state Response) error
 	return err
 }
 
-// earlierWrites returns the names in the writer's key at a revision of the fence, if they are known.
-// A write keeps them, so that their senders need not look them up in the history.
+// earlierWrites returns the names in the writer's key at a revision of the fence, if they are known. Each
+// write preserves these names, so that their senders need not look them up in the history.
 func (d *delegate) earlierWrites(fence int64) keys.WriterValue {
 	d.kv.mu.Lock()
 	defer d.kv.mu.Unlock()
 	if d.writerAt != fence {
 		return nil
 	}
-	names, _, _ := keys.ParseWriter(d.writer) // what is not valid is dropped
+	names, _, _ := keys.ParseWriter(d.writer) // an invalid value is dropped
 	return names
 }
 
-// appliedAt returns the revision at which a write was applied, or 0 if it was not and never
-// will be. Only the first write after w.ifFence can be this one. state is what its Else branch
-// has read.
+// appliedAt returns the revision at which a write was applied, or 0 if it was not and never will be. The
+// write can only be the first one after w.ifFence. state is the result of its Else branch.
 //
-// The evidence is the writer's key. It is never removed while the claim or the fence exists,
-// so it is complete if the claim is still there, or if the fence is the one that the write has
-// compared. Otherwise, it may have been removed after the write, and even created again,
-// and only the history can tell. If that is gone, too, appliedAt returns an error.
+// The evidence is the writer's key. That key is never removed while the claim or the fence exists, so it is
+// complete if the claim still exists, or if the fence is the one that the write compared. Otherwise the key
+// may have been removed after the write, and even recreated, and only the history can tell. If the history is
+// gone too, appliedAt returns an error.
 func (d *delegate) appliedAt(ctx context.Context, w write, name string, state Response) (revision int64, err error) {
 	token, fence, writer := int64(d.kv.seq.Token), state.first(stateFence), state.first(stateWriter)
 	sameClaim := state.first(stateClaim).GetCreateRevision() == token
@@ -307,7 +306,7 @@ func (d *delegate) barrier(ctx context.Context, op string, uncertain *write) err
 	return nil
 }
 
-// certain hides that the outcome of a write is unknown, where the caller has not asked for that write.
+// certain hides ErrUncertain in the error of a write that the caller did not ask for.
 type certain struct{ error }
 
 func (c certain) Is(target error) bool {

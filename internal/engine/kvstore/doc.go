@@ -1,8 +1,8 @@
-// Package kvstore is the fenced store: records in etcd that only the holder of a lock can read and
-// write. Package fencing/kv publishes [KV], [Tx], [Txs] and [Record] as aliases, so their methods and fields are
-// public API. What only this module may call is a function.
+// Package kvstore is the fenced store: records in etcd that only the holder of a lock can read and write.
+// Package fencing/kv exports [KV], [Tx], [Txs] and [Record] as aliases, so their methods and fields are
+// public API. Operations meant only for this module are therefore functions rather than methods.
 //
-// A write goes straight down. [KV.Put] in kv.go describes the change, fence.go adds the compares and the put of
+// A write passes through three files. [KV.Put] in kv.go describes the change, fence.go adds the compares and the put of
 // the fence, and [Session.Commit] in send.go hands the transaction to the session's journal, which sends it.
 //
 // # A live claim is the fence
@@ -30,13 +30,13 @@
 // That one compare has four uses:
 //
 //   - [PutIf] and [DeleteIf] offer it to callers whose requests may be duplicated.
-//   - A [Tx] commits only if nothing was written since it first read. That of an owned handle compares
-//     the records that it has read instead, unless they are too many; see readset.go.
+//   - A [Tx] commits only if nothing was written since it first read. An owned handle's Tx compares
+//     the records that it has read instead, unless there are too many; see readset.go.
 //   - [UpdateUnlocked] does the same without a claim, and compares that the queue is empty instead.
 //   - A delegated handle makes each of its writes depend on it.
 //
-// An update of several locks, a [Set], is the same transaction with the compares of all of them. Each of
-// its reads reads all their fences, so that it sees one state even if it never commits.
+// An update of several locks, a [Set], is the same transaction with the compares of all the locks. Each of its reads
+// also fetches all their fences, so that the update sees a consistent state even if it never commits.
 //
 // A delete puts the fence like any other write, so a full store refuses it. Only a purge makes room there.
 //
@@ -55,29 +55,29 @@
 //	If    CreateRevision(claim) = token, ModRevision(fence) = m
 //	Then  the operations, Put fence, Put fence/…/writer = m and a random name
 //
-// At most one of the writes sent with the same m is applied, and only once, and never after a later
-// write of the holder. The name shows which one, even if a duplicate arrives before the original.
-// If somebody else has written first, the handle retries with the new m. If no answer comes, the
-// outcome is unknown ([fencing.ErrUncertain]), and the handle's next operation changes m first.
+// At most one of the writes sent with the same m is applied, only once, and never after a later write by the
+// holder. The name shows which one, even if a duplicate arrives before the original. If somebody else writes
+// first, the handle retries with the new m. If no answer comes, the outcome is unknown
+// ([fencing.ErrUncertain]), and the handle's next operation starts by changing m.
 //
 // # Writes that fail
 //
 // Only these answers prove that a write was not applied, and never will be:
 //
-//   - The write was not sent, because the lock is lost, the context has ended, or a read before it has failed.
+//   - The write was not sent, because the lock is lost, the context has ended, or a preceding read failed.
 //   - Its compares did not hold, and the session or the writer's key shows that no duplicate came first.
-//   - etcd has refused the only request that was sent with an error of its own that precedes any change,
+//   - Only one request was sent, and etcd refused it with an error that is raised before any change,
 //     such as a missing permission or a request that is too large.
 //
-// Everything else is [fencing.ErrUncertain]: a time-out, an error of a proxy, the refusal of one duplicate
-// among several, and a full store, which applies the write that fills it.
+// Everything else is [fencing.ErrUncertain]: a timeout, an error from a proxy, the refusal of one duplicate
+// among several, and a full store, because etcd applies the write that fills it.
 //
 // # Limitations
 //
-// A service that is far from the cluster may find m changed each time, if others write without a
-// break. It then gets [ErrConflict] after the request timeout.
+// If others write continuously, a service that is far from the cluster may find that m has changed on every
+// attempt. It then gets [ErrConflict] after the request timeout.
 //
-// [Peek] and etcd's own client read without the fence. Permissions in etcd can keep users
-// away from other locks, but do not protect a lock's records from its own users. A holder is not told
-// if one of them changes or deletes its records with etcd's client.
+// [Peek] and etcd's own client read without passing the fence. Permissions in etcd can keep users away from
+// other locks, but do not protect a lock's records from the lock's own users. A holder is not notified if
+// such a user changes or deletes its records with etcd's client.
 package kvstore

@@ -13,7 +13,7 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// write is a change of records.
+// write is a change to some records.
 type write struct {
 	op        string         // describes it in errors
 	ifFence   int64          // the revision that the fence must have, or AnyRevision
@@ -21,7 +21,7 @@ type write struct {
 	ops       []clientv3.Op
 }
 
-// Set is the handles of locks that one session holds together, or a single handle of any kind. Its
+// A Set contains the handles of locks that one session holds together, or a single handle of any kind. Its
 // operations pass all their fences in one transaction.
 type Set []*KV
 
@@ -31,7 +31,7 @@ func (kv *KV) read(ctx context.Context, op string, reads ...clientv3.Op) (Respon
 
 func (kv *KV) write(ctx context.Context, w write) (Response, error) { return Set{kv}.write(ctx, w) }
 
-// read passes the fences, and carries out reads. The last results are the fences.
+// read passes the fences and performs the reads. The fences themselves are appended to the results.
 func (s Set) read(ctx context.Context, op string, reads ...clientv3.Op) (resp Response, err error) {
 	defer func() { s.reportRefusal(ctx, err) }()
 	req := Request{Then: slices.Clip(reads)}
@@ -56,7 +56,7 @@ func (s Set) read(ctx context.Context, op string, reads ...clientv3.Op) (resp Re
 	return resp, nil
 }
 
-// write passes the fences, and carries out a write for each handle. Its results begin with those of the first write.
+// write passes the fences and performs one write per handle. The results begin with those of the first write.
 func (s Set) write(ctx context.Context, writes ...write) (resp Response, err error) {
 	first := s[0]
 	if first.shared {
@@ -109,8 +109,8 @@ func (s Set) commit(ctx context.Context, writes []write) (Response, error) {
 	return Response{}, s.refusal(ctx, req.Op, resp)
 }
 
-// send commits the request of an owned handle. The request timeout applies, except to the commit that ends an update:
-// that one waits for as long as its caller does.
+// send commits the request of an owned handle. The request timeout applies, except to the commit that ends an
+// update, which is limited only by the caller's context.
 func (kv *KV) send(ctx context.Context, req Request) (Response, error) {
 	if kv.release != nil {
 		return kv.session.Commit(ctx, req, kv.release)
@@ -120,7 +120,7 @@ func (kv *KV) send(ctx context.Context, req Request) (Response, error) {
 	return kv.session.Commit(ctx, req, nil)
 }
 
-// checkHeld refuses what can be refused without a request.
+// checkHeld fails if the lock is known to be lost or ctx has ended. It sends no request.
 func (kv *KV) checkHeld(ctx context.Context, op string) error {
 	err := kv.held()
 	if err == nil {
@@ -132,7 +132,7 @@ func (kv *KV) checkHeld(ctx context.Context, op string) error {
 	return nil
 }
 
-// prepare does what has to precede a read.
+// prepare runs the checks that must precede an operation.
 func (kv *KV) prepare(ctx context.Context, op string) error {
 	if err := kv.checkHeld(ctx, op); err != nil || kv.delegate == nil {
 		return err
@@ -145,8 +145,8 @@ func (kv *KV) request(op string, ops ...clientv3.Op) Request {
 	return Request{Op: fmt.Sprintf("%s of %s", op, kv.seq), Locks: []string{kv.seq.Lock}, Then: ops}
 }
 
-// fenced returns a request that is carried out only if the handle's claim holds the lock. Otherwise,
-// it reads what [Set.refusal] needs.
+// fenced returns a request that is applied only if the handle's claim holds the lock. Otherwise, the request
+// reads what [Set.refusal] needs.
 func (kv *KV) fenced(op string, ifFence int64, ops ...clientv3.Op) Request {
 	kv.mu.Lock()
 	defer kv.mu.Unlock()
@@ -232,8 +232,8 @@ func (kv *KV) checkState(ctx context.Context, state Response) error {
 	return nil
 }
 
-// findBreak returns a *fencing.BrokenError if the handle's claim is known to have been broken, and otherwise nil.
-// It is a request of its own, so that only refused operations pay for it.
+// findBreak returns a *fencing.BrokenError if the handle's claim is known to have been broken, and otherwise
+// nil. It sends a separate request, so that only refused operations pay for the lookup.
 func (kv *KV) findBreak(ctx context.Context) error {
 	read := clientv3.OpGet(kv.core.Space.Break(kv.seq.Lock, false, kv.seq.Token))
 	resp, err := sendRead(ctx, kv.core, Request{Op: "read who broke it", Then: []clientv3.Op{read}})
@@ -243,8 +243,8 @@ func (kv *KV) findBreak(ctx context.Context) error {
 	return keys.Broken(kv.seq.Lock, kv.seq.Token, resp.first(0).GetValue())
 }
 
-// overtakenBy returns a token that has overtaken the handle's: that of the fence, or that of
-// the first claim in the queue. It returns 0 if there is none.
+// overtakenBy returns a token that has overtaken the handle's: either the fence's, or that of the first claim
+// in the queue. It returns 0 if there is none.
 func (kv *KV) overtakenBy(fence, head *mvccpb.KeyValue) (highest fencing.Token, err error) {
 	if fence != nil {
 		value, err := keys.ParseFence(string(fence.Value))
@@ -280,8 +280,8 @@ func isRefusal(err error) bool {
 	return errors.Is(err, fencing.ErrStale) || errors.Is(err, fencing.ErrNotHeld) || errors.Is(err, fencing.ErrNotIssued)
 }
 
-// recordRefusal stores the token of a refused write, for people who look at the lock. It does so
-// once for each token.
+// recordRefusal stores the token of a refused write, for people who inspect the lock. It does so once per
+// token.
 func (kv *KV) recordRefusal(ctx context.Context) {
 	key, token := kv.core.Space.Refused(kv.seq.Lock), kv.seq.Token.String()
 	req := kv.request("record a refusal")

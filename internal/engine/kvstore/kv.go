@@ -27,14 +27,14 @@ type KV struct {
 	records  records
 	shared   bool
 	held     func() error // returns nil while the lock is held, as far as the client knows
-	session  *Session     // of an owned handle
+	session  *Session     // set for an owned handle
 	release  func()       // see Grant
 	refused  func()       // see Grant
-	delegate *delegate    // of a delegated one
+	delegate *delegate    // set for a delegated handle
 
 	mu    sync.Mutex
 	claim string // the claim's key; empty until a delegated handle has found it
-	first bool   // no claim is ahead, nor ever will be; or the claim is shared, and that does not matter
+	first bool   // no claim is or ever will be ahead; always true for a shared claim, where that does not matter
 	alive int64  // the latest revision at which the claim is known to have held
 	fence int64  // the fence's mod revision at that time
 }
@@ -45,9 +45,9 @@ type Grant struct {
 	Claim     string       // the claim's key
 	Held      func() error // returns nil while the lock is held, by the local clock
 
-	// These are set only if an update has taken the lock for itself.
+	// These are set only if the lock was acquired by an update, for its own use.
 	Release func() // releases the lock with the commit; see [Session.Commit]
-	Refused func() // is told of a refusal, instead of the client's observer
+	Refused func() // called on a refusal, instead of the client's observer
 }
 
 // NewOwned returns the handle of an exclusive lock's holder.
@@ -97,7 +97,7 @@ func (kv *KV) Advance(ctx context.Context) error {
 	return err
 }
 
-// Get reads one record. It is not an error if there is none: see [Record.Found].
+// Get reads one record. A missing record is not an error; see [Record.Found].
 func (kv *KV) Get(ctx context.Context, key string) (Record, error) {
 	if err := fencing.CheckKey(key); err != nil {
 		return Record{}, err
@@ -131,9 +131,9 @@ func (kv *KV) Put(ctx context.Context, key string, value []byte) (revision int64
 // AnyRevision makes [PutIf] and [DeleteIf] unconditional.
 const AnyRevision = -1
 
-// PutIf is like [KV.Put], but returns [ErrConflict] unless the fence has a revision that
-// [FenceRevision] has returned, for any handle. At most one of all requests with the same
-// revision is applied, whichever handles, processes or proxies they pass through.
+// PutIf is like [KV.Put], but returns [ErrConflict] unless the fence is still at fenceRevision, a value that
+// [FenceRevision] returned for any handle. Of all requests with the same revision, at most one is applied,
+// whichever handles, processes or proxies they pass through.
 func PutIf(ctx context.Context, kv *KV, fenceRevision int64, key string, value []byte) (revision int64, err error) {
 	if err := fencing.CheckKey(key); err != nil {
 		return 0, err

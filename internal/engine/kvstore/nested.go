@@ -8,12 +8,12 @@ import (
 	"slices"
 )
 
-// ErrNestedUpdate means that an update was called within the function of another one. The inner one
+// ErrNestedUpdate means that an update was started from within another update's function. The inner update
 // has done nothing.
 var ErrNestedUpdate = errors.New("updates cannot be nested")
 
-// CheckNotNested returns [ErrNestedUpdate] within the function of an update: in that function's goroutine
-// whatever the context, and in other goroutines if they have a context from [NewContext].
+// CheckNotNested returns [ErrNestedUpdate] if it is called from an update's function: either in that
+// function's goroutine, with any context, or in another goroutine, with a context from [NewContext].
 func CheckNotNested(ctx context.Context) error {
 	if outer, ok := ctx.Value(updateKey{}).(*Txs); ok && !outer.ended() || calledByUpdate() {
 		return fmt.Errorf("%w: the inner one would commit on its own, even if the outer one fails or runs again; "+
@@ -35,13 +35,13 @@ func NewContext(ctx context.Context, txs *Txs) context.Context {
 	return context.WithValue(ctx, updateKey{}, txs)
 }
 
-// call calls an update's function. A program may pass on any context, so this frame on the stack
-// is the only certain sign that the function is running.
+// call calls an update's function. A program may pass along any context, so this stack frame is the only
+// reliable sign that the function is running.
 //
 //go:noinline
 func call(fn func(*Txs) error, txs *Txs) error { return fn(txs) }
 
-// callFrame is the program counter that stands for call on a stack.
+// callFrame is the program counter that identifies call in a stack trace.
 var callFrame = func() uintptr {
 	var caller [1]uintptr
 	_ = call(func(*Txs) error {

@@ -8,18 +8,18 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// The goroutines of a holder share its fence, so the fence's revision says little about the records that one of them has
-// read. An update of owned handles therefore depends on those records alone:
+// The goroutines of a holder share its fence, so the fence's revision says little about the records that any one of
+// them has read. An update through owned handles therefore depends only on the records that it has read:
 //
-//   - Its first read pins a revision. If a later one finds that a fence has moved, it is repeated at that revision. So the
-//     function sees one state, even if the update never commits.
-//   - Its commit compares that what the function has seen is still the same. So it is as if the function had run at the commit.
+//   - Its first read pins a revision. A later read that finds a fence has moved is repeated at that revision, so the
+//     function sees a consistent state, even if the update never commits.
+//   - Its commit checks that nothing the function has seen has changed, so the function appears to have run at commit time.
 //
-// No goroutine waits for another one's function, which may be slow, or wait for that goroutine in turn. A delegated
-// handle has no such choice: it needs the compare of the fence to apply each write only once.
+// No goroutine waits for another's update function, which might be slow or might in turn be waiting for that goroutine.
+// A delegated handle cannot work this way: it needs the compare on the fence to apply each write only once.
 
-// pin returns the revision of the update's first read, and whether anything was written between that read and another one,
-// which has found these fences at a revision.
+// pin returns the revision of the update's first read, and reports whether anything was written between that
+// read and the current one, which found the given fences at the given revision.
 func (txs *Txs) pin(revision int64, fences Response) (first int64, moved bool) {
 	txs.mu.Lock()
 	defer txs.mu.Unlock()
@@ -38,8 +38,8 @@ func atRevision(gets []clientv3.Op, revision int64) (past []clientv3.Op) {
 	return past
 }
 
-// unchanged returns compares that hold while all that the function has seen is as it was. It returns
-// false if they are too many for a transaction, which has up to two more for each lock.
+// unchanged returns compares that hold as long as nothing that the function has seen has changed. It returns
+// false if they do not fit in one transaction, which needs up to two more compares per lock.
 func (txs *Txs) unchanged() (compares []clientv3.Cmp, ok bool) {
 	txs.mu.Lock()
 	defer txs.mu.Unlock()

@@ -14,7 +14,7 @@ import (
 type Record struct {
 	Key      string
 	Value    []byte
-	Revision int64 // of its last change; 0 if there is no such key
+	Revision int64 // the revision of its last change; 0 if there is no such key
 	Found    bool
 }
 
@@ -41,8 +41,8 @@ func (r records) one(key string, found []*mvccpb.KeyValue) Record {
 	return Record{Key: key, Value: found[0].Value, Revision: found[0].ModRevision, Found: true}
 }
 
-// all returns the records that a list has found, without a job's last run: a program that deletes
-// what it lists would let old ticks run again.
+// all returns the records that a list found, omitting the record of a job's last run. Otherwise a program
+// that deletes everything it lists would let old ticks run again.
 func (r records) all(found []*mvccpb.KeyValue) []Record {
 	list := make([]Record, 0, len(found))
 	for _, kv := range found {
@@ -54,7 +54,7 @@ func (r records) all(found []*mvccpb.KeyValue) []Record {
 	return list
 }
 
-// CheckKeyPrefix returns nil if keys can begin with prefix. The empty prefix means all keys.
+// CheckKeyPrefix returns nil if prefix is a valid key prefix. The empty prefix matches all keys.
 func CheckKeyPrefix(prefix string) error {
 	if prefix == "" {
 		return nil

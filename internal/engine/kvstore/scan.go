@@ -20,7 +20,7 @@ func (kv *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[Record, 
 			yield(Record{}, err)
 			return
 		}
-		// The fence admits this read at one revision, and all pages are read at that one.
+		// The fence admits this read at some revision, and all pages are then read at that revision.
 		op := describe("list", prefix)
 		admitted, err := kv.read(ctx, op)
 		if err != nil {

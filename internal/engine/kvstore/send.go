@@ -22,8 +22,8 @@ type Request struct {
 	If         []clientv3.Cmp
 	Then, Else []clientv3.Op
 
-	// Groupable says that it compares only its claim, and that the last operation of Then is the put
-	// of the fence. Such requests under one claim can share that put, and one transaction.
+	// Groupable means that the request compares only its claim, and that the last operation of Then is the
+	// put of the fence. Such requests under the same claim can share that put and a single transaction.
 	Groupable bool
 }
 
@@ -96,7 +96,7 @@ type Session struct {
 }
 
 // Commit applies a transaction at most once. Its error matches fencing.ErrUncertain unless the transaction
-// was not applied, and never will be. If the session has ended first, the error matches [journal.ErrOver].
+// was not applied and never will be. If the session ended first, the error matches [journal.ErrOver].
 //
 // If release is not nil, Commit calls it as soon as the write is in the journal, so that the deletions
 // which release submits go into the same transaction.
@@ -143,7 +143,7 @@ func (s *Session) trackUncertain(w *journal.Write) {
 			}
 		case <-c.Context().Done():
 		}
-		if c.Context().Err() == nil { // Close decides nothing, and ends the reads that wait
+		if c.Context().Err() == nil { // Close leaves the write undecided, and cancels the reads that wait for it
 			decided()
 		}
 	})

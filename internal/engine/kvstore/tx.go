@@ -19,26 +19,26 @@ import (
 )
 
 var (
-	// errStartOver is what a function gets from a Tx that has met a conflict. Nothing looks for it
-	// in the function's result, where it may come from another Tx.
+	// errStartOver is what a Tx returns to the update's function after a conflict. The function's result is
+	// never checked for it, because there it might come from another Tx.
 	errStartOver = errors.New("the update starts over: return this error from its function")
 
 	errEnded = errors.New("the update has ended: its Tx can be used only until the function returns")
 )
 
-// Txs has a [Tx] for each lock of an update. Their reads all see one state, and their changes are
+// Txs holds a [Tx] for each lock of an update. Their reads all see the same state, and their changes are
 // applied together.
 type Txs struct {
 	locks []string
 	all   []*Tx // in the order of locks
 
-	// source carries out reads, and then reads each fence. If it does not succeed, that is a conflict.
+	// source performs reads, and then reads each fence. A response that has not succeeded means a conflict.
 	source func(gets ...clientv3.Op) (Response, error)
 
-	// byRecord says that a write behind a fence is no conflict unless it changes what the function has seen; see readset.go.
+	// byRecord means that a write behind a fence conflicts only if it changes something that the function has seen; see readset.go.
 	byRecord bool
 
-	mu       sync.Mutex       // also for the fields of all
+	mu       sync.Mutex       // also guards the fields of each Tx
 	revision int64            // of the store at the first read
 	used     map[string]int64 // the mod revisions of the records that the function has seen, by their keys in etcd
 	absent   map[string]bool  // the keys at which it has seen no record
@@ -50,9 +50,9 @@ type Txs struct {
 	err        error // why nothing may be written, whatever the function returns
 }
 
-// Tx reads and changes the records of one lock, within an update. Its reads all see one state, and
-// its own changes. An update can change up to [MaxChanges] records. If a read or a change fails, nothing
-// is written. A Tx is safe for concurrent use until the update's function returns.
+// Tx reads and changes the records of one lock within an update. Its reads see a consistent snapshot plus its
+// own changes. An update can change up to [MaxChanges] records. If a read or a change fails, nothing is
+// written. A Tx is safe for concurrent use until the update's function returns.
 type Tx struct {
 	txs     *Txs
 	lock    string
@@ -84,8 +84,8 @@ func newTxs(space keys.Space, locks []string) *Txs {
 	return txs
 }
 
-// Of returns the Tx of one of the update's locks. With any other name, the whole update fails with
-// [fencing.ErrInvalidName], and so do the methods of the result.
+// Of returns the Tx for one of the update's locks. Given any other name, it makes the whole update fail with
+// [fencing.ErrInvalidName], and the methods of the returned Tx fail likewise.
 func (txs *Txs) Of(lock string) *Tx {
 	if i := slices.Index(txs.locks, lock); i >= 0 {
 		return txs.all[i]
@@ -115,7 +115,7 @@ func (txs *Txs) failure() error {
 	return txs.err
 }
 
-// fail records err, if it is the first reason why nothing may be written, and returns the first reason, or nil.
+// fail records err unless an earlier failure is already recorded. It returns the first failure, or nil.
 func (txs *Txs) fail(err error) error {
 	txs.mu.Lock()
 	defer txs.mu.Unlock()
@@ -123,8 +123,8 @@ func (txs *Txs) fail(err error) error {
 	return txs.err
 }
 
-// ReadFailed reports whether the store has left one of the update's reads unanswered. If it has not, an
-// error that the update's function returns says nothing about the cluster.
+// ReadFailed reports whether one of the update's reads failed to get an answer from the store. If none did,
+// an error from the update's function says nothing about the cluster.
 func ReadFailed(txs *Txs) bool {
 	txs.mu.Lock()
 	defer txs.mu.Unlock()
@@ -140,7 +140,7 @@ func (txs *Txs) isBlind() bool {
 	return txs.all[0].fence == AnyRevision && txs.changes > 0 && txs.err == nil
 }
 
-// read reads records as they were at the first read. If it cannot, that is a conflict.
+// read reads records as of the update's first read. If that is no longer possible, it records a conflict.
 func (txs *Txs) read(gets ...clientv3.Op) (Response, error) {
 	if err := txs.failure(); err != nil {
 		return Response{}, err
@@ -175,7 +175,7 @@ func (txs *Txs) read(gets ...clientv3.Op) (Response, error) {
 	return resp, nil
 }
 
-// sameFences reports whether a read has found the fences of the first one. The caller holds txs.mu.
+// sameFences reports whether a read found the same fences as the first read. The caller holds txs.mu.
 func (txs *Txs) sameFences(fences Response) bool {
 	for i, tx := range txs.all {
 		switch fence := fences.first(i).GetModRevision(); {
@@ -188,8 +188,8 @@ func (txs *Txs) sameFences(fences Response) bool {
 	return true
 }
 
-// Get returns a record's value, or nil if there is no such record. It reads that key behind all locks
-// of the update in one request, since they usually need the same one.
+// Get returns a record's value, or nil if there is no such record. It prefetches the same key behind all of
+// the update's locks in one request, since updates usually need it for each lock.
 func (tx *Tx) Get(key string) ([]byte, error) {
 	txs := tx.txs
 	if err := txs.fail(fencing.CheckKey(key)); err != nil {

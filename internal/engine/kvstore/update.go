@@ -25,16 +25,16 @@ const (
 	MaxUpdateLocks = 25
 )
 
-// retryLimit is how long an update runs its function again after conflicts.
+// retryLimit is how long an update keeps retrying its function after conflicts.
 const retryLimit = 10 * time.Second
 
-// Update calls fn, and applies all changes that it has made through tx together, or none. If fn
-// returns an error, or one of tx's methods has failed, Update writes nothing and returns that error.
-// Within another update, it returns [ErrNestedUpdate].
+// Update calls fn, and atomically applies all changes that fn made through tx. If fn returns an error, or one
+// of tx's methods has failed, Update writes nothing and returns that error. Within another update, it returns
+// [ErrNestedUpdate].
 //
-// If somebody else with the same token changes what fn has read, Update runs fn again, as
-// [Retry] does. So it must be safe to run fn more than once. If the handle is delegated,
-// or fn has read more than a transaction can compare, any write behind the lock has that effect.
+// If somebody else with the same token changes what fn has read, Update runs fn again, as [Retry] does, so fn
+// must be safe to run more than once. If the handle is delegated, or fn has read more than a transaction can
+// compare, any write behind the lock causes a retry.
 func (kv *KV) Update(ctx context.Context, fn func(tx *Tx) error) error {
 	return Set{kv}.Update(ctx, func(txs *Txs) error { return fn(txs.Of(kv.seq.Lock)) })
 }
@@ -50,8 +50,8 @@ func (s Set) Update(ctx context.Context, fn func(txs *Txs) error) error {
 	return Retry(ctx, s.locks(), func() (bool, error) { return s.TryUpdate(ctx, fn) })
 }
 
-// Retry calls run, which is one run of an update of these locks, until it ends without a conflict. It backs off in
-// between, and returns [ErrConflict] after about ten seconds.
+// Retry calls run, which makes one attempt at an update of these locks, until an attempt ends without a
+// conflict. It backs off between attempts, and returns [ErrConflict] after about ten seconds.
 func Retry(ctx context.Context, locks []string, run func() (conflict bool, err error)) error {
 	var backoff wait.Backoff
 	var deadline time.Time
@@ -102,7 +102,7 @@ func (s Set) locks() (names []string) {
 	return names
 }
 
-// CheckLocks returns an error unless one update can have these locks: 1 to [MaxUpdateLocks], and none twice.
+// CheckLocks returns an error unless names is a valid set of locks for one update: 1 to [MaxUpdateLocks], without duplicates.
 func CheckLocks(names []string) error {
 	if len(names) == 0 || len(names) > MaxUpdateLocks {
 		return fmt.Errorf("update %d locks together: want 1 to %d", len(names), MaxUpdateLocks)
@@ -114,10 +114,10 @@ func CheckLocks(names []string) error {
 // locks has a claim at any read or at the commit, or if anything was written in between. The commit
 // makes the fences of the changed records refuse all tokens that were issued before the first read.
 //
-// A lock without a fence conflicts, too: a fence that is absent again would look like one that is
-// still absent.
+// A lock without a fence also conflicts, because a fence that was created and removed in between would look
+// like one that never existed.
 //
-// The reads end with ctx. The commit ends with caller instead: after the session's end, the journal still finds out what was applied.
+// The reads use ctx. The commit uses caller instead, because the journal can still find out what was applied after the session has ended.
 func UpdateUnlocked(ctx, caller context.Context, session *Session, locks []string, fn func(txs *Txs) error) (conflict bool, err error) {
 	c := session.Core
 	op := "update " + quote(locks)
