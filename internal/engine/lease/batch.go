@@ -19,8 +19,8 @@ type renewal struct {
 	err error // ErrGone, or etcd's own
 }
 
-// batch is a set of renewals that are under way. Hedged attempts share it, so none repeats what
-// another has achieved.
+// batch is a set of renewals in flight. Hedged attempts share it, so that none repeats a renewal that another
+// has completed.
 type batch struct {
 	conn *conn.Conn
 
@@ -41,8 +41,8 @@ func renewAll(ctx context.Context, c *conn.Conn, ids []clientv3.LeaseID) []renew
 	return outcomes
 }
 
-// renew gives each of the leases an outcome. If a member refuses one of them, it ends the whole
-// stream, so the others are sent again in halves.
+// renew records an outcome for each lease. A member that refuses one renewal ends the whole stream, so the
+// unanswered ones are resent in halves.
 func (b *batch) renew(ctx context.Context, ids []clientv3.LeaseID) {
 	const bytesEach = 4000 // for the hedge delay: a follower forwards each renewal to the leader
 	_, err := conn.Hedge(conn.WithSize(ctx, bytesEach*(len(ids)-1)), b.conn, func(ctx context.Context) (struct{}, error) {
@@ -59,8 +59,8 @@ func (b *batch) renew(ctx context.Context, ids []clientv3.LeaseID) {
 	}
 }
 
-// send sends renewals to one member, and records the answers. Opening a stream costs more than a renewal does, so
-// a single one goes on the stream that the client has for its transactions, if it can.
+// send sends renewals to one member and records the answers. Opening a stream costs more than a renewal does,
+// so a single renewal uses the client's transaction stream if possible.
 func (b *batch) send(ctx context.Context, ids []clientv3.LeaseID) error {
 	if len(ids) == 1 {
 		resp, err := b.conn.RenewOnStream(ctx, ids[0])

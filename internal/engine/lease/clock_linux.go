@@ -10,8 +10,8 @@ import (
 // bootClock includes the time for which the machine was suspended, unlike Go's monotonic
 // clock: a lease keeps running while its holder is suspended.
 //
-// Reading it takes a system call. So a reading is advanced by the monotonic clock for a moment, as long
-// as the wall clock agrees, which it does not after a suspension.
+// Reading it takes a system call, so a reading is extrapolated with the monotonic clock for a short while, as
+// long as the wall clock agrees. After a suspension, the two clocks disagree.
 type bootClock struct{ last atomic.Pointer[reading] }
 
 type reading struct {

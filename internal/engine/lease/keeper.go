@@ -1,9 +1,9 @@
 // Package lease keeps etcd leases alive, and reports how long their owners can trust them.
 //
-// A lease is renewed three times per TTL. Its deadline is measured on the owner's clock, from the
-// time at which the last successful renewal was sent. If it were measured from the answer, a slow
-// member would extend it beyond the lease. A [Keeper] has the deadline of one lease; once it has
-// ended, it stays ended.
+// A lease is renewed three times per TTL. Its deadline is measured on the owner's clock, from the time at
+// which the last successful renewal was sent. If it were measured from the response, a slow member could push
+// it past the end of the lease. A [Keeper] tracks the deadline of one lease; once a Keeper has ended, it
+// stays ended.
 //
 //	sent          next renewal              deadline   end of the lease, at the earliest
 //	 │◀── TTL/3 ──▶│                           │◀─ margin ─▶│
@@ -11,8 +11,8 @@
 //
 // # Goroutines
 //
-// A Keeper has none, and no timer. A [Renewer] has one for all its leases, which ends
-// those whose deadline has passed, and starts one more for each batch of renewals.
+// A Keeper has no goroutine or timer. A [Renewer] runs one goroutine for all its leases, which ends the
+// Keepers whose deadline has passed and starts another goroutine for each batch of renewals.
 package lease
 
 import (
@@ -53,20 +53,20 @@ type Keeper struct {
 	done    chan struct{}     // closed when the Keeper has ended
 	waiter  context.Context   // if set, the call that waits with this lease; see [Renewer.KeepForWaiter]
 
-	// The following fields are under renewer.mu.
+	// The following fields are guarded by renewer.mu.
 	ttl      time.Duration // as granted
 	deadline time.Duration
 	next     time.Duration // when the Renewer has to act: to renew it, or at the deadline
 	index    int           // in the Renewer's schedule; -1 if it is not there
 	renewing bool          // a renewal is under way
-	again    bool          // and RenewNow has been called since it was sent
+	again    bool          // RenewNow was called after that renewal was sent
 	refusal  error         // the last refusal since a renewal succeeded, if any
-	backoff  wait.Backoff  // of the failures since then
+	backoff  wait.Backoff  // for the failures since the last success
 	cause    error         // why it ended; nil while it lasts
 }
 
-// trustedUntil returns the deadline that a renewal sets: 10 % of the TTL before the lease
-// can end, and at least minMargin.
+// trustedUntil returns the deadline that a renewal sets: the earliest end of the lease, less a margin of 10%
+// of the TTL or minMargin, whichever is greater.
 func trustedUntil(sent, ttl time.Duration) time.Duration {
 	return sent + ttl - max(ttl/10, minMargin)
 }
@@ -104,8 +104,8 @@ func (k *Keeper) record(sent time.Duration, outcome renewal) {
 	r.schedule(k, sent+max(pause, minRenewPause))
 }
 
-// Err returns nil while the lease can be trusted, and then the reason why it cannot. It
-// reads the clock.
+// Err returns nil while the lease can be trusted, and afterwards the reason why it cannot. It reads the
+// clock.
 func (k *Keeper) Err() error {
 	r := k.renewer
 	now := r.clock.Now()
@@ -142,14 +142,14 @@ func (k *Keeper) End(cause error) {
 // Done returns a channel that is closed when the Keeper has ended.
 func (k *Keeper) Done() <-chan struct{} { return k.done }
 
-// TTL returns the time to live that the cluster granted last.
+// TTL returns the time to live that the cluster most recently granted.
 func (k *Keeper) TTL() time.Duration {
 	k.renewer.mu.Lock()
 	defer k.renewer.mu.Unlock()
 	return k.ttl
 }
 
-// Left returns the time until the deadline. Once that has passed, it is not positive.
+// Left returns the time until the deadline, which is zero or negative once the deadline has passed.
 func (k *Keeper) Left() time.Duration {
 	k.renewer.mu.Lock()
 	defer k.renewer.mu.Unlock()

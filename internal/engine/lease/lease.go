@@ -17,15 +17,15 @@ type Lease struct {
 	ID  clientv3.LeaseID
 	TTL time.Duration // as granted; 0 if that is not known
 
-	Cluster uint64 // the ID of the cluster that has granted it; only Grant and TryGrant set it
+	Cluster uint64 // the ID of the cluster that granted the lease; set only by Grant and TryGrant
 
 	conn  *conn.Conn
 	clock Clock
 	sent  time.Duration // when the TTL began, at the earliest
 }
 
-// Grant requests a lease. If the answer is lost or late, it requests another. The spare
-// one ends after its TTL, with nothing attached to it.
+// Grant requests a lease. If the answer is lost or late, it requests another. The unused lease expires after
+// its TTL, with nothing attached to it.
 func Grant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration) (*Lease, error) {
 	return conn.Hedge(ctx, c, granter(c, clock, ttl))
 }
@@ -51,13 +51,12 @@ func granter(c *conn.Conn, clock Clock, ttl time.Duration) func(context.Context)
 	}
 }
 
-// Of returns the lease with an ID, whoever has granted it.
+// Of returns the lease with the given ID, regardless of who granted it.
 func Of(c *conn.Conn, clock Clock, id int64) *Lease {
 	return &Lease{ID: clientv3.LeaseID(id), conn: c, clock: clock}
 }
 
-// Renew renews the lease once, and returns it with the TTL that has begun. If the lease has ended,
-// the error is ErrGone.
+// Renew renews the lease once, and returns it with its new TTL. If the lease has ended, the error is ErrGone.
 func (l *Lease) Renew(ctx context.Context) (*Lease, error) {
 	renewed := &Lease{ID: l.ID, conn: l.conn, clock: l.clock, sent: l.clock.Now()}
 	outcome := renewAll(ctx, l.conn, []clientv3.LeaseID{l.ID})[0]
@@ -68,7 +67,7 @@ func (l *Lease) Renew(ctx context.Context) (*Lease, error) {
 	return renewed, nil
 }
 
-// Revoke ends the lease, and deletes its keys. It is no error if it has ended already.
+// Revoke ends the lease and deletes its keys. It is not an error if the lease has already ended.
 func (l *Lease) Revoke(ctx context.Context) error {
 	_, err := conn.Hedge(ctx, l.conn, func(ctx context.Context) (*clientv3.LeaseRevokeResponse, error) {
 		return l.conn.Etcd.Revoke(ctx, l.ID)

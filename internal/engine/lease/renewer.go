@@ -20,16 +20,16 @@ const (
 	// suspended, so a loss is noticed up to this long after it resumes.
 	clockPoll = 250 * time.Millisecond
 
-	// minRenewPause and maxRenewPause limit the backoff after a renewal that has failed. A member that is
-	// down or slow does not cause one: [conn.Hedge] tries the others within the same renewal.
+	// minRenewPause and maxRenewPause bound the backoff after a failed renewal. A member that is down or slow
+	// does not make a renewal fail, because [conn.Hedge] tries the others within the same renewal.
 	minRenewPause = 50 * time.Millisecond
 	maxRenewPause = 2 * time.Second
 
-	// maxBatch is how many renewals share a stream. They and their answers fit into its window.
+	// maxBatch is how many renewals share a stream. The requests and their answers fit in the stream's flow control window.
 	maxBatch = 256
 
-	// maxBatches is how many full batches are under way at the same time. A backlog has to wait in the
-	// client: at the members, all of it would time out together.
+	// maxBatches is how many full batches may be in flight at once. A backlog must wait in the client,
+	// because at the members it would all time out together.
 	maxBatches = 2
 
 	// never is a deadline that no clock reaches.
@@ -42,13 +42,13 @@ type Renewer struct {
 	clock   Clock
 	renew   func(context.Context, []clientv3.LeaseID) []renewal
 	observe func(took time.Duration, err error)
-	wake    chan struct{} // the first of the keepers has changed
+	wake    chan struct{} // signaled when the first keeper changes
 	work    sync.WaitGroup
 	slots   *semaphore.Weighted // one for each renewal that is under way
 
 	mu      sync.Mutex
 	keepers schedule
-	running bool // run has not returned; it does when there are no keepers
+	running bool // run is active; it returns when there are no keepers
 }
 
 // NewRenewer returns a Renewer that calls observe after each renewal.
@@ -79,8 +79,8 @@ func (r *Renewer) Keep(l *Lease, onEnd func(cause error)) *Keeper {
 	}
 }
 
-// KeepForWaiter renews a lease until stop is called or the lease is gone, with the login that ctx carries. It begins
-// at once if the lease's TTL is not known. There is no deadline: a waiter relies on nothing, and its lease may outlast an outage.
+// KeepForWaiter renews a lease, using the login in ctx, until stop is called or the lease is gone. If the lease's TTL is not known, the
+// first renewal is sent at once. There is no deadline, because a waiter relies on nothing and its lease may outlast an outage.
 func (r *Renewer) KeepForWaiter(ctx context.Context, l *Lease) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	k := r.Keep(l, func(error) { cancel() })
@@ -155,7 +155,7 @@ func (r *Renewer) run() {
 	}
 }
 
-// startWhatIsDue returns the time until there is more to do, or false if there are no Keepers.
+// startWhatIsDue starts the renewals that are due. It returns the time until there is more to do, or false if there are no Keepers.
 func (r *Renewer) startWhatIsDue(ctx context.Context) (pause time.Duration, more bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -163,7 +163,7 @@ func (r *Renewer) startWhatIsDue(ctx context.Context) (pause time.Duration, more
 	var due []*Keeper
 	for len(r.keepers) > 0 {
 		k := r.keepers[0]
-		joins := len(due) > 0 && !k.renewing && k.next-now < k.ttl/30 // a tenth of its interval early
+		joins := len(due) > 0 && !k.renewing && k.next-now < k.ttl/30 // up to a tenth of its interval early
 		if k.next > now && !joins {
 			break
 		}
@@ -190,8 +190,8 @@ func (r *Renewer) startWhatIsDue(ctx context.Context) (pause time.Duration, more
 	return r.keepers[0].next - now, true
 }
 
-// attempt renews a batch once. It waits until the first deadline: hedging finds another member if
-// one hangs, and if all are slow, a new attempt would only go to the end of their queues.
+// attempt renews a batch once, waiting until the earliest deadline in the batch. Hedging finds another member
+// if one hangs, and if all are slow, a new attempt would only go to the back of their queues.
 func (r *Renewer) attempt(running context.Context, batch []*Keeper) {
 	if r.slots.Acquire(running, int64(len(batch))) != nil {
 		return
@@ -213,7 +213,7 @@ func (r *Renewer) attempt(running context.Context, batch []*Keeper) {
 	outcomes := r.renew(ctx, ids)
 	took := r.clock.Now() - sent
 	for i, k := range batch {
-		// A renewal that was cut short says nothing, unless the deadline did that by ending the last Keeper.
+		// A canceled renewal is not reported, unless it was canceled because the last Keeper reached its deadline.
 		if outcomes[i].err == nil || running.Err() == nil || errors.Is(k.Err(), ErrDeadline) {
 			r.observe(took, outcomes[i].err)
 		}

@@ -15,31 +15,31 @@ import (
 )
 
 const (
-	// monitorDelay is how long a claim is held before it is watched, at least; at most twice as long.
-	// Most locks are released before that, and cost no watch.
+	// A claim is watched once it has been held for between monitorDelay and twice that. Most locks are
+	// released sooner, and never need a watch.
 	monitorDelay = 250 * time.Millisecond
 
 	// claimsPerRead is how many claims are checked in one transaction; etcd allows 128 operations.
 	claimsPerRead = 100
 
-	// restFactor is how much longer the ClaimWatcher rests between these than it has worked. After an election, a
-	// whole fleet watches its claims anew, and must leave the members time for its renewals.
+	// After each full batch of claims, the ClaimWatcher rests restFactor times as long as the batch took. After an
+	// election, a whole fleet re-creates its watches, and must leave the members time for its renewals.
 	restFactor = 4
 
-	// monitorPause is the average pause before a stream that has failed is opened again. It outlasts most of
-	// an election, after which a fleet's renewals must come first. If the client has only moved to another member,
-	// the pause counts from when the stream was opened, so a single move leaves no gap.
+	// monitorPause is the average delay before a failed stream is reopened. It outlasts most of an election,
+	// after which the fleet's renewals must come first. If the client has merely moved to another member, the
+	// delay counts from when the stream was opened, so a single move leaves no gap.
 	monitorPause = 2 * time.Second
 )
 
-// ClaimWatcher tells the holders of a client when somebody else deletes their claims. It sends nothing while
+// ClaimWatcher notifies a client's holders when somebody else deletes their claims. It sends nothing while
 // nothing changes.
 //
 // All claims are watched over one stream. A watch begins at the member's current revision, and the
 // claim is read after that, so no deletion is missed. If the stream fails, or the client moves on to
 // another member, all claims are watched and read anew.
 //
-// Run has one goroutine, and two more while there is a stream. A ClaimWatcher is safe for concurrent use.
+// Run uses one goroutine, and two more while a stream is open. A ClaimWatcher is safe for concurrent use.
 type ClaimWatcher struct {
 	conn   *conn.Conn
 	due    *time.Timer // fires when Run has to look for changes
@@ -66,8 +66,8 @@ func NewClaimWatcher(c *conn.Conn) *ClaimWatcher {
 	return &ClaimWatcher{conn: c, due: time.NewTimer(monitorDelay), unwatched: map[int64]*heldClaim{}, watched: map[int64]*heldClaim{}}
 }
 
-// Add monitors a claim until Remove is called with the result. If the claim is deleted, it calls gone,
-// perhaps more than once. gone must not block.
+// Add monitors a claim until Remove is called with the returned ID. If the claim is deleted, gone is called,
+// possibly more than once. gone must not block.
 func (cw *ClaimWatcher) Add(e Entry, lease clientv3.LeaseID, gone func()) (id int64) {
 	cw.mu.Lock()
 	defer cw.mu.Unlock()
@@ -89,8 +89,8 @@ func (cw *ClaimWatcher) Remove(id int64) {
 	cw.schedule()
 }
 
-// schedule lets the timer run while there are changes, and only then, so that a brief lock wakes no goroutine.
-// The caller holds cw.mu.
+// schedule runs the timer only while there are pending changes, so that a briefly held lock wakes no
+// goroutine. The caller holds cw.mu.
 func (cw *ClaimWatcher) schedule() {
 	changes := len(cw.unwatched)+len(cw.obsolete) > 0
 	switch {
@@ -139,7 +139,7 @@ func (cw *ClaimWatcher) awaitChanges(ctx context.Context) (fresh []*heldClaim, o
 	return nil, nil, false
 }
 
-// takeChanges counts the claims that are old enough as watched, and returns them with the watches to cancel.
+// takeChanges marks the claims that are old enough as watched, and returns them along with the watches to cancel.
 func (cw *ClaimWatcher) takeChanges() (fresh []*heldClaim, obsolete []int64) {
 	cw.mu.Lock()
 	defer cw.mu.Unlock()
@@ -166,8 +166,8 @@ func (cw *ClaimWatcher) unwatchAll() {
 	cw.obsolete = nil
 }
 
-// stream watches the fresh claims and later ones over one stream, until moved is closed. It returns nil when none is
-// left, and otherwise why the stream has ended.
+// stream watches the fresh claims, and later ones, over a single stream until moved is closed. It returns nil
+// when no claims are left, and otherwise the reason why the stream ended.
 func (cw *ClaimWatcher) stream(running context.Context, fresh []*heldClaim, moved <-chan struct{}) error {
 	var work sync.WaitGroup
 	defer work.Wait()
@@ -196,7 +196,7 @@ func (cw *ClaimWatcher) stream(running context.Context, fresh []*heldClaim, move
 			if err := cw.watch(ctx, stream, claims, created); err != nil {
 				return err
 			}
-			// The read outlasts the stream, or a client that keeps moving would never learn that a claim is gone.
+			// The read must outlive the stream, or a client that keeps moving would never learn that a claim is gone.
 			if err := cw.check(running, claims); err != nil {
 				return err
 			}
@@ -250,7 +250,7 @@ func (cw *ClaimWatcher) watch(ctx context.Context, stream pb.Watch_WatchClient, 
 	return nil
 }
 
-// storedKey returns a claim's key as the members know it. That may be wrong if the claim is gone.
+// storedKey returns a claim's key as the members store it. The result may be wrong if the claim is gone.
 func (cw *ClaimWatcher) storedKey(ctx context.Context, claim *heldClaim) ([]byte, error) {
 	if cw.prefix == nil {
 		prefix, found, err := cw.conn.KeyPrefix(ctx, claim.lease, claim.Key)
@@ -296,7 +296,7 @@ func (cw *ClaimWatcher) receive(stream pb.Watch_WatchClient, created chan<- stru
 		case resp.Created:
 			created <- struct{}{}
 		case claim != nil && len(resp.Events) > 0:
-			// A member that is behind also shows the end of an earlier claim with the same key.
+			// A member that is behind may also report the deletion of an earlier claim with the same key.
 			if last := resp.Events[len(resp.Events)-1]; last.Kv.ModRevision > int64(claim.Token) {
 				claim.gone()
 			}

@@ -33,7 +33,7 @@ func (q *Queue) AgreeOnLimit(ctx context.Context, c *conn.Conn) error {
 		txn.Then = []clientv3.Op{clientv3.OpPut(key, strconv.Itoa(q.Limit)), clientv3.OpPut(q.Space.LimitAuto(q.Lock), "")}
 	}
 
-	// It first expects that there is no limit. Comparing the revision keeps a late duplicate from undoing a later change.
+	// Start by assuming that no limit is stored. Comparing the revision keeps a late duplicate from undoing a later change.
 	var found *mvccpb.KeyValue
 	for {
 		expected := found.GetModRevision()

@@ -1,9 +1,9 @@
-// Package queue reads and watches the queues of locks and semaphores in etcd. Sessions and holds
-// both go through it: they put claims with [Queue.Enqueue], and wait with [Wait]. A [ClaimWatcher] tells
-// holders when their claims are deleted. Those who only look at queues use [keys.Queues].
+// Package queue reads and watches the queues of locks and semaphores in etcd. Both sessions and holds use it:
+// they put claims with [Queue.Enqueue] and wait with [Wait]. A [ClaimWatcher] notifies holders when their
+// claims are deleted. Code that only inspects queues uses [keys.Queues].
 //
-// Who holds is decided by [keys.Rule]. Queues can be long, so only as many claims are read as that
-// rule needs.
+// [keys.Rule] decides which claims hold. Queues can be long, so only as many claims are read as that rule
+// needs.
 package queue
 
 import (
@@ -44,7 +44,7 @@ func (q Queue) Prefix() string {
 	return q.Space.Queue(q.Lock)
 }
 
-// SealAt returns the place for a seal that a user of this queue may write.
+// SealAt returns a location for a seal that any user of this queue may write to.
 func (q Queue) SealAt() string { return keys.SealAt(q.Lock, q.Mode == keys.Permit) }
 
 // Enqueue returns the conditions for a new claim, and the operation that puts it.
@@ -71,8 +71,8 @@ func (q Queue) Tail(token fencing.Token, opts ...clientv3.OpOption) clientv3.Op 
 	return q.read(1, clientv3.SortDescend, append(opts, clientv3.WithMaxCreateRev(int64(token)))...)
 }
 
-// Place is like Tail, for [Queue.Position]. If it can, it reads only keys, which etcd has in
-// its index: that keeps long queues cheap.
+// Place is like Tail, but for [Queue.Position]. Where possible it reads only keys, which etcd keeps in its
+// index, so that long queues stay cheap.
 func (q Queue) Place(token fencing.Token, opts ...clientv3.OpOption) clientv3.Op {
 	opts = append(slices.Clip(opts), clientv3.WithMaxCreateRev(int64(token)))
 	if !q.placeHasValues() {
@@ -85,7 +85,7 @@ func (q Queue) Place(token fencing.Token, opts ...clientv3.OpOption) clientv3.Op
 // there are too many for [Locate] to compare.
 func (q Queue) placeHasValues() bool { return q.Mode == keys.Shared || q.Limit > maxNearest }
 
-// Head reads the oldest claims: as many as decide whether a new claim would hold at once.
+// Head reads the oldest claims, as many as are needed to decide whether a new claim would hold at once.
 func (q Queue) Head(opts ...clientv3.OpOption) clientv3.Op {
 	return q.read(0, clientv3.SortAscend, opts...)
 }
@@ -102,8 +102,8 @@ func (q Queue) read(extra int, order clientv3.SortOrder, opts ...clientv3.OpOpti
 	return clientv3.OpGet(q.Prefix(), opts...)
 }
 
-// Predecessor returns the claim that a claim has to wait for, or nil if it holds. ahead are the
-// claims before it that Tail or Head has read.
+// Predecessor returns the claim that a claim has to wait for, or nil if it holds. ahead contains the earlier
+// claims, as read by Tail or Head.
 func (q Queue) Predecessor(ahead []*mvccpb.KeyValue) *keys.Claim {
 	var claims []keys.Claim
 	for _, kv := range ahead {

@@ -16,22 +16,22 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// PollInterval is how often a waiter reads its queue without an event, at least. It does not watch
-// its own claim, and so finds out in this way if that was broken.
+// PollInterval is the minimum interval at which a waiter polls its queue when there are no events. A waiter
+// does not watch its own claim, so polling is how it finds out that the claim was broken.
 const PollInterval = 10 * time.Second
 
 const (
-	// maxNearest is the highest limit of a semaphore whose waiters watch and compare single claims.
+	// maxNearest is the highest semaphore limit for which waiters watch and compare individual claims.
 	maxNearest = 16
 
-	// longQueue is the length of a semaphore's queue, in multiples of its limit, above which waiters watch single claims.
+	// longQueue is the queue length, as a multiple of the semaphore's limit, above which waiters watch individual claims.
 	longQueue = 8
 )
 
-// ErrClaimGone means that a claim left its queue before it held.
+// ErrClaimGone means that a claim left its queue before it was granted.
 var ErrClaimGone = errors.New("its claim left the queue while it waited")
 
-// Entry is a claim of the caller's own.
+// Entry is one of the caller's own claims.
 type Entry struct {
 	Queue
 	Key   string
@@ -45,14 +45,14 @@ func present(key string, token fencing.Token) clientv3.Cmp {
 	return clientv3.Compare(clientv3.CreateRevision(key), "=", int64(token))
 }
 
-// Position is the place of claims that were put together, at one revision.
+// Position is the place in their queues, at one revision, of claims that were put together.
 type Position struct {
 	Ahead    *keys.Claim // a claim that one of them waits for, of which only the key and token may be known; nil if they all hold
 	NoLease  bool        // Ahead is known to have no lease, so it never ends by itself
 	Revision int64
 
-	nearest []*mvccpb.KeyValue // for a permit: the claims right ahead, one of which has to end first
-	length  int64              // of the queue, with the claims behind
+	nearest []*mvccpb.KeyValue // for a permit: the claims immediately ahead, one of which must end first
+	length  int64              // of the whole queue, including later claims
 }
 
 // Position returns the position of a claim, given what [Queue.Place] has read at a revision.
@@ -83,15 +83,15 @@ func (at Position) sameAs(other Position) bool {
 	return slices.EqualFunc(at.nearest, other.nearest, func(a, b *mvccpb.KeyValue) bool { return a.CreateRevision == b.CreateRevision })
 }
 
-// Wait returns when all entries hold at one revision. It starts from a position that the caller has
-// read. If it meets a claim that would never end by itself, it returns with that one ahead.
+// Wait blocks until all entries hold at the same revision. It starts from a position that the caller has read. If it
+// finds a claim ahead that will never end by itself, it returns a position with that claim in Ahead.
 //
 // A waiter watches only its predecessor, so a release wakes one waiter however many there are. It
 // then reads the queue, because there may be others ahead, and its own claim may be gone. Entries
 // that were put at one revision have the same order in all their queues, so they cannot deadlock.
 //
-// If ctx ends while a read has been unanswered for the request timeout, the error matches [fencing.ErrUnavailable], too.
-// A watch is just as silent if its member hangs, so the waiter also reads its queue at lookAt, unless that is zero.
+// If ctx ends while a read has gone unanswered for the request timeout, the error also matches [fencing.ErrUnavailable]. A watch
+// on a hung member looks the same as a quiet one, so the waiter also reads its queue at lookAt, unless that is zero.
 func Wait(ctx context.Context, c *conn.Conn, entries []Entry, at Position, lookAt time.Time) (Position, error) {
 	locate := func(last *Position, since int64) (Position, error) {
 		began := time.Now()
@@ -121,9 +121,9 @@ func Wait(ctx context.Context, c *conn.Conn, entries []Entry, at Position, lookA
 
 // watched returns what a waiter watches.
 //
-// A permit cannot hold before one of the nearest claims has ended. A waiter that has arrived at the end of a long queue
-// watches each of these: if all waiters watched the whole queue, every release would send an event to each of them.
-// When one of those claims ends, the waiter is near the front, and one watch on the whole queue is cheaper.
+// A permit cannot be granted until one of the nearest claims has ended. A waiter that has just joined a long queue watches each
+// of those claims, because if all waiters watched the whole queue, every release would send an event to all of them. Once one of
+// those claims ends, the waiter is near the front, and a single watch on the whole queue is cheaper.
 func watched(entries []Entry, at Position, arrived bool) conn.Watched {
 	w := conn.Watched{
 		Keys:    []string{at.Ahead.Key},
@@ -145,7 +145,7 @@ func watched(entries []Entry, at Position, arrived bool) conn.Watched {
 			w.Matters = func(key []byte) bool { return matters[string(key)] }
 		}
 	}
-	if len(entries) > 1 { // if one of them is gone, the others must not be in anybody's way
+	if len(entries) > 1 { // if one claim is gone, the others must not keep blocking their queues
 		w.Poll /= 3
 	}
 	return w
@@ -153,7 +153,7 @@ func watched(entries []Entry, at Position, arrived bool) conn.Watched {
 
 // Locate reads the position of entries, and fails with [ErrClaimGone] unless they all exist.
 //
-// last, if not nil, is their position so far. While the claims that it waits for exist, the queues are not read.
+// last, if not nil, is their previous position. As long as the claims that they were waiting for exist, the queues are not read.
 //
 // since, if not 0, is a revision that the current member has reached, and that includes every change that
 // matters; the read then needs no quorum.
@@ -174,7 +174,7 @@ func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, 
 		for _, claim := range last.nearest {
 			txn.If = append(txn.If, present(string(claim.Key), fencing.Token(claim.CreateRevision)))
 		}
-		txn.Then = []clientv3.Op{clientv3.OpGet(last.Ahead.Key, opts...)} // etcd asks a quorum only if there is something to read
+		txn.Then = []clientv3.Op{clientv3.OpGet(last.Ahead.Key, opts...)} // etcd consults a quorum only if there is a read
 		txn.Else = reads
 	}
 

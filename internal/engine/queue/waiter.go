@@ -18,29 +18,29 @@ import (
 // ErrLocked means that a request did not acquire its lock.
 var ErrLocked = errors.New("locked")
 
-// lastLookTimeout is how long a request whose context has ended takes to name the holder.
+// lastLookTimeout is how long a request whose context has ended may take to look up the holder.
 const lastLookTimeout = 250 * time.Millisecond
 
 // Refusal says what is known about why a request did not acquire its lock.
 type Refusal struct {
-	Queues      []Queue     // the one that is taken or, without a Holder, all those of the request
+	Queues      []Queue     // the queue that is taken or, if Holder is nil, all of the request's queues
 	Holder      *keys.Claim // nil if it could not be read in time, or has left since
 	Ahead       int         // how many claims were ahead of the request; 0 if they were not counted
 	Unconfirmed bool        // the cluster did not answer in time when the request gave up
 }
 
-// Waiter is a request that wants its turn in some queues: that of a process, or a remote one. It only reads.
+// Waiter is a local or remote request that waits for its turn in some queues. It only reads.
 type Waiter struct {
 	Conn    *conn.Conn
 	Queues  []Queue
 	Entries []Entry // its claim in each of them; none if it has put none yet
 
-	// Refuse returns the caller's error for a Refusal. That must match [ErrLocked].
+	// Refuse returns the caller's error for a Refusal. The error must match [ErrLocked].
 	Refuse func(Refusal) error
 }
 
-// Wait returns nil when the claims hold, starting from a position that the caller has read. If ctx times out before
-// that, or maxWait passes unless it is 0, it gives up.
+// Wait returns nil when the claims hold, starting from a position that the caller has read. It gives up if
+// ctx times out first, or if maxWait is not 0 and elapses.
 func (w Waiter) Wait(ctx context.Context, at Position, maxWait time.Duration) error {
 	waiting := ctx
 	if maxWait > 0 {
@@ -48,8 +48,8 @@ func (w Waiter) Wait(ctx context.Context, at Position, maxWait time.Duration) er
 		waiting, cancel = context.WithTimeout(ctx, maxWait)
 		defer cancel()
 	}
-	// After the caller's deadline, there is no time to tell a slow cluster from one that hangs. So a
-	// last read begins early enough to have the whole request timeout.
+	// After the caller's deadline, there is no time to tell a slow cluster from a hung one. So a final read
+	// starts early enough to get the full request timeout.
 	var lookAt time.Time
 	if deadline, ok := ctx.Deadline(); ok {
 		lookAt = deadline.Add(-w.Conn.Timeout() * 3 / 2)
@@ -65,12 +65,12 @@ func (w Waiter) Wait(ctx context.Context, at Position, maxWait time.Duration) er
 	return err
 }
 
-// GiveUp reads who holds the lock, and refuses a request that waits no longer. It returns nil if the claims
-// have come to hold at the last moment, while ctx lasts.
+// GiveUp reads who holds the lock, and refuses a request that has stopped waiting. It returns nil if the
+// claims were granted at the last moment and ctx has not ended.
 //
-// Once ctx has ended, there is little time for that read, and such a short timeout does not indicate an outage.
-// behindClaim says that the request was waiting behind a claim, with no sign of an outage. It is then refused
-// without a holder's name, unless no member can be reached, or the members say that they have no leader.
+// Once ctx has ended, that read gets little time, and such a short timeout does not indicate an outage. behindClaim
+// means that the request was waiting behind a claim, with no sign of an outage. If the read then times out, the request
+// is refused without naming a holder, unless no member is reachable or the members report that they have no leader.
 func (w Waiter) GiveUp(ctx context.Context, behindClaim bool) error {
 	ended := conn.CallerErr(ctx)
 	if ended != nil {
@@ -83,7 +83,7 @@ func (w Waiter) GiveUp(ctx context.Context, behindClaim bool) error {
 		token = w.Entries[0].Token
 	}
 	locked := w.Refuse(Refusal{Queues: w.Queues})
-	first := 0 // in how many queues its own claim is the first
+	first := 0 // the number of queues in which the request's own claim is first
 	for _, q := range w.Queues {
 		holder, ahead, err := q.Holder(ctx, w.Conn, token)
 		switch {
@@ -112,8 +112,8 @@ func (w Waiter) GiveUp(ctx context.Context, behindClaim bool) error {
 	return locked
 }
 
-// RefuseIfTaken refuses a try if a new claim would have to wait, given what [Queue.Head] has read for each queue.
-// A try looks before it writes, so that a failed one does not cost every member a transaction.
+// RefuseIfTaken refuses a non-blocking request if a new claim would have to wait, given what [Queue.Head] read for each
+// queue. Such a request reads before it writes, so that a failure does not cost every member a transaction.
 func (w Waiter) RefuseIfTaken(heads []*pb.ResponseOp) error {
 	for i, q := range w.Queues {
 		head := heads[i].GetResponseRange()
