@@ -16,16 +16,16 @@ import (
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// maxWaitingTTL limits a hold's TTL until it is acquired. If its caller is gone by then, nobody
-// else would release it.
+// maxWaitingTTL limits a hold's TTL until it is acquired, because if its caller disappears before then,
+// nobody else would release it.
 const maxWaitingTTL = time.Minute
 
 // Acquire takes a lock that outlives the client. It returns a *client.LockedError if the lock is still taken after
 // req.Wait, and ErrUnavailable if its claim cannot be put within the request timeout.
 //
-// A request that names no session leaves nothing if it fails: if ctx ends while it has a claim, it takes up to the
-// request timeout to delete that. Only after ErrUncertain may a claim be left: for at most a minute, or, if the error
-// names its sequencer, for the time that the error says. For other requests, see [Request.Session].
+// A request that names no session leaves nothing behind if it fails: if ctx ends while it has a claim, Acquire takes up
+// to the request timeout to delete the claim. A claim can be left behind only after ErrUncertain: for at most a minute
+// or, if the error names its sequencer, for the time that the error states. For other requests, see [Request.Session].
 //
 // An overloaded cluster refuses to raise a TTL above a minute. Acquire then keeps the lock, and retries for as long as it may wait.
 func Acquire(ctx context.Context, c *core.Core, req Request) (Hold, error) {
@@ -41,12 +41,12 @@ func Acquire(ctx context.Context, c *core.Core, req Request) (Hold, error) {
 	return core.WhileOpen(ctx, c, r.acquire)
 }
 
-// acquire takes the steps of every request.
+// acquire performs the steps that every request goes through.
 //
-// The token is the revision at which the claim was put, so tokens rise in the order of the queue. A claim holds once it
-// has been seen, at one revision, to exist with none ahead of it. No claim can get ahead of it after that.
+// The token is the revision at which the claim was put, so tokens rise in queue order. A claim holds once a single read
+// has shown that it exists and that no claim is ahead of it. No claim can get ahead of it after that.
 func (r *request) acquire(ctx context.Context) (Hold, error) {
-	// Put the claim, or find that of an earlier attempt, and read what is ahead of it.
+	// Put the claim, or find the one from an earlier attempt, and read what is ahead of it.
 	at, err := r.enqueue(ctx)
 	if err != nil {
 		return Hold{}, r.fail(ctx, err)
@@ -65,7 +65,7 @@ func (r *request) acquire(ctx context.Context) (Hold, error) {
 		return Hold{}, r.fail(ctx, err)
 	}
 
-	// The claim holds. In an open session it lasts as long as that does, whereas the TTL of a hold begins now.
+	// The claim holds. In an open session it lasts as long as the session, whereas the TTL of a hold starts now.
 	held := Hold{ID: r.id()}
 	if r.IsHold() {
 		if held.TTL, err = r.startTTL(ctx); err != nil {
@@ -75,7 +75,7 @@ func (r *request) acquire(ctx context.Context) (Hold, error) {
 	return held, nil
 }
 
-// enqueue puts the claim, or finds that of an earlier attempt, and returns its position.
+// enqueue puts the claim, or finds the one from an earlier attempt, and returns its position.
 func (r *request) enqueue(ctx context.Context) (queue.Position, error) {
 	c := r.core
 	if r.Wait == 0 { // a lock that this client has released must not look taken
@@ -95,7 +95,7 @@ func (r *request) enqueue(ctx context.Context) (queue.Position, error) {
 	return at, r.queueError(ctx, err)
 }
 
-// wait returns nil when the claim holds, and a *LockedError if the request's time is up before that.
+// wait returns nil when the claim holds, or a *client.LockedError if the request's time is up first.
 func (r *request) wait(ctx context.Context, at queue.Position) error {
 	if r.Wait == 0 {
 		return r.waiter().GiveUp(ctx, true)
@@ -148,7 +148,7 @@ func (r *request) settleTry(ctx context.Context, outcome error) (err error) {
 	return outcome
 }
 
-// checkHolds returns nil if a claim that somebody has made final holds. Any user of the queue may have rewritten it.
+// checkHolds verifies that a claim which somebody else made final really holds, since any user of the queue could have rewritten it.
 func (r *request) checkHolds(ctx context.Context) error {
 	at, err := queue.Locate(ctx, r.core.Conn, r.entries, nil, 0)
 	if err != nil || at.Ahead != nil {
@@ -161,14 +161,14 @@ func (r *request) checkHolds(ctx context.Context) error {
 func (r *request) startTTL(ctx context.Context) (time.Duration, error) {
 	c := r.core
 	if r.TTL <= maxWaitingTTL {
-		if granted := r.session.lease.TTL; granted != 0 && r.alone { // by this call, a moment ago
+		if granted := r.session.lease.TTL; granted != 0 && r.alone { // granted by this call, a moment ago
 			return granted, nil
 		}
 		return renewHold(ctx, c, r.id(), 0)
 	}
 
-	// While the members refuse the longer TTL because they are behind, each attempt renews the one
-	// that the claim has, so it keeps the lock.
+	// While the members refuse the longer TTL because they are behind, each attempt renews the claim's
+	// current lease, so the claim keeps the lock.
 	r.extended = true
 	backoff := wait.Backoff{Max: time.Second}
 	for {

@@ -1,6 +1,6 @@
 package remote
 
-// A claim as it is stored: how it is found, rewritten and deleted.
+// This file finds, rewrites and deletes stored claims.
 
 import (
 	"context"
@@ -19,7 +19,7 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// storedClaim is a claim as it was last read. The zero storedClaim is gone.
+// storedClaim is a claim as it was last read. The zero value means that the claim is gone.
 type storedClaim struct {
 	keys.Claim
 	revision int64 // the key's mod revision, which changes with its lease and its value
@@ -32,7 +32,7 @@ func decodeClaim(lock string, kv *mvccpb.KeyValue) storedClaim {
 // put rewrites the claim, with or without the announcement of a move.
 func (claim storedClaim) put(moving bool, lease clientv3.OpOption) clientv3.Op {
 	claim.Moving = moving
-	claim.User = "" // a member names the caller, who may be another user than the one that has put the claim
+	claim.User = "" // the member fills in the caller, who may differ from the user who put the claim
 	return clientv3.OpPut(claim.Key, claim.Encode(), lease)
 }
 
@@ -46,8 +46,8 @@ func (claim storedClaim) checkIsRemote() error {
 	return nil
 }
 
-// findClaim reads a claim of any kind, and reports whether the queue's rule admits it if read also returns the
-// claims ahead. If token is not 0, the claim must have it.
+// findClaim reads a claim of any kind. If read also returns the claims ahead, findClaim reports whether the
+// claim holds under the queue's rule. If token is not 0, the claim must have that token.
 func findClaim(ctx context.Context, c *core.Core, q queue.Queue, read clientv3.Op, token fencing.Token) (storedClaim, bool, error) {
 	resp, err := c.Conn.Read(ctx, "read its claim", conn.Txn{Then: []clientv3.Op{read}})
 	if err != nil {
@@ -81,8 +81,8 @@ func findHolder(ctx context.Context, c *core.Core, q queue.Queue, token fencing.
 	return claim, nil
 }
 
-// rewriteClaim carries out operations that change or delete a claim, unless it has changed since it
-// was read. It returns the claim as it is afterwards, whoever has changed it.
+// rewriteClaim applies operations that change or delete a claim, unless the claim has changed since it was
+// read. It returns the claim's resulting state, regardless of who changed it.
 func rewriteClaim(ctx context.Context, c *core.Core, op string, claim storedClaim, ops ...clientv3.Op) (storedClaim, error) {
 	unchanged := clientv3.Compare(clientv3.ModRevision(claim.Key), "=", claim.revision)
 	resp, err := c.Conn.Write(ctx, op, conn.Txn{Then: []clientv3.Op{onlyIf(unchanged, ops...), clientv3.OpGet(claim.Key)}})
@@ -107,7 +107,7 @@ func findAndDelete(ctx context.Context, c *core.Core, q queue.Queue, read client
 	return deleteClaim(ctx, c, q, claim)
 }
 
-// deleteClaim deletes a claim, however it has changed since it was read.
+// deleteClaim deletes a claim, even if it has changed since it was read.
 func deleteClaim(ctx context.Context, c *core.Core, q queue.Queue, claim storedClaim) (err error) {
 	for claim.Token != 0 && err == nil {
 		claim, err = deleteIfUnchanged(ctx, c, q, claim)

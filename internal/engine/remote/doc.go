@@ -1,5 +1,5 @@
-// Package remote takes locks for callers without a process: those of the HTTP API, of the commands acquire,
-// renew and release, and of package hold. It keeps no state between calls, so any client can serve the next one.
+// Package remote takes locks for callers without a long-running process: the HTTP API, the acquire, renew and
+// release commands, and package hold. It keeps no state between calls, so any client can serve the next call.
 // Its claims wait in the same queues as those of package client.
 //
 // A remote session is a lease, a seal, and the claims of its requests. There are two ways to get one:
@@ -9,15 +9,15 @@
 //     and it ends with that claim. It is renewed and released by the claim's sequencer. A caller that wants
 //     to repeat the request chooses a name for the session; see [HoldPrefix].
 //
-// All keys of a session are attached to its lease. A hold has only the first two:
+// All keys of a session are attached to its lease. A hold has only the first two of these:
 //
 //	<queue>/<id>-<lane>  a claim; <id> is the lease, or for a hold a hash of the session's name and user
 //	<seal>               put with each release, which tells watchers that the claim was not broken
 //	<seal>/user          who has opened the session
 //	<seal>/<lane>        the highest request number that was used in this lane, and the key of its claim
 //
-// Claims reuse their keys, because etcd's index keeps deleted keys until a compaction, and each read of the
-// queue walks them. If an earlier request of the lane is still in the queue, the key gets the suffix -<n>.
+// Claims reuse their keys, because etcd's index keeps deleted keys until a compaction, and every read of the queue
+// walks them. If an earlier request in the same lane is still in the queue, the key gets the suffix -<n>.
 //
 // # Protocol
 //
@@ -47,15 +47,15 @@
 //
 // # Time
 //
-// A session that OpenSession has opened is renewed only by RenewSession, also while its requests wait.
+// A session from OpenSession is renewed only by RenewSession, even while its requests are waiting.
 //
 // The caller of a hold has nothing to renew before it is acquired, so Acquire keeps its lease alive while it
 // waits. That lease lasts at most a minute, because nobody would release the claim if the caller were gone.
 // The TTL that was asked for begins when the claim holds.
 //
-// A lease's TTL cannot change, so a hold gets another one by moving to a new lease. The move is announced in
-// the claim before it is sent. A renewal that finds the announcement rewrites the claim, so a move whose caller
-// gave up cannot undo a later renewal. This costs moves a second commit, and lets other renewals do without any.
+// A lease's TTL cannot change, so a hold gets a different TTL by moving to a new lease. The move is announced in the
+// claim before it is sent. A renewal that finds the announcement rewrites the claim, so an abandoned move cannot undo a
+// later renewal. This costs each move a second commit, but lets ordinary renewals do without one.
 //
 // # Goroutines
 //

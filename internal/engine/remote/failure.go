@@ -1,6 +1,6 @@
 package remote
 
-// What a request leaves behind when it gets no lock, and what its caller is told.
+// This file handles failed requests: what they leave behind, and what their callers are told.
 
 import (
 	"cmp"
@@ -31,8 +31,8 @@ func (r *request) fail(ctx context.Context, failure error) error {
 	return failure
 }
 
-// keepPlace returns an error if the claim of a waiter turns out to be gone: a waiter does not watch its own claim,
-// which may have been cancelled meanwhile. A hold keeps its place for a whole TTL from now.
+// keepPlace returns an error if a waiter's claim turns out to be gone. A waiter does not watch its own claim,
+// which may have been canceled in the meantime. A hold keeps its place for a full TTL from now.
 func (r *request) keepPlace(ctx context.Context) error {
 	if r.IsHold() {
 		_, _ = r.session.lease.Renew(ctx) // if this fails, the next attempt may have to queue again
@@ -67,7 +67,7 @@ func (r *request) numberUsed() error {
 		fencing.ErrNotHeld, r.Number, r.queue)
 }
 
-// withdraw deletes the claim of a hold that nobody comes back for, and returns the error for its caller.
+// withdraw deletes the claim of a hold that nobody will come back for, and returns the error for its caller.
 func (r *request) withdraw(ctx context.Context, failure error) error {
 	leftBehind := r.cancel(ctx) != nil
 	switch {

@@ -15,16 +15,15 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// Hold is a claim that has been acquired. Anyone who has its ID can release it, through any client, and
-// can renew it if it has a session of its own.
+// Hold is a claim that has been acquired. Anyone who has its ID can release it through any client, and can
+// renew it unless it belongs to an open session.
 type Hold struct {
 	ID
 	TTL time.Duration // 0 in an open session
 }
 
-// ID identifies a [Hold]. Its text form is the sequencer. Shared locks and permits have a
-// suffix after it, so that every fence refuses it: their holders do not exclude each other, and
-// must not fence each other.
+// ID identifies a [Hold]. Its text form is the sequencer. For shared locks and permits a suffix is added, so
+// that every fence refuses the ID: such holders do not exclude each other, and must not fence each other off.
 type ID struct {
 	fencing.Sequencer
 	Mode keys.Mode // empty: keys.Exclusive
@@ -52,13 +51,13 @@ func ParseID(text string) (id ID, err error) {
 	return id, err
 }
 
-// Renew extends a hold by ttl from now, or by its current TTL if ttl is 0. The token
-// stays the same. It never acquires the lock again: if the hold has ended, it returns
-// ErrNotHeld. After ErrUncertain, the hold has either TTL until it is renewed again. Of renewals
-// that overlap, any one may decide the TTL. A claim in an open session is renewed only with that session.
+// Renew extends a hold by ttl from now, or by its current TTL if ttl is 0. The token stays the same. Renew
+// never reacquires the lock: if the hold has ended, it returns ErrNotHeld. After ErrUncertain, the hold may
+// have either TTL until it is renewed again. If renewals overlap, any of them may determine the TTL. A claim
+// in an open session is renewed only by renewing the session.
 //
-// A full store and an overloaded cluster refuse another TTL. Renew then renews the hold with the one
-// it has, and returns an error. Under overload, that is ErrUnavailable, and comes with the Hold and its TTL.
+// A full store or an overloaded cluster refuses to change the TTL. Renew then renews the hold with its current TTL, and
+// returns an error. Under overload, the error is ErrUnavailable, and the Hold is returned too, with its TTL.
 func Renew(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (Hold, error) {
 	if err := cmp.Or(id.check(), checkTTL(cmp.Or(ttl, lease.MinTTL))); err != nil {
 		return Hold{}, err
@@ -80,9 +79,9 @@ func Renew(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (Hold, e
 	})
 }
 
-// Check returns nil if the claim with this ID holds, and ErrNotHeld if it waits or has ended. The claim may have
-// any mode, and may be that of a remote session or of a process. Check changes nothing. A claim never comes back, so
-// nil also means that it has held ever since it was granted.
+// Check returns nil if the claim with this ID holds, and ErrNotHeld if it is waiting or has ended. The claim
+// may have any mode, and may belong to a remote session or to a process. Check changes nothing. A claim never
+// comes back, so nil also means that the claim has held ever since it was granted.
 func Check(ctx context.Context, c *core.Core, id ID) error {
 	if err := id.check(); err != nil {
 		return err
@@ -99,8 +98,8 @@ func Check(ctx context.Context, c *core.Core, id ID) error {
 	})
 }
 
-// Release ends a hold. It goes on for the request timeout even if ctx ends, since nobody else
-// would release it. If the hold has ended, it returns ErrNotHeld.
+// Release ends a hold. It keeps trying for up to the request timeout even if ctx ends, since nobody else
+// would release the hold. If the hold has already ended, it returns ErrNotHeld.
 func Release(ctx context.Context, c *core.Core, id ID) error {
 	if err := id.check(); err != nil {
 		return err

@@ -1,6 +1,6 @@
 package remote
 
-// The lease of a hold: how it is renewed, replaced and revoked.
+// This file renews, replaces and revokes the leases of holds.
 
 import (
 	"context"
@@ -19,8 +19,8 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// renewHold renews a claim that holds, and returns its TTL. A lease's TTL cannot change, so for
-// another one, the claim moves to a new lease. If the members refuse that because they are behind, the
+// renewHold renews a claim that holds, and returns its TTL. A lease's TTL cannot change, so to get a
+// different TTL the claim moves to a new lease. If the members refuse the move because they are behind, the
 // error is [conn.ErrOverloaded], and the old lease has just been renewed.
 func renewHold(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (time.Duration, error) {
 	ctx, cancel := c.Conn.WithTimeout(ctx)
@@ -68,9 +68,9 @@ func renewHold(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (tim
 	}
 }
 
-// moveHold moves a claim to a new lease, and reports whether the claim is there now. It returns the
-// TTL as etcd grants it, which raises one that is too short. It revokes the leases that are certain
-// not to carry the claim.
+// moveHold moves a claim to a new lease, and reports whether the claim is now attached to it. It returns the
+// TTL that etcd granted, which is longer than requested if the request was too short. It revokes any lease
+// that certainly does not carry the claim.
 func moveHold(ctx context.Context, c *core.Core, q queue.Queue, claim storedClaim, from, to time.Duration) (time.Duration, bool, error) {
 	op := fmt.Sprintf("change its TTL from %v to %v", from, to)
 	next, err := lease.TryGrant(ctx, c.Conn, c.Clock, to) // the claim's lease could end while Grant retries
@@ -102,9 +102,9 @@ func moveHold(ctx context.Context, c *core.Core, q queue.Queue, claim storedClai
 	return next.TTL, true, nil
 }
 
-// revokeFormer revokes the lease that a claim had before it was moved or deleted. Anybody may have
-// put that claim, under any lease, so it revokes only a lease that carries a hold's seal and no other
-// keys. Any other lease is left to its owner.
+// revokeFormer revokes the lease that a claim had before it was moved or deleted. Anybody could have put that
+// claim under any lease, so the lease is revoked only if it carries a hold's seal and no other keys. Any
+// other lease is left to its owner.
 func revokeFormer(ctx context.Context, c *core.Core, q queue.Queue, claim storedClaim) {
 	former := newSession(c, q.SealAt(), lease.Of(c.Conn, c.Clock, claim.Lease))
 	c.CleanUp(ctx, func(ctx context.Context) {

@@ -1,6 +1,6 @@
 package remote
 
-// A request, and the transactions that put and cancel its claim.
+// This file defines requests, and the transactions that put and cancel their claims.
 
 import (
 	"cmp"
@@ -25,12 +25,12 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// lanes is how many request numbers a session remembers. More would let requests arrive further out of
-// order, but each is a key of the lease, and with users, etcd checks the rights on all of these at each put.
+// lanes is how many request numbers a session remembers. More lanes would let requests arrive further out of order, but each is a
+// key attached to the lease, and with authentication on, etcd checks permissions for all those keys on every put.
 const lanes = 128
 
-// HoldPrefix begins the name that a caller chooses for the session of a hold. No ID that [OpenSession] returns has
-// it, so a session that has ended is never opened again by mistake. The name counts for one user, lock and mode.
+// HoldPrefix is the prefix of the name that a caller chooses for a hold's session. No ID from [OpenSession] has this
+// prefix, so a session that has ended is never reopened by mistake. The name is scoped to one user, lock and mode.
 const HoldPrefix = "hold-"
 
 // Request says which lock to acquire.
@@ -40,27 +40,27 @@ type Request struct {
 	Limit int           // of a semaphore
 	Wait  time.Duration // 0: do not wait
 
-	// Session is one that OpenSession has returned, or else the request is for a hold: Session.ID is then empty,
-	// or a name that begins with [HoldPrefix].
+	// Session is a session from OpenSession, unless the request is for a hold. In that case Session.ID is
+	// either empty or a name that begins with [HoldPrefix].
 	//
-	// A request that names its session is safe to repeat, and continues with the same claim. After ErrLocked, it keeps
-	// its place in the queue if it has a Wait, and otherwise leaves nothing. After any other failure but ErrNotHeld
-	// and ErrLost, repeat or cancel it: its claim may last as long as the session.
+	// A request that names its session is safe to retry, and continues with the same claim. After ErrLocked, it keeps
+	// its place in the queue if Wait is set, and otherwise leaves nothing behind. After any other failure except
+	// ErrNotHeld and ErrLost, retry or cancel the request, because its claim may last as long as the session.
 	Session Session
 
 	// Number identifies the request in an open session, and is 0 for a hold. It rises with each new request. A request
 	// fails with ErrNotHeld if its claim has ended, or if a number that is higher by a multiple of 128 came first.
 	Number int64
 
-	// TTL is that of a hold, in whole seconds and at least lease.MinTTL. If the session has a name, it is at most
-	// a minute, and a repeated request keeps that of the first.
+	// TTL is a hold's time to live, in whole seconds and at least lease.MinTTL. If the session has a name,
+	// the TTL is at most a minute, and a retried request keeps the TTL of the first attempt.
 	TTL time.Duration
 
 	Owner  string // default Config.Owner
 	Reason string // of a hold, for people; empty if a running program renews it
 	Labels map[string]string
 
-	// Limits are shown with the claim. It is the caller that keeps them, by breaking its own claim.
+	// Limits are displayed with the claim. The caller enforces them, by breaking its own claim.
 	Limits keys.Limits
 }
 
@@ -72,7 +72,7 @@ func (r Request) IsHold() bool {
 // repeatable reports whether the caller can come back for the claim if this call fails.
 func (r Request) repeatable() bool { return r.Session.ID != "" }
 
-// check checks what only Acquire needs. The rest is checked by newRequest.
+// check validates the fields that only Acquire uses. newRequest validates the rest.
 func (r Request) check() error {
 	switch {
 	case !r.IsHold() && (r.TTL != 0 || r.Reason != ""):
@@ -91,12 +91,12 @@ func (r Request) check() error {
 	return r.Limits.Check()
 }
 
-// request is a Request during one call.
+// request is the state of a Request during one call.
 type request struct {
 	Request
 	core    *core.Core
 	queue   queue.Queue
-	session session // of a hold, it is zero until put has opened or found it
+	session session // for a hold, zero until put has opened or found it
 	key     string  // of the claim
 
 	claim    storedClaim   // as it was last read
@@ -130,8 +130,8 @@ func newRequest(c *core.Core, req Request) (*request, error) {
 	return r, nil
 }
 
-// holdKey returns the key of a hold's claim. It does not name the lease, which a repeated request does not
-// know, and which changes with the TTL.
+// holdKey returns the key of a hold's claim. The key does not include the lease ID, which a retried request
+// does not know, and which changes with the TTL.
 func holdKey(q queue.Queue, user, name string) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", q.Mode, user, name))
 	return keys.ClaimIn(q.Prefix(), int64(binary.BigEndian.Uint64(sum[:8])>>1), 0)
@@ -146,8 +146,8 @@ func (r *request) id() ID {
 	return id
 }
 
-// put puts the claim, or finds that of an earlier attempt. It sends one transaction, unless the claim's key is taken,
-// or the semaphore's limit is removed or replaced meanwhile.
+// put puts the claim, or finds the one from an earlier attempt. It sends one transaction, unless the claim's
+// key is taken or the semaphore's limit is removed or replaced in the meantime.
 func (r *request) put(ctx context.Context) error {
 	const op = "put its claim"
 	c, key := r.core, r.key
@@ -156,7 +156,7 @@ func (r *request) put(ctx context.Context) error {
 		if err := r.queue.AgreeOnLimit(ctx, c.Conn); err != nil {
 			return err
 		}
-		if r.IsHold() { // it gets a session, unless a read shows that it needs none
+		if r.IsHold() { // open a session, unless a read shows that none is needed
 			if err := r.look(ctx); err != nil || r.claim.Token != 0 {
 				return err
 			}
@@ -172,7 +172,7 @@ func (r *request) put(ctx context.Context) error {
 		txn.Class = conn.NewWork
 		state, err := r.stateAfter(c.Conn.Write(ctx, op, txn))
 
-		// A hold's lease is spare if the transaction has not used it, or if nobody will come back to find out.
+		// A hold's lease is not needed if the transaction did not use it, or if nobody will come back to find out.
 		if r.IsHold() && (err == nil && !r.session.carries(state.claim) || err != nil && !r.repeatable()) {
 			c.Revoke(ctx, r.session.lease)
 		}
@@ -192,8 +192,8 @@ func (r *request) put(ctx context.Context) error {
 	}
 }
 
-// look spares a hold the commits for a lease and a claim. It records the claim of an earlier attempt, if there is
-// one, and returns a *LockedError if a request that does not wait finds the lock taken.
+// look reads first, to save a hold the commits for a lease and a claim. It records the claim from an earlier
+// attempt, if any, and returns a *client.LockedError if a non-blocking request finds the lock taken.
 func (r *request) look(ctx context.Context) error {
 	try := r.Wait == 0
 	if !try && !r.repeatable() {
@@ -217,7 +217,7 @@ func (r *request) look(ctx context.Context) error {
 	return nil
 }
 
-// record records the request's claim. That of a hold may be in the session that another attempt has opened.
+// record records the request's claim. A hold's claim may belong to a session that another attempt opened.
 func (r *request) record(claim storedClaim) {
 	c := r.core
 	r.claim = claim
@@ -240,8 +240,8 @@ func (r *request) claimValue() keys.ClaimValue {
 	return value
 }
 
-// atMostOnce puts the claim under key if the conditions hold, in a way that no duplicate can repeat. The only
-// request of a session needs no number for that, because it opens the session.
+// atMostOnce puts the claim under key if the conditions hold, in a way that no duplicate can repeat. A hold
+// needs no request number for that, because its request also opens the session.
 func (r *request) atMostOnce(key string, ifs []clientv3.Cmp, put clientv3.Op) clientv3.Op {
 	if r.IsHold() {
 		return r.session.ifNoSeal(clientv3.OpTxn(ifs, []clientv3.Op{put}, nil))
@@ -264,11 +264,11 @@ func (r *request) laneKey() string { return fmt.Sprintf("%s/%d", r.session.seal,
 // paddedNumber returns the request's number in a form that compares as bytes.
 func (r *request) paddedNumber() string { return fmt.Sprintf("%016x", r.Number) }
 
-// laneValue returns what the lane stores once the request has put its claim under key, or was cancelled without one.
-// It is above paddedNumber, and below every higher number.
+// laneValue returns what the lane stores once the request has put its claim under key, or was canceled
+// without a claim. The value sorts after paddedNumber and before every higher number.
 func (r *request) laneValue(key string) string { return r.paddedNumber() + " " + key }
 
-// spareKey returns the key of the claim if an earlier request of the lane still has the usual one.
+// spareKey returns the claim's key for the case that an earlier request in the lane still occupies the usual one.
 func (r *request) spareKey() string { return fmt.Sprintf("%s-%d", r.key, r.Number) }
 
 // requestState is what is stored about a request, at one revision.
@@ -288,7 +288,7 @@ func (r *request) txn(writes ...clientv3.Op) conn.Txn {
 		clientv3.OpGet(r.laneKey()),
 		clientv3.OpGet(r.queue.Prefix(), clientv3.WithPrefix(), clientv3.WithCountOnly()), // reading a long queue would be slow
 	)
-	if r.IsHold() { // its key stands for its user
+	if r.IsHold() { // the key already identifies the user
 		return conn.Txn{Then: ops}
 	}
 	return r.session.ifOpen(ops...)
@@ -326,10 +326,10 @@ func (r *request) read(ctx context.Context) (requestState, error) {
 	return r.stateAfter(r.core.Conn.Read(ctx, "read its claim", r.txn()))
 }
 
-// Cancel is like [Release], for a request that names its session. It is no error if the request has no claim. In an
-// open session, it can put none from then on. A request for a hold that is still on its way can, for its TTL.
+// Cancel is like [Release], for a request that names its session. It is not an error if the request has no claim. In an open session, the
+// request can never put a claim afterwards. A hold request that is still in flight can, and that claim lasts for its TTL.
 //
-// A hold is cancelled in every mode: nothing remembers which one it had, so a wrong one could not be refused.
+// A hold is canceled in all modes, because nothing records its mode, so a wrong mode could not be detected.
 func Cancel(ctx context.Context, c *core.Core, req Request) error {
 	asked := cmp.Or(req.Mode, keys.Exclusive)
 	modes := []keys.Mode{asked}
@@ -353,7 +353,7 @@ func Cancel(ctx context.Context, c *core.Core, req Request) error {
 	return nil
 }
 
-// cancel deletes the request's claim, if it has one, and uses up its number. It goes on even if ctx ends.
+// cancel deletes the request's claim, if it has one, and uses up its number. It continues even if ctx ends.
 func (r *request) cancel(ctx context.Context) error {
 	const op = "cancel the request"
 	c := r.core

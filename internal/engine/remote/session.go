@@ -32,8 +32,8 @@ type Session struct {
 	Cluster uint64 // the cluster's ID at the time of OpenSession; other calls ignore it
 }
 
-// OpenSession opens a session for a user, and returns it with the TTL that was granted. Its state is stored with
-// the locks whose names begin with prefix, so the user needs the right to take those. Nobody renews it but the caller.
+// OpenSession opens a session for a user, and returns it with the TTL that was granted. The session's state is stored with the
+// locks whose names begin with prefix, so the user needs permission to take those locks. Only the caller renews the session.
 func OpenSession(ctx context.Context, c *core.Core, user, prefix string, ttl time.Duration) (Session, time.Duration, error) {
 	const op = "open a session"
 	if err := cmp.Or(checkSessionPrefix(prefix), checkTTL(ttl)); err != nil {
@@ -83,9 +83,9 @@ func RenewSession(ctx context.Context, c *core.Core, named Session) (time.Durati
 	})
 }
 
-// CloseSession releases all claims of a session, and ends it. It goes on for the request timeout even if ctx ends.
-// It returns ErrLost if the session has ended, or is another user's. After any other error, the session may
-// end at any moment, and must not be used.
+// CloseSession releases all of a session's claims and ends the session. It keeps trying for up to the request
+// timeout even if ctx ends. It returns ErrLost if the session has ended or belongs to another user. After any
+// other error, the session may end at any moment, and must not be used.
 func CloseSession(ctx context.Context, c *core.Core, named Session) error {
 	return c.WhileOpen(ctx, func(ctx context.Context) error {
 		ctx, cancel := c.Conn.WithTimeout(context.WithoutCancel(ctx))
@@ -124,20 +124,20 @@ func releaseAll(ctx context.Context, c *core.Core, s session) {
 
 var errNoSession = fmt.Errorf("%w: the session has ended, or belongs to another user", lease.ErrLost)
 
-// session says where the state of a session is.
+// session locates the stored state of a session.
 type session struct {
 	lease  *lease.Lease
 	sealAt string // see [keys.SealAt]
 	seal   string
-	user   string // whose an open session has to be
+	user   string // the user who must own an open session
 }
 
 func newSession(c *core.Core, sealAt string, l *lease.Lease) session {
 	return session{lease: l, sealAt: sealAt, seal: c.Space.Seal(sealAt, int64(l.ID))}
 }
 
-// sessionName returns the name under which the open sessions of a prefix keep their seals. They are in no
-// queue, so a lock may have the same name.
+// sessionName returns the name under which the open sessions of a prefix keep their seals. The seals are not
+// in any queue, so a lock may have the same name.
 func sessionName(prefix string) string { return prefix + "sessions" }
 
 func checkSessionPrefix(prefix string) error {
@@ -179,7 +179,7 @@ func (s session) ifOpen(ops ...clientv3.Op) conn.Txn {
 	return conn.Txn{If: []clientv3.Cmp{clientv3.Compare(clientv3.Value(s.userKey()), "=", s.user)}, Then: ops}
 }
 
-// ifNoSeal opens the session: it carries out operations only if there is no seal yet, and puts it.
+// ifNoSeal opens the session: if there is no seal yet, it applies ops and puts the seal.
 func (s session) ifNoSeal(ops ...clientv3.Op) clientv3.Op {
 	return onlyIf(clientv3.Compare(clientv3.CreateRevision(s.seal), "=", 0), append(ops, s.putSeal())...)
 }
@@ -193,8 +193,8 @@ func (s session) carries(claim storedClaim) bool {
 	return s.lease != nil && claim.Lease == int64(s.lease.ID)
 }
 
-// touchSeal rewrites a seal if it exists. It does not name the lease, for which etcd would check the user's rights
-// on all keys that are attached to it.
+// touchSeal rewrites a seal if it exists. It does not name the lease, because etcd would then check the
+// user's permissions on all keys attached to the lease.
 func touchSeal(key string) clientv3.Op {
 	exists := clientv3.Compare(clientv3.CreateRevision(key), ">", 0)
 	return onlyIf(exists, clientv3.OpPut(key, rand.Text(), clientv3.WithIgnoreLease()))
