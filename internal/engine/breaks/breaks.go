@@ -1,10 +1,10 @@
-// Package breaks takes a claim away from its owner, and reads the record of that.
+// Package breaks takes a claim away from its owner, and reads the records of such breaks.
 //
 // A break is one transaction. It deletes the claim, closes the fence if the claim held the lock
 // exclusively, and puts a record of who did it and why, under a lease of its own.
 //
-// The victim and watchers read that record. So does the breaker: a record under its own lease shows
-// that an attempt without an answer was applied, which makes a break safe to retry.
+// The victim and watchers read that record. So does the breaker: a record under its own lease proves that an
+// unanswered attempt was applied, which makes a break safe to retry.
 package breaks
 
 import (
@@ -34,10 +34,10 @@ type Request struct {
 	Token     fencing.Token
 
 	Reason string // for people: one line of at most 512 bytes; may be empty
-	By     string // for whom a service breaks the claim, such as its caller's address; default the client's owner
+	By     string // on whose behalf a service breaks the claim, such as its caller's address; defaults to the client's owner
 }
 
-// Break deletes a claim. The public Client.Break says what follows from that.
+// Break deletes a claim. See the public Client.Break for the consequences.
 func Break(ctx context.Context, c *core.Core, req Request) error {
 	return c.WhileOpen(ctx, func(ctx context.Context) error { return BreakWhileClosing(ctx, c, req) })
 }
@@ -70,7 +70,7 @@ type breaker struct {
 	record keys.BreakValue
 
 	lease     *lease.Lease // of the record; nil until the claim has been found
-	uncertain error        // of an attempt that may have been applied, or may still be
+	uncertain error        // the error of an attempt that may have been applied, or may still be
 }
 
 func (b *breaker) run(ctx context.Context) error {
@@ -93,8 +93,8 @@ func (b *breaker) run(ctx context.Context) error {
 	}
 }
 
-// attempt finds the claim and deletes it. It returns false and no error if anything has changed in between,
-// or if no answer came.
+// attempt finds the claim and deletes it. It returns false and no error if the queue changed between the read
+// and the write, or if the write was not answered.
 //
 // It closes the fence only if the claim is exclusive and holds the lock. Closing it above the token
 // of a waiter or a shared holder would refuse the current holders, too.
@@ -114,7 +114,7 @@ func (b *breaker) attempt(ctx context.Context) (done bool, err error) {
 	then := []clientv3.Op{clientv3.OpDelete(claim.Key)}
 	switch ahead := q.Predecessor(queue.Found(resp.Responses[0])[1:]); {
 	case q.Mode == keys.Permit, !claim.Exclusive():
-	case ahead != nil: // it must still wait when it is deleted
+	case ahead != nil: // the claim must still be a waiter when it is deleted
 		ifs = append(ifs, queue.Entry{Key: ahead.Key, Token: ahead.Token}.Present())
 	default:
 		then = append(then, closeFence(c.Space.Fence(q.Lock), token))
@@ -131,9 +131,9 @@ func (b *breaker) attempt(ctx context.Context) (done bool, err error) {
 	case err == nil:
 		return resp.Succeeded, nil
 	case errors.Is(err, rpctypes.ErrNoSpace):
-		// A full store refuses leases and puts. There is no record, and the fence stays open, but every
-		// operation also compares its claim. If this compare fails, the refused transaction is the one that
-		// filled the store, and was applied; or the claim has just ended. It is gone either way.
+		// A full store refuses leases and puts, so the break leaves no record and the fence stays open. That is safe,
+		// because every operation also compares its claim. If this compare fails, either the refused transaction filled
+		// the store and was applied, or the claim has just ended. The claim is gone either way.
 		if _, err = c.Conn.Etcd.Txn(ctx).If(ifs[0]).Then(then[0]).Commit(); err == nil {
 			return true, nil
 		}
@@ -157,8 +157,8 @@ func (b *breaker) grantLease(ctx context.Context) (*lease.Lease, error) {
 	return lease.Of(c.Conn, c.Clock, int64(granted.ID)), nil
 }
 
-// closeFence makes a fence refuse a token, unless it does already. The member decides that as it applies the
-// break: every write of the holder puts the fence, so what the breaker has read of it may never be current.
+// closeFence makes a fence refuse a token, unless it already does. The check is part of the transaction, because every
+// write by the holder puts the fence, so a value that the breaker read earlier might always be stale.
 func closeFence(key string, token fencing.Token) clientv3.Op {
 	refuses := clientv3.Compare(clientv3.Value(key), ">", string(keys.Claimed(token))) // false if there is no fence
 	return clientv3.OpTxn([]clientv3.Cmp{refuses}, nil, []clientv3.Op{clientv3.OpPut(key, string(keys.Closed(token)))})
@@ -175,7 +175,7 @@ func (b *breaker) claimGone(record *mvccpb.KeyValue) (done bool, err error) {
 
 func breakKey(e queue.Entry) string { return e.Space.Break(e.Lock, e.Mode == keys.Permit, e.Token) }
 
-// Last returns the latest break of a lock or semaphore, or nil if none of the last [keys.BreakTTL] is recorded.
+// Last returns the latest break of a lock or semaphore, or nil if none was recorded within the last [keys.BreakTTL].
 func Last(ctx context.Context, c *core.Core, name string, semaphore bool) (*fencing.BrokenError, error) {
 	last := clientv3.OpGet(c.Space.Breaks(name, semaphore), clientv3.WithLastCreate()...)
 	resp, err := core.WhileOpen(ctx, c, func(ctx context.Context) (*clientv3.GetResponse, error) { return c.Conn.Get(ctx, last) })
@@ -190,11 +190,11 @@ func Last(ctx context.Context, c *core.Core, name string, semaphore bool) (*fenc
 	return broken, nil
 }
 
-// findBreakTimeout is how long an error waits to be explained by the record of a break.
+// findBreakTimeout limits how long an error is delayed in order to look up the record of a break.
 const findBreakTimeout = 2 * time.Second
 
-// Find returns a *fencing.BrokenError if one of the claims, which are gone, was broken. It returns nil
-// if there is no record of that, or if it cannot be read.
+// Find returns a *fencing.BrokenError if one of the given claims, which no longer exist, was broken. It
+// returns nil if no break is recorded, or if the records cannot be read.
 func Find(ctx context.Context, c *core.Core, claims ...queue.Entry) error {
 	ctx, cancel := context.WithTimeout(ctx, findBreakTimeout)
 	defer cancel()

@@ -1,6 +1,6 @@
-// Package core is what all parts of one client share: its connection, its namespace, its lifetime, and the
-// writes that are still under way. The packages above it, such as kvstore, remote, inspect and breaks, are
-// given a [Core]. The commands and the subpackages of client get that of a client with [Of].
+// Package core holds what all parts of one client share: its connection, its namespace, its lifetime, and its
+// pending writes. The packages above it, such as kvstore, remote, inspect and breaks, are given a [Core]. The
+// commands and the subpackages of client obtain a client's Core with [Of].
 //
 // # Goroutines
 //
@@ -46,11 +46,11 @@ type Core struct {
 	Config
 	Clock       lease.Clock
 	Pending     Pending
-	HoldRenewer *lease.Renewer // renews the leases of holds while they wait, so that they cannot delay those of sessions
+	HoldRenewer *lease.Renewer // renews the leases of waiting holds, separately so that they cannot delay those of sessions
 
-	// DeferGiveUp, while it is set, keeps a lock that has reached a limit from being given up. The lock stays held,
-	// and the function is called with the limit's error each time the lock finds itself overdue. It must not block.
-	// Once it is unset, the next call of the lock's Err or Unlock gives it up. The command line stops its command in between.
+	// While DeferGiveUp is set, a lock that has reached a limit stays held instead of being given up, and the function is called
+	// with the limit's error each time the lock is found to be overdue. The function must not block. Once it is unset, the next
+	// call to the lock's Err or Unlock gives the lock up. The command line uses the interval to stop the command that it runs.
 	DeferGiveUp atomic.Pointer[func(overdue error)]
 
 	ctx  context.Context // ends with Stop
@@ -72,7 +72,7 @@ func New(cfg Config) *Core {
 // Ref is embedded in a *client.Client, where it adds no exported name.
 type Ref struct{ to *Core }
 
-// RefTo returns the Ref that leads to c.
+// RefTo returns a Ref to c.
 func RefTo(c *Core) Ref { return Ref{c} }
 
 func (r Ref) target() *Core { return r.to }
@@ -90,7 +90,7 @@ func (c *Core) Queue(name string, mode keys.Mode) queue.Queue {
 	return queue.Queue{Space: c.Space, Lock: name, Mode: mode}
 }
 
-// ClaimValue returns the value of a claim that is put now, with the client's labels and these.
+// ClaimValue returns the value for a new claim, with the client's labels and the given ones.
 func (c *Core) ClaimValue(labels map[string]string) keys.ClaimValue {
 	value := keys.ClaimValue{Owner: c.Owner, Since: Now()}
 	if len(c.Labels)+len(labels) > 0 {
@@ -112,10 +112,10 @@ func (c *Core) GrantLease(ctx context.Context, op string, ttl time.Duration) (*l
 	return granted, nil
 }
 
-// Revoke revokes, in the background, a lease that this client has granted and no longer needs. If that fails, it expires.
+// Revoke revokes, in the background, a lease that this client granted and no longer needs. If that fails, the lease expires.
 func (c *Core) Revoke(ctx context.Context, l *lease.Lease) {
 	c.CleanUp(ctx, func(ctx context.Context) { _ = l.Revoke(ctx) })
 }
 
-// Now returns the time as claims and runs record it.
+// Now returns the current time in the form that claims and runs record.
 func Now() time.Time { return time.Now().UTC().Truncate(time.Millisecond) }

@@ -9,7 +9,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/conn"
 )
 
-// Stop ends all calls and goroutines, refuses new ones, and waits. It may be called twice.
+// Stop cancels all calls and goroutines, refuses new ones, and waits for them to return. It may be called more than once.
 func (c *Core) Stop() {
 	c.mu.Lock()
 	c.stopped = true
@@ -51,7 +51,7 @@ func (c *Core) Background(f func()) {
 	}
 }
 
-// CleanUp calls f in the background, with the caller's login and a timeout of its own. Stop waits for it.
+// CleanUp calls f in the background, with the caller's login and a fresh request timeout. Stop waits for f.
 func (c *Core) CleanUp(ctx context.Context, f func(context.Context)) {
 	c.Background(func() {
 		ctx, cancel := c.Conn.WithTimeout(context.WithoutCancel(ctx))
@@ -98,7 +98,7 @@ func (c *Core) OrClosed(err error) error {
 	return fmt.Errorf("client: %w (%v)", ErrClosed, err)
 }
 
-// Until returns a child of ctx that also ends with another context.
+// Until returns a child of ctx that is also canceled when end is done.
 func Until(ctx, end context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(end, cancel)

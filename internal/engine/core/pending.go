@@ -6,10 +6,10 @@ import (
 	"sync"
 )
 
-// Pending has the client's writes that may still be applied although their callers have moved on:
-// releases, withdrawals, and writes that have returned [fencing.ErrUncertain]. Each read on a lock first
-// waits for them. So a released lock does not look taken, and a caller that reads to find out
-// whether to repeat a write is not overtaken by that write.
+// Pending tracks the client's writes that may still be applied although their callers have moved on:
+// releases, withdrawals, and writes that returned [fencing.ErrUncertain]. Every read on a lock waits for them
+// first. That way a released lock does not look taken, and a write cannot land after the read that its caller
+// makes to decide whether to retry it.
 type Pending struct {
 	mu     sync.Mutex
 	byLock map[string][]chan struct{} // each is closed when its write is decided

@@ -21,17 +21,17 @@ import (
 // maxQueueReads is how many queues one request reads. etcd allows 128 operations.
 const maxQueueReads = 100
 
-// FreeLocks returns those of the locks that nobody holds or waits for, in the order of names. The names
-// must be valid. A lock may be taken by the time the answer arrives.
+// FreeLocks returns the named locks that nobody holds or waits for, in the given order. The names must be
+// valid. A lock may have been taken by the time FreeLocks returns.
 func FreeLocks(ctx context.Context, c *core.Core, names []string) ([]string, error) {
 	return core.WhileOpen(ctx, c, func(ctx context.Context) ([]string, error) { return freeLocks(ctx, c, names) })
 }
 
-// WaitForFreeLocks is like [FreeLocks], but waits until at least one of the locks is free, also while the cluster is
-// unavailable. It watches them without joining their queues, so it is in nobody's way, and others may come first.
-// If ctx ends, the error matches ctx.Err, and after a timeout also ErrLocked or ErrUnavailable.
+// WaitForFreeLocks is like [FreeLocks], but waits until at least one of the locks is free, even through an
+// outage. It watches the locks without joining their queues, so it blocks nobody, and others may take a lock
+// first. If ctx ends, the error matches ctx.Err, and after a timeout also ErrLocked or ErrUnavailable.
 func WaitForFreeLocks(ctx context.Context, c *core.Core, names []string) ([]string, error) {
-	var failure error // why it waits
+	var failure error // the reason for waiting
 	var backoff wait.Backoff
 	for {
 		free, err := FreeLocks(ctx, c, names)
@@ -55,12 +55,12 @@ func WaitForFreeLocks(ctx context.Context, c *core.Core, names []string) ([]stri
 	}
 }
 
-// maxWatchedQueues is how many queues are watched one by one, if there is a choice.
+// maxWatchedQueues is the largest number of queues that are watched individually when a prefix watch is possible.
 const maxWatchedQueues = 8
 
 // nextFreeLocks waits until some of the locks are free. It returns none if its watch has ended.
 //
-// Each watch costs a round trip, so many queues share one on their common prefix, if the user may read all of that.
+// Each watch costs a round trip, so many queues share one watch on their common prefix, if the user may read that whole range.
 func nextFreeLocks(ctx context.Context, c *core.Core, names []string) (free []string, _ error) {
 	var queues []string
 	for _, name := range names {

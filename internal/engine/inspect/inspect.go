@@ -27,20 +27,19 @@ type LockInfo struct {
 	Waiters  []keys.Claim // in the order in which they will get the lock
 	Revision int64        // of the store when this was read
 
-	// Fence is the highest token that the store's fence for this lock has admitted, or 0
-	// if there is none yet. [Lock] sets it, [Locks] does not.
+	// Fence is the highest token that the store's fence for this lock has admitted, or 0 if there is none
+	// yet. It is set by [Lock], but not by [Locks].
 	Fence fencing.Token
 	// FenceClosed means that the fence refuses the token in Fence, too: after a break, a
 	// restore, or an Update that did not need the lock.
 	FenceClosed bool
 
-	// LastRun is the last run, if the lock is that of a job, and otherwise nil. [Lock] sets it, [Locks] does not.
+	// LastRun is the job's last run, or nil if the lock does not belong to a job. It is set by [Lock], but not by [Locks].
 	LastRun *keys.Run
 }
 
-// Lock returns who holds a lock, who waits for it, and its fence. A lock without
-// claims is free, which is not an error. If the fence is not valid, Inspect returns an
-// error and everything else.
+// Lock returns who holds a lock, who waits for it, and its fence. A lock without claims is free, which is not
+// an error. If the fence is invalid, Lock returns an error along with the rest of the information.
 func Lock(ctx context.Context, c *core.Core, name string) (LockInfo, error) {
 	if err := fencing.CheckName(name); err != nil {
 		return LockInfo{}, err
@@ -105,7 +104,7 @@ func readQueue(ctx context.Context, c *core.Core, prefix string, also ...string,
 	return q, others, r.Revision, nil
 }
 
-// setLastRun ignores a record that is no run: recipe.Once reports that.
+// setLastRun ignores a record that is not a valid run; recipe.Once reports that error.
 func (info *LockInfo) setLastRun(found *mvccpb.KeyValue) {
 	run, err := keys.ParseRun(found.GetValue())
 	if err != nil {
@@ -148,7 +147,7 @@ func LocksAfter(ctx context.Context, c *core.Core, prefix, after string) iter.Se
 		if after != "" {
 			r.From = clientv3.GetPrefixRangeEnd(c.Space.Queue(after))
 		}
-		if r.From > r.Prefix && !strings.HasPrefix(r.From, r.Prefix) { // after lies behind all these locks
+		if r.From > r.Prefix && !strings.HasPrefix(r.From, r.Prefix) { // after sorts past all locks with this prefix
 			return
 		}
 		for q, err := range keys.Queues(c.Space, r.Keys(ctx, pages(c))) {
@@ -167,7 +166,7 @@ func LocksAfter(ctx context.Context, c *core.Core, prefix, after string) iter.Se
 	}
 }
 
-// JobNames returns the names that begin with prefix and have the record of a job's last run. It reads the keys of all their records.
+// JobNames returns the names that begin with prefix and have a record of a job's last run. It scans all record keys under prefix.
 func JobNames(ctx context.Context, c *core.Core, prefix string) (names []string, _ error) {
 	if err := fencing.CheckPrefix(prefix); err != nil {
 		return nil, err
@@ -184,9 +183,9 @@ func JobNames(ctx context.Context, c *core.Core, prefix string) (names []string,
 	return names, nil
 }
 
-// OldestToken returns the lowest token that a lock in this namespace has or can still get: that of
-// the oldest holder or waiter, or the next one if there is none. No fence will be shown a lower
-// one again, except by holders that have lost their locks. It reads all locks.
+// OldestToken returns the lowest token that a lock in this namespace has or can still get: that of the oldest
+// holder or waiter, or the next token if there is none. No fence will see a lower token again, except from
+// holders that have lost their locks. OldestToken reads all locks.
 func OldestToken(ctx context.Context, c *core.Core) (fencing.Token, error) {
 	oldest := fencing.Token(math.MaxInt64)
 	r := scan.Scanner{Prefix: c.Space.Locks("")}

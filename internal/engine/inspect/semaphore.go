@@ -29,7 +29,7 @@ func Semaphore(ctx context.Context, c *core.Core, name string) (SemaphoreInfo, e
 	if err != nil {
 		return SemaphoreInfo{}, fmt.Errorf("inspect semaphore %q: %w", name, err)
 	}
-	limit, _ := keys.ParseLimit(others[0].GetValue()) // it may have a limit, but no queue
+	limit, _ := keys.ParseLimit(others[0].GetValue()) // a semaphore may have a limit but no queue
 	return SemaphoreInfo{Name: name, Limit: limit, Holders: q.Holders, Waiters: q.Waiters, Revision: revision}, nil
 }
 

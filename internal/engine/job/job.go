@@ -1,6 +1,6 @@
-// Package job records the runs of scheduled jobs behind their locks, and decides which ticks may run. It has the
-// three steps of recipe.Once, so that the command line and the HTTP API can take them with a lock that is held
-// elsewhere: [Peek], [Start] and [Finish]. A process that holds the lock itself takes the last two through a [Recorder].
+// Package job records the runs of scheduled jobs behind their locks, and decides which ticks may run. It exposes the
+// three steps of recipe.Once, [Peek], [Start] and [Finish], so that the command line and the HTTP API can perform them
+// under a lock that is held elsewhere. A process that holds the lock itself performs the last two through a [Recorder].
 package job
 
 import (
@@ -25,10 +25,10 @@ var (
 	// ErrNotStarted means that Finish was called with a token that has started no run.
 	ErrNotStarted = errors.New("no run was started with this token")
 
-	// ErrInterrupted is matched by a result that Finish records as an interruption, and not as a failure.
+	// ErrInterrupted marks a result that Finish records as an interruption rather than a failure.
 	ErrInterrupted = errors.New("interrupted")
 
-	// ErrNeverRan is matched by a result that Finish records as a failure that has not used up the tick, even with AtMostOnce.
+	// ErrNeverRan marks a result that Finish records as a failure that does not use up the tick, even with AtMostOnce.
 	ErrNeverRan = errors.New("nothing was run")
 )
 
@@ -54,7 +54,7 @@ type Peeker interface {
 	Peek(ctx context.Context, lock, key string) (kv.Record, error)
 }
 
-// Peek reads whether a tick has to be skipped, without the job's lock. If it does not, take the lock and call [Start].
+// Peek reports whether a tick must be skipped, without taking the job's lock. If not, the caller takes the lock and calls [Start].
 func Peek(ctx context.Context, c Peeker, job Job) (Run, error) {
 	if err := job.check(); err != nil {
 		return Run{}, err
@@ -64,17 +64,17 @@ func Peek(ctx context.Context, c Peeker, job Job) (Run, error) {
 		return Run{}, err
 	}
 	last, skip, err := job.decide(record.Value)
-	if err != nil || !skip || last.Outcome == keys.Running { // it may still fail, so wait for the lock
+	if err != nil || !skip || last.Outcome == keys.Running { // a running job may still fail, so wait for the lock
 		return Run{}, err
 	}
 	return Run{Run: last, Skipped: true}, nil
 }
 
-// Start records that the holder of the job's lock starts a run. If the result is Skipped, it must not run
-// the job. Otherwise, it runs the job and calls [Finish]. Its errors are [ErrInvalidTick] and those of [kv.KV].
+// Start records that the holder of the job's lock is starting a run. If the result is Skipped, the caller must not run
+// the job. Otherwise, the caller runs the job and calls [Finish]. The errors are [ErrInvalidTick] and those of [kv.KV].
 //
-// It is safe to repeat: it starts at most one run with each token, so a late duplicate can neither undo its
-// result nor finish another one.
+// Start is safe to retry: it starts at most one run per token, so a late duplicate can neither undo that
+// run's result nor finish another run.
 func Start(ctx context.Context, records *kv.KV, job Job, owner string) (run Run, _ error) {
 	if err := job.check(); err != nil {
 		return Run{}, err
@@ -129,9 +129,9 @@ func Start(ctx context.Context, records *kv.KV, job Job, owner string) (run Run,
 	return run, nil
 }
 
-// Finish records the result of the run that was started with the same token: a success if result is nil, an interruption if it
-// matches [ErrInterrupted], and otherwise a failure. It is safe to repeat, and does not release the lock. If there is no such run,
-// it returns [ErrNotStarted].
+// Finish records the result of the run that was started with the same token: a success if result is nil, an
+// interruption if it matches [ErrInterrupted], and otherwise a failure. It is safe to retry, and does not
+// release the lock. If there is no such run, it returns [ErrNotStarted].
 func Finish(ctx context.Context, records *kv.KV, result error) (run Run, _ error) {
 	seq := records.Sequencer()
 	err := records.Update(ctx, func(tx *kv.Tx) error {
@@ -143,7 +143,7 @@ func Finish(ctx context.Context, records *kv.KV, result error) (run Run, _ error
 		switch {
 		case run.Token != seq.Token:
 			return fmt.Errorf("finish the run of %v: %w", seq, ErrNotStarted)
-		case run.Outcome != keys.Running: // this call is a repetition
+		case run.Outcome != keys.Running: // this call is a retry
 			return nil
 		case errors.Is(result, ErrInterrupted):
 			run.Outcome, run.Error = keys.Interrupted, keys.Abridge(result.Error())
@@ -171,7 +171,7 @@ func Finish(ctx context.Context, records *kv.KV, result error) (run Run, _ error
 
 func now() time.Time { return time.Now().UTC().Truncate(time.Millisecond) }
 
-// decide parses the record of the last run, and reports whether that keeps the job's tick from running.
+// decide parses the record of the last run, and reports whether that run keeps the job's tick from running.
 func (j Job) decide(record []byte) (last keys.Run, skip bool, err error) {
 	last, err = keys.ParseRun(record)
 	if err == nil && time.Until(last.Tick) > 2*MaxTickAhead {

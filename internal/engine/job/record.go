@@ -22,8 +22,8 @@ type Lock interface {
 
 // Recorder records a run under a lock that this process holds.
 //
-// It waits out an outage for as long as the lock lasts, even if its caller wants to stop: a start that is left in doubt
-// could use up the tick, and a success that is not recorded is repeated. The wait does not count against the lock's limits.
+// It waits out an outage for as long as the lock is held, even if its caller wants to stop: a start with an unknown outcome could use up
+// the tick, and a successful run that is not recorded would be repeated. The wait does not count against the lock's limits.
 type Recorder struct {
 	Lock    Lock
 	OnRetry func(error) // is called before a step is first retried; may be nil
@@ -34,8 +34,8 @@ func (r Recorder) Start(job Job, owner string) (Run, error) {
 	return r.record(r.Lock.Context(), false, func() (Run, error) { return Start(r.Lock.Context(), r.Lock.KV(), job, owner) })
 }
 
-// Finish is like the function [Finish]. A full store lasts until an operator makes room, so only a success waits
-// for that, and only until ctx ends.
+// Finish is like the function [Finish]. A store stays full until an operator makes room, so Finish waits for
+// room only to record a success, and only until ctx ends.
 func (r Recorder) Finish(ctx context.Context, result error) (Run, error) {
 	return r.record(ctx, result == nil, func() (Run, error) { return Finish(r.Lock.Context(), r.Lock.KV(), result) })
 }

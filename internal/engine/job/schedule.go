@@ -21,11 +21,11 @@ const (
 	// maxGapYears is the longest time between two ticks: that between the leap days of 2096 and 2104.
 	maxGapYears = 8
 
-	// maxEarly is how long before a tick a start already counts for it. Timers fire early by fractions of a second, and
-	// late by much more. Schedules name whole minutes, so none of them puts a start near this border.
+	// maxEarly is how early a start may be and still count for the coming tick. Timers fire early by fractions of a
+	// second, but late by much more. Schedules name whole minutes, so none of them puts a start near this boundary.
 	maxEarly = 5 * time.Second
 
-	// maxGrace is how late a run may be before its job is overdue. It is longer than a change of daylight saving time.
+	// maxGrace is how late a run may be before its job is overdue. It is longer than a daylight saving time shift.
 	maxGrace = 2 * time.Hour
 
 	// defaultWait is how long a caller waits if its job has no schedule.
@@ -36,9 +36,9 @@ const (
 //
 // This is the only place that computes ticks. The clients for other languages ask for them through the HTTP API.
 //
-// A schedule names times on the wall clock of a zone. Daylight saving time is handled as in Debian's cron: a time that
-// the clock skips has its tick when the clock jumps, and a time that comes twice has two ticks unless the job runs at
-// fixed times of day. The cron library has other rules, so it only ever sees wall clock times, written as UTC.
+// A schedule names wall clock times in a zone. Daylight saving time is handled as in Debian's cron: a skipped
+// time ticks when the clock jumps, and a repeated time ticks twice unless the job runs at fixed times of day.
+// The cron library has different rules, so it is only ever given wall clock times, expressed as UTC.
 type Schedule struct {
 	text    string
 	period  time.Duration      // 0 for a cron expression
@@ -147,9 +147,9 @@ func (s Schedule) String() string {
 	return keys.Abridge(fmt.Sprintf("%s (%v)", s.text, s.zone))
 }
 
-// Resolve returns the tick of a caller that starts at now, and how long it may wait for the lock. If the caller has named
-// a tick, that is the result. offsets are the UTC offsets that the caller's host has during a year, in seconds. They never
-// change the tick, but they can make it necessary to name a zone. Its errors match [ErrInvalidTick].
+// Resolve returns the tick for a caller that starts at now, and how long the caller may wait for the lock. If named is
+// not zero, it is the tick. offsets are the UTC offsets of the caller's host over a year, in seconds. They never change
+// the tick, but they can make an explicit zone necessary. The errors match [ErrInvalidTick].
 func (s Schedule) Resolve(named, now time.Time, offsets []int) (tick time.Time, wait time.Duration, _ error) {
 	if s.text == "" {
 		if named.IsZero() {
@@ -194,7 +194,7 @@ func Offsets(now time.Time) []int {
 	return offsets
 }
 
-// current returns the tick that a start at now counts for: the last one, unless the start is a little early for the next.
+// current returns the tick that a start at now counts for: the latest one, unless the start is slightly early for the next.
 func (s Schedule) current(now time.Time) time.Time {
 	last := s.last(now)
 	if s.last(now.Add(maxEarly)).Equal(last) {
@@ -215,8 +215,8 @@ func (s Schedule) interval(tick time.Time) time.Duration {
 	return min(s.next(tick).Sub(tick), maxPeriod)
 }
 
-// deadline returns the time by which the next run should start after one that has started at the given time.
-// A job without a schedule is taken for a daily one.
+// deadline returns the time by which the next run should start, given the start of this one. A job without a
+// schedule is assumed to be daily.
 func (s Schedule) deadline(started time.Time) time.Time {
 	if s.spec == nil { // the job may start anywhere in its period
 		period := cmp.Or(s.period, day)
@@ -226,7 +226,7 @@ func (s Schedule) deadline(started time.Time) time.Time {
 	return next.Add(min(s.interval(next), maxGrace))
 }
 
-// next returns the first tick after t. It searches with last, so that the rules for daylight saving time exist only once.
+// next returns the first tick after t. It searches using last, so that the daylight saving rules are implemented only once.
 func (s Schedule) next(t time.Time) time.Time {
 	after := func(seconds int) time.Time { return time.Unix(t.Unix()+int64(seconds), 0).UTC() }
 	const limit = int(maxGapYears * maxPeriod / time.Second)

@@ -31,24 +31,23 @@ type Getter func(context.Context, clientv3.Op) (*clientv3.GetResponse, error)
 // Scanner reads all of etcd's keys with a prefix, page by page and at one revision, in linear time
 // and with little memory. It passes no fence: it is for programs that look at a whole store.
 //
-// A limit alone does not achieve that. To answer a request, etcd counts all keys in its
-// range, whatever the limit, so reading to the end of the range each time is quadratic. A
-// scan therefore asks only for a window: the keys that share a longer prefix with the last
-// one. When a window is exhausted, the scan drops the last byte of that prefix. When it turns
-// out to be large, the scan narrows it to the prefix that the keys of the page share. A key
-// is thus counted a bounded number of times for each byte of its name.
+// A limit alone is not enough. To answer a request, etcd counts all keys in its range regardless of the
+// limit, so reading to the end of the range each time is quadratic. A scan therefore asks only for a window:
+// the keys that share a longer prefix with the last key read. When a window is exhausted, the scan drops the
+// last byte of that prefix. When a window turns out to be large, the scan narrows it to the prefix that the
+// page's keys share. A key is thus counted a bounded number of times for each byte of its name.
 //
-// etcd cannot limit the bytes of a page either. Pages start small, and grow only while the
-// values are small. If large ones follow all the same, a member of fencelock refuses the page,
-// and the scan asks for a smaller one.
+// etcd cannot limit the size of a page in bytes either. Pages start small, and grow only while the values are
+// small. If large values follow anyway, a fencelock member refuses the page, and the scan asks for a smaller
+// one.
 type Scanner struct {
 	Prefix   string // must not be empty, unless Within is set
 	From     string // the lowest key to read, which must begin with Prefix; empty: all
 	Revision int64  // 0: the current one, which Keys stores here before it yields a key
 	KeysOnly bool   // leave out values and leases
 
-	// Within, if not nil, are the only parts of the prefix to read, in order. etcd refuses a
-	// request unless the user may read all of its range.
+	// Within, if not nil, lists the only ranges under the prefix to read, in order. etcd refuses a request
+	// unless the user may read its whole range.
 	Within []keys.Range
 }
 

@@ -1,5 +1,5 @@
-// Package seam gives the recipes and the commands two things that package client does not offer to programs: they
-// can say what a lock is for, and stop its timers.
+// Package seam gives the recipes and the commands two things that package client does not offer to programs:
+// stating what a lock is for, and stopping its timers.
 //
 // The types of package client embed those of this package under unexported names. So the calls
 // are checked by the compiler, and add nothing to the public API.
@@ -24,7 +24,7 @@ func WithPurpose[O any, P interface {
 // PurposeOf returns the purpose that was set with [WithPurpose], or "".
 func PurposeOf(o Options) keys.Purpose { return o.purpose }
 
-// Timers is embedded in every kind of lock. The zero Timers is that of a lock without limits.
+// Timers is embedded in every kind of lock. The zero value is for a lock without limits.
 type Timers struct{ suspend func() (restart func()) }
 
 // NewTimers returns the Timers on which [SuspendLimits] calls suspend.
