@@ -14,24 +14,24 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// locker has the methods with which a [Client] and a [Session] take locks.
+// locker implements the locking methods that [Client] and [Session] share.
 type locker struct {
 	client  *Client
 	session *Session // nil: the client's default session
 }
 
-// Lock waits for an exclusive lock until ctx ends, also while the cluster is unavailable. If an outage outlasts
-// the default session, Lock queues again in a new one. A call that fails leaves no claim behind; to
-// name the holder and delete the claim, it may return up to 500 ms after ctx has ended.
+// Lock waits for an exclusive lock until ctx ends, even while the cluster is unavailable. If an outage outlasts
+// the default session, Lock rejoins the queue in a new session. A failed call leaves no claim behind. It may
+// return up to 500 ms after ctx ends, because it first looks up the holder and deletes its own claim.
 //
-// If ctx times out, the error matches context.DeadlineExceeded, and either ErrLocked or ErrUnavailable.
-// It is ErrLocked (a *LockedError, which names the holder if the cluster answers within 250 ms) if the call
-// has waited behind another claim, unless the cluster is known to be down. Other errors are ErrLost if the
-// claim was broken or its lease was revoked during the wait, ErrReentrant, ErrInvalidName and ErrClosed.
+// If ctx times out, the error matches context.DeadlineExceeded and either ErrLocked or ErrUnavailable. It matches
+// ErrLocked if the call waited behind another claim and the cluster is not known to be down; it is then a *LockedError,
+// which names the holder if the cluster answers within 250 ms. Lock returns ErrLost if its claim is broken or its lease is
+// revoked during the wait. It can also return ErrReentrant, ErrInvalidName and ErrClosed.
 //
-// In two cases, waiting would not help. Behind a key that another tool has put without a lease, Lock
-// returns ErrLocked at once. If the TLS handshake fails, and this client has never been connected, it returns
-// ErrUnavailable after the request timeout. Later, a failed handshake is logged, and waited out like any outage.
+// Lock gives up early in two cases where waiting would not help. If it is queued behind a key that another tool put without a lease,
+// it returns ErrLocked immediately. If the TLS handshake fails and the client has never connected, it returns ErrUnavailable after
+// the request timeout. Once the client has connected, a failed handshake is logged and treated like any other outage.
 func (l locker) Lock(ctx context.Context, name string) (*Lock, error) {
 	return l.Acquire(ctx, name, Options{})
 }
@@ -42,7 +42,7 @@ func (l locker) TryLock(ctx context.Context, name string) (*Lock, error) {
 	return l.Acquire(ctx, name, Options{Try: true})
 }
 
-// Acquire is [Client.Lock] with options. With Try, it has the errors of [Client.TryLock].
+// Acquire is like [Client.Lock] but takes options. If opts.Try is set, it returns the same errors as [Client.TryLock].
 func (l locker) Acquire(ctx context.Context, name string, opts Options) (*Lock, error) {
 	h, err := l.acquire(ctx, opts.request(keys.Exclusive, name))
 	if err != nil {
@@ -51,8 +51,8 @@ func (l locker) Acquire(ctx context.Context, name string, opts Options) (*Lock, 
 	return &Lock{holder: h, store: h.newStore(h.ticket.entries[0])}, nil
 }
 
-// AcquireShared is like [Client.Acquire], for a reader. A shared claim holds as soon as no exclusive one is ahead
-// of it. Exclusive claims that come later wait for it, and shared claims behind those wait for them.
+// AcquireShared is like [Client.Acquire] but takes the lock as a reader. A shared claim is granted as soon as no exclusive
+// claim is ahead of it. Later exclusive claims wait for it, and shared claims queued behind those wait in turn.
 func (l locker) AcquireShared(ctx context.Context, name string, opts Options) (*SharedLock, error) {
 	h, err := l.acquire(ctx, opts.request(keys.Shared, name))
 	if err != nil {
@@ -61,9 +61,9 @@ func (l locker) AcquireShared(ctx context.Context, name string, opts Options) (*
 	return &SharedLock{holder: h, store: h.newStore(h.ticket.entries[0])}, nil
 }
 
-// AcquireAll is like [Client.Acquire], for 1 to [MaxLocks] exclusive locks. It takes all of them or none. Their
-// claims enter all queues at once, so callers that hold no other locks cannot deadlock, whatever the order of the names.
-// A name that is given twice is refused with ErrInvalidName.
+// AcquireAll is like [Client.Acquire] but takes 1 to [MaxLocks] exclusive locks, either all of them or none. The
+// claims join all their queues atomically, so callers that hold no other locks cannot deadlock, regardless of
+// the order of the names. AcquireAll returns ErrInvalidName if a name appears twice.
 func (l locker) AcquireAll(ctx context.Context, names []string, opts Options) (*LockSet, error) {
 	if len(names) == 0 || len(names) > MaxLocks {
 		return nil, fmt.Errorf("lock %d names together: want 1 to %d", len(names), MaxLocks)
@@ -79,8 +79,8 @@ func (l locker) AcquireAll(ctx context.Context, names []string, opts Options) (*
 	return set, nil
 }
 
-// acquire takes the locks of a request. It starts over while the cluster is unavailable, until ctx ends;
-// a try gets only the request timeout.
+// acquire takes the locks of a request. While the cluster is unavailable, it retries until ctx ends or, for a
+// try, until the request timeout.
 func (l locker) acquire(ctx context.Context, req request) (lock *holder, err error) {
 	if err := req.check(ctx); err != nil {
 		return nil, err
@@ -106,8 +106,8 @@ func (l locker) acquire(ctx context.Context, req request) (lock *holder, err err
 	}
 }
 
-// attempt takes the locks of a request in the current session, and gives up if that ends. Every kind of
-// lock takes these three steps.
+// attempt takes the locks of a request in the current session, and gives up if the session ends. Every kind of
+// lock goes through the same three steps: enqueue, wait and hold.
 //
 // The invariants:
 //
@@ -149,7 +149,7 @@ func (l locker) attempt(caller context.Context, req request) (_ *holder, err err
 	// Wait: watch the claim ahead, until there is none.
 	switch {
 	case at.Ahead == nil:
-	case req.try: // another claim arrived after it had checked the queue
+	case req.try: // another claim arrived after the queue was checked
 		err = t.waiter().GiveUp(ctx, true)
 	default:
 		err = t.waiter().Wait(ctx, at, req.maxWait)
@@ -172,9 +172,9 @@ func (l locker) attempt(caller context.Context, req request) (_ *holder, err err
 // errNoClaim means that the session ended before it had a claim, so the caller has lost nothing.
 var errNoClaim = errors.New("no claim could be put")
 
-// needsNewSession reports whether an acquisition has failed only because the default session was
-// lost: before it had a claim, or in an outage or a pause. If somebody has ended its claim or its
-// lease by hand, the caller is told.
+// needsNewSession reports whether an acquisition failed only because the default session was lost, either before
+// it had a claim or during an outage or pause. A claim or lease that someone removed on purpose is reported to
+// the caller instead.
 func (l locker) needsNewSession(err error) bool {
 	return l.session == nil && l.client.core.ErrIfClosed() == nil && (errors.Is(err, errNoClaim) || errors.Is(err, lease.ErrDeadline))
 }

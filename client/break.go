@@ -6,21 +6,21 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/breaks"
 )
 
-// Break takes a lock or a permit away from its holder, or a waiter out of its queue, by deleting the claim. Pass
-// one that Inspect, InspectSemaphore or a [LockedError] has returned; only its Lock, Mode and Token are used.
+// Break deletes a claim, which takes a lock or permit away from its holder, or removes a waiter from its queue.
+// Pass a claim from Inspect, InspectSemaphore or a [LockedError]; only its Lock, Mode and Token fields are used.
 //
-// If the claim held the lock exclusively, the store's fence refuses the token from
-// then on. The client notices the break within a second, and gets a [*fencing.BrokenError] with the
-// authenticated user, Config.Owner and the reason: one line of at most 512 bytes, or "".
-// If the client's member has just failed, it may take a few seconds to notice.
+// If the claim held the lock exclusively, the store's fence refuses its token from then on. The holder notices
+// within a second, or a few seconds if its cluster member has just failed. It gets a [*fencing.BrokenError] that
+// contains the caller's authenticated user, Config.Owner and reason. The reason must be a single line of at most
+// 512 bytes, and may be empty.
 //
-// SQL, Redis, files and other resources do not learn of a break. They refuse the client
-// as soon as the next holder has used them.
+// SQL databases, Redis, files and other resources are not told about a break. They refuse the old holder as soon
+// as the next holder has used them.
 //
-// A waiter that is broken finds out when the claim ahead of it ends, and otherwise within 20 s.
+// A waiter whose claim is broken finds out when the claim ahead of it ends, or within 20 s at the latest.
 //
-// Break returns ErrNotHeld if there is no such claim, ErrMalformed for an invalid reason,
-// ErrUnavailable, or ErrUncertain, after which it is safe to call it again.
+// Break returns ErrNotHeld if there is no such claim, and ErrMalformed if the reason is invalid. It can also
+// return ErrUnavailable or ErrUncertain; in both cases it is safe to retry.
 func (c *Client) Break(ctx context.Context, claim Claim, reason string) error {
 	return breaks.Break(ctx, c.core, breaks.Request{Name: claim.Lock, Semaphore: claim.Mode == ModePermit, Token: claim.Token, Reason: reason})
 }

@@ -31,14 +31,13 @@ const (
 	DefaultRequestTimeout = 5 * time.Second
 )
 
-// Config configures a client. The zero Config is ready to use, with one member on this
-// machine.
+// Config configures a client. The zero Config is ready to use, and connects to a member on the local machine.
 type Config struct {
 	Endpoints []string          // the members, as host:port or URLs; default DefaultEndpoint
-	TTL       time.Duration     // of the default session, in whole seconds, at least MinTTL; default DefaultTTL
+	TTL       time.Duration     // the default session's TTL, in whole seconds, at least MinTTL; default DefaultTTL
 	Namespace string            // prefix of all keys; default "fencelock/"
-	Owner     string            // name of this client, for people who look at a lock; default "host:pid"
-	Labels    map[string]string // added to every claim, besides those of its Options
+	Owner     string            // identifies this client to anyone who inspects a lock; default "host:pid"
+	Labels    map[string]string // added to every claim, along with Options.Labels
 
 	TLS      *tls.Config // nil: no TLS
 	TLSFiles TLSFiles    // used instead of TLS; the files can be rotated
@@ -52,11 +51,11 @@ type Config struct {
 	Logger   *slog.Logger // default: none
 	Observer Observer     // receives events for metrics and traces; default: none
 
-	// Etcd is an existing client to use instead of Endpoints, TLS, TLSFiles and Username.
-	// Close leaves it open. It sends each request to the next member in turn, while a
-	// client made by this package stays with one that answers. Only its sessions are checked
-	// for [ErrTwoClusters]. If it adds a prefix to all keys, as etcd's package namespace does, locks
-	// work, but package history does not find them: use Namespace instead.
+	// Etcd is an existing etcd client to use instead of Endpoints, TLS, TLSFiles and Username. Close leaves it
+	// open. Such a client sends requests to the members round-robin, whereas one created by this package sticks
+	// to a responsive member. The check for [ErrTwoClusters] covers only its sessions. If the client prefixes
+	// all keys, as etcd's namespace package does, locks work but package history cannot find them; use Namespace
+	// instead.
 	Etcd *clientv3.Client
 }
 
@@ -65,15 +64,15 @@ type Config struct {
 // files.
 type TLSFiles struct {
 	CACert    string // the CAs that sign the members' certificates; empty: the system's
-	Cert, Key string // of this client; both or none
+	Cert, Key string // the client's certificate and key; set both or neither
 }
 
 // Check reads the files. If one cannot be used, the error names it and says why.
 func (f TLSFiles) Check() error { return conn.TLSFiles(f).Check() }
 
-// ConfigFromEnv returns the Config that these environment variables describe. "fencelock lock" sets
-// them for its command. If its settings come from a file, it names only that file, in FENCELOCK_CONFIG;
-// ConfigFromEnv does not read it, and returns an error unless the endpoints are set, too.
+// ConfigFromEnv returns a Config built from the environment variables below, which "fencelock lock" sets for the command
+// that it runs. If "fencelock lock" got its settings from a file, it passes only the file's name, in FENCELOCK_CONFIG.
+// ConfigFromEnv does not read that file, and returns an error unless the endpoints are also set.
 //
 //	FENCELOCK_CLIENT_ENDPOINTS   separated by commas
 //	FENCELOCK_CLIENT_NAMESPACE
@@ -81,8 +80,8 @@ func (f TLSFiles) Check() error { return conn.TLSFiles(f).Check() }
 //	FENCELOCK_CLIENT_CACERT, FENCELOCK_CLIENT_CERT, FENCELOCK_CLIENT_KEY   take precedence over its files
 //	FENCELOCK_CLIENT_USER, FENCELOCK_CLIENT_PASSWORD   or "name:password" in the first
 //
-// From the directory, it takes the same certificate as the command line: the user's, or else the only client's, or else root's.
-// A user who has neither a password nor a certificate in that directory is an error.
+// ConfigFromEnv picks the same certificate from the directory as the command line does: the named user's, then the only client
+// certificate, then root's. It is an error to name a user who has neither a password nor a certificate in that directory.
 func ConfigFromEnv() (Config, error) {
 	env := func(name string) string { return os.Getenv("FENCELOCK_CLIENT_" + name) }
 	if file := os.Getenv("FENCELOCK_CONFIG"); file != "" && env("ENDPOINTS") == "" {
@@ -97,7 +96,7 @@ func ConfigFromEnv() (Config, error) {
 	if err != nil {
 		return Config{}, fmt.Errorf("FENCELOCK_TLS_DIR: %w", err)
 	}
-	if login.User != "" && login.Password == "" { // otherwise a misspelled user would act with another one's certificate
+	if login.User != "" && login.Password == "" { // a misspelled name must not fall back to another user's certificate
 		return Config{}, fmt.Errorf("FENCELOCK_CLIENT_USER: %q has neither a password in FENCELOCK_CLIENT_PASSWORD "+
 			"nor a certificate in FENCELOCK_TLS_DIR", login.User)
 	}
@@ -120,8 +119,8 @@ type Client struct {
 	watcher *queue.ClaimWatcher
 
 	current atomic.Pointer[Session] // the default session, if there is one
-	opening singleflight.Group      // of the next one
-	claims  atomic.Int64            // in all sessions; see retire.go
+	opening singleflight.Group      // deduplicates attempts to open the next one
+	claims  atomic.Int64            // total across all sessions; see retire.go
 
 	mu       sync.Mutex
 	refused  error                 // why no session may be opened, or nil
@@ -222,12 +221,12 @@ func (cfg Config) withDefaults() Config {
 	return cfg
 }
 
-// Etcd returns the underlying etcd client, for everything else that the cluster can do. Do not close it.
-// Unless it is Config.Etcd, a watch that a member refuses ends all watches whose contexts have the same
-// gRPC metadata, with that error.
+// Etcd returns the underlying etcd client, for access to the cluster's other features. Do not close it. Unless
+// the client was supplied in Config.Etcd, a watch that a member refuses also fails every other watch whose
+// context has the same gRPC metadata, with the same error.
 func (c *Client) Etcd() *clientv3.Client { return c.core.Conn.Etcd }
 
-// Close releases everything that the client holds and ends its goroutines. It returns
+// Close releases everything that the client holds and stops its goroutines. It returns
 // within a few seconds even if no member answers. Locks that could not be released by
 // then become free after their TTL. Close may be called twice.
 func (c *Client) Close() error {

@@ -1,6 +1,6 @@
 package client
 
-// The sessions of a client: which one is the default, and what happens when one ends.
+// This file manages a client's sessions: choosing the default one, and cleaning up when one ends.
 
 import (
 	"context"
@@ -16,9 +16,8 @@ import (
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// defaultSession returns the default session. It opens a new one if there is none, or if the
-// last one was lost or holds enough locks. Several callers share one attempt, which does
-// not end with the context of any of them.
+// defaultSession returns the default session. It opens a new one if there is none, or if the last one was lost
+// or retired. Concurrent callers share one attempt, which none of their contexts can cancel.
 func (c *Client) defaultSession(ctx context.Context) (*Session, error) {
 	if s := c.usableSession(); s != nil {
 		return s, nil
@@ -40,7 +39,7 @@ func (c *Client) defaultSession(ctx context.Context) (*Session, error) {
 		if ended := conn.CallerErr(ctx); ended != nil {
 			return nil, fmt.Errorf("open a session: %w: %w", c.core.Conn.Unavailable(), ended)
 		}
-		result = <-opened // it has the same request timeout, and knows more about the reason
+		result = <-opened // the attempt has the same request timeout, and a more specific error
 	}
 	return result.Val.(*Session), result.Err
 }
@@ -68,9 +67,9 @@ func (c *Client) addSession(s *Session) (refused error) {
 	return c.refused
 }
 
-// removeSession removes a session that has ended. If no member answered in time, or its seal was lost,
-// its lease may still exist, with claims that are in the way. removeSession revokes that lease as
-// soon as a member answers.
+// removeSession removes a session that has ended. If the session missed its deadline or lost its seal, its lease
+// may still exist, and its claims may block others. removeSession then revokes the lease as soon as a member
+// answers.
 func (c *Client) removeSession(s *Session, cause error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -98,7 +97,7 @@ func (s *Session) endLease() {
 	})
 }
 
-// leaseExpired reports whether the cluster no longer has the lease. Any user may ask that.
+// leaseExpired reports whether the cluster no longer has the lease. The query needs no permissions.
 func (s *Session) leaseExpired(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, closeTime)
 	defer cancel()
@@ -116,7 +115,7 @@ func (c *Client) openSessions() (all []*Session) {
 	return all
 }
 
-// endAllSessions loses all sessions, and prevents new ones.
+// endAllSessions marks all sessions as lost and prevents new ones from being opened.
 func (c *Client) endAllSessions(why error) {
 	c.mu.Lock()
 	c.refused = why

@@ -9,24 +9,24 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// Do runs fn while holding a lock. It waits for the lock like [Client.Lock], binds ctx to
-// it, and unlocks when fn returns or panics. If the lock was lost in the meantime, Do
-// returns ErrLost, joined with fn's own error, if any. This does not undo what fn has done:
-// what a fence has accepted is valid, and only work without a fence may have overlapped with
-// another holder's. An unlock that gets no answer is not an error: the session repeats it.
-// If fn returns the refusal of a fence that no holder of this cluster can pass, Do returns [ErrFenceAhead].
+// Do runs fn while holding a lock. It waits for the lock like [Client.Lock], binds ctx to it, and unlocks when
+// fn returns or panics. If the lock was lost in the meantime, Do returns ErrLost, joined with fn's own error, if
+// any. Losing the lock does not undo fn's work: writes that a fence accepted remain valid, and only unfenced
+// work may have overlapped with another holder's. An unanswered unlock is not an error, because the session
+// retries it. If fn returns a refusal from a fence that no holder in this cluster can pass, Do returns
+// [ErrFenceAhead].
 //
-// fn runs in the caller's goroutine, so Do does not return before it, even if the lock has been lost.
+// fn runs in the caller's goroutine, so Do does not return until fn does, even if the lock has been lost.
 //
-// Every caller runs fn, one after the other. For a job that only one of them should run, use Once of package recipe.
+// Every caller runs fn in turn. For a job that only one of the callers should run, use Once in package recipe.
 //
-// Do does not interpret fn's error. If that may be about another lock, ask l.Err, which
-// matches ErrLost only if this lock was lost.
+// Do does not interpret fn's error. If that error might concern another lock, check l.Err, which matches ErrLost
+// only if this lock was lost.
 func (l locker) Do(ctx context.Context, name string, fn func(ctx context.Context, l *Lock) error) error {
 	return l.DoWith(ctx, name, Options{}, fn)
 }
 
-// DoWith is [Client.Do] with options, such as a limit on silence:
+// DoWith is like [Client.Do] but takes options, such as a limit on silence:
 //
 //	err := c.DoWith(ctx, "export", client.Options{MaxSilence: time.Minute}, func(ctx context.Context, _ *client.Lock) error {
 //		for _, page := range pages {
@@ -49,17 +49,17 @@ func (l locker) DoWith(ctx context.Context, name string, opts Options, fn func(c
 	return lock.run(ctx, func(ctx context.Context) error { return fn(ctx, lock) })
 }
 
-// Run is the middle step of [Client.Do], for a lock that was taken in another way. It calls fn with a context
-// that is bound to the lock, and returns fn's error, or [ErrFenceAhead] in its place. The lock stays held.
+// Run does the middle step of [Client.Do] for a lock that is already held. It calls fn with a context bound to
+// the lock and returns fn's error, or [ErrFenceAhead] as Do does. Run does not release the lock.
 //
-// If the lock has already ended, Run returns its Err, and does not call fn. If it is lost, or the client is closed,
-// before fn returns, Run returns the lock's Err, joined with fn's own error, if any. That one is often context.Canceled,
-// so test for [ErrLost] first.
+// If the lock has already ended, Run returns the lock's Err without calling fn. If the lock is lost or the
+// client is closed before fn returns, Run returns the lock's Err, joined with fn's own error, if any. fn's error
+// is often context.Canceled in that case, so test for [ErrLost] first.
 func (l *Lock) Run(ctx context.Context, fn func(ctx context.Context, l *Lock) error) error {
 	return l.withLoss(l.run(ctx, func(ctx context.Context) error { return fn(ctx, l) }))
 }
 
-// Run is [Lock.Run] for several locks.
+// Run is like [Lock.Run] for a set of locks.
 func (l *LockSet) Run(ctx context.Context, fn func(ctx context.Context, l *LockSet) error) error {
 	return l.withLoss(l.run(ctx, func(ctx context.Context) error { return fn(ctx, l) }))
 }
@@ -76,7 +76,7 @@ func (l *holder) withLoss(err error) error {
 	}
 }
 
-// run is Run without the report of a loss, which Do gets from Unlock.
+// run is like Run but does not report a lost lock. Do learns about that from Unlock.
 func (l *holder) run(ctx context.Context, fn func(context.Context) error) error {
 	if err := l.Err(); err != nil {
 		return err

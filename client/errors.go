@@ -15,8 +15,8 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// There is one error for each decision that a caller makes. They are returned wrapped,
-// with the lock's name and the reason, so compare them with [errors.Is].
+// Each of these errors corresponds to a decision that the caller has to make. They are returned wrapped with the
+// lock's name and the reason, so test for them with [errors.Is].
 var (
 	// ErrLocked means that the lock is taken. It is returned as a [*LockedError]. If Lock
 	// ran out of time, the error also matches context.DeadlineExceeded.
@@ -27,16 +27,16 @@ var (
 	// new Lock with a new token.
 	ErrLost = lease.ErrLost
 
-	// ErrOverdue means that the holder has given up its lock because it had reached [Options.MaxSilence] or
-	// [Options.MaxDuration]. The error matches ErrLost, too.
+	// ErrOverdue means that the holder gave up its lock because it reached [Options.MaxSilence] or
+	// [Options.MaxDuration]. The returned error also matches ErrLost.
 	ErrOverdue = errors.New("the work is overdue")
 
 	// ErrReentrant means that the context already carries this lock. Locks are not
 	// reentrant: the caller would wait for itself forever.
 	ErrReentrant = errors.New("lock already held by this context")
 
-	// ErrNestedUpdate means that an update was called within the function of another one.
-	// The inner one has done nothing. Use [Client.UpdateAll] instead.
+	// ErrNestedUpdate means that an update was started from inside another update's function. The inner update
+	// has no effect. Use [Client.UpdateAll] instead.
 	ErrNestedUpdate = kvstore.ErrNestedUpdate
 
 	// ErrClosed means that the client or session was closed.
@@ -46,20 +46,20 @@ var (
 	// lock is not held. It is safe to retry.
 	ErrUnavailable = fencing.ErrUnavailable
 
-	// ErrTwoClusters means that the endpoints lead to two clusters. The client checks before
-	// its first request, and every minute while it is in use, or every 10 s while an
-	// endpoint does not answer. It then loses its locks and refuses all requests.
+	// ErrTwoClusters means that the endpoints belong to different clusters. The client checks this before its
+	// first request, then every minute while in use, or every 10 s while an endpoint is not answering. If the
+	// check fails, the client loses its locks and refuses all requests.
 	ErrTwoClusters = conn.ErrTwoClusters
 
-	// ErrFenceAhead means that a fence has refused the holder because of a token that this cluster
-	// has not issued. Unlike after ErrStale, taking the lock again cannot help; the message says what does.
+	// ErrFenceAhead means that a fence refused the holder because it has seen a token that this cluster has not
+	// issued. Unlike with ErrStale, taking the lock again does not help; the error message explains what to do.
 	ErrFenceAhead = errors.New("the fence is ahead of the cluster")
 
 	// ErrWrongLimit means that a semaphore is in use with a different limit, or that the limit is invalid.
 	ErrWrongLimit = queue.ErrWrongLimit
 )
 
-// These errors of package fencing are returned by this package, too.
+// This package also returns these errors from package fencing.
 var (
 	ErrStale       = fencing.ErrStale
 	ErrNotHeld     = fencing.ErrNotHeld
@@ -94,7 +94,7 @@ type LockedError struct {
 	// Ahead is how many claims were ahead of the caller's, or 0 if they were not counted.
 	Ahead int
 
-	what        string // what is locked: lock "…" or semaphore "…"
+	what        string // the resource: lock "…" or semaphore "…"
 	unconfirmed bool   // the cluster did not answer in time when the caller gave up
 }
 
@@ -118,7 +118,7 @@ func newLockedError(r queue.Refusal) error {
 	return e
 }
 
-// Error returns a text with the lock's name, its holder, and the time of the claim.
+// Error returns a message with the lock's name, its holder, and the time of the claim.
 func (e *LockedError) Error() string {
 	what := cmp.Or(e.what, fmt.Sprintf("lock %q", e.Holder.Lock))
 	if e.unconfirmed {

@@ -12,19 +12,19 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// holder is what all kinds of locks have in common: the claims of one request, from their grant to their end.
+// holder is the state common to all kinds of locks. It tracks the claims of one request from the grant until they end.
 type holder struct {
 	seamTimers
 
 	session *Session
 	ticket  *ticket
-	caller  context.Context // has the values of the caller's context, for the observer
+	caller  context.Context // carries the values of the caller's context, for the observer
 	since   time.Time       // when it was acquired
 	ctx     context.Context // ends with the lock
 	cancel  context.CancelCauseFunc
 
 	watchdog *watchdog // nil without limits
-	watched  []int64   // its claims in the client's ClaimWatcher; under session.mu
+	watched  []int64   // the IDs of its claims in the client's ClaimWatcher; guarded by session.mu
 
 	mu  sync.Mutex
 	err error // why it ended: ErrLost or ErrNotHeld with the reason; nil while it is held
@@ -33,7 +33,7 @@ type holder struct {
 // seamTimers lets the recipes and the commands suspend a holder's limits.
 type seamTimers = seam.Timers
 
-// newHolder returns the holder of a ticket whose claims hold.
+// newHolder returns the holder of a ticket whose claims have been granted.
 func newHolder(caller context.Context, t *ticket) *holder {
 	l := &holder{session: t.session, ticket: t, caller: context.WithoutCancel(caller), since: time.Now()}
 	l.watchdog = newWatchdog(t.request.limits, t.session.client.core.Clock)
@@ -55,19 +55,18 @@ func (l *holder) Claims() []Claim {
 	return claims
 }
 
-// Context returns a context that ends with the lock and has the lock's Err as its cause.
-// It carries the lock's sequencer, if there is one; see fencing.FromContext. If only Unlock finds out that
-// the lock had been lost, Err says so afterwards, but the cause still says that it was released.
+// Context returns a context that is canceled when the lock ends, with the lock's Err as its cause. The context
+// carries the lock's sequencer, if there is one; see [fencing.FromContext]. If a loss is only discovered during
+// Unlock, Err reports the loss afterwards, but the context's cause still says that the lock was released.
 func (l *holder) Context() context.Context { return l.ctx }
 
 // Done returns a channel that is closed when the lock has ended, whether it was lost or
 // released.
 func (l *holder) Done() <-chan struct{} { return l.ctx.Done() }
 
-// Err returns nil while the lock is held. After that, it returns ErrLost, or ErrNotHeld
-// if the lock was released, with the reason. It reads the clock, so it is right as soon
-// as a paused process continues. But the process can also pause right after calling Err,
-// so only a fence protects a write.
+// Err returns nil while the lock is held. After that, it returns ErrLost, or ErrNotHeld if the lock was
+// released, wrapped with the reason. Err reads the clock, so its result is correct as soon as a paused process
+// resumes. However, a process can also pause right after calling Err, so only a fence can protect a write.
 func (l *holder) Err() error {
 	if l.watchdog != nil {
 		l.endIfOverdue()
@@ -81,16 +80,16 @@ func (l *holder) Err() error {
 	return lockError(l.session.Err())
 }
 
-// Deadline returns the time until which the lock can be trusted if no further renewal
-// succeeds. Each renewal extends it. It is the session's deadline, so it says nothing about a lock
-// that has ended: ask Err for that.
+// Deadline returns the time until which the lock can be trusted if no further renewal succeeds. Each renewal
+// extends the deadline. It belongs to the session, so it does not show whether this lock has ended; use Err for
+// that.
 func (l *holder) Deadline() time.Time { return time.Now().Add(l.session.keeper.Left()) }
 
 // TTL returns how long the lock stays taken after its holder has died, as granted by the cluster.
 func (l *holder) TTL() time.Duration { return l.session.TTL() }
 
 // Bind returns a child of ctx that carries the lock's sequencer, if there is one. When
-// the lock ends, the child is cancelled with the lock's Err as its cause. Call cancel
+// the lock ends, the child is canceled with the lock's Err as its cause. Call cancel
 // when the work is done.
 func (l *holder) Bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
 	return l.bind(l.withValues(ctx))
@@ -112,9 +111,9 @@ func (l *holder) bind(ctx context.Context) (bound context.Context, cancel contex
 // a sequencer, because services would mistake it for that of an exclusive holder.
 type sharedKey struct{ lock string }
 
-// withValues returns a child of ctx that carries the tokens of the claims, and through which progress can be reported.
+// withValues returns a child of ctx that carries the claims' tokens and can be used to report progress.
 func (l *holder) withValues(ctx context.Context) context.Context {
-	if l.watchdog != nil && l.ticket.request.mode != keys.Exclusive { // it has no sequencer to report progress with
+	if l.watchdog != nil && l.ticket.request.mode != keys.Exclusive { // there is no sequencer to report progress through
 		ctx = fencing.WithProgress(ctx, l.Progress)
 	}
 	for _, e := range l.ticket.entries {

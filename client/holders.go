@@ -18,9 +18,9 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// Holders returns the claims that hold a lock, the oldest first, or none if it is free. They may have changed
-// when the answer arrives. Unlike Inspect, it does not read the waiters behind an exclusive holder, and does not shorten
-// that holder's value.
+// Holders returns the claims that hold a lock, oldest first, or none if the lock is free. The result may be out
+// of date by the time it arrives. Unlike Inspect, Holders does not read the waiters behind an exclusive holder,
+// and returns that holder's value in full.
 func (c *Client) Holders(ctx context.Context, name string) ([]Claim, error) {
 	if err := fencing.CheckName(name); err != nil {
 		return nil, err
@@ -44,10 +44,10 @@ func (c *Client) readHolders(ctx context.Context, name string) ([]Claim, error) 
 	return info.Holders, err
 }
 
-// WatchHolders yields what [Client.Holders] returns, at once and then whenever it changes, until ctx ends or the
-// loop exits. It may skip holders that are soon replaced, but not the latest ones. It waits out outages, and works
-// on a plain etcd, too. If it fails, it yields an error and stops: that of ctx, ErrClosed, the cluster's refusal,
-// or a failed TLS handshake of a client that has never been connected.
+// WatchHolders yields the result of [Client.Holders] immediately and again whenever it changes, until ctx ends
+// or the loop exits. It may skip short-lived holders, but always yields the latest ones. It waits out outages,
+// and also works with plain etcd. On failure, it yields an error and stops. The error is ctx's error, ErrClosed,
+// a refusal by the cluster, or a TLS handshake failure if the client has never connected.
 func (c *Client) WatchHolders(ctx context.Context, name string) iter.Seq2[[]Claim, error] {
 	return func(yield func([]Claim, error) bool) {
 		if err := fencing.CheckName(name); err != nil {
@@ -80,10 +80,10 @@ func (c *Client) WatchHolders(ctx context.Context, name string) iter.Seq2[[]Clai
 	}
 }
 
-// nextHolders waits until a lock's holders are no longer the same.
+// nextHolders waits until a lock's holders differ from last.
 func (c *Client) nextHolders(ctx context.Context, name string, last []Claim) ([]Claim, error) {
 	key, option := c.core.Space.Queue(name), clientv3.WithPrefix()
-	if len(last) == 1 && last[0].Mode == ModeExclusive { // nothing but its end can change who holds
+	if len(last) == 1 && last[0].Mode == ModeExclusive { // the holder can change only when this claim is deleted
 		key, option = last[0].Key, clientv3.WithFilterPut()
 	}
 	watched := conn.Watched{Keys: []string{key}, Options: []clientv3.OpOption{option}, Poll: queue.PollInterval}

@@ -29,10 +29,10 @@ type Claim struct {
 	MaxSilence, MaxDuration time.Duration // as in its [Options]; also supplied by the owner
 
 	Key   string // the claim's key in etcd
-	Lease int64  // the lease that it ends with; 0 if it never ends by itself
+	Lease int64  // the lease that the claim is attached to; 0 if the claim never expires
 }
 
-// claimOf returns the public part of a claim. The stored one also has the fields of the protocol, which may change.
+// claimOf returns the public part of a stored claim, without the protocol's fields, which may change.
 func claimOf(c keys.Claim) Claim {
 	return Claim{
 		Lock:   c.Lock,
@@ -58,8 +58,8 @@ func claimsOf(stored []keys.Claim) (claims []Claim) {
 	return claims
 }
 
-// LockInfo describes a lock at one revision. Its claims are for display: owners and labels of more than
-// 1 KiB are shortened, and labels or a value beyond 4 KiB are left out.
+// LockInfo describes a lock at one revision. Its claims are meant for display: owners and labels longer than
+// 1 KiB are truncated, and labels or a value larger than 4 KiB are omitted.
 type LockInfo struct {
 	Name     string
 	Holders  []Claim // one, or several if they share the lock; none if it is free
@@ -70,8 +70,8 @@ type LockInfo struct {
 	// if there is none yet. Inspect sets it, List does not.
 	Fence fencing.Token
 
-	// FenceClosed means that the fence refuses the token in Fence, too: after a break, a
-	// restore, or an Update that did not need the lock.
+	// FenceClosed reports that the fence also refuses the token in Fence. This happens after a break, a restore,
+	// or an Update that did not need to take the lock.
 	FenceClosed bool
 }
 
@@ -86,9 +86,8 @@ func lockInfoOf(info inspect.LockInfo) LockInfo {
 	}
 }
 
-// Inspect returns who holds a lock, who waits for it, and its fence. A lock without
-// claims is free, which is not an error. If the fence is not valid, Inspect returns an
-// error and everything else.
+// Inspect returns a lock's holders, waiters and fence. A lock without claims is free, which is not an error. If
+// the stored fence is invalid, Inspect returns an error along with the rest of the information.
 func (c *Client) Inspect(ctx context.Context, name string) (LockInfo, error) {
 	info, err := inspect.Lock(ctx, c.core, name)
 	return lockInfoOf(info), err
@@ -119,7 +118,7 @@ func semaphoreInfoOf(info inspect.SemaphoreInfo) SemaphoreInfo {
 	holders, waiters := claimsOf(info.Holders), claimsOf(info.Waiters)
 	for _, claims := range [][]Claim{holders, waiters} {
 		for i := range claims {
-			claims[i].Mode = ModePermit // the stored value does not say so, only its key
+			claims[i].Mode = ModePermit // the mode is implied by the key, not stored in the value
 		}
 	}
 	return SemaphoreInfo{Name: info.Name, Limit: info.Limit, Holders: holders, Waiters: waiters, Revision: info.Revision}
@@ -132,7 +131,7 @@ func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreIn
 	return semaphoreInfoOf(info), err
 }
 
-// ListSemaphores is [Client.List] for semaphores, which it sorts by name.
+// ListSemaphores is like [Client.List] for semaphores. It yields them sorted by name.
 func (c *Client) ListSemaphores(ctx context.Context, prefix string) iter.Seq2[SemaphoreInfo, error] {
 	return func(yield func(SemaphoreInfo, error) bool) {
 		all, err := inspect.Semaphores(ctx, c.core, prefix)
@@ -148,9 +147,9 @@ func (c *Client) ListSemaphores(ctx context.Context, prefix string) iter.Seq2[Se
 	}
 }
 
-// OldestToken returns the lowest token that a lock in this namespace has or can still get: that of
-// the oldest holder or waiter, or the next one if there is none. No fence will be shown a lower
-// one again, except by holders that have lost their locks. It reads all locks.
+// OldestToken returns the lowest token that any lock in this namespace has or can still be granted. That is the
+// token of the oldest holder or waiter or, if there is none, the next token to be issued. From then on, only
+// holders that have lost their locks can present a lower token to a fence. OldestToken reads all locks.
 func (c *Client) OldestToken(ctx context.Context) (fencing.Token, error) {
 	return inspect.OldestToken(ctx, c.core)
 }

@@ -18,18 +18,18 @@ import (
 
 // A lock with a limit gives itself up when its work is overdue, whatever the caller's goroutines do:
 //
-//  1. It ends, and so its context is canceled. Whoever reads the clock first does that: the lock's own goroutine,
-//     or any call of Err, Progress or Unlock. So after a pause, nothing revives the lock, and no success is recorded.
+//  1. The lock ends, which cancels its context. This is done by whoever reads the clock first: the lock's own goroutine,
+//     or any call to Err, Progress or Unlock. So after a pause, nothing revives the lock, and no success is recorded.
 //  2. A new goroutine breaks its claims. A break closes the store's fence, and records why, for inspect and the history.
 //  3. That goroutine releases the ticket, which deletes the claims that could not be broken in time. So the next holder
 //     starts in any case, and only the record of the reason can be missing.
 //
-// The session and its other locks go on. Only the holder enforces limits: if its process is paused or dead,
-// the lease ends the lock, as always.
+// The session and its other locks are unaffected. Only the holder enforces limits; if its process is paused or
+// dead, the lock ends when the lease expires, as usual.
 
-// Progress reports that the work under this lock has advanced, resetting the [Options.MaxSilence] timer. A write with this
-// lock's token behind a fence does the same, and so does [fencing.Progress] with a context that is bound to the lock.
-// Progress sends no request, and does nothing if the lock has no such limit or has ended.
+// Progress reports that the work under this lock has advanced, which resets the [Options.MaxSilence] timer. A
+// fenced write with this lock's token has the same effect, as does calling [fencing.Progress] with a context
+// bound to the lock. Progress sends no request, and does nothing if the lock has no such limit or has ended.
 func (l *holder) Progress() {
 	if l.watchdog != nil && l.Err() == nil {
 		l.watchdog.advance()
@@ -40,7 +40,7 @@ func (l *holder) Progress() {
 type watchdog struct {
 	keys.Limits
 	clock   lease.Clock
-	givenUp chan struct{} // is closed after the third step
+	givenUp chan struct{} // closed after step 3 above
 
 	mu        sync.Mutex
 	granted   time.Duration
@@ -58,7 +58,7 @@ func newWatchdog(limits keys.Limits, clock lease.Clock) *watchdog {
 	return w
 }
 
-// advance resets the timer of silence, unless a limit has been reached.
+// advance resets the silence timer, unless a limit has been reached.
 func (w *watchdog) advance() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -114,7 +114,7 @@ func (w *watchdog) leftAt(now time.Duration) (left time.Duration, limit overdueE
 
 // overdueError is the error of a lock that has reached a limit.
 type overdueError struct {
-	silent bool // it is the limit on silence
+	silent bool // the limit is MaxSilence, not MaxDuration
 	limit  time.Duration
 }
 
@@ -130,7 +130,7 @@ func (e overdueError) reason() string {
 	return fmt.Sprintf("the holder gave it up after holding it for %v", e.limit)
 }
 
-// endIfOverdue gives the lock up if it has reached a limit. Otherwise it returns how long that takes at least.
+// endIfOverdue gives the lock up if it has reached a limit. Otherwise it returns the time left until the nearest limit.
 func (l *holder) endIfOverdue() (left time.Duration) {
 	left, overdue := l.watchdog.left()
 	if left <= 0 && l.ctx.Err() == nil {
@@ -139,7 +139,7 @@ func (l *holder) endIfOverdue() (left time.Duration) {
 	return left
 }
 
-// enforceLimits starts the goroutine of a lock with limits. The caller is using the session.
+// enforceLimits starts the goroutine of a lock with limits. The caller must have entered the session.
 func (l *holder) enforceLimits() {
 	var stops []func()
 	for _, e := range l.ticket.entries {
@@ -178,7 +178,7 @@ func (l *holder) giveUp(overdue overdueError) {
 		decided()
 		close(l.watchdog.givenUp)
 
-		// The log comes last, because one that blocks may be the very reason why the work hangs.
+		// Log last, because a blocked logger may be the very reason why the work hangs.
 		s.log.Warn("the work was overdue, so the lock was given up", "lock", l.ticket.entries[0].Lock, "reason", overdue.reason())
 		if err != nil {
 			s.log.Warn("the reason may not have been recorded", "lock", l.ticket.entries[0].Lock, "error", err)
@@ -187,8 +187,8 @@ func (l *holder) giveUp(overdue overdueError) {
 	l.observeEnd(time.Since(l.since))
 }
 
-// breakClaims breaks the lock's own claims, for at most the request timeout. Closing the client leaves it as much time
-// as the releases get: a program often ends as soon as it has lost its lock, and the reason would be lost, too.
+// breakClaims breaks the lock's own claims, waiting at most the request timeout. Closing the client gives it as much time
+// as it gives releases, because a program often exits as soon as it loses its lock, and the reason would go unrecorded.
 func (l *holder) breakClaims(reason string) error {
 	s := l.session
 	ctx, cancel := s.conn.WithTimeout(s.writing)
@@ -201,7 +201,7 @@ func (l *holder) breakClaims(reason string) error {
 	return errors.Join(errs...)
 }
 
-// awaitGivenUp waits until an overdue lock has been given up, or until ctx ends for another reason than the lock's end.
+// awaitGivenUp waits until an overdue lock has been given up, or until ctx ends for a reason other than the lock being overdue.
 func (l *holder) awaitGivenUp(ctx context.Context) {
 	select {
 	case <-l.watchdog.givenUp:

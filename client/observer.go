@@ -7,18 +7,17 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// Observer receives events of a client, for metrics and traces. Its methods are called
-// from several goroutines while callers wait, so they must be quick. Package metrics has
-// an Observer for Prometheus, and the module client/oteltrace has one for OpenTelemetry.
+// Observer receives a client's events, for metrics and traces. Its methods are called concurrently and block the
+// client's callers, so they must return quickly. Package metrics provides an Observer for Prometheus, and the
+// module client/oteltrace provides one for OpenTelemetry.
 //
-// A ctx carries the values of the caller's context, such as a trace, but does not end.
-// locks has one name, or several for locks that are taken or updated together.
+// Each ctx carries the values of the caller's context, such as a trace, but is never canceled. locks contains
+// one name, or several if the locks are taken or updated together.
 type Observer interface {
-	// Acquired reports that locks were acquired after waiting this long, or, if err
-	// is not nil, why they were not.
+	// Acquired reports an attempt to acquire locks and how long it waited. err is nil if the attempt succeeded.
 	Acquired(ctx context.Context, locks []string, waited time.Duration, err error)
 
-	// Ended reports that locks were released or lost after being held this long. cause is
+	// Ended reports that locks were released or lost after being held for the given time. cause is
 	// ErrNotHeld if they were released, and ErrLost if they were lost.
 	Ended(ctx context.Context, locks []string, held time.Duration, cause error)
 
@@ -29,7 +28,7 @@ type Observer interface {
 	// Renewed reports how long the renewal of a session took.
 	Renewed(took time.Duration, err error)
 
-	// Refused reports that a fenced store refused an operation of seq.
+	// Refused reports that a fenced store refused an operation made with seq.
 	Refused(ctx context.Context, seq fencing.Sequencer, err error)
 }
 

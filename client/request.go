@@ -11,24 +11,24 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// MaxLocks is the highest number of locks that [Client.AcquireAll] can take together.
+// MaxLocks is the maximum number of locks that [Client.AcquireAll] can take together.
 const MaxLocks = 100
 
-// Options says how a lock or permit is taken and held. Every option applies to every kind. The zero Options
-// waits, and sets no limits.
+// Options controls how a lock or permit is acquired and held. Every option applies to every kind of lock. The
+// zero Options waits for the lock and sets no limits.
 type Options struct {
 	Try bool // do not wait: return ErrLocked if the lock is taken
 
-	// MaxSilence is how long the work may go without progress, and MaxDuration how long the lock may be held at all. Each is
-	// at least a second, and counts from the grant; by default there is no limit. Progress is a call of [fencing.Progress]
-	// or [Lock.Progress], or a write that this process makes with the lock's token behind a fence.
+	// MaxSilence limits how long the work may go without progress, and MaxDuration limits how long the lock may be held in
+	// total. Each must be at least a second and is measured from the grant; zero means no limit. Progress is a call to
+	// [fencing.Progress] or [Lock.Progress], or a fenced write that this process makes with the lock's token.
 	//
-	// At a limit, the lock's context is canceled with [ErrOverdue], and the lock goes to the next holder even if the work
-	// ignores that. fencelock's store refuses the token from then on. Other fences refuse it only once the next holder has
-	// passed them, and work without a fence can overlap with that holder's.
+	// When a limit is reached, the lock's context is canceled with [ErrOverdue], and the lock passes to the next holder
+	// even if the work ignores the cancellation. fencelock's store refuses the token from then on. Other fences refuse it
+	// only after the next holder has passed them, and unfenced work can overlap with the next holder's.
 	MaxSilence, MaxDuration time.Duration
 
-	Labels map[string]string // shown to people who look at the lock
+	Labels map[string]string // shown to anyone who inspects the lock
 	Value  []byte            // for others to read with [Client.Holders]; cannot be changed later
 
 	seamOptions
@@ -37,25 +37,24 @@ type Options struct {
 // seamOptions lets the recipes state the purpose of their locks.
 type seamOptions = seam.Options
 
-// Mode says with whom the holder of a [Claim] shares its lock. It is a string.
+// Mode says whether and how the holder of a [Claim] shares its lock. Its underlying type is string.
 type Mode = keys.Mode
 
-// These are the modes. Only an exclusive holder has a fencing token: the others do not
-// exclude each other, and so must not fence each other.
+// The modes of a claim. Only an exclusive holder has a fencing token; holders in the other modes do not exclude
+// each other, so they must not fence each other out.
 const (
-	// ModeExclusive shares the lock with nobody.
+	// ModeExclusive is for a lock with a single holder.
 	ModeExclusive Mode = "exclusive"
 
-	// ModeShared is for readers. A shared claim holds as soon as no exclusive one is ahead of it. Exclusive
-	// claims that come later wait for it, and shared claims behind those wait for them.
+	// ModeShared is for readers. A shared claim is granted as soon as no exclusive claim is ahead of it. Later
+	// exclusive claims wait for it, and shared claims queued behind those wait in turn.
 	ModeShared Mode = "shared"
 
-	// ModePermit is for one permit of a semaphore, which has nothing to do with the lock of
-	// the same name.
+	// ModePermit is for one permit of a semaphore. A semaphore is unrelated to the lock of the same name.
 	ModePermit Mode = "permit"
 )
 
-// request returns the request for some names with these options.
+// request returns the request for the given names with these options.
 func (o Options) request(mode keys.Mode, names ...string) request {
 	return request{
 		names:   names,

@@ -2,23 +2,23 @@ package client
 
 import "errors"
 
-// With users enabled, etcd checks a user's rights on every key of a lease at each put
-// under it, so locks would get slower the more of them are held. Once the default session holds
-// retireThreshold locks, new locks therefore go to a new session, and the old one ends with its
-// last lock. But each session has to be renewed and checked, so a client with many locks needs
-// larger ones: a session may grow as large as the others together, up to maxHeld, unless it grants
-// maxChurn locks in a row without growing.
+// With authentication enabled, each put under a lease makes etcd check the user's permissions on every key of
+// that lease, so locks would get slower as more of them are held. Once the default session holds retireThreshold
+// locks, it is therefore retired: new locks go to a new session, and the old one closes with its last lock.
+// Every session has to be renewed and checked, though, so a client with many locks needs larger sessions.
+// Session sizes double up to maxHeld, but a session that grants maxChurn locks in a row without growing is
+// retired early.
 //
-// A claim counts from before it is put, because waiters have keys, too, and a burst of requests would otherwise all
-// choose the same session.
+// A claim is counted before it is put, because waiters also have keys, and because a burst of requests would
+// otherwise all choose the same session.
 const (
 	retireThreshold = 50
 	maxHeld         = 500
 	maxChurn        = 5
 )
 
-// maxSessionLocks takes the place of these limits for a client without a user. Members refuse to attach
-// more than 30,000 keys to one lease, because all writes wait while it ends.
+// maxSessionLocks replaces these limits for a client without a user. Members refuse to attach
+// more than 30,000 keys to one lease, because revoking the lease blocks all writes.
 const maxSessionLocks = 20_000
 
 // size counts the claims of a session, whether they hold, wait, or are about to be put.
@@ -66,8 +66,8 @@ func (s *Session) retireLocked() bool {
 // errRetired means that the default session was retired before a request could put its claims.
 var errRetired = errors.New("the session takes no more locks")
 
-// reserve counts the ticket's claims as its session's, until it is released. It fails if the request should use the
-// next default session instead.
+// reserve adds the ticket's claims to its session's size until the ticket is released. It fails if the request
+// should use the next default session instead.
 func (t *ticket) reserve() error {
 	s := t.session
 	s.mu.Lock()
@@ -81,7 +81,7 @@ func (t *ticket) reserve() error {
 	return nil
 }
 
-// unreserve undoes reserve, if that has succeeded.
+// unreserve undoes reserve, if reserve succeeded.
 func (t *ticket) unreserve() {
 	s := t.session
 	s.mu.Lock()
@@ -93,6 +93,6 @@ func (t *ticket) unreserve() {
 // closeIfDone closes a retired session that is no longer needed. The caller holds s.mu.
 func (s *Session) closeIfDone() {
 	if s.retired && s.held != nil && len(s.held) == 0 && s.using == 0 {
-		s.client.core.Background(func() { _ = s.Close() }) // what it cannot release ends with its TTL
+		s.client.core.Background(func() { _ = s.Close() }) // anything left unreleased expires after the TTL
 	}
 }

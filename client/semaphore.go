@@ -7,26 +7,25 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// MaxLimit is the highest limit of a semaphore. Waiters read as many claims as the limit
-// allows.
+// MaxLimit is the largest limit that a semaphore can have. Each waiter reads up to limit claims.
 const MaxLimit = keys.MaxLimit
 
-// Semaphore lets a limited number of claims hold at once. They do not exclude each other,
-// so they have no fencing tokens.
+// Semaphore allows a limited number of holders at once. The holders do not exclude each other, so they get no
+// fencing tokens.
 type Semaphore struct {
 	locker locker
 	name   string
 	limit  int
 }
 
-// Permit is a permit of a semaphore that is held. It has no token and no records. In all other respects, it is like a [Lock].
+// Permit is a held permit of a semaphore. It has no token and no records, but otherwise behaves like a [Lock].
 type Permit struct{ *holder }
 
 // Name returns the name of the semaphore.
 func (p *Permit) Name() string { return p.ticket.entries[0].Lock }
 
-// Semaphore returns the semaphore with this name and a limit of 1 to [MaxLimit] permits. It sends no request.
-// All its users must pass the same limit: another one is accepted only while nobody holds or waits for a permit.
+// Semaphore returns the named semaphore, with a limit of 1 to [MaxLimit] permits. It sends no request. All users of a
+// semaphore must pass the same limit; a different limit is accepted only while there are no holders or waiters.
 func (l locker) Semaphore(name string, limit int) *Semaphore {
 	return &Semaphore{locker: l, name: name, limit: limit}
 }
@@ -43,7 +42,7 @@ func (s *Semaphore) TryAcquire(ctx context.Context) (*Permit, error) {
 	return s.AcquireWith(ctx, Options{Try: true})
 }
 
-// AcquireWith is [Semaphore.Acquire] with options.
+// AcquireWith is like [Semaphore.Acquire] but takes options.
 func (s *Semaphore) AcquireWith(ctx context.Context, opts Options) (*Permit, error) {
 	if s.limit < 1 || s.limit > MaxLimit {
 		return nil, fmt.Errorf("semaphore %q: %w %d: want 1 to %d", s.name, ErrWrongLimit, s.limit, MaxLimit)

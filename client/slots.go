@@ -29,7 +29,7 @@ func (s *slots) take(prefix string) int {
 	return n
 }
 
-// free releases the number of a claim that is certainly gone.
+// free releases the number of a claim that is known to be deleted.
 func (s *slots) free(prefix string, n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

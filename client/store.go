@@ -33,9 +33,9 @@ func (c *Client) KV(seq fencing.Sequencer) (*kv.KV, error) {
 	return kvstore.NewDelegated(c.core, seq)
 }
 
-// Check returns nil if seq belongs to the current holder; otherwise a
-// *fencing.StaleError, ErrNotHeld or ErrNotIssued. The answer may be out of date when it
-// arrives, so use Check only to refuse work early. To protect data, use a fence.
+// Check returns nil if seq belongs to the current holder. Otherwise it returns a *fencing.StaleError, ErrNotHeld
+// or ErrNotIssued. The result may be out of date by the time it arrives, so use Check only to reject work early.
+// To protect data, use a fence.
 func (c *Client) Check(ctx context.Context, seq fencing.Sequencer) error {
 	return kvstore.Check(ctx, c.core, seq)
 }

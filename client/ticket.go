@@ -21,18 +21,18 @@ import (
 // its claims. A healthy cluster answers within this time, so nothing is left when the call returns.
 const withdrawTimeout = 250 * time.Millisecond
 
-// ticket is the place of one request in its queues. It puts the claims, and it alone deletes them.
+// ticket is one request's place in its queues. It puts the claims, and is solely responsible for deleting them.
 type ticket struct {
 	session   *Session
 	request   request
 	turnstile *turnstile // the one that this ticket has passed, or nil
-	movable   bool       // its caller has not chosen the session
+	movable   bool       // the request may move to another default session
 	reserved  int        // how many claims count towards the session's size
 
 	entries []queue.Entry   // one for each lock; their tokens are 0 until they have been put
 	value   keys.ClaimValue // of all its claims
 	slots   []int           // the numbers in the keys of the claims
-	put     *journal.Write  // puts them; nil once its outcome is recorded
+	put     *journal.Write  // the write that puts the claims; nil once its outcome is recorded
 }
 
 // queue returns the queue of one of the request's locks.
@@ -57,7 +57,7 @@ func (t *ticket) waiter() queue.Waiter {
 	return w
 }
 
-// prepare waits until no other goroutine of the session has a claim on the same lock, and decides what the claims say.
+// prepare waits until no other goroutine of the session has a claim on the same lock, and builds the claims' value.
 func (t *ticket) prepare(ctx context.Context) (err error) {
 	s, first := t.session, t.request.names[0]
 	t.turnstile, err = s.turnstiles.enter(ctx, t.request)
@@ -104,7 +104,7 @@ func (t *ticket) putClaims(ctx context.Context, freeAt int64) (at queue.Position
 	return at, true, err
 }
 
-// agreeOnLimit makes the request's limit that of its semaphore. It does nothing for a lock.
+// agreeOnLimit sets the semaphore's stored limit to the request's limit. It does nothing for a lock.
 func (t *ticket) agreeOnLimit(ctx context.Context) error {
 	q := t.queue(t.request.names[0])
 	return q.AgreeOnLimit(ctx, t.session.conn)
@@ -166,7 +166,7 @@ func (t *ticket) recordPut() {
 	t.entries, t.slots = nil, nil
 }
 
-// position returns the position of claims that were just put. If the answer was lost, it reads it.
+// position returns the position of claims that were just put. If the response was lost, it reads the queues.
 func (t *ticket) position(ctx context.Context, put *journal.Write) (queue.Position, error) {
 	if put.Unopposed {
 		return queue.Position{Revision: put.Revision}, nil
@@ -219,7 +219,7 @@ func (t *ticket) withdraw(ctx context.Context, failure error) error {
 	return err
 }
 
-// releaseAndWait releases a ticket whose claims may still be on their way. It waits for their deletion
+// releaseAndWait releases a ticket whose claims may still be in flight. It waits for their deletion
 // for at most withdrawTimeout, and leaves the rest to the background.
 func (t *ticket) releaseAndWait() {
 	s := t.session

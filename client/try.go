@@ -9,7 +9,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/queue"
 )
 
-// enqueueIfFree is enqueue for a try: it puts the claims only if they would hold at once.
+// enqueueIfFree is the non-waiting form of enqueue: it puts the claims only if they would hold immediately.
 func (t *ticket) enqueueIfFree(ctx context.Context) (queue.Position, error) {
 	for {
 		if err := t.agreeOnLimit(ctx); err != nil {
@@ -27,8 +27,8 @@ func (t *ticket) enqueueIfFree(ctx context.Context) (queue.Position, error) {
 	}
 }
 
-// refuseIfTaken returns a *LockedError if a new claim would have to wait in one of the queues, and otherwise
-// the revision at which it has read them.
+// refuseIfTaken returns a *LockedError if a new claim would have to wait in one of the queues. Otherwise it
+// returns the revision at which it read the queues.
 func (t *ticket) refuseIfTaken(ctx context.Context) (freeAt int64, err error) {
 	c := t.session.client.core
 	if err := c.Pending.Wait(ctx, t.request.names...); err != nil { // a lock that this client has released must not look taken

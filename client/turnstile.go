@@ -8,9 +8,9 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// turnstiles let one goroutine of a session at a time compete for an exclusive lock. The others wait in
-// memory, so a thousand goroutines cost the cluster one claim, and a hand-over between two of them
-// costs one commit. Each new claim goes to the end of the cluster's queue, so processes alternate.
+// turnstiles let only one of a session's goroutines at a time compete for an exclusive lock. The others wait in
+// memory, so a thousand goroutines cost the cluster one claim, and a handoff between two of them costs one
+// commit. Each new claim goes to the end of the cluster's queue, so processes take turns.
 //
 // This is an optimization: without turnstiles, every goroutine would have a claim of its own.
 type turnstiles struct {
@@ -18,24 +18,24 @@ type turnstiles struct {
 	byLock map[string]*turnstile // a turnstile exists while it has users
 }
 
-// turnstile is a mutex whose waiters can give up. They pass in the order in which they came.
+// turnstile is a first-come, first-served mutex whose waiters can give up.
 type turnstile struct {
 	lock  string
 	taken chan struct{} // full while a goroutine is past the turnstile
-	users int           // that goroutine and those that wait; under turnstiles.mu
+	users int           // that goroutine plus the waiters; guarded by turnstiles.mu
 
-	claimed atomic.Bool // the goroutine that is past it has put its claim
+	claimed atomic.Bool // the goroutine past the turnstile has put its claim
 }
 
-// noteClaim notes that the goroutine past the turnstile has put its claim. t may be nil.
+// noteClaim records that the goroutine past the turnstile has put its claim. t may be nil.
 func (t *turnstile) noteClaim() {
 	if t != nil {
 		t.claimed.Store(true)
 	}
 }
 
-// hasClaim reports whether those who wait at a lock's turnstile are behind a claim, and not only behind
-// a goroutine that the cluster has not answered.
+// hasClaim reports whether the goroutine past a lock's turnstile has put its claim, as opposed to still waiting
+// for the cluster to answer.
 func (all *turnstiles) hasClaim(lock string) bool {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -43,9 +43,9 @@ func (all *turnstiles) hasClaim(lock string) bool {
 	return t != nil && t.claimed.Load()
 }
 
-// enter waits until no other goroutine has a claim on the request's lock, and returns the turnstile to
-// leave. Only requests that wait for one exclusive lock have a turnstile; for others, it returns nil.
-// Candidates in an election and claims with a value have none either, since each wants to be seen.
+// enter waits until no other goroutine has a claim on the request's lock, and returns the turnstile, which the
+// caller must leave. It returns nil unless the request waits for a single exclusive lock. Election candidates
+// and claims with a value also bypass the turnstile, because each of them must be visible to other clients.
 func (all *turnstiles) enter(ctx context.Context, req request) (*turnstile, error) {
 	if req.mode != keys.Exclusive || req.try || len(req.names) > 1 || req.purpose == keys.Election || req.value != nil {
 		return nil, nil

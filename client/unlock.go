@@ -14,20 +14,20 @@ import (
 // A Lock ends in two steps, whatever ends it:
 //
 //  1. end sets its error and cancels its context. So the holder stops trusting the lock before the
-//     cluster can grant it to another. Only the first caller of end goes on.
+//     cluster can grant it to someone else. Only the first caller of end proceeds to step 2.
 //  2. That caller releases the ticket, which submits the deletions of the claims.
 //
 // Unlock and UnlockAsync take these steps for the holder, and lose takes them for the session. Unlock then
 // waits for the deletions. If it finds that a claim was already gone, wasLost corrects the error.
 // If the work is overdue, giveUp takes them, with a break in between; see limits.go.
 
-// Unlock releases the lock, and waits until the cluster has answered. If you need not know when
-// the lock is free, UnlockAsync is faster.
+// Unlock releases the lock and waits for the cluster to confirm. If you do not need to know when the lock is
+// free, UnlockAsync is faster.
 //
-// It returns ErrLost if the lock had already been lost, and ErrNotHeld if it had already been
-// released. If ctx ends or the request timeout passes first, it returns ErrUncertain. The lock is
-// released all the same: the session keeps trying until the claim is gone. A ctx from Bind ends with
-// the lock, so with that one, only the request timeout applies.
+// Unlock returns ErrLost if the lock had already been lost, and ErrNotHeld if it had already been released. If
+// ctx ends or the request timeout expires first, it returns ErrUncertain. The lock is still released in that
+// case, because the session keeps trying until the claim is gone. A context from Bind is canceled by the release
+// itself, so with such a context only the request timeout applies.
 func (l *holder) Unlock(ctx context.Context) error {
 	held := time.Since(l.since)
 	deletions, err := l.endAndRelease(journal.Now)
@@ -45,11 +45,10 @@ func (l *holder) Unlock(ctx context.Context) error {
 	return nil
 }
 
-// UnlockAsync releases the lock without waiting for the cluster. The lock is free some
-// milliseconds later, whether or not the client writes anything else. Close waits for
-// this. If the program ends without Close, the lock may stay taken for its TTL. Other
-// clients may still see the lock as taken when it returns, so use Unlock before you
-// tell anyone that it is free.
+// UnlockAsync releases the lock without waiting for the cluster. The lock becomes free a few milliseconds later,
+// whether or not the client writes anything else. Close waits for the release; if the program exits without
+// calling Close, the lock may stay taken for its TTL. Other clients may still see the lock as taken when
+// UnlockAsync returns, so use Unlock if you are going to tell anyone that the lock is free.
 func (l *holder) UnlockAsync() { l.release(journal.WithNext) }
 
 func (l *holder) release(when journal.Timing) {
@@ -58,7 +57,7 @@ func (l *holder) release(when journal.Timing) {
 	}
 }
 
-// endAndRelease ends the lock and releases its ticket. If it has already ended, it returns why.
+// endAndRelease ends the lock and releases its ticket. If the lock has already ended, it returns the reason.
 func (l *holder) endAndRelease(when journal.Timing) ([]*journal.Write, error) {
 	if l.watchdog != nil {
 		l.endIfOverdue()
@@ -114,7 +113,7 @@ func (l *holder) awaitDeletions(ctx context.Context, deletions []*journal.Write)
 // ClaimWatcher's delay, it is less than a second.
 const stopTimeout = 400 * time.Millisecond
 
-// errClaimGone is part of the error for a deleted claim of which no break is known.
+// errClaimGone is part of the error for a claim that was deleted with no record of a break.
 var errClaimGone = errors.New("is gone: it was broken, or the session's lease ended")
 
 // claimDeleted ends a lock whose claim somebody else has deleted. A quick renewal first finds
@@ -149,7 +148,7 @@ func (l *holder) wasLost(cause error) error {
 	return cause
 }
 
-// lose ends a lock that was not released. If only some of its claims are gone, that deletes the others.
+// lose ends a lock that was not released. If only some of its claims are gone, lose deletes the rest.
 func (l *holder) lose(cause error) {
 	if l.end(cause) {
 		l.observeEnd(time.Since(l.since))

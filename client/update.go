@@ -22,9 +22,9 @@ type Tx = kv.Tx
 // Txs has a [Tx] for each lock, within [Client.UpdateAll].
 type Txs = kv.Txs
 
-// Update reads and changes records behind a lock. fn reads and writes them through tx.
-// When fn returns nil, all of its changes are applied together, or none. No other update
-// happens in between, and none is lost, no matter what pauses, dies or is cut off.
+// Update reads and changes the records behind a lock. fn reads and writes them through tx. When fn returns nil,
+// its changes are applied atomically. No other update happens in between, and no update is lost, regardless of
+// pauses, crashes and network partitions.
 //
 //	err := c.Update(ctx, "accounts/42", func(ctx context.Context, tx *client.Tx) error {
 //		balance, err := tx.Get("balance")
@@ -34,39 +34,37 @@ type Txs = kv.Txs
 //		return tx.Put("balance", add(balance, 10))
 //	})
 //
-// If nobody else wants the lock, Update does not take it. It compares the lock's fence
-// instead, and needs only one commit. If another client gets in first, or if nothing has
-// been written behind the lock yet, Update takes the lock and runs fn again. So it must
-// be safe to run fn more than once. A read from tx may end the first run with an error,
-// which fn should just return: after a failed read, nothing is committed in any case. To
-// work on anything other than records, use [Client.Do].
+// If the lock is uncontended, Update does not take it. It checks that the lock's fence is unchanged instead,
+// which needs only one commit. If another client gets in first, or if nothing has been written behind the lock
+// yet, Update takes the lock and runs fn again, so fn must be safe to run more than once. During the first run,
+// a read from tx may fail; fn should simply return that error, since nothing is committed after a failed read.
+// To work on anything other than records, use [Client.Do].
 //
-// An update within fn fails with [ErrNestedUpdate], or with [ErrReentrant] for the same lock: it
-// would commit on its own, once for each run of fn. Use [Client.UpdateAll] for records of several
-// locks. If fn starts goroutines, only fn's context shows that they belong to it, so pass it on.
+// Starting another update inside fn fails with [ErrNestedUpdate], or with [ErrReentrant] for the same lock, because the
+// inner update would commit separately on each run of fn. Use [Client.UpdateAll] to change the records of several locks.
+// Nesting is detected through fn's context, so pass that context to any goroutines that fn starts.
 //
-// If fn returns an error, Update writes nothing and returns that error unchanged, even
-// one such as ErrLost that is about another lock. If ctx or the session ends before the
-// commit is answered, Update returns ErrUncertain: fn's changes may or may not have been
-// applied. This client's next read behind the same lock waits until that is decided, so it sees
-// whether they were. Another client may read before they are applied. Update's other errors are
-// those of [Client.Lock]. Like Lock, it waits out an outage until it has the lock; after that, it
-// returns ErrUnavailable or ErrLost, and has written nothing.
+// If fn returns an error, Update writes nothing and returns that error unchanged, even if it is, say, an ErrLost
+// for another lock. If ctx or the session ends before the commit is acknowledged, Update returns ErrUncertain:
+// fn's changes may or may not have been applied. This client's next read behind the same lock waits for the
+// outcome, and so shows whether they were; another client may read before they are applied. Update's other
+// errors are those of [Client.Lock]. Like Lock, Update waits out an outage until it has the lock. If an outage
+// begins after that, it returns ErrUnavailable or ErrLost without having written anything.
 func (l locker) Update(ctx context.Context, name string, fn func(ctx context.Context, tx *Tx) error) error {
 	return l.UpdateAll(ctx, []string{name}, func(ctx context.Context, txs *Txs) error { return fn(ctx, txs.Of(name)) })
 }
 
-// UpdateAll is [Client.Update] for the records of several locks. All of fn's changes are applied in one
-// commit, or none. fn sees one state of all the records, as if no other update or holder ran at the same time.
+// UpdateAll is like [Client.Update] for the records of several locks. fn's changes are applied atomically, in
+// one commit. fn sees a consistent snapshot of all the records, as if no other update or holder were running.
 //
 //	err := c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs *client.Txs) error {
 //		return errors.Join(add(txs.Of(from), -10), add(txs.Of(to), +10))
 //	})
 //
-// If somebody else wants one of the locks, UpdateAll takes all of them together, so the order
-// of the names cannot cause a deadlock. While one of them stays taken, it does not keep the others.
-// There can be 1 to 25 names ([kv.MaxUpdateLocks]), and 100 changed records in all.
-// A name that is given twice is refused with ErrInvalidName.
+// If any of the locks is contended, UpdateAll takes all of them together, so the order of the names cannot cause
+// a deadlock. It does not tie up the other locks during a long wait for one of them. An update can name 1 to 25
+// locks ([kv.MaxUpdateLocks]) and change up to 100 records in total. UpdateAll returns ErrInvalidName if a name
+// appears twice.
 func (l locker) UpdateAll(ctx context.Context, names []string, fn func(ctx context.Context, txs *Txs) error) error {
 	if err := kvstore.CheckLocks(names); err != nil {
 		return err
@@ -88,8 +86,8 @@ func (l locker) UpdateAll(ctx context.Context, names []string, fn func(ctx conte
 	return err
 }
 
-// UpdateAll is [Client.UpdateAll] for the holder of several locks, and has the same limits: it changes the records of
-// some of them in one commit, or not at all. The locks stay held. If they have ended, its errors are those of [kv.KV].
+// UpdateAll is like [Client.UpdateAll] for locks that are already held, and has the same limits. It atomically changes the
+// records of the named locks, which stay held. If the locks have ended, it returns the same errors as [kv.KV].
 func (l *LockSet) UpdateAll(ctx context.Context, names []string, fn func(ctx context.Context, txs *Txs) error) error {
 	var set kvstore.Set
 	for _, name := range names {
@@ -106,11 +104,11 @@ type update struct {
 	request request
 	fn      func(ctx context.Context, txs *Txs) error
 
-	fnErr          error // what fn has returned last
-	failedByItself bool  // that is an error of its own, such as another fence's: all its reads were answered
+	fnErr          error // the result of fn's last run
+	failedByItself bool  // fn failed for a reason other than a failed read
 }
 
-// run returns the function for one run with a context.
+// run returns a function that calls fn once with ctx and records the result.
 func (u *update) run(ctx context.Context) func(*Txs) error {
 	return func(txs *Txs) error {
 		u.fnErr = u.fn(kvstore.NewContext(ctx, txs), txs)
@@ -130,19 +128,19 @@ func (l locker) updateLocked(ctx context.Context, u *update) error {
 	})
 }
 
-// firstUpdateWait is how long an update of several locks waits in all their queues at first.
+// firstUpdateWait is how long an update of several locks initially waits in all their queues.
 const firstUpdateWait = 250 * time.Millisecond
 
-// lockForUpdate takes the locks of an update. While it waits for one of them, it is in the way at the others, so
-// one dead holder would stall ever more updates of other locks. It therefore leaves the queues after a while,
-// and waits for that lock alone. Each time it stays twice as long, so that it is not overtaken forever.
+// lockForUpdate takes the locks of an update. While it waits for one lock, its claims block the other queues, so
+// one dead holder would cause a convoy. It therefore leaves the queues after a while and waits for that lock
+// alone. The time that it stays in the queues doubles with each attempt, so that it does not starve.
 func (l locker) lockForUpdate(ctx context.Context, req request) (*holder, error) {
 	if len(req.names) == 1 {
 		return l.acquire(ctx, req)
 	}
 	var seen *LockedError
 	var seenAt time.Time
-	// The deadline may pass between two waits, while a claim is on its way. That is no outage.
+	// The deadline may pass between two waits, while a claim is in flight. That is not an outage.
 	explain := func(err error) error {
 		recent := seen != nil && time.Since(seenAt) < l.client.core.Conn.Timeout()
 		if recent && errors.Is(err, ErrUnavailable) && errors.Is(ctx.Err(), context.DeadlineExceeded) {

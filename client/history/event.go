@@ -1,12 +1,12 @@
-// Package history reads and follows the record that the members keep of every lock and semaphore: who
-// acquired it, how each claim and each run of a job ended, and which writes fencelock's own store has refused.
+// Package history reads and follows the record that the members keep of every lock and semaphore: who acquired
+// it, how each claim and job run ended, and which writes fencelock's own store refused.
 //
-// [Read] returns a period of the past, and [Follow] yields the same events as they happen. Each member
-// keeps a record of its own, for 30 days by default, and both calls say where it has gaps. A plain etcd
-// keeps none: see [ErrNotKept].
+// [Read] returns the events of a past period, and [Follow] yields events as they happen. Each member keeps its
+// own record, for 30 days by default, and both calls report any gaps in it. Plain etcd keeps no history; see
+// [ErrNotKept].
 //
-// The history is for people and for monitoring. An event is old when it arrives, so it never proves that
-// somebody holds a lock now.
+// The history is meant for people and for monitoring. An event is already out of date when it arrives, so it
+// never proves that someone holds a lock now.
 package history
 
 import (
@@ -26,8 +26,8 @@ var (
 	ErrInvalidQuery = errors.New("invalid query")
 )
 
-// Kind says what an event means. It is a string, with one method that reports whether a claim
-// is gone after an event of this kind:
+// Kind is the type of an event. It is a string type with one method, which reports whether an event of this kind
+// ends a claim:
 //
 //	Ends() bool
 type Kind = wire.Kind
@@ -37,8 +37,8 @@ const (
 	Acquired Kind = "acquired" // the claim holds from now on
 	Released Kind = "released" // by its owner, or by anybody with its sequencer
 	Expired  Kind = "expired"  // its lease has run out, or somebody has revoked it
-	Broken   Kind = "broken"   // somebody has taken it away, and left a record of that
-	Ended    Kind = "ended"    // the store does not show how: another tool has deleted it, or the store was full
+	Broken   Kind = "broken"   // someone broke the claim and left a record of it
+	Ended    Kind = "ended"    // the cause is unknown: another tool deleted the claim, or the store was full
 	Refused  Kind = "refused"  // fencelock's store has refused a write with the token
 	Ran      Kind = "ran"      // the holder's run of a scheduled job is over
 	Held     Kind = "held"     // no change: it names a holder at the beginning of a period, or after a gap
@@ -51,7 +51,7 @@ const Admin Kind = "admin"
 // The kinds of events that are about the history itself.
 const (
 	Gap      Kind = "gap"      // events between From and To may be missing
-	Progress Kind = "progress" // no change: [Follow] has come as far as the Cursor
+	Progress Kind = "progress" // no change: [Follow] has reached the event's Cursor
 )
 
 // selectableKinds returns the kinds that a [Query] may ask for.
@@ -59,7 +59,7 @@ func selectableKinds() []Kind {
 	return []Kind{Acquired, Released, Expired, Broken, Ended, Refused, Ran, Admin}
 }
 
-// Event is one entry of the history. Its texts were chosen by users, and are cut to about 1 KiB each.
+// Event is one entry of the history. Its strings are supplied by users, and are truncated to about 1 KiB each.
 type Event struct {
 	Time     time.Time     `json:"time,omitzero"`            // by a member's clock, in UTC; about 50 ms after the fact at most
 	Revision int64         `json:"revision,omitzero,string"` // of the store; several events may share one
@@ -70,15 +70,15 @@ type Event struct {
 	Token    fencing.Token `json:"token,omitzero"`
 	Owner    string        `json:"owner,omitempty"` // empty if it is not known
 
-	// Acquired is when the claim began to hold, for Held and for an end. It is zero if that is not known.
+	// Acquired is when the claim was granted, or zero if unknown. It is set for Held and for events that end a claim.
 	Acquired     time.Time `json:"acquired,omitzero"`
 	AcquiredLate bool      `json:"acquired_late,omitempty"` // it happened at Acquired or any time before
 
-	// Reason is why a hold was taken, for Acquired and Held, why the claim was Broken, or why a run has not succeeded.
+	// Reason is why a hold was taken (for Acquired and Held), why the claim was broken, or why a run did not succeed.
 	Reason string `json:"reason,omitempty"`
 
-	// User is the authenticated user who has taken the claim, for Acquired and Held, or who has Released or Broken it.
-	// It is empty if the cluster had no users, or another tool has written the claim.
+	// User is the authenticated user who took the claim (for Acquired and Held), or who released or broke it. It
+	// is empty if the cluster had no users or another tool wrote the claim.
 	User string `json:"user,omitempty"`
 
 	// These are set only for Ran.
@@ -86,8 +86,8 @@ type Event struct {
 	Outcome string    `json:"outcome,omitempty"` // "succeeded", "failed" or "interrupted"
 
 	// These are set only for Broken.
-	Waiting bool   `json:"waiting,omitempty"` // the claim did not hold yet
-	By      string `json:"by,omitempty"`      // who broke it, in the breaker's own words
+	Waiting bool   `json:"waiting,omitempty"` // the claim was still waiting
+	By      string `json:"by,omitempty"`      // who broke it, as stated by that client
 
 	// These are set only for Admin, whose User is the one who acted.
 	Action string `json:"action,omitempty"` // such as "user-add", "member-remove", "snapshot" or "purge"

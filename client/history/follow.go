@@ -15,11 +15,11 @@ import (
 // progressInterval is well below the minute after which proxies close a silent connection.
 const progressInterval = 15 * time.Second
 
-// positionFormat is that of an event's cursor: the ID of the cluster, and the two parts of a position.
+// positionFormat is the format of an event's cursor: the ID of the cluster, and the two parts of a position.
 const positionFormat = "%x.%d.%d"
 
-// Follow yields the events of the query's Name or Prefix as they happen, each once and in the order of revisions.
-// It begins now or, if the query has the Cursor of an event, after that event. The other fields must be zero.
+// Follow yields the events for the query's Name or Prefix as they happen, each once and in revision order. It starts at
+// the present or, if the query has an event's Cursor, after that event. The query's other fields must be zero.
 //
 // The first event has the kind Progress, and everything that happens after it is reported. To keep track of the
 // holders, wait for that event and then list the locks. Progress is also sent after each batch of events and after
@@ -29,9 +29,9 @@ const positionFormat = "%x.%d.%d"
 // Follow reads from one member, and switches to another if that member fails, loses its quorum, or hangs for 3 s.
 // Events are not buffered: a slow loop simply falls behind. The user's permissions are checked for each batch.
 //
-// Follow runs until the loop exits or it yields an error. That is the error of ctx, or one of those of [Read]. It
-// is ErrUnavailable if no member with a quorum has answered for the client's request timeout; call Follow
-// again with the last Cursor to lose nothing.
+// Follow runs until the loop exits or it yields an error, which is either ctx's error or one of the errors of
+// [Read]. The error is ErrUnavailable if no member with a quorum has answered within the client's request
+// timeout; call Follow again with the last Cursor to resume without missing events.
 func Follow(ctx context.Context, c *client.Client, q Query) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		if err := follow(ctx, core.Of(c), q, yield); err != nil {

@@ -18,7 +18,7 @@ import (
 const defaultLimit = 1000
 
 // Query selects a part of the history. The zero Query selects the newest events of all
-// locks and semaphores. To find out who held at some time, set both Since and Until to it.
+// locks and semaphores. To find the holders at a given time, set both Since and Until to that time.
 type Query struct {
 	Name   string // only the lock, and the semaphore, with this name
 	Prefix string // or those whose names begin with this
@@ -27,7 +27,7 @@ type Query struct {
 	Until time.Time // events up to this time; zero: now
 
 	// Kinds selects only the events of these kinds; by default, all are selected. The members apply this
-	// filter, so only matching events count toward the Limit. A filtered result names no holders.
+	// filter, so only matching events count toward the Limit. A filtered result has no Holders.
 	Kinds []Kind
 
 	// Limit is how many of the newest events to return; default 1,000. Events that share a revision
@@ -41,8 +41,8 @@ type Query struct {
 
 // Result is the answer to a [Query].
 type Result struct {
-	// Since is the beginning of the period that the answer describes. It is later than the query's if
-	// the limit has cut the answer, or the history does not go back that far.
+	// Since is the start of the period that the result covers. It is later than the query's Since if the limit
+	// truncated the result, or if the history does not go back that far.
 	Since time.Time
 
 	// Holders are the claims that were held at Since, sorted by name and token. Their Kind is Held. If Since
@@ -50,7 +50,7 @@ type Result struct {
 	Holders     []Event
 	MoreHolders bool
 
-	Events []Event // the oldest first; after a gap, those of the Kind Held say who held then
+	Events []Event // oldest first; after a gap, events of kind Held list the holders at that point
 
 	// Gaps are the periods that none of the responding members recorded, oldest first. Events from these
 	// periods may be missing. If none of those members is in touch with a majority, the last gap extends
@@ -62,12 +62,12 @@ type Result struct {
 	Failures []string
 
 	Unanswered []string // the names of the members that gave no answer; they may know more about the gaps
-	Next       string   // set if the limit has cut the answer: the Cursor for the earlier events
+	Next       string   // set if the limit truncated the result: the Cursor for the earlier events
 }
 
-// Read returns the newest events of a period, and who held when it began. It asks all members, at the
-// client's endpoints and at the addresses that they advertise, and merges their answers. It needs no
-// quorum, except to log in. A member that hangs delays it by about a second.
+// Read returns the newest events of a period, and the holders at its start. It queries all members, at both the
+// client's endpoints and their advertised addresses, and merges the responses. It needs no quorum, except to log
+// in. A hung member delays Read by about a second.
 //
 // The members have no index. They search backward in time until they reach the limit, so a query for a rare
 // name or kind reads the whole period. Set Since to bound that work.

@@ -1,10 +1,10 @@
-// Package hold takes locks that belong to no process. A lock from [client.Client.Lock] is renewed in the
-// background and ends with its process, whereas a hold lasts for its TTL whatever becomes of the process,
-// and anyone who has its sequencer can renew or release it, through any client.
+// Package hold takes locks that are not tied to a process. A lock from [client.Client.Lock] is renewed in the
+// background and ends with its process. A hold, in contrast, lasts for its TTL no matter what happens to the
+// process, and anyone who has its sequencer can renew or release it through any client.
 //
-// Use a hold when one program takes a lock and another releases it, as the steps of a pipeline do. Nobody
-// tells the holder when a hold ends, so protect the writes with a fence. The commands acquire, renew and
-// release, and the HTTP API, take the same holds.
+// Use a hold when one program takes a lock and another releases it, as in the steps of a pipeline. The holder is
+// not notified when a hold ends, so protect its writes with a fence. The acquire, renew and release commands and
+// the HTTP API operate on the same holds.
 //
 // The errors are those of package client.
 package hold
@@ -26,25 +26,25 @@ type Request struct {
 	Wait time.Duration // how long to wait if the lock is taken; 0: do not wait
 
 	Owner  string            // default [client.Config.Owner]
-	Reason string            // for people; leave it empty if a running program renews the hold
+	Reason string            // human-readable; leave it empty if a running program renews the hold
 	Labels map[string]string // shown with the claim
 }
 
-// Hold is a lock that is held until its TTL ends.
+// Hold is a lock that is held until its TTL expires.
 type Hold struct {
 	// Sequencer identifies the hold, and is what fences check. To hand the hold to another
 	// program, pass its text form, which [fencing.ParseSequencer] reads.
 	Sequencer fencing.Sequencer
 
-	TTL time.Duration // as the cluster has granted it
+	TTL time.Duration // as granted by the cluster
 }
 
-// Acquire takes a lock for at least req.TTL. It returns a [*client.LockedError] if the lock is still taken
-// after req.Wait, and [client.ErrNotHeld] if its claim was broken or has expired meanwhile. After [client.ErrUncertain],
-// the request may have left a claim: for at most a minute, or, if the error names its sequencer, for the time that the error says.
+// Acquire takes a lock for at least req.TTL. It returns a [*client.LockedError] if the lock is still taken after req.Wait, and
+// [client.ErrNotHeld] if the claim was broken or expired during the wait. After [client.ErrUncertain], a claim may have been left
+// behind. It expires within a minute or, if the error names its sequencer, after the time given in the error.
 //
-// Unlike Lock, it fails with [client.ErrUnavailable] if its claim cannot be put within the request timeout.
-// If ctx ends while it has a claim, it takes up to the request timeout to delete that.
+// Unlike Lock, Acquire fails with [client.ErrUnavailable] if it cannot put its claim within the request timeout.
+// If ctx ends after the claim was put, Acquire may take up to the request timeout to delete it.
 func Acquire(ctx context.Context, c *client.Client, req Request) (Hold, error) {
 	held, err := remote.Acquire(ctx, core.Of(c), remote.Request{
 		Name:   req.Name,
@@ -57,13 +57,13 @@ func Acquire(ctx context.Context, c *client.Client, req Request) (Hold, error) {
 	return Hold{held.Sequencer, held.TTL}, err
 }
 
-// Renew extends a hold by ttl from now, or by its current TTL if ttl is 0. The token stays the same.
-// It never acquires the lock again: if the hold has ended, it returns [client.ErrNotHeld]. After
-// [client.ErrUncertain], the hold has either TTL until it is renewed again. Of renewals that overlap,
-// any one may decide the TTL.
+// Renew extends a hold to ttl from now, or to its current TTL from now if ttl is 0. The token stays the same.
+// Renew never reacquires the lock: if the hold has ended, it returns [client.ErrNotHeld]. After
+// [client.ErrUncertain], the hold has either the old or the new TTL until it is renewed again. If renewals
+// overlap, any of them may determine the TTL.
 //
-// A full store and an overloaded cluster refuse another TTL. Renew then renews the hold with the one it has,
-// and returns an error. Under overload, that is [client.ErrUnavailable], and comes with the Hold and its TTL.
+// The TTL cannot be changed while the store is full or the cluster is overloaded. Renew then renews the hold with its current TTL
+// and returns an error. Under overload, the error is [client.ErrUnavailable], and the Hold and its TTL are returned as well.
 func Renew(ctx context.Context, c *client.Client, seq fencing.Sequencer, ttl time.Duration) (Hold, error) {
 	held, err := remote.Renew(ctx, core.Of(c), remote.ID{Sequencer: seq}, ttl)
 	return Hold{held.Sequencer, held.TTL}, err

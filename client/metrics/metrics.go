@@ -1,10 +1,10 @@
-// Package metrics provides Prometheus metrics of a client.
+// Package metrics provides Prometheus metrics for a client.
 //
 //	m := metrics.New()
 //	prometheus.MustRegister(m)
 //	c, err := client.New(client.Config{Observer: m})
 //
-// No metric has a lock's name as a label: there may be millions.
+// No metric has a lock's name as a label, because there may be millions of names.
 package metrics
 
 import (

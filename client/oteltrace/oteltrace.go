@@ -25,7 +25,7 @@ import (
 
 // Observer is a client.Observer that records spans.
 type Observer struct {
-	client.Observers // none: Renewed belongs to no trace
+	client.Observers // empty; supplies a no-op Renewed, since renewals belong to no trace
 	tracer           trace.Tracer
 }
 

@@ -12,9 +12,9 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
-// Lead and Partition call their function again and again, by the same rules. A failure is logged, and retried with a backoff.
-// A lock never has two calls at once in one Lead or Partition. The function runs in its own goroutine only so that the
-// recipe can report a call that outlasts its lock, and can return without waiting for it.
+// Lead and Partition call their function repeatedly, following the same rules. A failure is logged and retried with
+// backoff. Within one Lead or Partition, calls for the same lock never overlap. The function runs in its own goroutine
+// only so that the recipe can report a call that outlasts its lock, and can return without waiting for it.
 
 const (
 	minRetryPause = time.Second      // the first backoff
@@ -73,7 +73,7 @@ func (c *call) join(ctx context.Context) {
 	}
 }
 
-// failureLog returns the log for the failures of a function. They have no other way out, so it never discards them.
+// failureLog returns the logger for a function's failures. They are not reported anywhere else, so it never discards them.
 func failureLog(c *client.Client) *slog.Logger {
 	if log := core.Of(c).Log; log.Handler() != slog.DiscardHandler {
 		return log
@@ -81,7 +81,7 @@ func failureLog(c *client.Client) *slog.Logger {
 	return slog.Default()
 }
 
-// withLoss adds the reason for which a lock was lost to the error of its call, unless that already has it.
+// withLoss adds the reason why a lock was lost to err, unless err already includes it.
 func withLoss(err error, lock *client.Lock) error {
 	if lost := lock.Err(); errors.Is(lost, client.ErrLost) && !errors.Is(err, lost) {
 		return errors.Join(err, lost)

@@ -20,7 +20,7 @@ var ErrNoLeader = errors.New("no leader")
 
 // Election describes a candidacy for [Lead]. Only Name is required.
 type Election struct {
-	Name  string // of the lock; the same for all candidates
+	Name  string // the name of the lock; the same for all candidates
 	Value []byte // what others see with [Leader] while this candidate leads, such as its address
 
 	// MaxSilence is how long a leader may go without progress. It is at least a second; by default there is no limit.
@@ -29,10 +29,10 @@ type Election struct {
 	MaxSilence time.Duration
 }
 
-// Lead takes part in an election until ctx ends. Whenever this process leads, it calls fn in a separate goroutine, with a
-// context that carries the token. If the leadership is lost, Lead cancels that context, waits for fn to return, and
-// campaigns again. It waits out any outage, including a full store. A leader that is paused does not see its context end,
-// and overlaps its successor. Only a fence stops its writes.
+// Lead takes part in an election until ctx ends. Whenever this process becomes the leader, Lead calls fn in a
+// separate goroutine, with a context that carries the token. If leadership is lost, Lead cancels that context,
+// waits for fn to return, and campaigns again. It waits out any outage, including a full store. A paused leader
+// does not see its context end and can overlap with its successor; only a fence stops its writes.
 //
 // fn must keep running until its context ends. Returning nil before that is a mistake, so Lead resigns and returns an
 // error. To stop for good, cancel ctx. For work that finishes, use [Once] or [client.Client.Do].
@@ -43,9 +43,9 @@ type Election struct {
 // Lead never calls fn while an earlier call is still running. Without MaxSilence, a call that hangs stays the leader. A call
 // that outlasts its leadership by a second is logged as a failure, and this process is not a candidate until it returns.
 //
-// When ctx ends, Lead waits for fn, resigns, and returns an error that matches ctx.Err. It does not wait for a call that has
-// outlasted its leadership by a second. Lead also returns errors that waiting cannot fix, such as a closed client, missing
-// rights, or TLS settings that have never worked. It never returns nil.
+// When ctx ends, Lead waits for fn, resigns, and returns an error that matches ctx.Err. It does not wait for a
+// call that has outlasted its leadership by a second. Lead also returns on errors that waiting cannot fix, such
+// as a closed client, missing permissions, or TLS settings that have never worked. It never returns nil.
 //
 // An election is an exclusive lock. For a single term, acquire that lock yourself.
 func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context.Context, l *client.Lock) error) error {
@@ -77,7 +77,7 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 		pause := campaignPause
 		switch {
 		case ctx.Err() != nil:
-			if err != nil && !errors.Is(err, ctx.Err()) { // a caller that takes the result for a clean stop would hide it
+			if err != nil && !errors.Is(err, ctx.Err()) { // the caller may treat the result as a clean stop
 				failureLog(c).Error("the leader has failed while it was stopping", "lock", e.Name, "error", err)
 			}
 			return withCause(cmp.Or(err, ctx.Err()), ctx.Err())
@@ -100,7 +100,7 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 const campaignPause = 100 * time.Millisecond
 
 // Leader returns the leader's claim, including its value, or ErrNoLeader if there is
-// none. The leader may have changed when the answer arrives.
+// none. The leader may have changed by the time the result arrives.
 func Leader(ctx context.Context, c *client.Client, name string) (client.Claim, error) {
 	holders, err := c.Holders(ctx, name)
 	switch {
@@ -112,11 +112,11 @@ func Leader(ctx context.Context, c *client.Client, name string) (client.Claim, e
 	return holders[0], nil
 }
 
-// WatchLeader yields the leader's claim, at once and then whenever the leader changes, until ctx ends or the
+// WatchLeader yields the leader's claim immediately and again whenever the leader changes, until ctx ends or the
 // loop exits. When there is no leader, it yields the zero Claim, whose Token is 0, and no error.
 //
-// It may skip states that are soon replaced, but not the latest one. While the cluster is unavailable, it yields
-// nothing. If it fails, it yields an error of [client.Client.WatchHolders] and stops.
+// WatchLeader may skip short-lived states, but always yields the latest one. It yields nothing while the cluster
+// is unavailable. On failure, it yields the error from [client.Client.WatchHolders] and stops.
 func WatchLeader(ctx context.Context, c *client.Client, name string) iter.Seq2[client.Claim, error] {
 	return func(yield func(client.Claim, error) bool) {
 		for holders, err := range c.WatchHolders(ctx, name) {

@@ -13,46 +13,46 @@ import (
 )
 
 var (
-	// ErrInvalidTick means that a job's schedule, zone or tick is invalid, or that the recorded tick is garbage or
-	// far in the future. The text says what to do.
+	// ErrInvalidTick means that a job's schedule, zone or tick is invalid, or that the recorded tick is corrupt
+	// or far in the future. The error message explains what to do.
 	ErrInvalidTick = job.ErrInvalidTick
 
-	// ErrSkipped means that Once has not run a tick, and knows of no success either: a later tick has started,
-	// or a run that is not tried again has failed or was interrupted.
+	// ErrSkipped means that Once did not run a tick and does not know it to have succeeded elsewhere. Either a
+	// later tick has started, or a run that must not be retried has failed or was interrupted.
 	ErrSkipped = errors.New("skipped")
 )
 
 // Job describes a scheduled job. Set Cron or Every to the schedule on which your scheduler calls [Once].
 //
-// The tick of a call is the last time that the schedule names. A call that is up to 5 s early, and closer to the coming
-// tick than to the last one, counts for the coming tick. The schedule is recorded with each run, so that "fencelock jobs"
-// and the alert know when the job is overdue.
+// A call's tick is the most recent scheduled time. A call that is up to 5 s early, and closer to the next tick
+// than to the previous one, counts as the next tick. The schedule is recorded with each run, so that "fencelock
+// jobs" and the alert can tell when the job is overdue.
 type Job struct {
-	Name string // of its lock
+	Name string // the name of the job's lock
 
 	// Cron is a cron expression, such as "30 2 * * mon-fri" or "@daily". It has five fields, or six if the first is for
 	// seconds, and may begin with "CRON_TZ=zone" in place of Zone. If it restricts both the day of the month and the
 	// weekday, a day that matches either has a tick. An expression that never fires is an error.
 	Cron string
 
-	// Every is the job's period, for a job that starts once in each period, at any time within it. It must be seconds that
-	// divide a minute, minutes that divide an hour, hours that divide a day, or up to 366 whole days, which count from 1970.
+	// Every is the period of a job that starts once per period, at any time within it. It must be a number of seconds that
+	// divides a minute, minutes that divide an hour, hours that divide a day, or up to 366 whole days, counted from 1970.
 	Every time.Duration
 
-	// Zone is the time zone of the schedule; nil means UTC. A time that daylight saving time skips has its tick when the
-	// clock jumps. A time that comes twice has two ticks, unless the job runs at fixed times of day, as in Debian's cron.
+	// Zone is the schedule's time zone; nil means UTC. If daylight saving time skips a scheduled time, the tick occurs
+	// when the clock jumps. A repeated time has two ticks, unless the job runs at fixed times of day, as in Debian's cron.
 	//
-	// Where UTC could be the wrong guess and lose a run, Once insists on a Zone or a Tick: for Cron if this host's clock
-	// does not show UTC, and for a period of more than an hour if the host has daylight saving time.
+	// Where assuming UTC could lose a run, Once requires a Zone or a Tick: for Cron if the host's time zone is
+	// not UTC, and for a period of more than an hour if the host observes daylight saving time.
 	Zone *time.Location
 
 	// Tick is the time for which the run is scheduled, in whole seconds. Set it if your scheduler knows that time.
 	// It takes precedence over the schedule, which is then optional; a job without one is expected to run daily.
-	// All processes must name the same one, so it is never a plain time.Now().
-	// It can be at most an hour ahead of this clock, because a recorded tick blocks all earlier ones.
+	// All processes must pass the same tick, so never use a plain time.Now().
+	// It can be at most an hour ahead of the local clock, because a recorded tick blocks all earlier ones.
 	Tick time.Time
 
-	// AtMostOnce says that nobody tries the tick again if its run fails or is interrupted.
+	// AtMostOnce prevents a tick from being retried if its run fails or is interrupted.
 	AtMostOnce bool
 
 	// MaxSilence and MaxDuration limit a run as those of [client.Options] do; by default there is no limit. A run
@@ -60,17 +60,17 @@ type Job struct {
 	MaxSilence, MaxDuration time.Duration
 }
 
-// Outcome says how far a [Run] has come.
+// Outcome is the state of a [Run].
 type Outcome string
 
-// These are the outcomes.
+// The outcomes of a run.
 const (
 	Running   Outcome = "running"
 	Succeeded Outcome = "succeeded"
 	Failed    Outcome = "failed"
 
-	// Interrupted is a run whose lock ended before it recorded a result, or a command that was stopped
-	// by a signal: it may have done nothing or everything, or may still be at work.
+	// Interrupted means that the run's lock ended before a result was recorded, or that its command was stopped
+	// by a signal. The run may have done none, some or all of its work, or may still be running.
 	Interrupted Outcome = "interrupted"
 )
 
@@ -83,9 +83,9 @@ type Run struct {
 	Started    time.Time
 	Ended      time.Time // zero unless it has recorded its outcome
 	Outcome    Outcome
-	Error      string // why it has not succeeded, if it has recorded that
+	Error      string // why the run did not succeed, if that was recorded
 
-	// Skipped says that the caller has not run the job. The other fields then describe the run that caused
+	// Skipped reports that the caller did not run the job. The other fields then describe the run that caused
 	// the skip: one of the same tick, or of a later one.
 	Skipped bool
 }
@@ -104,25 +104,25 @@ func runOf(r job.Run) Run {
 	}
 }
 
-// Once runs fn for one tick of a job, in one of all the processes that call it. fn runs under the job's lock,
-// as with [client.Client.Do], and is passed the tick in UTC. The other callers wait for it, and return its Run with
-// Skipped set. Once starts nothing by itself: call it whenever your scheduler fires.
+// Once runs fn for one tick of a job, in only one of the processes that call it. fn runs under the job's lock,
+// as with [client.Client.Do], and is passed the tick in UTC. The other callers wait for that run and return it
+// with Skipped set. Once is not a scheduler: call it whenever your scheduler fires.
 //
-// If fn returns nil while it has the lock, it has succeeded, even if its context has ended. So a function that
-// stops early must return an error, such as context.Cause(ctx). A panic is recorded as a failure, and then propagates.
+// If fn returns nil while the lock is held, the run has succeeded, even if fn's context has ended. A function that stops
+// early must therefore return an error, such as context.Cause(ctx). A panic is recorded as a failure and then propagated.
 //
-// Once a success is recorded, neither that tick nor an earlier one starts again, whatever clocks, restarts
-// and elections do. Nor does a tick start after a later one has. If fn fails, or its process dies before
-// the success is recorded, the next caller tries the same tick, unless either attempt sets AtMostOnce.
-// If ctx ends before fn is called, the tick is not used up, even with AtMostOnce.
-// A runner that is paused overlaps its successor, and only a fence stops its writes.
+// After a success is recorded, neither that tick nor an earlier one starts again, regardless of clock changes,
+// restarts and elections. Nor does a tick start after a later one has. If fn fails, or its process dies before
+// the success is recorded, the next caller retries the tick, unless either attempt sets AtMostOnce. If ctx ends
+// before fn is called, the tick is not used up, even with AtMostOnce. A paused runner can overlap with its
+// successor, and only a fence stops its writes.
 //
-// Once returns nil only if this very tick has succeeded, here or elsewhere. Otherwise it returns fn's error, or
-// [ErrSkipped]. It tries to record the start and the result for as long as the lock lasts, even after ctx has ended,
-// unless the store is full. If the lock is lost first, the error matches ErrLost, and the outcome is Interrupted.
-// Once waits for the lock or the cluster for as long as the time between this tick and the next, or for an hour if the
-// job has no schedule. Then the tick expires, and the error matches context.DeadlineExceeded.
-// The other errors are [ErrInvalidTick], and those of [client.Client.Acquire].
+// Once returns nil only if this exact tick has succeeded, in this process or another. Otherwise it returns fn's
+// error or [ErrSkipped]. Unless the store is full, Once keeps trying to record the start and the result for as
+// long as it holds the lock, even after ctx has ended. If the lock is lost first, the error matches ErrLost and
+// the outcome is Interrupted. Once waits for the lock or the cluster for at most the interval between this tick
+// and the next, or an hour if the job has no schedule. After that the tick expires, and the error matches
+// context.DeadlineExceeded. The other errors are [ErrInvalidTick] and those of [client.Client.Acquire].
 //
 // The last run is kept behind the job's lock, as the record "@run"; [LastRun] returns it.
 func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Context, l *client.Lock, tick time.Time) error) (Run, error) {
@@ -145,7 +145,7 @@ func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Cont
 	defer cancel()
 
 	run, err := job.Peek(waiting, c, due)
-	if !run.Skipped && (err == nil || errors.Is(err, client.ErrUnavailable) && waiting.Err() == nil) { // Lock waits out an outage
+	if !run.Skipped && (err == nil || errors.Is(err, client.ErrUnavailable) && waiting.Err() == nil) { // Acquire waits out an outage
 		run, err = lockAndRun(ctx, waiting, c, opts, due, work)
 	}
 	if started := run.Token != 0; !started && ctx.Err() == nil && errors.Is(err, context.DeadlineExceeded) && waiting.Err() != nil {
@@ -208,7 +208,7 @@ func runTick(ctx context.Context, l *client.Lock, j job.Job, fn func(context.Con
 	return finishRun(ctx, l, run, result)
 }
 
-// finishRun records the result of a run, and returns what Once does.
+// finishRun records the result of a run, and returns the values that Once should return.
 func finishRun(ctx context.Context, l *client.Lock, started job.Run, result error) (job.Run, error) {
 	run, err := job.Recorder{Lock: l}.Finish(ctx, result)
 	switch {

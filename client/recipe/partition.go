@@ -19,7 +19,7 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// MaxPartitions is the highest number of partitions in a group.
+// MaxPartitions is the maximum number of partitions in a group.
 const MaxPartitions = 4096
 
 // ErrWrongPartitions means that a live worker of the group has a different number of partitions.
@@ -27,14 +27,14 @@ var ErrWrongPartitions = errors.New("the workers disagree on the number of parti
 
 // Group is a set of partitions that workers share; see [Partition].
 type Group struct {
-	// Name is the prefix of the group's locks, so a user needs the rights to "<name>/". Each partition has the lock
+	// Name is the prefix of the group's locks, so a user needs permissions for "<name>/". Each partition has the lock
 	// "<name>/@partition-<number>", and the workers share "<name>/@workers". The "@" keeps them apart from
 	// your own locks, such as "<name>/3".
 	Name string
 
-	// Partitions is their number, from 1 to MaxPartitions, and must be the same for all workers. To change it, stop them all.
-	// A worker with a new number waits for those that are leaving or have died, which can take their TTL. If one of
-	// them turns out to be alive, it returns [ErrWrongPartitions].
+	// Partitions is the number of partitions, from 1 to MaxPartitions. It must be the same for all workers; to change it,
+	// stop them all first. A worker with a new number waits for old workers that are leaving or have died, which can take
+	// their TTL. If one of them turns out to be alive, Partition returns [ErrWrongPartitions].
 	Partitions int
 
 	// MaxSilence is how long a call of the function may go without progress, as in [client.Options]; by default there is no
@@ -47,11 +47,11 @@ func (g Group) LockName(partition int) string {
 	return g.Name + "/@partition-" + strconv.Itoa(partition)
 }
 
-// Partition makes this process one of the workers of a group, until ctx ends. For each partition that it gets, counted
-// from 0, it takes that partition's lock and calls fn in a goroutine of its own. Among healthy workers, shares differ by
-// at most one, and few partitions move when a worker joins, leaves or dies. Those of a dead worker move after its TTL.
-// No new worker gets a share until 2 s after that, so a worker in a crash loop idles only one. A worker that dies as it takes
-// a partition cannot be told from one that holds it, so that partition waits for another TTL.
+// Partition makes this process a worker in a group until ctx ends. For each partition assigned to the worker, it takes the
+// partition's lock and calls fn in a separate goroutine. Partitions are numbered from 0. The shares of healthy workers differ by at
+// most one partition, and few partitions move when a worker joins, leaves or dies. A dead worker's partitions move after its TTL.
+// New workers get no share for another 2 s, so a worker in a crash loop leaves only one share idle. A worker that dies while taking
+// a partition is indistinguishable from one that holds it, so that partition waits for another TTL.
 //
 // fn must keep running until its context ends, which happens when the partition moves, its lock is lost, or ctx ends.
 // Returning nil before that is a mistake, as in [Lead], so the worker leaves the group and Partition returns an error.
@@ -59,10 +59,10 @@ func (g Group) LockName(partition int) string {
 // l.Context(), which lasts as long as the lock. A worker that is paused overlaps its successor, and only a
 // fence stops its writes.
 //
-// If fn returns an error, panics, or reaches MaxSilence, the other partitions go on. The failure is logged to Config.Logger
-// or, without one, to [slog.Default]. The partition moves to another worker, and returns a minute after the failed
-// call has ended. If it has failed at all workers, each retries it with a backoff that grows from about 1 s to 30 s.
-// Meanwhile it stays with the first worker where it works again, unless it becomes part of a new worker's share.
+// If fn returns an error, panics, or reaches MaxSilence, the other partitions are unaffected. The failure is logged to Config.Logger
+// or, without one, to [slog.Default]. The partition moves to another worker, and moves back a minute after the failed call has
+// ended. If the partition has failed on every worker, each of them retries it with a backoff that grows from about 1 s to 30 s. It
+// then stays with the first worker on which it works again, unless it becomes part of a new worker's share.
 //
 // Partition never calls fn while an earlier call for the same partition is still running. Without MaxSilence, a call that hangs
 // keeps its partition. A call that outlasts its lock by a second is logged as a failure, and the partition is left to other workers.
@@ -71,7 +71,7 @@ func (g Group) LockName(partition int) string {
 //
 // When ctx ends, Partition hands each partition over as soon as its call has returned, and then returns an error that matches
 // ctx.Err. It does not wait for a call that has outlasted its lock by a second. It stops in the same way on errors that waiting
-// cannot fix, such as a closed client, missing rights, or TLS settings that have never worked. It never returns nil.
+// cannot fix, such as a closed client, missing permissions, or TLS settings that have never worked. It never returns nil.
 func Partition(ctx context.Context, c *client.Client, g Group, fn func(ctx context.Context, partition int, l *client.Lock) error) error {
 	w := &worker{client: c, group: g, fn: fn, log: failureLog(c), taking: make(chan struct{}, maxTaking)}
 	if g.Partitions < 1 || g.Partitions > MaxPartitions {
@@ -109,13 +109,13 @@ type worker struct {
 	log        *slog.Logger
 	fail       context.CancelCauseFunc // stops the worker
 	partitions []*partition
-	taking     chan struct{} // has an element for each request for a partition that is under way
+	taking     chan struct{} // limits the number of lock requests in flight
 
 	running sync.WaitGroup // all goroutines but the calls of fn
 
 	// These belong to the planning goroutine.
 	rosterClaim *client.SharedLock // nil until it joins
-	status      assign.Status      // what that claim says
+	status      assign.Status      // the value of rosterClaim
 	planner     assign.Planner
 	warned      bool // it has logged that it is waiting for workers with a different number
 }
@@ -184,7 +184,7 @@ func (w *worker) checkNumber(roster assign.Roster) error {
 	return nil
 }
 
-// follow keeps the latest roster in a channel, until ctx ends or the cluster refuses to show it.
+// follow keeps the latest roster in a channel, until ctx ends or the watch fails.
 func (w *worker) follow(ctx context.Context, latest chan assign.Roster) error {
 	for holders, err := range w.client.WatchHolders(ctx, w.rosterName()) {
 		if err != nil {
@@ -211,7 +211,7 @@ func isTransient(err error) bool {
 	return isOutage(err) || errors.Is(err, client.ErrLost) || errors.Is(err, client.ErrLocked)
 }
 
-// nextStatus returns what the worker has to tell the others.
+// nextStatus returns the status that the worker should announce.
 func (w *worker) nextStatus(roster assign.Roster) assign.Status {
 	next, now := w.status, time.Now()
 	settled := w.planner.Settled(roster, now)
@@ -242,7 +242,7 @@ func (w *worker) announce(ctx context.Context, status assign.Status) error {
 	if w.rosterClaim != nil && bytes.Equal(value, w.status.Encode()) {
 		return nil
 	}
-	// It must not wait: an exclusive claim in between would wait for the old claim, and the new one for that.
+	// Waiting could deadlock: the new claim would wait for any exclusive claim in between, which waits for the old one.
 	opts := seam.WithPurpose(client.Options{Try: true, Value: value}, keys.Workers)
 	claim, err := w.client.AcquireShared(ctx, w.rosterName(), opts)
 	if err != nil {
@@ -252,7 +252,7 @@ func (w *worker) announce(ctx context.Context, status assign.Status) error {
 	w.rosterClaim, w.status = claim, status
 	if old == nil {
 		w.status.ID = int64(claim.Claims()[0].Token)
-	} else if err := old.Unlock(ctx); errors.Is(err, client.ErrLost) { // there was a gap, so it has to join anew
+	} else if err := old.Unlock(ctx); errors.Is(err, client.ErrLost) { // there was a gap, so the worker has to rejoin
 		claim.UnlockAsync()
 		return err
 	}

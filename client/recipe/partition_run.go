@@ -23,14 +23,14 @@ const maxTaking = 100
 // partition is what a worker knows about one partition.
 type partition struct {
 	number int
-	name   string             // of its lock
+	name   string             // the name of its lock
 	stop   context.CancelFunc // nil unless it is wanted; belongs to the planning goroutine
 
-	// turn is full while a goroutine serves the partition. The last one may still be stopping when the next one starts.
+	// turn is full while a goroutine serves the partition. The previous goroutine may still be stopping when the next one starts.
 	turn      chan struct{}
-	backoff   wait.Backoff // under turn
-	notBefore time.Time    // of the next call; under turn
-	lastCall  *call        // nil before the first call; under turn
+	backoff   wait.Backoff // guarded by turn
+	notBefore time.Time    // of the next call; guarded by turn
+	lastCall  *call        // nil before the first call; guarded by turn
 
 	// working is true from the start of a call until a call fails or outlasts its lock, or the partition moves.
 	working atomic.Bool
@@ -136,7 +136,7 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 }
 
 // take waits for the lock of a partition without queueing: the claim of a waiter that has died would
-// keep the partition idle for another TTL, and nobody could stand in.
+// keep the partition idle for another TTL, and no other worker could take over.
 func (w *worker) take(ctx context.Context, p *partition) (*client.Lock, error) {
 	opts := seam.WithPurpose(client.Options{Try: true, MaxSilence: w.group.MaxSilence}, keys.Partition)
 	var backoff wait.Backoff

@@ -17,10 +17,10 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// MaxPool is the highest number of locks that LockAny can choose from.
+// MaxPool is the maximum number of locks that LockAny can choose from.
 const MaxPool = 4096
 
-// Pool says from which locks [LockAny] chooses. Only Names is required.
+// Pool describes the locks that [LockAny] chooses from. Only Names is required.
 type Pool struct {
 	Names []string // 1 to MaxPool different names, in any order
 	Try   bool     // do not wait: return ErrLocked if all the locks are taken
@@ -29,18 +29,18 @@ type Pool struct {
 	MaxSilence, MaxDuration time.Duration
 }
 
-// LockAny takes one of the pool's locks that is free, at random, or waits until ctx ends for one to become free.
-// While it waits, it also waits out any outage, including a full store.
-// [client.Lock.Name] says which one it is. It is an ordinary lock: it has a token of its own, and excludes those who
-// take it by name. LockAny skips the exclusive locks that ctx is bound to, so a holder can take a second one.
+// LockAny takes a random free lock from the pool, or waits until one becomes free or ctx ends. It also waits out
+// any outage, including a full store. [client.Lock.Name] reports which lock was taken. The result is an ordinary
+// lock: it has its own token, and excludes callers that take it by name. LockAny skips the exclusive locks that
+// ctx is bound to, so a holder can take a second lock from the same pool.
 //
-// Callers with the same names are admitted in the order of their arrival, as many as there are locks, by the
-// semaphore "<lowest name>.pool-<hash>". Those that are admitted compete for the free locks in no order. A try, and a
-// caller that takes a lock by its name, do not wait for admission. A caller that dies, whether it holds or
-// waits, keeps at most one lock from the others, until its TTL has passed. Breaking its lock does not shorten that time
-// for callers that wait, unless its permit of the semaphore is broken, too.
+// Callers that pass the same names are admitted in order of arrival by the semaphore "<lowest
+// name>.pool-<hash>", which has one permit per lock. Admitted callers compete for the free locks in no
+// particular order. Callers that set Try or take a lock by name do not wait for admission. A caller that dies
+// while holding or waiting ties up at most one lock, until its TTL expires. Breaking its lock does not help
+// waiting callers unless its semaphore permit is broken too.
 //
-// A name that is given twice is refused with ErrInvalidName. The other errors are those of [client.Client.Acquire].
+// LockAny returns ErrInvalidName if a name appears twice. Its other errors are those of [client.Client.Acquire].
 func LockAny(ctx context.Context, c *client.Client, pool Pool) (*client.Lock, error) {
 	names, err := pool.candidates(ctx)
 	if err != nil {
@@ -54,12 +54,12 @@ func LockAny(ctx context.Context, c *client.Client, pool Pool) (*client.Lock, er
 
 // await waits for one of the named locks.
 func (p Pool) await(ctx context.Context, c *client.Client, names []string) (*client.Lock, error) {
-	// A caller never queues for a lock of the pool: it would miss the others, and in all queues at once, a dead caller would
-	// block the whole pool. It queues for a permit instead, and keeps that for as long as its lock. So a caller with a permit
-	// normally finds a free lock, and only has to watch the locks if a release is still on its way, or if some
-	// were taken without a permit.
+	// A caller never queues for one of the pool's locks. In a single queue it would miss the other locks, and in
+	// all queues at once a dead caller would block the whole pool. Instead, it queues for a permit, which it
+	// keeps for as long as it holds its lock. A caller with a permit normally finds a free lock, and has to
+	// watch the locks only if a release is still in flight or some locks were taken without a permit.
 	//
-	// Safety comes from the locks alone. A permit that is lost only lets one more caller compete, so nobody looks at it again.
+	// Safety comes from the locks alone. A lost permit only lets one more caller compete, so the permit is not monitored.
 	permit, err := c.Semaphore(p.semaphore(), len(p.Names)).Acquire(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("wait for a turn at %s: %w", p.describe(), err)
@@ -96,7 +96,7 @@ func (p Pool) candidates(ctx context.Context) (names []string, _ error) {
 }
 
 // sampleSize is how many locks a caller looks at before it reads the whole pool. Even if three locks in
-// four are taken, one of them is free in 99 cases of 100.
+// four are taken, the sample contains a free one 99 % of the time.
 const sampleSize = 16
 
 // take takes one of the named locks. It reorders names.
@@ -136,7 +136,7 @@ func (p Pool) findFree(ctx context.Context, c *core.Core, names []string) ([]str
 	return free, err
 }
 
-// semaphore names the pool's semaphore after its lowest name, so that its users have the right to use it.
+// semaphore names the pool's semaphore after its lowest name, so that the pool's users have permission to use it.
 func (p Pool) semaphore() string {
 	sorted := slices.Sorted(slices.Values(p.Names))
 	hash := sha256.Sum256([]byte(strings.Join(sorted, "#")))

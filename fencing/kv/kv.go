@@ -1,10 +1,10 @@
-// Package kv is fencelock's own fenced store: small records in the cluster that only the holder of a
-// lock can read and write. A program gets a [KV] from a lock that it holds, with Lock.KV of package
-// client, or for a sequencer that it was handed, with Client.KV.
+// Package kv is fencelock's own fenced store: small records in the cluster that only the holder of a lock can
+// read and write. In package client, Lock.KV returns the [KV] of a held lock, and Client.KV returns the KV for a
+// sequencer that was passed in by the holder.
 //
-// Every operation checks, in the transaction that reads or writes, that the holder's claim still exists.
-// So once a newer holder has acquired the lock, an older one can neither write nor read, however long
-// it was paused. Each write is applied at most once, whatever is lost, late or repeated on the way.
+// Every operation checks that the holder's claim still exists, in the same transaction that reads or writes.
+// Once a newer holder has acquired the lock, an older one can therefore neither read nor write, no matter how
+// long it was paused. Each write is applied at most once, even if messages are lost, delayed or duplicated.
 //
 // # Errors
 //
@@ -15,22 +15,22 @@
 //
 // # Limitations
 //
-// A service that was handed a sequencer gets [ErrConflict] after the request timeout if others keep writing
-// with the same token, and always come first.
+// A service that uses a holder's sequencer gets [ErrConflict] after the request timeout if other writers with
+// the same token keep getting in first.
 //
-// Client.Peek and etcd's own client read without the fence. Permissions can keep users away from other
-// locks, but do not protect a lock's records from its own users: a holder is not told if one of them
-// changes its records with etcd's client.
+// Client.Peek and etcd's own client bypass the fence. Permissions can keep users away from other locks, but they
+// do not protect a lock's records from that lock's users: the holder is not notified if one of them changes the
+// records with etcd's client.
 package kv
 
 import "github.com/fencelock/fencelock/internal/engine/kvstore"
 
 // These limits keep an update within the 128 operations that etcd allows in a transaction by default.
 const (
-	// MaxChanges is how many records one update can change, behind all its locks together: 100.
+	// MaxChanges is how many records one update can change across all its locks: 100.
 	MaxChanges = kvstore.MaxChanges
 
-	// MaxUpdateLocks is how many locks one update can have: 25.
+	// MaxUpdateLocks is how many locks one update can span: 25.
 	MaxUpdateLocks = kvstore.MaxUpdateLocks
 )
 
@@ -42,7 +42,7 @@ var ErrConflict = kvstore.ErrConflict
 //
 //	Key      string
 //	Value    []byte
-//	Revision int64 // of its last change; 0 if there is no such key
+//	Revision int64 // the revision of its last change; 0 if there is no such key
 //	Found    bool
 type Record = kvstore.Record
 
@@ -50,30 +50,30 @@ type Record = kvstore.Record
 //
 //	Get(ctx context.Context, key string) (Record, error)
 //
-// Get reads one record. It is not an error if there is none: see Record.Found.
+// Get reads one record. A missing record is not an error; see Record.Found.
 //
 //	List(ctx context.Context, prefix string) ([]Record, error)
 //	Scan(ctx context.Context, prefix, after string) iter.Seq2[Record, error]
 //
-// List reads the records whose keys begin with prefix, sorted by key, in one request. For many or large records, use Scan,
-// which reads them page by page, with the request timeout for each. If after is not empty, it yields only those with a
-// greater key. If it fails, it yields an error and stops.
+// List reads the records whose keys begin with prefix, sorted by key, in one request. For many or large records,
+// use Scan, which reads them page by page and applies the request timeout to each page. If after is not empty,
+// Scan starts after that key. On failure, Scan yields an error and stops.
 //
 //	Put(ctx context.Context, key string, value []byte) (revision int64, err error)
 //	Delete(ctx context.Context, key string) (deleted bool, err error)
 //
-// Put writes one record, and returns the revision of the write. Delete removes one, and reports whether there was one.
-// A full store refuses both. Use "fencelock store purge" to make room.
+// Put writes one record and returns the revision of the write. Delete removes one record and reports whether it
+// existed. Both fail if the store is full; use "fencelock store purge" to make room.
 //
 //	Update(ctx context.Context, fn func(tx *Tx) error) error
 //
-// Update calls fn, and applies all changes that it has made through tx together, or none. If fn returns an error,
-// Update writes nothing and returns that error. The same happens if one of tx's methods has failed, even if fn
-// ignores that. Within another update, it returns client.ErrNestedUpdate.
+// Update calls fn and atomically applies the changes that fn made through tx. If fn returns an error, Update
+// writes nothing and returns that error. The same happens if one of tx's methods fails, even if fn ignores the
+// failure. When called inside another update, Update returns client.ErrNestedUpdate.
 //
-// If somebody else with the same token changes what fn has read, Update runs fn again, with back-off, and returns
-// [ErrConflict] after about ten seconds. So it must be safe to run fn more than once. Writes to other records do not
-// disturb it, unless fn has read more than about 90 records, or the KV was made from a sequencer.
+// If another writer with the same token changes a record that fn has read, Update reruns fn with backoff, and returns
+// [ErrConflict] after about ten seconds. fn must therefore be safe to run more than once. Writes to other records do not
+// cause a conflict, unless fn has read more than about 90 records or the KV was created from a sequencer.
 //
 //	Advance(ctx context.Context) error
 //	Sequencer() fencing.Sequencer
@@ -82,9 +82,9 @@ type Record = kvstore.Record
 // the name of the lock, and the token with which the records are read and written.
 type KV = kvstore.KV
 
-// Tx reads and changes the records of one lock, within an update. Its reads all see one state, and
-// its own changes. An update can change up to [MaxChanges] records. If a read or a change fails, nothing
-// is written. A Tx is safe for concurrent use until the update's function returns. It has these methods:
+// Tx reads and changes the records of one lock within an update. Its reads see a consistent snapshot, plus the
+// Tx's own changes. An update can change up to [MaxChanges] records. If a read or a change fails, nothing is
+// written. A Tx is safe for concurrent use until the update's function returns. It has these methods:
 //
 //	Get(key string) ([]byte, error)
 //	List(prefix string) ([]Record, error)
@@ -98,8 +98,8 @@ type KV = kvstore.KV
 // Put sets a record's value, and Delete removes a record. The changes are applied after the update's function has returned.
 type Tx = kvstore.Tx
 
-// Txs has a [Tx] for each lock of an update. Their reads all see one state, and their changes are
-// applied together. It has one method:
+// Txs has a [Tx] for each lock of an update. Their reads all see the same snapshot, and their changes are
+// applied atomically. It has one method:
 //
 //	Of(lock string) *Tx
 //

@@ -1,7 +1,7 @@
 // Package archive reads the history that the members keep, and merges their records into one.
 //
 // Unlike all other requests, these go to every member, because each has its own gaps: it was
-// stopped, cut off, or not there yet. [Members.Read] collects their pages, and [Merge] unites them.
+// stopped, cut off, or not there yet. [Members.Read] collects their pages, and [Merge] combines them.
 // [Members.Tail] serves a follower from one member at a time, and asks the others only about its gaps.
 package archive
 
@@ -37,7 +37,7 @@ var ErrNotKept = errors.New("the members keep no history")
 const (
 	op = "read the history"
 
-	// grace is how long the other members may take after the first answer, besides as long as that took.
+	// grace is how long to wait for the other members after the first answer, in addition to the time that answer took.
 	grace = time.Second
 
 	// maxPageBytes limits an answer. Members keep to a few MiB, unless one revision has more events.
@@ -118,7 +118,7 @@ func (m *Members) Unanswered() (names []string) {
 	return names
 }
 
-// Failures says, for each member that has answered with something other than its record, what is wrong.
+// Failures returns an error message for each member that could not provide its record.
 func (m *Members) Failures() (failures []string) {
 	for _, e := range m.failed {
 		failures = append(failures, m.named(e).Error())
@@ -143,8 +143,8 @@ func (m *Members) name(id uint64) string {
 	return fmt.Sprintf("%x", id)
 }
 
-// Read returns a page of each member that answers in time, and an error if none does. Later calls
-// ask only those.
+// Read returns a page from each member that answers in time, or an error if none does. Later calls query only
+// the members that answered.
 func (m *Members) Read(ctx context.Context, req history.Request) ([]history.Page, error) {
 	ctx, cancel := m.conn.WithTimeout(ctx)
 	defer cancel()
@@ -204,7 +204,7 @@ func (m *Members) explain(ctx context.Context, failure error) error {
 
 var errNoMember = status.Error(codes.Unavailable, "no member of this cluster is at its address")
 
-// rank says how much an error explains: a refusal most, and an address that does not answer least.
+// rank orders errors by how informative they are, from an unresponsive address (lowest) to a refusal (highest).
 func rank(err error) int {
 	switch {
 	case conn.Answered(err):

@@ -18,7 +18,7 @@ type Merged struct {
 	Cut         bool // there may be events of the period at or before Start
 }
 
-// Merge unites the members' answers to a request. The result does not depend on their order.
+// Merge combines the members' answers to a request. The result does not depend on their order.
 func Merge(req history.Request, pages []history.Page, now time.Time) Merged {
 	end := cmp.Or(req.Until, now)
 	var begins time.Time
@@ -54,8 +54,8 @@ func Merge(req history.Request, pages []history.Page, now time.Time) Merged {
 	return m
 }
 
-// dateAcquisitions sets when the holders, and the claims that end, were acquired. Members differ in when they
-// saw that, and a new one has not seen it at all.
+// dateAcquisitions fills in the acquisition times of the holders and of the claims that end. Members see an
+// acquisition at different times, and a new member may not have seen it at all.
 func (m *Merged) dateAcquisitions(pages []history.Page) {
 	seen := map[history.ClaimID]sighting{}
 	for _, p := range pages {
@@ -92,9 +92,9 @@ func better(a, b sighting) sighting {
 	return a
 }
 
-// firstPage returns the page with whose first span the result begins. Of those that go back as far as
-// they should, that is the one that begins last: a member that was catching up takes older events for part of
-// the period, and before a page that is cut, its member may know more. Otherwise it is the one that begins first.
+// firstPage returns the page whose first span starts the result. Among the pages that reach back far enough, it picks the
+// one that starts last, because a member that was catching up counts older events as part of the period, and a truncated
+// page omits earlier events. If no page reaches back far enough, it picks the one that starts first.
 func firstPage(req history.Request, pages []history.Page) history.Page {
 	reaching := slices.DeleteFunc(slices.Clone(pages), func(p history.Page) bool {
 		return !p.Cut && p.Spans[0].From.Time.After(req.Since)
@@ -177,7 +177,7 @@ func order(a, b history.Event) int {
 		cmp.Compare(a.Lock, b.Lock), cmp.Compare(a.Token, b.Token), cmp.Compare(a.Mode, b.Mode))
 }
 
-// earlier returns the earlier of two times, of which zero ones are unknown.
+// earlier returns the earlier of two times, ignoring a zero time.
 func earlier(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b

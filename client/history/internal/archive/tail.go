@@ -56,7 +56,7 @@ func (m *Members) Tail(ctx context.Context, req history.TailRequest) (history.Ta
 	}
 }
 
-// askForTail asks at the first address.
+// askForTail sends the request to the first address.
 func (m *Members) askForTail(ctx context.Context, req history.TailRequest) (tail history.Tail, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, tailTimeout)
 	defer cancel()

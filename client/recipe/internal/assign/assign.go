@@ -1,17 +1,17 @@
 // Package assign spreads partitions over workers. Every worker computes the same result from the same
 // list of workers, so nobody has to coordinate them.
 //
-// A worker that has died stays in that list, the roster, for a TTL. So the rule is that only those count who show that they
-// are alive. Whenever a worker joins or is gone, there is a roll call: each answers by replacing its claim with one that has
-// the digest of the new roster.
+// A dead worker stays in that list, the roster, for a TTL, so only workers that prove they are alive are
+// counted. Whenever a worker joins or disappears, there is a roll call: each worker answers by replacing its
+// claim with one that contains the digest of the new roster.
 //
-//   - A new worker gets a share only when all that have one have answered, and have had time to take over from any that is
-//     gone. The next life of a worker in a crash loop therefore gets none until the last one's is being worked on again.
+//   - A new worker gets a share only when all workers with a share have answered, and have had time to take over from any that are
+//     gone. A worker in a crash loop therefore gets no new share until its previous share is being worked on again.
 //   - Another worker stands in for one that does not answer, for all its partitions. So a dead worker's
 //     partitions do not go to another dead one.
 //   - In the same way, another worker stands in for one that avoids a partition because it has failed there.
 //   - A new worker has failed nowhere, but that says nothing about its health. So it does not stand in before it has a share,
-//     unless all that have one are silent. And a partition that has failed stays with the worker where it works again, until
+//     unless all workers with a share are silent. A partition that has failed stays with the worker where it works again, until
 //     its owner can take it.
 //
 // Time decides only when to stand in and when to admit, and standing in takes nothing away from a holder. A worker that dies between

@@ -28,7 +28,7 @@ const (
 // Status is what a worker tells the others, as the value of its claim. To change it, the worker replaces the claim.
 type Status struct {
 	Partitions int    `json:"partitions"`
-	ID         int64  `json:"id,omitempty"` // the token of its first claim, which itself has 0 here
+	ID         int64  `json:"id,omitempty"` // the token of the worker's first claim; 0 in that claim itself
 	Role       Role   `json:"role"`
 	Seen       uint64 `json:"seen,omitempty"`   // the [Roster.Digest] that it has answered
 	Avoids     Set    `json:"avoids,omitempty"` // the partitions that have recently failed there
@@ -94,7 +94,7 @@ func (r Roster) Digest() (sum uint64) {
 	return sum
 }
 
-// Agrees reports whether a worker is in the roster, and all that have joined before it have its number of partitions.
+// Agrees reports whether a worker is in the roster, and all earlier workers have the same number of partitions.
 func (r Roster) Agrees(self Status) bool {
 	for _, w := range r {
 		if w.Partitions != self.Partitions {
@@ -107,7 +107,7 @@ func (r Roster) Agrees(self Status) bool {
 	return false
 }
 
-// Admits reports whether a joining worker may have a share: all that have one were alive after it joined.
+// Admits reports whether a joining worker may have a share: every worker with a share has proved to be alive since it joined.
 func (r Roster) Admits(self Status) bool {
 	return r.Agrees(self) && !slices.ContainsFunc(r, func(w Worker) bool { return w.Role == Working && w.Token < self.ID })
 }
@@ -119,7 +119,7 @@ func (r Roster) Avoids(partition int) bool {
 
 // Planner decides which partitions one worker asks for. The zero Planner is ready to use.
 type Planner struct {
-	late    map[int64]time.Time // by token: since when a claim is known to owe an answer
+	late    map[int64]time.Time // by token: when a claim was first seen not to have answered
 	working []int64             // the workers that have a share
 	owners  []int64             // their partitions; computing these is expensive
 
@@ -128,7 +128,7 @@ type Planner struct {
 }
 
 // Settled reports whether the workers that have a share have had time to take over from those that have died. Without
-// that wait, partitions would pass from one life of a worker in a crash loop straight to the next. Call it with every roster.
+// that wait, partitions would pass from one incarnation of a worker in a crash loop straight to the next. Call it with every roster.
 func (p *Planner) Settled(r Roster, now time.Time) bool {
 	var died, survived bool
 	for _, before := range p.last {
