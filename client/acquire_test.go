@@ -196,7 +196,7 @@ func TestWaitThroughAnOutage(t *testing.T) {
 	holder := session(t, member(t, cluster, "holder"), time.Minute)
 	calls := map[string]func(name string) error{
 		"Lock": func(name string) error { return second(c.Lock(t.Context(), name)) },
-		"Campaign": func(name string) error {
+		"a candidate": func(name string) error {
 			return second(c.Acquire(t.Context(), name, seam.WithPurpose(client.Options{Value: []byte("me")}, keys.Election)))
 		},
 		"Update": func(name string) error { return c.Update(t.Context(), name, increment) },

@@ -302,9 +302,9 @@ func TestTimeOutAtTheTurnstileWhileTheClusterIsSlow(t *testing.T) {
 
 	// After a release, the next goroutine gets no answer, and nobody is known to hold the lock.
 	next := goLock(t.Context(), s, "orders")
-	eventually(t, limit, "one waits at the turnstile", func() bool { return s.WaitersAtGate("orders") == 1 })
+	eventually(t, limit, "one waits at the turnstile", func() bool { return s.WaitersAtTurnstile("orders") == 1 })
 	held.UnlockAsync()
-	eventually(t, limit, "it has passed the turnstile", func() bool { return s.WaitersAtGate("orders") == 0 })
+	eventually(t, limit, "it has passed the turnstile", func() bool { return s.WaitersAtTurnstile("orders") == 0 })
 	ctx, cancel = context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	_, err = s.Lock(ctx, "orders")

@@ -79,7 +79,7 @@ func TestAfterCloseEverythingIsErrClosed(t *testing.T) {
 				"Do":         func() error { return c.Do(ctx, "orders", func(context.Context, *client.Lock) error { return nil }) },
 				"NewSession": func() error { return second(c.NewSession(ctx, 5*time.Second)) },
 				"Inspect":    func() error { return second(c.Inspect(ctx, "orders")) },
-				"Locks":      func() error { return second(all(c.List(ctx, ""))) },
+				"List":       func() error { return second(all(c.List(ctx, ""))) },
 				"Check":      func() error { return c.Check(ctx, seq) },
 				"KV":         func() error { return second(c.KV(seq)) },
 			} {
@@ -188,7 +188,7 @@ func TestCloseEndsCallsThatNobodyAnswers(t *testing.T) {
 		"TryLock":    func(ctx context.Context) error { return second(c.TryLock(ctx, "orders")) },
 		"NewSession": func(ctx context.Context) error { return second(c.NewSession(ctx, 5*time.Second)) },
 		"Inspect":    func(ctx context.Context) error { return second(c.Inspect(ctx, "orders")) },
-		"Locks":      func(ctx context.Context) error { return second(all(c.List(ctx, ""))) },
+		"List":       func(ctx context.Context) error { return second(all(c.List(ctx, ""))) },
 		"Check":      func(ctx context.Context) error { return c.Check(ctx, seq) },
 	}
 	got := map[string]chan error{}
@@ -358,17 +358,17 @@ func TestCloseReleasesEveryKind(t *testing.T) {
 		"shared": goCall(func() error {
 			return second(s.AcquireShared(context.Background(), "held by b", client.Options{}))
 		}),
-		"LockAll": goCall(func() error {
+		"AcquireAll": goCall(func() error {
 			return second(s.AcquireAll(context.Background(), []string{"free", "held by b"}, client.Options{}))
 		}),
 		"permit": goCall(func() error { return second(s.Semaphore("jobs", 2).Acquire(context.Background())) }),
-		"Campaign": goCall(func() error {
+		"a candidate": goCall(func() error {
 			return second(s.Acquire(context.Background(), "held by b", seam.WithPurpose(client.Options{}, keys.Election)))
 		}),
 	}
 	awaitQueue(t, etcd, "held by b", 5)
 	awaitClaims(t, etcd, permitPrefix("jobs"), 3)
-	eventually(t, limit, "one waits at the turnstile", func() bool { return s.WaitersAtGate("lock") == 1 })
+	eventually(t, limit, "one waits at the turnstile", func() bool { return s.WaitersAtTurnstile("lock") == 1 })
 	if err := receive(t, goCall(s.Close), "Close"); err != nil {
 		t.Errorf("close: %v", err)
 	}

@@ -74,7 +74,7 @@ func ExampleClient_Acquire() {
 	// Output: a map[version:7] 10.0.0.1 true
 }
 
-// TryLockShared takes a shared lock only if it does not have to wait.
+// With Try, AcquireShared takes a shared lock only if it does not have to wait.
 func ExampleClient_AcquireShared_try() {
 	endpoints, stop := startMember()
 	defer stop()
@@ -90,7 +90,7 @@ func ExampleClient_AcquireShared_try() {
 	// Output: a writer holds it: true
 }
 
-// TryLockAll takes all of the locks or none.
+// With Try, AcquireAll takes all of the locks or none.
 func ExampleClient_AcquireAll_try() {
 	endpoints, stop := startMember()
 	defer stop()

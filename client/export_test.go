@@ -7,8 +7,8 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/lease"
 )
 
-// WaitersAtGate returns how many goroutines of a session wait at the turnstile of a lock.
-func (s *Session) WaitersAtGate(lock string) int {
+// WaitersAtTurnstile returns how many goroutines of a session wait at the turnstile of a lock.
+func (s *Session) WaitersAtTurnstile(lock string) int {
 	s.turnstiles.mu.Lock()
 	defer s.turnstiles.mu.Unlock()
 	if g := s.turnstiles.byLock[lock]; g != nil {

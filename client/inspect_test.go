@@ -250,6 +250,6 @@ func TestLocksYieldsOneError(t *testing.T) {
 		if len(errs) != 1 {
 			t.Fatalf("Locks(%q) yields %v, want one error", prefix, errs)
 		}
-		mustBe(t, "Locks", errs[0], want)
+		mustBe(t, "List", errs[0], want)
 	}
 }

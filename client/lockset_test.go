@@ -67,7 +67,7 @@ func TestLockSetHasEachLock(t *testing.T) {
 	_, err := c.Lock(bound, "b")
 	mustBe(t, "Lock in its context", err, client.ErrReentrant)
 	_, err = c.AcquireAll(bound, []string{"x", "c"}, client.Options{})
-	mustBe(t, "LockAll in its context", err, client.ErrReentrant)
+	mustBe(t, "AcquireAll in its context", err, client.ErrReentrant)
 	unlock(t, l)
 	mustBe(t, "second Unlock", l.Unlock(t.Context()), client.ErrNotHeld)
 	receive(t, bound.Done(), "Done of the bound context")
@@ -77,7 +77,7 @@ func TestLockSetHasEachLock(t *testing.T) {
 	}
 }
 
-func TestLockAllCountsNames(t *testing.T) {
+func TestAcquireAllCountsNames(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -117,7 +117,7 @@ func TestLockAllCountsNames(t *testing.T) {
 
 // Callers with overlapping sets of locks, in any order, never deadlock, and never hold
 // the same lock at once.
-func TestLockAllDoesNotDeadlock(t *testing.T) {
+func TestAcquireAllDoesNotDeadlock(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	rng := random(t)
@@ -155,7 +155,7 @@ func TestLockAllDoesNotDeadlock(t *testing.T) {
 }
 
 // Two callers name the same locks in opposite orders.
-func TestLockAllInOppositeOrders(t *testing.T) {
+func TestAcquireAllInOppositeOrders(t *testing.T) {
 	cluster := oneMember(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
 	var working sync.WaitGroup
@@ -217,7 +217,7 @@ func TestUnlockAllAfterALossIsLost(t *testing.T) {
 	}
 }
 
-func TestTryLockAllIsAllOrNothing(t *testing.T) {
+func TestAcquireAllWithTryIsAllOrNothing(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -226,7 +226,7 @@ func TestTryLockAllIsAllOrNothing(t *testing.T) {
 	unlock(t, hold(t, b, "warm"))
 	before := revision(t, etcd)
 	_, err := b.AcquireAll(t.Context(), []string{"x", "y", "z"}, client.Options{Try: true})
-	lockedError(t, "TryLockAll", err, "a", held.Token())
+	lockedError(t, "AcquireAll with Try", err, "a", held.Token())
 	if got := revision(t, etcd); got != before {
 		t.Errorf("a refused try made %d commits, want none", got-before)
 	}
@@ -246,7 +246,7 @@ func TestTryLockAllIsAllOrNothing(t *testing.T) {
 }
 
 // If many tries race, one of them wins at a time, and the others leave nothing behind.
-func TestTryLockAllRaces(t *testing.T) {
+func TestAcquireAllWithTryRaces(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -259,7 +259,7 @@ func TestTryLockAllRaces(t *testing.T) {
 			racing.Go(func() {
 				l, err := clients[i%2].AcquireAll(context.Background(), []string{"x", fmt.Sprint("own/", i), "y"}, client.Options{Try: true})
 				if err != nil {
-					mustBe(t, "TryLockAll", err, client.ErrLocked)
+					mustBe(t, "AcquireAll with Try", err, client.ErrLocked)
 					return
 				}
 				mu.Lock()
@@ -278,7 +278,7 @@ func TestTryLockAllRaces(t *testing.T) {
 	}
 }
 
-func TestCancelledLockAllLeavesNothing(t *testing.T) {
+func TestCancelledAcquireAllLeavesNothing(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -296,7 +296,7 @@ func TestCancelledLockAllLeavesNothing(t *testing.T) {
 	waiting := goAll(ctx, c, "x", "y", "z")
 	awaitQueue(t, etcd, "z", 1)
 	cancel()
-	mustBe(t, "cancelled", receive(t, waiting, "LockAll").err, context.Canceled)
+	mustBe(t, "cancelled", receive(t, waiting, "AcquireAll").err, context.Canceled)
 	leavesNothing(began)
 
 	began = time.Now()
@@ -310,7 +310,7 @@ func TestCancelledLockAllLeavesNothing(t *testing.T) {
 }
 
 // One claim ends while the caller still waits for another lock. The set is never granted.
-func TestLockAllWithALostClaimIsNotGranted(t *testing.T) {
+func TestAcquireAllWithALostClaimIsNotGranted(t *testing.T) {
 	t.Parallel()
 	for _, lost := range []string{"x", "z"} { // before and after the lock that the caller waits for
 		t.Run(lost, func(t *testing.T) {
@@ -324,7 +324,7 @@ func TestLockAllWithALostClaimIsNotGranted(t *testing.T) {
 			}
 			taker := hold(t, member(t, cluster, "taker"), lost)
 			unlock(t, held)
-			mustBe(t, "LockAll", receive(t, waiting, "LockAll").err, client.ErrLost)
+			mustBe(t, "AcquireAll", receive(t, waiting, "AcquireAll").err, client.ErrLost)
 			if err := taker.Err(); err != nil {
 				t.Errorf("who took the lock over: %v", err)
 			}
@@ -337,7 +337,7 @@ func TestLockAllWithALostClaimIsNotGranted(t *testing.T) {
 
 // Such a set does not keep others waiting for long either, even if the lock it waits for
 // is never released: it checks all of its claims every few seconds.
-func TestLockAllWithALostClaimGivesUp(t *testing.T) {
+func TestAcquireAllWithALostClaimGivesUp(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -349,12 +349,12 @@ func TestLockAllWithALostClaimGivesUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	unlock(t, granted(t, other))
-	mustBe(t, "LockAll", receive(t, waiting, "LockAll").err, client.ErrLost)
+	mustBe(t, "AcquireAll", receive(t, waiting, "AcquireAll").err, client.ErrLost)
 	unlock(t, held)
 }
 
 // Single locks, shared locks and sets are in the same queues.
-func TestLockAllAmongOtherKinds(t *testing.T) {
+func TestAcquireAllAmongOtherKinds(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -366,18 +366,18 @@ func TestLockAllAmongOtherKinds(t *testing.T) {
 	late := waitFor(t, etcd, member(t, cluster, "c"), "y", 3)
 	unlock(t, single)
 	unlock(t, hold(t, a, "other"))
-	notYet(t, all, "LockAll behind a reader")
+	notYet(t, all, "AcquireAll behind a reader")
 	unlock(t, reader)
 	l := granted(t, all)
 	if _, err := a.AcquireShared(t.Context(), "x", client.Options{Try: true}); err == nil {
-		t.Error("TryLockShared of a lock of the set: got it, want ErrLocked")
+		t.Error("AcquireShared with Try of a lock of the set: got it, want ErrLocked")
 	}
 	unlock(t, l)
 	unlock(t, granted(t, late))
 }
 
 // If its lease ends while it waits, the set is lost and leaves nothing behind.
-func TestLockAllWithoutALeaseIsLost(t *testing.T) {
+func TestAcquireAllWithoutALeaseIsLost(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -386,7 +386,7 @@ func TestLockAllWithoutALeaseIsLost(t *testing.T) {
 	waiting := goAll(t.Context(), s, "x", "y", "z")
 	awaitQueue(t, etcd, "y", 2)
 	revoke(t, etcd, s)
-	mustBe(t, "LockAll", receive(t, waiting, "LockAll").err, client.ErrLost)
+	mustBe(t, "AcquireAll", receive(t, waiting, "AcquireAll").err, client.ErrLost)
 	unlock(t, held)
 	l := holdAll(t, session(t, member(t, cluster, "b"), time.Minute), "x", "y", "z")
 	unlock(t, l)
@@ -413,6 +413,6 @@ func TestTryBesideAWaitingSet(t *testing.T) {
 		t.Errorf("it took %v, want it not to wait for its RequestTimeout", took)
 	}
 	cancel()
-	mustBe(t, "LockAll", receive(t, set, "LockAll"), context.Canceled)
+	mustBe(t, "AcquireAll", receive(t, set, "AcquireAll"), context.Canceled)
 	unlock(t, held)
 }

@@ -92,15 +92,16 @@ func TestSharedLockDoesNotReenter(t *testing.T) {
 	bound, cancel := l.Bind(t.Context())
 	defer cancel()
 	for what, ctx := range map[string]context.Context{"its context": l.Context(), "a bound one": bound} {
-		mustBe(t, "LockShared with "+what, second(c.AcquireShared(ctx, "orders", client.Options{})), client.ErrReentrant)
+		mustBe(t, "AcquireShared with "+what, second(c.AcquireShared(ctx, "orders", client.Options{})), client.ErrReentrant)
 		mustBe(t, "Lock with "+what, second(c.Lock(ctx, "orders")), client.ErrReentrant)
-		mustBe(t, "TryLockAll with "+what, second(c.AcquireAll(ctx, []string{"other", "orders"}, client.Options{Try: true})), client.ErrReentrant)
+		mustBe(t, "a try of several locks with "+what,
+			second(c.AcquireAll(ctx, []string{"other", "orders"}, client.Options{Try: true})), client.ErrReentrant)
 		unlock(t, must(c.Lock(ctx, "other"))(t))
 	}
 	unlock(t, l)
 }
 
-func TestTryLockShared(t *testing.T) {
+func TestAcquireSharedWithTry(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -112,7 +113,7 @@ func TestTryLockShared(t *testing.T) {
 	writer := waitFor(t, etcd, a, "orders", 3)
 	before := revision(t, etcd)
 	_, err = b.AcquireShared(t.Context(), "orders", client.Options{Try: true})
-	lockedError(t, "TryLockShared behind a waiting writer", err, "a", fencing.Token(queueOf(t, etcd, "orders")[2].CreateRevision))
+	lockedError(t, "AcquireShared with Try behind a waiting writer", err, "a", fencing.Token(queueOf(t, etcd, "orders")[2].CreateRevision))
 	if got := revision(t, etcd); got != before {
 		t.Errorf("a refused try made %d commits, want none", got-before)
 	}
@@ -120,7 +121,7 @@ func TestTryLockShared(t *testing.T) {
 	unlock(t, second)
 	held := granted(t, writer)
 	_, err = b.AcquireShared(t.Context(), "orders", client.Options{Try: true})
-	lockedError(t, "TryLockShared beside a writer", err, "a", held.Token())
+	lockedError(t, "AcquireShared with Try beside a writer", err, "a", held.Token())
 	unlock(t, held)
 	unlock(t, must(b.AcquireShared(t.Context(), "orders", client.Options{Try: true}))(t))
 	awaitQueue(t, etcd, "orders", 0)
@@ -128,7 +129,7 @@ func TestTryLockShared(t *testing.T) {
 
 // If tries for a shared lock race with each other, all of them succeed, in whatever order
 // their claims arrive. Those that race with a writer leave nothing behind.
-func TestTryLockSharedRaces(t *testing.T) {
+func TestAcquireSharedWithTryRaces(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -275,7 +276,7 @@ func TestForeignMutexExcludesSharedLocks(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := c.AcquireShared(t.Context(), "orders", client.Options{Try: true})
-	mustBe(t, "TryLockShared", err, client.ErrLocked)
+	mustBe(t, "AcquireShared with Try", err, client.ErrLocked)
 	reader := waitForShared(t, etcd, c, 2)
 	notYet(t, reader, "a reader behind a foreign mutex")
 	if err := mutex.Unlock(t.Context()); err != nil {

@@ -65,10 +65,10 @@ func TestTryThatIsOvertakenWaitsForNobody(t *testing.T) {
 	t.Parallel()
 	for name, try := range map[string]func(*client.Client) error{
 		"TryLock": func(c *client.Client) error { return second(c.TryLock(context.Background(), "orders")) },
-		"TryLockShared": func(c *client.Client) error {
+		"AcquireShared with Try": func(c *client.Client) error {
 			return second(c.AcquireShared(context.Background(), "orders", client.Options{Try: true}))
 		},
-		"TryLockAll": func(c *client.Client) error {
+		"AcquireAll with Try": func(c *client.Client) error {
 			return second(c.AcquireAll(context.Background(), []string{"orders", "stock"}, client.Options{Try: true}))
 		},
 	} {
@@ -204,7 +204,7 @@ func TestRefusedTryNamesTheHolder(t *testing.T) {
 	held := hold(t, a, "orders")
 	waitFor(t, cluster.Client(t), b, "orders", 2)
 	_, err := b.AcquireShared(t.Context(), "orders", client.Options{Try: true})
-	lockedError(t, "TryLockShared", err, "a", held.Token())
+	lockedError(t, "AcquireShared with Try", err, "a", held.Token())
 	p := permit(t, a.Semaphore("jobs", 1))
 	waiting := goPermit(t.Context(), b.Semaphore("jobs", 1))
 	awaitClaims(t, cluster.Client(t), permitPrefix("jobs"), 2)

@@ -41,7 +41,7 @@ func mostClaims(t *testing.T, etcd *clientv3.Client, lock string, since int64) i
 
 // Each of 64 goroutines gets the lock as often as it requests it, for one commit each
 // time.
-func TestGateServesEverybodyForOneCommitEach(t *testing.T) {
+func TestTurnstileServesEverybodyForOneCommitEach(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -60,7 +60,7 @@ func TestGateServesEverybodyForOneCommitEach(t *testing.T) {
 			}
 		})
 	}
-	eventually(t, limit, "everybody waits at the turnstile", func() bool { return s.WaitersAtGate("orders") == goroutines })
+	eventually(t, limit, "everybody waits at the turnstile", func() bool { return s.WaitersAtTurnstile("orders") == goroutines })
 	if got := revision(t, etcd); got != before {
 		t.Errorf("%d commits by goroutines that wait at the turnstile, want none", got-before)
 	}
@@ -123,13 +123,13 @@ func TestProcessesAlternate(t *testing.T) {
 	awaitQueue(t, etcd, "orders", 0)
 }
 
-func awaitAtGate(t *testing.T, s *client.Session, n int) {
+func awaitAtTurnstile(t *testing.T, s *client.Session, n int) {
 	t.Helper()
-	eventually(t, limit, fmt.Sprintf("%d goroutines wait at the turnstile", n), func() bool { return s.WaitersAtGate("orders") == n })
+	eventually(t, limit, fmt.Sprintf("%d goroutines wait at the turnstile", n), func() bool { return s.WaitersAtTurnstile("orders") == n })
 }
 
 // A goroutine that gives up at the turnstile sends nothing to the cluster.
-func TestCancelAtTheGateSendsNothing(t *testing.T) {
+func TestCancelAtTheTurnstileSendsNothing(t *testing.T) {
 	t.Parallel()
 	var requests atomic.Int64
 	count := onCall(func(request any) {
@@ -143,7 +143,7 @@ func TestCancelAtTheGateSendsNothing(t *testing.T) {
 	held := hold(t, s, "orders")
 	ctx, cancel := context.WithCancel(t.Context())
 	waiting := goLock(ctx, s, "orders")
-	awaitAtGate(t, s, 1)
+	awaitAtTurnstile(t, s, 1)
 	before := requests.Load()
 	start := time.Now()
 	cancel()
@@ -162,7 +162,7 @@ func TestCancelAtTheGateSendsNothing(t *testing.T) {
 
 // If a goroutine times out at the turnstile, its error names the client that holds the lock, not
 // the goroutine that has passed the turnstile.
-func TestTimeoutAtTheGateNamesTheHolder(t *testing.T) {
+func TestTimeoutAtTheTurnstileNamesTheHolder(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -186,7 +186,7 @@ func TestLocalQueueGoesOnAfterABrokenClaim(t *testing.T) {
 			s := session(t, member(t, cluster, "a"), time.Minute)
 			held := hold(t, s, "orders")
 			next := goLock(t.Context(), s, "orders")
-			awaitAtGate(t, s, 1)
+			awaitAtTurnstile(t, s, 1)
 			if _, err := etcd.Delete(t.Context(), string(claimOf(t, etcd, held).Key)); err != nil {
 				t.Fatal(err)
 			}
@@ -206,7 +206,7 @@ func TestLocalQueueGoesOnAfterABrokenClaim(t *testing.T) {
 }
 
 // The claim of a waiter is deleted. It fails, and the goroutines behind it go on waiting.
-func TestGateOpensAfterABrokenWaiter(t *testing.T) {
+func TestTurnstileOpensAfterABrokenWaiter(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -216,7 +216,7 @@ func TestGateOpensAfterABrokenWaiter(t *testing.T) {
 	var others []<-chan result[*client.Lock]
 	for i := range 3 {
 		others = append(others, goLock(t.Context(), s, "orders"))
-		awaitAtGate(t, s, i+1)
+		awaitAtTurnstile(t, s, i+1)
 	}
 	if _, err := etcd.Delete(t.Context(), string(queueOf(t, etcd, "orders")[1].Key)); err != nil {
 		t.Fatal(err)
@@ -238,13 +238,13 @@ func TestHandOverAfterTheLeaseEndedIsLost(t *testing.T) {
 	s := session(t, member(t, cluster, "a"), time.Minute)
 	held := hold(t, s, "orders")
 	next := goLock(t.Context(), s, "orders")
-	awaitAtGate(t, s, 1)
+	awaitAtTurnstile(t, s, 1)
 	revoke(t, etcd, s)
 	mustBe(t, "Unlock", held.Unlock(t.Context()), client.ErrLost)
 	mustBe(t, "Lock of the next", receive(t, next, "the next goroutine").err, client.ErrLost)
 }
 
-func TestEndOfTheSessionEndsWaitsAtTheGate(t *testing.T) {
+func TestEndOfTheSessionEndsWaitsAtTheTurnstile(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		end  func(*testing.T, *clientv3.Client, *client.Session)
@@ -263,7 +263,7 @@ func TestEndOfTheSessionEndsWaitsAtTheGate(t *testing.T) {
 			for range waiters {
 				waiting = append(waiting, goLock(context.Background(), s, "orders"))
 			}
-			awaitAtGate(t, s, waiters)
+			awaitAtTurnstile(t, s, waiters)
 			c.end(t, etcd, s)
 			for _, w := range waiting {
 				mustBe(t, "Lock", receiveWithin(t, soon, w, "a waiting goroutine").err, c.want)
@@ -277,7 +277,7 @@ func TestEndOfTheSessionEndsWaitsAtTheGate(t *testing.T) {
 }
 
 // The goroutine that has passed the turnstile gives up. The next one puts a claim of its own, with its labels.
-func TestGateOpensWhenAWaiterGivesUp(t *testing.T) {
+func TestTurnstileOpensWhenAWaiterGivesUp(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -287,7 +287,7 @@ func TestGateOpensWhenAWaiterGivesUp(t *testing.T) {
 	head := goLock(ctx, labelled{s, "one"}, "orders")
 	awaitQueue(t, etcd, "orders", 2)
 	next := goLock(t.Context(), labelled{s, "two"}, "orders")
-	awaitAtGate(t, s, 1)
+	awaitAtTurnstile(t, s, 1)
 	passed := queueOf(t, etcd, "orders")[1].CreateRevision
 	cancel()
 	mustBe(t, "Lock of the head", receive(t, head, "the first goroutine").err, context.Canceled)
@@ -313,11 +313,11 @@ func TestCancelDuringAHandOver(t *testing.T) {
 			held := hold(t, f, "orders")
 			ctx, cancel := context.WithCancel(t.Context())
 			leaver := goLock(ctx, f, "orders")
-			awaitAtGate(t, f.Session, 1)
+			awaitAtTurnstile(t, f.Session, 1)
 			var last <-chan result[*client.Lock]
 			if waiters == 2 {
 				last = goLock(t.Context(), f, "orders")
-				awaitAtGate(t, f.Session, 2)
+				awaitAtTurnstile(t, f.Session, 2)
 			}
 			left := make(chan struct{})
 			f.faults.Set(1, claimPut("orders"), func(r grpcfault.Request) error {
@@ -347,7 +347,7 @@ func TestHandOverWithoutAnAnswer(t *testing.T) {
 			f := newHedging(t, limit)
 			held := hold(t, f, "orders")
 			next := goLock(t.Context(), f, "orders")
-			awaitAtGate(t, f.Session, 1)
+			awaitAtTurnstile(t, f.Session, 1)
 			lost := f.faults.Set(1, claimDelete("orders"), fault)
 			start := time.Now()
 			unlock(t, held)
@@ -376,7 +376,7 @@ func TestHandOverThatLandsAfterItsUnlockWasGivenUp(t *testing.T) {
 	held := hold(t, f, "orders")
 	ctx, cancel := context.WithCancel(t.Context())
 	next := goLock(ctx, f, "orders")
-	awaitAtGate(t, f.Session, 1)
+	awaitAtTurnstile(t, f.Session, 1)
 	lost := f.faults.Set(grpcfault.All, claimDelete("orders"), grpcfault.Drop)
 	mustBe(t, "Unlock", held.Unlock(t.Context()), client.ErrUncertain)
 	cancel()
@@ -395,7 +395,7 @@ func TestHandOverThatIsRefusedUnlocks(t *testing.T) {
 	f := newFaulty(t, limit)
 	held := hold(t, f, "orders")
 	next := goLock(t.Context(), f, "orders")
-	awaitAtGate(t, f.Session, 1)
+	awaitAtTurnstile(t, f.Session, 1)
 	f.faults.Set(grpcfault.All, claimPut("orders"), grpcfault.Refuse(rpctypes.ErrGRPCNoSpace))
 	unlock(t, held)
 	mustBe(t, "Lock of the next", receive(t, next, "the next goroutine").err, rpctypes.ErrNoSpace)
@@ -408,7 +408,7 @@ func TestHandOverThatIsRefusedUnlocks(t *testing.T) {
 
 // Goroutines of two clients come and leave at random. None of them hangs, nothing is left
 // behind, and the tokens rise.
-func TestRandomCancelsAtTheGate(t *testing.T) {
+func TestRandomCancelsAtTheTurnstile(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)

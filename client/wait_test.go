@@ -233,7 +233,7 @@ func TestBrokenWaiterNeverHolds(t *testing.T) {
 		s := session(t, breaker, time.Minute)
 		held := hold(t, s, "orders")
 		next := goLock(t.Context(), s, "orders")
-		awaitAtGate(t, s, 1)
+		awaitAtTurnstile(t, s, 1)
 		handOver := func() {
 			breakLock(t, breaker, "orders", fencing.Token(queueOf(t, etcd, "orders")[1].CreateRevision))
 			unlock(t, held)
@@ -357,7 +357,7 @@ func TestWaiterBehindAWaiterThatLeaves(t *testing.T) {
 	between := goLock(ctx, labelled{s, "one"}, "orders")
 	awaitQueue(t, etcd, "orders", 2)
 	next := goLock(t.Context(), labelled{s, "two"}, "orders")
-	awaitAtGate(t, s, 1)
+	awaitAtTurnstile(t, s, 1)
 	var f grpcfault.Injector
 	last := waitFor(t, etcd, connect(t, client.Config{Etcd: through(t, &f, cluster)}), "orders", 3)
 	read, answered := notifying(grpcfault.Pass)

@@ -158,7 +158,7 @@ func TestAcquisitions(t *testing.T) {
 		}
 	}
 	cancel()
-	receive(t, waiting, "a cancelled Campaign")
+	receive(t, waiting, "a cancelled candidate")
 	_, _ = b.Semaphore("jobs", 2).Acquire(t.Context())
 	_, _ = b.Lock(t.Context(), "a//b")                             // not counted: refused before any request
 	_, _ = b.Lock(cancelled, "other")                              // nor is this

@@ -24,7 +24,7 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-func goCampaign(s *client.Session, value []byte) <-chan result[*client.Lock] {
+func goCandidate(s *client.Session, value []byte) <-chan result[*client.Lock] {
 	return start(func() (*client.Lock, error) {
 		return s.Acquire(context.Background(), "leader", seam.WithPurpose(client.Options{Value: value}, keys.Election))
 	})
@@ -58,8 +58,8 @@ func TestCandidatesLeadOneAtATime(t *testing.T) {
 	_, err := recipe.Leader(t.Context(), reader, "leader")
 	mustBe(t, "Leader of nobody", err, recipe.ErrNoLeader)
 	a, b := session(t, member(t, cluster, "a"), time.Minute), session(t, member(t, cluster, "b"), time.Minute)
-	first := granted(t, goCampaign(a, []byte("at a")))
-	next := goCampaign(b, []byte("at b"))
+	first := granted(t, goCandidate(a, []byte("at a")))
+	next := goCandidate(b, []byte("at b"))
 	awaitQueue(t, etcd, "leader", 2)
 	checkLeader(t, reader, first, "a", "at a")
 	notYet(t, next, "the second candidate")
@@ -72,7 +72,7 @@ func TestCandidatesLeadOneAtATime(t *testing.T) {
 	if _, err := second.KV().Put(t.Context(), "k", nil); err != nil {
 		t.Errorf("put as the leader: %v", err)
 	}
-	third := goCampaign(a, nil)
+	third := goCandidate(a, nil)
 	awaitQueue(t, etcd, "leader", 2)
 	revoke(t, etcd, b) // the leader dies
 	last := granted(t, third)
@@ -101,8 +101,8 @@ func TestCandidatesOfOneSession(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	s := session(t, member(t, cluster, "a"), time.Minute)
-	first := granted(t, goCampaign(s, []byte("one")))
-	second, third := goCampaign(s, nil), goCampaign(s, []byte{})
+	first := granted(t, goCandidate(s, []byte("one")))
+	second, third := goCandidate(s, nil), goCandidate(s, []byte{})
 	awaitQueue(t, etcd, "leader", 3)
 	unlock(t, first)
 	for range 2 {
@@ -127,7 +127,7 @@ func TestWatchLeader(t *testing.T) {
 	a, b := session(t, member(t, cluster, "a"), time.Minute), session(t, member(t, cluster, "b"), time.Minute)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	leader := granted(t, goCampaign(a, []byte("0")))
+	leader := granted(t, goCandidate(a, []byte("0")))
 	seen, ended := observe(ctx, member(t, cluster, "observer"))
 	expect := func(l *client.Lock, value string) {
 		t.Helper()
@@ -138,7 +138,7 @@ func TestWatchLeader(t *testing.T) {
 	}
 	expect(leader, "0")
 	for i := range 10 { // handed over to a waiting candidate
-		next := goCampaign([]*client.Session{b, a}[i%2], []byte(fmt.Sprint(i+1)))
+		next := goCandidate([]*client.Session{b, a}[i%2], []byte(fmt.Sprint(i+1)))
 		awaitQueue(t, etcd, "leader", 2)
 		unlock(t, leader)
 		leader = granted(t, next)
@@ -146,7 +146,7 @@ func TestWatchLeader(t *testing.T) {
 	}
 	for i := range 5 { // there is no leader for a while, and candidates that do not lead come and go
 		unlock(t, leader)
-		leader = granted(t, goCampaign(a, []byte(fmt.Sprint("again ", i))))
+		leader = granted(t, goCandidate(a, []byte(fmt.Sprint("again ", i))))
 		expect(leader, fmt.Sprint("again ", i))
 		left, leave := context.WithCancel(t.Context())
 		loser := start(func() (*client.Lock, error) {
@@ -154,7 +154,7 @@ func TestWatchLeader(t *testing.T) {
 		})
 		awaitQueue(t, etcd, "leader", 2)
 		leave()
-		mustBe(t, "Campaign", receive(t, loser, "a candidate that leaves").err, context.Canceled)
+		mustBe(t, "the candidate", receive(t, loser, "a candidate that leaves").err, context.Canceled)
 		awaitQueue(t, etcd, "leader", 1)
 	}
 	if len(seen) != 0 {
@@ -178,12 +178,12 @@ func TestWatchLeaderSeesTheLastLeader(t *testing.T) {
 	for i := range 4 {
 		campaigning.Go(func() {
 			for range 25 {
-				unlock(t, granted(t, goCampaign([]*client.Session{a, b}[i%2], nil)))
+				unlock(t, granted(t, goCandidate([]*client.Session{a, b}[i%2], nil)))
 			}
 		})
 	}
 	campaigning.Wait()
-	last := granted(t, goCampaign(a, []byte("last")))
+	last := granted(t, goCandidate(a, []byte("last")))
 	var tokens []int64
 	for tokens == nil || tokens[len(tokens)-1] != int64(last.Token()) {
 		tokens = append(tokens, int64(receive(t, seen, "the last leader").Token))
@@ -202,7 +202,7 @@ func TestWatchLeaderSurvivesCompactionAndLeavesNothing(t *testing.T) {
 	etcd := cluster.Client(t)
 	c := member(t, cluster, "observer")
 	s := session(t, member(t, cluster, "a"), time.Minute)
-	first := granted(t, goCampaign(s, []byte("first")))
+	first := granted(t, goCandidate(s, []byte("first")))
 	for claim, err := range recipe.WatchLeader(t.Context(), c, "leader") {
 		if err != nil {
 			t.Fatal(err)
@@ -214,7 +214,7 @@ func TestWatchLeaderSurvivesCompactionAndLeavesNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		unlock(t, first)
-		first = granted(t, goCampaign(s, []byte("second")))
+		first = granted(t, goCandidate(s, []byte("second")))
 	}
 	unlock(t, first) // it was being watched, too
 	noWatchIsLeft(t)
@@ -232,7 +232,7 @@ func noWatchIsLeft(t *testing.T) {
 func TestElectionEndsWithItsClient(t *testing.T) {
 	cluster := oneMember(t)
 	c := connect(t, client.Config{Endpoints: cluster.Endpoints()})
-	leader := granted(t, goCampaign(session(t, member(t, cluster, "a"), time.Minute), nil))
+	leader := granted(t, goCandidate(session(t, member(t, cluster, "a"), time.Minute), nil))
 	seen, ended := observe(t.Context(), c)
 	if got := receive(t, seen, "the leader"); got.Token != leader.Token() {
 		t.Errorf("observed %v, want %v", got.Token, leader.Token())

@@ -98,7 +98,8 @@ func flowShared(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name s
 	}
 	waiting := goLock(b, name)
 	awaitQueue(t, etcd, name, 3)
-	mustBe(t, "TryLockShared behind an exclusive waiter", second(a.AcquireShared(soon(t), name, client.Options{Try: true})), client.ErrLocked)
+	mustBe(t, "AcquireShared with Try behind an exclusive waiter",
+		second(a.AcquireShared(soon(t), name, client.Options{Try: true})), client.ErrLocked)
 	unlock(t, first)
 	unlock(t, also)
 	unlock(t, receive(t, waiting))
@@ -108,7 +109,8 @@ func flowSeveral(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name 
 	all, err := a.AcquireAll(soon(t), []string{name + "/a", name + "/b"}, client.Options{})
 	must(t, "lock all", err)
 	must(t, "put", second(all.KVOf(name+"/b").Put(soon(t), "k", []byte("v"))))
-	mustBe(t, "TryLockAll", second(b.AcquireAll(soon(t), []string{name + "/b", name + "/c"}, client.Options{Try: true})), client.ErrLocked)
+	mustBe(t, "AcquireAll with Try",
+		second(b.AcquireAll(soon(t), []string{name + "/b", name + "/c"}, client.Options{Try: true})), client.ErrLocked)
 	waiting := goLock(b, name+"/b")
 	awaitQueue(t, etcd, name+"/b", 2)
 	unlock(t, all)

@@ -79,26 +79,27 @@ func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 		store, err := c.KV(fencing.Sequencer{Lock: name, Token: theirs.Token()})
 		must(t, "handle of a sequencer", err)
 		attempts := map[string]error{
-			"Lock":          second(c.Lock(soon(t), name)),
-			"TryLock":       second(c.TryLock(soon(t), name)),
-			"LockShared":    second(c.AcquireShared(soon(t), name, client.Options{})),
-			"TryLockShared": second(c.AcquireShared(soon(t), name, client.Options{Try: true})),
-			"LockAll":       second(c.AcquireAll(soon(t), []string{name, name + "/more"}, client.Options{})),
-			"Campaign":      second(c.Acquire(soon(t), name, seam.WithPurpose(client.Options{}, keys.Election))),
-			"Locks":         firstError(c.List(soon(t), name)),
-			"Break":         c.Break(soon(t), client.Claim{Lock: name, Token: theirs.Token()}, ""),
-			"Check":         c.Check(soon(t), store.Sequencer()),
-			"Get":           second(store.Get(soon(t), "k")),
-			"Put":           second(store.Put(soon(t), "k", nil)),
-			"Inspect":       second(c.Inspect(soon(t), name)),
-			"Leader":        second(recipe.Leader(soon(t), c, name)),
-			"Observe":       firstError(recipe.WatchLeader(soon(t), c, name)),
+			"Lock":                   second(c.Lock(soon(t), name)),
+			"TryLock":                second(c.TryLock(soon(t), name)),
+			"AcquireShared":          second(c.AcquireShared(soon(t), name, client.Options{})),
+			"AcquireShared with Try": second(c.AcquireShared(soon(t), name, client.Options{Try: true})),
+			"AcquireAll":             second(c.AcquireAll(soon(t), []string{name, name + "/more"}, client.Options{})),
+			"a candidate":            second(c.Acquire(soon(t), name, seam.WithPurpose(client.Options{}, keys.Election))),
+			"List":                   firstError(c.List(soon(t), name)),
+			"Break":                  c.Break(soon(t), client.Claim{Lock: name, Token: theirs.Token()}, ""),
+			"Check":                  c.Check(soon(t), store.Sequencer()),
+			"Get":                    second(store.Get(soon(t), "k")),
+			"Put":                    second(store.Put(soon(t), "k", nil)),
+			"Inspect":                second(c.Inspect(soon(t), name)),
+			"Leader":                 second(recipe.Leader(soon(t), c, name)),
+			"WatchLeader":            firstError(recipe.WatchLeader(soon(t), c, name)),
 		}
 		for what, err := range attempts {
 			mustBeDenied(t, what+" of "+name, err, name)
 		}
 	}
-	mustBeDenied(t, "LockAll of one lock with and one without rights", second(c.AcquireAll(soon(t), []string{"orders/1", "bills/free"}, client.Options{})), "bills/free")
+	mustBeDenied(t, "AcquireAll of one lock with and one without rights",
+		second(c.AcquireAll(soon(t), []string{"orders/1", "bills/free"}, client.Options{})), "bills/free")
 	mustBeDenied(t, "Acquire of a semaphore", second(c.Semaphore("orders/1", 2).Acquire(soon(t))), "orders/1")
 	mustBeDenied(t, "Locks of all names", firstError(c.List(soon(t), "")), "")
 	must(t, "the holder meanwhile", theirs.Err())

@@ -247,7 +247,7 @@ func TestEveryTransactionIsWithinTheLimits(t *testing.T) {
 			writes = append(writes, sized(size, common))
 		}
 	}
-	all := &journal.Write{Then: []clientv3.Op{clientv3.OpPut("all", "x")}} // like LockAll
+	all := &journal.Write{Then: []clientv3.Op{clientv3.OpPut("all", "x")}} // like AcquireAll
 	for i := range 99 {
 		name := fmt.Sprintf("all/%d", i)
 		all.Locks = append(all.Locks, name)

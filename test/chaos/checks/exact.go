@@ -159,9 +159,9 @@ func (r *run) tenures(lock string) map[int64]tenure {
 }
 
 func holdersOnly(r *run, result *Result) {
-	// Two calls of LockAll have the same token if their claims were put in one transaction.
+	// Two calls of AcquireAll have the same token if their claims were put in one transaction.
 	lockAll := func(o *op) [2]int64 { return [2]int64{o.Claim, int64(o.Return)} }
-	together := map[[2]int64]int64{} // by LockAll: the revision at which the last of its claims came to hold
+	together := map[[2]int64]int64{} // by AcquireAll: the revision at which the last of its claims came to hold
 	for _, l := range r.locks {
 		tenures := r.tenures(l.name)
 		for _, o := range only(l.grants, func(o *op) bool { return o.Mode == history.All }) {

@@ -49,7 +49,7 @@ type Kind string
 
 // The kinds of operations.
 const (
-	Acquire Kind = "acquire" // Lock, TryLock, LockAll, LockShared: OK returns Token and Deadline
+	Acquire Kind = "acquire" // Lock, TryLock, AcquireAll, AcquireShared: OK returns Token and Deadline
 	Release Kind = "release" // Unlock, or UnlockAsync, whose outcome is Unknown; Deadline is the one relied on
 	Lost    Kind = "lost"    // no request: the client learned that it no longer holds the lock; Deadline is the one it relied on
 
@@ -102,8 +102,8 @@ const (
 const (
 	Exclusive = ""          // Lock, TryLock; the handle's own KV
 	Bare      = "sequencer" // Lock; the resource gets only the sequencer
-	Shared    = "shared"    // LockShared: reads only
-	All       = "all"       // LockAll: one token for several locks
+	Shared    = "shared"    // AcquireShared: reads only
+	All       = "all"       // AcquireAll: one token for several locks
 	Permit    = "permit"    // one of the Permits of a semaphore, which guards no data
 	Update    = "update"    // Update: no Acquire and no token; Hold names the goroutine
 )
