@@ -39,8 +39,9 @@ type Job struct {
 	// divides a minute, minutes that divide an hour, hours that divide a day, or up to 366 whole days, counted from 1970.
 	Every time.Duration
 
-	// Zone is the schedule's time zone; nil means UTC. If daylight saving time skips a scheduled time, the tick occurs
-	// when the clock jumps. A repeated time has two ticks, unless the job runs at fixed times of day, as in Debian's cron.
+	// Zone is the schedule's time zone; nil means UTC. Daylight saving time is handled as in Debian's cron. If the job
+	// runs at fixed times of day, a skipped time ticks when the clock jumps, and a repeated time ticks once.
+	// An expression whose minute or hour begins with "*" ticks whenever the clock shows a matching time.
 	//
 	// Where assuming UTC could lose a run, Once requires a Zone or a Tick: for Cron if the host's time zone is
 	// not UTC, and for a period of more than an hour if the host observes daylight saving time.

@@ -271,15 +271,19 @@ func TestOnceRecordsWhenTheJobIsOverdue(t *testing.T) {
 		_, _ = recipe.Once(bounded(t), c, j, func(context.Context, *client.Lock, time.Time) error { return result })
 		return must(keys.ParseRun(must(c.Peek(bounded(t), j.Name, keys.RunKey))(t).Value))(t)
 	}
+	// A start up to 5 s early counts for the coming period. The next period follows, and then as long again for a late run.
+	deadline := func(r keys.Run, every time.Duration) time.Time {
+		return r.Started.Add(5 * time.Second).Truncate(every).Add(3 * every)
+	}
 	first := run(1, time.Minute, errors.New("no paper"))
-	if want := first.Started.Add(2 * time.Minute); !first.OverdueAt.Equal(want) || first.Schedule != "every 1m" {
+	if want := deadline(first, time.Minute); !first.OverdueAt.Equal(want) || first.Schedule != "every 1m" {
 		t.Errorf("got %+v, want a job that runs every 1m and is overdue at %v", first, want)
 	}
 	if failed := run(2, time.Hour, errors.New("no paper")); !failed.OverdueAt.Equal(first.OverdueAt) {
 		t.Errorf("after another failure: got %v, want %v", failed.OverdueAt, first.OverdueAt)
 	}
 	done := run(3, time.Hour, nil)
-	if want := done.Started.Add(2*time.Hour + 2*done.Ended.Sub(done.Started)); !done.OverdueAt.Equal(want) {
+	if want := deadline(done, time.Hour).Add(2 * done.Ended.Sub(done.Started)); !done.OverdueAt.Equal(want) {
 		t.Errorf("after a success: got %v, want %v", done.OverdueAt, want)
 	}
 }

@@ -36,15 +36,16 @@ const (
 //
 // This is the only place that computes ticks. The clients for other languages ask for them through the HTTP API.
 //
-// A schedule names wall clock times in a zone. Daylight saving time is handled as in Debian's cron: a skipped
-// time ticks when the clock jumps, and a repeated time ticks twice unless the job runs at fixed times of day.
-// The cron library has different rules, so it is only ever given wall clock times, expressed as UTC.
+// A schedule names wall clock times in a zone. Daylight saving time is handled as in Debian's cron: if the job runs at
+// fixed times of day, a skipped time ticks when the clock jumps, and a repeated time ticks once. A wildcard job follows
+// the clock. The cron library has different rules, so it is only ever given wall clock times, expressed as UTC.
 type Schedule struct {
 	text    string
 	period  time.Duration      // 0 for a cron expression
 	spec    *cron.SpecSchedule // nil for a period
 	zone    *time.Location     // nil if none was named, which means UTC
 	repeats bool               // a time that comes twice has two ticks
+	skips   bool               // a time that the clock skips has no tick
 }
 
 // NewSchedule returns the schedule with a period or a cron expression, which are explained at recipe.Job. With neither,
@@ -130,13 +131,11 @@ func parseCron(expression string, zone *time.Location) (Schedule, error) {
 		return Schedule{}, errors.New("it never fires")
 	}
 
+	n := len(fields)
+	wildcard := n >= 5 && (strings.HasPrefix(fields[n-5], "*") || strings.HasPrefix(fields[n-4], "*")) // the minute or the hour
 	const allHours = 1<<24 - 1
-	repeats := spec.Hour&allHours == allHours
-	if n := len(fields); n >= 5 {
-		minute, hour := fields[n-5], fields[n-4]
-		repeats = repeats || strings.HasPrefix(minute, "*") || strings.HasPrefix(hour, "*")
-	}
-	return Schedule{text: strings.Join(fields, " "), spec: spec, zone: zone, repeats: repeats}, nil
+	repeats := wildcard || spec.Hour&allHours == allHours
+	return Schedule{text: strings.Join(fields, " "), spec: spec, zone: zone, repeats: repeats, skips: wildcard}, nil
 }
 
 // String describes the schedule for people, as in "0 2 * * * (Europe/Berlin)". It is empty for the zero Schedule.
@@ -218,12 +217,14 @@ func (s Schedule) interval(tick time.Time) time.Duration {
 // deadline returns the time by which the next run should start, given the start of this one. A job without a
 // schedule is assumed to be daily.
 func (s Schedule) deadline(started time.Time) time.Time {
-	if s.spec == nil { // the job may start anywhere in its period
-		period := cmp.Or(s.period, day)
-		return started.Add(period + min(period, maxGrace))
+	if s.text == "" {
+		return started.Add(day + maxGrace)
 	}
-	next := s.next(s.current(started))
-	return next.Add(min(s.interval(next), maxGrace))
+	due := s.next(s.current(started))
+	if s.spec == nil { // the job may start as late as the end of its period
+		due = s.next(due)
+	}
+	return due.Add(min(s.interval(due), maxGrace))
 }
 
 // next returns the first tick after t. It searches using last, so that the daylight saving rules are implemented only once.
@@ -248,7 +249,7 @@ func (s Schedule) last(t time.Time) time.Time {
 		switch since := tick.Sub(changed); {
 		case since >= 0 && (s.repeats || since >= -jump):
 			return tick
-		case since < 0 && since >= -jump: // the clock has skipped that time
+		case since < 0 && since >= -jump && !s.skips: // the clock has skipped that time
 			return changed.UTC()
 		}
 	}
