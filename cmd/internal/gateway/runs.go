@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strconv"
 	"time"
 	_ "time/tzdata" // zones must work on a member without a zone database
 
@@ -28,7 +29,7 @@ const tickDescription = "Call this when your scheduler fires, before you wait fo
 // Schedule is the schedule of a job, as query parameters.
 type Schedule struct {
 	Cron  string `query:"cron" doc:"The cron expression that starts the job: five fields, or six if the first is for seconds."`
-	Every int64  `query:"every" minimum:"1" maximum:"31622400" doc:"The job's period in seconds, instead of cron. It must divide the next larger unit, or be whole days."`
+	Every string `query:"every" doc:"The job's period, instead of cron: seconds, or as in 5m or 7d. It must divide the next larger unit, or be whole days."`
 	Zone  string `query:"zone" doc:"The time zone of the schedule, such as Europe/Berlin. The default is UTC."`
 }
 
@@ -40,7 +41,18 @@ func (s Schedule) parse() (_ job.Schedule, err error) {
 			return job.Schedule{}, err
 		}
 	}
-	return job.NewSchedule(time.Duration(s.Every)*time.Second, s.Cron, zone)
+	if s.Every == "" {
+		return job.NewSchedule(0, s.Cron, zone)
+	}
+	every := s.Every
+	if _, err := strconv.Atoi(every); err == nil {
+		every += "s"
+	}
+	period, err := job.ParseDuration(every)
+	if err != nil || period == 0 {
+		return job.Schedule{}, fmt.Errorf("%w: the period is %.40q: want 1s to a year, as in 30, 5m or 7d", job.ErrInvalidTick, s.Every)
+	}
+	return job.NewSchedule(period, s.Cron, zone)
 }
 
 type tickInput struct {

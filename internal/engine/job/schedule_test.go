@@ -19,7 +19,7 @@ func schedule(text, zone string) (s Schedule, err error) {
 			return Schedule{}, err
 		}
 	}
-	if period, err := time.ParseDuration(text); err == nil {
+	if period, err := ParseDuration(text); err == nil {
 		return NewSchedule(period, "", location)
 	}
 	return NewSchedule(0, text, location)
@@ -49,7 +49,7 @@ func TestTicks(t *testing.T) {
 
 		// Days.
 		{"168h", "", "2026-01-05T04:00:00Z", "2026-01-01T00:00:00Z", 7 * day},
-		{"168h", berlin, "2026-01-05T04:00:00Z", "2026-01-01T00:00:00+01:00", 7 * day},
+		{"7d", berlin, "2026-01-05T04:00:00Z", "2026-01-01T00:00:00+01:00", 7 * day},
 		{"0 0 * * 7", "", "2026-01-05T04:00:00Z", "2026-01-04T00:00:00Z", 7 * day},
 		{"0 0 13 * fri", "", "2026-01-12T04:00:00Z", "2026-01-09T00:00:00Z", 4 * day},
 		{"@monthly", "Asia/Kolkata", "2026-02-20T04:00:00Z", "2026-02-01T00:00:00+05:30", 28 * day},

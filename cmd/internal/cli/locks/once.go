@@ -71,7 +71,7 @@ func NewOnceCommand(a *app.App) *cobra.Command {
 	o.addFlags(flags)
 	flags.Lookup("wait").Usage = "how long to wait for the lock or the cluster (default: the time between two ticks, or 1h)"
 	flags.StringVar(&o.cron, "cron", "", "the cron `EXPRESSION` that starts the job, such as '30 2 * * mon-fri'")
-	flags.StringVar(&o.every, "every", "", `run the job once per `+"`PERIOD`"+`: a duration such as 5m or 1h, or "day"`)
+	flags.StringVar(&o.every, "every", "", `run the job once per `+"`PERIOD`"+`: a duration such as 5m, 1h or 7d, or "day"`)
 	flags.StringVar(&o.zone, "zone", "", "the time `ZONE` of the schedule, such as Europe/Berlin or UTC")
 	flags.StringVar(&o.tick, "tick", "", "the time for which the run is scheduled, such as 2026-01-31T02:00:00Z")
 	flags.BoolVar(&o.atMostOnce, "at-most-once", false, "do not retry the tick if its run fails or is interrupted")
@@ -95,9 +95,9 @@ func (o *onceOptions) chooseTick(cmd *cobra.Command, now time.Time) (due job.Job
 	case o.every == "day":
 		period, zone = 24*time.Hour, cmp.Or(zone, now.Location())
 	case flags.Changed("every"):
-		period, err = time.ParseDuration(o.every)
+		period, err = job.ParseDuration(o.every)
 		if err != nil || period < time.Second {
-			return job.Job{}, 0, fmt.Errorf(`--every %q: want whole seconds, at least 1s, as in 30s, 5m or 1h; or "day"`,
+			return job.Job{}, 0, fmt.Errorf(`--every %q: want whole seconds, at least 1s, as in 30s, 5m, 1h or 7d; or "day"`,
 				app.Shorten(o.every))
 		}
 	case o.cron == "" && !flags.Changed("tick"):
