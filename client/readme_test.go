@@ -48,7 +48,7 @@ func book(account *client.Tx, amount int) error {
 
 func report(ctx context.Context, c *client.Client, build func(context.Context, time.Time) error) error {
 	job := recipe.Job{Name: "reports/hourly", Every: time.Hour}
-	_, err := recipe.Once(ctx, c, job, func(ctx context.Context, _ *client.Lock, tick time.Time) error {
+	_, err := recipe.Once(ctx, c, job, func(ctx context.Context, tick time.Time, _ *client.Lock) error {
 		return build(ctx, tick) // must return an error if it stops early
 	})
 	return err // nil if this hour's run has succeeded, here or elsewhere

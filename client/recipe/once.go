@@ -126,7 +126,7 @@ func runOf(r job.Run) Run {
 // context.DeadlineExceeded. The other errors are [ErrInvalidTick] and those of [client.Client.Acquire].
 //
 // The last run is kept behind the job's lock, as the record "@run"; [LastRun] returns it.
-func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Context, l *client.Lock, tick time.Time) error) (Run, error) {
+func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Context, tick time.Time, l *client.Lock) error) (Run, error) {
 	if err := (keys.Limits{MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration}).Check(); err != nil { // even if the tick is skipped
 		return Run{}, fmt.Errorf("job %q: %w", j.Name, err)
 	}
@@ -141,7 +141,7 @@ func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Cont
 	}
 	due := job.Job{Name: j.Name, Schedule: schedule, Tick: tick, AtMostOnce: j.AtMostOnce}
 	opts := client.Options{MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration}
-	work := func(ctx context.Context, l *client.Lock) error { return fn(ctx, l, tick) }
+	work := func(ctx context.Context, l *client.Lock) error { return fn(ctx, tick, l) }
 	waiting, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 

@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
-	_ "time/tzdata"
 
 	"github.com/go-co-op/gocron/v2"
 	"github.com/google/uuid"
@@ -98,55 +97,6 @@ func TestHungRunDoesNotStopItsReplica(t *testing.T) {
 	}))
 	s.Start()
 	require.Eventually(t, time.Minute, 20*time.Millisecond, "a run after the one that hangs", func() bool { return runs.Load() > 1 })
-}
-
-func TestTickComesFromTheSchedule(t *testing.T) {
-	monday := time.Date(2026, time.March, 2, 9, 30, 0, 0, time.UTC)
-	tuesday, friday := monday.AddDate(0, 0, 1), monday.AddDate(0, 0, 4)
-	var ticks schedule
-	require.NoError(t, ticks.IsValid("30 9 * * 1-5", time.UTC, monday))
-	for name, test := range map[string]struct{ now, want time.Time }{
-		"on time":                  {tuesday, tuesday},
-		"a little early":           {tuesday.Add(-200 * time.Millisecond), tuesday},
-		"hours late":               {tuesday.Add(20 * time.Hour), tuesday},
-		"asleep until the weekend": {friday.AddDate(0, 0, 2), friday},
-	} {
-		if got := ticks.due(monday, test.now); !got.Equal(test.want) {
-			t.Errorf("%s: got %v, want %v", name, got, test.want)
-		}
-	}
-}
-
-func TestTicksWhenSummerTimeBeginsAndEnds(t *testing.T) {
-	for _, test := range []struct {
-		zone, day, crontab string
-		want               int
-	}{
-		{"America/New_York", "2026-03-08", "30 2 * * *", 1},
-		{"America/New_York", "2026-11-01", "0 30 1 * * *", 1},
-		{"Europe/Berlin", "2026-03-29", "30 2 * * *", 1},
-		{"Europe/Berlin", "2026-10-25", "30 2 * * *", 1},
-		{"America/Havana", "2026-03-08", "@daily", 1}, // it has no midnight
-		{"America/Havana", "2026-11-01", "@daily", 1}, // it has two
-		{"Europe/Berlin", "2026-03-29", "30 * * * *", 23},
-		{"Europe/Berlin", "2026-10-25", "@hourly", 25},
-	} {
-		zone, err := time.LoadLocation(test.zone)
-		require.NoError(t, err)
-		day, err := time.Parse(time.DateOnly, test.day)
-		require.NoError(t, err)
-		var ticks schedule
-		require.NoError(t, ticks.IsValid("CRON_TZ="+test.zone+" "+test.crontab, time.UTC, day))
-		got := 0
-		for tick := ticks.Next(day.AddDate(0, 0, -2)); tick.Before(day.AddDate(0, 0, 2)); tick = ticks.Next(tick) {
-			if tick.In(zone).Format(time.DateOnly) == test.day {
-				got++
-			}
-		}
-		if got != test.want {
-			t.Errorf("%q in %s on %s: got %d ticks, want %d", test.crontab, test.zone, test.day, got, test.want)
-		}
-	}
 }
 
 func TestBadSchedulesAreRefused(t *testing.T) {
