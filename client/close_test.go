@@ -361,7 +361,7 @@ func TestCloseReleasesEveryKind(t *testing.T) {
 		"AcquireAll": goCall(func() error {
 			return second(s.AcquireAll(context.Background(), []string{"free", "held by b"}, client.Options{}))
 		}),
-		"permit": goCall(func() error { return second(s.Semaphore("jobs", 2).Acquire(context.Background())) }),
+		"permit": goCall(func() error { return second(s.Semaphore("jobs", 2).Acquire(context.Background(), client.Options{})) }),
 		"a candidate": goCall(func() error {
 			return second(s.Acquire(context.Background(), "held by b", seam.WithPurpose(client.Options{}, keys.Election)))
 		}),

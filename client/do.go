@@ -64,6 +64,16 @@ func (l *LockSet) Run(ctx context.Context, fn func(ctx context.Context, l *LockS
 	return l.withLoss(l.run(ctx, func(ctx context.Context) error { return fn(ctx, l) }))
 }
 
+// Run is [Lock.Run] for a shared lock.
+func (l *SharedLock) Run(ctx context.Context, fn func(ctx context.Context, l *SharedLock) error) error {
+	return l.withLoss(l.run(ctx, func(ctx context.Context) error { return fn(ctx, l) }))
+}
+
+// Run is [Lock.Run] for a permit.
+func (p *Permit) Run(ctx context.Context, fn func(ctx context.Context, p *Permit) error) error {
+	return p.withLoss(p.run(ctx, func(ctx context.Context) error { return fn(ctx, p) }))
+}
+
 // withLoss joins the result of the work with the lock's Err, if the lock was lost or the client closed.
 func (l *holder) withLoss(err error) error {
 	switch ended := l.Err(); {

@@ -283,3 +283,21 @@ func TestRunSaysWhyTheLockHasEnded(t *testing.T) {
 		})
 	}
 }
+
+func TestRunOfSharedLocksAndPermits(t *testing.T) {
+	t.Parallel()
+	c := member(t, oneMember(t), "a")
+	shared := must(c.AcquireShared(bounded(t), "orders", client.Options{}))(t)
+	permit := must(c.Semaphore("jobs", 1).Acquire(bounded(t), client.Options{}))(t)
+	err := shared.Run(t.Context(), func(ctx context.Context, _ *client.SharedLock) error {
+		err := permit.Run(t.Context(), func(ctx context.Context, _ *client.Permit) error {
+			c.Close()
+			<-ctx.Done()
+			return nil
+		})
+		mustBe(t, "Run of the permit", err, client.ErrClosed)
+		<-ctx.Done()
+		return nil
+	})
+	mustBe(t, "Run of the shared lock", err, client.ErrClosed)
+}

@@ -110,8 +110,8 @@ func ExampleClient_AcquireAll_try() {
 	// holders of a: 0
 }
 
-// TryAcquire takes a permit only if one is free.
-func ExampleSemaphore_TryAcquire() {
+// With Try, Acquire takes a permit only if one is free.
+func ExampleSemaphore_Acquire_try() {
 	endpoints, stop := startMember()
 	defer stop()
 	ctx := context.Background()
@@ -119,8 +119,8 @@ func ExampleSemaphore_TryAcquire() {
 	defer c.Close()
 
 	one := c.Semaphore("license", 1)
-	permit := check(one.TryAcquire(ctx))
-	_, err := one.TryAcquire(ctx)
+	permit := check(one.Acquire(ctx, client.Options{Try: true}))
+	_, err := one.Acquire(ctx, client.Options{Try: true})
 	fmt.Println("taken:", errors.Is(err, client.ErrLocked))
 	check(0, permit.Unlock(ctx))
 	// Output: taken: true
@@ -134,7 +134,7 @@ func ExampleClient_InspectSemaphore() {
 	c := newClient(endpoints, "worker@host-1")
 	defer c.Close()
 
-	permit := check(c.Semaphore("license", 2).Acquire(ctx))
+	permit := check(c.Semaphore("license", 2).Acquire(ctx, client.Options{}))
 	info := check(c.InspectSemaphore(ctx, "license"))
 	fmt.Printf("%d of %d permits, one by %s; %d wait\n", len(info.Holders), info.Limit, info.Holders[0].Owner, len(info.Waiters))
 	check(0, permit.Unlock(ctx))

@@ -104,7 +104,7 @@ func ExampleClient_Semaphore() {
 	var jobs sync.WaitGroup
 	for range 6 {
 		jobs.Go(func() {
-			permit := check(c.Semaphore("reports", 2).Acquire(ctx))
+			permit := check(c.Semaphore("reports", 2).Acquire(ctx, client.Options{}))
 			defer permit.Unlock(ctx)
 			if n := running.Add(1); n > most.Load() {
 				most.Store(n)

@@ -139,7 +139,7 @@ func TestBreakAfterTheWatchingMemberHasStopped(t *testing.T) {
 func TestBreakPermit(t *testing.T) {
 	t.Parallel()
 	c := member(t, oneMember(t), "holder")
-	permit := must(c.Semaphore("uploads", 1).Acquire(bounded(t)))(t)
+	permit := must(c.Semaphore("uploads", 1).Acquire(bounded(t), client.Options{}))(t)
 	claim := must(c.InspectSemaphore(bounded(t), "uploads"))(t).Holders[0]
 
 	// A lock of the same name can have the same token, if one commit has put both claims. Only the mode tells them apart.

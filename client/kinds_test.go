@@ -49,7 +49,7 @@ func kinds() map[string]kind {
 			return s.AcquireAll(ctx, []string{"more", "orders", "others"}, client.Options{})
 		}, byLock},
 		"permit": {permits, 1, func(ctx context.Context, s *client.Session) (handle, error) {
-			return s.Semaphore("orders", 1).Acquire(ctx)
+			return s.Semaphore("orders", 1).Acquire(ctx, client.Options{})
 		}, byPermit},
 		"leadership": {locks, 1, func(ctx context.Context, s *client.Session) (handle, error) {
 			return s.Acquire(ctx, "orders", seam.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
@@ -163,7 +163,7 @@ func (c *chaos) once(t *testing.T, rng *rand.Rand, by *client.Client) {
 		}
 	case 6:
 		var p *client.Permit
-		if p, err = by.Semaphore("jobs", 2).Acquire(ctx); err == nil {
+		if p, err = by.Semaphore("jobs", 2).Acquire(ctx, client.Options{}); err == nil {
 			c.inside["jobs"].use(t, 2)
 			release = p.Unlock
 		}

@@ -179,7 +179,7 @@ func TestEveryKindOfLockIsGivenUp(t *testing.T) {
 			return by.AcquireShared(bounded(t), name, opts)
 		},
 		"permit": func(c *client.Client, name string, opts client.Options) (handle, error) {
-			return c.Semaphore(name, 1).AcquireWith(bounded(t), opts)
+			return c.Semaphore(name, 1).Acquire(bounded(t), opts)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -196,7 +196,7 @@ func TestProgressThroughTheContext(t *testing.T) {
 	t.Parallel()
 	c, opts := member(t, oneMember(t), "worker"), client.Options{MaxSilence: time.Hour}
 	shared := must(c.AcquireShared(bounded(t), "prices", opts))(t)
-	permit := must(c.Semaphore("uploads", 1).AcquireWith(bounded(t), opts))(t)
+	permit := must(c.Semaphore("uploads", 1).Acquire(bounded(t), opts))(t)
 	ctx, cancel := permit.Bind(shared.Context())
 	defer cancel()
 	require.NoError(t, c.DoWith(ctx, "job", opts, func(ctx context.Context, l *client.Lock) error {

@@ -30,20 +30,10 @@ func (l locker) Semaphore(name string, limit int) *Semaphore {
 	return &Semaphore{locker: l, name: name, limit: limit}
 }
 
-// Acquire waits for a permit until ctx ends. Permits are granted first come, first
-// served. The errors are those of [Client.Lock], and [ErrWrongLimit] if the
-// semaphore is in use with a different limit. Unlock gives the permit back.
-func (s *Semaphore) Acquire(ctx context.Context) (*Permit, error) {
-	return s.AcquireWith(ctx, Options{})
-}
-
-// TryAcquire takes a permit if one is free. The errors are those of [Client.TryLock].
-func (s *Semaphore) TryAcquire(ctx context.Context) (*Permit, error) {
-	return s.AcquireWith(ctx, Options{Try: true})
-}
-
-// AcquireWith is like [Semaphore.Acquire] but takes options.
-func (s *Semaphore) AcquireWith(ctx context.Context, opts Options) (*Permit, error) {
+// Acquire waits for a permit until ctx ends or, with [Options.Try], takes one only if it is free. Permits are granted
+// first come, first served, and Unlock gives one back. The errors are those of [Client.Acquire], and [ErrWrongLimit]
+// if the semaphore is in use with a different limit.
+func (s *Semaphore) Acquire(ctx context.Context, opts Options) (*Permit, error) {
 	if s.limit < 1 || s.limit > MaxLimit {
 		return nil, fmt.Errorf("semaphore %q: %w %d: want 1 to %d", s.name, ErrWrongLimit, s.limit, MaxLimit)
 	}

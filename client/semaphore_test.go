@@ -16,7 +16,7 @@ import (
 )
 
 func goPermit(ctx context.Context, s *client.Semaphore) <-chan result[*client.Permit] {
-	return start(func() (*client.Permit, error) { return s.Acquire(ctx) })
+	return start(func() (*client.Permit, error) { return s.Acquire(ctx, client.Options{}) })
 }
 
 func permit(t testing.TB, s *client.Semaphore) *client.Permit {
@@ -43,7 +43,7 @@ func TestSemaphoreNeverExceedsItsLimit(t *testing.T) {
 				if rng.IntN(3) == 0 { // some leave
 					ctx, cancel = context.WithTimeout(ctx, time.Duration(rng.IntN(20000))*time.Microsecond)
 				}
-				p, err := jobs.Acquire(ctx)
+				p, err := jobs.Acquire(ctx, client.Options{})
 				if err == nil {
 					n := inside.Add(1)
 					for old := most.Load(); n > old && !most.CompareAndSwap(old, n); old = most.Load() {
@@ -124,7 +124,7 @@ func TestSemaphoreHasOneLimitAtATime(t *testing.T) {
 	for i := range 16 {
 		racing.Go(func() {
 			limit := 8 + i%2
-			if _, err := clients[i/2%2].Semaphore("jobs", limit).Acquire(bounded(t)); err != nil {
+			if _, err := clients[i/2%2].Semaphore("jobs", limit).Acquire(bounded(t), client.Options{}); err != nil {
 				mustBe(t, "the other limit", err, client.ErrWrongLimit)
 				return
 			}
@@ -147,12 +147,8 @@ func TestSemaphoreWithAnotherLimit(t *testing.T) {
 	c := member(t, cluster, "a")
 	held := permit(t, c.Semaphore("jobs", 2))
 	for _, limit := range []int{1, 3, 20} {
-		for _, how := range []string{"TryAcquire", "Acquire"} {
-			acquire := c.Semaphore("jobs", limit).TryAcquire
-			if how == "Acquire" {
-				acquire = c.Semaphore("jobs", limit).Acquire
-			}
-			_, err := acquire(bounded(t))
+		for how, opts := range map[string]client.Options{"a try": {Try: true}, "a wait": {}} {
+			_, err := c.Semaphore("jobs", limit).Acquire(bounded(t), opts)
 			if err == nil || !strings.Contains(err.Error(), fmt.Sprint("is 2, not ", limit)) {
 				t.Fatalf("%s with limit %d: got %v, want an error that names the limit of 2", how, limit, err)
 			}
@@ -164,34 +160,36 @@ func TestSemaphoreWithAnotherLimit(t *testing.T) {
 	}
 	unlock(t, held)
 	permit(t, c.Semaphore("jobs", 1))
-	mustBe(t, "a second permit", second(c.Semaphore("jobs", 1).TryAcquire(bounded(t))), client.ErrLocked)
+	mustBe(t, "a second permit", second(c.Semaphore("jobs", 1).Acquire(bounded(t), client.Options{Try: true})), client.ErrLocked)
 }
 
 func TestSemaphoreRefusesBadLimits(t *testing.T) {
 	c := connect(t, client.Config{Endpoints: []string{"127.0.0.1:1"}})
 	for _, limit := range []int{0, -1, client.MaxLimit + 1} {
-		if _, err := c.Semaphore("jobs", limit).Acquire(t.Context()); err == nil || !strings.Contains(err.Error(), "limit") {
+		_, err := c.Semaphore("jobs", limit).Acquire(t.Context(), client.Options{})
+		if err == nil || !strings.Contains(err.Error(), "limit") {
 			t.Errorf("limit %d: got %v, want an error", limit, err)
 		}
-		if _, err := c.Semaphore("jobs", limit).TryAcquire(t.Context()); err == nil || !strings.Contains(err.Error(), "limit") {
+		_, err = c.Semaphore("jobs", limit).Acquire(t.Context(), client.Options{Try: true})
+		if err == nil || !strings.Contains(err.Error(), "limit") {
 			t.Errorf("limit %d, try: got %v, want an error", limit, err)
 		}
 	}
-	_, err := c.Semaphore("a//b", 1).Acquire(t.Context())
+	_, err := c.Semaphore("a//b", 1).Acquire(t.Context(), client.Options{})
 	mustBe(t, "a bad name", err, client.ErrInvalidName)
 }
 
-func TestTryAcquire(t *testing.T) {
+func TestSemaphoreTry(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a").Semaphore("jobs", 2), member(t, cluster, "b").Semaphore("jobs", 2)
-	first := must(a.TryAcquire(t.Context()))(t)
-	second := must(b.TryAcquire(t.Context()))(t)
+	first := must(a.Acquire(t.Context(), client.Options{Try: true}))(t)
+	second := must(b.Acquire(t.Context(), client.Options{Try: true}))(t)
 	before := revision(t, etcd)
 	for range 5 {
-		_, err := b.TryAcquire(t.Context())
-		mustBe(t, "TryAcquire of a full semaphore", err, client.ErrLocked)
+		_, err := b.Acquire(t.Context(), client.Options{Try: true})
+		mustBe(t, "a try at a full semaphore", err, client.ErrLocked)
 		if err != nil && !strings.Contains(err.Error(), "held by") {
 			t.Errorf("got %q, want it to say who holds", err)
 		}
@@ -200,7 +198,7 @@ func TestTryAcquire(t *testing.T) {
 		t.Errorf("refused tries made %d commits, want none", got-before)
 	}
 	unlock(t, first)
-	third := must(a.TryAcquire(t.Context()))(t)
+	third := must(a.Acquire(t.Context(), client.Options{Try: true}))(t)
 	unlock(t, second)
 	unlock(t, third)
 	mustBe(t, "second Release", third.Unlock(t.Context()), client.ErrNotHeld)
@@ -208,7 +206,7 @@ func TestTryAcquire(t *testing.T) {
 }
 
 // Tries that race never take more permits than there are.
-func TestTryAcquireRaces(t *testing.T) {
+func TestSemaphoreTryRaces(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
@@ -219,9 +217,9 @@ func TestTryAcquireRaces(t *testing.T) {
 		var racing sync.WaitGroup
 		for i := range 20 {
 			racing.Go(func() {
-				p, err := clients[i%2].Semaphore("jobs", 4).TryAcquire(context.Background())
+				p, err := clients[i%2].Semaphore("jobs", 4).Acquire(context.Background(), client.Options{Try: true})
 				if err != nil {
-					mustBe(t, "TryAcquire", err, client.ErrLocked)
+					mustBe(t, "a try", err, client.ErrLocked)
 					return
 				}
 				mu.Lock()
@@ -287,7 +285,7 @@ func TestPermitWaiterThatLeaves(t *testing.T) {
 	between := goPermit(t.Context(), waiter)
 	awaitClaims(t, etcd, permitPrefix("jobs"), 2)
 	began := time.Now()
-	err := timeOut(t, 200*time.Millisecond, func(ctx context.Context) error { return second(waiter.Acquire(ctx)) })
+	err := timeOut(t, 200*time.Millisecond, func(ctx context.Context) error { return second(waiter.Acquire(ctx, client.Options{})) })
 	mustBe(t, "Acquire", err, context.DeadlineExceeded, client.ErrLocked)
 	if err != nil && !strings.Contains(err.Error(), `semaphore "jobs" is held by holder`) {
 		t.Errorf("got %q, want it to name the holder", err)
@@ -306,7 +304,7 @@ func TestSemaphoreAndLockOfOneName(t *testing.T) {
 	l := hold(t, c, "jobs")
 	bound, cancel := l.Bind(t.Context())
 	defer cancel()
-	p, err := c.Semaphore("jobs", 1).Acquire(bound)
+	p, err := c.Semaphore("jobs", 1).Acquire(bound, client.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -365,7 +363,7 @@ func TestInspectSemaphore(t *testing.T) {
 	}
 }
 
-// Many goroutines of a client continuously take and return permits. TryAcquire, and a
+// Many goroutines of a client continuously take and return permits. A try, and a
 // lock that happens to have the same name, wait only for what was released before.
 func TestTryBesideABusySemaphore(t *testing.T) {
 	t.Parallel()
@@ -379,16 +377,16 @@ func TestTryBesideABusySemaphore(t *testing.T) {
 		unlock(t, permit(t, s))
 		work.Go(func() {
 			for ctx.Err() == nil {
-				if p, err := s.Acquire(ctx); err == nil {
+				if p, err := s.Acquire(ctx, client.Options{}); err == nil {
 					_ = p.Unlock(ctx)
 				}
 			}
 		})
 	}
 	for range 3 {
-		p, err := s.TryAcquire(t.Context())
+		p, err := s.Acquire(t.Context(), client.Options{Try: true})
 		if err != nil {
-			t.Fatalf("TryAcquire: %v", err)
+			t.Fatalf("a try: %v", err)
 		}
 		unlock(t, p)
 		l, err := c.TryLock(t.Context(), "x")

@@ -209,8 +209,9 @@ func TestRefusedTryNamesTheHolder(t *testing.T) {
 	waiting := goPermit(t.Context(), b.Semaphore("jobs", 1))
 	awaitClaims(t, cluster.Client(t), permitPrefix("jobs"), 2)
 	var locked *client.LockedError
-	if _, err := b.Semaphore("jobs", 1).TryAcquire(t.Context()); !errors.As(err, &locked) || locked.Holder.Owner != "a" {
-		t.Errorf("TryAcquire: got %v, want the permit of a named", err)
+	jobs := b.Semaphore("jobs", 1)
+	if _, err := jobs.Acquire(t.Context(), client.Options{Try: true}); !errors.As(err, &locked) || locked.Holder.Owner != "a" {
+		t.Errorf("a try: got %v, want the permit of a named", err)
 	}
 	unlock(t, p)
 	unlock(t, granted(t, waiting))
@@ -228,7 +229,7 @@ func TestTriesThatDoNotExcludeEachOther(t *testing.T) {
 		"lock": func(c *client.Client) error {
 			return second(c.AcquireShared(t.Context(), "orders", client.Options{Try: true}))
 		},
-		"semaphore": func(c *client.Client) error { return second(c.Semaphore("jobs", 1000).TryAcquire(t.Context())) },
+		"semaphore": func(c *client.Client) error { return second(c.Semaphore("jobs", 1000).Acquire(t.Context(), client.Options{Try: true})) },
 	} {
 		if err := errors.Join(try(c), try(other)); err != nil {
 			t.Fatalf("%s: %v", name, err)

@@ -88,7 +88,7 @@ func TestSweep(t *testing.T) {
 		if _, err := forger.Put(t.Context(), "k", nil); err == nil {
 			t.Error("a write with a token that was never issued: got no error")
 		}
-		_, err = locks.Semaphore("once", 2).Acquire(t.Context())
+		_, err = locks.Semaphore("once", 2).Acquire(t.Context(), client.Options{})
 		require.NoError(t, err)
 		require.NoError(t, locks.Close())
 	}

@@ -133,7 +133,7 @@ func TestAcquisitions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := b.Semaphore("jobs", 1).Acquire(t.Context())
+	p, err := b.Semaphore("jobs", 1).Acquire(t.Context(), client.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -159,7 +159,7 @@ func TestAcquisitions(t *testing.T) {
 	}
 	cancel()
 	receive(t, waiting, "a cancelled candidate")
-	_, _ = b.Semaphore("jobs", 2).Acquire(t.Context())
+	_, _ = b.Semaphore("jobs", 2).Acquire(t.Context(), client.Options{})
 	_, _ = b.Lock(t.Context(), "a//b")                             // not counted: refused before any request
 	_, _ = b.Lock(cancelled, "other")                              // nor is this
 	_, _ = b.Lock(l.Context(), l.Name())                           // nor is this

@@ -60,7 +60,7 @@ func (p Pool) await(ctx context.Context, c *client.Client, names []string) (*cli
 	// watch the locks only if a release is still in flight or some locks were taken without a permit.
 	//
 	// Safety comes from the locks alone. A lost permit only lets one more caller compete, so the permit is not monitored.
-	permit, err := c.Semaphore(p.semaphore(), len(p.Names)).Acquire(ctx)
+	permit, err := c.Semaphore(p.semaphore(), len(p.Names)).Acquire(ctx, client.Options{})
 	if err != nil {
 		return nil, fmt.Errorf("wait for a turn at %s: %w", p.describe(), err)
 	}

@@ -197,7 +197,7 @@ func TestMovePrefix(t *testing.T) {
 	require.NoError(t, err)
 	file, err := filefence.New(filefence.Config{Path: filepath.Join(t.TempDir(), "ledger"), Guard: "orders/ledger"})
 	require.NoError(t, err)
-	permit, err := session(8*time.Second).Semaphore("orders/uploads", 2).Acquire(ctx) // outlasts the locks
+	permit, err := session(8*time.Second).Semaphore("orders/uploads", 2).Acquire(ctx, client.Options{}) // outlasts the locks
 	require.NoError(t, err)
 	oldLock, err := session(5*time.Second).Lock(ctx, "orders/ledger")
 	require.NoError(t, err)
@@ -275,7 +275,7 @@ func TestMovePrefix(t *testing.T) {
 	wantError(t, "a forgotten client's Lock", err, rpctypes.ErrPermissionDenied)
 	err = forgotten.Update(ctx, "orders/17", func(_ context.Context, tx *client.Tx) error { return tx.Put("token", nil) })
 	wantError(t, "a forgotten client's Update", err, rpctypes.ErrPermissionDenied)
-	_, err = forgotten.Semaphore("orders/uploads", 2).Acquire(ctx)
+	_, err = forgotten.Semaphore("orders/uploads", 2).Acquire(ctx, client.Options{})
 	wantError(t, "a forgotten client's permit", err, rpctypes.ErrPermissionDenied)
 	wantError(t, "a forgotten client that restarts", r.tryLock("billing", "orders/17", r.old), rpctypes.ErrPermissionDenied)
 	wantError(t, "reports/ at the new cluster", r.tryLock("analytics", "reports/daily", r.new), rpctypes.ErrAuthFailed)

@@ -82,7 +82,7 @@ func dialFencelock(limit int) func(context.Context, target) serviceClient {
 			s, err := c.NewSession(ctx, to.ttl)
 			lock := func(ctx context.Context, name string) (heldLock, error) {
 				if limit > 0 {
-					return s.Semaphore(name, limit).Acquire(ctx)
+					return s.Semaphore(name, limit).Acquire(ctx, client.Options{})
 				}
 				return s.Lock(ctx, name)
 			}

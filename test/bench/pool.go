@@ -42,7 +42,7 @@ func (b *bench) poolBesideSemaphore(ctx context.Context, name string) {
 	}
 	lockAny := func(ctx context.Context, c *client.Client) (taken, error) { return recipe.LockAny(ctx, c, pool) }
 	permit := func(ctx context.Context, c *client.Client) (taken, error) {
-		return c.Semaphore("devices", poolSize).Acquire(ctx)
+		return c.Semaphore("devices", poolSize).Acquire(ctx, client.Options{})
 	}
 	for _, s := range b.selected(b.fencelock()) {
 		var clients []*client.Client

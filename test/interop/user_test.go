@@ -100,7 +100,7 @@ func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 	}
 	mustBeDenied(t, "AcquireAll of one lock with and one without rights",
 		second(c.AcquireAll(soon(t), []string{"orders/1", "bills/free"}, client.Options{})), "bills/free")
-	mustBeDenied(t, "Acquire of a semaphore", second(c.Semaphore("orders/1", 2).Acquire(soon(t))), "orders/1")
+	mustBeDenied(t, "Acquire of a semaphore", second(c.Semaphore("orders/1", 2).Acquire(soon(t), client.Options{})), "orders/1")
 	mustBeDenied(t, "Locks of all names", firstError(c.List(soon(t), "")), "")
 	must(t, "the holder meanwhile", theirs.Err())
 	must(t, "close", c.Close()) // its session has had a seal under "orders/"
@@ -185,14 +185,15 @@ func TestReadyClientInANamespace(t *testing.T) {
 func semaphore(t *testing.T, etcd *clientv3.Client, a, b *client.Client) {
 	var permits []*client.Permit
 	for _, c := range []*client.Client{a, b} {
-		p, err := c.Semaphore("orders/semaphore", 2).Acquire(soon(t))
+		p, err := c.Semaphore("orders/semaphore", 2).Acquire(soon(t), client.Options{})
 		must(t, "acquire", err)
 		permits = append(permits, p)
 	}
-	mustBe(t, "TryAcquire of a third permit", second(a.Semaphore("orders/semaphore", 2).TryAcquire(soon(t))), client.ErrLocked)
+	refused := second(a.Semaphore("orders/semaphore", 2).Acquire(soon(t), client.Options{Try: true}))
+	mustBe(t, "a try for a third permit", refused, client.ErrLocked)
 	third := make(chan *client.Permit, 1)
 	go func() {
-		p, _ := b.Semaphore("orders/semaphore", 2).Acquire(context.Background())
+		p, _ := b.Semaphore("orders/semaphore", 2).Acquire(context.Background(), client.Options{})
 		third <- p
 	}()
 	require.Eventually(t, limit, poll, "the third claim stands in the queue", func() bool {

@@ -72,7 +72,7 @@ func checkUsersInHistory(t *testing.T, clerk, root *client.Client) {
 	}
 	unlock(clerk.Acquire(ctx, "orders/lock", client.Options{Labels: map[string]string{"user": "root"}}))
 	unlock(clerk.AcquireShared(ctx, "orders/shared", client.Options{}))
-	unlock(clerk.Semaphore("orders/permit", 2).Acquire(ctx))
+	unlock(clerk.Semaphore("orders/permit", 2).Acquire(ctx, client.Options{}))
 	unlock(clerk.AcquireAll(ctx, []string{"orders/one", "orders/two"}, client.Options{}))
 	for _, name := range []string{"lock", "shared", "permit", "one", "two"} {
 		wantUsers(t, root, history.Query{Name: "orders/" + name}, "acquired clerk", "released clerk")

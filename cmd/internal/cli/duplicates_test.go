@@ -339,7 +339,7 @@ func duplicateOnce(d duplicated) {
 
 func duplicateSemaphore(d duplicated) {
 	d.http(204, "DELETE /v1/locks/s", d.http(200, "POST /v1/locks/s?limit=3&ttl=60", "", ""), "")
-	permit, err := d.client.Semaphore("s", 2).Acquire(d.ctx)
+	permit, err := d.client.Semaphore("s", 2).Acquire(d.ctx, client.Options{})
 	require.NoError(d, err)
 	seq := d.http(200, "POST /v1/locks/s?limit=2&ttl=60", "", "")
 	d.http(423, "POST /v1/locks/s?limit=2", "", "")
@@ -404,11 +404,11 @@ func TestDuplicatesOfAPurge(t *testing.T) {
 	require.NoError(t, held.Unlock(ctx))
 	require.NoError(t, clitest.PutRecord(t, locks, "a", 2))
 
-	permit, err := locks.Semaphore("s", 1).Acquire(ctx)
+	permit, err := locks.Semaphore("s", 1).Acquire(ctx, client.Options{})
 	require.NoError(t, err)
 	proxied.Run("store", "purge", "s", "-y").Want(t, app.ExitFailure, "in use")
 	require.NoError(t, permit.Unlock(ctx))
-	permit, err = locks.Semaphore("s", 2).Acquire(ctx)
+	permit, err = locks.Semaphore("s", 2).Acquire(ctx, client.Options{})
 	require.NoError(t, err)
 	require.NoError(t, permit.Unlock(ctx))
 

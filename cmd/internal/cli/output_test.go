@@ -82,7 +82,7 @@ func TestNothingIsCutAt80Columns(t *testing.T) {
 	require.NoError(t, err)
 	defer c.Close()
 	token := clitest.Lock(t, c, name).Token().String()
-	_, err = c.Semaphore("uploads", 2).Acquire(clitest.Context(t))
+	_, err = c.Semaphore("uploads", 2).Acquire(clitest.Context(t), client.Options{})
 	require.NoError(t, err)
 	if len(token) != 16 {
 		t.Fatalf("got the token %s, want 16 digits", token)

@@ -64,7 +64,7 @@ func (t *task) chooseOther() (w way, ok bool) {
 	case workload != "bank" && t.percent(t.cfg.Sim.OverHTTP): // the HTTP API has no transactions
 		w = t.chooseHTTP()
 	case workload == permits && n < 15:
-		w = t.permit(longWait, (*client.Semaphore).TryAcquire)
+		w = t.permit(longWait, client.Options{Try: true})
 		w.try = true
 	case workload == permits:
 	case workload == office:
@@ -147,9 +147,9 @@ func (h *hold) stay(ctx context.Context) {
 	}
 }
 
-func (t *task) permit(wait time.Duration, acquire func(*client.Semaphore, context.Context) (*client.Permit, error)) way {
+func (t *task) permit(wait time.Duration, opts client.Options) way {
 	return way{names: []string{t.lock}, mode: history.Permit, wait: wait, take: func(ctx context.Context) (handle, error) {
-		return acquire(t.client.Semaphore(t.lock, history.Permits), ctx)
+		return t.client.Semaphore(t.lock, history.Permits).Acquire(ctx, opts)
 	}}
 }
 

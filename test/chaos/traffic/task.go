@@ -302,7 +302,7 @@ func (t *task) choose() way {
 
 func (t *task) waiting(wait time.Duration) way {
 	if history.Workload(t.lock) == permits {
-		return t.permit(wait, (*client.Semaphore).Acquire)
+		return t.permit(wait, client.Options{})
 	}
 	return way{names: []string{t.lock}, wait: wait, take: func(ctx context.Context) (handle, error) {
 		if t.cfg.Locks != nil {

@@ -113,7 +113,7 @@ func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
 	for _, name := range names {
 		require.NoError(t, clitest.PutRecord(t, clerk, name, 1))
 		clitest.Lock(t, clerk, name)
-		_, err := clerk.Semaphore(name, 1).Acquire(ctx)
+		_, err := clerk.Semaphore(name, 1).Acquire(ctx, client.Options{})
 		require.NoError(t, err)
 	}
 	next, stop := iter.Pull2(events)
@@ -257,7 +257,7 @@ func useLocks(t *testing.T, endpoints []string, user, prefix string) {
 	all, err := c.AcquireAll(ctx, []string{prefix + "1", prefix + "2"}, client.Options{})
 	must("lock all", err)
 	must("unlock all", all.Unlock(ctx))
-	permit, err := c.Semaphore(prefix+"s", 2).Acquire(ctx)
+	permit, err := c.Semaphore(prefix+"s", 2).Acquire(ctx, client.Options{})
 	must("acquire a permit", err)
 	must("release it", permit.Unlock(ctx))
 	leader, err := c.Acquire(ctx, prefix+"e", seam.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
@@ -282,7 +282,7 @@ func mustBeDenied(t *testing.T, endpoints []string, user, name string) {
 	c := loggedIn(t, endpoints, user)
 	_, lock := c.Lock(clitest.Context(t), name)
 	_, all := c.AcquireAll(clitest.Context(t), []string{"orders/1", name}, client.Options{})
-	_, permit := c.Semaphore(name, 1).Acquire(clitest.Context(t))
+	_, permit := c.Semaphore(name, 1).Acquire(clitest.Context(t), client.Options{})
 	for what, err := range map[string]error{"lock": lock, "lock all": all, "semaphore": permit} {
 		if !errors.Is(err, rpctypes.ErrPermissionDenied) || !strings.Contains(err.Error(), name) || !strings.Contains(err.Error(), "fencelock auth grant") {
 			t.Errorf("%s of %s: got %v, want it denied, named, and what to grant", what, name, err)

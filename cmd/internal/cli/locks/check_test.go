@@ -173,7 +173,7 @@ func TestEveryDoorVerifiesEveryHolder(t *testing.T) {
 		return c.AcquireShared(ctx, name, client.Options{})
 	}
 	permit := func(ctx context.Context, name string) (*client.Permit, error) {
-		return c.Semaphore(name, 1).Acquire(ctx)
+		return c.Semaphore(name, 1).Acquire(ctx, client.Options{})
 	}
 	for mode, takers := range map[keys.Mode]map[string]taker{
 		keys.Exclusive: {

@@ -22,7 +22,7 @@ func TestInspectShowsLimitsAndWhyAHolderGaveUp(t *testing.T) {
 			if name == "lock" {
 				_, err = c.Acquire(t.Context(), name, opts)
 			} else {
-				_, err = c.Semaphore(name, 1).AcquireWith(t.Context(), opts)
+				_, err = c.Semaphore(name, 1).Acquire(t.Context(), opts)
 			}
 			require.NoError(t, err)
 		}

@@ -206,7 +206,7 @@ func TestLocksMarksWhatIsStuck(t *testing.T) {
 	require.NoError(t, err)
 	clitest.Lock(t, ann, "a/2")
 	waitIn(t, owned(t, cluster.Endpoint(0), "ben", time.Hour), "a/2", 1)
-	_, err = ann.Semaphore("a/3", 2).Acquire(clitest.Context(t))
+	_, err = ann.Semaphore("a/3", 2).Acquire(clitest.Context(t), client.Options{})
 	require.NoError(t, err)
 
 	c := clitest.At(cluster.Endpoint(0))
@@ -230,7 +230,7 @@ func TestInspectOfWhatIsNoLock(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, 1)
 	ann := owned(t, cluster.Endpoint(0), "ann", time.Hour)
-	_, err := ann.Semaphore("uploads", 2).Acquire(clitest.Context(t))
+	_, err := ann.Semaphore("uploads", 2).Acquire(clitest.Context(t), client.Options{})
 	require.NoError(t, err)
 	clitest.Lock(t, ann, "accounts/1")
 	clitest.Lock(t, ann, "orders/1")

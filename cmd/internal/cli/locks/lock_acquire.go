@@ -98,7 +98,7 @@ func (p *lockPlan) lock(ctx context.Context, c *client.Client) (*holding, error)
 	case p.anyOne:
 		return p.lockAny(ctx, c, recipe.Pool{Names: p.names, Try: p.try, MaxSilence: opts.MaxSilence, MaxDuration: opts.MaxDuration})
 	case p.limit > 0:
-		permit, err := c.Semaphore(p.names[0], p.limit).AcquireWith(ctx, opts)
+		permit, err := c.Semaphore(p.names[0], p.limit).Acquire(ctx, opts)
 		return &holding{held: permit, plan: p}, err
 	case p.shared:
 		l, err := c.AcquireShared(ctx, p.names[0], opts)

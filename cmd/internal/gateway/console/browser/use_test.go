@@ -142,7 +142,7 @@ func TestBreakAnyHolder(t *testing.T) {
 	s := newFixture(t, 1)
 	for _, owner := range []string{"ann:1", "ben:2"} {
 		c := s.client(owner)
-		require.NoError(t, second(c.Semaphore("uploads", 5).Acquire(t.Context())))
+		require.NoError(t, second(c.Semaphore("uploads", 5).Acquire(t.Context(), client.Options{})))
 		require.NoError(t, second(c.AcquireShared(t.Context(), "prices", client.Options{})))
 	}
 	s.hold("deploy/search", "ben:2", "Reindex is running")
