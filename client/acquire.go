@@ -101,7 +101,7 @@ func (l locker) acquire(ctx context.Context, req request) (lock *holder, err err
 			return lock, err
 		// On a busy machine, ctx may end a moment late, and another attempt to open a session would take a whole timeout.
 		case req.try && time.Since(began) >= l.client.config.RequestTimeout, !backoff.Sleep(ctx):
-			return nil, withCause(err, conn.CallerErr(ctx))
+			return nil, wait.WithCause(err, conn.CallerErr(ctx))
 		}
 	}
 }
@@ -177,14 +177,6 @@ var errNoClaim = errors.New("no claim could be put")
 // the caller instead.
 func (l locker) needsNewSession(err error) bool {
 	return l.session == nil && l.client.core.ErrIfClosed() == nil && (errors.Is(err, errNoClaim) || errors.Is(err, lease.ErrDeadline))
-}
-
-// withCause returns an error that also matches cause, which may be nil.
-func withCause(err, cause error) error {
-	if cause == nil || errors.Is(err, cause) {
-		return err
-	}
-	return fmt.Errorf("%w: %w", err, cause)
 }
 
 func (l locker) currentSession(ctx context.Context) (*Session, error) {

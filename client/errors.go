@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
@@ -45,6 +47,10 @@ var (
 	// ErrUnavailable means that no majority of the cluster answered in time, and that the
 	// lock is not held. It is safe to retry.
 	ErrUnavailable = fencing.ErrUnavailable
+
+	// ErrFull means that the cluster's store is full, which lasts until an operator makes room. Locks can still be renewed and
+	// released, but not acquired. The write that has filled the store may have been applied, and then also matches ErrUncertain.
+	ErrFull = rpctypes.ErrNoSpace
 
 	// ErrTwoClusters means that the endpoints belong to different clusters. The client checks this before its
 	// first request, then every minute while in use, or every 10 s while an endpoint is not answering. If the

@@ -229,7 +229,9 @@ func TestTriesThatDoNotExcludeEachOther(t *testing.T) {
 		"lock": func(c *client.Client) error {
 			return second(c.AcquireShared(t.Context(), "orders", client.Options{Try: true}))
 		},
-		"semaphore": func(c *client.Client) error { return second(c.Semaphore("jobs", 1000).Acquire(t.Context(), client.Options{Try: true})) },
+		"semaphore": func(c *client.Client) error {
+			return second(c.Semaphore("jobs", 1000).Acquire(t.Context(), client.Options{Try: true}))
+		},
 	} {
 		if err := errors.Join(try(c), try(other)); err != nil {
 			t.Fatalf("%s: %v", name, err)

@@ -398,7 +398,7 @@ func TestHandOverThatIsRefusedUnlocks(t *testing.T) {
 	awaitAtTurnstile(t, f.Session, 1)
 	f.faults.Set(grpcfault.All, claimPut("orders"), grpcfault.Refuse(rpctypes.ErrGRPCNoSpace))
 	unlock(t, held)
-	mustBe(t, "Lock of the next", receive(t, next, "the next goroutine").err, rpctypes.ErrNoSpace)
+	mustBe(t, "Lock of the next", receive(t, next, "the next goroutine").err, client.ErrFull)
 	if got := queueOf(t, f.etcd, "orders"); len(got) != 0 {
 		t.Errorf("queue %v, want none", keysOf(got))
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -144,7 +145,7 @@ func (l locker) lockForUpdate(ctx context.Context, req request) (*holder, error)
 	explain := func(err error) error {
 		recent := seen != nil && time.Since(seenAt) < l.client.core.Conn.Timeout()
 		if recent && errors.Is(err, ErrUnavailable) && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			return withCause(seen, ctx.Err())
+			return wait.WithCause(seen, ctx.Err())
 		}
 		return err
 	}
@@ -155,7 +156,7 @@ func (l locker) lockForUpdate(ctx context.Context, req request) (*holder, error)
 		case !ok:
 			return lock, explain(err)
 		case ctx.Err() != nil:
-			return nil, withCause(err, ctx.Err())
+			return nil, wait.WithCause(err, ctx.Err())
 		}
 		seen, seenAt = locked, time.Now()
 		if locked.Holder.Lock != "" {

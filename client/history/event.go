@@ -13,7 +13,9 @@ import (
 	"errors"
 	"time"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history/internal/archive"
+	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
 	wire "github.com/fencelock/fencelock/internal/wire/history"
 )
@@ -66,7 +68,7 @@ type Event struct {
 	Kind     Kind          `json:"kind"`
 	Late     bool          `json:"late,omitempty"` // seen only while catching up: it happened at Time or any time before
 	Lock     string        `json:"lock,omitempty"` // the name of the lock or semaphore
-	Mode     string        `json:"mode,omitempty"` // "exclusive", "shared", or "permit" for a semaphore; empty for Refused and Ran
+	Mode     client.Mode   `json:"mode,omitempty"` // empty for Refused and Ran
 	Token    fencing.Token `json:"token,omitzero"`
 	Owner    string        `json:"owner,omitempty"` // empty if it is not known
 
@@ -82,8 +84,8 @@ type Event struct {
 	User string `json:"user,omitempty"`
 
 	// These are set only for Ran.
-	Tick    time.Time `json:"tick,omitzero"`     // the time for which the run was scheduled
-	Outcome string    `json:"outcome,omitempty"` // "succeeded", "failed" or "interrupted"
+	Tick    time.Time      `json:"tick,omitzero"`     // the time for which the run was scheduled
+	Outcome recipe.Outcome `json:"outcome,omitempty"` // never Running
 
 	// These are set only for Broken.
 	Waiting bool   `json:"waiting,omitempty"` // the claim was still waiting
@@ -114,14 +116,14 @@ func eventOf(e wire.Event) Event {
 		Kind:         e.Kind,
 		Late:         e.Late,
 		Lock:         e.Lock,
-		Mode:         string(e.Mode),
+		Mode:         e.Mode,
 		Token:        e.Token,
 		Owner:        e.Owner,
 		Acquired:     e.Acquired,
 		AcquiredLate: e.AcquiredLate,
 		Reason:       e.Reason,
 		Tick:         e.Tick,
-		Outcome:      string(e.Outcome),
+		Outcome:      e.Outcome,
 		Waiting:      e.Waiting,
 		User:         e.User,
 		By:           e.By,

@@ -56,7 +56,7 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 		switch {
 		case err == nil:
 		case ctx.Err() != nil:
-			return withCause(err, ctx.Err())
+			return wait.WithCause(err, ctx.Err())
 		case errors.Is(err, client.ErrLost):
 			core.Of(c).Log.Warn("the place in an election was lost", "lock", e.Name, "error", err)
 			wait.Sleep(ctx, campaignPause)
@@ -80,9 +80,9 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 			if err != nil && !errors.Is(err, ctx.Err()) { // the caller may treat the result as a clean stop
 				failureLog(c).Error("the leader has failed while it was stopping", "lock", e.Name, "error", err)
 			}
-			return withCause(cmp.Or(err, ctx.Err()), ctx.Err())
+			return wait.WithCause(cmp.Or(err, ctx.Err()), ctx.Err())
 		case errors.Is(ended, client.ErrClosed):
-			return withCause(cmp.Or(err, ended), client.ErrClosed)
+			return wait.WithCause(cmp.Or(err, ended), client.ErrClosed)
 		case err == nil:
 			return fmt.Errorf("election %q: %w", e.Name, errReturnedEarly)
 		case errors.Is(ended, client.ErrLost) && !errors.Is(ended, client.ErrOverdue) && !errors.Is(err, errStillRunning):
@@ -129,12 +129,4 @@ func WatchLeader(ctx context.Context, c *client.Client, name string) iter.Seq2[c
 			}
 		}
 	}
-}
-
-// withCause returns an error that also matches cause.
-func withCause(err, cause error) error {
-	if errors.Is(err, cause) {
-		return err
-	}
-	return fmt.Errorf("%w: %w", err, cause)
 }

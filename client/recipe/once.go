@@ -61,8 +61,8 @@ type Job struct {
 	MaxSilence, MaxDuration time.Duration
 }
 
-// Outcome is the state of a [Run].
-type Outcome string
+// Outcome is the state of a [Run]. It is a string.
+type Outcome = keys.Outcome
 
 // The outcomes of a run.
 const (
@@ -99,7 +99,7 @@ func runOf(r job.Run) Run {
 		Token:      r.Token,
 		Started:    r.Started,
 		Ended:      r.Ended,
-		Outcome:    Outcome(r.Outcome),
+		Outcome:    r.Outcome,
 		Error:      r.Error,
 		Skipped:    r.Skipped,
 	}
@@ -124,6 +124,9 @@ func runOf(r job.Run) Run {
 // the outcome is Interrupted. Once waits for the lock or the cluster for at most the interval between this tick
 // and the next, or an hour if the job has no schedule. After that the tick expires, and the error matches
 // context.DeadlineExceeded. The other errors are [ErrInvalidTick] and those of [client.Client.Acquire].
+//
+// If the store is full, Once does not start a run, and returns [client.ErrFull] without waiting for room. If the store fills
+// up during a run, a success waits for room until ctx or the lock ends. A failure does not, and its outcome is Interrupted.
 //
 // The last run is kept behind the job's lock, as the record "@run"; [LastRun] returns it.
 func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Context, tick time.Time, l *client.Lock) error) (Run, error) {

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/wait"
 )
@@ -19,7 +17,7 @@ func isOutage(err error) bool {
 	return errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrUncertain) || isFull(err)
 }
 
-func isFull(err error) bool { return errors.Is(err, rpctypes.ErrNoSpace) }
+func isFull(err error) bool { return errors.Is(err, client.ErrFull) }
 
 // warnFull reports that a recipe is waiting for room in the store, which may take an operator.
 func warnFull(c *client.Client, name string, err error) {
@@ -34,7 +32,7 @@ func retryWhileFull(ctx context.Context, c *client.Client, name string, acquire 
 	}
 	for isFull(err) {
 		if !wait.Sleep(ctx, fullStorePause) {
-			return nil, withCause(err, ctx.Err())
+			return nil, wait.WithCause(err, ctx.Err())
 		}
 		lock, err = acquire()
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
+	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -113,7 +114,7 @@ func (p Pool) take(ctx context.Context, c *client.Client, names []string) (*clie
 			return lock, err
 		}
 		if ctx.Err() != nil {
-			return nil, withCause(err, ctx.Err())
+			return nil, wait.WithCause(err, ctx.Err())
 		}
 	}
 }

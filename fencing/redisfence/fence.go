@@ -46,9 +46,6 @@ func New(cfg Config) (*Fence, error) {
 	}, nil
 }
 
-// ErrLost is [fencing.ErrFenceLost].
-var ErrLost = fencing.ErrFenceLost
-
 // Key returns the Redis key of a record. All keys of a guard are in the same hash slot of
 // a cluster.
 func (f *Fence) Key(guard, key string) string { return f.fenceKey(guard) + "/" + key }

@@ -4,6 +4,8 @@ package wait
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"time"
 )
 
@@ -30,4 +32,12 @@ func Closed(done <-chan struct{}) bool {
 	default:
 		return false
 	}
+}
+
+// WithCause returns the error for a wait that has ended: err, which now also matches the cause of the end. cause may be nil.
+func WithCause(err, cause error) error {
+	if cause == nil || errors.Is(err, cause) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", err, cause)
 }

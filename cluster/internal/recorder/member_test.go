@@ -68,7 +68,7 @@ func describe(h history.Result) string {
 	for _, e := range slices.Concat(h.Holders, h.Events) {
 		words := []string{string(e.Kind), e.Lock, e.Owner, e.User, e.By, e.Reason}
 		if e.Mode != "exclusive" {
-			words = append(words, e.Mode)
+			words = append(words, string(e.Mode))
 		}
 		if e.Waiting {
 			words = append(words, "waiting")

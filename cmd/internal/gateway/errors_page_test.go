@@ -90,7 +90,7 @@ func wantListed(t *testing.T, column int, want []string) {
 
 func TestErrorsPageHasEveryGoError(t *testing.T) {
 	ofClient := exportedErrors(t, repository+"/client")
-	want := append([]string{"rpctypes.ErrPermissionDenied", "rpctypes.ErrNoSpace"}, ofClient...)
+	want := append([]string{"rpctypes.ErrPermissionDenied"}, ofClient...)
 	fences, err := filepath.Glob(repository + "/fencing/*fence")
 	require.NoError(t, err)
 	for _, dir := range append(fences, repository+"/fencing", repository+"/fencing/kv", repository+"/client/history", repository+"/client/recipe") {
@@ -135,7 +135,7 @@ func TestErrorsPageHasTheRightCodes(t *testing.T) {
 		"ErrTwoClusters":               client.ErrTwoClusters,
 		"kv.ErrConflict":               kv.ErrConflict,
 		"rpctypes.ErrPermissionDenied": rpctypes.ErrPermissionDenied,
-		"rpctypes.ErrNoSpace":          rpctypes.ErrNoSpace,
+		"ErrFull":                      client.ErrFull,
 	} {
 		row := rows[name]
 		if row == nil {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -105,7 +106,7 @@ func Start(ctx context.Context, records *kv.KV, job Job, owner string) (run Run,
 			}
 			previous = last
 		}
-		started := now()
+		started := core.Now()
 		nextBy := job.Schedule.deadline(started)
 		run = Run{Run: keys.Run{
 			Tick:       job.Tick.UTC(),
@@ -155,7 +156,7 @@ func Finish(ctx context.Context, records *kv.KV, result error) (run Run, _ error
 		if errors.Is(result, ErrNeverRan) {
 			run.NeverRan, run.AtMostOnce = true, false
 		}
-		run.Ended = now()
+		run.Ended = core.Now()
 		if run.Outcome == keys.Succeeded {
 			run.LastSuccess = run.Ended
 			took := max(run.Ended.Sub(run.Started), 0)
@@ -168,8 +169,6 @@ func Finish(ctx context.Context, records *kv.KV, result error) (run Run, _ error
 	}
 	return run, nil
 }
-
-func now() time.Time { return time.Now().UTC().Truncate(time.Millisecond) }
 
 // decide parses the record of the last run, and reports whether that run keeps the job's tick from running.
 func (j Job) decide(record []byte) (last keys.Run, skip bool, err error) {

@@ -298,7 +298,8 @@ func (r historyResult) writeHolders(w io.Writer) {
 		if h.AcquiredLate {
 			acquired = "<" + acquired
 		}
-		row(nil, output.Visible(h.Lock), h.Token.String(), output.VisibleOr(h.Owner, "?"), output.VisibleOr(h.User, "-"), h.Mode, acquired)
+		owner, user := output.VisibleOr(h.Owner, "?"), output.VisibleOr(h.User, "-")
+		row(nil, output.Visible(h.Lock), h.Token.String(), owner, user, string(h.Mode), acquired)
 	}
 }
 
@@ -358,7 +359,7 @@ func (r historyResult) writeEvents(w io.Writer) {
 		case e.Kind == history.Admin:
 			row([]string{at, string(e.Kind)}, "-", "-", "-", user, "-", rest...)
 		default:
-			row([]string{at, string(e.Kind)}, output.Visible(e.Lock), e.Token.String(), owner, user, e.Mode, rest...)
+			row([]string{at, string(e.Kind)}, output.Visible(e.Lock), e.Token.String(), owner, user, string(e.Mode), rest...)
 		}
 	}
 }
@@ -381,7 +382,7 @@ type rowFunc func(before []string, lock, token, owner, user, mode string, after 
 // asked for, the user if no event has one, and the mode if all claims are exclusive.
 func (r historyResult) rowWriter(w io.Writer, events []history.Event) rowFunc {
 	users := slices.ContainsFunc(events, func(e history.Event) bool { return e.User != "" })
-	modes := slices.ContainsFunc(events, func(e history.Event) bool { return e.Mode != "" && e.Mode != string(keys.Exclusive) })
+	modes := slices.ContainsFunc(events, func(e history.Event) bool { return e.Mode != "" && e.Mode != keys.Exclusive })
 	return func(cells []string, lock, token, owner, user, mode string, after ...string) {
 		if r.query.Name == "" {
 			cells = append(cells, lock)
@@ -417,7 +418,7 @@ func eventNote(e history.Event) string {
 	case e.Kind == history.Admin:
 		return output.Visible(e.Detail)
 	case e.Kind == history.Ran:
-		note := fmt.Sprintf("tick %s %s", e.Tick.Format(time.RFC3339), output.Visible(e.Outcome))
+		note := fmt.Sprintf("tick %s %s", e.Tick.Format(time.RFC3339), output.Visible(string(e.Outcome)))
 		if e.Reason != "" {
 			note += fmt.Sprintf(": %q", e.Reason)
 		}

@@ -92,8 +92,8 @@ func eventLine(e history.Event, on output.Screen) string {
 	if e.Kind == history.Admin { // it names no claim
 		parts = parts[:2]
 	}
-	if e.Mode != "" && e.Mode != string(keys.Exclusive) {
-		parts = append(parts, e.Mode)
+	if e.Mode != "" && e.Mode != keys.Exclusive {
+		parts = append(parts, string(e.Mode))
 	}
 	if e.User != "" && e.Kind != history.Broken { // the note of a break names its user
 		parts = append(parts, "by user "+output.Visible(e.User))

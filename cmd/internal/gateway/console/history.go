@@ -138,7 +138,7 @@ func heldFor(d time.Duration, atLeast bool) string {
 }
 
 // isPermit reports whether an event is about a semaphore.
-func isPermit(e history.Event) bool { return e.Mode == string(keys.Permit) }
+func isPermit(e history.Event) bool { return e.Mode == keys.Permit }
 
 // eventList is the data for a table of events.
 type eventList struct {
@@ -213,7 +213,7 @@ func rowOf(e history.Event, now time.Time) eventRow {
 	}
 	switch e.Kind {
 	case history.Held, history.Acquired:
-		if mode, ok := map[keys.Mode]string{keys.Shared: "shared", keys.Permit: "a permit"}[keys.Mode(e.Mode)]; ok {
+		if mode, ok := map[keys.Mode]string{keys.Shared: "shared", keys.Permit: "a permit"}[e.Mode]; ok {
 			details = append(details, mode)
 		}
 		if e.User != "" {
@@ -241,7 +241,7 @@ func rowOf(e history.Event, now time.Time) eventRow {
 		}
 		details = append(details, who+" "+e.Detail)
 	case history.Ran:
-		details = append(details, "tick "+e.Tick.Format(time.RFC3339), e.Outcome)
+		details = append(details, "tick "+e.Tick.Format(time.RFC3339), string(e.Outcome))
 	case history.Refused:
 		row.Owner = cmp.Or(e.Owner, "unknown")
 		details = append(details, "a write to fencelock’s store with a stale token")
