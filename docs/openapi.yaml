@@ -1971,16 +1971,13 @@ paths:
           schema:
             description: "The cron expression that starts the job: five fields, or six if the first is for seconds."
             type: string
-        - description: The job's period in seconds, instead of cron. It must divide the next larger unit, or be whole days.
+        - description: "The job's period, instead of cron: seconds, or as in 5m or 7d. It must divide the next larger unit, or be whole days."
           explode: false
           in: query
           name: every
           schema:
-            description: The job's period in seconds, instead of cron. It must divide the next larger unit, or be whole days.
-            format: int64
-            maximum: 31622400
-            minimum: 1
-            type: integer
+            description: "The job's period, instead of cron: seconds, or as in 5m or 7d. It must divide the next larger unit, or be whole days."
+            type: string
         - description: The time zone of the schedule, such as Europe/Berlin. The default is UTC.
           explode: false
           in: query
@@ -2416,16 +2413,13 @@ paths:
           schema:
             description: "The cron expression that starts the job: five fields, or six if the first is for seconds."
             type: string
-        - description: The job's period in seconds, instead of cron. It must divide the next larger unit, or be whole days.
+        - description: "The job's period, instead of cron: seconds, or as in 5m or 7d. It must divide the next larger unit, or be whole days."
           explode: false
           in: query
           name: every
           schema:
-            description: The job's period in seconds, instead of cron. It must divide the next larger unit, or be whole days.
-            format: int64
-            maximum: 31622400
-            minimum: 1
-            type: integer
+            description: "The job's period, instead of cron: seconds, or as in 5m or 7d. It must divide the next larger unit, or be whole days."
+            type: string
         - description: The time zone of the schedule, such as Europe/Berlin. The default is UTC.
           explode: false
           in: query
