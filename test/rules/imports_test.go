@@ -48,6 +48,8 @@ var importRules = []struct {
 		"./internal/admin", "./config"},
 	{"internal lies below the client", "./internal/... -./internal/test/...",
 		"must not link", "./client/...", "./internal/engine/core", "./client"},
+	{"internal does not use its own facade", "./internal/... -./internal/test/...",
+		"must not import", "./fencing/kv", "./internal/engine/job", "./fencing/kv"},
 	{"only the command and tests reach a member's hooks", "./... -./cluster -./cluster/clustertest -./cmd/... -./test/...",
 		"must not import", "./internal/member/hooks", "./client", "./internal/member/hooks"},
 	{"internal/admin does not link the etcd server", "./internal/admin", "must not link", "go.etcd.io/etcd/server/...",
