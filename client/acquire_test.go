@@ -11,7 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/seam"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -197,7 +197,7 @@ func TestWaitThroughAnOutage(t *testing.T) {
 	calls := map[string]func(name string) error{
 		"Lock": func(name string) error { return second(c.Lock(t.Context(), name)) },
 		"a candidate": func(name string) error {
-			return second(c.Acquire(t.Context(), name, seam.WithPurpose(client.Options{Value: []byte("me")}, keys.Election)))
+			return second(c.Acquire(t.Context(), name, core.WithPurpose(client.Options{Value: []byte("me")}, keys.Election)))
 		},
 		"Update": func(name string) error { return c.Update(t.Context(), name, increment) },
 	}

@@ -129,7 +129,7 @@ type Client struct {
 }
 
 // coreRef lets the other packages of this module find a client's core, with [core.Of].
-type coreRef = core.Ref
+type coreRef = core.Ref[*core.Core]
 
 // New returns a client. It does not connect, unless it has to log in with a Username.
 func New(cfg Config) (*Client, error) {

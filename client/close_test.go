@@ -13,7 +13,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/seam"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -363,7 +363,7 @@ func TestCloseReleasesEveryKind(t *testing.T) {
 		}),
 		"permit": goCall(func() error { return second(s.Semaphore("jobs", 2).Acquire(context.Background(), client.Options{})) }),
 		"a candidate": goCall(func() error {
-			return second(s.Acquire(context.Background(), "held by b", seam.WithPurpose(client.Options{}, keys.Election)))
+			return second(s.Acquire(context.Background(), "held by b", core.WithPurpose(client.Options{}, keys.Election)))
 		}),
 	}
 	awaitQueue(t, etcd, "held by b", 5)

@@ -7,14 +7,14 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/queue"
-	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // holder is the state common to all kinds of locks. It tracks the claims of one request from the grant until they end.
 type holder struct {
-	seamTimers
+	watchdogRef
 
 	session *Session
 	ticket  *ticket
@@ -30,16 +30,14 @@ type holder struct {
 	err error // why it ended: ErrLost or ErrNotHeld with the reason; nil while it is held
 }
 
-// seamTimers lets the recipes and the commands suspend a holder's limits.
-type seamTimers = seam.Timers
+// watchdogRef lets the other packages of this module find a holder's watchdog, with [core.Of].
+type watchdogRef = core.Ref[core.Watchdog]
 
 // newHolder returns the holder of a ticket whose claims have been granted.
 func newHolder(caller context.Context, t *ticket) *holder {
 	l := &holder{session: t.session, ticket: t, caller: context.WithoutCancel(caller), since: time.Now()}
 	l.watchdog = newWatchdog(t.request.limits, t.session.client.core.Clock)
-	if l.watchdog != nil {
-		l.seamTimers = seam.NewTimers(l.watchdog.suspend)
-	}
+	l.watchdogRef = core.RefTo[core.Watchdog](l.watchdog)
 	l.ctx, l.cancel = context.WithCancelCause(l.withValues(context.Background()))
 	return l
 }

@@ -13,7 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/internal/engine/seam"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -52,7 +52,7 @@ func kinds() map[string]kind {
 			return s.Semaphore("orders", 1).Acquire(ctx, client.Options{})
 		}, byPermit},
 		"leadership": {locks, 1, func(ctx context.Context, s *client.Session) (handle, error) {
-			return s.Acquire(ctx, "orders", seam.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
+			return s.Acquire(ctx, "orders", core.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
 		}, byLock},
 	}
 }

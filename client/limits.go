@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -40,7 +41,8 @@ func (l *holder) Progress() {
 type watchdog struct {
 	keys.Limits
 	clock   lease.Clock
-	givenUp chan struct{} // closed after step 3 above
+	givenUp chan struct{}                       // closed after step 3 above
+	report  atomic.Pointer[func(overdue error)] // set while giving up is deferred
 
 	mu        sync.Mutex
 	granted   time.Duration
@@ -68,8 +70,20 @@ func (w *watchdog) advance() {
 	}
 }
 
-// suspend implements [seam.SuspendLimits].
-func (w *watchdog) suspend() (restart func()) {
+// DeferGiveUp implements core.Watchdog.
+func (w *watchdog) DeferGiveUp(report func(overdue error)) (resume func()) {
+	if w == nil {
+		return func() {}
+	}
+	w.report.Store(&report)
+	return func() { w.report.Store(nil) }
+}
+
+// Suspend implements core.Watchdog.
+func (w *watchdog) Suspend() (restart func()) {
+	if w == nil {
+		return func() {}
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if left, _ := w.leftAt(w.clock.Now()); left <= 0 && !w.suspended {
@@ -158,7 +172,7 @@ func (l *holder) enforceLimits() {
 // giveUp ends the lock, unless it has already ended, and takes the other two steps in the background.
 func (l *holder) giveUp(overdue overdueError) {
 	s := l.session
-	if report := s.client.core.DeferGiveUp.Load(); report != nil {
+	if report := l.watchdog.report.Load(); report != nil {
 		(*report)(overdue)
 		return
 	}

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/engine/queue"
-	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -31,11 +31,11 @@ type Options struct {
 	Labels map[string]string // shown to anyone who inspects the lock
 	Value  []byte            // for others to read with [Client.Holders]; cannot be changed later
 
-	seamOptions
+	purposeRef
 }
 
-// seamOptions lets the recipes state the purpose of their locks.
-type seamOptions = seam.Options
+// purposeRef lets the recipes state the purpose of their locks, with [core.WithPurpose].
+type purposeRef = core.Ref[keys.Purpose]
 
 // Mode says whether and how the holder of a [Claim] shares its lock. Its underlying type is string.
 type Mode = keys.Mode
@@ -61,7 +61,7 @@ func (o Options) request(mode keys.Mode, names ...string) request {
 		mode:    mode,
 		try:     o.Try,
 		limits:  keys.Limits{MaxSilence: o.MaxSilence, MaxDuration: o.MaxDuration},
-		purpose: seam.PurposeOf(o.seamOptions),
+		purpose: core.Of(o),
 		labels:  o.Labels,
 		value:   o.Value,
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/fencelock/fencelock/client/metrics"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/engine/core"
-	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -149,7 +148,7 @@ func TestAcquisitions(t *testing.T) {
 	cancelled, cancel := context.WithCancel(t.Context())
 	waiting := make(chan error)
 	go func() {
-		_, err := b.Acquire(cancelled, "secret-name", seam.WithPurpose(client.Options{}, keys.Election))
+		_, err := b.Acquire(cancelled, "secret-name", core.WithPurpose(client.Options{}, keys.Election))
 		waiting <- err
 	}()
 	for info, err := b.Inspect(t.Context(), "secret-name"); len(info.Waiters) == 0; info, err = b.Inspect(t.Context(), "secret-name") {

@@ -10,7 +10,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/engine/core"
-	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -49,7 +48,7 @@ type Election struct {
 //
 // An election is an exclusive lock. For a single term, acquire that lock yourself.
 func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context.Context, l *client.Lock) error) error {
-	opts := seam.WithPurpose(client.Options{Value: e.Value, MaxSilence: e.MaxSilence}, keys.Election)
+	opts := core.WithPurpose(client.Options{Value: e.Value, MaxSilence: e.MaxSilence}, keys.Election)
 	backoff := wait.Backoff{Min: minRetryPause, Max: maxRetryPause}
 	for {
 		lock, err := retryWhileFull(ctx, c, e.Name, func() (*client.Lock, error) { return c.Acquire(ctx, e.Name, opts) })

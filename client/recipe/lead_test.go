@@ -19,14 +19,14 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/seam"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 func goCandidate(s *client.Session, value []byte) <-chan result[*client.Lock] {
 	return start(func() (*client.Lock, error) {
-		return s.Acquire(context.Background(), "leader", seam.WithPurpose(client.Options{Value: value}, keys.Election))
+		return s.Acquire(context.Background(), "leader", core.WithPurpose(client.Options{Value: value}, keys.Election))
 	})
 }
 
@@ -150,7 +150,7 @@ func TestWatchLeader(t *testing.T) {
 		expect(leader, fmt.Sprint("again ", i))
 		left, leave := context.WithCancel(t.Context())
 		loser := start(func() (*client.Lock, error) {
-			return b.Acquire(left, "leader", seam.WithPurpose(client.Options{}, keys.Election))
+			return b.Acquire(left, "leader", core.WithPurpose(client.Options{}, keys.Election))
 		})
 		awaitQueue(t, etcd, "leader", 2)
 		leave()

@@ -15,8 +15,8 @@ import (
 	holds "github.com/fencelock/fencelock/client/hold"
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/job"
-	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -157,7 +157,7 @@ func TestOnceRecordsItsSuccessAfterAnOutage(t *testing.T) {
 	limited.MaxSilence, limited.MaxDuration = time.Second, time.Second
 	running := start(func() (recipe.Run, error) {
 		return recipe.Once(bounded(t), c, limited, func(_ context.Context, _ time.Time, l *client.Lock) error {
-			defer seam.SuspendLimits(l)() // stopping a member takes its time
+			defer core.Of(l).Suspend()() // stopping a member takes its time
 			cluster.Stop(0)
 			close(stopped)
 			return nil

@@ -14,7 +14,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe/internal/assign"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/seam"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -243,7 +243,7 @@ func (w *worker) announce(ctx context.Context, status assign.Status) error {
 		return nil
 	}
 	// Waiting could deadlock: the new claim would wait for any exclusive claim in between, which waits for the old one.
-	opts := seam.WithPurpose(client.Options{Try: true, Value: value}, keys.Workers)
+	opts := core.WithPurpose(client.Options{Try: true, Value: value}, keys.Workers)
 	claim, err := w.client.AcquireShared(ctx, w.rosterName(), opts)
 	if err != nil {
 		return err

@@ -9,7 +9,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/engine/core"
-	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -138,7 +137,7 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 // take waits for the lock of a partition without queueing: the claim of a waiter that has died would
 // keep the partition idle for another TTL, and no other worker could take over.
 func (w *worker) take(ctx context.Context, p *partition) (*client.Lock, error) {
-	opts := seam.WithPurpose(client.Options{Try: true, MaxSilence: w.group.MaxSilence}, keys.Partition)
+	opts := core.WithPurpose(client.Options{Try: true, MaxSilence: w.group.MaxSilence}, keys.Partition)
 	var backoff wait.Backoff
 	for {
 		select {

@@ -30,7 +30,6 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/engine/remote"
-	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -361,7 +360,7 @@ func duplicateSession(d duplicated) {
 	require.NoError(d, shared.Unlock(d.ctx))
 	require.NoError(d, all.Unlock(d.ctx))
 	d.Want("")
-	_, err = d.client.Acquire(d.ctx, "a", seam.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
+	_, err = d.client.Acquire(d.ctx, "a", core.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
 	require.NoError(d, err)
 	d.Want("lock/a:15s")
 	require.NoError(d, d.client.Close())

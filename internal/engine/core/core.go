@@ -14,7 +14,6 @@ import (
 	"log/slog"
 	"maps"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -48,11 +47,6 @@ type Core struct {
 	Pending     Pending
 	HoldRenewer *lease.Renewer // renews the leases of waiting holds, separately so that they cannot delay those of sessions
 
-	// While DeferGiveUp is set, a lock that has reached a limit stays held instead of being given up, and the function is called
-	// with the limit's error each time the lock is found to be overdue. The function must not block. Once it is unset, the next
-	// call to the lock's Err or Unlock gives the lock up. The command line uses the interval to stop the command that it runs.
-	DeferGiveUp atomic.Pointer[func(overdue error)]
-
 	ctx  context.Context // ends with Stop
 	stop context.CancelFunc
 	work sync.WaitGroup // calls and goroutines that must end before the connection is closed
@@ -68,17 +62,6 @@ func New(cfg Config) *Core {
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	return c
 }
-
-// Ref is embedded in a *client.Client, where it adds no exported name.
-type Ref struct{ to *Core }
-
-// RefTo returns a Ref to c.
-func RefTo(c *Core) Ref { return Ref{c} }
-
-func (r Ref) target() *Core { return r.to }
-
-// Of returns the core of a *client.Client.
-func Of(client interface{ target() *Core }) *Core { return client.target() }
 
 // ClusterID returns the ID of the cluster. It changes when the cluster is created anew or restored.
 func (c *Core) ClusterID(ctx context.Context) (uint64, error) {

@@ -7,8 +7,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
-	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
@@ -17,7 +17,7 @@ type Lock interface {
 	Context() context.Context
 	Err() error
 	KV() *kvstore.KV
-	seam.Timed
+	core.Referrer[core.Watchdog]
 }
 
 // Recorder records a run under a lock that this process holds.
@@ -43,7 +43,7 @@ func (r Recorder) Finish(ctx context.Context, result error) (Run, error) {
 // record repeats an idempotent step for as long as it fails with a transient error. If the lock ends first, it returns the lock's Err.
 func (r Recorder) record(ctx context.Context, waitForRoom bool, step func() (Run, error)) (Run, error) {
 	l := r.Lock
-	restart := seam.SuspendLimits(l)
+	restart := core.Of(l).Suspend()
 	defer restart()
 	var backoff wait.Backoff
 	for first := true; l.Err() == nil; first = false { // Err reads the clock, so a run past a limit records nothing

@@ -20,7 +20,6 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
-	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/follow"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -260,7 +259,7 @@ func useLocks(t *testing.T, endpoints []string, user, prefix string) {
 	permit, err := c.Semaphore(prefix+"s", 2).Acquire(ctx, client.Options{})
 	must("acquire a permit", err)
 	must("release it", permit.Unlock(ctx))
-	leader, err := c.Acquire(ctx, prefix+"e", seam.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
+	leader, err := c.Acquire(ctx, prefix+"e", core.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
 	must("campaign", err)
 	_, err = recipe.Leader(ctx, c, prefix+"e")
 	must("leader", err)

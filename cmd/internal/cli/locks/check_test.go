@@ -22,7 +22,6 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/remote"
-	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -167,7 +166,7 @@ func TestEveryDoorVerifiesEveryHolder(t *testing.T) {
 	d := openDoors(t)
 	c := d.client
 	campaign := func(ctx context.Context, name string) (*client.Lock, error) {
-		return c.Acquire(ctx, name, seam.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
+		return c.Acquire(ctx, name, core.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
 	}
 	share := func(ctx context.Context, name string) (*client.SharedLock, error) {
 		return c.AcquireShared(ctx, name, client.Options{})

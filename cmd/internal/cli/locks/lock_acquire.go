@@ -13,12 +13,12 @@ import (
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/seam"
+	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // held is what all kinds of locks and permits have in common.
 type held interface {
-	seam.Timed
+	core.Referrer[core.Watchdog]
 	Context() context.Context
 	Done() <-chan struct{}
 	Err() error

@@ -19,7 +19,6 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/supervisor"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
-	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -44,8 +43,8 @@ func (h *holding) supervise(a *app.App, signals <-chan os.Signal) (supervisor.Re
 	}
 	// At a limit, the lock stays held until the command has been stopped.
 	var overdue atomic.Value
-	core.Of(h.client).DeferGiveUp.Store(new(func(err error) { overdue.CompareAndSwap(nil, err) }))
-	defer core.Of(h.client).DeferGiveUp.Store(nil)
+	resume := core.Of(h).DeferGiveUp(func(err error) { overdue.CompareAndSwap(nil, err) })
+	defer resume()
 	cfg := supervisor.Config{
 		Command: *h.plan.command,
 		Env:     h.environment(a.Env),
@@ -59,7 +58,7 @@ func (h *holding) supervise(a *app.App, signals <-chan os.Signal) (supervisor.Re
 		Stdin:   files[0],
 		Stdout:  files[1],
 		Stderr:  files[2],
-		Exited:  func() { seam.SuspendLimits(h) }, // a command that has ended in time is not overdue
+		Exited:  func() { core.Of(h).Suspend() }, // a command that has ended in time is not overdue
 	}
 	if h.plan.limits.MaxSilence > 0 {
 		cfg.Progress = h.Progress

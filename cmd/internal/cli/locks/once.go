@@ -18,8 +18,8 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/supervisor"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/job"
-	"github.com/fencelock/fencelock/internal/engine/seam"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -206,7 +206,7 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 // flush waits for the rest of the output, because the outcome depends on its delivery. That keeps the lock, so the
 // limits start again: a reader that hangs must not hold up the job for ever.
 func (h *holding) flush(result supervisor.Result) error {
-	restart := seam.SuspendLimits(h)
+	restart := core.Of(h).Suspend()
 	restart()
 	return result.Flush(h.Done())
 }
