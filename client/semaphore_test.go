@@ -322,7 +322,7 @@ func TestSemaphoreLimitWithoutAnAnswer(t *testing.T) {
 	for how, fault := range map[string]grpcfault.Fault{"its reply is lost": grpcfault.LoseAnswer, "it comes late": grpcfault.Hang} {
 		t.Run(how, func(t *testing.T) {
 			f := newHedging(t, limit)
-			limit := "fencelock/semaphore/jobs/limit"
+			limit := "fencelock/semaphore/jobs/@limit"
 			lost := f.faults.Set(1, putsUnder(limit), fault)
 			held := permit(t, f.Semaphore("jobs", 2))
 			if grpcfault.Land(t, f.etcd, intercepted(t, lost)) {

@@ -250,7 +250,7 @@ func TestStats(t *testing.T) {
 	for _, kv := range [][2]string{
 		{"lock/a/@/1-1", `{"mode":"exclusive","since":"` + old + `"}`}, {"lock/a/@/2-1", `{"mode":"shared"}`},
 		{"lock/a/b/@/1-2", `{"mode":"shared"}`}, {"lock/a/b/@/1-3", `{"mode":"shared"}`}, {"lock/a/b/@/2-2", ""}, {"lock/a-b/@/1-4", ""},
-		{"semaphore/s/@/1-1", ""}, {"semaphore/s/@/1-2", ""}, {"semaphore/s/@/1-3", ""}, {"semaphore/s/limit", "2"}, {"semaphore/s/t/@/1-1", ""}, {"semaphore/s/t/limit", "2"},
+		{"semaphore/s/@/1-1", ""}, {"semaphore/s/@/1-2", ""}, {"semaphore/s/@/1-3", ""}, {"semaphore/s/@limit", "2"}, {"semaphore/s/t/@/1-1", ""}, {"semaphore/s/t/@limit", "2"},
 		{"fence/a", "0000000000000001"}, {"fence/b", "0000000000000001"}, {"kv/a/@/x", "1"},
 	} {
 		if _, err := etcd.Put(t.Context(), "fencelock/"+kv[0], kv[1], clientv3.WithLease(lease.ID)); err != nil {

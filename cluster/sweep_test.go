@@ -60,8 +60,7 @@ func TestSweep(t *testing.T) {
 		"fencelock/fence/held": oldFence, "fencelock/fence/held/@/writer": "0/x", "fencelock/lock/held/@/1-0": "{}",
 		"fencelock/fence/unwritten/@/refused": "1", "fencelock/lock/unwritten/@/1-0": "{}",
 		"fencelock/fence/data": oldFence, "fencelock/fence/data/@/refused": "1", "fencelock/kv/data/@/k": "",
-		"fencelock/semaphore/busy/limit": "2", "fencelock/semaphore/busy/limit/@auto": "", "fencelock/semaphore/busy/@/1-0": "{}",
-		"fencelock/semaphore/edited/limit": "2", "fencelock/semaphore/edited/limit/@auto": "",
+		"fencelock/semaphore/busy/@limit": "2", "fencelock/semaphore/busy/@/1-0": "{}",
 
 		// These would be garbage in another namespace.
 		"fencelock/fence/a/fence/b": oldFence, "fencelock/kv/a/fence/b/@/writer": "",
@@ -69,10 +68,9 @@ func TestSweep(t *testing.T) {
 
 		// fencelock has not written these.
 		"garden/fence/north": "oak", "garden/fence/south": string(keys.Claimed(1 << 60)), "garden/fence/west/@/gate": "",
-		"railway/semaphore/7/limit": "80",
+		"railway/semaphore/7/limit": "80", "railway/semaphore/8/@limit": "slow",
 	}
 	putAll(t, etcd, kept)
-	put(t, etcd, "fencelock/semaphore/edited/limit", "3")
 
 	for _, namespace := range []string{"", "team/lock/"} {
 		locks, err := client.New(client.Config{Endpoints: c.Endpoints(), Namespace: namespace})
@@ -130,11 +128,15 @@ func TestLateRemoval(t *testing.T) {
 		{"fence/a", "fence/a", false},
 		{"fence/a/@/writer", "fence/a", false},
 		{"fence/a/@/writer", "lock/a/@/1-0", false},
-		{"semaphore/a/limit/@auto", "semaphore/a/@/1-0", false},
-		{"semaphore/a/limit/@auto", "semaphore/a/limit", false},
+		{"semaphore/a/@limit", "semaphore/a/@/1-0", false},
+		{"semaphore/a/@limit", "semaphore/a/@limit", false},
 	} {
 		namespace := fmt.Sprint(i, "/")
-		put(t, etcd, namespace+c.garbage, oldFence)
+		value := oldFence
+		if strings.HasSuffix(c.garbage, "/@limit") {
+			value = "2"
+		}
+		put(t, etcd, namespace+c.garbage, value)
 		commit, err := m.PrepareRemoval(t.Context(), namespace+c.garbage)
 		require.NoError(t, err)
 		put(t, etcd, namespace+c.meanwhile, oldFence)

@@ -49,7 +49,7 @@ func newDay(t *testing.T) day {
 	}
 	put(t, etcd, "fencelock/lock/a/@/1-1", "{}", clientv3.WithLease(lease.ID))
 	put(t, etcd, "fencelock/lock/a/@/2-1", "{}")
-	put(t, etcd, "fencelock/semaphore/s/limit", "3")
+	put(t, etcd, "fencelock/semaphore/s/@limit", "3")
 	put(t, etcd, "fencelock/semaphore/s/@/1-1", "{}", clientv3.WithLease(lease.ID))
 	put(t, etcd, "elsewhere", "", clientv3.WithLease(lease.ID))
 	put(t, etcd, "fencelock/fence/a", fence)
@@ -167,7 +167,7 @@ func checkEdited(t *testing.T, etcd *clientv3.Client, d day) {
 		"fencelock/fence/a=" + closed + fmt.Sprintf("@%d", int64(floor)),
 		"fencelock/kv/a/@/fence/b=" + string(keys.Claimed(7)) + "@0",
 		fmt.Sprintf("fencelock/kv/a/@/x=new@%d", d.kept),
-		"fencelock/semaphore/s/limit=3@0",
+		"fencelock/semaphore/s/@limit=3@0",
 		"last=@0",
 		"other/space/fence/a/b=" + closed + fmt.Sprintf("@%d", int64(floor)),
 	}

@@ -168,7 +168,7 @@ func (r *purgeRun) add(ctx context.Context, key string) error {
 	switch parsed.Type {
 	case keys.RecordKey, keys.FenceKey, keys.NoteKey, keys.ClaimKey:
 		t = target{wholeLock, parsed.Name}
-	case keys.PermitKey, keys.LimitKey, keys.LimitAutoKey:
+	case keys.PermitKey, keys.LimitKey:
 		t = target{wholeSemaphore, parsed.Name}
 	}
 	if r.inUse[t] {
@@ -466,9 +466,7 @@ func (r *purgeRun) deletion(a attempt, breakRecords []clientv3.Op) clientv3.Op {
 		return ifUnused(space.Queue(name), space.Fence(name),
 			below(space.Records(name)), clientv3.OpDelete(space.Fence(name)), below(space.FenceNotes(name)), below(space.Queue(name)))
 	case a.kind == wholeSemaphore:
-		return ifUnused(space.Permits(name), space.Limit(name),
-			clientv3.OpDelete(space.Limit(name)), clientv3.OpDelete(space.LimitAuto(name)),
-			below(space.Permits(name)))
+		return ifUnused(space.Permits(name), space.Limit(name), clientv3.OpDelete(space.Limit(name)), below(space.Permits(name)))
 	}
 	conditions := []clientv3.Cmp{unchanged(name)}
 	if typ := space.Parse(name).Type; typ == keys.SealKey || typ == keys.BreakKey {

@@ -40,7 +40,7 @@ func marks() []patch.Mark {
 	at("leases: a renewal raises a checkpoint", "p = c.propose(")
 	atIf("leases: a new leader continues a hold's time", "d.ends = fromNow(seconds)", "l.TTL() <= longTTL")
 	in("cluster/internal/maintenance/sweep.go")
-	at("sweep: a semaphore's limit is garbage", "garbage = append(garbage,")
+	at("sweep: a semaphore's limit is garbage", "if _, err := keys.ParseLimit(stored.Value);")
 	in("test/sim/storm/observer.go")
 	atIf("sweep: a fence is removed", "case parsed.Type == keys.FenceKey:", "deleted")
 	in("cluster/internal/etcdinternals/log.go")

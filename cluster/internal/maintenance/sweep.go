@@ -28,7 +28,7 @@ import (
 //
 //	a fence                    if its lock has no claim and no record
 //	a note beside a fence      if its lock has no claim and no fence
-//	a limit that a user set    if its semaphore has no claim
+//	a semaphore's limit        if its semaphore has no claim
 //
 // The scan only proposes. Each removal is a transaction that checks these conditions, and
 // that the key has not changed, so it does no harm if it is late, or comes from a member
@@ -186,7 +186,7 @@ func Removal(ctx context.Context, store mvcc.KV, key []byte) (*pb.TxnRequest, er
 		case keys.NoteKey:
 			candidates = append(candidates, k)
 			empty = append(empty, keys.KeyRange(space.Fence(name)), keys.PrefixRange(space.Queue(name)))
-		case keys.LimitAutoKey:
+		case keys.LimitKey:
 			candidates = append(candidates, k)
 			empty = append(empty, keys.PrefixRange(space.Permits(name)))
 		case keys.RecordKey: // it only looks like a note; a record always has a fence
@@ -212,25 +212,20 @@ func Removal(ctx context.Context, store mvcc.KV, key []byte) (*pb.TxnRequest, er
 		return nil, err
 	}
 	stored := found.KVs[0]
-	garbage := []string{string(stored.Key)}
-	fence, err := keys.ParseFence(string(stored.Value))
-	switch k := candidates[0]; k.Type {
+	switch candidates[0].Type {
 	case keys.FenceKey:
+		fence, err := keys.ParseFence(string(stored.Value))
 		if err != nil || int64(fence.Token()) > stored.ModRevision { // a token is a revision of the past
 			return nil, nil
 		}
-	case keys.LimitAutoKey:
-		limit, err := store.Range(ctx, []byte(k.Space.Limit(k.Name)), nil, mvcc.RangeOptions{FastKeysOnly: true})
-		if err != nil || len(limit.KVs) > 0 && limit.KVs[0].ModRevision != stored.ModRevision { // changed by hand
-			return nil, err
+	case keys.LimitKey:
+		if _, err := keys.ParseLimit(stored.Value); err != nil {
+			return nil, nil
 		}
-		garbage = append(garbage, k.Space.Limit(k.Name))
 	}
-	for _, key := range garbage {
-		removal.Compare = append(removal.Compare, unchangedSince(stored.ModRevision, keys.KeyRange(key)))
-		remove := &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: []byte(key)}}
-		removal.Success = append(removal.Success, &pb.RequestOp{Request: remove})
-	}
+	removal.Compare = append(removal.Compare, unchangedSince(stored.ModRevision, keys.KeyRange(string(stored.Key))))
+	remove := &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: stored.Key}}
+	removal.Success = []*pb.RequestOp{{Request: remove}}
 	return removal, nil
 }
 

@@ -100,9 +100,9 @@ func TestTracker(t *testing.T) {
 	events := newTracker(nil, nil).apply([]change{
 		put(2, "lock/a/@/1", ""), put(3, "lock/a/@/2", ""), put(4, "lock/a/@/3", ""),
 		del(5, "lock/a/@/1"), del(5, "lock/a/@/2"), // the first waiter has never held
-		put(6, "semaphore/s/limit", "1"), put(7, "semaphore/s/@/1", ""), put(8, "semaphore/s/@/2", ""), put(9, "semaphore/s/@/3", ""),
-		put(10, "semaphore/s/limit", "2"),
-		put(11, "semaphore/s/limit", "1"),
+		put(6, "semaphore/s/@limit", "1"), put(7, "semaphore/s/@/1", ""), put(8, "semaphore/s/@/2", ""), put(9, "semaphore/s/@/3", ""),
+		put(10, "semaphore/s/@limit", "2"),
+		put(11, "semaphore/s/@limit", "1"),
 		del(12, "semaphore/s/@/1"),
 		del(13, "semaphore/s/@/2"),
 		put(14, "kv/a/@/lock/b/@/1", ""), // a record

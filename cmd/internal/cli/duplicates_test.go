@@ -167,7 +167,7 @@ func (d duplicated) state() (summary string, revisions map[string]int64) {
 			run, err := keys.ParseRun(kv.Value)
 			require.NoError(d, err)
 			parts = append(parts, key+"="+string(run.Outcome))
-		case strings.HasPrefix(key, "kv/"), strings.HasSuffix(key, "/limit"):
+		case strings.HasPrefix(key, "kv/"), strings.HasSuffix(key, "/@limit"):
 			parts = append(parts, key+"="+string(kv.Value))
 		case inQueue && !strings.HasPrefix(key, "fence/"):
 			lease, err := d.direct.TimeToLive(d.ctx, clientv3.LeaseID(kv.Lease))
@@ -342,10 +342,10 @@ func duplicateSemaphore(d duplicated) {
 	require.NoError(d, err)
 	seq := d.http(200, "POST /v1/locks/s?limit=2&ttl=60", "", "")
 	d.http(423, "POST /v1/locks/s?limit=2", "", "")
-	d.Want("semaphore/s/limit=2 semaphore/s:15s semaphore/s:60s")
+	d.Want("semaphore/s/@limit=2 semaphore/s:15s semaphore/s:60s")
 	require.NoError(d, permit.Unlock(d.ctx))
 	d.http(204, "DELETE /v1/locks/s", seq, "")
-	d.Want("semaphore/s/limit=2")
+	d.Want("semaphore/s/@limit=2")
 }
 
 func duplicateSession(d duplicated) {
@@ -416,7 +416,7 @@ func TestDuplicatesOfAPurge(t *testing.T) {
 	require.NoError(t, clitest.PutRecord(t, locks, "b", 1))
 
 	proxy.replay(ctx)
-	for _, key := range []string{"fencelock/kv/a/@/k", "fencelock/kv/b/@/k", "fencelock/semaphore/s/limit"} {
+	for _, key := range []string{"fencelock/kv/a/@/k", "fencelock/kv/b/@/k", "fencelock/semaphore/s/@limit"} {
 		if found, err := locks.Etcd().Get(ctx, key); err != nil || found.Count != 1 {
 			t.Errorf("%s: got %v, %v after the duplicates, want it kept", key, found, err)
 		}

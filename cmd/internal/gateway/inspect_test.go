@@ -113,7 +113,7 @@ func TestGarbageInTheStore(t *testing.T) {
 		"lock/a/" + huge + "/@/": "",
 		"lock/a//@/1":            "",
 		"fence/a/fence":          huge,
-		"semaphore/a/s/limit":    "-1",
+		"semaphore/a/s/@limit":   "-1",
 		"semaphore/a/s/@/1":      "",
 		"lock/b/@/1":             "",
 	} {

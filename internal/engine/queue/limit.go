@@ -30,7 +30,7 @@ func (q *Queue) AgreeOnLimit(ctx context.Context, c *conn.Conn) error {
 	key := q.Space.Limit(q.Lock)
 	txn := conn.Txn{Else: []clientv3.Op{clientv3.OpGet(key)}}
 	if q.Limit > 0 {
-		txn.Then = []clientv3.Op{clientv3.OpPut(key, strconv.Itoa(q.Limit)), clientv3.OpPut(q.Space.LimitAuto(q.Lock), "")}
+		txn.Then = []clientv3.Op{clientv3.OpPut(key, strconv.Itoa(q.Limit))}
 	}
 
 	// Start by assuming that no limit is stored. Comparing the revision keeps a late duplicate from undoing a later change.

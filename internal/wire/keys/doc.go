@@ -11,8 +11,7 @@
 //	semaphore/<name>/@broken/<token>                the same for a permit
 //	semaphore/<name>/@/<lease>-<n>                  a claim on a semaphore
 //	semaphore/<name>/@seal/<lease>/…                the same, if the session's first lock was a semaphore
-//	semaphore/<name>/limit                          how many can hold the semaphore, in decimal
-//	semaphore/<name>/limit/@auto                    put with the limit by the semaphore's first user
+//	semaphore/<name>/@limit                         how many can hold the semaphore, in decimal
 //	fence/<name>                                    the highest token that has written
 //	fence/<name>/@/refused                          the token whose write was refused last
 //	fence/<name>/@/writer                           the last write by a service with a sequencer

@@ -126,7 +126,7 @@ func FuzzKeyNames(f *testing.F) {
 	for _, seed := range []string{
 		"lock/a/b/@/beef-1", "lock//@/x", "lock/a\x00/@/x", "lock/a/@/b/@/c", "lock/" + huge + "/@/x",
 		"lock/a/@seal/beef/0/3", "lock/a/@seal/",
-		"semaphore/a/@/beef-1", "semaphore/a/limit", "semaphore//limit", "semaphore/a/limit/@auto", "semaphore/a/@seal/beef",
+		"semaphore/a/@/beef-1", "semaphore/a/@limit", "semaphore//@limit", "semaphore/a/@limit/@limit", "semaphore/a/@seal/beef",
 	} {
 		f.Add(seed)
 	}

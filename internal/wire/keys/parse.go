@@ -12,16 +12,15 @@ type KeyType int
 
 // The types of keys. The package comment shows their forms.
 const (
-	UnknownKey   KeyType = iota // fencelock writes no such key
-	ClaimKey                    // a claim on a lock
-	PermitKey                   // a claim on a semaphore
-	SealKey                     // a session's seal, or one of its marks
-	LimitKey                    // a semaphore's limit
-	LimitAutoKey                // see [Space.LimitAuto]
-	FenceKey                    // a lock's fence
-	NoteKey                     // a key beside the fence: [Space.Refused] or [Space.Writer]
-	RecordKey                   // a record behind a fence
-	BreakKey                    // the record of a break, on a lock or a semaphore: see [Space.BreakOf]
+	UnknownKey KeyType = iota // fencelock writes no such key
+	ClaimKey                  // a claim on a lock
+	PermitKey                 // a claim on a semaphore
+	SealKey                   // a session's seal, or one of its marks
+	LimitKey                  // a semaphore's limit
+	FenceKey                  // a lock's fence
+	NoteKey                   // a key beside the fence: [Space.Refused] or [Space.Writer]
+	RecordKey                 // a record behind a fence
+	BreakKey                  // the record of a break, on a lock or a semaphore: see [Space.BreakOf]
 )
 
 // Key is a parsed key.
@@ -70,13 +69,8 @@ func typeOf(dir, rest string) (typ KeyType, name string) {
 	case dir != "lock" && dir != "semaphore":
 		return UnknownKey, ""
 	}
-	if dir == "semaphore" {
-		if name, ok := strings.CutSuffix(rest, "/limit"); ok {
-			return LimitKey, name
-		}
-		if name, ok := strings.CutSuffix(rest, "/limit/@auto"); ok {
-			return LimitAutoKey, name
-		}
+	if name, ok := strings.CutSuffix(rest, "/@limit"); ok && dir == "semaphore" {
+		return LimitKey, name
 	}
 	if name, _, ok := cutBreak(rest); ok {
 		return BreakKey, name

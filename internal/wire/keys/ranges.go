@@ -35,14 +35,10 @@ func (s Space) LockRanges(prefix string) []Range {
 // SemaphoreRanges is like [Space.LockRanges], for the claims, seals and limits of semaphores.
 func (s Space) SemaphoreRanges(prefix string) []Range {
 	return rangesOf(s.Semaphores(), prefix, func(parent string) []Range {
-		gaps := []Range{
+		return []Range{
 			PrefixRange(s.Permits(parent)), PrefixRange(s.Breaks(parent, true)), PrefixRange(s.seals(SealAt(parent, true))),
-			KeyRange(s.Limit(parent)), KeyRange(s.LimitAuto(parent)),
+			KeyRange(s.Limit(parent)),
 		}
-		if above, ok := strings.CutSuffix(parent, "/limit"); ok { // a key of the semaphore "a" begins with "a/limit/"
-			gaps = append(gaps, KeyRange(s.LimitAuto(above)))
-		}
-		return gaps
 	})
 }
 

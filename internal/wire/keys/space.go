@@ -119,12 +119,9 @@ func (s Space) BreakOf(key string) (name string, semaphore bool, token fencing.T
 // Permits returns the prefix of all claims on one semaphore.
 func (s Space) Permits(name string) string { return s.prefix + "semaphore/" + name + separator }
 
-// Limit returns the key of a semaphore's limit, which is in decimal.
-func (s Space) Limit(name string) string { return s.prefix + "semaphore/" + name + "/limit" }
-
-// LimitAuto returns the key that a semaphore's first user puts together with the limit. It
-// lets the members remove both once nobody uses the semaphore.
-func (s Space) LimitAuto(name string) string { return s.Limit(name) + "/@auto" }
+// Limit returns the key of a semaphore's limit, which is in decimal. The members remove unused limits in every
+// namespace, and the "@" keeps them from mistaking another program's key for one.
+func (s Space) Limit(name string) string { return s.prefix + "semaphore/" + name + "/@limit" }
 
 // Semaphores returns the prefix of all keys of all semaphores.
 func (s Space) Semaphores() string { return s.prefix + "semaphore/" }

@@ -96,7 +96,7 @@ func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
 		space.Claim("orders", 1, 0), space.Seal(keys.SealAt("orders", false), 1), space.Record("orders", "k"),
 		space.Fence("orders"), space.Writer("orders"), space.Refused("orders"),
 		space.Permits("orders") + "1-0", space.Seal(keys.SealAt("orders", true), 1),
-		space.Limit("orders"), space.LimitAuto("orders"),
+		space.Limit("orders"),
 	} {
 		_, read := clerk.Etcd().Get(ctx, key)
 		_, write := clerk.Etcd().Put(ctx, key, "")
@@ -106,7 +106,7 @@ func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
 	}
 
 	// Names on all sides of the gaps can be used, listed and watched.
-	names := []string{"orders/1", "orders/@a", "orders/@x", "orders/limit", "orders/z"}
+	names := []string{"orders/1", "orders/@a", "orders/@limit", "orders/@x", "orders/z"}
 	clitest.Lock(t, owner, "orders")
 	events := follow.FromNow(ctx, t, clerk, "orders/")
 	for _, name := range names {

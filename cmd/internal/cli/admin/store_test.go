@@ -112,8 +112,8 @@ func TestStoreUsageAndPurge(t *testing.T) {
 	t.Parallel()
 	members := clustertest.Start(t, 1)
 	c, etcd := clitest.At(members.Endpoints()...), members.Client(t)
-	kept := []string{"fencelock/kv/a/@/k", "fencelock/lock/a/@/1-0", "fencelock/semaphore/a/limit", "other/kv/a/1/@/k"}
-	all := append([]string{"fencelock/kv/a/b/stray", "fencelock/semaphore/a/s/limit", "fencelock/lock/a/b/1/@seal/1/0"}, kept...)
+	kept := []string{"fencelock/kv/a/@/k", "fencelock/lock/a/@/1-0", "fencelock/semaphore/a/@limit", "other/kv/a/1/@/k"}
+	all := append([]string{"fencelock/kv/a/b/stray", "fencelock/semaphore/a/s/@limit", "fencelock/lock/a/b/1/@seal/1/0"}, kept...)
 	for i := range 300 {
 		all = append(all, fmt.Sprintf("fencelock/kv/a/b/%03d/@/k", i))
 	}

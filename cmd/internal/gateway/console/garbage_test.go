@@ -23,17 +23,17 @@ func TestGarbageInTheStore(t *testing.T) {
 	etcd := cluster.Client(t)
 	huge := strings.Repeat("x", 400_000)
 	for key, value := range map[string]string{
-		"semaphore/negative/limit": "-1",
-		"semaphore/negative/@/1":   "{}",
-		"semaphore/large/limit":    "9223372036854775807",
-		"semaphore/large/@/1":      "{}",
-		"lock/old/@/1":             `{"since":"0001-02-03T04:05:06Z"}`,
-		"lock/huge/@/1":            keys.ClaimValue{Owner: huge, Labels: map[string]string{huge: huge}}.Encode(),
-		"lock/" + huge + "/@/1":    "",
-		"kv/huge/@/@run":           huge,
-		"kv/job/@/@run":            string(keys.Run{Token: 1, Outcome: keys.Failed, Owner: huge, Error: "\x1b<b>" + huge}.Encode()),
-		"fence/huge":               huge,
-		"fence/huge/@/refused":     huge,
+		"semaphore/negative/@limit": "-1",
+		"semaphore/negative/@/1":    "{}",
+		"semaphore/large/@limit":    "9223372036854775807",
+		"semaphore/large/@/1":       "{}",
+		"lock/old/@/1":              `{"since":"0001-02-03T04:05:06Z"}`,
+		"lock/huge/@/1":             keys.ClaimValue{Owner: huge, Labels: map[string]string{huge: huge}}.Encode(),
+		"lock/" + huge + "/@/1":     "",
+		"kv/huge/@/@run":            huge,
+		"kv/job/@/@run":             string(keys.Run{Token: 1, Outcome: keys.Failed, Owner: huge, Error: "\x1b<b>" + huge}.Encode()),
+		"fence/huge":                huge,
+		"fence/huge/@/refused":      huge,
 	} {
 		_, err := etcd.Put(t.Context(), "fencelock/"+key, value)
 		require.NoError(t, err)
