@@ -1,6 +1,7 @@
 package recipe
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -120,6 +121,8 @@ func (p Pool) take(ctx context.Context, c *client.Client, names []string) (*clie
 }
 
 // findFree returns at least one lock that was free a moment ago. It looks at the first few names before it reads them all.
+// Unless p.Try is set, it waits for one, even through an outage. If ctx ends, the error matches ctx.Err, and after
+// a timeout also ErrLocked or ErrUnavailable.
 func (p Pool) findFree(ctx context.Context, c *core.Core, names []string) ([]string, error) {
 	if len(names) > sampleSize {
 		free, err := inspect.FreeLocks(ctx, c, names[:sampleSize])
@@ -127,14 +130,31 @@ func (p Pool) findFree(ctx context.Context, c *core.Core, names []string) ([]str
 			return free, err
 		}
 	}
-	if !p.Try {
-		return inspect.WaitForFreeLocks(ctx, c, names)
+	var failure error // the reason for waiting
+	var backoff wait.Backoff
+	for {
+		free, err := inspect.FreeLocks(ctx, c, names)
+		if err == nil && len(free) == 0 {
+			failure = fmt.Errorf("all of them are %w", client.ErrLocked)
+			if p.Try {
+				return nil, failure
+			}
+			free, err = inspect.WaitForFreeLocks(ctx, c, names)
+		}
+		switch {
+		case len(free) > 0:
+			return free, nil
+		case p.Try, ctx.Err() != nil && failure == nil && errors.Is(err, ctx.Err()):
+			return nil, err
+		case ctx.Err() != nil:
+			return nil, fmt.Errorf("%w: %w", cmp.Or(failure, err), ctx.Err())
+		case errors.Is(err, client.ErrUnavailable) && !c.Conn.HandshakeFailed():
+			failure = err
+			backoff.Sleep(ctx)
+		case err != nil:
+			return nil, err
+		}
 	}
-	free, err := inspect.FreeLocks(ctx, c, names)
-	if err == nil && len(free) == 0 {
-		err = fmt.Errorf("all of them are %w", client.ErrLocked)
-	}
-	return free, err
 }
 
 // semaphore names the pool's semaphore after its lowest name, so that the pool's users have permission to use it.

@@ -1,20 +1,15 @@
 package inspect
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/queue"
-	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -27,32 +22,10 @@ func FreeLocks(ctx context.Context, c *core.Core, names []string) ([]string, err
 	return core.WhileOpen(ctx, c, func(ctx context.Context) ([]string, error) { return freeLocks(ctx, c, names) })
 }
 
-// WaitForFreeLocks is like [FreeLocks], but waits until at least one of the locks is free, even through an
-// outage. It watches the locks without joining their queues, so it blocks nobody, and others may take a lock
-// first. If ctx ends, the error matches ctx.Err, and after a timeout also ErrLocked or ErrUnavailable.
+// WaitForFreeLocks is like [FreeLocks], but waits until at least one of the locks is free. It returns none if its watch
+// ends first. It does not join the queues, so it blocks nobody, and others may take a lock first.
 func WaitForFreeLocks(ctx context.Context, c *core.Core, names []string) ([]string, error) {
-	var failure error // the reason for waiting
-	var backoff wait.Backoff
-	for {
-		free, err := FreeLocks(ctx, c, names)
-		if err == nil && len(free) == 0 {
-			failure = fmt.Errorf("all of them are %w", queue.ErrLocked)
-			free, err = core.WhileOpen(ctx, c, func(ctx context.Context) ([]string, error) { return nextFreeLocks(ctx, c, names) })
-		}
-		switch {
-		case len(free) > 0:
-			return free, nil
-		case ctx.Err() != nil && failure == nil && errors.Is(err, ctx.Err()):
-			return nil, err
-		case ctx.Err() != nil:
-			return nil, fmt.Errorf("%w: %w", cmp.Or(failure, err), ctx.Err())
-		case errors.Is(err, fencing.ErrUnavailable) && !c.Conn.HandshakeFailed():
-			failure = err
-			backoff.Sleep(ctx)
-		case err != nil:
-			return nil, err
-		}
-	}
+	return core.WhileOpen(ctx, c, func(ctx context.Context) ([]string, error) { return nextFreeLocks(ctx, c, names) })
 }
 
 // maxWatchedQueues is the largest number of queues that are watched individually when a prefix watch is possible.
