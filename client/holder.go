@@ -86,9 +86,9 @@ func (l *holder) Deadline() time.Time { return time.Now().Add(l.session.keeper.L
 // TTL returns how long the lock stays taken after its holder has died, as granted by the cluster.
 func (l *holder) TTL() time.Duration { return l.session.TTL() }
 
-// Bind returns a child of ctx that carries the lock's sequencer, if there is one. When
-// the lock ends, the child is canceled with the lock's Err as its cause. Call cancel
-// when the work is done.
+// Bind returns a child of ctx that is canceled when the lock or permit ends, with its Err as
+// the cause. Only for an exclusive lock does the child also carry a sequencer: a shared lock
+// or a permit has none. Call cancel when the work is done.
 func (l *holder) Bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
 	return l.bind(l.withValues(ctx))
 }

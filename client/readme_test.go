@@ -7,6 +7,7 @@ import (
 	"log"
 	"strconv"
 	"time"
+	_ "time/tzdata"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
@@ -54,6 +55,18 @@ func report(ctx context.Context, c *client.Client, build func(context.Context, t
 	return err // nil if this hour's run has succeeded, here or elsewhere
 }
 
+func invoice(ctx context.Context, c *client.Client, send func(context.Context, time.Month) error) error {
+	berlin, err := time.LoadLocation("Europe/Berlin")
+	if err != nil {
+		return err
+	}
+	job := recipe.Job{Name: "invoices/monthly", Cron: "0 0 1 * *", Zone: berlin}
+	_, err = recipe.Once(ctx, c, job, func(ctx context.Context, tick time.Time, _ *client.Lock) error {
+		return send(ctx, tick.Month()) // must return an error if it stops early
+	})
+	return err // nil if this month's run has succeeded, here or elsewhere
+}
+
 func lead(ctx context.Context, c *client.Client, schedule func(context.Context) error) error {
 	return recipe.Lead(ctx, c, recipe.Election{Name: "jobs/scheduler"}, func(ctx context.Context, _ *client.Lock) error {
 		return schedule(ctx) // runs until ctx is canceled, which happens when leadership is lost
@@ -97,6 +110,9 @@ func ExampleClient() {
 	}
 	fmt.Printf("%s\n", balance.Value)
 	if err := report(ctx, c, func(ctx context.Context, _ time.Time) error { return ctx.Err() }); err != nil {
+		log.Fatal(err)
+	}
+	if err := invoice(ctx, c, func(ctx context.Context, _ time.Month) error { return ctx.Err() }); err != nil {
 		log.Fatal(err)
 	}
 	term, resign := context.WithCancel(ctx)

@@ -544,7 +544,7 @@ components:
       additionalProperties: false
       properties:
         tick:
-          description: The last time that the schedule names, or the next if the caller is up to 5 s early.
+          description: The most recent scheduled time, or the next if the caller is up to 5 s early. It has the offset of the schedule's zone.
           format: date-time
           type: string
         wait:

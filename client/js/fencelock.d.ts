@@ -114,9 +114,9 @@ export interface AcquireOptions extends LockOptions {
 }
 
 /**
- * Pass the schedule on which once is called, as cron or every. The tick is the last time that it
- * names; a call that is up to 5 s early counts for the coming one. With tick, the schedule is
- * optional, and only says when the job is overdue. The default timeout is the time between two
+ * Pass the schedule on which once is called, as cron or every. The tick is the most recent
+ * scheduled time; a call that is up to 5 s early counts for the coming one. With tick, the schedule
+ * is optional, and only says when the job is overdue. The default timeout is the time between two
  * ticks, or an hour without a schedule.
  */
 export interface OnceOptions extends WaitOptions {
@@ -126,8 +126,8 @@ export interface OnceOptions extends WaitOptions {
   every?: Duration
   /**
    * The zone in which the job is scheduled, such as "Europe/Berlin". The default is "UTC". It is
-   * required with cron if this host's clock does not show UTC, and with a period longer than an
-   * hour if the host has daylight saving time.
+   * required with cron if this host's clock does not show UTC all year, and with a period longer
+   * than an hour if the host has daylight saving time.
    */
   zone?: string
   /** The time for which the run is scheduled, in whole seconds: the same in all processes. */

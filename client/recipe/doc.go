@@ -8,8 +8,7 @@
 // Once is for work that finishes: its function returns nil when the work is done. Lead and Partition are for work that
 // goes on: their functions run until their context is canceled, and returning nil earlier is an error.
 //
-// The recipes are built on the public API of package client, and they return its errors and
-// offer the same guarantees. In particular, a process that was paused can still be running
-// after its successor has started, and only a fence stops its writes. All recipes also work
-// with plain etcd.
+// The recipes return the errors of package client, and offer the same guarantees. In particular,
+// a process that was paused can still be running after its successor has started, and only
+// a fence stops its writes. All recipes also work with plain etcd.
 package recipe

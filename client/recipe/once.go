@@ -39,12 +39,14 @@ type Job struct {
 	// divides a minute, minutes that divide an hour, hours that divide a day, or up to 366 whole days, counted from 1970.
 	Every time.Duration
 
-	// Zone is the schedule's time zone; nil means UTC. Daylight saving time is handled as in Debian's cron. If the job
-	// runs at fixed times of day, a skipped time ticks when the clock jumps, and a repeated time ticks once.
-	// An expression whose minute or hour begins with "*" ticks whenever the clock shows a matching time.
+	// Zone is the schedule's time zone; nil means UTC. It must not be [time.Local], which may differ from host to host.
+	//
+	// Daylight saving time is handled as in Debian's cron. If the job runs at fixed times of day, a skipped time ticks
+	// when the clock jumps, and a repeated time ticks once. An expression whose minute or hour begins with "*" ticks
+	// whenever the clock shows a matching time.
 	//
 	// Where assuming UTC could lose a run, Once requires a Zone or a Tick: for Cron if the host's time zone is
-	// not UTC, and for a period of more than an hour if the host observes daylight saving time.
+	// not UTC all year, and for a period of more than an hour if the host observes daylight saving time.
 	Zone *time.Location
 
 	// Tick is the time for which the run is scheduled, in whole seconds. Set it if your scheduler knows that time.
@@ -106,8 +108,8 @@ func runOf(r job.Run) Run {
 }
 
 // Once runs fn for one tick of a job, in only one of the processes that call it. fn runs under the job's lock,
-// as with [client.Client.Do], and is passed the tick in UTC. The other callers wait for that run and return it
-// with Skipped set. Once is not a scheduler: call it whenever your scheduler fires.
+// as with [client.Client.Do], and is passed the tick in the job's zone. The other callers wait for that run and
+// return it with Skipped set. Once is not a scheduler: call it whenever your scheduler fires.
 //
 // If fn returns nil while the lock is held, the run has succeeded, even if fn's context has ended. A function that stops
 // early must therefore return an error, such as context.Cause(ctx). A panic is recorded as a failure and then propagated.
@@ -132,6 +134,10 @@ func runOf(r job.Run) Run {
 func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Context, tick time.Time, l *client.Lock) error) (Run, error) {
 	if err := (keys.Limits{MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration}).Check(); err != nil { // even if the tick is skipped
 		return Run{}, fmt.Errorf("job %q: %w", j.Name, err)
+	}
+	if j.Zone == time.Local {
+		return Run{}, fmt.Errorf("job %q: %w: time.Local may differ from host to host: load the zone by its name, such as Europe/Berlin",
+			j.Name, ErrInvalidTick)
 	}
 	schedule, err := job.NewSchedule(j.Every, j.Cron, j.Zone)
 	if err != nil {
@@ -224,6 +230,9 @@ func finishRun(ctx context.Context, l *client.Lock, started job.Run, result erro
 		err = fmt.Errorf("%w: %w", client.ErrLost, err)
 	}
 	started.Outcome = keys.Interrupted
+	if errors.Is(result, err) { // Lock.Run has reported the loss already
+		result, err = nil, result
+	}
 	return started, errors.Join(result, fmt.Errorf("job %q has run, but its result may not be recorded: %w", l.Name(), err))
 }
 

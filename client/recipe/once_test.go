@@ -257,34 +257,46 @@ func TestOnceCountsInItsZone(t *testing.T) {
 		told = tick
 		return nil
 	}))(t)
-	if run.Tick.Format(time.TimeOnly) != "20:30:00" || !told.Equal(run.Tick) {
-		t.Errorf("got the tick %v, and the function got %v, want 02:00 in India for both", run.Tick, told)
+	if run.Tick.Format(time.TimeOnly) != "20:30:00" || !told.Equal(run.Tick) || told.Location() != daily.Zone {
+		t.Errorf("got the tick %v, and the function got %v, want 02:00 in India, in UTC and in that zone", run.Tick, told)
 	}
+	daily.Zone = time.Local
+	mustBe(t, "the host's zone", second(recipe.Once(bounded(t), c, daily, succeed)), recipe.ErrInvalidTick)
 }
 
-// Only a success postpones the time at which a job is overdue.
+// Deadlines count from ticks, however late they are run, and only a success postpones them.
 func TestOnceRecordsWhenTheJobIsOverdue(t *testing.T) {
 	t.Parallel()
 	c := member(t, oneMember(t), "first")
-	run := func(n int, every time.Duration, result error) keys.Run {
-		j := recipe.Job{Name: "report", Tick: reportAt(n).Tick, Every: every}
-		_, _ = recipe.Once(bounded(t), c, j, func(context.Context, time.Time, *client.Lock) error { return result })
-		return must(keys.ParseRun(must(c.Peek(bounded(t), j.Name, keys.RunKey))(t).Value))(t)
-	}
-	// A start up to 5 s early counts for the coming period. The next period follows, and then as long again for a late run.
-	deadline := func(r keys.Run, every time.Duration) time.Time {
-		return r.Started.Add(5 * time.Second).Truncate(every).Add(3 * every)
-	}
-	first := run(1, time.Minute, errors.New("no paper"))
-	if want := deadline(first, time.Minute); !first.OverdueAt.Equal(want) || first.Schedule != "every 1m" {
-		t.Errorf("got %+v, want a job that runs every 1m and is overdue at %v", first, want)
-	}
-	if failed := run(2, time.Hour, errors.New("no paper")); !failed.OverdueAt.Equal(first.OverdueAt) {
-		t.Errorf("after another failure: got %v, want %v", failed.OverdueAt, first.OverdueAt)
-	}
-	done := run(3, time.Hour, nil)
-	if want := deadline(done, time.Hour).Add(2 * done.Ended.Sub(done.Started)); !done.OverdueAt.Equal(want) {
-		t.Errorf("after a success: got %v, want %v", done.OverdueAt, want)
+	noPaper := errors.New("no paper")
+	first := func(month time.Month) time.Time { return time.Date(2020, month, 1, 0, 0, 0, 0, time.UTC) }
+	var slack time.Duration // twice as long as the last success took
+	for _, step := range []struct {
+		what, cron string
+		tick       time.Time
+		result     error
+		due        time.Time
+	}{
+		{"the first run fails", "@monthly", first(time.January), noPaper, first(time.January)},
+		{"the next one fails", "@monthly", first(time.February), noPaper, first(time.January)},
+		{"it succeeds", "@monthly", first(time.February), nil, first(time.March)},
+		{"a failure after a success", "@monthly", first(time.March), noPaper, first(time.March)},
+		{"a failure with a new schedule", "@yearly", first(time.April), noPaper, first(time.March)},
+		{"a success with it", "@yearly", first(time.April), nil, first(time.January).AddDate(1, 0, 0)},
+		{"a failure with a tighter schedule", "@daily", first(time.May), noPaper, first(time.May)},
+	} {
+		j := recipe.Job{Name: "report", Tick: step.tick, Cron: step.cron}
+		_, _ = recipe.Once(bounded(t), c, j, func(context.Context, time.Time, *client.Lock) error { return step.result })
+		run := must(keys.ParseRun(must(c.Peek(bounded(t), j.Name, keys.RunKey))(t).Value))(t)
+		if step.result == nil {
+			slack = 2 * run.Ended.Sub(run.Started)
+		}
+		if late := run.OverdueAt.Sub(step.due) - 2*time.Hour; late < 0 || late > slack || step.result == nil && late != slack {
+			t.Errorf("%s: got overdue at %v, want 2h and up to %v after %v", step.what, run.OverdueAt, slack, step.due)
+		}
+		if run.Schedule != step.cron {
+			t.Errorf("%s: got the schedule %q, want %q", step.what, run.Schedule, step.cron)
+		}
 	}
 }
 
@@ -336,6 +348,9 @@ func TestOnceGivesUpARunThatHangs(t *testing.T) {
 		})
 		if !errors.Is(err, client.ErrOverdue) || run.Outcome != recipe.Interrupted {
 			t.Errorf("the first runner: got %+v, %v, want ErrOverdue", run, err)
+		}
+		if n := strings.Count(fmt.Sprint(err), client.ErrLost.Error()); n != 1 {
+			t.Errorf("got %q, which names the loss %d times, want once", err, n)
 		}
 	}
 

@@ -211,15 +211,16 @@ class Client:
 
         Call it whenever your scheduler fires, and pass that schedule: either cron, an
         expression such as "30 2 * * mon-fri", or every, a period in seconds that
-        divides the next larger unit or is whole days. The tick is the last time that
-        the schedule names; a call that is up to 5 s early counts for the coming one.
+        divides the next larger unit or is whole days. The tick is the most recent
+        scheduled time; a call that is up to 5 s early counts for the coming one.
         If your scheduler knows the time for which the run is scheduled, pass that as
         tick. The schedule is then optional, and only says when the job is overdue.
 
         zone is where the job is scheduled, such as "Europe/Berlin". The default is
-        "UTC". It is required with cron if this host's clock does not show UTC, and
-        with a period longer than an hour if the host has daylight saving time. An
-        invalid schedule raises ValueError.
+        "UTC". It is required with cron if this host's clock does not show UTC all
+        year, and with a period longer than an hour if the host has daylight saving
+        time. job gets the tick with the zone's offset, or as you passed it. An invalid
+        schedule raises ValueError.
 
         The others wait, and get a Run with skipped set. If job raises, or its process
         dies, the next caller runs the same tick, unless at_most_once is set. timeout

@@ -40,7 +40,7 @@ def _parse(document: dict[str, Any], skipped: bool) -> Run:
 class Due:
     """A run that is due."""
 
-    tick: datetime.datetime  # in UTC
+    tick: datetime.datetime  # as the caller gave it, or with the offset of its zone
     query: dict[str, object]  # the other parameters that start the run
     options: Options  # of its lock, with the time that it may still wait
 
@@ -87,11 +87,11 @@ class Schedule:
             tick = tick or datetime.datetime.fromisoformat(response.field("tick"))
             wait, spent = response.field("wait"), _clock.now() - began
         assert tick is not None
-        tick = tick.astimezone(datetime.UTC)
+        utc = tick.astimezone(datetime.UTC)
         if options.timeout is not None:
             wait = options.timeout
         prefix = (
-            f"job {options.name!r}: tick {tick:%Y-%m-%dT%H:%M:%SZ} has expired after a"
+            f"job {options.name!r}: tick {utc:%Y-%m-%dT%H:%M:%SZ} has expired after a"
             f" wait of {wait:g} s, and has not run here: "
         )
         left = max(wait - spent, 0)
@@ -133,7 +133,7 @@ def _check_tick(tick: datetime.datetime) -> None:
 
 async def _send_start(claim: Claim, due: Due) -> Response:
     request = claim.holder_request("start a run of", "POST", "runs")
-    request.query = {**due.query, "tick": due.tick.isoformat()}
+    request.query = {**due.query, "tick": due.tick.astimezone(datetime.UTC).isoformat()}
     return await claim.send(request)
 
 

@@ -490,7 +490,7 @@ class TestOnce:
         told = []
         schedule = {"cron": "0 13 * * *", "zone": "Europe/Berlin"}
         client.once(name, lambda lock, tick: told.append(tick), **schedule)
-        assert told == [self.tick]
+        assert [tick.isoformat() for tick in told] == ["2020-01-01T13:00:00+01:00"]
         assert rig.inspect(name)["last_run"]["schedule"] == "0 13 * * * (Europe/Berlin)"
         assert client.once(name, print, every=3600).skipped
 

@@ -63,7 +63,7 @@ type tickInput struct {
 
 // Tick is the tick that a caller should run.
 type Tick struct {
-	Tick time.Time `json:"tick" doc:"The last time that the schedule names, or the next if the caller is up to 5 s early."`
+	Tick time.Time `json:"tick" doc:"The most recent scheduled time, or the next if the caller is up to 5 s early. It has the offset of the schedule's zone."`
 	Wait int64     `json:"wait" doc:"The time between this tick and the next, in seconds. Wait no longer than that for the lock."`
 }
 

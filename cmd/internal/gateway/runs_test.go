@@ -51,7 +51,7 @@ func TestRunsOverHTTP(t *testing.T) {
 func TestTicksOverHTTP(t *testing.T) {
 	a := serve(t, oneMember(t).Endpoints()...)
 	const tick, nightly = "GET /v1/tick?now=2026-01-05T00:59:58Z&", "cron=0+2+*+*+*&zone=Europe/Berlin"
-	a.want(200, tick+nightly, "").has(t, `"tick":"2026-01-05T01:00:00Z"`, `"wait":86400`)
+	a.want(200, tick+nightly, "").has(t, `"tick":"2026-01-05T02:00:00+01:00"`, `"wait":86400`)
 	a.want(200, tick+"every=86400&utc_offsets=3600,3600", "").has(t, monday)
 	a.want(400, tick+"every=86400&utc_offsets=3600,7200", "").has(t, "#invalid-tick", "name the zone")
 	a.want(200, tick+"every=7d", "").has(t, `"tick":"2026-01-01T00:00:00Z"`, `"wait":604800`)

@@ -107,7 +107,11 @@ func Start(ctx context.Context, records *kvstore.KV, job Job, owner string) (run
 			previous = last
 		}
 		started := core.Now()
-		nextBy := job.Schedule.deadline(started)
+		overdueAt, nextBy := job.Schedule.deadlines(job.Tick, started)
+		// Only a success postpones the recorded deadline, but a new schedule may bring it forward.
+		if !previous.OverdueAt.IsZero() && (previous.Schedule == job.Schedule.String() || previous.OverdueAt.Before(overdueAt)) {
+			overdueAt = previous.OverdueAt
+		}
 		run = Run{Run: keys.Run{
 			Tick:       job.Tick.UTC(),
 			Owner:      keys.Abridge(owner),
@@ -120,7 +124,7 @@ func Start(ctx context.Context, records *kvstore.KV, job Job, owner string) (run
 
 			FirstStarted: cmp.Or(previous.FirstStarted, started),
 			LastSuccess:  previous.LastSuccess,
-			OverdueAt:    cmp.Or(previous.OverdueAt, nextBy),
+			OverdueAt:    overdueAt,
 		}}
 		return tx.Put(keys.RunKey, run.Encode())
 	})

@@ -123,8 +123,10 @@ func parseCron(expression string, zone *time.Location) (Schedule, error) {
 	// With DowOrDom, a day matches if either its day of the month or its weekday does, as in cron and Kubernetes.
 	const syntax = cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor | cron.DowOrDom
 	parsed, err := cron.NewParser(syntax).WithMaxSearchYears(maxGapYears).Parse(expression)
-	if err != nil {
-		return Schedule{}, err
+	if err != nil { // the library's errors name its own options and functions
+		return Schedule{}, errors.New("want a name such as @daily, or five fields: minute (0-59), hour (0-23), day (1-31), " +
+			"month (1-12 or jan-dec) and weekday (0-7 or sun-sat), each with *, values, ranges or steps, as in 1,15 or mon-fri or */5, " +
+			"but no L, W or #; a zone such as CRON_TZ=Europe/Berlin and a field for seconds may come first")
 	}
 	spec, ok := parsed.(*cron.SpecSchedule)
 	if !ok {
@@ -136,6 +138,10 @@ func parseCron(expression string, zone *time.Location) (Schedule, error) {
 			return Schedule{}, errors.New("name one zone, such as Europe/Berlin, either in the expression or beside it")
 		}
 		zone, fields = spec.Location, fields[1:]
+	}
+	if len(fields) == 6 && strings.Contains(expression, "?") {
+		return Schedule{}, errors.New(`six fields with "?" mean different times to AWS and to Quartz: ` +
+			`write "*" instead, with seconds first, no year, and weekdays by name`)
 	}
 	spec.Location = time.UTC
 	if spec.Prev(time.Now().UTC()).IsZero() {
@@ -159,7 +165,8 @@ func (s Schedule) String() string {
 
 // Resolve returns the tick for a caller that starts at now, and how long the caller may wait for the lock. If named is
 // not zero, it is the tick. offsets are the UTC offsets of the caller's host over a year, in seconds. They never change
-// the tick, but they can make an explicit zone necessary. The errors match [ErrInvalidTick].
+// the tick, but they can make an explicit zone necessary. The result is in the schedule's zone. The errors match
+// [ErrInvalidTick].
 func (s Schedule) Resolve(named, now time.Time, offsets []int) (tick time.Time, wait time.Duration, _ error) {
 	if s.text == "" {
 		if named.IsZero() {
@@ -167,14 +174,14 @@ func (s Schedule) Resolve(named, now time.Time, offsets []int) (tick time.Time, 
 		}
 		return named.UTC(), defaultWait, nil
 	}
-	tick = named.UTC()
+	tick = named
 	if named.IsZero() {
 		if err := s.checkHost(offsets); err != nil {
 			return time.Time{}, 0, err
 		}
 		tick = s.current(now)
 	}
-	return tick, s.interval(tick), nil
+	return tick.In(cmp.Or(s.zone, time.UTC)), s.interval(tick), nil
 }
 
 // checkHost refuses to assume UTC if the scheduler on the caller's host may follow another clock.
@@ -225,13 +232,17 @@ func (s Schedule) interval(tick time.Time) time.Duration {
 	return min(s.next(tick).Sub(tick), maxPeriod)
 }
 
-// deadline returns the time by which the next run should start, given the start of this one. A job without a
-// schedule is assumed to be daily.
-func (s Schedule) deadline(started time.Time) time.Time {
+// deadlines returns the times by which a run of tick, and one of the next tick, should have succeeded.
+// A job without a schedule is assumed to be daily, and to be due when it has started.
+func (s Schedule) deadlines(tick, started time.Time) (this, next time.Time) {
 	if s.text == "" {
-		return started.Add(day + maxGrace)
+		return started.Add(maxGrace), started.Add(day + maxGrace)
 	}
-	due := s.next(s.current(started))
+	return s.deadline(tick), s.deadline(s.next(tick))
+}
+
+func (s Schedule) deadline(tick time.Time) time.Time {
+	due := tick.UTC()
 	if s.spec == nil { // the job may start as late as the end of its period
 		due = s.next(due)
 	}

@@ -72,7 +72,7 @@ func TestTicks(t *testing.T) {
 		s, err := schedule(c.text, c.zone)
 		require.NoError(t, err)
 		tick, wait, err := s.Resolve(time.Time{}, at(t, c.now), nil)
-		if err != nil || !tick.Equal(at(t, c.tick)) || wait != c.wait {
+		if err != nil || tick.Format(time.RFC3339) != c.tick || wait != c.wait {
 			t.Errorf("%v at %s: got %v, %v, %v, want %s and %v", s, c.now, tick, wait, err, c.tick, c.wait)
 		}
 	}
@@ -89,9 +89,14 @@ func TestScheduleRefusesWhatCouldLoseARun(t *testing.T) {
 		{text: "0 0 30 2 *", want: "never fires"},
 		{text: ", * * * *", want: "never fires"},
 		{text: "@every 5m", want: "give a period"},
-		{text: "@reboot", want: "descriptor"},
+		{text: "@reboot", want: "such as @daily"},
+		{text: "0 0 L * *", want: "no L, W or #"},
+		{text: "0 0 * * monday", want: "sun-sat"},
+		{text: "0 12 * * ? *", want: "AWS"},
+		{text: "CRON_TZ=UTC 0 12 * * ? *", want: "AWS"},
+		{text: "CRON_TZ=UTC 0 12 * * ?"},
 		{text: "CRON_TZ=UTC", want: "cron expression"},
-		{text: strings.Repeat("1,", 1<<20) + "1 * * * *", want: "too long"},
+		{text: strings.Repeat("1,", 1<<20) + "1 * * * *", want: "five fields"},
 		{text: "CRON_TZ=Asia/Tokyo @daily", zone: "UTC", want: "name one zone"},
 		{text: "@daily", zone: "../../etc/passwd", want: "unknown zone"},
 		{zone: "UTC", want: "leave the zone out"},
@@ -116,20 +121,20 @@ func TestScheduleRefusesWhatCouldLoseARun(t *testing.T) {
 	}
 }
 
-func TestDeadlineFollowsTheSchedule(t *testing.T) {
-	friday := at(t, "2026-01-09T02:00:01Z")
-	for text, want := range map[string]string{
-		"*/5 * * * *":     "2026-01-09T02:10:00Z",
-		"0 2 * * mon-fri": "2026-01-12T04:00:00Z",
-		"0 2 9 * *":       "2026-02-09T04:00:00Z",
-		"1h":              "2026-01-09T05:00:00Z",
-		"24h":             "2026-01-11T02:00:00Z", // Saturday's run may start at any time of that day
-		"":                "2026-01-10T04:00:01Z",
+func TestDeadlinesCountFromTheTick(t *testing.T) {
+	friday, started := at(t, "2026-01-09T00:00:00Z"), at(t, "2026-03-01T12:00:00Z")
+	for _, c := range []struct{ text, this, next string }{
+		{"*/5 * * * *", "2026-01-09T00:05:00Z", "2026-01-09T00:10:00Z"},
+		{"0 0 * * mon-fri", "2026-01-09T02:00:00Z", "2026-01-12T02:00:00Z"},
+		{"0 0 9 * *", "2026-01-09T02:00:00Z", "2026-02-09T02:00:00Z"},
+		{"1h", "2026-01-09T02:00:00Z", "2026-01-09T03:00:00Z"},
+		{"24h", "2026-01-10T02:00:00Z", "2026-01-11T02:00:00Z"}, // a run may start at any time of its day
+		{"", "2026-03-01T14:00:00Z", "2026-03-02T14:00:00Z"},
 	} {
-		s, err := schedule(text, "")
+		s, err := schedule(c.text, "")
 		require.NoError(t, err)
-		if got := s.deadline(friday); !got.Equal(at(t, want)) {
-			t.Errorf("%q: got %v, want %s", text, got, want)
+		if this, next := s.deadlines(friday, started); !this.Equal(at(t, c.this)) || !next.Equal(at(t, c.next)) {
+			t.Errorf("%q: got %v and %v, want %s and %s", c.text, this, next, c.this, c.next)
 		}
 	}
 }

@@ -255,9 +255,9 @@ Choosing the tick:
 fencelock starts nothing by itself. Pass the schedule on which cron or a timer starts it.
 The schedule is recorded with the run, so "fencelock jobs" shows when the job is overdue.
 
-With --cron, the tick is the last time that the expression names. It has five fields, or six
-if the first is for seconds, or is a name such as @daily. If it restricts both the day of
-the month and the weekday, a day that matches either has a tick.
+With --cron, the tick is the most recent scheduled time. The expression has five fields, or
+six if the first is for seconds, or is a name such as @daily. If it restricts both the day
+of the month and the weekday, a day that matches either has a tick.
 
 With --every 1h, the tick is the current time, rounded down to the hour, and with --every
 day it is the most recent midnight. A period must be seconds that divide a minute, minutes
@@ -273,8 +273,8 @@ Time zones:
 
 The schedule is in UTC unless you pass --zone, except that "day" follows this machine's
 zone. --zone is required where UTC could be the wrong guess and lose a run: with --cron if
-this machine's clock does not show UTC, and with a period longer than 1h if it has daylight
-saving time. Pass UTC if the job starts at fixed intervals.
+this machine's clock does not show UTC all year, and with a period longer than 1h if it has
+daylight saving time. Pass UTC if the job starts at fixed intervals.
 
 Daylight saving time is handled as in Debian's cron. A time that the clock skips has its
 tick when the clock jumps. A time that comes twice has two ticks, unless the job runs at
@@ -317,8 +317,9 @@ whatever COMMAND writes to.
 
 Environment and output:
 
-COMMAND gets FENCELOCK_TICK, such as 2026-01-31T02:00:00Z. See "fencelock lock --help" for
-the other variables, and for more about waiting, signals, limits and losing the lock.
+COMMAND gets FENCELOCK_TICK in the job's zone, such as 2026-01-31T02:00:00+01:00. See
+"fencelock lock --help" for the other variables, and for more about waiting, signals, limits
+and losing the lock.
 
 A host that skips the tick reports on standard error who ran it, when, and with what
 outcome. Because cron mails all output, you may want --quiet, which prints nothing while

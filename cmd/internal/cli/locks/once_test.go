@@ -303,7 +303,7 @@ func TestOnceCountsInItsZone(t *testing.T) {
 	t.Parallel()
 	c := newCron(t)
 	job := clitest.Start(t, c.Endpoint(0), "once", "job", "--cron", "0 0 * * *", "--zone", "Asia/Kolkata", "--", "printenv", tickVariable)
-	if got := job.Line(); !strings.HasSuffix(got, "T18:30:00Z") {
+	if got := job.Line(); !strings.HasSuffix(got, "T00:00:00+05:30") {
 		t.Errorf("tick %s, want a midnight in India", got)
 	}
 	job.Wait(app.ExitOK)
