@@ -523,7 +523,7 @@ class TestOnce:
 
     def test_invalid_periods(self, client, name):
         for every in None, 0, -1, 1.5, True, "1h", 10**9:
-            with pytest.raises((TypeError, ValueError), match="every"):
+            with pytest.raises((TypeError, ValueError), match="every|the period is"):
                 client.once(name, print, every=every)
 
     def test_invalid_schedules(self, client, name):
