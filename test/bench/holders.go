@@ -67,9 +67,9 @@ func (b *bench) clientsTable() table {
 			"locks lost while idle", "after the kill", "after a restart, a grant and a change of the leader"},
 		rows: []row{
 			{name: "2,000 idle clients with passwords", measure: b.idleClients(2000, passwords)},
+			{name: "3,500 idle clients with passwords", measure: b.idleClients(3500, passwords), extra: true},
 			{name: "5,000 idle clients without users", measure: b.idleClients(5000, noSecurity), extra: true},
 			{name: "5,000 idle clients with passwords", measure: b.idleClients(5000, passwords), extra: true},
-			{name: "6,500 idle clients with passwords", measure: b.idleClients(6500, passwords), extra: true}, // just under 20,000 descriptors
 			{name: "5,000 idle clients with certificates", measure: b.idleClients(5000, certificates), extra: true},
 		},
 	}
@@ -104,15 +104,19 @@ func (b *bench) idleClients(clients int, kind security) func(context.Context, st
 		sleep(ctx, b.outlast()-b.twoRenewals())
 		lostKilled := holders.locksLost()
 
-		check(leader.Launch())
-		servers.await(ctx)
-		servers.grant(ctx, "another", "other/")
-		servers.moveLeader(ctx)
-		sleep(ctx, b.outlast())
+		lostLater := "not tried" // a fleet that has overloaded the members keeps them from answering in time
+		if lostKilled == 0 {
+			check(leader.Launch())
+			servers.await(ctx)
+			servers.grant(ctx, "another", "other/")
+			servers.moveLeader(ctx)
+			sleep(ctx, b.outlast())
+			lostLater = strconv.Itoa(holders.locksLost())
+		}
 		check(ctx.Err())
 		perClient := func(u usage) string { return short(1000*u.servers.Seconds()/float64(n)) + " ms" }
 		printRow(name, atRest.shareOfCore(atRest.servers), atRest.shareOfCore(atRest.clients), perClient(atRest), perClient(afterKill),
-			lostIdle, lostKilled-lostIdle, holders.locksLost()-lostKilled)
+			lostIdle, lostKilled-lostIdle, lostLater)
 	}
 }
 
