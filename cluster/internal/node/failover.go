@@ -35,9 +35,6 @@ const (
 	// a round trip each for TCP, TLS and HTTP, and a heartbeat is at least one round trip.
 	dialHeartbeats  = 3
 	probeHeartbeats = 6
-
-	// rounds is how many turns each follower gets. It may ask before the others have noticed, or lack entries.
-	rounds = 8
 )
 
 // ReplaceDeadLeader starts an election whenever the leader's process is gone, until ctx ends.
@@ -120,11 +117,13 @@ func failsProbe(ctx context.Context, urls []string, tls transport.TLSInfo, heart
 }
 
 // campaignInTurns asks for pre-votes in this member's turns, until the leader of the status before is back or replaced.
+// It goes on for an election timeout, because the others may still be probing, and may lack entries that this member has.
 func (n *Node) campaignInTurns(ctx context.Context, r raft.Node, before raft.Status) {
 	followers := slices.DeleteFunc(before.Config.Voters[0].Slice(), func(id uint64) bool { return id == before.Lead }) // sorted
 	term := before.GetTerm()
 	turnTime := n.heartbeat() / 4
-	for turn := 0; turn < rounds*len(followers); turn++ {
+	end := time.Now().Add(n.Server.Cfg.ElectionTimeout())
+	for turn := 0; time.Now().Before(end); turn++ {
 		now := r.Status()
 		switch {
 		case now.Lead != raft.None && now.GetTerm() > before.GetTerm():
