@@ -153,7 +153,7 @@ func TestCloseEndsStreams(t *testing.T) {
 	if got := time.Since(began); got > closeLimit {
 		t.Errorf("close took %v, want less than %v", got, closeLimit)
 	}
-	put(t, etcd, "k", "v")
+	put(t, c.MemberClient(t, (leader+1)%3), "k", "v") // etcd may not have noticed yet that one of its connections is closed
 	if r := <-moving; r.Err() != nil || len(r.Events) != 1 {
 		t.Errorf("watch after a member has closed: got %v, %v, want one event", r.Events, r.Err())
 	}
