@@ -108,7 +108,7 @@ func problemOf(err error) *problem {
 		return known
 	case errors.Is(err, rpctypes.ErrNoSpace):
 		detail := "the store is full: no lock can be taken, and no TTL changed. " +
-			"Holders can still renew with the TTL that they have, release, and delete records. "
+			"Holders can still renew with the TTL that they have, and release. "
 		if errors.Is(err, fencing.ErrUncertain) { // etcd applies the write that exceeds the quota, and returns the same error
 			detail += "If this request is what filled the store, it may have been applied: read before you write again. "
 		}

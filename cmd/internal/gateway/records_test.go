@@ -36,21 +36,19 @@ func TestRecordsOverHTTP(t *testing.T) {
 	a.want(413, "PUT /v1/kv/a?key=k", strings.Repeat("x", 1<<20+1), held)
 }
 
-// A full store refuses every write but those that free space.
+// A full store refuses every write but a release.
 func TestFullStore(t *testing.T) {
 	member := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) { cfg.Quota = 4 << 20 }})
 	a := serve(t, member.Endpoints()...)
 	held := a.take("a", "ttl=60")
 	shared := a.take("b", "ttl=60&shared=true")
 	a.take("c", "ttl=60&session=hold-x")
-	first := a.want(204, "PUT /v1/kv/a?key=0", "v", held)
 	for i, status := 1, 204; status != 507; i++ {
 		r := a.send(fmt.Sprintf("PUT /v1/kv/a?key=%d", i), strings.Repeat("x", 512<<10), held)
 		if status = r.status; status != 204 && status != 507 {
 			t.Fatalf("got %d %s", r.status, r.body)
 		}
 	}
-	read := a.want(200, "GET /v1/kv/a?key=1", "", held)
 	if r := a.want(507, "PUT /v1/kv/a?key=0", "v", held); !strings.Contains(r.body, "may have been applied") {
 		t.Errorf("a write: got %s, want that it may have been applied", r.body)
 	}
@@ -59,10 +57,8 @@ func TestFullStore(t *testing.T) {
 			t.Errorf("a request for a lock: got %s, want a plain refusal", r.body)
 		}
 	}
-	a.want(412, "DELETE /v1/kv/a?key=1", "", held, "Fence-Revision: "+first.header.Get("Fence-Revision"))
-	a.want(204, "DELETE /v1/kv/a?key=1", "", held, "Fence-Revision: "+read.header.Get("Fence-Revision"))
-	a.want(204, "DELETE /v1/kv/a?key=2", "", held)
-	a.want(404, "DELETE /v1/kv/a?key=2", "", held)
+	a.want(507, "DELETE /v1/kv/a?key=1", "", held)
+	a.want(200, "GET /v1/kv/a?key=1", "", held)
 	a.want(204, "DELETE /v1/locks/a", "", held)
 	a.want(204, "DELETE /v1/locks/b", "", shared)
 	a.want(204, "DELETE /v1/locks/c?session=hold-x", "")
