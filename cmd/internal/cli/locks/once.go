@@ -252,8 +252,9 @@ runs.
 
 Choosing the tick:
 
-fencelock starts nothing by itself. Pass the schedule on which cron or a timer starts it.
-The schedule is recorded with the run, so "fencelock jobs" shows when the job is overdue.
+This command starts nothing by itself. Pass the schedule on which cron or a timer starts
+it. The schedule is recorded with the run, so "fencelock jobs" shows when the job is
+overdue.
 
 With --cron, the tick is the most recent scheduled time. The expression has five fields, or
 six if the first is for seconds, or is a name such as @daily. If it restricts both the day
