@@ -91,7 +91,9 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 			failureLog(c).Error("the leader has failed, and will campaign again", "lock", e.Name, "error", err)
 		}
 		wait.Sleep(ctx, pause)
-		term.join(ctx)
+		whileOpen, cancel := core.Until(ctx, core.Of(c).Context())
+		term.join(whileOpen)
+		cancel()
 	}
 }
 

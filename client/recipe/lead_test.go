@@ -328,6 +328,12 @@ func failures(t *testing.T) (*client.Client, <-chan error) {
 // A leader that ignores its context is replaced at its limit, and its call does not keep Lead from returning.
 func TestLeaderThatHangsIsReplaced(t *testing.T) {
 	t.Parallel()
+	t.Run("until it is canceled", func(t *testing.T) { testLeaderThatHangs(t, context.Canceled) })
+	t.Run("until its client is closed", func(t *testing.T) { testLeaderThatHangs(t, client.ErrClosed) })
+}
+
+func testLeaderThatHangs(t *testing.T, end error) {
+	t.Parallel()
 	c, logged := failures(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -343,8 +349,12 @@ func TestLeaderThatHangsIsReplaced(t *testing.T) {
 	unlock(t, hold(t, c, "scheduler"))
 	mustBe(t, "the leader that hangs", first.Err(), client.ErrOverdue)
 	mustBe(t, "the log", receive(t, logged, "the report of the failure"), client.ErrOverdue)
-	cancel()
-	mustBe(t, "Lead", receive(t, ended, "the end of Lead"), context.Canceled)
+	if end == client.ErrClosed {
+		mustBe(t, "Close", c.Close(), nil)
+	} else {
+		cancel()
+	}
+	mustBe(t, "Lead", receive(t, ended, "the end of Lead"), end)
 }
 
 // A leader that fails resigns, reports it, and campaigns again after a back-off.
