@@ -36,7 +36,7 @@ type Job struct {
 	Cron string
 
 	// Every is the period of a job that starts once per period, at any time within it. It must be a number of seconds that
-	// divides a minute, minutes that divide an hour, hours that divide a day, or up to 366 whole days, counted from 1970.
+	// divides a minute, minutes that divide an hour, hours that divide a day, or up to 31 whole days, counted from 1970.
 	Every time.Duration
 
 	// Zone is the schedule's time zone; nil means UTC. It must not be [time.Local], which may differ from host to host.

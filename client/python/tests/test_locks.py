@@ -522,7 +522,7 @@ class TestOnce:
         assert not client.once(name, print, **options).skipped
 
     def test_invalid_periods(self, client, name):
-        for every in None, 0, -1, 1.5, True, "1h", 10**9:
+        for every in None, 0, -1, 1.5, True, "1h", 21_600_000:
             with pytest.raises((TypeError, ValueError), match="every|the period is"):
                 client.once(name, print, every=every)
 

@@ -50,7 +50,7 @@ func (s Schedule) parse() (_ job.Schedule, err error) {
 	}
 	period, err := job.ParseDuration(every)
 	if err != nil || period == 0 {
-		return job.Schedule{}, fmt.Errorf("%w: the period is %.40q: want 1s to a year, as in 30, 5m or 7d", job.ErrInvalidTick, s.Every)
+		return job.Schedule{}, fmt.Errorf("%w: the period is %.40q: want 1s to 31 days, as in 30, 5m or 7d", job.ErrInvalidTick, s.Every)
 	}
 	return job.NewSchedule(period, s.Cron, zone)
 }

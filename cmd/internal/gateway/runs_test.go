@@ -55,7 +55,7 @@ func TestTicksOverHTTP(t *testing.T) {
 	a.want(200, tick+"every=86400&utc_offsets=3600,3600", "").has(t, monday)
 	a.want(400, tick+"every=86400&utc_offsets=3600,7200", "").has(t, "#invalid-tick", "name the zone")
 	a.want(200, tick+"every=7d", "").has(t, `"tick":"2026-01-01T00:00:00Z"`, `"wait":604800`)
-	a.want(400, tick+"every=0", "").has(t, "#invalid-tick", "a year")
+	a.want(400, tick+"every=0", "").has(t, "#invalid-tick", "31 days")
 	a.want(400, tick+"every=2700", "").has(t, "*/45 * * * *")
 	a.want(400, tick+"cron=0+0+30+2+*", "").has(t, "never fires")
 	a.want(400, "GET /v1/tick?now=9999-12-31T23:59:59Z&every=60", "").has(t, "the caller's clock")

@@ -16,8 +16,11 @@ import (
 )
 
 const (
-	day       = 24 * time.Hour
-	maxPeriod = 366 * day
+	day  = 24 * time.Hour
+	year = 366 * day
+
+	// maxPeriod also catches milliseconds that were passed as seconds: 6 hours would be 250 whole days.
+	maxPeriod = 31 * day
 
 	// maxGapYears is the longest time between two ticks: that between the leap days of 2096 and 2104.
 	maxGapYears = 8
@@ -94,7 +97,7 @@ func LoadZone(name string) (*time.Location, error) {
 // hour, so two of its starts would fall into one such period, and the second would be skipped.
 func newPeriodic(period time.Duration, zone *time.Location) (Schedule, error) {
 	if period < time.Second || period > maxPeriod || period%time.Second != 0 {
-		return Schedule{}, fmt.Errorf("the period is %v: want whole seconds, from a second to a year", period)
+		return Schedule{}, fmt.Errorf("the period is %v: want whole seconds, from a second to 31 days, or else a cron expression", period)
 	}
 	unit, larger, symbol, step := day, period, "d", ""
 	switch {
@@ -204,7 +207,7 @@ func (s Schedule) checkHost(offsets []int) error {
 // Offsets returns the UTC offsets that the zone of now has in the coming year, in seconds.
 func Offsets(now time.Time) []int {
 	var offsets []int
-	for ahead := time.Duration(0); ahead <= maxPeriod; ahead += 7 * day {
+	for ahead := time.Duration(0); ahead <= year; ahead += 7 * day {
 		_, offset := now.Add(ahead).Zone()
 		offsets = append(offsets, offset)
 	}
@@ -229,7 +232,7 @@ func (s Schedule) interval(tick time.Time) time.Duration {
 	if s.spec == nil {
 		return s.period
 	}
-	return min(s.next(tick).Sub(tick), maxPeriod)
+	return min(s.next(tick).Sub(tick), year)
 }
 
 // deadlines returns the times by which a run of tick, and one of the next tick, should have succeeded.
@@ -252,7 +255,7 @@ func (s Schedule) deadline(tick time.Time) time.Time {
 // next returns the first tick after t. It searches using last, so that the daylight saving rules are implemented only once.
 func (s Schedule) next(t time.Time) time.Time {
 	after := func(seconds int) time.Time { return time.Unix(t.Unix()+int64(seconds), 0).UTC() }
-	const limit = int(maxGapYears * maxPeriod / time.Second)
+	const limit = int(maxGapYears * year / time.Second)
 	return after(sort.Search(limit, func(seconds int) bool { return s.last(after(seconds)).After(t) }))
 }
 

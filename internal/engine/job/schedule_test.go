@@ -54,7 +54,7 @@ func TestTicks(t *testing.T) {
 		{"0 0 13 * fri", "", "2026-01-12T04:00:00Z", "2026-01-09T00:00:00Z", 4 * day},
 		{"@monthly", "Asia/Kolkata", "2026-02-20T04:00:00Z", "2026-02-01T00:00:00+05:30", 28 * day},
 		{"CRON_TZ=Asia/Tokyo 0 9 * * *", "", "2026-01-05T04:00:00Z", "2026-01-05T09:00:00+09:00", day},
-		{"0 0 29 2 *", berlin, "2104-02-28T00:00:00Z", "2096-02-29T00:00:00+01:00", maxPeriod},
+		{"0 0 29 2 *", berlin, "2104-02-28T00:00:00Z", "2096-02-29T00:00:00+01:00", year},
 
 		// Daylight saving time.
 		{"30 2 * * *", berlin, "2026-03-29T01:59:00+01:00", "2026-03-28T02:30:00+01:00", day - 30*time.Minute},
@@ -85,7 +85,7 @@ func TestScheduleRefusesWhatCouldLoseARun(t *testing.T) {
 		{text: "7h", want: `"0 */7 * * *"`},
 		{text: "90m", want: "give the cron expression"},
 		{text: "36h", want: "whole days"},
-		{text: "8808h", want: "to a year"},
+		{text: "768h", want: "to 31 days"},
 		{text: "0 0 30 2 *", want: "never fires"},
 		{text: ", * * * *", want: "never fires"},
 		{text: "@every 5m", want: "give a period"},

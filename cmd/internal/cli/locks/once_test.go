@@ -356,7 +356,7 @@ func TestWrongUsageOfOnce(t *testing.T) {
 		"once job --tick 0001-01-01T00:00:00Z -- true":      "invalid tick",
 		"once job --every 1h --zone Mars/Olympus -- true":   "unknown zone",
 		"once job --every 1h --zone Local -- true":          "unknown zone",
-		"once job --every 367d -- true":                     "to a year",
+		"once job --every 32d -- true":                      "31 days",
 		"once job --every 45m -- true":                      `"*/45 * * * *"`,
 		"once job --zone UTC --tick " + monday + " -- true": "leave the zone out",
 		"once job --every 1h true":                          `want one NAME, then "--"`,
