@@ -112,7 +112,7 @@ type racer struct {
 func (r racer) run(laps int) {
 	for lap := range laps {
 		r.about(2*lap + 1)
-		list, err := r.do(as(r.token, Read, ""))
+		list, err := r.read()
 		if err != nil {
 			r.book.refused(r.probe, as(r.token, Read, ""), err)
 			return
@@ -129,6 +129,17 @@ func (r racer) run(laps int) {
 		}
 		r.book.note(&r.book.acked, e)
 	}
+}
+
+// read reads the list. A service may abort a read when a newer holder arrives, but must then refuse the next one.
+func (r racer) read() (string, error) {
+	list, err := r.do(as(r.token, Read, ""))
+	if err != nil && !errors.Is(err, fencing.ErrStale) {
+		if _, next := r.do(as(r.token, Read, "")); errors.Is(next, fencing.ErrStale) {
+			return "", next
+		}
+	}
+	return list, err
 }
 
 func (b *ledger) note(list *[]entry, e entry) {
