@@ -61,7 +61,7 @@ func (o Options) request(mode keys.Mode, names ...string) request {
 		mode:    mode,
 		try:     o.Try,
 		limits:  keys.Limits{MaxSilence: o.MaxSilence, MaxDuration: o.MaxDuration},
-		purpose: core.Of(o),
+		purpose: core.Of(o.purposeRef),
 		labels:  o.Labels,
 		value:   o.Value,
 	}
