@@ -13,7 +13,7 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/member/hooks"
+	"github.com/fencelock/fencelock/internal/hooks"
 )
 
 // startMember starts a member for an example. In production, this is "fencelock server".

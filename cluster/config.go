@@ -14,7 +14,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/datadir"
 	"github.com/fencelock/fencelock/cluster/internal/staging"
-	"github.com/fencelock/fencelock/internal/member/logqueue"
+	"github.com/fencelock/fencelock/internal/logqueue"
 	"github.com/fencelock/fencelock/internal/secure/trust"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/monitor"
 	"github.com/fencelock/fencelock/cluster/internal/node"
-	"github.com/fencelock/fencelock/internal/member/logqueue"
+	"github.com/fencelock/fencelock/internal/logqueue"
 )
 
 // MetricsAddr returns the host:port for health and metrics, or "".

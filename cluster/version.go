@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/fencelock/fencelock/internal/member/version"
+	"github.com/fencelock/fencelock/internal/version"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 

@@ -10,8 +10,8 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/internal/admin"
-	"github.com/fencelock/fencelock/internal/member/version"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/version"
 )
 
 func TestMemberReportsItsVersion(t *testing.T) {

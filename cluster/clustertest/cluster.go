@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/internal/member/hooks"
+	"github.com/fencelock/fencelock/internal/hooks"
 )
 
 // Config describes a cluster for a test.

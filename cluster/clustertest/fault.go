@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/internal/member/hooks"
+	"github.com/fencelock/fencelock/internal/hooks"
 )
 
 // Stop closes member i, which transfers leadership and finishes its requests first.

@@ -17,7 +17,7 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cluster/internal/staging"
-	"github.com/fencelock/fencelock/internal/member/hooks"
+	"github.com/fencelock/fencelock/internal/hooks"
 )
 
 func TestMain(m *testing.M) { clustertest.Main(m) }

@@ -51,7 +51,7 @@ var importRules = []struct {
 	{"internal does not use its own facade", "./internal/... -./internal/test/...",
 		"must not import", "./fencing/kv", "./internal/engine/job", "./fencing/kv"},
 	{"only the command and tests reach a member's hooks", "./... -./cluster -./cluster/clustertest -./cmd/... -./test/...",
-		"must not import", "./internal/member/hooks", "./client", "./internal/member/hooks"},
+		"must not import", "./internal/hooks", "./client", "./internal/member/hooks"},
 	{"internal/admin does not link the etcd server", "./internal/admin", "must not link", "go.etcd.io/etcd/server/...",
 		"./internal/admin", "go.etcd.io/etcd/server/v3/embed"},
 	{"only cluster imports the etcd server", "./... -./cluster/...", "must not import", "go.etcd.io/etcd/server/...",

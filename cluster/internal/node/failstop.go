@@ -11,7 +11,7 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
-	"github.com/fencelock/fencelock/internal/member/logqueue"
+	"github.com/fencelock/fencelock/internal/logqueue"
 )
 
 // failStop handles the Fatal and Panic entries in etcd's log. While the member is not

@@ -10,7 +10,7 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
-	build "github.com/fencelock/fencelock/internal/member/version"
+	build "github.com/fencelock/fencelock/internal/version"
 )
 
 // version is the result of "version".

@@ -16,7 +16,7 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
-	"github.com/fencelock/fencelock/internal/member/hooks"
+	"github.com/fencelock/fencelock/internal/hooks"
 	"github.com/fencelock/fencelock/internal/secure/certs"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fencelock/fencelock/config"
-	"github.com/fencelock/fencelock/internal/member/logqueue"
+	"github.com/fencelock/fencelock/internal/logqueue"
 )
 
 // Process has what the operating system provides to a command.

@@ -20,7 +20,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
 	"github.com/fencelock/fencelock/config"
-	"github.com/fencelock/fencelock/internal/member/hooks"
+	"github.com/fencelock/fencelock/internal/hooks"
 	"github.com/fencelock/fencelock/internal/secure/trust"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/admin"
-	"github.com/fencelock/fencelock/internal/member/hooks"
+	"github.com/fencelock/fencelock/internal/hooks"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 

@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
-	"github.com/fencelock/fencelock/internal/member/logqueue"
+	"github.com/fencelock/fencelock/internal/logqueue"
 )
 
 // sink is a log that blocks until open is closed.
