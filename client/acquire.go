@@ -161,6 +161,7 @@ func (l locker) attempt(caller context.Context, req request) (_ *holder, err err
 	// Hold: from now on, the claims last until they are released, or their lease ends.
 	lock := newHolder(ctx, t)
 	if err := s.addLock(lock); err != nil {
+		lock.cancel(err)
 		return nil, err
 	}
 	if lock.watchdog != nil {

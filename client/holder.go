@@ -39,6 +39,15 @@ func newHolder(caller context.Context, t *ticket) *holder {
 	l.watchdog = newWatchdog(t.request.limits, t.session.client.core.Clock)
 	l.watchdogRef = core.RefTo[core.Watchdog](l.watchdog)
 	l.ctx, l.cancel = context.WithCancelCause(l.withValues(context.Background()))
+	if l.watchdog != nil {
+		var held []fencing.Sequencer
+		for _, e := range t.entries {
+			if e.Mode == keys.Exclusive {
+				held = append(held, sequencerOf(e))
+			}
+		}
+		l.ctx = fencing.WithProgress(l.ctx, l.watchdog.advance, held...)
+	}
 	return l
 }
 
@@ -90,6 +99,9 @@ func (l *holder) TTL() time.Duration { return l.session.TTL() }
 // the cause. Only for an exclusive lock does the child also carry a sequencer: a shared lock
 // or a permit has none. Call cancel when the work is done.
 func (l *holder) Bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
+	if l.watchdog != nil {
+		ctx = fencing.WithProgress(ctx, l.watchdog.advance)
+	}
 	return l.bind(l.withValues(ctx))
 }
 
@@ -109,11 +121,8 @@ func (l *holder) bind(ctx context.Context) (bound context.Context, cancel contex
 // a sequencer, because services would mistake it for that of an exclusive holder.
 type sharedKey struct{ lock string }
 
-// withValues returns a child of ctx that carries the claims' tokens and can be used to report progress.
+// withValues returns a child of ctx that carries the claims' tokens.
 func (l *holder) withValues(ctx context.Context) context.Context {
-	if l.watchdog != nil && l.ticket.request.mode != keys.Exclusive { // there is no sequencer to report progress through
-		ctx = fencing.WithProgress(ctx, l.Progress)
-	}
 	for _, e := range l.ticket.entries {
 		switch e.Mode {
 		case keys.Exclusive:

@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/engine/lease"
@@ -20,22 +19,13 @@ import (
 // A lock with a limit gives itself up when its work is overdue, whatever the caller's goroutines do:
 //
 //  1. The lock ends, which cancels its context. This is done by whoever reads the clock first: the lock's own goroutine,
-//     or any call to Err, Progress or Unlock. So after a pause, nothing revives the lock, and no success is recorded.
+//     or any call to Err or Unlock. So after a pause, nothing revives the lock, and no success is recorded.
 //  2. A new goroutine breaks its claims. A break closes the store's fence, and records why, for inspect and the history.
 //  3. That goroutine releases the ticket, which deletes the claims that could not be broken in time. So the next holder
 //     starts in any case, and only the record of the reason can be missing.
 //
 // The session and its other locks are unaffected. Only the holder enforces limits; if its process is paused or
 // dead, the lock ends when the lease expires, as usual.
-
-// Progress reports that the work under this lock has advanced, which resets the [Options.MaxSilence] timer. A
-// fenced write with this lock's token has the same effect, as does calling [fencing.Progress] with a context
-// bound to the lock. Progress sends no request, and does nothing if the lock has no such limit or has ended.
-func (l *holder) Progress() {
-	if l.watchdog != nil && l.Err() == nil {
-		l.watchdog.advance()
-	}
-}
 
 // watchdog measures the time that a lock has left within its limits.
 type watchdog struct {
@@ -155,16 +145,9 @@ func (l *holder) endIfOverdue() (left time.Duration) {
 
 // enforceLimits starts the goroutine of a lock with limits. The caller must have entered the session.
 func (l *holder) enforceLimits() {
-	var stops []func()
-	for _, e := range l.ticket.entries {
-		stops = append(stops, fencing.WatchProgress(sequencerOf(e), l.Progress))
-	}
 	l.session.work.Go(func() {
 		for left := l.endIfOverdue(); left > 0 && wait.Sleep(l.ctx, left); {
 			left = l.endIfOverdue()
-		}
-		for _, stop := range stops {
-			stop()
 		}
 	})
 }

@@ -31,7 +31,7 @@ func TestSilentHolderGivesUp(t *testing.T) {
 	if took := time.Since(began); took < time.Second || l.Context().Err() == nil {
 		t.Errorf("the successor started after %v, and the holder's context has %v; want it canceled first, after 1s", took, l.Context().Err())
 	}
-	l.Progress()
+	fencing.Progress(l.Context())
 	mustBe(t, "the lock", l.Err(), client.ErrLost, client.ErrOverdue)
 	mustBe(t, "Unlock", l.Unlock(bounded(t)), client.ErrLost, client.ErrOverdue)
 	_, err := stored.Put(bounded(t), "k", nil)
@@ -110,7 +110,7 @@ func TestWhatCountsAsProgress(t *testing.T) {
 		duration time.Duration
 		lasts    bool
 	}{
-		"call":     {step: (*client.Lock).Progress, lasts: true},
+		"call":     {step: func(l *client.Lock) { fencing.Progress(l.Context()) }, lasts: true},
 		"write":    {step: put, lasts: true},
 		"read":     {step: func(l *client.Lock) { _, _ = l.KV().Get(context.Background(), "k") }},
 		"duration": {step: put, duration: silence * 3 / 2},

@@ -8,63 +8,53 @@ import (
 
 // Progress reports that the work under ctx has advanced. It resets the MaxSilence timer of every lock that ctx
 // is bound to, or whose sequencer ctx carries. It sends no request, and does nothing if there is no such lock.
+//
+// A fence reports progress after a successful write, but not after a read or a refusal. The fences in this module
+// do it like this, which reaches the writer's lock and no other, whichever context the program has passed:
+//
+//	fencing.Progress(fencing.NewContext(context.Background(), seq))
 func Progress(ctx context.Context) {
-	if report, ok := ctx.Value(progressKey{}).(func()); ok {
-		report()
-	}
+	holders, _ := ctx.Value(progressKey{}).([]*func())
 	for _, seq := range allFromContext(ctx) {
-		ReportWrite(seq)
+		bySequencer.RLock()
+		holders = slices.Concat(holders, bySequencer.holders[seq])
+		bySequencer.RUnlock()
 	}
-}
-
-type progressKey struct{}
-
-// WithProgress returns a child of ctx for which [Progress] also calls report. A lock service uses
-// it for holders that have no sequencer, such as the readers of a shared lock.
-func WithProgress(ctx context.Context, report func()) context.Context {
-	earlier, _ := ctx.Value(progressKey{}).(func())
-	return context.WithValue(ctx, progressKey{}, func() {
-		report()
-		if earlier != nil {
-			earlier()
-		}
-	})
-}
-
-// watchers has an entry for each lock with a MaxSilence limit that this process holds. It is a global table rather than
-// a context value, because a program may pass its sequencer to a fence with any context, and must not lose its lock as
-// a result. A sequencer can have several watchers, because clients of two clusters may be given the same sequencer.
-var watchers struct {
-	sync.RWMutex
-	of map[Sequencer][]*func()
-}
-
-// ReportWrite reports progress for the holder of seq, if the holder is in this process. A fence calls it after a
-// successful write, but not after a read or a refusal. The fences in this module do so, and your own should too.
-func ReportWrite(seq Sequencer) {
-	watchers.RLock()
-	all := watchers.of[seq]
-	watchers.RUnlock()
-	for _, report := range all {
+	for _, report := range holders {
 		(*report)()
 	}
 }
 
-// WatchProgress calls report whenever progress is reported for seq, until stop is called. It is for lock
-// services, and for tests of a fence. report runs in the reporting goroutine, so it must be quick.
-func WatchProgress(seq Sequencer, report func()) (stop func()) {
-	watchers.Lock()
-	defer watchers.Unlock()
-	if watchers.of == nil {
-		watchers.of = map[Sequencer][]*func(){}
+// progressKey is the context key for the report functions of the holders that a context is bound to.
+type progressKey struct{}
+
+// bySequencer has the same functions for a context that only carries a holder's sequencer. It is global because a
+// program may pass its sequencer to a fence with any context, and must not lose its lock as a result. A sequencer
+// can have several holders, because clients of two clusters may be given the same one.
+var bySequencer = struct {
+	sync.RWMutex
+	holders map[Sequencer][]*func()
+}{holders: map[Sequencer][]*func(){}}
+
+// WithProgress is for lock services, and for tests of a fence. It returns a child of ctx for which [Progress] also calls
+// report. Until ctx ends, Progress does so for any other context that carries one of the held sequencers, too.
+// report runs in the reporting goroutine, perhaps more than once, so it must be quick.
+func WithProgress(ctx context.Context, report func(), held ...Sequencer) context.Context {
+	bySequencer.Lock()
+	defer bySequencer.Unlock()
+	for _, seq := range held {
+		bySequencer.holders[seq] = append(bySequencer.holders[seq], &report)
+		context.AfterFunc(ctx, func() { removeHolder(seq, &report) })
 	}
-	watchers.of[seq] = append(slices.Clip(watchers.of[seq]), &report)
-	return func() {
-		watchers.Lock()
-		defer watchers.Unlock()
-		watchers.of[seq] = slices.DeleteFunc(slices.Clone(watchers.of[seq]), func(other *func()) bool { return other == &report })
-		if len(watchers.of[seq]) == 0 {
-			delete(watchers.of, seq)
-		}
+	earlier, _ := ctx.Value(progressKey{}).([]*func())
+	return context.WithValue(ctx, progressKey{}, append(slices.Clip(earlier), &report))
+}
+
+func removeHolder(seq Sequencer, report *func()) {
+	bySequencer.Lock()
+	defer bySequencer.Unlock()
+	bySequencer.holders[seq] = slices.DeleteFunc(bySequencer.holders[seq], func(other *func()) bool { return other == report })
+	if len(bySequencer.holders[seq]) == 0 {
+		delete(bySequencer.holders, seq)
 	}
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe/internal/assign"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 )
 
@@ -304,12 +305,12 @@ func TestPartitionsLeaveAWorkerWhereTheyHang(t *testing.T) {
 	g.maxSilence = time.Second
 	hanging, wake := context.WithCancel(t.Context())
 	defer wake()
-	g.work = func(ctx context.Context, owner string, _ int, l *client.Lock) error {
+	g.work = func(ctx context.Context, owner string, _ int, _ *client.Lock) error {
 		if owner == "hangs" {
 			<-hanging.Done()
 		}
 		for tick := time.Tick(20 * time.Millisecond); ctx.Err() == nil; <-tick {
-			l.Progress()
+			fencing.Progress(ctx)
 		}
 		return nil
 	}

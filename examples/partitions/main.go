@@ -84,7 +84,7 @@ func consume(ctx context.Context, partition int, l *client.Lock) error {
 }
 
 // fetch stands in for your stream. It waits for the message at an offset. If your stream can be quiet for
-// longer than MaxSilence, poll it with a timeout, and call l.Progress after each empty answer.
+// longer than MaxSilence, poll it with a timeout, and call fencing.Progress after each empty answer.
 func fetch(ctx context.Context, partition, offset int) (string, error) {
 	select {
 	case <-time.After(100 * time.Millisecond):

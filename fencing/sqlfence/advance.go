@@ -114,7 +114,7 @@ func (f *Fence) advanceOwn(ctx context.Context, tx querier, guards []string) err
 	}
 	for i, seq := range seqs {
 		if !remembered.repeats(seq, receipts[i]) {
-			fencing.ReportWrite(seq)
+			fencing.Progress(fencing.NewContext(context.Background(), seq))
 		}
 	}
 	remembered.add(seqs, receipts)

@@ -73,7 +73,7 @@ func (s Set) write(ctx context.Context, writes ...write) (resp Response, err err
 		resp, err = s.commit(ctx, writes)
 	}
 	if err == nil {
-		fencing.ReportWrite(first.seq) // the others belong to the same holder
+		fencing.Progress(fencing.NewContext(context.Background(), first.seq)) // the others belong to the same holder
 	}
 	if s.reportRefusal(ctx, err) {
 		for _, kv := range s {

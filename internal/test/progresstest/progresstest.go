@@ -17,7 +17,7 @@ type Holder struct {
 // Watch returns the holder of seq. No other test of the process may use that sequencer at the same time.
 func Watch(t testing.TB, seq fencing.Sequencer) *Holder {
 	h := &Holder{t: t}
-	t.Cleanup(fencing.WatchProgress(seq, func() { h.advanced.Store(true) }))
+	fencing.WithProgress(t.Context(), func() { h.advanced.Store(true) }, seq)
 	return h
 }
 

@@ -25,7 +25,6 @@ type held interface {
 	Deadline() time.Time
 	TTL() time.Duration
 	Claims() []client.Claim
-	Progress()
 	Unlock(context.Context) error
 }
 

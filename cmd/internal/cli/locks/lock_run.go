@@ -61,7 +61,7 @@ func (h *holding) supervise(a *app.App, signals <-chan os.Signal) (supervisor.Re
 		Exited:  func() { core.Of(h).Suspend() }, // a command that has ended in time is not overdue
 	}
 	if h.plan.limits.MaxSilence > 0 {
-		cfg.Progress = h.Progress
+		cfg.Progress = func() { fencing.Progress(h.Context()) }
 	}
 	return supervisor.Run(cfg)
 }
