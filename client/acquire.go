@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -72,7 +72,7 @@ func (l locker) AcquireAll(ctx context.Context, names []string, opts Options) (*
 	if err != nil {
 		return nil, err
 	}
-	set := &LockSet{holder: h, stores: map[string]*kv.KV{}}
+	set := &LockSet{holder: h, stores: map[string]*kvstore.KV{}}
 	for _, e := range h.ticket.entries {
 		set.stores[e.Lock] = h.newStore(e)
 	}

@@ -5,7 +5,7 @@
 //
 //	c, err := client.New(client.Config{Endpoints: []string{"127.0.0.1:2379"}})
 //	…
-//	err = c.Update(ctx, "accounts/42", func(ctx context.Context, tx *client.Tx) error {
+//	err = c.Update(ctx, "accounts/42", func(ctx context.Context, tx kv.Tx) error {
 //		balance, err := tx.Get("balance")
 //		if err != nil {
 //			return err

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
+	"github.com/fencelock/fencelock/fencing/kv"
 )
 
 // New does not connect. The first request shows whether the cluster can be reached.
@@ -292,7 +293,7 @@ func ExampleClient_Update() {
 	defer c.Close()
 
 	deposit := func(amount int) error {
-		return c.Update(ctx, "accounts/42", func(_ context.Context, tx *client.Tx) error {
+		return c.Update(ctx, "accounts/42", func(_ context.Context, tx kv.Tx) error {
 			balance, err := tx.Get("balance")
 			if err != nil {
 				return err
@@ -310,7 +311,7 @@ func ExampleClient_Update() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	err = s.Update(ctx, "accounts/42", func(_ context.Context, tx *client.Tx) error {
+	err = s.Update(ctx, "accounts/42", func(_ context.Context, tx kv.Tx) error {
 		records, err := tx.List("")
 		for _, r := range records {
 			fmt.Printf("%s: %s\n", r.Key, r.Value)
@@ -331,7 +332,7 @@ func ExampleClient_Peek() {
 	c := newClient(endpoints, "a")
 	defer c.Close()
 
-	check(0, c.Update(ctx, "accounts/42", func(_ context.Context, tx *client.Tx) error {
+	check(0, c.Update(ctx, "accounts/42", func(_ context.Context, tx kv.Tx) error {
 		return tx.Put("balance", []byte("10"))
 	}))
 	fmt.Printf("%s\n", check(c.Peek(ctx, "accounts/42", "balance")).Value)

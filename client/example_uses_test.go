@@ -151,7 +151,7 @@ func Example_batch() {
 	c := newClient(endpoints, "batch")
 	defer c.Close()
 
-	add := func(account *kv.KV, amount int) (sum int, err error) {
+	add := func(account kv.KV, amount int) (sum int, err error) {
 		record, err := account.Get(ctx, "balance")
 		if err != nil {
 			return 0, err

@@ -52,7 +52,7 @@ func fenced(h handle) (err error) {
 // service returns a handle for the store that does not check whether the lock is held,
 // like that of a service that was handed the sequencer. It returns nil for kinds without
 // a sequencer.
-func service(c *client.Client, h handle) (*kv.KV, error) {
+func service(c *client.Client, h handle) (kv.KV, error) {
 	switch l := h.(type) {
 	case *client.Lock:
 		return c.KV(l.Sequencer())

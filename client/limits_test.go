@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/fencing/memfence"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -136,7 +137,7 @@ func TestWriteBehindEitherOfTwoLocksIsProgress(t *testing.T) {
 	both := []string{"debit", "credit"}
 	l := must(c.AcquireAll(bounded(t), both, client.Options{MaxSilence: time.Hour}))(t)
 	update := func(names []string, changed string) error {
-		return l.UpdateAll(bounded(t), names, func(_ context.Context, txs *client.Txs) error { return txs.Of(changed).Put("k", nil) })
+		return l.UpdateAll(bounded(t), names, func(_ context.Context, txs kv.Txs) error { return txs.Of(changed).Put("k", nil) })
 	}
 	for what, write := range map[string]func(name string) error{
 		"a put": func(name string) error { return second(l.KVOf(name).Put(bounded(t), "k", nil)) },

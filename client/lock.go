@@ -1,9 +1,7 @@
 package client
 
 import (
-	"context"
 	"fmt"
-	"iter"
 	"slices"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -15,7 +13,7 @@ import (
 // lock again returns a new Lock with a new token. A Lock is safe for concurrent use.
 type Lock struct {
 	*holder
-	store *kv.KV
+	store *kvstore.KV
 }
 
 // Name returns the name of the lock.
@@ -30,33 +28,26 @@ func (l *Lock) Sequencer() fencing.Sequencer { return sequencerOf(l.ticket.entri
 
 // KV returns the records behind this lock's fence. Once the lock has ended, the KV's methods return the same
 // error as Err. If the lock ends just after that check, the store refuses the operation.
-func (l *Lock) KV() *kv.KV { return l.store }
+func (l *Lock) KV() kv.KV { return l.store }
 
 // SharedLock is a lock held together with other readers. Because readers do not exclude each other, a SharedLock
 // has no fencing token and cannot change records. Otherwise it behaves like a [Lock].
 type SharedLock struct {
 	*holder
-	store *kv.KV
-}
-
-// Reader is the read-only subset of [kv.KV].
-type Reader interface {
-	Get(ctx context.Context, key string) (kv.Record, error)
-	List(ctx context.Context, prefix string) ([]kv.Record, error)
-	Scan(ctx context.Context, prefix, after string) iter.Seq2[kv.Record, error]
+	store *kvstore.KV
 }
 
 // Name returns the name of the lock.
 func (l *SharedLock) Name() string { return l.ticket.entries[0].Lock }
 
 // KV is like [Lock.KV], but read-only.
-func (l *SharedLock) KV() Reader { return l.store }
+func (l *SharedLock) KV() kv.Reader { return l.store }
 
 // LockSet is a set of exclusive locks held together. The locks share one token, and losing any of them loses
 // them all. Otherwise a LockSet behaves like a [Lock].
 type LockSet struct {
 	*holder
-	stores map[string]*kv.KV
+	stores map[string]*kvstore.KV
 }
 
 // Names returns the names of the locks, sorted.
@@ -75,7 +66,7 @@ func (l *LockSet) SequencerOf(name string) fencing.Sequencer {
 }
 
 // KVOf is like [Lock.KV] for one of the locks. For any other name, it returns a KV whose methods fail with ErrInvalidName.
-func (l *LockSet) KVOf(name string) *kv.KV {
+func (l *LockSet) KVOf(name string) kv.KV {
 	if store := l.stores[name]; store != nil {
 		return store
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 )
 
@@ -21,7 +22,7 @@ var readers = map[string]func(context.Context, *client.Client) ([]byte, error){
 		return record.Value, err
 	},
 	"Update": func(ctx context.Context, c *client.Client) (n []byte, err error) {
-		err = c.Update(ctx, "orders", func(_ context.Context, tx *client.Tx) (err error) {
+		err = c.Update(ctx, "orders", func(_ context.Context, tx kv.Tx) (err error) {
 			n, err = tx.Get("n")
 			return err
 		})

@@ -12,13 +12,14 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 )
 
 // README.md and docs/go.md show these functions, and chargeFee of examples/fences/sql.go.
 // Tests compare them.
 
 func deposit(ctx context.Context, c *client.Client, amount int) error {
-	return c.Update(ctx, "accounts/42", func(ctx context.Context, tx *client.Tx) error {
+	return c.Update(ctx, "accounts/42", func(ctx context.Context, tx kv.Tx) error {
 		balance, err := tx.Get("balance") // nil if there is none
 		if err != nil {
 			return err
@@ -29,13 +30,13 @@ func deposit(ctx context.Context, c *client.Client, amount int) error {
 }
 
 func transfer(ctx context.Context, c *client.Client, from, to string, amount int) error {
-	return c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs *client.Txs) error {
+	return c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs kv.Txs) error {
 		// Both accounts change, or neither.
 		return errors.Join(book(txs.Of(from), -amount), book(txs.Of(to), amount))
 	})
 }
 
-func book(account *client.Tx, amount int) error {
+func book(account kv.Tx, amount int) error {
 	balance, err := account.Get("balance")
 	if err != nil {
 		return err

@@ -26,11 +26,15 @@ func (l *holder) grant(e queue.Entry) kvstore.Grant {
 
 // KV returns the records behind a lock, for a service that was handed the holder's
 // sequencer. It sends no request.
-func (c *Client) KV(seq fencing.Sequencer) (*kv.KV, error) {
+func (c *Client) KV(seq fencing.Sequencer) (kv.KV, error) {
 	if err := c.core.ErrIfClosed(); err != nil {
 		return nil, err
 	}
-	return kvstore.NewDelegated(c.core, seq)
+	records, err := kvstore.NewDelegated(c.core, seq)
+	if err != nil {
+		return nil, err
+	}
+	return records, nil
 }
 
 // Check returns nil if seq belongs to the current holder. Otherwise it returns a *fencing.StaleError, ErrNotHeld

@@ -87,7 +87,7 @@ func TestStoreAfterAHandOver(t *testing.T) {
 }
 
 // uncertainPut makes a write that gets no answer, and returns the request.
-func (f *faulty) uncertainPut(t *testing.T, records *kv.KV) *pb.TxnRequest {
+func (f *faulty) uncertainPut(t *testing.T, records kv.KV) *pb.TxnRequest {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	rule := f.faults.Set(grpcfault.All, writesRecord("orders"), func(r grpcfault.Request) error {
@@ -101,7 +101,7 @@ func (f *faulty) uncertainPut(t *testing.T, records *kv.KV) *pb.TxnRequest {
 }
 
 // service returns the handle of a service that was handed the sequencer of "orders".
-func (f *faulty) service(t *testing.T) *kv.KV {
+func (f *faulty) service(t *testing.T) kv.KV {
 	t.Helper()
 	records, err := f.client.KV(hold(t, f, "orders").Sequencer())
 	if err != nil {

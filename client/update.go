@@ -17,17 +17,11 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// Tx reads and changes the records of one lock, within [Client.Update].
-type Tx = kv.Tx
-
-// Txs has a [Tx] for each lock, within [Client.UpdateAll].
-type Txs = kv.Txs
-
 // Update reads and changes the records behind a lock. fn reads and writes them through tx. When fn returns nil,
 // its changes are applied atomically. No other update happens in between, and no update is lost, regardless of
 // pauses, crashes and network partitions.
 //
-//	err := c.Update(ctx, "accounts/42", func(ctx context.Context, tx *client.Tx) error {
+//	err := c.Update(ctx, "accounts/42", func(ctx context.Context, tx kv.Tx) error {
 //		balance, err := tx.Get("balance")
 //		if err != nil {
 //			return err
@@ -51,14 +45,14 @@ type Txs = kv.Txs
 // outcome, and so shows whether they were; another client may read before they are applied. Update's other
 // errors are those of [Client.Lock]. Like Lock, Update waits out an outage until it has the lock. If an outage
 // begins after that, it returns ErrUnavailable or ErrLost without having written anything.
-func (l locker) Update(ctx context.Context, name string, fn func(ctx context.Context, tx *Tx) error) error {
-	return l.UpdateAll(ctx, []string{name}, func(ctx context.Context, txs *Txs) error { return fn(ctx, txs.Of(name)) })
+func (l locker) Update(ctx context.Context, name string, fn func(ctx context.Context, tx kv.Tx) error) error {
+	return l.UpdateAll(ctx, []string{name}, func(ctx context.Context, txs kv.Txs) error { return fn(ctx, txs.Of(name)) })
 }
 
 // UpdateAll is like [Client.Update] for the records of several locks. fn's changes are applied atomically, in
 // one commit. fn sees a consistent snapshot of all the records, as if no other update or holder were running.
 //
-//	err := c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs *client.Txs) error {
+//	err := c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs kv.Txs) error {
 //		return errors.Join(add(txs.Of(from), -10), add(txs.Of(to), +10))
 //	})
 //
@@ -66,7 +60,7 @@ func (l locker) Update(ctx context.Context, name string, fn func(ctx context.Con
 // a deadlock. It does not tie up the other locks during a long wait for one of them. An update can name 1 to 25
 // locks ([kv.MaxUpdateLocks]) and change up to 100 records in total. UpdateAll returns ErrInvalidName if a name
 // appears twice.
-func (l locker) UpdateAll(ctx context.Context, names []string, fn func(ctx context.Context, txs *Txs) error) error {
+func (l locker) UpdateAll(ctx context.Context, names []string, fn func(ctx context.Context, txs kv.Txs) error) error {
 	if err := kvstore.CheckLocks(names); err != nil {
 		return err
 	}
@@ -89,31 +83,31 @@ func (l locker) UpdateAll(ctx context.Context, names []string, fn func(ctx conte
 
 // UpdateAll is like [Client.UpdateAll] for locks that are already held, and has the same limits. It atomically changes the
 // records of the named locks, which stay held. If the locks have ended, it returns the same errors as [kv.KV].
-func (l *LockSet) UpdateAll(ctx context.Context, names []string, fn func(ctx context.Context, txs *Txs) error) error {
+func (l *LockSet) UpdateAll(ctx context.Context, names []string, fn func(ctx context.Context, txs kv.Txs) error) error {
 	var set kvstore.Set
 	for _, name := range names {
-		if !slices.Contains(l.ticket.request.names, name) {
+		if l.stores[name] == nil {
 			return fmt.Errorf("update %q: %w: it is not among the %v that are held", name, ErrInvalidName, l.ticket.request)
 		}
-		set = append(set, l.KVOf(name))
+		set = append(set, l.stores[name])
 	}
-	return set.Update(ctx, func(txs *Txs) error { return fn(kvstore.NewContext(ctx, txs), txs) })
+	return set.Update(ctx, func(txs *kvstore.Txs) error { return fn(kvstore.NewContext(ctx, txs), txs) })
 }
 
 // update is one call of UpdateAll.
 type update struct {
 	request request
-	fn      func(ctx context.Context, txs *Txs) error
+	fn      func(ctx context.Context, txs kv.Txs) error
 
 	fnErr          error // the result of fn's last run
 	failedByItself bool  // fn failed for a reason other than a failed read
 }
 
 // run returns a function that calls fn once with ctx and records the result.
-func (u *update) run(ctx context.Context) func(*Txs) error {
-	return func(txs *Txs) error {
+func (u *update) run(ctx context.Context) func(*kvstore.Txs) error {
+	return func(txs *kvstore.Txs) error {
 		u.fnErr = u.fn(kvstore.NewContext(ctx, txs), txs)
-		u.failedByItself = u.fnErr != nil && !kvstore.ReadFailed(txs)
+		u.failedByItself = u.fnErr != nil && !txs.ReadFailed()
 		return u.fnErr
 	}
 }

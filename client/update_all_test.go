@@ -17,7 +17,7 @@ import (
 )
 
 // addTo adds to the record that increment counts in.
-func addTo(tx *client.Tx, amount int) error {
+func addTo(tx kv.Tx, amount int) error {
 	old, err := tx.Get("n")
 	if err != nil {
 		return err
@@ -27,8 +27,8 @@ func addTo(tx *client.Tx, amount int) error {
 }
 
 // move returns the function that moves 1 from one lock's record to another's.
-func move(from, to string) func(context.Context, *client.Txs) error {
-	return func(_ context.Context, txs *client.Txs) error {
+func move(from, to string) func(context.Context, kv.Txs) error {
+	return func(_ context.Context, txs kv.Txs) error {
 		return errors.Join(addTo(txs.Of(from), -1), addTo(txs.Of(to), +1))
 	}
 }
@@ -64,7 +64,7 @@ func TestUpdateAllDependsOnlyOnWhatItHasSeen(t *testing.T) {
 	runs := 0
 	for _, keysOf := range []func(lock string) []string{func(string) []string { return names }, func(lock string) []string { return []string{lock} }} {
 		runs = 0
-		require.NoError(t, c.UpdateAll(bounded(t), names, func(_ context.Context, txs *client.Txs) error {
+		require.NoError(t, c.UpdateAll(bounded(t), names, func(_ context.Context, txs kv.Txs) error {
 			runs++
 			for _, lock := range names {
 				for _, key := range keysOf(lock) {
@@ -94,8 +94,8 @@ func TestTransfersAmidEverything(t *testing.T) {
 		order := rand.Perm(len(accounts))
 		return []string{accounts[order[0]], accounts[order[1]]}
 	}
-	touch := func(tx *client.Tx) error { return addTo(tx, 0) } // overwrites a transfer that it has missed
-	audit := func(_ context.Context, txs *client.Txs) error {
+	touch := func(tx kv.Tx) error { return addTo(tx, 0) } // overwrites a transfer that it has missed
+	audit := func(_ context.Context, txs kv.Txs) error {
 		sum := 0
 		for _, account := range accounts {
 			value, err := txs.Of(account).Get("n")
@@ -122,7 +122,7 @@ func TestTransfersAmidEverything(t *testing.T) {
 			},
 			func(ctx context.Context, _ []string) error { return c.UpdateAll(ctx, accounts, audit) },
 			func(ctx context.Context, names []string) error {
-				return c.Update(ctx, names[0], func(_ context.Context, tx *client.Tx) error { return touch(tx) })
+				return c.Update(ctx, names[0], func(_ context.Context, tx kv.Tx) error { return touch(tx) })
 			},
 			func(ctx context.Context, names []string) error {
 				set, err := c.AcquireAll(ctx, names, client.Options{})
@@ -165,14 +165,14 @@ func TestUpdateAllDependsOnWhatItOnlyReads(t *testing.T) {
 	names := []string{"read", "written"}
 	require.NoError(t, c.UpdateAll(bounded(t), names, move("read", "written")))
 	var seen []string
-	require.NoError(t, c.UpdateAll(bounded(t), names, func(_ context.Context, txs *client.Txs) error {
+	require.NoError(t, c.UpdateAll(bounded(t), names, func(_ context.Context, txs kv.Txs) error {
 		value, err := txs.Of("read").Get("new")
 		if err != nil {
 			return err
 		}
 		if seen = append(seen, string(value)); len(seen) == 1 {
 			require.NoError(t, elsewhere(func() error {
-				return c.Update(bounded(t), "read", func(_ context.Context, tx *client.Tx) error { return tx.Put("new", []byte("x")) })
+				return c.Update(bounded(t), "read", func(_ context.Context, tx kv.Tx) error { return tx.Put("new", []byte("x")) })
 			}))
 		}
 		return txs.Of("written").Put("copy", value)
@@ -188,7 +188,7 @@ func TestUpdateAllWaitsForEachHolder(t *testing.T) {
 	cluster := oneMember(t)
 	etcd, holder, payer := cluster.Client(t), member(t, cluster, "holder"), member(t, cluster, "payer")
 	names := []string{"a", "b", "c"}
-	deposit := func(_ context.Context, txs *client.Txs) error {
+	deposit := func(_ context.Context, txs kv.Txs) error {
 		return errors.Join(addTo(txs.Of("a"), 1), addTo(txs.Of("b"), 1), addTo(txs.Of("c"), 1))
 	}
 	require.NoError(t, payer.UpdateAll(bounded(t), names, deposit)) // without fences, it would take the locks anyway
@@ -239,7 +239,7 @@ func TestUpdateAllOfAHolder(t *testing.T) {
 	require.NoError(t, set.Err())
 	mustBe(t, "a lock that it does not hold", set.UpdateAll(bounded(t), []string{"a", "x"}, move("a", "x")), client.ErrInvalidName)
 
-	err := set.UpdateAll(bounded(t), names, func(ctx context.Context, txs *client.Txs) error {
+	err := set.UpdateAll(bounded(t), names, func(ctx context.Context, txs kv.Txs) error {
 		return errors.Join(move("a", "b")(ctx, txs), c.Break(bounded(t), client.Claim{Lock: "b", Token: set.Token()}, ""))
 	})
 	if !errors.Is(err, client.ErrStale) && !errors.Is(err, client.ErrLost) {
@@ -258,7 +258,7 @@ func TestLargestUpdateAll(t *testing.T) {
 	for i := range kv.MaxUpdateLocks {
 		names = append(names, fmt.Sprint("account/", i))
 	}
-	fill := func(_ context.Context, txs *client.Txs) error {
+	fill := func(_ context.Context, txs kv.Txs) error {
 		for i := range kv.MaxChanges {
 			if _, err := txs.Of(names[0]).Get("0"); err != nil {
 				return err
@@ -276,8 +276,8 @@ func TestUpdateAllRefusesBadInput(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	etcd, c := cluster.Client(t), member(t, cluster, "a")
-	careless := func(more func(*client.Txs)) func(context.Context, *client.Txs) error {
-		return func(_ context.Context, txs *client.Txs) error {
+	careless := func(more func(kv.Txs)) func(context.Context, kv.Txs) error {
+		return func(_ context.Context, txs kv.Txs) error {
 			_ = addTo(txs.Of("a"), 1)
 			more(txs)
 			return nil
@@ -285,14 +285,14 @@ func TestUpdateAllRefusesBadInput(t *testing.T) {
 	}
 	for want, test := range map[string]struct {
 		names []string
-		more  func(*client.Txs)
+		more  func(kv.Txs)
 	}{
 		"update 0 locks":        {nil, nil},
 		"update 26 locks":       {strings.Split("abcdefghijklmnopqrstuvwxyz", ""), nil},
 		`"a" is named twice`:    {[]string{"a", "b", "a"}, nil},
 		`"#" is not allowed`:    {[]string{"a", "#"}, nil},
-		`"c" is not among them`: {[]string{"a", "b"}, func(txs *client.Txs) { _ = addTo(txs.Of("c"), 1) }},
-		"more than 100 records": {[]string{"a", "b"}, func(txs *client.Txs) {
+		`"c" is not among them`: {[]string{"a", "b"}, func(txs kv.Txs) { _ = addTo(txs.Of("c"), 1) }},
+		"more than 100 records": {[]string{"a", "b"}, func(txs kv.Txs) {
 			for i := range kv.MaxChanges {
 				_ = txs.Of("b").Put(fmt.Sprint(i), nil)
 			}
@@ -315,12 +315,12 @@ func TestNestedUpdateWithAnotherContext(t *testing.T) {
 		set, l := must(c.AcquireAll(ctx, []string{prefix + "/a", prefix + "/b"}, client.Options{}))(t), hold(t, c, prefix+"/c")
 		return map[string]func(func() error) error{
 			"Update": func(body func() error) error {
-				return c.Update(ctx, prefix+"/d", func(context.Context, *client.Tx) error { return body() })
+				return c.Update(ctx, prefix+"/d", func(context.Context, kv.Tx) error { return body() })
 			},
 			"LockSet.UpdateAll": func(body func() error) error {
-				return set.UpdateAll(ctx, set.Names(), func(context.Context, *client.Txs) error { return body() })
+				return set.UpdateAll(ctx, set.Names(), func(context.Context, kv.Txs) error { return body() })
 			},
-			"KV.Update": func(body func() error) error { return l.KV().Update(ctx, func(*client.Tx) error { return body() }) },
+			"KV.Update": func(body func() error) error { return l.KV().Update(ctx, func(kv.Tx) error { return body() }) },
 		}
 	}
 	var deep func(depth int, call func() error) error

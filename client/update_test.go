@@ -22,7 +22,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-func increment(_ context.Context, tx *client.Tx) error {
+func increment(_ context.Context, tx kv.Tx) error {
 	old, err := tx.Get("n")
 	if err != nil {
 		return err
@@ -154,7 +154,7 @@ func TestUpdateIsAppliedOnce(t *testing.T) {
 		return grpcfault.Hang(r)
 	})
 	runs := 0
-	err := f.Update(ctx, "orders", func(ctx context.Context, tx *client.Tx) error {
+	err := f.Update(ctx, "orders", func(ctx context.Context, tx kv.Tx) error {
 		runs++
 		return increment(ctx, tx)
 	})
@@ -176,7 +176,7 @@ func TestUpdateThatFails(t *testing.T) {
 	c := member(t, cluster, "a")
 	no := errors.New("no")
 	for _, fence := range []bool{false, true} {
-		err := c.Update(t.Context(), "orders", func(ctx context.Context, tx *client.Tx) error {
+		err := c.Update(t.Context(), "orders", func(ctx context.Context, tx kv.Tx) error {
 			return errors.Join(increment(ctx, tx), no)
 		})
 		mustBe(t, "Update", err, no)
@@ -190,7 +190,7 @@ func TestUpdateThatFails(t *testing.T) {
 	}
 	func() {
 		defer func() { _ = recover() }()
-		_ = c.Update(t.Context(), "orders", func(context.Context, *client.Tx) error { panic("no") })
+		_ = c.Update(t.Context(), "orders", func(context.Context, kv.Tx) error { panic("no") })
 	}()
 	awaitQueue(t, etcd, "orders", 0)
 }
@@ -203,12 +203,12 @@ func TestFirstReadsThatCross(t *testing.T) {
 	var f grpcfault.Injector
 	c, other := connect(t, client.Config{Etcd: through(t, &f, cluster)}), member(t, cluster, "b")
 	for _, c := range []*client.Client{other, c} { // so that there is a fence, and no count yet
-		if err := c.Update(t.Context(), "orders", func(_ context.Context, tx *client.Tx) error { return tx.Put("another", nil) }); err != nil {
+		if err := c.Update(t.Context(), "orders", func(_ context.Context, tx kv.Tx) error { return tx.Put("another", nil) }); err != nil {
 			t.Fatal(err)
 		}
 	}
 	runs := 0
-	err := c.Update(t.Context(), "orders", func(ctx context.Context, tx *client.Tx) error {
+	err := c.Update(t.Context(), "orders", func(ctx context.Context, tx kv.Tx) error {
 		runs++
 		if runs > 1 {
 			return increment(ctx, tx)
@@ -240,7 +240,7 @@ func TestTxSeesItsOwnWrites(t *testing.T) {
 	cluster := oneMember(t)
 	c := member(t, cluster, "a")
 	for range 2 { // with the lock, and without
-		err := c.Update(t.Context(), "orders", func(_ context.Context, tx *client.Tx) error {
+		err := c.Update(t.Context(), "orders", func(_ context.Context, tx kv.Tx) error {
 			old, err := tx.List("")
 			for _, r := range old {
 				err = errors.Join(err, tx.Delete(r.Key))
@@ -271,7 +271,7 @@ func TestUpdateOfABrokenLock(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	c, breaker := member(t, cluster, "a"), member(t, cluster, "b")
-	err := c.Update(t.Context(), "orders", func(ctx context.Context, tx *client.Tx) error {
+	err := c.Update(t.Context(), "orders", func(ctx context.Context, tx kv.Tx) error {
 		if err := increment(ctx, tx); err != nil {
 			return err
 		}
@@ -297,7 +297,7 @@ func TestUpdateWithinItself(t *testing.T) {
 	cluster := oneMember(t)
 	c := member(t, cluster, "a")
 	for range 2 { // the first one takes the lock
-		err := c.Update(t.Context(), "orders", func(ctx context.Context, tx *client.Tx) error {
+		err := c.Update(t.Context(), "orders", func(ctx context.Context, tx kv.Tx) error {
 			if err := increment(ctx, tx); err != nil {
 				return err
 			}
@@ -316,7 +316,7 @@ func TestCloseEndsAnUpdate(t *testing.T) {
 	for _, first := range []bool{true, false} { // the first one takes the lock
 		c := member(t, cluster, "a")
 		closed := make(chan error, 1)
-		err := c.Update(context.Background(), "orders", func(ctx context.Context, tx *client.Tx) error {
+		err := c.Update(context.Background(), "orders", func(ctx context.Context, tx kv.Tx) error {
 			if err := increment(ctx, tx); err != nil {
 				return err
 			}
@@ -346,9 +346,9 @@ func TestUseOfATx(t *testing.T) {
 	t.Parallel()
 	cluster := oneMember(t)
 	c := member(t, cluster, "a")
-	var leaked *client.Tx
+	var leaked kv.Tx
 	for range 2 { // the first one takes the lock
-		err := c.Update(t.Context(), "orders", func(_ context.Context, tx *client.Tx) error {
+		err := c.Update(t.Context(), "orders", func(_ context.Context, tx kv.Tx) error {
 			leaked = tx
 			var writing sync.WaitGroup
 			for i := range 50 {
@@ -369,7 +369,7 @@ func TestUseOfATx(t *testing.T) {
 	if err := leaked.Put("late", nil); err == nil {
 		t.Error("a put after the end was taken")
 	}
-	err := c.Update(t.Context(), "orders", func(_ context.Context, tx *client.Tx) error {
+	err := c.Update(t.Context(), "orders", func(_ context.Context, tx kv.Tx) error {
 		for i := range kv.MaxChanges + 1 {
 			_ = tx.Put("more"+strconv.Itoa(i), nil)
 		}
@@ -393,13 +393,13 @@ func TestUpdateThatIsOvertakenRunsAgain(t *testing.T) {
 	cluster := oneMember(t)
 	etcd := cluster.Client(t)
 	a, b := member(t, cluster, "a"), member(t, cluster, "b")
-	none := func(_ context.Context, tx *client.Tx) error { return tx.Delete("n") }
+	none := func(_ context.Context, tx kv.Tx) error { return tx.Delete("n") }
 	for _, name := range []string{"an update", "a holder", "a service"} {
 		if err := b.Update(t.Context(), "orders", none); err != nil { // from now on, there is a fence, but no count to compare
 			t.Fatal(err)
 		}
 		runs := 0
-		err := a.Update(t.Context(), "orders", func(ctx context.Context, tx *client.Tx) error {
+		err := a.Update(t.Context(), "orders", func(ctx context.Context, tx kv.Tx) error {
 			err := increment(ctx, tx)
 			runs++
 			if runs == 1 && err == nil {
@@ -424,7 +424,7 @@ func TestUpdateWithinAnother(t *testing.T) {
 	s := session(t, c, time.Minute)
 	var kept context.Context
 	for range 2 { // the first one takes the lock
-		require.NoError(t, c.Update(bounded(t), "from", func(ctx context.Context, tx *client.Tx) error {
+		require.NoError(t, c.Update(bounded(t), "from", func(ctx context.Context, tx kv.Tx) error {
 			kept = context.WithoutCancel(ctx)
 			mustBe(t, "the same client", c.Update(ctx, "to", increment), client.ErrNestedUpdate)
 			mustBe(t, "another client", other.Update(ctx, "to", increment), client.ErrNestedUpdate)
@@ -467,7 +467,7 @@ func TestErrorsOfOtherLocks(t *testing.T) {
 	cluster := oneMember(t)
 	other := member(t, cluster, "b")
 	var overtaken error
-	require.NoError(t, other.Update(bounded(t), "other", func(_ context.Context, tx *client.Tx) error {
+	require.NoError(t, other.Update(bounded(t), "other", func(_ context.Context, tx kv.Tx) error {
 		_, err := tx.Get("n") // the first run finds no fence
 		overtaken = cmp.Or(overtaken, err)
 		return err
@@ -485,7 +485,7 @@ func TestErrorsOfOtherLocks(t *testing.T) {
 	for _, foreign := range []error{overtaken, l.Err()} {
 		for _, wantRuns := range []int{1, 2} { // without the lock, and with it
 			runs := 0
-			err := c.Update(bounded(t), "orders", func(_ context.Context, tx *client.Tx) error {
+			err := c.Update(bounded(t), "orders", func(_ context.Context, tx kv.Tx) error {
 				runs++
 				if runs < wantRuns {
 					return second(tx.Get("n"))
@@ -510,7 +510,7 @@ func TestErrorsOfOtherLocks(t *testing.T) {
 func TestOwnErrorOutlivesTheSession(t *testing.T) {
 	t.Parallel()
 	s := session(t, member(t, oneMember(t), "a"), time.Minute)
-	err := s.Update(bounded(t), "orders", func(context.Context, *client.Tx) error {
+	err := s.Update(bounded(t), "orders", func(context.Context, kv.Tx) error {
 		require.NoError(t, s.Close())
 		return errOfFn
 	})
@@ -521,10 +521,10 @@ func TestOwnErrorOutlivesTheSession(t *testing.T) {
 func TestUpdateReturnsAnotherFencesOutage(t *testing.T) {
 	t.Parallel()
 	c, ctx := member(t, oneMember(t), "a"), bounded(t)
-	put := func(_ context.Context, tx *client.Tx) error { return tx.Put("k", nil) }
+	put := func(_ context.Context, tx kv.Tx) error { return tx.Put("k", nil) }
 	require.NoError(t, c.Update(ctx, "orders", put)) // from now on, an update needs no lock
 	outage, runs := fmt.Errorf("redis: %w", fencing.ErrUnavailable), 0
-	err := c.Update(ctx, "orders", func(_ context.Context, tx *client.Tx) error {
+	err := c.Update(ctx, "orders", func(_ context.Context, tx kv.Tx) error {
 		runs++
 		_, err := tx.Get("k")
 		return cmp.Or(err, outage)

@@ -28,11 +28,11 @@ var (
 	ErrInvalidQuery = errors.New("invalid query")
 )
 
-// Kind is the type of an event. It is a string type with one method, which reports whether an event of this kind
-// ends a claim:
-//
-//	Ends() bool
-type Kind = wire.Kind
+// Kind is the type of an event.
+type Kind string
+
+// Ends reports whether a claim is gone after an event of this kind.
+func (k Kind) Ends() bool { return wire.Kind(k).Ends() }
 
 // The kinds of events that are about a claim.
 const (
@@ -113,7 +113,7 @@ func eventOf(e wire.Event) Event {
 	return Event{
 		Time:         e.Time,
 		Revision:     e.Revision,
-		Kind:         e.Kind,
+		Kind:         Kind(e.Kind),
 		Late:         e.Late,
 		Lock:         e.Lock,
 		Mode:         e.Mode,

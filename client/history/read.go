@@ -133,8 +133,8 @@ func (q Query) request(space keys.Space) (wire.Request, error) {
 		if kind == Admin && (q.Name != "" || q.Prefix != "") {
 			return req, fmt.Errorf("%w: administrative actions do not belong to a lock; leave out the name or prefix", ErrInvalidQuery)
 		}
-		if !slices.Contains(req.Kinds, kind) {
-			req.Kinds = append(req.Kinds, kind)
+		if !slices.Contains(req.Kinds, wire.Kind(kind)) {
+			req.Kinds = append(req.Kinds, wire.Kind(kind))
 		}
 	}
 	if q.Cursor != "" {

@@ -14,6 +14,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/metrics"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -173,7 +174,7 @@ func TestAcquisitions(t *testing.T) {
 	}
 	outcomes["hold_seconds"] = 4 // the second Unlock does not count
 	b.want(t, outcomes)
-	if err := b.Update(t.Context(), "secret-name", func(_ context.Context, tx *client.Tx) error { return tx.Put("k", nil) }); err != nil {
+	if err := b.Update(t.Context(), "secret-name", func(_ context.Context, tx kv.Tx) error { return tx.Put("k", nil) }); err != nil {
 		t.Fatal(err)
 	}
 	if updated, timed := b.value(t, "updates_total", "updated"), b.value(t, "update_seconds", ""); updated != 1 || timed != 1 {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing/kv"
 )
 
 func TestMain(m *testing.M) { clustertest.Main(m) }
@@ -262,7 +263,7 @@ func must[H any](h H, err error) func(testing.TB) H {
 }
 
 // addTo adds to the record that increment counts in.
-func addTo(tx *client.Tx, amount int) error {
+func addTo(tx kv.Tx, amount int) error {
 	old, err := tx.Get("n")
 	if err != nil {
 		return err

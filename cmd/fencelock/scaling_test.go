@@ -28,6 +28,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/filefence"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/test/docpage"
@@ -273,7 +274,7 @@ func TestMovePrefix(t *testing.T) {
 	// Clients at the wrong cluster are refused.
 	_, err = forgotten.Lock(ctx, "orders/17")
 	wantError(t, "a forgotten client's Lock", err, rpctypes.ErrPermissionDenied)
-	err = forgotten.Update(ctx, "orders/17", func(_ context.Context, tx *client.Tx) error { return tx.Put("token", nil) })
+	err = forgotten.Update(ctx, "orders/17", func(_ context.Context, tx kv.Tx) error { return tx.Put("token", nil) })
 	wantError(t, "a forgotten client's Update", err, rpctypes.ErrPermissionDenied)
 	_, err = forgotten.Semaphore("orders/uploads", 2).Acquire(ctx, client.Options{})
 	wantError(t, "a forgotten client's permit", err, rpctypes.ErrPermissionDenied)
@@ -297,7 +298,7 @@ func TestMoveCalledOff(t *testing.T) {
 	r, ctx := newRunbook(t), t.Context()
 	defer r.closeClients()
 	billing := r.client("billing", r.old)
-	put := func(_ context.Context, tx *client.Tx) error { return tx.Put("state", []byte("paid")) }
+	put := func(_ context.Context, tx kv.Tx) error { return tx.Put("state", []byte("paid")) }
 	require.NoError(t, billing.Update(ctx, "orders/17", put))
 
 	r.step("1.")
@@ -355,7 +356,7 @@ func BenchmarkStore(b *testing.B) {
 			return c.Do(ctx, name(i), func(context.Context, *client.Lock) error { return nil })
 		}},
 		{"update", func(ctx context.Context, c *client.Client, i int) error {
-			return c.Update(ctx, name(0), func(_ context.Context, tx *client.Tx) error { return tx.Put("state", make([]byte, 100)) })
+			return c.Update(ctx, name(0), func(_ context.Context, tx kv.Tx) error { return tx.Put("state", make([]byte, 100)) })
 		}},
 		{"held", func(ctx context.Context, c *client.Client, i int) error {
 			_, err := c.Lock(ctx, name(i))
@@ -424,7 +425,7 @@ func BenchmarkDistance(b *testing.B) {
 
 			var s *client.Session
 			var l *client.Lock
-			increment := func(_ context.Context, tx *client.Tx) error {
+			increment := func(_ context.Context, tx kv.Tx) error {
 				value, err := tx.Get("n")
 				if err != nil {
 					return err

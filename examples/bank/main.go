@@ -17,6 +17,7 @@ import (
 	"syscall"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing/kv"
 )
 
 const openingBalance = 100
@@ -69,7 +70,7 @@ func run(ctx context.Context, cfg client.Config) error {
 
 // transfer changes both accounts, or neither. The order of the names cannot cause a deadlock.
 func transfer(ctx context.Context, c *client.Client, from, to string, amount int) error {
-	return c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs *client.Txs) error {
+	return c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs kv.Txs) error {
 		if err := add(txs.Of(from), -amount); err != nil {
 			return err
 		}
@@ -79,7 +80,7 @@ func transfer(ctx context.Context, c *client.Client, from, to string, amount int
 
 // total reads all accounts as they are at one moment.
 func total(ctx context.Context, c *client.Client) (sum int, err error) {
-	err = c.UpdateAll(ctx, accounts, func(ctx context.Context, txs *client.Txs) error {
+	err = c.UpdateAll(ctx, accounts, func(ctx context.Context, txs kv.Txs) error {
 		sum = 0 // this function may run more than once
 		for _, account := range accounts {
 			n, err := balance(txs.Of(account))
@@ -93,7 +94,7 @@ func total(ctx context.Context, c *client.Client) (sum int, err error) {
 	return sum, err
 }
 
-func add(tx *client.Tx, amount int) error {
+func add(tx kv.Tx, amount int) error {
 	n, err := balance(tx)
 	if err != nil {
 		return err
@@ -104,7 +105,7 @@ func add(tx *client.Tx, amount int) error {
 	return tx.Put("balance", []byte(strconv.Itoa(n+amount)))
 }
 
-func balance(tx *client.Tx) (int, error) {
+func balance(tx kv.Tx) (int, error) {
 	value, err := tx.Get("balance")
 	if err != nil {
 		return 0, err

@@ -14,6 +14,7 @@ import (
 	"github.com/fencelock/fencelock/client/hold"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/httpfence"
+	"github.com/fencelock/fencelock/fencing/kv"
 )
 
 const (
@@ -94,7 +95,7 @@ func (b *backend) write(ctx context.Context, lock, id string, state []byte) erro
 	if err != nil {
 		return err
 	}
-	return b.updateGrant(ctx, seq, id, func(tx *client.Tx, g *grant) error {
+	return b.updateGrant(ctx, seq, id, func(tx kv.Tx, g *grant) error {
 		if *next.Serial > g.Serial {
 			g.Serial = *next.Serial
 			return tx.Put(stateKey, state)
@@ -139,7 +140,7 @@ func (b *backend) acquire(ctx context.Context, lock string, info lockInfo, label
 	} else if err != nil {
 		return fencing.Sequencer{}, err
 	}
-	err = b.updateGrant(ctx, held.Sequencer, info.ID, func(*client.Tx, *grant) error { return nil })
+	err = b.updateGrant(ctx, held.Sequencer, info.ID, func(kv.Tx, *grant) error { return nil })
 	if errors.Is(err, fencing.ErrNotHeld) { // a duplicate has locked and unlocked since this request began
 		_ = hold.Release(ctx, b.client, held.Sequencer)
 	}
@@ -177,12 +178,12 @@ func (b *backend) sequencer(ctx context.Context, lock, id string) (fencing.Seque
 }
 
 // updateGrant commits fn's changes together with an ID's grant, behind the fence. A new ID gets the token of seq.
-func (b *backend) updateGrant(ctx context.Context, seq fencing.Sequencer, id string, fn func(*client.Tx, *grant) error) error {
+func (b *backend) updateGrant(ctx context.Context, seq fencing.Sequencer, id string, fn func(kv.Tx, *grant) error) error {
 	records, err := b.client.KV(seq)
 	if err != nil {
 		return err
 	}
-	return records.Update(ctx, func(tx *client.Tx) error {
+	return records.Update(ctx, func(tx kv.Tx) error {
 		g := grant{Token: seq.Token, Serial: -1}
 		value, err := tx.Get(grantKey(id))
 		if value != nil {

@@ -6,6 +6,9 @@
 // Once a newer holder has acquired the lock, an older one can therefore neither read nor write, no matter how
 // long it was paused. Each write is applied at most once, even if messages are lost, delayed or duplicated.
 //
+// Package client provides the implementations of the interfaces here. They may gain methods, so a test's
+// stand-in should embed the one that it implements.
+//
 // # Errors
 //
 // The fence refuses an operation with a [*fencing.StaleError], which names the newer token, or with
@@ -23,86 +26,98 @@
 // records with etcd's client.
 package kv
 
-import "github.com/fencelock/fencelock/internal/engine/kvstore"
+import (
+	"context"
+	"errors"
+	"iter"
 
-// These limits keep an update within the 128 operations that etcd allows in a transaction by default.
+	"github.com/fencelock/fencelock/fencing"
+)
+
+// etcd's default limit is 128 operations in a transaction. An update needs one for each change, one
+// for each lock, and a few for its session.
 const (
-	// MaxChanges is how many records one update can change across all its locks: 100.
-	MaxChanges = kvstore.MaxChanges
+	// MaxChanges is how many records one update can change across all its locks.
+	MaxChanges = 100
 
-	// MaxUpdateLocks is how many locks one update can span: 25.
-	MaxUpdateLocks = kvstore.MaxUpdateLocks
+	// MaxUpdateLocks is how many locks one update can span.
+	MaxUpdateLocks = 25
 )
 
 // ErrConflict means that somebody else with the same token kept writing behind the fence while a write
 // was being prepared. Nothing was written.
-var ErrConflict = kvstore.ErrConflict
+var ErrConflict = errors.New("another write came first")
 
-// Record is one key behind a fence. It has these fields:
-//
-//	Key      string
-//	Value    []byte
-//	Revision int64 // the revision of its last change; 0 if there is no such key
-//	Found    bool
-type Record = kvstore.Record
+// Record is one key behind a fence.
+type Record struct {
+	Key      string
+	Value    []byte
+	Revision int64 // the revision of its last change; 0 if there is no such key
+	Found    bool
+}
 
-// KV reads and writes the records behind one lock, with one token. It is safe for concurrent use. It has these methods:
-//
-//	Get(ctx context.Context, key string) (Record, error)
-//
-// Get reads one record. A missing record is not an error; see Record.Found.
-//
-//	List(ctx context.Context, prefix string) ([]Record, error)
-//	Scan(ctx context.Context, prefix, after string) iter.Seq2[Record, error]
-//
-// List reads the records whose keys begin with prefix, sorted by key, in one request. For many or large records,
-// use Scan, which reads them page by page and applies the request timeout to each page. If after is not empty,
-// Scan starts after that key. On failure, Scan yields an error and stops.
-//
-//	Put(ctx context.Context, key string, value []byte) (revision int64, err error)
-//	Delete(ctx context.Context, key string) (deleted bool, err error)
-//
-// Put writes one record and returns the revision of the write. Delete removes one record and reports whether it
-// existed. Both fail if the store is full; use "fencelock store purge" to make room.
-//
-//	Update(ctx context.Context, fn func(tx *Tx) error) error
-//
-// Update calls fn and atomically applies the changes that fn made through tx. If fn returns an error, Update
-// writes nothing and returns that error. The same happens if one of tx's methods fails, even if fn ignores the
-// failure. When called inside another update, Update returns client.ErrNestedUpdate.
-//
-// If another writer with the same token changes a record that fn has read, Update reruns fn with backoff, and returns
-// [ErrConflict] after about ten seconds. fn must therefore be safe to run more than once. Writes to other records do not
-// cause a conflict, unless fn has read more than about 90 records or the KV was created from a sequencer.
-//
-//	Advance(ctx context.Context) error
-//	Sequencer() fencing.Sequencer
-//
-// Advance passes the fence without reading anything, and returns nil if the token is the holder's. Sequencer returns
-// the name of the lock, and the token with which the records are read and written.
-type KV = kvstore.KV
+// Reader reads the records behind one lock. It is safe for concurrent use.
+type Reader interface {
+	// Get reads one record. A missing record is not an error; see [Record.Found].
+	Get(ctx context.Context, key string) (Record, error)
+
+	// List reads the records whose keys begin with prefix, sorted by key, in one request. For many or
+	// large records, use Scan.
+	List(ctx context.Context, prefix string) ([]Record, error)
+
+	// Scan yields the records that List would return, but reads them page by page, and applies the request timeout
+	// to each page. If after is not empty, Scan starts after that key. On failure, it yields an error and stops.
+	Scan(ctx context.Context, prefix, after string) iter.Seq2[Record, error]
+}
+
+// KV reads and writes the records behind one lock, with one token. It is safe for concurrent use.
+type KV interface {
+	Reader
+
+	// Put writes one record and returns the revision of the write. To write several at once, use Update.
+	Put(ctx context.Context, key string, value []byte) (revision int64, err error)
+
+	// Delete removes one record and reports whether it existed. A full store refuses it like any other write;
+	// use "fencelock store purge" to make room.
+	Delete(ctx context.Context, key string) (deleted bool, err error)
+
+	// Update calls fn and atomically applies the changes that fn made through tx. If fn returns an error, Update
+	// writes nothing and returns that error. The same happens if one of tx's methods fails, even if fn ignores the
+	// failure. When called inside another update, Update returns client.ErrNestedUpdate.
+	//
+	// If another writer with the same token changes a record that fn has read, Update reruns fn with backoff, and returns
+	// [ErrConflict] after about ten seconds. fn must therefore be safe to run more than once. Writes to other records do not
+	// cause a conflict, unless fn has read more than about 90 records or the KV was created from a sequencer.
+	Update(ctx context.Context, fn func(tx Tx) error) error
+
+	// Advance passes the fence without reading anything. It returns nil if the token is the holder's.
+	Advance(ctx context.Context) error
+
+	// Sequencer returns the name of the lock, and the token with which the records are read and written.
+	Sequencer() fencing.Sequencer
+}
 
 // Tx reads and changes the records of one lock within an update. Its reads see a consistent snapshot, plus the
 // Tx's own changes. An update can change up to [MaxChanges] records. If a read or a change fails, nothing is
-// written. A Tx is safe for concurrent use until the update's function returns. It has these methods:
-//
-//	Get(key string) ([]byte, error)
-//	List(prefix string) ([]Record, error)
-//
-// Get returns a record's value, or nil if there is no such record. List returns the records whose keys
-// begin with prefix, sorted by key.
-//
-//	Put(key string, value []byte) error
-//	Delete(key string) error
-//
-// Put sets a record's value, and Delete removes a record. The changes are applied after the update's function has returned.
-type Tx = kvstore.Tx
+// written. A Tx is safe for concurrent use until the update's function returns.
+type Tx interface {
+	// Get returns a record's value, or nil if there is no such record.
+	Get(key string) ([]byte, error)
+
+	// List returns the records whose keys begin with prefix, sorted by key.
+	List(prefix string) ([]Record, error)
+
+	// Put sets a record's value. The change is applied after the update's function has returned.
+	Put(key string, value []byte) error
+
+	// Delete removes a record. The change is applied after the update's function has returned.
+	Delete(key string) error
+}
 
 // Txs has a [Tx] for each lock of an update. Their reads all see the same snapshot, and their changes are
-// applied atomically. It has one method:
-//
-//	Of(lock string) *Tx
-//
-// Of returns the Tx of one of the update's locks. With any other name, the whole update fails with
-// fencing.ErrInvalidName, and so do the methods of the result.
-type Txs = kvstore.Txs
+// applied atomically.
+type Txs interface {
+	// Of returns the Tx of one of the update's locks. With any other name, the whole update fails with
+	// [fencing.ErrInvalidName], and so do the methods of the result.
+	Of(lock string) Tx
+}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/test/chaos/traffic"
 )
 
@@ -116,7 +117,7 @@ func fencedRecord(l heldLock, _ string) traffic.Record {
 	}
 }
 
-func rewrite(_ context.Context, tx *client.Tx) error {
+func rewrite(_ context.Context, tx kv.Tx) error {
 	if _, err := tx.Get("k"); err != nil {
 		return err
 	}

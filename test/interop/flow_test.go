@@ -133,9 +133,10 @@ func flowRecords(t *testing.T, _ *clientv3.Client, a, _ *client.Client, name str
 	if got, err := store.List(soon(t), ""); err != nil || len(got) != 2 {
 		t.Errorf("list: got %+v, %v, want two records", got, err)
 	}
-	revision = kvstore.FenceRevision(store)
+	handle := store.(*kvstore.KV)
+	revision = handle.FenceRevision()
 	for _, want := range []error{nil, kv.ErrConflict} { // the fence has that revision only the first time
-		if _, err := kvstore.PutIf(soon(t), store, revision, "a", []byte("3")); !errors.Is(err, want) {
+		if _, err := handle.PutIf(soon(t), revision, "a", []byte("3")); !errors.Is(err, want) {
 			t.Errorf("conditional put: got %v, want %v", err, want)
 		}
 	}

@@ -146,7 +146,7 @@ func marks() []patch.Mark {
 	// The store.
 	in("internal/engine/kvstore/fence.go")
 	at("fence: it refuses a stale token", "case highest >= token:")
-	at("fence: it refuses a waiter", "case head.CreateRevision < int64(token) && !kv.shared:")
+	at("fence: it refuses a waiter", "case head.CreateRevision < int64(token) && !h.shared:")
 	in("internal/engine/kvstore/delegated.go")
 	at("sequencer: a duplicate has applied the write", "case revision > 0:")
 	at("sequencer: a barrier follows an uncertain write", "case uncertain != nil:")

@@ -27,6 +27,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/engine/remote"
@@ -369,7 +370,7 @@ func duplicateSession(d duplicated) {
 
 func duplicateRecords(d duplicated) {
 	for range 2 {
-		require.NoError(d, d.client.Update(d.ctx, "a", func(_ context.Context, tx *client.Tx) error {
+		require.NoError(d, d.client.Update(d.ctx, "a", func(_ context.Context, tx kv.Tx) error {
 			value, err := tx.Get("updates")
 			if err != nil {
 				return err

@@ -19,6 +19,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 )
 
 // scenario is one of the four runs.
@@ -129,7 +130,7 @@ func (r *run) open(c *client.Client) error {
 	if r.job.File != "" {
 		return os.WriteFile(r.job.File, text, 0o600)
 	}
-	return c.Update(r.ctx, r.job.Lock, func(_ context.Context, tx *client.Tx) error { return tx.Put(balanceKey, text) })
+	return c.Update(r.ctx, r.job.Lock, func(_ context.Context, tx kv.Tx) error { return tx.Put(balanceKey, text) })
 }
 
 // balance reads the balance without taking the lock.

@@ -134,7 +134,7 @@ func (w *worker) await(ctx context.Context, wanted func(client.LockInfo) bool) e
 	}
 }
 
-func (w *worker) read(ctx context.Context, records *kv.KV) (int, error) {
+func (w *worker) read(ctx context.Context, records kv.KV) (int, error) {
 	if w.File != "" {
 		return readFile(w.File)
 	}
@@ -145,7 +145,7 @@ func (w *worker) read(ctx context.Context, records *kv.KV) (int, error) {
 	return strconv.Atoi(string(record.Value))
 }
 
-func (w *worker) write(ctx context.Context, records *kv.KV, balance int) error {
+func (w *worker) write(ctx context.Context, records kv.KV, balance int) error {
 	text := []byte(strconv.Itoa(balance))
 	if w.File != "" {
 		return os.WriteFile(w.File, text, 0o600)

@@ -67,7 +67,7 @@ func (a *API) records(in Holder, lock string) (*kvstore.KV, error) {
 	if err != nil {
 		return nil, err
 	}
-	return a.client.KV(seq)
+	return kvstore.NewDelegated(a.core, seq)
 }
 
 // revision returns the fence revision that a write depends on. huma has checked its form.
@@ -87,7 +87,7 @@ func (a *API) get(ctx context.Context, in *RecordPath) (*recordOutput, error) {
 	if err != nil {
 		return nil, err
 	}
-	revision := kvstore.FenceRevision(records)
+	revision := records.FenceRevision()
 	if !found.Found {
 		return nil, notFound(revision)
 	}
@@ -118,7 +118,7 @@ func (a *API) list(ctx context.Context, in *listInput) (*listOutput, error) {
 		out.Body.Records = append(out.Body.Records, record{r.Key, append([]byte{}, r.Value...)}) // encode an empty value as "", not as null
 		size += recordOverhead + len(r.Key) + len(r.Value)
 	}
-	out.Fenced = Fenced{kvstore.FenceRevision(records)}
+	out.Fenced = Fenced{records.FenceRevision()}
 	return out, nil
 }
 
@@ -133,10 +133,10 @@ func (a *API) put(ctx context.Context, in *putInput) (*Fenced, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := kvstore.PutIf(ctx, records, in.revision(), in.Key, in.RawBody); err != nil {
+	if _, err := records.PutIf(ctx, in.revision(), in.Key, in.RawBody); err != nil {
 		return nil, err
 	}
-	return &Fenced{kvstore.FenceRevision(records)}, nil
+	return &Fenced{records.FenceRevision()}, nil
 }
 
 type deleteInput struct {
@@ -149,14 +149,14 @@ func (a *API) delete(ctx context.Context, in *deleteInput) (*Fenced, error) {
 	if err != nil {
 		return nil, err
 	}
-	deleted, err := kvstore.DeleteIf(ctx, records, in.revision(), in.Key)
+	deleted, err := records.DeleteIf(ctx, in.revision(), in.Key)
 	if err != nil {
 		return nil, err
 	}
 	if !deleted {
-		return nil, notFound(kvstore.FenceRevision(records))
+		return nil, notFound(records.FenceRevision())
 	}
-	return &Fenced{kvstore.FenceRevision(records)}, nil
+	return &Fenced{records.FenceRevision()}, nil
 }
 
 func notFound(fence int64) error {

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
-	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -52,7 +52,7 @@ type Run struct {
 
 // Peeker reads a record without its lock, as a *client.Client does.
 type Peeker interface {
-	Peek(ctx context.Context, lock, key string) (kvstore.Record, error)
+	Peek(ctx context.Context, lock, key string) (kv.Record, error)
 }
 
 // Peek reports whether a tick must be skipped, without taking the job's lock. If not, the caller takes the lock and calls [Start].
@@ -72,11 +72,11 @@ func Peek(ctx context.Context, c Peeker, job Job) (Run, error) {
 }
 
 // Start records that the holder of the job's lock is starting a run. If the result is Skipped, the caller must not run
-// the job. Otherwise, the caller runs the job and calls [Finish]. The errors are [ErrInvalidTick] and those of [kvstore.KV].
+// the job. Otherwise, the caller runs the job and calls [Finish]. The errors are [ErrInvalidTick] and those of [kv.KV].
 //
 // Start is safe to retry: it starts at most one run per token, so a late duplicate can neither undo that
 // run's result nor finish another run.
-func Start(ctx context.Context, records *kvstore.KV, job Job, owner string) (run Run, _ error) {
+func Start(ctx context.Context, records kv.KV, job Job, owner string) (run Run, _ error) {
 	if err := job.check(); err != nil {
 		return Run{}, err
 	}
@@ -85,7 +85,7 @@ func Start(ctx context.Context, records *kvstore.KV, job Job, owner string) (run
 		return Run{}, fmt.Errorf("job %q: %w: %v belongs to another lock", job.Name, fencing.ErrWrongGuard, seq)
 	}
 	token := seq.Token
-	err := records.Update(ctx, func(tx *kvstore.Tx) error {
+	err := records.Update(ctx, func(tx kv.Tx) error {
 		value, err := tx.Get(keys.RunKey)
 		if err != nil {
 			return err
@@ -137,9 +137,9 @@ func Start(ctx context.Context, records *kvstore.KV, job Job, owner string) (run
 // Finish records the result of the run that was started with the same token: a success if result is nil, an
 // interruption if it matches [ErrInterrupted], and otherwise a failure. It is safe to retry, and does not
 // release the lock. If there is no such run, it returns [ErrNotStarted].
-func Finish(ctx context.Context, records *kvstore.KV, result error) (run Run, _ error) {
+func Finish(ctx context.Context, records kv.KV, result error) (run Run, _ error) {
 	seq := records.Sequencer()
-	err := records.Update(ctx, func(tx *kvstore.Tx) error {
+	err := records.Update(ctx, func(tx kv.Tx) error {
 		value, err := tx.Get(keys.RunKey)
 		if err != nil {
 			return err

@@ -7,8 +7,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
-	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
@@ -16,7 +16,7 @@ import (
 type Lock interface {
 	Context() context.Context
 	Err() error
-	KV() *kvstore.KV
+	KV() kv.KV
 	core.Referrer[core.Watchdog]
 }
 

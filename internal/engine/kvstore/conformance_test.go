@@ -35,7 +35,7 @@ type resource struct {
 
 	mu      sync.Mutex
 	claims  map[string]string // the key of the holder's claim, by lock
-	handles map[fencing.Sequencer]*kv.KV
+	handles map[fencing.Sequencer]kv.KV
 }
 
 func (r *resource) Do(ctx context.Context, op fencingtest.Op) (string, error) {
@@ -57,7 +57,7 @@ func (r *resource) Do(ctx context.Context, op fencingtest.Op) (string, error) {
 	return "", err
 }
 
-func (r *resource) handle(seq fencing.Sequencer) (*kv.KV, error) {
+func (r *resource) handle(seq fencing.Sequencer) (kv.KV, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if handle := r.handles[seq]; handle != nil {
@@ -105,7 +105,7 @@ func TestConformance(t *testing.T) {
 						t.Fatal(err)
 					}
 					r := &resource{cluster: cluster, etcd: cluster.Client(t), space: space, name: name, owned: owned,
-						faults: &grpcfault.Injector{}, claims: map[string]string{}, handles: map[fencing.Sequencer]*kv.KV{}}
+						faults: &grpcfault.Injector{}, claims: map[string]string{}, handles: map[fencing.Sequencer]kv.KV{}}
 					r.client = r.connect(t)
 					return r
 				},

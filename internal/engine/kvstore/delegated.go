@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -32,10 +33,10 @@ const (
 // delegate is the part of a delegated handle that stands in for a session. The package comment
 // explains why its writes are applied only once.
 type delegate struct {
-	kv      *KV
+	handle  *KV
 	writing chan struct{} // held during a write, since every write changes the fence
 
-	// These fields are guarded by kv.mu.
+	// These fields are guarded by handle.mu.
 	lookedUp  time.Time
 	writer    string // the value of the writer's key
 	writerAt  int64  // the fence's revision when it had that value
@@ -46,18 +47,18 @@ type delegate struct {
 // operation with seq would return. The answer may be out of date when it arrives; only a
 // fence is certain.
 func Check(ctx context.Context, c *core.Core, seq fencing.Sequencer) error {
-	kv, err := NewDelegated(c, seq)
+	h, err := NewDelegated(c, seq)
 	if err != nil {
 		return err
 	}
-	return kv.delegate.lookup(ctx, "check")
+	return h.delegate.lookup(ctx, "check")
 }
 
 // prepare finds the claim, and makes sure that no earlier write of the handle can still be applied.
 func (d *delegate) prepare(ctx context.Context, op string) error {
-	d.kv.mu.Lock()
+	d.handle.mu.Lock()
 	uncertain, fresh := d.uncertain, time.Since(d.lookedUp) < lookupInterval
-	d.kv.mu.Unlock()
+	d.handle.mu.Unlock()
 	switch {
 	case uncertain != nil:
 		return d.barrier(ctx, op, uncertain)
@@ -70,9 +71,9 @@ func (d *delegate) prepare(ctx context.Context, op string) error {
 // lookup finds the claim by its token, and refuses a claim that does not hold the lock. Otherwise a duplicate
 // of a write sent now could be applied later, once the claim holds.
 func (d *delegate) lookup(ctx context.Context, op string) error {
-	kv := d.kv
-	req := kv.request(op, kv.state(d.getClaim())...)
-	state, err := sendRead(ctx, kv.core, req)
+	h := d.handle
+	req := h.request(op, h.state(d.getClaim())...)
+	state, err := sendRead(ctx, h.core, req)
 	if err != nil {
 		return err
 	}
@@ -80,12 +81,12 @@ func (d *delegate) lookup(ctx context.Context, op string) error {
 	if err := d.checkIssued(ctx, op, claim); err != nil {
 		return err
 	}
-	if err := kv.checkState(ctx, state); err != nil {
+	if err := h.checkState(ctx, state); err != nil {
 		return fmt.Errorf("%s: %w", req.Op, err)
 	}
-	kv.mu.Lock()
-	kv.claim = string(claim.Key)
-	kv.mu.Unlock()
+	h.mu.Lock()
+	h.claim = string(claim.Key)
+	h.mu.Unlock()
 	d.learn(state.Revision, state.first(stateFence).GetModRevision(), string(state.first(stateWriter).GetValue()))
 	return nil
 }
@@ -93,18 +94,18 @@ func (d *delegate) lookup(ctx context.Context, op string) error {
 // getClaim reads the claim with the handle's token. It searches by create revision, because a hold that is
 // renewed with a different TTL moves to another lease, which rewrites its key.
 func (d *delegate) getClaim(opts ...clientv3.OpOption) clientv3.Op {
-	token := int64(d.kv.seq.Token)
+	token := int64(d.handle.seq.Token)
 	opts = append(opts, clientv3.WithPrefix(), clientv3.WithMinCreateRev(token), clientv3.WithMaxCreateRev(token))
-	return clientv3.OpGet(d.kv.queue(), opts...)
+	return clientv3.OpGet(d.handle.queue(), opts...)
 }
 
 // checkIssued refuses a token that never belonged to an exclusive claim. If the claim is gone, it reads the
 // queue as of the token's revision, provided that the history goes back that far.
 func (d *delegate) checkIssued(ctx context.Context, op string, claim *mvccpb.KeyValue) error {
-	seq := d.kv.seq
-	req := d.kv.request(op, d.getClaim(clientv3.WithRev(int64(seq.Token))))
+	seq := d.handle.seq
+	req := d.handle.request(op, d.getClaim(clientv3.WithRev(int64(seq.Token))))
 	if claim == nil {
-		past, err := sendRead(ctx, d.kv.core, req)
+		past, err := sendRead(ctx, d.handle.core, req)
 		switch {
 		case errors.Is(err, rpctypes.ErrCompacted):
 			return nil
@@ -127,62 +128,62 @@ func (d *delegate) checkIssued(ctx context.Context, op string, claim *mvccpb.Key
 
 // learn records the fence's revision and the writer's key, at a revision at which the claim held.
 func (d *delegate) learn(revision, fence int64, writer string) {
-	d.kv.admitted(revision, fence)
-	d.kv.mu.Lock()
-	defer d.kv.mu.Unlock()
+	d.handle.admitted(revision, fence)
+	d.handle.mu.Lock()
+	defer d.handle.mu.Unlock()
 	d.lookedUp = time.Now()
-	if revision == d.kv.alive {
+	if revision == d.handle.alive {
 		d.writer, d.writerAt = writer, fence
 	}
 }
 
 // write sends a write conditional on the fence's latest revision, and retries if another write gets in first.
 func (d *delegate) write(ctx context.Context, w write) (Response, error) {
-	kv := d.kv
-	giveUp := time.After(kv.core.Conn.Timeout())
+	h := d.handle
+	giveUp := time.After(h.core.Conn.Timeout())
 	select {
 	case d.writing <- struct{}{}:
 		defer func() { <-d.writing }()
 	case <-giveUp:
-		return Response{}, fmt.Errorf("%s of %s: %w: earlier writes of this handle got no answer", w.op, kv.seq, fencing.ErrUnavailable)
+		return Response{}, fmt.Errorf("%s of %s: %w: earlier writes of this handle got no answer", w.op, h.seq, fencing.ErrUnavailable)
 	case <-ctx.Done():
-		return Response{}, kv.checkHeld(ctx, w.op)
+		return Response{}, h.checkHeld(ctx, w.op)
 	}
 	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
-		if err := kv.prepare(ctx, w.op); err != nil {
+		if err := h.prepare(ctx, w.op); err != nil {
 			return Response{}, err
 		}
 		if w.ifFence != AnyRevision {
 			return d.writeOnce(ctx, w)
 		}
-		resp, err := d.writeOnce(ctx, write{op: w.op, ifFence: FenceRevision(kv), ops: w.ops})
-		if !errors.Is(err, ErrConflict) {
+		resp, err := d.writeOnce(ctx, write{op: w.op, ifFence: h.FenceRevision(), ops: w.ops})
+		if !errors.Is(err, kv.ErrConflict) {
 			return resp, err
 		}
 		select {
 		case <-time.After(rand.N(backoff)):
 		case <-ctx.Done(): // prepare reports it
 		case <-giveUp:
-			return Response{}, fmt.Errorf("%w, each time for %v; let the others pause, or write from nearer to the cluster", err, kv.core.Conn.Timeout())
+			return Response{}, fmt.Errorf("%w, each time for %v; let the others pause, or write from nearer to the cluster", err, h.core.Conn.Timeout())
 		}
 	}
 }
 
 // writeOnce sends a write that depends on the fence's revision.
 func (d *delegate) writeOnce(ctx context.Context, w write) (Response, error) {
-	kv, name := d.kv, keys.NewWrite(w.ifFence)
-	req := kv.fencedWrite(w)
-	if w.ifFence < FenceRevision(kv) { // revisions only rise
-		return Response{}, fmt.Errorf("%s: %w", req.Op, ErrConflict)
+	h, name := d.handle, keys.NewWrite(w.ifFence)
+	req := h.fencedWrite(w)
+	if w.ifFence < h.FenceRevision() { // revisions only rise
+		return Response{}, fmt.Errorf("%s: %w", req.Op, kv.ErrConflict)
 	}
 	writer := d.earlierWrites(w.ifFence).With(name)
-	req.Then = append(req.Then, clientv3.OpPut(kv.core.Space.Writer(kv.seq.Lock), writer))
+	req.Then = append(req.Then, clientv3.OpPut(h.core.Space.Writer(h.seq.Lock), writer))
 
-	resp, err := sendWrite(ctx, kv.core, req)
+	resp, err := sendWrite(ctx, h.core, req)
 	if errors.Is(err, fencing.ErrUncertain) {
-		kv.mu.Lock()
+		h.mu.Lock()
 		d.uncertain = &w
-		kv.mu.Unlock()
+		h.mu.Unlock()
 	}
 	if err != nil {
 		return Response{}, err
@@ -207,8 +208,8 @@ func (d *delegate) writeOnce(ctx context.Context, w write) (Response, error) {
 
 // refusal is like [Set.refusal], but after a conflict it also records what the next attempt needs.
 func (d *delegate) refusal(ctx context.Context, op string, state Response) error {
-	err := Set{d.kv}.refusal(ctx, op, state)
-	if errors.Is(err, ErrConflict) {
+	err := Set{d.handle}.refusal(ctx, op, state)
+	if errors.Is(err, kv.ErrConflict) {
 		d.learn(state.Revision, state.first(stateFence).GetModRevision(), string(state.first(stateWriter).GetValue()))
 	}
 	return err
@@ -217,8 +218,8 @@ func (d *delegate) refusal(ctx context.Context, op string, state Response) error
 // earlierWrites returns the names in the writer's key at a revision of the fence, if they are known. Each
 // write preserves these names, so that their senders need not look them up in the history.
 func (d *delegate) earlierWrites(fence int64) keys.WriterValue {
-	d.kv.mu.Lock()
-	defer d.kv.mu.Unlock()
+	d.handle.mu.Lock()
+	defer d.handle.mu.Unlock()
 	if d.writerAt != fence {
 		return nil
 	}
@@ -234,7 +235,7 @@ func (d *delegate) earlierWrites(fence int64) keys.WriterValue {
 // may have been removed after the write, and even recreated, and only the history can tell. If the history is
 // gone too, appliedAt returns an error.
 func (d *delegate) appliedAt(ctx context.Context, w write, name string, state Response) (revision int64, err error) {
-	token, fence, writer := int64(d.kv.seq.Token), state.first(stateFence), state.first(stateWriter)
+	token, fence, writer := int64(d.handle.seq.Token), state.first(stateFence), state.first(stateWriter)
 	sameClaim := state.first(stateClaim).GetCreateRevision() == token
 	sameFence := fence != nil && fence.CreateRevision <= w.ifFence
 	if !sameClaim && !sameFence {
@@ -253,7 +254,7 @@ func (d *delegate) appliedAt(ctx context.Context, w write, name string, state Re
 	case i < 0 && invalid == nil && since <= after:
 		return 0, nil
 	}
-	first, err := d.kv.core.Conn.FirstChange(ctx, string(writer.Key), after)
+	first, err := d.handle.core.Conn.FirstChange(ctx, string(writer.Key), after)
 	if err == nil && len(first) > 0 && strings.HasPrefix(string(first[0].Value), name) {
 		return first[0].ModRevision, nil
 	}
@@ -263,15 +264,15 @@ func (d *delegate) appliedAt(ctx context.Context, w write, name string, state Re
 // writerAtClaimEnd reads the writer's key as it was just before the claim was deleted, after
 // which no write with its token could be applied. It returns nil if there was no such key.
 func (d *delegate) writerAtClaimEnd(ctx context.Context, op string) (*mvccpb.KeyValue, error) {
-	kv := d.kv
-	kv.mu.Lock()
-	claim, alive := kv.claim, kv.alive
-	kv.mu.Unlock()
-	deleted, err := kv.core.Conn.DeletedAt(ctx, claim, alive)
+	h := d.handle
+	h.mu.Lock()
+	claim, alive := h.claim, h.alive
+	h.mu.Unlock()
+	deleted, err := h.core.Conn.DeletedAt(ctx, claim, alive)
 	if err != nil {
 		return nil, err
 	}
-	resp, err := sendRead(ctx, kv.core, kv.request(op, clientv3.OpGet(kv.core.Space.Writer(kv.seq.Lock), clientv3.WithRev(deleted-1))))
+	resp, err := sendRead(ctx, h.core, h.request(op, clientv3.OpGet(h.core.Space.Writer(h.seq.Lock), clientv3.WithRev(deleted-1))))
 	if err != nil {
 		return nil, err
 	}
@@ -281,9 +282,9 @@ func (d *delegate) writerAtClaimEnd(ctx context.Context, op string) (*mvccpb.Key
 // barrier changes the fence's revision, so that a write whose outcome is unknown can no longer be
 // applied.
 func (d *delegate) barrier(ctx context.Context, op string, uncertain *write) error {
-	kv := d.kv
-	req := kv.fencedWrite(write{op: op, ifFence: uncertain.ifFence})
-	resp, err := sendWrite(ctx, kv.core, req)
+	h := d.handle
+	req := h.fencedWrite(write{op: op, ifFence: uncertain.ifFence})
+	resp, err := sendWrite(ctx, h.core, req)
 	if err != nil {
 		if gone := d.lookup(ctx, op); isRefusal(gone) {
 			return gone // without the claim, no earlier write can be applied
@@ -291,16 +292,16 @@ func (d *delegate) barrier(ctx context.Context, op string, uncertain *write) err
 		return fmt.Errorf("%s: %w: nothing was read or written, because an earlier write through this handle may still be applied, "+
 			"and the fence could not be updated to prevent that: %w", req.Op, fencing.ErrUnavailable, certain{err})
 	}
-	kv.mu.Lock()
+	h.mu.Lock()
 	if d.uncertain == uncertain { // otherwise, another call has passed the barrier, and a later write is uncertain
 		d.uncertain = nil
 	}
-	kv.mu.Unlock()
+	h.mu.Unlock()
 	if resp.Succeeded {
-		kv.admitted(resp.Revision, resp.Revision)
+		h.admitted(resp.Revision, resp.Revision)
 		return nil
 	}
-	if err := d.refusal(ctx, req.Op, resp); !errors.Is(err, ErrConflict) {
+	if err := d.refusal(ctx, req.Op, resp); !errors.Is(err, kv.ErrConflict) {
 		return err
 	}
 	return nil

@@ -1,6 +1,5 @@
 // Package kvstore is the fenced store: records in etcd that only the holder of a lock can read and write.
-// Package fencing/kv exports [KV], [Tx], [Txs] and [Record] as aliases, so their methods and fields are
-// public API. Operations meant only for this module are therefore functions rather than methods.
+// It implements the interfaces of package [kv].
 //
 // A write passes through three files. [KV.Put] in kv.go describes the change, fence.go adds the compares and the put of
 // the fence, and [Session.Commit] in send.go hands the transaction to the session's journal, which sends it.
@@ -29,7 +28,7 @@
 // revision is a version of all records behind the lock, and a write can be made to depend on it.
 // That one compare has four uses:
 //
-//   - [PutIf] and [DeleteIf] offer it to callers whose requests may be duplicated.
+//   - [KV.PutIf] and [KV.DeleteIf] offer it to callers whose requests may be duplicated.
 //   - A [Tx] commits only if nothing was written since it first read. An owned handle's Tx compares
 //     the records that it has read instead, unless there are too many; see readset.go.
 //   - [UpdateUnlocked] does the same without a claim, and compares that the queue is empty instead.
@@ -75,9 +74,5 @@
 // # Limitations
 //
 // If others write continuously, a service that is far from the cluster may find that m has changed on every
-// attempt. It then gets [ErrConflict] after the request timeout.
-//
-// [Peek] and etcd's own client read without passing the fence. Permissions in etcd can keep users away from
-// other locks, but do not protect a lock's records from the lock's own users. A holder is not notified if
-// such a user changes or deletes its records with etcd's client.
+// attempt. It then gets [kv.ErrConflict] after the request timeout.
 package kvstore

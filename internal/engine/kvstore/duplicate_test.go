@@ -13,17 +13,16 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-func writes() map[string]func(context.Context, *kv.KV) error {
-	return map[string]func(context.Context, *kv.KV) error{
-		"put":    func(ctx context.Context, h *kv.KV) error { _, err := h.Put(ctx, "k", []byte("lost")); return err },
-		"delete": func(ctx context.Context, h *kv.KV) error { _, err := h.Delete(ctx, "k"); return err },
-		"update": func(ctx context.Context, h *kv.KV) error {
-			return h.Update(ctx, func(tx *kv.Tx) error { return errors.Join(tx.Put("k", []byte("lost")), tx.Put("other", nil)) })
+func writes() map[string]func(context.Context, kv.KV) error {
+	return map[string]func(context.Context, kv.KV) error{
+		"put":    func(ctx context.Context, h kv.KV) error { _, err := h.Put(ctx, "k", []byte("lost")); return err },
+		"delete": func(ctx context.Context, h kv.KV) error { _, err := h.Delete(ctx, "k"); return err },
+		"update": func(ctx context.Context, h kv.KV) error {
+			return h.Update(ctx, func(tx kv.Tx) error { return errors.Join(tx.Put("k", []byte("lost")), tx.Put("other", nil)) })
 		},
 	}
 }
@@ -189,9 +188,9 @@ func TestCopyArrivesFirst(t *testing.T) {
 			for _, suffix := range []string{"1", "2", "3"} {
 				require.NoError(t, handle.Update(t.Context(), appendTo("k", suffix)))
 			}
-			old := kvstore.FenceRevision(handle)
+			old := handle.FenceRevision()
 			mustPut(t, s.delegated(handle.Sequencer().Token), "other", "")
-			if _, err := kvstore.PutIf(t.Context(), handle, old, "k", nil); !errors.Is(err, kv.ErrConflict) {
+			if _, err := handle.PutIf(t.Context(), old, "k", nil); !errors.Is(err, kv.ErrConflict) {
 				t.Errorf("a put whose condition does not hold: got %v, want ErrConflict", err)
 			}
 			if got, want := s.value("k"), "0123"; got != want {

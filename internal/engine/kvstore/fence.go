@@ -10,6 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -25,23 +26,23 @@ type write struct {
 // operations pass all their fences in one transaction.
 type Set []*KV
 
-func (kv *KV) read(ctx context.Context, op string, reads ...clientv3.Op) (Response, error) {
-	return Set{kv}.read(ctx, op, reads...)
+func (h *KV) read(ctx context.Context, op string, reads ...clientv3.Op) (Response, error) {
+	return Set{h}.read(ctx, op, reads...)
 }
 
-func (kv *KV) write(ctx context.Context, w write) (Response, error) { return Set{kv}.write(ctx, w) }
+func (h *KV) write(ctx context.Context, w write) (Response, error) { return Set{h}.write(ctx, w) }
 
 // read passes the fences and performs the reads. The fences themselves are appended to the results.
 func (s Set) read(ctx context.Context, op string, reads ...clientv3.Op) (resp Response, err error) {
 	defer func() { s.reportRefusal(ctx, err) }()
 	req := Request{Then: slices.Clip(reads)}
-	for _, kv := range s {
-		if err := kv.prepare(ctx, op); err != nil {
+	for _, h := range s {
+		if err := h.prepare(ctx, op); err != nil {
 			return Response{}, err
 		}
 		// The fence is read even if nothing else is: etcd answers a transaction that only compares
 		// without a quorum, even on a member that is cut off.
-		req.add(kv.fenced(op, AnyRevision, clientv3.OpGet(kv.fenceKey())))
+		req.add(h.fenced(op, AnyRevision, clientv3.OpGet(h.fenceKey())))
 	}
 	resp, err = sendRead(ctx, s[0].core, req)
 	switch {
@@ -50,8 +51,8 @@ func (s Set) read(ctx context.Context, op string, reads ...clientv3.Op) (resp Re
 	case !resp.Succeeded:
 		return Response{}, s.refusal(ctx, req.Op, resp)
 	}
-	for i, kv := range s {
-		kv.admitted(resp.Revision, resp.first(len(reads)+i).GetModRevision())
+	for i, h := range s {
+		h.admitted(resp.Revision, resp.first(len(reads)+i).GetModRevision())
 	}
 	return resp, nil
 }
@@ -76,8 +77,8 @@ func (s Set) write(ctx context.Context, writes ...write) (resp Response, err err
 		fencing.Progress(fencing.NewContext(context.Background(), first.seq)) // the others belong to the same holder
 	}
 	if s.reportRefusal(ctx, err) {
-		for _, kv := range s {
-			kv.recordRefusal(ctx)
+		for _, h := range s {
+			h.recordRefusal(ctx)
 		}
 	}
 	return resp, err
@@ -86,8 +87,8 @@ func (s Set) write(ctx context.Context, writes ...write) (resp Response, err err
 // commit carries out the writes of owned handles.
 func (s Set) commit(ctx context.Context, writes []write) (Response, error) {
 	var req Request
-	for i, kv := range s {
-		req.add(kv.fencedWrite(writes[i]))
+	for i, h := range s {
+		req.add(h.fencedWrite(writes[i]))
 		req.If = append(req.If, writes[i].ifRecords...)
 	}
 	req.Groupable = len(s) == 1 && writes[0].ifFence == AnyRevision && len(writes[0].ifRecords) == 0
@@ -96,8 +97,8 @@ func (s Set) commit(ctx context.Context, writes []write) (Response, error) {
 		return Response{}, err
 	}
 	if resp.Succeeded {
-		for _, kv := range s {
-			kv.admitted(resp.Revision, resp.Revision)
+		for _, h := range s {
+			h.admitted(resp.Revision, resp.Revision)
 		}
 		return resp, nil
 	}
@@ -111,62 +112,62 @@ func (s Set) commit(ctx context.Context, writes []write) (Response, error) {
 
 // send commits the request of an owned handle. The request timeout applies, except to the commit that ends an
 // update, which is limited only by the caller's context.
-func (kv *KV) send(ctx context.Context, req Request) (Response, error) {
-	if kv.release != nil {
-		return kv.session.Commit(ctx, req, kv.release)
+func (h *KV) send(ctx context.Context, req Request) (Response, error) {
+	if h.release != nil {
+		return h.session.Commit(ctx, req, h.release)
 	}
-	ctx, cancel := kv.core.Conn.WithTimeout(ctx)
+	ctx, cancel := h.core.Conn.WithTimeout(ctx)
 	defer cancel()
-	return kv.session.Commit(ctx, req, nil)
+	return h.session.Commit(ctx, req, nil)
 }
 
 // checkHeld fails if the lock is known to be lost or ctx has ended. It sends no request.
-func (kv *KV) checkHeld(ctx context.Context, op string) error {
-	err := kv.held()
+func (h *KV) checkHeld(ctx context.Context, op string) error {
+	err := h.held()
 	if err == nil {
 		err = ctx.Err()
 	}
 	if err != nil {
-		return fmt.Errorf("%s of %s: %w", op, kv.seq, err)
+		return fmt.Errorf("%s of %s: %w", op, h.seq, err)
 	}
 	return nil
 }
 
 // prepare runs the checks that must precede an operation.
-func (kv *KV) prepare(ctx context.Context, op string) error {
-	if err := kv.checkHeld(ctx, op); err != nil || kv.delegate == nil {
+func (h *KV) prepare(ctx context.Context, op string) error {
+	if err := h.checkHeld(ctx, op); err != nil || h.delegate == nil {
 		return err
 	}
-	return kv.delegate.prepare(ctx, op)
+	return h.delegate.prepare(ctx, op)
 }
 
 // request returns a request without any condition.
-func (kv *KV) request(op string, ops ...clientv3.Op) Request {
-	return Request{Op: fmt.Sprintf("%s of %s", op, kv.seq), Locks: []string{kv.seq.Lock}, Then: ops}
+func (h *KV) request(op string, ops ...clientv3.Op) Request {
+	return Request{Op: fmt.Sprintf("%s of %s", op, h.seq), Locks: []string{h.seq.Lock}, Then: ops}
 }
 
 // fenced returns a request that is applied only if the handle's claim holds the lock. Otherwise, the request
 // reads what [Set.refusal] needs.
-func (kv *KV) fenced(op string, ifFence int64, ops ...clientv3.Op) Request {
-	kv.mu.Lock()
-	defer kv.mu.Unlock()
-	token := int64(kv.seq.Token)
-	req := kv.request(op, ops...)
-	req.If = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(kv.claim), "=", token)}
-	if !kv.first { // every key in the queue is at least as new as the claim
-		req.If = append(req.If, clientv3.Compare(clientv3.CreateRevision(kv.queue()), ">", token-1).WithPrefix())
+func (h *KV) fenced(op string, ifFence int64, ops ...clientv3.Op) Request {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	token := int64(h.seq.Token)
+	req := h.request(op, ops...)
+	req.If = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(h.claim), "=", token)}
+	if !h.first { // every key in the queue is at least as new as the claim
+		req.If = append(req.If, clientv3.Compare(clientv3.CreateRevision(h.queue()), ">", token-1).WithPrefix())
 	}
 	if ifFence != AnyRevision {
-		req.If = append(req.If, modRevisionIs(kv.fenceKey(), ifFence))
+		req.If = append(req.If, modRevisionIs(h.fenceKey(), ifFence))
 	}
-	req.Else = kv.state(clientv3.OpGet(kv.claim))
+	req.Else = h.state(clientv3.OpGet(h.claim))
 	return req
 }
 
 // fencedWrite returns the request for a write, which also raises the fence.
-func (kv *KV) fencedWrite(w write) Request {
-	raise := clientv3.OpPut(kv.fenceKey(), string(keys.Claimed(kv.seq.Token)))
-	return kv.fenced(w.op, w.ifFence, append(slices.Clip(w.ops), raise)...)
+func (h *KV) fencedWrite(w write) Request {
+	raise := clientv3.OpPut(h.fenceKey(), string(keys.Claimed(h.seq.Token)))
+	return h.fenced(w.op, w.ifFence, append(slices.Clip(w.ops), raise)...)
 }
 
 // The results of the reads that [KV.state] returns.
@@ -179,54 +180,54 @@ const (
 
 // state reads the state of the lock, given a read of the handle's claim. The head of the queue is
 // read with its value, which has its mode.
-func (kv *KV) state(claim clientv3.Op) []clientv3.Op {
-	reads := []clientv3.Op{clientv3.OpGet(kv.fenceKey()), claim, clientv3.OpGet(kv.queue(), clientv3.WithFirstCreate()...)}
-	if kv.delegate != nil {
-		reads = append(reads, clientv3.OpGet(kv.core.Space.Writer(kv.seq.Lock)))
+func (h *KV) state(claim clientv3.Op) []clientv3.Op {
+	reads := []clientv3.Op{clientv3.OpGet(h.fenceKey()), claim, clientv3.OpGet(h.queue(), clientv3.WithFirstCreate()...)}
+	if h.delegate != nil {
+		reads = append(reads, clientv3.OpGet(h.core.Space.Writer(h.seq.Lock)))
 	}
 	return reads
 }
 
 // admitted records that the fence has admitted an operation.
-func (kv *KV) admitted(revision, fence int64) {
-	kv.mu.Lock()
-	defer kv.mu.Unlock()
-	kv.first = true
-	if revision >= kv.alive {
-		kv.alive, kv.fence = revision, fence
+func (h *KV) admitted(revision, fence int64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.first = true
+	if revision >= h.alive {
+		h.alive, h.fence = revision, fence
 	}
 }
 
 // refusal returns why the compares of a fenced request did not hold, given the state of each lock.
 func (s Set) refusal(ctx context.Context, op string, states Response) error {
 	each := len(states.Results) / len(s)
-	for i, kv := range s {
-		if err := kv.checkState(ctx, Response{Results: states.Results[i*each:]}); err != nil {
+	for i, h := range s {
+		if err := h.checkState(ctx, Response{Results: states.Results[i*each:]}); err != nil {
 			return fmt.Errorf("%s: %w", op, err)
 		}
 	}
-	return fmt.Errorf("%s: %w", op, ErrConflict)
+	return fmt.Errorf("%s: %w", op, kv.ErrConflict)
 }
 
 // checkState returns nil if the handle's claim holds the lock.
-func (kv *KV) checkState(ctx context.Context, state Response) error {
-	token, head := kv.seq.Token, state.first(stateHead)
-	highest, err := kv.overtakenBy(state.first(stateFence), head)
+func (h *KV) checkState(ctx context.Context, state Response) error {
+	token, head := h.seq.Token, state.first(stateHead)
+	highest, err := h.overtakenBy(state.first(stateFence), head)
 	switch exists := state.first(stateClaim).GetCreateRevision() == int64(token); {
 	case err != nil:
 		return err
 	case highest >= token:
-		stale := &fencing.StaleError{Guard: kv.seq.Lock, Token: token, Highest: highest}
-		if broken := kv.findBreak(ctx); broken != nil {
+		stale := &fencing.StaleError{Guard: h.seq.Lock, Token: token, Highest: highest}
+		if broken := h.findBreak(ctx); broken != nil {
 			return fmt.Errorf("%w: %w", broken, stale)
 		}
 		return stale
 	case !exists:
-		if broken := kv.findBreak(ctx); broken != nil {
+		if broken := h.findBreak(ctx); broken != nil {
 			return fmt.Errorf("%w: %w", fencing.ErrNotHeld, broken)
 		}
 		return fmt.Errorf("%w: the claim of token %v is gone: it was released, broken, or its session ended", fencing.ErrNotHeld, token)
-	case head.CreateRevision < int64(token) && !kv.shared:
+	case head.CreateRevision < int64(token) && !h.shared:
 		return fmt.Errorf("%w: token %v still waits in the queue, behind token %v", fencing.ErrNotHeld, token, head.CreateRevision)
 	}
 	return nil
@@ -234,29 +235,29 @@ func (kv *KV) checkState(ctx context.Context, state Response) error {
 
 // findBreak returns a *fencing.BrokenError if the handle's claim is known to have been broken, and otherwise
 // nil. It sends a separate request, so that only refused operations pay for the lookup.
-func (kv *KV) findBreak(ctx context.Context) error {
-	read := clientv3.OpGet(kv.core.Space.Break(kv.seq.Lock, false, kv.seq.Token))
-	resp, err := sendRead(ctx, kv.core, Request{Op: "read who broke it", Then: []clientv3.Op{read}})
+func (h *KV) findBreak(ctx context.Context) error {
+	read := clientv3.OpGet(h.core.Space.Break(h.seq.Lock, false, h.seq.Token))
+	resp, err := sendRead(ctx, h.core, Request{Op: "read who broke it", Then: []clientv3.Op{read}})
 	if err != nil {
 		return nil // the refusal stands without it
 	}
-	return keys.Broken(kv.seq.Lock, kv.seq.Token, resp.first(0).GetValue())
+	return keys.Broken(h.seq.Lock, h.seq.Token, resp.first(0).GetValue())
 }
 
 // overtakenBy returns a token that has overtaken the handle's: either the fence's, or that of the first claim
 // in the queue. It returns 0 if there is none.
-func (kv *KV) overtakenBy(fence, head *mvccpb.KeyValue) (highest fencing.Token, err error) {
+func (h *KV) overtakenBy(fence, head *mvccpb.KeyValue) (highest fencing.Token, err error) {
 	if fence != nil {
 		value, err := keys.ParseFence(string(fence.Value))
 		if err != nil {
 			return 0, err
 		}
-		if value > keys.Claimed(kv.seq.Token) {
+		if value > keys.Claimed(h.seq.Token) {
 			highest = value.Token()
 		}
 	}
-	if head.GetCreateRevision() > int64(kv.seq.Token) {
-		if bothShared := kv.shared && keys.DecodeClaim(head.Value).Mode == keys.Shared; !bothShared {
+	if head.GetCreateRevision() > int64(h.seq.Token) {
+		if bothShared := h.shared && keys.DecodeClaim(head.Value).Mode == keys.Shared; !bothShared {
 			highest = max(highest, fencing.Token(head.CreateRevision))
 		}
 	}
@@ -268,10 +269,10 @@ func (s Set) reportRefusal(ctx context.Context, err error) bool {
 	if !isRefusal(err) {
 		return false
 	}
-	if kv := s[0]; kv.refused != nil {
-		kv.refused()
+	if h := s[0]; h.refused != nil {
+		h.refused()
 	} else {
-		kv.core.Refused(ctx, kv.seq, err)
+		h.core.Refused(ctx, h.seq, err)
 	}
 	return true
 }
@@ -282,17 +283,17 @@ func isRefusal(err error) bool {
 
 // recordRefusal stores the token of a refused write, for people who inspect the lock. It does so once per
 // token.
-func (kv *KV) recordRefusal(ctx context.Context) {
-	key, token := kv.core.Space.Refused(kv.seq.Lock), kv.seq.Token.String()
-	req := kv.request("record a refusal")
+func (h *KV) recordRefusal(ctx context.Context) {
+	key, token := h.core.Space.Refused(h.seq.Lock), h.seq.Token.String()
+	req := h.request("record a refusal")
 	req.If = []clientv3.Cmp{clientv3.Compare(clientv3.Value(key), "=", token)}
 	req.Else = []clientv3.Op{clientv3.OpPut(key, token)}
-	_, _ = sendWrite(ctx, kv.core, req) // the refusal stands without it
+	_, _ = sendWrite(ctx, h.core, req) // the refusal stands without it
 }
 
-func (kv *KV) fenceKey() string { return kv.core.Space.Fence(kv.seq.Lock) }
+func (h *KV) fenceKey() string { return h.core.Space.Fence(h.seq.Lock) }
 
-func (kv *KV) queue() string { return kv.core.Space.Queue(kv.seq.Lock) }
+func (h *KV) queue() string { return h.core.Space.Queue(h.seq.Lock) }
 
 func modRevisionIs(key string, revision int64) clientv3.Cmp {
 	return clientv3.Compare(clientv3.ModRevision(key), "=", revision)

@@ -91,23 +91,23 @@ func (s *store) changes() (n int64) {
 	return n
 }
 
-func operations() map[string]func(context.Context, *kv.KV) error {
-	return map[string]func(context.Context, *kv.KV) error{
-		"get":     func(ctx context.Context, h *kv.KV) error { _, err := h.Get(ctx, "k"); return err },
-		"list":    func(ctx context.Context, h *kv.KV) error { _, err := h.List(ctx, ""); return err },
-		"put":     func(ctx context.Context, h *kv.KV) error { _, err := h.Put(ctx, "k", []byte("v")); return err },
-		"delete":  func(ctx context.Context, h *kv.KV) error { _, err := h.Delete(ctx, "k"); return err },
-		"advance": func(ctx context.Context, h *kv.KV) error { return h.Advance(ctx) },
-		"update that only reads": func(ctx context.Context, h *kv.KV) error {
-			return h.Update(ctx, func(tx *kv.Tx) error {
+func operations() map[string]func(context.Context, kv.KV) error {
+	return map[string]func(context.Context, kv.KV) error{
+		"get":     func(ctx context.Context, h kv.KV) error { _, err := h.Get(ctx, "k"); return err },
+		"list":    func(ctx context.Context, h kv.KV) error { _, err := h.List(ctx, ""); return err },
+		"put":     func(ctx context.Context, h kv.KV) error { _, err := h.Put(ctx, "k", []byte("v")); return err },
+		"delete":  func(ctx context.Context, h kv.KV) error { _, err := h.Delete(ctx, "k"); return err },
+		"advance": func(ctx context.Context, h kv.KV) error { return h.Advance(ctx) },
+		"update that only reads": func(ctx context.Context, h kv.KV) error {
+			return h.Update(ctx, func(tx kv.Tx) error {
 				_, err := tx.Get("k")
 				return err
 			})
 		},
-		"update that only writes": func(ctx context.Context, h *kv.KV) error {
-			return h.Update(ctx, func(tx *kv.Tx) error { return tx.Put("k", []byte("v")) })
+		"update that only writes": func(ctx context.Context, h kv.KV) error {
+			return h.Update(ctx, func(tx kv.Tx) error { return tx.Put("k", []byte("v")) })
 		},
-		"update": func(ctx context.Context, h *kv.KV) error { return h.Update(ctx, appendTo("k", "v")) },
+		"update": func(ctx context.Context, h kv.KV) error { return h.Update(ctx, appendTo("k", "v")) },
 	}
 }
 
@@ -179,7 +179,7 @@ func TestEndedClaimIsNotHeld(t *testing.T) {
 	old := a.owned
 	mustPut(t, old, "k", "1")
 	a.end()
-	for name, handle := range map[string]*kv.KV{"owned": old, "delegated": a.delegated()} {
+	for name, handle := range map[string]kv.KV{"owned": old, "delegated": a.delegated()} {
 		if _, err := handle.Put(t.Context(), "k", []byte("2")); !errors.Is(err, fencing.ErrNotHeld) || errors.Is(err, fencing.ErrStale) {
 			t.Errorf("%s: got %v, want ErrNotHeld", name, err)
 		}
@@ -210,7 +210,7 @@ func TestHandlesOfOneTokenShareTheFence(t *testing.T) {
 	s := newStore(t, 1)
 	a := s.lock()
 	one, two, three := a.owned, a.delegated(), a.delegated()
-	for i, handle := range []*kv.KV{one, two, three, one, three, two} {
+	for i, handle := range []kv.KV{one, two, three, one, three, two} {
 		mustPut(t, handle, "k", string(rune('a'+i)))
 	}
 	if got, want := s.value("k"), "f"; got != want {

@@ -2,25 +2,17 @@ package kvstore
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
-// ErrConflict means that somebody else with the same token has written behind the fence since the
-// revision on which a write depended. Nothing was written.
-var ErrConflict = errors.New("another write came first")
-
-// KV reads and writes the records behind one lock, with one token. It is safe for concurrent use.
-//
-// The fence refuses an operation with a [*fencing.StaleError], [fencing.ErrNotHeld] or
-// [fencing.ErrNotIssued]. After those, and after [fencing.ErrUnavailable], nothing was written. After
-// [fencing.ErrUncertain], a write may have been applied; the handle's next read shows whether it was.
+// KV is a handle for the records behind one lock. It implements [kv.KV], which documents the methods that programs see.
 type KV struct {
 	core     *core.Core
 	seq      fencing.Sequencer
@@ -75,95 +67,91 @@ func NewDelegated(c *core.Core, seq fencing.Sequencer) (*KV, error) {
 	if !seq.Token.Valid() {
 		return nil, fmt.Errorf("token %v of %q: %w: tokens are greater than zero", seq.Token, seq.Lock, fencing.ErrMalformed)
 	}
-	kv := NewOwned(c, Grant{Sequencer: seq, Held: func() error { return nil }}, nil)
-	kv.delegate = &delegate{kv: kv, writing: make(chan struct{}, 1)}
-	return kv, nil
+	h := NewOwned(c, Grant{Sequencer: seq, Held: func() error { return nil }}, nil)
+	h.delegate = &delegate{handle: h, writing: make(chan struct{}, 1)}
+	return h, nil
 }
 
-// Sequencer returns the lock's name and the handle's token.
-func (kv *KV) Sequencer() fencing.Sequencer { return kv.seq }
+// Sequencer implements [kv.KV].
+func (h *KV) Sequencer() fencing.Sequencer { return h.seq }
 
 // FenceRevision returns the fence's mod revision after the handle's last operation, or 0 if there
-// was no fence. It changes with every write behind the lock; see [PutIf].
-func FenceRevision(kv *KV) int64 {
-	kv.mu.Lock()
-	defer kv.mu.Unlock()
-	return kv.fence
+// was no fence. It changes with every write behind the lock; see [KV.PutIf].
+func (h *KV) FenceRevision() int64 {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.fence
 }
 
-// Advance passes the fence without reading anything. It returns nil if the token is the holder's.
-func (kv *KV) Advance(ctx context.Context) error {
-	_, err := kv.read(ctx, "advance")
+// Advance implements [kv.KV].
+func (h *KV) Advance(ctx context.Context) error {
+	_, err := h.read(ctx, "advance")
 	return err
 }
 
-// Get reads one record. A missing record is not an error; see [Record.Found].
-func (kv *KV) Get(ctx context.Context, key string) (Record, error) {
+// Get implements [kv.Reader].
+func (h *KV) Get(ctx context.Context, key string) (kv.Record, error) {
 	if err := fencing.CheckKey(key); err != nil {
-		return Record{}, err
+		return kv.Record{}, err
 	}
-	resp, err := kv.read(ctx, describe("get", key), kv.records.get(key))
+	resp, err := h.read(ctx, describe("get", key), h.records.get(key))
 	if err != nil {
-		return Record{}, err
+		return kv.Record{}, err
 	}
-	return kv.records.one(key, resp.found(0)), nil
+	return h.records.one(key, resp.found(0)), nil
 }
 
-// List reads the records whose keys begin with prefix, sorted by key, in one request. For many or
-// large records, use [KV.Scan].
-func (kv *KV) List(ctx context.Context, prefix string) ([]Record, error) {
+// List implements [kv.Reader].
+func (h *KV) List(ctx context.Context, prefix string) ([]kv.Record, error) {
 	if err := CheckKeyPrefix(prefix); err != nil {
 		return nil, err
 	}
-	resp, err := kv.read(ctx, describe("list", prefix), kv.records.list(prefix))
+	resp, err := h.read(ctx, describe("list", prefix), h.records.list(prefix))
 	if err != nil {
 		return nil, err
 	}
-	return kv.records.all(resp.found(0)), nil
+	return h.records.all(resp.found(0)), nil
 }
 
-// Put writes one record, and returns the revision of the write. To write several at once, use
-// [KV.Update].
-func (kv *KV) Put(ctx context.Context, key string, value []byte) (revision int64, err error) {
-	return PutIf(ctx, kv, AnyRevision, key, value)
+// Put implements [kv.KV].
+func (h *KV) Put(ctx context.Context, key string, value []byte) (revision int64, err error) {
+	return h.PutIf(ctx, AnyRevision, key, value)
 }
 
-// AnyRevision makes [PutIf] and [DeleteIf] unconditional.
+// AnyRevision makes [KV.PutIf] and [KV.DeleteIf] unconditional.
 const AnyRevision = -1
 
-// PutIf is like [KV.Put], but returns [ErrConflict] unless the fence is still at fenceRevision, a value that
-// [FenceRevision] returned for any handle. Of all requests with the same revision, at most one is applied,
+// PutIf is like [KV.Put], but returns [kv.ErrConflict] unless the fence is still at fenceRevision, a value that
+// [KV.FenceRevision] returned for any handle. Of all requests with the same revision, at most one is applied,
 // whichever handles, processes or proxies they pass through.
-func PutIf(ctx context.Context, kv *KV, fenceRevision int64, key string, value []byte) (revision int64, err error) {
+func (h *KV) PutIf(ctx context.Context, fenceRevision int64, key string, value []byte) (revision int64, err error) {
 	if err := fencing.CheckKey(key); err != nil {
 		return 0, err
 	}
-	resp, err := kv.write(ctx, write{op: describe("put", key), ifFence: fenceRevision, ops: []clientv3.Op{kv.records.put(key, value)}})
+	resp, err := h.write(ctx, write{op: describe("put", key), ifFence: fenceRevision, ops: []clientv3.Op{h.records.put(key, value)}})
 	return resp.Revision, err
 }
 
-// Delete removes one record, and reports whether there was one.
-//
-// A full store refuses it, like any other write. Use "fencelock store purge" to make room.
-func (kv *KV) Delete(ctx context.Context, key string) (deleted bool, err error) {
-	return DeleteIf(ctx, kv, AnyRevision, key)
+// Delete implements [kv.KV].
+func (h *KV) Delete(ctx context.Context, key string) (deleted bool, err error) {
+	return h.DeleteIf(ctx, AnyRevision, key)
 }
 
-// DeleteIf is like [KV.Delete], with the condition of [PutIf].
-func DeleteIf(ctx context.Context, kv *KV, fenceRevision int64, key string) (deleted bool, err error) {
+// DeleteIf is like [KV.Delete], with the condition of [KV.PutIf].
+func (h *KV) DeleteIf(ctx context.Context, fenceRevision int64, key string) (deleted bool, err error) {
 	if err := fencing.CheckKey(key); err != nil {
 		return false, err
 	}
-	w := write{op: describe("delete", key), ifFence: fenceRevision, ops: []clientv3.Op{kv.records.delete(key)}}
-	resp, err := kv.write(ctx, w)
+	w := write{op: describe("delete", key), ifFence: fenceRevision, ops: []clientv3.Op{h.records.delete(key)}}
+	resp, err := h.write(ctx, w)
 	switch {
 	case err != nil:
 		return false, err
 	case resp.Results != nil:
 		return resp.Results[0].GetResponseDeleteRange().Deleted > 0, nil
 	}
-	before := clientv3.OpGet(kv.records.prefix+key, clientv3.WithRev(resp.Revision-1), clientv3.WithKeysOnly())
-	resp, err = sendRead(ctx, kv.core, kv.request(w.op, before))
+	before := clientv3.OpGet(h.records.prefix+key, clientv3.WithRev(resp.Revision-1), clientv3.WithKeysOnly())
+	resp, err = sendRead(ctx, h.core, h.request(w.op, before))
 	if err != nil {
 		return false, fmt.Errorf("%w: it was applied, but what it found was lost: %w", fencing.ErrUncertain, err)
 	}
@@ -174,9 +162,9 @@ func describe(verb, key string) string { return fmt.Sprintf("%s %q", verb, key) 
 
 // NewShared returns the handle of a shared lock's holder, which can only read.
 func NewShared(c *core.Core, grant Grant) *KV {
-	kv := NewOwned(c, grant, nil)
-	kv.shared, kv.first = true, true
-	return kv
+	h := NewOwned(c, grant, nil)
+	h.shared, h.first = true, true
+	return h
 }
 
 // NewRefused returns a handle whose operations all fail with err.

@@ -78,8 +78,8 @@ type claim struct {
 	store  *store
 	key    string
 	token  fencing.Token
-	owned  *kv.KV // of its holder, if it came from lock
-	reader *kv.KV // of its holder, if it came from share
+	owned  *kvstore.KV // of its holder, if it came from lock
+	reader *kvstore.KV // of its holder, if it came from share
 }
 
 // lock takes the lock with a new client.
@@ -92,7 +92,7 @@ func (s *store) lockWith(c *client.Client) claim {
 	s.t.Helper()
 	lock, err := c.Lock(s.ctx(), guard)
 	require.NoError(s.t, err)
-	return claim{store: s, key: claimKey(s.t, s.etcd, s.space, lock.Sequencer()), token: lock.Token(), owned: lock.KV()}
+	return claim{store: s, key: claimKey(s.t, s.etcd, s.space, lock.Sequencer()), token: lock.Token(), owned: lock.KV().(*kvstore.KV)}
 }
 
 // share takes the lock as a shared holder, with a new client.
@@ -100,7 +100,7 @@ func (s *store) share() claim {
 	s.t.Helper()
 	lock, err := s.connect(nil).AcquireShared(s.ctx(), guard, client.Options{})
 	require.NoError(s.t, err)
-	c := claim{store: s, token: lock.Claims()[0].Token, reader: lock.KV().(*kv.KV)}
+	c := claim{store: s, token: lock.Claims()[0].Token, reader: lock.KV().(*kvstore.KV)}
 	c.key = claimKey(s.t, s.etcd, s.space, c.sequencer())
 	return c
 }
@@ -147,33 +147,33 @@ func (c claim) end() {
 func (c claim) sequencer() fencing.Sequencer { return fencing.Sequencer{Lock: guard, Token: c.token} }
 
 // delegated returns the handle of a service that was handed the sequencer.
-func (c claim) delegated() *kv.KV {
+func (c claim) delegated() *kvstore.KV {
 	c.store.t.Helper()
 	return c.store.delegated(c.token)
 }
 
-func (c claim) delegatedTo(service *client.Client) *kv.KV {
+func (c claim) delegatedTo(service *client.Client) *kvstore.KV {
 	c.store.t.Helper()
 	handle, err := service.KV(c.sequencer())
 	require.NoError(c.store.t, err)
-	return handle
+	return handle.(*kvstore.KV)
 }
 
-func (s *store) delegated(token fencing.Token) *kv.KV {
+func (s *store) delegated(token fencing.Token) *kvstore.KV {
 	s.t.Helper()
 	return claim{store: s, token: token}.delegatedTo(s.client)
 }
 
 // handles returns ways to get both kinds of handles from a client, for a lock that is free.
-func handles() map[string]func(*store, *client.Client) *kv.KV {
-	return map[string]func(*store, *client.Client) *kv.KV{
-		"owned":     func(s *store, c *client.Client) *kv.KV { return s.lockWith(c).owned },
-		"delegated": func(s *store, c *client.Client) *kv.KV { return s.hold().delegatedTo(c) },
+func handles() map[string]func(*store, *client.Client) *kvstore.KV {
+	return map[string]func(*store, *client.Client) *kvstore.KV{
+		"owned":     func(s *store, c *client.Client) *kvstore.KV { return s.lockWith(c).owned },
+		"delegated": func(s *store, c *client.Client) *kvstore.KV { return s.hold().delegatedTo(c) },
 	}
 }
 
 // pose returns an owned handle that no client would give out, since the claim need not hold.
-func (c claim) pose(held func() error) *kv.KV {
+func (c claim) pose(held func() error) *kvstore.KV {
 	t, engine := c.store.t, core.Of(c.store.client)
 	granted, err := c.store.etcd.Grant(c.store.ctx(), 600)
 	require.NoError(t, err)
@@ -231,14 +231,14 @@ func (s *store) revision() int64 {
 	return resp.Header.Revision
 }
 
-func mustPut(t *testing.T, handle *kv.KV, key, value string) {
+func mustPut(t *testing.T, handle kv.KV, key, value string) {
 	t.Helper()
 	if _, err := handle.Put(context.Background(), key, []byte(value)); err != nil {
 		t.Fatalf("put %s=%s: %v", key, value, err)
 	}
 }
 
-func mustGet(t *testing.T, handle *kv.KV, key string) kv.Record {
+func mustGet(t *testing.T, handle kv.KV, key string) kv.Record {
 	t.Helper()
 	record, err := handle.Get(context.Background(), key)
 	if err != nil {

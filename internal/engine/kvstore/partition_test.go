@@ -37,7 +37,7 @@ func TestMemberThatIsCutOffAdmitsNothing(t *testing.T) {
 			if reads != slices.Contains([]string{"get", "list", "advance", "update that only reads"}, name) {
 				continue
 			}
-			for kind, handle := range map[string]*kv.KV{"owned": owned, "delegated": delegated} {
+			for kind, handle := range map[string]kv.KV{"owned": owned, "delegated": delegated} {
 				operating.Go(func() {
 					if err := operate(briefly(t), handle); err == nil {
 						t.Errorf("%s handle: %s was admitted by a member that is cut off", kind, name)

@@ -9,25 +9,26 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // Peek reads a record without passing the fence. It is for display: the record may change at any
 // time, so a write must not depend on it.
-func Peek(ctx context.Context, c *core.Core, lock, key string) (Record, error) {
+func Peek(ctx context.Context, c *core.Core, lock, key string) (kv.Record, error) {
 	if err := cmp.Or(fencing.CheckName(lock), fencing.CheckKey(key)); err != nil {
-		return Record{}, err
+		return kv.Record{}, err
 	}
 	r := records{prefix: c.Space.Records(lock)}
 	found, err := peek(ctx, c, lock, r.get(key))
 	if err != nil {
-		return Record{}, err
+		return kv.Record{}, err
 	}
 	return r.one(key, found), nil
 }
 
 // PeekList is like [Peek], for the records whose keys begin with prefix.
-func PeekList(ctx context.Context, c *core.Core, lock, prefix string) ([]Record, error) {
+func PeekList(ctx context.Context, c *core.Core, lock, prefix string) ([]kv.Record, error) {
 	if err := cmp.Or(fencing.CheckName(lock), CheckKeyPrefix(prefix)); err != nil {
 		return nil, err
 	}

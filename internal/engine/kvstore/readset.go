@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing/kv"
 )
 
 // The goroutines of a holder share its fence, so the fence's revision says little about the records that any one of
@@ -52,5 +54,5 @@ func (txs *Txs) unchanged() (compares []clientv3.Cmp, ok bool) {
 	for _, prefix := range slices.Sorted(maps.Keys(txs.listed)) { // no record was added
 		compares = append(compares, clientv3.Compare(clientv3.ModRevision(prefix), "<", txs.revision+1).WithPrefix())
 	}
-	return compares, len(compares)+2*len(txs.locks) <= MaxChanges
+	return compares, len(compares)+2*len(txs.locks) <= kv.MaxChanges
 }

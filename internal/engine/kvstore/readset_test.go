@@ -21,7 +21,7 @@ func TestGoroutinesOfAHolderDoNotConflict(t *testing.T) {
 		working.Go(func() {
 			key, runs := fmt.Sprint("queues/", i), 0
 			for range updates {
-				err := handle.Update(t.Context(), func(tx *kv.Tx) error {
+				err := handle.Update(t.Context(), func(tx kv.Tx) error {
 					runs++
 					_, err := tx.List(key + "/")
 					return errors.Join(err, appendTo(key, "+")(tx))
@@ -50,7 +50,7 @@ func TestUpdateDependsOnWhatItHasSeen(t *testing.T) {
 			require.NoError(t, err)
 		}
 	}
-	require.NoError(t, handle.Update(t.Context(), func(tx *kv.Tx) error {
+	require.NoError(t, handle.Update(t.Context(), func(tx kv.Tx) error {
 		for i := range kv.MaxChanges {
 			_ = tx.Put(fmt.Sprint("many/", i), nil)
 		}
@@ -71,7 +71,7 @@ func TestUpdateDependsOnWhatItHasSeen(t *testing.T) {
 		{"a record leaves a list that is too long to compare", "a", "many/", remove("many/1"), 2},
 	} {
 		runs := 0
-		err := handle.Update(t.Context(), func(tx *kv.Tx) error {
+		err := handle.Update(t.Context(), func(tx kv.Tx) error {
 			runs++
 			_, errGet := tx.Get(c.get)
 			_, errList := tx.List(c.list)
@@ -91,11 +91,11 @@ func TestUpdateOfAHolderSeesOneState(t *testing.T) {
 	t.Parallel()
 	s := newStore(t, 1)
 	handle := s.lock().owned
-	both := func(tx *kv.Tx) error { return errors.Join(appendTo("a", "+")(tx), appendTo("b", "+")(tx)) }
+	both := func(tx kv.Tx) error { return errors.Join(appendTo("a", "+")(tx), appendTo("b", "+")(tx)) }
 	for _, compact := range []bool{false, true} {
 		require.NoError(t, handle.Update(t.Context(), both))
 		runs := 0
-		require.NoError(t, handle.Update(t.Context(), func(tx *kv.Tx) error {
+		require.NoError(t, handle.Update(t.Context(), func(tx kv.Tx) error {
 			runs++
 			a, err := tx.Get("a")
 			require.NoError(t, err)

@@ -7,16 +7,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
-
-// Record is one key behind a fence.
-type Record struct {
-	Key      string
-	Value    []byte
-	Revision int64 // the revision of its last change; 0 if there is no such key
-	Found    bool
-}
 
 // records builds requests for the records of one guard, and decodes their results.
 type records struct{ prefix string }
@@ -34,21 +27,21 @@ func (r records) put(key string, value []byte) clientv3.Op {
 func (r records) delete(key string) clientv3.Op { return clientv3.OpDelete(r.prefix + key) }
 
 // one returns the record of key, given what a get of it has found.
-func (r records) one(key string, found []*mvccpb.KeyValue) Record {
+func (r records) one(key string, found []*mvccpb.KeyValue) kv.Record {
 	if len(found) == 0 {
-		return Record{Key: key}
+		return kv.Record{Key: key}
 	}
-	return Record{Key: key, Value: found[0].Value, Revision: found[0].ModRevision, Found: true}
+	return kv.Record{Key: key, Value: found[0].Value, Revision: found[0].ModRevision, Found: true}
 }
 
 // all returns the records that a list found, omitting the record of a job's last run. Otherwise a program
 // that deletes everything it lists would let old ticks run again.
-func (r records) all(found []*mvccpb.KeyValue) []Record {
-	list := make([]Record, 0, len(found))
-	for _, kv := range found {
-		key := strings.TrimPrefix(string(kv.Key), r.prefix)
+func (r records) all(found []*mvccpb.KeyValue) []kv.Record {
+	list := make([]kv.Record, 0, len(found))
+	for _, stored := range found {
+		key := strings.TrimPrefix(string(stored.Key), r.prefix)
 		if key != keys.RunKey {
-			list = append(list, r.one(key, []*mvccpb.KeyValue{kv}))
+			list = append(list, r.one(key, []*mvccpb.KeyValue{stored}))
 		}
 	}
 	return list

@@ -6,7 +6,6 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -24,22 +23,22 @@ func TestWritesUnderOneRevision(t *testing.T) {
 		}
 		look := a.delegated()
 		mustGet(t, look, "k")
-		revision := kvstore.FenceRevision(look)
+		revision := look.FenceRevision()
 
 		lost := a.delegatedTo(s.connect(faults))
 		mustGet(t, lost, "k")
 		held := faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Drop)
-		if _, err := kvstore.PutIf(briefly(t), lost, revision, "k", []byte("lost")); !errors.Is(err, fencing.ErrUncertain) {
+		if _, err := lost.PutIf(briefly(t), revision, "k", []byte("lost")); !errors.Is(err, fencing.ErrUncertain) {
 			t.Fatalf("got %v, want ErrUncertain", err)
 		}
 		next := a.delegated()
-		_, err := kvstore.PutIf(t.Context(), next, revision, "k", []byte("acknowledged"))
+		_, err := next.PutIf(t.Context(), revision, "k", []byte("acknowledged"))
 		require.NoError(t, err)
 		if grpcfault.Land(t, s.etcd, held.Taken()...) {
 			t.Errorf("first write: %v: the lost write was applied after the acknowledged one", first)
 		}
 		late := a.delegated()
-		if _, err := kvstore.PutIf(t.Context(), late, revision, "k", []byte("copy")); !errors.Is(err, kv.ErrConflict) {
+		if _, err := late.PutIf(t.Context(), revision, "k", []byte("copy")); !errors.Is(err, kv.ErrConflict) {
 			t.Errorf("a late duplicate: got %v, want ErrConflict", err)
 		}
 		if got := s.value("k"); got != "acknowledged" {
@@ -61,7 +60,7 @@ func TestPutIfAfterACompaction(t *testing.T) {
 		t.Fatal(err)
 	}
 	handle := a.delegated()
-	if _, err := kvstore.PutIf(t.Context(), handle, 0, "k", nil); !errors.Is(err, kv.ErrConflict) {
+	if _, err := handle.PutIf(t.Context(), 0, "k", nil); !errors.Is(err, kv.ErrConflict) {
 		t.Errorf("got %v, want ErrConflict", err)
 	}
 }
@@ -73,20 +72,20 @@ func TestPutIfAndDeleteIf(t *testing.T) {
 			s := newStore(t, 1)
 			handle := handleOf(s, s.client)
 			mustPut(t, handle, "k", "1")
-			old := kvstore.FenceRevision(handle)
+			old := handle.FenceRevision()
 			mustPut(t, s.delegated(handle.Sequencer().Token), "other", "")
-			if _, err := kvstore.PutIf(t.Context(), handle, old, "k", []byte("2")); !errors.Is(err, kv.ErrConflict) {
+			if _, err := handle.PutIf(t.Context(), old, "k", []byte("2")); !errors.Is(err, kv.ErrConflict) {
 				t.Errorf("put with an old revision: got %v, want ErrConflict", err)
 			}
-			if _, err := kvstore.DeleteIf(t.Context(), handle, old, "k"); !errors.Is(err, kv.ErrConflict) {
+			if _, err := handle.DeleteIf(t.Context(), old, "k"); !errors.Is(err, kv.ErrConflict) {
 				t.Errorf("delete with an old revision: got %v, want ErrConflict", err)
 			}
 			if got := mustGet(t, handle, "k").Value; string(got) != "1" {
 				t.Errorf("k is %q, want 1", got)
 			}
-			revision, err := kvstore.PutIf(t.Context(), handle, kvstore.FenceRevision(handle), "k", []byte("3"))
+			revision, err := handle.PutIf(t.Context(), handle.FenceRevision(), "k", []byte("3"))
 			require.NoError(t, err)
-			if deleted, err := kvstore.DeleteIf(t.Context(), handle, revision, "k"); err != nil || !deleted {
+			if deleted, err := handle.DeleteIf(t.Context(), revision, "k"); err != nil || !deleted {
 				t.Errorf("delete with the put's revision: got %t, %v; want true", deleted, err)
 			}
 		})

@@ -8,34 +8,33 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/scan"
 )
 
-// Scan yields the records that [KV.List] would return, but reads them page by page. If after
-// is not empty, it yields only those with a greater key. If it fails, it yields an error and
-// stops. The request timeout applies to each page.
-func (kv *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[Record, error] {
-	return func(yield func(Record, error) bool) {
+// Scan implements [kv.Reader].
+func (h *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[kv.Record, error] {
+	return func(yield func(kv.Record, error) bool) {
 		if err := CheckKeyPrefix(prefix); err != nil {
-			yield(Record{}, err)
+			yield(kv.Record{}, err)
 			return
 		}
 		// The fence admits this read at some revision, and all pages are then read at that revision.
 		op := describe("list", prefix)
-		admitted, err := kv.read(ctx, op)
+		admitted, err := h.read(ctx, op)
 		if err != nil {
-			yield(Record{}, err)
+			yield(kv.Record{}, err)
 			return
 		}
-		r := scan.Scanner{Prefix: kv.records.prefix + prefix, Revision: admitted.Revision}
+		r := scan.Scanner{Prefix: h.records.prefix + prefix, Revision: admitted.Revision}
 		switch {
 		case after != "" && strings.HasPrefix(after, prefix):
-			r.From = kv.records.prefix + after + "\x00"
+			r.From = h.records.prefix + after + "\x00"
 		case after > prefix:
 			return
 		}
 		get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
-			resp, err := sendRead(ctx, kv.core, kv.request(op, page))
+			resp, err := sendRead(ctx, h.core, h.request(op, page))
 			if err != nil {
 				return nil, err
 			}
@@ -43,10 +42,10 @@ func (kv *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[Record, 
 		}
 		for found, err := range r.Keys(ctx, get) {
 			if err != nil {
-				yield(Record{}, err)
+				yield(kv.Record{}, err)
 				return
 			}
-			if listed := kv.records.all([]*mvccpb.KeyValue{found}); len(listed) > 0 && !yield(listed[0], nil) {
+			if listed := h.records.all([]*mvccpb.KeyValue{found}); len(listed) > 0 && !yield(listed[0], nil) {
 				return
 			}
 		}

@@ -12,11 +12,11 @@ import (
 )
 
 // readings returns all operations of a reader.
-func readings() map[string]func(context.Context, *kv.KV) error {
-	return map[string]func(context.Context, *kv.KV) error{
-		"get":     func(ctx context.Context, r *kv.KV) error { _, err := r.Get(ctx, "k"); return err },
-		"list":    func(ctx context.Context, r *kv.KV) error { _, err := r.List(ctx, ""); return err },
-		"advance": func(ctx context.Context, r *kv.KV) error { return r.Advance(ctx) },
+func readings() map[string]func(context.Context, kv.KV) error {
+	return map[string]func(context.Context, kv.KV) error{
+		"get":     func(ctx context.Context, r kv.KV) error { _, err := r.Get(ctx, "k"); return err },
+		"list":    func(ctx context.Context, r kv.KV) error { _, err := r.List(ctx, ""); return err },
+		"advance": func(ctx context.Context, r kv.KV) error { return r.Advance(ctx) },
 	}
 }
 
@@ -29,7 +29,7 @@ func TestSharedReadersDoNotFenceEachOther(t *testing.T) {
 	writer.end()
 	first, second := s.share(), s.share()
 	old, middle := first.reader, second.reader
-	read := func(who string, r *kv.KV) {
+	read := func(who string, r kv.KV) {
 		t.Helper()
 		for what, operate := range readings() {
 			if err := operate(t.Context(), r); err != nil {

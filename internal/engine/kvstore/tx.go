@@ -15,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -26,8 +27,7 @@ var (
 	errEnded = errors.New("the update has ended: its Tx can be used only until the function returns")
 )
 
-// Txs holds a [Tx] for each lock of an update. Their reads all see the same state, and their changes are
-// applied together.
+// Txs is the state of one run of an update. It implements [kv.Txs].
 type Txs struct {
 	locks []string
 	all   []*Tx // in the order of locks
@@ -50,9 +50,7 @@ type Txs struct {
 	err        error // why nothing may be written, whatever the function returns
 }
 
-// Tx reads and changes the records of one lock within an update. Its reads see a consistent snapshot plus its
-// own changes. An update can change up to [MaxChanges] records. If a read or a change fails, nothing is
-// written. A Tx is safe for concurrent use until the update's function returns.
+// Tx is one lock's part of an update. It implements [kv.Tx].
 type Tx struct {
 	txs     *Txs
 	lock    string
@@ -84,9 +82,8 @@ func newTxs(space keys.Space, locks []string) *Txs {
 	return txs
 }
 
-// Of returns the Tx for one of the update's locks. Given any other name, it makes the whole update fail with
-// [fencing.ErrInvalidName], and the methods of the returned Tx fail likewise.
-func (txs *Txs) Of(lock string) *Tx {
+// Of implements [kv.Txs].
+func (txs *Txs) Of(lock string) kv.Tx {
 	if i := slices.Index(txs.locks, lock); i >= 0 {
 		return txs.all[i]
 	}
@@ -125,7 +122,7 @@ func (txs *Txs) fail(err error) error {
 
 // ReadFailed reports whether one of the update's reads failed to get an answer from the store. If none did,
 // an error from the update's function says nothing about the cluster.
-func ReadFailed(txs *Txs) bool {
+func (txs *Txs) ReadFailed() bool {
 	txs.mu.Lock()
 	defer txs.mu.Unlock()
 	return txs.readFailed
@@ -188,7 +185,7 @@ func (txs *Txs) sameFences(fences Response) bool {
 	return true
 }
 
-// Get returns a record's value, or nil if there is no such record. It prefetches the same key behind all of
+// Get implements [kv.Tx]. It prefetches the same key behind all of
 // the update's locks in one request, since updates usually need it for each lock.
 func (tx *Tx) Get(key string) ([]byte, error) {
 	txs := tx.txs
@@ -234,8 +231,8 @@ func (tx *Tx) known(key string) (value []byte, known bool) {
 	return append([]byte{}, record.Value...), true
 }
 
-// List returns the records whose keys begin with prefix, sorted by key.
-func (tx *Tx) List(prefix string) ([]Record, error) {
+// List implements [kv.Tx].
+func (tx *Tx) List(prefix string) ([]kv.Record, error) {
 	if err := tx.txs.fail(CheckKeyPrefix(prefix)); err != nil {
 		return nil, err
 	}
@@ -249,25 +246,25 @@ func (tx *Tx) List(prefix string) ([]Record, error) {
 	for _, record := range resp.found(0) {
 		tx.txs.used[string(record.Key)] = record.ModRevision
 	}
-	list := slices.DeleteFunc(tx.records.all(resp.found(0)), func(r Record) bool {
+	list := slices.DeleteFunc(tx.records.all(resp.found(0)), func(r kv.Record) bool {
 		_, changed := tx.changes[r.Key]
 		return changed
 	})
 	for key, c := range tx.changes {
 		if strings.HasPrefix(key, prefix) && !c.deleted {
-			list = append(list, Record{Key: key, Value: bytes.Clone(c.value), Found: true})
+			list = append(list, kv.Record{Key: key, Value: bytes.Clone(c.value), Found: true})
 		}
 	}
-	slices.SortFunc(list, func(a, b Record) int { return strings.Compare(a.Key, b.Key) })
+	slices.SortFunc(list, func(a, b kv.Record) int { return strings.Compare(a.Key, b.Key) })
 	return list, nil
 }
 
-// Put sets a record's value. The change is applied after the function has returned.
+// Put implements [kv.Tx].
 func (tx *Tx) Put(key string, value []byte) error {
 	return tx.change(key, change{value: append([]byte{}, value...)})
 }
 
-// Delete removes a record. The change is applied after the function has returned.
+// Delete implements [kv.Tx].
 func (tx *Tx) Delete(key string) error { return tx.change(key, change{deleted: true}) }
 
 func (tx *Tx) change(key string, c change) error {
@@ -284,8 +281,8 @@ func (tx *Tx) change(key string, c change) error {
 		txs.changes++
 	}
 	tx.changes[key] = c
-	if txs.changes > MaxChanges {
-		txs.err = fmt.Errorf("update %s: more than %d records are changed at once", quote(txs.locks), MaxChanges)
+	if txs.changes > kv.MaxChanges {
+		txs.err = fmt.Errorf("update %s: more than %d records are changed at once", quote(txs.locks), kv.MaxChanges)
 	}
 	return txs.err
 }

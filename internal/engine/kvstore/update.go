@@ -11,32 +11,17 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
-)
-
-// etcd's default limit is 128 operations in a transaction. An update needs one for each change, one
-// for each lock, and a few for its session.
-const (
-	// MaxChanges is how many records one update can change, behind all its locks together.
-	MaxChanges = 100
-
-	// MaxUpdateLocks is how many locks one update can have.
-	MaxUpdateLocks = 25
 )
 
 // retryLimit is how long an update keeps retrying its function after conflicts.
 const retryLimit = 10 * time.Second
 
-// Update calls fn, and atomically applies all changes that fn made through tx. If fn returns an error, or one
-// of tx's methods has failed, Update writes nothing and returns that error. Within another update, it returns
-// [ErrNestedUpdate].
-//
-// If somebody else with the same token changes what fn has read, Update runs fn again, as [Retry] does, so fn
-// must be safe to run more than once. If the handle is delegated, or fn has read more than a transaction can
-// compare, any write behind the lock causes a retry.
-func (kv *KV) Update(ctx context.Context, fn func(tx *Tx) error) error {
-	return Set{kv}.Update(ctx, func(txs *Txs) error { return fn(txs.Of(kv.seq.Lock)) })
+// Update implements [kv.KV].
+func (h *KV) Update(ctx context.Context, fn func(tx kv.Tx) error) error {
+	return Set{h}.Update(ctx, func(txs *Txs) error { return fn(txs.Of(h.seq.Lock)) })
 }
 
 // Update is [KV.Update] for the records of all the set's locks.
@@ -44,14 +29,14 @@ func (s Set) Update(ctx context.Context, fn func(txs *Txs) error) error {
 	if err := cmp.Or(CheckLocks(s.locks()), CheckNotNested(ctx)); err != nil {
 		return err
 	}
-	if len(s) > 1 && slices.ContainsFunc(s, func(kv *KV) bool { return kv.delegate != nil || kv.seq.Token != s[0].seq.Token }) {
+	if len(s) > 1 && slices.ContainsFunc(s, func(h *KV) bool { return h.delegate != nil || h.seq.Token != s[0].seq.Token }) {
 		return fmt.Errorf("update %q: the locks were not taken together: acquire them in one request, or use the client's UpdateAll", s.locks())
 	}
 	return Retry(ctx, s.locks(), func() (bool, error) { return s.TryUpdate(ctx, fn) })
 }
 
 // Retry calls run, which makes one attempt at an update of these locks, until an attempt ends without a
-// conflict. It backs off between attempts, and returns [ErrConflict] after about ten seconds.
+// conflict. It backs off between attempts, and returns [kv.ErrConflict] after about ten seconds.
 func Retry(ctx context.Context, locks []string, run func() (conflict bool, err error)) error {
 	var backoff wait.Backoff
 	var deadline time.Time
@@ -65,7 +50,7 @@ func Retry(ctx context.Context, locks []string, run func() (conflict bool, err e
 		case time.Now().Before(deadline):
 			backoff.Sleep(ctx)
 		case ctx.Err() == nil: // if ctx has ended, the next run says why
-			return fmt.Errorf("update %s: %w with the same token, in each of %d runs", quote(locks), ErrConflict, runs)
+			return fmt.Errorf("update %s: %w with the same token, in each of %d runs", quote(locks), kv.ErrConflict, runs)
 		}
 	}
 }
@@ -89,23 +74,23 @@ func (s Set) TryUpdate(ctx context.Context, fn func(txs *Txs) error) (conflict b
 		writes[0].ifRecords = unchanged
 	}
 	_, err = s.write(ctx, writes...)
-	if errors.Is(err, ErrConflict) {
+	if errors.Is(err, kv.ErrConflict) {
 		return true, nil
 	}
 	return false, err
 }
 
 func (s Set) locks() (names []string) {
-	for _, kv := range s {
-		names = append(names, kv.seq.Lock)
+	for _, h := range s {
+		names = append(names, h.seq.Lock)
 	}
 	return names
 }
 
-// CheckLocks returns an error unless names is a valid set of locks for one update: 1 to [MaxUpdateLocks], without duplicates.
+// CheckLocks returns an error unless names is a valid set of locks for one update: 1 to [kv.MaxUpdateLocks], without duplicates.
 func CheckLocks(names []string) error {
-	if len(names) == 0 || len(names) > MaxUpdateLocks {
-		return fmt.Errorf("update %d locks together: want 1 to %d", len(names), MaxUpdateLocks)
+	if len(names) == 0 || len(names) > kv.MaxUpdateLocks {
+		return fmt.Errorf("update %d locks together: want 1 to %d", len(names), kv.MaxUpdateLocks)
 	}
 	return keys.CheckNames(names)
 }

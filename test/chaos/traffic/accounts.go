@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/test/chaos/history"
 )
 
@@ -76,7 +77,7 @@ func (p *part) useAccount(ctx context.Context) {
 
 // updater is a client, or a set of locks that are held.
 type updater interface {
-	UpdateAll(ctx context.Context, names []string, fn func(context.Context, *client.Txs) error) error
+	UpdateAll(ctx context.Context, names []string, fn func(context.Context, kv.Txs) error) error
 }
 
 func (h *hold) names() (names []string) {
@@ -89,7 +90,7 @@ func (h *hold) names() (names []string) {
 // transferBetween reads all accounts of the hold, and moves money from the first to the second.
 func (h *hold) transferBetween(ctx context.Context, u updater) error {
 	var writes []history.Event // their outcome is that of the update
-	err := u.UpdateAll(ctx, h.names(), func(_ context.Context, txs *client.Txs) error {
+	err := u.UpdateAll(ctx, h.names(), func(_ context.Context, txs kv.Txs) error {
 		h.returnAll(writes, errRunsAgain)
 		writes = nil
 		balances, err := h.readBalances(ctx, txs)
@@ -114,7 +115,7 @@ func (h *hold) transferBetween(ctx context.Context, u updater) error {
 
 // readBalances reads the accounts of the hold, and records an audit if those are all. The calls are
 // recorded first, because one request may read for all of them.
-func (h *hold) readBalances(ctx context.Context, txs *client.Txs) (balances []register, err error) {
+func (h *hold) readBalances(ctx context.Context, txs kv.Txs) (balances []register, err error) {
 	var reads []history.Event
 	for _, p := range h.parts {
 		reads = append(reads, p.call(history.Event{Kind: history.Get, Key: balanceKey}))
@@ -142,7 +143,7 @@ func (h *hold) readBalances(ctx context.Context, txs *client.Txs) (balances []re
 	return balances, nil
 }
 
-func readBalance(tx *client.Tx, listed bool) (register, error) {
+func readBalance(tx kv.Tx, listed bool) (register, error) {
 	if listed {
 		records, err := tx.List(balanceKey)
 		if err != nil || len(records) == 0 {
@@ -174,7 +175,7 @@ func (h *hold) returnAll(calls []history.Event, err error) {
 func (h *hold) audit(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, finalWait)
 	defer cancel()
-	return h.handle.(*client.LockSet).UpdateAll(ctx, h.names(), func(_ context.Context, txs *client.Txs) error {
+	return h.handle.(*client.LockSet).UpdateAll(ctx, h.names(), func(_ context.Context, txs kv.Txs) error {
 		_, err := h.readBalances(ctx, txs)
 		return err
 	})

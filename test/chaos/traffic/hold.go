@@ -98,7 +98,7 @@ func (p *part) open() (store, error) {
 	case *client.Permit:
 		return nil, nil
 	case *client.SharedLock:
-		return newKVStore(l.KV().(*kv.KV), nil) // the traffic of a shared holder only reads
+		return newKVStore(l.KV().(kv.KV), nil) // the traffic of a shared holder only reads
 	case *client.LockSet:
 		return newKVStore(l.KVOf(p.lock), nil)
 	case *client.Lock:

@@ -58,9 +58,9 @@ func openTarget(name string, cfg Config) (target, error) {
 }
 
 // kvStore uses the fence of the key-value layer.
-type kvStore struct{ records *kv.KV }
+type kvStore struct{ records kv.KV }
 
-func newKVStore(records *kv.KV, err error) (store, error) { return kvStore{records}, err }
+func newKVStore(records kv.KV, err error) (store, error) { return kvStore{records}, err }
 
 func (s kvStore) Get(ctx context.Context, key string) (string, error) {
 	r, err := s.records.Get(ctx, key)
@@ -87,7 +87,7 @@ func (s kvStore) Delete(ctx context.Context, key string) error {
 }
 
 func (s kvStore) Apply(ctx context.Context, values map[string]string) error {
-	return s.records.Update(ctx, func(tx *kv.Tx) error { return (&txStore{tx: tx}).Apply(ctx, values) })
+	return s.records.Update(ctx, func(tx kv.Tx) error { return (&txStore{tx: tx}).Apply(ctx, values) })
 }
 
 // controlTarget has no fence: it shows what a lock service alone protects.

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/test/chaos/history"
 )
 
@@ -36,7 +36,7 @@ func (t *task) update(ctx context.Context) {
 	defer cancel()
 
 	last := &txStore{}
-	err := t.client.Update(waiting, t.lock, func(_ context.Context, tx *client.Tx) error {
+	err := t.client.Update(waiting, t.lock, func(_ context.Context, tx kv.Tx) error {
 		last.end(t.log, errRunsAgain)
 		last = &txStore{tx: tx, oneByOne: t.percent(50)}
 		p := &part{hold: &hold{task: t, mode: history.Update}, lock: t.lock, id: -t.number, store: last}
@@ -73,7 +73,7 @@ func (s peekStore) Get(ctx context.Context, key string) (string, error) {
 
 // txStore is the store of one run of an Update's function.
 type txStore struct {
-	tx       *client.Tx
+	tx       kv.Tx
 	oneByOne bool           // it reads each account in a goroutine of its own
 	write    *history.Event // its outcome is that of the Update
 	err      error

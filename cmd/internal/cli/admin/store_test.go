@@ -18,6 +18,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -92,7 +93,7 @@ func TestUpdateStartsOverAfterAPurge(t *testing.T) {
 	c, locks := clitest.At(members.Endpoints()...), clitest.NewClient(t, members.Endpoints())
 	require.NoError(t, clitest.PutRecord(t, locks, "a", 1))
 	runs := 0
-	require.NoError(t, locks.Update(clitest.Context(t), "a", func(_ context.Context, tx *client.Tx) error {
+	require.NoError(t, locks.Update(clitest.Context(t), "a", func(_ context.Context, tx kv.Tx) error {
 		if _, err := tx.Get("missing"); err != nil {
 			return err
 		}
@@ -267,7 +268,7 @@ func TestInterruptedPurgeIsResumed(t *testing.T) {
 			if _, err := locks.TryLock(ctx, "a"); !errors.Is(err, client.ErrLocked) && !errors.Is(err, rpctypes.ErrNoSpace) {
 				t.Errorf("full %v: got %v with %d records left, want the lock refused", full, err, left())
 			}
-			err := locks.Update(ctx, "a", func(_ context.Context, tx *client.Tx) error {
+			err := locks.Update(ctx, "a", func(_ context.Context, tx kv.Tx) error {
 				_, err := tx.Get("k")
 				return err
 			})

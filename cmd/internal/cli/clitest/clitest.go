@@ -16,6 +16,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
 )
@@ -156,7 +157,7 @@ func Decode(t *testing.T, text string) any {
 
 // PutRecord writes a record of size bytes behind a lock.
 func PutRecord(t *testing.T, c *client.Client, name string, size int) error {
-	return c.Update(Context(t), name, func(_ context.Context, tx *client.Tx) error { return tx.Put("k", make([]byte, size)) })
+	return c.Update(Context(t), name, func(_ context.Context, tx kv.Tx) error { return tx.Put("k", make([]byte, size)) })
 }
 
 // Inspect returns the state of a lock.

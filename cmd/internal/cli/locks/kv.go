@@ -61,7 +61,7 @@ func (o *kvOptions) addPeekFlag(cmd *cobra.Command) {
 type kvAccess struct {
 	client *client.Client
 	config config.Config
-	kv     *kv.KV // nil with --peek
+	kv     kv.KV // nil with --peek
 }
 
 // open checks the arguments and calls f.
