@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/wait"
@@ -85,6 +86,7 @@ func (l locker) acquire(ctx context.Context, req request) (lock *holder, err err
 	if err := req.check(ctx); err != nil {
 		return nil, err
 	}
+	req.purpose = core.PurposeFrom(ctx)
 	began, observed := time.Now(), context.WithoutCancel(ctx)
 	defer func() { l.client.config.Observer.Acquired(observed, req.names, time.Since(began), err) }()
 	if req.try {

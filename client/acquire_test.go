@@ -197,7 +197,7 @@ func TestWaitThroughAnOutage(t *testing.T) {
 	calls := map[string]func(name string) error{
 		"Lock": func(name string) error { return second(c.Lock(t.Context(), name)) },
 		"a candidate": func(name string) error {
-			return second(c.Acquire(t.Context(), name, core.WithPurpose(client.Options{Value: []byte("me")}, keys.Election)))
+			return second(c.Acquire(core.WithPurpose(t.Context(), keys.Election), name, client.Options{Value: []byte("me")}))
 		},
 		"Update": func(name string) error { return c.Update(t.Context(), name, increment) },
 	}

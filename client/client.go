@@ -112,7 +112,7 @@ func ConfigFromEnv() (Config, error) {
 // Client takes locks. Create one per process and share it. It is safe for concurrent use.
 type Client struct {
 	locker
-	coreRef
+	door
 	core    *core.Core
 	config  Config
 	renewer *lease.Renewer
@@ -128,8 +128,8 @@ type Client struct {
 	sessions map[*Session]struct{} // all sessions that have not ended
 }
 
-// coreRef lets the other packages of this module find a client's core, with [core.Of].
-type coreRef = core.Ref[*core.Core]
+// door lets the other packages of this module reach a client's engine, with [core.Of].
+type door = core.Door
 
 // New returns a client. It does not connect, unless it has to log in with a Username.
 func New(cfg Config) (*Client, error) {
@@ -170,9 +170,8 @@ func New(cfg Config) (*Client, error) {
 		Labels:  cfg.Labels,
 		Log:     cfg.Logger,
 		Refused: cfg.Observer.Refused,
-		Locked:  newLockedError,
 	})
-	c.coreRef = core.RefTo(c.core)
+	c.door = c.core.Door()
 	c.renewer = lease.NewRenewer(connection, c.core.Clock, cfg.Observer.Renewed)
 	c.watcher = queue.NewClaimWatcher(connection)
 	return c, nil

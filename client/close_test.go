@@ -363,7 +363,7 @@ func TestCloseReleasesEveryKind(t *testing.T) {
 		}),
 		"permit": goCall(func() error { return second(s.Semaphore("jobs", 2).Acquire(context.Background(), client.Options{})) }),
 		"a candidate": goCall(func() error {
-			return second(s.Acquire(context.Background(), "held by b", core.WithPurpose(client.Options{}, keys.Election)))
+			return second(s.Acquire(core.WithPurpose(context.Background(), keys.Election), "held by b", client.Options{}))
 		}),
 	}
 	awaitQueue(t, etcd, "held by b", 5)

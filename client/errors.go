@@ -1,10 +1,7 @@
 package client
 
 import (
-	"cmp"
 	"errors"
-	"fmt"
-	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
@@ -14,7 +11,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/engine/queue"
-	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/engine/watchdog"
 )
 
 // Each of these errors corresponds to a decision that the caller has to make. They are returned wrapped with the
@@ -22,7 +19,7 @@ import (
 var (
 	// ErrLocked means that the lock is taken. It is returned as a [*LockedError]. If Lock
 	// ran out of time, the error also matches context.DeadlineExceeded.
-	ErrLocked = queue.ErrLocked
+	ErrLocked = fencing.ErrLocked
 
 	// ErrLost means that the lock, or a place in its queue, was lost: the session ended,
 	// or the claim was broken (see [fencing.BrokenError]). Stop the work. Locking again returns a
@@ -31,7 +28,7 @@ var (
 
 	// ErrOverdue means that the holder gave up its lock because it reached [Options.MaxSilence] or
 	// [Options.MaxDuration]. The returned error also matches ErrLost.
-	ErrOverdue = errors.New("the work is overdue")
+	ErrOverdue = watchdog.ErrOverdue
 
 	// ErrReentrant means that the context already carries this lock. Locks are not
 	// reentrant: the caller would wait for itself forever.
@@ -92,59 +89,5 @@ func LossReason(lost error) string {
 	return "claim"
 }
 
-// LockedError reports who holds the lock. It matches [ErrLocked].
-type LockedError struct {
-	// Holder is the holder as last read. Its Token is 0 if the holder could not be read
-	// in time, or has changed since.
-	Holder Claim
-	// Ahead is how many claims were ahead of the caller's, or 0 if they were not counted.
-	Ahead int
-
-	what        string // the resource: lock "…" or semaphore "…"
-	unconfirmed bool   // the cluster did not answer in time when the caller gave up
-}
-
-func newLockedError(r queue.Refusal) error {
-	e := &LockedError{Ahead: r.Ahead, what: r.Queues[0].String(), unconfirmed: r.Unconfirmed}
-	if len(r.Queues) > 1 {
-		var all request
-		for _, q := range r.Queues {
-			all.names = append(all.names, q.Lock)
-		}
-		e.what = "one of the " + all.String()
-	}
-	if r.Holder != nil {
-		shown := *r.Holder
-		shown.ClaimValue = shown.Abridged()
-		e.Holder = claimOf(shown)
-		if r.Queues[0].Mode == keys.Permit {
-			e.Holder.Mode = ModePermit
-		}
-	}
-	return e
-}
-
-// Error returns a message with the lock's name, its holder, and the time of the claim.
-func (e *LockedError) Error() string {
-	what := cmp.Or(e.what, fmt.Sprintf("lock %q", e.Holder.Lock))
-	if e.unconfirmed {
-		return what + " was held when the cluster last answered"
-	}
-	if e.Holder.Token == 0 {
-		return what + " is held by another client"
-	}
-	text := fmt.Sprintf("%s is held by %s, token %v", what, ownerOf(e.Holder), e.Holder.Token)
-	if !e.Holder.Since.IsZero() {
-		text += ", claimed " + e.Holder.Since.Format(time.RFC3339)
-	}
-	if e.Holder.Lease == 0 {
-		text += fmt.Sprintf("; key %s has no lease, so it will never end by itself: delete it if nobody owns it", e.Holder.Key)
-	}
-	return text
-}
-
-// Is reports whether target is [ErrLocked].
-func (e *LockedError) Is(target error) bool { return target == ErrLocked }
-
-// ownerOf returns the name of a claim's owner. Claims of other etcd clients have none.
-func ownerOf(c Claim) string { return cmp.Or(c.Owner, "an unnamed client (key "+c.Key+")") }
+// LockedError reports who holds the lock, in its field Holder. It matches [ErrLocked]. See [fencing.LockedError].
+type LockedError = fencing.LockedError

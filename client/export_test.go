@@ -34,8 +34,4 @@ func (s *Session) Retire() {
 }
 
 // LastProgress returns the reading of the client's clock from which the lock's limit on silence counts.
-func (l *holder) LastProgress() time.Duration {
-	l.watchdog.mu.Lock()
-	defer l.watchdog.mu.Unlock()
-	return l.watchdog.advanced
-}
+func (l *holder) LastProgress() time.Duration { return l.watchdog.Advanced() }

@@ -7,15 +7,13 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/engine/watchdog"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // holder is the state common to all kinds of locks. It tracks the claims of one request from the grant until they end.
 type holder struct {
-	watchdogRef
-
 	session *Session
 	ticket  *ticket
 	caller  context.Context // carries the values of the caller's context, for the observer
@@ -23,21 +21,18 @@ type holder struct {
 	ctx     context.Context // ends with the lock
 	cancel  context.CancelCauseFunc
 
-	watchdog *watchdog // nil without limits
-	watched  []int64   // the IDs of its claims in the client's ClaimWatcher; guarded by session.mu
+	watchdog *watchdog.Watchdog // nil without limits
+	givenUp  chan struct{}      // closed when an overdue lock has been given up; nil without limits
+	watched  []int64            // the IDs of its claims in the client's ClaimWatcher; guarded by session.mu
 
 	mu  sync.Mutex
 	err error // why it ended: ErrLost or ErrNotHeld with the reason; nil while it is held
 }
 
-// watchdogRef lets the other packages of this module find a holder's watchdog, with [core.Of].
-type watchdogRef = core.Ref[core.Watchdog]
-
 // newHolder returns the holder of a ticket whose claims have been granted.
 func newHolder(caller context.Context, t *ticket) *holder {
 	l := &holder{session: t.session, ticket: t, caller: context.WithoutCancel(caller), since: time.Now()}
-	l.watchdog = newWatchdog(t.request.limits, t.session.client.core.Clock)
-	l.watchdogRef = core.RefTo[core.Watchdog](l.watchdog)
+	l.watchdog = watchdog.New(t.request.limits, t.session.client.core.Clock)
 	l.ctx, l.cancel = context.WithCancelCause(l.withValues(context.Background()))
 	if l.watchdog != nil {
 		var held []fencing.Sequencer
@@ -46,7 +41,9 @@ func newHolder(caller context.Context, t *ticket) *holder {
 				held = append(held, sequencerOf(e))
 			}
 		}
-		l.ctx = fencing.WithProgress(l.ctx, l.watchdog.advance, held...)
+		l.ctx = fencing.WithProgress(l.ctx, l.watchdog.Advance, held...)
+		l.ctx = watchdog.NewContext(l.ctx, l.watchdog)
+		l.givenUp = make(chan struct{})
 	}
 	return l
 }
@@ -56,7 +53,7 @@ func (l *holder) Claims() []Claim {
 	t := l.ticket
 	claims := make([]Claim, len(t.entries))
 	for i, e := range t.entries {
-		claims[i] = claimOf(keys.Claim{ClaimValue: t.value, Lock: e.Lock, Key: e.Key, Token: e.Token, Lease: l.session.Lease()})
+		claims[i] = keys.Claim{ClaimValue: t.value, Lock: e.Lock, Key: e.Key, Token: e.Token, Lease: l.session.Lease()}.Public()
 		claims[i].Mode = e.Mode
 	}
 	return claims
@@ -100,7 +97,7 @@ func (l *holder) TTL() time.Duration { return l.session.TTL() }
 // or a permit has none. Call cancel when the work is done.
 func (l *holder) Bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
 	if l.watchdog != nil {
-		ctx = fencing.WithProgress(ctx, l.watchdog.advance)
+		ctx = fencing.WithProgress(ctx, l.watchdog.Advance)
 	}
 	return l.bind(l.withValues(ctx))
 }

@@ -38,7 +38,7 @@ func (c *Client) readHolders(ctx context.Context, name string) ([]Claim, error) 
 	case err != nil || oldest == nil:
 		return nil, err
 	case oldest.Exclusive():
-		return []Claim{claimOf(*oldest)}, nil
+		return []Claim{oldest.Public()}, nil
 	}
 	info, err := c.Inspect(ctx, name)
 	return info.Holders, err

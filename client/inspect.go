@@ -3,57 +3,18 @@ package client
 import (
 	"context"
 	"iter"
-	"time"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// Claim is an entry in the queue of a lock or semaphore.
-type Claim struct {
-	Lock string // the name of the lock or semaphore
-	Mode Mode
-
-	// Token is the revision at which the claim was put, so it shows the order of the queue.
-	// It is a fencing token only if the mode is ModeExclusive.
-	Token fencing.Token
-
-	// These fields are supplied by the owner, and are not verified. The claims of other etcd clients have none of them.
-	Owner  string    // Config.Owner
-	Since  time.Time // when the claim was put, by the owner's clock
-	Labels map[string]string
-	Value  []byte
-	Reason string // why a hold was taken; see package hold
-
-	MaxSilence, MaxDuration time.Duration // as in its [Options]; also supplied by the owner
-
-	Key   string // the claim's key in etcd
-	Lease int64  // the lease that the claim is attached to; 0 if the claim never expires
-}
-
-// claimOf returns the public part of a stored claim, without the protocol's fields, which may change.
-func claimOf(c keys.Claim) Claim {
-	return Claim{
-		Lock:   c.Lock,
-		Mode:   c.Mode,
-		Token:  c.Token,
-		Owner:  c.Owner,
-		Since:  c.Since,
-		Labels: c.Labels,
-		Value:  c.Value,
-		Reason: c.Reason,
-		Key:    c.Key,
-		Lease:  c.Lease,
-
-		MaxSilence:  c.MaxSilence,
-		MaxDuration: c.MaxDuration,
-	}
-}
+// Claim is an entry in the queue of a lock or semaphore, with its owner, token, labels and value. See [fencing.Claim].
+type Claim = fencing.Claim
 
 func claimsOf(stored []keys.Claim) (claims []Claim) {
 	for _, c := range stored {
-		claims = append(claims, claimOf(c))
+		claims = append(claims, c.Public())
 	}
 	return claims
 }
@@ -75,7 +36,8 @@ type LockInfo struct {
 	FenceClosed bool
 }
 
-func lockInfoOf(info inspect.LockInfo) LockInfo {
+// lockInfoOf returns what applies to a lock. The engine has one type for locks, semaphores and jobs, with claims as they are stored.
+func lockInfoOf(info inspect.Queue) LockInfo {
 	return LockInfo{
 		Name:        info.Name,
 		Holders:     claimsOf(info.Holders),
@@ -114,14 +76,14 @@ type SemaphoreInfo struct {
 	Revision int64   // of the store when this was read
 }
 
-func semaphoreInfoOf(info inspect.SemaphoreInfo) SemaphoreInfo {
-	holders, waiters := claimsOf(info.Holders), claimsOf(info.Waiters)
-	for _, claims := range [][]Claim{holders, waiters} {
-		for i := range claims {
-			claims[i].Mode = ModePermit // the mode is implied by the key, not stored in the value
-		}
+func semaphoreInfoOf(info inspect.Queue) SemaphoreInfo {
+	return SemaphoreInfo{
+		Name:     info.Name,
+		Limit:    info.Limit,
+		Holders:  claimsOf(info.Holders),
+		Waiters:  claimsOf(info.Waiters),
+		Revision: info.Revision,
 	}
-	return SemaphoreInfo{Name: info.Name, Limit: info.Limit, Holders: holders, Waiters: waiters, Revision: info.Revision}
 }
 
 // InspectSemaphore returns who holds a semaphore's permits and who waits for one. It is

@@ -52,7 +52,7 @@ func kinds() map[string]kind {
 			return s.Semaphore("orders", 1).Acquire(ctx, client.Options{})
 		}, byPermit},
 		"leadership": {locks, 1, func(ctx context.Context, s *client.Session) (handle, error) {
-			return s.Acquire(ctx, "orders", core.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
+			return s.Acquire(core.WithPurpose(ctx, keys.Election), "orders", client.Options{Value: []byte("me")})
 		}, byLock},
 	}
 }

@@ -3,15 +3,11 @@ package client
 import (
 	"context"
 	"errors"
-	"fmt"
-	"math"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/journal"
-	"github.com/fencelock/fencelock/internal/engine/lease"
+	"github.com/fencelock/fencelock/internal/engine/watchdog"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -27,116 +23,9 @@ import (
 // The session and its other locks are unaffected. Only the holder enforces limits; if its process is paused or
 // dead, the lock ends when the lease expires, as usual.
 
-// watchdog measures the time that a lock has left within its limits.
-type watchdog struct {
-	keys.Limits
-	clock   lease.Clock
-	givenUp chan struct{}                       // closed after step 3 above
-	report  atomic.Pointer[func(overdue error)] // set while giving up is deferred
-
-	mu        sync.Mutex
-	granted   time.Duration
-	advanced  time.Duration
-	suspended bool
-}
-
-// newWatchdog returns the watchdog of a lock that was just granted, or nil if it has no limits.
-func newWatchdog(limits keys.Limits, clock lease.Clock) *watchdog {
-	if limits == (keys.Limits{}) {
-		return nil
-	}
-	w := &watchdog{Limits: limits, clock: clock, givenUp: make(chan struct{})}
-	w.restart()
-	return w
-}
-
-// advance resets the silence timer, unless a limit has been reached.
-func (w *watchdog) advance() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	now := w.clock.Now()
-	if left, _ := w.leftAt(now); left > 0 {
-		w.advanced = now
-	}
-}
-
-// DeferGiveUp implements core.Watchdog.
-func (w *watchdog) DeferGiveUp(report func(overdue error)) (resume func()) {
-	if w == nil {
-		return func() {}
-	}
-	w.report.Store(&report)
-	return func() { w.report.Store(nil) }
-}
-
-// Suspend implements core.Watchdog.
-func (w *watchdog) Suspend() (restart func()) {
-	if w == nil {
-		return func() {}
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if left, _ := w.leftAt(w.clock.Now()); left <= 0 && !w.suspended {
-		return func() {}
-	}
-	w.suspended = true
-	return w.restart
-}
-
-func (w *watchdog) restart() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.granted = w.clock.Now()
-	w.advanced = w.granted
-	w.suspended = false
-}
-
-// left returns the time until the first limit is reached, and the error for that limit. While the
-// timers are suspended, it returns the time that a restart would leave.
-func (w *watchdog) left() (left time.Duration, limit overdueError) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.suspended {
-		w.granted = w.clock.Now()
-		w.advanced = w.granted
-		return w.leftAt(w.granted)
-	}
-	return w.leftAt(w.clock.Now())
-}
-
-// leftAt is like left, at a given time. The caller holds mu.
-func (w *watchdog) leftAt(now time.Duration) (left time.Duration, limit overdueError) {
-	left = math.MaxInt64
-	if w.MaxSilence > 0 {
-		left, limit = w.MaxSilence-(now-w.advanced), overdueError{silent: true, limit: w.MaxSilence}
-	}
-	if rest := w.MaxDuration - (now - w.granted); w.MaxDuration > 0 && rest < left {
-		left, limit = rest, overdueError{limit: w.MaxDuration}
-	}
-	return left, limit
-}
-
-// overdueError is the error of a lock that has reached a limit.
-type overdueError struct {
-	silent bool // the limit is MaxSilence, not MaxDuration
-	limit  time.Duration
-}
-
-func (e overdueError) Error() string { return fmt.Sprintf("%v: %s", ErrLost, e.reason()) }
-
-func (overdueError) Unwrap() []error { return []error{ErrLost, ErrOverdue} }
-
-// reason is recorded with the break.
-func (e overdueError) reason() string {
-	if e.silent {
-		return fmt.Sprintf("the holder gave it up after %v without progress", e.limit)
-	}
-	return fmt.Sprintf("the holder gave it up after holding it for %v", e.limit)
-}
-
 // endIfOverdue gives the lock up if it has reached a limit. Otherwise it returns the time left until the nearest limit.
 func (l *holder) endIfOverdue() (left time.Duration) {
-	left, overdue := l.watchdog.left()
+	left, overdue := l.watchdog.Left()
 	if left <= 0 && l.ctx.Err() == nil {
 		l.giveUp(overdue)
 	}
@@ -153,10 +42,9 @@ func (l *holder) enforceLimits() {
 }
 
 // giveUp ends the lock, unless it has already ended, and takes the other two steps in the background.
-func (l *holder) giveUp(overdue overdueError) {
+func (l *holder) giveUp(overdue watchdog.OverdueError) {
 	s := l.session
-	if report := l.watchdog.report.Load(); report != nil {
-		(*report)(overdue)
+	if l.watchdog.Deferred(overdue) {
 		return
 	}
 	if s.enter() != nil { // after a long pause, the lease has ended first
@@ -170,13 +58,13 @@ func (l *holder) giveUp(overdue overdueError) {
 	}
 	go func() {
 		defer s.leave()
-		err := l.breakClaims(overdue.reason())
+		err := l.breakClaims(overdue.Reason())
 		l.ticket.release(journal.Now)
 		decided()
-		close(l.watchdog.givenUp)
+		close(l.givenUp)
 
 		// Log last, because a blocked logger may be the very reason why the work hangs.
-		s.log.Warn("the work was overdue, so the lock was given up", "lock", l.ticket.entries[0].Lock, "reason", overdue.reason())
+		s.log.Warn("the work was overdue, so the lock was given up", "lock", l.ticket.entries[0].Lock, "reason", overdue.Reason())
 		if err != nil {
 			s.log.Warn("the reason may not have been recorded", "lock", l.ticket.entries[0].Lock, "error", err)
 		}
@@ -201,10 +89,10 @@ func (l *holder) breakClaims(reason string) error {
 // awaitGivenUp waits until an overdue lock has been given up, or until ctx ends for a reason other than the lock being overdue.
 func (l *holder) awaitGivenUp(ctx context.Context) {
 	select {
-	case <-l.watchdog.givenUp:
+	case <-l.givenUp:
 	case <-ctx.Done():
 		if errors.Is(context.Cause(ctx), ErrOverdue) {
-			<-l.watchdog.givenUp
+			<-l.givenUp
 		}
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/engine/queue"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -30,40 +30,27 @@ type Options struct {
 
 	Labels map[string]string // shown to anyone who inspects the lock
 	Value  []byte            // for others to read with [Client.Holders]; cannot be changed later
-
-	purposeRef
 }
 
-// purposeRef lets the recipes state the purpose of their locks, with [core.WithPurpose].
-type purposeRef = core.Ref[keys.Purpose]
+// Mode says whether and how the holder of a [Claim] shares its lock.
+type Mode = fencing.Mode
 
-// Mode says whether and how the holder of a [Claim] shares its lock. Its underlying type is string.
-type Mode = keys.Mode
-
-// The modes of a claim. Only an exclusive holder has a fencing token; holders in the other modes do not exclude
-// each other, so they must not fence each other out.
+// The modes of a claim; see [fencing.Mode].
 const (
-	// ModeExclusive is for a lock with a single holder.
-	ModeExclusive Mode = "exclusive"
-
-	// ModeShared is for readers. A shared claim is granted as soon as no exclusive claim is ahead of it. Later
-	// exclusive claims wait for it, and shared claims queued behind those wait in turn.
-	ModeShared Mode = "shared"
-
-	// ModePermit is for one permit of a semaphore. A semaphore is unrelated to the lock of the same name.
-	ModePermit Mode = "permit"
+	ModeExclusive = fencing.ModeExclusive
+	ModeShared    = fencing.ModeShared
+	ModePermit    = fencing.ModePermit
 )
 
 // request returns the request for the given names with these options.
 func (o Options) request(mode keys.Mode, names ...string) request {
 	return request{
-		names:   names,
-		mode:    mode,
-		try:     o.Try,
-		limits:  keys.Limits{MaxSilence: o.MaxSilence, MaxDuration: o.MaxDuration},
-		purpose: core.Of(o.purposeRef),
-		labels:  o.Labels,
-		value:   o.Value,
+		names:  names,
+		mode:   mode,
+		try:    o.Try,
+		limits: keys.Limits{MaxSilence: o.MaxSilence, MaxDuration: o.MaxDuration},
+		labels: o.Labels,
+		value:  o.Value,
 	}
 }
 

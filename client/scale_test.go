@@ -208,7 +208,7 @@ func eventsPerHandOver(t *testing.T, waiters int, together bool) float64 {
 	one := session(t, c, time.Minute)
 	for range waiters { // each has its own claim
 		lock := func() (*client.Lock, error) {
-			return one.Acquire(context.Background(), "orders", core.WithPurpose(client.Options{}, keys.Election))
+			return one.Acquire(core.WithPurpose(context.Background(), keys.Election), "orders", client.Options{})
 		}
 		if !together {
 			s := session(t, c, time.Minute)

@@ -50,7 +50,7 @@ func (t *ticket) token() fencing.Token {
 
 // waiter returns a Waiter for the ticket's claims.
 func (t *ticket) waiter() queue.Waiter {
-	w := queue.Waiter{Conn: t.session.conn, Entries: t.entries, Refuse: newLockedError}
+	w := queue.Waiter{Conn: t.session.conn, Entries: t.entries}
 	for _, name := range t.request.names {
 		w.Queues = append(w.Queues, t.queue(name))
 	}

@@ -133,7 +133,7 @@ func (l locker) lockForUpdate(ctx context.Context, req request) (*holder, error)
 	if len(req.names) == 1 {
 		return l.acquire(ctx, req)
 	}
-	var seen *LockedError
+	var seen error // the last refusal
 	var seenAt time.Time
 	// The deadline may pass between two waits, while a claim is in flight. That is not an outage.
 	explain := func(err error) error {
@@ -152,7 +152,7 @@ func (l locker) lockForUpdate(ctx context.Context, req request) (*holder, error)
 		case ctx.Err() != nil:
 			return nil, wait.WithCause(err, ctx.Err())
 		}
-		seen, seenAt = locked, time.Now()
+		seen, seenAt = err, time.Now()
 		if locked.Holder.Lock != "" {
 			alone, err := l.acquire(ctx, request{names: []string{locked.Holder.Lock}, mode: req.mode})
 			if err != nil {

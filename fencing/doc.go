@@ -1,5 +1,5 @@
 // Package fencing defines the types that a lock service shares with the resources it
-// protects: tokens, sequencers, and the errors that a fence returns.
+// protects and with its callers: tokens, sequencers, claims, and the errors that refuse them.
 //
 // # Why fences are needed
 //

@@ -75,12 +75,13 @@ type Result struct {
 // The user must be allowed to read all the locks that the query selects. The error is ErrInvalidQuery,
 // ErrNotKept, the client's ErrInvalidName, ErrUnavailable or ErrClosed, or the cluster's refusal.
 func Read(ctx context.Context, c *client.Client, q Query) (Result, error) {
-	req, err := q.request(core.Of(c).Space)
+	engine := core.Of(c)
+	req, err := q.request(engine.Space)
 	if err != nil {
 		return Result{}, fmt.Errorf("read the history: %w", err)
 	}
-	return core.WhileOpen(ctx, core.Of(c), func(ctx context.Context) (Result, error) {
-		members, err := archive.Dial(ctx, core.Of(c).Conn)
+	return core.WhileOpen(ctx, engine, func(ctx context.Context) (Result, error) {
+		members, err := archive.Dial(ctx, engine.Conn)
 		if err != nil {
 			return Result{}, err
 		}

@@ -74,9 +74,9 @@ func (c *call) join(ctx context.Context) {
 }
 
 // failureLog returns the logger for a function's failures. They are not reported anywhere else, so it never discards them.
-func failureLog(c *client.Client) *slog.Logger {
-	if log := core.Of(c).Log; log.Handler() != slog.DiscardHandler {
-		return log
+func failureLog(engine *core.Core) *slog.Logger {
+	if engine.Log.Handler() != slog.DiscardHandler {
+		return engine.Log
 	}
 	return slog.Default()
 }

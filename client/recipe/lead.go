@@ -48,16 +48,18 @@ type Election struct {
 //
 // An election is an exclusive lock. For a single term, acquire that lock yourself.
 func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context.Context, l *client.Lock) error) error {
-	opts := core.WithPurpose(client.Options{Value: e.Value, MaxSilence: e.MaxSilence}, keys.Election)
+	engine := core.Of(c)
+	campaign := core.WithPurpose(ctx, keys.Election)
+	opts := client.Options{Value: e.Value, MaxSilence: e.MaxSilence}
 	backoff := wait.Backoff{Min: minRetryPause, Max: maxRetryPause}
 	for {
-		lock, err := retryWhileFull(ctx, c, e.Name, func() (*client.Lock, error) { return c.Acquire(ctx, e.Name, opts) })
+		lock, err := retryWhileFull(ctx, engine, e.Name, func() (*client.Lock, error) { return c.Acquire(campaign, e.Name, opts) })
 		switch {
 		case err == nil:
 		case ctx.Err() != nil:
 			return wait.WithCause(err, ctx.Err())
 		case errors.Is(err, client.ErrLost):
-			core.Of(c).Log.Warn("the place in an election was lost", "lock", e.Name, "error", err)
+			engine.Log.Warn("the place in an election was lost", "lock", e.Name, "error", err)
 			wait.Sleep(ctx, campaignPause)
 			continue
 		default:
@@ -77,7 +79,7 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 		switch {
 		case ctx.Err() != nil:
 			if err != nil && !errors.Is(err, ctx.Err()) { // the caller may treat the result as a clean stop
-				failureLog(c).Error("the leader has failed while it was stopping", "lock", e.Name, "error", err)
+				failureLog(engine).Error("the leader has failed while it was stopping", "lock", e.Name, "error", err)
 			}
 			return wait.WithCause(cmp.Or(err, ctx.Err()), ctx.Err())
 		case errors.Is(ended, client.ErrClosed):
@@ -85,13 +87,13 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 		case err == nil:
 			return fmt.Errorf("election %q: %w", e.Name, errReturnedEarly)
 		case errors.Is(ended, client.ErrLost) && !errors.Is(ended, client.ErrOverdue) && !errors.Is(err, errStillRunning):
-			core.Of(c).Log.Warn("the leadership was lost", "lock", e.Name, "error", err)
+			engine.Log.Warn("the leadership was lost", "lock", e.Name, "error", err)
 		default:
 			pause = backoff.Next()
-			failureLog(c).Error("the leader has failed, and will campaign again", "lock", e.Name, "error", err)
+			failureLog(engine).Error("the leader has failed, and will campaign again", "lock", e.Name, "error", err)
 		}
 		wait.Sleep(ctx, pause)
-		whileOpen, cancel := core.Until(ctx, core.Of(c).Context())
+		whileOpen, cancel := core.Until(ctx, engine.Context())
 		term.join(whileOpen)
 		cancel()
 	}

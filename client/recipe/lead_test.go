@@ -26,7 +26,7 @@ import (
 
 func goCandidate(s *client.Session, value []byte) <-chan result[*client.Lock] {
 	return start(func() (*client.Lock, error) {
-		return s.Acquire(context.Background(), "leader", core.WithPurpose(client.Options{Value: value}, keys.Election))
+		return s.Acquire(core.WithPurpose(context.Background(), keys.Election), "leader", client.Options{Value: value})
 	})
 }
 
@@ -150,7 +150,7 @@ func TestWatchLeader(t *testing.T) {
 		expect(leader, fmt.Sprint("again ", i))
 		left, leave := context.WithCancel(t.Context())
 		loser := start(func() (*client.Lock, error) {
-			return b.Acquire(left, "leader", core.WithPurpose(client.Options{}, keys.Election))
+			return b.Acquire(core.WithPurpose(left, keys.Election), "leader", client.Options{})
 		})
 		awaitQueue(t, etcd, "leader", 2)
 		leave()

@@ -16,8 +16,8 @@ import (
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/job"
+	"github.com/fencelock/fencelock/internal/engine/watchdog"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -158,7 +158,7 @@ func TestOnceRecordsItsSuccessAfterAnOutage(t *testing.T) {
 	limited.MaxSilence, limited.MaxDuration = time.Second, time.Second
 	running := start(func() (recipe.Run, error) {
 		return recipe.Once(bounded(t), c, limited, func(_ context.Context, _ time.Time, l *client.Lock) error {
-			defer core.Of(l).Suspend()() // stopping a member takes its time
+			defer watchdog.FromContext(l.Context()).Suspend()() // stopping a member takes its time
 			cluster.Stop(0)
 			close(stopped)
 			return nil

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
@@ -20,15 +21,15 @@ func isOutage(err error) bool {
 func isFull(err error) bool { return errors.Is(err, client.ErrFull) }
 
 // warnFull reports that a recipe is waiting for room in the store, which may take an operator.
-func warnFull(c *client.Client, name string, err error) {
-	failureLog(c).Warn("waiting for room in the store", "lock", name, "error", err)
+func warnFull(engine *core.Core, name string, err error) {
+	failureLog(engine).Warn("waiting for room in the store", "lock", name, "error", err)
 }
 
 // retryWhileFull calls acquire until the store has room for its claim, or ctx ends.
-func retryWhileFull(ctx context.Context, c *client.Client, name string, acquire func() (*client.Lock, error)) (*client.Lock, error) {
+func retryWhileFull(ctx context.Context, engine *core.Core, name string, acquire func() (*client.Lock, error)) (*client.Lock, error) {
 	lock, err := acquire()
 	if isFull(err) {
-		warnFull(c, name, err)
+		warnFull(engine, name, err)
 	}
 	for isFull(err) {
 		if !wait.Sleep(ctx, fullStorePause) {

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"strconv"
 	"sync"
 	"time"
@@ -73,7 +72,7 @@ func (g Group) LockName(partition int) string {
 // ctx.Err. It does not wait for a call that has outlasted its lock by a second. It stops in the same way on errors that waiting
 // cannot fix, such as a closed client, missing permissions, or TLS settings that have never worked. It never returns nil.
 func Partition(ctx context.Context, c *client.Client, g Group, fn func(ctx context.Context, partition int, l *client.Lock) error) error {
-	w := &worker{client: c, group: g, fn: fn, log: failureLog(c), taking: make(chan struct{}, maxTaking)}
+	w := &worker{client: c, engine: core.Of(c), group: g, fn: fn, taking: make(chan struct{}, maxTaking)}
 	if g.Partitions < 1 || g.Partitions > MaxPartitions {
 		return fmt.Errorf("group %q: %d partitions: want 1 to %d", g.Name, g.Partitions, MaxPartitions)
 	}
@@ -104,9 +103,9 @@ const planInterval = 200 * time.Millisecond
 // its own (partition_run.go). The planning goroutine never waits for those, so no function can hold up another partition.
 type worker struct {
 	client     *client.Client
+	engine     *core.Core
 	group      Group
 	fn         func(context.Context, int, *client.Lock) error
-	log        *slog.Logger
 	fail       context.CancelCauseFunc // stops the worker
 	partitions []*partition
 	taking     chan struct{} // limits the number of lock requests in flight
@@ -147,7 +146,7 @@ func (w *worker) work(ctx context.Context) error {
 		switch {
 		case isFull(err): // keep the last plan, because nobody could take a partition that this worker gave up
 			if !wasFull {
-				warnFull(w.client, w.rosterName(), err)
+				warnFull(w.engine, w.rosterName(), err)
 			}
 		case err != nil && !isTransient(err):
 			return err
@@ -178,7 +177,7 @@ func (w *worker) checkNumber(roster assign.Roster) error {
 	}
 	if !w.warned {
 		w.warned = true
-		w.log.Warn("waiting for a worker with a different number of partitions to leave or expire",
+		failureLog(w.engine).Warn("waiting for a worker with a different number of partitions to leave or expire",
 			"lock", w.rosterName(), "worker", owner, "partitions", oldest.Partitions)
 	}
 	return nil
@@ -243,8 +242,8 @@ func (w *worker) announce(ctx context.Context, status assign.Status) error {
 		return nil
 	}
 	// Waiting could deadlock: the new claim would wait for any exclusive claim in between, which waits for the old one.
-	opts := core.WithPurpose(client.Options{Try: true, Value: value}, keys.Workers)
-	claim, err := w.client.AcquireShared(ctx, w.rosterName(), opts)
+	opts := client.Options{Try: true, Value: value}
+	claim, err := w.client.AcquireShared(core.WithPurpose(ctx, keys.Workers), w.rosterName(), opts)
 	if err != nil {
 		return err
 	}

@@ -120,14 +120,14 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 		case errors.Is(ended, client.ErrOverdue), errors.Is(err, errStillRunning), err != nil && !stopped && !lost:
 			p.noteFailure()
 			pause = p.backoff.Next()
-			w.log.Error("the work on a partition has failed, and will be retried", "lock", p.name, "error", withLoss(err, lock))
+			failureLog(w.engine).Error("the work on a partition has failed, and will be retried", "lock", p.name, "error", withLoss(err, lock))
 		case lost:
 			pause = planInterval
-			core.Of(w.client).Log.Warn("the lock of a partition was lost", "lock", p.name, "error", withLoss(err, lock))
+			w.engine.Log.Warn("the lock of a partition was lost", "lock", p.name, "error", withLoss(err, lock))
 		case !stopped:
 			return errReturnedEarly
 		case err != nil && !errors.Is(err, ctx.Err()):
-			w.log.Error("the work on a partition has failed as it ended", "lock", p.name, "error", err)
+			failureLog(w.engine).Error("the work on a partition has failed as it ended", "lock", p.name, "error", err)
 		}
 		p.notBefore = time.Now().Add(pause)
 	}
@@ -137,7 +137,7 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 // take waits for the lock of a partition without queueing: the claim of a waiter that has died would
 // keep the partition idle for another TTL, and no other worker could take over.
 func (w *worker) take(ctx context.Context, p *partition) (*client.Lock, error) {
-	opts := core.WithPurpose(client.Options{Try: true, MaxSilence: w.group.MaxSilence}, keys.Partition)
+	opts := client.Options{Try: true, MaxSilence: w.group.MaxSilence}
 	var backoff wait.Backoff
 	for {
 		select {
@@ -145,7 +145,7 @@ func (w *worker) take(ctx context.Context, p *partition) (*client.Lock, error) {
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
-		lock, err := w.client.Acquire(ctx, p.name, opts)
+		lock, err := w.client.Acquire(core.WithPurpose(ctx, keys.Partition), p.name, opts)
 		<-w.taking
 		switch {
 		case errors.Is(err, client.ErrLocked):

@@ -48,14 +48,15 @@ func LockAny(ctx context.Context, c *client.Client, pool Pool) (*client.Lock, er
 	if err != nil {
 		return nil, err
 	}
+	engine := core.Of(c)
 	if pool.Try {
-		return pool.take(ctx, c, names)
+		return pool.take(ctx, c, engine, names)
 	}
-	return retryWhileFull(ctx, c, names[0], func() (*client.Lock, error) { return pool.await(ctx, c, names) })
+	return retryWhileFull(ctx, engine, names[0], func() (*client.Lock, error) { return pool.await(ctx, c, engine, names) })
 }
 
 // await waits for one of the named locks.
-func (p Pool) await(ctx context.Context, c *client.Client, names []string) (*client.Lock, error) {
+func (p Pool) await(ctx context.Context, c *client.Client, engine *core.Core, names []string) (*client.Lock, error) {
 	// A caller never queues for one of the pool's locks. In a single queue it would miss the other locks, and in
 	// all queues at once a dead caller would block the whole pool. Instead, it queues for a permit, which it
 	// keeps for as long as it holds its lock. A caller with a permit normally finds a free lock, and has to
@@ -66,7 +67,7 @@ func (p Pool) await(ctx context.Context, c *client.Client, names []string) (*cli
 	if err != nil {
 		return nil, fmt.Errorf("wait for a turn at %s: %w", p.describe(), err)
 	}
-	lock, err := p.take(ctx, c, names)
+	lock, err := p.take(ctx, c, engine, names)
 	if err != nil {
 		permit.UnlockAsync()
 		return nil, err
@@ -102,11 +103,11 @@ func (p Pool) candidates(ctx context.Context) (names []string, _ error) {
 const sampleSize = 16
 
 // take takes one of the named locks. It reorders names.
-func (p Pool) take(ctx context.Context, c *client.Client, names []string) (*client.Lock, error) {
+func (p Pool) take(ctx context.Context, c *client.Client, engine *core.Core, names []string) (*client.Lock, error) {
 	opts := client.Options{Try: true, MaxSilence: p.MaxSilence, MaxDuration: p.MaxDuration}
 	for {
 		rand.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
-		free, err := p.findFree(ctx, core.Of(c), names)
+		free, err := p.findFree(ctx, engine, names)
 		if err != nil {
 			return nil, fmt.Errorf("take a lock of %s: %w", p.describe(), err)
 		}

@@ -84,7 +84,7 @@ func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 			"AcquireShared":          second(c.AcquireShared(soon(t), name, client.Options{})),
 			"AcquireShared with Try": second(c.AcquireShared(soon(t), name, client.Options{Try: true})),
 			"AcquireAll":             second(c.AcquireAll(soon(t), []string{name, name + "/more"}, client.Options{})),
-			"a candidate":            second(c.Acquire(soon(t), name, core.WithPurpose(client.Options{}, keys.Election))),
+			"a candidate":            second(c.Acquire(core.WithPurpose(soon(t), keys.Election), name, client.Options{})),
 			"List":                   firstError(c.List(soon(t), name)),
 			"Break":                  c.Break(soon(t), client.Claim{Lock: name, Token: theirs.Token()}, ""),
 			"Check":                  c.Check(soon(t), store.Sequencer()),

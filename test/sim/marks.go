@@ -137,7 +137,7 @@ func marks() []patch.Mark {
 	at("remote: a request finds its session ended", "return requestState{}, errNoSession")
 	in("internal/engine/remote/acquire.go")
 	at("remote: a try is made final", "final := r.claim")
-	at("remote: a try is withdrawn", "case errors.Is(outcome, queue.ErrLocked):")
+	at("remote: a try is withdrawn", "case errors.Is(outcome, fencing.ErrLocked):")
 	in("internal/engine/remote/failure.go")
 	at("remote: a waiter's claim is gone", "failure = r.whyGone(ctx)")
 	in("internal/engine/remote/session.go")
@@ -175,7 +175,7 @@ func marks() []patch.Mark {
 	at("partition: its function fails", "pause = p.backoff.Next()")
 	at("partition: its lock is lost", "pause = planInterval")
 	in("client/recipe/lead.go")
-	at("Lead: it starts over after a loss", `core.Of(c).Log.Warn("the leadership was lost"`)
+	at("Lead: it starts over after a loss", `engine.Log.Warn("the leadership was lost"`)
 	return all
 }
 

@@ -219,7 +219,7 @@ func (d duplicated) breakClaim(claim keys.Claim) {
 	d.cli.Run("break", claim.Lock, "--token", claim.Token.String()).Want(d.T, app.ExitOK)
 }
 
-func (d duplicated) inspect(name string) inspect.LockInfo {
+func (d duplicated) inspect(name string) inspect.Queue {
 	d.Helper()
 	return clitest.Inspect(d.T, d.client, name)
 }
@@ -361,7 +361,7 @@ func duplicateSession(d duplicated) {
 	require.NoError(d, shared.Unlock(d.ctx))
 	require.NoError(d, all.Unlock(d.ctx))
 	d.Want("")
-	_, err = d.client.Acquire(d.ctx, "a", core.WithPurpose(client.Options{Value: []byte("me")}, keys.Election))
+	_, err = d.client.Acquire(core.WithPurpose(d.ctx, keys.Election), "a", client.Options{Value: []byte("me")})
 	require.NoError(d, err)
 	d.Want("lock/a:15s")
 	require.NoError(d, d.client.Close())

@@ -28,7 +28,7 @@ func ReadHistory(ctx context.Context, c *client.Client, q history.Query) (histor
 		return h, err
 	}
 	if h.Next != "" && slices.ContainsFunc(h.Events, changesPermission) {
-		h, err = fillLimit(ctx, c, q, h)
+		h, err = fillLimit(ctx, c, space, q, h)
 		if err != nil {
 			return h, err
 		}
@@ -63,7 +63,7 @@ func explainDelays(events []history.Event) {
 }
 
 // fillLimit extends the result of a query backward, until it reaches the limit even after it has been folded.
-func fillLimit(ctx context.Context, c *client.Client, q history.Query, h history.Result) (history.Result, error) {
+func fillLimit(ctx context.Context, c *client.Client, space keys.Space, q history.Query, h history.Result) (history.Result, error) {
 	// Read more than enough to find out how many earlier events are missing.
 	earlier := q
 	earlier.Cursor = h.Next
@@ -73,7 +73,7 @@ func fillLimit(ctx context.Context, c *client.Client, q history.Query, h history
 		if err != nil {
 			return h, err
 		}
-		start := startOfNewest(foldPermissions(slices.Concat(before.Events, h.Events), core.Of(c).Space), q.Limit)
+		start := startOfNewest(foldPermissions(slices.Concat(before.Events, h.Events), space), q.Limit)
 		if start >= lookBack || before.Next == "" {
 			missing = len(before.Events) - start
 			break

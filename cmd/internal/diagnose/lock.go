@@ -57,30 +57,16 @@ type Claim struct {
 	Purpose keys.Purpose `json:"-"`
 }
 
-// ModePermit is the mode of a semaphore's claims.
-const ModePermit = "permit"
-
-// LockOf describes a lock. Claims whose leases are not in sessions get the zero [Session].
-func LockOf(info inspect.LockInfo, sessions map[int64]Session) Lock {
+// LockOf describes a lock or semaphore. Claims whose leases are not in sessions get the zero [Session].
+func LockOf(info inspect.Queue, sessions map[int64]Session) Lock {
 	return Lock{
-		Name:     info.Name,
-		Holders:  claimsOf(info.Holders, sessions),
-		Waiters:  claimsOf(info.Waiters, sessions),
-		Revision: strconv.FormatInt(info.Revision, 10),
+		Name:      info.Name,
+		Semaphore: info.Semaphore,
+		Limit:     info.Limit,
+		Holders:   claimsOf(info.Holders, sessions),
+		Waiters:   claimsOf(info.Waiters, sessions),
+		Revision:  strconv.FormatInt(info.Revision, 10),
 	}
-}
-
-// SemaphoreOf is like [LockOf], for a semaphore.
-func SemaphoreOf(info inspect.SemaphoreInfo, sessions map[int64]Session) Lock {
-	l := LockOf(inspect.LockInfo{Name: info.Name, Holders: info.Holders, Waiters: info.Waiters, Revision: info.Revision}, sessions)
-	l.Semaphore = true
-	l.Limit = info.Limit
-	for _, claims := range [][]Claim{l.Holders, l.Waiters} {
-		for i := range claims {
-			claims[i].Mode = ModePermit
-		}
-	}
-	return l
 }
 
 // Purpose returns what the lock is used for, if that changes what its waiters mean. It is "" for ordinary

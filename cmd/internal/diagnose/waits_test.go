@@ -17,7 +17,7 @@ func lockOf(name string, holders, waiters []int64) Lock {
 		}
 		return list
 	}
-	return LockOf(inspect.LockInfo{Name: name, Holders: claims(holders), Waiters: claims(waiters)}, nil)
+	return LockOf(inspect.Queue{Queue: keys.Queue{Name: name, Holders: claims(holders), Waiters: claims(waiters)}}, nil)
 }
 
 func graphOf(locks ...Lock) *Graph {

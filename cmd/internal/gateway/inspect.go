@@ -105,14 +105,11 @@ func (a *API) breakLock(ctx context.Context, in *breakInput) (*breakOutput, erro
 	if err != nil {
 		return nil, err
 	}
-	var info inspect.LockInfo
+	read := inspect.Lock
 	if in.Semaphore {
-		var semaphore inspect.SemaphoreInfo
-		semaphore, err = inspect.Semaphore(ctx, a.core, in.Lock)
-		info.Holders, info.Waiters = semaphore.Holders, semaphore.Waiters
-	} else {
-		info, err = inspect.Lock(ctx, a.core, in.Lock)
+		read = inspect.Semaphore
 	}
+	info, err := read(ctx, a.core, in.Lock)
 	if err != nil {
 		return nil, err
 	}

@@ -35,9 +35,6 @@ type Config struct {
 	Log    *slog.Logger
 
 	Refused func(context.Context, fencing.Sequencer, error) // is called when the store refuses a token
-
-	// Locked returns the public error for a request that did not acquire its lock.
-	Locked func(queue.Refusal) error
 }
 
 // Core is what all parts of one client share. It is safe for concurrent use.
@@ -71,6 +68,19 @@ func (c *Core) ClusterID(ctx context.Context) (uint64, error) {
 // Queue returns the queue of a lock or semaphore, without the limit.
 func (c *Core) Queue(name string, mode keys.Mode) queue.Queue {
 	return queue.Queue{Space: c.Space, Lock: name, Mode: mode}
+}
+
+type purposeKey struct{}
+
+// WithPurpose returns a context for a request whose claims state a purpose. Pass it to that request only.
+func WithPurpose(ctx context.Context, purpose keys.Purpose) context.Context {
+	return context.WithValue(ctx, purposeKey{}, purpose)
+}
+
+// PurposeFrom returns the purpose that [WithPurpose] has set, or "".
+func PurposeFrom(ctx context.Context) keys.Purpose {
+	purpose, _ := ctx.Value(purposeKey{}).(keys.Purpose)
+	return purpose
 }
 
 // ClaimValue returns the value for a new claim, with the client's labels and the given ones.

@@ -19,13 +19,10 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// LockInfo describes a lock at one revision. Its claims are for display: owners, labels and
-// values of more than a kilobyte may be shortened, see [keys.ClaimValue.Abridged].
-type LockInfo struct {
-	Name     string
-	Holders  []keys.Claim // one, or several if they share the lock; none if it is free
-	Waiters  []keys.Claim // in the order in which they will get the lock
-	Revision int64        // of the store when this was read
+// Queue describes a lock or semaphore at one revision.
+type Queue struct {
+	keys.Queue
+	Revision int64 // of the store when this was read
 
 	// Fence is the highest token that the store's fence for this lock has admitted, or 0 if there is none
 	// yet. It is set by [Lock], but not by [Locks].
@@ -40,15 +37,16 @@ type LockInfo struct {
 
 // Lock returns who holds a lock, who waits for it, and its fence. A lock without claims is free, which is not
 // an error. If the fence is invalid, Lock returns an error along with the rest of the information.
-func Lock(ctx context.Context, c *core.Core, name string) (LockInfo, error) {
+func Lock(ctx context.Context, c *core.Core, name string) (Queue, error) {
 	if err := fencing.CheckName(name); err != nil {
-		return LockInfo{}, err
+		return Queue{}, err
 	}
 	q, others, revision, err := readQueue(ctx, c, c.Space.Queue(name), c.Space.Fence(name), c.Space.Record(name, keys.RunKey))
 	if err != nil {
-		return LockInfo{}, fmt.Errorf("inspect %q: %w", name, err)
+		return Queue{}, fmt.Errorf("inspect %q: %w", name, err)
 	}
-	info := LockInfo{Name: name, Holders: q.Holders, Waiters: q.Waiters, Revision: revision}
+	info := Queue{Queue: q, Revision: revision}
+	info.Name = name // also if it is free
 	info.setLastRun(others[1])
 	if err := info.setFence(others[0]); err != nil {
 		return info, fmt.Errorf("inspect %q: %w", name, err)
@@ -105,7 +103,7 @@ func readQueue(ctx context.Context, c *core.Core, prefix string, also ...string,
 }
 
 // setLastRun ignores a record that is not a valid run; recipe.Once reports that error.
-func (info *LockInfo) setLastRun(found *mvccpb.KeyValue) {
+func (info *Queue) setLastRun(found *mvccpb.KeyValue) {
 	run, err := keys.ParseRun(found.GetValue())
 	if err != nil {
 		return
@@ -117,7 +115,7 @@ func (info *LockInfo) setLastRun(found *mvccpb.KeyValue) {
 	info.LastRun = new(run.SeenWith(holder))
 }
 
-func (info *LockInfo) setFence(found *mvccpb.KeyValue) error {
+func (info *Queue) setFence(found *mvccpb.KeyValue) error {
 	if found == nil {
 		return nil
 	}
@@ -131,16 +129,16 @@ func (info *LockInfo) setFence(found *mvccpb.KeyValue) error {
 
 // Locks yields the locks that have claims and whose names begin with prefix, in the order
 // of their keys, all at one revision. If it fails, it yields an error and stops.
-func Locks(ctx context.Context, c *core.Core, prefix string) iter.Seq2[LockInfo, error] {
+func Locks(ctx context.Context, c *core.Core, prefix string) iter.Seq2[Queue, error] {
 	return LocksAfter(ctx, c, prefix, "")
 }
 
 // LocksAfter is like [Locks], but starts after the given name, which need not
 // exist. It does not read the locks before that one, so a list can be read in parts.
-func LocksAfter(ctx context.Context, c *core.Core, prefix, after string) iter.Seq2[LockInfo, error] {
-	return func(yield func(LockInfo, error) bool) {
+func LocksAfter(ctx context.Context, c *core.Core, prefix, after string) iter.Seq2[Queue, error] {
+	return func(yield func(Queue, error) bool) {
 		if err := fencing.CheckPrefix(prefix); err != nil {
-			yield(LockInfo{}, err)
+			yield(Queue{}, err)
 			return
 		}
 		r := scan.Scanner{Prefix: c.Space.Locks(prefix), Within: c.Space.LockRanges(prefix)}
@@ -156,10 +154,10 @@ func LocksAfter(ctx context.Context, c *core.Core, prefix, after string) iter.Se
 				if prefix != "" {
 					op += fmt.Sprintf(" that begin with %q", prefix)
 				}
-				yield(LockInfo{}, fmt.Errorf("%s: %w", op, err))
+				yield(Queue{}, fmt.Errorf("%s: %w", op, err))
 				return
 			}
-			if !yield(LockInfo{Name: q.Name, Holders: q.Holders, Waiters: q.Waiters, Revision: r.Revision}, nil) {
+			if !yield(Queue{Queue: q, Revision: r.Revision}, nil) {
 				return
 			}
 		}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/watchdog"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
@@ -17,7 +17,6 @@ type Lock interface {
 	Context() context.Context
 	Err() error
 	KV() kv.KV
-	core.Referrer[core.Watchdog]
 }
 
 // Recorder records a run under a lock that this process holds.
@@ -43,7 +42,7 @@ func (r Recorder) Finish(ctx context.Context, result error) (Run, error) {
 // record repeats an idempotent step for as long as it fails with a transient error. If the lock ends first, it returns the lock's Err.
 func (r Recorder) record(ctx context.Context, waitForRoom bool, step func() (Run, error)) (Run, error) {
 	l := r.Lock
-	restart := core.Of(l).Suspend()
+	restart := watchdog.FromContext(l.Context()).Suspend()
 	defer restart()
 	var backoff wait.Backoff
 	for first := true; l.Err() == nil; first = false { // Err reads the clock, so a run past a limit records nothing

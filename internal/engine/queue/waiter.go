@@ -15,28 +15,15 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// ErrLocked means that a request did not acquire its lock.
-var ErrLocked = errors.New("locked")
-
 // lastLookTimeout is how long a request whose context has ended may take to look up the holder.
 const lastLookTimeout = 250 * time.Millisecond
 
-// Refusal says what is known about why a request did not acquire its lock.
-type Refusal struct {
-	Queues      []Queue     // the queue that is taken or, if Holder is nil, all of the request's queues
-	Holder      *keys.Claim // nil if it could not be read in time, or has left since
-	Ahead       int         // how many claims were ahead of the request; 0 if they were not counted
-	Unconfirmed bool        // the cluster did not answer in time when the request gave up
-}
-
 // Waiter is a local or remote request that waits for its turn in some queues. It only reads.
+// It refuses a request with a [*fencing.LockedError].
 type Waiter struct {
 	Conn    *conn.Conn
 	Queues  []Queue
 	Entries []Entry // its claim in each of them; none if it has put none yet
-
-	// Refuse returns the caller's error for a Refusal. The error must match [ErrLocked].
-	Refuse func(Refusal) error
 }
 
 // Wait returns nil when the claims hold, starting from a position that the caller has read. It gives up if
@@ -58,7 +45,7 @@ func (w Waiter) Wait(ctx context.Context, at Position, maxWait time.Duration) er
 	switch {
 	case err == nil && at.Ahead != nil: // that claim will never end
 		i := slices.IndexFunc(w.Queues, func(q Queue) bool { return q.Lock == at.Ahead.Lock })
-		return w.refuse(w.Queues[i], at.Ahead, 0)
+		return refuse(w.Queues[i], at.Ahead, 0)
 	case err != nil && !errors.Is(err, ErrClaimGone) && errors.Is(waiting.Err(), context.DeadlineExceeded):
 		return w.GiveUp(ctx, !errors.Is(err, fencing.ErrUnavailable))
 	}
@@ -82,14 +69,13 @@ func (w Waiter) GiveUp(ctx context.Context, behindClaim bool) error {
 	if len(w.Entries) > 0 {
 		token = w.Entries[0].Token
 	}
-	locked := w.Refuse(Refusal{Queues: w.Queues})
+	locked := w.refuseWithoutHolder()
 	first := 0 // the number of queues in which the request's own claim is first
 	for _, q := range w.Queues {
 		holder, ahead, err := q.Holder(ctx, w.Conn, token)
 		switch {
 		case behindClaim && errors.Is(err, conn.ErrSilent):
-			unconfirmed := w.Refuse(Refusal{Queues: w.Queues, Unconfirmed: true})
-			return fmt.Errorf("%w; gave up waiting: %w", unconfirmed, context.DeadlineExceeded)
+			return fmt.Errorf("%w when the cluster last answered; gave up waiting: %w", locked, context.DeadlineExceeded)
 		case ended != nil && err != nil:
 			return fmt.Errorf("%w: %w", w.Conn.Unavailable(), ended)
 		case err != nil:
@@ -98,7 +84,7 @@ func (w Waiter) GiveUp(ctx context.Context, behindClaim bool) error {
 			continue
 		}
 		if holder.Token != token {
-			locked = w.refuse(q, holder, ahead)
+			locked = refuse(q, holder, ahead)
 			break
 		}
 		first++
@@ -118,12 +104,25 @@ func (w Waiter) RefuseIfTaken(heads []*pb.ResponseOp) error {
 	for i, q := range w.Queues {
 		head := heads[i].GetResponseRange()
 		if holder := q.Predecessor(head.Kvs); holder != nil {
-			return w.refuse(q, holder, int(head.Count))
+			return refuse(q, holder, int(head.Count))
 		}
 	}
 	return nil
 }
 
-func (w Waiter) refuse(q Queue, holder *keys.Claim, ahead int) error {
-	return w.Refuse(Refusal{Queues: []Queue{q}, Holder: holder, Ahead: ahead})
+func refuse(q Queue, holder *keys.Claim, ahead int) error {
+	shown := *holder
+	shown.ClaimValue = shown.Abridged()
+	if q.Mode == keys.Permit { // the mode is implied by the key, not stored in the value
+		shown.Mode = keys.Permit
+	}
+	return &fencing.LockedError{Holder: shown.Public(), Ahead: ahead}
+}
+
+// refuseWithoutHolder refuses a request whose holder could not be read in time, or has left since.
+func (w Waiter) refuseWithoutHolder() error {
+	if others := len(w.Queues) - 1; others > 0 {
+		return fmt.Errorf("%v or one of %d more: %w", w.Queues[0], others, &fencing.LockedError{})
+	}
+	return fmt.Errorf("%v: %w", w.Queues[0], &fencing.LockedError{})
 }

@@ -108,12 +108,12 @@ func (r *request) wait(ctx context.Context, at queue.Position) error {
 }
 
 func (r *request) waiter() queue.Waiter {
-	return queue.Waiter{Conn: r.core.Conn, Queues: []queue.Queue{r.queue}, Entries: r.entries, Refuse: r.core.Locked}
+	return queue.Waiter{Conn: r.core.Conn, Queues: []queue.Queue{r.queue}, Entries: r.entries}
 }
 
 // queueError returns the error for the caller after the queue could not be read or watched.
 func (r *request) queueError(ctx context.Context, err error) error {
-	if err == nil || errors.Is(err, queue.ErrLocked) || errors.Is(err, queue.ErrClaimGone) || errors.Is(err, fencing.ErrUnavailable) {
+	if err == nil || errors.Is(err, fencing.ErrLocked) || errors.Is(err, queue.ErrClaimGone) || errors.Is(err, fencing.ErrUnavailable) {
 		return err
 	}
 	return r.core.Conn.ReadError(ctx, "wait in the queue", err)
@@ -136,7 +136,7 @@ func (r *request) settleTry(ctx context.Context, outcome error) (err error) {
 		if r.claim.Token == 0 {
 			return queue.ErrClaimGone
 		}
-	case errors.Is(outcome, queue.ErrLocked):
+	case errors.Is(outcome, fencing.ErrLocked):
 		r.claim, err = deleteIfUnchanged(context.WithoutCancel(ctx), c, r.queue, r.claim)
 		if err != nil {
 			return err

@@ -44,6 +44,25 @@ func ClaimOf(lock string, kv Stored) Claim {
 	return c
 }
 
+// Public returns the claim as programs see it: without the fields of the protocol, such as Seal and Moving, which may change.
+func (c Claim) Public() fencing.Claim {
+	return fencing.Claim{
+		Lock:   c.Lock,
+		Mode:   c.Mode,
+		Token:  c.Token,
+		Owner:  c.Owner,
+		Since:  c.Since,
+		Labels: c.Labels,
+		Value:  c.Value,
+		Reason: c.Reason,
+		Key:    c.Key,
+		Lease:  c.Lease,
+
+		MaxSilence:  c.MaxSilence,
+		MaxDuration: c.MaxDuration,
+	}
+}
+
 // Exclusive reports whether the claim excludes all others while it holds a lock.
 func (c Claim) Exclusive() bool { return c.Mode != Shared }
 

@@ -4,20 +4,22 @@ import (
 	"encoding/json"
 	"strings"
 	"time"
+
+	"github.com/fencelock/fencelock/fencing"
 )
 
 // Mode says which other claims may hold a lock or semaphore at the same time as a claim.
-type Mode string
+type Mode = fencing.Mode
 
 // These are the modes.
 const (
-	Exclusive Mode = "exclusive" // none
-	Shared    Mode = "shared"    // other shared claims on a lock
-	Permit    Mode = "permit"    // other claims on a semaphore, up to its limit
+	Exclusive = fencing.ModeExclusive // none
+	Shared    = fencing.ModeShared    // other shared claims on a lock
+	Permit    = fencing.ModePermit    // other claims on a semaphore, up to its limit
 )
 
-// known reports whether fencelock stores this mode. A value with any other mode was written by another tool.
-func (m Mode) known() bool { return m == Exclusive || m == Shared }
+// isStored reports whether fencelock stores this mode. A value with any other mode was written by another tool.
+func isStored(m Mode) bool { return m == Exclusive || m == Shared }
 
 // Purpose says what a claim is for, in cases where that changes the meaning of waiting for its lock. It is "" for an
 // ordinary lock. With any other purpose, waiting is normal: the lock does not count as contended, and its waits are never
@@ -89,7 +91,7 @@ func DecodeClaim(value []byte) ClaimValue {
 	if !ok {
 		return ClaimValue{Mode: Exclusive}
 	}
-	if !v.Mode.known() { // members leave such a value alone
+	if !isStored(v.Mode) { // members leave such a value alone
 		v.User = ""
 	}
 	v.User = printable(v.User)

@@ -42,7 +42,9 @@ func Queues[K Stored](s Space, stored iter.Seq2[K, error]) iter.Seq2[Queue, erro
 				}
 				claims = append(claims, abridgedClaimOf(key.Name, kv))
 			case PermitKey:
-				permits[key.Name] = append(permits[key.Name], abridgedClaimOf(key.Name, kv))
+				permit := abridgedClaimOf(key.Name, kv)
+				permit.Mode = Permit // the mode is implied by the key, not stored in the value
+				permits[key.Name] = append(permits[key.Name], permit)
 			case LimitKey:
 				limits[key.Name], _ = ParseLimit(kv.GetValue()) // an invalid one admits nobody
 			}

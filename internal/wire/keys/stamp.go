@@ -63,7 +63,7 @@ func stampClaim(value []byte, user string) []byte {
 		Mode Mode            `json:"mode"`
 		User json.RawMessage `json:"user"`
 	}
-	if json.Unmarshal(value, &claim) != nil || !claim.Mode.known() || user == "" && claim.User == nil {
+	if json.Unmarshal(value, &claim) != nil || !isStored(claim.Mode) || user == "" && claim.User == nil {
 		return value
 	}
 	quoted, _ := json.Marshal(user) // cannot fail for a string

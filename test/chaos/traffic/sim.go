@@ -69,7 +69,7 @@ func (t *task) chooseOther() (w way, ok bool) {
 	case workload == permits:
 	case workload == office:
 		w.take = func(ctx context.Context) (handle, error) {
-			return t.client.Acquire(ctx, t.lock, core.WithPurpose(client.Options{Value: []byte(t.cfg.Client)}, keys.Election))
+			return t.client.Acquire(core.WithPurpose(ctx, keys.Election), t.lock, client.Options{Value: []byte(t.cfg.Client)})
 		}
 	case n < 7:
 		w.mode, w.try = history.Shared, true

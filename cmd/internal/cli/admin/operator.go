@@ -8,12 +8,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/internal/admin"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -33,12 +31,12 @@ type operation func(ctx context.Context, op operator, args []string) error
 // operate returns an action that connects to the cluster and calls run. Its errors name the command.
 func operate(a *app.App, run operation) app.Action {
 	return app.Interruptible(func(cmd *cobra.Command, args []string) error {
-		return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+		return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 			space, err := keys.NewSpace(cfg.Client.Namespace)
 			if err != nil {
 				return err
 			}
-			op := operator{App: a, name: app.CommandName(cmd), owner: core.Of(c).Owner, cfg: cfg, space: space}
+			op := operator{App: a, name: app.CommandName(cmd), owner: c.Core.Owner, cfg: cfg, space: space}
 			onWait := func(reason string) { op.report("waiting for " + reason) }
 			op.cluster = admin.New(admin.Config{Etcd: c.Etcd(), Timeout: cfg.Client.RequestTimeout, OnWait: onWait})
 			if err := run(cmd.Context(), op, args); err != nil {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
@@ -121,7 +120,7 @@ schema, its table is called fencelock_fence.
 }
 
 func printPrune(a *app.App, cmd *cobra.Command, dialect sqlfence.Dialect, fence *sqlfence.Fence, prefix string, allowEmpty bool) error {
-	return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+	return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 		if !allowEmpty {
 			if err := checkInUse(cmd.Context(), c, prefix); err != nil {
 				return err
@@ -140,7 +139,7 @@ func printPrune(a *app.App, cmd *cobra.Command, dialect sqlfence.Dialect, fence 
 }
 
 // checkInUse returns an error if the client's namespace has no locks under prefix.
-func checkInUse(ctx context.Context, c *client.Client, prefix string) error {
+func checkInUse(ctx context.Context, c *app.Client, prefix string) error {
 	for _, err := range c.List(ctx, prefix) {
 		return err
 	}

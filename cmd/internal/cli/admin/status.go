@@ -14,7 +14,6 @@ import (
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
@@ -41,7 +40,7 @@ date, because it comes from a single member. The exit code is also 1 if the endp
 belong to different clusters or refuse the user.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
-			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+			return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 				status, err := admin.New(admin.Config{Etcd: c.Etcd(), Timeout: cfg.Client.RequestTimeout}).Status(cmd.Context())
 				if app.IsAny(err, rpctypes.ErrUserEmpty, rpctypes.ErrPermissionDenied) { // that says nothing about the members
 					return app.WithCommand(cmd, err)

@@ -13,8 +13,14 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
+// Client is the client of a command, together with its engine, for what package client does not offer to programs.
+type Client struct {
+	*client.Client
+	Core *core.Core
+}
+
 // WithClient calls f with a client and closes the client.
-func (a *App) WithClient(cmd *cobra.Command, f func(*client.Client, config.Config) error) error {
+func (a *App) WithClient(cmd *cobra.Command, f func(*Client, config.Config) error) error {
 	cfg, err := a.LoadConfig(cmd)
 	if err != nil {
 		return err
@@ -30,11 +36,11 @@ func (a *App) WithClient(cmd *cobra.Command, f func(*client.Client, config.Confi
 
 // Connect is like NewClient, but returns when ctx ends: a login may take up to
 // RequestTimeout.
-func (a *App) Connect(ctx context.Context, cfg config.Config) (*client.Client, error) {
+func (a *App) Connect(ctx context.Context, cfg config.Config) (*Client, error) {
 	if cfg.Client.User == "" {
 		return a.NewClient(cfg)
 	}
-	c, err := RunCancelable(ctx, func() (*client.Client, error) { return a.NewClient(cfg) })
+	c, err := RunCancelable(ctx, func() (*Client, error) { return a.NewClient(cfg) })
 	if err != nil && ctx.Err() != nil {
 		return nil, fmt.Errorf("log in: %w", err)
 	}
@@ -43,24 +49,30 @@ func (a *App) Connect(ctx context.Context, cfg config.Config) (*client.Client, e
 
 // NewClient returns a client for the cluster in cfg, which the caller closes. It only
 // connects if there is a user to log in.
-func (a *App) NewClient(cfg config.Config) (*client.Client, error) {
+func (a *App) NewClient(cfg config.Config) (*Client, error) {
 	settings, err := cfg.Client.Config()
 	if err != nil {
 		return nil, &UsageError{Err: err}
 	}
-	settings.Logger = a.ClientLogger()
-	c, err := client.New(settings)
-	if err == nil && a.NoHedging {
-		core.Of(c).Conn.SetHedging(false)
-	}
-	return c, err
+	return a.Open(settings)
 }
 
-// ClientLogger returns a logger that prints a client's errors to standard error, such as that the cluster has been
-// replaced. It drops warnings, because commands report those in their own words.
-func (a *App) ClientLogger() *slog.Logger { return slog.New(noteHandler{a}) }
+// Open is like NewClient, for settings that the caller has adjusted.
+func (a *App) Open(settings client.Config) (*Client, error) {
+	settings.Logger = slog.New(noteHandler{a})
+	c, err := client.New(settings)
+	if err != nil {
+		return nil, err
+	}
+	engine := core.Of(c)
+	if a.NoHedging {
+		engine.Conn.SetHedging(false)
+	}
+	return &Client{Client: c, Core: engine}, nil
+}
 
-// noteHandler prints the messages of errors with [App.Note], without their attributes.
+// noteHandler prints the messages of a client's errors with [App.Note], such as that the cluster has been
+// replaced. It drops warnings, because commands report those in their own words.
 type noteHandler struct{ app *App }
 
 func (noteHandler) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelError }

@@ -161,7 +161,7 @@ func PutRecord(t *testing.T, c *client.Client, name string, size int) error {
 }
 
 // Inspect returns the state of a lock.
-func Inspect(t *testing.T, c *client.Client, name string) inspect.LockInfo {
+func Inspect(t *testing.T, c *client.Client, name string) inspect.Queue {
 	t.Helper()
 	info, err := inspect.Lock(Context(t), core.Of(c), name)
 	if err != nil {

@@ -19,7 +19,6 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/remote"
 )
 
@@ -88,9 +87,9 @@ the error message includes a sequencer: the lock may then stay held until you re
 			signal.Notify(brokenPipe, syscall.SIGPIPE)
 			defer signal.Stop(brokenPipe)
 
-			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+			return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 				req := remote.Request{Name: args[0], TTL: ttl, Wait: wait, Owner: cmp.Or(cfg.Client.Owner, person()), Reason: reason}
-				got, err := remote.Acquire(cmd.Context(), core.Of(c), req)
+				got, err := remote.Acquire(cmd.Context(), c.Core, req)
 				switch {
 				case errors.Is(err, client.ErrLocked):
 					return &app.ExitError{Code: app.ExitRefused, Err: fmt.Errorf("acquire: %w", err)}
@@ -108,12 +107,12 @@ the error message includes a sequencer: the lock may then stay held until you re
 }
 
 // handOver prints a new hold. If that fails or is interrupted, nobody has the sequencer, so it releases the hold.
-func handOver(ctx context.Context, a *app.App, c *client.Client, format string, h remote.Hold) error {
+func handOver(ctx context.Context, a *app.App, c *app.Client, format string, h remote.Hold) error {
 	_, err := app.RunCancelable(ctx, func() (struct{}, error) { return struct{}{}, a.Print(format, keptOf(h)) })
 	if err == nil {
 		return nil
 	}
-	if failure := remote.Release(ctx, core.Of(c), h.ID); failure != nil && !errors.Is(failure, client.ErrNotHeld) {
+	if failure := remote.Release(ctx, c.Core, h.ID); failure != nil && !errors.Is(failure, client.ErrNotHeld) {
 		return fmt.Errorf("acquire %q: %w; the lock may stay held for up to %v (%w); to release it, run: fencelock release %s",
 			h.Lock, err, h.TTL, failure, h.ID)
 	}
@@ -159,8 +158,8 @@ case the lock is renewed with its previous TTL, and the exit code is 1.`,
 			if err := checkHold(cmd, ttl, true); err != nil {
 				return err
 			}
-			return withHold(a, cmd, args[0], func(c *client.Client, id remote.ID, cfg config.Config) error {
-				got, err := remote.Renew(cmd.Context(), core.Of(c), id, ttl)
+			return withHold(a, cmd, args[0], func(c *app.Client, id remote.ID, cfg config.Config) error {
+				got, err := remote.Renew(cmd.Context(), c.Core, id, ttl)
 				if err != nil {
 					return err
 				}
@@ -182,20 +181,20 @@ break".`,
 		Example: `  fencelock release deploy/prod#1234`,
 		Args:    app.Args(1, 1, "SEQUENCER"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
-			return withHold(a, cmd, args[0], func(c *client.Client, id remote.ID, _ config.Config) error {
-				return remote.Release(cmd.Context(), core.Of(c), id)
+			return withHold(a, cmd, args[0], func(c *app.Client, id remote.ID, _ config.Config) error {
+				return remote.Release(cmd.Context(), c.Core, id)
 			})
 		}),
 	}
 }
 
 // withHold calls f with the sequencer in text.
-func withHold(a *app.App, cmd *cobra.Command, text string, f func(*client.Client, remote.ID, config.Config) error) error {
+func withHold(a *app.App, cmd *cobra.Command, text string, f func(*app.Client, remote.ID, config.Config) error) error {
 	id, err := remote.ParseID(text)
 	if err != nil {
 		return app.WithCommand(cmd, err)
 	}
-	return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+	return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 		if err := f(c, id, cfg); err != nil {
 			return fmt.Errorf("%s %s: %w", cmd.Name(), output.Visible(text), err)
 		}

@@ -15,7 +15,6 @@ import (
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/breaks"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -78,7 +77,7 @@ has the token, the exit code is 3.`,
 			if err := keys.CheckBreakReason(o.reason); err != nil {
 				return app.WithCommand(cmd, fmt.Errorf("--reason: %w", err))
 			}
-			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error { return o.run(cmd.Context(), c, cfg.Output) })
+			return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error { return o.run(cmd.Context(), c, cfg.Output) })
 		}),
 	}
 	cmd.Flags().StringVar(&token, "token", "", "the token of the holder or waiter to remove")
@@ -87,20 +86,20 @@ has the token, the exit code is 3.`,
 	return cmd
 }
 
-func (o *breakOptions) run(ctx context.Context, c *client.Client, format string) error {
-	info, err := inspect.Lock(ctx, core.Of(c), o.name)
+func (o *breakOptions) run(ctx context.Context, c *app.Client, format string) error {
+	info, err := inspect.Lock(ctx, c.Core, o.name)
 	if err != nil && info.Name == "" { // otherwise, only the fence could not be read
 		return err
 	}
 	claim, found := o.find(info.Holders, info.Waiters)
 	isPermit := false
 	if !found { // a token belongs to one claim only, so there is no doubt which is meant
-		semaphore, err := inspect.Semaphore(ctx, core.Of(c), o.name)
+		semaphore, err := inspect.Semaphore(ctx, c.Core, o.name)
 		if errors.Is(err, client.ErrUnavailable) {
 			return err
 		}
 		if claim, isPermit = o.find(semaphore.Holders, semaphore.Waiters); isPermit {
-			found, claim.Mode, claim.Fenced = true, string(keys.Permit), false
+			found, claim.Fenced = true, false
 		}
 	}
 	claim.Reason = o.reason
@@ -111,7 +110,7 @@ func (o *breakOptions) run(ctx context.Context, c *client.Client, format string)
 			return fmt.Errorf("break %q: %w", o.name, err)
 		}
 	}
-	if err := breaks.Break(ctx, core.Of(c), breaks.Request{Name: o.name, Semaphore: isPermit, Token: o.token, Reason: o.reason}); err != nil {
+	if err := breaks.Break(ctx, c.Core, breaks.Request{Name: o.name, Semaphore: isPermit, Token: o.token, Reason: o.reason}); err != nil {
 		return err
 	}
 	return o.Print(format, claim)

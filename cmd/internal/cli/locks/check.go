@@ -7,12 +7,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -41,7 +39,7 @@ Append "/shared" to the sequencer for a shared lock, or "/permit" for a semaphor
 			if err != nil {
 				return app.WithCommand(cmd, err)
 			}
-			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+			return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 				if err := check(cmd.Context(), c, id); err != nil {
 					return err
 				}
@@ -52,11 +50,11 @@ Append "/shared" to the sequencer for a shared lock, or "/permit" for a semaphor
 }
 
 // check asks the fence about an exclusive holder, because its refusals say more: who came next, or that the token was never issued.
-func check(ctx context.Context, c *client.Client, id remote.ID) error {
+func check(ctx context.Context, c *app.Client, id remote.ID) error {
 	if id.Mode == keys.Exclusive {
 		return c.Check(ctx, id.Sequencer)
 	}
-	if err := remote.Check(ctx, core.Of(c), id); err != nil {
+	if err := remote.Check(ctx, c.Core, id); err != nil {
 		return fmt.Errorf("check %s: %w", id, err)
 	}
 	return nil

@@ -13,7 +13,6 @@ import (
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
@@ -76,12 +75,12 @@ each event is printed as one object per line.`,
 			if err != nil {
 				return app.Usagef(cmd, "%v", err)
 			}
-			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+			return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 				read := history.Read
 				if cfg.Output == "table" {
 					read = diagnose.ReadHistory
 				}
-				h, err := read(cmd.Context(), c, q)
+				h, err := read(cmd.Context(), c.Client, q)
 				if errors.Is(err, rpctypes.ErrPermissionDenied) && q.Name == "" {
 					return fmt.Errorf("%w: this user may not read the history of %s; give its prefix, as in: fencelock history orders/",
 						rpctypes.ErrPermissionDenied, historyResult{query: q}.subject())

@@ -18,7 +18,6 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -60,7 +59,7 @@ NAME can also be a semaphore or a group of partitions.`,
 			if err := fencing.CheckName(args[0]); err != nil {
 				return app.WithCommand(cmd, err)
 			}
-			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+			return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 				result, err := inspectLock(cmd.Context(), c, args[0])
 				if err != nil {
 					return err
@@ -72,8 +71,8 @@ NAME can also be a semaphore or a group of partitions.`,
 }
 
 // inspectLock reads the lock, and whatever else the user may mean by its name, as far as the user may read that.
-func inspectLock(ctx context.Context, c *client.Client, name string) (inspection, error) {
-	report, err := diagnose.Inspect(ctx, core.Of(c), name)
+func inspectLock(ctx context.Context, c *app.Client, name string) (inspection, error) {
+	report, err := diagnose.Inspect(ctx, c.Core, name)
 	if err != nil {
 		return inspection{}, err
 	}
@@ -90,7 +89,7 @@ func inspectLock(ctx context.Context, c *client.Client, name string) (inspection
 	if len(i.Holders) > 0 {
 		return i, nil
 	}
-	for below, err := range inspect.Locks(ctx, core.Of(c), name+"/") {
+	for below, err := range inspect.Locks(ctx, c.Core, name+"/") {
 		if app.IsAny(err, rpctypes.ErrPermissionDenied, fencing.ErrInvalidName) || i.HeldBelow == maxBelow {
 			break
 		}

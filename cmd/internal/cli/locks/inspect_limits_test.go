@@ -8,7 +8,9 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -27,7 +29,7 @@ func TestInspectShowsLimitsAndWhyAHolderGaveUp(t *testing.T) {
 			require.NoError(t, err)
 		}
 
-		result, err := inspectLock(t.Context(), c, name)
+		result, err := inspectLock(t.Context(), &app.Client{Client: c, Core: core.Of(c)}, name)
 		require.NoError(t, err)
 		var shown strings.Builder
 		result.Table(&shown)

@@ -9,11 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/engine/job"
 )
@@ -54,15 +52,15 @@ every record under it.`,
 	}
 }
 
-func readJobs(ctx context.Context, c *client.Client, prefix string) (jobList, error) {
-	names, err := inspect.JobNames(ctx, core.Of(c), prefix)
+func readJobs(ctx context.Context, c *app.Client, prefix string) (jobList, error) {
+	names, err := inspect.JobNames(ctx, c.Core, prefix)
 	if err != nil {
 		return nil, err
 	}
 	slices.SortFunc(names, diagnose.CompareNames)
 	list := jobList{}
 	for _, name := range names {
-		info, err := inspect.Lock(ctx, core.Of(c), name) // only the holder shows whether a run is still going on
+		info, err := inspect.Lock(ctx, c.Core, name) // only the holder shows whether a run is still going on
 		switch {
 		case info.LastRun != nil: // even if its fence is not valid
 			run := diagnose.RunOf(*info.LastRun)

@@ -9,7 +9,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
@@ -59,7 +58,7 @@ func (o *kvOptions) addPeekFlag(cmd *cobra.Command) {
 
 // kvAccess gives access to a guard's records.
 type kvAccess struct {
-	client *client.Client
+	client *app.Client
 	config config.Config
 	kv     kv.KV // nil with --peek
 }
@@ -73,7 +72,7 @@ func (o *kvOptions) open(cmd *cobra.Command, f func(kvAccess) error) error {
 	if err != nil {
 		return err
 	}
-	return o.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+	return o.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 		store := kvAccess{client: c, config: cfg}
 		if !o.peek {
 			if store.kv, err = c.KV(seq); err != nil {

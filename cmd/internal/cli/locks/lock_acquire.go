@@ -13,12 +13,10 @@ import (
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // held is what all kinds of locks and permits have in common.
 type held interface {
-	core.Referrer[core.Watchdog]
 	Context() context.Context
 	Done() <-chan struct{}
 	Err() error
@@ -32,14 +30,14 @@ type held interface {
 type holding struct {
 	held
 	lock       *client.Lock // held, if that is one exclusive lock
-	client     *client.Client
+	client     *app.Client
 	plan       *lockPlan
 	sequencers []fencing.Sequencer // in the order of the arguments; none for a shared lock or a permit
 }
 
 // acquireInterruptibly is like acquire, but a signal ends the wait, with the exit code that a
 // shell reports for a process killed by that signal.
-func acquireInterruptibly(ctx context.Context, a *app.App, c *client.Client, p *lockPlan, signals <-chan os.Signal) (*holding, error) {
+func acquireInterruptibly(ctx context.Context, a *app.App, c *app.Client, p *lockPlan, signals <-chan os.Signal) (*holding, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var received os.Signal
 	var listener sync.WaitGroup
@@ -67,7 +65,7 @@ func acquireInterruptibly(ctx context.Context, a *app.App, c *client.Client, p *
 
 // acquire waits for the lock. The only limit on the wait is --wait: while the cluster is
 // away, the client keeps trying.
-func acquire(ctx context.Context, a *app.App, c *client.Client, p *lockPlan) (*holding, error) {
+func acquire(ctx context.Context, a *app.App, c *app.Client, p *lockPlan) (*holding, error) {
 	if p.wait > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, p.wait)
@@ -91,7 +89,7 @@ func acquire(ctx context.Context, a *app.App, c *client.Client, p *lockPlan) (*h
 }
 
 // lock takes the locks, or the permit.
-func (p *lockPlan) lock(ctx context.Context, c *client.Client) (*holding, error) {
+func (p *lockPlan) lock(ctx context.Context, c *app.Client) (*holding, error) {
 	opts := client.Options{Try: p.try, MaxSilence: p.limits.MaxSilence, MaxDuration: p.limits.MaxDuration}
 	switch {
 	case p.anyOne:
@@ -121,8 +119,8 @@ func (p *lockPlan) lock(ctx context.Context, c *client.Client) (*holding, error)
 }
 
 // lockAny takes one lock of a pool. From then on, it behaves like a single named lock.
-func (p *lockPlan) lockAny(ctx context.Context, c *client.Client, pool recipe.Pool) (*holding, error) {
-	l, err := recipe.LockAny(ctx, c, pool)
+func (p *lockPlan) lockAny(ctx context.Context, c *app.Client, pool recipe.Pool) (*holding, error) {
+	l, err := recipe.LockAny(ctx, c.Client, pool)
 	if err != nil {
 		return nil, err
 	}

@@ -113,15 +113,14 @@ func defaultOwner(command *supervisor.Command) string {
 }
 
 // newClient returns a client that puts the owner and the labels on its claims.
-func (p *lockPlan) newClient(a *app.App) (*client.Client, error) {
+func (p *lockPlan) newClient(a *app.App) (*app.Client, error) {
 	cfg, err := p.config.Client.Config()
 	if err != nil {
 		return nil, &app.UsageError{Err: err}
 	}
 	cfg.Owner = p.owner
 	cfg.Labels = p.labels
-	cfg.Logger = a.ClientLogger()
-	return client.New(cfg)
+	return a.Open(cfg)
 }
 
 // splitAtDash separates the names from the command, which follows "--", and reports whether there

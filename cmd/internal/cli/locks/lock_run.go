@@ -18,7 +18,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/supervisor"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/watchdog"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -43,7 +43,8 @@ func (h *holding) supervise(a *app.App, signals <-chan os.Signal) (supervisor.Re
 	}
 	// At a limit, the lock stays held until the command has been stopped.
 	var overdue atomic.Value
-	resume := core.Of(h).DeferGiveUp(func(err error) { overdue.CompareAndSwap(nil, err) })
+	limits := watchdog.FromContext(h.Context())
+	resume := limits.DeferGiveUp(func(err error) { overdue.CompareAndSwap(nil, err) })
 	defer resume()
 	cfg := supervisor.Config{
 		Command: *h.plan.command,
@@ -58,7 +59,7 @@ func (h *holding) supervise(a *app.App, signals <-chan os.Signal) (supervisor.Re
 		Stdin:   files[0],
 		Stdout:  files[1],
 		Stderr:  files[2],
-		Exited:  func() { core.Of(h).Suspend() }, // a command that has ended in time is not overdue
+		Exited:  func() { limits.Suspend() }, // a command that has ended in time is not overdue
 	}
 	if h.plan.limits.MaxSilence > 0 {
 		cfg.Progress = func() { fencing.Progress(h.Context()) }

@@ -15,7 +15,6 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -43,14 +42,14 @@ const noAnswer = ": no answer from the cluster; still trying"
 
 // waitReporter says on standard error what a lock command is waiting for.
 type waitReporter struct {
-	client *client.Client
+	client *app.Client
 	plan   *lockPlan
 	stderr io.Writer
 	start  time.Time
 }
 
 // reportWaiting reports on the wait until stop is called.
-func reportWaiting(ctx context.Context, a *app.App, c *client.Client, p *lockPlan) (stop func()) {
+func reportWaiting(ctx context.Context, a *app.App, c *app.Client, p *lockPlan) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	r := &waitReporter{client: c, plan: p, stderr: a.Stderr, start: time.Now()}
 	done := make(chan struct{})
@@ -157,10 +156,10 @@ func (r *waitReporter) position(claims []keys.Claim) int {
 
 func (r *waitReporter) queue(ctx context.Context, name string) (holders, waiters []keys.Claim, err error) {
 	if r.plan.limit > 0 {
-		info, err := inspect.Semaphore(ctx, core.Of(r.client), name)
+		info, err := inspect.Semaphore(ctx, r.client.Core, name)
 		return info.Holders, info.Waiters, err
 	}
-	info, err := inspect.Lock(ctx, core.Of(r.client), name)
+	info, err := inspect.Lock(ctx, r.client.Core, name)
 	if info.Name != "" { // at most the fence could not be read
 		err = nil
 	}

@@ -13,12 +13,10 @@ import (
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -71,11 +69,11 @@ inspect NAME" for the details of one lock.`,
 
 // runList returns the function of a command that is named after what it lists, and whose argument is an optional prefix.
 // example is the prefix that it suggests to a user who may not list everything.
-func runList[List output.Tabular](a *app.App, example string, read func(context.Context, *client.Client, string) (List, error),
+func runList[List output.Tabular](a *app.App, example string, read func(context.Context, *app.Client, string) (List, error),
 ) func(*cobra.Command, []string) error {
 	return app.Interruptible(func(cmd *cobra.Command, args []string) error {
 		prefix := strings.Join(args, "")
-		return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+		return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 			list, err := read(cmd.Context(), c, prefix)
 			if errors.Is(err, rpctypes.ErrPermissionDenied) && prefix == "" {
 				const denied = "permission denied: this user may not list all %[1]s; name its prefix, as in: fencelock %[1]s %[2]s"
@@ -89,24 +87,24 @@ func runList[List output.Tabular](a *app.App, example string, read func(context.
 	})
 }
 
-func readLocks(ctx context.Context, c *client.Client, prefix string) (lockList, error) {
-	var locks []inspect.LockInfo
+func readLocks(ctx context.Context, c *app.Client, prefix string) (lockList, error) {
+	var locks []inspect.Queue
 	var holders []keys.Claim
-	for info, err := range inspect.Locks(ctx, core.Of(c), prefix) {
+	for info, err := range inspect.Locks(ctx, c.Core, prefix) {
 		if err != nil {
 			return nil, err
 		}
 		locks = append(locks, info)
 		holders = append(holders, info.Holders...)
 	}
-	semaphores, err := inspect.Semaphores(ctx, core.Of(c), prefix)
+	semaphores, err := inspect.Semaphores(ctx, c.Core, prefix)
 	if err != nil {
 		return nil, err
 	}
 	for _, info := range semaphores {
 		holders = append(holders, info.Holders...)
 	}
-	sessions := diagnose.Sessions(ctx, core.Of(c), holders, nil)
+	sessions := diagnose.Sessions(ctx, c.Core, holders, nil)
 
 	list := lockList{}
 	graph := diagnose.NewGraph()
@@ -116,7 +114,7 @@ func readLocks(ctx context.Context, c *client.Client, prefix string) (lockList, 
 		list = append(list, listedLock{Lock: l})
 	}
 	for _, info := range semaphores {
-		list = append(list, listedLock{Lock: diagnose.SemaphoreOf(info, sessions), IsSemaphore: true})
+		list = append(list, listedLock{Lock: diagnose.LockOf(info, sessions), IsSemaphore: true})
 	}
 	search, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()

@@ -18,8 +18,8 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/supervisor"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/job"
+	"github.com/fencelock/fencelock/internal/engine/watchdog"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -122,7 +122,7 @@ func (o *onceOptions) chooseTick(cmd *cobra.Command, now time.Time) (due job.Job
 
 // lockJob acquires the job's lock, unless the tick is known to be skipped. If the cluster is
 // away, it waits for the lock: runJob decides.
-func (p *lockPlan) lockJob(ctx context.Context, c *client.Client) (*holding, error) {
+func (p *lockPlan) lockJob(ctx context.Context, c *app.Client) (*holding, error) {
 	run, err := job.Peek(ctx, c, *p.job)
 	switch {
 	case run.Skipped:
@@ -206,7 +206,7 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 // flush waits for the rest of the output, because the outcome depends on its delivery. That keeps the lock, so the
 // limits start again: a reader that hangs must not hold up the job for ever.
 func (h *holding) flush(result supervisor.Result) error {
-	restart := core.Of(h).Suspend()
+	restart := watchdog.FromContext(h.Context()).Suspend()
 	restart()
 	return result.Flush(h.Done())
 }

@@ -7,13 +7,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 // semaphoreState is the result of "semaphore".
@@ -37,7 +35,7 @@ is refused for as long as anyone holds or waits for a permit.`,
 			if err := fencing.CheckName(args[0]); err != nil {
 				return app.WithCommand(cmd, err)
 			}
-			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+			return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 				state, err := readSemaphore(cmd.Context(), c, args[0])
 				if err != nil {
 					return err
@@ -48,8 +46,8 @@ is refused for as long as anyone holds or waits for a permit.`,
 	}
 }
 
-func readSemaphore(ctx context.Context, c *client.Client, name string) (semaphoreState, error) {
-	report, err := diagnose.InspectSemaphore(ctx, core.Of(c), name)
+func readSemaphore(ctx context.Context, c *app.Client, name string) (semaphoreState, error) {
+	report, err := diagnose.InspectSemaphore(ctx, c.Core, name)
 	return semaphoreState{Lock: report.Lock, LastBreak: report.LastBreak, WhyStuck: report.WhyStuck}, err
 }
 

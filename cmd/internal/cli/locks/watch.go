@@ -41,7 +41,7 @@ With "-o json", each event is printed as one object per line.`,
 			if err := fencing.CheckPrefix(prefix); err != nil {
 				return app.WithCommand(cmd, err)
 			}
-			return a.WithClient(cmd, func(c *client.Client, cfg config.Config) error {
+			return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 				return watch(cmd.Context(), a, c, history.Query{Prefix: prefix}, cfg.Output)
 			})
 		}),
@@ -49,10 +49,10 @@ With "-o json", each event is printed as one object per line.`,
 }
 
 // watch prints events until ctx ends. Once it has begun, an outage only interrupts it.
-func watch(ctx context.Context, a *app.App, c *client.Client, q history.Query, format string) error {
+func watch(ctx context.Context, a *app.App, c *app.Client, q history.Query, format string) error {
 	outage := false
 	for {
-		for e, err := range history.Follow(ctx, c, q) {
+		for e, err := range history.Follow(ctx, c.Client, q) {
 			switch {
 			case ctx.Err() != nil:
 				return nil

@@ -78,11 +78,11 @@ func (c *cache) get(ctx context.Context, stream bool) (*snapshot, error) {
 	s.at = time.Now()
 	wasOutage := s.outage
 	age := minAge
-	switch locks, semaphores, err := c.console.list(ctx, c.prefixes); {
+	switch locks, err := c.console.list(ctx, c.prefixes); {
 	case err == nil:
 		s.outage = false
 		s.read = s.at
-		s.setLocks(ctx, describe(ctx, c.console.client, locks, semaphores))
+		s.setLocks(ctx, describe(ctx, c.console.core, locks))
 		age = min(max(ageFactor*time.Since(s.at), minAge), maxAge)
 	case auth.Refused(err):
 		return nil, err

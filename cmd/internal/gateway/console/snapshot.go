@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
@@ -34,25 +33,26 @@ type snapshot struct {
 }
 
 // list reads all locks and semaphores below the prefixes.
-func (c *Console) list(ctx context.Context, prefixes []string) (locks []inspect.LockInfo, semaphores []inspect.SemaphoreInfo, _ error) {
+func (c *Console) list(ctx context.Context, prefixes []string) ([]inspect.Queue, error) {
+	var locks, semaphores []inspect.Queue
 	for _, prefix := range prefixes {
 		for info, err := range inspect.Locks(ctx, c.core, prefix) {
 			if err != nil {
-				return nil, nil, err
+				return nil, err
 			}
 			locks = append(locks, info)
 		}
 		found, err := inspect.Semaphores(ctx, c.core, prefix)
 		if err != nil {
-			return nil, nil, err
+			return nil, err
 		}
 		semaphores = append(semaphores, found...)
 	}
-	return locks, semaphores, nil
+	return append(locks, semaphores...), nil
 }
 
 // describe adds the sessions of up to maxSessions holders. Those for whom others wait come first.
-func describe(ctx context.Context, c *client.Client, locks []inspect.LockInfo, semaphores []inspect.SemaphoreInfo) []diagnose.Lock {
+func describe(ctx context.Context, c *core.Core, locks []inspect.Queue) []diagnose.Lock {
 	var holders []keys.Claim
 	leases := map[int64]bool{}
 	choose := func(claims []keys.Claim) {
@@ -69,20 +69,12 @@ func describe(ctx context.Context, c *client.Client, locks []inspect.LockInfo, s
 				choose(info.Holders)
 			}
 		}
-		for _, info := range semaphores {
-			if all || len(info.Waiters) > 0 {
-				choose(info.Holders)
-			}
-		}
 	}
-	sessions := diagnose.Sessions(ctx, core.Of(c), holders, nil)
+	sessions := diagnose.Sessions(ctx, c, holders, nil)
 
-	list := make([]diagnose.Lock, 0, len(locks)+len(semaphores))
+	list := make([]diagnose.Lock, 0, len(locks))
 	for _, info := range locks {
 		list = append(list, diagnose.LockOf(info, sessions))
-	}
-	for _, info := range semaphores {
-		list = append(list, diagnose.SemaphoreOf(info, sessions))
 	}
 	return list
 }
