@@ -104,4 +104,10 @@
 // claims, and track the cluster's leader. [Client.Close] stops these goroutines and waits
 // for them to exit. A long wait for a lock starts one more goroutine for a second watch,
 // which exits when the wait is over.
+//
+// # Layers
+//
+// This package has the life cycle of what a process holds: its sessions, their claims and
+// their holders. The parts that know nothing of those, such as the connection, the queues,
+// the leases and the store, are in the engine below it.
 package client
