@@ -48,7 +48,7 @@ var importRules = []struct {
 	{"internal lies below the client", "./internal/... -./internal/test/...",
 		"must not link", "./client/...", "./internal/engine/core", "./client"},
 	{"only the command and tests reach a member's hooks", "./... -./cluster -./cluster/clustertest -./cmd/... -./test/...",
-		"must not import", "./internal/hooks", "./client", "./internal/member/hooks"},
+		"must not import", "./internal/hooks", "./client", "./internal/hooks"},
 	{"internal/admin does not link the etcd server", "./internal/admin", "must not link", "go.etcd.io/etcd/server/...",
 		"./internal/admin", "go.etcd.io/etcd/server/v3/embed"},
 	{"only cluster imports the etcd server", "./... -./cluster/...", "must not import", "go.etcd.io/etcd/server/...",
