@@ -148,7 +148,7 @@ func TestBreakFencesNobodyElse(t *testing.T) {
 			}
 		}
 		fence := fenceOf(t, etcd, "orders")
-		breakLock(t, breaker, "orders", first.Claims()[0].Token)
+		breakLock(t, breaker, "orders", first.Claim().Token)
 		if got := fenceOf(t, etcd, "orders"); got != fence {
 			t.Errorf("fence %s, want %s as before", got, fence)
 		}

@@ -35,59 +35,43 @@ func (l locker) Do(ctx context.Context, name string, fn func(ctx context.Context
 //		}
 //		return nil
 //	})
-func (l locker) DoWith(ctx context.Context, name string, opts Options, fn func(ctx context.Context, l *Lock) error) (err error) {
+func (l locker) DoWith(ctx context.Context, name string, opts Options, fn func(ctx context.Context, l *Lock) error) error {
 	lock, err := l.Acquire(ctx, name, opts)
 	if err != nil {
 		return err
 	}
+	return lock.Do(ctx, fn)
+}
+
+// Do is like [Client.Do] for a lock that is already held: it calls fn with a context that is bound to the lock, and
+// unlocks when fn returns or panics. If the lock has already ended, Do returns its Err without calling fn. To keep
+// the lock afterwards, use Bind instead.
+func (l *Lock) Do(ctx context.Context, fn func(ctx context.Context, l *Lock) error) error {
+	return l.do(ctx, func(ctx context.Context) error { return fn(ctx, l) })
+}
+
+// Do calls fn and then releases the locks, like [Lock.Do].
+func (l *LockSet) Do(ctx context.Context, fn func(ctx context.Context, l *LockSet) error) error {
+	return l.do(ctx, func(ctx context.Context) error { return fn(ctx, l) })
+}
+
+// Do calls fn and then releases the lock, like [Lock.Do].
+func (l *SharedLock) Do(ctx context.Context, fn func(ctx context.Context, l *SharedLock) error) error {
+	return l.do(ctx, func(ctx context.Context) error { return fn(ctx, l) })
+}
+
+// Do calls fn and then gives the permit back, like [Lock.Do].
+func (p *Permit) Do(ctx context.Context, fn func(ctx context.Context, p *Permit) error) error {
+	return p.do(ctx, func(ctx context.Context) error { return fn(ctx, p) })
+}
+
+func (l *holder) do(ctx context.Context, fn func(context.Context) error) (err error) {
 	defer func() {
-		ended := lock.Unlock(context.WithoutCancel(ctx)) // only the answer shows whether the lock was lost
-		if errors.Is(ended, ErrLost) || errors.Is(ended, ErrClosed) {
+		ended := l.Unlock(context.WithoutCancel(ctx)) // only the answer shows whether the lock was lost
+		if (errors.Is(ended, ErrLost) || errors.Is(ended, ErrClosed)) && !errors.Is(err, l.Err()) {
 			err = errors.Join(err, ended)
 		}
 	}()
-	return lock.run(ctx, func(ctx context.Context) error { return fn(ctx, lock) })
-}
-
-// Run does the middle step of [Client.Do] for a lock that is already held. It calls fn with a context bound to
-// the lock and returns fn's error, or [ErrFenceAhead] as Do does. Run does not release the lock.
-//
-// If the lock has already ended, Run returns the lock's Err without calling fn. If the lock is lost or the
-// client is closed before fn returns, Run returns the lock's Err, joined with fn's own error, if any. fn's error
-// is often context.Canceled in that case, so test for [ErrLost] first.
-func (l *Lock) Run(ctx context.Context, fn func(ctx context.Context, l *Lock) error) error {
-	return l.withLoss(l.run(ctx, func(ctx context.Context) error { return fn(ctx, l) }))
-}
-
-// Run is like [Lock.Run] for a set of locks.
-func (l *LockSet) Run(ctx context.Context, fn func(ctx context.Context, l *LockSet) error) error {
-	return l.withLoss(l.run(ctx, func(ctx context.Context) error { return fn(ctx, l) }))
-}
-
-// Run is [Lock.Run] for a shared lock.
-func (l *SharedLock) Run(ctx context.Context, fn func(ctx context.Context, l *SharedLock) error) error {
-	return l.withLoss(l.run(ctx, func(ctx context.Context) error { return fn(ctx, l) }))
-}
-
-// Run is [Lock.Run] for a permit.
-func (p *Permit) Run(ctx context.Context, fn func(ctx context.Context, p *Permit) error) error {
-	return p.withLoss(p.run(ctx, func(ctx context.Context) error { return fn(ctx, p) }))
-}
-
-// withLoss joins the result of the work with the lock's Err, if the lock was lost or the client closed.
-func (l *holder) withLoss(err error) error {
-	switch ended := l.Err(); {
-	case !errors.Is(ended, ErrLost) && !errors.Is(ended, ErrClosed), errors.Is(err, ended):
-		return err
-	case err == nil:
-		return ended
-	default:
-		return errors.Join(err, ended)
-	}
-}
-
-// run is like Run but does not report a lost lock. Do learns about that from Unlock.
-func (l *holder) run(ctx context.Context, fn func(context.Context) error) error {
 	if err := l.Err(); err != nil {
 		return err
 	}

@@ -239,27 +239,27 @@ func TestDoSucceedsWithoutAnAnswerToItsUnlock(t *testing.T) {
 	}
 }
 
-// Run keeps Do's promises for each of several locks, and does nothing with a lock that has ended.
-func TestRunWithSeveralLocks(t *testing.T) {
+// A set keeps Do's promises for each of its locks, and does nothing once it has ended.
+func TestDoWithSeveralLocks(t *testing.T) {
 	t.Parallel()
 	c, ctx := member(t, oneMember(t), "a"), bounded(t)
-	l := holdAll(t, c, "a", "b")
-	for _, name := range l.Names() {
-		err := l.Run(ctx, func(context.Context, *client.LockSet) error {
+	var l *client.LockSet
+	for _, name := range []string{"a", "b"} {
+		l = holdAll(t, c, "a", "b")
+		err := l.Do(ctx, func(context.Context, *client.LockSet) error {
 			return &fencing.StaleError{Guard: name, Token: l.Token(), Highest: l.Token() + 1e9}
 		})
 		mustBe(t, "a fence that is ahead for "+name, err, client.ErrFenceAhead)
 	}
 
-	unlock(t, l)
-	mustBe(t, "Run after Unlock", l.Run(ctx, func(context.Context, *client.LockSet) error { return nil }), client.ErrNotHeld)
+	mustBe(t, "a second Do", l.Do(ctx, func(context.Context, *client.LockSet) error { return nil }), client.ErrNotHeld)
 	bound, cancel := l.Bind(ctx)
 	defer cancel()
 	mustBe(t, "a context that is bound after Unlock", context.Cause(bound), client.ErrNotHeld)
 }
 
 // The end of the lock must not pass for a shutdown or a success, whatever the function makes of its canceled context.
-func TestRunSaysWhyTheLockHasEnded(t *testing.T) {
+func TestDoSaysWhyTheLockHasEnded(t *testing.T) {
 	t.Parallel()
 	c := member(t, oneMember(t), "a")
 	for name, result := range map[string]func(context.Context) error{
@@ -271,12 +271,12 @@ func TestRunSaysWhyTheLockHasEnded(t *testing.T) {
 			t.Parallel()
 			l := must(c.Acquire(bounded(t), name, client.Options{MaxSilence: time.Second}))(t)
 			var own error
-			err := l.Run(bounded(t), func(ctx context.Context, _ *client.Lock) error {
+			err := l.Do(bounded(t), func(ctx context.Context, _ *client.Lock) error {
 				<-ctx.Done()
 				own = result(ctx)
 				return own
 			})
-			mustBe(t, "Run", err, client.ErrLost, client.ErrOverdue, cmp.Or(own, client.ErrLost))
+			mustBe(t, "Do", err, client.ErrLost, client.ErrOverdue, cmp.Or(own, client.ErrLost))
 			if strings.Count(fmt.Sprint(err), "after 1s without progress") != 1 {
 				t.Errorf("got %v, want it to give the reason once", err)
 			}
@@ -284,20 +284,20 @@ func TestRunSaysWhyTheLockHasEnded(t *testing.T) {
 	}
 }
 
-func TestRunOfSharedLocksAndPermits(t *testing.T) {
+func TestDoOfSharedLocksAndPermits(t *testing.T) {
 	t.Parallel()
 	c := member(t, oneMember(t), "a")
 	shared := must(c.AcquireShared(bounded(t), "orders", client.Options{}))(t)
 	permit := must(c.Semaphore("jobs", 1).Acquire(bounded(t), client.Options{}))(t)
-	err := shared.Run(t.Context(), func(ctx context.Context, _ *client.SharedLock) error {
-		err := permit.Run(t.Context(), func(ctx context.Context, _ *client.Permit) error {
+	err := shared.Do(t.Context(), func(ctx context.Context, _ *client.SharedLock) error {
+		err := permit.Do(t.Context(), func(ctx context.Context, _ *client.Permit) error {
 			c.Close()
 			<-ctx.Done()
 			return nil
 		})
-		mustBe(t, "Run of the permit", err, client.ErrClosed)
+		mustBe(t, "Do of the permit", err, client.ErrClosed)
 		<-ctx.Done()
 		return nil
 	})
-	mustBe(t, "Run of the shared lock", err, client.ErrClosed)
+	mustBe(t, "Do of the shared lock", err, client.ErrClosed)
 }

@@ -58,8 +58,8 @@ var (
 	// issued. Unlike with ErrStale, taking the lock again does not help; the error message explains what to do.
 	ErrFenceAhead = errors.New("the fence is ahead of the cluster")
 
-	// ErrWrongLimit means that a semaphore is in use with a different limit, or that the limit is invalid.
-	ErrWrongLimit = queue.ErrWrongLimit
+	// ErrWrongPermits means that a semaphore is in use with a different number of permits, or that the number is invalid.
+	ErrWrongPermits = queue.ErrWrongLimit
 )
 
 // This package also returns these errors from package fencing.

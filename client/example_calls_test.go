@@ -137,7 +137,7 @@ func ExampleClient_InspectSemaphore() {
 
 	permit := check(c.Semaphore("license", 2).Acquire(ctx, client.Options{}))
 	info := check(c.InspectSemaphore(ctx, "license"))
-	fmt.Printf("%d of %d permits, one by %s; %d wait\n", len(info.Holders), info.Limit, info.Holders[0].Owner, len(info.Waiters))
+	fmt.Printf("%d of %d permits, one by %s; %d wait\n", len(info.Holders), info.Permits, info.Holders[0].Owner, len(info.Waiters))
 	check(0, permit.Unlock(ctx))
 	// Output: 1 of 2 permits, one by worker@host-1; 0 wait
 }

@@ -48,15 +48,12 @@ func newHolder(caller context.Context, t *ticket) *holder {
 	return l
 }
 
-// Claims returns the holder's own entries in the queues, as others see them: one for each lock, sorted by name.
-func (l *holder) Claims() []Claim {
-	t := l.ticket
-	claims := make([]Claim, len(t.entries))
-	for i, e := range t.entries {
-		claims[i] = keys.Claim{ClaimValue: t.value, Lock: e.Lock, Key: e.Key, Token: e.Token, Lease: l.session.Lease()}.Public()
-		claims[i].Mode = e.Mode
-	}
-	return claims
+// claim returns the holder's own entry in the queue of its first lock.
+func (l *holder) claim() Claim {
+	e := l.ticket.entries[0]
+	claim := keys.Claim{ClaimValue: l.ticket.value, Lock: e.Lock, Key: e.Key, Token: e.Token, Lease: l.session.Lease()}.Public()
+	claim.Mode = e.Mode
+	return claim
 }
 
 // Context returns a context that is canceled when the lock ends, with the lock's Err as its cause. The context

@@ -149,5 +149,5 @@ func TestBreakPermit(t *testing.T) {
 		t.Fatal(err)
 	}
 	receiveWithin(t, soon, permit.Done(), "the end of the permit")
-	mustBe(t, "a second break", c.Break(bounded(t), permit.Claims()[0], ""), client.ErrNotHeld)
+	mustBe(t, "a second break", c.Break(bounded(t), claim, ""), client.ErrNotHeld)
 }

@@ -70,7 +70,7 @@ func (c *Client) List(ctx context.Context, prefix string) iter.Seq2[LockInfo, er
 // SemaphoreInfo describes a semaphore at one revision. Its claims are shortened, as in [LockInfo].
 type SemaphoreInfo struct {
 	Name     string
-	Limit    int     // how many claims can hold at once; 0 if none is stored, or if it is not valid
+	Permits  int     // how many claims can hold at once; 0 if none is stored, or if it is not valid
 	Holders  []Claim // in order of arrival
 	Waiters  []Claim // in the order in which they will get a permit
 	Revision int64   // of the store when this was read
@@ -79,7 +79,7 @@ type SemaphoreInfo struct {
 func semaphoreInfoOf(info inspect.Queue) SemaphoreInfo {
 	return SemaphoreInfo{
 		Name:     info.Name,
-		Limit:    info.Limit,
+		Permits:  info.Limit,
 		Holders:  claimsOf(info.Holders),
 		Waiters:  claimsOf(info.Waiters),
 		Revision: info.Revision,

@@ -26,6 +26,9 @@ func (l *Lock) Token() fencing.Token { return l.ticket.token() }
 // the service can refuse this holder once a newer one has taken over.
 func (l *Lock) Sequencer() fencing.Sequencer { return sequencerOf(l.ticket.entries[0]) }
 
+// Claim returns the lock's own entry in the queue, as others see it.
+func (l *Lock) Claim() Claim { return l.claim() }
+
 // KV returns the records behind this lock's fence. Once the lock has ended, the KV's methods return the same
 // error as Err. If the lock ends just after that check, the store refuses the operation.
 func (l *Lock) KV() kv.KV { return l.store }
@@ -39,6 +42,9 @@ type SharedLock struct {
 
 // Name returns the name of the lock.
 func (l *SharedLock) Name() string { return l.ticket.entries[0].Lock }
+
+// Claim is like [Lock.Claim].
+func (l *SharedLock) Claim() Claim { return l.claim() }
 
 // KV is like [Lock.KV], but read-only.
 func (l *SharedLock) KV() kv.Reader { return l.store }

@@ -50,7 +50,7 @@ func book(account kv.Tx, amount int) error {
 
 func report(ctx context.Context, c *client.Client, build func(context.Context, time.Time) error) error {
 	job := recipe.Job{Name: "reports/hourly", Every: time.Hour}
-	_, err := recipe.Once(ctx, c, job, func(ctx context.Context, tick time.Time, _ *client.Lock) error {
+	_, err := recipe.Once(ctx, c, job, func(ctx context.Context, _ *client.Lock, tick time.Time) error {
 		return build(ctx, tick) // must return an error if it stops early
 	})
 	return err // nil if this hour's run has succeeded, here or elsewhere
@@ -62,7 +62,7 @@ func invoice(ctx context.Context, c *client.Client, send func(context.Context, t
 		return err
 	}
 	job := recipe.Job{Name: "invoices/monthly", Cron: "0 0 1 * *", Zone: berlin}
-	_, err = recipe.Once(ctx, c, job, func(ctx context.Context, tick time.Time, _ *client.Lock) error {
+	_, err = recipe.Once(ctx, c, job, func(ctx context.Context, _ *client.Lock, tick time.Time) error {
 		return send(ctx, tick.Month()) // must return an error if it stops early
 	})
 	return err // nil if this month's run has succeeded, here or elsewhere

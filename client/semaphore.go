@@ -7,15 +7,15 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// MaxLimit is the largest limit that a semaphore can have. Each waiter reads up to limit claims.
-const MaxLimit = keys.MaxLimit
+// MaxPermits is the most permits that a semaphore can have. Each waiter reads up to one claim for each permit.
+const MaxPermits = keys.MaxLimit
 
 // Semaphore allows a limited number of holders at once. The holders do not exclude each other, so they get no
 // fencing tokens.
 type Semaphore struct {
-	locker locker
-	name   string
-	limit  int
+	locker  locker
+	name    string
+	permits int
 }
 
 // Permit is a held permit of a semaphore. It has no token and no records, but otherwise behaves like a [Lock].
@@ -24,21 +24,21 @@ type Permit struct{ *holder }
 // Name returns the name of the semaphore.
 func (p *Permit) Name() string { return p.ticket.entries[0].Lock }
 
-// Semaphore returns the named semaphore, with a limit of 1 to [MaxLimit] permits. It sends no request. All users of a
-// semaphore must pass the same limit; a different limit is accepted only while there are no holders or waiters.
-func (l locker) Semaphore(name string, limit int) *Semaphore {
-	return &Semaphore{locker: l, name: name, limit: limit}
+// Semaphore returns the named semaphore, which has 1 to [MaxPermits] permits. It sends no request. All users of a
+// semaphore must pass the same number; a different one is accepted only while there are no holders or waiters.
+func (l locker) Semaphore(name string, permits int) *Semaphore {
+	return &Semaphore{locker: l, name: name, permits: permits}
 }
 
 // Acquire waits for a permit until ctx ends or, with [Options.Try], takes one only if it is free. Permits are granted
-// first come, first served, and Unlock gives one back. The errors are those of [Client.Acquire], and [ErrWrongLimit]
-// if the semaphore is in use with a different limit.
+// first come, first served, and Unlock gives one back. The errors are those of [Client.Acquire], and [ErrWrongPermits]
+// if the semaphore is in use with a different number of permits.
 func (s *Semaphore) Acquire(ctx context.Context, opts Options) (*Permit, error) {
-	if s.limit < 1 || s.limit > MaxLimit {
-		return nil, fmt.Errorf("semaphore %q: %w %d: want 1 to %d", s.name, ErrWrongLimit, s.limit, MaxLimit)
+	if s.permits < 1 || s.permits > MaxPermits {
+		return nil, fmt.Errorf("semaphore %q: %w %d: want 1 to %d", s.name, ErrWrongPermits, s.permits, MaxPermits)
 	}
 	req := opts.request(keys.Permit, s.name)
-	req.limit = s.limit
+	req.limit = s.permits
 	h, err := s.locker.acquire(ctx, req)
 	if err != nil {
 		return nil, err

@@ -125,7 +125,7 @@ func TestSemaphoreHasOneLimitAtATime(t *testing.T) {
 		racing.Go(func() {
 			limit := 8 + i%2
 			if _, err := clients[i/2%2].Semaphore("jobs", limit).Acquire(bounded(t), client.Options{}); err != nil {
-				mustBe(t, "the other limit", err, client.ErrWrongLimit)
+				mustBe(t, "the other limit", err, client.ErrWrongPermits)
 				return
 			}
 			mu.Lock()
@@ -165,7 +165,7 @@ func TestSemaphoreWithAnotherLimit(t *testing.T) {
 
 func TestSemaphoreRefusesBadLimits(t *testing.T) {
 	c := connect(t, client.Config{Endpoints: []string{"127.0.0.1:1"}})
-	for _, limit := range []int{0, -1, client.MaxLimit + 1} {
+	for _, limit := range []int{0, -1, client.MaxPermits + 1} {
 		_, err := c.Semaphore("jobs", limit).Acquire(t.Context(), client.Options{})
 		if err == nil || !strings.Contains(err.Error(), "limit") {
 			t.Errorf("limit %d: got %v, want an error", limit, err)
@@ -339,7 +339,7 @@ func TestInspectSemaphore(t *testing.T) {
 	etcd := cluster.Client(t)
 	c := member(t, cluster, "watcher")
 	info, err := c.InspectSemaphore(t.Context(), "jobs")
-	if err != nil || info.Name != "jobs" || info.Limit != 0 || len(info.Holders)+len(info.Waiters) != 0 {
+	if err != nil || info.Name != "jobs" || info.Permits != 0 || len(info.Holders)+len(info.Waiters) != 0 {
 		t.Errorf("before anybody used it: %+v, %v; want a name and nothing else", info, err)
 	}
 	first, second := permit(t, member(t, cluster, "a").Semaphore("jobs", 2)), permit(t, member(t, cluster, "b").Semaphore("jobs", 2))
@@ -352,7 +352,7 @@ func TestInspectSemaphore(t *testing.T) {
 	for _, claim := range append(info.Holders, info.Waiters...) {
 		owners = append(owners, claim.Owner)
 	}
-	if got := strings.Join(owners, " "); got != "a b c" || info.Limit != 2 || len(info.Waiters) != 1 || info.Revision == 0 {
+	if got := strings.Join(owners, " "); got != "a b c" || info.Permits != 2 || len(info.Waiters) != 1 || info.Revision == 0 {
 		t.Errorf("got %+v, want limit 2, the holders a and b, and c waiting", info)
 	}
 	unlock(t, first)

@@ -92,7 +92,7 @@ func TestBurstIsSpreadOverSessions(t *testing.T) {
 		if l == nil {
 			t.Fatal("a lock was refused")
 		}
-		sizes[l.Claims()[0].Lease]++
+		sizes[l.Claim().Lease]++
 	}
 	if len(sizes) < 3 {
 		t.Errorf("got sessions with %v locks, want at least three", sizes)

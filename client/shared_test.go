@@ -60,8 +60,8 @@ func TestSharedHoldersAndWriters(t *testing.T) {
 	notYet(t, later, "a reader behind a reader behind a writer")
 	unlock(t, held)
 	one, other := granted(t, late), granted(t, later)
-	if one.Claims()[0].Token <= held.Token() || other.Claims()[0].Token <= one.Claims()[0].Token {
-		t.Errorf("tokens %v, %v, %v, want them to rise", held.Token(), one.Claims()[0].Token, other.Claims()[0].Token)
+	if one.Claim().Token <= held.Token() || other.Claim().Token <= one.Claim().Token {
+		t.Errorf("tokens %v, %v, %v, want them to rise", held.Token(), one.Claim().Token, other.Claim().Token)
 	}
 	unlock(t, other)
 	unlock(t, one)
@@ -109,7 +109,7 @@ func TestAcquireSharedWithTry(t *testing.T) {
 	try := client.Options{Try: true}
 	first, second := must(a.AcquireShared(t.Context(), "orders", try))(t), must(b.AcquireShared(t.Context(), "orders", try))(t)
 	_, err := b.TryLock(t.Context(), "orders")
-	lockedError(t, "TryLock beside readers", err, "a", first.Claims()[0].Token)
+	lockedError(t, "TryLock beside readers", err, "a", first.Claim().Token)
 	writer := waitFor(t, etcd, a, "orders", 3)
 	before := revision(t, etcd)
 	_, err = b.AcquireShared(t.Context(), "orders", client.Options{Try: true})

@@ -35,7 +35,7 @@ type call struct {
 	err  error         // its error or panic; set before done is closed
 }
 
-// startCall runs fn with a lock, in a new goroutine.
+// startCall runs fn in a new goroutine. ctx must be bound to the lock.
 func startCall(ctx context.Context, lock *client.Lock, fn func(context.Context, *client.Lock) error) *call {
 	c := &call{lock: lock, done: make(chan struct{}), err: errors.New("the function has called runtime.Goexit")}
 	go func() {
@@ -45,7 +45,7 @@ func startCall(ctx context.Context, lock *client.Lock, fn func(context.Context, 
 				c.err = fmt.Errorf("panic: %v\n\n%s", value, debug.Stack())
 			}
 		}()
-		c.err = lock.Run(ctx, fn)
+		c.err = fn(ctx, lock)
 	}()
 	return c
 }
@@ -65,8 +65,11 @@ func (c *call) result() error {
 	}
 }
 
-// join waits until the function has returned, or ctx ends.
+// join waits until the function has returned, or ctx ends. A nil call has nothing to wait for.
 func (c *call) join(ctx context.Context) {
+	if c == nil {
+		return
+	}
 	select {
 	case <-c.done:
 	case <-ctx.Done():
@@ -79,12 +82,4 @@ func failureLog(engine *core.Core) *slog.Logger {
 		return engine.Log
 	}
 	return slog.Default()
-}
-
-// withLoss adds the reason why a lock was lost to err, unless err already includes it.
-func withLoss(err error, lock *client.Lock) error {
-	if lost := lock.Err(); errors.Is(lost, client.ErrLost) && !errors.Is(err, lost) {
-		return errors.Join(err, lost)
-	}
-	return err
 }

@@ -20,7 +20,7 @@ func lead(ctx context.Context, c *client.Client, fn func(context.Context, *clien
 }
 
 func partition(ctx context.Context, c *client.Client, fn func(context.Context, *client.Lock) error) error {
-	return recipe.Partition(ctx, c, recipe.Group{Name: "mail", Partitions: 1}, func(ctx context.Context, _ int, l *client.Lock) error {
+	return recipe.Partition(ctx, c, recipe.Group{Name: "mail", Partitions: 1}, func(ctx context.Context, l *client.Lock, _ int) error {
 		return fn(ctx, l)
 	})
 }

@@ -19,7 +19,7 @@ func ExampleOnce() {
 	defer c.Close()
 
 	job := recipe.Job{Name: "reports/hourly", Every: time.Hour, MaxSilence: time.Minute}
-	run, err := recipe.Once(context.Background(), c, job, func(ctx context.Context, _ time.Time, l *client.Lock) error {
+	run, err := recipe.Once(context.Background(), c, job, func(ctx context.Context, l *client.Lock, _ time.Time) error {
 		for _, region := range []string{"north", "south"} {
 			if _, err := l.KV().Put(ctx, region, []byte("the report")); err != nil {
 				return err // also if ctx has ended: nil would say that the whole job is done

@@ -67,13 +67,15 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 		}
 
 		began := time.Now()
-		term := startCall(ctx, lock, fn)
-		err = term.result()
+		var term *call // stays nil if the lock has ended already
+		err = lock.Do(ctx, func(ctx context.Context, lock *client.Lock) error {
+			term = startCall(ctx, lock, fn)
+			return term.result()
+		})
+		ended := lock.Err()
 		if time.Since(began) >= maxRetryPause {
 			backoff.Reset()
 		}
-		ended := lock.Unlock(context.WithoutCancel(ctx)) // only the answer shows whether the lock was lost
-		err = withLoss(err, lock)
 
 		pause := campaignPause
 		switch {
@@ -83,7 +85,7 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 			}
 			return wait.WithCause(cmp.Or(err, ctx.Err()), ctx.Err())
 		case errors.Is(ended, client.ErrClosed):
-			return wait.WithCause(cmp.Or(err, ended), client.ErrClosed)
+			return err
 		case err == nil:
 			return fmt.Errorf("election %q: %w", e.Name, errReturnedEarly)
 		case errors.Is(ended, client.ErrLost) && !errors.Is(ended, client.ErrOverdue) && !errors.Is(err, errStillRunning):

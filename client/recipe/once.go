@@ -1,6 +1,7 @@
 package recipe
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -93,6 +94,7 @@ type Run struct {
 	Skipped bool
 }
 
+// runOf leaves out the fields of the stored record that serve the protocol and the alert, so that those can change.
 func runOf(r job.Run) Run {
 	return Run{
 		Tick:       r.Tick,
@@ -131,7 +133,7 @@ func runOf(r job.Run) Run {
 // up during a run, a success waits for room until ctx or the lock ends. A failure does not, and its outcome is Interrupted.
 //
 // The last run is kept behind the job's lock, as the record "@run"; [LastRun] returns it.
-func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Context, tick time.Time, l *client.Lock) error) (Run, error) {
+func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Context, l *client.Lock, tick time.Time) error) (Run, error) {
 	if err := (keys.Limits{MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration}).Check(); err != nil { // even if the tick is skipped
 		return Run{}, fmt.Errorf("job %q: %w", j.Name, err)
 	}
@@ -150,7 +152,7 @@ func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Cont
 	}
 	due := job.Job{Name: j.Name, Schedule: schedule, Tick: tick, AtMostOnce: j.AtMostOnce}
 	opts := client.Options{MaxSilence: j.MaxSilence, MaxDuration: j.MaxDuration}
-	work := func(ctx context.Context, l *client.Lock) error { return fn(ctx, tick, l) }
+	work := func(ctx context.Context, l *client.Lock) error { return fn(ctx, l, tick) }
 	waiting, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
 
@@ -178,26 +180,29 @@ func lockAndRun(ctx, waiting context.Context, c *client.Client, opts client.Opti
 		if err != nil {
 			return job.Run{}, err
 		}
-		run, err := runTick(ctx, lock, j, fn)
-		if started := run.Token != 0; started || !errors.Is(lock.Err(), client.ErrLost) {
+		var run job.Run
+		var result error
+		err = lock.Do(ctx, func(ctx context.Context, l *client.Lock) error {
+			run, result = runTick(ctx, l, j, fn)
+			return result
+		})
+		switch started := run.Token != 0; {
+		case started && result == nil: // a loss after the result was recorded does not matter
+			return run, nil
+		case started, !errors.Is(err, client.ErrLost):
 			return run, err
 		}
 	}
 }
 
-// runTick records the start of a run, calls fn, records its result, and unlocks. If the start
-// cannot be recorded, it returns the zero Run.
+// runTick records the start of a run, calls fn, and records its result. If the start cannot be recorded, it returns the zero Run.
 func runTick(ctx context.Context, l *client.Lock, j job.Job, fn func(context.Context, *client.Lock) error) (job.Run, error) {
-	ctx, cancel := l.Bind(ctx)
-	defer cancel()
-	defer l.Unlock(context.WithoutCancel(ctx)) // a loss after the result was recorded does not matter
-
-	run, err := job.Recorder{Lock: l}.Start(j, l.Claims()[0].Owner)
+	run, err := job.Recorder{Lock: l}.Start(j, l.Claim().Owner)
 	if err != nil || run.Skipped {
 		return run, err
 	}
-	if ctx.Err() != nil {
-		return finishRun(ctx, l, run, fmt.Errorf("job %q: %w: %w", j.Name, job.ErrNeverRan, context.Cause(ctx)))
+	if cause := cmp.Or(l.Err(), context.Cause(ctx)); cause != nil {
+		return finishRun(ctx, l, run, fmt.Errorf("job %q: %w: %w", j.Name, job.ErrNeverRan, cause))
 	}
 
 	returned := false
@@ -213,7 +218,7 @@ func runTick(ctx context.Context, l *client.Lock, j job.Job, fn func(context.Con
 		_, _ = finishRun(ctx, l, run, fmt.Errorf("panic: %v", p))
 		panic(p) // the stack still has the frames of the first panic
 	}()
-	result := l.Run(ctx, fn)
+	result := fn(ctx, l)
 	returned = true
 	return finishRun(ctx, l, run, result)
 }
@@ -230,7 +235,7 @@ func finishRun(ctx context.Context, l *client.Lock, started job.Run, result erro
 		err = fmt.Errorf("%w: %w", client.ErrLost, err)
 	}
 	started.Outcome = keys.Interrupted
-	if errors.Is(result, err) { // Lock.Run has reported the loss already
+	if errors.Is(result, err) { // the function has reported the loss already
 		result, err = nil, result
 	}
 	return started, errors.Join(result, fmt.Errorf("job %q has run, but its result may not be recorded: %w", l.Name(), err))

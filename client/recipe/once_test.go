@@ -27,12 +27,12 @@ func reportAt(n int) recipe.Job {
 	return recipe.Job{Name: "report", Tick: time.Date(2020, 1, 1, n, 0, 0, 0, time.UTC)}
 }
 
-func succeed(context.Context, time.Time, *client.Lock) error { return nil }
+func succeed(context.Context, *client.Lock, time.Time) error { return nil }
 
 // skips checks that a tick does not run, and returns the reason.
 func skips(t *testing.T, c *client.Client, job recipe.Job, want recipe.Outcome) recipe.Run {
 	t.Helper()
-	run, err := recipe.Once(bounded(t), c, job, func(context.Context, time.Time, *client.Lock) error { return errors.New("it has run") })
+	run, err := recipe.Once(bounded(t), c, job, func(context.Context, *client.Lock, time.Time) error { return errors.New("it has run") })
 	var wantErr error
 	if want != recipe.Succeeded || !run.Tick.Equal(job.Tick) {
 		wantErr = recipe.ErrSkipped
@@ -64,7 +64,7 @@ func TestOnceRunsEachTickInOneProcess(t *testing.T) {
 			calling.Go(func() {
 				job := reportAt(tick)
 				job.Tick = job.Tick.In(time.FixedZone("", i*3600))
-				run, err := recipe.Once(bounded(t), c, job, func(ctx context.Context, _ time.Time, l *client.Lock) error {
+				run, err := recipe.Once(bounded(t), c, job, func(ctx context.Context, l *client.Lock, _ time.Time) error {
 					runs[tick].Add(1)
 					runners[tick].Store(fmt.Sprint("replica ", i), l.Token())
 					return l.KV().Update(ctx, func(tx kv.Tx) error { return addTo(tx, 1) })
@@ -95,7 +95,7 @@ func TestOnceAfterAFailure(t *testing.T) {
 	failure := errors.New("no paper")
 	fail := func(job recipe.Job) {
 		t.Helper()
-		run, err := recipe.Once(bounded(t), c, job, func(context.Context, time.Time, *client.Lock) error { return failure })
+		run, err := recipe.Once(bounded(t), c, job, func(context.Context, *client.Lock, time.Time) error { return failure })
 		if last := lastRun(t, c); err != failure || run.Skipped || last != run || last.Outcome != recipe.Failed || last.Error != "no paper" {
 			t.Errorf("got %+v, %v and the last run %+v, want a failure", run, err, last)
 		}
@@ -123,7 +123,7 @@ func TestOnceAfterALoss(t *testing.T) {
 		job := reportAt(tick)
 		job.AtMostOnce = atMostOnce
 		var want recipe.Run // the record before the first runner returns
-		run, err := recipe.Once(bounded(t), first, job, func(_ context.Context, _ time.Time, l *client.Lock) error {
+		run, err := recipe.Once(bounded(t), first, job, func(_ context.Context, l *client.Lock, _ time.Time) error {
 			if got := lastRun(t, next); got.Outcome != recipe.Running || got.Token != l.Token() {
 				t.Errorf("during the run: got %+v", got)
 			}
@@ -157,7 +157,7 @@ func TestOnceRecordsItsSuccessAfterAnOutage(t *testing.T) {
 	limited := reportAt(1)
 	limited.MaxSilence, limited.MaxDuration = time.Second, time.Second
 	running := start(func() (recipe.Run, error) {
-		return recipe.Once(bounded(t), c, limited, func(_ context.Context, _ time.Time, l *client.Lock) error {
+		return recipe.Once(bounded(t), c, limited, func(_ context.Context, l *client.Lock, _ time.Time) error {
 			defer watchdog.FromContext(l.Context()).Suspend()() // stopping a member takes its time
 			cluster.Stop(0)
 			close(stopped)
@@ -183,7 +183,7 @@ func TestOnceBelievesItsFunction(t *testing.T) {
 		outcome recipe.Outcome
 	}{{context.Canceled, recipe.Failed}, {nil, recipe.Succeeded}} {
 		ctx, cancel := context.WithCancel(bounded(t))
-		run, err := recipe.Once(ctx, c, reportAt(1), func(ctx context.Context, _ time.Time, _ *client.Lock) error {
+		run, err := recipe.Once(ctx, c, reportAt(1), func(ctx context.Context, _ *client.Lock, _ time.Time) error {
 			cancel()
 			<-ctx.Done()
 			return want.err
@@ -209,7 +209,7 @@ func TestOnceThatNeverRanKeepsItsTick(t *testing.T) {
 		strict := reportAt(2 + step)
 		strict.AtMostOnce = true
 		runs := 0
-		work := func(context.Context, time.Time, *client.Lock) error {
+		work := func(context.Context, *client.Lock, time.Time) error {
 			runs++
 			return nil
 		}
@@ -228,7 +228,7 @@ func TestTickExpires(t *testing.T) {
 	must(recipe.Once(bounded(t), first, reportAt(1), succeed))(t) // it opens the session
 	frequent := recipe.Job{Name: "report", Every: 2 * time.Second}
 	began := time.Now()
-	run := must(recipe.Once(bounded(t), first, frequent, func(ctx context.Context, _ time.Time, _ *client.Lock) error {
+	run := must(recipe.Once(bounded(t), first, frequent, func(ctx context.Context, _ *client.Lock, _ time.Time) error {
 		_, err := recipe.Once(bounded(t), next, frequent, succeed)
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "has expired after a wait of 2s") {
 			t.Errorf("behind a run that hangs: got %v, want the tick to expire", err)
@@ -254,7 +254,7 @@ func TestOnceCountsInItsZone(t *testing.T) {
 	c := member(t, oneMember(t), "first")
 	daily := recipe.Job{Name: "report", Cron: "0 2 * * *", Zone: time.FixedZone("India", 5*3600+30*60)}
 	var told time.Time
-	run := must(recipe.Once(bounded(t), c, daily, func(_ context.Context, tick time.Time, _ *client.Lock) error {
+	run := must(recipe.Once(bounded(t), c, daily, func(_ context.Context, _ *client.Lock, tick time.Time) error {
 		told = tick
 		return nil
 	}))(t)
@@ -287,7 +287,7 @@ func TestOnceRecordsWhenTheJobIsOverdue(t *testing.T) {
 		{"a failure with a tighter schedule", "@daily", first(time.May), noPaper, first(time.May)},
 	} {
 		j := recipe.Job{Name: "report", Tick: step.tick, Cron: step.cron}
-		_, _ = recipe.Once(bounded(t), c, j, func(context.Context, time.Time, *client.Lock) error { return step.result })
+		_, _ = recipe.Once(bounded(t), c, j, func(context.Context, *client.Lock, time.Time) error { return step.result })
 		run := must(keys.ParseRun(must(c.Peek(bounded(t), j.Name, keys.RunKey))(t).Value))(t)
 		if step.result == nil {
 			slack = 2 * run.Ended.Sub(run.Started)
@@ -317,7 +317,7 @@ func TestOnceRecordsAPanic(t *testing.T) {
 		recovered := make(chan any, 1)
 		go func() {
 			defer func() { recovered <- recover() }()
-			_, err := recipe.Once(bounded(t), c, reportAt(1), func(context.Context, time.Time, *client.Lock) error {
+			_, err := recipe.Once(bounded(t), c, reportAt(1), func(context.Context, *client.Lock, time.Time) error {
 				end()
 				return nil
 			})
@@ -340,7 +340,7 @@ func TestOnceGivesUpARunThatHangs(t *testing.T) {
 	silent, long := reportAt(1), reportAt(2)
 	silent.MaxSilence, long.MaxDuration = time.Second, time.Second
 	for _, limited := range []recipe.Job{silent, long} {
-		run, err := recipe.Once(bounded(t), first, limited, func(context.Context, time.Time, *client.Lock) error {
+		run, err := recipe.Once(bounded(t), first, limited, func(context.Context, *client.Lock, time.Time) error {
 			run, err := recipe.Once(bounded(t), next, recipe.Job{Name: limited.Name, Tick: limited.Tick, Every: 15 * time.Second}, succeed)
 			if err != nil || run.Skipped {
 				t.Errorf("the successor: got %+v, %v, want it to run", run, err)
@@ -362,7 +362,7 @@ func TestOnceGivesUpARunThatHangs(t *testing.T) {
 func TestJobThatClearsItsRecordsRunsOnce(t *testing.T) {
 	t.Parallel()
 	c := member(t, oneMember(t), "a")
-	must(recipe.Once(bounded(t), c, reportAt(1), func(ctx context.Context, _ time.Time, l *client.Lock) error {
+	must(recipe.Once(bounded(t), c, reportAt(1), func(ctx context.Context, l *client.Lock, _ time.Time) error {
 		for record, err := range l.KV().Scan(ctx, "", "") {
 			t.Errorf("a scan has found %+v, %v", record, err)
 		}
@@ -383,7 +383,7 @@ func TestOnceInAFullStore(t *testing.T) {
 	c := connect(t, client.Config{Endpoints: cluster.Endpoints(), TTL: time.Minute})
 	full := make(chan struct{})
 	running := start(func() (recipe.Run, error) {
-		return recipe.Once(bounded(t), c, reportAt(0), func(context.Context, time.Time, *client.Lock) error {
+		return recipe.Once(bounded(t), c, reportAt(0), func(context.Context, *client.Lock, time.Time) error {
 			cluster.SetFull(t, true)
 			close(full)
 			return nil
@@ -401,7 +401,7 @@ func TestOnceInAFullStore(t *testing.T) {
 	}
 
 	ctx, cancel := context.WithCancel(bounded(t))
-	_, err := recipe.Once(ctx, c, reportAt(1), func(context.Context, time.Time, *client.Lock) error {
+	_, err := recipe.Once(ctx, c, reportAt(1), func(context.Context, *client.Lock, time.Time) error {
 		cluster.SetFull(t, true)
 		cancel()
 		return nil

@@ -34,7 +34,7 @@ func TestWorkersKeepTheirPartitionsInAFullStore(t *testing.T) {
 	cluster := oneMember(t)
 	g, logs := newGroup(t, cluster, 60), []*logged{{}, {}, {}}
 	g.work = func(ctx context.Context, _ string, partition int, l *client.Lock) error {
-		return idle(ctx, partition, l)
+		return idle(ctx, l, partition)
 	}
 	join := func(i int) {
 		g.join(client.Config{Owner: fmt.Sprint("stays", i), TTL: longTTL, Logger: slog.New(slog.NewTextHandler(logs[i], nil))})

@@ -71,7 +71,7 @@ func (g Group) LockName(partition int) string {
 // When ctx ends, Partition hands each partition over as soon as its call has returned, and then returns an error that matches
 // ctx.Err. It does not wait for a call that has outlasted its lock by a second. It stops in the same way on errors that waiting
 // cannot fix, such as a closed client, missing permissions, or TLS settings that have never worked. It never returns nil.
-func Partition(ctx context.Context, c *client.Client, g Group, fn func(ctx context.Context, partition int, l *client.Lock) error) error {
+func Partition(ctx context.Context, c *client.Client, g Group, fn func(ctx context.Context, l *client.Lock, partition int) error) error {
 	w := &worker{client: c, engine: core.Of(c), group: g, fn: fn, taking: make(chan struct{}, maxTaking)}
 	if g.Partitions < 1 || g.Partitions > MaxPartitions {
 		return fmt.Errorf("group %q: %d partitions: want 1 to %d", g.Name, g.Partitions, MaxPartitions)
@@ -105,7 +105,7 @@ type worker struct {
 	client     *client.Client
 	engine     *core.Core
 	group      Group
-	fn         func(context.Context, int, *client.Lock) error
+	fn         func(context.Context, *client.Lock, int) error
 	fail       context.CancelCauseFunc // stops the worker
 	partitions []*partition
 	taking     chan struct{} // limits the number of lock requests in flight
@@ -250,7 +250,7 @@ func (w *worker) announce(ctx context.Context, status assign.Status) error {
 	old := w.rosterClaim
 	w.rosterClaim, w.status = claim, status
 	if old == nil {
-		w.status.ID = int64(claim.Claims()[0].Token)
+		w.status.ID = int64(claim.Claim().Token)
 	} else if err := old.Unlock(ctx); errors.Is(err, client.ErrLost) { // there was a gap, so the worker has to rejoin
 		claim.UnlockAsync()
 		return err
@@ -297,7 +297,7 @@ func (w *worker) leave(ctx context.Context) {
 			_ = w.announce(ctx, leaving)
 			go func() {
 				for _, p := range w.partitions {
-					p.joinLastCall(ctx)
+					p.lastCall.join(ctx)
 				}
 				w.rosterClaim.UnlockAsync()
 			}()

@@ -67,13 +67,6 @@ func (p *partition) noteHang(c *call) {
 	}()
 }
 
-// joinLastCall waits until no call for the partition is running, or ctx ends.
-func (p *partition) joinLastCall(ctx context.Context) {
-	if p.lastCall != nil {
-		p.lastCall.join(ctx)
-	}
-}
-
 // avoided reports whether another worker should have the partition.
 func (p *partition) avoided(now time.Time) bool {
 	p.mu.Lock()
@@ -97,7 +90,7 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 	}
 	defer p.working.Store(false)
 	for wait.Sleep(ctx, time.Until(p.notBefore)) {
-		p.joinLastCall(ctx)
+		p.lastCall.join(ctx)
 		if ctx.Err() != nil {
 			break
 		}
@@ -107,12 +100,16 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 		}
 		began := time.Now()
 		p.working.Store(true)
-		err = w.call(ctx, p, lock)
+		stopped := false // whether ctx had ended when the call did
+		err = lock.Do(ctx, func(bound context.Context, lock *client.Lock) error {
+			err := w.call(bound, p, lock)
+			stopped = ctx.Err() != nil
+			return err
+		})
 		if time.Since(began) >= maxRetryPause {
 			p.backoff.Reset()
 		}
-		stopped := ctx.Err() != nil
-		ended := lock.Unlock(context.WithoutCancel(ctx)) // only the answer shows whether the lock was lost
+		ended := lock.Err()
 		lost := errors.Is(ended, client.ErrLost) || errors.Is(ended, client.ErrClosed)
 
 		var pause time.Duration
@@ -120,10 +117,10 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 		case errors.Is(ended, client.ErrOverdue), errors.Is(err, errStillRunning), err != nil && !stopped && !lost:
 			p.noteFailure()
 			pause = p.backoff.Next()
-			failureLog(w.engine).Error("the work on a partition has failed, and will be retried", "lock", p.name, "error", withLoss(err, lock))
+			failureLog(w.engine).Error("the work on a partition has failed, and will be retried", "lock", p.name, "error", err)
 		case lost:
 			pause = planInterval
-			w.engine.Log.Warn("the lock of a partition was lost", "lock", p.name, "error", withLoss(err, lock))
+			w.engine.Log.Warn("the lock of a partition was lost", "lock", p.name, "error", err)
 		case !stopped:
 			return errReturnedEarly
 		case err != nil && !errors.Is(err, ctx.Err()):
@@ -165,7 +162,7 @@ func (w *worker) take(ctx context.Context, p *partition) (*client.Lock, error) {
 
 // call runs the function for a partition, and returns the result of that call.
 func (w *worker) call(ctx context.Context, p *partition, lock *client.Lock) error {
-	c := startCall(ctx, lock, func(ctx context.Context, l *client.Lock) error { return w.fn(ctx, p.number, l) })
+	c := startCall(ctx, lock, func(ctx context.Context, l *client.Lock) error { return w.fn(ctx, l, p.number) })
 	p.lastCall = c
 	c.join(lock.Context())
 	if errors.Is(lock.Err(), client.ErrOverdue) {

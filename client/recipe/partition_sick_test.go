@@ -243,7 +243,7 @@ func TestPoisonedPartitionIsRetriedWhileTheRestGoOn(t *testing.T) {
 	calls := map[string][]time.Time{} // for the poisoned partition; under g.mu
 	g.work = func(ctx context.Context, owner string, partition int, l *client.Lock) error {
 		if partition != 3 {
-			return idle(ctx, partition, l)
+			return idle(ctx, l, partition)
 		}
 		g.mu.Lock()
 		defer g.mu.Unlock()
@@ -283,7 +283,7 @@ func TestPartitionsLeaveAWorkerWhereTheyFail(t *testing.T) {
 	defer fallSick()
 	g.work = func(ctx context.Context, owner string, partition int, l *client.Lock) error {
 		if owner != "sick" {
-			return idle(ctx, partition, l)
+			return idle(ctx, l, partition)
 		}
 		select {
 		case <-sickness.Done():

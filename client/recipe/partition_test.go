@@ -47,7 +47,7 @@ func (g *group) join(cfg client.Config) (leave func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := goCall(func() error {
 		orders := recipe.Group{Name: "orders", Partitions: g.n, MaxSilence: g.maxSilence}
-		return recipe.Partition(ctx, c, orders, func(ctx context.Context, partition int, l *client.Lock) error {
+		return recipe.Partition(ctx, c, orders, func(ctx context.Context, l *client.Lock, partition int) error {
 			g.begin(cfg.Owner, partition, l)
 			defer g.end(partition, l)
 			if g.work != nil {
@@ -69,7 +69,7 @@ func (g *group) join(cfg client.Config) (leave func()) {
 }
 
 // idle is a partition's function that does nothing.
-func idle(ctx context.Context, _ int, _ *client.Lock) error {
+func idle(ctx context.Context, _ *client.Lock, _ int) error {
 	<-ctx.Done()
 	return nil
 }
@@ -190,7 +190,7 @@ func TestPartitionIsKeptUntilItsFunctionReturns(t *testing.T) {
 	ctx, leave := context.WithCancel(t.Context())
 	defer leave()
 	ended := goCall(func() error {
-		return recipe.Partition(ctx, c, recipe.Group{Name: "orders", Partitions: 2}, func(ctx context.Context, _ int, l *client.Lock) error {
+		return recipe.Partition(ctx, c, recipe.Group{Name: "orders", Partitions: 2}, func(ctx context.Context, l *client.Lock, _ int) error {
 			started <- struct{}{}
 			<-ctx.Done()
 			stopping <- l

@@ -42,6 +42,10 @@ type Pool struct {
 // while holding or waiting ties up at most one lock, until its TTL expires. Breaking its lock does not help
 // waiting callers unless its semaphore permit is broken too.
 //
+// A grant normally reads the queues of 16 random locks, and the semaphore's claims, of which there is one for each lock
+// in use. Only if those 16 are all taken does it read the whole pool. A caller that had to wait usually does, because
+// few locks are free then.
+//
 // LockAny returns ErrInvalidName if a name appears twice. Its other errors are those of [client.Client.Acquire].
 func LockAny(ctx context.Context, c *client.Client, pool Pool) (*client.Lock, error) {
 	names, err := pool.candidates(ctx)

@@ -100,7 +100,7 @@ func TestLeadWaitsOutAPassingTLSError(t *testing.T) {
 	working, stop := context.WithCancel(bounded(t))
 	defer stop()
 	worked := goCall(func() error {
-		return recipe.Partition(working, c, recipe.Group{Name: "orders", Partitions: 1}, func(context.Context, int, *client.Lock) error {
+		return recipe.Partition(working, c, recipe.Group{Name: "orders", Partitions: 1}, func(context.Context, *client.Lock, int) error {
 			stop()
 			return nil
 		})

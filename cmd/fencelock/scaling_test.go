@@ -260,7 +260,7 @@ func TestMovePrefix(t *testing.T) {
 	if got, _ := strconv.ParseInt(string(record.Value), 10, 64); got < int64(acknowledged) {
 		t.Errorf("got the record %q, want at least %v", record.Value, acknowledged)
 	}
-	if uploads, err := billing.InspectSemaphore(ctx, "orders/uploads"); err != nil || uploads.Limit != 2 {
+	if uploads, err := billing.InspectSemaphore(ctx, "orders/uploads"); err != nil || uploads.Permits != 2 {
 		t.Errorf("got the semaphore %+v, %v; want the limit 2", uploads, err)
 	}
 	if usage := r.shell("fencelock store usage --endpoints $NEW"); strings.Contains(usage, "reports/") {

@@ -12,7 +12,7 @@ import (
 
 func payInterest(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db *sql.DB) error {
 	group := recipe.Group{Name: "interest", Partitions: 8, MaxSilence: time.Minute}
-	return recipe.Partition(ctx, c, group, func(ctx context.Context, partition int, l *client.Lock) error {
+	return recipe.Partition(ctx, c, group, func(ctx context.Context, l *client.Lock, partition int) error {
 		for {
 			// The fence has the name of the partition's lock, such as "interest/@partition-2", and guards all its rows.
 			err := fence.Do(ctx, db, l.Name(), func(tx *sql.Tx) error {

@@ -56,7 +56,7 @@ func run(ctx context.Context, cfg client.Config) error {
 
 // report is the job. ctx carries the token for your fences, and ends if the lock is lost. If
 // the job fails or its process dies, another replica tries the same tick.
-func report(ctx context.Context, tick time.Time, l *client.Lock) error {
+func report(ctx context.Context, l *client.Lock, tick time.Time) error {
 	if _, err := l.KV().Put(ctx, "latest", []byte("sales until "+tick.Format(time.RFC3339))); err != nil {
 		return err // a job that stops early must return an error: nil says that the tick is done
 	}

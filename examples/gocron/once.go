@@ -20,7 +20,7 @@ const maxSilence = time.Minute
 // have the job. The crontab may have a field for seconds. It is in UTC, unless it begins with CRON_TZ=.
 // In a zone with daylight saving time, avoid the hour that the clocks skip: gocron does not start the job on that day.
 // Do not start the job with RunNow: that run has no tick of its own. If fn stops early, it must return an error.
-func addJob(s gocron.Scheduler, c *client.Client, name, crontab string, fn func(context.Context, time.Time, *client.Lock) error) error {
+func addJob(s gocron.Scheduler, c *client.Client, name, crontab string, fn func(context.Context, *client.Lock, time.Time) error) error {
 	if strings.Contains(crontab, "@every") {
 		return fmt.Errorf("job %q: @every counts from each replica's own start: use a crontab such as \"*/5 * * * *\"", name)
 	}

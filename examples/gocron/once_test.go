@@ -29,7 +29,7 @@ func TestThreeSchedulersRunEachTickOnce(t *testing.T) {
 		calls []call
 		tasks [3]int // that each scheduler has finished
 	)
-	job := func(ctx context.Context, tick time.Time, l *client.Lock) error {
+	job := func(ctx context.Context, l *client.Lock, tick time.Time) error {
 		seq, err := fencing.ForGuard(ctx, "reports/sales")
 		if err != nil {
 			t.Errorf("the job's context has no token: %v", err)
@@ -87,7 +87,7 @@ func TestHungRunDoesNotStopItsReplica(t *testing.T) {
 	var runs atomic.Int64
 	hang := make(chan struct{})
 	defer close(hang)
-	require.NoError(t, addJob(s, c, "sync", "* * * * * *", func(ctx context.Context, _ time.Time, l *client.Lock) error {
+	require.NoError(t, addJob(s, c, "sync", "* * * * * *", func(ctx context.Context, l *client.Lock, _ time.Time) error {
 		if runs.Add(1) > 1 {
 			return nil
 		}

@@ -55,7 +55,7 @@ func run(ctx context.Context, cfg client.Config) error {
 }
 
 // consume works on one partition. ctx ends when the partition moves to another worker.
-func consume(ctx context.Context, partition int, l *client.Lock) error {
+func consume(ctx context.Context, l *client.Lock, partition int) error {
 	record, err := l.KV().Get(ctx, "offset")
 	if err != nil {
 		return err

@@ -90,7 +90,7 @@ func dialFencelock(limit int) func(context.Context, target) serviceClient {
 			return session{lock: lock, lost: func() bool { return s.Err() != nil }, record: fencedRecord, update: update}, err
 		}
 		once := func(ctx context.Context, name string, job func()) error {
-			_, err := recipe.Once(ctx, c, recipe.Job{Name: name, Tick: jobTick}, func(context.Context, time.Time, *client.Lock) error {
+			_, err := recipe.Once(ctx, c, recipe.Job{Name: name, Tick: jobTick}, func(context.Context, *client.Lock, time.Time) error {
 				job()
 				return nil
 			})

@@ -41,7 +41,7 @@ func TestPoolAcrossPrefixes(t *testing.T) {
 	l, err := recipe.LockAny(beforePoll, connect(t, members, asClerk()), recipe.Pool{Names: names})
 	must(t, "wait for any lock", err)
 
-	stored, err := root.Get(soon(t), l.Claims()[0].Key)
+	stored, err := root.Get(soon(t), l.Claim().Key)
 	must(t, "read the claim", err)
 	if user := keys.ClaimOf(l.Name(), stored.Kvs[0]).User; user != "clerk" {
 		t.Errorf("the claim names the user %q, want clerk", user)

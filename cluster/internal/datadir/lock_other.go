@@ -8,7 +8,7 @@ import (
 )
 
 // lockFile does not lock the file, because this system has no flock. Only the database's
-// own lock remains, which storedMembers tries: it keeps out a second member once the first
+// own lock remains, which checkData tries: it keeps out a second member once the first
 // one has opened its database.
 func lockFile(path string) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)

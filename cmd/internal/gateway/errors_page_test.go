@@ -130,7 +130,7 @@ func TestErrorsPageHasTheRightCodes(t *testing.T) {
 		"ErrMissing":                   client.ErrMissing,
 		"ErrMalformed":                 client.ErrMalformed,
 		"ErrInvalidName":               client.ErrInvalidName,
-		"ErrWrongLimit":                client.ErrWrongLimit,
+		"ErrWrongPermits":              client.ErrWrongPermits,
 		"recipe.ErrInvalidTick":        recipe.ErrInvalidTick,
 		"ErrTwoClusters":               client.ErrTwoClusters,
 		"kv.ErrConflict":               kv.ErrConflict,

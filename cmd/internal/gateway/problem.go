@@ -133,7 +133,7 @@ func problemOf(err error) *problem {
 				"If it is a retry, an earlier attempt may have been applied: read before you write again")
 	case errors.Is(err, client.ErrTwoClusters):
 		return unavailable(err.Error())
-	case errors.Is(err, client.ErrWrongLimit):
+	case errors.Is(err, client.ErrWrongPermits):
 		return newProblem(http.StatusConflict, "limit", err.Error())
 	case errors.Is(err, job.ErrInvalidTick):
 		return newProblem(http.StatusBadRequest, "invalid-tick", err.Error())

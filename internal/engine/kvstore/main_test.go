@@ -100,7 +100,7 @@ func (s *store) share() claim {
 	s.t.Helper()
 	lock, err := s.connect(nil).AcquireShared(s.ctx(), guard, client.Options{})
 	require.NoError(s.t, err)
-	c := claim{store: s, token: lock.Claims()[0].Token, reader: lock.KV().(*kvstore.KV)}
+	c := claim{store: s, token: lock.Claim().Token, reader: lock.KV().(*kvstore.KV)}
 	c.key = claimKey(s.t, s.etcd, s.space, c.sequencer())
 	return c
 }

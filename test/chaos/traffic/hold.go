@@ -73,7 +73,7 @@ func (t *task) newHold(h handle, mode string, calls []history.Event) *hold {
 		}
 		now.token, now.claim = int64(p.seq.Token), int64(p.seq.Token)
 		if l, ok := h.(*client.SharedLock); ok {
-			now.claim = int64(l.Claims()[0].Token)
+			now.claim = int64(l.Claim().Token)
 		}
 		if l, ok := h.(*httpHold); ok && mode == history.Shared {
 			now.claim = int64(l.id.Token)

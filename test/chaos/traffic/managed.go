@@ -50,7 +50,7 @@ func (t *task) joinGroup(ctx context.Context) {
 			t.log.Return(work)
 		})
 	}
-	err := recipe.Partition(member, t.client, partitionGroup(), func(ctx context.Context, partition int, l *client.Lock) (err error) {
+	err := recipe.Partition(member, t.client, partitionGroup(), func(ctx context.Context, l *client.Lock, partition int) (err error) {
 		running.Add(1)
 		defer running.Done()
 		requests[partition].serve(l, func(h *hold) {
@@ -188,7 +188,7 @@ func (t *task) runJob(ctx context.Context) {
 	defer cancel()
 
 	call := t.log.Call(history.Event{Kind: history.Once, Lock: t.lock, Tick: tick, AtMostOnce: this.AtMostOnce})
-	run, err := recipe.Once(waiting, t.client, this, func(_ context.Context, _ time.Time, l *client.Lock) (err error) {
+	run, err := recipe.Once(waiting, t.client, this, func(_ context.Context, l *client.Lock, _ time.Time) (err error) {
 		e := t.log.Call(history.Event{Kind: history.Run, Lock: t.lock, Token: int64(l.Token()), Tick: tick, AtMostOnce: this.AtMostOnce})
 		if t.percent(longRuns) {
 			rest(ctx, t.upTo(longThought))

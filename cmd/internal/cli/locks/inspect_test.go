@@ -239,7 +239,7 @@ func TestInspectOfWhatIsNoLock(t *testing.T) {
 	ctx, cancel := context.WithCancel(clitest.Context(t))
 	defer cancel()
 	working.Go(func() {
-		_ = recipe.Partition(ctx, ann, recipe.Group{Name: "orders", Partitions: 2}, func(ctx context.Context, _ int, _ *client.Lock) error {
+		_ = recipe.Partition(ctx, ann, recipe.Group{Name: "orders", Partitions: 2}, func(ctx context.Context, _ *client.Lock, _ int) error {
 			<-ctx.Done()
 			return nil
 		})

@@ -21,16 +21,16 @@ func TestRunsAreListedAndInTheHistory(t *testing.T) {
 	t.Parallel()
 	c := newCron(t)
 	host, cli := owned(t, c.Endpoint(0), "host-1", time.Minute), clitest.At(c.Endpoint(0))
-	run := func(name string, date int, fn func(context.Context, time.Time, *client.Lock) error) {
+	run := func(name string, date int, fn func(context.Context, *client.Lock, time.Time) error) {
 		defer func() { _ = recover() }() // as schedulers do
 		_, _ = recipe.Once(clitest.Context(t), host, recipe.Job{Name: name, Tick: time.Date(2026, 1, date, 0, 0, 0, 0, time.UTC)}, fn)
 	}
-	run("cron/backup", 5, func(context.Context, time.Time, *client.Lock) error { return nil })
-	run("cron/backup", 6, func(context.Context, time.Time, *client.Lock) error { panic("nil map") })
-	run("cron/backup", 7, func(ctx context.Context, _ time.Time, l *client.Lock) error {
-		return c.client.Break(clitest.Context(t), l.Claims()[0], "it hangs")
+	run("cron/backup", 5, func(context.Context, *client.Lock, time.Time) error { return nil })
+	run("cron/backup", 6, func(context.Context, *client.Lock, time.Time) error { panic("nil map") })
+	run("cron/backup", 7, func(ctx context.Context, l *client.Lock, _ time.Time) error {
+		return c.client.Break(clitest.Context(t), l.Claim(), "it hangs")
 	})
-	run("report", 6, func(context.Context, time.Time, *client.Lock) error { return errors.New("no paper") })
+	run("report", 6, func(context.Context, *client.Lock, time.Time) error { return errors.New("no paper") })
 	require.NoError(t, clitest.PutRecord(t, c.client, "no/job", 1))
 	_, err := c.Client(t).Put(clitest.Context(t), "fencelock/kv/garbage/@/@run", "garbage")
 	require.NoError(t, err)

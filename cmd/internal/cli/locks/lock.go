@@ -52,7 +52,7 @@ func NewLockCommand(a *app.App) *cobra.Command {
 	flags := cmd.Flags()
 	o.addFlags(flags)
 	flags.BoolVarP(&o.shared, "shared", "s", false, "share the lock with other commands that use --shared")
-	flags.Var(&app.IntValue{To: &o.limit, Min: 1, Max: client.MaxLimit}, "limit",
+	flags.Var(&app.IntValue{To: &o.limit, Min: 1, Max: client.MaxPermits}, "limit",
 		"treat NAME as a semaphore with this many permits, and acquire one")
 	flags.BoolVar(&o.anyOne, "any", false, "acquire any one of the named locks, and pass its name in FENCELOCK_LOCK")
 	flags.BoolVar(&o.noCommand, "no-command", false, "treat all arguments as lock names, and hold the locks until standard input is closed")

@@ -22,7 +22,6 @@ type held interface {
 	Err() error
 	Deadline() time.Time
 	TTL() time.Duration
-	Claims() []client.Claim
 	Unlock(context.Context) error
 }
 

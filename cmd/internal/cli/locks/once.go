@@ -165,7 +165,7 @@ func (h *holding) runJob(a *app.App, signals <-chan os.Signal) error {
 		a.Note(fmt.Sprintf("%v: record the run: %v; still trying", h.plan, err))
 	}}
 
-	run, err := recorder.Start(*h.plan.job, h.Claims()[0].Owner)
+	run, err := recorder.Start(*h.plan.job, h.lock.Claim().Owner)
 	switch {
 	case err != nil:
 		return h.recordError(err, "the command was not started")

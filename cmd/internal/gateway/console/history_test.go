@@ -231,7 +231,7 @@ func TestRunIsListed(t *testing.T) {
 	s := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
 	failure := errors.New("no paper")
 	job := recipe.Job{Name: "report", Tick: time.Date(2026, 1, 5, 2, 0, 0, 0, time.UTC)}
-	_, err := recipe.Once(t.Context(), s.client, job, func(context.Context, time.Time, *client.Lock) error { return failure })
+	_, err := recipe.Once(t.Context(), s.client, job, func(context.Context, *client.Lock, time.Time) error { return failure })
 	if !errors.Is(err, failure) {
 		t.Fatalf("got %v, want %v", err, failure)
 	}

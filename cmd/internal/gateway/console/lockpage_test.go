@@ -20,7 +20,7 @@ func TestLastRun(t *testing.T) {
 	start := func() *client.Lock {
 		l, err := c.Lock(t.Context(), "cron/job")
 		require.NoError(t, err)
-		_, err = job.Start(t.Context(), l.KV(), job.Job{Name: "cron/job", Tick: time.Date(2026, 1, 5, 2, 0, 0, 0, time.UTC)}, l.Claims()[0].Owner)
+		_, err = job.Start(t.Context(), l.KV(), job.Job{Name: "cron/job", Tick: time.Date(2026, 1, 5, 2, 0, 0, 0, time.UTC)}, l.Claim().Owner)
 		require.NoError(t, err)
 		return l
 	}
