@@ -19,6 +19,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/admission"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/wire/history"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -48,9 +49,9 @@ func (t *Trail) describe(req any) (action, detail string) {
 		return "role-delete", fmt.Sprintf("deleted the role %s", quote(r.Role))
 	case *pb.AuthRoleGrantPermissionRequest:
 		access, which := strings.ToLower(r.Perm.GetPermType().String()), keyRange(r.Perm.GetKey(), r.Perm.GetRangeEnd())
-		return "role-grant-permission", fmt.Sprintf("granted the role %s %s access to %s", quote(r.Name), access, which)
+		return "role-grant-permission", fmt.Sprintf("granted the role %s %s access", quote(r.Name), access) + which
 	case *pb.AuthRoleRevokePermissionRequest:
-		return "role-revoke-permission", fmt.Sprintf("revoked the access of the role %s to %s", quote(r.Role), keyRange(r.Key, r.RangeEnd))
+		return "role-revoke-permission", fmt.Sprintf("revoked the access of the role %s", quote(r.Role)) + keyRange(r.Key, r.RangeEnd)
 
 	case *pb.MemberAddRequest:
 		if r.IsLearner {
@@ -75,15 +76,15 @@ func (t *Trail) describe(req any) (action, detail string) {
 	return "", ""
 }
 
-// keyRange describes the keys of a permission.
+// keyRange returns the end of the description of a changed permission, which names its keys.
 func keyRange(from, to []byte) string {
 	switch string(to) {
 	case "":
-		return fmt.Sprintf("the key %s", quote(string(from)))
+		return fmt.Sprintf(" to the key %s", quote(string(from)))
 	case "\x00":
-		return fmt.Sprintf("all keys from %s on", quote(string(from)))
+		return fmt.Sprintf(" to all keys from %s on", quote(string(from)))
 	}
-	return fmt.Sprintf("the keys from %s to %s", quote(string(from)), quote(string(to)))
+	return history.RangeMark + quote(string(from)) + " to " + quote(string(to))
 }
 
 // member describes a member by its ID, and by its name if it has one.

@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	wire "github.com/fencelock/fencelock/internal/wire/history"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -122,8 +122,8 @@ func foldPermissions(events []history.Event, space keys.Space) []historyRow {
 	var rows []historyRow
 	for i, e := range events {
 		rows = append(rows, historyRow{Event: e, first: i, last: i})
-		change, r, ok := parsePermission(e)
-		if !ok {
+		change, r, ok := wire.CutRange(e.Detail)
+		if !ok || !changesPermission(e) {
 			continue
 		}
 		key := action{e.User, change}
@@ -166,14 +166,4 @@ func trailingPrefix(ranges []keys.Range, space keys.Space) (prefix string, n int
 
 func changesPermission(e history.Event) bool {
 	return e.Action == "role-grant-permission" || e.Action == "role-revoke-permission"
-}
-
-// parsePermission splits the description of a changed permission into the change and its range of keys.
-func parsePermission(e history.Event) (change string, r keys.Range, ok bool) {
-	if !changesPermission(e) {
-		return "", r, false
-	}
-	change, rest, _ := strings.Cut(e.Detail, " to the keys from ")
-	_, err := fmt.Sscanf(rest, "%q to %q", &r.From, &r.To)
-	return change, r, err == nil && rest == fmt.Sprintf("%q to %q", r.From, r.To)
 }

@@ -235,21 +235,16 @@ func (s Schedule) interval(tick time.Time) time.Duration {
 	return min(s.next(tick).Sub(tick), year)
 }
 
-// deadlines returns the times by which a run of tick, and one of the next tick, should have succeeded.
-// A job without a schedule is assumed to be daily, and to be due when it has started.
+// deadlines returns the times by which a run of tick, and one of the next tick, should have succeeded. A job with a period
+// is expected to start as far into the next period as it did into this one. A job without a schedule is assumed to be
+// daily, and to be due when it has started.
 func (s Schedule) deadlines(tick, started time.Time) (this, next time.Time) {
 	if s.text == "" {
 		return started.Add(maxGrace), started.Add(day + maxGrace)
 	}
-	return s.deadline(tick), s.deadline(s.next(tick))
-}
-
-func (s Schedule) deadline(tick time.Time) time.Time {
-	due := tick.UTC()
-	if s.spec == nil { // the job may start as late as the end of its period
-		due = s.next(due)
-	}
-	return due.Add(min(s.interval(due), maxGrace))
+	offset := min(max(started.Sub(tick), 0), s.period) // 0 for a cron expression
+	deadline := func(tick time.Time) time.Time { return tick.UTC().Add(offset + min(s.interval(tick), maxGrace)) }
+	return deadline(tick), deadline(s.next(tick))
 }
 
 // next returns the first tick after t. It searches using last, so that the daylight saving rules are implemented only once.

@@ -122,14 +122,14 @@ func TestScheduleRefusesWhatCouldLoseARun(t *testing.T) {
 }
 
 func TestDeadlinesCountFromTheTick(t *testing.T) {
-	friday, started := at(t, "2026-01-09T00:00:00Z"), at(t, "2026-03-01T12:00:00Z")
+	friday, started := at(t, "2026-01-09T00:00:00Z"), at(t, "2026-01-09T03:00:00Z")
 	for _, c := range []struct{ text, this, next string }{
 		{"*/5 * * * *", "2026-01-09T00:05:00Z", "2026-01-09T00:10:00Z"},
 		{"0 0 * * mon-fri", "2026-01-09T02:00:00Z", "2026-01-12T02:00:00Z"},
 		{"0 0 9 * *", "2026-01-09T02:00:00Z", "2026-02-09T02:00:00Z"},
 		{"1h", "2026-01-09T02:00:00Z", "2026-01-09T03:00:00Z"},
-		{"24h", "2026-01-10T02:00:00Z", "2026-01-11T02:00:00Z"}, // a run may start at any time of its day
-		{"", "2026-03-01T14:00:00Z", "2026-03-02T14:00:00Z"},
+		{"24h", "2026-01-09T05:00:00Z", "2026-01-10T05:00:00Z"}, // 26 hours after the start
+		{"", "2026-01-09T05:00:00Z", "2026-01-10T05:00:00Z"},
 	} {
 		s, err := schedule(c.text, "")
 		require.NoError(t, err)

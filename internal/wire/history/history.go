@@ -8,6 +8,8 @@
 package history
 
 import (
+	"fmt"
+	"strings"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -76,6 +78,17 @@ type Event struct {
 	// Performed is when an Admin action took place, by the clock of the member that served it. That is well before
 	// Time if the store was full, or the cluster had no quorum.
 	Performed time.Time `json:"performed,omitzero"`
+}
+
+// RangeMark is part of the wire format. In the Detail of a changed permission, it separates the change from its range of
+// keys, which is written as two Go string literals with " to " between them.
+const RangeMark = " to the keys from "
+
+// CutRange splits a Detail at [RangeMark]. ok is false unless the Detail ends with a range whose keys were not shortened.
+func CutRange(detail string) (change string, r keys.Range, ok bool) {
+	change, rest, _ := strings.Cut(detail, RangeMark)
+	_, err := fmt.Sscanf(rest, "%q to %q", &r.From, &r.To)
+	return change, r, err == nil && rest == fmt.Sprintf("%q to %q", r.From, r.To)
 }
 
 // ClaimID identifies a claim within a namespace.

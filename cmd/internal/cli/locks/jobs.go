@@ -42,8 +42,8 @@ is marked "invalid" cannot run, and its line explains how to fix it.
 
 A job is overdue if the run that its schedule calls for has not succeeded in time. That run
 may be late by the time between two ticks, up to 2h, plus twice as long as the last
-successful run took. With --every, that counts from the end of the run's period. A job that
-has no schedule is expected to run daily.
+successful run took. With --every, a run is due one period after the last one started. A job
+without a schedule is expected to run daily.
 
 If the store holds millions of records, pass a PREFIX, because the command reads the key of
 every record under it.`,
