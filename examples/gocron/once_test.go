@@ -37,7 +37,7 @@ func TestThreeSchedulersRunEachTickOnce(t *testing.T) {
 		mu.Lock()
 		calls = append(calls, call{tick, seq.Token})
 		mu.Unlock()
-		return report(context.WithoutCancel(ctx), tick, l) // a run that failed at the shutdown would be tried again
+		return report(context.WithoutCancel(ctx), l, tick) // a run that failed at the shutdown would be tried again
 	}
 
 	endpoints := clustertest.Start(t, 1).Endpoints()
