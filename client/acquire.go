@@ -49,7 +49,7 @@ func (l locker) Acquire(ctx context.Context, name string, opts Options) (*Lock, 
 	if err != nil {
 		return nil, err
 	}
-	return &Lock{holder: h, store: h.newStore(h.ticket.entries[0])}, nil
+	return &Lock{holder: h, store: kvstore.NewOwned(&h.grant, h.ticket.entries[0])}, nil
 }
 
 // AcquireShared is like [Client.Acquire] but takes the lock as a reader. A shared claim is granted as soon as no exclusive
@@ -59,7 +59,7 @@ func (l locker) AcquireShared(ctx context.Context, name string, opts Options) (*
 	if err != nil {
 		return nil, err
 	}
-	return &SharedLock{holder: h, store: h.newStore(h.ticket.entries[0])}, nil
+	return &SharedLock{holder: h, store: kvstore.NewOwned(&h.grant, h.ticket.entries[0])}, nil
 }
 
 // AcquireAll is like [Client.Acquire] but takes 1 to [MaxLocks] exclusive locks, either all of them or none. The
@@ -75,7 +75,7 @@ func (l locker) AcquireAll(ctx context.Context, names []string, opts Options) (*
 	}
 	set := &LockSet{holder: h, stores: map[string]*kvstore.KV{}}
 	for _, e := range h.ticket.entries {
-		set.stores[e.Lock] = h.newStore(e)
+		set.stores[e.Lock] = kvstore.NewOwned(&h.grant, e)
 	}
 	return set, nil
 }
@@ -86,7 +86,6 @@ func (l locker) acquire(ctx context.Context, req request) (lock *holder, err err
 	if err := req.check(ctx); err != nil {
 		return nil, err
 	}
-	req.purpose = core.PurposeFrom(ctx)
 	began, observed := time.Now(), context.WithoutCancel(ctx)
 	defer func() { l.client.config.Observer.Acquired(observed, req.names, time.Since(began), err) }()
 	if req.try {
@@ -123,11 +122,12 @@ func (l locker) attempt(caller context.Context, req request) (_ *holder, err err
 	if err != nil {
 		return nil, fmt.Errorf("%v: %w", req, err)
 	}
-	ctx, done, err := s.use(caller)
-	if err != nil {
+	if err := s.life.Enter(); err != nil {
 		return nil, fmt.Errorf("%v: %w: %w", req, errNoClaim, err)
 	}
-	defer done()
+	defer s.life.Leave()
+	ctx, cancel := core.Until(caller, s.life.Context)
+	defer cancel()
 	t := &ticket{session: s, request: req, movable: l.session == nil}
 	defer func() {
 		if err != nil {
@@ -166,14 +166,14 @@ func (l locker) attempt(caller context.Context, req request) (_ *holder, err err
 		lock.cancel(err)
 		return nil, err
 	}
-	if lock.watchdog != nil {
+	if lock.grant.Watchdog != nil {
 		lock.enforceLimits()
 	}
 	return lock, nil
 }
 
 // errNoClaim means that the session ended before it had a claim, so the caller has lost nothing.
-var errNoClaim = errors.New("no claim could be put")
+var errNoClaim = errors.New("the request was never queued")
 
 // needsNewSession reports whether an acquisition failed only because the default session was lost, either before
 // it had a claim or during an outage or pause. A claim or lease that someone removed on purpose is reported to

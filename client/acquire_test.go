@@ -11,7 +11,6 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -197,7 +196,7 @@ func TestWaitThroughAnOutage(t *testing.T) {
 	calls := map[string]func(name string) error{
 		"Lock": func(name string) error { return second(c.Lock(t.Context(), name)) },
 		"a candidate": func(name string) error {
-			return second(c.Acquire(core.WithPurpose(t.Context(), keys.Election), name, client.Options{Value: []byte("me")}))
+			return second(c.Acquire(t.Context(), name, client.Options{Value: []byte("me"), Labels: keys.Election.Labels()}))
 		},
 		"Update": func(name string) error { return c.Update(t.Context(), name, increment) },
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -232,7 +231,7 @@ func TestCloseWithNoServerUpReturns(t *testing.T) {
 			if err := closeWithin(t, c, limit); err == nil {
 				t.Error("close: got no error, want one that says that leases could not be released")
 			}
-			if took := time.Since(start); took > 10*time.Second { // twice client.closeTime, for all sessions together
+			if took := time.Since(start); took > 10*time.Second { // twice the CloseTime, for all sessions together
 				t.Errorf("close took %v, want some four seconds", took)
 			}
 			mustBe(t, "a waiting Lock", receive(t, waiting, "a waiting Lock").err, client.ErrClosed)
@@ -363,7 +362,7 @@ func TestCloseReleasesEveryKind(t *testing.T) {
 		}),
 		"permit": goCall(func() error { return second(s.Semaphore("jobs", 2).Acquire(context.Background(), client.Options{})) }),
 		"a candidate": goCall(func() error {
-			return second(s.Acquire(core.WithPurpose(context.Background(), keys.Election), "held by b", client.Options{}))
+			return second(s.Acquire(context.Background(), "held by b", client.Options{Labels: keys.Election.Labels()}))
 		}),
 	}
 	awaitQueue(t, etcd, "held by b", 5)

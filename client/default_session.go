@@ -6,14 +6,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"golang.org/x/sync/singleflight"
 
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/engine/lease"
-	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // defaultSession returns the default session. It opens a new one if there is none, or if the last one was lost
@@ -77,32 +75,8 @@ func (c *Client) removeSession(s *Session, cause error) {
 	c.current.CompareAndSwap(s, nil)
 	leaseRemains := errors.Is(cause, lease.ErrDeadline) || errors.Is(cause, journal.ErrSealLost)
 	if leaseRemains {
-		c.core.Background(s.endLease)
+		c.core.Background(s.life.EndLease)
 	}
-}
-
-// endLease revokes the lease of a session that has ended or, if the cluster refuses that,
-// waits until it expires. It gives up when the client is closed. All callers share one
-// attempt.
-func (s *Session) endLease() {
-	c := s.client
-	s.ending.Do(func() {
-		backoff := wait.Backoff{Max: time.Second}
-		for c.core.Context().Err() == nil {
-			if err := s.revokeLease(c.core.Context()); err == nil || conn.Answered(err) && s.leaseExpired(c.core.Context()) {
-				return
-			}
-			backoff.Sleep(c.core.Context())
-		}
-	})
-}
-
-// leaseExpired reports whether the cluster no longer has the lease. The query needs no permissions.
-func (s *Session) leaseExpired(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, closeTime)
-	defer cancel()
-	state, err := s.conn.Etcd.TimeToLive(ctx, s.lease.ID)
-	return err == nil && state.GrantedTTL == 0 // TTL is also negative before the keys are deleted
 }
 
 // openSessions returns the sessions that have not ended.
@@ -121,6 +95,6 @@ func (c *Client) endAllSessions(why error) {
 	c.refused = why
 	c.mu.Unlock()
 	for _, s := range c.openSessions() {
-		s.lose(why)
+		s.life.Lose(why)
 	}
 }

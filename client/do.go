@@ -67,7 +67,7 @@ func (p *Permit) Do(ctx context.Context, fn func(ctx context.Context, p *Permit)
 
 func (l *holder) do(ctx context.Context, fn func(context.Context) error) (err error) {
 	defer func() {
-		ended := l.Unlock(context.WithoutCancel(ctx)) // only the answer shows whether the lock was lost
+		ended := l.Unlock(context.WithoutCancel(ctx)) // not UnlockAsync, which cannot report that the lock was lost
 		if (errors.Is(ended, ErrLost) || errors.Is(ended, ErrClosed)) && !errors.Is(err, l.Err()) {
 			err = errors.Join(err, ended)
 		}

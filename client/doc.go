@@ -108,7 +108,6 @@
 //
 // # Layers
 //
-// This package has the life cycle of what a process holds: its sessions, their claims and
-// their holders. The parts that know nothing of those, such as the connection, the queues,
-// the leases and the store, are in the engine below it.
+// This package acquires and releases locks. The connection, the queues, the leases, the
+// lifetime of a session and the store are implemented in the engine below it.
 package client

@@ -3,11 +3,11 @@ package client
 import (
 	"cmp"
 	"context"
-	"sync"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/engine/session"
 	"github.com/fencelock/fencelock/internal/engine/watchdog"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -21,28 +21,25 @@ type holder struct {
 	ctx     context.Context // ends with the lock
 	cancel  context.CancelCauseFunc
 
-	watchdog *watchdog.Watchdog // nil without limits
-	givenUp  chan struct{}      // closed when an overdue lock has been given up; nil without limits
-	watched  []int64            // the IDs of its claims in the client's ClaimWatcher; guarded by session.mu
-
-	mu  sync.Mutex
-	err error // why it ended: ErrLost or ErrNotHeld with the reason; nil while it is held
+	grant   session.Grant // whether it is still held; shared with its records
+	givenUp chan struct{} // closed when an overdue lock has been given up; nil without limits
+	watched []int64       // the IDs of its claims in the client's ClaimWatcher; guarded by session.mu
 }
 
 // newHolder returns the holder of a ticket whose claims have been granted.
 func newHolder(caller context.Context, t *ticket) *holder {
 	l := &holder{session: t.session, ticket: t, caller: context.WithoutCancel(caller), since: time.Now()}
-	l.watchdog = watchdog.New(t.request.limits, t.session.client.core.Clock)
+	l.grant = session.Grant{Session: t.session.life, Watchdog: watchdog.New(t.request.limits, t.session.client.core.Clock)}
 	l.ctx, l.cancel = context.WithCancelCause(l.withValues(context.Background()))
-	if l.watchdog != nil {
+	if l.grant.Watchdog != nil {
 		var held []fencing.Sequencer
 		for _, e := range t.entries {
 			if e.Mode == keys.Exclusive {
 				held = append(held, sequencerOf(e))
 			}
 		}
-		l.ctx = fencing.WithProgress(l.ctx, l.watchdog.Advance, held...)
-		l.ctx = watchdog.NewContext(l.ctx, l.watchdog)
+		l.ctx = fencing.WithProgress(l.ctx, l.grant.Watchdog.Advance, held...)
+		l.ctx = watchdog.NewContext(l.ctx, l.grant.Watchdog)
 		l.givenUp = make(chan struct{})
 	}
 	return l
@@ -69,22 +66,16 @@ func (l *holder) Done() <-chan struct{} { return l.ctx.Done() }
 // released, wrapped with the reason. Err reads the clock, so its result is correct as soon as a paused process
 // resumes. However, a process can also pause right after calling Err, so only a fence can protect a write.
 func (l *holder) Err() error {
-	if l.watchdog != nil {
+	if l.grant.Watchdog != nil {
 		l.endIfOverdue()
 	}
-	l.mu.Lock()
-	err := l.err
-	l.mu.Unlock()
-	if err != nil {
-		return err
-	}
-	return lockError(l.session.Err())
+	return l.grant.Err()
 }
 
 // Deadline returns the time until which the lock can be trusted if no further renewal succeeds. Each renewal
 // extends the deadline. It belongs to the session, so it does not show whether this lock has ended; use Err for
 // that.
-func (l *holder) Deadline() time.Time { return time.Now().Add(l.session.keeper.Left()) }
+func (l *holder) Deadline() time.Time { return time.Now().Add(l.session.life.Left()) }
 
 // TTL returns how long the lock stays taken after its holder has died, as granted by the cluster.
 func (l *holder) TTL() time.Duration { return l.session.TTL() }
@@ -93,8 +84,8 @@ func (l *holder) TTL() time.Duration { return l.session.TTL() }
 // the cause. Only for an exclusive lock does the child also carry a sequencer: a shared lock
 // or a permit has none. Call cancel when the work is done.
 func (l *holder) Bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
-	if l.watchdog != nil {
-		ctx = fencing.WithProgress(ctx, l.watchdog.Advance)
+	if l.grant.Watchdog != nil {
+		ctx = fencing.WithProgress(ctx, l.grant.Watchdog.Advance)
 	}
 	return l.bind(l.withValues(ctx))
 }

@@ -13,7 +13,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -52,7 +51,7 @@ func kinds() map[string]kind {
 			return s.Semaphore("orders", 1).Acquire(ctx, client.Options{})
 		}, byPermit},
 		"leadership": {locks, 1, func(ctx context.Context, s *client.Session) (handle, error) {
-			return s.Acquire(core.WithPurpose(ctx, keys.Election), "orders", client.Options{Value: []byte("me")})
+			return s.Acquire(ctx, "orders", client.Options{Value: []byte("me"), Labels: keys.Election.Labels()})
 		}, byLock},
 	}
 }

@@ -25,7 +25,7 @@ import (
 
 // endIfOverdue gives the lock up if it has reached a limit. Otherwise it returns the time left until the nearest limit.
 func (l *holder) endIfOverdue() (left time.Duration) {
-	left, overdue := l.watchdog.Left()
+	left, overdue := l.grant.Watchdog.Left()
 	if left <= 0 && l.ctx.Err() == nil {
 		l.giveUp(overdue)
 	}
@@ -34,7 +34,7 @@ func (l *holder) endIfOverdue() (left time.Duration) {
 
 // enforceLimits starts the goroutine of a lock with limits. The caller must have entered the session.
 func (l *holder) enforceLimits() {
-	l.session.work.Go(func() {
+	l.session.life.Go(func() {
 		for left := l.endIfOverdue(); left > 0 && wait.Sleep(l.ctx, left); {
 			left = l.endIfOverdue()
 		}
@@ -44,20 +44,20 @@ func (l *holder) enforceLimits() {
 // giveUp ends the lock, unless it has already ended, and takes the other two steps in the background.
 func (l *holder) giveUp(overdue watchdog.OverdueError) {
 	s := l.session
-	if l.watchdog.Deferred(overdue) {
+	if l.grant.Watchdog.Deferred(overdue) {
 		return
 	}
-	if s.enter() != nil { // after a long pause, the lease has ended first
+	if s.life.Enter() != nil { // after a long pause, the lease has ended first
 		return
 	}
 	decided := s.client.core.Pending.Add(l.ticket.request.names...) // before the holder can learn of the end, and try again
 	if !l.end(overdue) {
 		decided()
-		s.leave()
+		s.life.Leave()
 		return
 	}
 	go func() {
-		defer s.leave()
+		defer s.life.Leave()
 		err := l.breakClaims(overdue.Reason())
 		l.ticket.release(journal.Now)
 		decided()
@@ -76,7 +76,7 @@ func (l *holder) giveUp(overdue watchdog.OverdueError) {
 // as it gives releases, because a program often exits as soon as it loses its lock, and the reason would go unrecorded.
 func (l *holder) breakClaims(reason string) error {
 	s := l.session
-	ctx, cancel := s.conn.WithTimeout(s.writing)
+	ctx, cancel := s.conn.WithTimeout(s.life.Writing)
 	defer cancel()
 	var errs []error
 	for _, e := range l.ticket.entries {

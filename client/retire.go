@@ -53,14 +53,16 @@ func (s *Session) retire() bool {
 }
 
 func (s *Session) retireLocked() bool {
-	if !s.client.config.asUser() {
-		s.retired = s.retired || s.size.claims >= maxSessionLocks
-		return s.retired
+	full := s.size.claims >= maxSessionLocks
+	if s.client.config.asUser() {
+		others := int(s.client.claims.Load()) - s.size.claims
+		growing := s.size.claims < min(others, maxHeld) && s.size.churn < maxChurn
+		full = s.size.claims >= retireThreshold && !growing
 	}
-	others := int(s.client.claims.Load()) - s.size.claims
-	growing := s.size.claims < min(others, maxHeld) && s.size.churn < maxChurn
-	s.retired = s.retired || s.size.claims >= retireThreshold && !growing
-	return s.retired
+	if full {
+		s.life.Retired.Store(true)
+	}
+	return s.life.Retired.Load()
 }
 
 // errRetired means that the default session was retired before a request could put its claims.
@@ -88,11 +90,4 @@ func (t *ticket) unreserve() {
 	defer s.mu.Unlock()
 	s.size.claims -= t.reserved
 	s.client.claims.Add(-int64(t.reserved))
-}
-
-// closeIfDone closes a retired session that is no longer needed. The caller holds s.mu.
-func (s *Session) closeIfDone() {
-	if s.retired && s.held != nil && len(s.held) == 0 && s.using == 0 {
-		s.client.core.Background(func() { _ = s.Close() }) // anything left unreleased expires after the TTL
-	}
 }

@@ -18,7 +18,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -208,7 +207,7 @@ func eventsPerHandOver(t *testing.T, waiters int, together bool) float64 {
 	one := session(t, c, time.Minute)
 	for range waiters { // each has its own claim
 		lock := func() (*client.Lock, error) {
-			return one.Acquire(core.WithPurpose(context.Background(), keys.Election), "orders", client.Options{})
+			return one.Acquire(context.Background(), "orders", client.Options{Labels: keys.Election.Labels()})
 		}
 		if !together {
 			s := session(t, c, time.Minute)

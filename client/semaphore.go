@@ -38,7 +38,7 @@ func (s *Semaphore) Acquire(ctx context.Context, opts Options) (*Permit, error) 
 		return nil, fmt.Errorf("semaphore %q: %w %d: want 1 to %d", s.name, ErrWrongPermits, s.permits, MaxPermits)
 	}
 	req := opts.request(keys.Permit, s.name)
-	req.limit = s.permits
+	req.permits = s.permits
 	h, err := s.locker.acquire(ctx, req)
 	if err != nil {
 		return nil, err

@@ -6,23 +6,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
-	"github.com/fencelock/fencelock/internal/engine/queue"
-	"github.com/fencelock/fencelock/internal/wire/keys"
 )
-
-// newStore returns the records behind one of the lock's claims.
-func (l *holder) newStore(e queue.Entry) *kvstore.KV {
-	s := l.session
-	if e.Mode == keys.Shared {
-		return kvstore.NewShared(s.client.core, l.grant(e))
-	}
-	return kvstore.NewOwned(s.client.core, l.grant(e), s.store)
-}
-
-// grant describes one of the claims to the store.
-func (l *holder) grant(e queue.Entry) kvstore.Grant {
-	return kvstore.Grant{Sequencer: sequencerOf(e), Claim: e.Key, Held: l.Err}
-}
 
 // KV returns the records behind a lock, for a service that was handed the holder's
 // sequencer. It sends no request.

@@ -9,6 +9,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/engine/lease"
+	"github.com/fencelock/fencelock/internal/engine/session"
 )
 
 // A Lock ends in two steps, whatever ends it:
@@ -18,7 +19,7 @@ import (
 //  2. That caller releases the ticket, which submits the deletions of the claims.
 //
 // Unlock and UnlockAsync take these steps for the holder, and lose takes them for the session. Unlock then
-// waits for the deletions. If it finds that a claim was already gone, wasLost corrects the error.
+// waits for the deletions. If it finds that a claim was already gone, it corrects the error.
 // If the work is overdue, giveUp takes them, with a break in between; see limits.go.
 
 // Unlock releases the lock and waits for the cluster to confirm. If you do not need to know when the lock is
@@ -35,7 +36,7 @@ func (l *holder) Unlock(ctx context.Context) error {
 		err = l.awaitDeletions(ctx, deletions)
 		l.observeEnd(held)
 	} else if errors.Is(err, errClaimGone) { // the holder was stopped before the break's record could be read
-		err = l.wasLost(l.claimGone(context.WithoutCancel(ctx)))
+		err = l.grant.Correct(l.claimGone(context.WithoutCancel(ctx)))
 	} else if errors.Is(err, ErrOverdue) { // the program may exit next, and must not leave its claims behind
 		l.awaitGivenUp(ctx)
 	}
@@ -59,14 +60,14 @@ func (l *holder) release(when journal.Timing) {
 
 // endAndRelease ends the lock and releases its ticket. If the lock has already ended, it returns the reason.
 func (l *holder) endAndRelease(when journal.Timing) ([]*journal.Write, error) {
-	if l.watchdog != nil {
+	if l.grant.Watchdog != nil {
 		l.endIfOverdue()
 	}
-	if err := l.session.enter(); err != nil {
-		l.lose(lockError(err))
+	if err := l.session.life.Enter(); err != nil {
+		l.lose(session.LockError(err))
 		return nil, l.Err()
 	}
-	defer l.session.leave() // not earlier: a retired session could close before the journal has the deletions
+	defer l.session.life.Leave() // not earlier: a retired session could close before the journal has the deletions
 	if !l.end(releasedError{l.ticket}) {
 		return nil, l.Err()
 	}
@@ -99,11 +100,11 @@ func (l *holder) awaitDeletions(ctx context.Context, deletions []*journal.Write)
 		}
 		switch lost := s.Err(); {
 		case lost != nil && !errors.Is(lost, ErrClosed):
-			return l.wasLost(lost)
+			return l.grant.Correct(lost)
 		case deletion.Err != nil: // also if the session was closed: its lease may not have ended yet
 			return fmt.Errorf("%w: %w", ErrUncertain, deletion.Err)
 		case !deletion.Applied:
-			return l.wasLost(l.claimGone(context.WithoutCancel(ctx)))
+			return l.grant.Correct(l.claimGone(context.WithoutCancel(ctx)))
 		}
 	}
 	return nil
@@ -123,8 +124,8 @@ func (l *holder) claimDeleted() {
 	s.client.core.Background(func() {
 		ctx, cancel := context.WithTimeout(l.ctx, stopTimeout)
 		defer cancel()
-		if _, err := s.lease.Renew(ctx); errors.Is(err, lease.ErrGone) {
-			s.lose(err)
+		if _, err := s.life.Lease.Renew(ctx); errors.Is(err, lease.ErrGone) {
+			s.life.Lose(err)
 		} else if l.ctx.Err() == nil {
 			l.lose(l.claimGone(ctx))
 		}
@@ -136,16 +137,8 @@ func (l *holder) claimGone(ctx context.Context) error {
 	if broken := breaks.Find(ctx, l.session.client.core, l.ticket.entries...); broken != nil {
 		return fmt.Errorf("%w: %w", ErrLost, broken)
 	}
-	l.session.keeper.RenewNow() // to find out whether the whole lease is gone
+	l.session.life.RenewNow() // to find out whether the whole lease is gone
 	return fmt.Errorf("%w: the claim of token %v %w", ErrLost, l.ticket.token(), errClaimGone)
-}
-
-// wasLost corrects the reason why the lock ended: it was lost, not released.
-func (l *holder) wasLost(cause error) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.err = cause
-	return cause
 }
 
 // lose ends a lock that was not released. If only some of its claims are gone, lose deletes the rest.
@@ -159,12 +152,7 @@ func (l *holder) lose(cause error) {
 // end ends the lock with a cause. It returns false if the lock has already ended. Otherwise, the
 // caller must release the ticket.
 func (l *holder) end(cause error) bool {
-	l.mu.Lock()
-	first := l.err == nil
-	if first {
-		l.err = cause
-	}
-	l.mu.Unlock()
+	first := l.grant.End(cause)
 	if first {
 		l.cancel(cause)
 		l.session.removeLock(l)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing/kv"
@@ -170,13 +169,13 @@ func (l locker) updateUnlocked(caller context.Context, u *update) (retry bool, e
 	if err != nil {
 		return caller.Err() == nil, fmt.Errorf("update %v: %w", u.request, err) // taking the lock waits out an outage
 	}
-	ctx, cancel := core.Until(caller, s.ctx)
+	ctx, cancel := core.Until(caller, s.life.Context)
 	defer cancel()
-	if _, err := s.journal.Begin(ctx, l.client.core.Queue(u.request.names[0], keys.Exclusive).SealAt()); err != nil {
+	if _, err := s.life.Journal.Begin(ctx, l.client.core.Queue(u.request.names[0], keys.Exclusive).SealAt()); err != nil {
 		return true, nil
 	}
 
-	conflict, err := kvstore.UpdateUnlocked(ctx, caller, s.store, u.request.names, u.run(ctx))
+	conflict, err := kvstore.UpdateUnlocked(ctx, caller, s.life, u.request.names, u.run(ctx))
 	if caller.Err() != nil || errors.Is(err, ErrUncertain) {
 		return conflict, err
 	}
@@ -190,21 +189,23 @@ func (l *holder) updateAndRelease(caller context.Context, u *update) (conflict b
 	ctx, cancel := l.bind(caller) // without a sequencer: a service that was handed it could write during the update
 	defer cancel()
 
-	var refused atomic.Bool
 	var set kvstore.Set
 	for _, e := range l.ticket.entries {
-		grant := l.grant(e)
-		grant.Release = func() { l.release(journal.Now) }
-		grant.Refused = func() { refused.Store(true) }
-		set = append(set, kvstore.NewOwned(l.session.client.core, grant, l.session.store))
+		set = append(set, kvstore.NewOwned(&l.grant, e))
 	}
-	conflict, err = set.TryUpdate(caller, u.run(ctx))
-	if err != nil && refused.Load() && l.session.Err() == nil {
+	final, conflict, err := set.SubmitFinal(caller, u.run(ctx))
+	if final != nil {
+		l.release(journal.Now)
+		conflict, err = final.Wait(caller)
+	}
+	if refused, ok := errors.AsType[*kvstore.RefusedError](err); ok && l.session.Err() != nil {
+		err = refused.Err
+	} else if ok {
 		lost := l.claimGone(caller)
 		l.lose(lost)
 		return false, fmt.Errorf("update %v: %w", u.request, lost)
 	}
-	if ended := l.Err(); err != nil && (errors.Is(ended, ErrLost) || errors.Is(ended, ErrClosed)) { // that has usually caused the error
+	if ended := l.Err(); err != nil && (errors.Is(ended, ErrLost) || errors.Is(ended, ErrClosed)) { // the likely cause of err
 		return false, errors.Join(ended, err)
 	}
 	return conflict, err

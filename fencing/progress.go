@@ -8,11 +8,6 @@ import (
 
 // Progress reports that the work under ctx has advanced. It resets the MaxSilence timer of every lock that ctx
 // is bound to, or whose sequencer ctx carries. It sends no request, and does nothing if there is no such lock.
-//
-// A fence reports progress after a successful write, but not after a read or a refusal. The fences in this module
-// do it like this, which reaches the writer's lock and no other, whichever context the program has passed:
-//
-//	fencing.Progress(fencing.NewContext(context.Background(), seq))
 func Progress(ctx context.Context) {
 	holders, _ := ctx.Value(progressKey{}).([]*func())
 	for _, seq := range allFromContext(ctx) {
@@ -24,6 +19,10 @@ func Progress(ctx context.Context) {
 		(*report)()
 	}
 }
+
+// ProgressOf is like [Progress] for the holder of seq alone. A fence calls it after a successful write, but not
+// after a read or a refusal.
+func ProgressOf(seq Sequencer) { Progress(NewContext(context.Background(), seq)) }
 
 // progressKey is the context key for the report functions of the holders that a context is bound to.
 type progressKey struct{}

@@ -149,7 +149,7 @@ func TestAcquisitions(t *testing.T) {
 	cancelled, cancel := context.WithCancel(t.Context())
 	waiting := make(chan error)
 	go func() {
-		_, err := b.Acquire(core.WithPurpose(cancelled, keys.Election), "secret-name", client.Options{})
+		_, err := b.Acquire(cancelled, "secret-name", client.Options{Labels: keys.Election.Labels()})
 		waiting <- err
 	}()
 	for info, err := b.Inspect(t.Context(), "secret-name"); len(info.Waiters) == 0; info, err = b.Inspect(t.Context(), "secret-name") {

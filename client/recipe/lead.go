@@ -49,11 +49,10 @@ type Election struct {
 // An election is an exclusive lock. For a single term, acquire that lock yourself.
 func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context.Context, l *client.Lock) error) error {
 	engine := core.Of(c)
-	campaign := core.WithPurpose(ctx, keys.Election)
-	opts := client.Options{Value: e.Value, MaxSilence: e.MaxSilence}
+	opts := client.Options{Value: e.Value, MaxSilence: e.MaxSilence, Labels: keys.Election.Labels()}
 	backoff := wait.Backoff{Min: minRetryPause, Max: maxRetryPause}
 	for {
-		lock, err := retryWhileFull(ctx, engine, e.Name, func() (*client.Lock, error) { return c.Acquire(campaign, e.Name, opts) })
+		lock, err := retryWhileFull(ctx, engine, e.Name, func() (*client.Lock, error) { return c.Acquire(ctx, e.Name, opts) })
 		switch {
 		case err == nil:
 		case ctx.Err() != nil:

@@ -19,14 +19,13 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 func goCandidate(s *client.Session, value []byte) <-chan result[*client.Lock] {
 	return start(func() (*client.Lock, error) {
-		return s.Acquire(core.WithPurpose(context.Background(), keys.Election), "leader", client.Options{Value: value})
+		return s.Acquire(context.Background(), "leader", client.Options{Value: value, Labels: keys.Election.Labels()})
 	})
 }
 
@@ -150,7 +149,7 @@ func TestWatchLeader(t *testing.T) {
 		expect(leader, fmt.Sprint("again ", i))
 		left, leave := context.WithCancel(t.Context())
 		loser := start(func() (*client.Lock, error) {
-			return b.Acquire(core.WithPurpose(left, keys.Election), "leader", client.Options{})
+			return b.Acquire(left, "leader", client.Options{Labels: keys.Election.Labels()})
 		})
 		awaitQueue(t, etcd, "leader", 2)
 		leave()

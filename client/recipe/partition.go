@@ -242,8 +242,8 @@ func (w *worker) announce(ctx context.Context, status assign.Status) error {
 		return nil
 	}
 	// Waiting could deadlock: the new claim would wait for any exclusive claim in between, which waits for the old one.
-	opts := client.Options{Try: true, Value: value}
-	claim, err := w.client.AcquireShared(core.WithPurpose(ctx, keys.Workers), w.rosterName(), opts)
+	opts := client.Options{Try: true, Value: value, Labels: keys.Workers.Labels()}
+	claim, err := w.client.AcquireShared(ctx, w.rosterName(), opts)
 	if err != nil {
 		return err
 	}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -134,7 +133,7 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 // take waits for the lock of a partition without queueing: the claim of a waiter that has died would
 // keep the partition idle for another TTL, and no other worker could take over.
 func (w *worker) take(ctx context.Context, p *partition) (*client.Lock, error) {
-	opts := client.Options{Try: true, MaxSilence: w.group.MaxSilence}
+	opts := client.Options{Try: true, MaxSilence: w.group.MaxSilence, Labels: keys.Partition.Labels()}
 	var backoff wait.Backoff
 	for {
 		select {
@@ -142,7 +141,7 @@ func (w *worker) take(ctx context.Context, p *partition) (*client.Lock, error) {
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
-		lock, err := w.client.Acquire(core.WithPurpose(ctx, keys.Partition), p.name, opts)
+		lock, err := w.client.Acquire(ctx, p.name, opts)
 		<-w.taking
 		switch {
 		case errors.Is(err, client.ErrLocked):

@@ -46,7 +46,7 @@ const (
 
 // ErrConflict means that somebody else with the same token kept writing behind the fence while a write
 // was being prepared. Nothing was written.
-var ErrConflict = errors.New("another write came first")
+var ErrConflict = errors.New("conflict with a concurrent write")
 
 // Record is one key behind a fence.
 type Record struct {

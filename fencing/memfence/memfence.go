@@ -75,7 +75,7 @@ func (f *Fence) Enter(ctx context.Context, guard string, seq fencing.Sequencer) 
 					f.settle(seq)
 				} else {
 					f.end(seq)
-					fencing.Progress(fencing.NewContext(context.Background(), seq))
+					fencing.ProgressOf(seq)
 				}
 			}), nil
 		}

@@ -114,7 +114,7 @@ func (f *Fence) advanceOwn(ctx context.Context, tx querier, guards []string) err
 	}
 	for i, seq := range seqs {
 		if !remembered.repeats(seq, receipts[i]) {
-			fencing.Progress(fencing.NewContext(context.Background(), seq))
+			fencing.ProgressOf(seq)
 		}
 	}
 	remembered.add(seqs, receipts)

@@ -71,7 +71,7 @@ func (f *Fence) DoAll(ctx context.Context, db DB, guards []string, fn func(tx *s
 	err = f.run(ctx, tx, seqs, fn)
 	if err == nil {
 		for _, seq := range seqs {
-			fencing.Progress(fencing.NewContext(context.Background(), seq))
+			fencing.ProgressOf(seq)
 		}
 	}
 	if err == nil || errors.Is(err, fencing.ErrUncertain) {

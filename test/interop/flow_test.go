@@ -17,7 +17,6 @@ import (
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -226,7 +225,7 @@ func flowBreak(t *testing.T, etcd *clientv3.Client, a, b *client.Client, name st
 
 func flowElection(t *testing.T, _ *clientv3.Client, a, b *client.Client, name string) {
 	mustBe(t, "leader before the election", second(recipe.Leader(soon(t), b, name)), recipe.ErrNoLeader)
-	led, err := a.Acquire(core.WithPurpose(soon(t), keys.Election), name, client.Options{Value: []byte("a")})
+	led, err := a.Acquire(soon(t), name, client.Options{Value: []byte("a"), Labels: keys.Election.Labels()})
 	must(t, "campaign", err)
 	if leader, err := recipe.Leader(soon(t), b, name); err != nil || string(leader.Value) != "a" {
 		t.Errorf("leader: got %q, %v, want a", leader.Value, err)
@@ -242,7 +241,7 @@ func flowElection(t *testing.T, _ *clientv3.Client, a, b *client.Client, name st
 			break
 		}
 		unlock(t, led)
-		must(t, "campaign", second(b.Acquire(core.WithPurpose(soon(t), keys.Election), name, client.Options{Value: []byte("b")})))
+		must(t, "campaign", second(b.Acquire(soon(t), name, client.Options{Value: []byte("b"), Labels: keys.Election.Labels()})))
 	}
 	if want := []string{"a", "b"}; !slices.Equal(seen, want) {
 		t.Errorf("leaders seen: %q, want %q", seen, want)

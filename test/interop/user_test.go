@@ -19,7 +19,6 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -84,7 +83,7 @@ func mustEndWithTheLocks(t *testing.T, s server, etcd *clientv3.Client) {
 			"AcquireShared":          second(c.AcquireShared(soon(t), name, client.Options{})),
 			"AcquireShared with Try": second(c.AcquireShared(soon(t), name, client.Options{Try: true})),
 			"AcquireAll":             second(c.AcquireAll(soon(t), []string{name, name + "/more"}, client.Options{})),
-			"a candidate":            second(c.Acquire(core.WithPurpose(soon(t), keys.Election), name, client.Options{})),
+			"a candidate":            second(c.Acquire(soon(t), name, client.Options{Labels: keys.Election.Labels()})),
 			"List":                   firstError(c.List(soon(t), name)),
 			"Break":                  c.Break(soon(t), client.Claim{Lock: name, Token: theirs.Token()}, ""),
 			"Check":                  c.Check(soon(t), store.Sequencer()),

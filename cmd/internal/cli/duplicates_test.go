@@ -361,7 +361,7 @@ func duplicateSession(d duplicated) {
 	require.NoError(d, shared.Unlock(d.ctx))
 	require.NoError(d, all.Unlock(d.ctx))
 	d.Want("")
-	_, err = d.client.Acquire(core.WithPurpose(d.ctx, keys.Election), "a", client.Options{Value: []byte("me")})
+	_, err = d.client.Acquire(d.ctx, "a", client.Options{Value: []byte("me"), Labels: keys.Election.Labels()})
 	require.NoError(d, err)
 	d.Want("lock/a:15s")
 	require.NoError(d, d.client.Close())

@@ -70,19 +70,6 @@ func (c *Core) Queue(name string, mode keys.Mode) queue.Queue {
 	return queue.Queue{Space: c.Space, Lock: name, Mode: mode}
 }
 
-type purposeKey struct{}
-
-// WithPurpose returns a context for a request whose claims state a purpose. Pass it to that request only.
-func WithPurpose(ctx context.Context, purpose keys.Purpose) context.Context {
-	return context.WithValue(ctx, purposeKey{}, purpose)
-}
-
-// PurposeFrom returns the purpose that [WithPurpose] has set, or "".
-func PurposeFrom(ctx context.Context) keys.Purpose {
-	purpose, _ := ctx.Value(purposeKey{}).(keys.Purpose)
-	return purpose
-}
-
 // ClaimValue returns the value for a new claim, with the client's labels and the given ones.
 func (c *Core) ClaimValue(labels map[string]string) keys.ClaimValue {
 	value := keys.ClaimValue{Owner: c.Owner, Since: Now()}

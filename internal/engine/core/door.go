@@ -1,6 +1,6 @@
 package core
 
-// Door leads from a *client.Client to its Core. It is the only way for the commands and the subpackages of client to
+// Door gives access to the Core of a *client.Client. It is the only way for the commands and the subpackages of client to
 // reach the engine: they pass through it where they are given a client, and hand the Core down. A Client embeds its
 // Door under an unexported name, so the public API does not show it.
 type Door struct{ to *Core }

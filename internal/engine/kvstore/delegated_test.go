@@ -76,7 +76,7 @@ func TestBareSequencersThatAreRefused(t *testing.T) {
 		})
 	}
 	mustPut(t, holder.owned, "k", "1")
-	if _, err := waiter.pose(func() error { return nil }).Put(t.Context(), "k", nil); !errors.Is(err, fencing.ErrNotHeld) {
+	if _, err := waiter.pose(nil).Put(t.Context(), "k", nil); !errors.Is(err, fencing.ErrNotHeld) {
 		t.Errorf("a waiter that takes itself for the holder: got %v, want ErrNotHeld", err)
 	}
 }

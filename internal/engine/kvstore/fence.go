@@ -32,9 +32,15 @@ func (h *KV) read(ctx context.Context, op string, reads ...clientv3.Op) (Respons
 
 func (h *KV) write(ctx context.Context, w write) (Response, error) { return Set{h}.write(ctx, w) }
 
-// read passes the fences and performs the reads. The fences themselves are appended to the results.
-func (s Set) read(ctx context.Context, op string, reads ...clientv3.Op) (resp Response, err error) {
-	defer func() { s.reportRefusal(ctx, err) }()
+// read is like fetch, but also reports a refusal.
+func (s Set) read(ctx context.Context, op string, reads ...clientv3.Op) (Response, error) {
+	resp, err := s.fetch(ctx, op, reads...)
+	s.reportRefusal(ctx, err)
+	return resp, err
+}
+
+// fetch passes the fences and performs the reads. The fences themselves are appended to the results.
+func (s Set) fetch(ctx context.Context, op string, reads ...clientv3.Op) (resp Response, err error) {
 	req := Request{Then: slices.Clip(reads)}
 	for _, h := range s {
 		if err := h.prepare(ctx, op); err != nil {
@@ -73,29 +79,47 @@ func (s Set) write(ctx context.Context, writes ...write) (resp Response, err err
 	} else {
 		resp, err = s.commit(ctx, writes)
 	}
+	s.reportRefusal(ctx, err)
+	s.recordWrite(ctx, err)
+	return resp, err
+}
+
+// recordWrite records the result of a write: a success as progress, and a refusal in the store.
+func (s Set) recordWrite(ctx context.Context, err error) {
 	if err == nil {
-		fencing.Progress(fencing.NewContext(context.Background(), first.seq)) // the others belong to the same holder
-	}
-	if s.reportRefusal(ctx, err) {
+		fencing.ProgressOf(s[0].seq) // the others belong to the same holder
+	} else if isRefusal(err) {
 		for _, h := range s {
 			h.recordRefusal(ctx)
 		}
 	}
-	return resp, err
 }
 
-// commit carries out the writes of owned handles.
+// commit carries out the writes of owned handles, within the request timeout.
 func (s Set) commit(ctx context.Context, writes []write) (Response, error) {
+	req := s.fencedWrites(writes)
+	limited, cancel := s[0].core.Conn.WithTimeout(ctx)
+	defer cancel()
+	resp, err := commit(limited, s[0].grant.Session, req)
+	if err != nil {
+		return Response{}, err
+	}
+	return s.interpret(ctx, req, resp)
+}
+
+// fencedWrites returns the request for one write per handle.
+func (s Set) fencedWrites(writes []write) Request {
 	var req Request
 	for i, h := range s {
 		req.add(h.fencedWrite(writes[i]))
 		req.If = append(req.If, writes[i].ifRecords...)
 	}
 	req.Groupable = len(s) == 1 && writes[0].ifFence == AnyRevision && len(writes[0].ifRecords) == 0
-	resp, err := s[0].send(ctx, req)
-	if err != nil {
-		return Response{}, err
-	}
+	return req
+}
+
+// interpret returns the response to a fenced write if it was applied, and otherwise the reason why it was not.
+func (s Set) interpret(ctx context.Context, req Request, resp Response) (_ Response, err error) {
 	if resp.Succeeded {
 		for _, h := range s {
 			h.admitted(resp.Revision, resp.Revision)
@@ -110,15 +134,12 @@ func (s Set) commit(ctx context.Context, writes []write) (Response, error) {
 	return Response{}, s.refusal(ctx, req.Op, resp)
 }
 
-// send commits the request of an owned handle. The request timeout applies, except to the commit that ends an
-// update, which is limited only by the caller's context.
-func (h *KV) send(ctx context.Context, req Request) (Response, error) {
-	if h.release != nil {
-		return h.session.Commit(ctx, req, h.release)
+// held returns nil unless the lock is known to have ended. A delegated handle never knows.
+func (h *KV) held() error {
+	if h.grant == nil {
+		return nil
 	}
-	ctx, cancel := h.core.Conn.WithTimeout(ctx)
-	defer cancel()
-	return h.session.Commit(ctx, req, nil)
+	return h.grant.Check()
 }
 
 // checkHeld fails if the lock is known to be lost or ctx has ended. It sends no request.
@@ -264,17 +285,11 @@ func (h *KV) overtakenBy(fence, head *mvccpb.KeyValue) (highest fencing.Token, e
 	return highest, nil
 }
 
-// reportRefusal reports whether err is a refusal by the fence, and if so, tells the client.
-func (s Set) reportRefusal(ctx context.Context, err error) bool {
-	if !isRefusal(err) {
-		return false
+// reportRefusal tells the client's observer if err is a refusal by the fence.
+func (s Set) reportRefusal(ctx context.Context, err error) {
+	if isRefusal(err) {
+		s[0].core.Refused(ctx, s[0].seq, err)
 	}
-	if h := s[0]; h.refused != nil {
-		h.refused()
-	} else {
-		h.core.Refused(ctx, h.seq, err)
-	}
-	return true
 }
 
 func isRefusal(err error) bool {

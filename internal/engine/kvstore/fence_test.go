@@ -195,7 +195,7 @@ func TestLostLockIsRefusedLocally(t *testing.T) {
 	s := newStore(t, 1)
 	a := s.hold()
 	lost := errors.New("lost")
-	handle := a.pose(func() error { return lost })
+	handle := a.pose(lost)
 	if _, err := handle.Get(t.Context(), "k"); !errors.Is(err, lost) {
 		t.Errorf("got %v, want the lock's own error", err)
 	}

@@ -10,6 +10,9 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/engine/session"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // KV is a handle for the records behind one lock. It implements [kv.KV], which documents the methods that programs see.
@@ -18,11 +21,8 @@ type KV struct {
 	seq      fencing.Sequencer
 	records  records
 	shared   bool
-	held     func() error // returns nil while the lock is held, as far as the client knows
-	session  *Session     // set for an owned handle
-	release  func()       // see Grant
-	refused  func()       // see Grant
-	delegate *delegate    // set for a delegated handle
+	grant    *session.Grant // set for an owned handle
+	delegate *delegate      // set for a delegated handle
 
 	mu    sync.Mutex
 	claim string // the claim's key; empty until a delegated handle has found it
@@ -31,29 +31,16 @@ type KV struct {
 	fence int64  // the fence's mod revision at that time
 }
 
-// Grant describes a lock that a client holds.
-type Grant struct {
-	Sequencer fencing.Sequencer
-	Claim     string       // the claim's key
-	Held      func() error // returns nil while the lock is held, by the local clock
-
-	// These are set only if the lock was acquired by an update, for its own use.
-	Release func() // releases the lock with the commit; see [Session.Commit]
-	Refused func() // called on a refusal, instead of the client's observer
+func newKV(c *core.Core, seq fencing.Sequencer) *KV {
+	return &KV{core: c, seq: seq, records: records{prefix: c.Space.Records(seq.Lock)}}
 }
 
-// NewOwned returns the handle of an exclusive lock's holder.
-func NewOwned(c *core.Core, grant Grant, session *Session) *KV {
-	return &KV{
-		core:    c,
-		release: grant.Release,
-		refused: grant.Refused,
-		seq:     grant.Sequencer,
-		records: records{prefix: c.Space.Records(grant.Sequencer.Lock)},
-		held:    grant.Held,
-		session: session,
-		claim:   grant.Claim,
-	}
+// NewOwned returns the handle of a lock's holder. If the claim is shared, the handle can only read.
+func NewOwned(grant *session.Grant, claim queue.Entry) *KV {
+	h := newKV(grant.Session.Core, fencing.Sequencer{Lock: claim.Lock, Token: claim.Token})
+	h.grant, h.claim, h.shared = grant, claim.Key, claim.Mode == keys.Shared
+	h.first = h.shared
+	return h
 }
 
 // NewDelegated returns the handle of a service that was handed a sequencer. It sends no request.
@@ -67,7 +54,7 @@ func NewDelegated(c *core.Core, seq fencing.Sequencer) (*KV, error) {
 	if !seq.Token.Valid() {
 		return nil, fmt.Errorf("token %v of %q: %w: tokens are greater than zero", seq.Token, seq.Lock, fencing.ErrMalformed)
 	}
-	h := NewOwned(c, Grant{Sequencer: seq, Held: func() error { return nil }}, nil)
+	h := newKV(c, seq)
 	h.delegate = &delegate{handle: h, writing: make(chan struct{}, 1)}
 	return h, nil
 }
@@ -153,21 +140,17 @@ func (h *KV) DeleteIf(ctx context.Context, fenceRevision int64, key string) (del
 	before := clientv3.OpGet(h.records.prefix+key, clientv3.WithRev(resp.Revision-1), clientv3.WithKeysOnly())
 	resp, err = sendRead(ctx, h.core, h.request(w.op, before))
 	if err != nil {
-		return false, fmt.Errorf("%w: it was applied, but what it found was lost: %w", fencing.ErrUncertain, err)
+		return false, fmt.Errorf("%w: the delete succeeded, but it is not known whether the record existed: %w", fencing.ErrUncertain, err)
 	}
 	return resp.first(0) != nil, nil
 }
 
 func describe(verb, key string) string { return fmt.Sprintf("%s %q", verb, key) }
 
-// NewShared returns the handle of a shared lock's holder, which can only read.
-func NewShared(c *core.Core, grant Grant) *KV {
-	h := NewOwned(c, grant, nil)
-	h.shared, h.first = true, true
-	return h
-}
-
 // NewRefused returns a handle whose operations all fail with err.
 func NewRefused(c *core.Core, lock string, err error) *KV {
-	return NewOwned(c, Grant{Sequencer: fencing.Sequencer{Lock: lock}, Held: func() error { return err }}, nil)
+	h := newKV(c, fencing.Sequencer{Lock: lock})
+	h.grant = new(session.Grant)
+	h.grant.End(err)
+	return h
 }

@@ -13,8 +13,9 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
-	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/engine/session"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -173,15 +174,18 @@ func handles() map[string]func(*store, *client.Client) *kvstore.KV {
 }
 
 // pose returns an owned handle that no client would give out, since the claim need not hold.
-func (c claim) pose(held func() error) *kvstore.KV {
+func (c claim) pose(ended error) *kvstore.KV {
 	t, engine := c.store.t, core.Of(c.store.client)
-	granted, err := c.store.etcd.Grant(c.store.ctx(), 600)
+	granted, err := engine.GrantLease(c.store.ctx(), "pose", 10*time.Minute)
 	require.NoError(t, err)
-	j := journal.New(t.Context(), engine.Conn, engine.Space, granted.ID, func(error) {})
-	_, err = j.Begin(c.store.ctx(), engine.Queue(guard, keys.Exclusive).SealAt())
+	s := session.New(engine, engine.HoldRenewer, granted, func(error) {})
+	t.Cleanup(func() { s.Lose(context.Canceled) })
+	q := engine.Queue(guard, keys.Exclusive)
+	_, err = s.Journal.Begin(c.store.ctx(), q.SealAt())
 	require.NoError(t, err)
-	session := &kvstore.Session{Core: engine, Journal: j, Enter: func() error { return nil }, Leave: func() {}}
-	return kvstore.NewOwned(engine, kvstore.Grant{Sequencer: c.sequencer(), Claim: c.key, Held: held}, session)
+	grant := &session.Grant{Session: s}
+	grant.End(ended)
+	return kvstore.NewOwned(grant, queue.Entry{Queue: q, Key: c.key, Token: c.token})
 }
 
 // briefly returns a context for an operation that gets no answer.

@@ -3,7 +3,6 @@ package kvstore
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -13,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/journal"
+	"github.com/fencelock/fencelock/internal/engine/session"
 )
 
 // Request is an etcd transaction on the keys of some locks.
@@ -40,7 +40,7 @@ func (r *Request) add(part Request) {
 type Response struct {
 	Succeeded bool             // the compares held
 	Revision  int64            // of the store at that time
-	Results   []*pb.ResponseOp // of Then or Else; nil if a Session knows the outcome, but has lost the answer
+	Results   []*pb.ResponseOp // of Then or Else; nil if a session knows the outcome, but has lost the answer
 }
 
 // found returns the keys that the i-th operation has read.
@@ -84,67 +84,23 @@ func sendWrite(ctx context.Context, c *core.Core, req Request) (Response, error)
 	}))
 }
 
-// Session is what the store needs of a client's session: the journal that commits its writes, and its lifetime.
-type Session struct {
-	Core    *core.Core
-	Journal *journal.Journal
-
-	Enter    func() error // keeps the session from closing until Leave; fails if it has ended
-	Leave    func()
-	Ended    func() error // returns the error of its locks, once it has ended
-	EndLease func()       // revokes the lease of a session that has ended, or waits until it expires
+// commit applies a transaction at most once. Its errors are those of [session.Commit.Wait].
+func commit(ctx context.Context, s *session.Session, req Request) (Response, error) {
+	w := req.journalWrite()
+	if err := s.Submit(w, journal.Now).Wait(ctx, req.Op); err != nil {
+		return Response{}, err
+	}
+	return outcomeOf(w), nil
 }
 
-// Commit applies a transaction at most once. Its error matches fencing.ErrUncertain unless the transaction
-// was not applied and never will be. If the session ended first, the error matches [journal.ErrOver].
-//
-// If release is not nil, Commit calls it as soon as the write is in the journal, so that the deletions
-// which release submits go into the same transaction.
-func (s *Session) Commit(ctx context.Context, req Request, release func()) (Response, error) {
-	over := func() error { return fmt.Errorf("%s: %w: %w", req.Op, s.Ended(), journal.ErrOver) }
-	if s.Enter() != nil {
-		return Response{}, over()
+func (r Request) journalWrite() *journal.Write {
+	w := &journal.Write{Locks: r.Locks, If: r.If, Then: r.Then, Else: r.Else, Optimistic: !r.Groupable}
+	if last := len(r.Then) - 1; r.Groupable {
+		w.Then, w.Common = r.Then[:last], &r.Then[last]
 	}
-	defer s.Leave()
-
-	w := &journal.Write{Locks: req.Locks, If: req.If, Then: req.Then, Else: req.Else, Optimistic: !req.Groupable}
-	if last := len(req.Then) - 1; req.Groupable {
-		w.Then, w.Common = req.Then[:last], &req.Then[last]
-	}
-	if release == nil {
-		s.Journal.Submit(w, journal.Now)
-	} else {
-		s.Journal.Submit(w, journal.WithNext)
-		release()
-	}
-
-	switch err := s.Journal.Wait(ctx, w); {
-	case err == nil:
-		return Response{Succeeded: w.Applied, Revision: w.Revision, Results: w.Responses}, nil
-	case errors.Is(err, journal.ErrOver):
-		return Response{}, over()
-	case errors.Is(err, journal.ErrUnanswered), errors.Is(err, journal.ErrUnknown):
-		s.trackUncertain(w)
-		fallthrough
-	default:
-		return Response{}, s.Journal.Explain(ctx, req.Op, err)
-	}
+	return w
 }
 
-// trackUncertain keeps a write pending for as long as it can still be applied.
-func (s *Session) trackUncertain(w *journal.Write) {
-	c := s.Core
-	decided := c.Pending.Add(w.Locks...)
-	c.Background(func() {
-		select {
-		case <-w.Done():
-			if errors.Is(w.Err, journal.ErrUnknown) { // the session has ended, but its lease may not have
-				s.EndLease()
-			}
-		case <-c.Context().Done():
-		}
-		if c.Context().Err() == nil { // Close leaves the write undecided, and cancels the reads that wait for it
-			decided()
-		}
-	})
+func outcomeOf(w *journal.Write) Response {
+	return Response{Succeeded: w.Applied, Revision: w.Revision, Results: w.Responses}
 }

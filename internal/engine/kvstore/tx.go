@@ -47,6 +47,7 @@ type Txs struct {
 	conflict bool
 
 	readFailed bool
+	refused    bool  // a fence has refused a read
 	err        error // why nothing may be written, whatever the function returns
 }
 
@@ -154,7 +155,7 @@ func (txs *Txs) read(gets ...clientv3.Op) (Response, error) {
 	case txs.err == errEnded: // the function has returned without waiting for this read
 		return Response{}, errEnded
 	case isRefusal(err):
-		txs.err = err
+		txs.err, txs.refused = err, true
 		return Response{}, err
 	case errors.Is(err, rpctypes.ErrCompacted):
 		txs.conflict = true

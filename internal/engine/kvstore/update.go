@@ -12,6 +12,8 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/journal"
+	"github.com/fencelock/fencelock/internal/engine/session"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -32,7 +34,7 @@ func (s Set) Update(ctx context.Context, fn func(txs *Txs) error) error {
 	if len(s) > 1 && slices.ContainsFunc(s, func(h *KV) bool { return h.delegate != nil || h.seq.Token != s[0].seq.Token }) {
 		return fmt.Errorf("update %q: the locks were not taken together: acquire them in one request, or use the client's UpdateAll", s.locks())
 	}
-	return Retry(ctx, s.locks(), func() (bool, error) { return s.TryUpdate(ctx, fn) })
+	return Retry(ctx, s.locks(), func() (bool, error) { return s.tryUpdate(ctx, fn) })
 }
 
 // Retry calls run, which makes one attempt at an update of these locks, until an attempt ends without a
@@ -55,15 +57,71 @@ func Retry(ctx context.Context, locks []string, run func() (conflict bool, err e
 	}
 }
 
-// TryUpdate is one run of [Set.Update], without its checks. After a conflict, nothing was written.
-func (s Set) TryUpdate(ctx context.Context, fn func(txs *Txs) error) (conflict bool, err error) {
+// tryUpdate is one run of [Set.Update]. After a conflict, nothing was written.
+func (s Set) tryUpdate(ctx context.Context, fn func(txs *Txs) error) (conflict bool, err error) {
 	txs := newTxs(s[0].core.Space, s.locks())
 	txs.source = func(gets ...clientv3.Op) (Response, error) { return s.read(ctx, "read records", gets...) }
 	txs.byRecord = s[0].delegate == nil
 	if conflict, err := txs.run(fn); conflict || err != nil || txs.changes == 0 {
 		return conflict, err
 	}
-	var writes []write
+	_, err = s.write(ctx, txs.writes()...)
+	return splitConflict(err)
+}
+
+func splitConflict(err error) (conflict bool, _ error) {
+	if errors.Is(err, kv.ErrConflict) {
+		return true, nil
+	}
+	return false, err
+}
+
+// RefusedError means that a fence has refused a [FinalUpdate]. The client's observer is not told.
+type RefusedError struct{ Err error }
+
+func (e *RefusedError) Error() string { return e.Err.Error() }
+
+// FinalUpdate is an update whose commit also releases its locks. It waits in the journal for the session's next
+// write, so the caller submits the deletions of the claims, and then calls Wait.
+type FinalUpdate struct {
+	set    Set
+	req    Request
+	write  *journal.Write
+	commit session.Commit
+}
+
+// SubmitFinal runs fn once with owned handles, and submits its changes. The update is nil if nothing was submitted.
+func (s Set) SubmitFinal(ctx context.Context, fn func(txs *Txs) error) (_ *FinalUpdate, conflict bool, err error) {
+	txs := newTxs(s[0].core.Space, s.locks())
+	txs.source = func(gets ...clientv3.Op) (Response, error) { return s.fetch(ctx, "read records", gets...) }
+	txs.byRecord = true
+	if conflict, err = txs.run(fn); err != nil && txs.refused {
+		return nil, false, &RefusedError{err}
+	} else if conflict || err != nil || txs.changes == 0 {
+		return nil, conflict, err
+	}
+	if err := s[0].checkHeld(ctx, "update"); err != nil {
+		return nil, false, err
+	}
+	req := s.fencedWrites(txs.writes())
+	w := req.journalWrite()
+	return &FinalUpdate{set: s, req: req, write: w, commit: s[0].grant.Session.Submit(w, journal.WithNext)}, false, nil
+}
+
+// Wait returns the outcome of the update. Only ctx limits the wait, not the request timeout.
+func (u *FinalUpdate) Wait(ctx context.Context) (conflict bool, err error) {
+	if err = u.commit.Wait(ctx, u.req.Op); err == nil {
+		_, err = u.set.interpret(ctx, u.req, outcomeOf(u.write))
+	}
+	u.set.recordWrite(ctx, err)
+	if isRefusal(err) {
+		return false, &RefusedError{err}
+	}
+	return splitConflict(err)
+}
+
+// writes returns the update's write for each of its locks.
+func (txs *Txs) writes() (writes []write) {
 	for _, tx := range txs.all {
 		writes = append(writes, write{op: "update", ifFence: tx.fence, ops: tx.ops()})
 	}
@@ -73,11 +131,7 @@ func (s Set) TryUpdate(ctx context.Context, fn func(txs *Txs) error) (conflict b
 		}
 		writes[0].ifRecords = unchanged
 	}
-	_, err = s.write(ctx, writes...)
-	if errors.Is(err, kv.ErrConflict) {
-		return true, nil
-	}
-	return false, err
+	return writes
 }
 
 func (s Set) locks() (names []string) {
@@ -95,7 +149,7 @@ func CheckLocks(names []string) error {
 	return keys.CheckNames(names)
 }
 
-// UpdateUnlocked is like [Set.TryUpdate] for a caller without claims. It reports a conflict if one of the
+// UpdateUnlocked is one run of an update for a caller without claims. It reports a conflict if one of the
 // locks has a claim at any read or at the commit, or if anything was written in between. The commit
 // makes the fences of the changed records refuse all tokens that were issued before the first read.
 //
@@ -103,8 +157,8 @@ func CheckLocks(names []string) error {
 // like one that never existed.
 //
 // The reads use ctx. The commit uses caller instead, because the journal can still find out what was applied after the session has ended.
-func UpdateUnlocked(ctx, caller context.Context, session *Session, locks []string, fn func(txs *Txs) error) (conflict bool, err error) {
-	c := session.Core
+func UpdateUnlocked(ctx, caller context.Context, s *session.Session, locks []string, fn func(txs *Txs) error) (conflict bool, err error) {
+	c := s.Core
 	op := "update " + quote(locks)
 	var fences []clientv3.Op
 	for _, lock := range locks {
@@ -138,7 +192,7 @@ func UpdateUnlocked(ctx, caller context.Context, session *Session, locks []strin
 			req.Then = append(append(req.Then, tx.ops()...), clientv3.OpPut(fence, closed))
 		}
 	}
-	resp, err := session.Commit(caller, req, nil)
+	resp, err := commit(caller, s, req)
 	return err == nil && !resp.Succeeded, err
 }
 

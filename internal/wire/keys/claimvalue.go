@@ -26,6 +26,12 @@ func isStored(m Mode) bool { return m == Exclusive || m == Shared }
 // part of a deadlock. A lock has the purpose of its first holder. The purpose is not verified, and grants no rights.
 type Purpose string
 
+// PurposeLabel is the reserved label in which a request states its purpose. It is not stored as a label.
+const PurposeLabel = "fencelock/purpose"
+
+// Labels returns the labels of a request with this purpose.
+func (p Purpose) Labels() map[string]string { return map[string]string{PurposeLabel: string(p)} }
+
 // These are the purposes.
 const (
 	Election  Purpose = "election"  // the holder leads, and the waiters stand by

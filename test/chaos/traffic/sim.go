@@ -10,7 +10,6 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 	"github.com/fencelock/fencelock/test/chaos/history"
 )
@@ -69,7 +68,7 @@ func (t *task) chooseOther() (w way, ok bool) {
 	case workload == permits:
 	case workload == office:
 		w.take = func(ctx context.Context) (handle, error) {
-			return t.client.Acquire(core.WithPurpose(ctx, keys.Election), t.lock, client.Options{Value: []byte(t.cfg.Client)})
+			return t.client.Acquire(ctx, t.lock, client.Options{Value: []byte(t.cfg.Client), Labels: keys.Election.Labels()})
 		}
 	case n < 7:
 		w.mode, w.try = history.Shared, true

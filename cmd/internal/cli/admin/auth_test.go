@@ -259,7 +259,7 @@ func useLocks(t *testing.T, endpoints []string, user, prefix string) {
 	permit, err := c.Semaphore(prefix+"s", 2).Acquire(ctx, client.Options{})
 	must("acquire a permit", err)
 	must("release it", permit.Unlock(ctx))
-	leader, err := c.Acquire(core.WithPurpose(ctx, keys.Election), prefix+"e", client.Options{Value: []byte("me")})
+	leader, err := c.Acquire(ctx, prefix+"e", client.Options{Value: []byte("me"), Labels: keys.Election.Labels()})
 	must("campaign", err)
 	_, err = recipe.Leader(ctx, c, prefix+"e")
 	must("leader", err)

@@ -166,7 +166,7 @@ func TestEveryDoorVerifiesEveryHolder(t *testing.T) {
 	d := openDoors(t)
 	c := d.client
 	campaign := func(ctx context.Context, name string) (*client.Lock, error) {
-		return c.Acquire(core.WithPurpose(ctx, keys.Election), name, client.Options{Value: []byte("me")})
+		return c.Acquire(ctx, name, client.Options{Value: []byte("me"), Labels: keys.Election.Labels()})
 	}
 	share := func(ctx context.Context, name string) (*client.SharedLock, error) {
 		return c.AcquireShared(ctx, name, client.Options{})

@@ -1,0 +1,69 @@
+package session
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/watchdog"
+)
+
+// Grant records whether a lock is still held, as far as this process knows. It is safe for concurrent use.
+type Grant struct {
+	Session  *Session
+	Watchdog *watchdog.Watchdog // nil without limits
+
+	mu  sync.Mutex
+	err error // why it ended: ErrLost or ErrNotHeld with the reason; nil while it is held
+}
+
+// End ends the grant with a cause. It returns false if End has been called before.
+func (g *Grant) End(cause error) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.err != nil {
+		return false
+	}
+	g.err = cause
+	return true
+}
+
+// Correct replaces the cause of a grant that has ended, and returns the new one.
+func (g *Grant) Correct(cause error) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.err = cause
+	return cause
+}
+
+// Err returns why the grant or its session has ended, or nil.
+func (g *Grant) Err() error {
+	g.mu.Lock()
+	err := g.err
+	g.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	return LockError(g.Session.Err())
+}
+
+// Check is like Err, but also fails if the lock is overdue and its holder has yet to give it up.
+func (g *Grant) Check() error {
+	if err := g.Err(); err != nil || g.Watchdog == nil {
+		return err
+	}
+	if left, overdue := g.Watchdog.Left(); left <= 0 && !g.Watchdog.Deferred(overdue) {
+		return overdue
+	}
+	return nil
+}
+
+// LockError returns the error of a session's locks, given the session's Err.
+func LockError(cause error) error {
+	if errors.Is(cause, core.ErrClosed) {
+		return fmt.Errorf("%w: released when its session was closed: %w", fencing.ErrNotHeld, core.ErrClosed)
+	}
+	return cause
+}
