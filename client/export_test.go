@@ -17,9 +17,6 @@ func (s *Session) WaitersAtTurnstile(lock string) int {
 	return 0
 }
 
-// HasSession reports whether there is a default session.
-func (c *Client) HasSession() bool { return c.current.Load() != nil }
-
 // Lose ends a session as a missed deadline does: the cluster still has its lease.
 func (s *Session) Lose() { s.life.End(errors.Join(ErrLost, lease.ErrDeadline)) }
 

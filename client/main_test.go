@@ -20,14 +20,26 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/test/locktest"
+	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 func TestMain(m *testing.M) { clustertest.Main(m) }
 
-// limit is the default timeout. Steps normally take milliseconds; the rest allows for a
-// busy machine under -race.
-const limit = 30 * time.Second
+const limit = locktest.Limit
+
+var (
+	session     = locktest.Session
+	timeOut     = locktest.TimeOut
+	queueOf     = locktest.QueueOf
+	queuePrefix = locktest.QueuePrefix
+	keysOf      = locktest.KeysOf
+	awaitQueue  = locktest.AwaitQueue
+	revision    = locktest.Revision
+	revoke      = locktest.Revoke
+	mustBe      = locktest.MustBe
+)
 
 // oneMember starts a single member with a short election timeout. It is ready in 0.2 s,
 // and grants TTLs of 1 s.
@@ -41,9 +53,7 @@ func oneMember(t testing.TB) *clustertest.Cluster {
 func connect(t testing.TB, cfg client.Config) *client.Client {
 	t.Helper()
 	c, err := client.New(cfg)
-	if err != nil {
-		t.Fatalf("new client: %v", err)
-	}
+	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
 	core.Of(c).Conn.SetHedging(len(c.Etcd().Endpoints()) > 1)
 	return c
@@ -59,16 +69,6 @@ func hedging(c *client.Client) *client.Client {
 func member(t testing.TB, cluster *clustertest.Cluster, owner string) *client.Client {
 	t.Helper()
 	return connect(t, client.Config{Endpoints: cluster.Endpoints(), Owner: owner, RequestTimeout: limit})
-}
-
-// session opens a session, for tests that need to know its lease.
-func session(t testing.TB, c *client.Client, ttl time.Duration) *client.Session {
-	t.Helper()
-	s, err := c.NewSession(t.Context(), ttl)
-	if err != nil {
-		t.Fatalf("new session: %v", err)
-	}
-	return s
 }
 
 // bounded returns a context for calls that must not hang.
@@ -103,9 +103,7 @@ func (l labelled) Lock(ctx context.Context, name string) (*client.Lock, error) {
 func hold(t testing.TB, c locker, name string) *client.Lock {
 	t.Helper()
 	l, err := c.Lock(bounded(t), name)
-	if err != nil {
-		t.Fatalf("lock %q: %v", name, err)
-	}
+	require.NoError(t, err)
 	return l
 }
 
@@ -136,73 +134,10 @@ func receiveWithin[T any](t testing.TB, d time.Duration, from <-chan T, what str
 	}
 }
 
-// timeOut calls acquire, which must wait for a lock, with a timeout, and returns its error. A busy
-// machine can use up the timeout before the call has seen the holder, or be too slow to confirm it at
-// the end. Then timeOut tries again, in the first case with a longer timeout.
-func timeOut(t testing.TB, timeout time.Duration, acquire func(context.Context) error) error {
-	for began := time.Now(); ; {
-		ctx, cancel := context.WithTimeout(t.Context(), timeout)
-		err := acquire(ctx)
-		cancel()
-		seen := errors.Is(err, client.ErrLocked)
-		confirmed := seen && !strings.Contains(err.Error(), "when the cluster last answered")
-		if confirmed || !errors.Is(err, context.DeadlineExceeded) || timeout > limit/4 || time.Since(began) > limit/2 {
-			return err
-		}
-		if !seen {
-			timeout *= 4
-		}
-	}
-}
-
 // eventually polls until a condition holds. It fails the test if that takes too long.
 func eventually(t testing.TB, within time.Duration, what string, holds func() bool) {
 	t.Helper()
-	deadline := time.Now().Add(within)
-	ticker := time.NewTicker(5 * time.Millisecond)
-	defer ticker.Stop()
-	for !holds() {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited %v in vain until %s", within, what)
-		}
-		<-ticker.C
-	}
-}
-
-// queueOf returns the claims of a lock, the oldest first.
-func queueOf(t testing.TB, etcd *clientv3.Client, name string) []*mvccpb.KeyValue {
-	t.Helper()
-	resp, err := etcd.Get(context.Background(), queuePrefix(name), clientv3.WithPrefix(),
-		clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend))
-	if err != nil {
-		t.Fatalf("read the queue of %q: %v", name, err)
-	}
-	return resp.Kvs
-}
-
-func queuePrefix(name string) string { return "fencelock/lock/" + name + "/@/" }
-
-func keysOf(claims []*mvccpb.KeyValue) []string {
-	list := make([]string, len(claims))
-	for i, claim := range claims {
-		list[i] = string(claim.Key)
-	}
-	return list
-}
-
-// awaitQueue waits until a lock has n claims.
-func awaitQueue(t testing.TB, etcd *clientv3.Client, name string, n int) {
-	t.Helper()
-	var got []*mvccpb.KeyValue
-	defer func() {
-		if len(got) != n {
-			t.Logf("the queue of %q at last: %v", name, keysOf(got))
-		}
-	}()
-	eventually(t, limit, "the queue has the claims expected", func() bool {
-		got = queueOf(t, etcd, name)
-		return len(got) == n
-	})
+	require.Eventually(t, within, 5*time.Millisecond, what, holds)
 }
 
 // claimOf returns the claim of a lock as it is in etcd.
@@ -215,23 +150,6 @@ func claimOf(t testing.TB, etcd *clientv3.Client, l *client.Lock) *mvccpb.KeyVal
 	}
 	t.Fatalf("lock %q: no claim with create revision %v", l.Name(), l.Token())
 	return nil
-}
-
-// revision returns the store's current revision.
-func revision(t testing.TB, etcd *clientv3.Client) int64 {
-	t.Helper()
-	resp, err := etcd.Get(context.Background(), "any")
-	if err != nil {
-		t.Fatalf("read the revision: %v", err)
-	}
-	return resp.Header.Revision
-}
-
-func revoke(t testing.TB, etcd *clientv3.Client, s *client.Session) {
-	t.Helper()
-	if _, err := etcd.Revoke(context.Background(), clientv3.LeaseID(s.Lease())); err != nil {
-		t.Errorf("revoke lease: %v", err)
-	}
 }
 
 // section is protected only by a lock: one goroutine at a time is inside.
@@ -248,16 +166,6 @@ func (s *section) pass(t testing.TB) {
 	}
 	s.passed.Add(1)
 	s.inside.Add(-1)
-}
-
-// mustBe checks that an error matches the wanted ones.
-func mustBe(t testing.TB, what string, got error, want ...error) {
-	t.Helper()
-	for _, err := range want {
-		if !errors.Is(got, err) {
-			t.Errorf("%s: got error %v, want one that is %v", what, got, err)
-		}
-	}
 }
 
 func mustNotBe(t testing.TB, what string, got error, not ...error) {
@@ -279,9 +187,7 @@ type handle interface {
 
 func unlock(t testing.TB, h handle) {
 	t.Helper()
-	if err := h.Unlock(context.Background()); err != nil {
-		t.Fatalf("unlock: %v", err)
-	}
+	require.NoError(t, h.Unlock(context.Background()))
 }
 
 // result is the result of a call that acquires something.
@@ -310,9 +216,7 @@ func goLock(ctx context.Context, c locker, name string) <-chan result[*client.Lo
 func granted[H any](t testing.TB, from <-chan result[H]) H {
 	t.Helper()
 	got := receive(t, from, "wait for the grant")
-	if got.err != nil {
-		t.Fatalf("wait for the grant: %v", got.err)
-	}
+	require.NoError(t, got.err)
 	return got.handle
 }
 
@@ -333,9 +237,7 @@ func notYet[H any](t testing.TB, from <-chan result[H], what string) {
 func must[H any](h H, err error) func(testing.TB) H {
 	return func(t testing.TB) H {
 		t.Helper()
-		if err != nil {
-			t.Fatalf("acquire: %v", err)
-		}
+		require.NoError(t, err)
 		return h
 	}
 }
