@@ -28,7 +28,7 @@ type Options struct {
 	// only after the next holder has passed them, and unfenced work can overlap with the next holder's.
 	MaxSilence, MaxDuration time.Duration
 
-	Labels map[string]string // shown to anyone who inspects the lock; the key "fencelock/purpose" is reserved
+	Labels map[string]string // shown to anyone who inspects the lock
 	Value  []byte            // for others to read with [Client.Holders]; cannot be changed later
 }
 
@@ -45,13 +45,12 @@ const (
 // request returns the request for the given names with these options.
 func (o Options) request(mode keys.Mode, names ...string) request {
 	return request{
-		names:   names,
-		mode:    mode,
-		try:     o.Try,
-		limits:  keys.Limits{MaxSilence: o.MaxSilence, MaxDuration: o.MaxDuration},
-		purpose: keys.Purpose(o.Labels[keys.PurposeLabel]),
-		labels:  o.Labels,
-		value:   o.Value,
+		names:  names,
+		mode:   mode,
+		try:    o.Try,
+		limits: keys.Limits{MaxSilence: o.MaxSilence, MaxDuration: o.MaxDuration},
+		labels: o.Labels,
+		value:  o.Value,
 	}
 }
 
@@ -63,7 +62,6 @@ type request struct {
 	try     bool          // do not wait
 	maxWait time.Duration // 0: until the context ends
 	limits  keys.Limits   // of the holder
-	purpose keys.Purpose
 	labels  map[string]string
 	value   []byte
 }

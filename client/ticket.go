@@ -25,7 +25,7 @@ const withdrawTimeout = 250 * time.Millisecond
 type ticket struct {
 	session   *Session
 	request   request
-	turnstile *turnstile // the one that this ticket has passed, or nil
+	turnstile *turnstile // the turnstile that this ticket holds, or nil
 	movable   bool       // the request may move to another default session
 	reserved  int        // how many claims count towards the session's size
 

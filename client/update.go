@@ -111,7 +111,7 @@ func (u *update) run(ctx context.Context) func(*kvstore.Txs) error {
 	}
 }
 
-// updateLocked takes the locks, and runs an update. It conflicts only with a service that was given the locks' token.
+// updateLocked takes the locks, and runs an update. A conflict can come only from a service that uses the same token.
 func (l locker) updateLocked(ctx context.Context, u *update) error {
 	return kvstore.Retry(ctx, u.request.names, func() (conflict bool, err error) {
 		lock, err := l.lockForUpdate(ctx, u.request)
@@ -195,7 +195,10 @@ func (l *holder) updateAndRelease(caller context.Context, u *update) (conflict b
 	}
 	final, conflict, err := set.SubmitFinal(caller, u.run(ctx))
 	if final != nil {
-		l.release(journal.Now)
+		if _, ended := l.endAndRelease(journal.Now); ended == nil {
+			held := time.Since(l.since)
+			defer l.observeEnd(held) // after Wait, which an observer's panic must not skip
+		}
 		conflict, err = final.Wait(caller)
 	}
 	if refused, ok := errors.AsType[*kvstore.RefusedError](err); ok && l.session.Err() != nil {

@@ -27,7 +27,7 @@ func ProgressOf(seq Sequencer) { Progress(NewContext(context.Background(), seq))
 // progressKey is the context key for the report functions of the holders that a context is bound to.
 type progressKey struct{}
 
-// bySequencer has the same functions for a context that only carries a holder's sequencer. It is global because a
+// bySequencer maps each sequencer to the report functions of its holders. It is global because a
 // program may pass its sequencer to a fence with any context, and must not lose its lock as a result. A sequencer
 // can have several holders, because clients of two clusters may be given the same one.
 var bySequencer = struct {

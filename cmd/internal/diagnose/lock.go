@@ -53,8 +53,7 @@ type Claim struct {
 	MaxSilenceMS  int64 `json:"max_silence_ms,omitempty" doc:"The holder gives the lock up after this long without progress."`
 	MaxDurationMS int64 `json:"max_duration_ms,omitempty" doc:"The holder gives the lock up after holding it for this long."`
 
-	Lock    string       `json:"-"`
-	Purpose keys.Purpose `json:"-"`
+	Lock string `json:"-"`
 }
 
 // LockOf describes a lock or semaphore. Claims whose leases are not in sessions get the zero [Session].
@@ -75,7 +74,7 @@ func (l Lock) Purpose() keys.Purpose {
 	if l.Semaphore || len(l.Holders) == 0 {
 		return ""
 	}
-	return l.Holders[0].Purpose
+	return keys.PurposeIn(l.Holders[0].Labels)
 }
 
 // Contended reports whether somebody waits for an ordinary lock or a semaphore.
@@ -105,17 +104,16 @@ func claimsOf(claims []keys.Claim, sessions map[int64]Session) []Claim {
 // ClaimOf describes a claim, without the state of its session.
 func ClaimOf(c keys.Claim) Claim {
 	return Claim{
-		Token:   c.Token,
-		Owner:   c.Owner,
-		Key:     keys.Abridge(c.Key),
-		Mode:    string(c.Mode),
-		Kind:    c.Kind,
-		Reason:  c.Reason,
-		Since:   c.Since,
-		Labels:  c.Labels,
-		Lease:   LeaseID(c.Lease),
-		Lock:    c.Lock,
-		Purpose: c.Purpose,
+		Token:  c.Token,
+		Owner:  c.Owner,
+		Key:    keys.Abridge(c.Key),
+		Mode:   string(c.Mode),
+		Kind:   c.Kind,
+		Reason: c.Reason,
+		Since:  c.Since,
+		Labels: c.Labels,
+		Lease:  LeaseID(c.Lease),
+		Lock:   c.Lock,
 
 		MaxSilenceMS:  c.MaxSilence.Milliseconds(),
 		MaxDurationMS: c.MaxDuration.Milliseconds(),

@@ -12,7 +12,7 @@ func TestWaitersThatAreNormal(t *testing.T) {
 	for _, purpose := range []keys.Purpose{keys.Election, keys.Partition, ""} {
 		a := lockOf("mail/0", []int64{1}, []int64{2}) // names say nothing about a purpose
 		b := lockOf("gpu/0", []int64{2}, []int64{1})
-		a.Holders[0].Purpose, b.Holders[0].Purpose = purpose, purpose
+		a.Holders[0].Labels, b.Holders[0].Labels = purpose.Labels(), purpose.Labels()
 		g := graphOf(a, b)
 		contended, why := a.Contended(), g.WhyStuck(t.Context(), a)
 		if ordinary := purpose == ""; contended != ordinary || (why != "") != ordinary {

@@ -138,20 +138,20 @@ func (d *delegate) learn(revision, fence int64, writer string) {
 }
 
 // write sends a write conditional on the fence's latest revision, and retries if another write gets in first.
-func (d *delegate) write(ctx context.Context, w write) (Response, error) {
+func (d *delegate) write(ctx context.Context, w write) (response, error) {
 	h := d.handle
 	giveUp := time.After(h.core.Conn.Timeout())
 	select {
 	case d.writing <- struct{}{}:
 		defer func() { <-d.writing }()
 	case <-giveUp:
-		return Response{}, fmt.Errorf("%s of %s: %w: earlier writes of this handle got no answer", w.op, h.seq, fencing.ErrUnavailable)
+		return response{}, fmt.Errorf("%s of %s: %w: earlier writes of this handle got no answer", w.op, h.seq, fencing.ErrUnavailable)
 	case <-ctx.Done():
-		return Response{}, h.checkHeld(ctx, w.op)
+		return response{}, h.checkHeld(ctx, w.op)
 	}
 	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
 		if err := h.prepare(ctx, w.op); err != nil {
-			return Response{}, err
+			return response{}, err
 		}
 		if w.ifFence != AnyRevision {
 			return d.writeOnce(ctx, w)
@@ -164,17 +164,17 @@ func (d *delegate) write(ctx context.Context, w write) (Response, error) {
 		case <-time.After(rand.N(backoff)):
 		case <-ctx.Done(): // prepare reports it
 		case <-giveUp:
-			return Response{}, fmt.Errorf("%w, each time for %v; let the others pause, or write from nearer to the cluster", err, h.core.Conn.Timeout())
+			return response{}, fmt.Errorf("%w, each time for %v; let the others pause, or write from nearer to the cluster", err, h.core.Conn.Timeout())
 		}
 	}
 }
 
 // writeOnce sends a write that depends on the fence's revision.
-func (d *delegate) writeOnce(ctx context.Context, w write) (Response, error) {
+func (d *delegate) writeOnce(ctx context.Context, w write) (response, error) {
 	h, name := d.handle, keys.NewWrite(w.ifFence)
 	req := h.fencedWrite(w)
 	if w.ifFence < h.FenceRevision() { // revisions only rise
-		return Response{}, fmt.Errorf("%s: %w", req.Op, kv.ErrConflict)
+		return response{}, fmt.Errorf("%s: %w", req.Op, kv.ErrConflict)
 	}
 	writer := d.earlierWrites(w.ifFence).With(name)
 	req.Then = append(req.Then, clientv3.OpPut(h.core.Space.Writer(h.seq.Lock), writer))
@@ -186,7 +186,7 @@ func (d *delegate) writeOnce(ctx context.Context, w write) (Response, error) {
 		h.mu.Unlock()
 	}
 	if err != nil {
-		return Response{}, err
+		return response{}, err
 	}
 	if resp.Succeeded {
 		d.learn(resp.Revision, resp.Revision, writer)
@@ -198,16 +198,16 @@ func (d *delegate) writeOnce(ctx context.Context, w write) (Response, error) {
 	refusal := d.refusal(ctx, req.Op, resp) // even if the write was applied, or the next one would compare the same revision
 	switch {
 	case err != nil:
-		return Response{}, fmt.Errorf("%s: %w: %v", req.Op, fencing.ErrUncertain, err)
+		return response{}, fmt.Errorf("%s: %w: %v", req.Op, fencing.ErrUncertain, err)
 	case revision > 0:
 		d.learn(revision, revision, writer)
-		return Response{Succeeded: true, Revision: revision}, nil
+		return response{Succeeded: true, Revision: revision}, nil
 	}
-	return Response{}, refusal
+	return response{}, refusal
 }
 
 // refusal is like [Set.refusal], but after a conflict it also records what the next attempt needs.
-func (d *delegate) refusal(ctx context.Context, op string, state Response) error {
+func (d *delegate) refusal(ctx context.Context, op string, state response) error {
 	err := Set{d.handle}.refusal(ctx, op, state)
 	if errors.Is(err, kv.ErrConflict) {
 		d.learn(state.Revision, state.first(stateFence).GetModRevision(), string(state.first(stateWriter).GetValue()))
@@ -234,7 +234,7 @@ func (d *delegate) earlierWrites(fence int64) keys.WriterValue {
 // complete if the claim still exists, or if the fence is the one that the write compared. Otherwise the key
 // may have been removed after the write, and even recreated, and only the history can tell. If the history is
 // gone too, appliedAt returns an error.
-func (d *delegate) appliedAt(ctx context.Context, w write, name string, state Response) (revision int64, err error) {
+func (d *delegate) appliedAt(ctx context.Context, w write, name string, state response) (revision int64, err error) {
 	token, fence, writer := int64(d.handle.seq.Token), state.first(stateFence), state.first(stateWriter)
 	sameClaim := state.first(stateClaim).GetCreateRevision() == token
 	sameFence := fence != nil && fence.CreateRevision <= w.ifFence

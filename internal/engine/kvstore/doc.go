@@ -2,7 +2,7 @@
 // It implements the interfaces of package [kv].
 //
 // A write passes through three files. [KV.Put] in kv.go describes the change, fence.go adds the compares and the put of
-// the fence, and [Session.Commit] in send.go hands the transaction to the session's journal, which sends it.
+// the fence, and commit in send.go hands the transaction to the session's journal, which sends it.
 //
 // # A live claim is the fence
 //

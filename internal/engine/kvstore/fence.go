@@ -26,25 +26,25 @@ type write struct {
 // operations pass all their fences in one transaction.
 type Set []*KV
 
-func (h *KV) read(ctx context.Context, op string, reads ...clientv3.Op) (Response, error) {
+func (h *KV) read(ctx context.Context, op string, reads ...clientv3.Op) (response, error) {
 	return Set{h}.read(ctx, op, reads...)
 }
 
-func (h *KV) write(ctx context.Context, w write) (Response, error) { return Set{h}.write(ctx, w) }
+func (h *KV) write(ctx context.Context, w write) (response, error) { return Set{h}.write(ctx, w) }
 
 // read is like fetch, but also reports a refusal.
-func (s Set) read(ctx context.Context, op string, reads ...clientv3.Op) (Response, error) {
+func (s Set) read(ctx context.Context, op string, reads ...clientv3.Op) (response, error) {
 	resp, err := s.fetch(ctx, op, reads...)
 	s.reportRefusal(ctx, err)
 	return resp, err
 }
 
 // fetch passes the fences and performs the reads. The fences themselves are appended to the results.
-func (s Set) fetch(ctx context.Context, op string, reads ...clientv3.Op) (resp Response, err error) {
-	req := Request{Then: slices.Clip(reads)}
+func (s Set) fetch(ctx context.Context, op string, reads ...clientv3.Op) (resp response, err error) {
+	req := request{Then: slices.Clip(reads)}
 	for _, h := range s {
 		if err := h.prepare(ctx, op); err != nil {
-			return Response{}, err
+			return response{}, err
 		}
 		// The fence is read even if nothing else is: etcd answers a transaction that only compares
 		// without a quorum, even on a member that is cut off.
@@ -53,9 +53,9 @@ func (s Set) fetch(ctx context.Context, op string, reads ...clientv3.Op) (resp R
 	resp, err = sendRead(ctx, s[0].core, req)
 	switch {
 	case err != nil:
-		return Response{}, errors.Join(s[0].held(), err)
+		return response{}, errors.Join(s[0].held(), err)
 	case !resp.Succeeded:
-		return Response{}, s.refusal(ctx, req.Op, resp)
+		return response{}, s.refusal(ctx, req.Op, resp)
 	}
 	for i, h := range s {
 		h.admitted(resp.Revision, resp.first(len(reads)+i).GetModRevision())
@@ -64,15 +64,15 @@ func (s Set) fetch(ctx context.Context, op string, reads ...clientv3.Op) (resp R
 }
 
 // write passes the fences and performs one write per handle. The results begin with those of the first write.
-func (s Set) write(ctx context.Context, writes ...write) (resp Response, err error) {
+func (s Set) write(ctx context.Context, writes ...write) (resp response, err error) {
 	first := s[0]
 	if first.shared {
-		return Response{}, fmt.Errorf("%s behind %q: %w: a shared holder has none, and can only read: take the lock exclusively",
+		return response{}, fmt.Errorf("%s behind %q: %w: a shared holder has none, and can only read: take the lock exclusively",
 			writes[0].op, first.seq.Lock, fencing.ErrMissing)
 	}
 	if err := first.checkHeld(ctx, writes[0].op); err != nil {
 		s.reportRefusal(ctx, err)
-		return Response{}, err
+		return response{}, err
 	}
 	if first.delegate != nil {
 		resp, err = first.delegate.write(ctx, writes[0])
@@ -96,20 +96,20 @@ func (s Set) recordWrite(ctx context.Context, err error) {
 }
 
 // commit carries out the writes of owned handles, within the request timeout.
-func (s Set) commit(ctx context.Context, writes []write) (Response, error) {
+func (s Set) commit(ctx context.Context, writes []write) (response, error) {
 	req := s.fencedWrites(writes)
 	limited, cancel := s[0].core.Conn.WithTimeout(ctx)
 	defer cancel()
 	resp, err := commit(limited, s[0].grant.Session, req)
 	if err != nil {
-		return Response{}, err
+		return response{}, err
 	}
 	return s.interpret(ctx, req, resp)
 }
 
 // fencedWrites returns the request for one write per handle.
-func (s Set) fencedWrites(writes []write) Request {
-	var req Request
+func (s Set) fencedWrites(writes []write) request {
+	var req request
 	for i, h := range s {
 		req.add(h.fencedWrite(writes[i]))
 		req.If = append(req.If, writes[i].ifRecords...)
@@ -119,7 +119,7 @@ func (s Set) fencedWrites(writes []write) Request {
 }
 
 // interpret returns the response to a fenced write if it was applied, and otherwise the reason why it was not.
-func (s Set) interpret(ctx context.Context, req Request, resp Response) (_ Response, err error) {
+func (s Set) interpret(ctx context.Context, req request, resp response) (_ response, err error) {
 	if resp.Succeeded {
 		for _, h := range s {
 			h.admitted(resp.Revision, resp.Revision)
@@ -127,11 +127,11 @@ func (s Set) interpret(ctx context.Context, req Request, resp Response) (_ Respo
 		return resp, nil
 	}
 	if resp.Results == nil {
-		if resp, err = sendRead(ctx, s[0].core, Request{Op: req.Op, Locks: req.Locks, Then: req.Else}); err != nil {
-			return Response{}, err
+		if resp, err = sendRead(ctx, s[0].core, request{Op: req.Op, Locks: req.Locks, Then: req.Else}); err != nil {
+			return response{}, err
 		}
 	}
-	return Response{}, s.refusal(ctx, req.Op, resp)
+	return response{}, s.refusal(ctx, req.Op, resp)
 }
 
 // held returns nil unless the lock is known to have ended. A delegated handle never knows.
@@ -163,13 +163,13 @@ func (h *KV) prepare(ctx context.Context, op string) error {
 }
 
 // request returns a request without any condition.
-func (h *KV) request(op string, ops ...clientv3.Op) Request {
-	return Request{Op: fmt.Sprintf("%s of %s", op, h.seq), Locks: []string{h.seq.Lock}, Then: ops}
+func (h *KV) request(op string, ops ...clientv3.Op) request {
+	return request{Op: fmt.Sprintf("%s of %s", op, h.seq), Locks: []string{h.seq.Lock}, Then: ops}
 }
 
 // fenced returns a request that is applied only if the handle's claim holds the lock. Otherwise, the request
 // reads what [Set.refusal] needs.
-func (h *KV) fenced(op string, ifFence int64, ops ...clientv3.Op) Request {
+func (h *KV) fenced(op string, ifFence int64, ops ...clientv3.Op) request {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	token := int64(h.seq.Token)
@@ -186,7 +186,7 @@ func (h *KV) fenced(op string, ifFence int64, ops ...clientv3.Op) Request {
 }
 
 // fencedWrite returns the request for a write, which also raises the fence.
-func (h *KV) fencedWrite(w write) Request {
+func (h *KV) fencedWrite(w write) request {
 	raise := clientv3.OpPut(h.fenceKey(), string(keys.Claimed(h.seq.Token)))
 	return h.fenced(w.op, w.ifFence, append(slices.Clip(w.ops), raise)...)
 }
@@ -220,10 +220,10 @@ func (h *KV) admitted(revision, fence int64) {
 }
 
 // refusal returns why the compares of a fenced request did not hold, given the state of each lock.
-func (s Set) refusal(ctx context.Context, op string, states Response) error {
+func (s Set) refusal(ctx context.Context, op string, states response) error {
 	each := len(states.Results) / len(s)
 	for i, h := range s {
-		if err := h.checkState(ctx, Response{Results: states.Results[i*each:]}); err != nil {
+		if err := h.checkState(ctx, response{Results: states.Results[i*each:]}); err != nil {
 			return fmt.Errorf("%s: %w", op, err)
 		}
 	}
@@ -231,7 +231,7 @@ func (s Set) refusal(ctx context.Context, op string, states Response) error {
 }
 
 // checkState returns nil if the handle's claim holds the lock.
-func (h *KV) checkState(ctx context.Context, state Response) error {
+func (h *KV) checkState(ctx context.Context, state response) error {
 	token, head := h.seq.Token, state.first(stateHead)
 	highest, err := h.overtakenBy(state.first(stateFence), head)
 	switch exists := state.first(stateClaim).GetCreateRevision() == int64(token); {
@@ -258,7 +258,7 @@ func (h *KV) checkState(ctx context.Context, state Response) error {
 // nil. It sends a separate request, so that only refused operations pay for the lookup.
 func (h *KV) findBreak(ctx context.Context) error {
 	read := clientv3.OpGet(h.core.Space.Break(h.seq.Lock, false, h.seq.Token))
-	resp, err := sendRead(ctx, h.core, Request{Op: "read who broke it", Then: []clientv3.Op{read}})
+	resp, err := sendRead(ctx, h.core, request{Op: "read who broke it", Then: []clientv3.Op{read}})
 	if err != nil {
 		return nil // the refusal stands without it
 	}

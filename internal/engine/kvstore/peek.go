@@ -38,7 +38,7 @@ func PeekList(ctx context.Context, c *core.Core, lock, prefix string) ([]kv.Reco
 }
 
 func peek(ctx context.Context, c *core.Core, lock string, get clientv3.Op) ([]*mvccpb.KeyValue, error) {
-	req := Request{Op: fmt.Sprintf("peek at records of %q", lock), Locks: []string{lock}, Then: []clientv3.Op{get}}
+	req := request{Op: fmt.Sprintf("peek at records of %q", lock), Locks: []string{lock}, Then: []clientv3.Op{get}}
 	resp, err := sendRead(ctx, c, req)
 	if err != nil {
 		return nil, err

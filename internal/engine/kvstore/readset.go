@@ -22,7 +22,7 @@ import (
 
 // pin returns the revision of the update's first read, and reports whether anything was written between that
 // read and the current one, which found the given fences at the given revision.
-func (txs *Txs) pin(revision int64, fences Response) (first int64, moved bool) {
+func (txs *Txs) pin(revision int64, fences response) (first int64, moved bool) {
 	txs.mu.Lock()
 	defer txs.mu.Unlock()
 	if txs.err == errEnded {

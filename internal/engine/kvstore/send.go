@@ -16,7 +16,7 @@ import (
 )
 
 // Request is an etcd transaction on the keys of some locks.
-type Request struct {
+type request struct {
 	Op         string // describes it in errors, as in `get "balance" of accounts/42#7`
 	Locks      []string
 	If         []clientv3.Cmp
@@ -28,7 +28,7 @@ type Request struct {
 }
 
 // add makes another request part of this one.
-func (r *Request) add(part Request) {
+func (r *request) add(part request) {
 	r.Op = cmp.Or(r.Op, part.Op)
 	r.Locks = append(r.Locks, part.Locks...)
 	r.If = append(r.If, part.If...)
@@ -37,35 +37,35 @@ func (r *Request) add(part Request) {
 }
 
 // Response is the result of a [Request].
-type Response struct {
+type response struct {
 	Succeeded bool             // the compares held
 	Revision  int64            // of the store at that time
 	Results   []*pb.ResponseOp // of Then or Else; nil if a session knows the outcome, but has lost the answer
 }
 
 // found returns the keys that the i-th operation has read.
-func (r Response) found(i int) []*mvccpb.KeyValue { return r.Results[i].GetResponseRange().GetKvs() }
+func (r response) found(i int) []*mvccpb.KeyValue { return r.Results[i].GetResponseRange().GetKvs() }
 
 // first returns the first key that the i-th operation has read, or nil.
-func (r Response) first(i int) *mvccpb.KeyValue {
+func (r response) first(i int) *mvccpb.KeyValue {
 	if found := r.found(i); len(found) > 0 {
 		return found[0]
 	}
 	return nil
 }
 
-func (r Request) txn() conn.Txn { return conn.Txn{If: r.If, Then: r.Then, Else: r.Else} }
+func (r request) txn() conn.Txn { return conn.Txn{If: r.If, Then: r.Then, Else: r.Else} }
 
-func responseOf(resp *clientv3.TxnResponse, err error) (Response, error) {
+func responseOf(resp *clientv3.TxnResponse, err error) (response, error) {
 	if err != nil {
-		return Response{}, err
+		return response{}, err
 	}
-	return Response{Succeeded: resp.Succeeded, Revision: resp.Header.Revision, Results: resp.Responses}, nil
+	return response{Succeeded: resp.Succeeded, Revision: resp.Header.Revision, Results: resp.Responses}, nil
 }
 
 // sendRead sends a transaction that changes nothing. It first waits for the client's earlier writes on
 // the locks that may still be applied, although their callers have moved on.
-func sendRead(ctx context.Context, c *core.Core, req Request) (Response, error) {
+func sendRead(ctx context.Context, c *core.Core, req request) (response, error) {
 	return responseOf(core.WhileOpen(ctx, c, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		ctx, cancel := c.Conn.WithTimeout(ctx)
 		defer cancel()
@@ -78,22 +78,22 @@ func sendRead(ctx context.Context, c *core.Core, req Request) (Response, error) 
 
 // sendWrite sends a transaction without a session, perhaps more than once. Its error matches
 // fencing.ErrUncertain unless none of the duplicates was applied, or ever will be.
-func sendWrite(ctx context.Context, c *core.Core, req Request) (Response, error) {
+func sendWrite(ctx context.Context, c *core.Core, req request) (response, error) {
 	return responseOf(core.WhileOpen(ctx, c, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		return c.Conn.Write(ctx, req.Op, req.txn())
 	}))
 }
 
 // commit applies a transaction at most once. Its errors are those of [session.Commit.Wait].
-func commit(ctx context.Context, s *session.Session, req Request) (Response, error) {
+func commit(ctx context.Context, s *session.Session, req request) (response, error) {
 	w := req.journalWrite()
 	if err := s.Submit(w, journal.Now).Wait(ctx, req.Op); err != nil {
-		return Response{}, err
+		return response{}, err
 	}
 	return outcomeOf(w), nil
 }
 
-func (r Request) journalWrite() *journal.Write {
+func (r request) journalWrite() *journal.Write {
 	w := &journal.Write{Locks: r.Locks, If: r.If, Then: r.Then, Else: r.Else, Optimistic: !r.Groupable}
 	if last := len(r.Then) - 1; r.Groupable {
 		w.Then, w.Common = r.Then[:last], &r.Then[last]
@@ -101,6 +101,6 @@ func (r Request) journalWrite() *journal.Write {
 	return w
 }
 
-func outcomeOf(w *journal.Write) Response {
-	return Response{Succeeded: w.Applied, Revision: w.Revision, Results: w.Responses}
+func outcomeOf(w *journal.Write) response {
+	return response{Succeeded: w.Applied, Revision: w.Revision, Results: w.Responses}
 }

@@ -33,7 +33,7 @@ type Txs struct {
 	all   []*Tx // in the order of locks
 
 	// source performs reads, and then reads each fence. A response that has not succeeded means a conflict.
-	source func(gets ...clientv3.Op) (Response, error)
+	source func(gets ...clientv3.Op) (response, error)
 
 	// byRecord means that a write behind a fence conflicts only if it changes something that the function has seen; see readset.go.
 	byRecord bool
@@ -139,13 +139,13 @@ func (txs *Txs) isBlind() bool {
 }
 
 // read reads records as of the update's first read. If that is no longer possible, it records a conflict.
-func (txs *Txs) read(gets ...clientv3.Op) (Response, error) {
+func (txs *Txs) read(gets ...clientv3.Op) (response, error) {
 	if err := txs.failure(); err != nil {
-		return Response{}, err
+		return response{}, err
 	}
 	resp, err := txs.source(gets...)
 	if err == nil && txs.byRecord {
-		if first, moved := txs.pin(resp.Revision, Response{Results: resp.Results[len(gets):]}); moved {
+		if first, moved := txs.pin(resp.Revision, response{Results: resp.Results[len(gets):]}); moved {
 			resp, err = txs.source(atRevision(gets, first)...)
 		}
 	}
@@ -153,28 +153,28 @@ func (txs *Txs) read(gets ...clientv3.Op) (Response, error) {
 	defer txs.mu.Unlock()
 	switch {
 	case txs.err == errEnded: // the function has returned without waiting for this read
-		return Response{}, errEnded
+		return response{}, errEnded
 	case isRefusal(err):
 		txs.err, txs.refused = err, true
-		return Response{}, err
+		return response{}, err
 	case errors.Is(err, rpctypes.ErrCompacted):
 		txs.conflict = true
 	case err != nil:
 		txs.readFailed = true
 		txs.err = cmp.Or(txs.err, err)
-		return Response{}, err
-	case !resp.Succeeded || !txs.byRecord && !txs.sameFences(Response{Results: resp.Results[len(gets):]}):
+		return response{}, err
+	case !resp.Succeeded || !txs.byRecord && !txs.sameFences(response{Results: resp.Results[len(gets):]}):
 		txs.conflict = true
 	}
 	if txs.conflict {
-		return Response{}, errStartOver
+		return response{}, errStartOver
 	}
 	txs.revision = cmp.Or(txs.revision, resp.Revision)
 	return resp, nil
 }
 
 // sameFences reports whether a read found the same fences as the first read. The caller holds txs.mu.
-func (txs *Txs) sameFences(fences Response) bool {
+func (txs *Txs) sameFences(fences response) bool {
 	for i, tx := range txs.all {
 		switch fence := fences.first(i).GetModRevision(); {
 		case tx.fence == AnyRevision:

@@ -60,7 +60,7 @@ func Retry(ctx context.Context, locks []string, run func() (conflict bool, err e
 // tryUpdate is one run of [Set.Update]. After a conflict, nothing was written.
 func (s Set) tryUpdate(ctx context.Context, fn func(txs *Txs) error) (conflict bool, err error) {
 	txs := newTxs(s[0].core.Space, s.locks())
-	txs.source = func(gets ...clientv3.Op) (Response, error) { return s.read(ctx, "read records", gets...) }
+	txs.source = func(gets ...clientv3.Op) (response, error) { return s.read(ctx, "read records", gets...) }
 	txs.byRecord = s[0].delegate == nil
 	if conflict, err := txs.run(fn); conflict || err != nil || txs.changes == 0 {
 		return conflict, err
@@ -85,7 +85,7 @@ func (e *RefusedError) Error() string { return e.Err.Error() }
 // write, so the caller submits the deletions of the claims, and then calls Wait.
 type FinalUpdate struct {
 	set    Set
-	req    Request
+	req    request
 	write  *journal.Write
 	commit session.Commit
 }
@@ -93,7 +93,7 @@ type FinalUpdate struct {
 // SubmitFinal runs fn once with owned handles, and submits its changes. The update is nil if nothing was submitted.
 func (s Set) SubmitFinal(ctx context.Context, fn func(txs *Txs) error) (_ *FinalUpdate, conflict bool, err error) {
 	txs := newTxs(s[0].core.Space, s.locks())
-	txs.source = func(gets ...clientv3.Op) (Response, error) { return s.fetch(ctx, "read records", gets...) }
+	txs.source = func(gets ...clientv3.Op) (response, error) { return s.fetch(ctx, "read records", gets...) }
 	txs.byRecord = true
 	if conflict, err = txs.run(fn); err != nil && txs.refused {
 		return nil, false, &RefusedError{err}
@@ -165,8 +165,8 @@ func UpdateUnlocked(ctx, caller context.Context, s *session.Session, locks []str
 		fences = append(fences, clientv3.OpGet(c.Space.Fence(lock)))
 	}
 	txs := newTxs(c.Space, locks)
-	txs.source = func(gets ...clientv3.Op) (Response, error) {
-		resp, err := sendRead(ctx, c, Request{Op: op, Locks: locks, If: txs.free(c.Space), Then: slices.Concat(gets, fences)})
+	txs.source = func(gets ...clientv3.Op) (response, error) {
+		resp, err := sendRead(ctx, c, request{Op: op, Locks: locks, If: txs.free(c.Space), Then: slices.Concat(gets, fences)})
 		for i := range locks {
 			resp.Succeeded = resp.Succeeded && resp.first(len(gets)+i) != nil
 		}
@@ -183,7 +183,7 @@ func UpdateUnlocked(ctx, caller context.Context, s *session.Session, locks []str
 		return conflict, err
 	}
 
-	req := Request{Op: op, Locks: locks, If: txs.free(c.Space)}
+	req := request{Op: op, Locks: locks, If: txs.free(c.Space)}
 	closed := string(keys.Closed(fencing.Token(txs.revision)))
 	for _, tx := range txs.all {
 		fence := c.Space.Fence(tx.lock)

@@ -76,7 +76,7 @@ func PurposeOf(holders []Claim) Purpose {
 	if len(holders) == 0 {
 		return ""
 	}
-	return holders[0].Purpose
+	return PurposeIn(holders[0].Labels)
 }
 
 // Rule decides which claims in a queue are holders. The holders are always the oldest claims. The

@@ -26,11 +26,11 @@ func isStored(m Mode) bool { return m == Exclusive || m == Shared }
 // part of a deadlock. A lock has the purpose of its first holder. The purpose is not verified, and grants no rights.
 type Purpose string
 
-// PurposeLabel is the reserved label in which a request states its purpose. It is not stored as a label.
-const PurposeLabel = "fencelock/purpose"
+// purposeLabel is the label in which a claim states its purpose.
+const purposeLabel = "fencelock/purpose"
 
-// Labels returns the labels of a request with this purpose.
-func (p Purpose) Labels() map[string]string { return map[string]string{PurposeLabel: string(p)} }
+// Labels returns the labels of a claim with this purpose.
+func (p Purpose) Labels() map[string]string { return map[string]string{purposeLabel: string(p)} }
 
 // These are the purposes.
 const (
@@ -39,9 +39,12 @@ const (
 	Partition Purpose = "partition" // the holder is the worker that has the partition
 )
 
-// Valid reports whether p is one of the purposes, or "".
-func (p Purpose) Valid() bool {
-	return p == "" || p == Election || p == Workers || p == Partition
+// PurposeIn returns the purpose that a claim's labels state, or "" if they state none that is known.
+func PurposeIn(labels map[string]string) Purpose {
+	if p := Purpose(labels[purposeLabel]); p == Election || p == Workers || p == Partition {
+		return p
+	}
+	return ""
 }
 
 // KindHold is the kind of a claim with a remote session of its own: anyone who has the sequencer
@@ -56,12 +59,9 @@ type ClaimValue struct {
 	Kind   string            `json:"kind,omitempty"`   // KindHold, or "" for a session's claim
 	Reason string            `json:"reason,omitempty"` // why a hold was taken, for people
 	Since  time.Time         `json:"since,omitzero"`   // when it was put, by the owner's clock
-	Labels map[string]string `json:"labels,omitempty"` // chosen by the owner; they mean nothing to fencelock
+	Labels map[string]string `json:"labels,omitempty"` // chosen by the owner; see also [Purpose]
 	Value  []byte            `json:"value,omitzero"`   // for others to read, such as a leader's address
 	Seal   string            `json:"seal,omitempty"`   // where the session writes its seal, see SealAt
-
-	// Purpose says what the claim is for. It is empty for an ordinary lock.
-	Purpose Purpose `json:"purpose,omitempty"`
 
 	// Limits are the limits that the holder says it enforces.
 	Limits
@@ -106,9 +106,6 @@ func DecodeClaim(value []byte) ClaimValue {
 	}
 	if v.Kind != KindHold {
 		v.Kind, v.Reason = "", ""
-	}
-	if !v.Purpose.Valid() {
-		v.Purpose = ""
 	}
 	if v.Limits.Check() != nil {
 		v.Limits = Limits{}

@@ -39,14 +39,14 @@ func TestUncheckedHolders(t *testing.T) {
 
 // Leaders with candidates and the workers of partitions are not contended. Names sort by number.
 func TestSections(t *testing.T) {
-	candidates := []diagnose.Claim{{Lease: 1, Purpose: keys.Election}}
-	partition := []diagnose.Claim{{Lease: 1, Purpose: keys.Partition}}
+	candidates := []diagnose.Claim{{Lease: 1, Labels: keys.Election.Labels()}}
+	partition := []diagnose.Claim{{Lease: 1, Labels: keys.Partition.Labels()}}
 	plain := []diagnose.Claim{{Lease: 2}}
 	var s snapshot
 	s.setLocks(t.Context(), []diagnose.Lock{
 		{Name: "mail/10", Holders: partition},
 		{Name: "mail/2", Holders: partition, Waiters: partition},
-		{Name: "mail/workers", Holders: []diagnose.Claim{{Lease: 1, Purpose: keys.Workers, Mode: "shared"}}},
+		{Name: "mail/workers", Holders: []diagnose.Claim{{Lease: 1, Labels: keys.Workers.Labels(), Mode: "shared"}}},
 		{Name: "leader", Holders: candidates, Waiters: candidates},
 		{Name: "orders/2", Holders: plain, Waiters: plain},
 	})

@@ -104,7 +104,7 @@ func (s *fixture) put(queue, owner string, ago time.Duration, labels map[string]
 	v := keys.ClaimValue{Owner: owner, Mode: keys.Exclusive, Since: time.Now().Add(-ago), Labels: labels}
 	if value != "" {
 		v.Value = []byte(value)
-		v.Purpose = keys.Election
+		v.Labels = keys.Election.Labels()
 	}
 	key := keys.ClaimIn(queue, int64(lease), len(queue))
 	require.NoError(s, second(s.etcd.Put(context.WithoutCancel(s.Context()), key, v.Encode(), clientv3.WithLease(lease))))
