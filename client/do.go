@@ -88,7 +88,7 @@ func (l *holder) explainStale(ctx context.Context, err error) error {
 		return err
 	}
 	info, unknown := l.session.client.Inspect(ctx, stale.Guard)
-	if unknown != nil || int64(stale.Highest)-1 <= info.Revision { // a floor can be the next token
+	if unknown != nil || int64(stale.Highest)-1 <= info.Revision { // a fence that was raised to the next token can still be passed
 		return err
 	}
 	return fmt.Errorf("lock %q: %w: it is at %v, and the cluster's tokens at %d. "+

@@ -58,10 +58,10 @@ func (o Options) request(mode keys.Mode, names ...string) request {
 type request struct {
 	names   []string // one, or several to be held together, sorted
 	mode    keys.Mode
-	permits int           // of a semaphore
+	permits int           // how many the semaphore has
 	try     bool          // do not wait
 	maxWait time.Duration // 0: until the context ends
-	limits  keys.Limits   // of the holder
+	limits  keys.Limits   // on holding the lock
 	labels  map[string]string
 	value   []byte
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/session"
 )
 
-// Request is an etcd transaction on the keys of some locks.
+// request is an etcd transaction on the keys of some locks.
 type request struct {
 	Op         string // describes it in errors, as in `get "balance" of accounts/42#7`
 	Locks      []string
@@ -36,7 +36,7 @@ func (r *request) add(part request) {
 	r.Else = append(r.Else, part.Else...)
 }
 
-// Response is the result of a [Request].
+// response is the result of a request.
 type response struct {
 	Succeeded bool             // the compares held
 	Revision  int64            // of the store at that time
