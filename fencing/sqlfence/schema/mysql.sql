@@ -121,7 +121,8 @@ BEGIN
 
         IF (lock_token > 0 AND LENGTH(lock_name) <= 255 AND receipts IS NOT NULL AND entering IS NOT NULL
             AND lock_text NOT REGEXP '[#[:cntrl:]]|(^|/)(@|[.]|[.][.]){0,1}(/|$)') IS NOT TRUE THEN
-            SIGNAL SQLSTATE 'FL004' SET MESSAGE_TEXT = 'fencelock FL004: want the name of a lock and a token above 0';
+            SIGNAL SQLSTATE 'FL004' SET MESSAGE_TEXT =
+                'fencelock FL004: want a token above 0 and a name of up to 255 bytes, with no #, control character or part "", ., .. or @';
         END IF;
 
         SET innodb_lock_wait_timeout = evict_after;
@@ -130,7 +131,7 @@ BEGIN
         SELECT token, passes, predecessor INTO highest, passed, earlier FROM fencelock_fence WHERE guard = lock_name FOR UPDATE;
         IF highest > lock_token THEN
             SET message = CONCAT('fencelock FL001: token ', lock_token, ' is stale: the fence is at ', highest,
-                '. New plain etcd, or wrong clocks?');
+                '. Has the source of tokens restarted?');
             SIGNAL SQLSTATE 'FL001' SET MESSAGE_TEXT = message;
         END IF;
 
@@ -144,7 +145,7 @@ BEGIN
             SELECT COALESCE(MAX(token), 0) INTO lowest_in_snapshot FROM fencelock_floor WHERE LEFT(lock_name, LENGTH(prefix)) = prefix;
             IF lock_token < lowest THEN
                 SET message = CONCAT('fencelock FL002: token ', lock_token, ' is stale: the floor is at ', lowest,
-                    '. New plain etcd, or wrong clocks?');
+                    '. Has the source of tokens restarted?');
                 SIGNAL SQLSTATE 'FL002' SET MESSAGE_TEXT = message;
             END IF;
             SET earlier = CONCAT('floor.', lowest); -- whoever has passed before has been pruned, which has changed the floor
@@ -217,6 +218,54 @@ BEGIN
         SIGNAL SQLSTATE 'FL003' SET MESSAGE_TEXT =
             'fencelock FL003: the transaction that passed the fence has ended. Roll back and restart the transaction.';
     END IF;
+END;
+
+-- fencelock_next_token is for holders of a lock that has no tokens of its own. It raises the fence to a new token, commits, and only
+-- then selects that token. Tokens follow the clock, in milliseconds, so that they do not repeat after a restore. They stay below 10^15,
+-- and those of a cluster are above.
+CREATE OR REPLACE PROCEDURE fencelock_next_token(lock_name TEXT CHARACTER SET utf8mb4) SQL SECURITY INVOKER
+BEGIN
+    DECLARE issued VARBINARY(128);
+    DECLARE drawn BIGINT;
+    DECLARE tries INT DEFAULT 0;
+    DECLARE EXIT HANDLER FOR 1568
+        SIGNAL SQLSTATE '2D000' SET MESSAGE_TEXT = 'fencelock: fencelock_next_token commits, so call it outside a transaction';
+
+    REPEAT
+        SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; -- fails inside the caller's transaction, which the next line would commit
+        START TRANSACTION;
+        BEGIN
+            DECLARE EXIT HANDLER FOR SQLSTATE '40001'
+            BEGIN
+                ROLLBACK;
+                SET drawn = NULL, tries = tries + 1;
+                IF tries = 10 THEN
+                    RESIGNAL;
+                END IF;
+            END;
+            DECLARE EXIT HANDLER FOR SQLSTATE 'FL001', SQLSTATE 'FL002'
+            BEGIN
+                ROLLBACK;
+                SIGNAL SQLSTATE 'FL009' SET MESSAGE_TEXT =
+                    'fencelock FL009: this lock has moved to the tokens of a cluster. Take it from that cluster, or use another name.';
+            END;
+            DECLARE EXIT HANDLER FOR SQLEXCEPTION
+            BEGIN
+                ROLLBACK;
+                RESIGNAL;
+            END;
+
+            -- The new token is not known until the row is locked. The highest possible one stands in for it, and evicts any holder.
+            CALL fencelock_admit(lock_name, 999999999999999, '', FALSE, issued);
+            -- The predecessor has the token of the previous pass, or else the floor.
+            SELECT GREATEST(CAST(SUBSTRING_INDEX(REPLACE(predecessor, 'floor.', ''), '.', 1) AS SIGNED) + 1,
+                TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(3)) DIV 1000)
+            INTO drawn FROM fencelock_fence WHERE guard = CAST(lock_name AS BINARY) FOR UPDATE;
+            UPDATE fencelock_fence SET token = drawn WHERE guard = CAST(lock_name AS BINARY);
+            COMMIT;
+            SELECT drawn AS token;
+        END;
+    UNTIL drawn IS NOT NULL END REPEAT;
 END;
 
 -- fencelock_need_innodb comes before the triggers that protect a table. Other engines keep a write that a trigger has refused.

@@ -119,8 +119,8 @@ CREATE OR REPLACE FUNCTION fencelock.advance(lock_name text, lock_token bigint, 
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
 DECLARE
     evict_after CONSTANT interval := '1 second'; -- how long an older holder may keep a newer one waiting
-    cure CONSTANT text := 'Take the lock again. If new holders are refused too, either a new cluster has started '
-        'below old tokens, because it is a plain etcd or clocks are wrong (see --token-floor), '
+    cure CONSTANT text := 'Take the lock again. If new holders are refused too, either the source of the tokens has restarted '
+        'below old ones (a new plain etcd, a cluster with wrong clocks: see --token-floor, or another lock''s counter), '
         'or that number was never issued (see "fencelock sql --help").';
     own_timeout CONSTANT text := current_setting('lock_timeout');
     lock_limit CONSTANT interval := nullif(own_timeout, '0');
@@ -140,7 +140,8 @@ BEGIN
     IF (lock_token > 0 AND octet_length(lock_name) <= 255 AND receipts IS NOT NULL
         AND lock_name COLLATE "C" !~ '[#[:cntrl:]]|(^|/)(|@|[.]|[.][.])(/|$)') IS NOT TRUE THEN
         RAISE SQLSTATE 'FL004' USING MESSAGE = concat('fencelock FL004: want the name of a lock and a token above 0, got ',
-            quote_nullable(left(lock_name, 60)), ' and ', quote_nullable(lock_token));
+            quote_nullable(left(lock_name, 60)), ' and ', quote_nullable(lock_token),
+            '. A name has up to 255 bytes, no # or control character, and no part between slashes that is empty, ".", ".." or "@".');
     END IF;
     IF secret IS NULL THEN
         RAISE SQLSTATE 'FL007' USING MESSAGE = 'fencelock FL007: the fence cannot see its own rows. Install its newest version.';
@@ -296,6 +297,28 @@ BEGIN
     IF NOT FOUND THEN
         RAISE SQLSTATE 'FL004' USING MESSAGE = 'fencelock FL004: want at least one lock';
     END IF;
+END $$;
+
+-- next_token is for holders of a lock that has no tokens of its own. It raises the fence to a new token, commits, and only then
+-- returns that token. Tokens follow the clock, in milliseconds, so that they do not repeat after a restore. They stay below 10^15,
+-- and those of a cluster are above.
+CREATE OR REPLACE PROCEDURE fencelock.next_token(lock_name text, INOUT token bigint DEFAULT NULL) LANGUAGE plpgsql AS $$
+BEGIN
+    COMMIT; -- fails inside the caller's transaction, whose rollback would undo the pass
+    SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+    SET LOCAL search_path = pg_catalog, pg_temp; -- a procedure that commits cannot have a SET clause
+    BEGIN
+        -- The new token is not known until the row is locked. The highest possible one stands in for it, and evicts any holder.
+        PERFORM fencelock.advance(lock_name, 999999999999999);
+    EXCEPTION WHEN SQLSTATE 'FL001' OR SQLSTATE 'FL002' THEN
+        RAISE SQLSTATE 'FL009' USING MESSAGE = concat('fencelock FL009: lock ', quote_literal(lock_name),
+            ' has moved to the tokens of a cluster, by a pass or a prune. Take the lock from that cluster, or use another name.');
+    END;
+    -- The predecessor has the token of the previous pass, or else the floor.
+    UPDATE fencelock.fence AS fence SET token = greatest(split_part(replace(predecessor, 'floor.', ''), '.', 1)::bigint + 1,
+        floor(extract(epoch FROM clock_timestamp()) * 1000))
+    WHERE guard = lock_name RETURNING fence.token INTO token;
+    COMMIT;
 END $$;
 
 -- passed returns the token with which this transaction has passed the fence, or NULL.
@@ -469,7 +492,7 @@ DECLARE
     named_for_bypass CONSTANT regrole[] := '{}';
     tables CONSTANT regclass[] := ARRAY['fencelock.installation', 'fencelock.fence', 'fencelock.floor', 'fencelock.holder'];
     for_holders CONSTANT regproc[] := ARRAY['fencelock.advance', 'fencelock.advance_all', 'fencelock.check', 'fencelock.passed',
-        'fencelock.digest', 'fencelock.evict', 'fencelock.terminate_as_login', 'fencelock.is_holder',
+        'fencelock.digest', 'fencelock.evict', 'fencelock.terminate_as_login', 'fencelock.is_holder', 'fencelock.next_token',
         'fencelock.protect', 'fencelock.guard_row', 'fencelock.missing_column'];
     for_owner CONSTANT regproc[] := ARRAY['fencelock.prune', 'fencelock.bypass',
         'fencelock.refuse_autocommit', 'fencelock.refuse_strangers'];
@@ -492,7 +515,7 @@ BEGIN
         SELECT 'TABLE ' || oid::regclass AS object, grantee FROM pg_class, aclexplode(relacl)
         WHERE oid = ANY (tables) AND grantee <> relowner
         UNION
-        SELECT 'FUNCTION ' || oid::regprocedure, grantee FROM pg_proc, aclexplode(coalesce(proacl, acldefault('f', proowner)))
+        SELECT 'ROUTINE ' || oid::regprocedure, grantee FROM pg_proc, aclexplode(coalesce(proacl, acldefault('f', proowner)))
         WHERE oid = ANY (for_holders || for_owner) AND grantee <> proowner
     LOOP
         EXECUTE format('REVOKE ALL ON %s FROM %s CASCADE', privilege.object,
@@ -506,7 +529,7 @@ BEGIN
         EXECUTE format('GRANT SELECT, INSERT, UPDATE ON fencelock.fence TO %s', holder);
         EXECUTE format('GRANT SELECT, INSERT ON fencelock.installation TO %s', holder);
         EXECUTE format('GRANT SELECT ON fencelock.floor, fencelock.holder TO %s', holder);
-        EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO %s', array_to_string(for_holders, ', '), holder);
+        EXECUTE format('GRANT EXECUTE ON ROUTINE %s TO %s', array_to_string(for_holders, ', '), holder);
         IF bypasses THEN
             EXECUTE format('GRANT UPDATE (bypass) ON fencelock.installation TO %s', holder);
             EXECUTE format('GRANT EXECUTE ON FUNCTION fencelock.bypass TO %s', holder);

@@ -36,7 +36,8 @@ CREATE VIEW fencelock_pass (lock_name, lock_token, receipts, entering) AS SELECT
 -- or if a pass that it has seen commit is gone.
 CREATE TRIGGER fencelock_pass INSTEAD OF INSERT ON fencelock_pass
 BEGIN
-    SELECT RAISE(ABORT, 'fencelock FL004: want the name of a lock and a token above 0')
+    SELECT RAISE(ABORT,
+        'fencelock FL004: want a token above 0 and a name of up to 255 bytes, with no #, control character or part "", ., .. or @')
     WHERE (CAST(NEW.lock_token AS INTEGER) > 0 AND CAST(NEW.lock_token AS INTEGER) || '' = NEW.lock_token || ''
         AND typeof(NEW.lock_name) = 'text' AND length(CAST(NEW.lock_name AS BLOB)) <= 255
         AND NEW.lock_name NOT GLOB '*[#' || char(1) || '-' || char(31, 127) || ']*'
@@ -48,11 +49,11 @@ BEGIN
     SELECT RAISE(ABORT, 'fencelock FL007: the fence cannot see its own rows. Install its newest version.')
     WHERE NOT EXISTS (SELECT 1 FROM fencelock_installation WHERE version = 1);
 
-    SELECT RAISE(ABORT, 'fencelock FL001: the token is stale. Take the lock again. New plain etcd, or wrong clocks?')
+    SELECT RAISE(ABORT, 'fencelock FL001: the token is stale. Take the lock again. Has the source of tokens restarted?')
     FROM fencelock_fence WHERE guard = NEW.lock_name AND token > CAST(NEW.lock_token AS INTEGER);
 
     SELECT RAISE(ABORT,
-        'fencelock FL002: the token is below the floor. Take the lock again. New plain etcd, or wrong clocks?')
+        'fencelock FL002: the token is below the floor. Take the lock again. Has the source of tokens restarted?')
     FROM fencelock_floor
     WHERE substr(NEW.lock_name, 1, length(prefix)) = prefix AND token > CAST(NEW.lock_token AS INTEGER)
         AND NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = NEW.lock_name);
