@@ -526,6 +526,11 @@ components:
     Session:
       additionalProperties: false
       properties:
+        claims:
+          description: On renewal, the sequencers of its holders and waiters.
+          items:
+            type: string
+          type: array
         cluster:
           description: The cluster's ID, returned on opening. A new or restored cluster has a different ID.
           type: string
@@ -1337,7 +1342,9 @@ paths:
   /v1/locks/{lock}:
     delete:
       description: |-
-        Identify the lock in one of three ways: by its Fencing-Token, by its hold- session, or by repeating the session, request, shared and limit parameters that you acquired it with in an open session. If the acquire request is still waiting, it fails with a 409.
+        Identify a hold by its Fencing-Token or by its hold- session. Identify a lock in an open session by repeating the session, request, shared and limit parameters that you acquired it with. If the acquire request is still waiting, it fails with a 409.
+
+        In an open session, also send the Fencing-Token to learn whether the lock was held until now: 204 if it was, 409 if it was broken, and 410 if the session has ended. The claim is gone in each case. A retry gets the same response while the session lasts, except that it gets a 409 if the store is full.
 
         Without a Fencing-Token, the response is 204 whether or not the acquire request had arrived, and a wrong name or mode is not always detected. In an open session, a duplicate acquire request that arrives after the release has no effect. With a hold- session, the duplicate can take the lock until its ttl expires.
       operationId: release
@@ -1591,17 +1598,17 @@ paths:
             maximum: 60
             minimum: 1
             type: integer
-        - description: Seconds to wait if the lock is held.
+        - description: Seconds to wait if the lock is held, such as 30 or 0.2.
           explode: false
           in: query
           name: wait
           schema:
             default: 0
-            description: Seconds to wait if the lock is held.
-            format: int64
+            description: Seconds to wait if the lock is held, such as 30 or 0.2.
+            format: double
             maximum: 60
             minimum: 0
-            type: integer
+            type: number
         - description: A name to show as the owner. Defaults to the user, or the address of the caller.
           explode: false
           in: query
@@ -2331,6 +2338,7 @@ paths:
           description: Service Unavailable
       summary: End a session, and release its locks
     put:
+      description: The response lists the claims that the session still has. A lock that you held before you sent the request is lost if its sequencer is not among them. To find out who broke it, verify it. If the claims could not be read in time, the field is absent, and the session is renewed all the same.
       operationId: renew-session
       parameters:
         - description: The ID returned when the session was opened.

@@ -140,7 +140,7 @@ func marks() []patch.Mark {
 	in("internal/engine/remote/failure.go")
 	at("remote: a waiter's claim is gone", "failure = r.whyGone(ctx)")
 	in("internal/engine/remote/session.go")
-	at("remote: a session is closed with claims", "for some := range slices.Chunk(deletes, deletesPerTxn) {")
+	at("remote: a session is closed with claims", "for some := range slices.Chunk(deletes, claimsPerTxn) {")
 
 	// The store.
 	in("internal/engine/kvstore/fence.go")

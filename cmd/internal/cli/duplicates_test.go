@@ -298,7 +298,7 @@ func duplicateRemoteSession(d duplicated) {
 	d.http(423, "POST "+request+"129&wait=1", "", "")
 	d.Want("lock/a:60s lock/a:60s")
 	d.http(204, "DELETE "+request+"129", "", "")
-	d.http(204, "DELETE /v1/locks/a", seq, "")
+	d.http(204, "DELETE "+request+"1", seq, "")
 	d.Want("")
 	d.http(200, "POST "+request+"257&shared=true", "", "")
 	d.http(200, "POST "+request+"3&shared=true", "", "")

@@ -182,9 +182,12 @@ const verifyDescription = "Returns 204 for a current holder, whether it took the
 	"Returns 409 for a waiter or a former holder. The sequencer of a shared lock ends in /shared, and that of a permit in /permit. " +
 	"The answer may already be out of date when it arrives, so use a fence, not this request, to protect data."
 
-const releaseDescription = "Identify the lock in one of three ways: by its Fencing-Token, by its hold- session, or by repeating " +
-	"the session, request, shared and limit parameters that you acquired it with in an open session. " +
+const releaseDescription = "Identify a hold by its Fencing-Token or by its hold- session. Identify a lock in an open session " +
+	"by repeating the session, request, shared and limit parameters that you acquired it with. " +
 	"If the acquire request is still waiting, it fails with a 409.\n\n" +
+	"In an open session, also send the Fencing-Token to learn whether the lock was held until now: 204 if it was, 409 if it was broken, " +
+	"and 410 if the session has ended. The claim is gone in each case. A retry gets the same response while the session lasts, " +
+	"except that it gets a 409 if the store is full.\n\n" +
 	"Without a Fencing-Token, the response is 204 whether or not the acquire request had arrived, and a wrong name or mode is not " +
 	"always detected. In an open session, a duplicate acquire request that arrives after the release has no effect. " +
 	"With a hold- session, the duplicate can take the lock until its ttl expires."
@@ -194,6 +197,10 @@ const sessionDescription = "A session is extended only by renewing it. Threads m
 	"If authentication is enabled, pass a prefix that the user was granted, or the name of one of the user's locks. " +
 	"In that case, also keep each session below about 100 locks. For every new lock, etcd checks the user's permission " +
 	"for all locks in the session, which slows down the whole cluster."
+
+const renewSessionDescription = "The response lists the claims that the session still has. A lock that you held before you sent " +
+	"the request is lost if its sequencer is not among them. To find out who broke it, verify it. " +
+	"If the claims could not be read in time, the field is absent, and the session is renewed all the same."
 
 const writeDescription = "With a Fence-Revision header, the request is applied only if nothing has been written since that revision, " +
 	"so a delayed duplicate has no effect. Without the header, a proxy that retries the request can undo a later write."
@@ -245,6 +252,7 @@ func (a *API) routes(cfg Config) http.Handler {
 	locks.Delete.Description = releaseDescription
 	a.doc.Paths["/v1/verify/{lock...}"].Get.Description = verifyDescription
 	a.doc.Paths["/v1/sessions"].Post.Description = sessionDescription
+	a.doc.Paths["/v1/sessions/{session}"].Put.Description = renewSessionDescription
 	describeEvents(a.doc)
 	a.doc.Paths["/v1/history"].Get.Description = historyDescription
 	a.doc.Paths["/v1/tick"].Get.Description = tickDescription

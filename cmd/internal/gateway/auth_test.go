@@ -216,7 +216,7 @@ func TestHistoryNamesTheCaller(t *testing.T) {
 	s := ann.open("ttl=60&prefix=ann/")
 	ann.take("ann/a", s.request(1))
 	ann.want(204, "DELETE /v1/locks/ann/a?"+s.request(1), "")
-	root.want(204, "DELETE /v1/locks/ann/a", "", ann.take("ann/a", s.request(2)))
+	root.want(204, "DELETE /v1/locks/ann/a", "", ann.take("ann/a", "ttl=60"))
 	ann.want(204, "DELETE /v1/locks/ann/a", "", root.take("ann/a", "ttl=60"))
 	ann.take("ann/a", s.request(3))
 	ann.want(204, "DELETE "+s.path(), "")

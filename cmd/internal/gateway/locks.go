@@ -78,7 +78,7 @@ type acquireInput struct {
 	LockPath
 	Claimed
 	TTL    int64    `query:"ttl" minimum:"1" maximum:"60" doc:"Seconds until the lock expires, unless it is renewed. Default 15."`
-	Wait   int64    `query:"wait" default:"0" minimum:"0" maximum:"60" doc:"Seconds to wait if the lock is held."`
+	Wait   float64  `query:"wait" default:"0" minimum:"0" maximum:"60" doc:"Seconds to wait if the lock is held, such as 30 or 0.2."`
 	Owner  string   `query:"owner" maxLength:"255" doc:"A name to show as the owner. Defaults to the user, or the address of the caller."`
 	Reason string   `query:"reason" maxLength:"255" doc:"Why the lock is taken. Shown to anyone who inspects it."`
 	Labels []string `query:"labels" maxItems:"20" doc:"Labels to show with the claim, as comma-separated key=value pairs."`
@@ -155,7 +155,10 @@ func (a *API) acquire(ctx context.Context, in *acquireInput) (*holdOutput, error
 	if r.Limits, err = in.limits(); err != nil {
 		return nil, err
 	}
-	r.Wait = time.Duration(in.Wait) * time.Second
+	if math.IsNaN(in.Wait) { // it passes the schema's minimum and maximum
+		return nil, newProblem(http.StatusBadRequest, "invalid-query", "wait is a number of seconds")
+	}
+	r.Wait = time.Duration(math.Ceil(in.Wait * float64(time.Second))) // only 0 is a try
 	r.Owner, r.Reason, r.Labels = cmp.Or(in.Owner, who.user, who.address), in.Reason, map[string]string{}
 	for _, label := range in.Labels {
 		key, value, ok := strings.Cut(label, "=")
@@ -235,6 +238,13 @@ func (a *API) release(ctx context.Context, in *releaseInput) (*struct{}, error) 
 		r, err := in.request(ctx, in.Lock)
 		if err != nil {
 			return nil, err
+		}
+		if in.Token != "" && !r.IsHold() {
+			ref, err := in.ref(in.Lock)
+			if err != nil {
+				return nil, err
+			}
+			r.Granted = ref.Token
 		}
 		return nil, remote.Cancel(ctx, a.core, r)
 	}

@@ -23,6 +23,8 @@ type session struct {
 	TTL int64  `json:"ttl" doc:"Seconds until the session and its locks expire, counted from when the request was sent."`
 
 	Cluster string `json:"cluster,omitempty" doc:"The cluster's ID, returned on opening. A new or restored cluster has a different ID."`
+
+	Claims []string `json:"claims,omitzero" nullable:"false" required:"false" doc:"On renewal, the sequencers of its holders and waiters."`
 }
 
 type sessionOutput struct {
@@ -47,8 +49,15 @@ func (a *API) openSession(ctx context.Context, in *openSessionInput) (*sessionOu
 }
 
 func (a *API) renewSession(ctx context.Context, in *sessionInput) (*sessionOutput, error) {
-	ttl, err := remote.RenewSession(ctx, a.core, sessionOf(ctx, in.ID))
-	return newSessionOutput(in.ID, ttl), err
+	renewal, err := remote.RenewSession(ctx, a.core, sessionOf(ctx, in.ID))
+	out := newSessionOutput(in.ID, renewal.TTL)
+	if renewal.Claims != nil {
+		out.Body.Claims = make([]string, len(renewal.Claims))
+		for i, claim := range renewal.Claims {
+			out.Body.Claims[i] = claim.String()
+		}
+	}
+	return out, err
 }
 
 func (a *API) closeSession(ctx context.Context, in *sessionInput) (*struct{}, error) {

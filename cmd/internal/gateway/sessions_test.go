@@ -1,7 +1,10 @@
 package gateway_test
 
 import (
+	"encoding/json"
 	"fmt"
+	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,6 +16,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -30,6 +34,92 @@ func (s session) path() string { return "/v1/sessions/" + string(s) }
 // request returns the query of a request in the session.
 func (s session) request(n int) string { return fmt.Sprintf("session=%s&request=%d", s, n) }
 
+// wantClaims renews a session, and checks that it lists the sequencers in the given headers.
+func (a api) wantClaims(s session, headers ...string) {
+	a.t.Helper()
+	r := a.want(200, "PUT "+s.path(), "")
+	var renewal struct{ Claims []string }
+	require.NoError(a.t, json.Unmarshal([]byte(r.body), &renewal))
+	var want []string
+	for _, header := range headers {
+		want = append(want, strings.TrimPrefix(header, "Fencing-Token: "))
+	}
+	slices.Sort(want)
+	slices.Sort(renewal.Claims)
+	if renewal.Claims == nil || !slices.Equal(renewal.Claims, want) {
+		a.t.Errorf("renewal: got %s, want the claims %q", r.body, want)
+	}
+}
+
+// breakLock breaks the claim whose sequencer is in a header.
+func (a api) breakLock(header string) {
+	a.t.Helper()
+	id, err := remote.ParseID(strings.TrimPrefix(header, "Fencing-Token: "))
+	require.NoError(a.t, err)
+	a.want(200, fmt.Sprintf("POST /v1/break/%s?token=%v&semaphore=%t&reason=stuck", id.Lock, id.Token, id.Mode == keys.Permit), "")
+}
+
+func TestRenewalListsClaims(t *testing.T) {
+	members := oneMember(t)
+	a := serve(t, members.Endpoints()...)
+	s := a.open("ttl=60")
+	a.wantClaims(s)
+
+	// Somebody else attaches a claim to the session's lease.
+	lease, err := strconv.ParseInt(string(s), 16, 64)
+	require.NoError(t, err)
+	_, err = members.Client(t).Put(t.Context(), "fencelock/lock/foreign/@/1-0", "", clientv3.WithLease(clientv3.LeaseID(lease)))
+	require.NoError(t, err)
+	a.take("other", a.open("ttl=60").request(1))
+
+	held := []string{a.take("a", s.request(1)), a.take("b", s.request(2)+"&shared=true"), a.take("b", s.request(3)+"&limit=2")}
+	for n := 4; n < 140; n++ { // more than the lanes, and more than one transaction reads
+		held = append(held, a.take(fmt.Sprint("many/", n), s.request(n)))
+	}
+	a.wantClaims(s, held...)
+	a.breakLock(held[0])
+	a.want(204, "DELETE /v1/locks/b?"+s.request(2), "")
+	a.wantClaims(s, held[2:]...)
+}
+
+func TestReleaseSaysWhetherTheLockWasHeld(t *testing.T) {
+	a := serve(t, oneMember(t).Endpoints()...)
+	for _, mode := range []string{"", "&shared=true", "&limit=2"} {
+		for _, overtaken := range []bool{false, true} {
+			s := a.open("ttl=60")
+			first, second := s.request(1)+mode, s.request(2)+mode
+			held, broken := a.take("a", first), a.take("b", second)
+			if overtaken {
+				a.want(204, "DELETE /v1/locks/c?"+s.request(1+128), "")
+				a.want(204, "DELETE /v1/locks/c?"+s.request(2+128), "")
+			}
+			a.breakLock(broken)
+			for range 2 {
+				a.want(204, "DELETE /v1/locks/a?"+first, "", held)
+				if r := a.want(409, "DELETE /v1/locks/b?"+second, "", broken); !strings.Contains(r.text("break"), "stuck") {
+					t.Errorf("got %s, want the reason for the break", r.body)
+				}
+			}
+			a.want(409, "GET /v1/verify/a", "", held)
+			a.want(204, "DELETE /v1/locks/b?"+second, "")
+			a.want(204, "DELETE "+s.path(), "")
+			a.want(410, "DELETE /v1/locks/a?"+first, "", held)
+		}
+	}
+}
+
+func TestWaitTakesFractions(t *testing.T) {
+	a := serve(t, oneMember(t).Endpoints()...)
+	a.take("a", "ttl=60")
+	began := time.Now()
+	a.want(423, "POST /v1/locks/a?wait=0.2", "")
+	if took := time.Since(began); took < 200*time.Millisecond {
+		t.Errorf("waited for %v, want 200ms", took)
+	}
+	a.want(400, "POST /v1/locks/a?wait=NaN", "")
+	a.want(422, "POST /v1/locks/a?wait=-0.2", "")
+}
+
 func TestSessionOnAnyMember(t *testing.T) {
 	members := oneMember(t)
 	a, b := serve(t, members.Endpoints()...), serve(t, members.Endpoints()...)
@@ -42,8 +132,9 @@ func TestSessionOnAnyMember(t *testing.T) {
 	if r := a.want(400, "PUT /v1/locks/a?ttl=5", "", held); !strings.Contains(r.text("detail"), "renew the session") {
 		t.Errorf("a renewal of the lock: got %s, want the advice to renew the session", r.body)
 	}
-	a.want(204, "DELETE /v1/locks/a", "", held)
-	b.want(409, "DELETE /v1/locks/a", "", held)
+	a.want(400, "DELETE /v1/locks/a", "", held)
+	a.want(204, "DELETE /v1/locks/a?"+s.request(1), "", held)
+	b.want(409, "GET /v1/verify/a", "", held)
 	if r := b.want(200, "PUT "+s.path(), ""); r.text("ttl") != "60" {
 		t.Errorf("renewal: got %s, want a ttl of 60", r.body)
 	}
@@ -54,7 +145,7 @@ func TestSessionOnAnyMember(t *testing.T) {
 	permit := a.take("s", s.request(4)+"&limit=1")
 	a.want(423, "POST /v1/locks/s?limit=1&"+s.request(5), "")
 	a.want(409, "POST /v1/locks/s?limit=2&"+s.request(6), "")
-	a.want(204, "DELETE /v1/locks/s", "", permit)
+	a.want(204, "DELETE /v1/locks/s?limit=1&"+s.request(4), "", permit)
 	a.take("s", s.request(7)+"&limit=1")
 
 	b.want(204, "DELETE "+s.path(), "")
@@ -83,7 +174,7 @@ func TestSessionParameters(t *testing.T) {
 func TestSessionRequestsAreUsedOnce(t *testing.T) {
 	a := serve(t, oneMember(t).Endpoints()...)
 	s := a.open("ttl=60")
-	a.want(204, "DELETE /v1/locks/a", "", a.take("a", s.request(5)))
+	a.want(204, "DELETE /v1/locks/a?"+s.request(5), "", a.take("a", s.request(5)))
 	a.want(204, "DELETE /v1/locks/a?"+s.request(4), "") // before it has arrived
 	held := a.take("a", s.request(3))
 	a.want(423, "POST /v1/locks/a?"+s.request(2), "")
@@ -100,7 +191,7 @@ func TestSessionRequestsAreUsedOnce(t *testing.T) {
 	}
 	held = a.take("a", s.request(3+256))
 	a.want(204, "DELETE /v1/locks/a?"+s.request(3), "") // late, and its key is in use again
-	a.want(204, "DELETE /v1/locks/a", "", held)
+	a.want(204, "GET /v1/verify/a", "", held)
 }
 
 func TestSessionWaiterKeepsItsPlace(t *testing.T) {
@@ -116,7 +207,7 @@ func TestSessionWaiterKeepsItsPlace(t *testing.T) {
 	second := a.polling(t.Context(), "POST /v1/locks/a?wait=20&"+s.request(2))
 	awaitClaims(t, c, "a", 3)
 
-	a.want(204, "DELETE /v1/locks/a", "", held)
+	a.want(204, "DELETE /v1/locks/a?"+s.request(1), "", held)
 	a.take("a", s.request(1+128))
 	a.want(204, "DELETE /v1/locks/a?"+s.request(1+128), "")
 	if r := receive(t, second); r.status != 200 {
@@ -135,7 +226,8 @@ func TestSessionSharedByCallersStaysSmall(t *testing.T) {
 		lock := fmt.Sprint("/v1/locks/", i%len(holders))
 		callers.Go(func() {
 			for range 25 {
-				r := receive(t, a.polling(t.Context(), "POST "+lock+"?wait=20&"+s.request(int(numbers.Add(1)))))
+				request := lock + "?" + s.request(int(numbers.Add(1)))
+				r := receive(t, a.polling(t.Context(), "POST "+request+"&wait=20"))
 				if r.status == 409 { // overtaken
 					continue
 				}
@@ -145,7 +237,7 @@ func TestSessionSharedByCallersStaysSmall(t *testing.T) {
 				// The work is a renewal, since all rounds together can outlast the TTL on a slow disk.
 				receive(t, a.polling(t.Context(), "PUT "+s.path()))
 				holders[i%len(holders)].Add(-1)
-				receive(t, a.polling(t.Context(), "DELETE "+lock, "Fencing-Token: "+r.header.Get("Fencing-Token")))
+				receive(t, a.polling(t.Context(), "DELETE "+request))
 			}
 		})
 	}
@@ -173,13 +265,14 @@ func TestSessionBelongsToItsUser(t *testing.T) {
 	s := ann.open("ttl=60&prefix=ann/")
 	held := ann.take("ann/a", s.request(1))
 	ann.want(403, "POST /v1/locks/other?"+s.request(2), "")
+	ann.wantClaims(s, held)
 	for _, what := range []string{
 		"PUT " + s.path(), "DELETE " + s.path(), "POST /v1/locks/ann/b?" + s.request(2), "DELETE /v1/locks/ann/a?" + s.request(1),
 	} {
 		bob.want(410, what, "")
 	}
 	bob.want(400, "PUT /v1/locks/ann/a", "", held)
-	ann.want(204, "DELETE /v1/locks/ann/a", "", held)
+	ann.want(204, "DELETE /v1/locks/ann/a?"+s.request(1), "", held)
 	ann.want(200, "PUT "+s.path(), "")
 
 	bobs := bob.open("ttl=60&prefix=ann/")
@@ -241,7 +334,7 @@ func TestEventsOfASession(t *testing.T) {
 		s := a.open("ttl=60&prefix=" + prefix)
 		held := a.take("in/a", s.request(1))
 		a.want(423, "POST /v1/locks/in/a?"+s.request(2), "")
-		a.want(204, "DELETE /v1/locks/in/a", "", held)
+		a.want(204, "DELETE /v1/locks/in/a?"+s.request(1), "", held)
 		want("released", "in/a")
 
 		_, token, _ := strings.Cut(a.take("in/b", s.request(3)), "#")
@@ -272,8 +365,8 @@ func TestOneRenewalKeepsAllLocks(t *testing.T) {
 		return a.send("POST /v1/locks/clock", "").status == 200
 	})
 	renew()
-	a.want(204, "DELETE /v1/locks/a", "", first)
-	a.want(204, "DELETE /v1/locks/b", "", second)
+	a.want(204, "GET /v1/verify/a", "", first)
+	a.want(204, "GET /v1/verify/b", "", second)
 }
 
 func TestSessionInAFullStore(t *testing.T) {
@@ -281,16 +374,18 @@ func TestSessionInAFullStore(t *testing.T) {
 	a := serve(t, member.Endpoints()...)
 	s := a.open("ttl=60")
 	held := a.take("a", s.request(1))
-	a.take("b", s.request(2))
-	a.take("c", s.request(3))
+	kept := a.take("b", s.request(2))
+	broken := a.take("c", s.request(3))
 	for i := 0; a.send(fmt.Sprintf("PUT /v1/kv/a?key=%d", i), strings.Repeat("x", 512<<10), held).status == 204; i++ {
 	}
 	a.want(507, "POST /v1/sessions", "")
 	a.want(507, "POST /v1/locks/d?"+s.request(4), "")
 	a.want(507, "DELETE /v1/locks/d?"+s.request(4), "") // its number cannot be used up
 	a.want(200, "PUT "+s.path(), "")
-	a.want(204, "DELETE /v1/locks/a", "", held)
-	a.want(204, "DELETE /v1/locks/b?"+s.request(2), "")
+	a.want(204, "DELETE /v1/locks/a?"+s.request(1), "", held)
+	a.breakLock(broken)
+	a.want(409, "DELETE /v1/locks/c?"+s.request(3), "", broken)
+	a.wantClaims(s, kept)
 	a.want(204, "DELETE "+s.path(), "")
 	if r := a.want(200, "GET /v1/locks", ""); strings.Contains(r.body, "holders") {
 		t.Errorf("got %s, want no locks", r.body)

@@ -36,12 +36,12 @@ func (claim storedClaim) put(moving bool, lease clientv3.OpOption) clientv3.Op {
 	return clientv3.OpPut(claim.Key, claim.Encode(), lease)
 }
 
-// checkIsRemote refuses the claim of a process's session: only that process may renew or release it.
+// checkIsHold refuses the claim of a process or of an open session, which its sequencer can neither renew nor release.
 // The error is not ErrNotHeld, since the claim may well hold.
-func (claim storedClaim) checkIsRemote() error {
-	if claim.Kind != keys.KindHold && claim.Request <= 0 {
-		return fmt.Errorf("%w: token %v of %q belongs to a session, which renews and releases it itself",
-			fencing.ErrMalformed, claim.Token, claim.Lock)
+func (claim storedClaim) checkIsHold() error {
+	if claim.Kind != keys.KindHold {
+		return fmt.Errorf("%w: token %v of %q belongs to a session: its owner has to renew the session or release the lock, "+
+			"and others can only break it", fencing.ErrMalformed, claim.Token, claim.Lock)
 	}
 	return nil
 }
@@ -101,7 +101,7 @@ func findAndDelete(ctx context.Context, c *core.Core, q queue.Queue, read client
 	if err != nil {
 		return err
 	}
-	if err := claim.checkIsRemote(); err != nil {
+	if err := claim.checkIsHold(); err != nil {
 		return err
 	}
 	return deleteClaim(ctx, c, q, claim)

@@ -44,6 +44,9 @@
 //  5. A session belongs to its user, because etcd's rights alone would admit all users of a prefix. Every call
 //     compares <seal>/user, which also fails once the user's rights are withdrawn. Among holds, the same name
 //     leads to a different key for each user.
+//  6. While a session is open, its claims end only by its own release or by a break, which leaves a record. So a
+//     release that finds neither the claim nor such a record is a duplicate, and reports success too. A break in
+//     a full store leaves no record, so there a missing claim counts as broken.
 //
 // # Time
 //

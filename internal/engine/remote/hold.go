@@ -15,8 +15,8 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// Hold is a claim that has been acquired. Anyone who has its ID can release it through any client, and can
-// renew it unless it belongs to an open session.
+// Hold is a claim that has been acquired. Anyone who has its ID can renew and release it through any client,
+// unless it belongs to an open session.
 type Hold struct {
 	ID
 	TTL time.Duration // 0 in an open session

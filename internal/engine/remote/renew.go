@@ -12,11 +12,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/engine/queue"
-	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // renewHold renews a claim that holds, and returns its TTL. A lease's TTL cannot change, so to get a
@@ -34,11 +32,8 @@ func renewHold(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (tim
 		if err != nil {
 			return 0, err
 		}
-		if err := claim.checkIsRemote(); err != nil {
+		if err := claim.checkIsHold(); err != nil {
 			return 0, err
-		}
-		if claim.Kind != keys.KindHold {
-			return 0, fmt.Errorf("%w: token %v of %q belongs to a session: renew the session instead", fencing.ErrMalformed, token, q.Lock)
 		}
 		current, err := lease.Of(c.Conn, c.Clock, claim.Lease).Renew(ctx)
 		if errors.Is(err, lease.ErrGone) {

@@ -62,6 +62,9 @@ type Request struct {
 
 	// Limits are displayed with the claim. The caller enforces them, by breaking its own claim.
 	Limits keys.Limits
+
+	// Granted is the token that a request in an open session was granted, or 0. Only [Cancel] uses it.
+	Granted fencing.Token
 }
 
 // IsHold reports whether the request opens a session of its own.
@@ -329,6 +332,8 @@ func (r *request) read(ctx context.Context) (requestState, error) {
 // Cancel is like [Release], for a request that names its session. It is not an error if the request has no claim. In an open session, the
 // request can never put a claim afterwards. A hold request that is still in flight can, and that claim lasts for its TTL.
 //
+// If req.Granted is set, Cancel returns ErrNotHeld if the claim was broken. A repeated call gets the same result.
+//
 // A hold is canceled in all modes, because nothing records its mode, so a wrong mode could not be detected.
 func Cancel(ctx context.Context, c *core.Core, req Request) error {
 	asked := cmp.Or(req.Mode, keys.Exclusive)
@@ -370,11 +375,15 @@ func (r *request) cancel(ctx context.Context) error {
 	release := r.session.ifOpen(clientv3.OpDelete(r.key), touchSeal(r.session.seal))
 	release.If = append(release.If, clientv3.Compare(clientv3.Value(r.laneKey()), "=", r.laneValue(r.key)))
 	resp, err := c.Conn.Write(ctx, op, release)
+	full := errors.Is(err, rpctypes.ErrNoSpace)
 	switch {
-	case err == nil && resp.Succeeded:
-		return nil
-	case err != nil && !errors.Is(err, rpctypes.ErrNoSpace):
+	case err != nil && !full:
 		return err
+	case err == nil && resp.Succeeded:
+		if resp.Responses[0].GetResponseDeleteRange().GetDeleted() == 0 {
+			return r.checkNotBroken(ctx, full)
+		}
+		return nil
 	}
 
 	// Read before raising the lane: a full store refuses that, and it is not needed once the request has arrived.
@@ -389,5 +398,27 @@ func (r *request) cancel(ctx context.Context) error {
 		return fmt.Errorf("%w: request %d was not for %v: cancel it with the name, and the mode or limit, that it had",
 			fencing.ErrInvalidName, r.Number, r.queue)
 	}
+	if state.claim.Token == 0 {
+		return r.checkNotBroken(ctx, full)
+	}
 	return deleteClaim(ctx, c, r.queue, state.claim)
+}
+
+// checkNotBroken returns ErrNotHeld if a granted claim, which is gone, was not released by a duplicate of this call.
+func (r *request) checkNotBroken(ctx context.Context, storeIsFull bool) error {
+	if r.Granted == 0 {
+		return nil
+	}
+	record := clientv3.OpGet(r.core.Space.Break(r.Name, r.queue.Mode == keys.Permit, r.Granted))
+	resp, err := r.core.Conn.Read(ctx, "read whether it was broken", conn.Txn{Then: []clientv3.Op{record}})
+	if err != nil {
+		return err
+	}
+	if broken := keys.Broken(r.Name, r.Granted, queue.First(resp, 0).GetValue()); broken != nil {
+		return fmt.Errorf("%w: %v: %w", fencing.ErrNotHeld, r.queue, broken)
+	}
+	if storeIsFull {
+		return fmt.Errorf("%w: the claim on %v is gone, and a full store does not record who broke it", fencing.ErrNotHeld, r.queue)
+	}
+	return nil
 }

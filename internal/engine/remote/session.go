@@ -12,17 +12,19 @@ import (
 	"strings"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/lease"
+	"github.com/fencelock/fencelock/internal/engine/queue"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// deletesPerTxn is how many claims CloseSession deletes at once. etcd allows 128 operations in a transaction.
-const deletesPerTxn = 100
+// claimsPerTxn is how many claims are read or deleted at once. etcd allows 128 operations in a transaction.
+const claimsPerTxn = 100
 
 // Session names a remote session, and says who is calling.
 type Session struct {
@@ -62,25 +64,88 @@ func OpenSession(ctx context.Context, c *core.Core, user, prefix string, ttl tim
 	return Session{ID: id, User: user, Cluster: granted.Cluster}, granted.TTL, nil
 }
 
-// RenewSession extends a session and all its claims, and returns its TTL. It returns ErrLost if the session has
-// ended, or is another user's.
-func RenewSession(ctx context.Context, c *core.Core, named Session) (time.Duration, error) {
-	return core.WhileOpen(ctx, c, func(ctx context.Context) (time.Duration, error) {
+// Renewal is the result of [RenewSession].
+type Renewal struct {
+	TTL time.Duration
+
+	// Claims lists the session's holders and waiters, and is nil if they could not be read in time. A claim that was
+	// granted before the call began and is not listed has ended.
+	Claims []ID
+}
+
+// RenewSession extends a session and all its claims. It returns ErrLost if the session has ended, or is another user's.
+func RenewSession(ctx context.Context, c *core.Core, named Session) (Renewal, error) {
+	return core.WhileOpen(ctx, c, func(ctx context.Context) (Renewal, error) {
 		ctx, cancel := c.Conn.WithTimeout(ctx)
 		defer cancel()
-		s, err := findSession(ctx, c, named)
+		s, term, err := findSession(ctx, c, named)
 		if err != nil {
-			return 0, err
+			return Renewal{}, err
 		}
 		renewed, err := s.lease.Renew(ctx)
 		switch {
 		case errors.Is(err, lease.ErrGone):
-			return 0, errNoSession
+			return Renewal{}, errNoSession
 		case err != nil:
-			return 0, c.Conn.ReadError(ctx, "renew the session", err)
+			return Renewal{}, c.Conn.ReadError(ctx, "renew the session", err)
 		}
-		return renewed.TTL, nil
+
+		// The caller needs the renewal more than the list, and must not wait long for it.
+		ctx, cancel = context.WithTimeout(ctx, min(renewed.TTL/10, time.Second))
+		defer cancel()
+		return Renewal{TTL: renewed.TTL, Claims: listClaims(ctx, c, s, term)}, nil
 	})
+}
+
+// listClaims returns the claims of a session, or nil if it cannot tell.
+//
+// The leader knows which keys are attached to the lease, but does not ask a quorum. So its answer counts only if it is from
+// term or a later one: a deposed leader would omit new claims. A linearizable read then finds which of those keys still exist.
+func listClaims(ctx context.Context, c *core.Core, s session, term uint64) []ID {
+	state, err := s.lease.State(ctx)
+	if err != nil || state.GetRaftTerm() < term || len(state.Keys) == 0 { // an open session has at least its seal
+		return nil
+	}
+	var reads []clientv3.Op
+	for _, key := range claimKeys(c, state.Keys) {
+		if keys.NamesLease(key, int64(s.lease.ID)) { // others can attach their own claims to the lease
+			reads = append(reads, clientv3.OpGet(key))
+		}
+	}
+	claims := []ID{}
+	for some := range slices.Chunk(reads, claimsPerTxn) {
+		resp, err := c.Conn.Read(ctx, "read its claims", conn.Txn{Then: some})
+		if err != nil {
+			return nil
+		}
+		for i := range some {
+			if kv := queue.First(resp, i); kv != nil {
+				claims = append(claims, idOf(c, kv))
+			}
+		}
+	}
+	return claims
+}
+
+// claimKeys returns the claims among the keys of a lease.
+func claimKeys(c *core.Core, attached [][]byte) (claims []string) {
+	for _, key := range attached {
+		if typ := c.Space.Parse(string(key)).Type; typ == keys.ClaimKey || typ == keys.PermitKey {
+			claims = append(claims, string(key))
+		}
+	}
+	return claims
+}
+
+// idOf returns the ID of a stored claim.
+func idOf(c *core.Core, kv *mvccpb.KeyValue) ID {
+	key := c.Space.Parse(string(kv.Key))
+	claim := keys.ClaimOf(key.Name, kv)
+	id := ID{fencing.Sequencer{Lock: claim.Lock, Token: claim.Token}, claim.Mode}
+	if key.Type == keys.PermitKey {
+		id.Mode = keys.Permit
+	}
+	return id
 }
 
 // CloseSession releases all of a session's claims and ends the session. It keeps trying for up to the request
@@ -90,7 +155,7 @@ func CloseSession(ctx context.Context, c *core.Core, named Session) error {
 	return c.WhileOpen(ctx, func(ctx context.Context) error {
 		ctx, cancel := c.Conn.WithTimeout(context.WithoutCancel(ctx))
 		defer cancel()
-		s, err := findSession(ctx, c, named)
+		s, _, err := findSession(ctx, c, named)
 		if err != nil {
 			return err
 		}
@@ -110,12 +175,10 @@ func releaseAll(ctx context.Context, c *core.Core, s session) {
 		return
 	}
 	var deletes []clientv3.Op
-	for _, key := range state.Keys {
-		if typ := c.Space.Parse(string(key)).Type; typ == keys.ClaimKey || typ == keys.PermitKey {
-			deletes = append(deletes, clientv3.OpDelete(string(key)))
-		}
+	for _, key := range claimKeys(c, state.Keys) {
+		deletes = append(deletes, clientv3.OpDelete(key))
 	}
-	for some := range slices.Chunk(deletes, deletesPerTxn) {
+	for some := range slices.Chunk(deletes, claimsPerTxn) {
 		if _, err := c.Conn.Write(ctx, "release its locks", conn.Txn{Then: append(some, touchSeal(s.seal))}); err != nil {
 			return
 		}
@@ -159,17 +222,20 @@ func parseSession(c *core.Core, named Session) (session, error) {
 	return s, nil
 }
 
-// findSession returns a session if it exists, and belongs to the caller.
-func findSession(ctx context.Context, c *core.Core, named Session) (session, error) {
+// findSession returns a session if it exists and belongs to the caller, and the Raft term in which a quorum confirmed that.
+func findSession(ctx context.Context, c *core.Core, named Session) (_ session, term uint64, _ error) {
 	s, err := parseSession(c, named)
 	if err != nil {
-		return session{}, err
+		return session{}, 0, err
 	}
 	resp, err := c.Conn.Read(ctx, "read the session", s.ifOpen(clientv3.OpGet(s.userKey())))
-	if err == nil && !resp.Succeeded {
-		err = errNoSession
+	if err != nil {
+		return session{}, 0, err
 	}
-	return s, err
+	if !resp.Succeeded {
+		return session{}, 0, errNoSession
+	}
+	return s, resp.Header.GetRaftTerm(), nil
 }
 
 func (s session) userKey() string { return s.seal + keys.SealUserSuffix }

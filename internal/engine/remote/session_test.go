@@ -74,7 +74,7 @@ func TestDuplicatesOfATryAgree(t *testing.T) {
 			if want := acquired(t, duplicate); got != want {
 				t.Errorf("got %v, want %v like its duplicate", got, want)
 			}
-			require.NoError(t, remote.Release(bounded(t), core.Of(direct), got.ID))
+			require.NoError(t, remote.Cancel(bounded(t), core.Of(direct), req))
 		})
 	}
 }
@@ -85,10 +85,19 @@ func TestCostOfALockInASession(t *testing.T) {
 	faults.Deny("LeaseGrant")
 	sent := faults.Set(grpcfault.All, grpcfault.Any, grpcfault.Pass)
 	req := remote.Request{Name: "a", Session: s, Number: 1}
-	must(remote.Acquire(bounded(t), core.Of(faulty), req))(t)
+	req.Granted = must(remote.Acquire(bounded(t), core.Of(faulty), req))(t).Token
 	require.NoError(t, remote.Cancel(bounded(t), core.Of(faulty), req))
 	if got := len(sent.Taken()); got != 2 {
 		t.Errorf("lock and unlock took %d transactions, want 2", got)
+	}
+}
+
+func TestRenewalSucceedsWithoutItsList(t *testing.T) {
+	var faults grpcfault.Injector
+	s, _, faulty := openSession(t, &faults)
+	faults.Deny("LeaseTimeToLive")
+	if got := must(remote.RenewSession(bounded(t), core.Of(faulty), s))(t); got.TTL != time.Minute || got.Claims != nil {
+		t.Errorf("got %#v, want a TTL of a minute and no list", got)
 	}
 }
 
@@ -100,7 +109,7 @@ func TestEndsOfLocksInASession(t *testing.T) {
 	for n := range int64(22) { // more than the ranges over one key that a member admits in a request
 		holds = append(holds, must(remote.Acquire(ctx, core.Of(c), remote.Request{Name: fmt.Sprint("a/", n), Session: s, Number: n + 1}))(t))
 	}
-	require.NoError(t, remote.Release(ctx, core.Of(c), holds[0].ID))
+	require.NoError(t, remote.Cancel(ctx, core.Of(c), remote.Request{Name: holds[0].Lock, Session: s, Number: 1}))
 	require.NoError(t, breaks.Break(ctx, core.Of(c), breaks.Request{Name: holds[1].Lock, Token: holds[1].Token}))
 	must(c.Etcd().Revoke(ctx, clientv3.LeaseID(queueOf(t, c.Etcd(), holds[2].Lock)[0].Lease)))(t)
 

@@ -144,16 +144,16 @@ func (d doors) withAcquireCommand(t *testing.T, name string) func(remote.ID) {
 
 func (d doors) overHTTP(query string, inSession bool) taker {
 	return func(t *testing.T, name string) func(remote.ID) {
-		path := "locks/" + name + "?wait=60" + query
+		path := "locks/" + name + "?" + query
 		if inSession {
 			var opened struct{ Session string }
 			require.NoError(t, json.Unmarshal(d.send(t.Context(), "POST", "sessions?ttl=60", "").Body.Bytes(), &opened))
 			path += "&request=1&session=" + opened.Session
 		}
 		return inBackground(func() *httptest.ResponseRecorder {
-			return d.send(t.Context(), "POST", path, "")
+			return d.send(t.Context(), "POST", path+"&wait=60", "")
 		}, func(granted *httptest.ResponseRecorder, _ remote.ID) {
-			if got := d.send(t.Context(), "DELETE", "locks/"+name, granted.Header().Get("Fencing-Token")); got.Code != http.StatusNoContent {
+			if got := d.send(t.Context(), "DELETE", path, granted.Header().Get("Fencing-Token")); got.Code != http.StatusNoContent {
 				t.Fatalf("release after %s: got %d %s, want 204", granted.Body, got.Code, got.Body)
 			}
 		})
