@@ -1,0 +1,149 @@
+package io.github.fencelock;
+
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.LongSupplier;
+import org.jspecify.annotations.Nullable;
+
+/** A numbered request for a lock. Once it has been sent, it may hold the lock until it is withdrawn or its session ends. */
+final class Claim {
+    private static final long POLL_MILLIS = 4000; // which is about what a hung member costs a waiter
+    private static final long BUSY_MILLIS = 1000; // the backoff after a member has refused to let another request wait
+
+    final Session session;
+    final String name;
+    private final long number;
+    private final AtomicBoolean gone = new AtomicBoolean(); // the cluster is known not to have the claim
+    private volatile boolean accepted; // a member has granted or queued it
+    private volatile @Nullable String sequencer; // once it is granted
+
+    Claim(Session session, String name, long number) {
+        this.session = session;
+        this.name = name;
+        this.number = number;
+    }
+
+    /**
+     * Waits for the lock until waitLeft runs out, and for a member's answer until answerLeft does. Returns null if this
+     * claim has ended and another one is needed. Unless it returns a lock, it withdraws the claim.
+     */
+    @Nullable
+    HeldLock acquire(String owner, LockOptions options, LongSupplier waitLeft, LongSupplier answerLeft)
+            throws InterruptedException {
+        Request request = request("POST").with("owner", owner);
+        request.waitMillis = () -> Math.min(waitLeft.getAsLong(), POLL_MILLIS);
+        if (options.maxSilenceMillis > 0) {
+            request.with("max_silence", Request.seconds(options.maxSilenceMillis));
+        }
+        if (options.maxDurationMillis > 0) {
+            request.with("max_duration", Request.seconds(options.maxDurationMillis));
+        }
+        HeldLock lock = null;
+        try {
+            lock = poll(request, options, waitLeft, answerLeft);
+            return lock;
+        } catch (UnavailableException e) {
+            if (answerLeft.getAsLong() > 0) {
+                return null; // the session has ended first
+            }
+            throw e;
+        } finally {
+            if (lock == null) {
+                releaseInBackground(0);
+            }
+        }
+    }
+
+    private @Nullable HeldLock poll(
+            Request request, LockOptions options, LongSupplier waitLeft, LongSupplier answerLeft)
+            throws InterruptedException {
+        while (true) {
+            Response response = session.cluster.send(request, session.within(answerLeft));
+            if (response.status() == 200) {
+                accepted = true;
+                HeldLock lock = new HeldLock(this, Long.parseLong(response.field("token")), options);
+                sequencer = lock.sequencer();
+                session.held.add(lock);
+                return session.millisLeft() > 0 ? lock : null; // never hand out a lock that may have expired
+            } else if (response.is("gone")) {
+                session.end("its session has expired, or someone has ended it");
+                return null;
+            } else if (response.is("not-held")) {
+                return null; // it was overtaken, or broken while it waited
+            } else if (response.is("waiting")) {
+                Thread.sleep(Math.max(Math.min(waitLeft.getAsLong(), BUSY_MILLIS), 0));
+            } else if (!response.is("locked")) {
+                throw response.error();
+            } else if (options.waitMillis == 0 && request.unanswered == 0) {
+                forget(); // a refused try leaves nothing behind
+                throw response.error();
+            } else {
+                accepted = true;
+                if (waitLeft.getAsLong() <= 0) {
+                    release();
+                    throw response.error();
+                }
+            }
+        }
+    }
+
+    /**
+     * Releases the lock or leaves the queue, and returns a member's confirmation. If there is none after a few seconds, it
+     * returns null and continues in the background.
+     */
+    @Nullable
+    Response release() {
+        try {
+            return delete(Moment.countdown(Cluster.ANSWER_MILLIS));
+        } finally {
+            releaseInBackground(0);
+        }
+    }
+
+    /** Retries until a member has confirmed the release, or the session has ended. */
+    void releaseInBackground(long delayMillis) {
+        if (gone.get() || session.millisLeft() <= 0) {
+            return;
+        }
+        Runnable retry = () -> {
+            try {
+                delete(session::millisLeft);
+            } finally {
+                releaseInBackground(session.ttlMillis / 10);
+            }
+        };
+        session.cluster.threads.cleanup.schedule(retry, delayMillis, MILLISECONDS);
+    }
+
+    private @Nullable Response delete(LongSupplier millisLeft) {
+        Request request = request("DELETE");
+        if (sequencer != null) {
+            request.headers.put("Fencing-Token", sequencer); // with which the response says whether the lock was held
+        }
+        Response response;
+        try {
+            response = session.cluster.sendUninterruptibly(request, session.within(millisLeft));
+        } catch (UnavailableException e) {
+            return null;
+        }
+        // A request that was never accepted may have been refused for the same reason as its release.
+        boolean refusedToo = !accepted && (response.is("denied") || response.is("invalid-name"));
+        if (response.status() / 100 == 2 || response.is("not-held") || response.is("gone") || refusedToo) {
+            forget();
+            return response;
+        }
+        session.cluster.threads.warn("release " + name + ": " + response.detail() + "; retrying");
+        return null;
+    }
+
+    private void forget() {
+        if (!gone.getAndSet(true)) {
+            session.removeClaim();
+        }
+    }
+
+    private Request request(String method) {
+        return new Request(method, "locks/" + name).with("session", session.id).with("request", number);
+    }
+}

@@ -1,0 +1,20 @@
+package io.github.fencelock;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.IOException;
+import java.util.Base64;
+
+/** How the client logs in. */
+interface Credentials {
+    /** Returns the Authorization header. It is called for each attempt, and an exception fails only that attempt. */
+    String authorization() throws IOException;
+
+    static Credentials password(String user, String password) {
+        if (user.isEmpty() || user.contains(":") || password.isEmpty()) {
+            throw new IllegalArgumentException("a login needs a user name without a colon, and a password");
+        }
+        String header = "Basic " + Base64.getEncoder().encodeToString((user + ":" + password).getBytes(UTF_8));
+        return () -> header;
+    }
+}

@@ -1,0 +1,160 @@
+package io.github.fencelock;
+
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.LongSupplier;
+import org.jspecify.annotations.Nullable;
+
+/** A lock that is renewed until it is closed or lost. It belongs to no thread, and is not reentrant. */
+public final class HeldLock extends Holder implements AutoCloseable {
+    private static final long VERIFY_MILLIS = 2000; // short, because a known loss waits this long for its reason
+
+    private final Claim claim;
+    private final Cluster cluster;
+    private final Watchdog watchdog;
+    private final Records records = new Records(this);
+    private final CompletableFuture<Ending> ending = new CompletableFuture<>(); // the first one is final
+    private final AtomicBoolean closed = new AtomicBoolean();
+
+    private record Ending(String reason, boolean overdue) {}
+
+    HeldLock(Claim claim, long token, LockOptions options) {
+        super(claim.name, token);
+        this.claim = claim;
+        this.cluster = claim.session.cluster;
+        this.watchdog = new Watchdog(options);
+    }
+
+    /** Reports whether the lock is held, as far as this process knows. It sends no request. */
+    public boolean isHeld() {
+        String expired = claim.session.endReason();
+        String overdue = watchdog.overdue();
+        if (expired != null) {
+            lose(expired);
+        } else if (overdue != null) {
+            lose(new Ending(overdue, true));
+        }
+        return !ending.isDone();
+    }
+
+    @Override
+    public void check() {
+        if (!isHeld()) {
+            throw exception(ending.join());
+        }
+    }
+
+    @Override
+    public void progress() {
+        if (isHeld()) {
+            watchdog.advance();
+        }
+    }
+
+    /** Returns a stage that completes with the reason when the lock is lost or released. Its actions may block. */
+    public CompletionStage<String> ended() {
+        return ending.thenApplyAsync(Ending::reason, cluster.threads.pool);
+    }
+
+    /** Returns the records that the cluster keeps behind this lock. */
+    public Records records() {
+        return records;
+    }
+
+    /**
+     * Releases the lock, even on an interrupted thread. If no member answers within five seconds, the release continues in
+     * the background. Further calls do nothing.
+     *
+     * @throws LostAtEndException if the lock had been lost
+     */
+    @Override
+    public void close() {
+        LostException loss = release();
+        if (loss != null) {
+            throw new LostAtEndException("the work has ended, but " + loss.getMessage(), loss);
+        }
+    }
+
+    /** Releases the lock, and returns the loss if it was no longer held. */
+    @Nullable
+    LostException release() {
+        if (closed.getAndSet(true)) {
+            return null;
+        }
+        if (!isHeld() || !end(new Ending("it was released", false))) {
+            recordIfOverdue(); // the background may not have got to it, and the process may be about to exit
+            claim.release();
+            return exception(ending.join());
+        }
+        Response response = claim.release();
+        boolean lost = response != null && response.status() >= 400;
+        return lost ? exception(new Ending(response.detail(), false)) : null;
+    }
+
+    /** Sends a holder's request, or throws LostException if the lock has ended. */
+    Response send(Request request, long timeoutMillis) throws InterruptedException {
+        check();
+        LongSupplier left = Moment.countdown(timeoutMillis);
+        Response response;
+        try {
+            response = cluster.send(request, () -> isHeld() ? left.getAsLong() : 0);
+        } catch (UnavailableException e) {
+            check();
+            throw e;
+        }
+        if (response.is("not-held") || response.is("stale")) {
+            lose(response.detail());
+            check();
+        }
+        return response;
+    }
+
+    /** Ends the lock if a member says that it is no longer held. */
+    void verify() {
+        try {
+            send(new Request("GET", "verify", this), VERIFY_MILLIS);
+        } catch (InterruptedException | FencelockException e) {
+            // A loss has been recorded. Without an answer, the next renewal decides.
+        }
+    }
+
+    void lose(String reason) {
+        lose(new Ending(reason, false));
+    }
+
+    private void lose(Ending loss) {
+        if (end(loss)) {
+            cluster.threads.warn(exception(loss).getMessage());
+            cluster.threads.cleanup.execute(() -> {
+                recordIfOverdue();
+                claim.releaseInBackground(0);
+            });
+        }
+    }
+
+    private boolean end(Ending how) {
+        claim.session.held.remove(this);
+        return ending.complete(how);
+    }
+
+    /** Breaks an overdue lock, because a break records its reason and a release does not. */
+    private void recordIfOverdue() {
+        Ending how = ending.join();
+        if (!how.overdue) {
+            return;
+        }
+        Request request =
+                new Request("POST", "break/" + name()).with("token", token()).with("reason", how.reason);
+        try {
+            cluster.sendUninterruptibly(request, claim.session.within(Moment.countdown(Cluster.ANSWER_MILLIS)));
+        } catch (UnavailableException e) {
+            // The release follows in any case.
+        }
+    }
+
+    private LostException exception(Ending how) {
+        String message = "the lock " + name() + " is no longer held: " + how.reason;
+        return how.overdue ? new OverdueException(message) : new LostException(message);
+    }
+}

@@ -1,0 +1,56 @@
+package io.github.fencelock;
+
+import java.time.Duration;
+import java.util.concurrent.TimeUnit;
+
+/**
+ * How long to wait for a lock, and when to give it up because its work hangs. Instances are immutable.
+ *
+ * <p>At either limit, the lock counts as lost and goes to the next holder. <b>The work is not interrupted</b>, so whatever
+ * it does outside a fence can overlap with the next holder's work.
+ */
+public final class LockOptions {
+    private static final long MAX_MILLIS = 1_000_000_000_000L; // the highest limit that members accept: 31 years
+
+    final long waitMillis;
+    final long maxSilenceMillis; // 0 for no limit
+    final long maxDurationMillis; // 0 for no limit
+
+    private LockOptions(long waitMillis, long maxSilenceMillis, long maxDurationMillis) {
+        this.waitMillis = waitMillis;
+        this.maxSilenceMillis = maxSilenceMillis;
+        this.maxDurationMillis = maxDurationMillis;
+    }
+
+    /** Returns options that wait this long for the lock, and set no limits. A wait of zero tries once. */
+    public static LockOptions waitAtMost(Duration wait) {
+        if (wait.isNegative()) {
+            throw new IllegalArgumentException("the wait is " + wait + ": pass Duration.ZERO to try only once");
+        }
+        return new LockOptions(millis(wait), 0, 0);
+    }
+
+    /**
+     * Returns a copy that gives the lock up after this long without progress, which must be at least a second. Calls of
+     * {@link HeldLock#progress}, writes of records and commits of fenced transactions count as progress.
+     */
+    public LockOptions withMaxSilence(Duration limit) {
+        return new LockOptions(waitMillis, limitMillis(limit), maxDurationMillis);
+    }
+
+    /** Returns a copy that gives the lock up after it has been held for this long, which must be at least a second. */
+    public LockOptions withMaxDuration(Duration limit) {
+        return new LockOptions(waitMillis, maxSilenceMillis, limitMillis(limit));
+    }
+
+    private static long limitMillis(Duration limit) {
+        if (limit.toSeconds() < 1) {
+            throw new IllegalArgumentException("a limit must be at least a second, not " + limit);
+        }
+        return millis(limit);
+    }
+
+    private static long millis(Duration duration) {
+        return Math.min(TimeUnit.MILLISECONDS.convert(duration), MAX_MILLIS);
+    }
+}

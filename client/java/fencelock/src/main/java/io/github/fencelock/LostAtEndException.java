@@ -1,0 +1,21 @@
+package io.github.fencelock;
+
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The work ran to its end, but the lock had been lost by then. Whatever a fence has accepted stays.
+ *
+ * <p>This is not a {@link LostException}, so that a rule that retries those does not repeat finished work. Its cause is
+ * one, and says why the lock was lost.
+ */
+public final class LostAtEndException extends FencelockException {
+    /** Creates an exception without a cause. */
+    public LostAtEndException(String message) {
+        super(message);
+    }
+
+    /** Creates an exception with a cause. */
+    public LostAtEndException(String message, @Nullable Throwable cause) {
+        super(message, cause);
+    }
+}

@@ -1,0 +1,21 @@
+package io.github.fencelock;
+
+import java.util.function.LongSupplier;
+
+/** A point in time by two clocks. The package's comment explains why one is not enough. */
+record Moment(long nanos, long wallMillis) {
+    static Moment now() {
+        return new Moment(System.nanoTime(), System.currentTimeMillis());
+    }
+
+    /** Starts a countdown, which returns the milliseconds that are left. */
+    static LongSupplier countdown(long millis) {
+        Moment start = now();
+        return () -> millis - start.age();
+    }
+
+    /** Returns the milliseconds since this moment, by the clock that has advanced more. */
+    long age() {
+        return Math.max((System.nanoTime() - nanos) / 1_000_000, System.currentTimeMillis() - wallMillis);
+    }
+}

@@ -1,0 +1,61 @@
+package io.github.fencelock;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.math.BigDecimal;
+import java.net.URI;
+import java.net.URLEncoder;
+import java.net.http.HttpRequest;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.StringJoiner;
+import java.util.function.LongSupplier;
+
+/** A request to the HTTP API, and what has become of its attempts. One thread uses it at a time. */
+final class Request {
+    private final String method;
+    private final String path;
+    private final StringJoiner query = new StringJoiner("&");
+    final Map<String, String> headers = new HashMap<>();
+    byte[] body = {};
+    LongSupplier waitMillis = () -> 0; // how long a member may hold back its response to the next attempt
+    boolean urgent; // it does not queue behind this client's other requests
+    boolean anonymous; // it needs no login
+    int unanswered; // the attempts whose effect is unknown
+
+    /** The path is below /v1/, and not escaped. */
+    Request(String method, String path) {
+        this.method = method;
+        this.path = "/v1/" + escape(path).replace("%2F", "/");
+    }
+
+    /** Creates a request about a holder's lock, which carries its sequencer. */
+    Request(String method, String resource, Holder holder) {
+        this(method, resource + "/" + holder.name());
+        headers.put("Fencing-Token", holder.sequencer());
+    }
+
+    Request with(String parameter, Object value) {
+        query.add(parameter + "=" + escape(value.toString()));
+        return this;
+    }
+
+    HttpRequest.Builder to(URI member, long waitMillis) {
+        StringJoiner parameters =
+                new StringJoiner("&", "?", "").setEmptyValue("").merge(query);
+        if (waitMillis > 0) {
+            parameters.add("wait=" + seconds(waitMillis));
+        }
+        HttpRequest.Builder builder = HttpRequest.newBuilder(URI.create(member + path + parameters));
+        headers.forEach(builder::header);
+        return builder.method(method, HttpRequest.BodyPublishers.ofByteArray(body));
+    }
+
+    static String seconds(long millis) {
+        return BigDecimal.valueOf(millis, 3).stripTrailingZeros().toPlainString();
+    }
+
+    private static String escape(String text) {
+        return URLEncoder.encode(text, UTF_8).replace("+", "%20");
+    }
+}

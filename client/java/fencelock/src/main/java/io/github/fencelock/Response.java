@@ -1,0 +1,53 @@
+package io.github.fencelock;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import com.grack.nanojson.JsonObject;
+import com.grack.nanojson.JsonParser;
+import com.grack.nanojson.JsonParserException;
+import java.net.URI;
+import java.net.http.HttpResponse;
+
+/** A member's response, and when the attempt that got it was sent. */
+record Response(URI member, HttpResponse<byte[]> http, Moment sent) {
+    int status() {
+        return http.statusCode();
+    }
+
+    /** Returns the body as an object, which is empty if the body is something else, such as a proxy's error page. */
+    JsonObject json() {
+        try {
+            return JsonParser.object().from(new String(http.body(), UTF_8));
+        } catch (JsonParserException e) {
+            return new JsonObject();
+        }
+    }
+
+    /** Returns a field of a successful response, and throws the error of any other. */
+    String field(String name) {
+        Object value = status() == 200 ? json().get(name) : null;
+        if (value == null) {
+            throw error();
+        }
+        return value.toString();
+    }
+
+    /** Reports whether this is one of the API's own problems. A status alone may come from a proxy. */
+    boolean is(String problem) {
+        return status() >= 400 && json().getString("type", "").endsWith("#" + problem);
+    }
+
+    String detail() {
+        String detail = json().getString("detail");
+        return detail != null
+                ? detail
+                : "unexpected status %s: %.200s".formatted(status(), new String(http.body(), UTF_8).strip());
+    }
+
+    FencelockException error() {
+        if (is("locked")) {
+            return new LockedException(detail());
+        }
+        return is("login") || is("denied") ? new DeniedException(detail()) : new FencelockException(detail());
+    }
+}

@@ -1,0 +1,139 @@
+package io.github.fencelock;
+
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import java.util.List;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Future;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.LongSupplier;
+import org.jspecify.annotations.Nullable;
+
+/** One lease for many claims. It is renewed until it is lost, closed or idle, and never comes back. */
+final class Session {
+    private static final int MAX_CLAIMS =
+            100; // if there are users, etcd checks all claims of a session at each new one
+    private static final long TICK_MILLIS = 100; // sleeps are short, because they do not count a suspension
+
+    final Cluster cluster;
+    final String id;
+    final long ttlMillis;
+    final Set<HeldLock> held = ConcurrentHashMap.newKeySet();
+    private final AtomicLong numbers = new AtomicLong();
+    private final AtomicInteger claims = new AtomicInteger();
+    private final AtomicReference<@Nullable String> endReason = new AtomicReference<>();
+    private volatile Moment renewed; // when the last successful renewal was sent
+    private volatile Moment used = Moment.now();
+
+    Session(Cluster cluster, Response opened) {
+        this.cluster = cluster;
+        this.id = opened.field("session");
+        this.ttlMillis = Long.parseLong(opened.field("ttl")) * 1000;
+        this.renewed = opened.sent();
+    }
+
+    /** Returns how much longer the session is certain to last, and ends it if that time is up. */
+    long millisLeft() {
+        long left = ttlMillis - Math.max(ttlMillis / 10, 500) - renewed.age();
+        if (left <= 0) {
+            end("its session was not renewed in time, because the process was paused or no member has answered");
+        }
+        return endReason.get() == null ? left : 0;
+    }
+
+    /** Returns a countdown that also ends with the session. */
+    LongSupplier within(LongSupplier countdown) {
+        return () -> millisLeft() > 0 ? countdown.getAsLong() : 0;
+    }
+
+    /** Returns why the session has ended, or null if it is alive. */
+    @Nullable
+    String endReason() {
+        millisLeft();
+        return endReason.get();
+    }
+
+    void end(String reason) {
+        if (endReason.compareAndSet(null, reason)) {
+            held.forEach(lock -> lock.lose(reason));
+        }
+    }
+
+    /** Returns a new claim, or null if the session takes no more. */
+    @Nullable
+    Claim newClaim(String name) {
+        if (millisLeft() <= 0 || claims.getAndUpdate(n -> Math.min(n + 1, MAX_CLAIMS)) == MAX_CLAIMS) {
+            return null;
+        }
+        return new Claim(this, name, numbers.incrementAndGet());
+    }
+
+    boolean hasRoom() {
+        return millisLeft() > 0 && claims.get() < MAX_CLAIMS;
+    }
+
+    void removeClaim() {
+        used = Moment.now();
+        claims.decrementAndGet();
+    }
+
+    /** Renews the session until it ends. */
+    void keepAlive() {
+        // A renewal can block, so the timer watches the deadline and the limits for holders that do not ask.
+        Future<?> watch = cluster.threads.timer.scheduleWithFixedDelay(
+                () -> held.forEach(HeldLock::isHeld), TICK_MILLIS, TICK_MILLIS, MILLISECONDS);
+        try {
+            while (millisLeft() > 0) {
+                if (used.age() > ttlMillis && claims.compareAndSet(0, MAX_CLAIMS)) {
+                    close(Moment.countdown(Cluster.ANSWER_MILLIS));
+                } else if (renewed.age() >= ttlMillis / 3) {
+                    renew();
+                }
+                Thread.sleep(TICK_MILLIS);
+            }
+        } catch (InterruptedException | FencelockException e) {
+            cluster.threads.warn("renew the session: " + e.getMessage());
+        } finally {
+            end("its session is no longer renewed"); // whatever has ended this thread, the holders hear of it
+            watch.cancel(false);
+        }
+    }
+
+    private void renew() throws InterruptedException {
+        List<HeldLock> before = List.copyOf(held); // the response says nothing about locks that are granted later
+        Request request = new Request("PUT", "sessions/" + id);
+        request.urgent = true;
+        Response response = cluster.send(request, this::millisLeft);
+        List<Object> listed = response.json().getArray("claims");
+        if (response.is("gone")) {
+            end("its session has expired, or someone has ended it");
+        } else if (response.status() != 200) {
+            cluster.threads.warn("renew the session: " + response.detail());
+            Thread.sleep(ttlMillis / 10);
+        } else if (millisLeft() > 0) {
+            renewed = response.sent();
+            for (HeldLock lock : before) {
+                if (listed == null) { // the member could not read the claims in time
+                    cluster.threads.cleanup.execute(lock::verify);
+                } else if (!listed.contains(lock.sequencer())) {
+                    cluster.threads.pool.execute(() -> {
+                        lock.verify(); // which finds out who has broken it, and why
+                        lock.lose("someone has broken it");
+                    });
+                }
+            }
+        }
+    }
+
+    void close(LongSupplier millisLeft) {
+        end("the client was closed");
+        try {
+            cluster.sendUninterruptibly(new Request("DELETE", "sessions/" + id), millisLeft);
+        } catch (UnavailableException e) {
+            // The session expires.
+        }
+    }
+}

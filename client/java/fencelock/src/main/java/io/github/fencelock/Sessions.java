@@ -1,0 +1,107 @@
+package io.github.fencelock;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import java.nio.ByteBuffer;
+import java.nio.CharBuffer;
+import java.util.List;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.LongSupplier;
+import org.jspecify.annotations.Nullable;
+
+/** A client's sessions, which are opened as they are needed. */
+final class Sessions {
+    private static final int MAX_PREFIX_BYTES = 247;
+
+    private final Cluster cluster;
+    private final long ttlSeconds;
+    private final List<Session> open = new CopyOnWriteArrayList<>();
+    private final ReentrantLock opening = new ReentrantLock();
+    private volatile boolean closed;
+
+    Sessions(Cluster cluster, long ttlSeconds) {
+        this.cluster = cluster;
+        this.ttlSeconds = ttlSeconds;
+    }
+
+    Claim newClaim(String name, LongSupplier millisLeft) throws InterruptedException {
+        while (true) {
+            cluster.requireOne();
+            checkOpen();
+            Claim claim = claimInOpenSession(name);
+            if (claim != null) {
+                return claim;
+            }
+            if (!opening.tryLock(millisLeft.getAsLong(), MILLISECONDS)) {
+                throw new UnavailableException("no member has answered: check the endpoints and \"fencelock status\"");
+            }
+            try {
+                if (open.stream().noneMatch(Session::hasRoom)) {
+                    openSession(name, () -> closed ? 0 : millisLeft.getAsLong());
+                }
+            } catch (UnavailableException e) {
+                checkOpen();
+                throw e;
+            } finally {
+                opening.unlock();
+            }
+        }
+    }
+
+    private @Nullable Claim claimInOpenSession(String name) {
+        for (Session session : open) {
+            Claim claim = session.newClaim(name);
+            if (claim != null) {
+                return claim;
+            }
+        }
+        return null;
+    }
+
+    private void openSession(String name, LongSupplier millisLeft) throws InterruptedException {
+        Response response = cluster.send(new Request("POST", "sessions").with("ttl", ttlSeconds), millisLeft);
+        if (response.is("denied")) {
+            // Whoever may take a lock was granted a prefix of its name. The session can hold the user's other locks
+            // too.
+            Request request = new Request("POST", "sessions").with("ttl", ttlSeconds);
+            response = cluster.send(request.with("prefix", prefix(name)), millisLeft);
+        }
+        if (response.is("denied")) {
+            throw new DeniedException("the user may not take the lock " + name + ": see \"fencelock auth grant\"");
+        }
+        Session session = new Session(cluster, response);
+        cluster.note(response.member(), response.field("cluster"));
+        open.add(session);
+        cluster.threads.pool.execute(() -> {
+            try {
+                session.keepAlive();
+            } finally {
+                open.remove(session);
+            }
+        });
+    }
+
+    /** Returns as much of the name as a prefix may have. */
+    private static String prefix(String name) {
+        CharBuffer characters = CharBuffer.wrap(name);
+        UTF_8.newEncoder().encode(characters, ByteBuffer.allocate(MAX_PREFIX_BYTES), true);
+        return name.substring(0, characters.position());
+    }
+
+    void checkOpen() {
+        if (closed) {
+            throw new IllegalStateException("the client is closed: create a new one");
+        }
+    }
+
+    void close() {
+        closed = true;
+        List<Session> alive =
+                open.stream().filter(session -> session.millisLeft() > 0).toList();
+        alive.forEach(session -> session.end("the client was closed")); // all holders hear of it before any request
+        LongSupplier millisLeft = Moment.countdown(Cluster.ANSWER_MILLIS);
+        alive.forEach(session -> session.close(millisLeft));
+    }
+}

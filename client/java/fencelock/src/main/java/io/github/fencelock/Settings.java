@@ -1,0 +1,129 @@
+package io.github.fencelock;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.URI;
+import java.net.URLDecoder;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.function.Supplier;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+import javax.net.ssl.SSLContext;
+import org.jspecify.annotations.Nullable;
+
+/** How to reach a cluster. No message repeats a URL, which may contain a password. */
+record Settings(
+        List<URI> members,
+        @Nullable Credentials credentials,
+        @Nullable Supplier<SSLContext> tls) {
+    private static final int DEFAULT_PORT = 2382;
+    private static final Pattern ENDPOINT = Pattern.compile("(?:(?<scheme>https?)://)?"
+            + "(?:(?<user>[^:@/]+):(?<password>(?:[^@/%]|%\\p{XDigit}{2})+)@)?"
+            + "(?<host>[\\w.-]+|\\[[\\p{XDigit}:.]+])(?::(?<port>[1-9]\\d{0,4}))?/?");
+
+    /** Completes a builder's settings from the environment. */
+    static Settings resolve(
+            @Nullable List<String> endpoints,
+            @Nullable Credentials credentials,
+            @Nullable Supplier<SSLContext> tls,
+            Map<String, String> environment) {
+        Map<String, String> variables = new HashMap<>(environment);
+        variables.values().removeIf(String::isEmpty);
+        List<Matcher> urls = parse(endpoints != null ? endpoints : defaultEndpoints(variables));
+
+        String user = variables.get("FENCELOCK_CLIENT_USER");
+        String password = variables.get("FENCELOCK_CLIENT_PASSWORD");
+        if (urls.get(0).group("user") != null) {
+            user = decode(urls.get(0).group("user"));
+            password = decode(urls.get(0).group("password"));
+        }
+        boolean demandsTls = tls != null || variables.containsKey("FENCELOCK_TLS_DIR");
+        if (credentials == null && password != null) {
+            require(user != null, "FENCELOCK_CLIENT_PASSWORD is set: set FENCELOCK_CLIENT_USER, too");
+            credentials = Credentials.password(user, password);
+        }
+        require(
+                credentials != null || user == null || demandsTls,
+                "FENCELOCK_CLIENT_USER is set: set FENCELOCK_CLIENT_PASSWORD, or FENCELOCK_TLS_DIR for a certificate");
+
+        boolean hasFiles = PemFiles.VARIABLES.stream().anyMatch(variables::containsKey);
+        String scheme = demandsTls || hasFiles ? "https" : "http";
+        List<URI> members =
+                urls.stream().map(url -> address(url, scheme)).distinct().toList();
+        long secure =
+                members.stream().filter(url -> url.getScheme().equals("https")).count();
+        require(
+                secure == members.size() || secure == 0 && !demandsTls,
+                "with TLS, all endpoints must begin with https://");
+        if (tls == null && hasFiles && secure > 0) {
+            tls = PemFiles.fromEnvironment(variables, user, credentials != null);
+        }
+        return new Settings(members, credentials, tls);
+    }
+
+    private static List<String> defaultEndpoints(Map<String, String> variables) {
+        String urls = variables.get("FENCELOCK_HTTP");
+        if (urls != null) {
+            return List.of(urls.split(",", -1));
+        }
+        for (String name : List.of("FENCELOCK_CLIENT_ENDPOINTS", "FENCELOCK_CONFIG")) {
+            require( // or the default might lead to another cluster
+                    !variables.containsKey(name),
+                    name + " is set, but this client uses the HTTP API, which has other ports: set FENCELOCK_HTTP");
+        }
+        return List.of("127.0.0.1");
+    }
+
+    private static List<Matcher> parse(List<String> endpoints) {
+        require(!endpoints.isEmpty(), "there are no endpoints: list the URLs of the members");
+        List<Matcher> urls = new ArrayList<>();
+        for (String endpoint : endpoints) {
+            Matcher url = ENDPOINT.matcher(endpoint.strip());
+            urls.add(url);
+            require(
+                    url.matches(),
+                    "endpoint " + urls.size() + " is invalid: want one http[s]://[user:password@]host:port, "
+                            + "without a path, and with the password percent-encoded");
+            require(
+                    url.group("user") == null
+                            || url.group("user").equals(urls.get(0).group("user")),
+                    "put the login into the first URL, with a comma as %2C");
+        }
+        return urls;
+    }
+
+    private static URI address(Matcher url, String defaultScheme) {
+        String scheme = url.group("scheme");
+        String port = url.group("port") != null ? ":" + url.group("port") : scheme == null ? ":" + DEFAULT_PORT : "";
+        URI address = URI.create((scheme != null ? scheme : defaultScheme) + "://" + url.group("host") + port);
+        require(
+                address.getHost() != null && address.getPort() <= 0xffff,
+                "an endpoint has an invalid host or port; Java accepts no underscore in a host name");
+        return address;
+    }
+
+    private static String decode(String text) {
+        return URLDecoder.decode(text.replace("+", "%2B"), UTF_8);
+    }
+
+    static String defaultOwner() {
+        String host;
+        try {
+            host = InetAddress.getLocalHost().getHostName();
+        } catch (IOException e) {
+            host = System.getenv().getOrDefault("HOSTNAME", "unknown");
+        }
+        return host + ":" + ProcessHandle.current().pid();
+    }
+
+    static void require(boolean condition, String message) {
+        if (!condition) {
+            throw new IllegalArgumentException(message);
+        }
+    }
+}

@@ -1,0 +1,107 @@
+package io.github.fencelock;
+
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import java.io.IOException;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse.BodySubscriber;
+import java.net.http.HttpResponse.BodySubscribers;
+import java.net.http.HttpTimeoutException;
+import java.time.Duration;
+import java.util.concurrent.Future;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.LongSupplier;
+import java.util.function.Supplier;
+import javax.net.ssl.SSLContext;
+import org.jspecify.annotations.Nullable;
+
+/** Makes single attempts. It avoids sendAsync, which completes in the common pool, where the application can starve it. */
+final class Transport {
+    private static final int SLOTS = 64; // so that 10,000 virtual threads do not open 10,000 connections
+    private static final long POLL_SLOT_MILLIS = 250; // after this, a long poll is only waiting, and gives up its slot
+
+    private final Threads threads;
+    private final @Nullable Credentials credentials;
+    private final @Nullable Supplier<SSLContext> tls;
+    private final Semaphore slots = new Semaphore(SLOTS, true);
+    private final AtomicReference<HttpClient> http;
+
+    Transport(Threads threads, @Nullable Credentials credentials, @Nullable Supplier<SSLContext> tls) {
+        this.threads = threads;
+        this.credentials = credentials;
+        this.tls = tls;
+        this.http = new AtomicReference<>(newClient(tls == null ? null : tls.get()));
+    }
+
+    /** Gives the member timeoutMillis to respond, on top of the request's own wait, but no more than millisLeft in all. */
+    Response attempt(URI member, Request request, long timeoutMillis, LongSupplier millisLeft)
+            throws IOException, InterruptedException {
+        if (request.urgent) {
+            return exchange(member, request, timeoutMillis, millisLeft);
+        }
+        if (!slots.tryAcquire(millisLeft.getAsLong(), MILLISECONDS)) {
+            throw new HttpTimeoutException("too many of this client's requests are in flight");
+        }
+        AtomicBoolean hasSlot = new AtomicBoolean(true);
+        Runnable freeSlot = () -> slots.release(hasSlot.getAndSet(false) ? 1 : 0);
+        Future<?> slow = threads.after(request.waitMillis.getAsLong() > 0 ? POLL_SLOT_MILLIS : timeoutMillis, freeSlot);
+        try {
+            return exchange(member, request, timeoutMillis, millisLeft);
+        } finally {
+            slow.cancel(false);
+            freeSlot.run();
+        }
+    }
+
+    private Response exchange(URI member, Request request, long timeoutMillis, LongSupplier millisLeft)
+            throws IOException, InterruptedException {
+        HttpClient client = client();
+        long wait = Math.max(request.waitMillis.getAsLong(), 0);
+        long limit = Math.max(Math.min(wait + timeoutMillis, millisLeft.getAsLong()), 1);
+        HttpRequest.Builder builder = request.to(member, wait).timeout(Duration.ofMillis(limit));
+        if (credentials != null && !request.anonymous) {
+            builder.header("Authorization", credentials.authorization());
+        }
+
+        // The request's own timeout ends with the headers, so the body needs another.
+        BodySubscriber<byte[]> body = BodySubscribers.ofByteArray();
+        Future<?> stalled = threads.after(limit, () -> body.onError(new HttpTimeoutException("response timed out")));
+        try {
+            request.unanswered++;
+            Moment sent = Moment.now();
+            Response response = new Response(member, client.send(builder.build(), headers -> body), sent);
+            if (response.status() < 500) {
+                request.unanswered--;
+            }
+            return response;
+        } finally {
+            stalled.cancel(false);
+        }
+    }
+
+    /** Returns a client for the current certificates. The connections of a replaced one close when it is collected. */
+    private HttpClient client() throws IOException {
+        if (tls == null) {
+            return http.get();
+        }
+        try {
+            SSLContext context = tls.get();
+            return http.updateAndGet(client -> client.sslContext() == context ? client : newClient(context));
+        } catch (RuntimeException e) {
+            throw new IOException("get the SSLContext: " + e, e);
+        }
+    }
+
+    /** With HTTP/2, long polls would use up the streams of the one connection, which renewals need too. */
+    private HttpClient newClient(@Nullable SSLContext context) {
+        HttpClient.Builder builder = HttpClient.newBuilder()
+                .version(HttpClient.Version.HTTP_1_1)
+                .proxy(HttpClient.Builder.NO_PROXY)
+                .executor(threads.pool);
+        return (context == null ? builder : builder.sslContext(context)).build();
+    }
+}

@@ -1,0 +1,16 @@
+package io.github.fencelock;
+
+import org.jspecify.annotations.Nullable;
+
+/** No member has answered in time. Retry, and if that does not help, check the endpoints and the TLS settings. */
+public final class UnavailableException extends FencelockException {
+    /** Creates an exception without a cause. */
+    public UnavailableException(String message) {
+        super(message);
+    }
+
+    /** Creates an exception with a cause. */
+    public UnavailableException(String message, @Nullable Throwable cause) {
+        super(message, cause);
+    }
+}
