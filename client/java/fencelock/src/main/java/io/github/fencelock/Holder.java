@@ -8,9 +8,6 @@ import org.jspecify.annotations.Nullable;
 
 /**
  * One acquisition of a lock, as a fence sees it: a name and a token.
- *
- * <p>Holders are compared by identity. Use one instance for all transactions of an acquisition, because a fence remembers
- * what that instance has committed.
  */
 public sealed class Holder permits HeldLock, Hold {
     private static final int MAX_NAME_BYTES = 255;

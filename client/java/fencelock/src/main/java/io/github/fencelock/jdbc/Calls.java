@@ -1,0 +1,127 @@
+package io.github.fencelock.jdbc;
+
+import io.github.fencelock.ConflictException;
+import io.github.fencelock.FenceException;
+import io.github.fencelock.FenceLostException;
+import io.github.fencelock.Holder;
+import io.github.fencelock.StaleException;
+import java.sql.Connection;
+import java.sql.PreparedStatement;
+import java.sql.ResultSet;
+import java.sql.SQLException;
+
+/** Sends the calls of fencing/sqlfence/schema/README.md on one connection, and translates their errors. */
+final class Calls {
+    private static final int MYSQL_NO_SUCH_PROCEDURE = 1305;
+
+    private final Connection connection;
+    private final boolean mysql;
+    private final String prefix; // of the names of the fence's routines
+
+    Calls(Connection connection, String schema) throws SQLException {
+        String product = connection.getMetaData().getDatabaseProductName();
+        this.connection = connection;
+        this.mysql = product.equals("MariaDB") || product.equals("MySQL");
+        if (mysql) {
+            prefix = "fencelock_";
+        } else if (product.equals("PostgreSQL")) {
+            prefix = schema.equals(SqlFence.DEFAULT_SCHEMA) ? "fencelock." : '"' + schema + "\".fencelock_";
+        } else {
+            throw new FenceException("the fence needs PostgreSQL, MariaDB or MySQL, but this is " + product);
+        }
+    }
+
+    /** Passes the fence, opens protected tables, and returns the receipt. */
+    String pass(Holder holder, String receipts) throws SQLException {
+        String sql = mysql ? "CALL fencelock_pass(?, ?, ?, TRUE)" : "SELECT " + prefix + "advance(?, ?, ?)";
+        return call(sql, holder.name(), holder.token(), receipts);
+    }
+
+    /** Closes protected tables, and reports whether this is still the transaction that passed. */
+    boolean leave(Holder holder) throws SQLException {
+        String sql = mysql ? "CALL fencelock_leave(?, ?)" : "SELECT " + prefix + "check(?, ?)";
+        try {
+            execute(sql, holder.name(), holder.token());
+            return true;
+        } catch (SQLException e) {
+            if ("FL003".equals(e.getSQLState())) {
+                return false;
+            }
+            throw e;
+        }
+    }
+
+    /**
+     * Follows a rollback, and reports whether the pass had been committed without {@link #leave}. In MariaDB and MySQL,
+     * that would leave protected tables open to the connection's next user, so this closes them.
+     */
+    boolean leaveCommitted(Holder holder) throws SQLException {
+        if (!mysql) {
+            return false;
+        }
+        connection.setAutoCommit(true); // so that the read waits for no lock, even under SERIALIZABLE
+        String sql = "SELECT 1 FROM fencelock_fence WHERE guard = ? AND writer = CONNECTION_ID() AND entered";
+        boolean entered = !execute(sql, holder.name()).isEmpty();
+        connection.setAutoCommit(false);
+        if (entered) {
+            leave(holder);
+            connection.commit();
+        }
+        return entered;
+    }
+
+    long nextToken(String name) throws SQLException {
+        return Long.parseLong(call("CALL " + prefix + "next_token(?)", name));
+    }
+
+    /** Is like {@link #execute}, but turns the errors that the fence is known to cause into our exceptions. */
+    private String call(String sql, Object... parameters) throws SQLException {
+        try {
+            return execute(sql, parameters);
+        } catch (SQLException e) {
+            String text = String.valueOf(e.getMessage()).lines().findFirst().orElse("");
+            if (mysql && e.getErrorCode() == MYSQL_NO_SUCH_PROCEDURE) {
+                throw notInstalled(e);
+            }
+            throw switch (String.valueOf(e.getSQLState())) {
+                case "FL001", "FL002", "FL006" -> new StaleException(text, e);
+                case "FL008" -> new FenceLostException(text, e);
+                case "FL004" -> new IllegalArgumentException(text, e);
+                case "FL003", "FL005", "FL007", "FL009" -> new FenceException(text, e);
+                // A serialization failure, a deadlock, the end of lock_timeout, and an eviction while waiting.
+                case "40001", "40P01", "55P03", "57P01" ->
+                    new ConflictException("the fence was busy, so run the transaction again: " + text, e);
+                case "3F000", "42883" -> notInstalled(e);
+                case "42501" ->
+                    new FenceException(
+                            text + "; the fence's owner can let this role in with"
+                                    + " \"fencelock sql postgresql --grant ROLE\"",
+                            e);
+                default -> throw e;
+            };
+        }
+    }
+
+    private FenceException notInstalled(SQLException cause) {
+        String message = """
+                the database has no fence, or an old one: add the Flyway location classpath:fencelock/%1$s, include \
+                fencelock/%1$s/changelog.xml in Liquibase, or run what "fencelock sql %1$s" prints""".formatted(mysql ? "mysql" : "postgresql");
+        String elsewhere = mysql ? "" : ". If it was installed with --schema, set FENCELOCK_SQL_SCHEMA";
+        return new FenceException(message + elsewhere, cause);
+    }
+
+    /** Returns the first value of the statement's result, or the empty string. */
+    private String execute(String sql, Object... parameters) throws SQLException {
+        try (PreparedStatement statement = connection.prepareStatement(sql)) {
+            for (int i = 0; i < parameters.length; i++) {
+                statement.setObject(i + 1, parameters[i]);
+            }
+            if (!statement.execute()) {
+                return "";
+            }
+            try (ResultSet rows = statement.getResultSet()) {
+                return rows.next() ? rows.getString(1) : "";
+            }
+        }
+    }
+}

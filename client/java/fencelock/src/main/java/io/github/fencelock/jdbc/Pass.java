@@ -1,0 +1,192 @@
+package io.github.fencelock.jdbc;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.util.concurrent.TimeUnit.SECONDS;
+
+import io.github.fencelock.FenceException;
+import io.github.fencelock.Holder;
+import io.github.fencelock.LostException;
+import io.github.fencelock.StaleException;
+import io.github.fencelock.UncertainException;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.Collection;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.TreeMap;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CountDownLatch;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The fence's part in a transaction that somebody else manages. It is for transaction managers; applications call
+ * {@link SqlFence#transaction(Holder, SqlFence.Work)}.
+ *
+ * <p>The manager calls {@link #leave} right before it commits, then {@link #committed} or {@link #commitFailed}, and
+ * {@link #close} when the transaction has ended in any way. A pass neither commits nor rolls back. It is not
+ * thread-safe.
+ */
+public final class Pass implements AutoCloseable {
+    /** How many seconds a pass waits for one transaction of its own holder, which may be waiting for it. */
+    private static final int OWN_WAIT = 10;
+
+    /** The open passes of this process. The database would let a holder wait for itself without a limit. */
+    private static final Map<Turn, Pass> OPEN = new ConcurrentHashMap<>();
+
+    private record Turn(String database, String sequencer) {}
+
+    private final Calls calls;
+    private final Collection<Holder> holders;
+    private final Map<Holder, String> receipts = new LinkedHashMap<>();
+    private final List<Turn> turns = new ArrayList<>();
+    private final Thread thread = Thread.currentThread();
+    private final CountDownLatch closed = new CountDownLatch(1);
+    private boolean left; // MariaDB and MySQL would refuse to leave twice
+    private boolean intact = true;
+
+    private Pass(Calls calls, Collection<Holder> holders) {
+        this.calls = calls;
+        this.holders = holders;
+    }
+
+    /** Passes the fences, without asking whether the locks are still held. */
+    static Pass open(Connection connection, String schema, Collection<? extends Holder> holders) throws SQLException {
+        if (connection.getAutoCommit()) {
+            throw new FenceException("the connection commits each statement, so nothing would be fenced: begin a"
+                    + " transaction on it first");
+        }
+        Pass pass = new Pass(new Calls(connection, schema), inNameOrder(holders));
+        try {
+            for (Holder holder : pass.holders) {
+                pass.awaitTurn(new Turn(connection.getMetaData().getURL(), holder.sequencer()));
+                String receipt = pass.calls.pass(holder, Receipts.of(holder));
+                Receipts.keep(holder, receipt, false);
+                pass.receipts.put(holder, receipt);
+            }
+            return pass;
+        } catch (Throwable e) {
+            pass.close();
+            throw e;
+        }
+    }
+
+    /** Sorts by the bytes of the names, as all other clients do, so that two transactions cannot deadlock. */
+    private static Collection<Holder> inNameOrder(Collection<? extends Holder> holders) {
+        Map<byte[], Holder> sorted = new TreeMap<>(Arrays::compareUnsigned);
+        for (Holder holder : holders) {
+            Holder other = sorted.put(holder.name().getBytes(UTF_8), holder);
+            if (other != null && other.token() != holder.token()) {
+                throw new IllegalArgumentException("want one holder of " + holder.name() + ", got two tokens");
+            }
+        }
+        if (sorted.isEmpty()) {
+            throw new IllegalArgumentException("want at least one holder");
+        }
+        return sorted.values();
+    }
+
+    private void awaitTurn(Turn turn) throws SQLException {
+        Pass other;
+        while ((other = OPEN.putIfAbsent(turn, this)) != null) {
+            try {
+                if (other.thread == thread || !other.closed.await(OWN_WAIT, SECONDS)) {
+                    throw new FenceException("another transaction of " + turn.sequencer() + " keeps the fence: if this"
+                            + " one is nested in it, join that one or run after it");
+                }
+            } catch (InterruptedException e) {
+                thread.interrupt();
+                throw new SQLException("interrupted while waiting for the fence", e);
+            }
+        }
+        turns.add(turn);
+    }
+
+    /** Throws StaleException if a lock has ended. Unlike LostException, that says that nothing was written. */
+    static void check(Collection<? extends Holder> holders) {
+        try {
+            holders.forEach(Holder::check);
+        } catch (LostException e) {
+            throw new StaleException(e.getMessage(), e);
+        }
+    }
+
+    /**
+     * Closes protected tables, and confirms that the transaction may commit. Call it after the ORM has flushed, and
+     * roll back if it throws.
+     *
+     * @throws StaleException if a lock has ended
+     * @throws UncertainException if the transaction that passed has ended, so that some writes may be committed
+     * @throws SQLException if the connection is broken, or a failed statement has aborted the transaction, whose commit
+     *     PostgreSQL's driver would report as a success
+     */
+    public void leave() throws SQLException {
+        if (!leaveFences()) {
+            throw endedEarly(null);
+        }
+        check(holders);
+    }
+
+    /** Reports whether this is still the transaction that passed. */
+    boolean leaveFences() throws SQLException {
+        if (!left) {
+            for (Holder holder : holders) {
+                intact = intact && calls.leave(holder);
+            }
+            left = true;
+        }
+        return intact;
+    }
+
+    /** See {@link Calls#leaveCommitted}. */
+    boolean leaveCommitted() throws SQLException {
+        boolean any = false;
+        for (Holder holder : holders) {
+            any |= calls.leaveCommitted(holder);
+        }
+        return any;
+    }
+
+    static UncertainException endedEarly(@Nullable Exception cause) {
+        return new UncertainException(
+                "the transaction ended before its work did, so some writes may be committed: read"
+                        + " before you repeat them. The work must not commit, roll back, or ignore an error that ends the"
+                        + " transaction",
+                cause);
+    }
+
+    /** Notes that the transaction has been committed, which counts as progress for its locks. */
+    public void committed() {
+        keepCommitted();
+        holders.forEach(Holder::progress);
+    }
+
+    void keepCommitted() {
+        receipts.forEach((holder, receipt) -> Receipts.keep(holder, receipt, true));
+    }
+
+    /**
+     * Returns only if the error of a commit proves that nothing was written. Any other error may come from a proxy, or
+     * from a server that has committed.
+     *
+     * @param failure what the driver has thrown
+     * @throws UncertainException if the transaction may have been committed
+     */
+    public void commitFailed(SQLException failure) {
+        // A serialization failure, a deadlock, a deferred constraint, and the exception of a deferred trigger.
+        if (!String.valueOf(failure.getSQLState()).matches("40001|40P01|40002|23...|P0...")) {
+            throw new UncertainException(
+                    "the transaction may have been committed, so read before you repeat it: " + failure.getMessage(),
+                    failure);
+        }
+    }
+
+    /** Lets the holders' next transaction begin. It may be called twice. */
+    @Override
+    public void close() {
+        turns.forEach(turn -> OPEN.remove(turn, this));
+        closed.countDown();
+    }
+}

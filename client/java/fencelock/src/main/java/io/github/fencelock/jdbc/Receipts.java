@@ -1,0 +1,42 @@
+package io.github.fencelock.jdbc;
+
+import static java.util.stream.Collectors.joining;
+
+import io.github.fencelock.Holder;
+import java.util.HashMap;
+import java.util.LinkedHashMap;
+import java.util.Map;
+
+/**
+ * What the databases have answered to this process's passes.
+ *
+ * <p>A rollback undoes a pass, so an older holder can get in between two transactions of a newer one. The newer one
+ * shows its receipts with each later pass, and is then refused. So is a holder that shows a receipt as committed, if
+ * the database has lost that pass. Receipts belong to the process, because a program may create a new fence, or a new
+ * {@code Holder} with the same token, for each transaction.
+ */
+final class Receipts {
+    private static final int MAX_HOLDERS = 100_000;
+
+    /** For each sequencer, least recently used first: the number of the last committed pass of each stem, or 0. */
+    private static final Map<String, Map<String, Long>> STEMS = new LinkedHashMap<>(16, 0.75f, true);
+
+    private Receipts() {}
+
+    /** Returns a holder's receipts as the database wants to see them. */
+    static synchronized String of(Holder holder) {
+        return STEMS.getOrDefault(holder.sequencer(), Map.of()).entrySet().stream()
+                .map(stem -> stem.getValue() == 0 ? stem.getKey() : "committed-" + stem.getKey() + stem.getValue())
+                .collect(joining(" "));
+    }
+
+    static synchronized void keep(Holder holder, String receipt, boolean committed) {
+        int end = receipt.lastIndexOf(':') + 1;
+        long number = committed ? Long.parseLong(receipt.substring(end)) : 0;
+        STEMS.computeIfAbsent(holder.sequencer(), sequencer -> new HashMap<>())
+                .merge(receipt.substring(0, end), number, Math::max);
+        if (STEMS.size() > MAX_HOLDERS) {
+            STEMS.remove(STEMS.keySet().iterator().next());
+        }
+    }
+}

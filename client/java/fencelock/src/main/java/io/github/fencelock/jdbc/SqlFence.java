@@ -1,0 +1,195 @@
+package io.github.fencelock.jdbc;
+
+import static java.util.Objects.requireNonNull;
+import static java.util.Objects.requireNonNullElse;
+
+import io.github.fencelock.ConflictException;
+import io.github.fencelock.FenceException;
+import io.github.fencelock.FenceLostException;
+import io.github.fencelock.Holder;
+import io.github.fencelock.StaleException;
+import io.github.fencelock.UncertainException;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.Collection;
+import java.util.List;
+import javax.sql.DataSource;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * The fence in one database, which refuses a holder once a newer one has passed. It needs no cluster, and is
+ * thread-safe.
+ *
+ * <pre>{@code
+ * SqlFence fence = SqlFence.of(dataSource);
+ * fencelock.withLock("accounts/42", Duration.ofSeconds(10), lock ->
+ *         fence.transaction(lock, connection -> withdraw(connection, 42, 10)));
+ * }</pre>
+ */
+public final class SqlFence {
+    static final String DEFAULT_SCHEMA = "fencelock";
+
+    /** How long a call starts over after conflicts at the fence. */
+    private static final Duration RETRY_TIMEOUT = Duration.ofMinutes(1);
+
+    private final DataSource source;
+    private final String schema;
+
+    /**
+     * The work of a fenced transaction.
+     *
+     * @param <T> its result
+     * @param <E> the checked exception that it throws besides SQLException, if any
+     */
+    @FunctionalInterface
+    public interface Work<T extends @Nullable Object, E extends Exception> {
+        /** Reads and writes. It must not commit, roll back or close the connection, or run DDL in MariaDB or MySQL. */
+        T run(Connection connection) throws SQLException, E;
+    }
+
+    private SqlFence(DataSource source, String schema) {
+        if (!schema.matches("[a-z_][a-z0-9_]{0,62}")) {
+            throw new IllegalArgumentException("the fence's schema (FENCELOCK_SQL_SCHEMA) is \"" + schema
+                    + "\": want up to 63 lowercase letters, digits and underscores");
+        }
+        this.source = requireNonNull(source, "source");
+        this.schema = schema;
+    }
+
+    /**
+     * Returns the fence of a database, without connecting to it. In PostgreSQL, it is in the schema that the
+     * environment variable {@code FENCELOCK_SQL_SCHEMA} names, or else in {@code fencelock}.
+     *
+     * @param source a pool or another source of connections that nobody else is using
+     */
+    public static SqlFence of(DataSource source) {
+        String schema = requireNonNullElse(System.getenv("FENCELOCK_SQL_SCHEMA"), "");
+        return of(source, schema.isEmpty() ? DEFAULT_SCHEMA : schema);
+    }
+
+    /**
+     * Returns a fence that was installed with {@code --schema}.
+     *
+     * @param schema the fence's schema in PostgreSQL; MariaDB and MySQL use the connection's database
+     */
+    public static SqlFence of(DataSource source, String schema) {
+        return new SqlFence(source, schema);
+    }
+
+    /**
+     * Begins a transaction, passes the fence, runs the work at most once, and commits. After any exception except
+     * {@link UncertainException}, nothing was written.
+     *
+     * <p>If the work throws, the transaction is rolled back and the fence is raised in another one, so that what the
+     * work has read remains valid. If an older holder got in between, {@link StaleException} replaces the work's
+     * exception.
+     *
+     * <p>A holder's transactions take turns. One that is nested in another, or has waited ten seconds for another, is
+     * refused.
+     *
+     * @param holder a lock, a hold, or the result of {@link #nextToken}
+     * @throws StaleException if a newer holder has passed the fence, or the lock has ended
+     * @throws FenceLostException if the database has lost an earlier transaction of this holder
+     * @throws ConflictException if the fence has stayed busy for a minute
+     * @throws FenceException if the fence is not installed, or is used wrongly
+     * @throws UncertainException if the answer to the commit was lost, or the work has ended the transaction
+     * @throws SQLException if the database fails, or has evicted this holder by closing its connection
+     */
+    public <T extends @Nullable Object, E extends Exception> T transaction(Holder holder, Work<T, E> work)
+            throws SQLException, E {
+        return transaction(List.of(holder), work);
+    }
+
+    /** Is like {@link #transaction(Holder, Work)} behind the fences of several locks, given in any order. */
+    public <T extends @Nullable Object, E extends Exception> T transaction(
+            Collection<? extends Holder> holders, Work<T, E> work) throws SQLException, E {
+        Pass.check(holders);
+        Transaction transaction = begin(holders);
+        try (transaction) {
+            T result = transaction.run(work);
+            transaction.commit();
+            return result;
+        } catch (UncertainException e) {
+            throw e;
+        } catch (Exception e) {
+            raiseAfter(e, holders);
+            throw e;
+        }
+    }
+
+    /**
+     * Draws a token for the holder of a lock that has none, such as ShedLock's or Redisson's. Call it after taking that
+     * lock and before the first read. When it returns, the fence refuses all earlier holders.
+     *
+     * @throws FenceException if the fence is not installed, or the lock has moved to the tokens of a cluster
+     * @throws SQLException if the database fails; it is safe to call again
+     */
+    public Holder nextToken(String name) throws SQLException {
+        Holder.of(name, 1); // checks the name before anything is written
+        try (Connection connection = source.getConnection()) {
+            boolean autoCommit = connection.getAutoCommit();
+            connection.setAutoCommit(true);
+            try {
+                return Holder.of(name, new Calls(connection, schema).nextToken(name));
+            } finally {
+                Transaction.quietly(() -> connection.setAutoCommit(autoCommit));
+            }
+        }
+    }
+
+    /**
+     * Passes the fences in a transaction that the caller manages, as its first statement. Roll back if this throws.
+     *
+     * @param connection a connection to this fence's database, not in autocommit mode
+     * @return the pass, which says what the caller has left to do
+     * @throws ConflictException if a new transaction may succeed, as after an eviction in MariaDB and MySQL
+     */
+    public Pass pass(Connection connection, Collection<? extends Holder> holders) throws SQLException {
+        Pass.check(holders);
+        return Pass.open(connection, schema, holders);
+    }
+
+    /**
+     * Commits a pass in a transaction that does nothing else, so that older holders are refused even if later
+     * transactions roll back. It does not count as progress.
+     *
+     * @throws StaleException if a newer holder has passed the fence
+     */
+    public void raise(Collection<? extends Holder> holders) throws SQLException {
+        try (Transaction transaction = begin(holders)) {
+            transaction.commitEmpty();
+        }
+    }
+
+    /** Raises the fence after a rollback. Receipts are not enough, because the holder may go on in another process. */
+    private void raiseAfter(Exception failure, Collection<? extends Holder> holders) {
+        try {
+            raise(holders);
+        } catch (SQLException | RuntimeException e) {
+            // After these two, the failure may rest on outdated reads. After others, receipts protect this process.
+            if (e instanceof RuntimeException refusal
+                    && e.getCause() instanceof SQLException cause
+                    && ("FL006".equals(cause.getSQLState()) || "FL008".equals(cause.getSQLState()))) {
+                refusal.addSuppressed(failure);
+                throw refusal;
+            }
+            failure.addSuppressed(e);
+        }
+    }
+
+    /** Returns a transaction that has passed the fences. Until then nothing is lost by starting over. */
+    private Transaction begin(Collection<? extends Holder> holders) throws SQLException {
+        long deadline = System.nanoTime() + RETRY_TIMEOUT.toNanos();
+        while (true) {
+            try {
+                return new Transaction(source.getConnection(), schema, holders);
+            } catch (ConflictException e) {
+                if (System.nanoTime() - deadline > 0 || Thread.currentThread().isInterrupted()) {
+                    throw e;
+                }
+                Pass.check(holders);
+            }
+        }
+    }
+}

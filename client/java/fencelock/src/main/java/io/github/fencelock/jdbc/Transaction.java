@@ -1,0 +1,114 @@
+package io.github.fencelock.jdbc;
+
+import io.github.fencelock.Holder;
+import io.github.fencelock.UncertainException;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.Collection;
+import org.jspecify.annotations.Nullable;
+
+/** A transaction that has passed the fences. It owns its connection, and gives that back as it found it. */
+final class Transaction implements AutoCloseable {
+    private final Connection connection;
+    private final Pass pass;
+    private boolean autoCommit; // as it was found
+    private boolean committed;
+
+    interface Step {
+        void run() throws SQLException;
+    }
+
+    Transaction(Connection connection, String schema, Collection<? extends Holder> holders) throws SQLException {
+        this.connection = connection;
+        try {
+            autoCommit = connection.getAutoCommit();
+            connection.setAutoCommit(false);
+            pass = Pass.open(connection, schema, holders);
+        } catch (Throwable e) {
+            release();
+            throw e;
+        }
+    }
+
+    /** Runs the work, and leaves the fences. After a failure, it has rolled back. */
+    <T extends @Nullable Object, E extends Exception> T run(SqlFence.Work<T, E> work) throws SQLException, E {
+        try {
+            T result = work.run(connection);
+            pass.leave();
+            return result;
+        } catch (Exception e) {
+            if (rollBack(e) && !(e instanceof UncertainException)) {
+                throw Pass.endedEarly(e);
+            }
+            throw e;
+        }
+    }
+
+    /** Rolls back, and reports whether the work had ended the transaction before. */
+    private boolean rollBack(Exception failure) {
+        boolean ended = false;
+        try {
+            ended = !isDeadlock(failure) && !pass.leaveFences();
+            connection.setAutoCommit(false); // the work may have changed it
+            connection.rollback();
+            ended |= pass.leaveCommitted();
+        } catch (SQLException e) {
+            // The transaction is aborted, or the connection is broken, so there is no telling.
+        }
+        return ended;
+    }
+
+    /** Reports whether MariaDB or MySQL has rolled everything back by itself. The work may have wrapped the error. */
+    private static boolean isDeadlock(@Nullable Throwable failure) {
+        return failure != null
+                && (failure instanceof SQLException e && "40001".equals(e.getSQLState())
+                        || isDeadlock(failure.getCause()));
+    }
+
+    void commit() throws SQLException {
+        try {
+            connection.commit();
+        } catch (SQLException e) {
+            pass.commitFailed(e);
+            throw e;
+        }
+        committed = true;
+        pass.committed();
+    }
+
+    /** Commits only the pass, whether or not the locks are still held. */
+    void commitEmpty() throws SQLException {
+        pass.leaveFences();
+        connection.commit();
+        committed = true;
+        pass.keepCommitted();
+    }
+
+    @Override
+    public void close() {
+        try {
+            release();
+        } finally {
+            pass.close();
+        }
+    }
+
+    private void release() {
+        quietly(() -> {
+            if (!committed) {
+                connection.rollback(); // restoring autocommit would commit what is open
+            }
+            connection.setAutoCommit(autoCommit);
+        });
+        quietly(connection::close);
+    }
+
+    /** Runs a step that cleans up. It fails only if the connection is broken, which must not hide the outcome. */
+    static void quietly(Step step) {
+        try {
+            step.run();
+        } catch (SQLException e) {
+            // The server rolls back, and a pool discards the connection.
+        }
+    }
+}

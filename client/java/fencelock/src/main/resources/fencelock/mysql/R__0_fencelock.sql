@@ -1,0 +1,363 @@
+DELIMITER $$
+
+-- The fence of fencelock, version 1. Running this again is safe, and upgrades an earlier version.
+-- This table has one row. Without it, the fence refuses everybody.
+CREATE TABLE IF NOT EXISTS fencelock_installation (
+    id INT NOT NULL PRIMARY KEY,
+    version INT NOT NULL,
+    nonce VARBINARY(36) NOT NULL, -- tells this database's receipts from those of others
+    CHECK (id = 1),
+    CONSTRAINT `fencelock FL007: a newer version of the fence is installed` CHECK (version > 0)
+) ENGINE = InnoDB$$
+
+-- This violates a constraint if a newer version is installed.
+INSERT INTO fencelock_installation VALUES (1, 1, UUID())
+ON DUPLICATE KEY UPDATE version = IF(version > 1, 0, 1)$$
+
+-- One row for each lock. Names are bytes, because text would compare "a", "A" and "a " as equal.
+CREATE TABLE IF NOT EXISTS fencelock_fence (
+    guard VARBINARY(255) NOT NULL PRIMARY KEY,
+    token BIGINT NOT NULL CHECK (token > 0),       -- the highest that was admitted
+    writer BIGINT UNSIGNED NOT NULL DEFAULT 0,     -- the connection that passed last
+    passes BIGINT UNSIGNED NOT NULL DEFAULT 0,     -- raised by every transaction in which the writer locks the row
+    predecessor VARBINARY(48) NOT NULL DEFAULT '', -- identifies the last pass with a lower token
+    raised BOOLEAN NOT NULL DEFAULT FALSE,         -- the last pass raised the token
+    entered BOOLEAN NOT NULL DEFAULT FALSE         -- the writer has entered a block, and not yet called fencelock_leave
+) ENGINE = InnoDB$$
+
+/*!80000 SET @fencelock_wait = @@lock_wait_timeout, lock_wait_timeout = 5 */$$
+
+-- fencelock_evict ends the connection that a row names. Because of these two triggers, a user who writes to the table by hand
+-- can only name its own.
+/*!80000 CREATE TRIGGER IF NOT EXISTS fencelock_sign_insert BEFORE INSERT ON fencelock_fence FOR EACH ROW
+SET NEW.writer = CONNECTION_ID() */
+/*M! IF NOT EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name = 'fencelock_sign_insert') THEN
+    EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 5 FOR CREATE TRIGGER IF NOT EXISTS fencelock_sign_insert BEFORE INSERT ON fencelock_fence FOR EACH ROW
+SET NEW.writer = CONNECTION_ID()';
+END IF */$$
+
+/*!80000 SET lock_wait_timeout = @fencelock_wait */$$
+
+/*!80000 SET @fencelock_wait = @@lock_wait_timeout, lock_wait_timeout = 5 */$$
+
+/*!80000 CREATE TRIGGER IF NOT EXISTS fencelock_sign_update BEFORE UPDATE ON fencelock_fence FOR EACH ROW
+SET NEW.writer = IF(NEW.guard = OLD.guard AND NEW.passes = OLD.passes, OLD.writer, CONNECTION_ID()) */
+/*M! IF NOT EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name = 'fencelock_sign_update') THEN
+    EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 5 FOR CREATE TRIGGER IF NOT EXISTS fencelock_sign_update BEFORE UPDATE ON fencelock_fence FOR EACH ROW
+SET NEW.writer = IF(NEW.guard = OLD.guard AND NEW.passes = OLD.passes, OLD.writer, CONNECTION_ID())';
+END IF */$$
+
+/*!80000 SET lock_wait_timeout = @fencelock_wait */$$
+
+-- A lock that has no row refuses tokens below the floor of any prefix of its name.
+CREATE TABLE IF NOT EXISTS fencelock_floor (
+    prefix VARBINARY(255) NOT NULL PRIMARY KEY,
+    token BIGINT NOT NULL CHECK (token > 0)
+) ENGINE = InnoDB$$
+
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_need_transaction */$$
+
+-- fencelock_need_transaction fails in autocommit mode, where a savepoint does not outlast its statement.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_need_transaction() COMMENT 'fencelock 602d8961ba2947aa' SQL SECURITY INVOKER
+BEGIN
+    DECLARE EXIT HANDLER FOR 1305
+        SIGNAL SQLSTATE 'FL003' SET MESSAGE_TEXT = 'fencelock FL003: no transaction is open, so nothing is fenced. Begin one first.';
+    SAVEPOINT fencelock_probe;
+    RELEASE SAVEPOINT fencelock_probe;
+END$$
+
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_evict */$$
+
+-- fencelock_evict ends the session that holds a fence with a lower token. Only a transaction of its own can read
+-- that session's uncommitted row, so the caller's must have ended. An uncommitted rise of passes proves that it is the
+-- writer who has locked the row. Without that proof nobody is evicted.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_evict(lock_name VARBINARY(255), lock_token BIGINT, OUT evicted BOOLEAN) COMMENT 'fencelock ecb64cb165ff8de7' SQL SECURITY INVOKER
+BEGIN
+    DECLARE holder, uncommitted, committed BIGINT UNSIGNED;
+    DECLARE CONTINUE HANDLER FOR NOT FOUND, 1094 BEGIN END; -- no such row, or the session has ended by itself
+    DECLARE EXIT HANDLER FOR 1095
+    BEGIN
+        START TRANSACTION READ ONLY;
+        SIGNAL SQLSTATE 'FL005' SET MESSAGE_TEXT =
+            'fencelock FL005: an older holder of another user blocks the fence. Grant CONNECTION ADMIN (in MySQL, CONNECTION_ADMIN).';
+    END;
+
+    SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED;
+    START TRANSACTION READ ONLY;
+    SELECT writer, passes INTO holder, uncommitted FROM fencelock_fence WHERE guard = lock_name AND token < lock_token;
+    COMMIT;
+    SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+    START TRANSACTION READ ONLY;
+    SELECT passes INTO committed FROM fencelock_fence WHERE guard = lock_name;
+    COMMIT;
+    SET evicted = uncommitted > COALESCE(committed, 0);
+    IF evicted THEN
+        KILL holder;
+    END IF;
+END$$
+
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_admit */$$
+
+-- fencelock_admit is the work of fencelock_pass and fencelock_advance.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_admit(lock_text TEXT CHARACTER SET utf8mb4, lock_token BIGINT,
+    receipts BLOB, entering BOOLEAN, OUT receipt VARBINARY(128))
+COMMENT 'fencelock 1bbe27edefee9c9c' SQL SECURITY INVOKER
+BEGIN
+    DECLARE evict_after INT DEFAULT 1; -- how many seconds an older holder may keep a newer one waiting
+    DECLARE own_timeout BIGINT DEFAULT @@innodb_lock_wait_timeout;
+    DECLARE lock_name BLOB DEFAULT CAST(lock_text AS BINARY);
+    DECLARE highest, lowest, passed, passed_in_snapshot, lowest_in_snapshot BIGINT;
+    DECLARE earlier, issuer VARBINARY(48);
+    DECLARE stem VARBINARY(128);
+    DECLARE committed BIGINT;
+    DECLARE evicted BOOLEAN;
+    DECLARE message VARCHAR(128);
+
+    CALL fencelock_need_transaction();
+    BEGIN
+        -- An error does not end a transaction here. So that a caller who ignores one cannot write, and holds no lock,
+        -- the transaction is replaced by one that can only read.
+        DECLARE EXIT HANDLER FOR SQLEXCEPTION
+        BEGIN
+            SET innodb_lock_wait_timeout = own_timeout;
+            ROLLBACK;
+            START TRANSACTION READ ONLY;
+            RESIGNAL;
+        END;
+        DECLARE EXIT HANDLER FOR 1205, 1969 -- the wait has timed out, or max_statement_time of MariaDB has run out
+        BEGIN
+            SET innodb_lock_wait_timeout = own_timeout;
+            ROLLBACK;
+            CALL fencelock_evict(lock_name, lock_token, evicted);
+            START TRANSACTION READ ONLY;
+            SET message = CONCAT('fencelock 40001: the fence was busy, and ', IF(evicted, 'an older holder', 'nobody'),
+                ' was evicted. Roll back and restart the transaction.');
+            SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213, MESSAGE_TEXT = message;
+        END;
+        DECLARE EXIT HANDLER FOR 1020 -- a row has changed since the snapshot
+        BEGIN
+            SET innodb_lock_wait_timeout = own_timeout;
+            ROLLBACK;
+            START TRANSACTION READ ONLY;
+            SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213, MESSAGE_TEXT =
+                'fencelock 40001: a read before the fence hides what was written since. Roll back and restart the transaction.';
+        END;
+
+        IF (lock_token > 0 AND LENGTH(lock_name) <= 255 AND receipts IS NOT NULL AND entering IS NOT NULL
+            AND lock_text NOT REGEXP '[#[:cntrl:]]|(^|/)(@|[.]|[.][.]){0,1}(/|$)') IS NOT TRUE THEN
+            SIGNAL SQLSTATE 'FL004' SET MESSAGE_TEXT =
+                'fencelock FL004: want a token above 0 and a name of up to 255 bytes, with no #, control character or part "", ., .. or @';
+        END IF;
+
+        SET innodb_lock_wait_timeout = evict_after;
+        INSERT INTO fencelock_fence (guard, token) VALUES (lock_name, lock_token)
+        ON DUPLICATE KEY UPDATE guard = guard; -- locks the row, and leaves it as it is
+        SELECT token, passes, predecessor INTO highest, passed, earlier FROM fencelock_fence WHERE guard = lock_name FOR UPDATE;
+        IF highest > lock_token THEN
+            SET message = CONCAT('fencelock FL001: token ', lock_token, ' is stale: the fence is at ', highest,
+                '. Has the source of tokens restarted?');
+            SIGNAL SQLSTATE 'FL001' SET MESSAGE_TEXT = message;
+        END IF;
+
+        -- A locking read sees the latest commit, and a plain one sees the transaction's snapshot. If they differ, the caller
+        -- has started the snapshot too early, and would not see the previous holder's writes either.
+        SELECT MAX(passes) INTO passed_in_snapshot FROM fencelock_fence WHERE guard = lock_name;
+        IF passed = 0 THEN
+            -- The row is new. The floor is read after the insert: if the row was pruned, the floor was raised by then.
+            SELECT COALESCE(MAX(token), 0) INTO lowest FROM fencelock_floor
+            WHERE LEFT(lock_name, LENGTH(prefix)) = prefix LOCK IN SHARE MODE;
+            SELECT COALESCE(MAX(token), 0) INTO lowest_in_snapshot FROM fencelock_floor WHERE LEFT(lock_name, LENGTH(prefix)) = prefix;
+            IF lock_token < lowest THEN
+                SET message = CONCAT('fencelock FL002: token ', lock_token, ' is stale: the floor is at ', lowest,
+                    '. Has the source of tokens restarted?');
+                SIGNAL SQLSTATE 'FL002' SET MESSAGE_TEXT = message;
+            END IF;
+            SET earlier = CONCAT('floor.', lowest); -- whoever has passed before has been pruned, which has changed the floor
+        ELSEIF highest < lock_token THEN
+            SET earlier = CONCAT(highest, '.', passed);
+        END IF;
+        IF NOT (passed <=> passed_in_snapshot AND lowest <=> lowest_in_snapshot) THEN
+            SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1020;
+        END IF;
+
+        SELECT CONCAT('receipt:', LEFT(SHA2(CONCAT(MAX(nonce), DATABASE()), 256), 16), ':') INTO issuer
+        FROM fencelock_installation WHERE version = 1;
+        IF issuer IS NULL THEN
+            SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT = 'fencelock FL007: the fence cannot see its own rows. Install its newest version.';
+        END IF;
+        SET stem = CONCAT(issuer, earlier, ':');
+        SET receipt = CONCAT(stem, passed + 1);
+
+        -- After a committed pass, the predecessor stays as it is, and every later pass has a higher number.
+        IF INSTR(receipts, CONCAT('committed-', stem)) THEN
+            SET committed = SUBSTRING_INDEX(SUBSTRING_INDEX(receipts, CONCAT('committed-', stem), -1), ' ', 1);
+        END IF;
+        IF INSTR(receipts, CONCAT('committed-', issuer)) AND (passed >= committed) IS NOT TRUE THEN
+            SIGNAL SQLSTATE 'FL008' SET MESSAGE_TEXT =
+                'fencelock FL008: a committed transaction of this holder is gone. Take the lock again, and check the data.';
+        END IF;
+        IF INSTR(REPLACE(receipts, stem, ''), issuer) THEN
+            SIGNAL SQLSTATE 'FL006' SET MESSAGE_TEXT =
+                'fencelock FL006: another holder may have written since a rollback. Take the lock again, and read afresh.';
+        END IF;
+
+        UPDATE fencelock_fence
+        SET entered = entering OR (entered AND writer = CONNECTION_ID() AND token = lock_token),
+            raised = passed = 0 OR token < lock_token, token = lock_token, passes = passes + 1, predecessor = earlier
+        WHERE guard = lock_name;
+        SET innodb_lock_wait_timeout = own_timeout;
+    END;
+END$$
+
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_pass */$$
+
+-- fencelock_pass raises the fence or refuses the token, and keeps other holders out until the transaction ends. With entering,
+-- it opens protected tables to this connection until fencelock_leave. It selects a receipt. A rollback undoes the pass,
+-- so a holder shows its earlier receipts when it comes again, and is refused if somebody else has passed in the meantime,
+-- or if a pass that it has seen commit is gone.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_pass(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT, receipts BLOB, entering BOOLEAN)
+COMMENT 'fencelock cac51af7d8eda3ba' SQL SECURITY INVOKER
+BEGIN
+    DECLARE issued VARBINARY(128);
+    CALL fencelock_admit(lock_name, lock_token, receipts, entering, issued);
+    SELECT CONVERT(issued USING ascii) AS receipt;
+END$$
+
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_advance */$$
+
+-- fencelock_advance is fencelock_pass for a holder's only transaction. It selects nothing.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_advance(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) COMMENT 'fencelock e6ad0915346696e3' SQL SECURITY INVOKER
+BEGIN
+    DECLARE issued VARBINARY(128);
+    CALL fencelock_admit(lock_name, lock_token, '', FALSE, issued);
+END$$
+
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_leave */$$
+
+-- fencelock_leave comes before the commit. It fails if the pass that entered was rolled back, or somebody else has passed since.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_leave(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) COMMENT 'fencelock 549c45fcedaa1cb7' SQL SECURITY INVOKER
+BEGIN
+    DECLARE was_entered BOOLEAN;
+    UPDATE fencelock_fence SET entered = FALSE, passes = passes + 1
+    WHERE guard = CAST(lock_name AS BINARY) AND token = lock_token AND writer = CONNECTION_ID() AND entered;
+    SET was_entered = ROW_COUNT() = 1;
+    CALL fencelock_need_transaction();
+    IF NOT was_entered THEN
+        ROLLBACK;
+        START TRANSACTION READ ONLY;
+        SIGNAL SQLSTATE 'FL003' SET MESSAGE_TEXT =
+            'fencelock FL003: the transaction that passed the fence has ended. Roll back and restart the transaction.';
+    END IF;
+END$$
+
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_next_token */$$
+
+-- fencelock_next_token is for holders of a lock that has no tokens of its own. It raises the fence to a new token, commits, and only
+-- then selects that token. Tokens follow the clock, in milliseconds, so that they do not repeat after a restore. They stay below 10^15,
+-- and those of a cluster are above.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_next_token(lock_name TEXT CHARACTER SET utf8mb4) COMMENT 'fencelock 5bcfd2032dd19fb2' SQL SECURITY INVOKER
+BEGIN
+    DECLARE issued VARBINARY(128);
+    DECLARE drawn BIGINT;
+    DECLARE tries INT DEFAULT 0;
+    DECLARE EXIT HANDLER FOR 1568
+        SIGNAL SQLSTATE '2D000' SET MESSAGE_TEXT = 'fencelock: fencelock_next_token commits, so call it outside a transaction';
+
+    REPEAT
+        SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; -- fails inside the caller's transaction, which the next line would commit
+        START TRANSACTION;
+        BEGIN
+            DECLARE EXIT HANDLER FOR SQLSTATE '40001'
+            BEGIN
+                ROLLBACK;
+                SET drawn = NULL, tries = tries + 1;
+                IF tries = 10 THEN
+                    RESIGNAL;
+                END IF;
+            END;
+            DECLARE EXIT HANDLER FOR SQLSTATE 'FL001', SQLSTATE 'FL002'
+            BEGIN
+                ROLLBACK;
+                SIGNAL SQLSTATE 'FL009' SET MESSAGE_TEXT =
+                    'fencelock FL009: this lock has moved to the tokens of a cluster. Take it from that cluster, or use another name.';
+            END;
+            DECLARE EXIT HANDLER FOR SQLEXCEPTION
+            BEGIN
+                ROLLBACK;
+                RESIGNAL;
+            END;
+
+            -- The new token is not known until the row is locked. The highest possible one stands in for it, and evicts any holder.
+            CALL fencelock_admit(lock_name, 999999999999999, '', FALSE, issued);
+            -- The predecessor has the token of the previous pass, or else the floor.
+            SELECT GREATEST(CAST(SUBSTRING_INDEX(REPLACE(predecessor, 'floor.', ''), '.', 1) AS SIGNED) + 1,
+                TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(3)) DIV 1000)
+            INTO drawn FROM fencelock_fence WHERE guard = CAST(lock_name AS BINARY) FOR UPDATE;
+            UPDATE fencelock_fence SET token = drawn WHERE guard = CAST(lock_name AS BINARY);
+            COMMIT;
+            SELECT drawn AS token;
+        END;
+    UNTIL drawn IS NOT NULL END REPEAT;
+END$$
+
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_need_innodb */$$
+
+-- fencelock_need_innodb comes before the triggers that protect a table. Other engines keep a write that a trigger has refused.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_need_innodb(target VARCHAR(64) CHARACTER SET utf8mb4) COMMENT 'fencelock c8d392a8bb586224' SQL SECURITY INVOKER
+BEGIN
+    IF EXISTS (SELECT 1 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = target AND engine <> 'InnoDB') THEN
+        SIGNAL SQLSTATE '0A000' SET MESSAGE_TEXT = 'fencelock: only InnoDB tables can be protected, because other engines do not roll back';
+    END IF;
+END$$
+
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_prune */$$
+
+-- fencelock_prune raises the floor of the locks whose names begin with a prefix. Then it deletes their rows that are
+-- below the floor and not in use, and selects how many these were. It commits as it goes.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_prune(prefix_text TEXT CHARACTER SET utf8mb4, oldest_live_token BIGINT) COMMENT 'fencelock 879093b06a540927' SQL SECURITY INVOKER
+BEGIN
+    DECLARE name_prefix BLOB DEFAULT CAST(prefix_text AS BINARY);
+    DECLARE own_timeout BIGINT DEFAULT @@innodb_lock_wait_timeout;
+    DECLARE lock_name VARBINARY(255) DEFAULT '';
+    DECLARE deleted, batch BIGINT DEFAULT 0;
+    DECLARE EXIT HANDLER FOR SQLEXCEPTION
+    BEGIN
+        SET innodb_lock_wait_timeout = own_timeout;
+        ROLLBACK;
+        RESIGNAL;
+    END;
+
+    IF (oldest_live_token > 0 AND LENGTH(name_prefix) <= 255) IS NOT TRUE THEN
+        SIGNAL SQLSTATE 'FL004' SET MESSAGE_TEXT = 'fencelock FL004: want a prefix and a token above 0';
+    END IF;
+    -- This waits for transactions that have created a row, and new ones wait behind it.
+    SET innodb_lock_wait_timeout = 1;
+    START TRANSACTION;
+    INSERT INTO fencelock_floor VALUES (name_prefix, oldest_live_token)
+    ON DUPLICATE KEY UPDATE token = GREATEST(token, oldest_live_token);
+    COMMIT;
+    SET innodb_lock_wait_timeout = own_timeout;
+
+    REPEAT
+        SET batch = 0;
+        SET TRANSACTION ISOLATION LEVEL READ COMMITTED; -- locks neither gaps nor the rows that stay
+        START TRANSACTION;
+        BEGIN
+            DECLARE unused CURSOR FOR SELECT guard FROM fencelock_fence
+                WHERE guard > lock_name AND LEFT(guard, LENGTH(name_prefix)) = name_prefix AND token < oldest_live_token
+                ORDER BY guard LIMIT 500 FOR UPDATE SKIP LOCKED;
+            DECLARE EXIT HANDLER FOR NOT FOUND BEGIN END;
+            OPEN unused;
+            LOOP
+                FETCH unused INTO lock_name;
+                DELETE FROM fencelock_fence WHERE guard = lock_name;
+                SET batch = batch + 1;
+            END LOOP;
+        END;
+        COMMIT;
+        SET deleted = deleted + batch;
+    UNTIL batch = 0 END REPEAT;
+    SELECT deleted;
+END$$
+
+DELIMITER ;

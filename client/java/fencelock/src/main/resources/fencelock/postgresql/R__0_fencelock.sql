@@ -1,0 +1,538 @@
+-- The fence of fencelock, version 1. Running this again is safe, and upgrades an earlier version.
+DO $$
+DECLARE
+    schema_name CONSTANT name := 'fencelock';
+    other record;
+    role_name text;
+BEGIN
+    -- Installations that each run in a transaction wait for each other. The key is an arbitrary constant.
+    PERFORM pg_advisory_xact_lock(7310575183467340652);
+
+    -- With two fences in one database, two holders of a lock could each pass their own, and write to the same table.
+    -- Any role that has a schema can imitate a fence, so only a first installation looks for one.
+    IF to_regclass('fencelock.installation') IS NULL THEN
+        SELECT nspname AS schema, rolname AS owner,
+            rolname = current_user OR rolsuper OR relowner IN (datdba, 'pg_database_owner'::regrole) AS is_trusted INTO other
+        FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace JOIN pg_roles ON pg_roles.oid = relowner
+            JOIN pg_database ON datname = current_database()
+        WHERE relpersistence <> 't' AND relname IN ('installation', 'fencelock_installation')
+            AND obj_description(pg_class.oid, 'pg_class') = 'Marks the one fence of fencelock in this database.'
+        ORDER BY is_trusted DESC;
+        IF other.is_trusted THEN
+            RAISE SQLSTATE 'FL007' USING MESSAGE = concat('fencelock FL007: this database already has a fence, in the schema ',
+                other.schema, '. Drop it if no program uses it. Otherwise its owner, ', other.owner,
+                ', can let you in with "fencelock sql postgresql --schema ', other.schema, ' --grant ROLE".');
+        ELSIF FOUND THEN
+            RAISE SQLSTATE 'FL007' USING MESSAGE = concat('fencelock FL007: the role ', other.owner, ' has a fence, or an imitation, ',
+                'in the schema ', other.schema, '. A database has only one, and its code runs with the rights of every holder. ',
+                'Ask the administrator of the database whether this one is to be shared or dropped.');
+        END IF;
+    END IF;
+
+    IF to_regnamespace(quote_ident(schema_name)) IS NULL THEN
+        IF NOT has_database_privilege(current_database(), 'CREATE') THEN
+            RAISE SQLSTATE 'FL007' USING MESSAGE = concat('fencelock FL007: ', current_user, ' may not create the schema ', schema_name,
+                '. Install as the owner of the database, or name an existing schema with "fencelock sql postgresql --schema NAME".');
+        END IF;
+        EXECUTE format('CREATE SCHEMA %I', schema_name);
+        FOR role_name IN -- roles that got access through default privileges
+            SELECT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
+            FROM pg_namespace, aclexplode(nspacl) WHERE nspname = schema_name AND grantee <> nspowner
+        LOOP
+            EXECUTE format('REVOKE ALL ON SCHEMA %I FROM %s', schema_name, role_name);
+        END LOOP;
+    END IF;
+
+    -- The table is created here so that a shell which goes on after the errors above leaves no working fence behind.
+    -- It has one row, which the last step of the installation inserts. Without that, the fence refuses everybody.
+    CREATE TABLE IF NOT EXISTS fencelock.installation (
+        id int PRIMARY KEY CHECK (id = 1),
+        version int NOT NULL,
+        secret uuid NOT NULL DEFAULT gen_random_uuid(), -- keeps roles without rights from interfering with evictions
+        prunes bigint NOT NULL DEFAULT 0,
+        bypass xid8                                     -- the last transaction that called bypass
+    );
+    COMMENT ON TABLE fencelock.installation IS 'Marks the one fence of fencelock in this database.';
+
+    IF (SELECT version FROM fencelock.installation) > 1 THEN
+        RAISE SQLSTATE 'FL007' USING MESSAGE = 'fencelock FL007: a newer version of the fence is installed. Upgrade this program.';
+    END IF;
+END $$;
+
+-- One row for each lock.
+CREATE TABLE IF NOT EXISTS fencelock.fence (
+    guard text COLLATE "C" PRIMARY KEY,
+    token bigint NOT NULL CHECK (token > 0), -- the highest that was admitted
+    xact xid8 NOT NULL,                      -- the transaction that passed last
+    predecessor text NOT NULL,               -- identifies the last pass with a lower token; 'bypass' retires the token
+    passes bigint NOT NULL DEFAULT 1         -- rises with each pass
+);
+
+-- A lock that has no row refuses tokens below the floor of any prefix of its name.
+CREATE TABLE IF NOT EXISTS fencelock.floor (
+    prefix text COLLATE "C" PRIMARY KEY,
+    token bigint NOT NULL CHECK (token > 0)
+);
+
+-- The roles that may pass the fence. Privileges cannot record that: a later GRANT ON ALL TABLES would add roles,
+-- and so would restoring a dump without its privileges.
+CREATE TABLE IF NOT EXISTS fencelock.holder (
+    role_name name PRIMARY KEY,
+    may_bypass boolean NOT NULL DEFAULT false
+);
+
+-- is_holder reports whether an installation has named the current role, or one whose rights it inherits.
+CREATE OR REPLACE FUNCTION fencelock.is_holder() RETURNS boolean LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM fencelock.holder WHERE pg_has_role(to_regrole(quote_ident(role_name)), 'USAGE'));
+END $$;
+
+-- refuse_strangers runs before every write to the fence's tables. Whatever has been granted, it admits only their owner, and
+-- the writes that advance and bypass make for a role that may call them. Row-level security would miss TRUNCATE, and break dumps
+-- by roles that only read.
+CREATE OR REPLACE FUNCTION fencelock.refuse_strangers() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF pg_has_role((SELECT relowner FROM pg_class WHERE oid = TG_RELID), 'USAGE') THEN
+        RETURN NULL;
+    ELSIF NOT fencelock.is_holder() THEN
+        RAISE SQLSTATE 'FL007' USING MESSAGE = concat('fencelock FL007: the installation has not named the role ', current_user,
+            '. The fence''s owner can let it in with "fencelock sql postgresql --grant ROLE".');
+    ELSIF TG_RELID = 'fencelock.fence'::regclass AND TG_OP IN ('INSERT', 'UPDATE')
+        OR TG_RELID = 'fencelock.installation'::regclass AND TG_OP = 'INSERT' THEN
+        RETURN NULL;
+    ELSIF TG_RELID = 'fencelock.installation'::regclass AND TG_OP = 'UPDATE'
+        AND EXISTS (SELECT FROM fencelock.holder WHERE may_bypass AND pg_has_role(to_regrole(quote_ident(role_name)), 'USAGE')) THEN
+        RETURN NULL;
+    END IF;
+    RAISE insufficient_privilege USING MESSAGE = concat('fencelock: only the owner may ', TG_OP, ' ', TG_RELID::regclass);
+END $$;
+
+-- digest returns 64 bits, as hex digits, that depend on a text and cannot be computed without the secret.
+-- A copy of the database has the same secret, but another name.
+CREATE OR REPLACE FUNCTION fencelock.digest(secret uuid, input text) RETURNS text LANGUAGE sql STABLE
+RETURN left(encode(sha256(convert_to(concat_ws('/', secret, current_database(), input), 'UTF8')), 'hex'), 16);
+
+-- advance raises the fence or refuses the token, and keeps other holders out until the transaction ends.
+-- It returns a receipt. A rollback undoes the pass, so a holder shows its earlier receipts when it comes again,
+-- and is refused if somebody else has passed in the meantime, or if a pass that it has seen commit is gone.
+CREATE OR REPLACE FUNCTION fencelock.advance(lock_name text, lock_token bigint, receipts text DEFAULT '') RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
+DECLARE
+    evict_after CONSTANT interval := '1 second'; -- how long an older holder may keep a newer one waiting
+    cure CONSTANT text := 'Take the lock again. If new holders are refused too, either the source of the tokens has restarted '
+        'below old ones (a new plain etcd, a cluster with wrong clocks: see --token-floor, or another lock''s counter), '
+        'or that number was never issued (see "fencelock sql --help").';
+    own_timeout CONSTANT text := current_setting('lock_timeout');
+    lock_limit CONSTANT interval := nullif(own_timeout, '0');
+    statement_limit CONSTANT interval := nullif(current_setting('statement_timeout'), '0');
+    deadline timestamptz := clock_timestamp() + lock_limit;
+    wait interval := least(evict_after, lock_limit, statement_limit / 4);
+    secret CONSTANT uuid := (SELECT secret FROM fencelock.installation WHERE id = 1 AND version = 1);
+    tag bigint;
+    earlier text;
+    lowest bigint;
+    passes bigint;
+    issuer text;
+    stem text;
+    committed bigint;
+    query text;
+BEGIN
+    IF (lock_token > 0 AND octet_length(lock_name) <= 255 AND receipts IS NOT NULL
+        AND lock_name COLLATE "C" !~ '[#[:cntrl:]]|(^|/)(|@|[.]|[.][.])(/|$)') IS NOT TRUE THEN
+        RAISE SQLSTATE 'FL004' USING MESSAGE = concat('fencelock FL004: want the name of a lock and a token above 0, got ',
+            quote_nullable(left(lock_name, 60)), ' and ', quote_nullable(lock_token),
+            '. A name has up to 255 bytes, no # or control character, and no part between slashes that is empty, ".", ".." or "@".');
+    END IF;
+    IF secret IS NULL THEN
+        RAISE SQLSTATE 'FL007' USING MESSAGE = 'fencelock FL007: the fence cannot see its own rows. Install its newest version.';
+    END IF;
+
+    -- Other sessions cannot see an uncommitted token, but they can see advisory locks. These two exclude nobody:
+    -- each has one half of the tag and one half of the token as its key. The tag is new in every transaction,
+    -- so a role that does not know the secret can neither take these locks first nor imitate them.
+    tag := ('x' || fencelock.digest(secret, pg_current_xact_id()::xid || '/' || lock_name))::bit(64)::bigint;
+    PERFORM pg_try_advisory_xact_lock_shared(tag::bit(32)::int, lock_token::bit(32)::int),
+        pg_try_advisory_xact_lock_shared((tag >> 32)::int, (lock_token >> 32)::int);
+
+    LOOP
+        BEGIN
+            PERFORM set_config('lock_timeout', ceil(extract(epoch FROM wait) * 1000)::text, true);
+            -- An equal token updates the row too: above READ COMMITTED, that fails whoever has an older snapshot.
+            INSERT INTO fencelock.fence AS fence VALUES (lock_name, lock_token, pg_current_xact_id(), '')
+            ON CONFLICT (guard) DO UPDATE SET token = excluded.token, xact = excluded.xact, passes = fence.passes + 1,
+                predecessor = CASE WHEN fence.token < excluded.token THEN fence.token || '.' || fence.xact ELSE fence.predecessor END
+            WHERE fence.token <= excluded.token
+            RETURNING fence.predecessor, fence.passes INTO earlier, passes;
+            EXIT;
+        EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
+            IF fencelock.evict(secret, lock_name, lock_token) THEN
+                deadline := clock_timestamp() + evict_after + lock_limit; -- the session needs time to end
+            ELSIF SQLSTATE = '40P01' OR clock_timestamp() >= deadline THEN
+                RAISE;
+            END IF;
+            -- The server looks for deadlocks only during a wait that outlasts deadlock_timeout.
+            wait := least(evict_after + current_setting('deadlock_timeout')::interval, lock_limit, statement_limit / 2);
+        END;
+    END LOOP;
+    PERFORM set_config('lock_timeout', own_timeout, true);
+
+    IF earlier IS NULL THEN
+        RAISE SQLSTATE 'FL001' USING MESSAGE = concat('fencelock FL001: token ', lock_token, ' is stale: the fence is at ',
+            (SELECT token FROM fencelock.fence WHERE guard = lock_name), ' for lock ', quote_literal(lock_name), '. ', cure);
+    ELSIF earlier = 'bypass' THEN
+        RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: a bypass has changed the rows of lock ', quote_literal(lock_name),
+            ' since an earlier transaction of this holder. Take the lock again, and read afresh.');
+    ELSIF earlier = '' THEN
+        -- The row is new. The floor is read after the insert: if the row was pruned, the floor was raised by then.
+        IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
+            -- This locks nothing, and fails with 40001 if there has been a prune or a bypass since the snapshot.
+            INSERT INTO fencelock.installation VALUES (1, 1) ON CONFLICT DO NOTHING;
+        END IF;
+        SELECT coalesce(max(token), 0) INTO lowest FROM fencelock.floor WHERE starts_with(lock_name, prefix);
+        IF lock_token < lowest THEN
+            RAISE SQLSTATE 'FL002' USING MESSAGE = concat('fencelock FL002: token ', lock_token, ' is stale: the floor is at ',
+                lowest, ' and lock ', quote_literal(lock_name), ' has no fence. ', cure);
+        END IF;
+        -- Whoever has passed before has been pruned, which has changed the floor. A bypass has had no row to mark, so any one counts.
+        earlier := concat_ws('.', 'floor', lowest, (SELECT bypass FROM fencelock.installation));
+        INSERT INTO fencelock.fence VALUES (lock_name, lock_token, pg_current_xact_id(), earlier)
+        ON CONFLICT (guard) DO UPDATE SET predecessor = excluded.predecessor; -- under SERIALIZABLE, an UPDATE would also read
+    END IF;
+
+    -- After a committed pass, the predecessor stays as it is, and every later pass has a higher number.
+    issuer := 'receipt:' || fencelock.digest(secret, '') || ':';
+    stem := issuer || earlier || ':';
+    committed := nullif(split_part(split_part(receipts, 'committed-' || stem, 2), ' ', 1), '');
+    IF strpos(receipts, 'committed-' || issuer) > 0 AND (passes > committed) IS NOT TRUE THEN
+        RAISE SQLSTATE 'FL008' USING MESSAGE = concat('fencelock FL008: a committed transaction of this holder of lock ',
+            quote_literal(lock_name), ' is gone, as after a failover or a restore. Take the lock again, and check the data.');
+    END IF;
+
+    -- Once the copies of the current stem are removed, any other receipt from this database shows that the predecessor has changed.
+    IF strpos(replace(receipts, stem, ''), issuer) > 0 THEN
+        RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: another holder of lock ', quote_literal(lock_name),
+            ', or a bypass, may have written since an earlier transaction of this one was rolled back. ',
+            'Take the lock again, and read afresh.');
+    END IF;
+
+    -- A bare call is a single query that names this function. Strings, comments and the quotes around names are ignored.
+    query := replace(regexp_replace(current_query(), '''[^'']*''|--[^\n]*|/\*(?:[^*]|\*+[^*/])*\*+/', ' ', 'g'), '"', '');
+    IF query ~* '^[\s(]*(select|values|with)\M[^;]*fencelock[._]advance(_all)?\s*\([^;]*[;\s]*$'
+        AND query !~* '^\s*with\M.*\m(insert|update|delete|merge)\M' THEN
+        PERFORM set_config('fencelock_call.bare', extract(epoch FROM statement_timestamp())::text, true);
+    END IF;
+    RETURN stem || passes;
+END $$;
+
+-- refuse_autocommit runs during the commit. It fails if the statement that commits is also one that did nothing but
+-- call advance. A function that passes the fence and then writes is one transaction, and is not refused.
+CREATE OR REPLACE FUNCTION fencelock.refuse_autocommit() RETURNS trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF current_setting('fencelock_call.bare', true) = extract(epoch FROM statement_timestamp())::text THEN
+        RAISE SQLSTATE 'FL003' USING MESSAGE = 'fencelock FL003: no transaction is open, so nothing is fenced. Begin one first.';
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Creating a trigger waits for every open transaction at the fence, so it is done only once.
+DO $$
+DECLARE
+    own regclass;
+BEGIN
+    FOREACH own IN ARRAY ARRAY['fencelock.installation', 'fencelock.fence', 'fencelock.floor', 'fencelock.holder'] LOOP
+        IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = own AND tgname = 'refuse_strangers') THEN
+            EXECUTE format('CREATE TRIGGER refuse_strangers BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s '
+                'EXECUTE FUNCTION fencelock.refuse_strangers()', own);
+        END IF;
+    END LOOP;
+    IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'fencelock.fence'::regclass AND tgname = 'refuse_autocommit') THEN
+        CREATE CONSTRAINT TRIGGER refuse_autocommit AFTER INSERT OR UPDATE ON fencelock.fence
+        INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION fencelock.refuse_autocommit();
+    END IF;
+END $$;
+
+-- evict ends the sessions that have announced a lower token, and reports whether there were any.
+CREATE OR REPLACE FUNCTION fencelock.evict(secret uuid, lock_name text, lock_token bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    holder int;
+BEGIN
+    FOR holder IN
+        WITH locks AS MATERIALIZED (SELECT * FROM pg_locks WHERE granted AND pid <> pg_backend_pid()),
+        announced AS (SELECT pid, classid, objid FROM locks WHERE locktype = 'advisory' AND objsubid = 2),
+        tagged AS MATERIALIZED (
+            SELECT pid, ('x' || fencelock.digest(secret, transactionid || '/' || lock_name))::bit(64)::bigint AS tag
+            FROM locks WHERE locktype = 'transactionid'
+        )
+        SELECT pid FROM tagged JOIN announced low USING (pid) JOIN announced high USING (pid)
+        WHERE low.classid = tag::bit(32)::int::oid AND high.classid = (tag >> 32)::int::oid
+        GROUP BY pid HAVING max(high.objid::bigint << 32 | low.objid::bigint) < lock_token
+    LOOP
+        BEGIN
+            PERFORM pg_terminate_backend(holder);
+        EXCEPTION WHEN insufficient_privilege THEN
+            PERFORM fencelock.terminate_as_login(holder);
+        END;
+    END LOOP;
+    RETURN FOUND;
+EXCEPTION WHEN insufficient_privilege THEN
+    RAISE SQLSTATE 'FL005' USING MESSAGE = concat('fencelock FL005: an older holder blocks the fence in session ', holder,
+        ', whose login ', (SELECT usename FROM pg_stat_activity WHERE pid = holder), ' cannot be ended by the login ', session_user,
+        '. Let all holders use one login that is no superuser, or grant pg_signal_backend to ', current_user, '.');
+END $$;
+
+-- terminate_as_login is for a session that has run SET ROLE. Its role may not end the sessions of its own login.
+CREATE OR REPLACE FUNCTION fencelock.terminate_as_login(holder int) RETURNS boolean LANGUAGE sql SET role = 'none'
+RETURN pg_terminate_backend(holder);
+
+-- advance_all passes several fences in the order of their names, so that two calls cannot deadlock.
+CREATE OR REPLACE FUNCTION fencelock.advance_all(lock_names text[], lock_tokens bigint[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    held record;
+BEGIN
+    FOR held IN SELECT * FROM unnest(lock_names, lock_tokens) AS given (name, token) ORDER BY name COLLATE "C" LOOP
+        PERFORM fencelock.advance(held.name, held.token);
+    END LOOP;
+    IF NOT FOUND THEN
+        RAISE SQLSTATE 'FL004' USING MESSAGE = 'fencelock FL004: want at least one lock';
+    END IF;
+END $$;
+
+-- next_token is for holders of a lock that has no tokens of its own. It raises the fence to a new token, commits, and only then
+-- returns that token. Tokens follow the clock, in milliseconds, so that they do not repeat after a restore. They stay below 10^15,
+-- and those of a cluster are above.
+CREATE OR REPLACE PROCEDURE fencelock.next_token(lock_name text, INOUT token bigint DEFAULT NULL) LANGUAGE plpgsql AS $$
+BEGIN
+    COMMIT; -- fails inside the caller's transaction, whose rollback would undo the pass
+    SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+    SET LOCAL search_path = pg_catalog, pg_temp; -- a procedure that commits cannot have a SET clause
+    BEGIN
+        -- The new token is not known until the row is locked. The highest possible one stands in for it, and evicts any holder.
+        PERFORM fencelock.advance(lock_name, 999999999999999);
+    EXCEPTION WHEN SQLSTATE 'FL001' OR SQLSTATE 'FL002' THEN
+        RAISE SQLSTATE 'FL009' USING MESSAGE = concat('fencelock FL009: lock ', quote_literal(lock_name),
+            ' has moved to the tokens of a cluster, by a pass or a prune. Take the lock from that cluster, or use another name.');
+    END;
+    -- The predecessor has the token of the previous pass, or else the floor.
+    UPDATE fencelock.fence AS fence SET token = greatest(split_part(replace(predecessor, 'floor.', ''), '.', 1)::bigint + 1,
+        floor(extract(epoch FROM clock_timestamp()) * 1000))
+    WHERE guard = lock_name RETURNING fence.token INTO token;
+    COMMIT;
+END $$;
+
+-- passed returns the token with which this transaction has passed the fence, or NULL.
+-- Transaction IDs can repeat in a database that was restored from a dump, but then the row is older than the transaction.
+-- Under SERIALIZABLE, a sequential scan would conflict with the holders of all other locks.
+CREATE OR REPLACE FUNCTION fencelock.passed(lock_name text) RETURNS bigint
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+BEGIN
+    RETURN (SELECT token FROM fencelock.fence WHERE guard = lock_name AND xact = pg_current_xact_id() AND age(xmin) <= 0);
+END $$;
+
+-- check fails unless this transaction has passed the fence with this token.
+CREATE OR REPLACE FUNCTION fencelock.check(lock_name text, lock_token bigint) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF (fencelock.passed(lock_name) = lock_token) IS NOT TRUE THEN
+        RAISE SQLSTATE 'FL003' USING MESSAGE = concat('fencelock FL003: this transaction has not passed the fence of ',
+            quote_nullable(lock_name), '. Call fencelock.advance inside a transaction, and do not end that before the work is done.');
+    END IF;
+END $$;
+
+-- bypass opens all protected tables to this transaction. It waits for every fenced transaction, and keeps new ones out until
+-- this one ends. It is recorded in a table, because any role can change a setting.
+CREATE OR REPLACE FUNCTION fencelock.bypass() RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    own_timeout CONSTANT text := current_setting('lock_timeout');
+BEGIN
+    -- The snapshot would be older than the wait, and hide the holders that have passed in the meantime.
+    IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
+        RAISE invalid_transaction_state USING MESSAGE = 'fencelock: a bypass needs the isolation level READ COMMITTED',
+            HINT = 'Begin the transaction with SET TRANSACTION ISOLATION LEVEL READ COMMITTED.';
+    END IF;
+    -- New holders queue behind this wait, so a stalled one must not make it last forever.
+    PERFORM set_config('lock_timeout', coalesce(nullif(own_timeout, '0'), '5s'), true);
+    LOCK fencelock.fence IN EXCLUSIVE MODE;
+    PERFORM set_config('lock_timeout', own_timeout, true);
+    -- No holder can evict this transaction, so the server must end it if its client stalls.
+    IF current_setting('idle_in_transaction_session_timeout') = '0' THEN
+        PERFORM set_config('idle_in_transaction_session_timeout', '30s', true);
+    END IF;
+    UPDATE fencelock.installation SET bypass = pg_current_xact_id() WHERE id = 1;
+END $$;
+
+-- missing_column returns one of the names that the table has no column for, or NULL.
+CREATE OR REPLACE FUNCTION fencelock.missing_column(target regclass, columns name[]) RETURNS name
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    wanted name;
+BEGIN
+    FOREACH wanted IN ARRAY columns LOOP
+        IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = target AND attname = wanted AND attnum > 0) THEN
+            RETURN wanted;
+        END IF;
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+-- guard_row is the trigger of a protected table. It runs after each row, when no other trigger can change that any more.
+-- Its arguments are the prefix of the lock's name, the column that has the rest or '', and the protected columns, if not all are.
+-- They are names, because a trigger that refers to a column forbids changing its type, and is dropped with it.
+--
+-- It runs as the fence's owner, so that writers need no rights on the fence. Therefore it must never cast a column's value:
+-- a cast can be anybody's code. Its settings make a lock's name the same in every session.
+CREATE OR REPLACE FUNCTION fencelock.guard_row() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
+SET search_path = pg_catalog, pg_temp SET DateStyle = 'ISO' SET TimeZone = 'UTC' AS $$
+DECLARE
+    prefix CONSTANT text := TG_ARGV[0];
+    lock_column CONSTANT name := TG_ARGV[1];
+    columns CONSTANT name[] := array_remove(TG_ARGV[1:], '');
+    -- As in passed, the row's age tells this transaction from one with the same ID in a restored dump.
+    bypassing CONSTANT boolean := EXISTS (SELECT FROM fencelock.installation WHERE bypass = pg_current_xact_id() AND age(xmin) <= 0);
+    missing name;
+    changed boolean;
+    old_lock text := prefix;
+    new_lock text := prefix;
+    lock_name text;
+BEGIN
+    -- A new row with a key of its own overwrites nothing.
+    IF TG_OP = 'INSERT' AND NOT bypassing THEN
+        PERFORM FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND conkey = ARRAY[attnum]
+        WHERE conrelid = coalesce(pg_partition_root(TG_RELID), TG_RELID) AND contype = 'p' AND attname = lock_column;
+        IF FOUND THEN
+            RETURN NULL;
+        END IF;
+    END IF;
+
+    missing := fencelock.missing_column(TG_RELID, columns);
+    IF missing IS NOT NULL THEN
+        RAISE SQLSTATE 'FENCE' USING MESSAGE = format('fencelock: %s of %s is refused: its protection names the column %s, which is gone',
+            TG_OP, TG_TABLE_NAME, missing), HINT = 'Protect the table again, with the columns that it has now.';
+    END IF;
+
+    -- This compares the stored bytes. The operator = may ignore case, and some types have none.
+    IF TG_OP = 'UPDATE' AND TG_NARGS > 2 THEN
+        EXECUTE (SELECT format('SELECT record_image_ne(ROW(%s), ROW(%s))',
+            string_agg(format('($1).%I', name), ', '), string_agg(format('($2).%I', name), ', ')) FROM unnest(columns) AS name)
+        INTO changed USING OLD, NEW;
+        IF NOT changed THEN
+            RETURN NULL;
+        END IF;
+    END IF;
+
+    IF lock_column <> '' THEN
+        EXECUTE format('SELECT CASE WHEN ($1).%1$I IS NOT NULL THEN concat($3, ($1).%1$I) END, '
+            'CASE WHEN ($2).%1$I IS NOT NULL THEN concat($3, ($2).%1$I) END', lock_column)
+        INTO old_lock, new_lock USING OLD, NEW, prefix;
+    END IF;
+    FOREACH lock_name IN ARRAY
+        CASE TG_OP WHEN 'INSERT' THEN ARRAY[new_lock] WHEN 'DELETE' THEN ARRAY[old_lock] ELSE ARRAY[old_lock, new_lock] END
+    LOOP
+        CONTINUE WHEN fencelock.passed(lock_name) IS NOT NULL;
+        IF NOT bypassing THEN
+            RAISE SQLSTATE 'FENCE' USING MESSAGE = format('fencelock: %s of %s is refused: %s', TG_OP, TG_TABLE_NAME,
+                coalesce('it needs the lock ' || lock_name, 'a row whose ' || lock_column || ' is NULL has no lock')),
+                HINT = 'Write in a transaction that has passed the fence. A migration can begin with SELECT fencelock.bypass().';
+        END IF;
+        -- The lock's holder may be between two transactions. If it has committed a pass, this retires its token.
+        -- If it has rolled its passes back, the new xact spoils their receipts.
+        UPDATE fencelock.fence SET predecessor = 'bypass', xact = pg_current_xact_id() WHERE guard = lock_name;
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+-- protect gives a table the trigger guard_row, in place of the one that it had.
+CREATE OR REPLACE FUNCTION fencelock.protect(target regclass, prefix text, lock_column text, only_columns text[]) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    arguments CONSTANT text[] := ARRAY[prefix, lock_column] || only_columns;
+    missing CONSTANT name := fencelock.missing_column(target, array_remove(arguments[2:], '')::name[]);
+BEGIN
+    IF missing IS NOT NULL THEN
+        RAISE undefined_column USING MESSAGE = format('fencelock: %s has no column %s', target, missing);
+    END IF;
+    IF EXISTS (SELECT FROM pg_inherits JOIN pg_class ON oid = inhrelid WHERE inhparent = target AND NOT relispartition) THEN
+        RAISE feature_not_supported USING MESSAGE =
+            format('fencelock: %s cannot be protected: other tables inherit from it, and their rows do not run its triggers', target);
+    END IF;
+    -- Creating a trigger waits for every open transaction that has written to the table, so it is done only for a change.
+    IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = target AND tgname = 'fencelock' AND tgenabled IN ('O', 'A') AND tgargs = (
+        SELECT string_agg(convert_to(argument, getdatabaseencoding()) || decode('00', 'hex'), '') FROM unnest(arguments) AS argument))
+    THEN
+        EXECUTE format('CREATE OR REPLACE TRIGGER fencelock AFTER INSERT OR UPDATE OR DELETE ON %s '
+            'FOR EACH ROW EXECUTE FUNCTION fencelock.guard_row(%s)',
+            target, (SELECT string_agg(quote_literal(argument), ', ') FROM unnest(arguments) AS argument));
+    END IF;
+END $$;
+
+-- prune raises the floor of the locks whose names begin with a prefix. Then it deletes their rows that are
+-- below the floor and not in use, and returns how many these were.
+CREATE OR REPLACE FUNCTION fencelock.prune(name_prefix text, oldest_live_token bigint) RETURNS bigint
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off AS $$
+DECLARE
+    deleted bigint;
+BEGIN
+    LOCK fencelock.fence IN ROW EXCLUSIVE MODE; -- in the same order as bypass, so that the two cannot deadlock
+    UPDATE fencelock.installation SET prunes = prunes + 1;
+    INSERT INTO fencelock.floor AS floor VALUES (name_prefix, oldest_live_token)
+    ON CONFLICT (prefix) DO UPDATE SET token = excluded.token WHERE floor.token < excluded.token;
+    DELETE FROM fencelock.fence WHERE guard IN (
+        SELECT guard FROM fencelock.fence WHERE starts_with(guard, name_prefix) AND token < oldest_live_token FOR UPDATE SKIP LOCKED);
+    GET DIAGNOSTICS deleted = ROW_COUNT;
+    RETURN deleted;
+END $$;
+
+-- Whoever can call advance can shut out every holder with a made-up token. So only the owner, the roles that are named here
+-- and those that an earlier installation has named get any rights, whatever the database's default privileges say.
+DO $$
+DECLARE
+    schema_name CONSTANT name := 'fencelock';
+    named CONSTANT regrole[] := '{}';
+    named_for_bypass CONSTANT regrole[] := '{}';
+    tables CONSTANT regclass[] := ARRAY['fencelock.installation', 'fencelock.fence', 'fencelock.floor', 'fencelock.holder'];
+    for_holders CONSTANT regproc[] := ARRAY['fencelock.advance', 'fencelock.advance_all', 'fencelock.check', 'fencelock.passed',
+        'fencelock.digest', 'fencelock.evict', 'fencelock.terminate_as_login', 'fencelock.is_holder', 'fencelock.next_token',
+        'fencelock.protect', 'fencelock.guard_row', 'fencelock.missing_column'];
+    for_owner CONSTANT regproc[] := ARRAY['fencelock.prune', 'fencelock.bypass',
+        'fencelock.refuse_autocommit', 'fencelock.refuse_strangers'];
+    privilege record;
+    holder regrole;
+    bypasses boolean;
+BEGIN
+    INSERT INTO fencelock.installation VALUES (1, 1) ON CONFLICT DO NOTHING;
+    UPDATE fencelock.installation SET version = 1 WHERE version < 1;
+
+    -- A role is forgotten once it has been dropped, or has lost the right to call advance. The same goes for bypass.
+    DELETE FROM fencelock.holder
+    WHERE has_function_privilege(to_regrole(quote_ident(role_name)), 'fencelock.advance'::regproc, 'EXECUTE') IS NOT TRUE;
+    INSERT INTO fencelock.holder SELECT rolname FROM pg_roles WHERE oid = ANY (named) ON CONFLICT DO NOTHING;
+    UPDATE fencelock.holder SET may_bypass = false
+    WHERE may_bypass AND NOT has_function_privilege(role_name, 'fencelock.bypass'::regproc, 'EXECUTE');
+    UPDATE fencelock.holder SET may_bypass = true WHERE NOT may_bypass AND to_regrole(quote_ident(role_name)) = ANY (named_for_bypass);
+
+    FOR privilege IN
+        SELECT 'TABLE ' || oid::regclass AS object, grantee FROM pg_class, aclexplode(relacl)
+        WHERE oid = ANY (tables) AND grantee <> relowner
+        UNION
+        SELECT 'ROUTINE ' || oid::regprocedure, grantee FROM pg_proc, aclexplode(coalesce(proacl, acldefault('f', proowner)))
+        WHERE oid = ANY (for_holders || for_owner) AND grantee <> proowner
+    LOOP
+        EXECUTE format('REVOKE ALL ON %s FROM %s CASCADE', privilege.object,
+            CASE privilege.grantee WHEN 0 THEN 'PUBLIC' ELSE privilege.grantee::regrole::text END);
+    END LOOP;
+
+    FOR holder, bypasses IN SELECT quote_ident(role_name), may_bypass FROM fencelock.holder LOOP
+        IF NOT has_schema_privilege(holder, schema_name, 'USAGE') THEN
+            EXECUTE format('GRANT USAGE ON SCHEMA %I TO %s', schema_name, holder);
+        END IF;
+        EXECUTE format('GRANT SELECT, INSERT, UPDATE ON fencelock.fence TO %s', holder);
+        EXECUTE format('GRANT SELECT, INSERT ON fencelock.installation TO %s', holder);
+        EXECUTE format('GRANT SELECT ON fencelock.floor, fencelock.holder TO %s', holder);
+        EXECUTE format('GRANT EXECUTE ON ROUTINE %s TO %s', array_to_string(for_holders, ', '), holder);
+        IF bypasses THEN
+            EXECUTE format('GRANT UPDATE (bypass) ON fencelock.installation TO %s', holder);
+            EXECUTE format('GRANT EXECUTE ON FUNCTION fencelock.bypass TO %s', holder);
+        END IF;
+    END LOOP;
+END $$;

@@ -1,0 +1,380 @@
+package io.github.fencelock.jdbc;
+
+import static io.github.fencelock.jdbc.Database.execute;
+import static java.util.concurrent.TimeUnit.MINUTES;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import com.zaxxer.hikari.HikariDataSource;
+import io.github.fencelock.FenceException;
+import io.github.fencelock.FenceLostException;
+import io.github.fencelock.Fencelock;
+import io.github.fencelock.HeldLock;
+import io.github.fencelock.Holder;
+import io.github.fencelock.Rig;
+import io.github.fencelock.StaleException;
+import io.github.fencelock.UncertainException;
+import io.github.fencelock.jdbc.Database.Driver;
+import java.io.IOException;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.Collections;
+import java.util.List;
+import java.util.concurrent.Callable;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
+import java.util.concurrent.atomic.AtomicInteger;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Nested;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.TestInstance;
+import org.junit.jupiter.api.parallel.Execution;
+import org.junit.jupiter.api.parallel.ExecutionMode;
+
+@Execution(ExecutionMode.CONCURRENT)
+class SqlFenceTest {
+    private static final AtomicInteger IDS = new AtomicInteger(100);
+
+    /** What holds with every driver. Each test has an account of its own, in a protected table. */
+    @TestInstance(TestInstance.Lifecycle.PER_CLASS)
+    @Execution(ExecutionMode.SAME_THREAD)
+    abstract static class Contract {
+        final ExecutorService threads = Executors.newCachedThreadPool();
+        private final Driver driver;
+        Database db;
+        SqlFence fence;
+        int id;
+        String name;
+
+        Contract(Driver driver) {
+            this.driver = driver;
+        }
+
+        @BeforeAll
+        void install() throws Exception {
+            db = new Database(driver);
+            db.createAccounts();
+            db.install("--protect", "accounts", "--guard", "accounts/", "--column", "id");
+            fence = SqlFence.of(db.pool);
+        }
+
+        @AfterAll
+        void close() {
+            threads.shutdownNow();
+            db.close();
+        }
+
+        @BeforeEach
+        void createAccount() throws SQLException {
+            id = IDS.incrementAndGet();
+            name = "accounts/" + id;
+            db.execute("INSERT INTO accounts VALUES (" + id + ", 100)");
+        }
+
+        Holder holder(long token) {
+            return Holder.of(name, token);
+        }
+
+        long deposit(Connection connection) throws SQLException {
+            return execute(connection, "UPDATE accounts SET balance = balance + 1 WHERE id = " + id);
+        }
+
+        long balance() throws SQLException {
+            return db.execute("SELECT balance FROM accounts WHERE id = " + id);
+        }
+
+        void runAtOnce(List<Callable<Long>> tasks) throws Exception {
+            for (Future<Long> result : threads.invokeAll(tasks, 1, MINUTES)) {
+                result.get();
+            }
+        }
+
+        @Test
+        void refusesAnOlderHolder() throws Exception {
+            Holder older = fence.nextToken(name);
+            fence.transaction(older, this::deposit);
+            Holder newer = fence.nextToken(name);
+            assertThatThrownBy(() -> fence.transaction(older, this::deposit)).isInstanceOf(StaleException.class);
+            fence.transaction(newer, this::deposit);
+            assertThat(balance()).isEqualTo(102);
+        }
+
+        @Test
+        void rollsBackAndRaisesTheFenceIfTheWorkThrows() throws Exception {
+            IOException failure = new IOException();
+            assertThatThrownBy(() -> fence.transaction(holder(2), connection -> {
+                        deposit(connection);
+                        throw failure;
+                    }))
+                    .isSameAs(failure)
+                    .hasNoSuppressedExceptions();
+            assertThatThrownBy(() -> fence.transaction(holder(1), this::deposit))
+                    .isInstanceOf(StaleException.class);
+            assertThat(balance()).isEqualTo(100);
+        }
+
+        @Test
+        void noticesAnOlderHolderAfterARollback() throws Exception {
+            try (Connection connection = db.pool.getConnection()) {
+                connection.setAutoCommit(false);
+                fence.pass(connection, List.of(holder(2))).close();
+                connection.rollback();
+            }
+            fence.transaction(holder(1), this::deposit);
+            assertThatThrownBy(() -> fence.transaction(holder(2), this::deposit))
+                    .isInstanceOf(StaleException.class)
+                    .hasMessageContaining("FL006");
+        }
+
+        @Test
+        void replacesAFailureThatMayRestOnOutdatedReads() {
+            SqlFence interleaved = SqlFence.of(new HikariDataSource() {
+                private int borrowed;
+
+                @Override
+                public Connection getConnection() throws SQLException {
+                    if (++borrowed == 2) { // after the rollback
+                        fence.transaction(holder(1), Contract.this::deposit);
+                    }
+                    return db.pool.getConnection();
+                }
+            });
+            IOException failure = new IOException("insufficient funds");
+            assertThatThrownBy(() -> interleaved.transaction(holder(2), connection -> {
+                        throw failure;
+                    }))
+                    .isInstanceOf(StaleException.class)
+                    .hasSuppressedException(failure);
+        }
+
+        @Test
+        void noticesALostCommit() throws Exception {
+            fence.transaction(holder(1), this::deposit);
+            String table = db.isPostgres() ? "fencelock.fence" : "fencelock_fence";
+            db.execute("DELETE FROM " + table + " WHERE guard = '" + name + "'"); // as by a restore
+            assertThatThrownBy(() -> fence.transaction(holder(1), this::deposit))
+                    .isInstanceOf(FenceLostException.class);
+        }
+
+        @Test
+        void evictsAStalledHolder() throws Exception {
+            assertThatThrownBy(() -> fence.transaction(holder(1), connection -> {
+                        deposit(connection);
+                        return fence.transaction(holder(2), this::deposit);
+                    }))
+                    .isInstanceOf(SQLException.class);
+            assertThat(balance()).isEqualTo(101);
+        }
+
+        @Test
+        void refusesANestedTransaction() throws Exception {
+            assertThatThrownBy(() ->
+                            fence.transaction(holder(1), connection -> fence.transaction(holder(1), this::deposit)))
+                    .isInstanceOf(FenceException.class)
+                    .hasMessageContaining("nested");
+            assertThat(balance()).isEqualTo(100);
+        }
+
+        @Test
+        void letsThreadsTakeTurnsWithLocksInAnyOrder() throws Exception {
+            Holder other = Holder.of(name + "/é", 1);
+            Callable<Long> forwards = () -> fence.transaction(List.of(holder(1), other), this::deposit);
+            Callable<Long> backwards = () -> fence.transaction(List.of(other, holder(1), other), this::deposit);
+            for (int round = 0; round < 10; round++) {
+                runAtOnce(List.of(forwards, backwards, forwards, backwards));
+            }
+            assertThat(balance()).isEqualTo(140);
+        }
+
+        @Test
+        void losesNoUpdateWithoutALock() throws Exception {
+            AtomicInteger acknowledged = new AtomicInteger();
+            Callable<Long> increment = () -> {
+                try {
+                    Holder holder = fence.nextToken(name);
+                    String write = "UPDATE accounts SET balance = " + (balance() + 1) + " WHERE id = " + id;
+                    fence.transaction(holder, connection -> execute(connection, write));
+                    return (long) acknowledged.incrementAndGet();
+                } catch (StaleException e) {
+                    return 0L;
+                }
+            };
+            for (int round = 0; round < 10; round++) { // the last to draw in each round succeeds
+                runAtOnce(Collections.nCopies(4, increment));
+            }
+            assertThat(acknowledged).hasValueGreaterThanOrEqualTo(10);
+            assertThat(balance()).isEqualTo(100 + acknowledged.get());
+        }
+
+        @Test
+        void isUncertainIfTheWorkEndsTheTransaction() {
+            List<SqlFence.Work<Long, IOException>> works = List.of(
+                    connection -> {
+                        connection.rollback();
+                        return 0L;
+                    },
+                    connection -> {
+                        connection.setAutoCommit(true);
+                        return 0L;
+                    },
+                    connection -> {
+                        connection.commit();
+                        throw new IOException();
+                    });
+            long token = 0;
+            for (SqlFence.Work<Long, IOException> work : works) {
+                Holder holder = holder(++token);
+                assertThatThrownBy(() -> fence.transaction(holder, work)).isInstanceOf(UncertainException.class);
+                // The pool hands the same connection to this thread again.
+                assertThatThrownBy(() -> db.execute("DELETE FROM accounts WHERE id = " + id))
+                        .hasMessageContaining("it needs the lock");
+            }
+        }
+
+        @Test
+        void givesTheConnectionBackAsItWasFound() throws Exception {
+            for (boolean autoCommit : List.of(true, false)) {
+                try (Connection connection = db.connect()) {
+                    connection.setAutoCommit(autoCommit);
+                    SqlFence unpooled = SqlFence.of(Database.sourceOf(connection, "close", () -> {}));
+                    Holder holder = unpooled.nextToken(name);
+                    assertThat(connection.getAutoCommit()).isEqualTo(autoCommit);
+                    unpooled.transaction(holder, this::deposit);
+                    assertThat(connection.getAutoCommit()).isEqualTo(autoCommit);
+                    assertThatThrownBy(() -> unpooled.transaction(holder(1), this::deposit))
+                            .isInstanceOf(StaleException.class);
+                    assertThat(connection.getAutoCommit()).isEqualTo(autoCommit);
+                    execute(connection, "DELETE FROM accounts WHERE id = 0"); // no aborted or read-only transaction
+                }
+            }
+        }
+
+        @Test
+        void isUncertainIfTheConnectionBreaksAtTheCommit() throws Exception {
+            try (Connection connection = db.connect()) {
+                SqlFence breaking = SqlFence.of(Database.sourceOf(connection, "commit", () -> {
+                    connection.commit();
+                    connection.abort(Runnable::run);
+                    execute(connection, "SELECT 1"); // fails with the driver's own exception
+                }));
+                assertThatThrownBy(() -> breaking.transaction(holder(1), this::deposit))
+                        .isInstanceOf(UncertainException.class);
+            }
+            assertThat(balance()).isEqualTo(101);
+        }
+
+        @Test
+        void namesTheCureForWrongUse() throws Exception {
+            try (Connection connection = db.pool.getConnection()) {
+                assertThatThrownBy(() -> fence.pass(connection, List.of(holder(1))))
+                        .isInstanceOf(FenceException.class)
+                        .hasMessageContaining("begin a transaction");
+            }
+            assertThatThrownBy(() -> fence.nextToken("Job#run")).isInstanceOf(IllegalArgumentException.class);
+            assertThatThrownBy(() -> fence.transaction(List.of(holder(1), holder(2)), this::deposit))
+                    .isInstanceOf(IllegalArgumentException.class);
+            fence.raise(List.of(holder(1_800_000_000_000_000L)));
+            assertThatThrownBy(() -> fence.nextToken(name))
+                    .isInstanceOf(FenceException.class)
+                    .hasMessageContaining("from that cluster");
+        }
+
+        @Test
+        void namesTheCureIfNoFenceIsInstalled() throws Exception {
+            try (Database empty = new Database(driver)) {
+                SqlFence missing = SqlFence.of(empty.pool);
+                assertThatThrownBy(() -> missing.nextToken(name))
+                        .isInstanceOf(FenceException.class)
+                        .hasMessageContaining("classpath:fencelock/" + driver.dialect);
+                assertThatThrownBy(() -> missing.transaction(holder(1), this::deposit))
+                        .isInstanceOf(FenceException.class)
+                        .hasMessageContaining("fencelock sql " + driver.dialect);
+            }
+        }
+    }
+
+    @Nested
+    class Postgres extends Contract {
+        Postgres() {
+            super(Driver.POSTGRESQL);
+        }
+
+        @Test
+        void failsIfTheWorkSwallowsAnError() throws Exception {
+            assertThatThrownBy(() -> fence.transaction(holder(1), connection -> {
+                        deposit(connection);
+                        return assertThatThrownBy(() -> execute(connection, "SELECT 1 / 0"));
+                    }))
+                    .isInstanceOf(SQLException.class)
+                    .hasMessageContaining("aborted");
+            assertThat(balance()).isEqualTo(100);
+        }
+
+        @Test
+        void isCertainIfTheCommitIsRefused() throws Exception {
+            db.execute("CREATE TABLE deferred (n INT UNIQUE INITIALLY DEFERRED)");
+            assertThatThrownBy(() -> fence.transaction(
+                            holder(1), connection -> execute(connection, "INSERT INTO deferred VALUES (1), (1)")))
+                    .isInstanceOf(SQLException.class)
+                    .hasMessageContaining("duplicate key");
+        }
+
+        @Test
+        void doesNotCommitAfterTheLockHasEnded() throws Exception {
+            try (Fencelock client = Rig.client().build();
+                    HeldLock lock = client.lock(Rig.lockName(), Rig.LIMIT)) {
+                assertThatThrownBy(() -> fence.transaction(List.of(lock, holder(1)), connection -> {
+                            lock.close();
+                            return deposit(connection);
+                        }))
+                        .isInstanceOf(StaleException.class);
+            }
+            assertThat(balance()).isEqualTo(100);
+        }
+
+        @Test
+        void usesAnotherSchema() throws Exception {
+            try (Database other = new Database(Driver.POSTGRESQL)) {
+                other.pool.setTransactionIsolation("TRANSACTION_SERIALIZABLE");
+                other.install("--schema", "user");
+                SqlFence elsewhere = SqlFence.of(other.pool, "user");
+                long result = elsewhere.transaction(elsewhere.nextToken(name), c -> execute(c, "SELECT 7"));
+                assertThat(result).isEqualTo(7);
+            }
+            assertThatThrownBy(() -> SqlFence.of(db.pool, "a\"b")).isInstanceOf(IllegalArgumentException.class);
+        }
+
+        @Test
+        void givesUpWaitingForATransactionThatWaitsForIt() {
+            assertThatThrownBy(() -> fence.transaction(
+                            holder(1),
+                            connection -> threads.submit(() -> fence.transaction(holder(1), this::deposit))
+                                    .get()))
+                    .hasCauseInstanceOf(FenceException.class);
+        }
+    }
+
+    @Nested
+    class PgBouncer extends Contract {
+        PgBouncer() {
+            super(Driver.PGBOUNCER);
+        }
+    }
+
+    @Nested
+    class MariaDb extends Contract {
+        MariaDb() {
+            super(Driver.MARIADB);
+        }
+    }
+
+    @Nested
+    class MySql extends Contract {
+        MySql() {
+            super(Driver.MYSQL);
+        }
+    }
+}
