@@ -1,0 +1,131 @@
+package io.github.fencelock.spring;
+
+import io.github.fencelock.FenceException;
+import io.github.fencelock.Fencelock;
+import io.github.fencelock.LockInterceptor;
+import io.github.fencelock.jdbc.SqlFence;
+import java.util.concurrent.Executor;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Supplier;
+import javax.net.ssl.SSLContext;
+import javax.sql.DataSource;
+import org.jspecify.annotations.Nullable;
+import org.springframework.beans.factory.BeanFactory;
+import org.springframework.beans.factory.NoSuchBeanDefinitionException;
+import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.boot.autoconfigure.AutoConfiguration;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnBean;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnBooleanProperty;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
+import org.springframework.boot.context.properties.EnableConfigurationProperties;
+import org.springframework.boot.ssl.SslBundles;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Conditional;
+import org.springframework.context.annotation.Configuration;
+import org.springframework.jdbc.datasource.ConnectionHolder;
+import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.annotation.TransactionManagementConfigurer;
+
+/**
+ * Provides a {@link Fencelock} if the application has a cluster, and a {@link TransactionFence} if it has a
+ * {@link DataSource}. Neither connects to anything before the first lock.
+ *
+ * <p>If you define the client yourself, pass the fence to {@link Fencelock.Builder#interceptor}.
+ */
+@AutoConfiguration(
+        afterName = {
+            "org.springframework.boot.autoconfigure.jdbc.DataSourceAutoConfiguration", // Boot 3
+            "org.springframework.boot.jdbc.autoconfigure.DataSourceAutoConfiguration" // Boot 4
+        })
+@EnableConfigurationProperties(FencelockProperties.class)
+public final class FencelockAutoConfiguration {
+    FencelockAutoConfiguration() {}
+
+    @Bean
+    @ConditionalOnMissingBean
+    @Conditional(ClusterCondition.class)
+    Fencelock fencelock(
+            FencelockProperties properties,
+            ObjectProvider<LockInterceptor> fence,
+            ObjectProvider<SslBundles> bundles,
+            ConfigurableListableBeanFactory beans) {
+        Fencelock.Builder builder = Fencelock.fromEnvironment().ttl(properties.ttl());
+        if (properties.endpoints() != null) {
+            builder.endpoints(properties.endpoints());
+        }
+        if (properties.owner() != null) {
+            builder.owner(properties.owner());
+        }
+        if ((properties.username() == null) != (properties.password() == null)) {
+            throw new IllegalArgumentException("set both fencelock.username and fencelock.password, or neither");
+        }
+        if (properties.username() != null) {
+            builder.login(properties.username(), properties.password());
+        }
+        if (properties.ssl().bundle() != null) {
+            builder.tls(follow(bundles.getObject(), properties.ssl().bundle()));
+        }
+        fence.ifAvailable(builder::interceptor);
+
+        // The web server stops before any bean is destroyed, but an executor may wait for its tasks only then.
+        for (String executor : beans.getBeanNamesForType(Executor.class, false, false)) {
+            beans.registerDependentBean("fencelock", executor);
+        }
+        return builder.build();
+    }
+
+    /** Returns the bundle's context, which is replaced whenever the bundle is reloaded. */
+    private static Supplier<SSLContext> follow(SslBundles bundles, String name) {
+        var context = new AtomicReference<>(bundles.getBundle(name).createSslContext());
+        bundles.addBundleUpdateHandler(name, bundle -> context.set(bundle.createSslContext()));
+        return context::get;
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(ConnectionHolder.class)
+    @ConditionalOnBean(DataSource.class)
+    @ConditionalOnBooleanProperty(name = "fencelock.sql.enabled", matchIfMissing = true)
+    static class FenceConfiguration {
+        @Bean
+        TransactionFence fencelockTransactionFence(FencelockProperties properties, BeanFactory beans) {
+            FencelockProperties.Sql sql = properties.sql();
+            return new TransactionFence(
+                    () -> manager(beans, sql.transactionManager()),
+                    () -> dataSource(beans, sql.dataSource()),
+                    source -> sql.schema() == null ? SqlFence.of(source) : SqlFence.of(source, sql.schema()));
+        }
+
+        /** Without a name, it chooses as {@code @Transactional} does. */
+        private static Object manager(BeanFactory beans, @Nullable String name) {
+            var configurer =
+                    beans.getBeanProvider(TransactionManagementConfigurer.class).getIfUnique();
+            if (name == null && configurer != null) {
+                return configurer.annotationDrivenTransactionManager();
+            }
+            return find(beans, PlatformTransactionManager.class, name, "fencelock.sql.transaction-manager");
+        }
+
+        /** Like the managers, it looks through a TransactionAwareDataSourceProxy. */
+        private static DataSource dataSource(BeanFactory beans, @Nullable String name) {
+            DataSource source = find(beans, DataSource.class, name, "fencelock.sql.data-source");
+            if (source instanceof TransactionAwareDataSourceProxy proxy && proxy.getTargetDataSource() != null) {
+                return proxy.getTargetDataSource();
+            }
+            return source;
+        }
+
+        private static <T> T find(BeanFactory beans, Class<T> type, @Nullable String name, String property) {
+            try {
+                return name == null ? beans.getBean(type) : beans.getBean(name, type);
+            } catch (NoSuchBeanDefinitionException e) {
+                throw new FenceException(
+                        "set " + property + " to the name of the bean to fence, or fencelock.sql.enabled to false: "
+                                + e.getMessage(),
+                        e);
+            }
+        }
+    }
+}
