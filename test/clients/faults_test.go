@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,11 +20,13 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// scenarios is the suite of faults. The slowest come first.
-var scenarios = []struct {
+type namedScenario struct {
 	name string
 	run  func(*scenario)
-}{
+}
+
+// scenarios is the suite of faults. The slowest come first.
+var scenarios = []namedScenario{
 	{"renewals pass a hung member", renewalsPassHungMember},
 	{"a hung member delays an acquisition little", hungMember(timeAcquisition)},
 	{"a hung member delays a waiter little", hungMember(timeHandOver)},
@@ -55,16 +58,34 @@ var scenarios = []struct {
 	{"a full store", fullStore},
 }
 
+// httpScenarios are only for the clients of the HTTP API.
+var httpScenarios = []namedScenario{
+	{"a lock takes two requests", twoRequests},
+	{"a break fails the block despite lost answers", breakFailsBlockDespite(loseAnswer)},
+	{"a break fails the block despite duplicates", breakFailsBlockDespite(duplicate)},
+	{"no request waits beyond the timeout", waitsWithinTimeout},
+}
+
 func TestFaults(t *testing.T) {
 	t.Parallel()
 	var group errgroup.Group
 	group.SetLimit(12) // scenarios mostly wait, so more run at a time than -parallel would allow
+	start := func(sc namedScenario, l language) {
+		group.Go(func() error {
+			t.Run(l.name+"/"+sc.name, func(t *testing.T) { sc.run(newScenario(t, l)) })
+			return nil
+		})
+	}
+	for _, sc := range httpScenarios {
+		for _, l := range languages {
+			if !l.grpc {
+				start(sc, l)
+			}
+		}
+	}
 	for _, sc := range scenarios {
 		for _, l := range languages {
-			group.Go(func() error {
-				t.Run(l.name+"/"+sc.name, func(t *testing.T) { sc.run(newScenario(t, l)) })
-				return nil
-			})
+			start(sc, l)
 		}
 	}
 	require.NoError(t, group.Wait())
@@ -157,6 +178,39 @@ func breakFailsBlock(s *scenario) {
 	w.do(ok, "unlock")
 }
 
+// Every release has the fault, so with lost answers the client has to find out in another way.
+func breakFailsBlockDespite(f fault) func(*scenario) {
+	return func(s *scenario) {
+		w := s.start(patient)
+		s.breakLock(w.do(ok, "lock", s.lock, "60"))
+		s.inject(f, release, always)
+		w.do(lost, "unlock")
+	}
+}
+
+// Renewals need no request for each lock. Hedged requests are duplicates, and count once.
+func twoRequests(s *scenario) {
+	w := s.start(settings{ttl: 15})
+	w.do(ok, "lock", s.lock, "60")
+	s.await("the session has been renewed twice", func() bool {
+		return slices.ContainsFunc(s.proxies, func(p *proxy) bool { return len(p.seen(http.MethodPut, "/v1/sessions/")) >= 2 })
+	})
+	w.do(ok, "unlock")
+	var got []string
+	for _, p := range s.proxies {
+		for _, r := range p.seen("", "") {
+			if strings.HasSuffix(r.Path, s.lock) {
+				got = append(got, r.Method+" "+r.Path+"?request="+r.url.Query().Get("request"))
+			}
+		}
+	}
+	slices.Sort(got)
+	request := " /v1/locks/" + s.lock + "?request=1"
+	if got, want := slices.Compact(got), []string{"DELETE" + request, "POST" + request}; !slices.Equal(got, want) {
+		s.Errorf("got the requests %q, want %q", got, want)
+	}
+}
+
 // A holder that does nothing with its lock learns of the break, too.
 func breakIsNoticed(s *scenario) {
 	w := s.start(settings{ttl: 15, requestTimeout: 50})
@@ -206,6 +260,21 @@ func waitTimesOut(s *scenario) {
 	s.awaitClaims(1, 0)
 	require.NoError(s, holder.Unlock(s.Context()))
 	s.awaitClaims(0, 0)
+}
+
+// The member ends the wait, so the client need not break the connection.
+func waitsWithinTimeout(s *scenario) {
+	w := s.startWarm(patient)
+	s.takeOver()
+	w.send("lock", s.lock, "2")
+	w.expect(locked, unavailable)
+	for _, p := range s.proxies {
+		for _, r := range p.seen(acquire.method, acquire.path+s.lock) {
+			if wait, _ := strconv.ParseFloat(r.url.Query().Get("wait"), 64); wait > 2 && r.Path == acquire.path+s.lock {
+				s.Errorf("got a request that waits for %v s, want at most 2 s", wait)
+			}
+		}
+	}
 }
 
 // The worker gives up, and its session lives on. Its request must not hold the lock for that long.

@@ -5,6 +5,7 @@ import { Scope, atMost, sleep } from "./time.js"
 import { refusal } from "./transport.js"
 
 const POLL_SECONDS = 10
+const POLL_GRACE = 250 // how long after the timeout the response to the last poll is accepted
 export const MIN_TRY = 5000 // the time for the cluster's first answer, however short the timeout
 const WARN_AFTER = 2000 // of failed attempts
 const QUOTA_DELAY = 1000
@@ -20,7 +21,8 @@ export async function acquireClaim({ transport, sessions, warn, closed }, target
   const { name, ttl, timeout, signal, shared, owner, labels } = target
   const limits = { max_silence: target.maxSilence, max_duration: target.maxDuration }
   const trying = new Scope([signal, closed], Math.max(timeout * 1000, MIN_TRY))
-  const waiting = new Scope([signal, closed], timeout * 1000)
+  const waiting = new Scope([signal, closed], timeout * 1000 + POLL_GRACE)
+  const end = performance.now() + timeout * 1000
   const outage = reportOutage(name, warn)
   let locked // the last answer, if it was that the lock is held
   let claim
@@ -28,10 +30,11 @@ export async function acquireClaim({ transport, sessions, warn, closed }, target
   try {
     await transport.requireOneCluster()
     for (;;) {
-      if (locked && (timeout === 0 || waiting.signal.aborted)) throw lockedError(locked)
+      const left = (end - performance.now()) / 1000
+      if (locked && left <= 0) throw lockedError(locked)
       const limit = locked ? waiting.signal : trying.signal
       claim ??= await sessions.claim(target, ttl, limit, outage.failed)
-      const wait = locked ? POLL_SECONDS : 0
+      const wait = locked ? Math.min(left, POLL_SECONDS) : 0
       const request = {
         method: "POST",
         query: { ...claim.query, ...limits, wait, shared: shared || undefined, owner, labels },

@@ -1,30 +1,24 @@
 // What the caller holds.
 
 import { randomUUID } from "node:crypto"
-import { LostError, UncertainError } from "./errors.js"
 import { claims } from "./guards.js"
 import { Records } from "./records.js"
-import { atMost, keepAlive } from "./time.js"
+import { keepAlive } from "./time.js"
 import { stopTransactions, transaction } from "./transaction.js"
-
-const RELEASE_WAIT = 5000 // after that, the release goes on in the background
 
 /** Releases a claim. It never rejects: a claim that is not released ends with its session. */
 export async function release(claim) {
-  await keepAlive(atMost(RELEASE_WAIT, claim.withdraw()))
+  await keepAlive(claim.release())
 }
 
-/** Throws unless the claim has held until now. completed says that its function has returned. */
+/**
+ * Releases a claim that holds, and throws unless it has held until then. completed says that its
+ * function has returned.
+ */
 export async function confirm(claim, completed) {
   claim.stopLimits()
-  try {
-    claim.check()
-    await keepAlive(claim.verify())
-  } catch (cause) {
-    if (cause instanceof LostError) throw completed ? claim.lostAfterWork() : cause
-    const message = `the work has ended, but lock ${claim.name} may have been broken meanwhile`
-    throw new UncertainError(`${message}: ${cause.message}`, { cause })
-  }
+  const loss = claim.alive() ? await keepAlive(claim.confirmRelease()) : claim.signal.reason
+  if (loss) throw completed ? claim.lostAfterWork(loss) : loss
 }
 
 /** A shared lock, or a permit of a semaphore. Neither excludes others, so neither has a token. */

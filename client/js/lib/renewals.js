@@ -85,7 +85,7 @@ class Renewer {
       const response = await this.#transport.request(request, scope.signal, failed)
       if (response.ok) {
         this.#deadline.extend(response.sent, this.#ttl)
-        this.#report({ type: "renewed" })
+        this.#report({ type: "renewed", sent: response.sent, listed: response.json.claims })
       } else if (response.type === "gone") {
         this.#report({ type: "gone", message: response.detail })
       } else {

@@ -1,14 +1,21 @@
 // Sessions, and the claims that are made in them.
 
-import { FencelockError, LostError, OverdueError, StaleError, UnavailableError } from "./errors.js"
+import {
+  FencelockError,
+  LostError,
+  OverdueError,
+  StaleError,
+  UnavailableError,
+  UncertainError,
+} from "./errors.js"
 import { startKeeper } from "./keeper.js"
 import { Watchdog, watchWrites } from "./limits.js"
-import { Deadline, Scope, WATCH_INTERVAL, sleep, untilAborted } from "./time.js"
+import { Deadline, Scope, WATCH_INTERVAL, atMost, now, sleep, untilAborted } from "./time.js"
 import { pathOf, refusal } from "./transport.js"
 
 const MAX_CLAIMS = 100 // in a cluster with users, larger sessions slow everybody down
 const MAX_PREFIX = 247 // bytes
-const VERIFICATIONS_PER_RENEWAL = 20
+const RELEASE_WAIT = 5000 // after that, the release goes on in the background
 const MAX_NAMES = 10 // in a warning
 
 /** The sessions of one client: one for each TTL, and more if those are full. */
@@ -85,12 +92,13 @@ class Session {
   #askedTTL // seconds
   #deadline = new Deadline()
   #scope = new Scope()
-  #claims = new Set() // the one that was verified longest ago first
+  #claims = new Set()
   #limited = new Map() // by the number of each claim with limits: { claim, onGivenUp }
   #lastNumber = 0
   #retired = false
   #idle = false // no claim was made since the last renewal
   #failure // of the renewal that is under way
+  #verifying = false
   #onClosed
 
   constructor(transport, keeper, warn, askedTTL, opened) {
@@ -182,13 +190,13 @@ class Session {
     }
   }
 
-  #handle({ type, message, number }) {
+  #handle({ type, message, number, sent, listed }) {
     if (type === "closed") return this.#onClosed()
     if (this.signal.aborted) return
     switch (type) {
       case "renewed":
         this.#failure = undefined
-        this.#verifySome()
+        this.#verifyUnlisted(sent, new Set(listed))
         if (this.#idle) this.retire()
         this.#idle = this.#claims.size === 0
         break
@@ -213,14 +221,15 @@ class Session {
     }
   }
 
-  // A renewal does not say that one of the session's locks was broken, so each one is verified.
-  #verifySome() {
-    const due = [...this.#claims].filter((claim) => claim.sequencer && !claim.verifying)
-    for (const claim of due.slice(0, VERIFICATIONS_PER_RENEWAL)) {
-      this.#claims.delete(claim)
-      this.#claims.add(claim)
-      claim.verify().catch(() => {}) // the renewals report an outage, and the signal a break
+  // Asks about the claims that a renewal did not list, to learn who broke them.
+  async #verifyUnlisted(sent, listed) {
+    if (this.#verifying) return
+    this.#verifying = true
+    const held = [...this.#claims].filter((claim) => claim.grantedAt <= sent.monotonic)
+    for (const claim of held.filter(({ sequencer }) => !listed.has(sequencer))) {
+      await claim.verify().catch(() => {}) // the renewals report an outage, and the signal a break
     }
+    this.#verifying = false
   }
 }
 
@@ -230,7 +239,8 @@ class Claim {
   sequencer
   /** Set once the claim has ended: a clause that says how. */
   ending
-  verifying = false
+  /** When the claim was granted, on the monotonic clock. */
+  grantedAt = Infinity
   /** The calls of transaction that are running with this claim. */
   transactions = new Set()
   /** Set once the lock's function has ended, or release was called. No transaction may follow. */
@@ -241,6 +251,9 @@ class Claim {
   #watchdog // of a claim that holds with limits
   #givenUp // resolves if the keeper has given it up
   #withdrawn
+  #released
+  #releaseResponse // the one that says that the claim is gone
+  #confirming = false // it keeps its session open, whose end would look like a loss
 
   constructor(session, number, { name, limit }) {
     this.session = session
@@ -257,6 +270,7 @@ class Claim {
   /** Notes that the claim holds. Its limits count from now. */
   granted(sequencer, { maxSilence, maxDuration }) {
     this.sequencer = sequencer
+    this.grantedAt = now().monotonic
     if (!maxSilence && !maxDuration) return
     const [token] = sequencer.split("#").at(-1).split("/")
     this.#watchdog = Watchdog.start({ maxSilence, maxDuration })
@@ -318,10 +332,10 @@ class Claim {
   }
 
   /** Returns the error for work that is complete, although the claim has ended before it did. */
-  lostAfterWork() {
-    const { cause } = this.signal.reason
+  lostAfterWork({ constructor: Class, cause }) {
     const message = "the work is done, and its acknowledged writes stay: do not repeat them. But"
-    return Object.assign(this.lostError(`${message} ${this.ending}`, cause), { completed: true })
+    const error = new Class(`${message} ${this.ending}`, cause && { cause })
+    return Object.assign(error, { completed: true })
   }
 
   /** Sends a request about this claim's lock, with its sequencer if it has one. */
@@ -339,19 +353,19 @@ class Claim {
 
   /** Asks the cluster whether the claim holds, and throws LostError if it does not. */
   async verify() {
-    this.verifying = true
     try {
-      const request = { method: "GET", expect: (response) => response.status === 204 }
-      const response = await this.send("verify", request, this.signal)
+      const response = await this.#sendVerify(this.signal)
       if (response.status === 409) this.broken(response)
       else if (!response.ok) throw refusal(`verify ${this.name}`, response)
     } catch (error) {
       this.check()
       throw error
-    } finally {
-      this.verifying = false
     }
     this.check()
+  }
+
+  #sendVerify(signal) {
+    return this.send("verify", { method: "GET", expect: ({ status }) => status === 204 }, signal)
   }
 
   /** Ends the claim, because the cluster has said that it does not hold. */
@@ -363,12 +377,17 @@ class Claim {
     this.#lose("it was broken, or its session was ended")
   }
 
-  #lose(why, cause, Class = LostError) {
+  #lose(why, cause, Class) {
     if (this.signal.aborted) return
     this.stopLimits()
+    this.#scope.abort(this.#noteLoss(why, cause, Class))
+  }
+
+  // Records how the claim has ended, and returns the error that says so.
+  #noteLoss(why, cause, Class = LostError) {
     this.ending = `lock ${this.name} was lost: ${why}`
     const advice = "Take it again and start from a fresh read; what was written before stays"
-    this.#scope.abort(new Class(`${this.ending}. ${advice}`, cause && { cause }))
+    return new Class(`${this.ending}. ${advice}`, cause && { cause })
   }
 
   /** Ends a claim of which nothing is left in the cluster. */
@@ -377,7 +396,47 @@ class Claim {
       this.ending = `lock ${this.name} was released`
       this.#scope.abort(new LostError(`${this.ending}: await all work before its function returns`))
     }
-    this.session.forget(this)
+    if (!this.#confirming) this.session.forget(this)
+  }
+
+  /** Like withdraw, but resolves after RELEASE_WAIT at the latest. */
+  release() {
+    this.#released ??= atMost(RELEASE_WAIT, this.withdraw())
+    return this.#released
+  }
+
+  /** Releases a claim that holds. Returns a LostError if it turns out not to have held until now. */
+  async confirmRelease() {
+    const { session } = this
+    const scope = new Scope([session.signal])
+    this.#confirming = true
+    try {
+      await this.release()
+      const response = this.#releaseResponse ?? (await this.#verifyRelease(scope.signal))
+      if (!response)
+        return this.#noteLoss(session.signal.reason.message, session.signal.reason.cause)
+      // Unless it was broken, a claim that the verification does not find was released.
+      const lost = response === this.#releaseResponse ? !response.ok : response.json?.break
+      return lost ? this.#noteLoss(response.detail) : undefined
+    } finally {
+      scope.abort()
+      session.forget(this)
+    }
+  }
+
+  // Verifies a claim whose release is late. Returns the response to whichever request is answered
+  // first, or undefined if the session ends.
+  async #verifyRelease(signal) {
+    const uncertain = (cause) => {
+      const message = `the work has ended, but lock ${this.name} may have been broken meanwhile`
+      return new UncertainError(`${message}: ${cause.message}`, { cause })
+    }
+    const released = this.withdraw().then(() => this.#releaseResponse)
+    const response = await Promise.race([released, this.#sendVerify(signal)]).catch((error) => {
+      if (!signal.aborted) throw uncertain(error)
+    })
+    if (!response || response.ok || ["not-held", "gone"].includes(response.type)) return response
+    throw uncertain(refusal(`verify ${this.name}`, response))
   }
 
   /** Ends the claim, and resolves once it is gone from the cluster, or its session has ended. */
@@ -391,8 +450,7 @@ class Claim {
   async #cancel() {
     const { session } = this
     const expect = (response) => response.status === 204
-    const path = pathOf("locks", this.name)
-    const request = { method: "DELETE", path, query: this.query, expect }
+    const request = { method: "DELETE", query: this.query, expect }
     const lost = !session.alive()
     this.forget()
     if (lost) return // the keeper ends the session; in an outage, that is not worth waiting for
@@ -400,8 +458,11 @@ class Claim {
       await untilAborted(session.signal, this.#givenUp) // or there would be nothing left to break
     }
     while (session.alive()) {
-      const response = await session.transport.request(request, session.signal).catch(() => {})
-      if (response?.ok || response?.type === "gone") return
+      const response = await this.send("locks", request, session.signal).catch(() => {})
+      if (response?.ok || ["not-held", "gone"].includes(response?.type)) {
+        this.#releaseResponse = response
+        return
+      }
       session.retire() // if the refusals go on, only the end of the session removes the claim
       await sleep(session.ttl / 3, session.signal)
     }

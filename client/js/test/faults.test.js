@@ -67,7 +67,6 @@ describe("requests", { concurrency: 4 }, () => {
       const faults = await proxy(t)
       await faults.inject(fault, "POST", "/v1/sessions", { count: 1 })
       await faults.inject(fault, "POST", "/v1/locks/", { count: 1 })
-      await faults.inject(fault, "GET", "/v1/verify/", { count: 1 })
       await faults.inject(fault, "DELETE", "/v1/locks/", { count: 1 })
       const client = connect(t, { endpoints: faults.url })
       const name = unique()
@@ -96,6 +95,7 @@ describe("requests", { concurrency: 4 }, () => {
 
   it("do not pass off an unverified lock as unbroken", async (t) => {
     const faults = await proxy(t)
+    await faults.inject("refuse", "DELETE", "/v1/locks/", { status: 200 })
     await faults.inject("refuse", "GET", "/v1/verify/", { status: 200 })
     const name = unique()
     const client = connect(t, { endpoints: faults.url })

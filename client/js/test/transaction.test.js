@@ -174,13 +174,18 @@ const inPostgreSQL = {
 
   async "does not start after its lock's function"({ t, pool, account }) {
     let late
-    await connect(t).lock(account.name, (lock) => {
+    const work = (expected) => (lock) => {
       const next = new Promise(setImmediate)
       late = assert.rejects(
         next.then(() => lock.transaction(pool, assert.fail)),
-        FenceError,
+        expected,
       )
-    })
+    }
+    const client = connect(t)
+    await client.lock(account.name, work(StaleError))
+    await late
+    // A job still holds its lock while its outcome is recorded.
+    await client.once(account.name, work(FenceError), { every: "1h" })
     await late
   },
 

@@ -41,6 +41,8 @@ BREAK_TIMEOUT = 5
 FIRST_POLL = 1
 # The length of a long poll, and so the delay that a silently lost response causes.
 POLL = 10
+# How long after its timeout a waiter still accepts the response to its last poll.
+POLL_GRACE = 0.25
 # The backoff after a member has refused to let another request wait.
 BUSY_DELAY = 1
 
@@ -61,6 +63,7 @@ class Claim:
         self._giving_up: asyncio.Task[None] | None = None
         self._concluding: asyncio.Task[Any] | None = None
         self._releasing: asyncio.Task[None] | None = None
+        self._found_lost: FencelockError | None = None  # why, if the release finds that
 
     @property
     def released(self) -> bool:
@@ -146,7 +149,7 @@ class Claim:
         end = math.inf if timeout is None else _clock.now() + timeout
 
         # 1. Get a first answer, which tells a busy lock from an absent cluster.
-        wait = 0 if timeout is not None and timeout < FIRST_POLL else FIRST_POLL
+        wait = FIRST_POLL if timeout is None else min(timeout, FIRST_POLL)
         with contextlib.suppress(TimeoutError):
             await self._request_for(max(timeout or 0, ANSWER_TIMEOUT), wait)
         # Without a timeout, wait through an outage. But endpoints that have never
@@ -160,11 +163,11 @@ class Claim:
         # 2. Wait in the queue.
         with contextlib.suppress(TimeoutError):
             while not self.sequencer and (left := end - _clock.now()) > 0:
-                await self._request_for(left, POLL)
+                await self._request_for(left + POLL_GRACE, min(left, POLL))
         if not self.sequencer:
             raise LockedError(f"{prefix}{self._refusal}")
 
-    async def _request_for(self, seconds: float, wait: int) -> None:
+    async def _request_for(self, seconds: float, wait: float) -> None:
         """Get the lock or one refusal, in as many sessions as it takes."""
         async with asyncio.timeout(None if seconds == math.inf else seconds):
             while True:
@@ -183,7 +186,7 @@ class Claim:
             self._session = await self._sessions.join(self, options.name, options.ttl)
         return self._session
 
-    async def _request(self, session: Session, wait: int) -> None:
+    async def _request(self, session: Session, wait: float) -> None:
         options = self.options
         while True:
             self._number = self._number or next(session.numbers)
@@ -205,7 +208,7 @@ class Claim:
                 self._number = None
             elif response.problem == "waiting":
                 self._refusal = response.detail
-                await asyncio.sleep(BUSY_DELAY)
+                await asyncio.sleep(min(wait, BUSY_DELAY))
                 return
             else:
                 self.sequencer = response.field("sequencer")
@@ -287,15 +290,8 @@ class Claim:
         return response
 
     async def verify(self) -> None:
-        """Raise LostError unless the cluster verifies that the claim still holds."""
-        if not self.sequencer:
-            return
-        response = await self.send(self.holder_request("verify", "GET", "verify"))
-        if response.status != 204:
-            raise UncertainError(
-                f"the block has run, but {self.options.name!r} may have been broken"
-                f" meanwhile: {response.detail}"
-            )
+        """Raise LostError if the cluster says that the claim no longer holds."""
+        await self.send(self.holder_request("verify", "GET", "verify"))
 
     async def revision(self) -> int:
         """Return the cluster's revision, which no token exceeds."""
@@ -329,19 +325,47 @@ class Claim:
                 self.life.end(error)
         return self._releasing
 
-    async def finish(self, verify: bool, timeout: float | None = None) -> None:
+    async def finish(self, confirm: bool, timeout: float | None = None) -> None:
         """Release the claim, and wait a while until that has taken effect.
 
-        It can verify the claim first, for at most timeout seconds.
+        With confirm, it raises LostError unless the claim has held until now. If the
+        release has no answer, it takes up to timeout more seconds to find that out.
         """
         self.stop_limits()
+        confirm = confirm and not self.released
         try:
-            if verify and not self.released:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(timeout):
-                        await self.verify()
+            if confirm:
+                self.check()
         finally:
-            await asyncio.wait([self.release()], timeout=RELEASE_TIMEOUT)
+            releasing = self.release()
+            await asyncio.wait([releasing], timeout=RELEASE_TIMEOUT)
+        if not confirm:
+            return
+        if not releasing.done():
+            verifying = self.engine.spawn(self._verify_release())
+            try:
+                tasks = [releasing, verifying]
+                await asyncio.wait(
+                    tasks, timeout=timeout, return_when="FIRST_COMPLETED"
+                )
+            finally:
+                verifying.cancel()
+            if not releasing.done() and verifying.done():
+                verifying.result()
+        if self._found_lost:
+            raise self._loss(self._found_lost)
+
+    async def _verify_release(self) -> None:
+        """Find out whether the claim was broken. The release may have removed it."""
+        request = self.holder_request("verify", "GET", "verify")
+        response = await self._sessions.cluster.send(request)
+        if "break" in response.json():
+            self._found_lost = response.error()
+        elif response.status != 204 and response.problem != "not-held":
+            raise UncertainError(
+                f"the block has run, but {self.options.name!r} may have been broken"
+                f" meanwhile: {response.detail}"
+            )
 
     async def _withdraw(self) -> None:
         session = self._session
@@ -350,17 +374,23 @@ class Claim:
         await self.life.wait()  # which conclude may delay
         try:
             if self._number:
-                with contextlib.suppress(LostError):  # the claim ends with its session
-                    await session.life.run(functools.partial(self._cancel, session))
+                await session.life.run(functools.partial(self._cancel, session))
+        except LostError as error:  # the claim ends with its session
+            self._found_lost = error
         finally:
-            session.claims.pop(self, None)
+            session.claims.discard(self)
             session.used = _clock.now()
 
     async def _cancel(self, session: Session) -> None:
         request = self._numbered(session, "release", "DELETE")
+        if self.sequencer:  # the response then says whether the lock was held
+            request.headers = {"Fencing-Token": self.sequencer}
         while True:
             response = await self._sessions.cluster.send(request)
-            if response.status == 204 or response.problem in _NO_CLAIM:
+            if response.status == 204:
+                return
+            if response.problem in _NO_CLAIM:
+                self._found_lost = response.error()
                 return
             if response.problem == "denied" and not (self.sequencer or self._refusal):
                 return  # The acquisition was denied too, so there is no claim.
@@ -368,4 +398,4 @@ class Claim:
             await session.next_renewal()
 
 
-_NO_CLAIM = ("gone", "invalid-name")
+_NO_CLAIM = ("not-held", "gone", "invalid-name")

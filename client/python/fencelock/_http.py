@@ -28,7 +28,7 @@ class Request:
     query: Mapping[str, object] = dataclasses.field(default_factory=dict)
     headers: Mapping[str, str] = dataclasses.field(default_factory=dict)
     body: bytes = b""
-    wait: int = 0  # seconds for which the member may hold the response back
+    wait: float = 0  # seconds for which the member may hold the response back
     login: bool = True
     urgent: bool = False  # it does not queue behind other requests
 

@@ -161,7 +161,7 @@ def transaction(
 def _finishing(claim: Claim, error: BaseException | None) -> Iterator[Work[None]]:
     """Yield the work that ends a block, and report a loss. error is the block's."""
     if error is None:
-        yield functools.partial(claim.finish, verify=True)
+        yield functools.partial(claim.finish, confirm=True)
     elif isinstance(error, Exception) and not isinstance(error, FencelockError):
         # A holder that was evicted gets only a connection error from its driver.
         try:
@@ -171,7 +171,7 @@ def _finishing(claim: Claim, error: BaseException | None) -> Iterator[Work[None]
         except UncertainError:
             pass
     else:
-        yield functools.partial(claim.finish, verify=False)
+        yield functools.partial(claim.finish, confirm=False)
 
 
 class Lock(BaseLock):

@@ -15,7 +15,6 @@ from ._settings import Options, Settings
 
 MAX_CLAIMS_WITH_USERS = 100  # etcd checks all locks of a session with each new one
 MAX_PREFIX = 247  # bytes
-VERIFIED_PER_RENEWAL = 16
 CLOSE_TIMEOUT = 3  # seconds
 MAX_NAMES_LOGGED = 10
 # Clock polling interval, in seconds. Timers stand still during a suspend.
@@ -29,6 +28,7 @@ class SessionClaim(Protocol):
     """What a session needs of a claim."""
 
     options: Options
+    sequencer: str
 
     def lose(self, error: FencelockError) -> None:
         """Note that the session has ended."""
@@ -47,13 +47,12 @@ class Session:
         self.id: str = opened.field("session")
         self.life = Lifetime()
         self.numbers = itertools.count(1)
-        self.claims: dict[SessionClaim, None] = (
-            {}
-        )  # the next to be verified comes first
+        self.claims: set[SessionClaim] = set()
         self.used = _clock.now()
         self._cluster = cluster
         self._renewal = self._request("renew the session", "PUT")
         self._renewed = asyncio.Event()
+        self._unlisted: list[SessionClaim] = []  # in the last renewal
         self._extend(opened)
         for work in self._renew, self._watch, self._verify:
             engine().spawn(self.life.run(work))
@@ -123,6 +122,7 @@ class Session:
                 await asyncio.sleep(min(left, TICK))
             if not self.is_alive():  # a renewal would only keep the successors waiting
                 return
+            held = [claim for claim in self.claims if claim.sequencer]
             response = await self._cluster.send(self._renewal)
             if not self.is_alive():  # the loss may have been reported already
                 return
@@ -142,6 +142,8 @@ class Session:
                 self._due = _clock.now() + self._ttl / 4
                 continue
             self._renewal.failure = None
+            listed = set(response.json().get("claims", ()))
+            self._unlisted = [claim for claim in held if claim.sequencer not in listed]
             self._renewed.set()
             self._renewed.clear()
 
@@ -152,14 +154,12 @@ class Session:
             await asyncio.sleep(min(self._deadline - _clock.now(), TICK))
 
     async def _verify(self) -> None:
-        """Verify the claims round-robin. A renewal does not report that one was broken."""
+        """Ask about the claims that a renewal did not list, to learn who broke them."""
         while True:
             await self.next_renewal()
-            for claim in list(itertools.islice(self.claims, VERIFIED_PER_RENEWAL)):
-                if claim in self.claims:
-                    self.claims[claim] = self.claims.pop(claim)
-                    with contextlib.suppress(FencelockError):
-                        await claim.verify()
+            for claim in self._unlisted:
+                with contextlib.suppress(FencelockError):
+                    await claim.verify()
 
 
 class Sessions:
@@ -193,7 +193,7 @@ class Sessions:
             return session
 
         session = await self._life.run(find_or_open)
-        session.claims[claim] = None
+        session.claims.add(claim)
         return session
 
     async def send(self, request: Request) -> Response:
