@@ -176,8 +176,8 @@ type httpHold struct {
 	trust   *httpTrust
 	session *httpTrust // nil if the hold has a lease of its own
 
-	// release ends the claim, given why it was lost, if it was. It returns nil only if this call has deleted the claim.
-	release func(ctx context.Context, lost error) error
+	// release ends the claim. It returns nil only if this call has deleted the claim.
+	release func(ctx context.Context) error
 
 	revision   string   // the last Fence-Revision
 	unanswered *request // a write that has to be sent again before anything is read
@@ -215,7 +215,7 @@ func (t *task) takeOverHTTP(ctx context.Context) (handle, error) {
 		_, _ = h.send(withdraw, request{method: http.MethodDelete, path: claim}) // or it expires
 		return nil, err
 	}
-	h.release = func(ctx context.Context, _ error) error {
+	h.release = func(ctx context.Context) error {
 		resp, err := h.send(ctx, request{method: http.MethodDelete, path: "locks/" + h.lock})
 		return cmp.Or(err, resp.want(http.StatusNoContent)) // after a refusal, a duplicate may have released it
 	}
@@ -250,7 +250,7 @@ func (h *httpHold) Unlock(ctx context.Context) error {
 	h.trust.end(nil)
 	ctx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
-	if err := h.release(ctx, lost); err != nil && lost == nil {
+	if err := h.release(ctx); err != nil && lost == nil {
 		return fencing.ErrUncertain
 	}
 	return lost

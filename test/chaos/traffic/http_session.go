@@ -93,7 +93,8 @@ func (s *httpSession) close() {
 type numbered struct {
 	*httpSession
 	path   string
-	closes bool // if it is the last one, it closes the session instead of being cancelled
+	holder remote.ID // once it is granted; its release then says whether it was held
+	closes bool      // if it is the last one, it closes the session instead of being cancelled
 }
 
 func (s *httpSession) newRequest(t *task, mode string) *numbered {
@@ -136,7 +137,7 @@ func (n *numbered) cancel() <-chan error {
 	result := make(chan error, 1)
 	go func() {
 		defer n.forget()
-		resp, err := n.send(n.trust.ctx, request{method: http.MethodDelete, path: n.path})
+		resp, err := n.send(n.trust.ctx, request{method: http.MethodDelete, path: n.path, holder: n.holder})
 		result <- cmp.Or(err, resp.want(http.StatusNoContent))
 	}()
 	return result
@@ -179,29 +180,24 @@ func (t *task) takeInSession(ctx context.Context, mode string, try bool) (handle
 	}
 }
 
-// holdInSession returns the hold of a request that was granted. The renewals of a session do not show a break,
-// so the hold is verified as often as those are sent, and once more before it is released.
+// holdInSession returns the hold of a request that was granted. Unlike the clients, which verify only a lock that
+// a renewal has not listed, it verifies the hold as often as renewals are sent.
 func (t *task) holdInSession(n *numbered, granted response) (handle, error) {
 	id, err := remote.ParseID(granted.header.Get("Fencing-Token"))
 	if err != nil {
 		n.cancel()
 		return nil, err
 	}
+	n.holder = id
 	h := &httpHold{task: t, id: id, trust: t.newTrust(n.trust.ctx, time.Now()), session: n.trust}
 	verify := func(ctx context.Context) error {
 		resp, err := h.send(ctx, request{method: http.MethodGet, path: "verify/" + h.lock})
 		return cmp.Or(err, resp.stillHolds(http.StatusNoContent))
 	}
-	h.release = func(ctx context.Context, lost error) error {
-		unverified := lost
-		if lost == nil { // a cancellation succeeds whether or not there is a claim
-			briefly, cancel := context.WithTimeout(ctx, time.Second)
-			defer cancel()
-			unverified = verify(briefly)
-		}
+	h.release = func(ctx context.Context) error {
 		select {
 		case err := <-n.cancel():
-			return cmp.Or(unverified, err)
+			return err
 		case <-ctx.Done():
 			return ctx.Err()
 		}
