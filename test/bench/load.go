@@ -65,6 +65,9 @@ func (all series) total() (sum sample) {
 func (b *bench) takeTurn(ctx context.Context, w workload, s service, round int) sample {
 	servers := b.servers(ctx, s)
 	defer servers.settle(ctx)
+	if s.driver != nil {
+		return b.driveTurn(ctx, w, s, servers)
+	}
 	f := openFleet(ctx, s, servers, w.clients, w.sessions, b.ttl)
 	defer f.close()
 	if round == 0 && w.sessions > firstCallers { // the heaps have grown with the connections and sessions

@@ -30,10 +30,6 @@ func (b *bench) withSemaphores() service {
 	return service{name: "semaphore with a limit of 4", start: b.fencelock().start, dial: dialFencelock(4)}
 }
 
-func (b *bench) overHTTP() service {
-	return service{name: "over HTTP", start: b.fencelock().start, dial: dialHTTP}
-}
-
 // besideService is like ours, but its members run another program.
 func besideService(ours service, program string) service {
 	ours.name = "fencelock of " + filepath.Base(program)

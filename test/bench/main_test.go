@@ -160,7 +160,6 @@ func TestFleet(t *testing.T) {
 		rateLine("TLS and passwords, 64 clients", "fencelock"),
 		rateLine("TLS and passwords, 64 clients", "etcd Mutex"),
 		rateLine("TLS and certificates, 64 clients", "tuned Mutex"),
-		rateLine("HTTP, 64 clients", "over HTTP"),
 		rateLine("queue of 1,024", "semaphore with a limit of 4"),
 		`1,000 hosts \| fencelock \| [\d.]+ .* \| 5 \| 1 \| 0 \|`,
 		`1,000 hosts \| etcd Mutex \| [\d.]+ .* \| 5 \| 1 \| 0 \|`,
@@ -170,9 +169,17 @@ func TestFleet(t *testing.T) {
 		`holders \| 3s \| [\d.]+ s \| [\d.]+ s \| \d of 5 `,
 		`idle clients with passwords \| [\d.]+ % \| [\d.]+ % \| [\d.]+ ms \| [\d.]+ ms \| \d+ `,
 	}
-	const rows = "^1,024 clients|TLS|HTTP|of 1,024|once|pool|other follower|holders|2,000 idle"
+	const rows = "^1,024 clients|TLS|of 1,024|once|pool|other follower|holders|2,000 idle"
 	report := expect(t, 0, strings.Join(lines, "(?s:.*)"), small(rows)...)
 	expectChart(t, report, "fleet.svg", "TLS and passwords")
+}
+
+func TestLanguages(t *testing.T) {
+	var lines []string
+	for _, language := range []string{"Python", "JavaScript", "Java"} {
+		lines = append(lines, `one client \| `+language+` \| [1-9][\d,]*/s \| [^|]* (\| [1-9][\d,]* µs ){3}\| not counted \| 0 \| 0 \|`)
+	}
+	expect(t, 0, strings.Join(lines, "(?s:.*)"), small("languages", "-ttl", "15s")...)
 }
 
 func TestFailover(t *testing.T) {

@@ -19,6 +19,7 @@ func (b *bench) rateTables() []table {
 	clients := func(n int) workload { return workload{callers: n, sessions: n, clients: n} }
 	shared := func(n int) workload { return workload{callers: n, sessions: n, clients: sharedClients} }
 	queue := func(n int) workload { return workload{callers: n, sessions: n, clients: sharedClients, oneLock: true} }
+	inOneProcess := workload{callers: 64, sessions: 1, clients: 1}
 	slowed := clients(1024)
 	slowed.slowed = true
 
@@ -56,7 +57,7 @@ func (b *bench) rateTables() []table {
 			extra(b.rateRow("TLS and certificates, 64 clients", clients(64), pair, secured(certificates, mutexes)...)),
 		}},
 		{"Other ways to use fencelock", columns, []row{
-			b.rateRow("HTTP, 64 clients", clients(64), pair, ours, b.overHTTP()),
+			extra(b.rateRow("languages, 64 locks in one client", inOneProcess, pair, b.languages()...)),
 			b.rateRow("history, 1,024 sessions on 16 clients", shared(1024), pair, ours, b.withoutHistory()),
 			b.rateRow("queue of 8", queue(8), pair, ours, b.withSemaphores()),
 			b.rateRow("queue of 1,024", queue(1024), pair, ours, b.withSemaphores()),
@@ -97,9 +98,13 @@ func (b *bench) rateRow(name string, w workload, do step, services ...service) r
 			if i > 0 && !failed[0] && subjects[0].name == services[0].name {
 				against = ratios(results[0].rates(), results[i].rates())
 			}
+			allocations := thousands(int(sum.allocations / sum.pairs))
+			if s.driver != nil {
+				allocations = "not counted"
+			}
 			printRow(name, s.name, thousands(int(median(results[i].rates())))+"/s", against,
 				sum.perPair(sum.servers+sum.clients), sum.perPair(sum.servers), sum.perPair(sum.clients),
-				thousands(int(sum.allocations/sum.pairs)), sum.failures, sum.sessionsLost, sum.shareOfOthers())
+				allocations, sum.failures, sum.sessionsLost, sum.shareOfOthers())
 		}
 	}}
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"os/exec"
 	"time"
 
 	"github.com/fencelock/fencelock/test/chaos/traffic"
@@ -12,6 +13,9 @@ type service struct {
 	name  string
 	start func(ctx context.Context, s *deployment)
 	dial  func(ctx context.Context, to target) serviceClient
+
+	// driver is set instead of dial for a client in another language. It returns the command of a [driver].
+	driver func() *exec.Cmd
 
 	security    security
 	leaderOnly  bool // its clients are given only the leader's address
