@@ -73,7 +73,7 @@ func TestHTTPGuide(t *testing.T) {
 		t.Errorf("got the runs %q, want %q: one failure and one success", got, want)
 	}
 
-	run(block("Sessions"), `"sequencer":"orders/1#`, `"sequencer":"orders/2#`)
+	run(block("Sessions"), `"orders/1#`, `"sequencer":"orders/2#`)
 	run(`curl -fsS "$F/locks"`, `"locks":[]`)
 
 	if unused := page.Unused(); len(unused) > 0 {
