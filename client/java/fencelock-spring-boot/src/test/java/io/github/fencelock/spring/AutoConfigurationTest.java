@@ -1,0 +1,209 @@
+package io.github.fencelock.spring;
+
+import static io.github.fencelock.Rig.LIMIT;
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import io.github.fencelock.DeniedException;
+import io.github.fencelock.FenceException;
+import io.github.fencelock.Fencelock;
+import io.github.fencelock.Holder;
+import io.github.fencelock.Rig;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Future;
+import java.util.concurrent.atomic.AtomicReference;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.Test;
+import org.springframework.boot.autoconfigure.AutoConfigurations;
+import org.springframework.boot.autoconfigure.ssl.SslAutoConfiguration;
+import org.springframework.boot.test.context.ConfigDataApplicationContextInitializer;
+import org.springframework.boot.test.context.FilteredClassLoader;
+import org.springframework.boot.test.context.runner.ApplicationContextRunner;
+import org.springframework.core.io.ClassPathResource;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.scheduling.concurrent.ThreadPoolTaskScheduler;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.support.TransactionTemplate;
+
+class AutoConfigurationTest {
+    private static final Database FENCED = Database.create("postgresql").protect();
+
+    private final ApplicationContextRunner application = new ApplicationContextRunner()
+            .withConfiguration(AutoConfigurations.of(FencelockAutoConfiguration.class, SslAutoConfiguration.class));
+
+    private ApplicationContextRunner withJdbc(Database database) {
+        DataSource source = database.source();
+        return application
+                .withBean("dataSource", DataSource.class, () -> source)
+                .withBean("manager", JdbcTransactionManager.class, () -> new JdbcTransactionManager(source));
+    }
+
+    @Test
+    void withoutADataSourceThereIsOnlyTheClient() {
+        var withoutSpringJdbc = new FilteredClassLoader("org.springframework.jdbc", "org.springframework.transaction");
+        for (var runner : List.of(application, application.withClassLoader(withoutSpringJdbc))) {
+            runner.run(context -> {
+                assertThat(context).doesNotHaveBean(TransactionFence.class);
+                long token = context.getBean(Fencelock.class).withLock(Rig.lockName(), LIMIT, Holder::token);
+                assertThat(token).isPositive();
+            });
+        }
+    }
+
+    @Test
+    void withoutAClusterThereIsOnlyTheFence() {
+        withJdbc(FENCED)
+                .withInitializer(
+                        context -> context.getEnvironment().getPropertySources().remove("systemEnvironment"))
+                .run(context -> assertThat(context)
+                        .hasSingleBean(TransactionFence.class)
+                        .doesNotHaveBean(Fencelock.class));
+        withJdbc(FENCED)
+                .withPropertyValues("fencelock.endpoints=")
+                .run(context -> assertThat(context)
+                        .hasSingleBean(TransactionFence.class)
+                        .doesNotHaveBean(Fencelock.class));
+    }
+
+    @Test
+    void theApplicationStartsWithoutReachingAnything() {
+        withJdbc(new Database("postgresql", "jdbc:postgresql://127.0.0.1:1/none"))
+                .withPropertyValues("fencelock.endpoints=http://127.0.0.1:1")
+                .run(context -> {
+                    assertThat(context).hasSingleBean(Fencelock.class).hasSingleBean(TransactionFence.class);
+                    assertThat(context.getBean(JdbcTransactionManager.class).getTransactionExecutionListeners())
+                            .isEmpty();
+                });
+    }
+
+    @Test
+    void aFenceThatIsNotInstalledStopsTheWork() {
+        var runner = withJdbc(Database.create("postgresql"));
+        runner.run(context -> {
+            Fencelock locks = context.getBean(Fencelock.class);
+            String name = Rig.lockName();
+            assertThatThrownBy(() -> locks.withLock(name, LIMIT, lock -> {
+                        throw new AssertionError("the work has run");
+                    }))
+                    .isInstanceOf(FenceException.class)
+                    .hasMessageContaining("fencelock sql postgresql");
+            locks.tryLock(name).orElseThrow().close();
+        });
+        runner.withPropertyValues("fencelock.sql.enabled=false")
+                .run(context -> context.getBean(Fencelock.class).withLock(Rig.lockName(), LIMIT, Holder::token));
+    }
+
+    @Test
+    void oneOfSeveralManagersMustBeNamed() {
+        var runner = withJdbc(FENCED)
+                .withBean("other", JdbcTransactionManager.class, () -> new JdbcTransactionManager(FENCED.source()));
+        Holder holder = Holder.of(Rig.lockName(), 1);
+        runner.run(context -> assertThatThrownBy(
+                        () -> context.getBean(TransactionFence.class).enter(holder))
+                .isInstanceOf(FenceException.class)
+                .hasMessageContaining("set fencelock.sql.transaction-manager"));
+        runner.withPropertyValues("fencelock.sql.transaction-manager=other")
+                .run(context -> assertThatThrownBy(
+                                () -> context.getBean(TransactionFence.class).enter(holder))
+                        .isInstanceOf(FenceException.class)
+                        .hasMessageContaining("belong together"));
+        runner.withPropertyValues("fencelock.sql.transaction-manager=manager")
+                .run(context ->
+                        context.getBean(TransactionFence.class).enter(holder).close());
+    }
+
+    @Test
+    void aManagerThatHasLostTheListenerIsRefused() {
+        withJdbc(FENCED).run(context -> {
+            TransactionFence fence = context.getBean(TransactionFence.class);
+            fence.enter(Holder.of(Rig.lockName(), 1)).close();
+            context.getBean(JdbcTransactionManager.class).setTransactionExecutionListeners(List.of());
+            assertThatThrownBy(() -> fence.enter(Holder.of(Rig.lockName(), 1)))
+                    .hasMessageContaining("has not called the fence");
+        });
+    }
+
+    @Test
+    void aNestedRollbackKeepsThePass() {
+        long id = FENCED.openAccount();
+        withJdbc(FENCED).run(context -> {
+            var jdbc = new JdbcTemplate(context.getBean(DataSource.class));
+            var nested = new TransactionTemplate(context.getBean(JdbcTransactionManager.class));
+            nested.setPropagationBehavior(TransactionDefinition.PROPAGATION_NESTED);
+            String subtract = "UPDATE accounts SET balance = balance - ? WHERE id = ?";
+            context.getBean(Fencelock.class)
+                    .withLock(
+                            "accounts/" + id,
+                            LIMIT,
+                            lock -> nested.execute(outer -> {
+                                nested.executeWithoutResult(inner -> {
+                                    jdbc.update(subtract, 50, id);
+                                    inner.setRollbackOnly();
+                                });
+                                nested.execute(inner -> jdbc.update(subtract, 10, id));
+                                return jdbc.update(subtract, 1, id);
+                            }));
+        });
+        assertThat(FENCED.balance(id)).isEqualTo(89);
+    }
+
+    @Test
+    void theClientClosesAfterAScheduledJob() throws Exception {
+        var destroying = new CountDownLatch(1);
+        var job = new AtomicReference<Future<Boolean>>();
+        application
+                .withBean(ThreadPoolTaskScheduler.class, () -> {
+                    var scheduler = new ThreadPoolTaskScheduler() {
+                        @Override
+                        public void destroy() {
+                            destroying.countDown();
+                            super.destroy();
+                        }
+                    };
+                    scheduler.setWaitForTasksToCompleteOnShutdown(true);
+                    scheduler.setAwaitTerminationSeconds((int) LIMIT.toSeconds());
+                    return scheduler;
+                })
+                .run(context -> {
+                    Fencelock locks = context.getBean(Fencelock.class);
+                    job.set(context.getBean(ThreadPoolTaskScheduler.class).submit(() -> {
+                        destroying.await();
+                        return locks.withLock(Rig.lockName(), LIMIT, lock -> lock.isHeld());
+                    }));
+                });
+        assertThat(job.get().get()).isTrue();
+    }
+
+    @Test
+    void theGuidesPropertiesLogInOverTls() {
+        var cluster = Rig.control("/clusters", Map.of("users", true, "tls", true));
+        try {
+            application
+                    .withPropertyValues(
+                            "spring.config.location=classpath:guide/cluster.properties",
+                            "fencelock.endpoints=" + cluster.getArray("http").getString(0),
+                            "CA_FILE=" + cluster.getString("ca"),
+                            "ANNS_PASSWORD=secret")
+                    .withInitializer(new ConfigDataApplicationContextInitializer())
+                    .run(context -> {
+                        Fencelock locks = context.getBean(Fencelock.class);
+                        locks.withLock("orders/1", LIMIT, Holder::token);
+                        assertThatThrownBy(() -> locks.lock("payroll/1", Duration.ZERO))
+                                .isInstanceOf(DeniedException.class);
+                    });
+        } finally {
+            Rig.http("DELETE", cluster.getString("control"), Map.of());
+        }
+    }
+
+    @Test
+    void thePropertiesHaveMetadata() throws Exception {
+        assertThat(new ClassPathResource("META-INF/spring-configuration-metadata.json").getContentAsString(UTF_8))
+                .contains("fencelock.sql.transaction-manager", "fencelock.ssl.bundle", "URLs of all members");
+    }
+}

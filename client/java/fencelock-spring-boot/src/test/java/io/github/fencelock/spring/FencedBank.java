@@ -1,0 +1,329 @@
+package io.github.fencelock.spring;
+
+import static io.github.fencelock.Rig.LIMIT;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import io.github.fencelock.FenceException;
+import io.github.fencelock.Fencelock;
+import io.github.fencelock.Holder;
+import io.github.fencelock.LostException;
+import io.github.fencelock.Rig;
+import io.github.fencelock.StaleException;
+import io.github.fencelock.jdbc.SqlFence;
+import io.github.fencelock.spring.bank.Account;
+import io.github.fencelock.spring.bank.Accounts;
+import io.github.fencelock.spring.bank.Teller;
+import java.sql.SQLException;
+import java.util.Collections;
+import java.util.List;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executors;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.springframework.beans.factory.annotation.Autowired;
+import org.springframework.dao.DataAccessException;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.transaction.IllegalTransactionStateException;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.UnexpectedRollbackException;
+import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
+
+/** What the fence means in a Boot application with Spring Data JPA. Each database has a subclass. */
+abstract class FencedBank {
+    @Autowired
+    Fencelock locks;
+
+    @Autowired
+    TransactionFence fence;
+
+    @Autowired
+    Teller teller;
+
+    @Autowired
+    Accounts accounts;
+
+    @Autowired
+    TransactionTemplate transactions;
+
+    final Database database;
+    long id;
+    String name;
+
+    FencedBank(Database database) {
+        this.database = database;
+    }
+
+    @BeforeEach
+    void openAccount() {
+        id = database.openAccount();
+        name = "accounts/" + id;
+    }
+
+    /** Deposits 500 as another process would. */
+    void deposit(Holder holder) {
+        try {
+            SqlFence.of(database.source()).transaction(holder, connection -> {
+                try (var statement = connection.createStatement()) {
+                    return statement.executeUpdate("UPDATE accounts SET balance = balance + 500 WHERE id = " + id);
+                }
+            });
+        } catch (SQLException e) {
+            throw new AssertionError(e);
+        }
+    }
+
+    Holder successor(Holder holder) {
+        return Holder.of(holder.name(), holder.token() + 1);
+    }
+
+    TransactionTemplate propagating(int propagation) {
+        var template = new TransactionTemplate(transactions.getTransactionManager());
+        template.setPropagationBehavior(propagation);
+        return template;
+    }
+
+    // Hibernate writes only when it flushes, and MariaDB refuses that write once the transaction has left the fence.
+    @Test
+    void changesAreFlushedBehindTheFence() throws Exception {
+        locks.withLock(name, LIMIT, lock -> teller.add(id, -10));
+        assertThat(database.balance(id)).isEqualTo(90);
+    }
+
+    @Test
+    void repositoriesAreFenced() throws Exception {
+        locks.withLock(name, LIMIT, lock -> {
+            Account account = accounts.findById(id).orElseThrow();
+            account.add(-10);
+            return accounts.save(account);
+        });
+        assertThat(database.balance(id)).isEqualTo(90);
+    }
+
+    @Test
+    void concurrentUpdatesAreAllKept() throws Exception {
+        Callable<Integer> deposit = () -> locks.withLock(name, LIMIT, lock -> teller.add(id, 1));
+        var threads = Executors.newFixedThreadPool(4);
+        try {
+            for (var result : threads.invokeAll(Collections.nCopies(12, deposit))) {
+                result.get();
+            }
+        } finally {
+            threads.shutdown();
+        }
+        assertThat(database.balance(id)).isEqualTo(112);
+    }
+
+    @Test
+    void aWriteAfterTheLockIsRefused() throws Exception {
+        locks.withLock(name, LIMIT, lock -> teller.add(id, -10));
+        assertThatThrownBy(() -> teller.add(id, -10))
+                .isInstanceOf(DataAccessException.class)
+                .hasStackTraceContaining(name);
+        assertThat(database.balance(id)).isEqualTo(90);
+    }
+
+    @Test
+    void twoLocksFenceOneTransaction() throws Exception {
+        long other = database.openAccount();
+        locks.withLock(
+                name,
+                LIMIT,
+                first -> locks.withLock(
+                        "accounts/" + other,
+                        LIMIT,
+                        second -> transactions.execute(status -> teller.add(id, -10) + teller.add(other, 10))));
+        assertThat(database.balance(id)).isEqualTo(90);
+        assertThat(database.balance(other)).isEqualTo(110);
+    }
+
+    // Releasing the lock only after the commit would be no cure, because the transaction may have read already.
+    @Test
+    void everyWayOfLockingInsideATransactionIsRefused() throws Exception {
+        transactions.executeWithoutResult(status -> {
+            accounts.findById(id);
+            for (Callable<?> call : List.<Callable<?>>of(
+                    () -> locks.withLock(name, LIMIT, lock -> teller.add(id, -10)),
+                    () -> locks.lock(name, LIMIT),
+                    () -> locks.tryLock(name),
+                    () -> locks.tryHold(name, LIMIT),
+                    () -> fence.nextToken(name),
+                    () -> fence.enter(Holder.of(name, 1)))) {
+                assertThatThrownBy(call::call)
+                        .isInstanceOf(IllegalTransactionStateException.class)
+                        .hasMessageContaining("take the lock first");
+            }
+        });
+        assertThat(database.balance(id)).isEqualTo(100);
+        locks.tryLock(name).orElseThrow().close();
+    }
+
+    @Test
+    void anAfterCommitListenerLocksWithoutItsTransaction() {
+        teller.addAndPublish(id, 0, (Callable<?>) () -> locks.withLock(name, LIMIT, lock -> teller.add(id, -10)));
+        assertThat(database.balance(id)).isEqualTo(90);
+    }
+
+    @Test
+    @Transactional
+    void aTransactionalTestRunsAsUsual() {
+        assertThat(teller.add(id, -10)).isEqualTo(90);
+        assertThat(database.balance(id)).isEqualTo(100);
+    }
+
+    @Test
+    void aStaleHolderIsRefusedBeforeItsMethodRuns() {
+        fence.run(Holder.of(name, 1), holder -> {
+            deposit(successor(holder));
+            assertThatThrownBy(() -> transactions.executeWithoutResult(status -> {
+                        throw new AssertionError("the transaction has begun");
+                    }))
+                    .isInstanceOf(StaleException.class);
+            return null;
+        });
+        assertThat(TransactionSynchronizationManager.getResourceMap()).isEmpty();
+
+        // If the refused transaction were still bound to the thread, this one would join it and never commit.
+        fence.run(Holder.of(name, 3), holder -> teller.add(id, -10));
+        assertThat(database.balance(id)).isEqualTo(590);
+        assertThatThrownBy(() -> fence.enter(Holder.of(name, 1))).isInstanceOf(StaleException.class);
+    }
+
+    @Test
+    void aRefusalResumesWhatTheTransactionHadSuspended() {
+        fence.run(
+                Holder.of(name, 1),
+                holder -> propagating(TransactionDefinition.PROPAGATION_SUPPORTS)
+                        .execute(status -> {
+                            deposit(successor(holder));
+                            assertThatThrownBy(() -> teller.add(id, -10)).isInstanceOf(StaleException.class);
+                            assertThat(TransactionSynchronizationManager.isSynchronizationActive())
+                                    .isTrue();
+                            return null;
+                        }));
+        assertThat(TransactionSynchronizationManager.getResourceMap()).isEmpty();
+    }
+
+    @Test
+    void aStalledHolderIsEvicted() {
+        assertThatThrownBy(() -> locks.withLock(
+                        name,
+                        LIMIT,
+                        lock -> transactions.execute(status -> {
+                            teller.add(id, -10);
+                            accounts.flush();
+                            Rig.breakLock(lock);
+                            return CompletableFuture.supplyAsync(
+                                            () -> fence.run(successor(lock), next -> teller.add(id, 500)))
+                                    .join();
+                        })))
+                .isInstanceOf(DataAccessException.class)
+                .satisfies(e -> assertThat(e.getSuppressed()).hasAtLeastOneElementOfType(LostException.class));
+        assertThat(database.balance(id)).isEqualTo(600);
+        assertThat(TransactionSynchronizationManager.getResourceMap()).isEmpty();
+    }
+
+    @Test
+    void olderHoldersAreShutOutBeforeAnyReadAndAfterARollback() {
+        fence.run(Holder.of(name, 2), holder -> {
+            assertThatThrownBy(() -> deposit(Holder.of(name, 1))).isInstanceOf(StaleException.class);
+            transactions.executeWithoutResult(status -> {
+                teller.add(id, -10);
+                status.setRollbackOnly();
+            });
+            assertThatThrownBy(() -> deposit(Holder.of(name, 1))).isInstanceOf(StaleException.class);
+            return teller.add(id, -20);
+        });
+        assertThat(database.balance(id)).isEqualTo(80);
+    }
+
+    @Test
+    void aSwallowedFailureStillRollsBack() throws Exception {
+        assertThatThrownBy(() -> locks.withLock(
+                        name,
+                        LIMIT,
+                        lock -> transactions.execute(status -> {
+                            teller.add(id, -10);
+                            return assertThatThrownBy(() -> teller.add(-1, 0));
+                        })))
+                .isInstanceOf(UnexpectedRollbackException.class);
+        assertThat(database.balance(id)).isEqualTo(100);
+    }
+
+    @Test
+    void requiresNewInsideAFencedTransactionIsRefused() throws Exception {
+        locks.withLock(
+                name,
+                LIMIT,
+                lock -> transactions.execute(status -> {
+                    assertThatThrownBy(() -> teller.addSeparately(id, 1))
+                            .isInstanceOf(FenceException.class)
+                            .hasMessageContaining("nested");
+                    return teller.add(id, -10);
+                }));
+        assertThat(database.balance(id)).isEqualTo(90);
+    }
+
+    // Hibernate has no NESTED, so this sets the savepoint by hand. AutoConfigurationTest has NESTED for plain JDBC.
+    @Test
+    void aRollbackToASavepointKeepsThePass(@Autowired JdbcTemplate jdbc) throws Exception {
+        locks.withLock(
+                name,
+                LIMIT,
+                lock -> transactions.execute(status -> {
+                    jdbc.execute("SAVEPOINT attempt");
+                    jdbc.update("UPDATE accounts SET balance = 0 WHERE id = ?", id);
+                    jdbc.execute("ROLLBACK TO SAVEPOINT attempt");
+                    return teller.add(id, -10);
+                }));
+        assertThat(database.balance(id)).isEqualTo(90);
+    }
+
+    @Test
+    void aListenerWritesBeforeTheCommit() throws Exception {
+        locks.withLock(name, LIMIT, lock -> {
+            teller.addAndPublish(id, -10, new Teller.FeeDue(id));
+            return null;
+        });
+        assertThat(database.balance(id)).isEqualTo(89);
+    }
+
+    @Test
+    void aListenerWritesAfterTheCommit() throws Exception {
+        locks.withLock(name, LIMIT, lock -> {
+            teller.addAndPublish(id, -10, new Teller.BonusDue(id));
+            return null;
+        });
+        assertThat(database.balance(id)).isEqualTo(95);
+    }
+
+    @Test
+    void aReadOnlyMethodIsNotFlushed() throws Exception {
+        int preview = locks.withLock(name, LIMIT, lock -> teller.preview(id, -10));
+        assertThat(preview).isEqualTo(90);
+        assertThat(database.balance(id)).isEqualTo(100);
+    }
+
+    @Test
+    void theTableRefusesAnotherThreadAndAWriteOutsideATransaction(@Autowired JdbcTemplate jdbc) throws Exception {
+        locks.withLock(name, LIMIT, lock -> {
+            assertThatThrownBy(() -> teller.addLater(id, -10).join()).hasStackTraceContaining(name);
+            assertThatThrownBy(() -> jdbc.update("UPDATE accounts SET balance = 0 WHERE id = ?", id))
+                    .hasStackTraceContaining(name);
+            return null;
+        });
+        assertThat(database.balance(id)).isEqualTo(100);
+    }
+
+    @Test
+    void theDatabasesCounterFencesWithoutALock() {
+        Holder older = fence.nextToken(name);
+        fence.run(fence.nextToken(name), holder -> teller.add(id, 500));
+        assertThatThrownBy(() -> fence.run(older, holder -> teller.add(id, -10)))
+                .isInstanceOf(StaleException.class);
+        assertThat(database.balance(id)).isEqualTo(600);
+    }
+}
