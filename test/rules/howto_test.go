@@ -13,6 +13,12 @@ func TestHowTosShowTestedCode(t *testing.T) {
 		"docs/go.md": {
 			"go": {"examples/hello/main.go", "client/readme_test.go", "examples/fences/*.go", "examples/payments/*.go"},
 		},
+		"docs/java.md": {
+			"java":       {"client/java/fencelock-spring-boot/src/test/java/com/example/bank/*.java"},
+			"sh":         {"client/java/fencelock-spring-boot/src/test/resources/guide/*.sh"},
+			"xml":        {"client/java/fencelock-spring-boot/src/test/resources/guide/*.xml"},
+			"properties": {"client/java/fencelock-spring-boot/src/test/resources/guide/*.properties"},
+		},
 		"docs/fencing.md":    {"go": {"examples/fences/*.go"}},
 		"docs/kubernetes.md": {"yaml": {"test/kubernetes/testdata/site.yaml"}},
 		"docs/errors.md":     nil,
