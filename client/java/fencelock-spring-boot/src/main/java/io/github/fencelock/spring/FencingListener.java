@@ -9,12 +9,14 @@ import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.function.Supplier;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.UncategorizedSQLException;
 import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.jdbc.support.SQLExceptionSubclassTranslator;
+import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.support.AbstractPlatformTransactionManager;
@@ -79,6 +81,19 @@ final class FencingListener implements TransactionExecutionListener {
                         + " transactions, and do not replace its TransactionExecutionListeners");
             }
         });
+    }
+
+    /** Suspends the transaction too, because a second manager of the same DataSource would commit it. */
+    <T extends @Nullable Object> T suspend(Supplier<T> work) {
+        var outside = new TransactionTemplate(manager);
+        outside.setPropagationBehavior(TransactionDefinition.PROPAGATION_NOT_SUPPORTED);
+        List<Holder> suspended = holders.get();
+        holders.remove();
+        try {
+            return outside.execute(status -> work.get());
+        } finally {
+            holders.set(suspended);
+        }
     }
 
     @Override

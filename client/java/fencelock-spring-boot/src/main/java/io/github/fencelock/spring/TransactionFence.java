@@ -133,6 +133,18 @@ public final class TransactionFence implements LockInterceptor {
     }
 
     /**
+     * Runs another lock's own bookkeeping outside this thread's transaction and its fences. That is for a lock that
+     * keeps its state in the same database, as ShedLock's may. Never read or write your own data in the work.
+     *
+     * @param <T> the work's result
+     * @param work takes, extends or releases the other lock
+     * @return the work's result
+     */
+    public <T extends @Nullable Object> T suspend(Supplier<T> work) {
+        return listener.obtain().suspend(work);
+    }
+
+    /**
      * Refuses to lock inside a transaction. That transaction may have read already, would keep its connection while
      * it waits, and would commit after the release.
      *

@@ -1,0 +1,14 @@
+package io.github.fencelock.shedlock;
+
+import jakarta.persistence.Entity;
+import jakarta.persistence.Id;
+import jakarta.persistence.Table;
+
+@Entity
+@Table(name = "accounts")
+class Account {
+    @Id
+    long id;
+
+    int balance;
+}

@@ -1,0 +1,222 @@
+package io.github.fencelock.shedlock;
+
+import static io.github.fencelock.shedlock.Bank.NO_PAUSE;
+import static io.github.fencelock.shedlock.Bank.elsewhere;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import io.github.fencelock.FenceException;
+import io.github.fencelock.Fencelock;
+import io.github.fencelock.Holder;
+import io.github.fencelock.Rig;
+import io.github.fencelock.StaleException;
+import io.github.fencelock.spring.TransactionFence;
+import java.time.Duration;
+import java.util.concurrent.Executors;
+import java.util.concurrent.ScheduledExecutorService;
+import java.util.function.BiConsumer;
+import javax.sql.DataSource;
+import net.javacrumbs.shedlock.core.LockProvider;
+import net.javacrumbs.shedlock.core.SimpleLock;
+import net.javacrumbs.shedlock.provider.jdbctemplate.JdbcTemplateLockProvider;
+import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
+import net.javacrumbs.shedlock.spring.annotation.LockProviderToUse;
+import net.javacrumbs.shedlock.support.KeepAliveLockProvider;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.redisson.Redisson;
+import org.redisson.api.RFencedLock;
+import org.redisson.api.RLock;
+import org.redisson.api.RedissonClient;
+import org.redisson.config.Config;
+import org.springframework.beans.factory.NoSuchBeanDefinitionException;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Configuration;
+import org.springframework.context.annotation.Fallback;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.transaction.PlatformTransactionManager;
+
+/** Runs the code of docs/existing-locks.md in an application that has no cluster. */
+class ExistingLocksTest extends FencedJobs {
+    private RedissonClient redisson;
+    private TransactionFence fence;
+
+    @Configuration
+    @EnableSchedulerLock(defaultLockAtMostFor = "10m")
+    static class Locking {
+        @Bean
+        LockProvider lockProvider(DataSource dataSource, TransactionFence fence) {
+            return new FencedLockProvider(new JdbcTemplateLockProvider(dataSource), fence);
+        }
+
+        @Bean
+        @Fallback
+        LockProvider unfenced(JdbcTemplate jdbc, PlatformTransactionManager manager) {
+            return new JdbcTemplateLockProvider(jdbc, manager);
+        }
+
+        @Bean
+        UnfencedTeller unfencedTeller() {
+            return new UnfencedTeller();
+        }
+    }
+
+    @LockProviderToUse("unfenced")
+    static class UnfencedTeller extends Teller {}
+
+    @Override
+    Bank newBank() {
+        return new Bank(Locking.class);
+    }
+
+    @Override
+    LockProvider keptAlive(ScheduledExecutorService timer) {
+        return new FencedLockProvider(new KeepAliveLockProvider(new JdbcTemplateLockProvider(bank.jdbc), timer), fence);
+    }
+
+    @BeforeAll
+    void connect() {
+        fence = bank.fence;
+        var config = new Config().setNettyThreads(2).setThreads(2);
+        config.useSingleServer()
+                .setAddress(Rig.variable("TEST_REDIS"))
+                .setConnectionMinimumIdleSize(1)
+                .setTimeout(60_000);
+        redisson = Redisson.create(config);
+    }
+
+    @AfterAll
+    void disconnect() {
+        redisson.shutdown();
+    }
+
+    @Test
+    void hasNoCluster() {
+        assertThatThrownBy(() -> bank.bean(Fencelock.class)).isInstanceOf(NoSuchBeanDefinitionException.class);
+    }
+
+    @Test
+    void shedLockAloneLosesAnUpdate() {
+        long id = bank.openAccount();
+
+        withdrawTooSlowly(bank.bean(UnfencedTeller.class), id);
+
+        assertThat(bank.balance(id)).isEqualTo(90);
+    }
+
+    void withLock(String name, Runnable work) {
+        RLock lock = redisson.getLock(name);
+        lock.lock();
+        try (var scope = fence.enter(fence.nextToken(name))) {
+            work.run(); // calls your @Transactional methods
+        } finally {
+            if (lock.isHeldByCurrentThread()) {
+                lock.unlock();
+            }
+        }
+    }
+
+    private void withLockAlone(String name, Runnable work) {
+        RLock lock = redisson.getLock(name);
+        lock.lock();
+        try {
+            work.run();
+        } finally {
+            if (lock.isHeldByCurrentThread()) {
+                lock.unlock();
+            }
+        }
+    }
+
+    /** Withdraws 10. After the read, the lock's key expires, and another holder deposits 500. */
+    private void withdrawWithRedisson(long id, BiConsumer<String, Runnable> locked) {
+        String name = "accounts/" + id;
+        Runnable deposit = () -> locked.accept(name, () -> bank.teller.add(id, 500, NO_PAUSE));
+        locked.accept(
+                name,
+                () -> bank.teller.add(id, -10, () -> {
+                    redisson.getBucket(name).expire(Duration.ofMillis(1));
+                    elsewhere(Executors.callable(deposit));
+                }));
+    }
+
+    @Test
+    void redissonAloneLosesAnUpdate() {
+        long id = bank.openAccount();
+
+        withdrawWithRedisson(id, this::withLockAlone);
+
+        assertThat(bank.balance(id)).isEqualTo(90);
+    }
+
+    @Test
+    void redissonWithTheFenceLosesNone() {
+        long id = bank.openAccount();
+
+        assertThatThrownBy(() -> withdrawWithRedisson(id, this::withLock)).isInstanceOf(RuntimeException.class);
+
+        assertThat(bank.balance(id)).isEqualTo(600);
+    }
+
+    @Test
+    void getTokenGivesAStaleHolderTheTokenOfItsSuccessor() {
+        long id = bank.openAccount();
+        String name = "accounts/" + id;
+        RFencedLock lock = redisson.getFencedLock(name);
+        long first = lock.lockAndGetToken();
+        redisson.getKeys().delete(name);
+        long second = elsewhere(() -> {
+            long token = lock.lockAndGetToken();
+            try (var scope = fence.enter(Holder.of(name, token))) {
+                bank.teller.add(id, 500, NO_PAUSE);
+            } finally {
+                lock.unlock();
+            }
+            return token;
+        });
+
+        assertThatThrownBy(() -> fence.enter(Holder.of(name, first))).isInstanceOf(StaleException.class);
+        assertThat(lock.getToken()).isEqualTo(second);
+        fence.enter(Holder.of(name, lock.getToken())).close(); // the fence cannot tell the two apart
+
+        redisson.getKeys().deleteByPattern("*" + name + "*");
+        assertThat(lock.lockAndGetToken())
+                .as("a token after Redis has lost its data")
+                .isEqualTo(first);
+        lock.unlock();
+    }
+
+    @Test
+    void plainSqlShutsOutTheEarlierHolder() {
+        bank.jdbc.update("INSERT INTO accounts VALUES (42, 100)");
+        Holder earlier = fence.nextToken("accounts/42");
+
+        bank.shell("psql -f withdraw.sql \"$DATABASE_URL\"");
+
+        assertThat(bank.balance(42)).isEqualTo(90);
+        assertThatThrownBy(() -> fence.enter(earlier)).isInstanceOf(StaleException.class);
+    }
+
+    @Test
+    void aJobMovesToAClusterForGood() {
+        long id = bank.openAccount();
+        String name = "accounts/" + id;
+        SimpleLock old = provider().lock(Bank.job(name)).orElseThrow();
+
+        try (Fencelock client = Rig.client().build()) {
+            var cluster = new ClusterLockProvider(client, fence);
+            elsewhere(Executors.callable(
+                    () -> cluster.lock(Bank.job(name)).orElseThrow().unlock()));
+            assertThatThrownBy(() -> new FencedLockProvider(cluster, fence)).hasMessageContaining("without a wrapper");
+            assertThatThrownBy(() -> bank.teller.add(id, 1, NO_PAUSE)).isInstanceOf(StaleException.class);
+        } finally {
+            old.unlock();
+        }
+
+        assertThatThrownBy(() -> bank.teller.addAsJob(id, 1, NO_PAUSE))
+                .isInstanceOf(FenceException.class)
+                .hasMessageContaining("FL009");
+        assertThat(bank.balance(id)).isEqualTo(100);
+    }
+}

@@ -1,0 +1,217 @@
+package io.github.fencelock.shedlock;
+
+import static io.github.fencelock.shedlock.Bank.NO_PAUSE;
+import static io.github.fencelock.shedlock.Bank.elsewhere;
+import static io.github.fencelock.shedlock.Bank.job;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
+
+import io.github.fencelock.FenceException;
+import io.github.fencelock.Rig;
+import io.github.fencelock.StaleException;
+import java.time.Duration;
+import java.util.concurrent.Executors;
+import java.util.concurrent.ScheduledExecutorService;
+import java.util.concurrent.ScheduledFuture;
+import java.util.concurrent.ScheduledThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
+import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
+import net.javacrumbs.shedlock.core.LockExtender;
+import net.javacrumbs.shedlock.core.LockProvider;
+import net.javacrumbs.shedlock.core.SimpleLock;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.TestInstance;
+import org.springframework.transaction.IllegalTransactionStateException;
+
+/** What holds for the jobs of a Boot application, whichever of the two providers fences them. */
+@TestInstance(TestInstance.Lifecycle.PER_CLASS)
+abstract class FencedJobs {
+    Bank bank;
+
+    abstract Bank newBank();
+
+    /** Returns the application's provider, combined with a KeepAliveLockProvider. */
+    abstract LockProvider keptAlive(ScheduledExecutorService timer);
+
+    @BeforeAll
+    void start() {
+        bank = newBank();
+    }
+
+    @AfterAll
+    void stop() {
+        bank.close();
+    }
+
+    LockProvider provider() {
+        return bank.bean(LockProvider.class);
+    }
+
+    /** Withdraws 10. After the read, the lock expires, and another run deposits 500. */
+    static void withdrawTooSlowly(Teller teller, long id) {
+        teller.addAsJob(id, -10, () -> {
+            LockExtender.extendActiveLock(Duration.ofMillis(1), Duration.ZERO);
+            elsewhere(() -> {
+                Rig.await("the next run", () -> teller.addAsJob(id, 500, NO_PAUSE) != null);
+                return null;
+            });
+        });
+    }
+
+    @Test
+    void fencesTheJobAndNothingAfterIt() {
+        long id = bank.openAccount();
+        String name = "accounts/" + id;
+
+        bank.teller.addAsJob(id, 1, () -> {
+            assertThat(bank.hasPassed(name)).isTrue();
+            assertThat(elsewhere(() -> bank.teller.addAsJob(id, 500, NO_PAUSE))).isNull();
+        });
+        bank.teller.add(id, 1, () -> assertThat(bank.hasPassed(name)).isFalse());
+        bank.teller.addAsJob(id, 1, NO_PAUSE);
+
+        assertThat(bank.balance(id)).isEqualTo(103);
+    }
+
+    @Test
+    void aRunThatOutlastsItsLockLosesNoUpdate() {
+        long id = bank.openAccount();
+
+        Throwable failure = catchThrowable(() -> withdrawTooSlowly(bank.teller, id));
+
+        assertThat(failure).isInstanceOf(RuntimeException.class);
+        assertThat(bank.balance(id)).isEqualTo(600);
+        bank.teller.addAsJob(id, -10, NO_PAUSE); // the evicted thread is as good as new
+        assertThat(bank.balance(id)).isEqualTo(590);
+    }
+
+    @Test
+    void extendsInsideTheTransactionWithoutCommittingIt() {
+        long id = bank.openAccount();
+        Runnable writeAndExtend = () -> {
+            bank.jdbc.update("UPDATE accounts SET balance = 0 WHERE id = ?", id);
+            LockExtender.extendActiveLock(Duration.ofHours(1), Duration.ZERO);
+            LockExtender.extendActiveLock(Duration.ofHours(2), Duration.ofHours(1));
+            assertThat(bank.hasPassed("accounts/" + id)).isTrue();
+            assertThat(elsewhere(() -> bank.balance(id))).isEqualTo(100);
+        };
+
+        bank.teller.addAsJob(id, 1, writeAndExtend);
+
+        assertThat(bank.balance(id)).isEqualTo(101);
+        assertThat(bank.teller.addAsJob(id, 1, NO_PAUSE))
+                .as("a run within the hour")
+                .isNull();
+    }
+
+    @Test
+    void keepsTheLockAliveDuringTheTransaction() {
+        long id = bank.openAccount();
+        String name = "accounts/" + id;
+        var timer = new ManualTimer();
+        // Each extension takes half of lockAtMostFor off lockAtLeastFor, so the lock is free afterwards only if one
+        // worked.
+        var job = job(name, Duration.ofHours(2), Duration.ofHours(1));
+
+        new DefaultLockingTaskExecutor(keptAlive(timer))
+                .executeWithLock(
+                        (Runnable) () -> bank.teller.add(id, 1, () -> {
+                            elsewhere(Executors.callable(timer.task));
+                            assertThat(bank.hasPassed(name)).isTrue();
+                        }),
+                        job);
+
+        assertThat(bank.teller.addAsJob(id, 1, NO_PAUSE)).isTrue();
+        assertThat(bank.balance(id)).isEqualTo(102);
+        timer.shutdownNow();
+    }
+
+    /** Lets the test run the periodic task, which is otherwise due after 15 seconds at the earliest. */
+    private static final class ManualTimer extends ScheduledThreadPoolExecutor {
+        Runnable task;
+
+        ManualTimer() {
+            super(1);
+        }
+
+        @Override
+        public ScheduledFuture<?> scheduleAtFixedRate(Runnable task, long delay, long period, TimeUnit unit) {
+            this.task = task;
+            return super.scheduleAtFixedRate(task, delay, period, unit);
+        }
+    }
+
+    @Test
+    void aFailedExtensionEndsNeitherTheFenceNorTheUnlock() throws Exception {
+        long id = bank.openAccount();
+        String name = "accounts/" + id;
+        SimpleLock lock = provider().lock(job(name)).orElseThrow();
+        SimpleLock expired = lock.extend(Duration.ofMillis(1), Duration.ZERO).orElseThrow();
+        Rig.await("the next run", () -> elsewhere(() -> bank.teller.addAsJob(id, 500, NO_PAUSE)) != null);
+
+        assertThat(expired.extend(Duration.ofHours(1), Duration.ZERO)).isEmpty();
+        assertThatThrownBy(() -> bank.teller.add(id, -10, NO_PAUSE)).isInstanceOf(StaleException.class);
+        catchThrowable(expired::unlock); // ShedLock's own providers object to this, although ShedLock does it
+
+        bank.teller.add(id, 1, () -> assertThat(bank.hasPassed(name)).isFalse());
+        assertThat(bank.balance(id)).isEqualTo(601);
+    }
+
+    @Test
+    void aStaleJobStillUnlocksAnInnerOne() {
+        long id = bank.openAccount();
+        String outerName = Rig.lockName();
+        SimpleLock outer = provider().lock(job(outerName)).orElseThrow();
+        SimpleLock inner = provider().lock(job("accounts/" + id)).orElseThrow();
+        bank.jdbc.update("UPDATE fencelock.fence SET token = token + 1 WHERE guard = ?", outerName);
+
+        assertThatThrownBy(() -> bank.teller.add(id, 1, NO_PAUSE)).isInstanceOf(StaleException.class);
+        inner.unlock();
+        outer.unlock();
+
+        assertThat(bank.teller.addAsJob(id, 1, NO_PAUSE)).isTrue();
+    }
+
+    @Test
+    void fencesAJobWhoseNameIsNotThatOfALock() {
+        long id = bank.openAccount();
+        SimpleLock lock = provider().lock(job("/Job#run " + id)).orElseThrow();
+        try {
+            bank.teller.add(
+                    id, 1, () -> assertThat(bank.hasPassed("%/Job%23run " + id)).isTrue());
+        } finally {
+            lock.unlock();
+        }
+    }
+
+    @Test
+    void unlocksIfTheFenceIsMissing() {
+        long id = bank.openAccount();
+        bank.jdbc.execute("ALTER SCHEMA fencelock RENAME TO missing");
+        try {
+            assertThatThrownBy(() -> bank.teller.addAsJob(id, 1, NO_PAUSE))
+                    .isInstanceOf(FenceException.class)
+                    .hasMessageContaining("install");
+        } finally {
+            bank.jdbc.execute("ALTER SCHEMA missing RENAME TO fencelock");
+        }
+
+        assertThat(bank.teller.addAsJob(id, 1, NO_PAUSE)).isTrue();
+        assertThat(bank.balance(id)).isEqualTo(101);
+    }
+
+    @Test
+    void refusesAJobInsideATransactionBeforeItLocks() {
+        long id = bank.openAccount();
+        var forAnHour = job("accounts/" + id, Duration.ofHours(1), Duration.ofHours(1));
+
+        assertThatThrownBy(() -> bank.teller.add(id, 1, () -> provider().lock(forAnHour)))
+                .isInstanceOf(IllegalTransactionStateException.class)
+                .hasMessageContaining("call the job outside a transaction");
+
+        assertThat(bank.teller.addAsJob(id, 1, NO_PAUSE)).isTrue();
+    }
+}
