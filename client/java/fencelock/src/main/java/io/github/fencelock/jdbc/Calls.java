@@ -90,7 +90,7 @@ final class Calls {
                 case "FL003", "FL005", "FL007", "FL009" -> new FenceException(text, e);
                 // A serialization failure, a deadlock, the end of lock_timeout, and an eviction while waiting.
                 case "40001", "40P01", "55P03", "57P01" ->
-                    new ConflictException("the fence was busy, so run the transaction again: " + text, e);
+                    new ConflictException("the fence was busy, so try again: " + text, e);
                 case "3F000", "42883" -> notInstalled(e);
                 case "42501" ->
                     new FenceException(

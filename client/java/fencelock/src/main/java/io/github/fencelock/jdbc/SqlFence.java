@@ -123,6 +123,7 @@ public final class SqlFence {
      * lock and before the first read. When it returns, the fence refuses all earlier holders.
      *
      * @throws FenceException if the fence is not installed, or the lock has moved to the tokens of a cluster
+     * @throws ConflictException if the fence has stayed busy; it is safe to call again
      * @throws SQLException if the database fails; it is safe to call again
      */
     public Holder nextToken(String name) throws SQLException {

@@ -12,6 +12,7 @@ import liquibase.Liquibase;
 import liquibase.database.jvm.JdbcConnection;
 import liquibase.resource.ClassLoaderResourceAccessor;
 import org.flywaydb.core.Flyway;
+import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.api.parallel.Execution;
@@ -27,6 +28,11 @@ class MigrationTest {
 
     @TempDir
     Path migrations;
+
+    @BeforeAll
+    static void keepLiquibaseOffline() {
+        System.setProperty("liquibase.analytics.enabled", "false");
+    }
 
     private void migrate(Database db, String location) throws Exception {
         Files.writeString(migrations.resolve("V1__accounts.sql"), ACCOUNTS);
