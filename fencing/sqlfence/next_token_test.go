@@ -111,7 +111,9 @@ func TestNextTokenRises(t *testing.T) {
 		f := db.fence(t, sqlfence.Config{})
 		lost := db.draw(t)
 		db.exec(t, "DELETE FROM "+db.table("fence")) // as by restoring an older backup
-		time.Sleep(time.Until(time.UnixMilli(int64(lost) + 1)))
+		require.Eventually(t, time.Minute, time.Millisecond, "the next millisecond", func() bool {
+			return time.Now().UnixMilli() > int64(lost)
+		})
 		if got := db.draw(t); got <= lost {
 			t.Errorf("after a restore: got %v, want more than %v", got, lost)
 		}

@@ -20,7 +20,7 @@ type script struct {
 	Statements []string         `json:"statements"` // without final semicolons
 }
 
-// schemaVariable is also read by the clients for Python and JavaScript.
+// schemaVariable is also read by the clients for Python, JavaScript and Java.
 const schemaVariable = "FENCELOCK_SQL_SCHEMA"
 
 // NewSQLCommand returns "fencelock sql".
