@@ -19,6 +19,11 @@ func TestHowTosShowTestedCode(t *testing.T) {
 			"xml":        {"client/java/fencelock-spring-boot/src/test/resources/guide/*.xml"},
 			"properties": {"client/java/fencelock-spring-boot/src/test/resources/guide/*.properties"},
 		},
+		"docs/existing-locks.md": {
+			"java": {"client/java/fencelock-shedlock/src/test/java/io/github/fencelock/shedlock/*Test.java"},
+			"sh":   {"client/java/fencelock-shedlock/src/test/resources/install.sh"},
+			"sql":  {"client/java/fencelock-shedlock/src/test/resources/withdraw.sql"},
+		},
 		"docs/fencing.md":    {"go": {"examples/fences/*.go"}},
 		"docs/kubernetes.md": {"yaml": {"test/kubernetes/testdata/site.yaml"}},
 		"docs/errors.md":     nil,
