@@ -87,7 +87,7 @@ test: ## every package on real members and databases, in five minutes once compi
 
 # The simulator has no deadlines, so it runs beside the tests of the modules, which mostly wait.
 # The tests of the SQL fence use MariaDB in "make test", and MySQL here.
-test-all: ## the simulator, Python, JavaScript, MySQL, containers, a browser, the examples, the race detector
+test-all: ## the simulator, Python, JavaScript, Java, MySQL, containers, a browser, the examples, the race detector
 	@test/setup.sh --all "make test-all takes a quarter of an hour, and more the first time"
 	$(COMPILE) $(SUITES)
 	CGO_ENABLED=0 $(COMPILE) ./cmd/fencelock # for the image

@@ -45,6 +45,7 @@ if [[ $level == --release ]]; then
 	programs+=(
 		"python-3.13.16:python=3.13.16 pip:the Python client on a newer Python"
 		"nodejs-26.10.0:nodejs=26.10.0:the JavaScript client on a newer Node.js"
+		"openjdk-25:openjdk=25:the Java client on a newer JDK, with virtual threads"
 	)
 fi
 
@@ -78,6 +79,8 @@ if [[ $level == --all || $level == --release ]]; then
 		"/usr/lib/python3.*/ensurepip:python3-venv:the Python client"
 		"node:nodejs:the JavaScript client"
 		"npm:npm:the JavaScript client"
+		"javac:default-jdk-headless:the Java client"
+		"mvn:maven:the Java client"
 	)
 	programs+=("mysql-8.4.2:mysql-server=8.4.2 mysql-client=8.4.2:fences in MySQL")
 	libraries=(client/python/tests/install.sh client/js/test/install.sh)

@@ -22,7 +22,7 @@
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <!-- With a fixed time, the same sources give the same jars. -->
     <project.build.outputTimestamp>2026-01-01T00:00:00Z</project.build.outputTimestamp>
-    <!-- The oldest supported line. The tests run a second time with Spring Boot 4. -->
+    <!-- The oldest supported line. The profile boot4 replaces it. -->
     <spring-boot.version>3.5.16</spring-boot.version>
     <!-- The tests are short, so the optimizing compiler would cost more than it saves. -->
     <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
@@ -158,4 +158,13 @@
       </plugin>
     </plugins>
   </build>
+
+  <profiles>
+    <profile>
+      <id>boot4</id>
+      <properties>
+        <spring-boot.version>4.2.0</spring-boot.version>
+      </properties>
+    </profile>
+  </profiles>
 </project>

@@ -2,6 +2,7 @@ package main
 
 import (
 	"database/sql"
+	"net/url"
 	"path/filepath"
 	"testing"
 
@@ -40,6 +41,7 @@ func TestClientsShareFences(t *testing.T) {
 	t.Parallel()
 	needPython(t)
 	needJavaScript(t)
+	needJava(t)
 	r := sharedRig(t)
 	name := firstDatabase + r.nextID()
 	require.NoError(t, r.postgres.CreateDatabase(name))
@@ -62,17 +64,18 @@ func TestClientsShareFences(t *testing.T) {
 			require.NoError(t, fence.Install(t.Context(), db))
 
 			seq := fencing.Sequencer{Lock: `accounts/It's 100% ü😀\`, Token: 1 << 62}
-			raise := func(dir string, program ...string) {
+			raise := func(dir, lock string, program ...string) {
 				seq.Token++
-				args := append(program[1:], string(d.dialect), d.url, seq.Lock, seq.String())
+				args := append(program[1:], string(d.dialect), d.url, lock, seq.String())
 				runIn(t, dir, r.variables(), program[0], args...)
 				if got, err := fence.Highest(t.Context(), db, seq.Lock); err != nil || got != seq.Token {
 					t.Errorf("after %s, Go finds the fence at %v, %v; want %v", program[0], got, err, seq.Token)
 				}
 			}
-			raise(pythonDir, python, "-c", raiseInPython)
-			if d.dialect != sqlfence.SQLite { // which the JavaScript client does not support
-				raise(javaScriptTests, "node", "--input-type=module", "--eval", raiseInJavaScript)
+			raise(pythonDir, seq.Lock, python, "-c", raiseInPython)
+			if d.dialect != sqlfence.SQLite { // which the JavaScript and Java clients do not support
+				raise(javaScriptTests, seq.Lock, "node", "--input-type=module", "--eval", raiseInJavaScript)
+				raise(".", url.QueryEscape(seq.Lock), javaCommand("RaiseFence")...)
 			}
 		})
 	}

@@ -37,8 +37,8 @@ func runIn(t *testing.T, dir string, variables []string, program string, args ..
 	}
 }
 
-// skipped matches the summary of pytest or of node --test if a test was left out. Both exit with 0 then.
-var skipped = regexp.MustCompile(`(?m)^=.* \d+ (skipped|xfailed)\b|^\S+ (skipped|todo) [1-9]`)
+// skipped matches the summary of pytest, node --test or Maven if a test was left out. They all exit with 0 then.
+var skipped = regexp.MustCompile(`(?m)^=.* \d+ (skipped|xfailed)\b|^\S+ (skipped|todo) [1-9]|Tests run: .*, Skipped: [1-9]`)
 
 func TestSkipsAreNoticed(t *testing.T) {
 	t.Parallel()

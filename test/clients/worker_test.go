@@ -46,6 +46,7 @@ var languages = []language{
 	{name: "Python", command: []string{python, "worker.py"}, prepare: needPython},
 	{name: "asyncio", command: []string{python, "worker.py", "--asyncio"}, prepare: needPython},
 	{name: "JavaScript", command: []string{"node", "worker.mjs"}, prepare: needJavaScript},
+	{name: "Java", command: javaCommand("Worker"), prepare: needJava},
 }
 
 // outcome is the first word of an answer.

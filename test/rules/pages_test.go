@@ -19,8 +19,8 @@ import (
 type tree map[string]string
 
 // textExtensions are those of the files that can refer to a page.
-var textExtensions = []string{".md", ".go", ".yaml", ".yml", ".json", ".toml", ".py", ".js", ".mjs", ".ts", ".html", ".sql", ".sh",
-	".service", ".timer", ".env"}
+var textExtensions = []string{".md", ".go", ".yaml", ".yml", ".json", ".toml", ".py", ".js", ".mjs", ".ts", ".java", ".html",
+	".sql", ".sh", ".service", ".timer", ".env"}
 
 func loadTree(t *testing.T) tree {
 	t.Helper()

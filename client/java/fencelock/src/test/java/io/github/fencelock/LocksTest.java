@@ -1,0 +1,185 @@
+package io.github.fencelock;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatIllegalArgumentException;
+import static org.assertj.core.api.Assertions.assertThatIllegalStateException;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import java.io.IOException;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.SubmissionPublisher;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+import reactor.core.publisher.Mono;
+
+class LocksTest extends ClientTestBase {
+    @Test
+    void withLockReturnsTheResultAndReleases() throws Exception {
+        HeldLock first = client.withLock(name, WAIT, lock -> {
+            assertThat(claims(name)).containsExactly(1, 0);
+            assertThat(client.tryLock(name)).isEmpty();
+            return lock;
+        });
+        assertThatThrownBy(first::check).isInstanceOf(LostException.class).hasMessageContaining("released");
+        first.close();
+        assertThat(client.withLock(name, WAIT, HeldLock::token)).isGreaterThan(first.token());
+    }
+
+    @Test
+    void aLockTakesTwoRequests() throws Exception {
+        Proxy proxy = Proxy.start();
+        try (Fencelock counted = proxy.client().build()) {
+            counted.withLock(name, WAIT, lock -> null);
+            assertThat(proxy.requests().stream()
+                            .filter(request -> request.getString("path").endsWith(name))
+                            .map(request -> request.getString("method") + " " + request.getString("query"))
+                            .distinct()) // a slow machine adds retries
+                    .map(request -> request.split(" ")[0])
+                    .containsExactly("POST", "DELETE");
+        }
+    }
+
+    @Test
+    void aWaitThatEndsLeavesTheQueue() throws Exception {
+        Proxy proxy = Proxy.start();
+        try (Fencelock holder = Rig.client().owner("ann").build();
+                Fencelock waiter = proxy.client().build()) {
+            holder.lock(name, WAIT);
+            waiter.withLock(Rig.lockName(), WAIT, lock -> null);
+            assertThatThrownBy(() -> waiter.lock(name, Duration.ofMillis(900)))
+                    .isInstanceOf(LockedException.class)
+                    .hasMessageContaining("ann");
+            assertThat(claims(name)).containsExactly(1, 0);
+            assertThat(proxy.requests())
+                    .anyMatch(request -> request.getString("query", "").contains("wait=0."));
+        }
+    }
+
+    @Test
+    void aLossDoesNotHideTheExceptionOfTheWork() {
+        IOException own = new IOException("the work has failed");
+        assertThatThrownBy(() -> client.withLock(name, WAIT, lock -> {
+                    Rig.breakLock(lock);
+                    throw own;
+                }))
+                .isSameAs(own);
+        assertThat(own.getSuppressed()).singleElement().isInstanceOf(LostException.class);
+    }
+
+    @Test
+    void finishedWorkIsNotReportedAsLost() {
+        assertThatThrownBy(() -> client.withLock(name, WAIT, lock -> {
+                    Rig.breakLock(lock);
+                    return null;
+                }))
+                .isInstanceOf(LostAtEndException.class)
+                .isNotInstanceOf(LostException.class)
+                .hasMessageContaining("a drill");
+    }
+
+    @Test
+    void anErrorReleasesTheLock() throws Exception {
+        assertThatThrownBy(() -> client.withLock(name, WAIT, lock -> {
+                    throw new StackOverflowError();
+                }))
+                .isInstanceOf(StackOverflowError.class)
+                .hasNoSuppressedExceptions();
+        awaitClaims(name, 0, 0);
+    }
+
+    @Test
+    void locksAreNotReentrant() throws Exception {
+        client.withLock(name, WAIT, lock -> {
+            assertThatThrownBy(() -> client.withLock(name, WAIT, inner -> null)).isInstanceOf(ReentrantException.class);
+            assertThatThrownBy(() -> client.lock(name, WAIT)).isInstanceOf(ReentrantException.class);
+            return client.withLock(Rig.lockName(), WAIT, other -> null);
+        });
+        try (HeldLock lock = client.lock(name, WAIT)) {
+            // The next task of a pooled thread is a different caller.
+            assertThatThrownBy(() -> client.lock(name, Duration.ofMillis(1))).isInstanceOf(LockedException.class);
+        }
+    }
+
+    @Test
+    void unfinishedResultsAreRefused() throws Exception {
+        List<Object> results = List.of(
+                new CompletableFuture<>(),
+                new CompletableFuture<>().minimalCompletionStage(),
+                new FutureTask<>(() -> 1),
+                Stream.of(1),
+                new SubmissionPublisher<>(),
+                Mono.fromCallable(() -> 1));
+        for (Object result : results) {
+            assertThatIllegalStateException()
+                    .isThrownBy(() -> client.withLock(name, WAIT, lock -> result))
+                    .withMessageContaining("wait for it");
+        }
+        client.withLock(name, WAIT, lock -> CompletableFuture.completedStage(1));
+    }
+
+    @Test
+    void theInterceptorSeesEveryWayOfLocking() throws Exception {
+        List<String> calls = new ArrayList<>();
+        LockInterceptor interceptor = new LockInterceptor() {
+            @Override
+            public void beforeLock(String lock) {
+                if (!lock.equals(name)) {
+                    throw new FenceException("refused");
+                }
+            }
+
+            @Override
+            public Scope enter(Holder holder) {
+                calls.add("enter");
+                return () -> calls.add("close with " + claims(name));
+            }
+        };
+        try (Fencelock hooked = Rig.client().interceptor(interceptor).build()) {
+            hooked.withLock(name, WAIT, lock -> calls.add("work"));
+            assertThat(calls).containsExactly("enter", "work", "close with [1, 0]");
+            assertThatThrownBy(() -> hooked.withLock("other", WAIT, lock -> null))
+                    .hasMessage("refused");
+            assertThatThrownBy(() -> hooked.lock("other", WAIT)).hasMessage("refused");
+            assertThatThrownBy(() -> hooked.tryLock("other")).hasMessage("refused");
+            assertThatThrownBy(() -> hooked.tryHold("other", WAIT)).hasMessage("refused");
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"", "/a", "a/", "a//b", "a/../b", "a/@", "Job#run", "a\n", "a\u0085", "a\ud800", "a/null"})
+    void invalidNamesAreRefused(String invalid) {
+        assertThatIllegalArgumentException()
+                .isThrownBy(() -> client.tryLock(invalid))
+                .withMessageContaining("accounts/42");
+    }
+
+    @Test
+    void namesAreEscapedAsTheMembersDo() throws Exception {
+        String odd = name + "/It's 100% ü😀\\?&+;";
+        try (HeldLock lock = client.lock(odd, WAIT)) {
+            lock.records().put("a key&", new byte[] {1});
+            assertThat(Holder.parse(lock.sequencer(), odd).token()).isEqualTo(lock.token());
+            assertThatThrownBy(() -> Holder.parse(lock.sequencer(), name)).isInstanceOf(FenceException.class);
+            assertThatThrownBy(() -> Holder.parse(null, name)).isInstanceOf(FenceException.class);
+        }
+    }
+
+    @Test
+    void closingTheClientEndsHoldersAndWaiters() throws Exception {
+        HeldLock lock = client.lock(name, WAIT);
+        Task<HeldLock> waiter = start(() -> client.lock(name, WAIT));
+        awaitClaims(name, 1, 1);
+        client.close();
+        assertThat(lock.isHeld()).isFalse();
+        assertThatThrownBy(waiter.result()::get).cause().hasMessageContaining("closed");
+        awaitClaims(name, 0, 0);
+        assertThatThrownBy(lock::close).isInstanceOf(LostAtEndException.class);
+        assertThatIllegalStateException().isThrownBy(() -> client.tryHold(name, WAIT));
+    }
+}

@@ -1,0 +1,124 @@
+package io.github.fencelock;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import com.grack.nanojson.JsonObject;
+import com.sun.net.httpserver.HttpServer;
+import java.net.InetAddress;
+import java.net.InetSocketAddress;
+import java.net.URI;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.atomic.AtomicInteger;
+import org.junit.jupiter.api.Test;
+
+class SessionsTest extends ClientTestBase {
+    @Test
+    void timeInSuspensionCounts() {
+        Moment beforeSuspension = new Moment(System.nanoTime(), System.currentTimeMillis() - 3_600_000);
+        assertThat(beforeSuspension.age()).isGreaterThanOrEqualTo(3_600_000);
+        Moment beforeClockWentBack =
+                new Moment(System.nanoTime() - 5_000_000_000L, System.currentTimeMillis() + 60_000);
+        assertThat(beforeClockWentBack.age()).isGreaterThanOrEqualTo(5000);
+    }
+
+    @Test
+    void aHolderIsToldWhenRenewalsFail() throws Exception {
+        Proxy proxy = Proxy.start();
+        try (Fencelock brief = proxy.client().ttl(Duration.ofSeconds(5)).build()) {
+            HeldLock lock = brief.lock(name, WAIT);
+            proxy.inject("hang", "PUT", "/v1/sessions/");
+            assertThat(lock.ended().toCompletableFuture().get()).contains("not renewed");
+            client.withLock(name, WAIT, next -> null);
+            proxy.heal();
+            assertThatThrownBy(lock::close).isInstanceOf(LostAtEndException.class);
+            brief.lock(name, WAIT); // in a new session
+        }
+    }
+
+    /** No thread renews or watches this session, as after a pause of the whole process. */
+    @Test
+    void theDeadlineIsComputedAtEachCall() throws Exception {
+        Threads threads = new Threads();
+        List<URI> members = Rig.endpoints().stream().map(URI::create).toList();
+        Cluster cluster = new Cluster(members, new Transport(threads, null, null), threads);
+        Response opened = cluster.send(new Request("POST", "sessions").with("ttl", 2), Moment.countdown(60_000));
+        Session session = new Session(cluster, opened);
+        HeldLock lock = new HeldLock(new Claim(session, name, 1), 1, LockOptions.waitAtMost(WAIT));
+        Rig.await("the local deadline has passed", () -> opened.sent().age() >= 1500);
+        assertThatThrownBy(lock::check).isInstanceOf(LostException.class);
+    }
+
+    @Test
+    void aClientHoldsMoreLocksThanOneSession() throws Exception {
+        List<HeldLock> locks = new ArrayList<>();
+        for (int i = 0; i < 105; i++) {
+            locks.add(client.lock(name + "/" + i, WAIT));
+        }
+        assertThat(locks).allMatch(HeldLock::isHeld);
+        client.close();
+        awaitClaims(name + "/0", 0, 0);
+        awaitClaims(name + "/104", 0, 0);
+    }
+
+    @Test
+    void aResponseWhoseBodyStallsIsGivenUp() throws Exception {
+        JsonObject identity = (JsonObject) Rig.http("GET", Rig.endpoints().get(0) + "/v1/cluster", Map.of());
+        byte[] body = "{\"id\": \"%s\"}".formatted(identity.getString("id")).getBytes(UTF_8);
+        AtomicInteger stalled = new AtomicInteger();
+        HttpServer server = HttpServer.create(new InetSocketAddress(InetAddress.getByName("127.0.0.1"), 0), 0);
+        server.createContext("/v1/cluster", exchange -> {
+            exchange.sendResponseHeaders(200, body.length);
+            exchange.getResponseBody().write(body);
+            exchange.close();
+        });
+        server.createContext("/", exchange -> {
+            exchange.sendResponseHeaders(200, 100);
+            exchange.getResponseBody().flush();
+            stalled.incrementAndGet();
+        });
+        server.start();
+        String first = "127.0.0.1:" + server.getAddress().getPort();
+        try (Fencelock patient =
+                Rig.client().endpoints(first, Rig.endpoints().get(0)).build()) {
+            patient.withLock(name, WAIT, lock -> null);
+            assertThat(stalled).hasPositiveValue();
+        } finally {
+            server.stop(0);
+        }
+    }
+
+    @Test
+    void anOutageDoesNotLookLikeABusyLock() {
+        Proxy proxy = Proxy.start();
+        Rig.http("DELETE", proxy.control(), Map.of());
+        try (Fencelock cutOff = proxy.client().build()) {
+            Task<?> hold = start(() -> cutOff.tryHold(name, WAIT));
+            assertThatThrownBy(() -> cutOff.tryLock(name))
+                    .isInstanceOf(UnavailableException.class)
+                    .hasMessageContainingAll(proxy.url(), "check the endpoints");
+            assertThatThrownBy(hold.result()::get).hasCauseInstanceOf(UnavailableException.class);
+        }
+    }
+
+    @Test
+    void aClusterThatWasReplacedIsAccepted() throws Exception {
+        Proxy proxy = Proxy.start();
+        JsonObject other = Rig.control("/clusters", Map.of());
+        try (Fencelock moved = proxy.client().build()) {
+            HeldLock old = moved.lock(name, WAIT);
+            Rig.http(
+                    "PUT",
+                    proxy.control() + "/target",
+                    Map.of("target", other.getArray("http").getString(0)));
+            moved.withLock(name, WAIT, lock -> null);
+            assertThat(old.isHeld()).isFalse();
+        } finally {
+            Rig.http("DELETE", other.getString("control"), Map.of());
+        }
+    }
+}

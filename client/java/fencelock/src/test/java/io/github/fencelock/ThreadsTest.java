@@ -1,0 +1,93 @@
+package io.github.fencelock;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.atomic.AtomicInteger;
+import org.junit.jupiter.api.Test;
+
+class ThreadsTest extends ClientTestBase {
+    @Test
+    void holdersExcludeEachOther() throws Exception {
+        AtomicInteger count = new AtomicInteger();
+        List<Task<Void>> tasks = new ArrayList<>();
+        for (int i = 0; i < 12; i++) {
+            tasks.add(start(() -> client.withLock(name, WAIT, lock -> {
+                int before = count.get();
+                lock.records().get("key"); // which takes a while
+                count.set(before + 1);
+                return null;
+            })));
+        }
+        for (Task<Void> task : tasks) {
+            task.result().get();
+        }
+        assertThat(count).hasValue(12);
+        assertThat(client).extracting("queues").isEqualTo(Map.of()); // nothing is kept for a name
+    }
+
+    @Test
+    void anotherThreadMayRelease() throws Exception {
+        HeldLock lock = start(() -> client.lock(name, WAIT)).result().get();
+        lock.check();
+        lock.close();
+        awaitClaims(name, 0, 0);
+    }
+
+    @Test
+    void anInterruptedThreadReleases() throws Exception {
+        Task<Boolean> task = start(() -> {
+            client.withLock(name, WAIT, lock -> {
+                Thread.currentThread().interrupt();
+                return null;
+            });
+            return Thread.interrupted();
+        });
+        assertThat(task.result().get()).as("the interrupt status").isTrue();
+        assertThat(claims(name)).containsExactly(0, 0);
+    }
+
+    @Test
+    void anInterruptedWaiterLeavesNoClaim() throws Exception {
+        try (HeldLock lock = client.lock(name, WAIT)) {
+            Task<HeldLock> waiter = start(() -> client.lock(name, WAIT));
+            awaitClaims(name, 1, 1);
+            waiter.thread().interrupt();
+            assertThatThrownBy(waiter.result()::get).hasCauseInstanceOf(InterruptedException.class);
+            awaitClaims(name, 1, 0);
+        }
+    }
+
+    @Test
+    void anInterruptWhileTheGrantIsInFlightLeavesNoClaim() throws Exception {
+        Proxy proxy = Proxy.start();
+        proxy.inject("late-answer", "POST", "/v1/locks/");
+        try (Fencelock slow = proxy.client().build()) {
+            Task<HeldLock> waiter = start(() -> slow.lock(name, WAIT));
+            awaitClaims(name, 1, 0);
+            waiter.thread().interrupt();
+            assertThatThrownBy(waiter.result()::get).hasCauseInstanceOf(InterruptedException.class);
+            awaitClaims(name, 0, 0);
+        }
+    }
+
+    @Test
+    void aFullCommonPoolDelaysNothing() throws Exception {
+        Semaphore done = new Semaphore(0);
+        int size = ForkJoinPool.getCommonPoolParallelism();
+        for (int i = 0; i < size; i++) {
+            ForkJoinPool.commonPool().execute(done::acquireUninterruptibly);
+        }
+        try {
+            HeldLock lock = client.withLock(name, WAIT, held -> held);
+            assertThat(lock.ended().toCompletableFuture().get()).contains("released");
+        } finally {
+            done.release(size);
+        }
+    }
+}

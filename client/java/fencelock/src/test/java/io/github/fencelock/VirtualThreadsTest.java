@@ -1,0 +1,56 @@
+package io.github.fencelock;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import java.lang.management.ManagementFactory;
+import java.util.ArrayList;
+import java.util.Arrays;
+import java.util.List;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
+import org.junit.jupiter.api.Tag;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.parallel.Isolated;
+
+/** Needs Java 21, but is compiled for 17. It counts the threads of the whole JVM, so it runs alone. */
+@Tag("virtual-threads")
+@Isolated
+class VirtualThreadsTest extends ClientTestBase {
+    private static final int THREADS = 1000;
+
+    /** More waiters block than there are carriers. If they were pinned, the holders could never run again. */
+    @Test
+    void waitersAreNotPinned() throws Exception {
+        ExecutorService virtual = (ExecutorService)
+                Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
+        int locks = Math.min(2 * Runtime.getRuntime().availableProcessors() + 10, 50);
+        int before = ManagementFactory.getThreadMXBean().getThreadCount();
+        List<HeldLock> gates = new ArrayList<>();
+        for (int i = 0; i < locks; i++) {
+            gates.add(client.lock(name + "/" + i, WAIT));
+        }
+        int[] counts = new int[locks];
+        List<Future<?>> results = new ArrayList<>();
+        for (int i = 0; i < THREADS; i++) {
+            int index = i % locks;
+            results.add(virtual.submit(() -> client.withLock(name + "/" + index, WAIT.multipliedBy(2), lock -> {
+                int count = counts[index];
+                Thread.sleep(1);
+                return counts[index] = count + 1;
+            })));
+        }
+        for (HeldLock gate : gates) {
+            awaitClaims(gate.name(), 1, 4);
+        }
+        assertThat(ManagementFactory.getThreadMXBean().getThreadCount() - before)
+                .isLessThan(THREADS / 4);
+        for (HeldLock gate : gates) {
+            results.add(virtual.submit(gate::close));
+        }
+        for (Future<?> result : results) {
+            result.get();
+        }
+        assertThat(Arrays.stream(counts).sum()).isEqualTo(THREADS);
+    }
+}
