@@ -59,16 +59,17 @@ func expiringCertificate(s *scenario) {
 		endpoints = c.Endpoints
 	}
 	brief := shorten(s, c, 20*time.Second)
-	start := func(cfg settings, name string) (w *worker, cert string) {
+	start := func(cfg settings) (w *worker, cert string) {
 		cert = filepath.Join(s.TempDir(), "ann.pem")
 		require.NoError(s, os.WriteFile(cert, brief, 0o600))
 		w = startWorker(s.T, s.language, cfg, endpoints,
 			"FENCELOCK_CLIENT_CACERT="+c.CA, "FENCELOCK_CLIENT_CERT="+cert, "FENCELOCK_CLIENT_KEY="+c.Key)
-		w.retry("lock", name, "60")
 		return w, cert
 	}
-	careful, renewed := start(patient, s.lock)
-	forgetful, stale := start(impatient, s.lock+"-other")
+	careful, renewed := start(patient)
+	forgetful, stale := start(impatient) // they start side by side, because a JVM takes a while
+	careful.retry("lock", s.lock, "60")
+	forgetful.retry("lock", s.lock+"-other", "60")
 	require.NoError(s, os.WriteFile(renewed, []byte(require.File(s, c.Cert)), 0o600))
 
 	// A stream of events ends at the expiry.

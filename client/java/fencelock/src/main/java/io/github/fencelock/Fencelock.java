@@ -191,7 +191,7 @@ public final class Fencelock implements AutoCloseable {
         }
     }
 
-    /** Acquires a lock for a fixed time of up to 7 days, or returns nothing if someone holds it. An outage is an exception. */
+    /** Acquires a lock for up to 7 days, or returns nothing if someone holds it. An outage is an exception. */
     public Optional<Hold> tryHold(String name, Duration time) throws InterruptedException {
         Hold.checkTime(time);
         admit(name);

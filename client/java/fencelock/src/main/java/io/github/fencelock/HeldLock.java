@@ -63,7 +63,7 @@ public final class HeldLock extends Holder implements AutoCloseable {
     }
 
     /**
-     * Releases the lock, even on an interrupted thread. If no member answers within five seconds, the release continues in
+     * Releases the lock, even on an interrupted thread. If no member answers within ten seconds, the release continues in
      * the background. Further calls do nothing.
      *
      * @throws LostAtEndException if the lock had been lost
@@ -88,8 +88,25 @@ public final class HeldLock extends Holder implements AutoCloseable {
             return exception(ending.join());
         }
         Response response = claim.release();
-        boolean lost = response != null && response.status() >= 400;
-        return lost ? exception(new Ending(response.detail(), false)) : null;
+        if (response == null) {
+            return findBreak();
+        }
+        return response.status() >= 400 ? exception(new Ending(response.detail(), false)) : null;
+    }
+
+    /** Asks about a lock whose release got no answer. That release may have removed it, so only a break is a loss. */
+    private @Nullable LostException findBreak() {
+        try {
+            Response response = sendFinal(new Request("GET", "verify", this));
+            return response.json().has("break") ? exception(new Ending(response.detail(), false)) : null;
+        } catch (UnavailableException e) {
+            return null; // the work has ended before the local deadline
+        }
+    }
+
+    /** Sends a request about a lock that has ended. */
+    private Response sendFinal(Request request) {
+        return cluster.sendUninterruptibly(request, claim.session.within(Moment.countdown(Cluster.ANSWER_MILLIS)));
     }
 
     /** Sends a holder's request, or throws LostException if the lock has ended. */
@@ -147,7 +164,7 @@ public final class HeldLock extends Holder implements AutoCloseable {
         Request request =
                 new Request("POST", "break/" + name()).with("token", token()).with("reason", how.reason);
         try {
-            cluster.sendUninterruptibly(request, claim.session.within(Moment.countdown(Cluster.ANSWER_MILLIS)));
+            sendFinal(request);
         } catch (UnavailableException e) {
             // The release follows in any case.
         }

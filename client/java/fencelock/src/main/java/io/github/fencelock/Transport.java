@@ -10,6 +10,7 @@ import java.net.http.HttpResponse.BodySubscriber;
 import java.net.http.HttpResponse.BodySubscribers;
 import java.net.http.HttpTimeoutException;
 import java.time.Duration;
+import java.util.Objects;
 import java.util.concurrent.Future;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -89,7 +90,7 @@ final class Transport {
             return http.get();
         }
         try {
-            SSLContext context = tls.get();
+            SSLContext context = Objects.requireNonNull(tls.get(), "the supplier has returned null");
             return http.updateAndGet(client -> client.sslContext() == context ? client : newClient(context));
         } catch (RuntimeException e) {
             throw new IOException("get the SSLContext: " + e, e);

@@ -30,7 +30,7 @@
  *   <li><b>The waiter is interrupted, or no member answers.</b> The caller gets its exception, and the claim is withdrawn
  *       in the background.
  *   <li><b>The work returns.</b> The lock is released, even on an interrupted thread. If it turns out to have been lost,
- *       the caller gets a {@code LostAtEndException}. If no member answers for five seconds, the call returns normally
+ *       the caller gets a {@code LostAtEndException}. If no member answers for ten seconds, the call returns normally
  *       and the release continues in the background.
  *   <li><b>The work throws.</b> The lock is released, and the caller gets the work's own exception. A loss is attached to
  *       it as a suppressed exception.

@@ -28,7 +28,7 @@ class LimitsTest extends ClientTestBase {
 
     @Test
     void progressAndWritesEndTheSilenceButNotTheDuration() throws Exception {
-        LockOptions limits = OPTIONS.withMaxSilence(Duration.ofSeconds(5)).withMaxDuration(Duration.ofSeconds(7));
+        LockOptions limits = OPTIONS.withMaxSilence(Duration.ofSeconds(10)).withMaxDuration(Duration.ofSeconds(12));
         Task<?> writer = start(() -> client.withLock(name + "/writes", limits, lock -> {
             while (true) {
                 lock.records().put("key", new byte[0]);
@@ -40,8 +40,8 @@ class LimitsTest extends ClientTestBase {
             lock.progress();
             return !lock.isHeld();
         });
-        assertThatThrownBy(lock::check).hasMessageContaining("after holding it for 7s");
-        assertThatThrownBy(writer.result()::get).rootCause().hasMessageContaining("after holding it for 7s");
+        assertThatThrownBy(lock::check).hasMessageContaining("after holding it for 12s");
+        assertThatThrownBy(writer.result()::get).rootCause().hasMessageContaining("after holding it for 12s");
         awaitClaims(name, 0, 0);
     }
 

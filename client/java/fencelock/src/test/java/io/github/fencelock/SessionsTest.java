@@ -67,8 +67,7 @@ class SessionsTest extends ClientTestBase {
 
     @Test
     void aResponseWhoseBodyStallsIsGivenUp() throws Exception {
-        JsonObject identity = (JsonObject) Rig.http("GET", Rig.endpoints().get(0) + "/v1/cluster", Map.of());
-        byte[] body = "{\"id\": \"%s\"}".formatted(identity.getString("id")).getBytes(UTF_8);
+        byte[] body = "{\"id\": \"1\"}".getBytes(UTF_8);
         AtomicInteger stalled = new AtomicInteger();
         HttpServer server = HttpServer.create(new InetSocketAddress(InetAddress.getByName("127.0.0.1"), 0), 0);
         server.createContext("/v1/cluster", exchange -> {
@@ -82,10 +81,9 @@ class SessionsTest extends ClientTestBase {
             stalled.incrementAndGet();
         });
         server.start();
-        String first = "127.0.0.1:" + server.getAddress().getPort();
-        try (Fencelock patient =
-                Rig.client().endpoints(first, Rig.endpoints().get(0)).build()) {
-            patient.withLock(name, WAIT, lock -> null);
+        String address = "127.0.0.1:" + server.getAddress().getPort();
+        try (Fencelock stalling = Rig.client().endpoints(address).build()) {
+            assertThatThrownBy(() -> stalling.tryLock(name)).isInstanceOf(UnavailableException.class);
             assertThat(stalled).hasPositiveValue();
         } finally {
             server.stop(0);

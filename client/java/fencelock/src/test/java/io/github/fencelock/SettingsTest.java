@@ -80,6 +80,7 @@ class SettingsTest extends ClientTestBase {
                     .isInstanceOf(DeniedException.class)
                     .hasMessageContaining("grant");
             ann.withLock("orders/" + "ü".repeat(124), WAIT, lock -> null);
+            ann.tryHold("orders/hold", WAIT).orElseThrow().release();
             assertThatThrownBy(() -> ann.lock("other", WAIT)).isInstanceOf(DeniedException.class);
 
             lockOnce(
