@@ -456,6 +456,11 @@ func fullStore(s *scenario) {
 // Holders in all languages add to one counter, while answers are lost and requests are duplicated.
 func TestHoldersExcludeEachOther(t *testing.T) {
 	t.Parallel()
+	for _, l := range languages {
+		if l.prepare != nil {
+			l.prepare(t) // before the time runs
+		}
+	}
 	faults := []fault{loseAnswer, duplicate, loseRequest, duplicateLater}
 	counter := newScenario(t, languages[0])
 	gate := counter.takeOver() // until all workers wait, so that they compete from the start
