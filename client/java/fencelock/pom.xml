@@ -83,12 +83,6 @@
       <version>4.33.0</version>
       <scope>test</scope>
     </dependency>
-    <dependency>
-      <groupId>io.projectreactor</groupId>
-      <artifactId>reactor-core</artifactId>
-      <version>3.7.19</version>
-      <scope>test</scope>
-    </dependency>
   </dependencies>
 
   <build>

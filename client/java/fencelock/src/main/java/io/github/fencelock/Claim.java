@@ -8,7 +8,7 @@ import org.jspecify.annotations.Nullable;
 
 /** A numbered request for a lock. Once it has been sent, it may hold the lock until it is withdrawn or its session ends. */
 final class Claim {
-    private static final long POLL_MILLIS = 4000; // which is about what a hung member costs a waiter
+    private static final long POLL_MILLIS = 4000; // roughly how long a hung member delays a waiter
     private static final long BUSY_MILLIS = 1000; // the backoff after a member has refused to let another request wait
 
     final Session session;
@@ -45,7 +45,7 @@ final class Claim {
             return lock;
         } catch (UnavailableException e) {
             if (answerLeft.getAsLong() > 0) {
-                return null; // the session has ended first
+                return null; // the session ended first
             }
             throw e;
         } finally {
@@ -64,7 +64,7 @@ final class Claim {
                 accepted = true;
                 HeldLock lock = new HeldLock(this, Long.parseLong(response.field("token")), options);
                 sequencer = lock.sequencer();
-                session.held.add(lock);
+                session.watch(lock);
                 return session.millisLeft() > 0 ? lock : null; // never hand out a lock that may have expired
             } else if (response.is("gone")) {
                 session.end("its session has expired, or someone has ended it");
@@ -119,7 +119,7 @@ final class Claim {
     private @Nullable Response delete(LongSupplier millisLeft) {
         Request request = request("DELETE");
         if (sequencer != null) {
-            request.headers.put("Fencing-Token", sequencer); // with which the response says whether the lock was held
+            request.headers.put("Fencing-Token", sequencer); // so that the response says whether the lock was held
         }
         Response response;
         try {

@@ -29,12 +29,12 @@ final class Cluster {
     private static final int MAX_DOUBLINGS = 3;
 
     final Threads threads;
-    private final Transport transport;
+    final Transport transport;
     private final List<URI> members;
-    private final Map<URI, String> ids = new ConcurrentHashMap<>(); // of the cluster that each member has named
-    private volatile @Nullable String id; // the first of them; requests go only to members that have named it
+    private final Map<URI, String> ids = new ConcurrentHashMap<>(); // the cluster ID that each member reported
+    private volatile @Nullable String id; // the first of them; only members that reported it get requests
     private final AtomicReference<@Nullable Survey> survey = new AtomicReference<>();
-    private volatile int preferred; // the member that has answered last
+    private volatile int preferred; // the member that responded last
 
     /** One round of asking all members for their cluster. */
     private record Survey(CountDownLatch pending, LongSupplier millisLeft) {}
@@ -81,7 +81,7 @@ final class Cluster {
                 ? "check the CA, the client's certificate and the scheme of the endpoints, "
                         + "and renew an expired certificate with \"fencelock cert create --renew\""
                 : "check the endpoints and \"fencelock status\"";
-        throw new UnavailableException("no member has answered (" + failure + "): " + cure, cause);
+        throw new UnavailableException("no member responded (" + failure + "): " + cure, cause);
     }
 
     /** Sends a request even if the thread is interrupted, and keeps the thread's interrupt status. */
@@ -107,19 +107,19 @@ final class Cluster {
     }
 
     /** Refuses endpoints of two clusters, which would each grant the lock. It does not wait long for a silent member. */
-    void requireOne() throws InterruptedException {
+    void requireSingleCluster() throws InterruptedException {
         Survey current = survey.get();
         if (current == null) {
             current = new Survey(new CountDownLatch(members.size()), Moment.countdown(ATTEMPT_MILLIS));
             if (!survey.compareAndSet(null, current)) {
-                requireOne();
+                requireSingleCluster();
                 return;
             }
             askAll(current.pending);
         }
         current.pending.await(current.millisLeft.getAsLong(), MILLISECONDS);
         if (Set.copyOf(ids.values()).size() > 1) {
-            survey.compareAndSet(current, null); // the endpoints may be mended by the next call
+            survey.compareAndSet(current, null); // the endpoints may be fixed by the next call
             throw new FencelockException("the endpoints belong to two clusters, so list those of only one: " + ids);
         }
     }
@@ -144,11 +144,10 @@ final class Cluster {
         request.urgent = true;
         request.anonymous = true;
         Response response = transport.attempt(member, request, timeoutMillis, millisLeft);
-        String named = response.json().getString("id");
-        if (response.status() != 200 || named == null) {
+        if (response.status() != 200) {
             throw new IOException(response.detail());
         }
-        note(member, named);
+        note(member, response.field("id"));
     }
 
     /** Records a member's cluster. If that has changed, as after a restore, all members have to be asked again. */

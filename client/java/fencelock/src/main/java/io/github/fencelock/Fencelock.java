@@ -5,7 +5,6 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import java.nio.file.Path;
 import java.time.Duration;
-import java.util.Arrays;
 import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
@@ -35,8 +34,8 @@ import org.jspecify.annotations.Nullable;
  * An invalid name causes an {@link IllegalArgumentException}, and a closed client an {@link IllegalStateException}.
  */
 public final class Fencelock implements AutoCloseable {
-    private static final int MAX_QUEUED =
-            4; // waiters for one lock in the cluster's queue, where each costs a connection
+    // How many of this client's waiters for one lock are in the cluster's queue, where each costs a connection.
+    private static final int MAX_QUEUED = 4;
 
     private final Cluster cluster;
     private final Sessions sessions;
@@ -79,13 +78,14 @@ public final class Fencelock implements AutoCloseable {
     }
 
     /**
-     * Acquires a lock, runs work on this thread, releases the lock, and returns the work's result.
+     * Acquires a lock, runs work on this thread, releases the lock, and returns the work's result. If no member
+     * responds to the release, it returns normally, even if the lock was broken in the meantime.
      *
      * @throws E if the work throws it; if the lock was lost too, that is attached as a suppressed exception
      * @throws LockedException if someone else held the lock until the wait ended
      * @throws LostAtEndException if the work returned, but the lock had been lost by then
-     * @throws IllegalStateException if the work returns an unfinished future, a stream or a publisher, which would run
-     *     without the lock
+     * @throws IllegalStateException if the work returns an unfinished future, a stream or a {@link Flow.Publisher},
+     *     which would run without the lock; the types of Reactor and RxJava are not recognized
      */
     public <T extends @Nullable Object, E extends Exception> T withLock(
             String name, LockOptions options, Work<HeldLock, T, E> work) throws E, InterruptedException {
@@ -112,7 +112,7 @@ public final class Fencelock implements AutoCloseable {
         try (LockInterceptor.Scope scope = interceptor == null ? null : interceptor.enter(lock)) {
             T result = work.run(lock);
             if (result != null && isUnfinished(result)) {
-                throw new IllegalStateException("the work under " + lock.name() + " has returned a "
+                throw new IllegalStateException("the work under " + lock.name() + " returned a "
                         + result.getClass().getName() + ", which would run without the lock: wait for it in the work");
             }
             return result;
@@ -131,15 +131,7 @@ public final class Fencelock implements AutoCloseable {
         if (result instanceof Future<?> future) {
             return !future.isDone();
         }
-        return result instanceof BaseStream || result instanceof Flow.Publisher || isReactive(result.getClass());
-    }
-
-    /** Recognizes the types of Reactor and RxJava that implement Reactive Streams, without depending on it. */
-    private static boolean isReactive(@Nullable Class<?> type) {
-        return type != null
-                && (type.getName().equals("org.reactivestreams.Publisher")
-                        || isReactive(type.getSuperclass())
-                        || Arrays.stream(type.getInterfaces()).anyMatch(Fencelock::isReactive));
+        return result instanceof BaseStream || result instanceof Flow.Publisher;
     }
 
     /** Acquires a lock that has no limits. See {@link #lock(String, LockOptions)}. */
@@ -169,7 +161,7 @@ public final class Fencelock implements AutoCloseable {
                 (old, first) -> new LocalQueue(old.places, old.waiters + 1));
         boolean hasPlace = false;
         try {
-            // Without a place the wait is over, but one try still finds out who holds the lock.
+            // If this times out in the local queue, one attempt still finds out who holds the lock.
             hasPlace = queue.places.tryAcquire(waitLeft.getAsLong(), MILLISECONDS);
             HeldLock lock = null;
             while (lock == null) {
@@ -195,7 +187,7 @@ public final class Fencelock implements AutoCloseable {
     public Optional<Hold> tryHold(String name, Duration time) throws InterruptedException {
         Hold.checkTime(time);
         admit(name);
-        cluster.requireOne();
+        cluster.requireSingleCluster();
         return Hold.tryAcquire(cluster, name, time, owner);
     }
 
@@ -214,6 +206,7 @@ public final class Fencelock implements AutoCloseable {
     @Override
     public void close() {
         sessions.close();
+        cluster.transport.close();
     }
 
     /** The settings of a client. */

@@ -11,6 +11,7 @@ public final class HeldLock extends Holder implements AutoCloseable {
     private static final long VERIFY_MILLIS = 2000; // short, because a known loss waits this long for its reason
 
     private final Claim claim;
+    private final Session session;
     private final Cluster cluster;
     private final Watchdog watchdog;
     private final Records records = new Records(this);
@@ -22,20 +23,26 @@ public final class HeldLock extends Holder implements AutoCloseable {
     HeldLock(Claim claim, long token, LockOptions options) {
         super(claim.name, token);
         this.claim = claim;
-        this.cluster = claim.session.cluster;
+        this.session = claim.session;
+        this.cluster = session.cluster;
         this.watchdog = new Watchdog(options);
     }
 
     /** Reports whether the lock is held, as far as this process knows. It sends no request. */
     public boolean isHeld() {
-        String expired = claim.session.endReason();
+        expireIfDue();
+        return !ending.isDone();
+    }
+
+    /** Ends the lock if its session has ended, or it has reached a limit. */
+    void expireIfDue() {
+        String expired = session.endReason();
         String overdue = watchdog.overdue();
         if (expired != null) {
             lose(expired);
         } else if (overdue != null) {
             lose(new Ending(overdue, true));
         }
-        return !ending.isDone();
     }
 
     @Override
@@ -63,8 +70,8 @@ public final class HeldLock extends Holder implements AutoCloseable {
     }
 
     /**
-     * Releases the lock, even on an interrupted thread. If no member answers within ten seconds, the release continues in
-     * the background. Further calls do nothing.
+     * Releases the lock, even on an interrupted thread. If no member responds within ten seconds, it returns normally,
+     * even if the lock was broken in the meantime, and the release continues in the background. Further calls do nothing.
      *
      * @throws LostAtEndException if the lock had been lost
      */
@@ -100,13 +107,13 @@ public final class HeldLock extends Holder implements AutoCloseable {
             Response response = sendFinal(new Request("GET", "verify", this));
             return response.json().has("break") ? exception(new Ending(response.detail(), false)) : null;
         } catch (UnavailableException e) {
-            return null; // the work has ended before the local deadline
+            return null; // the work ended before the local deadline
         }
     }
 
     /** Sends a request about a lock that has ended. */
     private Response sendFinal(Request request) {
-        return cluster.sendUninterruptibly(request, claim.session.within(Moment.countdown(Cluster.ANSWER_MILLIS)));
+        return cluster.sendUninterruptibly(request, session.within(Moment.countdown(Cluster.ANSWER_MILLIS)));
     }
 
     /** Sends a holder's request, or throws LostException if the lock has ended. */
@@ -151,7 +158,7 @@ public final class HeldLock extends Holder implements AutoCloseable {
     }
 
     private boolean end(Ending how) {
-        claim.session.held.remove(this);
+        session.unwatch(this);
         return ending.complete(how);
     }
 

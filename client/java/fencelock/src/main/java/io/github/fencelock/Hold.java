@@ -71,7 +71,7 @@ public final class Hold extends Holder {
      * Makes the hold end this long from now, which may be sooner or later than before, and at most in 7 days.
      *
      * @return false if the hold has ended already
-     * @throws UnavailableException if no member has answered; rely only on the earlier of the two times then
+     * @throws UnavailableException if no member responded; rely only on the earlier of the two times then
      */
     public boolean keepFor(Duration time) throws InterruptedException {
         checkTime(time);
@@ -110,7 +110,7 @@ public final class Hold extends Holder {
     /**
      * Ends the hold now, even on an interrupted thread. It does no harm if the hold has ended already.
      *
-     * @throws UnavailableException if no member has answered; call it again, or the hold may last for its full time
+     * @throws UnavailableException if no member responded; call it again, or the hold may last for its full time
      */
     public void release() {
         changing.lock();

@@ -6,9 +6,7 @@ import java.util.Objects;
 import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 
-/**
- * One acquisition of a lock, as a fence sees it: a name and a token.
- */
+/** One acquisition of a lock, as a fence sees it: a name and a token. */
 public sealed class Holder permits HeldLock, Hold {
     private static final int MAX_NAME_BYTES = 255;
     private static final Pattern INVALID_NAME = Pattern.compile("[#\\p{Cc}\\p{Cs}]|(^|/)(|@|\\.|\\.\\.|null)(/|\\z)");
@@ -53,7 +51,12 @@ public sealed class Holder permits HeldLock, Hold {
         throw new FenceException("want a sequencer of the exclusive lock %s, not \"%.300s\"".formatted(name, text));
     }
 
-    static void checkName(String name) {
+    /**
+     * Checks that a lock can have this name.
+     *
+     * @throws IllegalArgumentException if it cannot
+     */
+    public static void checkName(String name) {
         Objects.requireNonNull(name, "name");
         if (name.getBytes(UTF_8).length > MAX_NAME_BYTES
                 || INVALID_NAME.matcher(name).find()) {

@@ -2,15 +2,15 @@ package io.github.fencelock;
 
 /** Connects a client to a framework, as the Spring module does to fence transactions. It runs on the caller's thread. */
 public interface LockInterceptor {
-    /** Is called before any attempt to acquire a lock or a hold, and may refuse it by throwing an exception. */
+    /** Called before any attempt to acquire a lock or a hold, and may refuse it by throwing an exception. */
     void beforeLock(String name);
 
-    /** Is called by {@code withLock} before the work. If it throws, the work does not run and the lock is released. */
+    /** Called by {@code withLock} before the work. If it throws, the work does not run and the lock is released. */
     Scope enter(Holder holder);
 
     /** What {@link #enter} has set up. */
     interface Scope extends AutoCloseable {
-        /** Is called after the work, however that has ended, and before the lock is released. */
+        /** Called after the work, however that has ended, and before the lock is released. */
         @Override
         void close();
     }

@@ -195,8 +195,8 @@ final class PemFiles implements Supplier<SSLContext> {
     }
 
     private static KeyStore emptyStore() throws IOException, GeneralSecurityException {
-        KeyStore store =
-                KeyStore.getInstance("JKS"); // it stays in memory, where the slow encryption of PKCS12 gains nothing
+        // The store stays in memory, where the slow encryption of PKCS12 gains nothing.
+        KeyStore store = KeyStore.getInstance("JKS");
         store.load(null, null);
         return store;
     }

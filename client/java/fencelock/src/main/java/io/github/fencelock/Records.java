@@ -12,7 +12,7 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>All methods throw {@link LostException} if the lock has ended, and give the cluster 30 seconds to answer. A write that
  * throws {@link UncertainException} or {@link InterruptedException} is applied at most once. The next call settles it
- * first, so {@link #get} tells you what has happened.
+ * first, so {@link #get} tells you what happened.
  */
 public final class Records {
     private static final long TIMEOUT_MILLIS = 30_000;
@@ -101,7 +101,7 @@ public final class Records {
         }
     }
 
-    /** Finds out whether it was a duplicate of this write that has moved the revision. */
+    /** Finds out whether it was a duplicate of this write that moved the revision. */
     private void confirm(String key, byte @Nullable [] value) throws InterruptedException {
         try {
             if (!Arrays.equals(get(key).orElse(null), value)) {
@@ -112,7 +112,7 @@ public final class Records {
         }
     }
 
-    /** Keeps the revision of a successful response. A 404 without one comes from a proxy. */
+    /** Keeps the revision of a successful response. A 404 means that there is no such record. */
     private boolean accept(Response response) {
         boolean success = response.status() / 100 == 2 || response.status() == 404;
         revision =

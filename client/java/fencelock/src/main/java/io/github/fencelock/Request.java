@@ -51,6 +51,14 @@ final class Request {
         return builder.method(method, HttpRequest.BodyPublishers.ofByteArray(body));
     }
 
+    /** Returns a field that a member's 200 response to this request always has, unless it is a record. */
+    String expectedField() {
+        if (path.equals("/v1/cluster")) {
+            return "id";
+        }
+        return path.startsWith("/v1/sessions") ? "session" : "token";
+    }
+
     static String seconds(long millis) {
         return BigDecimal.valueOf(millis, 3).stripTrailingZeros().toPlainString();
     }

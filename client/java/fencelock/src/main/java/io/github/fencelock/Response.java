@@ -8,7 +8,7 @@ import com.grack.nanojson.JsonParserException;
 import java.net.URI;
 import java.net.http.HttpResponse;
 
-/** A member's response, and when the attempt that got it was sent. */
+/** A response, and when the attempt that got it was sent. */
 record Response(URI member, HttpResponse<byte[]> http, Moment sent) {
     int status() {
         return http.statusCode();
@@ -23,6 +23,19 @@ record Response(URI member, HttpResponse<byte[]> http, Moment sent) {
         }
     }
 
+    /** Reports whether a member sent this, as opposed to a proxy with its own error or maintenance page. */
+    boolean isFromMember(Request request) {
+        if (http.headers().firstValue("Fence-Revision").isPresent()) {
+            return true;
+        }
+        return switch (status()) {
+            case 200 -> json().has(request.expectedField());
+            case 204 -> true;
+            case 429 -> is("waiting");
+            default -> status() >= 400 && json().has("detail");
+        };
+    }
+
     /** Returns a field of a successful response, and throws the error of any other. */
     String field(String name) {
         Object value = status() == 200 ? json().get(name) : null;
@@ -32,7 +45,7 @@ record Response(URI member, HttpResponse<byte[]> http, Moment sent) {
         return value.toString();
     }
 
-    /** Reports whether this is one of the API's own problems. A status alone may come from a proxy. */
+    /** Reports whether this is the given problem of the API, such as "not-held". */
     boolean is(String problem) {
         return status() >= 400 && json().getString("type", "").endsWith("#" + problem);
     }
@@ -41,7 +54,8 @@ record Response(URI member, HttpResponse<byte[]> http, Moment sent) {
         String detail = json().getString("detail");
         return detail != null
                 ? detail
-                : "unexpected status %s: %.200s".formatted(status(), new String(http.body(), UTF_8).strip());
+                : "unexpected response with status %s: %.200s"
+                        .formatted(status(), new String(http.body(), UTF_8).strip());
     }
 
     FencelockException error() {

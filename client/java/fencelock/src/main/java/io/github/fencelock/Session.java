@@ -14,14 +14,14 @@ import org.jspecify.annotations.Nullable;
 
 /** One lease for many claims. It is renewed until it is lost, closed or idle, and never comes back. */
 final class Session {
-    private static final int MAX_CLAIMS =
-            100; // if there are users, etcd checks all claims of a session at each new one
+    // With authentication on, etcd checks all claims of a session whenever one is added.
+    private static final int MAX_CLAIMS = 100;
     private static final long TICK_MILLIS = 100; // sleeps are short, because they do not count a suspension
 
     final Cluster cluster;
     final String id;
     final long ttlMillis;
-    final Set<HeldLock> held = ConcurrentHashMap.newKeySet();
+    private final Set<HeldLock> held = ConcurrentHashMap.newKeySet();
     private final AtomicLong numbers = new AtomicLong();
     private final AtomicInteger claims = new AtomicInteger();
     private final AtomicReference<@Nullable String> endReason = new AtomicReference<>();
@@ -35,13 +35,19 @@ final class Session {
         this.renewed = opened.sent();
     }
 
-    /** Returns how much longer the session is certain to last, and ends it if that time is up. */
+    /** Returns how much longer the session is certain to last. */
     long millisLeft() {
-        long left = ttlMillis - Math.max(ttlMillis / 10, 500) - renewed.age();
-        if (left <= 0) {
-            end("its session was not renewed in time, because the process was paused or no member has answered");
+        return endReason() == null ? millisToDeadline() : 0;
+    }
+
+    private long millisToDeadline() {
+        return ttlMillis - Math.max(ttlMillis / 10, 500) - renewed.age();
+    }
+
+    private void expireIfDue() {
+        if (millisToDeadline() <= 0) {
+            end("its session was not renewed in time, because the process was paused or no member responded");
         }
-        return endReason.get() == null ? left : 0;
     }
 
     /** Returns a countdown that also ends with the session. */
@@ -52,7 +58,7 @@ final class Session {
     /** Returns why the session has ended, or null if it is alive. */
     @Nullable
     String endReason() {
-        millisLeft();
+        expireIfDue();
         return endReason.get();
     }
 
@@ -75,6 +81,14 @@ final class Session {
         return millisLeft() > 0 && claims.get() < MAX_CLAIMS;
     }
 
+    void watch(HeldLock lock) {
+        held.add(lock);
+    }
+
+    void unwatch(HeldLock lock) {
+        held.remove(lock);
+    }
+
     void removeClaim() {
         used = Moment.now();
         claims.decrementAndGet();
@@ -84,7 +98,7 @@ final class Session {
     void keepAlive() {
         // A renewal can block, so the timer watches the deadline and the limits for holders that do not ask.
         Future<?> watch = cluster.threads.timer.scheduleWithFixedDelay(
-                () -> held.forEach(HeldLock::isHeld), TICK_MILLIS, TICK_MILLIS, MILLISECONDS);
+                () -> held.forEach(HeldLock::expireIfDue), TICK_MILLIS, TICK_MILLIS, MILLISECONDS);
         try {
             while (millisLeft() > 0) {
                 if (used.age() > ttlMillis && claims.compareAndSet(0, MAX_CLAIMS)) {
@@ -97,7 +111,7 @@ final class Session {
         } catch (InterruptedException | FencelockException e) {
             cluster.threads.warn("renew the session: " + e.getMessage());
         } finally {
-            end("its session is no longer renewed"); // whatever has ended this thread, the holders hear of it
+            end("its session is no longer renewed"); // whatever ended this thread, the holders hear of it
             watch.cancel(false);
         }
     }
@@ -120,7 +134,7 @@ final class Session {
                     cluster.threads.cleanup.execute(lock::verify);
                 } else if (!listed.contains(lock.sequencer())) {
                     cluster.threads.pool.execute(() -> {
-                        lock.verify(); // which finds out who has broken it, and why
+                        lock.verify(); // which finds out who broke it, and why
                         lock.lose("someone has broken it");
                     });
                 }

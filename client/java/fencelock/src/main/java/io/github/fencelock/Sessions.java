@@ -28,14 +28,14 @@ final class Sessions {
 
     Claim newClaim(String name, LongSupplier millisLeft) throws InterruptedException {
         while (true) {
-            cluster.requireOne();
+            cluster.requireSingleCluster();
             checkOpen();
             Claim claim = claimInOpenSession(name);
             if (claim != null) {
                 return claim;
             }
             if (!opening.tryLock(millisLeft.getAsLong(), MILLISECONDS)) {
-                throw new UnavailableException("no member has answered: check the endpoints and \"fencelock status\"");
+                throw new UnavailableException("no member responded: check the endpoints and \"fencelock status\"");
             }
             try {
                 if (open.stream().noneMatch(Session::hasRoom)) {
@@ -63,8 +63,8 @@ final class Sessions {
     private void openSession(String name, LongSupplier millisLeft) throws InterruptedException {
         Response response = cluster.send(new Request("POST", "sessions").with("ttl", ttlSeconds), millisLeft);
         if (response.is("denied")) {
-            // Whoever may take a lock was granted a prefix of its name. The session can hold the user's other locks
-            // too.
+            // Whoever may take a lock was granted a prefix of its name.
+            // The session can hold the user's other locks too.
             Request request = new Request("POST", "sessions").with("ttl", ttlSeconds);
             response = cluster.send(request.with("prefix", prefix(name)), millisLeft);
         }

@@ -3,23 +3,25 @@ package io.github.fencelock;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.SECONDS;
 
-import java.util.concurrent.Executor;
+import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
+import java.util.concurrent.ThreadFactory;
+import java.util.concurrent.atomic.AtomicInteger;
 
 /** A client's threads. They end when they are idle, so the pools are never shut down and never reject a task. */
 final class Threads {
     static final System.Logger LOG = System.getLogger("io.github.fencelock");
 
     /** Starts each task at once. */
-    final Executor pool = Executors.newCachedThreadPool(Threads::daemon);
+    final ExecutorService pool = Executors.newCachedThreadPool(daemons("worker"));
 
     /** Runs tasks that never block. */
-    final ScheduledThreadPoolExecutor timer = scheduler(1);
+    final ScheduledThreadPoolExecutor timer = scheduler("timer", 1);
 
     /** Runs releases, of which thousands may be due at once. */
-    final ScheduledThreadPoolExecutor cleanup = scheduler(16);
+    final ScheduledThreadPoolExecutor cleanup = scheduler("cleanup", 16);
 
     Future<?> after(long millis, Runnable task) {
         return timer.schedule(task, millis, MILLISECONDS);
@@ -30,17 +32,21 @@ final class Threads {
         pool.execute(() -> LOG.log(System.Logger.Level.WARNING, message));
     }
 
-    private static ScheduledThreadPoolExecutor scheduler(int size) {
-        ScheduledThreadPoolExecutor executor = new ScheduledThreadPoolExecutor(size, Threads::daemon);
+    private static ScheduledThreadPoolExecutor scheduler(String role, int size) {
+        ScheduledThreadPoolExecutor executor = new ScheduledThreadPoolExecutor(size, daemons(role));
         executor.setRemoveOnCancelPolicy(true);
         executor.setKeepAliveTime(10, SECONDS);
         executor.allowCoreThreadTimeOut(true);
         return executor;
     }
 
-    private static Thread daemon(Runnable task) {
-        Thread thread = new Thread(null, task, "fencelock", 0, false); // without the caller's inheritable thread-locals
-        thread.setDaemon(true);
-        return thread;
+    private static ThreadFactory daemons(String role) {
+        AtomicInteger count = new AtomicInteger();
+        return task -> {
+            String name = "fencelock-" + role + "-" + count.incrementAndGet();
+            Thread thread = new Thread(null, task, name, 0, false); // inherits no thread-locals
+            thread.setDaemon(true);
+            return thread;
+        };
     }
 }

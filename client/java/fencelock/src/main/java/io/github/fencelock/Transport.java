@@ -14,7 +14,6 @@ import java.util.Objects;
 import java.util.concurrent.Future;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.LongSupplier;
 import java.util.function.Supplier;
 import javax.net.ssl.SSLContext;
@@ -29,13 +28,14 @@ final class Transport {
     private final @Nullable Credentials credentials;
     private final @Nullable Supplier<SSLContext> tls;
     private final Semaphore slots = new Semaphore(SLOTS, true);
-    private final AtomicReference<HttpClient> http;
+    private @Nullable HttpClient http; // guarded by this
+    private volatile boolean closed;
 
     Transport(Threads threads, @Nullable Credentials credentials, @Nullable Supplier<SSLContext> tls) {
         this.threads = threads;
         this.credentials = credentials;
         this.tls = tls;
-        this.http = new AtomicReference<>(newClient(tls == null ? null : tls.get()));
+        this.http = newClient(tls == null ? null : tls.get());
     }
 
     /** Gives the member timeoutMillis to respond, on top of the request's own wait, but no more than millisLeft in all. */
@@ -60,7 +60,7 @@ final class Transport {
 
     private Response exchange(URI member, Request request, long timeoutMillis, LongSupplier millisLeft)
             throws IOException, InterruptedException {
-        HttpClient client = client();
+        HttpClient client = client(sslContext());
         long wait = Math.max(request.waitMillis.getAsLong(), 0);
         long limit = Math.max(Math.min(wait + timeoutMillis, millisLeft.getAsLong()), 1);
         HttpRequest.Builder builder = request.to(member, wait).timeout(Duration.ofMillis(limit));
@@ -75,23 +75,44 @@ final class Transport {
             request.unanswered++;
             Moment sent = Moment.now();
             Response response = new Response(member, client.send(builder.build(), headers -> body), sent);
+            if (!response.isFromMember(request)) {
+                throw new IOException(response.detail());
+            }
             if (response.status() < 500) {
                 request.unanswered--;
             }
             return response;
         } finally {
             stalled.cancel(false);
+            if (closed) {
+                close(); // holds outlive their client, and still send requests
+            }
         }
     }
 
-    /** Returns a client for the current certificates. The connections of a replaced one close when it is collected. */
-    private HttpClient client() throws IOException {
-        if (tls == null) {
-            return http.get();
+    /** Lets the HttpClient's thread and connections end once the requests in flight have. */
+    synchronized void close() {
+        closed = true;
+        if (http instanceof AutoCloseable closeable) { // before Java 21, that is left to the garbage collector
+            threads.pool.submit(() -> {
+                closeable.close();
+                return null;
+            });
         }
+        http = null;
+    }
+
+    /** Returns a client for the current certificates. The connections of a replaced one close when it is collected. */
+    private synchronized HttpClient client(@Nullable SSLContext context) {
+        if (http == null || context != null && http.sslContext() != context) {
+            http = newClient(context);
+        }
+        return http;
+    }
+
+    private @Nullable SSLContext sslContext() throws IOException {
         try {
-            SSLContext context = Objects.requireNonNull(tls.get(), "the supplier has returned null");
-            return http.updateAndGet(client -> client.sslContext() == context ? client : newClient(context));
+            return tls == null ? null : Objects.requireNonNull(tls.get(), "the supplier returned null");
         } catch (RuntimeException e) {
             throw new IOException("get the SSLContext: " + e, e);
         }

@@ -73,6 +73,14 @@ abstract class ClientTestBase {
             Rig.http("POST", control + "/rules", Map.of("fault", fault, "method", method, "path", path));
         }
 
+        /** Answers in the member's place, count times, or always if that is 0. */
+        void answer(int status, String body, int count) {
+            Rig.http(
+                    "POST",
+                    control + "/rules",
+                    Map.of("fault", "refuse", "status", status, "body", body, "count", count));
+        }
+
         void heal() {
             Rig.http("DELETE", control + "/rules", Map.of());
         }

@@ -16,7 +16,6 @@ import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
-import reactor.core.publisher.Mono;
 
 class LocksTest extends ClientTestBase {
     @Test
@@ -113,8 +112,7 @@ class LocksTest extends ClientTestBase {
                 new CompletableFuture<>().minimalCompletionStage(),
                 new FutureTask<>(() -> 1),
                 Stream.of(1),
-                new SubmissionPublisher<>(),
-                Mono.fromCallable(() -> 1));
+                new SubmissionPublisher<>());
         for (Object result : results) {
             assertThatIllegalStateException()
                     .isThrownBy(() -> client.withLock(name, WAIT, lock -> result))

@@ -6,6 +6,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.grack.nanojson.JsonObject;
 import com.sun.net.httpserver.HttpServer;
+import java.lang.ref.WeakReference;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.URI;
@@ -38,6 +39,44 @@ class SessionsTest extends ClientTestBase {
             assertThatThrownBy(lock::close).isInstanceOf(LostAtEndException.class);
             brief.lock(name, WAIT); // in a new session
         }
+    }
+
+    @Test
+    void aMaintenancePageIsNoAnswer() throws Exception {
+        Proxy proxy = Proxy.start();
+        try (Fencelock brief = proxy.client().ttl(Duration.ofSeconds(5)).build()) {
+            Hold hold = brief.tryHold(name + "/hold", WAIT).orElseThrow();
+            HeldLock lock = brief.lock(name, WAIT);
+            proxy.answer(200, "{\"id\": \"maintenance\"}", 0);
+            assertThatThrownBy(() -> hold.keepFor(WAIT)).isInstanceOf(UnavailableException.class);
+            assertThatThrownBy(hold::release).isInstanceOf(UnavailableException.class);
+            client.lock(name, WAIT);
+            assertThat(lock.isHeld()).isFalse();
+        }
+    }
+
+    @Test
+    void aProxysRateLimitIsRetried() throws Exception {
+        Proxy proxy = Proxy.start();
+        try (Fencelock limited = proxy.client().build()) {
+            limited.lock(name, WAIT).close();
+            proxy.answer(429, "slow down", 1);
+            assertThat(limited.lock(name, WAIT).isHeld()).isTrue();
+        }
+    }
+
+    @Test
+    void aClosedClientLetsGoOfItsHttpClient() throws Exception {
+        client.lock(name, WAIT);
+        WeakReference<Object> http = new WeakReference<>(assertThat(client)
+                .extracting("cluster.transport.http")
+                .isNotNull()
+                .actual());
+        client.close();
+        Rig.await("the HttpClient is collected", () -> {
+            System.gc();
+            return http.refersTo(null);
+        });
     }
 
     /** No thread renews or watches this session, as after a pause of the whole process. */

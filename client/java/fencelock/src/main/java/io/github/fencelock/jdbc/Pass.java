@@ -38,7 +38,7 @@ public final class Pass implements AutoCloseable {
 
     private record Turn(String database, String sequencer) {}
 
-    private final Calls calls;
+    private final FenceStatements statements;
     private final Collection<Holder> holders;
     private final Map<Holder, String> receipts = new LinkedHashMap<>();
     private final List<Turn> turns = new ArrayList<>();
@@ -47,8 +47,8 @@ public final class Pass implements AutoCloseable {
     private boolean left; // MariaDB and MySQL would refuse to leave twice
     private boolean intact = true;
 
-    private Pass(Calls calls, Collection<Holder> holders) {
-        this.calls = calls;
+    private Pass(FenceStatements statements, Collection<Holder> holders) {
+        this.statements = statements;
         this.holders = holders;
     }
 
@@ -58,11 +58,11 @@ public final class Pass implements AutoCloseable {
             throw new FenceException("the connection commits each statement, so nothing would be fenced: begin a"
                     + " transaction on it first");
         }
-        Pass pass = new Pass(new Calls(connection, schema), inNameOrder(holders));
+        Pass pass = new Pass(new FenceStatements(connection, schema), inNameOrder(holders));
         try {
             for (Holder holder : pass.holders) {
                 pass.awaitTurn(new Turn(connection.getMetaData().getURL(), holder.sequencer()));
-                String receipt = pass.calls.pass(holder, Receipts.of(holder));
+                String receipt = pass.statements.pass(holder, Receipts.of(holder));
                 Receipts.keep(holder, receipt, false);
                 pass.receipts.put(holder, receipt);
             }
@@ -83,7 +83,7 @@ public final class Pass implements AutoCloseable {
             }
         }
         if (sorted.isEmpty()) {
-            throw new IllegalArgumentException("want at least one holder");
+            throw new IllegalArgumentException("holders must not be empty");
         }
         return sorted.values();
     }
@@ -133,18 +133,18 @@ public final class Pass implements AutoCloseable {
     boolean leaveFences() throws SQLException {
         if (!left) {
             for (Holder holder : holders) {
-                intact = intact && calls.leave(holder);
+                intact = intact && statements.leave(holder);
             }
             left = true;
         }
         return intact;
     }
 
-    /** See {@link Calls#leaveCommitted}. */
+    /** See {@link FenceStatements#leaveCommitted}. */
     boolean leaveCommitted() throws SQLException {
         boolean any = false;
         for (Holder holder : holders) {
-            any |= calls.leaveCommitted(holder);
+            any |= statements.leaveCommitted(holder);
         }
         return any;
     }
@@ -171,7 +171,7 @@ public final class Pass implements AutoCloseable {
      * Returns only if the error of a commit proves that nothing was written. Any other error may come from a proxy, or
      * from a server that has committed.
      *
-     * @param failure what the driver has thrown
+     * @param failure what the driver threw
      * @throws UncertainException if the transaction may have been committed
      */
     public void commitFailed(SQLException failure) {

@@ -30,7 +30,7 @@ import org.jspecify.annotations.Nullable;
 public final class SqlFence {
     static final String DEFAULT_SCHEMA = "fencelock";
 
-    /** How long a call starts over after conflicts at the fence. */
+    /** How long to retry after conflicts at the fence. */
     private static final Duration RETRY_TIMEOUT = Duration.ofMinutes(1);
 
     private final DataSource source;
@@ -61,7 +61,8 @@ public final class SqlFence {
      * Returns the fence of a database, without connecting to it. In PostgreSQL, it is in the schema that the
      * environment variable {@code FENCELOCK_SQL_SCHEMA} names, or else in {@code fencelock}.
      *
-     * @param source a pool or another source of connections that nobody else is using
+     * @param source a pool or another source of connections that nobody else is using; one that is already in
+     *     a transaction causes a {@link FenceException}
      */
     public static SqlFence of(DataSource source) {
         String schema = requireNonNullElse(System.getenv("FENCELOCK_SQL_SCHEMA"), "");
@@ -79,7 +80,7 @@ public final class SqlFence {
 
     /**
      * Begins a transaction, passes the fence, runs the work at most once, and commits. After any exception except
-     * {@link UncertainException}, nothing was written.
+     * {@link UncertainException}, nothing was written, provided that the work does not commit by itself.
      *
      * <p>If the work throws, the transaction is rolled back and the fence is raised in another one, so that what the
      * work has read remains valid. If an older holder got in between, {@link StaleException} replaces the work's
@@ -101,7 +102,7 @@ public final class SqlFence {
         return transaction(List.of(holder), work);
     }
 
-    /** Is like {@link #transaction(Holder, Work)} behind the fences of several locks, given in any order. */
+    /** Like {@link #transaction(Holder, Work)} behind the fences of several locks, given in any order. */
     public <T extends @Nullable Object, E extends Exception> T transaction(
             Collection<? extends Holder> holders, Work<T, E> work) throws SQLException, E {
         Pass.check(holders);
@@ -127,12 +128,12 @@ public final class SqlFence {
      * @throws SQLException if the database fails; it is safe to call again
      */
     public Holder nextToken(String name) throws SQLException {
-        Holder.of(name, 1); // checks the name before anything is written
-        try (Connection connection = source.getConnection()) {
+        Holder.checkName(name);
+        try (Connection connection = connect()) {
             boolean autoCommit = connection.getAutoCommit();
             connection.setAutoCommit(true);
             try {
-                return Holder.of(name, new Calls(connection, schema).nextToken(name));
+                return Holder.of(name, new FenceStatements(connection, schema).nextToken(name));
             } finally {
                 Transaction.quietly(() -> connection.setAutoCommit(autoCommit));
             }
@@ -163,15 +164,26 @@ public final class SqlFence {
         }
     }
 
+    private Connection connect() throws SQLException {
+        Connection connection = source.getConnection();
+        try {
+            if (!connection.getAutoCommit()) {
+                new FenceStatements(connection, schema).requireNoTransaction();
+            }
+            return connection;
+        } catch (Throwable e) {
+            Transaction.quietly(connection::close);
+            throw e;
+        }
+    }
+
     /** Raises the fence after a rollback. Receipts are not enough, because the holder may go on in another process. */
     private void raiseAfter(Exception failure, Collection<? extends Holder> holders) {
         try {
             raise(holders);
         } catch (SQLException | RuntimeException e) {
-            // After these two, the failure may rest on outdated reads. After others, receipts protect this process.
-            if (e instanceof RuntimeException refusal
-                    && e.getCause() instanceof SQLException cause
-                    && ("FL006".equals(cause.getSQLState()) || "FL008".equals(cause.getSQLState()))) {
+            // The failure may rest on outdated reads. After other errors, receipts protect this process.
+            if (e instanceof RuntimeException refusal && FenceStatements.isOutdated(refusal)) {
                 refusal.addSuppressed(failure);
                 throw refusal;
             }
@@ -184,7 +196,7 @@ public final class SqlFence {
         long deadline = System.nanoTime() + RETRY_TIMEOUT.toNanos();
         while (true) {
             try {
-                return new Transaction(source.getConnection(), schema, holders);
+                return new Transaction(connect(), schema, holders);
             } catch (ConflictException e) {
                 if (System.nanoTime() - deadline > 0 || Thread.currentThread().isInterrupted()) {
                     throw e;

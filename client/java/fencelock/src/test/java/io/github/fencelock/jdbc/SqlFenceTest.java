@@ -97,9 +97,30 @@ class SqlFenceTest {
             Holder older = fence.nextToken(name);
             fence.transaction(older, this::deposit);
             Holder newer = fence.nextToken(name);
-            assertThatThrownBy(() -> fence.transaction(older, this::deposit)).isInstanceOf(StaleException.class);
+            assertThatThrownBy(() -> fence.transaction(older, this::deposit))
+                    .isInstanceOf(StaleException.class)
+                    .hasMessageNotContaining("etcd");
             fence.transaction(newer, this::deposit);
             assertThat(balance()).isEqualTo(102);
+        }
+
+        @Test
+        void leavesTheCallersTransactionAlone() throws Exception {
+            db.execute("CREATE TABLE notes (id INT)");
+            try (Connection connection = db.connect()) {
+                connection.setAutoCommit(false);
+                SqlFence shared = SqlFence.of(Database.sourceOf(connection, "close", () -> {}));
+                Holder holder = shared.nextToken(name);
+                shared.transaction(holder, this::deposit);
+
+                execute(connection, "INSERT INTO notes VALUES (1)");
+                assertThatThrownBy(() -> shared.nextToken(name)).hasMessageContaining("already in a transaction");
+                assertThatThrownBy(() -> shared.transaction(holder, this::deposit))
+                        .hasMessageContaining("already in a transaction");
+                assertThat(execute(connection, "SELECT COUNT(*) FROM notes")).isOne();
+                connection.rollback();
+            }
+            assertThat(db.execute("SELECT COUNT(*) FROM notes")).isZero();
         }
 
         @Test

@@ -11,14 +11,15 @@ import java.sql.ResultSet;
 import java.sql.SQLException;
 
 /** Sends the calls of fencing/sqlfence/schema/README.md on one connection, and translates their errors. */
-final class Calls {
+final class FenceStatements {
     private static final int MYSQL_NO_SUCH_PROCEDURE = 1305;
+    private static final String OPERATOR_HINT = " If new holders are refused too.*"; // the cause still has it
 
     private final Connection connection;
     private final boolean mysql;
     private final String prefix; // of the names of the fence's routines
 
-    Calls(Connection connection, String schema) throws SQLException {
+    FenceStatements(Connection connection, String schema) throws SQLException {
         String product = connection.getMetaData().getDatabaseProductName();
         this.connection = connection;
         this.mysql = product.equals("MariaDB") || product.equals("MySQL");
@@ -29,6 +30,31 @@ final class Calls {
         } else {
             throw new FenceException("the fence needs PostgreSQL, MariaDB or MySQL, but this is " + product);
         }
+    }
+
+    /**
+     * Refuses a connection in somebody's transaction, which we would commit. In PostgreSQL, only one that has written or
+     * locked rows counts, because a pool's own statements, such as SET, leave a transaction open there.
+     */
+    void requireNoTransaction() throws SQLException {
+        String sql = mysql ? "SET TRANSACTION READ WRITE" : "SELECT 1 WHERE txid_current_if_assigned() IS NOT NULL";
+        try {
+            if (execute(sql).isEmpty()) {
+                return;
+            }
+        } catch (SQLException e) {
+            if (!"25001".equals(e.getSQLState())) { // a transaction is active
+                throw e;
+            }
+        }
+        throw new FenceException("the connection is already in a transaction, which this call would commit: "
+                + "call it outside the transaction, or give SqlFence the pool itself");
+    }
+
+    /** Reports whether the fence refused a holder because its earlier reads may be outdated. */
+    static boolean isOutdated(Exception refusal) {
+        return refusal.getCause() instanceof SQLException cause
+                && ("FL006".equals(cause.getSQLState()) || "FL008".equals(cause.getSQLState()));
     }
 
     /** Passes the fence, opens protected tables, and returns the receipt. */
@@ -74,7 +100,7 @@ final class Calls {
         return Long.parseLong(call("CALL " + prefix + "next_token(?)", name));
     }
 
-    /** Is like {@link #execute}, but turns the errors that the fence is known to cause into our exceptions. */
+    /** Like {@link #execute}, but turns the errors that the fence is known to cause into our exceptions. */
     private String call(String sql, Object... parameters) throws SQLException {
         try {
             return execute(sql, parameters);
@@ -84,7 +110,7 @@ final class Calls {
                 throw notInstalled(e);
             }
             throw switch (String.valueOf(e.getSQLState())) {
-                case "FL001", "FL002", "FL006" -> new StaleException(text, e);
+                case "FL001", "FL002", "FL006" -> new StaleException(text.replaceFirst(OPERATOR_HINT, ""), e);
                 case "FL008" -> new FenceLostException(text, e);
                 case "FL004" -> new IllegalArgumentException(text, e);
                 case "FL003", "FL005", "FL007", "FL009" -> new FenceException(text, e);
