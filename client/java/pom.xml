@@ -76,7 +76,8 @@
           <failOnWarning>true</failOnWarning>
           <compilerArgs>
             <!-- "try" objects to a resource that its block does not mention, which is normal for a lock. -->
-            <arg>-Xlint:all,-processing,-serial,-try</arg>
+            <!-- "classfile" objects to annotations that Hibernate does not ship. -->
+            <arg>-Xlint:all,-classfile,-processing,-serial,-try</arg>
           </compilerArgs>
         </configuration>
       </plugin>

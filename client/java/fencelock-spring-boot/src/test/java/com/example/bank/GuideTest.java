@@ -2,11 +2,14 @@ package com.example.bank;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import io.github.fencelock.Fencelock;
 import io.github.fencelock.Hold;
+import io.github.fencelock.Holder;
 import io.github.fencelock.LockOptions;
 import io.github.fencelock.Rig;
+import io.github.fencelock.StaleException;
 import io.github.fencelock.jdbc.SqlFence;
 import io.github.fencelock.spring.TransactionFence;
 import java.io.File;
@@ -26,6 +29,7 @@ import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.test.context.DynamicPropertyRegistry;
 import org.springframework.test.context.DynamicPropertySource;
+import org.springframework.transaction.support.TransactionCallback;
 import org.springframework.transaction.support.TransactionTemplate;
 
 /** Runs the code of docs/java.md. TestHowTosShowTestedCode in test/rules checks that the page quotes it. */
@@ -97,6 +101,24 @@ class GuideTest {
         }
         assertThat(jdbc.queryForObject("SELECT balance FROM accounts WHERE id = ?", Integer.class, id))
                 .isEqualTo(101);
+    }
+
+    @Test
+    void staleWrite(
+            @Autowired TransactionFence fence,
+            @Autowired TransactionTemplate transactions,
+            @Autowired JdbcTemplate jdbc) {
+        jdbc.update("INSERT INTO accounts VALUES (7, 100)");
+        TransactionCallback<Integer> withdrawal =
+                status -> jdbc.update("UPDATE accounts SET balance = 90 WHERE id = 7");
+        Holder stale = fence.nextToken("accounts/7");
+        fence.nextToken("accounts/7");
+        assertThrows(StaleException.class, () -> fence.run(stale, holder -> transactions.execute(withdrawal)));
+
+        transactions.executeWithoutResult(status -> {
+            jdbc.execute("SELECT fencelock.bypass()"); // lets PostgreSQL clean up without locks
+            jdbc.update("DELETE FROM accounts WHERE id = 7");
+        });
     }
 
     @Test

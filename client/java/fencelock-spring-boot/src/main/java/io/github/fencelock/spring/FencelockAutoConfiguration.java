@@ -7,12 +7,14 @@ import io.github.fencelock.jdbc.SqlFence;
 import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Supplier;
+import java.util.stream.Stream;
 import javax.net.ssl.SSLContext;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.beans.factory.NoSuchBeanDefinitionException;
 import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBean;
@@ -96,6 +98,17 @@ public final class FencelockAutoConfiguration {
                     () -> manager(beans, sql.transactionManager()),
                     () -> dataSource(beans, sql.dataSource()),
                     source -> sql.schema() == null ? SqlFence.of(source) : SqlFence.of(source, sql.schema()));
+        }
+
+        /** Attaches the fence before other threads use the manager, unless that would create a lazy manager. */
+        @Bean
+        SmartInitializingSingleton fencelockAttachment(ConfigurableListableBeanFactory beans) {
+            return () -> {
+                if (Stream.of(beans.getBeanNamesForType(PlatformTransactionManager.class, false, false))
+                        .allMatch(beans::containsSingleton)) {
+                    beans.getBean(TransactionFence.class).attach();
+                }
+            };
         }
 
         /** Without a name, it chooses as {@code @Transactional} does. */

@@ -2,6 +2,7 @@ package io.github.fencelock.spring;
 
 import io.github.fencelock.FenceException;
 import io.github.fencelock.Holder;
+import io.github.fencelock.LockInterceptor.Scope;
 import io.github.fencelock.jdbc.Pass;
 import io.github.fencelock.jdbc.SqlFence;
 import java.sql.Connection;
@@ -9,6 +10,7 @@ import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.function.Function;
 import java.util.function.Supplier;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
@@ -68,19 +70,51 @@ final class FencingListener implements TransactionExecutionListener {
         return listener;
     }
 
-    /** See {@link PersistenceContexts#forget}. */
-    Runnable forgetEarlierReads() {
-        return JPA ? PersistenceContexts.forget(resourceFactory) : () -> {};
+    /** See {@link TransactionFence#enter}. */
+    Scope enter(Holder holder) {
+        requireSaved();
+        Runnable restoreCache = JPA ? PersistenceContexts.saveCacheModes(resourceFactory) : () -> {};
+        List<Holder> entered = holders.get();
+        entered.add(holder);
+        Scope scope = () -> {
+            if (entered.remove(holder)) {
+                restoreCache.run();
+            }
+        };
+        try {
+            Pass.retry(entered, this::raise);
+            if (JPA) {
+                PersistenceContexts.refresh(resourceFactory);
+            }
+        } catch (RuntimeException | Error e) {
+            scope.close();
+            throw e;
+        }
+        return scope;
     }
 
     /** Commits a transaction that only passes the fence. With open-in-view, it uses the request's connection. */
-    void raise() {
-        new TransactionTemplate(manager).executeWithoutResult(status -> {
+    private @Nullable Void raise() {
+        return new TransactionTemplate(manager).execute(status -> {
             if (!status.isNewTransaction() || currentPass() == null) {
                 throw new FenceException("the transaction manager has not called the fence: take the lock outside its"
                         + " transactions, and do not replace its TransactionExecutionListeners");
             }
+            return null;
         });
+    }
+
+    /** Lends the connection of an empty transaction without a fence. With open-in-view, that is the request's own. */
+    <T> T withConnection(Function<Connection, T> work) {
+        requireSaved();
+        return suspend(() -> new TransactionTemplate(manager).execute(status -> work.apply(connection())));
+    }
+
+    /** The commit of our own empty transaction would flush what the application has changed. */
+    private void requireSaved() {
+        if (JPA) {
+            PersistenceContexts.requireSaved(resourceFactory);
+        }
     }
 
     /** Suspends the transaction too, because a second manager of the same DataSource would commit it. */
@@ -109,16 +143,20 @@ final class FencingListener implements TransactionExecutionListener {
         }
     }
 
-    private void pass(TransactionExecution transaction) {
+    private Connection connection() {
         if (!(TransactionSynchronizationManager.getResource(source) instanceof ConnectionHolder bound)) {
             throw new FenceException("the transaction manager does not use the DataSource of the fence: name two beans"
                     + " that belong together in fencelock.sql.transaction-manager and fencelock.sql.data-source");
         }
+        return bound.getConnection();
+    }
+
+    private void pass(TransactionExecution transaction) {
+        Connection connection = connection();
         if (!TransactionSynchronizationManager.isSynchronizationActive()) {
             throw new FenceException("the fence needs a transaction manager whose synchronization is turned on");
         }
         try {
-            Connection connection = bound.getConnection();
             if (transaction.isReadOnly()) {
                 // The fence writes, and a replica may lag. A lazy DataSource chooses the server by one of these flags,
                 // at the first statement. Hibernate has been told already, and still does not flush.
@@ -126,8 +164,15 @@ final class FencingListener implements TransactionExecutionListener {
                 connection.setReadOnly(false);
             }
             Pass pass = fence.pass(connection, List.copyOf(holders.get()));
-            TransactionSynchronizationManager.registerSynchronization(new Completion(pass));
+            TransactionSynchronizationManager.registerSynchronization(new Completion(pass, connection));
             TransactionSynchronizationManager.setCurrentTransactionReadOnly(transaction.isReadOnly());
+            // MariaDB and MySQL cannot change a transaction that has begun.
+            if (transaction.isReadOnly()
+                    && connection.getMetaData().getDatabaseProductName().equals("PostgreSQL")) {
+                try (var statement = connection.createStatement()) {
+                    statement.execute("SET TRANSACTION READ ONLY");
+                }
+            }
         } catch (SQLException e) {
             throw translate("pass the fence", e);
         }
@@ -168,7 +213,7 @@ final class FencingListener implements TransactionExecutionListener {
         if (pass == null || !transaction.isNewTransaction() || transaction.isRollbackOnly()) {
             return;
         }
-        if (!transaction.isReadOnly()) {
+        if (!transaction.isReadOnly() && !(JPA && PersistenceContexts.flushesManually(resourceFactory))) {
             ((DefaultTransactionStatus) transaction).flush(); // in MariaDB and MySQL, leaving closes protected tables
         }
         try {
@@ -195,7 +240,7 @@ final class FencingListener implements TransactionExecutionListener {
     }
 
     /** Closes the pass before the application's callbacks run, since they may begin the holder's next transaction. */
-    private record Completion(Pass pass) implements TransactionSynchronization {
+    private record Completion(Pass pass, Connection connection) implements TransactionSynchronization {
         @Override
         public int getOrder() {
             return HIGHEST_PRECEDENCE;
@@ -209,7 +254,18 @@ final class FencingListener implements TransactionExecutionListener {
 
         @Override
         public void afterCompletion(int status) {
-            pass.close();
+            try (pass) {
+                if (status != STATUS_COMMITTED) {
+                    boolean autoCommit = connection.getAutoCommit();
+                    if (!autoCommit) {
+                        connection.rollback(); // the manager has not, if its commit has failed
+                    }
+                    pass.leaveCommitted();
+                    connection.setAutoCommit(autoCommit);
+                }
+            } catch (SQLException e) {
+                // The connection is broken, so it has no next user.
+            }
         }
     }
 }

@@ -1,31 +1,79 @@
 package io.github.fencelock.spring;
 
+import io.github.fencelock.ConflictException;
+import io.github.fencelock.FenceException;
 import jakarta.persistence.CacheRetrieveMode;
 import jakarta.persistence.CacheStoreMode;
 import jakarta.persistence.EntityManager;
+import jakarta.persistence.EntityNotFoundException;
 import java.util.Map;
+import org.hibernate.FlushMode;
+import org.hibernate.Session;
+import org.hibernate.engine.spi.EntityKey;
+import org.jspecify.annotations.Nullable;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.ClassUtils;
 
 /**
  * Keeps JPA from answering a read under a lock with what it has read before the lock, which no fence could notice.
  * This class is loaded only if the application has JPA.
  */
 final class PersistenceContexts {
+    private static final boolean HIBERNATE =
+            ClassUtils.isPresent("org.hibernate.Session", PersistenceContexts.class.getClassLoader());
     private static final String RETRIEVE_MODE = "jakarta.persistence.cache.retrieveMode";
     private static final String STORE_MODE = "jakarta.persistence.cache.storeMode";
 
     private PersistenceContexts() {}
 
-    /**
-     * Clears the thread's persistence context, if it has one, and makes it bypass the second-level cache.
-     *
-     * <p>Setting the context aside would keep its entities managed. But with open-in-view it also keeps its connection,
-     * so the requests that wait for a lock could use up the pool, and leave the holder without a second connection.
-     *
-     * @return an action that restores the cache modes
-     */
-    static Runnable forget(Object factory) {
+    /** Refuses a persistence context that {@link #refresh} could not bring up to date without a loss. */
+    static void requireSaved(Object factory) {
+        Session session = session(factory);
+        if (session == null && TransactionSynchronizationManager.getResource(factory) instanceof EntityManagerHolder) {
+            throw new FenceException(
+                    "only Hibernate can be fenced with open-in-view: set spring.jpa.open-in-view=false");
+        }
+        if (session != null && session.isDirty()) {
+            throw new FenceException("an entity has unsaved changes, which may rest on a read from before the lock:"
+                    + " save them first, or make them after you have taken all locks");
+        }
+    }
+
+    /** Reloads the entities of open-in-view. They stay managed, so that later changes to them are saved. */
+    static void refresh(Object factory) {
+        Session session = session(factory);
+        if (session == null) {
+            return;
+        }
+        for (Object element : session.getStatistics().getEntityKeys().toArray()) {
+            EntityKey key = (EntityKey) element;
+            Object entity = session.getReference(key.getEntityName(), key.getIdentifier());
+            try {
+                session.refresh(entity);
+            } catch (EntityNotFoundException e) {
+                session.detach(entity);
+                throw new ConflictException(key + " was deleted after it had been loaded: read and lock again", e);
+            }
+        }
+    }
+
+    /** Reports whether the application has told Hibernate not to flush at the commit. */
+    static boolean flushesManually(Object factory) {
+        Session session = session(factory);
+        return session != null && session.getHibernateFlushMode() == FlushMode.MANUAL;
+    }
+
+    private static @Nullable Session session(Object factory) {
+        return HIBERNATE
+                        && TransactionSynchronizationManager.getResource(factory) instanceof EntityManagerHolder bound
+                        && bound.getEntityManager().getDelegate() instanceof Session session
+                ? session
+                : null;
+    }
+
+    /** Returns an action that undoes {@link #bypassCache}. */
+    static Runnable saveCacheModes(Object factory) {
         if (!(TransactionSynchronizationManager.getResource(factory) instanceof EntityManagerHolder bound)) {
             return () -> {};
         }
@@ -33,8 +81,6 @@ final class PersistenceContexts {
         Map<String, Object> properties = entities.getProperties();
         Object retrieveMode = properties.getOrDefault(RETRIEVE_MODE, CacheRetrieveMode.USE);
         Object storeMode = properties.getOrDefault(STORE_MODE, CacheStoreMode.USE);
-        entities.clear();
-        bypassCache(factory);
         return () -> {
             entities.setProperty(RETRIEVE_MODE, retrieveMode);
             entities.setProperty(STORE_MODE, storeMode);

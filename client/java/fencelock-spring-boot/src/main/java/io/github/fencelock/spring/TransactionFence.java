@@ -8,12 +8,11 @@ import io.github.fencelock.StaleException;
 import io.github.fencelock.Work;
 import io.github.fencelock.jdbc.SqlFence;
 import java.sql.SQLException;
-import java.time.Duration;
-import java.util.List;
 import java.util.function.Function;
 import java.util.function.Supplier;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
+import org.springframework.jdbc.datasource.SingleConnectionDataSource;
 import org.springframework.transaction.IllegalTransactionStateException;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.function.SingletonSupplier;
@@ -37,16 +36,22 @@ import org.springframework.util.function.SingletonSupplier;
  * protected table refuses their writes.
  */
 public final class TransactionFence implements LockInterceptor {
-    /** How long {@link #enter} starts over after conflicts at the fence. */
-    private static final Duration RETRY_TIMEOUT = Duration.ofMinutes(1);
-
-    // Both are looked up at the first lock, so that the application starts as it would without this bean.
-    private final SingletonSupplier<SqlFence> fence;
+    private final Function<DataSource, SqlFence> fenceOf;
     private final SingletonSupplier<FencingListener> listener;
 
     TransactionFence(Supplier<Object> manager, Supplier<DataSource> source, Function<DataSource, SqlFence> fenceOf) {
-        fence = SingletonSupplier.of(() -> fenceOf.apply(source.get()));
-        listener = SingletonSupplier.of(() -> FencingListener.attach(manager.get(), source.get(), fence.obtain()));
+        this.fenceOf = fenceOf;
+        listener = SingletonSupplier.of(
+                () -> FencingListener.attach(manager.get(), source.get(), fenceOf.apply(source.get())));
+    }
+
+    /** Starts to listen to the manager. Otherwise, the first lock does that. */
+    void attach() {
+        try {
+            listener.obtain();
+        } catch (FenceException | IllegalArgumentException e) {
+            // The application starts as it would without this bean, and the first lock reports the mistake.
+        }
     }
 
     /**
@@ -69,49 +74,21 @@ public final class TransactionFence implements LockInterceptor {
      * Fences this thread's transactions until the scope is closed. Scopes of different locks may be nested.
      *
      * <p>It first commits a transaction that only passes the fence. That shuts older holders out, even if the later
-     * transactions roll back, or a read runs outside them. It also clears the persistence context of open-in-view,
-     * which detaches the entities that were loaded earlier, and discards their unsaved changes.
+     * transactions roll back, or a read runs outside them. It then reloads the entities that open-in-view
+     * has loaded so far.
      *
      * @param holder a lock, a hold, or the result of {@link #nextToken}
      * @return the scope, which this thread must close
      * @throws IllegalTransactionStateException if the thread is in a transaction
      * @throws StaleException if a newer holder has passed the fence, or the lock has ended
-     * @throws FenceException if the fence is not installed, or the manager and the DataSource do not belong together
+     * @throws FenceException if the fence is not installed, the manager and the DataSource do not belong together, or
+     *     an entity has unsaved changes
+     * @throws ConflictException if the row of a loaded entity is gone
      */
     @Override
     public Scope enter(Holder holder) {
         beforeLock(holder.name());
-        FencingListener transactions = listener.obtain();
-        Runnable restoreCache = transactions.forgetEarlierReads();
-        List<Holder> holders = transactions.holders.get();
-        holders.add(holder);
-        Scope scope = () -> {
-            if (holders.remove(holder)) {
-                restoreCache.run();
-            }
-        };
-        try {
-            raise(transactions);
-        } catch (RuntimeException | Error e) {
-            scope.close();
-            throw e;
-        }
-        return scope;
-    }
-
-    /** MariaDB and MySQL report a conflict after they have evicted an older holder. */
-    private static void raise(FencingListener transactions) {
-        long deadline = System.nanoTime() + RETRY_TIMEOUT.toNanos();
-        while (true) {
-            try {
-                transactions.raise();
-                return;
-            } catch (ConflictException e) {
-                if (System.nanoTime() - deadline > 0 || Thread.currentThread().isInterrupted()) {
-                    throw e;
-                }
-            }
-        }
+        return listener.obtain().enter(holder);
     }
 
     /**
@@ -125,11 +102,14 @@ public final class TransactionFence implements LockInterceptor {
      */
     public Holder nextToken(String name) {
         beforeLock(name);
-        try {
-            return fence.obtain().nextToken(name);
-        } catch (SQLException e) {
-            throw FencingListener.translate("draw a token for " + name, e);
-        }
+        return listener.obtain().withConnection(connection -> {
+            try {
+                return fenceOf.apply(new SingleConnectionDataSource(connection, true))
+                        .nextToken(name);
+            } catch (SQLException e) {
+                throw FencingListener.translate("draw a token for " + name, e);
+            }
+        });
     }
 
     /**

@@ -18,11 +18,18 @@ import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicReference;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.springframework.beans.factory.UnsatisfiedDependencyException;
+import org.springframework.boot.WebApplicationType;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
+import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.boot.autoconfigure.ssl.SslAutoConfiguration;
+import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.boot.test.context.ConfigDataApplicationContextInitializer;
 import org.springframework.boot.test.context.FilteredClassLoader;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
+import org.springframework.boot.test.system.CapturedOutput;
+import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.core.io.ClassPathResource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.support.JdbcTransactionManager;
@@ -70,6 +77,18 @@ class AutoConfigurationTest {
                         .doesNotHaveBean(Fencelock.class));
     }
 
+    @ImportAutoConfiguration(FencelockAutoConfiguration.class)
+    record NeedsLocks(Fencelock locks) {}
+
+    @Test
+    @ExtendWith(OutputCaptureExtension.class)
+    void theReportOfAMissingClientNamesTheProperty(CapturedOutput output) {
+        var builder = new SpringApplicationBuilder(NeedsLocks.class).web(WebApplicationType.NONE);
+        assertThatThrownBy(() -> builder.run("--fencelock.endpoints="))
+                .isInstanceOf(UnsatisfiedDependencyException.class);
+        assertThat(output).contains("APPLICATION FAILED TO START", "Set fencelock.endpoints");
+    }
+
     @Test
     void theApplicationStartsWithoutReachingAnything() {
         withJdbc(new Database("postgresql", "jdbc:postgresql://127.0.0.1:1/none"))
@@ -77,7 +96,26 @@ class AutoConfigurationTest {
                 .run(context -> {
                     assertThat(context).hasSingleBean(Fencelock.class).hasSingleBean(TransactionFence.class);
                     assertThat(context.getBean(JdbcTransactionManager.class).getTransactionExecutionListeners())
-                            .isEmpty();
+                            .hasSize(1);
+                });
+    }
+
+    @Test
+    void aLazyManagerIsCreatedByTheFirstLock() {
+        DataSource source = FENCED.source();
+        application
+                .withBean(DataSource.class, () -> source)
+                .withBean(
+                        "manager",
+                        JdbcTransactionManager.class,
+                        () -> new JdbcTransactionManager(source),
+                        bean -> bean.setLazyInit(true))
+                .run(context -> {
+                    assertThat(context.getBeanFactory().containsSingleton("manager"))
+                            .isFalse();
+                    context.getBean(TransactionFence.class)
+                            .enter(Holder.of(Rig.lockName(), 1))
+                            .close();
                 });
     }
 

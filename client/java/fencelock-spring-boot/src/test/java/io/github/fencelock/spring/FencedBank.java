@@ -4,6 +4,7 @@ import static io.github.fencelock.Rig.LIMIT;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.github.fencelock.ConflictException;
 import io.github.fencelock.FenceException;
 import io.github.fencelock.Fencelock;
 import io.github.fencelock.Holder;
@@ -14,17 +15,21 @@ import io.github.fencelock.jdbc.SqlFence;
 import io.github.fencelock.spring.bank.Account;
 import io.github.fencelock.spring.bank.Accounts;
 import io.github.fencelock.spring.bank.Teller;
+import jakarta.persistence.EntityManager;
 import java.sql.SQLException;
 import java.util.Collections;
 import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executors;
+import org.hibernate.FlushMode;
+import org.hibernate.Session;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.transaction.IllegalTransactionStateException;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.UnexpectedRollbackException;
@@ -48,6 +53,9 @@ abstract class FencedBank {
 
     @Autowired
     TransactionTemplate transactions;
+
+    @Autowired
+    EntityManager entities;
 
     final Database database;
     long id;
@@ -86,6 +94,72 @@ abstract class FencedBank {
         return template;
     }
 
+    /** Binds a persistence context to the thread, as open-in-view does. */
+    void inView(Callable<?> request) throws Exception {
+        var factory = entities.getEntityManagerFactory();
+        try (EntityManager view = factory.createEntityManager()) {
+            TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(view));
+            request.call();
+        } finally {
+            TransactionSynchronizationManager.unbindResource(factory);
+        }
+    }
+
+    @Test
+    void anEntityFromBeforeAnInnerLockIsCurrentAndIsSaved() throws Exception {
+        long other = database.openAccount();
+        inView(() -> {
+            Account from = accounts.findById(id).orElseThrow();
+            deposit(Holder.of(name, 1));
+            return locks.withLock(
+                    name,
+                    LIMIT,
+                    first -> locks.withLock(
+                            "accounts/" + other,
+                            LIMIT,
+                            second -> transactions.execute(status -> from.add(-10) + teller.add(other, 10))));
+        });
+        assertThat(database.balance(id)).isEqualTo(590);
+        assertThat(database.balance(other)).isEqualTo(110);
+    }
+
+    @Test
+    void unsavedChangesAreRefusedAndKept() throws Exception {
+        inView(() -> fence.run(fence.nextToken(name), holder -> {
+            accounts.findById(id).orElseThrow().add(-10);
+            assertThatThrownBy(() -> fence.nextToken(Rig.lockName())).hasMessageContaining("unsaved changes");
+            assertThatThrownBy(() -> fence.enter(Holder.of(Rig.lockName(), 1))).hasMessageContaining("unsaved changes");
+            return teller.add(id, -1);
+        }));
+        assertThat(database.balance(id)).isEqualTo(89);
+    }
+
+    @Test
+    void anEntityWhoseRowIsGoneIsAConflict(@Autowired JdbcTemplate jdbc) throws Exception {
+        inView(() -> {
+            accounts.findById(id).orElseThrow();
+            fence.run(
+                    Holder.of(name, 1),
+                    holder -> transactions.execute(status -> jdbc.update("DELETE FROM accounts WHERE id = ?", id)));
+            assertThatThrownBy(() -> fence.enter(Holder.of(name, 2))).isInstanceOf(ConflictException.class);
+            return fence.run(
+                    Holder.of(name, 2),
+                    holder -> assertThat(accounts.findById(id)).isEmpty());
+        });
+    }
+
+    @Test
+    void aManualFlushModeIsObeyed() throws Exception {
+        locks.withLock(
+                name,
+                LIMIT,
+                lock -> transactions.execute(status -> {
+                    entities.unwrap(Session.class).setHibernateFlushMode(FlushMode.MANUAL);
+                    return teller.add(id, -10);
+                }));
+        assertThat(database.balance(id)).isEqualTo(100);
+    }
+
     // Hibernate writes only when it flushes, and MariaDB refuses that write once the transaction has left the fence.
     @Test
     void changesAreFlushedBehindTheFence() throws Exception {
@@ -122,7 +196,10 @@ abstract class FencedBank {
         locks.withLock(name, LIMIT, lock -> teller.add(id, -10));
         assertThatThrownBy(() -> teller.add(id, -10))
                 .isInstanceOf(DataAccessException.class)
-                .hasStackTraceContaining(name);
+                .hasStackTraceContaining(name)
+                .rootCause()
+                .isInstanceOfSatisfying(
+                        SQLException.class, e -> assertThat(e.getSQLState()).isEqualTo("FENCE"));
         assertThat(database.balance(id)).isEqualTo(90);
     }
 
@@ -240,6 +317,22 @@ abstract class FencedBank {
         assertThat(database.balance(id)).isEqualTo(80);
     }
 
+    // In MariaDB, DDL commits the pass, which the rollback then cannot undo. The view keeps its connection.
+    @Test
+    void aFailureAfterDdlLeavesTheTableProtected(@Autowired JdbcTemplate jdbc) throws Exception {
+        inView(() -> {
+            fence.run(
+                    Holder.of(name, 1),
+                    holder -> transactions.execute(status -> {
+                        jdbc.execute("CREATE TABLE staging (id int)");
+                        status.setRollbackOnly();
+                        return null;
+                    }));
+            return assertThatThrownBy(() -> teller.add(id, -10)).hasStackTraceContaining(name);
+        });
+        assertThat(database.balance(id)).isEqualTo(100);
+    }
+
     @Test
     void aSwallowedFailureStillRollsBack() throws Exception {
         assertThatThrownBy(() -> locks.withLock(
@@ -261,7 +354,7 @@ abstract class FencedBank {
                 lock -> transactions.execute(status -> {
                     assertThatThrownBy(() -> teller.addSeparately(id, 1))
                             .isInstanceOf(FenceException.class)
-                            .hasMessageContaining("nested");
+                            .hasMessageContaining("REQUIRES_NEW, join that one");
                     return teller.add(id, -10);
                 }));
         assertThat(database.balance(id)).isEqualTo(90);

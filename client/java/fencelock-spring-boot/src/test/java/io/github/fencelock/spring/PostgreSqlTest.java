@@ -27,6 +27,7 @@ import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.test.context.DynamicPropertyRegistry;
 import org.springframework.test.context.DynamicPropertySource;
+import org.springframework.transaction.support.TransactionTemplate;
 import org.springframework.web.bind.annotation.PathVariable;
 import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RestController;
@@ -100,7 +101,7 @@ class PostgreSqlTest extends FencedBank {
     }
 
     @Test
-    void openInViewForgetsWhatItReadBeforeTheLock() {
+    void openInViewReloadsWhatItReadBeforeTheLock() {
         counter.beforeLock = () -> {
             deposit(Holder.of(name, 1));
             return null;
@@ -112,7 +113,11 @@ class PostgreSqlTest extends FencedBank {
     @Test
     void openInViewNeedsNoSecondConnection() {
         var bothHaveRead = new CyclicBarrier(2);
-        counter.beforeLock = () -> bothHaveRead.await(60, TimeUnit.SECONDS);
+        counter.beforeLock = () -> {
+            bothHaveRead.await(60, TimeUnit.SECONDS);
+            fence.nextToken(Rig.lockName());
+            return null;
+        };
         var first = CompletableFuture.supplyAsync(this::withdraw);
         assertThat(List.of(withdraw(), first.join())).containsExactlyInAnyOrder(90, 80);
     }
@@ -128,6 +133,18 @@ class PostgreSqlTest extends FencedBank {
         locks.withLock(name, LIMIT, lock -> teller.add(id, -10));
         assertThat(database.balance(id)).isEqualTo(590);
         assertThat(accounts.findById(id).orElseThrow().getBalance()).isEqualTo(590);
+    }
+
+    @Test
+    void aReadOnlyTransactionCannotWrite(@Autowired JdbcTemplate jdbc) {
+        var readOnly = new TransactionTemplate(transactions.getTransactionManager());
+        readOnly.setReadOnly(true);
+        assertThatThrownBy(() -> locks.withLock(
+                        name,
+                        LIMIT,
+                        lock -> readOnly.execute(
+                                status -> jdbc.update("UPDATE accounts SET balance = 0 WHERE id = ?", id))))
+                .hasStackTraceContaining("read-only transaction");
     }
 
     // The driver would report the commit of the aborted transaction as a success.

@@ -1,8 +1,10 @@
 package io.github.fencelock.jdbc;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static java.util.concurrent.TimeUnit.SECONDS;
 
+import io.github.fencelock.ConflictException;
 import io.github.fencelock.FenceException;
 import io.github.fencelock.Holder;
 import io.github.fencelock.LostException;
@@ -10,6 +12,7 @@ import io.github.fencelock.StaleException;
 import io.github.fencelock.UncertainException;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collection;
@@ -19,19 +22,23 @@ import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.locks.LockSupport;
 import org.jspecify.annotations.Nullable;
 
 /**
  * The fence's part in a transaction that somebody else manages. It is for transaction managers; applications call
  * {@link SqlFence#transaction(Holder, SqlFence.Work)}.
  *
- * <p>The manager calls {@link #leave} right before it commits, then {@link #committed} or {@link #commitFailed}, and
- * {@link #close} when the transaction has ended in any way. A pass neither commits nor rolls back. It is not
- * thread-safe.
+ * <p>The manager calls {@link #leave} right before it commits, then {@link #committed}, or {@link #leaveCommitted}
+ * after a rollback, and {@link #close} when the transaction has ended in any way. A pass is not thread-safe.
  */
 public final class Pass implements AutoCloseable {
     /** How many seconds a pass waits for one transaction of its own holder, which may be waiting for it. */
     private static final int OWN_WAIT = 10;
+
+    /** How long {@link #retry} starts over. */
+    private static final Duration RETRY_TIMEOUT = Duration.ofMinutes(1);
 
     /** The open passes of this process. The database would let a holder wait for itself without a limit. */
     private static final Map<Turn, Pass> OPEN = new ConcurrentHashMap<>();
@@ -47,9 +54,39 @@ public final class Pass implements AutoCloseable {
     private boolean left; // MariaDB and MySQL would refuse to leave twice
     private boolean intact = true;
 
+    /**
+     * Begins a transaction and passes the fences, or rolls back and throws.
+     *
+     * @param <T> its result
+     * @param <E> its checked exception, if any
+     */
+    @FunctionalInterface
+    public interface Attempt<T extends @Nullable Object, E extends Exception> {
+        /** Makes the attempt. */
+        T run() throws E;
+    }
+
     private Pass(FenceStatements statements, Collection<Holder> holders) {
         this.statements = statements;
         this.holders = holders;
+    }
+
+    /** Repeats the attempt after each {@link ConflictException} for up to a minute, while the locks are held. */
+    public static <T extends @Nullable Object, E extends Exception> T retry(
+            Collection<? extends Holder> holders, Attempt<T, E> attempt) throws E {
+        long deadline = System.nanoTime() + RETRY_TIMEOUT.toNanos();
+        while (true) {
+            try {
+                return attempt.run();
+            } catch (ConflictException e) {
+                LockSupport.parkNanos(
+                        MILLISECONDS.toNanos(ThreadLocalRandom.current().nextLong(10, 50)));
+                if (System.nanoTime() - deadline > 0 || Thread.currentThread().isInterrupted()) {
+                    throw e;
+                }
+                check(holders);
+            }
+        }
     }
 
     /** Passes the fences, without asking whether the locks are still held. */
@@ -93,8 +130,9 @@ public final class Pass implements AutoCloseable {
         while ((other = OPEN.putIfAbsent(turn, this)) != null) {
             try {
                 if (other.thread == thread || !other.closed.await(OWN_WAIT, SECONDS)) {
-                    throw new FenceException("another transaction of " + turn.sequencer() + " keeps the fence: if this"
-                            + " one is nested in it, join that one or run after it");
+                    throw new FenceException(
+                            "another transaction of " + turn.sequencer() + " keeps the fence: if this"
+                                    + " one is nested in it, as with REQUIRES_NEW, join that one (REQUIRED) or run after its commit");
                 }
             } catch (InterruptedException e) {
                 thread.interrupt();
@@ -140,8 +178,13 @@ public final class Pass implements AutoCloseable {
         return intact;
     }
 
-    /** See {@link FenceStatements#leaveCommitted}. */
-    boolean leaveCommitted() throws SQLException {
+    /**
+     * Follows a rollback, and closes the protected tables that an implicit commit has left open in MariaDB or MySQL.
+     * It may turn autocommit off.
+     *
+     * @return whether there was such a commit
+     */
+    public boolean leaveCommitted() throws SQLException {
         boolean any = false;
         for (Holder holder : holders) {
             any |= statements.leaveCommitted(holder);
@@ -174,7 +217,7 @@ public final class Pass implements AutoCloseable {
      * @param failure what the driver threw
      * @throws UncertainException if the transaction may have been committed
      */
-    public void commitFailed(SQLException failure) {
+    void commitFailed(SQLException failure) {
         // A serialization failure, a deadlock, a deferred constraint, and the exception of a deferred trigger.
         if (!String.valueOf(failure.getSQLState()).matches("40001|40P01|40002|23...|P0...")) {
             throw new UncertainException(

@@ -11,7 +11,6 @@ import io.github.fencelock.StaleException;
 import io.github.fencelock.UncertainException;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.time.Duration;
 import java.util.Collection;
 import java.util.List;
 import javax.sql.DataSource;
@@ -29,9 +28,6 @@ import org.jspecify.annotations.Nullable;
  */
 public final class SqlFence {
     static final String DEFAULT_SCHEMA = "fencelock";
-
-    /** How long to retry after conflicts at the fence. */
-    private static final Duration RETRY_TIMEOUT = Duration.ofMinutes(1);
 
     private final DataSource source;
     private final String schema;
@@ -158,7 +154,7 @@ public final class SqlFence {
      *
      * @throws StaleException if a newer holder has passed the fence
      */
-    public void raise(Collection<? extends Holder> holders) throws SQLException {
+    void raise(Collection<? extends Holder> holders) throws SQLException {
         try (Transaction transaction = begin(holders)) {
             transaction.commitEmpty();
         }
@@ -193,16 +189,6 @@ public final class SqlFence {
 
     /** Returns a transaction that has passed the fences. Until then nothing is lost by starting over. */
     private Transaction begin(Collection<? extends Holder> holders) throws SQLException {
-        long deadline = System.nanoTime() + RETRY_TIMEOUT.toNanos();
-        while (true) {
-            try {
-                return new Transaction(connect(), schema, holders);
-            } catch (ConflictException e) {
-                if (System.nanoTime() - deadline > 0 || Thread.currentThread().isInterrupted()) {
-                    throw e;
-                }
-                Pass.check(holders);
-            }
-        }
+        return Pass.retry(holders, () -> new Transaction(connect(), schema, holders));
     }
 }
