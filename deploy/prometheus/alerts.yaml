@@ -107,8 +107,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The backup job has not succeeded for {{ $value | humanizeDuration }}"
-          description: "The job is failing, is hung, or is no longer being started. Run 'fencelock jobs' to see its last run, and check the log of the backup service or pod."
+          summary: "No backup has been recorded for {{ $value | humanizeDuration }}"
+          description: "Check the log of the backup service or pod: it is failing, is hung, or is no longer being started. If the store is full, snapshots are still taken, but cannot be recorded."
           runbook: "docs/operations.md#if-a-backup-alert-fires"
       # A job that has never started has no age.
       - alert: FencelockBackupMissing
@@ -117,7 +117,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "No backup job is reporting to this cluster"
-          description: "The cluster's metrics show no job named fencelock/backup. Set up scheduled backups, or find out why the job has never started."
+          description: "The cluster's metrics show no job named fencelock/backup. Set up scheduled backups, or check the log of the backup service or pod."
           runbook: "docs/operations.md#if-a-backup-alert-fires"
       # Each run records when its job is overdue, according to that job's own schedule.
       - alert: FencelockJobNotSucceeding

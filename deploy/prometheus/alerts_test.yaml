@@ -344,8 +344,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", job: "fencelock"}
             exp_annotations:
-              summary: "The backup job has not succeeded for 1h 40m 0s"
-              description: "The job is failing, is hung, or is no longer being started. Run 'fencelock jobs' to see its last run, and check the log of the backup service or pod."
+              summary: "No backup has been recorded for 1h 40m 0s"
+              description: "Check the log of the backup service or pod: it is failing, is hung, or is no longer being started. If the store is full, snapshots are still taken, but cannot be recorded."
               runbook: "docs/operations.md#if-a-backup-alert-fires"
       - {alertname: FencelockBackupFailing, eval_time: 125m, exp_alerts: []}
   - name: FencelockBackupMissing
@@ -362,5 +362,5 @@ tests:
           - exp_labels: {severity: "warning", job: "fencelock", cluster: "forgotten"}
             exp_annotations:
               summary: "No backup job is reporting to this cluster"
-              description: "The cluster's metrics show no job named fencelock/backup. Set up scheduled backups, or find out why the job has never started."
+              description: "The cluster's metrics show no job named fencelock/backup. Set up scheduled backups, or check the log of the backup service or pod."
               runbook: "docs/operations.md#if-a-backup-alert-fires"

@@ -141,12 +141,15 @@ func (h systemdHosts) backUp(t *testing.T, page *docpage.Page) {
 	blocks := page.Blocks(t, "Schedule backups", 2)
 	h.shell(t, operator, blocks[0]+"mkdir -p "+dir+"; mount -t tmpfs -o size=4k tmpfs "+dir)
 	h.shell(t, operator, "systemctl daemon-reload; ! systemctl start fencelock-backup")
-	h.shell(t, operator, "grep 'no space left' /var/log/fencelock-backup; fencelock jobs | grep failed; umount "+dir)
-	h.awaitSeries(t, `fencelock_job_success_age_seconds{name="fencelock/backup"}`)
+	h.shell(t, operator, "grep 'no space left' /var/log/fencelock-backup; umount "+dir)
+	if out := h.shell(t, operator, "fencelock jobs"); strings.Contains(out, "fencelock/backup") {
+		t.Errorf("got the jobs\n%s\nwant no record of a backup that has failed", out)
+	}
 
 	if out := h.shell(t, operator, blocks[1]); !strings.Contains(out, "succeeded") {
 		t.Errorf("got the jobs\n%s\nwant a backup that has succeeded", out)
 	}
+	h.awaitSeries(t, `fencelock_job_success_age_seconds{name="fencelock/backup"}`)
 	h.shell(t, operator, "systemctl is-active fencelock-backup.timer; fencelock snapshot verify $(ls "+dir+"/fencelock-*.db | tail -n 1)")
 }
 
