@@ -100,7 +100,7 @@ func runSecureCluster(t *testing.T, page *docpage.Page) {
 	s.shell("a", "fencelock lock orders/1 --user billing -- true")
 
 	s.lose("c")
-	if out := s.shell("a", "! fencelock member replace c.example:2380 --yes --user oncall", "role root"); strings.Contains(out, "finish") {
+	if out := s.shell("a", "! fencelock member replace c.example:2380 --yes --user oncall", "only an administrator"); strings.Contains(out, "finish") {
 		t.Errorf("got %s, want no advice to finish a replacement that was refused", out)
 	}
 	if out := s.shell("a", page.Blocks(t, "Replace a dead member", 2)[0]); strings.Contains(out, "fencelock-certs") {

@@ -28,7 +28,7 @@ const (
 
 // explain translates an error from etcd's client into one of the errors that the package comment describes.
 func (c *Client) explain(op string, err error, effect effect) error {
-	const login = "log in with --user root and the password in FENCELOCK_CLIENT_PASSWORD, or with root's certificate"
+	const login = `log in with --user root, or as a user from "fencelock auth grant USER --admin"`
 	endpoints := strings.Join(c.etcd.Endpoints(), ", ")
 	switch {
 	case err == nil:
@@ -41,10 +41,10 @@ func (c *Client) explain(op string, err error, effect effect) error {
 		return fmt.Errorf("%s: cluster %w: no answer from %s (%w); is a majority of the members running and reachable?",
 			op, fencing.ErrUnavailable, endpoints, err)
 	case errors.Is(err, rpctypes.ErrUserEmpty):
-		return fmt.Errorf("%s: this cluster has users (%w), and this needs one with the role root: %s", op, err, login)
+		return fmt.Errorf("%s: this cluster has users (%w), and this needs an administrator: %s", op, err, login)
 	case isAny(err, rpctypes.ErrPermissionDenied, rpctypes.ErrAuthFailed, rpctypes.ErrInvalidAuthToken):
-		return fmt.Errorf("%s: only a user with the role root may do this: %s (%w)", op, login, err)
-	case isAny(err, rpctypes.ErrUserNotFound, rpctypes.ErrRoleNotFound, rpctypes.ErrPermissionNotGranted):
+		return fmt.Errorf("%s: only an administrator may do this: %s (%w)", op, login, err)
+	case isAny(err, rpctypes.ErrUserNotFound, rpctypes.ErrRoleNotFound, rpctypes.ErrRoleNotGranted, rpctypes.ErrPermissionNotGranted):
 		return fmt.Errorf("%s: %w: %w", op, ErrNotFound, err)
 	case errors.Is(err, rpctypes.ErrInvalidAuthMgmt):
 		return fmt.Errorf("%s: %w; root keeps its user and role while authentication is on: turn it off first", op, err)

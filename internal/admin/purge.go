@@ -111,7 +111,7 @@ func (c *Client) Purge(ctx context.Context, p Purge) (Purged, error) {
 func explainRights(err error) error {
 	for _, refusal := range []error{rpctypes.ErrPermissionDenied, rpctypes.ErrUserEmpty} {
 		if errors.Is(err, refusal) {
-			return fmt.Errorf("only root, or a user who may write all of these locks, may purge them: "+
+			return fmt.Errorf("only an administrator, or a user who may write all of these locks, may purge them: "+
 				"log in as one with --user (%w)", refusal)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// Root is the name of the user, and of the role, that has all rights.
+// Root is the name of the user, and of the role, that has all rights. Any user with the role is an administrator.
 const Root = "root"
 
 // User is a user with the names of its roles.
@@ -132,6 +132,30 @@ func (c *Client) Revoke(ctx context.Context, user string, space keys.Space, pref
 	return c.revokePrefix(ctx, OwnRole(user), space, prefix)
 }
 
+// GrantAdmin makes a user an administrator, who may do all that root may. It adds a missing user as [Client.Grant] does.
+func (c *Client) GrantAdmin(ctx context.Context, user string, password func() (string, error)) error {
+	if err := CheckName(user); err != nil {
+		return err
+	}
+	if err := c.ensureUser(ctx, user, password); err != nil {
+		return err
+	}
+	if err := c.ensureRole(ctx, Root); err != nil {
+		return err
+	}
+	return c.grantRole(ctx, user, Root)
+}
+
+// RevokeAdmin undoes [Client.GrantAdmin]. If the user is not an administrator, the error matches [ErrNotFound].
+func (c *Client) RevokeAdmin(ctx context.Context, user string) error {
+	if user == Root {
+		return fmt.Errorf("%w: root is always an administrator", fencing.ErrInvalidName)
+	}
+	return c.write(ctx, fmt.Sprintf("take role %s from user %s", Root, user), func(ctx context.Context) (any, error) {
+		return c.etcd.UserRevokeRole(ctx, user, Root)
+	})
+}
+
 // Rights is what a user may do, through all its roles.
 type Rights struct {
 	Root                bool
@@ -195,7 +219,7 @@ func (c *Client) DeleteUser(ctx context.Context, user string) (sharedWith []stri
 func (c *Client) EnableAuth(ctx context.Context) error {
 	_, err := c.User(ctx, Root)
 	if errors.Is(err, ErrNotFound) {
-		return errors.New("there is no user root, and only root can turn authentication off again; create it first: fencelock auth user add root")
+		return errors.New("there is no user root, which authentication requires; create it first: fencelock auth user add root")
 	}
 	if err != nil {
 		return err

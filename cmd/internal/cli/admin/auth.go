@@ -25,10 +25,11 @@ name.
 
 "auth grant" gives a user everything that a client needs for the locks under a prefix, and
 nothing else. Permissions are not enforced until you run "auth enable". After that, only
-root can use these commands. Changes are recorded in "fencelock history".
+administrators can use these commands: root, and the users from "auth grant --admin".
+"fencelock history" shows each change with the name of the user who made it.
 
 A user's permissions are stored in the etcd role USER.locks. Use etcdctl to share a role
-between users, or to give another user the root role.`,
+between users. An administrator has the etcd role root.`,
 		Example: `  fencelock auth user add root
   fencelock auth grant billing --prefix orders/
   fencelock auth enable`,
@@ -56,8 +57,8 @@ func newAuthGrantCommand(a *app.App) *cobra.Command {
 	var readOnly bool
 	var secret password
 	cmd := &cobra.Command{
-		Use:   "grant USER {--prefix PREFIX/ | --all}",
-		Short: "Give a user access to the locks under a prefix, or to all locks",
+		Use:   "grant USER {--prefix PREFIX/ | --all | --admin}",
+		Short: "Give a user access to locks, or make it an administrator",
 		Long: `Give a user access to the locks under a prefix, or to all locks in the namespace. The grant
 covers the locks' queues, fences and records, as well as any semaphores under the prefix.
 The prefix orders/ does not include the lock named orders.
@@ -70,15 +71,25 @@ acquire or break locks, or write records. Use --all --read-only for on-call staf
 auditors. A user who can read all locks also sees the administrative actions in the
 history.
 
+With --admin, the user can do everything that root can, in every namespace. Give each
+operator such a user, so that the history shows who did what.
+
 ` + passwordHelp,
 		Example: `  fencelock auth grant billing --prefix orders/                  # prompts for a password
   fencelock auth grant billing --prefix orders/ --no-password    # logs in with a certificate for billing
-  fencelock auth grant oncall --all --read-only                  # sees every lock, but changes nothing`,
+  fencelock auth grant oncall --all --read-only                  # sees every lock, but changes nothing
+  fencelock auth grant alice --admin                             # can do everything that root can`,
 		Args:    app.Args(1, 1, "USER"),
 		PreRunE: locks.check,
 		RunE: operate(a, func(ctx context.Context, op operator, args []string) error {
 			user := args[0]
 			ask := func() (string, error) { return secret.read(ctx, a, user) }
+			if locks.admin {
+				if err := op.cluster.GrantAdmin(ctx, user, ask); err != nil {
+					return err
+				}
+				return op.printPrefixes(ctx, user)
+			}
 			access := admin.ReadWrite
 			if readOnly {
 				access = admin.ReadOnly
@@ -98,7 +109,7 @@ history.
 func newAuthRevokeCommand(a *app.App) *cobra.Command {
 	var locks scope
 	cmd := &cobra.Command{
-		Use:   "revoke USER {--prefix PREFIX/ | --all}",
+		Use:   "revoke USER {--prefix PREFIX/ | --all | --admin}",
 		Short: "Undo a grant",
 		Long: `Undo one "auth grant" and list the prefixes that the user can still access. Grants for
 longer or shorter prefixes are not affected. In particular, --all undoes only a grant that
@@ -106,6 +117,12 @@ was made with --all. If no grant matches, the exit code is 4.`,
 		Args:    app.Args(1, 1, "USER"),
 		PreRunE: locks.check,
 		RunE: operate(a, func(ctx context.Context, op operator, args []string) error {
+			if locks.admin {
+				if err := op.cluster.RevokeAdmin(ctx, args[0]); err != nil {
+					return err
+				}
+				return op.printPrefixes(ctx, args[0])
+			}
 			if err := op.cluster.Revoke(ctx, args[0], op.space, locks.prefix); err != nil {
 				return err
 			}
@@ -116,21 +133,29 @@ was made with --all. If no grant matches, the exit code is 4.`,
 	return cmd
 }
 
-// scope is the flags that select the locks of a grant.
+// scope is the flags that select what a grant covers.
 type scope struct {
-	prefix string // empty with all
+	prefix string // empty with all or admin
 	all    bool
+	admin  bool
 }
 
 func (s *scope) addFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&s.prefix, "prefix", "", "the prefix of the lock names, which must end with a slash, such as orders/")
 	cmd.Flags().BoolVar(&s.all, "all", false, "all locks in the namespace")
+	cmd.Flags().BoolVar(&s.admin, "admin", false, "everything that root can do")
 }
 
 // check requires one of the flags, so that an empty variable in a script does not grant everything.
 func (s *scope) check(cmd *cobra.Command, _ []string) error {
+	if s.admin {
+		if s.all || cmd.Flags().Changed("prefix") || cmd.Flags().Changed("read-only") {
+			return app.Usagef(cmd, "--admin covers everything, and cannot be combined with --prefix, --all or --read-only")
+		}
+		return nil
+	}
 	if s.all == (s.prefix != "") {
-		return app.Usagef(cmd, "want either --prefix, such as --prefix orders/, or --all")
+		return app.Usagef(cmd, "want either --prefix, such as --prefix orders/, or --all, or --admin")
 	}
 	return nil
 }
@@ -149,6 +174,9 @@ func (op operator) printPrefixes(ctx context.Context, name string, revoked ...st
 	has, err := op.cluster.Rights(ctx, name, op.space)
 	if err != nil {
 		return err
+	}
+	if has.Root {
+		return op.printText("user " + name + " is an administrator, and may do everything")
 	}
 	covering := func(prefixes []string, prefix string) int {
 		return slices.IndexFunc(prefixes, func(wider string) bool { return strings.HasPrefix(prefix, wider) })
@@ -181,7 +209,7 @@ func (op operator) printPrefixes(ctx context.Context, name string, revoked ...st
 	if len(rights) == 0 {
 		text = "user " + name + " has no prefixes"
 	}
-	if has.Root || len(has.Others) > 0 {
+	if len(has.Others) > 0 {
 		text += `; it has other permissions too: see "fencelock auth list"`
 	}
 	return op.printText(text)

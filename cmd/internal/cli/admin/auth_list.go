@@ -49,7 +49,7 @@ type authState struct {
 // authUser is a user with the rights of all its roles.
 type authUser struct {
 	Name     string     `json:"name"`
-	Root     bool       `json:"root"`
+	Admin    bool       `json:"admin"`
 	Prefixes []string   `json:"prefixes"`
 	ReadOnly []string   `json:"read_only_prefixes"`
 	Others   []keyRight `json:"other_rights"`
@@ -65,7 +65,7 @@ type keyRight struct {
 func authUserOf(name string, rights admin.Rights) authUser {
 	user := authUser{
 		Name:     name,
-		Root:     rights.Root,
+		Admin:    rights.Root,
 		Prefixes: append([]string{}, rights.ReadWrite...),
 		ReadOnly: append([]string{}, rights.ReadOnly...),
 		Others:   []keyRight{},
@@ -90,7 +90,7 @@ func (s authState) Table(w io.Writer) {
 	output.Row(w, "USER", "RIGHT", "KEYS")
 	for _, u := range s.Users {
 		name := output.Visible(u.Name)
-		if u.Root {
+		if u.Admin {
 			output.Row(w, name, "everything", "all")
 			continue
 		}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -61,12 +63,39 @@ func TestAuthGrant(t *testing.T) {
 		clerk.Run("kv", "get", name, "k", "--peek").Want(t, app.ExitFailure, "permission denied", name)
 	}
 	for _, args := range []string{"auth list", "auth revoke clerk --prefix orders/", "auth disable", "auth grant me --prefix a/ --no-password"} {
-		clerk.Run(strings.Fields(args)...).Want(t, app.ExitFailure, "only a user with the role root may")
+		clerk.Run(strings.Fields(args)...).Want(t, app.ExitFailure, "only an administrator may")
 	}
 	root.Run("auth", "revoke", "clerk", "--prefix", "orders/").Want(t, app.ExitOK).Prints(t, "user clerk has no prefixes\n")
 	root.Run("auth", "revoke", "clerk", "--prefix", "orders/").Want(t, app.ExitNotFound, "was not granted")
 	root.Run("auth", "revoke", "nobody", "--prefix", "orders/").Want(t, app.ExitNotFound, "user nobody")
 	clerk.Run("locks", "orders/").Want(t, app.ExitFailure, "permission denied")
+}
+
+// An administrator can do all that root can, under its own name, until the grant is revoked.
+func TestAuthGrantAdmin(t *testing.T) {
+	_, root := secured(t)
+	root.With("FENCELOCK_NEW_PASSWORD=alice").Run("auth", "grant", "alice", "--admin").Want(t, app.ExitOK).
+		Prints(t, "user alice is an administrator, and may do everything\n")
+	root.Run("auth", "grant", "alice", "--admin").Want(t, app.ExitOK)
+	alice := loggedInAs(root, "alice")
+	for _, args := range []string{
+		"auth grant bob --admin --no-password", "auth user delete bob", "auth list", "status", "locks",
+		"acquire bills/1 --reason test", "store purge --prefix orders/ --yes", "snapshot save " + filepath.Join(t.TempDir(), "backup.db"),
+	} {
+		alice.Run(strings.Fields(args)...).Want(t, app.ExitOK)
+	}
+	if got := root.Run("auth", "list").Stdout; !regexp.MustCompile(`alice +everything +all`).MatchString(got) {
+		t.Errorf("got\n%s\nwant alice as an administrator", got)
+	}
+	deleted := regexp.MustCompile(`alice.*deleted the user "bob"`)
+	require.Eventually(t, 10*time.Second, 50*time.Millisecond, "the history names alice", func() bool {
+		return deleted.MatchString(alice.Run("history").Stdout)
+	})
+
+	root.Run("auth", "revoke", "root", "--admin").Want(t, app.ExitUsage, "root is always an administrator")
+	alice.Run("auth", "revoke", "alice", "--admin").Want(t, app.ExitOK).Prints(t, "user alice has no prefixes\n")
+	alice.Run("auth", "list").Want(t, app.ExitFailure, "only an administrator may")
+	root.Run("auth", "revoke", "alice", "--admin").Want(t, app.ExitNotFound, "not granted")
 }
 
 func TestAuthEnableWarnsOfPlainPeers(t *testing.T) {
@@ -193,6 +222,8 @@ func TestAuthWrongUsage(t *testing.T) {
 		"auth enabel":                              `did you mean "enable"?`,
 		"auth grant":                               "want USER",
 		"auth grant u":                             "want either --prefix",
+		"auth grant u --admin --read-only":         "cannot be combined",
+		"auth revoke u --admin --all":              "cannot be combined",
 		"auth grant u --all --prefix a/":           "want either --prefix",
 		"auth revoke u":                            "want either --prefix",
 		"auth grant u --prefix orders":             "orders2 would match as well",

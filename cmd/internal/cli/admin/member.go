@@ -22,7 +22,8 @@ func NewMemberCommand(a *app.App) *cobra.Command {
 		Use:   "member",
 		Short: "Add, remove and replace members",
 		Long: `Add, remove and replace members. Identify a member by its name, ID or peer address, as shown
-by "fencelock status". If authentication is enabled, only root can change the membership.
+by "fencelock status". If authentication is enabled, only administrators can use these
+commands.
 
 To add a member, run "fencelock server --join" on its host.`,
 		Args: app.NoSuchCommand,

@@ -62,8 +62,8 @@ func (s snapshotState) Table(w io.Writer) {
 }
 
 const snapshotSaveHelp = `Save a snapshot of the cluster to a file, and verify it. Members that have fallen behind
-are skipped. If authentication is enabled, only root can take a snapshot. The file is
-created with mode 0600 because it contains all the data, including password hashes.
+are skipped. If authentication is enabled, only administrators can take a snapshot. The file
+is created with mode 0600 because it contains all the data, including password hashes.
 
 With --keep N, the argument is an existing directory. The snapshot is saved there under a
 name that includes the time in UTC, such as fencelock-20260131T020000.000Z.db. After it has
@@ -169,7 +169,7 @@ func fromMember(ctx context.Context, a *app.App, cfg config.Config, endpoint str
 		return errors.Join(ctx.Err(), c.Close())
 	case app.IsAny(err, rpctypes.ErrPermissionDenied, rpctypes.ErrUserEmpty):
 		return errors.Join(fmt.Errorf("%w; "+
-			"only root may take a snapshot: log in with --user root, or with root's certificate", err), c.Close())
+			"only an administrator, such as root, may take a snapshot: log in with --user, or with a certificate", err), c.Close())
 	case errors.Is(err, rpctypes.ErrCorrupt):
 		return errors.Join(fmt.Errorf("%w; the members' data differ (alarm CORRUPT), so a snapshot could be damaged: "+
 			`keep your earlier snapshots, and see "fencelock alarm --help"`, err), c.Close())

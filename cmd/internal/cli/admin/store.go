@@ -48,7 +48,7 @@ For example, with the prefix orders/, the locks orders/2025/1 and orders/2025/2 
 together as orders/2025/.
 
 Without PREFIX, the command covers the whole store, including other namespaces. If
-authentication is enabled, only root can do this.
+authentication is enabled, only administrators can do this.
 
 The sizes include only current keys and values, which the command reads in full to measure
 them. The database itself is larger, because it also contains old revisions and free space.
