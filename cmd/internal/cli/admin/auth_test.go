@@ -80,7 +80,7 @@ func TestAuthGrantAdmin(t *testing.T) {
 	alice := loggedInAs(root, "alice")
 	for _, args := range []string{
 		"auth grant bob --admin --no-password", "auth user delete bob", "auth list", "status", "locks",
-		"acquire bills/1 --reason test", "store purge --prefix orders/ --yes", "snapshot save " + filepath.Join(t.TempDir(), "backup.db"),
+		"acquire bills/1 --ttl 1m --reason test", "store purge --prefix orders/ --yes", "snapshot save " + filepath.Join(t.TempDir(), "backup.db"),
 	} {
 		alice.Run(strings.Fields(args)...).Want(t, app.ExitOK)
 	}
