@@ -36,7 +36,8 @@ final class PersistenceContexts {
         }
         if (session != null && session.isDirty()) {
             throw new FenceException("an entity has unsaved changes, which may rest on a read from before the lock:"
-                    + " save them first, or make them after you have taken all locks");
+                    + " save them first, or make them after you have taken all locks. If there are none, give converted"
+                    + " attributes an equals method, or set spring.jpa.open-in-view=false");
         }
     }
 
@@ -53,7 +54,8 @@ final class PersistenceContexts {
                 session.refresh(entity);
             } catch (EntityNotFoundException e) {
                 session.detach(entity);
-                throw new ConflictException(key + " was deleted after it had been loaded: read and lock again", e);
+                String cure = "read and lock again, or set spring.jpa.open-in-view=false";
+                throw new ConflictException(key + " was deleted after it had been loaded: " + cure, e);
             }
         }
     }
