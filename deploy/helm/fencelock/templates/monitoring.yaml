@@ -1,0 +1,34 @@
+{{- if include "fencelock.monitored" . -}}
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  {{- include "fencelock.metadata" (list . "") | nindent 2 }}
+    {{- range $key, $value := .Values.monitoring.labels }}
+    {{ quote $key }}: {{ quote $value }}
+    {{- end }}
+spec:
+  # This names the job "fencelock", which the alert rules ask for.
+  jobLabel: app.kubernetes.io/name
+  selector:
+    matchLabels:
+      {{- include "fencelock.members" . | nindent 6 }}
+  podMetricsEndpoints:
+    - port: metrics
+      interval: 15s
+      relabelings:
+        - {action: replace, targetLabel: cluster, replacement: "{{ .Release.Namespace }}/{{ .Release.Name }}"}
+        - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+{{- if .Values.monitoring.alerts }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  {{- include "fencelock.metadata" (list . "") | nindent 2 }}
+    {{- range $key, $value := .Values.monitoring.labels }}
+    {{ quote $key }}: {{ quote $value }}
+    {{- end }}
+spec:
+  {{- /* The file is a link to deploy/prometheus/alerts.yaml. */}}
+  {{- .Files.Get "alerts.yaml" | trim | nindent 2 }}
+{{- end }}
+{{- end }}
