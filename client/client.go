@@ -44,6 +44,10 @@ type Config struct {
 	Username string      // an etcd user, if the cluster requires one
 	Password string
 
+	// JWTFile has a JWT to log in with in place of Username and Password, such as the token of a Kubernetes service
+	// account. It is read again for each login, so the JWT can be rotated. The members must trust its issuer.
+	JWTFile string
+
 	// RequestTimeout is how long to wait for the answer to a request; default DefaultRequestTimeout.
 	// It does not limit the wait for a lock, which ends only with its context.
 	RequestTimeout time.Duration
@@ -51,7 +55,7 @@ type Config struct {
 	Logger   *slog.Logger // default: none
 	Observer Observer     // receives events for metrics and traces; default: none
 
-	// Etcd is an existing etcd client to use instead of Endpoints, TLS, TLSFiles and Username. Close leaves it
+	// Etcd is an existing etcd client to use instead of Endpoints, TLS, TLSFiles and a login. Close leaves it
 	// open. Such a client sends requests to the members round-robin, whereas one created by this package sticks
 	// to a responsive member. The check for [ErrTwoClusters] covers only its sessions. If the client prefixes
 	// all keys, as etcd's namespace package does, locks work but package history cannot find them; use Namespace
@@ -79,6 +83,7 @@ func (f TLSFiles) Check() error { return conn.TLSFiles(f).Check() }
 //	FENCELOCK_TLS_DIR            a directory with the files of "fencelock cert create"
 //	FENCELOCK_CLIENT_CACERT, FENCELOCK_CLIENT_CERT, FENCELOCK_CLIENT_KEY   take precedence over its files
 //	FENCELOCK_CLIENT_USER, FENCELOCK_CLIENT_PASSWORD   or "name:password" in the first
+//	FENCELOCK_CLIENT_JWT_FILE
 //
 // ConfigFromEnv picks the same certificate from the directory as the command line does: the named user's, then the only client
 // certificate, then root's. It is an error to name a user who has neither a password nor a certificate in that directory.
@@ -92,6 +97,7 @@ func ConfigFromEnv() (Config, error) {
 		Files:    certs.Files{CA: env("CACERT"), Cert: env("CERT"), Key: env("KEY")},
 		User:     user,
 		Password: cmp.Or(password, env("PASSWORD")),
+		JWTFile:  env("JWT_FILE"),
 	}.WithDir(os.Getenv("FENCELOCK_TLS_DIR"))
 	if err != nil {
 		return Config{}, fmt.Errorf("FENCELOCK_TLS_DIR: %w", err)
@@ -106,6 +112,7 @@ func ConfigFromEnv() (Config, error) {
 		TLSFiles:  TLSFiles{CACert: login.CA, Cert: login.Cert, Key: login.Key},
 		Username:  login.User,
 		Password:  login.Password,
+		JWTFile:   login.JWTFile,
 	}, nil
 }
 
@@ -131,7 +138,7 @@ type Client struct {
 // door lets the other packages of this module reach a client's engine, with [core.Of].
 type door = core.Door
 
-// New returns a client. It does not connect, unless it has to log in with a Username.
+// New returns a client. It does not connect, unless it has to log in with a Username or a JWTFile.
 func New(cfg Config) (*Client, error) {
 	space, err := keys.NewSpace(cfg.Namespace)
 	if err != nil {
@@ -149,6 +156,7 @@ func New(cfg Config) (*Client, error) {
 		TLSFiles:      conn.TLSFiles(cfg.TLSFiles),
 		Username:      cfg.Username,
 		Password:      cfg.Password,
+		JWTFile:       cfg.JWTFile,
 		Timeout:       cfg.RequestTimeout,
 		Etcd:          cfg.Etcd,
 		OnTwoClusters: c.endAllSessions,
@@ -188,6 +196,9 @@ func (cfg Config) validate() error {
 	}
 	if cfg.TLS != nil && cfg.TLSFiles != (TLSFiles{}) {
 		return errors.New("TLS and TLSFiles cannot both be set")
+	}
+	if cfg.JWTFile != "" && (cfg.Username != "" || cfg.Password != "") {
+		return errors.New("JWTFile cannot be set together with Username or Password: the JWT names the user")
 	}
 	for _, endpoint := range cfg.Endpoints {
 		if endpoint == "" {

@@ -41,7 +41,7 @@ func (s *size) add(claims int) {
 // check its rights.
 func (cfg Config) asUser() bool {
 	hasCertificate := cfg.TLS != nil && (len(cfg.TLS.Certificates) > 0 || cfg.TLS.GetClientCertificate != nil)
-	return cfg.Username != "" || cfg.TLSFiles.Cert != "" || hasCertificate
+	return cfg.Username != "" || cfg.JWTFile != "" || cfg.TLSFiles.Cert != "" || hasCertificate
 }
 
 // retire stops new locks from using a session that has reached its limit, and reports whether the session is

@@ -13,6 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/datadir"
+	"github.com/fencelock/fencelock/cluster/internal/issuers"
 	"github.com/fencelock/fencelock/cluster/internal/staging"
 	"github.com/fencelock/fencelock/internal/logqueue"
 	"github.com/fencelock/fencelock/internal/secure/trust"
@@ -82,6 +83,8 @@ type Config struct {
 	// CA, or if one has signed the other.
 	PeerTLS TLS
 	Tokens  Tokens // issued to users who log in
+	// Issuers sign JWTs with which users can log in. They need a Tokens.KeyFile, and must be the same on all members.
+	Issuers []Issuer
 	// PasswordCost is the cost of bcrypt, 4 to 31. A higher cost makes stolen passwords
 	// harder to guess, and logins more expensive. Default 10, as in etcd: about 60 ms.
 	PasswordCost int
@@ -118,6 +121,10 @@ type TLS struct {
 	CertFile, KeyFile string
 	CAFile            string // verifies the other side's certificate
 	ClientCertAuth    bool   // refuse connections without a certificate signed by CAFile
+
+	// ClientCertOptional verifies a client's certificate if it has one, and lets other clients connect in order to log in.
+	// While authentication is off, their requests are refused. It has no effect with ClientCertAuth, or for peers.
+	ClientCertOptional bool
 }
 
 func (t TLS) files() trust.Files { return trust.Files(t) }
@@ -131,6 +138,33 @@ type Tokens struct {
 	KeyFile       string        // PEM of an ECDSA, RSA or Ed25519 private key
 	PublicKeyFile string        // optional; must match KeyFile
 	TTL           time.Duration // validity of a login; default 5 min; whole seconds
+}
+
+// Issuer is a platform whose JWTs log users in, such as Kubernetes. A JWT stands for the existing user whose name is
+// Prefix and the JWT's subject, as docs/security.md describes.
+type Issuer struct {
+	// URL is the issuer's name in its JWTs. It begins with https://, and serves OpenID Connect discovery.
+	// "kubernetes" stands for the cluster that this process's pod runs in.
+	URL      string
+	Prefix   string // ends with a slash, and overlaps no other issuer's; default for Kubernetes "k8s/"
+	Audience string // must be among a JWT's audiences; default "fencelock"
+	CAFile   string // verifies the issuer's certificate; default: the system's CAs, or the pod's for Kubernetes
+	JWTFile  string // has a JWT to present to the issuer; default: none, or the pod's for Kubernetes
+}
+
+func (c Config) issuers() (list []issuers.Issuer) {
+	for _, issuer := range c.Issuers {
+		list = append(list, issuers.Issuer(issuer))
+	}
+	return list
+}
+
+func (c Config) checkIssuers() error {
+	if len(c.Issuers) > 0 && c.Tokens.KeyFile == "" {
+		return errors.New("issuers: logins by JWT need a key that signs login tokens; give all members the same --auth-jwt-key, " +
+			`such as the jwt.key of "fencelock cert create", which --tls-dir finds by itself`)
+	}
+	return issuers.Check(c.issuers())
 }
 
 // Defrag says when a member defragments its database. Members do so one at a time, and a leader
@@ -209,7 +243,7 @@ func (c Config) validate() (address.Set, error) {
 	return addrs, errors.Join(
 		c.checkName(), c.checkTiming(), c.checkLimits(),
 		c.ClientTLS.files().Check("client"), c.PeerTLS.files().Check("peer"), trust.Tokens(c.Tokens).Check(),
-		addrErr,
+		c.checkIssuers(), addrErr,
 	)
 }
 

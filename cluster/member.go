@@ -18,6 +18,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/datadir"
 	"github.com/fencelock/fencelock/cluster/internal/gate"
 	"github.com/fencelock/fencelock/cluster/internal/groupcommit"
+	"github.com/fencelock/fencelock/cluster/internal/issuers"
 	"github.com/fencelock/fencelock/cluster/internal/leases"
 	"github.com/fencelock/fencelock/cluster/internal/maintenance"
 	"github.com/fencelock/fencelock/cluster/internal/monitor"
@@ -42,6 +43,7 @@ type Member struct {
 	node        *node.Node
 	gate        *gate.Gate
 	behalf      gate.Behalf
+	issuers     *issuers.Verifier
 	shedder     *shedder
 	replays     *replayPacer
 	compactor   *maintenance.Compactor

@@ -33,6 +33,7 @@ func (c Client) Config() (client.Config, error) {
 		TLSFiles:       files,
 		Username:       c.User,
 		Password:       c.Password,
+		JWTFile:        c.JWTFile,
 		RequestTimeout: c.RequestTimeout,
 	}, nil
 }
@@ -40,6 +41,8 @@ func (c Client) Config() (client.Config, error) {
 // check returns an error if settings contradict each other.
 func (c Client) check() error {
 	switch {
+	case c.JWTFile != "" && (c.User != "" || c.Password != ""):
+		return errors.New("--jwt-file is set together with a user or a password; the JWT names the user, so set only one of them")
 	case c.User != "" && c.Password == "":
 		return fmt.Errorf("user %q: no password; set %sCLIENT_PASSWORD, or client.password in the file", c.User, prefix)
 	case c.User == "" && c.Password != "":

@@ -29,6 +29,7 @@ type Client struct {
 	RequestTimeout time.Duration
 
 	User, Password    string
+	JWTFile           string // has a JWT to log in with, in place of User
 	CACert, Cert, Key string // PEM files
 	TLSDir            string // has the files that are not set; see certs.FindClient
 }
@@ -65,7 +66,8 @@ type Server struct {
 
 	ClientTLS, PeerTLS cluster.TLS
 	Tokens             cluster.Tokens
-	TLSDir             string // has the files that are not set; see certs.FindMember
+	Issuers            []string // each as in --jwt-issuers
+	TLSDir             string   // has the files that are not set; see certs.FindMember
 
 	certAuthOff bool // ClientTLS.ClientCertAuth was set to false, which overrides the default of TLSDir
 }
@@ -104,7 +106,7 @@ func (c Config) setting(key string) Setting {
 // cluster, in addition to those that it inherits. Paths are absolute. The password is never
 // included, and the user only if the child inherits the password. c must come from [Load].
 func (c Config) ConnectionEnv() []string {
-	files := []string{"client.cacert", "client.cert", "client.key"}
+	files := []string{"client.cacert", "client.cert", "client.key", "client.jwt-file"}
 	keys := append([]string{"client.endpoints", "client.namespace"}, files...)
 	if c.setting("client.password").Source == fromEnvironment {
 		keys = append(keys, "client.user")

@@ -31,7 +31,7 @@ func AddFlags(flags *pflag.FlagSet, keys ...string) {
 // format, and those for connecting to the cluster.
 func GlobalKeys() []string {
 	return []string{"output", "client.endpoints", "client.namespace", "client.request-timeout",
-		"client.user", "tls-dir", "client.cacert", "client.cert", "client.key"}
+		"client.user", "client.jwt-file", "tls-dir", "client.cacert", "client.cert", "client.key"}
 }
 
 // ServerKeys returns the keys of a member's settings.

@@ -37,7 +37,12 @@ func (s Server) member(ctx context.Context, here host) (cluster.Config, error) {
 	if err != nil {
 		return cluster.Config{}, err
 	}
-	return s.withTLSDir(cfg)
+	if cfg, err = s.withTLSDir(cfg); err != nil {
+		return cfg, err
+	}
+	// Workloads have no certificates, but root and other users still log in with theirs.
+	cfg.ClientTLS.ClientCertOptional = len(cfg.Issuers) > 0 && cfg.ClientTLS.CAFile != "" && !cfg.ClientTLS.ClientCertAuth
+	return cfg, nil
 }
 
 // loopback is the host of a single member that is given no other.
@@ -45,6 +50,7 @@ const loopback = "127.0.0.1"
 
 // withoutAddresses returns those of the member's settings that do not depend on the host.
 func (s Server) withoutAddresses() cluster.Config {
+	issuers, _ := s.issuers() // check reports the error
 	return cluster.Config{
 		Name:         s.Name,
 		DataDir:      s.DataDir,
@@ -59,6 +65,7 @@ func (s Server) withoutAddresses() cluster.Config {
 		ClientTLS:    s.ClientTLS,
 		PeerTLS:      s.PeerTLS,
 		Tokens:       s.tokens(),
+		Issuers:      issuers,
 	}
 }
 
@@ -73,9 +80,15 @@ func (s Server) tokens() cluster.Tokens {
 
 // check returns an error if package cluster would refuse the settings. It reads no files.
 func (s Server) check() error {
+	if _, err := s.issuers(); err != nil {
+		return err
+	}
 	if s.TLSDir != "" { // it fills in what is missing; Member reads it
 		files := certs.Files{CA: s.TLSDir, Cert: s.TLSDir, Key: s.TLSDir}
 		s.ClientTLS, s.PeerTLS = orFiles(s.ClientTLS, files, true), orFiles(s.PeerTLS, files, true)
+		if len(s.Issuers) > 0 && s.Tokens.KeyFile == "" {
+			s.Tokens.KeyFile = "jwt.key"
+		}
 	}
 	return s.withoutAddresses().Check()
 }

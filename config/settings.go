@@ -67,6 +67,8 @@ func clientSettings(c *Client) []setting {
 		{key: "client.user", value: checked(&c.User, checkUser),
 			usage: "user to log in as, with a certificate in --tls-dir or a password in " + prefix + "CLIENT_PASSWORD"},
 		{key: "client.password", value: text(&c.Password), secret: true},
+		{key: "client.jwt-file", value: text(&c.JWTFile),
+			usage: "file with a JWT to log in with, such as a Kubernetes service account token"},
 		{key: "client.cacert", value: text(&c.CACert), usage: "PEM file of the CA that signed the members' certificates"},
 		{key: "client.cert", value: text(&c.Cert), usage: "PEM file of the client's certificate"},
 		{key: "client.key", value: text(&c.Key), usage: "PEM file of the client's key"},
@@ -100,6 +102,8 @@ func serverSettings(s *Server) []setting {
 			usage: "extra host names that the HTTP API accepts without TLS; localhost, IP addresses and its own name always work"},
 		{key: "server.console-break", value: boolean(&s.Break), def: "false",
 			usage: "allow breaking locks from the console without logging in"},
+		{key: "server.jwt-issuers", value: list(&s.Issuers, checkIssuer),
+			usage: `issuers whose JWTs log users in: "kubernetes" or "URL prefix=PREFIX/", optionally with audience=NAME and cacert=FILE`},
 		{key: "server.heartbeat", value: positive(&s.Heartbeat), def: durationText(cluster.DefaultHeartbeat),
 			usage: "interval between the leader's heartbeats"},
 		{key: "server.election", value: positive(&s.Election), def: durationText(cluster.DefaultElection),
@@ -135,7 +139,7 @@ func tokenSettings(t *cluster.Tokens) []setting {
 // tlsSettings returns the TLS settings of one side of a member. Their flags begin with
 // the name of the side, to distinguish them from those of a client.
 func tlsSettings(side string, t *cluster.TLS) []setting {
-	certAuth := "require a client certificate, and use its common name as the user (on by default with --tls-dir)"
+	certAuth := "require a client certificate, and use its common name as the user (default with --tls-dir, unless there are issuers)"
 	if side == "peer" {
 		certAuth = "require a certificate from peers; always on with --peer-cert"
 	}

@@ -10,12 +10,12 @@ import (
 
 // withTLSDir fills in c's unset files from TLSDir.
 func (c Client) withTLSDir() (Client, error) {
-	given := certs.Login{Files: certs.Files{CA: c.CACert, Cert: c.Cert, Key: c.Key}, User: c.User, Password: c.Password}
+	given := certs.Login{Files: certs.Files{CA: c.CACert, Cert: c.Cert, Key: c.Key}, User: c.User, Password: c.Password, JWTFile: c.JWTFile}
 	login, err := given.WithDir(c.TLSDir)
 	if err != nil {
 		return c, fmt.Errorf("--tls-dir: %w", err)
 	}
-	if c.TLSDir != "" && c.Cert == "" && login.User != "" && login.Password == "" {
+	if c.TLSDir != "" && c.Cert == "" && login.User != "" && login.Password == "" && c.JWTFile == "" {
 		return c, fmt.Errorf("user %q: no password, and no certificate (%[1]s.pem and %[1]s.key) in %s; "+
 			`create one with "fencelock cert create --client %[1]s", or set %[3]sCLIENT_PASSWORD`, c.User, c.TLSDir, prefix)
 	}
@@ -33,7 +33,7 @@ func (s Server) withTLSDir(cfg cluster.Config) (cluster.Config, error) {
 	if err != nil {
 		return cfg, fmt.Errorf("--tls-dir: %w", err)
 	}
-	cfg.ClientTLS = orFiles(s.ClientTLS, files.Client, !s.certAuthOff)
+	cfg.ClientTLS = orFiles(s.ClientTLS, files.Client, s.ClientTLS.ClientCertAuth || !s.certAuthOff && len(s.Issuers) == 0)
 	cfg.PeerTLS = orFiles(s.PeerTLS, files.Peer, true)
 	s.Tokens.KeyFile = cmp.Or(s.Tokens.KeyFile, files.JWTKey)
 	cfg.Tokens = s.tokens()

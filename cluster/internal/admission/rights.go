@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -28,6 +29,8 @@ type identity struct {
 
 	stamp   string // of the user's account when it was identified
 	byToken bool   // and not by a certificate
+
+	ends time.Time // of a login by JWT; zero for others, whose streams outlast their tokens
 }
 
 // name returns the user's name, or "" if the cluster has no users.
@@ -102,6 +105,9 @@ func trustConnection(ctx context.Context, who identity) {
 func (c *controller) checkRights(ctx context.Context, method string, req any) (identity, error) {
 	store := c.Server().AuthStore()
 	if !store.IsAuthEnabled() {
+		if c.NeedsProof && store.AuthInfoFromTLS(ctx) == nil {
+			return identity{}, auth.ErrUserEmpty
+		}
 		return identity{root: true}, nil
 	}
 	who, err := c.identify(ctx)

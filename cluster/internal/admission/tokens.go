@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -42,7 +43,7 @@ import (
 // name in place of the token, and checks the rights that the user has at that moment.
 
 // errLoginEnded ends a stream. For this code, etcd's client opens another one with its current credentials.
-var errLoginEnded = status.Error(codes.Unavailable, "the user, its password or its rights have changed: open another stream")
+var errLoginEnded = status.Error(codes.Unavailable, "the login has ended, or the user's rights have changed: open another stream")
 
 // account is a user as this member has stored it.
 type account struct {
@@ -142,6 +143,9 @@ func (c *controller) identify(ctx context.Context) (identity, error) {
 		}
 		who.user = &auth.AuthInfo{Username: login.User, Revision: server.AuthStore().Revision()}
 		proof = login.Stamp
+		if login.ByJWT {
+			who.ends = login.ExpiresAt.Time
+		}
 	case issuedAfter(token, server.AppliedIndex()):
 		return identity{}, auth.ErrInvalidAuthToken
 	default:
@@ -204,11 +208,14 @@ func loginToken(ctx context.Context) string {
 }
 
 // whileLoggedIn serves a stream, which passes no message after its user's password has been changed, or the
-// user deleted, or has lost the right to it. The expiry of a token does not end it.
+// user deleted, or has lost the right to it. The expiry of a token ends it only after a login by JWT.
 func (c *controller) whileLoggedIn(who identity, info *grpc.StreamServerInfo, ss grpc.ServerStream,
 	serve func(grpc.ServerStream) error) error {
 	ctx, end := context.WithCancelCause(who.remember(who.forEtcd(ss.Context())))
 	defer end(nil)
+	if !who.ends.IsZero() {
+		defer time.AfterFunc(time.Until(who.ends), func() { end(errLoginEnded) }).Stop()
+	}
 	err := serve(&loginStream{ServerStream: ss, ctx: ctx, end: end, controller: c, who: who, info: info})
 	if errors.Is(context.Cause(ctx), errLoginEnded) {
 		return errLoginEnded
@@ -258,7 +265,8 @@ func (s *loginStream) SendMsg(msg any) error {
 func (s *loginStream) check(msg any) error {
 	c, who := s.controller, s.who
 	unchanged := who.user != nil && who.user.Revision == c.Server().AuthStore().Revision()
-	if (who.user == nil || c.account(who.name()).stamp == who.stamp) && (unchanged || s.permitted(msg)) {
+	expired := !who.ends.IsZero() && !time.Now().Before(who.ends) // the timer ignores a clock that is set forward
+	if !expired && (who.user == nil || c.account(who.name()).stamp == who.stamp) && (unchanged || s.permitted(msg)) {
 		return nil
 	}
 	s.end(errLoginEnded)

@@ -8,6 +8,7 @@
 //	origin.json    its birth ID and token floor, written before the first start
 //	decision.json  what the members of a new cluster have agreed on
 //	join.json      present if the member was added to a running cluster
+//	issuer-*.json  the last known keys of an issuer of JWTs, see package issuers
 //	ran            present once etcd's log has existed; if the log is missing then, data was lost
 package datadir
 

@@ -98,7 +98,7 @@ type API struct {
 
 // New returns an API in front of a cluster. The caller must close it.
 func New(cfg Config) (*API, error) {
-	if cfg.Client.Username != "" {
+	if cfg.Client.Username != "" || cfg.Client.JWTFile != "" {
 		return nil, errors.New("the API has no user of its own: each caller logs in as itself")
 	}
 	c, err := client.New(cfg.Client)

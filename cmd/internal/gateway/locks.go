@@ -10,10 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -174,17 +173,21 @@ func (a *API) acquire(ctx context.Context, in *acquireInput) (*holdOutput, error
 	if err != nil && ctx.Err() != nil && in.Session != "" { // whether or not it has a claim, a retry continues
 		return nil, stopping()
 	}
-	if left, ok := errors.AsType[*remote.LeftBehindError](err); ok && passwordEnded(ctx) {
-		return nil, a.abandonClaim(left.Hold.ID)
+	if left, ok := errors.AsType[*remote.LeftBehindError](err); ok {
+		if refusal := loginEnded(ctx); refusal != nil {
+			return nil, a.abandonClaim(left.Hold.ID, refusal)
+		}
 	}
 	return granted(held, err)
 }
 
-// abandonClaim returns the response to a waiter whose password has ended. In the process of a member, it
+// abandonClaim returns the response to a waiter whose password or JWT has ended. In the process of a member, it
 // withdraws the claim with the member's rights.
-func (a *API) abandonClaim(claim remote.ID) *problem {
-	p := problemOf(rpctypes.ErrAuthFailed)
-	p.Detail = "the password was changed, or the user deleted, while the request waited: send the new password"
+func (a *API) abandonClaim(claim remote.ID, refusal error) *problem {
+	p := problemOf(refusal)
+	if _, ok := errors.AsType[*conn.JWTError](refusal); !ok {
+		p.Detail = "the password was changed, or the user deleted, while the request waited: send the new password"
+	}
 	if a.asMember != nil {
 		err := remote.Release(a.asMember(context.Background()), a.core, claim)
 		if err == nil || errors.Is(err, client.ErrNotHeld) {

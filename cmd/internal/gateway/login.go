@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"crypto/hmac"
 	"crypto/rand"
@@ -9,6 +10,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -38,6 +40,8 @@ const (
 // logins exchanges the names and passwords of callers for etcd's auth tokens, so that etcd itself
 // checks their permissions. A login needs a quorum, and may cost a bcrypt, so tokens are cached under a
 // keyed hash of name and password, and concurrent requests share one login.
+//
+// A platform's JWT is a password without a name. Its token expires no later than it does, and is cached for half of that time.
 //
 // Wrong passwords are not counted here. The members limit what they cost, by the address that
 // they come from.
@@ -126,6 +130,7 @@ func (l *logins) lookup(ctx context.Context, id, address, user, password string)
 		ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, cached.token)
 	}
 	resp, err := l.etcd.Authenticate(ctx, user, password)
+	err = conn.LoginError(err)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -187,7 +192,7 @@ func callerOf(ctx context.Context) caller {
 func (a *API) authenticate(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		who := caller{address: r.RemoteAddr}
-		if user, password, ok := r.BasicAuth(); ok && !isAsset(r) {
+		if user, password, ok := credentialsOf(r); ok && !isAsset(r) {
 			logIn := a.logins.token
 			if isPage(r) && r.Method == http.MethodGet {
 				logIn = a.logins.viewerToken
@@ -199,10 +204,14 @@ func (a *API) authenticate(next http.Handler) http.Handler {
 				a.refuseLogin(w, r, err)
 				return
 			}
-			who = caller{user: user, token: token, password: true, address: r.RemoteAddr}
+			who = caller{user: cmp.Or(user, conn.TokenUser(token)), token: token, password: true, address: r.RemoteAddr}
 			if token != "" {
-				ctx, stop := a.logins.keepLoggedIn(r.Context(), who, password)
+				ctx, stop := a.logins.keepLoggedIn(r.Context(), who, user, password)
 				defer stop()
+				if isPage(r) && conn.IsLoginByJWT(token) { // without a quorum, an open page would outlast the JWT
+					ctx, stop = context.WithTimeout(ctx, conn.TokenLifetime(password))
+					defer stop()
+				}
 				next.ServeHTTP(w, r.WithContext(ctx))
 				return
 			}
@@ -217,21 +226,35 @@ func (a *API) authenticate(next http.Handler) http.Handler {
 	})
 }
 
+// credentialsOf returns the name and password of a request. A bearer's JWT is a password without a name.
+func credentialsOf(r *http.Request) (user, password string, ok bool) {
+	if !isBearer(r) {
+		return r.BasicAuth()
+	}
+	_, jwt, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	return "", strings.TrimSpace(jwt), true
+}
+
+func isBearer(r *http.Request) bool {
+	scheme, _, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	return strings.EqualFold(scheme, "Bearer")
+}
+
 // loggedIn is the context of a request with a password. A waiter or a stream may outlast a JWT, so
 // the token in it is replaced before it expires.
 type loggedIn struct {
 	context.Context // the request's
 	logins          *logins
-	password        string
+	user, password  string                          // as they were sent
 	current         atomic.Pointer[context.Context] // from withCaller
 }
 
 type loggedInKey struct{}
 
 // keepLoggedIn is like withCaller, but logs the caller in again whenever half of its token's time has passed, until stop is called.
-func (l *logins) keepLoggedIn(ctx context.Context, who caller, password string) (_ context.Context, stop func()) {
+func (l *logins) keepLoggedIn(ctx context.Context, who caller, user, password string) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
-	c := &loggedIn{Context: ctx, logins: l, password: password}
+	c := &loggedIn{Context: ctx, logins: l, user: user, password: password}
 	first := withCaller(ctx, who)
 	c.current.Store(&first)
 	go c.renewInTime() // not waited for: it may be sharing the login of another request
@@ -260,7 +283,7 @@ func (c *loggedIn) renew() (err error) {
 	ctx, cancel := context.WithTimeout(c.Context, loginTimeout)
 	defer cancel()
 	who := callerOf(c)
-	if who.token, err = c.logins.token(ctx, who.address, who.user, c.password); err != nil {
+	if who.token, err = c.logins.token(ctx, who.address, c.user, c.password); err != nil {
 		return err
 	}
 	renewed := withCaller(c.Context, who)
@@ -268,14 +291,17 @@ func (c *loggedIn) renew() (err error) {
 	return nil
 }
 
-// passwordEnded reports whether the password with which a request came is wrong by now.
-func passwordEnded(ctx context.Context) bool {
+// loginEnded returns the refusal of the password or JWT with which a request came, or nil unless that is refused by now.
+func loginEnded(ctx context.Context) error {
 	c, ok := ctx.Value(loggedInKey{}).(*loggedIn)
 	if !ok {
-		return false
+		return nil
 	}
-	c.logins.expire(callerOf(c).user, c.password)
-	return errors.Is(c.renew(), rpctypes.ErrAuthFailed)
+	c.logins.expire(c.user, c.password)
+	if err := c.renew(); errors.Is(err, rpctypes.ErrAuthFailed) {
+		return err
+	}
+	return nil
 }
 
 // refuseLogin responds to a request whose login has failed: with a page, if it asks for one.
@@ -283,6 +309,8 @@ func (a *API) refuseLogin(w http.ResponseWriter, r *http.Request, err error) {
 	switch {
 	case withoutPassword(err):
 		err = rpctypes.ErrAuthFailed
+	case errors.Is(err, context.DeadlineExceeded) && isBearer(r):
+		err = unavailable("the login timed out: the cluster has no quorum, or the member cannot fetch the key of this JWT. " + retryAdvice)
 	case errors.Is(err, context.DeadlineExceeded):
 		err = unavailable("the login timed out: the cluster has no quorum, or many other logins are waiting. " + retryAdvice)
 	}

@@ -141,7 +141,7 @@ func TestRequestOutlastsItsToken(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		ctx, stop := l.keepLoggedIn(t.Context(), caller{user: "ann", token: token}, "secret")
+		ctx, stop := l.keepLoggedIn(t.Context(), caller{user: "ann", token: token}, "ann", "secret")
 		defer stop()
 		for second := range 60 {
 			sent, _ := metadata.FromOutgoingContext(ctx)

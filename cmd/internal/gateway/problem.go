@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/httpfence"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/job"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -84,8 +85,8 @@ func (a *API) problemFor(ctx context.Context, err error) *problem {
 	if who := callerOf(ctx); auth.NeedsLogin(err) && who.password {
 		a.logins.forget(who.token)
 		if !errors.Is(err, fencing.ErrUncertain) {
-			if passwordEnded(ctx) {
-				return problemOf(rpctypes.ErrAuthFailed)
+			if refusal := loginEnded(ctx); refusal != nil {
+				return problemOf(refusal)
 			}
 			return unavailable("the cached login is no longer valid. Retry the request")
 		}
@@ -150,8 +151,10 @@ func problemOf(err error) *problem {
 		return newProblem(http.StatusRequestEntityTooLarge, "too-large",
 			"the request or its response is too large: use a longer prefix to read fewer records")
 	case auth.NeedsLogin(err):
-		detail := "this cluster has users: send a user name and password (Basic authentication)"
-		if errors.Is(err, rpctypes.ErrAuthFailed) {
+		detail := "this cluster has users: send a user name and password (Basic authentication), or a JWT (Bearer)"
+		if refusal, ok := errors.AsType[*conn.JWTError](err); ok {
+			detail = refusal.Error()
+		} else if errors.Is(err, rpctypes.ErrAuthFailed) {
 			detail = "wrong user name or password"
 		}
 		p := newProblem(http.StatusUnauthorized, "login", detail)

@@ -13,9 +13,11 @@
 package conn
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
+	"io/fs"
 	"math/rand/v2"
 	"runtime"
 	"strings"
@@ -39,6 +41,7 @@ type Config struct {
 	TLS                *tls.Config
 	TLSFiles           TLSFiles
 	Username, Password string
+	JWTFile            string
 	Timeout            time.Duration    // of a request
 	Etcd               *clientv3.Client // an existing client, which uses the members round-robin
 
@@ -53,6 +56,7 @@ type Conn struct {
 	Etcd *clientv3.Client
 
 	config      Config
+	jwt         *jwtFile                     // nil without Config.JWTFile
 	gosched     func()                       // runtime.Gosched, except in tests
 	clusters    atomic.Pointer[clusterCheck] // nil while Dial logs in
 	cluster     atomic.Uint64                // see NoteCluster; 0 at first
@@ -84,11 +88,17 @@ func Dial(cfg Config) (*Conn, error) {
 	c.writes[NewWork], c.writes[Urgent] = semaphore.NewWeighted(maxWrites), semaphore.NewWeighted(maxWrites)
 	c.generation.Store(rand.Int64N(256)) // clients spread over the members
 	if c.Etcd == nil {
+		if cfg.JWTFile != "" {
+			c.jwt = &jwtFile{path: cfg.JWTFile}
+		}
 		settings, err := c.etcdConfig()
 		if err != nil {
 			return nil, err
 		}
 		if c.Etcd, err = clientv3.New(settings); err != nil {
+			if c.jwt != nil && ranOut(err) {
+				err = cmp.Or(c.jwt.lastObstacle(), err)
+			}
 			return nil, c.ReadError(context.Background(), "connect to "+c.endpoints(), err)
 		}
 	}
@@ -116,8 +126,16 @@ func (c *Conn) etcdConfig() (clientv3.Config, error) {
 		DialOptions:          c.dialOptions(),
 		Logger:               zap.NewNop(), // everything that matters is returned as an error
 	}
-	if cfg.Username != "" {
-		settings.DialOptions = append(settings.DialOptions, newLogins(len(cfg.Endpoints)).options()...)
+	if c.jwt != nil {
+		if _, err := c.jwt.read(); errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) { // most likely a wrong setting
+			return clientv3.Config{}, err
+		}
+		settings.Username, settings.Password = jwtPlaceholder, jwtPlaceholder
+	}
+	if settings.Username != "" {
+		logins := newLogins(len(cfg.Endpoints))
+		logins.jwt = c.jwt
+		settings.DialOptions = append(settings.DialOptions, logins.options()...)
 	}
 	if cfg.TLSFiles != (TLSFiles{}) {
 		creds, err := cfg.TLSFiles.credentials()

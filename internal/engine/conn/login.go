@@ -27,6 +27,7 @@ const loginTime = 30 * time.Second
 // sent to each member. With a single login for all members, one hung member would block the others.
 type logins struct {
 	slots []chan struct{} // one for each endpoint; full while a login is under way there
+	jwt   *jwtFile        // nil if the client logs in with a password
 
 	mu     sync.Mutex
 	last   *pb.AuthenticateResponse // nil: no valid one
@@ -74,7 +75,13 @@ func (l *logins) unary(ctx context.Context, method string, req, reply any, conn 
 		return nil
 	}
 	sent := time.Now()
-	err := invoke(ctx, method, req, reply, conn, opts...)
+	send := func(login *pb.AuthenticateRequest) error { return invoke(ctx, method, login, reply, conn, opts...) }
+	var err error
+	if l.jwt != nil && login.Name == jwtPlaceholder && login.Password == jwtPlaceholder {
+		err = l.jwt.logIn(send)
+	} else {
+		err = send(login)
+	}
 	if err == nil {
 		l.remember(login, answer, sent)
 	}

@@ -44,16 +44,17 @@ func FindMember(dir, host string) (MemberFiles, error) {
 type Login struct {
 	Files
 	User, Password string
+	JWTFile        string
 }
 
 // WithDir fills in l's unset files from dir. An empty dir changes nothing. A User without a
-// password only chooses the certificate, and is cleared.
+// password only chooses the certificate, and is cleared. A login by JWT gets no certificate.
 func (l Login) WithDir(dir string) (Login, error) {
 	if dir == "" {
 		return l, nil
 	}
 	l.CA = cmp.Or(l.CA, filepath.Join(dir, "ca.pem"))
-	if l.Cert != "" || l.Key != "" {
+	if l.Cert != "" || l.Key != "" || l.JWTFile != "" {
 		return l, nil
 	}
 	files, name, err := FindClient(dir, l.User)

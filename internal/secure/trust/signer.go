@@ -16,8 +16,9 @@ const maxVerified = 20_000
 // asks the leader to promote a learner, etcd on the leader verifies the token itself.
 type Login struct {
 	User     string `json:"username"`
-	Revision uint64 `json:"revision"` // of users and roles
-	Stamp    string `json:"stamp"`    // changes with the user's password
+	Revision uint64 `json:"revision"`         // of users and roles
+	Stamp    string `json:"stamp"`            // changes with the user's password
+	ByJWT    bool   `json:"by_jwt,omitempty"` // it was exchanged for a platform's JWT, so its streams end with it
 	jwt.RegisteredClaims
 }
 
@@ -45,9 +46,11 @@ func (t Tokens) Signer() (*Signer, error) {
 	return &Signer{key: key, method: jwt.GetSigningMethod(method), ttl: t.TTL, verified: lru.New(maxVerified)}, nil
 }
 
-// Sign returns a token that is valid for the TTL.
+// Sign returns a token that is valid for the TTL, or until the login's own expiry if that is sooner.
 func (s *Signer) Sign(login Login) (string, error) {
-	login.ExpiresAt = jwt.NewNumericDate(time.Now().Add(s.ttl))
+	if limit := time.Now().Add(s.ttl); login.ExpiresAt == nil || login.ExpiresAt.After(limit) {
+		login.ExpiresAt = jwt.NewNumericDate(limit)
+	}
 	return jwt.NewWithClaims(s.method, login).SignedString(s.key)
 }
 

@@ -18,9 +18,10 @@ import (
 
 // Files names the PEM files of one port; see cluster.TLS.
 type Files struct {
-	CertFile, KeyFile string
-	CAFile            string
-	ClientCertAuth    bool
+	CertFile, KeyFile  string
+	CAFile             string
+	ClientCertAuth     bool
+	ClientCertOptional bool
 }
 
 // Load reads the files once, so that a member with invalid files fails at startup instead of
@@ -54,6 +55,8 @@ func (t Files) serverConfig(protocols ...string) (*tls.Config, error) {
 	}
 	if t.ClientCertAuth {
 		cfg.ClientAuth = tls.RequireAndVerifyClientCert
+	} else if t.ClientCertOptional {
+		cfg.ClientAuth = tls.VerifyClientCertIfGiven
 	}
 	return cfg, nil
 }

@@ -26,3 +26,9 @@ const (
 // NotAdmitted is the error text with which a member refuses a request that had no effect, and may succeed elsewhere
 // or later. For exactly this text, etcd's client retries even a write on another member (isSafeRetryMutableRPC).
 const NotAdmitted = "there is no connection available"
+
+// These begin the message of a login by JWT that has failed. The reason follows.
+const (
+	JWTRefused    = "the JWT was refused: "           // every member would refuse it
+	JWTUnverified = "the JWT cannot be checked now: " // it may work on another member, or later
+)

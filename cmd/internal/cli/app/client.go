@@ -37,7 +37,7 @@ func (a *App) WithClient(cmd *cobra.Command, f func(*Client, config.Config) erro
 // Connect is like NewClient, but returns when ctx ends: a login may take up to
 // RequestTimeout.
 func (a *App) Connect(ctx context.Context, cfg config.Config) (*Client, error) {
-	if cfg.Client.User == "" {
+	if cfg.Client.User == "" && cfg.Client.JWTFile == "" {
 		return a.NewClient(cfg)
 	}
 	c, err := RunCancelable(ctx, func() (*Client, error) { return a.NewClient(cfg) })

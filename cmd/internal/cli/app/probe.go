@@ -63,7 +63,7 @@ func (a *App) ReportRefused(ctx context.Context) (stop func()) {
 
 // probe returns the states of the endpoints, or nil if the settings are invalid.
 func (a *App) probe(ctx context.Context, cfg config.Client) []admin.State {
-	cfg.User, cfg.Password = "", "" // a login needs a majority
+	cfg.User, cfg.Password, cfg.JWTFile = "", "", "" // a login needs a majority
 	c, err := a.NewClient(config.Config{Client: cfg})
 	if err != nil {
 		return nil

@@ -128,10 +128,10 @@ Environment:
   FENCELOCK_TOKEN        its fencing token, which is higher than any earlier holder's
   FENCELOCK_SEQUENCER    NAME#TOKEN, for "fencelock kv" and other fences
 
-The endpoints, namespace and TLS files are passed on too, so that fencelock commands inside
-COMMAND reach the same cluster. They are passed as FENCELOCK_CLIENT_ENDPOINTS and related
-variables, or as FENCELOCK_CONFIG if they come from a file. A password is never added to
-the environment. --user is passed on if FENCELOCK_CLIENT_PASSWORD is already set.
+The endpoints, namespace, TLS files and --jwt-file are passed on too, so that fencelock
+commands inside COMMAND reach the same cluster. They are passed as FENCELOCK_CLIENT_ENDPOINTS
+and related variables, or as FENCELOCK_CONFIG if they come from a file. A password is never
+added to the environment. --user is passed on if FENCELOCK_CLIENT_PASSWORD is already set.
 
 Waiting:
 

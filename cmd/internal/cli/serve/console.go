@@ -52,8 +52,8 @@ own console.`,
 			if err != nil {
 				return &app.UsageError{Err: err}
 			}
-			if settings.Username != "" {
-				return app.Usagef(cmd, "omit --user: the page asks you to log in")
+			if settings.Username != "" || settings.JWTFile != "" {
+				return app.Usagef(cmd, "omit --user and --jwt-file: the page asks you to log in")
 			}
 			api := gateway.Config{Client: settings, ConsoleOnly: true}
 			limit := connlimit.New(connlimit.ForClients()).Limit

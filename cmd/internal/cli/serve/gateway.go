@@ -44,8 +44,8 @@ TLS, pass --client-cert and --client-key.`,
 			if err != nil {
 				return &app.UsageError{Err: err}
 			}
-			if settings.Username != "" {
-				return app.Usagef(cmd, "the gateway has no user of its own: omit --user; callers log in as themselves")
+			if settings.Username != "" || settings.JWTFile != "" {
+				return app.Usagef(cmd, "the gateway has no user of its own: omit --user and --jwt-file; callers log in as themselves")
 			}
 			files := trust.Files(cfg.Server.ClientTLS) // not those of --tls-dir
 			if err := files.Check("client"); err != nil {

@@ -202,6 +202,7 @@ func newStarter(cfg config.Config, restart bool) (starter, error) {
 func joinVia(cfg config.Config) (cluster.Via, error) {
 	asClient := cfg.Client
 	asClient.Endpoints = cfg.Server.Join
+	asClient.JWTFile = "" // a member joins with a certificate or a password
 	settings, err := asClient.Config()
 	if err != nil {
 		return cluster.Via{}, err

@@ -145,7 +145,7 @@ func (c *Console) render(v *viewer, page pageFunc, name string) (html []byte, ne
 }
 
 func newFrame(r *http.Request, s *snapshot) frame {
-	user, _, _ := r.BasicAuth()
+	user := auth.User(r)
 	f := frame{
 		User:  user,
 		Host:  r.Host,

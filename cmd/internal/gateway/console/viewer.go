@@ -46,7 +46,7 @@ func (c *Console) readablePrefixes(r *http.Request) ([]string, error) {
 	if err := c.checkRead(brief, all); err == nil || auth.NeedsLogin(err) {
 		return all, err
 	}
-	user, _, _ := r.BasicAuth()
+	user := auth.User(r)
 	if user == "" {
 		user = r.TLS.PeerCertificates[0].Subject.CommonName
 	}

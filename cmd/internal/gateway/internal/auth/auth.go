@@ -5,10 +5,12 @@ package auth
 import (
 	"context"
 	"errors"
+	"net/http"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -16,6 +18,18 @@ import (
 func LoggedIn(ctx context.Context) bool {
 	md, _ := metadata.FromOutgoingContext(ctx)
 	return len(md.Get(rpctypes.TokenFieldNameGRPC)) > 0 || ByCertificate(ctx)
+}
+
+// User returns the name under which a request has logged in with a password or a JWT, or "".
+func User(r *http.Request) string {
+	if user, _, _ := r.BasicAuth(); user != "" {
+		return user
+	}
+	md, _ := metadata.FromOutgoingContext(r.Context())
+	if tokens := md.Get(rpctypes.TokenFieldNameGRPC); len(tokens) > 0 {
+		return conn.TokenUser(tokens[0])
+	}
+	return ""
 }
 
 // ByCertificate reports whether the credentials in ctx come from hooks.Member.OnBehalf. They

@@ -1,0 +1,68 @@
+package admission
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/golang-jwt/jwt/v5"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
+	"golang.org/x/time/rate"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/cluster/internal/issuers"
+	"github.com/fencelock/fencelock/internal/secure/trust"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// A login without a name has a platform's JWT in place of the password. So may one with a name, for clients that insist on it.
+// Checking a JWT costs about as much as checking the token of any request, so it takes no turn among the passwords, and
+// nothing is remembered about it.
+
+// exchangeJWT returns a token for the user that the JWT of a login stands for. The token expires no later than the JWT.
+func (c *controller) exchangeJWT(ctx context.Context, r *pb.AuthenticateRequest) (string, error) {
+	proven, refusal := c.Issuers.Verify(ctx, r.Password)
+	if refusal != nil {
+		return "", c.refuseJWT(ctx, refusal)
+	}
+	user := c.account(proven.User)
+	switch {
+	case r.Name != "" && r.Name != user.name:
+		return "", c.refuseJWT(ctx, issuers.Refuse("it stands for the user %.300q, and not for the one that was given", user.name))
+	case user.stamp == "":
+		const format = `there is no user %.300q; an administrator can add it with "fencelock auth grant USER --prefix PREFIX/ --no-password"`
+		return "", c.refuseJWT(ctx, issuers.Refuse(format, user.name))
+	}
+	login := trust.Login{User: user.name, Revision: user.revision, Stamp: user.stamp, ByJWT: true}
+	login.ExpiresAt = jwt.NewNumericDate(proven.Expires)
+	return c.Signer.Sign(login)
+}
+
+// refuseJWT logs a refusal, and returns the error for the caller.
+func (c *controller) refuseJWT(ctx context.Context, refusal *issuers.Refusal) error {
+	if c.refusals.allow(refusal.Kind) {
+		c.Log.Warn("refused a JWT", zap.String("reason", refusal.Reason), zap.String("from", originOf(ctx).caller))
+	}
+	if refusal.Temporary {
+		return status.Error(codes.Unavailable, keys.JWTUnverified+refusal.Reason)
+	}
+	return status.Error(codes.InvalidArgument, keys.JWTRefused+refusal.Reason)
+}
+
+// The log gets a burst of refusals of each kind, and then one in each interval.
+const (
+	refusalBurst    = 5
+	refusalInterval = 10 * time.Second
+)
+
+// refusalLimits limits each kind of refusal separately, so that a stranger's forgeries do not hide a workload's wrong audience.
+type refusalLimits struct {
+	byKind sync.Map // of *rate.Limiter
+}
+
+func (l *refusalLimits) allow(kind string) bool {
+	limiter, _ := l.byKind.LoadOrStore(kind, rate.NewLimiter(rate.Every(refusalInterval), refusalBurst))
+	return limiter.(*rate.Limiter).Allow()
+}

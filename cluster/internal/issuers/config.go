@@ -1,0 +1,91 @@
+package issuers
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"net/url"
+	"os"
+	"regexp"
+	"strings"
+)
+
+// Kubernetes, in place of a URL, stands for the cluster that the member's pod runs in.
+const Kubernetes = "kubernetes"
+
+// serviceAccount is the directory in which every pod finds its own credentials.
+const serviceAccount = "/var/run/secrets/kubernetes.io/serviceaccount/"
+
+// Issuer is cluster.Issuer.
+type Issuer struct {
+	URL      string
+	Prefix   string
+	Audience string
+	CAFile   string
+	JWTFile  string
+}
+
+func (i Issuer) withDefaults() Issuer {
+	i.Audience = cmp.Or(i.Audience, "fencelock")
+	if i.URL == Kubernetes {
+		i.Prefix = cmp.Or(i.Prefix, "k8s/")
+		i.CAFile = cmp.Or(i.CAFile, serviceAccount+"ca.crt")
+		i.JWTFile = cmp.Or(i.JWTFile, serviceAccount+"token")
+	}
+	return i
+}
+
+// validPrefix ends with a slash, so no subject can complete it to root, or to a name with another prefix.
+var validPrefix = regexp.MustCompile(`^([\w.@-]+/)+$`)
+
+// Check returns an error if an issuer is invalid, or if two could name the same user. It reads no files.
+func Check(list []Issuer) error {
+	for n, issuer := range list {
+		issuer = issuer.withDefaults()
+		if issuer.URL != Kubernetes && !isHTTPS(issuer.URL) {
+			return fmt.Errorf("issuer %q: want %q, or an https URL without a password", issuer.URL, Kubernetes)
+		}
+		if !validPrefix.MatchString(issuer.Prefix) {
+			return fmt.Errorf("issuer %s: prefix %q: want a name that ends with a slash, such as prefix=ci/", issuer.URL, issuer.Prefix)
+		}
+		for _, other := range list[:n] {
+			other = other.withDefaults()
+			if other.URL == issuer.URL {
+				return fmt.Errorf("issuer %s is given twice", issuer.URL)
+			}
+			if strings.HasPrefix(issuer.Prefix, other.Prefix) || strings.HasPrefix(other.Prefix, issuer.Prefix) {
+				return fmt.Errorf("issuers %s and %s: the prefixes %s and %s overlap, so one could log in as the other's users",
+					other.URL, issuer.URL, other.Prefix, issuer.Prefix)
+			}
+		}
+	}
+	return nil
+}
+
+func isHTTPS(address string) bool {
+	u, err := url.Parse(address)
+	return err == nil && u.Scheme == "https" && u.Host != "" && u.User == nil
+}
+
+// baseURL returns the URL below which the issuer serves its discovery document.
+func (i Issuer) baseURL() (string, error) {
+	if i.URL != Kubernetes {
+		return strings.TrimSuffix(i.URL, "/"), nil
+	}
+	host := os.Getenv("KUBERNETES_SERVICE_HOST")
+	if host == "" {
+		return "", fmt.Errorf("issuer %s: KUBERNETES_SERVICE_HOST is not set; outside a pod, give the issuer's URL instead", Kubernetes)
+	}
+	return "https://" + net.JoinHostPort(host, cmp.Or(os.Getenv("KUBERNETES_SERVICE_PORT"), "443")), nil
+}
+
+var serviceAccountSubject = regexp.MustCompile(`^system:serviceaccount:([\w.-]+):([\w.-]+)$`)
+
+// userOf returns the user that a subject stands for. No two subjects have the same user: after the prefix, only
+// the name of a service account has a slash, and the escaping of the others can be undone.
+func (i Issuer) userOf(subject string) string {
+	if parts := serviceAccountSubject.FindStringSubmatch(subject); parts != nil {
+		return i.Prefix + parts[1] + "/" + parts[2]
+	}
+	return i.Prefix + strings.ReplaceAll(url.QueryEscape(subject), "%40", "@")
+}

@@ -1,0 +1,264 @@
+package issuers
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/cluster/internal/disk"
+	"github.com/fencelock/fencelock/internal/secure/certs"
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+const (
+	refreshInterval = 5 * time.Minute  // between fetches that nobody has asked for; a withdrawn key works for this long
+	retryInterval   = 10 * time.Second // takes its place after a failure
+	fetchPause      = time.Second      // between any two fetches
+	fetchTimeout    = 10 * time.Second
+	maxWait         = 2 * time.Second // of a login for a fetch; well below a client's request timeout
+	maxDocument     = 1 << 20         // bytes
+)
+
+// source keeps the keys of one issuer.
+type source struct {
+	Issuer
+	base   string // the URL below which it serves its discovery document
+	file   string // has a copy of known
+	log    *zap.Logger
+	known  atomic.Pointer[published] // never nil; replaced only by an answer with usable keys
+	wanted chan struct{}             // has an element if a login waits for next
+
+	mu           sync.Mutex
+	latest, next *fetch // the latest may be under way, and the next has not begun
+}
+
+// fetch is one attempt to get an issuer's keys.
+type fetch struct {
+	done   chan struct{}
+	failed bool // set before done is closed
+}
+
+func newFetch() *fetch { return &fetch{done: make(chan struct{})} }
+
+func newSource(issuer Issuer, log *zap.Logger) (*source, error) {
+	base, err := issuer.baseURL()
+	if err != nil {
+		return nil, err
+	}
+	if _, err := issuer.httpClient(); err != nil {
+		return nil, fmt.Errorf("issuer %s: %w", issuer.URL, err)
+	}
+	first := newFetch()
+	s := &source{
+		Issuer: issuer,
+		base:   base,
+		log:    log.With(zap.String("issuer", issuer.URL)),
+		wanted: make(chan struct{}, 1),
+		latest: first,
+		next:   first,
+	}
+	s.known.Store(&published{})
+	return s, nil
+}
+
+// load reads the stored keys. Without them, the member only has to wait for the issuer.
+func (s *source) load(dir string) {
+	name := sha256.Sum256([]byte(s.URL))
+	s.file = filepath.Join(dir, fmt.Sprintf("issuer-%x.json", name[:8]))
+	var stored published
+	text, err := os.ReadFile(s.file)
+	if err == nil {
+		err = json.Unmarshal(text, &stored)
+	}
+	if err == nil {
+		s.known.Store(&stored)
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		s.log.Warn("cannot read the stored keys of an issuer", zap.Error(err))
+	}
+}
+
+// await returns nil once enough reports true, or a fetch that began after the call has succeeded.
+func (s *source) await(ctx context.Context, enough func(*published) bool) *Refusal {
+	if enough(s.known.Load()) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, maxWait)
+	defer cancel()
+	s.mu.Lock()
+	latest, next := s.latest, s.next
+	select {
+	case s.wanted <- struct{}{}:
+	default: // another login has asked already
+	}
+	s.mu.Unlock()
+
+	for _, f := range []*fetch{latest, next} {
+		select {
+		case <-f.done:
+			if enough(s.known.Load()) || f == next && !f.failed {
+				return nil
+			}
+		case <-ctx.Done():
+		}
+	}
+	refusal := Refuse("this member lacks its key, and cannot fetch the keys of issuer %s; see the member's log", s.URL)
+	refusal.Temporary = true
+	return refusal
+}
+
+// run fetches the keys at once, then regularly, and whenever a login asks for it.
+func (s *source) run(ctx context.Context) {
+	var saved *published // by this run
+	var warned time.Time
+	for {
+		f := s.begin()
+		got, err := s.download(ctx)
+		if err == nil {
+			s.known.Store(got)
+		}
+		f.failed = err != nil
+		close(f.done)
+
+		interval := refreshInterval
+		switch {
+		case ctx.Err() != nil:
+			return
+		case err != nil:
+			interval = retryInterval
+			if time.Since(warned) > time.Minute {
+				warned = time.Now()
+				s.log.Warn("cannot fetch the keys of an issuer; those that are known stay in use",
+					zap.Int("known", len(s.known.Load().Keys)), zap.Error(err))
+			}
+		case saved == nil || saved.Issuer != got.Issuer || !slices.Equal(saved.Keys, got.Keys):
+			s.log.Info("fetched the keys of an issuer", zap.String("name", got.Issuer), zap.Int("keys", len(got.Keys)))
+			if err := disk.ReplaceJSON(s.file, got); err != nil {
+				s.log.Warn("cannot store the keys of an issuer", zap.Error(err))
+			} else {
+				saved = got
+			}
+		}
+
+		if !wait.Sleep(ctx, fetchPause) {
+			return
+		}
+		select {
+		case <-s.wanted:
+		case <-time.After(interval - fetchPause):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// begin returns the fetch that logins have been waiting for. Later ones will ask for another.
+func (s *source) begin() *fetch {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	select {
+	case <-s.wanted:
+	default:
+	}
+	s.latest, s.next = s.next, newFetch()
+	return s.latest
+}
+
+// download returns the issuer's name and its usable keys, of which there is at least one.
+func (s *source) download(ctx context.Context) (*published, error) {
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
+	defer cancel()
+	client, err := s.httpClient()
+	if err != nil {
+		return nil, err
+	}
+	var discovery struct {
+		Issuer string `json:"issuer"`
+		Keys   string `json:"jwks_uri"`
+	}
+	if err := s.get(ctx, client, s.base+"/.well-known/openid-configuration", &discovery); err != nil {
+		return nil, err
+	}
+	switch {
+	case s.URL == Kubernetes && discovery.Issuer != "":
+		discovery.Keys = s.base + "/openid/v1/jwks" // the document may name a host outside, which must not get the pod's JWT
+	case discovery.Issuer != s.URL:
+		return nil, fmt.Errorf("its discovery document names the issuer %.200q; --jwt-issuers must have exactly that URL", discovery.Issuer)
+	case !isHTTPS(discovery.Keys):
+		return nil, fmt.Errorf("its keys are at %.200q; want an https URL", discovery.Keys)
+	}
+	var got published
+	if err := s.get(ctx, client, discovery.Keys, &got); err != nil {
+		return nil, err
+	}
+	got.Issuer = discovery.Issuer
+	got.Keys = slices.DeleteFunc(got.Keys, webKey.unusable)
+	if len(got.Keys) == 0 {
+		return nil, fmt.Errorf("get %s: no public key for signatures in it", discovery.Keys)
+	}
+	return &got, nil
+}
+
+// get decodes the JSON document at a URL.
+func (i Issuer) get(ctx context.Context, client *http.Client, url string, document any) error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return err
+	}
+	if i.JWTFile != "" {
+		own, err := os.ReadFile(i.JWTFile)
+		if err != nil {
+			return err
+		}
+		req.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(own)))
+	}
+	resp, err := client.Do(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return fmt.Errorf("get %s: %s", url, resp.Status)
+	}
+	if err := json.NewDecoder(io.LimitReader(resp.Body, maxDocument)).Decode(document); err != nil {
+		return fmt.Errorf("get %s: %w", url, err)
+	}
+	return nil
+}
+
+// httpClient returns a client with the current contents of the CA's file. It keeps no connection open.
+func (i Issuer) httpClient() (*http.Client, error) {
+	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12}}
+	if i.URL != Kubernetes {
+		transport.Proxy = http.ProxyFromEnvironment
+	}
+	if i.CAFile != "" {
+		pool, err := certs.LoadPool(i.CAFile)
+		if err != nil {
+			return nil, err
+		}
+		transport.TLSClientConfig.RootCAs = pool
+	}
+	return &http.Client{Transport: transport, CheckRedirect: checkRedirect}, nil
+}
+
+func checkRedirect(req *http.Request, via []*http.Request) error {
+	if req.URL.Scheme != "https" || len(via) > 3 {
+		return errors.New("redirected too often, or away from https")
+	}
+	return nil
+}

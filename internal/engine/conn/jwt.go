@@ -1,0 +1,93 @@
+package conn
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"sync"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// jwtPlaceholder is the name and the password of an etcd client that logs in with a JWT. That client logs in only if it has
+// both, and cannot change them. They are never sent.
+const jwtPlaceholder = "jwt"
+
+// JWTError is a member's refusal of a JWT, with its reason. It matches [rpctypes.ErrAuthFailed].
+type JWTError struct{ text string }
+
+func (e *JWTError) Error() string { return e.text }
+func (e *JWTError) Unwrap() error { return rpctypes.ErrAuthFailed }
+
+// LoginError returns the error of a login as a [JWTError] if it is one, and otherwise unchanged.
+func LoginError(err error) error {
+	if s, ok := status.FromError(err); ok && strings.HasPrefix(s.Message(), keys.JWTRefused) {
+		return &JWTError{s.Message()}
+	}
+	return err
+}
+
+// jwtFile logs in with the JWT in a file.
+type jwtFile struct {
+	path string
+
+	mu       sync.Mutex
+	accepted string // the last JWT that has worked
+	obstacle error  // see lastObstacle
+}
+
+func (f *jwtFile) read() (string, error) {
+	content, err := os.ReadFile(f.path)
+	if err != nil {
+		return "", fmt.Errorf("read the JWT: %w", err)
+	}
+	text := strings.TrimSpace(string(content))
+	if strings.Count(text, ".") != 2 || strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }) {
+		return "", fmt.Errorf("read the JWT: %s is empty, or contains something else", f.path)
+	}
+	return text, nil
+}
+
+// logIn sends the file's current JWT. If that does not work, it sends the last one that did, which may still be valid:
+// the file may be half written, or have a JWT whose key the member cannot fetch yet.
+func (f *jwtFile) logIn(send func(*pb.AuthenticateRequest) error) error {
+	f.mu.Lock()
+	previous := f.accepted
+	f.mu.Unlock()
+
+	current, err := f.read()
+	if err != nil {
+		err = status.Error(codes.Unavailable, keys.JWTUnverified+err.Error()) // the file may be back in a moment
+	} else {
+		err = LoginError(send(&pb.AuthenticateRequest{Password: current}))
+	}
+	_, refused := errors.AsType[*JWTError](err)
+	unverified := strings.HasPrefix(status.Convert(err).Message(), keys.JWTUnverified)
+
+	f.mu.Lock()
+	switch {
+	case err == nil:
+		f.accepted, f.obstacle = current, nil
+	case unverified:
+		f.obstacle = err
+	}
+	f.mu.Unlock()
+
+	if (refused || unverified) && previous != "" && previous != current && send(&pb.AuthenticateRequest{Password: previous}) == nil {
+		return nil
+	}
+	return err
+}
+
+// lastObstacle returns why the JWT could not be checked, or nil. etcd's client retries such a login, and then reports only a timeout.
+func (f *jwtFile) lastObstacle() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.obstacle
+}
