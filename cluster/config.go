@@ -85,6 +85,10 @@ type Config struct {
 	Tokens  Tokens // issued to users who log in
 	// Issuers sign JWTs with which users can log in. They need a Tokens.KeyFile, and must be the same on all members.
 	Issuers []Issuer
+	// Admins, if not empty, keeps the cluster closed. Before the member serves its first client, at every start,
+	// it makes these users and root administrators, and turns authentication on. Those that do not exist are
+	// added without a password. The member then refuses to turn authentication off.
+	Admins []string
 	// PasswordCost is the cost of bcrypt, 4 to 31. A higher cost makes stolen passwords
 	// harder to guess, and logins more expensive. Default 10, as in etcd: about 60 ms.
 	PasswordCost int
@@ -241,7 +245,7 @@ func (c Config) validate() (address.Set, error) {
 		addrErr = addrs.Check(c.Name)
 	}
 	return addrs, errors.Join(
-		c.checkName(), c.checkTiming(), c.checkLimits(),
+		c.checkName(), c.checkAdmins(), c.checkTiming(), c.checkLimits(),
 		c.ClientTLS.files().Check("client"), c.PeerTLS.files().Check("peer"), trust.Tokens(c.Tokens).Check(),
 		c.checkIssuers(), addrErr,
 	)

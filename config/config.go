@@ -69,6 +69,8 @@ type Server struct {
 	Issuers            []string // each as in --jwt-issuers
 	TLSDir             string   // has the files that are not set; see certs.FindMember
 
+	Admins []string // see cluster.Config
+
 	certAuthOff bool // ClientTLS.ClientCertAuth was set to false, which overrides the default of TLSDir
 }
 

@@ -21,7 +21,7 @@ func sample(t *testing.T, s setting) string {
 	case kindBool:
 		return "true"
 	case kindList:
-		if s.key == "server.http-hosts" {
+		if s.key == "server.http-hosts" || s.key == "server.auth-admins" {
 			return "a.example,b.example"
 		}
 		return "10.0.0.7:17,https://b.example:18"

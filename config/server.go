@@ -66,6 +66,7 @@ func (s Server) withoutAddresses() cluster.Config {
 		PeerTLS:      s.PeerTLS,
 		Tokens:       s.tokens(),
 		Issuers:      issuers,
+		Admins:       s.Admins,
 	}
 }
 

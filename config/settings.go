@@ -118,6 +118,8 @@ func serverSettings(s *Server) []setting {
 			usage: "maximum size of the lock history on disk"},
 		{key: "server.defrag", value: value{field: (*interval)(&s.Defrag), kind: "duration|off"},
 			def: durationText(cluster.DefaultDefrag), usage: "how often to check whether the database needs defragmenting"},
+		{key: "server.auth-admins", value: list(&s.Admins, checkUser),
+			usage: "users to make administrators at every start; turns authentication on before the first request, and keeps it on"},
 		{key: "server.start-timeout", value: atLeast(&s.StartTimeout, time.Second),
 			usage: "how long a first start waits for the other members (default 1m, or 10m with --join)"},
 		{key: "server.log-level", value: oneOf(&s.LogLevel, "debug", "info", "warn", "error"), def: "info",

@@ -1,0 +1,82 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/authpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/internal/admin"
+)
+
+func (c Config) checkAdmins() error {
+	for _, name := range c.Admins {
+		if err := admin.CheckName(name); err != nil {
+			return fmt.Errorf("administrators: %w", err)
+		}
+	}
+	return nil
+}
+
+// requireAuth does what Config.Admins asks for. The members of a new cluster all do so at once, so a step
+// may fail because another member has just taken it. The next attempt skips that step.
+func (m *Member) requireAuth(ctx context.Context) error {
+	if len(m.cfg.Admins) == 0 {
+		return nil
+	}
+	return m.node.Until(ctx, func() bool {
+		err := m.enableAuth(ctx)
+		if err != nil {
+			m.log.Debug("authentication is not set up yet", zap.Error(err))
+		}
+		return err == nil
+	})
+}
+
+// enableAuth writes only what is missing, so an ordinary restart writes nothing.
+func (m *Member) enableAuth(ctx context.Context) error {
+	server, store := m.node.Server, m.node.Server.AuthStore()
+	if _, err := store.RoleGet(&pb.AuthRoleGetRequest{Role: admin.Root}); err != nil {
+		if _, err := server.RoleAdd(m.node.AsRoot(ctx), &pb.AuthRoleAddRequest{Name: admin.Root}); err != nil {
+			return err
+		}
+	}
+	for _, name := range slices.Concat([]string{admin.Root}, m.cfg.Admins) {
+		user, err := store.UserGet(&pb.AuthUserGetRequest{Name: name})
+		if err != nil {
+			add := &pb.AuthUserAddRequest{Name: name, Options: &authpb.UserAddOptions{NoPassword: true}}
+			if _, err := server.UserAdd(m.node.AsRoot(ctx), add); err != nil {
+				return err
+			}
+		}
+		if slices.Contains(user.GetRoles(), admin.Root) {
+			continue
+		}
+		if _, err := server.UserGrantRole(m.node.AsRoot(ctx), &pb.AuthUserGrantRoleRequest{User: name, Role: admin.Root}); err != nil {
+			return err
+		}
+		m.log.Info("made a user an administrator, because of --auth-admins", zap.String("user", name))
+	}
+	if store.IsAuthEnabled() {
+		return nil
+	}
+	if _, err := server.AuthEnable(ctx, &pb.AuthEnableRequest{}); err != nil {
+		return err
+	}
+	m.log.Info("turned authentication on, because of --auth-admins")
+	return nil
+}
+
+// keepAuthOn is the interceptor that refuses to undo requireAuth.
+func (m *Member) keepAuthOn(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	if _, disables := req.(*pb.AuthDisableRequest); disables && len(m.cfg.Admins) > 0 {
+		return nil, status.Error(codes.FailedPrecondition, "authentication stays on while the members run with --auth-admins")
+	}
+	return next(ctx, req)
+}
