@@ -115,14 +115,21 @@ func (c *Client) revokePrefix(ctx context.Context, role string, space keys.Space
 		return fmt.Errorf(`%w: this prefix was not granted; "fencelock auth list" shows those that were`, ErrNotFound)
 	}
 	for _, p := range granted {
-		err := c.write(ctx, fmt.Sprintf("take keys from %s from role %s", p.From, role), func(ctx context.Context) (any, error) {
-			return c.etcd.RoleRevokePermission(ctx, role, p.From, p.To)
-		})
-		if err != nil && !errors.Is(err, rpctypes.ErrPermissionNotGranted) { // etcd may list a permission twice
+		if err := c.revokeRange(ctx, role, p.Range); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (c *Client) revokeRange(ctx context.Context, role string, r keys.Range) error {
+	err := c.write(ctx, fmt.Sprintf("take keys from %s from role %s", r.From, role), func(ctx context.Context) (any, error) {
+		return c.etcd.RoleRevokePermission(ctx, role, r.From, r.To)
+	})
+	if errors.Is(err, rpctypes.ErrPermissionNotGranted) { // etcd may list a permission twice
+		return nil
+	}
+	return err
 }
 
 func checkPrefix(prefix string) error {

@@ -29,8 +29,8 @@ type User struct {
 // would be hard to type or to read.
 func CheckName(name string) error {
 	invalid := func(r rune) bool { return !unicode.IsPrint(r) || r == ':' || r == ' ' }
-	if name == "" || len(name) > 64 || !utf8.ValidString(name) || strings.ContainsFunc(name, invalid) {
-		return fmt.Errorf("%w %q: want 1 to 64 printable characters, without ':' or spaces", fencing.ErrInvalidName, name)
+	if name == "" || len(name) > 255 || !utf8.ValidString(name) || strings.ContainsFunc(name, invalid) {
+		return fmt.Errorf("%w %q: want 1 to 255 printable characters, without ':' or spaces", fencing.ErrInvalidName, name)
 	}
 	return nil
 }

@@ -37,7 +37,7 @@ between users. An administrator has the etcd role root.`,
 		RunE: app.CommandMissing,
 	}
 	cmd.AddCommand(newAuthEnableCommand(a), newAuthDisableCommand(a), newAuthGrantCommand(a), newAuthRevokeCommand(a),
-		newAuthListCommand(a), newAuthUserCommand(a))
+		newAuthApplyCommand(a), newAuthListCommand(a), newAuthUserCommand(a))
 	return cmd
 }
 

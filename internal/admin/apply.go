@@ -1,0 +1,122 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// appliedRole has no permissions. It marks the users that [Client.Apply] has been given.
+const appliedRole = "applied"
+
+// Grants is what [Client.Apply] gives one user.
+type Grants struct {
+	Admin    bool
+	Prefixes map[string]Access
+}
+
+// Apply gives each user exactly these grants, and deletes the users that an earlier call was given but this one is
+// not. It adds missing users without a password, and leaves all other users alone. It calls changed for each user
+// that it has changed, with "added", "updated" or "deleted".
+//
+// Apply writes only the differences, and grants before it revokes, so a permission that stays is never missing.
+// An interrupted call can be repeated.
+func (c *Client) Apply(ctx context.Context, space keys.Space, wanted map[string]Grants, changed func(user, how string)) error {
+	names := slices.Sorted(maps.Keys(wanted))
+	for _, name := range names {
+		if err := checkGrants(name, wanted[name]); err != nil {
+			return err
+		}
+	}
+	users, err := c.Users(ctx)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		user, how := User{Name: name}, "added"
+		if i := slices.IndexFunc(users, func(u User) bool { return u.Name == name }); i >= 0 {
+			user, how = users[i], "updated"
+		} else if err := c.AddUser(ctx, name, ""); err != nil {
+			return err
+		}
+		steps, err := c.planGrants(ctx, space, user, wanted[name])
+		if err != nil {
+			return err
+		}
+		for _, step := range steps {
+			if err := step(); err != nil {
+				return err
+			}
+		}
+		if len(steps) > 0 {
+			changed(name, how)
+		}
+	}
+	for _, user := range users {
+		if _, stays := wanted[user.Name]; stays || !slices.Contains(user.Roles, appliedRole) {
+			continue
+		}
+		if _, err := c.DeleteUser(ctx, user.Name); err != nil {
+			return err
+		}
+		changed(user.Name, "deleted")
+	}
+	return nil
+}
+
+func checkGrants(user string, grants Grants) error {
+	if user == Root {
+		return fmt.Errorf("%w: root already has full access", fencing.ErrInvalidName)
+	}
+	for prefix := range grants.Prefixes {
+		if prefix == "" { // it would stand for all locks, and may come from a variable that is not set
+			return fmt.Errorf("user %s: %w: a prefix is empty", user, fencing.ErrInvalidName)
+		}
+		if err := checkPrefix(prefix); err != nil {
+			return fmt.Errorf("user %s: %w", user, err)
+		}
+	}
+	return CheckName(user)
+}
+
+// planGrants returns the writes that leave an existing user with exactly the wanted grants.
+func (c *Client) planGrants(ctx context.Context, space keys.Space, user User, wanted Grants) (steps []func() error, err error) {
+	own := OwnRole(user.Name)
+	current, err := c.permissions(ctx, own)
+	if err != nil && !errors.Is(err, ErrNotFound) {
+		return nil, err
+	}
+	roles := []string{appliedRole, own}
+	if wanted.Admin {
+		roles = append(roles, Root)
+	}
+	for _, role := range roles {
+		if !slices.Contains(user.Roles, role) {
+			steps = append(steps,
+				func() error { return c.ensureRole(ctx, role) },
+				func() error { return c.grantRole(ctx, user.Name, role) })
+		}
+	}
+	var kept []keys.Range
+	for prefix, access := range wanted.Prefixes {
+		ranges := space.Ranges(prefix)
+		kept = append(kept, ranges...)
+		if slices.ContainsFunc(ranges, func(r keys.Range) bool { return !slices.Contains(current, Permission{r, access}) }) {
+			steps = append(steps, func() error { return c.grantPrefix(ctx, own, space, prefix, access) })
+		}
+	}
+	for _, p := range current {
+		if !slices.Contains(kept, p.Range) {
+			steps = append(steps, func() error { return c.revokeRange(ctx, own, p.Range) })
+		}
+	}
+	if !wanted.Admin && slices.Contains(user.Roles, Root) {
+		steps = append(steps, func() error { return c.RevokeAdmin(ctx, user.Name) })
+	}
+	return steps, nil
+}
