@@ -82,7 +82,10 @@ if [[ $level == --all || $level == --release ]]; then
 		"javac:default-jdk-headless:the Java client"
 		"mvn:maven:the Java client"
 	)
-	programs+=("mysql-8.4.2:mysql-server=8.4.2 mysql-client=8.4.2:fences in MySQL")
+	programs+=(
+		"mysql-8.4.2:mysql-server=8.4.2 mysql-client=8.4.2:fences in MySQL"
+		"helm-4.2.0:kubernetes-helm=4.2.0:the Helm chart"
+	)
 	libraries=(client/python/tests/install.sh client/js/test/install.sh)
 fi
 

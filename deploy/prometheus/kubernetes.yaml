@@ -1,4 +1,4 @@
-# Scrapes the pods of deploy/kubernetes/fencelock.yaml in every namespace. Keep the job
+# Scrapes the members of the Helm chart in every namespace. Keep the job
 # name "fencelock", because the alert rules depend on it.
 global: {scrape_interval: 15s, evaluation_interval: 15s}
 rule_files: [alerts.yaml]

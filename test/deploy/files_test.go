@@ -9,15 +9,11 @@ import (
 	"strings"
 	"testing"
 
-	"sigs.k8s.io/yaml"
-
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/internal/secure/certs"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
-
-const manifest = "deploy/kubernetes/fencelock.yaml"
 
 // statefulSet is the source of a member's settings.
 type statefulSet struct {
@@ -26,23 +22,30 @@ type statefulSet struct {
 		ServiceName         string
 		Replicas            int
 		PodManagementPolicy string
-		Template            struct {
-			Spec struct {
-				EnableServiceLinks        *bool
-				TopologySpreadConstraints []spread
-				InitContainers            []container
-				Containers                []container
-				Volumes                   []volume
-			}
-		}
+		Template            pod
 	}
 }
 
-// volume is a volume of a pod, with the files that it takes from Secrets.
+// pod is a pod, or the template for one.
+type pod struct {
+	Spec struct {
+		ServiceAccountName           string
+		AutomountServiceAccountToken bool
+		EnableServiceLinks           *bool
+		TopologySpreadConstraints    []spread
+		InitContainers, Containers   []container
+		Volumes                      []volume
+	}
+}
+
 type volume struct {
+	Name      string
+	ConfigMap struct{ Name string }
 	Projected struct {
 		Sources []struct {
-			Secret struct {
+			ConfigMap           struct{ Name string }
+			ServiceAccountToken struct{ Audience, Path string }
+			Secret              struct {
 				Name  string
 				Items []struct{ Key, Path string }
 			}
@@ -59,12 +62,9 @@ type container struct {
 	Name             string
 	Args             []string
 	Stdin, StdinOnce bool
-	Env              []struct {
-		Name, Value string
-		ValueFrom   struct{ ConfigMapKeyRef struct{ Name, Key string } }
-	}
-	VolumeMounts []struct{ Name, MountPath string }
-	Ports        []struct {
+	Env              []struct{ Name, Value string }
+	VolumeMounts     []struct{ Name, MountPath string }
+	Ports            []struct {
 		Name          string
 		ContainerPort int
 	}
@@ -73,12 +73,9 @@ type container struct {
 	}
 }
 
-func readStatefulSet(t *testing.T) statefulSet {
+func readStatefulSet(t *testing.T, args ...string) statefulSet {
 	t.Helper()
-	first, _, _ := strings.Cut(require.File(t, top, manifest), "\n---\n")
-	var set statefulSet
-	require.NoError(t, yaml.Unmarshal([]byte(first), &set))
-	return set
+	return decode[statefulSet](t, render(t, args...), "StatefulSet", "fencelock")
 }
 
 // configured returns the member that an environment describes, without any look-up. Its TLS directory
@@ -111,7 +108,12 @@ func wantOwnPeerCA(t *testing.T, member cluster.Config) {
 // Every pod finds itself in the list, without a look-up, and listens where its
 // probes and services expect it.
 func TestKubernetesMembers(t *testing.T) {
-	set := readStatefulSet(t)
+	for _, members := range []string{"1", "3"} {
+		t.Run(members, func(t *testing.T) { checkMembers(t, readStatefulSet(t, "--set=members="+members)) })
+	}
+}
+
+func checkMembers(t *testing.T, set statefulSet) {
 	if set.Spec.PodManagementPolicy != "Parallel" {
 		t.Errorf("podManagementPolicy %s: the first start needs all members at once", set.Spec.PodManagementPolicy)
 	}
@@ -130,11 +132,14 @@ func TestKubernetesMembers(t *testing.T) {
 		pod := fmt.Sprintf("%s-%d", set.Metadata.Name, i)
 		member := configured(t, append(c.environment(pod), "FENCELOCK_SERVER_PEERS="+strings.Join(peers, ",")))
 		got := fmt.Sprintf("%s%v %v %v %v %s", member.Name, member.InitialCluster[member.Name], member.ListenPeer, member.ListenClient, member.AdvertiseClient, member.ListenMetrics)
-		want := fmt.Sprintf("%s[%s] [0.0.0.0:2380] [0.0.0.0:2379] [%s] 0.0.0.0:2381", peer, peer, strings.Replace(peer, ":2380", ":2379", 1))
+		want := fmt.Sprintf("%s[%s] [0.0.0.0:2380] [0.0.0.0:2379] [%s] 0.0.0.0:2381", peer, peer, set.clientHost(i)+":2379")
 		if got != want {
 			t.Errorf("pod %d: got %s, want %s", i, got, want)
 		}
 		wantOwnPeerCA(t, member)
+		if want := []string{"k8s/fencelock/fencelock-setup"}; !slices.Equal(member.Admins, want) {
+			t.Errorf("pod %d: got the administrators %q, want %q, which also turns authentication on", i, member.Admins, want)
+		}
 	}
 	if got := fmt.Sprint(c.Ports, c.LivenessProbe, c.ReadinessProbe); got != "[{client 2379} {peer 2380} {metrics 2381} {https 2382}] {{/livez metrics}} {{/readyz metrics}}" {
 		t.Errorf("ports and probes: %s", got)

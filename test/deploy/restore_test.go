@@ -9,8 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"sigs.k8s.io/yaml"
-
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/test/docpage"
@@ -26,8 +24,7 @@ func TestOneDataDirectory(t *testing.T) {
 		"Dockerfile":                       `(?m)(?:^VOLUME |_DATA_DIR=)(\S+)`,
 		"deploy/systemd/fencelock.service": `_DATA_DIR=(\S+)`,
 		"deploy/compose.yaml":              `"m\d:(/[^"]+)"`,
-		manifest:                           `name: data, mountPath: ([^}]+)`,
-		restorePatch:                       `name: data, mountPath: ([^}]+)`,
+		chart + "/templates/members.yaml":  `name: data, mountPath: ([^}]+)`,
 		"docs/operations.md":               `(?:--data-dir |-v fencelock:)(/\S+)`,
 		"docs/scaling.md":                  `--data-dir (/\S+)`,
 	} {
@@ -126,7 +123,7 @@ func TestRunbooksTryTheRestoreFirst(t *testing.T) {
 
 	for _, block := range []string{
 		docpage.Read(t, filepath.Join(top, "docs/operations.md")).Blocks(t, "Restore with Compose", 2)[0],
-		docpage.Read(t, filepath.Join(top, "docs/kubernetes.md")).Blocks(t, "Restore a snapshot", 3)[0],
+		guide(t).Blocks(t, "Restore a snapshot", 3)[0],
 	} {
 		script := "PATH=" + filepath.Dir(program) + `:$PATH; cd "$0"; docker() { echo "$*"; }; kubectl() { echo "$*"; }` + "\n" + block
 		mustRun(t, "sh", "-ec", script+`fencelock snapshot restore backup.db --data-dir "$1" --token-floor "$floor"`, dir, t.TempDir())
@@ -137,24 +134,14 @@ func TestRunbooksTryTheRestoreFirst(t *testing.T) {
 	}
 }
 
-const restorePatch = "deploy/kubernetes/restore/restore.yaml"
-
-// kubectl stands in for kubectl and the kubelet, for the commands of docs/kubernetes.md only. "apply" creates
-// the init containers, whose input Docker treats as a kubelet does. The test starts the members.
-const kubectl = `kubectl() {
+// restoreTools stands in for kubectl, Helm and the kubelet, for the commands of the restore only. The upgrade
+// creates the init containers, whose input Docker treats as a kubelet does. The test starts the members.
+const restoreTools = `kubectl() {
 	case "$*" in
 	"-n fencelock delete statefulset fencelock "*)
 		docker rm --force $PODS ;;
 	"-n fencelock delete pvc data-fencelock-0 data-fencelock-1 data-fencelock-2 "*)
 		docker volume rm $NETWORK-0 $NETWORK-1 $NETWORK-2 ;;
-	"-n fencelock create configmap $CONFIG_MAP --from-literal=$CONFIG_KEY="*)
-		FLOOR=${6##*=} ;;
-	"apply -k .")
-		for i in 0 1 2; do
-			docker create --interactive --name=$NETWORK-fencelock-$i --read-only --cap-drop=ALL --network=none \
-				--volume=$NETWORK-$i:$MOUNT $IMAGE $(echo $ARGS | sed "s/\$(FLOOR)/$FLOOR/")
-			docker start $NETWORK-fencelock-$i
-		done ;;
 	"-n fencelock get pod "*)
 		docker ps --quiet --filter=name=$NETWORK-$5 ;;
 	"-n fencelock attach $4 -c $CONTAINER -i")
@@ -166,47 +153,54 @@ const kubectl = `kubectl() {
 		exit 1 ;;
 	esac
 }
+helm() {
+	test "$*" = "upgrade fencelock ` + chart + ` -n fencelock -f values.yaml --set-string restore.tokenFloor=$floor"
+	for i in 0 1 2; do
+		docker create --interactive --name=$NETWORK-fencelock-$i --read-only --cap-drop=ALL --network=none \
+			--volume=$NETWORK-$i:$MOUNT $IMAGE $(echo $ARGS | sed "s/=4711/=$floor/")
+		docker start $NETWORK-fencelock-$i
+	done
+}
 `
 
-// initContainer returns the variables with which the function kubectl runs the init container of the restore.
+// initContainer returns the variables with which restoreTools runs the init container of the restore.
 func initContainer(t *testing.T) []string {
 	t.Helper()
-	var patch statefulSet
-	require.NoError(t, yaml.Unmarshal([]byte(require.File(t, top, restorePatch)), &patch))
-	c := patch.Spec.Template.Spec.InitContainers[0]
-	if !c.Stdin || !c.StdinOnce || c.Env[0].Name != "FLOOR" {
-		t.Fatalf("got %+v, want stdin, stdinOnce and the variable FLOOR", c)
+	m := render(t, "--set-string=restore.tokenFloor=4711")
+	if strings.Contains(string(m), "helm.sh/hook") {
+		t.Error("the chart has a hook during a restore, for which Helm would wait in vain")
 	}
-	floor := c.Env[0].ValueFrom.ConfigMapKeyRef
-	return []string{"CONTAINER=" + c.Name, "ARGS=" + strings.Join(c.Args, " "), "MOUNT=" + c.dataMount(),
-		"CONFIG_MAP=" + floor.Name, "CONFIG_KEY=" + floor.Key}
+	c := decode[statefulSet](t, m, "StatefulSet", "fencelock").Spec.Template.Spec.InitContainers[0]
+	if !c.Stdin || !c.StdinOnce {
+		t.Fatalf("got %+v, want stdin and stdinOnce", c)
+	}
+	return []string{"CONTAINER=" + c.Name, "ARGS=" + strings.Join(c.Args, " "), "MOUNT=" + c.dataMount()}
 }
 
 func TestRestoreInPods(t *testing.T) {
 	forRelease(t)
-	blocks := docpage.Read(t, filepath.Join(top, "docs/kubernetes.md")).Blocks(t, "Restore a snapshot", 3)
-	outside := newHost(t)
-	p := startPods(t, outside.image)
+	blocks := guide(t).Blocks(t, "Restore a snapshot", 3)
+	p := startPods(t, newHost(t))
+	p.runHook(t)
+	// The commands under a lock have to log in too, so the token is in a file here, and not on standard input.
+	token := directory(t, map[string]string{"token": p.token("fencelock", "fencelock-admin-alice", "fencelock")})
 	inPod := func(args string) string {
-		for _, id := range p.ids {
-			awaitReady(t, id)
-		}
-		return mustRun(t, strings.Fields("docker exec --env=PATH=/ "+p.ids[0]+" /fencelock "+args)...)
+		mustRun(t, "docker", "cp", filepath.Join(token, "token"), p.ids[0]+":"+dataDir+"/token")
+		return mustRun(t, strings.Fields("docker exec --env=PATH=/ --env=FENCELOCK_CLIENT_JWT_FILE="+dataDir+"/token "+p.ids[0]+" /fencelock "+args)...)
 	}
 	backup := filepath.Join(t.TempDir(), "backup.db")
-	save := func() {
-		inPod("snapshot save " + dataDir + "/backup.db")
-		mustRun(t, "docker", "cp", p.ids[0]+":"+dataDir+"/backup.db", backup)
-	}
+	save := func() { p.asAdmin(t, "admin snapshot save - >"+backup) }
 	restore := func() {
 		for i := range p.ids {
 			t.Cleanup(func() { cleanUp(t, "docker", "rm", "--force", fmt.Sprintf("%s-fencelock-%d", p.network, i)) })
 		}
-		env := append([]string{"env", "PODS=" + strings.Join(p.ids, " "), "NETWORK=" + p.network, "IMAGE=" + p.image}, initContainer(t)...)
-		outside.shell(t, env, kubectl+strings.ReplaceAll(blocks[0]+blocks[1], "backup.db", backup))
+		env := append([]string{"env", "PODS=" + strings.Join(p.ids, " "), "NETWORK=" + p.network, "IMAGE=" + p.outside.image}, initContainer(t)...)
+		p.outside.shell(t, env, restoreTools+strings.ReplaceAll(blocks[0]+blocks[1], "backup.db", backup))
 		for i := range p.ids {
 			p.start(t, i)
 		}
+		p.awaitReady(t)
+		p.wantClosed(t)
 	}
 	wantRestored(t, inPod, save, restore, func() (logs []string) {
 		for _, id := range p.ids {
@@ -215,12 +209,13 @@ func TestRestoreInPods(t *testing.T) {
 		return logs
 	})
 
-	// The last block replaces the pods one at a time.
+	// The last block replaces the pods one at a time, and applies the values.
 	for i := range p.ids {
 		p.end(t, i)
 		p.start(t, i)
-		awaitReady(t, p.ids[i])
+		p.awaitReady(t)
 	}
+	p.runHook(t)
 	if got := inPod("lock orders -- fencelock kv get orders state"); got != "saved" {
 		t.Errorf("after a restart: got the record %q, want the one in the snapshot", got)
 	}

@@ -9,6 +9,9 @@ import (
 // Every block in these pages is taken from a file that tests run.
 func TestHowTosShowTestedCode(t *testing.T) {
 	t.Chdir(root)
+	kubernetes := []string{ // test/deploy and test/kubernetes run the commands under these headings
+		"Install", "Add a team", "Administer the cluster", "Backups", "Replace a lost volume", "Restore a snapshot", "Without cert-manager",
+	}
 	for path, sources := range map[string]map[string][]string{
 		"docs/go.md": {
 			"go": {"examples/hello/main.go", "client/readme_test.go", "examples/fences/*.go", "examples/payments/*.go"},
@@ -25,7 +28,7 @@ func TestHowTosShowTestedCode(t *testing.T) {
 			"sql":  {"client/java/fencelock-shedlock/src/test/resources/withdraw.sql"},
 		},
 		"docs/fencing.md":    {"go": {"examples/fences/*.go"}},
-		"docs/kubernetes.md": {"yaml": {"test/kubernetes/testdata/site.yaml"}},
+		"docs/kubernetes.md": {"yaml": {"test/deploy/testdata/*.yaml"}},
 		"docs/errors.md":     nil,
 	} {
 		t.Run(path, func(t *testing.T) {
@@ -33,7 +36,7 @@ func TestHowTosShowTestedCode(t *testing.T) {
 			for language, patterns := range sources {
 				page.Excerpts(t, language, patterns...)
 			}
-			for _, block := range page.Unused("Restore a snapshot") { // test/deploy runs that
+			for _, block := range page.Unused(kubernetes...) {
 				t.Errorf("no test runs this block:\n%s", block)
 			}
 		})

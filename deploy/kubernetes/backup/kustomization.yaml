@@ -1,4 +1,0 @@
-# A snapshot every hour.
-apiVersion: kustomize.config.k8s.io/v1alpha1
-kind: Component
-resources: [backup.yaml]
