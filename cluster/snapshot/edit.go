@@ -19,7 +19,8 @@ import (
 
 // edit writes an edited copy of tx to s. The result is what etcd would have after
 // revoking all leases, deleting all claims and putting all fences at revision floor, and
-// after a compaction up to there. edit returns the number of deleted keys.
+// after a compaction up to there. The next revision records the restore. edit returns the number
+// of deleted keys.
 func edit(ctx context.Context, tx *bbolt.Tx, c *content, floor int64, s *staging.Store) (dropped int, err error) {
 	if err := s.Into(schema.Key.Name()); err != nil {
 		return 0, err
@@ -28,6 +29,9 @@ func edit(ctx context.Context, tx *bbolt.Tx, c *content, floor int64, s *staging
 		return 0, err
 	}
 	if err := c.closeFences(tx, floor, s); err != nil {
+		return 0, err
+	}
+	if err := c.recordRestore(floor+1, s); err != nil {
 		return 0, err
 	}
 	if err := s.Into(schema.Meta.Name()); err != nil {
@@ -44,14 +48,14 @@ func edit(ctx context.Context, tx *bbolt.Tx, c *content, floor int64, s *staging
 	return dropped, copyUsers(tx, s)
 }
 
-// copyKept copies the latest version of each key, except fences, claims, and keys
-// attached to a lease.
+// copyKept copies the latest version of each key, except fences, claims, keys
+// attached to a lease, and the last audit record.
 func (c *content) copyKept(ctx context.Context, tx *bbolt.Tx, s *staging.Store) (dropped int, err error) {
 	err = eachVersion(ctx, tx, func(v version) error {
 		key := string(v.kv.Key)
 		e, live := c.live[key]
 		switch {
-		case !live || !v.is(e) || e.fence:
+		case !live || !v.is(e) || e.fence || key == keys.AuditKey:
 			return nil
 		case c.drops(key, e):
 			dropped++
@@ -96,6 +100,22 @@ func (c *content) closeFences(tx *bbolt.Tx, floor int64, s *staging.Store) error
 		sub++
 	}
 	return nil
+}
+
+// recordRestore puts an audit record at a revision that is not compacted, so that every member finds it and the history has it
+// once. It has no time, because all hosts must write the same bytes.
+func (c *content) recordRestore(revision int64, s *staging.Store) error {
+	record := keys.AuditValue{
+		Action: "restore",
+		Detail: fmt.Sprintf("restored a snapshot of revision %d, which undid all later changes, also to users and jobs", c.revision),
+	}
+	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(&mvccpb.KeyValue{
+		Key: []byte(keys.AuditKey), Value: record.Encode(), CreateRevision: revision, ModRevision: revision, Version: 1,
+	})
+	if err != nil {
+		return fmt.Errorf("encode the audit record: %w", err)
+	}
+	return s.Put(mvcc.RevToBytes(mvcc.Revision{Main: revision}, mvcc.NewRevBytes()), value)
 }
 
 // copyUsers copies users, roles, and whether authentication is enabled.

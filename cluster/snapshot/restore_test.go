@@ -150,7 +150,7 @@ func checkEdited(t *testing.T, etcd *clientv3.Client, d day) {
 	}
 	var got []string
 	for _, kv := range resp.Kvs {
-		if string(kv.Key) == keys.AuditKey { // its value is random
+		if string(kv.Key) == keys.AuditKey { // the tests of the history check it
 			continue
 		}
 		at := kv.ModRevision
@@ -195,8 +195,8 @@ func checkHistory(t *testing.T, etcd *clientv3.Client, d day) {
 	if resp := <-etcd.Watch(ctx, "last", clientv3.WithRev(d.revision+1)); !errors.Is(resp.Err(), rpctypes.ErrCompacted) {
 		t.Errorf("watch from the snapshot's revision: got %v, want %v", resp.Err(), rpctypes.ErrCompacted)
 	}
-	if got := put(t, etcd, "next", ""); got != floor+1 {
-		t.Errorf("got revision %d, want %d", got, int64(floor+1))
+	if got := put(t, etcd, "next", ""); got != floor+2 { // the record of the restore comes first
+		t.Errorf("got revision %d, want %d", got, int64(floor+2))
 	}
 }
 

@@ -1,8 +1,10 @@
 package recorder_test
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/fencelock/fencelock/client"
@@ -37,7 +39,7 @@ func TestFilesAreCopiedIntoARestoredMember(t *testing.T) {
 	require.NoError(t, remote.Release(ctx, core.Of(c), hold(t, c, "a", "ann").ID))
 	await(t, c, history.Query{}, "acquired a ann", "released a ann")
 	file, dir := filepath.Join(t.TempDir(), "snapshot.db"), members.Config(0).DataDir
-	must(snapshot.Save(ctx, members.Client(t), snapshot.SaveConfig{Path: file}))(t)
+	saved := must(snapshot.Save(ctx, members.Client(t), snapshot.SaveConfig{Path: file}))(t)
 	members.Stop(0)
 
 	require.NoError(t, os.Rename(dir, dir+"-old"))
@@ -50,5 +52,8 @@ func TestFilesAreCopiedIntoARestoredMember(t *testing.T) {
 	c = connect(t, client.Config{}, members.Endpoints()...)
 	hold(t, c, "b", "bob")
 	// The restored member does not know at which revision the old cluster began.
-	await(t, c, history.Query{}, "acquired a ann", "released a ann", "admin", "acquired b bob", "no record before", "gap")
+	h := await(t, c, history.Query{}, "acquired a ann", "released a ann", "admin", "admin", "acquired b bob", "no record before", "gap")
+	if e := h.Events[3]; e.Action != "restore" || !strings.Contains(e.Detail, fmt.Sprint(saved.Revision)) {
+		t.Errorf("got %+v, want the restore of revision %d", e, saved.Revision)
+	}
 }

@@ -321,6 +321,13 @@ func restoreCommand(r snapshot.Restored, cfg config.Config) string {
 	return command
 }
 
+const restoreWarning = `Everything since the snapshot is undone. Before you let clients in:
+  - Deleted users, revoked rights and old passwords are back. Check "fencelock auth list",
+    and repeat those changes.
+  - Jobs can run a tick again, even with --at-most-once. Check "fencelock jobs", and keep
+    such a job stopped until its next tick.
+`
+
 func (r restored) Table(w io.Writer) {
 	fmt.Fprintf(w, "Restored revision %d from %s into %s.\n", r.Snapshot.Revision, r.Snapshot.Path, r.DataDir)
 	fmt.Fprintf(w, "Dropped %s of locks and leases, and closed %s. Every new token will be above %d.\n\n",
@@ -328,5 +335,6 @@ func (r restored) Table(w io.Writer) {
 	fmt.Fprintf(w, "If any hosts of the new cluster have not been restored yet, run this on each of them,\n"+
 		"with that host's copy of the snapshot and its member's data directory:\n\n  %s\n\n", r.Others)
 	fmt.Fprint(w, "If the member runs as another user, make that user the owner of the directory (chown -R).\n"+
-		"Then start all members as usual.\n")
+		"Then start all members as usual.\n\n")
+	fmt.Fprint(w, restoreWarning)
 }

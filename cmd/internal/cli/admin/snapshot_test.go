@@ -103,6 +103,7 @@ func TestSnapshotRestorePrintsTheOtherCommands(t *testing.T) {
 	for _, want := range []string{
 		"above " + floor,
 		"snapshot restore FILE --data-dir DIR --token-floor " + floor,
+		"Deleted users, revoked rights and old passwords are back", "even with --at-most-once",
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("got %q, want it to contain %q", text, want)
