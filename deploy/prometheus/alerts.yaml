@@ -100,8 +100,7 @@ groups:
           summary: "A client has waited for a lock for {{ $value | humanizeDuration }}"
           description: "The holder may be hung, even if it is still renewing. Run 'fencelock locks' to see which locks have waiters, and who holds them."
           runbook: "docs/operations.md#a-holder-hangs"
-      # The backups in deploy/ run hourly, so this fires half an hour after the first missed backup. If the job has
-      # never succeeded, the age counts from its first start.
+      # The backups in deploy/ run hourly, so this fires half an hour after the first missed backup.
       - alert: FencelockBackupFailing
         expr: min by (job, cluster) (fencelock_job_success_age_seconds{name="fencelock/backup"}) > 90 * 60
         for: 5m
