@@ -180,7 +180,8 @@ type Defrag struct {
 }
 
 // History limits the member's record of who held which lock, in the folder "history" of its data
-// directory. The oldest events go first, whichever limit is reached.
+// directory. The oldest events go first, whichever limit is reached. Breaks and administrative actions
+// are kept for at least a year, in shares of Size that other events cannot take.
 type History struct {
 	Age  time.Duration // default 30 days; negative: keep no history
 	Size int64         // in bytes, at least 64 KiB; default 1 GiB

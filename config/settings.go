@@ -113,7 +113,7 @@ func serverSettings(s *Server) []setting {
 		{key: "server.retention", value: positive(&s.Retention), def: durationText(cluster.DefaultRetention),
 			usage: "how long the store keeps old revisions of keys, space permitting"},
 		{key: "server.history-age", value: value{field: (*interval)(&s.HistoryAge), kind: "duration|off"},
-			def: durationText(cluster.DefaultHistoryAge), usage: "how long to keep the history of who held which lock"},
+			def: durationText(cluster.DefaultHistoryAge), usage: "how long to keep the lock history; breaks and admin actions stay a year"},
 		{key: "server.history-size", value: value{field: (*byteSize)(&s.HistorySize), kind: "size"}, def: sizeText(cluster.DefaultHistorySize),
 			usage: "maximum size of the lock history on disk"},
 		{key: "server.defrag", value: value{field: (*interval)(&s.Defrag), kind: "duration|off"},

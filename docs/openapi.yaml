@@ -285,7 +285,7 @@ components:
           description: "Present if the unanswered members were not asked: why, and what to do."
           type: string
         since:
-          description: The start of the period that this page covers.
+          description: The start of the period that this page covers. Breaks and administrative actions are kept longer, and can precede it.
           format: date-time
           type: string
         unanswered:

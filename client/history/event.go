@@ -2,8 +2,8 @@
 // it, how each claim and job run ended, and which writes fencelock's own store refused.
 //
 // [Read] returns the events of a past period, and [Follow] yields events as they happen. Each member keeps its
-// own record, for 30 days by default, and both calls report any gaps in it. Plain etcd keeps no history; see
-// [ErrNotKept].
+// own record, for 30 days by default, and its breaks and administrative actions for a year. Both calls report any
+// gaps in it. Plain etcd keeps no history; see [ErrNotKept].
 //
 // The history is meant for people and for monitoring. An event is already out of date when it arrives, so it
 // never proves that someone holds a lock now.
@@ -99,7 +99,7 @@ type Event struct {
 	// Time if the store was full, or the cluster had no quorum.
 	Performed time.Time `json:"performed,omitzero"`
 
-	// These are set only for Gap. From is zero if there is no record of any time before To.
+	// These are set only for Gap. From is zero if there is no complete record of any time before To.
 	From time.Time `json:"from,omitzero"`
 	To   time.Time `json:"to,omitzero"`
 

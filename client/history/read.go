@@ -50,7 +50,9 @@ type Result struct {
 	Holders     []Event
 	MoreHolders bool
 
-	Events []Event // oldest first; after a gap, events of kind Held list the holders at that point
+	// Events are in order, the oldest first. After a gap, events of kind Held list the holders at that point. Breaks and
+	// administrative actions are kept longer than other events, so they can lie in the first gap, and before Since.
+	Events []Event
 
 	// Gaps are the periods that none of the responding members recorded, oldest first. Events from these
 	// periods may be missing. If none of those members is in touch with a majority, the last gap extends
@@ -87,35 +89,75 @@ func Read(ctx context.Context, c *client.Client, q Query) (Result, error) {
 		}
 		defer members.Close()
 
-		var h Result
 		limit := cmp.Or(q.Limit, defaultLimit)
-		for {
-			req.Limit = min(limit-len(h.Events), wire.MaxPage)
-			pages, err := members.Read(ctx, req)
-			if err != nil {
-				return Result{}, err
+		h, more, err := readTier(ctx, members, &req, limit)
+		for err == nil && more {
+			req.Tier++
+			end := wire.Point{Revision: req.Through, Time: req.Until}
+			room := limit - len(h.Events)
+			var older Result
+			older, more, err = readTier(ctx, members, &req, max(room, 1))
+			if room <= 0 && len(older.Events) > 0 {
+				h.Gaps, h.Next = h.Gaps[1:], cursorAt(end)
+				break
 			}
-			part := archive.Merge(req, pages, core.Now())
-			h = Result{
-				Since:       part.Start.Time,
-				Holders:     convert(part.Holders, eventOf),
-				MoreHolders: part.MoreHolders,
-				Events:      slices.Concat(convert(part.Events, eventOf), h.Events),
-				Gaps:        slices.Concat(convert(part.Gaps, gapOf), h.Gaps),
-				Unanswered:  members.Unanswered(),
-				Failures:    members.Failures(),
-			}
-			if !part.Cut {
-				return h, nil
-			}
-			if len(h.Events) >= limit {
-				h.Next = fmt.Sprintf(cursorFormat, part.Start.Revision, part.Start.Time.UnixMilli())
-				return h, nil
-			}
-			req.Through, req.Until = part.Start.Revision, part.Start.Time
+			dropped := func(kind wire.Kind) bool { return !req.Tier.KeepsAll(kind) }
+			h.prepend(older, len(req.Kinds) > 0 && !slices.ContainsFunc(req.Kinds, dropped))
 		}
+		if err != nil {
+			return Result{}, err
+		}
+		h.Unanswered, h.Failures = members.Unanswered(), members.Failures()
+		return h, nil
 	})
 }
+
+// readTier reads the newest events of req's tier, and moves the end of req's period back to where it has stopped.
+// more reports that the result begins with a gap, of which the next tier may have some events.
+func readTier(ctx context.Context, members *archive.Members, req *wire.Request, limit int) (h Result, more bool, _ error) {
+	for {
+		req.Limit = min(limit-len(h.Events), wire.MaxPage)
+		pages, err := members.Read(ctx, *req)
+		if err != nil {
+			return Result{}, false, err
+		}
+		part := archive.Merge(*req, pages, core.Now())
+		h = Result{
+			Since:       part.Start.Time,
+			Holders:     convert(part.Holders, eventOf),
+			MoreHolders: part.MoreHolders,
+			Events:      slices.Concat(convert(part.Events, eventOf), h.Events),
+			Gaps:        slices.Concat(convert(part.Gaps, gapOf), h.Gaps),
+		}
+		if part.Start.Revision > 0 {
+			req.Through, req.Until = part.Start.Revision, part.Start.Time
+		}
+		if !part.Cut {
+			return h, part.Thinned && req.Tier < wire.LastTier && len(part.Gaps) > 0 && part.Gaps[0].From.IsZero(), nil
+		}
+		if len(h.Events) >= limit {
+			h.Next = cursorAt(part.Start)
+			return h, false, nil
+		}
+	}
+}
+
+// prepend adds what a later tier has of the gap with which h begins. That closes the gap only if the tier is
+// complete: it keeps all kinds that were asked for.
+func (h *Result) prepend(older Result, complete bool) {
+	if complete {
+		h.Gaps = slices.Concat(older.Gaps, h.Gaps[1:])
+	}
+	if complete || older.Next != "" {
+		h.Since, h.Next = older.Since, older.Next
+	}
+	if len(older.Events) > 0 {
+		h.Events = slices.Concat(older.Events, h.Holders, h.Events)
+		h.Holders = nil
+	}
+}
+
+func cursorAt(p wire.Point) string { return fmt.Sprintf(cursorFormat, p.Revision, p.Time.UnixMilli()) }
 
 // cursorFormat has the revision at which the next answer ends, and its time in milliseconds since 1970.
 const cursorFormat = "%d-%d"

@@ -45,7 +45,8 @@ func selectAll() selection {
 // selectFor returns the selection for a request, of whose events only those are wanted that the caller may see.
 func selectFor(req history.Request, visible func(history.Event) bool) selection {
 	s := selectAll()
-	s.since, s.wants = appendTime(nil, req.Since), visible
+	s.since = appendTime(nil, req.Since)
+	s.wants = func(e history.Event) bool { return req.Tier.Keeps(e) && visible(e) }
 	s.kinds = req.Kinds
 	if req.Through > 0 {
 		s.through = req.Through
@@ -143,11 +144,13 @@ func (p *part) keepNewest(n int) (dropped bool) {
 // read answers a request from the segments in dir, the newest first. live is how far they are written, or
 // nil. upToDate says that nothing had happened after that when the request came.
 func read(ctx context.Context, dir string, req history.Request, s selection, live *progress, upToDate bool) (history.Page, error) {
-	all, err := listSegments(dir)
+	all, err := listTiers(dir, history.LastTier)
 	if err != nil {
 		return history.Page{}, err
 	}
-	var page history.Page
+	thinned := func(seg segment) bool { return seg.tier > req.Tier }
+	page := history.Page{Thinned: slices.ContainsFunc(all, thinned)}
+	all = slices.DeleteFunc(all, thinned)
 	if len(all) > 0 {
 		page.Begins = all[0].Time
 	}

@@ -12,6 +12,8 @@
 // by size waits a few seconds for it.) A watch was rejected: while one is behind, etcd reads all that it
 // has missed for every 1,000 revisions that it delivers, and applies nothing meanwhile.
 //
+// Breaks and administrative actions outlive the other events: see thin.go.
+//
 // The store has no times, so an event gets the time at which it is read. That is close to the truth as long as
 // the member is current: it has a leader, and has applied what is committed. Events that it reads after more than
 // two seconds without being current are marked as late. Readers prefer another member's time for those.

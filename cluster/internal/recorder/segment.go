@@ -37,30 +37,56 @@ const (
 	extension  = ".jsonl"
 )
 
-// segment is the point at which a segment begins, in UTC and whole milliseconds.
-type segment history.Point
+// segment is the point at which a segment begins, in UTC and whole milliseconds, and its tier.
+type segment struct {
+	history.Point
+	tier history.Tier
+}
+
+// namePrefix returns what the names of a tier's segments begin with.
+func namePrefix(tier history.Tier) string {
+	return [...]string{"", "breaks_", "actions_", "privileged_"}[tier]
+}
 
 func (s segment) path(dir string) string {
-	return filepath.Join(dir, fmt.Sprintf("%s-%d%s", s.Time.Format(nameLayout), s.Revision, extension))
+	return filepath.Join(dir, fmt.Sprintf("%s%s-%d%s", namePrefix(s.tier), s.Time.Format(nameLayout), s.Revision, extension))
+}
+
+// size returns the size of the file, or 0 if it is gone.
+func (s segment) size(dir string) int64 {
+	info, err := os.Stat(s.path(dir))
+	if err != nil {
+		return 0
+	}
+	return info.Size()
 }
 
 func (s segment) compare(other segment) int {
-	return cmp.Or(cmp.Compare(s.Revision, other.Revision), s.Time.Compare(other.Time))
+	return cmp.Or(cmp.Compare(s.Revision, other.Revision), s.Time.Compare(other.Time), cmp.Compare(other.tier, s.tier))
 }
 
-// listSegments returns the segments in a folder, the oldest first. It ignores other files.
-func listSegments(dir string) (all []segment, _ error) {
+// listSegments returns the segments in a folder that have all events, the oldest first.
+func listSegments(dir string) ([]segment, error) { return listTiers(dir, history.Everything) }
+
+// listTiers returns the segments of all tiers up to last, the oldest first. It ignores other files.
+func listTiers(dir string, last history.Tier) (all []segment, _ error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	for _, entry := range entries {
-		name, isSegment := strings.CutSuffix(entry.Name(), extension)
-		stamp, digits, _ := strings.Cut(name, "-")
-		at, timeErr := time.Parse(nameLayout, stamp)
-		revision, revisionErr := strconv.ParseInt(digits, 10, 64)
-		if isSegment && timeErr == nil && revisionErr == nil {
-			all = append(all, segment{Revision: revision, Time: at})
+		for tier := range last + 1 {
+			name, inTier := strings.CutPrefix(entry.Name(), namePrefix(tier))
+			name, isSegment := strings.CutSuffix(name, extension)
+			if !inTier || !isSegment {
+				continue
+			}
+			stamp, digits, _ := strings.Cut(name, "-")
+			at, timeErr := time.Parse(nameLayout, stamp)
+			revision, revisionErr := strconv.ParseInt(digits, 10, 64)
+			if timeErr == nil && revisionErr == nil {
+				all = append(all, segment{Point: history.Point{Revision: revision, Time: at}, tier: tier})
+			}
 		}
 	}
 	slices.SortFunc(all, segment.compare)

@@ -13,6 +13,8 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -63,5 +65,44 @@ func TestFloodStaysWithinBounds(t *testing.T) {
 	}
 	if refused != locks {
 		t.Errorf("got %d refusals, want one for each of %d tokens", refused, locks)
+	}
+}
+
+// Ordinary locks fill the history, and the members thin it at different points.
+func TestBreaksAndActionsOutliveOtherEvents(t *testing.T) {
+	size := int64(64 << 10)
+	members := start(t, 3, func(cfg *cluster.Config) {
+		size += 8 << 10
+		cfg.History.Size = size
+	})
+	c, ctx := connect(t, client.Config{Owner: "ann"}, members.Endpoints()...), t.Context()
+	breakLock := func(name string) {
+		require.NoError(t, c.Break(ctx, client.Claim{Lock: name, Token: hold(t, c, name, "bob").Token}, "hangs"))
+	}
+	hold(t, c, "old/held", "cy")
+	breakLock("old/a")
+	must(members.Client(t).RoleAdd(ctx, "team"))(t)
+	breakLock("old/b")
+	for i := range 50 {
+		name := fmt.Sprint("busy/", i)
+		require.NoError(t, remote.Release(ctx, core.Of(c), hold(t, c, name, strings.Repeat("x", 1000)).ID))
+		awaitFile(t, members, 0, `"released","lock":"`+name+`"`) // a segment ends only between two polls
+	}
+	breakLock("new")
+	members.Stop(0)
+	members.Restart(0)
+
+	const a, b, recent = "broken old/a bob ann hangs", "broken old/b bob ann hangs", "broken new bob ann hangs"
+	kept := history.Query{Kinds: []history.Kind{history.Broken, history.Admin}}
+	await(t, c, history.Query{Prefix: "old/"}, a, b, "held old/held cy", "no record before")
+	await(t, c, history.Query{Kinds: []history.Kind{history.Broken, history.Expired}}, a, b, recent, "no record before")
+	await(t, c, kept, a, "admin", b, recent)
+
+	kept.Limit = 1
+	for _, want := range []string{recent, b, "admin", a} {
+		kept.Cursor = await(t, c, kept, want).Next
+	}
+	if kept.Cursor != "" {
+		t.Errorf("got the cursor %q after the oldest event, want none", kept.Cursor)
 	}
 }

@@ -2,10 +2,11 @@ package recorder
 
 import (
 	"errors"
-	"io/fs"
 	"os"
+	"slices"
 
 	"github.com/fencelock/fencelock/cluster/internal/disk"
+	"github.com/fencelock/fencelock/internal/wire/history"
 )
 
 // A member exits if etcd finds its disk full, and all members write the same history. So the history gives way. It
@@ -30,32 +31,29 @@ func (c Config) reserve() int64 {
 	return reserve
 }
 
-// makeRoom removes the oldest segments until need more bytes can be written, or returns errNoRoom. It keeps the
-// newest, which says where the record ends.
+// makeRoom retires the oldest segments, tier by tier, until need more bytes can be written, or returns errNoRoom. It keeps
+// the newest of each tier, since the first tier's says where the record ends, and all of the last, which users cannot fill.
 func (w *writer) makeRoom(need int64) error {
 	free, known := disk.Free(w.cfg.Dir)
 	missing := need + spare + w.cfg.reserve() - free
 	if !known || missing <= 0 {
 		return nil
 	}
-	all, err := listSegments(w.cfg.Dir)
-	if err != nil {
-		return err
-	}
-	for ; missing > 0; all = all[1:] {
-		if len(all) <= 1 {
-			return errNoRoom
-		}
-		path := all[0].path(w.cfg.Dir)
-		if info, err := os.Stat(path); err == nil {
-			missing -= info.Size()
-		}
-		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	for tier := range history.LastTier {
+		all, err := listTiers(w.cfg.Dir, tier)
+		if err != nil {
 			return err
 		}
-		w.gaveWay = true
+		all = slices.DeleteFunc(all, func(seg segment) bool { return seg.tier != tier })
+		for ; len(all) > 1; all = all[1:] {
+			missing -= all[0].size(w.cfg.Dir)
+			w.gaveWay = true
+			if err := w.retire(all[0]); err != nil || missing <= 0 {
+				return err
+			}
+		}
 	}
-	return nil
+	return errNoRoom
 }
 
 // MakeRoom gives etcd the room that it needs to start, if the disk has filled up while the member was stopped.

@@ -115,7 +115,7 @@ func (r *Recorder) readTail(s selection, live *progress, tail *history.Tail) err
 		}
 		all = append(slices.DeleteFunc(all, func(other segment) bool { return other.compare(live.segment) >= 0 }), live.segment)
 		next := slices.IndexFunc(all, func(other segment) bool { return other.Revision >= from.Revision })
-		end = history.Point(all[next])
+		end = all[next].Point
 		if next == 0 {
 			tail.Gap = &history.Gap{To: end.Time}
 			tail.Next = history.Position{Revision: end.Revision + 1}

@@ -21,8 +21,8 @@ const (
 	checkpointEvery = time.Minute
 )
 
-// writer appends to the newest segment, begins others, and removes the oldest. It never syncs: what a crash
-// of the machine loses is still in the store, and is recorded again.
+// writer appends to the newest segment, begins others, and thins the oldest. It never syncs the newest: what a
+// crash of the machine loses is still in the store, and is recorded again.
 type writer struct {
 	cfg Config
 	at  history.Point // up to which all events are written
@@ -49,7 +49,7 @@ func (w *writer) begin(holders []history.Event) error {
 		header = appendLine(header, e)
 	}
 	header = appendCheckpoint(header, w.at)
-	w.segment = segment{Revision: w.at.Revision, Time: w.at.Time.UTC().Truncate(time.Millisecond)}
+	w.segment = segment{Point: history.Point{Revision: w.at.Revision, Time: w.at.Time.UTC().Truncate(time.Millisecond)}}
 	w.last, w.header, w.events = w.at, int64(len(header)), 0
 	if err := w.prune(); err != nil { // first, since the disk may be full
 		return err
@@ -145,27 +145,35 @@ func (w *writer) maintain(holders func() []history.Event) error {
 	return w.makeRoom(0) // etcd grows without events, too
 }
 
-// prune removes the segments that have ended before the age limit, and those that leave no room for w.segment,
-// which is about to be written.
+// prune retires the segments of each tier that have ended before its age limit, and the oldest of those that exceed
+// its size. It leaves room for w.segment, which is about to be written.
 func (w *writer) prune() error {
-	all, err := listSegments(w.cfg.Dir)
-	if err != nil {
-		return err
-	}
-	all = append(all, w.segment)
-	room := w.cfg.Size - w.header - max(w.segmentSize(), w.header)
-	for i := len(all) - 2; i >= 0; i-- {
-		path := all[i].path(w.cfg.Dir)
-		if info, err := os.Stat(path); err == nil {
-			room -= info.Size()
+	var failed error
+	for tier := range history.LastTier + 1 {
+		all, err := listTiers(w.cfg.Dir, tier)
+		if err != nil {
+			return err
 		}
-		if room < 0 || time.Since(all[i+1].Time) > w.cfg.Age {
-			if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-				return err
+		room, age := w.cfg.limits(tier)
+		if tier == history.Everything {
+			room -= w.header + max(w.segmentSize(), w.header)
+		}
+		var due []segment
+		end := w.segment.Time
+		for _, seg := range slices.Backward(all) {
+			if seg.tier == tier {
+				room -= seg.size(w.cfg.Dir)
+				if room < 0 || time.Since(end) > age {
+					due = append(due, seg)
+				}
 			}
+			end = seg.Time
+		}
+		for _, seg := range slices.Backward(due) {
+			failed = errors.Join(failed, w.retire(seg))
 		}
 	}
-	return nil
+	return failed
 }
 
 func (w *writer) close() {

@@ -87,6 +87,9 @@ func fillLimit(ctx context.Context, c *client.Client, space keys.Space, q histor
 	earlier.Limit = missing
 	filled, err := history.Read(ctx, c, earlier)
 	filled.Events = slices.Concat(filled.Events, h.Events)
+	if len(h.Gaps) > 0 && h.Gaps[0].From.IsZero() { // it includes all earlier ones
+		filled.Gaps = nil
+	}
 	filled.Gaps = slices.Concat(filled.Gaps, h.Gaps)
 	return filled, err
 }

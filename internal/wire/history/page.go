@@ -33,6 +33,9 @@ type Request struct {
 
 	// Through, if set, is the revision at which the period ends. In that case, Until only gives the time of that revision.
 	Through int64 `json:"through,omitempty,string"`
+
+	// Tier selects only the events that this tier keeps, from all periods for which the member has them.
+	Tier Tier `json:"tier,omitempty"`
 }
 
 // Point is a revision of the store, and a time at which the store had reached it.
@@ -66,5 +69,6 @@ type Page struct {
 	First int64 `json:"first,omitempty,string"`
 
 	Cut      bool `json:"cut,omitempty"`      // the page is full, or took long: another request can go further back
+	Thinned  bool `json:"thinned,omitempty"`  // the member has periods in a later tier than the request's
 	Complete bool `json:"complete,omitempty"` // nothing has happened between the last span and the end of the period
 }

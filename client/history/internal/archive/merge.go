@@ -16,6 +16,7 @@ type Merged struct {
 	Events      []history.Event
 	Gaps        []history.Gap
 	Cut         bool // there may be events of the period at or before Start
+	Thinned     bool // a later tier may have some of the events before Start
 }
 
 // Merge combines the members' answers to a request. The result does not depend on their order.
@@ -23,6 +24,7 @@ func Merge(req history.Request, pages []history.Page, now time.Time) Merged {
 	end := cmp.Or(req.Until, now)
 	var begins time.Time
 	first := int64(1)
+	thinned := slices.ContainsFunc(pages, func(p history.Page) bool { return p.Thinned })
 	for _, p := range pages {
 		begins = earlier(begins, p.Begins)
 		first = max(first, p.First)
@@ -32,13 +34,13 @@ func Merge(req history.Request, pages []history.Page, now time.Time) Merged {
 		if begins.After(end) {
 			end = begins
 		}
-		return Merged{Start: history.Point{Time: req.Since}, Gaps: []history.Gap{{To: end}}}
+		return Merged{Start: history.Point{Time: end}, Gaps: []history.Gap{{To: end}}, Thinned: thinned}
 	}
 	slices.SortFunc(pages, func(a, b history.Page) int { return cmp.Compare(a.Member, b.Member) })
 
 	base := firstPage(req, pages)
 	start := base.Spans[0].From
-	m := Merged{Start: start, Holders: slices.Clone(base.Holders), MoreHolders: base.MoreHolders, Cut: base.Cut}
+	m := Merged{Start: start, Holders: slices.Clone(base.Holders), MoreHolders: base.MoreHolders, Cut: base.Cut, Thinned: thinned}
 	switch {
 	case base.Cut:
 	case !start.Time.After(req.Since), start.Revision <= first: // nothing precedes a store's first revision

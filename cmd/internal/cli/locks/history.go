@@ -38,9 +38,9 @@ func NewHistoryCommand(a *app.App) *cobra.Command {
 		Long: `Show the history of all locks and semaphores. Pass NAME to see only one of them, or PREFIX/
 to see those whose names begin with that prefix.
 
-Members keep the history for 30 days by default. You can read it even without a quorum (a
-majority of the members), although a login with a password requires one. The kinds of
-events are:
+Members keep the history for 30 days by default, and breaks and administrative actions for
+a year, space permitting. You can read it even without a quorum (a majority of the
+members), although a login with a password requires one. The kinds of events are:
 
   acquired   the owner acquired the lock
   held       the owner already held it at the start of the period, or after a gap
@@ -51,8 +51,8 @@ events are:
   refused    fencelock's store refused a write with this token
   ran        a run of a scheduled job finished; the line shows its scheduled time
              and outcome
-  admin      someone changed users, roles or members, took a snapshot or purged
-             records; shown only if you omit NAME and PREFIX/
+  admin      someone changed users, roles or members, took or restored a snapshot,
+             or purged records; shown only if you omit NAME and PREFIX/
 
 Only the newest --limit events are shown, which on a busy cluster may cover just a
 few seconds. To find a rare event such as a break, use --event: the limit then
@@ -190,9 +190,12 @@ func (r historyResult) Table(w io.Writer) {
 
 	var warnings []string
 	for _, gap := range r.Gaps {
-		if gap.From.IsZero() {
+		switch {
+		case gap.From.IsZero() && len(r.Events) > 0 && r.Events[0].Time.Before(gap.To):
+			warnings = append(warnings, fmt.Sprintf("The record is incomplete before %s.", r.format(gap.To, time.DateTime)))
+		case gap.From.IsZero():
 			warnings = append(warnings, fmt.Sprintf("No record before %s.", r.format(gap.To, time.DateTime)))
-		} else {
+		default:
 			warnings = append(warnings, fmt.Sprintf("No record from %s to %s.", r.format(gap.From, time.DateTime), r.format(gap.To, time.DateTime)))
 		}
 	}
@@ -313,7 +316,7 @@ func (r historyResult) writeEvents(w io.Writer) {
 		what, only = r.kinds()+" events", ", only "+r.kinds()+" events"
 	}
 	if len(events) == 0 {
-		output.Row(w, fmt.Sprintf("The history of %s has no %s%s.", r.subject(), what, r.period()))
+		output.Row(w, r.noEvents(what))
 		if r.query.Name != "" {
 			output.Row(w, fmt.Sprintf("To see the locks under that name, add a slash: %s/", r.subject()))
 		}
@@ -363,15 +366,26 @@ func (r historyResult) writeEvents(w io.Writer) {
 	}
 }
 
-// period describes the times that were asked for, after a space, or is empty.
-func (r historyResult) period() (text string) {
-	if !r.query.Since.IsZero() {
-		text += " since " + r.format(r.query.Since, zonedLayout)
+// noEvents is the headline of an empty result. It denies events only for the period that the history covers.
+func (r historyResult) noEvents(what string) string {
+	since, gaps := r.query.Since, r.Gaps
+	if len(gaps) > 0 && gaps[0].From.IsZero() {
+		since, gaps = gaps[0].To, gaps[1:]
+	}
+	if !r.query.Until.IsZero() && !since.Before(r.query.Until) {
+		return fmt.Sprintf("The history of %s does not go back to %s.", r.subject(), r.format(r.query.Until, zonedLayout))
+	}
+	text := fmt.Sprintf("The history of %s has no %s", r.subject(), what)
+	if !since.IsZero() {
+		text += " since " + r.format(since, zonedLayout)
 	}
 	if !r.query.Until.IsZero() {
 		text += " until " + r.format(r.query.Until, zonedLayout)
 	}
-	return text
+	if len(gaps) > 0 {
+		text += ", but it has " + output.Count(len(gaps), "gap")
+	}
+	return text + "."
 }
 
 // rowFunc writes a row about a claim, between other cells.

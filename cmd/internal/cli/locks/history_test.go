@@ -242,6 +242,21 @@ billing   1798261091234567   ci-runner-7:4242   ci     <2026-12-25 12:00:00
 	}
 }
 
+func TestHistoryDeniesEventsOnlyWhereItHasARecord(t *testing.T) {
+	hour := func(h int) time.Time { return time.Date(2026, 12, 25, h, 0, 0, 0, time.UTC) }
+	for want, gaps := range map[string][]history.Event{
+		"has no events since 2026-12-25 01:00:00 UTC until 2026-12-25 09:00:00 UTC.": nil,
+		"has no events since 2026-12-25 05:00:00 UTC until":                          {{To: hour(5)}},
+		"UTC, but it has 1 gap.":                       {{From: hour(2), To: hour(3)}},
+		"does not go back to 2026-12-25 09:00:00 UTC.": {{To: hour(10)}},
+	} {
+		r := historyResult{zone: time.UTC, query: history.Query{Since: hour(1), Until: hour(9)}, Result: history.Result{Gaps: gaps}}
+		if got := r.noEvents("events"); !strings.Contains(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
 func TestHistoryTimes(t *testing.T) {
 	now := time.Date(2026, 12, 25, 15, 0, 0, 0, time.FixedZone("CET", 3600))
 	for text, want := range map[string]string{

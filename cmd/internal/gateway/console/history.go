@@ -177,6 +177,10 @@ func (p *past) list(keep func(history.Event) bool, limit int, now time.Time) eve
 		default:
 			limit--
 			addGapsAfter(e.Time)
+			if len(gaps) == 1 && gaps[0].From.IsZero() && e.Time.Before(gaps[0].To) { // it has outlived the events around it
+				list.Rows = append(list.Rows, eventRow{Detail: "The record is incomplete before " + clock(gaps[0].To, now) + "."})
+				gaps = nil
+			}
 			list.Rows = append(list.Rows, rowOf(e, now))
 		}
 	}

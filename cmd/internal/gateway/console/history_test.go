@@ -108,6 +108,24 @@ func TestGaps(t *testing.T) {
 	}
 }
 
+func TestBreakBeforeTheCompleteRecord(t *testing.T) {
+	now := time.Date(2026, 12, 25, 14, 30, 0, 0, time.UTC)
+	read := &past{at: now, Result: history.Result{
+		Events: []history.Event{{Time: now.Add(-2 * time.Hour), Kind: history.Broken, Lock: "a"}},
+		Gaps:   []history.Event{{To: now.Add(-time.Hour)}},
+	}}
+	var p historyPage
+	p.describePeriod(read, unusualKinds(), option{Name: "24 hours"}, now)
+	const want = "No breaks, expiries or refused writes since 13:30:00. The record before that is incomplete, and has at least 1 break."
+	if got := p.Headline + " " + p.Subline; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	rows := read.list(func(history.Event) bool { return true }, maxRows, now).Rows
+	if len(rows) != 2 || rows[0].Detail != "The record is incomplete before 13:30:00." {
+		t.Errorf("got %+v, want the beginning of the complete record, and then the break", rows)
+	}
+}
+
 func TestLateGrantGivesALowerBound(t *testing.T) {
 	now := time.Now()
 	acquired := now.Add(-2 * time.Minute)

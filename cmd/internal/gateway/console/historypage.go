@@ -57,6 +57,7 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 			{Value: "1h", Name: "60 minutes"},
 			{Value: "168h", Name: "7 days"},
 			{Value: "720h", Name: "30 days"},
+			{Value: "8760h", Name: "365 days"},
 		},
 		Shows: []option{{Name: "All events"}, {Value: "breaks", Name: "Breaks"}, {Value: "unusual", Name: "Breaks, expiries, refusals"}},
 	}
@@ -215,17 +216,26 @@ func (p *historyPage) describePeriod(read *past, kinds []history.Kind, period op
 	}
 	// The time of an event that was recorded late is only an upper bound, so the event may precede the period.
 	late := slices.ContainsFunc(read.Events, func(e history.Event) bool { return e.Late && slices.Contains(kinds, e.Kind) })
-	gaps := read.Gaps
+	events, gaps := read.Events, read.Gaps
 	switch {
-	case read.Next != "":
-		covered = "since " + clock(read.Since, now) + until
-		p.Subline = "There are too many events to count any further back."
 	case len(gaps) > 0 && gaps[0].From.IsZero():
 		covered = "since " + clock(gaps[0].To, now) + until
-		if !late {
+		var earlier []history.Event // they have outlived the events around them
+		for ; len(events) > 0 && events[0].Time.Before(gaps[0].To); events = events[1:] {
+			earlier = append(earlier, events[0])
+		}
+		switch {
+		case slices.ContainsFunc(earlier, func(e history.Event) bool { return slices.Contains(kinds, e.Kind) }):
+			p.Subline = "The record before that is incomplete, and has at least " + summarize(earlier, kinds) + "."
+		case len(earlier) > 0:
+			p.Subline = "The record before that is incomplete."
+		case !late:
 			p.Subline = "Nothing is recorded before that."
 		}
 		gaps = gaps[1:]
+	case read.Next != "":
+		covered = "since " + clock(read.Since, now) + until
+		p.Subline = "There are too many events to count any further back."
 	}
 	if late || len(gaps) > 0 {
 		covered = "recorded " + covered
@@ -236,7 +246,7 @@ func (p *historyPage) describePeriod(read *past, kinds []history.Kind, period op
 	if len(gaps) > 0 {
 		covered += ", but the history has " + count(len(gaps), "gap", "gaps")
 	}
-	p.Headline = summarize(read.Events, kinds) + " " + covered + "."
+	p.Headline = summarize(events, kinds) + " " + covered + "."
 }
 
 // summarize counts the events of some kinds, as in "1 break, 2 expiries" or "No breaks".

@@ -1,0 +1,26 @@
+package history
+
+// Tier says how much a member still has of a period. When a period leaves a tier because of its age or size, the next
+// one takes over some of its events. Each tier has a size limit of its own, so that a flood of events pushes out
+// none that a later tier keeps.
+type Tier int
+
+// The tiers, from the newest events to the oldest.
+const (
+	Everything       Tier = iota
+	BreaksAndActions      // any user can break its own locks
+	Actions               // any user can purge its own records
+	PrivilegedActions
+
+	LastTier = PrivilegedActions
+)
+
+// KeepsAll reports whether the tier has all events of a kind.
+func (t Tier) KeepsAll(kind Kind) bool {
+	return t == Everything || kind == Broken && t == BreaksAndActions || kind == Admin && t <= Actions
+}
+
+// Keeps reports whether the tier has an event.
+func (t Tier) Keeps(e Event) bool {
+	return t.KeepsAll(e.Kind) || e.Kind == Admin && e.Action != "purge"
+}
