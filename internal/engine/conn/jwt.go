@@ -38,12 +38,27 @@ type jwtFile struct {
 	path string
 
 	mu       sync.Mutex
+	piped    []byte // the content, if the file is a pipe
 	accepted string // the last JWT that has worked
 	obstacle error  // see lastObstacle
 }
 
-func (f *jwtFile) read() (string, error) {
+// content returns what the file has now. A pipe, such as /dev/stdin, can be read only once, so its content is kept.
+func (f *jwtFile) content() ([]byte, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.piped != nil {
+		return f.piped, nil
+	}
 	content, err := os.ReadFile(f.path)
+	if info, statErr := os.Stat(f.path); err == nil && statErr == nil && !info.Mode().IsRegular() {
+		f.piped = content
+	}
+	return content, err
+}
+
+func (f *jwtFile) read() (string, error) {
+	content, err := f.content()
 	if err != nil {
 		return "", fmt.Errorf("read the JWT: %w", err)
 	}
