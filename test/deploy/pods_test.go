@@ -72,7 +72,7 @@ func (p *pods) wantClosed(t *testing.T) {
 	const name = "fencelock.fencelock.svc:2382"
 	address := inspect(t, p.ids[0], "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}")
 	curl := []string{"curl", "-sS", "--noproxy", "*", "--output", os.DevNull, "--write-out", "%{http_code}",
-		"--resolve", name + ":" + address, "--cacert", filepath.Join(p.certs, "ca.pem"), "https://" + name + "/v1/cluster"}
+		"--resolve", name + ":" + address, "--cacert", filepath.Join(p.certs, "ca.pem"), "https://" + name + "/v1/locks"}
 	if got := mustRun(t, curl...); got != "401" {
 		t.Errorf("got the status %s for an anonymous caller, want 401", got)
 	}

@@ -41,11 +41,11 @@ tls:
   # The names of the Secrets. NAME is "fencelock-" followed by the name of the release, or just the name of the
   # release if that begins with "fencelock".
   secrets:
-    # ca.crt, tls.crt and tls.key for the client port. Defaults to NAME-tls. The certificate needs the common name
-    # "fencelock member", and must be valid for localhost, 127.0.0.1 and *.NAME-peers.NAMESPACE.svc.
+    # ca.crt, tls.crt and tls.key for the client port. Defaults to NAME-tls. The certificate must be valid for
+    # localhost, 127.0.0.1 and *.NAME-peers.NAMESPACE.svc, and have the common name in templates/certificates.yaml.
     client: ""
-    # ca.crt, tls.crt and tls.key for the peer port. Defaults to NAME-peer-tls. The certificate needs the common name
-    # "fencelock peer", and must be valid for NAME-0.NAME-peers and so on. Its CA must sign nothing else.
+    # The same for the peer port. Defaults to NAME-peer-tls. The certificate must be valid for NAME-0.NAME-peers
+    # and the other members, and has a common name of its own. Its CA must sign nothing else.
     peer: ""
     # tls.key, with which the members sign logins. Defaults to NAME-signing-key. Members read it when they
     # start and must all have the same one, so do not let anything rotate it.
