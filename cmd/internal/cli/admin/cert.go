@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -87,6 +89,10 @@ Members and clients use the new files for new connections, without a restart.`,
 			if len(made.Hosts)+len(made.Clients) == 0 && !made.JWT {
 				return app.Usagef(cmd, "nothing to create; pass --peers, --client or --jwt")
 			}
+			if len(made.Hosts) > 0 && !cmd.Flags().Changed("jwt") {
+				_, err := os.Stat(filepath.Join(made.Dir, "jwt.key"))
+				made.JWT = err != nil || !made.Force // running members must keep the same key
+			}
 			if err := made.Check(); err != nil {
 				return app.Usagef(cmd, "%w", err)
 			}
@@ -103,7 +109,7 @@ Members and clients use the new files for new connections, without a restart.`,
 	cmd.Flags().Var(&app.IntValue{To: &made.Days, Min: 1, Max: certs.MaxDays}, "days", "number of days for which the certificates are valid")
 	cmd.Flags().StringSliceVar(&made.Clients, "client", nil, "user to create a client certificate for; may be repeated")
 	cmd.Flags().StringSliceVar(&made.Also, "also", nil, "additional host name or address of the members")
-	cmd.Flags().BoolVar(&made.JWT, "jwt", false, "create a key pair for signing login tokens")
+	cmd.Flags().BoolVar(&made.JWT, "jwt", false, "create a key pair for signing login tokens (default with --peers)")
 	cmd.Flags().BoolVar(&made.Renew, "renew", false, "replace certificates that these CAs have signed")
 	cmd.Flags().BoolVar(&made.Force, "force", false, "replace all existing files except the CAs' certificates and keys")
 	return cmd

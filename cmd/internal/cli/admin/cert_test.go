@@ -24,7 +24,7 @@ func createCerts(t *testing.T, args ...string) certFiles {
 func TestCertCreate(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new")
 	peers := "a.example:2380,b.example:2380,[::1]:2380"
-	files := createCerts(t, "--tls-dir", dir, "--peers", peers, "--client", "root,billing", "--jwt")
+	files := createCerts(t, "--tls-dir", dir, "--peers", peers, "--client", "root,billing")
 	if len(files.Files) != 11 {
 		t.Fatalf("made %+v, want two CAs, two certificates for each of three members, two clients, a key pair", files)
 	}

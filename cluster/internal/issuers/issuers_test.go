@@ -1,0 +1,269 @@
+package issuers
+
+import (
+	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/rsa"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/golang-jwt/jwt/v5"
+	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/internal/test/issuer"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+const subject = "system:serviceaccount:billing:api"
+
+func startIssuer(t *testing.T) (*issuer.Issuer, Issuer) {
+	t.Helper()
+	platform, err := issuer.Start(t.TempDir())
+	require.NoError(t, err)
+	t.Cleanup(platform.Close)
+	return platform, Issuer{URL: platform.URL, Prefix: "k8s/", CAFile: platform.CAFile}
+}
+
+// run runs a verifier with its data in dir, until stop is called or the test ends.
+func run(t *testing.T, dir string, list ...Issuer) (v *Verifier, stop func()) {
+	t.Helper()
+	v, err := New(list, zap.NewNop())
+	require.NoError(t, err)
+	v.Load(dir)
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { v.Run(ctx) })
+	stop = func() {
+		cancel()
+		running.Wait()
+	}
+	t.Cleanup(stop)
+	return v, stop
+}
+
+// verdict returns the user of a JWT, or the reason for its refusal. Like a client, it retries while that is temporary.
+func verdict(t *testing.T, v *Verifier, text string) (result string) {
+	t.Helper()
+	require.Eventually(t, time.Minute, time.Millisecond, "a verdict on the JWT", func() bool {
+		login, refusal := v.Verify(t.Context(), text)
+		if refusal == nil {
+			result = login.User
+			return true
+		}
+		result = refusal.Reason
+		return !refusal.Temporary
+	})
+	return result
+}
+
+func wantVerdict(t *testing.T, v *Verifier, what, text, want string) {
+	t.Helper()
+	if got := verdict(t, v, text); !strings.Contains(got, want) {
+		t.Errorf("%s: got %q, want %q in it", what, got, want)
+	}
+}
+
+func sign(t *testing.T, method jwt.SigningMethod, key any, claims jwt.MapClaims, header map[string]any) string {
+	t.Helper()
+	token := jwt.NewWithClaims(method, claims)
+	for name, value := range header {
+		token.Header[name] = value
+	}
+	text, err := token.SignedString(key)
+	require.NoError(t, err)
+	return text
+}
+
+func TestVerdicts(t *testing.T) {
+	t.Parallel()
+	platform, settings := startIssuer(t)
+	other, otherSettings := startIssuer(t)
+	otherSettings.Prefix = "ci/"
+	v, _ := run(t, t.TempDir(), settings, otherSettings)
+	claims := platform.Claims(subject, time.Hour)
+	with := func(name string, value any) string {
+		changed := platform.Claims(subject, time.Hour)
+		changed[name] = value
+		return platform.Sign(changed)
+	}
+	good, forged := strings.Split(platform.Sign(claims), "."), strings.Split(with("sub", "admin"), ".")
+	now := time.Now().Unix()
+	for _, test := range []struct{ what, text, want string }{
+		{"a good one", platform.Sign(claims), "k8s/billing/api"},
+		{"one of the other issuer", other.JWT(subject, time.Hour), "ci/billing/api"},
+		{"a single audience", with("aud", "fencelock"), "k8s/billing/api"},
+		{"a clock that is a little ahead", with("nbf", now+30), "k8s/billing/api"},
+		{"not valid yet", with("nbf", now+600), "not valid yet"},
+		{"issued in the future", with("iat", now+600), "not valid yet"},
+		{"just expired", with("exp", now), "expired at"},
+		{"no expiry", with("exp", nil), "has no expiry"},
+		{"another audience", with("aud", []string{"vault"}), `is ["vault"]; want "fencelock"`},
+		{"no audience", with("aud", nil), `want "fencelock"`},
+		{"no subject", with("sub", ""), "no subject"},
+		{"an unknown issuer", with("iss", platform.URL+"/"), "not among the members' --jwt-issuers"},
+		{"the other issuer's key", other.Sign(claims), "does not publish its key"},
+		{"changed claims", good[0] + "." + forged[1] + "." + good[2], "does not match the key"},
+		{"no signature", sign(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, claims, nil), `its algorithm is "none"`},
+		{"a shared secret", sign(t, jwt.SigningMethodHS256, []byte("public"), claims, nil), `its algorithm is "HS256"`},
+		{"an unknown algorithm", sign(t, jwt.SigningMethodHS256, []byte("k"), claims, map[string]any{"alg": "X"}), `its algorithm is "X"`},
+		{"an extension", sign(t, jwt.SigningMethodHS256, []byte("k"), claims, map[string]any{"alg": "ES256", "crit": "b"}), "critical"},
+		{"garbage", "a.b.c", "malformed"},
+		{"nothing", "", "malformed"},
+	} {
+		wantVerdict(t, v, test.what, test.text, test.want)
+	}
+}
+
+func TestKindsOfKeys(t *testing.T) {
+	rsaKey, err := rsa.GenerateKey(rand.Reader, minRSABits)
+	require.NoError(t, err)
+	public, edKey, err := ed25519.GenerateKey(nil)
+	require.NoError(t, err)
+	encode := base64.RawURLEncoding.EncodeToString
+	keys := published{Keys: []webKey{
+		{ID: "rsa", Type: "RSA", Algorithm: "RS256", N: encode(rsaKey.N.Bytes()), E: "AQAB"},
+		{ID: "enc", Type: "RSA", Use: "enc", N: encode(rsaKey.N.Bytes()), E: "AQAB"},
+		{ID: "ed", Type: "OKP", Curve: "Ed25519", X: encode(public)},
+	}}
+	for _, test := range []struct {
+		method jwt.SigningMethod
+		key    any
+		id     string
+		want   bool
+	}{
+		{jwt.SigningMethodRS256, rsaKey, "rsa", true},
+		{jwt.SigningMethodEdDSA, edKey, "ed", true},
+		{jwt.SigningMethodEdDSA, edKey, "", true},
+		{jwt.SigningMethodEdDSA, edKey, "rsa", false},
+		{jwt.SigningMethodPS256, rsaKey, "rsa", false},
+		{jwt.SigningMethodRS256, rsaKey, "enc", false},
+	} {
+		if got, _ := keys.verify(sign(t, test.method, test.key, nil, nil), test.method.Alg(), test.id); got != test.want {
+			t.Errorf("%s with the key %q: got %v, want %v", test.method.Alg(), test.id, got, test.want)
+		}
+	}
+}
+
+func TestSubjectsHaveUsersOfTheirOwn(t *testing.T) {
+	for subject, want := range map[string]string{
+		"system:serviceaccount:billing:api": "k8s/billing/api",
+		"system:serviceaccount:billing/api": "k8s/system%3Aserviceaccount%3Abilling%2Fapi",
+		"system:serviceaccount:a:b:c":       "k8s/system%3Aserviceaccount%3Aa%3Ab%3Ac",
+		"billing/api":                       "k8s/billing%2Fapi",
+		"billing%2Fapi":                     "k8s/billing%252Fapi",
+		"../root":                           "k8s/..%2Froot",
+		"ann@example.com":                   "k8s/ann@example.com",
+		"ann%40example.com":                 "k8s/ann%2540example.com",
+	} {
+		if got := (Issuer{Prefix: "k8s/"}).userOf(subject); got != want {
+			t.Errorf("%s: got %s, want %s", subject, got, want)
+		}
+	}
+}
+
+func TestKeysAreRotated(t *testing.T) {
+	t.Parallel()
+	platform, settings := startIssuer(t)
+	v, _ := run(t, t.TempDir(), settings)
+	old := platform.JWT(subject, time.Hour)
+	wantVerdict(t, v, "the first key", old, "k8s/billing/api")
+	platform.Rotate()
+	platform.Withdraw()
+	wantVerdict(t, v, "a new key", platform.JWT(subject, time.Hour), "k8s/billing/api")
+
+	began, before := time.Now(), platform.Requests()
+	var strangers sync.WaitGroup
+	for range 200 {
+		strangers.Go(func() {
+			if _, refusal := v.Verify(t.Context(), old); refusal == nil {
+				t.Error("a withdrawn key still works")
+			}
+		})
+	}
+	strangers.Wait()
+	if got, most := platform.Requests()-before, 2*int(2+time.Since(began)/fetchPause); got > most {
+		t.Errorf("got %d requests at the issuer, want at most %d", got, most)
+	}
+}
+
+func TestKeysOutlastAnOutageAndARestart(t *testing.T) {
+	t.Parallel()
+	answer := func(body string) http.HandlerFunc {
+		return func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, body) }
+	}
+	for name, keys := range map[string]http.HandlerFunc{
+		"hanging": issuer.Hang,
+		"failing": http.NotFound,
+		"empty":   answer(`{"keys": []}`),
+		"secret":  answer(`{"keys": [{"kty": "oct", "k": "AQAB"}]}`),
+		"garbled": answer(`<html>`),
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			platform, settings := startIssuer(t)
+			dir, known := t.TempDir(), platform.JWT(subject, time.Hour)
+			v, stop := run(t, dir, settings)
+			wantVerdict(t, v, "before the outage", known, "k8s/billing/api")
+			platform.Override(func(w http.ResponseWriter, r *http.Request) {
+				if strings.HasSuffix(r.URL.Path, "/jwks") {
+					keys(w, r)
+				} else {
+					platform.ServeHTTP(w, r)
+				}
+			})
+			platform.Rotate()
+			if _, refusal := v.Verify(t.Context(), platform.JWT(subject, time.Hour)); refusal == nil || !refusal.Temporary {
+				t.Errorf("an unknown key: got %+v, want a temporary refusal", refusal)
+			}
+			wantVerdict(t, v, "in the outage", known, "k8s/billing/api")
+			stop()
+
+			restarted, err := New([]Issuer{settings}, zap.NewNop())
+			require.NoError(t, err)
+			restarted.Load(dir)
+			wantVerdict(t, restarted, "after a restart, without any fetch", known, "k8s/billing/api")
+		})
+	}
+}
+
+// The name of the issuer and the address of its keys may be outside the cluster, where a pod need not be able to go.
+func TestKubernetes(t *testing.T) {
+	const name = "https://oidc.eks.invalid/id/1"
+	platform, _ := startIssuer(t)
+	address, err := url.Parse(platform.URL)
+	require.NoError(t, err)
+	t.Setenv("KUBERNETES_SERVICE_HOST", address.Hostname())
+	t.Setenv("KUBERNETES_SERVICE_PORT", address.Port())
+	own := filepath.Join(t.TempDir(), "token")
+	rotateOwn := func(text string) {
+		require.NoError(t, issuer.WriteFile(own, text+"\n"))
+		platform.Override(func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case r.Header.Get("Authorization") != "Bearer "+text:
+				w.WriteHeader(http.StatusUnauthorized)
+			case strings.HasSuffix(r.URL.Path, "/openid-configuration"):
+				_ = json.NewEncoder(w).Encode(map[string]string{"issuer": name, "jwks_uri": name + "/keys"})
+			default:
+				platform.ServeHTTP(w, r)
+			}
+		})
+	}
+	rotateOwn("first")
+	v, _ := run(t, t.TempDir(), Issuer{URL: Kubernetes, CAFile: platform.CAFile, JWTFile: own})
+	claims := platform.Claims(subject, time.Hour)
+	wantVerdict(t, v, "the address of the API server", platform.Sign(claims), "not among")
+	claims["iss"] = name
+	wantVerdict(t, v, "the name in the document", platform.Sign(claims), "k8s/billing/api")
+	rotateOwn("second")
+	platform.Rotate()
+	wantVerdict(t, v, "after both rotations", platform.Sign(claims), "k8s/billing/api")
+}

@@ -1,0 +1,86 @@
+package gateway_test
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/gateway"
+	"github.com/fencelock/fencelock/cmd/internal/gateway/console"
+	"github.com/fencelock/fencelock/internal/secure/certs"
+	"github.com/fencelock/fencelock/internal/test/issuer"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+// Whatever a JWT has opened ends with it, but a waiter in a session continues with the next one.
+func TestRequestsEndWithTheirJWT(t *testing.T) {
+	const subject, user = "system:serviceaccount:billing:api", "k8s/billing/api"
+	dir := t.TempDir()
+	do := func(_ any, err error) { require.NoError(t, err) }
+	do(certs.Create(certs.Config{Dir: dir, JWT: true}))
+	platform, err := issuer.Start(dir)
+	require.NoError(t, err)
+	t.Cleanup(platform.Close)
+	members := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) {
+		cfg.PasswordCost = 4
+		cfg.Tokens.KeyFile = filepath.Join(dir, "jwt.key")
+		cfg.Issuers = []cluster.Issuer{{URL: platform.URL, Prefix: "k8s/", CAFile: platform.CAFile}}
+	}})
+	enableUsers(t, members)
+	root := newClient(t, client.Config{Endpoints: members.Endpoints(), Username: "root", Password: "secret"})
+	do(root.Etcd().UserAddWithOptions(t.Context(), user, "", &clientv3.UserAddOptions{NoPassword: true}))
+	do(root.Etcd().UserGrantRole(t.Context(), user, "ann"))
+	settings := client.Config{Endpoints: members.Endpoints()}
+	pages, err := console.New(console.Config{Client: settings})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = pages.Close() })
+	a := serveGateway(t, gateway.Config{Client: settings, Console: pages})
+
+	lasting := "Authorization: Bearer " + platform.JWT(subject, time.Hour)
+	held := "Fencing-Token: " + a.want(200, "POST /v1/locks/ann/a?ttl=60", "", lasting).header.Get("Fencing-Token")
+	a.want(403, "POST /v1/locks/bob/a", "", lasting)
+	a.want(200, "GET /console", "", lasting).has(t, user, "name=ann%2Fa")
+	a.want(401, "GET /v1/locks/ann/a", "", "Authorization: Bearer a.b.c").has(t, "malformed")
+
+	text := platform.JWT(subject, 5*time.Second)
+	brief, asPassword := "Authorization: Bearer "+text, a
+	asPassword.user, asPassword.password = user, text
+	s := session(a.want(200, "POST /v1/sessions?prefix=ann/&ttl=60", "", brief).header.Get("Session"))
+	requests := []string{"POST /v1/locks/ann/a?wait=20&" + s.request(1), "POST /v1/locks/ann/a?wait=20&ttl=60&session=hold-x"}
+	var waiters []<-chan reply
+	for i, request := range requests {
+		waiters = append(waiters, a.polling(t.Context(), request, brief))
+		awaitClaims(t, root, "ann/a", 2+i)
+	}
+	before := awaitClaims(t, root, "ann/a", 3)
+	page := a.polling(t.Context(), "GET /console", brief, "Accept: text/event-stream")
+	asPassword.events("ann/").until(`"status":401`)
+	receive(t, page).has(t, "data:")
+	for _, waiter := range waiters {
+		if r := receive(t, waiter); r.status != 401 || !strings.Contains(r.body, "expired at") {
+			t.Errorf("a waiter whose JWT expires: got %d %s, want 401 with the reason", r.status, r.body)
+		}
+	}
+	a.want(401, "GET /v1/locks/ann/a", "", brief)
+	asPassword.want(401, "GET /v1/locks/ann/a", "")
+	a.want(401, "GET /console", "", brief)
+
+	a.want(204, "DELETE /v1/locks/ann/a", "", lasting, held)
+	resume := func(i int) {
+		t.Helper()
+		got := a.want(200, requests[i], "", lasting).header.Get("Fencing-Token")
+		if want := fmt.Sprintf("ann/a#%d", before.Waiters[i].Token); got != want {
+			t.Errorf("%s: got %s, want %s from before the expiry", requests[i], got, want)
+		}
+	}
+	resume(0)
+	a.want(204, "DELETE "+s.path(), "", lasting)
+	resume(1)
+}

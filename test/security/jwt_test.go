@@ -1,0 +1,234 @@
+package security
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/test/issuer"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+const (
+	workload     = "system:serviceaccount:billing:api"
+	workloadUser = "k8s/billing/api"
+)
+
+// withIssuer returns a cluster without users that trusts a new issuer. edit may change each member's configuration.
+func withIssuer(t *testing.T, members int, edit func(*cluster.Config)) (*clustertest.Cluster, *issuer.Issuer) {
+	t.Helper()
+	platform, err := issuer.Start(t.TempDir())
+	must(t, "start the issuer", err)
+	t.Cleanup(platform.Close)
+	files := newFolder(t)
+	return clustertest.StartConfig(t, clustertest.Config{
+		Members: members,
+		Edit: func(_ int, cfg *cluster.Config) {
+			cfg.PasswordCost = 4
+			cfg.Tokens.KeyFile = files.path("jwt.key")
+			cfg.Issuers = []cluster.Issuer{{URL: platform.URL, Prefix: "k8s/", CAFile: platform.CAFile}}
+			if edit != nil {
+				edit(cfg)
+			}
+		},
+	}), platform
+}
+
+func jwtFile(t *testing.T, text string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "token")
+	must(t, "write the JWT", issuer.WriteFile(path, text+"\n"))
+	return path
+}
+
+// awaitRefusal returns when a JWT no longer logs in.
+func awaitRefusal(t *testing.T, anybody *clientv3.Client, text string) {
+	t.Helper()
+	require.Eventually(t, testTime, 50*time.Millisecond, "the JWT expires", func() bool {
+		_, err := anybody.Authenticate(t.Context(), "", text)
+		return err != nil && strings.Contains(err.Error(), "expired at")
+	})
+}
+
+func TestHolderOutlastsItsJWTs(t *testing.T) {
+	t.Parallel()
+	const lifetime = 4 * time.Second
+	c, platform := withIssuer(t, 3, nil)
+	anybody := c.Client(t)
+	enableAuth(t, anybody, workloadUser, false)
+	current := platform.JWT(workload, 2*lifetime)
+	cfg := client.Config{JWTFile: jwtFile(t, current), TTL: 8 * time.Second, RequestTimeout: testTime}
+	holder, waiter := connect(t, c, cfg), connect(t, c, cfg)
+	held, err := holder.Lock(soon(t), "orders/1")
+	must(t, "lock", err)
+	acquired := make(chan error, 1)
+	go func() { acquired <- second(waiter.Lock(soon(t), "orders/1")) }()
+	awaitWaiter(t, holder, "orders/1")
+	before, err := holder.Inspect(soon(t), "orders/1")
+	must(t, "inspect", err)
+	renew := func() {
+		current = platform.JWT(workload, lifetime)
+		must(t, "renew the JWT", issuer.WriteFile(cfg.JWTFile, current))
+	}
+	// outlast renews the file, as a kubelet would, until the JWT that is in it now has expired.
+	outlast := func() {
+		t.Helper()
+		old := current
+		require.Eventually(t, testTime, 100*time.Millisecond, "the JWT expires", func() bool {
+			renew()
+			_, err := anybody.Authenticate(t.Context(), "", old)
+			return err != nil && strings.Contains(err.Error(), "expired at")
+		})
+	}
+
+	t.Log("the file is missing when its JWT expires, and comes back with a new key")
+	must(t, "remove the file", os.Remove(cfg.JWTFile))
+	awaitRefusal(t, anybody, current)
+	platform.Rotate()
+	renew()
+	for i := range c.Members {
+		must(t, "log in with the new key", second(c.MemberClient(t, i).Authenticate(soon(t), "", platform.JWT(workload, time.Hour))))
+	}
+	outlast()
+
+	t.Log("the issuer hangs, and every member restarts")
+	platform.Override(issuer.Hang)
+	current = platform.JWT(workload, testTime)
+	must(t, "renew the JWT", issuer.WriteFile(cfg.JWTFile, current))
+	for i := range c.Members {
+		c.Stop(i)
+		c.Restart(i)
+		must(t, "log in after a restart", second(c.MemberClient(t, i).Authenticate(soon(t), "", current)))
+	}
+
+	after, err := holder.Inspect(soon(t), "orders/1")
+	must(t, "inspect", err)
+	if len(after.Waiters) != 1 || after.Waiters[0].Token != before.Waiters[0].Token {
+		t.Errorf("got the waiters %+v, want still %+v", after.Waiters, before.Waiters)
+	}
+	must(t, "unlock", held.Unlock(soon(t)))
+	must(t, "the waiter's turn", <-acquired)
+}
+
+func TestLoginEndsWithItsJWT(t *testing.T) {
+	t.Parallel()
+	c, platform := withIssuer(t, 1, nil)
+	anybody := c.Client(t)
+	enableAuth(t, anybody, workloadUser, false)
+	text := platform.JWT(workload, 4*time.Second)
+	login, err := anybody.Authenticate(soon(t), workloadUser, text)
+	must(t, "log in with the JWT as a password", err)
+	ctx := metadata.AppendToOutgoingContext(soon(t), rpctypes.TokenFieldNameGRPC, login.Token)
+	conn := anybody.ActiveConnection()
+	grant := func() error { return second(pb.NewLeaseClient(conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 60})) }
+	must(t, "grant a lease", grant())
+	watch, err := pb.NewWatchClient(conn).Watch(ctx)
+	must(t, "open a stream of watches", err)
+	renewals, err := pb.NewLeaseClient(conn).LeaseKeepAlive(ctx)
+	must(t, "open a stream of renewals", err)
+
+	for name, err := range map[string]error{"watches": second(watch.Recv()), "renewals": second(renewals.Recv())} {
+		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "the login has ended") {
+			t.Errorf("the idle stream of %s ended with %v, want the end of its login", name, err)
+		}
+	}
+	awaitRefusal(t, anybody, text)
+	if err := grant(); !errors.Is(rpctypes.Error(err), rpctypes.ErrInvalidAuthToken) {
+		t.Errorf("a request after the expiry: got %v, want %v", err, rpctypes.ErrInvalidAuthToken)
+	}
+	if _, err := anybody.Authenticate(soon(t), workloadUser, text); err == nil {
+		t.Error("the expired JWT is remembered as a password")
+	}
+}
+
+func TestRefusedJWTs(t *testing.T) {
+	core, logged := observer.New(zap.DebugLevel)
+	c, platform := withIssuer(t, 1, func(cfg *cluster.Config) { cfg.Logger = zap.New(core) })
+	anybody := c.Client(t)
+	good := platform.JWT(workload, time.Hour)
+	const lookalike = "eyJhbGciOiJFUzI1NiJ9.e30.c2ln"
+	must(t, "add a user whose password looks like a JWT", second(anybody.UserAdd(soon(t), "k8s/odd", lookalike)))
+	enableAuth(t, anybody, workloadUser, false)
+	must(t, "log in with that password", second(anybody.Authenticate(soon(t), "k8s/odd", lookalike)))
+	for _, name := range []string{"root", "k8s/odd"} {
+		if _, err := anybody.Authenticate(soon(t), name, good); err == nil {
+			t.Errorf("the JWT of another user logs %s in", name)
+		}
+	}
+	for range 200 {
+		if _, err := anybody.Authenticate(soon(t), "", "a.b.c"); err == nil {
+			t.Fatal("garbage logs in")
+		}
+	}
+
+	with := func(name string, value any) string {
+		claims := platform.Claims(workload, time.Hour)
+		claims[name] = value
+		return platform.Sign(claims)
+	}
+	log := func() string {
+		var lines strings.Builder
+		for _, entry := range logged.All() {
+			fmt.Fprintln(&lines, entry.Message, entry.ContextMap())
+		}
+		return lines.String()
+	}
+	for want, text := range map[string]string{
+		`want "fencelock"`:            with("aud", "vault"),
+		"--jwt-issuers":               with("iss", "https://elsewhere.invalid"),
+		"expired at":                  with("exp", 1),
+		`there is no user "k8s/root"`: with("sub", "root"),
+	} {
+		_, err := client.New(client.Config{Endpoints: c.Endpoints(), JWTFile: jwtFile(t, text), RequestTimeout: testTime})
+		if !errors.Is(err, rpctypes.ErrAuthFailed) || !strings.Contains(err.Error(), want) {
+			t.Fatalf("got %v, want a failed login with %q", err, want)
+		}
+		require.Eventually(t, testTime, time.Millisecond, "the log says "+want, func() bool { return strings.Contains(log(), want) })
+		for _, part := range strings.Split(text+"."+good, ".") {
+			if strings.Contains(log()+err.Error(), part) {
+				t.Errorf("the log or the error %q has a part of a JWT", err)
+			}
+		}
+	}
+	if got := strings.Count(log(), "it is malformed"); got == 0 || got > 20 {
+		t.Errorf("got %d lines about 200 malformed JWTs, want a few", got)
+	}
+}
+
+// A workload needs only the CA. That must not open a cluster to everybody before it has users.
+func TestWorkloadsNeedNoCertificate(t *testing.T) {
+	f := newFolder(t, "root")
+	c, platform := withIssuer(t, 1, func(cfg *cluster.Config) {
+		cfg.ClientTLS = f.member()
+		cfg.ClientTLS.ClientCertAuth, cfg.ClientTLS.ClientCertOptional = false, true
+	})
+	onlyCA := client.TLSFiles{CACert: f.path("ca.pem")}
+	if err := use(t, connect(t, c, client.Config{TLSFiles: onlyCA}), "orders/1"); !errors.Is(err, rpctypes.ErrUserEmpty) {
+		t.Errorf("a stranger before there are users: got %v, want %v", err, rpctypes.ErrUserEmpty)
+	}
+	root := connect(t, c, client.Config{TLSFiles: f.client("root")})
+	enableAuth(t, root.Etcd(), workloadUser, false)
+	must(t, "lock as root", use(t, root, "other"))
+
+	own := connect(t, c, client.Config{TLSFiles: onlyCA, JWTFile: jwtFile(t, platform.JWT(workload, time.Hour))})
+	must(t, "lock", use(t, own, "orders/1"))
+	if err := use(t, own, "other"); !errors.Is(err, rpctypes.ErrPermissionDenied) {
+		t.Errorf("outside its prefix: got %v, want %v", err, rpctypes.ErrPermissionDenied)
+	}
+}
