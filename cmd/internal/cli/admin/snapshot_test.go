@@ -294,7 +294,7 @@ func TestSnapshotOfAClusterWithUsers(t *testing.T) {
 	old := clustertest.Start(t, 1)
 	withUser(t, old, "secret")
 	c, file := clitest.At(old.Endpoints()...), filepath.Join(t.TempDir(), "s.db")
-	c.Run("snapshot", "save", file).Want(t, app.ExitFailure, "user name is empty", "--user root")
+	c.Run("snapshot", "save", file).Want(t, app.ExitFailure, "user name is empty", "log in with --user")
 	c.With("FENCELOCK_CLIENT_PASSWORD=secret").Run("snapshot", "save", file, "--user", "root").Want(t, app.ExitOK)
 
 	cfg := clustertest.Configs(t, clustertest.Config{Members: 1})[0]
