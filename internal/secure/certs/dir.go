@@ -3,6 +3,7 @@ package certs
 import (
 	"cmp"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -38,6 +39,17 @@ func FindMember(dir, host string) (MemberFiles, error) {
 		found.JWTKey = key
 	}
 	return found, nil
+}
+
+// MemberHosts returns the hosts of the members that have certificates in such a directory.
+func MemberHosts(dir string) ([]string, error) {
+	hosts, _, err := list(dir)
+	for i, name := range hosts {
+		if address := strings.ReplaceAll(name, "-", ":"); net.ParseIP(address) != nil { // undoes fileName
+			hosts[i] = address
+		}
+	}
+	return hosts, err
 }
 
 // Login holds a client's credentials.

@@ -4,13 +4,16 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
@@ -49,6 +52,9 @@ type certFiles struct {
 	Server string     `json:"server,omitempty"` // the command for every host
 	Client string     `json:"client,omitempty"`
 	Auth   []string   `json:"auth,omitempty"` // the commands that restrict the clients
+
+	members bool // some of the files are for members
+	renewed bool
 }
 
 func newCertCreateCommand(a *app.App) *cobra.Command {
@@ -100,7 +106,11 @@ Members and clients use the new files for new connections, without a restart.`,
 			if err != nil {
 				return app.WithCommand(cmd, err)
 			}
-			return a.Print(cfg.Output, describeCerts(files, made.Dir, cfg.Server.Peers))
+			result, err := describeCerts(files, made, cfg)
+			if err != nil {
+				return app.WithCommand(cmd, err)
+			}
+			return a.Print(cfg.Output, result)
 		}),
 	}
 	config.AddFlags(cmd.Flags(), "server.peers")
@@ -115,33 +125,60 @@ Members and clients use the new files for new connections, without a restart.`,
 	return cmd
 }
 
-func describeCerts(files []certs.Made, dir string, peers []string) certFiles {
-	out := certFiles{Files: []certFile{}}
-	var clients []string
+// describeCerts lists the files, with commands that work as they are printed, in order, whether the cluster is new or not.
+func describeCerts(files []certs.Made, made certs.Config, cfg config.Config) (certFiles, error) {
+	out := certFiles{Files: []certFile{}, members: len(made.Hosts) > 0, renewed: made.Renew}
 	for _, f := range files {
 		out.Files = append(out.Files, certFile(f))
-		if f.Kind == "client" {
-			clients = append(clients, f.Name)
-		}
 	}
-	if len(peers) > 0 {
+	if made.Renew { // the members are running, and the users have their rights
+		return out, nil
+	}
+	if peers := cfg.Server.Peers; out.members && len(peers) == len(made.Hosts) { // members that share a host need different commands
 		out.Server = "fencelock server --peers " + diagnose.ShellQuote(strings.Join(peers, ",")) + " --tls-dir " + memberTLSDir
 	}
-	if len(clients) > 0 {
-		out.Client = "fencelock status --tls-dir " + diagnose.ShellQuote(dir) + " --user " + diagnose.ShellQuote(clients[0])
-		out.Auth = authCommands(clients, dir)
+	if len(made.Clients) == 0 {
+		return out, nil
 	}
-	return out
+	endpoints, err := endpointsFor(made, cfg.Client.Endpoints)
+	if err != nil {
+		return certFiles{}, err
+	}
+	flags := " --tls-dir " + diagnose.ShellQuote(made.Dir)
+	if len(endpoints) > 0 {
+		flags = " --endpoints " + diagnose.ShellQuote(strings.Join(endpoints, ",")) + flags
+	}
+	if _, found, _ := certs.FindClient(made.Dir, admin.Root); found != admin.Root {
+		out.Auth = []string{"fencelock cert create --client root" + flags}
+	}
+	out.Auth = append(out.Auth, authCommands(made.Clients, flags)...)
+	out.Client = "fencelock status" + flags + " --user " + diagnose.ShellQuote(made.Clients[0])
+	return out, nil
 }
 
-// authCommands returns the commands that make users of the clients, each with its name as its
-// prefix. They use root's certificate, so nobody can turn authentication on without having it.
-func authCommands(clients []string, dir string) (commands []string) {
-	asRoot := " --tls-dir " + diagnose.ShellQuote(dir) + " --user root"
-	if _, found, _ := certs.FindClient(dir, admin.Root); found != admin.Root {
-		commands = append(commands, "fencelock cert create --tls-dir "+diagnose.ShellQuote(dir)+" --client root")
+// endpointsFor returns the endpoints that the user has set, or else the client ports of the members that have certificates.
+func endpointsFor(made certs.Config, configured []string) (endpoints []string, err error) {
+	if len(configured) > 0 && !slices.Equal(configured, []string{client.DefaultEndpoint}) {
+		return configured, nil
 	}
-	commands = append(commands, "fencelock auth user add root --no-password"+asRoot)
+	hosts := made.Hosts
+	if len(hosts) == 0 {
+		if hosts, err = certs.MemberHosts(made.Dir); err != nil {
+			return nil, err
+		}
+	}
+	_, port, _ := net.SplitHostPort(client.DefaultEndpoint)
+	for _, host := range hosts {
+		endpoints = append(endpoints, net.JoinHostPort(host, port))
+	}
+	return endpoints, nil
+}
+
+// authCommands returns the commands that make users of the clients, each with its name as its prefix. They use root's
+// certificate, so nobody can turn authentication on without having it. Unlike "auth user add", each can be repeated.
+func authCommands(clients []string, flags string) []string {
+	asRoot := flags + " --user root"
+	commands := []string{"fencelock auth grant root --admin --no-password" + asRoot}
 	for _, name := range clients {
 		if name != admin.Root {
 			grant := fmt.Sprintf("fencelock auth grant %s --prefix %[1]s/ --no-password", diagnose.ShellQuote(name))
@@ -167,15 +204,22 @@ func (c certFiles) Table(w io.Writer) {
 		}
 		output.Row(w, f.Kind, output.VisibleOr(f.Name, "-"), f.Cert, f.Key, expires, note)
 	}
-	if c.Server != "" {
+	if c.members {
 		fmt.Fprintf(w, "\nCopy %s and each member's own four files to %s on its host.\n"+
-			"The user that runs the member must own them. Then run this on each host:\n\n%s\n", shared, memberTLSDir, c.Server)
+			"The user that runs the member must own them.\n", shared, memberTLSDir)
+	}
+	switch {
+	case c.renewed:
+		fmt.Fprint(w, "\nMembers and clients use the new files as soon as they have them, without a restart.\n")
+	case c.Server != "":
+		fmt.Fprintf(w, "Then run this on each host:\n\n%s\n", c.Server)
+	case c.members:
+		fmt.Fprint(w, "Members that share a host each need their own --name, --data-dir, --listen-client,\n"+
+			"--listen-http and --listen-metrics.\n")
 	}
 	if c.Client != "" {
-		fmt.Fprintf(w, "\nA client needs ca.pem and its own certificate and key. To connect from this machine:\n\n%s\n", c.Client)
 		fmt.Fprintf(w, "\nEvery certificate has full access until authentication is enabled. When the members are running,\n"+
-			"run these commands on this machine to give each user a prefix and enable authentication.\n"+
-			"If it is already enabled, you only need \"auth grant\":\n\n%s\n",
-			strings.Join(c.Auth, "\n"))
+			"run these commands on this machine to give each user a prefix and enable authentication:\n\n%s\n", strings.Join(c.Auth, "\n"))
+		fmt.Fprintf(w, "\nA client needs ca.pem and its own certificate and key. To connect from this machine:\n\n%s\n", c.Client)
 	}
 }

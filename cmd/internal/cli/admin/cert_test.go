@@ -78,10 +78,28 @@ func TestCertCreateRefusals(t *testing.T) {
 func TestCertCreateNamesTheNextStep(t *testing.T) {
 	dir := t.TempDir()
 	out := clitest.Caller{}.Run("cert", "create", "--tls-dir", dir, "--client", "billing").Want(t, app.ExitOK).Stdout
-	for _, want := range []string{"full access", "--client root\n", "auth grant billing --prefix billing/ --no-password", "auth enable"} {
+	for _, want := range []string{"full access", "cert create --client root ", "auth grant billing --prefix billing/ --no-password", "auth enable"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("printed %q, want %q in it", out, want)
 		}
+	}
+}
+
+// The commands name the members, also in a later run that is not told about them.
+func TestCertCreateNamesTheEndpoints(t *testing.T) {
+	dir := t.TempDir()
+	for _, c := range []struct{ args, want string }{
+		{"--peers [::1]:2380,a-1.example:2380", "'[::1]:2379,a-1.example:2379'"},
+		{"", "'[::1]:2379,a-1.example:2379'"},
+		{"--endpoints b.example:443", "b.example:443"},
+	} {
+		got := createCerts(t, append(strings.Fields(c.args), "--tls-dir", dir, "--client", "root")...).Client
+		if !strings.Contains(got, " --endpoints "+c.want+" ") {
+			t.Errorf("%q: got %q, want the endpoints %s", c.args, got, c.want)
+		}
+	}
+	if got := createCerts(t, "--tls-dir", dir, "--peers", "a.example:2380,a.example:2390").Server; got != "" {
+		t.Errorf("got %q, want no single command for members that share a host", got)
 	}
 }
 
