@@ -37,11 +37,6 @@ func runPlainCluster(t *testing.T, page *docpage.Page) {
 	s.shell("a", starting[1], "leader")
 	s.shell("a", page.Blocks(t, "Health", 1)[0], "ready", "alive", "fencelock_locks_held")
 
-	once := page.Blocks(t, "Run a scheduled job", 2)
-	s.shell("a", once[0], "backed up")
-	s.shell("a", once[1], "succeeded")
-	s.shell("b", once[0], "backed up")
-
 	s.shell("a", "fencelock lock orders/2025/1 -- fencelock kv put orders/2025/1 state paid")
 	s.shell("a", "fencelock lock orders/2026/1 -- fencelock kv put orders/2026/1 state open")
 	s.shell("a", page.Blocks(t, "When the store is full", 1)[0], "orders/")
@@ -93,6 +88,8 @@ func runSecureCluster(t *testing.T, page *docpage.Page) {
 	s.shell("a", "! fencelock locks reports/ --user billing", "permission denied")
 	s.shell("a", "fencelock locks reports/ --user oncall")
 
+	runCrontab(t, s, page)
+
 	s.shell("a", page.Blocks(t, "Renew certificates", 1)[0])
 	for _, host := range []string{"a", "b", "c"} {
 		distribute(host)
@@ -108,6 +105,57 @@ func runSecureCluster(t *testing.T, page *docpage.Page) {
 	}
 	s.serve(certificates[1], "c") // its usual command, without root's certificate
 	s.lose("a", "b", "c")
+}
+
+// The commands that "cert create" prints work word for word, from a machine where no member listens on the default address.
+func TestCertCreatePrintsWorkingCommands(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	own := s.address("b")
+	output := s.shell("a", "fencelock cert create --peers b.example:2380 --client billing,ann@example.com")
+	for _, file := range []string{"ca.pem", "peer-ca.pem", own + ".pem", own + ".key", own + "-peer.pem", own + "-peer.key"} {
+		s.copy("fencelock-certs/"+file, "b", "tls")
+	}
+	s.serve(printed(t, output, "server"), "b")
+	follow := func(output string) (commands []string) {
+		for _, command := range regexp.MustCompile(`(?m)^fencelock .*`).FindAllString(output, -1) {
+			if !strings.HasPrefix(command, "fencelock server ") {
+				s.shell("a", command)
+				commands = append(commands, command)
+			}
+		}
+		return commands
+	}
+	follow(output)
+	for _, args := range []string{"--client later", "--peers b.example:2380 --client root,billing --force"} {
+		if got := follow(s.shell("a", "fencelock cert create "+args)); len(got) != 4 {
+			t.Errorf("%s: got %q, want two grants, auth enable and status", args, got)
+		}
+	}
+	if got := follow(s.shell("a", "fencelock cert create --peers b.example:2380 --client billing --renew")); len(got) > 0 {
+		t.Errorf("--renew: got %q, want no command that changes a user's rights", got)
+	}
+	const asLater = " --user later --tls-dir fencelock-certs --endpoints b.example:2379"
+	s.shell("a", "fencelock lock later/1"+asLater+" -- true")
+	s.shell("a", "! fencelock locks billing/"+asLater, "permission denied")
+	s.lose("b")
+}
+
+// runCrontab runs the page's crontab as cron would: on a host without a member, and without the operator's variables.
+func runCrontab(t *testing.T, s *site, page *docpage.Page) {
+	s.shell("a", "fencelock cert create --client backup && fencelock auth grant backup --prefix cron/ --no-password")
+	for _, file := range []string{"ca.pem", "backup.pem", "backup.key"} {
+		s.copy("fencelock-certs/"+file, "d", "tls")
+	}
+	blocks := page.Blocks(t, "Run a scheduled job", 2)
+	script := "set -a\n" + strings.NewReplacer("\n0 2 * * * ", "\n", "/usr/local/bin", "$PATH", "/etc/backup/tls", "tls").Replace(blocks[0])
+	cron := *s
+	cron.exports = ""
+	withoutTLS := strings.NewReplacer("FENCELOCK_TLS_DIR=tls", "FENCELOCK_CLIENT_REQUEST_TIMEOUT=2s", "fencelock once", "! fencelock once")
+	cron.shell("d", withoutTLS.Replace(script), "it uses TLS", "no member answers")
+	cron.shell("d", script, "backed up")
+	s.shell("a", blocks[1], "succeeded")
+	cron.shell("d", script, "backed up")
 }
 
 // site is the page's hosts, a.example to d.example. Each has a loopback address and a directory.

@@ -78,6 +78,9 @@ var (
 		"pass --tls-dir, or --cacert, --cert and --key")
 )
 
+var errSilent = errors.New("it does not answer; is its machine up, does a firewall let this through, " +
+	"and is the member stopped or overloaded?")
+
 // connectionAdvice says what to do about a failed connection. gRPC reports the cause only as text.
 var connectionAdvice = []struct {
 	causes []string
@@ -102,7 +105,7 @@ func explainEndpoint(err error) error {
 	case strings.Contains(err.Error(), "connection refused"):
 		return fmt.Errorf("%w: no member is listening there; start it, or check --endpoints", syscall.ECONNREFUSED)
 	case errors.Is(err, context.DeadlineExceeded):
-		return errors.New("it does not answer; is its machine up, does a firewall let this through, and is the member stopped or overloaded?")
+		return errSilent
 	}
 	for _, a := range connectionAdvice {
 		if slices.ContainsFunc(a.causes, func(cause string) bool { return strings.Contains(err.Error(), cause) }) {

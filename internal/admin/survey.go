@@ -16,7 +16,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wait"
@@ -26,9 +28,10 @@ import (
 // State is the status that a member reports about itself.
 type State struct {
 	Member
-	Endpoint  string // the address that was queried
-	Err       error  // why the endpoint did not respond, with advice; may match syscall.ECONNREFUSED
-	Reachable bool   // if false, the fields below are not set
+	Endpoint     string // the address that was queried
+	Err          error  // why the endpoint did not respond, with advice; may match syscall.ECONNREFUSED
+	NoConnection bool   // Err is a failure to connect or to complete a handshake, and not a timeout
+	Reachable    bool   // if false, the fields below are not set
 
 	Cluster  uint64 // the ID of its cluster
 	Leader   bool
@@ -61,6 +64,9 @@ func Versions(members []State) []string {
 // Down reports whether the member is known to be stopped, because its own address refuses connections. A
 // member that is neither Reachable nor Down may be healthy behind a firewall, or inside a container network.
 func (s State) Down() bool { return errors.Is(s.Err, syscall.ECONNREFUSED) }
+
+// Answered reports whether there is a member at the endpoint, even one that has no majority or refuses the user.
+func (s State) Answered() bool { return !s.NoConnection && !errors.Is(s.Err, errSilent) }
 
 // Survey returns the state of each member of list, in the same order. It queries both the members'
 // own addresses and the client's endpoints, matches the responses by member ID, and waits for at
@@ -241,7 +247,9 @@ type statusResponse struct {
 
 func stateOf(a wait.Answer[string, statusResponse]) State {
 	if a.Err != nil {
-		return State{Endpoint: a.From, Err: explainEndpoint(a.Err)}
+		_, fromMember := errors.AsType[rpctypes.EtcdError](a.Err)
+		noConnection := !fromMember && status.Code(a.Err) == codes.Unavailable
+		return State{Endpoint: a.From, Err: explainEndpoint(a.Err), NoConnection: noConnection}
 	}
 	s := a.Value
 	return State{

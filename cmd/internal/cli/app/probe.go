@@ -2,10 +2,8 @@ package app
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -33,12 +31,11 @@ func (a *App) explainSilence(ctx context.Context, err error) []string {
 	if a.probed || a.Cluster == nil || !silent || IsAny(err, client.ErrLocked, context.Canceled) || ctx.Err() != nil {
 		return nil
 	}
-	return faultsOf(a.probe(ctx, *a.Cluster))
+	return faultsOf(a.probe(ctx, *a.Cluster, probeTimeout))
 }
 
-// ReportRefused reports early if all endpoints refuse connections. The command continues
-// to try, because they may be restarting. The caller must call stop when the command is
-// done.
+// ReportRefused reports early if no endpoint accepts a connection, or completes the handshake. The command
+// continues to try, because the members may be restarting. The caller must call stop when the command is done.
 func (a *App) ReportRefused(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var probing sync.WaitGroup
@@ -46,14 +43,16 @@ func (a *App) ReportRefused(ctx context.Context) (stop func()) {
 		if a.probed || !wait.Sleep(ctx, probeDelay) {
 			return
 		}
-		states := a.probe(ctx, *a.Cluster)
-		accepts := func(s admin.State) bool { return !errors.Is(s.Err, syscall.ECONNREFUSED) }
+		states := a.probe(ctx, *a.Cluster, probeTimeout)
+		accepts := func(s admin.State) bool { return !s.NoConnection }
 		if len(states) == 0 || slices.ContainsFunc(states, accepts) {
 			return
 		}
 		a.probed = true
 		a.Note(faultsOf(states)...)
-		a.Note("still trying, in case the members are restarting")
+		if slices.ContainsFunc(states, admin.State.Down) {
+			a.Note("still trying, in case the members are restarting")
+		}
 	})
 	return func() {
 		cancel()
@@ -61,15 +60,20 @@ func (a *App) ReportRefused(ctx context.Context) (stop func()) {
 	}
 }
 
+// AnyMemberAnswers reports whether a member answers at one of the endpoints within the request timeout, with or without a majority.
+func (a *App) AnyMemberAnswers(ctx context.Context) bool {
+	return slices.ContainsFunc(a.probe(ctx, *a.Cluster, a.Cluster.RequestTimeout), admin.State.Answered)
+}
+
 // probe returns the states of the endpoints, or nil if the settings are invalid.
-func (a *App) probe(ctx context.Context, cfg config.Client) []admin.State {
+func (a *App) probe(ctx context.Context, cfg config.Client, timeout time.Duration) []admin.State {
 	cfg.User, cfg.Password, cfg.JWTFile = "", "", "" // a login needs a majority
 	c, err := a.NewClient(config.Config{Client: cfg})
 	if err != nil {
 		return nil
 	}
 	defer c.Close()
-	return admin.New(admin.Config{Etcd: c.Etcd(), Timeout: probeTimeout}).Probe(clientv3.WithRequireLeader(ctx))
+	return admin.New(admin.Config{Etcd: c.Etcd(), Timeout: timeout}).Probe(clientv3.WithRequireLeader(ctx))
 }
 
 // faultsOf returns a line for each endpoint that does not serve. Asking for a login is no fault.

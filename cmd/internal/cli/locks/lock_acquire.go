@@ -70,16 +70,16 @@ func acquire(ctx context.Context, a *app.App, c *app.Client, p *lockPlan) (*hold
 		ctx, cancel = context.WithTimeout(ctx, p.wait)
 		defer cancel()
 	}
-	if !p.quiet {
-		stopReporting := reportWaiting(ctx, a, c, p)
-		defer stopReporting()
-	}
+	stopReporting := reportWaiting(ctx, a, c, p)
+	defer stopReporting()
 
-	lock := p.lock
+	var h *holding
+	var err error
 	if p.job != nil {
-		lock = p.lockJob
+		h, err = p.lockJob(ctx, a, c)
+	} else {
+		h, err = p.lock(ctx, c)
 	}
-	h, err := lock(ctx, c)
 	if err != nil {
 		return nil, err
 	}

@@ -50,8 +50,9 @@ type lockPlan struct {
 	limits       keys.Limits
 	command      *supervisor.Command
 
-	job   *job.Job // the tick that once runs; nil for lock
-	quiet bool     // say nothing about the wait, or about a tick that has succeeded elsewhere
+	job            *job.Job // the tick that once runs; nil for lock
+	quiet          bool     // say nothing about waiting for a holder, or about a tick that has succeeded elsewhere
+	waitForContact bool     // wait even for a cluster that has never answered
 
 	trustExitCode bool // once takes exit code 0 for a success even after a signal
 }

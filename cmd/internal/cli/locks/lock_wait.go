@@ -55,7 +55,7 @@ func reportWaiting(ctx context.Context, a *app.App, c *app.Client, p *lockPlan) 
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		if output.IsTerminal(a.Stderr) {
+		if output.IsTerminal(a.Stderr) && !p.quiet {
 			r.redraw(ctx)
 		} else {
 			r.log(ctx)
@@ -101,8 +101,9 @@ func (r *waitReporter) redraw(ctx context.Context) {
 }
 
 // log writes a line at the beginning of the wait, and whenever the cluster has gone away or come back.
+// With --quiet, it leaves out the first.
 func (r *waitReporter) log(ctx context.Context) {
-	var logged, wasAway bool
+	logged, wasAway := r.plan.quiet, false
 	for delay := reportInterval; wait.Sleep(ctx, delay); delay = min(2*delay, logRefresh) {
 		status := r.status(ctx)
 		away := status == noAnswer

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -61,6 +62,7 @@ func NewOnceCommand(a *app.App) *cobra.Command {
 			due.Name, due.AtMostOnce = names[0], o.atMostOnce
 			p.job = &due
 			p.quiet = o.quiet
+			p.waitForContact = p.wait > 0
 			if !p.try && p.wait == 0 {
 				p.wait = wait
 			}
@@ -76,7 +78,7 @@ func NewOnceCommand(a *app.App) *cobra.Command {
 	flags.StringVar(&o.tick, "tick", "", "the time for which the run is scheduled, such as 2026-01-31T02:00:00Z")
 	flags.BoolVar(&o.atMostOnce, "at-most-once", false, "do not retry the tick if its run fails or is interrupted")
 	flags.BoolVar(&o.trust, "trust-exit-code", false, "treat exit code 0 as success even if fencelock received a signal such as SIGTERM")
-	flags.BoolVarP(&o.quiet, "quiet", "q", false, "print nothing while waiting, or if the tick has already succeeded")
+	flags.BoolVarP(&o.quiet, "quiet", "q", false, "print nothing while waiting for another host, or if the tick has already succeeded")
 	return cmd
 }
 
@@ -120,15 +122,20 @@ func (o *onceOptions) chooseTick(cmd *cobra.Command, now time.Time) (due job.Job
 	return due, wait, err
 }
 
-// lockJob acquires the job's lock, unless the tick is known to be skipped. If the cluster is
-// away, it waits for the lock: runJob decides.
-func (p *lockPlan) lockJob(ctx context.Context, c *app.Client) (*holding, error) {
+// lockJob acquires the job's lock, unless the tick is known to be skipped. If the cluster has no majority,
+// it waits for the lock: runJob decides. If no member answers at all, the settings are probably wrong, and cron
+// reports nothing until the command has ended, so it gives up.
+func (p *lockPlan) lockJob(ctx context.Context, a *app.App, c *app.Client) (*holding, error) {
 	run, err := job.Peek(ctx, c, *p.job)
 	switch {
 	case run.Skipped:
 		return nil, p.skipped(run)
 	case err != nil && (p.try || !errors.Is(err, client.ErrUnavailable)):
 		return nil, err
+	case err != nil && !p.waitForContact && !a.AnyMemberAnswers(ctx) && ctx.Err() == nil:
+		return nil, fmt.Errorf("%v: tick %s did not run on this host: cluster %w: no member answers at %s; "+
+			"check --endpoints and --tls-dir, or pass --wait to keep trying",
+			p, p.job.Tick.Format(time.RFC3339), client.ErrUnavailable, strings.Join(p.config.Client.Endpoints, ", "))
 	}
 	h, err := p.lock(ctx, c)
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
@@ -248,7 +255,8 @@ Put the same line in the crontab of every host. Each host computes the same tick
 the time for which the run is scheduled. One host runs COMMAND under the lock NAME and
 records the outcome. The other hosts wait for that run to finish and then skip the tick.
 "fencelock jobs" shows the last run of each job, and "fencelock history NAME" shows earlier
-runs.
+runs. cron does not read your shell's variables, so set FENCELOCK_CLIENT_ENDPOINTS and
+FENCELOCK_TLS_DIR in the crontab, or pass --config.
 
 Choosing the tick:
 
@@ -291,7 +299,8 @@ the same tick. With --at-most-once there is no retry, unless COMMAND could not b
 
 If the lock stays held or the cluster stays unavailable for the whole time between two
 ticks (an hour with only --tick), the tick expires and fencelock exits with an error. --wait
-changes this timeout.
+changes this timeout. Without --wait, fencelock gives up within seconds if it cannot reach
+any member when it starts.
 
 If the cluster is unavailable when COMMAND exits, fencelock reports that it cannot record
 the outcome and keeps retrying for as long as it holds the lock. If the store is full,
@@ -324,7 +333,8 @@ and losing the lock.
 
 A host that skips the tick reports on standard error who ran it, when, and with what
 outcome. Because cron mails all output, you may want --quiet, which prints nothing while
-waiting or when skipping a tick that has succeeded.
+waiting for another host or when skipping a tick that has succeeded. It still reports a
+cluster that does not answer.
 
 Exit codes:
 
@@ -338,7 +348,7 @@ Exit codes:
   126   COMMAND cannot be executed
   127   COMMAND was not found`
 
-const onceExample = `  fencelock once cron/backup --every 1h --quiet -- backup
+const onceExample = `  fencelock once cron/backup --every 1h --quiet --config /etc/backup/fencelock.yaml -- backup
   fencelock once cron/invoices --every day --at-most-once -- ./send-invoices.sh
   fencelock once cron/sync --cron '30 2 * * mon-fri' --zone Europe/Berlin -- ./sync.sh
   fencelock once reports --tick 2026-01-31T02:00:00Z -- sh -c 'report $FENCELOCK_TICK'`

@@ -5,7 +5,9 @@ package locks
 import (
 	"errors"
 	"io"
+	"net"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -339,6 +341,27 @@ func TestTickExpires(t *testing.T) {
 	behindARun, withoutCluster := clitest.Start(t, c.Endpoint(0), args...), clitest.Start(t, clitest.DeadEndpoint, args...)
 	behindARun.Wait(exitLockFailure, "expired after a wait of 2s")
 	withoutCluster.Wait(exitLockFailure, "expired after a wait of 2s")
+}
+
+// Wrong settings must not cost a whole period, and --quiet must not hide them.
+func TestOnceWithoutAnyMember(t *testing.T) {
+	t.Parallel()
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer silent.Close()
+	once := func(endpoint string, flags ...string) *clitest.Process {
+		args := []string{"once", "job", "--tick", monday, "--quiet", "--request-timeout", "1s"}
+		return clitest.Start(t, endpoint, slices.Concat(args, flags, []string{"--", "sh", "-c", mustNotRun})...)
+	}
+	refused, unanswered, notTLS := once(clitest.DeadEndpoint), once(silent.Addr().String()), once("https://"+newCron(t).Endpoint(0))
+	patient := once(silent.Addr().String(), "--wait", "1h")
+	refused.Wait(exitLockFailure, "no member answers", "connection refused")
+	unanswered.Wait(exitLockFailure, "no member answers", "it does not answer")
+	notTLS.Wait(exitLockFailure, "no member answers")
+	require.Eventually(t, time.Minute, 50*time.Millisecond, "the command with --wait reports the silence", func() bool {
+		return strings.Contains(patient.Stderr.String(), noAnswer)
+	})
+	patient.Stop(syscall.SIGTERM, 128+int(syscall.SIGTERM), "interrupted")
 }
 
 // There is no cluster, so nothing can have been written.
