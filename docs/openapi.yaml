@@ -110,6 +110,9 @@ components:
           description: The TTL of the claim's lease.
           format: int64
           type: integer
+        user:
+          description: The authenticated user who made the claim. Absent if the cluster has no users.
+          type: string
       required:
         - token
         - owner

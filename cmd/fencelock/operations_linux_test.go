@@ -113,7 +113,7 @@ func TestCertCreatePrintsWorkingCommands(t *testing.T) {
 	s := newSite(t)
 	own := s.address("b")
 	output := s.shell("a", "fencelock cert create --peers b.example:2380 --client billing,ann@example.com")
-	for _, file := range []string{"ca.pem", "peer-ca.pem", own + ".pem", own + ".key", own + "-peer.pem", own + "-peer.key"} {
+	for _, file := range []string{"ca.pem", "peer-ca.pem", "jwt.key", own + ".pem", own + ".key", own + "-peer.pem", own + "-peer.key"} {
 		s.copy("fencelock-certs/"+file, "b", "tls")
 	}
 	s.serve(printed(t, output, "server"), "b")

@@ -41,6 +41,7 @@ type Lock struct {
 type Claim struct {
 	Token  fencing.Token     `json:"token" doc:"Identifies the claim. For an exclusive claim, it is the fencing token."`
 	Owner  string            `json:"owner" doc:"The name that the owner gave. Empty for clients other than fencelock's."`
+	User   string            `json:"user,omitempty" doc:"The authenticated user who made the claim. Absent if the cluster has no users."`
 	Key    string            `json:"key" doc:"The claim's key in etcd."`
 	Mode   string            `json:"mode" enum:"exclusive,shared,permit"`
 	Kind   string            `json:"kind,omitempty" enum:"hold" doc:"Absent if the claim belongs to a session."`
@@ -106,6 +107,7 @@ func ClaimOf(c keys.Claim) Claim {
 	return Claim{
 		Token:  c.Token,
 		Owner:  c.Owner,
+		User:   c.User,
 		Key:    keys.Abridge(c.Key),
 		Mode:   string(c.Mode),
 		Kind:   c.Kind,

@@ -13,6 +13,8 @@ import (
 	"github.com/fencelock/fencelock/internal/admin"
 )
 
+const authIsOff = "Authentication is off: anyone who can reach a member has full access."
+
 func newAuthListCommand(a *app.App) *cobra.Command {
 	cmd := authCommand(a, "list", "List users and their permissions", listUsers)
 	cmd.Long = `List users and their permissions, and show whether authentication is on. Permissions that
@@ -110,6 +112,6 @@ func (s authState) Table(w io.Writer) {
 	if s.Enabled {
 		fmt.Fprint(w, "\nAuthentication is on.\n")
 	} else {
-		fmt.Fprint(w, "\nAuthentication is off: anyone who can reach a member has full access.\n")
+		fmt.Fprintln(w, "\n"+authIsOff)
 	}
 }

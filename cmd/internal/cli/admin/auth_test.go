@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -96,6 +97,58 @@ func TestAuthGrantAdmin(t *testing.T) {
 	alice.Run("auth", "revoke", "alice", "--admin").Want(t, app.ExitOK).Prints(t, "user alice has no prefixes\n")
 	alice.Run("auth", "list").Want(t, app.ExitFailure, "only an administrator may")
 	root.Run("auth", "revoke", "alice", "--admin").Want(t, app.ExitNotFound, "not granted")
+}
+
+// Anybody can choose any owner, so the commands that list claims show the user too.
+func TestClaimsNameTheirUsers(t *testing.T) {
+	cluster, root := secured(t)
+	root.With("FENCELOCK_NEW_PASSWORD=intern").Run("auth", "grant", "intern", "--prefix", "orders/").Want(t, app.ExitOK)
+	intern, err := client.New(client.Config{Endpoints: cluster.Endpoints(), Username: "intern", Password: "intern", Owner: "x (user root)"})
+	require.NoError(t, err)
+	defer intern.Close()
+	clitest.Lock(t, intern, "orders/1")
+	_, err = intern.Semaphore("orders/uploads", 2).Acquire(t.Context(), client.Options{})
+	require.NoError(t, err)
+	deploy, err := client.New(client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret", Owner: "deploy"})
+	require.NoError(t, err)
+	defer deploy.Close()
+	ctx, cancel := context.WithCancel(t.Context())
+	var waiter sync.WaitGroup
+	waiter.Go(func() { _, _ = deploy.Acquire(ctx, "orders/1", client.Options{}) }) // it waits until the test ends
+	defer waiter.Wait()
+	defer cancel()
+	require.Eventually(t, time.Minute, 50*time.Millisecond, "root waits", func() bool {
+		return strings.Contains(root.Run("inspect", "orders/1").Stdout, "1 waiting")
+	})
+	for command, want := range map[string]string{
+		"inspect orders/1":         `USER +OWNER.*\nholds +\d+ +intern +x \(user root\) .*\n1\. +\d+ +root +deploy `,
+		"semaphore orders/uploads": `USER +OWNER.*\nholds +\d+ +intern +x \(user root\) `,
+		"locks":                    `(?s)USER +HOLDER.*held +\d+ +intern +x .*permit +\d+ +intern +x .*by "deploy" \(user root\)`,
+		"inspect orders/1 -o json": `(?s)"holders".*"user": ?"intern".*"waiters".*"user": ?"root"`,
+		"locks -o json":            `(?s)"holders".*"user": ?"intern".*"waiters".*"user": ?"root"`,
+	} {
+		if got := root.Run(strings.Fields(command)...).Want(t, app.ExitOK).Stdout; !regexp.MustCompile(want).MatchString(got) {
+			t.Errorf("%s: got\n%s\nwant a match for %s", command, got, want)
+		}
+	}
+}
+
+func TestStatusSaysIfAuthIsOff(t *testing.T) {
+	cluster, root := secured(t)
+	check := func(c clitest.Caller, enabled bool) {
+		t.Helper()
+		if got := c.Run("status").Want(t, app.ExitOK).Stdout; strings.Contains(got, "Authentication is off") == enabled {
+			t.Errorf("got\n%s\nwant a warning only if authentication is off; it is on: %v", got, enabled)
+		}
+		state := clitest.Decode(t, c.Run("status", "-o", "json").Want(t, app.ExitOK).Stdout).(map[string]any)
+		if got := state["auth_enabled"]; got != enabled {
+			t.Errorf("got auth_enabled %v, want %v", got, enabled)
+		}
+	}
+	root.With("FENCELOCK_NEW_PASSWORD=clerk").Run("auth", "grant", "clerk", "--prefix", "orders/").Want(t, app.ExitOK)
+	check(loggedInAs(root, "clerk"), true)
+	root.Run("auth", "disable").Want(t, app.ExitOK)
+	check(clitest.At(cluster.Endpoints()...), false)
 }
 
 func TestAuthEnableWarnsOfPlainPeers(t *testing.T) {

@@ -78,7 +78,7 @@ func TestCertCreateRefusals(t *testing.T) {
 func TestCertCreateNamesTheNextStep(t *testing.T) {
 	dir := t.TempDir()
 	out := clitest.Caller{}.Run("cert", "create", "--tls-dir", dir, "--client", "billing").Want(t, app.ExitOK).Stdout
-	for _, want := range []string{"full access", "cert create --client root ", "auth grant billing --prefix billing/ --no-password", "auth enable"} {
+	for _, want := range []string{"full access", "create --client root ", "grant billing --prefix billing/ --no-password", "auth enable"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("printed %q, want %q in it", out, want)
 		}

@@ -37,18 +37,24 @@ and at --endpoints. STATE is one of:
 The exit code is 0 if the cluster has a quorum (a majority of the voting members), even if
 some members are not ok. Without a quorum, the exit code is 1 and the list may be out of
 date, because it comes from a single member. The exit code is also 1 if the endpoints
-belong to different clusters or refuse the user.`,
+belong to different clusters or refuse the user.
+
+The output also says if authentication is off.`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
 			return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
-				status, err := admin.New(admin.Config{Etcd: c.Etcd(), Timeout: cfg.Client.RequestTimeout}).Status(cmd.Context())
+				cluster := admin.New(admin.Config{Etcd: c.Etcd(), Timeout: cfg.Client.RequestTimeout})
+				status, err := cluster.Status(cmd.Context())
 				if app.IsAny(err, rpctypes.ErrUserEmpty, rpctypes.ErrPermissionDenied) { // that says nothing about the members
 					return app.WithCommand(cmd, err)
 				}
+				state := clusterStateOf(status, err == nil)
 				if err != nil {
 					err = fmt.Errorf("status of %s: %w", strings.Join(cfg.Client.Endpoints, ", "), err)
+				} else if enabled, err := cluster.AuthEnabled(cmd.Context()); err == nil { // plain etcd may tell only root
+					state.Auth = &enabled
 				}
-				return errors.Join(a.Print(cfg.Output, clusterStateOf(status, err == nil)), err)
+				return errors.Join(a.Print(cfg.Output, state), err)
 			})
 		}),
 	}
@@ -56,9 +62,10 @@ belong to different clusters or refuse the user.`,
 
 // clusterState is the result of "status".
 type clusterState struct {
-	Quorum  bool             `json:"quorum"`         // a majority answered a read
-	Cluster string           `json:"cluster_id"`     // in hex, as in etcdctl
-	Mixed   bool             `json:"mixed_versions"` // the members that answered run different versions of fencelock
+	Quorum  bool             `json:"quorum"`                 // a majority answered a read
+	Cluster string           `json:"cluster_id"`             // in hex, as in etcdctl
+	Mixed   bool             `json:"mixed_versions"`         // the members that answered run different versions of fencelock
+	Auth    *bool            `json:"auth_enabled,omitempty"` // nil: unknown
 	Members []memberState    `json:"members"`
 	Silent  []silentEndpoint `json:"silent_endpoints"`
 
@@ -198,6 +205,9 @@ func (s clusterState) Table(w io.Writer) {
 	}
 	if s.alarmed {
 		fmt.Fprintln(w, "No lock can be acquired while an alarm is active. For details, run: fencelock alarm list")
+	}
+	if s.Auth != nil && !*s.Auth {
+		fmt.Fprintln(w, authIsOff)
 	}
 	if s.Quorum { // without a quorum, the error is the summary
 		fmt.Fprintln(w, "The cluster has a quorum. "+s.voters.Tolerance())

@@ -19,14 +19,37 @@ func claimRows(w io.Writer, holders, waiters []diagnose.Claim) {
 	}
 	now := time.Now()
 	output.Row(w, "")
-	output.Row(w, "POSITION", "TOKEN", "OWNER", "MODE", "CLAIMED", "TTL LEFT", "LABELS")
-	for i, c := range slices.Concat(holders, waiters) {
+	claims := slices.Concat(holders, waiters)
+	row := rowWriter(w, 2, slices.ContainsFunc(claims, hasUser))
+	row("POSITION", "TOKEN", "USER", "OWNER", "MODE", "CLAIMED", "TTL LEFT", "LABELS")
+	for i, c := range claims {
 		place := "holds"
 		if i >= len(holders) {
 			place = strconv.Itoa(i-len(holders)+1) + "."
 		}
-		output.Row(w, place, c.Token.String(), c.Who(), c.Mode, age(c, now), timeLeft(c), notes(c))
+		row(place, c.Token.String(), output.VisibleOr(c.User, "-"), c.Who(), c.Mode, age(c, now), timeLeft(c), notes(c))
 	}
+}
+
+func hasUser(c diagnose.Claim) bool { return c.User != "" }
+
+// rowWriter returns a function that writes a row, without the cell at userColumn unless showUsers is set.
+// That column comes before the owner's, so that an owner with spaces in it cannot appear to fill it.
+func rowWriter(w io.Writer, userColumn int, showUsers bool) func(cells ...string) {
+	return func(cells ...string) {
+		if !showUsers {
+			cells = slices.Delete(cells, userColumn, userColumn+1)
+		}
+		output.Row(w, cells...)
+	}
+}
+
+// ownerAndUser names a claim in a sentence. Beside a user the owner is quoted, so that it cannot pass for one.
+func ownerAndUser(c diagnose.Claim) string {
+	if c.User == "" {
+		return c.Who()
+	}
+	return strconv.Quote(c.Owner) + " (user " + output.Visible(c.User) + ")"
 }
 
 // waiting returns the number of waiters, and the longest wait if that is known.

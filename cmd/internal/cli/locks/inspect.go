@@ -42,7 +42,8 @@ func NewInspectCommand(a *app.App) *cobra.Command {
 		Long: `Show the holders of a lock and their tokens, the waiters in queue order, and the longest
 wait. If the lock was broken in the last hour, or its holder exceeded a time limit and gave
 it up, the reason is shown too. For a scheduled job ("fencelock once"), the output includes
-the last run.
+the last run. OWNER is a name that the client chooses. If authentication is on, USER shows
+who it logged in as.
 
 Lines that begin with "!" point out what may be blocking the lock: a holder that has
 stopped renewing its session, a holder or waiter that never expires because it has no
@@ -169,7 +170,7 @@ func (i inspection) state() string {
 	case i.WhyStuck != "":
 		return "STUCK, " + waiting(i.Lock)
 	case i.Lock.Purpose() == keys.Election:
-		return fmt.Sprintf("an election; %s leads, %d standing by", i.Holders[0].Who(), len(i.Waiters))
+		return fmt.Sprintf("an election; %s leads, %d standing by", ownerAndUser(i.Holders[0]), len(i.Waiters))
 	case len(i.Waiters) > 0:
 		return "held, " + waiting(i.Lock)
 	}

@@ -59,6 +59,9 @@ Below the list, the command shows the longest wait and explains why each STUCK l
 stuck. A holder that hangs but keeps renewing is not marked STUCK, so check any wait that
 seems too long.
 
+HOLDER is a name that the client chooses. If authentication is on, USER shows who it
+logged in as.
+
 CLAIMED is when the holder requested the lock. TTL LEFT is the time until its session
 expires, unless it is renewed. Use "-o json" to list the waiters too, and "fencelock
 inspect NAME" for the details of one lock.`,
@@ -127,7 +130,9 @@ func readLocks(ctx context.Context, c *app.Client, prefix string) (lockList, err
 
 func (list lockList) Table(w io.Writer) {
 	now := time.Now()
-	output.Row(w, "NAME", "STATE", "TOKEN", "HOLDER", "WAITERS",
+	showUsers := slices.ContainsFunc(list, func(l listedLock) bool { return slices.ContainsFunc(l.Holders, hasUser) })
+	row := rowWriter(w, 3, showUsers)
+	row("NAME", "STATE", "TOKEN", "USER", "HOLDER", "WAITERS",
 		output.Optional("CLAIMED"), output.Optional("TTL LEFT"), output.Optional("LABELS"))
 	var stuck []listedLock
 	for _, l := range list {
@@ -137,10 +142,10 @@ func (list lockList) Table(w io.Writer) {
 			waiters = strconv.Itoa(len(l.Waiters))
 		}
 		for _, h := range l.Holders {
-			output.Row(w, name, l.state(h), h.Token.String(), h.Who(), waiters, age(h, now), timeLeft(h), notes(h))
+			row(name, l.state(h), h.Token.String(), output.VisibleOr(h.User, "-"), h.Who(), waiters, age(h, now), timeLeft(h), notes(h))
 		}
 		if len(l.Holders) == 0 { // a semaphore without a valid limit
-			output.Row(w, name, "no limit", "-", "-", waiters)
+			row(name, "no limit", "-", "-", "-", waiters)
 		}
 		if l.WhyStuck != "" {
 			stuck = append(stuck, l)
@@ -168,7 +173,7 @@ func (list lockList) longestWait(now time.Time) string {
 	for _, l := range list {
 		if waiter, wait, ok := l.LongestWait(now); ok && l.Contended() && (text == "" || wait > longest) {
 			longest = wait
-			text = fmt.Sprintf("longest wait: %v, by %s for %s", wait.Round(time.Second), waiter.Who(), output.Visible(l.Name))
+			text = fmt.Sprintf("longest wait: %v, by %s for %s", wait.Round(time.Second), ownerAndUser(waiter), output.Visible(l.Name))
 		}
 	}
 	return text

@@ -75,6 +75,7 @@ func (l lock) Quoted() string { return diagnose.ShellQuote(l.Name) }
 // longestWait is the waiter that has waited longest for a lock.
 type longestWait struct {
 	Owner string
+	User  string
 	For   time.Duration
 }
 
@@ -84,7 +85,7 @@ func (l lock) Wait() *longestWait {
 	if !ok || !l.Contended() || l.Outage() {
 		return nil
 	}
-	return &longestWait{Owner: owner(waiter), For: wait}
+	return &longestWait{Owner: owner(waiter), User: waiter.User, For: wait}
 }
 
 // longerWaitFirst orders locks by their longest waits. Locks without one come last.
@@ -111,6 +112,14 @@ func (l lock) HeldBy() string {
 		return "nobody"
 	}
 	return owner(l.Holder())
+}
+
+// HeldByUser returns the authenticated user of the holder that HeldBy names, if it names one.
+func (l lock) HeldByUser() string {
+	if l.Semaphore || l.Purpose() == keys.Workers || len(l.Holders) != 1 {
+		return ""
+	}
+	return l.Holder().User
 }
 
 // Permits returns, for each of the first ten permits, whether it is taken.

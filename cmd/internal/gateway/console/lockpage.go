@@ -50,6 +50,7 @@ type lockPage struct {
 // claimRow is a holder or a waiter.
 type claimRow struct {
 	State, Owner, Token string
+	User                string // authenticated; empty without users
 	Since               string // when it asked for the lock
 	Warn, Breakable     bool
 }
@@ -204,7 +205,7 @@ func (p *lockPage) listClaims() {
 	queue := slices.Concat(p.Holders, p.Waiters)
 	p.Hidden = max(len(queue)-limit, 0)
 	for i, c := range queue[:len(queue)-p.Hidden] {
-		row := claimRow{Owner: owner(c), Token: c.Token.String(), Since: p.since(c)}
+		row := claimRow{Owner: owner(c), User: c.User, Token: c.Token.String(), Since: p.since(c)}
 		if i < len(p.Holders) {
 			row.State = p.holderState(c)
 			row.Warn = c.Overdue() > 0

@@ -125,13 +125,13 @@ func newLocksPage(s *snapshot, query url.Values) *locksPage {
 // link returns the address of the list with one parameter.
 func link(key, value string) string { return Path + "?" + url.Values{key: {value}}.Encode() }
 
-// matches reports whether a text in lower case is part of the lock's name or of an owner's.
+// matches reports whether a text in lower case is part of the lock's name, or of an owner's or a user's.
 func (l *lock) matches(text string) bool {
 	if text == "" || strings.Contains(strings.ToLower(l.Name), text) {
 		return true
 	}
 	for _, c := range slices.Concat(l.Holders, l.Waiters) {
-		if strings.Contains(strings.ToLower(c.Owner), text) {
+		if strings.Contains(strings.ToLower(c.Owner), text) || strings.Contains(strings.ToLower(c.User), text) {
 			return true
 		}
 	}

@@ -198,6 +198,32 @@ func TestLogin(t *testing.T) {
 	b.says("h1", "Your roles do not allow")
 }
 
+// Holders and waiters are shown with their users, whatever they call themselves.
+func TestUserBesideOwner(t *testing.T) {
+	s := newFixture(t, 1)
+	address := strings.Replace(s.serve(false), "//", "//root:secret@", 1)
+	s.enableUsers()
+	for _, claim := range [][3]string{{"mara", "word", "billing:1 user root"}, {"root", "secret", "payments:2"}} {
+		etcd, err := clientv3.New(clientv3.Config{Endpoints: s.etcd.Endpoints(), Username: claim[0], Password: claim[1]})
+		require.NoError(t, err)
+		defer etcd.Close()
+		s.etcd = etcd
+		s.claim(s.space.Queue("orders/eu/1"), claim[2], time.Minute, nil, "")
+	}
+	const users = `[...document.querySelectorAll("%s .user")].map(e => e.innerText).join() == "user mara,user root"`
+	b := newBrowser(t)
+	b.emulate(1280, "light")
+	b.open(address + "/console?q=mara")
+	b.until(fmt.Sprintf(users, ".locks"))
+	b.checkLayout("the list", 1280)
+	b.screenshot("users-list")
+	b.click("td.name a")
+	b.until(fmt.Sprintf(users, ".claims"))
+	b.until(fmt.Sprintf(users, ".reason"))
+	b.checkLayout("the lock", 1280)
+	b.screenshot("users-lock")
+}
+
 // Names are untrusted: foreign clients can put anything in a queue.
 func TestHostileName(t *testing.T) {
 	s := newFixture(t, 1)
