@@ -146,6 +146,11 @@ export interface ClientOptions extends ClaimOptions {
   user?: string
   password?: string
   /**
+   * The path of a file with a JWT, to log in without a password. The file may be rotated. The
+   * default is FENCELOCK_CLIENT_JWT_FILE.
+   */
+  jwtFile?: string
+  /**
    * As for tls.connect: the contents of the files, not their names. The default is the files in
    * FENCELOCK_CLIENT_CACERT, FENCELOCK_CLIENT_CERT and FENCELOCK_CLIENT_KEY, or else those in the
    * directory FENCELOCK_TLS_DIR. They are read again for each new connection.

@@ -5,6 +5,7 @@
 
 import http from "node:http"
 import https from "node:https"
+import { bearer, hasReplaced } from "./jwt.js"
 import { RenewingAgent } from "./tls.js"
 
 /** Returns an endpoint's host name or address, the latter without brackets. */
@@ -38,8 +39,9 @@ function parseJSON(body) {
 export class Connections {
   #agents
   #authorization
+  #jwt
 
-  constructor({ authorization, tls, tlsFiles }) {
+  constructor({ authorization, jwt, tls, tlsFiles }) {
     const options = { keepAlive: true }
     this.#agents = {
       http: new http.Agent(options),
@@ -47,11 +49,25 @@ export class Connections {
         ? new RenewingAgent(options, tls, tlsFiles)
         : new https.Agent({ ...tls, ...options }),
     }
-    this.#authorization = authorization ? { Authorization: authorization } : {}
+    this.#authorization = authorization
+    this.#jwt = jwt
   }
 
-  /** Sends a request, and rejects if there is no complete answer before the timeout or signal. */
-  send({ endpoint, address }, { method, path, query = {}, headers, body }, timeout, signal) {
+  /**
+   * Sends a request, and rejects if there is no complete answer before the timeout or signal. It
+   * starts over if its JWT is refused and has been replaced, as in a long poll.
+   */
+  async send(member, request, timeout, signal) {
+    for (;;) {
+      const login = this.#jwt ? bearer(this.#jwt) : this.#authorization
+      const headers = { ...(login && { Authorization: login }), ...request.headers }
+      const response = await this.#exchange(member, { ...request, headers }, timeout, signal)
+      if (response.status !== 401 || !this.#jwt) return response
+      if (!(await hasReplaced(this.#jwt, login, signal))) return response
+    }
+  }
+
+  #exchange({ endpoint, address }, { method, path, query = {}, headers, body }, timeout, signal) {
     const url = new URL(endpoint)
     const parameters = Object.entries(query).filter(([, value]) => value !== undefined)
     const search = parameters.length > 0 ? `?${new URLSearchParams(parameters)}` : ""
@@ -65,7 +81,7 @@ export class Connections {
         port: url.port,
         method,
         path: `${url.pathname.replace(/\/$/, "")}/v1/${path}${search}`,
-        headers: { Host: url.host, ...this.#authorization, ...headers },
+        headers: { Host: url.host, ...headers },
         agent: secure ? this.#agents.https : this.#agents.http,
       })
       const settle = (how, result) => {

@@ -2,6 +2,7 @@
 // login as it was given, because a mistake can put a password anywhere in it.
 
 import { hostname } from "node:os"
+import { openJWTFile } from "./jwt.js"
 import { checkTLS, findTLSFiles, hasTLSVariables, readTLSFiles } from "./tls.js"
 
 const DEFAULT_ENDPOINT = "127.0.0.1:2382"
@@ -20,12 +21,13 @@ const ACCIDENTAL_NAME =
 
 const ISOLATION_LEVELS = ["read committed", "repeatable read", "serializable"]
 
+const LOGIN_OPTIONS = ["user", "password", "jwtFile"]
 const CLAIM_DEFAULTS = ["ttl", "owner", "labels"]
 export const WAIT_OPTIONS = [...CLAIM_DEFAULTS, "timeout", "signal", "maxSilence", "maxDuration"]
 
 /** Returns a client's settings: those of its transport, the defaults of its locks, and warn. */
 export function parseSettings(options = {}) {
-  checkKeys(options, ["endpoints", "user", "password", "tls", "logger", ...CLAIM_DEFAULTS])
+  checkKeys(options, ["endpoints", ...LOGIN_OPTIONS, "tls", "logger", ...CLAIM_DEFAULTS])
   const { logger, ttl, owner, labels } = options
   const given = options.endpoints ?? defaultEndpoints()
   const list = typeof given === "string" ? given.split(",") : given
@@ -38,7 +40,16 @@ export function parseSettings(options = {}) {
   if (plain && process.env.FENCELOCK_TLS_DIR) {
     throw new TypeError("FENCELOCK_TLS_DIR is set, but an endpoint has http://: use https://")
   }
-  const login = parseLogin(options, urls) ?? defaultLogin(options)
+  let login = parseLogin(options, urls)
+  let { jwtFile } = options
+  if (login === undefined && jwtFile === undefined) {
+    login = defaultLogin(options)
+    jwtFile = process.env.FENCELOCK_CLIENT_JWT_FILE || undefined
+  }
+  if (login && jwtFile !== undefined) {
+    throw new TypeError("both a JWT file and a password are set: remove one")
+  }
+  const jwt = jwtFile === undefined ? undefined : openJWTFile(jwtFile)
   const tlsFiles = options.tls === undefined ? findTLSFiles(login?.split(":")[0]) : undefined
   const { tls = tlsFiles && readTLSFiles(tlsFiles) } = options
   if (tls !== undefined) {
@@ -57,7 +68,7 @@ export function parseSettings(options = {}) {
   const endpoints = new Set(urls.map((url) => url.origin + url.pathname.replace(/\/+$/, "")))
   const authorization = login && `Basic ${Buffer.from(login).toString("base64")}`
   return {
-    transport: { endpoints: [...endpoints], authorization, tls, tlsFiles },
+    transport: { endpoints: [...endpoints], authorization, jwt, tls, tlsFiles },
     defaults,
     warn: logger
       ? (message) => logger.warn(`fencelock: ${message}`)

@@ -39,6 +39,8 @@ describe("settings", { concurrency: 4 }, () => {
       { endpoint: "http://ann:hunter2@a:1" },
       { password: "hunter2" },
       { user: "ann" },
+      { jwtFile: "hunter2.b.c" },
+      { jwtFile: "/dev/null" },
       { logger: console.log },
       { ttl: 15_000 },
     ]) {
@@ -50,6 +52,8 @@ describe("settings", { concurrency: 4 }, () => {
   it("are refused if the environment has only a part of them", () => {
     for (const [variables, advice] of [
       [{ CLIENT_PASSWORD: "hunter2" }, /set FENCELOCK_CLIENT_USER/],
+      [{ CLIENT_JWT_FILE: "hunter2.b.c" }, /must name a file with a JWT/],
+      [{ CLIENT_JWT_FILE: "a", CLIENT_USER: "ann", CLIENT_PASSWORD: "hunter2" }, /remove one/],
       [{ CLIENT_USER: "ann" }, /set FENCELOCK_CLIENT_PASSWORD/],
       [{ CLIENT_USER: "ann:hunter2" }, /put it in FENCELOCK_CLIENT_PASSWORD/],
       [{ HTTP: "", CLIENT_ENDPOINTS: "ann:hunter2@a:1" }, /set FENCELOCK_HTTP/],

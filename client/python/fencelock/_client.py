@@ -26,8 +26,9 @@ class Client:
 
     endpoints are the URLs of all members, in a list or separated by commas. The default
     is the variable FENCELOCK_HTTP, or else http://127.0.0.1:2382. A login is given by
-    user and password, or in the first URL; the default is FENCELOCK_CLIENT_USER with
-    FENCELOCK_CLIENT_PASSWORD. ssl_context has the certificates for https; the default
+    user and password, in the first URL, or by jwt_file, a file with a JWT that may be
+    rotated; the default is FENCELOCK_CLIENT_USER with FENCELOCK_CLIENT_PASSWORD, or
+    FENCELOCK_CLIENT_JWT_FILE. ssl_context has the certificates for https; the default
     loads the files in FENCELOCK_CLIENT_CACERT, _CERT and _KEY, or else those in the
     directory FENCELOCK_TLS_DIR, and loads them again when they have been renewed. ttl,
     owner and labels are the defaults of its locks; a call's labels are added to these.
@@ -41,13 +42,14 @@ class Client:
         *,
         user: str | None = None,
         password: str | None = None,
+        jwt_file: str | os.PathLike[str] | None = None,
         ssl_context: ssl.SSLContext | None = None,
         ttl: int = DEFAULT_TTL,
         owner: str | None = None,
         labels: Mapping[str, str] | None = None,
     ) -> None:
         self._defaults = Options("defaults", None, ttl, owner, dict(labels or {}))
-        self._settings = Settings(endpoints, user, password, ssl_context)
+        self._settings = Settings(endpoints, user, password, jwt_file, ssl_context)
         self._by_process: dict[Engine, Sessions] = {}
         self._closed = False
 

@@ -113,12 +113,26 @@ class Pool:
             self._idle.pop().close()
 
     async def send(self, request: Request) -> Response:
-        """Make one attempt, without a time limit. Every failure is an OSError."""
+        """Make one attempt, without a time limit. Every failure is an OSError.
+
+        It starts over if its JWT is refused and has been replaced, as in a long poll.
+        """
+        jwt_file = self._settings.jwt_file
+        while True:
+            login = self._settings.authorization() if request.login else None
+            response = await self._exchange(request, login)
+            if response.status != 401 or not jwt_file or not login:
+                return response
+            if not await jwt_file.has_replaced(login):
+                return response
+            request.attempts -= 1  # it had no effect
+
+    async def _exchange(self, request: Request, login: str | None) -> Response:
         sent = _clock.now()
         connection = await self._connect()
         try:
             request.attempts += 1
-            connection.writer.write(self._encode(request))
+            connection.writer.write(self._encode(request, login))
             status, headers, body = await _read_response(connection.reader)
             if status == 400 and b"HTTP request to an HTTPS server" in body:
                 raise ssl.SSLError(ssl.SSL_ERROR_SSL, "the port expects https://")
@@ -135,7 +149,7 @@ class Pool:
             self._idle.append(connection)
         return Response(self.endpoint, sent, status, headers, body)
 
-    def _encode(self, request: Request) -> bytes:
+    def _encode(self, request: Request, login: str | None) -> bytes:
         target = "/v1/" + urllib.parse.quote(request.path)
         query = dict(request.query)
         if request.wait:
@@ -145,8 +159,8 @@ class Pool:
         headers = {"Host": self.endpoint.authority, **request.headers}
         if request.method != "GET":
             headers["Content-Length"] = str(len(request.body))
-        if request.login and self._settings.authorization:
-            headers["Authorization"] = self._settings.authorization
+        if login:
+            headers["Authorization"] = login
         lines = [f"{request.method} {target} HTTP/1.1"]
         lines += [f"{name}: {value}" for name, value in headers.items()]
         return "\r\n".join(lines).encode() + b"\r\n\r\n" + request.body

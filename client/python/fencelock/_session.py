@@ -169,7 +169,7 @@ class Sessions:
         self.cluster = Cluster(settings)
         self._by_ttl: dict[int, list[Session]] = {}
         self._opening = asyncio.Lock()
-        self._may_have_users = bool(settings.authorization or settings.ssl_context)
+        self._may_have_users = bool(settings.authorization() or settings.ssl_context)
         self._needs_prefix = False
         self._life = Lifetime()
         self._queues: weakref.WeakValueDictionary[object, asyncio.Semaphore]

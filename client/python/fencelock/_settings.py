@@ -10,6 +10,7 @@ import ssl
 import urllib.parse
 from collections.abc import Mapping, Sequence
 
+from ._jwt import JWTFile
 from ._tls import TLS_VARIABLES, TLSFiles
 
 # Variables with which the command line and the Go client find a cluster's gRPC ports.
@@ -18,6 +19,7 @@ VARIABLES = [
     "FENCELOCK_HTTP",
     "FENCELOCK_CLIENT_USER",
     "FENCELOCK_CLIENT_PASSWORD",
+    "FENCELOCK_CLIENT_JWT_FILE",
     *TLS_VARIABLES,
     *_GRPC_VARIABLES,
 ]
@@ -58,6 +60,7 @@ class Settings:
         endpoints: str | Sequence[str] | None,
         user: str | None,
         password: str | None,
+        jwt_file: str | os.PathLike[str] | None,
         ssl_context: ssl.SSLContext | None,
     ) -> None:
         has_files = any(map(os.environ.get, TLS_VARIABLES))
@@ -87,13 +90,23 @@ class Settings:
             logins.add((user or "", password or ""))
         if len(logins) > 1:
             raise ValueError("the URLs and arguments name different logins: pass one")
-        login = logins.pop() if logins else _default_login(bool(ssl_context))
-        self.authorization = _basic(*login) if login else None
+        login = logins.pop() if logins else None
+        if login is None and jwt_file is None:
+            login = _default_login(bool(ssl_context))
+            jwt_file = os.environ.get("FENCELOCK_CLIENT_JWT_FILE") or None
+        if login and jwt_file is not None:
+            raise ValueError("both a JWT file and a password are set: remove one")
+        self._basic = _basic(*login) if login else None
+        self.jwt_file = None if jwt_file is None else JWTFile(jwt_file)
 
         self._ssl_context = ssl_context
         self._files = None
         if True in tls and not ssl_context:
             self._files = TLSFiles(login[0] if login else None)
+
+    def authorization(self) -> str | None:
+        """Return the Authorization header for an attempt, if there is a login."""
+        return self.jwt_file.authorization() if self.jwt_file else self._basic
 
     def ssl_context(self) -> ssl.SSLContext | None:
         """Return the context for a new connection."""

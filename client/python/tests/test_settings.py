@@ -60,6 +60,26 @@ def test_invalid_logins(settings):
         fencelock.Client("http://a:1", **settings)
 
 
+def test_invalid_jwt_files(tmp_path, monkeypatch):
+    file = tmp_path / "token"
+    jwt = "hunter2.b.c"
+    for content, path in [(jwt, jwt), ("", file), (f"{jwt}\r\nHost: a", file)]:
+        file.write_text(content)
+        with pytest.raises(ValueError, match="must name a file with a JWT") as refused:
+            fencelock.Client(jwt_file=path)
+        assert "hunter2" not in "".join(traceback.format_exception(refused.value))
+
+    file.write_text(jwt)
+    with pytest.raises(ValueError, match="remove one"):
+        fencelock.Client(user="ann", password="secret", jwt_file=file)
+    monkeypatch.setenv("FENCELOCK_CLIENT_USER", "ann")
+    monkeypatch.setenv("FENCELOCK_CLIENT_PASSWORD", "secret")
+    monkeypatch.setenv("FENCELOCK_CLIENT_JWT_FILE", str(file))
+    with pytest.raises(ValueError, match="remove one"):
+        fencelock.Client()
+    assert "hunter2" not in repr(fencelock.Client(jwt_file=file))
+
+
 def test_login_from_the_environment(connect, cluster, monkeypatch):
     url = cluster(users=True)["http"][0]
     monkeypatch.setenv("FENCELOCK_HTTP", url)

@@ -2,13 +2,17 @@ package io.github.fencelock;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import java.io.IOException;
 import java.util.Base64;
 
 /** How the client logs in. */
 interface Credentials {
-    /** Returns the Authorization header. It is called for each attempt, and an exception fails only that attempt. */
-    String authorization() throws IOException;
+    /** Returns the Authorization header. It is called for each attempt. */
+    String authorization();
+
+    /** Reports whether there is now another header than the one that a member has refused. */
+    default boolean hasReplaced(String refused) throws InterruptedException {
+        return false;
+    }
 
     static Credentials password(String user, String password) {
         if (user.isEmpty() || user.contains(":") || password.isEmpty()) {

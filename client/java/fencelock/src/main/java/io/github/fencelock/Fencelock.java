@@ -65,7 +65,7 @@ public final class Fencelock implements AutoCloseable {
      * Returns a builder that takes the endpoints, the login and the certificates from the environment, unless you set them.
      *
      * <p>The variables are those of the other clients: {@code FENCELOCK_HTTP}, {@code FENCELOCK_TLS_DIR}, and
-     * {@code FENCELOCK_CLIENT_USER}, {@code _PASSWORD}, {@code _CACERT}, {@code _CERT} and {@code _KEY}.
+     * {@code FENCELOCK_CLIENT_USER}, {@code _PASSWORD}, {@code _JWT_FILE}, {@code _CACERT}, {@code _CERT} and {@code _KEY}.
      */
     public static Builder fromEnvironment() {
         return new Builder(System.getenv());
@@ -254,7 +254,15 @@ public final class Fencelock implements AutoCloseable {
 
         /** Logs in with a password. */
         public Builder login(String user, String password) {
+            Settings.require(!(credentials instanceof JwtFile), Settings.TWO_LOGINS);
             this.credentials = Credentials.password(user, password);
+            return this;
+        }
+
+        /** Logs in with the JWT in a file, such as a service account's in Kubernetes. The file may be rotated. */
+        public Builder jwtFile(Path file) {
+            Settings.require(credentials == null || credentials instanceof JwtFile, Settings.TWO_LOGINS);
+            this.credentials = new JwtFile(file);
             return this;
         }
 

@@ -6,6 +6,7 @@ import java.io.IOException;
 import java.net.InetAddress;
 import java.net.URI;
 import java.net.URLDecoder;
+import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -21,6 +22,7 @@ record Settings(
         List<URI> members,
         @Nullable Credentials credentials,
         @Nullable Supplier<SSLContext> tls) {
+    static final String TWO_LOGINS = "both a JWT file and a password are set: remove one";
     private static final int DEFAULT_PORT = 2382;
     private static final Pattern ENDPOINT = Pattern.compile("(?:(?<scheme>https?)://)?"
             + "(?:(?<user>[^:@/]+):(?<password>(?:[^@/%]|%\\p{XDigit}{2})+)@)?"
@@ -38,9 +40,14 @@ record Settings(
 
         String user = variables.get("FENCELOCK_CLIENT_USER");
         String password = variables.get("FENCELOCK_CLIENT_PASSWORD");
+        String jwtFile = variables.get("FENCELOCK_CLIENT_JWT_FILE");
         if (urls.get(0).group("user") != null) {
+            require(!(credentials instanceof JwtFile), TWO_LOGINS);
             user = decode(urls.get(0).group("user"));
             password = decode(urls.get(0).group("password"));
+        } else if (credentials == null && jwtFile != null) {
+            require(password == null, TWO_LOGINS);
+            credentials = new JwtFile(Path.of(jwtFile));
         }
         boolean demandsTls = tls != null || variables.containsKey("FENCELOCK_TLS_DIR");
         if (credentials == null && password != null) {

@@ -58,14 +58,30 @@ final class Transport {
         }
     }
 
+    /** Starts over if the login is refused and has been replaced, as when a JWT expires during a long poll. */
     private Response exchange(URI member, Request request, long timeoutMillis, LongSupplier millisLeft)
+            throws IOException, InterruptedException {
+        if (credentials == null || request.anonymous) {
+            return send(member, request, null, timeoutMillis, millisLeft);
+        }
+        while (true) {
+            String login = credentials.authorization();
+            Response response = send(member, request, login, timeoutMillis, millisLeft);
+            if (response.status() != 401 || !credentials.hasReplaced(login)) {
+                return response;
+            }
+        }
+    }
+
+    private Response send(
+            URI member, Request request, @Nullable String login, long timeoutMillis, LongSupplier millisLeft)
             throws IOException, InterruptedException {
         HttpClient client = client(sslContext());
         long wait = Math.max(request.waitMillis.getAsLong(), 0);
         long limit = Math.max(Math.min(wait + timeoutMillis, millisLeft.getAsLong()), 1);
         HttpRequest.Builder builder = request.to(member, wait).timeout(Duration.ofMillis(limit));
-        if (credentials != null && !request.anonymous) {
-            builder.header("Authorization", credentials.authorization());
+        if (login != null) {
+            builder.header("Authorization", login);
         }
 
         // The request's own timeout ends with the headers, so the body needs another.

@@ -48,6 +48,9 @@ class SettingsTest extends ClientTestBase {
             HTTP=http://a TLS_DIR=certs              | must begin with https://
             CLIENT_USER=ann:hunter2                  | FENCELOCK_CLIENT_PASSWORD
             CLIENT_PASSWORD=hunter2                  | set FENCELOCK_CLIENT_USER
+            CLIENT_JWT_FILE=hunter2.b.c              | has only a JWT
+            CLIENT_JWT_FILE=pom.xml                  | has only a JWT
+            CLIENT_JWT_FILE=a CLIENT_PASSWORD=b      | remove one
             CLIENT_KEY=ann.key                       | both the client's certificate and its key
             CLIENT_CACERT=missing.pem                | missing.pem
             CLIENT_CACERT=pom.xml                    | has no certificate

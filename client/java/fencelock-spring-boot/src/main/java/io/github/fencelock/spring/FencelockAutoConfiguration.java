@@ -4,6 +4,7 @@ import io.github.fencelock.FenceException;
 import io.github.fencelock.Fencelock;
 import io.github.fencelock.LockInterceptor;
 import io.github.fencelock.jdbc.SqlFence;
+import java.nio.file.Path;
 import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Supplier;
@@ -66,6 +67,9 @@ public final class FencelockAutoConfiguration {
         }
         if (properties.username() != null) {
             builder.login(properties.username(), properties.password());
+        }
+        if (properties.jwtFile() != null) {
+            builder.jwtFile(Path.of(properties.jwtFile()));
         }
         if (properties.ssl().bundle() != null) {
             builder.tls(follow(bundles.getObject(), properties.ssl().bundle()));

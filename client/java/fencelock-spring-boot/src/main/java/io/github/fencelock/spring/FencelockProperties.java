@@ -16,6 +16,7 @@ import org.springframework.boot.convert.DurationUnit;
  * @param owner Name under which others see this application's locks. Defaults to the host name and the process ID.
  * @param username User who logs in with the password. Defaults to FENCELOCK_CLIENT_USER.
  * @param password Password of that user. Defaults to FENCELOCK_CLIENT_PASSWORD.
+ * @param jwtFile Path of a file with a JWT, to log in without a password. Defaults to FENCELOCK_CLIENT_JWT_FILE.
  */
 @ConfigurationProperties("fencelock")
 record FencelockProperties(
@@ -27,6 +28,7 @@ record FencelockProperties(
         @Nullable String owner,
         @Nullable String username,
         @Nullable String password,
+        @Nullable String jwtFile,
         @DefaultValue Ssl ssl,
         @DefaultValue Sql sql) {
 

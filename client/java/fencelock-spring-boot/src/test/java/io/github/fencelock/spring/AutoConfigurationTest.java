@@ -240,6 +240,14 @@ class AutoConfigurationTest {
     }
 
     @Test
+    void aJwtFileExcludesAPassword() {
+        application
+                .withPropertyValues(
+                        "fencelock.endpoints=a", "fencelock.jwt-file=a", "fencelock.username=a", "fencelock.password=a")
+                .run(context -> assertThat(context).getFailure().hasMessageContaining("remove one"));
+    }
+
+    @Test
     void thePropertiesHaveMetadata() throws Exception {
         assertThat(new ClassPathResource("META-INF/spring-configuration-metadata.json").getContentAsString(UTF_8))
                 .contains("fencelock.sql.transaction-manager", "fencelock.ssl.bundle", "URLs of all members");
