@@ -26,6 +26,8 @@ type clusterConfig struct {
 	Users       bool `json:"users"`
 	TLS         bool `json:"tls"`
 	ClientCerts bool `json:"client_certs"` // implies TLS
+
+	issuer string // a value of --jwt-issuers with the prefix k8s/; it needs TLS
 }
 
 // cluster is a set of member processes. Its exported fields are the response to POST /clusters.
@@ -53,7 +55,8 @@ func (r *rig) startCluster(cfg clusterConfig) (*cluster, error) {
 		if err != nil {
 			return nil, err
 		}
-		if _, err := certs.Create(certs.Config{Dir: dir, Hosts: []string{"127.0.0.1"}, Clients: []string{"root", "ann"}}); err != nil {
+		wanted := certs.Config{Dir: dir, Hosts: []string{"127.0.0.1"}, Clients: []string{"root", "ann"}, JWT: cfg.issuer != ""}
+		if _, err := certs.Create(wanted); err != nil {
 			return nil, err
 		}
 		file := func(name string) string { return filepath.Join(dir, name) }
@@ -64,6 +67,9 @@ func (r *rig) startCluster(cfg clusterConfig) (*cluster, error) {
 		serverFlags = []string{"--client-cert", file("127.0.0.1.pem"), "--client-key", file("127.0.0.1.key")}
 		if cfg.ClientCerts {
 			serverFlags = append(serverFlags, "--client-cacert", c.CA, "--client-cert-auth")
+		}
+		if cfg.issuer != "" {
+			serverFlags = append(serverFlags, "--jwt-issuers", cfg.issuer, "--auth-jwt-key", file("jwt.key"))
 		}
 		adminFlags = []string{"--cacert", c.CA, "--cert", file("root.pem"), "--key", file("root.key")}
 	}
@@ -88,7 +94,7 @@ func (r *rig) startCluster(cfg clusterConfig) (*cluster, error) {
 	}
 	err := group.Wait()
 	if err == nil && cfg.Users {
-		err = r.enableUsers(c, adminFlags)
+		err = r.enableUsers(c, cfg, adminFlags)
 	}
 	if err != nil {
 		c.close()
@@ -100,10 +106,14 @@ func (r *rig) startCluster(cfg clusterConfig) (*cluster, error) {
 	return c, nil
 }
 
-// enableUsers creates root, and ann, who may use the locks under "orders/".
-func (r *rig) enableUsers(c *cluster, flags []string) error {
+// enableUsers creates root, and ann, who may use the locks under "orders/". With an issuer, so may k8s/shop/api.
+func (r *rig) enableUsers(c *cluster, cfg clusterConfig, flags []string) error {
 	flags = append(flags, "--endpoints", strings.Join(c.Endpoints, ","), "--request-timeout", "60s")
-	for _, command := range []string{"auth user add root", "auth user add ann", "auth grant ann --prefix orders/", "auth enable"} {
+	commands := []string{"auth user add root", "auth user add ann", "auth grant ann --prefix orders/"}
+	if cfg.issuer != "" {
+		commands = append(commands, "auth grant k8s/shop/api --prefix orders/ --no-password")
+	}
+	for _, command := range append(commands, "auth enable") {
 		cmd := exec.Command(r.binary, append(strings.Fields(command), flags...)...)
 		cmd.Env = []string{"FENCELOCK_NEW_PASSWORD=" + password}
 		if out, err := cmd.CombinedOutput(); err != nil {

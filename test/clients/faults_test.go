@@ -64,6 +64,7 @@ var httpScenarios = []namedScenario{
 	{"a break fails the block despite lost answers", breakFailsBlockDespite(loseAnswer)},
 	{"a break fails the block despite duplicates", breakFailsBlockDespite(duplicate)},
 	{"no request waits beyond the timeout", waitsWithinTimeout},
+	{"a JWT file is being replaced", unsteadyJWTFile},
 }
 
 func TestFaults(t *testing.T) {

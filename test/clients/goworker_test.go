@@ -21,7 +21,8 @@ const workerVariable = "TEST_WORKER"
 
 // goWorker carries out the commands that [language] describes.
 type goWorker struct {
-	client *client.Client
+	config client.Config
+	client *client.Client // from the first lock on, so that a refused login is that command's answer
 	lock   *client.Lock
 	leave  chan struct{}   // ends the block
 	result chan error      // of the block
@@ -36,21 +37,19 @@ func runGoWorker(args []string) error {
 	if err != nil {
 		return err
 	}
-	c, err := client.New(client.Config{
+	config := client.Config{
 		TLSFiles:       env.TLSFiles,
+		JWTFile:        env.JWTFile,
 		Endpoints:      strings.Split(args[0], ","),
 		TTL:            seconds(args[1]),
 		RequestTimeout: seconds(os.Getenv(workerVariable)),
 		Logger:         slog.Default(),
-	})
-	if err != nil {
-		return err
 	}
 	fence, err := sqlfence.New(sqlfence.Config{Dialect: sqlfence.PostgreSQL})
 	if err != nil {
 		return err
 	}
-	w := &goWorker{client: c, fence: fence}
+	w := &goWorker{config: config, fence: fence}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		words := strings.Fields(lines.Text())
 		text, err := w.run(words[0], words[1:])
@@ -59,7 +58,10 @@ func runGoWorker(args []string) error {
 		}
 		fmt.Println(outcomeOf(err), text)
 	}
-	return c.Close()
+	if w.client == nil {
+		return nil
+	}
+	return w.client.Close()
 }
 
 func (w *goWorker) run(command string, args []string) (string, error) {
@@ -111,6 +113,11 @@ func (w *goWorker) begin() (err error) {
 
 // enter starts a block, and returns when it runs or has failed.
 func (w *goWorker) enter(name string, wait time.Duration) (sequencer string, err error) {
+	if w.client == nil {
+		if w.client, err = client.New(w.config); err != nil {
+			return "", err
+		}
+	}
 	entered := make(chan *client.Lock)
 	leave := make(chan struct{})
 	result := make(chan error)

@@ -18,7 +18,7 @@ import (
 // language says how to start the worker of one client.
 //
 // A worker's arguments are its endpoints, comma-separated, and its TTL in seconds. It takes its certificates from the
-// variables FENCELOCK_CLIENT_CACERT, _CERT and _KEY.
+// variables FENCELOCK_CLIENT_CACERT, _CERT and _KEY, or FENCELOCK_TLS_DIR, and its JWT from FENCELOCK_CLIENT_JWT_FILE.
 // It reads one command per line, and answers each with one line:
 //
 //	lock NAME SECONDS    waits that long for the lock, and enters a block under it; answers with the sequencer

@@ -40,17 +40,10 @@ export function parseSettings(options = {}) {
   if (plain && process.env.FENCELOCK_TLS_DIR) {
     throw new TypeError("FENCELOCK_TLS_DIR is set, but an endpoint has http://: use https://")
   }
-  let login = parseLogin(options, urls)
-  let { jwtFile } = options
-  if (login === undefined && jwtFile === undefined) {
-    login = defaultLogin(options)
-    jwtFile = process.env.FENCELOCK_CLIENT_JWT_FILE || undefined
-  }
-  if (login && jwtFile !== undefined) {
-    throw new TypeError("both a JWT file and a password are set: remove one")
-  }
-  const jwt = jwtFile === undefined ? undefined : openJWTFile(jwtFile)
-  const tlsFiles = options.tls === undefined ? findTLSFiles(login?.split(":")[0]) : undefined
+  const explicit = parseLogin(options, urls)
+  const jwt = parseJWTFile(options, explicit)
+  const login = jwt ? undefined : (explicit ?? defaultLogin(options))
+  const tlsFiles = options.tls === undefined ? findTLSFiles(login?.split(":")[0], jwt) : undefined
   const { tls = tlsFiles && readTLSFiles(tlsFiles) } = options
   if (tls !== undefined) {
     checkKeys(tls, ["ca", "cert", "key", "passphrase", "pfx", "servername"])
@@ -125,6 +118,18 @@ function parseLogin({ user, password }, urls) {
   if (logins.size > 1) throw new TypeError("the settings have different logins: give only one")
   const [login] = logins
   return login
+}
+
+// Returns the JWT file, if there is one. A login in the options or the URL overrides the variables.
+function parseJWTFile({ jwtFile }, login) {
+  let rival = login
+  if (jwtFile === undefined) {
+    jwtFile = process.env.FENCELOCK_CLIENT_JWT_FILE
+    if (login || !jwtFile) return undefined
+    rival = process.env.FENCELOCK_CLIENT_USER || process.env.FENCELOCK_CLIENT_PASSWORD
+  }
+  if (rival) throw new TypeError("a JWT file is set together with a user or a password: remove one")
+  return openJWTFile(jwtFile)
 }
 
 // Returns the login in the environment. A user alone only chooses a certificate.

@@ -23,9 +23,10 @@ export function hasTLSVariables() {
 
 /**
  * Returns the paths of the files that the command line would use, if any, by option. loginUser is
- * the user who logs in with a password, if there is one.
+ * the user who logs in with a password, if there is one. A login by JWT takes only the CA from the
+ * directory.
  */
-export function findTLSFiles(loginUser) {
+export function findTLSFiles(loginUser, jwt) {
   if (!hasTLSVariables()) return undefined
   const paths = {}
   for (const [option, variable] of Object.entries(VARIABLES)) {
@@ -35,6 +36,7 @@ export function findTLSFiles(loginUser) {
   if (!directory) return paths
 
   paths.ca ??= resolve(directory, "ca.pem")
+  if (jwt) return paths
   const user = loginUser ?? process.env.FENCELOCK_CLIENT_USER
   const name = paths.cert || paths.key ? undefined : chooseCertificate(directory, user)
   if (user && !loginUser && name !== user) {

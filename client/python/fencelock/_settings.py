@@ -15,10 +15,10 @@ from ._tls import TLS_VARIABLES, TLSFiles
 
 # Variables with which the command line and the Go client find a cluster's gRPC ports.
 _GRPC_VARIABLES = ["FENCELOCK_CLIENT_ENDPOINTS", "FENCELOCK_CONFIG"]
+_LOGIN_VARIABLES = ["FENCELOCK_CLIENT_USER", "FENCELOCK_CLIENT_PASSWORD"]
 VARIABLES = [
     "FENCELOCK_HTTP",
-    "FENCELOCK_CLIENT_USER",
-    "FENCELOCK_CLIENT_PASSWORD",
+    *_LOGIN_VARIABLES,
     "FENCELOCK_CLIENT_JWT_FILE",
     *TLS_VARIABLES,
     *_GRPC_VARIABLES,
@@ -32,6 +32,7 @@ MAX_LIMIT = 10_000
 MAX_LABELS = 20
 MAX_SECONDS = 1_000_000_000  # of max_silence and max_duration
 MAX_NAME = 255  # bytes, also of an owner
+_TWO_LOGINS = "a JWT file is set together with a user or a password: remove one"
 _ACCIDENTAL_NAME = re.compile(r" at 0x[0-9a-fA-F]+|(^|[/:])None($|[/:])")
 
 
@@ -92,17 +93,20 @@ class Settings:
             raise ValueError("the URLs and arguments name different logins: pass one")
         login = logins.pop() if logins else None
         if login is None and jwt_file is None:
-            login = _default_login(bool(ssl_context))
             jwt_file = os.environ.get("FENCELOCK_CLIENT_JWT_FILE") or None
+            if jwt_file is None:
+                login = _default_login(bool(ssl_context))
+            elif any(map(os.environ.get, _LOGIN_VARIABLES)):
+                raise ValueError(_TWO_LOGINS)
         if login and jwt_file is not None:
-            raise ValueError("both a JWT file and a password are set: remove one")
+            raise ValueError(_TWO_LOGINS)
         self._basic = _basic(*login) if login else None
         self.jwt_file = None if jwt_file is None else JWTFile(jwt_file)
 
         self._ssl_context = ssl_context
         self._files = None
         if True in tls and not ssl_context:
-            self._files = TLSFiles(login[0] if login else None)
+            self._files = TLSFiles(login[0] if login else None, bool(self.jwt_file))
 
     def authorization(self) -> str | None:
         """Return the Authorization header for an attempt, if there is a login."""

@@ -23,8 +23,8 @@ _PEM = re.compile("-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.
 class TLSFiles:
     """The same files as the command line's. They are loaded again when they change."""
 
-    def __init__(self, login_user: str | None) -> None:
-        paths = _find_files(login_user)
+    def __init__(self, login_user: str | None, has_jwt: bool) -> None:
+        paths = _find_files(login_user, has_jwt)
         self._paths = [os.path.abspath(path) if path else None for path in paths]
         self._contents: list[bytes] | None = None
         _, certificate, key = self._paths
@@ -56,14 +56,18 @@ class TLSFiles:
             self._contents = contents
 
 
-def _find_files(login_user: str | None) -> list[str | None]:
+def _find_files(login_user: str | None, has_jwt: bool) -> list[str | None]:
     """Return the paths of the CA, the certificate and the key, as far as there are any.
 
-    login_user is the user who logs in with a password, if there is one.
+    login_user is the user who logs in with a password, if there is one. A login by JWT
+    takes only the CA from the directory.
     """
     ca, certificate, key = map(os.environ.get, _FILE_VARIABLES)
     directory = os.environ.get("FENCELOCK_TLS_DIR")
     if not directory:
+        return [ca, certificate, key]
+    ca = ca or os.path.join(directory, "ca.pem")
+    if has_jwt:
         return [ca, certificate, key]
 
     user = login_user or os.environ.get("FENCELOCK_CLIENT_USER") or ""
@@ -78,7 +82,7 @@ def _find_files(login_user: str | None) -> list[str | None]:
     if name:
         certificate = os.path.join(directory, f"{name}.pem")
         key = os.path.join(directory, f"{name}.key")
-    return [ca or os.path.join(directory, "ca.pem"), certificate, key]
+    return [ca, certificate, key]
 
 
 def _choose_certificate(directory: str, user: str) -> str | None:

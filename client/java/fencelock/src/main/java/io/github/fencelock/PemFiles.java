@@ -54,8 +54,8 @@ final class PemFiles implements Supplier<SSLContext> {
         }
     }
 
-    /** Files that are named individually take precedence over the directory. */
-    static PemFiles fromEnvironment(Map<String, String> variables, @Nullable String user, boolean hasLogin) {
+    /** Files that are named individually take precedence over the directory, from which a JWT takes only the CA. */
+    static PemFiles fromEnvironment(Map<String, String> variables, @Nullable String user, @Nullable Credentials login) {
         Path directory = path(variables.get("FENCELOCK_TLS_DIR"));
         Path ca = path(variables.get("FENCELOCK_CLIENT_CACERT"));
         Path certificate = path(variables.get("FENCELOCK_CLIENT_CERT"));
@@ -63,9 +63,10 @@ final class PemFiles implements Supplier<SSLContext> {
         if (directory == null) {
             return new PemFiles(ca, certificate, key);
         }
-        String name = certificate == null && key == null ? choose(directory, user) : null;
+        boolean needsCertificate = certificate == null && key == null && !(login instanceof JwtFile);
+        String name = needsCertificate ? choose(directory, user) : null;
         Settings.require( // or a misspelled user would act with another one's certificate
-                user == null || hasLogin || user.equals(name),
+                user == null || login != null || user.equals(name),
                 "FENCELOCK_TLS_DIR gives no certificate for FENCELOCK_CLIENT_USER: "
                         + "correct or unset the user, or set FENCELOCK_CLIENT_PASSWORD");
         if (name != null) {

@@ -22,7 +22,7 @@ record Settings(
         List<URI> members,
         @Nullable Credentials credentials,
         @Nullable Supplier<SSLContext> tls) {
-    static final String TWO_LOGINS = "both a JWT file and a password are set: remove one";
+    static final String TWO_LOGINS = "a JWT file is set together with a user or a password: remove one";
     private static final int DEFAULT_PORT = 2382;
     private static final Pattern ENDPOINT = Pattern.compile("(?:(?<scheme>https?)://)?"
             + "(?:(?<user>[^:@/]+):(?<password>(?:[^@/%]|%\\p{XDigit}{2})+)@)?"
@@ -46,7 +46,7 @@ record Settings(
             user = decode(urls.get(0).group("user"));
             password = decode(urls.get(0).group("password"));
         } else if (credentials == null && jwtFile != null) {
-            require(password == null, TWO_LOGINS);
+            require(user == null && password == null, TWO_LOGINS);
             credentials = new JwtFile(Path.of(jwtFile));
         }
         boolean demandsTls = tls != null || variables.containsKey("FENCELOCK_TLS_DIR");
@@ -68,7 +68,7 @@ record Settings(
                 secure == members.size() || secure == 0 && !demandsTls,
                 "with TLS, all endpoints must begin with https://");
         if (tls == null && hasFiles && secure > 0) {
-            tls = PemFiles.fromEnvironment(variables, user, credentials != null);
+            tls = PemFiles.fromEnvironment(variables, user, credentials);
         }
         return new Settings(members, credentials, tls);
     }

@@ -1,0 +1,206 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/test/issuer"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+// workload is the subject of a JWT that logs in as k8s/shop/api.
+const workload = "system:serviceaccount:shop:api"
+
+// jwtLifetime is shorter than a long poll in Python and JavaScript, so JWTs expire during those.
+const jwtLifetime = 9 * time.Second
+
+// In each language, a holder and a waiter live through rotations of their JWT and of the keys, and through an outage of
+// the issuer. All share one cluster and one file.
+func TestLoginByJWT(t *testing.T) {
+	t.Parallel()
+	for _, l := range languages {
+		if l.prepare != nil {
+			l.prepare(t) // before the time runs
+		}
+	}
+	platform, err := issuer.Start(t.TempDir())
+	require.NoError(t, err)
+	t.Cleanup(platform.Close)
+	c, err := sharedRig(t).startCluster(clusterConfig{Users: true, TLS: true, issuer: platform.Setting()})
+	require.NoError(t, err)
+	t.Cleanup(c.close)
+	observer, err := client.New(client.Config{
+		Endpoints: c.Endpoints, TLSFiles: client.TLSFiles{CACert: c.CA}, Username: "root", Password: password, RequestTimeout: limit,
+	})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = observer.Close() })
+
+	// A pod has only the CA, and a JWT. The first one is meant for another service.
+	tlsDir, volume := t.TempDir(), t.TempDir()
+	require.NoError(t, os.WriteFile(filepath.Join(tlsDir, "ca.pem"), []byte(require.File(t, c.CA)), 0o600))
+	file := filepath.Join(volume, "token")
+	require.NoError(t, os.Symlink("..data/token", file))
+	claims := platform.Claims(workload, time.Hour)
+	claims["aud"] = "vault"
+	foreign := platform.Sign(claims)
+	require.NoError(t, project(volume, foreign))
+
+	type pair struct {
+		scenario
+		holder, waiter *worker
+		place          fencing.Token // the waiter's
+	}
+	var pairs []*pair
+	for _, l := range languages {
+		endpoints := c.HTTP
+		if l.grpc {
+			endpoints = c.Endpoints
+		}
+		start := func() *worker {
+			cfg := settings{ttl: 25, requestTimeout: 50} // the locks have to be renewed to outlast three JWTs
+			return startWorker(t, l, cfg, endpoints, "FENCELOCK_TLS_DIR="+tlsDir, "FENCELOCK_CLIENT_JWT_FILE="+file)
+		}
+		p := &pair{scenario: scenario{T: t, lock: "orders/" + l.name, observer: observer}, holder: start(), waiter: start()}
+		p.waiter.send("lock", p.lock, "600")
+		pairs = append(pairs, p)
+	}
+	for _, p := range pairs {
+		_, text := p.waiter.expect(failed)
+		denied := strings.Contains(text, "Denied") || p.lock == "orders/Go" // whose worker does not print the type
+		if !denied || !strings.Contains(text, "audience") || slices.ContainsFunc(strings.Split(foreign, "."), func(part string) bool {
+			return strings.Contains(text, part)
+		}) {
+			t.Errorf("%s: got %q, want a refusal that names the audience, without the JWT", p.lock, text)
+		}
+	}
+
+	rotate := func() error { return project(volume, platform.JWT(workload, jwtLifetime)) }
+	require.NoError(t, rotate())
+	var kubelet errgroup.Group
+	kubelet.Go(func() error { return repeat(t.Context(), 250*time.Millisecond, rotate) })
+	t.Cleanup(func() { require.NoError(t, kubelet.Wait()) })
+
+	for _, p := range pairs {
+		p.holder.send("lock", p.lock, "60")
+	}
+	for _, p := range pairs {
+		p.holder.expect(ok)
+		p.waiter.send("lock", p.lock, "600")
+	}
+	for _, p := range pairs {
+		p.awaitQueue(1)
+		info, err := observer.Inspect(t.Context(), p.lock)
+		require.NoError(t, err)
+		p.place = info.Waiters[0].Token
+	}
+
+	outlastJWT := func(phase string) {
+		time.Sleep(jwtLifetime)
+		for _, p := range pairs {
+			p.holder.do(ok, "put", p.lock, phase)
+		}
+	}
+	outlastJWT("rotation")
+	platform.Rotate()
+	platform.Withdraw()
+	outlastJWT("new-key")
+	platform.Override(issuer.Hang)
+	outlastJWT("outage")
+
+	for _, p := range pairs {
+		p.holder.do(ok, "unlock")
+		_, text := p.waiter.expect(ok)
+		granted, err := fencing.ParseSequencer(text)
+		require.NoError(t, err)
+		if granted.Token != p.place {
+			t.Errorf("%s: the waiter got the token %v, want %v, with which it joined the queue", p.lock, granted.Token, p.place)
+		}
+		p.waiter.do(ok, "unlock")
+	}
+}
+
+// project replaces the JWT in a volume as the kubelet does: it swaps a link to a directory, and removes the old one.
+func project(volume, jwt string) error {
+	dir, err := os.MkdirTemp(volume, "..")
+	if err != nil {
+		return err
+	}
+	link := filepath.Join(volume, "..data")
+	old, _ := os.Readlink(link) // there is none at first
+	return errors.Join(
+		os.WriteFile(filepath.Join(dir, "token"), []byte(jwt), 0o600),
+		os.Symlink(dir, link+"_tmp"),
+		os.Rename(link+"_tmp", link),
+		os.RemoveAll(old),
+	)
+}
+
+// repeat calls step at each interval, until it fails or ctx ends.
+func repeat(ctx context.Context, interval time.Duration, step func() error) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(interval):
+			if err := step(); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// The shared cluster has no users, and accepts any JWT. The refusals come from the proxies.
+func unsteadyJWTFile(s *scenario) {
+	file := filepath.Join(s.TempDir(), "token")
+	require.NoError(s, issuer.WriteFile(file, "first.b.c\n"))
+	p, elsewhere := s.proxies[0], s.proxies[1]
+	w := startWorker(s.T, s.language, patient, []string{p.server.URL}, "FENCELOCK_CLIENT_JWT_FILE="+file)
+	w.do(ok, "lock", s.lock, "60")
+	put := func(want string) {
+		s.Helper()
+		before := len(p.seen(write.method, write.path))
+		w.do(ok, "put", "balance", want)
+		if !slices.ContainsFunc(p.seen(write.method, write.path)[before:], func(r request) bool {
+			return r.header.Get("Authorization") == "Bearer "+want
+		}) {
+			s.Fatalf("no write had the JWT %s", want)
+		}
+	}
+
+	for _, content := range []string{"", "a.b.c\r\nHost: \x00\xff"} {
+		require.NoError(s, issuer.WriteFile(file, content))
+		put("first.b.c")
+	}
+	require.NoError(s, os.Remove(file))
+	put("first.b.c")
+
+	// The file is back, but only after the request with the old JWT has left.
+	require.NoError(s, p.add(rule{
+		Fault: refuse, Method: write.method, Path: write.path, Count: 1, Status: http.StatusUnauthorized,
+		Body:   `{"type": "#login", "status": 401, "detail": "the JWT has expired"}`,
+		header: http.Header{"Content-Type": {"application/problem+json"}},
+		only:   func([]byte) bool { return issuer.WriteFile(file, "second.b.c") == nil },
+	}))
+	put("second.b.c")
+
+	require.NoError(s, p.add(rule{
+		Fault: refuse, Method: http.MethodGet, Path: write.path, Count: 1, Status: http.StatusTemporaryRedirect,
+		header: http.Header{"Location": {elsewhere.server.URL + "/v1/cluster"}},
+	}))
+	w.send("get", "balance")
+	w.expect(ok, failed)
+	if got := len(elsewhere.seen("", "")); got > 0 {
+		s.Fatalf("got %d requests at the target of a redirect, want none", got)
+	}
+}
