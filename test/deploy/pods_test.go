@@ -76,7 +76,8 @@ func (p *pods) wantClosed(t *testing.T) {
 	if got := mustRun(t, curl...); got != "401" {
 		t.Errorf("got the status %s for an anonymous caller, want 401", got)
 	}
-	if got := mustRun(t, append(curl, "--cert", filepath.Join(p.certs, "root.pem"), "--key", filepath.Join(p.certs, "root.key"))...); got != "200" {
+	root := filepath.Join(p.certs, "root")
+	if got := mustRun(t, append(curl, "--cert", root+".pem", "--key", root+".key")...); got != "200" {
 		t.Errorf("got the status %s for root's certificate, want 200", got)
 	}
 }
@@ -89,8 +90,9 @@ func (p *pods) backUp(t *testing.T) {
 			JobTemplate struct{ Spec struct{ Template pod } }
 		}
 	}
+	job := decode[cronJob](t, p.manifests, "CronJob", "fencelock-backup").Spec.JobTemplate
 	for range 2 {
-		require.NoError(t, p.runPod(t, "fencelock", decode[cronJob](t, p.manifests, "CronJob", "fencelock-backup").Spec.JobTemplate.Spec.Template))
+		require.NoError(t, p.runPod(t, "fencelock", job.Spec.Template))
 	}
 	saved, err := os.ReadDir(p.backup)
 	if err != nil || len(saved) == 0 {

@@ -186,7 +186,8 @@ func TestRestoreInPods(t *testing.T) {
 	token := directory(t, map[string]string{"token": p.token("fencelock", "fencelock-admin-alice", "fencelock")})
 	inPod := func(args string) string {
 		mustRun(t, "docker", "cp", filepath.Join(token, "token"), p.ids[0]+":"+dataDir+"/token")
-		return mustRun(t, strings.Fields("docker exec --env=PATH=/ --env=FENCELOCK_CLIENT_JWT_FILE="+dataDir+"/token "+p.ids[0]+" /fencelock "+args)...)
+		const env = "--env=PATH=/ --env=FENCELOCK_CLIENT_JWT_FILE=" + dataDir + "/token "
+		return mustRun(t, strings.Fields("docker exec "+env+p.ids[0]+" /fencelock "+args)...)
 	}
 	backup := filepath.Join(t.TempDir(), "backup.db")
 	save := func() { p.asAdmin(t, "admin snapshot save - >"+backup) }
@@ -194,7 +195,8 @@ func TestRestoreInPods(t *testing.T) {
 		for i := range p.ids {
 			t.Cleanup(func() { cleanUp(t, "docker", "rm", "--force", fmt.Sprintf("%s-fencelock-%d", p.network, i)) })
 		}
-		env := append([]string{"env", "PODS=" + strings.Join(p.ids, " "), "NETWORK=" + p.network, "IMAGE=" + p.outside.image}, initContainer(t)...)
+		env := []string{"env", "PODS=" + strings.Join(p.ids, " "), "NETWORK=" + p.network, "IMAGE=" + p.outside.image}
+		env = append(env, initContainer(t)...)
 		p.outside.shell(t, env, restoreTools+strings.ReplaceAll(blocks[0]+blocks[1], "backup.db", backup))
 		for i := range p.ids {
 			p.start(t, i)
