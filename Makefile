@@ -10,10 +10,9 @@ GOVULNCHECK := go run golang.org/x/vuln/cmd/govulncheck@v1.11.0
 # A package that has tests of two sets leaves out those of the later one under -short.
 # Whatever comes from PyPI, npm, Maven Central or conda-forge belongs to the last two, and test/setup.sh installs it.
 
-# Modules of their own, for the sake of their dependencies. The release modules build S3 servers, Kubernetes'
-# API server and etcd's own checker.
+# Modules of their own, for the sake of their dependencies. The release modules build S3 servers and etcd's own checker.
 MODULES := examples client/oteltrace cmd/internal/gateway/console/browser
-RELEASE_MODULES := test/bench test/robustness test/s3 test/kubernetes
+RELEASE_MODULES := test/bench test/robustness test/s3
 
 # The examples use gin, which takes three times as long to compile without this tag.
 MODULE_TAGS := -tags nomsgpack
@@ -27,10 +26,13 @@ SUITES := ./test/clients ./test/deploy ./test/interop ./test/monitoring ./test/c
 # The upgrade from the last release, which builds two versions and needs the Git history.
 UPGRADE := ./test/upgrade
 
+# The Helm chart on real Kubernetes, which needs root.
+KUBERNETES := ./test/kubernetes
+
 # The packages of "make test". The slowest start first.
 SLOW := ./client ./cmd/fencelock ./cmd/internal/cli/locks ./cmd/internal/cli/admin ./fencing/sqlfence ./cmd/internal/supervisor \
 	./cluster ./cmd/internal/gateway ./test/security ./internal/engine/kvstore ./client/recipe ./fencing/redisfence
-PACKAGES = $(SLOW) $$(go list -e ./... | grep -vxFf <(go list -e $(CHECKS) $(SUITES) $(UPGRADE) ./test/sim))
+PACKAGES = $(SLOW) $$(go list -e ./... | grep -vxFf <(go list -e $(CHECKS) $(SUITES) $(UPGRADE) $(KUBERNETES) ./test/sim))
 
 # Packages in which goroutines share data. The race detector needs a C compiler.
 CONCURRENT := ./client/... ./cluster/... ./fencing/... ./internal/...
@@ -108,7 +110,7 @@ test-all: ## the simulator, Python, JavaScript, Java, MySQL, containers, a brows
 test-release: ## before a release: chaos, restores, an upgrade, etcd 3.5, etcd's own checker, S3 servers, Kubernetes, the benchmarks' tests
 	@test/setup.sh --release "make test-release takes about an hour the first time"
 	@status=0; set -x; \
-	$(TEST) $(TESTFLAGS) -p 1 ./test/chaos/... ./test/interop ./test/deploy $(UPGRADE) || status=1; \
+	$(TEST) $(TESTFLAGS) -p 1 ./test/chaos/... ./test/interop ./test/deploy $(UPGRADE) $(KUBERNETES) || status=1; \
 	$(TEST) $(TESTFLAGS) ./test/clients -run Newer || status=1; \
 	$(TEST) $(TESTFLAGS) ./test/protocol -full || status=1; \
 	$(TEST) $(TESTFLAGS) ./cluster -run TestEveryFileDamaged -full || status=1; \

@@ -41,11 +41,16 @@ if [[ $level == --release ]]; then
 		"strace:strace:disks that fail or lie"
 		"etcd:etcd-server:the comparison with other locks"
 		"/usr/share/java/zookeeper.jar:zookeeper:the comparison with other locks"
+		"containerd:containerd:Kubernetes"
+		"/usr/lib/cni/ptp:containernetworking-plugins:Kubernetes"
+		"openssl:openssl:Kubernetes"
 	)
 	programs+=(
 		"python-3.13.16:python=3.13.16 pip:the Python client on a newer Python"
 		"nodejs-26.10.0:nodejs=26.10.0:the JavaScript client on a newer Node.js"
 		"openjdk-25:openjdk=25:the Java client on a newer JDK, with virtual threads"
+		"kubernetes-1.34.3:kubernetes-server=1.34.3 kubernetes-node=1.34.3 kubernetes-client=1.34.3:Kubernetes"
+		"coredns-1.8.4:coredns=1.8.4:Kubernetes"
 	)
 fi
 

@@ -1,170 +1,111 @@
-// Package kubernetes applies the manifests in deploy/kubernetes to a real API server, which keeps its
-// objects in a fencelock member. Building that server takes minutes, so this is a part of "make test-release":
-//
-//	go test -C test/kubernetes ./...
 package kubernetes
 
 import (
-	"bytes"
-	"context"
-	"crypto/rand"
-	"crypto/rsa"
-	"crypto/x509"
-	"encoding/pem"
-	"errors"
-	"fmt"
-	"net"
-	"os"
+	"encoding/json"
 	"os/exec"
 	"path/filepath"
-	"syscall"
+	"strings"
 	"testing"
-	"time"
 
-	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/client-go/kubernetes"
-	"k8s.io/client-go/rest"
-
-	"github.com/fencelock/fencelock/cluster"
-	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/hooks"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-const (
-	top     = "../.."
-	startup = 2 * time.Minute // for steps whose duration is not under test
-	admin   = "admin-token"
-)
-
-// server is an API server and the fencelock member that keeps its objects.
-type server struct {
-	dir, url, endpoint string
-	member             *cluster.Member
-	process            *exec.Cmd
+// foreign lists the definitions of the other projects' kinds that the chart uses, by module.
+var foreign = map[string][]string{
+	"github.com/cert-manager/cert-manager@v1.21.3": {
+		"deploy/crds/cert-manager.io_certificates.yaml",
+		"deploy/crds/cert-manager.io_issuers.yaml",
+	},
+	"github.com/prometheus-operator/prometheus-operator@v0.93.0": {
+		"example/prometheus-operator-crd/monitoring.coreos.com_podmonitors.yaml",
+		"example/prometheus-operator-crd/monitoring.coreos.com_prometheusrules.yaml",
+	},
 }
 
-// startServer runs an API server until the test ends.
-func startServer(t *testing.T) *server {
+// installKinds registers the foreign kinds with the API server.
+func (c *cluster) installKinds(t *testing.T) {
 	t.Helper()
-	s := &server{dir: t.TempDir()}
-	t.Cleanup(s.stop)
-	require.NoError(t, s.runMember(t))
-	require.NoError(t, s.run(t))
-	s.awaitReady(t)
-	return s
+	for module, files := range foreign {
+		download := exec.CommandContext(t.Context(), "go", "mod", "download", "-json", module)
+		download.Dir = c.work // outside our module, whose go.sum has no use for them
+		out, err := download.Output()
+		if err != nil {
+			t.Fatalf("download %s: %v\n%s", module, err, out)
+		}
+		var downloaded struct{ Dir string }
+		require.NoError(t, json.Unmarshal(out, &downloaded))
+		for _, file := range files {
+			c.run(t, "kubectl create -f '"+filepath.Join(downloaded.Dir, file)+"'")
+		}
+	}
+	c.run(t, "kubectl wait --for condition=Established crd --all")
 }
 
-// build returns the path of the API server in the user's cache. It is a tool of this module, so that the
-// packages which it shares with the tests, more than half, are compiled once. "go tool" would ignore
-// the compiler's flags in GOFLAGS, and share nothing.
-func build() (string, error) {
-	cache, err := os.UserCacheDir()
-	if err != nil {
-		return "", err
+// The API server accepts the chart's objects, in a namespace that enforces the strictest Pod Security Standard.
+func TestObjects(t *testing.T) {
+	c := startCluster(t, 0)
+	c.installKinds(t)
+	c.write(t, "values.yaml", require.File(t, guideValues))
+	const apply = "kubectl apply --server-side --validate=strict --warnings-as-errors -o name -f objects.yaml"
+
+	for namespace, flags := range map[string]string{
+		"usual":   "",
+		"single":  "--set members=1",
+		"restore": "--set-string restore.tokenFloor=1798603653832311",
+	} {
+		t.Run(namespace, func(t *testing.T) {
+			c.run(t, "kubectl create namespace "+namespace)
+			c.run(t, "kubectl label namespace "+namespace+" pod-security.kubernetes.io/enforce=restricted")
+			c.run(t, "helm template fencelock deploy/helm/fencelock -f values.yaml --set monitoring.enabled=true -n "+
+				namespace+" "+flags+" >objects.yaml")
+			got := c.run(t, apply)
+			for _, kind := range []string{"statefulset", "service/", "poddisruptionbudget", "networkpolicy", "cronjob",
+				"persistentvolumeclaim", "issuer", "certificate", "podmonitor", "prometheusrule"} {
+				if !strings.Contains(got, kind) {
+					t.Errorf("got no %s among the objects:\n%s", kind, got)
+				}
+			}
+		})
 	}
-	path := filepath.Join(cache, "fencelock", "kube-apiserver")
-	cmd := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-s", "-o", path, "k8s.io/kubernetes/cmd/kube-apiserver")
-	cmd.Env = append(cmd.Environ(), "GOGC=400")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build the API server: %w\n%s", err, out)
-	}
-	return path, nil
+
+	t.Run("a misspelled field is refused", func(t *testing.T) {
+		c.run(t, "sed -i s/publishNotReadyAddresses/publishNotReadyAddress/ objects.yaml")
+		c.refuses(t, apply, "publishNotReadyAddress")
+	})
 }
 
-// runMember runs the member that stores the objects, and writes the list of known users.
-func (s *server) runMember(t testing.TB) (err error) {
-	if err := writeKey(filepath.Join(s.dir, "key.pem")); err != nil {
-		return err
-	}
-	if err := os.WriteFile(filepath.Join(s.dir, "tokens.csv"), []byte(admin+`,admin,admin,"system:masters"`), 0o600); err != nil {
-		return err
-	}
-	s.endpoint = clustertest.FreeAddress(t)
-	s.member, err = cluster.Start(context.Background(), cluster.Config{DataDir: filepath.Join(s.dir, "member"), UnsafeNoFsync: true,
-		ListenClient: []string{s.endpoint}, ListenPeer: []string{clustertest.FreeAddress(t)}})
-	return err
-}
+// A service account's token logs in at a member that finds the API server's keys as it would in a pod.
+func TestLogin(t *testing.T) {
+	c := startCluster(t, 0)
+	c.run(t, `
+		kubectl create namespace billing
+		kubectl -n billing create serviceaccount api
+		kubectl -n billing create serviceaccount stranger
+		kubectl create serviceaccount member
+		mkdir -p /var/run/secrets/kubernetes.io/serviceaccount
+		kubectl create token member >/var/run/secrets/kubernetes.io/serviceaccount/token
+		cp "$HOME/certs/apiserver.crt" /var/run/secrets/kubernetes.io/serviceaccount/ca.crt
 
-func (s *server) run(t testing.TB) error {
-	program, err := build()
-	if err != nil {
-		return err
-	}
-	address := clustertest.FreeAddress(t)
-	s.url = "https://" + address
-	_, port, _ := net.SplitHostPort(address)
-	log, err := os.Create(filepath.Join(s.dir, "log-"+port))
-	if err != nil {
-		return err
-	}
-	defer log.Close()
+		fencelock cert create --peers 127.0.0.1:2380 --client root --jwt
+		KUBERNETES_SERVICE_HOST=10.200.0.1 KUBERNETES_SERVICE_PORT=443 \
+			fencelock server --tls-dir fencelock-certs --jwt-issuers kubernetes >member.log 2>&1 &`)
 	t.Cleanup(func() {
-		if text, err := os.ReadFile(log.Name()); err == nil && t.Failed() {
-			t.Logf("the API server says:\n%s", text[max(0, len(text)-4000):])
+		if t.Failed() {
+			t.Log(require.File(t, c.work, "member.log"))
 		}
 	})
-	key := filepath.Join(s.dir, "key.pem")
-	s.process = exec.Command(program, "--etcd-servers=http://"+s.endpoint, "--bind-address=127.0.0.1", "--secure-port="+port,
-		"--endpoint-reconciler-type=none", "--cert-dir="+filepath.Join(s.dir, "certs-"+port), "--token-auth-file="+filepath.Join(s.dir, "tokens.csv"),
-		"--authorization-mode=RBAC", "--service-cluster-ip-range=10.0.0.0/24", "--disable-admission-plugins=ServiceAccount",
-		"--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file="+key, "--service-account-signing-key-file="+key)
-	s.process.Stdout, s.process.Stderr = log, log
-	s.process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	return s.process.Start()
-}
+	c.await(t, "fencelock status --tls-dir fencelock-certs")
+	c.run(t, `export FENCELOCK_TLS_DIR=fencelock-certs
+		fencelock auth user add root --no-password
+		fencelock auth enable
+		fencelock auth grant k8s/billing/api --prefix billing/ --no-password`)
 
-// writeKey creates the key that signs the tokens of service accounts.
-func writeKey(path string) error {
-	key, err := rsa.GenerateKey(rand.Reader, 2048)
-	if err != nil {
-		return err
+	lock := func(account, name string) string {
+		return "kubectl -n billing create token " + account + " >token\n" +
+			"fencelock lock --cacert fencelock-certs/ca.pem --jwt-file token --try " + name + " -- true"
 	}
-	text := pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})
-	return os.WriteFile(path, text, 0o600)
-}
-
-func (s *server) stop() {
-	if s.process != nil && s.process.Process != nil {
-		_ = s.process.Process.Kill()
-		_ = s.process.Wait()
-	}
-	if s.member != nil {
-		_ = hooks.Of(s.member).Kill()
-	}
-}
-
-func (s *server) config(token string) *rest.Config {
-	return &rest.Config{Host: s.url, BearerToken: token, TLSClientConfig: rest.TLSClientConfig{Insecure: true}, QPS: -1}
-}
-
-func (s *server) admin() *kubernetes.Clientset { return kubernetes.NewForConfigOrDie(s.config(admin)) }
-
-func (s *server) awaitReady(t testing.TB) {
-	t.Helper()
-	c := s.admin()
-	eventually(t, "the API server is ready", func() error {
-		body, err := c.Discovery().RESTClient().Get().AbsPath("/readyz").DoRaw(t.Context())
-		if err == nil && !bytes.Equal(body, []byte("ok")) {
-			err = errors.New(string(body))
-		}
-		if err == nil {
-			_, err = c.CoreV1().Namespaces().Get(t.Context(), "default", meta.GetOptions{})
-		}
-		return err
-	})
-}
-
-func eventually(t testing.TB, what string, holds func() error) {
-	t.Helper()
-	deadline := time.Now().Add(startup)
-	for tick := time.Tick(50 * time.Millisecond); ; <-tick {
-		err := holds()
-		if err == nil {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("waited %v in vain until %s: %v", startup, what, err)
-		}
-	}
+	c.run(t, lock("api --audience fencelock", "billing/report"))
+	c.refuses(t, lock("api --audience fencelock", "orders/report"), "orders/report")
+	c.refuses(t, lock("api", "billing/report"), "audience")
+	c.refuses(t, lock("stranger --audience fencelock", "billing/report"), "k8s/billing/stranger")
 }
