@@ -21,6 +21,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/test/issuer"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -134,13 +135,16 @@ func TestLoginEndsWithItsJWT(t *testing.T) {
 	text := platform.JWT(workload, 4*time.Second)
 	login, err := anybody.Authenticate(soon(t), workloadUser, text)
 	must(t, "log in with the JWT as a password", err)
+	if got, most := conn.TokenLifetime(login.Token), conn.TokenLifetime(text); got > most+time.Second {
+		t.Fatalf("the login lasts for %v, want at most the JWT's %v", got, most)
+	}
 	ctx := metadata.AppendToOutgoingContext(soon(t), rpctypes.TokenFieldNameGRPC, login.Token)
-	conn := anybody.ActiveConnection()
-	grant := func() error { return second(pb.NewLeaseClient(conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 60})) }
+	raw := anybody.ActiveConnection()
+	grant := func() error { return second(pb.NewLeaseClient(raw).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: 60})) }
 	must(t, "grant a lease", grant())
-	watch, err := pb.NewWatchClient(conn).Watch(ctx)
+	watch, err := pb.NewWatchClient(raw).Watch(ctx)
 	must(t, "open a stream of watches", err)
-	renewals, err := pb.NewLeaseClient(conn).LeaseKeepAlive(ctx)
+	renewals, err := pb.NewLeaseClient(raw).LeaseKeepAlive(ctx)
 	must(t, "open a stream of renewals", err)
 
 	for name, err := range map[string]error{"watches": second(watch.Recv()), "renewals": second(renewals.Recv())} {
