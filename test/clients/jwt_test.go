@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"io"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/fencelock/fencelock/client"
@@ -105,8 +107,20 @@ func TestLoginByJWT(t *testing.T) {
 		p.place = info.Waiters[0].Token
 	}
 
+	tlsConfig, err := transport.TLSInfo{TrustedCAFile: c.CA}.ClientConfig()
+	require.NoError(t, err)
+	web := &http.Client{Transport: &http.Transport{TLSClientConfig: tlsConfig}, Timeout: limit}
 	outlastJWT := func(phase string) {
-		time.Sleep(jwtLifetime)
+		probe, err := http.NewRequest(http.MethodGet, c.HTTP[0]+"/v1/locks/orders/probe", nil)
+		require.NoError(t, err)
+		probe.Header.Set("Authorization", "Bearer "+platform.JWT(workload, jwtLifetime))
+		require.Eventually(t, limit, 250*time.Millisecond, "a JWT from the start of the phase has expired", func() bool {
+			resp, err := web.Do(probe)
+			require.NoError(t, err)
+			defer resp.Body.Close()
+			body, _ := io.ReadAll(resp.Body)
+			return resp.StatusCode == http.StatusUnauthorized && strings.Contains(string(body), "expired")
+		})
 		for _, p := range pairs {
 			p.holder.do(ok, "put", p.lock, phase)
 		}
