@@ -47,7 +47,9 @@ func TestCertificatesAlone(t *testing.T) {
 		}
 	}
 
-	as("root", "auth", "grant", "billing", "--prefix", "orders/", "--no-password").want(t, 0)
+	as("root", "auth", "grant", "stranger", "--admin", "--no-password").want(t, 0)
+	as("stranger", "snapshot", "save", dir+"/backup").want(t, 0)
+	as("stranger", "auth", "grant", "billing", "--prefix", "orders/", "--no-password").want(t, 0)
 	as("billing", "locks", "orders/").want(t, 0)
 	as("billing", "locks", "bills/").want(t, 1, "permission denied", "bills/", "fencelock auth grant USER --prefix")
 	t.Chdir(dir) // relative paths must work for a command that changes its directory
@@ -59,7 +61,7 @@ func TestCertificatesAlone(t *testing.T) {
 	run(t, "lock", "--endpoints", client, "--tls-dir", ".", "--user", "billing", "orders/1", "--", "sh", "-c",
 		`cd / && "$0" kv put orders/1 a 2 && test "$FENCELOCK_CLIENT_CERT" -ef "$1"`, os.Getenv(binaryVariable), dir+"/billing.pem").want(t, 0)
 	joinAsPrinted(t, dir, run(t, "member", "add", clustertest.FreeAddress(t), "-o", "json", "--endpoints", client,
-		"--cacert", dir+"/ca.pem", "--cert", dir+"/root.pem", "--key", dir+"/root.key").want(t, 0))
+		"--cacert", dir+"/ca.pem", "--cert", dir+"/stranger.pem", "--key", dir+"/stranger.key").want(t, 0))
 	for line := ""; !strings.Contains(line, "no majority"); { // the second of two members has stopped
 		line, _ = server.await(t, "")
 	}
