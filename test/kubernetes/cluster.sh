@@ -127,7 +127,8 @@ start_api_server() {
 	token=$(openssl rand -hex 16)
 	echo "$token,admin,admin,system:masters" >tokens.csv
 	openssl genrsa -out accounts.key 2048
-	start fencelock server --data-dir store --listen-client 127.0.0.1:12379 --listen-peer 127.0.0.1:12380 --listen-metrics off --listen-http off
+	start fencelock server --data-dir store --listen-client 127.0.0.1:12379 --listen-peer 127.0.0.1:12380 \
+		--listen-metrics off --listen-http off
 	start kube-apiserver --etcd-servers http://127.0.0.1:12379 --advertise-address $address --secure-port 443 --cert-dir certs \
 		--token-auth-file tokens.csv --authorization-mode RBAC --service-cluster-ip-range 10.96.0.0/16 \
 		--kubelet-preferred-address-types InternalIP --service-account-issuer https://kubernetes.default.svc.cluster.local \

@@ -1,6 +1,7 @@
 package kubernetes
 
 import (
+	"crypto/x509"
 	"encoding/json"
 	"os/exec"
 	"path/filepath"
@@ -68,10 +69,30 @@ func TestObjects(t *testing.T) {
 		})
 	}
 
+	t.Run("teams can reach the members", func(t *testing.T) { c.wantReachable(t, "usual") })
+
 	t.Run("a misspelled field is refused", func(t *testing.T) {
 		c.run(t, "sed -i s/publishNotReadyAddresses/publishNotReadyAddress/ objects.yaml")
 		c.refuses(t, apply, "publishNotReadyAddress")
 	})
+}
+
+// wantReachable checks what TestGuide cannot: the network policy admits a team to the clients' ports only, and the
+// certificate that cert-manager is asked for has the names that clients dial.
+func (c *cluster) wantReachable(t *testing.T, namespace string) {
+	t.Helper()
+	get := "kubectl -n " + namespace + " get -o json "
+	ports := c.run(t, get+`networkpolicy fencelock | jq -c '[.spec.ingress[] |
+		select(any(.from[]; . == {namespaceSelector: {matchLabels: {"kubernetes.io/metadata.name": "billing"}}})) | .ports[].port]'`)
+	if want := "[2379,2382]"; ports != want {
+		t.Errorf("the team reaches the ports %s, want %s", ports, want)
+	}
+	certificate := x509.Certificate{DNSNames: strings.Fields(c.run(t, get+"certificate fencelock-tls | jq -r '.spec.dnsNames[]'"))}
+	for _, service := range []string{"fencelock-0.fencelock-peers", "fencelock-2.fencelock-peers", "fencelock"} {
+		if err := certificate.VerifyHostname(service + "." + namespace + ".svc"); err != nil {
+			t.Error(err)
+		}
+	}
 }
 
 // A service account's token logs in at a member that finds the API server's keys as it would in a pod.
