@@ -101,6 +101,9 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
+            # A new pod has a new address, and name servers often cache the old one for 30 s. If an upgrade or a drain
+            # moved on sooner, clients would know no member's address. Unlike minReadySeconds, this also slows drains.
+            initialDelaySeconds: 35
             periodSeconds: 5
             timeoutSeconds: 3
             failureThreshold: 2
