@@ -128,8 +128,8 @@ func TestCertCreatePrintsWorkingCommands(t *testing.T) {
 	}
 	follow(output)
 	for _, args := range []string{"--client later", "--peers b.example:2380 --client root,billing --force"} {
-		if got := follow(s.shell("a", "fencelock cert create "+args)); len(got) != 4 {
-			t.Errorf("%s: got %q, want two grants, auth enable and status", args, got)
+		if got := follow(s.shell("a", "fencelock cert create "+args)); len(got) != 2 {
+			t.Errorf("%s: got %q, want a grant and status", args, got)
 		}
 	}
 	if got := follow(s.shell("a", "fencelock cert create --peers b.example:2380 --client billing --renew")); len(got) > 0 {

@@ -55,6 +55,7 @@ type certFiles struct {
 
 	members bool // some of the files are for members
 	renewed bool
+	newCA   bool
 }
 
 func newCertCreateCommand(a *app.App) *cobra.Command {
@@ -151,7 +152,9 @@ func describeCerts(files []certs.Made, made certs.Config, cfg config.Config) (ce
 	if _, found, _ := certs.FindClient(made.Dir, admin.Root); found != admin.Root {
 		out.Auth = []string{"fencelock cert create --client root" + flags}
 	}
-	out.Auth = append(out.Auth, authCommands(made.Clients, flags)...)
+	// A CA that existed may have running clients without users, which "auth enable" would lock out.
+	out.newCA = slices.ContainsFunc(out.Files, func(f certFile) bool { return f.Kind == "ca" && !f.Kept })
+	out.Auth = append(out.Auth, authCommands(made.Clients, flags, out.newCA)...)
 	out.Client = "fencelock status" + flags + " --user " + diagnose.ShellQuote(made.Clients[0])
 	return out, nil
 }
@@ -176,16 +179,18 @@ func endpointsFor(made certs.Config, configured []string) (endpoints []string, e
 
 // authCommands returns the commands that make users of the clients, each with its name as its prefix. They use root's
 // certificate, so nobody can turn authentication on without having it. Unlike "auth user add", each can be repeated.
-func authCommands(clients []string, flags string) []string {
+func authCommands(clients []string, flags string, enable bool) (commands []string) {
 	asRoot := flags + " --user root"
-	commands := []string{"fencelock auth grant root --admin --no-password" + asRoot}
 	for _, name := range clients {
 		if name != admin.Root {
 			grant := fmt.Sprintf("fencelock auth grant %s --prefix %[1]s/ --no-password", diagnose.ShellQuote(name))
 			commands = append(commands, grant+asRoot)
 		}
 	}
-	return append(commands, "fencelock auth enable"+asRoot)
+	if enable {
+		commands = append(commands, "fencelock auth grant root --admin --no-password"+asRoot, "fencelock auth enable"+asRoot)
+	}
+	return commands
 }
 
 func (c certFiles) Table(w io.Writer) {
@@ -217,9 +222,15 @@ func (c certFiles) Table(w io.Writer) {
 		fmt.Fprint(w, "Members that share a host each need their own --name, --data-dir, --listen-client,\n"+
 			"--listen-http and --listen-metrics.\n")
 	}
-	if c.Client != "" {
+	if len(c.Auth) > 0 {
+		purpose := "give each user a prefix"
+		if c.newCA {
+			purpose += " and enable authentication"
+		}
 		fmt.Fprintf(w, "\nEvery certificate has full access until authentication is enabled. When the members are running,\n"+
-			"run these commands on this machine to give each user a prefix and enable authentication:\n\n%s\n", strings.Join(c.Auth, "\n"))
+			"run these commands on this machine to %s:\n\n%s\n", purpose, strings.Join(c.Auth, "\n"))
+	}
+	if c.Client != "" {
 		fmt.Fprintf(w, "\nA client needs ca.pem and its own certificate and key. To connect from this machine:\n\n%s\n", c.Client)
 	}
 }

@@ -85,6 +85,16 @@ func TestCertCreateNamesTheNextStep(t *testing.T) {
 	}
 }
 
+// Turning authentication on would lock out the running clients that have no user.
+func TestCertCreateLeavesAuthenticationAloneLater(t *testing.T) {
+	dir := t.TempDir()
+	createCerts(t, "--tls-dir", dir, "--client", "root,billing")
+	got := createCerts(t, "--tls-dir", dir, "--client", "later").Auth
+	if len(got) != 1 || !strings.HasPrefix(got[0], "fencelock auth grant later ") {
+		t.Errorf("got %q, want only the new user's grant", got)
+	}
+}
+
 // The commands name the members, also in a later run that is not told about them.
 func TestCertCreateNamesTheEndpoints(t *testing.T) {
 	dir := t.TempDir()
