@@ -25,8 +25,9 @@ type Grants struct {
 // that it has changed, with "added", "updated" or "deleted".
 //
 // Apply writes only the differences, and grants before it revokes, so a permission that stays is never missing.
-// An interrupted call can be repeated.
-func (c *Client) Apply(ctx context.Context, space keys.Space, wanted map[string]Grants, changed func(user, how string)) error {
+// An interrupted call can be repeated. A caller that removes or demotes itself can change nothing afterwards, so
+// administrators lose their role last, and the user self is the very last of them. Leave self empty if it is not known.
+func (c *Client) Apply(ctx context.Context, space keys.Space, wanted map[string]Grants, self string, changed func(user, how string)) error {
 	names := slices.Sorted(maps.Keys(wanted))
 	for _, name := range names {
 		if err := checkGrants(name, wanted[name]); err != nil {
@@ -37,34 +38,53 @@ func (c *Client) Apply(ctx context.Context, space keys.Space, wanted map[string]
 	if err != nil {
 		return err
 	}
-	for _, name := range names {
-		user, how := User{Name: name}, "added"
-		if i := slices.IndexFunc(users, func(u User) bool { return u.Name == name }); i >= 0 {
-			user, how = users[i], "updated"
-		} else if err := c.AddUser(ctx, name, ""); err != nil {
-			return err
+	existing := map[string]User{}
+	for _, user := range users {
+		existing[user.Name] = user
+		if _, stays := wanted[user.Name]; !stays && slices.Contains(user.Roles, appliedRole) {
+			names = append(names, user.Name)
 		}
-		steps, err := c.planGrants(ctx, space, user, wanted[name])
+	}
+	turn := func(name string) int {
+		switch {
+		case wanted[name].Admin || !slices.Contains(existing[name].Roles, Root):
+			return 0
+		case name != self:
+			return 1
+		}
+		return 2
+	}
+	slices.SortStableFunc(names, func(a, b string) int { return turn(a) - turn(b) })
+
+	for _, name := range names {
+		grants, stays := wanted[name]
+		if !stays {
+			if _, err := c.DeleteUser(ctx, name); err != nil {
+				return err
+			}
+			changed(name, "deleted")
+			continue
+		}
+		user, exists := existing[name]
+		if !exists {
+			if err := c.AddUser(ctx, name, ""); err != nil {
+				return err
+			}
+			user.Name = name
+			changed(name, "added")
+		}
+		steps, err := c.planGrants(ctx, space, user, grants)
 		if err != nil {
 			return err
 		}
-		for _, step := range steps {
+		for i, step := range steps {
 			if err := step(); err != nil {
 				return err
 			}
+			if exists && i == 0 {
+				changed(name, "updated")
+			}
 		}
-		if len(steps) > 0 {
-			changed(name, how)
-		}
-	}
-	for _, user := range users {
-		if _, stays := wanted[user.Name]; stays || !slices.Contains(user.Roles, appliedRole) {
-			continue
-		}
-		if _, err := c.DeleteUser(ctx, user.Name); err != nil {
-			return err
-		}
-		changed(user.Name, "deleted")
 	}
 	return nil
 }

@@ -3,12 +3,14 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"sigs.k8s.io/yaml"
+	"go.yaml.in/yaml/v2"
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
@@ -20,7 +22,8 @@ func newAuthApplyCommand(a *app.App) *cobra.Command {
 	cmd.Long = `Give the users in a YAML file exactly the permissions that it lists, and delete the users
 that an earlier file listed but this one does not. Users that were never listed are left
 alone. Missing users are created without a password. Clients whose permissions stay the
-same are not interrupted. If a user is listed twice, the entries add up.
+same are not interrupted. If a user is listed twice, the entries add up. A listed user
+loses all other grants, including those in other namespaces.
 
   users:
     - {name: k8s/billing/api, prefixes: [billing/], read_only_prefixes: [orders/]}
@@ -34,32 +37,46 @@ func applyUsers(ctx context.Context, op operator, args []string) error {
 		return &app.UsageError{Err: err}
 	}
 	var lines []string
-	err = op.cluster.Apply(ctx, op.space, wanted, func(user, how string) { lines = append(lines, how+" user "+output.Visible(user)) })
-	if err != nil {
+	changed := func(user, how string) { lines = append(lines, how+" user "+output.Visible(user)) }
+	if err := op.cluster.Apply(ctx, op.space, wanted, op.cfg.Client.User, changed); err != nil {
+		for _, line := range lines {
+			op.report(line)
+		}
 		return err
 	}
 	return op.printText(cmp.Or(strings.Join(lines, "\n"), "nothing to change"))
 }
 
-// readGrants reads the file of "auth apply".
+// userList is the file of "auth apply".
+type userList struct {
+	Users []listedUser `yaml:"users"`
+}
+
+type listedUser struct {
+	Name     string   `yaml:"name"`
+	Admin    bool     `yaml:"admin"`
+	Prefixes []string `yaml:"prefixes"`
+	ReadOnly []string `yaml:"read_only_prefixes"`
+}
+
+// readGrants reads a userList. It does not convert the YAML to JSON first, which would turn the name 00123 into 83.
 func readGrants(path string) (map[string]admin.Grants, error) {
-	text, err := os.ReadFile(path)
+	in, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
-	var file struct {
-		Users []struct {
-			Name     string   `json:"name"`
-			Admin    bool     `json:"admin"`
-			Prefixes []string `json:"prefixes"`
-			ReadOnly []string `json:"read_only_prefixes"`
-		} `json:"users"`
-	}
-	if err := yaml.UnmarshalStrict(text, &file); err != nil {
+	defer in.Close()
+	documents := yaml.NewDecoder(in)
+	documents.SetStrict(true)
+	var file userList
+	if err := documents.Decode(&file); err != nil && !errors.Is(err, io.EOF) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	if file.Users == nil {
 		return nil, fmt.Errorf(`%s lists no users; to delete all that were applied, write "users: []"`, path)
+	}
+	if err := documents.Decode(new(any)); !errors.Is(err, io.EOF) {
+		return nil, fmt.Errorf("%s has more than one YAML document; list all users in the first", path)
 	}
 	wanted := map[string]admin.Grants{}
 	for _, user := range file.Users {

@@ -2,8 +2,10 @@ package admin
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -44,7 +46,7 @@ func TestAuthApply(t *testing.T) {
 	held, err := loggedIn(t, cluster.Endpoints(), "clerk").Lock(t.Context(), "orders/1")
 	require.NoError(t, err)
 	second := usersFile(t, "users: [{name: alice}, {name: clerk, prefixes: [orders/], read_only_prefixes: [b/]}]")
-	root.Run("auth", "apply", second).Want(t, app.ExitOK).Prints(t, "updated user alice\nupdated user clerk\ndeleted user k8s/gone/api\n")
+	root.Run("auth", "apply", second).Want(t, app.ExitOK).Prints(t, "updated user clerk\ndeleted user k8s/gone/api\nupdated user alice\n")
 	remaining := []string{"alice nothing -", "clerk readwrite locks under orders/", "clerk read locks under b/",
 		"manual readwrite locks under m/", "root everything all"}
 	wantUsers(remaining...)
@@ -54,7 +56,8 @@ func TestAuthApply(t *testing.T) {
 
 	for text, want := range map[string]string{
 		"":                                   "lists no users",
-		"users: [{name: a, prefix: [a/]}]":   `unknown field "prefix"`,
+		"users: [{name: a, prefix: [a/]}]":   "field prefix not found",
+		"users: []\n---\nusers: [{name: a}]": "more than one YAML document",
 		"users: [{name: a, prefixes: [a]}]":  "ends with a slash",
 		`users: [{name: a, prefixes: [""]}]`: "a prefix is empty",
 		"users: [{name: a}, {name: root}]":   "root already has full access",
@@ -63,4 +66,25 @@ func TestAuthApply(t *testing.T) {
 		root.Run("auth", "apply", usersFile(t, text)).Want(t, app.ExitUsage, want)
 	}
 	wantUsers(remaining...)
+}
+
+func TestAuthApplyTakesNamesAsWritten(t *testing.T) {
+	wanted, err := readGrants(usersFile(t, "---\nusers: [{name: 00123}, {name: 1.10}, {name: no}]"))
+	require.NoError(t, err)
+	if got, want := slices.Sorted(maps.Keys(wanted)), []string{"00123", "1.10", "no"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestAuthApplyChangesTheCallerLast(t *testing.T) {
+	_, root := secured(t)
+	before := usersFile(t, "users: [{name: alice, admin: true}, {name: bob, admin: true}]")
+	for after, want := range map[string]string{
+		"users: [{name: alice}, {name: carol}]": "added user carol\ndeleted user bob\nupdated user alice\n",
+		"users: [{name: bob}, {name: carol}]":   "added user carol\nupdated user bob\ndeleted user alice\n",
+	} {
+		root.With("FENCELOCK_NEW_PASSWORD=alice").Run("auth", "grant", "alice", "--admin").Want(t, app.ExitOK)
+		root.Run("auth", "apply", before).Want(t, app.ExitOK)
+		loggedInAs(root, "alice").Run("auth", "apply", usersFile(t, after)).Want(t, app.ExitOK).Prints(t, want)
+	}
 }
