@@ -92,7 +92,7 @@ var connectionAdvice = []struct {
 		errors.New("its certificate is for another name; use the name in the certificate, or create one for this name")},
 	{[]string{"does not look like a TLS handshake"},
 		errors.New("it does not use TLS; write http://, and leave out --tls-dir, --cacert, --cert and --key")},
-	{[]string{"frame too large", "bogus greeting"}, errors.New("it answers, but is not a member; is it another service?")},
+	{[]string{"frame too large", "bogus greeting", "content-type"}, errors.New("it answers, but is not a member; is it another service?")},
 	{[]string{"remote error: tls:"}, errClosedByTLS},
 	{[]string{"EOF", "connection reset", "broken pipe", "use of closed network connection"}, errClosed},
 }

@@ -30,7 +30,7 @@ type State struct {
 	Member
 	Endpoint     string // the address that was queried
 	Err          error  // why the endpoint did not respond, with advice; may match syscall.ECONNREFUSED
-	NoConnection bool   // Err is a failure to connect or to complete a handshake, and not a timeout
+	NoConnection bool   // Err is a failure to connect, to complete a handshake or to speak gRPC, and not a timeout
 	Reachable    bool   // if false, the fields below are not set
 
 	Cluster  uint64 // the ID of its cluster
@@ -248,7 +248,8 @@ type statusResponse struct {
 func stateOf(a wait.Answer[string, statusResponse]) State {
 	if a.Err != nil {
 		_, fromMember := errors.AsType[rpctypes.EtcdError](a.Err)
-		noConnection := !fromMember && status.Code(a.Err) == codes.Unavailable
+		notGRPC := strings.Contains(a.Err.Error(), "content-type") // as from the HTTP port; gRPC derives the code from the HTTP status
+		noConnection := !fromMember && (status.Code(a.Err) == codes.Unavailable || notGRPC)
 		return State{Endpoint: a.From, Err: explainEndpoint(a.Err), NoConnection: noConnection}
 	}
 	s := a.Value

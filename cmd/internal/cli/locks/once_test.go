@@ -6,6 +6,8 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"slices"
 	"strings"
@@ -354,10 +356,17 @@ func TestOnceWithoutAnyMember(t *testing.T) {
 		return clitest.Start(t, endpoint, slices.Concat(args, flags, []string{"--", "sh", "-c", mustNotRun})...)
 	}
 	refused, unanswered, notTLS := once(clitest.DeadEndpoint), once(silent.Addr().String()), once("https://"+newCron(t).Endpoint(0))
+	web := httptest.NewUnstartedServer(http.NotFoundHandler())
+	web.Config.Protocols = new(http.Protocols)
+	web.Config.Protocols.SetUnencryptedHTTP2(true)
+	web.Start()
+	defer web.Close()
+	notGRPC := once(web.Listener.Addr().String())
 	patient := once(silent.Addr().String(), "--wait", "1h")
 	refused.Wait(exitLockFailure, "no member answers", "connection refused")
 	unanswered.Wait(exitLockFailure, "no member answers", "it does not answer")
 	notTLS.Wait(exitLockFailure, "no member answers")
+	notGRPC.Wait(exitLockFailure, "no member answers")
 	require.Eventually(t, time.Minute, 50*time.Millisecond, "the command with --wait reports the silence", func() bool {
 		return strings.Contains(patient.Stderr.String(), noAnswer)
 	})
