@@ -92,7 +92,7 @@ each event is printed as one object per line.`,
 					return err
 				}
 				slices.SortStableFunc(h.Holders, func(a, b history.Event) int { return diagnose.CompareNames(a.Lock, b.Lock) })
-				result := historyResult{Result: h, query: q, zone: time.Local}
+				result := historyResult{Result: h, query: q, zone: time.Local, now: time.Now()}
 				if cfg.Output == "table" {
 					return a.Print(cfg.Output, result)
 				}
@@ -167,6 +167,7 @@ type historyResult struct {
 	history.Result
 	query history.Query
 	zone  *time.Location
+	now   time.Time
 }
 
 // stream prints gaps, holders and events one by one, and the other warnings to standard error.
@@ -323,11 +324,17 @@ func (r historyResult) writeEvents(w io.Writer) {
 		return
 	}
 
-	// The title has what all times have in common.
+	// The title names the period that was searched. If that is one day, the rows need no date.
 	first, last := events[0].Time, events[len(events)-1].Time
+	if !r.Since.IsZero() && r.Since.Before(first) {
+		first = r.Since
+	}
+	if until := cmp.Or(r.query.Until, r.now); until.After(last) {
+		last = until
+	}
 	layout, title := time.TimeOnly, r.format(first, "on 2006-01-02 (MST)")
 	if r.format(first, time.DateOnly) != r.format(last, time.DateOnly) {
-		layout, title = "Jan 02 "+time.TimeOnly, r.format(first, "from 2006-01-02 (MST)")
+		layout, title = "Jan 02 "+time.TimeOnly, r.format(first, "from 2006-01-02")+r.format(last, " to 2006-01-02 (MST)")
 	}
 	if r.format(first, "MST") != r.format(last, "MST") {
 		layout += " MST"

@@ -257,6 +257,18 @@ func TestHistoryDeniesEventsOnlyWhereItHasARecord(t *testing.T) {
 	}
 }
 
+func TestHistoryNamesThePeriod(t *testing.T) {
+	day := func(d int) time.Time { return time.Date(2026, 12, d, 9, 0, 0, 0, time.UTC) }
+	found := history.Result{Since: day(1), Events: []history.Event{{Kind: history.Admin, Time: day(10)}}}
+	for want, until := range map[string]time.Time{"from 2026-12-01 to 2026-12-25": {}, "from 2026-12-01 to 2026-12-20": day(20)} {
+		var table strings.Builder
+		historyResult{Result: found, query: history.Query{Since: day(1), Until: until}, zone: time.UTC, now: day(25)}.Table(&table)
+		if got := table.String(); !strings.Contains(got, want) || !strings.Contains(got, "Dec 10 09:00:00") {
+			t.Errorf("got %q, want %q and the event's date", got, want)
+		}
+	}
+}
+
 func TestHistoryTimes(t *testing.T) {
 	now := time.Date(2026, 12, 25, 15, 0, 0, 0, time.FixedZone("CET", 3600))
 	for text, want := range map[string]string{
