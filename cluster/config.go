@@ -168,6 +168,10 @@ func (c Config) checkIssuers() error {
 		return errors.New("issuers: logins by JWT need a key that signs login tokens; give all members the same --auth-jwt-key, " +
 			`such as the jwt.key of "fencelock cert create", which --tls-dir finds by itself`)
 	}
+	if len(c.Issuers) > 0 && c.ClientTLS.CertFile != "" && c.ClientTLS.CAFile == "" && len(c.Admins) == 0 {
+		return errors.New("issuers: until authentication is on, this member could not tell an administrator from a stranger; " +
+			"add --client-cacert, which --tls-dir finds by itself, or --auth-admins")
+	}
 	return issuers.Check(c.issuers())
 }
 

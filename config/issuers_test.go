@@ -66,4 +66,12 @@ func TestInvalidIssuers(t *testing.T) {
 	if err := check("FENCELOCK_SERVER_JWT_ISSUERS=kubernetes"); err == nil || !strings.Contains(err.Error(), "--auth-jwt-key") {
 		t.Errorf("without a key for login tokens: got %v, want the flag that gives one", err)
 	}
+	withoutCA := []string{
+		"FENCELOCK_SERVER_JWT_ISSUERS=kubernetes", "FENCELOCK_SERVER_AUTH_JWT_KEY=k",
+		"FENCELOCK_SERVER_CLIENT_CERT=c", "FENCELOCK_SERVER_CLIENT_KEY=k",
+	}
+	if err := check(withoutCA...); err == nil || !strings.Contains(err.Error(), "--client-cacert") {
+		t.Errorf("without a CA for clients: got %v, want the flag that gives one", err)
+	}
+	require.NoError(t, check(append(withoutCA, "FENCELOCK_SERVER_AUTH_ADMINS=k8s/ops/admin")...))
 }

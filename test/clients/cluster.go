@@ -69,7 +69,7 @@ func (r *rig) startCluster(cfg clusterConfig) (*cluster, error) {
 			serverFlags = append(serverFlags, "--client-cacert", c.CA, "--client-cert-auth")
 		}
 		if cfg.issuer != "" {
-			serverFlags = append(serverFlags, "--jwt-issuers", cfg.issuer, "--auth-jwt-key", file("jwt.key"))
+			serverFlags = append(serverFlags, "--jwt-issuers", cfg.issuer, "--auth-jwt-key", file("jwt.key"), "--client-cacert", c.CA)
 		}
 		adminFlags = []string{"--cacert", c.CA, "--cert", file("root.pem"), "--key", file("root.key")}
 	}
