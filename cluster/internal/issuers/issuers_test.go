@@ -109,6 +109,7 @@ func TestVerdicts(t *testing.T) {
 		{"another audience", with("aud", []string{"vault"}), `is ["vault"]; want "fencelock"`},
 		{"no audience", with("aud", nil), `want "fencelock"`},
 		{"no subject", with("sub", ""), "no subject"},
+		{"a claim that is spelled like the subject", with("ſub", "admin"), "k8s/billing/api"}, // it sorts after sub, unlike SUB
 		{"an unknown issuer", with("iss", platform.URL+"/"), "not among the members' --jwt-issuers"},
 		{"the other issuer's key", other.Sign(claims), "does not publish its key"},
 		{"changed claims", good[0] + "." + forged[1] + "." + good[2], "does not match the key"},
@@ -179,6 +180,8 @@ func TestKeysAreRotated(t *testing.T) {
 	platform.Rotate()
 	platform.Withdraw()
 	wantVerdict(t, v, "a new key", platform.JWT(subject, time.Hour), "k8s/billing/api")
+	platform.Replace()
+	wantVerdict(t, v, "a new key with the same ID", platform.JWT(subject, time.Hour), "k8s/billing/api")
 
 	began, before := time.Now(), platform.Requests()
 	var strangers sync.WaitGroup

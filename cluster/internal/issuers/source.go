@@ -116,7 +116,7 @@ func (s *source) await(ctx context.Context, enough func(*published) bool) *Refus
 		case <-ctx.Done():
 		}
 	}
-	refusal := Refuse("this member lacks its key, and cannot fetch the keys of issuer %s; see the member's log", s.URL)
+	refusal := Refuse("no known key has signed it, and this member cannot fetch the keys of issuer %s; see the member's log", s.URL)
 	refusal.Temporary = true
 	return refusal
 }

@@ -4,9 +4,9 @@
 // JWT. Requests carry only that token, and the verdict on a JWT is never cached.
 //
 // Verification is offline. One goroutine for each issuer keeps its keys up to date (source.go), and the last good ones are
-// stored in the data directory. So neither a start nor a login with a known key ever waits for an issuer. A login with an unknown
-// key asks that goroutine for a fetch, and waits briefly. All such logins share one fetch a second, however many strangers send.
-// The key set of go-oidc is not used, because it fetches for every bad signature, and never drops a key while signatures are good.
+// stored in the data directory. So neither a start nor a login with a known key ever waits for an issuer. A login that no known key
+// has signed asks that goroutine for a fetch, and waits briefly. All such logins share one fetch a second, however many strangers send.
+// The key set of go-oidc is not used, because it does not limit its fetches, and never drops a key while signatures are good.
 //
 // A JWT chooses only among the configured issuers and their published keys. Keys and URLs in its header are ignored. Errors
 // quote single claims, and never the JWT or its signature.
@@ -14,6 +14,7 @@ package issuers
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -95,7 +96,7 @@ func (v *Verifier) Verify(ctx context.Context, text string) (Login, *Refusal) {
 		return Login{}, Refuse("this member trusts no issuer; start the members with --jwt-issuers")
 	}
 	var claims jwt.RegisteredClaims
-	token, _, err := jwt.NewParser().ParseUnverified(text, &claims)
+	token, _, err := jwt.NewParser().ParseUnverified(text, &exactClaims{&claims})
 	if err != nil && !errors.Is(err, jwt.ErrTokenUnverifiable) { // the latter is an unknown algorithm
 		return Login{}, Refuse("it is malformed; want three parts in base64, separated by dots")
 	}
@@ -118,6 +119,25 @@ func (v *Verifier) Verify(ctx context.Context, text string) (Login, *Refusal) {
 		return Login{}, refusal
 	}
 	return Login{User: s.userOf(claims.Subject), Expires: claims.ExpiresAt.Time}, nil
+}
+
+// exactClaims reads each claim under its exact name. Package json would also take "SUB" for "sub".
+type exactClaims struct{ *jwt.RegisteredClaims }
+
+// UnmarshalJSON implements [json.Unmarshaler].
+func (c *exactClaims) UnmarshalJSON(text []byte) error {
+	var all map[string]json.RawMessage
+	err := json.Unmarshal(text, &all)
+	fields := map[string]any{
+		"iss": &c.Issuer, "sub": &c.Subject, "aud": &c.Audience,
+		"exp": &c.ExpiresAt, "nbf": &c.NotBefore, "iat": &c.IssuedAt,
+	}
+	for name, field := range fields {
+		if value, ok := all[name]; ok {
+			err = errors.Join(err, json.Unmarshal(value, field))
+		}
+	}
+	return err
 }
 
 // sourceOf returns the issuer with this name. That of Kubernetes is not known before its first answer.
@@ -146,7 +166,7 @@ func (s *source) checkSignature(ctx context.Context, text, algorithm, keyID stri
 	var signed, found bool
 	refusal := s.await(ctx, func(p *published) bool {
 		signed, found = p.verify(text, algorithm, keyID)
-		return signed || found && keyID != "" // without an ID, a new key looks like a bad signature
+		return signed // a new key looks like a bad signature if it has no ID, or that of an old one
 	})
 	switch {
 	case refusal != nil:

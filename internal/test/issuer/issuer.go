@@ -93,6 +93,13 @@ func (i *Issuer) Rotate() {
 	i.keys = append(i.keys, key{rand.Text(), must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))})
 }
 
+// Replace puts a new key in the place of the newest, under the same ID.
+func (i *Issuer) Replace() {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.keys[len(i.keys)-1].private = must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+}
+
 // Withdraw stops publishing all keys but the newest.
 func (i *Issuer) Withdraw() {
 	i.mu.Lock()
