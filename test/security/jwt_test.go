@@ -170,7 +170,7 @@ func TestRefusedJWTs(t *testing.T) {
 	must(t, "add a user whose password looks like a JWT", second(anybody.UserAdd(soon(t), "k8s/odd", lookalike)))
 	enableAuth(t, anybody, workloadUser, false)
 	must(t, "log in with that password", second(anybody.Authenticate(soon(t), "k8s/odd", lookalike)))
-	for _, name := range []string{"root", "k8s/odd"} {
+	for _, name := range []string{"root", "k8s/odd", good} {
 		if _, err := anybody.Authenticate(soon(t), name, good); err == nil {
 			t.Errorf("the JWT of another user logs %s in", name)
 		}
@@ -208,6 +208,12 @@ func TestRefusedJWTs(t *testing.T) {
 			if strings.Contains(log()+err.Error(), part) {
 				t.Errorf("the log or the error %q has a part of a JWT", err)
 			}
+		}
+	}
+	for _, path := range []string{good, jwtFile(t, "")} {
+		_, err := client.New(client.Config{Endpoints: c.Endpoints(), JWTFile: path, RequestTimeout: 2 * time.Second})
+		if text := fmt.Sprint(err); !strings.Contains(text, "JWT file") || strings.Contains(text, path) || strings.Contains(text, "majority") {
+			t.Errorf("got %v, want an error that blames the file, without its path", err)
 		}
 	}
 	if got := strings.Count(log(), "it is malformed"); got == 0 || got > 20 {

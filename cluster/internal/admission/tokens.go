@@ -91,7 +91,11 @@ func (c *controller) checkPassword(user account, password string) error {
 	case errors.Is(err, auth.ErrAuthNotEnabled):
 		return rpctypes.ErrGRPCAuthNotEnabled
 	case err != nil:
-		c.Server().Logger().Warn("invalid authentication was requested", zap.String("user", user.name), zap.Error(err))
+		name := zap.String("user", user.name)
+		if user.stamp == "" { // an unknown name may be a password or a JWT in the wrong place
+			name = zap.Skip()
+		}
+		c.Server().Logger().Warn("invalid authentication was requested", name, zap.Error(err))
 		if errors.Is(err, auth.ErrAuthFailed) {
 			return rpctypes.ErrGRPCAuthFailed
 		}

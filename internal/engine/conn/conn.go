@@ -17,7 +17,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"io/fs"
+	"fmt"
 	"math/rand/v2"
 	"runtime"
 	"strings"
@@ -25,11 +25,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 	"github.com/fencelock/fencelock/internal/wire/txnstream"
@@ -99,6 +101,9 @@ func Dial(cfg Config) (*Conn, error) {
 			if c.jwt != nil && ranOut(err) {
 				err = cmp.Or(c.jwt.lastObstacle(), err)
 			}
+			if reason := rpctypes.ErrorDesc(err); strings.HasPrefix(reason, keys.JWTUnverified) {
+				return nil, fmt.Errorf("connect to %s: login %w: %s", c.endpoints(), fencing.ErrUnavailable, reason)
+			}
 			return nil, c.ReadError(context.Background(), "connect to "+c.endpoints(), err)
 		}
 	}
@@ -127,7 +132,7 @@ func (c *Conn) etcdConfig() (clientv3.Config, error) {
 		Logger:               zap.NewNop(), // everything that matters is returned as an error
 	}
 	if c.jwt != nil {
-		if _, err := c.jwt.read(); errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) { // most likely a wrong setting
+		if _, err := c.jwt.read(); err != nil && !errors.Is(err, errNoJWT) { // most likely a wrong setting
 			return clientv3.Config{}, err
 		}
 		settings.Username, settings.Password = jwtPlaceholder, jwtPlaceholder

@@ -159,8 +159,8 @@ func Refused(op string, err error) error {
 		return fmt.Errorf("%s: the login was refused (%w): this user has no password and authenticates with a client certificate; "+
 			"leave the user out, or give it a password", op, err)
 	case errors.Is(err, rpctypes.ErrUserEmpty):
-		return fmt.Errorf("%s: this cluster has users (%w): give a user name and password, "+
-			"in a shell with --user, or a client certificate", op, err)
+		return fmt.Errorf("%s: this cluster has users, or expects them (%w): give a user name and password, in a shell with --user, "+
+			`a JWT, or a client certificate; while authentication is off, only a certificate works, until "fencelock auth enable"`, op, err)
 	case errors.Is(err, rpctypes.ErrPermissionDenied):
 		return fmt.Errorf("%s: permission denied (%w): this user is read-only or has no rights here; "+
 			`unless the lock has moved to another cluster, root can run "fencelock auth grant USER --prefix PREFIX/"`, op, err)

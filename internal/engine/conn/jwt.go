@@ -3,6 +3,7 @@ package conn
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"strings"
 	"sync"
@@ -57,14 +58,20 @@ func (f *jwtFile) content() ([]byte, error) {
 	return content, err
 }
 
+var errNoJWT = errors.New("the JWT file is empty, or contains something else")
+
+// read returns the file's JWT. Its errors leave out the path, which may be a JWT by mistake.
 func (f *jwtFile) read() (string, error) {
 	content, err := f.content()
+	if failure, ok := errors.AsType[*fs.PathError](err); ok {
+		err = failure.Err
+	}
 	if err != nil {
-		return "", fmt.Errorf("read the JWT: %w", err)
+		return "", fmt.Errorf("read the JWT file: %w", err)
 	}
 	text := strings.TrimSpace(string(content))
 	if strings.Count(text, ".") != 2 || strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }) {
-		return "", fmt.Errorf("read the JWT: %s is empty, or contains something else", f.path)
+		return "", errNoJWT
 	}
 	return text, nil
 }
