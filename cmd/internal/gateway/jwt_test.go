@@ -2,6 +2,7 @@ package gateway_test
 
 import (
 	"fmt"
+	"net/http"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -83,4 +84,17 @@ func TestRequestsEndWithTheirJWT(t *testing.T) {
 	resume(0)
 	a.want(204, "DELETE "+s.path(), "", lasting)
 	resume(1)
+
+	platform.Override(http.NotFound)
+	platform.Rotate()
+	a.want(503, "GET /v1/locks/ann/a", "", "Authorization: Bearer "+platform.JWT(subject, time.Hour)).has(t, "cannot fetch")
+}
+
+func TestRefusalsSayThatAuthenticationIsOff(t *testing.T) {
+	members := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) {
+		cfg.ClientTLS.ClientCertOptional = true
+	}})
+	a := serveGateway(t, gateway.Config{Client: client.Config{Endpoints: members.Endpoints()}})
+	a.want(401, "POST /v1/locks/a", "").has(t, "authentication is off", "auth enable")
+	a.want(503, "POST /v1/locks/a", "", "Authorization: Bearer a.b.c").has(t, "authentication is off", "auth enable")
 }

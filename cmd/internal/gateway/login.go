@@ -25,6 +25,7 @@ import (
 
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 const (
@@ -103,6 +104,14 @@ func (l *logins) viewerToken(ctx context.Context, address, user, password string
 		return previous.token, nil
 	}
 	return l.token(ctx, address, user, password) // the cluster may only be slow
+}
+
+// areOff reports whether a member says that authentication is off.
+func (l *logins) areOff(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, renewalTimeout)
+	defer cancel()
+	resp, err := l.etcd.AuthStatus(ctx)
+	return err == nil && !resp.Enabled
 }
 
 // unanswered reports whether a login has failed without a verdict on the password.
@@ -309,6 +318,8 @@ func (a *API) refuseLogin(w http.ResponseWriter, r *http.Request, err error) {
 	switch {
 	case withoutPassword(err):
 		err = rpctypes.ErrAuthFailed
+	case strings.HasPrefix(status.Convert(err).Message(), keys.JWTUnverified):
+		err = unavailable(status.Convert(err).Message() + ". " + retryAdvice)
 	case errors.Is(err, context.DeadlineExceeded) && isBearer(r):
 		err = unavailable("the login timed out: the cluster has no quorum, or the member cannot fetch the key of this JWT. " + retryAdvice)
 	case errors.Is(err, context.DeadlineExceeded):

@@ -82,16 +82,19 @@ func (p *problem) respond(w http.ResponseWriter, r *http.Request) {
 // problemFor converts an error into a response. If the caller's login is no longer valid, it
 // is dropped, and the next request logs in again.
 func (a *API) problemFor(ctx context.Context, err error) *problem {
+	p := problemOf(err)
 	if who := callerOf(ctx); auth.NeedsLogin(err) && who.password {
 		a.logins.forget(who.token)
 		if !errors.Is(err, fencing.ErrUncertain) {
 			if refusal := loginEnded(ctx); refusal != nil {
 				return problemOf(refusal)
 			}
-			return unavailable("the cached login is no longer valid. Retry the request")
+			p = unavailable("the cached login is no longer valid. Retry the request")
 		}
 	}
-	p := problemOf(err)
+	if errors.Is(err, rpctypes.ErrUserEmpty) && !errors.Is(err, fencing.ErrUncertain) && a.logins.areOff(ctx) {
+		p.Detail = `authentication is off, so only a client certificate is accepted until an administrator runs "fencelock auth enable"`
+	}
 	if broken, ok := errors.AsType[*fencing.BrokenError](err); ok && !errors.Is(err, fencing.ErrUncertain) {
 		p.Break = &keys.BreakValue{User: broken.User, By: broken.By, Reason: broken.Reason}
 		if !strings.Contains(p.Detail, broken.Error()) {
