@@ -28,7 +28,7 @@ const workload = "system:serviceaccount:shop:api"
 const jwtLifetime = 9 * time.Second
 
 // In each language, a holder and a waiter live through rotations of their JWT and of the keys, and through an outage of
-// the issuer. All share one cluster and one file.
+// the issuer, in which a JWT arrives whose key the members lack. All share one cluster and one file.
 func TestLoginByJWT(t *testing.T) {
 	t.Parallel()
 	for _, l := range languages {
@@ -90,7 +90,9 @@ func TestLoginByJWT(t *testing.T) {
 	rotate := func() error { return project(volume, platform.JWT(workload, jwtLifetime)) }
 	require.NoError(t, rotate())
 	var kubelet errgroup.Group
-	kubelet.Go(func() error { return repeat(t.Context(), 250*time.Millisecond, rotate) })
+	rotating, stopRotating := context.WithCancel(t.Context())
+	defer stopRotating()
+	kubelet.Go(func() error { return repeat(rotating, 250*time.Millisecond, rotate) })
 	t.Cleanup(func() { require.NoError(t, kubelet.Wait()) })
 
 	for _, p := range pairs {
@@ -130,6 +132,9 @@ func TestLoginByJWT(t *testing.T) {
 	platform.Withdraw()
 	outlastJWT("new-key")
 	platform.Override(issuer.Hang)
+	stopRotating()
+	require.NoError(t, kubelet.Wait())
+	require.NoError(t, project(volume, platform.JWT(workload, time.Hour)))
 	outlastJWT("outage")
 
 	for _, p := range pairs {
@@ -140,6 +145,16 @@ func TestLoginByJWT(t *testing.T) {
 		if granted.Token != p.place {
 			t.Errorf("%s: the waiter got the token %v, want %v, with which it joined the queue", p.lock, granted.Token, p.place)
 		}
+		p.waiter.do(ok, "put", p.lock, "granted")
+	}
+
+	platform.Rotate()
+	require.NoError(t, project(volume, platform.JWT(workload, time.Hour)))
+	for _, p := range pairs {
+		p.waiter.send("put", p.lock, "unknown-key")
+	}
+	for _, p := range pairs {
+		p.waiter.expect(ok)
 		p.waiter.do(ok, "unlock")
 	}
 }

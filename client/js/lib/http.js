@@ -5,7 +5,7 @@
 
 import http from "node:http"
 import https from "node:https"
-import { bearer, hasReplaced } from "./jwt.js"
+import { accept, bearer, hasReplaced } from "./jwt.js"
 import { RenewingAgent } from "./tls.js"
 
 /** Returns an endpoint's host name or address, the latter without brackets. */
@@ -62,6 +62,7 @@ export class Connections {
       const login = this.#jwt ? bearer(this.#jwt) : this.#authorization
       const headers = { ...(login && { Authorization: login }), ...request.headers }
       const response = await this.#exchange(member, { ...request, headers }, timeout, signal)
+      if (response.ok && this.#jwt) accept(this.#jwt, login)
       if (response.status !== 401 || !this.#jwt) return response
       if (!(await hasReplaced(this.#jwt, login, signal))) return response
     }

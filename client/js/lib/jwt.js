@@ -1,18 +1,20 @@
-// The login with a JWT that the platform keeps in a file. Its state is a plain { path, header }, so
-// that the keeper's thread can get a copy. While the file has no JWT, the last one serves.
+// The login with a JWT that the platform keeps in a file. Its state is a plain object, so that the
+// keeper's thread can get a copy. While the file has no JWT, the last one serves. So does the last
+// accepted one until a new one works, whose key a member may lack.
 
 import { readFileSync } from "node:fs"
 import { resolve } from "node:path"
-import { sleep } from "./time.js"
+import { now, sleep } from "./time.js"
 
 const JWT = /^[\w-]+\.[\w-]+\.[\w-]*$/
 const REPLACEMENT_TIME = 1000 // for which a file that is being replaced may lack a JWT
+const TRIAL_INTERVAL = 10_000 // between attempts with a JWT that has not worked yet
 
 export function openJWTFile(path) {
   if (typeof path !== "string") throw new TypeError("jwtFile must be a path, as a string")
   const file = { path: resolve(path) }
   const problem = read(file)
-  if (!problem) return file
+  if (!problem) return { ...file, accepted: file.header, nextTrial: 0 }
   throw new TypeError(
     `jwtFile or FENCELOCK_CLIENT_JWT_FILE must name a file with a JWT (${problem})`,
   )
@@ -21,13 +23,25 @@ export function openJWTFile(path) {
 /** Returns the Authorization header for an attempt. */
 export function bearer(file) {
   read(file)
+  if (file.accepted && file.accepted !== file.header) {
+    if (now().monotonic < file.nextTrial) return file.accepted
+    file.nextTrial = now().monotonic + TRIAL_INTERVAL
+  }
   return file.header
+}
+
+/** Notes that a request with this header has succeeded. */
+export function accept(file, header) {
+  if (header !== file.accepted) Object.assign(file, { accepted: header, nextTrial: 0 })
 }
 
 /** Reports whether there is another JWT than the one in a refused header. */
 export async function hasReplaced(file, refused, signal) {
+  if (file.accepted && file.accepted !== refused) return true
+  file.accepted = undefined
   if (read(file) && file.header === refused) await sleep(REPLACEMENT_TIME, signal)
-  return bearer(file) !== refused
+  read(file)
+  return file.header !== refused
 }
 
 // Returns what is wrong, if anything, without the path: that may be a JWT. The read is synchronous

@@ -121,9 +121,11 @@ class Pool:
         while True:
             login = self._settings.authorization() if request.login else None
             response = await self._exchange(request, login)
-            if response.status != 401 or not jwt_file or not login:
+            if not jwt_file or not login:
                 return response
-            if not await jwt_file.has_replaced(login):
+            if response.status < 300:
+                jwt_file.accept(login)
+            if response.status != 401 or not await jwt_file.has_replaced(login):
                 return response
             request.attempts -= 1  # it had no effect
 

@@ -5,16 +5,23 @@ import os
 import pathlib
 import re
 
+from . import _clock
+
 _JWT = re.compile(rb"[\w-]+\.[\w-]+\.[\w-]*")
 REPLACEMENT_TIME = 1  # seconds for which a file that is being replaced may lack a JWT
+TRIAL_INTERVAL = 10  # seconds between attempts with a JWT that has not worked yet
 
 
 class JWTFile:
-    """A file that is read for each attempt. While it has no JWT, the last one serves."""
+    """A file that is read for each attempt. While it has no JWT, the last one serves.
+
+    So does the last accepted one until a new one works, whose key a member may lack.
+    """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         self._path = pathlib.Path(path).absolute()
-        self._header = ""
+        self._header = self._accepted = ""
+        self._next_trial = 0.0
         if problem := self._read():
             raise ValueError(
                 "jwt_file or FENCELOCK_CLIENT_JWT_FILE must name a file with a JWT"
@@ -23,10 +30,21 @@ class JWTFile:
 
     def authorization(self) -> str:
         self._read()
+        if self._accepted and self._accepted != self._header:
+            if _clock.now() < self._next_trial:
+                return self._accepted
+            self._next_trial = _clock.now() + TRIAL_INTERVAL
         return self._header
+
+    def accept(self, header: str) -> None:
+        if header != self._accepted:
+            self._accepted, self._next_trial = header, 0.0
 
     async def has_replaced(self, refused: str) -> bool:
         """Return whether there is another JWT than the one in a refused header."""
+        if self._accepted and self._accepted != refused:
+            return True
+        self._accepted = ""
         if self._read() and self._header == refused:
             await asyncio.sleep(REPLACEMENT_TIME)
             self._read()

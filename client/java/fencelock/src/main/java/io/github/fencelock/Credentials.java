@@ -9,6 +9,9 @@ interface Credentials {
     /** Returns the Authorization header. It is called for each attempt. */
     String authorization();
 
+    /** Notes that a request with this header has succeeded. */
+    default void accept(String header) {}
+
     /** Reports whether there is now another header than the one that a member has refused. */
     default boolean hasReplaced(String refused) throws InterruptedException {
         return false;

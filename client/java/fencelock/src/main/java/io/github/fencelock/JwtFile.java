@@ -8,13 +8,19 @@ import java.io.InputStream;
 import java.nio.file.Path;
 import java.util.regex.Pattern;
 
-/** A file in which the platform keeps a JWT. It is read for each attempt. While it has no JWT, the last one serves. */
+/**
+ * A file in which the platform keeps a JWT. It is read for each attempt. While it has no JWT, the last one serves. So
+ * does the last accepted one until a new one works, whose key a member may lack.
+ */
 final class JwtFile implements Credentials {
     private static final Pattern JWT = Pattern.compile("[\\w-]+\\.[\\w-]+\\.[\\w-]*");
     private static final long REPLACEMENT_MILLIS = 1000; // for which a file that is being replaced may lack a JWT
+    private static final long TRIAL_NANOS = 10_000_000_000L; // between attempts with a JWT that has not worked yet
 
     private final Path path;
     private volatile String header = "";
+    private String accepted = ""; // guarded by this
+    private long nextTrial; // guarded by this
 
     JwtFile(Path path) {
         this.path = path;
@@ -25,15 +31,40 @@ final class JwtFile implements Credentials {
     @Override
     public String authorization() {
         read();
-        return header;
+        return choose(header);
+    }
+
+    private synchronized String choose(String newest) {
+        if (!accepted.isEmpty() && !accepted.equals(newest)) {
+            if (System.nanoTime() - nextTrial < 0) {
+                return accepted;
+            }
+            nextTrial = System.nanoTime() + TRIAL_NANOS;
+        }
+        return newest;
+    }
+
+    @Override
+    public synchronized void accept(String login) {
+        if (!login.equals(accepted)) {
+            accepted = login;
+            nextTrial = System.nanoTime();
+        }
     }
 
     @Override
     public boolean hasReplaced(String refused) throws InterruptedException {
+        synchronized (this) {
+            if (!accepted.isEmpty() && !accepted.equals(refused)) {
+                return true;
+            }
+            accepted = "";
+        }
         if (!read() && header.equals(refused)) {
             Thread.sleep(REPLACEMENT_MILLIS);
         }
-        return !authorization().equals(refused);
+        read();
+        return !header.equals(refused);
     }
 
     private boolean read() {

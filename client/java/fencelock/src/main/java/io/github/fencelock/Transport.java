@@ -67,6 +67,9 @@ final class Transport {
         while (true) {
             String login = credentials.authorization();
             Response response = send(member, request, login, timeoutMillis, millisLeft);
+            if (response.status() < 300) {
+                credentials.accept(login);
+            }
             if (response.status() != 401 || !credentials.hasReplaced(login)) {
                 return response;
             }
