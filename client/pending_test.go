@@ -82,6 +82,19 @@ func TestReadDecidesAnUncertainUpdate(t *testing.T) {
 	}
 }
 
+// The deadline of an update passes during the first write of its session, which creates the seal.
+func TestUpdateIsUnavailableWithoutItsSeal(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, limit)
+	f.faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Drop)
+	defer f.faults.Clear()
+	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+	defer cancel()
+	err := f.Update(ctx, "orders", increment)
+	mustBe(t, "Update", err, client.ErrUnavailable)
+	mustBe(t, "Update", err, context.DeadlineExceeded)
+}
+
 // A claim is put after its caller has left. TryLock does not mistake it for a holder.
 func TestTryLockWaitsUntilAbandonedClaimsAreGone(t *testing.T) {
 	t.Parallel()

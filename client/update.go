@@ -172,7 +172,7 @@ func (l locker) updateUnlocked(caller context.Context, u *update) (retry bool, e
 	ctx, cancel := core.Until(caller, s.life.Context)
 	defer cancel()
 	if _, err := s.life.Journal.Begin(ctx, l.client.core.Queue(u.request.names[0], keys.Exclusive).SealAt()); err != nil {
-		return true, nil
+		return caller.Err() == nil, l.client.core.Conn.ReadError(caller, fmt.Sprintf("update %v", u.request), err)
 	}
 
 	conflict, err := kvstore.UpdateUnlocked(ctx, caller, s.life, u.request.names, u.run(ctx))
