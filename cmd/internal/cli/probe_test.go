@@ -3,6 +3,7 @@ package cli
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
 	"io"
 	"net"
 	"strings"
@@ -63,6 +64,26 @@ func TestWhyNoAnswer(t *testing.T) {
 		for _, args := range [][]string{{"locks"}, {"kv", "put", "g", "k", "v", "--sequencer", "g#1"}, {"check", "g#1"}} {
 			clitest.At(endpoint).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=300ms").Run(args...).Want(t, app.ExitFailure, want)
 		}
+	}
+}
+
+// A command ends while its early probe is still finding out whether the endpoint uses TLS.
+func TestInterruptedProbeIsNotReported(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	endpoint := answering(t, func(c net.Conn) {
+		hello := func(*tls.ClientHelloInfo) (*tls.Config, error) {
+			cancel()
+			_, _ = io.Copy(io.Discard, c)
+			return nil, io.EOF
+		}
+		_ = tls.Server(c, &tls.Config{GetConfigForClient: hello}).Handshake()
+	})
+	var stderr strings.Builder
+	Main(ctx, app.Process{Args: []string{"locks", "--endpoints", endpoint}, Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: &stderr})
+	if strings.Contains(stderr.String(), "it closes the connection") {
+		t.Errorf("it blames a proxy for an endpoint that uses TLS: %s", &stderr)
 	}
 }
 

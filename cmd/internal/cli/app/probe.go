@@ -44,6 +44,9 @@ func (a *App) ReportRefused(ctx context.Context) (stop func()) {
 			return
 		}
 		states := a.probe(ctx, *a.Cluster, probeTimeout)
+		if ctx.Err() != nil { // an interrupted probe may name the wrong cause; explainSilence makes a whole one
+			return
+		}
 		accepts := func(s admin.State) bool { return !s.NoConnection }
 		if len(states) == 0 || slices.ContainsFunc(states, accepts) {
 			return
