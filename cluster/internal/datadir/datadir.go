@@ -87,7 +87,7 @@ func Addresses(path string) (peer, listen []string, hasData bool) {
 }
 
 // Close unlocks the directory.
-func (dir *Dir) Close() { _ = dir.lock.Close() }
+func (dir *Dir) Close() { unlockFile(dir.lock) }
 
 // Path returns the directory's absolute path.
 func (dir *Dir) Path() string { return dir.path }
