@@ -14,7 +14,7 @@ import (
 	"github.com/fencelock/fencelock/internal/admin"
 )
 
-// In a cluster with users, only those with the role root can add a member. The error for
+// In a cluster with users, only an administrator can add a member. The error for
 // others says so, and nothing is left behind.
 func TestJoinAsUser(t *testing.T) {
 	t.Parallel()
@@ -25,7 +25,7 @@ func TestJoinAsUser(t *testing.T) {
 	for _, user := range []string{"", "service"} {
 		way.Username, way.Password = user, "secret"
 		_, err := cluster.Join(t.Context(), cfg, way)
-		if err == nil || !strings.Contains(err.Error(), "the role root") || !strings.Contains(err.Error(), "--user") {
+		if err == nil || !strings.Contains(err.Error(), "an administrator") || !strings.Contains(err.Error(), "--user") {
 			t.Fatalf("join as %q: got %v, want to read which rights it takes", user, err)
 		}
 	}
