@@ -28,6 +28,7 @@ const repository = "../../.."
 const (
 	goColumn = iota
 	scriptColumn
+	javaColumn
 	statusColumn
 	exitColumn
 )
@@ -108,10 +109,23 @@ func TestErrorsPageHasEveryGoError(t *testing.T) {
 func TestErrorsPageHasEveryPythonAndJavaScriptError(t *testing.T) {
 	source := require.File(t, repository, "client/python/fencelock/_errors.py") + require.File(t, repository, "client/js/lib/errors.js")
 	var want []string
+	if strings.Contains(source, "completed = False") && strings.Contains(source, "completed = false") {
+		want = append(want, "completed") // a field of LostError, which has a row of its own
+	}
 	for _, class := range regexp.MustCompile(`class (\w+Error)\b`).FindAllStringSubmatch(source, -1) {
 		want = append(want, class[1])
 	}
 	wantListed(t, scriptColumn, want)
+}
+
+func TestErrorsPageHasEveryJavaException(t *testing.T) {
+	want := []string{"IllegalArgumentException", "IllegalStateException"} // the JDK's
+	files, err := filepath.Glob(repository + "/client/java/*/src/main/java/io/github/fencelock/*Exception.java")
+	require.NoError(t, err)
+	for _, file := range files {
+		want = append(want, strings.TrimSuffix(filepath.Base(file), ".java"))
+	}
+	wantListed(t, javaColumn, want)
 }
 
 // The codes in parentheses, and those that a single route sets, are left to the tests of their commands and routes.
