@@ -1,14 +1,19 @@
 package gateway_test
 
 import (
+	"context"
 	"fmt"
 	"net/http"
+	"path"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
@@ -18,7 +23,24 @@ import (
 	"github.com/fencelock/fencelock/internal/secure/certs"
 	"github.com/fencelock/fencelock/internal/test/issuer"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/history"
 )
+
+// stallingHistory returns an etcd client that can begin to follow the history, and then gets no more answers from it.
+func stallingHistory(t *testing.T, members *clustertest.Cluster) *clientv3.Client {
+	var begun atomic.Bool
+	stall := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, next grpc.UnaryInvoker, o ...grpc.CallOption) error {
+		if path.Base(method) == history.TailMethod && begun.Swap(true) {
+			<-ctx.Done()
+		}
+		return next(ctx, method, req, reply, cc, o...)
+	}
+	options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(stall)}
+	etcd, err := clientv3.New(clientv3.Config{Endpoints: members.Endpoints(), DialOptions: options, Logger: zap.NewNop()})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = etcd.Close() })
+	return etcd
+}
 
 // Whatever a JWT has opened ends with it, but a waiter in a session continues with the next one.
 func TestRequestsEndWithTheirJWT(t *testing.T) {
@@ -43,6 +65,7 @@ func TestRequestsEndWithTheirJWT(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = pages.Close() })
 	a := serveGateway(t, gateway.Config{Client: settings, Console: pages})
+	stalled := serveGateway(t, gateway.Config{Client: client.Config{Etcd: stallingHistory(t, members)}})
 
 	lasting := "Authorization: Bearer " + platform.JWT(subject, time.Hour)
 	held := "Fencing-Token: " + a.want(200, "POST /v1/locks/ann/a?ttl=60", "", lasting).header.Get("Fencing-Token")
@@ -53,6 +76,7 @@ func TestRequestsEndWithTheirJWT(t *testing.T) {
 	text := platform.JWT(subject, 5*time.Second)
 	brief, asPassword := "Authorization: Bearer "+text, a
 	asPassword.user, asPassword.password = user, text
+	stalled.user, stalled.password = user, text
 	s := session(a.want(200, "POST /v1/sessions?prefix=ann/&ttl=60", "", brief).header.Get("Session"))
 	requests := []string{"POST /v1/locks/ann/a?wait=20&" + s.request(1), "POST /v1/locks/ann/a?wait=20&ttl=60&session=hold-x"}
 	var waiters []<-chan reply
@@ -62,7 +86,9 @@ func TestRequestsEndWithTheirJWT(t *testing.T) {
 	}
 	before := awaitClaims(t, root, "ann/a", 3)
 	page := a.polling(t.Context(), "GET /console", brief, "Accept: text/event-stream")
-	asPassword.events("ann/").until(`"status":401`)
+	for _, events := range []stream{asPassword.events("ann/"), stalled.events("ann/")} {
+		events.until(`"status":401`)
+	}
 	receive(t, page).has(t, "data:")
 	for _, waiter := range waiters {
 		if r := receive(t, waiter); r.status != 401 || !strings.Contains(r.body, "expired at") {

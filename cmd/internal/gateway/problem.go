@@ -92,6 +92,13 @@ func (a *API) problemFor(ctx context.Context, err error) *problem {
 			p = unavailable("the cached login is no longer valid. Retry the request")
 		}
 	}
+	outage := p.Status == http.StatusServiceUnavailable && errors.Is(err, fencing.ErrUnavailable)
+	if token := callerOf(ctx).token; outage && conn.IsLoginByJWT(token) && conn.TokenLifetime(token) == 0 {
+		// The JWT has probably expired while no member answered, and then a retry with it is of no use.
+		if refusal := loginEnded(ctx); refusal != nil {
+			return problemOf(refusal)
+		}
+	}
 	if errors.Is(err, rpctypes.ErrUserEmpty) && !errors.Is(err, fencing.ErrUncertain) && a.logins.areOff(ctx) {
 		p.Detail = `authentication is off, so only a client certificate is accepted until an administrator runs "fencelock auth enable"`
 	}
