@@ -233,7 +233,7 @@ func (c *Client) EnableAuth(ctx context.Context) error {
 	return c.write(ctx, "turn authentication on", func(ctx context.Context) (any, error) { return c.etcd.AuthEnable(ctx) })
 }
 
-// DisableAuth turns authentication off, which gives everyone full access.
+// DisableAuth turns authentication off, which gives every admitted client full access.
 func (c *Client) DisableAuth(ctx context.Context) error {
 	return c.write(ctx, "turn authentication off", func(ctx context.Context) (any, error) { return c.etcd.AuthDisable(ctx) })
 }

@@ -236,11 +236,11 @@ role. From then on, every client must log in with a password or a certificate.`
 }
 
 func newAuthDisableCommand(a *app.App) *cobra.Command {
-	const short = "Turn authentication off, which gives everyone full access"
+	const short = "Turn authentication off, which gives every admitted client full access"
 	return authCommand(a, "disable", short, func(ctx context.Context, op operator, _ []string) error {
 		if err := op.cluster.DisableAuth(ctx); err != nil {
 			return err
 		}
-		return op.printText("authentication is off: anyone who can reach a member has full access")
+		return op.printText("authentication is off: every client that a member admits has full access")
 	})
 }

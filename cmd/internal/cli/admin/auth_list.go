@@ -13,7 +13,7 @@ import (
 	"github.com/fencelock/fencelock/internal/admin"
 )
 
-const authIsOff = "Authentication is off: anyone who can reach a member has full access."
+const authIsOff = "Authentication is off: every client that a member admits has full access."
 
 func newAuthListCommand(a *app.App) *cobra.Command {
 	cmd := authCommand(a, "list", "List users and their permissions", listUsers)
