@@ -186,16 +186,34 @@ func scrapes(t *testing.T, dir, config string) (found []string) {
 	return found
 }
 
+// statefulSet returns the members' StatefulSet, as the chart renders it.
+func statefulSet(t *testing.T) string {
+	t.Helper()
+	helm, _ := filepath.Glob("/opt/fencelock-test/helm-*/bin/helm")
+	if len(helm) == 0 {
+		skip.Test(t, `no Helm here: see "test/setup.sh --all"`)
+	}
+	chart := filepath.Join(deploy, "helm/fencelock")
+	out, err := exec.Command(helm[0], "template", "fencelock", chart, "--values=../deploy/testdata/values.yaml").Output()
+	require.NoError(t, err)
+	for object := range strings.SplitSeq(string(out), "\n---\n") {
+		if strings.Contains(object, "\nkind: StatefulSet\n") {
+			return object
+		}
+	}
+	t.Fatal("the chart has no StatefulSet")
+	return ""
+}
+
 // The configurations give members the job that the alerts expect.
 func TestScrapedAsTheJobOfTheAlerts(t *testing.T) {
 	if got, want := fmt.Sprint(scrapes(t, filepath.Join(deploy, "prometheus"), "prometheus.yaml")), "a.example:2381 fencelock "; !strings.Contains(got, want) {
 		t.Errorf("hosts: scrapes %s, want %q and more", got, want)
 	}
 
-	// Debian's Prometheus cannot query Kubernetes: it gets the manifest's pods from a file.
+	// Debian's Prometheus cannot query Kubernetes: it gets the chart's pods from a file.
 	var set struct{ Spec struct{ Template pod } }
-	manifest, _, _ := strings.Cut(require.File(t, deploy, "kubernetes/fencelock.yaml"), "\n---\n")
-	require.NoError(t, yaml.Unmarshal([]byte(manifest), &set))
+	require.NoError(t, yaml.Unmarshal([]byte(statefulSet(t)), &set))
 	pods, err := json.Marshal(set.Spec.Template.targets("fencelock-0", "locks"))
 	require.NoError(t, err)
 	config := strings.Replace(require.File(t, deploy, "prometheus/kubernetes.yaml"), "kubernetes_sd_configs: [{role: pod}]", "file_sd_configs: [{files: [pods.json]}]", 1)
