@@ -70,7 +70,7 @@ if [[ $level == --all || $level == --release ]]; then
 		"/usr/sbin/nginx:nginx-light:events through a proxy that buffers"
 		"promtool:prometheus:the alert rules"
 		"gcc:gcc libc6-dev:the race detector"
-		"curl:curl:the commands of docs/operations.md and docs/http.md"
+		"curl:curl:the commands of docs/metrics.md and docs/http.md"
 		"jq:jq:the commands of docs/http.md"
 		"docker-compose:docker-compose:containers"
 		"busybox:busybox-static:containers"

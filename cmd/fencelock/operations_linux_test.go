@@ -19,15 +19,38 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// TestOperationsPage runs every block of docs/operations.md. Those for containers and systemd run in test/deploy.
-func TestOperationsPage(t *testing.T) {
+// TestOperationsPages runs every block of the pages for operators. Those for containers and systemd run in test/deploy.
+func TestOperationsPages(t *testing.T) {
 	t.Parallel()
-	page := docpage.Read(t, "../../docs/operations.md")
+	var text string
+	for _, name := range []string{"install.md", "operations.md", "runbook.md", "cron.md", "metrics.md", "plain-etcd.md"} {
+		text += require.File(t, "../../docs", name)
+	}
+	page := docpage.Parse(text)
+	runOneMember(t, page)
 	runPlainCluster(t, page)
 	runSecureCluster(t, page)
-	for _, block := range page.Unused("Run in containers", "Run with systemd", "Schedule backups", "Restore with systemd", "Restore with Compose") {
+	for _, block := range page.Unused("Run in containers", "Run with systemd", "Schedule backups", "Restore with systemd",
+		"Restore with Compose", "Replace a member with Compose") {
 		t.Errorf("no test runs this block:\n%s", block)
 	}
+}
+
+func runOneMember(t *testing.T, page *docpage.Page) {
+	s := newSite(t)
+	// The variables repeat the default addresses, so that the site replaces them.
+	s.exports = "export FENCELOCK_CLIENT_ENDPOINTS=127.0.0.1:2379\n"
+	starting := page.Blocks(t, "Start one member", 2)
+	s.serve("env FENCELOCK_SERVER_LISTEN_PEER=127.0.0.1:2380 "+starting[0], "a")
+	s.shell("a", starting[1], "leader", "I hold the lock")
+
+	began := time.Now() // a run shortly before the hour counts toward the next tick
+	out := s.shell("a", page.Blocks(t, "Run a scheduled job", 1)[0], "report sent")
+	sameTick := time.Now().Add(time.Minute).Truncate(time.Hour).Equal(began.Truncate(time.Hour))
+	if sameTick && strings.Count(out, "report sent") != 1 {
+		t.Errorf("got %s, want one run of the job", out)
+	}
+	s.lose("a")
 }
 
 func runPlainCluster(t *testing.T, page *docpage.Page) {
@@ -147,14 +170,14 @@ func runCrontab(t *testing.T, s *site, page *docpage.Page) {
 	for _, file := range []string{"ca.pem", "backup.pem", "backup.key"} {
 		s.copy("fencelock-certs/"+file, "d", "tls")
 	}
-	blocks := page.Blocks(t, "Run a scheduled job", 2)
-	script := "set -a\n" + strings.NewReplacer("\n0 2 * * * ", "\n", "/usr/local/bin", "$PATH", "/etc/backup/tls", "tls").Replace(blocks[0])
+	crontab := page.Blocks(t, "Write the crontab", 1)[0]
+	script := "set -a\n" + strings.NewReplacer("\n0 2 * * * ", "\n", "/usr/local/bin", "$PATH", "/etc/backup/tls", "tls").Replace(crontab)
 	cron := *s
 	cron.exports = ""
 	withoutTLS := strings.NewReplacer("FENCELOCK_TLS_DIR=tls", "FENCELOCK_CLIENT_REQUEST_TIMEOUT=2s", "fencelock once", "! fencelock once")
 	cron.shell("d", withoutTLS.Replace(script), "it uses TLS", "no member answers")
 	cron.shell("d", script, "backed up")
-	s.shell("a", blocks[1], "succeeded")
+	s.shell("a", page.Blocks(t, "See how a job has run", 1)[0], "succeeded")
 	cron.shell("d", script, "backed up")
 }
 

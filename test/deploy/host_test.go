@@ -16,7 +16,13 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// host runs the blocks of docs/operations.md, "Run in containers", outside the containers.
+// manual returns the pages on installing and operating a cluster as one.
+func manual(t *testing.T) *docpage.Page {
+	t.Helper()
+	return docpage.Parse(require.File(t, top, "docs/install.md") + require.File(t, top, "docs/operations.md"))
+}
+
+// host runs the blocks of docs/install.md, "Run in containers", and the one that replaces a member, outside the containers.
 type host struct {
 	program string // fencelock
 	image   string
@@ -26,8 +32,9 @@ type host struct {
 
 func newHost(t *testing.T) host {
 	t.Helper()
-	blocks := docpage.Read(t, filepath.Join(top, "docs/operations.md")).Blocks(t, "Run in containers", 3)
-	h := host{dockerRun: blocks[0], composeUp: blocks[1], composeReplace: blocks[2]}
+	page := manual(t)
+	blocks := page.Blocks(t, "Run in containers", 2)
+	h := host{dockerRun: blocks[0], composeUp: blocks[1], composeReplace: page.Blocks(t, "Replace a member with Compose", 1)[0]}
 	h.image, h.program = image(t)
 	return h
 }

@@ -25,7 +25,8 @@ func TestOneDataDirectory(t *testing.T) {
 		"deploy/systemd/fencelock.service": `_DATA_DIR=(\S+)`,
 		"deploy/compose.yaml":              `"m\d:(/[^"]+)"`,
 		chart + "/templates/members.yaml":  `name: data, mountPath: ([^}]+)`,
-		"docs/operations.md":               `(?:--data-dir |-v fencelock:)(/\S+)`,
+		"docs/install.md":                  `(?:--data-dir |-v fencelock:)(/\S+)`,
+		"docs/operations.md":               `--data-dir (/\S+)`,
 		"docs/scaling.md":                  `--data-dir (/\S+)`,
 	} {
 		found := regexp.MustCompile(pattern).FindAllStringSubmatch(require.File(t, top, file), -1)

@@ -105,7 +105,7 @@ func (h systemdHosts) start(t *testing.T, script string) {
 // TestSystemd follows the manual on real systemd, with the unchanged files of deploy/, TLS and users.
 func TestSystemd(t *testing.T) {
 	forRelease(t)
-	page := docpage.Read(t, filepath.Join(top, "docs/operations.md"))
+	page := manual(t)
 	h := startSystemdHosts(t, page.Blocks(t, "Certificates", 2)[0])
 	install := page.Blocks(t, "Run with systemd", 2)
 	for _, host := range hostNames {

@@ -27,7 +27,7 @@
 // check is not used, since its alarm also stops the sound members. The alarm is left for the case that
 // hashes differ and none has a majority.
 //
-// "Damaged files" in docs/operations.md lists what cannot be detected.
+// "Damage that is not detected" in docs/safeguards.md lists the limits of these checks.
 package integrity
 
 import (
