@@ -1,4 +1,4 @@
-"""The recipes of docs/python.md and examples, each set up as in an application.
+"""The recipes of the guide and the examples, each set up as in an application.
 
 Each is a context manager for an account, and yields a function that withdraws 10.
 """
@@ -26,7 +26,8 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-GUIDE = (rig.PACKAGE / "../../docs/python.md").read_text()
+PAGES = ["docs/python.md", "docs/python-frameworks.md"]
+GUIDE = "".join((rig.PACKAGE / "../.." / page).read_text() for page in PAGES)
 EXAMPLES = rig.PACKAGE / "examples"
 # A fenced block in any language, or the first line of an indented one.
 BLOCK = re.compile(r"^ *```\w*\n(.*?)^ *```|(?<=\n\n) {4}", re.MULTILINE | re.DOTALL)

@@ -1,4 +1,4 @@
-"""The examples and the code blocks of docs/python.md and README.md run as they are.
+"""The examples and the code blocks of the guide and README.md run as they are.
 
 test_scenarios.py has the recipes that withdraw, and test_django.py those of a project.
 """
@@ -37,6 +37,10 @@ def test_first_example(monkeypatch, capsys):
     assert capsys.readouterr().out.split() == ["90", "80"]
     with pytest.raises(Exception, match="needs the lock accounts/42"):
         stacks.query(url, "UPDATE accounts SET balance = 0")
+
+    exec(source("See a stale write refused"), {})
+    assert capsys.readouterr().out.startswith("refused:")
+    assert stacks.query(url, "SELECT balance FROM accounts") == 500
 
 
 def test_fixture_for_pytest(tmp_path, monkeypatch):
