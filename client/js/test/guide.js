@@ -1,11 +1,13 @@
-// The code in docs/javascript.md.
+// The code in the two pages of the guide.
 
 import assert from "node:assert/strict"
 import { readFileSync } from "node:fs"
 
 export const BLOCK = /^ *```(.*)\n([^]*?)^ *```/gm
 
-export const guide = readFileSync(new URL("../../../docs/javascript.md", import.meta.url), "utf8")
+const read = (path) => readFileSync(new URL(`../../../${path}`, import.meta.url), "utf8")
+
+export const guide = read("docs/javascript.md") + read("docs/javascript-frameworks.md")
 
 /** Returns the name of the file that a block is to be saved as, if its first line has one. */
 export const fileName = (code) => /^\/\/ (\S+\.mjs)\n/.exec(code)?.[1]

@@ -53,19 +53,23 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
   it("runs the code of its guide and its examples", async (t) => {
     const { url } = await control("POST", `${process.env.TEST_RIG}/databases/postgresql`)
     const { http } = await cluster(t)
-    const bin = dirname(process.env.FENCELOCK_BIN)
-    const env = { ...process.env, DATABASE_URL: url, FENCELOCK_HTTP: http[0] }
+    const PATH = dirname(process.env.FENCELOCK_BIN) + delimiter + process.env.PATH
+    const env = { ...process.env, PATH, DATABASE_URL: url, FENCELOCK_HTTP: http[0] }
     const query = (sql) => run("psql", ["-XAtc", sql, url])
 
     assert.doesNotMatch(guide.replace(BLOCK, ""), /\n\n {4}/, "an indented block is not run")
+    const balances = []
     for (const [, language, code] of (read("README.md") + guide).matchAll(BLOCK)) {
       if (["db.mjs", "app.mjs"].includes(fileName(code))) continue // the scenarios run these
       if (["member.mjs", "withdraw.test.mjs"].includes(fileName(code))) continue // see below
       if (language === "js") await program(t, code, { env }).exits()
-      else if (language === "sh") await run("sh", ["-ec", code], { cwd: bin, env })
+      else if (language === "sh") await run("sh", ["-ec", code], { env })
       else assert.fail(`this block is not run:\n${code}`)
+      if (language === "js" && code.includes("accounts/42")) {
+        balances.push(await query("SELECT balance FROM accounts WHERE id = 42"))
+      }
     }
-    assert.equal(await query("SELECT balance FROM accounts WHERE id = 42"), "90")
+    assert.deepEqual(balances, ["90", "500"], "after the withdrawal, and after the stale write")
     await assert.rejects(query("UPDATE accounts SET balance = 0"), /fencelock: .* refused/)
     const lock = await connect(t, { endpoints: http }).acquire("visits")
     assert.equal(String(await lock.get("count")), "2")
@@ -75,12 +79,11 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
       assert(guide.includes(`examples/${name}`), `the guide does not link to ${name}`)
       await program(t, read(`examples/${name}`), { env }).exits()
     }
-    assert.equal(await query("SELECT balance FROM accounts ORDER BY id"), "10\n70")
+    assert.equal(await query("SELECT balance FROM accounts ORDER BY id"), "10\n480")
 
     // Without the rig's variables, the test can only pass with the member of the guide's fixture.
     const names = ["db.mjs", "member.mjs", "withdraw.test.mjs"]
     const cwd = project(t, Object.fromEntries(names.map((name) => [name, file(name)])))
-    const PATH = bin + delimiter + process.env.PATH
     const test = () => run(process.execPath, ["--test"], { cwd, env: { PATH, DATABASE_URL: url } })
     await test()
     await test()
