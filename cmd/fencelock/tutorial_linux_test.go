@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,22 +14,19 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/test/docpage"
+	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
 // TestTutorial runs every block of docs/tutorial.md, and compares all that the second shell prints with
 // the page. It runs the steps twice, as a reader may. Only the ports and the directory differ from the reader's.
-// The database has a real fence, which is far ahead of the tutorial's server, and must be left as it is.
 func TestTutorial(t *testing.T) {
 	page := docpage.Read(t, "../../docs/tutorial.md")
 	setup := page.Blocks(t, "1.", 2)
 	last := page.Blocks(t, "5.", 3)
 	steps := setup[1] + page.Blocks(t, "2.", 1)[0] + page.Blocks(t, "3.", 1)[0] + page.Blocks(t, "4.", 1)[0] + last[0] + last[1]
-	const install = `./fencelock sql postgresql | psql -Xq1 -v ON_ERROR_STOP=1 "$DATABASE_URL" &&
-psql -Xq -o /dev/null -c "BEGIN; SELECT fencelock.advance('account', 9000000000000000); COMMIT" "$DATABASE_URL"
-`
-	script := install + steps + steps + last[2] + `db -c "SELECT guard, token FROM fencelock.fence"`
-	want := strings.Repeat(page.Output(t, "2.")+page.Output(t, "4.")+page.Output(t, "5."), 2) + "account|9000000000000000\n"
+	script := steps + steps + last[2] + `psql -XAt -d postgres -c "SELECT count(*) FROM pg_database WHERE datname = 'lock_tutorial'"`
+	want := strings.Repeat(page.Output(t, "2.")+page.Output(t, "4.")+page.Output(t, "5."), 2) + "0\n"
 	for _, block := range page.Unused() {
 		t.Errorf("no test runs this block:\n%s", block)
 	}
@@ -43,9 +41,13 @@ psql -Xq -o /dev/null -c "BEGIN; SELECT fencelock.advance('account', 90000000000
 
 	t.Parallel() // after the build, which would starve the members of other tests
 	endpoint := clustertest.FreeAddress(t)
+	postgres, err := url.Parse(servers.StartPostgres(t).DSN("postgres"))
+	require.NoError(t, err)
 	env := []string{
 		"PATH=" + filepath.Dir(servers.Psql(t)) + ":" + os.Getenv("PATH"),
-		"DATABASE_URL=" + servers.StartPostgres(t).DSN("postgres"),
+		"PGHOST=" + postgres.Hostname(),
+		"PGPORT=" + postgres.Port(),
+		"PGUSER=" + postgres.User.Username(),
 		"FENCELOCK_CLIENT_ENDPOINTS=" + endpoint,
 		"FENCELOCK_CLIENT_REQUEST_TIMEOUT=30s",
 		"FENCELOCK_SERVER_LISTEN_CLIENT=" + endpoint,
@@ -72,6 +74,6 @@ psql -Xq -o /dev/null -c "BEGIN; SELECT fencelock.advance('account', 90000000000
 
 // outputPattern matches the output that a page shows, with any tokens, and any text in place of "…".
 func outputPattern(shown string) *regexp.Regexp {
-	pattern := regexp.MustCompile(`(token |fence is at |account#)\d+`).ReplaceAllString(regexp.QuoteMeta(shown), `$1\d+`)
+	pattern := regexp.MustCompile(`(token |fence is at |admitted |accounts/42#)\d+`).ReplaceAllString(regexp.QuoteMeta(shown), `$1\d+`)
 	return regexp.MustCompile("^" + strings.ReplaceAll(pattern, "…", ".*") + "$")
 }
