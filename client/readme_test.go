@@ -15,8 +15,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/kv"
 )
 
-// README.md and docs/go.md show these functions, and chargeFee of examples/fences/sql.go.
-// Tests compare them.
+// docs/go.md shows most of these functions, and test/rules compares them.
 
 func deposit(ctx context.Context, c *client.Client, amount int) error {
 	return c.Update(ctx, "accounts/42", func(ctx context.Context, tx kv.Tx) error {

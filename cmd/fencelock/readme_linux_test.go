@@ -13,13 +13,16 @@ import (
 )
 
 // TestReadme runs the README's blocks of commands, except its first: the demo has tests of its own, and
-// "make test" is what runs this one.
+// "make test" is what runs this one. test/rules checks its code.
 func TestReadme(t *testing.T) {
 	t.Parallel()
 	page := docpage.Read(t, "../../README.md")
-	page.Excerpts(t, "go", "../../client/readme_test.go", "../../examples/fences/sql.go")
 
-	install, _, _ := strings.Cut(page.Blocks(t, "Install", 1)[0], "#")
+	blocks := page.Blocks(t, "Install", 2)
+	if !strings.Contains(require.File(t, "../../docs/kubernetes.md"), "\n"+blocks[1]) {
+		t.Errorf("got the command\n%s\nwant one of docs/kubernetes.md, which test/deploy runs", blocks[1])
+	}
+	install, _, _ := strings.Cut(blocks[0], "#")
 	tutorial := docpage.Read(t, "../../docs/tutorial.md").Blocks(t, "1.", 2)[0]
 	if strings.TrimSpace(install) != strings.TrimSpace(tutorial) {
 		t.Errorf("got the commands\n%s\nwant those that TestTutorial runs:\n%s", install, tutorial)
@@ -36,8 +39,5 @@ func TestReadme(t *testing.T) {
 		if err != nil || !strings.Contains(string(out), want) {
 			t.Errorf("got %v and the output\n%s\nwant %q", err, out, want)
 		}
-	}
-	for _, block := range page.Unused("fencelock") {
-		t.Errorf("no test runs this block:\n%s", block)
 	}
 }

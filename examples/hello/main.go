@@ -1,4 +1,4 @@
-// Hello takes a lock and prints its token. It is the first program of docs/go.md.
+// Hello takes a lock and prints its token.
 package main
 
 import (

@@ -12,9 +12,16 @@ func TestHowTosShowTestedCode(t *testing.T) {
 	kubernetes := []string{ // test/deploy and test/kubernetes run the commands under these headings
 		"Install", "Add a team", "Administer the cluster", "Backups", "Replace a lost volume", "Restore a snapshot", "Without cert-manager",
 	}
+	commands := append(kubernetes, "fencelock", "Use it", "Protect a row") // cmd/fencelock has TestReadme and TestGoPage
 	for path, sources := range map[string]map[string][]string{
+		"README.md": {
+			"go":     {"examples/fences/sql.go"},
+			"python": {"docs/python.md"}, // the clients' tests run the blocks of their guides
+			"js":     {"docs/javascript.md"},
+			"java":   {"docs/java.md", "docs/existing-locks.md"},
+		},
 		"docs/go.md": {
-			"go": {"examples/hello/main.go", "client/readme_test.go", "examples/fences/*.go", "examples/payments/*.go"},
+			"go": {"examples/withdraw/main.go", "client/readme_test.go", "examples/fences/*.go", "examples/payments/*.go"},
 		},
 		"docs/java.md": {
 			"java":       {"client/java/fencelock-spring-boot/src/test/java/com/example/bank/*.java"},
@@ -36,7 +43,10 @@ func TestHowTosShowTestedCode(t *testing.T) {
 			for language, patterns := range sources {
 				page.Excerpts(t, language, patterns...)
 			}
-			for _, block := range page.Unused(kubernetes...) {
+			if path == "docs/go.md" {
+				page.Output(t, "Protect a row") // TestGoPage compares it
+			}
+			for _, block := range page.Unused(commands...) {
 				t.Errorf("no test runs this block:\n%s", block)
 			}
 		})
