@@ -29,10 +29,13 @@ UPGRADE := ./test/upgrade
 # The Helm chart on real Kubernetes, which needs root.
 KUBERNETES := ./test/kubernetes
 
+# Installs what "make dist" has built.
+DIST := ./test/dist
+
 # The packages of "make test". The slowest start first.
 SLOW := ./client ./cmd/fencelock ./cmd/internal/cli/locks ./cmd/internal/cli/admin ./fencing/sqlfence ./cmd/internal/supervisor \
 	./cluster ./cmd/internal/gateway ./test/security ./internal/engine/kvstore ./client/recipe ./fencing/redisfence
-PACKAGES = $(SLOW) $$(go list -e ./... | grep -vxFf <(go list -e $(CHECKS) $(SUITES) $(UPGRADE) $(KUBERNETES) ./test/sim))
+PACKAGES = $(SLOW) $$(go list -e ./... | grep -vxFf <(go list -e $(CHECKS) $(SUITES) $(UPGRADE) $(KUBERNETES) $(DIST) ./test/sim))
 
 # Packages in which goroutines share data. The race detector needs a C compiler.
 CONCURRENT := ./client/... ./cluster/... ./fencing/... ./internal/...
@@ -54,14 +57,17 @@ help: ## this list
 build: ## bin/fencelock, one static file
 	CGO_ENABLED=0 go build -trimpath -o bin/fencelock ./cmd/fencelock
 
-dist: ## release binaries for six systems, in dist/; about ten minutes the first time
-	go run ./deploy/dist
+dist: ## binaries, wheel, npm package, jars and chart, in dist/; ten minutes the first time, less with SYSTEMS=linux/amd64
+	go run ./deploy/dist $(SYSTEMS)
+
+# The shell looks for them, because make would not see the files that "make dist vulncheck" has just built.
+BINARIES = $$(compgen -G 'dist/fencelock-*' | grep -E -- '-(linux|darwin|windows)-')
 
 # This is no part of .ci/run, because a new advisory would turn that red without any change.
 vulncheck: ## known vulnerabilities in the binaries that make dist has built; VULNDB=file:///DIR reads a local database
-	@compgen -G 'dist/fencelock-*-*-*' >/dev/null || { echo "dist/ has no binaries: run make dist first" >&2; exit 1; }
+	@test -n "$(BINARIES)" || { echo "dist/ has no binaries: run make dist first" >&2; exit 1; }
 	@status=0; \
-	for binary in dist/fencelock-*-*-*; do \
+	for binary in $(BINARIES); do \
 		echo "$$binary"; \
 		$(GOVULNCHECK) $(if $(VULNDB),-db $(VULNDB)) -mode binary "$$binary" || status=1; \
 	done; \
@@ -107,10 +113,11 @@ test-all: ## the simulator, Python, JavaScript, Java, MySQL, containers, a brows
 	wait $$! || status=1; \
 	exit $$status
 
-test-release: ## before a release: chaos, restores, an upgrade, etcd 3.5, etcd's own checker, S3 servers, Kubernetes, the benchmarks' tests
+test-release: ## before a release: chaos, restores, an upgrade, etcd 3.5, etcd's own checker, S3 servers, Kubernetes, the packages, the benchmarks' tests
 	@test/setup.sh --release "make test-release takes about an hour the first time"
 	@status=0; set -x; \
 	$(TEST) $(TESTFLAGS) -p 1 ./test/chaos/... ./test/interop ./test/deploy $(UPGRADE) $(KUBERNETES) || status=1; \
+	go run ./deploy/dist "$$(go env GOOS)/$$(go env GOARCH)" && $(TEST) $(TESTFLAGS) $(DIST) || status=1; \
 	$(TEST) $(TESTFLAGS) ./test/clients -run Newer || status=1; \
 	$(TEST) $(TESTFLAGS) ./test/protocol -full || status=1; \
 	$(TEST) $(TESTFLAGS) ./cluster -run TestEveryFileDamaged -full || status=1; \

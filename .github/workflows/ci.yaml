@@ -47,8 +47,10 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Install the tools that build the packages
+        run: apt-get update && apt-get install --yes --no-install-recommends python3-venv npm default-jdk-headless maven
       - run: make dist
-      - name: Check that the tag is the version in CHANGELOG.md
+      - name: Check that the tag is the version of the files
         run: test -f "dist/fencelock-${GITHUB_REF_NAME#v}-linux-amd64"
       - run: make vulncheck
       - uses: actions/upload-artifact@v4

@@ -1,107 +1,89 @@
-// Dist builds a release in the directory dist: a static program for each system, a
-// software bill of materials (CycloneDX), and the checksums. A clean checkout of the same
-// commit produces the same bytes if it is built with the same version of Go.
+// Dist builds everything that a release ships in the directory dist, and publishes nothing. docs/releasing.md lists the files.
+// A clean checkout of the same commit produces the same bytes if it is built with the same versions of Go, npm and the JDK.
 //
-//	make dist
+// It runs at the top of the tree. The arguments are the systems to build binaries for, and default to all six:
+//
+//	go run ./deploy/dist [linux/amd64 ...]
 package main
 
 import (
 	"cmp"
 	"crypto/sha256"
-	"debug/buildinfo"
-	"encoding/json"
 	"fmt"
 	"log"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
-	"runtime"
-	"runtime/debug"
-	"slices"
 	"strings"
 )
 
 const folder = "dist"
 
-// component describes a component of the programs in CycloneDX's format.
-type component struct {
-	Type    string `json:"type"`
-	Name    string `json:"name"`
-	Version string `json:"version"`
-	PURL    string `json:"purl"`
+// release is a release that is being built.
+type release struct {
+	version string
+	work    string // a temporary directory
 }
 
 func main() {
 	log.SetFlags(0)
-	changes, err := os.ReadFile("CHANGELOG.md")
-	if err := cmp.Or(err, os.RemoveAll(folder), os.Mkdir(folder, 0o755)); err != nil {
-		log.Fatal("dist: ", err)
+	systems := os.Args[1:]
+	if len(systems) == 0 {
+		systems = []string{"linux/amd64", "linux/arm64", "darwin/amd64", "darwin/arm64", "windows/amd64", "windows/arm64"}
 	}
-	latest := regexp.MustCompile(`(?m)^## ([0-9.]+)`).FindSubmatch(changes)
-	if latest == nil {
-		log.Fatal("dist: CHANGELOG.md names no version")
-	}
-	if err := buildAll(string(latest[1])); err != nil {
+	if err := buildAll(systems); err != nil {
 		log.Fatal("dist: ", err)
 	}
 }
 
-func buildAll(version string) error {
-	base := filepath.Join(folder, "fencelock-"+version)
-	parts := map[component]bool{{"library", "stdlib", runtime.Version(), "pkg:golang/stdlib@" + strings.TrimPrefix(runtime.Version(), "go")}: true}
-	for _, target := range []string{"linux/amd64", "linux/arm64", "darwin/amd64", "darwin/arm64", "windows/amd64", "windows/arm64"} {
-		system, arch, _ := strings.Cut(target, "/")
-		file := base + "-" + system + "-" + arch
-		if system == "windows" {
-			file += ".exe"
-		}
-		fmt.Println(file)
-		build := exec.Command("go", "build", "-buildvcs=auto", "-trimpath", "-tags=grpcnotrace", "-ldflags=-s -w", "-o", file, "./cmd/fencelock")
-		build.Env = append(os.Environ(), "GOOS="+system, "GOARCH="+arch, "CGO_ENABLED=0", "GOAMD64=v1", "GOARM64=v8.0", "GOFLAGS=")
-		build.Stderr = os.Stderr
-		if err := build.Run(); err != nil {
+func buildAll(systems []string) error {
+	version, err := commonVersion(os.DirFS("."))
+	if err != nil {
+		return err
+	}
+	if err := cmp.Or(os.RemoveAll(folder), os.Mkdir(folder, 0o755)); err != nil {
+		return err
+	}
+	work, err := os.MkdirTemp("", "fencelock-dist-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(work)
+	r := release{version, work}
+
+	// The packages come first, so that a missing tool is noticed before the long compilation.
+	fmt.Println("building the packages of", version)
+	for _, build := range []func() error{r.buildChart, r.buildNPMPackage, r.buildWheel, r.buildJars} {
+		if err := build(); err != nil {
 			return err
-		}
-		info, err := buildinfo.ReadFile(file)
-		if err != nil {
-			return err
-		}
-		for _, module := range info.Deps {
-			parts[libraryOf(module)] = true
 		}
 	}
-	if err := writeBill(base+".cdx.json", version, parts); err != nil {
+	if err := r.buildBinaries(systems); err != nil {
 		return err
 	}
 	return writeSums()
 }
 
-func libraryOf(m *debug.Module) component {
-	if m.Replace != nil {
-		m = m.Replace
-	}
-	return component{"library", m.Path, m.Version, "pkg:golang/" + m.Path + "@" + m.Version}
+// file returns the path of the release's file whose name ends with suffix.
+func (r release) file(suffix string) string {
+	return filepath.Join(folder, "fencelock-"+r.version+suffix)
 }
 
-func writeBill(path, version string, parts map[component]bool) error {
-	text, err := json.MarshalIndent(map[string]any{
-		"bomFormat": "CycloneDX", "specVersion": "1.6", "version": 1,
-		"metadata": map[string]any{"component": component{"application", "fencelock", version, "pkg:golang/github.com/fencelock/fencelock@v" + version}},
-		"components": slices.SortedFunc(maps.Keys(parts), func(a, b component) int {
-			return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.Version, b.Version))
-		}),
-	}, "", "  ")
+// run runs a command with additional environment variables. Its output is shown only if it fails.
+func run(cmd *exec.Cmd, variables ...string) error {
+	cmd.Env = append(cmd.Environ(), variables...)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w\n%s", cmd, err, out)
+	}
+	return nil
+}
+
+// writeSums writes and prints the checksums, in the format of "sha256sum --check".
+func writeSums() error {
+	files, err := os.ReadDir(folder)
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(path, append(text, '\n'), 0o644)
-}
-
-// writeSums writes the checksums in the format of "sha256sum --check".
-func writeSums() error {
-	files, err := os.ReadDir(folder)
 	var sums strings.Builder
 	for _, file := range files {
 		text, err := os.ReadFile(filepath.Join(folder, file.Name()))
@@ -110,5 +92,6 @@ func writeSums() error {
 		}
 		fmt.Fprintf(&sums, "%x  %s\n", sha256.Sum256(text), file.Name())
 	}
-	return cmp.Or(err, os.WriteFile(filepath.Join(folder, "SHA256SUMS"), []byte(sums.String()), 0o644))
+	fmt.Print(sums.String())
+	return os.WriteFile(filepath.Join(folder, "SHA256SUMS"), []byte(sums.String()), 0o644)
 }
