@@ -270,5 +270,5 @@ func (t *ticket) explain(ctx context.Context, err error) error {
 	case unanswered, conn.Transient(err), errors.Is(err, conn.ErrOverloaded):
 		return fmt.Errorf("%v: %w", req, s.conn.Unavailable())
 	}
-	return conn.Refused(req.String(), err)
+	return s.conn.Refused(req.String(), err)
 }

@@ -104,18 +104,18 @@ func (c *Conn) ReadError(ctx context.Context, op string, err error) error {
 		return fmt.Errorf("%s: cluster %w: no answer from %s (%v); is a majority of the members running and reachable?",
 			op, fencing.ErrUnavailable, c.endpoints(), err)
 	}
-	return Refused(op, err)
+	return c.Refused(op, err)
 }
 
 // WriteError returns the error for a request that may have changed something. If the request certainly had no
-// effect, the result is that of [Refused]. Otherwise it matches [fencing.ErrUncertain], and also ctx.Err if
+// effect, the result is that of [Conn.Refused]. Otherwise it matches [fencing.ErrUncertain], and also ctx.Err if
 // ctx has ended.
 func (c *Conn) WriteError(ctx context.Context, op string, err error) error {
 	switch ended := CallerErr(ctx); {
 	case Certain(err):
-		return Refused(op, err)
+		return c.Refused(op, err)
 	case Answered(err):
-		return fmt.Errorf("%w; it may have been applied all the same: %w", Refused(op, err), fencing.ErrUncertain)
+		return fmt.Errorf("%w; it may have been applied all the same: %w", c.Refused(op, err), fencing.ErrUncertain)
 	case ended != nil:
 		return fmt.Errorf("%s: %w: %w before an answer came", op, fencing.ErrUncertain, ended)
 	}
@@ -124,7 +124,7 @@ func (c *Conn) WriteError(ctx context.Context, op string, err error) error {
 }
 
 // refusedDuplicate returns the error for a write that was sent several times and refused once. It does not
-// use [Refused], whose error may match ErrUnavailable and so imply that nothing was changed.
+// use [Conn.Refused], whose error may match ErrUnavailable and so imply that nothing was changed.
 func refusedDuplicate(op string, err error) error {
 	return fmt.Errorf("%s: %w: one duplicate of the request was refused (%w), but another may have been applied",
 		op, fencing.ErrUncertain, err)
@@ -144,7 +144,7 @@ func (c *Conn) Unavailable() error {
 
 // Refused returns the error for a request that a member understood and refused. It wraps
 // err.
-func Refused(op string, err error) error {
+func (c *Conn) Refused(op string, err error) error {
 	switch {
 	case errors.Is(err, rpctypes.ErrNoSpace):
 		return fmt.Errorf("%s: the cluster's store is full (%w); locks can still be released, and renewed with the TTL they have; "+
@@ -162,8 +162,12 @@ func Refused(op string, err error) error {
 		return fmt.Errorf("%s: this cluster has users, or expects them (%w): give a user name and password, in a shell with --user, "+
 			`a JWT, or a client certificate; while authentication is off, only a certificate works, until "fencelock auth enable"`, op, err)
 	case errors.Is(err, rpctypes.ErrPermissionDenied):
-		return fmt.Errorf("%s: permission denied (%w): this user is read-only or has no rights here; "+
-			`unless the lock has moved to another cluster, root can run "fencelock auth grant USER --prefix PREFIX/"`, op, err)
+		user := "this user" // only the member knows who a certificate, a JWT or a gateway's caller is
+		if c.config.Username != "" {
+			user = fmt.Sprintf("the user %q", c.config.Username)
+		}
+		return fmt.Errorf(`%s: %w: %s is read-only or has no rights here; root can run "fencelock auth grant USER --prefix PREFIX/", `+
+			"but must not do so for locks that have moved to another cluster", op, err, user)
 	}
 	return fmt.Errorf("%s: %w", op, err)
 }

@@ -227,7 +227,7 @@ func (j *Journal) Explain(ctx context.Context, op string, err error) error {
 	case errors.Is(err, ErrUnknown):
 		return fmt.Errorf("%s: %w: %w", op, fencing.ErrUncertain, err)
 	}
-	return conn.Refused(op, err)
+	return j.conn.Refused(op, err)
 }
 
 // withdraw takes back a write that has not been sent, and reports whether it did.

@@ -59,7 +59,7 @@ func TestAuthGrant(t *testing.T) {
 	}
 	clerk.Run("status").Want(t, app.ExitOK)
 	for _, name := range []string{"orders2/1", "order", "orders", "bills/7"} {
-		clerk.Run("locks", name).Want(t, app.ExitFailure, "permission denied", name, "fencelock auth grant USER --prefix")
+		clerk.Run("locks", name).Want(t, app.ExitFailure, `permission denied: the user "clerk" is`, name, "auth grant USER --prefix")
 		mustBeDenied(t, cluster.Endpoints(), "clerk", name)
 		clerk.Run("kv", "get", name, "k", "--peek").Want(t, app.ExitFailure, "permission denied", name)
 	}
