@@ -15,11 +15,10 @@ func newCompletionCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "completion bash|zsh|fish",
 		Short: "Print a completion script for a shell",
-		Long: `Print a script that completes commands and flags.
-
-  bash   source <(fencelock completion bash)          in ~/.bashrc; requires the bash-completion package
-  zsh    source <(fencelock completion zsh)           in ~/.zshrc, after compinit
-  fish   fencelock completion fish > ~/.config/fish/completions/fencelock.fish`,
+		Long:  `Print a script that completes commands and flags. For bash, it requires the bash-completion package.`,
+		Example: `  source <(fencelock completion bash)    # in ~/.bashrc
+  source <(fencelock completion zsh)     # in ~/.zshrc, after compinit
+  fencelock completion fish > ~/.config/fish/completions/fencelock.fish`,
 		ValidArgs: []string{"bash", "zsh", "fish"},
 		Args:      app.Args(1, 1, "one of bash, zsh, fish"),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -38,6 +38,8 @@ that is protected only by the lock. The second time, it is behind the lock's fen
 
 The demo takes about ten seconds and leaves no files behind. The exit code is 0 if an
 update is lost without the fence and none is lost with it, and 1 otherwise.`,
+		Example: `  fencelock demo
+  fencelock demo --html demo.html`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error { return runDemo(a, cmd, html) }),
 	}

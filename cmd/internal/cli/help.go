@@ -3,19 +3,93 @@ package cli
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
+	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 )
 
 // helpWidth is the width of help texts in columns, also in a pipe, which mostly leads to a pager.
 const helpWidth = 80
 
-// printHelp prints what cobra would, wrapped.
+// printHelp prints the help of a command. Only the root command lists the global flags.
 func printHelp(cmd *cobra.Command, _ []string) {
-	fmt.Fprint(cmd.OutOrStdout(), fillParagraphs(description(cmd))+"\n\n"+wrapLines(cmd.UsageString()))
+	sections := []string{overview(cmd), commandList(cmd), flagList(cmd, false)}
+	if cmd.HasParent() {
+		sections = append(sections, `See "fencelock --help" for --endpoints, --tls-dir and the other global flags.`)
+	}
+	fmt.Fprintln(cmd.OutOrStdout(), joinSections(sections...))
+}
+
+// overview returns the first paragraph of the description, the examples, the usage, and the rest of the description.
+func overview(cmd *cobra.Command) string {
+	summary, details, _ := strings.Cut(fillParagraphs(description(cmd)), "\n\n")
+	usage := cmd.UseLine()
+	if cmd.HasSubCommands() {
+		usage = cmd.CommandPath() + " COMMAND"
+	}
+	return joinSections(summary, titled("Examples:", cmd.Example), titled("Usage:", "  "+usage), details)
+}
+
+// commandList lists the subcommands, by group.
+func commandList(cmd *cobra.Command) string {
+	rest := &cobra.Group{Title: "Commands:"}
+	if len(cmd.Groups()) > 0 {
+		rest.Title = "Other commands:"
+	}
+	var sections []string
+	for _, group := range slices.Concat(cmd.Groups(), []*cobra.Group{rest}) {
+		var lines []string
+		for _, below := range cmd.Commands() {
+			if below.IsAvailableCommand() && below.GroupID == group.ID {
+				lines = append(lines, fmt.Sprintf("  %-*s  %s", below.NamePadding(), below.Name(), below.Short))
+			}
+		}
+		sections = append(sections, titled(group.Title, wrapLines(strings.Join(lines, "\n"))))
+	}
+	return joinSections(sections...)
+}
+
+// flagList describes the command's own flags. Unless all is set, it only names those that are rarely needed.
+func flagList(cmd *cobra.Command, all bool) string {
+	described := pflag.NewFlagSet("", pflag.ContinueOnError)
+	var named []string
+	rare := strings.Fields(cmd.Annotations[app.RareFlagsAnnotation])
+	cmd.NonInheritedFlags().VisitAll(func(flag *pflag.Flag) {
+		switch {
+		case flag.Name == "help":
+		case !all && slices.Contains(rare, flag.Name):
+			named = append(named, "--"+flag.Name)
+		default:
+			described.AddFlag(flag)
+		}
+	})
+	title := "Flags:"
+	if !cmd.HasParent() {
+		title = "Global flags:"
+	}
+	list := titled(title, wrapLines(strings.TrimRight(described.FlagUsages(), "\n")))
+	if len(named) == 0 {
+		return list
+	}
+	return joinSections(list, wrapLines("Other flags, which docs/cli.md describes:\n  "+strings.Join(named, ", ")))
+}
+
+// titled returns a section of the help, or "" if it has no text.
+func titled(title, text string) string {
+	if text == "" {
+		return ""
+	}
+	return title + "\n" + text
+}
+
+// joinSections puts a blank line between the sections that are not empty.
+func joinSections(sections ...string) string {
+	return strings.Join(slices.DeleteFunc(sections, func(s string) bool { return s == "" }), "\n\n")
 }
 
 func description(cmd *cobra.Command) string {

@@ -96,15 +96,35 @@ func TestNothingIsCutAt80Columns(t *testing.T) {
 	screen(t, endpoint, "config show", endpoint)
 }
 
-// Only examples may be longer, since they must work when pasted.
-func TestHelpFits80Columns(t *testing.T) {
+// Only examples may be wider than the screen, since they must work when pasted.
+func TestHelpFitsTwoScreens(t *testing.T) {
+	const columns, screenRows = 80, 40
 	visit(newRootCommand(&app.App{}), func(cmd *cobra.Command) {
 		args := append(strings.Fields(cmd.CommandPath())[1:], "--help")
-		for line := range strings.SplitSeq(clitest.Caller{}.Run(args...).Want(t, app.ExitOK).Stdout, "\n") {
-			example := strings.HasPrefix(line, " ") && strings.Contains(line, "fencelock ")
-			if utf8.RuneCountInString(line) > 80 && !example {
-				t.Errorf("%s: line %q, want at most 80 columns", cmd.CommandPath(), line)
+		help := clitest.Caller{}.Run(args...).Want(t, app.ExitOK).Stdout
+		rows := 0
+		for line := range strings.SplitSeq(strings.TrimSpace(help), "\n") {
+			width := utf8.RuneCountInString(line)
+			rows += 1 + max(width-1, 0)/columns
+			if example := strings.HasPrefix(line, " ") && strings.Contains(line, "fencelock "); width > columns && !example {
+				t.Errorf("%s: line %q, want at most %d columns", cmd.CommandPath(), line, columns)
 			}
+		}
+		if rows > 2*screenRows {
+			t.Errorf("%s: the help takes %d rows, want at most %d", cmd.CommandPath(), rows, 2*screenRows)
+		}
+	})
+}
+
+// Every command that takes an argument or a flag of its own shows an example, right after a short summary.
+func TestHelpBeginsWithExamples(t *testing.T) {
+	visit(newRootCommand(&app.App{}), func(cmd *cobra.Command) {
+		if cmd.Use == cmd.Name() && !cmd.HasAvailableLocalFlags() {
+			return
+		}
+		summary, _, found := strings.Cut(overview(cmd), "\n\nExamples:\n")
+		if lines := strings.Count(summary, "\n") + 1; !found || lines > 5 {
+			t.Errorf("%s: the help begins with\n%s\nwant at most 5 lines, and then examples", cmd.CommandPath(), summary)
 		}
 	})
 }

@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
@@ -36,7 +35,7 @@ const referenceHead = `# The commands
 
 <!-- Generated from the program's help. Do not edit: go test ./cmd/internal/cli -run Reference -update -->
 
-This page shows ` + "`fencelock COMMAND --help`" + ` for every command.
+This page shows ` + "`fencelock COMMAND --help`" + ` for every command. The [global flags](#fencelock) apply to all of them.
 [output.md](output.md) describes the fields that ` + "`-o json`" + ` prints, and the exit codes.
 
 `
@@ -66,40 +65,9 @@ func visit(cmd *cobra.Command, f func(*cobra.Command)) {
 	}
 }
 
-// section returns the section of one command. Global flags are documented with the root
-// command.
+// section returns the help of one command, with all of its flags and without its subcommands.
 func section(cmd *cobra.Command) string {
-	var text strings.Builder
-	fmt.Fprintf(&text, "\n## %s\n\n", cmd.CommandPath())
-	block(&text, cmd.UseLine()+"\n\n"+description(cmd))
-	if cmd.Example != "" {
-		text.WriteString("\nFor example:\n\n")
-		block(&text, cmd.Example)
-	}
-	if flags := flagText(cmd); flags != "" {
-		if !cmd.HasParent() {
-			text.WriteString("\nFlags that apply to every command:\n\n")
-		} else {
-			text.WriteString("\nFlags:\n\n")
-		}
-		block(&text, flags)
-	}
-	return text.String()
-}
-
-// flagText describes the command's own flags, without --help.
-func flagText(cmd *cobra.Command) string {
-	own := pflag.NewFlagSet("", pflag.ContinueOnError)
-	cmd.NonInheritedFlags().VisitAll(func(flag *pflag.Flag) {
-		if flag.Name != "help" && flag.Name != "version" {
-			own.AddFlag(flag)
-		}
-	})
-	return own.FlagUsages()
-}
-
-func block(page *strings.Builder, text string) {
-	fmt.Fprintf(page, "```text\n%s\n```\n", strings.Trim(text, "\n"))
+	return fmt.Sprintf("\n## %s\n\n```text\n%s\n```\n", cmd.CommandPath(), joinSections(overview(cmd), flagList(cmd, true)))
 }
 
 // All commands have a section there, or are listed as printing nothing with -o.

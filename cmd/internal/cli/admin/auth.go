@@ -74,11 +74,11 @@ history.
 With --admin, the user can do everything that root can, in every namespace. Give each
 operator such a user, so that the history shows who did what.
 
-` + passwordHelp,
-		Example: `  fencelock auth grant billing --prefix orders/                  # prompts for a password
-  fencelock auth grant billing --prefix orders/ --no-password    # logs in with a certificate for billing
-  fencelock auth grant oncall --all --read-only                  # sees every lock, but changes nothing
-  fencelock auth grant alice --admin                             # can do everything that root can`,
+` + passwordSources,
+		Example: `  fencelock auth grant billing --prefix orders/
+  fencelock auth grant billing --prefix orders/ --no-password
+  fencelock auth grant oncall --all --read-only
+  fencelock auth grant alice --admin`,
 		Args:    app.Args(1, 1, "USER"),
 		PreRunE: locks.check,
 		RunE: operate(a, func(ctx context.Context, op operator, args []string) error {
@@ -114,6 +114,7 @@ func newAuthRevokeCommand(a *app.App) *cobra.Command {
 		Long: `Undo one "auth grant" and list the prefixes that the user can still access. Grants for
 longer or shorter prefixes are not affected. In particular, --all undoes only a grant that
 was made with --all. If no grant matches, the exit code is 4.`,
+		Example: `  fencelock auth revoke billing --prefix orders/`,
 		Args:    app.Args(1, 1, "USER"),
 		PreRunE: locks.check,
 		RunE: operate(a, func(ctx context.Context, op operator, args []string) error {

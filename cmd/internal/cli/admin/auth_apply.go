@@ -20,7 +20,9 @@ import (
 func newAuthApplyCommand(a *app.App) *cobra.Command {
 	cmd := authCommand(a, "apply FILE", "Make users and their permissions match a file", applyUsers)
 	cmd.Long = `Give the users in a YAML file exactly the permissions that it lists, and delete the users
-that an earlier file listed but this one does not. Users that were never listed are left
+that an earlier file listed but this one does not.
+
+Users that were never listed are left
 alone. Missing users are created without a password. Clients whose permissions stay the
 same are not interrupted. If a user is listed twice, the entries add up. A listed user
 loses all other grants, including those in other namespaces.
@@ -28,6 +30,7 @@ loses all other grants, including those in other namespaces.
   users:
     - {name: k8s/billing/api, prefixes: [billing/], read_only_prefixes: [orders/]}
     - {name: alice, admin: true}`
+	cmd.Example = "  fencelock auth apply users.yaml"
 	return cmd
 }
 

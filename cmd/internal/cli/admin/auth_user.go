@@ -31,7 +31,8 @@ func newUserAddCommand(a *app.App) *cobra.Command {
 		return op.cluster.AddUser(ctx, args[0], text)
 	})
 	cmd.Long = `Add a user with no permissions. Use this command to create root. You do not need it for
-other users, because "auth grant" creates them.` + "\n\n" + passwordHelp
+other users, because "auth grant" creates them.` + "\n\n" + passwordSources
+	cmd.Example = "  fencelock auth user add root"
 	secret.addFlag(cmd)
 	return cmd
 }
@@ -45,6 +46,7 @@ func newUserPasswordCommand(a *app.App) *cobra.Command {
 		return op.cluster.SetPassword(ctx, args[0], text)
 	})
 	cmd.Long = "Change a user's password and log the user out everywhere.\n\n" + passwordSources
+	cmd.Example = "  fencelock auth user passwd billing"
 	return cmd
 }
 
@@ -60,5 +62,6 @@ func newUserDeleteCommand(a *app.App) *cobra.Command {
 	})
 	cmd.Long = `Delete a user and the role USER.locks that "auth grant" created for it. If other users
 have that role too, the command keeps the role and prints a warning.`
+	cmd.Example = "  fencelock auth user delete billing"
 	return cmd
 }

@@ -43,8 +43,9 @@ func NewAlarmCommand(a *app.App) *cobra.Command {
 		Use:   "alarm",
 		Short: "List and clear the members' alarms",
 		Long: `List and clear the members' alarms. A member raises an alarm when a problem prevents the
-cluster from accepting writes. There are two kinds:
+cluster from accepting writes.
 
+There are two kinds:
   NOSPACE   The store has reached the members' --quota. Nothing can be written,
             but locks can still be released, or renewed with their current TTL.
             Use "fencelock store" to find and delete what is using the space.

@@ -95,8 +95,9 @@ func newMemberPromoteCommand(a *app.App) *cobra.Command {
 		Short: "Make a learner a voting member",
 		Long: `Make a learner a voting member as soon as it has caught up with the leader. A member that
 was started with "fencelock server --join" does this automatically.`,
-		Args: app.Args(1, 1, "NAME or ID"),
-		RunE: o.action(a, func(ctx context.Context, op operator, args []string) error { return op.promote(ctx, args[0]) }),
+		Example: `  fencelock member promote d.example:2380`,
+		Args:    app.Args(1, 1, "NAME or ID"),
+		RunE:    o.action(a, func(ctx context.Context, op operator, args []string) error { return op.promote(ctx, args[0]) }),
 	}
 	o.addFlags(cmd, false)
 	return cmd
@@ -128,8 +129,9 @@ func newMemberRemoveCommand(a *app.App) *cobra.Command {
 remaining members would not have a quorum (a majority that is up). If the member is the
 leader, it hands over leadership first. The removed member exits automatically, and you can
 then move its data directory away.`,
-		Args: app.Args(1, 1, "NAME or ID"),
-		RunE: o.action(a, func(ctx context.Context, op operator, args []string) error { return op.remove(ctx, args[0], o) }),
+		Example: `  fencelock member remove c.example:2380`,
+		Args:    app.Args(1, 1, "NAME or ID"),
+		RunE:    o.action(a, func(ctx context.Context, op operator, args []string) error { return op.remove(ctx, args[0], o) }),
 	}
 	o.addFlags(cmd, true)
 	return cmd

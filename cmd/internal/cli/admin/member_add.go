@@ -38,7 +38,8 @@ func newMemberAddCommand(a *app.App) *cobra.Command {
 		Short: "Add a learner, and print the command that starts it",
 		Long: `Add a learner (a member that does not vote yet), and print the command that starts it on
 its host. You rarely need this command, because "fencelock server --join" also adds the member.`,
-		Args: app.Args(1, 1, "PEER-ADDRESS"),
+		Example: `  fencelock member add d.example:2380`,
+		Args:    app.Args(1, 1, "PEER-ADDRESS"),
 		RunE: o.action(a, func(ctx context.Context, op operator, args []string) error {
 			list, err := op.cluster.Members(ctx)
 			if err != nil {
@@ -175,8 +176,9 @@ The old member's copy of the lock history is lost. Events from before the replac
 remain available only from the other members (docs/history.md).
 
 If the command is interrupted, run it again.`,
-		Args: app.Args(1, 1, "NAME or ID"),
-		RunE: o.action(a, func(ctx context.Context, op operator, args []string) error { return op.replace(ctx, args[0], o) }),
+		Example: `  fencelock member replace c.example:2380`,
+		Args:    app.Args(1, 1, "NAME or ID"),
+		RunE:    o.action(a, func(ctx context.Context, op operator, args []string) error { return op.replace(ctx, args[0], o) }),
 	}
 	o.addFlags(cmd, true)
 	cmd.Flags().StringVar(&o.peer, "peer", "", "peer address of the new member (default: the old member's address)")

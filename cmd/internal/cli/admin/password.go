@@ -23,9 +23,6 @@ const (
 	passwordSources = "The new password is read from " + passwordVariable + `, from the first line of
 standard input, or from a prompt on a terminal.`
 
-	passwordHelp = passwordSources + ` With --no-password, the user can log in
-only with a certificate whose common name matches the user name.`
-
 	// maxPassword is bcrypt's limit, in bytes.
 	maxPassword = 72
 )

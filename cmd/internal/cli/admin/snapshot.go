@@ -200,7 +200,8 @@ func newSnapshotVerifyCommand(a *app.App) *cobra.Command {
 		Short: "Check a snapshot file",
 		Long: `Check a snapshot file's checksum, every page of its database and every key, and print a
 summary. This command does not need a running cluster.`,
-		Args: app.Args(1, 1, "FILE"),
+		Example: `  fencelock snapshot verify backup.db`,
+		Args:    app.Args(1, 1, "FILE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			cfg, err := a.LoadConfig(cmd)
 			if err != nil {
@@ -230,7 +231,8 @@ cluster. It prints the command for the other hosts, which must use the same snap
 the same --token-floor.
 
 If FILE is -, the snapshot is read from standard input, which is useful in a container.`,
-		Args: app.Args(1, 1, "FILE"),
+		Example: `  fencelock snapshot restore backup.db --data-dir /var/lib/fencelock`,
+		Args:    app.Args(1, 1, "FILE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			if floor < 0 || (floor == 0 && cmd.Flags().Changed("token-floor")) {
 				return app.Usagef(cmd, "--token-floor %d: want a token above 0", floor)

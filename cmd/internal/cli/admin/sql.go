@@ -33,7 +33,9 @@ func NewSQLCommand(a *app.App) *cobra.Command {
 		Use:   "sql postgresql|mysql|sqlite",
 		Short: "Print the SQL that installs a fence in a database",
 		Long: `Print the SQL that installs a fence in a database. Pipe it to the database's shell, or add
-it to a migration. The SQL is safe to run again, and it upgrades an earlier version of the
+it to a migration.
+
+The SQL is safe to run again, and it upgrades an earlier version of the
 fence. With --output json, the statements are listed separately, as database drivers
 require. The mysql dialect is for MariaDB, too.
 

@@ -27,8 +27,9 @@ func NewStatusCommand(a *app.App) *cobra.Command {
 		Short: "Show the members and their state",
 		Long: `Show each member's role, state and lag behind the leader (in Raft log entries),
 and how many more members the cluster can lose. Members are queried at their own addresses
-and at --endpoints. STATE is one of:
+and at --endpoints.
 
+STATE is one of:
   ok            it responded, has a leader, and reports no alarm
   unhealthy     it responded, but has no leader or reports an alarm
   unreachable   it did not respond; it may be down, or only unreachable from here

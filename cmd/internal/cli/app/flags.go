@@ -12,6 +12,10 @@ import (
 	"github.com/spf13/pflag"
 )
 
+// RareFlagsAnnotation is the annotation of a command with the names, separated by spaces, of the flags that
+// its help only names. docs/cli.md describes them.
+const RareFlagsAnnotation = "fencelock/rare-flags"
+
 // ExplainFlag returns a usage error that explains what is wrong with a flag.
 func ExplainFlag(cmd *cobra.Command, err error) error {
 	var unknown *pflag.NotExistError

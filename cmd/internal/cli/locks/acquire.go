@@ -46,27 +46,17 @@ func NewAcquireCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "acquire NAME --ttl DURATION --reason TEXT",
 		Short: "Acquire a lock and keep it after this command exits",
-		Long: `Acquire a lock, print its sequencer, and exit. The sequencer is the lock's name and fencing
-token, written as NAME#TOKEN. The lock stays held until it is released or its --ttl runs
-out.
+		Long: `Acquire a lock, print its sequencer (NAME#TOKEN), and exit. The lock stays held until it is
+released or its --ttl runs out. To hold a lock only while a command runs, use "fencelock
+lock" instead.
 
 Anyone who has the sequencer, such as the next step of a pipeline, can renew or release
-the lock. "fencelock locks" shows the lock with its reason and remaining time. A leader
-election or a cluster restart never shortens that time, but can extend it by up to 10 s
-plus the time that the cluster had no leader.
+the lock. "fencelock locks" shows the lock with its reason and remaining time.
 
-To hold a lock only while a command runs, use "fencelock lock" instead, which releases the
-lock as soon as the command exits.
-
-If someone else holds the lock, the exit code is 3. If the sequencer cannot be written, for
-example to a closed pipe or a full disk, the lock is released and the exit code is 1.
-Discarding the output with >/dev/null or >&- is not an error: the lock is still held, and
-"fencelock locks" shows its name and token.
-
-If the cluster stops responding, the exit code is 5. The lock may have been acquired
-anyway, in which case it normally stays held for at most a minute. The exception is when
-the error message includes a sequencer: the lock may then stay held until you release it or
---ttl runs out.`,
+If someone else holds the lock, the exit code is 3. If the cluster stops responding, it is
+5. The lock may have been acquired anyway, in which case it normally stays held for at most
+a minute. If the error message includes a sequencer, the lock may stay held until you
+release it or --ttl runs out.`,
 		Example: `  held=$(fencelock acquire deploy/prod --ttl 2h --reason "database migration")
   fencelock renew "$held" --ttl 30m
   fencelock release "$held"`,

@@ -33,7 +33,8 @@ is 0 if it does, and 3 if it does not. Because the answer may be out of date by 
 arrives, do not rely on this command to protect data. Use a fence for that.
 
 Append "/shared" to the sequencer for a shared lock, or "/permit" for a semaphore permit.`,
-		Args: app.Args(1, 1, "SEQUENCER"),
+		Example: `  fencelock check accounts/42#1234`,
+		Args:    app.Args(1, 1, "SEQUENCER"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			id, err := remote.ParseID(args[0])
 			if err != nil {

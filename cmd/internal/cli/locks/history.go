@@ -58,9 +58,6 @@ Only the newest --limit events are shown, which on a busy cluster may cover just
 few seconds. To find a rare event such as a break, use --event: the limit then
 counts only the matching events.
 
-OWNER is the name that the lock's holder chose for itself. If the cluster has users,
-USER is the authenticated user who acquired, released or broke the lock.
-
 A TIME can be "2026-12-25 14:05", "14:05" or "2026-12-25" in this machine's time zone, an
 RFC 3339 timestamp, or a duration such as 90m or 3d, meaning that long ago. With "-o json",
 each event is printed as one object per line.`,

@@ -39,23 +39,15 @@ func NewInspectCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "inspect NAME",
 		Short: "Show who holds a lock, who is waiting, and what may be blocking it",
-		Long: `Show the holders of a lock and their tokens, the waiters in queue order, and the longest
-wait. If the lock was broken in the last hour, or its holder exceeded a time limit and gave
-it up, the reason is shown too. For a scheduled job ("fencelock once"), the output includes
-the last run. OWNER is a name that the client chooses. If authentication is on, USER shows
-who it logged in as.
+		Long: `Show the holders of a lock and their tokens, its waiters in queue order, its last break and,
+for a scheduled job, the last run. NAME can also be a semaphore or a group of partitions.
 
-Lines that begin with "!" point out what may be blocking the lock: a holder that has
-stopped renewing its session, a holder or waiter that never expires because it has no
-lease, a holder that is waiting for another lock, or a deadlock.
+Lines that begin with "!" point out what may be blocking the lock, and what to do about it.
 
-The cluster knows whether a holder is renewing its session, but not whether its process is
-healthy. A hung holder can keep renewing, and a crashed holder looks normal for about a
-third of its time to live (TTL). The only fence that the cluster can see is the one in its
-own store ("fencelock kv").
-
-NAME can also be a semaphore or a group of partitions.`,
-		Args: app.Args(1, 1, "NAME"),
+OWNER is a name that the client chooses. If authentication is on, USER shows who it logged
+in as.`,
+		Example: `  fencelock inspect nightly-report`,
+		Args:    app.Args(1, 1, "NAME"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			if err := fencing.CheckName(args[0]); err != nil {
 				return app.WithCommand(cmd, err)

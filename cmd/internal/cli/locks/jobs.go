@@ -43,10 +43,9 @@ is marked "invalid" cannot run, and its line explains how to fix it.
 A job is overdue if the run that its schedule calls for has not succeeded in time. That run
 may be late by the time between two ticks, up to 2h, plus twice as long as the last
 successful run took. With --every, a run is due one period after the last one started. A job
-without a schedule is expected to run daily.
-
-If the store holds millions of records, pass a PREFIX, because the command reads the key of
-every record under it.`,
+without a schedule is expected to run daily.`,
+		Example: `  fencelock jobs
+  fencelock jobs cron/`,
 		Args: app.Args(0, 1, "an optional PREFIX"),
 		RunE: runList(a, "cron/", readJobs),
 	}

@@ -144,6 +144,8 @@ is 4.
 
 With "-o json" or "-o yaml", the output contains the key, the value and its revision. A
 value that is not valid UTF-8 is encoded in base64, as the "encoding" field indicates.`,
+		Example: `  fencelock lock acct -- fencelock kv get acct balance
+  fencelock kv get acct balance --peek`,
 		Args: app.Args(2, 2, "GUARD and KEY"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			o.guard, o.key = args[0], args[1]
@@ -202,7 +204,8 @@ func newKVListCommand(a *app.App) *cobra.Command {
 		Long: `Print all records, or those whose keys begin with PREFIX, sorted by key. Unprintable text
 is quoted. With "-o json" and "-o yaml", keys and values that are not valid UTF-8 are
 encoded in base64, as the "key_encoding" and "encoding" fields indicate.`,
-		Args: app.Args(1, 2, "GUARD and an optional PREFIX"),
+		Example: `  fencelock kv list acct --peek`,
+		Args:    app.Args(1, 2, "GUARD and an optional PREFIX"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			o.guard = args[0]
 			if len(args) == 2 {
@@ -255,7 +258,8 @@ Exit code 5 means that the cluster did not respond. The write may have been appl
 still be applied later. Retry the same command until it succeeds, or acquire the lock again
 and then read the record. Do not rely on a read with the same sequencer, because the
 pending write could still be applied after that read.`,
-		Args: app.Args(3, 3, "GUARD, KEY and VALUE"),
+		Example: `  fencelock lock acct -- fencelock kv put acct balance 10`,
+		Args:    app.Args(3, 3, "GUARD, KEY and VALUE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			o.guard, o.key = args[0], args[1]
 			if err := fencing.CheckKey(o.key); err != nil {
@@ -309,7 +313,8 @@ func newKVDelCommand(a *app.App) *cobra.Command {
 		Short: "Delete one record",
 		Long: `Delete one record. The exit code is 4 if the key does not exist. It is 5 if the cluster
 did not respond, in which case the record may or may not have been deleted.`,
-		Args: app.Args(2, 2, "GUARD and KEY"),
+		Example: `  fencelock lock acct -- fencelock kv del acct balance`,
+		Args:    app.Args(2, 2, "GUARD and KEY"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			o.guard, o.key = args[0], args[1]
 			if err := fencing.CheckKey(o.key); err != nil {

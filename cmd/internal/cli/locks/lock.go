@@ -32,7 +32,7 @@ const (
 func NewLockCommand(a *app.App) *cobra.Command {
 	o := &lockOptions{conflictCode: exitLocked}
 	cmd := &cobra.Command{
-		Use:         "lock NAME... [-- COMMAND [ARGUMENT]...]",
+		Use:         "lock [flags] NAME... [-- COMMAND [ARGUMENT]...]",
 		Short:       "Run a command while holding a lock",
 		Long:        lockHelp,
 		Example:     lockExample,
@@ -72,7 +72,7 @@ func (o *lockOptions) addFlags(flags *pflag.FlagSet) {
 		"stop the command and give up the lock after this long without output, at least 1s (default: no limit)")
 	flags.Var(&app.DurationValue{To: &o.limits.MaxDuration}, "max-duration",
 		"stop the command and give up the lock after holding it this long, at least 1s (default: no limit)")
-	flags.VarP(&app.IntValue{To: &o.conflictCode, Max: 255}, "conflict-exit-code", "E", "exit code if someone else holds the lock")
+	flags.VarP(&app.IntValue{To: &o.conflictCode, Max: 255}, "conflict-exit-code", "E", "exit with `N` if someone else holds the lock")
 }
 
 // runLock acquires the lock, runs the command or waits in its place, and releases the lock.
@@ -115,96 +115,22 @@ func notifySignals() chan os.Signal {
 	return signals
 }
 
-const lockHelp = `Run a command while holding a lock.
+const lockHelp = `Wait for a lock, run a command while holding it, and release it. For a cron job that starts
+on every host but should run on only one, use "fencelock once" instead.
 
-This command waits for the lock, runs COMMAND, releases the lock, and exits with COMMAND's
-exit code. COMMAND uses fencelock's standard input, output, error and terminal. Signals
-sent to fencelock are forwarded to COMMAND's process group. For a cron job that starts on
-every host but should run on only one, use "fencelock once" instead.
+COMMAND gets the lock's name in FENCELOCK_LOCK, its fencing token in FENCELOCK_TOKEN, and
+both in FENCELOCK_SEQUENCER, as NAME#TOKEN. Pass the token to the fence of whatever COMMAND
+writes to, because only a fence can stop a holder that was paused. With --shared or
+--limit, there is no token. Several locks are acquired all at once, and share one token.
 
-Environment:
-
-  FENCELOCK_LOCK         the lock's name
-  FENCELOCK_TOKEN        its fencing token, which is higher than any earlier holder's
-  FENCELOCK_SEQUENCER    NAME#TOKEN, for "fencelock kv" and other fences
-
-The endpoints, namespace, TLS files and --jwt-file are passed on too, so that fencelock
-commands inside COMMAND reach the same cluster. They are passed as FENCELOCK_CLIENT_ENDPOINTS
-and related variables, or as FENCELOCK_CONFIG if they come from a file. A password is never
-added to the environment. --user is passed on if FENCELOCK_CLIENT_PASSWORD is already set.
-
-Waiting:
-
-While it waits, fencelock reports on standard error who holds the lock. If the cluster does
-not respond, fencelock reports that too and keeps retrying until --wait runs out. It gives
-up sooner, after --request-timeout, if you pass --try or if it is still trying to log in as
---user for the first time.
-
-Several locks, pools and semaphores:
-
-If you name several locks, fencelock acquires either all of them or none, which avoids
-deadlocks. The locks share one token. COMMAND gets FENCELOCK_TOKEN, and
-FENCELOCK_SEQUENCERS with one sequencer per line.
-
-With --any, the names form a pool, such as the devices in a test lab. fencelock acquires
-one free lock, waiting if necessary, and passes its name in FENCELOCK_LOCK. Callers queue
-on a semaphore named NAME.pool-HASH. A holder that crashes keeps its permit in that
-semaphore until its time to live (TTL) expires, even if you break its lock.
-
-With --shared, other commands that use --shared can hold the lock at the same time. With
---limit N, NAME is a semaphore that up to N commands can hold at the same time. Because
-neither mode provides a fencing token, COMMAND gets only FENCELOCK_LOCK.
-
-Losing the lock:
-
-If the lock cannot be renewed, COMMAND receives SIGTERM, followed by SIGKILL after --grace.
-Both signals are sent before anyone else can acquire the lock. If someone breaks the lock,
-or fencelock itself is killed, COMMAND is killed immediately.
-
-Processes that COMMAND starts:
-
-When fencelock stops COMMAND, it also stops all of COMMAND's descendants, including daemons
-and steps that run under timeout or setsid. It does the same when COMMAND dies of a signal,
-or exits after fencelock has forwarded SIGTERM, SIGINT or SIGQUIT. On macOS, it reaches only
-COMMAND's process group.
-
-When COMMAND exits by itself, the rest of its process group gets a second to finish, and is
-then stopped. A daemon that has left the group, for example with setsid, keeps running.
-
-Processes that cannot be killed, such as those that run under sudo, are named on standard
-error. Write "sudo fencelock lock …" rather than "fencelock lock … sudo".
-
-Commands that hang:
-
-By default, a command that hangs keeps its lock. To prevent this, limit the time without
-output (--max-silence) or the total running time (--max-duration). When a limit is reached,
-COMMAND receives SIGTERM, followed by SIGKILL after --grace. fencelock keeps the lock until
-COMMAND has ended, and then exits with 123. Work that COMMAND started elsewhere, such as a
-database query, may continue, and only a fence can stop its writes.
-
-For --max-silence, only output on standard output or standard error counts as progress.
-Writes with "fencelock kv" do not count. A command that is blocked because nobody reads its
-output is considered silent.
-
-When their output is not a terminal, as under cron, many programs buffer it and therefore
-appear silent while they are working. Make them flush each line ("python -u", "stdbuf -oL",
-"grep --line-buffered"), or print progress on standard error. Use ">&2" for that, because
-">/dev/stderr" opens the file again, and such writes may not count.
-
-If the output goes to a regular file or a terminal, COMMAND writes to it directly. If it
-goes to a pipe, a socket or a device such as /dev/null, --max-silence puts a pipe in
-between, and the run fails if fencelock cannot deliver all of the output. That pipe closes
-when fencelock exits, so a daemon that COMMAND starts must redirect its own output, even
-if fencelock's goes to /dev/null: "setsid daemon >>daemon.log 2>&1 &".
-
-Holding a lock without a command:
+If the lock cannot be renewed, COMMAND and its descendants receive SIGTERM, followed by
+SIGKILL after --grace. If someone breaks the lock, they are killed immediately. A command
+that hangs keeps its lock, unless you pass --max-silence or --max-duration.
 
 Without COMMAND, fencelock prints the sequencer and holds the lock until standard input is
-closed or a signal arrives. To hold several locks this way, pass --no-command to confirm
-that none of the arguments is a command.
+closed or a signal arrives. docs/output.md has more on limits and child processes.
 
 Exit codes:
-
   any   COMMAND's own exit code, or 128+n if it was killed by signal n
   123   the lock was lost, or a time limit was exceeded, before COMMAND exited
   124   someone else holds the lock (--wait, --try); -E changes this code
@@ -217,5 +143,4 @@ const lockExample = `  fencelock lock nightly-report -- ./report.sh
   fencelock lock accounts/1 accounts/2 -- ./transfer.sh
   fencelock lock --any phones/1 phones/2 -- sh -c './test.sh "$FENCELOCK_LOCK"'
   fencelock lock --shared catalog -- ./export.sh
-  fencelock lock --limit 3 uploads -- ./upload.sh
-  fencelock lock acct -- sh -c 'fencelock kv put acct balance 10'`
+  fencelock lock --limit 3 uploads -- ./upload.sh`

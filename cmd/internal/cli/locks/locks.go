@@ -45,8 +45,8 @@ func NewLocksCommand(a *app.App) *cobra.Command {
 		Use:   "locks [PREFIX]",
 		Short: "List the locks and semaphores that are held",
 		Long: `List the holders of all locks and semaphores, or of those whose names begin with PREFIX.
-STATE is one of:
 
+STATE is one of:
   held      an exclusive lock
   shared    a shared lock
   permit    a semaphore permit
@@ -55,16 +55,14 @@ STATE is one of:
   STUCK     others are waiting, and the holder has stopped renewing its session,
             never expires, or is in a deadlock with other listed locks
 
-Below the list, the command shows the longest wait and explains why each STUCK lock is
-stuck. A holder that hangs but keeps renewing is not marked STUCK, so check any wait that
-seems too long.
-
-HOLDER is a name that the client chooses. If authentication is on, USER shows who it
-logged in as.
+A holder that hangs but keeps renewing is not marked STUCK, so check any wait that seems
+too long.
 
 CLAIMED is when the holder requested the lock. TTL LEFT is the time until its session
 expires, unless it is renewed. Use "-o json" to list the waiters too, and "fencelock
 inspect NAME" for the details of one lock.`,
+		Example: `  fencelock locks
+  fencelock locks orders/ -o json`,
 		Args: app.Args(0, 1, "at most PREFIX"),
 		RunE: runList(a, "orders/", readLocks),
 	}

@@ -40,7 +40,7 @@ type onceOptions struct {
 func NewOnceCommand(a *app.App) *cobra.Command {
 	o := &onceOptions{lockOptions: lockOptions{conflictCode: exitLocked}}
 	cmd := &cobra.Command{
-		Use:         "once NAME (--cron EXPRESSION | --every PERIOD | --tick TIME) -- COMMAND [ARGUMENT]...",
+		Use:         "once [flags] NAME -- COMMAND [ARGUMENT]...",
 		Short:       "Run a scheduled command on only one of the hosts that start it",
 		Long:        onceHelp,
 		Example:     onceExample,
@@ -74,7 +74,8 @@ func NewOnceCommand(a *app.App) *cobra.Command {
 	flags.Lookup("wait").Usage = "how long to wait for the lock or the cluster (default: the time between two ticks, or 1h)"
 	flags.StringVar(&o.cron, "cron", "", "the cron `EXPRESSION` that starts the job, such as '30 2 * * mon-fri'")
 	flags.StringVar(&o.every, "every", "", `run the job once per `+"`PERIOD`"+`: a duration such as 5m, 1h or 7d, or "day"`)
-	flags.StringVar(&o.zone, "zone", "", "the time `ZONE` of the schedule, such as Europe/Berlin or UTC")
+	flags.StringVar(&o.zone, "zone", "",
+		"the time `ZONE` of the schedule, such as Europe/Berlin (default: UTC, or this machine's for \"day\")")
 	flags.StringVar(&o.tick, "tick", "", "the time for which the run is scheduled, such as 2026-01-31T02:00:00Z")
 	flags.BoolVar(&o.atMostOnce, "at-most-once", false, "do not retry the tick if its run fails or is interrupted")
 	flags.BoolVar(&o.trust, "trust-exit-code", false, "treat exit code 0 as success even if fencelock received a signal such as SIGTERM")
@@ -249,106 +250,28 @@ func (h *holding) recordError(err error, consequence string) error {
 	return fmt.Errorf("%w; %s", err, consequence)
 }
 
-const onceHelp = `Run a scheduled command on only one of the hosts that start it.
+const onceHelp = `Run a scheduled command on only one of the hosts that start it. Put the same line in the
+crontab of every host, along with FENCELOCK_CLIENT_ENDPOINTS or --config.
 
-Put the same line in the crontab of every host. Each host computes the same tick, which is
-the time for which the run is scheduled. One host runs COMMAND under the lock NAME and
-records the outcome. The other hosts wait for that run to finish and then skip the tick.
-"fencelock jobs" shows the last run of each job, and "fencelock history NAME" shows earlier
-runs. cron does not read your shell's variables, so set FENCELOCK_CLIENT_ENDPOINTS and
-FENCELOCK_TLS_DIR in the crontab, or pass --config.
+This command starts nothing by itself. Pass the schedule on which cron starts it, as --cron
+or --every, so that each host computes the same tick: the time for which the run is
+scheduled. Or pass that time as --tick. One host runs COMMAND under the lock NAME. The
+others wait, and skip the tick if COMMAND exits with 0. If it fails or is interrupted, or
+its host crashes before the success is recorded, the next host retries the tick.
 
-Choosing the tick:
-
-This command starts nothing by itself. Pass the schedule on which cron or a timer starts
-it. The schedule is recorded with the run, so "fencelock jobs" shows when the job is
-overdue.
-
-With --cron, the tick is the most recent scheduled time. The expression has five fields, or
-six if the first is for seconds, or is a name such as @daily. If it restricts both the day
-of the month and the weekday, a day that matches either has a tick.
-
-With --every 1h, the tick is the current time, rounded down to the hour, and with --every
-day it is the most recent midnight. A period must be seconds that divide a minute, minutes
-that divide an hour, hours that divide a day, or whole days, which count from 1970.
-
-A host that starts up to 5 s early gets the upcoming tick, unless the last one is closer. A
-host that starts late gets the same tick as the others until the next one is due.
-
-To set the tick yourself, use --tick. It can be at most an hour in the future. Without a
-schedule beside it, the job is expected to run daily.
-
-Time zones:
-
-The schedule is in UTC unless you pass --zone, except that "day" follows this machine's
-zone. --zone is required where UTC could be the wrong guess and lose a run: with --cron if
-this machine's clock does not show UTC all year, and with a period longer than 1h if it has
-daylight saving time. Pass UTC if the job starts at fixed intervals.
-
-Daylight saving time is handled as in Debian's cron. A time that the clock skips has its
-tick when the clock jumps. A time that comes twice has two ticks, unless the job runs at
-fixed times of day.
-
-Success and failure:
-
-A run succeeds if COMMAND exits with 0. After a success is recorded, the job never runs
-again for that tick. Nor does it start for an earlier tick after a later one has started.
-
-If COMMAND fails, or its host crashes before the success is recorded, the next host retries
-the same tick. With --at-most-once there is no retry, unless COMMAND could not be started.
-
-If the lock stays held or the cluster stays unavailable for the whole time between two
-ticks (an hour with only --tick), the tick expires and fencelock exits with an error. --wait
-changes this timeout. Without --wait, fencelock gives up within seconds if it cannot reach
-any member when it starts.
-
-If the cluster is unavailable when COMMAND exits, fencelock reports that it cannot record
-the outcome and keeps retrying for as long as it holds the lock. If the store is full,
-fencelock keeps trying to record a successful run until space is available or it receives a
-signal.
-
-Signals and pauses:
-
-If fencelock receives SIGTERM, SIGINT, SIGHUP or SIGQUIT, COMMAND may have stopped halfway
-even if it exits with 0. The run therefore counts as interrupted, and the exit code is 128
-plus the signal number. Pass --trust-exit-code if COMMAND exits with 0 only when its work
-is complete. fencelock cannot see a signal that is sent only to COMMAND, such as Ctrl-C
-while COMMAND controls the terminal.
-
-A run that reaches --max-silence or --max-duration before COMMAND exits never counts as a
-success. Under cron, many programs buffer their output, and --max-silence sees only the
-output that they flush. If fencelock copies the output for --max-silence and cannot deliver
-all of it, the run fails.
-
-If a host is paused for longer than --ttl, its run can overlap with the next host's,
-because COMMAND resumes after the pause and keeps running until fencelock notices that the
-lock is lost. Since only a fence can stop COMMAND's writes, pass FENCELOCK_SEQUENCER to
-whatever COMMAND writes to.
-
-Environment and output:
-
-COMMAND gets FENCELOCK_TICK in the job's zone, such as 2026-01-31T02:00:00+01:00. See
-"fencelock lock --help" for the other variables, and for more about waiting, signals, limits
-and losing the lock.
-
-A host that skips the tick reports on standard error who ran it, when, and with what
-outcome. Because cron mails all output, you may want --quiet, which prints nothing while
-waiting for another host or when skipping a tick that has succeeded. It still reports a
-cluster that does not answer.
+If a host is paused for longer than --ttl, its run can overlap with the next host's, and
+only a fence can stop its writes. COMMAND gets FENCELOCK_TICK, and the variables that
+"fencelock lock --help" describes.
 
 Exit codes:
-
   0     the tick succeeded, on this host or another
-  any   COMMAND's own exit code if it failed on this host, or 128+n if it was killed by signal n
+  any   COMMAND's own exit code if it failed on this host, or 128+n for signal n
   121   skipped: a later tick has started, and this one may never have run
-  122   skipped: the tick failed or was interrupted, and --at-most-once prevents a retry
-  123   the lock was lost, or a time limit was exceeded, before the outcome was recorded
-  124   the tick expired, or the lock was held (--try); -E changes this code
-  125   the cluster could not be reached in time, output was lost, or fencelock failed or was used incorrectly
-  126   COMMAND cannot be executed
-  127   COMMAND was not found`
+  122   skipped: the tick did not succeed, and --at-most-once prevents a retry
+  123   the lock was lost, or a time limit was exceeded
+  124   the lock stayed held until --wait ran out, or was held (--try)
+  125   the cluster was unreachable, or fencelock failed or was used incorrectly`
 
-const onceExample = `  fencelock once cron/backup --every 1h --quiet --config /etc/backup/fencelock.yaml -- backup
-  fencelock once cron/invoices --every day --at-most-once -- ./send-invoices.sh
-  fencelock once cron/sync --cron '30 2 * * mon-fri' --zone Europe/Berlin -- ./sync.sh
-  fencelock once reports --tick 2026-01-31T02:00:00Z -- sh -c 'report $FENCELOCK_TICK'`
+const onceExample = `  fencelock once backup --every 1h --quiet -- ./backup.sh
+  fencelock once invoices --every day --at-most-once -- ./send-invoices.sh
+  fencelock once sync --cron '30 2 * * mon-fri' --zone Europe/Berlin -- ./sync`

@@ -35,6 +35,8 @@ unavailable, it keeps retrying. A "gap" line means that events may be missing. T
 does not work with plain etcd, which keeps no history.
 
 With "-o json", each event is printed as one object per line.`,
+		Example: `  fencelock watch
+  fencelock watch orders/ -o json`,
 		Args: app.Args(0, 1, "at most PREFIX"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			prefix := strings.Join(args, "")

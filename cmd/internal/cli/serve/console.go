@@ -38,6 +38,8 @@ If the cluster has users, the page asks for a user name and password. --cert doe
 you in. If your users only have certificates, either create a user with a password
 ("fencelock auth grant"), or import your certificate into the browser and open a member's
 own console.`,
+		Example: `  fencelock console
+  fencelock console --endpoints a.example:2379,b.example:2379`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
 			cfg, err := a.LoadConfig(cmd)

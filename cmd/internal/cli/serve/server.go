@@ -28,6 +28,11 @@ import (
 // which the unit in deploy/systemd gives up. Wrong usage cannot be another, since Go exits with 2 after a panic.
 const exitUnusable = 6
 
+// rareServerFlags are those for tuning, and those that --peers and --tls-dir usually replace.
+const rareServerFlags = `advertise-client advertise-peer listen-peer
+	auth-jwt-key auth-jwt-pub-key auth-jwt-ttl client-cacert client-cert client-key peer-cacert peer-cert peer-cert-auth peer-key
+	defrag election heartbeat history-size retention start-timeout token-floor`
+
 // NewServerCommand returns "fencelock server".
 func NewServerCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
@@ -36,27 +41,21 @@ func NewServerCommand(a *app.App) *cobra.Command {
 		Long: `Run one member of a cluster, until SIGINT or SIGTERM. Without flags, this starts a
 single-member cluster on 127.0.0.1:2379 that keeps its data in ./fencelock-data.
 
-To start a three-member cluster, run the same command on three hosts. Each host finds its
-own address in the list. If it cannot, pass that address as --name.
+To start a three-member cluster, run the same command with --peers on three hosts. Each host
+finds its own address in the list. If it cannot, pass that address as --name. To add a
+member later, pass the client address of any existing member as --join.
 
+For TLS on all ports, set --tls-dir to the directory that "fencelock cert create" wrote. If
+authentication is on, --join needs root's certificate there, or an administrator as --user.
+
+To restart a member, run the same command again. Exit code 6 means that its data directory
+must not be used again, because it is damaged or outdated, or the member was removed. After
+any other failure, a service manager should start the member again.`,
+		Example: `  fencelock server
   fencelock server --peers a.example:2380,b.example:2380,c.example:2380
-
-On the first start, each member waits up to a minute for the others (--start-timeout). To
-restart a member, run the same command again. The member logs whether it is starting a new,
-empty cluster, starting a restored cluster, or restarting. If a member has lost its data,
-replace it with "fencelock member replace".
-
-A restart has no time limit: the member waits for its network and for a majority, and logs
-what it is waiting for. Exit code 6 means that its data directory must not be used again,
-because it is damaged or outdated, or the member was removed. After any other failure, a
-service manager should start the member again.
-
-To use TLS on all ports, set --tls-dir to the directory that "fencelock cert create" wrote.
-Clients then need a certificate, unless you add --client-cert-auth=false.
-` + joinHelp + `
-The member logs to standard error. It also prints "ready name=NAME client=URL console=URL"
-there when it is ready, and "stopped name=NAME" when it has stopped.`,
-		Args: app.Args(0, 0, "no arguments"),
+  fencelock server --join http://a.example:2379`,
+		Annotations: map[string]string{app.RareFlagsAnnotation: rareServerFlags},
+		Args:        app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
 			direct := a.QueueStderr()
 			cfg, err := a.LoadConfig(cmd)
@@ -82,10 +81,6 @@ there when it is ready, and "stopped name=NAME" when it has stopped.`,
 		}),
 	}
 	config.AddFlags(cmd.Flags(), config.ServerKeys()...)
-	cmd.SetHelpFunc(func(cmd *cobra.Command, args []string) {
-		cmd.InheritedFlags().VisitAll(func(f *pflag.Flag) { f.Hidden = isClientFlag(f) && !isJoinFlag(f) })
-		cmd.Root().HelpFunc()(cmd, args)
-	})
 	return cmd
 }
 
@@ -170,17 +165,6 @@ func runMember(ctx context.Context, all config.Config, restart bool, start start
 	fmt.Fprintf(out, "stopped name=%s\n", m.Name())
 	return nil
 }
-
-// joinHelp is the part of the server command's help about --join.
-const joinHelp = `
-To add a member to a running cluster, pass the client address of any existing member as
---join. The new member starts as a non-voting learner, copies the data, and then becomes a
-voting member. To restart it, run the same command again. If the cluster uses TLS, pass
---tls-dir. If authentication is enabled, either put root's certificate in that directory, or
-pass a --user that has the root role.
-
-  fencelock server --join http://a.example:2379
-`
 
 // starter starts a member: [cluster.Start] or [cluster.Join].
 type starter func(context.Context, cluster.Config) (*cluster.Member, error)
