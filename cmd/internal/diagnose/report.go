@@ -152,9 +152,13 @@ func (r *Report) checkClaims(contended bool) {
 		case h.State == Alive && h.Manual():
 			r.addf("%s holds the lock manually, so it is not tied to a process. Reason: %s. The lock expires in %d s unless it is renewed. "+
 				"To free it sooner, run: %s --reason TEXT", h.Who(), Visible(h.Reason), h.Left, breakCommand(h))
-		case h.Stale() || contended:
+		case h.Stale():
 			r.addf("%s", h.DescribeSession())
-			if !h.Stale() && h.Limits() != "" {
+		case contended:
+			if h.Unchecked() || h.Token == r.Blocker().Token { // the same would be said of every holder that renews
+				r.addf("%s", h.DescribeSession())
+			}
+			if h.Limits() != "" {
 				r.addf("%s is configured to give up the lock %s.", h.Who(), h.Limits())
 			}
 		}

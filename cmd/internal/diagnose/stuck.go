@@ -40,9 +40,7 @@ func (l Lock) Blocker() Claim {
 }
 
 // DescribeSession says what the cluster knows about a holder's session, and what does not follow from that.
-//
-// The TTL that is left shows when the session was last extended. That is usually a renewal, but a new leader
-// extends sessions too, so the last renewal may be older.
+// It names a time of expiry only if a renewal is overdue: a holder that renews never reaches that time.
 func (c Claim) DescribeSession() string {
 	switch {
 	case c.Lease == 0:
@@ -55,8 +53,6 @@ func (c Claim) DescribeSession() string {
 		return fmt.Sprintf("%s has not renewed its session for about %.0f s. Its process may be paused, dead or disconnected. "+
 			"Unless renewed, its claim expires in %d s.", c.Who(), c.Overdue().Seconds(), c.Left)
 	}
-	return fmt.Sprintf("The session of %s was last extended about %d s ago, by a renewal or a leader election. "+
-		"It expires in %d s unless it is renewed. "+
-		"No renewal is overdue, but a hung process can keep renewing, and a crash can take about %d s to show here.",
-		c.Who(), c.TTL-c.Left, c.Left, c.TTL/3+2) // see [keys.ClaimValue.Overdue]
+	return fmt.Sprintf("%s appears to be renewing its session, so do not wait for it to expire: a hung process can keep renewing. "+
+		"A crash can take about %d s to show here.", c.Who(), c.TTL/3+2) // see [keys.ClaimValue.Overdue]
 }

@@ -142,7 +142,6 @@ func known(text string) string {
 		{`\b\d+s of \d+s\b`, "LEFT"},
 		{`\b(\d+m)?\d+ ?s ago\b`, "AGE"},
 		{`longest wait: \w+`, "longest wait: AGE"},
-		{`expires in \d+ s`, "expires in LEFT"},
 		{`\b\d\d:\d\d:\d\d\.\d{3}\b`, "TIME"},
 		{`\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z`, "TIME"},
 		{`(ttl_left_seconds"?): \d+`, `$1: LEFT`},

@@ -2,6 +2,7 @@ package console
 
 import (
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -54,7 +55,10 @@ func TestHungHolder(t *testing.T) {
 	putClaim(t, cluster.Client(t), s.space.Queue("b"), "cid", 2*time.Hour)
 	await(t, s, "", `<h1>The longest wait is 2 h, for <a href="/console/lock?name=b">`)
 	await(t, s, "/lock?name=b", "cid has been waiting for 2 h.")
-	await(t, s, "/lock?name=b", "a hung process can keep renewing")
+	page := await(t, s, "/lock?name=b", "a hung process can keep renewing")
+	if strings.Contains(page, "expires") || strings.Contains(page, "Fences in databases") {
+		t.Errorf("got %s, want nothing about an expiry, and no caveat about fences before a break", page)
+	}
 
 	info, err := s.client.Inspect(t.Context(), "b")
 	require.NoError(t, err)

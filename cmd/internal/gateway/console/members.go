@@ -39,7 +39,7 @@ func (s *snapshot) updateMembers(ctx context.Context, cluster *admin.Client) {
 	found := survey(ctx, cluster)
 	if len(found) == 0 && s.outage {
 		for _, m := range s.members {
-			found = append(found, member{State: admin.State{Member: m.Member}})
+			found = append(found, member{State: admin.State{Member: m.Member, Cluster: m.Cluster}})
 		}
 	}
 	if len(found) > 0 {
@@ -80,11 +80,25 @@ func survey(ctx context.Context, cluster *admin.Client) []member {
 			state.Err = found[i].Err
 		}
 		found[i].State = state
+		found[i].Cluster = list.Cluster // also if this member has not answered
 		found[i].Clients = list.Members[i].Clients
 		found[i].Up = state.Reachable || localOnly && found[i].Up
 	}
 	slices.SortStableFunc(found, func(a, b member) int { return diagnose.CompareNames(a.Name, b.Name) })
 	return found
+}
+
+// clusterName identifies a cluster by its ID, which tells two clusters apart, and by its members, which people recognize.
+// It returns "" if no member has ever answered.
+func clusterName(members []member) string {
+	if len(members) == 0 {
+		return ""
+	}
+	var names []string
+	for _, m := range members {
+		names = append(names, m.String())
+	}
+	return fmt.Sprintf("Cluster %x: %s", members[0].Cluster, strings.Join(names, ", "))
 }
 
 func usesTLS(m admin.Member) bool {

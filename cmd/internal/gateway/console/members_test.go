@@ -108,3 +108,14 @@ func TestAdviceAboutMembers(t *testing.T) {
 		}
 	}
 }
+
+func TestPagesNameTheCluster(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	list, err := cluster.Client(t).MemberList(t.Context())
+	require.NoError(t, err)
+	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
+	for _, page := range []string{"", "/lock?name=a", "/history", "/cluster"} {
+		await(t, s, page, fmt.Sprintf(">Cluster %x: %s<", list.Header.ClusterId, list.Members[0].Name))
+	}
+}

@@ -41,6 +41,7 @@ type frame struct {
 	Title    string // of the browser window
 	User     string
 	Host     string
+	Cluster  string // see clusterName
 	At       time.Time
 	Fault    string // why the locks cannot be read, if they cannot
 	Age      string // how old they are in that case
@@ -147,12 +148,13 @@ func (c *Console) render(v *viewer, page pageFunc, name string) (html []byte, ne
 func newFrame(r *http.Request, s *snapshot) frame {
 	user := auth.User(r)
 	f := frame{
-		User:  user,
-		Host:  r.Host,
-		At:    s.at,
-		Full:  len(alarmed(s.members, etcdserverpb.AlarmType_NOSPACE)) > 0,
-		Stuck: s.stuck,
-		All:   len(s.members),
+		User:    user,
+		Host:    r.Host,
+		Cluster: clusterName(s.members),
+		At:      s.at,
+		Full:    len(alarmed(s.members, etcdserverpb.AlarmType_NOSPACE)) > 0,
+		Stuck:   s.stuck,
+		All:     len(s.members),
 	}
 	if s.outage {
 		f.Fault = outageProblem(s.members).Summary + "."
