@@ -200,6 +200,10 @@ func newSite(t *testing.T) *site {
 	s := &site{t: t, dir: t.TempDir(), members: map[string]*process{}, ports: map[string]string{}}
 	for _, standard := range []string{":2379", ":2380", ":2381", ":2382"} {
 		free, err := port.Free()
+		// A port such as 23790 begins with a standard one, and would be replaced again in a command that a member prints.
+		for err == nil && free >= 23790 && free <= 23829 {
+			free, err = port.Free()
+		}
 		require.NoError(t, err)
 		s.ports[standard] = fmt.Sprint(":", free)
 	}
