@@ -288,7 +288,7 @@ components:
           description: "Present if the unanswered members were not asked: why, and what to do."
           type: string
         since:
-          description: The start of the period that this page covers. Breaks and administrative actions are kept longer, and can precede it.
+          description: Where this page's period starts. Breaks and admin actions can be older.
           format: date-time
           type: string
         unanswered:

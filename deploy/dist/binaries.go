@@ -36,7 +36,8 @@ func (r release) buildBinaries(systems []string) error {
 			file += ".exe"
 		}
 		fmt.Println("building for", target)
-		build := exec.Command("go", "build", "-buildvcs=auto", "-trimpath", "-tags=grpcnotrace", "-ldflags=-s -w", "-o", file, "./cmd/fencelock")
+		build := exec.Command("go", "build", "-buildvcs=auto", "-trimpath", "-tags=grpcnotrace", "-ldflags=-s -w",
+			"-o", file, "./cmd/fencelock")
 		if err := run(build, "GOOS="+system, "GOARCH="+arch, "CGO_ENABLED=0", "GOAMD64=v1", "GOARM64=v8.0", "GOFLAGS="); err != nil {
 			return err
 		}
@@ -59,9 +60,12 @@ func libraryOf(m *debug.Module) component {
 }
 
 func writeBill(path, version string, parts map[component]bool) error {
+	program := component{"application", "fencelock", version, "pkg:golang/github.com/fencelock/fencelock@v" + version}
 	text, err := json.MarshalIndent(map[string]any{
-		"bomFormat": "CycloneDX", "specVersion": "1.6", "version": 1,
-		"metadata": map[string]any{"component": component{"application", "fencelock", version, "pkg:golang/github.com/fencelock/fencelock@v" + version}},
+		"bomFormat":   "CycloneDX",
+		"specVersion": "1.6",
+		"version":     1,
+		"metadata":    map[string]any{"component": program},
 		"components": slices.SortedFunc(maps.Keys(parts), func(a, b component) int {
 			return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.Version, b.Version))
 		}),

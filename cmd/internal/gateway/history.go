@@ -25,7 +25,7 @@ type historyInput struct {
 }
 
 type historyPage struct {
-	Since       time.Time       `json:"since,omitzero" doc:"The start of the period that this page covers. Breaks and administrative actions are kept longer, and can precede it."`
+	Since       time.Time       `json:"since,omitzero" doc:"Where this page's period starts. Breaks and admin actions can be older."`
 	Holders     []history.Event `json:"holders" doc:"The holders at since, or at the start of the gap that since falls in. Empty with kind."`
 	MoreHolders bool            `json:"more_holders,omitempty" doc:"There were more than 10,000 holders."`
 	Events      []history.Event `json:"events" doc:"Kinds: acquired, released, expired, broken, ended, refused, ran and admin; held for who held after a gap."`

@@ -164,7 +164,8 @@ func (d *delegate) write(ctx context.Context, w write) (response, error) {
 		case <-time.After(rand.N(backoff)):
 		case <-ctx.Done(): // prepare reports it
 		case <-giveUp:
-			return response{}, fmt.Errorf("%w, each time for %v; let the others pause, or write from nearer to the cluster", err, h.core.Conn.Timeout())
+			const advice = "let the others pause, or write from nearer to the cluster"
+			return response{}, fmt.Errorf("%w, each time for %v; %s", err, h.core.Conn.Timeout(), advice)
 		}
 	}
 }

@@ -129,9 +129,10 @@ final class FenceStatements {
     }
 
     private FenceException notInstalled(SQLException cause) {
+        String dialect = mysql ? "mysql" : "postgresql";
         String message = """
                 the database has no fence, or an old one: add the Flyway location classpath:fencelock/%1$s, include \
-                fencelock/%1$s/changelog.xml in Liquibase, or run what "fencelock sql %1$s" prints""".formatted(mysql ? "mysql" : "postgresql");
+                fencelock/%1$s/changelog.xml in Liquibase, or run what "fencelock sql %1$s" prints""".formatted(dialect);
         String elsewhere = mysql ? "" : ". If it was installed with --schema, set FENCELOCK_SQL_SCHEMA";
         return new FenceException(message + elsewhere, cause);
     }
