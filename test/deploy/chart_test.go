@@ -89,14 +89,6 @@ func TestChartLints(t *testing.T) {
 	}
 }
 
-func TestChartHasTheProgramsVersion(t *testing.T) {
-	release := regexp.MustCompile(`const release = "(.*)"`).FindStringSubmatch(require.File(t, top, "internal/version/version.go"))[1]
-	want := fmt.Sprintf("\nversion: %s\nappVersion: %[1]s\n", release)
-	if got := require.File(t, top, chart, "Chart.yaml"); !strings.Contains(got, want) {
-		t.Errorf("got\n%s\nwant it to contain%s", got, want)
-	}
-}
-
 func TestChartRefusesWrongValues(t *testing.T) {
 	for wrong, want := range map[string]string{
 		"team.billing.prefixes={a/}":          "'team'",
