@@ -17,8 +17,8 @@ const (
 )
 
 // CheckName returns nil if name is valid for a lock: 1 to 255 bytes of UTF-8 in segments
-// separated by "/", with no segment that is empty, "@", "." or "..", and no control
-// character or "#". The error is [ErrInvalidName] with the reason.
+// separated by "/", with no segment that is empty, ".", "..", "@", "@seal" or "@broken",
+// and no control character or "#". The error is [ErrInvalidName] with the reason.
 func CheckName(name string) error {
 	if why := faultOfName(name); why != "" {
 		return fmt.Errorf("%w: lock %s: %s", ErrInvalidName, show(name), why)
@@ -69,7 +69,7 @@ func faultOfName(name string) string {
 		switch segment {
 		case "":
 			return `a segment between "/" is empty`
-		case "@", ".", "..":
+		case ".", "..", "@", "@seal", "@broken": // the last three end a name in the cluster's keys
 			return fmt.Sprintf("the segment %q is not allowed", segment)
 		}
 	}

@@ -223,12 +223,12 @@ function checkName(name) {
     typeof name === "string" &&
     Buffer.byteLength(name) <= MAX_NAME &&
     !/#|\p{Cc}|\p{Cs}/u.test(name) &&
-    name.split("/").every((segment) => !["", ".", "..", "@"].includes(segment))
+    name.split("/").every((segment) => !["", ".", "..", "@", "@seal", "@broken"].includes(segment))
   if (!valid) {
     throw new TypeError(
       `${String(JSON.stringify(name)).slice(0, 80)} is not the name of a lock: want up to ` +
         `${MAX_NAME} bytes of text, such as "accounts/42", without "#", ` +
-        'and without a segment that is empty, ".", ".." or "@"',
+        'and without a segment that is empty, ".", "..", "@", "@seal" or "@broken"',
     )
   }
 

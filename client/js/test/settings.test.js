@@ -100,9 +100,20 @@ describe("settings", { concurrency: 4 }, () => {
     const work = () => {}
 
     const calls = [
-      ...["", "/", "a//b", "a/", "a/../b", "a#1", "a\n", "\ud800", "a".repeat(256), undefined].map(
-        (name) => client.lock(name, work),
-      ),
+      ...[
+        "",
+        "/",
+        "a//b",
+        "a/",
+        "a/../b",
+        "a/@seal",
+        "@broken",
+        "a#1",
+        "a\n",
+        "\ud800",
+        "a".repeat(256),
+        undefined,
+      ].map((name) => client.lock(name, work)),
       ...[{}, new Date(), new Date(NaN), undefined, null, NaN].map(
         client.locked((id) => `users/${id}`, work),
       ),

@@ -21,7 +21,7 @@
 // One key is outside of all namespaces: see [AuditKey].
 //
 // No name contains the segment "@", so it separates lock "a" from lock "a/b", and the
-// range of one queue never includes another.
+// range of one queue never includes another. The same goes for "@seal" and "@broken".
 //
 // Stored keys and values are input: any user may have written them, with any tool. Each has
 // one parser, in this package, which validates it. Members write the authenticated user into

@@ -181,7 +181,11 @@ class ClientTest extends ClientTestBase {
     }
 
     @ParameterizedTest
-    @ValueSource(strings = {"", "/a", "a/", "a//b", "a/../b", "a/@", "Job#run", "a\n", "a\u0085", "a\ud800", "a/null"})
+    @ValueSource(
+            strings = {
+                "", "/a", "a/", "a//b", "a/../b", "a/@", "a/@seal", "@broken", "Job#run", "a\n", "a\u0085", "a\ud800",
+                "a/null"
+            })
     void invalidNamesAreRefused(String invalid) {
         assertThatIllegalArgumentException()
                 .isThrownBy(() -> client.unfenced().tryLock(invalid))

@@ -6,7 +6,7 @@ import java.util.regex.Pattern;
 final class LockNames {
     /** Matches a forbidden character, the first character of a forbidden segment, or an empty segment. */
     private static final Pattern TO_ENCODE =
-            Pattern.compile("[%#\\p{Cc}]|(?<![^/])(?=(@|\\.|\\.\\.|null|)(/|\\z))[^/]?");
+            Pattern.compile("[%#\\p{Cc}]|(?<![^/])(?=(@|@seal|@broken|\\.|\\.\\.|null|)(/|\\z))[^/]?");
 
     private LockNames() {}
 

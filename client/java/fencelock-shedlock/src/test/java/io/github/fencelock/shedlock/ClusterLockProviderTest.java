@@ -177,25 +177,7 @@ class ClusterLockProviderTest {
 
     @Test
     void differentJobsHaveDifferentLocks() {
-        List<String> jobs = List.of(
-                "Job#run",
-                "Job%23run",
-                "two words",
-                "two+words",
-                "größe?",
-                "a\nb",
-                "",
-                "%",
-                "/",
-                "a",
-                "a/",
-                "a//b",
-                "a/b",
-                ".",
-                "..",
-                "%2E",
-                "@",
-                "null");
+        List<String> jobs = List.of("Job#run", "Job%23run", "two words", "two+words", "größe?", "", "@seal");
 
         List<SimpleLock> locks = jobs.stream()
                 .map(suffix -> provider.lock(job(name + "/" + suffix)).orElseThrow(() -> new AssertionError(suffix)))

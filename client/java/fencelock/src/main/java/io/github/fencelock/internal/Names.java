@@ -8,7 +8,8 @@ import java.util.regex.Pattern;
 /** The rules for the names of locks. */
 public final class Names {
     private static final int MAX_BYTES = 255;
-    private static final Pattern INVALID = Pattern.compile("[#\\p{Cc}\\p{Cs}]|(^|/)(|@|\\.|\\.\\.|null)(/|\\z)");
+    private static final Pattern INVALID =
+            Pattern.compile("[#\\p{Cc}\\p{Cs}]|(^|/)(|@|@seal|@broken|\\.|\\.\\.|null)(/|\\z)");
 
     private Names() {}
 
@@ -18,7 +19,7 @@ public final class Names {
         if (name.getBytes(UTF_8).length > MAX_BYTES || INVALID.matcher(name).find()) {
             throw new IllegalArgumentException("\"%.300s\" cannot name a lock: ".formatted(name)
                     + "use up to 255 bytes, as in accounts/42, without # or control characters, "
-                    + "and without a segment that is empty, \".\", \"..\", \"@\" or \"null\"");
+                    + "and without a segment that is empty, \".\", \"..\", \"@\", \"@seal\", \"@broken\" or \"null\"");
         }
     }
 }
