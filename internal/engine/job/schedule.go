@@ -162,11 +162,20 @@ func parseCron(expression string, zone *time.Location) (Schedule, error) {
 		return Schedule{}, errors.New("it never fires")
 	}
 
-	n := len(fields)
-	wildcard := n >= 5 && (strings.HasPrefix(fields[n-5], "*") || strings.HasPrefix(fields[n-4], "*")) // the minute or the hour
+	wildcard := isWildcardJob(fields)
 	const allHours = 1<<24 - 1
 	repeats := wildcard || spec.Hour&allHours == allHours
 	return Schedule{text: strings.Join(fields, " "), spec: spec, zone: zone, repeats: repeats, skips: wildcard}, nil
+}
+
+// isWildcardJob reports whether the minute or the hour of a cron expression begins with a wildcard.
+func isWildcardJob(fields []string) bool {
+	n := len(fields)
+	if n < 5 {
+		return fields[0] == "@hourly"
+	}
+	minute, hour := fields[n-5], fields[n-4]
+	return strings.ContainsAny(minute[:1]+hour[:1], "*?")
 }
 
 // checkDays refuses day fields that cron and the library combine differently. They agree that a day must match both fields if

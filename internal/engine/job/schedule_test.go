@@ -2,6 +2,8 @@ package job
 
 import (
 	"errors"
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -60,13 +62,7 @@ func TestTicks(t *testing.T) {
 		// Daylight saving time.
 		{"30 2 * * *", berlin, "2026-03-29T01:59:00+01:00", "2026-03-28T02:30:00+01:00", day - 30*time.Minute},
 		{"30 2 * * *", berlin, "2026-03-29T03:00:00+02:00", "2026-03-29T03:00:00+02:00", day - 30*time.Minute},
-		{"55 * * * *", berlin, "2026-03-29T03:10:00+02:00", "2026-03-29T01:55:00+01:00", time.Hour},
-		{"*/20 2 * * *", berlin, "2026-03-29T03:10:00+02:00", "2026-03-28T02:40:00+01:00", 2*day - 100*time.Minute},
-		{"55 0-23 * * *", berlin, "2026-03-29T03:10:00+02:00", "2026-03-29T03:00:00+02:00", 55 * time.Minute},
 		{"30 2 * * *", berlin, "2026-10-25T02:30:00+01:00", "2026-10-25T02:30:00+02:00", day + time.Hour},
-		{"30 * * * *", berlin, "2026-10-25T02:30:00+01:00", "2026-10-25T02:30:00+01:00", time.Hour},
-		{"0 */2 * * *", berlin, "2026-10-25T02:00:00+01:00", "2026-10-25T02:00:00+01:00", 2 * time.Hour},
-		{"@hourly", berlin, "2026-10-25T02:00:00+02:00", "2026-10-25T02:00:00+02:00", time.Hour},
 		{"24h", "America/Havana", "2026-11-01T00:30:00-05:00", "2026-11-01T00:00:00-04:00", day},
 		{"24h", "America/Havana", "2026-03-08T01:30:00-04:00", "2026-03-08T01:00:00-04:00", day},
 	} {
@@ -175,19 +171,132 @@ func TestDeadlinesCountFromTheTick(t *testing.T) {
 	}
 }
 
+// clockChanges returns both changes of one year, each in its zone. Some are at midnight, and the clocks jump by half an hour,
+// one hour or two.
+func clockChanges(t *testing.T) (changes []time.Time) {
+	t.Helper()
+	for _, name := range []string{
+		"Europe/London", "Europe/Berlin", "America/Havana", "America/Santiago", "America/St_Johns", "Australia/Lord_Howe",
+		"Antarctica/Troll",
+	} {
+		_, first := time.Date(2023, 1, 1, 0, 0, 0, 0, require.Must(LoadZone(name))(t)).ZoneBounds()
+		_, second := first.ZoneBounds()
+		changes = append(changes, first, second)
+	}
+	return changes
+}
+
+// step divides all the times and offsets in the tests of clock changes.
+const step = 15 * time.Minute
+
+// ticksAround returns the current tick, without its seconds, at each step in the hours around a clock change.
+func ticksAround(t *testing.T, change time.Time, text, zone string) (ticks []time.Time) {
+	t.Helper()
+	s := require.Must(schedule(text, zone))(t)
+	for now := change.Add(-step); now.Before(change.Add(3 * time.Hour)); now = now.Add(step) {
+		tick := s.current(now).Truncate(time.Minute)
+		ticks = append(ticks, tick.In(change.Location()))
+	}
+	return ticks
+}
+
+func TestEquivalentSchedulesHaveTheSameTicks(t *testing.T) {
+	equivalents := map[string][]string{
+		"0 * * * *":          {"@hourly", "0 ? * * *"},
+		"* 2 * * *":          {"? 2 * * *"},
+		"0 0 * * *":          {"@daily", "@midnight", "1d"},
+		"0 0 * * sun":        {"@weekly", "0 0 * * 7", "0 0 0 * * 0"},
+		"0 0-23 * * *":       {"1h"},
+		"0-59/30 0-23 * * *": {"30m"},
+	}
+	for minute := range minuteFields {
+		for hour := range hourFields {
+			five := minute + " " + hour + " * * *"
+			for _, form := range []string{"0 %s %s * * *", "*/30 %s %s * * *", "%s\t%s  1-31 1-12 *", "0 %s %s * 1-12 0-6"} {
+				equivalents[five] = append(equivalents[five], fmt.Sprintf(form, minute, hour))
+			}
+		}
+	}
+
+	for _, change := range clockChanges(t) {
+		zone := change.Location().String()
+		for five, others := range equivalents {
+			want := ticksAround(t, change, five, zone)
+			check := func(text, zone string) {
+				if got := ticksAround(t, change, text, zone); !slices.Equal(got, want) {
+					t.Fatalf("%q around %v: got the ticks %v, want %v, as for %q", text, change, got, want, five)
+				}
+			}
+
+			check("CRON_TZ="+zone+" "+five, "")
+			check("TZ="+zone+" 0 "+five, "")
+			for _, text := range others {
+				check(text, zone)
+			}
+		}
+	}
+}
+
+// These are fields of cron expressions, with the values that they match.
+var (
+	minuteFields = map[string][]int{"0": {0}, "15,45": {15, 45}, "*/30": {0, 30}}
+	hourFields   = map[string]func(hour int) bool{
+		"*":    func(int) bool { return true },
+		"0-23": func(int) bool { return true },
+		"0-22": func(hour int) bool { return hour != 23 },
+		"*/2":  func(hour int) bool { return hour%2 == 0 },
+		"0":    func(hour int) bool { return hour == 0 },
+		"2":    func(hour int) bool { return hour == 2 },
+		"1,23": func(hour int) bool { return hour == 1 || hour == 23 },
+	}
+)
+
+func TestTicksAreWhenCronStartsTheJob(t *testing.T) {
+	for _, change := range clockChanges(t) {
+		for minute := range minuteFields {
+			for hour := range hourFields {
+				s := require.Must(NewSchedule(0, minute+" "+hour+" * * *", change.Location()))(t)
+				starts := simulateCron(change, minute, hour)
+				for i, start := range starts[1:] {
+					before, after := s.last(start.Add(-time.Second)), s.last(start)
+					if !before.Equal(starts[i]) || !after.Equal(start) {
+						t.Fatalf("%v: got the ticks %v and %v, want %v and %v", s, before, after, starts[i].UTC(), start.UTC())
+					}
+				}
+			}
+		}
+	}
+}
+
+// simulateCron returns when a daemon that watches the clock starts a job, in the days around a clock change.
+func simulateCron(change time.Time, minute, hour string) (starts []time.Time) {
+	wildcard := minute[0] == '*' || hour[0] == '*'
+	matches := func(wall time.Time) bool {
+		return slices.Contains(minuteFields[minute], wall.Minute()) && hourFields[hour](wall.Hour())
+	}
+
+	first := change.Add(-30 * time.Hour)
+	unseen := first.UTC().Add(zoneOffset(first)) // the earliest time that the clock has neither shown nor skipped
+	for now := first; now.Before(change.Add(30 * time.Hour)); now = now.Add(step) {
+		wall := now.UTC().Add(zoneOffset(now))
+		due := matches(wall) && (wildcard || hour == "0-23")
+		for ; !unseen.After(wall); unseen = unseen.Add(step) {
+			due = due || matches(unseen) && !wildcard
+		}
+		if due {
+			starts = append(starts, now)
+		}
+	}
+	return starts
+}
+
 // A crontab starts a job whenever the clock shows certain times of day. Each start has a later tick than the one before.
 func TestSummerTimeLosesNoRun(t *testing.T) {
-	for _, name := range []string{"Europe/London", "Europe/Berlin", "America/Havana", "America/St_Johns", "Australia/Lord_Howe"} {
-		zone, err := LoadZone(name)
-		require.NoError(t, err)
-		_, first := time.Date(2027, 1, 1, 0, 0, 0, 0, zone).ZoneBounds()
-		_, second := first.ZoneBounds()
-
+	for _, change := range clockChanges(t) {
 		for _, hours := range []time.Duration{1, 2, 3, 6, 8, 12} {
 			period := hours * time.Hour
-			for late := time.Duration(0); late < period; late += 15 * time.Minute {
-				wantNewTicks(t, first, period, late)
-				wantNewTicks(t, second, period, late)
+			for late := time.Duration(0); late < period; late += step {
+				wantNewTicks(t, change, period, late)
 			}
 		}
 	}
@@ -201,7 +310,7 @@ func wantNewTicks(t *testing.T, change time.Time, period, late time.Duration) {
 	require.NoError(t, err)
 
 	var last, lastStart time.Time
-	for now := change.Add(-day); now.Before(change.Add(day)); now = now.Add(15 * time.Minute) {
+	for now := change.Add(-day); now.Before(change.Add(day)); now = now.Add(step) {
 		timeOfDay := time.Duration(now.Hour())*time.Hour + time.Duration(now.Minute())*time.Minute
 		if timeOfDay%period != late {
 			continue
