@@ -86,7 +86,7 @@ func (f *Fence) ProtectSQL(p Protection) ([]string, error) {
 		call := f.localize("SELECT fencelock.protect('%s', '%s', '%s', %s, %t)")
 		return []string{fmt.Sprintf(call, PostgreSQL.quote(p.Table), p.Guard, p.Column, postgresArray(p.Only), p.FreeDeletes)}, nil
 	case MySQL:
-		return mysqlProtection(p), nil
+		return mysqlProtection(p)
 	default:
 		return sqliteProtection(p)
 	}

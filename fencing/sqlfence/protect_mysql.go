@@ -9,7 +9,11 @@ import (
 
 // mysqlProtection returns the statements that protect a table. MariaDB can replace a trigger. MySQL has to
 // drop it first, and locks the table so that no write gets in between. Each server skips the other's comments.
-func mysqlProtection(p Protection) []string {
+func mysqlProtection(p Protection) ([]string, error) {
+	if strings.Contains(p.Table, "/*") || strings.Contains(p.Table, "*/") { // quotes mean nothing in a comment that is skipped
+		return nil, fmt.Errorf("table %q: a name with /* or */ cannot be protected in MariaDB and MySQL: rename the table", p.Table)
+	}
+
 	schema, name := splitTable(p.Table)
 	table := MySQL.quote(p.Table)
 	statements := []string{
@@ -29,7 +33,7 @@ func mysqlProtection(p Protection) []string {
 			"/*!80000 DROP TRIGGER IF EXISTS "+trigger+" */",
 			"CREATE /*M! OR REPLACE */ TRIGGER "+trigger+" AFTER "+write.event+" ON "+table+" FOR EACH ROW\n"+mysqlTrigger(p, write))
 	}
-	return append(statements, "/*!80000 UNLOCK TABLES */")
+	return append(statements, "/*!80000 UNLOCK TABLES */"), nil
 }
 
 // isProtectedInMySQL reports whether the table already has the triggers of p. Replacing them would wait for every transaction
