@@ -22,6 +22,7 @@ import (
 
 	"github.com/fencelock/fencelock/internal/test/issuer"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/texts"
 )
 
 const subject = "system:serviceaccount:billing:api"
@@ -160,19 +161,68 @@ func TestKindsOfKeys(t *testing.T) {
 	}
 }
 
-func TestSubjectsHaveUsersOfTheirOwn(t *testing.T) {
-	for subject, want := range map[string]string{
-		"system:serviceaccount:billing:api": "k8s/billing/api",
-		"system:serviceaccount:billing/api": "k8s/system%3Aserviceaccount%3Abilling%2Fapi",
-		"system:serviceaccount:a:b:c":       "k8s/system%3Aserviceaccount%3Aa%3Ab%3Ac",
-		"billing/api":                       "k8s/billing%2Fapi",
-		"billing%2Fapi":                     "k8s/billing%252Fapi",
-		"../root":                           "k8s/..%2Froot",
-		"ann@example.com":                   "k8s/ann@example.com",
-		"ann%40example.com":                 "k8s/ann%2540example.com",
-	} {
-		if got := (Issuer{Prefix: "k8s/"}).userOf(subject); got != want {
-			t.Errorf("%s: got %s, want %s", subject, got, want)
+func TestAudiencesMatchExactly(t *testing.T) {
+	claims := jwt.RegisteredClaims{Subject: subject, ExpiresAt: jwt.NewNumericDate(time.Now().Add(time.Hour))}
+	audiences := append(texts.Alike(), "a/", "fencelock")
+	for _, wanted := range audiences {
+		for _, given := range audiences {
+			for _, list := range [][]string{{given}, {given, ""}, {"vault", given}} {
+				claims.Audience = list
+				if refusal := checkClaims(claims, wanted); (refusal == nil) != (given == wanted) {
+					t.Fatalf("%q for the audience %q: got the refusal %v, want one unless it is in the list", list, wanted, refusal)
+				}
+			}
+		}
+	}
+}
+
+// A JWT's user depends on its exact subject and on the issuer that its exact name stands for. All these issuers have the same
+// key, as the tenants of one provider may, so only the text tells them apart.
+func TestIssuerAndSubjectDecideTheUser(t *testing.T) {
+	t.Setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+	platform, _ := startIssuer(t)
+	list := []Issuer{
+		{URL: "https://alias", AliasOf: Kubernetes},
+		{URL: "https://id/a", Prefix: "a/"},
+		{URL: Kubernetes, CAFile: platform.CAFile},
+		{URL: "https://id/a/", Prefix: "aa/"},
+		{URL: "https://id/A", Prefix: "A/"},
+	}
+	prefixes := map[string]string{
+		"https://alias": "k8s/", "https://pods": "k8s/", "https://id/a": "a/", "https://id/a/": "aa/", "https://id/A": "A/",
+	}
+	require.NoError(t, Check(list))
+	v := require.Must(New(list, zap.NewNop()))(t)
+
+	public, private, err := ed25519.GenerateKey(nil)
+	require.NoError(t, err)
+	key := webKey{Type: "OKP", Curve: "Ed25519", X: base64.RawURLEncoding.EncodeToString(public)}
+	for _, s := range v.sources {
+		s.known.Store(&published{Issuer: strings.Replace(s.URL, Kubernetes, "https://pods", 1), Keys: []webKey{key}})
+	}
+
+	ended, cancel := context.WithCancel(t.Context())
+	cancel() // so that an unknown name does not wait for a fetch
+	check := func(name, subject string) {
+		claims := platform.Claims(subject, time.Hour)
+		claims["iss"] = name
+		var want string
+		if prefix, ok := prefixes[name]; ok {
+			want = Issuer{Prefix: prefix}.userOf(subject)
+		}
+
+		if got, refusal := v.Verify(ended, sign(t, jwt.SigningMethodEdDSA, private, claims, nil)); got.User != want {
+			t.Fatalf("%q of %q: got the user %q and the refusal %v, want the user %q", subject, name, got.User, refusal, want)
+		}
+	}
+
+	check(Kubernetes, subject)
+	for name, prefix := range prefixes {
+		for _, subject := range append(texts.Alike(), subject, prefix+"a") {
+			check(name, subject)
+		}
+		for _, similar := range []string{name + "/", name + "a", name + " ", name[1:], name[:len(name)-1], strings.ToUpper(name)} {
+			check(similar, subject)
 		}
 	}
 }
