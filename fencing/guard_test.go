@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/test/texts"
 )
 
 func TestCheckGuard(t *testing.T) {
@@ -73,5 +74,19 @@ func TestSole(t *testing.T) {
 	_, err := fencing.Sole(ctx)
 	if !errors.Is(err, fencing.ErrWrongGuard) || !strings.Contains(err.Error(), `"b", "a"`) {
 		t.Errorf("two locks: got %v, want ErrWrongGuard that names both", err)
+	}
+}
+
+func TestGuardsMatchExactly(t *testing.T) {
+	for _, lock := range texts.Alike() {
+		seq := fencing.Sequencer{Lock: lock, Token: 1}
+		ctx := fencing.NewContext(t.Context(), seq)
+		for _, guard := range texts.Alike() {
+			_, found := fencing.FromContext(ctx, guard)
+			err := seq.CheckGuard(guard)
+			if want := lock == guard; found != want || (err == nil) != want {
+				t.Fatalf("%q behind the guard %q: got %t from the context and the error %v, want a match: %t", lock, guard, found, err, want)
+			}
+		}
 	}
 }

@@ -4,9 +4,9 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"math"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -15,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/redisfence"
 	"github.com/fencelock/fencelock/internal/test/servers"
+	"github.com/fencelock/fencelock/internal/test/texts"
 )
 
 // mustGet returns a key's value as read through h, or "nothing" if the key does not exist.
@@ -188,20 +189,17 @@ func TestRunRefuses(t *testing.T) {
 // Braces in a guard's name affect the slot, and slashes affect which guard owns a key.
 func TestGuardsDoNotShareKeys(t *testing.T) {
 	_, f := newFencedRedis(t)
-	names := []string{"a", "a}", "{a}", "{", "}", "{}", "%7B", "a}/k", "a/k", "a}/k{", "}{", "é", "a b", "%", "%25"}
+	names := slices.Concat(texts.Alike(), texts.All(2, "{", "}", "}/k", "%7B", "%7D", "%25"))
 
-	keys := map[string]string{}
+	keys := texts.Distinct[[2]string]{}
 	for i, name := range names {
 		ctx := fencing.NewContext(t.Context(), fencing.Sequencer{Lock: name, Token: fencing.Token(i + 1)})
 		h, err := f.Open(ctx, name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, key := range []string{"k", "/k", "}/k", "b}/k"} {
-			if other, used := keys[f.Key(name, key)]; used {
-				t.Errorf("%q of %q lies where %s does", key, name, other)
-			}
-			keys[f.Key(name, key)] = fmt.Sprintf("%q of %q", key, name)
+		for _, key := range texts.All(3, "k", "K", "/", ".", "}/k") {
+			keys.Add(t, [2]string{name, key}, f.Key(name, key))
 		}
 		mustSet(t, h, "k", name)
 	}

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"sigs.k8s.io/yaml"
+
+	"github.com/fencelock/fencelock/internal/test/texts"
 )
 
 func someMark() mark {
@@ -21,7 +23,7 @@ func someMark() mark {
 
 func TestMarkComesBack(t *testing.T) {
 	for _, m := range []mark{{}, {Token: math.MaxInt64}, {Token: 1<<53 + 1, Puts: [8]uint64{1, 2, math.MaxUint64}}, someMark()} {
-		for _, data := range []string{"", " ", "\n", " \n", "\n ", "\n\n \n ", "text", "text\n", "text \n\n", "\x00\xff"} {
+		for _, data := range append(texts.All(4, " ", "\n", "\r", "text"), "", "\x00\xff") {
 			got, back, ok := cutMark(appendMark([]byte(data), m))
 			if !ok || string(got) != data || back != m {
 				t.Errorf("%q, %+v: got %q, %+v, %v", data, m, got, back, ok)
@@ -78,5 +80,15 @@ func TestReadersOfTextDoNotSeeTheMark(t *testing.T) {
 
 	if first, _, _ := strings.Cut(string(appendMark([]byte("name"), someMark())), "\n"); first != "name" {
 		t.Errorf("the first line is %q, want name", first)
+	}
+}
+
+func TestGuardsDoNotShareADigest(t *testing.T) {
+	digests := texts.Distinct[string]{}
+	for _, name := range texts.Alike() {
+		for _, lock := range []string{name, strings.Repeat("long/", 50) + name, name + "/x"} {
+			digest := guardDigest(lock)
+			digests.Add(t, lock, string(digest[:]))
+		}
 	}
 }
