@@ -237,6 +237,18 @@ var list = []entry{
 		"fencing/httpfence/serve.go",
 		"a.gaveUp = true", "a.gaveUp = false"},
 
+	// Names that must be kept apart.
+	{"names: a lock lies among another's seals", "./internal/wire/keys TestRangesCoverExactlyTheirPrefix", nil, "fencing/names.go",
+		`"@seal", "@broken":`, `"@broken":`},
+	{"names: a guard admits the locks below it", "./fencing TestGuardsMatchExactly", nil, "fencing/guard.go",
+		"s.Lock != guard", "!strings.HasPrefix(s.Lock, guard)"},
+	{"names: two tables share a trigger", "./fencing/sqlfence TestTablesDoNotShareTriggers", nil, "fencing/sqlfence/protect.go",
+		"[]byte(name)", "[]byte(trigger[:maxIdentifier])"},
+	{"names: two guards share keys in Redis", "./fencing/redisfence TestGuardsDoNotShareKeys", nil, "fencing/redisfence/fence.go",
+		`"%", "%25", `, ""},
+	{"names: two holds share a claim", "./internal/engine/remote TestHoldsDoNotShareAKey", nil, "internal/engine/remote/request.go",
+		"%q %q %q", "%s %s %s"},
+
 	// Promise: "If a store loses data, a holder may get an error saying that its writes are gone."
 	{"redis: lost fence not noticed", "./fencing/redisfence TestReplicaThatTakesOver", nil, "fencing/redisfence/script.go",
 		"if lost then return {'lost'} end\n", ""},
@@ -476,6 +488,9 @@ var list = []entry{
 		"client/recipe/once.go", "job.ErrNeverRan, cause", "job.ErrInterrupted, cause"},
 	{"once: the period has no margin for early starts", "./internal/engine/job TestTicks", nil, "internal/engine/job/schedule.go",
 		"now.Add(maxEarly)", "now"},
+	{"once: seconds are taken for minutes when the clocks change", "./internal/engine/job TestEquivalentSchedulesHaveTheSameTicks", nil,
+		"internal/engine/job/schedule.go",
+		"fields[n-5], fields[n-4]", "fields[0], fields[1]"},
 	{"the command's exit code is trusted after a signal", "./cmd/internal/cli/locks TestOnceIsStopped", nil,
 		"cmd/internal/cli/locks/once.go",
 		"result.Stopped != 0 && !h.plan.trustExitCode:", "result.Stopped != 0 && false:"},
@@ -500,6 +515,15 @@ var list = []entry{
 	// Promise: "A login ends when its JWT expires."
 	{"a login outlasts its JWT", "./test/integration/security TestLoginEndsWithItsJWT", nil, "cluster/internal/admission/jwt.go",
 		"NewNumericDate(proven.Expires)", "NewNumericDate(proven.Expires.Add(time.Hour))"},
+	{"two subjects share a user: text before a service account", "./cluster/internal/issuers TestNoTwoSubjectsShareAUser", nil,
+		"cluster/internal/issuers/config.go",
+		"^system:serviceaccount:", "system:serviceaccount:"},
+	{"two issuers share a user: the shorter prefix comes second", "./cluster/internal/issuers TestNoTwoIssuersShareAUser", nil,
+		"cluster/internal/issuers/config.go",
+		" || strings.HasPrefix(other.Prefix, issuer.Prefix)", ""},
+	{"two issuers share a user: one name begins with the other", "./cluster/internal/issuers TestIssuerAndSubjectDecideTheUser", nil,
+		"cluster/internal/issuers/verify.go",
+		"s.URL == name", "strings.HasPrefix(name, s.URL)"},
 	{"a JWT for another audience logs in", "./cluster/internal/issuers TestVerdicts", nil, "cluster/internal/issuers/verify.go",
 		"case !slices.Contains(claims.Audience, audience):", "case false:"},
 }
