@@ -49,11 +49,18 @@ func (r *refusal) Error() string              { return r.status.Message() }
 func (r *refusal) Unwrap() error              { return r.is }
 func (r *refusal) GRPCStatus() *status.Status { return r.status }
 
+// statusError is an error that has a status.
+type statusError interface {
+	error
+	GRPCStatus() *status.Status
+}
+
 // ToStatus converts a refusal, or an error that wraps one, to an error that has a status and still
 // works with errors.Is. It returns nil and any other error unchanged.
 func ToStatus(err error) error {
 	_, converted := err.(*refusal)
-	_, passedOn := errors.AsType[*uncertainError](err)
+	first, _ := errors.AsType[statusError](err) // of joined errors, gRPC sends the first status, which may be a refusal
+	_, passedOn := first.(*uncertainError)
 	if converted || passedOn { // these already have a status
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -75,6 +76,28 @@ func TestOtherErrorsStayAsTheyAre(t *testing.T) {
 		}
 		if got := grpcfence.ToStatus(err); got != err {
 			t.Errorf("ToStatus(%v) = %v", err, got)
+		}
+	}
+}
+
+// A handler may join the errors of several calls. gRPC itself would send the first status that it finds.
+func TestUnknownOutcomeWinsOverARefusal(t *testing.T) {
+	ctx := fencing.NewContext(t.Context(), fencing.Sequencer{Lock: "a", Token: 33})
+	failedCall := func(err error) error {
+		invoke := func(context.Context, string, any, any, *grpc.ClientConn, ...grpc.CallOption) error { return sent(err) }
+		return grpcfence.UnaryClient(nil)(ctx, "/bank/Debit", nil, nil, nil, invoke)
+	}
+	unknowns := []error{fencing.ErrUncertain, failedCall(status.Error(codes.DeadlineExceeded, "no answer"))}
+
+	for _, is := range []error{fencing.ErrStale, fencing.ErrNotHeld, fencing.ErrNotIssued, fencing.ErrUnavailable} {
+		for _, refusal := range []error{is, failedCall(grpcfence.ToStatus(is))} {
+			for _, unknown := range unknowns {
+				for _, both := range []error{errors.Join(refusal, unknown), errors.Join(unknown, refusal)} {
+					if got := failedCall(grpcfence.ToStatus(both)); !errors.Is(got, fencing.ErrUncertain) || errors.Is(got, is) {
+						t.Errorf("%q: the caller got %q, want ErrUncertain and no refusal", both, got)
+					}
+				}
+			}
 		}
 	}
 }
