@@ -95,6 +95,10 @@ func (l *holder) do(ctx context.Context, fn func(context.Context) error) (err er
 // explainStale returns ErrFenceAhead instead of err if a fence refused this holder because it has seen a
 // token that the cluster has not issued yet.
 func (l *holder) explainStale(ctx context.Context, err error) error {
+	if errors.Is(err, ErrUncertain) { // another write may have been applied, which ErrFenceAhead would hide
+		return err
+	}
+
 	stale, ok := errors.AsType[*fencing.StaleError](err)
 	if !ok || !slices.Contains(l.ticket.request.names, stale.Guard) || stale.Token != l.ticket.token() || stale.Highest <= stale.Token {
 		return err

@@ -346,3 +346,24 @@ func TestDoAllHoldsEveryLockWhileFnRuns(t *testing.T) {
 		}
 	}
 }
+
+// Whatever else goes wrong, the caller learns that a write of fn may have been applied.
+func TestDoKeepsAnUnknownOutcome(t *testing.T) {
+	t.Parallel()
+	cluster := startMember(t)
+	other := newClient(t, cluster, "other")
+
+	for name, then := range map[string]func(*client.Client, *client.Lock) error{
+		"closed": func(c *client.Client, _ *client.Lock) error { return c.Close() },
+		"broken": func(_ *client.Client, l *client.Lock) error { return other.Break(bounded(t), l.Claim(), "") },
+		"fence-ahead": func(_ *client.Client, l *client.Lock) error {
+			return &fencing.StaleError{Guard: l.Name(), Token: l.Token(), Highest: l.Token() + 1e9}
+		},
+	} {
+		c := newClient(t, cluster, "holder")
+		err := c.Do(bounded(t), name, func(_ context.Context, l *client.Lock) error {
+			return errors.Join(client.ErrUncertain, then(c, l))
+		})
+		wantError(t, name, err, client.ErrUncertain)
+	}
+}

@@ -515,3 +515,16 @@ func TestOnceWithoutACluster(t *testing.T) {
 	_, err := recipe.Once(within(t, 300*time.Millisecond), c, reportAt(1), succeed)
 	wantError(t, "a deadline that is shorter than the request timeout", err, client.ErrUnavailable, context.DeadlineExceeded)
 }
+
+// A write of the job may have been applied, and the loss of its lock must not hide that.
+func TestOnceKeepsAnUnknownOutcome(t *testing.T) {
+	t.Parallel()
+	c := newClient(t, startMember(t), "a")
+
+	_, err := recipe.Once(bounded(t), c, reportAt(1), func(_ context.Context, l *client.Lock, _ time.Time) error {
+		require.NoError(t, c.Break(bounded(t), l.Claim(), ""))
+		return client.ErrUncertain
+	})
+	wantError(t, "Once", err, client.ErrUncertain)
+	wantError(t, "Once", err, client.ErrLost)
+}
