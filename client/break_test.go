@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
@@ -342,4 +343,21 @@ func TestBreakInAFullStore(t *testing.T) {
 		t.Error("a put of the victim has succeeded, want it refused")
 	}
 	locktest.Await(t, held.Done(), "Done of the victim")
+}
+
+// A break gets no answer and may still be applied, so the refusal of a later request must not be its result.
+func TestBreakWithoutAnAnswerThenARefusal(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, require.Timeout)
+	held := mustLock(t, clientOf(t, f.etcd), "orders")
+
+	for name, first := range map[string]error{"denied": rpctypes.ErrGRPCPermissionDenied, "full, then denied": rpctypes.ErrGRPCNoSpace} {
+		f.faults.Set(1, claimDelete("orders"), func(r grpcfault.Request) error {
+			f.faults.Set(grpcfault.All, grpcfault.Any, grpcfault.Refuse(rpctypes.ErrGRPCPermissionDenied))
+			f.faults.Set(1, claimDelete("orders"), grpcfault.Refuse(first))
+			return grpcfault.Drop(r)
+		})
+		wantError(t, name, f.client.Break(bounded(t), held.Claim(), ""), client.ErrUncertain)
+		f.faults.Clear()
+	}
 }

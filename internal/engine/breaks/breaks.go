@@ -141,8 +141,12 @@ func (b *breaker) attempt(ctx context.Context) (done bool, err error) {
 		// A full store refuses leases and puts, so the break leaves no record and the fence stays open. That is safe,
 		// because every operation also compares its claim. If this compare fails, either the refused transaction filled
 		// the store and was applied, or the claim has just ended. The claim is gone either way.
+		full := err
 		if _, err = c.Conn.Etcd.Txn(ctx).If(ifs[0]).Then(then[0]).Commit(); err == nil {
 			return true, nil
+		}
+		if conn.Certain(err) && errors.Is(full, fencing.ErrUncertain) {
+			return false, conn.RefusedDuplicate(b.op, err)
 		}
 		return false, c.Conn.WriteError(ctx, b.op, err)
 	case errors.Is(err, fencing.ErrUncertain):

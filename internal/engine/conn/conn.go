@@ -251,7 +251,7 @@ func (c *Conn) Write(ctx context.Context, op string, txn Txn) (*clientv3.TxnResp
 	case err == nil:
 		return resp, nil
 	case attempts.Load() > 1 && Certain(err) && !unsent(err):
-		return nil, refusedDuplicate(op, err)
+		return nil, RefusedDuplicate(op, err)
 	}
 	return nil, c.WriteError(ctx, op, err)
 }

@@ -126,9 +126,9 @@ func (c *Conn) WriteError(ctx context.Context, op string, err error) error {
 		op, fencing.ErrUncertain, c.endpoints(), err)
 }
 
-// refusedDuplicate returns the error for a write that was sent several times and refused once. It does not
+// RefusedDuplicate returns the error for a write that was sent several times and refused once. It does not
 // use [Conn.Refused], whose error may match ErrUnavailable and so imply that nothing was changed.
-func refusedDuplicate(op string, err error) error {
+func RefusedDuplicate(op string, err error) error {
 	return fmt.Errorf("%s: %w: one duplicate of the request was refused (%w), but another may have been applied",
 		op, fencing.ErrUncertain, err)
 }

@@ -132,6 +132,9 @@ func deleteIfUnchanged(ctx context.Context, c *core.Core, q queue.Queue, claim s
 	now, err := rewriteClaim(ctx, c, op, claim, clientv3.OpDelete(claim.Key), seal)
 	if errors.Is(err, rpctypes.ErrNoSpace) { // a full store refuses puts, but not deletes
 		now, err = rewriteClaim(ctx, c, op, claim, clientv3.OpDelete(claim.Key))
+		if err != nil && !errors.Is(err, fencing.ErrUncertain) { // the first attempt may have been applied
+			err = conn.RefusedDuplicate(op, err)
+		}
 	}
 
 	if err == nil && now.Lease != claim.Lease && isHold {

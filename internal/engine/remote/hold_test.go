@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
@@ -429,4 +430,19 @@ func TestHoldRequestsThatAreRefused(t *testing.T) {
 	waiter := fencing.Sequencer{Lock: "b", Token: fencing.Token(queueOf(t, c.Etcd(), "b")[1].CreateRevision)}
 	_, err = remote.Renew(t.Context(), core.Of(c), remote.ID{Sequencer: waiter, Mode: keys.Shared}, time.Hour)
 	wantError(t, "renew it as a shared hold", err, client.ErrNotHeld)
+}
+
+// A release fills the store, so it is applied although it is refused. The refusal of its retry must not be the result.
+func TestReleaseFillsTheStoreThenARefusal(t *testing.T) {
+	var faults grpcfault.Injector
+	c := core.Of(newFaultyClient(t, &faults, startMember(t)))
+	held := require.Must(remote.Acquire(bounded(t), c, remote.Request{Name: "a", TTL: time.Minute}))(t)
+	c.Conn.SetHedging(false)
+
+	faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Refuse(rpctypes.ErrGRPCPermissionDenied))
+	faults.Set(1, grpcfault.Writes, func(r grpcfault.Request) error {
+		_ = r.Send()
+		return rpctypes.ErrGRPCNoSpace
+	})
+	wantError(t, "Release", remote.Release(bounded(t), c, held.ID), fencing.ErrUncertain)
 }
