@@ -304,7 +304,7 @@ final class Cluster {
         for (ClientObserver observer : observers) {
             try {
                 event.accept(observer);
-            } catch (RuntimeException e) {
+            } catch (Throwable e) { // even a NoClassDefFoundError from a library for metrics
                 threads.warn("an observer has failed: " + e);
             }
         }

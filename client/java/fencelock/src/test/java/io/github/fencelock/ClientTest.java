@@ -192,6 +192,68 @@ class ClientTest extends ClientTestBase {
                 .withMessageContaining("accounts/42");
     }
 
+    /** Records its calls, and throws in one of them. */
+    private record FaultyInterceptor(String failing, List<String> calls) implements LockInterceptor {
+        @Override
+        public void beforeLock(String lock) {}
+
+        @Override
+        public Scope enter(TokenHolder holder) {
+            call("enter");
+            return () -> call("close");
+        }
+
+        void call(String step) {
+            calls.add(step);
+            if (step.equals(failing)) {
+                throw new IllegalStateException(step);
+            }
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"enter", "work", "close"})
+    void aFailedStepClosesTheOuterScopeAndReleases(String step) throws Exception {
+        var outer = new FaultyInterceptor("none", new ArrayList<>());
+        var inner = new FaultyInterceptor(step, new ArrayList<>());
+
+        try (Fencelock hooked =
+                Rig.client().interceptor(outer).interceptor(inner).build()) {
+            assertThatThrownBy(() -> hooked.runWithLock(name, WAIT, lock -> inner.call("work")))
+                    .hasMessage(step);
+
+            assertThat(outer.calls).containsExactly("enter", "close");
+            assertThat(inner.calls).endsWith(step.equals("enter") ? "enter" : "close");
+            awaitClaims(name, 0, 0);
+            hooked.unfenced().lock(name, WAIT).close(); // the thread no longer counts as the holder
+        }
+    }
+
+    @Test
+    void anObserverThatThrowsAffectsNeitherTheLockNorOtherObservers() throws Exception {
+        List<String> calls = new ArrayList<>();
+        ClientObserver faulty = new ClientObserver() {
+            @Override
+            public void acquired(Duration waited, Exception failure) {
+                calls.add("acquired");
+                throw new NoClassDefFoundError();
+            }
+
+            @Override
+            public void ended(Duration held, Cause cause) {
+                calls.add("ended");
+                throw new IllegalStateException();
+            }
+        };
+
+        try (Fencelock observed = Rig.client().observer(faulty).observer(faulty).build()) {
+            observed.runWithLock(name, WAIT, RenewedLock::check);
+
+            assertThat(calls).containsExactly("acquired", "acquired", "ended", "ended");
+            awaitClaims(name, 0, 0);
+        }
+    }
+
     @Test
     void namesAreEscapedAsTheMembersDo() throws Exception {
         String odd = name + "/It's 100% ü😀\\?&+;";

@@ -28,16 +28,80 @@ class RecordsTest extends ClientTestBase {
         }
     }
 
+    private static Task<?> startWrite(RenewedLock lock) {
+        return startTask(() -> {
+            lock.records().put("key", new byte[] {1});
+            return null;
+        });
+    }
+
+    /** Starts a write, and waits until a member has applied it. Its answers are lost. */
+    private static Task<?> startUnansweredWrite(Proxy proxy, RenewedLock lock) throws Exception {
+        proxy.inject("lose-answer", "PUT", "/v1/kv/");
+        Task<?> writer = startWrite(lock);
+
+        Rig.await(
+                "the write is applied",
+                () -> proxy.requests().stream()
+                        .anyMatch(request ->
+                                "lose-answer".equals(request.getString("fault")) && request.getInt("status") > 0));
+        return writer;
+    }
+
+    @Test
+    void anUnansweredWriteStaysUncertainIfItsRetryIsRefused() throws Exception {
+        Proxy proxy = startProxy();
+        try (Fencelock unlucky = proxy.client().build()) {
+            RenewedLock lock = unlucky.unfenced().lock(name, WAIT);
+            Task<?> writer = startUnansweredWrite(proxy, lock);
+
+            Rig.breakLock(lock);
+            proxy.heal();
+
+            assertThatThrownBy(writer.result()::get).hasCauseInstanceOf(UncertainException.class);
+        }
+    }
+
+    @Test
+    void anUnansweredWriteStaysUncertainIfItsLockIsReleased() throws Exception {
+        Proxy proxy = startProxy();
+        try (Fencelock unlucky = proxy.client().build()) {
+            RenewedLock lock = unlucky.unfenced().lock(name, WAIT);
+            Task<?> writer = startUnansweredWrite(proxy, lock);
+
+            lock.close();
+
+            assertThatThrownBy(writer.result()::get).hasCauseInstanceOf(UncertainException.class);
+        }
+    }
+
+    @Test
+    void aDuplicatedWriteIsUncertainIfItCannotBeReadBack() throws Exception {
+        Proxy proxy = startProxy();
+        try (Fencelock unlucky = proxy.client().build()) {
+            RenewedLock lock = unlucky.unfenced().lock(name, WAIT);
+            lock.records().get("key");
+            proxy.inject("duplicate", "PUT", "/v1/kv/");
+            proxy.inject("lose-request", "GET", "/v1/kv/");
+            Task<?> writer = startWrite(lock);
+
+            Rig.await(
+                    "the read is lost",
+                    () -> proxy.requests().stream()
+                            .anyMatch(request -> "lose-request".equals(request.getString("fault"))));
+            lock.close();
+
+            assertThatThrownBy(writer.result()::get).hasCauseInstanceOf(UncertainException.class);
+        }
+    }
+
     @Test
     void theNextReadSettlesAnInterruptedWrite() throws Exception {
         Proxy proxy = startProxy();
         try (Fencelock slow = proxy.client().build();
                 RenewedLock lock = slow.unfenced().lock(name, WAIT)) {
             proxy.inject("hang", "PUT", "/v1/kv/");
-            Task<?> writer = startTask(() -> {
-                lock.records().put("key", new byte[] {1});
-                return null;
-            });
+            Task<?> writer = startWrite(lock);
             Rig.await(
                     "the write hangs",
                     () -> proxy.requests().stream().anyMatch(request -> "hang".equals(request.getString("fault"))));

@@ -12,6 +12,8 @@ import java.nio.file.StandardCopyOption;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Supplier;
 import javax.net.ssl.SSLContext;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
@@ -117,6 +119,17 @@ class SettingsTest extends ClientTestBase {
             SSLContext context =
                     new PemFiles(ca, Path.of(cluster.getString("cert")), Path.of(cluster.getString("key"))).get();
             lockOnce(environment().endpoints(address).tls(() -> context), name);
+
+            // A supplier that throws, as during a rotation, costs only one attempt. Its first call builds the client.
+            var calls = new AtomicInteger();
+            Supplier<SSLContext> rotating = () -> {
+                if (List.of(2, 3).contains(calls.incrementAndGet())) {
+                    throw new IllegalStateException("the key store is being replaced");
+                }
+                return context;
+            };
+            lockOnce(environment().endpoints(address).tls(rotating), name);
+
             assertThatThrownBy(() -> distrustful.unfenced().tryLock(name))
                     .isInstanceOf(UnavailableException.class)
                     .hasMessageContaining("check the CA");

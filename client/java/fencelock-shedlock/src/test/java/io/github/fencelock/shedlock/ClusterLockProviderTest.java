@@ -160,6 +160,19 @@ class ClusterLockProviderTest {
     }
 
     @Test
+    void aLockCanBeUnlockedAfterAnExtensionHasThrown() {
+        SimpleLock lock = lock(HOUR, ZERO);
+
+        Thread.currentThread().interrupt();
+        assertThatThrownBy(() -> lock.extend(HOUR, ZERO)).hasCauseInstanceOf(InterruptedException.class);
+        assertThat(Thread.interrupted()).isTrue();
+        assertThat(isFree()).isFalse();
+
+        lock.unlock();
+        assertThat(isFree()).isTrue();
+    }
+
+    @Test
     void anOutageIsAnException() {
         JsonObject proxy = Rig.control("/proxies", Map.of());
         try (Fencelock client =

@@ -4,6 +4,7 @@ import static io.github.fencelock.shedlock.Bank.NO_PAUSE;
 import static io.github.fencelock.shedlock.Bank.elsewhere;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
 
 import io.github.fencelock.Fencelock;
 import io.github.fencelock.Rig;
@@ -13,19 +14,23 @@ import io.github.fencelock.UsageException;
 import io.github.fencelock.spring.TransactionFence;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.ArrayList;
 import java.util.Optional;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.function.BiConsumer;
 import javax.sql.DataSource;
+import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.core.LockExtender;
 import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import net.javacrumbs.shedlock.provider.jdbctemplate.JdbcTemplateLockProvider;
 import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
 import net.javacrumbs.shedlock.spring.annotation.LockProviderToUse;
 import net.javacrumbs.shedlock.support.KeepAliveLockProvider;
+import net.javacrumbs.shedlock.support.LockException;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
@@ -40,6 +45,7 @@ import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Fallback;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.support.TransactionTemplate;
 
 /** Runs the code of docs/guides/existing-locks.md in an application that has no cluster. */
 class ExistingLocksTest extends FencedJobs {
@@ -160,6 +166,94 @@ class ExistingLocksTest extends FencedJobs {
 
         timer.shutdownNow();
         assertThat(inner.unlocks).isEqualTo(2);
+    }
+
+    /** A lock whose store has gone down since it was taken. */
+    private static final class UnreachableLock implements SimpleLock {
+        @Override
+        public Optional<SimpleLock> extend(Duration lockAtMostFor, Duration lockAtLeastFor) {
+            throw new LockException("cannot extend");
+        }
+
+        @Override
+        public void unlock() {
+            throw new LockException("cannot unlock");
+        }
+    }
+
+    private void runWithUnreachableLock(String name, Runnable task) {
+        var provider = new FencedLockProvider(job -> Optional.of(new UnreachableLock()), fence);
+        var executor = new DefaultLockingTaskExecutor(provider);
+        assertThatThrownBy(() -> executor.executeWithLock(task, Bank.job(name))).hasMessage("cannot unlock");
+    }
+
+    /** Reports whether a new transaction of this thread passes the fence of a lock. */
+    private boolean isFenced(String name) {
+        return bank.bean(TransactionTemplate.class).execute(status -> bank.hasPassed(name));
+    }
+
+    @Test
+    void anExtensionThatThrowsLeavesTheJobFenced() {
+        long id = bank.openAccount();
+        String name = "accounts/" + id;
+        var failures = new ArrayList<Throwable>(); // the failed unlock would hide a failed assertion in the task
+        Runnable extend = () ->
+                failures.add(catchThrowable(() -> LockExtender.extendActiveLock(Duration.ofHours(1), Duration.ZERO)));
+
+        runWithUnreachableLock(name, () -> {
+            extend.run();
+            bank.teller.add(id, 1, extend);
+
+            elsewhere(() -> bank.teller.addAsJob(id, 500, NO_PAUSE));
+            failures.add(catchThrowable(() -> bank.teller.add(id, -10, NO_PAUSE)));
+        });
+
+        assertThat(bank.balance(id)).as("the balance after a stale withdrawal").isEqualTo(601);
+        assertThat(failures).hasExactlyElementsOfTypes(LockException.class, LockException.class, StaleException.class);
+    }
+
+    @Test
+    void anUnlockThatThrowsEndsOnlyItsOwnFence() throws Throwable {
+        String outer = Rig.lockName();
+        String inner = Rig.lockName();
+
+        runTask(outer, () -> {
+            runWithUnreachableLock(inner, () -> {});
+
+            assertThat(isFenced(outer)).isTrue();
+            assertThat(isFenced(inner)).isFalse();
+        });
+    }
+
+    @Test
+    void aProviderThatThrowsLeavesTheOuterJobFenced() throws Throwable {
+        String outer = Rig.lockName();
+        LockProvider unreachable = job -> {
+            throw new LockException("cannot lock");
+        };
+        var provider = new FencedLockProvider(unreachable, fence);
+
+        runTask(outer, () -> {
+            assertThatThrownBy(() -> provider.lock(Bank.job(Rig.lockName()))).hasMessage("cannot lock");
+            assertThat(isFenced(outer)).isTrue();
+        });
+    }
+
+    @Test
+    void anUnlockThatThrowsDoesNotHideWhyNoTokenWasDrawn() throws Throwable {
+        String outer = Rig.lockName();
+        String moved = Rig.lockName();
+        fence.enter(TokenHolder.of(moved, 1_800_000_000_000_000L)).close(); // a cluster's token
+        var provider = new FencedLockProvider(job -> Optional.of(new UnreachableLock()), fence);
+
+        runTask(outer, () -> {
+            assertThatThrownBy(() -> provider.lock(Bank.job(moved)))
+                    .isInstanceOf(UsageException.class)
+                    .hasSuppressedException(new LockException("cannot unlock"));
+
+            assertThat(isFenced(outer)).isTrue();
+            assertThat(isFenced(moved)).isFalse();
+        });
     }
 
     @Test

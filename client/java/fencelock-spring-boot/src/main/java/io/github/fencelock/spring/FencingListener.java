@@ -3,6 +3,7 @@ package io.github.fencelock.spring;
 import io.github.fencelock.LockInterceptor.Scope;
 import io.github.fencelock.TokenHolder;
 import io.github.fencelock.UnavailableException;
+import io.github.fencelock.UncertainException;
 import io.github.fencelock.UsageException;
 import io.github.fencelock.internal.FencedDatabase;
 import io.github.fencelock.internal.Pass;
@@ -262,6 +263,9 @@ final class FencingListener implements TransactionExecutionListener {
 
         try {
             pass.leave();
+        } catch (UncertainException e) {
+            uncommitted.remove(transaction); // the work may have committed, so afterRollback must not report a refusal
+            throw e;
         } catch (SQLException e) {
             throw translate("leave the fence", e);
         }

@@ -10,6 +10,7 @@ import io.github.fencelock.Rig;
 import io.github.fencelock.StaleException;
 import io.github.fencelock.TokenHolder;
 import io.github.fencelock.UsageException;
+import io.github.fencelock.internal.FencedDatabase;
 import io.github.fencelock.jdbc.SqlFence;
 import io.github.fencelock.spring.bank.Account;
 import io.github.fencelock.spring.bank.Accounts;
@@ -28,11 +29,15 @@ import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.transaction.IllegalTransactionStateException;
 import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.TransactionSystemException;
 import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.DefaultTransactionStatus;
+import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
@@ -433,6 +438,96 @@ abstract class FencedBank {
         });
 
         assertThat(database.balance(id)).isEqualTo(100);
+    }
+
+    @Test
+    void aFailedInnerCallLeavesOnlyTheOuterLockInForce() {
+        long other = database.openAccount();
+        String inner = "accounts/" + other;
+        var failure = new NoClassDefFoundError();
+        List<Callable<?>> calls = List.of(
+                () -> fence.suspend(() -> {
+                    throw failure;
+                }),
+                () -> fence.run(TokenHolder.of(inner, 1), holder -> {
+                    throw failure;
+                }),
+                () -> locks.withLock(inner, TIMEOUT, lock -> {
+                    throw failure;
+                }),
+                () -> fence.enter(TokenHolder.of(inner, 1)), // stale by now
+                () -> fence.nextToken(inner)); // refused after a cluster's token
+
+        try (var scope = fence.enter(TokenHolder.of(name, 1))) {
+            for (Callable<?> call : calls) {
+                assertThatThrownBy(call::call)
+                        .isInstanceOfAny(failure.getClass(), StaleException.class, UsageException.class);
+
+                teller.add(id, 1);
+                assertThatThrownBy(() -> teller.add(other, 1)).hasStackTraceContaining("it needs the lock");
+            }
+        }
+
+        assertThat(database.balance(id)).isEqualTo(100 + calls.size());
+    }
+
+    @Test
+    void aCallbackThatThrowsLeavesTheThreadFenced() {
+        var failure = new IllegalStateException("a bug in a callback");
+        var beforeCommit = new TransactionSynchronization() {
+            @Override
+            public void beforeCommit(boolean readOnly) {
+                throw failure;
+            }
+        };
+        var afterCommit = new TransactionSynchronization() {
+            @Override
+            public void afterCommit() {
+                throw failure;
+            }
+        };
+
+        try (var scope = fence.enter(TokenHolder.of(name, 1))) {
+            for (TransactionSynchronization callback : List.of(beforeCommit, afterCommit)) {
+                assertThatThrownBy(() -> transactions.executeWithoutResult(status -> {
+                            teller.add(id, -10);
+                            TransactionSynchronizationManager.registerSynchronization(callback);
+                        }))
+                        .isSameAs(failure);
+            }
+
+            deposit(TokenHolder.of(name, 2));
+            assertThatThrownBy(() -> teller.add(id, -1)).isInstanceOf(StaleException.class);
+        }
+
+        assertThat(database.balance(id)).isEqualTo(590);
+    }
+
+    /** Returns a manager that calls a step after each rollback, and then reports that the rollback has failed. */
+    JdbcTransactionManager failingToRollBack(Runnable step) {
+        return new JdbcTransactionManager(database.source()) {
+            @Override
+            protected void doRollback(DefaultTransactionStatus status) {
+                super.doRollback(status);
+                step.run();
+                throw new TransactionSystemException("cannot roll back");
+            }
+        };
+    }
+
+    static TransactionFence fenceOf(JdbcTransactionManager manager) {
+        return new TransactionFence(true, () -> manager, () -> FencedDatabase.of(manager.getDataSource(), null));
+    }
+
+    @Test
+    void aFailedRollbackDoesNotHideARefusal() {
+        TransactionFence failing = fenceOf(failingToRollBack(() -> {}));
+        deposit(TokenHolder.of(name, 2));
+
+        assertThatThrownBy(() -> failing.enter(TokenHolder.of(name, 1)))
+                .isInstanceOf(StaleException.class)
+                .hasSuppressedException(new TransactionSystemException("cannot roll back"));
+        assertThat(TransactionSynchronizationManager.getResourceMap()).isEmpty();
     }
 
     @Test

@@ -29,6 +29,7 @@ import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.test.context.DynamicPropertyRegistry;
 import org.springframework.test.context.DynamicPropertySource;
+import org.springframework.transaction.TransactionSystemException;
 import org.springframework.transaction.support.TransactionTemplate;
 import org.springframework.web.bind.annotation.PathVariable;
 import org.springframework.web.bind.annotation.PostMapping;
@@ -168,6 +169,24 @@ class PostgreSqlTest extends FencedBank {
                 .hasStackTraceContaining("aborted");
 
         assertThat(database.balance(id)).isEqualTo(100);
+    }
+
+    @Test
+    void workThatHasCommittedIsNotReportedAsStaleAfterAFailedRollback() throws Exception {
+        var lock = locks.unfenced().lock(name, TIMEOUT);
+        var manager = failingToRollBack(lock::close);
+        var jdbc = new JdbcTemplate(manager.getDataSource());
+
+        try (var scope = fenceOf(manager).enter(lock)) {
+            assertThatThrownBy(() -> new TransactionTemplate(manager).executeWithoutResult(status -> {
+                        jdbc.update("UPDATE accounts SET balance = 90 WHERE id = ?", id);
+                        jdbc.execute("COMMIT");
+                        jdbc.execute("BEGIN");
+                    }))
+                    .isInstanceOf(TransactionSystemException.class);
+        }
+
+        assertThat(database.balance(id)).isEqualTo(90);
     }
 
     @Test

@@ -41,7 +41,7 @@ public record FencedDatabase(DataSource source, String schema) {
             return result;
         } catch (UncertainException e) {
             throw e;
-        } catch (Exception e) {
+        } catch (Throwable e) {
             raiseAfter(e, transaction.broken, holders);
             throw e;
         }

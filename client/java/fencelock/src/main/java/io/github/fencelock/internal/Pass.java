@@ -30,6 +30,8 @@ import org.jspecify.annotations.Nullable;
  * after a rollback, and {@link #close} when the transaction has ended in any way. A pass is not thread-safe.
  */
 public final class Pass implements AutoCloseable {
+    private static final System.Logger LOG = System.getLogger("io.github.fencelock");
+
     /** How many seconds a pass waits for another transaction of the same holder. The two may be deadlocked. */
     private static final int OWN_WAIT = 10;
 
@@ -178,7 +180,7 @@ public final class Pass implements AutoCloseable {
         return any;
     }
 
-    static UncertainException endedEarly(@Nullable Exception cause) {
+    static UncertainException endedEarly(@Nullable Throwable cause) {
         return new UncertainException(
                 "the transaction ended before its work did, so some writes may be committed: read"
                         + " before you repeat them. The work must not commit, roll back, or ignore an error that ends the"
@@ -189,7 +191,14 @@ public final class Pass implements AutoCloseable {
     /** Notes that the transaction has been committed, which counts as progress for its locks. */
     public void committed() {
         keepCommitted();
-        holders.forEach(TokenHolder::progress);
+
+        for (TokenHolder holder : holders) {
+            try {
+                holder.progress();
+            } catch (Exception e) { // the caller would conclude that nothing was written
+                LOG.log(System.Logger.Level.WARNING, "report the progress of " + holder.name(), e);
+            }
+        }
     }
 
     void keepCommitted() {
@@ -203,9 +212,11 @@ public final class Pass implements AutoCloseable {
      * @param failure what the driver threw
      * @throws UncertainException if the transaction may have been committed
      */
-    void commitFailed(SQLException failure) {
+    void commitFailed(Exception failure) {
+        String state = failure instanceof SQLException e ? e.getSQLState() : null;
+
         // A serialization failure, a deadlock, a deferred constraint, and the exception of a deferred trigger.
-        if (!String.valueOf(failure.getSQLState()).matches("40001|40P01|40002|23...|P0...")) {
+        if (!String.valueOf(state).matches("40001|40P01|40002|23...|P0...")) {
             throw new UncertainException(
                     "the transaction may have been committed, so read before you repeat it: " + failure.getMessage(),
                     failure);

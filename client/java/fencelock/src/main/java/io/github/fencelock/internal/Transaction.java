@@ -8,7 +8,11 @@ import java.sql.SQLException;
 import java.util.Collection;
 import org.jspecify.annotations.Nullable;
 
-/** A transaction that has passed the fences. It owns its connection, and restores autocommit before closing it. */
+/**
+ * A transaction that has passed the fences. It owns its connection, and restores autocommit before closing it.
+ *
+ * <p>A pool or a tracing proxy may throw unchecked exceptions, which are treated like those of a broken connection.
+ */
 final class Transaction implements AutoCloseable {
     private final Connection connection;
     private final Pass pass;
@@ -39,7 +43,7 @@ final class Transaction implements AutoCloseable {
             T result = work.apply(connection);
             pass.leave();
             return result;
-        } catch (Exception e) {
+        } catch (Throwable e) {
             if (rollBack(e) && !(e instanceof UncertainException)) {
                 throw Pass.endedEarly(e);
             }
@@ -48,14 +52,14 @@ final class Transaction implements AutoCloseable {
     }
 
     /** Rolls back, and reports whether the work had ended the transaction before. */
-    private boolean rollBack(Exception failure) {
+    private boolean rollBack(Throwable failure) {
         boolean ended = false;
         try {
             ended = !isDeadlock(failure) && !pass.leaveFences();
             connection.setAutoCommit(false); // the work may have changed it
             connection.rollback();
             ended |= pass.leaveCommitted();
-        } catch (SQLException e) {
+        } catch (Exception e) {
             // The transaction is aborted, or the connection is broken, so there is no telling.
         }
         return ended;
@@ -71,7 +75,7 @@ final class Transaction implements AutoCloseable {
     void commit() throws SQLException {
         try {
             connection.commit();
-        } catch (SQLException e) {
+        } catch (Exception e) {
             pass.commitFailed(e);
             throw e;
         }
@@ -102,7 +106,7 @@ final class Transaction implements AutoCloseable {
                 connection.rollback(); // restoring autocommit would commit what is open
             }
             connection.setAutoCommit(autoCommit);
-        } catch (SQLException e) {
+        } catch (Exception e) {
             broken = true;
         }
         quietly(connection::close);
@@ -112,7 +116,7 @@ final class Transaction implements AutoCloseable {
     static void quietly(Step step) {
         try {
             step.run();
-        } catch (SQLException e) {
+        } catch (Exception e) {
             // The server rolls back, and a pool discards the connection.
         }
     }

@@ -28,6 +28,7 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicInteger;
+import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
@@ -185,17 +186,9 @@ class SqlFenceTest {
         void givesUpWaitingForItsOwnBrokenConnection() throws Exception {
             var reset = new SQLException("connection reset", "08006");
             try (Connection orphan = db.connect()) {
-                SqlFence cutOff = SqlFence.of(new HikariDataSource() {
-                    private int borrowed;
-
-                    @Override
-                    public Connection getConnection() throws SQLException {
-                        var broken = Database.sourceOf(orphan, "rollback|close", () -> {
-                            throw reset;
-                        });
-                        return (borrowed++ == 0 ? broken : db.pool).getConnection();
-                    }
-                });
+                SqlFence cutOff = startingWith(Database.sourceOf(orphan, "rollback|close", () -> {
+                    throw reset;
+                }));
 
                 Future<?> call = threads.submit(() -> cutOff.transaction(holder(1), connection -> {
                     deposit(connection);
@@ -288,6 +281,10 @@ class SqlFenceTest {
                     connection -> {
                         connection.commit();
                         throw new IllegalStateException();
+                    },
+                    connection -> {
+                        connection.commit();
+                        throw new StackOverflowError();
                     });
 
             long token = 0;
@@ -333,6 +330,129 @@ class SqlFenceTest {
             }
 
             assertThat(balance()).isEqualTo(101);
+        }
+
+        @Test
+        void rollsBackAndRaisesTheFenceAfterAnError() throws Exception {
+            assertThatThrownBy(() -> fence.transaction(holder(2), connection -> {
+                        deposit(connection);
+                        throw new StackOverflowError();
+                    }))
+                    .isInstanceOf(StackOverflowError.class);
+
+            assertThatThrownBy(() -> fence.transaction(holder(1), this::deposit))
+                    .isInstanceOf(StaleException.class);
+            assertThat(balance()).isEqualTo(100);
+        }
+
+        /** Returns what a driver throws if its connection breaks, and what a proxy around it may throw. */
+        static List<Exception> faults() {
+            return List.of(
+                    new SQLException("connection reset", "08006"),
+                    new SQLException("no state"),
+                    new IllegalStateException("a bug in a proxy"));
+        }
+
+        /** Returns a fence that borrows its first connection from a source, and all others from the pool. */
+        SqlFence startingWith(DataSource first) {
+            return SqlFence.of(new HikariDataSource() {
+                private int borrowed;
+
+                @Override
+                public Connection getConnection() throws SQLException {
+                    return (borrowed++ == 0 ? first : db.pool).getConnection();
+                }
+            });
+        }
+
+        @Test
+        void staysUncertainIfANewerHolderFollowsAFailedCommit() throws Exception {
+            for (Exception fault : faults()) {
+                try (Connection connection = db.connect()) {
+                    SqlFence breaking = startingWith(Database.sourceOf(connection, "commit", () -> {
+                        connection.commit();
+                        connection.abort(Runnable::run);
+                        fence.nextToken(name);
+                        throw fault;
+                    }));
+
+                    assertThatThrownBy(() -> breaking.transaction(fence.nextToken(name), this::deposit))
+                            .isInstanceOf(UncertainException.class)
+                            .hasCause(fault);
+                }
+            }
+
+            assertThat(balance()).isEqualTo(103);
+        }
+
+        @Test
+        void aFailedRollbackCommitsNothingAndClosesTheConnection() throws Exception {
+            for (Exception fault : faults()) {
+                try (Connection connection = db.connect()) {
+                    SqlFence breaking = startingWith(Database.sourceOf(connection, "rollback", () -> {
+                        throw fault;
+                    }));
+                    var own = new IllegalArgumentException();
+
+                    assertThatThrownBy(() -> breaking.transaction(holder(1), borrowed -> {
+                                deposit(borrowed);
+                                throw own;
+                            }))
+                            .isSameAs(own);
+                    assertThat(connection.isClosed()).isTrue();
+                }
+            }
+
+            fence.transaction(holder(1), this::deposit);
+            assertThat(balance()).isEqualTo(101);
+        }
+
+        @Test
+        void aFailureToCloseDoesNotHideACommit() throws Exception {
+            try (Connection connection = db.connect()) {
+                for (Exception fault : faults()) {
+                    startingWith(Database.sourceOf(connection, "close", () -> {
+                                throw fault;
+                            }))
+                            .transaction(holder(1), this::deposit);
+                }
+            }
+
+            assertThat(balance()).isEqualTo(103);
+        }
+
+        @Test
+        void closesAConnectionThatFailsBeforeTheWork() throws Exception {
+            for (String method : List.of("getAutoCommit", "setAutoCommit", "prepareStatement")) {
+                try (Connection connection = db.connect()) {
+                    SqlFence breaking = startingWith(Database.sourceOf(connection, method, () -> {
+                        throw new IllegalStateException(method);
+                    }));
+
+                    assertThatThrownBy(() -> breaking.transaction(holder(1), this::deposit))
+                            .hasMessage(method);
+                    assertThat(connection.isClosed()).as(method).isTrue();
+                }
+            }
+
+            fence.transaction(holder(1), this::deposit);
+            assertThat(balance()).isEqualTo(101);
+        }
+
+        @Test
+        void aNewerHolderAfterARollbackDoesNotHideTheFailureOfTheWork() throws Exception {
+            var own = new IllegalArgumentException();
+            try (Connection connection = db.connect()) {
+                SqlFence overtaken = startingWith(
+                        Database.sourceOf(connection, "close", () -> fence.transaction(holder(2), this::deposit)));
+
+                assertThatThrownBy(() -> overtaken.transaction(holder(1), borrowed -> {
+                            throw own;
+                        }))
+                        .isSameAs(own);
+            }
+
+            assertThat(own.getSuppressed()).singleElement().isInstanceOf(StaleException.class);
         }
 
         @Test
@@ -405,6 +525,53 @@ class SqlFenceTest {
             }
 
             assertThat(balance()).isEqualTo(100);
+        }
+
+        @Test
+        void staysUncertainIfTheLockEndsAfterTheWorkHasCommitted() throws Exception {
+            try (Fencelock client = Rig.client().build();
+                    RenewedLock lock = client.unfenced().lock(Rig.lockName(), Rig.TIMEOUT)) {
+                assertThatThrownBy(() -> fence.runTransaction(lock, connection -> {
+                            connection.commit();
+                            lock.close();
+                        }))
+                        .isInstanceOf(UncertainException.class);
+            }
+        }
+
+        // MariaDB and MySQL reveal such a commit only after a rollback.
+        @Test
+        void staysUncertainIfTheRollbackFailsAfterTheWorkHasCommitted() throws Exception {
+            for (Exception fault : faults()) {
+                try (Connection connection = db.connect()) {
+                    SqlFence breaking = startingWith(Database.sourceOf(connection, "rollback", () -> {
+                        throw fault;
+                    }));
+
+                    assertThatThrownBy(() -> breaking.transaction(fence.nextToken(name), borrowed -> {
+                                deposit(borrowed);
+                                borrowed.commit();
+                                throw new IllegalArgumentException();
+                            }))
+                            .isInstanceOf(UncertainException.class);
+                }
+            }
+
+            assertThat(balance()).isEqualTo(103);
+        }
+
+        @Test
+        void aHolderThatThrowsDoesNotHideACommit() throws Exception {
+            record Faulty(String name, long token) implements TokenHolder {
+                @Override
+                public void progress() {
+                    throw new IllegalStateException("cannot extend the lock");
+                }
+            }
+
+            fence.transaction(new Faulty(name, 1), this::deposit);
+
+            assertThat(balance()).isEqualTo(101);
         }
 
         @Test
