@@ -91,7 +91,7 @@ func (l locker) acquire(ctx context.Context, req request) (lock *holder, err err
 
 	began := time.Now()
 	observed := context.WithoutCancel(ctx)
-	defer func() { l.client.config.Observer.Acquired(observed, req.names, time.Since(began), err) }()
+	defer func() { l.observeAcquired(observed, req, time.Since(began), lock, err) }()
 
 	if req.try {
 		var cancel context.CancelFunc
@@ -115,6 +115,20 @@ func (l locker) acquire(ctx context.Context, req request) (lock *holder, err err
 			return nil, wait.WithCause(err, conn.CallerErr(ctx))
 		}
 	}
+}
+
+// observeAcquired reports the result of acquire to the observer. If the observer panics, it releases the lock: a
+// caller that recovers, as net/http does, never gets the lock, and the session would renew it forever.
+func (l locker) observeAcquired(ctx context.Context, req request, waited time.Duration, lock *holder, err error) {
+	returned := false
+	defer func() {
+		if !returned && lock != nil {
+			lock.UnlockAsync()
+		}
+	}()
+
+	l.client.config.Observer.Acquired(ctx, req.names, waited, err)
+	returned = true
 }
 
 // attempt takes the locks of a request in the current session, and gives up if the session ends. Every kind of

@@ -150,8 +150,8 @@ func (l *holder) claimGone(ctx context.Context) error {
 // lose ends a lock that was not released. If only some of its claims are gone, lose deletes the rest.
 func (l *holder) lose(cause error) {
 	if l.end(cause) {
+		defer l.ticket.release(journal.WithNext) // even if the observer panics
 		l.observeEnd(time.Since(l.since))
-		l.ticket.release(journal.WithNext)
 	}
 }
 

@@ -175,6 +175,44 @@ func TestWhichFailuresCloseTheGuard(t *testing.T) {
 	}
 }
 
+// countingFence admits every call, and counts those that have left.
+type countingFence struct{ left int }
+
+func (f *countingFence) Enter(ctx context.Context, _ string, _ fencing.Sequencer) (context.Context, func(), error) {
+	return ctx, func() { f.left++ }, nil
+}
+
+// idleStream is a stream that has only a context.
+type idleStream struct {
+	grpc.ServerStream
+	ctx context.Context
+}
+
+func (s idleStream) Context() context.Context { return s.ctx }
+
+func TestHandlerThatPanicsLeavesTheFence(t *testing.T) {
+	ctx := incoming(t.Context(), guard+"#33")
+	for kind, serve := range map[string]func(grpcfence.Fence) error{
+		"unary": func(fence grpcfence.Fence) error {
+			return call(ctx, fence, func(context.Context) error { panic("bug") })
+		},
+		"stream": func(fence grpcfence.Fence) error {
+			handler := func(any, grpc.ServerStream) error { panic("bug") }
+			return grpcfence.StreamServer(named(guard), fence)(nil, idleStream{ctx: ctx}, &grpc.StreamServerInfo{}, handler)
+		},
+	} {
+		t.Run(kind, func(t *testing.T) {
+			var fence countingFence
+			defer func() {
+				if got := recover(); got != "bug" || fence.left != 1 {
+					t.Errorf("recovered %v and left the fence %d times, want the handler's panic and once", got, fence.left)
+				}
+			}()
+			_ = serve(&fence)
+		})
+	}
+}
+
 // A call is canceled when its caller hangs up or a newer holder arrives, unless it is a write behind a memfence.Fence.
 func TestWhichCallsAreCanceled(t *testing.T) {
 	const read = "/grpc.health.v1.Health/Watch"
