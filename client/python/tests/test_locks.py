@@ -382,6 +382,34 @@ class TestDecorator:
 
         assert sorted(asyncio.run(main())) == [1, 2, 3]
 
+    def test_inner_function_that_fails(self, client, name):
+        @client.lock(name + "/inner")
+        def inner():
+            raise SystemExit
+
+        @client.lock(name)
+        def outer():
+            for _ in range(2):  # the second call needs the lock to be free
+                with pytest.raises(SystemExit):
+                    inner()
+                assert fencelock.current_lock().name == name
+
+        outer()
+
+    def test_inner_coroutine_that_fails(self, client, name):
+        @client.lock(name + "/inner")
+        async def inner():
+            raise asyncio.CancelledError
+
+        @client.lock(name)
+        async def outer():
+            for _ in range(2):  # the second call needs the lock to be free
+                with pytest.raises(asyncio.CancelledError):
+                    await inner()
+                assert fencelock.current_async_lock().name == name
+
+        asyncio.run(outer())
+
     def test_work_that_would_run_after_the_release(self, client, name):
         def generator():
             yield

@@ -387,6 +387,17 @@ class TestEnd:
             with stack.transaction(account.holder(1)):
                 stack.execute(f"INSERT INTO {table} DEFAULT VALUES")
 
+    @with_stacks("postgresql")
+    def test_lock_goes_on_after_a_call_has_raised(self, client, account, stack):
+        # The lock's block would fail if it counted either call as still running.
+        with client.lock(account.name) as lock:
+            with pytest.raises(UncertainError), stack.transaction(lock):
+                stack.execute("ROLLBACK")
+
+            account.write(account.holder(lock.token + 1), 500)
+            with pytest.raises(StaleError), stack.transaction(lock):
+                pass
+
     def test_lock_that_is_known_to_be_lost(
         self, client, account, open_stack, skip_time
     ):
