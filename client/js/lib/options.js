@@ -68,10 +68,18 @@ export function parseSettings(options = {}) {
   return {
     transport: { endpoints: [...endpoints], authorization, jwt, tls, tlsFiles },
     defaults,
-    warn: logger
-      ? (message) => logger.warn(`fencelock: ${message}`)
-      : (message) => process.emitWarning(message, "FencelockWarning"),
+    warn: (message) => warn(logger, message),
   }
+}
+
+// A logger's exception would replace a lock's own error or, in a timer, end the process.
+function warn(logger, message) {
+  try {
+    if (logger) return logger.warn(`fencelock: ${message}`)
+  } catch (error) {
+    message += ` (the logger has failed: ${error})`
+  }
+  process.emitWarning(message, "FencelockWarning")
 }
 
 function defaultEndpoints() {

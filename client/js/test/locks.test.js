@@ -135,6 +135,37 @@ describe("locks", { concurrency: 4 }, () => {
     await other.release()
   })
 
+  it("are released if their function throws, and leave an outer lock held", async (t) => {
+    const client = newClient(t)
+    const name = unique()
+    const failure = new RangeError("declined")
+    const throwing = () => {
+      throw failure
+    }
+
+    await client.lock(unique(), async (outer) => {
+      for (const work of [throwing, async () => throwing()]) {
+        await assert.rejects(client.lock(name, work), failure)
+        await awaitFree(name)
+        await outer.put("a", "1")
+      }
+    })
+  })
+
+  it("are given up when they are overdue, even if the logger throws", async (t) => {
+    const warnings = []
+    t.mock.method(process, "emitWarning", (message) => warnings.push(message))
+    const warn = () => assert.fail("the log is closed")
+    const client = newClient(t, { logger: { warn } })
+    const name = unique()
+
+    const hanging = client.lock(name, ({ signal }) => awaitAbort(signal), { maxDuration: "1s" })
+
+    await assert.rejects(hanging, { name: "OverdueError" })
+    await awaitFree(name)
+    assert.match(warnings.join(), /gave it up.*the log is closed/)
+  })
+
   it("refuse a caller that would wait for itself", async (t) => {
     const name = unique()
     const client = newClient(t)
