@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -117,7 +118,7 @@ func explainEndpoint(err error) error {
 	switch {
 	case errors.Is(err, rpctypes.ErrNoLeader):
 		return errors.New("it is running, but has no majority; start the other members, or check the network between them")
-	case strings.Contains(err.Error(), "connection refused"):
+	case isConnectionRefused(err):
 		return fmt.Errorf("%w: no member is listening there; start it, or check --endpoints", syscall.ECONNREFUSED)
 	case errors.Is(err, context.DeadlineExceeded):
 		return errSilent
@@ -129,6 +130,15 @@ func explainEndpoint(err error) error {
 		}
 	}
 	return err
+}
+
+// isConnectionRefused looks for the system's own words for a refused connection, because gRPC keeps only the text of that error.
+func isConnectionRefused(err error) bool {
+	refused := syscall.ECONNREFUSED
+	if runtime.GOOS == "windows" {
+		refused = 10061 // WSAECONNREFUSED, which package syscall does not define
+	}
+	return strings.Contains(err.Error(), refused.Error())
 }
 
 func isAny(err error, targets ...error) bool {
