@@ -11,7 +11,7 @@ import (
 
 // Supported returns an error, because commands cannot be run under a lock on this system.
 func Supported() error {
-	return fmt.Errorf("run a command under a lock on %s: %w; use the Go client, or fencelock on Linux or macOS",
+	return fmt.Errorf(`run a command under a lock on %s: %w; use Linux or macOS, a client library, or "fencelock acquire"`,
 		runtime.GOOS, errors.ErrUnsupported)
 }
 
