@@ -1,7 +1,7 @@
 // Dist builds everything that a release ships in the directory dist, and publishes nothing. docs/design/releasing.md lists the files.
 // A clean checkout of the same commit produces the same bytes if it is built with the same versions of Go, npm and the JDK.
 //
-// It runs at the top of the tree. The arguments are the systems to build binaries for, and default to all six:
+// It runs at the top of the tree. The arguments are the systems to build binaries for, and default to all five:
 //
 //	go run ./deploy/dist [linux/amd64 ...]
 package main
@@ -29,7 +29,7 @@ func main() {
 	log.SetFlags(0)
 	systems := os.Args[1:]
 	if len(systems) == 0 {
-		systems = []string{"linux/amd64", "linux/arm64", "darwin/amd64", "darwin/arm64", "windows/amd64", "windows/arm64"}
+		systems = []string{"linux/amd64", "linux/arm64", "darwin/amd64", "darwin/arm64", "windows/amd64"}
 	}
 	if err := buildAll(systems); err != nil {
 		log.Fatal("dist: ", err)
