@@ -88,6 +88,16 @@ func TestAuthApply(t *testing.T) {
 		root.Run("auth", "apply", usersFile(t, text)).Want(t, app.ExitUsage, want)
 	}
 	wantUsers(remaining...)
+
+	// What was taken away can be given back, but a user who returns has none of its former rights.
+	third := usersFile(t, "users: [{name: alice, admin: true}, {name: clerk, prefixes: [b/]}, {name: k8s/gone/api, prefixes: [h/]}]")
+	root.Run("auth", "apply", third).Want(t, app.ExitOK)
+	wantUsers("alice everything all", "clerk readwrite locks under b/", "k8s/gone/api readwrite locks under h/",
+		"manual readwrite locks under m/", "root everything all")
+
+	// Although clerk was added by hand, the files have managed it since.
+	root.Run("auth", "apply", usersFile(t, "users: [{name: alice}]")).Want(t, app.ExitOK)
+	wantUsers("alice nothing -", "manual readwrite locks under m/", "root everything all")
 }
 
 func TestAuthApplyTakesNamesAsWritten(t *testing.T) {
