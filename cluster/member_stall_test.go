@@ -55,6 +55,41 @@ func TestStalledLeaderStepsAside(t *testing.T) {
 	wantMonitor(t, leader, "/livez", http.StatusOK, "alive")
 }
 
+// A member that has recovered steps aside again at its next stall, and comes back when a second member stalls too.
+func TestOneStallAfterAnother(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3)
+	i := c.Leader(t.Context())
+	writer, first, second := c.MemberClient(t, i), c.Members[(i+1)%3], c.Members[(i+2)%3]
+	awaitAside := func(what string, want bool) {
+		t.Helper()
+		require.Eventually(t, time.Minute, 100*time.Millisecond, what, func() bool {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			_, _ = writer.Put(ctx, "k", "v") // a stall shows only while there is something to apply
+			return (first.StallErr() != nil) == want
+		})
+	}
+
+	unblock := first.BlockApply(t)
+	defer unblock()
+	awaitAside("the member steps aside", true)
+	unblock()
+	awaitAside("the member is back", false)
+
+	unblock = first.BlockApply(t)
+	defer unblock()
+	awaitAside("the member steps aside again", true)
+	unblockSecond := second.BlockApply(t)
+	defer unblockSecond()
+	awaitAside("the member serves, because a majority is stalled", false)
+
+	unblock()
+	unblockSecond()
+	c.WaitHealthy()
+	put(t, newEtcd(t, first), "k", "v")
+}
+
 // If no member applies writes, they all go on renewing leases. A member steps aside only once the others are healthier.
 func TestMembersDoNotAllStepAside(t *testing.T) {
 	t.Parallel()

@@ -1,6 +1,7 @@
 package leases_test
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -122,6 +123,42 @@ func TestCheckpointOfAFormerLeader(t *testing.T) {
 	awaitLog(t, etcd)
 	if got := leases.Of(former).Checkpoints()[id]; got == 1 {
 		t.Error("the checkpoint of an earlier term was applied")
+	}
+}
+
+// A member leads for a second time. The checkpoint that it remembers from its first term has been lowered in between.
+func TestRenewalAtALeaderThatReturns(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3)
+	clients := []*clientv3.Client{c.MemberClient(t, 0), c.MemberClient(t, 1), c.MemberClient(t, 2)}
+	elect := func(i int) {
+		t.Helper()
+		require.Eventually(t, time.Minute, 20*time.Millisecond, "the leadership has moved", func() bool {
+			leader := c.Leader(t.Context())
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			defer cancel()
+			_, err := clients[leader].MoveLeader(ctx, c.Members[i].ID())
+			return err == nil
+		})
+		c.WaitHealthy()
+	}
+
+	first := c.Leader(t.Context())
+	second := (first + 1) % 3
+	id := leasedClaim(t, clients[first], keys.KindHold, 200)
+	awaitCheckpoint(t, c.Members[first], id, 200)
+
+	elect(second)
+	leases.Of(c.Members[second]).ProposeCheckpoint(t.Context(), c.Members[second].Term(), id, 150)
+	awaitLog(t, clients[second])
+	elect(first)
+
+	began := time.Now()
+	_, err := clients[first].KeepAliveOnce(t.Context(), clientv3.LeaseID(id))
+	require.NoError(t, err)
+	awaitLog(t, clients[first])
+	if got := leases.Of(c.Members[first]).Checkpoints()[id]; got < 200-int64(time.Since(began)/time.Second) {
+		t.Errorf("after a renewal: got a checkpoint of %d s, want 200", got)
 	}
 }
 

@@ -46,6 +46,7 @@ func (c *Checkpointer) ProposeCheckpoint(ctx context.Context, term uint64, id, s
 	l := c.lessor.Lookup(lease.LeaseID(id))
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.leads() // the member may not have noticed its election yet
 	c.term = term
 	c.propose(ctx, []update{{l, cmp.Or(c.countdowns[l], &countdown{}), seconds}})
 }
