@@ -115,8 +115,18 @@ func TestOnceAfterAFailure(t *testing.T) {
 	atMostOnce.Tick = reportAt(2).Tick
 	fail(atMostOnce)
 	wantSkipped(t, c, reportAt(2), recipe.Failed)
+	fail(reportAt(3)) // this tick may be retried, unlike the one before it
 	require.Must(recipe.Once(bounded(t), c, reportAt(3), succeed))(t)
-	wantSkipped(t, c, reportAt(3), recipe.Succeeded)
+	if run := wantSkipped(t, c, reportAt(3), recipe.Succeeded); run.Error != "" {
+		t.Errorf("a success after a failure: got the error %q, want none", run.Error)
+	}
+
+	// An attempt that never ran leaves the tick to the next attempt, but not to a third.
+	atMostOnce.Tick = reportAt(4).Tick
+	_, err := recipe.Once(bounded(t), c, atMostOnce, func(context.Context, *client.Lock, time.Time) error { return job.ErrNeverRan })
+	wantError(t, "an attempt that never ran", err, job.ErrNeverRan)
+	fail(reportAt(4))
+	wantSkipped(t, c, atMostOnce, recipe.Failed)
 }
 
 // A runner loses its lock. Its successor runs the tick again, unless AtMostOnce is set. The first runner cannot record a result.
@@ -290,6 +300,7 @@ func TestOnceRecordsWhenTheJobIsOverdue(t *testing.T) {
 	noPaper := errors.New("no paper")
 	first := func(month time.Month) time.Time { return time.Date(2020, month, 1, 0, 0, 0, 0, time.UTC) }
 	var slack time.Duration // twice as long as the last success took
+	var firstStarted, lastSuccess time.Time
 
 	for _, step := range []struct {
 		what, cron string
@@ -311,6 +322,15 @@ func TestOnceRecordsWhenTheJobIsOverdue(t *testing.T) {
 		run := require.Must(keys.ParseRun(require.Must(c.Peek(bounded(t), j.Name, keys.RunKey))(t).Value))(t)
 		if step.result == nil {
 			slack = 2 * run.Ended.Sub(run.Started)
+			lastSuccess = run.Ended
+		}
+		if firstStarted.IsZero() {
+			firstStarted = run.Started
+		}
+
+		if !run.FirstStarted.Equal(firstStarted) || !run.LastSuccess.Equal(lastSuccess) {
+			t.Errorf("%s: got the first start %v and the last success %v, want %v and %v",
+				step.what, run.FirstStarted, run.LastSuccess, firstStarted, lastSuccess)
 		}
 		if late := run.OverdueAt.Sub(step.due) - 2*time.Hour; late < 0 || late > slack || step.result == nil && late != slack {
 			t.Errorf("%s: got overdue at %v, want 2h and up to %v after %v", step.what, run.OverdueAt, slack, step.due)

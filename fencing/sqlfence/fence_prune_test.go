@@ -39,6 +39,16 @@ func TestPrune(t *testing.T) {
 		if err := f.Prune(t.Context(), db, "", 0); !errors.Is(err, fencing.ErrMalformed) {
 			t.Errorf("token 0: got %v, want ErrMalformed", err)
 		}
+
+		// A later call raises the floor. Neither a lower floor for a longer prefix nor another installation lowers it.
+		require.NoError(t, f.Do(asHolder(t, 700), db, guard, execAll()))
+		require.NoError(t, f.Prune(t.Context(), db, "", 701))
+		require.NoError(t, f.Prune(t.Context(), db, "accounts/", 2))
+		require.NoError(t, f.Install(t.Context(), db))
+		err := f.Do(asHolder(t, 600), db, guard, insert(db, "late"))
+		if stale, ok := errors.AsType[*fencing.StaleError](err); !ok || stale.Highest != 701 {
+			t.Errorf("token 600 after its successor's row was pruned: got %v, want it below the floor of 701", err)
+		}
 	})
 }
 

@@ -90,6 +90,11 @@ func TestBypassIsForRolesThatWereGivenIt(t *testing.T) {
 			wantError(t, app.unfenced(bypass), "permission denied")
 			wantError(t, migrator.unfenced(bypass), "permission denied")
 			migrator.wantAdmitted(migrator.do(33, debit))
+
+			// A role that is a holder already can be given the bypass later, and keeps it when it is named without it.
+			require.NoError(t, f.Install(t.Context(), owner, sqlfence.Grant{Role: "holder", Bypass: true}))
+			require.NoError(t, f.Install(t.Context(), owner, sqlfence.Grant{Role: "holder"}))
+			app.wantAdmitted(app.unfenced(bypass, debit))
 		})
 	}
 }

@@ -26,6 +26,17 @@ func TestProtectSeesASavepointOfTheAdvance(t *testing.T) {
 	b.wantAdmitted(b.unfenced("SAVEPOINT a", advance, debit, "ROLLBACK TO SAVEPOINT a", advance, debit))
 }
 
+// A bulk load leaves the triggers switched off. The program's next start protects the table again.
+func TestProtectEnablesDisabledTriggers(t *testing.T) {
+	b := newBank(t, sqlfence.PostgreSQL)
+	for _, change := range []string{"DISABLE TRIGGER USER", "ENABLE REPLICA TRIGGER fencelock_update"} {
+		b.exec(t, "ALTER TABLE accounts "+change)
+		b.wantAdmitted(b.unfenced("UPDATE accounts SET balance = 100"))
+		b.protect(accounts())
+		b.wantRefused("protected again after "+change, b.unfenced(debit))
+	}
+}
+
 // A user who is unaware of fences runs the real psql.
 func TestProtectRefusesPsql(t *testing.T) {
 	psql := servers.Psql(t)
