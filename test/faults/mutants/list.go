@@ -105,6 +105,10 @@ var list = []entry{
 		"WHERE fence.token <= excluded.token", "WHERE fence.token <> 0"},
 	{"sql: lower token admitted by MySQL", "./fencing/sqlfence TestConformance", nil, "fencing/sqlfence/schema/mysql.sql",
 		"IF highest > lock_token THEN", "IF FALSE THEN"},
+	{"sql: only the first prune sets SQLite's floor", "./fencing/sqlfence TestPrune", nil, "fencing/sqlfence/schema/sqlite.sql",
+		"(prefix) DO UPDATE SET token = max(token, excluded.token)", "(prefix) DO NOTHING"},
+	{"sql: disabled triggers count as protection", "./fencing/sqlfence TestProtectEnablesDisabledTriggers", nil,
+		"fencing/sqlfence/schema/postgresql.sql", "AND tgenabled IN ('O', 'A') AND tgargs", "AND tgargs"},
 	{"sql: floor read from an old snapshot", "./fencing/sqlfence TestPruneAfterTheSnapshot", nil, "fencing/sqlfence/schema/postgresql.sql",
 		"IN ('repeatable read', 'serializable') THEN\n            -- This locks", "IN ('serializable') THEN\n            -- This locks"},
 	{"sql: fence raised after the write", "./fencing/sqlfence TestConformance", nil, "fencing/sqlfence/do.go",
@@ -369,6 +373,9 @@ var list = []entry{
 	{"renewal leaves a lower checkpoint in place", "./cluster/internal/leases TestRenewalOutlastsCheckpoints", nil,
 		"cluster/internal/leases/checkpoint.go",
 		"d.last == nil || d.stored != l.TTL() || !d.settled()", "d.last == nil"},
+	{"a leader that returns trusts its old checkpoints", "./cluster/internal/leases TestRenewalAtALeaderThatReturns", nil,
+		"cluster/internal/leases/checkpoint.go",
+		"		c.scanned = 0\n", "		c.scanned = 0\n	}\n	if c.countdowns == nil {\n"},
 	{"a former leader's checkpoint is forwarded", "./cluster/internal/leases TestCheckpointOfAFormerLeader", nil,
 		"cluster/internal/leases/leases.go",
 		"Term: &term}", "Term: new(0 * term)}"},
@@ -476,6 +483,8 @@ var list = []entry{
 	// Promise: a scheduled job runs "on only one replica, with another taking over if that run fails".
 	{"a tick that has succeeded runs again", "./client/recipe TestOnceRunsEachTickInOneProcess", nil, "internal/engine/job/job.go",
 		"last.Outcome == keys.Succeeded || last.AtMostOnce", "last.AtMostOnce"},
+	{"a tick inherits at-most-once from the one before", "./client/recipe TestOnceAfterAFailure", nil, "internal/engine/job/job.go",
+		"AtMostOnce: job.AtMostOnce,", "AtMostOnce: job.AtMostOnce || previous.AtMostOnce,"},
 	{"a run is recorded as a success after its lock was lost", "./client/recipe TestOnceAfterALoss", nil, "client/recipe/once.go",
 		"		switch started := ",
 		"		if stored := run.Run; stored.Outcome == keys.Interrupted {\n" +
@@ -526,4 +535,7 @@ var list = []entry{
 		"s.URL == name", "strings.HasPrefix(name, s.URL)"},
 	{"a JWT for another audience logs in", "./cluster/internal/issuers TestVerdicts", nil, "cluster/internal/issuers/verify.go",
 		"case !slices.Contains(claims.Audience, audience):", "case false:"},
+	{"a restart brings back an issuer's withdrawn key", "./cluster/internal/issuers TestRestartInAnOutageFindsTheLatestKeys", nil,
+		"cluster/internal/issuers/source.go",
+		" || !slices.Equal(saved.Keys, got.Keys):", ":"},
 }
