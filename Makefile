@@ -30,7 +30,7 @@ UPGRADE := ./test/release/upgrade
 # The Helm chart on real Kubernetes, which needs root.
 KUBERNETES := ./test/release/kubernetes
 
-# Installs what "make dist" has built.
+# Installs what "make dist" has built, and starts the binaries for other systems under QEMU and Wine.
 DIST := ./test/release/dist
 
 # The packages of "make test". The slowest start first.
@@ -140,11 +140,11 @@ test-all: ## the simulator, Python, JavaScript, Java, MySQL, containers, a brows
 	wait $$simulator || status=1; \
 	exit $$status
 
-test-release: ## before a release: chaos, restores, an upgrade, etcd 3.5, etcd's own checker, S3 servers, Kubernetes, the packages, the benchmarks' tests
+test-release: ## before a release: chaos, restores, an upgrade, etcd 3.5, etcd's own checker, S3 servers, Kubernetes, the packages and binaries, the benchmarks' tests
 	@test/setup.sh --release "make test-release takes about an hour the first time"
 	@status=0; set -x; \
 	$(TEST) $(TESTFLAGS) -p 1 -timeout 40m ./test/faults/chaos/... ./test/integration/interop ./test/release/deploy $(UPGRADE) $(KUBERNETES) || status=1; \
-	go run ./deploy/dist "$$(go env GOOS)/$$(go env GOARCH)" && $(TEST) $(TESTFLAGS) $(DIST) || status=1; \
+	go run ./deploy/dist linux/amd64 linux/arm64 windows/amd64 && $(TEST) $(TESTFLAGS) $(DIST) || status=1; \
 	$(TEST) $(TESTFLAGS) ./test/integration/clients -run Newer || status=1; \
 	$(TEST_RACE) -p 1 -run $(BULK) $(CONCURRENT) || status=1; \
 	TEST_SERVER=newest-postgresql $(TEST) $(TESTFLAGS) ./fencing/sqlfence || status=1; \

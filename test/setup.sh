@@ -49,6 +49,8 @@ if [[ $level == --release ]]; then
 		"containerd:containerd:Kubernetes"
 		"/usr/lib/cni/ptp:containernetworking-plugins:Kubernetes"
 		"openssl:openssl:Kubernetes"
+		"/usr/lib/wine/wine64:wine64 wine:the binary for Windows"
+		"x86_64-w64-mingw32-ld:binutils-mingw-w64-x86-64:the binary for Windows"
 	)
 	programs+=(
 		"python-3.13.16:python=3.13.16 pip:the Python client on a newer Python"
@@ -57,6 +59,7 @@ if [[ $level == --release ]]; then
 		"postgresql-18.6:postgresql=18.6:fences in the newest PostgreSQL"
 		"kubernetes-1.34.3:kubernetes-server=1.34.3 kubernetes-node=1.34.3 kubernetes-client=1.34.3:Kubernetes"
 		"coredns-1.8.4:coredns=1.8.4:Kubernetes"
+		"qemu-10.2.2:qemu-execve-aarch64=10.2.2:the binary for arm64"
 	)
 fi
 

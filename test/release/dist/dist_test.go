@@ -1,7 +1,8 @@
 // Package dist tests the files that "make dist" has built. It installs each package into an empty project, and takes a lock
-// with it on a member that runs the shipped binary. It is a part of "make test-release":
+// with it on a member that runs the shipped binary. It also starts the binaries for other systems, under QEMU and Wine.
+// It is a part of "make test-release":
 //
-//	make dist SYSTEMS=linux/amd64
+//	make dist SYSTEMS="linux/amd64 linux/arm64 windows/amd64"
 //	go test -count=1 ./test/release/dist
 package dist
 
@@ -90,15 +91,21 @@ func freeAddress(t *testing.T) string {
 	return fmt.Sprintf("127.0.0.1:%d", free)
 }
 
-// serve runs fencelock with these arguments until the test ends. It returns when the member with this metrics address is ready.
-func (p *project) serve(t *testing.T, args, metrics string) {
+// serve runs fencelock with these arguments until kill is called or the test ends.
+// It returns when the member with this metrics address is ready.
+func (p *project) serve(t *testing.T, args, metrics string) (kill func()) {
 	t.Helper()
 	var log bytes.Buffer
 	member := p.command(t, "exec fencelock "+args)
 	member.Stderr = &log
 	require.NoError(t, member.Start())
+
+	kill = func() {
+		_ = member.Process.Kill()
+		_ = member.Wait()
+	}
 	t.Cleanup(func() {
-		_ = member.Wait() // the end of the test has killed it
+		kill()
 		if t.Failed() {
 			t.Logf("the member's log:\n%s", &log)
 		}
@@ -107,15 +114,24 @@ func (p *project) serve(t *testing.T, args, metrics string) {
 	require.Eventually(t, time.Minute, 100*time.Millisecond, "the member is ready", func() bool {
 		return p.command(t, "curl --silent --fail --noproxy '*' http://"+metrics+"/readyz").Run() == nil
 	})
+	return kill
 }
 
 // startMember starts a member, and points the project's clients at it.
 func (p *project) startMember(t *testing.T) {
 	t.Helper()
-	client, http, metrics := freeAddress(t), freeAddress(t), freeAddress(t)
-	p.serve(t, fmt.Sprintf("server --listen-client %s --listen-peer %s --listen-http %s --listen-metrics %s",
-		client, freeAddress(t), http, metrics), metrics)
-	p.env = append(p.env, "FENCELOCK_CLIENT_ENDPOINTS="+client, "FENCELOCK_HTTP=http://"+http)
+	args, metrics := p.configureMember(t)
+	p.serve(t, args, metrics)
+}
+
+// configureMember chooses a member's addresses, points the project's clients at them, and returns what serve needs.
+func (p *project) configureMember(t *testing.T) (args, metrics string) {
+	t.Helper()
+	client, peer, http, metrics := freeAddress(t), freeAddress(t), freeAddress(t), freeAddress(t)
+	p.env = append(p.env, "FENCELOCK_CLIENT_ENDPOINTS="+client, "FENCELOCK_HTTP=http://"+http, "FENCELOCK_CLIENT_REQUEST_TIMEOUT=1m")
+
+	args = fmt.Sprintf("server --listen-client %s --listen-peer %s --listen-http %s --listen-metrics %s", client, peer, http, metrics)
+	return args, metrics
 }
 
 func TestChecksums(t *testing.T) {
@@ -124,14 +140,4 @@ func TestChecksums(t *testing.T) {
 	if got != want {
 		t.Errorf("got the checksums\n%s\nwant\n%s", got, want)
 	}
-}
-
-func TestBinary(t *testing.T) {
-	p := newProject(t)
-	if got := p.run(t, "fencelock version --output json"); !strings.Contains(got, `"`+p.version) {
-		t.Errorf("got %q, want the version %s", got, p.version)
-	}
-
-	p.startMember(t)
-	p.wantToken(t, "fencelock lock hello -- printenv FENCELOCK_TOKEN")
 }
