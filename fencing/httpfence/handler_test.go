@@ -93,7 +93,10 @@ func TestWriteError(t *testing.T) {
 		fencing.ErrInvalidName: 400,
 		fencing.ErrUnavailable: 503,
 		fencing.ErrUncertain:   502,
-		errors.Join(fencing.ErrUncertain, fencing.ErrStale): 502,
+
+		errors.Join(fencing.ErrUncertain, fencing.ErrStale):       502,
+		errors.Join(fencing.ErrNotHeld, fencing.ErrUncertain):     502,
+		errors.Join(fencing.ErrUnavailable, fencing.ErrUncertain): 502,
 	} {
 		w := httptest.NewRecorder()
 		httpfence.WriteError(w, fmt.Errorf("reason: %w", err))

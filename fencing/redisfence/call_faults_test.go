@@ -368,3 +368,34 @@ func TestWriteThatNeverComesFirstGivesUp(t *testing.T) {
 		}
 	})
 }
+
+// The answer to a write is lost, and the barrier that follows it fails too. That failure says nothing about the write.
+func TestLostAnswerThenFailedBarrier(t *testing.T) {
+	broken := errors.New("broken connection")
+	for name, barrier := range map[string]struct {
+		answer any
+		err    error
+	}{
+		"no answer":    {nil, broken},
+		"newer holder": {[]any{"stale", "34"}, nil},
+		"no memory":    {[]any{"error", "OOM command not allowed"}, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			_, r, f := newRepeater(t)
+			h := holder(t, f, 33)
+			mustSet(t, h, "k", "old")
+
+			eval := r.eval
+			r.eval = func(ctx context.Context, script string, keys, args []string) (any, error) {
+				r.eval = func(context.Context, string, []string, []string) (any, error) { return barrier.answer, barrier.err }
+				_, _ = eval(ctx, script, keys, args)
+				return nil, broken
+			}
+
+			err := h.Set(t.Context(), "k", []byte("new"), 0)
+			if !errors.Is(err, fencing.ErrUncertain) || errors.Is(err, fencing.ErrUnavailable) || errors.Is(err, fencing.ErrStale) {
+				t.Errorf("got %v, want ErrUncertain and no refusal", err)
+			}
+		})
+	}
+}

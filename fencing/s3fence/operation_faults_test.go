@@ -173,3 +173,26 @@ func TestUnreachableStore(t *testing.T) {
 type unreachable struct{ s3fence.Store }
 
 func (unreachable) Get(context.Context, string) ([]byte, string, error) { return nil, "", errCut }
+
+// The answer to a put is lost, and the store stays away, so no read can show that the put was applied.
+func TestLostAnswerThenOutage(t *testing.T) {
+	for name, timeout := range map[string]time.Duration{"the retries run out": time.Hour, "the context ends": time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			w := &wire{}
+			o := newObject(t, w)
+			write(t, o, 1, "a")
+
+			w.onPut = func(put func() error) error {
+				_ = put()
+				w.away = func() bool { return true }
+				return errCut
+			}
+
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			if err := o.Write(ctx, holder(1), []byte("b")); !errors.Is(err, fencing.ErrUncertain) || errors.Is(err, fencing.ErrUnavailable) {
+				t.Errorf("%s: got %v, want ErrUncertain and not ErrUnavailable", name, err)
+			}
+		})
+	}
+}

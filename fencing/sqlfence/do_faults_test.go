@@ -380,3 +380,44 @@ func TestWaitingHarmsNobody(t *testing.T) {
 		})
 	}
 }
+
+// A commit is applied, but its answer is lost. Nothing that happens before Do returns makes that a refusal.
+func TestLostCommitThenAnotherFault(t *testing.T) {
+	eachProxiedServer(t, func(t *testing.T, db, far *database, proxy *netfault.Proxy) {
+		f := db.fence(t, sqlfence.Config{})
+		for i, c := range []struct {
+			name string
+			then func(cancel context.CancelCauseFunc)
+		}{
+			{"the lock is lost", func(cancel context.CancelCauseFunc) { cancel(fencing.ErrNotHeld) }},
+			{"a newer holder passes", func(context.CancelCauseFunc) { require.NoError(t, f.Do(asHolder(t, 35), db, guard, execAll())) }},
+			{"the fence is lost", func(context.CancelCauseFunc) { db.exec(t, "DELETE FROM "+db.table("fence")) }},
+		} {
+			ctx, cancel := context.WithCancelCause(asHolder(t, fencing.Token(33+i)))
+			defer cancel(nil)
+			db.exec(t, "DELETE FROM records")
+
+			result := make(chan error, 1)
+			var before atomic.Int64
+			go func() {
+				result <- f.Do(ctx, far, guard, func(tx *sql.Tx) error {
+					activeTap.Store(&tap{"COMMIT", func() {
+						before.Store(proxy.BytesDown())
+						proxy.DropReplies()
+					}})
+					return insert(db, "a")(tx)
+				})
+			}()
+
+			require.Eventually(t, require.Timeout, 5*time.Millisecond, "the commit is applied", func() bool { return db.count(t) == "1" })
+			require.NoError(t, proxy.AwaitDown(t.Context(), before.Load()+1))
+			c.then(cancel)
+			proxy.Reset()
+			proxy.Pass()
+
+			if err := <-result; !errors.Is(err, fencing.ErrUncertain) || errors.Is(err, fencing.ErrStale) {
+				t.Errorf("%s: got %v, want ErrUncertain and not ErrStale", c.name, err)
+			}
+		}
+	})
+}

@@ -271,3 +271,36 @@ func TestSingleConnectionIsNoDB(t *testing.T) {
 		t.Error("a *sql.Conn is accepted as a DB")
 	}
 }
+
+// fn commits, though it must not, and then a second fault would by itself mean that nothing was written.
+func TestFnCommitsThenAnotherFault(t *testing.T) {
+	eachServer(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{})
+		faults := map[string]func(context.CancelFunc){
+			"the fence is lost": func(context.CancelFunc) { db.exec(t, "DELETE FROM "+db.table("fence")) },
+		}
+		if db.dialect == sqlfence.MySQL { // in PostgreSQL, Do cannot detect the commit once its context has ended
+			faults["the context ends"] = func(cancel context.CancelFunc) { cancel() }
+		}
+
+		token := fencing.Token(33)
+		for name, then := range faults {
+			for _, result := range []error{nil, errors.New("failure")} {
+				token++
+				ctx, cancel := context.WithCancel(asHolder(t, token))
+				require.NoError(t, f.Do(ctx, db, guard, execAll()))
+
+				err := f.Do(ctx, db, guard, func(tx *sql.Tx) error {
+					require.NoError(t, tx.Commit())
+					then(cancel)
+					return result
+				})
+				cancel()
+
+				if !errors.Is(err, fencing.ErrUncertain) {
+					t.Errorf("%s, and fn returns %v: got %v, want ErrUncertain", name, result, err)
+				}
+			}
+		}
+	})
+}

@@ -32,6 +32,10 @@ func TestExitCodes(t *testing.T) {
 		{fmt.Errorf("x: %w", fencing.ErrUncertain), 5},
 		{fmt.Errorf("x: %w: %w", fencing.ErrUncertain, context.Canceled), 5},
 		{errors.Join(fencing.ErrNotHeld, fencing.ErrUncertain), 5},
+		{errors.Join(fencing.ErrStale, fencing.ErrUncertain), 5},
+		{errors.Join(fencing.ErrUnavailable, fencing.ErrUncertain), 5},
+		{errors.Join(fencing.ErrMalformed, fencing.ErrUncertain), 5},
+		{errors.Join(app.ErrNotFound, fencing.ErrUncertain), 5},
 		{fmt.Errorf("x: %w", &app.ExitError{Code: 42}), 42},
 	} {
 		if got := app.ExitCode(root, test.err); got != test.want {

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"errors"
 	"net/http/httptest"
 	"strings"
 	"testing"
@@ -19,6 +20,16 @@ func TestLoginAdvice(t *testing.T) {
 		writeError(page, err)
 		if got := strings.Contains(page.Body.String(), "only have certificates"); got != want {
 			t.Errorf("%v: advice about certificates: got %v, want %v", err, got, want)
+		}
+	}
+}
+
+func TestUnknownOutcomeIsNoRefusal(t *testing.T) {
+	for _, refusal := range []error{rpctypes.ErrPermissionDenied, rpctypes.ErrInvalidAuthToken, rpctypes.ErrNoSpace} {
+		page := httptest.NewRecorder()
+		writeError(page, errors.Join(refusal, client.ErrUncertain))
+		if want := "may or may not have taken effect"; !strings.Contains(page.Body.String(), want) {
+			t.Errorf("an unknown outcome with %q: got a page without %q", refusal, want)
 		}
 	}
 }

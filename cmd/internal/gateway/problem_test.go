@@ -13,7 +13,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -22,13 +24,23 @@ import (
 func TestUnknownOutcomeIsNoRefusal(t *testing.T) {
 	api := &API{logins: newLogins(nil)}
 	ctx := context.WithValue(t.Context(), callerKey{}, caller{password: true})
-	for refusal, want := range map[error]int{
-		rpctypes.ErrPermissionDenied: http.StatusInternalServerError,
-		rpctypes.ErrInvalidAuthToken: http.StatusInternalServerError,
-		rpctypes.ErrNoSpace:          http.StatusInsufficientStorage, // its text says that the write may have been applied
+	for _, refusal := range []error{
+		rpctypes.ErrPermissionDenied, rpctypes.ErrInvalidAuthToken, rpctypes.ErrUserEmpty, rpctypes.ErrAuthFailed,
+		rpctypes.ErrNoSpace, rpctypes.ErrRequestTooLarge, rpctypes.ErrTooManyRequests,
+		fencing.ErrStale, fencing.ErrNotHeld, fencing.ErrUnavailable, &fencing.BrokenError{}, kv.ErrConflict,
+		client.ErrLost, client.ErrClosed, client.ErrTwoClusters, &client.LockedError{}, context.Canceled, context.DeadlineExceeded,
 	} {
-		if got := api.problemFor(ctx, errors.Join(fencing.ErrUncertain, refusal)); got.Status != want {
-			t.Errorf("an unknown outcome with %q: status %d, want %d", refusal, got.Status, want)
+		status, kind := http.StatusInternalServerError, "#outcome-unknown"
+		if errors.Is(refusal, rpctypes.ErrNoSpace) {
+			status, kind = http.StatusInsufficientStorage, "#full"
+		}
+
+		got := api.problemFor(ctx, errors.Join(refusal, fencing.ErrUncertain))
+		if got.Status != status || !strings.HasSuffix(got.Type, kind) {
+			t.Errorf("an unknown outcome with %q: got %d %s, want %d %s", refusal, got.Status, got.Type, status, kind)
+		}
+		if !strings.Contains(got.Detail, "may have been applied") || got.Break != nil {
+			t.Errorf("an unknown outcome with %q: got %q and the break %v, want only that it may be applied", refusal, got.Detail, got.Break)
 		}
 	}
 }
