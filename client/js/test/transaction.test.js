@@ -21,6 +21,12 @@ const declined = new RangeError("declined")
 const decline = () => Promise.reject(declined)
 const isDeclined = (error) => error === declined
 
+// Breaks a lock, and lets its holder notice.
+async function lose(lock) {
+  await breakLock(lock.name)
+  await assert.rejects(lock.get("any"), StaleError)
+}
+
 // Starts a transaction that writes, and then waits until it is resumed.
 async function startStalled(holder, pool, account) {
   const stalled = deferred()
@@ -91,6 +97,24 @@ const everywhere = {
     assert.equal(await account.balance(), 90)
   },
 
+  async "reports a commit also if the fence is then lost"({ pool, account, db }) {
+    await account.holder(1).transaction(pool, () => {})
+    const committing = account.holder(1).transaction(pool, async (tx) => {
+      await tx.query("COMMIT")
+      await db.query(`DELETE FROM ${db.fenceTable} WHERE guard = '${account.name}'`)
+    })
+    await assert.rejects(committing, UncertainError)
+  },
+
+  async "reports a commit also if the lock is then lost"({ t, pool, account }) {
+    const lock = await newClient(t).acquire(account.name)
+    const committing = lock.transaction(pool, async (tx) => {
+      await tx.query("COMMIT")
+      await lose(lock)
+    })
+    await assert.rejects(committing, UncertainError)
+  },
+
   async "refuses the other branch of a Promise.all that has failed"({ pool, account }) {
     const failed = deferred()
     let late
@@ -119,6 +143,21 @@ const inPostgreSQL = {
       await tx.query("SELECT 1 / 0").catch(() => {})
     })
     await assert.rejects(swallowing, { code: "25P02" })
+  },
+
+  async "is uncertain if its lock is lost and its commit fails"({ t, pool, account, db }) {
+    const blocker = await pool.connect()
+    await blocker.query(`BEGIN; ${account.note}`)
+
+    const lock = await newClient(t).acquire(account.name)
+    const committing = lock.transaction(pool, (tx) => tx.query(account.note))
+    const failed = assert.rejects(committing, UncertainError)
+    await db.blocked()
+
+    await lose(lock)
+    await db.query(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+      WHERE datname = current_database() AND wait_event_type = 'Lock'`)
+    await failed.finally(() => blocker.release(true))
   },
 
   async "is uncertain if its commit gets no answer"({ pool, account, db }) {

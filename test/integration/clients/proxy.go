@@ -44,11 +44,22 @@ type rule struct {
 	Seconds float64 `json:"seconds"` // how long lateAnswer and hang last; 0 means until the proxy is healed
 	Status  int     `json:"status"`  // the status that refuse sends; 503 by default
 	Body    string  `json:"body"`    // the body that refuse sends
+	Problem string  `json:"problem"` // for refuse: the type of a member's refusal, in place of Body
 
 	only   func(body []byte) bool // if not nil, the rule takes only the matching requests that it accepts
 	header http.Header            // the headers that refuse sends
 	taken  int
 	healed chan struct{} // closed when the rule is removed
+}
+
+// refusal returns the answer of the fault refuse.
+func (r *rule) refusal() answer {
+	a := answer{status: cmp.Or(r.Status, http.StatusServiceUnavailable), header: r.header, body: []byte(r.Body)}
+	if r.Problem != "" {
+		a.header = http.Header{"Content-Type": {"application/problem+json"}}
+		a.body = []byte(`{"type": "#` + r.Problem + `", "detail": "refused by a rule"}`)
+	}
+	return a
 }
 
 // request is a request that a proxy has seen.
@@ -247,7 +258,7 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, in *http.Request) {
 
 	switch r.Fault {
 	case refuse:
-		answer{status: cmp.Or(r.Status, http.StatusServiceUnavailable), header: r.header, body: []byte(r.Body)}.write(w)
+		r.refusal().write(w)
 		return
 	case hang:
 		r.wait(in.Context())
