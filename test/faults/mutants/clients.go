@@ -13,15 +13,14 @@ import (
 // python is the interpreter that has the packages for the Python client's tests. It imports the client from its working directory.
 const python = "client/python/tests/.venv/bin/python"
 
-// clientTest runs some tests of the client for Python or JavaScript, in a copy of its folder.
-// file, which has the tests, must be in a direct subfolder of the client's folder.
+// clientTest runs some tests of the client for Python, JavaScript or Java, in a copy of its folder.
 func (r *runner) clientTest(t trial, file, pattern string) (verdict, error) {
 	variables, err := r.rig.ensureStarted(r)
 	if err != nil {
 		return verdict{}, err
 	}
 
-	client := filepath.Dir(filepath.Dir(file))
+	client := filepath.Join(strings.Split(file, "/")[:2]...)
 	copied := filepath.Join(t.folder, client)
 	if err := copyClient(copied, filepath.Join(r.root, client)); err != nil {
 		return verdict{}, err
@@ -34,6 +33,10 @@ func (r *runner) clientTest(t trial, file, pattern string) (verdict, error) {
 		if err := os.WriteFile(filepath.Join(t.folder, path), []byte(text), 0o600); err != nil {
 			return verdict{}, err
 		}
+	}
+
+	if filepath.Ext(file) == ".java" {
+		return r.mavenTest(copied, variables, file, pattern)
 	}
 
 	file = filepath.Join(t.folder, file)
@@ -50,6 +53,23 @@ func (r *runner) clientTest(t trial, file, pattern string) (verdict, error) {
 	return junitVerdict(written, text, ok), err
 }
 
+// mavenTest builds the module that contains file in dir, and runs a test method of the file's class and its nested classes.
+func (r *runner) mavenTest(dir string, variables []string, file, method string) (verdict, error) {
+	module := strings.Split(file, "/")[2]
+	class := strings.TrimSuffix(filepath.Base(file), ".java")
+	text, ok, err := r.run(dir, variables, "mvn", "--batch-mode", "--quiet", "--projects", module, "--also-make",
+		"-Dtest="+class+"*#"+method, "test")
+
+	var reports []byte
+	paths, _ := filepath.Glob(filepath.Join(dir, module, "target/surefire-reports/TEST-*.xml"))
+	for _, path := range paths {
+		report, readErr := os.ReadFile(path)
+		err = errors.Join(err, readErr)
+		reports = append(reports, report...)
+	}
+	return junitVerdict(reports, text, ok), err
+}
+
 // copyClient copies a client's folder. It only links to the libraries of its tests, which are large.
 func copyClient(to, from string) error {
 	entries, err := os.ReadDir(from)
@@ -59,6 +79,7 @@ func copyClient(to, from string) error {
 		source, target := filepath.Join(from, entry.Name()), filepath.Join(to, entry.Name())
 		switch {
 		case entry.Name() == "node_modules" && filepath.Base(from) != "test": // the packed client, without the mutation
+		case entry.Name() == "target": // Maven's classes and reports, without the mutation
 		case entry.Name() == "node_modules", entry.Name() == ".venv":
 			err = errors.Join(err, os.Symlink(source, target))
 		case entry.IsDir():

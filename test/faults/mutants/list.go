@@ -6,7 +6,7 @@ type entry struct {
 	name string
 
 	// The tests that must fail: a package and a pattern for go test -run, or a file of tests and
-	// a pattern for pytest -k or node --test-name-pattern.
+	// a pattern for pytest -k or node --test-name-pattern, or the name of a Java method.
 	tests string
 
 	chaos    []string // arguments of a run of test/faults/chaos that must find it, too
@@ -21,6 +21,14 @@ var (
 	restores       = storm("0.1", "^all disks are lost, a snapshot is restored$", "kv,file", "counter")
 	secondRestores = storm("0.4", "the same snapshot is restored twice$", "kv,file", "counter")
 	emptyStarts    = storm("0.1", "^all disks are lost, an empty cluster starts with a token floor$", "kv,file", "counter")
+)
+
+// The folders of the Java client's packages.
+const (
+	javaCore          = "client/java/fencelock/src/main/java/io/github/fencelock/"
+	javaCoreTests     = "client/java/fencelock/src/test/java/io/github/fencelock/"
+	javaSpring        = "client/java/fencelock-spring-boot/src/main/java/io/github/fencelock/spring/"
+	javaShedLockTests = "client/java/fencelock-shedlock/src/test/java/io/github/fencelock/shedlock/"
 )
 
 func storm(minutes, faults, targets, workloads string) []string {
@@ -253,6 +261,19 @@ var list = []entry{
 	{"names: two holds share a claim", "./internal/engine/remote TestHoldsDoNotShareAKey", nil, "internal/engine/remote/request.go",
 		"%q %q %q", "%s %s %s"},
 
+	// After the application's code, or a library's, has thrown.
+	{"java: an extension that throws ends the fence",
+		javaShedLockTests + "ExistingLocksTest.java anExtensionThatThrowsLeavesTheJobFenced", nil, javaSpring + "FencingListener.java",
+		"return outside.execute(status -> work.get());\n        } finally {\n            entries.set(suspended);",
+		"T result = outside.execute(status -> work.get()); entries.set(suspended); return result; } finally {"},
+	{"java: no pass after work that throws an Error",
+		javaCoreTests + "jdbc/SqlFenceTest.java rollsBackAndRaisesTheFenceAfterAnError", nil, javaCore + "internal/FencedDatabase.java",
+		"catch (UncertainException e)", "catch (UncertainException | Error e)"},
+	{"python: a function that throws stays the current holder", "client/python/tests/test_locks.py test_inner_function_that_fails", nil,
+		"client/python/fencelock/_acquisition.py",
+		"return require_finished(function(*args, **kwargs))\n                finally:\n                    _current.reset(previous)",
+		"return (require_finished(function(*args, **kwargs)), _current.reset(previous))[0]\n                finally: pass"},
+
 	// Promise: "If a store loses data, a holder may get an error saying that its writes are gone."
 	{"redis: lost fence not noticed", "./fencing/redisfence TestReplicaThatTakesOver", nil, "fencing/redisfence/script.go",
 		"if lost then return {'lost'} end\n", ""},
@@ -420,6 +441,11 @@ var list = []entry{
 		"	n.ServeRenewal = r.serveFollower\n", ""},
 
 	// Promise: "If a holder crashes, its lock is free again about a second after its time to live runs out."
+	{"js: a function that throws keeps its lock", "client/js/test/locks.test.js are released if their function throws", nil,
+		"client/js/lib/client.js", "return result\n    } finally {\n      await release(claim)",
+		"await release(claim)\n      return result\n    } finally {"},
+	{"the lock is kept after an observer's panic", "./client TestPanicOfAnObserverLeavesNoClaim", nil, "client/acquire.go",
+		"returned := false", "returned := true"},
 	{"queue not reread after the watch starts", "./client TestLockThatIsFreedBeforeTheWatch", nil, "internal/engine/conn/watch.go",
 		"look := since > w.Known", "look := since < 0"},
 	{"", "", nil, "internal/engine/conn/watch.go", "time.NewTimer(firstPoll)", "time.NewTimer(w.Poll)"},
@@ -473,6 +499,12 @@ var list = []entry{
 		"	if resp.Succeeded {\n",
 		"	if !resp.Succeeded {\n		resp.Responses = make([]*pb.ResponseOp, len(flatten(txns).Success))\n	}\n" +
 			"	if err == nil {\n"},
+	{"java: an uncertain commit is reported as stale",
+		javaCoreTests + "jdbc/SqlFenceTest.java staysUncertainIfANewerHolderFollowsAFailedCommit", nil,
+		javaCore + "internal/FencedDatabase.java", "catch (UncertainException e)", "catch (UnavailableException e)"},
+	{"java: an unanswered write is reported as stale",
+		javaCoreTests + "RecordsTest.java anUnansweredWriteStaysUncertainIfItsRetryIsRefused", nil, javaCore + "Records.java",
+		"write.unanswered.get() > 0", "write.unanswered.get() > 0 && lock.isHeld()"},
 	{"a late request uses a lane again", "./cmd/internal/gateway TestSessionRequestsAreUsedOnce", nil,
 		"internal/engine/remote/request.go",
 		`"<", r.paddedNumber())`, `">", "")`},

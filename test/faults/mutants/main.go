@@ -5,7 +5,7 @@
 //	go run ./test/faults/mutants [-run REGEX] [-parallel N] [-chaos=false | -tests=false | -sim [-seeds N]]
 //
 // The source is never modified. The go command reads the changes through -overlay, and the
-// tests of the clients for Python and JavaScript run in a changed copy of their folder.
+// tests of the clients for Python, JavaScript and Java run in a changed copy of their folder.
 //
 // # What counts as a kill
 //

@@ -47,6 +47,8 @@ func TestMutantsFitTheSource(t *testing.T) {
 		case ".py":
 			names = strings.Fields(pattern)[:1] // the rest selects parameters
 			before = "def "
+		case ".java":
+			before, after = "void ", "("
 		}
 
 		for _, name := range names {
@@ -140,6 +142,8 @@ func TestJUnitVerdict(t *testing.T) {
 		{`<error message="failed on setup"/>`, false, crashed},
 		{`<failure type="testCodeFailure" message="Missing expected rejection"/>`, false, killed},
 		{`<failure type="testTimeoutFailure" message="test timed out after 300000ms"/>`, false, timedOut},
+		{`<failure type="org.opentest4j.AssertionFailedError" message="expected: 601"/>`, false, killed},
+		{`<error type="java.lang.NullPointerException"/>`, false, crashed},
 		{`<failure type="cancelledByParent" message="test did not finish before its parent"/>`, false, crashed},
 	} {
 		report := `<testsuites><testsuite><testcase name="a">` + c.test + `</testcase></testsuite></testsuites>`

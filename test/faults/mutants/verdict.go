@@ -93,7 +93,7 @@ func goVerdict(output string, ok bool, logs map[string]bool) verdict {
 	return verdict{outcome: survived, logs: logged}
 }
 
-// junitVerdict interprets the report of pytest or of Node's test runner.
+// junitVerdict interprets the report of pytest, Node's test runner or Maven's Surefire.
 func junitVerdict(report []byte, output string, ok bool) verdict {
 	var passed bool
 	var timeout string
@@ -103,7 +103,7 @@ func junitVerdict(report []byte, output string, ok bool) verdict {
 		var test struct {
 			Name    string    `xml:"name,attr"`
 			Skipped *struct{} `xml:"skipped"`
-			Failure *struct { // pytest reports the failure of a fixture as an error instead
+			Failure *struct { // a failed fixture in pytest and an unexpected exception in Java are errors instead
 				Type    string `xml:"type,attr"`
 				Message string `xml:"message,attr"`
 			} `xml:"failure"`
@@ -119,6 +119,8 @@ func junitVerdict(report []byte, output string, ok bool) verdict {
 			timeout = test.Name
 		case f.Type == "", f.Type == "testCodeFailure": // pytest names no type
 			return kill(test.Name, html.UnescapeString(f.Message)) // Node escapes it twice
+		case strings.Contains(f.Type, "Assertion"): // the class of a Java error
+			return kill(test.Name, f.Message)
 		}
 	}
 
