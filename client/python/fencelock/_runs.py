@@ -189,11 +189,13 @@ async def _record(
     if never_ran:
         request.query = {**request.query, "never_ran": "true"}
 
+    full = False  # the write that fills the store is applied even though it is refused
     try:
         response = await claim.send(request)
+        full = response.problem == "full"
         response.field("outcome")
     except FencelockError as failure:
-        if request.attempts > int(request.answered):
+        if full or request.attempts > int(request.answered):
             raise UncertainError(
                 f"the job has run, but its outcome may not be recorded: {failure}"
             ) from failure

@@ -81,6 +81,13 @@ def test_outcome_of_a_run(new_client, proxy, name, status, problem):
         new_client(proxy.url).once(name, print, tick=TICK)
 
 
+def test_outcome_of_a_run_that_fills_the_store(new_client, proxy, name):
+    proxy.inject("refuse", "PUT", "/v1/runs/", status=507, problem="full")
+
+    with pytest.raises(UncertainError, match="has run"):
+        new_client(proxy.url).once(name, print, tick=TICK)
+
+
 def test_uncertain_block_then_loss(client, name):
     def work(*_):
         rig.break_lock(name)
