@@ -207,3 +207,19 @@ func TestDoPgxSetsTheIsolationLevel(t *testing.T) {
 		}
 	}
 }
+
+// This refusal never reaches PostgreSQL, so only the rollback keeps a caller that ignores it from writing without the fence.
+func TestAdvancePgxRollsBackAfterARefusal(t *testing.T) {
+	db := open(t, sqlfence.PostgreSQL)
+	f := db.fence(t, sqlfence.Config{})
+	tx, err := pgxPool(t, db.dsn).Begin(t.Context())
+	require.NoError(t, err)
+	defer tx.Rollback(t.Context())
+
+	if err := sqlfence.AdvancePgx(asBoundedHolder(t, 33), f, tx, otherGuard); !errors.Is(err, fencing.ErrWrongGuard) {
+		t.Errorf("the fence of another lock: got %v, want %v", err, fencing.ErrWrongGuard)
+	}
+	if err := insertWithPgx(tx); !errors.Is(err, pgx.ErrTxClosed) {
+		t.Errorf("a write after the refusal: got %v, want %v", err, pgx.ErrTxClosed)
+	}
+}
