@@ -98,6 +98,12 @@ func TestAuthApply(t *testing.T) {
 	// Although clerk was added by hand, the files have managed it since.
 	root.Run("auth", "apply", usersFile(t, "users: [{name: alice}]")).Want(t, app.ExitOK)
 	wantUsers("alice nothing -", "manual readwrite locks under m/", "root everything all")
+
+	// A user that no file has listed keeps its rights, even those that come from the role of a deleted user.
+	root.Run("auth", "apply", usersFile(t, "users: [{name: alice, prefixes: [a/]}]")).Want(t, app.ExitOK)
+	share("alice.locks", "manual")
+	root.Run("auth", "apply", usersFile(t, "users: [{name: bob}]")).Want(t, app.ExitOK)
+	wantUsers("bob nothing -", "manual readwrite locks under a/", "manual readwrite locks under m/", "root everything all")
 }
 
 func TestAuthApplyTakesNamesAsWritten(t *testing.T) {
