@@ -504,6 +504,19 @@ func TestStepsOfARunCanBeRepeated(t *testing.T) {
 	wantError(t, "a start without the lock", errOf(job.Start(ctx, records, next, "script")), client.ErrNotHeld)
 }
 
+// A runner records its success, and hangs before it releases the lock. Breaking that lock must not make the tick run again.
+func TestBreakKeepsARecordedSuccess(t *testing.T) {
+	t.Parallel()
+	c, ctx := newClient(t, startMember(t), "a"), bounded(t)
+	id := require.Must(holds.Acquire(ctx, c, holds.Request{Name: "report", TTL: time.Minute}))(t)
+	records := require.Must(c.KV(id.Sequencer))(t)
+	require.Must(job.Start(ctx, records, job.Job{Name: "report", Tick: reportAt(1).Tick}, "script"))(t)
+	require.Must(job.Finish(ctx, records, nil))(t)
+
+	require.NoError(t, c.Break(ctx, client.Claim{Lock: "report", Token: id.Sequencer.Token}, "it hangs"))
+	wantSkipped(t, c, reportAt(1), recipe.Succeeded)
+}
+
 func TestOnceRefusesBadTicks(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
