@@ -55,7 +55,7 @@ func TestSearchForJobsContinues(t *testing.T) {
 	}
 }
 
-// Ann and Eve may list the same locks, so they share a cache. Only Ann may read the records.
+// Ann and Eve may list the same locks, so they share a cache. Only Ann may read the records under their second prefix.
 func TestJobsNeedTheViewersOwnRights(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, 1)
@@ -68,7 +68,10 @@ func TestJobsNeedTheViewersOwnRights(t *testing.T) {
 	operator := admin.New(admin.Config{Etcd: etcd, Timeout: time.Minute})
 	require.NoError(t, operator.AddUser(ctx, "root", "secret"))
 	for _, user := range []string{"ann", "eve"} {
-		require.NoError(t, operator.Grant(ctx, user, space, "team/", admin.ReadOnly, func() (string, error) { return "secret", nil }))
+		require.NoError(t, operator.AddUser(ctx, user, "secret"))
+		for _, prefix := range []string{"public/", "team/"} {
+			require.NoError(t, operator.Grant(ctx, user, space, prefix, admin.ReadOnly, nil))
+		}
 	}
 	for _, r := range space.RecordRanges("team/") {
 		_, err := etcd.RoleRevokePermission(ctx, admin.OwnRole("eve"), r.From, r.To)
