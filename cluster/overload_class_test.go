@@ -73,4 +73,9 @@ func TestClientSaysTheClass(t *testing.T) {
 	hold, err := remote.Acquire(ctx, core.Of(c), remote.Request{Name: "b", TTL: time.Minute})
 	want("a hold", err, "new lease", "new write")
 	want("a break", breaks.Break(ctx, core.Of(c), breaks.Request{Name: "b", Token: hold.Token}), "urgent lease", "urgent write")
+
+	session, _, err := remote.OpenSession(ctx, core.Of(c), "", "", time.Minute)
+	want("a session of the HTTP API, and its seal", err, "new lease", "urgent write")
+	_, err = remote.Acquire(ctx, core.Of(c), remote.Request{Name: "c", Session: session, Number: 1})
+	want("a lock in that session", err, "new write")
 }
