@@ -127,6 +127,13 @@ func TestSeveralGuards(t *testing.T) {
 		if err := f.DoAll(asHolder(t, 33), db, nil, func(*sql.Tx) error { return nil }); !errors.Is(err, fencing.ErrMissing) {
 			t.Errorf("no guard: got %v, want ErrMissing", err)
 		}
+
+		// The first fence has already reached its token, so only the second token needs to be verified.
+		strict := db.fence(t, sqlfence.Config{Verify: func(context.Context, fencing.Sequencer) error { return fencing.ErrNotIssued }})
+		forged := fencing.NewContext(asHolder(t, 33), fencing.Sequencer{Lock: otherGuard, Token: 999})
+		if err := db.runWithAdvance(forged, strict, []string{guard, otherGuard}, execAll()); !errors.Is(err, fencing.ErrNotIssued) {
+			t.Errorf("Advance with a forged second token: got %v, want ErrNotIssued", err)
+		}
 	})
 }
 

@@ -36,7 +36,7 @@ func insertWithPgx(tx pgx.Tx) error {
 	return err
 }
 
-func TestDoPgxPassesEveryFence(t *testing.T) {
+func TestPgxPassesEveryFence(t *testing.T) {
 	db := open(t, sqlfence.PostgreSQL)
 	f := db.fence(t, sqlfence.Config{Verify: func(_ context.Context, seq fencing.Sequencer) error {
 		if seq.Token > 100 {
@@ -58,6 +58,11 @@ func TestDoPgxPassesEveryFence(t *testing.T) {
 		ctx := fencing.NewContext(asBoundedHolder(t, c.first), fencing.Sequencer{Lock: otherGuard, Token: c.second})
 		if err := sqlfence.DoAllPgx(ctx, f, pool, []string{guard, otherGuard}, insertWithPgx); !errors.Is(err, c.want) {
 			t.Errorf("tokens %v and %v: got %v, want %v", c.first, c.second, err, c.want)
+		}
+
+		err := pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error { return sqlfence.AdvancePgx(ctx, f, tx, guard, otherGuard) })
+		if !errors.Is(err, c.want) {
+			t.Errorf("AdvancePgx with tokens %v and %v: got %v, want %v", c.first, c.second, err, c.want)
 		}
 	}
 	if got := db.count(t); got != "1" {

@@ -180,6 +180,11 @@ func TestProtectRefusesTheNextTransactionOfAConnection(t *testing.T) {
 		_ = b.do(33, debit, "no statement")
 		b.wantRefused("after a rollback", b.unfenced(debit))
 		b.wantRefused("after a refused statement", b.unfenced(debit))
+
+		both := fencing.NewContext(asHolder(b, 33), fencing.Sequencer{Lock: otherGuard, Token: 33})
+		b.wantAdmitted(b.fence.DoAll(both, b, []string{guard, otherGuard}, execAll()))
+		b.wantRefused("the first of two guards", b.unfenced(debit))
+		b.wantRefused("the second of two guards", b.unfenced("DELETE FROM accounts WHERE id = 43"))
 	})
 }
 

@@ -86,6 +86,24 @@ func TestLossIsNoticedOnlyWhereItHappens(t *testing.T) {
 	})
 }
 
+func TestLossIsNoticedBehindEachGuard(t *testing.T) {
+	db := open(t, sqlfence.SQLite)
+	f := db.fence(t, sqlfence.Config{})
+	guards := []string{guard, otherGuard}
+	both := fencing.NewContext(asHolder(t, 34), fencing.Sequencer{Lock: otherGuard, Token: 34})
+	require.NoError(t, f.DoAll(both, db, guards, execAll()))
+
+	restore := db.backUp(t)
+	require.NoError(t, f.DoAll(both, db, guards, execAll()))
+	restore()
+
+	for _, name := range guards {
+		if err := f.Do(both, db, name, execAll()); !errors.Is(err, fencing.ErrFenceLost) {
+			t.Errorf("%s: got %v, want ErrFenceLost", name, err)
+		}
+	}
+}
+
 var errNothingToDo = errors.New("nothing to do")
 
 // The holder's next request may reach another replica of a service, which has no receipt.
@@ -97,6 +115,15 @@ func TestDoRaisesTheFenceAfterARollback(t *testing.T) {
 		}
 		if err := f.Do(asHolder(t, 33), db, guard, execAll()); !errors.Is(err, fencing.ErrStale) {
 			t.Errorf("the older holder got %v, want ErrStale", err)
+		}
+
+		guards := []string{guard, otherGuard}
+		both := fencing.NewContext(asHolder(t, 35), fencing.Sequencer{Lock: otherGuard, Token: 35})
+		_ = f.DoAll(both, db, guards, func(*sql.Tx) error { return errNothingToDo })
+		for _, name := range guards {
+			if got, err := f.Highest(t.Context(), db, name); err != nil || got != 35 {
+				t.Errorf("after a rollback with two guards: the fence of %s stands at %v, %v, want 35", name, got, err)
+			}
 		}
 	})
 }
