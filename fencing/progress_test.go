@@ -1,7 +1,9 @@
 package fencing_test
 
 import (
+	"context"
 	"testing"
+	"testing/synctest"
 
 	"github.com/fencelock/fencelock/fencing"
 )
@@ -20,6 +22,26 @@ func TestSiblingsHaveTheirOwnProgress(t *testing.T) {
 		}
 		outer = fencing.WithProgress(outer, func() {})
 	}
+}
+
+// Clients of two clusters may be given the same sequencer. Each holder gets progress until its own lock ends.
+func TestHoldersOfTheSameSequencer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		seq := fencing.Sequencer{Lock: "twice", Token: 1}
+		var first, second int
+		ctx, unlockFirst := context.WithCancel(t.Context())
+		fencing.WithProgress(ctx, func() { first++ }, seq)
+		fencing.WithProgress(t.Context(), func() { second++ }, seq)
+
+		fencing.ProgressOf(seq)
+		unlockFirst()
+		synctest.Wait()
+		fencing.ProgressOf(seq)
+
+		if first != 1 || second != 2 {
+			t.Errorf("got %d reports for the lock that has ended and %d for the other, want 1 and 2", first, second)
+		}
+	})
 }
 
 // BenchmarkProgress measures what a fence adds to a write under a row's lock, within a job that has a limit.

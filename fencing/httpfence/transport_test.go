@@ -102,7 +102,10 @@ func TestRedirects(t *testing.T) {
 
 	end := http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
 	last := note("c", end)
-	other := note("b", http.RedirectHandler(last.URL+"/3", http.StatusTemporaryRedirect))
+	foreign := http.NewServeMux()
+	foreign.Handle("/2", http.RedirectHandler("/3", http.StatusTemporaryRedirect))
+	foreign.Handle("/3", http.RedirectHandler(last.URL+"/3", http.StatusTemporaryRedirect))
+	other := note("b", foreign)
 	mux := http.NewServeMux()
 	mux.Handle("/1", http.RedirectHandler("/2", http.StatusTemporaryRedirect))
 	mux.Handle("/2", http.RedirectHandler(other.URL+"/2", http.StatusTemporaryRedirect))
@@ -110,8 +113,8 @@ func TestRedirects(t *testing.T) {
 
 	ctx := fencing.NewContext(t.Context(), fencing.Sequencer{Lock: "x", Token: 1})
 	for want, transport := range map[string]httpfence.Transport{
-		"a/1 x#1, a/2 x#1, b/2 , c/3 ":       {},
-		"a/1 x#1, a/2 x#1, b/2 x#1, c/3 x#1": {Guard: func(*http.Request) string { return "x" }},
+		"a/1 x#1, a/2 x#1, b/2 , b/3 , c/3 ":          {},
+		"a/1 x#1, a/2 x#1, b/2 x#1, b/3 x#1, c/3 x#1": {Guard: func(*http.Request) string { return "x" }},
 	} {
 		got = nil
 		req, err := http.NewRequestWithContext(ctx, http.MethodPut, mine.URL+"/1", nil)
