@@ -8,6 +8,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
@@ -49,6 +50,19 @@ func TestClaimArrivesAfterItsCancellation(t *testing.T) {
 	}
 	if claims := queueOf(t, direct.Etcd(), "a"); len(claims) != 0 {
 		t.Errorf("got claims %v, want none", claims)
+	}
+}
+
+// A request that never arrived is canceled twice. Its claim would have had the same key as that of the holder.
+func TestCancellationSparesTheHolderInItsLane(t *testing.T) {
+	s, c, _ := openSession(t, new(grpcfault.Injector))
+	require.Must(remote.Acquire(bounded(t), core.Of(c), remote.Request{Name: "a", Session: s, Number: 1}))(t)
+
+	for range 2 {
+		require.NoError(t, remote.Cancel(bounded(t), core.Of(c), remote.Request{Name: "a", Session: s, Number: 1 + 128}))
+	}
+	if claims := queueOf(t, c.Etcd(), "a"); len(claims) != 1 {
+		t.Errorf("got claims %v, want that of the holder", claims)
 	}
 }
 
@@ -102,13 +116,44 @@ func TestCostOfALockInASession(t *testing.T) {
 	}
 }
 
+// A client gives up every lock that is not listed, so a list that may be incomplete must be left out.
 func TestRenewalSucceedsWithoutItsList(t *testing.T) {
 	var faults grpcfault.Injector
-	s, _, faulty := openSession(t, &faults)
-	faults.Deny("LeaseTimeToLive")
-	if got := require.Must(remote.RenewSession(bounded(t), core.Of(faulty), s))(t); got.TTL != time.Minute || got.Claims != nil {
-		t.Errorf("got %#v, want a TTL of a minute and no list", got)
+	s, direct, _ := openSession(t, &faults)
+	require.Must(remote.Acquire(bounded(t), core.Of(direct), remote.Request{Name: "a", Session: s, Number: 1}))(t)
+	wantNoList := func(what string, c *client.Client) {
+		t.Helper()
+		if got := require.Must(remote.RenewSession(bounded(t), core.Of(c), s))(t); got.TTL != time.Minute || got.Claims != nil {
+			t.Errorf("%s: got %#v, want a TTL of a minute and no list", what, got)
+		}
 	}
+
+	for what, edit := range map[string]func(*pb.LeaseTimeToLiveResponse){
+		"a deposed leader answers": func(state *pb.LeaseTimeToLiveResponse) { state.Header.RaftTerm-- },
+		"the answer has no keys":   func(state *pb.LeaseTimeToLiveResponse) { state.Keys = nil },
+	} {
+		intercept := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn,
+			next grpc.UnaryInvoker, o ...grpc.CallOption) error {
+			err := next(ctx, method, req, reply, cc, o...)
+			if state, ok := reply.(*pb.LeaseTimeToLiveResponse); ok && err == nil {
+				edit(state)
+			}
+			return err
+		}
+		options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(intercept)}
+		etcd := faults.Client(t, clientv3.Config{Endpoints: direct.Etcd().Endpoints(), DialOptions: options})
+		wantNoList(what, connect(t, client.Config{Etcd: etcd, RequestTimeout: require.Timeout}))
+	}
+
+	etcd := faults.Client(t, clientv3.Config{Endpoints: direct.Etcd().Endpoints()})
+	faulty := connect(t, client.Config{Etcd: etcd, RequestTimeout: require.Timeout})
+	readsClaims := func(txn *pb.TxnRequest) bool { return len(txn.Compare) == 0 }
+	faults.Set(grpcfault.All, readsClaims, grpcfault.Refuse(rpctypes.ErrGRPCPermissionDenied))
+	wantNoList("the claims cannot be read", faulty)
+
+	faults.Clear()
+	faults.Deny("LeaseTimeToLive")
+	wantNoList("the lease cannot be read", faulty)
 }
 
 // A renewal outlasts the request timeout.
