@@ -5,9 +5,13 @@ import (
 	"testing"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -51,6 +55,15 @@ func startCluster(t testing.TB) *clustertest.Cluster {
 func newClient(t testing.TB, cluster *clustertest.Cluster, owner string) *client.Client {
 	t.Helper()
 	return newClientWith(t, client.Config{Endpoints: cluster.Endpoints(), Owner: owner, RequestTimeout: require.Timeout})
+}
+
+// newFaultyClient returns a client whose requests pass through faults. It does not hedge, so a slow machine sends the same requests.
+func newFaultyClient(t testing.TB, cluster *clustertest.Cluster, faults *grpcfault.Injector) *client.Client {
+	t.Helper()
+	etcd := faults.Client(t, clientv3.Config{Endpoints: cluster.Endpoints()})
+	c := newClientWith(t, client.Config{Etcd: etcd, TTL: time.Minute, RequestTimeout: require.Timeout})
+	core.Of(c).Conn.SetHedging(false)
+	return c
 }
 
 // addTo adds to the number in the record "n".

@@ -18,6 +18,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/job"
 	"github.com/fencelock/fencelock/internal/engine/watchdog"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -163,6 +164,28 @@ func TestOnceAfterALoss(t *testing.T) {
 		if got := lastRun(t, next); got != want {
 			t.Errorf("after the first runner has returned: got the record %+v, want it unchanged: %+v", got, want)
 		}
+	}
+}
+
+// The lock is broken just before the start of the run is recorded. There may be no other caller, so this one has to try again.
+func TestOnceAfterALossBeforeTheStart(t *testing.T) {
+	t.Parallel()
+	cluster := startMember(t)
+	operator, ctx := newClient(t, cluster, "operator"), bounded(t)
+	var faults grpcfault.Injector
+	broken := make(chan error, 1)
+	faults.Set(grpcfault.All, grpcfault.Puts("fencelock/kv/report/@/@run"), grpcfault.Before(func(grpcfault.Request) {
+		holders, err := operator.Holders(ctx, "report")
+		if err == nil {
+			err = operator.Break(ctx, holders[0], "")
+		}
+		broken <- err
+	}))
+
+	run, err := recipe.Once(ctx, newFaultyClient(t, cluster, &faults), reportAt(1), succeed)
+	require.NoError(t, locktest.Await(t, broken, "the break"))
+	if err != nil || run.Skipped || run.Outcome != recipe.Succeeded {
+		t.Errorf("got %+v, %v, want a success under a new lock", run, err)
 	}
 }
 
@@ -502,12 +525,32 @@ func TestStepsOfARunCanBeRepeated(t *testing.T) {
 	wantError(t, "another tick", errOf(job.Start(ctx, records, next, "script")), recipe.ErrInvalidTick)
 	require.NoError(t, holds.Release(ctx, c, id.Sequencer))
 	wantError(t, "a start without the lock", errOf(job.Start(ctx, records, next, "script")), client.ErrNotHeld)
+
+	// The next holder can neither finish a run that was abandoned, nor make it look alive.
+	id = require.Must(holds.Acquire(ctx, c, holds.Request{Name: "report", TTL: time.Minute}))(t)
+	require.Must(job.Start(ctx, require.Must(c.KV(id.Sequencer))(t), next, "script"))(t)
+	require.NoError(t, holds.Release(ctx, c, id.Sequencer))
+	id = require.Must(holds.Acquire(ctx, c, holds.Request{Name: "report", TTL: time.Minute}))(t)
+	records = require.Must(c.KV(id.Sequencer))(t)
+	if got := lastRun(t, c); got.Outcome != recipe.Interrupted {
+		t.Errorf("an abandoned run: got %+v, want it interrupted", got)
+	}
+	wantError(t, "finish another holder's run", errOf(job.Finish(ctx, records, nil)), job.ErrNotStarted)
+
+	// A retry needs a new token, because this one could not record a second result.
+	next.Tick = reportAt(3).Tick
+	require.Must(job.Start(ctx, records, next, "script"))(t)
+	require.Must(job.Finish(ctx, records, errors.New("no paper")))(t)
+	if late := require.Must(job.Start(ctx, records, next, "script"))(t); !late.Skipped || late.Outcome != keys.Failed {
+		t.Errorf("a start after a failure with the same token: got %+v, want it skipped", late)
+	}
 }
 
 // A runner records its success, and hangs before it releases the lock. Breaking that lock must not make the tick run again.
 func TestBreakKeepsARecordedSuccess(t *testing.T) {
 	t.Parallel()
-	c, ctx := newClient(t, startMember(t), "a"), bounded(t)
+	cluster := startMember(t)
+	c, ctx := newClient(t, cluster, "a"), bounded(t)
 	id := require.Must(holds.Acquire(ctx, c, holds.Request{Name: "report", TTL: time.Minute}))(t)
 	records := require.Must(c.KV(id.Sequencer))(t)
 	require.Must(job.Start(ctx, records, job.Job{Name: "report", Tick: reportAt(1).Tick}, "script"))(t)
@@ -515,6 +558,20 @@ func TestBreakKeepsARecordedSuccess(t *testing.T) {
 
 	require.NoError(t, c.Break(ctx, client.Claim{Lock: "report", Token: id.Sequencer.Token}, "it hangs"))
 	wantSkipped(t, c, reportAt(1), recipe.Succeeded)
+
+	// The next runner records its success after the break has read the record, and before the break is applied.
+	id = require.Must(holds.Acquire(ctx, c, holds.Request{Name: "report", TTL: time.Minute}))(t)
+	records = require.Must(c.KV(id.Sequencer))(t)
+	require.Must(job.Start(ctx, records, job.Job{Name: "report", Tick: reportAt(2).Tick}, "script"))(t)
+	var faults grpcfault.Injector
+	faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Before(func(grpcfault.Request) {
+		if _, err := job.Finish(ctx, records, nil); err != nil {
+			t.Error(err)
+		}
+	}))
+
+	require.NoError(t, newFaultyClient(t, cluster, &faults).Break(ctx, client.Claim{Lock: "report", Token: id.Sequencer.Token}, ""))
+	wantSkipped(t, c, reportAt(2), recipe.Succeeded)
 }
 
 func TestOnceRefusesBadTicks(t *testing.T) {
