@@ -121,6 +121,21 @@ func TestJobIsStoppedTogetherWithItsCommand(t *testing.T) {
 	}
 }
 
+// SIGTERM is not the only signal after which a command may exit with 0 halfway through its work.
+func TestJobIsInterruptedByOtherSignals(t *testing.T) {
+	_, other := startMember(t)
+	const script = `exec 2>/dev/null; ulimit -c 0; trap "exit 0" INT HUP QUIT; echo ready; while :; do sleep 0.01; done`
+	for s, code := range map[syscall.Signal]int{syscall.SIGINT: 130, syscall.SIGHUP: 129, syscall.SIGQUIT: 131} {
+		t.Run(s.String(), func(t *testing.T) {
+			p := startProcess(t, other.endpoint, "fencelock", "once", s.String(), "--ttl=2m", "--tick=2026-01-05T00:00:00Z", "--",
+				"sh", "-c", script)
+			p.awaitLine("ready")
+			p.signal(s)
+			p.awaitExit(code, "the command exited with 0 after a signal")
+		})
+	}
+}
+
 // The signal comes while fencelock is terminating what the command has left behind, a second after its success.
 func TestLateSignalDoesNotUndoASuccess(t *testing.T) {
 	_, other := startMember(t)

@@ -38,6 +38,7 @@ func TestAuthApply(t *testing.T) {
 
 	first := usersFile(t, `users:
   - {name: alice, admin: true}
+  - {name: alice}
   - {name: clerk, prefixes: [a/, b/, orders/]}
   - {name: clerk, read_only_prefixes: [c/, orders/]}
   - {name: k8s/gone/api, prefixes: [g/]}`)

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/fencing/sqlfence"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -53,6 +55,19 @@ func TestSQLPrintsSchemaAndTriggers(t *testing.T) {
 	c.Run("sql", "sqlite", "--only", "a").Want(t, app.ExitUsage, "--protect TABLE")
 	c.Run("sql", "sqlite", "--grant-bypass", "app").Want(t, app.ExitUsage, "PostgreSQL")
 	c.Run("sql", "sqlite", "--protect", "a").Want(t, app.ExitUsage, "--guard")
+}
+
+func TestSQLGrantsBypassOnlyWhereAsked(t *testing.T) {
+	fence := require.Must(sqlfence.New(sqlfence.Config{Dialect: sqlfence.PostgreSQL}))(t)
+	grants := []sqlfence.Grant{{Role: "app"}, {Role: "worker"}, {Role: "migrator", Bypass: true}}
+	want := require.Must(fence.InstallSQL(grants...))(t)
+
+	args := strings.Fields("sql postgresql --schema fencelock --grant app --grant-bypass migrator --grant worker -o json")
+	var got script
+	require.NoError(t, json.Unmarshal([]byte(clitest.At(clitest.DeadEndpoint).Run(args...).Want(t, app.ExitOK).Stdout), &got))
+	if !slices.Equal(got.Statements, want) {
+		t.Errorf("the printed statements differ from the installation with the grants %+v", grants)
+	}
 }
 
 var update = flag.Bool("update", false, "write the SQL of the Java client")
