@@ -15,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 func usersFile(t *testing.T, text string) string {
@@ -57,6 +58,12 @@ func TestAuthApply(t *testing.T) {
 		_, err := operator.Etcd().UserGrantRole(t.Context(), user, role)
 		require.NoError(t, err)
 	}
+
+	// An interrupted call has granted only a part of a prefix.
+	ranges := require.Must(keys.NewSpace(""))(t).Ranges("orders/")
+	last := ranges[len(ranges)-1]
+	require.Must(operator.Etcd().RoleRevokePermission(t.Context(), "clerk.locks", last.From, last.To))(t)
+	root.Run("auth", "apply", first).Want(t, app.ExitOK).Prints(t, "updated user clerk\n")
 
 	share("manual.locks", "clerk")
 	root.Run("auth", "apply", first).Want(t, app.ExitOK).Prints(t, "updated user clerk\n")

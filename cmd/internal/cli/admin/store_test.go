@@ -164,9 +164,10 @@ func TestForcedPurgeOfABusyLock(t *testing.T) {
 	members := clustertest.Start(t, 1)
 	ctx, locks := clitest.Context(t), clitest.NewClient(t, members.Endpoints())
 	space, _ := keys.NewSpace("")
+	etcd := members.Client(t)
+	sent := &recordedTxns{KV: etcd.KV}
 	purge := func(name string, write func()) admin.Purged {
-		etcd := members.Client(t)
-		etcd.KV = beforeTxn{etcd.KV, write}
+		etcd.KV = beforeTxn{sent, write}
 		done, err := admin.New(admin.Config{Etcd: etcd}).Purge(ctx, admin.Purge{Space: space, Name: name, Force: true})
 		require.NoError(t, err)
 		return done
@@ -176,6 +177,13 @@ func TestForcedPurgeOfABusyLock(t *testing.T) {
 	done := purge("held", func() { _, _ = held.KV().Put(ctx, "k", nil) })
 	if done.Records != 1 || len(done.InUse) != 0 {
 		t.Errorf("against a holder: got %+v, want its record deleted", done)
+	}
+
+	// The next holder has written nothing yet, so only its claim tells the purge's duplicates that they are late.
+	next := clitest.Lock(t, clitest.NewClient(t, members.Endpoints()), "held")
+	sent.replay(t)
+	if _, err := next.KV().Put(ctx, "k", nil); err != nil {
+		t.Errorf("a write of the next holder after duplicates of the purge: got %v, want no error", err)
 	}
 
 	writes := 0
@@ -218,8 +226,9 @@ func TestPurgeOfALargeLock(t *testing.T) {
 		}
 
 		purger := members.Client(t)
+		sent := &recordedTxns{KV: purger.KV}
 		partial := 0
-		purger.KV = beforeTxn{purger.KV, func() {
+		purger.KV = beforeTxn{sent, func() {
 			if count(prefix) > records {
 				return
 			}
@@ -237,6 +246,21 @@ func TestPurgeOfALargeLock(t *testing.T) {
 		left := count(prefix) + count("fencelock/lock/a/@/") + count("fencelock/fence/a")
 		if done.Records != records+1 || partial == 0 || left != 0 {
 			t.Errorf("full %v: got %+v after %d batches, with %d keys left, want everything deleted in batches", full, done, partial, left)
+		}
+
+		// Late duplicates neither close the lock again, nor delete what has been written since.
+		if full {
+			members.SetFull(t, false)
+		}
+		sent.replay(t)
+		if claims := count("fencelock/lock/a/@/"); claims != 0 {
+			t.Fatalf("full %v: got %d claims after duplicates of the purge, want none", full, claims)
+		}
+
+		require.NoError(t, clitest.PutRecord(t, locks, "a", 1))
+		sent.replay(t)
+		if got := count(prefix); got != 1 {
+			t.Errorf("full %v: got %d records after duplicates of the purge, want the new one", full, got)
 		}
 	}
 }
@@ -343,6 +367,25 @@ type beforeTxn struct {
 func (kv beforeTxn) Txn(ctx context.Context) clientv3.Txn {
 	kv.call()
 	return kv.KV.Txn(ctx)
+}
+
+// recordedTxns keeps its transactions, so that they can be sent again.
+type recordedTxns struct {
+	clientv3.KV
+	txns []clientv3.Txn
+}
+
+func (kv *recordedTxns) Txn(ctx context.Context) clientv3.Txn {
+	txn := kv.KV.Txn(context.WithoutCancel(ctx))
+	kv.txns = append(kv.txns, txn)
+	return txn
+}
+
+func (kv *recordedTxns) replay(t *testing.T) {
+	t.Helper()
+	for _, txn := range kv.txns {
+		require.Must(txn.Commit())(t)
+	}
 }
 
 // In a full store, each command for holds works, or says what to do.
