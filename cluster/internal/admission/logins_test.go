@@ -178,6 +178,37 @@ func TestOldPasswordDoesNotKeepTheNewOneOut(t *testing.T) {
 	})
 }
 
+// The second caller takes over the verdict that the first one gets while it waits.
+func TestWrongPasswordTwiceAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPasswords(t)
+		var callers sync.WaitGroup
+		for port := range 2 {
+			callers.Go(func() {
+				guess := login{from: from("192.0.2.1", port), user: "ann", password: "guess"}
+				if err := p.logIn(t.Context(), guess); !errors.Is(err, rpctypes.ErrGRPCAuthFailed) {
+					t.Errorf("got %v, want the guess refused", err)
+				}
+			})
+		}
+		callers.Wait()
+	})
+}
+
+func TestCheckWithoutAVerdictIsRepeated(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLogins(10)
+		for password, verdict := range map[string]error{"secret": nil, "guess": rpctypes.ErrGRPCAuthFailed} {
+			attempt := login{from: from("192.0.2.1", 1), user: "ann", password: password}
+			for _, want := range []error{ErrNotAdmitted, verdict} {
+				if got := l.try(t.Context(), attempt, func() error { return want }); !errors.Is(got, want) {
+					t.Errorf("%s: got %v, want %v", password, got, want)
+				}
+			}
+		}
+	})
+}
+
 func TestFleetCostsOneCheckForEachUser(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPasswords(t)

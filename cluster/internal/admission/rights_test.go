@@ -118,6 +118,10 @@ func TestReadersDoNotReachRaft(t *testing.T) {
 	bobs, err := leases.LeaseGrant(m.root, &pb.LeaseGrantRequest{TTL: 300})
 	require.NoError(t, err)
 	must(m.kv().Put(m.root, "bob/a", "v", clientv3.WithLease(clientv3.LeaseID(bobs.ID))))
+	for i := range 20 { // a lease lists its keys in random order, and a right to most of them is not enough
+		must(m.kv().Put(m.root, fmt.Sprint("ann/", i), "v", clientv3.WithLease(clientv3.LeaseID(bobs.ID))))
+	}
+	renewal := &pb.LeaseKeepAliveRequest{ID: bobs.ID}
 
 	maintenance := pb.NewMaintenanceClient(m.conn)
 	reader := m.logIn("reader")
@@ -132,6 +136,7 @@ func TestReadersDoNotReachRaft(t *testing.T) {
 		denied(m.kv().Txn(user).Then(empty).Commit())
 		denied(m.kv().Txn(user).Then(nestedGet("bob/a")).Commit())
 		denied(leases.LeaseRevoke(user, &pb.LeaseRevokeRequest{ID: bobs.ID}))
+		denied(nil, m.conn.Invoke(user, pb.Lease_LeaseKeepAlive_FullMethodName, renewal, &pb.LeaseKeepAliveResponse{}))
 		denied(auth.UserGet(user, "root"))
 		denied(auth.RoleGet(user, "root"))
 		must(m.kv().Txn(user).If(large).Else(clientv3.OpGet("bob/a")).Commit())
@@ -165,6 +170,11 @@ func TestLeasesNeedAWritePermission(t *testing.T) {
 	m := startMember(t).withUsers()
 	auth := clientv3.NewAuthFromAuthClient(pb.NewAuthClient(m.conn), nil)
 	leases := pb.NewLeaseClient(m.conn)
+
+	// Ann's first role, and the first permission of her second role, allow no writes.
+	require.Must(auth.RoleAdd(m.root, "all"))(t)
+	require.Must(auth.UserGrantRole(m.root, "ann", "all"))(t)
+	require.Must(auth.RoleGrantPermission(m.root, "ann", "all/", "all0", clientv3.PermissionType(clientv3.PermRead)))(t)
 
 	for _, step := range []struct {
 		access authpb.Permission_Type

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
@@ -120,6 +121,24 @@ func TestLoginOutlastsAGrant(t *testing.T) {
 		require.NoError(t, err)
 		wantEnded(t, "the watch without the role", watch)
 	})
+}
+
+// One response carries two events, and the watcher has lost the right only to the second.
+func TestWatchEndsWithAPartOfItsRight(t *testing.T) {
+	m := startMember(t).withUsers()
+	watch := require.Must(pb.NewWatchClient(m.conn).Watch(m.ann))(t)
+	create := &pb.WatchCreateRequest{Key: []byte("ann/"), RangeEnd: []byte("ann0")}
+	require.NoError(t, watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}))
+	require.Must(watch.Recv())(t)
+
+	auth := clientv3.NewAuthFromAuthClient(pb.NewAuthClient(m.conn), nil)
+	require.Must(auth.RoleGrantPermission(m.root, "ann", "ann/public", "", clientv3.PermissionType(clientv3.PermRead)))(t)
+	require.Must(auth.RoleRevokePermission(m.root, "ann", "ann/", "ann0"))(t)
+	require.Must(m.kv().Put(m.root, "ann/public", "v"))(t)
+	m.wantErr("an event that she may still read", require.ErrOf(watch.Recv()), nil)
+
+	require.Must(m.kv().Txn(m.root).Then(clientv3.OpPut("ann/public", "v"), clientv3.OpPut("ann/secret", "v")).Commit())(t)
+	wantEnded(t, "the watch of both keys", watch)
 }
 
 func TestStreamsEndWithTheirRight(t *testing.T) {
