@@ -114,6 +114,15 @@ func TestRenewalKeepsTheExtraTime(t *testing.T) {
 			t.Errorf("%s: got a TTL of %d s and %v left, want %d s and at least %v", name, renewed.TTL, left, ttl, want)
 		}
 	}
+
+	// Even during the extra time, a renewal replaces a lower checkpoint, which is all that a third leader would know.
+	leases.Of(successor).ProposeCheckpoint(t.Context(), successor.Term(), hold, 100)
+	began := time.Now()
+	require.Must(etcd.KeepAliveOnce(t.Context(), clientv3.LeaseID(hold)))(t)
+	awaitLog(t, etcd)
+	if got := leases.Of(c.Members[first]).Checkpoints()[hold]; got < ttl-int64(time.Since(began)/time.Second) {
+		t.Errorf("after a renewal: got a checkpoint of %d s, want %d", got, ttl)
+	}
 }
 
 // Until a leader has applied a change of members, it may count a majority that its successor does not need.
