@@ -16,6 +16,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/auth"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/peer"
 
 	"github.com/fencelock/fencelock/cluster/internal/groupcommit"
 )
@@ -201,6 +202,19 @@ func TestWhatSharesAnEntry(t *testing.T) {
 	}
 }
 
+// Two claims on one lock would get the same token, even if neither is the first transaction of the entry.
+func TestConflictWithALaterTransaction(t *testing.T) {
+	busy(t, func(t *testing.T, p *pipeline) {
+		for session, lock := range []string{"a", "b", "c", "b"} {
+			p.send(t.Context(), sealed(session, put(fmt.Sprintf("app/lock/%s/@/%d-0", lock, session))))
+		}
+		p.wantEntries(1)
+
+		p.first[0].end <- nil
+		p.wantEntries(3)
+	})
+}
+
 const remoteSeal = "app/lock/sessions/@seal/7/"
 
 // numbered returns a transaction of a remote session, which changes one of its lanes.
@@ -251,6 +265,19 @@ func TestEntryHasOneUser(t *testing.T) {
 			if want := map[string]string{"ann": sealKey(2), "bob": sealKey(3)}[user]; got != want {
 				t.Errorf("the entry of %q: got %q, want %q", user, got, want)
 			}
+		}
+	})
+}
+
+// If users are enabled while an entry is open, the first caller's certificate must not vouch for the others.
+func TestEntryWithoutAUserHasNoCredentials(t *testing.T) {
+	busy(t, func(t *testing.T, p *pipeline) {
+		p.send(peer.NewContext(t.Context(), &peer.Peer{}), sealed(1))
+		p.send(t.Context(), sealed(2))
+
+		p.first[0].end <- nil
+		if _, ok := peer.FromContext(p.wantEntries(2)[0].ctx); ok {
+			t.Error("got an entry with the connection of its first caller, want none")
 		}
 	})
 }
