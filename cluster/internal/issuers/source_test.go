@@ -3,6 +3,7 @@ package issuers
 import (
 	"encoding/json"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -113,6 +114,42 @@ func TestKeysAreStoredAfterAFailedWrite(t *testing.T) {
 		wantAccepted(t, v, "the first issuer", platform.JWT(subject, time.Hour), true)
 		wantAccepted(t, v, "the second issuer", other.JWT(subject, time.Hour), true)
 	})
+}
+
+// Anybody on the path could replace keys that come without TLS, and so log in as any of the issuer's users.
+func TestKeysComeOnlyFromTheIssuerOverTLS(t *testing.T) {
+	const path = "/openid/v1/jwks"
+	platform, settings := startIssuer(t)
+	plain := httptest.NewServer(platform)
+	defer plain.Close()
+
+	for _, test := range []struct {
+		what, name, keys string
+		want             bool
+	}{
+		{"a redirect to https", platform.URL, platform.URL + "/redirect?" + platform.URL + path, true},
+		{"a redirect to http", platform.URL, platform.URL + "/redirect?" + plain.URL + path, false},
+		{"keys at an http URL", platform.URL, plain.URL + path, false},
+		{"the document of another tenant", platform.URL + "/other", platform.URL + path, false},
+	} {
+		platform.Override(func(w http.ResponseWriter, r *http.Request) {
+			switch r.URL.Path {
+			case path:
+				platform.ServeHTTP(w, r)
+			case "/redirect":
+				http.Redirect(w, r, r.URL.RawQuery, http.StatusFound)
+			default:
+				_ = json.NewEncoder(w).Encode(map[string]string{"issuer": test.name, "jwks_uri": test.keys})
+			}
+		})
+
+		t.Run(test.what, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				v, _ := startVerifier(t, t.TempDir(), settings)
+				wantAccepted(t, v, "a JWT", platform.JWT(subject, time.Hour), test.want)
+			})
+		})
+	}
 }
 
 // Kubernetes renames its issuer and keeps its keys. Then the member restarts while the API server is down.

@@ -91,7 +91,9 @@ func TestVerdicts(t *testing.T) {
 	platform, settings := startIssuer(t)
 	other, otherSettings := startIssuer(t)
 	otherSettings.Prefix = "ci/"
-	v, _ := startVerifier(t, t.TempDir(), settings, otherSettings)
+	strict, strictSettings := startIssuer(t)
+	strictSettings.Prefix, strictSettings.Audience = "strict/", "vault"
+	v, _ := startVerifier(t, t.TempDir(), settings, otherSettings, strictSettings)
 
 	claims := platform.Claims(subject, time.Hour)
 	with := func(name string, value any) string {
@@ -112,6 +114,7 @@ func TestVerdicts(t *testing.T) {
 		{"just expired", with("exp", now), "expired at"},
 		{"no expiry", with("exp", nil), "has no expiry"},
 		{"another audience", with("aud", []string{"vault"}), `is ["vault"]; want "fencelock"`},
+		{"the audience of another issuer", strict.JWT(subject, time.Hour), `want "vault"`},
 		{"no audience", with("aud", nil), `want "fencelock"`},
 		{"no subject", with("sub", ""), "no subject"},
 		{"a claim that is spelled like the subject", with("ſub", "admin"), "k8s/billing/api"}, // it sorts after sub, unlike SUB
