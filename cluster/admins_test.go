@@ -60,14 +60,14 @@ func TestAdminsCloseExistingData(t *testing.T) {
 	require.NoError(t, err)
 	closeMember(t, m)
 
-	cfg.Admins = []string{"alice"}
+	cfg.Admins = []string{"bob", "alice"}
 	wantAuthRequired(t, startMember(t, cfg))
 }
 
 func TestAdminsCannotBeRemoved(t *testing.T) {
 	t.Parallel()
 	cfg := singleConfig(t)
-	cfg.Admins = []string{"alice"}
+	cfg.Admins = []string{"carol", "alice"}
 	m := startMember(t, cfg)
 	etcd, ctx := newEtcd(t, m), hooks.Of(m).AsMember(t.Context())
 	operator := admin.New(admin.Config{Etcd: etcd, Timeout: time.Minute})
@@ -93,6 +93,7 @@ func TestAdminsCannotBeRemoved(t *testing.T) {
 		{"demote", operator.RevokeAdmin(ctx, "alice"), admin.ErrConfiguredAdmin},
 		{"delete by applying", apply(nil), admin.ErrConfiguredAdmin},
 		{"demote by applying", apply(map[string]admin.Grants{"alice": {}}), admin.ErrConfiguredAdmin},
+		{"delete her own role", require.ErrOf(etcd.RoleDelete(ctx, admin.OwnRole("alice"))), admin.ErrConfiguredAdmin},
 		{"delete the role root", require.ErrOf(etcd.RoleDelete(ctx, "root")), rpctypes.ErrInvalidAuthMgmt},
 		{"delete the user root", require.ErrOf(etcd.UserDelete(ctx, "root")), rpctypes.ErrInvalidAuthMgmt},
 		{"delete anonymously", require.ErrOf(etcd.UserDelete(t.Context(), "alice")), rpctypes.ErrUserEmpty},
