@@ -215,17 +215,65 @@ func TestLoginsWithoutAQuorum(t *testing.T) {
 	})
 }
 
-// shortLogins issues JWTs that last for eight seconds.
-type shortLogins struct{ clientv3.Auth }
+// A holder's token outlasts a refresh that gets no answer, and the refusal of another token, but not the refusal of its password.
+func TestOnlyARefusalEndsALogin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := &failingLogins{Auth: &outage{quorum: true, password: "secret"}}
+		l := newLogins(&clientv3.Client{Auth: cluster})
+		defer l.close()
+		try := func(what, user, password string, want error) {
+			t.Helper()
+			if _, err := l.usableToken(t.Context(), "127.0.0.1:80", user, password); !errors.Is(err, want) {
+				t.Errorf("%s: got %v, want %v", what, err, want)
+			}
+			synctest.Wait() // for the refresh
+		}
+		try("the first login", "ann", "secret", nil)
+		try("the same letters, divided differently", "anns", "ecret", rpctypes.ErrAuthFailed)
 
-func (shortLogins) Authenticate(context.Context, string, string) (*clientv3.AuthenticateResponse, error) {
+		time.Sleep(loginTTL)
+		cluster.err = rpctypes.ErrNoLeader
+		l.forget("another token")
+		try("without a leader", "ann", "secret", nil)
+		try("after a refresh without a leader", "ann", "secret", nil)
+
+		cluster.err = rpctypes.ErrAuthFailed
+		try("before the refusal is known", "ann", "secret", nil)
+		try("after the refusal", "ann", "secret", rpctypes.ErrAuthFailed)
+	})
+}
+
+// failingLogins answers logins with err while that is set.
+type failingLogins struct {
+	clientv3.Auth
+	err error
+}
+
+func (f *failingLogins) Authenticate(ctx context.Context, user, password string) (*clientv3.AuthenticateResponse, error) {
+	if f.err != nil {
+		return nil, f.err
+	}
+	return f.Auth.Authenticate(ctx, user, password)
+}
+
+// shortLogins issues JWTs that last for eight seconds. The third login finds no leader.
+type shortLogins struct {
+	clientv3.Auth
+	count atomic.Int64
+}
+
+func (s *shortLogins) Authenticate(context.Context, string, string) (*clientv3.AuthenticateResponse, error) {
+	if s.count.Add(1) == 3 {
+		return nil, rpctypes.ErrNoLeader
+	}
+
 	claims := fmt.Appendf(nil, `{"exp":%d}`, time.Now().Unix()+8)
 	return &clientv3.AuthenticateResponse{Token: "header." + base64.RawURLEncoding.EncodeToString(claims) + ".signature"}, nil
 }
 
 func TestRequestOutlastsItsToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := newLogins(&clientv3.Client{Auth: shortLogins{}})
+		l := newLogins(&clientv3.Client{Auth: &shortLogins{}})
 		token, err := l.token(t.Context(), "127.0.0.1:80", "ann", "secret")
 		if err != nil {
 			t.Fatal(err)

@@ -46,6 +46,16 @@ func TestRunsOverHTTP(t *testing.T) {
 	a.want(409, finish+"succeeded", "", cid)
 	a.want(409, start+tuesday, "", dan).wantBody(t, "#skipped", `"outcome":"interrupted"`)
 	a.want(409, start+monday, "", dan).wantBody(t, "#skipped", "the later tick "+tuesday)
+
+	// With at_most_once, a failure uses the tick up, unless the job never ran.
+	const once = "POST /v1/runs/once?at_most_once=true&tick=" + monday
+	for _, outcome := range []string{"failed&never_ran=true", "failed"} {
+		held := a.take("once", "ttl=60")
+		a.want(200, once, "", held)
+		a.want(200, "PUT /v1/runs/once?outcome="+outcome, "", held)
+		a.want(204, "DELETE /v1/locks/once", "", held)
+	}
+	a.want(409, once, "", a.take("once", "ttl=60")).wantBody(t, "#skipped")
 }
 
 func TestTicksOverHTTP(t *testing.T) {
