@@ -2,6 +2,7 @@ package console
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -80,6 +81,36 @@ func TestUsersShareSnapshots(t *testing.T) {
 	awaitPageAs("ann", http.StatusForbidden, "")
 	putClaim(t, root.Etcd(), space.Queue("team/second"), "somebody", 0)
 	awaitPageAs("bob", http.StatusOK, "second")
+}
+
+// A snapshot of two prefixes reaches neither a viewer of only the first, nor an open page that has lost the second.
+func TestSnapshotNeedsAllItsPrefixes(t *testing.T) {
+	t.Parallel()
+	cluster := clustertest.Start(t, 1)
+	etcd, ctx := cluster.Client(t), t.Context()
+	space, _ := keys.NewSpace("")
+	operator := admin.New(admin.Config{Etcd: etcd, Timeout: time.Minute})
+	require.NoError(t, operator.AddUser(ctx, "root", "secret"))
+	require.NoError(t, operator.AddUser(ctx, "ann", "secret"))
+	require.NoError(t, operator.Grant(ctx, "ann", space, "public/", admin.ReadOnly, nil))
+	require.NoError(t, operator.EnableAuth(ctx))
+
+	c := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
+	both := []string{"public/", "team/"}
+	shared := &snapshot{expires: time.Now().Add(time.Hour)} // as if another viewer kept it fresh
+	c.cacheFor(both).latest.Store(shared)
+	if c.cacheFor(both[:1]).latest.Load() == shared {
+		t.Error("a viewer of the first prefix gets the snapshot of both")
+	}
+
+	login := require.Must(etcd.Authenticate(ctx, "ann", "secret"))(t)
+	asAnn := metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, login.Token)
+	open := &viewer{Request: httptest.NewRequestWithContext(asAnn, "GET", Path, nil), prefixes: both, stream: true}
+	page := func(*viewer, *snapshot, *frame) error { return errors.New("the page is shown") }
+	require.Eventually(t, time.Minute, 50*time.Millisecond, "the open page is refused", func() bool {
+		_, _, err := c.render(open, page, "body")
+		return errors.Is(err, rpctypes.ErrPermissionDenied)
+	})
 }
 
 // A user with read-only access is offered no way to break a lock.
