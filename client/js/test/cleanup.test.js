@@ -28,6 +28,14 @@ async function failInSilence({ stack, link, db }, shared) {
   assert.equal(await account.balance(), 100)
 }
 
+// Drizzle never returns a connection whose BEGIN has failed, and then its pool cannot be closed.
+function reclaimConnections(t, pool) {
+  const unreturned = new Set()
+  pool.on("acquire", (connection) => unreturned.add(connection))
+  pool.on("release", (error, connection) => unreturned.delete(connection))
+  defer(t, () => unreturned.forEach((connection) => connection.release(true)))
+}
+
 describe("the cleanup after a failure", { timeout: 300_000 }, () => {
   for (const dialect of ["postgresql", "mysql"]) {
     it(`is abandoned on a silent connection to ${dialect}`, async (t) => {
@@ -55,6 +63,7 @@ describe("the cleanup after a failure", { timeout: 300_000 }, () => {
     const shared = await database(t, "postgresql")
     const account = await shared.account()
     const { db } = await load(t, stackOf("Drizzle"), shared.url)
+    reclaimConnections(t, db.$client)
 
     const blocker = await shared.pool(t).connect()
     defer(t, () => blocker.release(true))
