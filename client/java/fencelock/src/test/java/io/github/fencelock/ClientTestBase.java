@@ -15,6 +15,7 @@ import org.junit.jupiter.api.parallel.ExecutionMode;
 @Execution(ExecutionMode.CONCURRENT)
 abstract class ClientTestBase {
     static final Duration WAIT = Rig.TIMEOUT;
+    static final String WRONG_PASSWORD = "{\"type\": \"#login\", \"detail\": \"wrong user name or password\"}";
 
     final Fencelock client = Rig.client().build();
     final String name = Rig.lockName();

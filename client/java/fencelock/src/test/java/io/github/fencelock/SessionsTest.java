@@ -15,6 +15,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.LongSupplier;
 import org.junit.jupiter.api.Test;
 
 class SessionsTest extends ClientTestBase {
@@ -63,6 +64,72 @@ class SessionsTest extends ClientTestBase {
             proxy.heal();
             assertThatThrownBy(lock::close).isInstanceOf(LostAtEndException.class);
             brief.unfenced().lock(name, WAIT); // in a new session
+        }
+    }
+
+    /** Opens a session whose first renewal is due as soon as the test calls keepAlive. */
+    private static Session openDueSession(Proxy proxy) throws InterruptedException {
+        Threads threads = new Threads();
+        List<URI> members = List.of(URI.create(proxy.url()));
+        Cluster cluster = new Cluster(members, new Transport(threads, null, null), threads, List.of());
+        Response opened = cluster.send(new Request("POST", "sessions").with("ttl", 60), Moment.countdown(60_000));
+
+        Moment earlier = new Moment(System.nanoTime(), System.currentTimeMillis() - 20_000);
+        return new Session(cluster, new Response(opened.member(), 200, opened.headers(), opened.body(), earlier));
+    }
+
+    private static RenewedLock lockIn(Session session, String name) throws InterruptedException {
+        LongSupplier left = Moment.countdown(WAIT.toMillis());
+        return session.newClaim(name).acquire("test", LockOptions.waitAtMost(WAIT), left, left);
+    }
+
+    /** Starts the renewals, and waits until the member has accepted one or the session has ended. */
+    private static void awaitRenewal(Session session, Proxy proxy) throws Exception {
+        session.cluster.threads.pool.execute(session::keepAlive);
+        Rig.await("the session is renewed", () -> session.endReason() != null || hasRenewed(proxy));
+    }
+
+    private static boolean hasRenewed(Proxy proxy) {
+        return proxy.requests().stream()
+                .anyMatch(request -> request.getString("method").equals("PUT") && request.getInt("status") == 200);
+    }
+
+    @Test
+    void aRefusedRenewalIsRetried() throws Exception {
+        Proxy proxy = startProxy();
+        Session session = openDueSession(proxy);
+
+        try (RenewedLock lock = lockIn(session, name)) {
+            proxy.answer(401, WRONG_PASSWORD, 1);
+            awaitRenewal(session, proxy);
+            lock.check();
+        } finally {
+            session.end(Ending.CLIENT_CLOSED);
+        }
+    }
+
+    @Test
+    void aRenewalEndsOnlyTheLockThatWasBroken() throws Exception {
+        Proxy proxy = startProxy();
+        Session session = openDueSession(proxy);
+
+        try (RenewedLock earlier = lockIn(session, name + "/earlier")) {
+            RenewedLock broken = lockIn(session, name + "/broken");
+            Rig.breakLock(broken);
+
+            proxy.inject("late-answer", "PUT", "/v1/sessions/");
+            awaitRenewal(session, proxy);
+            RenewedLock later = lockIn(session, name + "/later"); // which that renewal does not list
+            proxy.heal();
+
+            Rig.await("the break is noticed", () -> !broken.isHeld());
+            assertThat(proxy.requests())
+                    .extracting(request -> request.getString("path"))
+                    .doesNotContain("/v1/verify/" + later.name());
+            earlier.check();
+            later.close();
+        } finally {
+            session.end(Ending.CLIENT_CLOSED);
         }
     }
 

@@ -4,12 +4,20 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.time.Duration;
+import java.util.function.LongSupplier;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 
 class TimedHoldTest extends ClientTestBase {
     private static final Duration HOUR = Duration.ofHours(1);
+
+    /** Returns when the client will release a hold, so that a test need not wait for that. */
+    private static Duration timeLeft(TimedHold hold) {
+        var millisLeft =
+                (LongSupplier) assertThat(hold).extracting("millisLeft").actual();
+        return Duration.ofMillis(millisLeft.getAsLong());
+    }
 
     @Test
     void aHoldOutlivesItsClient() throws Exception {
@@ -38,6 +46,34 @@ class TimedHoldTest extends ClientTestBase {
         assertThat(hold.keepFor(Duration.ofMillis(2500))).isTrue();
         client.withLock(name, WAIT, next -> assertThat(start.age()).isGreaterThanOrEqualTo(2500));
         assertThatThrownBy(hold::check).isInstanceOf(StaleException.class);
+    }
+
+    @Test
+    void anExtendedHoldLastsForItsWholeTime() throws Exception {
+        TimedHold hold = client.unfenced().tryHold(name, HOUR).orElseThrow();
+
+        assertThat(hold.keepFor(HOUR.multipliedBy(2).plusMillis(1))).isTrue();
+
+        assertThat(timeLeft(hold)).isGreaterThan(HOUR);
+        long ttl = inspect(name).getArray("holders").getObject(0).getLong("ttl_seconds");
+        assertThat(ttl).as("rounded up").isEqualTo(7201);
+    }
+
+    @Test
+    void theEarlierTimeCountsAfterAFailedChange() throws Exception {
+        Proxy proxy = startProxy();
+        try (Fencelock refused = proxy.client().build()) {
+            TimedHold hold = refused.unfenced().tryHold(name, HOUR).orElseThrow();
+            proxy.answer(401, WRONG_PASSWORD, 0);
+
+            assertThatThrownBy(() -> hold.keepFor(HOUR.multipliedBy(2))).isInstanceOf(FencelockException.class);
+            assertThat(timeLeft(hold)).isLessThanOrEqualTo(HOUR);
+
+            assertThatThrownBy(() -> hold.keepFor(WAIT)).isInstanceOf(FencelockException.class);
+            assertThat(timeLeft(hold)).isLessThanOrEqualTo(WAIT);
+
+            assertThatThrownBy(hold::release).isInstanceOf(FencelockException.class);
+        }
     }
 
     @Test
