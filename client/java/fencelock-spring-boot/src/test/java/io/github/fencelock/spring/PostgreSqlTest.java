@@ -4,6 +4,7 @@ import static io.github.fencelock.Rig.TIMEOUT;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import io.github.fencelock.CommitLostException;
 import io.github.fencelock.Fencelock;
 import io.github.fencelock.Rig;
 import io.github.fencelock.StaleException;
@@ -187,6 +188,16 @@ class PostgreSqlTest extends FencedBank {
         }
 
         assertThat(database.balance(id)).isEqualTo(90);
+    }
+
+    @Test
+    void aLostCommitIsNoticed(@Autowired JdbcTemplate jdbc) {
+        try (var scope = fence.enter(TokenHolder.of(name, 1))) {
+            teller.add(id, -10);
+
+            jdbc.update("UPDATE fencelock.fence SET passes = passes - 1 WHERE guard = ?", name); // as by a failover
+            assertThatThrownBy(() -> teller.add(id, -10)).isInstanceOf(CommitLostException.class);
+        }
     }
 
     @Test

@@ -21,6 +21,7 @@ import io.github.fencelock.internal.Pass;
 import io.github.fencelock.jdbc.Database.Driver;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
 import java.util.concurrent.Callable;
@@ -28,6 +29,8 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Consumer;
+import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -37,6 +40,8 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
 import org.junit.jupiter.api.parallel.Execution;
 import org.junit.jupiter.api.parallel.ExecutionMode;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 
 @Execution(ExecutionMode.CONCURRENT)
 class SqlFenceTest {
@@ -80,6 +85,17 @@ class SqlFenceTest {
 
         TokenHolder holder(long token) {
             return TokenHolder.of(name, token);
+        }
+
+        /** Returns two holders, of which the account's passes its fence second. */
+        List<TokenHolder> asSecond(long token) {
+            return List.of(TokenHolder.of("a/" + id, token), holder(token));
+        }
+
+        /** Deletes the account's fence, as a restore may. */
+        void loseFence() throws SQLException {
+            String table = db.isPostgres() ? "fencelock.fence" : "fencelock_fence";
+            db.execute("DELETE FROM " + table + " WHERE guard = '" + name + "'");
         }
 
         long deposit(Connection connection) throws SQLException {
@@ -205,12 +221,44 @@ class SqlFenceTest {
 
         @Test
         void noticesALostCommit() throws Exception {
+            fence.transaction(asSecond(1), this::deposit);
+
+            loseFence();
+            assertThatThrownBy(() -> fence.transaction(asSecond(1), this::deposit))
+                    .isInstanceOf(CommitLostException.class);
+        }
+
+        @Test
+        void noticesALostCommitAfterARollback() throws Exception {
             fence.transaction(holder(1), this::deposit);
 
-            String table = db.isPostgres() ? "fencelock.fence" : "fencelock_fence";
-            db.execute("DELETE FROM " + table + " WHERE guard = '" + name + "'"); // as by a restore
-            assertThatThrownBy(() -> fence.transaction(holder(1), this::deposit))
-                    .isInstanceOf(CommitLostException.class);
+            try (Connection connection = db.connect()) {
+                SqlFence restored = startingWith(Database.sourceOf(connection, "close", this::loseFence));
+                assertThatThrownBy(() -> restored.transaction(holder(1), borrowed -> {
+                            throw new IllegalStateException("insufficient funds");
+                        }))
+                        .isInstanceOf(CommitLostException.class);
+            }
+        }
+
+        @Test
+        void closesTheTableOfEveryLock() throws Exception {
+            fence.transaction(asSecond(1), this::deposit);
+
+            // The pool hands the same connection to this thread again.
+            assertThatThrownBy(() -> db.execute("DELETE FROM accounts WHERE id = " + id))
+                    .hasMessageContaining("it needs the lock");
+        }
+
+        @Test
+        void passesOnADeadlock() {
+            var wrapped = new IllegalStateException(new SQLException("deadlock", "40001"));
+
+            assertThatThrownBy(() -> fence.transaction(holder(1), connection -> {
+                        connection.rollback(); // as MariaDB and MySQL do
+                        throw wrapped;
+                    }))
+                    .isSameAs(wrapped);
         }
 
         @Test
@@ -289,8 +337,8 @@ class SqlFenceTest {
 
             long token = 0;
             for (CheckedFunction<Connection, Long, SQLException> work : works) {
-                TokenHolder holder = holder(++token);
-                assertThatThrownBy(() -> fence.transaction(holder, work)).isInstanceOf(UncertainException.class);
+                List<TokenHolder> holders = asSecond(++token);
+                assertThatThrownBy(() -> fence.transaction(holders, work)).isInstanceOf(UncertainException.class);
                 // The pool hands the same connection to this thread again.
                 assertThatThrownBy(() -> db.execute("DELETE FROM accounts WHERE id = " + id))
                         .hasMessageContaining("it needs the lock");
@@ -513,6 +561,19 @@ class SqlFenceTest {
                     .hasMessageContaining("duplicate key");
         }
 
+        @ParameterizedTest
+        @CsvSource({"40001, true", "40P01, true", "P0001, true", "40003, false", "57014, false"})
+        void tellsARefusedCommitByItsState(String state, boolean refused) throws Exception {
+            try (Connection connection = db.connect()) {
+                SqlFence failing = startingWith(Database.sourceOf(connection, "commit", () -> {
+                    throw new SQLException("the commit has failed", state);
+                }));
+
+                assertThatThrownBy(() -> failing.transaction(holder(1), this::deposit))
+                        .isInstanceOf(refused ? SQLException.class : UncertainException.class);
+            }
+        }
+
         @Test
         void doesNotCommitAfterTheLockHasEnded() throws Exception {
             try (Fencelock client = Rig.client().build();
@@ -572,6 +633,27 @@ class SqlFenceTest {
             fence.transaction(new Faulty(name, 1), this::deposit);
 
             assertThat(balance()).isEqualTo(101);
+        }
+
+        @Test
+        void aCommitIsProgressForEachLockInTheOrderOfTheirUtf8() throws Exception {
+            record Watched(String name, long token, Consumer<String> onProgress) implements TokenHolder {
+                @Override
+                public void progress() {
+                    onProgress.accept(name);
+                }
+            }
+            List<String> progressed = new ArrayList<>();
+            List<Watched> holders = Stream.of("\ud83d\udd12", "z", "\uff21")
+                    .map(lock -> new Watched(lock, 1, progressed::add))
+                    .toList();
+
+            assertThatThrownBy(() -> fence.transaction(holders, connection -> execute(connection, "SELECT 1 / 0")))
+                    .isInstanceOf(SQLException.class);
+            assertThat(progressed).isEmpty();
+
+            fence.transaction(holders, connection -> null);
+            assertThat(progressed).containsExactly("z", "\uff21", "\ud83d\udd12");
         }
 
         @Test
