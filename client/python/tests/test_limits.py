@@ -128,15 +128,17 @@ def test_progress_does_not_extend_the_duration(client, name, skip_time, monkeypa
 @pytest.mark.parametrize("kind", [stacks.Plain, stacks.Django, stacks.Asyncpg])
 @pytest.mark.parametrize("commits", [True, False])
 def test_only_a_commit_is_progress(client, stack, account, skip_time, commits):
+    first = client.acquire(f"a/{account.name}", max_silence=30)
     lock = client.acquire(account.name, max_silence=30)
 
     skip_time(15)
-    with contextlib.suppress(KeyError), stack.transaction(lock):
+    with contextlib.suppress(KeyError), stack.transaction(first, lock):
         stack.execute(account.set(90))
         if not commits:
             raise KeyError
     skip_time(15)
 
+    assert first.lost.is_set() != commits
     assert lock.lost.is_set() != commits
 
 

@@ -146,6 +146,22 @@ def test_refused_password_is_not_repeated_at_once(
     assert caplog.text.count("renew the session: wrong user name") <= 3
 
 
+def test_refused_renewal_is_retried(new_client, proxy, name, skip_time):
+    body = '{"type": "#login", "detail": "wrong user name or password"}'
+    proxy.inject("refuse", "PUT", "/v1/sessions/", status=401, body=body)
+
+    with new_client(proxy.url).lock(name) as lock:
+        session = lock._claim._session
+        due, deadline = session._due, session._deadline
+        skip_time(max(due - _clock.now(), 0))
+        rig.eventually(lambda: session._due > due)
+
+        proxy.heal()
+        assert session._deadline == deadline
+        session._due = due  # skipping the pause would leave too little time
+        rig.eventually(lambda: session._deadline > deadline or lock.lost.is_set())
+
+
 def test_waiter_moves_to_a_new_session(new_client, other, proxy, name, threads):
     with other.lock(name):
         waiting = threads.submit(take, new_client(proxy.url), name)

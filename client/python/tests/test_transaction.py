@@ -32,6 +32,11 @@ from fencelock import (
 TICK = datetime.datetime(2020, 1, 1, 12, tzinfo=datetime.UTC)
 
 
+def as_second(holder):
+    """Return two holders, of which the given one passes its fence second."""
+    return Sequencer(f"a/{holder.name}", 1), holder
+
+
 class TestFence:
     @every_stack
     def test_large_tokens(self, account, stack):
@@ -46,9 +51,9 @@ class TestFence:
 
     @every_stack
     def test_commit_that_is_gone(self, account, stack, database):
-        own = account.holder(1)
+        own = as_second(account.holder(1))
         for fails in False, True, False:  # a rollback loses nothing
-            with contextlib.suppress(KeyError), stack.transaction(own):
+            with contextlib.suppress(KeyError), stack.transaction(*own):
                 if fails:
                     raise KeyError
 
@@ -56,8 +61,28 @@ class TestFence:
         go_back = f"UPDATE {table} SET passes = 1 WHERE guard = '{account.name}'"
         stacks.query(account.url, go_back)
 
-        with pytest.raises(FenceLostError), stack.transaction(own):
+        with pytest.raises(FenceLostError), stack.transaction(*own):
             pass
+
+    @pytest.mark.parametrize("kind", [Plain])
+    @pytest.mark.parametrize(
+        "commits, want", [(False, FenceLostError), (True, UncertainError)]
+    )
+    def test_commit_that_is_gone_after_a_failure(
+        self, account, stack, monkeypatch, commits, want
+    ):
+        driver = type(fencelock._drivers.find(stack.handle, None))
+        restore = f"DELETE FROM fencelock.fence WHERE guard = '{account.name}'"
+        account.write(account.holder(1), 90)
+
+        # This step comes between the rollback and the next pass.
+        monkeypatch.setattr(
+            driver, "leave_session", lambda _: stacks.query(account.url, restore)
+        )
+        with pytest.raises(want), stack.transaction(account.holder(1)):
+            if commits:
+                stack.handle.commit()
+            raise KeyError
 
     def test_receipts_are_bounded(self, account, open_stack, monkeypatch):
         kept = collections.OrderedDict()
@@ -78,6 +103,11 @@ class TestFence:
         with stack.transaction(b.holder(5), a.holder(7), b.holder(5)):
             stack.execute(a.set(90))
             stack.execute(b.set(110))
+
+        for account in a, b:
+            with pytest.raises(stack.handle.Error, match="needs the lock"):
+                stack.execute(account.set(0))
+            stack.handle.rollback()
 
         for stale in (6, 5), (7, 4):
             with pytest.raises(StaleError):
@@ -322,6 +352,16 @@ class TestEnd:
             stack.execute(account.set(90))
 
     @pytest.mark.parametrize("database", ["mysql"])
+    @pytest.mark.parametrize("kind", [Plain, stacks.AlchemySession])
+    def test_deadlock_is_passed_on(self, account, stack):
+        with pytest.raises(Exception, match="1213") as raised:
+            with stack.transaction(account.holder(1)):
+                stack.execute("ROLLBACK")  # as the server does
+                stack.execute("SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213")
+
+        assert not isinstance(raised.value, fencelock.FencelockError)
+
+    @pytest.mark.parametrize("database", ["mysql"])
     def test_connection_that_reconnects(self, account, open_stack):
         stack = open_stack(Plain, autocommit=True)
         with pytest.raises(UncertainError), stack.transaction(account.holder(1)):
@@ -371,6 +411,28 @@ class TestEnd:
         with pytest.raises(StaleError):
             account.write(account.holder(1), 500)
 
+    @pytest.mark.parametrize("kind", [Plain])
+    def test_refused_commit_is_told_by_its_state(self, account, stack):
+        table = f"failures_{account.id}"
+        stacks.query(
+            account.url,
+            f"CREATE TABLE {table} (state text)",
+            f"CREATE FUNCTION {table}() RETURNS trigger LANGUAGE plpgsql"
+            " AS 'BEGIN RAISE USING ERRCODE = NEW.state; END'",
+            f"CREATE CONSTRAINT TRIGGER fail AFTER INSERT ON {table}"
+            f" INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION {table}()",
+        )
+
+        for state, want in [
+            ("40001", psycopg2.Error),
+            ("40P01", psycopg2.Error),
+            ("P0001", psycopg2.Error),
+            ("40003", UncertainError),
+            ("57014", UncertainError),
+        ]:
+            with pytest.raises(want, match=state), stack.transaction(account.holder(1)):
+                stack.execute(f"INSERT INTO {table} VALUES ('{state}')")
+
     @with_stacks("postgresql")
     def test_commit_without_an_answer(self, account, stack):
         table = f"fatal_{account.id}"
@@ -411,6 +473,16 @@ class TestEnd:
 
         with pytest.raises(StaleError, match="lost"), stack.transaction(lock):
             pytest.fail("the block has run")
+        assert account.balance == 100
+
+    @pytest.mark.parametrize("kind", [Plain])
+    def test_second_lock_that_is_lost(self, client, other, account, stack):
+        first, second = client.acquire(f"a/{account.name}"), other.acquire(account.name)
+
+        with pytest.raises(StaleError), stack.transaction(first, second):
+            stack.execute(account.set(90))
+            other.close()
+
         assert account.balance == 100
 
 
@@ -564,7 +636,7 @@ class TestOutlivedLock:
 
         def write(lock):
             with contextlib.closing(Plain(account.url)) as stack:
-                with stack.transaction(lock):
+                with stack.transaction(*as_second(lock)):
                     stack.execute(account.set(90))
                     written.set()
                     released.wait(rig.TIMEOUT)
