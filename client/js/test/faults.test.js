@@ -259,6 +259,21 @@ describe("sessions", { concurrency: 4 }, () => {
     await Promise.all([attempt(), attempt()])
   })
 
+  it("are renewed again after a refusal", async (t) => {
+    // A stalled machine gets another try.
+    await eventually("a lock outlasts a refusal", async () => {
+      const faults = await startProxy(t)
+      await faults.inject("refuse", "PUT", "/v1/sessions/", { status: 401, count: 1 })
+      const lock = await newClient(t, { endpoints: faults.url, ttl: "6s" }).acquire(unique())
+
+      await eventually("it is renewed or lost", async () => {
+        const renewals = await faults.requests("PUT", "/v1/sessions/")
+        return !lock.held || renewals.some(({ status }) => status === 200)
+      })
+      return lock.held
+    })
+  })
+
   it("do not repeat a refused login at once", async (t) => {
     const faults = await startProxy(t)
     await faults.inject("refuse", "PUT", "/v1/sessions/", { status: 401 })

@@ -159,7 +159,8 @@ describe("a lock with limits", { concurrency: 4, timeout: 300_000 }, () => {
         put: (lock) => lock.put("key", "value"),
         delete: (lock) => lock.delete("key"),
         get: (lock) => lock.get("key"),
-        transaction: (lock) => lock.transaction(pool, () => {}),
+        transaction: (lock) =>
+          fencelock.transaction(pool, [new fencelock.Sequencer("first", 1n), lock], () => {}),
         sequencer: ({ name, token }) =>
           new fencelock.Sequencer(name, token).transaction(pool, () => {}),
         rollback: (lock) => lock.transaction(pool, () => Promise.reject(1)).catch(() => {}),

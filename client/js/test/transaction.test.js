@@ -27,6 +27,9 @@ async function lose(lock) {
   await assert.rejects(lock.get("any"), StaleError)
 }
 
+// Returns two holders, of which the given one passes its fence second.
+const asSecond = (holder) => [new Sequencer(`a/${holder.name}`, 1n), holder]
+
 // Starts a transaction that writes, and then waits until it is resumed.
 async function startStalled(holder, pool, account) {
   const stalled = deferred()
@@ -79,9 +82,10 @@ const everywhere = {
   },
 
   async "tells a holder that its commit is gone"({ pool, account, db }) {
-    await account.holder(1).transaction(pool, () => {})
+    const holders = asSecond(account.holder(1))
+    await transaction(pool, holders, () => {})
     await db.query(`DELETE FROM ${db.fenceTable} WHERE guard = '${account.name}'`)
-    await assert.rejects(account.holder(1).transaction(pool, assert.fail), FenceLostError)
+    await assert.rejects(transaction(pool, holders, assert.fail), FenceLostError)
   },
 
   async "reports a commit also if the function then throws"({ t, account, db }) {
@@ -171,6 +175,36 @@ const inPostgreSQL = {
     await db.query(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity
       WHERE datname = current_database() AND wait_event_type = 'Lock'`)
     await failed.finally(() => blocker.release(true))
+  },
+
+  async "tells a refused commit by its state"({ pool, account, db }) {
+    await db.query(`CREATE TABLE failures (state text);
+      CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql
+        AS 'BEGIN RAISE USING ERRCODE = NEW.state; END';
+      CREATE CONSTRAINT TRIGGER fail AFTER INSERT ON failures
+        INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION fail()`)
+    const failWith = (code) =>
+      account
+        .holder(1)
+        .transaction(pool, (tx) => tx.query("INSERT INTO failures VALUES ($1)", [code]))
+
+    for (const code of ["40001", "40P01", "P0001"]) await assert.rejects(failWith(code), { code })
+    for (const code of ["40003", "57014"]) await assert.rejects(failWith(code), UncertainError)
+  },
+
+  async "notices a lost commit after a rollback"({ t, account, db }) {
+    const pool = db.pool(t, 1)
+    await account.holder(1).transaction(pool, () => {})
+
+    let restored
+    const failing = account.holder(1).transaction(pool, () => {
+      // This gets the pool's only connection right after the rollback.
+      restored = pool.query(`DELETE FROM ${db.fenceTable} WHERE guard = '${account.name}'`)
+      return decline()
+    })
+
+    await assert.rejects(failing, (e) => e instanceof FenceLostError && isDeclined(e.cause))
+    await restored
   },
 
   async "fails a lock's function that does not await it"({ t, pool, account }) {
@@ -267,6 +301,26 @@ const inPostgreSQL = {
     assert.equal(await account.balance(), 100)
   },
 
+  async "does not commit once its second lock has ended"({ t, pool, account }) {
+    const client = newClient(t)
+    const first = await client.acquire(`a/${account.name}`)
+    const release = (lock) => assert.rejects(lock.release(), FenceError)
+
+    for (const [end, expected] of [
+      [lose, StaleError],
+      [release, FenceError],
+    ]) {
+      const second = await client.acquire(account.name)
+      const ending = transaction(pool, [first, second], async (tx) => {
+        await tx.query(account.set(90))
+        await end(second)
+      })
+      await assert.rejects(ending, expected)
+    }
+
+    assert.equal(await account.balance(), 100)
+  },
+
   async "refuses wrong arguments"({ t, pool, account }) {
     const holder = account.holder(1)
     const shared = await newClient(t).acquire(account.name, { shared: true })
@@ -295,6 +349,20 @@ const inPostgreSQL = {
 }
 
 const inMySQL = {
+  async "closes the table of every lock"({ t, account, db }) {
+    const pool = db.pool(t, 1)
+    await transaction(pool, asSecond(account.holder(1)), () => {})
+    await assert.rejects(pool.query(account.set(80)), /fencelock: .* refused/)
+  },
+
+  async "passes on a deadlock"({ pool, account }) {
+    const victim = account.holder(1).transaction(pool, async (tx) => {
+      await tx.query("ROLLBACK") // as the server does
+      await tx.query("SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213")
+    })
+    await assert.rejects(victim, { code: "ER_LOCK_DEADLOCK" })
+  },
+
   async "refuses to prepare a statement, which would outlive it"({ pool, account }) {
     const preparing = account.holder(1).transaction(pool, (tx) => tx.prepare(account.set(90)))
     await assert.rejects(preparing, { name: "FenceError", message: /use execute/ })
