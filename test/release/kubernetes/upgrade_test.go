@@ -139,6 +139,11 @@ func TestUpgradeWithMaxUnavailable(t *testing.T) {
 		t.Errorf("got the image %s, want fencelock-2 to keep its own while fencelock-0 is away", got)
 	}
 
+	// A pod without a node vanishes at once. If the controller has not yet seen its own new status by then, it creates the old
+	// version again. So the pod takes a while to stop, as a real one does.
+	r.run(t, r.kubectl(`patch pod fencelock-2 -p '{"metadata": {"finalizers": ["test.example/hold"]}}'`))
 	r.setReady(t, "True", 0)
+	r.await(t, r.kubectl("get statefulset fencelock -o json | jq -e '.status.currentReplicas == 2'"))
+	r.run(t, r.kubectl(`patch pod fencelock-2 -p '{"metadata": {"finalizers": null}}'`))
 	r.awaitImage(t, 2, "2")
 }
