@@ -457,8 +457,7 @@ func (r *run) checkIdle(result *Result, c history.Claim, from, to history.Time) 
 		if f.Begin > from.Add(limit) {
 			break
 		}
-		// A full store renews a hold, but refuses a renewal that changes its TTL.
-		if hitsMembers(f) || victim(f, c.Owner) || c.Hold && f.Kind == history.FullStore {
+		if hitsMembers(f) || victim(f, c.Owner) || f.Kind == history.FullStore && r.needsRoom(c) {
 			from = max(from, r.recoveredAt(f))
 		}
 	}
@@ -466,6 +465,14 @@ func (r *run) checkIdle(result *Result, c history.Claim, from, to history.Time) 
 	if to.Sub(from) > limit {
 		result.violate(from, c.Lock, "claim %d of %s was first in the queue and unused for %s", c.Token, c.Owner, seconds(to.Sub(from)))
 	}
+}
+
+// needsRoom reports whether a full store may keep a claim from ending. It refuses to shorten the TTL of a hold, and
+// a job that has succeeded keeps its lock until it can record that.
+func (r *run) needsRoom(c history.Claim) bool {
+	return c.Hold || slices.ContainsFunc(r.Ops, func(o history.Op) bool {
+		return o.Kind == history.Run && o.Lock == c.Lock && o.Token == c.Token && o.Outcome == history.OK
+	})
 }
 
 func checkAppliedOnce(r *run, result *Result) {

@@ -129,3 +129,19 @@ func TestExactChecks(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyASuccessfulJobWaitsForRoom(t *testing.T) {
+	claim := history.Claim{Lock: "kv/job/0", Owner: "c1.1", Token: 10}
+	full := history.Fault{Kind: history.FullStore, Begin: second, Healed: 5 * second, End: 5 * second}
+
+	for outcome, want := range map[history.Outcome]bool{history.OK: true, history.Failed: false} {
+		job := history.Event{Client: claim.Owner, Kind: history.Run, Lock: claim.Lock, Token: claim.Token, Outcome: outcome}
+		r := newRun(Input{TTL: 15e9, Election: 1e9, Ops: []history.Op{{Event: job}}, Faults: []history.Fault{full}})
+
+		var result Result
+		r.checkIdle(&result, claim, 0, 6*second)
+		if result.OK() != want {
+			t.Errorf("a run with the outcome %v: got the objections %v; want none: %t", outcome, result.Violations, want)
+		}
+	}
+}
