@@ -81,7 +81,7 @@ func commonChecks() []check {
 			"within TTL + election + 1.5 s, if no other fault is active", checkRegrants, anyDead},
 		{"service recovers in time", "after a single fault, some lock is granted within the fault's stated time, " +
 			"and every lock with a waiter at most 5 s later", checkRecovery, anyAlone},
-		{"no lock is stuck", "a lock with a waiter is granted within 15 s, as long as other locks are being granted",
+		{"no lock is stuck", "a lock with a waiter is granted within 15 s, if other locks are being granted and no disk is throttled",
 			checkStuckLocks, anyTimed},
 		{"first come, first served", "exclusive grants of a lock come in token order, which is queue order", checkGrantOrder, nil},
 		{"nobody is refused without a reason", "a refused client was overtaken by a higher token, had lost or released its claim, " +

@@ -218,6 +218,11 @@ func wrongGrants() []wrongRun {
 
 		{stuck, "for half a minute", waitsInVain(30*time.Second, history.Failed)},
 		{stuck, "until somebody has come to an end", waitsInVain(16*time.Second, history.OK)},
+		{stuck, "after the disks have recovered", func(t *testing.T, in *Input) {
+			waitsInVain(30*time.Second, history.Failed)(t, in)
+			began := in.Ops[len(in.Ops)-1].Call
+			in.Faults = append(in.Faults, history.Fault{Group: "slow", Begin: began, Healed: began + ms, End: began + ms})
+		}},
 
 		{fifo, "told late", func(t *testing.T, in *Input) {
 			a, b := find(t, in, "redis/counter/0", history.Acquire, 1), find(t, in, "redis/counter/0", history.Acquire, 2)

@@ -105,17 +105,29 @@ func checkStuckLocks(r *run, result *Result) {
 		var reported history.Time // end of the last reported violation
 		for _, o := range l.acquires {
 			result.Counted++
-			end := o.Call.Add(stuckTimeout)
-			if o.Return < end || o.Return == history.Never || o.Call < reported ||
-				between(own, o.Call, end) > 0 || between(all, o.Call, end) < minOtherGrants {
+			from := r.afterSlowDisks(o.Call)
+			end := from.Add(stuckTimeout)
+			if o.Return < end || o.Return == history.Never || from < reported ||
+				between(own, from, end) > 0 || between(all, from, end) < minOtherGrants {
 				continue
 			}
 
 			reported = end
-			result.violate(o.Call, l.name, "%s waited, and for %s nobody was granted the lock, while others were granted %d times",
-				o.Name(), seconds(stuckTimeout), between(all, o.Call, end))
+			result.violate(from, l.name, "%s waited, and for %s nobody was granted the lock, while others were granted %d times",
+				o.Name(), seconds(stuckTimeout), between(all, from, end))
 		}
 	}
+}
+
+// afterSlowDisks returns when stuckTimeout starts to run for a wait that began at from. While the members' disks are
+// throttled, each operation takes seconds, so a healthy holder can be busy for longer than that.
+func (r *run) afterSlowDisks(from history.Time) history.Time {
+	for i := range r.Faults {
+		if f := &r.Faults[i]; f.Group == "slow" && f.Begin < from.Add(stuckTimeout) {
+			from = max(from, f.Healed)
+		}
+	}
+	return from
 }
 
 // handover is how long a dead holder's lock may take beyond its TTL and an election.
