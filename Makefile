@@ -163,10 +163,18 @@ chaos: ## twenty minutes of every kind of fault, and a report in chaos.html (roo
 	@test/setup.sh --release "make chaos takes twenty minutes"
 	go run ./test/faults/chaos -minutes 20 -clock -html chaos.html
 
+# The fences remember a bounded number of holders. A soak would not reach that bound, and could not tell their memory from
+# a leak. So its clients are compiled with a bound that they reach while they warm up.
+RECENT := fencing/internal/memory/recent.go
+
 soak: ## two hours of faults that restart no process; checks for growth. Longer: make soak MINUTES=600
 	@test $(or $(MINUTES),120) -ge 110 || { echo "the check for growth needs MINUTES=110 or more" >&2; exit 1; }
 	@test/setup.sh --release "make soak takes $(or $(MINUTES),120) minutes"
-	go run ./test/faults/chaos -minutes $(or $(MINUTES),120) -clients 2 -workloads counter,bank -faults '^(network|link|lock|SIGSTOP|leadership|a client st)' -html chaos.html -json chaos.json
+	@mkdir -p bin
+	sed 's/^const Holders = .*/const Holders = 500/' $(RECENT) >bin/soak.txt && ! cmp -s $(RECENT) bin/soak.txt
+	echo '{"Replace": {"$(RECENT)": "bin/soak.txt"}}' >bin/soak.json
+	go run -overlay bin/soak.json ./test/faults/chaos -minutes $(or $(MINUTES),120) -clients 2 -workloads counter,bank \
+		-faults '^(network|link|lock|SIGSTOP|leadership|a client st)' -html chaos.html -json chaos.json
 
 mutants: ## break each promise of the README, and check that the tests notice; about an hour
 	@test/setup.sh --release "make mutants takes an hour"
