@@ -33,6 +33,9 @@ const (
 	// because canceling a request wastes the work that a slow member has already done on it.
 	maxDuplicates = 4
 
+	// reconnectTime is the time allowed for a new connection to a member, including its TLS handshake.
+	reconnectTime = 500 * time.Millisecond
+
 	// A process is starved if a goroutine waits this long to be scheduled. A request and its response incur
 	// fewer than handoffs such waits as they pass between gRPC's goroutines.
 	starved  = 10 * time.Millisecond
@@ -81,11 +84,10 @@ func Hedge[T any](ctx context.Context, c *Conn, send func(context.Context) (T, e
 
 	// Usually the first member answers, and no other goroutine has to wake up.
 	sent := time.Now()
-	value, err := send(c.attempt(first, generation, 0))
-	a := answer[T]{value: value, err: err}
+	a := sendFirst(first, c, generation, send)
 	if final(a.err) && first.Err() == nil {
 		hedging.Stop()
-		c.latency.record(time.Since(sent), true)
+		c.latency.record(a.took, true)
 		return a.value, a.err
 	}
 
@@ -116,6 +118,23 @@ func Hedge[T any](ctx context.Context, c *Conn, send func(context.Context) (T, e
 		c.move(generation, a.n)
 	}
 	return a.value, a.err
+}
+
+// sendFirst makes a request's first attempt. If that is a renewal and its connection times out, the same member is asked once more.
+// A firewall may have dropped all connections, and then only this one has been replaced: the duplicates wait on the others.
+func sendFirst[T any](ctx context.Context, c *Conn, generation int64, send func(context.Context) (T, error)) answer[T] {
+	try := func() answer[T] {
+		began := time.Now()
+		value, err := send(c.attempt(ctx, generation, 0))
+		return answer[T]{value: value, err: err, took: time.Since(began)}
+	}
+
+	a := try()
+	timedOut := a.took >= pingTimeout && codeOf(a.err) == codes.Unavailable && etcdError(a.err) == nil
+	if timedOut && exempt(ctx) && wait.Sleep(ctx, reconnectTime) {
+		return orElse(a, try())
+	}
+	return a
 }
 
 // duplicateIfSlow sends duplicates of a request whose first attempt is slow, as soon as the budget allows or

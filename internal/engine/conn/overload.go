@@ -180,7 +180,7 @@ func (b *hedgeBudget) take() bool {
 // mayHedge reports whether a slow request may be duplicated now. The duplicate does not count against the
 // budget if another request has found a better member since generation.
 func (c *Conn) mayHedge(ctx context.Context, generation int64) bool {
-	return generation != c.Generation() || ctx.Value(withoutBudgetKey{}) != nil || c.budget.take()
+	return generation != c.Generation() || exempt(ctx) || c.budget.take()
 }
 
 type withoutBudgetKey struct{}
@@ -189,3 +189,6 @@ type withoutBudgetKey struct{}
 func WithoutBudget(ctx context.Context) context.Context {
 	return context.WithValue(ctx, withoutBudgetKey{}, true)
 }
+
+// exempt reports whether ctx comes from [WithoutBudget], as that of a renewal does.
+func exempt(ctx context.Context) bool { return ctx.Value(withoutBudgetKey{}) != nil }

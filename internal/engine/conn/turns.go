@@ -23,7 +23,7 @@ const (
 
 // awaitTurn waits until the caller may send another request. It fails only if ctx ends.
 func (c *Conn) awaitTurn(ctx context.Context) (leave func(), err error) {
-	if ctx.Value(withoutBudgetKey{}) != nil {
+	if exempt(ctx) {
 		return c.enterLine(ctx, renewalLine, maxRequests)
 	}
 	return c.enterLine(ctx, requestLine, maxRequests)

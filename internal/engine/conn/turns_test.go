@@ -30,7 +30,7 @@ func TestCallersTakeTurns(t *testing.T) {
 			conn.writes[NewWork] = semaphore.NewWeighted(maxWrites)
 
 			request := func(ctx context.Context) {
-				if work == "writes" && ctx.Value(withoutBudgetKey{}) == nil {
+				if work == "writes" && !exempt(ctx) {
 					release, _ := conn.AcquireWrite(ctx, NewWork) // ctx does not end
 					defer release()
 				}
