@@ -11,6 +11,8 @@ import (
 // client's callers, so they must return quickly. Package metrics provides an Observer for Prometheus, and the
 // module client/oteltrace provides one for OpenTelemetry.
 //
+// A panic in a method is not recovered. If the client's caller recovers it, no lock is left behind.
+//
 // Each ctx carries the values of the caller's context, such as a trace, but is never canceled. locks contains
 // one name, or several if the locks are taken or updated together.
 type Observer interface {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -77,6 +78,47 @@ func TestFirstQuestionAfterASuspendIsAnsweredLost(t *testing.T) {
 				t.Errorf("cause of the lock's context after %s: got %v, want ErrLost", what, err)
 			}
 		})
+	}
+}
+
+// hook is an observer and a log file that calls a function when a lock ends or a line is written.
+type hook struct {
+	Observers
+	call func()
+}
+
+func (h hook) Ended(context.Context, []string, time.Duration, error) { h.call() }
+
+func (h hook) Write(line []byte) (int, error) {
+	h.call()
+	return len(line), nil
+}
+
+// An observer or a logger that never returns must not keep a holder from learning of its loss.
+func TestHoldersAreToldBeforeTheObserverAndTheLogger(t *testing.T) {
+	t.Parallel()
+	var locks []*Lock
+	var calls atomic.Int64
+	h := hook{call: func() {
+		calls.Add(1)
+		for _, l := range locks {
+			if l.Context().Err() == nil {
+				t.Errorf("the holder of %s has not been told yet", l.Name())
+			}
+		}
+	}}
+	logger := slog.New(slog.NewTextHandler(h, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	c := require.Must(New(Config{Endpoints: startMember(t).Endpoints(), Observer: h, Logger: logger}))(t)
+	defer c.Close()
+
+	s := require.Must(c.NewSession(t.Context(), time.Minute))(t)
+	for _, name := range []string{"a", "b"} {
+		locks = append(locks, require.Must(s.Lock(t.Context(), name))(t))
+	}
+
+	s.lifetime.Lose(lease.ErrDeadline)
+	if got := calls.Load(); got != 3 {
+		t.Errorf("got %d calls, want one for each lock and one for the log", got)
 	}
 }
 

@@ -141,8 +141,8 @@ func (k *Keeper) End(cause error) {
 	r.mu.Unlock()
 
 	if first {
+		defer close(k.done)
 		k.onEnd(cause)
-		close(k.done)
 	}
 }
 

@@ -61,8 +61,8 @@ func New(c *core.Core, renewer *lease.Renewer, granted *lease.Lease, onEnd func(
 		l.ended = true
 		l.mu.Unlock()
 
+		defer cancel(cause)
 		onEnd(cause)
-		cancel(cause)
 	})
 	return l
 }
