@@ -3,6 +3,7 @@ package job
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
@@ -46,6 +47,7 @@ func (r Recorder) record(ctx context.Context, waitForRoom bool, step func() (Run
 	defer restart()
 
 	var backoff wait.Backoff
+	uncertain := false // an earlier attempt may have been applied
 	for first := true; l.Err() == nil; first = false { // Err reads the clock, so a run past a limit records nothing
 		run, err := step()
 		if err == nil {
@@ -58,6 +60,11 @@ func (r Recorder) record(ctx context.Context, waitForRoom bool, step func() (Run
 		transient := errors.Is(err, fencing.ErrUnavailable) || errors.Is(err, fencing.ErrUncertain)
 		if errors.Is(err, rpctypes.ErrNoSpace) {
 			transient = waitForRoom && ctx.Err() == nil
+		}
+		if errors.Is(err, fencing.ErrUncertain) {
+			uncertain = true
+		} else if uncertain && !transient {
+			err = fmt.Errorf("%w; an earlier attempt may have been applied: %w", err, fencing.ErrUncertain)
 		}
 		if !transient {
 			return Run{}, err
