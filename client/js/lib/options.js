@@ -68,14 +68,14 @@ export function parseSettings(options = {}) {
   return {
     transport: { endpoints: [...endpoints], authorization, jwt, tls, tlsFiles },
     defaults,
-    warn: (message) => warn(logger, message),
+    warn: (message) => void warn(logger, message),
   }
 }
 
 // A logger's exception would replace a lock's own error or, in a timer, end the process.
-function warn(logger, message) {
+async function warn(logger, message) {
   try {
-    if (logger) return logger.warn(`fencelock: ${message}`)
+    if (logger) return await logger.warn(`fencelock: ${message}`)
   } catch (error) {
     message += ` (the logger has failed: ${error})`
   }

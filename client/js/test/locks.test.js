@@ -152,19 +152,23 @@ describe("locks", { concurrency: 4 }, () => {
     })
   })
 
-  it("are given up when they are overdue, even if the logger throws", async (t) => {
-    const warnings = []
-    t.mock.method(process, "emitWarning", (message) => warnings.push(message))
-    const warn = () => assert.fail("the log is closed")
-    const client = newClient(t, { logger: { warn } })
-    const name = unique()
+  for (const [fails, warn] of [
+    ["throws", () => assert.fail("the log is closed")],
+    ["rejects", async () => assert.fail("the log is closed")],
+  ]) {
+    it(`are given up when they are overdue, even if the logger ${fails}`, async (t) => {
+      const warnings = []
+      t.mock.method(process, "emitWarning", (message) => warnings.push(message))
+      const client = newClient(t, { logger: { warn } })
+      const name = unique()
 
-    const hanging = client.lock(name, ({ signal }) => awaitAbort(signal), { maxDuration: "1s" })
+      const hanging = client.lock(name, ({ signal }) => awaitAbort(signal), { maxDuration: "1s" })
 
-    await assert.rejects(hanging, { name: "OverdueError" })
-    await awaitFree(name)
-    assert.match(warnings.join(), /gave it up.*the log is closed/)
-  })
+      await assert.rejects(hanging, { name: "OverdueError" })
+      await awaitFree(name)
+      assert.match(warnings.join(), /gave it up.*the log is closed/)
+    })
+  }
 
   it("refuse a caller that would wait for itself", async (t) => {
     const name = unique()
