@@ -1,6 +1,6 @@
 package client_test
 
-// These tests give one call two faults. The second must not make the call deny a write that the first has left undecided.
+// These tests give one call two faults. The second must not make the call report an uncertain write as failed.
 
 import (
 	"context"

@@ -69,7 +69,7 @@ func faultOfName(name string) string {
 		switch segment {
 		case "":
 			return `a segment between "/" is empty`
-		case ".", "..", "@", "@seal", "@broken": // the last three end a name in the cluster's keys
+		case ".", "..", "@", "@seal", "@broken": // the last three are delimiters in etcd's keys
 			return fmt.Sprintf("the segment %q is not allowed", segment)
 		}
 	}

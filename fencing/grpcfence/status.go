@@ -59,7 +59,7 @@ type statusError interface {
 // works with errors.Is. It returns nil and any other error unchanged.
 func ToStatus(err error) error {
 	_, converted := err.(*refusal)
-	first, _ := errors.AsType[statusError](err) // of joined errors, gRPC sends the first status, which may be a refusal
+	first, _ := errors.AsType[statusError](err) // gRPC sends the first status in a joined error, which may be a refusal
 	_, passedOn := first.(*uncertainError)
 	if converted || passedOn { // these already have a status
 		return err

@@ -10,7 +10,7 @@ import (
 // mysqlProtection returns the statements that protect a table. MariaDB can replace a trigger. MySQL has to
 // drop it first, and locks the table so that no write gets in between. Each server skips the other's comments.
 func mysqlProtection(p Protection) ([]string, error) {
-	if strings.Contains(p.Table, "/*") || strings.Contains(p.Table, "*/") { // quotes mean nothing in a comment that is skipped
+	if strings.Contains(p.Table, "/*") || strings.Contains(p.Table, "*/") { // the server ignores quoting in skipped comments
 		return nil, fmt.Errorf("table %q: a name with /* or */ cannot be protected in MariaDB and MySQL: rename the table", p.Table)
 	}
 

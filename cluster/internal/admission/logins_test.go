@@ -178,7 +178,7 @@ func TestOldPasswordDoesNotKeepTheNewOneOut(t *testing.T) {
 	})
 }
 
-// The second caller takes over the verdict that the first one gets while it waits.
+// The second caller reuses the result that the first one gets while it waits.
 func TestWrongPasswordTwiceAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPasswords(t)

@@ -94,7 +94,7 @@ func TestStoredKeysAreReplacedAfterAnOutage(t *testing.T) {
 	})
 }
 
-// The first attempt to store the keys fails. The next fetch stores them although they are unchanged, each issuer's apart.
+// The first attempt to store the keys fails. The next fetch stores them although they are unchanged, separately for each issuer.
 func TestKeysAreStoredAfterAFailedWrite(t *testing.T) {
 	platform, settings := startIssuer(t)
 	other, otherSettings := startIssuer(t)

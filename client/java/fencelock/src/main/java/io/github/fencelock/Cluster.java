@@ -304,7 +304,7 @@ final class Cluster {
         for (ClientObserver observer : observers) {
             try {
                 event.accept(observer);
-            } catch (Throwable e) { // even a NoClassDefFoundError from a library for metrics
+            } catch (Throwable e) { // even a NoClassDefFoundError from a metrics library
                 threads.warn("an observer has failed: " + e);
             }
         }

@@ -195,7 +195,7 @@ public final class Pass implements AutoCloseable {
         for (TokenHolder holder : holders) {
             try {
                 holder.progress();
-            } catch (Exception e) { // the caller would conclude that nothing was written
+            } catch (Exception e) { // throwing would make the commit look failed
                 LOG.log(System.Logger.Level.WARNING, "report the progress of " + holder.name(), e);
             }
         }
