@@ -152,13 +152,12 @@ describe("locks", { concurrency: 4 }, () => {
     })
   })
 
-  for (const [fails, warn] of [
-    ["throws", () => assert.fail("the log is closed")],
-    ["rejects", async () => assert.fail("the log is closed")],
-  ]) {
-    it(`are given up when they are overdue, even if the logger ${fails}`, async (t) => {
-      const warnings = []
-      t.mock.method(process, "emitWarning", (message) => warnings.push(message))
+  it("are given up when they are overdue, even if the logger throws", async (t) => {
+    const warnings = []
+    t.mock.method(process, "emitWarning", (message) => warnings.push(message))
+    const fail = () => assert.fail("the log is closed")
+
+    for (const warn of [fail, async () => fail()]) {
       const client = newClient(t, { logger: { warn } })
       const name = unique()
 
@@ -166,9 +165,9 @@ describe("locks", { concurrency: 4 }, () => {
 
       await assert.rejects(hanging, { name: "OverdueError" })
       await awaitFree(name)
-      assert.match(warnings.join(), /gave it up.*the log is closed/)
-    })
-  }
+      assert.match(warnings.splice(0).join(), /gave it up.*the log is closed/)
+    }
+  })
 
   it("refuse a caller that would wait for itself", async (t) => {
     const name = unique()
