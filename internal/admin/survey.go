@@ -181,12 +181,17 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	if err := checkEndpoints(endpoints); err != nil {
 		return status, err
 	}
-	if quorumErr != nil && ctx.Err() == nil && !refused(quorumErr) {
-		return status, fmt.Errorf("no quorum: cluster %w (gave up after %v); "+
-			"are a majority of the members running, and can they reach each other?",
+	switch {
+	case quorumErr == nil || ctx.Err() != nil || refused(quorumErr):
+		return status, quorumErr
+	case len(status.Members) == 0 && len(status.Silent) == len(endpoints): // the cluster may well be healthy
+		return status, fmt.Errorf("no member answered: cluster %w (gave up after %v); "+
+			"are the members running, and are the endpoints and TLS settings right?",
 			fencing.ErrUnavailable, c.timeout)
 	}
-	return status, quorumErr
+	return status, fmt.Errorf("no quorum: cluster %w (gave up after %v); "+
+		"are a majority of the members running, and can they reach each other?",
+		fencing.ErrUnavailable, c.timeout)
 }
 
 // hostOf returns an endpoint without its scheme.

@@ -85,6 +85,8 @@ func TestStatus(t *testing.T) {
 	if !strings.Contains(r.Stdout, "m2") || strings.Count(r.Stdout, "unreachable") != 2 {
 		t.Errorf("table %q, want m2 and two that are unreachable", r.Stdout)
 	}
+
+	clitest.At(dead).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=1s").Run("status").Want(t, app.ExitFailure, "no member answered")
 }
 
 // If the network drops large packets, heartbeats and reads still get through, but the first large entry blocks all writes.
