@@ -106,7 +106,7 @@ No lock can prevent this, because a process can pause after any check.
 		}
 	}
 
-	t.line("\nNext, run \"fencelock demo --html FILE\" for a picture, or read docs/tutorial.md.")
+	t.line("\nNext, read docs/tutorial.md. With --html FILE, this demo also draws a picture.")
 }
 
 func seconds(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds()) }
