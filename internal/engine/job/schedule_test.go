@@ -93,6 +93,8 @@ func TestScheduleRefusesWhatCouldLoseARun(t *testing.T) {
 		{text: "CRON_TZ=UTC 0 0 3 */2,4 * 0-6", want: "the other day field"},
 		{text: "0 3 */2 * *"},
 		{text: "0 3 ? * */2"},
+		{text: "0 3 ? * mon"},
+		{text: "0 3 1 * ?"},
 		{text: "0 3 */1 */2 mon"},
 		{text: "0 3 1-31/2 * mon"},
 		{text: "0 0 30 2 *", want: "never fires"},
