@@ -333,6 +333,8 @@ func TestSubdomainsAndOtherPortsGetNoJWT(t *testing.T) {
 
 	platform.Override(func(w http.ResponseWriter, r *http.Request) {
 		switch {
+		case r.URL.Path == "/moved/keys": // net/http copies the first request's headers again for a second redirect
+			http.Redirect(w, r, "/keys", http.StatusFound)
 		case r.Header.Get("Authorization") != "Bearer own":
 			w.WriteHeader(http.StatusForbidden)
 		case r.URL.Path == "/redirect":
@@ -358,7 +360,8 @@ func TestSubdomainsAndOtherPortsGetNoJWT(t *testing.T) {
 	} {
 		keys := "https://" + host + "/keys"
 		refusal := "get " + keys + ": 403 Forbidden; the JWT in jwt-file is sent only to example.com:443"
-		for _, address := range []string{keys, "https://example.com/redirect?" + host} {
+		redirect := "https://example.com/redirect?" + host
+		for _, address := range []string{keys, redirect, redirect + "/moved"} {
 			err := s.get(t.Context(), client, address, new(any))
 			if getsJWT {
 				require.NoError(t, err)
