@@ -28,6 +28,13 @@ func TestLines(t *testing.T) {
 			t.Errorf("a full line: got %v, want that time ran out", err)
 		}
 
+		// A caller that gives up in its second line must leave the first one too.
+		ctx, cancel = context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := lines.EnterAll(ctx, Line{"bob", 2}, Line{"ann", 2}); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("a free line and then a full one: got %v, want that time ran out", err)
+		}
+
 		for _, leave := range leaves {
 			leave()
 		}
