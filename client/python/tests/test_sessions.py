@@ -162,6 +162,18 @@ def test_refused_renewal_is_retried(new_client, proxy, name, skip_time):
         rig.eventually(lambda: session._deadline > deadline or lock.lost.is_set())
 
 
+def test_failed_renewal_does_not_wait_like_a_duplicate(
+    new_client, proxy, name, skip_time, monkeypatch
+):
+    monkeypatch.setattr("fencelock._cluster.HEDGE_DELAY", 3600)
+    monkeypatch.setattr("fencelock._cluster.MAX_DELAY", 3600)
+    proxy.inject("refuse", "PUT", "/v1/sessions/", count=2)
+
+    with new_client(proxy.url).lock(name):
+        skip_time(20)
+        rig.eventually(lambda: len(proxy.requests("PUT", "/v1/sessions/")) > 2)
+
+
 def test_waiter_moves_to_a_new_session(new_client, other, proxy, name, threads):
     with other.lock(name):
         waiting = threads.submit(take, new_client(proxy.url), name)
