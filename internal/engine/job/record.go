@@ -47,7 +47,7 @@ func (r Recorder) record(ctx context.Context, waitForRoom bool, step func() (Run
 	defer restart()
 
 	var backoff wait.Backoff
-	uncertain := false // an earlier attempt may have been applied
+	uncertain := false
 	for first := true; l.Err() == nil; first = false { // Err reads the clock, so a run past a limit records nothing
 		run, err := step()
 		if err == nil {
