@@ -316,6 +316,7 @@ func wrongEnds() []wrongRun {
 		{left, "files of a client", func(t *testing.T, in *Input) { find(t, in, "", history.Leaks, 0).Files = 5 }},
 
 		{grows, "memory of a member", func(_ *testing.T, in *Input) { in.Samples[5].Member.Memory = 3 << 20 }},
+		{grows, "heap of a member", func(_ *testing.T, in *Input) { in.Samples[5].Member.Heap = 3 << 20 }},
 		{grows, "memory of a client", func(_ *testing.T, in *Input) { in.Samples[5].Client.Memory = 3 << 20 }},
 		{grows, "files of a member", func(_ *testing.T, in *Input) { in.Samples[5].Member.Files = 5 }},
 		{grows, "files of a client", func(_ *testing.T, in *Input) { in.Samples[5].Client.Files = 5 }},

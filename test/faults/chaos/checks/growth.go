@@ -55,6 +55,7 @@ func Levels(ops []history.Op, samples []history.Sample) []Level {
 		{"write in kv, median (ms)", median, 1.5 * median},
 		{"write in kv, 99th percentile (ms)", slow, math.Inf(1)}, // mostly due to faults, and to the machine's other work
 		mean("member's own memory (MB)", member.Memory, mb, 1),
+		mean("member's live heap, with its ballast (MB)", member.Heap, mb, 1),
 		mean("member's mapped files (MB)", member.Mapped, mb, math.Inf(1)),
 		mean("member's open files", member.Files, 1, 2),
 		mean("member's goroutines", member.Goroutines, 1, 5),

@@ -383,6 +383,7 @@ type MemberFacts struct {
 // Usage is what a process uses.
 type Usage struct {
 	Memory     int `json:"memory"` // anonymous resident memory (heap and stacks), in bytes
+	Heap       int `json:"heap"`   // what the last garbage collection found in use, in bytes
 	Mapped     int `json:"mapped"` // resident pages of files, which the kernel may reclaim, in bytes
 	Files      int `json:"files"`  // open file descriptors
 	Goroutines int `json:"goroutines"`
@@ -390,17 +391,17 @@ type Usage struct {
 
 // Max returns the higher of each figure.
 func (u Usage) Max(v Usage) Usage {
-	return Usage{max(u.Memory, v.Memory), max(u.Mapped, v.Mapped), max(u.Files, v.Files), max(u.Goroutines, v.Goroutines)}
+	return Usage{max(u.Memory, v.Memory), max(u.Heap, v.Heap), max(u.Mapped, v.Mapped), max(u.Files, v.Files), max(u.Goroutines, v.Goroutines)}
 }
 
 // Add returns the sum of each figure.
 func (u Usage) Add(v Usage) Usage {
-	return Usage{u.Memory + v.Memory, u.Mapped + v.Mapped, u.Files + v.Files, u.Goroutines + v.Goroutines}
+	return Usage{u.Memory + v.Memory, u.Heap + v.Heap, u.Mapped + v.Mapped, u.Files + v.Files, u.Goroutines + v.Goroutines}
 }
 
 // Sample is the highest usage of any member and of any client at one moment.
 type Sample struct {
 	At             Time
 	Uptime         time.Duration // the uptime of the most recently started member or client
-	Member, Client Usage         // a client's goroutines are only counted when it exits, see Leaks
+	Member, Client Usage         // a client reports no heap, and its goroutines only when it exits, see Leaks
 }

@@ -302,15 +302,19 @@ func (w *World) Sample() (history.Sample, error) {
 	return s, nil
 }
 
-// usage adds the member's goroutines to what the kernel reports.
+// usage adds the member's heap and goroutines to what the kernel reports.
 func (m *Member) usage() (history.Usage, error) {
 	u, err := m.Process.usage()
 	if err != nil {
 		return u, err
 	}
 	metrics, _, err := m.get("/metrics")
-	if err == nil {
-		err = scan(metrics, "go_goroutines", &u.Goroutines)
+	if err != nil {
+		return u, err
 	}
+
+	var goal float64
+	err = errors.Join(scan(metrics, "go_memstats_next_gc_bytes", &goal), scan(metrics, "go_goroutines", &u.Goroutines))
+	u.Heap = int(goal / 2) // by default, Go collects again when the heap has doubled
 	return u, err
 }

@@ -174,7 +174,7 @@ func (p *Process) usage() (u history.Usage, err error) {
 }
 
 // scan reads the number that follows name at the start of a line.
-func scan(text, name string, number *int) error {
+func scan[N int | float64](text, name string, number *N) error {
 	_, rest, _ := strings.Cut(text, "\n"+name)
 	if _, err := fmt.Sscan(rest, number); err != nil {
 		return fmt.Errorf("read %s %w", name, err)
