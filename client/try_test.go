@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/raftlog"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 func TestRefusedTryWritesNothing(t *testing.T) {
@@ -58,19 +59,20 @@ func TestTryThatIsOvertakenWaitsForNobody(t *testing.T) {
 			cluster := startMember(t)
 			etcd := cluster.Client(t)
 			var f grpcfault.Injector
-			c := newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster)})
+			c := newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster), RequestTimeout: require.Timeout})
 			faster := newClient(t, cluster, "faster")
 
-			var held *client.Lock
-			f.Set(1, claimPut("orders"), func(r grpcfault.Request) error {
-				held = mustLock(t, faster, "orders")
-				return r.Send()
-			})
+			// A client repeats a put that gets no answer, so all of its puts are held back.
+			overtaking, overtaken := context.WithCancel(t.Context())
+			defer overtaken()
+			puts := f.Set(grpcfault.All, claimPut("orders"), grpcfault.Before(func(grpcfault.Request) { <-overtaking.Done() }))
 
-			tried := make(chan error, 1)
-			go func() { tried <- try(c) }()
-			err := locktest.AwaitWithin(t, 5*time.Second, tried, "a try")
-			wantLockedBy(t, name, err, "faster", held.Token())
+			tried := locktest.GoCall(func() error { return try(c) })
+			awaitIntercept(t, puts)
+			held := mustLock(t, faster, "orders")
+			overtaken()
+
+			wantLockedBy(t, name, locktest.AwaitWithin(t, 5*time.Second, tried, "a try"), "faster", held.Token())
 			if got := queueOf(t, etcd, "orders"); len(got) != 1 {
 				t.Errorf("queue %v, want the claim of the faster one alone", keysOf(got))
 			}
