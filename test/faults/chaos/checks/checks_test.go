@@ -139,6 +139,17 @@ func restoreAmidHold(holdsOn history.Time) func(*testing.T, *Input) {
 	}
 }
 
+// breakAmidCut is like restoreAmidHold, but the claim is broken while a member or a client is cut off.
+func breakAmidCut(victim string, holdsOn history.Time) func(*testing.T, *Input) {
+	return func(t *testing.T, in *Input) {
+		restoreAmidHold(holdsOn)(t, in)
+		f := &in.Faults[len(in.Faults)-1]
+		f.Kind, f.Group, f.Cost = "break", "lock", history.Cost{}
+		in.Faults = append(in.Faults, history.Fault{Kind: "cut off", Group: "network", Round: f.Round,
+			Begin: f.Begin, Healed: f.Begin + 3*second, Victims: []string{victim}})
+	}
+}
+
 // staleGrant adds a holder that learns of its grant just after its successor does, and holds on. The fault precedes both grants.
 func staleGrant(fault string, holdsOn history.Time) func(*testing.T, *Input) {
 	return func(_ *testing.T, in *Input) {
@@ -188,6 +199,7 @@ func excusedRuns() []wrongRun {
 		{lost, "Redis went back between a read and its transfer", tornTransfer(true, jump{4, -8})},
 		{lost, "Redis went back, and no sum has changed", tornTransfer(true)},
 		{both, "until the deadline after a restore", restoreAmidHold(2 * second)},
+		{both, "until it watches again after a member was cut off", breakAmidCut("m2", 4*second)},
 		{model, "as stated", rollBack("kv", "kv/counter/0", 5)},
 		{loss, "stood still", func(t *testing.T, in *Input) {
 			o := late(t, in)

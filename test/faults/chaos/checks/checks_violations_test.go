@@ -259,6 +259,8 @@ func wrongHolds() []wrongRun {
 		{loss, "handle goes on", admitStale},
 
 		{both, "long after a restore", restoreAmidHold(60 * second)},
+		{both, "long after a member was cut off", breakAmidCut("m2", 6*second)},
+		{both, "while another client is cut off", breakAmidCut("c1", 4*second)},
 		{both, "loss is never told", change("kv/counter/0", history.Lost, 0, func(o *history.Op) { o.Hold = 0 })},
 		{both, "gives back late", unlockLate},
 		{both, "hears late of a claim that nobody has ended", staleGrant("deleted seals", second)},

@@ -68,11 +68,14 @@ func (l *lock) spans(last map[string]history.Time) []span {
 }
 
 // excusedOverlap reports whether a fault explains why a holder took so long to learn
-// that it had a successor. If its claim was deleted, it must know by its deadline. If its network has failed
-// since then, it may have renewed its session once more before it watched its claim again.
+// that it had a successor. If its claim was deleted, it must know by its deadline. If its network or a member's
+// has failed since then, it may have gone on renewing its session before it watched its claim again.
 func (r *run) excusedOverlap(s span, late time.Duration) bool {
+	cutsWatch := func(f *history.Fault) bool {
+		return f.Group == "network" && (victim(f, s.grant.Client) || hitsMembers(f))
+	}
 	allowed := r.TTL + noticeDelay
-	if r.during(s.to.Add(-late), s.to, func(f *history.Fault) bool { return f.Group == "network" && victim(f, s.grant.Client) }) {
+	if r.during(s.to.Add(-late), s.to, cutsWatch) {
 		allowed += rewatchDelay
 	}
 
