@@ -71,7 +71,8 @@
 //     lock before anyone else can get it. If its claim is broken or deleted, the holder
 //     notices within a second, or within a third of its TTL if the cluster member that it
 //     is connected to hangs at that moment. After a member has failed, renewals come first,
-//     so the holder may notice 8 s later at the default TTL, and 30 s later under overload.
+//     so the holder may notice 8 s later at the default TTL. Under overload, or while answers
+//     keep getting lost, it may notice 30 s later.
 //   - Behind a fence (see [Lock.KV] and package fencing), an acknowledged write is never
 //     lost to an older holder, regardless of pauses, crashes and network partitions.
 //   - Each write is applied either once or not at all, even if messages are lost, delayed

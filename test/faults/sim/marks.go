@@ -1,6 +1,9 @@
 package main
 
-import "github.com/fencelock/fencelock/test/faults/sim/patch"
+import (
+	"github.com/fencelock/fencelock/test/faults/sim/patch"
+	"github.com/fencelock/fencelock/test/faults/sim/probe"
+)
 
 // marks returns the mechanisms and rare branches that the seeds of the gate have to reach. A mark is a name,
 // a file, the beginning of one of its lines, and perhaps a condition; see [patch.Mark].
@@ -121,6 +124,8 @@ func marks() []patch.Mark {
 	at("queue: the standby watch wakes a waiter", "case <-late:")
 	in("internal/engine/queue/claimwatcher.go")
 	at("claim watcher: a watch shows a holder its loss", "if last := resp.Events[len(resp.Events)-1]; last.Kv.ModRevision > int64(claim.Token) {")
+	at(probe.WatchPaused, "cw.awaitCalm(ctx)")
+	at(probe.WatchStrained, "for cw.conn.Strained() && wait.Sleep(ctx, wait.Jitter(monitorPause)) {")
 	in("internal/engine/inspect/free.go")
 	at("pool: a caller with a permit watches the locks", "free, err = freeLocks(ctx, c, names)")
 	in("internal/engine/breaks/breaks.go")

@@ -256,7 +256,8 @@ func checkClaimEnds(r *run, result *Result) {
 			}
 
 			unaware := &op{Event: grant.Event, Call: max(t.Until, grant.Return), Return: end.Call}
-			if late := end.Call.Sub(unaware.Call); late > breakNoticeDelay && !grant.HTTP && !r.hindered(unaware) {
+			allowed := breakNoticeDelay + r.postponed(grant.Client, unaware.Call, end.Call)
+			if late := end.Call.Sub(unaware.Call); late > allowed && !grant.HTTP && !r.hindered(unaware) {
 				result.violate(end.Call, l.name, "%s still trusted claim %d %s after it had ended", grant.Name(), t.Token, seconds(late))
 			}
 		}
@@ -265,6 +266,23 @@ func checkClaimEnds(r *run, result *Result) {
 
 // breakNoticeDelay is how long a session may take to notice that a claim is gone: it is told by a watch.
 const breakNoticeDelay = 4 * time.Second
+
+// strainedNoticeDelay is how much later a holder may notice a break under overload, as Client.Break documents.
+const strainedNoticeDelay = 30 * time.Second
+
+// postponed returns how long after from a client was still putting off its watch, if that began before to.
+// Only a simulation knows of such pauses.
+func (r *run) postponed(client string, from, to history.Time) (delay time.Duration) {
+	if r.Store == nil {
+		return 0
+	}
+	for _, p := range r.Store.Postponements {
+		if p.Client == client && p.Ended > from && p.Ended.Add(-rewatchDelay) < to {
+			delay = p.Ended.Sub(from)
+		}
+	}
+	return min(delay, strainedNoticeDelay)
+}
 
 // hindered reports whether a member, or the client's process or network, was still recovering from
 // a fault during an operation.

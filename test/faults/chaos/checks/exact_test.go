@@ -3,6 +3,7 @@ package checks
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/fencelock/fencelock/test/faults/chaos/history"
 )
@@ -40,6 +41,28 @@ func exactRun() Input {
 
 	in.Ops[0].Try = true
 	return in
+}
+
+// A claim is broken at 10 s, and its holder notices at 50 s.
+func TestOnlyTheHoldersPostponementExcusesIt(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		client string
+		ended  history.Time
+		want   time.Duration
+	}{
+		{"after the break", "c1.1", 15 * second, 5 * time.Second},
+		{"of another client", "c2.1", 15 * second, 0},
+		{"before the break", "c1.1", 9 * second, 0},
+		{"after the holder has noticed", "c1.1", 54 * second, 0},
+		{"for longer than documented", "c1.1", 49 * second, 30 * time.Second},
+	} {
+		var r run
+		r.Store = &history.Store{Postponements: []history.Postponement{{Client: c.client, Ended: c.ended}}}
+		if got := r.postponed("c1.1", 10*second, 50*second); got != c.want {
+			t.Errorf("a postponement %s: got %v, want %v", c.name, got, c.want)
+		}
+	}
 }
 
 func TestExactChecks(t *testing.T) {

@@ -74,7 +74,7 @@ func (r *run) excusedOverlap(s span, late time.Duration) bool {
 	cutsWatch := func(f *history.Fault) bool {
 		return f.Group == "network" && (victim(f, s.grant.Client) || hitsMembers(f))
 	}
-	allowed := r.TTL + noticeDelay
+	allowed := r.TTL + noticeDelay + r.postponed(s.grant.Client, s.to.Add(-late), s.to)
 	if r.during(s.to.Add(-late), s.to, cutsWatch) {
 		allowed += rewatchDelay
 	}

@@ -328,6 +328,15 @@ type Store struct {
 	Fences   []Fence     // in the same order
 	Runs     []StoredRun // in the same order
 	Renewals []Renewal
+
+	Postponements []Postponement // in the order in which they ended
+}
+
+// Postponement is a pause of up to 3 s in which a client did not watch its claims, because its watch had
+// just ended or the members seemed strained.
+type Postponement struct {
+	Client string
+	Ended  Time
 }
 
 // Fence is a change of a lock's fence.

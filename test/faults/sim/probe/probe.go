@@ -29,8 +29,18 @@ type counter struct {
 
 var counters []counter
 
+// These marks end the pauses that a client makes before it watches its claims again.
+const (
+	WatchPaused   = "claim watcher: it pauses between two streams"
+	WatchStrained = "claim watcher: it waits for strained members"
+)
+
+// OnMark is called by the goroutine that reaches a mark. Like this package, it must not change the run.
+var OnMark = func(mark string) {}
+
 // Count notes that the run has reached a mark.
 func Count(mark string) {
+	OnMark(mark)
 	for i := range counters {
 		if counters[i].mark == mark {
 			counters[i].n++

@@ -61,6 +61,7 @@ func main() {
 	installProxies()
 	bubble.Run(opts.seed, func(network *bubble.Network) int {
 		w := newWorld(network, opts)
+		probe.OnMark = w.recordPostponement
 		time.AfterFunc(opts.duration+overtime, func() { w.abort("the run does not end") })
 		w.run()
 		return w.finish()
@@ -112,6 +113,18 @@ func (w *world) finish() int {
 		log.Fatal(err)
 	}
 	return 0
+}
+
+// recordPostponement tells the checks when a client has put off watching its claims, which no fault needs to explain.
+func (w *world) recordPostponement(mark string) {
+	if mark != probe.WatchPaused && mark != probe.WatchStrained {
+		return
+	}
+	for _, c := range w.clients {
+		if c.process == bubble.Current() {
+			w.store.Postponements = append(w.store.Postponements, history.Postponement{Client: c.life(), Ended: history.Now()})
+		}
+	}
 }
 
 // note adds a line to the timeline.
