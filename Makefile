@@ -163,17 +163,19 @@ chaos: ## twenty minutes of every kind of fault, and a report in chaos.html (roo
 	@test/setup.sh --release "make chaos takes twenty minutes"
 	go run ./test/faults/chaos -minutes 20 -clock -html chaos.html
 
-# The fences remember a bounded number of holders. A soak would not reach that bound, and could not tell their memory from
-# a leak. So its clients are compiled with a bound that they reach while they warm up.
+# The fences remember a bounded number of holders, and the members a bounded number of lost claims. A soak would not reach
+# those bounds, and could not tell that memory from a leak. So it compiles them with bounds that they reach while they warm up.
+TRACKER := cluster/internal/recorder/tracker.go
 RECENT := fencing/internal/memory/recent.go
 
 soak: ## two hours of faults that restart no process; checks for growth. Longer: make soak MINUTES=600
 	@test $(or $(MINUTES),120) -ge 110 || { echo "the check for growth needs MINUTES=110 or more" >&2; exit 1; }
 	@test/setup.sh --release "make soak takes $(or $(MINUTES),120) minutes"
 	@mkdir -p bin
-	sed 's/^const Holders = .*/const Holders = 500/' $(RECENT) >bin/soak.txt && ! cmp -s $(RECENT) bin/soak.txt
-	echo '{"Replace": {"$(RECENT)": "bin/soak.txt"}}' >bin/soak.json
-	go run -overlay bin/soak.json ./test/faults/chaos -minutes $(or $(MINUTES),120) -clients 2 -workloads counter,bank \
+	sed 's/^const Holders = .*/const Holders = 500/' $(RECENT) >bin/recent.txt && ! cmp -s $(RECENT) bin/recent.txt
+	sed 's/^const rememberedOwners = .*/const rememberedOwners = 100/' $(TRACKER) >bin/tracker.txt && ! cmp -s $(TRACKER) bin/tracker.txt
+	echo '{"Replace": {"$(RECENT)": "bin/recent.txt", "$(TRACKER)": "bin/tracker.txt"}}' >bin/soak.json
+	go run -overlay bin/soak.json ./test/faults/chaos -overlay bin/soak.json -minutes $(or $(MINUTES),120) -clients 2 -workloads counter,bank \
 		-faults '^(network|link|lock|SIGSTOP|leadership|a client st)' -html chaos.html -json chaos.json
 
 mutants: ## break each promise of the README, and check that the tests notice; about an hour
