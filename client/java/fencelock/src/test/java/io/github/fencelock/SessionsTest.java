@@ -12,6 +12,7 @@ import java.net.InetSocketAddress;
 import java.net.URI;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -31,8 +32,19 @@ class SessionsTest extends ClientTestBase {
 
     @Test
     void lanesAreReused() throws Exception {
-        Proxy proxy = startProxy();
         client.unfenced().lock(name + "/taken", WAIT);
+
+        // A slow try is sent twice. Its duplicate may withdraw its claim, and then it rightly takes another lane.
+        List<Integer> numbers = numbersOfFiveClaims();
+        for (int i = 0; i < 5 && Collections.frequency(numbers, 2 + 128) > 1; i++) {
+            numbers = numbersOfFiveClaims();
+        }
+        assertThat(numbers).containsOnly(1, 2, 2 + 128, 2 + 256, 1 + 128);
+    }
+
+    /** Returns the number of each request that a new client sends for five claims. The third is a refused try. */
+    private List<Integer> numbersOfFiveClaims() throws Exception {
+        Proxy proxy = startProxy();
         try (Fencelock watched = proxy.client().build()) {
             RenewedLock held = watched.unfenced().lock(name + "/held", WAIT);
             watched.unfenced().lock(name, WAIT).close();
@@ -43,12 +55,11 @@ class SessionsTest extends ClientTestBase {
             watched.unfenced().lock(name, WAIT).close();
         }
 
-        List<Integer> numbers = proxy.requests().stream()
+        return proxy.requests().stream()
                 .filter(request -> request.getString("path").startsWith("/v1/locks/"))
                 .map(request -> request.getString("query").replaceAll(".*request=(\\d+).*", "$1"))
                 .map(Integer::valueOf)
                 .toList();
-        assertThat(numbers).containsOnly(1, 2, 2 + 128, 2 + 256, 1 + 128);
     }
 
     @Test
