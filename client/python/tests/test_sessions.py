@@ -49,18 +49,27 @@ def test_one_session_for_each_ttl(new_client, proxy, name):
 
 
 def test_lanes_are_reused(new_client, other, proxy, name):
-    client = new_client(proxy.url)
-    with other.lock(name + "/taken"), client.lock(name + "/held"):
+    def numbers_of_five_claims():
+        earlier = len(proxy.requests("POST", "/v1/locks/"))
+        client = new_client(proxy.url)
+        with other.lock(name + "/taken"), client.lock(name + "/held"):
+            take(client, name)
+            with pytest.raises(fencelock.LockedError):
+                take(client, name + "/taken", timeout=0)
+            take(client, name)
         take(client, name)
-        with pytest.raises(fencelock.LockedError):
-            take(client, name + "/taken", timeout=0)
-        take(client, name)
-    take(client, name)
 
-    requests = proxy.requests("POST", "/v1/locks/")
-    queries = (urllib.parse.parse_qs(request["query"]) for request in requests)
-    numbers = {int(query["request"][0]) for query in queries}
-    assert numbers == {1, 2, 2 + 128, 2 + 256, 1 + 128}
+        requests = proxy.requests("POST", "/v1/locks/")[earlier:]
+        queries = (urllib.parse.parse_qs(request["query"]) for request in requests)
+        return [int(query["request"][0]) for query in queries]
+
+    # A slow try is sent twice. Its duplicate may withdraw its claim, and then it
+    # rightly takes another lane.
+    for _ in range(5):
+        numbers = numbers_of_five_claims()
+        if numbers.count(2 + 128) <= 1:
+            break
+    assert set(numbers) == {1, 2, 2 + 128, 2 + 256, 1 + 128}
 
 
 def test_lanes_are_shared_evenly_once_all_are_busy():
