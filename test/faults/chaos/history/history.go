@@ -400,12 +400,24 @@ type Usage struct {
 
 // Max returns the higher of each figure.
 func (u Usage) Max(v Usage) Usage {
-	return Usage{max(u.Memory, v.Memory), max(u.Heap, v.Heap), max(u.Mapped, v.Mapped), max(u.Files, v.Files), max(u.Goroutines, v.Goroutines)}
+	return Usage{
+		Memory:     max(u.Memory, v.Memory),
+		Heap:       max(u.Heap, v.Heap),
+		Mapped:     max(u.Mapped, v.Mapped),
+		Files:      max(u.Files, v.Files),
+		Goroutines: max(u.Goroutines, v.Goroutines),
+	}
 }
 
 // Add returns the sum of each figure.
 func (u Usage) Add(v Usage) Usage {
-	return Usage{u.Memory + v.Memory, u.Heap + v.Heap, u.Mapped + v.Mapped, u.Files + v.Files, u.Goroutines + v.Goroutines}
+	return Usage{
+		Memory:     u.Memory + v.Memory,
+		Heap:       u.Heap + v.Heap,
+		Mapped:     u.Mapped + v.Mapped,
+		Files:      u.Files + v.Files,
+		Goroutines: u.Goroutines + v.Goroutines,
+	}
 }
 
 // Sample is the highest usage of any member and of any client at one moment.
