@@ -124,6 +124,7 @@ func marks() []patch.Mark {
 	at("queue: the standby watch wakes a waiter", "case <-late:")
 	in("internal/engine/queue/claimwatcher.go")
 	at("claim watcher: a watch shows a holder its loss", "if last := resp.Events[len(resp.Events)-1]; last.Kv.ModRevision > int64(claim.Token) {")
+	at(probe.WatchEnded, "cw.unwatchAll()")
 	at(probe.WatchPaused, "cw.awaitCalm(ctx)")
 	at(probe.WatchStrained, "for cw.conn.Strained() && wait.Sleep(ctx, wait.Jitter(monitorPause)) {")
 	in("internal/engine/inspect/free.go")

@@ -267,18 +267,19 @@ func checkClaimEnds(r *run, result *Result) {
 // breakNoticeDelay is how long a session may take to notice that a claim is gone: it is told by a watch.
 const breakNoticeDelay = 4 * time.Second
 
-// strainedNoticeDelay is how much later a holder may notice a break under overload, as Client.Break documents.
+// strainedNoticeDelay is how much later a holder may notice a break under overload, or while answers keep
+// getting lost, as Client.Break documents.
 const strainedNoticeDelay = 30 * time.Second
 
-// postponed returns how long after from a client was still putting off its watch, if that began before to.
+// postponed returns how much of the time between from and to a client spent putting off its watch.
 // Only a simulation knows of such pauses.
 func (r *run) postponed(client string, from, to history.Time) (delay time.Duration) {
 	if r.Store == nil {
 		return 0
 	}
 	for _, p := range r.Store.Postponements {
-		if p.Client == client && p.Ended > from && p.Ended.Add(-rewatchDelay) < to {
-			delay = p.Ended.Sub(from)
+		if p.Client == client && p.Ended > from && p.Began < to {
+			delay += min(p.Ended, to).Sub(max(p.Began, from))
 		}
 	}
 	return min(delay, strainedNoticeDelay)

@@ -45,20 +45,27 @@ func exactRun() Input {
 
 // A claim is broken at 10 s, and its holder notices at 50 s.
 func TestOnlyTheHoldersPostponementExcusesIt(t *testing.T) {
+	type pauses = []history.Postponement
+	pause := func(client string, began, ended history.Time) history.Postponement {
+		return history.Postponement{Client: client, Began: began * second, Ended: ended * second}
+	}
+
 	for _, c := range []struct {
 		name   string
-		client string
-		ended  history.Time
+		pauses pauses
 		want   time.Duration
 	}{
-		{"after the break", "c1.1", 15 * second, 5 * time.Second},
-		{"of another client", "c2.1", 15 * second, 0},
-		{"before the break", "c1.1", 9 * second, 0},
-		{"after the holder has noticed", "c1.1", 54 * second, 0},
-		{"for longer than documented", "c1.1", 49 * second, 30 * time.Second},
+		{"long after the break", pauses{pause("c1.1", 40, 42)}, 2 * time.Second},
+		{"that is repeated", pauses{pause("c1.1", 12, 14), pause("c1.1", 20, 23)}, 5 * time.Second},
+		{"of another client", pauses{pause("c2.1", 12, 14)}, 0},
+		{"before the break", pauses{pause("c1.1", 7, 9)}, 0},
+		{"during the break", pauses{pause("c1.1", 8, 11)}, time.Second},
+		{"while the holder notices", pauses{pause("c1.1", 49, 52)}, time.Second},
+		{"after the holder has noticed", pauses{pause("c1.1", 51, 54)}, 0},
+		{"for longer than documented", pauses{pause("c1.1", 10, 49)}, 30 * time.Second},
 	} {
 		var r run
-		r.Store = &history.Store{Postponements: []history.Postponement{{Client: c.client, Ended: c.ended}}}
+		r.Store = &history.Store{Postponements: c.pauses}
 		if got := r.postponed("c1.1", 10*second, 50*second); got != c.want {
 			t.Errorf("a postponement %s: got %v, want %v", c.name, got, c.want)
 		}

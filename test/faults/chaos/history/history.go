@@ -332,10 +332,11 @@ type Store struct {
 	Postponements []Postponement // in the order in which they ended
 }
 
-// Postponement is a pause of up to 3 s in which a client did not watch its claims, because its watch had
+// Postponement is a pause in which a client did not watch its claims, because its watch had
 // just ended or the members seemed strained.
 type Postponement struct {
 	Client string
+	Began  Time
 	Ended  Time
 }
 

@@ -29,8 +29,9 @@ type counter struct {
 
 var counters []counter
 
-// These marks end the pauses that a client makes before it watches its claims again.
+// A client pauses before it watches its claims again. The first mark begins that pause, and the others follow each sleep in it.
 const (
+	WatchEnded    = "claim watcher: a stream ends"
 	WatchPaused   = "claim watcher: it pauses between two streams"
 	WatchStrained = "claim watcher: it waits for strained members"
 )

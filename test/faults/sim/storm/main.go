@@ -117,13 +117,19 @@ func (w *world) finish() int {
 
 // recordPostponement tells the checks when a client has put off watching its claims, which no fault needs to explain.
 func (w *world) recordPostponement(mark string) {
-	if mark != probe.WatchPaused && mark != probe.WatchStrained {
+	if mark != probe.WatchEnded && mark != probe.WatchPaused && mark != probe.WatchStrained {
 		return
 	}
 	for _, c := range w.clients {
-		if c.process == bubble.Current() {
-			w.store.Postponements = append(w.store.Postponements, history.Postponement{Client: c.life(), Ended: history.Now()})
+		if c.process != bubble.Current() {
+			continue
 		}
+
+		now := history.Now()
+		if mark != probe.WatchEnded {
+			w.store.Postponements = append(w.store.Postponements, history.Postponement{Client: c.life(), Began: c.sleepBegan, Ended: now})
+		}
+		c.sleepBegan = now
 	}
 }
 

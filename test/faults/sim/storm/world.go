@@ -100,6 +100,7 @@ type clientHost struct {
 	host
 	onlyHTTP     bool            // use only the HTTP API, where the workloads allow it
 	idle, exited <-chan struct{} // closed when the current life goes idle and exits, respectively
+	sleepBegan   history.Time    // see recordPostponement
 	proxy
 }
 
