@@ -72,6 +72,39 @@ func TestOnlyTheHoldersPostponementExcusesIt(t *testing.T) {
 	}
 }
 
+// A claim ends at 20 s, and its holder notices at 30 s. Two checks judge that delay.
+func TestALateHolderNeedsAPauseThatCoversItsDelay(t *testing.T) {
+	for _, c := range []struct {
+		name         string
+		began, ended history.Time
+		want         bool
+	}{
+		{"a pause for most of the delay", 20 * second, 29 * second, true},
+		{"a brief pause at its end", 28 * second, 29 * second, false},
+		{"a long pause before the break", 5 * second, 21 * second, false},
+	} {
+		in := exactRun()
+		in.TTL = 2 * time.Second
+		in.Ops = in.Ops[:3]
+		in.Ops[2].Call, in.Ops[2].Return = 30*second, 30*second+ms
+		in.Faults = []history.Fault{{Group: "lock", Begin: 20 * second, Healed: 20 * second, End: 20 * second}}
+		in.Store.Claims[0].Until = 20 * second
+		in.Store.Postponements = []history.Postponement{{Client: "c1.1", Began: c.began, Ended: c.ended}}
+		r := newRun(in)
+
+		var result Result
+		checkClaimEnds(r, &result)
+		if result.OK() != c.want {
+			t.Errorf("%s: got the objections %v; want none: %t", c.name, result.Violations, c.want)
+		}
+
+		hold := span{grant: &in.Ops[0], from: second, to: 30 * second}
+		if got := r.excusedOverlap(hold, 10*time.Second); got != c.want {
+			t.Errorf("%s: the overlap with a successor is excused: %t, want %t", c.name, got, c.want)
+		}
+	}
+}
+
 func TestExactChecks(t *testing.T) {
 	const overtaken, deadline, holders, endings, fences, tries, unused, applied = 0, 1, 2, 3, 4, 5, 6, 7 // indexes in exactChecks
 	holdsOn := func(in *Input) { in.Ops[2].Call = 2*second + 2*ms }
