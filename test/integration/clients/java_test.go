@@ -30,6 +30,7 @@ func TestJava(t *testing.T) {
 }
 
 // TestJavaOnNewerJDKs also runs the tests of virtual threads, which TestJava cannot.
+// Those JDKs bring their own CAs, so behind a proxy with a private CA, run TestJava first to fill Maven's cache.
 func TestJavaOnNewerJDKs(t *testing.T) {
 	if testing.Short() {
 		t.Skip(`repeats the whole suite, so it is a part of "make test-release"`)
