@@ -46,8 +46,13 @@ func (r *runner) goTest(t trial, pkg, pattern string) (verdict, error) {
 	return goVerdict(text, ok, t.baseline.logs), err
 }
 
+// chaosTries is how many chaos runs a mutant has to survive. A fault exposes it only at the right moment, such as between
+// a holder's read and its write. On a busy machine, 8 of 94 deleted claims did so, and a run deletes about eight.
+// So one run misses such a mutant half of the time, and ten miss it about once in a thousand times.
+const chaosTries = 10
+
 // chaos runs test/faults/chaos, whose clients and members are both built with the overlay.
-// Fault timing is random, so it may run twice.
+// It stops at the first run that kills the mutant.
 func (r *runner) chaos() detector {
 	return detector{
 		key: func(m mutant) string { return "chaos " + strings.Join(m.chaos, " ") },
@@ -62,7 +67,7 @@ func (r *runner) chaos() detector {
 				text, ok, err := r.run("", nil, program, append([]string{"-json=" + report, "-overlay=" + t.overlay}, t.chaos...)...)
 				written, _ := os.ReadFile(report) // missing if the run could not start
 				v := chaosVerdict(written, text, ok)
-				if err != nil || v.outcome == killed || t.overlay == "" || tries == 2 {
+				if err != nil || v.outcome == killed || t.overlay == "" || tries == chaosTries {
 					return v, err
 				}
 			}

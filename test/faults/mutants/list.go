@@ -14,7 +14,7 @@ type entry struct {
 	old, new string // old occurs once in the file
 }
 
-// Runs of test/faults/chaos that almost certainly find a given mutant within seconds. The other fences have no such runs: even if
+// Runs of test/faults/chaos that are likely to find a given mutant; see chaosTries. The other fences have no such runs: even if
 // they admit a lower token, they still refuse a paused holder, because the fence has changed since that holder last saw it.
 var (
 	deletions      = storm("0.4", "^a holder's claim is deleted by hand$", "kv", "counter,set")
