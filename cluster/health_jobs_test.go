@@ -53,7 +53,7 @@ func TestMetricOfJobs(t *testing.T) {
 		}
 	}
 
-	if _, text := getMonitor(t, m, "/metrics"); strings.Count(text, "\nfencelock_job_success_age_seconds{") != 500 {
-		t.Errorf("got %d series, want 500", strings.Count(text, "\nfencelock_job_success_age_seconds{"))
+	if got := strings.Count(scrape(t, m), "\nfencelock_job_success_age_seconds{"); got != 500 {
+		t.Errorf("got %d series, want 500", got)
 	}
 }

@@ -22,6 +22,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // startMonitored starts a cluster whose members serve health and metrics.
@@ -63,10 +64,26 @@ func wantMonitor(t *testing.T, m *cluster.Member, path string, code int, part st
 	}
 }
 
+// scrape returns a member's metrics. It tries again after a 503, with which a busy member ends a scrape that has taken
+// too long. Any other failure stops the test.
+func scrape(t *testing.T, m *cluster.Member) (text string) {
+	t.Helper()
+	var code int
+	require.Eventually(t, 2*time.Minute, 200*time.Millisecond, "/metrics is available", func() bool {
+		code, text = getMonitor(t, m, "/metrics")
+		return code != http.StatusServiceUnavailable
+	})
+
+	if code != http.StatusOK {
+		t.Fatalf("/metrics: got %d %q, want 200", code, text)
+	}
+	return text
+}
+
 // metric reads one value from /metrics.
 func metric(t *testing.T, m *cluster.Member, name string) float64 {
 	t.Helper()
-	_, text := getMonitor(t, m, "/metrics")
+	text := scrape(t, m)
 	found := regexp.MustCompile("(?m)^" + regexp.QuoteMeta(name) + " (.*)$").FindStringSubmatch(text)
 	if found == nil {
 		t.Fatalf("/metrics has no %s", name)
@@ -89,7 +106,7 @@ func awaitMetric(t *testing.T, m *cluster.Member, name string, want float64) {
 	defer ticker.Stop()
 
 	for {
-		_, text := getMonitor(t, m, "/metrics")
+		text := scrape(t, m)
 		if strings.Contains(text, fmt.Sprintf("\n%s %v\n", name, want)) {
 			return
 		}

@@ -24,7 +24,7 @@ func TestMemberReportsItsVersion(t *testing.T) {
 		t.Errorf("got the log %v, want one line with version %s", logs.All(), want)
 	}
 
-	_, metrics := getMonitor(t, c.Members[0], "/metrics")
+	metrics := scrape(t, c.Members[0])
 	if line := fmt.Sprintf(`fencelock_build_info{etcd_version="3.7.5",version=%q} 1`, want); !strings.Contains(metrics, line) {
 		t.Errorf("the metrics lack the line %s", line)
 	}
