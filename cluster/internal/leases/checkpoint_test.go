@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/cluster"
@@ -183,5 +184,62 @@ func TestCheckpointsAreCheap(t *testing.T) {
 	})
 	if entries, most := leases.Of(m).AppliedIndex()-before, uint64(time.Since(began)/time.Second)+3; entries > most {
 		t.Errorf("got %d entries in %v, want at most %d", entries, time.Since(began), most)
+	}
+}
+
+// A checkpoint counts only once it has been applied. Both a renewal and the next tick replace one that was lost.
+func TestLostCheckpointIsWrittenAgain(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1)
+	m, etcd := c.Members[0], c.Client(t)
+	checkpointer := leases.Of(m)
+	id := leasedClaim(t, etcd, keys.KindHold, 200)
+	awaitCheckpoint(t, m, id, 200)
+
+	const applied = 50
+	lose := func(seconds int64) {
+		checkpointer.ProposeCheckpoint(t.Context(), m.Term(), id, applied)
+		awaitLog(t, etcd)
+		checkpointer.LoseCheckpoint(t.Context(), id, seconds)
+	}
+
+	lose(200)
+	require.NoError(t, checkpointer.Renew(t.Context(), id))
+	if got := checkpointer.Checkpoints()[id]; got <= applied {
+		t.Errorf("after a renewal: got a checkpoint of %d s, want 200", got)
+	}
+
+	lose(1) // This one never falls behind the countdown, so only its loss makes another one due.
+	require.Eventually(t, require.Timeout, 20*time.Millisecond, "the lost checkpoint is replaced", func() bool {
+		return checkpointer.Checkpoints()[id] > applied
+	})
+}
+
+// A scan has seen one lease before its claim, and another ID as a session. Both get checkpoints once they are holds.
+func TestScansFollowTheLeases(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1)
+	m, etcd, ctx := c.Members[0], c.Client(t), t.Context()
+
+	empty := int64(require.Must(etcd.Grant(ctx, 200))(t).ID)
+	reused := leasedClaim(t, etcd, "", 200)
+	ended := leasedClaim(t, etcd, keys.KindHold, 200)
+	awaitCheckpoint(t, m, ended, 200)
+
+	require.Must(etcd.Revoke(ctx, clientv3.LeaseID(ended)))(t)
+	require.Must(etcd.Revoke(ctx, clientv3.LeaseID(reused)))(t)
+	again := &pb.LeaseGrantRequest{ID: reused, TTL: 200}
+	require.Must(pb.NewLeaseClient(etcd.ActiveConnection()).LeaseGrant(ctx, again))(t)
+
+	hold := keys.ClaimValue{Kind: keys.KindHold}.Encode()
+	for _, id := range []int64{empty, reused} {
+		key := fmt.Sprintf("elsewhere/lock/a/@/%x-0", id)
+		require.Must(etcd.Put(ctx, key, hold, clientv3.WithLease(clientv3.LeaseID(id))))(t)
+	}
+
+	awaitCheckpoint(t, m, empty, 200)
+	awaitCheckpoint(t, m, reused, 200)
+	if got := leases.Of(m).Countdowns(); got != 2 {
+		t.Errorf("got %d countdowns, want 2, and none for the hold that has ended", got)
 	}
 }

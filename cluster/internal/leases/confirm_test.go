@@ -123,3 +123,48 @@ func TestRenewalsSharePolls(t *testing.T) {
 		}
 	})
 }
+
+// Polls fail and succeed in turns. Neither outcome outlasts its time.
+func TestConfirmationComesAndGoes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var cutOff atomic.Bool
+		l := newFakeLeader(func(int64) bool { return !cutOff.Load() })
+
+		for round := range 3 {
+			cutOff.Store(false)
+			began := time.Now()
+			if err := l.renewal(t); err != nil || time.Since(began) > 0 {
+				t.Fatalf("round %d: got %v after %v, want a confirmation at once", round, err, time.Since(began))
+			}
+
+			// A renewal that a poll covers does not make that poll any younger.
+			cutOff.Store(true)
+			time.Sleep(maxPollAge / 2)
+			require.NoError(t, l.renewal(t))
+
+			time.Sleep(maxPollAge / 2)
+			if l.isConfirmed(time.Now()) || l.renewal(t) == nil {
+				t.Fatalf("round %d: got a confirmation while polls fail, want none", round)
+			}
+			time.Sleep(maxPollAge)
+		}
+	})
+}
+
+// The first poll succeeds only after the second, when it is too old to be of use.
+func TestLatePollReplacesNoNewerOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newFakeLeader(func(n int64) bool {
+			if n == 1 {
+				time.Sleep(maxPollAge)
+			}
+			return true
+		})
+		require.NoError(t, l.renewal(t))
+
+		time.Sleep(maxPollAge * 3 / 4)
+		if !l.isConfirmed(time.Now()) {
+			t.Error("got no confirmation, want that of the second poll")
+		}
+	})
+}

@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/etcd/server/v3/lease"
 	"go.etcd.io/etcd/server/v3/storage/schema"
 
+	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/cluster/internal/node"
 )
 
@@ -57,10 +58,18 @@ func (c *Checkpointer) Renew(ctx context.Context, id int64) error {
 	return err
 }
 
+// RenewalsFor returns new Renewals, which have made no poll yet, for a *cluster.Member that leads.
+func RenewalsFor(member any) *Renewals {
+	n := (*node.Node)(reflect.ValueOf(member).Elem().FieldByName("node").UnsafePointer())
+	return NewRenewals(n, n.Server.Cfg.ElectionTimeout(), nil)
+}
+
+// Waiting returns how many slots for renewals in the background are taken.
+func (r *Renewals) Waiting() int { return len(r.waiting) }
+
 // AwaitConfirmation waits until a *cluster.Member is confirmed as the leader, which is the first step of a renewal.
 func AwaitConfirmation(ctx context.Context, member any) error {
-	n := (*node.Node)(reflect.ValueOf(member).Elem().FieldByName("node").UnsafePointer())
-	return NewRenewals(n, n.Server.Cfg.ElectionTimeout(), nil).confirmer.await(ctx, time.Now())
+	return RenewalsFor(member).confirmer.await(ctx, time.Now())
 }
 
 // BlockApply stops the member's apply loop at its next write, until unblock is called.
@@ -78,4 +87,36 @@ func (c *Checkpointer) IsIdle() bool {
 // Commits returns how often the member has committed its database.
 func (c *Checkpointer) Commits() int64 {
 	return c.server.Backend().(interface{ Commits() int64 }).Commits()
+}
+
+// LoseCheckpoint acts as if the member had proposed a checkpoint, Raft had dropped it, and the wait had timed out.
+func (c *Checkpointer) LoseCheckpoint(ctx context.Context, id, seconds int64) {
+	lost := &proposal{id: c.server.NextRequestID()}
+	ctx, cancel := context.WithTimeout(ctx, 0)
+	defer cancel()
+	_ = c.await(ctx, lost)
+
+	l := c.lessor.Lookup(lease.LeaseID(id))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.countdowns[l].stored = seconds
+	c.countdowns[l].last = lost
+}
+
+// Countdowns returns for how many leases the member writes checkpoints.
+func (c *Checkpointer) Countdowns() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.countdowns)
+}
+
+// ListAsExpired puts a lease on a list of expired leases, which the member works off when revoke is called.
+func (c *Checkpointer) ListAsExpired(id int64) (revoke func()) {
+	r := &revoker{server: c.server, lessor: c.lessor, results: c.results, revoked: etcdinternals.ExpiredLeases()}
+	l := c.lessor.Lookup(lease.LeaseID(id))
+	return func() {
+		if l != nil { // On a busy machine, a short lease may have been gone already.
+			r.revokeAll([]*lease.Lease{l})
+		}
+	}
 }

@@ -2,11 +2,13 @@ package leases
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"google.golang.org/grpc/peer"
 )
@@ -89,5 +91,43 @@ func TestNewLeaderEndsForwardedRenewals(t *testing.T) {
 		if got := failed.Load(); got != renewals {
 			t.Errorf("after the election: got %d renewals that have ended, want %d", got, renewals)
 		}
+	})
+}
+
+// All places are free again after renewals have ended, whether they were at the leader or in one of the queues.
+func TestEndedRenewalsGiveTheirPlacesBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newForwarder()
+		fill := func(when string, newLeader <-chan struct{}) {
+			leader := new(stuckLeader)
+			for port, user := range []string{"a", "a", "b"} {
+				ctx, cancel := context.WithTimeout(from(t, user, port), time.Second)
+				t.Cleanup(cancel)
+				for range maxForwarded {
+					go func() { _, _ = f.forward(ctx, newLeader, leader.renew) }()
+				}
+
+				synctest.Wait()
+				want := []int64{maxForwardedByClient, maxForwardedByUser, maxForwarded}[port]
+				if got := leader.reached.Load(); got != want {
+					t.Fatalf("%s, with %d clients: got %d renewals at the leader, want %d", when, port+1, got, want)
+				}
+			}
+		}
+
+		newLeader := make(chan struct{})
+		fill("at first", newLeader)
+
+		close(newLeader)
+		synctest.Wait()
+		fill("after an election", nil)
+
+		time.Sleep(time.Minute)
+		fill("after the clients have given up", nil)
+
+		time.Sleep(time.Minute)
+		_, _ = f.forward(from(t, "a", 0), nil, answerRenewal)
+		_, _ = f.forward(from(t, "a", 0), nil, func(context.Context) (int64, error) { return 0, errors.New("gone") })
+		fill("after an answer and an error", nil)
 	})
 }

@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cluster/internal/leases"
@@ -197,5 +198,73 @@ func TestRevocationsShareCommits(t *testing.T) {
 	require.NoError(t, err)
 	if len(left.Leases) != 0 {
 		t.Errorf("after a restart: got %d leases, want none", len(left.Leases))
+	}
+}
+
+// An election ends the attempt that is stuck at the former leader, but not the next attempt.
+func TestForwardedRenewalOutlastsAnElection(t *testing.T) {
+	t.Parallel()
+	c := startCalmCluster(t)
+	i := c.Leader(t.Context())
+	leader, follower := c.MemberClient(t, i), c.MemberClient(t, (i+1)%3)
+	known := leasedClaim(t, leader, "", 200)
+
+	defer leases.Of(c.Members[i]).BlockApply()()
+	awaitLog(t, follower)
+	stuck := leasedClaim(t, follower, "", 200)
+
+	// The answer to the second renewal shows that the follower has begun the first.
+	ctx, cancel := context.WithTimeout(t.Context(), require.Timeout)
+	defer cancel()
+	stream := require.Must(pb.NewLeaseClient(follower.ActiveConnection()).LeaseKeepAlive(ctx))(t)
+	require.NoError(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: stuck}))
+	require.NoError(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: known}))
+	require.Must(stream.Recv())(t)
+
+	require.Must(leader.MoveLeader(ctx, c.Members[(i+2)%3].ID()))(t)
+	if got, err := stream.Recv(); got.GetID() != stuck || got.GetTTL() != 200 {
+		t.Errorf("got %v, %v; want a TTL of 200 s for the lease %d", got, err, stuck)
+	}
+}
+
+// Without free slots, every renewal that has to wait would hold up its stream.
+func TestWaitingRenewalsFreeTheirSlots(t *testing.T) {
+	t.Parallel()
+	r := leases.RenewalsFor(clustertest.Start(t, 1).Members[0])
+	info := &grpc.StreamServerInfo{FullMethod: pb.Lease_LeaseKeepAlive_FullMethodName}
+	handle := func(srv any, stream grpc.ServerStream) error { return r.Stream(srv, stream, info, nil) }
+
+	const unknown = 12345 // The renewal of an unknown lease always waits.
+	abandoned, giveUp := context.WithCancel(t.Context())
+	giveUp()
+	for range 3 {
+		_, _ = leases.RenewOne(abandoned, handle, unknown)
+		require.Must(leases.RenewOne(t.Context(), handle, unknown))(t)
+	}
+
+	require.Eventually(t, require.Timeout, 10*time.Millisecond, "all slots are free", func() bool {
+		return r.Waiting() == 0
+	})
+}
+
+// While a list of expired leases waits, an election may give a lease more time, or a client may use its ID again.
+func TestOldExpiryRevokesNoLiveLease(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1)
+	member, etcd, ctx := leases.Of(c.Members[0]), c.Client(t), t.Context()
+	extended := leasedClaim(t, etcd, "", 200)
+	reused := int64(require.Must(etcd.Grant(ctx, 2))(t).ID)
+	lists := map[int64]func(){extended: member.ListAsExpired(extended), reused: member.ListAsExpired(reused)}
+
+	again := &pb.LeaseGrantRequest{ID: reused, TTL: 200}
+	require.Eventually(t, require.Timeout, 100*time.Millisecond, "the short lease's ID is free", func() bool {
+		return require.ErrOf(pb.NewLeaseClient(etcd.ActiveConnection()).LeaseGrant(ctx, again)) == nil
+	})
+
+	for id, revoke := range lists {
+		revoke()
+		if err := member.Renew(ctx, id); err != nil {
+			t.Errorf("a live lease (with a reused ID: %t): got %v, want it renewed", id == reused, err)
+		}
 	}
 }
