@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -45,4 +47,23 @@ func TestSlowBackupHoldsUpNothing(t *testing.T) {
 	if err != nil || len(left) > 0 {
 		t.Errorf("got the files %q, %v, want the copy removed", left, err)
 	}
+}
+
+// Copies that stayed behind would fill the member's disk.
+func TestAbandonedBackupLeavesNoCopy(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 1)
+	put(t, c.Client(t), "k", strings.Repeat("x", 1<<20)) // This is more than the connection buffers.
+
+	ctx, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	maintenance := pb.NewMaintenanceClient(newGRPCConn(t, c.Endpoint(0)))
+	backup := require.Must(maintenance.Snapshot(ctx, &pb.SnapshotRequest{}))(t)
+	require.Must(backup.Recv())(t)
+
+	giveUp()
+	copies := filepath.Join(c.Config(0).DataDir, "member", "snap", "db.tmp*")
+	require.Eventually(t, require.Timeout, 10*time.Millisecond, "the copy is removed", func() bool {
+		return len(require.Must(filepath.Glob(copies))(t)) == 0
+	})
 }

@@ -133,3 +133,31 @@ func TestLocalTxnAtAMemberThatHangs(t *testing.T) {
 		t.Error("a transaction above the limit has reached etcd")
 	}
 }
+
+// There is only one slot, so each transaction depends on the one before it to give that back.
+func TestLocalTxnFreesItsSlotHoweverItEnds(t *testing.T) {
+	t.Parallel()
+	cfg := clustertest.Configs(t, clustertest.Config{Members: 1, Election: 2 * time.Second})[0]
+	cfg.MaxConcurrentStreams = 1
+	m := startMember(t, cfg)
+	unblock := m.BlockApply(t)
+	defer unblock()
+
+	abandoned, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	ended := make(chan error, 1)
+	go func() { ended <- require.ErrOf(hooks.Of(m).Txn(abandoned, puts("", "a"))) }()
+	awaitPending(t, m, 1)
+
+	giveUp()
+	if err := <-ended; status.Code(err) != codes.Canceled {
+		t.Errorf("an abandoned transaction: got error %v, want it canceled", err)
+	}
+	unblock()
+
+	ctx, cancel := context.WithTimeout(t.Context(), require.Timeout)
+	defer cancel()
+	wantLocal(t, ctx, m, "after an abandoned transaction", puts("", "a"), nil)
+	wantLocal(t, ctx, m, "one key twice", puts("", "a", "a"), rpctypes.ErrGRPCDuplicateKey)
+	wantLocal(t, ctx, m, "after a refused transaction", puts("", "a"), nil)
+}

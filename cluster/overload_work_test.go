@@ -3,6 +3,8 @@ package cluster
 import (
 	"context"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
@@ -75,4 +77,36 @@ func TestOnlyWritesArePending(t *testing.T) {
 			t.Errorf("during %s: got %v pending writes, want %d", c.name, got, c.want)
 		}
 	}
+}
+
+// A write that ends takes its own arrival out of the queue, and a member is behind as often as writes pile up.
+func TestQueueFollowsThePendingWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShedder(func() bool { return false })
+		write := func(took time.Duration, result error) {
+			_, _ = s.Unary(t.Context(), &pb.PutRequest{}, nil, func(context.Context, any) (any, error) {
+				time.Sleep(took)
+				return nil, result
+			})
+		}
+
+		for _, result := range []error{context.Canceled, context.DeadlineExceeded, nil} {
+			go write(3*maxDelay, result)
+			time.Sleep(2 * maxDelay)
+			for range minPending {
+				go write(maxDelay, result)
+			}
+			write(0, result)
+
+			synctest.Wait()
+			if pending, delay := s.queue(); !s.isBehind() {
+				t.Errorf("got %d pending writes and a delay of %v, want the member behind", pending, delay)
+			}
+
+			time.Sleep(2 * maxDelay)
+			if pending, _ := s.queue(); pending != 0 || s.isBehind() {
+				t.Errorf("after %v: got %d pending writes, behind: %t; want neither", result, pending, s.isBehind())
+			}
+		}
+	})
 }

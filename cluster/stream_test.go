@@ -399,3 +399,30 @@ func TestLearnerRefusesStreams(t *testing.T) {
 		require.NoError(t, err)
 	}
 }
+
+// A stream answers more requests of each kind than it has slots, even if none of them is applied.
+func TestEveryAnswerFreesItsSlot(t *testing.T) {
+	t.Parallel()
+	etcd := newEtcd(t, startMember(t, singleConfig(t)))
+	renewal := &pb.LeaseKeepAliveRequest{ID: grant(t, etcd, 200)}
+
+	ctx, cancel := context.WithTimeout(t.Context(), require.Timeout)
+	defer cancel()
+	s := rawstream.Open(t, ctx, etcd.ActiveConnection())
+
+	const requests = txnstream.MaxUnanswered + 1
+	for name, message := range map[string][]byte{
+		"renewals":                    txnstream.Request{Renewal: renewal}.Append(nil),
+		"refused transactions":        txnstream.Request{Txn: puts("", "a", "a")}.Append(nil),
+		"requests of an unknown form": {1, 0, 99},
+	} {
+		for range requests {
+			s.SendBytes(message)
+		}
+		for got := range requests {
+			if _, err := s.Receive(); err != nil {
+				t.Fatalf("%s: got %d answers and then %v, want %d", name, got, err, requests)
+			}
+		}
+	}
+}

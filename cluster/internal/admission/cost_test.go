@@ -2,6 +2,7 @@ package admission_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,8 +15,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cluster/internal/admission"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -107,6 +111,12 @@ func TestPutsUnderALeaseAreBounded(t *testing.T) {
 	m.wantErr("520 more", put(m.ann, 13), rpctypes.ErrRequestTooLarge)
 	m.wantErr("40 more", put(m.ann, 1), nil)
 	m.wantErr("1,000 more as root", put(m.root, 25), nil)
+
+	// Puts that etcd has refused no longer count against the next request.
+	require.Must(pb.NewLeaseClient(m.conn).LeaseRevoke(m.root, &pb.LeaseRevokeRequest{ID: lease.ID}))(t)
+	for range 2 {
+		m.wantErr("520 puts under a revoked lease", put(m.ann, 13), rpctypes.ErrLeaseNotFound)
+	}
 }
 
 // A waiting call to etcd's lock service counts once, as a key of its lease, and not also as a put in flight.
@@ -214,5 +224,19 @@ func TestMetricsOfRequests(t *testing.T) {
 	}
 	if counted != 2 {
 		t.Errorf("%d of etcd's counters of bytes sent and received have moved, want 2", counted)
+	}
+}
+
+// A put with an unknown outcome has taken the last place under its lease. Its retry need not wait for the timer.
+func TestRetryTakesThePlaceOfAnAbandonedPut(t *testing.T) {
+	checks := admission.NewWithAlmostFullLeases(clustertest.Start(t, 1).Members[0])
+	info := &grpc.UnaryServerInfo{FullMethod: pb.KV_Put_FullMethodName}
+	put := &pb.PutRequest{Key: []byte("k"), Lease: 1}
+
+	for i, want := range []error{rpctypes.ErrGRPCCanceled, rpctypes.ErrGRPCTimeout, nil, nil} {
+		_, got := checks.Unary(t.Context(), put, info, func(context.Context, any) (any, error) { return nil, want })
+		if !errors.Is(got, want) {
+			t.Errorf("attempt %d: got %v, want it passed on to etcd, which answers %v", i+1, got, want)
+		}
 	}
 }

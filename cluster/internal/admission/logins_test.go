@@ -253,3 +253,30 @@ func TestGuessesOfALoggedInCallerAreLimited(t *testing.T) {
 		p.wantWithin(guessInterval+hashTime, "another user who is logged in", holder)
 	})
 }
+
+// Of three callers with the same password, one has it checked, one finds the verdict after its wait, and one gives up.
+// None of them keeps its turn, or changes the verdict.
+func TestLoginsGiveTheirTurnsBack(t *testing.T) {
+	for password, want := range map[string]error{"secret": nil, "guess": rpctypes.ErrGRPCAuthFailed} {
+		synctest.Test(t, func(t *testing.T) {
+			p := newPasswords(t)
+			logIn := func(user string, timeout time.Duration) error {
+				ctx, cancel := context.WithTimeout(t.Context(), timeout)
+				defer cancel()
+				return p.logIn(ctx, login{from: from("192.0.2.1", 1), user: user, password: password})
+			}
+
+			for _, timeout := range []time.Duration{time.Minute, time.Minute, hashTime / 2} {
+				go func() { _ = logIn("ann", timeout) }()
+				synctest.Wait()
+			}
+			time.Sleep(time.Second)
+
+			for _, user := range []string{"ann", "bob", "bob"} {
+				if got := logIn(user, time.Second); !errors.Is(got, want) {
+					t.Errorf("%s with the password %q: got %v, want %v", user, password, got, want)
+				}
+			}
+		})
+	}
+}

@@ -224,3 +224,38 @@ func TestGateSurvivesAClosedDatabase(t *testing.T) {
 	}()
 	_ = read()
 }
+
+// Drain waits for the one request that is running, and for none that was abandoned, ended or refused before.
+func TestGateCountsOnlyRunningRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := New(time.Second)
+		abandon := func() {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			call(g, ctx, time.Hour)
+			stream(g, ctx)
+			time.Sleep(time.Minute)
+		}
+
+		abandon()
+		g.Open(1, nil)
+		abandon()
+
+		for range 2 {
+			call(g, t.Context(), time.Hour)
+			synctest.Wait()
+			g.Shut()
+			abandon()
+			g.Reopen()
+		}
+
+		running := call(g, t.Context(), time.Second)
+		synctest.Wait()
+		began := time.Now()
+		g.Drain(time.Minute)
+		took := time.Since(began)
+		if err := <-running; err != nil || took != time.Second {
+			t.Errorf("got %v and a drain of %v, want success and 1s", err, took)
+		}
+	})
+}

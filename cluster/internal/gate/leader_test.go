@@ -133,3 +133,51 @@ func TestGateEndsLostRequests(t *testing.T) {
 		}
 	})
 }
+
+// Each loss of the leader gets the whole grace period, and ends the writes that are running.
+func TestGateLosesItsLeaderRepeatedly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := New(time.Second)
+		g.Open(1, nil)
+		var leaderless atomic.Bool
+		go g.WatchLeader(t.Context(), 100*time.Millisecond, zap.NewNop(), func() bool { return !leaderless.Load() })
+
+		for loss := range 3 {
+			leaderless.Store(false)
+			time.Sleep(time.Minute)
+			inside := put(g, time.Minute)
+			synctest.Wait()
+
+			began := time.Now()
+			leaderless.Store(true)
+			if err := <-inside; !errors.Is(err, rpctypes.ErrGRPCNoLeader) || time.Since(began) != g.leader.grace {
+				t.Errorf("loss %d: got %v after %v, want ErrGRPCNoLeader after %v",
+					loss, err, time.Since(began), g.leader.grace)
+			}
+		}
+	})
+}
+
+// A second election takes place while the member is still catching up after the first.
+func TestGateMissesNoElection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := New(time.Second)
+		g.Open(1, nil)
+		server := electingServer{notify.NewNotifier(), 3 * time.Second}
+		go g.EndLostRequests(t.Context(), 100*time.Millisecond, server)
+
+		var writes []<-chan error
+		for range 2 {
+			writes = append(writes, put(g, time.Hour))
+			synctest.Wait()
+			server.Notify()
+			time.Sleep(time.Second)
+		}
+
+		for i, lost := range writes {
+			if err := <-lost; !errors.Is(err, rpctypes.ErrGRPCTimeoutDueToLeaderFail) {
+				t.Errorf("the write before election %d: got %v, want ErrGRPCTimeoutDueToLeaderFail", i+1, err)
+			}
+		}
+	})
+}

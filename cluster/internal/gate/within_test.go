@@ -2,7 +2,9 @@ package gate
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 )
 
 // The requests of a stream share a context. It ends with the stream, or with the outer context under which they began.
@@ -27,4 +29,39 @@ func TestSharedContext(t *testing.T) {
 
 	endStream()
 	<-later.Done()
+}
+
+// countingContext never ends, and counts the functions that wait for its end.
+type countingContext struct {
+	context.Context
+	done    chan struct{}
+	waiting atomic.Int64
+}
+
+func (c *countingContext) Done() <-chan struct{} { return c.done }
+
+func (c *countingContext) AfterFunc(func()) (stop func() bool) {
+	c.waiting.Add(1)
+	return func() bool {
+		c.waiting.Add(-1)
+		return true
+	}
+}
+
+// The gate's own contexts may last for months, so they must not collect anything for each request or stream.
+func TestOuterContextForgetsEndedRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		outer := &countingContext{Context: context.Background(), done: make(chan struct{})}
+		stream, endStream := context.WithCancel(t.Context())
+		_, endRequest := within(t.Context(), outer)
+		_, _ = within(Share(stream), outer)
+		before := outer.waiting.Load()
+
+		endRequest()
+		endStream()
+		synctest.Wait()
+		if after := outer.waiting.Load(); before != 2 || after != 0 {
+			t.Errorf("got %d and then %d waiting functions, want 2 and then 0", before, after)
+		}
+	})
 }

@@ -417,3 +417,53 @@ func TestFlatEntryIsWithinEtcdsLimit(t *testing.T) {
 		p.wantEntries(1)
 	})
 }
+
+// However transactions have ended, exactly as many go alone afterwards as did at the start.
+func TestEndedTransactionsAreNotInFlight(t *testing.T) {
+	endAll := func(entries []proposal, err error) {
+		for _, entry := range entries {
+			entry.end <- err
+		}
+	}
+
+	for name, end := range map[string]func(p *pipeline, giveUp func()){
+		"failed": func(p *pipeline, _ func()) {
+			endAll(p.first, rpctypes.ErrGRPCTimeout)
+			endAll(p.wantEntries(2), rpctypes.ErrGRPCTimeout)
+		},
+		"refused": func(p *pipeline, _ func()) {
+			endAll(p.first, nil)
+			endAll(p.wantEntries(2), rpctypes.ErrGRPCLeaseNotFound)
+			endAll(p.wantEntries(1, 1), nil)
+		},
+		"abandoned": func(p *pipeline, giveUp func()) {
+			endAll(p.first, nil)
+			p.wantEntries(2)
+			giveUp()
+		},
+		"late": func(p *pipeline, _ func()) {
+			time.Sleep(time.Second)
+			endAll(p.wantEntries(2), nil)
+			endAll(p.first, nil)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			busy(t, func(t *testing.T, p *pipeline) {
+				ctx, giveUp := context.WithCancel(t.Context())
+				defer giveUp()
+				p.send(ctx, sealed(1))
+				p.send(ctx, sealed(2))
+				end(p, giveUp)
+				p.wantEntries()
+
+				for session := range groupcommit.MaxInFlight + 2 {
+					p.send(t.Context(), sealed(session))
+				}
+				p.wantEntries(slices.Repeat([]int{1}, groupcommit.MaxInFlight)...)
+
+				time.Sleep(time.Second)
+				p.wantEntries(2)
+			})
+		})
+	}
+}

@@ -2,6 +2,7 @@ package recorder_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -14,6 +15,9 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
@@ -24,6 +28,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
+	wire "github.com/fencelock/fencelock/internal/wire/history"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -442,5 +447,36 @@ func wantFiltered(t *testing.T, c *client.Client, q history.Query, all []history
 	want := slices.DeleteFunc(slices.Clone(all), func(e history.Event) bool { return e.Kind != history.Acquired })
 	if !slices.Equal(got, want) {
 		t.Errorf("got the grants %v, want %v", got, want)
+	}
+}
+
+// A request that cannot read the files gives its turn back, so the next one gets the same error instead of waiting.
+func TestFailedReadsKeepNoTurn(t *testing.T) {
+	members := startCluster(t, 1, nil)
+	c := newClient(t, client.Config{}, members.Endpoints()...)
+	past := time.Now()
+	mustHold(t, c, "a", "ann")
+	awaitHistory(t, c, history.Query{}, "acquired a ann")
+
+	// The recorder may create the directory again between these two steps.
+	dir := filepath.Join(members.Config(0).DataDir, "history")
+	require.Eventually(t, require.Timeout, time.Millisecond, "a file has replaced the directory", func() bool {
+		return os.RemoveAll(dir) == nil && os.WriteFile(dir, nil, 0o600) == nil
+	})
+
+	ctx, cancel := context.WithTimeout(t.Context(), require.Timeout)
+	defer cancel()
+	cc := members.Client(t).ActiveConnection()
+	for method, request := range map[string]any{
+		wire.Method:     wire.Request{Until: past},
+		wire.TailMethod: wire.TailRequest{From: wire.Position{Revision: 1}},
+	} {
+		text := wrapperspb.Bytes(require.Must(json.Marshal(request))(t))
+		for i := range 2 {
+			err := cc.Invoke(ctx, "/"+wire.Service+"/"+method, text, new(wrapperspb.BytesValue))
+			if status.Code(err) != codes.Aborted {
+				t.Fatalf("%s, request %d: got %v, want that the files cannot be read", method, i+1, err)
+			}
+		}
 	}
 }
