@@ -25,6 +25,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/snapshot"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 const soundValue, damagedValue = "the holder's work", "the holder's Work" // they differ in one bit
@@ -340,4 +341,20 @@ func lockLog(t *testing.T, cfg cluster.Config) *os.File {
 	}
 	t.Cleanup(func() { _ = f.Close() })
 	return f.File
+}
+
+// That the members agreed on one compaction says nothing about the next.
+func TestDamageAfterASoundComparison(t *testing.T) {
+	t.Parallel()
+	c := startWithValue(t)
+	leader := c.Leader(t.Context())
+	bad, etcd := (leader+1)%3, c.MemberClient(t, leader)
+
+	// A sound comparison leaves no trace to wait for. If it comes late, the test passes as well.
+	compactAll(t, etcd)
+	wait.Sleep(t.Context(), 2*cluster.DefaultElection)
+
+	damageValue(t, c.Config(bad))
+	compactAll(t, etcd)
+	awaitDamaged(t, c.Members[bad])
 }

@@ -207,3 +207,22 @@ func TestElectionEndsLostWrites(t *testing.T) {
 	}
 	writes.Wait()
 }
+
+// The second election needs the vote of a follower that has already seen one leader die.
+func TestNextDeadLeaderIsReplacedAtOnce(t *testing.T) {
+	t.Parallel()
+	c := clustertest.StartConfig(t, clustertest.Config{Heartbeat: slowHeartbeat / 5, Election: slowElection})
+	first := c.Leader(t.Context())
+	c.Kill(first)
+	c.Leader(t.Context())
+	c.Restart(first)
+	c.WaitHealthy()
+
+	second := c.Leader(t.Context())
+	tooLate := time.Now().Add(slowElection - slowHeartbeat)
+	c.Kill(second)
+	c.Leader(t.Context())
+	if late := time.Since(tooLate); late > 0 {
+		t.Errorf("got a third leader %v after Raft's own timeout could have begun an election, want one before", late)
+	}
+}

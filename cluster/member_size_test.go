@@ -12,6 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/storage/wal"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
@@ -129,5 +131,26 @@ func TestLocksDoNotFillTheStore(t *testing.T) {
 		if !gap.From.IsZero() && gap.From.Before(h.Events[2].Time) {
 			t.Errorf("got the gap %v in the history, want none", gap)
 		}
+	}
+}
+
+// The schedule goes on after a defragmentation, and the next one finds the lock free.
+func TestDefragIsRepeated(t *testing.T) {
+	t.Parallel()
+	core, seen := observer.New(zap.InfoLevel)
+	cfg := singleConfig(t)
+	cfg.Logger = zap.New(core)
+	cfg.Defrag = cluster.Defrag{Every: time.Second, Share: 0.1, Least: 512 << 10}
+	etcd := newEtcd(t, startMember(t, cfg))
+
+	for done, what := range []string{"the member has defragmented", "the member has defragmented again"} {
+		put(t, etcd, "k", strings.Repeat("x", 1<<20))
+		put(t, etcd, "k", "")
+		compactAll(t, etcd)
+
+		require.Eventually(t, time.Minute, 100*time.Millisecond, what, func() bool {
+			put(t, etcd, "k", "") // etcd frees pages a few commits late.
+			return seen.FilterMessage("defragmented").Len() > done
+		})
 	}
 }

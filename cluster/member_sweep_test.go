@@ -205,3 +205,18 @@ func TestFencesMetricCountsOnlyFences(t *testing.T) {
 	})
 	awaitMetric(t, c.Members[0], "fencelock_fences", 2)
 }
+
+// A pass that leaves no garbage says nothing about later writes.
+func TestSweepGoesOnAfterACleanPass(t *testing.T) {
+	t.Parallel()
+	cfg := singleConfig(t)
+	cfg.Retention = time.Second
+	etcd := newEtcd(t, startMember(t, cfg))
+
+	for _, name := range []string{"first", "second"} {
+		put(t, etcd, "fencelock/fence/"+name, oldFence)
+		require.Eventually(t, time.Minute, 100*time.Millisecond, "the "+name+" fence is gone", func() bool {
+			return len(storedKeys(t, etcd)) == 0
+		})
+	}
+}

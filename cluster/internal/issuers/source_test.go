@@ -182,3 +182,34 @@ func TestRestartInAnOutageFindsTheLatestName(t *testing.T) {
 		wantAccepted(t, v, "the new name", platform.Sign(claims), true)
 	})
 }
+
+// The regular fetches go on at their usual pace after a login has asked for one, and after an outage.
+func TestRefreshGoesOn(t *testing.T) {
+	platform, settings := startIssuer(t)
+	synctest.Test(t, func(t *testing.T) {
+		v, _ := startVerifier(t, t.TempDir(), settings)
+		synctest.Wait()
+		wantRefreshes := func(when string) {
+			t.Helper()
+			for range 2 {
+				old := platform.JWT(subject, time.Hour)
+				wantAccepted(t, v, when+": the current key", old, true)
+				platform.Replace()
+
+				before := platform.Requests()
+				advance(refreshInterval)
+				if got := platform.Requests() - before; got != 2 {
+					t.Errorf("%s: got %d requests in %v, want the 2 of one fetch", when, got, refreshInterval)
+				}
+				wantAccepted(t, v, when+": a withdrawn key", old, false) // This login asks for a fetch.
+			}
+		}
+		wantRefreshes("at first")
+
+		platform.Override(http.NotFound)
+		advance(refreshInterval)
+		platform.Override(nil)
+		advance(retryInterval)
+		wantRefreshes("after an outage")
+	})
+}

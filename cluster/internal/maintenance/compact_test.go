@@ -37,6 +37,14 @@ func TestRound(t *testing.T) {
 			{second: 4, used: 400, revision: 50, recorded: 50, begun: 20, finished: 20, behind: true, compact: 50},
 			{second: 5, used: 100, revision: 50, recorded: 50, begun: 50, finished: 50},
 		},
+		"each round has its own mark, and keeps it for long enough": {
+			{second: 1, used: 510, revision: 20, recorded: 20, behind: true},
+			{second: 2, used: 510, revision: 20, recorded: 20, behind: true, compact: 20},
+			{second: 3, used: 500, revision: 21, recorded: 21, begun: 20, finished: 20},
+			{second: 4, used: 610, revision: 30, recorded: 30, begun: 20, finished: 20},
+			{second: 5, used: 610, revision: 31, recorded: 31, begun: 20, finished: 20, compact: 30},
+			{second: 6, used: 710, revision: 40, recorded: 40, begun: 20, finished: 20, behind: true},
+		},
 		"a slow recorder is waited for, but not for ever": {
 			{second: 1, used: 310, revision: 20, recorded: 5},
 			{second: 5, used: 310, revision: 20, recorded: 19},

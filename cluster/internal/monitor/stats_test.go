@@ -33,3 +33,29 @@ func TestFailedCountKeepsTheLatestOne(t *testing.T) {
 		}
 	})
 }
+
+// A count that outlasts its scrape serves later ones. The long rest that it earns does not apply to the next count.
+func TestRestAfterASlowCount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const slow = 2 * scrapeWait
+		counts := 0
+		c := NewCounter(func(context.Context) (Stats, error) {
+			counts++
+			if counts == 2 {
+				time.Sleep(slow)
+			}
+			return Stats{Held: counts}, nil
+		})
+		go c.Run(t.Context())
+
+		for i, scrape := range []struct {
+			after time.Duration
+			want  int
+		}{{0, 1}, {pause, 1}, {2 * pause, 2}, {rest * slow, 3}, {pause / 2, 3}, {pause / 2, 4}} {
+			time.Sleep(scrape.after)
+			if got, err := c.current(); err != nil || got.Held != scrape.want {
+				t.Errorf("scrape %d: got count %d and %v, want count %d", i+1, got.Held, err, scrape.want)
+			}
+		}
+	})
+}

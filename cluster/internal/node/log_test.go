@@ -9,6 +9,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 )
 
 func TestOnlyKnownSymptomsAreLowered(t *testing.T) {
@@ -59,5 +61,23 @@ func TestTokensAreRemoved(t *testing.T) {
 	log.Debug("deleted a simple token", zap.String("token", "abc.1"))
 	if got := fmt.Sprint(seen.All()); seen.Len() != 2 || strings.Contains(got, "abc") {
 		t.Errorf("got %s, want two entries without the token", got)
+	}
+}
+
+// Each loss of a link prompts a probe of the leader, and a link that is back counts as up.
+func TestLinkGoesDownRepeatedly(t *testing.T) {
+	l := newEtcdLog()
+	for loss := range 3 {
+		l.trackLink(etcdinternals.LinkEvent{Kind: etcdinternals.LinkUp, Peer: "1"})
+		l.trackLink(etcdinternals.LinkEvent{Kind: etcdinternals.ProbeFailed, Peer: "1", Reason: "an old failure"})
+		if got := l.link(1); got != (link{up: true}) {
+			t.Errorf("before loss %d: got the link %+v, want it up, without an error", loss, got)
+		}
+
+		l.trackLink(etcdinternals.LinkEvent{Kind: etcdinternals.LinkDown, Peer: "1", Reason: "EOF"})
+		if got := l.link(1); got.up || len(l.linkDown) != 1 {
+			t.Fatalf("loss %d: got the link %+v and %d signals, want it down, and 1", loss, got, len(l.linkDown))
+		}
+		<-l.linkDown
 	}
 }
