@@ -143,3 +143,39 @@ func TestAPoolOfTrustedConnectionsRefusesMore(t *testing.T) {
 	p.dial()
 	require.NoError(t, <-accepted)
 }
+
+// A connection is protected until its last request ends. One that was refused protection gets it once there is room.
+func TestProtectionComesAndGoes(t *testing.T) {
+	pool := New(2) // One user's share is a single connection.
+	p := listen(t, pool)
+	first, second := p.connect(true), p.connect(true)
+	keep := func(c net.Conn) (release func()) {
+		return Keep(context.WithValue(t.Context(), http.LocalAddrContextKey, c.LocalAddr()), "ann")
+	}
+	wantProtected := func(when string, want int) {
+		t.Helper()
+		if pool.protected != want || pool.byUser["ann"] != want {
+			t.Fatalf("%s: got %d protected connections, by user %v, want %d", when, pool.protected, pool.byUser, want)
+		}
+	}
+
+	for range 2 {
+		endOne, endOther := keep(first), keep(first)
+		keep(second)()
+		Trust(second.LocalAddr(), "ann")
+		endOne()
+		wantProtected("while one of two requests runs", 1)
+
+		endOther()
+		wantProtected("after both requests", 0)
+	}
+
+	end := keep(first)
+	require.NoError(t, first.Close())
+	end()
+	wantProtected("after a request that has outlasted its connection", 0)
+
+	Trust(second.LocalAddr(), "ann")
+	keep(second)()
+	wantProtected("once the user's share is free", 1)
+}

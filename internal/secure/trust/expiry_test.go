@@ -1,11 +1,14 @@
 package trust
 
 import (
+	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"net"
 	"testing"
 	"time"
+
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 func TestExpiryOfChains(t *testing.T) {
@@ -34,5 +37,24 @@ func TestNoDataPassesWhileTheTimerIsLate(t *testing.T) {
 			t.Errorf("%s: got %d bytes, %v, want a closed connection", name, n, err)
 		}
 		_ = client.Close()
+	}
+}
+
+// A timer that ran on would keep a closed connection in memory until its certificate expires.
+func TestClosedConnectionKeepsNoTimer(t *testing.T) {
+	state := tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{{NotAfter: time.Now().Add(time.Hour)}}}}
+	server, client := net.Pipe()
+	defer client.Close()
+	conn := &expiringConn{Conn: server}
+
+	require.NoError(t, conn.noteExpiry(state))
+	require.NoError(t, conn.Close())
+	if conn.timer.Stop() {
+		t.Error("after Close: got a running timer, want none")
+	}
+
+	require.NoError(t, conn.noteExpiry(state))
+	if conn.timer.Stop() {
+		t.Error("after a handshake that ends later than Close: got a running timer, want none")
 	}
 }

@@ -30,8 +30,10 @@ func TestSignerRefusesForgedAndExpiredTokens(t *testing.T) {
 			return token
 		}
 		wantRefused := func(what, token string) {
-			if _, ok := signer.Verify(token); ok {
-				t.Errorf("a token %s is accepted, want it refused", what)
+			for attempt := range 2 { // The second attempt would find a token that was remembered by mistake.
+				if _, ok := signer.Verify(token); ok {
+					t.Errorf("a token %s is accepted at attempt %d, want it refused", what, attempt+1)
+				}
 			}
 		}
 
