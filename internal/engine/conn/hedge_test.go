@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
@@ -294,4 +295,52 @@ func TestPanicOfHedgedAttemptReachesTheCaller(t *testing.T) {
 	}()
 
 	_, _ = Hedge(t.Context(), conn, send)
+}
+
+// Once a request is answered, none of its attempts stays open, and no more are sent, although its context lasts.
+func TestAnsweredRequestLeavesNoAttempts(t *testing.T) {
+	for name, ways := range map[string][]member{
+		"at once":               {answers(0), hangs, hangs},
+		"late":                  {slow(3 * time.Second), hangs, hangs},
+		"by the last member":    {hangs, hangs, answers(2)},
+		"after a first failure": {refuses(errStreamEnded), hangs, answers(2)},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			conn, send, asked := fakeCluster(ways...)
+			var ended atomic.Int64
+			require.Must(Hedge(t.Context(), conn, func(ctx context.Context) (int, error) {
+				defer ended.Add(1)
+				return send(ctx)
+			}))(t)
+			want := asked.Load()
+
+			time.Sleep(time.Minute)
+			if asked.Load() != want || ended.Load() != want {
+				t.Errorf("answered %s: got %d attempts and %d ends, want %d", name, asked.Load(), ended.Load(), want)
+			}
+		})
+	}
+}
+
+// Duplicates that are never answered keep making room for new ones, however long the outage lasts.
+func TestLostDuplicatesMakeRoom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		recovered := time.Now().Add(time.Minute)
+		var open atomic.Int64
+		forgetful := func(ctx context.Context) (int, error) {
+			defer open.Add(-1)
+			if got := open.Add(1); got > 1+maxDuplicates {
+				t.Errorf("got %d open attempts, want at most %d", got, 1+maxDuplicates)
+			}
+			if time.Now().Before(recovered) {
+				return hangs(ctx)
+			}
+			return 0, nil
+		}
+		conn, send, _ := fakeCluster(forgetful, forgetful, forgetful)
+
+		if _, err := Hedge(within(t.Context(), t, time.Minute+2*maxSlowDelay), conn, send); err != nil {
+			t.Errorf("got %v, want an answer soon after the outage", err)
+		}
+	})
 }

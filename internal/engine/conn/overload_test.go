@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wait"
@@ -297,6 +298,83 @@ func TestStrained(t *testing.T) {
 			step.do()
 			if got := conn.Strained(); got != step.want {
 				t.Errorf("after %s: got %t, want %t", step.name, got, step.want)
+			}
+		}
+	})
+}
+
+// Refusals cost nothing, and a spent budget fills up again, but only to its limit.
+func TestHedgeBudgetRefills(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var budget hedgeBudget
+		for i, step := range []struct {
+			after time.Duration
+			want  int
+		}{
+			{0, hedgeBurst},
+			{hedgeInterval / 2, 0},
+			{hedgeInterval / 2, 1},
+			{5 * hedgeInterval, 5},
+			{time.Hour, hedgeBurst},
+		} {
+			time.Sleep(step.after)
+			got := 0
+			for got <= hedgeBurst && budget.take() {
+				got++
+			}
+
+			if got != step.want {
+				t.Errorf("step %d, after %v: got %d duplicates, want %d", i, step.after, got, step.want)
+			}
+		}
+	})
+}
+
+func TestEveryRefusalCountsForAWhile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn := &Conn{}
+		for i := range 2 {
+			conn.noteOverload(rpctypes.ErrTooManyRequests)
+			for _, want := range []bool{true, false} {
+				delayed := conn.hedgeDelay(t.Context()) > minHedgeDelay
+				named := strings.Contains(conn.Unavailable().Error(), "overloaded")
+				if conn.Strained() != want || delayed != want || named != want {
+					t.Errorf("refusal %d: got strained: %t, late duplicates: %t, named in errors: %t; want %t",
+						i, conn.Strained(), delayed, named, want)
+				}
+				time.Sleep(slowMemory)
+			}
+		}
+	})
+}
+
+// Writers that give up in their own line or in the shared one neither keep a place, nor free that of another writer.
+func TestAbandonedWritesLeaveAllSlots(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		conn := dialFake(t, nil)
+		ann := metadata.AppendToOutgoingContext(t.Context(), "token", "ann")
+		for _, class := range []Class{NewWork, Urgent} {
+			for round, writer := range []context.Context{t.Context(), ann, ann} {
+				var releases []func()
+				for i := range maxWrites {
+					release, err := conn.AcquireWrite(within(writer, t, time.Second), class)
+					if err != nil {
+						t.Fatalf("%v, round %d: got %d slots, want %d", class, round, i, maxWrites)
+					}
+					releases = append(releases, release)
+				}
+
+				for range 2 {
+					release, err := conn.AcquireWrite(within(ann, t, time.Second), class)
+					if err == nil {
+						t.Fatalf("%v, round %d: got another slot, want only %d", class, round, maxWrites)
+					}
+					release()
+				}
+
+				for _, release := range releases {
+					release()
+				}
 			}
 		}
 	})

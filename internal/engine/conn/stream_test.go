@@ -16,8 +16,10 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
@@ -375,5 +377,61 @@ func TestStreamIsReplacedBeforeItHasCarriedAMegabyte(t *testing.T) {
 
 	if got := (s.carried() - before) * size; got >= 1<<20 || awaitStream(t, c) == s {
 		t.Errorf("got %d bytes on one stream, want less than 1 MiB, and then another stream", got)
+	}
+}
+
+// An answered request leaves its room on the stream to later ones, and holds up no renewal.
+func TestAnsweredRequestsLeaveTheStream(t *testing.T) {
+	s := &txnStream{stream: silentStream{}, cancel: func() {}, waiting: map[uint64]streamWaiter{}}
+	write := putOf("key", strings.Repeat("x", 1<<10)).request()
+	for i := range 2 * txnstream.MaxUnanswered {
+		for _, req := range []txnstream.Request{write, {Renewal: &pb.LeaseKeepAliveRequest{ID: 1}}} {
+			id, _, err := s.send(req)
+			if err != nil {
+				t.Fatalf("round %d: got %v, want room on the stream", i, err)
+			}
+			s.forget(id)
+		}
+	}
+}
+
+// Only closing the stream cancels an abandoned request, but that must wait for the other callers.
+func TestStreamEndsWithItsLastAbandonedRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		open, cancel := context.WithCancel(t.Context())
+		s := &txnStream{stream: silentStream{}, cancel: cancel, waiting: map[uint64]streamWaiter{}}
+		for _, timeout := range []time.Duration{time.Second, 2 * time.Second} {
+			ctx := within(t.Context(), t, timeout)
+			go func() { _, _ = s.roundTrip(ctx, Txn{}.request()) }()
+		}
+
+		began := time.Now()
+		closed := wait.For(open.Done(), time.Minute)
+		if took := time.Since(began); took != 2*time.Second {
+			t.Errorf("got a closed stream: %t after %v, want true after 2s", closed, took)
+		}
+	})
+}
+
+func TestRefusedStreamIsTriedAgainAfterEachPause(t *testing.T) {
+	pauses := map[codes.Code]time.Duration{codes.Internal: reopenPause, codes.Unimplemented: plainEtcdPause}
+	for code, pause := range pauses {
+		synctest.Test(t, func(t *testing.T) {
+			var opened atomic.Int64
+			c := dialFake(t, nil, grpc.WithChainStreamInterceptor(func(context.Context, *grpc.StreamDesc,
+				*grpc.ClientConn, string, grpc.Streamer, ...grpc.CallOption) (grpc.ClientStream, error) {
+				opened.Add(1)
+				return nil, status.Error(code, "no stream")
+			}))
+
+			for range 30 {
+				c.streamFor(c.attempt(t.Context(), c.Generation(), 0))
+				time.Sleep(pause / 10)
+				synctest.Wait()
+			}
+			if got := opened.Load(); got != 3 {
+				t.Errorf("%v: got %d streams in %v, want 3", code, got, 3*pause)
+			}
+		})
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/metadata"
 
@@ -72,4 +73,28 @@ func TestWaitForATurnEndsWithItsContext(t *testing.T) {
 			t.Errorf("got %v after %d requests, want that time ran out before the first", err, asked.Load())
 		}
 	})
+}
+
+func TestRequestReturnsItsTurnHoweverItEnds(t *testing.T) {
+	for name, test := range map[string]struct {
+		ways    []member
+		timeout time.Duration
+	}{
+		"a refusal":               {[]member{refuses(rpctypes.ErrPermissionDenied)}, time.Second},
+		"a duplicate's answer":    {[]member{hangs, answers(1)}, time.Second},
+		"an early timeout":        {[]member{hangs}, time.Millisecond},
+		"a timeout after hedging": {[]member{hangs}, time.Second},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			conn, send, _ := fakeCluster(test.ways...)
+			ann := metadata.AppendToOutgoingContext(t.Context(), "token", "ann")
+			_, _ = Hedge(within(ann, t, test.timeout), conn, send)
+
+			for i := range maxRequests {
+				if _, err := conn.awaitTurn(within(ann, t, time.Second)); err != nil {
+					t.Fatalf("after %s: got %d turns, want %d", name, i, maxRequests)
+				}
+			}
+		})
+	}
 }

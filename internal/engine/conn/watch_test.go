@@ -2,10 +2,14 @@ package conn
 
 import (
 	"context"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
@@ -76,5 +80,64 @@ func TestStandbyWatchStartsAgainSoon(t *testing.T) {
 		case <-time.After(8 * time.Second):
 			t.Fatalf("no report of %s within 8 s", what)
 		}
+	}
+}
+
+// quietWatcher confirms every watch at revision 7, and then reports nothing.
+type quietWatcher struct {
+	clientv3.Watcher
+	open atomic.Int64
+}
+
+func (w *quietWatcher) Watch(ctx context.Context, _ string, _ ...clientv3.OpOption) clientv3.WatchChan {
+	events := make(chan clientv3.WatchResponse, 1)
+	events <- clientv3.WatchResponse{Created: true, Header: &pb.ResponseHeader{Revision: 7}}
+	w.open.Add(1)
+	context.AfterFunc(ctx, func() {
+		w.open.Add(-1)
+		close(events)
+	})
+	return events
+}
+
+// A quiet watch outlasts the wait for its confirmation. The polls go on, and do not trust the revision of an old event.
+// Afterwards, only the watch that keeps the stream open is left, for a while.
+func TestQuietWatchKeepsPolling(t *testing.T) {
+	for _, endpoints := range [][]string{{"a:1"}, {"a:1", "b:1"}} {
+		synctest.Test(t, func(t *testing.T) {
+			c := dialFake(t, nil)
+			c.Etcd.SetEndpoints(endpoints...)
+			watcher := &quietWatcher{Watcher: c.Etcd.Watcher}
+			c.Etcd.Watcher = watcher
+
+			watched := Watched{Keys: []string{"key"}, Poll: time.Second}
+			for round := range 2 {
+				var got []int64
+				want := []int64{7, 0, 0, 0, 0}
+				err := c.WaitForChange(within(t.Context(), t, time.Hour), watched, func(since int64) (bool, error) {
+					got = append(got, since)
+					return len(got) == len(want), nil
+				})
+				if err != nil || !slices.Equal(got, want) {
+					t.Fatalf("wait %d: got %v after reads at %v, want nil after %v", round, err, got, want)
+				}
+
+				for _, want := range []int64{1, 0} {
+					synctest.Wait()
+					if got := watcher.open.Load(); got != want {
+						t.Errorf("after wait %d: got %d open watches, want %d", round, got, want)
+					}
+					time.Sleep(keepTime)
+				}
+			}
+		})
+	}
+}
+
+// The extra poll happens once. After that, the waiter returns to its usual interval.
+func TestExtraPollIsNotRepeated(t *testing.T) {
+	w := Watched{Poll: time.Minute, LookAt: time.Now().Add(-time.Second)}
+	if got := w.nextPoll(); got < w.Poll {
+		t.Errorf("got the next poll in %v, want at least %v", got, w.Poll)
 	}
 }

@@ -1,0 +1,42 @@
+package conn
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/txnstream"
+)
+
+// dialFake returns a connection with two endpoints, whose unary calls pass through the options and then go to answer.
+// It never uses the network, so it works in a synctest bubble.
+func dialFake(t *testing.T, answer func(ctx context.Context, reply any) error, options ...grpc.DialOption) *Conn {
+	t.Helper()
+	intercept := func(ctx context.Context, _ string, _, reply any, _ *grpc.ClientConn,
+		_ grpc.UnaryInvoker, _ ...grpc.CallOption) error {
+		return answer(ctx, reply)
+	}
+	etcd := require.Must(clientv3.New(clientv3.Config{
+		Context:     txnstream.Allow(context.Background()),
+		Endpoints:   []string{"a:1", "b:1"},
+		DialOptions: append(options, grpc.WithChainUnaryInterceptor(intercept)),
+		Logger:      zap.NewNop(),
+	}))(t)
+
+	c := require.Must(Dial(Config{Etcd: etcd, Endpoints: etcd.Endpoints(), Timeout: time.Minute}))(t)
+	c.config.Etcd = nil // The connection treats the client as its own from here on.
+	t.Cleanup(c.Close)
+	return c
+}
+
+// within returns a context that ends after the timeout.
+func within(parent context.Context, t *testing.T, timeout time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(parent, timeout)
+	t.Cleanup(cancel)
+	return ctx
+}
