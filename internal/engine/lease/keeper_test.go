@@ -493,3 +493,45 @@ func TestReplyAfterASuspendRevivesNothing(t *testing.T) {
 		}
 	})
 }
+
+// A renewal that is under way may predate what made the caller ask, so one more follows it, and only one.
+func TestRenewNowDuringARenewalAddsOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const s = time.Second
+		k := startKeeper(t, 15*s, func(context.Context, int) (time.Duration, error) {
+			time.Sleep(s)
+			return 15 * s, nil
+		})
+
+		time.Sleep(5*s + s/2)
+		k.RenewNow()
+		time.Sleep(7*s + s/2)
+		k.RenewNow() // No renewal is under way this time.
+		time.Sleep(7 * s)
+
+		var got []time.Duration
+		for _, a := range k.asked() {
+			got = append(got, a.sent)
+		}
+		if want := []time.Duration{5 * s, 6 * s, 11 * s, 13 * s, 18 * s}; !slices.Equal(got, want) {
+			t.Errorf("got renewals at %v, want %v", got, want)
+		}
+	})
+}
+
+func TestSuccessResetsTheBackoff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const ttl = 15 * time.Second
+		k := startKeeper(t, ttl, func(_ context.Context, n int) (time.Duration, error) {
+			return ttl, errIf(n%2 == 0, rpctypes.ErrPermissionDenied)
+		})
+		time.Sleep(3 * ttl)
+
+		attempts := k.asked()
+		for i := 1; i < len(attempts); i += 2 {
+			if got := attempts[i].sent - attempts[i-1].sent; got > 2*minRenewPause {
+				t.Errorf("renewal %d was retried after %v, want at most %v", i-1, got, 2*minRenewPause)
+			}
+		}
+	})
+}

@@ -1,6 +1,7 @@
 package watchdog
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -41,5 +42,38 @@ func TestTimeLeft(t *testing.T) {
 		if left, _ := w.Left(); left != step.left {
 			t.Errorf("%s: got %v left, want %v", step.what, left, step.left)
 		}
+	}
+}
+
+// A job suspends the limits twice: to record its start, and to record its result.
+func TestEverySuspensionEndsWithARestart(t *testing.T) {
+	for _, limits := range []keys.Timeouts{{MaxSilence: time.Minute}, {MaxDuration: time.Minute}} {
+		var clock fakeClock
+		w := New(limits, &clock)
+		for i := range 3 {
+			restart := w.Suspend()
+			clock.now += time.Hour
+			during, _ := w.Left()
+
+			clock.now += time.Hour
+			restart()
+			clock.now += time.Second
+			if after, _ := w.Left(); during != time.Minute || after != 59*time.Second {
+				t.Errorf("%+v: got %v left in suspension %d and %v after it, want 1m and 59s", limits, during, i, after)
+			}
+		}
+	}
+}
+
+func TestGivingUpIsDeferredUntilItResumes(t *testing.T) {
+	w := New(keys.Timeouts{MaxSilence: time.Minute}, new(fakeClock))
+	reports := 0
+	resume := w.DeferGiveUp(func(error) { reports++ })
+	got := []bool{w.Deferred(ErrOverdue), w.Deferred(ErrOverdue)}
+
+	resume()
+	got = append(got, w.Deferred(ErrOverdue))
+	if want := []bool{true, true, false}; !slices.Equal(got, want) || reports != 2 {
+		t.Errorf("got deferred: %v with %d reports, want %v with 2", got, reports, want)
 	}
 }
