@@ -43,3 +43,27 @@ func TestLines(t *testing.T) {
 		}
 	})
 }
+
+// While one caller stays in a line, others come, give up and leave. The line always has the same number of places.
+func TestLineInUseKeepsItsPlaces(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var lines Lines
+		enter := func(who string, want error) (leave func()) {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			leave, err := lines.Enter(ctx, "ann", 2)
+			if !errors.Is(err, want) {
+				t.Fatalf("the %s caller: got %v, want %v", who, err, want)
+			}
+			return leave
+		}
+
+		enter("first", nil)
+		for range 3 {
+			leave := enter("second", nil)
+			enter("third", context.DeadlineExceeded)
+			enter("fourth", context.DeadlineExceeded)
+			leave()
+		}
+	})
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -16,8 +17,10 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // Whatever happens to requests and answers in transit, each write is applied once, and
@@ -298,5 +301,93 @@ func TestFlatWriteThatFailsIsDecided(t *testing.T) {
 	}
 	if s.land(rule.Taken()...) {
 		t.Error("a duplicate has landed after the writer was told")
+	}
+}
+
+// A write whose compare fails leaves a mark, which says nothing about a later write whose answer is lost.
+func TestOldMarkDoesNotCount(t *testing.T) {
+	t.Parallel()
+	s := newSession(t, clustertest.Start(t, 1))
+	s.inject(grpcfault.Duplicate)
+
+	for i, applied := range []bool{false, true, false, true} {
+		w := put(fmt.Sprint("key", i))
+		if !applied {
+			w.If = []clientv3.Cmp{clientv3.Compare(clientv3.Version("absent"), ">", 0)}
+		}
+		s.Hand(w)
+		s.wantOutcome(w, applied, nil)
+	}
+
+	if got := s.Undecided(); got != 0 {
+		t.Errorf("the journal remembers %d transactions, want none", got)
+	}
+}
+
+// A delete is retried as often as it takes, and its claim's key is freed once, when the claim is gone.
+func TestDeleteOutlastsSeveralRefusals(t *testing.T) {
+	t.Parallel()
+	s := newSession(t, clustertest.Start(t, 1))
+	claim := put("claim")
+	s.Hand(claim)
+	s.wantOutcome(claim, true, nil)
+
+	moreThanTheSeal := func(txn *pb.TxnRequest) bool { return len(txn.Success) > 1 }
+	s.faults.Set(2, moreThanTheSeal, grpcfault.Refuse(rpctypes.ErrGRPCPermissionDenied))
+	var freed atomic.Int64
+	s.Hand(journal.NewDelete("claim", "claim", fencing.Token(claim.Revision), func() { freed.Add(1) }))
+	require.Eventually(t, require.Timeout, 10*time.Millisecond, "the key is free", func() bool {
+		return freed.Load() > 0
+	})
+
+	if exists := s.version("claim") > 0; exists || freed.Load() != 1 {
+		t.Errorf("the key was freed %d times, and the claim exists: %t; want once, and false", freed.Load(), exists)
+	}
+}
+
+// The writer returns its slot whether it had to wait for it or not, and also when its write is withdrawn or refused.
+func TestWriterReturnsItsSlot(t *testing.T) {
+	t.Parallel()
+	s := newSession(t, clustertest.Start(t, 1))
+	takeAll := func(class conn.Class) (releases []func()) {
+		for {
+			release, ok := s.conn.TryAcquireWrite(class)
+			if !ok {
+				return releases
+			}
+			releases = append(releases, release)
+		}
+	}
+	s.Flush()
+	taken := takeAll(conn.NewWork)
+
+	// Each claim waits in vain. The next write interrupts the writer's wait, except after the last claim.
+	for i := range 3 {
+		urgent := put(fmt.Sprint("urgent", i))
+		s.Hand(urgent)
+		s.wantOutcome(urgent, true, nil)
+
+		claim := put("claim")
+		claim.Enqueues = true
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
+		_ = s.Do(ctx, claim)
+		cancel()
+		s.wantOutcome(claim, false, journal.ErrNotSent)
+	}
+	for _, release := range taken {
+		release()
+	}
+	s.Flush()
+
+	refused := put("refused")
+	s.faults.Set(1, grpcfault.Any, grpcfault.Refuse(rpctypes.ErrGRPCPermissionDenied))
+	s.Hand(refused)
+	s.wantOutcome(refused, false, rpctypes.ErrPermissionDenied)
+	s.Flush()
+
+	for _, class := range []conn.Class{conn.NewWork, conn.Urgent} {
+		if got := len(takeAll(class)); got != len(taken) {
+			t.Errorf("got %d free slots of the class %v, want %d", got, class, len(taken))
+		}
 	}
 }

@@ -25,3 +25,9 @@ func (j *Journal) Copy(onEnd func(error)) *Journal {
 	other.seal, other.sealNumber, other.sealRevision = j.seal, j.sealNumber, j.sealRevision
 	return other
 }
+
+// Undecided returns how many transactions the journal remembers because they may still be applied.
+func (j *Journal) Undecided() int {
+	j.Flush()
+	return len(j.sent)
+}

@@ -234,3 +234,27 @@ func TestDeleteThatFillsTheStoreIsNotRefused(t *testing.T) {
 		t.Errorf("got %v, want ErrUncertain, and no refusal", err)
 	}
 }
+
+// Each abandoned write frees the handle for the next, and needs exactly one barrier.
+func TestEveryAbandonedWriteGetsOneBarrier(t *testing.T) {
+	t.Parallel()
+	s := newStore(t, 1)
+	faults := &grpcfault.Injector{}
+	service := s.hold().delegatedTo(s.connect(faults))
+
+	for i := range 3 {
+		ctx, cancel := context.WithCancel(s.ctx())
+		lost := dropAfter(faults, cancel)
+		if _, err := service.Put(ctx, "k", nil); !errors.Is(err, fencing.ErrUncertain) {
+			t.Fatalf("write %d: got %v, want %v", i, err, fencing.ErrUncertain)
+		}
+
+		barriers := faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Pass)
+		mustGet(t, service, "k")
+		mustGet(t, service, "k")
+		landed := grpcfault.Land(t, s.etcd, lost.Taken()...)
+		if got := len(barriers.Taken()); got != 1 || landed {
+			t.Errorf("write %d: got %d barriers, and a late write: %t; want 1, and false", i, got, landed)
+		}
+	}
+}

@@ -278,3 +278,23 @@ func TestStarvedServiceGetsAConflict(t *testing.T) {
 	faults.Clear()
 	mustPut(t, service, "k", "1")
 }
+
+// A handle that has been idle does not rely on the fence's old revision, whose history may be gone by now.
+func TestIdleServiceLooksUpTheFenceAgain(t *testing.T) {
+	t.Parallel()
+	s := newStore(t, 1)
+	a := s.hold()
+	faults := &grpcfault.Injector{}
+	service, other := a.delegatedTo(s.connect(faults)), a.delegated()
+
+	for i := range 3 {
+		mustPut(t, other, "other", "x")
+		service.AgeLookup()
+
+		writes := faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Pass)
+		mustPut(t, service, "k", "v")
+		if got := len(writes.Taken()); got != 1 {
+			t.Errorf("put %d: got %d attempts, want 1", i, got)
+		}
+	}
+}

@@ -10,9 +10,11 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
@@ -93,4 +95,42 @@ func TestAcquireWaitsForItsTTLUnderOverload(t *testing.T) {
 		t.Errorf("got the TTL %v, want %v", held.TTL, req.TTL)
 	}
 	wantTTL(t, c, held.ID, req.TTL)
+}
+
+// The client has one write slot left. No request keeps it when it fails, or while it waits.
+func TestRequestReturnsItsWriteSlot(t *testing.T) {
+	t.Parallel()
+	cluster := startMember(t)
+	var faults grpcfault.Injector
+	etcd := faults.Client(t, clientv3.Config{Endpoints: cluster.Endpoints()})
+	c := core.Of(connect(t, client.Config{Etcd: etcd, RequestTimeout: require.Timeout}))
+	releaseOne := require.Must(c.Conn.AcquireWrite(bounded(t), conn.NewWork))(t)
+	for more := true; more; {
+		_, more = c.Conn.TryAcquireWrite(conn.NewWork)
+	}
+	releaseOne()
+	awaitSlot := func(when string) {
+		release, err := c.Conn.AcquireWrite(bounded(t), conn.NewWork)
+		if err != nil {
+			t.Fatalf("%s: got %v, want a free slot", when, err)
+		}
+		release()
+	}
+
+	req := remote.Request{Name: "orders", TTL: time.Minute}
+	faults.Deny("LeaseGrant")
+	wantError(t, "a refusal", require.ErrOf(remote.Acquire(bounded(t), c, req)), rpctypes.ErrPermissionDenied)
+	awaitSlot("after a refusal")
+	faults.Allow("LeaseGrant")
+
+	held := require.Must(remote.Acquire(bounded(t), c, req))(t)
+	wantError(t, "a try", require.ErrOf(remote.Acquire(bounded(t), c, req)), client.ErrLocked)
+	awaitSlot("after a grant and a try")
+
+	req.Wait = time.Hour
+	waiter := startCall(func() (remote.Hold, error) { return remote.Acquire(t.Context(), c, req) })
+	awaitQueue(t, etcd, "orders", 2)
+	awaitSlot("during a wait")
+	require.NoError(t, remote.Release(bounded(t), c, held.ID))
+	awaitResult(t, waiter)
 }
