@@ -1,6 +1,7 @@
 package assign
 
 import (
+	"slices"
 	"testing"
 	"time"
 )
@@ -88,5 +89,43 @@ func TestWorkerWaitsForAnEarlierOneWithAnotherNumber(t *testing.T) {
 	r[1].Partitions = 47
 	if wanted := new(Planner).Plan(r, r[2].Status, time.Now()); wanted != nil || r.Admits(r[2].Status) {
 		t.Errorf("it wants %v, and is admitted: %t; want neither", wanted, r.Admits(r[2].Status))
+	}
+}
+
+// A planner that has seen other rosters plans as a new one does: it keeps neither old owners nor old roll calls.
+func TestPlannerForgetsEarlierRosters(t *testing.T) {
+	silent, replaced := working(3), working(3)
+	silent[2].Seen = 0
+	replaced[2].ID = 9
+	for i := range replaced {
+		replaced[i].Seen = replaced.Digest()
+	}
+
+	var used Planner
+	now := time.Now()
+	for i, r := range []Roster{silent, working(3), silent, replaced, working(2), working(3)} {
+		var fresh Planner
+		for range 2 {
+			now = now.Add(AnswerTime)
+			if got, want := used.Plan(r, r[0].Status, now), fresh.Plan(r, r[0].Status, now); !slices.Equal(got, want) {
+				t.Errorf("roster %d: got the partitions %x, want %x", i, got, want)
+			}
+		}
+	}
+}
+
+func TestEveryDeathStartsATakeover(t *testing.T) {
+	for _, interval := range []time.Duration{SettleTime - 1, time.Hour} {
+		var p Planner
+		now := time.Now()
+		p.Settled(working(4), now)
+
+		for left := 3; left > 0; left-- {
+			now = now.Add(interval)
+			p.Settled(working(left), now)
+			if p.Settled(working(left), now.Add(SettleTime-1)) {
+				t.Errorf("deaths every %v, %d workers left: got settled, want a wait of %v", interval, left, SettleTime)
+			}
+		}
 	}
 }
