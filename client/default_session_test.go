@@ -1,12 +1,18 @@
 package client_test
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
@@ -194,4 +200,43 @@ func TestLeaseIsRevokedAfterAPartition(t *testing.T) {
 			}
 		})
 	}
+}
+
+// More attempts fail than the client has write slots. Neither they nor a lost session leave anything behind.
+func TestFailedSessionsLeaveNothing(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, require.Timeout)
+	f.Lose()
+
+	f.faults.Deny("LeaseGrant")
+	for i := range 100 {
+		if _, err := f.client.Lock(bounded(t), "orders"); !errors.Is(err, rpctypes.ErrPermissionDenied) {
+			t.Fatalf("attempt %d: got %v, want %v", i, err, rpctypes.ErrPermissionDenied)
+		}
+	}
+
+	f.faults.Allow("LeaseGrant")
+	mustUnlock(t, mustLock(t, f.client, "orders"))
+	if got := f.client.OpenSessions(); got != 1 {
+		t.Errorf("got %d sessions, want only the default one", got)
+	}
+}
+
+// The lease of a lost session would block others for its whole TTL, so the client keeps trying to revoke it.
+func TestRevocationOfALostLeaseIsRetried(t *testing.T) {
+	t.Parallel()
+	var revocations atomic.Int64
+	refuseTwo := grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any,
+		cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		if _, ok := req.(*pb.LeaseRevokeRequest); ok && revocations.Add(1) <= 2 {
+			return rpctypes.ErrGRPCPermissionDenied
+		}
+		return invoke(ctx, method, req, reply, cc, opts...)
+	})
+	etcd := dial(t, startMember(t).Endpoints(), refuseTwo)
+	s := newSession(t, clientOf(t, etcd), time.Hour)
+	mustLock(t, s, "orders")
+
+	s.Lose()
+	awaitQueue(t, etcd, "orders", 0)
 }

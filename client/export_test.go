@@ -28,3 +28,27 @@ func (s *Session) Retire() { s.lifetime.Retired.Store(true) }
 
 // LastProgress returns the time of the lock's last progress, on the client's clock. MaxSilence is measured from that time.
 func (l *holder) LastProgress() time.Duration { return l.grant.Watchdog.Advanced() }
+
+// Usage counts what a session keeps in memory for its requests and locks.
+type Usage struct{ Slots, Turnstiles, Holders, Claims, ClientClaims int }
+
+// Usage returns the session's current usage.
+func (s *Session) Usage() (u Usage) {
+	s.slots.mu.Lock()
+	u.Slots = len(s.slots.taken)
+	s.slots.mu.Unlock()
+
+	s.turnstiles.mu.Lock()
+	u.Turnstiles = len(s.turnstiles.byLock)
+	s.turnstiles.mu.Unlock()
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	u.Holders = len(s.held)
+	u.Claims = s.size.claims
+	u.ClientClaims = int(s.client.claims.Load())
+	return u
+}
+
+// OpenSessions returns how many sessions the client keeps track of.
+func (c *Client) OpenSessions() int { return len(c.openSessions()) }

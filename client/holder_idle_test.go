@@ -153,3 +153,18 @@ func TestBreakPermit(t *testing.T) {
 	locktest.AwaitWithin(t, noticeTimeout, permit.Done(), "the end of the permit")
 	wantError(t, "a second break", c.Break(bounded(t), claim, ""), client.ErrNotHeld)
 }
+
+func TestWatchesEndWithTheirLocks(t *testing.T) {
+	t.Parallel()
+	streams := make(chan context.Context, 10)
+	hooks := watchHooks{stream: func(ctx context.Context) { streams <- ctx }}
+	c := clientOf(t, dial(t, startMember(t).Endpoints(), hooks.option()))
+
+	for range 2 {
+		set := require.Must(c.AcquireAll(bounded(t), []string{"a", "b"}, client.Options{}))(t)
+		stream := locktest.Await(t, streams, "a stream of watches")
+
+		mustUnlock(t, set)
+		locktest.Await(t, stream.Done(), "the end of the stream")
+	}
+}

@@ -270,3 +270,17 @@ func TestBadLimitsAreRefused(t *testing.T) {
 		t.Errorf("got revision %d, want %d: nothing written", got, before)
 	}
 }
+
+// The lock's timer first finds progress, and must still notice the silence that follows. The test calls neither Err nor
+// Unlock, which would notice it too.
+func TestSilenceAfterProgressEndsTheLock(t *testing.T) {
+	t.Parallel()
+	c := newClient(t, startMember(t), "worker")
+	l := require.Must(c.Acquire(bounded(t), "job", client.Options{MaxSilence: time.Second}))(t)
+	for i := 0; i < 15 && wait.Sleep(l.Context(), 100*time.Millisecond); i++ {
+		fencing.Progress(l.Context())
+	}
+
+	locktest.Await(t, l.Done(), "the end of the silent lock")
+	wantError(t, "the lock", context.Cause(l.Context()), client.ErrOverdue)
+}

@@ -11,10 +11,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // acquirers are the two ways to get a lock.
@@ -300,4 +303,72 @@ func TestLateClaimAfterARefusal(t *testing.T) {
 		mustUnlock(t, r.Handle)
 	}
 	awaitQueue(t, f.etcd, "orders", 0)
+}
+
+// However a request ends, it returns all that it took from its session, which can then retire.
+func TestEveryTicketReturnsWhatItTook(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, require.Timeout)
+	mustLock(t, clientOf(t, f.etcd), "taken")
+	refuse := func(s *client.Session, match grpcfault.Match) {
+		f.faults.Set(1, match, grpcfault.Refuse(rpctypes.ErrGRPCPermissionDenied))
+		wantError(t, "Lock", errOf(s.Lock(bounded(t), "a")), rpctypes.ErrPermissionDenied)
+	}
+
+	for name, use := range map[string]func(*client.Session){
+		"a released set": func(s *client.Session) {
+			mustUnlock(t, require.Must(s.AcquireAll(bounded(t), []string{"a", "b"}, client.Options{}))(t))
+		},
+		"a second unlock": func(s *client.Session) {
+			l := mustLock(t, s, "a")
+			l.UnlockAsync()
+			wantError(t, "Unlock", l.Unlock(bounded(t)), client.ErrNotHeld)
+		},
+		"two updates": func(s *client.Session) {
+			put := func(_ context.Context, tx kv.Tx) error { return tx.Put("k", nil) }
+			require.NoError(t, s.Update(bounded(t), "row", put))
+			require.NoError(t, s.Update(bounded(t), "row", put))
+		},
+		"a refused seal":  func(s *client.Session) { refuse(s, grpcfault.Writes) },
+		"a refused claim": func(s *client.Session) { refuse(s, claimPut("a")) },
+		"a refused try": func(s *client.Session) {
+			wantError(t, "TryLock", errOf(s.TryLock(bounded(t), "taken")), client.ErrLocked)
+		},
+		"a cancellation during the put": func(s *client.Session) {
+			ctx, cancel := context.WithCancel(bounded(t))
+			defer cancel()
+			f.faults.Set(1, claimPut("taken"), grpcfault.Before(func(grpcfault.Request) { cancel() }))
+			wantError(t, "Lock", errOf(s.Lock(ctx, "taken")), context.Canceled)
+		},
+		"a timeout at the turnstile": func(s *client.Session) {
+			l := mustLock(t, s, "a")
+			wantError(t, "Lock", errOf(s.Lock(within(t, 50*time.Millisecond), "a")), context.DeadlineExceeded)
+			mustUnlock(t, l)
+		},
+		"a break": func(s *client.Session) {
+			l := mustLock(t, s, "a")
+			require.NoError(t, f.client.Break(bounded(t), l.Claim(), ""))
+			locktest.Await(t, l.Done(), "the end of the broken lock")
+		},
+		"overdue work": func(s *client.Session) {
+			l := require.Must(s.Acquire(bounded(t), "a", client.Options{MaxDuration: time.Second}))(t)
+			locktest.Await(t, l.Done(), "the end of the overdue lock")
+		},
+	} {
+		s := newSession(t, f.client, time.Minute)
+		use(s)
+		for ctx := bounded(t); s.Usage() != (client.Usage{}); {
+			if !wait.Sleep(ctx, 5*time.Millisecond) {
+				t.Fatalf("after %s: got %+v, want nothing in use", name, s.Usage())
+			}
+		}
+		if err := core.Of(f.client).Pending.Wait(bounded(t), "a", "b", "row", "taken"); err != nil {
+			t.Fatalf("after %s: got %v, want no pending write", name, err)
+		}
+
+		last := mustLock(t, s, "a")
+		s.Retire()
+		last.UnlockAsync()
+		eventually(t, "the retired session is gone after "+name, func() bool { return f.client.OpenSessions() == 1 })
+	}
 }
