@@ -2,6 +2,7 @@ package gateway_test
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -210,4 +211,32 @@ func TestOneUserGetsHalfOfTheStreams(t *testing.T) {
 	a.as("ann").events("ann/")
 	a.as("ann").want(503, "GET /v1/events?prefix=ann/", "")
 	a.as("root").events("")
+}
+
+// leavingReader is the response to a reader that leaves at the first event.
+type leavingReader struct {
+	*httptest.ResponseRecorder
+	hangUp context.CancelFunc
+	err    error
+}
+
+func (w leavingReader) Write(text []byte) (int, error) {
+	w.hangUp()
+	return len(text), w.err
+}
+
+// A stream frees its slot in the quota whether its request is canceled or a write fails.
+func TestEndedStreamsFreeTheirSlots(t *testing.T) {
+	t.Parallel()
+	a := startAPIInMember(t, startMember(t))
+	a.handler.SetMaxFollowers(1)
+
+	for i, writeErr := range []error{nil, io.ErrClosedPipe, nil} {
+		ctx, hangUp := context.WithCancel(t.Context())
+		w := leavingReader{httptest.NewRecorder(), hangUp, writeErr}
+		a.handler.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodGet, "http://localhost/v1/events", nil))
+		if w.Code != http.StatusOK {
+			t.Fatalf("stream %d: got %d, want 200", i, w.Code)
+		}
+	}
 }

@@ -354,3 +354,30 @@ func TestMemberHangs(t *testing.T) {
 		proxy.Pass()
 	}
 }
+
+// However a wait ends, the next request can use its slot in the quota.
+func TestEndedWaitsFreeTheirSlots(t *testing.T) {
+	t.Parallel()
+	members := startMember(t)
+	c := newClient(t, client.Config{Endpoints: members.Endpoints()})
+	a := startAPIInMember(t, members)
+	a.handler.SetMaxWaiting(1)
+
+	a.take("a", "ttl=60&wait=60")
+	for range 2 {
+		a.want(423, "POST /v1/locks/a?wait=0.05", "")
+	}
+
+	a.take("b", "ttl=60")
+	ctx, hangUp := context.WithCancel(t.Context())
+	defer hangUp()
+	abandoned := a.sendAsync(ctx, "POST /v1/locks/b?wait=60")
+	awaitClaims(t, c, "b", 2)
+	a.want(429, "POST /v1/locks/b?wait=0.05", "")
+
+	hangUp()
+	awaitReply(t, abandoned)
+	require.Eventually(t, require.Timeout, 50*time.Millisecond, "the slot of the abandoned wait is free", func() bool {
+		return a.send("POST /v1/locks/b?wait=0.05", "").status == 423
+	})
+}

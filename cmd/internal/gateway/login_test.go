@@ -290,3 +290,183 @@ func TestRequestOutlastsItsToken(t *testing.T) {
 		}
 	})
 }
+
+// errHang makes numberedLogins leave a login unanswered.
+var errHang = errors.New("no answer")
+
+// numberedLogins answers the nth login with the token "n", unless it has been told to fail.
+type numberedLogins struct {
+	clientv3.Auth
+	count atomic.Int64
+	err   atomic.Pointer[error]
+}
+
+func newNumberedLogins(t *testing.T) (*numberedLogins, *logins) {
+	cluster := &numberedLogins{}
+	cluster.failWith(nil)
+	l := newLogins(&clientv3.Client{Auth: cluster})
+	t.Cleanup(l.close)
+	return cluster, l
+}
+
+func (n *numberedLogins) failWith(err error) { n.err.Store(&err) }
+
+func (n *numberedLogins) Authenticate(ctx context.Context, _, _ string) (*clientv3.AuthenticateResponse, error) {
+	number := n.count.Add(1)
+	err := *n.err.Load()
+	if errors.Is(err, errHang) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &clientv3.AuthenticateResponse{Token: fmt.Sprint(number)}, nil
+}
+
+// wantToken checks which token a request by ann gets, where "" means none. It lets a refresh run before it returns.
+func wantToken(t *testing.T, l *logins, when, want string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), loginTimeout)
+	defer cancel()
+
+	if got, err := l.usableToken(ctx, "127.0.0.1:80", "ann", "secret"); got != want || (err != nil) != (want == "") {
+		t.Fatalf("%s: got the token %q and %v, want %q", when, got, err, want)
+	}
+	synctest.Wait()
+}
+
+// A failed login gives up its place in every queue, and its failure is not remembered.
+func TestFailedLoginsFreeTheirPlaces(t *testing.T) {
+	for _, failure := range []error{rpctypes.ErrAuthFailed, rpctypes.ErrNoLeader, errHang} {
+		t.Run(failure.Error(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cluster, l := newNumberedLogins(t)
+				for _, who := range []string{"a new caller", "a known caller"} {
+					cluster.failWith(failure)
+					for range maxLoginsUnderWay {
+						wantToken(t, l, who+" while logins fail", "")
+					}
+
+					cluster.failWith(nil)
+					wantToken(t, l, who+" after the failures", fmt.Sprint(cluster.count.Load()+1))
+					time.Sleep(time.Hour)
+				}
+			})
+		})
+	}
+}
+
+// Only one refresh runs at a time, so one that gets no answer must make way for the next.
+func TestHungRefreshIsFollowedByAnother(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster, l := newNumberedLogins(t)
+		wantToken(t, l, "the first request", "1")
+
+		time.Sleep(loginTTL)
+		cluster.failWith(errHang)
+		for range 3 {
+			wantToken(t, l, "while the refresh hangs", "1")
+		}
+
+		time.Sleep(refreshTimeout + time.Second)
+		cluster.failWith(nil)
+		wantToken(t, l, "after the refresh has timed out", "1")
+		wantToken(t, l, "after the next refresh", "3")
+	})
+}
+
+func TestCloseEndsARefresh(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster, l := newNumberedLogins(t)
+		wantToken(t, l, "the first request", "1")
+		time.Sleep(loginTTL)
+		cluster.failWith(errHang)
+		wantToken(t, l, "while the refresh hangs", "1")
+
+		began := time.Now()
+		l.close()
+		if took := time.Since(began); took != 0 {
+			t.Errorf("got a wait of %v, want none", took)
+		}
+	})
+}
+
+// Neither the use of a token nor a failed refresh extends its life.
+func TestTokenExpiresWhileRefreshesFail(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster, l := newNumberedLogins(t)
+		wantToken(t, l, "the first request", "1")
+
+		cluster.failWith(rpctypes.ErrNoLeader)
+		for _, want := range []string{"1", "1", "1", ""} {
+			time.Sleep(conn.TokenLifetime("1") / 4)
+			wantToken(t, l, "after another quarter of the lifetime", want)
+		}
+	})
+}
+
+func TestInvalidatedTokenIsNotUsedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, l := newNumberedLogins(t)
+		wantToken(t, l, "the first request", "1")
+
+		l.forget("1")
+		wantToken(t, l, "after forget", "2")
+
+		l.forget("1")
+		wantToken(t, l, "after a late refusal of the previous token", "2")
+
+		l.expire("ann", "secret")
+		wantToken(t, l, "after expire", "3")
+	})
+}
+
+// A full cache makes room for a new login, and evicts no more than it must.
+func TestCacheOfLoginsIsBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, l := newNumberedLogins(t)
+		for i := range maxLogins {
+			l.cache[fmt.Sprint(i)] = login{expires: time.Now().Add(24 * time.Hour)}
+		}
+
+		for _, token := range []string{"1", "2"} {
+			wantToken(t, l, "a login", token)
+			wantToken(t, l, "the next request", token)
+			if got := len(l.cache); got != maxLogins {
+				t.Errorf("after login %s: got %d cached logins, want %d", token, got, maxLogins)
+			}
+			time.Sleep(time.Hour)
+		}
+	})
+}
+
+// A request keeps logging in after a login without an answer, but not after a refusal or after its own end.
+func TestWhenARequestStopsLoggingIn(t *testing.T) {
+	for name, c := range map[string]struct {
+		answer  error
+		stopped bool
+		want    int64
+	}{
+		"no answer": {answer: errHang, want: 3},
+		"refused":   {answer: rpctypes.ErrAuthFailed, want: 1},
+		"stopped":   {stopped: true, want: 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cluster, l := newNumberedLogins(t)
+				cluster.failWith(c.answer)
+				ctx, stop := l.keepLoggedIn(t.Context(), caller{user: "ann", token: "0"}, "ann", "secret")
+				defer stop()
+				if c.stopped {
+					stop()
+				}
+
+				time.Sleep(3 * (conn.TokenLifetime("0")/2 + loginTimeout))
+				if got, token := cluster.count.Load(), callerOf(ctx).token; got != c.want || token != "0" {
+					t.Errorf("got %d logins and the token %q, want %d and the first token", got, token, c.want)
+				}
+			})
+		})
+	}
+}
