@@ -12,9 +12,11 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // startWatch starts a watch, and returns when it has printed an event, because a watch does
@@ -154,4 +156,23 @@ func TestWatchOutlastsARestart(t *testing.T) {
 		t.Errorf("got %q, want that acct was acquired", got)
 	}
 	p.Stop(os.Interrupt, app.ExitOK)
+}
+
+func TestWatchReportsEachOutageOnce(t *testing.T) {
+	t.Parallel()
+	var stderr strings.Builder
+	w := &watcher{app: &app.App{Process: app.Process{Stderr: &stderr}}, interrupted: map[string]bool{}}
+	progress := history.Event{Kind: history.Progress}
+
+	for outages := 1; outages <= 2; outages++ {
+		w.reportOutage("a/")
+		w.reportOutage("b/")
+		require.NoError(t, w.reportEvent("a/", progress))
+		w.reportOutage("b/")
+		require.NoError(t, w.reportEvent("b/", progress))
+
+		if got := strings.Count(stderr.String(), "unavailable"); got != outages {
+			t.Errorf("got %d reports, want %d", got, outages)
+		}
+	}
 }
