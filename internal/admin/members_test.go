@@ -1,8 +1,22 @@
 package admin
 
 import (
+	"context"
+	"errors"
+	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // states returns a member's state for each spec: a name, followed by any of the words "down", "learner" and "leader".
@@ -80,4 +94,46 @@ func TestFind(t *testing.T) {
 			t.Errorf("find %q: %x, want %x", who, got.ID, want)
 		}
 	}
+}
+
+// A change may wait for minutes. An outage counts from the latest answer, and each reason is reported once.
+func TestOutageCountsFromTheLatestAnswer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		outage := time.Now().Add(2 * outageTimeout)
+		answer := func(_ context.Context, _ string, _, reply any,
+			_ *grpc.ClientConn, _ grpc.UnaryInvoker, _ ...grpc.CallOption) error {
+			list, ok := reply.(*pb.MemberListResponse)
+			if !ok || time.Now().After(outage) {
+				return context.DeadlineExceeded
+			}
+			list.Header = &pb.ResponseHeader{}
+			return nil
+		}
+		noNetwork := func(context.Context, string) (net.Conn, error) { return nil, net.ErrClosed }
+		etcd, err := clientv3.New(clientv3.Config{
+			Endpoints:   []string{"127.0.0.1:1"},
+			DialOptions: []grpc.DialOption{grpc.WithUnaryInterceptor(answer), grpc.WithContextDialer(noNetwork)},
+			Logger:      zap.NewNop(),
+		})
+		require.NoError(t, err)
+		defer etcd.Close()
+
+		var reasons []string
+		c := New(Config{Etcd: etcd, OnWait: func(reason string) { reasons = append(reasons, reason) }})
+		ctx, cancel := context.WithTimeout(t.Context(), 5*outageTimeout)
+		defer cancel()
+		_, err = c.apply(ctx, change{
+			op:   "promote",
+			done: func(List) (bool, error) { return false, nil },
+			send: func(context.Context, clientv3.Cluster) (any, error) { return nil, rpctypes.ErrUnhealthy },
+		})
+
+		took := time.Since(outage).Round(time.Second)
+		if !errors.Is(err, fencing.ErrUncertain) || took != outageTimeout {
+			t.Errorf("got %v after an outage of %v, want ErrUncertain after %v", err, took, outageTimeout)
+		}
+		if len(reasons) != 2 {
+			t.Errorf("got %d reports, want one of the refusal and one of the outage", len(reasons))
+		}
+	})
 }
