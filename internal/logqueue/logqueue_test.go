@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -117,6 +118,39 @@ func TestLastEntry(t *testing.T) {
 		}
 		if !strings.Contains(s.read(t, q), "the last words") {
 			t.Error("the fatal entry was dropped")
+		}
+	})
+}
+
+// After a blockage, the queue has all its room again, and reports only the lines that it drops from then on.
+func TestQueueRecoversFromEachBlockage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, q, _ := newBlockedLog()
+		filler := []byte(strings.Repeat("x", 4<<10))
+		var room []int
+
+		for round := range 3 {
+			lines := 0
+			for before := q.Dropped(); q.Dropped() == before; lines++ {
+				_, _ = q.Writer(s).Write(filler)
+			}
+			room = append(room, lines)
+			if err := q.Flush(); !errors.Is(err, logqueue.ErrBlocked) {
+				t.Errorf("round %d: flush: got %v, want ErrBlocked", round, err)
+			}
+
+			report := strings.Trim(s.read(t, q), "x")
+			if strings.Count(report, "dropped") != 1 || !strings.Contains(report, `"lines":1}`) {
+				t.Errorf("round %d: got %.200q, want one report of one dropped line", round, report)
+			}
+
+			synctest.Wait()
+			s.open = make(chan struct{})
+			s.text.Reset()
+		}
+
+		if slices.Min(room) != slices.Max(room) {
+			t.Errorf("got room for %v lines, want the same in each round", room)
 		}
 	})
 }
