@@ -273,3 +273,68 @@ func wantStale(t *testing.T, err error, token, highest fencing.Token) {
 		t.Errorf("got %v, want %+v", err, want)
 	}
 }
+
+// Every hand-over works like the first: the older work is asked to stop, and the newer holder waits until it has.
+func TestSuccessiveHandOvers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := memfence.New(memfence.Config{})
+		older := enter(t.Context(), f, 33)
+
+		for token := fencing.Token(34); token < 38; token++ {
+			newer := enter(t.Context(), f, token)
+			if asked := isAskedToStop(older); newer.in || !asked {
+				t.Fatalf("%v: got entry %v and a request to stop %v, want false and true", token, newer.in, asked)
+			}
+
+			older.leave()
+			synctest.Wait()
+			if !newer.in {
+				t.Fatalf("%v: got no entry (%v) after the older work, want entry", token, newer.err)
+			}
+			older = newer
+		}
+		older.leave()
+	})
+}
+
+// Each unknown outcome closes the guard for the whole settling time. A success in between does not open it.
+func TestEachUnknownOutcomeSettles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := memfence.New(memfence.Config{MaxWait: time.Hour, Settle: time.Minute})
+		for token := fencing.Token(33); token < 36; token++ {
+			for range 2 {
+				v := enter(t.Context(), f, token)
+				time.Sleep(20 * time.Second)
+				memfence.MarkUncertain(v.held)
+				v.leave()
+			}
+			enter(t.Context(), f, token).leave()
+
+			start := time.Now()
+			_, leave, err := f.Enter(t.Context(), guard, seq(token+1))
+			if took := time.Since(start); err != nil || took != time.Minute {
+				t.Fatalf("%v: got %v after %v, want entry after a minute", token+1, err, took)
+			}
+			leave()
+		}
+	})
+}
+
+// The end of the settling time opens the guard only if no other work is running.
+func TestSettlingEndsNoOtherWork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := memfence.New(memfence.Config{MaxWait: time.Hour})
+		uncertain, running := enter(t.Context(), f, 33), enter(t.Context(), f, 33)
+		memfence.MarkUncertain(uncertain.held)
+		uncertain.leave()
+
+		if _, _, err := f.Enter(t.Context(), guard, seq(34)); !errors.Is(err, fencing.ErrUnavailable) {
+			t.Fatalf("beside older work: got %v, want ErrUnavailable", err)
+		}
+
+		running.leave()
+		if again := enter(t.Context(), f, 34); !again.in {
+			t.Errorf("after the older work: got no entry (%v), want entry", again.err)
+		}
+	})
+}
