@@ -303,3 +303,22 @@ func TestRepeatedRepair(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// Redis remembers each write for the full period, not just for what remains of the period of the writer's previous one.
+func TestEachWriteRenewsItsNote(t *testing.T) {
+	rdb := dial(t, servers.Redis(t))
+	var note string
+	eval := func(ctx context.Context, script string, keys, args []string) (any, error) {
+		note = keys[2]
+		rdb.Expire(ctx, note, time.Hour) // No write sets such a long time, so it marks an expiry that was kept.
+		return viaGoRedis(rdb)(ctx, script, keys, args)
+	}
+	h := holder(t, newFence(t, redisfence.Config{Eval: eval}), 33)
+
+	for i := range 10 {
+		mustSet(t, h, "k", "v")
+		if got := rdb.PTTL(t.Context(), note).Val(); got <= 0 || got > time.Minute {
+			t.Fatalf("write %d: got a note that lives for %v, want a new expiry within a minute", i, got)
+		}
+	}
+}
