@@ -210,3 +210,23 @@ func TestErrorsDoNotBlameTheCluster(t *testing.T) {
 		}
 	})
 }
+
+// A probe that has failed does not count as done.
+func TestUnsafeStoreIsRefusedEveryTime(t *testing.T) {
+	o := newObject(t, &lax{condition: func(now, _ string) string { return now }})
+	for range 2 {
+		wantError(t, "a write", o.Write(t.Context(), holder(1), nil), s3fence.ErrUnsafeStore)
+	}
+}
+
+// A probe without an answer says nothing about the store, so the same Object tries again.
+func TestProbeIsRepeatedAfterAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := &struct{ s3fence.Store }{readOnly{&s3test.Bucket{}}}
+		o := newObject(t, store)
+		wantError(t, "during the outage", o.Write(t.Context(), holder(1), nil), fencing.ErrUnavailable)
+
+		store.Store = &lax{condition: func(now, _ string) string { return now }}
+		wantError(t, "after the outage", o.Write(t.Context(), holder(1), nil), s3fence.ErrUnsafeStore)
+	})
+}

@@ -161,3 +161,16 @@ func TestLossIsNoticedAmongManyStores(t *testing.T) {
 		wantError(t, "the next write", o.Write(t.Context(), holder(1), nil), fencing.ErrFenceLost)
 	}
 }
+
+// A Store that is in regular use is never forgotten, however many others come and go.
+func TestLossIsNoticedInABusyStore(t *testing.T) {
+	bucket := &s3test.Bucket{}
+	write(t, newObject(t, bucket), 1, "a")
+	for range 300 {
+		newObject(t, &s3test.Bucket{})
+		newObject(t, bucket)
+	}
+
+	wantError(t, "a delete past the fence", bucket.Delete(t.Context(), key), nil)
+	wantError(t, "the next write", newObject(t, bucket).Write(t.Context(), holder(1), nil), fencing.ErrFenceLost)
+}

@@ -196,3 +196,30 @@ func TestLostAnswerThenOutage(t *testing.T) {
 		})
 	}
 }
+
+// A read that fails to shut out an abandoned put leaves that task to the next read.
+func TestAbandonedPutOutlastsAFailedRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &wire{}
+		o := newObject(t, w)
+		write(t, o, 1, "a")
+
+		var inFlight []func() error
+		beginOutage := func(put func() error) error {
+			inFlight = append(inFlight, put)
+			w.away = func() bool { return true }
+			return errCut
+		}
+		w.onPut = beginOutage
+		wantError(t, "the write", o.Write(t.Context(), holder(1), []byte("late")), fencing.ErrUncertain)
+
+		w.away = nil
+		w.onPut = beginOutage
+		_, err := o.Read(t.Context(), holder(1))
+		wantError(t, "the first read", err, fencing.ErrUnavailable)
+
+		w.away = nil
+		wantData(t, o, 1, "a")
+		wantError(t, "the late put", inFlight[0](), s3fence.ErrPrecondition)
+	})
+}
