@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -259,6 +260,9 @@ func TestFenceThatCannotBeSyncedWritesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantText(t, path, "old")
+
+	// The failed sync does not count, so the next operation repeats it.
+	wantSync(t, f, 2)
 }
 
 // Operations run one at a time, across Files and within one. A waiter can give up.
@@ -352,4 +356,42 @@ func TestVerifyOutlastsTheContext(t *testing.T) {
 		t.Errorf("got %v, want Canceled", err)
 	}
 	wantOnly(t, filepath.Dir(path))
+}
+
+// Having synced one fence says nothing about a fence that another process has put in its place.
+func TestEachNewFenceIsSynced(t *testing.T) {
+	cfg := filefence.Config{Path: filepath.Join(t.TempDir(), "report")}
+	f, other := newFile(t, cfg), newFile(t, cfg)
+	for _, token := range []fencing.Token{1, 2} {
+		mustWrite(t, other, token, "x")
+		wantSync(t, f, token)
+	}
+}
+
+// wantSync checks that f syncs the directory when it advances the fence to token.
+func wantSync(t *testing.T, f *filefence.File, token fencing.Token) {
+	t.Helper()
+	var steps []string
+	f.OnStep(func(name string) { steps = append(steps, name) })
+
+	if err := f.Advance(t.Context(), seq(token)); err != nil || !slices.Contains(steps, "sync the directory") {
+		t.Errorf("token %v: got %v after the steps %q, want a sync of the directory", token, err, steps)
+	}
+}
+
+func TestCanceledOperationsFreeTheFile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFile(t, filefence.Config{})
+		canceled, cancel := context.WithCancel(t.Context())
+		cancel()
+		for range 30 { // Each has an even chance of getting its turn before it notices the cancellation.
+			_ = f.Advance(canceled, seq(1))
+		}
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		if err := f.Advance(ctx, seq(1)); err != nil {
+			t.Errorf("the next operation: got %v, want nil", err)
+		}
+	})
 }
