@@ -56,3 +56,19 @@ func BenchmarkProgress(b *testing.B) {
 		fencing.ProgressOf(row)
 	}
 }
+
+func TestEndedHolderIsForgotten(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		held := []fencing.Sequencer{{Lock: "ended/a", Token: 1}, {Lock: "ended/b", Token: 2}}
+		ctx, unlock := context.WithCancel(t.Context())
+		fencing.WithProgress(ctx, func() {}, held...)
+
+		unlock()
+		synctest.Wait()
+		for _, seq := range held {
+			if fencing.IsRegistered(seq) {
+				t.Errorf("got an entry for %v after its end, want none", seq)
+			}
+		}
+	})
+}

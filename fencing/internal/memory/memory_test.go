@@ -77,3 +77,14 @@ func TestRecentIsBounded(t *testing.T) {
 		t.Errorf("got %v, want the last three entries, and not the first", r)
 	}
 }
+
+func TestRecentReturnsTheLatestValue(t *testing.T) {
+	r := Recent[int, int]{Size: 3}
+	for i := 1; i < 20; i++ {
+		r.Set(i, i)
+		r.Set(0, i)
+		if got := r.Get(0); got != i {
+			t.Fatalf("got %d, want %d", got, i)
+		}
+	}
+}
