@@ -7,6 +7,7 @@ import uuid
 import pytest
 import rig
 import stacks
+import virtual
 
 import fencelock
 from fencelock import _clock
@@ -59,6 +60,13 @@ def skip_time(monkeypatch):
         monkeypatch.setattr(_clock, "now", lambda: real() + before + seconds)
 
     return skip
+
+
+@pytest.fixture
+def sim(monkeypatch):
+    """Virtual time and scripted members, for a test with the decorator virtual.run."""
+    with contextlib.closing(virtual.Simulation(monkeypatch)) as simulation:
+        yield simulation
 
 
 @pytest.fixture

@@ -10,6 +10,7 @@ import urllib.error
 import pytest
 import rig
 import stacks
+import virtual
 
 import fencelock
 from fencelock import _limits
@@ -198,3 +199,29 @@ def test_bad_limits_send_nothing(new_client, proxy, name, option):
 def test_limits_are_written_as_in_go():
     got = [_limits._format(limit) for limit in (1.1, 59.999, 60, 90.5, 3600, 90_061)]
     assert got == ["1.1s", "59.999s", "1m0s", "1m30.5s", "1h0m0s", "25h1m1s"]
+
+
+@virtual.run
+async def test_silence_counts_from_the_latest_progress(sim):
+    client = sim.client()
+    async with client.lock("released", max_silence=5):
+        pass
+
+    lock = await client.acquire_async("a", max_silence=5)
+    for _ in range(4):
+        await asyncio.sleep(4)
+        lock.progress()
+
+    await asyncio.sleep(20)
+    assert sim.times("POST break") == [16 + 5]
+
+
+@pytest.mark.parametrize("limit", ["max_silence", "max_duration"])
+@virtual.run
+async def test_hung_job_is_given_up_after_a_slow_start(sim, limit):
+    async def hang(*_):
+        await asyncio.sleep(20)
+
+    with sim.fault("POST runs", delay=2), pytest.raises(fencelock.OverdueError):
+        await sim.client().once_async("a", hang, tick=TICK, **{limit: 1})
+    assert sim.times("POST break") == [2 + 1]

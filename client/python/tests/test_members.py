@@ -1,5 +1,6 @@
 """Host names with several addresses, and endpoints of two clusters."""
 
+import asyncio
 import contextlib
 import random
 import select
@@ -10,6 +11,8 @@ import urllib.parse
 
 import pytest
 import rig
+import virtual
+from virtual import A, B, C
 
 import fencelock
 
@@ -244,3 +247,34 @@ def test_first_lock_waits_for_slow_clusters(
 
     foreign.heal()
     assert refused.result(rig.TIMEOUT)
+
+
+@virtual.run
+async def test_name_is_followed_each_time_it_moves(sim):
+    lock = await sim.client(HOST).acquire_async("a")
+    for old, new in (A, B), (B, C), (C, A):
+        sim.addresses = [new]
+        with sim.hang(host=old):
+            assert not await lock.lost.wait(40), f"got a loss, want renewals at {new}"
+
+        members = lock._claim._sessions.cluster._members
+        assert [member.address for member in members] == [new]
+
+
+@virtual.run
+async def test_absent_member_is_asked_once_in_every_interval(sim):
+    client = sim.client(A, B)
+    sim.foreign.add(B)
+    with sim.fault(host=B, status=503):
+        await client.acquire_async("first")
+        sim.exchanges.clear()
+        for i in range(11):
+            await asyncio.sleep(4)
+            await client.acquire_async(f"later/{i}")
+    assert sim.times("GET cluster") == [12, 24, 36]
+
+    await asyncio.sleep(4)
+    await client.acquire_async("last")  # it starts a survey, but does not wait for it
+    await asyncio.sleep(1)
+    with pytest.raises(fencelock.FencelockError, match="two clusters"):
+        await client.acquire_async("refused")

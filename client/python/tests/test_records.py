@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 import rig
+import virtual
 
 import fencelock
 
@@ -82,3 +83,32 @@ def test_answer_of_a_proxy_is_no_record(new_client, proxy, name, status):
         )
         with pytest.raises(fencelock.FencelockError, match=str(status)):
             lock.get("k")
+
+
+@pytest.mark.parametrize("applied", [False, True])
+@virtual.run
+async def test_write_stays_pending_until_it_is_decided(sim, applied):
+    lock = await sim.client().acquire_async("a")
+    with sim.fault("PUT kv", delay=60, status=None if applied else 503):
+        for call in lock.put("old", "v"), lock.get("old"):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(call, 1)
+
+    for _ in range(2):
+        with sim.fault("PUT kv", status=429), pytest.raises(fencelock.UncertainError):
+            await lock.get("old")
+
+    sim.exchanges.clear()
+    await lock.put("new", "v")
+    await lock.get("new")
+    assert [each.query["key"] for each in sim.seen("PUT kv")] == ["old", "new"]
+
+
+@virtual.run
+async def test_refused_write_is_not_applied_later(sim):
+    lock = await sim.client().acquire_async("a")
+    with sim.fault("PUT kv", status=403), pytest.raises(fencelock.DeniedError):
+        await lock.put("k", "v")
+
+    await lock.get("k")
+    assert len(sim.seen("PUT kv")) == 1

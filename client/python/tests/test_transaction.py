@@ -7,6 +7,7 @@ import datetime
 import itertools
 import signal
 import threading
+import unittest.mock
 
 import psycopg
 import psycopg2.extras
@@ -15,6 +16,7 @@ import pytest
 import rig
 import sqlalchemy.orm
 import stacks
+import virtual
 import wrapt
 from stacks import Plain, every_database, every_stack, with_stacks
 
@@ -27,6 +29,8 @@ from fencelock import (
     Sequencer,
     StaleError,
     UncertainError,
+    _receipts,
+    _transaction,
 )
 
 TICK = datetime.datetime(2020, 1, 1, 12, tzinfo=datetime.UTC)
@@ -94,6 +98,20 @@ class TestFence:
             with stack.transaction(account.holder(token)):
                 pass
         assert [holder.token for holder in kept] == [2, 3]
+
+    def test_active_holder_keeps_its_latest_receipts(self, monkeypatch):
+        monkeypatch.setattr("fencelock._receipts._receipts", collections.OrderedDict())
+        monkeypatch.setattr("fencelock._receipts.HOLDERS", 2)
+        holder = Sequencer("active", 1)
+        _receipts.keep(_receipts.Receipt(holder, "a:", 1), committed=False)
+
+        # A thread may report its commit late, and the last pass is rolled back.
+        for number, committed in (1, True), (3, True), (2, True), (4, False):
+            _receipts.keep(_receipts.Receipt(holder, "b:", number), committed=committed)
+            other = Sequencer("other", number)
+            _receipts.keep(_receipts.Receipt(other, "b:", 1), committed=True)
+
+        assert _receipts.of(holder) == "a: committed-b:3"
 
     @every_database
     def test_several_locks(self, open_account, open_stack):
@@ -884,3 +902,23 @@ class TestCancellation:
 
         account.write(account.holder(1), "balance - 10")  # which evicts nobody
         assert account.balance == 90
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("lasts, interruptions", [(1, 0), (6, 1), (10, 3)])
+@virtual.run
+async def test_step_is_interrupted_only_while_it_lasts(
+    sim, monkeypatch, fails, lasts, interruptions
+):
+    """A timer that outlived its step would close the connection of its next user."""
+    monkeypatch.setattr("fencelock._transaction.CANCEL_TIMEOUT", 2)
+    driver = unittest.mock.Mock()
+    task = asyncio.create_task(asyncio.sleep(lasts))
+
+    with contextlib.suppress(KeyError), _transaction._interrupting(task, driver, 5):
+        await asyncio.sleep(lasts)
+        if fails:
+            raise KeyError
+
+    await asyncio.sleep(60)
+    assert driver.abort.call_count == interruptions

@@ -1,0 +1,127 @@
+"""The slots, duplicates, probes and connections of requests, in virtual time."""
+
+import asyncio
+
+import pytest
+import virtual
+from virtual import A, B, C
+
+from fencelock._cluster import SLOTS
+from fencelock._http import IDLE_TIMEOUT, Request
+
+
+def send(client, name="a", **options):
+    """Start a request, and return its task."""
+    request = Request("inspect", "GET", f"locks/{name}", **options)
+    return asyncio.create_task(client._sessions().cluster.send(request))
+
+
+@pytest.mark.parametrize("wait", [0, 10], ids=["request", "poll"])
+@pytest.mark.parametrize(
+    "delay, canceled_after",
+    [(0, 0.01), (60, 0.01), (0.5, 3), (60, 1)],
+    ids=["answered", "canceled", "answered late", "canceled late"],
+)
+@virtual.run
+async def test_slot_is_freed_exactly_once(sim, wait, delay, canceled_after):
+    client = sim.client()
+    with sim.fault(delay=delay):
+        burst = [send(client, wait=wait) for _ in range(SLOTS + 3)]
+        await asyncio.sleep(canceled_after)
+        await virtual.cancel(*burst)
+
+    for name in "soon", "later":  # before and after the timers of the first burst
+        with sim.hang():
+            burst = [send(client, name, wait=wait) for _ in range(SLOTS + 3)]
+            await asyncio.sleep(0.01)
+        assert len(sim.seen(f"GET locks/{name}")) == SLOTS
+
+        await virtual.cancel(*burst)
+        await asyncio.sleep(1)
+
+
+@pytest.mark.parametrize("wait", [0, 10], ids=["request", "poll"])
+@virtual.run
+async def test_slow_requests_give_up_their_slots(sim, wait):
+    client = sim.client()
+    with sim.hang():
+        burst = [send(client, i, wait=wait) for i in range(2 * SLOTS + 1)]
+        await asyncio.sleep(1)
+
+    assert len({each.line for each in sim.seen()}) == len(burst)
+
+
+@virtual.run
+async def test_attempts_are_bounded_and_end_with_their_request(sim):
+    client = sim.client(A, B)
+    with sim.hang("GET locks"):
+        request = send(client)
+        await asyncio.sleep(60)
+    assert len(sim.open()) == 5  # two for each member, and the latest
+
+    await asyncio.sleep(5)
+    assert request.done(), "got no answer after the outage, want one"
+    assert sim.open() == []
+    assert client._sessions().cluster.failure is None
+
+    with sim.hang():
+        request = send(client)
+        await asyncio.sleep(1)
+    await virtual.cancel(request)
+    assert sim.open() == []
+
+
+@virtual.run
+async def test_each_hung_member_delays_only_one_request(sim):
+    client = sim.client(A, B)
+    for hung in A, B, A, B:
+        began = sim.now()
+        with sim.hang(host=hung):
+            for _ in range(3):
+                await send(client)
+
+        assert round(sim.now() - began, 1) == 0.4
+
+
+@virtual.run
+async def test_every_poll_is_probed_for_as_long_as_it_lasts(sim):
+    client = sim.client(A, B, C)
+    for hangs in False, True, True:
+        with sim.hang("GET locks"):
+            poll = send(client, wait=60)
+            await asyncio.sleep(5)
+            assert [each.host for each in sim.open("GET locks")] == [A]
+
+            if hangs:
+                with sim.hang(host=A):
+                    await asyncio.sleep(2)
+                assert [each.host for each in sim.open("GET locks")] == [A, B]
+
+        await virtual.cancel(poll)
+        sim.exchanges.clear()
+        await asyncio.sleep(5)
+        assert sim.seen() == []
+
+
+@virtual.run
+async def test_late_answer_does_not_reach_the_next_request(sim):
+    client = sim.client()
+    with sim.fault(delay=0.2):
+        abandoned = send(client, "first")
+        await asyncio.sleep(0.1)
+        await virtual.cancel(abandoned)
+
+        assert (await send(client, "second")).field("name") == "second"
+
+
+@virtual.run
+async def test_connection_is_reused_until_it_is_idle_for_too_long(sim):
+    client = sim.client()
+    for _ in range(3):
+        await send(client)
+        await asyncio.sleep(IDLE_TIMEOUT - 1)
+    assert len(sim.connections) == 1
+
+    await asyncio.sleep(2)
+    await send(client)
+    assert [each.is_closing() for each in sim.connections] == [True, False]

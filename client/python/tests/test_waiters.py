@@ -1,0 +1,96 @@
+"""What a waiter gives back when its wait ends, in virtual time."""
+
+import asyncio
+
+import pytest
+import virtual
+
+import fencelock
+from fencelock._lanes import LANES
+from fencelock._session import MAX_QUEUED
+
+
+def start_waiters(client, count, **options):
+    async def take():
+        async with client.lock("a", **options):
+            pass
+
+    return [asyncio.create_task(take()) for _ in range(count)]
+
+
+def lanes_of_polls(sim):
+    return sorted(int(poll.query["request"]) % LANES for poll in sim.open("POST locks"))
+
+
+@pytest.mark.parametrize("end", ["cancel", "timeout", "grant", "denied", "not-held"])
+@virtual.run
+async def test_waiters_free_their_places_and_lanes(sim, end):
+    client = sim.client()
+    sim.busy.add("a")
+    first = start_waiters(client, 1)  # it stays, because an empty queue is dropped
+    await asyncio.sleep(2)
+
+    timeout = 2 if end == "timeout" else None
+    waiters = start_waiters(client, MAX_QUEUED, timeout=timeout)
+    waiters += start_waiters(client, 1, timeout=0.2)  # it never gets a place
+    await asyncio.sleep(0.5)
+
+    if end == "grant":
+        sim.busy.clear()
+    status = {"denied": 403, "not-held": 409}.get(end)
+    with sim.fault("POST locks", status=status, problem=end, delay=0.1):
+        await asyncio.sleep(3)
+    await virtual.cancel(*waiters)
+
+    sim.busy.add("a")
+    waiters = start_waiters(client, 2 * MAX_QUEUED)
+    await asyncio.sleep(0.5)
+    assert lanes_of_polls(sim) == list(range(1, MAX_QUEUED + 1))
+
+    await virtual.cancel(*first, *waiters)
+    await asyncio.sleep(31)
+    assert len(sim.seen("DELETE sessions")) == 1
+
+
+@virtual.run
+async def test_waiter_takes_a_new_number_in_a_new_session(sim):
+    client = sim.client()
+    sim.busy.add("a")
+    waiters = start_waiters(client, 1)
+
+    for count in 2, 3:
+        with sim.fault("PUT sessions", status=404, problem="gone"):
+            await asyncio.sleep(12)
+
+        # Two waiters with the same number would both get the lock.
+        waiters += start_waiters(client, 1)
+        await asyncio.sleep(0.5)
+        assert lanes_of_polls(sim) == list(range(1, count + 1))
+
+    await virtual.cancel(*waiters)
+
+
+@virtual.run
+async def test_waiter_that_is_broken_takes_a_new_number(sim):
+    with sim.fault("POST locks", status=409, problem="not-held", delay=0.1):
+        (waiter,) = start_waiters(sim.client(), 1)
+        await asyncio.sleep(0.15)
+
+    await waiter
+    numbers = [int(each.query["request"]) for each in sim.seen("POST locks")]
+    assert numbers == [1, 1 + LANES, 1 + 2 * LANES]
+
+
+@virtual.run
+async def test_session_is_opened_after_others_have_failed_to(sim):
+    client = sim.client()
+    with sim.fault("POST sessions", status=401), pytest.raises(fencelock.DeniedError):
+        await client.acquire_async("a")
+
+    with sim.hang("POST sessions"):
+        opener, follower = start_waiters(client, 2)
+        await asyncio.sleep(1)
+    await virtual.cancel(opener)
+
+    assert follower.done(), "got a waiter without a session, want it to open one"
+    await follower
