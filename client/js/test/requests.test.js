@@ -1,0 +1,216 @@
+// The slots, duplicates, probes and logins of requests, in virtual time.
+
+import assert from "node:assert/strict"
+import { getEventListeners } from "node:events"
+import { writeFileSync } from "node:fs"
+import { join } from "node:path"
+import { describe } from "node:test"
+import { openJWTFile } from "../node_modules/fencelock/lib/jwt.js"
+import { Scope, atMost, sleep } from "../node_modules/fencelock/lib/time.js"
+import { Transport } from "../node_modules/fencelock/lib/transport.js"
+import { temporaryDirectory } from "./support.js"
+import { A, B, C, HANG, it, pass } from "./virtual.js"
+
+const MAX_ACTIVE = 64
+const INSPECT = { method: "GET", path: "locks/a", expect: () => true }
+
+function newTransport(hosts, jwt) {
+  return new Transport({ endpoints: hosts.map((host) => `http://${host}:2382`), jwt })
+}
+
+// Sends a request for at most some seconds, and resolves to its response or its error.
+async function send(transport, seconds = 60, request = INSPECT) {
+  const scope = new Scope([], seconds * 1000)
+  const outcome = await transport.request(request, scope.signal).catch((error) => error)
+  scope.abort()
+  return outcome
+}
+
+function burst(transport, count, seconds) {
+  return Promise.all(Array.from({ length: count }, () => send(transport, seconds)))
+}
+
+describe("requests", () => {
+  for (const [end, fault] of Object.entries({
+    "an answer": {},
+    "a timeout": HANG,
+    "several failures": { status: 503 },
+  })) {
+    it(`free their slots exactly once after ${end}`, async (sim) => {
+      const transport = newTransport([A])
+      await sim.during("", fault, () =>
+        // The last requests give up first, while they may still be queued.
+        Promise.all([burst(transport, MAX_ACTIVE + 3, 0.1), burst(transport, 3, 0.05)]),
+      )
+
+      const next = sim.during("", { delay: 0.2 }, () => burst(transport, MAX_ACTIVE + 3))
+      await pass(0.1)
+      assert.equal(sim.open().length, MAX_ACTIVE)
+      await pass(0.2)
+      assert.equal(sim.open().length, 3)
+      await next
+    })
+  }
+
+  it("do not keep their slots while they are retried", async (sim) => {
+    const transport = newTransport([A])
+    const failing = sim.during("GET", { status: 503 }, () => burst(transport, MAX_ACTIVE, 0.1))
+
+    const response = await send(transport, 0.05, { ...INSPECT, method: "DELETE" })
+    assert.equal(response.status, 204)
+    await failing
+  })
+
+  it("leave no attempt and no listener behind", async (sim) => {
+    const transport = newTransport([A, B])
+    const { signal } = new Scope()
+    await transport.request(INSPECT, signal)
+    const listeners = getEventListeners(signal, "abort").length
+
+    await sim.during("", { ...HANG, host: A }, () => transport.request(INSPECT, signal))
+    await sim.during("", HANG, () => send(transport, 1))
+    assert.deepEqual(sim.open(), [])
+
+    await transport.requestRenewal(INSPECT, 10_000, signal)
+    await atMost(10_000, sleep(1, signal))
+    assert.equal(getEventListeners(signal, "abort").length, listeners)
+  })
+
+  it("are delayed only once by each member that hangs", async (sim) => {
+    const transport = newTransport([A, B])
+    const times = []
+    for (const host of [A, B, A, B]) {
+      for (let i = 0; i < 3; i++) await sim.during("", { ...HANG, host }, () => send(transport))
+      times.push(sim.now())
+    }
+
+    assert.deepEqual(times, [0.4, 0.8, 1.2, 1.6])
+  })
+
+  it("avoid a member at which a single attempt has failed", async (sim) => {
+    const transport = newTransport([A, B])
+    const once = () => transport.requestOnce(INSPECT, new Scope().signal).catch((error) => error)
+
+    for (const host of [A, B, A]) {
+      await sim.during("", { ...HANG, host }, async () => {
+        assert.match((await once()).message, /no answer/)
+        assert.equal((await once()).status, 204)
+      })
+    }
+  })
+
+  it("that poll are probed for as long as they last", async (sim) => {
+    const transport = newTransport([A, B, C])
+    const polled = () => sim.open("GET locks").map(({ host }) => host)
+
+    for (const [host, next] of [
+      [A, B],
+      [B, C],
+    ]) {
+      await sim.during("GET locks", HANG, async () => {
+        const poll = send(transport, 10, { ...INSPECT, wait: 60_000 })
+        await pass(5)
+        assert.deepEqual(polled(), [host])
+
+        await sim.during("", { ...HANG, host }, () => pass(2))
+        assert.deepEqual(polled(), [host, next])
+        await poll
+      })
+
+      sim.exchanges = []
+      await pass(5)
+      assert.deepEqual(sim.seen(), [])
+    }
+  })
+
+  it("ask an absent member for its cluster once in every interval", async (sim) => {
+    const transport = newTransport([A, B])
+    sim.foreign.add(B)
+    await sim.during("", { host: B, status: 503 }, async () => {
+      for (let i = 0; i < 12; i++) {
+        await transport.requireOneCluster()
+        await pass(4)
+      }
+    })
+    assert.deepEqual(sim.times("GET cluster"), [0, 0, 12, 24, 36])
+
+    await transport.requireOneCluster() // it starts a survey, but does not wait for it
+    await pass(1)
+    await assert.rejects(transport.requireOneCluster(), /two clusters/)
+  })
+})
+
+describe("a write", () => {
+  for (const [state, fault] of Object.entries({ applied: HANG, lost: { status: 503 } })) {
+    it(`that was ${state} without an answer is retried until it is decided`, async (sim) => {
+      const uncertain = { name: "UncertainError" }
+      const lock = await sim.client().acquire("a")
+      await sim.during("PUT kv", fault, () => assert.rejects(lock.put("old", "v"), uncertain))
+
+      for (const next of [fault, { status: 403 }, { status: 403 }]) {
+        await sim.during("PUT kv", next, () => assert.rejects(lock.get("old"), uncertain))
+      }
+
+      sim.exchanges = []
+      await lock.put("new", "v")
+      await lock.get("new")
+      const keys = sim.seen("PUT kv").map(({ query }) => query.key)
+      assert.deepEqual(keys, ["old", "new"])
+    })
+  }
+
+  it("that was refused is not applied later", async (sim) => {
+    const lock = await sim.client().acquire("a")
+    const refused = sim.during("PUT kv", { status: 403 }, () => lock.put("k", "v"))
+    await assert.rejects(refused, { name: "DeniedError" })
+
+    await lock.get("k")
+    assert.equal(sim.seen("PUT kv").length, 1)
+  })
+})
+
+describe("a JWT", () => {
+  // Returns a file with a JWT, and a function that sends a request and returns each attempt's JWT.
+  function logIn(sim, t) {
+    const file = join(temporaryDirectory(t), "jwt")
+    writeFileSync(file, "a.b.1")
+    const transport = newTransport([A], openJWTFile(file))
+
+    const logins = async () => {
+      sim.exchanges = []
+      await send(transport, 0.1)
+      return sim.seen().map(({ headers }) => headers.Authorization.split(" ")[1])
+    }
+    return { file, logins }
+  }
+
+  it("is tried until it works, after each rotation", async (sim, t) => {
+    const { file, logins } = logIn(sim, t)
+    for (const [old, next] of [
+      ["a.b.1", "a.b.2"],
+      ["a.b.2", "a.b.3"],
+    ]) {
+      writeFileSync(file, next)
+      sim.refusedJWT = next
+      for (let i = 0; i < 2; i++) {
+        assert.deepEqual(await logins(), [next, old])
+        await pass(6)
+        assert.deepEqual(await logins(), [old])
+        await pass(6)
+      }
+
+      sim.refusedJWT = undefined
+      for (let i = 0; i < 2; i++) assert.deepEqual(await logins(), [next])
+    }
+  })
+
+  it("is dropped if it expires between two trials of its successor", async (sim, t) => {
+    const { file, logins } = logIn(sim, t)
+    writeFileSync(file, "a.b.2")
+    sim.refusedJWT = "a.b.2"
+    await logins()
+
+    sim.refusedJWT = "a.b.1"
+    assert.deepEqual(await logins(), ["a.b.1", "a.b.2"])
+  })
+})
