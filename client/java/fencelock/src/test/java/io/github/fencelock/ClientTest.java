@@ -3,6 +3,7 @@ package io.github.fencelock;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatIllegalArgumentException;
 import static org.assertj.core.api.Assertions.assertThatIllegalStateException;
+import static org.assertj.core.api.Assertions.assertThatNoException;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.io.IOException;
@@ -130,6 +131,17 @@ class ClientTest extends ClientTestBase {
             assertThatThrownBy(() -> client.unfenced().lock(name, Duration.ofMillis(1)))
                     .isInstanceOf(LockedException.class);
         }
+    }
+
+    @Test
+    void theEndOfAnInnerLockLeavesTheThreadWithOnlyTheOuterOne() throws Exception {
+        client.runWithLock(name, WAIT, outer -> {
+            client.runWithLock(name + "/inner", WAIT, inner -> {});
+
+            assertThatNoException().isThrownBy(() -> client.runWithLock(name + "/inner", WAIT, inner -> {}));
+            assertThatThrownBy(() -> client.unfenced().lock(name, Duration.ofMillis(1)))
+                    .isInstanceOf(UsageException.class);
+        });
     }
 
     @Test

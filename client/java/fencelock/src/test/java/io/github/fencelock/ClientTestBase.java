@@ -1,5 +1,7 @@
 package io.github.fencelock;
 
+import static org.assertj.core.api.Assertions.assertThat;
+
 import com.grack.nanojson.JsonArray;
 import com.grack.nanojson.JsonObject;
 import java.time.Duration;
@@ -59,6 +61,13 @@ abstract class ClientTestBase {
         return new Task<>(thread, result);
     }
 
+    /** Runs work on a new thread, which a ReentrantLock blocks if this thread has failed to unlock it. */
+    static <T> T onAnotherThread(Callable<T> work) throws Exception {
+        FutureTask<T> result = startTask(work).result();
+        assertThat(result).as("the call on another thread").succeedsWithin(WAIT);
+        return result.get();
+    }
+
     static Proxy startProxy() {
         JsonObject proxy = Rig.control("/proxies", Map.of());
         return new Proxy(proxy.getString("url"), proxy.getString("control"));
@@ -80,6 +89,20 @@ abstract class ClientTestBase {
                     "POST",
                     control + "/rules",
                     Map.of("fault", "refuse", "status", status, "body", body, "count", count));
+        }
+
+        /** Answers all requests with this method in the member's place. */
+        void answer(String method, int status, String body) {
+            Rig.http(
+                    "POST",
+                    control + "/rules",
+                    Map.of("fault", "refuse", "method", method, "status", status, "body", body));
+        }
+
+        /** Returns how many requests have had this method, and a path with this prefix. */
+        int count(String method, String path) {
+            return ((JsonArray) Rig.http("GET", control + "/requests?method=" + method + "&path=" + path, Map.of()))
+                    .size();
         }
 
         void heal() {

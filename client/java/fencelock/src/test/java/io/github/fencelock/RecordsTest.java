@@ -2,7 +2,10 @@ package io.github.fencelock;
 
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatIllegalArgumentException;
+import static org.assertj.core.api.Assertions.assertThatNoException;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
+import static org.junit.jupiter.api.Assumptions.assumeFalse;
 
 import org.junit.jupiter.api.Test;
 
@@ -111,6 +114,43 @@ class RecordsTest extends ClientTestBase {
 
             proxy.heal();
             assertThat(lock.records().get("key").orElseThrow()).containsExactly(1);
+        }
+    }
+
+    @Test
+    void theNextWriteSettlesAnInterruptedWriteForGood() throws Exception {
+        Proxy proxy = startProxy();
+        try (Fencelock unlucky = proxy.client().build();
+                RenewedLock lock = unlucky.unfenced().lock(name, WAIT)) {
+            Task<?> writer = startUnansweredWrite(proxy, lock);
+            writer.thread().interrupt();
+            writer.thread().join();
+            proxy.heal();
+
+            assertThatNoException().isThrownBy(() -> lock.records().put("key", new byte[] {2}));
+
+            proxy.answer("PUT", 401, WRONG_PASSWORD); // The read fails if it repeats either write.
+            assertThat(onAnotherThread(() -> lock.records().get("key"))).contains(new byte[] {2});
+        }
+    }
+
+    @Test
+    void aRefusedCallLeavesNothingForTheNextOne() throws Exception {
+        Proxy proxy = startProxy();
+        try (Fencelock refused = proxy.client().build();
+                RenewedLock lock = refused.unfenced().lock(name, WAIT)) {
+            lock.records().put("key", new byte[] {1});
+            Moment progress = Fields.get(lock, "watchdog.advanced");
+
+            proxy.answer(401, WRONG_PASSWORD, 0);
+            Throwable refusal = catchThrowable(() -> lock.records().put("key", new byte[] {2}));
+            assumeFalse(refusal instanceof UncertainException, "the machine has stalled, so an attempt has timed out");
+            assertThat(refusal).isInstanceOf(UsageException.class);
+            assertThatThrownBy(() -> lock.records().get("key")).isInstanceOf(UsageException.class);
+            assertThat(lock).extracting("watchdog.advanced").isEqualTo(progress);
+
+            proxy.heal();
+            assertThat(onAnotherThread(() -> lock.records().get("key"))).contains(new byte[] {1});
         }
     }
 }

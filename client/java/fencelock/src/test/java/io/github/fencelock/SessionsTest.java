@@ -15,11 +15,16 @@ import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.Future;
+import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.LongSupplier;
 import org.junit.jupiter.api.Test;
 
 class SessionsTest extends ClientTestBase {
+    private static final String DENIED = "{\"type\": \"#denied\", \"detail\": \"permission denied\"}";
+
     @Test
     void timeInSuspensionCounts() {
         Moment beforeSuspension = new Moment(System.nanoTime(), System.currentTimeMillis() - 3_600_000);
@@ -141,6 +146,201 @@ class SessionsTest extends ClientTestBase {
             later.close();
         } finally {
             session.end(Ending.CLIENT_CLOSED);
+        }
+    }
+
+    private static Session sessionOf(RenewedLock lock) {
+        return Fields.get(lock, "session");
+    }
+
+    /** Makes the next renewal due, and waits until it has moved the deadline. */
+    private static void mustRenew(Session session) throws Exception {
+        Moment old = Fields.backdate(session, "renewed", 20);
+        Rig.await("the session is renewed", () -> session.endReason() != null || Fields.get(session, "renewed") != old);
+        assertThat(session.endReason()).isNull();
+    }
+
+    @Test
+    void everyRenewalLooksForBreaks() throws Exception {
+        for (int round = 0; round < 2; round++) {
+            RenewedLock lock = client.unfenced().lock(name, WAIT);
+            mustRenew(sessionOf(lock));
+
+            Rig.breakLock(lock);
+            mustRenew(sessionOf(lock));
+            assertThat(lock.ended()).succeedsWithin(WAIT).asString().contains("broken");
+        }
+    }
+
+    @Test
+    void theDeadlineCountsFromWhenTheLastSuccessfulRenewalWasSent() throws Exception {
+        Proxy proxy = startProxy();
+        try (Fencelock slow = proxy.client().build()) {
+            Session session = sessionOf(slow.unfenced().lock(name, WAIT));
+
+            // Only the first attempt is answered, because a duplicate would rightly count from a later time.
+            proxy.inject("hang", "PUT", "/v1/sessions/");
+            Rig.http(
+                    "POST",
+                    proxy.control() + "/rules",
+                    Map.of("fault", "late-answer", "method", "PUT", "count", 1, "seconds", 0.3));
+            mustRenew(session);
+            assertThat(Fields.<Moment>get(session, "renewed").age())
+                    .as("the age of a late renewal")
+                    .isGreaterThanOrEqualTo(300);
+
+            proxy.answer("PUT", 401, WRONG_PASSWORD);
+            Moment last = Fields.backdate(session, "renewed", 20);
+            Rig.await(
+                    "a renewal is refused",
+                    () -> proxy.requests().stream().anyMatch(request -> "refuse".equals(request.getString("fault"))));
+            Thread.sleep(200); // No event shows that the client has ignored the refusal.
+            assertThat(session).extracting("renewed").isEqualTo(last);
+        } finally {
+            proxy.heal();
+        }
+    }
+
+    @Test
+    void unlistedClaimsAreVerifiedInEachInterval() throws Exception {
+        Proxy proxy = startProxy();
+        try (Fencelock slow = proxy.client().build()) {
+            RenewedLock lock = slow.unfenced().lock(name, WAIT);
+            Session session = sessionOf(lock);
+            mustRenewAfterAnInterval(session);
+            assertThat(proxy.count("GET", "/v1/verify/"))
+                    .as("the verifications of a listed claim")
+                    .isZero();
+
+            proxy.answer("PUT", 200, "{\"session\": \"any\"}");
+            mustRenewAfterAnInterval(session);
+            mustRenew(session); // By now, the previous renewal has started its verification.
+            assertThat(Fields.<Future<?>>get(session, "verifying")).succeedsWithin(WAIT);
+            lock.check();
+
+            Rig.breakLock(lock);
+            mustRenewAfterAnInterval(session);
+            assertThat(lock.ended()).succeedsWithin(WAIT).asString().contains("broken");
+        }
+    }
+
+    /** Renews a session whose claims were last verified 30 seconds ago. */
+    private static void mustRenewAfterAnInterval(Session session) throws Exception {
+        Moment old = Fields.backdate(session, "verified", 30);
+        mustRenew(session);
+        Rig.await("the next interval has begun", () -> Fields.get(session, "verified") != old);
+    }
+
+    @Test
+    void aSessionEndsOnlyWhenItIsIdleAndLeavesNothingBehind() throws Exception {
+        RenewedLock lock = client.unfenced().lock(name, WAIT);
+        Session session = sessionOf(lock);
+        client.unfenced().lock(name + "/other", WAIT).close();
+
+        Fields.backdate(session, "used", 3600);
+        mustRenew(session); // It still holds a lock.
+        lock.close();
+        mustRenew(session); // It has just been used.
+
+        Rig.await("the idle session is closed and forgotten", () -> {
+            Fields.backdate(session, "used", 3600);
+            return Fields.<List<?>>get(client, "sessions.open").isEmpty();
+        });
+        Rig.await(
+                "its timer has stopped",
+                () -> session.cluster.threads.timer.getQueue().isEmpty());
+
+        mustRenew(sessionOf(client.unfenced().lock(name, WAIT)));
+    }
+
+    @Test
+    void aFullSessionGainsOnePlaceForEachClaimThatEnds() throws Exception {
+        RenewedLock lock = client.unfenced().lock(name, WAIT);
+        Session session = sessionOf(lock);
+        awaitOpenClaims(session, 1);
+        while (session.hasRoom()) {
+            session.newClaim(name);
+        }
+        assertThat(session.newClaim(name)).isNull();
+
+        lock.close();
+        Fields.<Claim>get(lock, "claim").release(); // A lost lock is released twice, too.
+
+        Rig.await("the session has room", session::hasRoom);
+        assertThat(session.newClaim(name)).isNotNull();
+        assertThat(session.newClaim(name))
+                .as("a second claim in one free place")
+                .isNull();
+    }
+
+    private static void awaitOpenClaims(Session session, int want) throws Exception {
+        AtomicInteger claims = Fields.get(session, "claims");
+        Rig.await("the session counts " + want + " claims, not " + claims, () -> claims.get() == want);
+    }
+
+    @Test
+    void aSessionForgetsAClaimHoweverItEnds() throws Exception {
+        Proxy proxy = startProxy();
+        try (Fencelock watched = proxy.client().build()) {
+            RenewedLock lock = watched.unfenced().lock(name, WAIT);
+            Session session = sessionOf(lock);
+            watched.unfenced().lock(name + "/released", WAIT).close();
+            assertThatThrownBy(() -> watched.unfenced().lock(name, Duration.ofMillis(1)))
+                    .isInstanceOf(FencelockException.class);
+            awaitOpenClaims(session, 1);
+
+            Rig.breakLock(lock);
+            assertThatThrownBy(() -> lock.records().get("key")).isInstanceOf(StaleException.class);
+            awaitOpenClaims(session, 0);
+            assertThat(session).extracting("held").isEqualTo(Set.of());
+
+            proxy.answer(403, DENIED, 0);
+            assertThatThrownBy(() -> watched.unfenced().lock(name, WAIT)).isInstanceOf(UsageException.class);
+            awaitOpenClaims(session, 0);
+        }
+    }
+
+    /** Runs the scheduled tasks without waiting for their time. */
+    private static void runEarly(ScheduledThreadPoolExecutor executor) {
+        for (Runnable task : List.copyOf(executor.getQueue())) {
+            if (executor.remove(task)) {
+                task.run();
+            }
+        }
+    }
+
+    @Test
+    void aRefusedReleaseIsRetriedUntilTheSessionEnds() throws Exception {
+        Proxy proxy = startProxy();
+        try (Fencelock refused = proxy.client().build()) {
+            RenewedLock lock = refused.unfenced().lock(name, WAIT);
+            Session session = sessionOf(lock);
+            var cleanup = session.cluster.threads.cleanup;
+            proxy.answer("DELETE", 403, DENIED);
+
+            lock.close();
+            Rig.await("the release has been sent four times", () -> {
+                runEarly(cleanup);
+                return proxy.count("DELETE", "/v1/locks/") >= 4;
+            });
+
+            session.end(Ending.SESSION_GONE);
+            Rig.await("the retries have stopped", () -> {
+                runEarly(cleanup);
+                return cleanup.getActiveCount() == 0 && cleanup.getQueue().isEmpty();
+            });
+        }
+    }
+
+    @Test
+    void aFailureToOpenASessionBlocksNoOtherThread() throws Exception {
+        Proxy proxy = startProxy();
+        try (Fencelock refused = proxy.client().build()) {
+            proxy.answer("POST", 401, WRONG_PASSWORD);
+            assertThatThrownBy(() -> refused.unfenced().lock(name, WAIT)).isInstanceOf(UsageException.class);
+
+            proxy.heal();
+            onAnotherThread(() -> refused.unfenced().lock(name, WAIT)).close();
         }
     }
 

@@ -169,5 +169,15 @@ class SettingsTest extends ClientTestBase {
 
         Files.copy(directory.resolve("bob.key"), key, StandardCopyOption.REPLACE_EXISTING);
         Rig.await("the new pair is loaded", () -> files.get() != first);
+
+        SSLContext second = files.get();
+        Fields.backdate(files, "checked", 1);
+        assertThat(files.get()).as("the context of unchanged files").isSameAs(second);
+
+        Files.writeString(ca, Files.readString(ca).repeat(2));
+        Fields.backdate(files, "checked", 1);
+        assertThat(onAnotherThread(files::get))
+                .as("the context after a further change")
+                .isNotSameAs(second);
     }
 }

@@ -68,6 +68,36 @@ class ThreadsTest extends ClientTestBase {
     }
 
     @Test
+    void aWaiterThatGivesUpReturnsOnlyItsOwnPlace() throws Exception {
+        client.unfenced().lock(name, WAIT);
+        Task<?> first = startTask(() -> client.unfenced().lock(name, WAIT));
+        Task<?> second = startTask(() -> client.unfenced().lock(name, WAIT));
+        awaitClaims(name, 1, 2);
+        Map<String, ?> queues = Fields.get(client, "queues");
+        Semaphore places = Fields.get(queues.get(name), "places");
+        places.drainPermits();
+
+        assertThat(client.unfenced().tryLock(name)).isEmpty();
+        Thread.currentThread().interrupt();
+        assertThatThrownBy(() -> client.unfenced().lock(name, WAIT)).isInstanceOf(InterruptedException.class);
+        assertThat(places.availablePermits())
+                .as("the free places after callers that had none")
+                .isZero();
+
+        second.thread().interrupt();
+        second.thread().join();
+        assertThat(client.unfenced().tryLock(name)).isEmpty();
+        assertThat(places.availablePermits())
+                .as("the free places after an interrupt and a refusal")
+                .isOne();
+        assertThat(queues).containsOnlyKeys(name);
+
+        first.thread().interrupt();
+        first.thread().join();
+        assertThat(queues).isEmpty();
+    }
+
+    @Test
     void anInterruptWhileTheGrantIsInFlightLeavesNoClaim() throws Exception {
         Proxy proxy = startProxy();
         proxy.inject("late-answer", "POST", "/v1/locks/");

@@ -1,9 +1,14 @@
 package io.github.fencelock;
 
+import static java.util.concurrent.TimeUnit.MINUTES;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.Executors;
+import java.util.concurrent.ScheduledFuture;
 import java.util.function.LongSupplier;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -60,6 +65,49 @@ class TimedHoldTest extends ClientTestBase {
     }
 
     @Test
+    void eachChangeReplacesTheTimerAndTheReleaseStopsIt() throws Exception {
+        Threads threads = Fields.get(client, "cluster.threads");
+        TimedHold hold = client.unfenced().tryHold(name, HOUR).orElseThrow();
+
+        for (long minutes : List.of(120L, 30L, 90L)) {
+            hold.keepFor(Duration.ofMinutes(minutes));
+
+            assertThat(threads.cleanup.getQueue()).as("the timers").hasSize(1);
+            var timer = (ScheduledFuture<?>) threads.cleanup.getQueue().element();
+            assertThat(timer.getDelay(MINUTES)).isBetween(minutes - 5, minutes);
+        }
+
+        hold.release();
+        assertThat(threads.cleanup.getQueue())
+                .as("the timers after the release")
+                .isEmpty();
+    }
+
+    /** An extension cannot cancel a timer that has fired and is waiting for that extension to end. */
+    @Test
+    void aTimerLeavesAHoldAloneThatHasTimeLeft() throws Exception {
+        TimedHold hold = client.unfenced().tryHold(name, HOUR).orElseThrow();
+
+        Fields.<Runnable>get(hold, "expiry").run();
+
+        assertThat(claims(name)).containsExactly(1, 0);
+        assertThat(onAnotherThread(() -> hold.keepFor(HOUR))).isTrue();
+    }
+
+    @Test
+    void anExtensionCountsFromWhenItWasSent() throws Exception {
+        Proxy proxy = startProxy();
+        try (Fencelock slow = proxy.client().build()) {
+            TimedHold hold = slow.unfenced().tryHold(name, WAIT).orElseThrow();
+            Rig.http("POST", proxy.control() + "/rules", Map.of("fault", "late-answer", "seconds", 0.2));
+
+            hold.keepFor(HOUR);
+
+            assertThat(timeLeft(hold)).isBetween(WAIT, HOUR.minusMillis(200));
+        }
+    }
+
+    @Test
     void theEarlierTimeCountsAfterAFailedChange() throws Exception {
         Proxy proxy = startProxy();
         try (Fencelock refused = proxy.client().build()) {
@@ -73,6 +121,11 @@ class TimedHoldTest extends ClientTestBase {
             assertThat(timeLeft(hold)).isLessThanOrEqualTo(WAIT);
 
             assertThatThrownBy(hold::release).isInstanceOf(FencelockException.class);
+            assertThatThrownBy(hold::check).isInstanceOf(StaleException.class);
+
+            proxy.heal();
+            onAnotherThread(Executors.callable(hold::release));
+            assertThat(claims(name)).as("the claims after a second release").containsExactly(0, 0);
         }
     }
 

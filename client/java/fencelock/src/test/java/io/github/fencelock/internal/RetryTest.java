@@ -1,5 +1,6 @@
 package io.github.fencelock.internal;
 
+import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.github.fencelock.UnavailableException;
@@ -19,5 +20,11 @@ class RetryTest {
                     }
                 })
                 .isSameAs(busy);
+    }
+
+    @Test
+    void eachPassHasADeadlineOfItsOwn() {
+        assertThat(Retry.beforeWork()).isNotSameAs(Retry.beforeWork());
+        assertThat(Retry.afterRollback()).isNotSameAs(Retry.afterRollback());
     }
 }

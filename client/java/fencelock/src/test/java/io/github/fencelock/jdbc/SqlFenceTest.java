@@ -670,6 +670,32 @@ class SqlFenceTest {
         }
 
         @Test
+        void aRefusalAtTheSecondFenceEndsTheTurnAtBoth() throws Exception {
+            fence.transaction(holder(2), this::deposit);
+
+            for (int attempt = 0; attempt < 2; attempt++) {
+                assertThatThrownBy(() -> fence.transaction(asSecond(1), this::deposit))
+                        .isInstanceOf(StaleException.class);
+            }
+        }
+
+        @Test
+        void closingAPassAgainLeavesTheNextOneItsTurn() throws Exception {
+            try (Connection connection = db.pool.getConnection()) {
+                connection.setAutoCommit(false);
+                Pass earlier = Pass.join(connection, "fencelock", List.of(holder(1)));
+                connection.rollback();
+                earlier.close();
+
+                try (Pass later = Pass.join(connection, "fencelock", List.of(holder(1)))) {
+                    earlier.close();
+                    assertThatThrownBy(() -> Pass.join(connection, "fencelock", List.of(holder(1))))
+                            .hasMessageContaining("nested");
+                }
+            }
+        }
+
+        @Test
         void givesUpWaitingForATransactionThatWaitsForIt() throws Exception {
             fence.runTransaction(holder(1), connection -> {
                 Future<Long> inner = threads.submit(() -> fence.transaction(holder(1), this::deposit));

@@ -1,0 +1,134 @@
+package io.github.fencelock;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatNoException;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
+
+import java.net.URI;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.Semaphore;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
+
+class ClusterTest extends ClientTestBase {
+    private static final String OTHER_CLUSTER = "{\"id\": \"other\"}";
+
+    private final Proxy first = startProxy();
+    private final Proxy second = startProxy();
+
+    private static Cluster newCluster(Proxy... proxies) {
+        Threads threads = new Threads();
+        List<URI> members =
+                Stream.of(proxies).map(proxy -> URI.create(proxy.url())).toList();
+        return new Cluster(members, new Transport(threads, null, null), threads, List.of());
+    }
+
+    /** Returns a request that a member answers at once, without a quorum. */
+    private static Request newRequest() {
+        return new Request("GET", "cluster");
+    }
+
+    private static Response send(Cluster cluster) throws InterruptedException {
+        return cluster.send(newRequest(), Moment.countdown(WAIT.toMillis()));
+    }
+
+    private static Response renew(Cluster cluster) throws InterruptedException {
+        return cluster.sendRenewal(newRequest(), Moment.countdown(WAIT.toMillis()));
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void theMemberThatRespondedLastIsPreferred(boolean renewal) throws Exception {
+        Cluster cluster = newCluster(first, second);
+
+        for (Proxy failing : List.of(first, second, first)) {
+            failing.inject("refuse", "GET", "/v1/");
+            Response response = renewal ? renew(cluster) : send(cluster);
+            failing.heal();
+
+            assertThat(cluster.sendOnce(newRequest()).member()).isEqualTo(response.member());
+        }
+    }
+
+    @Test
+    void aPromptRenewalEndsTheStrainOfASlowOne() throws Exception {
+        Cluster cluster = newCluster(first);
+        Fields.set(cluster, "strained", true);
+
+        Rig.await("renewals are hedged eagerly again", () -> {
+            renew(cluster); // A busy machine may need several tries for a prompt one.
+            return !Fields.<Boolean>get(cluster, "strained");
+        });
+    }
+
+    @Test
+    void eachRenewalWithTwoSilentAttemptsReconnects() throws Exception {
+        Cluster cluster = newCluster(first);
+
+        for (int outage = 0; outage < 2; outage++) {
+            send(cluster);
+            Object old = Fields.get(cluster.transport, "http");
+            first.inject("hang", "GET", "/v1/");
+
+            // The countdown stands still at a time that is short enough for duplicates to follow quickly.
+            Task<?> renewal = startTask(() -> cluster.sendRenewal(newRequest(), () -> 2000));
+            try {
+                Rig.await("the connections are replaced", () -> Fields.get(cluster.transport, "http") != old);
+            } finally {
+                first.heal();
+            }
+            assertThat(renewal.result()).succeedsWithin(WAIT);
+        }
+    }
+
+    @Test
+    void onlyARenewalIsSentWhileAllSlotsAreTaken() throws Exception {
+        Cluster cluster = newCluster(first);
+        Semaphore slots = Fields.get(cluster.transport, "slots");
+        slots.drainPermits();
+
+        assertThatNoException().isThrownBy(() -> renew(cluster));
+        assertThatThrownBy(() -> cluster.send(newRequest(), Moment.countdown(50)))
+                .isInstanceOf(UnavailableException.class);
+        assertThat(slots.availablePermits()).as("the free slots").isZero();
+    }
+
+    @Test
+    void aMemberThatMissedTheSurveyIsRefusedUntilItBelongsToTheCluster() throws Exception {
+        Cluster cluster = newCluster(first, second);
+        second.inject("refuse", "GET", "/v1/");
+        cluster.requireSingleCluster();
+        send(cluster);
+
+        second.answer("GET", 200, OTHER_CLUSTER);
+        Fields.set(cluster, "preferred", 1);
+        for (int attempt = 0; attempt < 2; attempt++) {
+            assertThatThrownBy(() -> cluster.sendOnce(newRequest())).hasMessageContaining("another cluster");
+        }
+        assertThatThrownBy(cluster::requireSingleCluster).hasMessageContaining("two clusters");
+
+        second.heal();
+        Rig.await("the corrected endpoints are accepted", () -> catchThrowable(cluster::requireSingleCluster) == null);
+    }
+
+    @Test
+    void allMembersAreAskedAgainAfterEachReplacement() throws Exception {
+        Cluster cluster = newCluster(first, second);
+        Map<URI, String> ids = Fields.get(cluster, "ids");
+
+        for (String id : List.of("original", "restored", "restored again")) {
+            first.answer("GET", 200, "{\"id\": \"" + id + "\"}");
+            second.answer("GET", 200, "{\"id\": \"" + id + "\"}");
+            cluster.recordClusterId(URI.create(first.url()), id);
+            assertThat(cluster).extracting("id").isEqualTo(id);
+
+            assertThatNoException().isThrownBy(cluster::requireSingleCluster);
+            Rig.await("both members have named their cluster", () -> ids.size() == 2);
+            assertThat(ids.values()).containsExactly(id, id);
+        }
+    }
+}

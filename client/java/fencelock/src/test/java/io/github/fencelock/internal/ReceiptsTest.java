@@ -1,0 +1,50 @@
+package io.github.fencelock.internal;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import io.github.fencelock.TokenHolder;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.parallel.Isolated;
+
+@Isolated("it evicts the receipts of the whole JVM")
+class ReceiptsTest {
+    /** A holder whose name needs neither a check nor escapes, so that a test can afford many. */
+    private record Holder(String name, long token) implements TokenHolder {
+        @Override
+        public String sequencer() {
+            return name + "#" + token;
+        }
+    }
+
+    @Test
+    void aHolderKeepsTheLastCommitOfEachStem() {
+        TokenHolder holder = new Holder("stems", 1);
+
+        Receipts.keep(holder, "a:1", true);
+        Receipts.keep(holder, "a:2", true);
+        Receipts.keep(holder, "a:3", false);
+        Receipts.keep(holder, "b:1", false);
+
+        assertThat(Receipts.of(holder).split(" ")).containsExactlyInAnyOrder("committed-a:2", "b:");
+        assertThat(Receipts.of(new Holder("stems", 2)))
+                .as("the next holder's receipts")
+                .isEmpty();
+    }
+
+    @Test
+    void onlyTheHoldersThatWereIdleLongestAreForgotten() {
+        TokenHolder active = new Holder("active", 1);
+        Receipts.keep(active, "a:1", true);
+
+        for (int token = 1; token <= 100_001; token++) {
+            Receipts.keep(new Holder("idle", token), "a:1", true);
+            if (token == 50_000) {
+                Receipts.of(active);
+            }
+        }
+
+        assertThat(Receipts.of(active)).isEqualTo("committed-a:1");
+        assertThat(Receipts.of(new Holder("idle", 2))).isEmpty();
+        assertThat(Receipts.of(new Holder("idle", 3))).isEqualTo("committed-a:1");
+    }
+}
