@@ -5,6 +5,7 @@ import static java.time.Duration.ZERO;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatIllegalArgumentException;
 import static org.assertj.core.api.Assertions.assertThatIllegalStateException;
+import static org.assertj.core.api.Assertions.assertThatNoException;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.grack.nanojson.JsonObject;
@@ -170,6 +171,22 @@ class ClusterLockProviderTest {
 
         lock.unlock();
         assertThat(isFree()).isTrue();
+    }
+
+    @Test
+    void aFailedUnlockCanBeRepeated() {
+        JsonObject proxy = Rig.control("/proxies", Map.of());
+        String rules = proxy.getString("control") + "/rules";
+        try (Fencelock client = Rig.client().endpoints(proxy.getString("url")).build()) {
+            SimpleLock lock =
+                    ClusterLockProvider.withoutFence(client).lock(job(name)).orElseThrow();
+            Rig.http("POST", rules, Map.of("fault", "refuse", "status", 401, "body", "{\"detail\": \"expired\"}"));
+            assertThatThrownBy(lock::unlock).isInstanceOf(LockException.class);
+
+            Rig.http("DELETE", rules, Map.of());
+            assertThatNoException().isThrownBy(lock::unlock);
+            assertThat(isFree()).isTrue();
+        }
     }
 
     @Test

@@ -213,6 +213,21 @@ class ExistingLocksTest extends FencedJobs {
     }
 
     @Test
+    void anExtendedJobIsFencedUntilItsUnlock() throws Throwable {
+        String inner = Rig.lockName();
+
+        runTask(Rig.lockName(), () -> {
+            runTask(inner, () -> {
+                LockExtender.extendActiveLock(Duration.ofHours(1), Duration.ZERO);
+                LockExtender.extendActiveLock(Duration.ofHours(2), Duration.ZERO);
+                assertThat(isFenced(inner)).as("fenced after the extensions").isTrue();
+            });
+
+            assertThat(isFenced(inner)).as("fenced after the unlock").isFalse();
+        });
+    }
+
+    @Test
     void anUnlockThatThrowsEndsOnlyItsOwnFence() throws Throwable {
         String outer = Rig.lockName();
         String inner = Rig.lockName();

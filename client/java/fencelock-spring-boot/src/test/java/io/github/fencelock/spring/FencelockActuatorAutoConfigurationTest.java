@@ -67,6 +67,8 @@ class FencelockActuatorAutoConfigurationTest {
         } finally {
             Rig.http("DELETE", rules, Map.of());
         }
+
+        assertThat(get("health")).as("the health after the outage").contains("UP");
     }
 
     @Test

@@ -20,6 +20,7 @@ import java.util.Map;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Supplier;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
@@ -29,6 +30,8 @@ import org.springframework.boot.autoconfigure.AutoConfigurations;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.boot.autoconfigure.ssl.SslAutoConfiguration;
 import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.boot.ssl.DefaultSslBundleRegistry;
+import org.springframework.boot.ssl.SslBundle;
 import org.springframework.boot.test.context.ConfigDataApplicationContextInitializer;
 import org.springframework.boot.test.context.FilteredClassLoader;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
@@ -296,6 +299,27 @@ class FencelockAutoConfigurationTest {
         } finally {
             Rig.http("DELETE", cluster.getString("control"), Map.of());
         }
+    }
+
+    @Test
+    void theClientFollowsEachReloadOfItsSslBundle() {
+        var bundles = new DefaultSslBundleRegistry("cluster", SslBundle.of(null));
+        application
+                .withBean(DefaultSslBundleRegistry.class, () -> bundles)
+                .withPropertyValues("fencelock.endpoints=https://a", "fencelock.ssl.bundle=cluster")
+                .run(context -> {
+                    var tls = (Supplier<?>) assertThat(context.getBean(Fencelock.class))
+                            .extracting("cluster.transport.tls")
+                            .actual();
+
+                    for (int reload = 0; reload < 2; reload++) {
+                        Object old = tls.get();
+                        assertThat(tls.get()).as("the context before a reload").isSameAs(old);
+
+                        bundles.updateBundle("cluster", SslBundle.of(null));
+                        assertThat(tls.get()).as("the context after a reload").isNotSameAs(old);
+                    }
+                });
     }
 
     @Test

@@ -145,6 +145,25 @@ class PostgreSqlTest extends FencedBank {
     }
 
     @Test
+    void eachLockOfAViewBypassesTheSecondLevelCache() throws Exception {
+        inView(() -> {
+            for (int round = 0; round < 2; round++) {
+                accounts.findById(id);
+                entities.clear();
+                deposit(fence.nextToken(name));
+
+                try (var scope = fence.enter(fence.nextToken(name))) {
+                    fence.enter(TokenHolder.of(Rig.lockName(), 1)).close();
+                    assertThat(entities.find(Account.class, id).getBalance())
+                            .as("the balance outside a transaction, after an inner lock")
+                            .isEqualTo(database.balance(id));
+                }
+            }
+            return null;
+        });
+    }
+
+    @Test
     void aReadOnlyTransactionCannotWrite(@Autowired JdbcTemplate jdbc) {
         var readOnly = new TransactionTemplate(transactions.getTransactionManager());
         readOnly.setReadOnly(true);
