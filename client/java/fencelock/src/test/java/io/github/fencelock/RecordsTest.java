@@ -5,7 +5,6 @@ import static org.assertj.core.api.Assertions.assertThatIllegalArgumentException
 import static org.assertj.core.api.Assertions.assertThatNoException;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
-import static org.junit.jupiter.api.Assumptions.assumeFalse;
 
 import org.junit.jupiter.api.Test;
 
@@ -139,12 +138,19 @@ class RecordsTest extends ClientTestBase {
         Proxy proxy = startProxy();
         try (Fencelock refused = proxy.client().build();
                 RenewedLock lock = refused.unfenced().lock(name, WAIT)) {
-            lock.records().put("key", new byte[] {1});
-            Moment progress = Fields.get(lock, "watchdog.advanced");
+            Moment progress;
+            Throwable refusal;
+            int tries = 0;
+            do { // If the machine stalls, an attempt times out, and the write is rightly uncertain.
+                proxy.heal();
+                lock.records().put("key", new byte[] {1});
+                progress = Fields.get(lock, "watchdog.advanced");
 
-            proxy.answer(401, WRONG_PASSWORD, 0);
-            Throwable refusal = catchThrowable(() -> lock.records().put("key", new byte[] {2}));
-            assumeFalse(refusal instanceof UncertainException, "the machine has stalled, so an attempt has timed out");
+                proxy.answer(401, WRONG_PASSWORD, 0);
+                refusal = catchThrowable(() -> lock.records().put("key", new byte[] {2}));
+                tries++;
+            } while (refusal instanceof UncertainException && tries < 5);
+
             assertThat(refusal).isInstanceOf(UsageException.class);
             assertThatThrownBy(() -> lock.records().get("key")).isInstanceOf(UsageException.class);
             assertThat(lock).extracting("watchdog.advanced").isEqualTo(progress);
