@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
@@ -293,4 +294,21 @@ func fenceOf(t testing.TB, etcd *clientv3.Client, lock string) keys.FenceValue {
 func clientOf(t testing.TB, etcd *clientv3.Client) *client.Client {
 	t.Helper()
 	return newClientWith(t, client.Config{Etcd: etcd})
+}
+
+// compact compacts the history, unless the member has already done so.
+func compact(t *testing.T, etcd *clientv3.Client) {
+	t.Helper()
+	_, err := etcd.Compact(t.Context(), revision(t, etcd), clientv3.WithCompactPhysical())
+	if err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
+		t.Fatalf("compact: %v", err)
+	}
+}
+
+// awaitRenewal waits until the next renewal of a lock's session has been answered.
+func awaitRenewal(t *testing.T, l *client.Lock) {
+	t.Helper()
+	before := l.Deadline()
+	eventually(t, "the lease is renewed", func() bool { return l.Err() != nil || l.Deadline().Sub(before) > time.Second })
+	require.NoError(t, l.Err())
 }

@@ -1,3 +1,5 @@
+//go:build long
+
 package client_test
 
 import (
@@ -17,14 +19,6 @@ import (
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
-
-// awaitRenewal waits until the next renewal of a lock's session has been answered.
-func awaitRenewal(t *testing.T, l *client.Lock) {
-	t.Helper()
-	before := l.Deadline()
-	eventually(t, "the lease is renewed", func() bool { return l.Err() != nil || l.Deadline().Sub(before) > time.Second })
-	require.NoError(t, l.Err())
-}
 
 // After its connection has been cut, a holder renews its session before it watches its claim again.
 func TestWatchWaitsForARenewalAfterAFailure(t *testing.T) {

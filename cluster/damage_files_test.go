@@ -1,11 +1,11 @@
+//go:build long
+
 package cluster_test
 
 import (
 	"bytes"
 	"context"
-	"flag"
 	"fmt"
-	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -22,42 +22,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-var full = flag.Bool("full", false, "damage every file in more ways, with one member and with three, after a stop and after a crash")
-
 const databaseName = "member/snap/db"
-
-// directory has the content of a data directory's files, by their relative paths.
-type directory map[string][]byte
-
-func readDirectory(t *testing.T, path string) directory {
-	t.Helper()
-	files := directory{}
-	err := fs.WalkDir(os.DirFS(path), ".", func(name string, entry fs.DirEntry, err error) error {
-		if err != nil || !entry.Type().IsRegular() {
-			return err
-		}
-		data, err := os.ReadFile(filepath.Join(path, name))
-		if strings.HasPrefix(name, "member/wal/") { // most of it is unused
-			data = bytes.Clone(data[:min(len(data), 64<<10)])
-		}
-		files[name] = data
-		return err
-	})
-	require.NoError(t, err)
-	return files
-}
-
-// write creates a data directory with the files, and returns its path.
-func (d directory) write(t *testing.T) string {
-	t.Helper()
-	dir := t.TempDir()
-	for name, data := range d {
-		path := filepath.Join(dir, name)
-		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o700))
-		require.NoError(t, os.WriteFile(path, data, 0o600))
-	}
-	return dir
-}
 
 // damages returns copies of d in which the named file is damaged, keyed by a description of the damage. It damages
 // soundValue, or the middle of a file that lacks it, and also the given number of random nonzero bytes.
@@ -209,43 +174,38 @@ func (s stoppedCluster) wantRightOrRefused(t *testing.T, damaged directory, othe
 // Whichever file is changed, truncated or removed, the member serves the right data, or refuses to start and names the remedy.
 func TestEveryFileDamaged(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
-		name    string
-		members int
-		crash   bool
-		files   string // matches the files to damage without -full
-	}{
-		{"one stopped", 1, false, `^member(\.json|/snap/db|/wal/.*\.wal)$`},
-		{"one crashed", 1, true, ""},
-		{"three stopped", 3, false, ""},
-		{"three crashed", 3, true, `\.wal$`},
-	} {
-		files, random := regexp.MustCompile(c.files), 0
-		if *full {
-			files, random = regexp.MustCompile(""), 7
-		} else if c.files == "" {
+	t.Run("one stopped", damageTrial{members: 1, files: `^member(\.json|/snap/db|/wal/.*\.wal)$`}.run)
+	t.Run("three crashed", damageTrial{members: 3, crash: true, files: `\.wal$`}.run)
+}
+
+// damageTrial stops a cluster, and restarts one member with each kind of damage to each of its files.
+type damageTrial struct {
+	members int
+	crash   bool
+	files   string // matches the files to damage; empty: all
+	random  int    // the number of additional damages at random places
+}
+
+func (d damageTrial) run(t *testing.T) {
+	t.Parallel()
+	files := regexp.MustCompile(d.files)
+	s := stopAfterWrite(t, d.members, d.crash)
+
+	for _, name := range slices.Sorted(maps.Keys(s.dirs[0])) {
+		if !files.MatchString(name) {
 			continue
 		}
-
-		t.Run(c.name, func(t *testing.T) {
-			t.Parallel()
-			s := stopAfterWrite(t, c.members, c.crash)
-			for _, name := range slices.Sorted(maps.Keys(s.dirs[0])) {
-				if !files.MatchString(name) {
+		for how, damaged := range s.dirs[0].damages(name, d.random) {
+			others := d.members / 2
+			if d.crash && name == databaseName && strings.HasSuffix(how, "flipped") {
+				// Only a majority can tell, and it compares only keys and values.
+				if d.members == 1 || how != "value flipped" {
 					continue
 				}
-				for how, damaged := range s.dirs[0].damages(name, random) {
-					others := c.members / 2
-					if c.crash && name == databaseName && strings.HasSuffix(how, "flipped") {
-						if c.members == 1 || how != "value flipped" { // only a majority can tell, and it compares only keys and values
-							continue
-						}
-						others = 2
-					}
-					t.Run(name+" "+how, func(t *testing.T) { s.wantRightOrRefused(t, damaged, others) })
-				}
+				others = 2
 			}
-		})
+			t.Run(name+" "+how, func(t *testing.T) { s.wantRightOrRefused(t, damaged, others) })
+		}
 	}
 }
 

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Makes this machine ready for tests, and says first what that installs:
 #
-#	setup.sh [--check | --all | --release] [what is about to run, and how long it takes]
+#	setup.sh [--all | --release] [what is about to run, and how long it takes]
 #
-# Without a flag it prepares "make test", which needs only databases. --check is for "make check",
-# --all for these and "make test-all", and --release for everything.
+# Without a flag it prepares "make test" and "make test-long", which need only databases.
+# --all is for "make test-all", and --release for everything.
 # Root on a Debian machine gets what is missing installed, unless that would upgrade or remove
-# a package. Anyone else is told what will be done without. In CI (CI=true) upgrades are
+# a package. Anyone else is told what will be done without. In CI (TEST_STRICT=true) upgrades are
 # allowed, and doing without is an error.
 set -euo pipefail
 
@@ -14,6 +14,7 @@ set -euo pipefail
 # A command with a slash is a path and may hold wildcards.
 needs=(
 	"/usr/lib/postgresql/*/bin/postgres:postgresql:fences in PostgreSQL"
+	"/usr/sbin/pgbouncer:pgbouncer:fences behind PgBouncer"
 	"/usr/sbin/mariadbd:mariadb-server-core:fences in MariaDB"
 	"mariadb:mariadb-client-core:the installation in MariaDB"
 	"redis-server:redis-server:fences in Redis"
@@ -28,7 +29,6 @@ programs_home=/opt/fencelock-test
 # Scripts that install pinned packages from PyPI and npm into the checkout.
 libraries=()
 
-spin="spin:spin gcc libc6-dev:models of the protocol"
 level=
 if [[ ${1:-} == --* ]]; then
 	level=$1
@@ -37,9 +37,6 @@ fi
 if [[ -z $level && $(uname) != Linux ]]; then # the tests start databases only on Linux
 	echo "${1:-setup.sh}; it installs nothing"
 	exit
-fi
-if [[ $level == --check ]]; then
-	needs=("$spin")
 fi
 if [[ $level == --release ]]; then
 	needs+=(
@@ -74,7 +71,7 @@ if [[ $level == --all || $level == --release ]]; then
 		[[ $(id -u) != 0 ]] || engine=true
 	fi
 	needs+=(
-		"$spin"
+		"spin:spin gcc libc6-dev:models of the protocol"
 		"haproxy:haproxy:a proxy that repeats requests"
 		"/usr/sbin/nginx:nginx-light:events through a proxy that buffers"
 		"promtool:prometheus:the alert rules"
@@ -88,7 +85,6 @@ if [[ $level == --all || $level == --release ]]; then
 		"/usr/sbin/mkfs.ext4:e2fsprogs:power cuts"
 		"/usr/sbin/losetup:mount:power cuts"
 		"chromium:chromium fonts-liberation:the console in a browser"
-		"/usr/sbin/pgbouncer:pgbouncer:fences behind PgBouncer"
 		"/usr/lib/python3.*/ensurepip:python3-venv:the Python client"
 		"node:nodejs:the JavaScript client"
 		"npm:npm:the JavaScript client"
@@ -146,7 +142,7 @@ echo "${1:-setup.sh}; it $plan"
 # install_missing installs all missing packages at once, or else as many as it can.
 install_missing() {
 	local apt=(apt-get -qq install --no-install-recommends --no-upgrade --no-remove)
-	if [[ ${CI:-} != true ]]; then # --no-upgrade alone still upgrades dependencies
+	if [[ ${TEST_STRICT:-} != true ]]; then # --no-upgrade alone still upgrades dependencies
 		printf 'Package: *\nPin: release a=now\nPin-Priority: 1001\n' >"$pins"
 		apt+=(-o "Dir::Etc::Preferences=$pins")
 	else # a machine for CI need not survive a power cut, so dpkg need not wait for the disk
@@ -217,4 +213,4 @@ if $engine && present dockerd && ! start_engine; then
 	echo "setup: no Docker engine answers, so the tests of containers cannot run: see docker version and /var/log/dockerd.log" >&2
 	lacking=1
 fi
-[[ ${CI:-} != true || $lacking == 0 ]]
+[[ ${TEST_STRICT:-} != true || $lacking == 0 ]]

@@ -161,14 +161,6 @@ func rebalance(t testing.TB, cluster *clustertest.Cluster, ttl time.Duration) (j
 	return join, exit, death, moved
 }
 
-func TestPartitionsFollowTheWorkers(t *testing.T) {
-	join, exit, death, moved := rebalance(t, startMember(t), 5*time.Second)
-	t.Logf("balanced %v after a join, %v after an exit, %v after a death; at most %d moved", join, exit, death, moved)
-	if moved > 128 { // 16 have to, and about 26 do; the victim may lose its session on a busy machine
-		t.Errorf("%d of 256 partitions moved", moved)
-	}
-}
-
 // BenchmarkRebalance reports the longest times until 256 partitions are balanced among 16 workers. Run it with -benchtime 5x.
 func BenchmarkRebalance(b *testing.B) {
 	const ttl = 3 * time.Second

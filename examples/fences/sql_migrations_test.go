@@ -3,7 +3,6 @@ package fences
 import (
 	"context"
 	"database/sql"
-	"flag"
 	"os"
 	"path/filepath"
 	"strings"
@@ -16,10 +15,6 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/servers"
 )
-
-var full = flag.Bool("full", false, "also build and run sqlc, which takes minutes")
-
-const sqlc = "github.com/sqlc-dev/sqlc/cmd/sqlc@v1.31.1"
 
 // newProject returns a copy of this directory in which the guide's command has written the fence's migration.
 func newProject(t *testing.T) (dir string) {
@@ -81,15 +76,4 @@ func wantProtected(t *testing.T, dialect sqlfence.Dialect, db *sql.DB) {
 		_, err := tx.Exec(debit)
 		return err
 	}))
-}
-
-// The fence's migration neither stops sqlc nor changes the code that it generates.
-func TestSqlcReadsTheMigrations(t *testing.T) {
-	if !*full {
-		t.Skip("make test-release runs this test, with -full")
-	}
-	dir := newProject(t)
-
-	require.NoError(t, shell(t, dir, "go run "+sqlc+" generate", "CGO_ENABLED=0"))
-	require.NoError(t, shell(t, ".", `diff -r store "$COPY/store"`, "COPY="+dir))
 }

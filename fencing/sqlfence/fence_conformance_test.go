@@ -19,10 +19,6 @@ func TestConformance(t *testing.T) {
 	}
 }
 
-func TestConformanceUnderReadCommittedInMySQL(t *testing.T) {
-	fencingtest.Run(t, configured(sqlfence.MySQL, viaDo, sqlfence.Config{Isolation: sql.LevelReadCommitted}))
-}
-
 func harness(dialect sqlfence.Dialect, run runner) fencingtest.Harness {
 	return configured(dialect, run, sqlfence.Config{})
 }

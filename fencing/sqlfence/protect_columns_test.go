@@ -1,3 +1,5 @@
+//go:build long
+
 package sqlfence_test
 
 import (
@@ -8,14 +10,6 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 )
-
-// wantRefusal checks that a trigger has refused a write with this text.
-func wantRefusal(t testing.TB, err error, text string) {
-	t.Helper()
-	if err == nil || !strings.Contains(err.Error(), " is refused: ") || !strings.Contains(err.Error(), text) {
-		t.Errorf("got %v, want a refusal with %q", err, text)
-	}
-}
 
 // lockOf42 is how a refusal names the lock of account 42. SQLite can only give the pattern.
 func (b *bank) lockOf42() string {

@@ -398,3 +398,11 @@ func TestFreeDeletes(t *testing.T) {
 		wantRefusal(b, b.unfenced(remove), "--free-deletes")
 	})
 }
+
+// wantRefusal checks that a trigger has refused a write with this text.
+func wantRefusal(t testing.TB, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), " is refused: ") || !strings.Contains(err.Error(), text) {
+		t.Errorf("got %v, want a refusal with %q", err, text)
+	}
+}

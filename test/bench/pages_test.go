@@ -1,3 +1,5 @@
+//go:build release
+
 package main
 
 import (
@@ -40,7 +42,7 @@ func dryRun(command string) (variant, want string) {
 		return program + " " + args + " stop", `unexpected argument "stop"`
 	}
 	if target, ok := strings.CutPrefix(command, "make "); ok {
-		return "make --dry-run " + target, `\bgo (run|test) `
+		return "make --dry-run " + target, `(?m)^(go run|test/\S+\.sh) `
 	}
 	if strings.HasPrefix(command, "go test ") {
 		if !strings.Contains(command, " -bench ") {

@@ -1,3 +1,5 @@
+//go:build long
+
 package rules
 
 import (
@@ -26,7 +28,7 @@ var update = flag.Bool("update", false, "rewrite "+apiFile+" from the code")
 const (
 	apiFile   = "docs/reference/api.txt"
 	apiHeader = `# Every exported identifier of the public packages.
-# To update this file, run: go test ./test/rules -run TestAPI -update
+# To update this file, run: go test -tags long ./test/rules -run TestAPI -update
 `
 )
 
@@ -53,7 +55,7 @@ func TestAPI(t *testing.T) {
 		list, err := os.ReadFile(file)
 		require.NoError(t, err)
 		if diff := differences(string(list), api); len(diff) > 0 {
-			t.Errorf("the code differs from %s:\n%s\nIf you mean to change the API, run: go test ./test/rules -run TestAPI -update",
+			t.Errorf("the code differs from %s:\n%s\nIf you mean to change the API, run: go test -tags long ./test/rules -run TestAPI -update",
 				apiFile, strings.Join(diff, "\n"))
 		}
 	})

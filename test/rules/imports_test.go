@@ -1,5 +1,5 @@
-// Package rules tests the house rules: allowed imports, required and forbidden file
-// contents, and the top of the tree. Each rule has a sample that it must reject.
+// Package rules tests the house rules that no linter knows: allowed imports, the public API, links, tested examples,
+// and the build tags of tests.
 package rules
 
 import (

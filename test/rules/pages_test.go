@@ -31,7 +31,7 @@ func loadTree(t *testing.T) tree {
 		switch {
 		case err != nil:
 			return err
-		case entry.IsDir() && (file == ".git" || ignored(file)):
+		case entry.IsDir() && (isHidden(file) || ignored(file)):
 			return fs.SkipDir
 		case entry.Type().IsRegular() && slices.Contains(textExtensions, path.Ext(file)):
 			files[file] = require.File(t, root, file)
@@ -46,8 +46,39 @@ func loadTree(t *testing.T) tree {
 	return files
 }
 
+// isHidden reports whether a directory belongs to Git, an editor or another tool.
+func isHidden(dir string) bool {
+	ours := []string{".", ".ci", ".github"}
+	return strings.HasPrefix(path.Base(dir), ".") && !slices.Contains(ours, dir)
+}
+
+// readIgnored parses the subset of .gitignore used here: names and wildcards. A pattern that begins
+// with a slash matches a path from the top of the tree. Any other pattern matches the path's last element.
+func readIgnored(t *testing.T) func(file string) bool {
+	t.Helper()
+	patterns := strings.Fields(require.File(t, root, ".gitignore"))
+	return func(file string) bool {
+		return slices.ContainsFunc(patterns, func(pattern string) bool {
+			name := path.Base(file)
+			if strings.HasPrefix(pattern, "/") {
+				name = file
+			}
+			ok, _ := path.Match(strings.Trim(pattern, "/"), name)
+			return ok
+		})
+	}
+}
+
+// A sample is a file that breaks a rule, or looks much like one that does.
+type sample struct {
+	broken     bool
+	path, text string
+}
+
 func TestLinks(t *testing.T) {
-	report(t, loadTree(t).brokenLinks())
+	for _, objection := range loadTree(t).brokenLinks() {
+		t.Error(objection)
+	}
 
 	const target = "# The `Do` call: why, and how?\n## Twice\n## Twice\n<a id=\"by-hand\"></a>\n```sh\n# comment\n```\n"
 	for _, s := range []sample{
@@ -74,6 +105,21 @@ func TestLinks(t *testing.T) {
 		files := tree{"docs": "", "docs/b.md": target, s.path: s.text}
 		if got := files.brokenLinks(); (len(got) > 0) != s.broken {
 			t.Errorf("broken: %v, got objections %q to %s:\n%s", s.broken, got, s.path, s.text)
+		}
+	}
+}
+
+// The type of each problem document is a URL into docs/guides/fencing.md, so that page needs an anchor for each.
+func TestPagesFollowTheSource(t *testing.T) {
+	declaration := regexp.MustCompile(`\{fencing\.Err\w+, "([a-z-]+)"`)
+	problems := declaration.FindAllStringSubmatch(require.File(t, root, "fencing/httpfence/problem.go"), -1)
+	if len(problems) == 0 {
+		t.Error("found no problems in fencing/httpfence/problem.go: does this test still read it right?")
+	}
+
+	for _, p := range problems {
+		if !strings.Contains(require.File(t, root, "docs/guides/fencing.md"), `<a id="`+p[1]+`">`) {
+			t.Errorf("docs/guides/fencing.md has no anchor for the problem %s", p[1])
 		}
 	}
 }

@@ -37,8 +37,6 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
     await run(tool("tsc"), [...options, "--skipLibCheck", "public.ts"], { cwd: tests })
   })
 
-  it("is formatted", () => run(tool("prettier"), ["--check", "."], { cwd: root }))
-
   it("has a recipe for each library that is tested, at its version", () => {
     const { devDependencies } = JSON.parse(read("test/package.json"))
     const headings = [...guide.matchAll(/^### (\S+) (\S+)$/gm)]

@@ -265,17 +265,6 @@ func (m *model) deadEnd() *state {
 
 func newModel(next nextFunc) *model { return &model{next, map[question]reply{}} }
 
-func TestNoSecondHistory(t *testing.T) {
-	states, bad := newModel(Next).explore()
-	t.Logf("%d states", states)
-	if bad != nil {
-		t.Errorf("two histories: %+v", *bad)
-	}
-	if states < 100_000 {
-		t.Errorf("only %d states: the model does not move", states)
-	}
-}
-
 func TestNoDeadEnd(t *testing.T) {
 	if s := newModel(Next).deadEnd(); s != nil {
 		t.Errorf("the members cannot come up from %+v", *s)

@@ -418,7 +418,7 @@ func TestFlatEntryIsWithinEtcdsLimit(t *testing.T) {
 	})
 }
 
-// However transactions have ended, exactly as many go alone afterwards as did at the start.
+// However transactions have ended, the same number can still commit without batching.
 func TestEndedTransactionsAreNotInFlight(t *testing.T) {
 	endAll := func(entries []proposal, err error) {
 		for _, entry := range entries {

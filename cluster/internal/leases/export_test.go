@@ -110,7 +110,7 @@ func (c *Checkpointer) Countdowns() int {
 	return len(c.countdowns)
 }
 
-// ListAsExpired puts a lease on a list of expired leases, which the member works off when revoke is called.
+// ListAsExpired puts a lease on a list of expired leases, which the member processes when revoke is called.
 func (c *Checkpointer) ListAsExpired(id int64) (revoke func()) {
 	r := &revoker{server: c.server, lessor: c.lessor, results: c.results, revoked: etcdinternals.ExpiredLeases()}
 	l := c.lessor.Lookup(lease.LeaseID(id))

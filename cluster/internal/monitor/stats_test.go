@@ -34,7 +34,7 @@ func TestFailedCountKeepsTheLatestOne(t *testing.T) {
 	})
 }
 
-// A count that outlasts its scrape serves later ones. The long rest that it earns does not apply to the next count.
+// A count that outlasts its scrape serves later ones. The long pause after it does not apply to the next count.
 func TestRestAfterASlowCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const slow = 2 * scrapeWait

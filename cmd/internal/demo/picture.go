@@ -12,7 +12,7 @@ import (
 // two workers. It is narrow enough for a phone and can be used on its own as an SVG file.
 // Each event is a row. To redraw the README's two panels:
 //
-//	go test ./cmd/internal/demo -run Picture -update
+//	go test -tags long ./cmd/internal/demo -run Picture -update
 const (
 	firstRow  = 128
 	rowHeight = 46

@@ -1,18 +1,16 @@
-//go:build linux
+//go:build long && linux
 
 package supervisor_test
 
 import (
 	"os"
 	"path/filepath"
-	"strconv"
 	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/fencelock/fencelock/internal/test/require"
-	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
 // scattered is a script whose descendants leave its group in several ways, and ignore SIGTERM. Each prints its process ID.
@@ -156,14 +154,4 @@ func TestDescendantsAreStopped(t *testing.T) {
 			}
 		},
 	})
-}
-
-func TestSurvivorIsReportedAsRoot(t *testing.T) {
-	skip.UnlessRoot(t, "starts a process as another user")
-	_, other := startMember(t)
-	script := `setpriv --reuid=65534 sh -c 'echo $$; exec sleep 100 2>&-' & wait`
-	p := startProcess(t, other.endpoint, append([]string{"setpriv", "--bounding-set=-kill", "--inh-caps=-kill"}, shell(script)...)...)
-	survivor := p.pids(1)[0]
-	other.breakLock("x")
-	p.awaitExit(123, "could not be killed", strconv.Itoa(survivor)+` "sleep"`)
 }

@@ -184,7 +184,7 @@ func (b *balancerConn) NewSubConn(addrs []resolver.Address, opts balancer.NewSub
 		}
 		previous = s.ConnectivityState
 	}
-	return b.ClientConn.NewSubConn(addrs, opts) //lint:ignore SA1019 only passing several addresses is deprecated
+	return b.ClientConn.NewSubConn(addrs, opts) //nolint:staticcheck // only passing several addresses is deprecated
 }
 
 func (b *balancerConn) UpdateState(s balancer.State) {

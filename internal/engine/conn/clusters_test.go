@@ -29,7 +29,7 @@ func dialClusters(t *testing.T) (c *Conn, leadTo func(first, second uint64)) {
 	return c, func(first, second uint64) { ids.Store(&[2]uint64{first, second}) }
 }
 
-// Each survey stands for a limited time, and owes nothing to the earlier ones. Only a refusal is permanent.
+// Each survey expires, and is independent of the earlier ones. Only a refusal is permanent.
 func TestSurveysAreRepeated(t *testing.T) {
 	for name, last := range map[string]struct {
 		second   uint64

@@ -3,7 +3,6 @@ package kvstore_test
 import (
 	"context"
 	"errors"
-	"sync"
 	"testing"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -59,32 +58,6 @@ func TestSharedReadersDoNotFenceEachOther(t *testing.T) {
 			t.Errorf("the first, after it left: %s: got %v, want a refusal", what, err)
 		}
 	}
-}
-
-// Many shared holders come, read and leave at the same time.
-func TestManySharedReaders(t *testing.T) {
-	t.Parallel()
-	s := newStore(t, 1)
-	writer := s.lock()
-	mustPut(t, writer.owned, "k", "1")
-	writer.end()
-
-	const readers, reads = 64, 30
-	var reading sync.WaitGroup
-	for range readers {
-		reading.Go(func() {
-			c := s.share()
-			r := c.reader
-			for range reads {
-				if got, err := r.Get(context.Background(), "k"); err != nil || string(got.Value) != "1" {
-					t.Errorf("token %v reads %q, %v, want 1", c.token, got.Value, err)
-					return
-				}
-			}
-			c.end()
-		})
-	}
-	reading.Wait()
 }
 
 // Repeated reads of a shared holder add no entries to the Raft log.

@@ -1,3 +1,5 @@
+//go:build long && (!race || release)
+
 package scan_test
 
 import (

@@ -62,7 +62,7 @@ func MySQL(t testing.TB) string {
 	return sharedDatabase(t, mysql)
 }
 
-// WantMySQL reports whether the SQL fence's tests should use MySQL instead of MariaDB. "make test-all"
+// WantMySQL reports whether the SQL fence's tests should use MySQL instead of MariaDB. "make test-race"
 // asks for that with TEST_SERVER=mysql, because "make test" has already run them against MariaDB.
 func WantMySQL() bool { return os.Getenv("TEST_SERVER") == "mysql" }
 

@@ -4,30 +4,25 @@ package skip
 
 import (
 	"os"
-	"strings"
 	"testing"
 )
 
 // Test skips t with a Printf-style reason. In CI, which has everything that tests need, a skip would go
-// unnoticed. So Test fails t instead if CI=true is set.
+// unnoticed. So Test fails t instead if TEST_STRICT=true is set.
 func Test(t testing.TB, format string, args ...any) {
 	t.Helper()
-	if os.Getenv("CI") == "true" {
+	if os.Getenv("TEST_STRICT") == "true" {
 		t.Fatalf(format, args...)
 	}
 	t.Skipf(format, args...)
 }
 
-// UnlessRoot skips t unless it runs as root, and logs what the test needs root for. It also skips in CI, which runs
-// "make test" as an ordinary user. The test's name must end in AsRoot, because that is how "make test-root" finds it.
+// UnlessRoot calls [Test] unless t runs as root, and logs what the test needs root for. The test's file needs the
+// build tag "system", because CI runs the earlier sets as an ordinary user.
 func UnlessRoot(t testing.TB, action string) {
 	t.Helper()
-	if name, _, _ := strings.Cut(t.Name(), "/"); !strings.HasSuffix(name, "AsRoot") {
-		t.Fatalf("%s needs root, so it must be named %[1]sAsRoot, or CI would never run it", name)
-	}
-
 	if os.Geteuid() != 0 {
 		t.Log("this test", action)
-		t.Skip("needs root on Linux: make test-root, as root")
+		Test(t, "needs root on Linux: make test-system, as root")
 	}
 }

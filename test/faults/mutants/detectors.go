@@ -27,7 +27,8 @@ func (r *runner) tests() detector {
 func (r *runner) goTest(t trial, pkg, pattern string) (verdict, error) {
 	binary := filepath.Join(t.folder, "mutant.test")
 	build := func() error {
-		return r.build("go", "test", "-c", "-overlay="+t.overlay, "-vet=off", "-ldflags=-s -w", "-o", binary, pkg)
+		return r.build("go", "test", "-c", "-tags=long,system,release", "-overlay="+t.overlay,
+			"-vet=off", "-ldflags=-s -w", "-o", binary, pkg)
 	}
 
 	var err error

@@ -1,3 +1,5 @@
+//go:build system
+
 // Package protocol contains Promela models of fencelock's safety rules. spin visits
 // every state that a model can reach:
 //
@@ -12,12 +14,13 @@
 //	spin -run -safety fence.pml                1,640,487 states, errors: 0
 //	spin -DOFF=NOCLAIM -run -safety fence.pml  an update is lost
 //	spin -DOFF=NOCLAIM -t -p fence.pml         shows how, step by step
-//	go test ./test/faults/protocol             both models, and each with every rule disabled in turn
-//	go test ./test/faults/protocol -full       with more holders and requests, in half a minute
+//
+// The tests check both models, and each with every rule disabled in turn:
+//
+//	go test -tags system ./test/faults/protocol
 package protocol
 
 import (
-	"flag"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -27,14 +30,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
-var full = flag.Bool("full", false, "check the models with more holders and requests")
-
 func TestModels(t *testing.T) {
-	if _, err := exec.LookPath("spin"); err != nil {
-		skip.Test(t, "no spin here: apt-get install spin gcc")
-	}
-
-	larger := map[string][]string{"journal.pml": {"-DREQUESTS=8"}, "fence.pml": {"-DHOLDERS=3 -DROUNDS=1", "-DROUNDS=3"}}
 	for file, rules := range map[string][]string{
 		"journal.pml": {"NOCOMPARE", "NONAME", "NOHISTORY", "NOMOVE", "NOUNSURE", "NOFULL"},
 		"fence.pml": {
@@ -42,13 +38,6 @@ func TestModels(t *testing.T) {
 			"NOFREE", "NOEMPTY", "NOEVIDENCE", "NOPURGE", "NOCLOSE", "NOLASTING",
 		},
 	} {
-		if *full {
-			for _, size := range larger[file] {
-				spin(t, file, "errors: 0", strings.Fields(size+" -run -O2")...)
-			}
-			continue
-		}
-
 		spin(t, file, "errors: 0", "-run", "-O0")
 		for _, rule := range rules {
 			spin(t, file, "assertion violated", "-DOFF="+rule, "-run", "-O0")
@@ -58,6 +47,10 @@ func TestModels(t *testing.T) {
 
 // spin checks a model. A search that was cut short also reports "errors: 0", and is a failure.
 func spin(t *testing.T, file, want string, args ...string) {
+	if _, err := exec.LookPath("spin"); err != nil {
+		skip.Test(t, "no spin here: apt-get install spin gcc")
+	}
+
 	model, _ := filepath.Abs(file)
 	if _, err := os.ReadFile(model); err != nil { // also tells go test to run again if the model changes
 		t.Fatal(err)

@@ -4,7 +4,7 @@
 // Here the traffic, the model and the checker are those of go.etcd.io/etcd/tests/v3, imported unchanged. This package
 // starts three "fencelock server" processes, pauses and kills them, and asks for the verdicts. It needs Linux:
 //
-//	go test -C test/faults/robustness -count=1 -v ./...
+//	go test -C test/faults/robustness -tags release -count=1 -v ./...
 //
 // Without -count=1, go test may repeat an earlier result, because it does not know that the tests build the members.
 // The flag -seed chooses the order of the faults. It does not replay a run, since etcd's traffic takes no seed, so a

@@ -1,9 +1,13 @@
+//go:build system
+
 package main
 
 import (
 	"context"
 	"errors"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
@@ -66,6 +70,23 @@ func TestProbesFitTheSource(t *testing.T) {
 		skip.Test(t, "%v", err)
 	}
 	require.NoError(t, err)
+}
+
+// The files with the tag "sim" compile only with the patched standard library, so "make check" cannot vet them.
+func TestVet(t *testing.T) {
+	root := require.Must(filepath.Abs("../../.."))(t)
+	overlay, err := patch.Write(t.Context(), root, t.TempDir(), "", patch.Probes{Knobs: knobs(), Marks: marks()})
+	if errors.Is(err, patch.ErrUnsupported) {
+		skip.Test(t, "%v", err)
+	}
+	require.NoError(t, err)
+
+	vet := exec.CommandContext(t.Context(), "go", "vet", "-tags=sim", "-overlay="+overlay,
+		"./bubble", "./storm", "../chaos/history", "../chaos/traffic")
+	vet.Env = append(vet.Environ(), "CGO_ENABLED=0", "GOGC=400")
+	if out, err := vet.CombinedOutput(); err != nil {
+		t.Errorf("%v:\n%s", err, out)
+	}
 }
 
 func TestGate(t *testing.T) {

@@ -1,10 +1,10 @@
-//go:build linux
+//go:build system && linux
 
 // Package interop tests fencelock's client alongside etcd's own locks, as shipped:
 // concurrency.Mutex, the v3lock service, and etcdctl. It also tests the client on the
 // oldest supported etcd server, and as an etcd user with few permissions.
 //
-// etcdctl and the old server take minutes to build, so -short leaves them out, and "make test-release" runs all.
+// etcdctl and the old server take minutes to build, so only "make test-release" uses them.
 package interop
 
 import (
@@ -20,7 +20,6 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/version"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/goleak"
 	"go.uber.org/zap"
@@ -29,13 +28,6 @@ import (
 	"github.com/fencelock/fencelock/internal/test/port"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/test/faults/chaos/world"
-	"github.com/fencelock/fencelock/test/internal/tools"
-)
-
-// The current etcdctl, and the oldest server that the client supports.
-var (
-	etcdctl = tools.Program{Package: "go.etcd.io/etcd/etcdctl/v3", Module: "go.etcd.io/etcd/etcdctl/v3@v" + version.Version}
-	etcd35  = tools.Program{Package: "go.etcd.io/etcd/server/v3", Module: "go.etcd.io/etcd/server/v3@v3.5.35"}
 )
 
 // binary is the path of the fencelock that TestMain has built.
@@ -54,20 +46,11 @@ func TestMain(m *testing.M) {
 		os.Exit(code)
 	}
 
-	if binary, err = build(dir); err != nil {
+	if binary, err = world.Build(context.Background(), dir, "", world.Program); err != nil {
 		log.Print(err)
 		exit(1)
 	}
 	goleak.VerifyTestMain(m, goleak.Cleanup(exit))
-}
-
-func build(dir string) (path string, err error) {
-	if !testing.Short() { // the first build takes a minute or two, so it happens before the tests
-		if err := errors.Join(errOf(etcdctl.Build()), errOf(etcd35.Build())); err != nil {
-			return "", err
-		}
-	}
-	return world.Build(context.Background(), dir, "", world.Program)
 }
 
 const (
@@ -80,37 +63,25 @@ const (
 
 type server struct{ endpoint string }
 
-// forEachServer runs a test with a server of each kind.
-func forEachServer(t *testing.T, test func(t *testing.T, s server)) {
-	for _, kind := range []string{"fencelock", "etcd 3.5"} {
-		t.Run(kind, func(t *testing.T) { test(t, startServer(t, kind)) })
-	}
+// onMember runs a test with a fencelock server. The election timeout of 200 ms makes it ready quickly, and lets it
+// grant TTLs of 1 s.
+func onMember(t *testing.T, test func(*testing.T, server)) {
+	t.Run("fencelock", func(t *testing.T) {
+		client, peer, dir := freeAddress(t), freeAddress(t), filepath.Join(t.TempDir(), "data")
+		cmd := exec.Command(binary, "server", "--data-dir="+dir, "--listen-client="+client, "--listen-peer="+peer,
+			"--listen-metrics=off", "--listen-http=off", "--heartbeat=20ms", "--election=200ms")
+		test(t, startServer(t, cmd, client))
+	})
 }
 
-// startServer runs a server until the test ends. The election timeout of 200 ms makes it
-// ready quickly, and lets it grant TTLs of 1 s.
-func startServer(t *testing.T, kind string) server {
+// startServer runs a server until the test ends, and waits until it answers at its client address.
+func startServer(t *testing.T, cmd *exec.Cmd, client string) server {
 	t.Helper()
-	if kind != "fencelock" && testing.Short() {
-		t.Skip("builds " + kind)
-	}
-
-	client, peer, dir := freeAddress(t), freeAddress(t), filepath.Join(t.TempDir(), "data")
-	cmd := exec.Command(binary, "server", "--data-dir="+dir, "--listen-client="+client, "--listen-peer="+peer,
-		"--listen-metrics=off", "--listen-http=off", "--heartbeat=20ms", "--election=200ms")
-	if kind != "fencelock" {
-		path, err := etcd35.Build()
-		must(t, kind, err)
-		cmd = exec.Command(path, "--data-dir="+dir, "--unsafe-no-fsync", "--bcrypt-cost=4",
-			"--heartbeat-interval=20", "--election-timeout=200",
-			"--listen-client-urls=http://"+client, "--advertise-client-urls=http://"+client, "--listen-peer-urls=http://"+peer,
-			"--initial-advertise-peer-urls=http://"+peer, "--initial-cluster=default=http://"+peer)
-	}
 	startProcess(t, cmd)
 
 	s := server{client}
 	etcd := s.newEtcd(t, "")
-	require.Eventually(t, require.Timeout, pollInterval, kind+" is ready", func() bool {
+	require.Eventually(t, require.Timeout, pollInterval, "the server is ready", func() bool {
 		return errOf(etcd.Get(stepContext(t), "k")) == nil
 	})
 	return s

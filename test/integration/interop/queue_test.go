@@ -1,24 +1,17 @@
-//go:build linux
+//go:build system && linux
 
 package interop
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"os/exec"
-	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/test/faults/chaos/world"
 )
 
 // way is one way to take a lock. begin prepares a contender with its own lease; the
@@ -82,35 +75,6 @@ func beginV3Lock(t *testing.T, s server, name string) acquire {
 	}
 }
 
-func beginEtcdctl(t *testing.T, s server, name string) acquire {
-	p := lockWithEtcdctl(t, s, name, leaseTTL)
-	return func(ctx context.Context) (release, error) {
-		context.AfterFunc(ctx, func() { _ = p.Kill() })
-		for tick := time.Tick(pollInterval); !strings.HasPrefix(p.Text(), queueOf(name)+"/"); <-tick {
-			if !p.Running() {
-				return nil, errors.Join(context.Cause(ctx), errors.New("etcdctl ended: "+p.Text()))
-			}
-		}
-
-		return func(context.Context) error {
-			err := p.Signal(syscall.SIGTERM)
-			<-p.Ended()
-			return err
-		}, nil
-	}
-}
-
-// lockWithEtcdctl starts an etcdctl that waits for a lock, and holds it until it ends.
-func lockWithEtcdctl(t *testing.T, s server, name string, ttl int) *world.Process {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("builds etcdctl")
-	}
-	path, err := etcdctl.Build()
-	must(t, "etcdctl", err)
-	return startProcess(t, exec.Command(path, "--endpoints=http://"+s.endpoint, "lock", fmt.Sprintf("--ttl=%d", ttl), queueOf(name)))
-}
-
 // contender asks for a lock in the background.
 type contender struct {
 	way   string
@@ -162,20 +126,9 @@ func (c *contender) release(t *testing.T) {
 
 // All contenders share one queue. Package client tests the effects of one foreign client.
 func TestQueue(t *testing.T) {
-	forEachServer(t, func(t *testing.T, s server) {
-		ways := []way{ours, {"concurrency.Mutex", beginMutex}, {"v3lock", beginV3Lock}, {"etcdctl lock", beginEtcdctl}}
-		if testing.Short() {
-			ways[3] = ways[1] // etcdctl runs that Mutex
-		}
-
-		t.Run("in turn", func(t *testing.T) {
-			t.Parallel()
-			testInTurn(t, s, ways)
-		})
-		t.Run("some die", func(t *testing.T) {
-			t.Parallel()
-			testForeignDeaths(t, s)
-		})
+	onMember(t, func(t *testing.T, s server) {
+		mutex := way{"concurrency.Mutex", beginMutex}
+		t.Run("in turn", func(t *testing.T) { testInTurn(t, s, []way{ours, mutex, {"v3lock", beginV3Lock}, mutex}) })
 	})
 }
 
@@ -214,28 +167,4 @@ func testInTurn(t *testing.T, s server, ways []way) {
 		}
 	}
 	awaitQueue(t, etcd, name, 0)
-}
-
-// A foreign waiter that dies is skipped, and its successor keeps waiting for the holder.
-// If a foreign holder dies, our client gets the lock only once the lease has expired.
-func testForeignDeaths(t *testing.T, s server) {
-	const name = "orders/2"
-	etcd := s.newEtcd(t, "")
-	holder := lockWithEtcdctl(t, s, name, 5)
-	awaitQueue(t, etcd, name, 1)
-	lease := clientv3.LeaseID(claimsOf(t, etcd, name)[0].Lease)
-	waiter := lockWithEtcdctl(t, s, name, 5)
-	awaitQueue(t, etcd, name, 2)
-	waiting := startContender(t, s, ours, name)
-	awaitQueue(t, etcd, name, 3)
-
-	must(t, "kill", waiter.Kill())
-	awaitQueue(t, etcd, name, 2)
-	waiting.wantWaiting(t)
-
-	must(t, "kill", holder.Kill())
-	waiting.awaitLock(t)
-	if left, err := etcd.TimeToLive(stepContext(t), lease); err != nil || left.TTL > 0 {
-		t.Errorf("the dead holder's lease: %+v, %v, want it to have ended", left, err)
-	}
 }

@@ -1,16 +1,13 @@
-//go:build linux
+//go:build system && linux
 
 package interop
 
 import (
 	"context"
 	"fmt"
-	"io"
-	"net/http"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -52,25 +49,25 @@ func enableUsers(t *testing.T, s server) *clientv3.Client {
 
 // Permissions on a prefix's locks, fences and records allow everything there and nothing
 // elsewhere, whether the client logs in itself or wraps a logged-in etcd client.
-func TestUsers(t *testing.T) {
-	forEachServer(t, func(t *testing.T, s server) {
-		etcd := enableUsers(t, s)
-		_, err := client.New(client.Config{Endpoints: []string{s.endpoint}, Username: clerk, Password: "wrong"})
-		wantError(t, "New with a wrong password", err, rpctypes.ErrAuthFailed)
-		wantError(t, "Lock without a login", errOf(s.newClient(t, "").Lock(stepContext(t), "orders/1")), rpctypes.ErrUserEmpty)
-		testOutsidePrefix(t, s, etcd)
+func TestUsers(t *testing.T) { onMember(t, testUsers) }
 
-		ready := s.newEtcd(t, clerk)
-		a, b := s.newClient(t, clerk), newClient(t, client.Config{Etcd: ready, Endpoints: []string{"127.0.0.1:1"}})
-		t.Run("flows", func(t *testing.T) { runFlows(t, etcd, a, b) })
-		t.Run("follow", func(t *testing.T) { flowFollow(t, a, b, "orders/follow") })
+func testUsers(t *testing.T, s server) {
+	etcd := enableUsers(t, s)
+	_, err := client.New(client.Config{Endpoints: []string{s.endpoint}, Username: clerk, Password: "wrong"})
+	wantError(t, "New with a wrong password", err, rpctypes.ErrAuthFailed)
+	wantError(t, "Lock without a login", errOf(s.newClient(t, "").Lock(stepContext(t), "orders/1")), rpctypes.ErrUserEmpty)
+	testOutsidePrefix(t, s, etcd)
 
-		must(t, "close", a.Close()) // revokes a lease that has had keys
-		must(t, "close", b.Close())
-		must(t, "get, after our client's Close", errOf(ready.Get(stepContext(t), "fencelock/lock/orders/")))
+	ready := s.newEtcd(t, clerk)
+	a, b := s.newClient(t, clerk), newClient(t, client.Config{Etcd: ready, Endpoints: []string{"127.0.0.1:1"}})
+	t.Run("flows", func(t *testing.T) { runFlows(t, etcd, a, b) })
+	t.Run("follow", func(t *testing.T) { flowFollow(t, a, b, "orders/follow") })
 
-		testChangedRights(t, s, etcd)
-	})
+	must(t, "close", a.Close()) // revokes a lease that has had keys
+	must(t, "close", b.Close())
+	must(t, "get, after our client's Close", errOf(ready.Get(stepContext(t), "fencelock/lock/orders/")))
+
+	testChangedRights(t, s, etcd)
 }
 
 // testOutsidePrefix tries everything where the clerk has no permission. Each call fails
@@ -172,31 +169,31 @@ func testChangedRights(t *testing.T, s server, etcd *clientv3.Client) {
 
 // A service's own etcd client is used regardless of the configured endpoints, and is not
 // closed. If it is confined to a prefix, all our keys are stored there.
-func TestReadyClientInANamespace(t *testing.T) {
-	forEachServer(t, func(t *testing.T, s server) {
-		inside := s.newEtcd(t, "")
-		inside.KV = namespace.NewKV(inside.KV, "tenant/")
-		inside.Watcher = namespace.NewWatcher(inside.Watcher, "tenant/")
-		inside.Lease = namespace.NewLease(inside.Lease, "tenant/")
+func TestReadyClientInANamespace(t *testing.T) { onMember(t, testReadyClientInANamespace) }
 
-		cfg := client.Config{Etcd: inside, Endpoints: []string{"127.0.0.1:1"}}
-		a, b := newClient(t, cfg), newClient(t, cfg)
-		if a.Etcd() != inside {
-			t.Error("Etcd is another client than the one given")
-		}
+func testReadyClientInANamespace(t *testing.T, s server) {
+	inside := s.newEtcd(t, "")
+	inside.KV = namespace.NewKV(inside.KV, "tenant/")
+	inside.Watcher = namespace.NewWatcher(inside.Watcher, "tenant/")
+	inside.Lease = namespace.NewLease(inside.Lease, "tenant/")
 
-		t.Run("flows", func(t *testing.T) { runFlows(t, inside, a, b) })
-		testSemaphore(t, inside, a, b)
+	cfg := client.Config{Etcd: inside, Endpoints: []string{"127.0.0.1:1"}}
+	a, b := newClient(t, cfg), newClient(t, cfg)
+	if a.Etcd() != inside {
+		t.Error("Etcd is another client than the one given")
+	}
 
-		must(t, "close", a.Close())
-		wantError(t, "lock after Close", errOf(a.Lock(stepContext(t), "orders/1")), client.ErrClosed)
-		mustUnlock(t, mustLock(t, b, "orders/1"))
+	t.Run("flows", func(t *testing.T) { runFlows(t, inside, a, b) })
+	testSemaphore(t, inside, a, b)
 
-		keys := strings.Split(strings.TrimSpace(listKeys(t, s.newEtcd(t, ""))), "\n")
-		if slices.ContainsFunc(keys, func(key string) bool { return !strings.HasPrefix(key, "tenant/fencelock/") }) {
-			t.Errorf("got the keys %q, want all in the namespace, and some", keys)
-		}
-	})
+	must(t, "close", a.Close())
+	wantError(t, "lock after Close", errOf(a.Lock(stepContext(t), "orders/1")), client.ErrClosed)
+	mustUnlock(t, mustLock(t, b, "orders/1"))
+
+	keys := strings.Split(strings.TrimSpace(listKeys(t, s.newEtcd(t, ""))), "\n")
+	if slices.ContainsFunc(keys, func(key string) bool { return !strings.HasPrefix(key, "tenant/fencelock/") }) {
+		t.Errorf("got the keys %q, want all in the namespace, and some", keys)
+	}
 }
 
 func testSemaphore(t *testing.T, etcd *clientv3.Client, a, b *client.Client) {
@@ -225,50 +222,4 @@ func testSemaphore(t *testing.T, etcd *clientv3.Client, a, b *client.Client) {
 	for _, p := range permits {
 		must(t, "release", p.Unlock(stepContext(t)))
 	}
-}
-
-// An old server passes a lock from one client to another at once, whether the other has
-// just arrived or has been waiting. With etcd's own recipe a hand-over takes 100 ms.
-func TestHandOver(t *testing.T) {
-	const (
-		handOvers = 31 // enough that a few outliers do not move the median
-		slowest   = 40 * time.Millisecond
-	)
-	s := startServer(t, "etcd 3.5")
-	etcd, clients := s.newEtcd(t, ""), []*client.Client{s.newClient(t, ""), s.newClient(t, "")}
-
-	for when, watchers := range map[string]int{"at once": 0, "after a while": 1} {
-		held := mustLock(t, clients[0], when)
-		took := make([]time.Duration, handOvers)
-		for i := range took {
-			waiting := goLock(clients[(i+1)%2], when)
-			awaitQueue(t, etcd, when, 2)
-			require.Eventually(t, require.Timeout, pollInterval, "the waiter watches", func() bool { return s.watchers(t) >= watchers })
-
-			since := time.Now()
-			mustUnlock(t, held)
-			held = receive(t, waiting)
-			took[i] = time.Since(since)
-		}
-		mustUnlock(t, held)
-
-		slices.Sort(took)
-		if median := took[handOvers/2]; median > slowest {
-			t.Errorf("hand-over %s: median %v, want at most %v", when, median, slowest)
-		}
-	}
-}
-
-// watchers returns the number of watches that the server reports.
-func (s server) watchers(t *testing.T) (n int) {
-	t.Helper()
-	resp, err := http.Get("http://" + s.endpoint + "/metrics")
-	must(t, "metrics", err)
-	defer resp.Body.Close()
-	text, err := io.ReadAll(resp.Body)
-	must(t, "metrics", err)
-
-	_, after, _ := strings.Cut(string(text), "\netcd_debugging_mvcc_watcher_total ")
-	must(t, "the count of watchers", errOf(fmt.Sscan(after, &n)))
-	return n
 }

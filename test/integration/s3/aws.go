@@ -2,7 +2,7 @@
 // tests both on a real server, versitygw. It is a separate module, so that fencelock
 // depends on neither the SDKs nor the server. From the top of the tree:
 //
-//	go test -C test/integration/s3 -timeout 20m .
+//	go test -C test/integration/s3 -tags release -timeout 20m .
 //
 // It needs Linux. The first run takes minutes to build two versions of the server.
 package s3

@@ -1,3 +1,5 @@
+//go:build release
+
 package deploy
 
 import (
@@ -16,10 +18,6 @@ var waivedChecks = []string{
 }
 
 func TestKubeScore(t *testing.T) {
-	if testing.Short() {
-		t.Skip(`builds kube-score, so it is a part of "make test-release"`)
-	}
-
 	score := func(values string) (string, error) {
 		// A CPU limit would throttle the leader. The jobs' memory limit is left to the operator.
 		cmd := exec.CommandContext(t.Context(), "go", "run", "github.com/zegl/kube-score/cmd/kube-score@v1.20.0", "score", "-",

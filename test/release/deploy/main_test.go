@@ -1,3 +1,5 @@
+//go:build system
+
 // Package deploy tests the Dockerfile and the files in deploy/. It builds the image
 // with the local Docker engine and runs a cluster of three through container faults.
 package deploy

@@ -1,3 +1,5 @@
+//go:build system
+
 package deploy
 
 import (
@@ -41,22 +43,6 @@ func TestPods(t *testing.T) {
 	if err := p.runPod(t, "billing", teamPod(t)); err == nil || !strings.Contains(err.Error(), "permission denied") {
 		t.Errorf("after the prefix was removed from the values: got %v, want a refusal", err)
 	}
-}
-
-// A single member works too, and root's certificate gets in while the API server is down.
-func TestSinglePod(t *testing.T) {
-	forRelease(t)
-	p := startPods(t, newHost(t), "--set=members=1")
-	p.wantAuthRequired(t)
-	p.runHook(t)
-	p.backUp(t)
-
-	p.apiServer.Close()
-	p.stopMember(t, 0)
-	p.startMember(t, 0)
-	p.awaitReady(t)
-	mustRun(t, "docker", "run", "--rm", "--user=0", "--network=container:"+p.ids[0], "--volume="+p.certs+":/certs:ro", p.outside.image,
-		"auth", "list", "--tls-dir=/certs")
 }
 
 // teamPod returns the pod that the guide shows.

@@ -1,3 +1,5 @@
+//go:build release
+
 package deploy
 
 import (
@@ -108,7 +110,7 @@ func (h systemdHosts) startMembers(t *testing.T, script string) {
 
 // TestSystemd follows the manual on real systemd, with the unchanged files of deploy/, TLS and users.
 func TestSystemd(t *testing.T) {
-	forRelease(t)
+	needDocker(t)
 	page := manual(t)
 	h := startSystemdHosts(t, page.Blocks(t, "Certificates", 2)[0])
 

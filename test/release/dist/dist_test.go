@@ -1,9 +1,11 @@
+//go:build release
+
 // Package dist tests the files that "make dist" has built. It installs each package into an empty project, and takes a lock
 // with it on a member that runs the shipped binary. It also starts the binaries for other systems, under QEMU and Wine.
 // It is a part of "make test-release":
 //
 //	make dist SYSTEMS="linux/amd64 linux/arm64 windows/amd64"
-//	go test -count=1 ./test/release/dist
+//	go test -tags release -count=1 ./test/release/dist
 package dist
 
 import (

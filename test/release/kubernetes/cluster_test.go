@@ -1,9 +1,11 @@
+//go:build release
+
 // Package kubernetes tries the Helm chart, the logins and docs/operations/kubernetes.md on real Kubernetes: an API server, which keeps
 // its objects in a fencelock member, and three nodes with a kubelet and containerd each. It needs root, and is a part of
 // "make test-release":
 //
 //	test/setup.sh --release
-//	go test -timeout 30m ./test/release/kubernetes
+//	go test -tags release -timeout 30m ./test/release/kubernetes
 //
 // To get such a cluster for your own experiments, keep this script running. Its opening comment explains how to use it.
 //

@@ -1,3 +1,5 @@
+//go:build system
+
 // Package monitoring tests the Prometheus and Grafana files in deploy/ against the metrics of a real member.
 package monitoring
 

@@ -1,3 +1,5 @@
+//go:build system
+
 package monitoring
 
 import (
@@ -38,7 +40,7 @@ func TestReference(t *testing.T) {
 	if *update {
 		require.NoError(t, os.WriteFile(path, []byte(want), 0o644))
 	} else if page != want {
-		t.Errorf("docs/reference/metrics.md is out of date; run go test ./test/release/monitoring -run Reference -update. Want:\n%s", want)
+		t.Errorf("docs/reference/metrics.md is out of date; run go test -tags system ./test/release/monitoring -run Reference -update. Want:\n%s", want)
 	}
 }
 

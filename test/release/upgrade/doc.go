@@ -4,5 +4,5 @@
 // The last release is the newest tag v* before HEAD, so the test needs a clone with the full history and its tags.
 // It runs on Linux, as part of "make test-release", and takes a few minutes once both versions are compiled:
 //
-//	go test -v ./test/release/upgrade
+//	go test -tags release -v ./test/release/upgrade
 package upgrade

@@ -1,3 +1,5 @@
+//go:build long
+
 package admin
 
 import (
@@ -17,10 +19,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
-	"github.com/fencelock/fencelock/internal/test/require"
 )
-
-const valueSize = 256 << 10
 
 // fill puts n values of valueSize bytes under a prefix, and stops early if the store is full.
 func fill(t *testing.T, etcd *clientv3.Client, prefix string, n int) (full bool) {
@@ -119,12 +118,6 @@ func refill(t *testing.T, c clitest.Caller, etcd *clientv3.Client) {
 		}
 	}
 	t.Error("the alarm was cleared, although the store was full of data")
-}
-
-// await polls a condition until a deadline.
-func await(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	require.Eventually(t, clitest.Timeout, 50*time.Millisecond, what, holds)
 }
 
 // fragmentStore makes the store large and mostly empty on all members.

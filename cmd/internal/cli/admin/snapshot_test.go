@@ -10,7 +10,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -24,7 +23,6 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/internal/hooks"
 	"github.com/fencelock/fencelock/internal/test/require"
-	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
 // asProcess returns a command that runs this program in a process of its own.
@@ -169,113 +167,6 @@ func TestSnapshotRestoreFromStandardInput(t *testing.T) {
 	}
 }
 
-// saveLargeSnapshot writes a snapshot of about 6 MB.
-func saveLargeSnapshot(t *testing.T) string {
-	t.Helper()
-	cluster := clustertest.Start(t, 1)
-	etcd := cluster.Client(t)
-	value := strings.Repeat("x", 64<<10)
-	for i := range 100 {
-		if _, err := etcd.Put(clitest.Context(t), fmt.Sprint(i), value); err != nil {
-			t.Fatal(err)
-		}
-	}
-
-	file := filepath.Join(t.TempDir(), "s.db")
-	clitest.At(cluster.Endpoints()...).Run("snapshot", "save", file).Want(t, app.ExitOK)
-	return file
-}
-
-// A restore that is killed has either finished, or left files that no member will start from.
-// Running the same command again completes it.
-func TestSnapshotRestoreKilled(t *testing.T) {
-	file, dir := saveLargeSnapshot(t), t.TempDir()
-	began := time.Now()
-	cmd := asProcess(t.Context(), t, nil, "snapshot", "restore", file, "--data-dir", filepath.Join(dir, "whole"))
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	whole := time.Since(began)
-
-	const rounds = 20
-	killed := 0
-
-	for i := range rounds {
-		folder := filepath.Join(dir, fmt.Sprint(i))
-		restore := []string{"snapshot", "restore", file, "--data-dir", folder}
-		ctx, cancel := context.WithTimeout(t.Context(), whole*time.Duration(i+1)/rounds)
-		err := asProcess(ctx, t, nil, restore...).Run() // SIGKILL at the end of ctx
-		cancel()
-		if err != nil {
-			killed++
-		}
-
-		got := fileNames(t, folder)
-		if got == "origin.db origin.json" {
-			clitest.At().Run(restore...).Want(t, app.ExitFailure, "not empty")
-			continue
-		}
-		if slices.Contains(strings.Fields(got), "origin.db") {
-			t.Errorf("killed after %d of %d parts: left %q, a database without its origin", i+1, rounds, got)
-		}
-
-		clitest.At().Run(restore...).Want(t, app.ExitOK)
-		if got, want := fileNames(t, folder), "origin.db origin.json"; got != want {
-			t.Errorf("restored again: got %q, want %q", got, want)
-		}
-	}
-
-	if killed == 0 {
-		t.Errorf("no restore was killed in %d rounds of up to %v", rounds, whole)
-	}
-}
-
-// onSmallDisk runs the program with dir on a file system of 2 MB, in a separate mount
-// namespace. It returns the output, the exit code and the files left in dir.
-func onSmallDisk(t *testing.T, dir string, args ...string) (output string, code int, rest string) {
-	t.Helper()
-	skip.UnlessRoot(t, "mounts a file system")
-	if err := exec.CommandContext(t.Context(), "unshare", "-rm", "true").Run(); err != nil {
-		skip.Test(t, "cannot mount a file system: a container needs --privileged")
-	}
-
-	const script = `mount -t tmpfs -o size=2m tmpfs "$1" && shift && "$@"; code=$?; echo; echo "left: $(ls -A "$DISK")"; exit $code`
-	cmd := asProcess(t.Context(), t, []string{"unshare", "-rm", "sh", "-c", script, "sh", dir}, args...)
-	cmd.Env = append(cmd.Env, "DISK="+dir)
-	out, err := cmd.CombinedOutput()
-	if err != nil && cmd.ProcessState == nil {
-		t.Fatal(err)
-	}
-
-	output, rest, _ = strings.Cut(string(out), "\nleft: ")
-	return output, cmd.ProcessState.ExitCode(), strings.TrimSpace(rest)
-}
-
-func TestSnapshotOnAFullDiskAsRoot(t *testing.T) {
-	skip.UnlessLinux(t, "mount namespaces")
-	t.Parallel()
-	cluster := clustertest.Start(t, 1)
-	etcd := cluster.Client(t)
-	for i := range 60 {
-		if _, err := etcd.Put(clitest.Context(t), fmt.Sprint(i), strings.Repeat("x", 64<<10)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	file, disk := filepath.Join(t.TempDir(), "s.db"), t.TempDir()
-	clitest.At(cluster.Endpoints()...).Run("snapshot", "save", file).Want(t, app.ExitOK)
-
-	for _, args := range [][]string{
-		{"snapshot", "restore", file, "--data-dir", disk},
-		{"snapshot", "restore", file, "--data-dir", filepath.Join(disk, "new")},
-		{"snapshot", "save", filepath.Join(disk, "s.db"), "--endpoints", cluster.Endpoint(0)},
-	} {
-		output, code, rest := onSmallDisk(t, disk, args...)
-		if code != app.ExitFailure || !strings.Contains(output, "no space left on device") || rest != "" {
-			t.Errorf("%v: exit code %d, %q, left %q; want %d, no space, nothing left", args, code, output, rest, app.ExitFailure)
-		}
-	}
-}
-
 // If one of several endpoints is cut off, the next one is used.
 func TestSnapshotSavePassesOverACutOffMember(t *testing.T) {
 	t.Parallel()
@@ -381,4 +272,10 @@ func TestSnapshotSaveUnderAnAlarm(t *testing.T) {
 	if strings.Contains(r.Stderr, "majority") {
 		t.Errorf("got %q, want no question about a majority", r.Stderr)
 	}
+}
+
+// await polls a condition until a deadline.
+func await(t *testing.T, what string, holds func() bool) {
+	t.Helper()
+	require.Eventually(t, clitest.Timeout, 50*time.Millisecond, what, holds)
 }

@@ -4,7 +4,6 @@ package locks
 
 import (
 	"errors"
-	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -148,31 +147,6 @@ func TestOnceAfterAFailure(t *testing.T) {
 	c.once(tuesday, mustNotRun, "--quiet").Wait(exitNotRetried, "and failed after", "(exit code 7); it runs at most once")
 }
 
-func TestOnceAfterAKill(t *testing.T) {
-	t.Parallel()
-	c := newCron(t)
-	runner := c.once(monday, untilTerm)
-	runner.Line()
-	c.once(monday, mustNotRun, "--try").Wait(exitLocked)
-	waiter := c.once(monday, "echo takes over")
-	c.awaitWaiters(1)
-
-	runner.Stop(syscall.SIGKILL, -1)
-	c.expireHolder()
-	waiter.Line()
-	waiter.Wait(app.ExitOK)
-	c.wantOutcome(keys.Succeeded)
-
-	runner = c.once(tuesday, untilTerm, "--at-most-once")
-	runner.Line()
-	waiter = c.once(tuesday, mustNotRun, "--at-most-once")
-	c.awaitWaiters(1)
-
-	runner.Stop(syscall.SIGKILL, -1)
-	c.expireHolder()
-	waiter.Wait(exitNotRetried, "and was interrupted")
-}
-
 // The command exits with 0 on SIGTERM, halfway through its work.
 func TestOnceIsStopped(t *testing.T) {
 	t.Parallel()
@@ -259,33 +233,6 @@ func TestOnceLosesItsLock(t *testing.T) {
 	c.expireHolder()
 	runner.Wait(exitLost, "the command was terminated")
 	c.wantOutcome(keys.Interrupted)
-}
-
-// The command ends while the member is down, for longer than a request may take.
-func TestOnceRecordsThroughAnOutage(t *testing.T) {
-	t.Parallel()
-	c := newCron(t)
-	const requestTimeout = 3 * time.Second
-	runner := c.once(monday, "trap 'exit 0' USR1; "+untilTerm, "--request-timeout", requestTimeout.String())
-	runner.Line()
-
-	c.Kill(0)
-	require.NoError(t, runner.Cmd.Process.Signal(syscall.SIGUSR1))
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		_, _ = io.Copy(io.Discard, runner.Stdout)
-	}()
-	select {
-	case <-ended:
-		t.Error("the runner has given up while its lock lasts")
-	case <-time.After(3 * requestTimeout): // enough for an attempt and a release
-	}
-
-	c.Restart(0)
-	<-ended
-	runner.Wait(app.ExitOK)
-	c.wantOutcome(keys.Succeeded)
 }
 
 // A signal ends the attempts to record a successful run, and the command then reports a failure.

@@ -1,3 +1,5 @@
+//go:build release
+
 package clock
 
 import (
@@ -15,15 +17,11 @@ func TestClockJumpsAndTimeGoesOn(t *testing.T) {
 	const variable = "FENCELOCK_CHAOS_CLOCKS"
 	clocks := Clocks(os.Getenv(variable))
 	if clocks == "" {
-		if testing.Short() {
-			t.Skip(`compiles the standard library again, so it is a part of "make test-release"`)
-		}
-
 		clocks = Clocks(t.TempDir())
 		overlay, err := clocks.Overlay()
 		require.NoError(t, err)
 
-		again := exec.Command("go", "test", "-count=1", "-overlay", overlay, "-run", t.Name(), ".")
+		again := exec.Command("go", "test", "-tags=release", "-count=1", "-overlay", overlay, "-run", t.Name(), ".")
 		again.Env = append(append(os.Environ(), variable+"="+string(clocks)), clocks.Env("p")...)
 		if out, err := again.CombinedOutput(); err != nil {
 			t.Errorf("%v: %s", err, out)

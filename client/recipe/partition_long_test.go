@@ -1,0 +1,16 @@
+//go:build long
+
+package recipe_test
+
+import (
+	"testing"
+	"time"
+)
+
+func TestPartitionsFollowTheWorkers(t *testing.T) {
+	join, exit, death, moved := rebalance(t, startMember(t), 5*time.Second)
+	t.Logf("balanced %v after a join, %v after an exit, %v after a death; at most %d moved", join, exit, death, moved)
+	if moved > 128 { // 16 have to, and about 26 do; the victim may lose its session on a busy machine
+		t.Errorf("%d of 256 partitions moved", moved)
+	}
+}
