@@ -1,4 +1,5 @@
-# Runs the project's gate for every change, and builds the release files for a tag. See docs/design/releasing.md.
+# Runs the checks and tests of .ci/run side by side for every change, and builds the release files for a tag.
+# See docs/design/releasing.md.
 name: CI
 
 on:
@@ -11,9 +12,61 @@ permissions:
   contents: read
 
 jobs:
+  check:
+    runs-on: ubuntu-24.04 # has Python, Node.js, a JDK and Maven
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          cache: false # its key would be that of the job "test"
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/go/pkg/mod
+            ~/.cache
+            ~/.npm
+            ~/.m2
+          key: check-${{ hashFiles('**/go.sum', 'client/*/test*/*-lock.json', '**/requirements.txt', '**/pom.xml') }}
+          restore-keys: check-
+      - run: TEST_STRICT=true make check
+
   test:
+    strategy:
+      fail-fast: false
+      matrix:
+        go: ["1.26", "1.27"]
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 30
+    container:
+      image: golang:${{ matrix.go }}-bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/cache@v4
+        with:
+          path: |
+            /go/pkg/mod
+            /home/tester/.cache/go-build
+          key: test-go${{ matrix.go }}-${{ hashFiles('go.sum') }}
+          restore-keys: test-go${{ matrix.go }}-
+      - run: TEST_STRICT=true test/setup.sh
+      - run: useradd --create-home tester && chown -R tester /home/tester /go .
+      - run: setpriv --reuid tester --regid tester --clear-groups env HOME=/home/tester TEST_STRICT=true make test
+
+  # These stay on one release of Go, because the simulator patches its standard library.
+  test-all:
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test-long, test-system, test-race]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
     # .ci/run expects to be root on Debian. Its tests start a Docker engine, and create network namespaces and loop devices.
     container:
       image: golang:1.26-bookworm
@@ -34,7 +87,17 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: .ci/run
+      - uses: actions/cache@v4
+        with:
+          path: |
+            /go/pkg/mod
+            /var/cache/fencelock-ci
+            /opt/fencelock-test
+            /root/.m2
+            ~/.npm
+          key: ${{ matrix.target }}-${{ hashFiles('**/go.sum', 'client/*/test*/*-lock.json', '**/pom.xml', 'test/setup.sh') }}
+          restore-keys: ${{ matrix.target }}-
+      - run: .ci/run ${{ matrix.target }}
 
   # The README's two commands, as somebody with a Mac would run them. This job has never run: see CONTRIBUTING.md.
   macos:
@@ -48,12 +111,11 @@ jobs:
         with:
           go-version-file: go.mod
       - run: go run ./cmd/fencelock demo
-      # With CI=true, the tests that need Linux's databases would fail instead of being skipped.
-      - run: CI=false make test
+      - run: make test
 
   dist:
     if: github.ref_type == 'tag'
-    needs: test
+    needs: [check, test, test-all]
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     container: golang:1.26-bookworm
