@@ -73,7 +73,7 @@ run_quick() {
 }
 
 run_long() {
-	test/setup.sh "make test-long takes five minutes once compiled"
+	test/setup.sh "make test-long takes three minutes once compiled"
 	tags=long
 	local files
 
