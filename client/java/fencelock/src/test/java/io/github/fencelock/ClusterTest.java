@@ -74,8 +74,7 @@ class ClusterTest extends ClientTestBase {
             Object old = Fields.get(cluster.transport, "http");
             first.inject("hang", "GET", "/v1/");
 
-            // The countdown stands still at a time that is short enough for duplicates to follow quickly.
-            Task<?> renewal = startTask(() -> cluster.sendRenewal(newRequest(), () -> 2000));
+            Task<?> renewal = startTask(() -> renew(cluster));
             try {
                 Rig.await("the connections are replaced", () -> Fields.get(cluster.transport, "http") != old);
             } finally {
