@@ -197,8 +197,8 @@ func patchedFiles(ctx context.Context, root string) (map[string][]byte, error) {
 
 	for _, file := range []string{
 		"internal/engine/lease/clock_linux.go", // the product reads a clock of the kernel, which has no virtual time
-		"cmd/simgateway/gateway.go",            // exports the HTTP API, which is internal to cmd
-		"test/faults/sim/storm/gateway.go",     // imports cmd/simgateway
+		"cmd/gateway.go",                       // exports the HTTP API, which is internal to cmd
+		"test/faults/sim/storm/gateway.go",     // imports cmd
 	} {
 		pkg := path.Base(path.Dir(file))
 		if texts[filepath.Join(root, file)], err = added.ReadFile(pkg + ".go.txt"); err != nil {
