@@ -24,7 +24,8 @@ import (
 
 const (
 	// maxLeaseChecks limits the work of puts under leases: for each of them, etcd checks a user's right to every
-	// key of the lease, in about 2 µs a key. A session's batch of 100 claims, under a lease with 500, fits.
+	// key of the lease, in about 2 µs a key. Members usually skip that (see etcdinternals.CheckLeasesOnce), but not
+	// if two users take turns on a lease. A session's batch of 100 claims, under a lease with 1,000, fits.
 	maxLeaseChecks = 300_000
 
 	// abandonedFor is how long an abandoned request's puts count, unless the member learns sooner that they are no longer pending.

@@ -32,6 +32,22 @@ func TestUpgrade(t *testing.T) {
 	t.Run("fields", testFields)
 	t.Run("metrics", testMetrics)
 	t.Run("texts", testTexts)
+	t.Run("permissions", testPermissionsWereReviewed)
+}
+
+// reviewedVersion is the version of etcd's server in whose source the facts in permissions.go were last confirmed.
+const reviewedVersion = "v3.7.5"
+
+// No test can show that a new etcd has no new way to attach a key, or no new use for the applier's lessor.
+func testPermissionsWereReviewed(t *testing.T) {
+	const server = "go.etcd.io/etcd/server/v3"
+	listed, err := exec.CommandContext(t.Context(), "go", "list", "-m", server).Output() // also shows a replacement
+	require.NoError(t, err)
+
+	if got := strings.TrimSpace(string(listed)); got != server+" "+reviewedVersion {
+		t.Errorf("got %s, want %s. CheckLeasesOnce works inside etcd's check of permissions: confirm the facts "+
+			"at the top of permissions.go in the new source, and then change reviewedVersion", got, reviewedVersion)
+	}
 }
 
 func testFields(t *testing.T) {
