@@ -145,7 +145,7 @@ func TestTryLockWaitsUntilAbandonedClaimsAreGone(t *testing.T) {
 // A lock that a client has released is free for that client, even through its next
 // session.
 func TestReleasedLockIsFreeForTheNextSession(t *testing.T) {
-	c := newClientWithLogin(t, startMember(t))
+	c := newClientWithSmallSessions(t, startMember(t))
 	for round := range 5 {
 		released := mustLock(t, c, "orders")
 		var held []*client.Lock

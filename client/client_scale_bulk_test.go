@@ -20,12 +20,12 @@ import (
 )
 
 // Idle locks cost no requests once they are watched, however many there are, and the loss of one is
-// still noticed. A client with a login spreads them over several sessions.
+// still noticed. The client spreads them over several sessions.
 func TestIdleLocksAreCheap(t *testing.T) {
 	cluster := startMember(t)
 	var requests atomic.Int64
 	etcd := dial(t, cluster.Endpoints(), onCall(func(any) { requests.Add(1) }))
-	c := newClientWith(t, client.Config{Etcd: etcd, Username: "somebody", TTL: time.Minute, RequestTimeout: require.Timeout})
+	c := newClientWith(t, client.Config{Etcd: etcd, TTL: time.Minute, RequestTimeout: require.Timeout})
 
 	var held []*client.Lock
 	for len(held) < 10_000 {

@@ -19,13 +19,18 @@ func logVersion(log *zap.Logger) {
 	log.Info("starting fencelock", zap.String("version", version.String()), zap.String("etcd_version", etcd.Version))
 }
 
-// reportVersion is an interceptor that adds the member's version to a successful response to Status.
+// reportVersion is an interceptor that adds the member's version to some responses; see [keys.MemberVersion].
 func reportVersion(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	resp, err := next(ctx, req)
-	if _, ok := req.(*pb.StatusRequest); ok && err == nil {
+	if err != nil {
+		return resp, err
+	}
+
+	switch req.(type) {
+	case *pb.StatusRequest, *pb.LeaseGrantRequest:
 		_ = grpc.SetHeader(ctx, metadata.Pairs(keys.MemberVersion, version.String())) // fails only if the caller has left
 	}
-	return resp, err
+	return resp, nil
 }
 
 // buildInfo returns the metric whose labels are the member's versions.

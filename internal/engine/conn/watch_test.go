@@ -141,3 +141,23 @@ func TestExtraPollIsNotRepeated(t *testing.T) {
 		t.Errorf("got the next poll in %v, want at least %v", got, w.Poll)
 	}
 }
+
+// A plain etcd may refuse new watches on an old stream with a login, so such a stream is kept only on our members.
+func TestWatchStreamWithALoginIsKeptOnlyOnMembers(t *testing.T) {
+	for onMembers, want := range map[bool]int64{true: 1, false: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			c := dialFake(t, nil)
+			c.grantedByMember.Store(onMembers)
+			c.Etcd.Username = "clerk"
+			watcher := &quietWatcher{Watcher: c.Etcd.Watcher}
+			c.Etcd.Watcher = watcher
+
+			watched := Watched{Keys: []string{"key"}, Poll: time.Second}
+			err := c.WaitForChange(t.Context(), watched, func(int64) (bool, error) { return true, nil })
+			synctest.Wait()
+			if got := watcher.open.Load(); err != nil || got != want {
+				t.Errorf("on members: %t: got %v and %d open watches, want nil and %d", onMembers, err, got, want)
+			}
+		})
+	}
+}

@@ -43,15 +43,15 @@ func TryGrant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration)
 func granter(c *conn.Conn, clock Clock, ttl time.Duration) func(context.Context) (*Lease, error) {
 	return func(ctx context.Context) (*Lease, error) {
 		sent := clock.Now()
-		granted, err := c.Etcd.Grant(conn.NewWork.Label(ctx), int64((ttl+time.Second-1)/time.Second))
+		granted, err := c.GrantLease(ctx, int64((ttl+time.Second-1)/time.Second))
 		if err != nil {
 			return nil, err
 		}
 
-		cluster := granted.GetClusterId()
-		c.NoteCluster(cluster)
+		cluster := granted.GetHeader().GetClusterId()
+		id := clientv3.LeaseID(granted.ID)
 		lifetime := time.Duration(granted.TTL) * time.Second
-		return &Lease{ID: granted.ID, TTL: lifetime, Cluster: cluster, conn: c, clock: clock, sent: sent}, nil
+		return &Lease{ID: id, TTL: lifetime, Cluster: cluster, conn: c, clock: clock, sent: sent}, nil
 	}
 }
 

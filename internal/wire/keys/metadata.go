@@ -5,8 +5,8 @@ package keys
 // Plain etcd ignores the key.
 const ClusterIDOnly = "fencelock-cluster-id-only"
 
-// MemberVersion is the key of the gRPC header in which a member reports its version of fencelock, in the response
-// to a Status request. Plain etcd does not send it.
+// MemberVersion is the key of the gRPC header in which a member reports its version of fencelock, in a successful
+// response to Status or LeaseGrant. A plain etcd does not send it.
 const MemberVersion = "fencelock-version"
 
 // NothingCommitted is the start of the error that a leader reports in its Status response while it cannot commit.
