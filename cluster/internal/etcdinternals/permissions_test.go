@@ -22,7 +22,7 @@ type request = pb.InternalRaftRequest
 // entry is a request of a user, who logged in age revisions of the users and roles ago.
 type entry struct {
 	user    string
-	age     uint64
+	age     int64
 	request *request
 }
 
@@ -53,7 +53,8 @@ func newTwins(t *testing.T) *twins {
 // apply returns the outcome of an entry, and fails the test unless it is the same on both servers.
 func (w *twins) apply(e entry) error {
 	w.t.Helper()
-	e.request.Header = &pb.RequestHeader{Username: e.user, AuthRevision: w.plain.AuthStore().Revision() - e.age}
+	revision := int64(w.plain.AuthStore().Revision()) - e.age
+	e.request.Header = &pb.RequestHeader{Username: e.user, AuthRevision: uint64(revision)}
 	outcome := func(applier apply.UberApplier) error {
 		wrapped := &apply.InternalRaftRequestWrapper{InternalRaftRequest: proto.CloneOf(e.request)}
 		return applier.Apply(wrapped, membership.ApplyBoth).Err
@@ -204,8 +205,11 @@ func (r randomEntries) change() []*request {
 // use returns an entry that leaves the revision of the users and roles as it is.
 func (r randomEntries) use() entry {
 	e := entry{user: r.pick("a", "a", "a", "b", "b", "b", "root", "")}
-	if r.IntN(10) == 0 {
+	switch r.IntN(10) {
+	case 0:
 		e.age = 1
+	case 1:
+		e.age = -1 // etcd accepts a login from a later revision, such as one that was signed before a restore
 	}
 
 	switch n := r.IntN(20); {
