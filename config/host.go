@@ -127,8 +127,9 @@ func (h host) resolve(ctx context.Context, name string) lookupResult {
 // listenAdvice is the end of listenAddress's errors.
 const listenAdvice = "pass --listen-peer and --listen-client, with 0.0.0.0:PORT for all interfaces"
 
-// listenAddress returns the address of this host that a name resolves to.
-func (h host) listenAddress(ctx context.Context, name string) (string, error) {
+// listenAddress returns the address at which a member listens for those who call it by a name. secure says whether
+// its ports use TLS.
+func (h host) listenAddress(ctx context.Context, name string, secure bool) (string, error) {
 	if name == "localhost" {
 		return name, nil
 	}
@@ -144,12 +145,16 @@ func (h host) listenAddress(ctx context.Context, name string) (string, error) {
 	if at.err != nil {
 		return "", addressErrorf("find out where to listen: %w; %s", at.err, listenAdvice)
 	}
-	return pickOwn(name, at.ips, own)
+	return pickOwn(name, at.ips, own, secure)
 }
 
-// pickOwn returns the first of a name's addresses that belongs to this host. A name must not
-// resolve to a loopback address, such as Debian's 127.0.1.1, which other hosts cannot reach.
-func pickOwn(name string, ips []netip.Addr, own ownAddresses) (string, error) {
+// pickOwn returns the first of a name's addresses that belongs to this host.
+//
+// Many systems map their own name to a loopback address, such as Debian's 127.0.1.1, which hides the address that the
+// other hosts use. A guess from the routes could be wrong on a host with several networks, and would not serve the
+// clients on this host, so a member with TLS listens on all interfaces. Without TLS, that could hand the cluster to a
+// public network, so the operator has to ask for it.
+func pickOwn(name string, ips []netip.Addr, own ownAddresses, secure bool) (string, error) {
 	_, notIP := netip.ParseAddr(name)
 	loopback := false
 	for _, ip := range ips {
@@ -159,8 +164,12 @@ func pickOwn(name string, ips []netip.Addr, own ownAddresses) (string, error) {
 		loopback = loopback || ip.IsLoopback()
 	}
 
+	if loopback && secure {
+		return netip.IPv4Unspecified().String(), nil // includes IPv6
+	}
 	if loopback {
-		return "", addressErrorf("%s is a loopback address on this host, where the other members cannot reach it; %s", name, listenAdvice)
+		return "", addressErrorf("%s is a loopback address on this host, where the other members cannot reach it; "+
+			"give it this host's real address in /etc/hosts, or %s", name, listenAdvice)
 	}
 	return "", addressErrorf("%s is not an address of this host; %s", name, listenAdvice)
 }

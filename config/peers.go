@@ -156,7 +156,7 @@ func (s Server) withPeers(ctx context.Context, cfg cluster.Config, here host) (c
 	peers[i].name = cmp.Or(s.Name, peers[i].name)
 	cfg.Name = peers[i].name
 	cfg.InitialCluster = peers.initialCluster()
-	return withAddresses(ctx, cfg, peers[i], here)
+	return s.withAddresses(ctx, cfg, peers[i], here)
 }
 
 // PeerHosts returns the hosts of Peers, without ports and duplicates.
@@ -180,9 +180,9 @@ const clientPort = "2379"
 
 // withAddresses derives missing addresses in cfg from the member's own entry in the list
 // of peers.
-func withAddresses(ctx context.Context, cfg cluster.Config, self peer, here host) (cluster.Config, error) {
+func (s Server) withAddresses(ctx context.Context, cfg cluster.Config, self peer, here host) (cluster.Config, error) {
 	if len(cfg.ListenPeer) == 0 || len(cfg.ListenClient) == 0 {
-		ip, err := here.listenAddress(ctx, self.host)
+		ip, err := here.listenAddress(ctx, self.host, s.usesTLS())
 		if err != nil {
 			return cluster.Config{}, fmt.Errorf("peers: %w", err)
 		}
@@ -207,7 +207,7 @@ func listenForClients(cfg cluster.Config, self peer, ip string) cluster.Config {
 	if len(cfg.AdvertiseClient) == 0 {
 		cfg.AdvertiseClient = []string{net.JoinHostPort(self.host, clientPort)}
 	}
-	if at, err := netip.ParseAddr(ip); err == nil && !at.IsLoopback() {
+	if at, err := netip.ParseAddr(ip); err == nil && !at.IsLoopback() && !at.IsUnspecified() {
 		cfg.ListenClient = append(cfg.ListenClient, net.JoinHostPort("127.0.0.1", clientPort))
 	}
 	return cfg
@@ -256,7 +256,7 @@ func (s Server) withJoin(ctx context.Context, cfg cluster.Config, here host) (cl
 	if len(cfg.AdvertisePeer) == 0 {
 		cfg.AdvertisePeer = []string{address}
 	}
-	return withAddresses(ctx, cfg, self[0], here)
+	return s.withAddresses(ctx, cfg, self[0], here)
 }
 
 func (s Server) ownPeerAddress(ctx context.Context, here host) (string, error) {
@@ -277,7 +277,7 @@ func (s Server) ownPeerAddress(ctx context.Context, here host) (string, error) {
 	}
 
 	if here.advertised != "" { // the member named in Join may be long gone
-		_, err := here.listenAddress(ctx, here.advertised)
+		_, err := here.listenAddress(ctx, here.advertised, s.usesTLS())
 		return net.JoinHostPort(here.advertised, port), err
 	}
 	ip, err := here.sourceFor(ctx, s.Join[0])

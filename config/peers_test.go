@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/internal/secure/certs"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // fakeHost has two interfaces and knows some names.
@@ -118,6 +120,43 @@ func TestPeersAddresses(t *testing.T) {
 	got, err := s.member(context.Background(), fakeHost())
 	if err != nil || got.ListenPeer[0] != "0.0.0.0:1" || got.AdvertiseClient[0] != "mars:2" {
 		t.Errorf("with all addresses given: %v, %v", got, err)
+	}
+}
+
+// If a host maps its own name to loopback, its member listens on all interfaces, but only with TLS on both ports.
+func TestOwnNameIsLoopback(t *testing.T) {
+	dir := t.TempDir()
+	_, err := certs.Create(certs.Config{Dir: dir, Hosts: []string{"self"}, Days: 1})
+	require.NoError(t, err)
+
+	peers, join := []string{"self:2380", "b.example:2380"}, []string{"b.example:2379"}
+	files := cluster.TLS{CertFile: "cert", KeyFile: "key", CAFile: "ca"}
+	restarted := fakeHost().restarting([]string{"https://self:2380"}, []string{"https://0.0.0.0:2380"})
+
+	for name, test := range map[string]struct {
+		here   host
+		change func(*Server)
+	}{
+		"first start":  {fakeHost(), func(s *Server) { s.Peers, s.TLSDir = peers, dir }},
+		"own files":    {fakeHost(), func(s *Server) { s.Peers, s.ClientTLS, s.PeerTLS = peers, files, files }},
+		"join":         {fakeHost(), func(s *Server) { s.Join, s.AdvertisePeer, s.TLSDir = join, peers[:1], dir }},
+		"restart":      {restarted, func(s *Server) { s.Peers, s.TLSDir = peers, dir }},
+		"after a join": {restarted, func(s *Server) { s.Join, s.TLSDir = join, dir }},
+	} {
+		cfg, err := serverWith(t, test.change).member(t.Context(), test.here)
+		got := slices.Concat(cfg.ListenPeer, cfg.ListenClient, cfg.AdvertiseClient)
+		if want := []string{"0.0.0.0:2380", "0.0.0.0:2379", "self:2379"}; err != nil || !slices.Equal(got, want) {
+			t.Errorf("%s: got the addresses %q and %v, want %q", name, got, err, want)
+		}
+	}
+
+	for port, change := range map[string]func(*Server){
+		"client": func(s *Server) { s.Peers, s.ClientTLS = peers, files },
+		"peer":   func(s *Server) { s.Peers, s.PeerTLS = peers, files },
+	} {
+		if _, err := serverWith(t, change).member(t.Context(), fakeHost()); !errors.Is(err, ErrNoAddress) {
+			t.Errorf("with TLS only on the %s port: got %v, want %v", port, err, ErrNoAddress)
+		}
 	}
 }
 

@@ -42,6 +42,11 @@ func (s Server) withTLSDir(cfg cluster.Config) (cluster.Config, error) {
 	return cfg, nil
 }
 
+// usesTLS reports whether both the client port and the peer port use TLS.
+func (s Server) usesTLS() bool {
+	return s.TLSDir != "" || s.ClientTLS.CertFile != "" && s.PeerTLS.CertFile != ""
+}
+
 // orFiles returns t if it has a certificate, and otherwise the settings for files.
 func orFiles(t cluster.TLS, files certs.Files, certAuth bool) cluster.TLS {
 	if t.CertFile != "" || t.KeyFile != "" {
