@@ -51,6 +51,7 @@ func TestWrap(t *testing.T) {
 		"one abcdefghijklmnopqrstuvwxyz b":     "one\nabcdefghijklmnopqrstuvwxyz\n  b",
 		`for more, see "fencelock help"`:       "for more, see\n  \"fencelock help\"",
 		`a lone " does not join the words`:     "a lone \" does not\n  join the words",
+		"export FENCELOCK_TLS_DIR=certs":       "export FENCELOCK_TLS_DIR=certs",
 		"run: fencelock break a --token 12345": "run:\nfencelock break a --token 12345",
 		"  fencelock server --name a --join b": "  fencelock server --name a --join b",
 	} {

@@ -15,7 +15,7 @@ var word = regexp.MustCompile(` *(?:"(?:[^"\\]|\\.)*"|[^ ])+`)
 // of 0, it returns the line as it is.
 //
 // Quoted text counts as one word. So does a fencelock command, which must work when it is pasted: the whole line if
-// it begins with one, or the rest of the line after a colon.
+// it begins with one, or the rest of the line after a colon. A line that exports our variables stays whole too.
 func Wrap(line string, width, indent int) string {
 	if width == 0 || visibleWidth(line) <= width {
 		return line
@@ -67,7 +67,7 @@ func (w wrappingWriter) Write(p []byte) (int, error) {
 // words splits a line into what Wrap keeps together. Each part begins with the spaces before it.
 func words(line string) []string {
 	const command = "fencelock "
-	if strings.HasPrefix(strings.TrimLeft(line, " "), command) {
+	if strings.HasPrefix(strings.TrimLeft(line, " "), command) || strings.HasPrefix(line, "export FENCELOCK_") {
 		return []string{line}
 	}
 	if i := strings.Index(line, ": "+command); i >= 0 {
