@@ -23,7 +23,8 @@ import (
 	"github.com/fencelock/fencelock/test/internal/program"
 )
 
-// TestOperationsPages runs every block of the pages for operators. The blocks for containers and systemd run in test/release/deploy.
+// TestOperationsPages runs every block of the pages for operators. The blocks for containers and systemd run in
+// test/release/deploy, where TestSystemd follows the installation guide on separate hosts.
 func TestOperationsPages(t *testing.T) {
 	if _, err := exec.LookPath("curl"); err != nil {
 		skip.Test(t, "curl is not installed: apt-get install curl")
@@ -43,8 +44,8 @@ func TestOperationsPages(t *testing.T) {
 	runPlainCluster(t, page)
 	runSecureCluster(t, page)
 
-	for _, block := range page.Unused("Run in containers", "Run with systemd", "Schedule backups", "Restore with systemd",
-		"Restore with Compose", "Replace a member with Compose") {
+	for _, block := range page.Unused("Run in containers", "Run with systemd", "Log in to the console",
+		"Schedule backups", "Restore with systemd", "Restore with Compose", "Replace a member with Compose") {
 		t.Errorf("no test runs this block:\n%s", block)
 	}
 }
@@ -68,9 +69,9 @@ func runOneMember(t *testing.T, page *docpage.Page) {
 
 func runPlainCluster(t *testing.T, page *docpage.Page) {
 	s := newSite(t)
-	starting := page.Blocks(t, "Start a cluster", 2)
-	s.startMembers(starting[0], "a", "b", "c")
-	s.shell("a", starting[1], "leader")
+	s.exports = "export FENCELOCK_CLIENT_ENDPOINTS=a.example:2379,b.example:2379,c.example:2379\n"
+	const server = "fencelock server --peers a.example:2380,b.example:2380,c.example:2380 --data-dir /var/lib/fencelock"
+	s.startMembers(server, "a", "b", "c")
 	s.shell("a", page.Blocks(t, "Health", 1)[0], "ready", "alive", "fencelock_locks_held")
 
 	s.shell("a", "fencelock lock orders/2025/1 -- fencelock kv put orders/2025/1 state paid")
@@ -94,12 +95,12 @@ func runPlainCluster(t *testing.T, page *docpage.Page) {
 		s.copy("backup.db", host, "")
 		s.shell(host, strings.Replace(restore, "FILE", "backup.db", 1))
 	}
-	s.startMembers(starting[0], "a", "b", "c")
+	s.startMembers(server, "a", "b", "c")
 	s.shell("a", "fencelock lock orders/2026/1 -- fencelock kv get orders/2026/1 state", "open")
 	restored := s.token()
 
 	s.destroyMembers("a", "b", "c")
-	s.startMembers(starting[0], "a", "b", "c")
+	s.startMembers(server, "a", "b", "c")
 	if last := s.token(); restored <= before || last <= restored {
 		t.Errorf("got the token %d, then %d after a restore, then %d in a new cluster; want them to rise", before, restored, last)
 	}
@@ -115,14 +116,15 @@ func runSecureCluster(t *testing.T, page *docpage.Page) {
 		}
 	}
 
-	certificates := page.Blocks(t, "Certificates", 2)
-	s.shell("a", certificates[0], "--tls-dir fencelock-certs")
+	s.shell("a", page.Blocks(t, "Certificates", 1)[0])
 	for _, host := range []string{"a", "b", "c"} {
 		distribute(host)
 	}
-	s.startMembers(certificates[1], "a", "b", "c")
+	server := page.Blocks(t, "Run without systemd", 1)[0]
+	s.startMembers(server, "a", "b", "c")
 
-	s.shell("a", page.Blocks(t, "Users", 1)[0])
+	s.shell("a", page.Blocks(t, "Users", 1)[0], "leader")
+	s.shell("a", page.Blocks(t, "Hold a lock", 1)[0], "billing/hello#")
 	s.shell("a", "! fencelock locks reports/ --user billing", "permission denied")
 	s.shell("a", "fencelock locks reports/ --user oncall")
 
@@ -132,7 +134,7 @@ func runSecureCluster(t *testing.T, page *docpage.Page) {
 	for _, host := range []string{"a", "b", "c"} {
 		distribute(host)
 	}
-	s.shell("a", "fencelock lock orders/1 --user billing -- true")
+	s.shell("a", "fencelock lock billing/1 --user billing -- true")
 
 	s.destroyMembers("c")
 	refusal := s.shell("a", "! fencelock member replace c.example:2380 --yes --user oncall", "only an administrator")
@@ -142,7 +144,7 @@ func runSecureCluster(t *testing.T, page *docpage.Page) {
 	if out := s.shell("a", page.Blocks(t, "Replace a dead member", 2)[0]); strings.Contains(out, "fencelock-certs") {
 		t.Errorf("got %s, want none of the operator's paths", out)
 	}
-	s.startMembers(certificates[1], "c") // its usual command, without root's certificate
+	s.startMembers(server, "c") // its usual command, without root's certificate
 	s.destroyMembers("a", "b", "c")
 }
 
@@ -158,19 +160,24 @@ func TestCertCreatePrintsWorkingCommands(t *testing.T) {
 	s.startMembers(printedCommand(t, output, "server"), "b")
 
 	follow := func(output string) (commands []string) {
+		s.exports = strings.Join(exportLine.FindAllString(output, -1), "")
 		for _, command := range regexp.MustCompile(`(?m)^fencelock .*`).FindAllString(output, -1) {
-			if !strings.HasPrefix(command, "fencelock server ") {
+			if !strings.HasPrefix(command, "fencelock server ") && command != "fencelock console" {
 				s.shell("a", command)
 				commands = append(commands, command)
 			}
 		}
+		s.exports = ""
 		return commands
 	}
 
 	follow(output)
-	for _, args := range []string{"--client later", "--peers b.example:2380 --client root,billing --force"} {
-		if got := follow(s.shell("a", "fencelock cert create "+args)); len(got) != 2 {
-			t.Errorf("%s: got %q, want a grant and status", args, got)
+	for args, want := range map[string]int{
+		"--client later": 2, // a grant and a lock
+		"--peers b.example:2380 --client root,billing --force": 3, // also the grant for the console
+	} {
+		if got := follow(s.shell("a", "fencelock cert create "+args)); len(got) != want {
+			t.Errorf("%s: got %q, want %d commands", args, got, want)
 		}
 	}
 	if got := follow(s.shell("a", "fencelock cert create --peers b.example:2380 --client billing --renew")); len(got) > 0 {
@@ -213,6 +220,8 @@ type site struct {
 	members map[string]*program.Process
 }
 
+var exportLine = regexp.MustCompile(`(?m)^export .*\n`)
+
 // backupJob is a script that writes the page's job to the file $0. If this process wrote the file itself, a child of a
 // parallel test could inherit the open descriptor, and the kernel would then refuse to execute the job.
 const backupJob = `printf '#!/bin/sh\necho backed up\n' >"$0" && chmod +x "$0"`
@@ -244,7 +253,8 @@ func (s *site) address(host string) string { return s.network + strconv.Itoa(int
 func (s *site) command(ctx context.Context, host, script string) *exec.Cmd {
 	own, dir := s.address(host), filepath.Join(s.dir, host)
 	replacements := []string{
-		"127.0.0.1", own, "/var/lib/fencelock", "data", "--data-dir DIR", "--data-dir data", "/etc/fencelock/tls", "tls",
+		"127.0.0.1", own, "0.0.0.0", own,
+		"/var/lib/fencelock", "data", "--data-dir DIR", "--data-dir data", "/etc/fencelock/tls", "tls",
 	}
 	for _, name := range []string{"a", "b", "c", "d"} {
 		replacements = append(replacements, name+".example", s.address(name))
@@ -259,6 +269,7 @@ func (s *site) command(ctx context.Context, host, script string) *exec.Cmd {
 		"PATH=" + program.Dir() + ":" + s.dir + ":" + os.Getenv("PATH"),
 		"CURL_HOME=" + s.dir,
 		"FENCELOCK_CLIENT_REQUEST_TIMEOUT=30s",
+		"FENCELOCK_NEW_PASSWORD=secret",
 		// All loopback addresses belong to this machine, so a member cannot work out which of them is its own.
 		"FENCELOCK_SERVER_NAME=" + own + s.ports[":2380"],
 		"FENCELOCK_SERVER_ADVERTISE_PEER=" + own + s.ports[":2380"],
@@ -285,7 +296,7 @@ func (s *site) shell(host, script string, want ...string) string {
 		}
 	}
 
-	s.exports += strings.Join(regexp.MustCompile(`(?m)^export .*\n`).FindAllString(script, -1), "")
+	s.exports += strings.Join(exportLine.FindAllString(script, -1), "")
 	return string(out)
 }
 

@@ -25,8 +25,8 @@ func TestCertificatesAlone(t *testing.T) {
 		t.Fatalf("%s: %v", made.stdout, err)
 	}
 
-	args := onHost(files.Server, dir)
-	server := program.Start(t, append(args, "--listen-client", client, "--data-dir", t.TempDir())...)
+	args := append(onHost(files.Server, dir), "--data-dir", t.TempDir())
+	server := program.Start(t, append(args, "--listen-client", client, "--listen-http", "off")...)
 	server.AwaitLine(t, "ready ")
 
 	as := func(user string, args ...string) result {
@@ -34,7 +34,7 @@ func TestCertificatesAlone(t *testing.T) {
 		return run(t, append(args, "--endpoints", client, "--tls-dir", dir, "--user", user)...)
 	}
 	for _, command := range files.Auth {
-		run(t, append(strings.Fields(command)[1:], "--endpoints", client)...).want(t, 0)
+		as("root", strings.Fields(command)[1:]...).want(t, 0)
 	}
 	as("billing", "locks", "billing/").want(t, 0)
 	as("billing", "locks", "orders/").want(t, 1, "permission denied")

@@ -256,6 +256,9 @@ func TestSystemdSettings(t *testing.T) {
 		t.Errorf("got member %q of %v, want b.example of three", member.Name, member.InitialCluster)
 	}
 	wantOwnPeerCA(t, member)
+	if !slices.Equal(member.Admins, []string{"root"}) {
+		t.Errorf("got the administrators %q, want root, which turns authentication on", member.Admins)
+	}
 	if member.ListenMetrics != "0.0.0.0:2381" {
 		t.Errorf("the metrics are at %q, want 0.0.0.0:2381, where Prometheus looks for them", member.ListenMetrics)
 	}

@@ -16,12 +16,14 @@ import (
 )
 
 // boot turns an empty container into a host, and starts systemd. This systemd knows no other services, and sees only
-// the container's own control group. There is no journal, so the services log to files.
+// the container's own control group. There is no journal, so the services log to files. As on Debian, the host's own
+// name resolves to 127.0.1.1.
 const boot = `
 mkdir -p /etc/systemd/system /var/log /var/tmp /tmp /root /run
 echo 'root:x:0:0::/root:/bin/sh' >/etc/passwd
 echo 'root:x:0:' >/etc/group
 : >/etc/machine-id
+printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$(uname -n)" >/etc/hosts
 cd /etc/systemd/system
 for unit in fencelock fencelock-backup; do
 	mkdir $unit.service.d
@@ -41,16 +43,29 @@ type systemdHosts map[string]string
 
 var hostNames = []string{"a.example", "b.example", "c.example"}
 
-// operator is the host that is not a member. It runs commands, backups and Prometheus.
-const operator = "operator.example"
+// These hosts are not members.
+const (
+	operator = "operator.example" // the reader's own machine, which also runs backups and Prometheus
+	service  = "billing.example"
+)
 
-func startSystemdHosts(t *testing.T, createCerts string) systemdHosts {
+// remoteShell stands in for ssh and scp on the operator's host, and reaches the others through the Docker engine.
+const remoteShell = `
+ssh() { docker exec --interactive "$NETWORK-${1#root@}" sh -c "${*:2}"; }
+scp() {
+	local file target=${!#}
+	for file in "${@:1:$#-1}"; do
+		ssh "${target%:*}" install -m "$(stat -c %a "$file")" /dev/stdin "${target#*:}/${file##*/}" <"$file"
+	done
+}
+`
+
+// startSystemdHosts starts empty hosts. Only the operator's has the binary and deploy/.
+func startSystemdHosts(t *testing.T) systemdHosts {
 	t.Helper()
 	program, _ := compile(t)
 	require.NoError(t, os.Chmod(filepath.Dir(program), 0o755))
-	certs := t.TempDir()
 	name := fmt.Sprintf("fencelock-systemd-%d", os.Getpid())
-	mustRun(t, "sh", "-ec", `cd "$0"; PATH=$1:$PATH; `+createCerts, certs, filepath.Dir(program))
 	files, err := filepath.Abs(filepath.Join(top, "deploy"))
 	require.NoError(t, err)
 
@@ -61,11 +76,17 @@ func startSystemdHosts(t *testing.T, createCerts string) systemdHosts {
 	t.Cleanup(func() { cleanUp(t, "docker", "network", "rm", name) })
 
 	hosts := systemdHosts{}
-	for _, host := range append([]string{operator}, hostNames...) {
+	for _, host := range append([]string{operator, service}, hostNames...) {
 		args := []string{"docker", "run", "--detach", "--tty", "--network=" + name, "--network-alias=" + host,
 			"--cap-add=SYS_ADMIN", "--cap-add=SYS_PTRACE", "--cgroupns=private", // for the unit's sandbox
-			"--volume=/usr:/usr:ro", "--volume=" + filepath.Dir(program) + ":/usr/local/bin:ro",
-			"--volume=" + files + ":/root/deploy:ro", "--volume=" + certs + "/fencelock-certs:/root/fencelock-certs:ro"}
+			"--name=" + name + "-" + host, "--hostname=" + host, "--volume=/usr:/usr:ro"}
+		if host == operator {
+			args = append(args, "--volume="+filepath.Dir(program)+":/usr/local/bin:ro",
+				"--volume="+program+":/root/fencelock:ro", "--volume="+files+":/root/deploy:ro",
+				"--volume=/var/run/docker.sock:/var/run/docker.sock", "--env=NETWORK="+name)
+		} else {
+			args = append(args, "--tmpfs=/usr/local/bin:exec,mode=755")
+		}
 		if host == "c.example" {
 			args = append(args, "--volume="+dataDir) // a mount point
 		}
@@ -89,12 +110,19 @@ func startSystemdHosts(t *testing.T, createCerts string) systemdHosts {
 	return hosts
 }
 
-// shell runs commands as root, in root's home directory.
+// shell runs commands as root, in root's home directory. The variables that they export last, as in one long session.
 func (h systemdHosts) shell(t *testing.T, host, script string) string {
 	t.Helper()
-	return mustRun(t, "docker", "exec", "--workdir=/root", "--env=FENCELOCK_TLS_DIR=/root/fencelock-certs",
-		"--env=FENCELOCK_CLIENT_REQUEST_TIMEOUT=50s",
-		"--env=FENCELOCK_CLIENT_ENDPOINTS=a.example:2379,b.example:2379,c.example:2379", h[host], "sh", "-ec", script)
+	const session = "touch .exports; . ./.exports; trap 'export -p >/root/.exports' EXIT\n"
+	return mustRun(t, "docker", "exec", "--workdir=/root", "--env=FENCELOCK_CLIENT_REQUEST_TIMEOUT=50s", h[host],
+		"bash", "-ec", remoteShell+session+script)
+}
+
+// startCommands leaves commands running with their input open, as in a terminal, and returns their first output.
+func (h systemdHosts) startCommands(t *testing.T, host, script string) string {
+	t.Helper()
+	return h.shell(t, host, "out=$(mktemp)\n(sleep infinity | {\n"+script+"}) >$out 2>>/var/log/commands &\n"+
+		"until test -s $out; do sleep 0.2; done; cat $out")
 }
 
 // startMembers runs a script that starts the member on every host, and waits until all are ready.
@@ -103,6 +131,11 @@ func (h systemdHosts) startMembers(t *testing.T, script string) {
 	for _, host := range hostNames {
 		h.shell(t, host, "rm -f /var/log/fencelock\n"+script)
 	}
+	h.awaitMembers(t)
+}
+
+func (h systemdHosts) awaitMembers(t *testing.T) {
+	t.Helper()
 	for _, host := range hostNames {
 		h.shell(t, host, "until fencelock health; do sleep 0.2; done")
 	}
@@ -112,20 +145,51 @@ func (h systemdHosts) startMembers(t *testing.T, script string) {
 func TestSystemd(t *testing.T) {
 	needDocker(t)
 	page := manual(t)
-	h := startSystemdHosts(t, page.Blocks(t, "Certificates", 2)[0])
-
-	install := page.Blocks(t, "Run with systemd", 2)
-	for _, host := range hostNames {
-		h.shell(t, host, strings.Replace(install[0], "a.example", host, 1))
-	}
+	h := startSystemdHosts(t)
 	h.shell(t, "c.example", "mkdir -m 700 "+dataDir+"/lost+found")
-	h.startMembers(t, install[1])
-	h.shell(t, operator, page.Blocks(t, "Users", 1)[0])
+	h.install(t)
 
 	t.Run("Prometheus", h.startPrometheus)
 	t.Run("backup", func(t *testing.T) { h.backUp(t, page) })
 	t.Run("replace", func(t *testing.T) { h.replace(t, page) })
 	t.Run("restore", func(t *testing.T) { h.restore(t, page) })
+}
+
+// install runs every block of the installation guide's five steps, unchanged and in order.
+func (h systemdHosts) install(t *testing.T) {
+	steps, _, _ := strings.Cut(require.File(t, top, "docs/operations/install.md"), "\n## TLS and users")
+	blocks := docpage.Parse(steps).Blocks(t, "", 6)
+	for _, block := range blocks[:3] {
+		h.shell(t, operator, block)
+	}
+	h.awaitMembers(t)
+
+	h.shell(t, operator, "export FENCELOCK_NEW_PASSWORD=secret\n"+blocks[3])
+	console := h.startCommands(t, operator, blocks[4])
+
+	h.shell(t, service, "mkdir fencelock-certs")
+	h.shell(t, operator, "scp fencelock "+service+":/usr/local/bin\n"+
+		"scp fencelock-certs/{ca.pem,billing.pem,billing.key} "+service+":/root/fencelock-certs")
+	if got := h.startCommands(t, service, blocks[5]); !strings.HasPrefix(got, "billing/hello#") {
+		t.Errorf("got %q, want a sequencer of billing/hello", got)
+	}
+
+	const curl = "curl --silent --location --write-out 'status %{http_code}' "
+	const asBilling = "cd fencelock-certs; " + curl + "--cacert ca.pem --cert billing.pem --key billing.key "
+	for _, check := range []struct{ host, command, want string }{
+		{operator, curl + "--user oncall:secret " + console, "/console/lock?name=billing%2Fhello"},
+		{operator, curl + "--user oncall:secret " + console + "/console/cluster", "3 of 3 up"},
+		{operator, curl + "--user oncall:wrong " + console, "status 401"},
+		{operator, curl + console, "status 401"},
+		{operator, "! fencelock lock billing/other --user oncall -- true 2>&1", "permission denied"},
+		{service, "! fencelock lock orders/1 --endpoints a.example:2379 --tls-dir fencelock-certs 2>&1", "denied"},
+		{service, asBilling + "https://b.example:2382/v1/locks?prefix=billing/", "billing/hello"},
+		{"a.example", "getent hosts a.example", "127.0.1.1"},
+	} {
+		require.Eventually(t, testTimeout, poll, check.command+" prints "+check.want, func() bool {
+			return strings.Contains(h.shell(t, check.host, check.command), check.want)
+		})
+	}
 }
 
 func (h systemdHosts) startPrometheus(t *testing.T) {

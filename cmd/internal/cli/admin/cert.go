@@ -22,8 +22,12 @@ import (
 	"github.com/fencelock/fencelock/internal/secure/certs"
 )
 
-// memberTLSDir is where the manual and the files in deploy/ keep a member's certificates.
-const memberTLSDir = "/etc/fencelock/tls"
+// These are the names that docs/operations/install.md and the files in deploy/ use.
+const (
+	memberTLSDir  = "/etc/fencelock/tls"
+	memberDataDir = "/var/lib/fencelock"
+	consoleUser   = "oncall" // a person, who needs a password; every other client is taken for a service
+)
 
 func NewCertCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
@@ -48,14 +52,16 @@ type certFile struct {
 
 // certFiles is the result of "cert create": the files in the directory, and the commands that use them.
 type certFiles struct {
-	Files  []certFile `json:"files"`
-	Server string     `json:"server,omitempty"` // the command for every host
-	Client string     `json:"client,omitempty"`
-	Auth   []string   `json:"auth,omitempty"` // the commands that restrict the clients
+	Files   []certFile `json:"files"`
+	Server  string     `json:"server,omitempty"`  // the command for every host
+	Exports []string   `json:"exports,omitempty"` // the commands that set the variables for those below
+	Auth    []string   `json:"auth,omitempty"`    // the commands that create the services' users
+	Console []string   `json:"console,omitempty"` // the commands that create a person's user and open the console
+	Client  string     `json:"client,omitempty"`  // the command with which the first service takes a lock
 
+	dir     string
 	members bool // some of the files are for members
 	renewed bool
-	newCA   bool
 }
 
 func newCertCreateCommand(a *app.App) *cobra.Command {
@@ -73,12 +79,15 @@ for the peer port. It signs a second certificate for each member, but none for c
 
 Copy each member's files to a directory on its host, and pass that directory as --tls-dir.
 The files must be owned by the user that runs the member. Do not copy ca.key or
-peer-ca.key, which only this command needs. Every client has full access until you create
-users and run "fencelock auth enable".
+peer-ca.key, which only this command needs. Every client has full access unless the
+members run with --auth-admins, or you have run "fencelock auth enable".
+
+The output ends with the commands to run next. They treat the client oncall as a person who
+uses the console, and every other client as a service.
 
 Existing files are kept. Run the command with --renew before the certificates expire.
 Members and clients use the new files for new connections, without a restart.`,
-		Example: `  fencelock cert create --peers a.example:2380,b.example:2380,c.example:2380 --client root --client billing
+		Example: `  fencelock cert create --peers a.example:2380,b.example:2380,c.example:2380 --client root,billing,oncall
   fencelock cert create --peers a.example:2380,b.example:2380,c.example:2380 --renew`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
@@ -131,9 +140,10 @@ Members and clients use the new files for new connections, without a restart.`,
 	return cmd
 }
 
-// describeCerts lists the files and the commands to run next. The commands work as printed, for a new or an existing cluster.
+// describeCerts lists the files and the commands to run next. They are the commands of
+// docs/operations/install.md, and work as printed.
 func describeCerts(files []certs.Made, made certs.Config, cfg config.Config) (certFiles, error) {
-	out := certFiles{Files: []certFile{}, members: len(made.Hosts) > 0, renewed: made.Renew}
+	out := certFiles{Files: []certFile{}, dir: made.Dir, members: len(made.Hosts) > 0, renewed: made.Renew}
 	for _, f := range files {
 		out.Files = append(out.Files, certFile(f))
 	}
@@ -142,9 +152,11 @@ func describeCerts(files []certs.Made, made certs.Config, cfg config.Config) (ce
 	}
 
 	if peers := cfg.Server.Peers; out.members && len(peers) == len(made.Hosts) { // members that share a host need different commands
-		out.Server = "fencelock server --peers " + diagnose.ShellQuote(strings.Join(peers, ",")) + " --tls-dir " + memberTLSDir
+		out.Server = fmt.Sprintf(
+			"fencelock server --peers %s --data-dir %s --tls-dir %s --auth-admins %s --listen-http %s",
+			diagnose.ShellQuote(strings.Join(peers, ",")), memberDataDir, memberTLSDir, admin.Root, "0.0.0.0:2382")
 	}
-	if len(made.Clients) == 0 {
+	if len(made.Clients) == 0 && !out.members {
 		return out, nil
 	}
 
@@ -152,19 +164,26 @@ func describeCerts(files []certs.Made, made certs.Config, cfg config.Config) (ce
 	if err != nil {
 		return certFiles{}, err
 	}
-	flags := " --tls-dir " + diagnose.ShellQuote(made.Dir)
-	if len(endpoints) > 0 {
-		flags = " --endpoints " + diagnose.ShellQuote(strings.Join(endpoints, ",")) + flags
+	if list := strings.Join(endpoints, ","); list != "" {
+		out.Exports = append(out.Exports, "export FENCELOCK_CLIENT_ENDPOINTS="+diagnose.ShellQuote(list))
 	}
+	out.Exports = append(out.Exports, "export FENCELOCK_TLS_DIR="+diagnose.ShellQuote(made.Dir))
 
 	if _, found, _ := certs.FindClient(made.Dir, admin.Root); found != admin.Root {
-		out.Auth = []string{"fencelock cert create --client root" + flags}
+		out.Auth = []string{"fencelock cert create --client root"}
+	}
+	for _, name := range made.Clients {
+		if name == admin.Root || name == consoleUser {
+			continue
+		}
+		name = diagnose.ShellQuote(name)
+		out.Auth = append(out.Auth, fmt.Sprintf("fencelock auth grant %s --prefix %[1]s/ --no-password", name))
+		out.Client = cmp.Or(out.Client, fmt.Sprintf("fencelock lock %s/hello --user %[1]s", name))
 	}
 
-	// If the CA already existed, there may be running clients without users, which "auth enable" would lock out.
-	out.newCA = slices.ContainsFunc(out.Files, func(f certFile) bool { return f.Kind == "ca" && !f.Kept })
-	out.Auth = append(out.Auth, authCommands(made.Clients, flags, out.newCA)...)
-	out.Client = "fencelock status" + flags + " --user " + diagnose.ShellQuote(made.Clients[0])
+	if out.members || slices.Contains(made.Clients, consoleUser) {
+		out.Console = []string{"fencelock auth grant " + consoleUser + " --all --read-only", "fencelock console"}
+	}
 	return out, nil
 }
 
@@ -188,22 +207,6 @@ func endpointsFor(made certs.Config, configured []string) (endpoints []string, e
 	return endpoints, nil
 }
 
-// authCommands returns the commands that create a user for each client, with the client's name as its prefix. They log in with
-// root's certificate, so nobody can turn authentication on without it. Unlike "auth user add", they are idempotent.
-func authCommands(clients []string, flags string, enable bool) (commands []string) {
-	asRoot := flags + " --user root"
-	for _, name := range clients {
-		if name != admin.Root {
-			grant := fmt.Sprintf("fencelock auth grant %s --prefix %[1]s/ --no-password", diagnose.ShellQuote(name))
-			commands = append(commands, grant+asRoot)
-		}
-	}
-	if enable {
-		commands = append(commands, "fencelock auth grant root --admin --no-password"+asRoot, "fencelock auth enable"+asRoot)
-	}
-	return commands
-}
-
 func (c certFiles) Table(w io.Writer) {
 	output.Row(w, "KIND", "NAME", "CERTIFICATE", "KEY", "EXPIRES", "")
 	shared := "ca.pem, peer-ca.pem"
@@ -218,32 +221,42 @@ func (c certFiles) Table(w io.Writer) {
 		if f.Kept {
 			note = "kept"
 		}
-		output.Row(w, f.Kind, output.VisibleOr(f.Name, "-"), f.Cert, f.Key, expires, note)
+		output.Row(w, f.Kind, output.VisibleOr(f.Name, "-"), filepath.Base(f.Cert), filepath.Base(f.Key), expires, note)
 	}
 
+	fmt.Fprintf(w, "\nThe files are in %s.\n", c.dir)
 	if c.members {
-		fmt.Fprintf(w, "\nCopy %s and each member's own four files to %s on its host.\n"+
+		fmt.Fprintf(w, "\nCopy %s and each member's own four files to %s on its host. "+
 			"The user that runs the member must own them.\n", shared, memberTLSDir)
 	}
+
 	switch {
 	case c.renewed:
 		fmt.Fprint(w, "\nMembers and clients use the new files as soon as they have them, without a restart.\n")
 	case c.Server != "":
-		fmt.Fprintf(w, "Then run this on each host:\n\n%s\n", c.Server)
+		printStep(w, "To start a new cluster, use the systemd unit as in docs/operations/install.md, "+
+			"or run this on each host:", c.Server)
 	case c.members:
-		fmt.Fprint(w, "Members that share a host each need their own --name, --data-dir, --listen-client,\n"+
-			"--listen-http and --listen-metrics.\n")
+		fmt.Fprint(w, "\nStart the members with --tls-dir and --auth-admins root. Those that share a host each need "+
+			"their own --name, --data-dir, --listen-client, --listen-http and --listen-metrics.\n")
+	case len(c.Exports) > 0:
+		fmt.Fprint(w, "\nEvery certificate has full access unless authentication is on, "+
+			"which \"fencelock auth list\" shows.\n")
 	}
 
-	if len(c.Auth) > 0 {
-		purpose := "give each user a prefix"
-		if c.newCA {
-			purpose += " and enable authentication"
-		}
-		fmt.Fprintf(w, "\nEvery certificate has full access until authentication is enabled. When the members are running,\n"+
-			"run these commands on this machine to %s:\n\n%s\n", purpose, strings.Join(c.Auth, "\n"))
-	}
+	printStep(w, "When the members are running, set these variables on this machine:", c.Exports...)
+	printStep(w, "Create the users. For a person, leave out --no-password, because the console asks for a password:",
+		c.Auth...)
+	printStep(w, "Choose a password for "+consoleUser+", and log in to the console with it:", c.Console...)
 	if c.Client != "" {
-		fmt.Fprintf(w, "\nA client needs ca.pem and its own certificate and key. To connect from this machine:\n\n%s\n", c.Client)
+		printStep(w, "A service needs the same variables, ca.pem, and its own certificate and key. "+
+			"This holds a lock until you press Ctrl-C:", c.Client)
+	}
+}
+
+// printStep prints an instruction and its commands, if there are any.
+func printStep(w io.Writer, instruction string, commands ...string) {
+	if len(commands) > 0 {
+		fmt.Fprintf(w, "\n%s\n\n%s\n", instruction, strings.Join(commands, "\n"))
 	}
 }

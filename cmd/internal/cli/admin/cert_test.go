@@ -4,11 +4,13 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 func createCerts(t *testing.T, args ...string) certFiles {
@@ -34,8 +36,8 @@ func TestCertCreate(t *testing.T) {
 			t.Errorf("key %s: %v, %v; want mode 0600", f.Key, info, err)
 		}
 	}
-	if want := "fencelock server --peers '" + peers + "' --tls-dir /etc/fencelock/tls"; files.Server != want {
-		t.Errorf("got the command %q, want %q", files.Server, want)
+	if want := "fencelock server --peers '" + peers + "' "; !strings.HasPrefix(files.Server, want) {
+		t.Errorf("got the command %q, want it to begin with %q", files.Server, want)
 	}
 
 	again := createCerts(t, "--tls-dir", dir, "--peers", peers, "--client", "later")
@@ -50,6 +52,25 @@ func TestCertCreate(t *testing.T) {
 		out := clitest.Caller{}.Run("cert", "create", "--tls-dir", dir, "--peers", peers, flag).Want(t, app.ExitOK).Stdout
 		if !strings.Contains(out, want) {
 			t.Errorf("%s: printed %q, want %q in it", flag, out, want)
+		}
+	}
+}
+
+// With the arguments from the installation guide, every command in the output is a line of that guide.
+func TestCertCreateAgreesWithTheGuide(t *testing.T) {
+	guide := strings.ReplaceAll(require.File(t, "../../../../docs/operations/install.md"), "\\\n  ", "")
+	args := strings.Fields(regexp.MustCompile(`(?m)^fencelock cert create .*`).FindString(guide))[1:]
+
+	t.Chdir(t.TempDir())
+	out := clitest.Caller{}.Run(args...).Want(t, app.ExitOK).Stdout
+
+	commands := regexp.MustCompile(`(?m)^(fencelock|export) .*\n`).FindAllString(out, -1)
+	if len(commands) != 7 {
+		t.Errorf("got %q, want the server, two variables, two grants, the console and a lock", commands)
+	}
+	for _, command := range commands {
+		if !strings.Contains(guide, "\n"+command) {
+			t.Errorf("got %q, want only commands that install.md has", command)
 		}
 	}
 }
@@ -82,7 +103,9 @@ func TestCertCreateRefusals(t *testing.T) {
 func TestCertCreateNamesTheNextStep(t *testing.T) {
 	dir := t.TempDir()
 	out := clitest.Caller{}.Run("cert", "create", "--tls-dir", dir, "--client", "billing").Want(t, app.ExitOK).Stdout
-	for _, want := range []string{"full access", "create --client root ", "grant billing --prefix billing/ --no-password", "auth enable"} {
+	for _, want := range []string{
+		"full access", "create --client root\n", "grant billing --prefix billing/ --no-password",
+	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("printed %q, want %q in it", out, want)
 		}
@@ -107,8 +130,8 @@ func TestCertCreateNamesTheEndpoints(t *testing.T) {
 		{"", "'[::1]:2379,a-1.example:2379'"},
 		{"--endpoints b.example:443", "b.example:443"},
 	} {
-		got := createCerts(t, append(strings.Fields(c.args), "--tls-dir", dir, "--client", "root")...).Client
-		if !strings.Contains(got, " --endpoints "+c.want+" ") {
+		got := createCerts(t, append(strings.Fields(c.args), "--tls-dir", dir, "--client", "root")...).Exports[0]
+		if got != "export FENCELOCK_CLIENT_ENDPOINTS="+c.want {
 			t.Errorf("%q: got %q, want the endpoints %s", c.args, got, c.want)
 		}
 	}
