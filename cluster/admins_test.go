@@ -75,7 +75,8 @@ func TestAdminsCannotBeRemoved(t *testing.T) {
 	require.NoError(t, err)
 
 	apply := func(wanted map[string]admin.Grants) error {
-		return operator.Apply(ctx, space, wanted, "", func(_, _ string) {})
+		_, err := operator.Apply(ctx, space, wanted, "", func(_, _ string) {})
+		return err
 	}
 	lastRecord := func() string {
 		resp, err := etcd.Get(ctx, keys.AuditKey)

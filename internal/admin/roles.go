@@ -91,20 +91,29 @@ func (c *Client) deleteRole(ctx context.Context, name string) error {
 // access that it had. The prefix must end with a slash: "orders/" does not include the lock "orders".
 // The empty prefix includes all locks.
 func (c *Client) grantPrefix(ctx context.Context, role string, space keys.Space, prefix string, access Access) error {
+	ranges := space.Ranges(prefix)
+	for _, r := range ranges {
+		if err := c.grantRange(ctx, role, r, access); err != nil {
+			return err
+		}
+	}
+
+	if access == ReadOnly {
+		return c.dropWrites(ctx, role, ranges)
+	}
+	return nil
+}
+
+func (c *Client) grantRange(ctx context.Context, role string, r keys.Range, access Access) error {
 	permission, err := clientv3.StrToPermissionType(string(access))
 	if err != nil {
 		return err
 	}
 
-	for _, r := range space.Ranges(prefix) {
-		err := c.write(ctx, fmt.Sprintf("grant keys from %s to role %s", r.From, role), func(ctx context.Context) (any, error) {
-			return c.etcd.RoleGrantPermission(ctx, role, r.From, r.To, permission)
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+	op := fmt.Sprintf("grant keys from %s to role %s", r.From, role)
+	return c.write(ctx, op, func(ctx context.Context) (any, error) {
+		return c.etcd.RoleGrantPermission(ctx, role, r.From, r.To, permission)
+	})
 }
 
 // revokePrefix undoes grantPrefix. If the role has none of its permissions, the error matches [ErrNotFound].

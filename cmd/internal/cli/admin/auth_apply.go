@@ -47,7 +47,9 @@ func applyUsers(ctx context.Context, op operator, args []string) error {
 
 	var lines []string
 	changed := func(user, how string) { lines = append(lines, how+" user "+output.Visible(user)) }
-	if err := op.cluster.Apply(ctx, op.space, wanted, caller, changed); err != nil {
+	overrides, err := op.cluster.Apply(ctx, op.space, wanted, caller, changed)
+	op.warnOfOverrides(overrides)
+	if err != nil {
 		for _, line := range lines {
 			op.report(line)
 		}
