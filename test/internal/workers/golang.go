@@ -40,6 +40,8 @@ func RunGo(args []string, requestTimeout time.Duration) error {
 	config := client.Config{
 		TLSFiles:       env.TLSFiles,
 		JWTFile:        env.JWTFile,
+		Username:       env.Username,
+		Password:       env.Password,
 		Endpoints:      strings.Split(args[0], ","),
 		TTL:            seconds(args[1]),
 		RequestTimeout: requestTimeout,

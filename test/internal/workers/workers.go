@@ -3,6 +3,7 @@
 //
 // A worker's arguments are its endpoints, comma-separated, and its TTL in seconds. It takes its certificates from the
 // variables FENCELOCK_CLIENT_CACERT, _CERT and _KEY, or FENCELOCK_TLS_DIR, and its JWT from FENCELOCK_CLIENT_JWT_FILE.
+// Its user and password, if any, are in FENCELOCK_CLIENT_USER and _PASSWORD.
 // It reads one command per line, and answers each with one line:
 //
 //	lock NAME SECONDS    waits that long for the lock, and enters a block under it; answers with the sequencer

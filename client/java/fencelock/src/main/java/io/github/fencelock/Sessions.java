@@ -63,13 +63,8 @@ final class Sessions {
     }
 
     private void openSession(String name, LongSupplier millisLeft) throws InterruptedException {
-        Response response = cluster.send(new Request("POST", "sessions").with("ttl", ttlSeconds), millisLeft);
-        if (response.is("denied")) {
-            // Whoever may take a lock was granted a prefix of its name.
-            // The session can hold the user's other locks too.
-            Request request = new Request("POST", "sessions").with("ttl", ttlSeconds);
-            response = cluster.send(request.with("prefix", prefix(name)), millisLeft);
-        }
+        Request request = new Request("POST", "sessions").with("ttl", ttlSeconds);
+        Response response = cluster.send(request.with("prefix", prefix(name)), millisLeft);
         if (response.is("denied")) {
             String detail = response.json().getString("detail");
             throw new UsageException("the user may not take the lock " + name + ": " + detail);
@@ -88,11 +83,15 @@ final class Sessions {
         });
     }
 
-    /** Truncates a name to the maximum length of a prefix. */
+    /**
+     * Returns where to store the session of a lock, which can hold any other lock too. Grants end with a slash, so
+     * whoever may take the lock may use its name up to the last slash. That stays true if users are enabled later, or a
+     * grant is narrowed.
+     */
     private static String prefix(String name) {
         CharBuffer characters = CharBuffer.wrap(name);
         UTF_8.newEncoder().encode(characters, ByteBuffer.allocate(MAX_PREFIX_BYTES), true);
-        return name.substring(0, characters.position());
+        return name.substring(0, name.lastIndexOf('/', characters.position() - 1) + 1);
     }
 
     void checkOpen() {
