@@ -37,6 +37,9 @@ const (
 //
 // Addresses are host:port or URLs. An address without a scheme is https if its port, for clients
 // or for peers, has a certificate, and http otherwise.
+//
+// If the cluster has other members, a restart is refused if it turns PeerTLS on or off, changes AdvertisePeer, or
+// takes ListenPeer away from that address. The only member of a cluster may change all three.
 type Config struct {
 	Name    string // unique in the cluster; default "default"
 	DataDir string // created with mode 0700 if missing; default "fencelock-data"
@@ -314,6 +317,7 @@ func (c Config) dataDir(addrs address.Set) datadir.Config {
 		Name:       c.Name,
 		Peers:      peers,
 		Listen:     address.Strings(slices.Concat(addrs.ListenPeer, addrs.ListenClient)),
+		ListenPeer: address.Strings(addrs.ListenPeer),
 		TokenFloor: c.TokenFloor,
 		Heartbeat:  c.Heartbeat,
 		Election:   c.Election,

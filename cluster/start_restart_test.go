@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"reflect"
 	"strings"
 	"sync"
 	"testing"
@@ -138,20 +139,90 @@ func TestTimingChanged(t *testing.T) {
 	}
 }
 
-// If the address of a member is changed only by its flags, the others do not find it.
-func TestAddressChanged(t *testing.T) {
-	t.Parallel()
-	cfg, elsewhere := singleConfig(t), singleConfig(t)
-	closeMember(t, startMember(t, cfg))
-
-	core, seen := observer.New(zapcore.WarnLevel)
-	moved := edited(cfg, func(c *cluster.Config) {
-		c.ListenPeer, c.InitialCluster, c.Logger = elsewhere.ListenPeer, nil, zap.New(core)
-	})
-	closeMember(t, startMember(t, moved))
-
-	warnings := seen.FilterMessageSnippet("let a new member join there").All()
-	if len(warnings) != 1 || warnings[0].ContextMap()["known"].([]any)[0] != "http://"+cfg.ListenPeer[0] {
-		t.Errorf("got %v, want one warning with the address that is known", warnings)
+// wantRestartRefused checks that a start fails with the given words, and leaves the data directory as it was.
+func wantRestartRefused(t *testing.T, cfg cluster.Config, words ...string) {
+	t.Helper()
+	before := readDirectory(t, cfg.DataDir)
+	wantError(t, "restart", mustFailStart(t, t.Context(), cfg), nil, words...)
+	if !reflect.DeepEqual(readDirectory(t, cfg.DataDir), before) {
+		t.Error("got a changed data directory after the refusal, want it unchanged")
 	}
+}
+
+// Each of these changes would let the member become ready, and stop the cluster once all members had made it.
+func TestRestartOutOfReachIsRefused(t *testing.T) {
+	t.Parallel()
+	c := clustertest.Start(t, 3)
+	c.Stop(0)
+	files := peerFiles(newCertFiles(t))
+	elsewhere := []string{clustertest.FreeAddress(t)}
+
+	t.Run("TLS added", func(t *testing.T) {
+		cfg := c.Config(0)
+		cfg.PeerTLS = files
+		wantRestartRefused(t, cfg, "cannot add TLS", "snapshot", "ends every lock")
+	})
+	t.Run("another address", func(t *testing.T) {
+		cfg := c.Config(0)
+		cfg.ListenPeer, cfg.InitialCluster = elsewhere, nil
+		wantRestartRefused(t, cfg, "cannot move it", c.Config(0).ListenPeer[0], "let a new member join")
+	})
+	t.Run("another listener", func(t *testing.T) {
+		cfg := c.Config(0)
+		cfg.ListenPeer = elsewhere
+		wantRestartRefused(t, cfg, "--listen-peer http://"+c.Config(0).ListenPeer[0])
+	})
+
+	c.Restart(0)
+}
+
+// The only member may move, and turn TLS on and off. Another member can then join it, which ends that freedom,
+// although the configuration of neither lists the other.
+func TestOnlyMemberChangesItsPeerAddress(t *testing.T) {
+	t.Parallel()
+	clientFiles, dir := certificates(t)
+	plain := joinerConfig(t, "first")
+	secure := plain
+	secure.ClientTLS, secure.PeerTLS = clientFiles, peerFiles(dir)
+	secure.Admins = []string{certificateUser}
+	secure.ListenPeer = []string{clustertest.FreeAddress(t)}
+	for _, cfg := range []cluster.Config{plain, secure, plain} {
+		closeMember(t, startMember(t, cfg))
+	}
+	first := startMember(t, secure)
+
+	joiner := joinerConfig(t, "second")
+	joiner.ClientTLS, joiner.PeerTLS = secure.ClientTLS, secure.PeerTLS
+	way := cluster.Via{Endpoints: first.ClientAddrs(), TLS: clientTLS(t, dir, true)}
+	second, err := cluster.Join(t.Context(), joiner, way)
+	require.NoError(t, err)
+	defer closeMember(t, second)
+	closeMember(t, first)
+
+	t.Run("TLS removed", func(t *testing.T) {
+		cfg := secure
+		cfg.PeerTLS = cluster.TLS{}
+		wantRestartRefused(t, cfg, "cannot remove TLS", "snapshot", "ends every lock")
+	})
+	t.Run("the old listener", func(t *testing.T) {
+		cfg := secure
+		cfg.AdvertisePeer, cfg.ListenPeer = secure.ListenPeer, plain.ListenPeer
+		wantRestartRefused(t, cfg, "--listen-peer https://"+secure.ListenPeer[0])
+	})
+
+	startMember(t, secure)
+}
+
+// A member's certificate must fit its address once it has a peer, even if only its database knows of that peer.
+func TestRestartChecksThePeerCertificate(t *testing.T) {
+	t.Parallel()
+	cfg := joinerConfig(t, "first")
+	cfg.AdvertisePeer = []string{"a.example:2380"}
+	cfg.PeerTLS = peerFiles(newCertFiles(t))
+	m := startMember(t, cfg)
+	_, err := newEtcd(t, m).MemberAddAsLearner(t.Context(), []string{"https://" + clustertest.FreeAddress(t)})
+	require.NoError(t, err)
+	closeMember(t, m)
+
+	wantRestartRefused(t, cfg, "a.example", "not valid for that host")
 }

@@ -43,6 +43,7 @@ type Config struct {
 	Name       string
 	Peers      map[string][]string // sorted peer URLs of all members, by name
 	Listen     []string            // URLs for peers and clients
+	ListenPeer []string            // those of Listen that are for peers
 	TokenFloor int64               // 0 derives the floor from the clock
 
 	Heartbeat, Election time.Duration
@@ -54,6 +55,8 @@ type Config struct {
 type Dir struct {
 	path string
 	lock *os.File
+
+	hasPeers bool // set by Claim
 }
 
 // Open creates and locks the data directory. The caller must not write there before [Dir.Claim] has succeeded.
@@ -116,7 +119,8 @@ func (dir *Dir) StorePath() string { return filepath.Join(dir.path, "member", "s
 func (dir *Dir) HasData() bool { return wal.Exist(filepath.Join(dir.path, "member", "wal")) }
 
 // Claim records the owner of a new directory. If the directory has data, Claim reads all of it to check that
-// it is sound and belongs to this member. It changes nothing in a directory that it refuses.
+// it is sound and belongs to this member, and that the other members can still reach this one. It changes nothing in a
+// directory that it refuses.
 func (dir *Dir) Claim(cfg Config) error {
 	if !dir.HasData() && !dir.Ran() {
 		if err := dir.prepareOrigin(cfg); err != nil {
@@ -147,9 +151,22 @@ func (dir *Dir) Claim(cfg Config) error {
 		return err
 	}
 
-	warnMoved(cfg, stored.Peers)
+	dialed, members := stored.SelfURLs, stored.Count
+	if len(dialed) == 0 && dir.HasData() { // the first start ended before the database listed this member
+		dialed, members = have.Peers[have.Name], len(have.Peers)
+	}
+	dir.hasPeers = members > 1
+	if dir.hasPeers {
+		if err := have.checkReachable(cfg, dialed); err != nil {
+			return err
+		}
+	}
+
 	return dir.noteStart(cfg, have)
 }
+
+// HasPeers reports whether Claim has found the data of a cluster with more than one member.
+func (dir *Dir) HasPeers() bool { return dir.hasPeers }
 
 // checkData makes sure that etcd's files are sound, and returns the members in the database. There may be
 // none yet, after a crash during the first start.
@@ -162,17 +179,6 @@ func (dir *Dir) checkData() (integrity.Members, error) {
 		err = fmt.Errorf("database: %w", ErrInUse)
 	}
 	return members, err
-}
-
-// warnMoved warns if the member is restarted with a new address, which the others will not
-// learn.
-func warnMoved(cfg Config, stored map[string][]string) {
-	known := slices.Sorted(slices.Values(stored[cfg.Name]))
-	want := identityOf(cfg).Peers[cfg.Name]
-	if len(known) > 0 && !slices.Equal(known, want) {
-		cfg.Logger.Warn("the other members dial this one at the address it joined with, not at its current one; "+
-			"to move it, let a new member join there, and remove this one", zap.Strings("known", known), zap.Strings("this start", want))
-	}
 }
 
 // noteStart records the settings that may change between starts, and warns if the heartbeat or election timeout has changed.
@@ -190,6 +196,9 @@ func (dir *Dir) noteStart(cfg Config, last identity) error {
 
 	last.timing = now
 	last.Listen = cfg.Listen
+	if !dir.hasPeers {
+		last.ListenPeer = cfg.ListenPeer
+	}
 	return writeIdentity(dir.identityPath(), last)
 }
 

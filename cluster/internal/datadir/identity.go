@@ -24,6 +24,10 @@ type identity struct {
 
 	TokenFloor int64 `json:"tokenFloor,string,omitempty"` // the last floor configured before the directory had data
 
+	// ListenPeer is where the member listened for peers at its first start, or when it last started as the only member.
+	// Other starts do not change it, so that a mistaken one never becomes the measure for the next.
+	ListenPeer []string `json:"listenPeer,omitempty"`
+
 	// These are the settings of the last start.
 	Listen []string `json:"listen,omitempty"`
 	timing
@@ -46,6 +50,7 @@ func identityOf(cfg Config) identity {
 		Name:       cfg.Name,
 		Peers:      cfg.Peers,
 		Listen:     cfg.Listen,
+		ListenPeer: cfg.ListenPeer,
 		TokenFloor: cfg.TokenFloor,
 		timing:     timing{cfg.Heartbeat, cfg.Election},
 	}

@@ -3,7 +3,10 @@
 package binary
 
 import (
+	"encoding/json"
 	"os"
+	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -64,6 +67,72 @@ func TestRestartNeedsNoCredentials(t *testing.T) {
 		member := program.Start(t, append(j.args, args...)...)
 		member.AwaitLine(t, "ready ")
 		member.Stop(t, syscall.SIGTERM)
+	}
+}
+
+// This follows "Adding TLS to a running cluster" in docs/operations/security.md, after trying a restart first.
+func TestAddingTLS(t *testing.T) {
+	t.Parallel()
+	c := program.NewCluster(t)
+	tls := []string{"--tls-dir", t.TempDir()}
+	run(t, append([]string{"cert", "create", "--peers", "127.0.0.1:2380", "--client", "root"}, tls...)...).want(t, 0)
+
+	var flags []string // for members and clients
+	var members [3]*program.Process
+	startAll := func() {
+		for i := range members {
+			members[i] = program.Start(t, slices.Concat(c.Args[i], flags)...)
+		}
+		for _, member := range members {
+			member.AwaitLine(t, "ready ")
+		}
+	}
+	client := func(args ...string) string {
+		t.Helper()
+		connect := []string{"--endpoints", c.EndpointList(), "--request-timeout", "30s"}
+		return strings.TrimSpace(run(t, slices.Concat(connect, flags, args)...).want(t, 0).stdout)
+	}
+	nextToken := func(lock string) int64 {
+		t.Helper()
+		token, err := strconv.ParseInt(client("lock", "--try", lock, "--", "printenv", "FENCELOCK_TOKEN"), 10, 64)
+		require.NoError(t, err)
+		return token
+	}
+
+	startAll()
+	client("lock", "a", "--", program.Path(), "kv", "put", "a", "state", "paid")
+	client("acquire", "a", "--ttl", "1h", "--reason", "a test")
+
+	members[0].Stop(t, syscall.SIGTERM)
+	refusal, _ := program.Start(t, slices.Concat(c.Args[0], tls)...).AwaitLine(t, "fencelock: ")
+	if !strings.Contains(refusal, "Adding TLS to a running cluster") {
+		t.Errorf("got %q, want a refusal that names the guide", refusal)
+	}
+	members[0] = c.StartMember(t, 0)
+	members[0].AwaitLine(t, "ready ")
+
+	file := t.TempDir() + "/backup.db"
+	client("snapshot", "save", file)
+	before := nextToken("b") // the snapshot does not know this token
+	for i, member := range members {
+		member.Stop(t, syscall.SIGTERM)
+		require.NoError(t, os.Rename(c.Dirs[i], c.Dirs[i]+".old"))
+	}
+
+	var restored struct{ Floor string }
+	text := run(t, "snapshot", "restore", file, "--data-dir", c.Dirs[0], "-o", "json").want(t, 0).stdout
+	require.NoError(t, json.Unmarshal([]byte(text), &restored))
+	for _, dir := range c.Dirs[1:] {
+		run(t, "snapshot", "restore", file, "--data-dir", dir, "--token-floor", restored.Floor).want(t, 0)
+	}
+	flags = tls
+	startAll()
+
+	if after := nextToken("a"); after <= before { // this also fails if the lock is still held
+		t.Errorf("got the token %d after %d, want a higher one", after, before)
+	}
+	if got := client("lock", "a", "--", program.Path(), "kv", "get", "a", "state"); got != "paid" {
+		t.Errorf("got the record %q, want paid", got)
 	}
 }
 
