@@ -44,7 +44,7 @@ func (s Server) withTLSDir(cfg cluster.Config) (cluster.Config, error) {
 
 // usesTLS reports whether both the client port and the peer port use TLS.
 func (s Server) usesTLS() bool {
-	return s.TLSDir != "" || s.ClientTLS.CertFile != "" && s.PeerTLS.CertFile != ""
+	return s.TLSDir != "" || (s.ClientTLS.CertFile != "" && s.PeerTLS.CertFile != "")
 }
 
 // orFiles returns t if it has a certificate, and otherwise the settings for files.
