@@ -38,6 +38,7 @@ func TestOnlyKnownSymptomsAreLowered(t *testing.T) {
 		{zap.WarnLevel, zap.WarnLevel, peerUnhealthy, failure("x509: certificate has expired"), false},
 		{zap.WarnLevel, zap.DebugLevel, "failed to apply request", failure("auth: user not found"), false},
 		{zap.WarnLevel, zap.WarnLevel, "failed to apply request", failure("etcdserver: corrupt cluster"), false},
+		{zap.WarnLevel, zap.DebugLevel, "ignoring common name in gRPC-gateway proxy request", zap.Skip(), false},
 		{zap.WarnLevel, zap.DebugLevel, readTimeout, zap.Skip(), true},
 		{zap.WarnLevel, zap.WarnLevel, readTimeout, zap.Skip(), false},
 		{zap.DPanicLevel, zap.DPanicLevel, peerInactive, zap.Skip(), false},
