@@ -18,6 +18,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
 
 // Via is the configuration with which Join connects to the running cluster.
@@ -67,7 +68,7 @@ func Join(ctx context.Context, cfg Config, via Via) (*Member, error) {
 	defer flushLog(cfg.Logger)
 
 	for attempt := 1; ; attempt++ {
-		m, err := startMember(ctx, cfg, &via)
+		m, err := startMember(outgoing.Context(ctx), cfg, &via)
 		if err == nil {
 			return m, nil
 		}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/internal/admission"
 	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
 
 // behalfKey is the metadata key with which this process makes requests to its own member on
@@ -26,7 +27,7 @@ func NewBehalf() Behalf { return Behalf{rand.Text()} }
 
 // Of returns a context whose outgoing requests are made as the owner of a verified certificate.
 func (b Behalf) Of(ctx context.Context, cert *x509.Certificate) context.Context {
-	return metadata.AppendToOutgoingContext(ctx, behalfKey, b.secret+cert.Subject.CommonName)
+	return outgoing.WithCaller(ctx, outgoing.Caller{OnBehalf: b.secret + cert.Subject.CommonName})
 }
 
 // Unary is the interceptor that makes Of take effect for calls.

@@ -1,5 +1,5 @@
-// Package auth deals with the credentials that a request's context carries to etcd, as gRPC
-// metadata. The gateway puts them there; the API and the console have no user of their own.
+// Package auth deals with the credentials that a request's context carries to etcd; see package
+// outgoing. The gateway puts them there; the API and the console have no user of their own.
 package auth
 
 import (
@@ -8,16 +8,32 @@ import (
 	"net/http"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/metadata"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/engine/conn"
-	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
+
+// NewClient returns a client without rights of its own, whatever its certificate. Each request has those of its caller.
+func NewClient(cfg client.Config) (*client.Client, error) {
+	etcdLogsIn := cfg.Etcd != nil && (cfg.Etcd.Username != "" || cfg.Etcd.Token != "")
+	if cfg.Username != "" || cfg.JWTFile != "" || etcdLogsIn {
+		return nil, errors.New("the API has no user of its own: each caller logs in as itself")
+	}
+
+	c, err := client.New(cfg)
+	if err != nil {
+		return nil, err
+	}
+	core.Of(c).Conn.ServeCallersOnly()
+	return c, nil
+}
 
 // LoggedIn reports whether ctx carries the credentials of an etcd user.
 func LoggedIn(ctx context.Context) bool {
-	md, _ := metadata.FromOutgoingContext(ctx)
-	return len(md.Get(rpctypes.TokenFieldNameGRPC)) > 0 || ByCertificate(ctx)
+	caller, _ := outgoing.CallerOf(ctx)
+	return caller != outgoing.Caller{}
 }
 
 // User returns the name under which a request has logged in with a password or a JWT, or "".
@@ -26,9 +42,8 @@ func User(r *http.Request) string {
 		return user
 	}
 
-	md, _ := metadata.FromOutgoingContext(r.Context())
-	if tokens := md.Get(rpctypes.TokenFieldNameGRPC); len(tokens) > 0 {
-		return conn.TokenUser(tokens[0])
+	if caller, _ := outgoing.CallerOf(r.Context()); caller.Token != "" {
+		return conn.TokenUser(caller.Token)
 	}
 	return ""
 }
@@ -36,8 +51,8 @@ func User(r *http.Request) string {
 // ByCertificate reports whether the credentials in ctx come from hooks.Member.OnBehalf. They
 // contain a secret of the member in this process, and must not be sent to other members.
 func ByCertificate(ctx context.Context) bool {
-	md, _ := metadata.FromOutgoingContext(ctx)
-	return len(md.Get(keys.OnBehalf)) > 0
+	caller, _ := outgoing.CallerOf(ctx)
+	return caller.OnBehalf != ""
 }
 
 // OwnHistoryOnly explains to a caller who logged in with a certificate why the other members are missing from the history.

@@ -64,6 +64,6 @@ func (c *Console) readOnly(ctx context.Context, name string, semaphore bool) boo
 	defer cancel()
 
 	put := clientv3.OpPut(c.space.Break(name, semaphore, 1), "")
-	_, err := c.core.Conn.Etcd.Txn(ctx).Else(put, put).Commit()
+	_, err := c.core.Conn.Etcd.Txn(c.core.Conn.Outgoing(ctx)).Else(put, put).Commit()
 	return errors.Is(err, rpctypes.ErrPermissionDenied)
 }

@@ -9,15 +9,14 @@ import (
 	"testing"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
 
 func putOverdueJob(t *testing.T, etcd *clientv3.Client, name string) {
@@ -93,7 +92,7 @@ func TestJobsNeedTheViewersOwnRights(t *testing.T) {
 	} {
 		login, err := etcd.Authenticate(ctx, test.user, "secret")
 		require.NoError(t, err)
-		asUser := metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, login.Token)
+		asUser := outgoing.WithCaller(ctx, outgoing.Caller{Token: login.Token})
 		r := httptest.NewRequestWithContext(asUser, "GET", Path+test.path, nil)
 		r.SetBasicAuth(test.user, "secret")
 

@@ -115,7 +115,7 @@ func (p *lockPage) HistoryLink() string { return historyLink(p.Name) }
 
 // readStore fills in the lock's fence and its last run from the fenced store. It works without a quorum.
 func (c *Console) readStore(ctx context.Context, p *lockPage) error {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(c.core.Conn.Outgoing(ctx), requestTimeout)
 	defer cancel()
 
 	var found [3][]*mvccpb.KeyValue

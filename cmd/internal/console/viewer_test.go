@@ -11,13 +11,13 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
 
 // Users who may read the same prefixes share one copy of the claims, but not their rights.
@@ -51,7 +51,7 @@ func TestUsersShareSnapshots(t *testing.T) {
 		t.Helper()
 		login, err := etcd.Authenticate(ctx, user, "secret")
 		require.NoError(t, err)
-		asUser := metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, login.Token)
+		asUser := outgoing.WithCaller(ctx, outgoing.Caller{Token: login.Token})
 		r := httptest.NewRequestWithContext(asUser, "GET", Path, nil)
 		r.SetBasicAuth(user, "secret")
 
@@ -104,7 +104,7 @@ func TestSnapshotNeedsAllItsPrefixes(t *testing.T) {
 	}
 
 	login := require.Must(etcd.Authenticate(ctx, "ann", "secret"))(t)
-	asAnn := metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, login.Token)
+	asAnn := outgoing.WithCaller(ctx, outgoing.Caller{Token: login.Token})
 	open := &viewer{Request: httptest.NewRequestWithContext(asAnn, "GET", Path, nil), prefixes: both, stream: true}
 	page := func(*viewer, *snapshot, *frame) error { return errors.New("the page is shown") }
 	require.Eventually(t, time.Minute, 50*time.Millisecond, "the open page is refused", func() bool {
@@ -144,7 +144,7 @@ func TestReadOnlyViewer(t *testing.T) {
 	for user, want := range map[string]bool{"reader": false, "writer": true} {
 		login, err := etcd.Authenticate(ctx, user, "secret")
 		require.NoError(t, err)
-		asUser := metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, login.Token)
+		asUser := outgoing.WithCaller(ctx, outgoing.Caller{Token: login.Token})
 
 		condition := user + " sees the holder, and a link to break it only with write access"
 		require.Eventually(t, time.Minute, 50*time.Millisecond, condition, func() bool {
@@ -175,7 +175,7 @@ func TestViewerOfAllLocks(t *testing.T) {
 	s := newConsole(t, client.Config{Endpoints: cluster.Endpoints()})
 	login, err := etcd.Authenticate(ctx, "oncall", "secret")
 	require.NoError(t, err)
-	asUser := metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, login.Token)
+	asUser := outgoing.WithCaller(ctx, outgoing.Caller{Token: login.Token})
 
 	for path, want := range map[string]string{
 		"":                    "billing",

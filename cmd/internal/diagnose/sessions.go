@@ -55,7 +55,7 @@ func Sessions(ctx context.Context, c *core.Core, holders, waiters []keys.Claim) 
 	queries.SetLimit(parallelQueries)
 	for i, lease := range leases {
 		queries.Go(func() error {
-			results[i] = querySession(ctx, c.Conn.Etcd, lease)
+			results[i] = querySession(c.Conn.Outgoing(ctx), c.Conn.Etcd, lease)
 			return nil
 		})
 	}

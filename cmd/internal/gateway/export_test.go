@@ -1,6 +1,13 @@
 package gateway
 
-import "time"
+import (
+	"time"
+
+	"github.com/fencelock/fencelock/client"
+)
+
+// Client returns the client with which the API serves its callers.
+func (a *API) Client() *client.Client { return a.client }
 
 // MakeLoginsDue makes all cached logins due to be replaced, as if loginTTL had passed.
 func (a *API) MakeLoginsDue() {

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
 
 // oneUser accepts one password, after a second.
@@ -282,7 +283,7 @@ func TestRequestOutlastsItsToken(t *testing.T) {
 		ctx, stop := l.keepLoggedIn(t.Context(), caller{user: "ann", token: token}, "ann", "secret")
 		defer stop()
 		for second := range 60 {
-			sent, _ := metadata.FromOutgoingContext(ctx)
+			sent, _ := metadata.FromOutgoingContext(outgoing.Context(ctx))
 			if tokens := sent.Get(rpctypes.TokenFieldNameGRPC); len(tokens) != 1 || conn.TokenLifetime(tokens[0]) < time.Second {
 				t.Fatalf("after %d s: got the tokens %q, want one that is valid", second, tokens)
 			}

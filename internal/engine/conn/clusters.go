@@ -15,6 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
 
 // ErrTwoClusters means that a request was not sent because the endpoints lead to two
@@ -118,8 +119,8 @@ func WithoutSurvey(ctx context.Context) context.Context {
 	return context.WithValue(ctx, withoutSurveyKey{}, true)
 }
 
-// refresh starts a survey if one is due, using the login in ctx. It returns a channel that is closed when
-// requests may proceed.
+// refresh starts a survey if one is due, as the caller in ctx, if any. It returns a channel that is closed
+// when requests may proceed.
 func (c *clusterCheck) refresh(ctx context.Context) <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -139,20 +140,22 @@ func (c *clusterCheck) refresh(ctx context.Context) <-chan struct{} {
 		return c.ready
 	}
 
-	login, _ := metadata.FromOutgoingContext(ctx)
-	c.work.Go(func() { c.survey(login, endpoints, ready) })
+	surveying := c.ctx
+	if caller, ok := outgoing.CallerOf(ctx); ok { // plain etcd requires a login
+		surveying = outgoing.WithCaller(c.ctx, outgoing.Caller{Token: caller.Token})
+	}
+	c.work.Go(func() { c.survey(surveying, endpoints, ready) })
 	return c.ready
 }
 
 // survey compares the clusters of all endpoints. It closes ready when all have answered or
 // failed, or surveyGrace after the first answer.
-func (c *clusterCheck) survey(login metadata.MD, endpoints int, ready chan struct{}) {
+func (c *clusterCheck) survey(ctx context.Context, endpoints int, ready chan struct{}) {
 	release := sync.OnceFunc(func() { close(ready) })
 	defer release()
 
-	ctx, cancel := context.WithTimeout(c.ctx, surveyTimeout)
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
-	ctx = metadata.NewOutgoingContext(ctx, login)
 
 	began := time.Now()
 	indexes := make([]int, endpoints)

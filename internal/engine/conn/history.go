@@ -20,7 +20,7 @@ func (c *Conn) FirstChange(ctx context.Context, prefix string, after int64) ([]*
 	ctx, cancel := context.WithTimeout(ctx, historyTimeout)
 	defer cancel()
 
-	for r := range c.Etcd.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(after+1)) {
+	for r := range c.Etcd.Watch(c.Outgoing(ctx), prefix, clientv3.WithPrefix(), clientv3.WithRev(after+1)) {
 		if err := r.Err(); err != nil {
 			return nil, err
 		}

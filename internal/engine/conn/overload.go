@@ -56,7 +56,8 @@ func (class Class) String() string {
 	return keys.ClassUrgent
 }
 
-// Label returns a context that tells the member the request's class.
+// Label returns a context that tells the member the request's class. Call it within an attempt of [Hedge], which
+// drops earlier metadata.
 func (class Class) Label(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, keys.RequestClass, class.String())
 }

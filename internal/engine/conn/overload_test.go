@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
 
 // atOnce calls f in n goroutines, and waits for them.
@@ -352,7 +352,7 @@ func TestEveryRefusalCountsForAWhile(t *testing.T) {
 func TestAbandonedWritesLeaveAllSlots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conn := dialFake(t, nil)
-		ann := metadata.AppendToOutgoingContext(t.Context(), "token", "ann")
+		ann := outgoing.WithCaller(t.Context(), outgoing.Caller{Token: "ann"})
 		for _, class := range []Class{NewWork, Urgent} {
 			for round, writer := range []context.Context{t.Context(), ann, ann} {
 				var releases []func()

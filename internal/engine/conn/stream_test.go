@@ -17,7 +17,6 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -28,6 +27,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
@@ -84,14 +84,14 @@ func TestStepIsTheSameAsItsCall(t *testing.T) {
 	}
 }
 
-// The stream uses the client's own login. A request with metadata, such as the login of a gateway's caller, must not inherit it.
+// The stream uses the client's own login. A request for a gateway's caller must not inherit it.
 func TestCallersLoginKeepsARequestOffTheStream(t *testing.T) {
 	t.Parallel()
 	c := newConn(t, Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
 	s := awaitStream(t, c)
 	before := s.carried()
 
-	_, err := c.Write(metadata.AppendToOutgoingContext(t.Context(), "token", "of a caller"), "put", putOf("key", ""))
+	_, err := c.Write(outgoing.WithCaller(t.Context(), outgoing.Caller{Token: "of a caller"}), "put", putOf("key", ""))
 	require.NoError(t, err)
 	if got := s.carried() - before; got > 0 {
 		t.Errorf("got %d requests on the stream, want none", got)

@@ -3,13 +3,11 @@ package conn
 import (
 	"context"
 	"fmt"
-
-	"google.golang.org/grpc/metadata"
 )
 
 // A gateway's callers share one connection, with its streams and write slots. To keep a burst from one caller from
-// using them up, each caller waits in lines of its own. Callers are told apart by their request metadata, which
-// contains their login. A request without metadata is the client's own, and does not wait in any line.
+// using them up, each caller waits in lines of its own. Callers are told apart by their logins.
+// The client's own requests do not wait in any line.
 
 // maxRequests is how many requests one caller may have in flight; the same limit applies separately to its renewals. It is half
 // the number of pending writes that a member always allows, so one caller's burst does not make the member refuse others.
@@ -31,7 +29,7 @@ func (c *Conn) awaitTurn(ctx context.Context) (leave func(), err error) {
 
 // enterLine waits for a place in the caller's line with the given name.
 func (c *Conn) enterLine(ctx context.Context, name string, places int64) (leave func(), err error) {
-	caller, ok := metadata.FromOutgoingContext(ctx)
+	caller, ok := c.callerOf(ctx)
 	if !ok {
 		return func() {}, nil
 	}

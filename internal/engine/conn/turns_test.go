@@ -9,9 +9,9 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sync/semaphore"
-	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
 
 // A member serves maxRequests*2 requests at a time, and each takes one round. However long one caller's burst is, it
@@ -40,8 +40,8 @@ func TestCallersTakeTurns(t *testing.T) {
 				}
 			}
 
-			ann := metadata.AppendToOutgoingContext(t.Context(), "token", "ann")
-			bob := metadata.AppendToOutgoingContext(t.Context(), "token", "bob")
+			ann := outgoing.WithCaller(t.Context(), outgoing.Caller{Token: "ann"})
+			bob := outgoing.WithCaller(t.Context(), outgoing.Caller{Token: "bob"})
 			var bursting sync.WaitGroup
 			bursting.Go(func() { atOnce(burst, func() { request(ann) }) })
 			synctest.Wait()
@@ -61,7 +61,7 @@ func TestCallersTakeTurns(t *testing.T) {
 func TestWaitForATurnEndsWithItsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conn, send, asked := fakeCluster(answers(1))
-		ann := metadata.AppendToOutgoingContext(t.Context(), "token", "ann")
+		ann := outgoing.WithCaller(t.Context(), outgoing.Caller{Token: "ann"})
 		for range maxRequests {
 			_, err := conn.awaitTurn(ann)
 			require.NoError(t, err)
@@ -87,7 +87,7 @@ func TestRequestReturnsItsTurnHoweverItEnds(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			conn, send, _ := fakeCluster(test.ways...)
-			ann := metadata.AppendToOutgoingContext(t.Context(), "token", "ann")
+			ann := outgoing.WithCaller(t.Context(), outgoing.Caller{Token: "ann"})
 			_, _ = Hedge(within(ann, t, test.timeout), conn, send)
 
 			for i := range maxRequests {

@@ -16,6 +16,10 @@ const NothingCommitted = "writes are waiting, but none has been committed"
 // of a caller. Its value contains one of the member's secrets, and must not be sent to any other member.
 const OnBehalf = "fencelock-behalf-bin"
 
+// IgnoreCertificate is the gRPC metadata key that keeps etcd from taking the common name in the connection's
+// certificate as the user, whatever its value. etcd's own gateway sends it for the same reason.
+const IgnoreCertificate = "grpcgateway-accept"
+
 // RequestClass is the gRPC metadata key with which a client declares the class of a request. An overloaded
 // member refuses ClassNew, and admits ClassUrgent. The class has no other effect, and plain etcd ignores it.
 const RequestClass = "fencelock-class"

@@ -20,7 +20,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
@@ -28,7 +27,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/history"
-	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
 
 // ErrNotKept is history.ErrNotKept.
@@ -83,7 +82,7 @@ func Dial(ctx context.Context, c *conn.Conn) (*Members, error) {
 	m.voters = slices.DeleteFunc(list.Members, func(member *pb.Member) bool { return member.IsLearner })
 
 	addresses := c.Etcd.Endpoints()
-	if login, _ := metadata.FromOutgoingContext(ctx); len(login.Get(keys.OnBehalf)) == 0 {
+	if caller, _ := outgoing.CallerOf(ctx); caller.OnBehalf == "" {
 		for _, member := range m.voters {
 			addresses = slices.Concat(addresses, member.ClientURLs)
 		}
@@ -226,7 +225,7 @@ func rank(err error) int {
 }
 
 func (m *Members) ask(ctx context.Context, to *grpc.ClientConn, req history.Request) (page history.Page, _ error) {
-	if err := invoke(ctx, to, history.Method, req, &page); err != nil {
+	if err := m.invoke(ctx, to, history.Method, req, &page); err != nil {
 		return page, err
 	}
 	if page.Cluster != m.cluster { // an advertised address may mean something else on this host
@@ -236,7 +235,8 @@ func (m *Members) ask(ctx context.Context, to *grpc.ClientConn, req history.Requ
 }
 
 // invoke calls a method of the history's service.
-func invoke(ctx context.Context, to *grpc.ClientConn, method string, req, answer any) error {
+func (m *Members) invoke(ctx context.Context, to *grpc.ClientConn, method string, req, answer any) error {
+	ctx = m.conn.Outgoing(ctx)
 	text, _ := json.Marshal(req) // cannot fail: its times have been checked
 	var reply wrapperspb.BytesValue
 	err := to.Invoke(ctx, "/"+history.Service+"/"+method, wrapperspb.Bytes(text), &reply, grpc.MaxCallRecvMsgSize(maxPageBytes))

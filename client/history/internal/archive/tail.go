@@ -64,7 +64,7 @@ func (m *Members) askForTail(ctx context.Context, req history.TailRequest) (tail
 	ctx, cancel := context.WithTimeout(ctx, tailTimeout)
 	defer cancel()
 
-	if err := invoke(ctx, m.addresses[0], history.TailMethod, req, &tail); err != nil {
+	if err := m.invoke(ctx, m.addresses[0], history.TailMethod, req, &tail); err != nil {
 		return tail, err
 	}
 	if tail.Cluster != m.cluster {

@@ -11,11 +11,11 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 	"github.com/fencelock/fencelock/test/faults/chaos/history"
 	"github.com/fencelock/fencelock/test/faults/chaos/traffic"
 )
@@ -69,7 +69,7 @@ func (w *world) breakClaim(v victim, _ time.Duration, f *history.Fault) bool {
 
 	ctx := context.Background()
 	if oneIn(2) {
-		ctx = metadata.AppendToOutgoingContext(ctx, slowOperator, "true")
+		ctx = outgoing.WithCaller(context.WithValue(ctx, slowOperator{}, true), outgoing.Caller{})
 	}
 	e := w.observer.log.Call(history.Event{Kind: history.Break, Lock: claim.Lock, Claim: claim.Token})
 	traffic.Settle(&e, w.observer.Break(ctx, client.Claim{Lock: claim.Lock, Token: fencing.Token(claim.Token)}, ""))

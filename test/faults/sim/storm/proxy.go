@@ -15,7 +15,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -176,16 +175,16 @@ func (w *world) callingClient() *clientHost {
 // noisy reports whether the next request or message is to be disturbed.
 func (w *world) noisy() bool { return w.injecting && w.noise > 0 && oneIn(w.noise) }
 
-// slowOperator is the metadata key of a context whose requests are stalled. Metadata also keeps them off the stream,
+// slowOperator marks a context whose requests are stalled. It also needs a caller, to keep them off the stream,
 // where the proxy would not see their context.
-const slowOperator = "slow-operator"
+type slowOperator struct{}
 
 func intercept(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn,
 	invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	w := theWorld
 	c := w.callingClient()
 	if c == nil {
-		if md, _ := metadata.FromOutgoingContext(ctx); md[slowOperator] != nil {
+		if ctx.Value(slowOperator{}) != nil {
 			stall(ctx)
 		}
 		return invoke(ctx, method, req, reply, conn, opts...)
