@@ -147,8 +147,21 @@ func (c *Conn) Unavailable() error {
 }
 
 // Refused returns the error for a request that a member understood and refused. It wraps
-// err.
+// err, and says what to do unless an earlier call has already said so.
 func (c *Conn) Refused(op string, err error) error {
+	if errors.As(err, new(advisedError)) {
+		return fmt.Errorf("%s: %w", op, err)
+	}
+	return advisedError{c.advise(op, err)}
+}
+
+// advisedError marks a result of [Conn.Refused].
+type advisedError struct{ error }
+
+func (e advisedError) Unwrap() error { return e.error }
+
+// advise wraps a refusal with what the user can do about it.
+func (c *Conn) advise(op string, err error) error {
 	switch {
 	case errors.Is(err, rpctypes.ErrNoSpace):
 		return fmt.Errorf("%s: the cluster's store is full (%w); locks can still be released, and renewed with the TTL they have; "+

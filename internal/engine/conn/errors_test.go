@@ -79,6 +79,18 @@ func TestWhoEndedTheContext(t *testing.T) {
 	})
 }
 
+// A denied TryLock passes through Refused twice: as a read of the queue, and as a request for a lock.
+func TestAdviceIsGivenOnce(t *testing.T) {
+	var c Conn
+	for _, refused := range []error{rpctypes.ErrPermissionDenied, rpctypes.ErrUserEmpty, rpctypes.ErrNoSpace} {
+		read := c.Refused("read its queue", refused)
+		got := c.Refused("lock", read)
+		if want := "lock: " + read.Error(); got.Error() != want || !errors.Is(got, refused) {
+			t.Errorf("got %q, want %q, which matches etcd's error", got, want)
+		}
+	}
+}
+
 // A login that can never succeed does not mean that the cluster is down.
 func TestLoginWithoutAPassword(t *testing.T) {
 	refused := status.Error(codes.Unknown, "auth: authentication failed, password was given for no password user")
