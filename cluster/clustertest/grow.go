@@ -14,10 +14,15 @@ import (
 func (c *Cluster) AddLearner() int {
 	c.t.Helper()
 	cfg := c.joinerConfig()
+	scheme := "http://"
+	if cfg.PeerTLS.CertFile != "" {
+		scheme = "https://"
+	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), stepTimeout)
 	defer cancel()
 	operator := admin.New(admin.Config{Etcd: c.Client(c.t)})
-	added, list, err := operator.AddLearner(ctx, []string{"http://" + cfg.ListenPeer[0]})
+	added, list, err := operator.AddLearner(ctx, []string{scheme + cfg.ListenPeer[0]})
 	if err != nil {
 		c.t.Fatalf("add a learner: %v", err)
 	}
@@ -40,7 +45,7 @@ func (c *Cluster) AddLearner() int {
 // Join starts a new member that joins the cluster, and returns its number.
 func (c *Cluster) Join() int {
 	c.t.Helper()
-	via := cluster.Via{Endpoints: c.Endpoints()}
+	via := cluster.Via{Endpoints: c.Endpoints(), TLS: c.rootTLS(c.t)}
 	i := c.grow(c.joinerConfig())
 
 	ctx, cancel := context.WithTimeout(context.Background(), stepTimeout)
@@ -61,6 +66,9 @@ func (c *Cluster) joinerConfig() cluster.Config {
 	cfg := configsIn(c.t, c.dir, Config{Members: 1, Heartbeat: c.configs[0].Heartbeat, Election: c.configs[0].Election})[0]
 	cfg.Name = name(len(c.configs))
 	cfg.InitialCluster = nil
+	cfg.ClientTLS = c.configs[0].ClientTLS
+	cfg.PeerTLS = c.configs[0].PeerTLS
+	cfg.Tokens = c.configs[0].Tokens
 	cfg.DataDir = filepath.Join(c.dir, cfg.Name)
 	return cfg
 }
