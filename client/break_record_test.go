@@ -18,6 +18,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/follow"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -28,8 +29,13 @@ const whyBroken = "it hangs"
 func wantBroken(t *testing.T, what string, err, want error) {
 	t.Helper()
 	wantError(t, what, err, want)
+
+	text := `breaker: "it hangs"`
+	if testbed.Secured() {
+		text = "user " + testbed.User + ` (breaker): "it hangs"`
+	}
 	broken, ok := errors.AsType[*fencing.BrokenError](err)
-	if !ok || broken.By != "breaker" || broken.Reason != whyBroken || !strings.Contains(err.Error(), `breaker: "it hangs"`) {
+	if !ok || broken.By != "breaker" || broken.Reason != whyBroken || !strings.Contains(err.Error(), text) {
 		t.Errorf("%s: got %v, want a BrokenError that names the breaker and the reason", what, err)
 	}
 }

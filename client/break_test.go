@@ -11,11 +11,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -319,7 +319,7 @@ func TestBreakWithoutAnAnswer(t *testing.T) {
 // A waiter's claim can be broken in a full store, too.
 func TestBreakInAFullStore(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 1)
+	cluster := testbed.Start(t, 1)
 	breaker := newClient(t, cluster, "breaker")
 	held := mustLock(t, newClient(t, cluster, "victim"), "orders")
 	delegated, err := breaker.KV(held.Sequencer())
@@ -349,7 +349,7 @@ func TestBreakInAFullStore(t *testing.T) {
 func TestBreakWithoutAnAnswerThenARefusal(t *testing.T) {
 	t.Parallel()
 	f := newFaulty(t, require.Timeout)
-	held := mustLock(t, clientOf(t, f.etcd), "orders")
+	held := mustLock(t, clientOf(t, f.direct), "orders")
 
 	for name, first := range map[string]error{"denied": rpctypes.ErrGRPCPermissionDenied, "full, then denied": rpctypes.ErrGRPCNoSpace} {
 		f.faults.Set(1, claimDelete("orders"), func(r grpcfault.Request) error {

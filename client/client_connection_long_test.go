@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/test/locktest"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -18,7 +18,7 @@ import (
 // requests go to another member, and streams are opened again.
 func TestLearnerAmongEndpoints(t *testing.T) {
 	t.Parallel()
-	members := clustertest.Start(t, 1)
+	members := testbed.Start(t, 1)
 	learner := members.AddLearner()
 	c := newClientWith(t, client.Config{Endpoints: []string{members.Endpoint(learner), members.Endpoint(0)}, TTL: 6 * time.Second})
 	ctx := bounded(t)
@@ -59,7 +59,7 @@ func useOnce(ctx context.Context, c *client.Client) error {
 // If the only endpoint is a learner, a call fails quickly with an error that says so.
 func TestOnlyALearner(t *testing.T) {
 	t.Parallel()
-	members := clustertest.Start(t, 1)
+	members := testbed.Start(t, 1)
 	learner := members.AddLearner()
 	c := newClientWith(t, client.Config{Endpoints: []string{members.Endpoint(learner)}})
 

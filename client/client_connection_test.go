@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/test/locktest"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -67,7 +67,7 @@ func TestNoClusterReachable(t *testing.T) {
 // A majority of the members fails while a session is open. New claims fail, but a lock that is held stays valid.
 func TestNoMajority(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 3)
+	cluster := testbed.Start(t, 3)
 	const timeout = 2 * time.Second
 	c := newClientWith(t, client.Config{Endpoints: cluster.Endpoints(), RequestTimeout: timeout, TTL: time.Minute})
 	held := mustLock(t, c, "held")
@@ -205,6 +205,7 @@ func TestNewClusterIsReportedOnce(t *testing.T) {
 	members.Kill(0)
 	require.NoError(t, os.RemoveAll(members.Config(0).DataDir))
 	members.Restart(0)
+	testbed.AddUser(t, members)
 	wantReports("in a new cluster", 1)
 	wantReports("later", 1)
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // Idle locks cost no requests once they are watched, however many there are, and the loss of one is
@@ -95,7 +96,7 @@ func shortLocksLeaveNothing(t *testing.T, names int) {
 	if first, last := routines[0], routines[stages-1]; last > first+20 {
 		t.Errorf("%d goroutines after the first locks, %d after the last", first, last)
 	}
-	if left := claimsUnder(t, etcd, ""); left > 0 {
+	if left := claimsUnder(t, etcd, "") - claimsUnder(t, etcd, keys.AuditKey); left > 0 {
 		t.Errorf("%d keys left, want none but the session's seal", left)
 	}
 	if leases, err := etcd.Leases(t.Context()); err != nil || len(leases.Leases) != 1 {

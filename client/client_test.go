@@ -14,6 +14,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -50,7 +51,7 @@ func TestNamesThatCannotBeAreRefusedAtOnce(t *testing.T) {
 func TestNamesDoNotDisturbEachOther(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
-	a, b := newClient(t, cluster, "a"), newClient(t, cluster, "b")
+	a, b := newRootClient(t, cluster, "a"), newRootClient(t, cluster, "b") // no prefix covers these names
 	names := []string{
 		"a", "a/b", "a/b/c", "ab", "A", "a-b", "a/@b", "a@", "a.b", "...", "a/lock", "lock/a", "fence/a",
 		" ", "a b", " a", "a ", "😀", "naïve", "nai\u0308ve", "a%", "%00", `a\b`, `"a"`, "*", "a?b", "~", "!",
@@ -103,7 +104,9 @@ func TestNamespacesAreApart(t *testing.T) {
 
 	var locks []*client.Lock
 	for _, namespace := range []string{"", "fencelock2", "fencelock/lock", "team/a", "team"} {
-		c := newClientWith(t, client.Config{Endpoints: cluster.Endpoints(), Namespace: namespace, Owner: namespace})
+		cfg := client.Config{Endpoints: cluster.Endpoints(), Namespace: namespace, Owner: namespace}
+		cfg.TLS = testbed.RootTLS(t) // the user has rights only in the default namespace
+		c := newClientWith(t, cfg)
 		l, err := c.TryLock(t.Context(), "orders")
 		if err != nil {
 			t.Fatalf("namespace %q: %v", namespace, err)

@@ -21,6 +21,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -66,7 +67,9 @@ func TestUnansweredWriteThenNoHistory(t *testing.T) {
 // checkUnansweredWrites tries every way to write with every second fault. The cases mostly wait, so they all run at once.
 func checkUnansweredWrites(t *testing.T, secondFaults map[string]func(*unansweredWrite)) {
 	cluster := startMember(t)
-	etcd := dial(t, cluster.Endpoints(), grpc.WithChainUnaryInterceptor(retryTransient))
+	cfg := testbed.EtcdConfig(t, cluster.Endpoints(), grpc.WithChainUnaryInterceptor(retryTransient))
+	cfg.TLS = testbed.RootTLS(t) // this client causes the faults, such as a compaction
+	etcd := new(grpcfault.Injector).Client(t, cfg)
 
 	var cases sync.WaitGroup
 	defer cases.Wait()

@@ -16,9 +16,9 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -97,7 +97,7 @@ func TestIdleHolderOnlyRenews(t *testing.T) {
 func TestIdleHolderRenewsOnItsStream(t *testing.T) {
 	t.Parallel()
 	var faults grpcfault.Injector
-	etcd := faults.Client(t, clientv3.Config{Endpoints: startMember(t).Endpoints()})
+	etcd := faults.Client(t, testbed.EtcdConfig(t, startMember(t).Endpoints()))
 	l := mustLock(t, newSession(t, clientOf(t, etcd), 3*time.Second), "idle")
 
 	faults.Deny("LeaseKeepAlive") // a separate keep-alive stream would not be affected
@@ -111,7 +111,7 @@ func TestIdleHolderRenewsOnItsStream(t *testing.T) {
 func TestBreakOfAWatchedClaim(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
-	for _, prefix := range []string{"", "tenant/"} {
+	for _, prefix := range []string{"", "fencelock/kv/tenant/"} { // where the user of a secured cluster may write
 		etcd, tr := withTraffic(t, cluster.Endpoints())
 		etcd.KV = namespace.NewKV(etcd.KV, prefix)
 		etcd.Lease = namespace.NewLease(etcd.Lease, prefix)
@@ -129,7 +129,7 @@ func TestBreakOfAWatchedClaim(t *testing.T) {
 
 func TestBreakAfterTheWatchingMemberHasStopped(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 1)
+	cluster := testbed.Start(t, 1)
 	etcd, tr := withTraffic(t, cluster.Endpoints())
 	l := mustLock(t, newSession(t, clientOf(t, etcd), 10*time.Minute), "broken")
 	tr.awaitWatches(t, 1)

@@ -31,7 +31,7 @@ func TestLocksListsEveryClaim(t *testing.T) {
 		}
 	}
 
-	c := newClient(t, cluster, "a")
+	c := newRootClient(t, cluster, "a") // a user with a prefix cannot list all locks
 	checkSizes := func(prefix string, want map[string]int) {
 		t.Helper()
 		infos, err := collectLocks(c.List(t.Context(), prefix))

@@ -134,7 +134,7 @@ func TestLocksListsOneMoment(t *testing.T) {
 
 	c := newClient(t, cluster, "a")
 	seen := 0
-	for info, err := range c.List(t.Context(), "") {
+	for info, err := range c.List(t.Context(), "n") {
 		require.NoError(t, err)
 		if seen == 0 {
 			if _, err := etcd.Revoke(t.Context(), lease); err != nil {
@@ -155,24 +155,24 @@ func TestLocksStopsWhenTold(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
 	c := newClient(t, cluster, "a")
-	for _, name := range []string{"a", "b", "c"} {
+	for _, name := range []string{"n1", "n2", "n3"} {
 		mustLock(t, c, name)
 	}
 
 	var seen []string
-	for info, err := range c.List(t.Context(), "") {
+	for info, err := range c.List(t.Context(), "n") {
 		require.NoError(t, err)
 		seen = append(seen, info.Name)
 		if len(seen) == 2 {
 			break
 		}
 	}
-	if want := []string{"a", "b"}; !slices.Equal(seen, want) {
+	if want := []string{"n1", "n2"}; !slices.Equal(seen, want) {
 		t.Errorf("saw %v, want %v", seen, want)
 	}
 
 	seen = nil
-	for info := range c.List(t.Context(), "") { // Close must not wait for the loop
+	for info := range c.List(t.Context(), "n") { // Close must not wait for the loop
 		seen = append(seen, info.Name)
 		if err := c.Close(); err != nil {
 			t.Errorf("close: %v", err)

@@ -15,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 )
 
 // faulty is a session whose transactions pass through a fault injector.
@@ -22,14 +23,15 @@ type faulty struct {
 	*client.Session
 	client *client.Client
 	faults grpcfault.Injector
-	etcd   *clientv3.Client // without faults
+	etcd   *clientv3.Client // without faults, to inspect the store
+	direct *clientv3.Client // without faults, to build other clients on
 }
 
 // newFaulty starts a member, and returns a faulty session with the given request timeout.
 func newFaulty(t *testing.T, timeout time.Duration) *faulty {
 	t.Helper()
 	cluster := startMember(t)
-	f := &faulty{etcd: cluster.Client(t)}
+	f := &faulty{etcd: cluster.Client(t), direct: dial(t, cluster.Endpoints())}
 	f.client = newClientWith(t, client.Config{Etcd: dialThrough(t, &f.faults, cluster), Owner: "faulty", RequestTimeout: timeout})
 	f.Session = newSession(t, f.client, time.Minute)
 	f.awaitStream(t)
@@ -66,14 +68,14 @@ func (f *faulty) awaitOnlyClaim(t *testing.T, l *client.Lock) {
 // dialThrough returns an etcd client whose transactions pass through an injector.
 func dialThrough(t testing.TB, in *grpcfault.Injector, cluster *clustertest.Cluster) *clientv3.Client {
 	t.Helper()
-	return in.Client(t, clientv3.Config{Endpoints: cluster.Endpoints()})
+	return in.Client(t, testbed.EtcdConfig(t, cluster.Endpoints()))
 }
 
 // dial returns an etcd client that is closed when the test ends. Like a user's own client, it does not use the stream.
 func dial(t testing.TB, endpoints []string, options ...grpc.DialOption) *clientv3.Client {
 	t.Helper()
 	options = append(options, grpc.EmptyDialOption{}) // with any option, grpcfault does not allow the stream
-	return new(grpcfault.Injector).Client(t, clientv3.Config{Endpoints: endpoints, DialOptions: options})
+	return new(grpcfault.Injector).Client(t, testbed.EtcdConfig(t, endpoints, options...))
 }
 
 // awaitIntercept waits until a rule has taken a transaction, and returns the first.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/skip"
 )
@@ -54,14 +54,14 @@ func TestFirewallDropsOpenConnectionsAsRoot(t *testing.T) {
 	var ports []string
 	var locks []*client.Lock
 	for _, members := range []int{3, 5} {
-		cluster := clustertest.Start(t, members)
+		cluster := testbed.Start(t, members)
 		for _, endpoint := range cluster.Endpoints() {
 			_, port, err := net.SplitHostPort(endpoint)
 			require.NoError(t, err)
 			ports = append(ports, port)
 		}
 		for i := range 10 {
-			locks = append(locks, mustLock(t, newClient(t, cluster, "holder"), fmt.Sprintf("%d-members/%d", members, i)))
+			locks = append(locks, mustLock(t, newClient(t, cluster, "holder"), fmt.Sprintf("members-%d/%d", members, i)))
 		}
 	}
 	awaitRenewal(t, locks[len(locks)-1])

@@ -7,12 +7,13 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 )
 
 // If a session is granted a longer TTL than it requested, it uses the longer one.
 func TestShortSessionLives(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.StartConfig(t, clustertest.Config{Members: 1, Election: 3 * time.Second})
+	cluster := testbed.StartConfig(t, clustertest.Config{Members: 1, Election: 3 * time.Second})
 	s := newSession(t, newClient(t, cluster, "a"), time.Second) // gets 5 s
 	l := mustLock(t, s, "orders")
 	wantHeldFor(t, l, 2*s.TTL())
@@ -21,7 +22,7 @@ func TestShortSessionLives(t *testing.T) {
 
 func TestLockSurvivesARestartOfEveryMember(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 3)
+	cluster := testbed.Start(t, 3)
 	s := newSession(t, newClient(t, cluster, "a"), 10*time.Second)
 	l := mustLock(t, s, "orders")
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wait"
@@ -28,6 +29,7 @@ func TestWatchWaitsForARenewalAfterAFailure(t *testing.T) {
 	hooks := watchHooks{request: func(*pb.WatchCreateRequest) { watches.Add(1) }}
 	etcd := new(grpcfault.Injector).Client(t, clientv3.Config{
 		Endpoints:   []string{proxy.Addr()},
+		TLS:         testbed.UserTLS(t),
 		Context:     txnstream.Allow(context.Background()),
 		DialOptions: []grpc.DialOption{hooks.option()},
 	})
@@ -80,10 +82,11 @@ func TestSlowGrantLeavesFewLeases(t *testing.T) {
 		return invoke(ctx, method, req, reply, conn, opts...)
 	})
 
-	etcd := dial(t, startMember(t).Endpoints(), slow)
+	cluster := startMember(t)
+	etcd := dial(t, cluster.Endpoints(), slow)
 	newSession(t, hedging(newClientWith(t, client.Config{Etcd: etcd, RequestTimeout: require.Timeout})), time.Minute)
 
-	if got := len(require.Must(etcd.Leases(bounded(t)))(t).Leases); got > 2 {
+	if got := len(require.Must(cluster.Client(t).Leases(bounded(t)))(t).Leases); got > 2 {
 		t.Errorf("got %d leases, want at most 2", got)
 	}
 }
@@ -93,12 +96,12 @@ func TestSlowMemberKeepsItsConnection(t *testing.T) {
 	t.Parallel()
 	proxy := netfault.New(t, startMember(t).Endpoint(0))
 	etcd := newClientWith(t, client.Config{Endpoints: []string{proxy.Addr()}}).Etcd()
-	require.Must(etcd.Put(bounded(t), "key", "before"))(t)
+	require.Must(etcd.Put(bounded(t), "fencelock/kv/key", "before"))(t)
 	wait.Sleep(t.Context(), 11*time.Second) // gRPC allows no shorter keep-alive interval, and offers no event to wait for
 
 	proxy.Stall()
 	defer time.AfterFunc(3500*time.Millisecond, proxy.Pass).Stop()
-	if _, err := etcd.Put(bounded(t), "key", "after"); err != nil { // etcd's client does not repeat a put
+	if _, err := etcd.Put(bounded(t), "fencelock/kv/key", "after"); err != nil { // etcd's client does not repeat a put
 		t.Errorf("got %v, want the late answer", err)
 	}
 }

@@ -10,8 +10,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/test/locktest"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 )
 
@@ -36,7 +36,7 @@ func TestTTLsThatCannotWorkAreRefused(t *testing.T) {
 
 func TestTTLIsTheOneThatWasGranted(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 1) // with etcd's defaults, under which the shortest TTL is 2 s
+	cluster := testbed.Start(t, 1) // with etcd's defaults, under which the shortest TTL is 2 s
 	c := newClientWith(t, client.Config{Endpoints: cluster.Endpoints()})
 	etcd := cluster.Client(t)
 
@@ -205,7 +205,7 @@ func TestBrokenClaimIsNoticed(t *testing.T) {
 // when the lease still exists.
 func TestLossIsReportedBeforeTheLeaseEnds(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 3)
+	cluster := testbed.Start(t, 3)
 	etcd := cluster.Client(t)
 	var endpoints []string
 	var stall []func()
@@ -255,7 +255,7 @@ func TestLossIsReportedBeforeTheLeaseEnds(t *testing.T) {
 // One of three members hangs, and the other two are healthy.
 func TestLockSurvivesAMemberThatHangs(t *testing.T) {
 	t.Parallel()
-	cluster := clustertest.Start(t, 3)
+	cluster := testbed.Start(t, 3)
 	var endpoints []string
 	var proxies []*netfault.Proxy
 	for _, target := range cluster.Endpoints() {

@@ -12,7 +12,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
-	"github.com/fencelock/fencelock/internal/test/raftlog"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -25,7 +25,7 @@ func TestRefusedTryWritesNothing(t *testing.T) {
 	waiting := startWaiter(t, etcd, newClient(t, cluster, "c"), "orders", 2)
 	mustUnlock(t, mustLock(t, b, "other")) // B has a session now
 
-	before, entries := revision(t, etcd), raftlog.Index(t.Context(), t, cluster.Endpoint(0))
+	before, entries := revision(t, etcd), testbed.RaftIndex(t, cluster)
 	for range 20 {
 		_, err := b.TryLock(t.Context(), "orders")
 		wantLockedBy(t, "TryLock", err, "a", held.Token())
@@ -34,7 +34,7 @@ func TestRefusedTryWritesNothing(t *testing.T) {
 	if got := revision(t, etcd); got != before {
 		t.Errorf("refused tries moved the revision from %d to %d, want no write", before, got)
 	}
-	if got := raftlog.Index(t.Context(), t, cluster.Endpoint(0)); got != entries {
+	if got := testbed.RaftIndex(t, cluster); got != entries {
 		t.Errorf("refused tries made %d entries in the Raft log, want none: they would cost every member a transaction", got-entries)
 	}
 

@@ -148,6 +148,7 @@ run_release() {
 	select_tests release "$files"
 	CGO_ENABLED=1 GOGC=400 go_test . -race -p 1 -run "$names" "${chosen[@]}"
 	TEST_SERVER=newest-postgresql go_test . ./fencing/sqlfence
+	TEST_SECURED=true go_test . -p 1 -parallel 4 ./client ./client/recipe
 }
 
 # The go command fuzzes only one test at a time.

@@ -5,14 +5,13 @@ import (
 	"testing"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -42,13 +41,13 @@ var (
 // startMember starts a cluster of one member with a short election timeout. It is ready in 0.2 s, and grants TTLs of 1 s.
 func startMember(t testing.TB) *clustertest.Cluster {
 	t.Helper()
-	return clustertest.StartConfig(t, clustertest.Config{Members: 1, Heartbeat: 20 * time.Millisecond, Election: 200 * time.Millisecond})
+	return testbed.StartConfig(t, clustertest.Config{Members: 1, Heartbeat: 20 * time.Millisecond, Election: 200 * time.Millisecond})
 }
 
 // startCluster starts three members with a short election timeout.
 func startCluster(t testing.TB) *clustertest.Cluster {
 	t.Helper()
-	return clustertest.StartConfig(t, clustertest.Config{Members: 3, Heartbeat: 50 * time.Millisecond, Election: 500 * time.Millisecond})
+	return testbed.StartConfig(t, clustertest.Config{Members: 3, Heartbeat: 50 * time.Millisecond, Election: 500 * time.Millisecond})
 }
 
 // newClient returns a client of all members, with the given owner. Its request timeout allows for a busy machine.
@@ -60,7 +59,7 @@ func newClient(t testing.TB, cluster *clustertest.Cluster, owner string) *client
 // newFaultyClient returns a client whose requests pass through faults. It does not hedge, so a slow machine sends the same requests.
 func newFaultyClient(t testing.TB, cluster *clustertest.Cluster, faults *grpcfault.Injector) *client.Client {
 	t.Helper()
-	etcd := faults.Client(t, clientv3.Config{Endpoints: cluster.Endpoints()})
+	etcd := faults.Client(t, testbed.EtcdConfig(t, cluster.Endpoints()))
 	c := newClientWith(t, client.Config{Etcd: etcd, TTL: time.Minute, RequestTimeout: require.Timeout})
 	core.Of(c).Conn.SetHedging(false)
 	return c

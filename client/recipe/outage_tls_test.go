@@ -15,6 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
+	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -74,7 +75,7 @@ func forward(outer net.Conn, address string) {
 // A failed handshake is an outage for a client that has been connected, and an error for one that has not.
 func TestLeadWaitsOutAPassingTLSError(t *testing.T) {
 	t.Parallel()
-	front := newTLSFront(t, startMember(t).Endpoint(0))
+	front := newTLSFront(t, clustertest.Start(t, 1).Endpoint(0)) // never secured, since the front terminates TLS
 	trusting := func(roots *x509.CertPool) *client.Client {
 		config := &tls.Config{RootCAs: roots}
 		return newClientWith(t, client.Config{Endpoints: []string{front.Addr()}, TLS: config, RequestTimeout: 500 * time.Millisecond})

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/locktest"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 )
 
 // A partition is avoided for avoidTime after each failure. If a call hangs, that time starts when the call returns.
@@ -44,7 +44,7 @@ func TestPartitionIsAvoidedForAWhileEachTime(t *testing.T) {
 // A partition is taken from a worker while it waits for the lock, and then twice while its function runs.
 func TestStoppedPartitionReturnsItsSlots(t *testing.T) {
 	t.Parallel()
-	c := locktest.NewClient(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	c := locktest.NewClient(t, client.Config{Endpoints: testbed.Start(t, 1).Endpoints()})
 	w := &worker{client: c, engine: core.Of(c), taking: make(chan struct{}, maxTaking)}
 	p := newPartition(0, "partition")
 	serve := func(ctx context.Context, want error) {

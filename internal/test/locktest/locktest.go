@@ -8,12 +8,18 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// NewClient returns a client that is closed when the test ends.
+// NewClient returns a client that is closed when the test ends. With TEST_SECURED=true it is the user of package
+// testbed, unless cfg has TLS settings or an etcd client of its own.
 func NewClient(t testing.TB, cfg client.Config) *client.Client {
 	t.Helper()
+	if cfg.Etcd == nil && cfg.TLS == nil && cfg.TLSFiles == (client.TLSFiles{}) {
+		cfg.TLS = testbed.UserTLS(t)
+	}
+
 	c, err := client.New(cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })

@@ -54,7 +54,7 @@ func AwaitQueue(t testing.TB, etcd *clientv3.Client, name string, n int) {
 // Revision returns the store's current revision.
 func Revision(t testing.TB, etcd *clientv3.Client) int64 {
 	t.Helper()
-	resp, err := etcd.Get(context.Background(), "any")
+	resp, err := etcd.Get(context.Background(), QueuePrefix("any"))
 	require.NoError(t, err)
 	return resp.Header.Revision
 }

@@ -4,7 +4,9 @@ package raftlog
 import (
 	"context"
 	"encoding/json"
+	"net"
 	"net/http"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -32,6 +34,7 @@ func Index(ctx context.Context, t testing.TB, endpoint string) uint64 {
 }
 
 // AwaitVersion waits for the entry in which etcd records the version of a new cluster, which can come up to 4 s after the member is ready.
+// The endpoint may also be the absolute path of a socket.
 func AwaitVersion(t testing.TB, endpoint string) {
 	t.Helper()
 	require.Eventually(t, time.Minute, 10*time.Millisecond, "the cluster has a version", func() bool { return hasVersion(t, endpoint) })
@@ -39,8 +42,16 @@ func AwaitVersion(t testing.TB, endpoint string) {
 
 func hasVersion(t testing.TB, endpoint string) bool {
 	t.Helper()
-	web := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-	resp, err := web.Get("http://" + endpoint + "/version")
+	network := "tcp"
+	if filepath.IsAbs(endpoint) {
+		network = "unix"
+	}
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, network, endpoint)
+	}
+
+	web := &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
+	resp, err := web.Get("http://localhost/version")
 	require.NoError(t, err)
 	defer resp.Body.Close()
 
