@@ -2,11 +2,13 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/server/v3/storage/schema"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -30,6 +32,11 @@ func (m *Member) requireAuth(ctx context.Context) error {
 	if len(m.cfg.Admins) == 0 {
 		return nil
 	}
+	if !m.node.Server.AuthStore().IsAuthEnabled() && !m.adminCanLogIn() {
+		return errors.New("that would lock everybody out, because no administrator has a password, and this member " +
+			"accepts neither certificates nor JWTs; start it without --auth-admins (FENCELOCK_SERVER_AUTH_ADMINS)")
+	}
+
 	return m.node.Until(ctx, func() bool {
 		err := m.enableAuth(ctx)
 		if err != nil {
@@ -37,6 +44,19 @@ func (m *Member) requireAuth(ctx context.Context) error {
 		}
 		return err == nil
 	})
+}
+
+// adminCanLogIn reports whether root or one of Config.Admins has a way to log in at this member.
+func (m *Member) adminCanLogIn() bool {
+	if m.cfg.ClientTLS.ClientCertAuth || m.cfg.ClientTLS.ClientCertOptional || len(m.cfg.Issuers) > 0 {
+		return true
+	}
+
+	tx := schema.NewAuthBackend(m.log, m.node.Server.Backend()).ReadTx()
+	tx.RLock()
+	defer tx.RUnlock()
+	hasPassword := func(name string) bool { return len(tx.UnsafeGetUser(name).GetPassword()) > 0 }
+	return hasPassword(admin.Root) || slices.ContainsFunc(m.cfg.Admins, hasPassword)
 }
 
 // enableAuth is one attempt of requireAuth. It writes only what is missing, so an ordinary restart writes nothing.

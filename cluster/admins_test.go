@@ -3,6 +3,7 @@ package cluster_test
 import (
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -14,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/hooks"
+	"github.com/fencelock/fencelock/internal/secure/certs"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -37,17 +39,44 @@ func wantAuthRequired(t *testing.T, m *cluster.Member) {
 
 func TestAdminsCloseANewCluster(t *testing.T) {
 	t.Parallel()
-	c := clustertest.StartConfig(t, clustertest.Config{Edit: func(_ int, cfg *cluster.Config) { cfg.Admins = []string{"alice"} }})
+	key := filepath.Join(t.TempDir(), "jwt.key")
+	require.Must(certs.Create(certs.Config{Dir: filepath.Dir(key), Hosts: []string{"127.0.0.1"}, JWT: true}))(t)
+	c := clustertest.StartConfig(t, clustertest.Config{Edit: func(_ int, cfg *cluster.Config) {
+		cfg.Admins = []string{"alice"}
+		cfg.Issuers = []cluster.Issuer{{URL: "https://127.0.0.1:1", Prefix: "k8s/"}} // a way to log in without TLS
+		cfg.Tokens.KeyFile = key
+	}})
 	for _, m := range c.Members {
 		wantAuthRequired(t, m)
 	}
 }
 
+func TestAdminsNeedAWayToLogIn(t *testing.T) {
+	t.Parallel()
+	cfg := singleConfig(t)
+	cfg.Admins = []string{"alice"}
+	if _, err := cluster.Start(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "lock everybody out") {
+		t.Fatalf("got %v, want a refusal to lock everybody out", err)
+	}
+
+	cfg.Admins = nil
+	put(t, newEtcd(t, startMember(t, cfg)), "k", "v")
+}
+
+// configWithRootPassword returns the configuration of a stopped member whose user root has a password.
+func configWithRootPassword(t *testing.T) cluster.Config {
+	t.Helper()
+	cfg := singleConfig(t)
+	m := startMember(t, cfg)
+	require.Must(newEtcd(t, m).UserAdd(t.Context(), "root", "secret"))(t)
+	closeMember(t, m)
+	return cfg
+}
+
 // Existing data, such as a snapshot, may come from a cluster without authentication, or lack the administrator.
 func TestAdminsCloseExistingData(t *testing.T) {
 	t.Parallel()
-	cfg := singleConfig(t)
-	closeMember(t, startMember(t, cfg))
+	cfg := configWithRootPassword(t)
 
 	cfg.Admins = []string{"alice"}
 	m := startMember(t, cfg)
@@ -66,7 +95,7 @@ func TestAdminsCloseExistingData(t *testing.T) {
 
 func TestAdminsCannotBeRemoved(t *testing.T) {
 	t.Parallel()
-	cfg := singleConfig(t)
+	cfg := configWithRootPassword(t)
 	cfg.Admins = []string{"carol", "alice"}
 	m := startMember(t, cfg)
 	etcd, ctx := newEtcd(t, m), hooks.Of(m).AsMember(t.Context())

@@ -39,7 +39,7 @@ const (
 // or for peers, has a certificate, and http otherwise.
 //
 // If the cluster has other members, a restart is refused if it turns PeerTLS on or off, changes AdvertisePeer, or
-// takes ListenPeer away from that address. The only member of a cluster may change all three.
+// stops listening on that address. The only member of a cluster may change all three.
 type Config struct {
 	Name    string // unique in the cluster; default "default"
 	DataDir string // created with mode 0700 if missing; default "fencelock-data"
@@ -92,6 +92,7 @@ type Config struct {
 	// Admins, if not empty, makes authentication mandatory. At every start, before it serves its first client,
 	// the member makes these users and root administrators, and turns authentication on. Users that do not exist are
 	// added without a password. The member then refuses to turn authentication off, and to delete or demote these users.
+	// The start fails if it would turn authentication on although none of them could log in.
 	Admins []string
 
 	// PasswordCost is the cost of bcrypt, 4 to 31. A higher cost makes stolen passwords
