@@ -89,7 +89,7 @@ func refused(err error) bool {
 // A closed connection carries no reason. [Client.Probe] tells these two causes apart.
 var (
 	errClosed = errors.New("it closes the connection; is it a proxy, or a published port, with no member behind it? " +
-		"In a container, a member needs --listen-client 0.0.0.0:2379")
+		"Or do you use TLS, while the member does not? In a container, a member needs --listen-client 0.0.0.0:2379")
 	errClosedByTLS = errors.New("it uses TLS, and needs a client certificate or refuses this one; " +
 		"pass --tls-dir, or --cacert, --cert and --key")
 )
