@@ -68,7 +68,7 @@ func Join(ctx context.Context, cfg Config, via Via) (*Member, error) {
 	defer flushLog(cfg.Logger)
 
 	for attempt := 1; ; attempt++ {
-		m, err := startMember(outgoing.Context(ctx), cfg, &via)
+		m, err := startMember(outgoing.Sanitize(ctx), cfg, &via)
 		if err == nil {
 			return m, nil
 		}

@@ -127,7 +127,7 @@ func (h host) resolve(ctx context.Context, name string) lookupResult {
 // listenAdvice is the end of listenAddress's errors.
 const listenAdvice = "pass --listen-peer and --listen-client, with 0.0.0.0:PORT for all interfaces"
 
-// listenAddress returns the address at which a member listens for those who call it by a name. secure says whether
+// listenAddress returns the address at which a member listens for the given host name. secure says whether
 // its ports use TLS.
 func (h host) listenAddress(ctx context.Context, name string, secure bool) (string, error) {
 	if name == "localhost" {

@@ -43,7 +43,7 @@ type SaveConfig struct {
 // Revision returns the cluster's revision, as confirmed by a majority. A member that is
 // cut off cannot answer.
 func Revision(ctx context.Context, etcd *clientv3.Client) (int64, error) {
-	resp, err := etcd.Get(outgoing.Context(ctx), "fencelock", clientv3.WithKeysOnly())
+	resp, err := etcd.Get(outgoing.Sanitize(ctx), "fencelock", clientv3.WithKeysOnly())
 	if err != nil {
 		return 0, fmt.Errorf("read the cluster's revision: %w", err)
 	}
@@ -121,7 +121,7 @@ func (cfg SaveConfig) accept(ctx context.Context) (Info, error) {
 // receive copies a member's snapshot to w. It fails if the member sends nothing for too
 // long.
 func receive(ctx context.Context, member *clientv3.Client, w io.Writer, progress func(done, total int64)) error {
-	ctx, cancel := context.WithCancelCause(outgoing.Context(ctx))
+	ctx, cancel := context.WithCancelCause(outgoing.Sanitize(ctx))
 	defer cancel(nil)
 	watchdog := time.AfterFunc(idleTimeout, func() { cancel(fmt.Errorf("no answer for %v", idleTimeout)) })
 	defer watchdog.Stop()

@@ -6,6 +6,7 @@ package admin
 // that begins at the same key. If another tool has added one with a different end, etcd stores a duplicate, which
 // outlasts its cause. Only a revocation removes duplicates, and it removes every permission for the range. That would
 // cost a writer its locks, so we do it only to a range that must become read-only and has remained writable.
+// See etcd#21845.
 //
 // Second, permissions add up, over all ranges and roles. Those were granted on purpose, so we only report them.
 

@@ -25,7 +25,7 @@ type identity struct {
 	TokenFloor int64 `json:"tokenFloor,string,omitempty"` // the last floor configured before the directory had data
 
 	// ListenPeer is where the member listened for peers at its first start, or when it last started as the only member.
-	// Other starts do not change it, so that a mistaken one never becomes the measure for the next.
+	// Other starts do not change it, so that a mistaken one never becomes the baseline.
 	ListenPeer []string `json:"listenPeer,omitempty"`
 
 	// These are the settings of the last start.

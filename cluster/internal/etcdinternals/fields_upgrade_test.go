@@ -45,7 +45,7 @@ func testPermissionsWereReviewed(t *testing.T) {
 	require.NoError(t, err)
 
 	if got := strings.TrimSpace(string(listed)); got != server+" "+reviewedVersion {
-		t.Errorf("got %s, want %s. CheckLeasesOnce works inside etcd's check of permissions: confirm the facts "+
+		t.Errorf("got %s, want %s. CheckLeasesOnce works inside etcd's permission check: confirm the facts "+
 			"at the top of permissions.go in the new source, and then change reviewedVersion", got, reviewedVersion)
 	}
 }

@@ -283,7 +283,7 @@ func TestRequestOutlastsItsToken(t *testing.T) {
 		ctx, stop := l.keepLoggedIn(t.Context(), caller{user: "ann", token: token}, "ann", "secret")
 		defer stop()
 		for second := range 60 {
-			sent, _ := metadata.FromOutgoingContext(outgoing.Context(ctx))
+			sent, _ := metadata.FromOutgoingContext(outgoing.Sanitize(ctx))
 			if tokens := sent.Get(rpctypes.TokenFieldNameGRPC); len(tokens) != 1 || conn.TokenLifetime(tokens[0]) < time.Second {
 				t.Fatalf("after %d s: got the tokens %q, want one that is valid", second, tokens)
 			}

@@ -18,8 +18,8 @@ import (
 // caller. It must be called before the first request, and the connection must have no password or JWT.
 func (c *Conn) ServeCallersOnly() { c.callersOnly.Store(true) }
 
-// callerOf returns the caller for whom a request is made, or false if the request is the client's own.
-func (c *Conn) callerOf(ctx context.Context) (outgoing.Caller, bool) {
+// effectiveCaller returns the caller for whom a request is made, or false if the request is the client's own.
+func (c *Conn) effectiveCaller(ctx context.Context) (outgoing.Caller, bool) {
 	caller, ok := outgoing.CallerOf(ctx)
 	return caller, ok || c.callersOnly.Load()
 }
@@ -27,10 +27,10 @@ func (c *Conn) callerOf(ctx context.Context) (outgoing.Caller, bool) {
 // Outgoing returns the context for one request, without the application's gRPC metadata. [Hedge] and [Conn.Stream]
 // call it. Any other code that passes a call's context to Conn.Etcd must do so itself.
 func (c *Conn) Outgoing(ctx context.Context) context.Context {
-	if caller, ok := c.callerOf(ctx); ok {
+	if caller, ok := c.effectiveCaller(ctx); ok {
 		ctx = outgoing.WithCaller(ctx, caller)
 	} else {
-		ctx = outgoing.Context(ctx)
+		ctx = outgoing.Sanitize(ctx)
 	}
 
 	if requiresLeader(ctx) {

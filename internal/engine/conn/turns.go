@@ -29,7 +29,7 @@ func (c *Conn) awaitTurn(ctx context.Context) (leave func(), err error) {
 
 // enterLine waits for a place in the caller's line with the given name.
 func (c *Conn) enterLine(ctx context.Context, name string, places int64) (leave func(), err error) {
-	caller, ok := c.callerOf(ctx)
+	caller, ok := c.effectiveCaller(ctx)
 	if !ok {
 		return func() {}, nil
 	}

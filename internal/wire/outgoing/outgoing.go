@@ -2,10 +2,10 @@
 //
 // An application's context may carry outgoing metadata for other services, such as the "authorization" header of its
 // own user. Members must not see that secret, and etcd would take it for a login. So nothing in a context's metadata
-// counts as ours: [Context] drops all of it, and a request's own headers, such as its class, are added afterwards.
+// counts as ours: [Sanitize] drops all of it, and a request's own headers, such as its class, are added afterwards.
 //
 // A gateway does need to pass a login through the engine. [WithCaller] stores it under a private key, which no
-// application can set, and Context turns it into metadata again. Two things determine where Context is called:
+// application can set, and Sanitize turns it into metadata again. Two things determine where Sanitize is called:
 //
 //   - It comes before etcd's client, and not in an interceptor. That client sends all watches with equal metadata over
 //     one stream, which has the rights of whoever opened it. Also, an application may supply a client of its own.
@@ -33,7 +33,7 @@ type callerKey struct{}
 // WithCaller returns a context whose requests are made as the caller, and never as the owner of the connection's
 // certificate. It replaces any earlier caller, and all outgoing metadata.
 func WithCaller(ctx context.Context, caller Caller) context.Context {
-	return Context(context.WithValue(ctx, callerKey{}, caller))
+	return Sanitize(context.WithValue(ctx, callerKey{}, caller))
 }
 
 // CallerOf returns the caller that was set by [WithCaller], and whether there is one.
@@ -42,9 +42,9 @@ func CallerOf(ctx context.Context) (Caller, bool) {
 	return caller, ok
 }
 
-// Context returns a context whose outgoing metadata is the login of its caller, or empty if it has no caller.
+// Sanitize returns a context whose outgoing metadata is the login of its caller, or empty if it has no caller.
 // It keeps the deadline and all other values.
-func Context(ctx context.Context) context.Context {
+func Sanitize(ctx context.Context) context.Context {
 	if caller, ok := CallerOf(ctx); ok {
 		return metadata.NewOutgoingContext(ctx, caller.metadata())
 	}
