@@ -6,7 +6,7 @@
 //	go run ./test/faults/chaos -minutes 5 -seed 7 -html report.html
 //	go run ./test/faults/chaos -list                         the kinds of faults, and what each may cost
 //	go run ./test/faults/chaos -faults 'SIGSTOP of a client' -targets control,kv
-//	go run ./test/faults/chaos -faults '^slow$' -together 1 -minutes 4 -secure -ttl 15s -clients 3 -targets kv -workloads counter
+//	go run ./test/faults/chaos -faults '^slow$' -together 1 -minutes 4 -ttl 15s -clients 3 -targets kv -workloads counter
 //
 // A run consists of largely independent parts:
 //
@@ -17,6 +17,8 @@
 //	history    what clients and faults have recorded
 //	checks     what must be true of the history
 //	report     human-readable results
+//
+// The members have TLS and users, unless -secure=false is given. The clients log in with a certificate.
 //
 // Beside the busy clients, idle holders in Go, Python, JavaScript and Java each keep one lock with the default TTL.
 //
@@ -157,7 +159,8 @@ func parse(args []string, output io.Writer) (options, error) {
 	workloads := flags.String("workloads", strings.Join(history.AllWorkloads(), ","),
 		"workloads that the clients run; accounts and partitions only on kv")
 	idle := flags.String("idle", strings.Join(world.Languages(), ","), "languages of the idle holders; may be empty")
-	flags.BoolVar(&opts.secure, "secure", false, "use TLS on every port, and users who log in with certificates")
+	flags.BoolVar(&opts.secure, "secure", true,
+		"use TLS on every port, and users who log in with certificates; -secure=false runs an open cluster")
 	flags.StringVar(&opts.html, "html", "", "write an HTML report to this file")
 	flags.StringVar(&opts.json, "json", "", "write the results to this file as JSON")
 	flags.StringVar(&opts.keep, "keep", "", "keep histories and logs in this directory")

@@ -42,6 +42,15 @@ func TestWrongUsage(t *testing.T) {
 	}
 }
 
+// make chaos, the soak and the mutants pass no flag, and must get the cluster that users run.
+func TestSecureByDefault(t *testing.T) {
+	for args, want := range map[string]bool{"": true, "-secure=false": false} {
+		if opts, err := parse(strings.Fields(args), io.Discard); err != nil || opts.secure != want {
+			t.Errorf("%q: got secure = %v, %v; want %v", args, opts.secure, err, want)
+		}
+	}
+}
+
 // The command printed to repeat a run requests the same run.
 func TestRepeat(t *testing.T) {
 	opts, err := parse(strings.Fields("-minutes 1.5 -seed 9 -faults leader's -clock -html x"), io.Discard)

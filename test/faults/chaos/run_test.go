@@ -24,7 +24,7 @@ func TestFaultsAlone(t *testing.T) {
 
 // Slow disks cost idle holders nothing, with TLS and users, and beside a few busy clients.
 func TestSlowSyncs(t *testing.T) {
-	chaos(t, "-faults", "^slow$", "-together", "1", "-minutes", "4", "-secure", "-ttl", "15s",
+	chaos(t, "-faults", "^slow$", "-together", "1", "-minutes", "4", "-ttl", "15s",
 		"-clients", "3", "-targets", "kv", "-workloads", "counter")
 }
 

@@ -70,12 +70,13 @@ func (h *Hosts) newMember(i int, disk *Disk, binary, tlsDir string) *Member {
 // Links returns the proxies through which clients reach the member.
 func (m *Member) Links() []*netfault.Proxy { return []*netfault.Proxy{m.Link, m.HTTPLink} }
 
-// Replace makes all later lives use the command that "member replace" has printed.
+// Replace makes all later lives use the command that "member replace" has printed. That command has to guess the
+// paths on the host, so the member's own follow it, and take precedence.
 func (m *Member) Replace(command string) {
 	m.current = strings.Fields(command)[1:]
 	kept := []string{"--data-dir", "--log-level", "--listen-metrics", "--listen-http", "--tls-dir"}
 	for i := 0; i < len(m.first); i++ {
-		if flag := m.first[i]; slices.Contains(kept, flag) && !slices.Contains(m.current, flag) {
+		if flag := m.first[i]; slices.Contains(kept, flag) {
 			m.current = append(m.current, flag, m.first[i+1])
 		}
 	}
