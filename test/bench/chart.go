@@ -49,7 +49,7 @@ func benchChart(args []string) {
 	write("performance.svg", drawRatios, "lock and unlock, one caller", "64 locks, one client", "64 clients",
 		"one lock among 8, held for 1 ms", "lock, read, write, unlock", "the same with Update")
 	write("fleet.svg", drawRates, "64 clients", "1,024 clients", "4,096 clients", "1,024 sessions on 16 clients",
-		"4,096 sessions on 16 clients", "TLS and passwords, 64 clients")
+		"4,096 sessions on 16 clients", "64 clients with passwords")
 	if !drawn {
 		check(errors.New("found no table to draw; pass the output of speed on standard input"))
 	}

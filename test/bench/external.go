@@ -28,7 +28,7 @@ func (t *trial) useExternal(ctx context.Context, address string) {
 	})
 	defer late.Stop()
 
-	c, err := t.dial(ctx, t.deployment.endpoints, defaultTTL)
+	c, err := t.dial(ctx, target{endpoints: t.deployment.endpoints, ttl: defaultTTL})
 	check(err, "-"+t.flag+" (see -help)")
 	l, err := c.lock(ctx, t.id+"/reachable")
 	check(err, t.name)

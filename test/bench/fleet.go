@@ -22,6 +22,9 @@ type fleet struct {
 
 func openFleet(ctx context.Context, s service, servers *deployment, clients, sessions int, ttl time.Duration) *fleet {
 	f := &fleet{clients: make([]serviceClient, min(clients, sessions)), sessions: make([]session, sessions)}
+	if sessions > clients {
+		s.defaultSession = false
+	}
 	to := s.target(ctx, servers, ttl)
 
 	err := prepare(ctx, len(f.clients), func(ctx context.Context, i int) error {
@@ -47,14 +50,23 @@ func (s service) target(ctx context.Context, servers *deployment, ttl time.Durat
 	if s.leaderOnly {
 		endpoints = []string{endpoints[servers.leader(ctx)]}
 	}
-	return func(client int) target { return target{endpoints, ttl, servers.login(userName(client))} }
+
+	return func(client int) target {
+		if s.oneUser {
+			client = 0
+		}
+		return target{endpoints, ttl, servers.login(userName(client)), s.defaultSession}
+	}
 }
 
 // hold makes each session take a lock of its own.
-func (f *fleet) hold(ctx context.Context, prefix string) {
-	f.locks = make([]heldLock, len(f.sessions))
-	check(prepare(ctx, len(f.sessions), func(ctx context.Context, i int) (err error) {
-		f.locks[i], err = f.sessions[i].lock(ctx, fmt.Sprint(prefix, i))
+func (f *fleet) hold(ctx context.Context, prefix string) { f.holdMany(ctx, prefix, len(f.sessions)) }
+
+// holdMany takes n locks, spread evenly over the sessions.
+func (f *fleet) holdMany(ctx context.Context, prefix string, n int) {
+	f.locks = make([]heldLock, n)
+	check(prepare(ctx, n, func(ctx context.Context, i int) (err error) {
+		f.locks[i], err = f.sessions[i%len(f.sessions)].lock(ctx, fmt.Sprint(prefix, i))
 		return err
 	}), "take a lock")
 }

@@ -28,6 +28,7 @@ func startHolders(ctx context.Context, servers *deployment, prefix string, clien
 func (b *bench) idleTable() table {
 	return table{
 		title: "Idle holders on 16 clients",
+		note:  openNote,
 		columns: []any{"workload", "members, of a core", "clients, of a core", "largest member", "requests per holder",
 			"locks lost while idle", "after kill -9 of the leader"},
 		rows: []row{{name: "50,000 idle holders", measure: b.idleHolders}},
@@ -84,9 +85,7 @@ func (b *bench) twoRenewals() time.Duration { return b.ttl * 2 / 3 }
 func (b *bench) idleClients(clients int, kind security) func(context.Context, string) {
 	return func(ctx context.Context, name string) {
 		defer b.stopServers()
-		s := b.fencelock()
-		s.security = kind
-		servers := b.servers(ctx, s)
+		servers := b.servers(ctx, b.fencelock().with(kind))
 		n := b.scale(clients)
 		holders := startHolders(ctx, servers, "held/", n, n, b.ttl)
 
@@ -150,6 +149,7 @@ func runHolders(ctx context.Context, n, ttl string, endpoints []string) {
 func (b *bench) deathTable() table {
 	return table{
 		title: "Holders that die together",
+		note:  openNote,
 		columns: []any{"workload", "TTL", "first lock free after", "last lock free after", "other locks lost",
 			"a bystander's longest lock and unlock"},
 		rows: []row{{name: "death of 10,000 holders", measure: b.massDeath}},

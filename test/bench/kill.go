@@ -41,11 +41,10 @@ func (b *bench) killTable() table {
 // idleServices returns the services of killTable, fencelock first. The Mutex's users have certificates, because etcd would check
 // a password for every stream of every client.
 func (b *bench) idleServices() []service {
-	ours := b.fencelock()
-	ours.security = passwords
+	ours := b.fencelock().with(passwords)
+	ours.defaultSession = false // the losses are counted by session
 
-	mutex := mutexService(true)
-	mutex.security = certificates
+	mutex := mutexService(true).with(certificates)
 	mutex.leaderOnly = false // its clients must outlive the leader
 
 	zooKeeper := zooKeeperService()

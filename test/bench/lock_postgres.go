@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
-	"time"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/test/servers"
@@ -21,8 +20,8 @@ func startPostgres(ctx context.Context, s *deployment) {
 
 // connectPostgres uses PostgreSQL's advisory locks. Each client has its own session, which also
 // reads and writes the records.
-func connectPostgres(ctx context.Context, endpoints []string, _ time.Duration) (conn, error) {
-	db := must(sql.Open("pgx", endpoints[0]))
+func connectPostgres(ctx context.Context, to target) (conn, error) {
+	db := must(sql.Open("pgx", to.endpoints[0]))
 	session, err := db.Conn(ctx)
 	if err != nil {
 		db.Close()

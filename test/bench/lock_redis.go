@@ -1,10 +1,14 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"math"
-	"strconv"
+	"net"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -15,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/servers"
 	"github.com/fencelock/fencelock/test/faults/chaos/traffic"
+	"github.com/fencelock/fencelock/test/faults/chaos/world"
 )
 
 func startRedis(_ context.Context, s *deployment) {
@@ -22,25 +27,41 @@ func startRedis(_ context.Context, s *deployment) {
 	s.serve(server, server.Addr())
 }
 
-// redisService is a single Redis that syncs each write.
+// redisService is a single, secured Redis that syncs each write.
 func redisService() service {
-	start := func(ctx context.Context, s *deployment) {
-		startRedis(ctx, s)
-		c := redis.NewClient(redisSettings(s.endpoints[0]))
-		defer c.Close()
-		pid := must(strconv.Atoi(must(c.InfoMap(ctx, "server").Result())["Server"]["process_id"]))
-		s.servers[0] = redisProcess{s.servers[0], pid}
+	return service{name: "Redis", start: startSecuredRedis, dial: dialer(connectRedis).dial, security: certificates}
+}
+
+// startSecuredRedis starts a Redis that asks each client for a certificate, and then for the password of its only user.
+func startSecuredRedis(ctx context.Context, s *deployment) {
+	host := world.Loopback(1, 0).Members[0]
+	s.createCertificates([]string{host.Address})
+	user := userName(0)
+	s.endpoints = []string{fmt.Sprintf("rediss://%s:%s@%s:6379", user, user, host.Address)}
+
+	own := filepath.Join(s.tlsDir, host.Address)
+	args := []string{
+		"--dir", s.tempDir(), "--save", "", "--appendonly", "yes", "--appendfsync", "always",
+		"--bind", host.Address, "--port", "0", "--tls-port", "6379",
+		"--tls-cert-file", own + ".pem", "--tls-key-file", own + ".key", "--tls-ca-cert-file", s.root.files.CACert,
+		"--user", "default", "off",
+		"--user", user, "on", ">" + user, "+@all", "-@dangerous",
 	}
-	return service{name: "Redis", start: start, dial: dialer(connectRedis).dial}
-}
+	for _, prefix := range userPrefixes {
+		args = append(args, "~"+prefix+"*")
+	}
+	s.launch(host, func() *exec.Cmd { return exec.Command("redis-server", args...) })
 
-// redisProcess is a Redis whose processor time can be read.
-type redisProcess struct {
-	server
-	pid int
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	check(world.Until(ctx, func() error {
+		c, err := net.DialTimeout("tcp", host.Address+":6379", time.Second)
+		if err != nil {
+			return err
+		}
+		return c.Close()
+	}), "Redis, which must have been built with TLS")
 }
-
-func (p redisProcess) Pid() int { return p.pid }
 
 // redisPair is a Redis and its replica, treated as one server. When it crashes, the replica is
 // promoted, without the last second of writes.
@@ -104,8 +125,9 @@ func redisSettings(endpoint string) *redis.Options {
 
 // connectRedis locks with redsync on one Redis, and extends the locks that it holds. Waiters
 // poll every 50 to 250 ms, which is redsync's default, but never give up.
-func connectRedis(ctx context.Context, endpoints []string, ttl time.Duration) (conn, error) {
-	settings := redisSettings(endpoints[0])
+func connectRedis(ctx context.Context, to target) (conn, error) {
+	settings := redisSettings(to.endpoints[0])
+	settings.TLSConfig = cmp.Or(to.login.tlsConfig(), settings.TLSConfig)
 	settings.PoolSize = 64
 	c := redis.NewClient(settings)
 	if err := c.Ping(ctx).Err(); err != nil { // redsync would not say why it fails
@@ -114,14 +136,14 @@ func connectRedis(ctx context.Context, endpoints []string, ttl time.Duration) (c
 
 	locks := redsync.New(goredis.NewPool(c))
 	lock := func(ctx context.Context, name string) (traffic.Lock, error) {
-		l := locks.NewMutex(name, redsync.WithTries(math.MaxInt), redsync.WithExpiry(ttl))
+		l := locks.NewMutex(name, redsync.WithTries(math.MaxInt), redsync.WithExpiry(to.ttl))
 		if err := l.LockContext(ctx); err != nil {
 			return traffic.Lock{}, err
 		}
 
 		held, unlocked := context.WithCancel(context.Background())
 		go func() {
-			for sleep(held, ttl/3); held.Err() == nil; sleep(held, ttl/3) {
+			for sleep(held, to.ttl/3); held.Err() == nil; sleep(held, to.ttl/3) {
 				_, _ = l.ExtendContext(held) // if this fails, the holder does not notice
 			}
 		}()
@@ -133,9 +155,9 @@ func connectRedis(ctx context.Context, endpoints []string, ttl time.Duration) (c
 		}
 		return traffic.Lock{Unlock: unlock, Record: traffic.Record{
 			Load: func(ctx context.Context) ([]byte, error) {
-				return c.GetRange(ctx, "record/"+name, 0, -1).Bytes() // GET would fail for a missing key
+				return c.GetRange(ctx, recordName(name), 0, -1).Bytes() // GET would fail for a missing key
 			},
-			Save: func(ctx context.Context, text []byte) error { return c.Set(ctx, "record/"+name, text, 0).Err() },
+			Save: func(ctx context.Context, text []byte) error { return c.Set(ctx, recordName(name), text, 0).Err() },
 		}}, nil
 	}
 

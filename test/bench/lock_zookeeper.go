@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"log"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -21,9 +20,19 @@ import (
 
 const zooKeeperJar = "/usr/share/java/zookeeper.jar"
 
+// zooKeeperClassPath adds the parts of Netty that TLS needs, and that the manifest of Debian's jar leaves out.
+const zooKeeperClassPath = zooKeeperJar + ":/usr/share/java/netty-codec.jar:/usr/share/java/netty-resolver.jar" +
+	":/usr/share/java/netty-transport-native-unix-common.jar:/usr/share/java/jctools-core.jar"
+
 // zooKeeperService returns ZooKeeper with a warm-up, so that the JVM compiles its hot paths before the measurement.
 func zooKeeperService() service {
-	return service{name: "ZooKeeper", start: startZooKeeper, dial: dialer(connectZooKeeper).dial, warmUpSteps: 15_000}
+	return service{
+		name:        "ZooKeeper",
+		start:       startZooKeeper,
+		dial:        dialer(connectZooKeeper).dial,
+		warmUpSteps: 15_000,
+		oneUser:     true, // nodes inherit no rights, so each claim would otherwise have to list all users
+	}
 }
 
 // startZooKeeper starts ZooKeeper, which syncs its logs by default. The JVM touches its whole heap at startup; touchHeap says why.
@@ -33,7 +42,7 @@ func startZooKeeper(ctx context.Context, s *deployment) {
 
 	s.startCluster(":2181", func(i int, dir string, addresses []string) *exec.Cmd {
 		config := "tickTime=1000\ninitLimit=10\nsyncLimit=5\nmaxClientCnxns=0\nadmin.enableServer=false\n" +
-			fmt.Sprintf("dataDir=%s\nclientPortAddress=%s\nclientPort=2181\n", dir, addresses[i])
+			fmt.Sprintf("dataDir=%s\n", dir) + s.zooKeeperPorts(addresses[i])
 		for j, address := range addresses {
 			config += fmt.Sprintf("server.%d=%s:2888:3888\n", j+1, address)
 		}
@@ -41,7 +50,7 @@ func startZooKeeper(ctx context.Context, s *deployment) {
 		path := filepath.Join(dir, "zoo.cfg")
 		check(os.WriteFile(path, []byte(config), 0o600))
 		check(os.WriteFile(filepath.Join(dir, "myid"), []byte(fmt.Sprint(i+1)), 0o600))
-		return exec.Command("java", "-Xms256m", "-XX:+AlwaysPreTouch", "-cp", zooKeeperJar,
+		return exec.Command("java", "-Xms256m", "-XX:+AlwaysPreTouch", "-cp", zooKeeperClassPath,
 			"org.apache.zookeeper.server.quorum.QuorumPeerMain", path)
 	})
 
@@ -49,20 +58,69 @@ func startZooKeeper(ctx context.Context, s *deployment) {
 	defer cancel()
 	for _, endpoint := range s.endpoints {
 		check(world.Until(ctx, func() error {
-			c := dialZooKeeper([]string{endpoint}, defaultTTL)
+			c := dialZooKeeper(target{endpoints: []string{endpoint}, ttl: defaultTTL, login: s.root})
 			defer c.Close()
 			_, _, err := c.Exists("/")
 			return err
 		}), "ZooKeeper")
 	}
+
+	if s.security != noSecurity {
+		s.restrictZooKeeper()
+	}
+}
+
+// zooKeeperPorts returns a server's settings for its client port and, if it is secured, for TLS on all ports.
+// A client's certificate is then its identity.
+func (s *deployment) zooKeeperPorts(address string) string {
+	if s.security == noSecurity {
+		return "clientPortAddress=" + address + "\nclientPort=2181\n"
+	}
+
+	keyStore := func(name string) string { // ZooKeeper wants the key and the certificate in one file
+		path := filepath.Join(s.tlsDir, name)
+		both := append(must(os.ReadFile(path+".key")), must(os.ReadFile(path+".pem"))...)
+		check(os.WriteFile(path+"-store.pem", both, 0o600))
+		return path + "-store.pem"
+	}
+	return strings.Join([]string{
+		"secureClientPortAddress=" + address,
+		"secureClientPort=2181",
+		"serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory",
+		"ssl.keyStore.location=" + keyStore(address),
+		"ssl.trustStore.location=" + filepath.Join(s.tlsDir, "ca.pem"),
+		"sslQuorum=true",
+		"ssl.quorum.keyStore.location=" + keyStore(address+"-peer"),
+		"ssl.quorum.trustStore.location=" + filepath.Join(s.tlsDir, "peer-ca.pem"),
+	}, "\n") + "\n"
+}
+
+// restrictZooKeeper gives the first user its prefixes, and lets nobody create nodes beside them.
+func (s *deployment) restrictZooKeeper() {
+	user := s.login(userName(0))
+	c := dialZooKeeper(target{endpoints: s.endpoints, ttl: defaultTTL, login: user})
+	defer c.Close()
+
+	for _, prefix := range userPrefixes {
+		must(c.Create("/"+strings.TrimSuffix(prefix, "/"), nil, 0, zooKeeperACL(user)))
+	}
+	must(c.SetACL("/", zk.WorldACL(zk.PermRead), -1))
+}
+
+// zooKeeperACL returns the rights to a client's new nodes. If it has a login, nobody else has any.
+func zooKeeperACL(l login) []zk.ACL {
+	if l == (login{}) {
+		return zk.WorldACL(zk.PermAll)
+	}
+	return zk.AuthACL(zk.PermAll)
 }
 
 // zooKeeperLeader returns the index of the server that leads, once all others follow it.
-func zooKeeperLeader(ctx context.Context, endpoints []string) (index int) {
+func (s *deployment) zooKeeperLeader(ctx context.Context) (index int) {
 	check(world.Until(ctx, func() error {
 		index = -1
-		for i, endpoint := range endpoints {
-			switch status, err := zooKeeperStatus(endpoint); {
+		for i, endpoint := range s.endpoints {
+			switch status, err := s.zooKeeperStatus(endpoint); {
 			case err != nil:
 				return err
 			case strings.Contains(status, "Mode: leader"):
@@ -81,8 +139,8 @@ func zooKeeperLeader(ctx context.Context, endpoints []string) (index int) {
 }
 
 // zooKeeperStatus returns a server's answer to the command srvr.
-func zooKeeperStatus(endpoint string) (string, error) {
-	c, err := net.DialTimeout("tcp", endpoint, time.Second)
+func (s *deployment) zooKeeperStatus(endpoint string) (string, error) {
+	c, err := s.root.dial("tcp", endpoint, time.Second)
 	if err != nil {
 		return "", err
 	}
@@ -96,25 +154,26 @@ func zooKeeperStatus(endpoint string) (string, error) {
 	return string(status), err
 }
 
-func dialZooKeeper(endpoints []string, ttl time.Duration) *zk.Conn {
-	c, _, err := zk.Connect(endpoints, ttl, zk.WithLogger(log.New(io.Discard, "", 0)))
+func dialZooKeeper(to target) *zk.Conn {
+	silent := zk.WithLogger(log.New(io.Discard, "", 0))
+	c, _, err := zk.Connect(to.endpoints, to.ttl, zk.WithDialer(to.login.dial), silent)
 	check(err)
 	return c
 }
 
 // connectZooKeeper uses Curator's recipe, as implemented by ZooKeeper's Go client.
-func connectZooKeeper(_ context.Context, endpoints []string, ttl time.Duration) (conn, error) {
-	c := dialZooKeeper(endpoints, ttl)
-	open := zk.WorldACL(zk.PermAll)
+func connectZooKeeper(_ context.Context, to target) (conn, error) {
+	c := dialZooKeeper(to)
+	acl := zooKeeperACL(to.login)
 
 	lock := func(_ context.Context, name string) (traffic.Lock, error) {
-		l := zk.NewLock(c, "/"+name, open)
-		path := "/value-" + strings.ReplaceAll(name, "/", "-")
+		l := zk.NewLock(c, "/"+name, acl)
+		path := "/" + recordName(name)
 		return traffic.Lock{Unlock: func(context.Context) error { return l.Unlock() }, Record: traffic.Record{
 			Load: func(context.Context) ([]byte, error) {
 				text, _, err := c.Get(path)
 				if errors.Is(err, zk.ErrNoNode) {
-					_, err = c.Create(path, nil, 0, open)
+					_, err = c.Create(path, nil, 0, acl)
 				}
 				return text, err
 			},
@@ -127,11 +186,11 @@ func connectZooKeeper(_ context.Context, endpoints []string, ttl time.Duration) 
 // dialIdleZooKeeper connects a client that takes one lock, and remembers the session that holds it. ZooKeeper's client has no
 // deadline, and learns of an expiry only when it reconnects, so its lock counts as lost while it is disconnected.
 func dialIdleZooKeeper(_ context.Context, to target) serviceClient {
-	c := dialZooKeeper(to.endpoints, to.ttl)
+	c := dialZooKeeper(to)
 	var holder int64 // the ID of the session that took the lock
 	s := session{
 		lock: func(_ context.Context, name string) (heldLock, error) {
-			l := zk.NewLock(c, "/"+name, zk.WorldACL(zk.PermAll))
+			l := zk.NewLock(c, "/"+name, zooKeeperACL(to.login))
 			err := l.Lock()
 			holder = c.SessionID()
 			return connLock{traffic.Lock{Unlock: func(context.Context) error { return l.Unlock() }}}, err
@@ -143,8 +202,8 @@ func dialIdleZooKeeper(_ context.Context, to target) serviceClient {
 
 // connectZooKeeperForOneLock closes the connection if a wait for the lock is canceled. The Go client's Lock takes no context,
 // so this is the only way to end the wait.
-func connectZooKeeperForOneLock(ctx context.Context, endpoints []string, ttl time.Duration) (conn, error) {
-	c, err := connectZooKeeper(ctx, endpoints, ttl)
+func connectZooKeeperForOneLock(ctx context.Context, to target) (conn, error) {
+	c, err := connectZooKeeper(ctx, to)
 	lock := func(ctx context.Context, name string) (traffic.Lock, error) {
 		stop := context.AfterFunc(ctx, c.close)
 		l, err := c.lock(ctx, name)
@@ -159,7 +218,7 @@ func connectZooKeeperForOneLock(ctx context.Context, endpoints []string, ttl tim
 // removeNodes removes the nodes that the locks of one run leave in ZooKeeper. It must be
 // called after all locks were released.
 func removeNodes(endpoints []string, run string) {
-	c := dialZooKeeper(endpoints, defaultTTL)
+	c := dialZooKeeper(target{endpoints: endpoints, ttl: defaultTTL})
 	defer c.Close()
 	defer time.AfterFunc(5*time.Second, c.Close).Stop() // requests have no deadline
 

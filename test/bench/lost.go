@@ -383,7 +383,7 @@ type sessions struct {
 func (s *sessions) Lock(ctx context.Context, name string) (traffic.Lock, error) {
 	c, ok := s.open.Load(name)
 	if !ok {
-		dialed, err := s.dial(ctx, s.endpoints, s.ttl)
+		dialed, err := s.dial(ctx, target{endpoints: s.endpoints, ttl: s.ttl})
 		if err != nil {
 			return traffic.Lock{}, err
 		}

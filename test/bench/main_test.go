@@ -121,7 +121,7 @@ func TestOwnZooKeeper(t *testing.T) {
 	defer d.stop()
 	startZooKeeper(t.Context(), &d)
 
-	c := dialZooKeeper(d.endpoints, defaultTTL)
+	c := dialZooKeeper(target{endpoints: d.endpoints, ttl: defaultTTL})
 	defer c.Close()
 	must(c.Create("/fencelock-bench-another", nil, 0, zk.WorldACL(zk.PermAll)))
 	before, _, _ := c.Children("/")
@@ -148,7 +148,7 @@ func rateLine(row, service string) string {
 
 func TestSpeed(t *testing.T) {
 	needPeers(t)
-	var lines []string
+	lines := []string{securedNote}
 	for _, row := range []string{"write, unlock", "the same with Update"} {
 		for _, service := range []string{"fencelock", "etcd Mutex", "tuned Mutex", "ZooKeeper", "Redis"} {
 			lines = append(lines, rateLine(row, service))
@@ -169,9 +169,9 @@ func TestSpeed(t *testing.T) {
 func TestFleet(t *testing.T) {
 	lines := []string{
 		rateLine("1,024 clients", "tuned Mutex"),
-		rateLine("TLS and passwords, 64 clients", "fencelock"),
-		rateLine("TLS and passwords, 64 clients", "etcd Mutex"),
-		rateLine("TLS and certificates, 64 clients", "tuned Mutex"),
+		rateLine("64 clients with passwords", "fencelock"),
+		rateLine("64 clients with passwords", "etcd Mutex"),
+		rateLine("64 clients with passwords", "tuned Mutex"),
 		rateLine("queue of 1,024", "semaphore with a limit of 4"),
 		`1,000 hosts \| fencelock \| [\d.]+ .* \| 5 \| 1 \| 0 \|`,
 		`1,000 hosts \| etcd Mutex \| [\d.]+ .* \| 5 \| 1 \| 0 \|`,
@@ -182,9 +182,9 @@ func TestFleet(t *testing.T) {
 		`idle clients with passwords \| [\d.]+ % \| [\d.]+ % \| [\d.]+ ms \| [\d.]+ ms \| \d+ `,
 	}
 
-	const rows = "^1,024 clients|TLS|of 1,024|once|pool|other follower|holders|2,000 idle"
+	const rows = "^1,024 clients|^64 clients with|of 1,024|once|pool|other follower|holders|2,000 idle"
 	report := wantOutput(t, 0, strings.Join(lines, "(?s:.*)"), small(rows)...)
-	wantChart(t, report, "fleet.svg", "TLS and passwords")
+	wantChart(t, report, "fleet.svg", "64 clients with passwords")
 }
 
 // driverLine is rateLine for a client in another language, whose result has a unit.
@@ -194,12 +194,35 @@ func driverLine(row, service, unit string) string {
 
 func TestLanguages(t *testing.T) {
 	var lines []string
-	for _, row := range []string{"languages with a password", "languages"} {
-		for _, language := range []string{"Python", "JavaScript", "Java"} {
-			lines = append(lines, driverLine(row+", 64 locks in one client", language, "/s"))
-		}
+	for _, language := range []string{"Python", "JavaScript", "Java"} {
+		lines = append(lines, driverLine("languages, 64 locks in one client", language, "/s"))
 	}
 	wantOutput(t, 0, strings.Join(lines, "(?s:.*)"), small("languages", "-ttl", "15s")...)
+}
+
+func TestCostOfSecurity(t *testing.T) {
+	var lines []string
+	for _, row := range []string{
+		"64 callers | passwords", "64 callers | certificates", "64 callers | JWTs", "1,024 callers | passwords",
+		"NewSession | passwords", "read and write | passwords", "partitions | passwords",
+		"Python | passwords", "JavaScript | passwords", "Java | passwords",
+	} {
+		const figures = ` \| [\d,]+/s \| [\d.]+ \([\d.]+ to [\d.]+\) \| [1-9][\d,]* (\| [\d,]+ µs ){2}\| 0 \|`
+		lines = append(lines, regexp.QuoteMeta(row)+figures)
+	}
+	wantOutput(t, 0, strings.Join(lines, "(?s:.*)"), small("^security", "-ttl", "15s")...)
+}
+
+func TestOpenServersDoNotPassAsSecured(t *testing.T) {
+	var open deployment
+	defer open.stop()
+	startRedis(t.Context(), &open)
+
+	b := &bench{ttl: defaultTTL}
+	err := try(func() { b.checkSecured(t.Context(), redisService(), &open) })
+	if err == nil || !strings.Contains(err.Error(), "not secured") {
+		t.Errorf("got %v, want an error that says that the servers are not secured", err)
+	}
 }
 
 func TestPeers(t *testing.T) {

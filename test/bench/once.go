@@ -13,6 +13,7 @@ const jobTime = 2 * time.Second
 func (b *bench) onceTable() table {
 	return table{
 		title: fmt.Sprintf("Hosts that connect at the same moment, run a job of %v once, and close their sessions", jobTime),
+		note:  openNote,
 		columns: []any{"workload", "service", "until the last has closed", "processor time per host", "in the servers", "in the clients",
 			"sessions opened", "runs of the job", "failed hosts"},
 		rows: []row{{name: "once on 1,000 hosts", measure: b.onceOnHosts}},

@@ -28,13 +28,14 @@ func (b *bench) hangTable() table {
 		}
 	}
 
-	all := []service{b.fencelock(), mutexService(false), mutexService(true)}
+	all := secured(certificates, b.fencelock(), mutexService(false), mutexService(true))
 	return table{
 		title:   fmt.Sprintf("A member hangs for %v while one client uses 64 locks", hang),
+		note:    securedNote,
 		columns: []any{"fault", "service", "of its usual rate", "longest wait", "failed calls"},
 		rows: []row{
 			{name: "a follower hangs", measure: hangs(0, all...)},
-			{name: "the other follower hangs", measure: hangs(1, b.fencelock())},
+			{name: "the other follower hangs", measure: hangs(1, all[0])},
 			{name: "the leader hangs", measure: hangs(2, all...)},
 		},
 	}
@@ -93,13 +94,14 @@ func pause(leader server) (undo func()) {
 var failoverColumns = []any{"fault", "service", "median", "worst", "idle holders that lose their locks", "each time, in seconds"}
 
 func (b *bench) failoverTable() table {
-	all := []service{b.fencelock(), mutexService(false), zooKeeperService()}
+	all := secured(certificates, b.fencelock(), mutexService(false), zooKeeperService())
 	of := func(name string, fault leaderFault) row {
 		return row{name: name, measure: func(ctx context.Context, name string) { b.failLeaders(ctx, name, fault, all...) }}
 	}
 	return table{
 		title: fmt.Sprintf("Time without service when the leader is killed or hangs for %v, ", hang) +
 			"until each of 8 clients has locked and unlocked again",
+		note:    securedNote,
 		columns: failoverColumns,
 		rows: []row{
 			of("failover after 20 kills", leaderFault{times: 20, ttl: 2 * time.Second, inject: kill}),
@@ -160,7 +162,7 @@ func (b *bench) failLeader(ctx context.Context, s service, fault leaderFault) (o
 	b.turns++
 	idle := openFleet(ctx, s, servers, failoverClients, failoverClients, fault.ttl)
 	defer idle.close()
-	idle.hold(ctx, fmt.Sprintf("idle/%d/", b.turns))
+	idle.hold(ctx, fmt.Sprintf("held/%d/", b.turns))
 	busy := openFleet(ctx, s, servers, failoverClients, failoverClients, b.ttl)
 	defer busy.close()
 	defer context.AfterFunc(ctx, busy.close)() // ZooKeeper's client ignores contexts
@@ -188,7 +190,7 @@ func (b *bench) failLeader(ctx context.Context, s service, fault leaderFault) (o
 	servers.leader(ctx)
 	sleep(ctx, time.Until(began.Add(fault.ttl+time.Second))) // etcd's client looks at its deadlines once a second
 	for i, session := range idle.sessions {
-		if session.lost() || idle.locks[i].Unlock(ctx) != nil { // ZooKeeper's loss shows only in the call
+		if session.lost() || idle.locks[i].Unlock(ctx) != nil { // some sessions' loss shows only in the call
 			lost++
 		}
 	}
@@ -216,7 +218,7 @@ func (s *deployment) leader(ctx context.Context) (index int) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	if !s.isEtcd() {
-		return zooKeeperLeader(ctx, s.endpoints)
+		return s.zooKeeperLeader(ctx)
 	}
 
 	s.awaitReady(ctx) // a former leader has then learned of its successor

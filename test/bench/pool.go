@@ -22,6 +22,7 @@ const (
 func (b *bench) poolTable() table {
 	return table{
 		title:   fmt.Sprintf("%d callers that keep one of %d locks or permits for %v", poolCallers, poolSize, poolHold),
+		note:    openNote,
 		columns: []any{"workload", "load", "pool", "semaphore", "pool / semaphore"},
 		rows:    []row{{name: "pool beside a semaphore", measure: b.poolBesideSemaphore}},
 	}

@@ -12,8 +12,9 @@ import (
 // rateTables returns the tables that compare how often services can do the same work.
 func (b *bench) rateTables() []table {
 	ours := b.fencelock()
-	mutexes := []service{ours, mutexService(false), mutexService(true)}
-	all := append(slices.Clone(mutexes), zooKeeperService(), redisService())
+	mutexes := secured(certificates, ours, mutexService(false), mutexService(true))
+	all := append(slices.Clone(mutexes), zooKeeperService().with(certificates), redisService())
+	languages := secured(certificates, b.languages()...)
 
 	one := workload{callers: 1, sessions: 1, clients: 1, brief: true}
 	oneClient := func(callers int) workload { return workload{callers: callers, sessions: 1, clients: 1, brief: true} }
@@ -27,7 +28,7 @@ func (b *bench) rateTables() []table {
 
 	columns := rateColumns("rate")
 	return []table{
-		{title: "Compared with other locks", columns: columns, rows: []row{
+		{title: "Compared with other locks", note: securedNote + " " + redisNote, columns: columns, rows: []row{
 			b.rateRow("lock and unlock, one caller", one, pair, all...),
 			b.rateRow("lock and UnlockAsync, one caller", one, pairAsync, all...),
 			b.rateRow("64 locks, one client", oneClient(64), pair, all...),
@@ -41,25 +42,23 @@ func (b *bench) rateTables() []table {
 			b.rateRow("Update of 64 records", oneClient(64), update, all...),
 			b.rateRow("Update of one record by 8 clients", eight, update, all...),
 		}},
-		{title: "A fleet", columns: columns, rows: []row{
+		{title: "A fleet", note: securedNote, columns: columns, rows: []row{
 			b.rateRow("1,024 sessions on 16 clients", shared(1024), pair, mutexes...),
 			b.rateRow("4,096 sessions on 16 clients", shared(4096), pair, mutexes...),
-			extra(b.rateRow("16,000 sessions on 16 clients", shared(16_000), pair, ours)),
+			extra(b.rateRow("16,000 sessions on 16 clients", shared(16_000), pair, mutexes[0])),
 			b.rateRow("1,024 clients", clients(1024), pair, mutexes...),
 			b.rateRow("4,096 clients", clients(4096), pair, mutexes...),
 		}},
-		{title: "Members that are stopped 7/8 of the time", columns: columns, rows: []row{
+		{title: "Members that are stopped 7/8 of the time", note: openNote, columns: columns, rows: []row{
 			b.rateRow("slow members under 1,024 clients", slowed, pair, ours, mutexService(false)),
 		}},
 		{title: "TLS on all ports, and ten users with passwords", columns: columns, rows: []row{
-			b.rateRow("TLS and passwords, 64 clients", clients(64), pair, secured(passwords, mutexes)...),
-			b.rateRow("languages with a password, 64 locks in one client", inOneProcess, pair, secured(passwords, b.languages())...),
+			b.rateRow("64 clients with passwords", clients(64), pair, secured(passwords, mutexes...)...),
 		}},
-		{title: "TLS on all ports, and ten users with certificates", columns: columns, rows: []row{
-			extra(b.rateRow("TLS and certificates, 64 clients", clients(64), pair, secured(certificates, mutexes)...)),
+		{title: "The four clients", note: securedNote, columns: columns, rows: []row{
+			b.rateRow("languages, 64 locks in one client", inOneProcess, pair, languages...),
 		}},
-		{title: "Other ways to use fencelock", columns: columns, rows: []row{
-			b.rateRow("languages, 64 locks in one client", inOneProcess, pair, b.languages()...),
+		{title: "Other ways to use fencelock", note: openNote, columns: columns, rows: []row{
 			b.rateRow("history, 1,024 sessions on 16 clients", shared(1024), pair, ours, b.withoutHistory()),
 			b.rateRow("queue of 8", queue(8), pair, ours, b.withSemaphores()),
 			b.rateRow("queue of 1,024", queue(1024), pair, ours, b.withSemaphores()),
@@ -79,10 +78,7 @@ const sharedClients = 16
 // rateRow lets the services do the same work in turns. The first of them is fencelock.
 func (b *bench) rateRow(name string, w workload, do step, services ...service) row {
 	return row{name: name, measure: func(ctx context.Context, name string) {
-		w := w
-		w.callers = b.scale(w.callers)
-		w.sessions = b.scale(w.sessions)
-		w.clients = b.scale(w.clients)
+		w := b.scaled(w)
 		w.step = do
 
 		subjects := b.selected(services...)
@@ -94,23 +90,18 @@ func (b *bench) rateRow(name string, w workload, do step, services ...service) r
 			b.discardMembers()
 		}
 
-		results := make([]series, len(subjects))
-		failed := make([]bool, len(subjects))
-		for round, i := range interleave(b.rounds, len(subjects)) {
-			if !failed[i] {
-				turn := func() { results[i] = append(results[i], b.takeTurn(ctx, w, subjects[i], round)) }
-				failed[i] = !b.attempt(ctx, name, subjects[i], turn)
-			}
-		}
+		results := b.takeTurns(ctx, name, subjects, func(s service, round int) sample {
+			return b.takeTurn(ctx, w, s, round)
+		})
 
 		for i, s := range subjects {
-			if failed[i] {
+			if results[i] == nil {
 				continue
 			}
 
 			sum := results[i].total()
 			against := ""
-			if i > 0 && !failed[0] && subjects[0].name == services[0].name {
+			if i > 0 && results[0] != nil && subjects[0].name == services[0].name {
 				against = ratios(results[0].rates(), results[i].rates())
 			}
 			allocations := thousands(int(sum.allocations / sum.pairs))
@@ -128,6 +119,22 @@ func (b *bench) rateRow(name string, w workload, do step, services ...service) r
 				allocations, sum.failures, sum.sessionsLost, sum.shareOfOthers())
 		}
 	}}
+}
+
+// takeTurns measures each subject once in each round. A subject that fails drops out, and its result is nil.
+func (b *bench) takeTurns(ctx context.Context, row string, subjects []service,
+	turn func(s service, round int) sample,
+) []series {
+	results := make([]series, len(subjects))
+	for round, i := range interleave(b.rounds, len(subjects)) {
+		if round > 0 && results[i] == nil {
+			continue
+		}
+		if !b.attempt(ctx, row, subjects[i], func() { results[i] = append(results[i], turn(subjects[i], round)) }) {
+			results[i] = nil
+		}
+	}
+	return results
 }
 
 // interleave yields the round and the subject of each turn. Each round begins with a different subject.

@@ -17,12 +17,14 @@ type deployment struct {
 	undo      []func() // cleanup functions, in order of registration
 	driver    *driver  // runs the clients, if they are in another language
 
+	security security // must be set before the servers start
+	tlsDir   string   // holds the certificates, if security is set
+	root     login    // has all rights in fencelock and etcd
+
 	// These are for members of fencelock and etcd.
-	metrics   []string // each member's metrics URL
-	security  security // must be set before the members start
-	tlsDir    string   // holds the certificates, if security is set
-	root      login    // has all rights
-	suspended bool
+	metrics          []string // each member's metrics URL
+	countAllocations bool     // usage scrapes the metrics, which costs the members some processor time
+	suspended        bool
 
 	namespaces bool         // each member of a cluster gets a network namespace, if possible
 	net        *world.Hosts // the members' network namespaces, or nil
@@ -107,14 +109,22 @@ func (s *deployment) startCluster(port string, command func(i int, dir string, a
 		addresses = append(addresses, h.Address)
 		s.endpoints = append(s.endpoints, h.Address+port)
 	}
+	if s.security != noSecurity {
+		s.createCertificates(addresses)
+	}
 
 	for i, h := range hosts.Members {
 		dir := s.tempDir()
-		m := &member{host: h, command: func() *exec.Cmd { return command(i, dir, addresses) }}
-		check(m.Launch())
-		s.cleanup(func() { _ = m.Kill() })
-		s.servers = append(s.servers, m)
+		s.launch(h, func() *exec.Cmd { return command(i, dir, addresses) })
 	}
+}
+
+// launch starts one server.
+func (s *deployment) launch(host *world.Host, command func() *exec.Cmd) {
+	m := &member{host: host, command: command}
+	check(m.Launch())
+	s.cleanup(func() { _ = m.Kill() })
+	s.servers = append(s.servers, m)
 }
 
 // member is one process of a cluster.

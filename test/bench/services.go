@@ -13,13 +13,17 @@ type service struct {
 	start func(ctx context.Context, s *deployment)
 	dial  func(ctx context.Context, to target) serviceClient
 
-	// These are set for a client in another language, which runs in a [driver]. Then dial only warms up the servers.
+	// These are set for a client in another language, which runs in a [driver]. Then dial only prepares the servers.
 	language *language
 	library  string
 
 	security    security
 	leaderOnly  bool // its clients are given only the leader's address
 	warmUpSteps int  // how many steps new servers need to reach their full speed
+	oneUser     bool // all its clients are the first user
+
+	// defaultSession makes fencelock's clients use Client.Lock instead of NewSession, unless sessions share a client.
+	defaultSession bool
 }
 
 // target tells a client where and how to connect.
@@ -27,6 +31,8 @@ type target struct {
 	endpoints []string
 	ttl       time.Duration // the TTL of the client's sessions
 	login     login
+
+	defaultSession bool // see service
 }
 
 // serviceClient is one client of a service. Closing it ends its sessions, at the latest after their TTL.
@@ -51,8 +57,8 @@ type heldLock interface {
 	Unlock(ctx context.Context) error
 }
 
-// dialer connects a client that is a single session. The locks have the given TTL.
-type dialer func(ctx context.Context, endpoints []string, ttl time.Duration) (conn, error)
+// dialer connects a client that is a single session.
+type dialer func(ctx context.Context, to target) (conn, error)
 
 // conn is a client with a single session, as a dialer returns it.
 type conn struct {
@@ -62,7 +68,7 @@ type conn struct {
 
 // dial adapts a dialer to [service]. The loss of the client's session shows only in failed calls.
 func (d dialer) dial(ctx context.Context, to target) serviceClient {
-	c := must(d(ctx, to.endpoints, to.ttl))
+	c := must(d(ctx, to))
 	s := session{
 		lock: func(ctx context.Context, name string) (heldLock, error) {
 			l, err := c.lock(ctx, name)

@@ -20,26 +20,47 @@ type usage struct {
 	elapsed                   time.Duration
 	servers, clients, machine time.Duration // processor time; the clients are this process
 	allocations               int64         // the number of allocations made by the clients
+	memberAllocations         int64         // only counted for the table of what security costs
 }
 
 func (s *deployment) usage() usage {
+	var inMembers float64
+	if s.countAllocations {
+		inMembers = s.metric(context.Background(), "go_memstats_mallocs_total")
+	}
+
 	var stats runtime.MemStats
 	runtime.ReadMemStats(&stats)
 	return usage{
-		elapsed:     clock(unix.CLOCK_MONOTONIC),
-		servers:     s.cpu(),
-		clients:     cpu(os.Getpid()),
-		machine:     machineCPU(),
-		allocations: int64(stats.Mallocs),
+		elapsed:           clock(unix.CLOCK_MONOTONIC),
+		servers:           s.cpu(),
+		clients:           cpu(os.Getpid()),
+		machine:           machineCPU(),
+		allocations:       int64(stats.Mallocs),
+		memberAllocations: int64(inMembers),
 	}
 }
 
 func (u usage) plus(v usage) usage {
-	return usage{u.elapsed + v.elapsed, u.servers + v.servers, u.clients + v.clients, u.machine + v.machine, u.allocations + v.allocations}
+	return usage{
+		elapsed:           u.elapsed + v.elapsed,
+		servers:           u.servers + v.servers,
+		clients:           u.clients + v.clients,
+		machine:           u.machine + v.machine,
+		allocations:       u.allocations + v.allocations,
+		memberAllocations: u.memberAllocations + v.memberAllocations,
+	}
 }
 
 func (u usage) minus(v usage) usage {
-	return usage{u.elapsed - v.elapsed, u.servers - v.servers, u.clients - v.clients, u.machine - v.machine, u.allocations - v.allocations}
+	return usage{
+		elapsed:           u.elapsed - v.elapsed,
+		servers:           u.servers - v.servers,
+		clients:           u.clients - v.clients,
+		machine:           u.machine - v.machine,
+		allocations:       u.allocations - v.allocations,
+		memberAllocations: u.memberAllocations - v.memberAllocations,
+	}
 }
 
 // shareOfCore formats processor time as a share of the elapsed time.
