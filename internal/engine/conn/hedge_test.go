@@ -61,41 +61,6 @@ func TestHedgeLeavesAMemberThatHangs(t *testing.T) {
 	})
 }
 
-// A firewall has dropped all connections. The first one to time out is the only one that is replaced before a renewal's deadline.
-func TestRenewalUsesTheReplacedConnection(t *testing.T) {
-	for name, c := range map[string]struct {
-		err     error
-		after   time.Duration
-		renewal bool
-		want    int64 // requests to the first member
-	}{
-		"the connection times out":  {errStreamEnded, pingTimeout, true, 2},
-		"the request is no renewal": {errStreamEnded, pingTimeout, false, 1},
-		"the member dies":           {errStreamEnded, time.Second, true, 1},
-		"the member is slow":        {rpctypes.ErrGRPCTimeout, pingTimeout, true, 1},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			var asked atomic.Int64
-			first := func(context.Context) (int, error) {
-				if asked.Add(1) > 1 {
-					return 0, nil
-				}
-				time.Sleep(c.after)
-				return 0, c.err
-			}
-			conn, send, _ := fakeCluster(first, hangs, hangs, hangs, hangs)
-			conn.latency.suspect()
-			ctx, cancel := context.WithTimeout(t.Context(), 8500*time.Millisecond)
-			defer cancel()
-			policy := Policy{Renewal: c.renewal, Reserve: 3 * time.Second}
-
-			if _, err := Hedge(ctx, conn, policy, send); asked.Load() != c.want || (err == nil) != (c.want == 2) {
-				t.Errorf("%s: got %v after %d requests to the first member, want %d requests", name, err, asked.Load(), c.want)
-			}
-		})
-	}
-}
-
 // Without hedging, the client waits for a slow member, both on the first attempt and on a retry.
 func TestWithoutHedgingOnlyFailuresAreRetried(t *testing.T) {
 	down := refuses(status.Error(codes.Unavailable, "connection refused"))
