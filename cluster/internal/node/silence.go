@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"net/http/httptrace"
 	"sync/atomic"
 	"time"
 
@@ -13,23 +12,30 @@ import (
 // disk is slow. So a follower sends it a poll at every heartbeat, which it answers from memory. The polls also keep a
 // connection open for the renewals that the follower forwards.
 //
-// Only one thing counts as silence: a poll that was sent on an open connection, and whose answer is much later than the
-// recent ones. A distant or busy leader is therefore not silent, and neither is one that cannot be polled at all, for
+// A leader is silent if it has answered the previous poll, and the current one takes much longer than the recent ones.
+// A distant or steadily busy leader is therefore not silent, and neither is one that cannot be polled at all, for
 // example because a name server fails or a certificate has expired.
+//
+// The wait for a connection counts too. Under a large fleet, renewals get stuck on all the open connections to a dead
+// leader before the next poll is due.
+
+const (
+	// pollRoundTrips is how many round trips a poll takes on a new connection: one each for TCP, TLS and HTTP.
+	pollRoundTrips = 3
+
+	// pollRetryDelay is the pause after a failed poll, since the next one may cost a lookup and a handshake. It is
+	// well below the 5 s after which the leader closes an idle connection.
+	pollRetryDelay = time.Second
+)
 
 // silenceDetector polls one leader, with one poll in flight.
 type silenceDetector struct {
 	interval time.Duration               // the pause between polls, and the least time that an answer may take
-	ask      func(context.Context) error // makes the HTTP request
+	ask      func(context.Context) error // sends one poll
 	late     chan struct{}               // signaled when the leader becomes silent
 
-	roundTrip time.Duration // the longest of the recent ones; 0 until the first answer
-
-	silentSince atomic.Pointer[time.Time] // when the late poll was sent; nil unless the leader is silent
+	silentSince atomic.Pointer[time.Time] // when the late poll began; nil unless the leader is silent
 }
-
-// retryIntervals is the length of the pause after a failed poll, since the next one costs a lookup and a handshake.
-const retryIntervals = 10
 
 func newSilenceDetector(interval time.Duration, ask func(context.Context) error) *silenceDetector {
 	return &silenceDetector{interval: interval, ask: ask, late: make(chan struct{}, 1)}
@@ -37,44 +43,42 @@ func newSilenceDetector(interval time.Duration, ask func(context.Context) error)
 
 // run polls the leader until ctx ends.
 func (d *silenceDetector) run(ctx context.Context) {
+	var roundTrip time.Duration // the longest of the recent ones
+	answered := false           // whether the previous poll has succeeded
+
 	for ctx.Err() == nil {
-		pause := d.interval
-		if d.poll(ctx) != nil {
-			pause *= retryIntervals
+		began := time.Now()
+		done := make(chan error, 1)
+		go func() { done <- d.ask(ctx) }()
+
+		var overdue <-chan time.Time
+		if answered {
+			overdue = time.After(d.interval + pollRoundTrips*roundTrip)
 		}
-		wait.Sleep(ctx, pause)
+
+		var err error
+		select {
+		case err = <-done:
+		case <-overdue:
+			d.markSilent(began)
+			err = <-done
+			d.silentSince.Store(nil)
+		}
+
+		answered = err == nil
+		if answered {
+			roundTrip = max(time.Since(began), roundTrip*7/8) // a slow answer counts for half as much five polls later
+			wait.Sleep(ctx, d.interval)
+		} else {
+			wait.Sleep(ctx, pollRetryDelay)
+		}
 	}
 }
 
-// poll asks the leader once, and marks it as silent for as long as the answer is late.
-func (d *silenceDetector) poll(ctx context.Context) error {
-	defer d.silentSince.Store(nil)
-
-	connected := make(chan time.Time)
-	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected <- time.Now() }}
-	done := make(chan error)
-	go func() { done <- d.ask(httptrace.WithClientTrace(ctx, trace)) }()
-
-	var sent time.Time
-	var overdue <-chan time.Time
-	for {
-		select {
-		case sent = <-connected:
-			if d.roundTrip > 0 {
-				overdue = time.After(d.interval + 2*d.roundTrip)
-			}
-		case <-overdue:
-			d.silentSince.Store(new(sent))
-			select {
-			case d.late <- struct{}{}:
-			default:
-			}
-		case err := <-done:
-			if err == nil {
-				// A slow answer counts for half as much five polls later.
-				d.roundTrip = max(time.Since(sent), d.roundTrip*7/8, time.Nanosecond)
-			}
-			return err
-		}
+func (d *silenceDetector) markSilent(since time.Time) {
+	d.silentSince.Store(&since)
+	select {
+	case d.late <- struct{}{}:
+	default:
 	}
 }
