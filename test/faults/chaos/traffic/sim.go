@@ -21,7 +21,7 @@ type Sim struct {
 	Pause   time.Duration // the longest pause between a task's acquisitions
 	Updates int           // the percentage of acquisitions that use Update, on a counter, bank or set
 
-	// Username makes the client spread its locks over several sessions, as it does in a cluster with users. It may be empty.
+	// Username makes the client pass its requests through the code that handles logins. It may be empty.
 	Username string
 
 	OverHTTP  int      // the percentage of the other acquisitions that use the HTTP API
