@@ -76,9 +76,18 @@ func Renew(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (Hold, e
 		case refused:
 			err = fmt.Errorf("renewed for %v as before, not for %v: cluster %w: %w",
 				granted, ttl, fencing.ErrUnavailable, conn.ErrOverloaded)
+		case ttl != 0:
+			granted = min(granted, grantedEverywhere(ttl))
 		}
 		return Hold{id, granted}, err
 	})
+}
+
+// grantedEverywhere returns the least that a member grants for ttl, if its election timeout is at least a second.
+// A renewal promises no more, because a duplicate may reach another member and move the hold to a lease from there.
+func grantedEverywhere(ttl time.Duration) time.Duration {
+	wholeSeconds := (ttl + time.Second - 1).Truncate(time.Second)
+	return max(wholeSeconds, 2*time.Second)
 }
 
 // Check returns nil if the claim with this ID holds, and ErrNotHeld if it is waiting or has ended. The claim
