@@ -37,5 +37,5 @@ var (
 	ErrDamaged = integrity.ErrDamaged
 )
 
-// errClash means that a member cannot join, because another one has its name or address, or none has its timing.
+// errClash means that a member cannot join, because another one has its name or address.
 var errClash = errors.New("clash with a member of the cluster")

@@ -180,8 +180,8 @@ func checkTiming(own string, members []admin.State) error {
 	if len(others) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: no member that answers has %s; repeat this command with %s",
-		errClash, own, strings.Join(others, ", or with "))
+	return fmt.Errorf("no member that answers has %s; repeat this command with %s",
+		own, strings.Join(others, ", or with "))
 }
 
 // timing returns the value of [keys.MemberTiming].

@@ -179,16 +179,17 @@ func (c *polledCluster) wantSameLeader(t *testing.T) {
 }
 
 // stallUntil holds the leader's polls and probes, and repeats step until a counter has risen by n. A busy machine can
-// make the followers too patient for that many probes, so it also returns once their polls have timed out.
+// make the followers too patient for that many probes, so one will do once their polls have timed out.
 func (c *polledCluster) stallUntil(t *testing.T, counter *atomic.Int64, n int64, step func()) {
 	t.Helper()
-	want := counter.Load() + n
+	before := counter.Load()
 	end := time.Now().Add(4 * slowElection)
 
 	c.proxy.delay.Store(int64(time.Hour))
 	eventually(t, "the followers have probed several times", func() bool {
 		step()
-		return counter.Load() >= want || time.Now().After(end)
+		probes := counter.Load() - before
+		return probes >= n || (probes > 0 && time.Now().After(end))
 	})
 }
 

@@ -182,7 +182,7 @@ func BeyondLoopback(urls []url.URL) []string {
 // OnlyPeerHosts refuses a request whose Host header matches none of this member's peer URLs, because it may
 // come from a web page. The URLs can change, so own is called for each request.
 //
-// It stops reading own at the first URL that fits.
+// It stops at the first match, because later URLs may have to wait for the disk.
 func OnlyPeerHosts(own iter.Seq[string], next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		for text := range own {

@@ -16,7 +16,7 @@
 // leader may therefore expire the lease within a TTL of that renewal's arrival. Renewals bypass Raft, so only the leader
 // that answers a renewal knows about it, and that leader may have been replaced without noticing.
 //
-// All members must mean the same TTL by that, whatever their settings. So the member that gets the request for a lease
+// That requires all members to agree on the TTL, whatever their settings. So the member that gets the request for a lease
 // fixes its TTL ([RaiseShortTTLs]), and no member changes it when it applies the grant, restarts or loads a snapshot.
 //
 // To rule out a successor, the leader polls the voters for their Raft terms, which they have in memory

@@ -30,7 +30,7 @@ const (
 
 // silenceDetector polls one leader, with one poll in flight.
 type silenceDetector struct {
-	interval time.Duration               // the pause between polls, and the least time that an answer may take
+	interval time.Duration               // the pause between polls, and the minimum wait before an answer is late
 	ask      func(context.Context) error // sends one poll
 	late     chan struct{}               // signaled when the leader becomes silent
 

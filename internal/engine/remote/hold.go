@@ -77,17 +77,18 @@ func Renew(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (Hold, e
 			err = fmt.Errorf("renewed for %v as before, not for %v: cluster %w: %w",
 				granted, ttl, fencing.ErrUnavailable, conn.ErrOverloaded)
 		case ttl != 0:
-			granted = min(granted, grantedEverywhere(ttl))
+			granted = min(granted, minGrantedTTL(ttl))
 		}
 		return Hold{id, granted}, err
 	})
 }
 
-// grantedEverywhere returns the least that a member grants for ttl, if its election timeout is at least a second.
-// A renewal promises no more, because a duplicate may reach another member and move the hold to a lease from there.
-func grantedEverywhere(ttl time.Duration) time.Duration {
+// minGrantedTTL returns the least that a member grants for ttl, if its election timeout is at least a second.
+// A renewal promises no more, because a duplicate may move the hold to a shorter lease that another member grants.
+func minGrantedTTL(ttl time.Duration) time.Duration {
+	const shortest = 2 * time.Second // 1.5 election timeouts, rounded up
 	wholeSeconds := (ttl + time.Second - 1).Truncate(time.Second)
-	return max(wholeSeconds, 2*time.Second)
+	return max(wholeSeconds, shortest)
 }
 
 // Check returns nil if the claim with this ID holds, and ErrNotHeld if it is waiting or has ended. The claim
