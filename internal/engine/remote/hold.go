@@ -87,8 +87,8 @@ func Renew(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (Hold, e
 // A renewal promises no more, because a duplicate may move the hold to a shorter lease that another member grants.
 func minGrantedTTL(ttl time.Duration) time.Duration {
 	const shortest = 2 * time.Second // 1.5 election timeouts, rounded up
-	wholeSeconds := (ttl + time.Second - 1).Truncate(time.Second)
-	return max(wholeSeconds, shortest)
+	rounded := (ttl + time.Second - 1).Truncate(time.Second)
+	return max(rounded, shortest)
 }
 
 // Check returns nil if the claim with this ID holds, and ErrNotHeld if it is waiting or has ended. The claim
