@@ -1,6 +1,7 @@
 package io.github.fencelock;
 
 import io.github.fencelock.ClientObserver.Cause;
+import java.io.IOException;
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
@@ -164,7 +165,7 @@ final class SessionLock extends BasicHolder implements RenewedLock {
             if (response.is("not-held") || response.is("stale")) {
                 lose(response.detail());
             }
-        } catch (InterruptedException | UnavailableException e) {
+        } catch (InterruptedException | IOException e) {
             // A later renewal decides.
         }
     }
