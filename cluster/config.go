@@ -65,8 +65,9 @@ type Config struct {
 
 	Heartbeat time.Duration // whole milliseconds; default 100 ms, as in etcd
 	// Election is the time without a heartbeat after which a member starts an election: 5
-	// heartbeats to 50 s, default 1 s, as in etcd. It also sets the minimum TTL of
-	// leases: whole seconds, at least 1.5 Election (2 s by default).
+	// heartbeats to 50 s, default 1 s, as in etcd. It also sets the minimum TTL of the leases
+	// that are requested from this member: whole seconds, at least 1.5 Election (2 s by default).
+	// The members' values may differ, as they do during a change, if none is below 1 s.
 	Election time.Duration
 
 	Quota     int64         // maximum size of the database in bytes; default 2 GiB, as in etcd

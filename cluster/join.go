@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -57,6 +58,8 @@ const (
 // voter, it starts without a request to the others. If there is already a learner with
 // this member's address that has never run, it is replaced, because its ID may have been
 // used with a directory that is lost.
+//
+// The first call fails unless a member that answers has the same Heartbeat and Election.
 //
 // cfg.InitialCluster and cfg.Existing need not be set. cfg.StartTimeout limits the wait
 // until the member is added, and defaults to 10 min. Once the directory has data, via may be empty.
@@ -111,7 +114,14 @@ func (m *Member) addAsLearner(ctx context.Context, via Via) error {
 		return fmt.Errorf("it is incompatible with the cluster: %w", err)
 	}
 
-	if listed && !m.dir.JoinedAs(list.Cluster, me.ID) {
+	resumed := listed && m.dir.JoinedAs(list.Cluster, me.ID)
+	if !resumed {
+		if err := checkTiming(m.cfg.timing(), cluster.Survey(ctx, list)); err != nil {
+			return err
+		}
+	}
+
+	if listed && !resumed {
 		if _, err := cluster.Remove(ctx, me.ID); err != nil {
 			return err
 		}
@@ -152,6 +162,31 @@ func checkClash(list admin.List, name string, peers []string) error {
 			errClash, own, atAddress.Hex())
 	}
 	return nil
+}
+
+// checkTiming returns an error unless one of the members that report their timing has the joining member's. One is
+// enough, because operators change the timing one member at a time.
+func checkTiming(own string, members []admin.State) error {
+	var others []string
+	for _, m := range members {
+		if m.Timing == own {
+			return nil
+		}
+		if m.Timing != "" && !slices.Contains(others, m.Timing) {
+			others = append(others, m.Timing)
+		}
+	}
+
+	if len(others) == 0 {
+		return nil
+	}
+	return fmt.Errorf("no member that answers has %s; repeat this command with %s",
+		own, strings.Join(others, ", or with "))
+}
+
+// timing returns the value of [keys.MemberTiming].
+func (c Config) timing() string {
+	return fmt.Sprintf("--heartbeat %v --election %v", c.Heartbeat, c.Election)
 }
 
 // setInitialCluster sets InitialCluster to the members in list, with me as this member. Members that

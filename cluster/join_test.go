@@ -222,3 +222,28 @@ func TestJoinedAndRemoved(t *testing.T) {
 		t.Errorf("started again: %v, want ErrRemoved", err)
 	}
 }
+
+// A forgotten --election is refused before anything changes. During a change either value will do, and a restart may
+// have any.
+func TestJoinChecksTheTiming(t *testing.T) {
+	t.Parallel()
+	c := clustertest.StartConfig(t, clustertest.Config{Members: 1, Election: 2 * time.Second})
+	cfg := joinerConfig(t, "second")
+
+	_, err := cluster.Join(t.Context(), cfg, via(c))
+	if want := "with --heartbeat 100ms --election 2s"; err == nil || !strings.HasSuffix(err.Error(), want) {
+		t.Fatalf("got the error %v, want one that ends in %q", err, want)
+	}
+	if got := memberRoles(t, c); len(got) != 1 {
+		t.Errorf("got the members %q after the refusal, want only the first", got)
+	}
+
+	cfg.Heartbeat, cfg.Election = 0, 2*time.Second
+	closeMember(t, mustJoin(t, c, cfg))
+	cfg.Election = 3 * time.Second
+	mustJoin(t, c, cfg)
+
+	third := joinerConfig(t, "third")
+	third.Heartbeat, third.Election = 0, cfg.Election
+	mustJoin(t, c, third)
+}

@@ -203,7 +203,7 @@ func TestOverloadRefusesOnlyNewWorkOnAStream(t *testing.T) {
 		return err
 	})
 	require.Eventually(t, pendingTimeout, 10*time.Millisecond, "new work is refused on the stream", func() bool {
-		_, _ = c.TrySend(t.Context(), conn.Txn{Class: conn.NewWork}) // it is answered at once if it is admitted
+		_, _ = c.TrySend(t.Context(), conn.Policy{}, conn.Txn{Class: conn.NewWork}) // answered at once if admitted
 		return refused.Load()
 	})
 
@@ -271,7 +271,7 @@ func TestAbandonedRequestsAreCanceled(t *testing.T) {
 	faults.AwaitStream(t, func() error { return c.CheckRead(t.Context()) })
 	ctx, giveUp := context.WithCancel(t.Context())
 	defer giveUp()
-	go func() { _, _ = c.Send(ctx, conn.Txn{Step: firstClaim("b", 1)}) }()
+	go func() { _, _ = c.Send(ctx, conn.Policy{}, conn.Txn{Step: firstClaim("b", 1)}) }()
 	awaitPending(t, m, 1)
 	giveUp()
 	awaitPending(t, m, 0)

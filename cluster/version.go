@@ -19,8 +19,8 @@ func logVersion(log *zap.Logger) {
 	log.Info("starting fencelock", zap.String("version", version.String()), zap.String("etcd_version", etcd.Version))
 }
 
-// reportVersion is an interceptor that adds the member's version to some responses; see [keys.MemberVersion].
-func reportVersion(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+// reportSelf is an interceptor that adds the headers [keys.MemberVersion] and [keys.MemberTiming] to some responses.
+func (m *Member) reportSelf(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	resp, err := next(ctx, req)
 	if err != nil {
 		return resp, err
@@ -28,7 +28,8 @@ func reportVersion(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next g
 
 	switch req.(type) {
 	case *pb.StatusRequest, *pb.LeaseGrantRequest:
-		_ = grpc.SetHeader(ctx, metadata.Pairs(keys.MemberVersion, version.String())) // fails only if the caller has left
+		header := metadata.Pairs(keys.MemberVersion, version.String(), keys.MemberTiming, m.cfg.timing())
+		_ = grpc.SetHeader(ctx, header) // fails only if the caller has left
 	}
 	return resp, nil
 }

@@ -37,7 +37,7 @@ type Hold struct {
 	// program, pass its text form, which [fencing.ParseSequencer] reads.
 	Sequencer fencing.Sequencer
 
-	TTL time.Duration // as granted by the cluster
+	TTL time.Duration // the hold's minimum lifetime, from when it was acquired or renewed
 }
 
 // Acquire takes a lock for at least req.TTL. It returns a [*client.LockedError] if the lock is still taken after req.Wait, and

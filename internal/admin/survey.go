@@ -47,6 +47,7 @@ type State struct {
 
 	Version     string // the fencelock version; empty if the member does not report it
 	EtcdVersion string
+	Timing      string // see [keys.MemberTiming]; empty if the member does not report it
 }
 
 // Versions returns the distinct versions of fencelock among the members that have answered, sorted. Members that do not
@@ -239,7 +240,7 @@ func (c *Client) states(ctx context.Context, endpoints []string) iter.Seq[State]
 	status := func(ctx context.Context, conn *grpc.ClientConn) (statusResponse, error) {
 		var header metadata.MD
 		resp, err := pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{}, grpc.Header(&header))
-		return statusResponse{resp, strings.Join(header.Get(keys.MemberVersion), ",")}, err
+		return statusResponse{resp, header}, err
 	}
 
 	return func(yield func(State) bool) {
@@ -251,10 +252,10 @@ func (c *Client) states(ctx context.Context, endpoints []string) iter.Seq[State]
 	}
 }
 
-// statusResponse is etcd's response to Status, and the version of fencelock from its header.
+// statusResponse is etcd's response to Status, and the header that a member adds to it.
 type statusResponse struct {
 	*pb.StatusResponse
-	fencelockVersion string
+	header metadata.MD
 }
 
 func stateOf(a wait.Answer[string, statusResponse]) State {
@@ -281,8 +282,9 @@ func stateOf(a wait.Answer[string, statusResponse]) State {
 		Quota:     s.DbSizeQuota,
 		Errors:    s.Errors,
 
-		Version:     s.fencelockVersion,
+		Version:     strings.Join(s.header.Get(keys.MemberVersion), ","),
 		EtcdVersion: s.Version,
+		Timing:      strings.Join(s.header.Get(keys.MemberTiming), ","),
 	}
 }
 

@@ -256,6 +256,12 @@ func TestFailover(t *testing.T) {
 	wantOutput(t, 0, strings.Join(lines, "(?s:.*)"), small("failover.*kills", "-ttl", "15s")...)
 }
 
+func TestDeadMachine(t *testing.T) {
+	needPeers(t)
+	skip.UnlessRoot(t, "create network namespaces")
+	wantOutput(t, 0, `machines \| fencelock \| [\d.]+ s `, small("dead machines", "-ttl", "15s")...)
+}
+
 func TestKillUnderIdleClients(t *testing.T) {
 	needPeers(t)
 	var lines []string

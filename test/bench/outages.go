@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -91,6 +92,44 @@ func pause(leader server) (undo func()) {
 	return func() { check(<-resumed) }
 }
 
+// powerOff kills the leader and drops its packets, so that nobody sees its connections close. Like pause, it ends on a
+// timer.
+func powerOff(leader server) (undo func()) {
+	m := leader.(*member)
+	if m.net == nil {
+		check(errors.New("the members have no network namespaces"))
+	}
+
+	check(m.Pause()) // the outage begins now, although the next steps take a few milliseconds
+	passIn := must(m.net.Lose(world.Everywhere, m.host.Address))
+	passOut := must(m.net.Lose(m.host.Address, world.Everywhere))
+	check(m.Crash())
+
+	restarted := make(chan error, 1)
+	time.AfterFunc(hang, func() { restarted <- errors.Join(passIn(), passOut(), m.Launch()) })
+	return func() { check(<-restarted) }
+}
+
+// failMachines powers off the leaders of new clusters, whose members each have a network namespace.
+func (b *bench) failMachines(ctx context.Context, name string, all []service) {
+	if os.Geteuid() != 0 {
+		printRow(name, "not measured: network namespaces need root")
+		return
+	}
+
+	b.stopServers()
+	defer b.stopServers()
+
+	services := slices.Clone(all)
+	for i, s := range all {
+		services[i].start = func(ctx context.Context, d *deployment) {
+			d.namespaces = true
+			s.start(ctx, d)
+		}
+	}
+	b.failLeaders(ctx, name, leaderFault{times: 5, ttl: 5 * time.Second, inject: powerOff}, services...)
+}
+
 var failoverColumns = []any{"fault", "service", "median", "worst", "idle holders that lose their locks", "each time, in seconds"}
 
 func (b *bench) failoverTable() table {
@@ -99,13 +138,16 @@ func (b *bench) failoverTable() table {
 		return row{name: name, measure: func(ctx context.Context, name string) { b.failLeaders(ctx, name, fault, all...) }}
 	}
 	return table{
-		title: fmt.Sprintf("Time without service when the leader is killed or hangs for %v, ", hang) +
+		title: fmt.Sprintf("Time without service when the leader is killed, or hangs or loses power for %v, ", hang) +
 			"until each of 8 clients has locked and unlocked again",
 		note:    securedNote,
 		columns: failoverColumns,
 		rows: []row{
 			of("failover after 20 kills", leaderFault{times: 20, ttl: 2 * time.Second, inject: kill}),
 			of("failover after 5 hangs", leaderFault{times: 5, ttl: 5 * time.Second, inject: pause}),
+			{name: "failover after 5 dead machines", measure: func(ctx context.Context, name string) {
+				b.failMachines(ctx, name, all)
+			}},
 		},
 	}
 }

@@ -121,7 +121,7 @@ func (s *deployment) startCluster(port string, command func(i int, dir string, a
 
 // launch starts one server.
 func (s *deployment) launch(host *world.Host, command func() *exec.Cmd) {
-	m := &member{host: host, command: command}
+	m := &member{net: s.net, host: host, command: command}
 	check(m.Launch())
 	s.cleanup(func() { _ = m.Kill() })
 	s.servers = append(s.servers, m)
@@ -130,6 +130,7 @@ func (s *deployment) launch(host *world.Host, command func() *exec.Cmd) {
 // member is one process of a cluster.
 type member struct {
 	*world.Process
+	net     *world.Hosts // nil unless the member has a network namespace
 	host    *world.Host
 	command func() *exec.Cmd
 }

@@ -1,7 +1,7 @@
 // Waits in the queue of a lock or semaphore.
 
 import { LockedError, UnavailableError } from "./errors.js"
-import { Scope, atMost, sleep } from "./time.js"
+import { Scope, atMost, sleep, untilAborted } from "./time.js"
 import { refusal } from "./transport.js"
 
 const POLL_SECONDS = 10
@@ -75,12 +75,22 @@ export async function acquireClaim({ transport, sessions, warn, closed }, target
       }
     }
   } catch (error) {
+    // An unanswered poll does not tell a busy lock from a cluster that has died since the last
+    // refusal. The withdrawal does, unless every member has kept failing anyway.
+    const failedEverywhere = outage.lasting() && error?.everywhere
+    const inDoubt = locked && error instanceof UnavailableError && !failedEverywhere
     if (claim) await atMost(WITHDRAW_WAIT, claim.withdraw())
+    if (claim && inDoubt) {
+      const more = outage.begun() ? transport.hedging.delay : ANSWER_TIMEOUT - WITHDRAW_WAIT
+      const scope = new Scope([signal, closed], more)
+      await untilAborted(scope.signal, claim.withdraw())
+      scope.abort()
+    }
 
     signal?.throwIfAborted()
     closed.throwIfAborted()
     if (!(error instanceof UnavailableError)) throw error
-    if (locked && !outage.lasting()) throw lockedError(locked)
+    if (inDoubt && claim?.gone) throw lockedError(locked)
     const message = `lock ${name} was not taken: ${error.message}. Try again later`
     throw new UnavailableError(message, { cause: error.cause })
   } finally {
@@ -113,6 +123,7 @@ function reportOutage(name, warn) {
       timer = undefined
       lasting = false
     },
+    begun: () => timer !== undefined,
     lasting: () => lasting,
   }
 }

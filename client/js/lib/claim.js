@@ -64,6 +64,11 @@ export class Claim {
     return this.state !== "waiting" && this.state !== "held"
   }
 
+  /** Whether a member has confirmed that the claim is gone. */
+  get gone() {
+    return Boolean(this.#releaseResponse)
+  }
+
   /** Notes that the claim holds. Its limits count from now. */
   granted(sequencer, { maxSilence, maxDuration }) {
     this.state = "held"

@@ -69,6 +69,8 @@ describe("requests", () => {
 
     await sim.during("", { ...HANG, host: A }, () => transport.request(INSPECT, signal))
     await sim.during("", HANG, () => send(transport, 1))
+    assert.equal(sim.open().length, 1) // the slower attempt of the request that was answered
+    await pass(5)
     assert.deepEqual(sim.open(), [])
 
     await transport.requestRenewal(INSPECT, 10_000, signal)
@@ -137,6 +139,55 @@ describe("requests", () => {
     await transport.requireOneCluster() // it starts a survey, but does not wait for it
     await pass(1)
     await assert.rejects(transport.requireOneCluster(), /two clusters/)
+  })
+})
+
+describe("slow members", () => {
+  const take = (client) => client.lock("a", () => {}, { timeout: "0s" })
+
+  for (const hosts of [[A], [A, B, C]]) {
+    for (const delay of [0.6, 2.2, 3.5]) {
+      it(`get few duplicates if ${hosts.length} of them take ${delay} s`, async (sim) => {
+        const client = sim.client(...hosts)
+        const writes = () => sim.seen("POST").length + sim.seen("DELETE").length
+        const slowly = (step) =>
+          sim.during("POST locks", { delay }, () => sim.during("DELETE", { delay }, step))
+
+        await slowly(() => take(client))
+        for (let i = 0; i < 10; i++) {
+          const before = writes()
+          // Reads and renewals are still prompt.
+          await slowly(() => client.lock("a", (lock) => lock.get("k"), { timeout: "0s" }))
+          assert(writes() - before <= 3, `got ${writes() - before} requests, want at most 3`)
+        }
+
+        const abandoned = sim.seen().filter((exchange) => exchange.abandoned)
+        assert.deepEqual(abandoned, [])
+      })
+    }
+  }
+
+  it("are left once another has recovered", async (sim) => {
+    const client = sim.client(A, B)
+    for (const host of [A, B]) {
+      await sim.during("DELETE", { delay: 2.2 }, () => take(client))
+      await sim.during("", { host, delay: 2.2 }, async () => {
+        for (let i = 0; i < 4; i++) await take(client)
+
+        const began = sim.now()
+        await take(client)
+        assert(sim.now() - began < 0.2, `got a lock in ${sim.now() - began} s, want it at once`)
+      })
+    }
+  })
+
+  it("are not inferred from the time in a queue", async (sim) => {
+    const transport = newTransport([A, B])
+    const poll = { ...INSPECT, wait: 10_000 }
+    await sim.during("GET locks", { delay: 8 }, () => send(transport, 60, poll))
+
+    await sim.during("", { ...HANG, host: A }, () => send(transport))
+    assert.equal(sim.now(), 8.4)
   })
 })
 

@@ -91,7 +91,7 @@ class Simulation {
   foreign = new Set() // the hosts that belong to another cluster
   addresses = [A] // of every host name
   refusedJWT
-  exchanges = [] // for each request: { line, query, headers, host, time, open }
+  exchanges = [] // for each request: { line, query, headers, host, time, open, abandoned }
   warnings = []
 
   #began = clock
@@ -113,7 +113,7 @@ class Simulation {
 
   async close() {
     for (const client of this.#clients) await client.close()
-    await pass(1.1) // the probe ends when it next wakes up
+    await pass(5.1) // slower attempts have 5 s to finish, and the probe ends sooner
   }
 
   /**
@@ -174,6 +174,7 @@ class Simulation {
     }
     const timer = setTimeout(deliver, (delay + wait) * 1000)
     const destroy = () => {
+      exchange.abandoned = true
       exchange.open = false
       clearTimeout(timer)
     }

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict"
 import { describe } from "node:test"
 import { DeniedError, LockedError, UnavailableError } from "fencelock"
-import { HANG, it, pass } from "./virtual.js"
+import { A, B, HANG, it, pass } from "./virtual.js"
 
 const LANES = 128
 
@@ -71,6 +71,26 @@ describe("a waiter", () => {
 
     await sim.during("POST locks", { status: 503 }, () => assert.rejects(waiting, UnavailableError))
   })
+
+  for (const [outage, fault] of Object.entries({
+    hangs: HANG,
+    fails: { status: 503, delay: 0.3 },
+  })) {
+    for (const timeout of ["11s", "18s", "60s"]) {
+      for (const [host, error] of [
+        [undefined, UnavailableError],
+        [A, LockedError],
+      ]) {
+        it(`gets ${error.name} after ${timeout} if ${host ?? "every member"} ${outage}`, async (sim) => {
+          sim.busy.add("a")
+          const waiting = sim.client(A, B).acquire("a", { timeout })
+          await pass(9.9)
+
+          await sim.during("", { ...fault, host }, () => assert.rejects(waiting, error))
+        })
+      }
+    }
+  }
 
   it("keeps the lock beyond the timeout and the signal of its wait", async (sim) => {
     sim.busy.add("a")

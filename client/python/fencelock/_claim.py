@@ -50,6 +50,10 @@ ANSWER_TIMEOUT = 5
 # How long a caller waits for a release, which then continues in the background.
 RELEASE_TIMEOUT = 5
 
+# How long a waiter's withdrawal may take after a member has failed, on top of the delay
+# of its duplicate. After that, the cluster counts as unavailable.
+WITHDRAW_TIMEOUT = 1
+
 # How long a holder tries to record why it gives up, before it merely releases the lock.
 BREAK_TIMEOUT = 5
 
@@ -86,6 +90,7 @@ class Claim:
         self._session: Session | None = None
         self._number: int | None = None  # of a request that the cluster may still have
         self._refusal: str | None = None  # the last refusal, which names the holder
+        self._unanswered = False  # neither the last poll nor a withdrawal was answered
 
         self._watchdog: Watchdog | None = None  # set if the lock is held with limits
 
@@ -153,11 +158,33 @@ class Claim:
                         " the code that needs it, and use 'async with' in coroutines"
                     )
             await self._acquire(self.options.timeout)
-        except FencelockError:
-            # Leave the queue first, unless an outage would prolong the timeout.
-            wait = self._refusal and not self._sessions.cluster.failure
-            await asyncio.wait([self.release()], timeout=RELEASE_TIMEOUT if wait else 0)
+        except LockedError:
+            # An unanswered poll does not tell a busy lock from a cluster that has died
+            # since the last refusal. The withdrawal does.
+            await self._leave_queue(in_doubt=self._unanswered)
+            if self._unanswered:
+                raise self._unavailable() from self._sessions.cluster.failure
             raise
+        except FencelockError:
+            await self._leave_queue(in_doubt=False)
+            raise
+
+    async def _leave_queue(self, in_doubt: bool) -> None:
+        """Withdraw the claim. In an outage, wait only if the error depends on it."""
+        cluster = self._sessions.cluster
+        timeout = 0.0
+        if self._refusal and not cluster.failure:
+            timeout = RELEASE_TIMEOUT
+        elif in_doubt:
+            timeout = WITHDRAW_TIMEOUT + cluster.hedging.delay
+        await asyncio.wait([self.release()], timeout=timeout)
+
+    def _unavailable(self) -> UnavailableError:
+        reason = self._sessions.cluster.failure or "no answer"
+        return UnavailableError(
+            f"{self.options.timeout_prefix}no member has answered the request for"
+            f" {self.options.name!r} ({reason}): check the endpoints and fencelock status"
+        )
 
     async def _acquire(self, timeout: float | None) -> None:
         """Wait in the local queue, and then in the cluster's."""
@@ -178,8 +205,6 @@ class Claim:
             await self._wait_in_cluster(timeout)
 
     async def _wait_in_cluster(self, timeout: float | None) -> None:
-        name = self.options.name
-        prefix = self.options.timeout_prefix
         cluster = self._sessions.cluster
         end = math.inf if timeout is None else _clock.now() + timeout
 
@@ -191,26 +216,26 @@ class Claim:
         # Without a timeout, wait through an outage, unless the endpoints have never
         # answered: then they are probably misconfigured.
         if not (self.sequencer or self._refusal or timeout is None and cluster.reached):
-            raise UnavailableError(
-                f"{prefix}no member has answered the request for {name!r}"
-                f" ({cluster.failure}): check the endpoints and fencelock status"
-            ) from cluster.failure
+            raise self._unavailable() from cluster.failure
 
         # 2. Wait in the queue.
         with contextlib.suppress(TimeoutError):
             while not self.sequencer and (left := end - _clock.now()) > 0:
                 await self._request_for(left + POLL_GRACE, min(left, POLL))
         if not self.sequencer:
-            raise LockedError(f"{prefix}{self._refusal}")
+            raise LockedError(f"{self.options.timeout_prefix}{self._refusal}")
 
     async def _request_for(self, seconds: float, wait: float) -> None:
         """Get the lock or one refusal, in as many sessions as it takes."""
+        self._unanswered = True
         async with asyncio.timeout(None if seconds == math.inf else seconds):
             while True:
                 session = await self.lifetime.run(self._join)
                 send = functools.partial(self._request, session, wait)
                 try:
-                    return await self.lifetime.run(lambda: session.lifetime.run(send))
+                    await self.lifetime.run(lambda: session.lifetime.run(send))
+                    self._unanswered = False
+                    return
                 except LostError:
                     self.lifetime.check()
 
@@ -440,6 +465,7 @@ class Claim:
 
         while True:
             response = await self._sessions.cluster.send(request)
+            self._unanswered = False
             if response.status == 204:
                 return
             if response.problem in _NO_CLAIM:

@@ -2,7 +2,7 @@
 
 Every request of the protocol is safe to duplicate. So a request goes to the member that
 answered last, and also to the next one if that fails or is slow. The first answer
-counts.
+counts. While answers are slow, duplicates wait longer (_hedging).
 """
 
 import asyncio
@@ -13,20 +13,20 @@ import ssl
 from . import _clock
 from ._engine import engine, logger
 from ._errors import FencelockError, TLSError, UnavailableError
+from ._hedging import HEDGE_DELAY, MAX_HEDGE_DELAY, Hedging
 from ._http import Request, Response
 from ._members import Member, Members
 from ._settings import Endpoint, Settings
 
 # All durations are in seconds. A hung member delays an ordinary request by HEDGE_DELAY,
-# and a long poll by PROBE_INTERVAL + PROBE_TIMEOUT.
-HEDGE_DELAY = 0.4
-MAX_HEDGE_DELAY = 4.0
+# and a long poll by PROBE_INTERVAL + PROBE_TIMEOUT, unless answers have been slow.
 PROBE_INTERVAL = 0.4
 PROBE_TIMEOUT = 0.7
 RETRY_DELAY = 0.05  # after all members have failed
 MAX_RETRY_DELAY = 0.5
 MAX_DELAY = 5.0  # the longest that a duplicate of a renewal is held back
 ONCE_TIMEOUT = 10.0  # of a request that gets only one attempt
+LINGER = 5.0  # how long slower attempts stay open after the first answer
 
 # A survey asks the members for their cluster's ID. Once one member has answered, the
 # first lock waits up to SURVEY_GRACE for the others, so a hung member delays it by that
@@ -55,6 +55,7 @@ class Cluster:
         self._grace_ends = -math.inf
         self._survey_due = -math.inf
 
+        self.hedging = Hedging()
         self._strained = False  # the last renewal was slow, so duplicates wait longer
         self.reached = False  # a member has answered at some time
         self.failure: Exception | None = None  # the latest, unless an answer came since
@@ -167,7 +168,7 @@ class Cluster:
             await asyncio.sleep(PROBE_INTERVAL)
             if not member.polls:
                 return
-            await self._identify(member, PROBE_TIMEOUT)
+            await self._identify(member, max(PROBE_TIMEOUT, self.hedging.delay))
 
     async def send(self, request: Request) -> Response:
         """Return the first response that is not a server's failure.
@@ -207,6 +208,7 @@ class Cluster:
         tried: set[Member] = set()  # in this round
         rounds = 0
         warned = False
+        linger = False
         attempts: dict[asyncio.Future[Response], Member] = {}  # the oldest first
         failures: dict[str, BaseException] = {}  # the latest, by the member's name
 
@@ -220,7 +222,8 @@ class Cluster:
                     warned = True
                     logger.warning("%s: %s; retrying", request.purpose, request.failure)
 
-                if len(attempts) > 2 * len(members):
+                # Even a sole member must have time to answer the first attempt.
+                if len(attempts) > 2 * max(len(members), 2):
                     oldest = next(iter(attempts))
                     oldest.cancel()
                     del attempts[oldest]
@@ -229,7 +232,10 @@ class Cluster:
                 tried.add(member)
                 attempts[engine().spawn(self._attempt(member, request))] = member
 
-                delay = request.wait + min(HEDGE_DELAY * backoff, MAX_HEDGE_DELAY)
+                base = (
+                    self.hedging.delay if count else self.hedging.first_delay(request)
+                )
+                delay = request.wait + min(base * backoff, MAX_HEDGE_DELAY)
                 events: list[asyncio.Future[Response] | asyncio.Future[None]] = [
                     *attempts
                 ]
@@ -244,7 +250,11 @@ class Cluster:
                     if failure is None:
                         request.answered = True
                         self._note_answer(sender, hedged=sender is not first)
-                        return attempt.result()
+
+                        response = attempt.result()
+                        self.hedging.observe(request, response)
+                        linger = _may_linger(request, response)
+                        return response
                     failures[str(sender)] = failure
 
                 if not failure:  # keep an earlier failure, which is more informative
@@ -256,7 +266,10 @@ class Cluster:
             raise AssertionError("unreachable")
         finally:
             for attempt in attempts:
-                attempt.cancel()
+                if linger:  # canceling an attempt closes its connection
+                    attempt.get_loop().call_later(LINGER, attempt.cancel)
+                else:
+                    attempt.cancel()
 
     async def _send_renewal(self, request: Request, deadline: float) -> Response:
         """Send a renewal, and return the first response.
@@ -376,6 +389,15 @@ class Cluster:
                 f"{text}: check the URLs' scheme, and the ssl_context,"
                 " FENCELOCK_TLS_DIR, or FENCELOCK_CLIENT_CACERT, _CERT and _KEY"
             ) from refusals[0]
+
+
+def _may_linger(request: Request, response: Response) -> bool:
+    """Report whether the other attempts of a request may finish after its response.
+
+    Polls would count against the user's quota of waiters. After most refusals, an
+    attempt that is still connecting could apply what the caller was told has failed.
+    """
+    return not request.wait and (response.status < 300 or response.status == 423)
 
 
 def _is_tls_refusal(error: BaseException) -> bool:

@@ -6,7 +6,7 @@ import pytest
 import virtual
 from virtual import A, B, C
 
-from fencelock._cluster import SLOTS
+from fencelock._cluster import LINGER, SLOTS
 from fencelock._http import IDLE_TIMEOUT, Request
 
 
@@ -52,7 +52,7 @@ async def test_slow_requests_give_up_their_slots(sim, wait):
 
 
 @virtual.run
-async def test_attempts_are_bounded_and_end_with_their_request(sim):
+async def test_attempts_are_bounded_and_end_soon_after_their_request(sim):
     client = sim.client(A, B)
     with sim.hang("GET locks"):
         request = send(client)
@@ -61,6 +61,7 @@ async def test_attempts_are_bounded_and_end_with_their_request(sim):
 
     await asyncio.sleep(5)
     assert request.done(), "got no answer after the outage, want one"
+    await asyncio.sleep(LINGER)
     assert sim.open() == []
     assert client._sessions().cluster.failure is None
 
@@ -125,3 +126,73 @@ async def test_connection_is_reused_until_it_is_idle_for_too_long(sim):
     await asyncio.sleep(2)
     await send(client)
     assert [each.is_closing() for each in sim.connections] == [True, False]
+
+
+async def take(client, timeout=0):
+    async with client.lock("a", timeout=timeout):
+        pass
+
+
+@pytest.mark.parametrize("hosts", [[A], [A, B, C]], ids=len)
+@pytest.mark.parametrize("timeout", [0, 30])
+@pytest.mark.parametrize("delay", [0.6, 1.5, 2.2, 3.5])
+@virtual.run
+async def test_slow_members_get_few_duplicates(sim, monkeypatch, hosts, timeout, delay):
+    monkeypatch.setattr("fencelock._http.IDLE_TIMEOUT", virtual.MAX_TIME)
+    client = sim.client(*hosts)
+    with sim.fault("POST", delay=delay), sim.fault("DELETE", delay=delay):
+        await take(client, timeout)
+        for _ in range(10):
+            await send(client)  # reads and renewals are still prompt
+            sim.exchanges.clear()
+            await take(client, timeout)
+            assert len(sim.seen("POST") + sim.seen("DELETE")) <= 3
+
+    assert not any(each.is_closing() for each in sim.connections)
+
+
+@virtual.run
+async def test_client_leaves_the_only_member_that_stays_slow(sim):
+    client = sim.client(A, B)
+    for slow in A, B:
+        with sim.fault("DELETE", delay=2.2):
+            await take(client)
+        with sim.fault(host=slow, delay=2.2):
+            for _ in range(4):
+                await take(client)
+
+            began = sim.now()
+            await take(client)
+            assert round(sim.now() - began, 1) == 0
+
+
+@virtual.run
+async def test_time_in_a_queue_is_not_slowness(sim):
+    client = sim.client(A, B)
+    with sim.fault("GET locks", delay=8):
+        await send(client, wait=10)
+
+    with sim.hang(host=A):
+        await send(client)
+    assert round(sim.now(), 1) == 8.4
+
+
+@virtual.run
+async def test_poll_stays_with_a_member_that_is_as_slow_as_before(sim):
+    client = sim.client(A, B, C)
+    with sim.fault(delay=2.2):
+        await send(client)
+        with sim.fault("GET locks", delay=10):
+            await send(client, "polled", wait=10)
+
+    assert len(sim.seen("GET locks/polled")) == 1
+
+
+@virtual.run
+async def test_no_attempt_is_sent_after_a_refusal(sim):
+    with sim.fault("GET cluster", host=A, delay=1):
+        with sim.fault("GET locks", host=B, status=403):
+            await send(sim.client(A, B))
+    await asyncio.sleep(LINGER)
+
+    assert [each.host for each in sim.seen("GET locks")] == [B]

@@ -1,9 +1,11 @@
 """What a waiter gives back when its wait ends, in virtual time."""
 
 import asyncio
+import math
 
 import pytest
 import virtual
+from virtual import A, B
 
 import fencelock
 from fencelock._lanes import LANES
@@ -94,3 +96,22 @@ async def test_session_is_opened_after_others_have_failed_to(sim):
 
     assert follower.done(), "got a waiter without a session, want it to open one"
     await follower
+
+
+@pytest.mark.parametrize("outage", [{"delay": math.inf}, {"status": 503}], ids=str)
+@pytest.mark.parametrize("timeout", [2, 8, 60])  # the last outlasts the session
+@pytest.mark.parametrize(
+    "host, error", [(None, fencelock.UnavailableError), (A, fencelock.LockedError)]
+)
+@virtual.run
+async def test_timeout_blames_the_holder_only_if_a_member_answers(
+    sim, monkeypatch, outage, timeout, host, error
+):
+    monkeypatch.setattr("fencelock._claim.RELEASE_TIMEOUT", 5)
+    sim.busy.add("a")
+    (waiter,) = start_waiters(sim.client(A, B), 1, timeout=timeout)
+    await asyncio.sleep(0.5)
+
+    with sim.fault(host=host, **{"delay": 0.3, **outage}), pytest.raises(error):
+        await waiter
+    assert sim.now() < timeout + 2

@@ -4,6 +4,7 @@ package address
 import (
 	"errors"
 	"fmt"
+	"iter"
 	"net"
 	"net/http"
 	"net/netip"
@@ -180,19 +181,16 @@ func BeyondLoopback(urls []url.URL) []string {
 
 // OnlyPeerHosts refuses a request whose Host header matches none of this member's peer URLs, because it may
 // come from a web page. The URLs can change, so own is called for each request.
-func OnlyPeerHosts(own func() []string, next http.Handler) http.Handler {
+//
+// It stops at the first match, because later URLs may have to wait for the disk.
+func OnlyPeerHosts(own iter.Seq[string], next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var names []string
-		for _, text := range own() {
-			if u, err := url.Parse(text); err == nil {
-				names = append(names, u.Hostname())
+		for text := range own {
+			if u, err := url.Parse(text); err == nil && trust.HostAllowed(r, []string{u.Hostname()}) {
+				next.ServeHTTP(w, r)
+				return
 			}
 		}
-
-		if !trust.HostAllowed(r, names) {
-			http.Error(w, "unknown host: use the address that this member advertises to its peers", http.StatusMisdirectedRequest)
-			return
-		}
-		next.ServeHTTP(w, r)
+		http.Error(w, "unknown host: use the address that this member advertises to its peers", http.StatusMisdirectedRequest)
 	})
 }

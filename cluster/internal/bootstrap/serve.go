@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -45,7 +46,7 @@ func serve(listen []url.URL, tls *transport.TLSInfo, answer Answer, log *zap.Log
 		http.Error(w, "this member is starting", http.StatusServiceUnavailable)
 	})
 	s.http = http.Server{
-		Handler:      address.OnlyPeerHosts(func() []string { return strings.Split(answer.Member, ",") }, mux),
+		Handler:      address.OnlyPeerHosts(slices.Values(strings.Split(answer.Member, ",")), mux),
 		ReadTimeout:  requestTimeout,
 		WriteTimeout: requestTimeout,
 		ErrorLog:     zap.NewStdLog(log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel))),

@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/etcd/server/v3/lease"
 	"go.etcd.io/etcd/server/v3/storage/backend"
+	"go.etcd.io/etcd/server/v3/storage/schema"
 	"go.etcd.io/raft/v3"
 )
 
@@ -96,6 +97,22 @@ type leaseTx struct{ backend.BatchTx }
 func (tx leaseTx) UnsafeDelete(bucket backend.Bucket, key []byte) {
 	tx.BatchTx.UnsafeDelete(bucket, key)
 	*unexported[int](tx.BatchTx, "pendingDeleteOperations")--
+}
+
+// KeepGrantedTTLs keeps the server from raising TTLs to its own minimum when it applies a grant or installs a snapshot.
+// It also undoes that for the leases that were loaded at the start. The server must not have applied any entry yet.
+func KeepGrantedTTLs(server *etcdserver.EtcdServer) {
+	lessor := Lessor(server)
+	*unexported[int64](lessor, "minLeaseTTL") = 0
+
+	tx := server.Backend().ReadTx()
+	tx.RLock()
+	stored := schema.MustUnsafeGetAllLeases(tx)
+	tx.RUnlock()
+
+	for _, granted := range stored {
+		*unexported[int64](lessor.Lookup(lease.LeaseID(granted.ID)), "ttl") = granted.TTL
+	}
 }
 
 // HasCheckpoint reports whether the remaining time of a lease has been recorded since its last renewal.

@@ -83,6 +83,12 @@ func testFields(t *testing.T) {
 			RevokeWithoutCommit(Lessor(server))
 			return before == 1 && commitsToRevoke(t, server) == 0
 		},
+		"KeepGrantedTTLs": func() bool {
+			fresh, _ := startEtcd(t)
+			KeepGrantedTTLs(fresh)
+			short, err := fresh.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{})
+			return err == nil && short.TTL == 0 && *unexported[int64](held(), "ttl") == 600
+		},
 		"WrapListener": func() bool { return wrapped || runtime.GOOS == "windows" },
 	} {
 		t.Run(name, func(t *testing.T) {

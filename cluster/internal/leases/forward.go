@@ -9,6 +9,7 @@ import (
 
 	"go.etcd.io/etcd/server/v3/lease"
 	"go.etcd.io/etcd/server/v3/lease/leasehttp"
+	"go.uber.org/zap"
 	"google.golang.org/grpc/peer"
 
 	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
@@ -33,6 +34,13 @@ const (
 	maxForwardedByClient = 64
 	maxForwardedByUser   = 80
 	maxForwarded         = 96
+)
+
+// A follower logs why a renewal has been failing for warnAfter, which is longer than a change of leader usually takes.
+// It does so at most once per warnInterval.
+const (
+	warnAfter    = time.Second
+	warnInterval = 30 * time.Second
 )
 
 // forwarder passes a follower's renewals to the leader.
@@ -74,6 +82,7 @@ func (f *forwarder) forward(ctx context.Context, newLeader <-chan struct{}, send
 // askLeader sends a renewal to the leader, and repeats it until there is an answer or ctx ends. It returns the TTL in seconds.
 func (r *Renewals) askLeader(ctx context.Context, id lease.LeaseID) (int64, error) {
 	server := r.node.Server
+	began := time.Now()
 	for {
 		for _, url := range r.node.PeerURLs(server.Leader()) {
 			attempt, cancel := context.WithTimeout(ctx, server.Cfg.ReqTimeout()) // the connection may be dead
@@ -81,6 +90,14 @@ func (r *Renewals) askLeader(ctx context.Context, id lease.LeaseID) (int64, erro
 			cancel()
 			if err == nil || errors.Is(err, lease.ErrLeaseNotFound) {
 				return ttl, err
+			}
+
+			if ctx.Err() == nil && time.Since(began) >= warnAfter {
+				r.warnings.Do(func() {
+					r.node.Log.Warn("cannot forward renewals to the leader, so holders may lose their locks; "+
+						"check the name server, the peer certificates and the firewall",
+						zap.String("leader", url), zap.Error(err))
+				})
 			}
 		}
 

@@ -16,8 +16,12 @@
 // leader may therefore expire the lease within a TTL of that renewal's arrival. Renewals bypass Raft, so only the leader
 // that answers a renewal knows about it, and that leader may have been replaced without noticing.
 //
-// So the leader polls the voters for their Raft terms, which they have in memory ([node.Node.LeadsIn]). A follower
-// decides nothing: it forwards the renewal. A poll confirms the leader if it meets five conditions:
+// That requires all members to agree on the TTL, whatever their settings. So the member that gets the request for a lease
+// fixes its TTL ([RaiseShortTTLs]), and no member changes it when it applies the grant, restarts or loads a snapshot.
+//
+// To rule out a successor, the leader polls the voters for their Raft terms, which they have in memory
+// ([node.Node.LeadsIn]). A follower decides nothing: it forwards the renewal. A poll confirms the leader if it meets
+// five conditions:
 //
 //  1. A majority of the voters is in the leader's term. A member raises its term before it votes, and a later leader
 //     needs the vote of one of them. So any later leader is elected after the poll began.

@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/server/v3/auth"
 	"go.etcd.io/etcd/server/v3/lease"
+	"golang.org/x/time/rate"
 
 	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/cluster/internal/node"
@@ -22,6 +23,7 @@ type Renewals struct {
 	node        *node.Node
 	confirmer   *confirmer
 	forwarder   forwarder
+	warnings    rate.Sometimes               // limits the warnings about renewals that cannot be forwarded
 	checkpoints atomic.Pointer[Checkpointer] // nil until etcd has started
 	waiting     chan struct{}                // a semaphore; each renewal that a stream runs in the background holds one slot
 }
@@ -32,6 +34,7 @@ func NewRenewals(n *node.Node, election time.Duration, user func(context.Context
 	r := &Renewals{
 		node:      n,
 		forwarder: forwarder{user: user},
+		warnings:  rate.Sometimes{Interval: warnInterval},
 		waiting:   make(chan struct{}, maxWaiting),
 	}
 	r.confirmer = newConfirmer(election, func() uint64 { return leadingTerm(n.Server) }, n.LeadsIn)

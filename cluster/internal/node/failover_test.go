@@ -20,6 +20,8 @@ func TestProbe(t *testing.T) {
 	alive := peer(func(http.ResponseWriter, *http.Request) {})
 	proxy := peer(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })
 	silent := peer(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+	untrusted := httptest.NewTLSServer(nil)
+	defer untrusted.Close()
 	dead := peer(nil)
 	dead.Close()
 
@@ -27,29 +29,37 @@ func TestProbe(t *testing.T) {
 		name      string
 		urls      []string
 		heartbeat time.Duration
-		want      bool
+		want      probeResult
 	}{
-		{"it answers", []string{alive.URL}, time.Minute, false},
-		{"it answers at its second address", []string{dead.URL, alive.URL}, time.Minute, false},
-		{"it refuses", []string{dead.URL}, time.Minute, true},
-		{"a proxy answers for it", []string{proxy.URL}, time.Minute, true},
-		{"it is silent", []string{silent.URL}, 10 * time.Millisecond, true},
+		{"it answers", []string{alive.URL}, time.Minute, mayBeAlive},
+		{"it answers at its second address", []string{dead.URL, alive.URL}, time.Minute, mayBeAlive},
+		{"it refuses", []string{dead.URL}, time.Minute, failed},
+		{"a proxy answers for it", []string{proxy.URL}, time.Minute, failed},
+		{"it is silent", []string{silent.URL}, 10 * time.Millisecond, timedOut},
+		{"its certificate is bad", []string{untrusted.URL}, time.Minute, failed},
 	} {
-		if got := failsProbe(t.Context(), tt.urls, transport.TLSInfo{}, tt.heartbeat); got != tt.want {
-			t.Errorf("%s: got failsProbe = %t, want %t", tt.name, got, tt.want)
+		if got := probe(t.Context(), tt.urls, transport.TLSInfo{}, tt.heartbeat); got != tt.want {
+			t.Errorf("%s: got the result %d, want %d", tt.name, got, tt.want)
 		}
 	}
 }
 
-func TestProbeWithASlowNameServer(t *testing.T) {
+// Neither a silent name server nor one that fails makes a probe count as timed out.
+func TestProbeWithoutANameServer(t *testing.T) {
 	resolver := net.DefaultResolver
 	t.Cleanup(func() { net.DefaultResolver = resolver })
-	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
-		<-t.Context().Done()
-		return nil, net.ErrClosed
-	}}
 
-	if failsProbe(t.Context(), []string{"http://leader.test:2380"}, transport.TLSInfo{}, 500*time.Millisecond) {
-		t.Error("got a failed probe, want no verdict")
+	for silent, want := range map[bool]probeResult{true: mayBeAlive, false: failed} {
+		net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+			if silent {
+				<-t.Context().Done()
+			}
+			return nil, net.ErrClosed
+		}}
+
+		got := probe(t.Context(), []string{"http://leader.test:2380"}, transport.TLSInfo{}, 500*time.Millisecond)
+		if got != want {
+			t.Errorf("silent: %t: got the result %d, want %d", silent, got, want)
+		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -81,4 +82,22 @@ func TestLinkGoesDownRepeatedly(t *testing.T) {
 		}
 		<-l.linkDown
 	}
+}
+
+// If etcd replayed a grant before the member has set it up, it would raise the lease's TTL.
+func TestNothingIsAppliedUntilTheMemberAllowsIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newEtcdLog()
+		applied := false
+		go func() {
+			l.wrap(zap.NewNop()).Debug("Applying entries")
+			applied = true
+		}()
+
+		synctest.Wait()
+		if applied {
+			t.Error("etcd went on, want it to wait even if logging is off")
+		}
+		close(l.mayApply)
+	})
 }

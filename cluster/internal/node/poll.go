@@ -94,7 +94,8 @@ type poller struct {
 }
 
 func (n *Node) poller(status raft.Status) poller {
-	return poller{cluster: n.Server.Cluster().ID(), status: status, ask: n.ask}
+	ask := func(member types.ID) (answer, error) { return n.ask(n.running, member) }
+	return poller{cluster: n.Server.Cluster().ID(), status: status, ask: ask}
 }
 
 func (p poller) leadsIn(ctx context.Context, term uint64) bool {
@@ -136,7 +137,7 @@ func (p poller) majority(ctx context.Context, yes func(answer) bool) bool {
 }
 
 // ask returns the answer of a member, which may be this one.
-func (n *Node) ask(member types.ID) (answer, error) {
+func (n *Node) ask(ctx context.Context, member types.ID) (answer, error) {
 	if member == n.Server.MemberID() {
 		return n.answer(), nil
 	}
@@ -144,15 +145,15 @@ func (n *Node) ask(member types.ID) (answer, error) {
 	err := fmt.Errorf("member %s has no address", member)
 	for _, url := range n.PeerURLs(member) {
 		var a answer
-		if a, err = n.askAt(url); err == nil {
+		if a, err = n.askAt(ctx, url); err == nil {
 			return a, nil
 		}
 	}
 	return answer{}, err
 }
 
-func (n *Node) askAt(url string) (answer, error) {
-	ctx, cancel := context.WithTimeout(n.running, pollElections*n.Server.Cfg.ElectionTimeout())
+func (n *Node) askAt(ctx context.Context, url string) (answer, error) {
+	ctx, cancel := context.WithTimeout(ctx, pollElections*n.Server.Cfg.ElectionTimeout())
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, url+pollPath, nil) // a cache may answer a GET
 	if err != nil {

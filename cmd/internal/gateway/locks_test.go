@@ -108,6 +108,28 @@ func TestReleaseByNameNeedsNoMode(t *testing.T) {
 	}
 }
 
+// Nothing remembers a hold that has ended, so a duplicate that arrives after the release counts as a new request.
+// It neither disturbs the next holder nor revives the old token, and what it takes ends with its TTL.
+func TestDuplicateOfAReleasedHold(t *testing.T) {
+	members := startMember(t)
+	enableUsers(t, members)
+	ann := startAPIInMember(t, members).as("ann")
+
+	const lock, query = "/v1/locks/ann/a", "ttl=2&session=hold-x"
+	first := ann.take("ann/a", query)
+	ann.want(204, "DELETE "+lock+"?session=hold-x", "")
+
+	next := ann.take("ann/a", "ttl=60")
+	ann.want(423, "POST "+lock+"?"+query, "")
+	ann.want(204, "DELETE "+lock+"?session=hold-x", "")
+	ann.want(200, "PUT "+lock, "", next)
+	ann.want(204, "DELETE "+lock, "", next)
+
+	ann.take("ann/a", query)
+	ann.want(409, "PUT /v1/kv/ann/a?key=k", "v", first)
+	ann.take("ann/a", "wait=30")
+}
+
 // If a canceled wait ended with a 503, curl would retry it, and take a lock that nobody releases.
 func TestCanceledWaitIsNotRetried(t *testing.T) {
 	cluster := startMember(t)

@@ -9,6 +9,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -96,8 +97,12 @@ func (c *Conn) NoteCluster(id uint64) {
 
 // ClusterID asks one member for the ID of its cluster; see [keys.ClusterIDOnly].
 func ClusterID(ctx context.Context, etcd *clientv3.Client) (uint64, error) {
+	return clusterID(ctx, etcd.ActiveConnection())
+}
+
+func clusterID(ctx context.Context, member *grpc.ClientConn) (uint64, error) {
 	ctx = metadata.AppendToOutgoingContext(ctx, keys.ClusterIDOnly, "true")
-	resp, err := pb.NewMaintenanceClient(etcd.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
+	resp, err := pb.NewMaintenanceClient(member).Status(ctx, &pb.StatusRequest{})
 	return resp.GetHeader().GetClusterId(), err
 }
 
@@ -158,10 +163,6 @@ func (c *clusterCheck) survey(ctx context.Context, endpoints int, ready chan str
 	defer cancel()
 
 	began := time.Now()
-	indexes := make([]int, endpoints)
-	for i := range indexes {
-		indexes[i] = i
-	}
 	ask := func(ctx context.Context, i int) (uint64, error) {
 		return ClusterID(context.WithValue(ctx, endpointKey{}, i), c.etcd)
 	}
@@ -169,7 +170,7 @@ func (c *clusterCheck) survey(ctx context.Context, endpoints int, ready chan str
 	var grace *time.Timer
 	var cluster uint64
 	complete := true
-	for a := range wait.Each(ctx, indexes, ask) {
+	for a := range wait.Each(ctx, indexes(endpoints), ask) {
 		complete = complete && a.Value != 0
 		if grace == nil && final(a.Err) {
 			if c.latency.recent() == 0 {
@@ -198,6 +199,15 @@ func (c *clusterCheck) survey(ctx context.Context, endpoints int, ready chan str
 	} else if c.ready == ready { // no member has ever been reached
 		c.ready = nil
 	}
+}
+
+// indexes returns the numbers from 0 to n-1.
+func indexes(n int) []int {
+	all := make([]int, n)
+	for i := range all {
+		all[i] = i
+	}
+	return all
 }
 
 func (c *clusterCheck) refuse(err error) {

@@ -51,7 +51,7 @@ func TestHedgeLeavesAMemberThatHangs(t *testing.T) {
 		conn, send, _ := fakeCluster(hangs, answers(1), answers(2))
 		for _, want := range []time.Duration{minHedgeDelay, 0} {
 			began := time.Now()
-			if got, err := Hedge(t.Context(), conn, send); got != 1 || err != nil {
+			if got, err := Hedge(t.Context(), conn, Policy{}, send); got != 1 || err != nil {
 				t.Fatalf("got %d, %v, want the answer of the second member", got, err)
 			}
 			if took := time.Since(began); took != want {
@@ -59,43 +59,6 @@ func TestHedgeLeavesAMemberThatHangs(t *testing.T) {
 			}
 		}
 	})
-}
-
-// A firewall has dropped all connections. The first one to time out is the only one that is replaced before a renewal's deadline.
-func TestRenewalUsesTheReplacedConnection(t *testing.T) {
-	for name, c := range map[string]struct {
-		err     error
-		after   time.Duration
-		renewal bool
-		want    int64 // requests to the first member
-	}{
-		"the connection times out":  {errStreamEnded, pingTimeout, true, 2},
-		"the request is no renewal": {errStreamEnded, pingTimeout, false, 1},
-		"the member dies":           {errStreamEnded, time.Second, true, 1},
-		"the member is slow":        {rpctypes.ErrGRPCTimeout, pingTimeout, true, 1},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			var asked atomic.Int64
-			first := func(context.Context) (int, error) {
-				if asked.Add(1) > 1 {
-					return 0, nil
-				}
-				time.Sleep(c.after)
-				return 0, c.err
-			}
-			conn, send, _ := fakeCluster(first, hangs, hangs, hangs, hangs)
-			conn.latency.suspect()
-			ctx, cancel := context.WithTimeout(WithLateHedging(t.Context(), 3*time.Second), 8500*time.Millisecond)
-			defer cancel()
-			if c.renewal {
-				ctx = WithoutBudget(ctx)
-			}
-
-			if _, err := Hedge(ctx, conn, send); asked.Load() != c.want || (err == nil) != (c.want == 2) {
-				t.Errorf("%s: got %v after %d requests to the first member, want %d requests", name, err, asked.Load(), c.want)
-			}
-		})
-	}
 }
 
 // Without hedging, the client waits for a slow member, both on the first attempt and on a retry.
@@ -106,7 +69,7 @@ func TestWithoutHedgingOnlyFailuresAreRetried(t *testing.T) {
 			conn, send, asked := fakeCluster(ways...)
 			conn.SetHedging(false)
 			want := int64(len(ways) - 1)
-			if _, err := Hedge(t.Context(), conn, send); err != nil || asked.Load() != want {
+			if _, err := Hedge(t.Context(), conn, Policy{}, send); err != nil || asked.Load() != want {
 				t.Errorf("got %v after %d requests, want an answer after %d", err, asked.Load(), want)
 			}
 		})
@@ -130,7 +93,7 @@ func TestHedgeTakesARefusalForAnAnswer(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			conn, send, asked := fakeCluster(refuses(c.err), answers(1))
-			_, err := Hedge(t.Context(), conn, send)
+			_, err := Hedge(t.Context(), conn, Policy{}, send)
 			if (err != nil) != c.final || (asked.Load() == 1) != c.final {
 				t.Errorf("%v: got %v after asking %d, want it to be final: %t", c.err, err, asked.Load(), c.final)
 			}
@@ -148,7 +111,7 @@ func TestHedgeWithoutAnyAnswer(t *testing.T) {
 		defer cancel()
 
 		began := time.Now()
-		_, err := Hedge(ctx, conn, send)
+		_, err := Hedge(ctx, conn, Policy{}, send)
 		if !errors.Is(err, refused) {
 			t.Errorf("got %v, want %v", err, refused)
 		}
@@ -173,7 +136,7 @@ func TestAttemptsThatFailTogetherAreRepeatedOnce(t *testing.T) {
 		}
 
 		conn, send, asked := fakeCluster(follower, follower, follower)
-		if _, err := Hedge(t.Context(), conn, send); err != nil || asked.Load() != 4 {
+		if _, err := Hedge(t.Context(), conn, Policy{}, send); err != nil || asked.Load() != 4 {
 			t.Errorf("got %v after %d attempts, want an answer to the fourth", err, asked.Load())
 		}
 	})
@@ -191,11 +154,11 @@ func TestSlowClusterGetsNoDuplicates(t *testing.T) {
 		}
 		ways := []member{slow, slow, slow}
 		c, send, asked := fakeCluster(ways...)
-		_, _ = Hedge(t.Context(), c, send)
+		_, _ = Hedge(t.Context(), c, Policy{}, send)
 
 		asked.Store(0)
 		for range 10 {
-			_, _ = Hedge(t.Context(), c, send)
+			_, _ = Hedge(t.Context(), c, Policy{}, send)
 		}
 		if asked.Load() != 10 || c.Generation() != 0 {
 			t.Errorf("10 requests were sent %d times, and moved the client by %d", asked.Load(), c.Generation())
@@ -204,7 +167,7 @@ func TestSlowClusterGetsNoDuplicates(t *testing.T) {
 		ways[0], ways[1] = hangs, answers(2)
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
-		if got, err := Hedge(ctx, c, send); got != 2 || c.Generation() != 1 {
+		if got, err := Hedge(ctx, c, Policy{}, send); got != 2 || c.Generation() != 1 {
 			t.Errorf("got %d, %v, and moved by %d, want the next member", got, err, c.Generation())
 		}
 	})
@@ -215,13 +178,13 @@ func TestClientStaysWithAMemberThatAnswersOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ways := []member{hangs, slow(10 * time.Millisecond)}
 		c, send, _ := fakeCluster(ways...)
-		time.AfterFunc(minHedgeDelay+5*time.Millisecond, func() { _, _ = Hedge(t.Context(), c, answers(1)) })
+		time.AfterFunc(minHedgeDelay+5*time.Millisecond, func() { _, _ = Hedge(t.Context(), c, Policy{}, answers(1)) })
 
-		if _, err := Hedge(t.Context(), c, send); err != nil || c.Generation() != 0 {
+		if _, err := Hedge(t.Context(), c, Policy{}, send); err != nil || c.Generation() != 0 {
 			t.Errorf("got %v, and moved by %d; want the duplicate's answer, and no move", err, c.Generation())
 		}
 
-		if _, err := Hedge(t.Context(), c, send); err != nil || c.Generation() != 1 {
+		if _, err := Hedge(t.Context(), c, Policy{}, send); err != nil || c.Generation() != 1 {
 			t.Errorf("without other answers: got %v, and moved by %d; want the next member", err, c.Generation())
 		}
 	})
@@ -238,7 +201,7 @@ func TestHedgeDelay(t *testing.T) {
 	} {
 		conn := &Conn{}
 		conn.latency.record(latency, true)
-		if got := conn.hedgeDelay(t.Context()); got != want {
+		if got := conn.hedgeDelay(t.Context(), Policy{}); got != want {
 			t.Errorf("after answers in %v: got %v, want %v", latency, got, want)
 		}
 	}
@@ -252,7 +215,7 @@ func TestSlowAnswerCountsForAWhile(t *testing.T) {
 		for _, want := range []time.Duration{slowFactor * time.Second, minHedgeDelay} {
 			time.Sleep(peakMemory * 2 / 3)
 			conn.latency.record(time.Millisecond, true)
-			if got := conn.hedgeDelay(t.Context()); got != want {
+			if got := conn.hedgeDelay(t.Context(), Policy{}); got != want {
 				t.Errorf("got %v, want %v", got, want)
 			}
 		}
@@ -274,10 +237,10 @@ func TestHedgeSendsADuplicateBeforeTheDeadline(t *testing.T) {
 			conn, send, _ := fakeCluster(hangs, slow(300*time.Millisecond))
 			conn.latency.record(c.latency, true)
 			conn.noteOverload(c.refusal)
-			ctx, cancel := context.WithTimeout(WithSize(t.Context(), c.size), 833*time.Millisecond)
+			ctx, cancel := context.WithTimeout(t.Context(), 833*time.Millisecond)
 			defer cancel()
 
-			if _, err := Hedge(ctx, conn, send); err != nil {
+			if _, err := Hedge(ctx, conn, Policy{Bytes: c.size}, send); err != nil {
 				t.Errorf("%s: got %v, want the second member's answer", name, err)
 			}
 		})
@@ -294,7 +257,7 @@ func TestPanicOfHedgedAttemptReachesTheCaller(t *testing.T) {
 		}
 	}()
 
-	_, _ = Hedge(t.Context(), conn, send)
+	_, _ = Hedge(t.Context(), conn, Policy{}, send)
 }
 
 // Once a request is answered, none of its attempts stays open, and no more are sent, although its context lasts.
@@ -308,7 +271,7 @@ func TestAnsweredRequestLeavesNoAttempts(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			conn, send, asked := fakeCluster(ways...)
 			var ended atomic.Int64
-			require.Must(Hedge(t.Context(), conn, func(ctx context.Context) (int, error) {
+			require.Must(Hedge(t.Context(), conn, Policy{}, func(ctx context.Context) (int, error) {
 				defer ended.Add(1)
 				return send(ctx)
 			}))(t)
@@ -339,7 +302,7 @@ func TestLostDuplicatesMakeRoom(t *testing.T) {
 		}
 		conn, send, _ := fakeCluster(forgetful, forgetful, forgetful)
 
-		if _, err := Hedge(within(t.Context(), t, time.Minute+2*maxSlowDelay), conn, send); err != nil {
+		if _, err := Hedge(within(t.Context(), t, time.Minute+2*maxSlowDelay), conn, Policy{}, send); err != nil {
 			t.Errorf("got %v, want an answer soon after the outage", err)
 		}
 	})

@@ -97,13 +97,13 @@ var ErrOverloaded = errors.New(overloadText)
 
 // TrySend is like [Conn.Send], but does not retry a transaction that a member refuses because it is behind.
 // A hedged duplicate may still be applied.
-func (c *Conn) TrySend(ctx context.Context, txn Txn) (*clientv3.TxnResponse, error) {
-	return TrySend(ctx, c, c.sender(txn))
+func (c *Conn) TrySend(ctx context.Context, p Policy, txn Txn) (*clientv3.TxnResponse, error) {
+	return TrySend(ctx, c, p, c.sender(txn))
 }
 
 // TrySend is like [Hedge], but returns ErrOverloaded as soon as a member refuses the request because it is behind.
-func TrySend[T any](ctx context.Context, c *Conn, send func(context.Context) (T, error)) (T, error) {
-	return Hedge(ctx, c, func(ctx context.Context) (T, error) {
+func TrySend[T any](ctx context.Context, c *Conn, p Policy, send func(context.Context) (T, error)) (T, error) {
+	return Hedge(ctx, c, p, func(ctx context.Context) (T, error) {
 		resp, err := send(ctx)
 		if c.noteOverload(err) {
 			err = ErrOverloaded
@@ -138,23 +138,13 @@ func (c *Conn) Strained() bool {
 	return c.refusedRecently() || c.latency.recent() > promptAnswer || c.latency.suspected()
 }
 
-type lateHedgingKey struct{}
-
-// WithLateHedging makes [Hedge] delay each duplicate for as long as possible while the members are strained. It is meant
-// for requests that no caller waits for, and for requests whose duplicates are costly. Once the time until the deadline has
-// shrunk to reserve, the request is duplicated like any other, because a member may hang.
-func WithLateHedging(ctx context.Context, reserve time.Duration) context.Context {
-	return context.WithValue(ctx, lateHedgingKey{}, reserve)
-}
-
-// strainDelay returns the minimum time to wait before the next duplicate, which may be negative; see [WithLateHedging].
-func (c *Conn) strainDelay(ctx context.Context) time.Duration {
-	reserve, late := ctx.Value(lateHedgingKey{}).(time.Duration)
-	if !late || !c.Strained() {
+// strainDelay returns the minimum time to wait before the next duplicate, which may be negative; see [Policy.Reserve].
+func (c *Conn) strainDelay(ctx context.Context, p Policy) time.Duration {
+	if p.Reserve <= 0 || !c.Strained() {
 		return 0
 	}
 	if deadline, ok := ctx.Deadline(); ok {
-		return min(maxSlowDelay, time.Until(deadline)-reserve)
+		return min(maxSlowDelay, time.Until(deadline)-p.Reserve)
 	}
 	return maxSlowDelay
 }
@@ -180,16 +170,6 @@ func (b *hedgeBudget) take() bool {
 
 // mayHedge reports whether a slow request may be duplicated now. The duplicate does not count against the
 // budget if another request has found a better member since generation.
-func (c *Conn) mayHedge(ctx context.Context, generation int64) bool {
-	return generation != c.Generation() || exempt(ctx) || c.budget.take()
+func (c *Conn) mayHedge(p Policy, generation int64) bool {
+	return generation != c.Generation() || p.Renewal || c.budget.take()
 }
-
-type withoutBudgetKey struct{}
-
-// WithoutBudget makes [Hedge] duplicate a slow request even if the client's budget is spent.
-func WithoutBudget(ctx context.Context) context.Context {
-	return context.WithValue(ctx, withoutBudgetKey{}, true)
-}
-
-// exempt reports whether ctx comes from [WithoutBudget], as that of a renewal does.
-func exempt(ctx context.Context) bool { return ctx.Value(withoutBudgetKey{}) != nil }

@@ -37,19 +37,19 @@ func slow(d time.Duration) member {
 // If all members are slow, few requests are duplicated, unless they are renewals.
 func TestHedgingHasABudget(t *testing.T) {
 	const requests, latency = 1000, time.Second
-	duplicates := func(wrap func(context.Context) context.Context) (n int64) {
+	duplicates := func(p Policy) (n int64) {
 		synctest.Test(t, func(t *testing.T) {
 			conn, send, asked := fakeCluster(slow(latency), slow(latency), slow(latency))
-			atOnce(requests, func() { _, _ = Hedge(wrap(t.Context()), conn, send) })
+			atOnce(requests, func() { _, _ = Hedge(t.Context(), conn, p, send) })
 			n = asked.Load() - requests
 		})
 		return n
 	}
 
-	if got, want := duplicates(context.WithoutCancel), int64(hedgeBurst+latency/hedgeInterval); got > want {
+	if got, want := duplicates(Policy{}), int64(hedgeBurst+latency/hedgeInterval); got > want {
 		t.Errorf("%d duplicates of %d requests, want at most %d", got, requests, want)
 	}
-	if got := duplicates(WithoutBudget); got < requests {
+	if got := duplicates(Policy{Renewal: true}); got < requests {
 		t.Errorf("%d duplicates of %d renewals, want at least one of each", got, requests)
 	}
 }
@@ -59,7 +59,7 @@ func TestBudgetDoesNotKeepRequestsAtAHungMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conn, send, _ := fakeCluster(hangs, slow(time.Millisecond))
 		began := time.Now()
-		atOnce(1000, func() { _, _ = Hedge(t.Context(), conn, send) })
+		atOnce(1000, func() { _, _ = Hedge(t.Context(), conn, Policy{}, send) })
 		if took, want := time.Since(began), 3*minHedgeDelay; took > want {
 			t.Errorf("it took %v, want at most %v", took, want)
 		}
@@ -101,7 +101,7 @@ func TestDuplicatesBackOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const latency = 7 * time.Second
 		conn, send, asked := fakeCluster(slow(latency), slow(latency), slow(latency))
-		if _, err := Hedge(t.Context(), conn, send); err != nil {
+		if _, err := Hedge(t.Context(), conn, Policy{}, send); err != nil {
 			t.Fatal(err)
 		}
 		if got, want := asked.Load(), int64(5); got != want {
@@ -122,7 +122,7 @@ func TestDuplicateAfterAnElectionAvoidsTheOldLeader(t *testing.T) {
 		}
 		conn, send, _ := fakeCluster(hangs, follower, follower)
 
-		if _, err := Hedge(t.Context(), conn, send); err != nil {
+		if _, err := Hedge(t.Context(), conn, Policy{}, send); err != nil {
 			t.Fatal(err)
 		}
 		if got, want := time.Since(began), 2100*time.Millisecond; got != want {
@@ -137,7 +137,7 @@ func TestSlowDuplicateIsAwaited(t *testing.T) {
 		conn, send, _ := fakeCluster(hangs, slow(5*time.Second))
 		ctx, cancel := context.WithTimeout(t.Context(), 6*time.Second)
 		defer cancel()
-		if _, err := Hedge(ctx, conn, send); err != nil {
+		if _, err := Hedge(ctx, conn, Policy{}, send); err != nil {
 			t.Errorf("got %v, want the second member's answer", err)
 		}
 	})
@@ -147,7 +147,7 @@ func TestRefusalDelaysDuplicates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conn, send, asked := fakeCluster(slow(3*time.Second), slow(3*time.Second))
 		conn.noteOverload(rpctypes.ErrTooManyRequests)
-		if _, err := Hedge(t.Context(), conn, send); err != nil || asked.Load() != 1 {
+		if _, err := Hedge(t.Context(), conn, Policy{}, send); err != nil || asked.Load() != 1 {
 			t.Errorf("got %v after %d requests, want an answer to the only one", err, asked.Load())
 		}
 	})
@@ -165,7 +165,7 @@ func TestLongElectionDoesNotSlowDownRetries(t *testing.T) {
 		}
 		conn, send, _ := fakeCluster(hangs, follower, follower)
 
-		_, err := Hedge(t.Context(), conn, send)
+		_, err := Hedge(t.Context(), conn, Policy{}, send)
 		if late, want := time.Since(elected), 2*time.Second; err != nil || late > want {
 			t.Errorf("got %v, %v after the election, want an answer within %v", err, late, want)
 		}
@@ -181,7 +181,7 @@ func TestStarvedClientWaitsForAnswers(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			conn, send, asked := fakeCluster(slow(latency), slow(latency), slow(latency))
 			conn.gosched = func() { time.Sleep(2 * starved) }
-			if _, err := Hedge(t.Context(), conn, send); err != nil || asked.Load() != want {
+			if _, err := Hedge(t.Context(), conn, Policy{}, send); err != nil || asked.Load() != want {
 				t.Errorf("answers in %v: got %v after %d requests, want an answer after %d", latency, err, asked.Load(), want)
 			}
 		})
@@ -199,7 +199,7 @@ func TestStarvedClientTakesAnAnswerAtOnce(t *testing.T) {
 		conn, send, _ := fakeCluster(hangs, late, hangs)
 		conn.gosched = func() { time.Sleep(2 * starved) }
 
-		if _, err := Hedge(t.Context(), conn, send); err != nil || time.Since(answered) > 0 {
+		if _, err := Hedge(t.Context(), conn, Policy{}, send); err != nil || time.Since(answered) > 0 {
 			t.Errorf("got %v, %v after the answer, want the answer at once", err, time.Since(answered))
 		}
 	})
@@ -234,11 +234,11 @@ func TestLateHedgingUnderStrain(t *testing.T) {
 			if c.strained {
 				conn.latency.suspect()
 			}
-			ctx, cancel := context.WithTimeout(WithLateHedging(t.Context(), reserve), c.left)
+			ctx, cancel := context.WithTimeout(t.Context(), c.left)
 			defer cancel()
 
 			began := time.Now()
-			_, err := Hedge(ctx, conn, send)
+			_, err := Hedge(ctx, conn, Policy{Reserve: reserve}, send)
 			if took := time.Since(began); err != nil || took != c.took || asked.Load() != c.requests {
 				t.Errorf("%s: got %v after %v and %d requests, want an answer after %v and %d",
 					name, err, took, asked.Load(), c.took, c.requests)
@@ -259,10 +259,10 @@ func TestLateHedgingLeavesTimeForAnElection(t *testing.T) {
 				return 0, nil
 			}
 			conn, send, _ := fakeCluster(hangs, follower, follower)
-			ctx, cancel := context.WithTimeout(WithLateHedging(t.Context(), 3*time.Second), left)
+			ctx, cancel := context.WithTimeout(t.Context(), left)
 			defer cancel()
 
-			if _, err := Hedge(ctx, conn, send); err != nil {
+			if _, err := Hedge(ctx, conn, Policy{Reserve: 3 * time.Second}, send); err != nil {
 				t.Errorf("with %v left: got %v, want an answer", left, err)
 			}
 		})
@@ -274,7 +274,7 @@ func TestStrainDelaysOnlyLateHedging(t *testing.T) {
 		conn, send, _ := fakeCluster(hangs, answers(1))
 		conn.latency.suspect()
 		began := time.Now()
-		if _, err := Hedge(t.Context(), conn, send); err != nil || time.Since(began) != minHedgeDelay {
+		if _, err := Hedge(t.Context(), conn, Policy{}, send); err != nil || time.Since(began) != minHedgeDelay {
 			t.Errorf("got %v after %v, want an answer after %v", err, time.Since(began), minHedgeDelay)
 		}
 	})
@@ -336,7 +336,7 @@ func TestEveryRefusalCountsForAWhile(t *testing.T) {
 		for i := range 2 {
 			conn.noteOverload(rpctypes.ErrTooManyRequests)
 			for _, want := range []bool{true, false} {
-				delayed := conn.hedgeDelay(t.Context()) > minHedgeDelay
+				delayed := conn.hedgeDelay(t.Context(), Policy{}) > minHedgeDelay
 				named := strings.Contains(conn.Unavailable().Error(), "overloaded")
 				if conn.Strained() != want || delayed != want || named != want {
 					t.Errorf("refusal %d: got strained: %t, late duplicates: %t, named in errors: %t; want %t",

@@ -20,8 +20,8 @@ const (
 )
 
 // awaitTurn waits until the caller may send another request. It fails only if ctx ends.
-func (c *Conn) awaitTurn(ctx context.Context) (leave func(), err error) {
-	if exempt(ctx) {
+func (c *Conn) awaitTurn(ctx context.Context, p Policy) (leave func(), err error) {
+	if p.Renewal {
 		return c.enterLine(ctx, renewalLine, maxRequests)
 	}
 	return c.enterLine(ctx, requestLine, maxRequests)

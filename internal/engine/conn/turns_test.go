@@ -30,12 +30,12 @@ func TestCallersTakeTurns(t *testing.T) {
 			})
 			conn.writes[NewWork] = semaphore.NewWeighted(maxWrites)
 
-			request := func(ctx context.Context) {
-				if work == "writes" && !exempt(ctx) {
+			request := func(ctx context.Context, p Policy) {
+				if work == "writes" && !p.Renewal {
 					release, _ := conn.AcquireWrite(ctx, NewWork) // ctx does not end
 					defer release()
 				}
-				if _, err := Hedge(ctx, conn, send); err != nil {
+				if _, err := Hedge(ctx, conn, p, send); err != nil {
 					t.Error(err)
 				}
 			}
@@ -43,12 +43,18 @@ func TestCallersTakeTurns(t *testing.T) {
 			ann := outgoing.WithCaller(t.Context(), outgoing.Caller{Token: "ann"})
 			bob := outgoing.WithCaller(t.Context(), outgoing.Caller{Token: "bob"})
 			var bursting sync.WaitGroup
-			bursting.Go(func() { atOnce(burst, func() { request(ann) }) })
+			bursting.Go(func() { atOnce(burst, func() { request(ann, Policy{}) }) })
 			synctest.Wait()
 
-			for who, ctx := range map[string]context.Context{"another caller": bob, "a renewal": WithoutBudget(ann)} {
+			for who, c := range map[string]struct {
+				ctx    context.Context
+				policy Policy
+			}{
+				"another caller": {bob, Policy{}},
+				"a renewal":      {ann, Policy{Renewal: true}},
+			} {
 				began := time.Now()
-				request(ctx)
+				request(c.ctx, c.policy)
 				if took := time.Since(began); took > 2*round {
 					t.Errorf("%s took %v behind a burst of %s, want at most %v", who, took, work, 2*round)
 				}
@@ -63,13 +69,13 @@ func TestWaitForATurnEndsWithItsContext(t *testing.T) {
 		conn, send, asked := fakeCluster(answers(1))
 		ann := outgoing.WithCaller(t.Context(), outgoing.Caller{Token: "ann"})
 		for range maxRequests {
-			_, err := conn.awaitTurn(ann)
+			_, err := conn.awaitTurn(ann, Policy{})
 			require.NoError(t, err)
 		}
 
 		ctx, cancel := context.WithTimeout(ann, time.Second)
 		defer cancel()
-		if _, err := Hedge(ctx, conn, send); !endedByContext(err) || asked.Load() != 0 {
+		if _, err := Hedge(ctx, conn, Policy{}, send); !endedByContext(err) || asked.Load() != 0 {
 			t.Errorf("got %v after %d requests, want that time ran out before the first", err, asked.Load())
 		}
 	})
@@ -88,10 +94,10 @@ func TestRequestReturnsItsTurnHoweverItEnds(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			conn, send, _ := fakeCluster(test.ways...)
 			ann := outgoing.WithCaller(t.Context(), outgoing.Caller{Token: "ann"})
-			_, _ = Hedge(within(ann, t, test.timeout), conn, send)
+			_, _ = Hedge(within(ann, t, test.timeout), conn, Policy{}, send)
 
 			for i := range maxRequests {
-				if _, err := conn.awaitTurn(within(ann, t, time.Second)); err != nil {
+				if _, err := conn.awaitTurn(within(ann, t, time.Second), Policy{}); err != nil {
 					t.Fatalf("after %s: got %d turns, want %d", name, i, maxRequests)
 				}
 			}

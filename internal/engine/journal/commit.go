@@ -109,16 +109,18 @@ func (j *Journal) send(batch []group) (*clientv3.TxnResponse, error) {
 	j.sent[name] = batch
 	txn := j.transaction(batch, name)
 	if len(batch) == 0 {
-		return j.conn.Send(j.ctx, txn)
+		return j.conn.Send(j.ctx, conn.Policy{}, txn)
 	}
 
-	ctx, cancel := context.WithTimeout(conn.WithSize(j.ctx, batch[0][0].size()), stuckTime) // large writes go alone
+	ctx, cancel := context.WithTimeout(j.ctx, stuckTime)
 	defer cancel()
+
+	policy := conn.Policy{Bytes: batch[0][0].size()} // large writes go alone
 	if !slices.ContainsFunc(batch, func(g group) bool { return g[0].urgent() }) {
 		txn.Class = conn.NewWork
-		return j.conn.TrySend(ctx, txn)
+		return j.conn.TrySend(ctx, policy, txn)
 	}
-	return j.conn.Send(ctx, txn)
+	return j.conn.Send(ctx, policy, txn)
 }
 
 // transaction returns the transaction that gives the seal a new name, and carries out a batch.
@@ -267,7 +269,7 @@ func (j *Journal) Copied(ctx context.Context) (bool, error) {
 	}
 
 	seal := j.seal
-	resp, err := conn.Hedge(ctx, j.conn, func(ctx context.Context) (*clientv3.GetResponse, error) {
+	resp, err := conn.Hedge(ctx, j.conn, conn.Policy{}, func(ctx context.Context) (*clientv3.GetResponse, error) {
 		return j.conn.Etcd.Get(ctx, seal)
 	})
 	if err != nil || j.sealDeleted(resp.Kvs) || resp.Kvs[0].ModRevision == j.sealRevision {
@@ -332,7 +334,8 @@ func (j *Journal) advanceSeal() error {
 			return nil
 		}
 		if errors.Is(err, rpctypes.ErrNoSpace) {
-			resp, err = j.conn.Send(j.ctx, j.ifSealUnchanged(nil, clientv3.OpDelete(j.seal, clientv3.WithPrefix())))
+			deleteSeal := j.ifSealUnchanged(nil, clientv3.OpDelete(j.seal, clientv3.WithPrefix()))
+			resp, err = j.conn.Send(j.ctx, conn.Policy{}, deleteSeal)
 		}
 
 		switch {
@@ -353,9 +356,10 @@ func (j *Journal) sealChanged(resp *clientv3.TxnResponse) error {
 	switch {
 	case resp.Succeeded, j.sealDeleted(rangeOf(resp)): // deleted just now, by a duplicate, by hand, or with the lease
 		if !resp.Succeeded {
-			_, err := conn.Hedge(j.ctx, j.conn, func(ctx context.Context) (*clientv3.LeaseKeepAliveResponse, error) {
+			renew := func(ctx context.Context) (*clientv3.LeaseKeepAliveResponse, error) {
 				return j.conn.Etcd.KeepAliveOnce(ctx, j.lease)
-			})
+			}
+			_, err := conn.Hedge(j.ctx, j.conn, conn.Policy{}, renew)
 			if j.endIfLeaseGone(err) {
 				return ErrUnknown
 			}
@@ -423,7 +427,7 @@ func (j *Journal) refuse(w *Write, err error) {
 
 	w.expand()
 	var attempts atomic.Int64
-	resp, err := conn.Hedge(j.ctx, j.conn, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+	resp, err := conn.Hedge(j.ctx, j.conn, conn.Policy{}, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		attempts.Add(1)
 		return j.conn.Etcd.Txn(ctx).If(w.If...).Then(w.Then...).Else(w.Else...).Commit()
 	})

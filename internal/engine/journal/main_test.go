@@ -51,9 +51,10 @@ func newSessionWith(t testing.TB, cfg clientv3.Config) *session {
 	s.conn.SetHedging(len(cfg.Endpoints) > 1)
 	s.awaitStream()
 
-	lease, err := conn.Hedge(bounded(t), s.conn, func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
+	grant := func(ctx context.Context) (*clientv3.LeaseGrantResponse, error) {
 		return s.conn.Etcd.Grant(ctx, 600)
-	})
+	}
+	lease, err := conn.Hedge(bounded(t), s.conn, conn.Policy{}, grant)
 	require.NoError(t, err)
 
 	ctx, end := context.WithCancel(context.Background())

@@ -22,16 +22,17 @@ type renewal struct {
 // batch is a set of renewals in flight. Hedged attempts share it, so that none repeats a renewal that another
 // has completed.
 type batch struct {
-	conn *conn.Conn
+	conn    *conn.Conn
+	reserve time.Duration // see [conn.Policy.Reserve]
 
 	mu       sync.Mutex
 	outcomes map[clientv3.LeaseID]renewal
 }
 
 // renewAll renews leases once, over one stream, and returns their outcomes in the same order.
-func renewAll(ctx context.Context, c *conn.Conn, ids []clientv3.LeaseID) []renewal {
-	b := &batch{conn: c, outcomes: make(map[clientv3.LeaseID]renewal, len(ids))}
-	b.renew(conn.WithoutBudget(ctx), ids)
+func renewAll(ctx context.Context, c *conn.Conn, ids []clientv3.LeaseID, reserve time.Duration) []renewal {
+	b := &batch{conn: c, reserve: reserve, outcomes: make(map[clientv3.LeaseID]renewal, len(ids))}
+	b.renew(ctx, ids)
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -46,7 +47,8 @@ func renewAll(ctx context.Context, c *conn.Conn, ids []clientv3.LeaseID) []renew
 // unanswered ones are resent in halves.
 func (b *batch) renew(ctx context.Context, ids []clientv3.LeaseID) {
 	const bytesEach = 4000 // lengthens the hedge delay, because a follower forwards each renewal to the leader
-	_, err := conn.Hedge(conn.WithSize(ctx, bytesEach*(len(ids)-1)), b.conn, func(ctx context.Context) (struct{}, error) {
+	policy := conn.Policy{Renewal: true, Reserve: b.reserve, Bytes: bytesEach * (len(ids) - 1)}
+	_, err := conn.Hedge(ctx, b.conn, policy, func(ctx context.Context) (struct{}, error) {
 		return struct{}{}, clientv3.ContextError(ctx, b.send(ctx, b.unanswered(ids)))
 	})
 

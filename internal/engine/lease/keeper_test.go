@@ -64,7 +64,7 @@ func startKeeper(t *testing.T, ttl time.Duration, answer func(ctx context.Contex
 
 func newTestRenewer(clock Clock, renew func(context.Context, []clientv3.LeaseID) []renewal) *Renewer {
 	r := NewRenewer(nil, clock, func(time.Duration, error) {})
-	r.renew = renew
+	r.renew = func(ctx context.Context, ids []clientv3.LeaseID, _ time.Duration) []renewal { return renew(ctx, ids) }
 	return r
 }
 

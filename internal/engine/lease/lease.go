@@ -30,12 +30,12 @@ const grantReserve = 2 * time.Second
 // Grant requests a lease. If the answer is lost or late, it requests another. The unused lease expires after
 // its TTL, with nothing attached to it. That costs the members two writes for each duplicate, so Grant hedges late.
 func Grant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration) (*Lease, error) {
-	return conn.Hedge(conn.WithLateHedging(ctx, grantReserve), c, granter(c, clock, ttl))
+	return conn.Hedge(ctx, c, conn.Policy{Reserve: grantReserve}, granter(c, clock, ttl))
 }
 
 // TryGrant is like [Grant], but returns [conn.ErrOverloaded] instead of waiting for members that are behind.
 func TryGrant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration) (*Lease, error) {
-	return conn.TrySend(conn.WithLateHedging(ctx, grantReserve), c, granter(c, clock, ttl))
+	return conn.TrySend(ctx, c, conn.Policy{Reserve: grantReserve}, granter(c, clock, ttl))
 }
 
 // granter returns a function that requests a lease once. Each attempt gets a lease of its own, whose TTL
@@ -63,7 +63,7 @@ func Of(c *conn.Conn, clock Clock, id int64) *Lease {
 // Renew renews the lease once, and returns it with its new TTL. If the lease has ended, the error is ErrGone.
 func (l *Lease) Renew(ctx context.Context) (*Lease, error) {
 	renewed := &Lease{ID: l.ID, conn: l.conn, clock: l.clock, sent: l.clock.Now()}
-	outcome := renewAll(ctx, l.conn, []clientv3.LeaseID{l.ID})[0]
+	outcome := renewAll(ctx, l.conn, []clientv3.LeaseID{l.ID}, noReserve)[0]
 	if outcome.err != nil {
 		return nil, outcome.err
 	}
@@ -73,7 +73,7 @@ func (l *Lease) Renew(ctx context.Context) (*Lease, error) {
 
 // Revoke ends the lease and deletes its keys. It is not an error if the lease has already ended.
 func (l *Lease) Revoke(ctx context.Context) error {
-	_, err := conn.Hedge(ctx, l.conn, func(ctx context.Context) (*clientv3.LeaseRevokeResponse, error) {
+	_, err := conn.Hedge(ctx, l.conn, conn.Policy{}, func(ctx context.Context) (*clientv3.LeaseRevokeResponse, error) {
 		return l.conn.Etcd.Revoke(ctx, l.ID)
 	})
 	if errors.Is(err, rpctypes.ErrLeaseNotFound) {
@@ -84,7 +84,7 @@ func (l *Lease) Revoke(ctx context.Context) error {
 
 // State returns the time that the lease has left, and its keys.
 func (l *Lease) State(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
-	return conn.Hedge(ctx, l.conn, func(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
+	return conn.Hedge(ctx, l.conn, conn.Policy{}, func(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
 		return l.conn.Etcd.TimeToLive(ctx, l.ID, clientv3.WithAttachedKeys())
 	})
 }

@@ -25,9 +25,13 @@ const (
 	minRenewPause = 50 * time.Millisecond
 	maxRenewPause = 2 * time.Second
 
-	// Within renewalReserve of the deadline, renewals are hedged promptly even under load; see [conn.WithLateHedging].
+	// Within renewalReserve of the deadline, renewals are hedged promptly even under load; see [conn.Policy].
 	// The reserve leaves time for an election or two hung members. With a TTL of 5 s or less, every renewal falls within it.
 	renewalReserve = 3 * time.Second
+
+	// noReserve hedges a renewal promptly from the start. It is for leases whose deadlines are not known here, such as
+	// those of a gateway's callers.
+	noReserve = 0
 
 	// maxBatch is how many renewals share a stream. The requests and their answers fit in the stream's flow control window.
 	maxBatch = 256
@@ -40,11 +44,14 @@ const (
 	never = 100 * 365 * 24 * time.Hour
 )
 
+// renewFunc is renewAll for one connection.
+type renewFunc func(ctx context.Context, ids []clientv3.LeaseID, reserve time.Duration) []renewal
+
 // Renewer renews a client's leases. Leases that are due at about the same time are renewed in one
 // batch, and stay together from then on. It is safe for concurrent use.
 type Renewer struct {
 	clock   Clock
-	renew   func(context.Context, []clientv3.LeaseID) []renewal
+	renew   renewFunc
 	observe func(took time.Duration, err error)
 	wake    chan struct{} // signaled when the first keeper changes
 	work    sync.WaitGroup
@@ -57,7 +64,9 @@ type Renewer struct {
 
 // NewRenewer returns a Renewer that calls observe after each renewal.
 func NewRenewer(c *conn.Conn, clock Clock, observe func(took time.Duration, err error)) *Renewer {
-	renew := func(ctx context.Context, ids []clientv3.LeaseID) []renewal { return renewAll(ctx, c, ids) }
+	renew := func(ctx context.Context, ids []clientv3.LeaseID, reserve time.Duration) []renewal {
+		return renewAll(ctx, c, ids, reserve)
+	}
 	return &Renewer{
 		clock:   clock,
 		renew:   renew,
@@ -144,10 +153,8 @@ func (r *Renewer) wakeUp() {
 }
 
 // run starts renewals and ends Keepers at their deadlines, until none is left.
-//
-// These renewals hedge late. Renewals by a gateway's callers do not, because their deadlines are not known here.
 func (r *Renewer) run() {
-	ctx, cancel := context.WithCancel(conn.WithLateHedging(context.Background(), renewalReserve))
+	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel() // ends the renewals that are under way
 	timer := time.NewTimer(clockPoll)
 	defer timer.Stop()
@@ -189,14 +196,14 @@ func (r *Renewer) startWhatIsDue(ctx context.Context) (pause time.Duration, more
 		k.next = k.deadline
 		heap.Fix(&r.keepers, 0)
 		if k.waiter != nil { // a waiter has its own login, so it cannot share a stream
-			r.work.Go(func() { r.attempt(k.waiter, []*Keeper{k}) })
+			r.work.Go(func() { r.attempt(k.waiter, []*Keeper{k}, noReserve) })
 			continue
 		}
 		due = append(due, k)
 	}
 
 	for batch := range slices.Chunk(due, maxBatch) {
-		r.work.Go(func() { r.attempt(ctx, batch) })
+		r.work.Go(func() { r.attempt(ctx, batch, renewalReserve) })
 	}
 
 	if len(r.keepers) == 0 {
@@ -208,7 +215,7 @@ func (r *Renewer) startWhatIsDue(ctx context.Context) (pause time.Duration, more
 
 // attempt renews a batch once, waiting until the earliest deadline in the batch. Hedging finds another member
 // if one hangs, and if all are slow, a new attempt would only go to the back of their queues.
-func (r *Renewer) attempt(running context.Context, batch []*Keeper) {
+func (r *Renewer) attempt(running context.Context, batch []*Keeper, reserve time.Duration) {
 	if r.slots.Acquire(running, int64(len(batch))) != nil {
 		return
 	}
@@ -229,7 +236,7 @@ func (r *Renewer) attempt(running context.Context, batch []*Keeper) {
 	ctx, cancel := context.WithTimeout(running, max(left, time.Millisecond))
 	defer cancel()
 	sent := r.clock.Now()
-	outcomes := r.renew(ctx, ids)
+	outcomes := r.renew(ctx, ids, reserve)
 	took := r.clock.Now() - sent
 
 	for i, k := range batch {

@@ -184,7 +184,7 @@ func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, 
 		txn.Else = reads
 	}
 
-	resp, err := c.Send(conn.WithoutSurvey(ctx), txn)
+	resp, err := c.Send(conn.WithoutSurvey(ctx), conn.Policy{}, txn)
 	switch {
 	case err != nil:
 		return Position{}, err

@@ -76,9 +76,19 @@ func Renew(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (Hold, e
 		case refused:
 			err = fmt.Errorf("renewed for %v as before, not for %v: cluster %w: %w",
 				granted, ttl, fencing.ErrUnavailable, conn.ErrOverloaded)
+		case ttl != 0:
+			granted = min(granted, minGrantedTTL(ttl))
 		}
 		return Hold{id, granted}, err
 	})
+}
+
+// minGrantedTTL returns the least that a member grants for ttl, if its election timeout is at least a second.
+// A renewal promises no more, because a duplicate may move the hold to a shorter lease that another member grants.
+func minGrantedTTL(ttl time.Duration) time.Duration {
+	const shortest = 2 * time.Second // 1.5 election timeouts, rounded up
+	rounded := (ttl + time.Second - 1).Truncate(time.Second)
+	return max(rounded, shortest)
 }
 
 // Check returns nil if the claim with this ID holds, and ErrNotHeld if it is waiting or has ended. The claim

@@ -446,3 +446,23 @@ func TestReleaseFillsTheStoreThenARefusal(t *testing.T) {
 	})
 	wantError(t, "Release", remote.Release(bounded(t), c, held.ID), fencing.ErrUncertain)
 }
+
+// This member raises every TTL to 3 s. But a duplicate of the renewal could reach one that does not.
+func TestRenewalPromisesWhatAnyMemberGrants(t *testing.T) {
+	t.Parallel()
+	c := newClient(t, clustertest.StartConfig(t, clustertest.Config{Members: 1, Election: 2 * time.Second}), "holder")
+	for asked, want := range map[time.Duration]time.Duration{
+		time.Second:             2 * time.Second,
+		2 * time.Second:         2 * time.Second,
+		9500 * time.Millisecond: 10 * time.Second,
+		0:                       time.Minute,
+	} {
+		held, err := remote.Acquire(bounded(t), core.Of(c), remote.Request{Name: asked.String(), TTL: time.Minute})
+		require.NoError(t, err)
+
+		renewed, err := remote.Renew(bounded(t), core.Of(c), held.ID, asked)
+		if err != nil || renewed.TTL != want {
+			t.Errorf("renew for %v: got %v, %v; want %v", asked, renewed.TTL, err, want)
+		}
+	}
+}

@@ -273,7 +273,8 @@ func findSessionLocally(ctx context.Context, c *core.Core, named SessionRef) (se
 		return sessionKeys{}, err
 	}
 
-	resp, err := c.Conn.Send(conn.WithoutBudget(ctx), s.ifOpen(clientv3.OpGet(s.userKey(), clientv3.WithSerializable())))
+	read := s.ifOpen(clientv3.OpGet(s.userKey(), clientv3.WithSerializable()))
+	resp, err := c.Conn.Send(ctx, conn.Policy{Renewal: true}, read)
 	if err != nil {
 		return sessionKeys{}, c.Conn.ReadError(ctx, "read the session", err)
 	}

@@ -27,6 +27,8 @@ type link struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	torn   bool // replies were discarded, so no later reply may be delivered
+
+	forgotten bool // see Proxy.Forget
 }
 
 // run returns when the link and its goroutines have ended.
@@ -115,6 +117,9 @@ func (l *link) deliver(to *net.TCPConn, c chunk, direction func(faults) mode) bo
 		changed := p.changed
 		wait := time.Until(c.at.Add(p.faults.delay))
 		if limit := p.faults.maxChunk; limit > 0 && len(c.bytes) > limit {
+			m = hold
+		}
+		if l.forgotten {
 			m = hold
 		}
 

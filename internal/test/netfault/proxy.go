@@ -13,7 +13,7 @@
 //	StallRequests    held       pass      the client's requests do not arrive yet
 //	DropReplies      pass       lost      the member acts, but its replies never arrive
 //
-// Delay, Refuse and StallLarge can be combined with these, and last until Pass. Reset happens once.
+// Delay, Refuse and StallLarge can be combined with these, and last until Pass. Reset and Forget happen once.
 //
 // A fault affects open connections at once: after Stall returns, the proxy writes nothing
 // until the next call. The peer may still read what a kernel had already accepted.
@@ -151,6 +151,16 @@ func (p *Proxy) Reset() {
 	defer p.mu.Unlock()
 	for l := range p.links {
 		l.reset()
+	}
+}
+
+// Forget holds everything on the open connections for good, as a proxy does that has lost its state. New connections
+// are not affected.
+func (p *Proxy) Forget() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for l := range p.links {
+		l.forgotten = true
 	}
 }
 

@@ -9,6 +9,10 @@ const ClusterIDOnly = "fencelock-cluster-id-only"
 // response to Status or LeaseGrant. A plain etcd does not send it.
 const MemberVersion = "fencelock-version"
 
+// MemberTiming is the key of the gRPC header in which a member reports its timing along with its version, in the
+// form "--heartbeat 100ms --election 1s".
+const MemberTiming = "fencelock-timing"
+
 // NothingCommitted is the start of the error that a leader reports in its Status response while it cannot commit.
 const NothingCommitted = "writes are waiting, but none has been committed"
 

@@ -7,7 +7,7 @@ import "slices"
 //
 // Any change to the source gives a seed another history, so no seed is here for what it happens to do today. If few seeds
 // reach a mark, add an entry to the aims in general, instead of looking for a lucky seed.
-func gate() []trial { return slices.Concat(general(), formerLeader()) }
+func gate() []trial { return slices.Concat(general(), formerLeader(), fiveMembers(), mixedTimings()) }
 
 // general returns seeds whose faults and workloads aim at some rare marks, and then seeds that choose everything
 // themselves. Only some of the latter run with the product's own constants.
@@ -37,7 +37,7 @@ func general() (all []trial) {
 
 	all = append(all, trials(51, 1, "-for=40s", "-dense=taken", "-faults=compaction", "-workload=hangs,hangs", "-ttl=3s")...)
 	all = append(all, trials(52, 1, "-for=40s", "-dense=taken", "-faults=^pause$|lost answers|break", "-workload=hangs", "-ttl=3s")...)
-	return append(all, trials(101, 8, "-for=40s")...)
+	return append(onDefaultCluster(all), trials(101, 8, "-for=40s")...)
 }
 
 // formerLeader returns four groups of seeds in which a leader has been replaced, and does not know it.
@@ -46,10 +46,31 @@ func general() (all []trial) {
 // the second group fails, and most of the third group. In the last two groups, the followers take the leader for dead. The
 // fourth group also resets the connections of a leader that then goes on answering.
 func formerLeader() []trial {
-	return slices.Concat(
+	return onDefaultCluster(slices.Concat(
 		trials(201, 6, "-for=2m", "-dense=taken", "-faults=beyond the TTL", "-ttl=3s", "-workload=office"),
 		trials(301, 6, "-for=2m", "-dense=taken", "-faults=partition with a pause", "-ttl=10s", "-workload=office"),
 		trials(401, 8, "-for=2m", "-dense=taken", "-faults=dead with a pause", "-ttl=10s", "-workload=office"),
 		trials(501, 3, "-for=1m", "-dense=taken", "-faults=dead$|reset", "-ttl=2s", "-workload=office"),
-	)
+	))
+}
+
+// fiveMembers returns seeds in which a former leader is cut off together with a follower. They are short, because
+// only the first leader is sure to have a long election timeout, and so to go on leading for several seconds.
+func fiveMembers() []trial {
+	return trials(601, 6, "-for=6s", "-members=5", "-timings=mixed", "-knobs=none",
+		"-dense=taken", "-faults=dead$", "-ttl=3s", "-workload=office,partitions")
+}
+
+// mixedTimings returns seeds in which the leadership passes between members that would raise a short TTL differently.
+func mixedTimings() []trial {
+	return trials(701, 4, "-for=15s", "-members=3", "-timings=mixed",
+		"-dense=taken", "-faults=dead$|restart", "-ttl=2s", "-workload=office")
+}
+
+// onDefaultCluster gives trials three members with the default timing, which costs least and excuses the fewest delays.
+func onDefaultCluster(all []trial) []trial {
+	for i, t := range all {
+		all[i].flags = slices.Concat(t.flags, []string{"-members=3", "-timings=equal"})
+	}
+	return all
 }

@@ -66,18 +66,23 @@ func main() {
 
 	flag.Duration("for", 2*time.Minute, "virtual time under faults, for each seed")
 	flag.Duration("ttl", 0, "TTL of the sessions; default: the seed chooses")
+	flag.String("members", "", "3 or 5; default: 5 for one seed in three")
+	flag.String("timings", "", "equal, or mixed: members choose at each restart; default: mixed for one seed in three")
 	flag.String("faults", "", "regular expression for the kinds of faults; default: the seed chooses half of all")
 	flag.String("workload", "", "some of "+strings.Join(traffic.SimWorkloads(), ",")+"; default: the seed chooses some")
 	flag.String("knobs", "", "all or none: which constants of the product get other values; default: the seed chooses")
 	flag.String("dense", "", "far more faults than any seed would choose, while locks are mostly taken or mostly free: taken or free")
 
 	flag.Parse()
+	forStorm := []string{"for", "ttl", "members", "timings", "faults", "workload", "knobs", "dense"}
 	flag.Visit(func(f *flag.Flag) {
-		if slices.Contains([]string{"for", "ttl", "faults", "workload", "knobs", "dense"}, f.Name) {
+		if slices.Contains(forStorm, f.Name) {
 			opts.storm = append(opts.storm, "-"+f.Name+"="+f.Value.String())
 		}
 	})
 
+	checkFlag("members", []string{"3", "5"})
+	checkFlag("timings", []string{"equal", "mixed"})
 	checkFlag("workload", traffic.SimWorkloads())
 	checkFlag("knobs", []string{"all", "none"})
 	checkFlag("dense", []string{"taken", "free"})

@@ -24,9 +24,19 @@ var shared struct {
 	once      sync.Once
 	simulator *simulator
 	err       error
-
-	formerLeader *totals
 }
+
+// group is a part of the gate that also has a test of its own, for the mutants to name. Its seeds run only once.
+type group struct {
+	trials []trial
+	sum    *totals
+}
+
+var (
+	formerLeaderGroup = group{trials: formerLeader()}
+	fiveMembersGroup  = group{trials: fiveMembers()}
+	mixedTimingsGroup = group{trials: mixedTimings()}
+)
 
 func TestMain(m *testing.M) {
 	m.Run()
@@ -55,12 +65,19 @@ func runTrials(t *testing.T, all []trial) *totals {
 	return sum
 }
 
-func runFormerLeader(t *testing.T) *totals {
+// run fails the test if one of the group's seeds breaks a promise, or if they all miss one of the wanted marks.
+func (g *group) run(t *testing.T, wanted ...string) *totals {
 	t.Helper()
-	if shared.formerLeader == nil {
-		shared.formerLeader = runTrials(t, formerLeader())
+	if g.sum == nil {
+		g.sum = runTrials(t, g.trials)
 	}
-	return shared.formerLeader
+
+	for _, mark := range wanted {
+		if g.sum.reached[mark].times == 0 && os.Getenv("MUTANT_OVERLAY") == "" { // only a broken promise kills a mutant
+			t.Errorf("%s: got it in no seed, want at least one", mark)
+		}
+	}
+	return g.sum
 }
 
 // After a change to the product, this reports which knobs and marks need updating, without building the simulator.
@@ -91,19 +108,26 @@ func TestVet(t *testing.T) {
 
 func TestGate(t *testing.T) {
 	sum := runTrials(t, general())
-	sum.merge(runFormerLeader(t))
+	sum.merge(formerLeaderGroup.run(t))
+	sum.merge(fiveMembersGroup.run(t))
+	sum.merge(mixedTimingsGroup.run(t))
 	t.Logf("\n%v", sum)
 	require.NoError(t, sum.checkReach())
 }
 
 // A leader that wakes from a pause, or is taken for dead, neither ends nor renews leases behind its successor's back.
 func TestFormerLeader(t *testing.T) {
-	sum := runFormerLeader(t)
-	for _, mark := range []string{droppedRevocation, refusedRenewal, fastElection, twoLeaders} {
-		if sum.reached[mark].times == 0 && os.Getenv("MUTANT_OVERLAY") == "" { // only a broken promise kills a mutant
-			t.Errorf("%s: got it in no seed, want at least one", mark)
-		}
-	}
+	formerLeaderGroup.run(t, droppedRevocation, refusedRenewal, fastElection, twoLeaders)
+}
+
+// A former leader renews no lease for a follower that is cut off with it, and two members of five confirm nobody.
+func TestFiveMembers(t *testing.T) {
+	fiveMembersGroup.run(t, leaderWithFollower, refusedRenewal)
+}
+
+// No member promises a holder more time than the others honor, although their election timeouts differ and change.
+func TestMixedTimings(t *testing.T) {
+	mixedTimingsGroup.run(t, changedTiming, raisedTTL)
 }
 
 // A seed without a job does not pass the gate, and the error names only what it has missed.

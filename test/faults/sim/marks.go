@@ -36,6 +36,8 @@ func marks() []patch.Mark {
 	at("leases: expired ones are revoked", "r.revoked.Add(")
 	atIf("leases: revocations take several batches", "if took := r.revoke(batch)", "len(leases) > 0")
 	atIf(droppedRevocation, "case <-ctx.Done():", "r.server.Term() != term")
+	in("cluster/internal/leases/grant.go")
+	atIf(raisedTTL, "grant.TTL = max(", "grant.TTL < shortest && shortest > 2")
 	in("cluster/internal/leases/confirm.go")
 	at(refusedRenewal, "return // the renewals keep waiting")
 	in("cluster/internal/leases/renew.go")
@@ -57,8 +59,16 @@ func marks() []patch.Mark {
 	at("failover: a follower campaigns", "_ = r.Campaign(ctx)")
 	at("failover: a follower forgets its leader", "_ = r.ForgetLeader(ctx)")
 	at(fastElection, "return // a new leader has been elected")
+	atIf("failover: a silent leader is taken for dead", "n.leaderDied.Store(", "n.etcdLog.link(leader).up")
+	in("cluster/internal/node/silence.go")
+	at("silence: the answer to a poll is late", "case <-overdue:")
+	atIf("silence: the leader answers after all", "d.silentSince.Store(nil)", "err == nil")
+	atIf("silence: a poll fails", "wait.Sleep(ctx, pollRetryDelay)", "ctx.Err() == nil")
 	in("test/faults/sim/storm/faults.go")
 	at(twoLeaders, `w.note("", "%s and %s both believe`)
+	atIf(leaderWithFollower, "minority[second.name] = true", "v.member.latest.IsLeader()")
+	in("test/faults/sim/storm/timing.go")
+	atIf(changedTiming, "return heartbeat, election", "w.injecting")
 
 	// Requests, and the journal.
 	in("internal/engine/conn/hedge.go")
@@ -196,4 +206,11 @@ const (
 	refusedRenewal    = "leases: an unconfirmed leader refuses a renewal"
 	fastElection      = "failover: a leader is replaced at once"
 	twoLeaders        = "failover: a leader lives on beside its successor"
+)
+
+// These marks are the subjects of TestFiveMembers and TestMixedTimings.
+const (
+	leaderWithFollower = "members: a leader is cut off together with a follower"
+	changedTiming      = "members: a fault restarts one, which chooses a new timing"
+	raisedTTL          = "leases: a long election timeout raises a TTL"
 )

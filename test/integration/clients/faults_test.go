@@ -62,7 +62,10 @@ var scenarios = []namedScenario{
 
 // httpScenarios are only for the clients of the HTTP API.
 var httpScenarios = []namedScenario{
+	{"slow members get few duplicates", slowMembers},
+	{"the cluster dies during a wait", clusterDiesDuringWait},
 	{"a lock takes two requests", twoRequests},
+	{"a duplicate arrives after the release", duplicateAfterRelease},
 	{"a long poll leaves a hung member early", pollLeavesHungMember},
 	{"a break fails the block despite lost answers", breakFailsBlockDespite(loseAnswer)},
 	{"a break fails the block despite duplicates", breakFailsBlockDespite(duplicate)},
@@ -229,6 +232,59 @@ func twoRequests(s *scenario) {
 	if got, want := slices.Compact(got), []string{"DELETE" + request, "POST" + request}; !slices.Equal(got, want) {
 		s.Errorf("got the requests %q, want %q", got, want)
 	}
+}
+
+// While every member is slow, a try succeeds. Once the client has noticed, it sends at most one duplicate for a lock.
+func slowMembers(s *scenario) {
+	w := s.startWarm(patient)
+	for _, op := range []operation{acquire, release} {
+		s.addRule(rule{Fault: lateAnswer, Method: op.method, Path: op.path, Seconds: 2.2})
+	}
+
+	s.await("a try and its release take at most 3 requests", func() bool { // a stalled machine gets another try
+		name := s.lock + "/" + s.rig.nextID()
+		w.send("lock", name, "0")
+		if got, _ := w.expect(ok, unavailable); got != ok {
+			return false
+		}
+		w.do(ok, "unlock")
+
+		requests := s.seen(operation{path: acquire.path + name})
+		return len(requests) <= 3 && !slices.ContainsFunc(requests, func(r request) bool { return r.abandoned })
+	})
+}
+
+// The first attempt of an acquisition is overtaken by its duplicate, and reaches its member only after the release.
+func duplicateAfterRelease(s *scenario) {
+	w := s.startWarm(patient)
+	for _, timeout := range []string{"0", "60"} {
+		var count atomic.Int32
+		first := func([]byte) bool { return count.Add(1) == 1 }
+		s.addRule(rule{Fault: hang, Method: acquire.method, Path: acquire.path, only: first})
+		w.retry("lock", s.lock, timeout)
+		w.do(ok, "unlock")
+		s.awaitClaims(0, 0)
+
+		s.deliver()
+		s.wantClaims(0, 0)
+	}
+}
+
+// A waiter has been told who holds the lock, but by its timeout no member answers. The lock may be free by then.
+func clusterDiesDuringWait(s *scenario) {
+	w := s.startWarm(patient)
+	s.takeOver()
+	w.send("lock", s.lock, "15")
+	s.await("the worker has been refused, and asks again", func() bool {
+		polls := s.seen(acquire)
+		refused := slices.IndexFunc(polls, func(r request) bool { return r.Status == http.StatusLocked })
+		return refused >= 0 && refused < len(polls)-1
+	})
+
+	for _, p := range s.proxies {
+		p.close()
+	}
+	w.expect(unavailable)
 }
 
 // A holder that does nothing with its lock learns of the break, too.

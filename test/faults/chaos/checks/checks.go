@@ -23,8 +23,8 @@ type Input struct {
 	Faults     []history.Fault
 	Samples    []history.Sample // one after each round of faults
 	Start, End history.Facts    // before the first client started; after the last one exited
-	TTL        time.Duration    // the TTL of the clients' sessions
-	Election   time.Duration    // the members' election timeout
+	TTL        time.Duration    // the longest TTL of the clients' sessions
+	Election   time.Duration    // the members' longest election timeout
 
 	// Idle adds the check of idle.go. A simulation has no idle holders.
 	Idle    []history.IdleHold

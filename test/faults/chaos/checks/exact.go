@@ -38,6 +38,7 @@ func exactChecks() []check {
 			"after that limit, its claim is gone within 2.5 s, unless a fault hinders its client", checkSilentHolders, anyLimited},
 		{"partitions go to workers that work", "while the cluster has a steady leader and a healthy worker exists, no partition is " +
 			"without a live holder for longer than a TTL and 2 s, except during its own back-off", checkPartitions, anyWorker},
+		{"a lease keeps its TTL", "all members state the same TTL for a lease", checkLeaseTTLs, anyGranted},
 	}
 }
 
@@ -100,8 +101,12 @@ func checkOvertaking(r *run, result *Result) {
 // maxDrift is the largest fraction by which a simulated client's clock may run slow.
 const maxDrift = 0.04
 
+// maxTrust returns how long a client with the slowest clock may rely on a TTL.
+func maxTrust(ttl time.Duration) time.Duration {
+	return time.Duration(float64(ttl-max(ttl/10, 500*time.Millisecond))/(1-maxDrift)) + time.Millisecond
+}
+
 func checkTrustEnds(r *run, result *Result) {
-	trust := time.Duration(float64(r.TTL-max(r.TTL/10, 500*time.Millisecond))/(1-maxDrift)) + time.Millisecond
 	renewals := map[string][]history.Renewal{}
 	for _, renewal := range r.Store.Renewals {
 		renewals[renewal.Client] = append(renewals[renewal.Client], renewal)
@@ -118,7 +123,7 @@ func checkTrustEnds(r *run, result *Result) {
 			at = o.Return
 		}
 		justifies := func(renewal history.Renewal) bool {
-			return renewal.Answered <= at && o.Deadline <= renewal.Sent.Add(trust)
+			return renewal.Answered <= at && o.Deadline <= renewal.Sent.Add(maxTrust(renewal.TTL))
 		}
 		switch late := at.Sub(o.Deadline); {
 		case len(renewals[o.Client]) > 0 && !slices.ContainsFunc(renewals[o.Client], justifies):
@@ -129,6 +134,23 @@ func checkTrustEnds(r *run, result *Result) {
 		case o.Data() && o.Mode != history.Bare && o.Reason != history.Gone && o.Return != history.Never:
 			result.violate(at, o.Lock, "%s was not refused by its handle, %s after its deadline", o.Name(), seconds(late))
 		}
+	}
+}
+
+// checkLeaseTTLs finds members that disagree on a TTL, even if no election has let one of them cut the lease short.
+func checkLeaseTTLs(r *run, result *Result) {
+	stated := map[int64]time.Duration{}
+	for _, renewal := range r.Store.Renewals {
+		if renewal.TTL <= 0 {
+			continue
+		}
+
+		result.Counted++
+		if before, ok := stated[renewal.Lease]; ok && renewal.TTL != before {
+			result.violate(renewal.Answered, "", "%s was promised %v for lease %x, whose TTL had been %v",
+				renewal.Client, renewal.TTL, renewal.Lease, before)
+		}
+		stated[renewal.Lease] = renewal.TTL
 	}
 }
 

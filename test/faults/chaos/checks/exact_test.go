@@ -35,7 +35,8 @@ func exactRun() Input {
 		store := in.Store
 		store.Writes = append(store.Writes, history.Stored{Lock: lock, Key: "n", Value: value, Revision: written})
 		store.Fences = append(store.Fences, history.Fence{Lock: lock, Token: token, Revision: written})
-		store.Renewals = append(store.Renewals, history.Renewal{Client: client, Sent: at - 2*ms, Answered: at - ms})
+		renewal := history.Renewal{Client: client, Sent: at - 2*ms, Answered: at - ms, Lease: token, TTL: in.TTL}
+		store.Renewals = append(store.Renewals, renewal)
 		store.Claims = append(store.Claims, history.Claim{Lock: lock, Owner: client, Token: token, Ended: written + 1,
 			From: second, Until: at + 901*ms})
 		previous = value
@@ -70,6 +71,23 @@ func TestOnlyTheHoldersPostponementExcusesIt(t *testing.T) {
 		r.Store = &history.Store{Postponements: c.pauses}
 		if got := r.postponed("c1.1", 10*second, 50*second); got != c.want {
 			t.Errorf("a postponement %s: got %v, want %v", c.name, got, c.want)
+		}
+	}
+}
+
+func TestALeaseKeepsItsTTL(t *testing.T) {
+	for ttl, want := range map[time.Duration]bool{2 * time.Second: true, 0: true, 8 * time.Second: false} {
+		var r run
+		r.Store = &history.Store{Renewals: []history.Renewal{
+			{Lease: 1, TTL: 2 * time.Second},
+			{Lease: 2, TTL: 5 * time.Second},
+			{Lease: 1, TTL: ttl},
+		}}
+
+		var result Result
+		checkLeaseTTLs(&r, &result)
+		if result.OK() != want {
+			t.Errorf("a lease of 2s is renewed for %v: got OK = %v, want %v", ttl, result.OK(), want)
 		}
 	}
 }
@@ -147,6 +165,7 @@ func TestExactChecks(t *testing.T) {
 		}, []int{overtaken}},
 
 		{"a deadline without a margin", func(in *Input) { in.Ops[0].Deadline = 16 * second }, []int{deadline}},
+		{"a deadline beyond the granted TTL", func(in *Input) { in.Store.Renewals[0].TTL /= 2 }, []int{deadline}},
 		{"a grant after the deadline", func(in *Input) { in.Ops[0].Deadline = second }, []int{deadline}},
 		{"a write after the deadline", func(in *Input) { in.Ops[1].Deadline = second }, []int{deadline}},
 

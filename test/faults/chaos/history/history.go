@@ -352,6 +352,8 @@ type Fence struct {
 type Renewal struct {
 	Client         string
 	Sent, Answered Time
+	Lease          int64
+	TTL            time.Duration // as stated in the answer; 0 if the lease is gone
 }
 
 // Claim is an entry in the queue of a lock.

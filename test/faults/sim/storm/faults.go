@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -18,7 +19,7 @@ type faultKind struct {
 	name   string
 	group  string
 	pauses bool // the victim cannot notice anything
-	mild   bool // if it hits a single member, no session with the default TTL may be lost
+	mild   bool // if it hits a single member, no session may be lost with the default TTL and timing
 	brief  bool // the fault is a single request, so any number of other faults may be active
 
 	lingers time.Duration // how long requests may still arrive after it has been healed
@@ -160,7 +161,8 @@ func (w *world) startFault(v victim) bool {
 		if v.member == w.leader() {
 			f.Detail = "the leader"
 		}
-		f.Cost = history.Cost{Pauses: kind.pauses, Sessions: v.client != nil || !kind.mild || w.ttl < 15*time.Second}
+		defaults := w.ttl >= 15*time.Second && w.timings == "equal"
+		f.Cost = history.Cost{Pauses: kind.pauses, Sessions: v.client != nil || !kind.mild || !defaults}
 
 		if kind.inject(v, d, &f) {
 			f.Healed = history.Now()
@@ -211,7 +213,8 @@ func (w *world) onLinks(harm func(bubble.Link) (heal func()), selected func(bubb
 	}
 }
 
-// partition separates a member, the owner of the oldest claim and some other clients from the rest.
+// partition separates a member, the owner of the oldest claim and some other clients from the rest. Among five
+// members, a second one goes with them, so that a former leader keeps a follower that forwards renewals to it.
 func (w *world) partition(v victim, d time.Duration, f *history.Fault) bool {
 	if v.member == nil {
 		return false
@@ -226,15 +229,31 @@ func (w *world) partition(v victim, d time.Duration, f *history.Fault) bool {
 		}
 	}
 
+	if w.size == 5 {
+		second := pick(slices.DeleteFunc(slices.Clone(w.members), func(m *memberHost) bool { return m == v.member })...)
+		minority[second.name] = true
+		f.Victims = append(f.Victims, string(second.name))
+		d = max(d, 2*w.longestElection()) // until a leader has stepped down
+
+		// The clients can reach only the second member, and know it. Otherwise, few would try it in time.
+		for _, l := range w.links() {
+			if minority[l.From] && !isMember(l.From) && l.To != second.name {
+				w.network.ResetLinks(func(other bubble.Link) bool { return other == l })
+				heal := w.network.Cut(l)
+				defer heal()
+			}
+		}
+	}
+
 	return w.onLinks(w.network.Cut, func(l bubble.Link, _ bubble.Host) bool { return minority[l.From] != minority[l.To] })(v, d, f)
 }
 
-// partitionAndPause pauses the leader at the beginning of a partition. It wakes among clients that have no other
-// member to ask, and has not heard of its successor.
+// partitionAndPause pauses the leader at the beginning of a partition. It wakes among clients that cannot reach the
+// majority, and has not heard of its successor.
 func (w *world) partitionAndPause(v victim, _ time.Duration, f *history.Fault) bool {
 	v.member.process.Pause()
 	time.AfterFunc(w.ttl/4+upTo(w.ttl/2), v.member.process.Resume)
-	return w.partition(v, 2*w.ttl, f)
+	return w.partition(v, 2*w.longestTTL(), f)
 }
 
 // takenForDead resets the followers' connections to the leader at the beginning of a partition. To them, that looks like
@@ -243,12 +262,12 @@ func (w *world) takenForDead(partition injectFunc) injectFunc {
 	return func(v victim, d time.Duration, f *history.Fault) bool {
 		former := v.member
 		w.network.ResetLinks(func(l bubble.Link) bool { return isMember(l.From) && l.To == former.name })
-		time.AfterFunc(election*3/4, func() { // too soon for Raft's own timeout
+		time.AfterFunc(defaultElection*3/4, func() { // too soon for Raft's own timeout
 			if successor := w.leader(); successor != former && former.latest.IsLeader() {
 				w.note("", "%s and %s both believe that they lead", former.name, successor.name)
 			}
 		})
-		return partition(v, pick(d, 2*w.ttl), f)
+		return partition(v, pick(d, 2*w.longestTTL()), f)
 	}
 }
 
@@ -314,7 +333,7 @@ func (w *world) onLeader(harm injectFunc) injectFunc {
 
 // pauseBeyondTTL pauses the leader until all leases have expired by its clock, while its successor renews them.
 func (w *world) pauseBeyondTTL(v victim, _ time.Duration, f *history.Fault) bool {
-	return w.pauseProcess(v, w.ttl+upTo(time.Second), f)
+	return w.pauseProcess(v, w.longestTTL()+upTo(time.Second), f)
 }
 
 func (w *world) pauseProcess(v victim, d time.Duration, _ *history.Fault) bool {

@@ -1,6 +1,6 @@
 //go:build sim
 
-// Storm is one run of the simulator: three members, a gateway and some clients, under the faults of
+// Storm is one run of the simulator: three or five members, a gateway and some clients, under the faults of
 // one seed. It prints its record as one line of JSON. Package sim builds and starts it, and checks the record.
 //
 // A run has four phases:
@@ -39,6 +39,8 @@ type options struct {
 	workload string
 	ttl      time.Duration
 	dense    string
+	size     int // the number of members
+	timings  string
 	logs     bool
 }
 
@@ -54,6 +56,8 @@ func main() {
 	flag.DurationVar(&opts.ttl, "ttl", 0, "")
 	flag.BoolVar(&opts.logs, "logs", false, "")
 	flag.StringVar(&opts.dense, "dense", "", "")
+	flag.IntVar(&opts.size, "members", 0, "")
+	flag.StringVar(&opts.timings, "timings", "", "")
 	flag.String("knobs", "", "") // their values are in the environment
 	flag.Parse()
 
@@ -77,6 +81,9 @@ func (w *world) run() {
 	for _, c := range w.clients {
 		w.startClient(c)
 	}
+	if w.timings == "mixed" {
+		time.Sleep(w.longestTTL() / 2) // the first leader renews some leases before a fault replaces it
+	}
 	w.runFaults()
 	stopWork()
 
@@ -98,11 +105,18 @@ func (w *world) abort(format string, args ...any) {
 
 // finish prints the record of the run, and returns the exit code.
 func (w *world) finish() int {
+	input := checks.Input{
+		Faults:   w.injected,
+		End:      w.end,
+		TTL:      w.longestTTL(),
+		Election: w.longestElection(),
+		Store:    &w.store,
+	}
 	run := record.Run{
 		Setup:     w.describe(),
 		FaultTime: w.duration,
 		Histories: w.histories,
-		Input:     checks.Input{Faults: w.injected, End: w.end, TTL: w.ttl, Election: election, Store: &w.store},
+		Input:     input,
 		Notes:     w.notes,
 		Reached:   probe.Counts(),
 		Aborted:   w.aborted,

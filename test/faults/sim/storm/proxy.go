@@ -195,7 +195,7 @@ func intercept(ctx context.Context, method string, req, reply any, conn *grpc.Cl
 		if err := invoke(ctx, method, req, reply, conn, opts...); err != nil {
 			return err
 		}
-		return w.passRenewal(ctx, c, sent)
+		return w.passRenewal(ctx, c, sent, reply.(*pb.LeaseKeepAliveResponse))
 	}
 
 	r := classify(req)
@@ -222,7 +222,7 @@ func intercept(ctx context.Context, method string, req, reply any, conn *grpc.Cl
 		return errReset
 	}
 	if _, grant := req.(*pb.LeaseGrantRequest); grant && err == nil {
-		w.recordRenewal(c, sent)
+		w.recordRenewal(c, sent, reply.(*pb.LeaseGrantResponse))
 	}
 	return err
 }
@@ -238,17 +238,29 @@ func classify(req any) request {
 	return request{}
 }
 
-func (w *world) recordRenewal(c *clientHost, sent history.Time) {
-	w.store.Renewals = append(w.store.Renewals, history.Renewal{Client: c.life(), Sent: sent, Answered: history.Now()})
+// leaseAnswer is the answer to a grant or a renewal.
+type leaseAnswer interface {
+	GetID() int64
+	GetTTL() int64
+}
+
+func (w *world) recordRenewal(c *clientHost, sent history.Time, answer leaseAnswer) {
+	w.store.Renewals = append(w.store.Renewals, history.Renewal{
+		Client:   c.life(),
+		Sent:     sent,
+		Answered: history.Now(),
+		Lease:    answer.GetID(),
+		TTL:      time.Duration(answer.GetTTL()) * time.Second,
+	})
 }
 
 // passRenewal is called with the answer to a renewal, which it records or holds back.
-func (w *world) passRenewal(ctx context.Context, c *clientHost, sent history.Time) error {
+func (w *world) passRenewal(ctx context.Context, c *clientHost, sent history.Time, answer leaseAnswer) error {
 	if history.Now() < c.heldUntil {
 		<-ctx.Done()
 		return status.FromContextError(ctx.Err()).Err()
 	}
-	w.recordRenewal(c, sent)
+	w.recordRenewal(c, sent, answer)
 	return nil
 }
 
@@ -286,11 +298,12 @@ func (s stream) RecvMsg(m any) error {
 		stall(s.ctx)
 	}
 
-	if _, renewal := m.(*pb.LeaseKeepAliveResponse); !renewal {
+	renewal, ok := m.(*pb.LeaseKeepAliveResponse)
+	if !ok {
 		theWorld.aimAt(s.client)
 		return nil
 	}
-	return theWorld.passRenewal(s.ctx, s.client, s.opened)
+	return theWorld.passRenewal(s.ctx, s.client, s.opened, renewal)
 }
 
 // httpProxy is the same proxy for HTTP, where it repeats requests and loses answers. It disturbs only the numbered requests

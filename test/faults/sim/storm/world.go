@@ -28,8 +28,6 @@ import (
 )
 
 const (
-	election = time.Second // the members' default
-
 	// maxDrift is the largest fraction by which a clock may run fast or slow. A session's margin of 10% covers
 	// a slow client beside a fast leader.
 	maxDrift = 0.04
@@ -159,7 +157,9 @@ func newWorld(network *bubble.Network, opts options) *world {
 	}
 	slices.Sort(w.workloads)
 
-	for i := 1; i <= 3; i++ {
+	w.size = cmp.Or(w.size, pick(3, 3, 5))
+	w.timings = cmp.Or(w.timings, pick("equal", "equal", "mixed"))
+	for i := 1; i <= w.size; i++ {
 		address := func(base int) string { return fmt.Sprint("127.0.0.1:", base+i) }
 		w.members = append(w.members, &memberHost{host: w.newHost("m", i), client: address(100), peer: address(200), http: address(300)})
 	}
@@ -193,7 +193,8 @@ func (w *world) describe() string {
 		kinds = append(kinds, fmt.Sprintf("1 request in %d disturbed", w.noise))
 	}
 
-	return fmt.Sprintf("%d clients, TTL %v; %s; %s", len(w.clients), w.ttl, strings.Join(w.workloads, ", "), strings.Join(kinds, ", "))
+	return fmt.Sprintf("%d members with %s timings, %d clients, TTL %v; %s; %s",
+		w.size, w.timings, len(w.clients), w.ttl, strings.Join(w.workloads, ", "), strings.Join(kinds, ", "))
 }
 
 func (w *world) endpoints() (all []string) {
@@ -211,6 +212,10 @@ func (w *world) startCluster() {
 	}
 	for _, done := range started {
 		<-done
+	}
+
+	if w.timings == "mixed" {
+		w.restartFollowers()
 	}
 
 	<-w.network.NewProcess(gatewayHost, bubble.Clock{}).Go(func() {
@@ -234,6 +239,7 @@ func (w *world) startMember(m *memberHost) <-chan struct{} {
 		Logger:         w.newLogger(m.name),
 		UnsafeNoFsync:  true, // a killed process loses nothing that it has written
 	}
+	cfg.Heartbeat, cfg.Election = w.chooseTiming(m)
 	for _, peer := range w.members {
 		cfg.InitialCluster[string(peer.name)] = []string{peer.peer}
 	}

@@ -8,6 +8,9 @@ import org.jspecify.annotations.Nullable;
 
 /** A numbered request for a lock. Once it has been sent, it may hold the lock until it is withdrawn or its session ends. */
 final class Claim {
+    // A member without a leader still answers probes. The first poll is short, to tell such a member from a busy lock.
+    private static final long FIRST_POLL_MILLIS = 1000;
+
     private static final long POLL_MILLIS = 4000; // roughly the delay that a silently lost response causes
     private static final long BUSY_MILLIS = 1000; // the backoff after a member has refused to let another request wait
 
@@ -33,7 +36,7 @@ final class Claim {
     SessionLock acquire(String owner, LockOptions options, LongSupplier waitLeft, LongSupplier answerLeft)
             throws InterruptedException {
         Request request = request("POST").with("owner", owner);
-        request.waitMillis = () -> Math.min(waitLeft.getAsLong(), POLL_MILLIS);
+        request.waitMillis = () -> Math.min(waitLeft.getAsLong(), accepted ? POLL_MILLIS : FIRST_POLL_MILLIS);
         if (options.maxSilenceMillis > 0) {
             request.with("max_silence", Request.seconds(options.maxSilenceMillis));
         }

@@ -21,7 +21,7 @@ final class Request {
     byte[] body = {};
 
     LongSupplier waitMillis = () -> 0; // how long a member may hold back its response to the next attempt
-    boolean urgent; // it does not queue behind this client's other requests
+    boolean mayLinger = true; // an attempt does no harm if it finishes after another one has been answered
     boolean anonymous; // it needs no login
     final AtomicInteger unanswered = new AtomicInteger(); // the attempts whose effect is unknown
 
@@ -54,6 +54,14 @@ final class Request {
         return builder.method(method, HttpRequest.BodyPublishers.ofByteArray(body));
     }
 
+    long nextWaitMillis() {
+        return Math.max(waitMillis.getAsLong(), 0);
+    }
+
+    boolean isRead() {
+        return method.equals("GET");
+    }
+
     boolean isForRecord() {
         return path.startsWith("/v1/kv/");
     }
@@ -63,7 +71,7 @@ final class Request {
         if (path.equals("/v1/cluster")) {
             return "id";
         }
-        if (method.equals("GET") && path.startsWith("/v1/locks/")) {
+        if (isRead() && path.startsWith("/v1/locks/")) {
             return "holders";
         }
         return path.startsWith("/v1/sessions") ? "session" : "token";

@@ -1,7 +1,6 @@
 package io.github.fencelock;
 
 import io.github.fencelock.ClientObserver.Cause;
-import java.io.IOException;
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
@@ -165,7 +164,7 @@ final class SessionLock extends BasicHolder implements RenewedLock {
             if (response.is("not-held") || response.is("stale")) {
                 lose(response.detail());
             }
-        } catch (InterruptedException | IOException e) {
+        } catch (InterruptedException | UnavailableException e) {
             // A later renewal decides.
         }
     }

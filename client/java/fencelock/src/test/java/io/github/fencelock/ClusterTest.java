@@ -5,6 +5,9 @@ import static org.assertj.core.api.Assertions.assertThatNoException;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.net.Socket;
 import java.net.URI;
 import java.util.List;
 import java.util.Map;
@@ -71,12 +74,13 @@ class ClusterTest extends ClientTestBase {
 
         for (int outage = 0; outage < 2; outage++) {
             send(cluster);
-            Object old = Fields.get(cluster.transport, "http");
+            Object old = Fields.get(cluster.transport, "connections.http");
             first.inject("hang", "GET", "/v1/");
 
             Task<?> renewal = startTask(() -> renew(cluster));
             try {
-                Rig.await("the connections are replaced", () -> Fields.get(cluster.transport, "http") != old);
+                Rig.await(
+                        "the connections are replaced", () -> Fields.get(cluster.transport, "connections.http") != old);
             } finally {
                 first.heal();
             }
@@ -87,13 +91,84 @@ class ClusterTest extends ClientTestBase {
     @Test
     void onlyARenewalIsSentWhileAllSlotsAreTaken() throws Exception {
         Cluster cluster = newCluster(first);
-        Semaphore slots = Fields.get(cluster.transport, "slots");
+        Semaphore slots = Fields.get(cluster, "slots");
         slots.drainPermits();
 
         assertThatNoException().isThrownBy(() -> renew(cluster));
         assertThatThrownBy(() -> cluster.send(newRequest(), Moment.countdown(50)))
                 .isInstanceOf(UnavailableException.class);
         assertThat(slots.availablePermits()).as("the free slots").isZero();
+    }
+
+    private static void wantNothingInUse(Cluster cluster, String after) throws Exception {
+        Rig.await(
+                "no timer is left after " + after,
+                () -> cluster.threads.timer.getQueue().isEmpty());
+        assertThat(freeSlots(cluster)).as("the free slots after %s", after).isEqualTo(freeSlots(newCluster()));
+    }
+
+    private static int freeSlots(Cluster cluster) {
+        return Fields.<Semaphore>get(cluster, "slots").availablePermits();
+    }
+
+    @Test
+    void aRequestLeavesNeitherItsSlotNorATimerBehind() throws Exception {
+        Cluster cluster = newCluster(first);
+        first.inject("hang", "GET", "/v1/");
+        assertThatThrownBy(() -> cluster.send(newRequest(), Moment.countdown(100)))
+                .isInstanceOf(UnavailableException.class);
+        wantNothingInUse(cluster, "a timeout");
+
+        first.heal();
+        send(cluster);
+        wantNothingInUse(cluster, "an answer");
+    }
+
+    @Test
+    void anAbandonedPollFreesItsSlotOnceAndClosesItsConnection() throws Exception {
+        Request poll = new Request("POST", "locks/a");
+        poll.waitMillis = () -> 3_600_000;
+
+        try (var server = new ServerSocket(0, 1, InetAddress.getByName("127.0.0.1"))) {
+            Cluster cluster = newCluster(new Proxy("http://127.0.0.1:" + server.getLocalPort(), ""));
+            int allSlots = freeSlots(cluster);
+            var caller = startTask(() -> cluster.send(poll, poll.waitMillis));
+
+            server.setSoTimeout((int) WAIT.toMillis());
+            try (Socket connection = server.accept()) {
+                connection.setSoTimeout(server.getSoTimeout());
+                connection.getInputStream().read();
+                Rig.await("the waiting poll has freed its slot", () -> freeSlots(cluster) == allSlots);
+
+                caller.thread().interrupt();
+                assertThatThrownBy(caller.result()::get).hasCauseInstanceOf(InterruptedException.class);
+                wantNothingInUse(cluster, "a poll");
+                assertThatNoException()
+                        .as("reading until the client closes the connection")
+                        .isThrownBy(connection.getInputStream()::readAllBytes);
+            }
+        }
+    }
+
+    @Test
+    void silenceBeforeAPollCausesNoDuplicate() throws Exception {
+        Rig.http(
+                "POST",
+                first.control() + "/rules",
+                Map.of("fault", "late-answer", "path", "/v1/locks/", "seconds", 0.6));
+
+        Rig.await(
+                "a poll stays at its member",
+                () -> { // A busy machine may need several tries.
+                    Cluster cluster = newCluster(first, second);
+                    Map<URI, Probe> probes = Fields.get(cluster, "probes");
+                    Fields.backdate(probes.get(URI.create(first.url())), "answered", 3600);
+                    Request poll = new Request("GET", "locks/" + name);
+                    poll.waitMillis = WAIT::toMillis;
+
+                    cluster.send(poll, Moment.countdown(WAIT.toMillis()));
+                    return poll.unanswered.get() == 0;
+                });
     }
 
     @Test

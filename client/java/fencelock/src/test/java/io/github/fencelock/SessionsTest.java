@@ -374,7 +374,7 @@ class SessionsTest extends ClientTestBase {
     void aClosedClientLetsGoOfItsHttpClient() throws Exception {
         client.unfenced().lock(name, WAIT);
         WeakReference<Object> http = new WeakReference<>(assertThat(client)
-                .extracting("cluster.transport.http")
+                .extracting("cluster.transport.connections.http")
                 .isNotNull()
                 .actual());
 

@@ -1,0 +1,47 @@
+"""How long a request waits for an answer before it is duplicated.
+
+This follows "Send less to slow members" in docs/guides/http.md. Renewals have their own
+rule and are not measured here: they stay prompt while writes wait for slow disks.
+"""
+
+from . import _clock
+from ._http import Request, Response
+
+# All durations are in seconds.
+HEDGE_DELAY = 0.4
+MAX_HEDGE_DELAY = 4.0  # a try has 5 s, and must still get past a hung member
+EARLY_INTERVAL = 10.0  # between early duplicates
+
+
+class Hedging:
+    """Adapts the delay of duplicates to the time that answers take."""
+
+    def __init__(self) -> None:
+        self.delay = HEDGE_DELAY
+        self._early_due = 0.0
+
+    def first_delay(self, request: Request) -> float:
+        """Return the delay of a request's first duplicate.
+
+        Now and then a write is duplicated early. Otherwise the client would stay with a
+        slow member after the others have recovered.
+        """
+        now = _clock.now()
+        if request.method == "GET" or request.wait or now < self._early_due:
+            return self.delay
+
+        self._early_due = now + EARLY_INTERVAL
+        return HEDGE_DELAY
+
+    def observe(self, request: Request, response: Response) -> None:
+        """Learn from the first answer to a request."""
+        now = _clock.now()
+        if self.delay == HEDGE_DELAY:
+            self._early_due = now + EARLY_INTERVAL
+
+        # A write may take longer than a read does, and a poll that was granted may not
+        # have waited at all. So neither shows that the members have recovered.
+        partial = request.method == "GET" or (request.wait and response.status != 423)
+        least = self.delay if partial else HEDGE_DELAY
+        took = now - response.sent - request.wait
+        self.delay = min(max(2 * took, least), MAX_HEDGE_DELAY)

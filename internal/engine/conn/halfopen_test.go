@@ -1,0 +1,154 @@
+package conn
+
+import (
+	"context"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/test/bufconn"
+
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wait"
+)
+
+// renewalTime is how long a renewal may take at the default TTL.
+const renewalTime = 8500 * time.Millisecond
+
+// fakeNetwork connects a client to gRPC servers in a synctest bubble.
+type fakeNetwork struct {
+	conn *Conn
+
+	dials     atomic.Int64
+	probes    atomic.Int64
+	forgotten atomic.Int64 // the connections up to this number carry nothing
+	hung      atomic.Value // the address whose connections carry nothing, even new ones
+	latency   atomic.Int64 // nanoseconds that a member takes to answer anything but a probe
+}
+
+// fakeLink is the client's end of a connection in a fakeNetwork.
+type fakeLink struct {
+	net.Conn
+	dead func() bool
+}
+
+func (l fakeLink) Read(b []byte) (int, error) {
+	for {
+		n, err := l.Conn.Read(b)
+		if err != nil || !l.dead() {
+			return n, err
+		}
+	}
+}
+
+func newFakeNetwork(t *testing.T, members int) *fakeNetwork {
+	n := new(fakeNetwork)
+	listener := bufconn.Listen(1 << 16)
+	allowPings := grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second})
+	sendNoPings := grpc.StaticStreamWindowSize(64 << 10) // as members do
+	server := grpc.NewServer(grpc.UnknownServiceHandler(n.serve), allowPings, sendNoPings)
+	go server.Serve(listener)
+	t.Cleanup(server.Stop)
+
+	dial := func(ctx context.Context, address string) (net.Conn, error) {
+		number := n.dials.Add(1)
+		conn, err := listener.DialContext(ctx)
+		return fakeLink{conn, func() bool { return number <= n.forgotten.Load() || n.hung.Load() == address }}, err
+	}
+	endpoints := []string{"a:1", "b:1", "c:1", "d:1", "e:1"}[:members]
+	n.conn = &Conn{config: Config{Endpoints: endpoints}, gosched: func() {}}
+	settings := require.Must(n.conn.etcdConfig())(t)
+	settings.DialOptions = append(settings.DialOptions, grpc.WithContextDialer(dial))
+	n.conn.Etcd = require.Must(clientv3.New(settings))(t)
+	t.Cleanup(func() { n.conn.Etcd.Close() })
+
+	n.conn.Etcd.ActiveConnection().Connect()
+	time.Sleep(time.Millisecond)
+	require.NoError(t, n.renew(t))
+	return n
+}
+
+func (n *fakeNetwork) serve(_ any, stream grpc.ServerStream) error {
+	if method, _ := grpc.MethodFromServerStream(stream); method == pb.Maintenance_Status_FullMethodName {
+		n.probes.Add(1)
+	} else {
+		wait.Sleep(stream.Context(), time.Duration(n.latency.Load()))
+	}
+	return stream.SendMsg(&pb.StatusResponse{}) // an empty message is valid for every method
+}
+
+// renew sends a request as a session sends its renewals.
+func (n *fakeNetwork) renew(t *testing.T) error {
+	send := func(ctx context.Context) (*pb.RangeResponse, error) {
+		return pb.NewKVClient(n.conn.Etcd.ActiveConnection()).Range(ctx, &pb.RangeRequest{}, grpc.WaitForReady(true))
+	}
+	_, err := Hedge(within(t.Context(), t, renewalTime), n.conn, Policy{Renewal: true, Reserve: 3 * time.Second}, send)
+	return err
+}
+
+// When gRPC gives up on a connection depends on how long it has been idle. The renewal must succeed in every case.
+func TestRenewalReplacesHalfOpenConnections(t *testing.T) {
+	for _, c := range []struct {
+		members int
+		hung    string
+	}{{1, ""}, {3, ""}, {5, ""}, {3, "b:1"}, {3, "c:1"}, {5, "b:1"}} {
+		for idle := time.Duration(0); idle < 12*time.Second; idle += 2500 * time.Millisecond {
+			synctest.Test(t, func(t *testing.T) {
+				n := newFakeNetwork(t, c.members)
+				n.hung.Store(c.hung)
+
+				for fault := range 2 {
+					time.Sleep(idle + time.Millisecond)
+					n.forgotten.Store(n.dials.Load())
+					if err := n.renew(t); err != nil {
+						t.Fatalf("%+v, idle for %v, fault %d: got %v, want an answer", c, idle, fault, err)
+					}
+				}
+			})
+		}
+	}
+}
+
+func TestSlowMembersGetNoNewConnections(t *testing.T) {
+	for name, c := range map[string]struct {
+		idle   time.Duration
+		probes int64
+	}{
+		"the members have acknowledged a ping": {time.Minute, 0},
+		"no ping was due":                      {0, 3},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			n := newFakeNetwork(t, 3)
+			time.Sleep(c.idle)
+
+			n.latency.Store(int64(renewalTime - time.Millisecond))
+			require.NoError(t, n.renew(t))
+			if dials, probes := n.dials.Load()-3, n.probes.Load(); dials != 0 || probes != c.probes {
+				t.Errorf("%s: got %d dials and %d probes, want 0 and %d", name, dials, probes, c.probes)
+			}
+		})
+	}
+}
+
+// However many renewals wait for a member that is completely silent, the client dials it at most once.
+func TestSilentMemberGetsOneNewConnection(t *testing.T) {
+	for latency, want := range map[time.Duration]int64{0: 1, 2 * time.Second: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			n := newFakeNetwork(t, 1)
+			n.latency.Store(int64(latency))
+			require.NoError(t, n.renew(t))
+
+			n.hung.Store("a:1")
+			atOnce(10, func() { _ = n.renew(t) })
+			if got := n.dials.Load() - 1; got != want {
+				t.Errorf("after an answer that took %v: got %d dials, want %d", latency, got, want)
+			}
+		})
+	}
+}
