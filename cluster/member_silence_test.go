@@ -229,15 +229,18 @@ func (c *polledCluster) awaitSuccessor(t *testing.T, silence func(context.Contex
 	}
 }
 
+// holdPolls holds the leader's polls and probes until ctx ends.
+func (c *polledCluster) holdPolls(ctx context.Context) {
+	c.proxy.delay.Store(int64(time.Hour))
+	<-ctx.Done()
+	c.proxy.delay.Store(0)
+}
+
 func TestSilentLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
 	c := startPolledCluster(t)
 
-	c.awaitSuccessor(t, func(ctx context.Context) {
-		c.proxy.delay.Store(int64(time.Hour))
-		<-ctx.Done()
-		c.proxy.delay.Store(0)
-	})
+	c.awaitSuccessor(t, c.holdPolls)
 }
 
 // Renewals get stuck on all open connections, so that the followers' next polls are never even sent.
@@ -281,6 +284,29 @@ func TestSilentLeaderStaysWithoutASuccessor(t *testing.T) {
 
 	c.Cut(c.leader)
 	c.stallUntil(t, &c.proxy.probes, 4, func() { c.wantSameLeader(t) })
+}
+
+// On slow disks an election takes many seconds, and a leader that has only lost its network for a moment is back sooner.
+func TestSilentLeaderStaysOnSlowDisks(t *testing.T) {
+	t.Parallel()
+	c := startPolledCluster(t)
+	var syncs atomic.Int64
+	for _, i := range c.followers {
+		c.Members[i].SetDiskProbe(func() {
+			wait.Sleep(t.Context(), slowElection)
+			syncs.Add(1)
+		})
+	}
+
+	c.Cut(c.leader)
+	c.stallUntil(t, &syncs, 2, func() { c.wantSameLeader(t) })
+
+	for _, i := range c.followers {
+		c.Members[i].SetDiskProbe(func() {})
+	}
+	c.proxy.delay.Store(0)
+	c.proxy.awaitPolls(t, 2)
+	c.awaitSuccessor(t, c.holdPolls)
 }
 
 // An overloaded leader may answer neither polls nor probes in time, although Raft still makes progress.
