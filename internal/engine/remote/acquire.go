@@ -69,9 +69,11 @@ func (r *request) acquire(ctx context.Context) (Hold, error) {
 	// The claim holds. In an open session it lasts as long as the session, whereas the TTL of a hold starts now.
 	held := Hold{ID: r.id()}
 	if r.IsHold() {
-		if held.TTL, err = r.startTTL(ctx); err != nil {
+		granted, err := r.startTTL(ctx)
+		if err != nil {
 			return Hold{}, r.fail(ctx, err)
 		}
+		held.TTL = min(granted, minGrantedTTL(r.TTL))
 	}
 	return held, nil
 }

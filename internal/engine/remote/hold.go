@@ -84,7 +84,8 @@ func Renew(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (Hold, e
 }
 
 // minGrantedTTL returns the least that a member grants for ttl, if its election timeout is at least a second.
-// A renewal promises no more, because a duplicate may move the hold to a shorter lease that another member grants.
+// A hold is promised no more, because any renewal for the same ttl may move it to a shorter lease from another member,
+// even if that renewal is a duplicate or its answer is lost.
 func minGrantedTTL(ttl time.Duration) time.Duration {
 	const shortest = 2 * time.Second // 1.5 election timeouts, rounded up
 	rounded := (ttl + time.Second - 1).Truncate(time.Second)

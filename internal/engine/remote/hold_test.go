@@ -447,10 +447,16 @@ func TestReleaseFillsTheStoreThenARefusal(t *testing.T) {
 	wantError(t, "Release", remote.Release(bounded(t), c, held.ID), fencing.ErrUncertain)
 }
 
-// This member raises every TTL to 3 s. But a duplicate of the renewal could reach one that does not.
-func TestRenewalPromisesWhatAnyMemberGrants(t *testing.T) {
+// This member raises every TTL to 3 s. But a renewal, or its duplicate, could reach one that does not.
+func TestHoldIsPromisedWhatAnyMemberGrants(t *testing.T) {
 	t.Parallel()
 	c := newClient(t, clustertest.StartConfig(t, clustertest.Config{Members: 1, Election: 2 * time.Second}), "holder")
+
+	short, err := remote.Acquire(bounded(t), core.Of(c), remote.Request{Name: "short", TTL: time.Second})
+	if err != nil || short.TTL != 2*time.Second {
+		t.Errorf("acquire for 1s: got %v, %v; want 2s", short.TTL, err)
+	}
+
 	for asked, want := range map[time.Duration]time.Duration{
 		time.Second:             2 * time.Second,
 		2 * time.Second:         2 * time.Second,
