@@ -143,7 +143,7 @@ describe("requests", () => {
 })
 
 describe("slow members", () => {
-  const take = (client) => client.lock("a", () => {}, { timeout: "0s" })
+  const take = (client, name = "a") => client.lock(name, () => {}, { timeout: "0s" })
 
   for (const hosts of [[A], [A, B, C]]) {
     for (const delay of [0.6, 2.2, 3.5]) {
@@ -163,6 +163,26 @@ describe("slow members", () => {
 
         const abandoned = sim.seen().filter((exchange) => exchange.abandoned)
         assert.deepEqual(abandoned, [])
+      })
+    }
+  }
+
+  for (const hosts of [[A], [A, B, C]]) {
+    for (const delay of [0.6, 0.9, 2.2, 3.5]) {
+      it(`cost no try if ${hosts.length} took ${delay} s and connections drop`, async (sim) => {
+        const client = sim.client(...hosts)
+        const fillPools = () => Promise.all([..."abcdefgh"].map((name) => take(client, name)))
+        await take(client)
+
+        for (let i = 0; i < 2; i++) {
+          await sim.during("", { delay }, fillPools)
+          await pass(delay) // the slower attempts end
+          sim.dropConnections()
+
+          const began = sim.now()
+          await take(client)
+          assert(sim.now() - began < 5, `got a lock in ${sim.now() - began} s, want less than 5`)
+        }
       })
     }
   }

@@ -97,6 +97,7 @@ class Simulation {
   #began = clock
   #rules = []
   #clients = []
+  #sockets = []
 
   /** Returns the seconds since the test began, rounded to tenths. */
   now() {
@@ -129,6 +130,11 @@ class Simulation {
     }
   }
 
+  /** Silently drops all open connections, as a firewall does. New ones work. */
+  dropConnections() {
+    for (const socket of this.#sockets) socket.dropped = true
+  }
+
   timerCount() {
     return timers.size
   }
@@ -147,7 +153,8 @@ class Simulation {
   }
 
   /** Stands in for http.request. */
-  request({ host, method, path, headers }) {
+  request({ agent, host, method, path, headers }) {
+    const socket = this.#connect(agent, host)
     const [resource, search] = path.slice("/v1/".length).split("?")
     const line = `${method} ${resource}`
     const query = Object.fromEntries(new URLSearchParams(search))
@@ -155,7 +162,8 @@ class Simulation {
     this.exchanges.push(exchange)
 
     const matches = (rule) => line.startsWith(rule.prefix) && (rule.host ?? host) === host
-    const { delay = 0, status, problem } = this.#rules.find(matches) ?? {}
+    const fault = socket.dropped ? { ...HANG, status: 503 } : this.#rules.find(matches)
+    const { delay = 0, status, problem } = fault ?? {}
     const [statusCode, body] = status ? [status, { type: `#${problem}` }] : this.#apply(exchange)
     const wait = statusCode === 423 ? Number(query.wait) : 0
 
@@ -168,6 +176,7 @@ class Simulation {
     const request = new EventEmitter()
     const deliver = () => {
       exchange.open = false
+      agent.freeSockets[host].push(socket)
       request.emit("response", response)
       response.emit("data", Buffer.from(JSON.stringify(body)))
       response.emit("end")
@@ -179,6 +188,17 @@ class Simulation {
       clearTimeout(timer)
     }
     return Object.assign(request, { end() {}, destroy })
+  }
+
+  // Takes the idle socket that was used last, as an agent does, or opens a new one.
+  #connect(agent, host) {
+    const idle = (agent.freeSockets[host] ?? []).filter(({ destroyed }) => !destroyed)
+    agent.freeSockets[host] = idle
+    if (idle.length > 0) return idle.pop()
+
+    const socket = { destroy: () => (socket.destroyed = true) }
+    this.#sockets.push(socket)
+    return socket
   }
 
   // Returns the status and the body of a healthy member's answer.

@@ -28,6 +28,11 @@ MAX_DELAY = 5.0  # the longest that a duplicate of a renewal is held back
 ONCE_TIMEOUT = 10.0  # of a request that gets only one attempt
 LINGER = 5.0  # how long slower attempts stay open after the first answer
 
+# A request that has had no answer for its whole hedge delay, and at least this long,
+# goes on with new connections. It cannot wait for two silent attempts as a renewal
+# does: after slow answers, a try has no time for a third.
+RECONNECT_DELAY = 1.5
+
 # A survey asks the members for their cluster's ID. Once one member has answered, the
 # first lock waits up to SURVEY_GRACE for the others, so a hung member delays it by that
 # much. Members that have not answered are asked again after SURVEY_INTERVAL.
@@ -211,6 +216,8 @@ class Cluster:
         linger = False
         attempts: dict[asyncio.Future[Response], Member] = {}  # the oldest first
         failures: dict[str, BaseException] = {}  # the latest, by the member's name
+        silence = request.wait + max(RECONNECT_DELAY, self.hedging.delay)
+        reconnect_due = _clock.now() + silence
 
         try:
             for count in itertools.count():
@@ -221,6 +228,10 @@ class Cluster:
                 if rounds and count >= 2 and not warned:
                     warned = True
                     logger.warning("%s: %s; retrying", request.purpose, request.failure)
+
+                if attempts and _clock.now() >= reconnect_due:
+                    reconnect_due = math.inf
+                    self.close_idle()  # a firewall may have dropped them all
 
                 # Even a sole member must have time to answer the first attempt.
                 if len(attempts) > 2 * max(len(members), 2):

@@ -128,8 +128,8 @@ async def test_connection_is_reused_until_it_is_idle_for_too_long(sim):
     assert [each.is_closing() for each in sim.connections] == [True, False]
 
 
-async def take(client, timeout=0):
-    async with client.lock("a", timeout=timeout):
+async def take(client, timeout=0, name="a"):
+    async with client.lock(name, timeout=timeout):
         pass
 
 
@@ -149,6 +149,24 @@ async def test_slow_members_get_few_duplicates(sim, monkeypatch, hosts, timeout,
             assert len(sim.seen("POST") + sim.seen("DELETE")) <= 3
 
     assert not any(each.is_closing() for each in sim.connections)
+
+
+@pytest.mark.parametrize("hosts", [[A], [A, B, C]], ids=len)
+@pytest.mark.parametrize("delay", [0.6, 0.9, 2.2, 3.5])
+@virtual.run
+async def test_try_outlasts_connections_that_drop_after_slow_answers(sim, hosts, delay):
+    client = sim.client(*hosts)
+    await take(client)
+
+    for _ in range(2):
+        with sim.fault(delay=delay):
+            await asyncio.gather(*(take(client, name=name) for name in "abcdefgh"))
+        await asyncio.sleep(delay)  # the slower attempts end
+        sim.drop_connections()
+
+        began = sim.now()
+        await take(client)
+        assert sim.now() - began < 5
 
 
 @virtual.run

@@ -78,6 +78,7 @@ class _Connection:
     def __init__(self, sim, host):
         self.reader = asyncio.StreamReader()
         self.transport = self
+        self.dropped = False  # requests vanish on their way to the member
         self._sim = sim
         self._host = host
         self._exchange = None
@@ -91,6 +92,9 @@ class _Connection:
         self._exchange.open = False
 
     def write(self, request):
+        if self.dropped:
+            return
+
         first, *lines = request.decode().partition("\r\n\r\n")[0].split("\r\n")
         method, target, _ = first.split()
         path, _, query = target.removeprefix("/v1/").partition("?")
@@ -189,6 +193,11 @@ class Simulation:
 
     def hang(self, prefix="", host=None):
         return self.fault(prefix, host=host, delay=math.inf)
+
+    def drop_connections(self):
+        """Silently drop all open connections, as a firewall does. New ones work."""
+        for connection in self.connections:
+            connection.dropped = True
 
     def seen(self, prefix=""):
         return [each for each in self.exchanges if each.line.startswith(prefix)]
