@@ -9,39 +9,38 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.function.LongSupplier;
 import javax.net.ssl.SSLException;
 import org.jspecify.annotations.Nullable;
 
 /**
  * The attempts of one request, and the member and time of the next one. Only the caller's thread uses it.
  *
- * <p>Each attempt runs on a thread of its own. So a slow one stays open beside its duplicate, and the caller keeps its
- * deadline whatever an attempt is stuck in.
+ * <p>The caller starts each attempt and checks its response, but does not block in any one of them. So a slow attempt
+ * stays open beside its duplicate without a thread, and the caller keeps its deadline even if HttpClient is stuck.
  */
 final class Attempts {
     private static final long PAUSE_MILLIS = 50; // before a member that has failed is asked again
     private static final int MAX_DOUBLINGS = 3;
 
-    /** Sends the request to one member. */
+    /** Begins the next exchange with one member. */
     interface Sender {
-        Response send(URI member) throws IOException, InterruptedException;
+        Exchange send(URI member) throws IOException, InterruptedException;
     }
 
-    /** How an attempt at a member has ended: with a response, or else with a failure. */
-    private record Outcome(
-            int index,
-            @Nullable Response response,
-            @Nullable IOException failure) {}
+    /** An attempt at the member with this index, and its current exchange. */
+    private record Attempt(int index, LongSupplier millisLeft, Exchange exchange) {}
 
     private final List<URI> members;
     private final int first;
     private final Threads threads;
     private final Sender sender;
 
-    private final List<Future<?>> tasks = new ArrayList<>();
-    private final BlockingQueue<Outcome> outcomes = new LinkedBlockingQueue<>();
+    private final List<Future<?>> replies = new ArrayList<>();
+    private final BlockingQueue<Attempt> completed = new LinkedBlockingQueue<>();
     private int open;
     private int failed;
 
@@ -64,6 +63,11 @@ final class Attempts {
     /** Returns how many attempts have begun and not failed. */
     int open() {
         return open;
+    }
+
+    /** Reports whether the next attempt is a duplicate or a retry. */
+    boolean hasBegun() {
+        return open + failed > 0;
     }
 
     boolean isDue() {
@@ -90,7 +94,7 @@ final class Attempts {
      * Starts the next attempt, and returns its member. Unless it fails, a duplicate is due after delayMillis, but not
      * at the same member before repeatMillis.
      */
-    URI start(long timeoutMillis, long delayMillis, long repeatMillis) {
+    URI start(long timeoutMillis, long delayMillis, long repeatMillis) throws InterruptedException {
         int index = nextIndex();
         long now = began.age();
         due = now + delayMillis;
@@ -101,20 +105,31 @@ final class Attempts {
         }
 
         open++;
-        tasks.removeIf(Future::isDone);
-        tasks.add(threads.start(timeoutMillis, () -> outcomes.add(run(index))));
+        send(index, Moment.countdown(timeoutMillis));
         return members.get(index);
     }
 
-    private Outcome run(int index) {
+    /** Enforces the timeout itself, because that of HttpClient omits the body, and dies with the selector thread. */
+    private void send(int index, LongSupplier millisLeft) throws InterruptedException {
+        Attempt attempt = new Attempt(index, millisLeft, exchangeWith(members.get(index)));
+        CompletableFuture<Response> reply = attempt.exchange.reply();
+        replies.removeIf(Future::isDone);
+        replies.add(reply);
+
+        Future<?> timeout = threads.after(
+                millisLeft.getAsLong(),
+                () -> reply.completeExceptionally(new HttpTimeoutException("request timed out")));
+        reply.whenComplete((response, error) -> {
+            timeout.cancel(false);
+            completed.add(attempt);
+        });
+    }
+
+    private Exchange exchangeWith(URI member) throws InterruptedException {
         try {
-            return new Outcome(index, sender.send(members.get(index)), null);
-        } catch (IOException e) {
-            return new Outcome(index, null, e);
-        } catch (InterruptedException e) {
-            return new Outcome(index, null, new HttpTimeoutException("request timed out"));
-        } catch (RuntimeException e) {
-            return new Outcome(index, null, new IOException(e));
+            return sender.send(member);
+        } catch (IOException | RuntimeException e) {
+            return new Exchange(CompletableFuture.failedFuture(e), response -> false);
         }
     }
 
@@ -126,29 +141,43 @@ final class Attempts {
     /** Waits for a response. Returns null if an attempt fails, the next one is due, or maxMillis have passed. */
     @Nullable
     Response await(long maxMillis) throws InterruptedException {
-        Outcome outcome = outcomes.poll(Math.min(millisUntilDue(), maxMillis), MILLISECONDS);
-        if (outcome == null) {
-            return null;
-        }
-        if (outcome.response != null) {
-            return outcome.response;
-        }
+        LongSupplier millisLeft = Moment.countdown(Math.min(millisUntilDue(), maxMillis));
 
-        if (isTls(outcome.failure) || !isTls(cause)) { // a timeout or a reset says less than a TLS alert
-            failure = members.get(outcome.index) + ": " + outcome.failure;
-            cause = outcome.failure;
+        while (true) {
+            Attempt attempt = completed.poll(millisLeft.getAsLong(), MILLISECONDS);
+            if (attempt == null) {
+                return null;
+            }
+
+            try {
+                Response response = attempt.exchange.finish();
+                if (response != null) {
+                    return response;
+                }
+            } catch (IOException | RuntimeException e) {
+                recordFailure(attempt.index, e instanceof IOException error ? error : new IOException(e));
+                return null;
+            }
+
+            send(attempt.index, attempt.millisLeft);
+        }
+    }
+
+    private void recordFailure(int index, IOException error) {
+        if (isTls(error) || !isTls(cause)) { // a timeout or a reset says less than a TLS alert
+            failure = members.get(index) + ": " + error;
+            cause = error;
         }
 
         skipDelay();
-        ready[outcome.index] = began.age() + (PAUSE_MILLIS << Math.min(failed, MAX_DOUBLINGS));
+        ready[index] = began.age() + (PAUSE_MILLIS << Math.min(failed, MAX_DOUBLINGS));
         open--;
         failed++;
-        return null;
     }
 
     /** Ends the open attempts, which closes their connections. */
     void cancel() {
-        tasks.forEach(task -> task.cancel(true));
+        replies.forEach(reply -> reply.cancel(true));
     }
 
     /** After a response, gives the other attempts some time to finish. */

@@ -1,10 +1,14 @@
 package io.github.fencelock;
 
 import java.io.IOException;
+import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
-import java.net.http.HttpResponse;
+import java.net.http.HttpResponse.BodyHandler;
+import java.net.http.HttpResponse.BodySubscribers;
 import java.security.NoSuchAlgorithmException;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
 import javax.net.ssl.SSLContext;
 import org.jspecify.annotations.Nullable;
 
@@ -12,11 +16,12 @@ import org.jspecify.annotations.Nullable;
  * An HttpClient that is replaced when the certificates change, or when it has stopped working.
  *
  * <p>An HttpClient never recovers if its selector thread dies, as after an OutOfMemoryError. Depending on the JDK, its
- * requests then fail or hang, which looks like an outage. So it is replaced if a request fails after a few seconds
- * without any response. That time doubles until there is a response, so that a real outage creates few clients.
+ * requests then fail or hang, which looks like an outage. So does a pool of connections that a firewall has dropped.
+ * The client is therefore replaced if a request must be repeated after a second without any response. That time doubles
+ * until there is a response, so that a real outage creates few clients.
  */
 final class Connections {
-    private static final long SILENCE_MILLIS = 3000;
+    private static final long SILENCE_MILLIS = 1000; // so that a try has a duplicate left for the new client
 
     private final Threads threads;
     private final @Nullable String peerName; // what certificates must name, instead of the URL's host
@@ -32,18 +37,67 @@ final class Connections {
         this.peerName = peerName;
     }
 
-    /** Waits for the response until the thread is interrupted. A null context stands for the JVM's default. */
-    HttpResponse<byte[]> send(HttpRequest request, @Nullable SSLContext tls) throws IOException, InterruptedException {
+    /**
+     * Sends a request. If the returned future is canceled or fails, the connection is closed. A null context stands for
+     * the JVM's default.
+     *
+     * <p>The future of sendAsync completes in the common pool, which the application may saturate, or in a new thread
+     * if there are at most two cores. So the response is taken from the body handler instead. A failure has no such
+     * shortcut, and looks like silence while that pool is full. An urgent request must not depend on the pool at all, so
+     * it uses a thread.
+     */
+    CompletableFuture<Response> send(URI member, HttpRequest request, @Nullable SSLContext tls, boolean urgent) {
         HttpClient client = open(tls);
         noteRequest();
-        try {
-            HttpResponse<byte[]> response = client.send(request, HttpResponse.BodyHandlers.ofByteArray());
+
+        Moment sent = Moment.now();
+        CompletableFuture<Response> reply = new CompletableFuture<>();
+        BodyHandler<Boolean> handler = head -> BodySubscribers.mapping(BodySubscribers.ofByteArray(), body -> {
             noteResponse();
-            return response;
-        } catch (IOException | InterruptedException | RuntimeException e) {
-            noteFailure(client);
-            throw e;
+            return reply.complete(new Response(member, head.statusCode(), head.headers(), body, sent));
+        });
+
+        if (urgent) {
+            sendOnThread(client, request, handler, reply);
+        } else {
+            sendAsync(client, request, handler, reply);
         }
+        return reply;
+    }
+
+    private static void sendAsync(
+            HttpClient client, HttpRequest request, BodyHandler<?> handler, CompletableFuture<Response> reply) {
+        CompletableFuture<?> pending = client.sendAsync(request, handler);
+        pending.whenComplete((response, failure) -> {
+            if (failure != null) {
+                reply.completeExceptionally(failure);
+            }
+        });
+
+        reply.whenComplete((response, failure) -> {
+            if (failure == null) {
+                pending.complete(null); // or the JDK would start a task to do so
+            } else {
+                pending.cancel(true);
+            }
+        });
+    }
+
+    private void sendOnThread(
+            HttpClient client, HttpRequest request, BodyHandler<?> handler, CompletableFuture<Response> reply) {
+        Future<?> task = threads.pool.submit(() -> {
+            try {
+                client.send(request, handler);
+            } catch (IOException | InterruptedException | RuntimeException e) {
+                reply.completeExceptionally(e);
+            }
+        });
+
+        reply.whenComplete((response, failure) -> {
+            if (failure != null) {
+                task.cancel(true);
+            }
+        });
     }
 
     private synchronized void noteRequest() {
@@ -57,8 +111,9 @@ final class Connections {
         maxSilenceMillis = SILENCE_MILLIS;
     }
 
-    private synchronized void noteFailure(HttpClient client) {
-        if (client == http && silentSince != null && silentSince.age() >= maxSilenceMillis) {
+    /** Reconnects if no request has been answered for too long. */
+    synchronized void reconnectIfSilent() {
+        if (silentSince != null && silentSince.age() >= maxSilenceMillis) {
             maxSilenceMillis *= 2;
             reconnect();
         }

@@ -22,6 +22,7 @@ final class Request {
 
     LongSupplier waitMillis = () -> 0; // how long a member may hold back its response to the next attempt
     boolean mayLinger = true; // an attempt does no harm if it finishes after another one has been answered
+    boolean urgent; // it is a renewal, which nothing in the application may delay
     boolean anonymous; // it needs no login
     final AtomicInteger unanswered = new AtomicInteger(); // the attempts whose effect is unknown
 

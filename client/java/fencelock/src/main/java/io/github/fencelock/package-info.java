@@ -16,10 +16,9 @@
  * <h2>Threads</h2>
  *
  * <p>A lock belongs to no thread. Requests block the caller's thread, and never inside a monitor, so a virtual thread is
- * not pinned. Each attempt of a request runs on another thread, which is virtual if the caller's is. Renewals and
- * unfinished releases run on the client's own daemon threads, which the application can neither fill nor interrupt, and
- * which end when they are idle. The client never interrupts the work, and has no shutdown hook, which would release
- * locks while their work still runs.
+ * not pinned. No other thread waits for their attempts. Renewals and unfinished releases run on the client's own daemon
+ * threads, which the application can neither fill nor interrupt, and which end when they are idle. The client never
+ * interrupts the work, and has no shutdown hook, which would release locks while their work still runs.
  *
  * <h2>The ways out</h2>
  *

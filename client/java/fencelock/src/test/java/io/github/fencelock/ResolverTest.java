@@ -65,7 +65,7 @@ class ResolverTest {
         Transport transport = new Transport(threads, null, tls, once);
 
         Rig.await("a lookup fails", () -> {
-            catchThrowable(() -> transport.attempt(member, request));
+            catchThrowable(() -> transport.send(member, request).finish());
             return transport.lookupFailure().orElse("").contains("UnknownHostException");
         });
         return transport;
@@ -80,11 +80,12 @@ class ResolverTest {
             PemFiles tls = new PemFiles(Path.of(cluster.getString("ca")), null, null);
 
             URI right = URI.create(url.replace("127.0.0.1", "localhost"));
-            assertThat(afterOutage(right, tls).attempt(right, request).status()).isEqualTo(200);
+            assertThat(afterOutage(right, tls).send(right, request).finish().status())
+                    .isEqualTo(200);
 
             URI wrong = URI.create(url.replace("127.0.0.1", "member.invalid"));
             Transport transport = afterOutage(wrong, tls);
-            assertThatThrownBy(() -> transport.attempt(wrong, request))
+            assertThatThrownBy(() -> transport.send(wrong, request).finish())
                     .hasStackTraceContaining("matching member.invalid");
         } finally {
             Rig.http("DELETE", cluster.getString("control"), Map.of());

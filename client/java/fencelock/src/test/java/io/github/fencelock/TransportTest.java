@@ -1,20 +1,30 @@
 package io.github.fencelock;
 
+import static io.github.fencelock.ClientTestBase.awaitClaims;
 import static io.github.fencelock.ClientTestBase.onAnotherThread;
+import static io.github.fencelock.ClientTestBase.startProxy;
+import static io.github.fencelock.ClientTestBase.startTask;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
+import io.github.fencelock.ClientTestBase.Proxy;
+import io.github.fencelock.ClientTestBase.Task;
 import java.lang.management.ManagementFactory;
 import java.lang.management.ThreadMXBean;
 import java.net.URI;
 import java.net.http.HttpClient;
+import java.net.http.HttpTimeoutException;
+import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.atomic.AtomicReference;
 import javax.net.ssl.SSLContext;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.parallel.Isolated;
 
-@Isolated("it counts the threads of the whole JVM")
+@Isolated("it counts the threads of the whole JVM, and fills its common pool")
 class TransportTest {
     private final Transport transport = new Transport(new Threads(), null, null);
     private final String member = Rig.endpoints().get(0);
@@ -34,8 +44,52 @@ class TransportTest {
         assertThat(threads.getTotalStartedThreadCount() - before).isLessThan(100);
     }
 
+    @Test
+    void waitersNeedNoThreadsBesidesTheirOwn() throws Exception {
+        int waiters = 60;
+        List<Task<?>> tasks = new ArrayList<>();
+
+        try (Fencelock client = Rig.client().build()) {
+            // One at a time, so that no burst of responses grows the pool. Only a few waiters for one lock would poll.
+            for (int i = 0; i < waiters; i++) {
+                String name = Rig.lockName();
+                client.unfenced().lock(name, Rig.TIMEOUT);
+                tasks.add(startTask(() -> client.unfenced().lock(name, Rig.TIMEOUT)));
+                awaitClaims(name, 1, 1);
+            }
+
+            ThreadPoolExecutor pool = Fields.get(client, "cluster.threads.pool");
+            assertThat(pool.getActiveCount()).as("the busy threads").isLessThan(waiters / 2);
+        } finally {
+            tasks.forEach(task -> task.thread().interrupt());
+        }
+    }
+
+    @Test
+    void aRenewalNoticesAFailureWhileTheCommonPoolIsFull() throws Exception {
+        Proxy proxy = startProxy();
+        proxy.inject("lose-request", "PUT", "/v1/");
+        Cluster cluster = new Cluster(List.of(URI.create(proxy.url())), transport, new Threads(), List.of());
+
+        Semaphore done = new Semaphore(0);
+        int size = ForkJoinPool.getCommonPoolParallelism();
+        for (int i = 0; i < size; i++) {
+            ForkJoinPool.commonPool().execute(done::acquireUninterruptibly);
+        }
+
+        try {
+            Rig.await("the error names the broken connection", () -> {
+                Request renewal = new Request("PUT", "sessions/1");
+                Throwable error = catchThrowable(() -> cluster.sendRenewal(renewal, Moment.countdown(500)));
+                return error.getCause() != null && !(error.getCause() instanceof HttpTimeoutException);
+            });
+        } finally {
+            done.release(size);
+        }
+    }
+
     private static Response attempt(Transport transport, String url) throws Exception {
-        return transport.attempt(URI.create(url), new Request("GET", "cluster"));
+        return transport.send(URI.create(url), new Request("GET", "cluster")).finish();
     }
 
     private static List<Thread> selectorThreads() {
@@ -93,6 +147,6 @@ class TransportTest {
 
         attempt(transport, member);
 
-        assertThat(transport).extracting("connections.http").isNull();
+        Rig.await("the HttpClient is dropped", () -> Fields.get(transport, "connections.http") == null);
     }
 }
