@@ -127,25 +127,26 @@ func (p *peerProxy) awaitPolls(t *testing.T, n int) {
 	})
 }
 
-// polledCluster has three members whose Raft clocks are stopped. However slow the machine is, only the followers'
+// polledCluster has members whose Raft clocks are stopped. However slow the machine is, only the followers'
 // polls and probes can therefore cause an election.
 type polledCluster struct {
 	*clustertest.Cluster
 	leader       int
 	followers    []int
 	term         uint64
-	proxies      [3]*peerProxy
+	proxies      []*peerProxy
 	proxy        *peerProxy // the leader's
 	warnings     *observer.ObservedLogs
 	resumeClocks []func()
 }
 
-func startPolledCluster(t *testing.T) *polledCluster {
+func startPolledCluster(t *testing.T, members int) *polledCluster {
 	files := peerFiles(newCertFiles(t))
 	core, warnings := observer.New(zap.WarnLevel)
 
-	c := &polledCluster{warnings: warnings}
+	c := &polledCluster{proxies: make([]*peerProxy, members), warnings: warnings}
 	c.Cluster = clustertest.StartConfig(t, clustertest.Config{
+		Members:  members,
 		Election: slowElection,
 		Edit: func(i int, cfg *cluster.Config) {
 			var address string
@@ -160,7 +161,9 @@ func startPolledCluster(t *testing.T) *polledCluster {
 	for _, m := range c.Members {
 		c.resumeClocks = append(c.resumeClocks, m.StopRaftClock())
 	}
-	c.followers = []int{(c.leader + 1) % 3, (c.leader + 2) % 3}
+	for i := 1; i < members; i++ {
+		c.followers = append(c.followers, (c.leader+i)%members)
+	}
 	c.term = c.Members[c.leader].RaftStatus().GetTerm()
 	c.proxy = c.proxies[c.leader]
 
@@ -238,7 +241,7 @@ func (c *polledCluster) holdPolls(ctx context.Context) {
 
 func TestSilentLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
-	c := startPolledCluster(t)
+	c := startPolledCluster(t, 3)
 
 	c.awaitSuccessor(t, c.holdPolls)
 }
@@ -246,7 +249,7 @@ func TestSilentLeaderIsReplaced(t *testing.T) {
 // Renewals get stuck on all open connections, so that the followers' next polls are never even sent.
 func TestSilentLeaderIsReplacedUnderRenewals(t *testing.T) {
 	t.Parallel()
-	c := startPolledCluster(t)
+	c := startPolledCluster(t, 3)
 
 	first, second := c.MemberClient(t, c.followers[0]), c.MemberClient(t, c.followers[1])
 	c.proxy.holdRenewals.Store(true)
@@ -267,29 +270,28 @@ func TestSilentLeaderIsReplacedUnderRenewals(t *testing.T) {
 // The leader stalls while its certificate is bad, so each probe fails at once.
 func TestBadCertificateCausesNoElection(t *testing.T) {
 	t.Parallel()
-	c := startPolledCluster(t)
+	c := startPolledCluster(t, 3)
 
 	c.Cut(c.leader)
 	c.proxy.useCertificate(t, peerFiles(newCertFiles(t)))
 	c.stallUntil(t, &c.proxy.handshakes, 10, func() { c.wantSameLeader(t) })
 }
 
-// The followers cannot connect to each other, so an election would leave one of them unable to forward renewals.
-func TestSilentLeaderStaysWithoutASuccessor(t *testing.T) {
+// One follower can only dial out. The others are a majority, but it could win, and then no renewal would reach it.
+func TestSilentLeaderStaysIfAFollowerCannotBeReached(t *testing.T) {
 	t.Parallel()
-	c := startPolledCluster(t)
-	for _, i := range c.followers {
-		c.proxies[i].dropPolls.Store(true)
-	}
+	c := startPolledCluster(t, 5)
+	c.proxies[c.followers[0]].dropPolls.Store(true)
+	c.followers = c.followers[1:] // that one does forget the leader
 
 	c.Cut(c.leader)
-	c.stallUntil(t, &c.proxy.probes, 4, func() { c.wantSameLeader(t) })
+	c.stallUntil(t, &c.proxy.probes, 9, func() { c.wantSameLeader(t) })
 }
 
 // On slow disks an election takes many seconds, and a leader that has only lost its network for a moment is back sooner.
 func TestSilentLeaderStaysOnSlowDisks(t *testing.T) {
 	t.Parallel()
-	c := startPolledCluster(t)
+	c := startPolledCluster(t, 3)
 	var syncs atomic.Int64
 	for _, i := range c.followers {
 		c.Members[i].SetDiskProbe(func() {
@@ -312,7 +314,7 @@ func TestSilentLeaderStaysOnSlowDisks(t *testing.T) {
 // An overloaded leader may answer neither polls nor probes in time, although Raft still makes progress.
 func TestLeaderThatCommitsStays(t *testing.T) {
 	t.Parallel()
-	c := startPolledCluster(t)
+	c := startPolledCluster(t, 3)
 	etcd := c.MemberClient(t, c.leader)
 	put(t, etcd, "k", "v")
 	changed := c.Members[c.followers[0]].LeaderChanged()
@@ -327,7 +329,7 @@ func TestLeaderThatCommitsStays(t *testing.T) {
 
 func TestDistantLeaderIsNotProbed(t *testing.T) {
 	t.Parallel()
-	c := startPolledCluster(t)
+	c := startPolledCluster(t, 3)
 	c.proxy.delay.Store(int64(pollInterval * 3 / 2))
 	c.proxy.awaitPolls(t, 1)
 
@@ -341,7 +343,7 @@ func TestDistantLeaderIsNotProbed(t *testing.T) {
 
 func TestPollsDoNotWaitForTheMemberList(t *testing.T) {
 	t.Parallel()
-	c := startPolledCluster(t)
+	c := startPolledCluster(t, 3)
 
 	list := c.Members[c.leader].MemberListLock()
 	list.Lock()
@@ -352,7 +354,7 @@ func TestPollsDoNotWaitForTheMemberList(t *testing.T) {
 // The followers have never forwarded a renewal, so the holders share the connections of their polls.
 func TestLeaderTakesNoNewConnections(t *testing.T) {
 	t.Parallel()
-	c := startPolledCluster(t)
+	c := startPolledCluster(t, 3)
 	c.proxy.certificate.Store(nil)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -374,7 +376,7 @@ func TestLeaderTakesNoNewConnections(t *testing.T) {
 
 func TestFollowerLogsWhyRenewalsFail(t *testing.T) {
 	t.Parallel()
-	c := startPolledCluster(t)
+	c := startPolledCluster(t, 3)
 	etcd := c.MemberClient(t, c.followers[0])
 	session := require.Must(etcd.Grant(t.Context(), 200))(t)
 	warnings := func() []observer.LoggedEntry { return c.warnings.FilterMessageSnippet("cannot forward").All() }
