@@ -31,9 +31,9 @@ export class Hedging {
     const now = monotonicNow()
     if (this.delay === HEDGE_DELAY) this.#earlyDue = now + EARLY_INTERVAL
 
-    // A write may take longer than a read does, and a poll that was granted may not have waited at
-    // all. So neither shows that the members have recovered.
-    const partial = method === "GET" || (wait > 0 && response.status !== 423)
+    // A write may take longer than a read does, and a poll's wait hides the time that it took. So
+    // neither shows that the members have recovered.
+    const partial = method === "GET" || wait > 0
     const least = partial ? this.delay : HEDGE_DELAY
     const took = now - response.sent.monotonic - wait
     this.delay = Math.min(Math.max(2 * took, least), MAX_HEDGE_DELAY)

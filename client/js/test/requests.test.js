@@ -201,6 +201,15 @@ describe("slow members", () => {
     }
   })
 
+  it("are not forgotten when a poll ends on time", async (sim) => {
+    const transport = newTransport([A, B])
+    await sim.during("GET locks", { delay: 2.2 }, () => send(transport))
+
+    const poll = { ...INSPECT, method: "POST", query: { wait: 10 }, wait: 10_000 }
+    await sim.during("POST locks", { status: 423 }, () => send(transport, 60, poll))
+    assert.equal(transport.hedging.delay, 4000)
+  })
+
   it("are not inferred from the time in a queue", async (sim) => {
     const transport = newTransport([A, B])
     const poll = { ...INSPECT, wait: 10_000 }

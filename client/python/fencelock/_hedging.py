@@ -39,9 +39,9 @@ class Hedging:
         if self.delay == HEDGE_DELAY:
             self._early_due = now + EARLY_INTERVAL
 
-        # A write may take longer than a read does, and a poll that was granted may not
-        # have waited at all. So neither shows that the members have recovered.
-        partial = request.method == "GET" or (request.wait and response.status != 423)
+        # A write may take longer than a read does, and a poll's wait hides the time
+        # that it took. So neither shows that the members have recovered.
+        partial = request.method == "GET" or request.wait
         least = self.delay if partial else HEDGE_DELAY
         took = now - response.sent - request.wait
         self.delay = min(max(2 * took, least), MAX_HEDGE_DELAY)

@@ -185,6 +185,18 @@ async def test_client_leaves_the_only_member_that_stays_slow(sim):
 
 
 @virtual.run
+async def test_poll_that_ends_on_time_does_not_shorten_the_delay(sim):
+    client = sim.client(A, B)
+    cluster = client._sessions().cluster
+    with sim.fault("GET locks", delay=2.2):
+        await send(client)
+
+    with sim.fault("POST locks", delay=10, status=423):
+        await cluster.send(Request("lock", "POST", "locks/a", wait=10))
+    assert cluster.hedging.delay == 4
+
+
+@virtual.run
 async def test_time_in_a_queue_is_not_slowness(sim):
     client = sim.client(A, B)
     with sim.fault("GET locks", delay=8):

@@ -35,9 +35,9 @@ final class Hedging {
             lastEarly = Moment.now();
         }
 
-        // A write may take longer than a read does, and a poll that was granted may not have waited at all. So neither
-        // shows that the members have recovered.
-        boolean partial = request.isRead() || (waitMillis > 0 && response.status() != 423);
+        // A write may take longer than a read does, and a poll's wait hides the time that it took. So neither shows
+        // that the members have recovered.
+        boolean partial = request.isRead() || waitMillis > 0;
         long least = partial ? delayMillis : MIN_MILLIS;
         long took = response.sent().age() - waitMillis;
         delayMillis = Math.min(Math.max(2 * took, least), MAX_MILLIS);

@@ -28,6 +28,7 @@ class HedgingTest {
         assertThat(delayAfter(read, 0, 200, HOUR)).isEqualTo(Hedging.MAX_MILLIS);
         assertThat(delayAfter(read, 0, 200, PROMPT)).isEqualTo(Hedging.MAX_MILLIS);
         assertThat(delayAfter(write, HOUR, 200, 3000)).isEqualTo(Hedging.MAX_MILLIS);
+        assertThat(delayAfter(write, HOUR, 423, HOUR)).isEqualTo(Hedging.MAX_MILLIS);
         assertThat(delayAfter(write, 0, 200, PROMPT)).isEqualTo(Hedging.MIN_MILLIS);
     }
 
