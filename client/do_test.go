@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -193,6 +194,86 @@ func TestLockDoesNotReenter(t *testing.T) {
 	if err != nil {
 		t.Errorf("Do: %v", err)
 	}
+}
+
+// Follow-up work keeps the values of a lock's context, and may take that lock once the program has released it.
+func TestFollowUpWorkTakesAReleasedLock(t *testing.T) {
+	t.Parallel()
+	c := newClient(t, startMember(t), "a")
+	refused := func(t *testing.T, what string, ctx context.Context, name string) {
+		t.Helper()
+		wantError(t, what, errOf(c.TryLock(ctx, name)), client.ErrReentrant)
+	}
+
+	t.Run("Do", func(t *testing.T) {
+		later := context.WithoutCancel(t.Context())
+		for range 3 {
+			earlier := later
+			before, _ := fencing.FromContext(earlier, "do")
+			require.NoError(t, c.Do(earlier, "do", func(ctx context.Context, l *client.Lock) error {
+				if got, _ := fencing.FromContext(ctx, "do"); got != l.Sequencer() {
+					t.Errorf("the new context carries %v, want %v", got, l.Sequencer())
+				}
+				if got, _ := fencing.FromContext(earlier, "do"); got != before {
+					t.Errorf("the old context carries %v, want %v as before", got, before)
+				}
+
+				later = context.WithoutCancel(ctx)
+				refused(t, "before the release", later, "do")
+				return nil
+			}))
+		}
+	})
+
+	t.Run("shared and together", func(t *testing.T) {
+		shared := require.Must(c.AcquireShared(bounded(t), "a", client.Options{}))(t)
+		shared.UnlockAsync()
+		later := context.WithoutCancel(shared.Context())
+
+		require.NoError(t, c.DoAll(later, []string{"a", "b"}, func(ctx context.Context, _ *client.LockSet) error {
+			later = context.WithoutCancel(ctx)
+			return nil
+		}))
+		require.NoError(t, c.Update(later, "b", func(context.Context, kv.Tx) error { return nil }))
+
+		shared = require.Must(c.AcquireShared(later, "a", client.Options{}))(t)
+		bound, cancel := shared.Bind(later)
+		defer cancel()
+		refused(t, "shared, after an exclusive one", bound, "a")
+	})
+
+	t.Run("the outer lock is still held", func(t *testing.T) {
+		require.NoError(t, c.Do(bounded(t), "outer", func(ctx context.Context, _ *client.Lock) error {
+			inner := require.Must(c.Lock(ctx, "inner"))(t)
+			bound, cancel := inner.Bind(ctx)
+			defer cancel()
+			require.NoError(t, inner.Unlock(ctx))
+
+			later := context.WithoutCancel(bound)
+			refused(t, "the outer lock", later, "outer")
+			return errOf(c.TryLock(later, "inner"))
+		}))
+	})
+
+	t.Run("lost", func(t *testing.T) {
+		l := require.Must(c.Lock(bounded(t), "lost"))(t)
+		require.NoError(t, c.Break(bounded(t), l.Claim(), whyBroken))
+		require.Eventually(t, require.Timeout, time.Millisecond, "the lock is lost", func() bool { return l.Err() != nil })
+
+		later := context.WithoutCancel(l.Context())
+		refused(t, "before Unlock", later, "lost")
+		wantError(t, "Unlock", l.Unlock(bounded(t)), client.ErrLost)
+		require.Must(c.TryLock(later, "lost"))(t)
+	})
+
+	t.Run("a sequencer that was handed over", func(t *testing.T) {
+		l := require.Must(c.Lock(bounded(t), "handed"))(t)
+		require.NoError(t, l.Unlock(bounded(t)))
+		refused(t, "of the released lock", fencing.NewContext(t.Context(), l.Sequencer()), "handed")
+
+		next := fencing.Sequencer{Lock: "handed", Token: l.Token() + 1}
+		refused(t, "of another holder", fencing.NewContext(context.WithoutCancel(l.Context()), next), "handed")
+	})
 }
 
 func TestBindEndsWithTheLock(t *testing.T) {

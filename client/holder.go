@@ -1,11 +1,11 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/queue"
 	"github.com/fencelock/fencelock/internal/engine/session"
 	"github.com/fencelock/fencelock/internal/engine/watchdog"
@@ -22,6 +22,7 @@ type holder struct {
 	ctx    context.Context // ends with the lock
 	cancel context.CancelCauseFunc
 
+	binding core.Binding  // what the lock's contexts carry
 	grant   session.Grant // tracks whether the lock is still held; shared with the lock's KV
 	givenUp chan struct{} // closed when an overdue lock has been given up; nil without limits
 	watched []int64       // the claims' IDs in the client's ClaimWatcher; guarded by session.mu
@@ -31,7 +32,8 @@ type holder struct {
 func newHolder(caller context.Context, t *ticket) *holder {
 	l := &holder{session: t.session, ticket: t, caller: context.WithoutCancel(caller), since: time.Now()}
 	l.grant = session.Grant{Session: t.session.lifetime, Watchdog: watchdog.New(t.request.timeouts, t.session.client.core.Clock)}
-	l.ctx, l.cancel = context.WithCancelCause(l.withValues(context.Background()))
+	l.binding.Entries = t.entries
+	l.ctx, l.cancel = context.WithCancelCause(l.binding.NewContext(context.Background()))
 
 	if l.grant.Watchdog != nil {
 		var held []fencing.Sequencer
@@ -90,7 +92,7 @@ func (l *holder) Bind(ctx context.Context) (bound context.Context, cancel contex
 	if l.grant.Watchdog != nil {
 		ctx = fencing.WithProgress(ctx, l.grant.Watchdog.Advance)
 	}
-	return l.bind(l.withValues(ctx))
+	return l.bind(l.binding.NewContext(ctx))
 }
 
 func (l *holder) bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
@@ -104,31 +106,6 @@ func (l *holder) bind(ctx context.Context) (bound context.Context, cancel contex
 		stop()
 		end(nil)
 	}
-}
-
-// sharedKey is the context key for the token of a shared lock. The token is not passed as
-// a sequencer, because services would mistake it for that of an exclusive holder.
-type sharedKey struct{ lock string }
-
-// withValues returns a child of ctx that carries the claims' tokens.
-func (l *holder) withValues(ctx context.Context) context.Context {
-	for _, e := range l.ticket.entries {
-		switch e.Mode {
-		case keys.Exclusive:
-			ctx = fencing.NewContext(ctx, sequencerOf(e))
-		case keys.Shared:
-			ctx = context.WithValue(ctx, sharedKey{e.Lock}, e.Token)
-		}
-	}
-	return ctx
-}
-
-// tokenFrom returns the token of the lock in ctx, exclusive or shared, or 0 if ctx does not
-// carry the lock.
-func tokenFrom(ctx context.Context, lock string) fencing.Token {
-	exclusive, _ := fencing.FromContext(ctx, lock)
-	shared, _ := ctx.Value(sharedKey{lock}).(fencing.Token)
-	return cmp.Or(exclusive.Token, shared)
 }
 
 func sequencerOf(e queue.Entry) fencing.Sequencer {

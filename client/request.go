@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/engine/queue"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -91,12 +92,13 @@ func (r request) check(ctx context.Context) error {
 	}
 
 	for _, name := range r.names {
-		switch token := tokenFrom(ctx, name); {
+		switch token := core.TokenInUse(ctx, name); {
 		case r.mode == keys.Permit:
 		case kvstore.IsUpdating(ctx, name):
 			return fmt.Errorf("lock %q: %w: Update is running on this lock: use its Tx instead", name, ErrReentrant)
 		case token != 0:
-			return fmt.Errorf("lock %q: %w, token %v: it would wait for itself; use that lock, as in l.KV().Update",
+			return fmt.Errorf("lock %q: %w, token %v: it would wait for itself; "+
+				"use that lock, as in l.KV().Update, or start this work after the lock is released",
 				name, ErrReentrant, token)
 		}
 	}

@@ -61,6 +61,8 @@ func (l *holder) release(when journal.Timing) {
 
 // endAndRelease ends the lock and releases its ticket. If the lock has already ended, it returns the reason.
 func (l *holder) endAndRelease(when journal.Timing) ([]*journal.Write, error) {
+	l.binding.Unlocked.Store(true) // first, for follow-up work that starts when the lock's context ends
+
 	if l.grant.Watchdog != nil {
 		l.endIfOverdue()
 	}

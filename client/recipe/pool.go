@@ -33,8 +33,8 @@ type Pool struct {
 
 // LockAny takes a random free lock from the pool, or waits until one becomes free or ctx ends. It also waits out
 // any outage, including a full store. [client.Lock.Name] reports which lock was taken. The result is an ordinary
-// lock: it has its own token, and excludes callers that take it by name. LockAny skips the exclusive locks that
-// ctx is bound to, so a holder can take a second lock from the same pool.
+// lock: it has its own token, and excludes callers that take it by name. LockAny skips the locks for which
+// ctx would get [client.ErrReentrant], so a holder can take a second lock from the same pool.
 //
 // Callers that pass the same names are admitted in order of arrival by the semaphore "<lowest
 // name>.pool-<hash>", which has one permit per lock. Admitted callers compete for the free locks in no
@@ -95,7 +95,7 @@ func (p Pool) candidates(ctx context.Context) (names []string, _ error) {
 	}
 
 	for _, name := range p.Names {
-		if _, held := fencing.FromContext(ctx, name); !held {
+		if core.TokenInUse(ctx, name) == 0 {
 			names = append(names, name)
 		}
 	}

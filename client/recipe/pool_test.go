@@ -77,6 +77,9 @@ func TestLockAnyTakesAFreeOne(t *testing.T) {
 	}
 	_, err := recipe.LockAny(last.Context(), c, recipe.Pool{Names: []string{last.Name()}})
 	wantError(t, "its own lock alone", err, client.ErrReentrant)
+
+	mustUnlock(t, last)
+	require.Must(recipe.LockAny(context.WithoutCancel(last.Context()), c, try))(t)
 }
 
 func TestLockAnyRefusesBadPools(t *testing.T) {

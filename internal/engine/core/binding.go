@@ -1,0 +1,61 @@
+package core
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// Binding ties contexts to the claims of one holder, so that work under a lock does not wait for that lock.
+type Binding struct {
+	Entries []queue.Entry // must not change once a context is bound
+
+	// Unlocked is set once the program has unlocked. A loss does not set it, because the work may still be running.
+	Unlocked atomic.Bool
+}
+
+type bindingsKey struct{}
+
+// bindings is a context's list of bindings, most recent first.
+type bindings struct {
+	*Binding
+	earlier *bindings
+}
+
+// NewContext returns a child of ctx that is bound to the claims, and carries the sequencers of the exclusive ones. Other
+// claims get none, because services would mistake it for that of an exclusive holder.
+func (b *Binding) NewContext(ctx context.Context) context.Context {
+	for _, e := range b.Entries {
+		if e.Mode == keys.Exclusive {
+			ctx = fencing.NewContext(ctx, fencing.Sequencer{Lock: e.Lock, Token: e.Token})
+		}
+	}
+
+	earlier, _ := ctx.Value(bindingsKey{}).(*bindings)
+	return context.WithValue(ctx, bindingsKey{}, &bindings{b, earlier})
+}
+
+// TokenInUse returns the token with which the work under ctx uses a lock, exclusively or shared, or 0 if it is free to
+// take that lock. A sequencer that ctx carries is in use unless it comes from a binding that has been unlocked. One that
+// was handed to this process therefore stays in use, since nothing here can tell when its holder is done.
+func TokenInUse(ctx context.Context, lock string) fencing.Token {
+	carried, _ := fencing.FromContext(ctx, lock)
+	token := carried.Token
+
+	isOfLock := func(e queue.Entry) bool { return e.Lock == lock && e.Mode != keys.Permit }
+	list, _ := ctx.Value(bindingsKey{}).(*bindings)
+	for ; list != nil; list = list.earlier {
+		switch i := slices.IndexFunc(list.Entries, isOfLock); {
+		case i < 0:
+		case !list.Unlocked.Load():
+			return list.Entries[i].Token
+		case list.Entries[i].Token == token:
+			token = 0
+		}
+	}
+	return token
+}
