@@ -131,6 +131,10 @@ func parseCron(expression string, zone *time.Location) (Schedule, error) {
 	// With DowOrDom, a day matches if either its day of the month or its weekday does, as in cron and Kubernetes.
 	const syntax = cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor | cron.DowOrDom
 	parsed, err := cron.MustNewParser(syntax).WithMaxSearchYears(maxGapYears).Parse(expression)
+	if err != nil && strings.Contains(err.Error(), "must be less than range size") {
+		return Schedule{}, errors.New("a step must be shorter than its range, because it starts over with each range: " +
+			`write a single value instead, as in "0 0 * * *" for "0 */24 * * *", or "0 * * * *" for "*/60 * * * *"`)
+	}
 	if err != nil { // the library's errors name its own options and functions
 		return Schedule{}, errors.New("want a name such as @daily, or five fields: minute (0-59), hour (0-23), day (1-31), " +
 			"month (1-12 or jan-dec) and weekday (0-7 or sun-sat), each with *, values, ranges or steps, as in 1,15 or mon-fri or */5, " +
