@@ -22,6 +22,7 @@ func TestInvalidCallsFailClosed(t *testing.T) {
 		for _, args := range []string{
 			"NULL, 1", "'a', NULL", "'a', 0", "'a', -1", "'', 1", "'a#7', 7", "'a/', 1", "'/a', 1", "'a//b', 1", "'a/@/b', 1",
 			"'.', 1", "'a/..', 1", "'a\n', 1", "'" + strings.Repeat("é", 128) + "', 1",
+			"'@seal', 1", "'a/@seal/b', 1", "'a/@broken', 1",
 		} {
 			tx := db.begin(t, sql.LevelDefault)
 			wantCode(t, args, execAll(db.call("advance", args))(tx), "FL004")
@@ -36,6 +37,7 @@ func TestInvalidCallsFailClosed(t *testing.T) {
 		}
 
 		tx := db.begin(t, sql.LevelDefault)
+		require.NoError(t, execAll(db.call("advance", "'@Seal/@BROKEN/@sealed/a@seal', 1"))(tx))
 		require.NoError(t, execAll(db.call("advance", "'a/.../@b', '9007199254740993'"))(tx))
 		wantCode(t, "a lower token as text", execAll(db.call("advance", "'a/.../@b', '9007199254740992'"))(tx), "FL001")
 	})

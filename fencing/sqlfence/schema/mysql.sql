@@ -120,9 +120,11 @@ BEGIN
         END;
 
         IF (lock_token > 0 AND LENGTH(lock_name) <= 255 AND receipts IS NOT NULL AND entering IS NOT NULL
-            AND lock_text NOT REGEXP '[#[:cntrl:]]|(^|/)(@|[.]|[.][.]){0,1}(/|$)') IS NOT TRUE THEN
+            AND lock_text NOT REGEXP '[#[:cntrl:]]|(^|/)(@|[.]|[.][.]){0,1}(/|$)'
+            AND LOCATE('/@seal/', CONCAT('/', lock_name, '/')) = 0
+            AND LOCATE('/@broken/', CONCAT('/', lock_name, '/')) = 0) IS NOT TRUE THEN
             SIGNAL SQLSTATE 'FL004' SET MESSAGE_TEXT =
-                'fencelock FL004: want a token above 0 and a name of up to 255 bytes, with no #, control character or part "", ., .. or @';
+                'fencelock FL004: want a token > 0 and a name of 1-255 bytes, with no #, control character or part "", ., .., @, @seal or @broken';
         END IF;
 
         SET innodb_lock_wait_timeout = evict_after;

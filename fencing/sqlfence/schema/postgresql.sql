@@ -139,10 +139,11 @@ DECLARE
     query text;
 BEGIN
     IF (lock_token > 0 AND octet_length(lock_name) <= 255 AND receipts IS NOT NULL
-        AND lock_name COLLATE "C" !~ '[#[:cntrl:]]|(^|/)(|@|[.]|[.][.])(/|$)') IS NOT TRUE THEN
+        AND lock_name COLLATE "C" !~ '[#[:cntrl:]]|(^|/)(|@|@seal|@broken|[.]|[.][.])(/|$)') IS NOT TRUE THEN
         RAISE SQLSTATE 'FL004' USING MESSAGE = concat('fencelock FL004: want the name of a lock and a token above 0, got ',
             quote_nullable(left(lock_name, 60)), ' and ', quote_nullable(lock_token),
-            '. A name has up to 255 bytes, no # or control character, and no part between slashes that is empty, ".", ".." or "@".');
+            '. A name has up to 255 bytes, no # or control character, and no part between slashes that is ',
+            'empty, ".", "..", "@", "@seal" or "@broken".');
     END IF;
     IF secret IS NULL THEN
         RAISE SQLSTATE 'FL007' USING MESSAGE = 'fencelock FL007: the fence cannot see its own rows. Install its newest version.';

@@ -37,13 +37,15 @@ CREATE VIEW fencelock_pass (lock_name, lock_token, receipts, entering) AS SELECT
 CREATE TRIGGER fencelock_pass INSTEAD OF INSERT ON fencelock_pass
 BEGIN
     SELECT RAISE(ABORT,
-        'fencelock FL004: want a token above 0 and a name of up to 255 bytes, with no #, control character or part "", ., .. or @')
+        'fencelock FL004: want a token > 0 and a name of 1-255 bytes, with no #, control character or part "", ., .., @, @seal or @broken')
     WHERE (CAST(NEW.lock_token AS INTEGER) > 0 AND CAST(NEW.lock_token AS INTEGER) || '' = NEW.lock_token || ''
         AND typeof(NEW.lock_name) = 'text' AND length(CAST(NEW.lock_name AS BLOB)) <= 255
         AND NEW.lock_name NOT GLOB '*[#' || char(1) || '-' || char(31, 127) || ']*'
         AND '/' || NEW.lock_name || '/' NOT GLOB '*//*'
         AND '/' || NEW.lock_name || '/' NOT GLOB '*/[@.]/*'
         AND '/' || NEW.lock_name || '/' NOT GLOB '*/../*'
+        AND '/' || NEW.lock_name || '/' NOT GLOB '*/@seal/*'
+        AND '/' || NEW.lock_name || '/' NOT GLOB '*/@broken/*'
         AND NEW.receipts IS NOT NULL AND NEW.entering IN (0, 1)) IS NOT TRUE;
 
     SELECT RAISE(ABORT, 'fencelock FL007: the fence cannot see its own rows. Install its newest version.')

@@ -101,7 +101,7 @@ END$$
 -- fencelock_admit is the work of fencelock_pass and fencelock_advance.
 CREATE /*M! OR REPLACE */ PROCEDURE fencelock_admit(lock_text TEXT CHARACTER SET utf8mb4, lock_token BIGINT,
     receipts BLOB, entering BOOLEAN, OUT receipt VARBINARY(128))
-COMMENT 'fencelock f9381ff25d0d3103' SQL SECURITY INVOKER
+COMMENT 'fencelock 4beb0c058f84c282' SQL SECURITY INVOKER
 BEGIN
     DECLARE evict_after INT DEFAULT 1; -- how many seconds an older holder may keep a newer one waiting
     DECLARE own_timeout BIGINT DEFAULT @@innodb_lock_wait_timeout;
@@ -144,9 +144,11 @@ BEGIN
         END;
 
         IF (lock_token > 0 AND LENGTH(lock_name) <= 255 AND receipts IS NOT NULL AND entering IS NOT NULL
-            AND lock_text NOT REGEXP '[#[:cntrl:]]|(^|/)(@|[.]|[.][.]){0,1}(/|$)') IS NOT TRUE THEN
+            AND lock_text NOT REGEXP '[#[:cntrl:]]|(^|/)(@|[.]|[.][.]){0,1}(/|$)'
+            AND LOCATE('/@seal/', CONCAT('/', lock_name, '/')) = 0
+            AND LOCATE('/@broken/', CONCAT('/', lock_name, '/')) = 0) IS NOT TRUE THEN
             SIGNAL SQLSTATE 'FL004' SET MESSAGE_TEXT =
-                'fencelock FL004: want a token above 0 and a name of up to 255 bytes, with no #, control character or part "", ., .. or @';
+                'fencelock FL004: want a token > 0 and a name of 1-255 bytes, with no #, control character or part "", ., .., @, @seal or @broken';
         END IF;
 
         SET innodb_lock_wait_timeout = evict_after;
