@@ -44,7 +44,7 @@ func TestAdminsCloseANewCluster(t *testing.T) {
 	c := clustertest.StartConfig(t, clustertest.Config{Edit: func(_ int, cfg *cluster.Config) {
 		cfg.Admins = []string{"alice"}
 		cfg.Issuers = []cluster.Issuer{{URL: "https://127.0.0.1:1", Prefix: "k8s/"}} // a way to log in without TLS
-		cfg.Tokens.KeyFile = key
+		cfg.AuthTokens.KeyFile = key
 	}})
 	for _, m := range c.Members {
 		wantAuthRequired(t, m)

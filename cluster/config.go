@@ -86,8 +86,8 @@ type Config struct {
 	// sign only members' certificates. Start fails if clients use the same CA, or if either CA has signed the other.
 	PeerTLS TLS
 
-	Tokens Tokens // issued to users who log in
-	// Issuers sign JWTs with which users can log in. They need a Tokens.KeyFile, and must be the same on all members.
+	AuthTokens AuthTokens // issued to users who log in
+	// Issuers sign JWTs with which users can log in. They need AuthTokens.KeyFile, and must be the same on all members.
 	Issuers []Issuer
 
 	// Admins, if not empty, makes authentication mandatory. At every start, before it serves its first client,
@@ -140,12 +140,12 @@ type TLS struct {
 
 func (t TLS) files() trust.Files { return trust.Files(t) }
 
-// Tokens configures the login tokens that members issue. The zero Tokens selects etcd's
+// AuthTokens configures the login tokens that members issue. The zero AuthTokens selects etcd's
 // simple tokens, which are random and stored in the memory of all members.
 //
 // With a key, the tokens are signed JWTs, which need not be stored. All members must have
 // the same key.
-type Tokens struct {
+type AuthTokens struct {
 	KeyFile       string        // PEM of an ECDSA, RSA or Ed25519 private key
 	PublicKeyFile string        // optional; must match KeyFile
 	TTL           time.Duration // validity of a login; default 5 min; whole seconds
@@ -174,7 +174,7 @@ func (c Config) issuers() (list []issuers.Issuer) {
 }
 
 func (c Config) checkIssuers() error {
-	if len(c.Issuers) > 0 && c.Tokens.KeyFile == "" {
+	if len(c.Issuers) > 0 && c.AuthTokens.KeyFile == "" {
 		return errors.New("issuers: logins by JWT need a key that signs login tokens; give all members the same --auth-jwt-key, " +
 			`such as the jwt.key of "fencelock cert create", which --tls-dir finds by itself`)
 	}
@@ -223,8 +223,8 @@ func (c Config) withDefaults() Config {
 	if logqueue.Of(c.Logger) == nil {
 		c.Logger = new(logqueue.Queue).Logger(c.Logger)
 	}
-	if c.Tokens.KeyFile != "" {
-		c.Tokens.TTL = cmp.Or(c.Tokens.TTL, DefaultLoginTTL)
+	if c.AuthTokens.KeyFile != "" {
+		c.AuthTokens.TTL = cmp.Or(c.AuthTokens.TTL, DefaultLoginTTL)
 	}
 
 	c.ListenClient = orList(c.ListenClient, []string{"127.0.0.1:2379"})
@@ -262,7 +262,7 @@ func (c Config) validate() (address.Set, error) {
 	}
 	return addrs, errors.Join(
 		c.checkName(), c.checkAdmins(), c.checkTiming(), c.checkLimits(),
-		c.ClientTLS.files().Check("client"), c.PeerTLS.files().Check("peer"), trust.Tokens(c.Tokens).Check(),
+		c.ClientTLS.files().Check("client"), c.PeerTLS.files().Check("peer"), trust.AuthTokens(c.AuthTokens).Check(),
 		c.checkIssuers(), addrErr,
 	)
 }

@@ -110,19 +110,19 @@ func firstHalf(t *testing.T, path string) string {
 func TestTokenKeysRefused(t *testing.T) {
 	dir, alien := newCertFiles(t), newCertFiles(t)
 	for name, test := range map[string]struct {
-		tokens cluster.Tokens
+		tokens cluster.AuthTokens
 		want   string
 	}{
-		"missing":      {cluster.Tokens{KeyFile: dir("none.key")}, "none.key"},
-		"certificate":  {cluster.Tokens{KeyFile: dir("ca.pem")}, "unexpected CERTIFICATE"},
-		"public alone": {cluster.Tokens{PublicKeyFile: dir("jwt.pub")}, "cannot sign logins"},
-		"public":       {cluster.Tokens{KeyFile: dir("jwt.pub")}, "no private key in it"},
-		"another":      {cluster.Tokens{KeyFile: dir("jwt.key"), PublicKeyFile: alien("jwt.pub")}, "does not belong to"},
-		"short TTL":    {cluster.Tokens{KeyFile: dir("jwt.key"), TTL: time.Millisecond}, "want whole seconds"},
-		"comma":        {cluster.Tokens{KeyFile: "a,b"}, "rename it"},
+		"missing":      {cluster.AuthTokens{KeyFile: dir("none.key")}, "none.key"},
+		"certificate":  {cluster.AuthTokens{KeyFile: dir("ca.pem")}, "unexpected CERTIFICATE"},
+		"public alone": {cluster.AuthTokens{PublicKeyFile: dir("jwt.pub")}, "cannot sign logins"},
+		"public":       {cluster.AuthTokens{KeyFile: dir("jwt.pub")}, "no private key in it"},
+		"another":      {cluster.AuthTokens{KeyFile: dir("jwt.key"), PublicKeyFile: alien("jwt.pub")}, "does not belong to"},
+		"short TTL":    {cluster.AuthTokens{KeyFile: dir("jwt.key"), TTL: time.Millisecond}, "want whole seconds"},
+		"comma":        {cluster.AuthTokens{KeyFile: "a,b"}, "rename it"},
 	} {
 		cfg := singleConfig(t)
-		cfg.Tokens = test.tokens
+		cfg.AuthTokens = test.tokens
 		wantRefused(t, name, cfg, test.want)
 	}
 }

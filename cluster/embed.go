@@ -38,7 +38,7 @@ func embedConfig(cfg Config, a address.Set) (*embed.Config, error) {
 	if err := setClientTLS(c, cfg); err != nil {
 		return nil, err
 	}
-	c.AuthToken, err = trust.Tokens(cfg.Tokens).Setting()
+	c.AuthToken, err = trust.AuthTokens(cfg.AuthTokens).Setting()
 	if err != nil {
 		return nil, err
 	}

@@ -121,7 +121,7 @@ func TestReplacedByItsOldCommand(t *testing.T) {
 	t.Parallel()
 	_, dir := certificates(t)
 	c := clustertest.StartConfig(t, clustertest.Config{
-		Edit: func(_ int, cfg *cluster.Config) { cfg.Tokens.KeyFile = dir("jwt.key") },
+		Edit: func(_ int, cfg *cluster.Config) { cfg.AuthTokens.KeyFile = dir("jwt.key") },
 	})
 	enableUsers(t, c.Client(t))
 	root, err := clientv3.New(clientv3.Config{Endpoints: c.Endpoints()[:2], Username: "root", Password: "secret", Logger: zap.NewNop()})

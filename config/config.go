@@ -65,7 +65,7 @@ type Server struct {
 	LogFormat string // "console" or "json"
 
 	ClientTLS, PeerTLS cluster.TLS
-	Tokens             cluster.Tokens
+	AuthTokens         cluster.AuthTokens
 	Issuers            []string // entries in the syntax of --jwt-issuers
 	TLSDir             string   // supplies the files that are not set; see certs.FindMember
 

@@ -67,15 +67,15 @@ func (s Server) withoutAddresses() cluster.Config {
 		StartTimeout: s.StartTimeout,
 		ClientTLS:    s.ClientTLS,
 		PeerTLS:      s.PeerTLS,
-		Tokens:       s.tokens(),
+		AuthTokens:   s.tokens(),
 		Issuers:      issuers,
 		Admins:       s.Admins,
 	}
 }
 
 // tokens returns the settings for logins. The TTL has a default, but applies only if there is a key.
-func (s Server) tokens() cluster.Tokens {
-	tokens := s.Tokens
+func (s Server) tokens() cluster.AuthTokens {
+	tokens := s.AuthTokens
 	if tokens.KeyFile == "" {
 		tokens.TTL = 0
 	}
@@ -90,8 +90,8 @@ func (s Server) check() error {
 	if s.TLSDir != "" { // Member will find the missing files there, so use placeholders for them
 		files := certs.Files{CA: s.TLSDir, Cert: s.TLSDir, Key: s.TLSDir}
 		s.ClientTLS, s.PeerTLS = orFiles(s.ClientTLS, files, true), orFiles(s.PeerTLS, files, true)
-		if len(s.Issuers) > 0 && s.Tokens.KeyFile == "" {
-			s.Tokens.KeyFile = "jwt.key"
+		if len(s.Issuers) > 0 && s.AuthTokens.KeyFile == "" {
+			s.AuthTokens.KeyFile = "jwt.key"
 		}
 	}
 	return s.withoutAddresses().Check()

@@ -57,10 +57,10 @@ func TestMemberConfig(t *testing.T) {
 		AdvertiseClient: []string{"a:1"}, AdvertisePeer: []string{"a:2"}, Heartbeat: 50 * time.Millisecond, Election: 2 * time.Second,
 		Quota: 1 << 30, Retention: 7 * time.Minute, TokenFloor: 9007, ListenMetrics: "127.0.0.1:3",
 		Defrag: cluster.Defrag{Every: 3 * time.Hour}, StartTimeout: 5 * time.Minute,
-		History:   cluster.History{Age: 48 * time.Hour, Size: 5 << 20},
-		ClientTLS: cluster.TLS{CertFile: "cc", KeyFile: "ck", CAFile: "ca", ClientCertAuth: true},
-		Tokens:    cluster.Tokens{KeyFile: "jk", PublicKeyFile: "jp", TTL: 7 * time.Second},
-		PeerTLS:   cluster.TLS{CertFile: "pc", KeyFile: "pk", CAFile: "pa", ClientCertAuth: true},
+		History:    cluster.History{Age: 48 * time.Hour, Size: 5 << 20},
+		ClientTLS:  cluster.TLS{CertFile: "cc", KeyFile: "ck", CAFile: "ca", ClientCertAuth: true},
+		AuthTokens: cluster.AuthTokens{KeyFile: "jk", PublicKeyFile: "jp", TTL: 7 * time.Second},
+		PeerTLS:    cluster.TLS{CertFile: "pc", KeyFile: "pk", CAFile: "pa", ClientCertAuth: true},
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)

@@ -46,7 +46,7 @@ func settings(c *Config) []setting {
 		[]setting{output, tlsDir},
 		clientSettings(&c.Client),
 		serverSettings(&c.Server),
-		tokenSettings(&c.Server.Tokens),
+		tokenSettings(&c.Server.AuthTokens),
 		tlsSettings("client", &c.Server.ClientTLS),
 		tlsSettings("peer", &c.Server.PeerTLS),
 	)
@@ -128,7 +128,7 @@ func serverSettings(s *Server) []setting {
 	}
 }
 
-func tokenSettings(t *cluster.Tokens) []setting {
+func tokenSettings(t *cluster.AuthTokens) []setting {
 	return []setting{
 		{key: "server.auth-jwt-key", value: text(&t.KeyFile),
 			usage: "PEM file of the private key that signs login tokens; must be the same on all members (default: etcd's simple tokens)"},

@@ -37,8 +37,8 @@ func (s Server) withTLSDir(cfg cluster.Config) (cluster.Config, error) {
 
 	cfg.ClientTLS = orFiles(s.ClientTLS, files.Client, s.ClientTLS.ClientCertAuth || !s.certAuthOff && len(s.Issuers) == 0)
 	cfg.PeerTLS = orFiles(s.PeerTLS, files.Peer, true)
-	s.Tokens.KeyFile = cmp.Or(s.Tokens.KeyFile, files.JWTKey)
-	cfg.Tokens = s.tokens()
+	s.AuthTokens.KeyFile = cmp.Or(s.AuthTokens.KeyFile, files.JWTKey)
+	cfg.AuthTokens = s.tokens()
 	return cfg, nil
 }
 

@@ -17,13 +17,13 @@ func Progress(ctx context.Context) {
 
 	list, _ := ctx.Value(contextKey{}).(*carried)
 	for ; list != nil; list = list.earlier {
-		ProgressOf(list.sequencer)
+		ReportProgress(list.sequencer)
 	}
 }
 
-// ProgressOf is like [Progress] for the holder of seq alone. A fence that does not take its sequencer from the
+// ReportProgress is like [Progress] for the holder of seq alone. A fence that does not take its sequencer from the
 // context calls both.
-func ProgressOf(seq Sequencer) {
+func ReportProgress(seq Sequencer) {
 	bySequencer.RLock()
 	holders := bySequencer.holders[seq]
 	bySequencer.RUnlock()

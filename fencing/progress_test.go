@@ -33,10 +33,10 @@ func TestHoldersOfTheSameSequencer(t *testing.T) {
 		fencing.WithProgress(ctx, func() { first++ }, seq)
 		fencing.WithProgress(t.Context(), func() { second++ }, seq)
 
-		fencing.ProgressOf(seq)
+		fencing.ReportProgress(seq)
 		unlockFirst()
 		synctest.Wait()
-		fencing.ProgressOf(seq)
+		fencing.ReportProgress(seq)
 
 		if first != 1 || second != 2 {
 			t.Errorf("got %d reports for the lock that has ended and %d for the other, want 1 and 2", first, second)
@@ -53,7 +53,7 @@ func BenchmarkProgress(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		fencing.Progress(ctx)
-		fencing.ProgressOf(row)
+		fencing.ReportProgress(row)
 	}
 }
 

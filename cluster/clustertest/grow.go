@@ -68,7 +68,7 @@ func (c *Cluster) joinerConfig() cluster.Config {
 	cfg.InitialCluster = nil
 	cfg.ClientTLS = c.configs[0].ClientTLS
 	cfg.PeerTLS = c.configs[0].PeerTLS
-	cfg.Tokens = c.configs[0].Tokens
+	cfg.AuthTokens = c.configs[0].AuthTokens
 	cfg.DataDir = filepath.Join(c.dir, cfg.Name)
 	return cfg
 }

@@ -206,7 +206,7 @@ func (f *File) try(ctx context.Context, seq fencing.Sequencer, prepare, change f
 	err = change(a)
 	if a.changed {
 		fencing.Progress(ctx)
-		fencing.ProgressOf(seq)
+		fencing.ReportProgress(seq)
 	}
 	return err
 }

@@ -125,7 +125,7 @@ func callOf(ctx context.Context) outgoingCall {
 func (c outgoingCall) reportProgress() {
 	if c.fenced {
 		fencing.Progress(c.ctx)
-		fencing.ProgressOf(c.seq)
+		fencing.ReportProgress(c.seq)
 	}
 }
 

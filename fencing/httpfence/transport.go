@@ -67,7 +67,7 @@ func (t Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if succeeded := resp.StatusCode/100 == 2 || resp.StatusCode == http.StatusSeeOther; succeeded && !onlyReads(r) {
 		fencing.Progress(r.Context())
 		if seq, err := fencing.ParseSequencer(r.Header.Get(Header)); err == nil { // the caller may have set the header itself
-			fencing.ProgressOf(seq)
+			fencing.ReportProgress(seq)
 		}
 	}
 	return resp, nil

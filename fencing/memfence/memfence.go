@@ -77,7 +77,7 @@ func (f *Fence) Enter(ctx context.Context, guard string, seq fencing.Sequencer) 
 				} else {
 					f.end(seq)
 					fencing.Progress(ctx)
-					fencing.ProgressOf(seq)
+					fencing.ReportProgress(seq)
 				}
 			}), nil
 		}

@@ -46,7 +46,7 @@ func (h *Handle) do(ctx context.Context, op operation) (any, error) {
 
 	if op.changed(result) {
 		fencing.Progress(ctx)
-		fencing.ProgressOf(h.seq)
+		fencing.ReportProgress(h.seq)
 	}
 	return result, nil
 }

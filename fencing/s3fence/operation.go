@@ -46,7 +46,7 @@ func (o *Object) run(ctx context.Context, op operation) (version, error) {
 	}
 	if deletedNothing := op.deletes && found.Deleted; op.writes && !deletedNothing {
 		fencing.Progress(ctx)
-		fencing.ProgressOf(op.seq)
+		fencing.ReportProgress(op.seq)
 	}
 	return found, nil
 }

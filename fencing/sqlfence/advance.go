@@ -72,7 +72,7 @@ func (f *Fence) advanceOwn(ctx context.Context, tx querier, guards []string) err
 		if remembered.repeats(seq, receipts[i]) {
 			rolledBack = true
 		} else {
-			fencing.ProgressOf(seq)
+			fencing.ReportProgress(seq)
 		}
 	}
 	if !rolledBack {

@@ -110,7 +110,7 @@ func TestLoginExpiresOnAStream(t *testing.T) {
 	_, err := certs.Create(certs.Config{Dir: dir, JWT: true})
 	require.NoError(t, err)
 	c := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) {
-		cfg.Tokens = cluster.Tokens{KeyFile: filepath.Join(dir, "jwt.key"), TTL: 2 * time.Second}
+		cfg.AuthTokens = cluster.AuthTokens{KeyFile: filepath.Join(dir, "jwt.key"), TTL: 2 * time.Second}
 	}})
 	m := connect(t, c.Endpoint(0)).withUsers()
 

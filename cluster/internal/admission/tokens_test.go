@@ -34,7 +34,7 @@ func forBothTokens(t *testing.T, test func(*testing.T, *member)) {
 		t.Run(name, func(t *testing.T) {
 			c := clustertest.StartConfig(t, clustertest.Config{
 				Members: 1, Heartbeat: 20 * time.Millisecond, Election: time.Second,
-				Edit: func(_ int, cfg *cluster.Config) { cfg.Tokens.KeyFile = key },
+				Edit: func(_ int, cfg *cluster.Config) { cfg.AuthTokens.KeyFile = key },
 			})
 			test(t, connect(t, c.Endpoint(0)).withUsers())
 		})

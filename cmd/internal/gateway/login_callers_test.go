@@ -203,7 +203,7 @@ func TestWaiterOutlastsItsToken(t *testing.T) {
 	dir := t.TempDir()
 	require.Must(certs.Create(certs.Config{Dir: dir, JWT: true}))(t)
 	members := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) {
-		cfg.Tokens = cluster.Tokens{KeyFile: filepath.Join(dir, "jwt.key"), TTL: 6 * time.Second}
+		cfg.AuthTokens = cluster.AuthTokens{KeyFile: filepath.Join(dir, "jwt.key"), TTL: 6 * time.Second}
 	}})
 	enableUsers(t, members)
 	ann := startAPIInMember(t, members).as("ann")

@@ -58,7 +58,7 @@ func startMemberWithIssuer(t *testing.T) (_ *clustertest.Cluster, _ *issuer.Issu
 	t.Cleanup(platform.Close)
 
 	members := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) {
-		cfg.Tokens.KeyFile = filepath.Join(dir, "jwt.key")
+		cfg.AuthTokens.KeyFile = filepath.Join(dir, "jwt.key")
 		cfg.Issuers = []cluster.Issuer{{URL: platform.URL, Prefix: "k8s/", CAFile: platform.CAFile}}
 	}})
 

@@ -186,7 +186,7 @@ func TestWaiterKeepsItsPlaceThroughAGrant(t *testing.T) {
 	_, err := certs.Create(certs.Config{Dir: dir, JWT: true})
 	require.NoError(t, err)
 	members := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) {
-		cfg.Tokens.KeyFile = filepath.Join(dir, "jwt.key")
+		cfg.AuthTokens.KeyFile = filepath.Join(dir, "jwt.key")
 	}})
 	enableUsers(t, members)
 	ann := startAPIInMember(t, members).as("ann")

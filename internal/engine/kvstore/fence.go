@@ -92,7 +92,7 @@ func (s Set) write(ctx context.Context, writes ...write) (resp response, err err
 func (s Set) recordWrite(ctx context.Context, err error) {
 	if err == nil {
 		fencing.Progress(ctx)
-		fencing.ProgressOf(s[0].seq) // the others belong to the same holder
+		fencing.ReportProgress(s[0].seq) // the others belong to the same holder
 	} else if isRefusal(err) {
 		for _, h := range s {
 			h.recordRefusal(ctx)

@@ -31,7 +31,7 @@ type Signer struct {
 }
 
 // Signer reads the private key and returns a Signer for it, or nil if no key is configured.
-func (t Tokens) Signer() (*Signer, error) {
+func (t AuthTokens) Signer() (*Signer, error) {
 	if t.KeyFile == "" {
 		return nil, nil
 	}

@@ -17,7 +17,7 @@ func newSigner(t *testing.T) *Signer {
 	dir := t.TempDir()
 	_, err := certs.Create(certs.Config{Dir: dir, JWT: true})
 	require.NoError(t, err)
-	signer, err := Tokens{KeyFile: filepath.Join(dir, "jwt.key"), TTL: time.Minute}.Signer()
+	signer, err := AuthTokens{KeyFile: filepath.Join(dir, "jwt.key"), TTL: time.Minute}.Signer()
 	require.NoError(t, err)
 	return signer
 }

@@ -15,17 +15,17 @@ import (
 	"github.com/fencelock/fencelock/internal/secure/certs"
 )
 
-// Tokens names the keys that sign login tokens; see cluster.Tokens.
-type Tokens struct {
+// AuthTokens names the keys that sign login tokens; see cluster.AuthTokens.
+type AuthTokens struct {
 	KeyFile       string
 	PublicKeyFile string
 	TTL           time.Duration
 }
 
 // Check checks that the settings are consistent. It does not read the files.
-func (t Tokens) Check() error {
+func (t AuthTokens) Check() error {
 	switch {
-	case t == Tokens{}:
+	case t == AuthTokens{}:
 		return nil
 	case t.KeyFile == "":
 		return errors.New("tokens: a public key without a private one cannot sign logins; " +
@@ -39,8 +39,8 @@ func (t Tokens) Check() error {
 }
 
 // Setting returns t in etcd's format. It reads the key to find out the signing method.
-func (t Tokens) Setting() (string, error) {
-	if t == (Tokens{}) {
+func (t AuthTokens) Setting() (string, error) {
+	if t == (AuthTokens{}) {
 		return "simple", nil
 	}
 

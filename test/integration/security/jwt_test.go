@@ -41,7 +41,7 @@ func startWithIssuer(t *testing.T, members int, edit func(*cluster.Config)) (*cl
 	return clustertest.StartConfig(t, clustertest.Config{
 		Members: members,
 		Edit: func(_ int, cfg *cluster.Config) {
-			cfg.Tokens.KeyFile = files.path("jwt.key")
+			cfg.AuthTokens.KeyFile = files.path("jwt.key")
 			cfg.Issuers = []cluster.Issuer{{URL: platform.URL, Prefix: "k8s/", CAFile: platform.CAFile}}
 			if edit != nil {
 				edit(cfg)

@@ -22,7 +22,7 @@ func TestReplaceCA(t *testing.T) {
 	f := newCertDir(t, "root", "clerk")
 	c := clustertest.StartConfig(t, clustertest.Config{Edit: func(_ int, cfg *cluster.Config) {
 		cfg.ClientTLS, cfg.PeerTLS = f.member(), f.peer()
-		cfg.Tokens = cluster.Tokens{KeyFile: f.path("jwt.key"), TTL: time.Hour}
+		cfg.AuthTokens = cluster.AuthTokens{KeyFile: f.path("jwt.key"), TTL: time.Hour}
 	}})
 	enableAuth(t, newClient(t, c, client.Config{TLSFiles: f.client("root")}).Etcd(), "clerk", true)
 

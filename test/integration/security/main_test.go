@@ -115,7 +115,7 @@ func startWithLogins(t *testing.T, members int, ttl time.Duration) *clustertest.
 		Members: members,
 		Edit: func(_ int, cfg *cluster.Config) {
 			if ttl != 0 {
-				cfg.Tokens = cluster.Tokens{KeyFile: files.path("jwt.key"), PublicKeyFile: files.path("jwt.pub"), TTL: ttl}
+				cfg.AuthTokens = cluster.AuthTokens{KeyFile: files.path("jwt.key"), PublicKeyFile: files.path("jwt.pub"), TTL: ttl}
 			}
 		},
 	})

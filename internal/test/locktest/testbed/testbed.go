@@ -62,7 +62,7 @@ func StartConfig(t testing.TB, cfg clustertest.Config) *clustertest.Cluster {
 	cfg.Edit = func(i int, member *cluster.Config) {
 		member.ClientTLS = mutualTLS(files.Client)
 		member.PeerTLS = mutualTLS(files.Peer)
-		member.Tokens.KeyFile = files.JWTKey
+		member.AuthTokens.KeyFile = files.JWTKey
 		member.Admins = []string{admin.Root}
 		if edit != nil {
 			edit(i, member)
