@@ -4,6 +4,7 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import io.github.fencelock.internal.Names;
 import java.time.Duration;
+import java.util.Arrays;
 import java.util.HashSet;
 import java.util.Iterator;
 import java.util.List;
@@ -105,7 +106,15 @@ final class Client implements Fencelock, UnfencedLocks {
         if (result instanceof Future<?> future) {
             return !future.isDone();
         }
-        return result instanceof BaseStream || result instanceof Flow.Publisher;
+        return result instanceof BaseStream || result instanceof Flow.Publisher || isPublisher(result.getClass());
+    }
+
+    /** Recognizes a Publisher of Reactive Streams by its name, because this library does not depend on it. */
+    private static boolean isPublisher(@Nullable Class<?> type) {
+        return type != null
+                && (type.getName().equals("org.reactivestreams.Publisher")
+                        || isPublisher(type.getSuperclass())
+                        || Arrays.stream(type.getInterfaces()).anyMatch(Client::isPublisher));
     }
 
     @Override

@@ -57,8 +57,8 @@ public interface Fencelock extends AutoCloseable {
      * @throws E if the work throws it; if the lock was lost too, that is attached as a suppressed exception
      * @throws LockedException if someone else held the lock until the wait ended
      * @throws LostAtEndException if the work returned, but the lock had been lost by then
-     * @throws IllegalStateException if the work returns an unfinished future, a stream or a {@link Flow.Publisher},
-     *     which would run without the lock; the types of Reactor and RxJava are not recognized
+     * @throws IllegalStateException if the work returns an unfinished future, a stream, or a {@code Publisher} of
+     *     {@link Flow} or Reactive Streams, such as a {@code Mono}, which would run without the lock
      */
     <T extends @Nullable Object, E extends Exception> T withLock(
             String name, LockOptions options, CheckedFunction<RenewedLock, T, E> work) throws E, InterruptedException;

@@ -17,6 +17,9 @@ import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.reactivestreams.Publisher;
+import reactor.core.publisher.Flux;
+import reactor.core.publisher.Mono;
 
 class ClientTest extends ClientTestBase {
     @Test
@@ -151,7 +154,10 @@ class ClientTest extends ClientTestBase {
                 new CompletableFuture<>().minimalCompletionStage(),
                 new FutureTask<>(() -> 1),
                 Stream.of(1),
-                new SubmissionPublisher<>());
+                new SubmissionPublisher<>(),
+                (Publisher<?>) subscriber -> {},
+                Mono.fromCallable(() -> 1),
+                Flux.range(1, 2).map(String::valueOf));
 
         for (Object result : results) {
             assertThatIllegalStateException()
