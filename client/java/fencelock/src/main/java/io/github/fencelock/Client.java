@@ -17,6 +17,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Flow;
 import java.util.concurrent.Future;
 import java.util.concurrent.Semaphore;
+import java.util.function.BiConsumer;
 import java.util.function.LongSupplier;
 import java.util.stream.BaseStream;
 import org.jspecify.annotations.Nullable;
@@ -51,7 +52,7 @@ final class Client implements Fencelock, UnfencedLocks {
     public <T extends @Nullable Object, E extends Exception> T withLock(
             String name, LockOptions options, CheckedFunction<RenewedLock, T, E> work) throws E, InterruptedException {
         Objects.requireNonNull(work, "work");
-        SessionLock lock = lock(name, options);
+        SessionLock lock = lock(name, options, LockInterceptor::beforeFencedLock);
 
         T result;
         try {
@@ -124,8 +125,14 @@ final class Client implements Fencelock, UnfencedLocks {
 
     @Override
     public SessionLock lock(String name, LockOptions options) throws InterruptedException {
+        return lock(name, options, LockInterceptor::beforeLock);
+    }
+
+    private SessionLock lock(String name, LockOptions options, BiConsumer<LockInterceptor, String> check)
+            throws InterruptedException {
         Moment began = Moment.now();
         try {
+            beforeLock(name, check);
             SessionLock lock = acquire(name, options);
             cluster.report(observer -> observer.acquired(began.elapsed(), null));
             return lock;
@@ -136,7 +143,6 @@ final class Client implements Fencelock, UnfencedLocks {
     }
 
     private SessionLock acquire(String name, LockOptions options) throws InterruptedException {
-        beforeLock(name);
         Set<String> names = entered.get();
         if (options.waitMillis > 0 && names != null && names.contains(name)) {
             throw new UsageException(
@@ -168,15 +174,15 @@ final class Client implements Fencelock, UnfencedLocks {
     @Override
     public Optional<TimedHold> tryHold(String name, Duration time) throws InterruptedException {
         TimedHold.checkTime(time);
-        beforeLock(name);
+        beforeLock(name, LockInterceptor::beforeLock);
         cluster.requireSingleCluster();
         return TimedHold.tryAcquire(cluster, name, time, owner);
     }
 
-    private void beforeLock(String name) {
+    private void beforeLock(String name, BiConsumer<LockInterceptor, String> check) {
         Names.check(name);
         sessions.checkOpen();
-        interceptors.forEach(interceptor -> interceptor.beforeLock(name));
+        interceptors.forEach(interceptor -> check.accept(interceptor, name));
     }
 
     @Override

@@ -5,6 +5,11 @@ public interface LockInterceptor {
     /** Called before any attempt to acquire a lock or a hold, and may refuse it by throwing an exception. */
     void beforeLock(String name);
 
+    /** Called instead of {@link #beforeLock} if {@link #enter} will follow, so that it can refuse more. */
+    default void beforeFencedLock(String name) {
+        beforeLock(name);
+    }
+
     /** Called by {@code withLock} before the work. If it throws, the work does not run and the lock is released. */
     Scope enter(TokenHolder holder);
 

@@ -46,7 +46,7 @@ public final class ClusterLockProvider implements ExtensibleLockProvider {
      *
      * @throws LockException if the cluster is unavailable or refuses the request, or the thread is interrupted
      * @throws org.springframework.transaction.IllegalTransactionStateException if the thread is in a transaction
-     * @throws io.github.fencelock.UsageException if the fence is not installed
+     * @throws io.github.fencelock.UsageException if the fence is not installed, or under open-in-view
      */
     @Override
     public Optional<SimpleLock> lock(LockConfiguration job) {

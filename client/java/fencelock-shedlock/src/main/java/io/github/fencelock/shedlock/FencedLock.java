@@ -23,7 +23,7 @@ record FencedLock(SimpleLock lock, TransactionFence fence, Scope scope) implemen
     /** Checks that the job can be fenced. It runs before locking, so that a refused job blocks nobody for its lockAtLeastFor. */
     static void beforeLock(String job, TransactionFence fence) {
         try {
-            fence.beforeLock(job);
+            fence.beforeFencedLock(job);
         } catch (IllegalTransactionStateException e) {
             throw new IllegalTransactionStateException(
                     "cannot fence the job " + job

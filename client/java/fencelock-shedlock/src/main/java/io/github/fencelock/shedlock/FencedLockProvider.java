@@ -43,7 +43,8 @@ public final class FencedLockProvider implements LockProvider {
      * Takes the other provider's lock, and draws a token. If that fails, it unlocks as after a failed job, and throws.
      *
      * @throws org.springframework.transaction.IllegalTransactionStateException if the thread is in a transaction
-     * @throws io.github.fencelock.UsageException if the fence is not installed, or the job has moved to a cluster
+     * @throws io.github.fencelock.UsageException if the fence is not installed, the job has moved to a cluster, or
+     *     the thread is under open-in-view
      */
     @Override
     public Optional<SimpleLock> lock(LockConfiguration job) {

@@ -16,6 +16,7 @@ import java.util.concurrent.FutureTask;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import net.javacrumbs.shedlock.core.LockConfiguration;
+import org.springframework.boot.WebApplicationType;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
 import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.context.ConfigurableApplicationContext;
@@ -49,6 +50,7 @@ final class Bank implements AutoCloseable {
     Bank(Class<?> locking, String... arguments) {
         shell("sh install.sh && psql -v ON_ERROR_STOP=1 -f tables.sql \"$DATABASE_URL\"");
         context = new SpringApplicationBuilder(Application.class, locking)
+                .web(WebApplicationType.NONE)
                 .properties("spring.datasource.url=" + Rig.jdbcUrl(url))
                 .run(arguments.length > 0 ? arguments : new String[] {"--FENCELOCK_HTTP="});
 

@@ -10,6 +10,8 @@ import static org.assertj.core.api.Assertions.catchThrowable;
 import io.github.fencelock.Rig;
 import io.github.fencelock.StaleException;
 import io.github.fencelock.UsageException;
+import jakarta.persistence.EntityManagerFactory;
+import jakarta.servlet.http.HttpServletRequest;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.Executors;
@@ -27,7 +29,12 @@ import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.TestInstance;
+import org.springframework.mock.web.MockHttpServletRequest;
+import org.springframework.mock.web.MockHttpServletResponse;
+import org.springframework.orm.jpa.support.OpenEntityManagerInViewInterceptor;
 import org.springframework.transaction.IllegalTransactionStateException;
+import org.springframework.web.context.request.ServletWebRequest;
+import org.springframework.web.filter.RequestContextFilter;
 
 /** Tests of a Boot application's jobs that must pass with both providers. */
 @TestInstance(TestInstance.Lifecycle.PER_CLASS)
@@ -81,6 +88,27 @@ abstract class FencedJobs {
         bank.teller.addAsJob(id, 1, NO_PAUSE);
 
         assertThat(bank.balance(id)).isEqualTo(103);
+    }
+
+    @Test
+    void aRequestUnderOpenInViewIsRefusedBeforeItTakesTheLock() throws Exception {
+        var job = job(Rig.lockName(), Duration.ofHours(1), Duration.ofHours(1));
+        var view = new OpenEntityManagerInViewInterceptor();
+        view.setEntityManagerFactory(bank.bean(EntityManagerFactory.class));
+
+        new RequestContextFilter().doFilter(new MockHttpServletRequest(), new MockHttpServletResponse(), (in, out) -> {
+            var request = new ServletWebRequest((HttpServletRequest) in);
+            view.preHandle(request);
+            try {
+                assertThatThrownBy(() -> provider().lock(job))
+                        .isInstanceOf(UsageException.class)
+                        .hasMessageContaining("spring.jpa.open-in-view=false");
+            } finally {
+                view.afterCompletion(request, null);
+            }
+        });
+
+        provider().lock(job).orElseThrow().unlock(); // a lock that had been taken would stay for an hour
     }
 
     @Test

@@ -14,6 +14,7 @@ import javax.net.ssl.SSLContext;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 import org.springframework.beans.factory.BeanFactory;
+import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.NoSuchBeanDefinitionException;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.SmartInitializingSingleton;
@@ -101,10 +102,11 @@ public final class FencelockAutoConfiguration {
     @ConditionalOnBean(DataSource.class)
     static class FenceConfiguration {
         @Bean
-        TransactionFence fencelockTransactionFence(FencelockProperties properties, BeanFactory beans) {
+        TransactionFence fencelockTransactionFence(FencelockProperties properties, ListableBeanFactory beans) {
             FencelockProperties.Sql sql = properties.sql();
             return new TransactionFence(
                     sql.enabled(),
+                    new OpenInView(beans),
                     () -> manager(beans, sql.transactionManager()),
                     () -> FencedDatabase.of(dataSource(beans, sql.dataSource()), sql.schema()));
         }
@@ -119,6 +121,12 @@ public final class FencelockAutoConfiguration {
                     beans.getBean(TransactionFence.class).attach();
                 }
             };
+        }
+
+        @Bean
+        @ConditionalOnBooleanProperty(name = "fencelock.sql.enabled", matchIfMissing = true)
+        SmartInitializingSingleton fencelockOpenInViewWarning(ListableBeanFactory beans) {
+            return new OpenInView(beans)::warnIfConfigured;
         }
 
         /** Returns the named transaction manager, or by default the one that {@code @Transactional} uses. */

@@ -114,7 +114,7 @@ final class FencingListener implements TransactionExecutionListener {
                 .toList();
     }
 
-    /** Commits a transaction that only passes the fence. With open-in-view, it uses the request's connection. */
+    /** Commits a transaction that only passes the fence. */
     private void raise() {
         Retry retry = Retry.beforeWork();
         while (true) {
@@ -134,7 +134,7 @@ final class FencingListener implements TransactionExecutionListener {
         }
     }
 
-    /** Draws a token in an empty, unfenced transaction. With open-in-view, it uses the request's connection. */
+    /** Draws a token in an empty, unfenced transaction. */
     TokenHolder nextToken(String name) {
         return suspend(() -> new TransactionTemplate(manager).execute(status -> {
             try {
@@ -145,9 +145,9 @@ final class FencingListener implements TransactionExecutionListener {
         }));
     }
 
-    void requireNoEntities(String lock) {
+    void requireNoEntities(String lock, String cure) {
         if (JPA) {
-            PersistenceContexts.requireEmpty(resourceFactory, lock);
+            PersistenceContexts.requireEmpty(resourceFactory, lock, cure);
         }
     }
 

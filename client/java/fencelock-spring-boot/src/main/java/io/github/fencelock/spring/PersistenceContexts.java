@@ -25,19 +25,16 @@ final class PersistenceContexts {
     private PersistenceContexts() {}
 
     /** Refuses a persistence context that holds entities. Reloading them instead would defeat optimistic locking. */
-    static void requireEmpty(Object factory, String lock) {
+    static void requireEmpty(Object factory, String lock, String cure) {
         Session session = session(factory);
         if (session == null && TransactionSynchronizationManager.getResource(factory) instanceof EntityManagerHolder) {
-            throw new UsageException(
-                    "only Hibernate can be fenced with open-in-view: set spring.jpa.open-in-view=false");
+            throw new UsageException("cannot lock " + lock + ", because this thread's persistence context may hold"
+                    + " entities, and only Hibernate's can be checked: " + cure);
         }
 
         if (session != null && session.getStatistics().getEntityCount() > 0) {
-            throw new UsageException(
-                    "cannot lock " + lock + ", because this thread's persistence context holds entities,"
-                            + " which Hibernate would not read again: set spring.jpa.open-in-view=false, or"
-                            + " lock before you load them. Calling EntityManager.clear() first can exhaust the pool,"
-                            + " because each request then keeps its connection while it waits for the lock");
+            throw new UsageException("cannot lock " + lock + ", because this thread's persistence context holds"
+                    + " entities, which Hibernate would not read again: " + cure);
         }
     }
 

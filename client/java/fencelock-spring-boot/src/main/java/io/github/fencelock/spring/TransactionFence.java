@@ -41,10 +41,12 @@ import org.springframework.util.function.SingletonSupplier;
  */
 public class TransactionFence implements LockInterceptor {
     private final boolean enabled;
+    private final OpenInView view;
     private final SingletonSupplier<FencingListener> listener;
 
-    TransactionFence(boolean enabled, Supplier<Object> manager, Supplier<FencedDatabase> database) {
+    TransactionFence(boolean enabled, OpenInView view, Supplier<Object> manager, Supplier<FencedDatabase> database) {
         this.enabled = enabled;
+        this.view = view;
         this.listener = SingletonSupplier.of(() -> FencingListener.attach(manager.get(), database.get()));
     }
 
@@ -86,7 +88,7 @@ public class TransactionFence implements LockInterceptor {
      * @throws IllegalTransactionStateException if the thread is in a transaction
      * @throws StaleException if a newer holder has passed the fence, or the lock has ended
      * @throws UsageException if the fence is not installed, the manager and the DataSource do not belong together, or
-     *     the thread's persistence context holds entities
+     *     the thread's persistence context belongs to open-in-view or holds entities
      * @throws UnavailableException if the fence has stayed busy for a minute
      */
     @Override
@@ -103,7 +105,7 @@ public class TransactionFence implements LockInterceptor {
      * @return the scope, which any thread may close
      */
     public Scope enterWhile(TokenHolder holder, BooleanSupplier running) {
-        beforeLock(holder.name());
+        beforeFencedLock(holder.name());
         return enabled ? listener.obtain().enter(holder, running) : () -> {};
     }
 
@@ -114,10 +116,11 @@ public class TransactionFence implements LockInterceptor {
      * @param name the name of the lock
      * @return a holder for {@link #run} or {@link #enter}
      * @throws IllegalTransactionStateException if the thread is in a transaction
-     * @throws UsageException if the fence is not installed, or the lock has moved to the tokens of a cluster
+     * @throws UsageException if the fence is not installed, the lock has moved to the tokens of a cluster, or the
+     *     thread's persistence context belongs to open-in-view or holds entities
      */
     public TokenHolder nextToken(String name) {
-        beforeLock(name);
+        beforeFencedLock(name);
         return enabled ? listener.obtain().nextToken(name) : TokenHolder.of(name, 1);
     }
 
@@ -139,7 +142,7 @@ public class TransactionFence implements LockInterceptor {
      *
      * @param name the name of the lock
      * @throws IllegalTransactionStateException if the thread is in a transaction
-     * @throws UsageException if its persistence context holds entities, as it may with open-in-view
+     * @throws UsageException if its persistence context holds entities
      */
     @Override
     public void beforeLock(String name) {
@@ -154,6 +157,29 @@ public class TransactionFence implements LockInterceptor {
                     + ": take the lock first, and call the @Transactional method under it. In a test or an after-commit"
                     + " listener, use @Transactional(propagation = NOT_SUPPORTED)");
         }
-        listener.obtain().requireNoEntities(name);
+
+        String cure = view.isBound()
+                ? OpenInView.CURE
+                : "take the lock before you use the EntityManager or a repository. A method with the propagation"
+                        + " SUPPORTS, NOT_SUPPORTED or NEVER keeps its persistence context until it returns";
+        listener.obtain().requireNoEntities(name, cure);
+    }
+
+    /**
+     * Like {@link #beforeLock}, and also refuses to lock under open-in-view. There, the fence's first transaction
+     * would make the request keep a connection while it waits for further locks.
+     *
+     * @param name the name of the lock
+     * @throws IllegalTransactionStateException if the thread is in a transaction
+     * @throws UsageException if its persistence context belongs to open-in-view or holds entities
+     */
+    @Override
+    public void beforeFencedLock(String name) {
+        beforeLock(name);
+
+        if (enabled && view.isBound()) {
+            throw new UsageException("cannot lock " + name + " under open-in-view, because requests that wait for"
+                    + " locks would keep their connections and exhaust the pool: " + OpenInView.CURE);
+        }
     }
 }

@@ -27,6 +27,7 @@ import org.hibernate.Session;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
+import org.springframework.beans.factory.support.StaticListableBeanFactory;
 import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.support.JdbcTransactionManager;
@@ -43,6 +44,8 @@ import org.springframework.transaction.support.TransactionTemplate;
 
 /** Tests of the fence in a Boot application with Spring Data JPA. Each database has a subclass. */
 abstract class FencedBank {
+    static final OpenInView NO_VIEW = new OpenInView(new StaticListableBeanFactory());
+
     @Autowired
     Fencelock locks;
 
@@ -98,26 +101,27 @@ abstract class FencedBank {
         return template;
     }
 
-    /** Binds a persistence context to the thread, as open-in-view does. */
-    void inView(Callable<?> request) throws Exception {
+    /** Binds a persistence context to the thread, as a job does that loads lazily. */
+    void withContext(Callable<?> job) throws Exception {
         var factory = entities.getEntityManagerFactory();
-        try (EntityManager view = factory.createEntityManager()) {
-            TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(view));
-            request.call();
+        try (EntityManager context = factory.createEntityManager()) {
+            TransactionSynchronizationManager.bindResource(factory, new EntityManagerHolder(context));
+            job.call();
         } finally {
             TransactionSynchronizationManager.unbindResource(factory);
         }
     }
 
     @Test
-    void aLockIsRefusedUntilTheViewIsCleared() throws Exception {
-        inView(() -> {
+    void aLockIsRefusedUntilTheContextIsCleared() throws Exception {
+        withContext(() -> {
             Account before = accounts.findById(id).orElseThrow();
             deposit(TokenHolder.of(name, 1));
 
             assertThatThrownBy(() -> locks.withLock(name, TIMEOUT, lock -> teller.add(id, -10)))
                     .isInstanceOf(UsageException.class)
-                    .hasMessageContainingAll("lock before you load", "clear()", "open-in-view=false");
+                    .hasMessageContainingAll("holds entities", "take the lock before")
+                    .hasMessageNotContaining("open-in-view");
             assertThat(before.getBalance())
                     .as("not reloaded, which would defeat @Version")
                     .isEqualTo(100);
@@ -131,7 +135,7 @@ abstract class FencedBank {
 
     @Test
     void aRefusedInnerLockNeitherSavesNorDropsAChange() throws Exception {
-        inView(() -> fence.run(fence.nextToken(name), holder -> {
+        withContext(() -> fence.run(fence.nextToken(name), holder -> {
             accounts.findById(id).orElseThrow().add(-10);
 
             assertThatThrownBy(() -> fence.nextToken(Rig.lockName())).hasMessageContaining("holds entities");
@@ -146,9 +150,9 @@ abstract class FencedBank {
     }
 
     @Test
-    void anotherThreadClosesAScopeAfterTheRequest() throws Exception {
+    void anotherThreadClosesAScopeAfterTheJob() throws Exception {
         var scope = new CompletableFuture<Scope>();
-        inView(() -> scope.complete(fence.enter(fence.nextToken(name))));
+        withContext(() -> scope.complete(fence.enter(fence.nextToken(name))));
 
         scope.thenAcceptAsync(Scope::close).join();
 
@@ -346,10 +350,10 @@ abstract class FencedBank {
         assertThat(database.balance(id)).isEqualTo(80);
     }
 
-    // In MariaDB, DDL commits the pass, which the rollback then cannot undo. The view keeps its connection.
+    // In MariaDB, DDL commits the pass, which the rollback then cannot undo. The context keeps its connection.
     @Test
     void aFailureAfterDdlLeavesTheTableProtected(@Autowired JdbcTemplate jdbc) throws Exception {
-        inView(() -> {
+        withContext(() -> {
             fence.run(
                     TokenHolder.of(name, 1),
                     holder -> transactions.execute(status -> {
@@ -516,7 +520,8 @@ abstract class FencedBank {
     }
 
     static TransactionFence fenceOf(JdbcTransactionManager manager) {
-        return new TransactionFence(true, () -> manager, () -> FencedDatabase.of(manager.getDataSource(), null));
+        return new TransactionFence(
+                true, NO_VIEW, () -> manager, () -> FencedDatabase.of(manager.getDataSource(), null));
     }
 
     @Test

@@ -179,7 +179,8 @@ class FencelockAutoConfigurationTest {
                 }
             }
         };
-        var fence = new TransactionFence(true, () -> manager, () -> FencedDatabase.of(source, null));
+        var fence =
+                new TransactionFence(true, FencedBank.NO_VIEW, () -> manager, () -> FencedDatabase.of(source, null));
 
         try (var scope = fence.enter(TokenHolder.of(name, 1))) {
             manager.cutOff = true;

@@ -22,10 +22,10 @@ class MariaDbTest extends FencedBank {
         properties.add("spring.datasource.url", DATABASE::url);
     }
 
-    // With auto-commit=false, a query outside Spring's transactions leaves one open on the view's connection.
+    // With auto-commit=false, a query outside Spring's transactions leaves one open on the context's connection.
     @Test
     void drawsATokenAfterAQueryWithoutAutoCommit() throws Exception {
-        inView(() -> {
+        withContext(() -> {
             entities.unwrap(Session.class).doWork(connection -> connection.setAutoCommit(false));
             entities.createQuery("select count(*) from Account").getSingleResult();
             return fence.run(fence.nextToken(name), holder -> teller.add(id, -10));

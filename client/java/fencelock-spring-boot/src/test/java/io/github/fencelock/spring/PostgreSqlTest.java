@@ -5,26 +5,15 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.github.fencelock.CommitLostException;
-import io.github.fencelock.Fencelock;
 import io.github.fencelock.Rig;
 import io.github.fencelock.StaleException;
 import io.github.fencelock.TokenHolder;
 import io.github.fencelock.spring.bank.Account;
-import io.github.fencelock.spring.bank.Accounts;
 import io.github.fencelock.spring.bank.Bank;
-import io.github.fencelock.spring.bank.Teller;
 import jakarta.persistence.CacheRetrieveMode;
-import jakarta.persistence.EntityManager;
-import java.util.List;
-import java.util.Map;
-import java.util.concurrent.Callable;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.FutureTask;
-import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
-import org.springframework.beans.factory.annotation.Value;
 import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.orm.jpa.JpaTransactionManager;
@@ -32,14 +21,11 @@ import org.springframework.test.context.DynamicPropertyRegistry;
 import org.springframework.test.context.DynamicPropertySource;
 import org.springframework.transaction.TransactionSystemException;
 import org.springframework.transaction.support.TransactionTemplate;
-import org.springframework.web.bind.annotation.PathVariable;
-import org.springframework.web.bind.annotation.PostMapping;
-import org.springframework.web.bind.annotation.RestController;
 
-/** A web application with open-in-view, a second-level cache, and a pool of only two connections. */
+/** An application with a second-level cache, and a pool of only two connections. */
 @SpringBootTest(
-        classes = {Bank.class, PostgreSqlTest.Counter.class},
-        webEnvironment = SpringBootTest.WebEnvironment.RANDOM_PORT,
+        classes = Bank.class,
+        webEnvironment = SpringBootTest.WebEnvironment.NONE,
         properties = {
             "spring.datasource.hikari.maximum-pool-size=2",
             "spring.transaction.default-timeout=100s",
@@ -50,12 +36,6 @@ import org.springframework.web.bind.annotation.RestController;
 class PostgreSqlTest extends FencedBank {
     private static final Database DATABASE = Database.create("postgresql").protect();
 
-    @Value("http://127.0.0.1:${local.server.port}")
-    String server;
-
-    @Autowired
-    Counter counter;
-
     PostgreSqlTest() {
         super(DATABASE);
     }
@@ -63,72 +43,6 @@ class PostgreSqlTest extends FencedBank {
     @DynamicPropertySource
     static void properties(DynamicPropertyRegistry properties) {
         properties.add("spring.datasource.url", DATABASE::url);
-    }
-
-    @RestController
-    static class Counter {
-        @Autowired
-        Fencelock locks;
-
-        @Autowired
-        Accounts accounts;
-
-        @Autowired
-        Teller teller;
-
-        @Autowired
-        EntityManager entities;
-
-        volatile Callable<?> beforeLock = () -> null;
-
-        @PostMapping("/withdraw/{id}")
-        int withdraw(@PathVariable("id") long id) throws Exception {
-            Account before = entities.createQuery("from Account where id = " + id, Account.class)
-                    .getSingleResult();
-            assertThat(entities.contains(before)).as("open-in-view").isTrue();
-            entities.clear();
-
-            beforeLock.call();
-            Account after = locks.withLock("accounts/" + id, TIMEOUT, lock -> {
-                teller.add(id, -10);
-                return accounts.findById(id).orElseThrow();
-            });
-
-            assertThat(entities.contains(after))
-                    .as("the view can still load lazily")
-                    .isTrue();
-            assertThat(entities.getProperties().get("jakarta.persistence.cache.retrieveMode"))
-                    .isEqualTo(CacheRetrieveMode.USE);
-            return accounts.findById(id).orElseThrow().getBalance();
-        }
-    }
-
-    private Object withdraw() {
-        return Rig.http("POST", server + "/withdraw/" + id, Map.of());
-    }
-
-    @Test
-    void openInViewReadsAgainAfterAClear() {
-        counter.beforeLock = () -> {
-            deposit(TokenHolder.of(name, 1));
-            return null;
-        };
-
-        assertThat(withdraw()).isEqualTo(590);
-        assertThat(database.balance(id)).isEqualTo(590);
-    }
-
-    @Test
-    void openInViewNeedsNoSecondConnection() {
-        var bothHaveRead = new CyclicBarrier(2);
-        counter.beforeLock = () -> {
-            bothHaveRead.await(60, TimeUnit.SECONDS);
-            fence.nextToken(Rig.lockName());
-            return null;
-        };
-
-        var first = CompletableFuture.supplyAsync(this::withdraw);
-        assertThat(List.of(withdraw(), first.join())).containsExactlyInAnyOrder(90, 80);
     }
 
     @Test
@@ -145,8 +59,8 @@ class PostgreSqlTest extends FencedBank {
     }
 
     @Test
-    void eachLockOfAViewBypassesTheSecondLevelCache() throws Exception {
-        inView(() -> {
+    void eachLockOfAContextBypassesTheSecondLevelCache() throws Exception {
+        withContext(() -> {
             for (int round = 0; round < 2; round++) {
                 accounts.findById(id);
                 entities.clear();
@@ -158,6 +72,8 @@ class PostgreSqlTest extends FencedBank {
                             .as("the balance outside a transaction, after an inner lock")
                             .isEqualTo(database.balance(id));
                 }
+                assertThat(entities.getProperties().get("jakarta.persistence.cache.retrieveMode"))
+                        .isEqualTo(CacheRetrieveMode.USE);
             }
             return null;
         });

@@ -111,7 +111,10 @@ class SeveralDatabasesTest {
     void aFenceOnAnotherDataSourceIsRefused(@Autowired EntityManagerFactory factory) {
         long id = PRIMARY.openAccount();
         var fence = new TransactionFence(
-                true, () -> new JpaTransactionManager(factory), () -> FencedDatabase.of(ARCHIVE.source(), null));
+                true,
+                FencedBank.NO_VIEW,
+                () -> new JpaTransactionManager(factory),
+                () -> FencedDatabase.of(ARCHIVE.source(), null));
 
         assertThatThrownBy(() -> fence.run(TokenHolder.of("accounts/" + id, 1), holder -> teller.add(id, -10)))
                 .isInstanceOf(UsageException.class)
