@@ -103,7 +103,7 @@ func (c *Collector) Acquired(_ context.Context, _ []string, waited time.Duration
 
 // failures returns the outcomes of calls that did not succeed.
 func failures() []string {
-	return []string{"locked", "cancelled", "unavailable", "lost", "failed"}
+	return []string{"locked", "canceled", "unavailable", "lost", "failed"}
 }
 
 // outcomeOf returns success, or one of the failures.
@@ -114,7 +114,7 @@ func outcomeOf(err error, success string) string {
 	case errors.Is(err, client.ErrLocked):
 		return "locked"
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		return "cancelled"
+		return "canceled"
 	case errors.Is(err, client.ErrUnavailable):
 		return "unavailable"
 	case errors.Is(err, client.ErrLost):

@@ -29,7 +29,7 @@ final class ClientMetrics implements ClientObserver, MeterBinder {
     private final CompositeMeterRegistry registries = new CompositeMeterRegistry();
 
     private final Map<String, Counter> acquisitions =
-            counters("acquisitions", "outcome", "acquired", "locked", "cancelled", "unavailable", "failed");
+            counters("acquisitions", "outcome", "acquired", "locked", "canceled", "unavailable", "failed");
     private final Map<String, Counter> losses = counters("losses", "cause", "deadline", "lease", "claim", "overdue");
     private final Map<String, Counter> renewals = counters("renewals", "outcome", "renewed", "failed");
     private final Map<String, Counter> refusals = counters("refused.operations", "reason", "stale", "not_held");
@@ -64,7 +64,7 @@ final class ClientMetrics implements ClientObserver, MeterBinder {
             return "locked";
         }
         if (failure instanceof InterruptedException) {
-            return "cancelled";
+            return "canceled";
         }
         return failure instanceof UnavailableException ? "unavailable" : "failed";
     }
