@@ -18,6 +18,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/envproxy"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
@@ -298,6 +299,9 @@ func (v Via) dial(ctx context.Context, log *zap.Logger) (*clientv3.Client, *admi
 	})
 	if errors.Is(err, rpctypes.ErrAuthFailed) {
 		err = fmt.Errorf("%w; pass --user with the role root, and its password in FENCELOCK_CLIENT_PASSWORD", err)
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = envproxy.Explain(err, v.Endpoints)
 	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("connect to %s: %w", strings.Join(v.Endpoints, ", "), err)

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/envproxy"
 )
 
 // ErrNotFound means that a member, a user, a role or a permission does not exist.
@@ -40,13 +41,14 @@ func (c *Client) explain(op string, err error, effect effect) error {
 	case err == nil:
 		return nil
 	case !refused(err) && effect == mayWrite:
-		return fmt.Errorf("%s: %w: no answer from %s (%w); it may have been applied, or may still be",
-			op, fencing.ErrUncertain, endpoints, err)
+		return c.withProxyAdvice(fmt.Errorf("%s: %w: no answer from %s (%w); it may have been applied, or may still be",
+			op, fencing.ErrUncertain, endpoints, err))
 	case errors.Is(err, context.Canceled):
 		return fmt.Errorf("%s: %w", op, err)
 	case !refused(err):
-		return fmt.Errorf("%s: cluster %w: no answer from %s (%w); is a majority of the members running and reachable?",
-			op, fencing.ErrUnavailable, endpoints, err)
+		return c.withProxyAdvice(fmt.Errorf(
+			"%s: cluster %w: no answer from %s (%w); is a majority of the members running and reachable?",
+			op, fencing.ErrUnavailable, endpoints, err))
 	case errors.Is(err, rpctypes.ErrUserEmpty):
 		return fmt.Errorf("%s: this cluster has users (%w), and this needs an administrator: %s", op, err, login)
 	case isAny(err, rpctypes.ErrPermissionDenied, rpctypes.ErrAuthFailed, rpctypes.ErrInvalidAuthToken):
@@ -60,6 +62,9 @@ func (c *Client) explain(op string, err error, effect effect) error {
 	}
 	return fmt.Errorf("%s: %w", op, err)
 }
+
+// withProxyAdvice extends the error for a request that got no answer, if the request went through a proxy.
+func (c *Client) withProxyAdvice(err error) error { return envproxy.Explain(err, c.etcd.Endpoints()) }
 
 // statusError prints a gRPC error's message without the "rpc error: code = ..." in front of it.
 type statusError struct{ err error }
@@ -130,6 +135,19 @@ func explainEndpoint(err error) error {
 		}
 	}
 	return err
+}
+
+// explainProxied is [explainEndpoint] for an endpoint that is reached through a proxy. Only the proxy is looked up and
+// dialed, so a failure to do so says nothing about the member.
+func explainProxied(err error) error {
+	text := status.Convert(err).Message()
+	if _, reason, found := strings.Cut(text, "Error while dialing: "); found {
+		return fmt.Errorf("no connection (%s)", strings.TrimSuffix(reason, `"`))
+	}
+	if strings.Contains(text, "resolver") || strings.Contains(text, "lookup ") {
+		return errors.New("the proxy's name cannot be looked up")
+	}
+	return explainEndpoint(err)
 }
 
 // isConnectionRefused looks for the system's own words for a refused connection, because gRPC keeps only the text of that error.

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/envproxy"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -121,13 +122,18 @@ func (c *Client) Probe(ctx context.Context) []State {
 		if errors.Is(s.Err, errClosed) {
 			handshakes.Go(func() {
 				if c.usesTLS(ctx, s.Endpoint) {
-					states[i].Err = errClosedByTLS
+					states[i].Err = envproxy.Append(errClosedByTLS, c.proxyAdvice(s.Endpoint))
 				}
 			})
 		}
 	}
 	handshakes.Wait()
 	return states
+}
+
+// proxyAdvice says how to reach an address without the proxy, or returns "" if no proxy is involved.
+func (c *Client) proxyAdvice(address string) string {
+	return envproxy.Advice(c.etcd.Endpoints(), address)
 }
 
 // usesTLS reports whether an endpoint answers a TLS handshake. It sends no data, and so does not
@@ -186,9 +192,9 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	case quorumErr == nil || ctx.Err() != nil || refused(quorumErr):
 		return status, quorumErr
 	case len(status.Members) == 0 && len(status.Silent) == len(endpoints): // the cluster may well be healthy
-		return status, fmt.Errorf("no member answered: cluster %w (gave up after %v); "+
+		return status, c.withProxyAdvice(fmt.Errorf("no member answered: cluster %w (gave up after %v); "+
 			"are the members running, and are the endpoints and TLS settings right?",
-			fencing.ErrUnavailable, c.timeout)
+			fencing.ErrUnavailable, c.timeout))
 	}
 	return status, fmt.Errorf("no quorum: cluster %w (gave up after %v); "+
 		"are a majority of the members running, and can they reach each other?",
@@ -245,7 +251,7 @@ func (c *Client) states(ctx context.Context, endpoints []string) iter.Seq[State]
 
 	return func(yield func(State) bool) {
 		for a := range broadcast(ctx, c, endpoints, status) {
-			if !yield(stateOf(a)) {
+			if !yield(c.stateOf(a)) {
 				return
 			}
 		}
@@ -258,12 +264,16 @@ type statusResponse struct {
 	header metadata.MD
 }
 
-func stateOf(a wait.Answer[string, statusResponse]) State {
+func (c *Client) stateOf(a wait.Answer[string, statusResponse]) State {
 	if a.Err != nil {
 		_, fromMember := errors.AsType[rpctypes.EtcdError](a.Err)
 		notGRPC := strings.Contains(a.Err.Error(), "content-type") // as from the HTTP port; gRPC derives the code from the HTTP status
 		noConnection := !fromMember && (status.Code(a.Err) == codes.Unavailable || notGRPC)
-		return State{Endpoint: a.From, Err: explainEndpoint(a.Err), NoConnection: noConnection}
+		state := State{Endpoint: a.From, Err: explainEndpoint(a.Err), NoConnection: noConnection}
+		if advice := c.proxyAdvice(a.From); advice != "" && !fromMember {
+			state.Err = envproxy.Append(explainProxied(a.Err), advice)
+		}
+		return state
 	}
 
 	s := a.Value

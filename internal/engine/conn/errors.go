@@ -97,15 +97,17 @@ func (c *Conn) ReadError(ctx context.Context, op string, err error) error {
 		} else if endedByContext(err) {
 			noAnswer = ErrSilent
 		}
-		return fmt.Errorf("%s: cluster %w: %w from %s in time: %w", op, fencing.ErrUnavailable, noAnswer, c.endpoints(), ended)
+		return c.withProxyAdvice(fmt.Errorf("%s: cluster %w: %w from %s in time: %w",
+			op, fencing.ErrUnavailable, noAnswer, c.endpoints(), ended))
 	case ended != nil:
 		return fmt.Errorf("%s: %w", op, ended)
 	case Transient(err), codeOf(err) == codes.Canceled:
 		if reason := c.unreachable.Load(); reason != nil && endedByContext(err) {
 			err = *reason // gRPC knows only the last dial, and a refused certificate may look like a broken pipe
 		}
-		return fmt.Errorf("%s: cluster %w: no answer from %s (%v); is a majority of the members running and reachable?",
-			op, fencing.ErrUnavailable, c.endpoints(), err)
+		return c.withProxyAdvice(fmt.Errorf(
+			"%s: cluster %w: no answer from %s (%v); is a majority of the members running and reachable?",
+			op, fencing.ErrUnavailable, c.endpoints(), err))
 	}
 	return c.Refused(op, err)
 }
@@ -120,10 +122,10 @@ func (c *Conn) WriteError(ctx context.Context, op string, err error) error {
 	case Answered(err):
 		return fmt.Errorf("%w; it may have been applied all the same: %w", c.Refused(op, err), fencing.ErrUncertain)
 	case ended != nil:
-		return fmt.Errorf("%s: %w: %w before an answer came", op, fencing.ErrUncertain, ended)
+		return c.withProxyAdvice(fmt.Errorf("%s: %w: %w before an answer came", op, fencing.ErrUncertain, ended))
 	}
-	return fmt.Errorf("%s: %w: no answer from %s (%v); it may have been applied, or may still be",
-		op, fencing.ErrUncertain, c.endpoints(), err)
+	return c.withProxyAdvice(fmt.Errorf("%s: %w: no answer from %s (%v); it may have been applied, or may still be",
+		op, fencing.ErrUncertain, c.endpoints(), err))
 }
 
 // RefusedDuplicate returns the error for a write that was sent several times and refused once. It does not
@@ -141,9 +143,9 @@ func (c *Conn) Unavailable() error {
 
 	err := fmt.Errorf("cluster %w: no answer from %s", fencing.ErrUnavailable, c.endpoints())
 	if reason := c.unreachable.Load(); reason != nil {
-		return fmt.Errorf("%w (%v)", err, *reason)
+		err = fmt.Errorf("%w (%v)", err, *reason)
 	}
-	return err
+	return c.withProxyAdvice(err)
 }
 
 // Refused returns the error for a request that a member understood and refused. It wraps

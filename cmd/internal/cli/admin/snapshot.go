@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/envproxy"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -182,8 +183,8 @@ func fromMember(ctx context.Context, a *app.App, cfg config.Config, endpoint str
 		return errors.Join(fmt.Errorf("%w; the members' data differ (alarm CORRUPT), so a snapshot could be damaged: "+
 			`keep your earlier snapshots, and see "fencelock alarm --help"`, err), c.Close())
 	default:
-		return errors.Join(fmt.Errorf("%w: %w; "+
-			"are a majority of the members running and reachable?", snapshot.ErrSource, err), c.Close())
+		err = fmt.Errorf("%w: %w; are a majority of the members running and reachable?", snapshot.ErrSource, err)
+		return errors.Join(envproxy.Explain(err, cfg.Client.Endpoints), c.Close())
 	}
 
 	return errors.Join(take(c.Etcd(), endpoint, revision), c.Close())

@@ -16,6 +16,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
+	"github.com/fencelock/fencelock/internal/envproxy"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -120,6 +121,10 @@ func (r *waitReporter) log(ctx context.Context) {
 }
 
 func (r *waitReporter) line(status string) string {
+	endpoints := r.plan.config.Client.Endpoints
+	if advice := envproxy.Advice(endpoints, endpoints...); status == noAnswer && advice != "" {
+		status += "; " + advice
+	}
 	return fmt.Sprintf("fencelock: waiting for %v for %v%s", r.plan, time.Since(r.start).Round(time.Second), status)
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/supervisor"
 	"github.com/fencelock/fencelock/internal/engine/job"
 	"github.com/fencelock/fencelock/internal/engine/watchdog"
+	"github.com/fencelock/fencelock/internal/envproxy"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -159,9 +160,10 @@ func (p *lockPlan) lockJob(ctx context.Context, a *app.App, c *app.Client) (*hol
 	case err != nil && (p.try || !errors.Is(err, client.ErrUnavailable)):
 		return nil, err
 	case err != nil && !p.waitForContact && !a.AnyMemberAnswers(ctx) && ctx.Err() == nil:
-		return nil, fmt.Errorf("%v: tick %s did not run on this host: cluster %w: no member answers at %s; "+
+		err = fmt.Errorf("%v: tick %s did not run on this host: cluster %w: no member answers at %s; "+
 			"check --endpoints and --tls-dir, or pass --wait to keep trying",
 			p, p.job.Tick.Format(time.RFC3339), client.ErrUnavailable, strings.Join(p.config.Client.Endpoints, ", "))
+		return nil, envproxy.Explain(err, p.config.Client.Endpoints)
 	}
 
 	h, err := p.lock(ctx, c)
