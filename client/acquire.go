@@ -91,6 +91,7 @@ func (l locker) acquire(ctx context.Context, req request) (lock *holder, err err
 
 	began := time.Now()
 	observed := context.WithoutCancel(ctx)
+	l.client.config.Observer.Acquiring(observed, req.names)
 	defer func() { l.observeAcquired(observed, req, time.Since(began), lock, err) }()
 
 	if req.try {

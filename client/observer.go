@@ -16,6 +16,9 @@ import (
 // Each ctx carries the values of the caller's context, such as a trace, but is never canceled. locks contains
 // one name, or several if the locks are taken or updated together.
 type Observer interface {
+	// Acquiring reports that an attempt to acquire locks begins. Acquired is called once when that attempt ends.
+	Acquiring(ctx context.Context, locks []string)
+
 	// Acquired reports an attempt to acquire locks and how long it waited. err is nil if the attempt succeeded.
 	Acquired(ctx context.Context, locks []string, waited time.Duration, err error)
 
@@ -24,7 +27,7 @@ type Observer interface {
 	Ended(ctx context.Context, locks []string, held time.Duration, cause error)
 
 	// Updated reports the end of a call to Update or UpdateAll. If it had to take the locks,
-	// Acquired and Ended are called too.
+	// Acquiring, Acquired and Ended are called too.
 	Updated(ctx context.Context, locks []string, took time.Duration, err error)
 
 	// Renewed reports how long the renewal of a session took.
@@ -36,6 +39,13 @@ type Observer interface {
 
 // Observers passes all events to each of several observers.
 type Observers []Observer
+
+// Acquiring implements Observer.
+func (all Observers) Acquiring(ctx context.Context, locks []string) {
+	for _, o := range all {
+		o.Acquiring(ctx, locks)
+	}
+}
 
 // Acquired implements Observer.
 func (all Observers) Acquired(ctx context.Context, locks []string, waited time.Duration, err error) {

@@ -22,6 +22,7 @@ import (
 // client.Observer and a prometheus.Collector.
 type Collector struct {
 	acquisitions *prometheus.CounterVec
+	waiters      prometheus.Gauge
 	wait, hold   prometheus.Histogram
 
 	updates *prometheus.CounterVec
@@ -43,10 +44,14 @@ func buckets() []float64 {
 const lossesHelp = "Locks that were lost before being released, by cause: deadline (no renewal in time), lease (ended by the cluster), " +
 	"claim (broken), or overdue (the holder exceeded a time limit)."
 
+const waitersHelp = "Calls that are waiting for a lock or a semaphore now, including standbys for an election, " +
+	"and goroutines that wait behind another one in this process, which the members cannot see."
+
 // New returns a Collector. The caller has to register it.
 func New() *Collector {
 	return &Collector{
 		acquisitions: counters("acquisitions_total", "Lock attempts, by outcome.", "outcome", append(failures(), "acquired")...),
+		waiters:      gauge("waiters", waitersHelp),
 		wait:         histogram("wait_seconds", "Time from requesting a lock to acquiring it."),
 		hold:         histogram("hold_seconds", "How long locks were held."),
 		updates:      counters("updates_total", "Calls to Update, by outcome.", "outcome", append(failures(), "updated")...),
@@ -70,13 +75,19 @@ func counters(name, help, label string, values ...string) *prometheus.CounterVec
 	return c
 }
 
+func gauge(name, help string) prometheus.Gauge {
+	return prometheus.NewGauge(prometheus.GaugeOpts{Namespace: "fencelock", Subsystem: "client", Name: name, Help: help})
+}
+
 func histogram(name, help string) prometheus.Histogram {
 	opts := prometheus.HistogramOpts{Namespace: "fencelock", Subsystem: "client", Name: name, Help: help, Buckets: buckets()}
 	return prometheus.NewHistogram(opts)
 }
 
 func (c *Collector) all() []prometheus.Collector {
-	return []prometheus.Collector{c.acquisitions, c.wait, c.hold, c.updates, c.update, c.losses, c.refusals, c.renewals, c.renewal}
+	return []prometheus.Collector{
+		c.acquisitions, c.waiters, c.wait, c.hold, c.updates, c.update, c.losses, c.refusals, c.renewals, c.renewal,
+	}
 }
 
 // Describe implements prometheus.Collector.
@@ -93,8 +104,12 @@ func (c *Collector) Collect(to chan<- prometheus.Metric) {
 	}
 }
 
+// Acquiring implements client.Observer.
+func (c *Collector) Acquiring(context.Context, []string) { c.waiters.Inc() }
+
 // Acquired implements client.Observer.
 func (c *Collector) Acquired(_ context.Context, _ []string, waited time.Duration, err error) {
+	c.waiters.Dec()
 	c.acquisitions.WithLabelValues(outcomeOf(err, "acquired")).Inc()
 	if err == nil {
 		c.wait.Observe(waited.Seconds())

@@ -25,7 +25,7 @@ import (
 
 // Observer is a client.Observer that records spans.
 type Observer struct {
-	client.Observers // empty; supplies a no-op Renewed, since renewals belong to no trace
+	client.Observers // empty; supplies Acquiring and Renewed, which add nothing to a trace
 	tracer           trace.Tracer
 }
 

@@ -20,7 +20,9 @@ type gauge struct {
 func gauges() []gauge {
 	return []gauge{
 		newGauge("locks_held", "Locks that are currently held.", func(s Stats) int { return s.Held }),
-		newGauge("waiters", "Requests that are waiting for a lock or a semaphore.", func(s Stats) int { return s.Waiters }),
+		newGauge("waiters", "Requests that are waiting for a lock or a semaphore. "+
+			"Goroutines that wait behind another one in their own process are not counted.",
+			func(s Stats) int { return s.Waiters }),
 		newGauge("locks_stuck", "Locks and semaphores whose waiters are blocked by a deadlock, by a claim that never expires, "+
 			"or by a holder that is not renewing. Only the leader sees missed renewals, so use the maximum across members.",
 			func(s Stats) int { return s.Stuck }),

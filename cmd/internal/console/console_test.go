@@ -56,7 +56,7 @@ func TestFullStoreIsOnEveryPage(t *testing.T) {
 		if !strings.Contains(page, "fencelock alarm clear") {
 			t.Errorf("%q does not say what to do: %s", path, page)
 		}
-		for _, wrong := range []string{"Nobody is waiting", "nearly full"} {
+		for _, wrong := range []string{"No other process is waiting", "nearly full"} {
 			if strings.Contains(page, wrong) {
 				t.Errorf("%q says %q", path, wrong)
 			}

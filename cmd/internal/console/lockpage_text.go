@@ -182,7 +182,7 @@ type breakText struct {
 func (p *lockPage) BreakText() breakText {
 	text := breakText{
 		Object:    p.Name,
-		Successor: "Nobody is waiting for it.",
+		Successor: "No other process is waiting for it.",
 		Button:    "Break the lock",
 		Fenced: "In fencelock’s own store, immediately. " +
 			"A database, file or service with a fence will refuse this holder only after a newer holder has used that fence.",

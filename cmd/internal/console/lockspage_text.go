@@ -31,7 +31,7 @@ func (p *locksPage) Headline() []phrase {
 	case p.Waiters:
 		return []phrase{held}
 	case p.Total > 0:
-		return []phrase{held, {Text: "Nobody is waiting.", Class: "soft"}}
+		return []phrase{held, {Text: "No other process is waiting.", Class: "soft"}}
 	case p.Partial:
 		return []phrase{{Text: "None of the locks that you can access is held."}}
 	}

@@ -79,7 +79,7 @@ func TestTabsAndLostConnections(t *testing.T) {
 	b.open(server.URL + "/console")
 	b.awaitTrue(`document.querySelector("h1").textContent.startsWith("Nothing is locked")`)
 	f.claim(f.space.Queue("a"), "ann", 0, nil, "")
-	b.awaitTrue(`document.querySelector("h1").textContent == "1 lock is held. Nobody is waiting."`)
+	b.awaitTrue(`document.querySelector("h1").textContent == "1 lock is held. No other process is waiting."`)
 
 	require.NoError(t, server.Listener.Close())
 	server.CloseClientConnections()

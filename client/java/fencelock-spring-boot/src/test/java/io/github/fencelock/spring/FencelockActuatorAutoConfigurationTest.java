@@ -91,7 +91,7 @@ class FencelockActuatorAutoConfigurationTest {
                         "fencelock_client_wait_seconds_bucket{le=\"0.0025\"}",
                         "fencelock_client_hold_seconds_count 2");
 
-        var documented = Pattern.compile("\\| `(fencelock_client_(?!update)\\w+)` \\| (\\w+)")
+        var documented = Pattern.compile("\\| `(fencelock_client_(?!update|waiters)\\w+)` \\| (\\w+)")
                 .matcher(Files.readString(Path.of("../../../docs/reference/metrics.md")))
                 .results()
                 .map(row -> "# TYPE " + row.group(1) + " " + row.group(2));
