@@ -100,6 +100,13 @@ func TestNothingIsCutAt80Columns(t *testing.T) {
 	wantScreen(t, endpoint, "lock --try "+name+" -- true", name, token, owner)
 	wantScreen(t, endpoint, "status", endpoint, "17982610900000")
 	wantScreen(t, endpoint, "config show", endpoint)
+
+	// If a row has no room for both, the age stays and the token goes.
+	pod, err := client.New(client.Config{Endpoints: []string{endpoint}, Owner: "billing-7f9c6d5b8-x2k4q:4711"})
+	require.NoError(t, err)
+	defer pod.Close()
+	clitest.Lock(t, pod, "invoices/2027/01")
+	wantScreen(t, endpoint, "locks invoices/", "s ago", "no room for TOKEN")
 }
 
 // Only examples may be wider than the screen, since they must work when pasted.

@@ -62,7 +62,7 @@ func TestErrorsNameTheProxy(t *testing.T) {
 		{"locks", "HTTPS_PROXY" + dead},
 		{"locks --endpoints https://" + farMember + ":2379", "HTTPS_PROXY" + refusing},
 		{"locks --user ann", "HTTPS_PROXY" + refusing},
-		{"lock --wait 300ms x -- true", "HTTPS_PROXY" + silent},
+		{"lock --try x -- true", "HTTPS_PROXY" + silent},
 		{"once x --every 1h -- true", "HTTPS_PROXY" + silent},
 		{"status", "HTTPS_PROXY" + refusing},
 		{"status", "HTTPS_PROXY" + dead},

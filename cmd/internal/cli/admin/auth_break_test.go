@@ -34,9 +34,10 @@ func TestWhoMayBreak(t *testing.T) {
 	require.NoError(t, err)
 	token, sequencer := held.Token.String(), held.String()
 
-	for _, args := range []string{"locks orders/", "inspect orders/1", "status", "kv list orders/1 --peek", "check " + sequencer} {
+	for _, args := range []string{"locks orders/", "inspect orders/1", "status", "check " + sequencer} {
 		alice.Run(strings.Fields(args)...).Want(t, app.ExitOK)
 	}
+	alice.Run("kv", "list", "orders/1", "--peek").Want(t, app.ExitOK, "no records")
 
 	events := follow.FromNow(ctx, t, newUserClient(t, cluster.Endpoints(), "alice"), "orders/")
 	alice.Run("break", "orders/1", "--token", token).Want(t, app.ExitFailure, "is read-only")

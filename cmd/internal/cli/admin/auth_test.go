@@ -55,7 +55,7 @@ func TestAuthGrant(t *testing.T) {
 
 	clerk := loggedInAs(root, "clerk")
 	useLocks(t, cluster.Endpoints(), "clerk", "orders/")
-	clerk.Run("locks", "orders/").Want(t, app.ExitOK)
+	clerk.Run("locks", "orders/").Want(t, app.ExitOK, "no lock")
 	clerk.Run("status").Want(t, app.ExitOK)
 
 	for _, name := range []string{"orders2/1", "order", "orders", "bills/7"} {
@@ -85,11 +85,12 @@ func TestAuthGrantAdmin(t *testing.T) {
 	alice := loggedInAs(root, "alice")
 	for _, args := range []string{
 		"auth grant bob --admin --no-password", "auth user delete bob", "auth list", "status", "locks",
-		"acquire bills/1 --ttl 1m --reason test", "store purge --prefix orders/ --yes",
+		"acquire bills/1 --ttl 1m --reason test",
 		"snapshot save " + filepath.Join(t.TempDir(), "backup.db"),
 	} {
 		alice.Run(strings.Fields(args)...).Want(t, app.ExitOK)
 	}
+	alice.Run("store", "purge", "--prefix", "orders/", "--yes").Want(t, app.ExitOK, "nothing to delete")
 
 	if got := root.Run("auth", "list").Stdout; !regexp.MustCompile(`alice +everything +all`).MatchString(got) {
 		t.Errorf("got\n%s\nwant alice as an administrator", got)
@@ -134,7 +135,7 @@ func TestClaimsNameTheirUsers(t *testing.T) {
 	for command, want := range map[string]string{
 		"inspect orders/1":         `USER +OWNER.*\nholds +\d+ +intern +x \(user root\) .*\n1\. +\d+ +root +deploy `,
 		"semaphore orders/uploads": `USER +OWNER.*\nholds +\d+ +intern +x \(user root\) `,
-		"locks":                    `(?s)USER +HOLDER.*held +\d+ +intern +x .*permit +\d+ +intern +x .*by "deploy" \(user root\)`,
+		"locks":                    `(?s)USER +HOLDER.*held +intern +x .*permit +intern +x .*by "deploy" \(user root\)`,
 		"inspect orders/1 -o json": `(?s)"holders".*"user": ?"intern".*"waiters".*"user": ?"root"`,
 		"locks -o json":            `(?s)"holders".*"user": ?"intern".*"waiters".*"user": ?"root"`,
 	} {
@@ -271,13 +272,13 @@ Authentication is on.
 	}
 
 	u := root.With("FENCELOCK_CLIENT_USER=u", "FENCELOCK_CLIENT_PASSWORD=first")
-	u.Run("locks", "a/b/").Want(t, app.ExitOK)
+	u.Run("locks", "a/b/").Want(t, app.ExitOK, "no lock")
 
 	root.Stdin = "second"
 	root.Run("auth", "user", "passwd", "u").Want(t, app.ExitOK)
 	u.Run("locks", "a/b/").Want(t, app.ExitFailure, "authentication failed")
 	u = root.With("FENCELOCK_CLIENT_USER=u", "FENCELOCK_CLIENT_PASSWORD=second")
-	u.Run("locks", "a/b/").Want(t, app.ExitOK)
+	u.Run("locks", "a/b/").Want(t, app.ExitOK, "no lock")
 
 	root.Run("auth", "revoke", "u", "--prefix", "a/b/").Want(t, app.ExitOK)
 	u.Run("locks", "a/b/").Want(t, app.ExitFailure, "permission denied")

@@ -61,7 +61,14 @@ Use "fencelock status" to see its size.`,
 			if err != nil {
 				return err
 			}
-			return op.print(storeUsageOf(groups, top))
+			if err := op.print(storeUsageOf(groups, top)); err != nil {
+				return err
+			}
+
+			if len(groups) == 0 && len(args) > 0 {
+				op.NoteEmpty(op.cfg, fmt.Sprintf("nothing is stored under the prefix %q", args[0]))
+			}
+			return nil
 		}),
 	}
 
@@ -219,6 +226,12 @@ func (o *purgeOptions) run(ctx context.Context, op operator, _ []string) error {
 	}
 
 	switch {
+	case len(done.InUse) == 0 && done.Keys == 0 && o.Prefix:
+		op.NoteEmpty(op.cfg, fmt.Sprintf("found nothing to delete under the prefix %q", o.Name))
+		return nil
+	case len(done.InUse) == 0 && done.Keys == 0:
+		op.NoteEmpty(op.cfg, fmt.Sprintf("found nothing to delete for the name %q", o.Name))
+		return nil
 	case len(done.InUse) == 0:
 		return nil
 	case o.Force:

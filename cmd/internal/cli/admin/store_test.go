@@ -82,7 +82,7 @@ func TestForcedPurgeKeepsOtherLocks(t *testing.T) {
 	require.NoError(t, clitest.Lock(t, locks, "orders/1").Unlock(clitest.Context(t)))
 	leader := clitest.Lock(t, locks, "payments/leader")
 
-	c.Run("store", "purge", "--prefix", "orders/", "--force", "-y").Want(t, app.ExitOK)
+	c.Run("store", "purge", "--prefix", "orders/", "--force", "-y").Want(t, app.ExitOK, "nothing to delete")
 	put, err := locks.Etcd().Put(clitest.Context(t), "any", "")
 	require.NoError(t, err)
 	_, err = locks.Etcd().Compact(clitest.Context(t), put.Header.Revision)

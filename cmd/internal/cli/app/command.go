@@ -50,6 +50,10 @@ func NoSuchCommand(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
+	if advice := adviceForVerb(cmd, args[0]); advice != "" {
+		return Usagef(cmd, "no command %q; %s", args[0], advice)
+	}
+
 	cmd.SuggestionsMinimumDistance = min(2, len(args[0])/2) // two changes turn any short word into another
 	if similar := cmd.SuggestionsFor(args[0]); len(similar) == 1 {
 		return Usagef(cmd, "no command %q; did you mean %q?", args[0], similar[0])

@@ -27,6 +27,9 @@ func ExplainFlag(cmd *cobra.Command, err error) error {
 		return Usagef(cmd, "%w", err)
 	}
 
+	if args := cmd.Flags().Args(); len(args) > 0 && adviceForVerb(cmd, args[0]) != "" {
+		return NoSuchCommand(cmd, args) // the flag is unknown because the command is
+	}
 	if unknown.GetSpecifiedShortnames() != "" && cmd.Name() == "lock" { // the flag may be meant for the command of "lock"
 		return Usagef(cmd, "%w; a NAME that begins with - goes between two --: lock -- -NAME -- COMMAND", err)
 	}

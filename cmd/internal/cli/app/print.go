@@ -13,6 +13,8 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // Confirm asks the user a question on a terminal, and returns an error unless the answer
@@ -59,6 +61,15 @@ func (a *App) Print(format string, v output.Tabular) error {
 		return fmt.Errorf("write the result: %w", err)
 	}
 	return nil
+}
+
+// NoteEmpty says on standard error why a result is empty: text names what was looked for, and NoteEmpty adds the
+// namespace unless that is the default one.
+func (a *App) NoteEmpty(cfg config.Config, text string) {
+	if cfg.Client.Namespace != keys.DefaultNamespace {
+		text += fmt.Sprintf(" (in the namespace %q)", cfg.Client.Namespace)
+	}
+	a.Note(text)
 }
 
 // PrintStream writes one of several results: in JSON on a single line, in YAML as a separate

@@ -84,7 +84,8 @@ func (c Caller) RunContext(ctx context.Context, args ...string) Result {
 	return Result{code, stdout.String(), stderr.String()}
 }
 
-// Want checks the exit code, and that standard error contains all parts.
+// Want checks the exit code, and that standard error contains all parts. After a success, it must be empty
+// if there are none.
 func (r Result) Want(t *testing.T, code int, parts ...string) Result {
 	t.Helper()
 	if r.Code != code {
@@ -95,7 +96,7 @@ func (r Result) Want(t *testing.T, code int, parts ...string) Result {
 			t.Errorf("standard error %q, want it to contain %q", r.Stderr, part)
 		}
 	}
-	if code == 0 && r.Stderr != "" {
+	if code == 0 && len(parts) == 0 && r.Stderr != "" {
 		t.Errorf("standard error %q, want none", r.Stderr)
 	}
 	return r

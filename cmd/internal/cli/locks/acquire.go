@@ -17,6 +17,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/remote"
@@ -188,11 +189,29 @@ break".`,
 	}
 }
 
+// parseSequencer parses a command's argument. If that is only a lock's name, the error says which command takes one.
+func parseSequencer(cmd *cobra.Command, text string) (remote.ID, error) {
+	id, err := remote.ParseID(text)
+	switch {
+	case err == nil:
+		return id, nil
+	case fencing.CheckName(text) != nil:
+		return id, app.WithCommand(cmd, err)
+	}
+
+	name := output.Visible(diagnose.ShellQuote(text))
+	advice := "to see the lock's holder and token, run: fencelock inspect " + name
+	if cmd.Name() == "release" {
+		advice += "\nto take the lock away from its holder, run: fencelock break " + name + " --token TOKEN"
+	}
+	return id, app.WithCommand(cmd, fmt.Errorf("%w\n%s", err, advice))
+}
+
 // withHold parses text as a sequencer, and calls f with it and a client.
 func withHold(a *app.App, cmd *cobra.Command, text string, f func(*app.Client, remote.ID, config.Config) error) error {
-	id, err := remote.ParseID(text)
+	id, err := parseSequencer(cmd, text)
 	if err != nil {
-		return app.WithCommand(cmd, err)
+		return err
 	}
 
 	return withClientFor(a, cmd, id.Lock, func(c *app.Client, cfg config.Config) error {

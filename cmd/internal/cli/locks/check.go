@@ -36,9 +36,9 @@ Append "/shared" to the sequencer for a shared lock, or "/permit" for a semaphor
 		Example: `  fencelock check accounts/42#1234`,
 		Args:    app.Args(1, 1, "SEQUENCER"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
-			id, err := remote.ParseID(args[0])
+			id, err := parseSequencer(cmd, args[0])
 			if err != nil {
-				return app.WithCommand(cmd, err)
+				return err
 			}
 
 			return withClientFor(a, cmd, id.Lock, func(c *app.Client, cfg config.Config) error {

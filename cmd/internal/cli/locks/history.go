@@ -65,7 +65,8 @@ each event is printed as one object per line.`,
   fencelock history --event admin --since 30d
   fencelock history billing --at "2026-12-25 14:05"
   fencelock history orders/ --since 2h -o json`,
-		Args: app.Args(0, 1, "at most NAME or PREFIX/"),
+		Args:   app.Args(0, 1, "at most NAME or PREFIX/"),
+		PreRun: a.WarnOfVerb(`to see all events, run "fencelock history"`),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			q, err := flags.query(strings.Join(args, ""), time.Now())
 			if err != nil {
@@ -87,6 +88,9 @@ each event is printed as one object per line.`,
 				result.now = time.Now()
 				if cfg.Output == "table" {
 					return a.Print(cfg.Output, result)
+				}
+				if len(result.Holders)+len(result.Events) == 0 { // the table says this itself
+					a.NoteEmpty(cfg, "no matching events are recorded for "+result.subject())
 				}
 				return result.stream(a, cfg.Output)
 			})

@@ -48,6 +48,7 @@ OWNER is a name that the client chooses. If authentication is on, USER shows who
 in as.`,
 		Example: `  fencelock inspect nightly-report`,
 		Args:    app.Args(1, 1, "NAME"),
+		PreRun:  a.WarnOfVerb(seeAllLocks),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			if err := fencing.CheckName(args[0]); err != nil {
 				return app.WithCommand(cmd, err)
@@ -155,6 +156,10 @@ func (i inspection) lockRows(w io.Writer) {
 	}
 
 	claimRows(w, i.Holders, i.Waiters)
+	if unseen := i.UnseenWaiters(); unseen != "" {
+		output.Row(w, "")
+		output.Row(w, unseen)
+	}
 	if len(i.Findings) > 0 {
 		output.Row(w, "")
 	}
@@ -174,7 +179,7 @@ func (i inspection) state() string {
 	case len(i.Waiters) > 0:
 		return "held, " + waiting(i.Lock)
 	}
-	return "held, no waiters"
+	return "held, no other process is waiting"
 }
 
 // breakRow writes the last break, if there is one.

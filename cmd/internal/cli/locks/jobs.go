@@ -46,8 +46,9 @@ successful run took. With --every, a run is due one period after the last one st
 without a schedule is expected to run daily.`,
 		Example: `  fencelock jobs
   fencelock jobs cron/`,
-		Args: app.Args(0, 1, "an optional PREFIX"),
-		RunE: runList(a, readJobs),
+		Args:   app.Args(0, 1, "an optional PREFIX"),
+		PreRun: a.WarnOfVerb(`to list all jobs, run "fencelock jobs"`),
+		RunE:   runList(a, "no job has run", readJobs),
 	}
 	cmd.AddCommand(newForgetCommand(a))
 	return cmd

@@ -242,7 +242,16 @@ func (o *kvOptions) list(ctx context.Context, store kvAccess) error {
 	for _, r := range found {
 		list = append(list, o.recordOf(r))
 	}
-	return o.Print(store.config.Output, list)
+	if err := o.Print(store.config.Output, list); err != nil || len(list) > 0 {
+		return err
+	}
+
+	none := fmt.Sprintf("the lock %q has no records", o.guard)
+	if o.key != "" {
+		none += fmt.Sprintf(" under the prefix %q", o.key)
+	}
+	o.NoteEmpty(store.config, none)
+	return nil
 }
 
 func (o *kvOptions) readAll(ctx context.Context, store kvAccess) ([]kv.Record, error) {

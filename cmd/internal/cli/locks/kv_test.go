@@ -95,7 +95,7 @@ func TestKVShapes(t *testing.T) {
 	if list, ok := clitest.Decode(t, c.Run("kv", "list", "acct").Stdout).([]any); !ok || len(list) != 1 {
 		t.Errorf("list %v, want one record", list)
 	}
-	c.Run("kv", "list", "acct", "none").Want(t, app.ExitOK).Prints(t, "[]\n")
+	c.Run("kv", "list", "acct", "none").Want(t, app.ExitOK, `prefix "none"`).Prints(t, "[]\n")
 
 	yaml := c.Run("kv", "get", "acct", "k", "-o", "yaml").Want(t, app.ExitOK).Stdout
 	if !strings.Contains(yaml, "value: ü\n") || !strings.Contains(yaml, "encoding: utf-8\n") || !strings.Contains(yaml, `revision: "`) {

@@ -38,6 +38,7 @@ func NewLockCommand(a *app.App) *cobra.Command {
 		Long:        lockHelp,
 		Example:     lockExample,
 		Annotations: map[string]string{app.FailureCodeAnnotation: strconv.Itoa(exitLockFailure)},
+		PreRun:      a.WarnOfVerb(seeAllLocks),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			names, command, err := o.split(cmd, args)
 			if err != nil {

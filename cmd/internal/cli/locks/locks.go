@@ -37,6 +37,9 @@ const (
 	maxExplained = 10
 )
 
+// seeAllLocks is the advice for someone who has tried a verb such as "list".
+const seeAllLocks = `to list all locks and semaphores, run "fencelock locks"`
+
 // NewLocksCommand returns "fencelock locks".
 func NewLocksCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
@@ -57,26 +60,45 @@ STATE is one of:
 A holder that hangs but keeps renewing is not marked STUCK, so check any wait that seems
 too long.
 
+WAITERS leaves out goroutines that wait behind another one in their own process.
 CLAIMED is when the holder requested the lock. TTL LEFT is the time until its session
 expires, unless it is renewed. Use "-o json" to list the waiters too, and "fencelock
 inspect NAME" for the details of one lock.`,
 		Example: `  fencelock locks
   fencelock locks orders/ -o json`,
-		Args: app.Args(0, 1, "at most PREFIX"),
-		RunE: runList(a, readLocks),
+		Args:   app.Args(0, 1, "at most PREFIX"),
+		PreRun: a.WarnOfVerb(seeAllLocks),
+		RunE:   runList(a, "no lock or semaphore is held", readLocks),
 	}
 }
 
-// runList returns the action of a command that takes an optional prefix and prints a list.
-func runList[List output.Tabular](a *app.App, read func(context.Context, *app.Client, []string) (List, error)) app.Action {
+// runList returns the action of a command that takes an optional prefix and prints a list. If the list is empty
+// and the search was narrowed in any way, a note says so. That note begins with none.
+func runList[Item any, List interface {
+	~[]Item
+	output.Tabular
+}](a *app.App, none string, read func(context.Context, *app.Client, []string) (List, error)) app.Action {
 	return app.Interruptible(func(cmd *cobra.Command, args []string) error {
 		return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
-			return withOwnPrefixes(cmd, c, cfg, strings.Join(args, ""), func(prefixes []string) error {
+			prefix := strings.Join(args, "")
+			return withOwnPrefixes(cmd, c, cfg, prefix, func(prefixes []string) error {
 				list, err := read(cmd.Context(), c, prefixes)
 				if err != nil {
 					return err
 				}
-				return a.Print(cfg.Output, list)
+				if err := a.Print(cfg.Output, list); err != nil || len(list) > 0 {
+					return err
+				}
+
+				switch {
+				case prefix != "":
+					a.NoteEmpty(cfg, fmt.Sprintf("%s under the prefix %q", none, prefix))
+				case prefixes[0] != "":
+					a.NoteEmpty(cfg, none+" under "+listPrefixes(prefixes)+", which is all that this user may read")
+				case cfg.Client.Namespace != keys.DefaultNamespace:
+					a.NoteEmpty(cfg, none)
+				}
+				return nil
 			})
 		})
 	})
@@ -128,9 +150,9 @@ func readLocks(ctx context.Context, c *app.Client, prefixes []string) (lockList,
 func (list lockList) Table(w io.Writer) {
 	now := time.Now()
 	showUsers := slices.ContainsFunc(list, func(l listedLock) bool { return slices.ContainsFunc(l.Holders, hasUser) })
-	row := rowWriter(w, 3, showUsers)
-	row("NAME", "STATE", "TOKEN", "USER", "HOLDER", "WAITERS",
-		output.Optional("CLAIMED"), output.Optional("TTL LEFT"), output.Optional("LABELS"))
+	row := rowWriter(w, 2, showUsers)
+	row("NAME", "STATE", "USER", "HOLDER", "WAITERS", "CLAIMED",
+		output.Optional("TOKEN"), output.Optional("TTL LEFT"), output.Optional("LABELS"))
 
 	var stuck []listedLock
 	for _, l := range list {
@@ -140,10 +162,11 @@ func (list lockList) Table(w io.Writer) {
 			waiters = strconv.Itoa(len(l.Waiters))
 		}
 		for _, h := range l.Holders {
-			row(name, l.state(h), h.Token.String(), output.VisibleOr(h.User, "-"), h.Who(), waiters, age(h, now), timeLeft(h), notes(h))
+			row(name, l.state(h), output.VisibleOr(h.User, "-"), h.Who(), waiters, age(h, now),
+				h.Token.String(), timeLeft(h), notes(h))
 		}
 		if len(l.Holders) == 0 { // a semaphore without a valid limit
-			row(name, "no limit", "-", "-", "-", waiters)
+			row(name, "no limit", "-", "-", waiters)
 		}
 		if l.WhyStuck != "" {
 			stuck = append(stuck, l)

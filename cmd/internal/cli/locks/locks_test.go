@@ -46,14 +46,15 @@ func TestLocks(t *testing.T) {
 	awaitWaiter(t, holder, "acct/1")
 
 	lines := strings.Split(c.Run("locks").Want(t, app.ExitOK).Stdout, "\n")
-	if got, want := strings.Fields(lines[0]), "NAME STATE TOKEN HOLDER WAITERS CLAIMED TTL LEFT LABELS"; strings.Join(got, " ") != want {
+	const want = "NAME STATE HOLDER WAITERS CLAIMED TOKEN TTL LEFT LABELS"
+	if got := strings.Fields(lines[0]); strings.Join(got, " ") != want {
 		t.Errorf("header %q, want %q", got, want)
 	}
 	got := strings.Fields(lines[1])
-	if got[0] != "acct/1" || got[2] != held.Token().String() || got[3] != "tester" || got[4] != "1" {
+	if got[0] != "acct/1" || got[6] != held.Token().String() || got[2] != "tester" || got[3] != "1" {
 		t.Errorf("first line %q, want acct/1, %v, tester, 1 waiter", got, held.Token())
 	}
-	if got := strings.Fields(lines[2]); got[0] != "other" || got[2] != other.Token().String() || got[4] != "-" {
+	if got := strings.Fields(lines[2]); got[0] != "other" || got[6] != other.Token().String() || got[3] != "-" {
 		t.Errorf("second line %q, want other, %v, no waiters", got, other.Token())
 	}
 

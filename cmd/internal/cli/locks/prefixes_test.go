@@ -40,7 +40,7 @@ func TestOwnPrefixes(t *testing.T) {
 	for _, command := range []string{
 		"acquire t/b/2" + hold, "acquire t/a/2" + hold,
 		"auth grant team --prefix t/a/", "auth grant team --prefix t/a/eu/", "auth grant team --prefix t/b/ --read-only",
-		"auth user add idle", "auth user add root", "auth enable",
+		"auth grant new --prefix new/", "auth user add idle", "auth user add root", "auth enable",
 	} {
 		run(t, anyone.With("FENCELOCK_NEW_PASSWORD=secret"), command)
 	}
@@ -57,6 +57,7 @@ func TestOwnPrefixes(t *testing.T) {
 				t.Errorf("%s: got %q, want %q", command, got, want)
 			}
 		}
+		as("new").Run("locks").Want(t, app.ExitOK, "under new/, which is all that this user may read")
 	})
 
 	// The team's prefixes cover everything under t/, so the member's answer for t/ is the reference.

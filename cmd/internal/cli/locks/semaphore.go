@@ -31,6 +31,7 @@ users pass, either with "fencelock lock --limit N NAME" or from a program. A dif
 is refused for as long as anyone holds or waits for a permit.`,
 		Example: `  fencelock semaphore uploads`,
 		Args:    app.Args(1, 1, "NAME"),
+		PreRun:  a.WarnOfVerb(seeAllLocks),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			if err := fencing.CheckName(args[0]); err != nil {
 				return app.WithCommand(cmd, err)

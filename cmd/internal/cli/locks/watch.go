@@ -38,7 +38,8 @@ does not work with plain etcd, which keeps no history.
 With "-o json", each event is printed as one object per line.`,
 		Example: `  fencelock watch
   fencelock watch orders/ -o json`,
-		Args: app.Args(0, 1, "at most PREFIX"),
+		Args:   app.Args(0, 1, "at most PREFIX"),
+		PreRun: a.WarnOfVerb(`to follow all locks, run "fencelock watch"`),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			prefix := strings.Join(args, "")
 			if err := fencing.CheckPrefix(prefix); err != nil {
