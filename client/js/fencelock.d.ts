@@ -199,7 +199,7 @@ export function lock<T>(
 ): Promise<T>
 export function lock<T>(
   name: string,
-  work: (hold: Hold) => T | PromiseLike<T>,
+  work: (lock: BaseLock) => T | PromiseLike<T>,
   options: LockOptions,
 ): Promise<T>
 
@@ -207,7 +207,7 @@ export function lock<T>(
 export function semaphore<T>(
   name: string,
   limit: number,
-  work: (permit: Hold) => T | PromiseLike<T>,
+  work: (permit: BaseLock) => T | PromiseLike<T>,
   options?: WaitOptions,
 ): Promise<T>
 
@@ -216,7 +216,7 @@ export function acquire(
   name: string,
   options?: ExclusiveOptions & { limit?: undefined },
 ): Promise<Lock & Releasable>
-export function acquire(name: string, options: AcquireOptions): Promise<Hold & Releasable>
+export function acquire(name: string, options: AcquireOptions): Promise<BaseLock & Releasable>
 
 /**
  * Runs work under a lock, unless it has succeeded for this tick, here or in another process.
@@ -243,12 +243,12 @@ export function locked<This, Args extends unknown[], T>(
 ): (this: This, ...args: Args) => Promise<T>
 export function locked<This, Args extends unknown[], T>(
   name: string | ((this: This, ...args: Args) => string),
-  work: (this: This, hold: Hold, ...args: Args) => T | PromiseLike<T>,
+  work: (this: This, lock: BaseLock, ...args: Args) => T | PromiseLike<T>,
   options: LockOptions,
 ): (this: This, ...args: Args) => Promise<T>
 
 /** A lock in any mode, or a permit. Only an exclusive lock has a token. */
-export interface Hold {
+export interface BaseLock {
   readonly name: string
   /** Aborted, with a LostError as its reason, when the lock is lost or released. */
   readonly signal: AbortSignal
@@ -272,7 +272,7 @@ export interface Releasable {
 }
 
 /** An exclusive lock. */
-export interface Lock extends Hold {
+export interface Lock extends BaseLock {
   /** The fencing token, in decimal: it may be too large for a number. */
   readonly token: string
   /** The lock's name and token, such as "accounts/42#1234". */

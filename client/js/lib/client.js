@@ -4,7 +4,7 @@ import { acquireClaim } from "./acquire.js"
 import { runHolding, watchReentry } from "./context.js"
 import { FencelockError, LostError, OverdueError, StaleError } from "./errors.js"
 import { explainFailure } from "./guards.js"
-import { Hold, Lock, confirm, release } from "./lock.js"
+import { BaseLock, Lock, confirm, release } from "./lock.js"
 import { WAIT_OPTIONS, checkFunction, checkLimit, parseSettings, parseTarget } from "./options.js"
 import { explainExpiry, parseSchedule, resolveTick, runOnce } from "./runs.js"
 import { Sessions } from "./session.js"
@@ -91,10 +91,10 @@ export class Client {
   }
 
   async #call(claim, target, work) {
-    const hold = handleOf(claim, target)
+    const lock = handleOf(claim, target)
     let result
     try {
-      result = await runHolding(hold, target, this.#endpoints, work)
+      result = await runHolding(lock, target, this.#endpoints, work)
     } catch (error) {
       stopTransactions(claim)
 
@@ -136,7 +136,7 @@ export class Client {
 }
 
 function handleOf(claim, { shared, limit }) {
-  return shared || limit ? new Hold(claim) : new Lock(claim)
+  return shared || limit ? new BaseLock(claim) : new Lock(claim)
 }
 
 // getClient is called with each call, since a module may wrap its functions before the program has
@@ -147,7 +147,7 @@ function wrap(getClient, name, work, options) {
 
   const wrapper = async function (...args) {
     const lockName = typeof name === "function" ? name.apply(this, args) : name
-    return getClient().lock(lockName, (hold) => work.call(this, hold, ...args), options)
+    return getClient().lock(lockName, (lock) => work.call(this, lock, ...args), options)
   }
 
   // Frameworks inspect both: Express, for example, recognizes an error handler by its arity.

@@ -10,13 +10,13 @@ import { Scope, sleep } from "./time.js"
 
 const REENTRY_WAIT = 10_000 // by then, most holders that only share the context have finished
 
-const storage = new AsyncLocalStorage() // an array of { hold, target, endpoints }
+const storage = new AsyncLocalStorage() // an array of { lock, target, endpoints }
 const transactions = new AsyncLocalStorage() // an array of { guards, running }
 
-/** Calls work(hold) in an async context that records the lock as held. */
-export function runHolding(hold, target, endpoints, work) {
-  const outer = (storage.getStore() ?? []).filter((entry) => !entry.hold.signal.aborted)
-  return storage.run([...outer, { hold, target, endpoints }], work, hold)
+/** Calls work(lock) in an async context that records the lock as held. */
+export function runHolding(lock, target, endpoints, work) {
+  const outer = (storage.getStore() ?? []).filter((entry) => !entry.lock.signal.aborted)
+  return storage.run([...outer, { lock, target, endpoints }], work, lock)
 }
 
 /**
@@ -33,7 +33,7 @@ export function watchReentry({ name, limit, signal }, endpoints) {
       entry.endpoints.some((endpoint) => endpoints.includes(endpoint)),
   )
 
-  const blocked = () => own.filter(({ hold }) => hold.held).length >= (limit ?? 1)
+  const blocked = () => own.filter(({ lock }) => lock.held).length >= (limit ?? 1)
   if (blocked()) {
     // Created here, so that its stack shows the caller.
     const error = new ReentrantError(

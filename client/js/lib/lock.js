@@ -22,7 +22,7 @@ export async function confirm(claim, completed) {
 }
 
 /** A shared lock, or a permit of a semaphore. Neither excludes others, so neither has a token. */
-export class Hold {
+export class BaseLock {
   #claim
   #released
 
@@ -61,7 +61,7 @@ export class Hold {
 }
 
 /** An exclusive lock. */
-export class Lock extends Hold {
+export class Lock extends BaseLock {
   #records
 
   constructor(claim) {

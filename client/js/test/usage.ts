@@ -3,7 +3,7 @@
 import { readFileSync } from "node:fs"
 import type { IncomingMessage } from "node:http"
 import pg from "pg"
-import { Client, type Lock, LockedError, LostError, Sequencer } from "fencelock"
+import { type BaseLock, Client, type Lock, LockedError, LostError, Sequencer } from "fencelock"
 import { acquire, lock, locked, once, semaphore, transaction } from "fencelock"
 
 declare const request: IncomingMessage
@@ -23,10 +23,10 @@ const balance: number = await client.lock("a", async (l) => {
   })
 })
 
-await lock("a", (hold) => hold.check(), { shared: true, signal: new AbortController().signal })
-await semaphore("a", 3, (permit) => permit.progress(), { maxSilence: "30s", maxDuration: "1h" })
+await lock("a", (l) => l.check(), { shared: true, signal: new AbortController().signal })
+await semaphore("a", 3, (p: BaseLock) => p.progress(), { maxSilence: "30s", maxDuration: "1h" })
 // @ts-expect-error: a shared lock has no token
-await lock("a", (hold) => hold.sequencer, { shared: true })
+await lock("a", (l) => l.sequencer, { shared: true })
 // @ts-expect-error: nor has a permit
 await semaphore("a", 3, (permit) => permit.sequencer)
 // @ts-expect-error: also if it is acquired
