@@ -16,6 +16,10 @@
 // sessions when the process exits. Everything else happens in the caller's thread. No socket or
 // timer keeps the process alive, except through keepAlive, while the caller awaits something.
 //
+// Modules. The package is CommonJS, which require, import and Jest can all load, so a program has
+// one copy of its state. Jest runs it in a context with its own Date, Promise and other classes, so
+// values from elsewhere are recognized with util.types, and not with instanceof.
+//
 //   lib/client.js       the calls that take locks
 //   lib/options.js      checks their arguments, and a client's settings
 //   lib/context.js      notices code that waits for its own lock or transaction
@@ -33,8 +37,24 @@
 //   lib/keeper.js       starts the worker thread, which runs lib/renewals.js
 //   lib/transport.js    hedges and retries requests; lib/http.js sends one
 //   lib/members.js      the addresses that the endpoints lead to
+//   lib/time.js         clocks and timers
+//   lib/node.js         the modules of Node.js; bundlers take node.mjs instead
 
-export { Client, acquire, lock, locked, once, semaphore } from "./lib/client.js"
-export * from "./lib/errors.js"
-export { Sequencer } from "./lib/sequencer.js"
-export { transaction } from "./lib/transaction.js"
+"use strict"
+
+const { Client, acquire, lock, locked, once, semaphore } = require("./lib/client.js")
+const { Sequencer } = require("./lib/sequencer.js")
+const { transaction } = require("./lib/transaction.js")
+
+// Node.js finds the names for import by scanning this literal, so keep it to names and spreads.
+module.exports = {
+  Client,
+  Sequencer,
+  acquire,
+  lock,
+  locked,
+  once,
+  semaphore,
+  transaction,
+  ...require("./lib/errors.js"),
+}

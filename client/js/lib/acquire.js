@@ -1,12 +1,14 @@
 // Waits in the queue of a lock or semaphore.
 
-import { LockedError, UnavailableError } from "./errors.js"
-import { Scope, atMost, sleep, untilAborted } from "./time.js"
-import { refusal } from "./transport.js"
+"use strict"
+
+const { LockedError, UnavailableError } = require("./errors.js")
+const { Scope, atMost, sleep, untilAborted } = require("./time.js")
+const { refusal } = require("./transport.js")
 
 const POLL_SECONDS = 10
 const POLL_GRACE = 250 // how long after the timeout the response to the last poll is accepted
-export const ANSWER_TIMEOUT = 5000 // for the cluster's first answer, however short the timeout
+const ANSWER_TIMEOUT = 5000 // for the cluster's first answer, however short the timeout
 const WARN_AFTER = 2000 // how long attempts must keep failing before the client warns
 const QUOTA_DELAY = 1000
 const WITHDRAW_WAIT = 1000 // after that, the claim is withdrawn in the background
@@ -17,7 +19,7 @@ const WITHDRAW_WAIT = 1000 // after that, the claim is withdrawn in the backgrou
  * The first request does not wait. So a free lock takes one short request, and a timeout can tell a
  * lock that is held from a cluster that does not answer.
  */
-export async function acquireClaim({ transport, sessions, warn, closed }, target) {
+async function acquireClaim({ transport, sessions, warn, closed }, target) {
   const { name, ttl, timeout, signal, shared, owner, labels } = target
   const limits = { max_silence: target.maxSilence, max_duration: target.maxDuration }
 
@@ -127,3 +129,5 @@ function reportOutage(name, warn) {
     lasting: () => lasting,
   }
 }
+
+module.exports = { ANSWER_TIMEOUT, acquireClaim }

@@ -1,11 +1,13 @@
 // A sequencer as a plain value, which is all that a transaction needs. The public Sequencer can also
 // start a transaction, so it is defined a layer above.
 
-import { FenceError } from "./errors.js"
+"use strict"
+
+const { FenceError } = require("./errors.js")
 
 const MAX_TOKEN = 2n ** 63n - 1n
 
-export class BaseSequencer {
+class BaseSequencer {
   constructor(name, token) {
     if (typeof name !== "string" || name === "") {
       throw new TypeError("a sequencer needs the name of a lock")
@@ -48,3 +50,5 @@ function decode(text) {
     return undefined
   }
 }
+
+module.exports = { BaseSequencer }

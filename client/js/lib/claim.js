@@ -13,17 +13,19 @@
 // A claim that has ended here may still exist in the cluster. So withdraw() continues until a member
 // has answered or the session has ended, whether or not anybody waits for it.
 
-import { LostError, OverdueError, StaleError, UncertainError } from "./errors.js"
-import { Watchdog, watchWrites } from "./limits.js"
-import { Scope, atMost, monotonicNow, sleep, untilAborted } from "./time.js"
-import { pathOf, refusal } from "./transport.js"
+"use strict"
+
+const { LostError, OverdueError, StaleError, UncertainError } = require("./errors.js")
+const { Watchdog, watchWrites } = require("./limits.js")
+const { Scope, atMost, monotonicNow, sleep, untilAborted } = require("./time.js")
+const { pathOf, refusal } = require("./transport.js")
 
 const RELEASE_WAIT = 5000 // after that, the release goes on in the background
 
 const VERIFY = { method: "GET", expect: ({ status }) => status === 204 }
 
 /** One request for a lock or a permit, from before it is sent until it has been withdrawn. */
-export class Claim {
+class Claim {
   state = "waiting"
   /** Set once the claim holds. */
   sequencer
@@ -302,3 +304,5 @@ export class Claim {
     await session.closed
   }
 }
+
+module.exports = { Claim }

@@ -1,21 +1,29 @@
 // The calls that take locks.
 
-import { acquireClaim } from "./acquire.js"
-import { runHolding, watchReentry } from "./context.js"
-import { FencelockError, LostError, OverdueError, StaleError } from "./errors.js"
-import { explainFailure } from "./guards.js"
-import { BaseLock, Lock, confirm, release } from "./lock.js"
-import { WAIT_OPTIONS, checkFunction, checkLimit, parseSettings, parseTarget } from "./options.js"
-import { explainExpiry, parseSchedule, resolveTick, runOnce } from "./runs.js"
-import { Sessions } from "./session.js"
-import { Scope, keepAlive } from "./time.js"
-import { stopTransactions } from "./transaction.js"
-import { Transport } from "./transport.js"
+"use strict"
+
+const { acquireClaim } = require("./acquire.js")
+const { runHolding, watchReentry } = require("./context.js")
+const { FencelockError, LostError, OverdueError, StaleError } = require("./errors.js")
+const { explainFailure } = require("./guards.js")
+const { BaseLock, Lock, confirm, release } = require("./lock.js")
+const {
+  WAIT_OPTIONS,
+  checkFunction,
+  checkLimit,
+  parseSettings,
+  parseTarget,
+} = require("./options.js")
+const { explainExpiry, parseSchedule, resolveTick, runOnce } = require("./runs.js")
+const { Sessions } = require("./session.js")
+const { Scope, keepAlive } = require("./time.js")
+const { stopTransactions } = require("./transaction.js")
+const { Transport } = require("./transport.js")
 
 const LOCK_OPTIONS = [...WAIT_OPTIONS, "shared"]
 const ONCE_OPTIONS = [...WAIT_OPTIONS, "cron", "every", "zone", "tick", "atMostOnce"]
 
-export class Client {
+class Client {
   #endpoints
   #defaults
   #warn
@@ -165,22 +173,24 @@ function defaultClient() {
   return defaultClients.get(endpoints)
 }
 
-export async function lock(name, work, options) {
+async function lock(name, work, options) {
   return defaultClient().lock(name, work, options)
 }
 
-export async function semaphore(name, limit, work, options) {
+async function semaphore(name, limit, work, options) {
   return defaultClient().semaphore(name, limit, work, options)
 }
 
-export async function acquire(name, options) {
+async function acquire(name, options) {
   return defaultClient().acquire(name, options)
 }
 
-export async function once(name, work, options) {
+async function once(name, work, options) {
   return defaultClient().once(name, work, options)
 }
 
-export function locked(name, work, options) {
+function locked(name, work, options) {
   return wrap(defaultClient, name, work, options)
 }
+
+module.exports = { Client, acquire, lock, locked, once, semaphore }

@@ -4,9 +4,11 @@
 // the context of whoever opened the connection. So no lock is ever handed out from here, and nothing
 // is refused before it has really waited.
 
-import { AsyncLocalStorage } from "node:async_hooks"
-import { FenceError, ReentrantError } from "./errors.js"
-import { Scope, sleep } from "./time.js"
+"use strict"
+
+const { AsyncLocalStorage } = require("#node").async_hooks
+const { FenceError, ReentrantError } = require("./errors.js")
+const { Scope, sleep } = require("./time.js")
 
 const REENTRY_WAIT = 10_000 // by then, most holders that only share the context have finished
 
@@ -14,7 +16,7 @@ const storage = new AsyncLocalStorage() // an array of { lock, target, endpoints
 const transactions = new AsyncLocalStorage() // an array of { guards, running }
 
 /** Calls work(lock) in an async context that records the lock as held. */
-export function runHolding(lock, target, endpoints, work) {
+function runHolding(lock, target, endpoints, work) {
   const outer = (storage.getStore() ?? []).filter((entry) => !entry.lock.signal.aborted)
   return storage.run([...outer, { lock, target, endpoints }], work, lock)
 }
@@ -24,7 +26,7 @@ export function runHolding(lock, target, endpoints, work) {
  * if the caller's context still holds the lock after REENTRY_WAIT. That includes a shared lock
  * within a shared lock, which waits if a writer has queued up between the two.
  */
-export function watchReentry({ name, limit, signal }, endpoints) {
+function watchReentry({ name, limit, signal }, endpoints) {
   const scope = new Scope([signal])
   const own = (storage.getStore() ?? []).filter(
     (entry) =>
@@ -47,7 +49,7 @@ export function watchReentry({ name, limit, signal }, endpoints) {
 }
 
 /** Calls work in a context that is inside a call of transaction. */
-export async function runInTransaction({ guards }, work) {
+async function runInTransaction({ guards }, work) {
   const outer = (transactions.getStore() ?? []).filter((entry) => entry.running)
   const own = { guards, running: true }
   try {
@@ -61,7 +63,7 @@ export async function runInTransaction({ guards }, work) {
  * Stops a call of transaction if it has not passed the fence after REENTRY_WAIT, and was started
  * inside another call of the same holder that still runs.
  */
-export function watchNesting(call) {
+function watchNesting(call) {
   const isOurs = (a) => call.guards.some((b) => a.name === b.name && a.token === b.token)
   const outer = (transactions.getStore() ?? []).filter((entry) => entry.guards.some(isOurs))
 
@@ -74,3 +76,5 @@ export function watchNesting(call) {
     sleep(REENTRY_WAIT, call.signal).then(() => blocked() && call.stop(error))
   }
 }
+
+module.exports = { runHolding, runInTransaction, watchNesting, watchReentry }

@@ -3,6 +3,8 @@
 // Arguments are written into the statement, because drivers and ORMs agree on no placeholder. A
 // name is sent in hex and a token has only digits, so neither needs escaping.
 
+"use strict"
+
 const OWN_SCHEMA = "fencelock"
 const SCHEMA_NAME = /^[a-z_][a-z0-9_]{0,62}$/ // what "fencelock sql --schema" accepts
 
@@ -48,7 +50,7 @@ function mysql() {
 const dialects = new WeakMap() // for each pool or ORM, postgresql or mysql
 
 /** Returns the dialect of a database. It asks the server the first time, which reads no table. */
-export async function dialectOf(db, query) {
+async function dialectOf(db, query) {
   if (!dialects.has(db)) {
     const version = firstValue(await query("SELECT version()"))
     dialects.set(db, /^PostgreSQL/.test(version) ? postgresql : mysql)
@@ -57,8 +59,10 @@ export async function dialectOf(db, query) {
 }
 
 /** Returns the first column of the first row, in whatever form a library returns rows. */
-export function firstValue(result) {
+function firstValue(result) {
   if (Buffer.isBuffer(result)) return result.toString() // from mysql2 with typeCast: false
   if (typeof result !== "object" || result === null) return result
   return firstValue(result.rows ?? Object.values(result)[0])
 }
+
+module.exports = { dialectOf, firstValue }

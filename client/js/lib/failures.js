@@ -1,6 +1,8 @@
 // What the errors of databases mean. Each library wraps them in its own way.
 
-import { UncertainError } from "./errors.js"
+"use strict"
+
+const { UncertainError } = require("./errors.js")
 
 const MAX_CAUSES = 10 // a chain of causes may be a cycle
 
@@ -25,45 +27,45 @@ function hasState(error, pattern) {
 }
 
 /** Returns the innermost message that matches, which is the one with the least SQL around it. */
-export function findMessage(error, pattern) {
+function findMessage(error, pattern) {
   return chainOf(error).findLast((each) => pattern.test(each.message))?.message
 }
 
 /** Returns the fence's own code in an error, such as FL001. */
-export function fenceCode(error) {
+function fenceCode(error) {
   const pattern = /fencelock (FL\d{3}):/
   return pattern.exec(findMessage(error, pattern))?.[1]
 }
 
 /** Reports a serialization failure or a deadlock, after which the transaction is rolled back. */
-export function isConflict(error) {
+function isConflict(error) {
   return hasState(error, /^(40001|40P01|P2034)$/) // the last one is Prisma's for both
 }
 
 /** Reports a wait at the fence that was cut short: by a conflict, a timeout, or an eviction. */
-export function mayRetry(error) {
+function mayRetry(error) {
   return isConflict(error) || hasState(error, /^(55P03|57P01)$/)
 }
 
 /** Reports that PostgreSQL takes no statements, because an earlier one has failed. */
-export function isAborted(error) {
+function isAborted(error) {
   return hasState(error, /^25P02$/)
 }
 
 /** Reports that pg's query_timeout has expired. If the statement was still queued, pg drops it. */
-export function isClientTimeout(error) {
+function isClientTimeout(error) {
   return Boolean(findMessage(error, /Query read timeout/))
 }
 
 /** Reports that the transaction that has passed the fence is no longer open. */
-export function hasEnded(error) {
+function hasEnded(error) {
   const lostSavepoint = findMessage(error, /SAVEPOINT fencelock does not exist/)
   const committedInSequelize = findMessage(error, /^commit has been called on this transaction/)
   return fenceCode(error) === "FL003" || Boolean(lostSavepoint || committedInSequelize)
 }
 
 /** Returns the error for a function that has ended its transaction. */
-export function endedEarly(cause) {
+function endedEarly(cause) {
   return new UncertainError(
     "the transaction has ended before its function did, so some statements may have been " +
       "committed: read before you run it again. The function must not commit, roll back, " +
@@ -73,6 +75,18 @@ export function endedEarly(cause) {
 }
 
 /** Reports whether the error of a commit proves that nothing was committed. */
-export function refusesCommit(error) {
+function refusesCommit(error) {
   return isConflict(error) || hasState(error, /^(40002|23...|P0...)$/)
+}
+
+module.exports = {
+  endedEarly,
+  fenceCode,
+  findMessage,
+  hasEnded,
+  isAborted,
+  isClientTimeout,
+  isConflict,
+  mayRetry,
+  refusesCommit,
 }

@@ -1,9 +1,11 @@
 // The locks that a transaction is fenced with, and what a database's refusal means for them.
 
-import { BaseSequencer } from "./base-sequencer.js"
-import { FenceError, FenceLostError, FencelockError, StaleError } from "./errors.js"
-import { fenceCode, findMessage } from "./failures.js"
-import { Scope, atMost, keepAlive } from "./time.js"
+"use strict"
+
+const { BaseSequencer } = require("./base-sequencer.js")
+const { FenceError, FenceLostError, FencelockError, StaleError } = require("./errors.js")
+const { fenceCode, findMessage } = require("./failures.js")
+const { Scope, atMost, keepAlive } = require("./time.js")
 
 const EXPLAIN_WAIT = 15_000 // for the cluster, whose answer only improves an error
 
@@ -25,10 +27,10 @@ const ADVICE = [
 ]
 
 /** The Claim of each Lock of this process. */
-export const claims = new WeakMap()
+const claims = new WeakMap()
 
 /** Returns { name, token, claim } for each lock, in the order in which fences are passed. */
-export function guardsOf(locks) {
+function guardsOf(locks) {
   const guards = [locks].flat().map(guardOf)
   if (guards.length === 0) throw new TypeError("pass at least one lock")
   if (new Set(guards.map(({ name }) => name)).size < guards.length) {
@@ -48,14 +50,14 @@ function guardOf(lock) {
 }
 
 /** Asks the cluster whether a claim holds, and reports whether it is known to have ended. */
-export async function isLost(claim) {
+async function isLost(claim) {
   if (!claim.alive()) return true
   await keepAlive(atMost(EXPLAIN_WAIT, claim.verify())).catch(() => {})
   return claim.signal.aborted
 }
 
 /** Returns the error to throw when a lock's function has failed, perhaps due to a lost lock. */
-export async function explainFailure(claim, cause) {
+async function explainFailure(claim, cause) {
   if (cause instanceof FencelockError || !(await isLost(claim))) return cause
   const message = `${claim.signal.reason.message} (the work failed: ${cause?.message ?? cause})`
   return claim.lostError(message, cause)
@@ -93,7 +95,7 @@ async function explainStale({ name, token, claim }, cause) {
 }
 
 /** Returns the error to throw for the database's error at a guard's fence. */
-export async function explainRefusal(guard, cause) {
+async function explainRefusal(guard, cause) {
   const code = fenceCode(cause)
   if (["FL001", "FL002"].includes(code)) return explainStale(guard, cause)
   if (code === "FL006") {
@@ -113,3 +115,5 @@ export async function explainRefusal(guard, cause) {
   }
   return cause
 }
+
+module.exports = { claims, explainFailure, explainRefusal, guardsOf, isLost }

@@ -6,7 +6,10 @@
 // that it starts later fails as any other does, with a rejected promise or through its callback. An
 // operation of several statements cannot be stopped halfway, so the transaction waits for it.
 
-import { FenceError } from "./errors.js"
+"use strict"
+
+const { isPromise } = require("#node").util.types
+const { FenceError } = require("./errors.js")
 
 // The methods that send a query of Prisma or Drizzle by awaiting it.
 const AWAITING = ["then", "catch", "finally"]
@@ -55,7 +58,7 @@ class Loan {
 }
 
 /** Calls work with a connection of pg or mysql2, which sends its statements in order. */
-export function lendConnection(connection, work, onFailure) {
+function lendConnection(connection, work, onFailure) {
   const loan = new Loan()
 
   const handle = forward(connection, (name, args) => {
@@ -80,7 +83,7 @@ export function lendConnection(connection, work, onFailure) {
  * A query extension would see every operation, too. But it gets a copy of the arguments without
  * their classes, so a JSON value with a toJSON method would fail, or be stored differently.
  */
-export function lendPrisma(tx, work, onFailure) {
+function lendPrisma(tx, work, onFailure) {
   const loan = new Loan()
 
   // Lends a client, a model or a query, and returns any other value as it is.
@@ -108,7 +111,7 @@ export function lendPrisma(tx, work, onFailure) {
  * Calls work with a transaction of Drizzle. A query is sent only when its builder is awaited, which
  * may be long after it was made. So everything that is built from the handle ends with the loan.
  */
-export function lendDrizzle(tx, work, onFailure) {
+function lendDrizzle(tx, work, onFailure) {
   const loan = new Loan()
 
   function lendTransaction(tx) {
@@ -142,7 +145,7 @@ export function lendDrizzle(tx, work, onFailure) {
  * answered. A statement sent just before that would run in autocommit mode. Also, while a nested
  * transaction is open, TypeORM would end it instead of ours, and return ours to the pool still open.
  */
-export function lendTypeORM(tx, work, onFailure) {
+function lendTypeORM(tx, work, onFailure) {
   const loan = new Loan()
 
   const handle = forward(tx, (name, args) => {
@@ -171,9 +174,11 @@ function forward(object, call, read = (name) => object[name]) {
 
 function mayBeBuilder(value) {
   const isObject = typeof value === "object" && value !== null
-  return isObject && !Array.isArray(value) && !(value instanceof Promise)
+  return isObject && !Array.isArray(value) && !isPromise(value)
 }
 
 async function tooLate() {
   throw new FenceError("the transaction has ended: await all its statements inside its function")
 }
+
+module.exports = { lendConnection, lendDrizzle, lendPrisma, lendTypeORM }

@@ -3,14 +3,16 @@
 // This follows "Send less to slow members" in docs/guides/http.md. Renewals have their own rule and
 // are not measured here: they stay prompt while writes wait for slow disks.
 
-import { monotonicNow } from "./time.js"
+"use strict"
 
-export const HEDGE_DELAY = 400
+const { monotonicNow } = require("./time.js")
+
+const HEDGE_DELAY = 400
 const MAX_HEDGE_DELAY = 4000 // a try has 5 s, and must still get past a hung member
 const EARLY_INTERVAL = 10_000 // between early duplicates
 
 /** Adapts the delay of duplicates to the time that answers take. */
-export class Hedging {
+class Hedging {
   delay = HEDGE_DELAY
   #earlyDue = 0
 
@@ -39,3 +41,5 @@ export class Hedging {
     this.delay = Math.min(Math.max(2 * took, least), MAX_HEDGE_DELAY)
   }
 }
+
+module.exports = { HEDGE_DELAY, Hedging }

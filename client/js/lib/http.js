@@ -3,18 +3,19 @@
 // This does not use fetch, whose connections the whole program shares and may limit, and which
 // chooses among a host's addresses by itself.
 
-import http from "node:http"
-import https from "node:https"
-import { accept, bearer, hasReplaced } from "./jwt.js"
-import { RenewingAgent } from "./tls.js"
+"use strict"
+
+const { http, https } = require("#node")
+const { accept, bearer, hasReplaced } = require("./jwt.js")
+const { RenewingAgent } = require("./tls.js")
 
 /** Returns an endpoint's host name or address, the latter without brackets. */
-export function hostOf(endpoint) {
+function hostOf(endpoint) {
   return new URL(endpoint).hostname.replace(/^\[|\]$/g, "")
 }
 
 /** A member's answer. problem is set if it is one of fencelock's problem documents. */
-export class Response {
+class Response {
   constructor(message, body) {
     this.status = message.statusCode
     this.headers = message.headers
@@ -37,7 +38,7 @@ function parseJSON(body) {
   }
 }
 
-export class Connections {
+class Connections {
   #agents
   #authorization
   #jwt
@@ -128,3 +129,5 @@ export class Connections {
     this.#agents.https.destroy()
   }
 }
+
+module.exports = { Connections, Response, hostOf }

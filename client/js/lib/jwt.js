@@ -3,15 +3,17 @@
 // last. A member may not have the key for a new JWT yet, so the last accepted one stays in use
 // until the new one works.
 
-import { readFileSync } from "node:fs"
-import { resolve } from "node:path"
-import { monotonicNow, sleep } from "./time.js"
+"use strict"
+
+const { readFileSync } = require("#node").fs
+const { resolve } = require("#node").path
+const { monotonicNow, sleep } = require("./time.js")
 
 const JWT = /^[\w-]+\.[\w-]+\.[\w-]*$/
 const REPLACEMENT_TIME = 1000 // how long a file that is being replaced may lack a JWT
 const TRIAL_INTERVAL = 10_000 // between attempts with a JWT that has not worked yet
 
-export function openJWTFile(path) {
+function openJWTFile(path) {
   if (typeof path !== "string") throw new TypeError("jwtFile must be a path, as a string")
 
   const file = { path: resolve(path) }
@@ -23,7 +25,7 @@ export function openJWTFile(path) {
 }
 
 /** Returns the Authorization header for an attempt. */
-export function bearer(file) {
+function bearer(file) {
   read(file)
   if (file.accepted && file.accepted !== file.header) {
     if (monotonicNow() < file.nextTrial) return file.accepted
@@ -33,12 +35,12 @@ export function bearer(file) {
 }
 
 /** Notes that a request with this header has succeeded. */
-export function accept(file, header) {
+function accept(file, header) {
   if (header !== file.accepted) Object.assign(file, { accepted: header, nextTrial: 0 })
 }
 
 /** Reports whether a JWT other than the refused one is available. */
-export async function hasReplaced(file, refused, signal) {
+async function hasReplaced(file, refused, signal) {
   if (file.accepted && file.accepted !== refused) return true
 
   file.accepted = undefined
@@ -61,3 +63,5 @@ function read(file) {
   if (!JWT.test(content)) return "it is empty, or has something else"
   file.header = `Bearer ${content}`
 }
+
+module.exports = { accept, bearer, hasReplaced, openJWTFile }

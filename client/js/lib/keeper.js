@@ -2,16 +2,19 @@
 // and so that they can be released in the "exit" event, where this thread can no longer do I/O.
 // It also gives up the locks whose work is overdue; see limits.js.
 
-import { MessageChannel, Worker, receiveMessageOnPort } from "node:worker_threads"
-import { serve } from "./renewals.js"
-import { monotonicNow } from "./time.js"
+"use strict"
+
+const { startKeeperThread } = require("#node")
+const { MessageChannel, receiveMessageOnPort } = require("#node").worker_threads
+const { serve } = require("./renewals.js")
+const { monotonicNow } = require("./time.js")
 
 const EXIT_TIMEOUT = 2000
 
 let shared
 
 /** Returns the keeper that all clients share, once it runs. */
-export function startKeeper(warn) {
+function startKeeper(warn) {
   shared ??= startWorker().catch((error) => {
     warn(
       `no worker thread (${error.message}), so locks are lost while the event loop is blocked, ` +
@@ -29,7 +32,7 @@ export function startKeeper(warn) {
 function startWorker() {
   return new Promise((resolve, reject) => {
     const { port1, port2 } = new MessageChannel()
-    const worker = new Worker(new URL("./fencelock-keeper.js", import.meta.url), {
+    const worker = startKeeperThread({
       workerData: { port: port2 },
       transferList: [port2],
       // The program's loaders and preloaded modules must not run in this thread.
@@ -112,3 +115,5 @@ class Keeper {
     Atomics.wait(done, 0, 0, EXIT_TIMEOUT)
   }
 }
+
+module.exports = { startKeeper }

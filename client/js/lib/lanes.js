@@ -5,10 +5,12 @@
 // key to the session, and in a cluster with users, etcd checks all these keys for each new lock. So
 // a lane is reused once its request has ended.
 
+"use strict"
+
 const LANES = 128
 
 /** Hands out request numbers, in as few lanes as possible. */
-export class Lanes {
+class Lanes {
   // Members expect a lane to begin with its lowest number.
   #next = Array.from({ length: LANES }, (_, index) => index + 1)
   #active = new Array(LANES).fill(0) // how many requests of each lane have not ended
@@ -27,3 +29,5 @@ export class Lanes {
     this.#active[(number - 1) % LANES]--
   }
 }
+
+module.exports = { Lanes }

@@ -15,14 +15,16 @@
 //
 //   hookMayHaveFailed()  reports whether the last error of begin may be such a hook's
 
-import { FenceError } from "./errors.js"
-import { endedEarly } from "./failures.js"
-import { lendConnection, lendDrizzle, lendPrisma, lendTypeORM } from "./handles.js"
-import { parseIsolationLevel } from "./options.js"
-import { mysqlTransaction, pgTransaction } from "./pools.js"
+"use strict"
+
+const { FenceError } = require("./errors.js")
+const { endedEarly } = require("./failures.js")
+const { lendConnection, lendDrizzle, lendPrisma, lendTypeORM } = require("./handles.js")
+const { parseIsolationLevel } = require("./options.js")
+const { mysqlTransaction, pgTransaction } = require("./pools.js")
 
 /** Returns the adapter for a database. The options are those of the library's own transactions. */
-export function libraryOf(db, options) {
+function libraryOf(db, options) {
   if (db?.$queryRawUnsafe) return prisma(db, options)
   if (db?.unsafe) return postgres(db, options)
   if (db?.transactionProvider) return knex(db, options)
@@ -177,3 +179,5 @@ function sequelize(db, options) {
     hookMayHaveFailed: () => inHooks,
   }
 }
+
+module.exports = { libraryOf }

@@ -11,7 +11,9 @@
 //  4. If the break fails, the keeper releases the claim, so only the reason is lost. The caller's
 //     thread also withdraws the claim, and retries if the release is refused.
 
-import { Deadline, now } from "./time.js"
+"use strict"
+
+const { Deadline, now } = require("./time.js")
 
 // The states of a watchdog. Every state but RUNNING is final.
 const RUNNING = 0
@@ -20,7 +22,7 @@ const SILENT = 2
 const TOO_LONG = 3
 
 /** Measures the time that a lock has left within its limits. Two threads share its state. */
-export class Watchdog {
+class Watchdog {
   #state
   #silence
   #duration
@@ -93,7 +95,7 @@ const watchdogs = new Map()
 const keyOf = ({ name, token }) => `${name}#${token}`
 
 /** Counts the writes of a holder as progress, until the signal is aborted. */
-export function watchWrites(holder, watchdog, signal) {
+function watchWrites(holder, watchdog, signal) {
   const key = keyOf(holder)
   const all = watchdogs.get(key) ?? new Set()
   watchdogs.set(key, all.add(watchdog))
@@ -105,7 +107,7 @@ export function watchWrites(holder, watchdog, signal) {
 }
 
 /** Reports that this process has written behind the fences of these guards. */
-export function noteWrite(guards) {
+function noteWrite(guards) {
   for (const guard of guards) watchdogs.get(keyOf(guard))?.forEach((each) => each.advance())
 }
 
@@ -117,3 +119,5 @@ function format(limit) {
   if (hours > 0) return `${hours}h${minutes}m${seconds}`
   return minutes > 0 ? `${minutes}m${seconds}` : seconds
 }
+
+module.exports = { Watchdog, noteWrite, watchWrites }

@@ -1,13 +1,15 @@
 // What the caller holds.
 
-import { randomUUID } from "node:crypto"
-import { claims } from "./guards.js"
-import { Records } from "./records.js"
-import { keepAlive } from "./time.js"
-import { stopTransactions, transaction } from "./transaction.js"
+"use strict"
+
+const { randomUUID } = require("#node").crypto
+const { claims } = require("./guards.js")
+const { Records } = require("./records.js")
+const { keepAlive } = require("./time.js")
+const { stopTransactions, transaction } = require("./transaction.js")
 
 /** Releases a claim. It never rejects: a claim that is not released ends with its session. */
-export async function release(claim) {
+async function release(claim) {
   await keepAlive(claim.release())
 }
 
@@ -15,14 +17,14 @@ export async function release(claim) {
  * Releases a claim that holds, and throws unless it has held until then. completed says that its
  * function has returned.
  */
-export async function confirm(claim, completed) {
+async function confirm(claim, completed) {
   claim.stopLimits()
   const loss = claim.alive() ? await keepAlive(claim.confirmRelease()) : claim.signal.reason
   if (loss) throw completed ? claim.lostAfterWork(loss) : loss
 }
 
 /** A shared lock, or a permit of a semaphore. Neither excludes others, so neither has a token. */
-export class BaseLock {
+class BaseLock {
   #claim
   #released
 
@@ -61,7 +63,7 @@ export class BaseLock {
 }
 
 /** An exclusive lock. */
-export class Lock extends BaseLock {
+class Lock extends BaseLock {
   #records
 
   constructor(claim) {
@@ -93,3 +95,5 @@ export class Lock extends BaseLock {
     return transaction(db, this, work, options)
   }
 }
+
+module.exports = { BaseLock, Lock, confirm, release }

@@ -7,16 +7,18 @@
 // Lookups run in libuv's thread pool, behind the program's own work with files, crypto and zlib. So
 // requests wait only for the first lookup. During later ones, they use the last known addresses.
 
-import dns from "node:dns"
-import { isIP } from "node:net"
-import { hostOf } from "./http.js"
+"use strict"
+
+const { dns } = require("#node")
+const { isIP } = require("#node").net
+const { hostOf } = require("./http.js")
 
 /** Returns how messages refer to a member. */
-export function nameOf({ endpoint, address }) {
+function nameOf({ endpoint, address }) {
   return !address || address === hostOf(endpoint) ? endpoint : `${endpoint} at ${address}`
 }
 
-export class Members {
+class Members {
   /** The members, in the order in which they are tried. */
   list
   #lookups = new Map() // by endpoint, while they are under way
@@ -76,3 +78,5 @@ export class Members {
     this.#onChange()
   }
 }
+
+module.exports = { Members, nameOf }

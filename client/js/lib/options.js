@@ -1,9 +1,11 @@
 // Checks settings and arguments before anything is sent. No error here quotes an endpoint or a
 // login as it was given, because a mistake can put a password anywhere in it.
 
-import { hostname } from "node:os"
-import { openJWTFile } from "./jwt.js"
-import { checkTLS, findTLSFiles, hasTLSVariables, readTLSFiles } from "./tls.js"
+"use strict"
+
+const { hostname } = require("#node").os
+const { openJWTFile } = require("./jwt.js")
+const { checkTLS, findTLSFiles, hasTLSVariables, readTLSFiles } = require("./tls.js")
 
 const DEFAULT_ENDPOINT = "127.0.0.1:2382"
 // Variables with which the command line and the Go client find a cluster's gRPC ports.
@@ -23,10 +25,10 @@ const ISOLATION_LEVELS = ["read committed", "repeatable read", "serializable"]
 
 const LOGIN_OPTIONS = ["user", "password", "jwtFile"]
 const CLAIM_DEFAULTS = ["ttl", "owner", "labels"]
-export const WAIT_OPTIONS = [...CLAIM_DEFAULTS, "timeout", "signal", "maxSilence", "maxDuration"]
+const WAIT_OPTIONS = [...CLAIM_DEFAULTS, "timeout", "signal", "maxSilence", "maxDuration"]
 
 /** Returns a client's settings: those of its transport, the defaults of its locks, and warn. */
-export function parseSettings(options = {}) {
+function parseSettings(options = {}) {
   checkKeys(options, ["endpoints", ...LOGIN_OPTIONS, "tls", "logger", ...CLAIM_DEFAULTS])
   const { logger, ttl, owner, labels } = options
 
@@ -169,7 +171,7 @@ function defaultLogin({ tls }) {
 }
 
 /** Returns what a call wants to acquire, with times in seconds. allowed lists its options. */
-export function parseTarget(name, options = {}, defaults, allowed) {
+function parseTarget(name, options = {}, defaults, allowed) {
   checkName(name)
   checkKeys(options, allowed)
   const {
@@ -204,7 +206,7 @@ export function parseTarget(name, options = {}, defaults, allowed) {
  * Returns the seconds of a duration such as "30s", if one is given. A bare number is refused,
  * because it means milliseconds in most of JavaScript, and seconds in the HTTP API.
  */
-export function parseDuration(option, text) {
+function parseDuration(option, text) {
   if (text === undefined) return undefined
   const match = typeof text === "string" && /^(\d+(?:\.\d+)?)(ms|s|m|h)$/.exec(text)
   if (!match) {
@@ -248,7 +250,7 @@ function checkName(name) {
   }
 }
 
-export function checkLimit(limit) {
+function checkLimit(limit) {
   if (limit === undefined || (Number.isInteger(limit) && limit >= 1 && limit <= MAX_LIMIT)) {
     return limit
   }
@@ -267,7 +269,7 @@ function formatLabels(defaults = {}, labels = {}) {
 }
 
 /** Returns the only option of a transaction whose library has no object of options. */
-export function parseIsolationLevel(options = {}) {
+function parseIsolationLevel(options = {}) {
   checkKeys(options, ["isolationLevel"])
   const { isolationLevel } = options
   if (isolationLevel === undefined || ISOLATION_LEVELS.includes(isolationLevel)) {
@@ -276,7 +278,7 @@ export function parseIsolationLevel(options = {}) {
   throw new TypeError(`isolationLevel must be one of: ${ISOLATION_LEVELS.join(", ")}`)
 }
 
-export function checkFunction(work) {
+function checkFunction(work) {
   if (typeof work !== "function") {
     throw new TypeError("pass the function to run before the options; or call acquire and release")
   }
@@ -293,4 +295,14 @@ function checkKeys(options, allowed) {
 
 function isObject(value) {
   return typeof value === "object" && value !== null && !Array.isArray(value)
+}
+
+module.exports = {
+  WAIT_OPTIONS,
+  checkFunction,
+  checkLimit,
+  parseDuration,
+  parseIsolationLevel,
+  parseSettings,
+  parseTarget,
 }

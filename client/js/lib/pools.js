@@ -3,13 +3,15 @@
 // A connection goes back to its pool only if its transaction is known to have ended. Otherwise it
 // is closed, or its next user would commit what is left. The signal ends the wait for the rollback.
 
-import { untilAborted } from "./time.js"
+"use strict"
+
+const { untilAborted } = require("./time.js")
 
 // An eviction makes the connection emit an error, which ends the process if nobody listens. The
 // next statement reports it as well.
 function ignore() {}
 
-export async function pgTransaction(pool, isolationLevel, body, signal) {
+async function pgTransaction(pool, isolationLevel, body, signal) {
   const connection = await pool.connect()
   let reusable = false
   connection.on("error", ignore)
@@ -29,7 +31,7 @@ export async function pgTransaction(pool, isolationLevel, body, signal) {
   }
 }
 
-export async function mysqlTransaction(pool, isolationLevel, body, signal) {
+async function mysqlTransaction(pool, isolationLevel, body, signal) {
   const connection = await pool.getConnection()
   let reusable = false
 
@@ -60,3 +62,5 @@ function succeeds(signal, promise) {
   )
   return untilAborted(signal, outcome)
 }
+
+module.exports = { mysqlTransaction, pgTransaction }

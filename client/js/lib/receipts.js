@@ -2,8 +2,10 @@
 // pass, so an older holder can get in between two transactions of a newer one. The receipts let the
 // fence detect this, and also that a committed pass has been lost.
 
-import { firstValue } from "./dialects.js"
-import { FenceError } from "./errors.js"
+"use strict"
+
+const { firstValue } = require("./dialects.js")
+const { FenceError } = require("./errors.js")
 
 const HOLDERS = 50_000 // receipts are kept for at least this many holders, and at most twice that
 
@@ -15,19 +17,19 @@ const keyOf = ({ name, token }) => `${name}#${token}`
 const stemsOf = (guard) => recent.get(keyOf(guard)) ?? older.get(keyOf(guard)) ?? new Map()
 
 /** Returns the receipts that a guard's next pass has to show. */
-export function receiptsOf(guard) {
+function receiptsOf(guard) {
   return [...stemsOf(guard)].map(([stem, number]) => (number ? `committed-${stem}${number}` : stem))
 }
 
 /** Returns the receipt in the result of a pass. */
-export function parseReceipt(result) {
+function parseReceipt(result) {
   const found = /^(receipt:[0-9a-f]+:[0-9a-z.]+:)(\d+)$/.exec(firstValue(result))
   if (!found) throw new FenceError("the fence's receipt is missing: does a plugin rewrite results?")
   return { stem: found[1], number: BigInt(found[2]) }
 }
 
 /** Keeps a Map from guards to their receipts. */
-export function keepReceipts(receipts, { committed }) {
+function keepReceipts(receipts, { committed }) {
   for (const [guard, { stem, number }] of receipts) {
     const stems = stemsOf(guard)
     const known = stems.get(stem) ?? 0n
@@ -40,3 +42,5 @@ export function keepReceipts(receipts, { committed }) {
     recent.set(keyOf(guard), stems)
   }
 }
+
+module.exports = { keepReceipts, parseReceipt, receiptsOf }

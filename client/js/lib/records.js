@@ -4,13 +4,16 @@
 // applied. This requires operations to run one at a time. An unanswered write is retried before the
 // next operation: once it has been answered, no duplicate can be applied any more.
 
-import { FencelockError, LostError, UncertainError } from "./errors.js"
-import { Scope } from "./time.js"
-import { refusal } from "./transport.js"
+"use strict"
+
+const { isUint8Array } = require("#node").util.types
+const { FencelockError, LostError, UncertainError } = require("./errors.js")
+const { Scope } = require("./time.js")
+const { refusal } = require("./transport.js")
 
 const MAX_VALUE = 1 << 20
 
-export class Records {
+class Records {
   #claim
   #revision
   #undecided // the request of a write that may still be applied
@@ -27,7 +30,7 @@ export class Records {
 
   async put(key, value) {
     checkKey(key)
-    if (typeof value !== "string" && !(value instanceof Uint8Array)) {
+    if (typeof value !== "string" && !isUint8Array(value)) {
       throw new TypeError(`the value of ${key} must be a string or a Uint8Array`)
     }
 
@@ -150,3 +153,5 @@ export class Records {
 function checkKey(key) {
   if (typeof key !== "string" || key === "") throw new TypeError("a key must be a non-empty string")
 }
+
+module.exports = { Records }

@@ -1,9 +1,11 @@
 // The keeper's side of its channel: renews sessions, enforces the limits of their claims, and ends
 // them. keeper.js has the caller's side.
 
-import { Watchdog } from "./limits.js"
-import { Deadline, Scope, WATCH_INTERVAL, atMost, catchUp, sleep } from "./time.js"
-import { Transport } from "./transport.js"
+"use strict"
+
+const { Watchdog } = require("./limits.js")
+const { Deadline, Scope, WATCH_INTERVAL, atMost, catchUp, sleep } = require("./time.js")
+const { Transport } = require("./transport.js")
 
 const CLOSE_TIMEOUT = 5000
 const ABORT_WAIT = 200 // for the event loop to abort the signal of a claim that is overdue
@@ -11,7 +13,7 @@ const MIN_BREAK_TIMEOUT = 5000 // after that, an overdue claim is released witho
 const GIVE_UP_WAIT = 1500 // for overdue claims to be broken, before their session is ended
 
 /** Carries out the messages that arrive at a port. */
-export function serve(port) {
+function serve(port) {
   const renewers = new Map() // by session ID, until the session has been closed
   const handlers = {
     keep(session) {
@@ -165,3 +167,5 @@ class Renewer {
     this.#transport.close()
   }
 }
+
+module.exports = { serve }

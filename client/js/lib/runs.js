@@ -1,17 +1,26 @@
 // Jobs that run once per tick, under their lock.
 
-import { LockedError, LostError, SkippedError, UnavailableError, UncertainError } from "./errors.js"
-import { ANSWER_TIMEOUT } from "./acquire.js"
-import { parseDuration } from "./options.js"
-import { Scope } from "./time.js"
-import { refusal } from "./transport.js"
+"use strict"
+
+const { isDate } = require("#node").util.types
+const {
+  LockedError,
+  LostError,
+  SkippedError,
+  UnavailableError,
+  UncertainError,
+} = require("./errors.js")
+const { ANSWER_TIMEOUT } = require("./acquire.js")
+const { parseDuration } = require("./options.js")
+const { Scope } = require("./time.js")
+const { refusal } = require("./transport.js")
 
 const MAX_ERROR = 1024 // the member truncates a longer error
 const RESTART_INTERVAL = 250 // a quarter of the shortest limit
 const DEFAULT_WAIT = 3600 // in seconds, if the time between two ticks is not known
 
 /** Checks the options that say which tick a call runs. Returns them as the API takes them. */
-export function parseSchedule(options = {}) {
+function parseSchedule(options = {}) {
   const { cron, zone, tick } = options
   const every = parseDuration("every", options.every)
 
@@ -33,7 +42,7 @@ export function parseSchedule(options = {}) {
 }
 
 function formatTick(tick) {
-  if (!(tick instanceof Date) || tick.getTime() % 1000 !== 0) {
+  if (!isDate(tick) || tick.getTime() % 1000 !== 0) {
     throw new TypeError(
       "tick must be a Date in whole seconds, and the same in all processes: " +
         "pass the time for which the run is scheduled, not the current time",
@@ -46,7 +55,7 @@ function formatTick(tick) {
  * Returns the tick that is due, how many seconds it may wait, and how many of those are left.
  * A member computes the tick, but from this host's clock, which the scheduler follows.
  */
-export async function resolveTick({ transport, closed }, target, { tick, ...schedule }) {
+async function resolveTick({ transport, closed }, target, { tick, ...schedule }) {
   const waitOr = (usual) => (target.timeout === Infinity ? usual : target.timeout)
   if (!schedule.cron && !schedule.every) {
     return { tick, timeout: waitOr(DEFAULT_WAIT), left: waitOr(DEFAULT_WAIT) }
@@ -88,7 +97,7 @@ export async function resolveTick({ transport, closed }, target, { tick, ...sche
 }
 
 /** Rewords a timeout while waiting for the lock, to say that the tick has expired. */
-export function explainExpiry(error, name, tick, timeout) {
+function explainExpiry(error, name, tick, timeout) {
   if (!(error instanceof LockedError || error instanceof UnavailableError)) return error
   const expired = `tick ${tick} has expired after a wait of ${timeout} s, and has not run here`
   const message = `job ${name}: ${expired}: ${error.message}`
@@ -96,7 +105,7 @@ export function explainExpiry(error, name, tick, timeout) {
 }
 
 /** Starts a run with these parameters, calls work unless it is skipped, and records the outcome. */
-export async function runOnce(claim, start, work) {
+async function runOnce(claim, start, work) {
   // A wait for the cluster does not count against the limits of the job.
   const restarting = setInterval(() => claim.restartLimits(), RESTART_INTERVAL).unref()
   const started = await send(claim, "POST", start)
@@ -161,3 +170,5 @@ function errorOf(claim, response) {
   claim.broken(response)
   return claim.signal.reason
 }
+
+module.exports = { explainExpiry, parseSchedule, resolveTick, runOnce }

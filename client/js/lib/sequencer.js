@@ -1,9 +1,11 @@
 // The text that identifies one acquisition of an exclusive lock.
 
-import { BaseSequencer } from "./base-sequencer.js"
-import { transaction } from "./transaction.js"
+"use strict"
 
-export class Sequencer extends BaseSequencer {
+const { BaseSequencer } = require("./base-sequencer.js")
+const { transaction } = require("./transaction.js")
+
+class Sequencer extends BaseSequencer {
   static parse(text, options) {
     const { name, token } = BaseSequencer.parse(text, options)
     return new Sequencer(name, token)
@@ -13,3 +15,5 @@ export class Sequencer extends BaseSequencer {
     return transaction(db, this, work, options)
   }
 }
+
+module.exports = { Sequencer }

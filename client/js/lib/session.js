@@ -1,11 +1,13 @@
 // Sessions: one renewal for all claims with the same TTL.
 
-import { Claim } from "./claim.js"
-import { FencelockError, UnavailableError } from "./errors.js"
-import { startKeeper } from "./keeper.js"
-import { Lanes } from "./lanes.js"
-import { Deadline, Scope, WATCH_INTERVAL, monotonicNow, sleep, untilAborted } from "./time.js"
-import { refusal } from "./transport.js"
+"use strict"
+
+const { Claim } = require("./claim.js")
+const { FencelockError, UnavailableError } = require("./errors.js")
+const { startKeeper } = require("./keeper.js")
+const { Lanes } = require("./lanes.js")
+const { Deadline, Scope, WATCH_INTERVAL, monotonicNow, sleep, untilAborted } = require("./time.js")
+const { refusal } = require("./transport.js")
 
 const MAX_CLAIMS = 100 // in a cluster with users, larger sessions slow everybody down
 const MAX_PREFIX = 247 // bytes
@@ -16,7 +18,7 @@ const MAX_NAMES = 10 // in a warning
 const VERIFY_INTERVAL = 30_000
 
 /** The sessions of one client: one for each TTL, and more if those are full. */
-export class Sessions {
+class Sessions {
   #transport
   #warn
   #open = new Set()
@@ -247,3 +249,5 @@ class Session {
     this.#verifying = false
   }
 }
+
+module.exports = { Sessions }

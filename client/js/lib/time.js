@@ -1,7 +1,9 @@
 // Clocks, and ways to wait. No timer here keeps the process alive, except that of keepAlive.
 
-import { setMaxListeners } from "node:events"
-import os from "node:os"
+"use strict"
+
+const { setMaxListeners } = require("#node").events
+const { os } = require("#node")
 
 // The uptime is precise to 10 ms on Linux and Windows, but only to a second elsewhere and in Bun.
 const UPTIME_RESOLUTION =
@@ -9,17 +11,17 @@ const UPTIME_RESOLUTION =
 const MAX_TIMER = 2 ** 31 - 1 // a longer timer would fire at once
 
 /** The longest sleep between checks of a Deadline, since timers stand still during a suspend. */
-export const WATCH_INTERVAL = 1000
+const WATCH_INTERVAL = 1000
 
 let offset = 0 // of the shared monotonic clock from this thread's hrtime
 
 /** Reads two clocks that all threads share. The first is precise; the second counts suspend. */
-export function now() {
+function now() {
   return { monotonic: monotonicNow(), uptime: Math.round(os.uptime() * 1000) }
 }
 
 /** Reads only the monotonic clock. On Linux, reading the uptime means reading a file. */
-export function monotonicNow() {
+function monotonicNow() {
   return Number(process.hrtime.bigint() / 1_000_000n) + offset
 }
 
@@ -31,12 +33,12 @@ export function monotonicNow() {
  * only makes the deadlines that the keeper sets earlier. performance.timeOrigin would not do,
  * because Bun takes it from the wall clock, which may be set between the starts of two threads.
  */
-export function catchUp(monotonic) {
+function catchUp(monotonic) {
   offset += Math.max(monotonic - monotonicNow(), 0)
 }
 
 /** A point in time, such as a session's expiry. One thread sets it, and other threads read it. */
-export class Deadline {
+class Deadline {
   #cells
 
   /** Returns how much of a TTL is relied on. The member's clock may run faster than ours. */
@@ -70,7 +72,7 @@ export class Deadline {
 }
 
 /** Resolves after a time, or as soon as the signal is aborted. */
-export function sleep(duration, signal) {
+function sleep(duration, signal) {
   return new Promise((resolve) => {
     if (signal?.aborted) return resolve()
 
@@ -85,7 +87,7 @@ export function sleep(duration, signal) {
 }
 
 /** Waits for a promise, but no longer than a time. Resolves to undefined if it takes longer. */
-export async function atMost(duration, promise) {
+async function atMost(duration, promise) {
   let timer
   const timeout = new Promise((resolve) => (timer = setTimeout(resolve, duration).unref()))
   try {
@@ -96,7 +98,7 @@ export async function atMost(duration, promise) {
 }
 
 /** Keeps the process alive until a promise is settled. */
-export async function keepAlive(promise) {
+async function keepAlive(promise) {
   const timer = setInterval(() => {}, MAX_TIMER)
   try {
     return await promise
@@ -106,7 +108,7 @@ export async function keepAlive(promise) {
 }
 
 /** Waits for a promise, but no longer than until a signal is aborted. */
-export async function untilAborted(signal, promise) {
+async function untilAborted(signal, promise) {
   const scope = new Scope([signal])
   try {
     return await Promise.race([promise, sleep(MAX_TIMER, scope.signal)])
@@ -129,7 +131,7 @@ function followersOf(signal) {
 }
 
 /** An AbortController that follows other signals and a timeout. Abort it to detach from them. */
-export class Scope extends AbortController {
+class Scope extends AbortController {
   #parents
   #timer
 
@@ -153,4 +155,17 @@ export class Scope extends AbortController {
     for (const parent of this.#parents) followersOf(parent).delete(this)
     super.abort(reason)
   }
+}
+
+module.exports = {
+  Deadline,
+  Scope,
+  WATCH_INTERVAL,
+  atMost,
+  catchUp,
+  keepAlive,
+  monotonicNow,
+  now,
+  sleep,
+  untilAborted,
 }

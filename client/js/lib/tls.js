@@ -1,11 +1,13 @@
 // Certificates and keys, and the files that they come from.
 
-import { X509Certificate } from "node:crypto"
-import { existsSync, readFileSync, readdirSync } from "node:fs"
-import https from "node:https"
-import { resolve } from "node:path"
-import { createSecureContext } from "node:tls"
-import { TLSError } from "./errors.js"
+"use strict"
+
+const { X509Certificate } = require("#node").crypto
+const { existsSync, readFileSync, readdirSync } = require("#node").fs
+const { https } = require("#node")
+const { resolve } = require("#node").path
+const { createSecureContext } = require("#node").tls
+const { TLSError } = require("./errors.js")
 
 const VARIABLES = {
   ca: "FENCELOCK_CLIENT_CACERT",
@@ -17,7 +19,7 @@ const VARIABLES = {
 const MEMBER_NAME = "CN=fencelock member"
 const PEER_NAME = "CN=fencelock peer"
 
-export function hasTLSVariables() {
+function hasTLSVariables() {
   return ["FENCELOCK_TLS_DIR", ...Object.values(VARIABLES)].some((name) => process.env[name])
 }
 
@@ -26,7 +28,7 @@ export function hasTLSVariables() {
  * the user who logs in with a password, if there is one. A login by JWT takes only the CA from the
  * directory.
  */
-export function findTLSFiles(loginUser, jwt) {
+function findTLSFiles(loginUser, jwt) {
   if (!hasTLSVariables()) return undefined
 
   const paths = {}
@@ -94,7 +96,7 @@ function listCertificates(directory) {
   return { members, clients }
 }
 
-export function readTLSFiles(paths) {
+function readTLSFiles(paths) {
   const tls = {}
   for (const [option, path] of Object.entries(paths)) {
     try {
@@ -108,7 +110,7 @@ export function readTLSFiles(paths) {
   return tls
 }
 
-export function checkTLS(tls) {
+function checkTLS(tls) {
   if (Boolean(tls.cert) !== Boolean(tls.key)) {
     throw new TLSError("a client certificate and its key go together: give both")
   }
@@ -120,7 +122,7 @@ export function checkTLS(tls) {
 }
 
 /** An agent that reads its files again for each connection, so that they can be renewed. */
-export class RenewingAgent extends https.Agent {
+class RenewingAgent extends https.Agent {
   #tls
   #paths
 
@@ -142,3 +144,5 @@ export class RenewingAgent extends https.Agent {
     return super.createConnection({ ...options, ...this.#tls }, ...rest)
   }
 }
+
+module.exports = { RenewingAgent, checkTLS, findTLSFiles, hasTLSVariables, readTLSFiles }

@@ -35,10 +35,12 @@
 // or at the fence, which never evicts an equal token. It is stopped like any other call that is
 // passing, once context.js has concluded that it waits for itself.
 
-import { runInTransaction, watchNesting } from "./context.js"
-import { dialectOf } from "./dialects.js"
-import { ConflictError, FenceError, LostError, StaleError, UncertainError } from "./errors.js"
-import {
+"use strict"
+
+const { runInTransaction, watchNesting } = require("./context.js")
+const { dialectOf } = require("./dialects.js")
+const { ConflictError, FenceError, LostError, StaleError, UncertainError } = require("./errors.js")
+const {
   endedEarly,
   fenceCode,
   hasEnded,
@@ -47,13 +49,13 @@ import {
   isConflict,
   mayRetry,
   refusesCommit,
-} from "./failures.js"
-import { explainRefusal, guardsOf, isLost } from "./guards.js"
-import { libraryOf } from "./libraries.js"
-import { noteWrite } from "./limits.js"
-import { checkFunction } from "./options.js"
-import { keepReceipts, parseReceipt, receiptsOf } from "./receipts.js"
-import { Scope, atMost, monotonicNow, sleep, untilAborted } from "./time.js"
+} = require("./failures.js")
+const { explainRefusal, guardsOf, isLost } = require("./guards.js")
+const { libraryOf } = require("./libraries.js")
+const { noteWrite } = require("./limits.js")
+const { checkFunction } = require("./options.js")
+const { keepReceipts, parseReceipt, receiptsOf } = require("./receipts.js")
+const { Scope, atMost, monotonicNow, sleep, untilAborted } = require("./time.js")
 
 // The timeouts under "Waits" in fencing/sqlfence/schema/README.md.
 const PASS_TIMEOUT = 60_000 // for the pass before the function
@@ -61,14 +63,14 @@ const RECOVERY_TIMEOUT = 3000 // for the pass after a rollback
 const GRACE = 2000 // for the attempt that is under way when either timeout expires
 const CLEANUP_TIMEOUT = 5000 // from a failure to the end of its rollback
 
-export async function transaction(db, locks, work, options) {
+async function transaction(db, locks, work, options) {
   const guards = guardsOf(locks)
   checkFunction(work)
   return new Call(db, libraryOf(db, options), guards).run(work)
 }
 
 /** Notes that a lock's work has ended, and stops its calls. Returns an error if there were any. */
-export function stopTransactions(claim) {
+function stopTransactions(claim) {
   claim.workEnded = true
   const calls = [...claim.transactions]
   if (calls.length === 0) return undefined
@@ -345,3 +347,5 @@ function mayBeCommitted(cause) {
   const message = "the transaction may have been committed: read before you run it again"
   return new UncertainError(`${message} (${cause?.message})`, { cause })
 }
+
+module.exports = { stopTransactions, transaction }

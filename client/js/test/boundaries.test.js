@@ -22,9 +22,11 @@ const CHAIN =
 
 // Returns what is wrong with a module.
 function objections(source, { isAdapter }) {
-  const code = withoutComments(source)
+  const code = withoutComments(source).replace("module.exports = ", "")
   const found =
-    code.match(/(\.|\[["'`])_\w+|\bprototype\b|PrototypeOf|from "(?!node:|\.\/).*/g) ?? []
+    code.match(
+      /(\.|\[["'`])_\w+|\bprototype\b|PrototypeOf|(from |require\()"(?!node:|#node"|\.\/).*/g,
+    ) ?? []
   if (!isAdapter) return found
 
   const names = [...code.matchAll(CHAIN)].flatMap(([, chain]) => chain.match(/[\w$]+/g))
@@ -74,6 +76,7 @@ describe("the client", { timeout: 300_000 }, () => {
       "Client.prototype.query",
       "Object.setPrototypeOf(db, Watched)",
       'import pg from "pg"',
+      'const pg = require("pg")',
     ]) {
       assert.notDeepEqual(objections(sample, { isAdapter: true }), [], sample)
     }

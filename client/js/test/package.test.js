@@ -1,11 +1,12 @@
 import assert from "node:assert/strict"
 import { execFile } from "node:child_process"
 import { readFileSync, readdirSync } from "node:fs"
+import { createRequire } from "node:module"
 import { delimiter, dirname } from "node:path"
 import { describe, it } from "node:test"
 import { fileURLToPath } from "node:url"
 import { promisify } from "node:util"
-import * as fencelock from "fencelock"
+import fencelock, * as imported from "fencelock"
 import { BLOCK, fileName, guide, migrations } from "./guide.js"
 import { stacks } from "./stacks.js"
 import { control, newClient, project, root, startCluster, startProgram, tests } from "./support.js"
@@ -30,11 +31,27 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
     assert.deepEqual(new Set(names), new Set(Object.keys(fencelock)))
   })
 
+  it("gives import and require the same objects", () => {
+    for (const [name, value] of Object.entries(createRequire(import.meta.url)("fencelock"))) {
+      assert.equal(imported[name], value, name)
+    }
+  })
+
   it("has types that accept real programs, and refuse wrong ones", async () => {
     const options = "--strict --noEmit --target es2022 --module nodenext --types node".split(" ")
     await run(tool("tsc"), [...options, "usage.ts"], { cwd: tests })
     // Some of the libraries' declarations refer to packages that are not installed.
     await run(tool("tsc"), [...options, "--skipLibCheck", "public.ts"], { cwd: tests })
+  })
+
+  it("has types for CommonJS and for bundlers", async (t) => {
+    const cwd = project(t, {
+      "app.ts": 'import { lock } from "fencelock"\nlock("a", (l) => l.token)',
+    })
+    for (const module of ["node16", "preserve"]) {
+      const options = `--strict --noEmit --skipLibCheck --module ${module} --types node`.split(" ")
+      await run(tool("tsc"), [...options, "app.ts"], { cwd })
+    }
   })
 
   it("has a recipe for each library that is tested, at its version", () => {
@@ -91,7 +108,7 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
     await query("INSERT INTO accounts VALUES (7, 0); CREATE TABLE requests (name text PRIMARY KEY)")
     for (const name of readdirSync(new URL("examples", root))) {
       assert(guide.includes(`examples/${name}`), `the guide does not link to ${name}`)
-      if (name === "member.js") continue // see below
+      if (name === "member.mjs") continue // see below
       await startProgram(t, read(`examples/${name}`), { env }).exits()
     }
     assert.equal(await query("SELECT balance FROM accounts ORDER BY id"), "10\n480")
@@ -99,7 +116,7 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
     // The service acknowledges a duplicate, and withdraws only once.
     const duplicating = `const fetch = (...request) =>
       globalThis.fetch(...request).then(() => globalThis.fetch(...request))\n`
-    await startProgram(t, duplicating + read("examples/service.js"), { env }).exits()
+    await startProgram(t, duplicating + read("examples/service.mjs"), { env }).exits()
     assert.equal(await query("SELECT balance FROM accounts WHERE id = 42"), "470")
 
     // Without the rig's variables, the test can only pass with the member that the example starts.
@@ -108,7 +125,7 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
       import { test } from "node:test"
       import { lock } from "fencelock"
       test("a lock", () => lock("a", () => {}, { timeout: "1m" }))`
-    const cwd = project(t, { "member.mjs": read("examples/member.js"), "lock.test.mjs": test })
+    const cwd = project(t, { "member.mjs": read("examples/member.mjs"), "lock.test.mjs": test })
     assert.match(await run(process.execPath, ["--test"], { cwd, env: { PATH } }), /pass 1/)
   })
 })

@@ -8,7 +8,6 @@ import assert from "node:assert/strict"
 import dns from "node:dns"
 import { EventEmitter } from "node:events"
 import http from "node:http"
-import { syncBuiltinESMExports } from "node:module"
 import os from "node:os"
 import { it as test } from "node:test"
 import { setImmediate as nextTurn } from "node:timers/promises"
@@ -51,7 +50,6 @@ Math.random = () => 0.5
 
 // Without a thread of its own, the keeper runs on this one, and so shares the clock.
 threads.Worker = undefined
-syncBuiltinESMExports()
 await startKeeper(() => {})
 
 /** Waits for some virtual seconds. */

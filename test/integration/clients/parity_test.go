@@ -42,7 +42,7 @@ options("Lock.transaction", fencelock.Lock.transaction)
 `
 	// The options are those that the client lists when it refuses an unknown one.
 	describeJavaScript = `
-import * as fencelock from "fencelock"
+import fencelock from "fencelock"
 
 const print = (item) => console.log(item.replace(/(?<=[a-z])[A-Z](?=\w*\))/g, (letter) => "_" + letter.toLowerCase()))
 for (const [name, value] of Object.entries(fencelock)) {
