@@ -3,7 +3,7 @@
 "use strict"
 
 const { LockedError, UnavailableError } = require("./errors.js")
-const { Scope, atMost, sleep, untilAborted } = require("./time.js")
+const { Scope, Timer, atMost, monotonicNow, sleep, untilAborted } = require("./time.js")
 const { refusal } = require("./transport.js")
 
 const POLL_SECONDS = 10
@@ -24,7 +24,7 @@ async function acquireClaim({ transport, sessions, warn, closed }, target) {
   const limits = { max_silence: target.maxSilence, max_duration: target.maxDuration }
 
   const trying = new Scope([signal, closed], Math.max(timeout * 1000, ANSWER_TIMEOUT))
-  const end = performance.now() + timeout * 1000
+  const end = monotonicNow() + timeout * 1000
   const outage = reportOutage(name, warn)
   let locked // the last response that said that somebody else holds the lock
   let waiting // the Scope that replaces trying after the first such response
@@ -33,7 +33,7 @@ async function acquireClaim({ transport, sessions, warn, closed }, target) {
   try {
     await transport.requireOneCluster()
     for (;;) {
-      const left = (end - performance.now()) / 1000
+      const left = (end - monotonicNow()) / 1000
       if (locked && left <= 0) throw lockedError(locked)
       if (locked) waiting ??= new Scope([signal, closed], left * 1000 + POLL_GRACE)
 
@@ -115,13 +115,13 @@ function reportOutage(name, warn) {
   return {
     failed(error) {
       last = error
-      timer ??= setTimeout(() => {
+      timer ??= new Timer(WARN_AFTER, () => {
         lasting = true
         warn(`still trying to take lock ${name}: ${last.message}`)
-      }, WARN_AFTER).unref()
+      })
     },
     over() {
-      clearTimeout(timer)
+      timer?.stop()
       timer = undefined
       lasting = false
     },

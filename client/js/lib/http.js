@@ -7,6 +7,7 @@
 
 const { http, https } = require("#node")
 const { accept, bearer, hasReplaced } = require("./jwt.js")
+const { Timer } = require("./time.js")
 const { RenewingAgent } = require("./tls.js")
 
 /** Returns an endpoint's host name or address, the latter without brackets. */
@@ -92,7 +93,7 @@ class Connections {
       })
 
       const settle = (how, result) => {
-        clearTimeout(timer)
+        timer.stop()
         signal.removeEventListener("abort", abort)
         how(result)
       }
@@ -101,7 +102,7 @@ class Connections {
         fail(new Error("no answer in time"))
         request.destroy()
       }
-      const timer = setTimeout(abort, timeout).unref()
+      const timer = new Timer(timeout, abort)
       signal.addEventListener("abort", abort)
 
       request.on("error", fail)

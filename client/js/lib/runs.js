@@ -12,7 +12,7 @@ const {
 } = require("./errors.js")
 const { ANSWER_TIMEOUT } = require("./acquire.js")
 const { parseDuration } = require("./options.js")
-const { Scope } = require("./time.js")
+const { Scope, monotonicNow, sleep } = require("./time.js")
 const { refusal } = require("./transport.js")
 
 const MAX_ERROR = 1024 // the member truncates a longer error
@@ -61,7 +61,7 @@ async function resolveTick({ transport, closed }, target, { tick, ...schedule })
     return { tick, timeout: waitOr(DEFAULT_WAIT), left: waitOr(DEFAULT_WAIT) }
   }
 
-  const began = performance.now()
+  const began = monotonicNow()
   const date = new Date(Date.now())
   const offsetIn = (month) => -60 * new Date(date.getFullYear(), month).getTimezoneOffset()
   const offsets = tick ? undefined : `${offsetIn(0)},${offsetIn(6)}`
@@ -92,7 +92,7 @@ async function resolveTick({ transport, closed }, target, { tick, ...schedule })
   if (!response.ok) throw refusal(`find the tick of ${target.name}`, response)
 
   const timeout = waitOr(response.json.wait)
-  const left = Math.max(timeout - (performance.now() - began) / 1000, 0)
+  const left = Math.max(timeout - (monotonicNow() - began) / 1000, 0)
   return { tick: tick ?? response.json.tick, timeout, left }
 }
 
@@ -107,13 +107,14 @@ function explainExpiry(error, name, tick, timeout) {
 /** Starts a run with these parameters, calls work unless it is skipped, and records the outcome. */
 async function runOnce(claim, start, work) {
   // A wait for the cluster does not count against the limits of the job.
-  const restarting = setInterval(() => claim.restartLimits(), RESTART_INTERVAL).unref()
+  const starting = new Scope()
+  keepRestartingLimits(claim, starting.signal)
   const started = await send(claim, "POST", start)
     .catch((error) => {
       claim.check()
       throw error
     })
-    .finally(() => clearInterval(restarting))
+    .finally(() => starting.abort())
 
   if (started.type === "skipped") {
     const { run } = started.problem
@@ -150,6 +151,14 @@ async function runOnce(claim, start, work) {
   const error = errorOf(claim, finished)
   if (finished.status !== 409 || finished.ambiguous) throw uncertain(error)
   throw error instanceof LostError ? interrupted(claim) : error
+}
+
+async function keepRestartingLimits(claim, signal) {
+  await sleep(RESTART_INTERVAL, signal)
+  while (!signal.aborted) {
+    claim.restartLimits()
+    await sleep(RESTART_INTERVAL, signal)
+  }
 }
 
 // Returns the error for a job that has returned, but has lost its lock before that was recorded.

@@ -1,35 +1,43 @@
-// Clocks, and ways to wait. No timer here keeps the process alive, except that of keepAlive.
+// Clocks, and ways to wait. No timer here keeps the process alive, but keepAlive does.
+//
+// A session expires in real time, also while a test fakes the clock. Jest, Vitest, Sinon and
+// node:test replace setTimeout, Date, performance.now and process.hrtime, and some of them
+// node:timers as well. They may do so before this module is loaded, so saving the originals is not
+// enough. The package therefore measures time only through this module, which uses none of them.
 
 "use strict"
 
 const { setMaxListeners } = require("#node").events
-const { os } = require("#node")
+const { net, os } = require("#node")
+const { callbackify } = require("#node").util
+const { MessageChannel } = require("#node").worker_threads
 
 // The uptime is precise to 10 ms on Linux and Windows, but only to a second elsewhere and in Bun.
 const UPTIME_RESOLUTION =
   ["linux", "win32"].includes(process.platform) && !process.versions.bun ? 10 : 1000
-const MAX_TIMER = 2 ** 31 - 1 // a longer timer would fire at once
+const MAX_TIMER = 2 ** 31 - 1 // the longest timer that Node.js supports
+const TICK_WAIT = 250 // for a fake clock that advances by itself to run the ticks that it holds
 
 /** The longest sleep between checks of a Deadline, since timers stand still during a suspend. */
 const WATCH_INTERVAL = 1000
 
-let offset = 0 // of the shared monotonic clock from this thread's hrtime
+let offset = 0 // of the shared monotonic clock from this thread's process.uptime
 
 /** Reads two clocks that all threads share. The first is precise; the second counts suspend. */
 function now() {
   return { monotonic: monotonicNow(), uptime: Math.round(os.uptime() * 1000) }
 }
 
-/** Reads only the monotonic clock. On Linux, reading the uptime means reading a file. */
+/** Reads only the monotonic clock. On Linux, reading the machine's uptime means reading a file. */
 function monotonicNow() {
-  return Number(process.hrtime.bigint() / 1_000_000n) + offset
+  return Math.round(process.uptime() * 1000) + offset
 }
 
 /**
  * Advances this thread's monotonic clock to a time that another thread has read, if it is behind.
  *
- * In Node.js it never is. In Bun, hrtime starts at zero in each thread, so the keeper catches up
- * with each message. It then lags by as long as the fastest message has taken. That is safe: it
+ * In Node.js it never is. In Bun, the clock starts at zero in each thread, so the keeper catches
+ * up with each message. It then lags by as long as the fastest message has taken. That is safe: it
  * only makes the deadlines that the keeper sets earlier. performance.timeOrigin would not do,
  * because Bun takes it from the wall clock, which may be set between the starts of two threads.
  */
@@ -71,17 +79,36 @@ class Deadline {
   }
 }
 
+/**
+ * Calls a function after some real time, unless it is stopped first. It uses the idle timeout of a
+ * socket that never connects: that is a timer of Node.js which no fake replaces, and such a socket
+ * takes no file descriptor.
+ */
+class Timer {
+  #socket = new net.Socket()
+  #callback
+
+  constructor(duration, callback) {
+    this.#callback = callback
+    this.#socket.setTimeout(Math.min(Math.max(duration, 1), MAX_TIMER), callback)
+  }
+
+  stop() {
+    this.#socket.setTimeout(0, this.#callback)
+  }
+}
+
 /** Resolves after a time, or as soon as the signal is aborted. */
 function sleep(duration, signal) {
   return new Promise((resolve) => {
     if (signal?.aborted) return resolve()
 
     const wake = () => {
-      clearTimeout(timer)
+      timer.stop()
       signal?.removeEventListener("abort", wake)
       resolve()
     }
-    const timer = setTimeout(wake, Math.max(duration, 0)).unref()
+    const timer = new Timer(duration, wake)
     signal?.addEventListener("abort", wake)
   })
 }
@@ -89,21 +116,37 @@ function sleep(duration, signal) {
 /** Waits for a promise, but no longer than a time. Resolves to undefined if it takes longer. */
 async function atMost(duration, promise) {
   let timer
-  const timeout = new Promise((resolve) => (timer = setTimeout(resolve, duration).unref()))
+  const timeout = new Promise((resolve) => (timer = new Timer(duration, resolve)))
   try {
     return await Promise.race([promise, timeout])
   } finally {
-    clearTimeout(timer)
+    timer.stop()
   }
 }
 
+/**
+ * Reports whether Node.js runs its own callbacks of process.nextTick, on which all sockets depend.
+ * callbackify schedules one of those. Our own call would not do, since Jest gives us a copy of
+ * process, and fakes only that.
+ */
+async function ticksRun() {
+  const tick = new Promise((resolve) => callbackify(async () => {})(() => resolve(true)))
+  return (await atMost(TICK_WAIT, tick)) ?? false
+}
+
+let anchor // a port that keeps the process alive while it is referenced
+let awaited = 0 // how many calls of keepAlive are under way
+
 /** Keeps the process alive until a promise is settled. */
 async function keepAlive(promise) {
-  const timer = setInterval(() => {}, MAX_TIMER)
+  anchor ??= new MessageChannel().port1
+  anchor.ref()
+  awaited++
   try {
     return await promise
   } finally {
-    clearInterval(timer)
+    awaited--
+    if (awaited === 0) anchor.unref()
   }
 }
 
@@ -142,7 +185,7 @@ class Scope extends AbortController {
     this.#parents = parents.filter(Boolean)
     for (const parent of this.#parents) followersOf(parent).add(this)
     if (timeout <= MAX_TIMER) {
-      this.#timer = setTimeout(() => this.abort(), Math.max(timeout, 0)).unref()
+      this.#timer = new Timer(timeout, () => this.abort())
     }
 
     const aborted = this.#parents.find((parent) => parent.aborted)
@@ -151,7 +194,7 @@ class Scope extends AbortController {
 
   // The default reason is not an error, whose stack trace would cost more than a request.
   abort(reason = "ended") {
-    clearTimeout(this.#timer)
+    this.#timer?.stop()
     for (const parent of this.#parents) followersOf(parent).delete(this)
     super.abort(reason)
   }
@@ -160,6 +203,7 @@ class Scope extends AbortController {
 module.exports = {
   Deadline,
   Scope,
+  Timer,
   WATCH_INTERVAL,
   atMost,
   catchUp,
@@ -167,5 +211,6 @@ module.exports = {
   monotonicNow,
   now,
   sleep,
+  ticksRun,
   untilAborted,
 }

@@ -188,8 +188,8 @@ describe("two clusters", () => {
     await take(client)
 
     await foreign.heal()
-    const { bigint } = process.hrtime
-    t.mock.method(process.hrtime, "bigint", () => bigint() + 10_000_000_000n)
+    const { uptime } = process
+    t.mock.method(process, "uptime", () => uptime() + 10)
 
     // Take only one lock. Among many, a slow request would be hedged to that member.
     await isRefused(client)

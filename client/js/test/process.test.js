@@ -8,6 +8,7 @@ import {
   inspect,
   members,
   newClient,
+  project,
   startProgram,
   startProxy,
   temporaryDirectory,
@@ -126,12 +127,12 @@ describe("a process", { concurrency: 4, timeout: 300_000 }, () => {
     assert.equal(await holder.line(), "false", "a lock that was lost is held again")
   })
 
-  it("keeps its lock if each thread's hrtime has its own origin, as in Bun", async (t) => {
+  it("keeps its lock if each thread's clock has its own origin, as in Bun", async (t) => {
     const faults = await startProxy(t)
     const source = `import { once } from "node:events"
       import { lock } from "fencelock"
-      const { bigint } = process.hrtime
-      process.hrtime.bigint = () => bigint() + 3_600_000_000_000n // the keeper starts an hour later
+      const { uptime } = process
+      process.uptime = () => uptime() + 3600 // the keeper starts an hour later
       await lock("${unique()}", () => once(process.stdin.resume(), "end"))`
 
     const holder = startProgram(t, source, { env: { FENCELOCK_HTTP: faults.url } })
@@ -188,5 +189,21 @@ describe("a process", { concurrency: 4, timeout: 300_000 }, () => {
 
     holder.child.stdin.end()
     assert.match(await holder.exits(), /no worker thread \(Cannot find module/)
+  })
+
+  it("has its worker thread if it is bundled with webpack", async (t) => {
+    const cwd = project(t, {
+      "app.mjs": `import { lock } from "fencelock"
+        await lock("${unique()}", () => console.log("held"), { ttl: "60s" })`,
+    })
+    const build = `import webpack from "webpack"
+      webpack({ mode: "none", target: "node", entry: "./app.mjs" }, (error, stats) => {
+        if (error || stats.hasErrors()) throw error ?? new Error(String(stats))
+      })`
+    await startProgram(t, build, { cwd }).exits()
+
+    const holder = startProgram(t, 'import "./dist/main.js"', { cwd })
+    assert.equal(await holder.line(), "held")
+    assert.doesNotMatch(await holder.exits(), /no worker thread/)
   })
 })

@@ -455,6 +455,7 @@ describe("a transaction", { concurrency: true, timeout: 300_000 }, () => {
     const stalled = await startStalled(account.holder(1), db.pool(t), account)
 
     const source = `import assert from "node:assert/strict"
+      import net from "node:net"
       import { mock } from "node:test"
       import pg from "pg"
       import { ConflictError, Sequencer } from "fencelock"
@@ -462,10 +463,15 @@ describe("a transaction", { concurrency: true, timeout: 300_000 }, () => {
       const pool = new pg.Pool({ connectionString: "${db.url}", max: 1, idleTimeoutMillis: 0 })
       const holder = new Sequencer("${account.name}", 1n)
       mock.timers.enable({ apis: ["setTimeout"] })
+      // The client's timers are the timeouts of sockets. Put those on the fake clock.
+      net.Socket.prototype.setTimeout = function (delay, callback) {
+        clearTimeout(this.timer)
+        this.timer = delay > 0 ? setTimeout(callback, delay) : undefined
+      }
 
       const atFence = holder.transaction(pool, assert.fail)
-      const { bigint } = process.hrtime
-      process.hrtime.bigint = () => bigint() + 60_000_000_000n
+      const { uptime } = process
+      process.uptime = () => uptime() + 60
       await assert.rejects(atFence, (e) => e instanceof ConflictError && e.cause.code === "55P03")
 
       await new Sequencer("other", 1n).transaction(pool, async () => {

@@ -8,6 +8,7 @@ import assert from "node:assert/strict"
 import dns from "node:dns"
 import { EventEmitter } from "node:events"
 import http from "node:http"
+import net from "node:net"
 import os from "node:os"
 import { it as test } from "node:test"
 import { setImmediate as nextTurn } from "node:timers/promises"
@@ -24,8 +25,8 @@ const TURNS = 4 // of the event loop before time moves on, for messages to and f
 const timers = new Set()
 let clock = 0 // milliseconds
 
-function startTimer(callback, delay, period) {
-  const timer = { callback, period, due: clock + Math.max(Math.ceil(delay), 1), unref: () => timer }
+function startTimer(callback, delay) {
+  const timer = { callback, due: clock + Math.max(Math.ceil(delay), 1) }
   timers.add(timer)
   return timer
 }
@@ -34,17 +35,20 @@ function fireNextTimer() {
   assert(timers.size > 0, "got a wait that no timer can end, want the test to go on")
   const timer = [...timers].reduce((a, b) => (b.due < a.due ? b : a))
   clock = timer.due
-  if (timer.period) timer.due += timer.period
-  else timers.delete(timer)
+  timers.delete(timer)
   timer.callback()
 }
 
-globalThis.setTimeout = (callback, delay) => startTimer(callback, delay)
-globalThis.setInterval = (callback, period) => startTimer(callback, period, period)
+globalThis.setTimeout = startTimer
 globalThis.clearTimeout = (timer) => timers.delete(timer)
-globalThis.clearInterval = clearTimeout
-process.hrtime.bigint = () => BigInt(clock) * 1_000_000n
-performance.now = () => clock
+net.Socket = class {
+  #timer
+  setTimeout(delay, callback) {
+    clearTimeout(this.#timer)
+    if (delay > 0) this.#timer = setTimeout(callback, delay)
+  }
+}
+process.uptime = () => clock / 1000
 os.uptime = () => clock / 1000
 Math.random = () => 0.5
 
