@@ -3,26 +3,29 @@
 
 "use strict"
 
-const path = require("node:path")
-const worker_threads = require("node:worker_threads")
+// A bundler with conditions of its own takes this file, and may leave it without a real require.
+const load = process.getBuiltinModule ?? require
+
+const path = load("node:path")
+const worker_threads = load("node:worker_threads")
 
 function startKeeperThread(options) {
   return new worker_threads.Worker(path.join(__dirname, "fencelock-keeper.js"), options)
 }
 
 module.exports = {
-  async_hooks: require("node:async_hooks"),
-  crypto: require("node:crypto"),
-  dns: require("node:dns"),
-  events: require("node:events"),
-  fs: require("node:fs"),
-  http: require("node:http"),
-  https: require("node:https"),
-  net: require("node:net"),
-  os: require("node:os"),
+  async_hooks: load("node:async_hooks"),
+  crypto: load("node:crypto"),
+  dns: load("node:dns"),
+  events: load("node:events"),
+  fs: load("node:fs"),
+  http: load("node:http"),
+  https: load("node:https"),
+  net: load("node:net"),
+  os: load("node:os"),
   path,
-  tls: require("node:tls"),
-  util: require("node:util"),
+  tls: load("node:tls"),
+  util: load("node:util"),
   worker_threads,
   startKeeperThread,
 }

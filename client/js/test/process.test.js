@@ -191,6 +191,17 @@ describe("a process", { concurrency: 4, timeout: 300_000 }, () => {
     assert.match(await holder.exits(), /no worker thread \(Cannot find module/)
   })
 
+  it("runs as a bundle of esbuild with conditions of its own", async (t) => {
+    const input = `import { lock } from "fencelock"
+      await lock("${unique()}", () => {}, { ttl: "60s" })`
+    const cwd = temporaryDirectory(t)
+    const flags = ["--bundle", "--platform=node", "--format=esm", "--conditions=development"]
+    const output = ["--log-level=error", `--outfile=${cwd}/app.mjs`]
+    execFileSync("node_modules/.bin/esbuild", [...flags, ...output], { cwd: tests, input })
+
+    await startProgram(t, 'import "./app.mjs"', { cwd }).exits()
+  })
+
   it("has its worker thread if it is bundled with webpack", async (t) => {
     const cwd = project(t, {
       "app.mjs": `import { lock } from "fencelock"
