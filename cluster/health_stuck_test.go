@@ -52,6 +52,7 @@ func TestMetricsOfStuckLocksAndBreaks(t *testing.T) {
 }
 
 // The age of the oldest waiter ignores standbys in elections and partitions, which do not expect to get their turn.
+// The age of the oldest claim also ignores their holders.
 func TestMetricOfTheOldestWaiter(t *testing.T) {
 	t.Parallel()
 	space, _ := keys.NewSpace("")
@@ -76,11 +77,14 @@ func TestMetricOfTheOldestWaiter(t *testing.T) {
 			Mode:     keys.Shared,
 		}, day, day)
 		put(t, etcd, space.Limit("hung"), "1")
-		queue(prefix, keys.ClaimValue{}, day, time.Hour, time.Minute)
+		queue(prefix, keys.ClaimValue{}, 3*time.Hour, time.Hour, time.Minute)
 
 		awaitMetric(t, m, "fencelock_waiters", 4)
 		if got := metric(t, m, "fencelock_oldest_waiter_age_seconds"); got < 3600 || got > 7200 {
 			t.Errorf("%s: got %v s, want about an hour", prefix, got)
+		}
+		if got := metric(t, m, "fencelock_oldest_claim_age_seconds"); got < 3*3600 || got > 4*3600 {
+			t.Errorf("%s: got %v s for the oldest claim, want about three hours", prefix, got)
 		}
 	}
 }

@@ -96,7 +96,9 @@ func (t *tally) read(ctx context.Context, prefix string) iter.Seq2[*mvccpb.KeyVa
 
 func (t *tally) countQueue(q keys.Queue) {
 	for _, c := range slices.Concat(q.Holders, q.Waiters) {
-		t.stats.Oldest = earlier(t.stats.Oldest, c.Since)
+		if keys.PurposeIn(c.Labels) == "" { // a leader and its standbys last as long as their processes
+			t.stats.Oldest = earlier(t.stats.Oldest, c.Since)
+		}
 	}
 
 	if q.Semaphore {

@@ -30,7 +30,8 @@ func gauges() []gauge {
 		newGauge("sessions", "Open sessions. Each has one etcd lease.", func(s Stats) int { return s.Leases }),
 		newGauge("fences", "Fences in the store that have accepted a token.", func(s Stats) int { return s.Fences }),
 		newGauge("jobs", "Scheduled jobs that have run.", func(s Stats) int { return s.Jobs }),
-		newGauge("oldest_claim_age_seconds", "Age of the oldest holder or waiter, by its own clock, or 0 if there is none.",
+		newGauge("oldest_claim_age_seconds", "Age of the oldest holder or waiter, by its own clock, "+
+			"or 0 if there is none. Elections and partitions are not counted.",
 			func(s Stats) float64 { return age(s.Oldest) }),
 		newGauge("oldest_waiter_age_seconds", "How long the oldest waiter for a lock or a semaphore has waited, by its own clock, "+
 			"or 0 if there is none. Standbys for an election or a partition are not counted.",
