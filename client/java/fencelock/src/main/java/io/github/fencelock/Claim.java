@@ -43,6 +43,9 @@ final class Claim {
         if (options.maxDurationMillis > 0) {
             request.with("max_duration", Request.seconds(options.maxDurationMillis));
         }
+        if (options.election) {
+            request.with("labels", "fencelock/purpose=election");
+        }
 
         SessionLock lock = null;
         try {

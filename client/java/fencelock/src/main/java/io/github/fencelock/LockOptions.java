@@ -15,11 +15,13 @@ public final class LockOptions {
     final long waitMillis;
     final long maxSilenceMillis; // 0 for no limit
     final long maxDurationMillis; // 0 for no limit
+    final boolean election;
 
-    private LockOptions(long waitMillis, long maxSilenceMillis, long maxDurationMillis) {
+    private LockOptions(long waitMillis, long maxSilenceMillis, long maxDurationMillis, boolean election) {
         this.waitMillis = waitMillis;
         this.maxSilenceMillis = maxSilenceMillis;
         this.maxDurationMillis = maxDurationMillis;
+        this.election = election;
     }
 
     /** Returns options that wait this long for the lock, and set no limits. A wait of zero tries once. */
@@ -27,7 +29,7 @@ public final class LockOptions {
         if (wait.isNegative()) {
             throw new IllegalArgumentException("the wait is " + wait + ": pass Duration.ZERO to try only once");
         }
-        return new LockOptions(millis(wait), 0, 0);
+        return new LockOptions(millis(wait), 0, 0, false);
     }
 
     /**
@@ -35,12 +37,20 @@ public final class LockOptions {
      * {@link RenewedLock#progress}, writes of records and commits of fenced transactions count as progress.
      */
     public LockOptions withMaxSilence(Duration limit) {
-        return new LockOptions(waitMillis, limitMillis(limit), maxDurationMillis);
+        return new LockOptions(waitMillis, limitMillis(limit), maxDurationMillis, election);
     }
 
     /** Returns a copy that gives the lock up after it has been held for this long, which must be at least a second. */
     public LockOptions withMaxDuration(Duration limit) {
-        return new LockOptions(waitMillis, maxSilenceMillis, limitMillis(limit));
+        return new LockOptions(waitMillis, maxSilenceMillis, limitMillis(limit), election);
+    }
+
+    /**
+     * Returns a copy that marks the lock as an election. The lock works as before, but the alerts, the console and the
+     * command line treat its holder as a leader and its waiters as standbys, for whom a long wait is normal.
+     */
+    public LockOptions forElection() {
+        return new LockOptions(waitMillis, maxSilenceMillis, maxDurationMillis, true);
     }
 
     private static long limitMillis(Duration limit) {
