@@ -39,7 +39,8 @@ func chargeFees(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db
 
 func chargeAccount(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db *sql.DB, id int) error {
 	name := fmt.Sprintf("accounts/%d", id) // the lock that every writer of this row takes
-	return c.Do(ctx, name, func(ctx context.Context, _ *client.Lock) error {
+	opts := client.Options{MaxSilence: 30 * time.Second}
+	return c.DoWith(ctx, name, opts, func(ctx context.Context, _ *client.Lock) error {
 		return fence.Do(ctx, db, name, func(tx *sql.Tx) error {
 			_, err := tx.ExecContext(ctx, "UPDATE accounts SET balance = balance - fees_due, fees_due = 0 WHERE id = $1", id)
 			return err

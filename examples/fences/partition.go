@@ -42,7 +42,8 @@ func payInterest(ctx context.Context, c *client.Client, fence *sqlfence.Fence, d
 // former worker may have paid in the meantime.
 func payAccount(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db *sql.DB, id int) error {
 	name := fmt.Sprintf("accounts/%d", id)
-	return c.Do(ctx, name, func(ctx context.Context, _ *client.Lock) error {
+	opts := client.Options{MaxSilence: 30 * time.Second}
+	return c.DoWith(ctx, name, opts, func(ctx context.Context, _ *client.Lock) error {
 		return fence.Do(ctx, db, name, func(tx *sql.Tx) error {
 			_, err := tx.ExecContext(ctx, `UPDATE accounts SET balance = balance + 1, paid_until = paid_until + 1
 				WHERE id = $1 AND paid_until < CURRENT_DATE`, id)

@@ -38,7 +38,7 @@ func TestHowTosShowTestedCode(t *testing.T) {
 			"go": {"examples/invoices/main.go", "examples/fences/leader.go"},
 		},
 		"docs/guides/java.md": {
-			"java": {"client/java/fencelock/src/test/resources/guide/*.java", "client/java/fencelock/src/test/java/*/*/*/GuideTest.java"},
+			"java": {"client/java/fencelock/src/test/resources/guide/*.java"},
 			"xml":  {"client/java/fencelock/src/test/resources/guide/*.xml"},
 		},
 		"docs/guides/spring.md": {
@@ -58,6 +58,13 @@ func TestHowTosShowTestedCode(t *testing.T) {
 	} {
 		t.Run(path, func(t *testing.T) {
 			page := docpage.Read(t, path)
+			switch path { // TestLeaders in test/integration/clients runs these blocks
+			case "docs/guides/go-jobs.md":
+				page.Code(t, "Resign at SIGTERM", "go")
+			case "docs/guides/java.md":
+				page.Code(t, "Elect a leader", "java")
+				page.Code(t, "Resign at SIGTERM", "java")
+			}
 			for language, patterns := range sources {
 				page.Excerpts(t, language, patterns...)
 			}

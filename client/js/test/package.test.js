@@ -80,7 +80,8 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
     const afterSetup = guide.slice(guide.indexOf("## Protect a row\n"))
     for (const [, language, code] of (read("README.md") + afterSetup).matchAll(BLOCK)) {
       if (["db.mjs", "app.mjs"].includes(fileName(code))) continue // the scenarios run these
-      if (fileName(code) === "leader.mjs") continue // leader.test.js runs it
+      // TestLeaders in test/integration/clients runs these.
+      if (["leader.mjs", "replica.mjs"].includes(fileName(code))) continue
       if (migrations.includes(code)) continue // migrations.test.js runs these
 
       if (language === "js") {

@@ -11,7 +11,6 @@ import os
 import re
 import subprocess
 import sys
-import threading
 import types
 
 import apscheduler.events
@@ -152,45 +151,6 @@ def test_apscheduler(monkeypatch):
     assert len(tokens) == 1
 
 
-def test_leader(new_client, other, proxy, account, name, threads, monkeypatch, caplog):
-    recipe = {}
-    code = source("Elect a leader").replace("42", str(account.id))
-    exec(code.replace("top-up", name), recipe)
-    monkeypatch.setattr(fencelock, "lock", new_client(proxy.url).lock)
-
-    def empty(*outer):
-        with other.lock(account.name) as lock, psycopg.connect(account.url) as db:
-            with fencelock.transaction(db, *outer, lock):
-                db.execute(account.set(0))
-
-    empty()
-    proxy.inject("refuse")
-    stop = threading.Event()
-    leading = threads.submit(recipe["lead"], account.url, stop)
-
-    try:
-        rig.eventually(lambda: len(proxy.requests()) >= 3)
-        proxy.heal()
-        rig.eventually(lambda: account.balance == 100)
-
-        waiting = threads.submit(other.acquire, name)
-        rig.await_claims(name, 1, 1)
-        rig.break_lock(name)
-        successor = waiting.result(rig.TIMEOUT)
-        empty(successor)
-        rig.await_claims(name, 1, 1)
-        assert account.balance == 0
-        assert "campaigning again" in caplog.text
-
-        successor.release()
-        rig.eventually(lambda: account.balance == 100)
-    finally:
-        stop.set()
-
-    leading.result(rig.TIMEOUT)
-    rig.await_claims(name, 0, 0)
-
-
 def test_other_services(client, other, account):
     stacks.query(account.url, "CREATE TABLE requests (name text PRIMARY KEY)")
     withdraw = load("service.py").withdraw
@@ -220,6 +180,8 @@ def test_nothing_is_left_out():
     """Each block and each example is named by a call of load or source in the tests."""
     tests = "".join(path.read_text() for path in (rig.PACKAGE / "tests").glob("*.py"))
     named = set(re.findall(r'\b(?:load|source)\("(.+?)"', tests))
+    # TestLeaders in test/integration/clients runs these.
+    named |= {"Elect a leader", "Resign at SIGTERM"}
 
     examples = {path.name for path in EXAMPLES.glob("*.py")}
     assert examples <= named

@@ -72,7 +72,8 @@ func (p *Page) Blocks(t testing.TB, title string, want int) (texts []string) {
 	return texts
 }
 
-// Unused returns the blocks that Blocks, Excerpts and Output have not seen, except for shell blocks under the given headings.
+// Unused returns the blocks that Blocks, Code, Excerpts and Output have not seen, except for shell blocks under
+// the given headings.
 func (p *Page) Unused(except ...string) (texts []string) {
 	for _, b := range p.blocks {
 		if !b.used && !(b.language == "sh" && slices.Contains(except, b.heading)) {

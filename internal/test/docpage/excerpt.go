@@ -11,7 +11,7 @@ import (
 
 // Excerpts checks that the page has blocks in the given language, and that each is an excerpt of a
 // file that matches one of the patterns. An excerpt consists of whole, consecutive lines, which may
-// be uniformly dedented. Name only files whose code a test runs.
+// be uniformly dedented. Name only files whose code a test runs. Blocks that Code has returned are exempt.
 func (p *Page) Excerpts(t testing.TB, language string, patterns ...string) {
 	t.Helper()
 	var sources []string
@@ -27,7 +27,7 @@ func (p *Page) Excerpts(t testing.TB, language string, patterns ...string) {
 
 	found := false
 	for _, b := range p.blocks {
-		if b.language != language {
+		if b.language != language || b.used {
 			continue
 		}
 		found = true

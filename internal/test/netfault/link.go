@@ -83,6 +83,9 @@ func (l *link) read(from *net.TCPConn, to chan<- chunk, count *atomic.Int64) {
 		buf := make([]byte, chunkSize)
 		n, err := from.Read(buf)
 		count.Add(int64(n))
+		if from == l.client {
+			l.checkTrigger(buf[:n])
+		}
 
 		select {
 		case to <- chunk{buf[:n], err, time.Now()}:
@@ -93,6 +96,20 @@ func (l *link) read(from *net.TCPConn, to chan<- chunk, count *atomic.Int64) {
 			return
 		}
 	}
+}
+
+// checkTrigger forgets the link if a request is the one that Proxy.ForgetAt waits for.
+func (l *link) checkTrigger(request []byte) {
+	p := l.proxy
+	next := p.trigger.Load()
+	if next == nil || !next.request.Match(request) || !p.trigger.CompareAndSwap(next, nil) {
+		return
+	}
+
+	p.mu.Lock()
+	l.forgotten = true
+	p.mu.Unlock()
+	close(next.fired)
 }
 
 func (l *link) write(to *net.TCPConn, from <-chan chunk, direction func(faults) mode) {

@@ -14,6 +14,7 @@
 //	DropReplies      pass       lost      the member acts, but its replies never arrive
 //
 // Delay, Refuse and StallLarge can be combined with these, and last until Pass. Reset and Forget happen once.
+// So does ForgetAt, which waits for a certain request.
 //
 // A fault affects open connections at once: after Stall returns, the proxy writes nothing
 // until the next call. The peer may still read what a kernel had already accepted.
@@ -33,6 +34,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"regexp"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -56,6 +58,14 @@ type Proxy struct {
 	changed chan struct{} // closed and replaced when faults changes
 	links   map[*link]struct{}
 	closed  bool
+
+	trigger atomic.Pointer[trigger] // see ForgetAt
+}
+
+// trigger is a call of ForgetAt that has not happened yet.
+type trigger struct {
+	request *regexp.Regexp
+	fired   chan struct{}
 }
 
 type mode int
@@ -162,6 +172,14 @@ func (p *Proxy) Forget() {
 	for l := range p.links {
 		l.forgotten = true
 	}
+}
+
+// ForgetAt is like Forget for one connection: the next whose client sends a chunk that matches request. That chunk is
+// held too. The channel is closed when it has happened.
+func (p *Proxy) ForgetAt(request *regexp.Regexp) <-chan struct{} {
+	next := &trigger{request: request, fired: make(chan struct{})}
+	p.trigger.Store(next)
+	return next.fired
 }
 
 func (p *Proxy) change(edit func(*faults)) {

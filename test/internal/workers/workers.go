@@ -97,12 +97,15 @@ func (t Tree) InstallJavaScript() error {
 // quickJVM has the options for a JVM that ends too soon for the optimizing compiler to pay off.
 const quickJVM = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
 
+// JavaOptions returns the options for a short-lived JVM.
+func JavaOptions() []string { return strings.Fields(quickJVM) }
+
 // MavenOptions returns a variable for Maven's environment.
 func MavenOptions() string { return "MAVEN_OPTS=" + quickJVM + " " + os.Getenv("MAVEN_OPTS") }
 
 // JavaCommand returns the command that runs a class from the core module's tests, such as Worker. It works after InstallJava.
 func JavaCommand(class string) []string {
-	return slices.Concat([]string{"java"}, strings.Fields(quickJVM), []string{"io.github.fencelock." + class})
+	return slices.Concat([]string{"java"}, JavaOptions(), []string{"io.github.fencelock." + class})
 }
 
 // InstallJava builds the core module's jar into dir. From then on, every child process has the jar and the module's
