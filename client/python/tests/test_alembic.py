@@ -2,6 +2,7 @@
 
 import contextlib
 import io
+import json
 import pathlib
 import shutil
 import urllib.parse
@@ -121,3 +122,21 @@ def test_empty_database(dialect, driver, schema, offline, tmp_path, monkeypatch)
             stack.execute(withdrawal)
     want = 95 if dialect == "postgresql" else 90
     assert stacks.query(url, "SELECT balance FROM accounts") == want
+
+
+@pytest.mark.parametrize("url", ["postgresql+psycopg2://", "mysql+pymysql://"])
+def test_offline_without_a_paramstyle(url, tmp_path):
+    revisions = [revision("SELECT 1"), recipes.source("A migration for Alembic")]
+    config = create_project(tmp_path, "generic", url.partition("+")[0], revisions)
+    config.set_main_option("sqlalchemy.url", url)
+
+    env = tmp_path / "env.py"
+    before, found, after = env.read_text().partition('"paramstyle": "named"')
+    assert found
+    env.write_text(before + after)
+
+    alembic.command.upgrade(config, "head", sql=True)
+    script = config.output_buffer.getvalue()
+    [saved] = tmp_path.glob("versions/*.json")
+    for statement in json.loads(saved.read_text())["statements"]:
+        assert statement in script
