@@ -10,8 +10,10 @@ thread pool as the endpoint, where a lock is correct, and sets no context variab
 tells the two apart. The alternatives are to patch FastAPI, or to rely on a middleware
 that the mistaken program would not have installed.
 
-The walk stops at the first ordinary function, and reads only names and flags. If FastAPI
-renames its modules, the refusal goes away, and correct programs are unaffected.
+The walk stops at the first ordinary function. Of a library's frame, it reads only the
+flags and the public part of the module's name, because private names change without
+notice. If FastAPI moves this work to another package, the refusal goes away, and correct
+programs are unaffected.
 """
 
 import inspect
@@ -20,7 +22,7 @@ from types import FrameType
 from ._errors import FenceError
 
 _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
-_TAKING = ("_begin", "__enter__", "__aenter__", "acquire", "acquire_async")
+_TAKING = ("__enter__", "__aenter__", "acquire", "acquire_async")
 
 
 def _module(frame: FrameType) -> str:
@@ -30,8 +32,9 @@ def _module(frame: FrameType) -> str:
 def _is_framework(frame: FrameType) -> bool:
     """Report whether a frame enters a dependency, or streams from a thread pool."""
     module = _module(frame)
-    if module.startswith("anyio._backends."):
-        return frame.f_code.co_name == "run"  # a worker thread, not the test runner
+    if module.startswith("anyio."):
+        # A worker thread runs ordinary functions, but the pytest plugin awaits a fixture.
+        return not frame.f_code.co_flags & inspect.CO_COROUTINE
     return module.startswith(("fastapi.dependencies.", "starlette.concurrency"))
 
 
@@ -45,9 +48,9 @@ def _returns_with_the_lock(frame: FrameType) -> bool:
 
 def refuse_dependency(name: str) -> None:
     """Raise an error if the caller, which begins a block, is in such a dependency."""
-    here = inspect.currentframe()
-    frame = here.f_back if here else None
-    del here  # the reference cycle would keep the callers' objects alive
+    frame = inspect.currentframe()
+    while frame and frame.f_code.co_name not in _TAKING:
+        frame = frame.f_back
 
     yields = False
     while frame and _returns_with_the_lock(frame):

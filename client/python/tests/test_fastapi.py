@@ -84,3 +84,19 @@ def test_locks_that_end_before_the_response(client, name):
             pass
 
     assert get(endpoint).status_code == 200
+
+
+@pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+
+@pytest.fixture
+async def held(client, name):
+    async with client.lock(name) as lock:
+        yield lock
+
+
+@pytest.mark.anyio
+async def test_lock_in_a_fixture_of_anyio(held):
+    held.check()
