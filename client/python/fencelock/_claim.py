@@ -269,7 +269,7 @@ class Claim:
                 self._free_number(session)
             elif response.problem == "waiting":
                 self._refusal = response.detail
-                await asyncio.sleep(min(wait, BUSY_DELAY))
+                await _clock.sleep(min(wait, BUSY_DELAY))
                 return
             else:
                 self.sequencer = response.field("sequencer")
@@ -299,7 +299,7 @@ class Claim:
 
     async def _enforce_limits(self, watchdog: Watchdog) -> None:
         while left := watchdog.left():
-            await asyncio.sleep(min(left, WATCH_INTERVAL))
+            await _clock.sleep(min(left, WATCH_INTERVAL))
         self.give_up_if_overdue()
 
     def give_up_if_overdue(self) -> asyncio.Task[None] | None:

@@ -170,7 +170,7 @@ class Cluster:
 
     async def _probe(self, member: Member) -> None:
         while True:
-            await asyncio.sleep(PROBE_INTERVAL)
+            await _clock.sleep(PROBE_INTERVAL)
             if not member.polls:
                 return
             await self._identify(member, max(PROBE_TIMEOUT, self.hedging.delay))
@@ -273,7 +273,7 @@ class Cluster:
                 self._note_failures(request, failures)
                 members.refresh(member.endpoint)  # it may have moved
                 if failure and tried.issuperset(members):
-                    await asyncio.sleep(min(RETRY_DELAY * backoff, MAX_RETRY_DELAY))
+                    await _clock.sleep(min(RETRY_DELAY * backoff, MAX_RETRY_DELAY))
             raise AssertionError("unreachable")
         finally:
             for attempt in attempts:
@@ -324,7 +324,7 @@ class Cluster:
 
                 timeout = min(start, deadline) - now
                 if not attempts:
-                    await asyncio.sleep(timeout)
+                    await _clock.sleep(timeout)
                     continue
 
                 done, _ = await asyncio.wait(

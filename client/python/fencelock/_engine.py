@@ -20,6 +20,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar
 
+from . import _clock
 from ._errors import FencelockError
 
 T = TypeVar("T")
@@ -39,6 +40,7 @@ def _new_selector() -> selectors.BaseSelector:
     class Selector(base):  # type: ignore[misc]
         def select(self, timeout: float | None = None) -> Any:
             # Other greenlets would count as asynchronous code, which Django refuses.
+            # Despite its name, asyncio exports _set_running_loop, for event loops.
             loop = asyncio.get_running_loop()
             asyncio._set_running_loop(None)
             ready = super().select(timeout)
@@ -51,6 +53,13 @@ def _new_selector() -> selectors.BaseSelector:
     return Selector()
 
 
+class _Loop(asyncio.SelectorEventLoop):
+    """An event loop whose timers run in real time, even if a test has frozen it."""
+
+    def time(self) -> float:
+        return _clock.monotonic()
+
+
 class Engine:
     """An event loop on a thread of its own."""
 
@@ -58,7 +67,7 @@ class Engine:
         self.pid = os.getpid()
         # The loop keeps only weak references to its tasks.
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._loop = asyncio.SelectorEventLoop(_new_selector())
+        self._loop = _Loop(_new_selector())
         self._loop.set_exception_handler(self._report)
 
     def start(self) -> None:

@@ -1,6 +1,5 @@
 """The login with a JWT that the platform keeps in a file."""
 
-import asyncio
 import os
 import pathlib
 import re
@@ -51,7 +50,7 @@ class JWTFile:
 
         self._accepted = ""
         if self._read() and self._header == refused:
-            await asyncio.sleep(REPLACEMENT_TIME)
+            await _clock.sleep(REPLACEMENT_TIME)
             self._read()
         return self._header != refused
 

@@ -50,12 +50,11 @@ import contextlib
 import enum
 import functools
 import inspect
-import time
 from collections.abc import Awaitable, Coroutine, Iterable, Iterator, Sequence
 from types import TracebackType
 from typing import Any, Generic, TypeVar, cast
 
-from . import _drivers, _fastapi, _receipts, _sql
+from . import _clock, _drivers, _fastapi, _receipts, _sql
 from ._base_sequencer import BaseSequencer
 from ._claim import Claim
 from ._drivers import AsyncDriver, Driver
@@ -266,7 +265,7 @@ class _Call:
 
     async def _pass(self, timeout: float) -> None:
         """Begin a transaction that has passed the fences. After an error, none is open."""
-        began = time.monotonic()
+        began = _clock.now()
         while True:
             self._check()
             try:
@@ -276,7 +275,7 @@ class _Call:
             except BaseException as error:
                 await self._roll_back(error)
 
-                waited = time.monotonic() - began
+                waited = _clock.now() - began
                 refusal = _sql.translate(error)
                 # SQLite has waited for as long as the program allows.
                 gave_up = _sql.is_busy(error)

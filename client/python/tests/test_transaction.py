@@ -548,7 +548,10 @@ class TestWaits:
             for call in [threads.submit(fail, *case) for case in cases]:
                 call.result(self.SOON)
 
-    def test_fence_that_stays_busy(self, account, open_stack, threads, shorten):
+    def test_fence_that_stays_busy(
+        self, account, open_stack, threads, shorten, monkeypatch
+    ):
+        monkeypatch.setattr("time.monotonic", lambda: 0)  # even a frozen wait must end
         newer, waiter = open_stack(Plain), open_stack(Plain, autocommit=True)
         waiter.execute("SET lock_timeout = 0")
 
