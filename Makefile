@@ -1,13 +1,13 @@
 # CONTRIBUTING.md explains the checks and the sets of tests.
 
 .PHONY: help build demo dist clean fmt check vulncheck
-.PHONY: test test-all test-long test-system test-race test-release fuzz sim chaos soak mutants
+.PHONY: test test-all test-long test-system test-race test-release test-unpinned fuzz sim chaos soak mutants
 
 # Tests have deadlines, so two sets must not compete for the processors.
 .NOTPARALLEL:
 
 help: ## this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-12s  %s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s  %s\n", $$1, $$2 }' Makefile
 
 # Build
 
@@ -54,6 +54,9 @@ test-release: ## chaos, an upgrade, Kubernetes, S3 and more; needs root
 	@test/run.sh release
 
 # Search for new failures
+
+test-unpinned: ## the clients and fences with the newest libraries
+	@test/run.sh unpinned
 
 fuzz: ## each fuzz test for FUZZTIME=1m
 	@test/run.sh fuzz $(or $(FUZZTIME),1m)

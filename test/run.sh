@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs one set of tests:
 #
-#	run.sh quick|long|system|race|release
+#	run.sh quick|long|system|race|release|unpinned
 #	run.sh fuzz DURATION
 #
 # The build tag of a test's file says which set it belongs to; see CONTRIBUTING.md. A tag only adds files, so
@@ -149,6 +149,21 @@ run_release() {
 	CGO_ENABLED=1 GOGC=400 go_test . -race -p 1 -run "$names" "${chosen[@]}"
 	TEST_SERVER=newest-postgresql go_test . ./fencing/sqlfence
 	TEST_SECURED=true go_test . -p 1 -parallel 4 ./client ./client/recipe
+	test/run.sh unpinned || status=1
+}
+
+# This runs the tests of the clients and the fences with the newest libraries, in a copy of the checkout.
+run_unpinned() {
+	test/setup.sh --all "make test-unpinned takes a quarter of an hour"
+	tags=long,system
+	copy=$(mktemp -d)
+	trap 'rm -rf "$copy"' EXIT
+
+	test/unpin.sh "$copy"
+	cd "$copy"
+	compile . ./fencing/... ./test/integration/clients
+	go_test . -p 3 -parallel 4 ./fencing/...
+	go_test . -run '^Test(Python|JavaScript|Java)$' ./test/integration/clients
 }
 
 # The go command fuzzes only one test at a time.
@@ -166,7 +181,7 @@ run_fuzz() {
 }
 
 if ! declare -F "run_${1:-}" >/dev/null || [[ $1 != fuzz && $# -gt 1 ]]; then
-	echo "usage: test/run.sh quick|long|system|race|release, or test/run.sh fuzz DURATION" >&2
+	echo "usage: test/run.sh quick|long|system|race|release|unpinned, or test/run.sh fuzz DURATION" >&2
 	exit 2
 fi
 "run_$1" "${@:2}"

@@ -1,4 +1,4 @@
-# Looks for failures that can appear without any change: with new inputs, new seeds and new advisories.
+# Looks for failures that can appear without any change: with new inputs, new seeds, new advisories and new libraries.
 name: Weekly
 
 on:
@@ -35,3 +35,26 @@ jobs:
         with:
           name: fuzz-inputs
           path: "**/testdata/fuzz/"
+
+  # This job is set up like "test-all" in ci.yaml.
+  unpinned:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    container:
+      image: golang:1.26-bookworm
+      options: --privileged --init
+      volumes:
+        - /var/lib/docker
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: .ci/run test-unpinned

@@ -66,6 +66,34 @@
           <artifactId>maven-deploy-plugin</artifactId>
           <version>3.2.0</version>
         </plugin>
+        <!-- For test/unpin.sh. The plugin cannot see what these properties stand for, since only modules use them. -->
+        <plugin>
+          <groupId>org.codehaus.mojo</groupId>
+          <artifactId>versions-maven-plugin</artifactId>
+          <version>2.18.0</version>
+          <configuration>
+            <properties>
+              <property>
+                <name>spring-boot.version</name>
+                <dependencies>
+                  <dependency>
+                    <groupId>org.springframework.boot</groupId>
+                    <artifactId>spring-boot</artifactId>
+                  </dependency>
+                </dependencies>
+              </property>
+              <property>
+                <name>spring-boot4.version</name>
+                <dependencies>
+                  <dependency>
+                    <groupId>org.springframework.boot</groupId>
+                    <artifactId>spring-boot</artifactId>
+                  </dependency>
+                </dependencies>
+              </property>
+            </properties>
+          </configuration>
+        </plugin>
       </plugins>
     </pluginManagement>
     <plugins>
