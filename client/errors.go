@@ -34,9 +34,9 @@ var (
 	// reentrant: the caller would wait for itself forever.
 	//
 	// A context that outlives its lock, as with [context.WithoutCancel], may take that lock again once this process has
-	// called Unlock or UnlockAsync, or Do has ended. Until then it is refused, even if the lock has been lost. A sequencer
-	// from [fencing.NewContext] or from a middleware is always refused. The old context keeps its old token, so give
-	// fences the context of the new lock.
+	// called Unlock or UnlockAsync, or Do has ended. Until then it is refused, even if the lock has been lost. A context
+	// that only got the sequencer from [fencing.NewContext] or from a middleware is always refused. The old context
+	// keeps its old token, so give fences the context of the new lock.
 	ErrReentrant = errors.New("lock already held by this context")
 
 	// ErrNestedUpdate means that an update was started from inside another update's function. The inner update

@@ -28,7 +28,7 @@ type Stats struct {
 	Leases  int // one for each session
 	Fences  int // guards that have a fence
 
-	Oldest  time.Time // when the oldest claim without a purpose was put, by its owner's clock; zero: there is none
+	Oldest  time.Time // when the oldest claim was put, by its owner's clock, or zero; elections and partitions do not count
 	Waiting time.Time // like Oldest, but only for waiters that are not standbys; see keys.Purpose
 
 	Revision int64

@@ -39,8 +39,8 @@ func (b *Binding) NewContext(ctx context.Context) context.Context {
 	return context.WithValue(ctx, bindingsKey{}, &bindings{b, earlier})
 }
 
-// TokenInUse returns the token with which the work under ctx uses a lock, exclusively or shared, or 0 if it is free to
-// take that lock. A sequencer that ctx carries is in use unless it comes from a binding that has been unlocked. One that
+// TokenInUse returns the token, exclusive or shared, that ctx still holds for a lock, or 0 if ctx is free to take
+// that lock. A sequencer that ctx carries is in use unless it comes from a binding that has been unlocked. One that
 // was handed to this process therefore stays in use, since nothing here can tell when its holder is done.
 func TokenInUse(ctx context.Context, lock string) fencing.Token {
 	carried, _ := fencing.FromContext(ctx, lock)

@@ -62,7 +62,7 @@ type Proxy struct {
 	trigger atomic.Pointer[trigger] // see ForgetAt
 }
 
-// trigger is a call of ForgetAt that has not happened yet.
+// trigger is a pending ForgetAt.
 type trigger struct {
 	request *regexp.Regexp
 	fired   chan struct{}

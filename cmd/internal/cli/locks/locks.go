@@ -73,11 +73,11 @@ inspect NAME" for the details of one lock.`,
 }
 
 // runList returns the action of a command that takes an optional prefix and prints a list. If the list is empty
-// and the search was narrowed in any way, a note says so. That note begins with none.
+// and the search was narrowed in any way, a note says so. emptyText is its opening.
 func runList[Item any, List interface {
 	~[]Item
 	output.Tabular
-}](a *app.App, none string, read func(context.Context, *app.Client, []string) (List, error)) app.Action {
+}](a *app.App, emptyText string, read func(context.Context, *app.Client, []string) (List, error)) app.Action {
 	return app.Interruptible(func(cmd *cobra.Command, args []string) error {
 		return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 			prefix := strings.Join(args, "")
@@ -92,11 +92,11 @@ func runList[Item any, List interface {
 
 				switch {
 				case prefix != "":
-					a.NoteEmpty(cfg, fmt.Sprintf("%s under the prefix %q", none, prefix))
+					a.NoteEmpty(cfg, fmt.Sprintf("%s under the prefix %q", emptyText, prefix))
 				case prefixes[0] != "":
-					a.NoteEmpty(cfg, none+" under "+listPrefixes(prefixes)+", which is all that this user may read")
+					a.NoteEmpty(cfg, emptyText+" under "+listPrefixes(prefixes)+", which is all that this user may read")
 				case cfg.Client.Namespace != keys.DefaultNamespace:
-					a.NoteEmpty(cfg, none)
+					a.NoteEmpty(cfg, emptyText)
 				}
 				return nil
 			})
