@@ -25,8 +25,9 @@ func chargeFees(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db
 				if err := chargeAccount(ctx, c, fence, db, id); err != nil && ctx.Err() == nil {
 					log.Printf("charge account %d: %v", id, err) // one bad account must not hold up the others
 				}
+				fencing.Progress(ctx) // a leader that skips an account is not hung
 			}
-			fencing.Progress(ctx) // a leader with nothing to do is not hung
+			fencing.Progress(ctx) // nor is one with nothing to do
 
 			select {
 			case <-ctx.Done(): // leadership was lost, or this process is shutting down
@@ -39,8 +40,15 @@ func chargeFees(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db
 
 func chargeAccount(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db *sql.DB, id int) error {
 	name := fmt.Sprintf("accounts/%d", id) // the lock that every writer of this row takes
-	opts := client.Options{MaxSilence: 30 * time.Second}
-	return c.DoWith(ctx, name, opts, func(ctx context.Context, _ *client.Lock) error {
+
+	wait, cancel := context.WithTimeout(ctx, 5*time.Second) // a busy account is left for the next round
+	defer cancel()
+	l, err := c.Acquire(wait, name, client.Options{MaxSilence: 30 * time.Second})
+	if err != nil {
+		return err
+	}
+
+	return l.Do(ctx, func(ctx context.Context, _ *client.Lock) error {
 		return fence.Do(ctx, db, name, func(tx *sql.Tx) error {
 			_, err := tx.ExecContext(ctx, "UPDATE accounts SET balance = balance - fees_due, fees_due = 0 WHERE id = $1", id)
 			return err

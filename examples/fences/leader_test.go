@@ -31,6 +31,20 @@ func TestLeaderWaitsForTheAccountsLock(t *testing.T) {
 	wantBalance(t, g.db, 42, 85)
 }
 
+func TestLeaderGoesOnAfterABusyAccount(t *testing.T) {
+	g := followGuides(t)
+	g.exec(t, "INSERT INTO accounts (id, balance, fees_due) VALUES (1, 100, 5)")
+	g.exec(t, "UPDATE accounts SET fees_due = 5 WHERE id = 42") // which PostgreSQL now finds after the busy account
+	operator := require.Must(client.New(client.Config{Endpoints: []string{g.endpoint}}))(t)
+	defer operator.Close()
+	require.Must(operator.Lock(t.Context(), "accounts/1"))(t)
+
+	g.startRecipe(t, chargeFees)
+
+	g.awaitAccount(t, "fees_due = 0")
+	wantBalance(t, g.db, 1, 100)
+}
+
 func TestLeaderGoesOnAfterABadAccount(t *testing.T) {
 	g := followGuides(t)
 	g.exec(t, "ALTER TABLE accounts ADD CHECK (balance >= 0)")

@@ -26,8 +26,9 @@ func payInterest(ctx context.Context, c *client.Client, fence *sqlfence.Fence, d
 				if err := payAccount(ctx, c, fence, db, id); err != nil && ctx.Err() == nil {
 					log.Printf("pay account %d: %v", id, err) // one bad account must not hold up the others
 				}
+				fencing.Progress(ctx) // a worker that skips an account is not hung
 			}
-			fencing.Progress(ctx) // a worker with nothing to do is not hung
+			fencing.Progress(ctx) // nor is one with nothing to do
 
 			select {
 			case <-ctx.Done(): // the partition is moving, or this worker is shutting down
@@ -42,8 +43,14 @@ func payInterest(ctx context.Context, c *client.Client, fence *sqlfence.Fence, d
 // former worker may have paid in the meantime.
 func payAccount(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db *sql.DB, id int) error {
 	name := fmt.Sprintf("accounts/%d", id)
-	opts := client.Options{MaxSilence: 30 * time.Second}
-	return c.DoWith(ctx, name, opts, func(ctx context.Context, _ *client.Lock) error {
+	wait, cancel := context.WithTimeout(ctx, 5*time.Second) // a busy account is left for the next round
+	defer cancel()
+	l, err := c.Acquire(wait, name, client.Options{MaxSilence: 30 * time.Second})
+	if err != nil {
+		return err
+	}
+
+	return l.Do(ctx, func(ctx context.Context, _ *client.Lock) error {
 		return fence.Do(ctx, db, name, func(tx *sql.Tx) error {
 			_, err := tx.ExecContext(ctx, `UPDATE accounts SET balance = balance + 1, paid_until = paid_until + 1
 				WHERE id = $1 AND paid_until < CURRENT_DATE`, id)
