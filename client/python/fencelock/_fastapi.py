@@ -23,6 +23,7 @@ from ._errors import FenceError
 
 _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 _TAKING = ("__enter__", "__aenter__", "acquire", "acquire_async")
+_STACKING = ("enter_context", "enter_async_context")  # of contextlib's exit stacks
 
 
 def _module(frame: FrameType) -> str:
@@ -39,11 +40,8 @@ def _is_framework(frame: FrameType) -> bool:
 
 
 def _returns_with_the_lock(frame: FrameType) -> bool:
-    return (
-        bool(frame.f_code.co_flags & _GENERATOR)
-        or frame.f_code.co_name in _TAKING
-        or _module(frame) == "contextlib"
-    )
+    code = frame.f_code
+    return bool(code.co_flags & _GENERATOR) or code.co_name in _TAKING + _STACKING
 
 
 def refuse_dependency(name: str) -> None:

@@ -85,6 +85,18 @@ def test_locks_that_end_before_the_response(client, name):
 
     assert get(endpoint).status_code == 200
 
+    runs = []
+
+    @locked()
+    def wrapped():
+        runs.append(rig.claims(name))
+
+    def with_a_task(tasks: fastapi.BackgroundTasks, a=fastapi.Depends(wrapped)):
+        tasks.add_task(wrapped)
+
+    assert get(with_a_task).status_code == 200
+    assert runs == [(1, 0), (1, 0)]
+
 
 @pytest.fixture
 def anyio_backend():
