@@ -180,7 +180,11 @@ class Scope extends AbortController {
 
   constructor(parents = [], timeout = Infinity) {
     super()
-    setMaxListeners(0, this.signal)
+    try {
+      setMaxListeners(0, this.signal)
+    } catch {
+      // Under jsdom the signal is not one of Node.js, and has no such limit.
+    }
 
     this.#parents = parents.filter(Boolean)
     for (const parent of this.#parents) followersOf(parent).add(this)

@@ -55,12 +55,14 @@ describe("a user's tests", { concurrency: 5, timeout: 300_000 }, () => {
       "package.json": "{}",
       "modern.test.js": file("", modern),
       "legacy.test.js": file("{ legacyFakeTimers: true }", legacy),
+      "jsdom.test.js": `/** @jest-environment ${script("jest-environment-jsdom")} */
+        test("locks", () => require("fencelock").lock("${unique()}", () => {}), 240_000)`,
     }
 
     const flags = ["--detectOpenHandles", "--cacheDirectory=cache"]
     const running = run(t, files, script("jest/bin/jest.js"), ...flags)
     const [output] = await Promise.all([running, modern.opened, legacy.opened])
-    assert.match(output, /Tests: +2 passed/)
+    assert.match(output, /Tests: +3 passed/)
     assert.doesNotMatch(output, /open handle|torn down|no worker thread/)
   })
 
