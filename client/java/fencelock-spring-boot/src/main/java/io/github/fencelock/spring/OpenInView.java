@@ -17,7 +17,8 @@ import org.springframework.web.context.request.RequestContextHolder;
  */
 final class OpenInView {
     static final String CURE = "set spring.jpa.open-in-view=false, and register no OpenEntityManagerInViewFilter or"
-            + " OpenEntityManagerInViewInterceptor of your own";
+            + " OpenEntityManagerInViewInterceptor of your own. Spring Data REST ignores that property, so lock in a"
+            + " plain @RestController instead";
 
     private static final System.Logger LOG = System.getLogger("io.github.fencelock");
     private static final boolean POSSIBLE = Stream.of(
