@@ -137,6 +137,9 @@ func (f *Fence) verify(ctx context.Context, seqs []fencing.Sequencer, raises fun
 		if err == nil && ask {
 			err = f.config.Verify(ctx, seq)
 		}
+		if err != nil && ctx.Err() != nil {
+			err = ended(ctx) // the driver reports only that ctx was canceled, and not that the lock was lost
+		}
 		if err != nil {
 			return fmt.Errorf("verify %s: %w", seq, err)
 		}

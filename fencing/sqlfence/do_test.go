@@ -58,6 +58,18 @@ func TestPanicOfFnRollsBackAndFreesTheConnection(t *testing.T) {
 	})
 }
 
+func TestLossBeforeVerifyIsReported(t *testing.T) {
+	eachDialect(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{Verify: func(context.Context, fencing.Sequencer) error { return nil }})
+		ctx, cancel := context.WithCancelCause(asHolder(t, 33))
+		cancel(fencing.ErrNotHeld)
+
+		if err := f.Do(ctx, db, guard, execAll()); !errors.Is(err, fencing.ErrNotHeld) {
+			t.Errorf("got %v, want the context's cause", err)
+		}
+	})
+}
+
 // A lock that is lost while fn runs ends the context with a cause.
 func TestLossDuringFnRollsBack(t *testing.T) {
 	eachDialect(t, func(t *testing.T, db *database) {
