@@ -36,13 +36,13 @@ func (m *Member) agreeOnCluster(ctx context.Context) error {
 		return fmt.Errorf("data directory %s: %w", m.dir.Path(), err)
 	}
 
-	// A single member decides alone, and does not record its decision. Its birth ID distinguishes its cluster
+	// A single member decides alone, and does not record its decision. Its incarnation ID distinguishes its cluster
 	// from other single-member clusters, which all have the same default addresses.
 	decision := bootstrap.Decision{
-		Births:   map[string]string{memberKey(m.addrs.AdvertisePeer): origin.Birth},
-		Cluster:  m.cfg.ClusterToken,
-		Snapshot: origin.Snapshot,
-		Floor:    origin.Floor,
+		IncarnationIDs: map[string]string{memberKey(m.addrs.AdvertisePeer): origin.IncarnationID},
+		Cluster:        m.cfg.ClusterToken,
+		Snapshot:       origin.Snapshot,
+		Floor:          origin.Floor,
 	}
 	if !single {
 		decision, err = m.decideWithPeers(ctx, origin)
@@ -68,14 +68,14 @@ func (m *Member) agreeOnCluster(ctx context.Context) error {
 // decideWithPeers runs the protocol of package bootstrap.
 func (m *Member) decideWithPeers(ctx context.Context, origin staging.Origin) (bootstrap.Decision, error) {
 	self := bootstrap.Answer{
-		Member:   memberKey(m.addrs.AdvertisePeer),
-		Name:     m.cfg.Name,
-		Birth:    origin.Birth,
-		Cluster:  m.cfg.ClusterToken,
-		Snapshot: origin.Snapshot,
-		Floor:    origin.Floor,
-		FloorNow: m.cfg.TokenFloor == 0 && origin.Snapshot == "",
-		Ran:      m.dir.Ran(),
+		Member:        memberKey(m.addrs.AdvertisePeer),
+		Name:          m.cfg.Name,
+		IncarnationID: origin.IncarnationID,
+		Cluster:       m.cfg.ClusterToken,
+		Snapshot:      origin.Snapshot,
+		Floor:         origin.Floor,
+		FloorNow:      m.cfg.TokenFloor == 0 && origin.Snapshot == "",
+		Ran:           m.dir.Ran(),
 
 		Heartbeat: m.cfg.Heartbeat,
 		Election:  m.cfg.Election,
@@ -86,7 +86,7 @@ func (m *Member) decideWithPeers(ctx context.Context, origin staging.Origin) (bo
 	slices.Sort(self.Peers)
 
 	recorded, err := m.dir.Decision()
-	if err == nil && recorded != nil && recorded.Births[self.Member] != self.Birth {
+	if err == nil && recorded != nil && recorded.IncarnationIDs[self.Member] != self.IncarnationID {
 		err = fmt.Errorf("%w: its decision.json belongs to another directory; empty it", bootstrap.ErrInterrupted)
 	}
 	if err != nil {

@@ -53,10 +53,11 @@ func TestPeersDisagree(t *testing.T) {
 }
 
 // startUndecidedPeer impersonates a member that never reaches a decision, until the returned server is closed.
-func startUndecidedPeer(t *testing.T, cfg cluster.Config, peers []string, birth string) *http.Server {
+func startUndecidedPeer(t *testing.T, cfg cluster.Config, peers []string, incarnation string) *http.Server {
 	t.Helper()
 	answer := bootstrap.Answer{
-		Protocol: 2, Member: "http://" + cfg.ListenPeer[0], Name: cfg.Name, Birth: birth, Peers: peers, Cluster: "fencelock",
+		Protocol: 2, Member: "http://" + cfg.ListenPeer[0], Name: cfg.Name, IncarnationID: incarnation,
+		Peers: peers, Cluster: "fencelock",
 		Floor: time.Now().UnixMicro(), FloorNow: true, Heartbeat: 100 * time.Millisecond, Election: time.Second,
 	}
 	handler := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -78,7 +79,7 @@ func startUndecidedPeer(t *testing.T, cfg cluster.Config, peers []string, birth 
 	return s
 }
 
-// A member loses its directory after the others have recorded its birth ID, but before any
+// A member loses its directory after the others have recorded its incarnation ID, but before any
 // member has run. Nothing is lost, and all members report it. The same happens if the
 // member is down.
 func TestWipedDuringFirstStart(t *testing.T) {

@@ -178,7 +178,7 @@ func edited(cfg cluster.Config, change func(*cluster.Config)) cluster.Config {
 	return cfg
 }
 
-// A copied directory has the same birth ID as the original, and is refused.
+// A copied directory has the same incarnation ID as the original, and is refused.
 func TestCopiedFolder(t *testing.T) {
 	t.Parallel()
 	configs := clustertest.Configs(t, clustertest.Config{})

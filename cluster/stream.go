@@ -37,7 +37,7 @@ type txnStreams struct {
 
 	// The streams of a connection may have as many transactions in flight as the connection may have calls. Further
 	// streams wait to be accepted, and their clients use unary calls meanwhile.
-	byConnection  wait.Lines
+	byConnection  wait.KeyedSemaphore
 	perConnection int
 }
 
@@ -86,11 +86,11 @@ func (streams *txnStreams) Register(server *grpc.Server) {
 // serve serves one stream, until its client leaves or the gate ends it.
 func (streams *txnStreams) serve(_ any, stream grpc.ServerStream) error {
 	from, _ := peer.FromContext(stream.Context())
-	leave, err := streams.byConnection.Enter(stream.Context(), from.Addr.String(), streams.perConnection)
+	release, err := streams.byConnection.Acquire(stream.Context(), from.Addr.String(), streams.perConnection)
 	if err != nil {
 		return status.FromContextError(err).Err()
 	}
-	defer leave()
+	defer release()
 
 	if err := stream.SendHeader(metadata.Pairs(txnstream.Accepted, "true")); err != nil {
 		return err
@@ -130,13 +130,13 @@ type txnStream struct {
 	unanswered chan struct{} // a semaphore; each request in flight holds one slot
 
 	mu      sync.Mutex
-	answers []txnstream.Answer // waiting to be sent
+	answers []txnstream.Response // waiting to be sent
 	sending bool
 }
 
 // send sends an answer, or queues it for the goroutine that is already sending. If the goroutines took turns instead,
 // every handoff would wait for the scheduler on a busy member.
-func (s *txnStream) send(answer txnstream.Answer) {
+func (s *txnStream) send(answer txnstream.Response) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -182,7 +182,7 @@ func (s *txnStream) receive(ctx context.Context) error {
 
 		switch {
 		case unknown:
-			go s.send(txnstream.Answer{ID: req.ID, Err: err})
+			go s.send(txnstream.Response{ID: req.ID, Err: err})
 		case req.Renewal != nil:
 			go s.answerRenewal(ctx, req)
 		case req.NewWork:
@@ -198,14 +198,14 @@ func (s *txnStream) answer(ctx context.Context, req txnstream.Request) {
 	txnstream.GrowStack()
 	result, err := s.service.call(ctx, req.Transaction())
 	resp, _ := result.(*pb.TxnResponse)
-	s.send(req.Answer(resp, err))
+	s.send(req.Response(resp, err))
 }
 
 // answerRenewal renews the lease of a request.
 func (s *txnStream) answerRenewal(ctx context.Context, req txnstream.Request) {
 	txnstream.GrowStack()
 	resp, err := leases.RenewOne(ctx, s.service.renew, req.Renewal.ID)
-	s.send(txnstream.Answer{ID: req.ID, Renewal: resp, Err: err})
+	s.send(txnstream.Response{ID: req.ID, Renewal: resp, Err: err})
 }
 
 // classified returns a copy of ctx whose incoming metadata has the given request class.

@@ -120,10 +120,10 @@ func restore(ctx context.Context, cfg RestoreConfig) (result Restored, err error
 	}
 	result.Snapshot.Path = cfg.Snapshot
 	origin := staging.Origin{
-		Birth:    newBirth(),
-		Snapshot: result.SHA256,
-		Floor:    result.Floor,
-		Source:   fmt.Sprintf("%s at revision %d", cfg.Snapshot, result.Snapshot.Revision),
+		IncarnationID: newIncarnationID(),
+		Snapshot:      result.SHA256,
+		Floor:         result.Floor,
+		Source:        fmt.Sprintf("%s at revision %d", cfg.Snapshot, result.Snapshot.Revision),
 	}
 
 	// The order matters: a database without an origin could be mistaken for another one,
@@ -144,7 +144,7 @@ func saveInput(path string, input io.Reader) error {
 	return errors.Join(err, file.Close())
 }
 
-func newBirth() string {
+func newIncarnationID() string {
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // never fails
 	return hex.EncodeToString(id[:])

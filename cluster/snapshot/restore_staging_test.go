@@ -57,7 +57,7 @@ func TestOriginIsKept(t *testing.T) {
 		t.Errorf("no origin: got %t, %v, want false", ok, err)
 	}
 
-	want := staging.Origin{Birth: "00112233445566778899aabbccddeeff", Floor: 1 << 52}
+	want := staging.Origin{IncarnationID: "00112233445566778899aabbccddeeff", Floor: 1 << 52}
 	if err := staging.WriteOrigin(dir, want); err != nil {
 		t.Fatal(err)
 	}

@@ -113,12 +113,12 @@ func TestRestoreEdits(t *testing.T) {
 	fix := newFixture(t)
 	configs := clustertest.Configs(t, clustertest.Config{Members: 3})
 
-	digests, births := map[string]bool{}, map[string]bool{}
+	digests, incarnations := map[string]bool{}, map[string]bool{}
 	for _, cfg := range configs {
 		r := mustRestore(t, fix.file, cfg.DataDir, floor)
 		kept := originOf(t, cfg.DataDir)
 		digests[r.SHA256] = true
-		births[kept.Birth] = true
+		incarnations[kept.IncarnationID] = true
 		if got, want := fmt.Sprint(r.Namespaces), "[fencelock/ other/space/]"; got != want || r.Dropped != 5 || r.Floor != floor {
 			t.Errorf("got namespaces %s, %d keys dropped, floor %d, want %s, 5, %d", got, r.Dropped, r.Floor, want, int64(floor))
 		}
@@ -130,8 +130,8 @@ func TestRestoreEdits(t *testing.T) {
 		}
 		apply(t, cfg)
 	}
-	if len(digests) != 1 || len(births) != 3 {
-		t.Errorf("got %d databases and %d births, want 1 and 3", len(digests), len(births))
+	if len(digests) != 1 || len(incarnations) != 3 {
+		t.Errorf("got %d databases and %d incarnation IDs, want 1 and 3", len(digests), len(incarnations))
 	}
 
 	endpoints := startAll(t, configs...)
@@ -233,8 +233,8 @@ func wantRising(t *testing.T, file string, revision int64) {
 	if !slices.IsSorted(floors) || len(slices.Compact(floors)) < 4 {
 		t.Errorf("got %d: want that the revision, the floors of the two restores and the present rise", floors)
 	}
-	if birth := originOf(t, firstDir).Birth; birth == originOf(t, secondDir).Birth {
-		t.Errorf("both have the birth %s", birth)
+	if incarnation := originOf(t, firstDir).IncarnationID; incarnation == originOf(t, secondDir).IncarnationID {
+		t.Errorf("both have the incarnation ID %s", incarnation)
 	}
 }
 

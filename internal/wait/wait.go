@@ -1,5 +1,5 @@
 // Package wait provides cancelable ways for a goroutine to wait: for a duration, for its next
-// retry, for responses from several members, and for its turn in a line.
+// retry, for responses from several members, and for a permit of a semaphore.
 package wait
 
 import (

@@ -45,7 +45,7 @@ const (
 // retries with the same password gets priority, because an attacker would have moved on to another password.
 type logins struct {
 	slots   int // concurrent checks for unauthenticated callers; logged-in callers have a separate pool of the same size
-	lines   wait.Lines
+	turns   wait.KeyedSemaphore
 	guesses *rate.Limiter
 
 	key       []byte     // random HMAC key for computing digests
@@ -137,15 +137,15 @@ func (l *logins) awaitTurn(ctx context.Context, attempt login, isRetry bool) (en
 		path = []string{"logged in", strconv.FormatBool(isRetry), attempt.user, attempt.from.caller}
 	}
 
-	var lines []wait.Line
+	var limits []wait.Limit
 	for n := len(path); n > 0; n-- {
-		places := 1
+		permits := 1
 		if n <= 2 { // these queues are shared by all addresses and users
-			places = l.slots
+			permits = l.slots
 		}
-		lines = append(lines, wait.Line{Name: fmt.Sprintf("%q", path[:n]), Places: places})
+		limits = append(limits, wait.Limit{Key: fmt.Sprintf("%q", path[:n]), Permits: permits})
 	}
-	return l.lines.EnterAll(ctx, lines...)
+	return l.turns.AcquireAll(ctx, limits...)
 }
 
 // verdict reports whether a password is correct, and whether a cached result exists at all.

@@ -70,7 +70,7 @@ func (c *controller) authorize(ctx context.Context, method string, req any) (ide
 		return identity{}, nil
 	}
 
-	who, err := c.checkRights(ctx, method, req)
+	who, err := c.checkAccess(ctx, method, req)
 	tokenIgnored := who.user == nil && loginToken(ctx) != ""
 	if err == nil && !tokenIgnored {
 		trustConnection(ctx, who)
@@ -78,7 +78,7 @@ func (c *controller) authorize(ctx context.Context, method string, req any) (ide
 	}
 
 	if c.Server().Lead() != 0 && c.catchUp(ctx) == nil {
-		who, err = c.checkRights(ctx, method, req)
+		who, err = c.checkAccess(ctx, method, req)
 	} else if err != nil && !errors.Is(err, auth.ErrUserEmpty) {
 		return identity{}, ErrNotAdmitted // another member may be more up to date
 	}
@@ -105,8 +105,8 @@ func trustConnection(ctx context.Context, who identity) {
 	}
 }
 
-// checkRights checks a request against the state that this member has applied. It returns errors of package auth.
-func (c *controller) checkRights(ctx context.Context, method string, req any) (identity, error) {
+// checkAccess checks a request against the state that this member has applied. It returns errors of package auth.
+func (c *controller) checkAccess(ctx context.Context, method string, req any) (identity, error) {
 	store := c.Server().AuthStore()
 	if !store.IsAuthEnabled() {
 		if c.NeedsProof && store.AuthInfoFromTLS(ctx) == nil {

@@ -16,10 +16,10 @@ const protocol = 2
 // peer URLs, sorted and joined by commas, because each member may know the others by
 // different names.
 type Answer struct {
-	Protocol int    `json:"protocol"`
-	Member   string `json:"member"`
-	Name     string `json:"name"`
-	Birth    string `json:"birth"` // birth ID of the member's data directory
+	Protocol      int    `json:"protocol"`
+	Member        string `json:"member"`
+	Name          string `json:"name"`
+	IncarnationID string `json:"birth"` // identifies the member's data directory
 
 	// These must be equal on all members.
 	Peers    []string `json:"peers"`    // all members, sorted
@@ -45,10 +45,10 @@ type Answer struct {
 
 // Decision is the initial state of a cluster. Its hash identifies the cluster.
 type Decision struct {
-	Births   map[string]string `json:"births"` // birth IDs, keyed by member
-	Cluster  string            `json:"cluster"`
-	Snapshot string            `json:"snapshot"`
-	Floor    int64             `json:"floor,string"`
+	IncarnationIDs map[string]string `json:"births"` // keyed by member
+	Cluster        string            `json:"cluster"`
+	Snapshot       string            `json:"snapshot"`
+	Floor          int64             `json:"floor,string"`
 }
 
 // Token returns the initial cluster token for etcd.
@@ -63,7 +63,8 @@ func (d Decision) Token() string {
 
 // Equal reports whether both decisions create the same cluster.
 func (d Decision) Equal(o Decision) bool {
-	return d.Cluster == o.Cluster && d.Snapshot == o.Snapshot && d.Floor == o.Floor && maps.Equal(d.Births, o.Births)
+	return d.Cluster == o.Cluster && d.Snapshot == o.Snapshot && d.Floor == o.Floor &&
+		maps.Equal(d.IncarnationIDs, o.IncarnationIDs)
 }
 
 // Heard is the response from a member's peer address: an answer, or the ID of the etcd

@@ -69,7 +69,7 @@ func (a asker) askAt(ctx context.Context, url string) Heard {
 	}
 
 	var answer Answer
-	if resp.StatusCode == http.StatusOK && json.Unmarshal(body, &answer) == nil && answer.Birth != "" {
+	if resp.StatusCode == http.StatusOK && json.Unmarshal(body, &answer) == nil && answer.IncarnationID != "" {
 		if answer.Protocol != protocol {
 			return Heard{Err: fmt.Errorf("it runs another version of fencelock; use the same version on all members of a new cluster")}
 		}

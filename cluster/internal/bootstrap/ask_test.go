@@ -21,15 +21,16 @@ func TestAsk(t *testing.T) {
 	etcd.HandleFunc("/members", func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("X-Etcd-Cluster-ID", "c1") })
 
 	for _, test := range []struct {
-		name    string
-		handler http.Handler
-		birth   string
-		cluster string
-		err     string
+		name        string
+		handler     http.Handler
+		incarnation string
+		cluster     string
+		err         string
 	}{
-		{"a member", answers(Answer{Protocol: protocol, Birth: "b"}), "b", "", ""},
+		{"a member", answers(Answer{Protocol: protocol, IncarnationID: "b"}), "b", "", ""},
 		{"etcd", etcd, "", "c1", ""},
-		{"another version", answers(Answer{Protocol: protocol + 1, Birth: "b"}), "", "", "another version of fencelock"},
+		{"another version", answers(Answer{Protocol: protocol + 1, IncarnationID: "b"}),
+			"", "", "another version of fencelock"},
 		{"a web server", http.NotFoundHandler(), "", "", "HTTP status 404"},
 		{"a server that sends elsewhere", http.RedirectHandler("http://192.0.2.1/", http.StatusFound), "", "", "HTTP status 302"},
 		{"JSON of something else", answers(Answer{}), "", "", "something other than fencelock"},
@@ -45,8 +46,8 @@ func TestAsk(t *testing.T) {
 
 			h := askOnce(t, "http://127.0.0.1:1,"+s.URL, timeout) // port 1 is unused
 			switch {
-			case test.birth != "" && (h.Answer == nil || h.Answer.Birth != test.birth):
-				t.Errorf("got %+v, want the answer of %s", h, test.birth)
+			case test.incarnation != "" && (h.Answer == nil || h.Answer.IncarnationID != test.incarnation):
+				t.Errorf("got %+v, want the answer of %s", h, test.incarnation)
 			case h.Cluster != test.cluster:
 				t.Errorf("got cluster %q, want %q", h.Cluster, test.cluster)
 			case test.err != "" && (h.Err == nil || !strings.Contains(h.Err.Error(), test.err)):

@@ -5,7 +5,7 @@
 //
 // # The protocol
 //
-// A data directory in which no member has run has a random birth ID, which is on disk
+// A data directory in which no member has run has a random incarnation ID, which is on disk
 // before any other member learns it. A wiped directory gets a new one, and so does a
 // directory into which a snapshot is restored. Until etcd takes over the peer port, the
 // member serves its [Answer] there and queries all other members for theirs:
@@ -13,11 +13,11 @@
 //	no decision ──every peer answered──▶ decided ──every peer shows it,──▶ etcd starts
 //	     │                                  ▲       or one peer runs under it
 //	     └───────a peer's decision names────┘
-//	             my birth: adopt it
+//	             my incarnation ID: adopt it
 //
-// Round 1. When all peers have answered that they have never run, and their births differ
+// Round 1. When all peers have answered that they have never run, and their incarnation IDs differ
 // while their lists of peers, token floors and snapshots are the same, the member writes
-// the decision: which birth ID belongs to which address. The decision is synced and never
+// the decision: which incarnation ID belongs to which address. The decision is synced and never
 // replaced.
 //
 // Round 2. When all peers have shown the same decision, or one of them already runs etcd

@@ -111,15 +111,15 @@ func undecided(self Answer, heard map[string]Heard) Action {
 // configuration.
 func adoptable(self Answer, d Decision) bool {
 	floor := d.Floor == self.Floor || self.FloorNow && d.Floor > self.Floor
-	return d.Births[self.Member] == self.Birth && len(d.Births) == len(self.Peers) &&
+	return d.IncarnationIDs[self.Member] == self.IncarnationID && len(d.IncarnationIDs) == len(self.Peers) &&
 		d.Cluster == self.Cluster && d.Snapshot == self.Snapshot && floor
 }
 
 func decisionOf(self Answer, heard map[string]Heard) Decision {
 	d := Decision{Cluster: self.Cluster, Snapshot: self.Snapshot, Floor: self.Floor}
-	d.Births = map[string]string{self.Member: self.Birth}
+	d.IncarnationIDs = map[string]string{self.Member: self.IncarnationID}
 	for member, h := range heard {
-		d.Births[member] = h.Answer.Birth
+		d.IncarnationIDs[member] = h.Answer.IncarnationID
 		d.Floor = max(d.Floor, h.Answer.Floor)
 	}
 	return d
@@ -133,7 +133,7 @@ func decided(self Answer, heard map[string]Heard) Action {
 		case a == nil:
 		case a.Decision != nil && a.Decision.Equal(*self.Decision):
 			shown++
-		case a.Decision != nil || a.Birth != self.Decision.Births[member]:
+		case a.Decision != nil || a.IncarnationID != self.Decision.IncarnationIDs[member]:
 			stranger = member
 		}
 	}

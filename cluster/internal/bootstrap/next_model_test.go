@@ -17,17 +17,17 @@ const maxWipes = 2
 // node is the state of one member. Its views are the latest responses of the next member
 // and the one after that.
 type node struct {
-	birth    uint8 // number of times its directory was wiped
-	decision uint8 // 0: none; else 1 + the births as digits of base 3
-	log, ran bool
-	lost     bool // it has run, and its log is gone
-	views    [members - 1]view
+	incarnation uint8 // number of times its directory was wiped
+	decision    uint8 // 0: none; else 1 + the incarnation IDs as digits of base 3
+	log, ran    bool
+	lost        bool // it has run, and its log is gone
+	views       [members - 1]view
 }
 
 // view is an Answer, or the decision under which etcd is running, or (zero) no response.
 type view struct {
-	heard, runs, ran bool
-	birth, decision  uint8
+	heard, runs, ran      bool
+	incarnation, decision uint8
 }
 
 type state struct {
@@ -57,17 +57,17 @@ type reply struct {
 
 func memberName(i int) string { return string(rune('a' + i%members)) }
 
-func birthName(i int, wiped uint8) string { return fmt.Sprintf("%s%d", memberName(i), wiped) }
+func incarnationName(i int, wiped uint8) string { return fmt.Sprintf("%s%d", memberName(i), wiped) }
 
 func decode(decision uint8) *Decision {
 	if decision == 0 {
 		return nil
 	}
 
-	d := Decision{Births: map[string]string{}}
+	d := Decision{IncarnationIDs: map[string]string{}}
 	digits := decision - 1
 	for i := range members {
-		d.Births[memberName(i)] = birthName(i, digits%3)
+		d.IncarnationIDs[memberName(i)] = incarnationName(i, digits%3)
 		digits /= 3
 	}
 	return &d
@@ -76,16 +76,16 @@ func decode(decision uint8) *Decision {
 func encode(d Decision) uint8 {
 	n := uint8(0)
 	for i := members - 1; i >= 0; i-- {
-		n = 3*n + d.Births[memberName(i)][1] - '0'
+		n = 3*n + d.IncarnationIDs[memberName(i)][1] - '0'
 	}
 	return n + 1
 }
 
-func clusterName(d Decision) string { return fmt.Sprint(d.Births) }
+func clusterName(d Decision) string { return fmt.Sprint(d.IncarnationIDs) }
 
-func answerOf(i int, birth, decision uint8, ran bool) Answer {
+func answerOf(i int, incarnation, decision uint8, ran bool) Answer {
 	return Answer{
-		Member: memberName(i), Name: memberName(i), Birth: birthName(i, birth),
+		Member: memberName(i), Name: memberName(i), IncarnationID: incarnationName(i, incarnation),
 		Peers: []string{"a", "b", "c"}, Decision: decode(decision), Ran: ran,
 	}
 }
@@ -103,13 +103,13 @@ func (m *model) ask(i int, n node) reply {
 		if v.runs {
 			h.Cluster = clusterName(*decode(v.decision))
 		} else if v.heard {
-			a := answerOf(j, v.birth, v.decision, v.ran)
+			a := answerOf(j, v.incarnation, v.decision, v.ran)
 			h.Answer = &a
 		}
 		heard[memberName(j)] = h
 	}
 
-	action := m.next(answerOf(i, n.birth, n.decision, n.lost), heard, clusterName)
+	action := m.next(answerOf(i, n.incarnation, n.decision, n.lost), heard, clusterName)
 	r := reply{step: action.Step}
 	if action.Step == Decide {
 		r.decision = encode(*action.Decision)
@@ -167,12 +167,12 @@ func (s state) wipe(i int, n node, visit func(state)) {
 		visit(half)
 	}
 
-	s.nodes[i] = node{birth: n.birth + 1}
+	s.nodes[i] = node{incarnation: n.incarnation + 1}
 	visit(s)
 }
 
 func (n node) show() view {
-	return view{heard: true, runs: n.log, ran: n.lost, birth: n.birth, decision: n.decision}
+	return view{heard: true, runs: n.log, ran: n.lost, incarnation: n.incarnation, decision: n.decision}
 }
 
 // commit records the decision under which a majority is running. A member whose directory
@@ -198,7 +198,7 @@ func (n node) named(i int) bool {
 	for range i {
 		digits /= 3
 	}
-	return digits%3 == n.birth
+	return digits%3 == n.incarnation
 }
 
 // explore returns the number of states, and a state with a second history, if there is
@@ -275,7 +275,7 @@ func TestNoDeadEnd(t *testing.T) {
 func TestModelCanFail(t *testing.T) {
 	forgetful := func(self Answer, heard map[string]Heard, id func(Decision) string) Action {
 		for member, h := range heard { // replaces its decision because of a directory that is not in it
-			if d := self.Decision; d != nil && h.Answer != nil && d.Births[member] != h.Answer.Birth {
+			if d := self.Decision; d != nil && h.Answer != nil && d.IncarnationIDs[member] != h.Answer.IncarnationID {
 				self.Decision = nil
 			}
 		}

@@ -17,9 +17,9 @@ func TestNextOfAnExpectedMember(t *testing.T) {
 	}
 
 	silent := Heard{Err: errors.New("no answer")}
-	fresh := Answer{Member: "http://c,http://c2", Birth: "c0"}
+	fresh := Answer{Member: "http://c,http://c2", IncarnationID: "c0"}
 	decided, restored, ran := fresh, fresh, fresh
-	decided.Decision = &Decision{Births: map[string]string{fresh.Member: "c0"}}
+	decided.Decision = &Decision{IncarnationIDs: map[string]string{fresh.Member: "c0"}}
 	restored.Snapshot = "s"
 	ran.Ran = true
 

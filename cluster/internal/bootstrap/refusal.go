@@ -20,7 +20,7 @@ var (
 	ErrExpected = errors.New("the cluster already exists, and expects this member")
 
 	// ErrInterrupted means that a first start was interrupted, and a directory has lost
-	// its birth ID since. The cluster has to be created again.
+	// its incarnation ID since. The cluster has to be created again.
 	ErrInterrupted = errors.New("the first start was interrupted, and a directory has changed since")
 
 	// ErrDisagree means that the members have different configurations or directories.
@@ -73,7 +73,7 @@ func interrupted(self Answer, stranger string) error {
 
 // disagreement returns an error if something that must be equal differs, or vice versa.
 func disagreement(self Answer, heard map[string]Heard) error {
-	births := map[string]string{self.Birth: self.Member}
+	incarnations := map[string]string{self.IncarnationID: self.Member}
 	names := map[string]string{self.Name: self.Member}
 	for member, h := range sortedByMember(heard) {
 		a := h.Answer
@@ -84,14 +84,14 @@ func disagreement(self Answer, heard map[string]Heard) error {
 			return fmt.Errorf("%w: %s", ErrDisagree, why)
 		}
 
-		if other, ok := births[a.Birth]; ok {
+		if other, ok := incarnations[a.IncarnationID]; ok {
 			return fmt.Errorf("%w: the directories of %s and %s are copies of each other; empty one of them", ErrDisagree, other, member)
 		}
 		if other, ok := names[a.Name]; ok {
 			return fmt.Errorf("%w: %s and %s both have the name %q; give each a name of its own with --name",
 				ErrDisagree, other, member, a.Name)
 		}
-		births[a.Birth], names[a.Name] = member, member
+		incarnations[a.IncarnationID], names[a.Name] = member, member
 	}
 	return nil
 }

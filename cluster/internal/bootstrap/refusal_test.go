@@ -11,10 +11,10 @@ import (
 // is.
 func TestClocksThatMakeTheFloor(t *testing.T) {
 	now := time.Date(2026, 11, 30, 12, 0, 0, 0, time.UTC)
-	decision := &Decision{Births: map[string]string{"a": "1", "b": "2"}}
+	decision := &Decision{IncarnationIDs: map[string]string{"a": "1", "b": "2"}}
 	answer := func(member string, skew time.Duration, floorNow bool) Answer {
 		return Answer{
-			Member: member, Name: member, Birth: member, Peers: []string{"a", "b"},
+			Member: member, Name: member, IncarnationID: member, Peers: []string{"a", "b"},
 			Floor: 1, FloorNow: floorNow, Clock: now.Add(skew).UnixMicro(),
 		}
 	}

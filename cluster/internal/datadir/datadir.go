@@ -5,7 +5,7 @@
 //	member/        etcd's log and database
 //	history/       who held which lock, see package recorder
 //	member.json    the name and the peers of the member that the directory belongs to
-//	origin.json    its birth ID and token floor, written before the first start
+//	origin.json    its incarnation ID and token floor, written before the first start
 //	decision.json  what the members of a new cluster have agreed on
 //	join.json      present if the member was added to a running cluster
 //	issuer-*.json  the last known keys of an issuer of JWTs, see package issuers

@@ -19,7 +19,7 @@ import (
 func (dir *Dir) decisionPath() string { return filepath.Join(dir.path, "decision.json") }
 func (dir *Dir) ranPath() string      { return filepath.Join(dir.path, "ran") }
 
-// prepareOrigin writes a birth ID into a directory without data, unless it already has one. The ID
+// prepareOrigin writes an incarnation ID into a directory without data, unless it already has one. The ID
 // is replaced if the token floor has changed, because peers may have decided on the earlier
 // floor, or if the floor was taken from a clock that has since been set back: the next
 // cluster created with the current time as its floor would start below it.
@@ -52,11 +52,11 @@ func (dir *Dir) prepareOrigin(cfg Config) error {
 	}
 
 	// Remove the old floor first: after a crash here, it must not be taken for the floor
-	// of the new birth.
+	// of the new incarnation ID.
 	if err := os.Remove(dir.identityPath()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("replace identity: %w", err)
 	}
-	return staging.WriteOrigin(dir.path, staging.Origin{Birth: newBirth(), Floor: floor})
+	return staging.WriteOrigin(dir.path, staging.Origin{IncarnationID: newIncarnationID(), Floor: floor})
 }
 
 // checkDecidedFloor returns an error if the configured floor differs from the one that was
@@ -70,7 +70,7 @@ func checkDecidedFloor(origin staging.Origin, d bootstrap.Decision, cfg Config) 
 		bootstrap.ErrInterrupted, d.Floor, cfg.TokenFloor)
 }
 
-func newBirth() string {
+func newIncarnationID() string {
 	id := make([]byte, 16)
 	_, _ = rand.Read(id) // never fails
 	return hex.EncodeToString(id)
@@ -106,7 +106,7 @@ func (dir *Dir) Decision() (*bootstrap.Decision, error) {
 	if err := json.Unmarshal(data, &d); err != nil {
 		return nil, fmt.Errorf("its decision.json is damaged (%w); empty the directory", err)
 	}
-	if len(d.Births) == 0 {
+	if len(d.IncarnationIDs) == 0 {
 		return nil, errors.New("its decision.json is damaged (it lists no members); empty the directory")
 	}
 	return &d, nil

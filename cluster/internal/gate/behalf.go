@@ -30,12 +30,12 @@ func (b Behalf) Of(ctx context.Context, cert *x509.Certificate) context.Context 
 	return outgoing.WithCaller(ctx, outgoing.Caller{OnBehalf: b.secret + cert.Subject.CommonName})
 }
 
-// Unary is the interceptor that makes Of take effect for calls.
+// Unary applies the identity set by [Behalf.Of] to unary RPCs.
 func (b Behalf) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	return next(b.caller(ctx), req)
 }
 
-// Stream is the interceptor that makes Of take effect for streams.
+// Stream applies the identity set by [Behalf.Of] to streaming RPCs.
 func (b Behalf) Stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	return next(srv, contextStream{ss, b.caller(ss.Context())})
 }

@@ -46,7 +46,7 @@ const (
 // forwarder passes a follower's renewals to the leader.
 type forwarder struct {
 	user  func(context.Context) string // returns the name of a request's user
-	lines wait.Lines
+	turns wait.KeyedSemaphore
 }
 
 // forward waits for a slot, and returns the result of send. Closing newLeader cancels both the wait and the send.
@@ -67,15 +67,16 @@ func (f *forwarder) forward(ctx context.Context, newLeader <-chan struct{}, send
 		address = fmt.Sprint(from.Addr)
 	}
 
-	leave, err := f.lines.EnterAll(ctx,
-		wait.Line{Name: "client " + address + " " + user, Places: maxForwardedByClient}, // the users of the HTTP API share a connection
-		wait.Line{Name: "user " + user, Places: maxForwardedByUser},
-		wait.Line{Name: "all", Places: maxForwarded},
+	release, err := f.turns.AcquireAll(ctx,
+		// The users of the HTTP API share a connection.
+		wait.Limit{Key: "client " + address + " " + user, Permits: maxForwardedByClient},
+		wait.Limit{Key: "user " + user, Permits: maxForwardedByUser},
+		wait.Limit{Key: "all", Permits: maxForwarded},
 	)
 	if err != nil {
 		return 0, err
 	}
-	defer leave()
+	defer release()
 	return send(ctx)
 }
 

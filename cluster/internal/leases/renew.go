@@ -55,7 +55,7 @@ func (r *Renewals) renew(ctx context.Context, id lease.LeaseID, arrived time.Tim
 		Revision:  server.KV().Rev(),
 		RaftTerm:  server.Term(),
 	}
-	if err := r.checkRights(ctx, id); err != nil {
+	if err := r.checkPermissions(ctx, id); err != nil {
 		return nil, err
 	}
 
@@ -136,9 +136,9 @@ func (r *Renewals) renewsAtOnce(id lease.LeaseID, arrived time.Time) bool {
 	return l != nil && !l.Demoted() && l.Remaining() > 0 && !etcdinternals.HasCheckpoint(lessor, l)
 }
 
-// checkRights applies etcd's rule that the caller must be allowed to write every key of the
+// checkPermissions applies etcd's rule that the caller must be allowed to write every key of the
 // lease. It uses the keys and rights that this member has applied so far.
-func (r *Renewals) checkRights(ctx context.Context, id lease.LeaseID) error {
+func (r *Renewals) checkPermissions(ctx context.Context, id lease.LeaseID) error {
 	store := r.node.Server.AuthStore()
 	if !store.IsAuthEnabled() {
 		return nil

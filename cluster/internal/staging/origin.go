@@ -27,18 +27,18 @@ const startOver = "move the directory away and start over; if a snapshot was res
 
 // Origin describes the initial state of a data directory.
 type Origin struct {
-	Birth    string // 32 random hex digits, different for each staging
-	Snapshot string // SHA-256 of origin.db in hex; empty if there is no snapshot
-	Floor    int64  // all tokens are above it; 0 if there is none
-	Source   string // the file and the revision that were restored, for the log
+	IncarnationID string // 32 random hex digits, different for each staging
+	Snapshot      string // SHA-256 of origin.db in hex; empty if there is no snapshot
+	Floor         int64  // all tokens are above it; 0 if there is none
+	Source        string // the file and the revision that were restored, for the log
 }
 
 // origin is the JSON form of an Origin.
 type origin struct {
-	Birth    string `json:"birth"`
-	Snapshot string `json:"snapshot"`
-	Floor    string `json:"floor"`
-	Source   string `json:"source,omitempty"`
+	IncarnationID string `json:"birth"`
+	Snapshot      string `json:"snapshot"`
+	Floor         string `json:"floor"`
+	Source        string `json:"source,omitempty"`
 }
 
 // ReadOrigin returns the origin of a data directory, and false if it has none.
@@ -55,7 +55,7 @@ func ReadOrigin(dir string) (Origin, bool, error) {
 	var in origin
 	err = json.Unmarshal(text, &in)
 	floor, floorErr := strconv.ParseInt(in.Floor, 10, 64)
-	o := Origin{Birth: in.Birth, Snapshot: in.Snapshot, Floor: floor, Source: in.Source}
+	o := Origin{IncarnationID: in.IncarnationID, Snapshot: in.Snapshot, Floor: floor, Source: in.Source}
 	err = errors.Join(err, floorErr)
 	if err == nil {
 		err = o.check()
@@ -71,13 +71,14 @@ func WriteOrigin(dir string, o Origin) error {
 	if err := o.check(); err != nil {
 		return fmt.Errorf("write origin: %w", err)
 	}
-	return disk.ReplaceJSON(filepath.Join(dir, OriginFile), origin{o.Birth, o.Snapshot, strconv.FormatInt(o.Floor, 10), o.Source})
+	out := origin{o.IncarnationID, o.Snapshot, strconv.FormatInt(o.Floor, 10), o.Source}
+	return disk.ReplaceJSON(filepath.Join(dir, OriginFile), out)
 }
 
 func (o Origin) check() error {
 	switch {
-	case !isHex(o.Birth, 16):
-		return fmt.Errorf("birth %q: want 32 hex digits", o.Birth)
+	case !isHex(o.IncarnationID, 16):
+		return fmt.Errorf("birth %q: want 32 hex digits", o.IncarnationID)
 	case o.Snapshot != "" && !isHex(o.Snapshot, sha256.Size):
 		return fmt.Errorf("snapshot %q: want 64 hex digits", o.Snapshot)
 	case o.Snapshot == "" && o.Source != "":

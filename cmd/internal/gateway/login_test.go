@@ -121,7 +121,7 @@ func (h hangingGuesses) Authenticate(ctx context.Context, _, password string) (*
 }
 
 // Each login queue bounds the concurrent guesses, and leaves room for callers outside that queue.
-func TestLinesOfLogins(t *testing.T) {
+func TestQueuesOfLogins(t *testing.T) {
 	for name, c := range map[string]struct {
 		guesser       func(i int) (address, user string)
 		want          int64

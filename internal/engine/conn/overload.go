@@ -64,11 +64,11 @@ func (class Class) Label(ctx context.Context) context.Context {
 
 // AcquireWrite waits for a slot for a write, first come, first served. It fails only if ctx ends.
 //
-// A gateway's callers share the slots. Each caller may have at most maxWrites places in the line for them, so
+// A gateway's callers share the slots. Each caller may have at most maxWrites places in the queue for them, so
 // a burst from one caller delays the others by only one round of writes.
 func (c *Conn) AcquireWrite(ctx context.Context, class Class) (release func(), err error) {
 	c.noteWrite()
-	leave, err := c.enterLine(ctx, class.String(), maxWrites)
+	leave, err := c.acquirePermit(ctx, class.String(), maxWrites)
 	if err != nil {
 		return func() {}, err
 	}

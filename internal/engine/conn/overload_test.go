@@ -348,7 +348,7 @@ func TestEveryRefusalCountsForAWhile(t *testing.T) {
 	})
 }
 
-// Writers that give up in their own line or in the shared one neither keep a place, nor free that of another writer.
+// Writers that give up in their own queue or in the shared one neither keep a place, nor free that of another writer.
 func TestAbandonedWritesLeaveAllSlots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conn := dialFake(t, nil)

@@ -179,9 +179,9 @@ func TestHungMemberBlocksNoSender(t *testing.T) {
 	}
 	hung.Stall()
 
-	waiting := make(chan []<-chan txnstream.Answer, 1)
+	waiting := make(chan []<-chan txnstream.Response, 1)
 	go func() {
-		var all []<-chan txnstream.Answer
+		var all []<-chan txnstream.Response
 		for range txnstream.MaxUnanswered {
 			if _, answer, err := s.send(putOf("key", strings.Repeat("x", 4<<10)).request()); err == nil {
 				all = append(all, answer)

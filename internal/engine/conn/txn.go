@@ -32,7 +32,7 @@ func (c *Conn) sender(t Txn) func(context.Context) (*clientv3.TxnResponse, error
 
 			answer, err := stream.roundTrip(ctx, t.request())
 			if err == nil {
-				resp, err := answer.Response()
+				resp, err := answer.TxnResponse()
 				return (*clientv3.TxnResponse)(resp), err
 			}
 			if !errors.Is(err, ErrUseCall) {

@@ -42,7 +42,7 @@ func OnStream(intercept grpc.UnaryClientInterceptor) grpc.StreamClientIntercepto
 			intercept:    intercept,
 			open:         open,
 			upstream:     newUpstream(stream),
-			answers:      make(chan txnstream.Answer),
+			answers:      make(chan txnstream.Response),
 		}, nil
 	}
 }
@@ -82,7 +82,7 @@ type relay struct {
 	open      func(context.Context) (grpc.ClientStream, error)
 
 	upstream *upstream
-	answers  chan txnstream.Answer
+	answers  chan txnstream.Response
 }
 
 func (r *relay) SendMsg(m any) error {
@@ -106,7 +106,7 @@ func (r *relay) RecvMsg(m any) error {
 // pass sends a request through the interceptor, and hands its answer to the client.
 func (r *relay) pass(req txnstream.Request) {
 	ctx := context.WithValue(r.ctx, streamedKey{}, streamed{on: r, isStep: req.Step != nil})
-	answer := txnstream.Answer{ID: req.ID}
+	answer := txnstream.Response{ID: req.ID}
 	if req.Renewal != nil {
 		answer.Renewal = new(pb.LeaseKeepAliveResponse)
 		answer.Err = r.intercept(ctx, pb.Lease_LeaseKeepAlive_FullMethodName, req.Renewal, answer.Renewal, r.conn, r.invoker(req))
@@ -116,7 +116,7 @@ func (r *relay) pass(req txnstream.Request) {
 	}
 
 	if answer.Err == nil && req.Step != nil && len(answer.Txn.Responses) == 0 { // the member has given the short answer
-		answer = txnstream.Answer{ID: req.ID, Revision: answer.Txn.Header.Revision}
+		answer = txnstream.Response{ID: req.ID, Revision: answer.Txn.Header.Revision}
 	}
 
 	select {
@@ -159,7 +159,7 @@ type upstream struct {
 
 	sending sync.Mutex
 	mu      sync.Mutex
-	waiting []chan txnstream.Answer // answer channels, indexed by request ID
+	waiting []chan txnstream.Response // answer channels, indexed by request ID
 }
 
 func newUpstream(stream grpc.ClientStream) *upstream {
@@ -172,7 +172,7 @@ func (u *upstream) receive() {
 	defer close(u.ended)
 	var message wrapperspb.BytesValue
 	for u.stream.RecvMsg(&message) == nil {
-		answer, err := txnstream.ParseAnswer(message.Value)
+		answer, err := txnstream.ParseResponse(message.Value)
 		if err != nil {
 			return
 		}
@@ -183,7 +183,7 @@ func (u *upstream) receive() {
 }
 
 func (u *upstream) roundTrip(ctx context.Context, req txnstream.Request) (proto.Message, error) {
-	answers := make(chan txnstream.Answer, 1)
+	answers := make(chan txnstream.Response, 1)
 	u.mu.Lock()
 	req.ID = uint64(len(u.waiting))
 	u.waiting = append(u.waiting, answers)
@@ -198,7 +198,7 @@ func (u *upstream) roundTrip(ctx context.Context, req txnstream.Request) (proto.
 		if answer.Renewal != nil {
 			return answer.Renewal, nil
 		}
-		return answer.Response()
+		return answer.TxnResponse()
 	case <-u.ended:
 		return nil, errBroken
 	case <-ctx.Done():

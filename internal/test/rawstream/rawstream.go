@@ -62,16 +62,16 @@ func (s *Stream) Send(req txnstream.Request) {
 func (s *Stream) SendBytes(message []byte) { _ = s.stream.SendMsg(wrapperspb.Bytes(message)) }
 
 // Receive returns the next answer, or why the stream has ended.
-func (s *Stream) Receive() (txnstream.Answer, error) {
+func (s *Stream) Receive() (txnstream.Response, error) {
 	var message wrapperspb.BytesValue
 	if err := s.stream.RecvMsg(&message); err != nil {
-		return txnstream.Answer{}, err
+		return txnstream.Response{}, err
 	}
-	return txnstream.ParseAnswer(message.Value)
+	return txnstream.ParseResponse(message.Value)
 }
 
 // Do sends a request and returns its answer. No other request may be outstanding.
-func (s *Stream) Do(req txnstream.Request) txnstream.Answer {
+func (s *Stream) Do(req txnstream.Request) txnstream.Response {
 	s.t.Helper()
 	s.Send(req)
 	answer, err := s.Receive()
@@ -82,7 +82,7 @@ func (s *Stream) Do(req txnstream.Request) txnstream.Answer {
 }
 
 // Step is Do for a step.
-func (s *Stream) Step(step txnstream.Step) txnstream.Answer {
+func (s *Stream) Step(step txnstream.Step) txnstream.Response {
 	s.t.Helper()
 	return s.Do(txnstream.Request{Step: &step})
 }

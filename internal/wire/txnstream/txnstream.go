@@ -14,13 +14,13 @@
 // # Messages
 //
 // Every message is a BytesValue. Numbers are varints, and strings are preceded by their length, as in Protocol Buffers.
-// Answers may come in any order, and have the ID of their request.
+// Responses may come in any order, and have the ID of their request.
 //
 //	request   ID, 1 for new work or else 0, and one of   0, a TxnRequest
 //	                                                     1, a step: see [Step.appendTo]
 //	                                                     3, the ID of a lease to renew
-//	answer    ID, and one of                             0, a TxnResponse
-//	                                                     1, a revision: see [Answer.Revision]
+//	response  ID, and one of                             0, a TxnResponse
+//	                                                     1, a revision: see [Response.Revision]
 //	                                                     2, a gRPC code, the text of the error
 //	                                                     3, a LeaseKeepAliveResponse
 //
@@ -62,7 +62,7 @@ const (
 
 var errMalformed = errors.New("malformed message on the stream of transactions")
 
-// ErrUnknownForm is a member's answer to a request whose form it does not know. The request has had no effect.
+// ErrUnknownForm is a member's response to a request whose form it does not know. The request has had no effect.
 // Clients recognize the error by its code and its text, so neither may change.
 var ErrUnknownForm = status.Error(codes.Unimplemented, "fencelock: unknown form of request on the stream; send it as a call")
 
@@ -122,22 +122,22 @@ func (r Request) Transaction() *pb.TxnRequest {
 	return r.Txn
 }
 
-// Answer returns the answer to the request, given the outcome of its transaction.
-func (r Request) Answer(resp *pb.TxnResponse, err error) Answer {
+// Response returns the response to the request, given the outcome of its transaction.
+func (r Request) Response(resp *pb.TxnResponse, err error) Response {
 	switch {
 	case err != nil:
-		return Answer{ID: r.ID, Err: err}
+		return Response{ID: r.ID, Err: err}
 	case r.Step != nil && r.Step.uncontended(resp):
-		return Answer{ID: r.ID, Revision: resp.Header.Revision}
+		return Response{ID: r.ID, Revision: resp.Header.Revision}
 	}
-	return Answer{ID: r.ID, Txn: resp}
+	return Response{ID: r.ID, Txn: resp}
 }
 
-// Answer is the outcome of a request. One of its last four fields is set.
-type Answer struct {
+// Response is the outcome of a request. One of its last four fields is set.
+type Response struct {
 	ID uint64
 
-	// Revision is the whole answer to a step that was applied, unless the step queued a claim behind another.
+	// Revision is the whole response to a step that was applied, unless the step queued a claim behind another.
 	Revision int64
 
 	Txn     *pb.TxnResponse
@@ -145,56 +145,57 @@ type Answer struct {
 	Err     error // the error that a unary call would return
 }
 
-// Append appends the answer's message.
-func (a Answer) Append(data []byte) []byte {
-	data = protowire.AppendVarint(data, a.ID)
+// Append appends the response's message.
+func (r Response) Append(data []byte) []byte {
+	data = protowire.AppendVarint(data, r.ID)
 	switch {
-	case a.Err != nil:
-		failure, ok := status.FromError(a.Err)
+	case r.Err != nil:
+		failure, ok := status.FromError(r.Err)
 		if !ok {
-			failure = status.FromContextError(a.Err) // as gRPC does with the error of a call
+			failure = status.FromContextError(r.Err) // as gRPC does with the error of a call
 		}
 		data = protowire.AppendVarint(append(data, failed), uint64(failure.Code()))
 		return protowire.AppendString(data, failure.Message())
-	case a.Txn != nil:
-		return appendProto(append(data, full), a.Txn)
-	case a.Renewal != nil:
-		return appendProto(append(data, renewal), a.Renewal)
+	case r.Txn != nil:
+		return appendProto(append(data, full), r.Txn)
+	case r.Renewal != nil:
+		return appendProto(append(data, renewal), r.Renewal)
 	}
-	return protowire.AppendVarint(append(data, short), uint64(a.Revision))
+	return protowire.AppendVarint(append(data, short), uint64(r.Revision))
 }
 
-// ParseAnswer parses an answer.
-func ParseAnswer(data []byte) (Answer, error) {
+// ParseResponse parses a response.
+func ParseResponse(data []byte) (Response, error) {
 	message := reader{rest: data}
-	a := Answer{ID: message.number()}
+	r := Response{ID: message.number()}
 
 	switch form := message.number(); {
 	case message.malformed:
 	case form == full:
-		a.Txn = new(pb.TxnResponse)
-		return a, proto.Unmarshal(message.rest, a.Txn)
+		r.Txn = new(pb.TxnResponse)
+		return r, proto.Unmarshal(message.rest, r.Txn)
 	case form == renewal:
-		a.Renewal = new(pb.LeaseKeepAliveResponse)
-		return a, proto.Unmarshal(message.rest, a.Renewal)
+		r.Renewal = new(pb.LeaseKeepAliveResponse)
+		return r, proto.Unmarshal(message.rest, r.Renewal)
 	case form == short:
-		a.Revision = int64(message.number())
+		r.Revision = int64(message.number())
 	case form == failed:
-		a.Err = status.Error(codes.Code(message.number()), message.text())
+		r.Err = status.Error(codes.Code(message.number()), message.text())
 	}
 
-	if message.malformed || a.Revision <= 0 && a.Err == nil {
-		return a, errMalformed
+	if message.malformed || r.Revision <= 0 && r.Err == nil {
+		return r, errMalformed
 	}
-	return a, nil
+	return r, nil
 }
 
-// Response returns a transaction's result as a unary call would. If the answer is only a revision, the response has no operation results.
-func (a Answer) Response() (*pb.TxnResponse, error) {
-	if a.Revision > 0 {
-		return &pb.TxnResponse{Header: &pb.ResponseHeader{Revision: a.Revision}, Succeeded: true}, nil
+// TxnResponse returns a transaction's result as a unary call would. If the response is only a revision, the result
+// has no responses to the operations.
+func (r Response) TxnResponse() (*pb.TxnResponse, error) {
+	if r.Revision > 0 {
+		return &pb.TxnResponse{Header: &pb.ResponseHeader{Revision: r.Revision}, Succeeded: true}, nil
 	}
-	return a.Txn, a.Err
+	return r.Txn, r.Err
 }
 
 func appendProto(data []byte, m proto.Message) []byte {

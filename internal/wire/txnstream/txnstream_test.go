@@ -54,15 +54,15 @@ func sameRequest(a, b txnstream.Request) bool {
 }
 
 // No message makes a client panic, and an answer is either a response or an error.
-func FuzzAnswer(f *testing.F) {
-	for _, answer := range []txnstream.Answer{
+func FuzzResponse(f *testing.F) {
+	for _, answer := range []txnstream.Response{
 		{ID: 1, Revision: 1 << 40},
 		{ID: 2, Txn: &pb.TxnResponse{Header: &pb.ResponseHeader{Revision: 7}, Succeeded: true}},
 		{ID: 3, Err: rpctypes.ErrGRPCNoSpace},
 		{ID: 4, Err: context.Canceled},
 	} {
 		message := answer.Append(nil)
-		if got, err := txnstream.ParseAnswer(message); err != nil || !bytes.Equal(got.Append(nil), message) {
+		if got, err := txnstream.ParseResponse(message); err != nil || !bytes.Equal(got.Append(nil), message) {
 			f.Errorf("got %+v, %v; want %+v", got, err, answer)
 		}
 		addWithPrefixes(f, message)
@@ -71,11 +71,11 @@ func FuzzAnswer(f *testing.F) {
 	f.Add([]byte{1, 2, 0, 0}) // an error with the code OK
 
 	f.Fuzz(func(t *testing.T, message []byte) {
-		answer, err := txnstream.ParseAnswer(message)
+		answer, err := txnstream.ParseResponse(message)
 		if err != nil {
 			return
 		}
-		if resp, err := answer.Response(); (resp == nil) == (err == nil) {
+		if resp, err := answer.TxnResponse(); (resp == nil) == (err == nil) {
 			t.Errorf("got %v and %v, want one of them", resp, err)
 		}
 	})
