@@ -15,9 +15,11 @@ COPY go.mod go.sum ./
 RUN go mod download
 COPY . .
 RUN CGO_ENABLED=0 go build -ldflags=-s -o /out/fencelock ./cmd/fencelock && mkdir -p -m 700 /out/lib/fencelock
+RUN go run ./deploy/licenses >/out/third-party-licenses.txt
 
 FROM ${BASE_IMAGE}
 COPY --from=build /out/fencelock /fencelock
+COPY --from=build /out/third-party-licenses.txt /usr/share/doc/fencelock/
 # The public CAs, with which a member verifies the issuers of JWTs.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 # Numbers, since there is no /etc/passwd, and since Kubernetes' runAsNonRoot asks for one.

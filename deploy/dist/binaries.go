@@ -56,6 +56,18 @@ func (r release) buildBinaries(systems []string) error {
 	return writeBill(r.file(".cdx.json"), r.version, parts)
 }
 
+// writeLicenses writes the licenses and notices of everything that the systems' binaries link into one file.
+func (r release) writeLicenses(systems []string) error {
+	collect := exec.Command("go", append([]string{"run", "./deploy/licenses"}, systems...)...)
+	collect.Env = append(collect.Environ(), "GOFLAGS=")
+	collect.Stderr = os.Stderr
+	text, err := collect.Output()
+	if err != nil {
+		return fmt.Errorf("%s: %w", collect, err)
+	}
+	return os.WriteFile(r.file("-third-party-licenses.txt"), text, 0o644)
+}
+
 func libraryOf(m *debug.Module) component {
 	if m.Replace != nil {
 		m = m.Replace

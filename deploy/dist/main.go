@@ -61,6 +61,9 @@ func buildAll(systems []string) error {
 		}
 	}
 
+	if err := r.writeLicenses(systems); err != nil {
+		return err
+	}
 	if err := r.buildBinaries(systems); err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ package deploy
 import (
 	"context"
 	"errors"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -27,6 +28,13 @@ func TestContainers(t *testing.T) {
 
 	t.Run("hardened", func(t *testing.T) { c.wantHardened(t) })
 	t.Run("public CAs", func(t *testing.T) { mustRun(t, "docker", "cp", c.id(t, "m1")+":"+publicCAs, t.TempDir()) })
+	t.Run("licenses", func(t *testing.T) {
+		file := filepath.Join(t.TempDir(), "licenses")
+		mustRun(t, "docker", "cp", c.id(t, "m1")+":"+licenses, file)
+		if got, want := require.File(t, file), "the licenses\n"; got != want {
+			t.Errorf("got %q, want %q, which the builder has printed", got, want)
+		}
+	})
 
 	for _, fault := range []struct{ inject, undo string }{
 		{"kill", "start"},

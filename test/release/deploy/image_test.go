@@ -29,6 +29,9 @@ func needDocker(t *testing.T) {
 // buildArgs are the arguments with which the Dockerfile runs go.
 const buildArgs = "build -ldflags=-s -o /out/fencelock ./cmd/fencelock"
 
+// licenses is where the image has the licenses of the code that its program links.
+const licenses = "/usr/share/doc/fencelock/third-party-licenses.txt"
+
 // publicCAs is where the Go image has the system's CAs, and the first place where a Go program looks for them.
 const publicCAs = "/etc/ssl/certs/ca-certificates.crt"
 
@@ -47,6 +50,9 @@ case "$*" in
 	if test -e test || ls */*_test.go 2>/dev/null; then echo "more than the sources"; exit 1; fi
 	mkdir /out
 	cp /built/fencelock /out/fencelock ;;
+"run ./deploy/licenses")
+	test -s deploy/licenses/main.go
+	echo "the licenses" ;;
 *)
 	echo "not what the test expects: go $*"
 	exit 1 ;;

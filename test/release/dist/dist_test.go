@@ -10,6 +10,7 @@ package dist
 
 import (
 	"bytes"
+	"debug/buildinfo"
 	"fmt"
 	"os"
 	"os/exec"
@@ -141,5 +142,26 @@ func TestChecksums(t *testing.T) {
 	got, want := p.run(t, `cat "$DIST/SHA256SUMS"`), p.run(t, `cd "$DIST"; export LC_ALL=C; sha256sum "fencelock-$VERSION"*`)
 	if got != want {
 		t.Errorf("got the checksums\n%s\nwant\n%s", got, want)
+	}
+}
+
+// Each binary records which Go and which modules it was built from. The release has a license for all of them.
+func TestLicenses(t *testing.T) {
+	prefix := filepath.Join(top, "dist", "fencelock-"+newProject(t).version)
+	text := require.File(t, prefix+"-third-party-licenses.txt")
+
+	binaries := require.Must(filepath.Glob(prefix + "-*-a??64*"))(t) // amd64 and arm64
+	for _, binary := range binaries {
+		info := require.Must(buildinfo.ReadFile(binary))(t)
+		linked := []string{"Go " + info.GoVersion}
+		for _, module := range info.Deps {
+			linked = append(linked, module.Path+" "+module.Version)
+		}
+
+		for _, name := range linked {
+			if !strings.Contains(text, "\n==== "+name+": ") {
+				t.Errorf("%s links %s: got no text for it, want its license", filepath.Base(binary), name)
+			}
+		}
 	}
 }
