@@ -44,7 +44,7 @@ func TestHandOversSurviveResets(t *testing.T) {
 	ticker := time.NewTicker(60 * time.Millisecond)
 	defer ticker.Stop()
 	// A busy machine needs more resets for enough handoffs.
-	for i := 0; i < resets || s.passed.Load() < resets/2 && i < 10*resets; i++ {
+	for i := 0; i < resets || (s.passed.Load() < resets/2 && i < 10*resets); i++ {
 		<-ticker.C
 		proxies[i%3].Reset()
 	}

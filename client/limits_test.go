@@ -131,7 +131,8 @@ func TestWhatCountsAsProgress(t *testing.T) {
 				test.step(l)
 			}
 
-			if err := l.Unlock(bounded(t)); test.lasts && err != nil || !test.lasts && !errors.Is(err, client.ErrOverdue) {
+			err := l.Unlock(bounded(t))
+			if (test.lasts && err != nil) || (!test.lasts && !errors.Is(err, client.ErrOverdue)) {
 				t.Errorf("after twice the limit on silence: got %v, want that the lock lasts: %t", err, test.lasts)
 			}
 		})

@@ -218,7 +218,7 @@ func TestEveryKindOverBadLinks(t *testing.T) {
 	ticker := time.NewTicker(60 * time.Millisecond)
 	defer ticker.Stop()
 	const enough = 20 // locks; a busy machine needs more rounds for them
-	for round := 0; round < 120 || all.got.Load() < enough && round < 1200; round++ {
+	for round := 0; round < 120 || (all.got.Load() < enough && round < 1200); round++ {
 		proxy := proxies[rng.IntN(3)]
 		[]func(){proxy.Reset, proxy.StallReplies, proxy.StallRequests, proxy.Stall, proxy.Pass, proxy.Pass, proxy.Pass}[rng.IntN(7)]()
 		<-ticker.C

@@ -234,7 +234,7 @@ func TestLossIsReportedBeforeTheLeaseEnds(t *testing.T) {
 		t.Errorf("loss was reported %v after the deadline, want at the deadline", late)
 	}
 	// The lease may be gone only if the machine was busy for longer than the margin.
-	if err != nil || lease.TTL < 0 && time.Since(deadline) < 500*time.Millisecond {
+	if err != nil || (lease.TTL < 0 && time.Since(deadline) < 500*time.Millisecond) {
 		t.Errorf("the lease after the loss: %v, %v, want it still alive: nobody else may hold before the holder knows", lease, err)
 	}
 

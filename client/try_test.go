@@ -177,7 +177,7 @@ func TestTryLockAmidHandOversNamesAHolder(t *testing.T) {
 		case err == nil:
 			won++
 			mustUnlock(t, l)
-		case !errors.As(err, &locked) || locked.Holder.Owner != "a1" && locked.Holder.Owner != "a2":
+		case !errors.As(err, &locked) || (locked.Holder.Owner != "a1" && locked.Holder.Owner != "a2"):
 			t.Fatalf("got %v, want a lock, or locked by a1 or a2", err)
 		default:
 			refused++

@@ -143,7 +143,8 @@ func TestCancelAtTheTurnstileSendsNothing(t *testing.T) {
 	count := onCall(func(request any) {
 		_, ofLease := request.(*pb.LeaseTimeToLiveRequest)
 		txn, isTxn := request.(*pb.TxnRequest)
-		if watching := ofLease || isTxn && claimCheck(txn); !watching { // the holder begins to watch its claim at some point
+		// The holder begins to watch its claim at some point.
+		if watching := ofLease || (isTxn && claimCheck(txn)); !watching {
 			requests.Add(1)
 		}
 	})

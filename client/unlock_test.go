@@ -318,7 +318,7 @@ func TestAmbiguousUnlock(t *testing.T) {
 			})
 
 			err := l.Unlock(t.Context())
-			if lost := errors.Is(err, client.ErrLost); lost == c.arrives || c.arrives && err != nil {
+			if lost := errors.Is(err, client.ErrLost); lost == c.arrives || (c.arrives && err != nil) {
 				t.Errorf("Unlock: got %v, want it lost: %t", err, !c.arrives)
 			}
 			awaitClaims(t, f.etcd, "fencelock/lock/", 0)

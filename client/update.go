@@ -188,7 +188,7 @@ func (l locker) updateUnlocked(caller context.Context, u *update) (retry bool, e
 	}
 
 	interrupted := s.Err() != nil && (errors.Is(err, context.Canceled) || errors.Is(err, journal.ErrOver) || errors.Is(err, ErrClosed))
-	return conflict || interrupted || errors.Is(err, ErrUnavailable) && !u.failedByItself, err
+	return conflict || interrupted || (errors.Is(err, ErrUnavailable) && !u.failedByItself), err
 }
 
 // updateAndRelease runs an update while its locks are held. The commit also releases them.

@@ -94,7 +94,7 @@ func (s *shedder) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, n
 
 func (s *shedder) isBehind() bool {
 	pending, delay := s.queue()
-	return pending > minPending && delay > maxDelay || s.compactionBehind()
+	return (pending > minPending && delay > maxDelay) || s.compactionBehind()
 }
 
 // queue returns the number of pending writes, and how long the oldest has waited.

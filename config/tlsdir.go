@@ -35,7 +35,8 @@ func (s Server) withTLSDir(cfg cluster.Config) (cluster.Config, error) {
 		return cfg, fmt.Errorf("--tls-dir: %w", err)
 	}
 
-	cfg.ClientTLS = orFiles(s.ClientTLS, files.Client, s.ClientTLS.ClientCertAuth || !s.certAuthOff && len(s.Issuers) == 0)
+	certAuthByDefault := !s.certAuthOff && len(s.Issuers) == 0
+	cfg.ClientTLS = orFiles(s.ClientTLS, files.Client, s.ClientTLS.ClientCertAuth || certAuthByDefault)
 	cfg.PeerTLS = orFiles(s.PeerTLS, files.Peer, true)
 	s.AuthTokens.KeyFile = cmp.Or(s.AuthTokens.KeyFile, files.JWTKey)
 	cfg.AuthTokens = s.tokens()

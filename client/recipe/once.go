@@ -162,7 +162,8 @@ func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Cont
 	defer cancel()
 
 	run, err := job.Peek(waiting, c, due)
-	if !run.Skipped && (err == nil || errors.Is(err, client.ErrUnavailable) && waiting.Err() == nil) { // Acquire waits out an outage
+	// Acquire waits out an outage.
+	if !run.Skipped && (err == nil || (errors.Is(err, client.ErrUnavailable) && waiting.Err() == nil)) {
 		run, err = lockAndRun(ctx, waiting, c, opts, due, work)
 	}
 
@@ -267,7 +268,7 @@ func LastRun(ctx context.Context, c *client.Client, name string) (Run, error) {
 		if err != nil {
 			return Run{}, err
 		}
-		if run.Outcome != keys.Running || len(holders) > 0 && holders[0].Token == run.Token {
+		if run.Outcome != keys.Running || (len(holders) > 0 && holders[0].Token == run.Token) {
 			return runOf(job.Run{Run: run}), nil
 		}
 

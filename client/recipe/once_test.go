@@ -355,7 +355,8 @@ func TestOnceRecordsWhenTheJobIsOverdue(t *testing.T) {
 			t.Errorf("%s: got the first start %v and the last success %v, want %v and %v",
 				step.what, run.FirstStarted, run.LastSuccess, firstStarted, lastSuccess)
 		}
-		if late := run.OverdueAt.Sub(step.due) - 2*time.Hour; late < 0 || late > slack || step.result == nil && late != slack {
+		late := run.OverdueAt.Sub(step.due) - 2*time.Hour
+		if late < 0 || late > slack || (step.result == nil && late != slack) {
 			t.Errorf("%s: got overdue at %v, want 2h and up to %v after %v", step.what, run.OverdueAt, slack, step.due)
 		}
 		if run.Schedule != step.cron {

@@ -120,7 +120,7 @@ func (p Pool) take(ctx context.Context, c *client.Client, engine *core.Core, nam
 		}
 
 		lock, err := c.Acquire(ctx, free[0], opts)
-		if again := errors.Is(err, client.ErrLocked) || errors.Is(err, client.ErrUnavailable) && !p.Try; !again {
+		if again := errors.Is(err, client.ErrLocked) || (errors.Is(err, client.ErrUnavailable) && !p.Try); !again {
 			return lock, err
 		}
 		if ctx.Err() != nil {
@@ -135,7 +135,7 @@ func (p Pool) take(ctx context.Context, c *client.Client, engine *core.Core, nam
 func (p Pool) findFree(ctx context.Context, c *core.Core, names []string) ([]string, error) {
 	if len(names) > sampleSize {
 		free, err := inspect.FreeLocks(ctx, c, names[:sampleSize])
-		if len(free) > 0 || err != nil && p.Try { // a caller that waits also waits out an outage, below
+		if len(free) > 0 || (err != nil && p.Try) { // a caller that waits also waits out an outage, below
 			return free, err
 		}
 	}

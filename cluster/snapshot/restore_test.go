@@ -163,7 +163,7 @@ func wantEdited(t *testing.T, etcd *clientv3.Client, fix fixture) {
 			continue
 		}
 		at := kv.ModRevision
-		if at < fix.kept || at > fix.kept && at < floor {
+		if at < fix.kept || (at > fix.kept && at < floor) {
 			at = 0
 		}
 		got = append(got, fmt.Sprintf("%s=%s@%d", kv.Key, kv.Value, at))

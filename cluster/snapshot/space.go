@@ -82,7 +82,7 @@ func (s *spaces) lockOf(key string) (name string, ok bool) {
 	for _, namespace := range candidates {
 		rest, in := strings.CutPrefix(key, namespace)
 		kind, queue, _ := strings.Cut(rest, "/")
-		if !in || kind != "lock" && kind != "semaphore" {
+		if !in || (kind != "lock" && kind != "semaphore") {
 			continue
 		}
 		if name, _, ok := strings.Cut(queue, "/@/"); ok {

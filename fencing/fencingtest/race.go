@@ -155,7 +155,7 @@ func (b *ledger) note(list *[]entry, e entry) {
 
 // refused records refusals that an overtaken racer should not get.
 func (b *ledger) refused(p *probe, op Op, err error) {
-	if errors.Is(err, fencing.ErrStale) || p.harness.NextToken != nil && errors.Is(err, fencing.ErrNotHeld) {
+	if errors.Is(err, fencing.ErrStale) || (p.harness.NextToken != nil && errors.Is(err, fencing.ErrNotHeld)) {
 		return
 	}
 	b.mu.Lock()

@@ -229,7 +229,7 @@ func (m *model) place(op Op) string {
 }
 
 func (m *model) admit(ctx context.Context, op Op, seq fencing.Sequencer) error {
-	if m.passes(op) || (m.admitsMissing || m.admitsZero || m.admitsNegative) && seq.Token <= 0 {
+	if m.passes(op) || ((m.admitsMissing || m.admitsZero || m.admitsNegative) && seq.Token <= 0) {
 		return nil
 	}
 	if seq.Token > 1<<53 && m.refusesBig {
@@ -238,7 +238,9 @@ func (m *model) admit(ctx context.Context, op Op, seq fencing.Sequencer) error {
 
 	place := m.place(op)
 	now, known := m.fence[place]
-	if known && m.lower(seq.Token, now) || known && m.refusesEqual && seq.Token == now || known && m.neverAdopts && seq.Token != now {
+	if (known && m.lower(seq.Token, now)) ||
+		(known && m.refusesEqual && seq.Token == now) ||
+		(known && m.neverAdopts && seq.Token != now) {
 		return m.refusal(op, seq, now)
 	}
 
@@ -253,7 +255,7 @@ func (m *model) admit(ctx context.Context, op Op, seq fencing.Sequencer) error {
 	if m.verifiesLate && raises {
 		m.fence[place] = seq.Token
 	}
-	if m.verify != nil && (raises && !m.verifiesNever || m.verifiesAlways) {
+	if m.verify != nil && ((raises && !m.verifiesNever) || m.verifiesAlways) {
 		if err := m.verify(ctx, seq); err != nil {
 			return err
 		}
@@ -266,13 +268,15 @@ func (m *model) admit(ctx context.Context, op Op, seq fencing.Sequencer) error {
 }
 
 func (m *model) passes(op Op) bool {
-	return m.neverRefuses || m.readsPass && op.Kind == Read || m.deletePasses && op.Kind == Delete
+	return m.neverRefuses || (m.readsPass && op.Kind == Read) || (m.deletePasses && op.Kind == Delete)
 }
 
 // keepsFence reports whether an admitted operation leaves the fence unchanged.
 func (m *model) keepsFence(op Op) bool {
 	_, found := m.data[m.key(op)]
-	return m.readsDoNotRaise && op.Kind == Read || m.firstReadPasses && op.Kind == Read && !found || m.advanceDoesNot && op.Kind == Advance
+	return (m.readsDoNotRaise && op.Kind == Read) ||
+		(m.firstReadPasses && op.Kind == Read && !found) ||
+		(m.advanceDoesNot && op.Kind == Advance)
 }
 
 func (m *model) lower(a, b fencing.Token) bool {

@@ -105,7 +105,7 @@ func (m serviceModel) serve(ctx context.Context, parts <-chan string, fence *mem
 		return err
 	}
 	refused := errors.Is(err, fencing.ErrStale) || errors.Is(err, fencing.ErrNotHeld) || errors.Is(err, fencing.ErrMissing)
-	if m.alwaysSettles || !refused && !m.neverSettles {
+	if m.alwaysSettles || (!refused && !m.neverSettles) {
 		memfence.MarkUncertain(held)
 	}
 	return errors.Join(fencing.ErrUncertain, fmt.Errorf("handler: %s", err.Error()))

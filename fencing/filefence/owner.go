@@ -23,7 +23,7 @@ func imitate(f *os.File, old fs.FileInfo, perm fs.FileMode) error {
 	}
 	if errors.Is(err, fs.ErrPermission) {
 		keepsGroup := hasGroup == group || f.Chown(-1, group) == nil
-		if perm&0o666 == 0o666 || keepsGroup && perm&0o660 == 0o660 {
+		if perm&0o666 == 0o666 || (keepsGroup && perm&0o660 == 0o660) {
 			err = nil
 		}
 	}

@@ -107,7 +107,7 @@ func (w workspace) clearOthers(all bool) error {
 	entries, err := w.dir.names()
 	for _, entry := range entries {
 		id, name, ours := parse(entry, w.name)
-		if !ours || id == w.id || !all && w.inUse(entry) {
+		if !ours || id == w.id || (!all && w.inUse(entry)) {
 			continue
 		}
 		if err := w.discard(id, name); err != nil && all {
@@ -147,7 +147,7 @@ func isID(s string) bool {
 
 // inUse reports whether a process has locked the file or directory with that name.
 func (w workspace) inUse(name string) bool {
-	if info, err := w.dir.Lstat(name); err != nil || !info.Mode().IsRegular() && !info.IsDir() {
+	if info, err := w.dir.Lstat(name); err != nil || (!info.Mode().IsRegular() && !info.IsDir()) {
 		return false
 	}
 

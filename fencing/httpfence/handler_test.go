@@ -277,7 +277,7 @@ func TestErrorOfOtherResponses(t *testing.T) {
 		}
 
 		body, err := io.ReadAll(resp.Body)
-		if err != nil || len(body) < 2 || !strings.HasSuffix(string(body), "}") && name != "half a document" {
+		if err != nil || len(body) < 2 || (!strings.HasSuffix(string(body), "}") && name != "half a document") {
 			t.Errorf("%s: the body is now %.60q, %v", name, body, err)
 		}
 		_ = before.Close()

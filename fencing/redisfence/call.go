@@ -194,7 +194,7 @@ func (h *Handle) refusal(op operation, answer words) error {
 		return op.unknown(errors.New("it was done, once, and its result is lost"))
 	case "error":
 		err := fmt.Errorf("redis: %s", detail)
-		if op.name == "run" || op.writes && answer.at(2) != "noted" {
+		if op.name == "run" || (op.writes && answer.at(2) != "noted") {
 			return op.unknown(err)
 		}
 		return err

@@ -88,7 +88,7 @@ func (h *Handle) on(ctx context.Context, key string, op operation) (any, error) 
 }
 
 func milliseconds(ttl time.Duration) (string, error) {
-	if ttl < 0 || ttl > 0 && ttl < time.Millisecond {
+	if ttl < 0 || (ttl > 0 && ttl < time.Millisecond) {
 		return "", fmt.Errorf("%w: a time to live of %v: at least a millisecond, or 0 for ever", fencing.ErrMalformed, ttl)
 	}
 	return strconv.FormatInt(ttl.Milliseconds(), 10), nil

@@ -232,7 +232,7 @@ func (f *Fence) leave(ctx context.Context, tx querier, seqs []fencing.Sequencer)
 			continue
 		}
 		// database/sql also ends the transaction when ctx ends.
-		if code, _ := parseRefusal(err); code == codeEnded || errors.Is(err, sql.ErrTxDone) && ctx.Err() == nil {
+		if code, _ := parseRefusal(err); code == codeEnded || (errors.Is(err, sql.ErrTxDone) && ctx.Err() == nil) {
 			err = errEndedEarly
 		}
 		return fmt.Errorf("leave the fence of %q: %w", seq.Lock, err)

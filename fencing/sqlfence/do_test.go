@@ -179,7 +179,7 @@ func TestBadGuardIsFoundWithoutTheDatabase(t *testing.T) {
 	}
 	for _, name := range []string{"", "a//b", "a\x00b", "a#b"} {
 		ctx := fencing.NewContext(t.Context(), fencing.Sequencer{Lock: name, Token: 1})
-		if err := f.Do(ctx, nil, name, nil); err == nil || name != "" && !errors.Is(err, fencing.ErrInvalidName) {
+		if err := f.Do(ctx, nil, name, nil); err == nil || (name != "" && !errors.Is(err, fencing.ErrInvalidName)) {
 			t.Errorf("%q: got %v, want ErrInvalidName", name, err)
 		}
 	}

@@ -151,7 +151,7 @@ func TestFnCommits(t *testing.T) {
 					return cause
 				})
 
-				if !errors.Is(err, fencing.ErrUncertain) || cause != nil && !errors.Is(err, cause) {
+				if !errors.Is(err, fencing.ErrUncertain) || (cause != nil && !errors.Is(err, cause)) {
 					t.Errorf("%s: got %v, want ErrUncertain with the cause %v", name, err, cause)
 				}
 				if err := b.unfenced(debit); err == nil {

@@ -52,7 +52,8 @@ func TestCheckRemove(t *testing.T) {
 		{states("a", "b", "c", "d down", "e down"), 4, ""},
 	} {
 		err := CheckRemove(test.states, test.id)
-		if test.says == "" && err != nil || test.says != "" && (err == nil || !strings.Contains(err.Error(), test.says)) {
+		if (test.says == "" && err != nil) ||
+			(test.says != "" && (err == nil || !strings.Contains(err.Error(), test.says))) {
 			t.Errorf("%v without %d: got %v, want %q", test.states, test.id, err, test.says)
 		}
 	}

@@ -198,7 +198,7 @@ func (r *purgeRun) commit(ctx context.Context) error {
 	}
 	r.batch, r.keys = nil, 0
 
-	for n := 0; len(pending) > 0 && (n == 0 || r.Force && n < forceAttempts); n++ {
+	for n := 0; len(pending) > 0 && (n == 0 || (r.Force && n < forceAttempts)); n++ {
 		measured, err := r.measure(ctx, pending)
 		if err != nil {
 			return err

@@ -120,7 +120,7 @@ To run the same test with a fence on the file:
 // acknowledged updates were lost.
 func benchLost(ctx context.Context, opts lostOptions) {
 	chosen := slices.DeleteFunc(subjects(), func(s subject) bool {
-		return len(opts.external) > 0 && opts.external[s.name] == "" || !opts.run.MatchString(s.name)
+		return (len(opts.external) > 0 && opts.external[s.name] == "") || !opts.run.MatchString(s.name)
 	})
 	if len(chosen) == 0 {
 		check(errors.New("-run does not match your own server: leave it out"))

@@ -77,7 +77,7 @@ func (c *controller) checkCost(ctx context.Context, req any, p plan, root bool) 
 		}
 	}
 	worstCase := len(p.scans) * int(c.Server().Cfg.MaxRequestBytes) // assuming that every scan is a single key
-	if worstCase <= MaxRead && (len(ranges) == 0 || root && len(ranges) <= fewRanges && !isPage(req)) {
+	if worstCase <= MaxRead && (len(ranges) == 0 || (root && len(ranges) <= fewRanges && !isPage(req))) {
 		return nil
 	}
 

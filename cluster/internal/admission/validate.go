@@ -55,7 +55,7 @@ func checkOverlap(txn *pb.TxnRequest, deleted []byte) (after []byte, err error) 
 
 // lowest returns the lower of two keys, ignoring a key that is nil.
 func lowest(a, b []byte) []byte {
-	if a == nil || b != nil && bytes.Compare(b, a) < 0 {
+	if a == nil || (b != nil && bytes.Compare(b, a) < 0) {
 		return b
 	}
 	return a

@@ -110,7 +110,7 @@ func undecided(self Answer, heard map[string]Heard) Action {
 // adoptable reports whether d includes this directory and matches the member's
 // configuration.
 func adoptable(self Answer, d Decision) bool {
-	floor := d.Floor == self.Floor || self.FloorNow && d.Floor > self.Floor
+	floor := d.Floor == self.Floor || (self.FloorNow && d.Floor > self.Floor)
 	return d.IncarnationIDs[self.Member] == self.IncarnationID && len(d.IncarnationIDs) == len(self.Peers) &&
 		d.Cluster == self.Cluster && d.Snapshot == self.Snapshot && floor
 }

@@ -187,7 +187,7 @@ func (s *state) commit() {
 		}
 
 		same := s.committed == a.decision && a.named(i) && b.named(j)
-		s.second = s.second || s.committed != 0 && !same
+		s.second = s.second || (s.committed != 0 && !same)
 		s.committed = a.decision
 	}
 }

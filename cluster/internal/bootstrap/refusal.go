@@ -109,7 +109,7 @@ func differs(self Answer, member string, a Answer) string {
 		return fmt.Sprintf("here the directory holds %s, and at %s %s; move the directories away on the hosts that differ, "+
 			"and restore the same snapshot there with the same --token-floor",
 			snapshotName(self), member, snapshotName(a))
-	case a.FloorNow != self.FloorNow || !a.FloorNow && a.Floor != self.Floor:
+	case a.FloorNow != self.FloorNow || (!a.FloorNow && a.Floor != self.Floor):
 		return fmt.Sprintf("here the token floor is %s, and at %s it is %s; give all members the same --token-floor",
 			floorName(self), member, floorName(a))
 	case a.Heartbeat != self.Heartbeat || a.Election != self.Election:

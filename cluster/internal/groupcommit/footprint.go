@@ -50,7 +50,7 @@ func isRemote(txn *pb.TxnRequest) bool {
 
 func mayPut(txn *pb.TxnRequest) bool {
 	puts := func(op *pb.RequestOp) bool {
-		return op.GetRequestPut() != nil || op.GetRequestTxn() != nil && mayPut(op.GetRequestTxn())
+		return op.GetRequestPut() != nil || (op.GetRequestTxn() != nil && mayPut(op.GetRequestTxn()))
 	}
 	return slices.ContainsFunc(txn.Success, puts) || slices.ContainsFunc(txn.Failure, puts)
 }
@@ -76,7 +76,8 @@ func scopeOf(key []byte) (scope []byte, isPrefix bool) {
 // endsWithin reports whether a range that begins inside a prefix scope also ends inside it.
 func endsWithin(scope, end []byte) bool {
 	last := len(scope) - 1 // the trailing slash; "0" is the next byte in key order
-	return bytes.HasPrefix(end, scope) || len(end) == len(scope) && bytes.HasPrefix(end, scope[:last]) && end[last] == '0'
+	return bytes.HasPrefix(end, scope) ||
+		(len(end) == len(scope) && bytes.HasPrefix(end, scope[:last]) && end[last] == '0')
 }
 
 // footprint is what a transaction takes up in an entry, whichever of its branches run.

@@ -109,7 +109,7 @@ func TestGroupedRefusals(t *testing.T) {
 
 		claim := clientv3.OpPut(fmt.Sprintf("app/lock/%d/@/1-0", session), "", clientv3.WithLease(lease))
 		resp, err := users[session%2].Do(ctx, sealed(session, claim))
-		if !errors.Is(err, want) || err == nil && !resp.Txn().Succeeded {
+		if !errors.Is(err, want) || (err == nil && !resp.Txn().Succeeded) {
 			t.Errorf("session %d: got %v and %v, want the error %v", session, resp.Txn(), err, want)
 		}
 		if err != nil {

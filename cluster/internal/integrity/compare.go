@@ -299,7 +299,7 @@ func (c Comparer) askAt(ctx context.Context, client *http.Client, url string, ow
 	if errors.Is(err, rpctypes.ErrCompacted) { // the peer's current revision can still be compared
 		answer, err = etcdserver.HashByRev(ctx, server.Cluster().ID(), client, url, 0)
 	}
-	if errors.Is(err, rpctypes.ErrFutureRev) || err == nil && answer.GetHeader().GetRevision() < own.Revision {
+	if errors.Is(err, rpctypes.ErrFutureRev) || (err == nil && answer.GetHeader().GetRevision() < own.Revision) {
 		return state{lower: true}, nil
 	}
 	if err != nil {

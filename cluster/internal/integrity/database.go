@@ -37,7 +37,7 @@ type database struct {
 // readDatabase checks the structure of the database at path, and summarizes it. A missing file is an empty database.
 func readDatabase(path string) (db database, err error) {
 	info, err := os.Stat(path)
-	if errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() == 0 {
+	if errors.Is(err, fs.ErrNotExist) || (err == nil && info.Size() == 0) {
 		return db, nil
 	}
 
@@ -98,7 +98,7 @@ func (db *database) add(bucket, key, value []byte) error {
 	case schema.Key.String():
 		revision := mvcc.BytesToRev(key).Main
 		kv := &mvccpb.KeyValue{}
-		if proto.Unmarshal(value, kv) != nil || !mvcc.IsTombstone(key) && kv.ModRevision != revision {
+		if proto.Unmarshal(value, kv) != nil || (!mvcc.IsTombstone(key) && kv.ModRevision != revision) {
 			return fmt.Errorf("the record at revision %d is invalid", revision)
 		}
 		db.revision = max(db.revision, revision)
@@ -242,7 +242,7 @@ func (t tree) walkElements(page, from, to []byte, visit visitor) error {
 		if i+1 < count {
 			limit = keys[i+1]
 		}
-		if bytes.Compare(key, from) < 0 || limit != nil && bytes.Compare(key, limit) >= 0 {
+		if bytes.Compare(key, from) < 0 || (limit != nil && bytes.Compare(key, limit) >= 0) {
 			return fmt.Errorf("the keys of page %d are out of order", id)
 		}
 

@@ -105,7 +105,7 @@ func (l *raftLog) readFile(path string, newest bool) error {
 		offset := decoder.LastOffset()
 		record := &walpb.Record{}
 		err := decoder.Decode(record)
-		ended := errors.Is(err, io.EOF) || newest && errors.Is(err, io.ErrUnexpectedEOF)
+		ended := errors.Is(err, io.EOF) || (newest && errors.Is(err, io.ErrUnexpectedEOF))
 		switch {
 		case ended && n < 2: // a file gets its name when its first records have been synced
 			return errors.New("its header is gone")

@@ -117,7 +117,7 @@ func (s *source) await(ctx context.Context, enough func(*published) bool) *Refus
 	for _, f := range []*fetch{latest, next} {
 		select {
 		case <-f.done:
-			if enough(s.known.Load()) || f == next && !f.failed {
+			if enough(s.known.Load()) || (f == next && !f.failed) {
 				return nil
 			}
 		case <-ctx.Done():

@@ -172,7 +172,7 @@ func (r *round) advance(s storeState, quota, recorded int64) int64 {
 	age := s.at.Sub(r.markedAt)
 	due := r.behind || grown > room/4
 	running := s.finished < s.begun
-	needed := age < minMarkAge || recorded < r.mark && age < maxMarkAge
+	needed := age < minMarkAge || (recorded < r.mark && age < maxMarkAge)
 	if !due || running || needed {
 		return 0
 	}

@@ -198,7 +198,7 @@ func (t *tally) countContended(ctx context.Context) {
 	defer cancel()
 
 	for _, q := range t.contended {
-		if t.blocked(q.Rule, q.Holders) || !q.Semaphore && t.waits.Deadlock(ctx, q.Holders) != nil {
+		if t.blocked(q.Rule, q.Holders) || (!q.Semaphore && t.waits.Deadlock(ctx, q.Holders) != nil) {
 			t.stats.Stuck++
 		}
 		if q.Semaphore || keys.PurposeOf(q.Holders) == "" {
@@ -211,7 +211,7 @@ func (t *tally) countContended(ctx context.Context) {
 
 // earlier returns the earlier of two times. It ignores a zero time, which means unknown, as in a claim by another etcd client.
 func earlier(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
+	if a.IsZero() || (!b.IsZero() && b.Before(a)) {
 		return b
 	}
 	return a

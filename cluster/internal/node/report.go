@@ -155,7 +155,7 @@ func (r *reporter) reportLeader() {
 	leader := r.Server.Leader()
 	r.etcdLog.leaderless.Store(leader == 0)
 	m := r.members[leader]
-	if leader == r.leader || leader != 0 && m == nil { // a member that joins may not know the leader's name yet
+	if leader == r.leader || (leader != 0 && m == nil) { // a member that joins may not know the leader's name yet
 		return
 	}
 

@@ -111,7 +111,7 @@ func scan(text []byte, s selection) part {
 			wanted = s.wants(*e)
 		}
 
-		before := !p.begun || len(p.events) == 0 && bytes.Compare(l.time, s.since) <= 0
+		before := !p.begun || (len(p.events) == 0 && bytes.Compare(l.time, s.since) <= 0)
 		switch {
 		case wanted && before:
 			p.holders.apply(*e)
@@ -165,7 +165,7 @@ func read(ctx context.Context, dir string, req history.Request, s selection, liv
 	}
 	all = slices.DeleteFunc(all, func(seg segment) bool {
 		return seg.Revision >= s.through || bytes.Compare(appendTime(nil, seg.Time), s.until) > 0 ||
-			live != nil && seg.compare(live.segment) > 0
+			(live != nil && seg.compare(live.segment) > 0)
 	})
 
 	var oldest part
@@ -210,7 +210,7 @@ func read(ctx context.Context, dir string, req history.Request, s selection, liv
 				p.span.To = history.Point{Revision: live.revision, Time: live.current.UTC()}
 				page.Complete = upToDate
 			}
-			page.Complete = page.Complete || p.stopped && !p.late || p.span.To.Revision >= s.through
+			page.Complete = page.Complete || (p.stopped && !p.late) || p.span.To.Revision >= s.through
 			if page.Complete && !req.Until.IsZero() {
 				p.span.To.Time = req.Until
 			}

@@ -367,7 +367,8 @@ func TestSizeLimitAndPages(t *testing.T) {
 		if q.Cursor == "" {
 			break
 		}
-		if len(page.Events) != q.Limit || len(paged) > q.Limit && len(page.Gaps) > 0 { // the first page may end with a gap
+		// The first page may end with a gap.
+		if len(page.Events) != q.Limit || (len(paged) > q.Limit && len(page.Gaps) > 0) {
 			t.Fatalf("got %d events and the gaps %v, want %d and none", len(page.Events), page.Gaps, q.Limit)
 		}
 	}
@@ -434,7 +435,7 @@ func wantFiltered(t *testing.T, c *client.Client, q history.Query, all []history
 	var got []history.Event
 	for {
 		page := require.Must(history.Read(t.Context(), c, q))(t)
-		if len(page.Holders) > 0 || page.Next != "" && len(page.Events) != q.Limit {
+		if len(page.Holders) > 0 || (page.Next != "" && len(page.Events) != q.Limit) {
 			t.Fatalf("got %d holders and %d events, want none and %d", len(page.Holders), len(page.Events), q.Limit)
 		}
 		got = slices.Concat(page.Events, got)

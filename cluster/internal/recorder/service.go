@@ -172,8 +172,8 @@ func (r *Recorder) authorize(user *auth.AuthInfo, req history.Subject) (func(his
 		if e.Kind == history.Admin {
 			return req.Name == "" && req.Prefix == "" && actions == nil
 		}
-		named := e.Lock == req.Name || req.Name == "" && strings.HasPrefix(e.Lock, req.Prefix)
-		allowed := e.Mode == keys.Permit && semaphores == nil || e.Mode != keys.Permit && locks == nil
+		named := e.Lock == req.Name || (req.Name == "" && strings.HasPrefix(e.Lock, req.Prefix))
+		allowed := (e.Mode == keys.Permit && semaphores == nil) || (e.Mode != keys.Permit && locks == nil)
 		return named && allowed && e.Namespace == namespaceOf(space)
 	}, nil
 }

@@ -148,7 +148,8 @@ func (r *Recorder) changesAfter(after, newest int64) (changes []change, through 
 			if err := proto.Unmarshal(value, &kv); err != nil { // Unmarshal copies the key and the value
 				return fmt.Errorf("read revision %d: %w", revision, err)
 			}
-			if c := changeOf(&kv); c.Type != keys.UnknownKey && (c.Type != keys.RecordKey || c.isRun()) || c.isAudit() {
+			c := changeOf(&kv)
+			if (c.Type != keys.UnknownKey && (c.Type != keys.RecordKey || c.isRun())) || c.isAudit() {
 				c.revision, c.deleted = revision, mvcc.IsTombstone(revisions[i])
 				changes = append(changes, c)
 			}

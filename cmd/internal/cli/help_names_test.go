@@ -68,7 +68,7 @@ func TestNamesExist(t *testing.T) {
 		{"deploy/a.yaml", `description: "fencelock holders shows it."`, `"fencelock holders"`},
 	} {
 		got := known.check(s.file, s.text)
-		if s.want == "" && len(got) > 0 || s.want != "" && (len(got) != 1 || !strings.Contains(got[0], s.want)) {
+		if (s.want == "" && len(got) > 0) || (s.want != "" && (len(got) != 1 || !strings.Contains(got[0], s.want))) {
 			t.Errorf("got objections %q, want %q, to %s:\n%s", got, s.want, s.file, s.text)
 		}
 	}
@@ -151,7 +151,7 @@ func (v vocabulary) check(file, text string) (objections []string) {
 	for _, p := range passages(file, text) {
 		for _, name := range variableName.FindAllString(p.text, -1) {
 			matches := func(known string) bool {
-				return known == name || strings.HasSuffix(name, "_") && strings.HasPrefix(known, name)
+				return known == name || (strings.HasSuffix(name, "_") && strings.HasPrefix(known, name))
 			}
 			if !slices.ContainsFunc(v.variables, matches) {
 				objections = append(objections, "nothing reads or sets the variable "+name)
@@ -200,14 +200,15 @@ func (v vocabulary) checkClause(words []string, kind passageKind) (objections []
 			if !foreign && flag[1] != "" && !v.flags[flag[1]] {
 				objections = append(objections, "no command has the flag "+w+" (if it is another program's, name that program)")
 			}
-		case programWord.MatchString(w) && (subcommand(v.root, next) != nil || first && kind == code || kind == alert):
+		case programWord.MatchString(w) &&
+			(subcommand(v.root, next) != nil || (first && kind == code) || kind == alert):
 			cmd, named = v.root, true
 		case first && preamble.MatchString(w):
 			continue
 		case first && kind == code && subcommand(v.root, w) != nil:
 			cmd = subcommand(v.root, w)
 		case cmd == nil:
-			foreign = foreign || first && kind == code
+			foreign = foreign || (first && kind == code)
 		case subcommand(cmd, w) != nil:
 			cmd = subcommand(cmd, w)
 		case cmd == v.root && !isValue && !plainWord.MatchString(w): // as in "fencelock FL007" or "fencelock COMMAND"

@@ -64,7 +64,7 @@ func wantScreen(t *testing.T, endpoint, args string, parts ...string) string {
 
 	for line := range strings.SplitSeq(seen, "\n") {
 		unbreakable := !strings.Contains(line, " ") || strings.HasPrefix(line, "fencelock ")
-		if utf8.RuneCountInString(line) > 80 && !unbreakable || strings.Contains(line, "…") {
+		if (utf8.RuneCountInString(line) > 80 && !unbreakable) || strings.Contains(line, "…") {
 			t.Errorf("%s: line %q, want at most 80 columns and nothing cut", args, line)
 		}
 	}

@@ -66,7 +66,7 @@ func survey(ctx context.Context, cluster *admin.Client) []member {
 	ask.Members = slices.Clone(list.Members)
 	var dials sync.WaitGroup
 	for i, m := range list.Members {
-		if usesTLS(m) || localOnly && len(m.Clients) > 0 { // a member without an address has never been started
+		if usesTLS(m) || (localOnly && len(m.Clients) > 0) { // a member without an address has never been started
 			dials.Go(func() {
 				found[i].Expires, found[i].Err = dial(ctx, m.Clients[0])
 				found[i].Up = found[i].Err == nil
@@ -88,7 +88,7 @@ func survey(ctx context.Context, cluster *admin.Client) []member {
 		found[i].State = state
 		found[i].Cluster = list.Cluster // known even if this member did not answer
 		found[i].Clients = list.Members[i].Clients
-		found[i].Up = state.Reachable || localOnly && found[i].Up
+		found[i].Up = state.Reachable || (localOnly && found[i].Up)
 	}
 
 	slices.SortStableFunc(found, func(a, b member) int { return diagnose.CompareNames(a.Name, b.Name) })

@@ -91,7 +91,7 @@ func (r Result) panel() panel {
 
 	// A worker writes as soon as it resumes. B pauses only to let A write first.
 	r.events = slices.DeleteFunc(slices.Clone(r.events), func(e event) bool {
-		return e.Kind == eventResumed || e.Kind == eventPaused && e.Who == "B"
+		return e.Kind == eventResumed || (e.Kind == eventPaused && e.Who == "B")
 	})
 
 	p.Column = len(r.events)*rowHeight - 6

@@ -101,7 +101,7 @@ No lock can prevent this, because a process can pause after any check.
 			case result.UpdateLost && i == len(result.events)-1:
 				words += ": " + result.lost() + " is gone"
 			}
-			paused = e.Kind == eventPaused || paused && e.Kind != eventRead
+			paused = e.Kind == eventPaused || (paused && e.Kind != eventRead)
 			t.line("  %s  %s", seconds(e.At), words)
 		}
 	}

@@ -192,7 +192,7 @@ func (r *Report) checkClaims(contended bool) {
 
 // checkFence adds findings about a previous holder that may still write, and about a holder that the fence refuses.
 func (r *Report) checkFence() {
-	if r.LastBreak != nil || r.Fence != nil && r.Fence.State == FenceClosed {
+	if r.LastBreak != nil || (r.Fence != nil && r.Fence.State == FenceClosed) {
 		r.addf("A previous holder may still be running, so make sure that it has stopped. %s", OtherFences)
 	}
 
@@ -200,7 +200,7 @@ func (r *Report) checkFence() {
 		return
 	}
 	token := r.Holders[0].Token
-	if r.Fence.Token > token || r.Fence.Token == token && r.Fence.State == FenceClosed {
+	if r.Fence.Token > token || (r.Fence.Token == token && r.Fence.State == FenceClosed) {
 		r.addf("The fenced store refuses reads and writes with the holder's token %v. The holder must acquire the lock again.", token)
 	}
 }

@@ -48,7 +48,7 @@ func TestStuckBehindAHolder(t *testing.T) {
 		l.Holders[1].LeaseStatus = c.second
 
 		got := NewGraph().WhyStuck(t.Context(), l)
-		if !strings.HasPrefix(got, c.want) || c.want == "" && got != "" {
+		if !strings.HasPrefix(got, c.want) || (c.want == "" && got != "") {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
 	}

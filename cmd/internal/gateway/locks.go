@@ -92,7 +92,7 @@ const maxLimitSeconds = 1_000_000_000
 // limits returns the limits that the caller promises to enforce, rounded to milliseconds.
 func (in *acquireInput) limits() (keys.Timeouts, error) {
 	valid := func(seconds float64) bool {
-		return seconds == 0 || seconds >= keys.MinTimeout.Seconds() && seconds <= maxLimitSeconds
+		return seconds == 0 || (seconds >= keys.MinTimeout.Seconds() && seconds <= maxLimitSeconds)
 	}
 	if !valid(in.MaxSilence) || !valid(in.MaxDuration) {
 		detail := fmt.Sprintf("max_silence and max_duration are %v to %d seconds, or 0 for none",

@@ -114,7 +114,7 @@ func (a *API) list(ctx context.Context, in *listInput) (*listOutput, error) {
 			const detail = "these records take more than 4 MiB: read them in pages, with limit and after"
 			return nil, newProblem(http.StatusRequestEntityTooLarge, "too-large", detail)
 		}
-		if n := len(out.Body.Records); size >= maxListBytes || n > 0 && n == in.Limit {
+		if n := len(out.Body.Records); size >= maxListBytes || (n > 0 && n == in.Limit) {
 			out.Body.Next = hex.EncodeToString([]byte(out.Body.Records[n-1].Key))
 			break
 		}

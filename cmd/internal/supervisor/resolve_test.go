@@ -45,7 +45,7 @@ func TestResolve(t *testing.T) {
 		{"../plain", run, "../plain", ErrNotExecutable},
 	} {
 		got, err := Resolve([]string{c.name, "-x"}, c.path)
-		if got.Path != c.want && err == nil || !errors.Is(err, c.err) {
+		if (got.Path != c.want && err == nil) || !errors.Is(err, c.err) {
 			t.Errorf("Resolve(%q) in PATH %q = %q, %v, want %q, %v", c.name, c.path, got.Path, err, c.want, c.err)
 		}
 	}

@@ -31,7 +31,7 @@ type Position struct {
 
 // follows reports whether p is equal to or ahead of earlier.
 func (p Position) follows(earlier Position) bool {
-	return p == earlier || p.Token == earlier.Token && p.Origin == earlier.Origin && p.Count > earlier.Count
+	return p == earlier || (p.Token == earlier.Token && p.Origin == earlier.Origin && p.Count > earlier.Count)
 }
 
 // Holder is the holder of a sequencer at one fence.

@@ -37,7 +37,7 @@ func NewCaller(held context.Context) *Caller {
 }
 
 // Limited reports whether the caller can be cut off, or has been.
-func (c *Caller) Limited() bool { return c.stop != nil && !c.released.Load() || c.CutOff() }
+func (c *Caller) Limited() bool { return (c.stop != nil && !c.released.Load()) || c.CutOff() }
 
 // Release lifts the limit when the task ends, because the task no longer holds the guard.
 func (c *Caller) Release() { c.released.Store(true) }

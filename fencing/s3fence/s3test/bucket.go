@@ -47,7 +47,7 @@ func (b *Bucket) Put(ctx context.Context, key string, data []byte, etag string) 
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	if object, found := b.objects[key]; found && etag != tag(object) || !found && etag != "" {
+	if object, found := b.objects[key]; (found && etag != tag(object)) || (!found && etag != "") {
 		return fmt.Errorf("put %s: %w", key, s3fence.ErrPrecondition)
 	}
 

@@ -214,7 +214,8 @@ func withoutPassword(err error) bool {
 // tooLarge reports whether a message was too large to reach a member: gRPC refused to
 // send it, or a proxy refused to pass it on, with HTTP status 413.
 func tooLarge(err error) bool {
-	return unsent(err) || codeOf(err) == codes.Unknown && strings.Contains(err.Error(), "HTTP status code received from server: 413")
+	return unsent(err) ||
+		(codeOf(err) == codes.Unknown && strings.Contains(err.Error(), "HTTP status code received from server: 413"))
 }
 
 // unsent reports whether gRPC refused to send a request because of its size. In that case it refuses every

@@ -201,8 +201,8 @@ func (j Job) decide(record []byte) (last keys.Run, skip bool, err error) {
 		return keys.Run{}, false, fmt.Errorf("job %q: %w: %w; if that is a mistake, run %q", j.Name, ErrInvalidTick, err, cure)
 	}
 
-	final := last.Outcome == keys.Succeeded || last.AtMostOnce || j.AtMostOnce && !last.NeverRan
-	return last, j.Tick.Before(last.Tick) || j.Tick.Equal(last.Tick) && final, nil
+	final := last.Outcome == keys.Succeeded || last.AtMostOnce || (j.AtMostOnce && !last.NeverRan)
+	return last, j.Tick.Before(last.Tick) || (j.Tick.Equal(last.Tick) && final), nil
 }
 
 func (j Job) check() error {

@@ -131,7 +131,8 @@ func TestScheduleRefusesWhatCouldLoseARun(t *testing.T) {
 		if err == nil {
 			_, _, err = s.Resolve(time.Time{}, now, Offsets(now))
 		}
-		if c.want == "" && err != nil || c.want != "" && !(errors.Is(err, ErrInvalidTick) && strings.Contains(err.Error(), c.want)) {
+		if (c.want == "" && err != nil) ||
+			(c.want != "" && !(errors.Is(err, ErrInvalidTick) && strings.Contains(err.Error(), c.want))) {
 			t.Errorf("%.40q in %q on a host in %q: got %v, want %q", c.text, c.zone, c.host, err, c.want)
 		}
 	}
@@ -153,7 +154,7 @@ func TestEarlyStarts(t *testing.T) {
 		require.NoError(t, err)
 
 		next, early := s.EarlyFor(tick, at(t, c.now))
-		if early != (c.next != "") || early && next.Format(time.RFC3339) != c.next {
+		if early != (c.next != "") || (early && next.Format(time.RFC3339) != c.next) {
 			t.Errorf("%v at %s: got %v, %v, want %q", s, c.now, next, early, c.next)
 		}
 	}
@@ -287,7 +288,7 @@ func simulateCron(change time.Time, minute, hour string) (starts []time.Time) {
 		wall := now.UTC().Add(zoneOffset(now))
 		due := matches(wall) && (wildcard || hour == "0-23")
 		for ; !unseen.After(wall); unseen = unseen.Add(step) {
-			due = due || matches(unseen) && !wildcard
+			due = due || (matches(unseen) && !wildcard)
 		}
 		if due {
 			starts = append(starts, now)
@@ -324,7 +325,7 @@ func wantNewTicks(t *testing.T, change time.Time, period, late time.Duration) {
 
 		tick := s.current(now)
 		repeated := now.Format(time.DateTime) == lastStart.Format(time.DateTime) && late > 0 // the clocks were put back
-		if !tick.After(last) && !repeated || tick.After(now) {
+		if (!tick.After(last) && !repeated) || tick.After(now) {
 			t.Fatalf("every %v at %v: got the tick %v, want one after %v that is not ahead", period, now, tick, last)
 		}
 		last, lastStart = tick, now

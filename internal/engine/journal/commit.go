@@ -386,7 +386,8 @@ func (j *Journal) sealUnchanged(found []*mvccpb.KeyValue) bool {
 // sealDeleted reports whether the seal has been deleted, given a read of it. If the seal was created after its last
 // known revision, then it was deleted, and a late duplicate of the request that first created it has brought it back.
 func (j *Journal) sealDeleted(found []*mvccpb.KeyValue) bool {
-	return len(found) == 0 || j.sealRevision > 0 && string(found[0].Key) == j.seal && found[0].CreateRevision > j.sealRevision
+	return len(found) == 0 ||
+		(j.sealRevision > 0 && string(found[0].Key) == j.seal && found[0].CreateRevision > j.sealRevision)
 }
 
 // refuseAll ends writes that will not be sent again.

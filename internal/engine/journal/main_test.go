@@ -131,7 +131,7 @@ func awaitWrite(t testing.TB, w *journal.Write) {
 func (s *session) wantOutcome(w *journal.Write, applied bool, err error) {
 	s.t.Helper()
 	awaitWrite(s.t, w)
-	if w.Applied != applied || (err == nil) != (w.Err == nil) || err != nil && !errors.Is(w.Err, err) {
+	if w.Applied != applied || (err == nil) != (w.Err == nil) || (err != nil && !errors.Is(w.Err, err)) {
 		s.t.Errorf("%s: told applied = %t, %v; want %t, %v", w.Locks, w.Applied, w.Err, applied, err)
 	}
 

@@ -15,7 +15,7 @@ var ErrNestedUpdate = errors.New("updates cannot be nested")
 // CheckNotNested returns [ErrNestedUpdate] if it is called from an update's function: either in that
 // function's goroutine, with any context, or in another goroutine, with a context from [NewContext].
 func CheckNotNested(ctx context.Context) error {
-	if outer, ok := ctx.Value(updateKey{}).(*Txs); ok && !outer.ended() || calledByUpdate() {
+	if outer, ok := ctx.Value(updateKey{}).(*Txs); (ok && !outer.ended()) || calledByUpdate() {
 		return fmt.Errorf("%w: the inner one would commit on its own, even if the outer one fails or runs again; "+
 			"use UpdateAll to change the records of several locks together", ErrNestedUpdate)
 	}

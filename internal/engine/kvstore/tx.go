@@ -170,7 +170,7 @@ func (txs *Txs) read(gets ...clientv3.Op) (response, error) {
 		txs.readFailed = true
 		txs.err = cmp.Or(txs.err, err)
 		return response{}, err
-	case !resp.Succeeded || !txs.byRecord && !txs.sameFences(response{Results: resp.Results[len(gets):]}):
+	case !resp.Succeeded || (!txs.byRecord && !txs.sameFences(response{Results: resp.Results[len(gets):]})):
 		txs.conflict = true
 	}
 

@@ -35,7 +35,7 @@ func TestPredecessor(t *testing.T) {
 		{Queue{Mode: keys.Permit, Permits: 3}, "xxx", 7},
 	} {
 		got := c.queue.Predecessor(before(c.before))
-		if (got == nil) != (c.want == 0) || got != nil && got.Token != c.want {
+		if (got == nil) != (c.want == 0) || (got != nil && got.Token != c.want) {
 			t.Errorf("mode %v behind %s: waits for %+v, want %v", c.queue.Mode, c.before, got, c.want)
 		}
 	}

@@ -55,7 +55,7 @@ func findClaim(ctx context.Context, c *core.Core, q queue.Queue, read clientv3.O
 	}
 
 	found := queue.Found(resp.Responses[0])
-	if len(found) == 0 || token != 0 && found[0].CreateRevision != int64(token) {
+	if len(found) == 0 || (token != 0 && found[0].CreateRevision != int64(token)) {
 		if token != 0 {
 			if broken := breaks.Find(ctx, c, queue.Entry{Queue: q, Token: token}); broken != nil {
 				return storedClaim{}, false, fmt.Errorf("%w: %v: %w", fencing.ErrNotHeld, q, broken)

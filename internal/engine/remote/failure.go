@@ -39,7 +39,7 @@ func (r *request) keepPlace(ctx context.Context) error {
 		_, _ = r.session.lease.Renew(ctx) // if this fails, the next attempt may have to queue again
 	}
 	state, err := r.read(ctx)
-	if errors.Is(err, errNoSession) || err == nil && state.claim.Token == 0 {
+	if errors.Is(err, errNoSession) || (err == nil && state.claim.Token == 0) {
 		return r.whyGone(ctx)
 	}
 	return nil

@@ -72,7 +72,8 @@ func TestConcurrentRenewals(t *testing.T) {
 	for _, ttl := range []time.Duration{0, time.Hour, time.Hour, 2 * time.Hour} {
 		renewals.Go(func() {
 			for range 5 {
-				if got, err := remote.Renew(t.Context(), core.Of(h), held.ID, ttl); err != nil || ttl != 0 && got.TTL != ttl {
+				got, err := remote.Renew(t.Context(), core.Of(h), held.ID, ttl)
+				if err != nil || (ttl != 0 && got.TTL != ttl) {
 					t.Errorf("renew for %v: got %v, error %v", ttl, got.TTL, err)
 				}
 			}

@@ -207,7 +207,7 @@ func (r *request) putHold(ctx context.Context, key string) (requestState, error)
 	state, err := r.stateAfter(c.Conn.Write(ctx, opPut, txn))
 
 	// The lease is not needed if the transaction did not use it, or if nobody will come back to find out.
-	if err == nil && !r.session.carries(state.claim) || err != nil && !r.repeatable() {
+	if (err == nil && !r.session.carries(state.claim)) || (err != nil && !r.repeatable()) {
 		c.Revoke(ctx, granted)
 	}
 	return state, err

@@ -20,7 +20,8 @@ func TestFindClient(t *testing.T) {
 		mustCreate(t, certs.Config{Dir: dir, Hosts: strings.Fields(test.hosts), Clients: strings.Fields(test.clients), JWT: true})
 
 		files, _, err := certs.FindClient(dir, test.user)
-		if err == nil && files.Cert != filepath.Join(dir, test.want) || err != nil && !strings.HasSuffix(err.Error(), test.want) {
+		if (err == nil && files.Cert != filepath.Join(dir, test.want)) ||
+			(err != nil && !strings.HasSuffix(err.Error(), test.want)) {
 			t.Errorf("user %q among %q: got %s, %v; want %s", test.user, test.clients, files.Cert, err, test.want)
 		}
 	}
@@ -39,7 +40,7 @@ func TestFindMember(t *testing.T) {
 
 		files, err := certs.FindMember(dir, test.host)
 		found := files.Peer.Cert == filepath.Join(dir, test.want) && files.JWTKey == filepath.Join(dir, "jwt.key")
-		if err == nil && !found || err != nil && !strings.Contains(err.Error(), test.want) {
+		if (err == nil && !found) || (err != nil && !strings.Contains(err.Error(), test.want)) {
 			t.Errorf("%q among %q: got %+v, %v; want %s", test.host, test.hosts, files, err, test.want)
 		}
 	}

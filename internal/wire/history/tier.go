@@ -17,10 +17,10 @@ const (
 
 // KeepsAll reports whether the tier has all events of a kind.
 func (t Tier) KeepsAll(kind Kind) bool {
-	return t == Everything || kind == Broken && t == BreaksAndActions || kind == Admin && t <= Actions
+	return t == Everything || (kind == Broken && t == BreaksAndActions) || (kind == Admin && t <= Actions)
 }
 
 // Keeps reports whether the tier has an event.
 func (t Tier) Keeps(e Event) bool {
-	return t.KeepsAll(e.Kind) || e.Kind == Admin && e.Action != "purge"
+	return t.KeepsAll(e.Kind) || (e.Kind == Admin && e.Action != "purge")
 }

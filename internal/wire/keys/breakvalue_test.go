@@ -21,7 +21,7 @@ func TestDecodeBreak(t *testing.T) {
 		`{"user":1}`:                                     "",
 	} {
 		got, err := keys.DecodeBreak([]byte(stored))
-		if (err != nil) != (want == "") || err == nil && got.String() != want {
+		if (err != nil) != (want == "") || (err == nil && got.String() != want) {
 			t.Errorf("%q: got %q and error %v, want %q", stored, got, err, want)
 		}
 	}

@@ -98,7 +98,7 @@ func (r Rule) Admits(n int, first, next Claim) bool {
 	if r.Semaphore {
 		return n < r.Permits
 	}
-	return n == 0 || !first.Exclusive() && !next.Exclusive()
+	return n == 0 || (!first.Exclusive() && !next.Exclusive())
 }
 
 // Split divides a sorted queue into holders and waiters.

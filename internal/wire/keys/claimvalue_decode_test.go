@@ -43,11 +43,11 @@ func FuzzDecodeClaim(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, value []byte) {
 		v := keys.DecodeClaim(value)
-		if v.Mode != keys.Exclusive && v.Mode != keys.Shared || !v.Since.IsZero() && v.Since.Unix() < 0 {
+		if (v.Mode != keys.Exclusive && v.Mode != keys.Shared) || (!v.Since.IsZero() && v.Since.Unix() < 0) {
 			t.Errorf("got %+v, want a known mode, and no negative token or time", v)
 		}
 		kind, name, _ := strings.Cut(v.Seal, "/")
-		if v.Seal != "" && (kind != "lock" && kind != "semaphore" || fencing.CheckName(name) != nil) {
+		if v.Seal != "" && ((kind != "lock" && kind != "semaphore") || fencing.CheckName(name) != nil) {
 			t.Errorf("got the seal %q, want none", v.Seal)
 		}
 		if _, err := json.Marshal(v); err != nil {

@@ -60,7 +60,7 @@ func FuzzParseFence(f *testing.F) {
 		}
 
 		token := fence.Token()
-		if !token.Valid() || fence != keys.Claimed(token) && fence != keys.Closed(token) {
+		if !token.Valid() || (fence != keys.Claimed(token) && fence != keys.Closed(token)) {
 			t.Errorf("%q: got token %v, want an error", value, token)
 		}
 	})
@@ -73,7 +73,7 @@ func FuzzParseRefused(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, value []byte) {
 		token, err := keys.ParseRefused(value)
-		if token.Valid() != (err == nil) || err != nil && len(err.Error()) > maxMessage {
+		if token.Valid() != (err == nil) || (err != nil && len(err.Error()) > maxMessage) {
 			t.Errorf("got %v, %v; want either a valid token or a short error", token, err)
 		}
 	})

@@ -30,7 +30,7 @@ func Stamp(key, value []byte, user string) []byte {
 		return slices.Concat(name, []byte{'@'}, []byte(user))
 	}
 
-	if user == "" && !mayNameUser(value) || !isClaim(string(key)) {
+	if (user == "" && !mayNameUser(value)) || !isClaim(string(key)) {
 		return value
 	}
 	return stampClaim(value, user)
@@ -64,7 +64,7 @@ func stampClaim(value []byte, user string) []byte {
 		Mode Mode            `json:"mode"`
 		User json.RawMessage `json:"user"`
 	}
-	if json.Unmarshal(value, &claim) != nil || !isStored(claim.Mode) || user == "" && claim.User == nil {
+	if json.Unmarshal(value, &claim) != nil || !isStored(claim.Mode) || (user == "" && claim.User == nil) {
 		return value
 	}
 

@@ -72,7 +72,7 @@ func FuzzStamp(f *testing.F) {
 
 			claim, sent := keys.DecodeClaim(stamp(someClaim)), keys.DecodeClaim(value)
 			seal := keys.ParseSeal(someSeal, stamp(someSeal), 1)
-			if claim.User != "" && claim.User != user || seal.User != "" && seal.User != user {
+			if (claim.User != "" && claim.User != user) || (seal.User != "" && seal.User != user) {
 				t.Errorf("%q has put it, but the claim names %q and the seal %q", user, claim.User, seal.User)
 			}
 

@@ -17,7 +17,7 @@ func FuzzParseWriter(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, value string) {
 		writes, since, err := keys.ParseWriter(value)
-		if (len(writes) > 0) != (err == nil) || since < 0 || err != nil && len(err.Error()) > maxMessage {
+		if (len(writes) > 0) != (err == nil) || since < 0 || (err != nil && len(err.Error()) > maxMessage) {
 			t.Errorf("got %q since %d, %v; want either writes or a short error", writes, since, err)
 		}
 

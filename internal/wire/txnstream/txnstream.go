@@ -183,7 +183,7 @@ func ParseResponse(data []byte) (Response, error) {
 		r.Err = status.Error(codes.Code(message.number()), message.text())
 	}
 
-	if message.malformed || r.Revision <= 0 && r.Err == nil {
+	if message.malformed || (r.Revision <= 0 && r.Err == nil) {
 		return r, errMalformed
 	}
 	return r, nil

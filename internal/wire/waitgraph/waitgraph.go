@@ -94,7 +94,7 @@ func newSearch(g *Graph) *search {
 func (s *search) run(ctx context.Context, holders []keys.Claim) (chain []Wait) {
 	start := &visit{}
 	s.visitHolders(ctx, start, holders, 0)
-	if ctx.Err() != nil || !s.cycle && start.length == 0 {
+	if ctx.Err() != nil || (!s.cycle && start.length == 0) {
 		return nil
 	}
 

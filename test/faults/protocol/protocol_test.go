@@ -61,7 +61,7 @@ func spin(t *testing.T, file, want string, args ...string) {
 	out, err := cmd.CombinedOutput()
 
 	says := func(text string) bool { return strings.Contains(string(out), text) }
-	if err != nil || !says(want) || says("errors: 0") && (says("too small") || says("not completed")) {
+	if err != nil || !says(want) || (says("errors: 0") && (says("too small") || says("not completed"))) {
 		t.Errorf("%s %s: %v, want %q:\n%s", file, args, err, want, out)
 	}
 }

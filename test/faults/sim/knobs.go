@@ -77,7 +77,7 @@ type setting struct {
 // probability of 2/3. Each knob has its own random numbers, so adding a knob does not change the others.
 func chooseKnobs(t trial) (chosen []setting) {
 	all := slices.Contains(t.flags, "-knobs=all")
-	if t.seed%4 == 0 && !all || slices.Contains(t.flags, "-knobs=none") {
+	if (t.seed%4 == 0 && !all) || slices.Contains(t.flags, "-knobs=none") {
 		return nil
 	}
 	for _, k := range knobs() {

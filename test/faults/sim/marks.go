@@ -53,7 +53,8 @@ func marks() []patch.Mark {
 	in("test/faults/sim/storm/observer.go")
 	atIf("sweep: a fence is removed", "case parsed.Type == keys.FenceKey:", "deleted")
 	in("cluster/internal/etcdinternals/log.go")
-	atIf("raft: a member catches up from a snapshot", "if e.Level == zapcore.InfoLevel", `e.Message == "applied snapshot"`)
+	atIf("raft: a member catches up from a snapshot", "if (e.Level == zapcore.InfoLevel",
+		`e.Message == "applied snapshot"`)
 	in("cluster/internal/node/failover.go")
 	at("failover: the leader answers a probe", "if !wait.Sleep(ctx, n.heartbeat())")
 	at("failover: a follower campaigns", "_ = r.Campaign(ctx)")

@@ -49,7 +49,7 @@ func (s *simulator) search(ctx context.Context, all iter.Seq[trial], parallel in
 	take := func() (trial, bool) {
 		mu.Lock()
 		defer mu.Unlock()
-		if ctx.Err() != nil || failFast && sum.failed > 0 {
+		if ctx.Err() != nil || (failFast && sum.failed > 0) {
 			return trial{}, false
 		}
 		return next()

@@ -78,7 +78,7 @@ func (v violation) concerns(l record.Line) bool {
 	case v.Lock != "" && l.Lock != v.Lock:
 		return false
 	}
-	return v.At == 0 || l.At > v.At.Add(-before) && l.At < v.At.Add(shownAfter)
+	return v.At == 0 || (l.At > v.At.Add(-before) && l.At < v.At.Add(shownAfter))
 }
 
 // printTimeline prints all lines, or those that concern the first violation.
@@ -87,7 +87,7 @@ func (v verdict) printTimeline(all bool) {
 		fmt.Println(legend)
 	}
 	for _, l := range v.timeline() {
-		if all || len(v.violations) > 0 && v.violations[0].concerns(l) {
+		if all || (len(v.violations) > 0 && v.violations[0].concerns(l)) {
 			fmt.Printf("%s  %-10s %-12s %s\n", record.Stamp(l.At), l.Who, strings.TrimPrefix(l.Lock, "kv/"), l.Text)
 		}
 	}

@@ -166,7 +166,7 @@ func TestPeersMustDifferFromClients(t *testing.T) {
 		if err == nil {
 			must(t, "stop", hooks.Of(m).Kill())
 		}
-		if (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
+		if (err == nil) != (test.want == "") || (err != nil && !strings.Contains(err.Error(), test.want)) {
 			t.Errorf("%s: got %v, want %q", name, err, test.want)
 		}
 	}

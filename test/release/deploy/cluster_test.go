@@ -146,7 +146,7 @@ func (h *holder) write(t *testing.T, what string, inject func()) {
 		if err == nil {
 			break
 		}
-		if ctx.Err() != nil || !errors.Is(err, client.ErrUnavailable) && !errors.Is(err, fencing.ErrUncertain) {
+		if ctx.Err() != nil || (!errors.Is(err, client.ErrUnavailable) && !errors.Is(err, fencing.ErrUncertain)) {
 			t.Fatalf("write after the %s: %v", what, err)
 		}
 	}

@@ -114,7 +114,7 @@ func (g *guide) runCronJob(t *testing.T) {
 		kubectl -n billing logs -l job-name`)
 
 	runs := regexp.MustCompile(`(?m)^report for \d.*`).FindAllString(logs, -1)
-	if len(runs) == 0 || len(runs) > 1 && runs[0] == runs[1] {
+	if len(runs) == 0 || (len(runs) > 1 && runs[0] == runs[1]) {
 		t.Errorf("got the runs %q, want one per tick:\n%s", runs, logs)
 	}
 }

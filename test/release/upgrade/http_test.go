@@ -102,7 +102,7 @@ func (l *httpLoad) increment(ctx context.Context) error {
 	read := func(want int64) error {
 		got, err := l.send(ctx, http.MethodGet, record, header, "")
 		header.Set("Fence-Revision", got.revision)
-		if err != nil || got.body != strconv.FormatInt(want, 10) && (want > 0 || got.status != http.StatusNotFound) {
+		if err != nil || (got.body != strconv.FormatInt(want, 10) && (want > 0 || got.status != http.StatusNotFound)) {
 			return fmt.Errorf("read: got %v, %v; want the value %d", got, err, want)
 		}
 		return nil
@@ -127,7 +127,7 @@ func (l *httpLoad) increment(ctx context.Context) error {
 
 	l.holders.Add(-1)
 	released, err := l.send(ctx, http.MethodDelete, lock, nil, "")
-	if err != nil || released.status >= 300 && !released.retried {
+	if err != nil || (released.status >= 300 && !released.retried) {
 		return fmt.Errorf("release: got %v, %v; want success", released, err)
 	}
 	return nil

@@ -91,7 +91,7 @@ type sighting struct {
 // better returns the better of two sightings of one event. It prefers an exact time to an upper bound, and otherwise
 // the earlier time, since no member sees an event before it happens. a may be zero.
 func better(a, b sighting) sighting {
-	if a.time.IsZero() || a.late && !b.late || a.late == b.late && b.time.Before(a.time) {
+	if a.time.IsZero() || (a.late && !b.late) || (a.late == b.late && b.time.Before(a.time)) {
 		return b
 	}
 	return a
@@ -190,7 +190,7 @@ func order(a, b history.Event) int {
 
 // earlier returns the earlier of two times, ignoring a zero time.
 func earlier(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
+	if a.IsZero() || (!b.IsZero() && b.Before(a)) {
 		return b
 	}
 	return a

@@ -136,7 +136,7 @@ func (p *Planner) Settled(r Roster, now time.Time) bool {
 		if before.Role == Working {
 			i := slices.IndexFunc(r, func(w Worker) bool { return w.ID == before.ID })
 			died = died || i < 0
-			survived = survived || i >= 0 && r[i].Role == Working
+			survived = survived || (i >= 0 && r[i].Role == Working)
 		}
 	}
 	p.last = r

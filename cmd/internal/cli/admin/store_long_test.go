@@ -97,7 +97,7 @@ func TestPurgeOfALargeLock(t *testing.T) {
 			}
 			partial++
 			claims, fences := count("fencelock/lock/a/@/"), count("fencelock/fence/a")
-			if closed := full && fences == 0 || claims == 1; !closed {
+			if closed := (full && fences == 0) || claims == 1; !closed {
 				t.Errorf("full %v: got %d claims and %d fences between batches, want the lock closed", full, claims, fences)
 			}
 		}}

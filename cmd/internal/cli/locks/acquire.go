@@ -131,7 +131,7 @@ func userAtHost() string {
 // checkHold returns an error if ttl is not a valid TTL for a hold. When renewing, zero
 // is allowed and keeps the current TTL.
 func checkHold(cmd *cobra.Command, ttl time.Duration, renewing bool) error {
-	if ttl == 0 && renewing || ttl >= time.Second && ttl <= maxHoldTTL && ttl%time.Second == 0 {
+	if (ttl == 0 && renewing) || (ttl >= time.Second && ttl <= maxHoldTTL && ttl%time.Second == 0) {
 		return nil
 	}
 	if !cmd.Flags().Changed("ttl") {

@@ -214,7 +214,7 @@ func (r historyResult) Table(w io.Writer) {
 	}
 
 	if slices.ContainsFunc(r.Events, func(e history.Event) bool { return e.Late }) ||
-		instant && slices.ContainsFunc(r.Holders, func(e history.Event) bool { return e.AcquiredLate }) {
+		(instant && slices.ContainsFunc(r.Holders, func(e history.Event) bool { return e.AcquiredLate })) {
 		output.Row(w, `"<" means at or before that time: the members recorded the event late.`)
 	}
 	if !instant && (len(r.Holders) > 0 || slices.ContainsFunc(r.Events, func(e history.Event) bool { return e.Kind == history.Held })) {

@@ -140,7 +140,7 @@ func (r *waitReporter) status(ctx context.Context) string {
 		}
 
 		ahead := r.position(waiters)
-		if len(holders) == 0 || ahead < 0 && r.position(holders) >= 0 {
+		if len(holders) == 0 || (ahead < 0 && r.position(holders) >= 0) {
 			continue
 		}
 

@@ -243,7 +243,7 @@ func checkClaimEnds(r *run, result *Result) {
 		tenures := r.tenures(l.name)
 		ended := func(o *op, token int64) {
 			result.Counted++
-			if at := tenures[token].Ended; at <= o.Before && !r.wasFull(o) || at > o.Revision {
+			if at := tenures[token].Ended; (at <= o.Before && !r.wasFull(o)) || at > o.Revision {
 				result.violate(o.Return, l.name, "%s %s succeeded between the revisions %d and %d, but claim %d ended at %d",
 					o.Name(), o.Kind, o.Before, o.Revision, token, at)
 			}
@@ -354,7 +354,7 @@ func checkFenceValues(r *run, result *Result) {
 
 			switch t := tenures[f.Token]; {
 			case f.Token == 0:
-			case f.Token < last.Token || f.Token == last.Token && last.Closed && !f.Closed:
+			case f.Token < last.Token || (f.Token == last.Token && last.Closed && !f.Closed):
 				result.violate(t.From, l.name, "revision %d lowered the fence from %d to %d", f.Revision, last.Token, f.Token)
 			case f.Closed && t.Ended != f.Revision && f.Token < last.Revision: // no break: an Update, with the revision of its read
 				result.violate(0, l.name, "revision %d committed an update that had not seen revision %d", f.Revision, last.Revision)
@@ -463,7 +463,8 @@ func checkUnusedClaims(r *run, result *Result) {
 			result.Counted++
 			from := turn[c.Token]
 			for _, s := range spans {
-				if s.grant.Token == c.Token || c.Shared && shared(s.grant) && s.grant.Client == c.Owner && s.to > from && s.from < c.Until {
+				if s.grant.Token == c.Token ||
+					(c.Shared && shared(s.grant) && s.grant.Client == c.Owner && s.to > from && s.from < c.Until) {
 					r.checkIdle(result, c, from, s.from)
 					from = max(from, s.to)
 					if !c.Shared && l.ends[holdOf(s.grant)] == nil && l.releases[holdOf(s.grant)] == nil {
@@ -498,7 +499,7 @@ func (r *run) checkIdle(result *Result, c history.Claim, from, to history.Time) 
 		if f.Begin > from.Add(limit) {
 			break
 		}
-		if hitsMembers(f) || victim(f, c.Owner) || f.Kind == history.FullStore && r.needsRoom(c) {
+		if hitsMembers(f) || victim(f, c.Owner) || (f.Kind == history.FullStore && r.needsRoom(c)) {
 			from = max(from, r.recoveredAt(f))
 		}
 	}

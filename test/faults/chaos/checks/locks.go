@@ -179,7 +179,7 @@ func (r *run) interrupted(l *lock, a, b *op) bool {
 
 	return r.during(from, to, func(f *history.Fault) bool {
 		touched := victim(f, a.Client) || victim(f, b.Client)
-		return touched && (f.Cost.Pauses || kills(f)) || f.Group == "lock"
+		return (touched && (f.Cost.Pauses || kills(f))) || f.Group == "lock"
 	})
 }
 

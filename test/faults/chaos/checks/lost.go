@@ -199,7 +199,7 @@ func registers(l *lock) []*register {
 			all = append(all, reg)
 		}
 
-		reg.list = reg.list || o.Kind == history.Get && len(o.Items) > 0
+		reg.list = reg.list || (o.Kind == history.Get && len(o.Items) > 0)
 		reg.ops = append(reg.ops, o)
 	}
 	return all
@@ -227,7 +227,7 @@ func (reg *register) last() *op {
 		}
 	}
 
-	if read == nil || write != nil && write.Call > read.Return {
+	if read == nil || (write != nil && write.Call > read.Return) {
 		return write
 	}
 	return read

@@ -63,7 +63,7 @@ func (r *run) healthy(w *op) []period {
 	for i := range r.Faults {
 		f := &r.Faults[i]
 		silences := hitsClients(f) && (f.Group == "process" || f.Kind == history.CutOff)
-		if hitsMembers(f) && f.Group != "lock" || victim(f, w.Client) || !silences && f.Group != "lock" {
+		if (hitsMembers(f) && f.Group != "lock") || victim(f, w.Client) || (!silences && f.Group != "lock") {
 			periods = without(periods, period{f.Begin, r.recoveredAt(f)})
 		}
 	}

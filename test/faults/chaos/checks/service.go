@@ -27,7 +27,8 @@ func checkEveryLockRecovers(r *run, f *history.Fault, result *Result) {
 	limit := f.Healed.Add(f.Cost.Service + operationTimeout)
 	for _, l := range r.timed {
 		waited := slices.ContainsFunc(l.acquires, func(o *op) bool {
-			return o.Call <= f.Healed && o.Return > f.Healed && (acknowledged(o) || o.Return > limit && o.Return != history.Never)
+			return o.Call <= f.Healed && o.Return > f.Healed &&
+				(acknowledged(o) || (o.Return > limit && o.Return != history.Never))
 		})
 		if !waited {
 			continue
@@ -186,7 +187,7 @@ func checkRegrants(r *run, result *Result) {
 		for _, g := range r.dead(f) {
 			l := r.byName[g.Lock]
 			at, wanted := l.next(f, limit, last)
-			if !wanted || at > quiet && limit > quiet { // the other fault may be the reason
+			if !wanted || (at > quiet && limit > quiet) { // the other fault may be the reason
 				continue
 			}
 
@@ -239,7 +240,7 @@ func (l *lock) next(f *history.Fault, limit history.Time, last map[string]histor
 		if acknowledged(o) {
 			at = min(at, o.Return)
 		}
-		wanted = wanted || o.Call < f.Begin && (acknowledged(o) || min(o.Return, last[o.Client]) > limit)
+		wanted = wanted || (o.Call < f.Begin && (acknowledged(o) || min(o.Return, last[o.Client]) > limit))
 	}
 	return at, wanted
 }

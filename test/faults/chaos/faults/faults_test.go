@@ -17,7 +17,7 @@ func TestKinds(t *testing.T) {
 		}
 		seen[k.Name] = true
 
-		if k.Cost.Service < slack || k.Cost.Service > time.Minute || k.Cost.Pauses && !k.Cost.Sessions ||
+		if k.Cost.Service < slack || k.Cost.Service > time.Minute || (k.Cost.Pauses && !k.Cost.Sessions) ||
 			!slices.Contains([]string{"", "kv", "redis"}, k.Cost.Rollback) {
 			t.Errorf("%s: its cost makes no sense: %+v", k.Name, k.Cost)
 		}

@@ -98,7 +98,7 @@ func (h *hold) transferBetween(ctx context.Context, u updater) error {
 		writes = nil
 
 		balances, err := h.readBalances(ctx, txs)
-		if err != nil || len(balances) == accountLocks && h.percent(auditsOnly) || !h.parts[0].prepareWrite(ctx) {
+		if err != nil || (len(balances) == accountLocks && h.percent(auditsOnly)) || !h.parts[0].prepareWrite(ctx) {
 			return err
 		}
 

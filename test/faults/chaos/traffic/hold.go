@@ -170,7 +170,7 @@ func (p *part) failed(outcome history.Outcome) {
 		p.uncertain = true
 	}
 
-	p.over = p.over || outcome == history.Refused || !p.lingers() && !p.percent(continueAfterFailure)
+	p.over = p.over || outcome == history.Refused || (!p.lingers() && !p.percent(continueAfterFailure))
 }
 
 func (h *hold) lingers() bool { return time.Now().Before(h.linger) }

@@ -193,7 +193,7 @@ func (s *documentStore) load(ctx context.Context) error {
 
 	s.read = nil
 	text, err := s.Load(ctx)
-	if errors.Is(err, fs.ErrNotExist) || err == nil && text == nil {
+	if errors.Is(err, fs.ErrNotExist) || (err == nil && text == nil) {
 		s.read = document{}
 		return nil
 	}

@@ -157,7 +157,7 @@ const (
 )
 
 func (t *task) run(ctx context.Context) {
-	for t.percent(eager) && ctx.Err() == nil || sleep(ctx, t.upTo(t.cfg.pause())) {
+	for (t.percent(eager) && ctx.Err() == nil) || sleep(ctx, t.upTo(t.cfg.pause())) {
 		switch workload := history.Workload(t.lock); {
 		case workload == history.Accounts:
 			t.useAccounts(ctx)
@@ -219,7 +219,8 @@ func (t *task) percent(n int) bool { return t.rand.IntN(100) < n }
 
 // work does the rounds of one hold.
 func (h *hold) work(ctx context.Context) {
-	if h.percent(idleHold) || h.http && h.mode == history.Shared { // the HTTP API shows records only to exclusive holders
+	// The HTTP API shows records only to exclusive holders.
+	if h.percent(idleHold) || (h.http && h.mode == history.Shared) {
 		h.think(ctx)
 		return
 	}

@@ -258,7 +258,7 @@ func (p *part) change(ctx context.Context) {
 		return
 	}
 
-	if len(elements) >= maxElements || len(elements) > 0 && p.percent(removes) {
+	if len(elements) >= maxElements || (len(elements) > 0 && p.percent(removes)) {
 		p.remove(elements[p.rand.IntN(len(elements))])
 		return
 	}

@@ -115,7 +115,7 @@ func (d *Disk) Copy() error {
 		}
 
 		// The kernel may write on its own meanwhile, which would make the copy inconsistent.
-		if after, err := d.writes(); err != nil || before == after && strings.HasSuffix(before, " 0") {
+		if after, err := d.writes(); err != nil || (before == after && strings.HasSuffix(before, " 0")) {
 			return err
 		}
 	}

@@ -47,7 +47,7 @@ func (w *world) allFaults() []faultKind {
 	into := func(l bubble.Link, h bubble.Host) bool { return l.To == h }
 	outOf := func(l bubble.Link, h bubble.Host) bool { return l.From == h }
 	toMembers := func(l bubble.Link, h bubble.Host) bool {
-		return l.From == h && isMember(l.To) || l.To == h && isMember(l.From)
+		return (l.From == h && isMember(l.To)) || (l.To == h && isMember(l.From))
 	}
 	some := func(l bubble.Link, h bubble.Host) bool { return touches(l, h) && oneIn(2) }
 
@@ -142,7 +142,7 @@ func (w *world) aimAt(c *clientHost) bool {
 func (w *world) startFault(v victim) bool {
 	kind := pick(w.kinds...)
 	d := upTo(300*time.Millisecond, 3*time.Second, 3*time.Second, 2*w.ttl+2*time.Second)
-	if !w.injecting || w.active >= w.together && !kind.brief {
+	if !w.injecting || (w.active >= w.together && !kind.brief) {
 		return false
 	}
 
@@ -223,7 +223,7 @@ func (w *world) partition(v victim, d time.Duration, f *history.Fault) bool {
 	minority := map[bubble.Host]bool{v.member.name: true}
 	claims := w.observer.liveClaims()
 	for _, c := range w.clients {
-		if oneIn(3) || len(claims) > 0 && strings.HasPrefix(claims[0].Owner, string(c.name)) {
+		if oneIn(3) || (len(claims) > 0 && strings.HasPrefix(claims[0].Owner, string(c.name))) {
 			minority[c.name] = true
 			f.Detail += " " + string(c.name)
 		}

@@ -197,7 +197,7 @@ func (o *observer) finalFacts() (facts history.Facts) {
 			time.Sleep(100 * time.Millisecond)
 		}
 
-		if facts.Leases == 0 && len(o.live) == 0 || time.Now().After(deadline) {
+		if (facts.Leases == 0 && len(o.live) == 0) || time.Now().After(deadline) {
 			break
 		}
 	}
