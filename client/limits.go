@@ -61,6 +61,7 @@ func (l *holder) giveUp(overdue watchdog.OverdueError) {
 	go func() {
 		defer s.lifetime.Leave()
 
+		// sim:reached limits: a silent holder gives up its lock
 		err := l.breakClaims(overdue.Reason())
 		l.ticket.release(journal.Now)
 		decided()

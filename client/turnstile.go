@@ -58,6 +58,7 @@ func (all *turnstiles) enter(ctx context.Context, req request) (*turnstile, erro
 		t = &turnstile{lock: req.names[0], taken: make(chan struct{}, 1)}
 		all.byLock[t.lock] = t
 	}
+	// sim:reached queue: goroutines share a turnstile; if t.users > 0
 	t.users++
 	all.mu.Unlock()
 

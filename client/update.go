@@ -71,6 +71,7 @@ func (l locker) UpdateAll(ctx context.Context, names []string, fn func(ctx conte
 	began := time.Now()
 	retry, err := l.updateUnlocked(ctx, u)
 	if retry {
+		// sim:reached update: it falls back to the lock
 		err = l.updateLocked(ctx, u)
 	}
 
@@ -159,6 +160,7 @@ func (l locker) lockForUpdate(ctx context.Context, req request) (*holder, error)
 
 		seen, seenAt = err, time.Now()
 		if locked.Holder.Lock != "" {
+			// sim:reached update: UpdateAll waits for one lock alone
 			alone, err := l.acquire(ctx, request{names: []string{locked.Holder.Lock}, mode: req.mode})
 			if err != nil {
 				return nil, explain(err)

@@ -81,6 +81,7 @@ func (s *shedder) Metrics() []prometheus.Collector {
 // Unary is the interceptor for calls.
 func (s *shedder) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	if s.isBehind() && isNewWork(ctx, req) {
+		// sim:reached overload: a member refuses new work
 		s.refused.Inc()
 		return nil, rpctypes.ErrGRPCRequestTooManyRequests
 	}

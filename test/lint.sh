@@ -52,6 +52,7 @@ check_go() {
 	done
 	step . actionlint .github/workflows/*.yaml
 	step . go test -tags long -vet=off -count=1 ./test/rules
+	step . go test -tags system -vet=off -count=1 -run TestProbesFitTheSource ./test/faults/sim
 }
 
 prepare_python() {

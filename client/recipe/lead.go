@@ -89,6 +89,7 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 		case err == nil:
 			return fmt.Errorf("election %q: %w", e.Name, errReturnedEarly)
 		case errors.Is(ended, client.ErrLost) && !errors.Is(ended, client.ErrOverdue) && !errors.Is(err, errStillRunning):
+			// sim:reached Lead: it starts over after a loss
 			engine.Log.Warn("the leadership was lost", "lock", e.Name, "error", err)
 		default:
 			pause = backoff.Next()

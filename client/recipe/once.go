@@ -247,6 +247,8 @@ func finishRun(ctx context.Context, l *client.Lock, started job.Run, result erro
 		err = fmt.Errorf("%w: %w", client.ErrLost, err)
 	}
 
+	// sim:reached once: the lock is lost before the result is recorded
+	// sim:reached once: the fence refuses a success; if result == nil || result == l.Err()
 	started.Outcome = keys.Interrupted
 	if errors.Is(result, err) { // the function has reported the loss already
 		result, err = nil, result

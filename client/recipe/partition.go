@@ -286,6 +286,7 @@ func (w *worker) run(ctx context.Context, wanted assign.Set) {
 				}
 			})
 		case !mine && p.stop != nil:
+			// sim:reached partition: it is handed over
 			p.stop()
 			p.stop = nil
 		}

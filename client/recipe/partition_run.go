@@ -122,9 +122,11 @@ func (w *worker) serve(ctx context.Context, p *partition) error {
 		switch {
 		case errors.Is(ended, client.ErrOverdue), errors.Is(err, errStillRunning), err != nil && !stopped && !lost:
 			p.noteFailure()
+			// sim:reached partition: its function fails
 			pause = p.backoff.Next()
 			failureLog(w.engine).Error("the work on a partition has failed, and will be retried", "lock", p.name, "error", err)
 		case lost:
+			// sim:reached partition: its lock is lost
 			pause = planInterval
 			w.engine.Log.Warn("the lock of a partition was lost", "lock", p.name, "error", err)
 		case !stopped:

@@ -23,9 +23,11 @@ func commitTogether(txns []*pb.TxnRequest, commit func(*pb.TxnRequest) (*pb.TxnR
 		return nil, err
 	}
 	if resp.Succeeded {
+		// sim:reached group commit: an entry is applied flat
 		return splitFlat(txns, resp), nil
 	}
 
+	// sim:reached group commit: a flat entry fails, and is sent nested
 	resp, err = commit(nest(txns))
 	if err != nil {
 		return nil, err

@@ -214,6 +214,7 @@ func (c *Checkpointer) due(lag int64) (first, later []update) {
 		left := min(max(time.Until(d.ends), l.Remaining()), time.Duration(l.TTL())*time.Second)
 		seconds := int64((left + time.Second - 1) / time.Second)
 		if seconds > 0 && (d.stored-seconds >= min(lag, renewalLag(l.TTL())) || !d.settled()) {
+			// sim:reached leases: a checkpoint lowers a hold's time; if l.TTL() <= longTTL
 			later = append(later, update{l, d, seconds})
 		}
 	}
@@ -287,6 +288,7 @@ func (c *Checkpointer) scan() {
 		}
 		d := &countdown{stored: seconds}
 		if seconds > 0 {
+			// sim:reached leases: a new leader continues a hold's time; if l.TTL() <= longTTL
 			d.ends = fromNow(seconds)
 		}
 		c.countdowns[l] = d
@@ -336,6 +338,7 @@ func (c *Checkpointer) beforeRenew(ctx context.Context, id lease.LeaseID) error 
 	// A checkpoint from an earlier term is not relied on: a member that crashed within an entry may
 	// have kept a higher one than the others.
 	if d.last == nil || d.stored != l.TTL() || !d.settled() {
+		// sim:reached leases: a renewal raises a checkpoint
 		p = c.propose(ctx, []update{{l, d, l.TTL()}})
 	}
 	c.mu.Unlock()

@@ -85,6 +85,7 @@ func (c *confirmer) covers(term uint64, arrived time.Time) bool {
 // run polls the voters, and wakes the renewals if that succeeds.
 func (c *confirmer) run(p poll) {
 	if !c.leadsIn(p.term) {
+		// sim:reached leases: an unconfirmed leader refuses a renewal
 		return // the renewals keep waiting
 	}
 

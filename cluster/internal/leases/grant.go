@@ -18,6 +18,7 @@ func RaiseShortTTLs(election time.Duration) grpc.UnaryServerInterceptor {
 	shortest := int64(math.Ceil((election * 3 / 2).Seconds()))
 	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 		if grant, ok := req.(*pb.LeaseGrantRequest); ok {
+			// sim:reached leases: a long election timeout raises a TTL; if grant.TTL < shortest && shortest > 2
 			grant.TTL = max(grant.TTL, shortest)
 		}
 		return next(ctx, req)

@@ -66,6 +66,7 @@ func (r *Renewals) renew(ctx context.Context, id lease.LeaseID, arrived time.Tim
 		if r.node.IsLeader() {
 			ttl, err = r.renewAsLeader(ctx, id, arrived)
 		} else {
+			// sim:reached leases: a follower forwards a renewal
 			ttl, err = r.forwarder.forward(ctx, newLeader, func(ctx context.Context) (int64, error) { return r.askLeader(ctx, id) })
 		}
 

@@ -80,6 +80,7 @@ func (s *renewalStream) receive(ctx context.Context) error {
 				s.answer(ctx, id, arrived)
 			})
 		default:
+			// sim:reached leases: a renewal holds up its stream
 			s.answer(ctx, id, arrived) // holds up the stream
 		}
 	}

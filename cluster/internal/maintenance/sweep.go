@@ -226,6 +226,7 @@ func Removal(ctx context.Context, store mvcc.KV, key []byte) (*pb.TxnRequest, er
 			return nil, nil
 		}
 	case keys.LimitKey:
+		// sim:reached sweep: a semaphore's limit is garbage
 		if _, err := keys.ParseLimit(stored.Value); err != nil {
 			return nil, nil
 		}

@@ -60,8 +60,10 @@ func (d *silenceDetector) run(ctx context.Context) {
 		select {
 		case err = <-done:
 		case <-overdue:
+			// sim:reached silence: the answer to a poll is late
 			d.markSilent(began)
 			err = <-done
+			// sim:reached silence: the leader answers after all; if err == nil
 			d.silentSince.Store(nil)
 		}
 
@@ -70,6 +72,7 @@ func (d *silenceDetector) run(ctx context.Context) {
 			roundTrip = max(time.Since(began), roundTrip*7/8) // a slow answer counts for half as much five polls later
 			wait.Sleep(ctx, d.interval)
 		} else {
+			// sim:reached silence: a poll fails; if ctx.Err() == nil
 			wait.Sleep(ctx, pollRetryDelay)
 		}
 	}

@@ -22,6 +22,7 @@ func (c *Conn) FirstChange(ctx context.Context, prefix string, after int64) ([]*
 
 	for r := range c.Etcd.Watch(c.Outgoing(ctx), prefix, clientv3.WithPrefix(), clientv3.WithRev(after+1)) {
 		if err := r.Err(); err != nil {
+			// sim:reached history: a watch finds it compacted; if r.CompactRevision != 0
 			return nil, err
 		}
 

@@ -48,6 +48,7 @@ func (p *Pending) Wait(ctx context.Context, locks ...string) error {
 	p.mu.Unlock()
 
 	for _, done := range writes {
+		// sim:reached store: a read waits for a pending write
 		select {
 		case <-done:
 		case <-ctx.Done():

@@ -57,6 +57,7 @@ func nextFreeLocks(ctx context.Context, c *core.Core, names []string) (free []st
 	}
 
 	err := c.Conn.WaitForChange(ctx, watched, func(int64) (found bool, err error) {
+		// sim:reached pool: a caller with a permit watches the locks
 		free, err = freeLocks(ctx, c, names)
 		return len(free) > 0, err
 	})

@@ -70,6 +70,7 @@ func Peek(ctx context.Context, c Peeker, job Job) (Run, error) {
 	if err != nil || !skip || last.Outcome == keys.Running { // a running job may still fail, so wait for the lock
 		return Run{}, err
 	}
+	// sim:reached once: a tick is skipped without the lock
 	return Run{Run: last, Skipped: true}, nil
 }
 
@@ -97,6 +98,7 @@ func Start(ctx context.Context, records kv.KV, job Job, owner string) (run Run, 
 		var previous keys.Run
 		if value != nil {
 			last, skip, err := job.decide(value)
+			// sim:reached once: a tick is tried again; if !skip && last.Token != token && last.Tick.Equal(job.Tick)
 			repeated := last.Token == token
 			switch {
 			case err != nil:
@@ -105,6 +107,7 @@ func Start(ctx context.Context, records kv.KV, job Job, owner string) (run Run, 
 				return fmt.Errorf("job %q: %w: token %v has run %s: release the lock, and acquire it again for each tick",
 					job.Name, ErrInvalidTick, token, last.Tick.Format(time.RFC3339))
 			case skip || repeated:
+				// sim:reached once: a tick is skipped under the lock
 				run = Run{Run: last.SeenWith(token), Skipped: !repeated || last.Outcome != keys.Running}
 				return nil
 			}
@@ -169,6 +172,7 @@ func Finish(ctx context.Context, records kv.KV, result error) (run Run, _ error)
 		case result != nil:
 			run.Outcome, run.Error = keys.Failed, keys.Abridge(result.Error())
 		default:
+			// sim:reached once: a success is recorded
 			run.Outcome = keys.Succeeded
 		}
 		if errors.Is(result, ErrNeverRan) {

@@ -151,6 +151,7 @@ func (b *batch) take(w *Write) bool {
 	at, ok := b.place(w)
 	if !ok {
 		for _, lock := range w.Locks {
+			// sim:reached journal: a write waits for one on its lock
 			b.locks[lock] = lockState{deferred: true}
 		}
 		return false
@@ -163,6 +164,7 @@ func (b *batch) take(w *Write) bool {
 	size, ops := b.size+w.size(), max(b.ops, g.ops())
 	groups := max(at+1, len(b.groups))
 	if len(b.groups) > 0 && (w.sealAt != "" || groups > maxBatch || size > maxBytes || 1+groups+ops > maxOps) {
+		// sim:reached journal: a batch is full
 		b.full = true
 		return false
 	}

@@ -75,6 +75,7 @@ func (r Result) Position(entries []queue.Entry) (at queue.Position, known bool) 
 		}
 		at = e.Position(responses[1], r.Revision)
 		if at.Ahead != nil {
+			// sim:reached queue: a request for several locks waits; if len(entries) > 1
 			break
 		}
 	}

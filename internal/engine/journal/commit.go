@@ -79,6 +79,7 @@ func (j *Journal) write(batch []group) {
 			g.complete(j.sealRevision, t.Succeeded, t.Responses)
 		}
 	case isFlat(batch) && j.sealUnchanged(rangeOf(resp)):
+		// sim:reached journal: a flat write is sent again in full
 		batch[0][0].notFlat = true
 		j.write(batch)
 	case j.sealChanged(resp) == nil:
@@ -105,6 +106,7 @@ func unfinished(batch []group) (left []group) {
 
 // send sends one transaction until it is answered, takes too long, or the session ends.
 func (j *Journal) send(batch []group) (*clientv3.TxnResponse, error) {
+	// sim:reached journal: writes share a transaction; if len(batch) > 1
 	name := rand.Text()
 	j.sent[name] = batch
 	txn := j.transaction(batch, name)
@@ -206,6 +208,7 @@ func (j *Journal) reconcile(found []*mvccpb.KeyValue) bool {
 	}
 
 	j.setSealRevision(found[0].ModRevision)
+	// sim:reached journal: the seal shows a lost outcome
 	j.resolve(applied, found[1:])
 	return true
 }
@@ -218,6 +221,7 @@ func (j *Journal) resolve(applied []group, marks []*mvccpb.KeyValue) {
 		not[string(mark.Key)] = mark.ModRevision == j.sealRevision
 	}
 	for i, g := range applied {
+		// sim:reached journal: a mark shows an Else branch; if not[j.mark(i)]
 		g.complete(j.sealRevision, !not[j.mark(i)], nil)
 	}
 }
@@ -250,6 +254,7 @@ func (j *Journal) readHistory() error {
 	if len(first) > 0 && string(first[0].Key) == j.seal {
 		if applied, mine := j.sent[nameIn(first[0])]; mine {
 			j.sealRevision = first[0].ModRevision
+			// sim:reached journal: the history shows a lost outcome
 			j.resolve(applied, first[1:])
 		}
 	}
@@ -290,6 +295,7 @@ func (j *Journal) handleRefusal(batch []group, refusal error) {
 		j.refuseAll(batch, errors.Join(refusal, j.advanceSeal()))
 	case !conn.Answered(refusal) && !first[0].stuck: // the cluster may have been unavailable
 		for _, w := range slices.Concat(batch...) {
+			// sim:reached journal: a transaction is stuck
 			w.stuck = true
 		}
 
@@ -304,6 +310,7 @@ func (j *Journal) handleRefusal(batch []group, refusal error) {
 	case errors.Is(refusal, rpctypes.ErrNoSpace): // none of the writes caused this
 		j.refuseAll(batch, errors.Join(refusal, j.advanceSeal()))
 	case len(batch) > 1:
+		// sim:reached journal: a refused batch is split
 		j.write(batch[:len(batch)/2])
 		j.write(batch[len(batch)/2:])
 	case len(first) > 1:
@@ -317,6 +324,7 @@ func (j *Journal) handleRefusal(batch []group, refusal error) {
 
 // backOff waits before claims are resent. It returns false as soon as an urgent write is queued.
 func (j *Journal) backOff() bool {
+	// sim:reached journal: it backs off from overload
 	ctx, cancel := j.untilUrgent()
 	defer cancel()
 	return j.backoff.Sleep(ctx) || j.ctx.Err() != nil // if the session is over, Journal.write fails the batch
@@ -369,6 +377,7 @@ func (j *Journal) sealChanged(resp *clientv3.TxnResponse) error {
 			}
 		}
 
+		// sim:reached journal: a deleted seal is replaced
 		j.sealNumber++
 		j.seal = j.sealKey(*j.sealLocation.Load())
 		j.setSealRevision(0)
@@ -394,6 +403,7 @@ func (j *Journal) sealDeleted(found []*mvccpb.KeyValue) bool {
 func (j *Journal) refuseAll(batch []group, err error) {
 	for _, w := range slices.Concat(unfinished(batch)...) {
 		if errors.Is(err, ErrOver) && j.mayBeApplied(w) {
+			// sim:reached journal: an outcome stays unknown
 			w.fail(ErrUnknown)
 			continue
 		}
@@ -427,6 +437,7 @@ func (j *Journal) refuse(w *Write, err error) {
 	}
 
 	w.expand()
+	// sim:reached journal: a full store takes a delete without a seal
 	var attempts atomic.Int64
 	resp, err := conn.Hedge(j.ctx, j.conn, conn.Policy{}, func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		attempts.Add(1)
@@ -447,6 +458,7 @@ func (j *Journal) retryLater(w *Write) {
 	if j.ctx.Err() != nil {
 		return
 	}
+	// sim:reached journal: a refused delete is retried
 	retry := NewDelete(w.Locks[0], w.step.Claim, fencing.Token(w.step.Token), w.onDone)
 	w.onDone = nil
 	time.AfterFunc(retryDelay, func() { j.Submit(retry, Now) })

@@ -63,6 +63,7 @@ func (d *delegate) prepare(ctx context.Context, op string) error {
 
 	switch {
 	case uncertain != nil:
+		// sim:reached sequencer: a barrier follows an uncertain write
 		return d.barrier(ctx, op, uncertain)
 	case fresh:
 		return nil
@@ -211,6 +212,7 @@ func (d *delegate) writeOnce(ctx context.Context, w write) (response, error) {
 	case err != nil:
 		return response{}, fmt.Errorf("%s: %w: %v", req.Op, fencing.ErrUncertain, err)
 	case revision > 0:
+		// sim:reached sequencer: a duplicate has applied the write
 		d.learn(revision, revision, writer)
 		return response{Succeeded: true, Revision: revision}, nil
 	}

@@ -247,6 +247,7 @@ func (h *KV) checkState(ctx context.Context, state response) error {
 	case err != nil:
 		return err
 	case highest >= token:
+		// sim:reached fence: it refuses a stale token
 		stale := &fencing.StaleError{Guard: h.seq.Lock, Token: token, Highest: highest}
 		if broken := h.findBreak(ctx); broken != nil {
 			return fmt.Errorf("%w: %w", broken, stale)
@@ -258,6 +259,7 @@ func (h *KV) checkState(ctx context.Context, state response) error {
 		}
 		return fmt.Errorf("%w: the claim of token %v is gone: it was released, broken, or its session ended", fencing.ErrNotHeld, token)
 	case head.CreateRevision < int64(token) && !h.shared:
+		// sim:reached fence: it refuses a waiter
 		return fmt.Errorf("%w: token %v still waits in the queue, behind token %v", fencing.ErrNotHeld, token, head.CreateRevision)
 	}
 	return nil

@@ -207,6 +207,9 @@ func UpdateUnlocked(ctx, caller context.Context, s *session.Lifetime, locks []st
 	if err == nil && resp.Succeeded {
 		fencing.Progress(caller)
 	}
+	// sim:reached update: it commits without a lock; if resp.Succeeded
+	// sim:reached update: a commit without a lock conflicts; if err == nil && !resp.Succeeded
+	// sim:reached update: UpdateAll commits without locks; if resp.Succeeded && len(locks) > 1
 	return err == nil && !resp.Succeeded, err
 }
 

@@ -226,6 +226,7 @@ func (r *Renewer) attempt(running context.Context, batch []*Keeper, reserve time
 		return
 	}
 
+	// sim:reached session: renewals share a batch; if len(batch) > 1
 	left := batch[0].Left()
 	var ids []clientv3.LeaseID
 	for _, k := range batch {

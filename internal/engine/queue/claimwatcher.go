@@ -118,6 +118,7 @@ func (cw *ClaimWatcher) Run(ctx context.Context) {
 		began := time.Now()
 		moved := cw.conn.Moved()
 		err := cw.stream(ctx, fresh, moved)
+		// sim:reached claim watcher: a stream ends
 		cw.unwatchAll()
 
 		switch {
@@ -130,6 +131,7 @@ func (cw *ClaimWatcher) Run(ctx context.Context) {
 		default:
 			pause.Sleep(ctx)
 		}
+		// sim:reached claim watcher: it pauses between two streams
 		cw.awaitCalm(ctx)
 	}
 }
@@ -139,6 +141,7 @@ func (cw *ClaimWatcher) awaitCalm(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, maxStrainPause)
 	defer cancel()
 	for cw.conn.Strained() && wait.Sleep(ctx, wait.Jitter(monitorPause)) {
+		// sim:reached claim watcher: it waits for strained members
 	}
 }
 
@@ -326,6 +329,7 @@ func (cw *ClaimWatcher) receive(stream pb.Watch_WatchClient, created chan<- stru
 		case claim != nil && len(resp.Events) > 0:
 			// A member that is behind may also report the deletion of an earlier claim with the same key.
 			if last := resp.Events[len(resp.Events)-1]; last.Kv.ModRevision > int64(claim.Token) {
+				// sim:reached claim watcher: a watch shows a holder its loss
 				claim.gone()
 			}
 		}

@@ -139,6 +139,7 @@ func watched(entries []Entry, at Position, arrived bool) conn.Watched {
 			w.Keys = append(w.Keys, string(claim.Key))
 		}
 		if far := arrived && q.Permits <= maxNearest && at.length > int64(longQueue*q.Permits); !far {
+			// sim:reached semaphore: a waiter watches the whole queue
 			matters := map[string]bool{entries[0].Key: true}
 			for _, key := range w.Keys {
 				matters[key] = true
@@ -149,6 +150,7 @@ func watched(entries []Entry, at Position, arrived bool) conn.Watched {
 		}
 	}
 
+	// sim:reached semaphore: a waiter watches single claims; if len(at.nearest) > 0 && w.Matters == nil
 	if len(entries) > 1 { // if one claim is gone, the others must not keep blocking their queues
 		w.Poll /= 3
 	}
@@ -199,6 +201,7 @@ func Locate(ctx context.Context, c *conn.Conn, entries []Entry, last *Position, 
 	for i, e := range entries {
 		tail := Found(resp.Responses[i])
 		if len(tail) == 0 || string(tail[0].Key) != e.Key || tail[0].CreateRevision != int64(e.Token) {
+			// sim:reached queue: a waiter finds its claim gone
 			return Position{}, fmt.Errorf("%v: %w", e.Queue, ErrClaimGone)
 		}
 		if at.Ahead == nil {

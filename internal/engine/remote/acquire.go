@@ -131,6 +131,7 @@ func (r *request) settleTry(ctx context.Context, outcome error) (err error) {
 	switch {
 	case outcome == nil:
 		for r.claim.Tentative {
+			// sim:reached remote: a try is made final
 			final := r.claim
 			final.Tentative = false
 			r.claim, err = rewriteClaim(ctx, c, "confirm its claim", r.claim, final.put(false, clientv3.WithIgnoreLease()))
@@ -142,6 +143,7 @@ func (r *request) settleTry(ctx context.Context, outcome error) (err error) {
 			return queue.ErrClaimGone
 		}
 	case errors.Is(outcome, fencing.ErrLocked):
+		// sim:reached remote: a try is withdrawn
 		r.claim, err = deleteIfUnchanged(context.WithoutCancel(ctx), c, r.queue, r.claim)
 		if err != nil {
 			return err

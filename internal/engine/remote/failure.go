@@ -20,6 +20,7 @@ func (r *request) fail(ctx context.Context, failure error) error {
 		return failure
 	}
 	if errors.Is(failure, queue.ErrClaimGone) || errors.Is(failure, fencing.ErrNotHeld) {
+		// sim:reached remote: a waiter's claim is gone
 		failure = r.whyGone(ctx)
 	}
 

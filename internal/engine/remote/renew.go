@@ -103,6 +103,7 @@ func moveHold(ctx context.Context, c *core.Core, q queue.Queue, claim storedClai
 		c.Revoke(ctx, next)
 		return next.TTL, false, nil
 	}
+	// sim:reached hold: it moves to another lease
 	return next.TTL, true, nil
 }
 

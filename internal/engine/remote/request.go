@@ -180,12 +180,16 @@ func (r *request) put(ctx context.Context) error {
 		case err != nil:
 			return err
 		case found.Token != 0 && (r.queue.Mode == keys.Permit || r.queue.Mode == found.Mode):
+			// sim:reached remote: a lane is reused; if r.Number > lanes
+			// sim:reached remote: a request is for a permit; if r.Number > 0 && r.queue.Mode == keys.Permit
 			r.record(found)
 			r.alone = state.alone
 			return nil
 		case state.used:
+			// sim:reached remote: a request is late or overtaken
 			return r.numberUsed()
 		case state.keyTaken:
+			// sim:reached remote: a lane's key is taken
 			key = r.spareKey()
 		}
 	}
@@ -236,6 +240,7 @@ func (r *request) putNumbered(ctx context.Context, key string, hasLane bool) (re
 		ModRevision:    resp.Header.Revision,
 	}
 	ahead := resp.Responses[0].GetResponseRange().Count
+	// sim:reached remote: a lane is not as expected; if hasLane != (r.Number > lanes)
 	return requestState{claim: decodeClaim(r.Name, stored), alone: ahead == 0}, nil
 }
 
@@ -257,6 +262,7 @@ func (r *request) look(ctx context.Context) error {
 	}
 
 	if earlier := queue.First(resp, 0); earlier != nil {
+		// sim:reached hold: a repeated request finds its claim
 		r.record(decodeClaim(r.Name, earlier))
 		return nil
 	}
@@ -352,6 +358,7 @@ func (r *request) stateAfter(resp *clientv3.TxnResponse, err error) (requestStat
 		return requestState{}, err
 	}
 	if !resp.Succeeded {
+		// sim:reached remote: a request finds its session ended
 		return requestState{}, errNoSession
 	}
 
@@ -444,6 +451,7 @@ func (r *request) cancel(ctx context.Context) error {
 	// Read before raising the lane, because a full store refuses the write, which is not needed if the request has arrived.
 	state, err := r.read(ctx)
 	for err == nil && !state.used {
+		// sim:reached remote: a cancellation overtakes its request
 		if _, err := c.Conn.Write(ctx, op, r.useNumber("", state.hasLane)); err != nil {
 			return err
 		}
@@ -460,6 +468,7 @@ func (r *request) cancel(ctx context.Context) error {
 	if state.claim.Token == 0 {
 		return r.checkNotBroken(ctx, full)
 	}
+	// sim:reached remote: a release finds its lane moved on; if state.claim.Token != 0
 	return deleteClaim(ctx, c, r.queue, state.claim)
 }
 

@@ -204,6 +204,7 @@ func releaseAll(ctx context.Context, c *core.Core, s sessionKeys) {
 		deletes = append(deletes, clientv3.OpDelete(key))
 	}
 	for some := range slices.Chunk(deletes, claimsPerTxn) {
+		// sim:reached remote: a session is closed with claims
 		if _, err := c.Conn.Write(ctx, "release its locks", conn.Txn{Then: append(some, touchSeal(s.seal))}); err != nil {
 			return
 		}

@@ -11,7 +11,7 @@
 //
 // A run proves nothing about code that it has not reached. So a seed also turns knobs, which are constants
 // of the product that hide rare paths (knobs.go), and each run counts how often it passes the marks, which
-// are places that matter (marks.go). Both are edits to a copy of the source: the product knows of neither.
+// are places that matter (marks.go). Both are edits to a copy of the source; in the product, a mark is a comment.
 // The gate fails if none of its seeds reaches a mark.
 //
 // A seed gives the same history only with the same source and the same version of Go.

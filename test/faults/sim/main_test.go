@@ -17,6 +17,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/skip"
 	"github.com/fencelock/fencelock/test/faults/sim/patch"
+	"github.com/fencelock/fencelock/test/faults/sim/probe"
 )
 
 // shared holds the values that are too expensive for each test to build for itself.
@@ -82,7 +83,14 @@ func (g *group) run(t *testing.T, wanted ...string) *totals {
 
 // After a change to the product, this reports which knobs and marks need updating, without building the simulator.
 func TestProbesFitTheSource(t *testing.T) {
-	_, err := patch.Write(t.Context(), "../../..", t.TempDir(), "", patch.Probes{Knobs: knobs(), Marks: marks()})
+	marks := require.Must(patch.FindMarks("../../.."))(t)
+	for _, name := range []string{probe.WatchEnded, probe.WatchPaused, probe.WatchStrained} {
+		if !slices.ContainsFunc(marks, func(m patch.Mark) bool { return m.Name == name }) {
+			t.Errorf("got no mark %q, which package storm relies on", name)
+		}
+	}
+
+	_, err := patch.Write(t.Context(), "../../..", t.TempDir(), "", patch.Probes{Knobs: knobs(), Marks: marks})
 	if errors.Is(err, patch.ErrUnsupported) {
 		skip.Test(t, "%v", err)
 	}
@@ -92,7 +100,8 @@ func TestProbesFitTheSource(t *testing.T) {
 // The files with the tag "sim" compile only with the patched standard library, so "make check" cannot vet them.
 func TestVet(t *testing.T) {
 	root := require.Must(filepath.Abs("../../.."))(t)
-	overlay, err := patch.Write(t.Context(), root, t.TempDir(), "", patch.Probes{Knobs: knobs(), Marks: marks()})
+	marks := require.Must(patch.FindMarks(root))(t)
+	overlay, err := patch.Write(t.Context(), root, t.TempDir(), "", patch.Probes{Knobs: knobs(), Marks: marks})
 	if errors.Is(err, patch.ErrUnsupported) {
 		skip.Test(t, "%v", err)
 	}

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/fencelock/fencelock/test/faults/sim/patch"
 )
 
 // trial is a seed, with the flags that change its run.
@@ -45,7 +47,7 @@ func (s *simulator) search(ctx context.Context, all iter.Seq[trial], parallel in
 
 	began := processorTime()
 	var mu sync.Mutex
-	sum := newTotals()
+	sum := &totals{marks: s.marks, reached: map[string]reach{}}
 	take := func() (trial, bool) {
 		mu.Lock()
 		defer mu.Unlock()
@@ -88,13 +90,12 @@ type totals struct {
 	seeds, failed      int
 	operations, faults int
 	faultTime, cost    time.Duration
+	marks              []patch.Mark
 	reached            map[string]reach // the counts for each mark
 }
 
 // reach says how often a mark was reached, and in how many seeds.
 type reach struct{ times, seeds int }
-
-func newTotals() *totals { return &totals{reached: map[string]reach{}} }
 
 func (t *totals) add(v verdict) {
 	t.seeds++
@@ -124,7 +125,7 @@ func (t *totals) merge(other *totals) {
 func (t *totals) String() string {
 	var table strings.Builder
 	fmt.Fprintf(&table, "%7s %5s  %s\n", "times", "seeds", "reached")
-	for _, m := range marks() {
+	for _, m := range t.marks {
 		r := t.reached[m.Name]
 		if r.times == 0 {
 			fmt.Fprintf(&table, "%7s %5s  %s\n", "never", "", m.Name)
@@ -149,14 +150,14 @@ func (t *totals) checkPromises() error {
 // checkReach returns an error that names the marks which no seed has reached.
 func (t *totals) checkReach() error {
 	var missed []string
-	for _, m := range marks() {
+	for _, m := range t.marks {
 		if t.reached[m.Name].times == 0 {
 			missed = append(missed, fmt.Sprintf("%s (%s)", m.Name, m.File))
 		}
 	}
 
 	if missed != nil {
-		return fmt.Errorf("no seed has reached these marks of test/faults/sim/marks.go:\n  %s", strings.Join(missed, "\n  "))
+		return fmt.Errorf("no seed has reached these marks (see sim/marks.go):\n  %s", strings.Join(missed, "\n  "))
 	}
 	return nil
 }

@@ -31,6 +31,7 @@ type simulator struct {
 	dir     string
 	program string
 	overlay string // the extra overlay that it was built with, if any
+	marks   []patch.Mark
 }
 
 // build builds the simulator. The first build recompiles every package, which takes a few minutes.
@@ -39,13 +40,17 @@ func build(ctx context.Context, extraOverlay string) (*simulator, error) {
 	if err != nil {
 		return nil, err
 	}
+	marks, err := patch.FindMarks(root)
+	if err != nil {
+		return nil, err
+	}
 	dir, err := os.MkdirTemp("", "sim")
 	if err != nil {
 		return nil, err
 	}
 
-	s := &simulator{dir: dir, program: filepath.Join(dir, "storm"), overlay: extraOverlay}
-	overlay, err := patch.Write(ctx, root, dir, extraOverlay, patch.Probes{Knobs: knobs(), Marks: marks()})
+	s := &simulator{dir: dir, program: filepath.Join(dir, "storm"), overlay: extraOverlay, marks: marks}
+	overlay, err := patch.Write(ctx, root, dir, extraOverlay, patch.Probes{Knobs: knobs(), Marks: marks})
 	if err != nil {
 		s.close()
 		return nil, err

@@ -45,6 +45,8 @@ func (t *task) holdAndHang(ctx context.Context) {
 			pause = w.maxSilence + t.upTo([]time.Duration{5 * time.Millisecond, longHang}[t.rand.IntN(2)])
 		}
 		sleep(ctx, pause)
+		// sim:reached limits: a holder wakes up, and writes with its old token;
+		// if w.mode == history.Bare && h.handle.Context().Err() != nil
 		p.write("n", now.number+1, now)
 	}
 }

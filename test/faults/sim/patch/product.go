@@ -7,6 +7,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -30,17 +31,40 @@ type Knob struct {
 	Values   []int64
 }
 
-// Mark is a place in the source that counts how often it is reached.
+// Mark is a place in the source that counts how often it is reached. It is a comment on a line of its own, where a
+// statement could be. It may end with a condition, which must have no side effects, and may go on the next line:
+//
+//	// sim:reached journal: a batch is full
+//	// sim:reached journal: writes share a transaction; if len(batch) > 1
 type Mark struct {
 	Name string
 	File string // the path relative to the repository root
 
-	// Place is how exactly one line of the file begins, after its indentation. If it ends with "{" or ":",
-	// the mark is at the beginning of that block or case. Otherwise, it is before that statement.
-	Place string
+	comment, condition string
+}
 
-	// If is an expression without side effects that must be true at the mark; it may be empty.
-	If string
+var markComment = regexp.MustCompile(`(?m)^\t+// ?sim:reached (.+?)(?:;(?:\n\t+//)? if (.+))?\n`)
+
+// FindMarks returns the marks in the Go files below root, except those in tests and hidden directories.
+func FindMarks(root string) (marks []Mark, err error) {
+	tree := os.DirFS(root)
+	err = fs.WalkDir(tree, ".", func(file string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case entry.IsDir() && file != "." && strings.HasPrefix(entry.Name(), "."):
+			return fs.SkipDir
+		case entry.IsDir() || !strings.HasSuffix(file, ".go") || strings.HasSuffix(file, "_test.go"):
+			return nil
+		}
+
+		text, err := fs.ReadFile(tree, file)
+		for _, match := range markComment.FindAllStringSubmatch(string(text), -1) {
+			marks = append(marks, Mark{Name: match[1], File: file, comment: match[0], condition: match[2]})
+		}
+		return err
+	})
+	return marks, err
 }
 
 const probeImport = `; import simprobe "github.com/fencelock/fencelock/test/faults/sim/probe"`
@@ -71,7 +95,6 @@ func (p Probes) apply(root string, mutant Overlay) (map[string][]byte, error) {
 		}
 	}
 
-	// The marks go first, so that a place is looked for in the text as it was written.
 	for _, m := range p.Marks {
 		edit(m.Name, m.File, m.insert)
 	}
@@ -79,7 +102,7 @@ func (p Probes) apply(root string, mutant Overlay) (map[string][]byte, error) {
 		edit(k.Name, k.File, k.insert)
 	}
 	if errs != nil {
-		return nil, fmt.Errorf("the source has changed; update these in test/faults/sim/marks.go or test/faults/sim/knobs.go:\n%w",
+		return nil, fmt.Errorf("update these marks, or these knobs in test/faults/sim/knobs.go:\n%w",
 			errors.Join(errs...))
 	}
 
@@ -109,25 +132,17 @@ func parse(text string) (*ast.File, error) {
 	return parser.ParseFile(token.NewFileSet(), "", text, parser.SkipObjectResolution)
 }
 
-// insert adds the mark to the text of its file.
+// insert replaces the mark's comment with a statement.
 func (m Mark) insert(text string, mutated bool) (string, error) {
-	if mutated && m.If != "" {
+	if mutated && m.condition != "" {
 		return "", errors.New("its condition may not compile")
 	}
 
-	const earlierMarks = `(?:if .*? \{ simprobe\.Count\(".*?"\) \};)*`
-	found := regexp.MustCompile(`(?m)^\t*`+earlierMarks+`(`+regexp.QuoteMeta(m.Place)+`)`).FindAllStringSubmatchIndex(text, -1)
-	if len(found) != 1 {
-		return "", fmt.Errorf("%d lines begin with `%s`, want 1", len(found), m.Place)
-	}
-
-	at := found[0][2]
-	if strings.HasSuffix(m.Place, "{") || strings.HasSuffix(m.Place, ":") {
-		at = found[0][3]
-	}
-	text = text[:at] + fmt.Sprintf("if %s { simprobe.Count(%q) };", cmp.Or(m.If, "true"), m.Name) + text[at:]
+	statement := fmt.Sprintf("if %s { simprobe.Count(%q) }", cmp.Or(m.condition, "true"), m.Name)
+	statement += strings.Repeat("\n", strings.Count(m.comment, "\n"))
+	text = strings.Replace(text, "\n"+m.comment, "\n"+statement, 1)
 	if _, err := parse(text); err != nil {
-		return "", fmt.Errorf("no statement fits at `%s`: %w", m.Place, err)
+		return "", fmt.Errorf("no statement fits there: %w", err)
 	}
 	return text, nil
 }

@@ -18,17 +18,24 @@ const (
 
 func f(n int) int {
 	if n > limit {
+		// sim:reached above
 		return twice
 	}
+	// sim:reached zero; if n == 0
+	// sim:reached one;
+	// if n == 1
+	// sim:reached below
 	return n
 }
 `
 
-// applyTo applies probes to sample.go. If mutant is not empty, it replaces the text of that file.
-func applyTo(t *testing.T, mutant string, probes Probes) (string, error) {
+var sampleKnob = Knob{Name: "the limit", File: "sample.go", Constant: "limit", Type: "int"}
+
+// applyTo applies the marks in source, and the knobs, to sample.go. If mutant is not empty, it replaces that file.
+func applyTo(t *testing.T, source, mutant string, knobs ...Knob) (string, error) {
 	root := t.TempDir()
 	path := filepath.Join(root, "sample.go")
-	require.NoError(t, os.WriteFile(path, []byte(sample), 0o600))
+	require.NoError(t, os.WriteFile(path, []byte(source), 0o600))
 
 	overlay := Overlay{Replace: map[string]string{}}
 	if mutant != "" {
@@ -36,23 +43,12 @@ func applyTo(t *testing.T, mutant string, probes Probes) (string, error) {
 		require.NoError(t, os.WriteFile(overlay.Replace[path], []byte(mutant), 0o600))
 	}
 
-	texts, err := probes.apply(root, overlay)
+	texts, err := Probes{Knobs: knobs, Marks: require.Must(FindMarks(root))(t)}.apply(root, overlay)
 	return string(texts[path]), err
 }
 
-func sampleProbes() Probes {
-	return Probes{
-		Knobs: []Knob{{Name: "the limit", File: "sample.go", Constant: "limit", Type: "int"}},
-		Marks: []Mark{
-			{Name: "above", File: "sample.go", Place: "if n > limit {"},
-			{Name: "zero", File: "sample.go", Place: "return n", If: "n == 0"},
-			{Name: "below", File: "sample.go", Place: "return n"},
-		},
-	}
-}
-
 func TestProbes(t *testing.T) {
-	got, err := applyTo(t, "", sampleProbes())
+	got, err := applyTo(t, sample, "", sampleKnob)
 	require.NoError(t, err)
 
 	want := "package sample" + probeImport + `
@@ -63,10 +59,15 @@ const (
 )
 
 func f(n int) int {
-	if n > limit {if true { simprobe.Count("above") };
+	if n > limit {
+if true { simprobe.Count("above") }
 		return twice
 	}
-	if n == 0 { simprobe.Count("zero") };if true { simprobe.Count("below") };return n
+if n == 0 { simprobe.Count("zero") }
+if n == 1 { simprobe.Count("one") }
+
+if true { simprobe.Count("below") }
+	return n
 }
 var limit = simprobe.Knob[int]("the limit", limitOfProduct)
 `
@@ -76,7 +77,8 @@ var limit = simprobe.Knob[int]("the limit", limitOfProduct)
 }
 
 func TestProbesOnAMutant(t *testing.T) {
-	got, err := applyTo(t, strings.Replace(sample, "n > limit", "false", 1), sampleProbes())
+	mutant := strings.Replace(sample, "n > limit {\n\t\t// sim:reached above", "false {", 1)
+	got, err := applyTo(t, sample, mutant, sampleKnob)
 	require.NoError(t, err)
 
 	for text, want := range map[string]bool{"if false {": true, `"below"`: true, `"the limit"`: true, `"above"`: false, `"zero"`: false} {
@@ -87,20 +89,13 @@ func TestProbesOnAMutant(t *testing.T) {
 }
 
 func TestProbesThatDoNotFit(t *testing.T) {
-	_, err := applyTo(t, "", Probes{
-		Knobs: []Knob{{Name: "renamed", File: "sample.go", Constant: "most"}},
-		Marks: []Mark{
-			{Name: "gone", File: "sample.go", Place: "return 0"},
-			{Name: "ambiguous", File: "sample.go", Place: "return"},
-			{Name: "no statement", File: "sample.go", Place: "twice ="},
-			{Name: "moved", File: "other.go", Place: "return n"},
-		},
-	})
+	source := strings.Replace(sample, "\ttwice =", "\t// sim:reached no statement\n\ttwice =", 1)
+	_, err := applyTo(t, source, "",
+		Knob{Name: "renamed", File: "sample.go", Constant: "most"},
+		Knob{Name: "moved", File: "other.go", Constant: "limit"})
 
 	for _, want := range []string{
 		`"renamed" in sample.go: there is no constant most`,
-		`"gone" in sample.go: 0 lines begin with`,
-		`"ambiguous" in sample.go: 2 lines begin with`,
 		`"no statement" in sample.go: no statement fits`,
 		`"moved" in other.go: open `,
 	} {

@@ -231,6 +231,7 @@ func (w *world) partition(v victim, d time.Duration, f *history.Fault) bool {
 
 	if w.size == 5 {
 		second := pick(slices.DeleteFunc(slices.Clone(w.members), func(m *memberHost) bool { return m == v.member })...)
+		// sim:reached members: a leader is cut off together with a follower; if v.member.latest.IsLeader()
 		minority[second.name] = true
 		f.Victims = append(f.Victims, string(second.name))
 		d = max(d, 2*w.longestElection()) // until a leader has stepped down
@@ -264,6 +265,7 @@ func (w *world) takenForDead(partition injectFunc) injectFunc {
 		w.network.ResetLinks(func(l bubble.Link) bool { return isMember(l.From) && l.To == former.name })
 		time.AfterFunc(defaultElection*3/4, func() { // too soon for Raft's own timeout
 			if successor := w.leader(); successor != former && former.latest.IsLeader() {
+				// sim:reached failover: a leader lives on beside its successor
 				w.note("", "%s and %s both believe that they lead", former.name, successor.name)
 			}
 		})

@@ -98,6 +98,7 @@ func (o *observer) record(deleted bool, kv *mvccpb.KeyValue) {
 		}
 
 	case parsed.Type == keys.FenceKey:
+		// sim:reached sweep: a fence is removed; if deleted
 		fence := history.Fence{Lock: parsed.Name, Revision: kv.ModRevision}
 		if value := keys.FenceValue(kv.Value); !deleted {
 			fence.Token, fence.Closed = int64(value.Token()), value.IsClosed()

@@ -31,6 +31,7 @@ func (w *world) chooseTiming(m *memberHost) (heartbeat, election time.Duration) 
 	election = pick(defaultElection, defaultElection, pick(1500*time.Millisecond, 3*time.Second), slowElection)
 	heartbeat = pick(defaultHeartbeat, election/10)
 	w.note("", "%s restarts with --heartbeat %v --election %v", m.name, heartbeat, election)
+	// sim:reached members: a fault restarts one, which chooses a new timing; if w.injecting
 	return heartbeat, election
 }
 
