@@ -31,10 +31,9 @@ var (
 // linkedPackage has the fields that we need from the output of "go list".
 type linkedPackage struct {
 	Dir    string
-	Root   string   // the top of its module, or GOROOT
 	Module struct { // empty for the standard library
-		Path, Version string
-		Main          bool
+		Path, Version, Dir string
+		Main               bool
 	}
 }
 
@@ -56,6 +55,11 @@ func main() {
 
 // collect returns the texts for everything that a program links on any of the systems, sorted by module and file.
 func collect(program string, systems []string) (string, error) {
+	goroot, err := exec.Command("go", "env", "GOROOT").Output()
+	if err != nil {
+		return "", fmt.Errorf("find GOROOT: %w", err)
+	}
+
 	files := map[string]string{} // paths by their headings
 	for _, system := range systems {
 		packages, err := listPackages(program, system)
@@ -63,6 +67,10 @@ func collect(program string, systems []string) (string, error) {
 			return "", err
 		}
 		for _, p := range packages {
+			if p.Module.Path == "" {
+				p.Module.Path, p.Module.Version = "Go", runtime.Version()
+				p.Module.Dir = strings.TrimSpace(string(goroot))
+			}
 			if err := p.addFiles(files); err != nil {
 				return "", err
 			}
@@ -84,7 +92,7 @@ func collect(program string, systems []string) (string, error) {
 // listPackages returns the packages that a program links on a system, except those of the main module.
 func listPackages(program, system string) ([]linkedPackage, error) {
 	goos, goarch, _ := strings.Cut(system, "/")
-	list := exec.Command("go", "list", "-deps", "-json=Dir,Root,Module", program)
+	list := exec.Command("go", "list", "-deps", "-json=Dir,Module", program)
 	list.Env = append(list.Environ(), "GOOS="+goos, "GOARCH="+goarch, "CGO_ENABLED=0")
 	list.Stderr = os.Stderr
 	out, err := list.Output()
@@ -109,10 +117,7 @@ func listPackages(program, system string) ([]linkedPackage, error) {
 // code that a module has copied from elsewhere keeps its own license.
 func (p linkedPackage) addFiles(files map[string]string) error {
 	module := p.Module.Path + " " + p.Module.Version
-	if p.Module.Path == "" {
-		module = "Go " + runtime.Version()
-	}
-	below, err := filepath.Rel(p.Root, p.Dir)
+	below, err := filepath.Rel(p.Module.Dir, p.Dir)
 	if err != nil {
 		return fmt.Errorf("find the top of %s: %w", module, err)
 	}
@@ -120,7 +125,7 @@ func (p linkedPackage) addFiles(files map[string]string) error {
 	dir, licensed := "", false
 	for step := range strings.SplitSeq("./"+filepath.ToSlash(below), "/") {
 		dir = filepath.Join(dir, step)
-		entries, err := os.ReadDir(filepath.Join(p.Root, dir))
+		entries, err := os.ReadDir(filepath.Join(p.Module.Dir, dir))
 		if err != nil {
 			return err
 		}
@@ -132,7 +137,7 @@ func (p linkedPackage) addFiles(files map[string]string) error {
 			}
 			if licenseName.MatchString(name) || noticeName.MatchString(name) {
 				file := filepath.Join(dir, name)
-				files[module+": "+filepath.ToSlash(file)] = filepath.Join(p.Root, file)
+				files[module+": "+filepath.ToSlash(file)] = filepath.Join(p.Module.Dir, file)
 			}
 			licensed = licensed || licenseName.MatchString(name)
 		}

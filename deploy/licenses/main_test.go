@@ -84,6 +84,10 @@ func TestModuleWithoutLicense(t *testing.T) {
 
 // A new dependency without a license fails here, long before a release.
 func TestOurModulesHaveLicenses(t *testing.T) {
-	_, err := collect("../../cmd/fencelock", []string{runtime.GOOS + "/" + runtime.GOARCH})
+	text, err := collect("../../cmd/fencelock", []string{runtime.GOOS + "/" + runtime.GOARCH})
 	require.NoError(t, err)
+
+	if got := regexp.MustCompile(`==== .*: (\.\.)?/.*`).FindString(text); got != "" {
+		t.Errorf("got the heading %q, want only paths within a module, which are the same on every machine", got)
+	}
 }
