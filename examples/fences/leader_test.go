@@ -8,7 +8,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// The leader starts during the slow call of the README's first example. The table is not protected, so only the lock keeps them apart.
+// The leader starts during the slow call of chargeFee. The table is not protected, so only the lock keeps them apart.
 func TestLeaderWaitsForTheAccountsLock(t *testing.T) {
 	g := followGuides(t)
 	require.NoError(t, g.fence.Unprotect(t.Context(), g.db, "accounts"))

@@ -152,7 +152,7 @@ func TestAllRecipesAtOnce(t *testing.T) {
 		amount int
 		run    func() error
 	}{
-		"README":   {10, func() error { return chargeFee(ctx, locks, fence, db, func(int) int { return 10 }) }},
+		"fee":      {10, func() error { return chargeFee(ctx, locks, fence, db, func(int) int { return 10 }) }},
 		"transfer": {10, func() error { return transfer(ctx, locks, fence, db) }},
 		"HTTP":     {20, func() error { return endsStale(overHTTP(ctx, locks, fence, db)) }},
 		"gRPC":     {20, func() error { return endsStale(overGRPC(ctx, locks, fence, db, listener)) }},

@@ -14,18 +14,21 @@ func TestHowTosShowTestedCode(t *testing.T) {
 		"Remove a team", "Open the console", "Upgrade", "Roll back", "Repair a stuck rollout", "Fetch a scheduled backup",
 		"Grow the volumes", "Uninstall",
 	}
-	commands := append(kubernetes, "fencelock", "Use it", "Protect a row") // test/docs has TestReadme and TestGoPage
-	commands = append(commands, "Set up", "Run it")                        // these download packages, so the tests use their own
+	commands := append(kubernetes, "Protect a row") // test/docs has TestGoPage
+	commands = append(commands, "Set up", "Run it") // these download packages, so the tests use their own
+
+	// See TestReadme in test/docs.
+	commands = append(commands, "Try it", "Run a cluster", "Lock from the command line")
 
 	// The tests in examples/fences run these.
 	commands = append(commands, "Elect a leader: `recipe.Lead`", "Install the fence with goose")
 
 	for path, sources := range map[string]map[string][]string{
 		"README.md": {
-			"go":     {"examples/fences/sql.go"},
+			"go":     {"examples/hello/main.go", "examples/fences/sql.go"},
 			"python": {"docs/guides/python.md"}, // the clients' tests run the blocks of their guides
 			"js":     {"docs/guides/javascript.md"},
-			"java":   {"docs/guides/spring.md", "docs/guides/existing-locks.md"},
+			"java":   {"docs/guides/spring.md"},
 		},
 		"docs/guides/go.md": {
 			"go": {"examples/withdraw/main.go", "client/example_guide_test.go", "examples/payments/*.go", "examples/fences/sql.go"},
