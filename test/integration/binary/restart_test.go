@@ -22,7 +22,7 @@ func TestHoldsEndInSpiteOfRestarts(t *testing.T) {
 	t.Parallel()
 	const (
 		ttl        = 11 * time.Second
-		perRestart = 3 * time.Second // the bound in docs/design/design.md
+		perRestart = 3 * time.Second // the bound in docs/reference/limits.md
 		noticed    = time.Second     // etcd looks for expired leases twice a second
 	)
 

@@ -224,7 +224,7 @@ func (w *World) Final(ctx context.Context) (history string, err error) {
 	return c.histories[0], nil
 }
 
-// lockPrefix is where claims are stored: in the default namespace, see docs/design/design.md.
+// lockPrefix is where claims are stored: in the default namespace, see docs/reference/keys.md.
 const lockPrefix = "fencelock/lock/"
 
 // Facts reads the state of the cluster. The members must have settled.
