@@ -7,7 +7,8 @@ import io.github.fencelock.Rig;
 import io.github.fencelock.spring.TransactionFence;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ScheduledExecutorService;
+import java.util.function.Function;
+import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
 import net.javacrumbs.shedlock.spring.annotation.SchedulerLock;
@@ -64,8 +65,8 @@ class ClusterJobsTest extends FencedJobs {
     }
 
     @Override
-    LockProvider keptAlive(ScheduledExecutorService timer) {
-        return new KeepAliveLockProvider(new ClusterLockProvider(bank.bean(Fencelock.class), bank.fence), timer);
+    LockProvider keptAlive(Function<ExtensibleLockProvider, KeepAliveLockProvider> keepAlive) {
+        return keepAlive.apply(new ClusterLockProvider(bank.bean(Fencelock.class), bank.fence));
     }
 
     @Test

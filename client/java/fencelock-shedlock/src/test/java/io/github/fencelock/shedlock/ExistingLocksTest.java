@@ -17,8 +17,8 @@ import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Optional;
 import java.util.concurrent.Executors;
-import java.util.concurrent.ScheduledExecutorService;
 import java.util.function.BiConsumer;
+import java.util.function.Function;
 import javax.sql.DataSource;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
@@ -81,8 +81,8 @@ class ExistingLocksTest extends FencedJobs {
     }
 
     @Override
-    LockProvider keptAlive(ScheduledExecutorService timer) {
-        return new FencedLockProvider(new KeepAliveLockProvider(new JdbcTemplateLockProvider(bank.jdbc), timer), fence);
+    LockProvider keptAlive(Function<ExtensibleLockProvider, KeepAliveLockProvider> keepAlive) {
+        return new FencedLockProvider(keepAlive.apply(new JdbcTemplateLockProvider(bank.jdbc)), fence);
     }
 
     @BeforeAll

@@ -15,15 +15,18 @@ import jakarta.servlet.http.HttpServletRequest;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.Executors;
-import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.ScheduledFuture;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Function;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
+import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockExtender;
 import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.core.LockingTaskExecutor.Task;
 import net.javacrumbs.shedlock.core.SimpleLock;
+import net.javacrumbs.shedlock.support.KeepAliveLockProvider;
 import net.javacrumbs.shedlock.util.TrackingLockProviderWrapper;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -44,7 +47,7 @@ abstract class FencedJobs {
     abstract Bank newBank();
 
     /** Returns the application's provider, combined with a KeepAliveLockProvider. */
-    abstract LockProvider keptAlive(ScheduledExecutorService timer);
+    abstract LockProvider keptAlive(Function<ExtensibleLockProvider, KeepAliveLockProvider> keepAlive);
 
     @BeforeAll
     void startBank() {
@@ -147,11 +150,12 @@ abstract class FencedJobs {
         long id = bank.openAccount();
         String name = "accounts/" + id;
         var timer = new ManualTimer();
-        // Each extension shortens lockAtLeastFor by half of lockAtMostFor,
-        // so the lock is free after the job only if the extension succeeded.
-        var job = job(name, Duration.ofHours(2), Duration.ofHours(1));
+        var extensions = new AtomicInteger();
+        var job = job(name, Duration.ofHours(2), Duration.ZERO);
+        LockProvider provider = keptAlive(inner -> new KeepAliveLockProvider(
+                config -> inner.lock(config).map(lock -> new CountedLock(lock, extensions)), timer));
 
-        new DefaultLockingTaskExecutor(keptAlive(timer))
+        new DefaultLockingTaskExecutor(provider)
                 .executeWithLock(
                         (Runnable) () -> bank.teller.add(id, 1, () -> {
                             elsewhere(Executors.callable(timer.task));
@@ -159,9 +163,26 @@ abstract class FencedJobs {
                         }),
                         job);
 
+        assertThat(extensions).hasValue(1);
         assertThat(bank.teller.addAsJob(id, 1, NO_PAUSE)).isTrue();
         assertThat(bank.balance(id)).isEqualTo(102);
         timer.shutdownNow();
+    }
+
+    /** Counts the extensions that succeed, because KeepAliveLockProvider only logs those that fail. */
+    private record CountedLock(SimpleLock lock, AtomicInteger extensions) implements SimpleLock {
+        @Override
+        public void unlock() {
+            lock.unlock();
+        }
+
+        @Override
+        public Optional<SimpleLock> extend(Duration atMostFor, Duration atLeastFor) {
+            return lock.extend(atMostFor, atLeastFor).map(extended -> {
+                extensions.incrementAndGet();
+                return new CountedLock(extended, extensions);
+            });
+        }
     }
 
     /** Lets the test run the periodic task, which is otherwise due after 15 seconds at the earliest. */
@@ -176,6 +197,13 @@ abstract class FencedJobs {
         public ScheduledFuture<?> scheduleAtFixedRate(Runnable task, long delay, long period, TimeUnit unit) {
             this.task = task;
             return super.scheduleAtFixedRate(task, delay, period, unit);
+        }
+
+        // ShedLock 7.12 schedules each extension by itself.
+        @Override
+        public ScheduledFuture<?> schedule(Runnable task, long delay, TimeUnit unit) {
+            this.task = task;
+            return super.schedule(task, delay, unit);
         }
     }
 

@@ -5,7 +5,8 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.github.fencelock.spring.TransactionFence;
-import java.util.concurrent.ScheduledExecutorService;
+import java.util.function.Function;
+import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.provider.jdbctemplate.JdbcTemplateLockProvider;
 import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
@@ -47,9 +48,9 @@ class SharedManagerTest extends FencedJobs {
     }
 
     @Override
-    LockProvider keptAlive(ScheduledExecutorService timer) {
+    LockProvider keptAlive(Function<ExtensibleLockProvider, KeepAliveLockProvider> keepAlive) {
         var provider = new JdbcTemplateLockProvider(bank.jdbc, bank.bean(PlatformTransactionManager.class));
-        return new FencedLockProvider(new KeepAliveLockProvider(provider, timer), bank.fence);
+        return new FencedLockProvider(keepAlive.apply(provider), bank.fence);
     }
 
     @Test
