@@ -208,6 +208,10 @@ func excusedRuns() []wrongRun {
 			stop(in, o.Deadline-second, o.Call-100*ms, "c1")
 		}},
 		{both, "the news of a grant comes after the claim was revoked", staleGrant(history.Revocation, second)},
+		{both, "that news still comes before the successor's grant", func(t *testing.T, in *Input) {
+			staleGrant(history.Revocation, second)(t, in)
+			in.Ops[len(in.Ops)-2].Return -= 3 * ms / 2
+		}},
 		{dead, "the only waiter had died before", func(t *testing.T, in *Input) {
 			in.TTL = 100 * time.Millisecond
 			waiter := find(t, in, "sql/counter/0", history.Acquire, 4)

@@ -82,7 +82,8 @@ func (r *run) excusedOverlap(s span, late time.Duration) bool {
 	taken := r.during(s.from, s.to, func(f *history.Fault) bool {
 		return (f.Cost.Rollback == "kv" || f.Group == "lock") && late <= allowed
 	})
-	return taken || r.during(s.to.Add(-noticeDelay), s.to, func(f *history.Fault) bool {
+	brokenInFlight := r.broken(s.grant, s.from) && late <= allowed // before its client learned of the grant
+	return taken || brokenInFlight || r.during(s.to.Add(-noticeDelay), s.to, func(f *history.Fault) bool {
 		if f.Group == "cpu" {
 			return late <= starvedNoticeDelay
 		}
