@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"time"
@@ -13,7 +14,6 @@ import (
 	"github.com/redis/go-redis/v9"
 	_ "modernc.org/sqlite" // the driver "sqlite"; internal/test/servers imports the others
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/filefence"
 	"github.com/fencelock/fencelock/fencing/redisfence"
@@ -25,23 +25,23 @@ import (
 // admitted the token.
 type fencedWrite func(ctx context.Context, s *deployment) (plain, fenced func() error)
 
-// benchFences measures all writes whose names match.
+// benchFences measures all writes whose names match. Every server has TLS, and its client is an ordinary user.
 func benchFences(ctx context.Context, args []string) {
 	type row struct {
 		name  string
 		start fencedWrite
 	}
 	rows := []row{
-		{"PostgreSQL", sqlWrite("pgx", sqlfence.PostgreSQL, startPostgres, false)},
-		{"PostgreSQL, Protect", sqlWrite("pgx", sqlfence.PostgreSQL, startPostgres, true)},
-		{"MariaDB", sqlWrite("mysql", sqlfence.MySQL, startMariaDB, false)},
-		{"MariaDB, Protect", sqlWrite("mysql", sqlfence.MySQL, startMariaDB, true)},
+		{"PostgreSQL", sqlWrite("pgx", sqlfence.PostgreSQL, startSecuredPostgres, false)},
+		{"PostgreSQL, Protect", sqlWrite("pgx", sqlfence.PostgreSQL, startSecuredPostgres, true)},
+		{"MariaDB", sqlWrite("mysql", sqlfence.MySQL, startSecuredMariaDB, false)},
+		{"MariaDB, Protect", sqlWrite("mysql", sqlfence.MySQL, startSecuredMariaDB, true)},
 		{"SQLite", sqlWrite("sqlite", sqlfence.SQLite, startSQLite, false)},
 		{"SQLite, Protect", sqlWrite("sqlite", sqlfence.SQLite, startSQLite, true)},
-		{"PostgreSQL, bulk insert", sqlBulkWrite("pgx", sqlfence.PostgreSQL, startPostgres, bulkInsert)},
-		{"PostgreSQL, bulk update", sqlBulkWrite("pgx", sqlfence.PostgreSQL, startPostgres, bulkUpdate)},
-		{"MariaDB, bulk insert", sqlBulkWrite("mysql", sqlfence.MySQL, startMariaDB, bulkInsert)},
-		{"MariaDB, bulk update", sqlBulkWrite("mysql", sqlfence.MySQL, startMariaDB, bulkUpdate)},
+		{"PostgreSQL, bulk insert", sqlBulkWrite("pgx", sqlfence.PostgreSQL, startSecuredPostgres, bulkInsert)},
+		{"PostgreSQL, bulk update", sqlBulkWrite("pgx", sqlfence.PostgreSQL, startSecuredPostgres, bulkUpdate)},
+		{"MariaDB, bulk insert", sqlBulkWrite("mysql", sqlfence.MySQL, startSecuredMariaDB, bulkInsert)},
+		{"MariaDB, bulk update", sqlBulkWrite("mysql", sqlfence.MySQL, startSecuredMariaDB, bulkUpdate)},
 		{"SQLite, bulk insert", sqlBulkWrite("sqlite", sqlfence.SQLite, startSQLite, bulkInsert)},
 		{"SQLite, bulk update", sqlBulkWrite("sqlite", sqlfence.SQLite, startSQLite, bulkUpdate)},
 		{"Redis, SET", redisWrite},
@@ -82,11 +82,50 @@ func measureFence(ctx context.Context, name string, start fencedWrite, opts *opt
 	fmt.Printf("| %s | %.0f µs | %.0f µs | %s |\n", name, 1e6*median(plain), 1e6*median(fenced), ratios(fenced, plain))
 }
 
-const guard = "accounts/42"
+const guard = "busy/accounts/42"
 
-func startMariaDB(_ context.Context, s *deployment) {
+// startSecuredPostgres starts a PostgreSQL with TLS, and a database that belongs to an ordinary user.
+func startSecuredPostgres(ctx context.Context, s *deployment) {
+	server := must(servers.RunPostgres())
+	s.serve(server, fmt.Sprintf("postgres://bench@%s/bench?sslmode=require", server.Addr()))
+	administer(ctx, "pgx", server.DSN("postgres"), "CREATE USER bench", "CREATE DATABASE bench OWNER bench")
+
+	cert, key := s.createDatabaseCertificate()
+	check(server.Shutdown())
+	check(server.Launch("--ssl=on", "--ssl-cert-file="+cert, "--ssl-key-file="+key))
+}
+
+// startSecuredMariaDB is like startSecuredPostgres. Its clients do not verify the certificate, which costs nothing
+// once they are connected.
+func startSecuredMariaDB(ctx context.Context, s *deployment) {
 	server := must(servers.RunMariaDB("bench"))
-	s.serve(server, server.DSN("bench"))
+	s.serve(server, fmt.Sprintf("bench@tcp(%s)/bench?tls=skip-verify", server.Addr()))
+	administer(ctx, "mysql", server.DSN("bench"), "CREATE USER bench REQUIRE SSL", "GRANT ALL ON bench.* TO bench")
+
+	cert, key := s.createDatabaseCertificate()
+	check(server.Shutdown())
+	check(server.Launch("--ssl-cert="+cert, "--ssl-key="+key))
+}
+
+// administer runs statements on a connection of their own.
+func administer(ctx context.Context, driver, dsn string, statements ...string) {
+	db := must(sql.Open(driver, dsn))
+	defer db.Close()
+	for _, statement := range statements {
+		must(db.ExecContext(ctx, statement))
+	}
+}
+
+// createDatabaseCertificate returns the paths of a new certificate for a server from package servers, and of its key.
+func (s *deployment) createDatabaseCertificate() (cert, key string) {
+	const address = "127.0.0.1"
+	s.createCertificates([]string{address})
+	if os.Geteuid() == 0 { // the server then runs as nobody
+		check(exec.Command("chown", "-R", "nobody", s.tlsDir).Run(), "chown")
+	}
+
+	path := filepath.Join(s.tlsDir, address)
+	return path + ".pem", path + ".key"
 }
 
 func startSQLite(_ context.Context, s *deployment) {
@@ -110,7 +149,7 @@ func sqlWrite(driver string, dialect sqlfence.Dialect, start func(context.Contex
 		fence := must(sqlfence.New(sqlfence.Config{Dialect: dialect}))
 		check(fence.Install(ctx, db))
 		if protected {
-			check(fence.Protect(ctx, db, sqlfence.Protection{Table: "fenced", Guard: "accounts/", Column: "id"}))
+			check(fence.Protect(ctx, db, sqlfence.Protection{Table: "fenced", Guard: "busy/accounts/", Column: "id"}))
 		}
 
 		add := func(tx *sql.Tx, table string) error {
@@ -159,7 +198,7 @@ func sqlBulkWrite(driver string, dialect sqlfence.Dialect, start func(context.Co
 
 		fence := must(sqlfence.New(sqlfence.Config{Dialect: dialect}))
 		check(fence.Install(ctx, db))
-		check(fence.Protect(ctx, db, sqlfence.Protection{Table: "fenced", Guard: "accounts/", Column: "id", Only: []string{"balance"}}))
+		check(fence.Protect(ctx, db, sqlfence.Protection{Table: "fenced", Guard: "busy/accounts/", Column: "id", Only: []string{"balance"}}))
 
 		writer := func(table string) func() error {
 			n := 0
@@ -175,17 +214,22 @@ func sqlBulkWrite(driver string, dialect sqlfence.Dialect, start func(context.Co
 
 // redisWrite writes the same value with SET and with the fence's script.
 func redisWrite(ctx context.Context, s *deployment) (plain, fenced func() error) {
-	startRedis(ctx, s)
-	rdb := redis.NewClient(&redis.Options{Addr: s.endpoints[0], MaxRetries: -1, DisableIdentity: true})
+	s.security = certificates
+	startSecuredRedis(ctx, s)
+	settings := redisSettings(s.endpoints[0])
+	settings.TLSConfig = s.login(userName(0)).tlsConfig()
+	settings.MaxRetries = -1
+	rdb := redis.NewClient(settings)
 	s.cleanup(func() { rdb.Close() })
 
-	fence := must(redisfence.New(redisfence.Config{Eval: func(ctx context.Context, script string, keys, args []string) (any, error) {
+	eval := func(ctx context.Context, script string, keys, args []string) (any, error) {
 		return redis.NewScript(script).Run(ctx, rdb, keys, args).Result()
-	}}))
+	}
+	fence := must(redisfence.New(redisfence.Config{Eval: eval, Prefix: "busy/"}))
 	handle := must(fence.Open(ctx, guard))
 
 	value := []byte("a value of some length, as values are")
-	plain = func() error { return rdb.Set(ctx, "plain", value, 0).Err() }
+	plain = func() error { return rdb.Set(ctx, "busy/plain", value, 0).Err() }
 	fenced = func() error { return handle.Set(ctx, "fenced", value, 0) }
 	return plain, fenced
 }
@@ -211,19 +255,20 @@ func fileWrite(ctx context.Context, s *deployment) (plain, fenced func() error) 
 // Both use the same members.
 func storeOperation(put bool) fencedWrite {
 	return func(ctx context.Context, s *deployment) (plain, fenced func() error) {
+		s.security = certificates
 		startFencelock(ctx, s)
-		c := must(client.New(client.Config{Endpoints: s.endpoints}))
+		c := newClient(target{endpoints: s.endpoints, login: s.login(userName(0))})
 		s.cleanup(func() { c.Close() })
-		l := must(c.Lock(ctx, "store"))
+		l := must(c.Lock(ctx, "busy/store"))
 
-		plainPut := func() error { _, err := c.Etcd().Put(ctx, "plain", string(value())); return err }
+		plainPut := func() error { _, err := c.Etcd().Put(ctx, "busy/plain", string(value())); return err }
 		fencedPut := func() error { _, err := l.KV().Put(ctx, "k", value()); return err }
 		if put {
 			return plainPut, fencedPut
 		}
 
 		check(errors.Join(plainPut(), fencedPut()))
-		return func() error { _, err := c.Etcd().Get(ctx, "plain"); return err },
+		return func() error { _, err := c.Etcd().Get(ctx, "busy/plain"); return err },
 			func() error { _, err := l.KV().Get(ctx, "k"); return err }
 	}
 }

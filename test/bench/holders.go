@@ -28,7 +28,7 @@ func startHolders(ctx context.Context, servers *deployment, prefix string, clien
 func (b *bench) idleTable() table {
 	return table{
 		title: "Idle holders on 16 clients",
-		note:  openNote,
+		note:  securedNote,
 		columns: []any{"workload", "members, of a core", "clients, of a core", "largest member", "requests per holder",
 			"locks lost while idle", "after kill -9 of the leader"},
 		rows: []row{{name: "50,000 idle holders", measure: b.idleHolders}},
@@ -38,7 +38,7 @@ func (b *bench) idleTable() table {
 // idleHolders measures what holders cost while they do nothing, and then kills the leader.
 func (b *bench) idleHolders(ctx context.Context, name string) {
 	const received = "grpc_server_msg_received_total"
-	servers := b.servers(ctx, b.fencelock())
+	servers := b.servers(ctx, b.fencelock().with(certificates))
 	n := b.scale(50_000)
 	holders := startHolders(ctx, servers, "held/", sharedClients, n, b.ttl)
 	sleep(ctx, b.ttl/3) // each session has been renewed
@@ -135,13 +135,14 @@ func (s *deployment) moveLeader(ctx context.Context) {
 }
 
 const (
-	doomedPrefix = "doomed/"
+	doomedPrefix = "held/doomed/"
 	doomedReady  = "all locks are held"
 )
 
 // runHolders is the process that massDeath kills.
-func runHolders(ctx context.Context, n, ttl string, endpoints []string) {
-	startHolders(ctx, &deployment{endpoints: endpoints}, doomedPrefix, sharedClients, must(strconv.Atoi(n)), must(time.ParseDuration(ttl)))
+func runHolders(ctx context.Context, n, ttl, tlsDir string, endpoints []string) {
+	servers := &deployment{endpoints: endpoints, security: certificates, tlsDir: tlsDir}
+	startHolders(ctx, servers, doomedPrefix, sharedClients, must(strconv.Atoi(n)), must(time.ParseDuration(ttl)))
 	fmt.Println(doomedReady)
 	<-ctx.Done()
 }
@@ -149,7 +150,7 @@ func runHolders(ctx context.Context, n, ttl string, endpoints []string) {
 func (b *bench) deathTable() table {
 	return table{
 		title: "Holders that die together",
-		note:  openNote,
+		note:  securedNote,
 		columns: []any{"workload", "TTL", "first lock free after", "last lock free after", "other locks lost",
 			"a bystander's longest lock and unlock"},
 		rows: []row{{name: "death of 10,000 holders", measure: b.massDeath}},
@@ -159,13 +160,13 @@ func (b *bench) deathTable() table {
 // massDeath kills a process with many holders, and measures when their locks are free and
 // what other sessions notice.
 func (b *bench) massDeath(ctx context.Context, name string) {
-	servers := b.servers(ctx, b.fencelock())
+	servers := b.servers(ctx, b.fencelock().with(certificates))
 	others := startHolders(ctx, servers, "held/", sharedClients, b.scale(1000), b.ttl)
 	bystander := openFleet(ctx, b.fencelock(), servers, 1, 1, b.ttl)
 	defer bystander.close()
 
 	n := b.scale(10_000)
-	args := append([]string{"holders", strconv.Itoa(n), b.ttl.String()}, servers.endpoints...)
+	args := append([]string{"holders", strconv.Itoa(n), b.ttl.String(), servers.tlsDir}, servers.endpoints...)
 	doomed := must(world.Launch(&world.Host{}, exec.Command(must(os.Executable()), args...)))
 	servers.cleanup(func() { _ = doomed.Kill() })
 	for !strings.Contains(doomed.Text(), doomedReady) {
@@ -216,7 +217,7 @@ func (b *bench) massDeath(ctx context.Context, name string) {
 func longestPair(ctx context.Context, s session) (longest time.Duration) {
 	for ctx.Err() == nil {
 		begin := time.Now()
-		_ = world.Until(ctx, func() error { return pair(ctx, s, "bystander") }) // fails only when ctx ends
+		_ = world.Until(ctx, func() error { return pair(ctx, s, "busy/bystander") }) // fails only when ctx ends
 		longest = max(longest, time.Since(begin))
 		sleep(ctx, 10*time.Millisecond)
 	}

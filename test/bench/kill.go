@@ -47,7 +47,7 @@ func (b *bench) idleServices() []service {
 	mutex := mutexService(true).with(certificates)
 	mutex.leaderOnly = false // its clients must outlive the leader
 
-	zooKeeper := zooKeeperService()
+	zooKeeper := zooKeeperService().with(certificates)
 	zooKeeper.dial = dialIdleZooKeeper
 	return []service{ours, mutex, zooKeeper}
 }
@@ -82,11 +82,7 @@ func (b *bench) killUnderIdleClients(ctx context.Context, name string, s service
 	sleep(ctx, 2*b.ttl) // a fleet may also fail at its second or third renewal
 	after := lostSoFar(ctx, processes...) - before
 
-	security := "none"
-	if s.security != noSecurity {
-		security = "TLS and " + string(s.security)
-	}
-	printRow(name, s.name, security, before, fmt.Sprintf("%d of %d", after, n))
+	printRow(name, s.name, "TLS and "+s.security, before, fmt.Sprintf("%d of %d", after, n))
 }
 
 // lostReport matches the lines of runIdleClients.

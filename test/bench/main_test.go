@@ -157,12 +157,13 @@ func TestSpeed(t *testing.T) {
 	report := wantOutput(t, 0, strings.Join(lines, "(?s:.*)"), small("write, unlock|with Update")...)
 	wantChart(t, report, "performance.svg", "the same with Update")
 
-	wantOutput(t, 0, `file \| \d+ µs \| \d+ µs`, "fences", "-run", "file", "-rounds", "1")
-	wantOutput(t, 0, `bulk insert \| \d+ µs .*\n.*bulk update \| \d+ µs`, "fences", "-run", "SQLite, bulk", "-rounds", "1")
-
 	if got, want := ratios([]float64{2, 9, 40}, []float64{4, 3, 2}), "3.00 (0.50 to 20)"; got != want {
 		t.Errorf("got the ratios %q, want %q", got, want)
 	}
+}
+
+func TestFences(t *testing.T) {
+	wantOutput(t, 0, `(\| [^|]+ \| \d+ µs \| \d+ µs \| [^|]+ \|\n){16}`, "fences", "-rounds", "1", "-turn", "50ms")
 }
 
 // TestFleet checks that each kind of row is printed, and nothing about its figures.

@@ -13,7 +13,7 @@ const jobTime = 2 * time.Second
 func (b *bench) onceTable() table {
 	return table{
 		title: fmt.Sprintf("Hosts that connect at the same moment, run a job of %v once, and close their sessions", jobTime),
-		note:  openNote,
+		note:  securedNote,
 		columns: []any{"workload", "service", "until the last has closed", "processor time per host", "in the servers", "in the clients",
 			"sessions opened", "runs of the job", "failed hosts"},
 		rows: []row{{name: "once on 1,000 hosts", measure: b.onceOnHosts}},
@@ -21,7 +21,7 @@ func (b *bench) onceTable() table {
 }
 
 func (b *bench) onceOnHosts(ctx context.Context, name string) {
-	for _, s := range b.selected(b.fencelock(), mutexService(false), mutexService(true)) {
+	for _, s := range b.selected(secured(certificates, b.fencelock(), mutexService(false), mutexService(true))...) {
 		b.attempt(ctx, name, s, func() { b.startHosts(ctx, name, s) })
 		b.stopServers()
 	}
@@ -42,17 +42,17 @@ func (b *bench) startHosts(ctx context.Context, name string, s service) {
 
 	bounded, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	before := servers.usage()
+	sessionsBefore, before := metric(ctx, servers.metrics[0], granted), servers.usage()
 	check(each(hosts, func(i int) {
 		c := s.dial(bounded, to(i))
 		defer c.close()
-		if err := c.once(bounded, "job", job); err != nil {
+		if err := c.once(bounded, "busy/job", job); err != nil {
 			failures.Add(1)
 		}
 	}))
 	used := servers.usage().minus(before)
 
-	sessions := int(metric(ctx, servers.metrics[0], granted)) // each member counts all leases of the cluster
+	sessions := int(metric(ctx, servers.metrics[0], granted) - sessionsBefore) // each member counts all leases of the cluster
 	perHost := func(cpu time.Duration) string { return fmt.Sprintf("%.1f ms", 1000*cpu.Seconds()/float64(hosts)) }
 	printRow(name, s.name, seconds(used.elapsed), perHost(used.servers+used.clients), perHost(used.servers), perHost(used.clients),
 		thousands(sessions), runs.Load(), failures.Load())

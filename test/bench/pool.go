@@ -22,7 +22,7 @@ const (
 func (b *bench) poolTable() table {
 	return table{
 		title:   fmt.Sprintf("%d callers that keep one of %d locks or permits for %v", poolCallers, poolSize, poolHold),
-		note:    openNote,
+		note:    securedNote,
 		columns: []any{"workload", "load", "pool", "semaphore", "pool / semaphore"},
 		rows:    []row{{name: "pool beside a semaphore", measure: b.poolBesideSemaphore}},
 	}
@@ -39,17 +39,18 @@ type taken interface {
 func (b *bench) poolBesideSemaphore(ctx context.Context, name string) {
 	var pool recipe.Pool
 	for i := range poolSize {
-		pool.Names = append(pool.Names, fmt.Sprint("devices/", i))
+		pool.Names = append(pool.Names, fmt.Sprint("busy/devices/", i))
 	}
 	lockAny := func(ctx context.Context, c *client.Client) (taken, error) { return recipe.LockAny(ctx, c, pool) }
 	permit := func(ctx context.Context, c *client.Client) (taken, error) {
-		return c.Semaphore("devices", poolSize).Acquire(ctx, client.Options{})
+		return c.Semaphore("busy/devices", poolSize).Acquire(ctx, client.Options{})
 	}
 
-	for _, s := range b.selected(b.fencelock()) {
+	for _, s := range b.selected(b.fencelock().with(certificates)) {
+		to := s.target(ctx, b.servers(ctx, s), b.ttl)
 		var clients []*client.Client
-		for range poolClients {
-			c := must(client.New(client.Config{Endpoints: b.servers(ctx, s).endpoints, TTL: b.ttl}))
+		for i := range poolClients {
+			c := newClient(to(i))
 			defer c.Close()
 			clients = append(clients, c)
 		}

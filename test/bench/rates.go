@@ -15,6 +15,8 @@ func (b *bench) rateTables() []table {
 	mutexes := secured(certificates, ours, mutexService(false), mutexService(true))
 	all := append(slices.Clone(mutexes), zooKeeperService().with(certificates), redisService())
 	languages := secured(certificates, b.languages()...)
+	histories := secured(certificates, ours, b.withoutHistory())
+	queues := secured(certificates, ours, b.withSemaphores())
 
 	one := workload{callers: 1, sessions: 1, clients: 1, brief: true}
 	oneClient := func(callers int) workload { return workload{callers: callers, sessions: 1, clients: 1, brief: true} }
@@ -49,8 +51,8 @@ func (b *bench) rateTables() []table {
 			b.rateRow("1,024 clients", clients(1024), pair, mutexes...),
 			b.rateRow("4,096 clients", clients(4096), pair, mutexes...),
 		}},
-		{title: "Members that are stopped 7/8 of the time", note: openNote, columns: columns, rows: []row{
-			b.rateRow("slow members under 1,024 clients", slowed, pair, ours, mutexService(false)),
+		{title: "Members that are stopped 7/8 of the time", note: securedNote, columns: columns, rows: []row{
+			b.rateRow("slow members under 1,024 clients", slowed, pair, secured(certificates, ours, mutexService(false))...),
 		}},
 		{title: "TLS on all ports, and ten users with passwords", columns: columns, rows: []row{
 			b.rateRow("64 clients with passwords", clients(64), pair, secured(passwords, mutexes...)...),
@@ -58,10 +60,10 @@ func (b *bench) rateTables() []table {
 		{title: "The four clients", note: securedNote, columns: columns, rows: []row{
 			b.rateRow("languages, 64 locks in one client", inOneProcess, pair, languages...),
 		}},
-		{title: "Other ways to use fencelock", note: openNote, columns: columns, rows: []row{
-			b.rateRow("history, 1,024 sessions on 16 clients", shared(1024), pair, ours, b.withoutHistory()),
-			b.rateRow("queue of 8", queue(8), pair, ours, b.withSemaphores()),
-			b.rateRow("queue of 1,024", queue(1024), pair, ours, b.withSemaphores()),
+		{title: "Other ways to use fencelock", note: securedNote, columns: columns, rows: []row{
+			b.rateRow("history, 1,024 sessions on 16 clients", shared(1024), pair, histories...),
+			b.rateRow("queue of 8", queue(8), pair, queues...),
+			b.rateRow("queue of 1,024", queue(1024), pair, queues...),
 		}},
 	}
 }

@@ -38,7 +38,6 @@ const (
 
 // These notes say how the services of a table are secured.
 const (
-	openNote    = "No service has TLS or users."
 	securedNote = "All services have TLS on all ports, and users who have certificates and are limited to two prefixes."
 	redisNote   = "Redis cannot take the user from a certificate, so its clients send a password too."
 )
