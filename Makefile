@@ -72,5 +72,5 @@ soak: ## look for leaks under faults, for MINUTES=120
 	@test/faults/chaos/soak.sh $(or $(MINUTES),120)
 
 mutants: ## break each promise, and check that the tests notice
-	@test/setup.sh --release "make mutants takes an hour"
+	@test/setup.sh --release "make mutants takes half an hour"
 	go run ./test/internal/reap go run ./test/faults/mutants

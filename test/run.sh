@@ -132,7 +132,7 @@ run_race() {
 }
 
 run_release() {
-	test/setup.sh --release "make test-release takes about an hour the first time"
+	test/setup.sh --release "make test-release takes an hour and a half"
 	tags=long,system,release,nomsgpack
 	local files module
 
