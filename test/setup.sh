@@ -41,7 +41,6 @@ fi
 if [[ $level == --release ]]; then
 	needs+=(
 		"strace:strace:disks that fail or lie"
-		"etcd:etcd-server:the comparison with other locks"
 		"/usr/share/java/zookeeper.jar:zookeeper:the comparison with other locks"
 		"containerd:containerd:Kubernetes"
 		"/usr/lib/cni/ptp:containernetworking-plugins:Kubernetes"

@@ -110,7 +110,7 @@ func (t *trial) addresses(client string) (all []string) {
 		return t.deployment.endpoints
 	}
 
-	hostPort := regexp.MustCompile(`[\d.]{7,}:\d+`) // PostgreSQL's address is part of a URL
+	hostPort := regexp.MustCompile(`[\d.]{7,}:\d+`) // the addresses of PostgreSQL and Redis are parts of URLs
 	for i, at := range t.deployment.endpoints {
 		proxy := must(netfault.Listen("127.0.0.1:0", hostPort.FindString(at)))
 		t.deployment.cleanup(func() { proxy.Close() })

@@ -88,11 +88,16 @@ const guard = "busy/accounts/42"
 func startSecuredPostgres(ctx context.Context, s *deployment) {
 	server := must(servers.RunPostgres())
 	s.serve(server, fmt.Sprintf("postgres://bench@%s/bench?sslmode=require", server.Addr()))
-	administer(ctx, "pgx", server.DSN("postgres"), "CREATE USER bench", "CREATE DATABASE bench OWNER bench")
 
 	cert, key := s.createDatabaseCertificate()
+	administer(ctx, "pgx", server.DSN("postgres"),
+		"CREATE USER bench",
+		"CREATE DATABASE bench OWNER bench",
+		"ALTER SYSTEM SET ssl = on", // unlike a flag, this also holds after a fault has restarted the server
+		"ALTER SYSTEM SET ssl_cert_file = '"+cert+"'",
+		"ALTER SYSTEM SET ssl_key_file = '"+key+"'")
 	check(server.Shutdown())
-	check(server.Launch("--ssl=on", "--ssl-cert-file="+cert, "--ssl-key-file="+key))
+	check(server.Launch())
 }
 
 // startSecuredMariaDB is like startSecuredPostgres. Its clients do not verify the certificate, which costs nothing
@@ -215,7 +220,7 @@ func sqlBulkWrite(driver string, dialect sqlfence.Dialect, start func(context.Co
 // redisWrite writes the same value with SET and with the fence's script.
 func redisWrite(ctx context.Context, s *deployment) (plain, fenced func() error) {
 	s.security = certificates
-	startSecuredRedis(ctx, s)
+	startRedis(ctx, s)
 	settings := redisSettings(s.endpoints[0])
 	settings.TLSConfig = s.login(userName(0)).tlsConfig()
 	settings.MaxRetries = -1

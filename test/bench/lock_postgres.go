@@ -6,16 +6,13 @@ import (
 	"fmt"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/test/servers"
 	"github.com/fencelock/fencelock/test/faults/chaos/traffic"
 )
 
+// startPostgres starts a secured PostgreSQL with a table for the records.
 func startPostgres(ctx context.Context, s *deployment) {
-	server := must(servers.RunPostgres())
-	s.serve(server, server.DSN("postgres"))
-	db := must(sql.Open("pgx", s.endpoints[0]))
-	defer db.Close()
-	must(db.ExecContext(ctx, "CREATE TABLE record (name text PRIMARY KEY, document text)"))
+	startSecuredPostgres(ctx, s)
+	administer(ctx, "pgx", s.endpoints[0], "CREATE TABLE record (name text PRIMARY KEY, document text)")
 }
 
 // connectPostgres uses PostgreSQL's advisory locks. Each client has its own session, which also

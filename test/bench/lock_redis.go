@@ -16,99 +16,124 @@ import (
 	"github.com/go-redsync/redsync/v4/redis/goredis/v9"
 	"github.com/redis/go-redis/v9"
 
+	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/test/netfault"
-	"github.com/fencelock/fencelock/internal/test/servers"
 	"github.com/fencelock/fencelock/test/faults/chaos/traffic"
 	"github.com/fencelock/fencelock/test/faults/chaos/world"
 )
 
-func startRedis(_ context.Context, s *deployment) {
-	server := must(servers.RunRedis())
-	s.serve(server, server.Addr())
-}
+const redisPort = "6379"
 
 // redisService is a single, secured Redis that syncs each write.
 func redisService() service {
-	return service{name: "Redis", start: startSecuredRedis, dial: dialer(connectRedis).dial, security: certificates}
+	return service{name: "Redis", start: startRedis, dial: dialer(connectRedis).dial, security: certificates}
 }
 
-// startSecuredRedis starts a Redis that asks each client for a certificate, and then for the password of its only user.
-func startSecuredRedis(ctx context.Context, s *deployment) {
-	host := world.Loopback(1, 0).Members[0]
-	s.createCertificates([]string{host.Address})
-	user := userName(0)
-	s.endpoints = []string{fmt.Sprintf("rediss://%s:%s@%s:6379", user, user, host.Address)}
+func startRedis(ctx context.Context, s *deployment) {
+	only := s.startRedisServers(ctx, 1)[0]
+	s.endpoints = []string{redisURL(userName(0), only.address())}
+}
 
-	own := filepath.Join(s.tlsDir, host.Address)
-	args := []string{
-		"--dir", s.tempDir(), "--save", "", "--appendonly", "yes", "--appendfsync", "always",
-		"--bind", host.Address, "--port", "0", "--tls-port", "6379",
-		"--tls-cert-file", own + ".pem", "--tls-key-file", own + ".key", "--tls-ca-cert-file", s.root.files.CACert,
-		"--user", "default", "off",
-		"--user", user, "on", ">" + user, "+@all", "-@dangerous",
-	}
-	for _, prefix := range userPrefixes {
-		args = append(args, "~"+prefix+"*")
-	}
-	s.launch(host, func() *exec.Cmd { return exec.Command("redis-server", args...) })
+// redisURL returns the URL with which a user logs in. A user's password is its name.
+func redisURL(user, address string) string {
+	return fmt.Sprintf("rediss://%s:%s@%s", user, user, address)
+}
 
+// redisServer is one secured Redis.
+type redisServer struct {
+	*member
+	root login
+}
+
+// startRedisServers starts n servers that ask each client for a certificate, and then for a password. They have one
+// ordinary user, and root for their administration and for replicas.
+func (s *deployment) startRedisServers(ctx context.Context, n int) (all []redisServer) {
+	_, err := exec.LookPath("redis-server")
+	check(err, "apt-get install redis-server")
+
+	hosts := world.Loopback(n, 0).Members
+	s.createCertificates(names(hosts, func(h *world.Host) string { return h.Address }))
+
+	for _, host := range hosts {
+		own := filepath.Join(s.tlsDir, host.Address)
+		user := userName(0)
+		args := []string{
+			"--dir", s.tempDir(), "--save", "", "--appendonly", "yes", "--appendfsync", "always",
+			"--bind", host.Address, "--port", "0", "--tls-port", redisPort,
+			"--tls-cert-file", own + ".pem", "--tls-key-file", own + ".key", "--tls-ca-cert-file", s.root.files.CACert,
+			"--tls-replication", "yes", "--masteruser", admin.Root, "--masterauth", admin.Root,
+			"--user", "default", "off",
+			"--user", admin.Root, "on", ">" + admin.Root, "+@all", "~*",
+			"--user", user, "on", ">" + user, "+@all", "-@dangerous",
+		}
+		for _, prefix := range userPrefixes {
+			args = append(args, "~"+prefix+"*")
+		}
+
+		r := redisServer{member: s.launch(host, func() *exec.Cmd { return exec.Command("redis-server", args...) }), root: s.root}
+		check(r.administer(ctx, "PING"), "Redis, which must have been built with TLS")
+		all = append(all, r)
+	}
+	return all
+}
+
+func (r redisServer) address() string { return net.JoinHostPort(r.host.Address, redisPort) }
+
+// administer sends a command as root. It tries for a minute, because the server may still be starting.
+func (r redisServer) administer(ctx context.Context, command ...any) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	check(world.Until(ctx, func() error {
-		c, err := net.DialTimeout("tcp", host.Address+":6379", time.Second)
+
+	settings := redisSettings(redisURL(admin.Root, r.address()))
+	settings.TLSConfig = r.root.tlsConfig()
+	return world.Until(ctx, func() error {
+		probe, err := net.Dial("tcp", r.address()) // Redis's client would log each refused connection
 		if err != nil {
 			return err
 		}
-		return c.Close()
-	}), "Redis, which must have been built with TLS")
+		probe.Close()
+
+		c := redis.NewClient(settings)
+		defer c.Close()
+		return c.Do(ctx, command...).Err()
+	})
 }
 
 // redisPair is a Redis and its replica, treated as one server. When it crashes, the replica is
 // promoted, without the last second of writes.
 type redisPair struct {
-	*servers.Server // the primary
-	replica         *servers.Server
-	proxy           *netfault.Proxy // leads to the primary
+	redisServer // the primary
+	replica     redisServer
+	proxy       *netfault.Proxy // leads to the primary
 }
 
 func startRedisPair(ctx context.Context, s *deployment) {
-	var replica deployment
-	startRedis(ctx, s)
-	startRedis(ctx, &replica)
-	s.cleanup(replica.stop)
-
-	p := &redisPair{
-		Server:  s.servers[0].(*servers.Server),
-		replica: replica.servers[0].(*servers.Server),
-		proxy:   must(netfault.Listen("127.0.0.1:0", s.endpoints[0])),
-	}
+	both := s.startRedisServers(ctx, 2)
+	p := &redisPair{redisServer: both[0], replica: both[1], proxy: must(netfault.Listen("127.0.0.1:0", both[0].address()))}
 	s.cleanup(func() { p.proxy.Close() })
 
-	check(replicate(p.replica, p.Addr()))
-	s.endpoints = []string{p.proxy.Addr()}
+	check(p.replicate())
+	s.endpoints = []string{redisURL(userName(0), p.proxy.Addr())}
 	s.servers = []server{p}
 }
 
-// replicate makes a server a replica of the given address. The address "NO:ONE" promotes it to a primary instead.
-func replicate(server *servers.Server, of string) error {
-	c := redis.NewClient(&redis.Options{Addr: server.Addr()})
-	defer c.Close()
-	host, port, _ := strings.Cut(of, ":")
-	return c.Do(context.Background(), "REPLICAOF", host, port).Err()
+// replicate makes the replica follow the primary.
+func (p *redisPair) replicate() error {
+	return p.replica.administer(context.Background(), "REPLICAOF", p.host.Address, redisPort)
 }
 
 func (p *redisPair) Crash() error {
-	check(replicate(p.replica, "NO:ONE"))
+	check(p.replica.administer(context.Background(), "REPLICAOF", "NO", "ONE"))
 	time.Sleep(time.Second) // the replica misses the writes of this second
 
-	check(errors.Join(p.Server.Crash(), p.proxy.Close()))
-	p.Server, p.replica = p.replica, p.Server
-	p.proxy = must(netfault.Listen(p.proxy.Addr(), p.Addr()))
+	check(errors.Join(p.redisServer.Crash(), p.proxy.Close()))
+	p.redisServer, p.replica = p.replica, p.redisServer
+	p.proxy = must(netfault.Listen(p.proxy.Addr(), p.address()))
 	return nil
 }
 
 func (p *redisPair) Launch(...string) error {
-	return errors.Join(p.replica.Launch(), replicate(p.replica, p.Addr()))
+	return errors.Join(p.replica.Launch(), p.replicate())
 }
 
 // redisSettings parses host:port or a URL.

@@ -44,6 +44,7 @@ type subject struct {
 
 // subjects are in the order of the report.
 func subjects() []subject {
+	startEtcd := mutexService(false).start
 	return []subject{
 		{name: "fencelock, with its fenced store", start: startFencelock, fence: "kv"},
 		{name: "fencelock, with filefence", start: startFencelock, fence: "file"},
@@ -117,7 +118,7 @@ To run the same test with a fence on the file:
 `
 
 // benchLost runs each scenario with one lock service after another, and prints how many
-// acknowledged updates were lost.
+// acknowledged updates were lost. The servers that it starts have TLS, and their clients are an ordinary user.
 func benchLost(ctx context.Context, opts lostOptions) {
 	chosen := slices.DeleteFunc(subjects(), func(s subject) bool {
 		return (len(opts.external) > 0 && opts.external[s.name] == "") || !opts.run.MatchString(s.name)
@@ -171,8 +172,20 @@ func benchLost(ctx context.Context, opts lostOptions) {
 func (s subject) tryStart(ctx context.Context) {
 	var d deployment
 	defer d.stop()
-	s.start(ctx, &d)
+	s.startSecured(ctx, &d)
 }
+
+// startSecured starts the subject's servers with TLS and users.
+func (s subject) startSecured(ctx context.Context, d *deployment) {
+	d.security = certificates
+	s.start(ctx, d)
+	if s.dial == nil {
+		d.grant(ctx, userName(0), s.store()+"/")
+	}
+}
+
+// store returns the target of package traffic that has the data. The names of fencelock's locks begin with it.
+func (s subject) store() string { return cmp.Or(s.fence, history.Control) }
 
 func progress(format string, args ...any) { fmt.Fprintf(os.Stderr, format+"\n", args...) }
 
@@ -213,7 +226,8 @@ func (t *trial) run(ctx context.Context) tally {
 	if address := t.opts.external[t.name]; address != "" {
 		t.useExternal(ctx, address)
 	} else {
-		t.start(ctx, &t.deployment)
+		t.id = userPrefixes[0] + t.id
+		t.startSecured(ctx, &t.deployment)
 	}
 
 	t.rand = rand.New(rand.NewPCG(t.opts.seed, 1))
@@ -248,9 +262,10 @@ func (t *trial) run(ctx context.Context) tally {
 // client returns a client process, which runs this program.
 func (t *trial) client(name string, final bool) *world.Client {
 	cfg := traffic.Config{
+		TLS:       t.deployment.login(userName(0)).files,
 		TTL:       shortTTL,
 		Seed:      t.opts.seed,
-		Targets:   []string{cmp.Or(t.fence, history.Control)},
+		Targets:   []string{t.store()},
 		Workloads: history.Workloads(),
 		Folder:    filepath.Join(t.dir, "files"),
 		Think:     40 * time.Millisecond,
@@ -363,7 +378,7 @@ func runClient(ctx context.Context, name, run string, endpoints []string) {
 	cfg.Endpoints = endpoints
 	for _, s := range subjects() {
 		if s.name == name && s.dial != nil {
-			cfg.Locks = &sessions{subject: s, run: run, endpoints: endpoints, ttl: cfg.TTL}
+			cfg.Locks = &sessions{subject: s, run: run, to: target{endpoints: endpoints, ttl: cfg.TTL, login: login{files: cfg.TLS}}}
 		}
 	}
 	check(traffic.Main(ctx, cfg))
@@ -373,17 +388,16 @@ func runClient(ctx context.Context, name, run string, endpoints []string) {
 // that it has left behind.
 type sessions struct {
 	subject
-	run       string
-	endpoints []string
-	ttl       time.Duration
-	open      sync.Map // conns by lock
+	run  string
+	to   target
+	open sync.Map // conns by lock
 }
 
 // Lock is never called concurrently for the same lock.
 func (s *sessions) Lock(ctx context.Context, name string) (traffic.Lock, error) {
 	c, ok := s.open.Load(name)
 	if !ok {
-		dialed, err := s.dial(ctx, target{endpoints: s.endpoints, ttl: s.ttl})
+		dialed, err := s.dial(ctx, s.to)
 		if err != nil {
 			return traffic.Lock{}, err
 		}

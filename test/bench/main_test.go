@@ -47,11 +47,11 @@ func wantOutput(t *testing.T, code int, want string, args ...string) string {
 	return string(out)
 }
 
-// needPeers skips a test unless etcd and ZooKeeper are installed.
+// needPeers skips a test unless Redis and ZooKeeper are installed.
 func needPeers(t *testing.T) {
-	_, noEtcd := exec.LookPath("etcd")
+	_, noRedis := exec.LookPath("redis-server")
 	_, noZooKeeper := os.Stat(zooKeeperJar)
-	if err := errors.Join(noEtcd, noZooKeeper); err != nil {
+	if err := errors.Join(noRedis, noZooKeeper); err != nil {
 		skip.Test(t, "run test/setup.sh --release: %v", err)
 	}
 }
@@ -91,7 +91,7 @@ func TestMissingServerIsFoundFirst(t *testing.T) {
 	dir := t.TempDir() // with only the go command, which builds fencelock
 	check(os.Symlink(must(exec.LookPath("go")), filepath.Join(dir, "go")))
 	t.Setenv("PATH", dir)
-	wantOutput(t, 1, `^This takes about 6h.*\nbench: apt-get install etcd-server`, "lost", "-for", "1h", "-run", "filefence|IsOwner")
+	wantOutput(t, 1, `^This takes about 6h.*\nbench: apt-get install redis-server`, "lost", "-for", "1h", "-run", "filefence|redsync$")
 }
 
 func TestLost(t *testing.T) {
@@ -100,6 +100,7 @@ func TestLost(t *testing.T) {
 	wantOutput(t, 0, `filefence \| 0 of \d+: 0 %`, "lost", "-for", "15s", "-run", "filefence", "-faults", "pause")
 	wantOutput(t, 0, `Mutex \| [1-9]\d* of \d+`, "lost", "-for", "15s", "-run", "Mutex$", "-faults", "pause")
 	wantOutput(t, 0, `Operations failed during [1-9]`, "lost", "-for", "30s", "-run", "in its session", "-faults", "network")
+	wantOutput(t, 0, `failover \| [1-9]\d* of \d+`, "lost", "-for", "30s", "-run", "manual failover", "-faults", "servers")
 }
 
 func TestOwnRedis(t *testing.T) {
@@ -215,9 +216,7 @@ func TestCostOfSecurity(t *testing.T) {
 }
 
 func TestOpenServersDoNotPassAsSecured(t *testing.T) {
-	var open deployment
-	defer open.stop()
-	startRedis(t.Context(), &open)
+	open := deployment{endpoints: []string{servers.StartRedis(t).Addr()}}
 
 	b := &bench{ttl: defaultTTL}
 	err := try(func() { b.checkSecured(t.Context(), redisService(), &open) })

@@ -120,11 +120,12 @@ func (s *deployment) startCluster(port string, command func(i int, dir string, a
 }
 
 // launch starts one server.
-func (s *deployment) launch(host *world.Host, command func() *exec.Cmd) {
+func (s *deployment) launch(host *world.Host, command func() *exec.Cmd) *member {
 	m := &member{net: s.net, host: host, command: command}
 	check(m.Launch())
 	s.cleanup(func() { _ = m.Kill() })
 	s.servers = append(s.servers, m)
+	return m
 }
 
 // member is one process of a cluster.
