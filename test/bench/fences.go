@@ -84,7 +84,8 @@ func measureFence(ctx context.Context, name string, start fencedWrite, opts *opt
 
 const guard = "busy/accounts/42"
 
-// startSecuredPostgres starts a PostgreSQL with TLS, and a database that belongs to an ordinary user.
+// startSecuredPostgres starts a PostgreSQL with TLS, and a database that belongs to an ordinary user. Its clients send no
+// password and do not verify the certificate, neither of which costs anything once they are connected.
 func startSecuredPostgres(ctx context.Context, s *deployment) {
 	server := must(servers.RunPostgres())
 	s.serve(server, fmt.Sprintf("postgres://bench@%s/bench?sslmode=require", server.Addr()))
@@ -100,8 +101,7 @@ func startSecuredPostgres(ctx context.Context, s *deployment) {
 	check(server.Launch())
 }
 
-// startSecuredMariaDB is like startSecuredPostgres. Its clients do not verify the certificate, which costs nothing
-// once they are connected.
+// startSecuredMariaDB is like startSecuredPostgres.
 func startSecuredMariaDB(ctx context.Context, s *deployment) {
 	server := must(servers.RunMariaDB("bench"))
 	s.serve(server, fmt.Sprintf("bench@tcp(%s)/bench?tls=skip-verify", server.Addr()))

@@ -140,7 +140,8 @@ func (s *deployment) zooKeeperLeader(ctx context.Context) (index int) {
 
 // zooKeeperStatus returns a server's answer to the command srvr.
 func (s *deployment) zooKeeperStatus(endpoint string) (string, error) {
-	c, err := s.root.dial("tcp", endpoint, time.Second)
+	dial := s.root.dialer()
+	c, err := dial("tcp", endpoint, time.Second)
 	if err != nil {
 		return "", err
 	}
@@ -156,7 +157,7 @@ func (s *deployment) zooKeeperStatus(endpoint string) (string, error) {
 
 func dialZooKeeper(to target) *zk.Conn {
 	silent := zk.WithLogger(log.New(io.Discard, "", 0))
-	c, _, err := zk.Connect(to.endpoints, to.ttl, zk.WithDialer(to.login.dial), silent)
+	c, _, err := zk.Connect(to.endpoints, to.ttl, zk.WithDialer(to.login.dialer()), silent)
 	check(err)
 	return c
 }

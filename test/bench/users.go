@@ -144,16 +144,20 @@ func (l login) tlsConfig() *tls.Config {
 	return cfg
 }
 
-// dial is like [net.DialTimeout], but uses TLS if the login does. The handshake is part of the first request.
-func (l login) dial(network, address string, timeout time.Duration) (net.Conn, error) {
-	c, err := net.DialTimeout(network, address, timeout)
-	cfg := l.tlsConfig()
-	if err != nil || cfg == nil {
-		return c, err
-	}
+// dialer returns a function that is like [net.DialTimeout], but uses TLS if the login does. The handshake is part of the
+// first request. The files are read only once, so that a fleet does not pay for that while it reconnects.
+func (l login) dialer() func(network, address string, timeout time.Duration) (net.Conn, error) {
+	shared := l.tlsConfig()
+	return func(network, address string, timeout time.Duration) (net.Conn, error) {
+		c, err := net.DialTimeout(network, address, timeout)
+		if err != nil || shared == nil {
+			return c, err
+		}
 
-	cfg.ServerName, _, _ = net.SplitHostPort(address)
-	return tls.Client(c, cfg), nil
+		cfg := shared.Clone()
+		cfg.ServerName, _, _ = net.SplitHostPort(address)
+		return tls.Client(c, cfg), nil
+	}
 }
 
 // dialRoot returns a plain etcd client that has all rights.

@@ -128,10 +128,7 @@ func RunMariaDB(database string) (*Server, error) { return run(mariadb, Place{},
 // RunMySQL starts a MySQL with an empty database of the given name.
 func RunMySQL(database string) (*Server, error) { return run(mysql, Place{}, database) }
 
-// RunRedis starts a Redis that replies only after its log is on disk.
-func RunRedis() (*Server, error) { return run(redis, Place{}) }
-
-// RunRedisAt is like [RunRedis], but stores its data at the given place.
+// RunRedisAt starts a Redis that stores its data at the given place, and replies only after its log is on disk.
 func RunRedisAt(at Place) (*Server, error) { return run(redis, at) }
 
 // RunPgBouncer starts a PgBouncer in transaction mode, in front of all databases of a PostgreSQL.
