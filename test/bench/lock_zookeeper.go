@@ -30,8 +30,8 @@ func zooKeeperService() service {
 		name:        "ZooKeeper",
 		start:       startZooKeeper,
 		dial:        dialer(connectZooKeeper).dial,
-		warmUpSteps: 15_000,
-		oneUser:     true, // nodes inherit no rights, so each claim would otherwise have to list all users
+		warmUpSteps: 150_000, // after 15,000, a single caller gets less than half of the final rate
+		oneUser:     true,    // nodes inherit no rights, so each claim would otherwise have to list all users
 	}
 }
 
