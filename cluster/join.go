@@ -95,6 +95,13 @@ func (m *Member) addAsLearner(ctx context.Context, via Via) error {
 		return nil
 	}
 
+	// A learner that cannot listen would keep the next one from being added.
+	var ports address.Reservation
+	defer ports.Release()
+	if err := errors.Join(ports.Add(m.addrs.ListenPeer, "--listen-peer"), ports.Add(m.addrs.ListenClient, "--listen-client")); err != nil {
+		return err
+	}
+
 	etcd, cluster, err := via.dial(ctx, m.log)
 	if err != nil {
 		return err

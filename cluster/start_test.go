@@ -41,6 +41,9 @@ func TestPortInUse(t *testing.T) {
 			if !errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(err.Error(), address) {
 				t.Errorf("got %v, want EADDRINUSE and %s", err, address)
 			}
+			if flag := "--listen-" + which; !strings.Contains(err.Error(), flag) {
+				t.Errorf("got %v, want it to name %s", err, flag)
+			}
 			if got := time.Since(began); got > refusalTimeout {
 				t.Errorf("refused after %v, want at once", got)
 			}

@@ -2,17 +2,16 @@ package monitor
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"net/http"
-	"syscall"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"go.uber.org/zap"
 
+	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/internal/secure/connlimit"
 )
 
@@ -66,12 +65,8 @@ func Listen(cfg Config) (*Server, error) {
 	}
 
 	l, err := net.Listen("tcp", cfg.Address)
-	switch {
-	case errors.Is(err, syscall.EADDRINUSE):
-		return nil, fmt.Errorf("health and metrics: %w; another process is listening there: "+
-			"stop it, or use another port (--listen-metrics)", err)
-	case err != nil:
-		return nil, fmt.Errorf("health and metrics: %w", err)
+	if err != nil {
+		return nil, fmt.Errorf("health and metrics: %w", address.ExplainBusy(err, "--listen-metrics"))
 	}
 
 	s := &Server{listener: l, served: make(chan struct{}), http: &http.Server{

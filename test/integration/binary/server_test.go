@@ -85,6 +85,35 @@ func TestServerPeers(t *testing.T) {
 	}
 }
 
+// A busy port is reported with its flag before the members agree, even if a member that is still waiting for its peers
+// has that port. The corrected command works in the same directory.
+func TestServerPeersShareAPort(t *testing.T) {
+	t.Parallel()
+	c := program.NewCluster(t)
+	first := c.StartMember(t, 0)
+	taken := c.Endpoints[0]
+	require.Eventually(t, program.Timeout, 10*time.Millisecond, "the first member has its client port", func() bool {
+		conn, err := net.Dial("tcp", taken)
+		return err == nil && conn.Close() == nil
+	})
+
+	for _, flag := range []string{"--listen-client", "--listen-peer", "--listen-metrics"} {
+		run(t, slices.Concat(c.Args[1], []string{flag, taken})...).want(t, 1, taken, "address already in use", flag)
+	}
+
+	second := c.StartMember(t, 1)
+	run(t, slices.Concat(c.Args[2], []string{"--listen-http", taken})...).want(t, 1, taken, "address already in use", "--listen-http")
+	for _, member := range []*program.Process{first, second, c.StartMember(t, 2)} {
+		member.AwaitLine(t, "ready ")
+	}
+
+	join := program.MemberArgs(filepath.Join(t.TempDir(), "data"), taken, clustertest.FreeAddress(t))
+	run(t, append(join, "--join", taken)...).want(t, 1, "address already in use", "--listen-client")
+	if status := run(t, "status", "--endpoints", taken).want(t, 0).stdout; strings.Contains(status, "learner") {
+		t.Errorf("got the status\n%s\nwant no learner", status)
+	}
+}
+
 // A member whose peers never start can be stopped while it waits for them.
 func TestServerStoppedBeforeReady(t *testing.T) {
 	me := clustertest.FreeAddress(t)

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"syscall"
 	"time"
 
 	"go.uber.org/zap"
@@ -33,6 +34,9 @@ type httpServer struct {
 func serveHTTP(ctx context.Context, address string, limit func(net.Listener) net.Listener, cfg gateway.Config,
 	consoleConfig console.Config, tlsConfig *tls.Config) (*httpServer, error) {
 	listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", address)
+	if errors.Is(err, syscall.EADDRINUSE) {
+		return nil, fmt.Errorf("HTTP API: %w; another process is listening there: stop it, or choose another port with --listen-http", err)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("HTTP API: %w", err)
 	}
