@@ -15,7 +15,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/kv"
 )
 
-// docs/guides/go.md shows some of these functions, and test/rules compares them.
+// docs/guides/go.md and docs/guides/kv.md show some of these functions, and test/rules compares them.
 
 func deposit(ctx context.Context, locks *client.Client, amount int) error {
 	return locks.Update(ctx, "accounts/42", func(ctx context.Context, tx kv.Tx) error {

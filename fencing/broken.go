@@ -9,7 +9,7 @@ import (
 
 // BrokenError reports who took a lock away from its holder, and why. Find it with errors.As. It accompanies
 // the error that tells the caller what to do: client.ErrLost for a session's lock or a waiter, [ErrNotHeld]
-// for a hold, and [ErrStale] or ErrNotHeld from fencelock's own store. Other fences do not know about breaks.
+// for a hold, and [ErrStale] or ErrNotHeld from the fenced key-value store. Other fences do not know about breaks.
 //
 // There is no BrokenError if the break is more than an hour old, if the store was full, or if the session
 // was lost before the holder noticed the break. If the cluster is slow, it is also missing from the cause

@@ -1,5 +1,5 @@
 // Package history reads and follows the record that the members keep of every lock and semaphore: who acquired
-// it, how each claim and job run ended, and which writes fencelock's own store refused.
+// it, how each claim and job run ended, and which writes the fenced key-value store refused.
 //
 // [Read] returns the events of a past period, and [Follow] yields events as they happen. Each member keeps its
 // own record, for 30 days by default, and its breaks and administrative actions for a year. Both calls report any
@@ -41,7 +41,7 @@ const (
 	Expired  Kind = "expired"  // the claim's lease expired or was revoked
 	Broken   Kind = "broken"   // someone broke the claim and left a record of it
 	Ended    Kind = "ended"    // the cause is unknown: another tool deleted the claim, or the store was full
-	Refused  Kind = "refused"  // fencelock's store refused a write with the token
+	Refused  Kind = "refused"  // the fenced key-value store refused a write with the token
 	Ran      Kind = "ran"      // the holder's run of a scheduled job is over
 	Held     Kind = "held"     // not a change; names a holder at the start of a period or after a gap
 )

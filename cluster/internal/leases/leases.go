@@ -47,7 +47,7 @@
 //   - If a lease has a checkpoint, a new leader gives it only the time in that checkpoint. So the renewals of such a
 //     lease do wait for the log; see checkpoint.go.
 //   - A revocation that somebody has asked for ends a lease early. Until the leader has applied it, it may still renew
-//     the lease. fencelock's own store refuses the holder's writes from the start.
+//     the lease. The fenced key-value store refuses the holder's writes from the start.
 //   - Likewise, a member checks a renewal against the rights that it has applied so far.
 package leases
 

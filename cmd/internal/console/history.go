@@ -259,7 +259,7 @@ func rowOf(e history.Event, now time.Time) eventRow {
 		details = append(details, "tick "+e.Tick.Format(time.RFC3339), string(e.Outcome))
 	case history.Refused:
 		row.Owner = cmp.Or(e.Owner, "unknown")
-		details = append(details, "a write to fencelock’s store with a stale token")
+		details = append(details, "a write to the fenced key-value store with a stale token")
 	}
 
 	row.Detail = strings.Join(details, ", ")

@@ -42,7 +42,7 @@ type lockPage struct {
 	LastBreak *eventRow
 	HeldFor   string // "" if the holder's grant is not in the history
 
-	// These fields come from the fenced store.
+	// These fields come from the fenced key-value store.
 	Fence       string
 	FenceClosed bool          // a break or a restore has closed the fence
 	Refused     string        // the last write that the fence has refused, if any
@@ -113,7 +113,7 @@ func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 // HistoryLink returns the address of the lock's whole history.
 func (p *lockPage) HistoryLink() string { return historyLink(p.Name) }
 
-// readStore fills in the lock's fence and its last run from the fenced store. It works without a quorum.
+// readStore fills in the lock's fence and its last run from the fenced key-value store. It works without a quorum.
 func (c *Console) readStore(ctx context.Context, p *lockPage) error {
 	ctx, cancel := context.WithTimeout(c.core.Conn.Outgoing(ctx), requestTimeout)
 	defer cancel()
@@ -150,7 +150,7 @@ func (c *Console) readStore(ctx context.Context, p *lockPage) error {
 		}
 	}
 
-	p.Fence = "fencelock’s own store " + fence.Describe() + "."
+	p.Fence = "The fenced key-value store " + fence.Describe() + "."
 	if p.Outage() {
 		p.Fence += " This is one member’s view, and may be out of date."
 	}

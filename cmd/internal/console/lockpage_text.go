@@ -184,7 +184,7 @@ func (p *lockPage) BreakText() breakText {
 		Object:    p.Name,
 		Successor: "No other process is waiting for it.",
 		Button:    "Break the lock",
-		Fenced: "In fencelock’s own store, immediately. " +
+		Fenced: "In the fenced key-value store, immediately. " +
 			"A database, file or service with a fence will refuse this holder only after a newer holder has used that fence.",
 		Unfenced:   "In any resource without a fence.",
 		Precaution: "A break does not stop the process, so stop it first if you can.",
@@ -197,7 +197,7 @@ func (p *lockPage) BreakText() breakText {
 		text.Fenced = "Nowhere. Fences cannot check permits, which have no fencing tokens."
 		text.Unfenced = "In every resource that it uses."
 	case p.Victim.Mode == string(keys.Shared):
-		text.Fenced = "In fencelock’s own store, immediately. Other fences do not track shared holders."
+		text.Fenced = "In the fenced key-value store, immediately. Other fences do not track shared holders."
 	}
 
 	switch {

@@ -42,7 +42,7 @@ func (r *Report) readLastBreak(ctx context.Context, c *core.Core) {
 	}
 }
 
-// Fence is the state of a lock's fence in the fenced store.
+// Fence is the state of a lock's fence in the fenced key-value store.
 type Fence struct {
 	Token fencing.Token `json:"token" doc:"The highest token that the fence has admitted. Older ones are refused."`
 	State string        `json:"state" enum:"claimed,closed" doc:"A break or a restore closes the fence, which then refuses this token too."`
@@ -50,7 +50,7 @@ type Fence struct {
 	_ struct{} `nullable:"true"`
 }
 
-// Describe says which tokens the fenced store refuses. f is nil if the store has no fence for the lock.
+// Describe says which tokens the fenced key-value store refuses. f is nil if the store has no fence for the lock.
 func (f *Fence) Describe() string {
 	switch {
 	case f == nil:
@@ -201,7 +201,7 @@ func (r *Report) checkFence() {
 	}
 	token := r.Holders[0].Token
 	if r.Fence.Token > token || (r.Fence.Token == token && r.Fence.State == FenceClosed) {
-		r.addf("The fenced store refuses reads and writes with the holder's token %v. The holder must acquire the lock again.", token)
+		r.addf("The fenced key-value store refuses reads and writes with the holder's token %v. The holder must acquire the lock again.", token)
 	}
 }
 

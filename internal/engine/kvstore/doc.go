@@ -1,4 +1,4 @@
-// Package kvstore is the fenced store: records in etcd that only the holder of a lock can read and write.
+// Package kvstore is the fenced key-value store: records in etcd that only the holder of a lock can read and write.
 // It implements the interfaces of package [kv].
 //
 // A write passes through three files. [KV.Put] in kv.go describes the change, fence.go adds the compares and the put of

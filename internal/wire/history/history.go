@@ -24,7 +24,7 @@ const (
 	Expired  Kind = "expired"  // the claim's lease expired or was revoked
 	Broken   Kind = "broken"   // someone broke the claim and left a break record
 	Ended    Kind = "ended"    // the cause is unknown: another tool deleted the claim, or the store was full
-	Refused  Kind = "refused"  // fencelock's store refused a write with the token
+	Refused  Kind = "refused"  // the fenced key-value store refused a write with the token
 	Ran      Kind = "ran"      // the holder's run of a scheduled job is over
 
 	// Admin is an administrative action, such as a change of users or members. It names no lock.

@@ -26,7 +26,7 @@ type broken struct {
 	Owner  string        `json:"owner"`
 	Was    string        `json:"was"`    // "holder" or "waiter"; "claim" if it existed too briefly to tell
 	Mode   string        `json:"mode"`   // the claim's mode
-	Fenced bool          `json:"fenced"` // whether the fenced store refuses the token from now on
+	Fenced bool          `json:"fenced"` // whether the fenced key-value store refuses the token from now on
 	Reason string        `json:"reason"`
 }
 
@@ -49,7 +49,7 @@ func NewBreakCommand(a *app.App) *cobra.Command {
 		Long: `Remove the holder or waiter identified by --token. "fencelock inspect NAME" shows the
 tokens. If NAME is a semaphore, the token identifies the permit to remove.
 
-A break does not stop the holder's process, so stop it first if you can. The fenced store
+A break does not stop the holder's process, so stop it first if you can. The fenced key-value store
 ("fencelock kv") refuses the old holder immediately. A fence in a database, Redis, a file
 or a service keeps accepting the old holder's writes until a newer holder has used that
 fence.
@@ -150,7 +150,7 @@ func (v broken) who() string {
 func (v broken) Table(w io.Writer) {
 	output.Row(w, fmt.Sprintf("broken: %s, token %v, whose %s was %s", output.Visible(v.Name), v.Token, v.Was, v.who()))
 	if v.Fenced {
-		output.Row(w, "fenced: the fenced store (fencelock kv) refuses this token from now on")
+		output.Row(w, "fenced: the fenced key-value store refuses this token from now on")
 	}
 
 	const stillRunning = "A break does not stop the process, so make sure that it has stopped. "

@@ -47,7 +47,7 @@ members), although a login with a password requires one. The kinds of events are
   expired    its TTL ran out, or someone revoked its lease
   broken     someone broke it; the line shows who and why
   ended      another tool deleted it, or it ended while the store was full
-  refused    fencelock's store refused a write with this token
+  refused    the fenced key-value store refused a write with this token
   ran        a run of a scheduled job finished; the line shows its scheduled time
              and outcome
   admin      someone changed users, roles or members, took or restored a snapshot,

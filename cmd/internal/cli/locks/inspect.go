@@ -149,7 +149,7 @@ func (i inspection) belowRows(w io.Writer) {
 
 func (i inspection) lockRows(w io.Writer) {
 	output.Row(w, "lock "+output.Visible(i.Name)+": "+i.state())
-	output.Row(w, "fence: the fenced store (fencelock kv) "+i.Fence.Describe())
+	output.Row(w, "fence: the fenced key-value store "+i.Fence.Describe())
 	breakRow(w, i.LastBreak)
 	if i.LastRun != nil {
 		runRows(w, *i.LastRun)

@@ -196,7 +196,7 @@ func TestInspectOfAFencedHolder(t *testing.T) {
 	}
 
 	r := clitest.At(cluster.Endpoint(0)).Run("inspect", "a").Want(t, app.ExitOK)
-	if !strings.Contains(r.Stdout, "! The fenced store refuses reads and writes with the holder's token "+held.Token().String()) {
+	if !strings.Contains(r.Stdout, "! The fenced key-value store refuses reads and writes with the holder's token "+held.Token().String()) {
 		t.Errorf("%q does not say that the holder is refused", r.Stdout)
 	}
 }

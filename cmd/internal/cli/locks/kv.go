@@ -21,8 +21,8 @@ import (
 func NewKVCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "kv",
-		Short: "Read and write the records behind a lock's fence",
-		Long: `Read and write the records behind a lock's fence.
+		Short: "Read and write records in the fenced key-value store",
+		Long: `Read and write records in the fenced key-value store, which is part of the cluster.
 
 GUARD is the name of the lock that guards the records. Each command requires the holder's
 sequencer (NAME#TOKEN). "fencelock lock GUARD -- COMMAND" passes it to COMMAND in
