@@ -1,16 +1,17 @@
-// Hello takes a lock and prints its token.
+// Hello takes a lock, and adds 10 to a balance in the fenced key-value store.
 package main
 
 import (
 	"context"
 	"fmt"
 	"log"
+	"strconv"
 
 	"github.com/fencelock/fencelock/client"
 )
 
 func main() {
-	cfg, err := client.ConfigFromEnv() // by default, the member at 127.0.0.1:2379
+	cfg, err := client.ConfigFromEnv()
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -20,11 +21,19 @@ func main() {
 	}
 	defer c.Close()
 
-	err = c.Do(context.Background(), "hello", func(ctx context.Context, l *client.Lock) error {
-		fmt.Println("I have the lock, with token", l.Token())
-		return nil // do your work here; ctx is canceled if the lock is lost
+	var balance int
+	err = c.Do(context.Background(), "acct", func(ctx context.Context, l *client.Lock) error {
+		record, err := l.KV().Get(ctx, "balance")
+		if err != nil {
+			return err
+		}
+		balance, _ = strconv.Atoi(string(record.Value)) // 0 if there is none
+		balance += 10
+		_, err = l.KV().Put(ctx, "balance", []byte(strconv.Itoa(balance))) // refused if the lock is lost
+		return err
 	})
 	if err != nil {
 		log.Fatal(err)
 	}
+	fmt.Println("The balance is", balance)
 }

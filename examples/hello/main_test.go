@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"testing"
 	"time"
 
@@ -19,17 +18,13 @@ func TestMain(m *testing.M) {
 	})
 }
 
-func TestTokenRisesWithEveryRun(t *testing.T) {
+func TestEveryRunAddsTen(t *testing.T) {
 	endpoints := clustertest.Start(t, 1).Endpoints()
-	var tokens [2]int
-	for i := range tokens {
+	for _, want := range []string{"The balance is 10", "The balance is 20"} {
 		p := proctest.Start(t, endpoints)
 		require.Eventually(t, time.Minute, 10*time.Millisecond, "it prints a line", func() bool { return len(p.Lines()) > 0 })
-		_, err := fmt.Sscanf(p.Lines()[0], "I have the lock, with token %d", &tokens[i])
-		require.NoError(t, err)
-	}
-
-	if tokens[1] <= tokens[0] {
-		t.Errorf("got the tokens %v, want them to rise", tokens)
+		if got := p.Lines()[0]; got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	}
 }

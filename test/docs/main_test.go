@@ -38,8 +38,11 @@ func runExample(t *testing.T, example, endpoint string) string {
 	return string(out)
 }
 
-// outputPattern matches the output that a page shows, with any tokens, and any text in place of "…".
+// outputPattern matches the output that a page shows, with any tokens and columns of any width. "…" stands for any text
+// within a line or, on a line of its own, for any lines.
 func outputPattern(shown string) *regexp.Regexp {
-	pattern := regexp.MustCompile(`(token |fence is at |admitted |accounts/42#)\d+`).ReplaceAllString(regexp.QuoteMeta(shown), `$1\d+`)
-	return regexp.MustCompile("^" + strings.ReplaceAll(pattern, "…", ".*") + "$")
+	pattern := regexp.MustCompile(`\d{16}`).ReplaceAllString(regexp.QuoteMeta(shown), `\d+`)
+	pattern = regexp.MustCompile(`  +`).ReplaceAllString(pattern, ` +`)
+	pattern = strings.NewReplacer("\n…\n", `\n(.*\n)*`, "…", ".*").Replace(pattern)
+	return regexp.MustCompile("^" + pattern + "$")
 }

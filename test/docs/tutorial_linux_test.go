@@ -3,74 +3,57 @@
 package docs
 
 import (
-	"context"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
-	"time"
 
-	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/test/docpage"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/servers"
-	"github.com/fencelock/fencelock/test/internal/program"
 )
 
-// TestTutorial runs every block of docs/tutorial.md, and compares all that the second shell prints with
-// the page. It runs the steps twice, as a reader may. Only the ports and the directory differ from the reader's.
+// TestTutorial runs every block of docs/tutorial.md, and compares all that they print with the page. It runs the steps
+// twice, as a reader may.
 func TestTutorial(t *testing.T) {
+	t.Parallel()
 	page := docpage.Read(t, "../../docs/tutorial.md")
-	setup := page.Blocks(t, "1.", 2)
-	last := page.Blocks(t, "5.", 3)
-	steps := setup[1] + page.Blocks(t, "2.", 1)[0] + page.Blocks(t, "3.", 1)[0] + page.Blocks(t, "4.", 1)[0] + last[0] + last[1]
-	script := steps + steps + last[2] + `psql -XAt -d postgres -c "SELECT count(*) FROM pg_database WHERE datname = 'lock_tutorial'"`
-	want := strings.Repeat(page.Output(t, "2.")+page.Output(t, "4.")+page.Output(t, "5."), 2) + "0\n"
-	for _, block := range page.Unused() {
-		t.Errorf("no test runs this block:\n%s", block)
-	}
-
-	dir := t.TempDir()
-	buildLine, serverLine, _ := strings.Cut(setup[0], "\n")
-	build := exec.CommandContext(t.Context(), "sh", "-c", strings.Replace(buildLine, "-o ", `-o "$0"/`, 1), dir)
-	build.Dir = "../.."
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("%s: %v\n%s", buildLine, err, out)
-	}
-
-	t.Parallel() // after the build, which would starve the members of other tests
-	endpoint := clustertest.FreeAddress(t)
 	postgres, err := url.Parse(servers.StartPostgres(t).DSN("postgres"))
 	require.NoError(t, err)
-	env := []string{
-		"PATH=" + filepath.Dir(servers.Psql(t)) + ":" + os.Getenv("PATH"),
-		"PGHOST=" + postgres.Hostname(),
-		"PGPORT=" + postgres.Port(),
-		"PGUSER=" + postgres.User.Username(),
-		"FENCELOCK_CLIENT_ENDPOINTS=" + endpoint,
-		"FENCELOCK_CLIENT_REQUEST_TIMEOUT=30s",
-		"FENCELOCK_SERVER_LISTEN_CLIENT=" + endpoint,
-		"FENCELOCK_SERVER_LISTEN_PEER=" + clustertest.FreeAddress(t),
-		"FENCELOCK_SERVER_LISTEN_METRICS=off",
-		"FENCELOCK_SERVER_LISTEN_HTTP=off",
-	}
-	shell := func(ctx context.Context, script string) *exec.Cmd {
-		cmd := exec.CommandContext(ctx, "sh", "-c", script)
-		cmd.Dir, cmd.Env, cmd.WaitDelay = dir, env, time.Second
-		return cmd
+	term := openTerminal(t,
+		"PATH="+filepath.Dir(servers.Psql(t))+":"+os.Getenv("PATH"),
+		"PGHOST="+postgres.Hostname(),
+		"PGPORT="+postgres.Port(),
+		"PGUSER="+postgres.User.Username(),
+	)
+	step := func(number string, blocks int) string { return strings.Join(page.Blocks(t, number, blocks), "") }
+
+	start := page.Blocks(t, "1.", 2)
+	term.startCluster(start[0])
+	anyRole := strings.NewReplacer("leader", "…", "follower", "…")
+	term.paste(start[1], anyRole.Replace(page.Output(t, "1.")))
+
+	for round := range 2 {
+		term.paste(step("2.", 2), page.Output(t, "2."))
+		term.paste(step("3.", 2), page.Output(t, "3."))
+		term.paste(step("4.", 2), page.Output(t, "4."))
+		term.paste(step("5.", 1), "")
+		term.awaitReady(4 + round)
 	}
 
-	server := program.StartCommand(t, shell(t.Context(), "exec "+serverLine))
-	defer server.Stop(t, syscall.SIGINT)
-	server.AwaitLine(t, "ready ")
+	protect := page.Blocks(t, "10.", 3)
+	for range 2 {
+		term.paste(step("6.", 1), "")
+		term.paste(step("7.", 1), page.Output(t, "7."))
+		term.paste(step("8.", 1), "")
+		term.paste(step("9.", 1), page.Output(t, "9."))
+		term.paste(protect[0]+protect[1], page.Output(t, "10."))
+	}
 
-	ctx, cancel := context.WithTimeout(t.Context(), 6*program.Timeout)
-	defer cancel()
-	out, err := shell(ctx, script).CombinedOutput()
-	if err != nil || !outputPattern(want).Match(out) {
-		t.Errorf("got %v and the output\n%s\nwant\n%s", err, out, want)
+	term.paste(protect[2]+`psql -XAt -d postgres -c "SELECT count(*) FROM pg_database WHERE datname = 'lock_tutorial'"`, "0\n")
+	term.paste(step("Clean up", 1)+"ls", "deploy\nfencelock\n")
+	for _, block := range page.Unused() {
+		t.Errorf("no test runs this block:\n%s", block)
 	}
 }

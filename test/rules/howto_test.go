@@ -17,18 +17,15 @@ func TestHowTosShowTestedCode(t *testing.T) {
 	commands := append(kubernetes, "Protect a row") // test/docs has TestGoPage
 	commands = append(commands, "Set up", "Run it") // these download packages, so the tests use their own
 
-	// See TestReadme in test/docs.
-	commands = append(commands, "Try it", "Run a cluster", "Lock from the command line")
+	// See TestStorePage in test/docs, and TestHTTPGuide in test/integration/clients.
+	commands = append(commands, "From the command line", "Over HTTP")
 
 	// The tests in examples/fences run these.
 	commands = append(commands, "Elect a leader: `recipe.Lead`", "Install the fence with goose")
 
 	for path, sources := range map[string]map[string][]string{
-		"README.md": {
-			"go":     {"examples/hello/main.go", "examples/fences/sql.go"},
-			"python": {"docs/guides/python.md"}, // the clients' tests run the blocks of their guides
-			"js":     {"docs/guides/javascript.md"},
-			"java":   {"docs/guides/spring.md"},
+		"docs/guides/kv.md": {
+			"go": {"client/example_guide_test.go"},
 		},
 		"docs/guides/go.md": {
 			"go": {"examples/withdraw/main.go", "client/example_guide_test.go", "examples/payments/*.go", "examples/fences/sql.go"},
@@ -73,6 +70,10 @@ func TestHowTosShowTestedCode(t *testing.T) {
 			}
 			if path == "docs/guides/go.md" {
 				page.Output(t, "Protect a row") // TestGoPage compares it
+			}
+			if path == "docs/guides/kv.md" {
+				page.Output(t, "From the command line")                // TestStorePage compares it
+				page.Code(t, "The transaction behind a write", "text") // an illustration
 			}
 			if path == "docs/guides/java.md" {
 				page.Output(t, "Run it") // GuideTest compares it

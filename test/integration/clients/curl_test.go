@@ -15,7 +15,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// TestHTTPGuide runs the blocks of docs/guides/http.md. It replaces only the member's address.
+// TestHTTPGuide runs the blocks of docs/guides/http.md, and the one for HTTP in docs/guides/kv.md. It replaces only the member's address.
 func TestHTTPGuide(t *testing.T) {
 	t.Parallel()
 	need(t, "curl")
@@ -24,7 +24,10 @@ func TestHTTPGuide(t *testing.T) {
 	member, err := sharedRig(t).startCluster(clusterConfig{})
 	require.NoError(t, err)
 	defer member.close()
-	page := docpage.Parse(strings.ReplaceAll(require.File(t, "../../../docs/guides/http.md"), "http://127.0.0.1:2382", member.HTTP[0]))
+	read := func(name string) *docpage.Page {
+		return docpage.Parse(strings.ReplaceAll(require.File(t, "../../../docs/guides", name), "http://127.0.0.1:2382", member.HTTP[0]))
+	}
+	page := read("http.md")
 	block := func(title string) string { return page.Blocks(t, title, 1)[0] }
 
 	dir := t.TempDir()
@@ -60,7 +63,7 @@ func TestHTTPGuide(t *testing.T) {
 
 	run(block("Acquire a lock")+readBalance, `"sequencer":"accounts/42#`, `"status":409`, "balance 100.")
 	run(block("Retry safely")+readBalance, `"sequencer":"accounts/42#`, "balance 100.")
-	run(block("Writing behind the fence")+`echo "$R" | grep -E ': [0-9]+$'`+readBalance, "balance 110.")
+	run(read("kv.md").Blocks(t, "Over HTTP", 1)[0]+`echo "$R" | grep -E ': [0-9]+$'`+readBalance, "balance 110.")
 
 	run(`curl -fsS "$F/locks"`, `"locks":[]`)
 
