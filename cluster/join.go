@@ -98,7 +98,10 @@ func (m *Member) addAsLearner(ctx context.Context, via Via) error {
 	// A learner that cannot listen would keep the next one from being added.
 	var ports address.Reservation
 	defer ports.Release()
-	if err := errors.Join(ports.Add(m.addrs.ListenPeer, "--listen-peer"), ports.Add(m.addrs.ListenClient, "--listen-client")); err != nil {
+	if err := ports.Add(m.addrs.ListenPeer, "--listen-peer"); err != nil {
+		return err
+	}
+	if err := ports.Add(m.addrs.ListenClient, "--listen-client"); err != nil {
 		return err
 	}
 

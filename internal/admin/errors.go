@@ -100,7 +100,7 @@ var (
 )
 
 var errSilent = errors.New("it does not answer; is its machine up, does a firewall let this through, " +
-	"and is the member stopped or overloaded?")
+	"and is the member stopped, overloaded, or still waiting for its peers?")
 
 // connectionAdvice says what to do about a failed connection. gRPC reports the cause only as text.
 var connectionAdvice = []struct {

@@ -19,7 +19,7 @@ func ExplainBusy(err error, flag string) error {
 // A Reservation keeps other processes from listening on some ports. It accepts no connections. The zero value has no ports.
 type Reservation struct{ listeners []net.Listener }
 
-// Add reserves the ports of urls, which flag has set.
+// Add reserves the ports in urls. If one is in use, the error names flag.
 func (r *Reservation) Add(urls []url.URL, flag string) error {
 	for _, u := range urls {
 		l, err := net.Listen("tcp", u.Host)
