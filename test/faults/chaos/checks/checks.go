@@ -4,6 +4,7 @@
 //
 // Each check excuses only the cost that a fault stated before the run. A check that
 // examined nothing fails, unless the run had nothing for it to examine.
+// docs/design/reliability.md lists the excuses, and the tests plant a violation just outside each.
 package checks
 
 import (
@@ -71,7 +72,7 @@ func commonChecks() []check {
 			"unless it is paused; its own handle admits nothing afterwards", checkDeadlines, anyLost},
 		{"conflicting holders do not overlap", "a holder releases its lock, or is told of its loss, at most 500 ms after the next one " +
 			"is granted it (3 s under CPU starvation), unless it is paused, " +
-			"or a fault deletes the claims of live holders", checkOverlaps, anyGranted},
+			"or a fault has deleted its claim", checkOverlaps, anyGranted},
 		{"unlock succeeds only if the lock was still held", "when a successful unlock is sent, " +
 			"no conflicting waiter behind the holder has been granted the lock yet", checkUnlocks, anyGranted},
 		{"nobody loses a lock without a reason", "a client loses a lock only within TTL + 3 s of a fault that may cost sessions, " +
@@ -189,8 +190,10 @@ type run struct {
 	timed   []*lock // the locks that are [history.Timed]
 	byName  map[string]*lock
 	leaks   []*op
-	workers []*op          // the Work operations
-	values  map[string]*op // the write that stored an identity
+	breaks  []*op                     // the Break operations on all locks
+	workers []*op                     // the Work operations
+	values  map[string]*op            // the write that stored an identity
+	leases  map[history.ClaimID]int64 // the lease of each claim; known only in a simulation
 }
 
 // lock holds the operations under one lock. Each slice is in call order.
@@ -226,7 +229,7 @@ func holdOf(o *op) hold {
 }
 
 func newRun(in Input) *run {
-	r := &run{Input: in, byName: map[string]*lock{}, values: map[string]*op{}}
+	r := &run{Input: in, byName: map[string]*lock{}, values: map[string]*op{}, leases: map[history.ClaimID]int64{}}
 	if !slices.IsSortedFunc(in.Ops, compareCalls) {
 		r.Ops = slices.SortedStableFunc(slices.Values(in.Ops), compareCalls)
 	}
@@ -243,6 +246,9 @@ func newRun(in Input) *run {
 			continue
 		}
 
+		if o.Kind == history.Break {
+			r.breaks = append(r.breaks, o)
+		}
 		if o.Value != "" && o.Write() && o.Kind != history.Delete {
 			r.values[o.Value] = o
 		}
@@ -255,6 +261,12 @@ func newRun(in Input) *run {
 			r.locks = append(r.locks, l)
 		}
 		l.add(o)
+	}
+
+	if in.Store != nil {
+		for _, c := range in.Store.Claims {
+			r.leases[history.ClaimID{Lock: c.Lock, Token: c.Token}] = c.Lease
+		}
 	}
 
 	slices.SortFunc(r.locks, func(a, b *lock) int { return strings.Compare(a.name, b.name) })
@@ -321,105 +333,3 @@ func acknowledged(o *op) bool { return o.Outcome == history.OK }
 func shared(o *op) bool { return o.Mode == history.Shared || o.Mode == history.Permit }
 
 func seconds(d time.Duration) string { return d.Round(time.Millisecond).String() }
-
-// What a fault states: its victims, when it occurred, and what it may cost.
-
-// victim reports whether a client, in any of its lives, is among a fault's victims.
-func victim(f *history.Fault, client string) bool {
-	name, _, _ := strings.Cut(client, ".")
-	return slices.Contains(f.Victims, name) || slices.Contains(f.Victims, client)
-}
-
-// during reports whether a matching fault overlaps with from … to.
-func (r *run) during(from, to history.Time, asked func(*history.Fault) bool) bool {
-	for i := range r.Faults {
-		f := &r.Faults[i]
-		if f.Begin > to {
-			return false
-		}
-		if f.Healed >= from && asked(f) {
-			return true
-		}
-	}
-	return false
-}
-
-func kills(f *history.Fault) bool {
-	return strings.Contains(f.Kind, "kill -9") && hitsClients(f)
-}
-
-func hitsClients(f *history.Fault) bool {
-	return slices.ContainsFunc(f.Victims, func(v string) bool {
-		return strings.HasPrefix(v, "c") && !strings.Contains(v, "/") // "control/…" is a lock
-	})
-}
-
-// mayEnd reports whether a fault has stated that it may end the session of a hold.
-func mayEnd(f *history.Fault, o *op) bool {
-	if hitsClients(f) {
-		return f.Cost.Sessions && victim(f, o.Client)
-	}
-	return f.Cost.Sessions || f.Cost.Rollback == "kv"
-}
-
-// mayHaveEnded reports whether faults in the given time have stated that they may end the
-// session of a hold, or whether two of them hit members, which may have left no majority.
-func (r *run) mayHaveEnded(from, to history.Time, o *op) bool {
-	return r.during(from, to, func(f *history.Fault) bool { return mayEnd(f, o) }) || r.twoMemberFaults(from, to)
-}
-
-// twoMemberFaults reports whether two faults of one round hit members in the given time.
-func (r *run) twoMemberFaults(from, to history.Time) bool {
-	round := 0 // the round of an earlier fault that hit members
-	return r.during(from, to, func(f *history.Fault) bool {
-		second := hitsMembers(f) && f.Round == round
-		if hitsMembers(f) {
-			round = f.Round
-		}
-		return second
-	})
-}
-
-// hitsMembers reports whether a fault disables members or the connections to them. A
-// wrong clock disables nothing.
-func hitsMembers(f *history.Fault) bool {
-	isMember := func(v string) bool { return strings.HasPrefix(v, "m") && !strings.Contains(v, "/") }
-	return f.Group != "clock" && slices.ContainsFunc(f.Victims, isMember)
-}
-
-// alone reports whether no other fault is in the same round.
-func (r *run) alone(f *history.Fault) bool {
-	n := 0
-	for i := range r.Faults {
-		if r.Faults[i].Round == f.Round {
-			n++
-		}
-	}
-	return n == 1
-}
-
-// rollbacks returns the faults that may roll back a target.
-func (r *run) rollbacks(target string) []*history.Fault {
-	var some []*history.Fault
-	for i := range r.Faults {
-		if r.Faults[i].Cost.Rollback == target {
-			some = append(some, &r.Faults[i])
-		}
-	}
-	return some
-}
-
-// since returns the earliest moment to which the fault may have returned its target.
-func since(f *history.Fault) history.Time {
-	return cmp.Or(f.Cost.Since, f.Begin)
-}
-
-// stated reports whether a fault has stated that the write may be lost.
-func stated(rollbacks []*history.Fault, o *op) bool {
-	return slices.ContainsFunc(rollbacks, func(f *history.Fault) bool { return o.Return >= since(f) && o.Call <= f.Healed })
-}
-
-// wasPaused reports whether the client was stopped, or had just continued.
-func (r *run) wasPaused(o *op) bool {
-	return r.during(o.Call.Add(-noticeDelay), o.Call, func(f *history.Fault) bool { return f.Cost.Pauses && victim(f, o.Client) })
-}

@@ -19,7 +19,7 @@ func checkFences(r *run, result *Result) {
 }
 
 // fence follows the highest token that one guard has admitted.
-func (result *Result) fence(l *lock, rollbacks []*history.Fault) {
+func (result *Result) fence(l *lock, rollbacks []rollback) {
 	admitted := filter(l.data, func(o *op) bool { return acknowledged(o) && !shared(o) && o.Token != 0 })
 	done := slices.SortedFunc(slices.Values(admitted), byReturn)
 
@@ -28,9 +28,9 @@ func (result *Result) fence(l *lock, rollbacks []*history.Fault) {
 	next := 0
 	all := rollbacks
 	for _, o := range admitted {
-		for len(rollbacks) > 0 && rollbacks[0].Healed < o.Call {
+		for len(rollbacks) > 0 && rollbacks[0].to < o.Call {
 			highest, by = fenceAfterRollback(l, done, rollbacks[0])
-			for next < len(done) && done[next].Return <= rollbacks[0].Healed {
+			for next < len(done) && done[next].Return <= rollbacks[0].to {
 				next++
 			}
 			rollbacks = rollbacks[1:]
@@ -42,36 +42,44 @@ func (result *Result) fence(l *lock, rollbacks []*history.Fault) {
 			}
 		}
 
-		if overlapsRollback(all, o) {
-			continue
+		// An operation that may fall on either side of a rollback must pass the lower of the two fences.
+		fence, raisedBy := highest, by
+		for _, b := range rollbacks {
+			if !b.within(o.Call, o.Return) {
+				break
+			}
+			if after, name := fenceAfterRollback(l, done, b); after < fence {
+				fence, raisedBy = after, name
+			}
 		}
+
 		result.Counted++
-		if o.Token < highest {
+		if o.Token < fence {
 			result.violate(o.Return, l.name, "%s %s with token %d was admitted after %s had raised the fence to %d",
-				o.Name(), o.Kind, o.Token, by, highest)
+				o.Name(), o.Kind, o.Token, raisedBy, fence)
 		}
 	}
 }
 
 // overlapsRollback reports whether the operation may fall on either side of its target's rollback.
-func overlapsRollback(rollbacks []*history.Fault, o *op) bool {
-	return slices.ContainsFunc(rollbacks, func(f *history.Fault) bool { return o.Call <= f.Healed && o.Return >= f.Begin })
+func overlapsRollback(rollbacks []rollback, o *op) bool {
+	return slices.ContainsFunc(rollbacks, func(b rollback) bool { return b.within(o.Call, o.Return) })
 }
 
-// fenceAfterRollback returns the minimum fence once a rollback is healed: above every earlier token
+// fenceAfterRollback returns the minimum fence after a rollback: above every earlier token
 // for the lock service itself, and the fence at the rollback point for other targets.
-func fenceAfterRollback(l *lock, done []*op, f *history.Fault) (highest int64, by string) {
+func fenceAfterRollback(l *lock, done []*op, b rollback) (highest int64, by string) {
 	if l.target == "kv" {
 		for _, o := range l.grants {
-			if o.Return < f.Begin && o.Token+1 > highest {
-				highest, by = o.Token+1, f.Kind
+			if o.Return < b.from && o.Token+1 > highest {
+				highest, by = o.Token+1, b.fault.Kind
 			}
 		}
 		return highest, by
 	}
 
 	for _, o := range done {
-		if o.Return < since(f) && o.Token > highest {
+		if o.Return < b.since && o.Token > highest {
 			highest, by = o.Token, o.Name()
 		}
 	}
@@ -169,7 +177,7 @@ func (result *Result) model(name string, report model.Report) {
 
 // translate converts one lock's operations for the model, with registers and lists
 // separate. It omits refused operations, which other checks examine.
-func translate(l *lock, rollbacks []*history.Fault) (plain, lists []model.Op) {
+func translate(l *lock, rollbacks []rollback) (plain, lists []model.Op) {
 	ends := settled(l)
 	for _, reg := range registers(l) {
 		list := strings.HasPrefix(reg.key, "list/")
@@ -229,13 +237,13 @@ func describe(o *op, list bool) model.Op {
 // assignToEras assigns an operation to the eras that it may belong to: a fault that rolls back
 // the target ends one era and begins another. An operation in several eras has an unknown
 // outcome in each, and a read in several eras proves nothing.
-func assignToEras(m model.Op, rollbacks []*history.Fault) []model.Op {
+func assignToEras(m model.Op, rollbacks []rollback) []model.Op {
 	first, last := 0, 0
-	for _, f := range rollbacks {
-		if int64(f.Healed) < m.Call {
+	for _, b := range rollbacks {
+		if int64(b.to) < m.Call {
 			first++
 		}
-		if int64(f.Begin) <= m.Return {
+		if int64(b.from) <= m.Return {
 			last++
 		}
 	}
@@ -266,7 +274,7 @@ func era(guard string, n int) string {
 }
 
 // withUnknownStart adds an entry before each history of a later era: its initial state is unknown.
-func withUnknownStart(ops []model.Op, rollbacks []*history.Fault) []model.Op {
+func withUnknownStart(ops []model.Op, rollbacks []rollback) []model.Op {
 	if len(rollbacks) == 0 {
 		return ops
 	}

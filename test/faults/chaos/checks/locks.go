@@ -74,27 +74,25 @@ func (r *run) excusedOverlap(s span, late time.Duration) bool {
 	cutsWatch := func(f *history.Fault) bool {
 		return f.Group == "network" && (victim(f, s.grant.Client) || hitsMembers(f))
 	}
-	allowed := r.TTL + noticeDelay + r.postponed(s.grant.Client, s.to.Add(-late), s.to)
-	if r.during(s.to.Add(-late), s.to, cutsWatch) {
-		allowed += rewatchDelay
-	}
+	overtaken := s.to.Add(-late)
 
-	taken := r.during(s.from, s.to, func(f *history.Fault) bool {
-		return (f.Cost.Rollback == "kv" || f.Group == "lock") && late <= allowed
-	})
-	brokenInFlight := r.broken(s.grant, s.from) && late <= allowed // before its client learned of the grant
-	return taken || brokenInFlight || r.during(s.to.Add(-noticeDelay), s.to, func(f *history.Fault) bool {
-		if f.Group == "cpu" {
-			return late <= starvedNoticeDelay
+	allowed := noticeDelay
+	if r.deprived(s.grant, overtaken) {
+		allowed += r.TTL + r.postponed(s.grant.Client, overtaken, s.to)
+		if r.during(overtaken, s.to, cutsWatch) {
+			allowed += rewatchDelay
 		}
-		return f.Cost.Pauses && victim(f, s.grant.Client)
-	})
+	}
+	if r.during(s.to.Add(-noticeDelay), s.to, starves) {
+		allowed = max(allowed, starvedNoticeDelay)
+	}
+	return late <= allowed+r.pauseAllowance(s.grant.Client, overtaken, s.to)
 }
 
-// grantArrivedLate reports whether a claim was ended by hand while its grant was in flight, so that its client learned
+// grantArrivedLate reports whether a fault ended a claim while its grant was in flight, so that its client learned
 // of the grant after the successor did. That client is then the stale holder, and must find out by its deadline.
 func (r *run) grantArrivedLate(s, successor span) bool {
-	return s.grant.Claim < successor.grant.Claim && r.broken(s.grant, successor.from) && s.to.Sub(s.from) <= r.TTL+noticeDelay
+	return s.grant.Claim < successor.grant.Claim && r.deprived(s.grant, successor.from) && s.to.Sub(s.from) <= r.TTL+noticeDelay
 }
 
 // checkUnlocks checks that an unlock of a lost lock reports the loss, whatever its cause. The exception is a full
@@ -171,17 +169,14 @@ func checkGrantOrder(r *run, result *Result) {
 }
 
 // interrupted reports whether something explains why a came after b although its token is
-// lower: its answer was delayed, or it lost its claim.
+// lower: a's own claim had ended, or its own client was stopped.
 func (r *run) interrupted(l *lock, a, b *op) bool {
-	from, to := min(a.Call, b.Call), a.Return
-	if slices.ContainsFunc(l.lost, func(o *op) bool { return o.Call >= from && o.Call <= to.Add(r.TTL) }) {
+	if loss := l.ends[holdOf(a)]; loss != nil && loss.Call <= a.Return.Add(r.TTL) {
 		return true
 	}
 
-	return r.during(from, to, func(f *history.Fault) bool {
-		touched := victim(f, a.Client) || victim(f, b.Client)
-		return (touched && (f.Cost.Pauses || kills(f))) || f.Group == "lock"
-	})
+	stops := func(f *history.Fault) bool { return victim(f, a.Client) && (f.Cost.Pauses || kills(f)) }
+	return r.deprived(a, b.Return) || r.during(a.Call, a.Return, stops)
 }
 
 // lossReportDelay is how long after a refusal the holder may learn of the loss that caused it.
@@ -232,7 +227,7 @@ func (r *run) explained(l *lock, o, grant *op) bool {
 	if grant != nil {
 		from = grant.Call
 	}
-	return r.mayHaveEnded(from, o.Return, o) || r.during(from, o.Return, func(f *history.Fault) bool { return f.Cost.Rollback == l.target })
+	return r.mayHaveEnded(from, o.Return, o) || r.rolledBack(l.target, from, o.Return)
 }
 
 const (
@@ -248,7 +243,7 @@ func checkDeadlines(r *run, result *Result) {
 	for _, l := range r.locks {
 		for _, o := range l.lost {
 			result.Counted++
-			if late := o.Call.Sub(o.Deadline); late > min(noticeDelay+o.Starved, starvedNoticeDelay) && !r.excused(o, late) {
+			if late := o.Call.Sub(o.Deadline); late > r.allowedNoticeDelay(o) {
 				result.violate(o.Call, l.name, "%s noticed the loss of hold %d %s after its deadline", o.Client, o.Hold, seconds(late))
 			}
 		}
@@ -265,11 +260,13 @@ func checkDeadlines(r *run, result *Result) {
 	}
 }
 
-// excused reports whether a fault explains why a loss was noticed so late.
-func (r *run) excused(o *op, late time.Duration) bool {
-	return r.during(o.Deadline.Add(-noticeDelay), o.Call, func(f *history.Fault) bool {
-		return f.Group == "cpu" && late <= starvedNoticeDelay
-	}) || r.wasPaused(o)
+// allowedNoticeDelay returns how long after its deadline a loss may be noticed.
+func (r *run) allowedNoticeDelay(loss *op) time.Duration {
+	allowed := min(noticeDelay+loss.Starved, starvedNoticeDelay)
+	if r.during(loss.Deadline.Add(-noticeDelay), loss.Call, starves) {
+		allowed = starvedNoticeDelay
+	}
+	return allowed + r.pauseAllowance(loss.Client, loss.Deadline, loss.Call)
 }
 
 // faultGrace is how long after a fault was healed it may still end a session: the time

@@ -3,18 +3,23 @@ package checks
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/fencelock/fencelock/test/faults/chaos/history"
 )
 
-// Loss counts what happened to a target's acknowledged writes.
+// Loss counts what happened to a target's acknowledged writes. Checked, Excused, Unread and Lost
+// add up to Acknowledged.
 type Loss struct {
 	Target       string
 	Acknowledged int
-	Lost         int
-	Stated       int // lost as stated by a fault; not in Lost
+
+	Checked int // a read that began after the acknowledgement showed the write, or one that built on it
+	Excused int // no read confirmed the write before a fault was allowed to roll it back
+	Unread  int // no read confirmed the write, and no fault explains that
+	Lost    int
+
+	Stated int // the checked or excused writes that were found missing after a fault had rolled them back
 }
 
 // Losses counts, per target, the acknowledged writes that are lost.
@@ -31,7 +36,7 @@ func checkLostWrites(r *run, result *Result) {
 		if l.Target != history.Control && l.Acknowledged == 0 && r.asksForWrites(l.Target) {
 			result.violate(0, "", "no write to %s was acknowledged", l.Target)
 		}
-		result.Note += fmt.Sprintf("%s: %d acknowledged, %d lost, %d lost as stated; ", l.Target, l.Acknowledged, l.Lost, l.Stated)
+		result.Note += fmt.Sprintf("%s: %d of %d writes checked; ", l.Target, l.Checked, l.Acknowledged)
 	}
 }
 
@@ -52,17 +57,33 @@ func (r *run) asksForWrites(target string) bool {
 // violations.
 type ledger struct {
 	Result
-	Loss
 	fenced    bool
 	lock      string
-	rollbacks []*history.Fault
+	rollbacks []rollback
+
+	confirmed  map[*op]bool // the writes that a later read has shown
+	rolledBack map[*op]bool // the writes that are missing, as a fault has stated
+	lost       map[*op]bool // the writes that are missing without an excuse
+	reported   map[*op]bool // the operations that a violation already names
+}
+
+func newLedger(r *run, l *lock) *ledger {
+	return &ledger{
+		fenced:     l.fenced(),
+		lock:       l.name,
+		rollbacks:  r.rollbacks(l.target),
+		confirmed:  map[*op]bool{},
+		rolledBack: map[*op]bool{},
+		lost:       map[*op]bool{},
+		reported:   map[*op]bool{},
+	}
 }
 
 func account(r *run) (Result, []Loss) {
 	var result Result
 	var losses []Loss
 	for _, l := range r.locks {
-		g := &ledger{fenced: l.fenced(), lock: l.name, rollbacks: r.rollbacks(l.target)}
+		g := newLedger(r, l)
 		if l.workload == "set" {
 			g.set(l.data)
 		} else {
@@ -73,7 +94,7 @@ func account(r *run) (Result, []Loss) {
 		}
 
 		if g.fenced {
-			result.Counted += g.Counted
+			result.Counted += len(filter(l.data, acknowledged)) + len(l.audits)
 		}
 		result.Wrong += g.Wrong
 		result.Violations = append(result.Violations, g.Violations...)
@@ -83,33 +104,57 @@ func account(r *run) (Result, []Loss) {
 			i = len(losses)
 			losses = append(losses, Loss{Target: l.target})
 		}
-		losses[i].Acknowledged += g.Acknowledged
-		losses[i].Lost += g.Lost
-		losses[i].Stated += g.Stated
+		g.count(l, &losses[i])
 	}
 
 	result.Violations = result.Violations[:min(len(result.Violations), maxViolations)]
 	return result, losses
 }
 
+// count adds a lock's acknowledged writes to the figures of its target.
+func (g *ledger) count(l *lock, sum *Loss) {
+	for _, o := range l.data {
+		if !o.Write() || !acknowledged(o) {
+			continue
+		}
+
+		sum.Acknowledged++
+		switch {
+		case g.lost[o]:
+			sum.Lost++
+		case g.confirmed[o]:
+			sum.Checked++
+		case durableUntil(g.rollbacks, o) != history.Never:
+			sum.Excused++
+		default:
+			sum.Unread++
+		}
+		if g.rolledBack[o] && !g.lost[o] {
+			sum.Stated++
+		}
+	}
+}
+
+// wrong reports a violation, at most once for each operation.
 func (g *ledger) wrong(o *op, format string, args ...any) {
-	if g.fenced {
+	if g.fenced && !g.reported[o] {
+		g.reported[o] = true
 		g.violate(o.Call, g.lock, "%s %s", o.Name(), fmt.Sprintf(format, args...))
 	}
 }
 
-func (g *ledger) lose(o *op, format string, args ...any) {
-	if stated(g.rollbacks, o) {
-		g.Stated++
-		return
+// lose reports a write that had been acknowledged or read, and that a later operation does not reflect.
+func (g *ledger) lose(write, later *op) {
+	g.lost[write] = true
+	if acknowledged(write) {
+		g.wrong(write, "was acknowledged and is lost: %s did not see this %s", later.Name(), write.Kind)
+	} else {
+		g.wrong(write, "was read and is lost: %s did not see this %s", later.Name(), write.Kind)
 	}
-	g.Lost++
-	g.wrong(o, format, args...)
 }
 
 func (g *ledger) sums(l *lock) {
 	for _, o := range l.audits {
-		g.Counted++
 		if o.Sum != 0 {
 			g.wrong(o, "read accounts with a sum of %d, not 0", o.Sum)
 		}
@@ -139,7 +184,6 @@ func (g *ledger) bank(l *lock) {
 			continue
 		}
 
-		g.Counted++
 		opening = cmp.Or(opening, o)
 		before, torn := reads[o.Seen], false
 		if before == nil {
@@ -165,7 +209,8 @@ func (g *ledger) bank(l *lock) {
 // torn reports whether the holder of a transfer has read before a database was rolled back, and written
 // after it. A restore of the cluster tears nothing, because it ends all locks.
 func (g *ledger) torn(l *lock, w *op) bool {
-	return slices.ContainsFunc(g.rollbacks, func(f *history.Fault) bool {
+	return slices.ContainsFunc(g.rollbacks, func(b rollback) bool {
+		f := b.fault
 		return !f.Cost.Sessions && w.Return > f.Cost.SinceEnd && slices.ContainsFunc(l.data, func(o *op) bool {
 			return o.Kind == history.List && holdOf(o) == holdOf(w) && o.Seen == w.Prev && o.Call < f.Cost.SinceEnd
 		})
@@ -205,21 +250,23 @@ func registers(l *lock) []*register {
 	return all
 }
 
-// seen returns the identity that a read shows; for a list, the last one.
+// seen returns the identity that a write stores or a read shows; for a list, the last one.
 func seen(o *op) string {
+	if o.Write() {
+		return o.Value
+	}
 	if len(o.Items) > 0 {
 		return o.Items[len(o.Items)-1]
 	}
 	return o.Seen
 }
 
-// last returns the operation from which the chain is followed back: the last read or, if
+// chainEnd returns the operation from which the chain is followed back: the last read or, if
 // something was written after it, the last acknowledged write.
-func (reg *register) last() *op {
+func chainEnd(done []*op) *op {
 	var read, write *op
-	for _, o := range reg.ops {
+	for _, o := range done {
 		switch {
-		case !acknowledged(o):
 		case !o.Write():
 			read = o
 		case write == nil || byToken(write, o) < 0:
@@ -242,21 +289,15 @@ type chain struct {
 }
 
 // walk follows the chain backwards: each write names the identity it replaced.
-func (g *ledger) walk(reg *register) *chain {
-	c := &chain{end: reg.last(), place: map[string]int{}, values: map[string]*op{}}
+func (g *ledger) walk(reg *register, end *op) *chain {
+	c := &chain{end: end, place: map[string]int{}, values: map[string]*op{}}
 	for _, o := range reg.ops {
 		if o.Write() && (c.values[o.Value] == nil || acknowledged(o)) {
 			c.values[o.Value] = o
 		}
 	}
-	if c.end == nil {
-		return c
-	}
 
-	value := seen(c.end)
-	if c.end.Write() {
-		value = c.end.Value
-	}
+	value := seen(end)
 	for value != "" {
 		w := c.values[value]
 		if w == nil || c.place[value] != 0 {
@@ -275,22 +316,54 @@ func (g *ledger) walk(reg *register) *chain {
 	return c
 }
 
+// register checks the state that a register had before each rollback, and at the end of the run.
+// The final state alone says nothing about the writes that a rollback has removed.
 func (g *ledger) register(reg *register) {
-	c := g.walk(reg)
-	for _, o := range reg.ops {
-		if !o.Write() || !acknowledged(o) {
+	for _, b := range g.rollbacks {
+		g.registerAt(reg, b.from)
+	}
+	g.registerAt(reg, history.Never)
+}
+
+// registerAt checks the operations that were acknowledged before a moment against the last state among them.
+func (g *ledger) registerAt(reg *register, at history.Time) {
+	done := filter(reg.ops, func(o *op) bool { return acknowledged(o) && o.Return < at })
+	if len(done) == 0 {
+		return
+	}
+	c := g.walk(reg, chainEnd(done))
+
+	for _, o := range done {
+		w := c.values[seen(o)]
+		if w == nil || c.place[w.Value] > 0 || o.Return >= c.end.Call {
 			continue
 		}
-		g.Counted++
-		g.Acknowledged++
-		if c.place[o.Value] == 0 && o.Return < c.end.Call {
-			g.lose(o, "was acknowledged and is lost: %s of %s, over %q", o.Value, reg.key, o.Prev)
+		if c.end.Return < durableUntil(g.rollbacks, o) {
+			g.lose(w, c.end)
+		} else {
+			g.rolledBack[w] = true
 		}
 	}
 
+	g.confirm(c, done)
 	if g.fenced {
 		g.order(c)
-		g.reads(reg, c)
+		g.reads(reg, c, done)
+	}
+}
+
+// confirm records which writes of the chain were acknowledged before the last read, and led to what it saw.
+func (g *ledger) confirm(c *chain, done []*op) {
+	reads := filter(done, func(o *op) bool { return !o.Write() })
+	if len(reads) == 0 {
+		return
+	}
+
+	read := reads[len(reads)-1]
+	for _, w := range c.writes[:c.place[seen(read)]] {
+		if w.Return < read.Call {
+			g.confirmed[w] = true
+		}
 	}
 }
 
@@ -315,22 +388,16 @@ func (g *ledger) order(c *chain) {
 }
 
 // reads checks that each read shows everything acknowledged or read before it.
-func (g *ledger) reads(reg *register, c *chain) {
-	done := filter(reg.ops, acknowledged)
+func (g *ledger) reads(reg *register, c *chain, done []*op) {
 	asked := filter(done, func(o *op) bool { return !o.Write() })
-	slices.SortFunc(done, byReturn)
+	done = slices.SortedFunc(slices.Values(done), byReturn)
 
 	shown, next := 0, 0
 	for _, o := range asked {
 		for ; next < len(done) && done[next].Return < o.Call; next++ {
-			value := done[next].Value
-			if !done[next].Write() {
-				value = seen(done[next])
-			}
-			shown = max(shown, c.place[value])
+			shown = max(shown, c.place[seen(done[next])])
 		}
 
-		g.Counted++
 		g.read(reg, c, o, shown)
 	}
 }
@@ -343,10 +410,7 @@ func (g *ledger) read(reg *register, c *chain, o *op, shown int) {
 		g.wrong(o, "read %s, which no effective write of %s stored", value, reg.key)
 	case w != nil && w.Call > o.Return:
 		g.wrong(o, "read %s before it was written", value)
-	case w != nil && at == 0:
-		if !acknowledged(w) && w.Call < c.end.Call && !stated(g.rollbacks, w) {
-			g.wrong(o, "read %s, of unknown outcome, which is gone", value)
-		}
+	case w != nil && at == 0: // registerAt judges the writes that are not in the chain
 	case at < shown:
 		g.wrong(o, "read %q from %s, but %s was acknowledged or read earlier", value, reg.key, c.writes[shown-1].Value)
 	case reg.list && !c.shows(o.Items, at):
@@ -357,225 +421,4 @@ func (g *ledger) read(reg *register, c *chain, o *op, shown int) {
 // shows reports whether items are the first elements of the chain, up to at.
 func (c *chain) shows(items []string, at int) bool {
 	return slices.EqualFunc(c.writes[:at], items, func(w *op, item string) bool { return w.Value == item })
-}
-
-// element is what is known about one element of a set. Each identity is added only once.
-type element struct {
-	add      *op
-	deletes  []*op
-	from     history.Time // when the element must become visible to every reader, barring a deletion
-	gone     history.Time // the time after which no reader may see the element
-	survived int64        // the highest token that has seen it
-	missed   bool         // a violation was already reported
-	free     bool         // a fault has stated that it may be lost, or come back
-	healed   history.Time // when the last such fault was over
-}
-
-// mayBeGone reports whether a deletion may have been applied before o returned. A deletion with an unknown
-// outcome is ruled out once a higher token has seen the element, unless it was an Update, which has no token.
-func (e *element) mayBeGone(o *op) bool {
-	return slices.ContainsFunc(e.deletes, func(d *op) bool {
-		return d.Call <= o.Return && (acknowledged(d) || d.Mode == history.Update || d.Token >= e.survived)
-	})
-}
-
-type set struct {
-	all  map[string]*element
-	must map[string]*element // the elements that readers must see, unless they have been deleted since
-	open map[string]*element // the elements whose addition has an unknown outcome
-}
-
-// set checks whether each list shows what was added, and does not show what was deleted.
-// With an unknown outcome, both are possible. But once an element has been seen, it
-// stays, and once a higher token has seen that it is missing, it can no longer appear.
-func (g *ledger) set(ops []*op) {
-	s := g.elements(ops)
-
-	next := 0
-	var last *op
-	adds := filter(ops, func(o *op) bool { return o.Kind == history.Add && o.Effective() })
-	for _, o := range ops {
-		if o.Kind != history.List || !acknowledged(o) {
-			continue
-		}
-		for ; next < len(adds) && adds[next].Call < o.Call; next++ {
-			e := s.all[adds[next].Value]
-			switch {
-			case e.free:
-			case e.from != history.Never:
-				s.must[e.add.Value] = e
-			default:
-				s.open[e.add.Value] = e
-			}
-		}
-
-		g.Counted++
-		g.listed(s, o)
-		last = o
-	}
-
-	g.freed(s, last)
-	lists := filter(ops, func(o *op) bool { return o.Kind == history.List && acknowledged(o) })
-	for _, value := range slices.Sorted(maps.Keys(s.all)) {
-		if e := s.all[value]; e.free && e.add != nil && acknowledged(e.add) {
-			g.afterRollback(e, lists)
-		}
-	}
-}
-
-// afterRollback checks an element that a rollback may have lost or brought back. Once the rollback is
-// over, the element must not reappear, and may disappear only by a deletion.
-func (g *ledger) afterRollback(e *element, lists []*op) {
-	after := max(e.healed, e.add.Return)
-	deletes := filter(e.deletes, func(d *op) bool { return d.Return > e.healed })
-
-	var shown *op
-	gone := history.Never
-	for _, d := range deletes {
-		if acknowledged(d) && d.Call > after {
-			gone = min(gone, d.Return)
-		}
-	}
-
-	for _, o := range lists[search(lists, func(o *op) bool { return o.Call > after }):] {
-		present := slices.Contains(o.Items, e.add.Value)
-		deleted := slices.ContainsFunc(deletes, func(d *op) bool { return d.Call <= o.Return })
-		switch {
-		case present && gone < o.Call:
-			g.wrong(o, "read %s, which was gone after the rollback", e.add.Value)
-			return
-		case present:
-			shown = cmp.Or(shown, o)
-		case shown != nil && shown.Return < o.Call && !deleted:
-			g.wrong(e.add, "has outlasted a rollback and is lost: %s did not see it", o.Name())
-			return
-		default:
-			gone = min(gone, o.Return)
-		}
-	}
-}
-
-// freed counts what is lost as stated: elements that the last list does not show.
-func (g *ledger) freed(s *set, last *op) {
-	if last == nil {
-		return
-	}
-	for value, e := range s.all {
-		if e.free && e.from < last.Call && len(e.deletes) == 0 && !slices.Contains(last.Items, value) {
-			g.Stated++
-		}
-	}
-}
-
-func (g *ledger) elements(ops []*op) *set {
-	s := &set{all: map[string]*element{}, must: map[string]*element{}, open: map[string]*element{}}
-	for _, o := range ops {
-		if !o.Effective() {
-			continue
-		}
-		if acknowledged(o) {
-			g.Counted++
-			g.Acknowledged++
-		}
-
-		e := s.all[o.Value]
-		if e == nil {
-			e = &element{from: history.Never, gone: history.Never}
-			s.all[o.Value] = e
-		}
-
-		for _, f := range g.rollbacks {
-			if stated([]*history.Fault{f}, o) {
-				e.free = true
-				e.healed = max(e.healed, f.Healed)
-			}
-		}
-		e.take(o)
-	}
-	return s
-}
-
-func (e *element) take(o *op) {
-	switch {
-	case o.Kind == history.Delete:
-		e.deletes = append(e.deletes, o)
-		if acknowledged(o) {
-			e.gone = min(e.gone, o.Return)
-		}
-	default:
-		e.add = o
-		if acknowledged(o) {
-			e.from = o.Return
-		}
-	}
-}
-
-// listed compares one list with what is known, and learns from it.
-func (g *ledger) listed(s *set, o *op) {
-	shown := make(map[string]bool, len(o.Items))
-	for _, item := range o.Items {
-		if shown[item] {
-			g.wrong(o, "read %s twice", item)
-		}
-		shown[item] = true
-		g.present(s, o, item)
-	}
-
-	for value, e := range s.must {
-		if shown[value] || e.from >= o.Call {
-			continue
-		}
-		if e.mayBeGone(o) { // a deletion is final, because no element is added twice
-			e.gone = min(e.gone, o.Return)
-			delete(s.must, value)
-			continue
-		}
-		delete(s.must, value)
-		g.miss(e, o)
-	}
-
-	for value, e := range s.open {
-		if shown[value] || e.add.Token >= o.Token || e.add.Mode == history.Update { // an Update has no token to overtake
-			continue
-		}
-		delete(s.open, value) // overtaken: it can no longer appear
-		e.gone = min(e.gone, o.Return)
-	}
-}
-
-// miss reports, once per element, that a list does not show an element that it must show.
-func (g *ledger) miss(e *element, o *op) {
-	switch {
-	case e.missed:
-	case acknowledged(e.add):
-		g.lose(e.add, "was acknowledged and is lost: %s did not see it", o.Name())
-	default:
-		g.wrong(e.add, "was read and is lost: %s did not see it", o.Name())
-	}
-	e.missed = true
-}
-
-// present records that a list shows an element.
-func (g *ledger) present(s *set, o *op, item string) {
-	e := s.all[item]
-	if e == nil || e.add == nil || e.add.Call > o.Return {
-		g.wrong(o, "read %s, which nobody had added", item)
-		return
-	}
-	if e.free {
-		return
-	}
-
-	if e.gone < o.Call && !e.missed {
-		e.missed = true
-		g.Lost++
-		g.wrong(o, "read %s, which was gone", item)
-	}
-
-	e.survived = max(e.survived, o.Token)
-	if e.from > o.Return {
-		e.from = o.Return
-		s.must[item] = e
-		delete(s.open, item)
-	}
 }

@@ -39,15 +39,14 @@ func checkSilentHolders(r *run, result *Result) {
 				}
 			}
 
-			if r.hindered(&op{Event: grant.Event, Call: last.Return, Return: claim.Until}) {
-				continue
-			}
-
-			if gaveUp(grant, loss) && loss.Call.Sub(last.Return) < shortest {
+			hindrance := hinders(grant.Client)
+			if gaveUp(grant, loss) && loss.Call.Sub(last.Return) < shortest && !r.recovering(last.Return, loss.Call, hindrance) {
 				result.violate(loss.Call, l.name, "%s gave up its lock %s after %s, but its limit is %s",
 					grant.Name(), seconds(loss.Call.Sub(last.Return)), last.Name(), seconds(grant.MaxSilence))
 			}
-			if due := last.Return.Add(longest); claim.Until > due.Add(maxIdleTime) {
+
+			due := last.Return.Add(longest)
+			if claim.Until > r.afterFaults(due, maxIdleTime, hindrance).Add(maxIdleTime) {
 				result.violate(due, l.name, "%s kept claim %d, although it had been silent since %s, and its limit is %s",
 					grant.Name(), claim.Token, last.Name(), seconds(grant.MaxSilence))
 			}

@@ -172,7 +172,7 @@ func (r Run) tables() []table {
 		faults.row(k.Kind, k.Times, k.Longest, k.NoGrant, k.Beyond, k.Allowed, k.MayCost)
 	}
 
-	losses := table{{"updates", "acknowledged", "lost as stated", "lost", ""}}
+	losses := table{{"writes", "acknowledged", "checked", "excused", "unread", "lost", "", "seen to be rolled back"}}
 	for _, l := range r.Losses {
 		words := "nothing lost behind the fence"
 		if l.Target == history.Control {
@@ -180,7 +180,7 @@ func (r Run) tables() []table {
 		} else if l.Lost > 0 {
 			words = "LOST BEHIND A FENCE"
 		}
-		losses.row(l.Target, l.Acknowledged, l.Stated, l.Lost, words)
+		losses.row(l.Target, l.Acknowledged, l.Checked, l.Excused, l.Unread, l.Lost, words, l.Stated)
 	}
 
 	promises := table{{"checks", "looked at", "", ""}}

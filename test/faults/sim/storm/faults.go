@@ -78,12 +78,12 @@ func (w *world) allFaults() []faultKind {
 		{name: "restart", group: "process", mild: true, inject: exclusively(w.restart)},
 		{name: "kill -9", group: "process", mild: true, inject: exclusively(w.kill)},
 		{name: "kill -9 of a client", group: "process", inject: exclusively(w.killClient)},
-		{name: "break", group: "lock", brief: true, inject: w.breakClaim},
+		{name: history.BrokenClaim, group: "lock", brief: true, inject: w.breakClaim},
 		{name: history.Revocation, group: "lock", brief: true, inject: w.revoke},
 		{name: "foreign claim", group: "store", inject: w.putForeignClaim},
 		{name: history.DeletedSeals, group: "store", inject: w.deleteSeals},
 		{name: history.FullStore, group: "store", inject: w.fillStore},
-		{name: "compaction", group: "store", brief: true, inject: w.compact},
+		{name: history.Compaction, group: "store", brief: true, inject: w.compact},
 	}
 }
 

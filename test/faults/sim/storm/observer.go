@@ -38,7 +38,6 @@ type liveClaim struct {
 	history.Claim
 	key    string
 	permit bool
-	lease  clientv3.LeaseID
 	index  int // the claim's index in store.Claims
 }
 
@@ -126,6 +125,7 @@ func (o *observer) record(deleted bool, kv *mvccpb.KeyValue) {
 			Hold:    value.Kind == keys.KindHold || value.Request > 0,
 			NoLease: kv.Lease == 0,
 			Token:   kv.CreateRevision,
+			Lease:   kv.Lease,
 			From:    history.Now(),
 			Until:   history.Never,
 		}
@@ -134,7 +134,6 @@ func (o *observer) record(deleted bool, kv *mvccpb.KeyValue) {
 			Claim:  claim,
 			key:    key,
 			permit: parsed.Type == keys.PermitKey,
-			lease:  clientv3.LeaseID(kv.Lease),
 			index:  len(o.store.Claims),
 		}
 		o.store.Claims = append(o.store.Claims, claim)

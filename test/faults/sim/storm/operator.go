@@ -89,11 +89,12 @@ func (w *world) revoke(v victim, _ time.Duration, f *history.Fault) bool {
 	}
 
 	f.Victims = []string{claim.Owner}
-	f.Detail = fmt.Sprintf("%x", claim.lease)
+	f.Lease = claim.Lease
+	f.Detail = fmt.Sprintf("%x", claim.Lease)
 	f.Cost.Sessions = true
 
 	tryOnce(func(ctx context.Context) error {
-		_, err := w.observer.Etcd().Revoke(ctx, claim.lease)
+		_, err := w.observer.Etcd().Revoke(ctx, clientv3.LeaseID(claim.Lease))
 		return err
 	})
 	w.awaitEnd(claim)
@@ -138,8 +139,8 @@ func (w *world) putForeignClaim(v victim, d time.Duration, f *history.Fault) boo
 	}
 
 	queue := w.observer.space.Queue(beside.Lock)
-	key := pick(queue+"foreign", keys.ClaimIn(queue, int64(beside.lease), pick(0, 1)))
-	lease := pick(beside.lease, clientv3.NoLease)
+	key := pick(queue+"foreign", keys.ClaimIn(queue, beside.Lease, pick(0, 1)))
+	lease := pick(clientv3.LeaseID(beside.Lease), clientv3.NoLease)
 	f.Victims = nil
 	f.Detail = key
 	f.Cost.Sessions = false
