@@ -64,9 +64,9 @@ fuzz: ## each fuzz test for FUZZTIME=1m
 sim: ## faults in virtual time, with new seeds for MINUTES=10
 	go run ./test/faults/sim -minutes $(or $(MINUTES),10)
 
-chaos: ## twenty minutes of real faults, and a report in chaos.html
+chaos: ## twenty minutes of real faults; writes chaos.html; takes SEED
 	@test/setup.sh --release "make chaos takes twenty minutes"
-	go run ./test/faults/chaos -minutes 20 -clock -html chaos.html
+	go run ./test/faults/chaos -minutes 20 -clock -html chaos.html $(if $(SEED),-seed $(SEED)) $(if $(KEEP),-keep "$(KEEP)")
 
 soak: ## look for leaks under faults, for MINUTES=120
 	@test/faults/chaos/soak.sh $(or $(MINUTES),120)

@@ -20,8 +20,9 @@ const (
 	// A fault is held this long, unless its kind needs longer.
 	minFaultTime, maxFaultTime = 500 * time.Millisecond, 3 * time.Second
 
-	// stepTimeout bounds the start, each round, and the end of a run. Members have to start, catch up and elect a leader.
-	stepTimeout = 2 * time.Minute
+	// stepTimeout bounds the start, each round, and the end of a run. Members have to start, catch up and elect a leader,
+	// and a round may read all data back twice.
+	stepTimeout = 3 * time.Minute
 
 	// recoveryTimeout bounds the outage after everything is healed. It covers dead holders' TTLs,
 	// an election, leases that the new leader restarts, and requests still timing out.

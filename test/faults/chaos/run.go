@@ -37,7 +37,6 @@ type scenario struct {
 	notes      []string         // what a reader should know besides the results of the checks
 	samples    []history.Sample // one after each round
 	start, end history.Facts
-	final      string // history of the client that reads everything at the end
 
 	follower *history.Follower       // reads the clients' histories
 	latest   map[string]history.Time // the latest acknowledged operation on data, by target
@@ -219,16 +218,13 @@ func (s *scenario) runFaults(ctx context.Context) (err error) {
 	return err
 }
 
-// histories returns the files of all client processes so far, and of the last client.
+// histories returns the files of all client processes so far, including the reader.
 func (s *scenario) histories() []string {
 	var paths []string
 	for _, c := range s.world.Clients {
 		paths = append(paths, c.Histories()...)
 	}
-	if s.final != "" {
-		paths = append(paths, s.final)
-	}
-	return paths
+	return append(paths, s.world.Reader.Histories()...)
 }
 
 // finish stops the clients cleanly, reads everything, and gives leftovers some time to disappear.
@@ -247,8 +243,7 @@ func (s *scenario) finish() error {
 	}
 	ending.Wait()
 
-	var err error
-	s.final, err = s.world.Final(ctx)
+	err := s.world.Final(ctx)
 	return errors.Join(errors.Join(ends...), err, s.awaitCleanup(ctx))
 }
 

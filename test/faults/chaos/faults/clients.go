@@ -124,7 +124,7 @@ func (r *Run) injectAtOwner(ctx context.Context, at claimFilter,
 // lockKinds returns what people and other programs do to a client's locks.
 func lockKinds() []Kind {
 	return grouped("lock", []string{locks}, nil,
-		Kind{Name: "a holder's lease is revoked", Cost: sessions(0), Do: onClaim(holding, (*Run).revoke)},
+		Kind{Name: history.HolderRevoked, Cost: sessions(0), Do: onClaim(holding, (*Run).revoke)},
 		Kind{Name: "every lease is revoked", Cost: idleLocks(revoked, 0), Do: revokeAll},
 		Kind{Name: "a holder's claim is deleted by hand", Cost: sessions(0), Do: onClaim(holding, (*Run).deleteKey)},
 		Kind{Name: "a waiter's claim is deleted by hand", Cost: sessions(0), Do: onClaim(waiting, (*Run).deleteKey)},
@@ -215,6 +215,7 @@ func onClaim(at claimFilter, action func(*Run, context.Context, claim) error) fu
 }
 
 func (r *Run) revoke(ctx context.Context, c claim) error {
+	r.victim(keys.DecodeClaim(c.Value).Owner) // even a request that fails may be applied
 	_, err := r.World.Etcd.Revoke(ctx, clientv3.LeaseID(c.Lease))
 	return err
 }
@@ -242,6 +243,9 @@ func (r *Run) revokeIfLive(ctx context.Context, id clientv3.LeaseID) error {
 
 // deleteKey deletes a claim as a program unaware of fencelock would, leaving the fence.
 func (r *Run) deleteKey(ctx context.Context, c claim) error {
+	// Even a request that fails may be applied.
+	r.Fault.Deleted = append(r.Fault.Deleted, history.ClaimID{Lock: c.Lock, Token: c.CreateRevision})
+
 	reply, err := r.World.Etcd.Txn(ctx).
 		If(clientv3.Compare(clientv3.CreateRevision(string(c.Key)), "=", c.CreateRevision)).
 		Then(clientv3.OpDelete(string(c.Key))).Commit()

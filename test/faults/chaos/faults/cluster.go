@@ -127,7 +127,7 @@ func restoreSnapshot(ctx context.Context, r *Run, _ []*world.Member) error {
 	}
 
 	return r.withSnapshot(ctx, func(file string) error {
-		if err := r.hold(ctx); err != nil {
+		if err := errors.Join(r.hold(ctx), r.readBack(ctx)); err != nil {
 			return err
 		}
 		after, err := r.sequencers(ctx)
@@ -142,7 +142,7 @@ func restoreSnapshot(ctx context.Context, r *Run, _ []*world.Member) error {
 // same snapshot again. It does not contain the tokens issued since.
 func restoreTwice(ctx context.Context, r *Run, _ []*world.Member) error {
 	return r.withSnapshot(ctx, func(file string) error {
-		if err := errors.Join(r.restore(ctx, file), r.hold(ctx)); err != nil {
+		if err := errors.Join(r.readBack(ctx), r.restore(ctx, file), r.hold(ctx), r.readBack(ctx)); err != nil {
 			return err
 		}
 		between, err := r.sequencers(ctx)
@@ -153,7 +153,7 @@ func restoreTwice(ctx context.Context, r *Run, _ []*world.Member) error {
 // startEmpty starts over without a snapshot or any record of which tokens were issued.
 func startEmpty(ctx context.Context, r *Run, _ []*world.Member) error {
 	r.Fault.Cost.Since, r.Fault.Cost.SinceEnd = 1, 1 // before any run
-	if err := r.hold(ctx); err != nil {
+	if err := errors.Join(r.hold(ctx), r.readBack(ctx)); err != nil {
 		return err
 	}
 
@@ -212,10 +212,17 @@ func (r *Run) restore(ctx context.Context, file string) error {
 	return r.startNewCluster(ctx)
 }
 
+// wipeMembers destroys the cluster. Call readBack first.
 func (r *Run) wipeMembers() error {
-	return errors.Join(
+	if len(r.Fault.Reverted) == 0 {
+		r.Fault.Begin = history.Now() // saving a snapshot and reading back excuse nothing
+	}
+
+	err := errors.Join(
 		each(r.World.Members, (*world.Member).Kill),
 		each(r.World.Members, func(m *world.Member) error { return m.Disk.Wipe() }))
+	r.Fault.Reverted = append(r.Fault.Reverted, history.Now())
+	return err
 }
 
 // startNewCluster starts a new cluster with the command that created the first one, because a

@@ -25,6 +25,8 @@
 // may be active at once if their Kind.Takes are disjoint, so a kind must not give up
 // when the cluster has no leader: it retries until its context ends.
 //
+// A kind that rolls a target back reads all its data back first, and records the moment in Fault.Reverted.
+//
 // # Costs
 //
 // A cost states the worst case. Service is built from the bounds below. Sessions is set
@@ -91,7 +93,7 @@ type Run struct {
 	TTL   time.Duration  // the TTL of the clients' sessions
 	For   time.Duration  // how long to hold the fault
 	Rand  *rand.Rand     // used by this run only
-	Fault *history.Fault // Do sets its Begin, Victims, Detail, Cost.Since and Cost.SinceEnd, which may be read afterwards
+	Fault *history.Fault // Do records here what it did, to whom and when; read it only afterwards
 }
 
 // All returns every kind, in the order of the groups.
@@ -272,6 +274,15 @@ func retry(ctx context.Context, timeout time.Duration, attempt func(context.Cont
 }
 
 func (r *Run) hold(ctx context.Context) error { return wait(ctx, r.For) }
+
+// readBack reads all the data that the fault is about to roll back. Afterwards, nobody could tell
+// whether a write had already been lost.
+func (r *Run) readBack(ctx context.Context) error {
+	if err := r.World.ReadBack(ctx, r.Fault.Cost.Rollback); err != nil {
+		return fmt.Errorf("read back: %w", err)
+	}
+	return nil
+}
 
 // holdBeyondTTL holds an injected fault for longer than a session lives, unless err reports
 // that injection failed. Then it undoes the fault and waits for the members.

@@ -47,7 +47,7 @@ func cutRedisPower(ctx context.Context, r *Run, victims []*world.Resource) error
 	err := victim.Shutdown()
 	r.Fault.Cost.Since = history.Now()
 
-	err = errors.Join(err, victim.Launch("--appendfsync", "everysec"), r.hold(ctx), victim.Pause())
+	err = errors.Join(err, victim.Launch("--appendfsync", "everysec"), r.hold(ctx), r.readBack(ctx), victim.Pause())
 	r.Fault.Cost.SinceEnd = history.Now()
 
 	if err == nil {
@@ -56,5 +56,6 @@ func cutRedisPower(ctx context.Context, r *Run, victims []*world.Resource) error
 	if err = errors.Join(err, victim.Crash()); err == nil {
 		err = victim.Disk.Restore()
 	}
+	r.Fault.Reverted = []history.Time{history.Now()}
 	return errors.Join(err, victim.Launch())
 }

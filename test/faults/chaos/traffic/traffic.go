@@ -86,6 +86,8 @@ type Config struct {
 	Hasty time.Duration // some operations time out after this, well before the session ends; 0: none
 	Final bool          // take each lock once, read all its data, and exit
 
+	ReadBack bool // like Final, but while other clients are working
+
 	Locks Locks `json:"-"` // another lock service to use; nil means fencelock
 	Sim   *Sim  `json:"-"` // nil in a real process
 }
@@ -117,7 +119,7 @@ func WorkloadsOn(target string, workloads []string) []string {
 // operation (opTimeout), the expiry of a lease of a few seconds, Close, and leakWait.
 const exitTimeout = 15 * time.Second
 
-// Main runs the traffic in cfg until ctx ends, or with Config.Final until it is done. It
+// Main runs the traffic in cfg until ctx ends, or until a reader has read all data. It
 // then releases all holds, closes everything, and records any leaks as the last event. An
 // error means that the history cannot be trusted or the process could not finish.
 func Main(ctx context.Context, cfg Config) error {
@@ -161,9 +163,12 @@ func runProcess(ctx context.Context, cfg Config) (err error) {
 		return err
 	}
 
-	if cfg.Final {
+	switch {
+	case cfg.Final:
 		err = p.readEverything(ctx)
-	} else {
+	case cfg.ReadBack:
+		err = p.readBack(ctx)
+	default:
 		p.work(ctx)
 	}
 

@@ -55,10 +55,15 @@ func (t *task) update(ctx context.Context) {
 
 // peekUntilAnswered reads the counter without the lock, to find out whether an Update was applied.
 func (t *task) peekUntilAnswered(ctx context.Context) {
-	p := &part{hold: &hold{task: t, mode: history.Update}, lock: t.lock, id: -t.number, store: peekStore{task: t}}
+	p := t.peeker()
 	for ok := false; !ok && sleep(ctx, t.upTo(failureBackoff)); {
 		_, ok = p.read("n")
 	}
+}
+
+// peeker returns a part that reads the task's data without the lock.
+func (t *task) peeker() *part {
+	return &part{hold: &hold{task: t, mode: history.Update}, lock: t.lock, id: -t.number, store: peekStore{task: t}}
 }
 
 // peekStore can only Get.

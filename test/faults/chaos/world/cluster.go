@@ -210,20 +210,6 @@ func (w *World) CLI(ctx context.Context, args ...string) (stdout string, err err
 	return output(cmd)
 }
 
-// Final runs one more client, "c0", outside. It takes every lock, reads everything and
-// exits. Final returns its history.
-func (w *World) Final(ctx context.Context) (history string, err error) {
-	c := w.client("c0", &Host{})
-	c.config.Final = true
-	if err := c.Start(); err != nil {
-		return "", err
-	}
-	if err := c.await(ctx); err != nil {
-		return "", errors.Join(err, c.Kill())
-	}
-	return c.histories[0], nil
-}
-
 // lockPrefix is where claims are stored: in the default namespace, see docs/reference/keys.md.
 const lockPrefix = "fencelock/lock/"
 

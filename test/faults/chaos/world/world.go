@@ -66,6 +66,7 @@ type World struct {
 	Hosts           *Hosts
 	Members         []*Member
 	Clients         []*Client     // not started by New
+	Reader          *Client       // "c0", which runs outside, and only during Final and ReadBack
 	Idle            []*IdleHolder // not started by New
 	Postgres, Redis *Resource
 	Clocks          clock.Clocks     // Options.Clocks
@@ -76,6 +77,7 @@ type World struct {
 	folder  string         // the directory for disks and sockets
 	tlsDir  string         // empty unless Options.Secure is set
 	s3      string         // the socket of the object store
+	reading sync.Mutex     // held while Reader runs
 	undo    []func() error // cleanup functions, in order of registration
 }
 
@@ -104,6 +106,7 @@ func New(ctx context.Context, o Options) (*World, error) {
 	for i, h := range w.Hosts.Clients {
 		w.Clients = append(w.Clients, w.client(fmt.Sprintf("c%d", i+1), h))
 	}
+	w.Reader = w.client("c0", &Host{})
 	return w, nil
 }
 
