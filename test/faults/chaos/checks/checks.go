@@ -152,6 +152,7 @@ func Run(in Input) []Result {
 	checks := commonChecks()
 	if in.Store != nil {
 		// These two checks treat any gap between grants as a failure, but an Update or a long term of office causes such gaps.
+		// The exact checks, which know every claim, take their place.
 		checks = slices.DeleteFunc(checks, func(c check) bool {
 			return c.name == "service recovers in time" || c.name == "no lock is stuck"
 		})
@@ -210,6 +211,10 @@ type lock struct {
 	granted  map[hold]*op // the Acquire of a hold
 	ends     map[hold]*op // the first Lost of a hold
 	releases map[hold]*op // the Release of a hold
+
+	// alive is the last moment at which a hold's claim is known to have existed, because an operation on Lock.KV was
+	// admitted. The fences of other targets only compare tokens, so they prove nothing about the claim.
+	alive map[hold]history.Time
 }
 
 // hold is one acquisition by one client.
@@ -256,7 +261,7 @@ func newRun(in Input) *run {
 		l := r.byName[o.Lock]
 		if l == nil {
 			l = &lock{name: o.Lock, target: history.Target(o.Lock), workload: history.Workload(o.Lock),
-				granted: map[hold]*op{}, ends: map[hold]*op{}, releases: map[hold]*op{}}
+				granted: map[hold]*op{}, ends: map[hold]*op{}, releases: map[hold]*op{}, alive: map[hold]history.Time{}}
 			r.byName[o.Lock] = l
 			r.locks = append(r.locks, l)
 		}
@@ -303,6 +308,9 @@ func (l *lock) add(o *op) {
 		l.failures = append(l.failures, o)
 	case o.Data():
 		l.data = append(l.data, o)
+		if l.target == "kv" && o.Mode == history.Exclusive && !o.HTTP && acknowledged(o) {
+			l.alive[holdOf(o)] = o.Call
+		}
 	}
 }
 

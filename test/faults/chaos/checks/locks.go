@@ -169,13 +169,17 @@ func checkGrantOrder(r *run, result *Result) {
 }
 
 // interrupted reports whether something explains why a came after b although its token is
-// lower: a's own claim had ended, or its own client was stopped.
+// lower: a's own claim had ended, or its own client was stopped for about that long.
 func (r *run) interrupted(l *lock, a, b *op) bool {
 	if loss := l.ends[holdOf(a)]; loss != nil && loss.Call <= a.Return.Add(r.TTL) {
 		return true
 	}
 
-	stops := func(f *history.Fault) bool { return victim(f, a.Client) && (f.Cost.Pauses || kills(f)) }
+	grace := r.TTL + faultGrace
+	stops := func(f *history.Fault) bool {
+		covers := f.Begin <= b.Return.Add(grace) && a.Return <= f.Healed.Add(grace)
+		return covers && victim(f, a.Client) && (f.Cost.Pauses || kills(f))
+	}
 	return r.deprived(a, b.Return) || r.during(a.Call, a.Return, stops)
 }
 
@@ -192,6 +196,11 @@ func checkRefusalReasons(r *run, result *Result) {
 			}
 
 			result.Counted++
+			if l.alive[holdOf(o)] > o.Return {
+				result.violate(o.Return, l.name, "%s %s with token %d was refused (%s), but its claim still existed afterwards",
+					o.Name(), o.Kind, o.Token, o.Reason)
+				continue
+			}
 			if o.Reason == history.Stale && o.Highest > o.Token && !shared(o) && l.overtaken(o) {
 				continue
 			}
@@ -225,7 +234,7 @@ func (r *run) explained(l *lock, o, grant *op) bool {
 
 	from := o.Call
 	if grant != nil {
-		from = grant.Call
+		from = max(grant.Call, r.earliestEnd(grant).Add(-r.TTL-faultGrace))
 	}
 	return r.mayHaveEnded(from, o.Return, o) || r.rolledBack(l.target, from, o.Return)
 }
@@ -277,7 +286,16 @@ const faultGrace = 3 * time.Second
 // time.
 const noRenewalText = "no renewal before"
 
-func deletesSeals(f *history.Fault) bool { return f.Kind == history.DeletedSeals }
+// sealsDeleted reports whether seals were deleted before a loss, and its client has not been restarted in between.
+func (r *run) sealsDeleted(loss *op) bool {
+	var restarted history.Time
+	for i := range r.Faults {
+		if f := &r.Faults[i]; kills(f) && victim(f, loss.Client) && f.Healed < loss.Call {
+			restarted = f.Begin
+		}
+	}
+	return r.during(restarted, loss.Call, func(f *history.Fault) bool { return f.Kind == history.DeletedSeals })
+}
 
 func checkSessions(r *run, result *Result) {
 	grants, silent := 0, 0
@@ -293,7 +311,7 @@ func checkSessions(r *run, result *Result) {
 			switch {
 			case r.mayHaveEnded(from, o.Call, o):
 			case gaveUp(l.granted[holdOf(o)], o): // see checkSilentHolders
-			case strings.Contains(o.Reason, "seal") && r.during(0, o.Call, deletesSeals): // a session finds out only at its next write
+			case strings.Contains(o.Reason, "seal") && r.sealsDeleted(o): // a session finds out only at its next write
 			case strings.Contains(o.Reason, noRenewalText):
 				// Untimed locks are held for a long time or several at once, so a single slow moment would be counted many times.
 				if history.Timed(l.name) {

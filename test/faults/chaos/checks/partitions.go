@@ -62,6 +62,10 @@ func (r *run) healthy(w *op) []period {
 	periods := []period{{w.Call, min(w.Return, cmp.Or(r.killed(w.Client, w.Call), history.Never))}}
 	for i := range r.Faults {
 		f := &r.Faults[i]
+		if f.Kind == history.Compaction { // it hinders nobody
+			continue
+		}
+
 		silences := hitsClients(f) && (f.Group == "process" || f.Kind == history.CutOff)
 		if (hitsMembers(f) && f.Group != "lock") || victim(f, w.Client) || (!silences && f.Group != "lock") {
 			periods = without(periods, period{f.Begin, r.recoveredAt(f)})

@@ -27,6 +27,8 @@ func TestPartitionsAreWorked(t *testing.T) {
 		"after a TTL":                {true, 17 * second, func(*Input) {}},
 		"after two TTLs":             {false, 22 * second, func(*Input) {}},
 		"another worker dies, too":   {false, 22 * second, fault("kill -9", "process", "c3", 15*second)},
+		"the store is full":          {true, 22 * second, fault(history.FullStore, "store", "", 15*second)},
+		"the store is compacted":     {false, 22 * second, fault(history.Compaction, "store", "", 15*second)},
 		"a member dies":              {true, 22 * second, fault("kill -9", "process", "m1", 15*second)},
 		"the only worker is cut off": {true, 22 * second, fault(history.CutOff, "network", "c2", 15*second)},
 		"the only worker has left":   {true, 22 * second, func(in *Input) { in.Ops[0].Return = 15 * second }},

@@ -40,6 +40,9 @@ func (g *ledger) set(ops []*op) {
 		} else {
 			g.staysGone(e, lists)
 		}
+		for _, b := range g.rollbacks {
+			g.restored(e, b, lists)
+		}
 		g.confirmElement(e, lists)
 	}
 }
@@ -136,6 +139,30 @@ func (g *ledger) staysGone(e *element, lists []*op) {
 			}
 			return
 		}
+	}
+}
+
+// restored checks that the first list after a rollback reflects none of the element's writes that the rollback has undone.
+func (g *ledger) restored(e *element, b rollback, lists []*op) {
+	after := calledAfter(lists, b.to)
+	if len(after) == 0 {
+		return
+	}
+	list := after[0]
+
+	if e.in(list) {
+		if b.undoes(e.add) {
+			g.wrong(list, "read %s, which was added after the state that the store went back to", e.add.Value)
+		}
+		return
+	}
+
+	saved := func(proof *op) bool {
+		return acknowledged(proof) && proof.Return < b.since && list.Return < durableUntil(g.rollbacks, proof)
+	}
+	mayApply := func(d *op) bool { return d.Call <= list.Return && !b.undoes(d) }
+	if !slices.ContainsFunc(e.deletes, mayApply) && (saved(e.add) || slices.ContainsFunc(e.shownBy, saved)) {
+		g.lose(e.add, list)
 	}
 }
 
