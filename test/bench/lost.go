@@ -46,7 +46,7 @@ type subject struct {
 func subjects() []subject {
 	startEtcd := mutexService(false).start
 	return []subject{
-		{name: "fencelock, with its fenced store", start: startFencelock, fence: "kv"},
+		{name: "fencelock, with the fenced key-value store", start: startFencelock, fence: "kv"},
 		{name: "fencelock, with filefence", start: startFencelock, fence: "file"},
 		{name: "fencelock's lock alone", start: startFencelock},
 		{name: "etcd Mutex", flag: "etcd", start: startEtcd, dial: connectEtcd(false)},

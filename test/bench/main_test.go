@@ -96,7 +96,7 @@ func TestMissingServerIsFoundFirst(t *testing.T) {
 
 func TestLost(t *testing.T) {
 	needPeers(t)
-	wantOutput(t, 0, `store \| 0 of \d+: 0 % \| 0 of .* \| 0 of `, "lost", "-for", "15s", "-run", "fenced store")
+	wantOutput(t, 0, `store \| 0 of \d+: 0 % \| 0 of .* \| 0 of `, "lost", "-for", "15s", "-run", "key-value store")
 	wantOutput(t, 0, `filefence \| 0 of \d+: 0 %`, "lost", "-for", "15s", "-run", "filefence", "-faults", "pause")
 	wantOutput(t, 0, `Mutex \| [1-9]\d* of \d+`, "lost", "-for", "15s", "-run", "Mutex$", "-faults", "pause")
 	wantOutput(t, 0, `Operations failed during [1-9]`, "lost", "-for", "30s", "-run", "in its session", "-faults", "network")

@@ -1,6 +1,6 @@
 /* The fence, for spin: no acknowledged update is lost, whoever pauses, and wherever a
  * holder has handed its sequencer. Every atomic is one transaction of etcd; between any two
- * of them a process may pause for any time. This is the fence of fencelock's own store, which
+ * of them a process may pause for any time. This is the fence of the fenced key-value store, which
  * can check the claim itself. The fences that compare tokens (SQL, Redis, files) are not modeled.
  *
  * protocol_test.go checks the model, then checks it again with each rule disabled:
