@@ -15,6 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cluster/snapshot"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -46,6 +47,13 @@ func TestSwitchToReceivedDatabaseIsUndone(t *testing.T) {
 	index := log.FilterMessage("applied snapshot").All()[0].ContextMap()["incoming-leader-snapshot-index"]
 	require.NoError(t, os.Rename(db, filepath.Join(filepath.Dir(db), fmt.Sprintf("%016x.snap.db", index))))
 	require.NoError(t, os.Rename(old, db))
+
+	dir := require.Must(snapshot.OpenDir(c.Config(follower).DataDir))(t)
+	saved := require.Must(dir.Save(t.Context(), snapshot.SaveConfig{Path: filepath.Join(t.TempDir(), "survivor.db")}))(t)
+	dir.Close()
+	if saved.Keys == 0 {
+		t.Error("got an empty snapshot of the directory, want one of the received database")
+	}
 
 	c.Restart(follower)
 	got, err := c.MemberClient(t, follower).Get(t.Context(), "k", clientv3.WithSerializable())

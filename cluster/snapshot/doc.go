@@ -6,6 +6,8 @@
 //	cluster ──Save──▶ FILE ──Restore──▶ origin.db ──cluster.Start──▶ member/
 //	                                    origin.json
 //
+// If the cluster has lost its majority, a [Dir] saves the same kind of file from the directory of a stopped member.
+//
 // Save and Verify use etcd's own format: the database, followed by its SHA-256. Restore
 // does not start anything. It stages the edited database in an empty data directory, with
 // a note of its origin. When the members have agreed on a first start, each of them

@@ -36,7 +36,8 @@ func checkSum(ctx context.Context, path string) (sum string, size int64, err err
 	case err != nil:
 		return "", 0, err
 	case !info.Mode().IsRegular():
-		return "", 0, fmt.Errorf("%s: %w: it is not a file", path, ErrDamaged)
+		return "", 0, fmt.Errorf(`%s: %w: it is not a file; "snapshot save --from-dir" turns a member's directory into one`,
+			path, ErrDamaged)
 	}
 
 	f, err := os.Open(path)
@@ -51,7 +52,7 @@ func checkSum(ctx context.Context, path string) (sum string, size int64, err err
 	size = info.Size() - sha256.Size
 	if size%sectorLen != 0 {
 		return "", 0, fmt.Errorf(`%s: %w: its size of %d bytes leaves no room for a checksum; `+
-			`it was truncated, or copied from a member's directory instead of taken with "snapshot save"`,
+			`it was truncated, or copied from a member's directory instead of taken with "snapshot save --from-dir"`,
 			path, ErrDamaged, info.Size())
 	}
 

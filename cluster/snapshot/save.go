@@ -54,14 +54,15 @@ func Revision(ctx context.Context, etcd *clientv3.Client) (int64, error) {
 // complete, verified and on disk; until then it is called Path + ".part". If Save fails,
 // it removes the file.
 func Save(ctx context.Context, member *clientv3.Client, cfg SaveConfig) (Info, error) {
-	info, err := save(ctx, member, cfg)
+	info, err := save(ctx, cfg, func(w io.Writer) error { return receive(ctx, member, w, cfg.Progress) })
 	if err != nil {
 		return Info{}, fmt.Errorf("save snapshot: %w", err)
 	}
 	return info, nil
 }
 
-func save(ctx context.Context, member *clientv3.Client, cfg SaveConfig) (Info, error) {
+// save stores and verifies the snapshot that write produces.
+func save(ctx context.Context, cfg SaveConfig, write func(io.Writer) error) (Info, error) {
 	if err := cfg.checkPath(); err != nil {
 		return Info{}, err
 	}
@@ -70,7 +71,7 @@ func save(ctx context.Context, member *clientv3.Client, cfg SaveConfig) (Info, e
 	if err != nil {
 		return Info{}, err
 	}
-	err = receive(ctx, member, f, cfg.Progress)
+	err = write(f)
 	err = errors.Join(err, f.Sync(), f.Close())
 
 	var info Info

@@ -72,7 +72,7 @@ func Open(path string, log *zap.Logger) (*Dir, error) {
 	if err := create(path, log); err != nil {
 		return nil, err
 	}
-	lock, err := lockFile(filepath.Join(path, "lock"))
+	lock, err := lockFile(filepath.Join(path, "lock"), os.O_RDWR|os.O_CREATE)
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", path, err)
 	}

@@ -13,8 +13,8 @@ import (
 // lockFile locks the file until unlockFile is called; the kernel releases the lock when the
 // process dies. Opening the same path again fails, even in the same process. The file is
 // never deleted: otherwise two processes could lock two files with the same name.
-func lockFile(path string) (*os.File, error) {
-	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+func lockFile(path string, flag int) (*os.File, error) {
+	f, err := os.OpenFile(path, flag, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open lock file: %w", err)
 	}

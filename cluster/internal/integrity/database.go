@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"go.etcd.io/bbolt"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"go.etcd.io/etcd/server/v3/storage/backend"
@@ -26,16 +27,22 @@ const lockWait = 200 * time.Millisecond
 
 // database is a summary of etcd's database.
 type database struct {
+	path      string
 	index     uint64 // index of the last applied entry
 	revision  int64  // revision of the newest record
 	compacted int64  // the revision of the latest compaction, finished or not
+	disputed  bool   // the alarm CORRUPT is raised
 	members   []membership.Member
 	buckets   map[string]bool
 	sum       uint32 // checksum of all keys and values, independent of their position in the file
 }
 
+// storeRevision returns the revision at which etcd will continue. An empty store is at 1.
+func (db *database) storeRevision() int64 { return max(db.revision, db.compacted, 1) }
+
 // readDatabase checks the structure of the database at path, and summarizes it. A missing file is an empty database.
 func readDatabase(path string) (db database, err error) {
+	db.path = path
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) || (err == nil && info.Size() == 0) {
 		return db, nil
@@ -112,6 +119,12 @@ func (db *database) add(bucket, key, value []byte) error {
 			return fmt.Errorf("the member %.20q has a wrong ID", key)
 		}
 		db.members = append(db.members, member)
+
+	case schema.Alarm.String():
+		alarm := &pb.AlarmMember{}
+		if proto.Unmarshal(key, alarm) == nil && alarm.Alarm == pb.AlarmType_CORRUPT {
+			db.disputed = true
+		}
 
 	case schema.Meta.String():
 		switch string(key) {

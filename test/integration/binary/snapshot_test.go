@@ -13,8 +13,8 @@ import (
 	"github.com/fencelock/fencelock/test/internal/program"
 )
 
-// Two of three hosts are lost permanently. Recovery follows the operations guide: a
-// snapshot, a restore on every host, the usual command.
+// Two of three hosts are lost permanently. The third member is killed. Recovery follows the operations guide: a
+// snapshot of its directory, a restore on every host, the usual command.
 func TestRestoreAfterTheLossOfAMajority(t *testing.T) {
 	t.Parallel()
 	peers := []string{clustertest.FreeAddress(t), clustertest.FreeAddress(t), clustertest.FreeAddress(t)}
@@ -37,11 +37,20 @@ func TestRestoreAfterTheLossOfAMajority(t *testing.T) {
 		return []string{filepath.Join(dir, "0"), filepath.Join(dir, "1"), filepath.Join(dir, "2")}
 	}
 
-	servers := startAll(folders())
-	run(t, "snapshot", "save", file, "--endpoints", endpoints).want(t, 0)
-	old := strings.TrimSpace(run(t, "lock", "a", "--endpoints", endpoints, "--", "sh", "-c", "echo $FENCELOCK_SEQUENCER").want(t, 0).stdout)
+	oldDirs := folders()
+	servers := startAll(oldDirs)
+	survivor := oldDirs[0]
+	old := strings.TrimSpace(run(t, "acquire", "a", "--ttl", "1h", "--reason", "test", "--endpoints", endpoints).want(t, 0).stdout)
+	run(t, "kv", "put", "a", "balance", "78", "--sequencer", old, "--endpoints", endpoints).want(t, 0)
+	run(t, "snapshot", "save", "-", "--endpoints", clients[0]).want(t, 0) // makes the survivor commit its database
+	run(t, "snapshot", "save", file, "--from-dir", survivor).want(t, 1, "in use")
 	for _, server := range servers {
 		server.Stop(t, syscall.SIGKILL)
+	}
+
+	run(t, "snapshot", "save", file, "--from-dir", survivor).want(t, 0, "any write after revision", "ends every lock")
+	if streamed := run(t, "snapshot", "save", "-", "--from-dir", survivor).want(t, 0).stdout; streamed != require.File(t, file) {
+		t.Error("got another snapshot on standard output than in the file")
 	}
 
 	dirs := folders()
@@ -55,6 +64,9 @@ func TestRestoreAfterTheLossOfAMajority(t *testing.T) {
 
 	servers = startAll(dirs)
 	run(t, "check", old, "--endpoints", endpoints).want(t, 3)
+	if got := run(t, "kv", "get", "a", "balance", "--peek", "--endpoints", endpoints).want(t, 0).stdout; got != "78" {
+		t.Errorf("got the balance %q, want 78", got)
+	}
 	now := strings.TrimSpace(run(t, "lock", "a", "--endpoints", endpoints, "--", "sh", "-c", "echo $FENCELOCK_SEQUENCER").want(t, 0).stdout)
 	if len(now) != len(old) || now <= old { // they compare as text: the lock is the same, and both tokens have 16 digits
 		t.Errorf("got %q after %q, want a higher token", now, old)
