@@ -47,7 +47,7 @@ type Config struct {
 	Clients []string // common names
 	JWT     bool     // also create the key pair for login tokens
 	Days    int      // validity of certificates; 1 to 3650; default 365
-	Renew   bool     // replace certificates signed by these CAs
+	Renew   bool     // replace existing certificates and keep their names; fail if one of them or its CA is missing
 	Force   bool     // replace any file except those of the CAs
 }
 
@@ -67,17 +67,25 @@ func Create(cfg Config) ([]Made, error) {
 		return nil, err
 	}
 	cfg.Days = cmp.Or(cfg.Days, DefaultDays)
+
+	clientPort := cfg.clientPortTemplates()
+	peerPort := cfg.peerPortTemplates()
+	if cfg.Renew {
+		if err := cfg.prepareRenewal(clientPort, peerPort); err != nil {
+			return nil, fmt.Errorf("nothing was renewed: %w", err)
+		}
+	}
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create directory: %w", err)
 	}
 
-	all, err := cfg.issueAll("ca", "fencelock CA", cfg.clientPortTemplates())
+	all, err := cfg.issueAll("ca", "fencelock CA", clientPort)
 	if err != nil {
 		return all, err
 	}
 
 	if len(cfg.Hosts) > 0 {
-		peers, err := cfg.issueAll("peer-ca", "fencelock peer CA", cfg.peerPortTemplates())
+		peers, err := cfg.issueAll("peer-ca", "fencelock peer CA", peerPort)
 		all = append(all, peers...)
 		if err != nil {
 			return all, err
@@ -122,7 +130,7 @@ func (cfg Config) Check() error {
 	case cfg.Days < 1 || cfg.Days > MaxDays:
 		return fmt.Errorf("days %d: want 1 to %d", cfg.Days, MaxDays)
 	case cfg.Renew && cfg.Force:
-		return errors.New("renew and force: give only one; force replaces what renew would, and more")
+		return errors.New("renew and force: give only one; renew keeps the certificates' names, and force does not")
 	}
 
 	taken := map[string]string{"ca": "the CA", "peer-ca": "the peers' CA", "jwt": "the key for logins"}

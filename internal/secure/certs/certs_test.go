@@ -176,7 +176,7 @@ func TestRefusals(t *testing.T) {
 			return os.Rename(dir+"/other/ca.key", dir+"/ca.key")
 		}, "does not belong to"},
 	} {
-		cfg := certs.Config{Dir: t.TempDir(), Hosts: []string{"a"}, Renew: true}
+		cfg := certs.Config{Dir: t.TempDir(), Hosts: []string{"a"}}
 		mustCreate(t, cfg)
 		if err := test.spoil(cfg.Dir); err != nil {
 			t.Fatal(err)

@@ -129,7 +129,7 @@ func (a authority) sign(cert x509.Certificate, key *ecdsa.PrivateKey, days int) 
 // issue creates a certificate with a new key, or keeps the existing one.
 func (cfg Config) issue(a authority, t template) (Made, error) {
 	made := Made{Kind: t.kind, Name: t.name, Cert: cfg.path(t.file + ".pem"), Key: cfg.path(t.file + ".key")}
-	if !cfg.Force {
+	if !cfg.Force && !cfg.Renew {
 		old, err := a.existing(made)
 		if err != nil {
 			return made, err
@@ -138,7 +138,7 @@ func (cfg Config) issue(a authority, t template) (Made, error) {
 			return made, fmt.Errorf("%s belongs to %q, not to the %s %s; choose another name, or pass --force to replace it",
 				made.Cert, old.Subject.CommonName, t.kind, t.name)
 		}
-		if old != nil && !cfg.Renew {
+		if old != nil {
 			made.Kept = true
 			made.Expires = old.NotAfter
 			return made, nil

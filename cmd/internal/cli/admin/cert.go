@@ -86,6 +86,8 @@ The output ends with the commands to run next. They treat the client oncall as a
 uses the console, and every other client as a service.
 
 Existing files are kept. Run the command with --renew before the certificates expire.
+That needs the CAs and the old certificates, whose names it keeps. To drop a name, use
+--force instead, without --jwt, and list the names that remain with --also.
 Members and clients use the new files for new connections, without a restart.`,
 		Example: `  fencelock cert create --peers a.example:2380,b.example:2380,c.example:2380 --client root,billing,oncall
   fencelock cert create --peers a.example:2380,b.example:2380,c.example:2380 --renew`,
@@ -106,7 +108,7 @@ Members and clients use the new files for new connections, without a restart.`,
 			if len(made.Hosts)+len(made.Clients) == 0 && !made.JWT {
 				return app.Usagef(cmd, "nothing to create; pass --peers, --client or --jwt")
 			}
-			if len(made.Hosts) > 0 && !cmd.Flags().Changed("jwt") {
+			if len(made.Hosts) > 0 && !made.Renew && !cmd.Flags().Changed("jwt") {
 				_, err := os.Stat(filepath.Join(made.Dir, "jwt.key"))
 				made.JWT = err != nil || !made.Force // running members must keep the same key
 			}
@@ -135,7 +137,7 @@ Members and clients use the new files for new connections, without a restart.`,
 	cmd.Flags().StringSliceVar(&made.Clients, "client", nil, "user to create a client certificate for; may be repeated")
 	cmd.Flags().StringSliceVar(&made.Also, "also", nil, "additional host name or address of the members")
 	cmd.Flags().BoolVar(&made.JWT, "jwt", false, "create a key pair for signing login tokens (default with --peers)")
-	cmd.Flags().BoolVar(&made.Renew, "renew", false, "replace certificates that these CAs have signed")
+	cmd.Flags().BoolVar(&made.Renew, "renew", false, "replace existing certificates, and keep their names")
 	cmd.Flags().BoolVar(&made.Force, "force", false, "replace all existing files except the CAs' certificates and keys")
 	return cmd
 }

@@ -155,3 +155,18 @@ func TestCertificateForAnotherUser(t *testing.T) {
 		t.Errorf("printed %q, want no advice to create root's certificate", out)
 	}
 }
+
+// A renewal creates no directory, no CA and no key for logins, because the members have theirs.
+func TestRenewalCreatesNothingNew(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "certs")
+	renew := []string{"cert", "create", "--tls-dir", dir, "--peers", "a:2380", "--renew"}
+	clitest.Caller{}.Run(renew...).Want(t, app.ExitFailure, "nothing was renewed", "--tls-dir")
+	if _, err := os.Stat(dir); err == nil {
+		t.Errorf("got the directory %s, want none", dir)
+	}
+
+	createCerts(t, "--tls-dir", dir, "--peers", "a:2380", "--jwt=false")
+	if out := (clitest.Caller{}).Run(renew...).Want(t, app.ExitOK).Stdout; strings.Contains(out, "jwt.key") {
+		t.Errorf("printed %q, want no key for logins", out)
+	}
+}
