@@ -64,9 +64,9 @@ func (m *Member) startMonitor() error {
 func (m *Member) certFiles() []monitor.CertFile {
 	client, peer := m.cfg.ClientTLS, m.cfg.PeerTLS
 	return slices.DeleteFunc([]monitor.CertFile{
-		{Use: "client", Path: client.CertFile, Key: client.KeyFile},
+		{Use: "client", Path: client.CertFile, InUse: m.clientTLS.Certificate},
 		{Use: "client_ca", Path: client.CAFile},
-		{Use: "peer", Path: peer.CertFile, Key: peer.KeyFile},
+		{Use: "peer", Path: peer.CertFile, InUse: m.peerTLS.Certificate},
 		{Use: "peer_ca", Path: peer.CAFile, Once: true},
 	}, func(f monitor.CertFile) bool { return f.Path == "" })
 }
@@ -91,7 +91,10 @@ func (m *Member) checkAlive() error {
 	return m.stalls.CheckAlive()
 }
 
-// checkReady answers /readyz. It returns nil while the member serves all requests.
+// checkReady answers /readyz. It returns nil while the member serves clients.
+//
+// A member whose store is full is ready. It still serves its holders, and a larger quota takes a rolling restart, which
+// waits for each member to be ready.
 func (m *Member) checkReady(ctx context.Context) error {
 	if m.running.Err() != nil {
 		return node.ErrStopping
@@ -109,7 +112,7 @@ func (m *Member) checkReady(ctx context.Context) error {
 	if !m.node.IsVoter() {
 		return errors.New("the member is a learner: it has yet to catch up and be promoted")
 	}
-	if err := monitor.AlarmErr(m.node); err != nil {
+	if err := monitor.CorruptionErr(m.node); err != nil {
 		return err
 	}
 

@@ -28,8 +28,10 @@ const (
 type CertFile struct {
 	Use  string // client, client_ca, peer or peer_ca
 	Path string
-	Key  string // path of the certificate's private key; empty for a CA
-	Once bool   // the file is read only when the member starts
+	Once bool // the file is read only when the member starts
+
+	// InUse returns the certificate that the member presents, which is an older one if it has refused the file. It is nil for a CA.
+	InUse func() *tls.Certificate
 }
 
 // Expiry reports when the certificates of a member expire, as a metric and, if that is
@@ -52,8 +54,7 @@ func NewExpiry(files []CertFile, log *zap.Logger) *Expiry {
 	return e
 }
 
-// read reads the files again and returns when they expire. If a certificate and its key
-// do not match, the member still uses the last pair that did, and so does read.
+// read reads the files again and returns when they expire.
 func (e *Expiry) read() []time.Time {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -70,19 +71,13 @@ func (e *Expiry) read() []time.Time {
 
 // end returns when the first certificate in the file expires.
 func (f CertFile) end() (first time.Time, err error) {
-	if f.Key != "" {
-		if _, err := tls.LoadX509KeyPair(f.Path, f.Key); err != nil {
-			return first, err
-		}
-	}
-
-	text, err := os.ReadFile(f.Path)
+	list, err := f.certificates()
 	if err != nil {
 		return first, err
 	}
 
-	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
-		cert, err := x509.ParseCertificate(block.Bytes)
+	for _, der := range list {
+		cert, err := x509.ParseCertificate(der)
 		if err == nil && (first.IsZero() || cert.NotAfter.Before(first)) {
 			first = cert.NotAfter
 		}
@@ -93,11 +88,27 @@ func (f CertFile) end() (first time.Time, err error) {
 	return first, nil
 }
 
+// certificates returns the certificates in DER.
+func (f CertFile) certificates() (list [][]byte, err error) {
+	if f.InUse != nil {
+		return f.InUse().Certificate, nil
+	}
+
+	text, err := os.ReadFile(f.Path)
+	if err != nil {
+		return nil, err
+	}
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		list = append(list, block.Bytes)
+	}
+	return list, nil
+}
+
 // Err returns an error if one of the member's own certificates has expired, which prevents new
 // connections. CAs are ignored, because a file may hold an expired CA alongside its successor.
 func (e *Expiry) Err() error {
 	for i, end := range e.read() {
-		if f := e.files[i]; f.Key != "" && !end.IsZero() && time.Now().After(end) {
+		if f := e.files[i]; f.InUse != nil && !end.IsZero() && time.Now().After(end) {
 			return fmt.Errorf("certificate %s: it expired at %v; replace it", f.Path, end)
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/fencelock/fencelock/internal/secure/certs"
+	"github.com/fencelock/fencelock/internal/secure/trust"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // A certificate with 40 days left is reported from the tenth day on, daily, until it is
@@ -26,7 +28,9 @@ func TestExpiryIsLoggedDaily(t *testing.T) {
 		create(false)
 
 		core, seen := observer.New(zap.WarnLevel)
-		files := []CertFile{{Use: "client", Path: dir + "/a.pem", Key: dir + "/a.key"}, {Use: "client_ca", Path: dir + "/ca.pem"}}
+		own := trust.Files{CertFile: dir + "/a.pem", KeyFile: dir + "/a.key"}
+		reloader := require.Must(trust.NewClientReloader(own, trust.Files{}, zap.NewNop()))(t)
+		files := []CertFile{{Use: "client", Path: dir + "/a.pem", InUse: reloader.Certificate}, {Use: "client_ca", Path: dir + "/ca.pem"}}
 		e := NewExpiry(files, zap.New(core))
 		ctx, cancel := context.WithCancel(t.Context())
 		go e.Run(ctx)

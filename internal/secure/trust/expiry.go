@@ -20,7 +20,7 @@ import (
 // A timer closes the connection, which also cancels the requests that are waiting on it. Timers ignore a clock that is
 // set forward, and may stand still while the host is suspended, so each read and write checks the wall clock as well.
 
-// Expiring prepares an accepted connection for a handshake with the settings of [Files.Rotating].
+// Expiring prepares an accepted connection for a handshake with the settings of [Reloader.ServerConfig].
 func Expiring(accepted net.Conn) net.Conn { return &expiringConn{Conn: accepted} }
 
 // ExpiringListener applies [Expiring] to the connections of a listener.

@@ -2,6 +2,7 @@ package trust
 
 import (
 	"bytes"
+	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
@@ -21,7 +22,10 @@ func (t Files) VerifyAsPeer(dialed []url.URL) error {
 	if err != nil {
 		return err
 	}
-	chain := cfg.Certificates[0]
+	return t.verifyAsPeer(cfg.Certificates[0], cfg.ClientCAs, dialed)
+}
+
+func (t Files) verifyAsPeer(chain tls.Certificate, roots *x509.CertPool, dialed []url.URL) error {
 	intermediates := x509.NewCertPool()
 	for _, der := range chain.Certificate[1:] {
 		if cert, err := x509.ParseCertificate(der); err == nil {
@@ -30,7 +34,7 @@ func (t Files) VerifyAsPeer(dialed []url.URL) error {
 	}
 
 	for _, usage := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
-		verify := x509.VerifyOptions{Roots: cfg.ClientCAs, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{usage}}
+		verify := x509.VerifyOptions{Roots: roots, Intermediates: intermediates, KeyUsages: []x509.ExtKeyUsage{usage}}
 		if _, err := chain.Leaf.Verify(verify); err != nil {
 			return fmt.Errorf("certificate %s: its peers would refuse it: "+
 				"it is not valid for both server and client authentication under the CA %s: %w", t.CertFile, t.CAFile, err)
@@ -40,7 +44,8 @@ func (t Files) VerifyAsPeer(dialed []url.URL) error {
 	for _, u := range dialed {
 		if err := chain.Leaf.VerifyHostname(u.Hostname()); err != nil {
 			return fmt.Errorf("certificate %s: its peers would refuse it: they dial this member at %s, "+
-				"and the certificate is not valid for that host: %w; use this member's own certificate, or create one for that host",
+				"and the certificate is not valid for that host: %w; use this member's own certificate, or create one for that host "+
+				"(a new member can instead pass the certificate's host in --advertise-peer)",
 				t.CertFile, u.Hostname(), err)
 		}
 	}
@@ -64,27 +69,33 @@ func CheckPeerCA(peer, client Files) error {
 	if err != nil {
 		return err
 	}
-	overlap, err := authoritiesOverlap(peer, client)
-	if err != nil {
+	if err := checkOverlap(peer, client); err != nil {
 		return err
 	}
-
-	const danger = `so a client could pose as a member and make itself root; ` +
-		`give the peers a CA of their own, as "fencelock cert create" does`
-	switch {
-	case overlap:
-		return fmt.Errorf("the peers' CA %s and the clients' CA %s are the same or sign each other, %s", peer.CAFile, client.CAFile, danger)
-	case own.Leaf.Subject.CommonName == certs.MemberName:
-		return fmt.Errorf("certificate %s is for the client port, and its CA signs clients, %s", peer.CertFile, danger)
+	if own.Leaf.Subject.CommonName == certs.MemberName {
+		return fmt.Errorf("certificate %s is for the client port, and its CA signs clients, %s", peer.CertFile, sharedCADanger)
 	}
 	return nil
+}
+
+const sharedCADanger = `so a client could pose as a member and make itself root; ` +
+	`give the peers a CA of their own, as "fencelock cert create" does`
+
+// checkOverlap returns an error unless the CAs of the two ports are known to be separate.
+func checkOverlap(peer, client Files) error {
+	overlap, err := authoritiesOverlap(peer, client)
+	if overlap {
+		return fmt.Errorf("the peers' CA %s and the clients' CA %s are the same or sign each other, %s",
+			peer.CAFile, client.CAFile, sharedCADanger)
+	}
+	return err
 }
 
 // authoritiesOverlap reports whether a CA for peers and a CA for clients have the same
 // key, or one descends from the other. It knows only the intermediate CAs that are in the
 // member's files.
 func authoritiesOverlap(peer, client Files) (bool, error) {
-	if client.CAFile == "" {
+	if peer.CAFile == "" || client.CAFile == "" {
 		return false, nil
 	}
 

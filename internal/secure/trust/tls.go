@@ -2,16 +2,13 @@
 package trust
 
 import (
-	"bytes"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
-	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/internal/secure/certs"
 )
@@ -36,7 +33,7 @@ func (t Files) Load() error {
 
 // serverConfig returns a configuration with the current contents of the files. Unlike in etcd,
 // setting a CA does not by itself require clients to present a certificate.
-func (t Files) serverConfig(protocols ...string) (*tls.Config, error) {
+func (t Files) serverConfig() (*tls.Config, error) {
 	pair, err := readPair(t.CertFile, t.KeyFile)
 	if err != nil {
 		return nil, err
@@ -45,7 +42,6 @@ func (t Files) serverConfig(protocols ...string) (*tls.Config, error) {
 	cfg := &tls.Config{
 		MinVersion:             tls.VersionTLS12,
 		Certificates:           []tls.Certificate{pair},
-		NextProtos:             protocols,
 		SessionTicketsDisabled: true, // a resumed session would not check the CA again
 	}
 	if t.CAFile == "" {
@@ -61,43 +57,6 @@ func (t Files) serverConfig(protocols ...string) (*tls.Config, error) {
 		cfg.ClientAuth = tls.VerifyClientCertIfGiven
 	}
 	return cfg, nil
-}
-
-// Rotating returns the settings for a listener that offers the given protocols and rereads the files for each
-// connection. While the files are inconsistent because they are being replaced, it uses the last good ones.
-//
-// It accepts only connections from [Expiring], which end when the client's certificate expires.
-func (t Files) Rotating(log *zap.Logger, protocols ...string) (*tls.Config, error) {
-	last, err := t.serverConfig(protocols...)
-	if err != nil {
-		return nil, err
-	}
-
-	var (
-		mu     sync.Mutex // guards last and logged
-		logged string     // the error that was logged since the files were last good
-	)
-	current := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		conn, ok := hello.Conn.(*expiringConn)
-		if !ok {
-			return nil, errors.New("the connection would outlast its client's certificate")
-		}
-
-		cfg, err := t.serverConfig(protocols...)
-		mu.Lock()
-		defer mu.Unlock()
-		if err == nil {
-			last, logged = cfg, ""
-		} else if logged != err.Error() {
-			logged = err.Error()
-			log.Warn("new TLS files cannot be used; the last good ones stay in use", zap.Error(err))
-		}
-
-		cfg = last.Clone()
-		cfg.VerifyConnection = conn.noteExpiry
-		return cfg, nil
-	}
-	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: current}, nil
 }
 
 // Info returns the settings in etcd's format. Every certificate of the peers' CA belongs
@@ -132,40 +91,6 @@ func (t Files) Check(side string) error {
 
 // Enabled reports whether the port has TLS.
 func (t Files) Enabled() bool { return t.CertFile != "" }
-
-// HTTPConfig returns the settings for an HTTP listener that reads the files again for each
-// connection, or nil without TLS. The listener must be an [ExpiringListener].
-func (t Files) HTTPConfig(log *zap.Logger) (*tls.Config, error) {
-	if !t.Enabled() {
-		return nil, nil
-	}
-	return t.Rotating(log, "h2", "http/1.1")
-}
-
-// Loopback returns the settings with which a process connects to its own member, or nil without
-// TLS. It recognizes the member by its certificate, whichever CA signed it, and presents the same
-// certificate as a client. Other members must have a certificate signed by the clients' CA.
-func (t Files) Loopback() *tls.Config {
-	if !t.Enabled() {
-		return nil
-	}
-
-	return &tls.Config{
-		MinVersion: tls.VersionTLS12,
-		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			pair, err := readPair(t.CertFile, t.KeyFile)
-			return &pair, err
-		},
-		InsecureSkipVerify: true, // VerifyConnection does the verification instead
-		VerifyConnection: func(state tls.ConnectionState) error {
-			pair, err := readPair(t.CertFile, t.KeyFile)
-			if err == nil && !bytes.Equal(state.PeerCertificates[0].Raw, pair.Certificate[0]) {
-				err = t.verifyOther(state)
-			}
-			return err
-		},
-	}
-}
 
 // verifyOther verifies the certificate of another member.
 func (t Files) verifyOther(state tls.ConnectionState) error {

@@ -54,14 +54,14 @@ TLS, pass --client-cert and --client-key.`,
 			if err := files.Check("client"); err != nil {
 				return &app.UsageError{Err: err}
 			}
-			tlsConfig, err := files.HTTPConfig(logger)
+			reloader, err := trust.NewClientReloader(files, trust.Files{}, logger)
 			if err != nil {
 				return fmt.Errorf("gateway: %w", err)
 			}
 
 			settings.Logger = errorLogger(logger)
 			api := gateway.Config{Client: settings, Hosts: cfg.Server.HTTPHosts}
-			return runGateway(cmd.Context(), a, address, api, console.Config{Break: cfg.Server.Break}, tlsConfig)
+			return runGateway(cmd.Context(), a, address, api, console.Config{Break: cfg.Server.Break}, reloader.HTTPConfig())
 		}),
 	}
 
