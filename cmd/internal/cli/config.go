@@ -122,6 +122,9 @@ func checkConfig(a *app.App, file string) error {
 	if err != nil {
 		return err
 	}
+	for _, warning := range a.VariableWarnings(cfg) {
+		a.Note("warning: " + warning)
+	}
 	return cfg.Check()
 }
 

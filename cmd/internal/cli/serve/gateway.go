@@ -37,6 +37,10 @@ TLS, pass --client-cert and --client-key.`,
 			if err != nil {
 				return err
 			}
+			for _, warning := range a.VariableWarnings(cfg) {
+				logger.Warn(warning)
+			}
+
 			address, _ := cfg.Server.HTTP()
 			if address == "" {
 				return app.Usagef(cmd, `--listen-http is "off", but a gateway needs an address to listen on`)
