@@ -64,10 +64,10 @@ type Config struct {
 	TokenFloor int64
 
 	Heartbeat time.Duration // whole milliseconds; default 100 ms, as in etcd
-	// Election is the time without a heartbeat after which a member starts an election: 5
-	// heartbeats to 50 s, default 1 s, as in etcd. It also sets the minimum TTL of the leases
+	// Election is the time without a heartbeat after which a member starts an election: 1 s to 50 s,
+	// and at least 5 heartbeats; default 1 s, as in etcd. It also sets the minimum TTL of the leases
 	// that are requested from this member: whole seconds, at least 1.5 Election (2 s by default).
-	// The members' values may differ, as they do during a change, if none is below 1 s.
+	// The members' values may differ, as they do during a change.
 	Election time.Duration
 
 	Quota     int64         // maximum size of the database in bytes; default 2 GiB, as in etcd
@@ -121,7 +121,7 @@ type Config struct {
 	Logger *zap.Logger
 
 	// UnsafeNoFsync acknowledges writes before they are on disk. A crash loses them,
-	// including issued tokens. FOR TESTS ONLY, never for data.
+	// including issued tokens. It also allows an Election below 1 s. FOR TESTS ONLY, never for data.
 	UnsafeNoFsync bool
 }
 
@@ -336,6 +336,10 @@ func (c Config) checkName() error {
 	return nil
 }
 
+// minElection is the timeout that a member may assume of all others, as maxPollAge in package leases and
+// minGrantedTTL in package remote do. With a shorter one, ordinary slow syncs would also cost holders their locks.
+const minElection = time.Second
+
 // maxElection is etcd's limit (embed.maxElectionMs). A longer timeout would leave a
 // cluster without a leader for minutes.
 const maxElection = 50 * time.Second
@@ -344,6 +348,10 @@ func (c Config) checkTiming() error {
 	switch {
 	case c.Heartbeat < time.Millisecond || c.Heartbeat%time.Millisecond != 0:
 		return fmt.Errorf("heartbeat %v: must be whole milliseconds, at least 1", c.Heartbeat)
+	case c.Election < minElection && !c.UnsafeNoFsync:
+		return fmt.Errorf("election timeout %v: must be at least %v, or holders could lose their locks early; "+
+			"if the cluster already runs with less, stop all members, and raise --election on all of them together",
+			c.Election, minElection)
 	case c.Election < 5*c.Heartbeat || c.Election > maxElection:
 		return fmt.Errorf("election timeout %v: must be between 5 heartbeats (%v) and %v", c.Election, 5*c.Heartbeat, maxElection)
 	case c.Election%time.Millisecond != 0:

@@ -125,7 +125,7 @@ func TestEmbedConfig(t *testing.T) {
 		InitialCluster:  map[string][]string{"a": {"10.0.0.1:1002"}, "b": {"b.example:1002"}},
 		Existing:        true,
 		Heartbeat:       20 * time.Millisecond,
-		Election:        200 * time.Millisecond,
+		Election:        2 * time.Second,
 		Retention:       90 * time.Second,
 		PeerTLS:         TLS{CertFile: "c", KeyFile: "k", CAFile: "ca", ClientCertAuth: true},
 	})
@@ -137,7 +137,7 @@ func TestEmbedConfig(t *testing.T) {
 		{"AdvertiseClientUrls", address.Strings(c.AdvertiseClientUrls)[0], "http://locks.example:1001"},
 		{"HostWhitelist", setText(c.HostWhitelist), "127.0.0.1 ::1 localhost locks.example"},
 		{"TickMs", c.TickMs, uint(20)},
-		{"ElectionMs", c.ElectionMs, uint(200)},
+		{"ElectionMs", c.ElectionMs, uint(2000)},
 		{"AutoCompactionRetention", c.AutoCompactionRetention, "1m30s"},
 		{"ClientTLS", c.ClientTLSInfo.Empty(), true},
 		{"PeerTLS cert", c.PeerTLSInfo.CertFile + c.PeerTLSInfo.KeyFile + c.PeerTLSInfo.TrustedCAFile, "ckca"},

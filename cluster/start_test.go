@@ -193,3 +193,16 @@ func TestWarnsWithoutTLS(t *testing.T) {
 		}
 	}
 }
+
+func TestShortElectionTimeoutIsRefused(t *testing.T) {
+	t.Parallel()
+	cfg := clustertest.Configs(t, clustertest.Config{Members: 1, Election: 500 * time.Millisecond, Fsync: true})[0]
+	cfg.InitialCluster = nil
+
+	_, joinErr := cluster.Join(t.Context(), cfg, cluster.Via{Endpoints: []string{"127.0.0.1:1"}})
+	for call, err := range map[string]error{"Join": joinErr, "Start": mustFailStart(t, t.Context(), cfg)} {
+		if want := "must be at least 1s"; err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %q", call, err, want)
+		}
+	}
+}

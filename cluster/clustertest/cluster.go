@@ -21,7 +21,7 @@ type Config struct {
 
 	// Heartbeat and Election default to 100 ms and 1 s, as in production. A shorter
 	// election timeout makes leader changes faster and allows shorter leases: at least
-	// 1.5 election timeouts, in whole seconds.
+	// 1.5 election timeouts, in whole seconds. With Fsync, as in production, it must be at least 1 s.
 	Heartbeat, Election time.Duration
 
 	Fsync bool // sync to disk, as in production; off by default, for speed

@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/etcd/server/v3/lease"
 )
 
-// maxPollAge is half of the default election timeout. A leader with a longer timeout cannot assume that its successor
+// maxPollAge is half of the minimum election timeout. A leader with a longer timeout cannot assume that its successor
 // has the same timeout, because operators change the setting one member at a time.
 const maxPollAge = 500 * time.Millisecond
 

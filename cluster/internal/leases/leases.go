@@ -31,7 +31,7 @@
 //     list of voters could be outdated too, and it could renew a lease whose revocation is waiting to be applied.
 //  4. The poll began at most half an election timeout before the renewal arrived, and at most half a second. A new leader
 //     gives each lease its TTL plus a whole election timeout, and no renewal there takes that extra time away. This leaves
-//     the other half for clocks that run at different rates. Members' election timeouts may differ if none is below a second.
+//     the other half for clocks that run at different rates. Members' election timeouts may differ, since none is below a second.
 //  5. As far as the leader knows, it is still in the term that the poll asked about. Conditions 2 and 3 say nothing
 //     about a later one.
 //

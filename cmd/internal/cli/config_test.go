@@ -148,3 +148,41 @@ func awaitOpen(t *testing.T, fifo string) (closeFifo func()) {
 		}
 	}
 }
+
+func TestShortElectionTimeoutIsRefused(t *testing.T) {
+	const advice = "stop all members"
+	c := clitest.Caller{}.With("FENCELOCK_SERVER_DATA_DIR=" + t.TempDir())
+	file := writeConfig(t, "server: {election: 999ms}")
+
+	c.Run("server", "--heartbeat", "2ms", "--election", "20ms").Want(t, app.ExitUsage, advice)
+	c.Run("server", "--election", "500ms", "--join", clitest.DeadEndpoint).Want(t, app.ExitUsage, advice)
+	c.With("FENCELOCK_SERVER_ELECTION=0.5s").Run("server").Want(t, app.ExitUsage, advice)
+	c.Run("server", "--config", file).Want(t, app.ExitUsage, advice)
+	c.Run("config", "validate", file).Want(t, app.ExitFailure, advice)
+}
+
+func TestMisspelledVariablesAreReported(t *testing.T) {
+	c := clitest.Caller{}.With(
+		"FENCELOCK_SERVER_QOUTA=secret",
+		"FENCELOCK_SERVER_CLIENT_PORT=2379",
+		"FENCELOCK_SERVER_EMPTY=",
+		"FENCELOCK_SERVER_CLIENT_KEY=k", // valid, but ends each command, because the certificate is missing
+
+		// Kubernetes sets these for the Services fencelock-server and fencelock-server-peers.
+		"FENCELOCK_SERVER_SERVICE_HOST=10.0.0.1",
+		"FENCELOCK_SERVER_SERVICE_PORT=2379",
+		"FENCELOCK_SERVER_SERVICE_PORT_CLIENT=2379",
+		"FENCELOCK_SERVER_PORT=tcp://10.0.0.1:2379",
+		"FENCELOCK_SERVER_PORT_2379_TCP=tcp://10.0.0.1:2379",
+		"FENCELOCK_SERVER_PEERS_PORT=udp://10.0.0.2:2380",
+		"FENCELOCK_SERVER_PEERS_PORT_2380_UDP_ADDR=10.0.0.2",
+	)
+
+	for _, command := range []string{"server", "gateway", "config validate"} {
+		got := c.Run(strings.Fields(command)...).Stderr
+		named := strings.Contains(got, "FENCELOCK_SERVER_QOUTA") && strings.Contains(got, "FENCELOCK_SERVER_CLIENT_PORT")
+		if !named || strings.Count(got, "unknown variable") != 2 || strings.Contains(got, "secret") {
+			t.Errorf("%s: got %q, want warnings about the first two variables only, without their values", command, got)
+		}
+	}
+}

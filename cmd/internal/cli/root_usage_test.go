@@ -102,7 +102,7 @@ func TestWrongSettings(t *testing.T) {
 		{"server --client-cert x", "must be given together (--client-cert, --client-key)"},
 		{"server --peers 127.0.0.1:1,127.0.0.1:2", "pass --name"},
 		{"server --heartbeat 0", "--heartbeat"},
-		{"server --election 200ms", "between 5 heartbeats"},
+		{"server --heartbeat 300ms", "between 5 heartbeats"},
 		{"server --quota none", "want a number of bytes"},
 	})
 }

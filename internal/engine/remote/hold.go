@@ -83,7 +83,7 @@ func Renew(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (Hold, e
 	})
 }
 
-// minGrantedTTL returns the least that a member grants for ttl, if its election timeout is at least a second.
+// minGrantedTTL returns the least that a member grants for ttl, given that its election timeout is at least a second.
 // A hold is promised no more, because any renewal for the same ttl may move it to a shorter lease from another member,
 // even if that renewal is a duplicate or its answer is lost.
 func minGrantedTTL(ttl time.Duration) time.Duration {

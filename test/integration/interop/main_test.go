@@ -63,13 +63,12 @@ const (
 
 type server struct{ endpoint string }
 
-// onMember runs a test with a fencelock server. The election timeout of 200 ms makes it ready quickly, and lets it
-// grant TTLs of 1 s.
+// onMember runs a test with a fencelock server.
 func onMember(t *testing.T, test func(*testing.T, server)) {
 	t.Run("fencelock", func(t *testing.T) {
 		client, peer, dir := freeAddress(t), freeAddress(t), filepath.Join(t.TempDir(), "data")
 		cmd := exec.Command(binary, "server", "--data-dir="+dir, "--listen-client="+client, "--listen-peer="+peer,
-			"--listen-metrics=off", "--listen-http=off", "--heartbeat=20ms", "--election=200ms")
+			"--listen-metrics=off", "--listen-http=off")
 		test(t, startServer(t, cmd, client))
 	})
 }

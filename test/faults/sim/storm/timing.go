@@ -11,7 +11,7 @@ import (
 // A new cluster refuses timings that differ. So with -timings=mixed, all members begin with a long election timeout,
 // and each chooses anew whenever it restarts. The followers restart first, which leaves the most dangerous leader: one
 // that is slower to step down than the others are to replace it. No election timeout is below a second, because
-// package leases requires that of members that differ.
+// real members refuse that.
 //
 // The checks that bound a delay then allow for the slowest member of the whole run. Those that look for two holders
 // go by the holders' own deadlines, so they are as strict as ever.
