@@ -176,6 +176,12 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	}
 	probing.Wait()
 
+	if quorumErr == nil && !majorityHasLeader(status.Members) { // either they are out of our reach, or the quorum has been lost since
+		again, cancel := context.WithTimeout(ctx, c.timeout)
+		defer cancel()
+		_, quorumErr = c.Members(again)
+	}
+
 	for _, s := range endpoints {
 		explained := func(m State) bool {
 			return !m.Reachable && slices.ContainsFunc(m.Clients, func(url string) bool { return hostOf(url) == hostOf(s.Endpoint) })
@@ -199,6 +205,21 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	return status, fmt.Errorf("no quorum: cluster %w (gave up after %v); "+
 		"are a majority of the members running, and can they reach each other?",
 		fencing.ErrUnavailable, c.timeout)
+}
+
+// majorityHasLeader reports whether a majority of the voters have answered that they have a leader.
+func majorityHasLeader(members []State) bool {
+	var voters, led int
+	for _, m := range members {
+		if m.Learner {
+			continue
+		}
+		voters++
+		if m.LeaderID != 0 {
+			led++
+		}
+	}
+	return led > voters/2
 }
 
 // hostOf returns an endpoint without its scheme.

@@ -58,6 +58,9 @@ func newClusterPage(_ *viewer, s *snapshot, f *frame) error {
 // tolerance says how many more members the cluster can lose, or why that is not known.
 func tolerance(members []member) string {
 	v := countVoters(members)
+	if v.Available+v.Unknown <= v.All/2 { // an outage takes longer to notice than a member that is down
+		return "The cluster may have just lost its quorum. Run fencelock status to check."
+	}
 	if !slices.ContainsFunc(members, member.unasked) {
 		return v.Tolerance()
 	}
@@ -194,7 +197,8 @@ func outageProblem(members []member) problem {
 	const stopped = "No lock can be acquired, renewed or released. Running clients treat their locks as lost when their TTL runs out."
 	restore := step{
 		"As a last resort, and only if a majority of the members have permanently lost their disks, " +
-			"stop the others and restore the latest snapshot on all hosts. Members cannot be replaced without a quorum.",
+			"stop the others and restore the latest snapshot on all hosts, or one saved from a survivor's data directory. " +
+			"Members cannot be replaced without a quorum.",
 		"fencelock snapshot restore --help",
 	}
 

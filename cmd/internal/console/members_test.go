@@ -115,6 +115,10 @@ func TestAdviceAboutMembers(t *testing.T) {
 			t.Errorf("got %v, want %q, and advice to replace: %v", list, c.summary, c.replace)
 		}
 	}
+
+	if got, want := tolerance([]member{leader, down, down}), "may have just lost its quorum"; !strings.Contains(got, want) {
+		t.Errorf("before the outage is noticed: got %q, want %q", got, want)
+	}
 }
 
 func TestPagesNameTheCluster(t *testing.T) {

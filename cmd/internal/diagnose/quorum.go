@@ -16,11 +16,11 @@ func (v Voters) Tolerance() string {
 	}
 
 	quorum := v.All/2 + 1
-	verb := "are"
-	if v.Available == 1 {
-		verb = "is"
+	if v.Available < quorum { // so some of the others must be working
+		return fmt.Sprintf("%d of the %d voting members could not be confirmed as working from here. "+
+			"Assume that losing one more would stop the cluster.", v.All-v.Available, v.All)
 	}
-	counts := fmt.Sprintf("%d of %d voting members %s available, and a quorum needs %d.", v.Available, v.All, verb, quorum)
+	counts := fmt.Sprintf("%d of %d voting members are available, and a quorum needs %d.", v.Available, v.All, quorum)
 
 	switch spare := v.Available - quorum; {
 	case v.Available == v.All && spare > 0:
@@ -29,7 +29,7 @@ func (v Voters) Tolerance() string {
 		return counts + " Losing either would stop the cluster."
 	case spare > 0:
 		return fmt.Sprintf("%s The cluster can tolerate losing %d more.", counts, spare)
-	case spare < 0 || v.Unknown > 0:
+	case v.Unknown > 0:
 		return counts + " Assume that losing one more would stop the cluster."
 	}
 	return counts + " Losing one more would stop the cluster."

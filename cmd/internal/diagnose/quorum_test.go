@@ -13,7 +13,7 @@ func TestTolerance(t *testing.T) {
 		{All: 3, Available: 3}:             "can tolerate losing 1 of them.",
 		{All: 3, Available: 2}:             "Losing one more would stop the cluster.",
 		{All: 3, Available: 2, Unknown: 1}: "Assume that losing one more would stop the cluster.",
-		{All: 3, Available: 1, Unknown: 2}: "Assume that losing one more would stop the cluster.",
+		{All: 3, Available: 1, Unknown: 2}: "confirmed as working from here. Assume that losing one more would stop the cluster.",
 		{All: 4, Available: 3}:             "Losing one more would stop the cluster.",
 		{All: 5, Available: 4, Unknown: 1}: "can tolerate losing 1 more.",
 	} {
