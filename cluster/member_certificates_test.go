@@ -62,7 +62,9 @@ func TestBadPeerCertificateIsNotServed(t *testing.T) {
 	}
 	awaitLog := func(text string) {
 		t.Helper()
-		matches := func(e observer.LoggedEntry) bool { return strings.Contains(fmt.Sprint(e.Message, e.ContextMap()), text) }
+		matches := func(e observer.LoggedEntry) bool {
+			return strings.Contains(fmt.Sprint(e.Message, e.ContextMap()), text)
+		}
 		eventually(t, "the member logs: "+text, func() bool { return log.Filter(matches).Len() > 0 })
 	}
 
