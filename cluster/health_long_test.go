@@ -12,21 +12,28 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// An alarm that was raised by hand has the same effect as a full store, and can be
-// cleared.
+// Both alarms show in the metrics, but a full store leaves the member ready, or no rollout could raise its quota.
 func TestReadyzAlarms(t *testing.T) {
 	t.Parallel()
 	c := startMonitored(t, 1, nil)
 	m, etcd := c.Members[0], c.Client(t)
 	awaitMetric(t, m, `fencelock_alarm{type="NOSPACE"}`, 0)
 
-	for alarm, reason := range map[pb.AlarmType]string{pb.AlarmType_NOSPACE: "store is full", pb.AlarmType_CORRUPT: "data differ"} {
+	for alarm, want := range map[pb.AlarmType]struct {
+		status int
+		text   string
+		ready  float64
+	}{
+		pb.AlarmType_NOSPACE: {http.StatusOK, "ready", 1},
+		pb.AlarmType_CORRUPT: {http.StatusServiceUnavailable, "data differ", 0},
+	} {
 		raise := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: m.ID(), Alarm: alarm}
 		if _, err := pb.NewMaintenanceClient(etcd.ActiveConnection()).Alarm(t.Context(), raise); err != nil {
 			t.Fatal(err)
 		}
-		wantMonitor(t, m, "/readyz", http.StatusServiceUnavailable, reason)
 		awaitMetric(t, m, fmt.Sprintf("fencelock_alarm{type=%q}", alarm.String()), 1)
+		wantMonitor(t, m, "/readyz", want.status, want.text)
+		awaitMetric(t, m, "fencelock_ready", want.ready)
 
 		if _, err := etcd.AlarmDisarm(t.Context(), &clientv3.AlarmMember{MemberID: m.ID(), Alarm: alarm}); err != nil {
 			t.Fatal(err)

@@ -14,24 +14,22 @@ import (
 // alarmPoll is how often a member looks for changes of the alarms, which it has in memory.
 const alarmPoll = 500 * time.Millisecond
 
-// alarms says what each kind of alarm means, the more serious one first.
+var errCorrupt = errors.New("the members' data differ (alarm CORRUPT): start all members, so that a majority can outvote the damaged one")
+
+// alarms says what each kind of alarm means.
 var alarms = []struct {
 	kind string
 	err  error
 }{
-	{pb.AlarmType_CORRUPT.String(),
-		errors.New(`the members' data differ (alarm CORRUPT): start all members, so that a majority can outvote the damaged one`)},
+	{pb.AlarmType_CORRUPT.String(), errCorrupt},
 	{pb.AlarmType_NOSPACE.String(),
 		errors.New(`the cluster's store is full (alarm NOSPACE): make room with "fencelock store", then run "fencelock alarm clear"`)},
 }
 
-// AlarmErr returns an error if any member has raised an alarm.
-func AlarmErr(n *node.Node) error {
-	raised := raisedAlarms(n)
-	for _, a := range alarms {
-		if raised[a.kind] {
-			return a.err
-		}
+// CorruptionErr returns an error if any member has raised the alarm CORRUPT.
+func CorruptionErr(n *node.Node) error {
+	if raisedAlarms(n)[pb.AlarmType_CORRUPT.String()] {
+		return errCorrupt
 	}
 	return nil
 }
