@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/internal/secure/certs"
 )
 
 // peer is one member in the list of peers. By default, its name is its host and port, and
@@ -233,8 +234,8 @@ func advertised(listen []string, name string) []string {
 const peerPort = "2380"
 
 // withJoin completes cfg for a member that joins a cluster. It sets a peer address that the others
-// can connect to, and a name, which defaults to that address. The address defaults to the local
-// address from which this host reached the cluster when it joined.
+// can connect to, and a name, which defaults to that address. The address defaults to the host of its
+// certificate in TLSDir, or else to the local address from which this host reached the cluster when it joined.
 func (s Server) withJoin(ctx context.Context, cfg cluster.Config, here host) (cluster.Config, error) {
 	switch {
 	case len(s.Peers) > 0:
@@ -280,9 +281,35 @@ func (s Server) ownPeerAddress(ctx context.Context, here host) (string, error) {
 		_, err := here.listenAddress(ctx, here.advertised, s.usesTLS())
 		return net.JoinHostPort(here.advertised, port), err
 	}
+	if name := s.certifiedHost(ctx, here); name != "" {
+		return net.JoinHostPort(name, port), nil
+	}
+
 	ip, err := here.sourceFor(ctx, s.Join[0])
 	if err != nil {
 		return "", addressErrorf("find this host's address: %w; pass --advertise-peer", err)
 	}
 	return net.JoinHostPort(ip, port), nil
+}
+
+// certifiedHost returns the name or address of this host for which TLSDir has a member's certificate. It returns "" unless
+// there is exactly one. A directory that cannot be read, or a certificate that does not fit, is reported later in the start.
+func (s Server) certifiedHost(ctx context.Context, here host) string {
+	if s.TLSDir == "" || s.PeerTLS.CertFile != "" {
+		return ""
+	}
+	hosts, err := certs.MemberHosts(s.TLSDir)
+	if err != nil {
+		return ""
+	}
+
+	var certified peerList
+	for _, name := range hosts {
+		certified = append(certified, peer{host: name})
+	}
+	local, _, err := certified.local(ctx, here)
+	if err != nil || len(local) != 1 {
+		return ""
+	}
+	return local[0].host
 }

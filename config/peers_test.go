@@ -160,6 +160,30 @@ func TestOwnNameIsLoopback(t *testing.T) {
 	}
 }
 
+// The others verify a new member's certificate, so it must join under the host that the certificate is for.
+func TestJoinUsesCertifiedHost(t *testing.T) {
+	here := fakeHost()
+	here.source = func(context.Context, string) (string, error) { return "10.0.0.1", nil }
+
+	for hosts, want := range map[string]string{
+		"a.example":           "a.example:2380",
+		"a.example,b.example": "a.example:2380",
+		"self":                "self:2380",
+		"fd00::1":             "[fd00::1]:2380",
+		"a.example,10.0.0.1":  "10.0.0.1:2380",
+		"b.example":           "10.0.0.1:2380", // never another member's address
+	} {
+		dir := t.TempDir()
+		_, err := certs.Create(certs.Config{Dir: dir, Hosts: strings.Split(hosts, ","), Days: 1})
+		require.NoError(t, err)
+
+		got, err := serverWith(t, func(s *Server) { s.Join, s.TLSDir = []string{"c.example:2379"}, dir }).member(t.Context(), here)
+		if err != nil || got.Name != want || !slices.Equal(got.AdvertisePeer, []string{want}) {
+			t.Errorf("with certificates for %s: got %q at %q and %v, want %s", hosts, got.Name, got.AdvertisePeer, err, want)
+		}
+	}
+}
+
 // All members must have the same cluster, whatever the order of the list.
 func TestPeersAgree(t *testing.T) {
 	member := func(name string, peers ...string) cluster.Config {
