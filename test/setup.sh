@@ -44,7 +44,7 @@ if [[ $level == --release ]]; then
 		"/usr/share/java/zookeeper.jar:zookeeper:the comparison with other locks"
 		"containerd:containerd:Kubernetes"
 		"/usr/lib/cni/ptp:containernetworking-plugins:Kubernetes"
-		"openssl:openssl:Kubernetes"
+		"openssl:openssl:Kubernetes and systemd"
 		"/usr/lib/wine/wine64:wine64 wine:the binary for Windows"
 		"x86_64-w64-mingw32-ld:binutils-mingw-w64-x86-64:the binary for Windows"
 	)

@@ -23,8 +23,8 @@ import (
 	"github.com/fencelock/fencelock/test/internal/program"
 )
 
-// TestOperationsPages runs every block of the pages for operators. The blocks for containers and systemd run in
-// test/release/deploy, where TestSystemd follows the installation guide on separate hosts.
+// TestOperationsPages installs members without systemd or containers, and runs the pages on jobs and health checks against them.
+// TestSystemd and TestCompose in test/release/deploy follow the other installations, and then the procedures for operators.
 func TestOperationsPages(t *testing.T) {
 	if _, err := exec.LookPath("curl"); err != nil {
 		skip.Test(t, "curl is not installed: apt-get install curl")
@@ -32,20 +32,15 @@ func TestOperationsPages(t *testing.T) {
 	t.Parallel()
 
 	var text string
-	for _, name := range []string{
-		"operations/install.md", "operations/backup.md", "operations/operations.md", "operations/runbook.md",
-		"guides/cron.md", "reference/metrics.md", "operations/plain-etcd.md",
-	} {
+	for _, name := range []string{"operations/install.md", "guides/cron.md", "reference/metrics.md", "operations/plain-etcd.md"} {
 		text += require.File(t, "../../docs", name)
 	}
 	page := docpage.Parse(text)
 
 	runOneMember(t, page)
-	runPlainCluster(t, page)
 	runSecureCluster(t, page)
 
-	for _, block := range page.Unused("Run in containers", "Run with systemd", "Log in to the console",
-		"Schedule backups", "Restore with systemd", "Restore with Compose", "Replace a member with Compose") {
+	for _, block := range page.Unused("Run in containers", "Run with systemd", "Log in to the console") {
 		t.Errorf("no test runs this block:\n%s", block)
 	}
 }
@@ -67,58 +62,13 @@ func runOneMember(t *testing.T, page *docpage.Page) {
 	s.destroyMembers("a")
 }
 
-func runPlainCluster(t *testing.T, page *docpage.Page) {
-	s := newSite(t)
-	s.exports = "export FENCELOCK_CLIENT_ENDPOINTS=a.example:2379,b.example:2379,c.example:2379\n"
-	const server = "fencelock server --peers a.example:2380,b.example:2380,c.example:2380 --data-dir /var/lib/fencelock"
-	s.startMembers(server, "a", "b", "c")
-	s.shell("a", page.Blocks(t, "Health", 1)[0], "ready", "alive", "fencelock_locks_held")
-
-	s.shell("a", "fencelock lock orders/2025/1 -- fencelock kv put orders/2025/1 state paid")
-	s.shell("a", "fencelock lock orders/2026/1 -- fencelock kv put orders/2026/1 state open")
-	s.shell("a", page.Blocks(t, "When the store is full", 1)[0], "orders/")
-	s.shell("a", "! fencelock store usage orders/ | grep 2025/")
-
-	s.destroyMembers("c")
-	s.startMembers(printedCommand(t, s.shell("a", page.Blocks(t, "Replace a dead member", 2)[0]), "server"), "c")
-
-	moving := page.Blocks(t, "Add, move or remove", 2)
-	s.startMembers(moving[0], "d")
-	s.shell("a", moving[1], "removed")
-	s.shell("a", "fencelock status", s.address("d"))
-
-	s.shell("a", page.Blocks(t, "Take a snapshot", 1)[0])
-	before := s.token()
-	s.destroyMembers("a", "b", "c", "d")
-	restore := printedCommand(t, s.shell("a", page.Blocks(t, "Restore a snapshot", 1)[0]), "snapshot restore")
-	for _, host := range []string{"b", "c"} {
-		s.copy("backup.db", host, "")
-		s.shell(host, strings.Replace(restore, "FILE", "backup.db", 1))
-	}
-	s.startMembers(server, "a", "b", "c")
-	s.shell("a", "fencelock lock orders/2026/1 -- fencelock kv get orders/2026/1 state", "open")
-	restored := s.token()
-
-	s.destroyMembers("a", "b", "c")
-	s.startMembers(server, "a", "b", "c")
-	if last := s.token(); restored <= before || last <= restored {
-		t.Errorf("got the token %d, then %d after a restore, then %d in a new cluster; want them to rise", before, restored, last)
-	}
-	s.destroyMembers("a", "b", "c")
-}
-
 func runSecureCluster(t *testing.T, page *docpage.Page) {
 	s := newSite(t)
-	distribute := func(host string) {
-		own := s.address(host)
-		for _, file := range memberFiles(own) {
-			s.copy("fencelock-certs/"+file, host, "tls")
-		}
-	}
-
 	s.shell("a", page.Blocks(t, "Certificates", 1)[0])
 	for _, host := range []string{"a", "b", "c"} {
-		distribute(host)
+		for _, file := range memberFiles(s.address(host)) {
+			s.copy("fencelock-certs/"+file, host, "tls")
+		}
 	}
 	server := page.Blocks(t, "Run without systemd", 1)[0]
 	s.startMembers(server, "a", "b", "c")
@@ -128,23 +78,8 @@ func runSecureCluster(t *testing.T, page *docpage.Page) {
 	s.shell("a", "! fencelock locks reports/ --user billing", "permission denied")
 	s.shell("a", "fencelock locks reports/ --user oncall")
 
+	s.shell("a", page.Blocks(t, "Health", 1)[0], "ready", "alive", "fencelock_locks_held")
 	runCrontab(t, s, page)
-
-	s.shell("a", page.Blocks(t, "Renew certificates", 1)[0])
-	for _, host := range []string{"a", "b", "c"} {
-		distribute(host)
-	}
-	s.shell("a", "fencelock lock billing/1 --user billing -- true")
-
-	s.destroyMembers("c")
-	refusal := s.shell("a", "! fencelock member replace c.example:2380 --yes --user oncall", "only an administrator")
-	if strings.Contains(refusal, "finish") {
-		t.Errorf("got %s, want no advice to finish a replacement that was refused", refusal)
-	}
-	if out := s.shell("a", page.Blocks(t, "Replace a dead member", 2)[0]); strings.Contains(out, "fencelock-certs") {
-		t.Errorf("got %s, want none of the operator's paths", out)
-	}
-	s.startMembers(server, "c") // its usual command, without root's certificate
 	s.destroyMembers("a", "b", "c")
 }
 
@@ -254,7 +189,7 @@ func (s *site) command(ctx context.Context, host, script string) *exec.Cmd {
 	own, dir := s.address(host), filepath.Join(s.dir, host)
 	replacements := []string{
 		"127.0.0.1", own, "0.0.0.0", own,
-		"/var/lib/fencelock", "data", "--data-dir DIR", "--data-dir data", "/etc/fencelock/tls", "tls",
+		"/var/lib/fencelock", "data", "/etc/fencelock/tls", "tls",
 	}
 	for _, name := range []string{"a", "b", "c", "d"} {
 		replacements = append(replacements, name+".example", s.address(name))
@@ -326,15 +261,6 @@ func (s *site) copy(file, host, dir string) {
 	to := filepath.Join(s.dir, host, dir, filepath.Base(file))
 	require.NoError(s.t, os.WriteFile(to+".new", []byte(require.File(s.t, s.dir, "a", file)), 0o600))
 	require.NoError(s.t, os.Rename(to+".new", to))
-}
-
-// token takes a lock and returns its token.
-func (s *site) token() int64 {
-	s.t.Helper()
-	s.shell("a", "fencelock lock probe -- printenv FENCELOCK_TOKEN >token")
-	token, err := strconv.ParseInt(strings.TrimSpace(require.File(s.t, s.dir, "a", "token")), 10, 64)
-	require.NoError(s.t, err)
-	return token
 }
 
 // memberFiles returns the certificates and keys that the member at an address needs.

@@ -59,7 +59,6 @@ func TestContainers(t *testing.T) {
 		}
 	})
 	t.Run("volume gone", func(t *testing.T) { c.wantRefused(t, h) })
-	t.Run("member replaced", func(t *testing.T) { c.replace(t, h, outside) })
 
 	h.release(t)
 }
@@ -99,14 +98,6 @@ func (c *containers) wantRefused(t *testing.T, h *holder) {
 		t.Error("a member without its data is healthy, want it refused")
 	}
 	h.write(t, "refusal of a member", func() {})
-}
-
-// replace brings m3 back as the operations guide says, with its usual command.
-func (c *containers) replace(t *testing.T, h *holder, outside host) {
-	h.write(t, "replacement of a member", func() {
-		outside.shell(t, c.env, outside.composeReplace)
-		c.awaitHealth(t, "m3")
-	})
 }
 
 type holder struct {

@@ -22,25 +22,25 @@ import (
 func manual(t *testing.T) *docpage.Page {
 	t.Helper()
 	var text string
-	for _, name := range []string{"operations/install.md", "operations/backup.md", "operations/operations.md"} {
-		text += require.File(t, top, "docs", name)
+	for _, name := range []string{"install.md", "backup.md", "operations.md", "console.md", "runbook.md"} {
+		text += require.File(t, top, "docs/operations", name)
 	}
 	return docpage.Parse(text)
 }
 
-// host is the machine outside the containers. It runs the manual's commands that start containers and replace a member.
+// host is the machine outside the containers. It runs the manual's commands that start containers.
 type host struct {
 	program string // fencelock
 	image   string
 
-	dockerRun, composeUp, composeReplace string
+	dockerRun, composeUp string
 }
 
 func newHost(t *testing.T) host {
 	t.Helper()
 	page := manual(t)
 	blocks := page.Blocks(t, "Run in containers", 2)
-	h := host{dockerRun: blocks[0], composeUp: blocks[1], composeReplace: page.Blocks(t, "Replace a member with Compose", 1)[0]}
+	h := host{dockerRun: blocks[0], composeUp: blocks[1]}
 	h.image, h.program = buildImage(t)
 	return h
 }

@@ -3,174 +3,74 @@
 package deploy
 
 import (
-	"context"
-	"fmt"
-	"os"
-	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 
-	"github.com/fencelock/fencelock/internal/test/docpage"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// boot turns an empty container into a host, and starts systemd. This systemd knows no other services, and sees only
-// the container's own control group. There is no journal, so the services log to files. As on Debian, the host's own
-// name resolves to 127.0.1.1.
-const boot = `
-mkdir -p /etc/systemd/system /var/log /var/tmp /tmp /root /run
-echo 'root:x:0:0::/root:/bin/sh' >/etc/passwd
-echo 'root:x:0:' >/etc/group
-: >/etc/machine-id
-printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$(uname -n)" >/etc/hosts
-cd /etc/systemd/system
-for unit in fencelock fencelock-backup; do
-	mkdir $unit.service.d
-	printf '[Service]\nStandardOutput=append:/var/log/%s\n' $unit >$unit.service.d/log.conf
-done
-for target in default sysinit basic multi-user timers; do printf '[Unit]\nDefaultDependencies=no\n' >$target.target; done
-mount -t tmpfs tmpfs /run
-mount -t tmpfs tmpfs /sys/fs/cgroup
-mkdir /sys/fs/cgroup/systemd
-mount -t cgroup -o none,name=systemd cgroup /sys/fs/cgroup/systemd || mount -t cgroup2 cgroup2 /sys/fs/cgroup
-mount -o remount,ro /sys/fs/cgroup 2>/dev/null || true
-exec env container=docker SYSTEMD_UNIT_PATH=/etc/systemd/system /lib/systemd/systemd
-`
-
-// systemdHosts maps host names to container IDs. Each container mounts this machine's /usr, and runs systemd as its first process.
-type systemdHosts map[string]string
-
-var hostNames = []string{"a.example", "b.example", "c.example"}
-
-// These hosts are not members.
-const (
-	operator = "operator.example" // the reader's own machine, which also runs backups and Prometheus
-	service  = "billing.example"
-)
-
-// remoteShell stands in for ssh and scp on the operator's host, and reaches the others through the Docker engine.
-const remoteShell = `
-ssh() { docker exec --interactive "$NETWORK-${1#root@}" sh -c "${*:2}"; }
-scp() {
-	local file target=${!#}
-	for file in "${@:1:$#-1}"; do
-		ssh "${target%:*}" install -m "$(stat -c %a "$file")" /dev/stdin "${target#*:}/${file##*/}" <"$file"
-	done
-}
-`
-
-// startSystemdHosts starts empty hosts. Only the operator's has the binary and deploy/.
-func startSystemdHosts(t *testing.T) systemdHosts {
-	t.Helper()
-	program, _ := compile(t)
-	require.NoError(t, os.Chmod(filepath.Dir(program), 0o755))
-	name := fmt.Sprintf("fencelock-systemd-%d", os.Getpid())
-	files, err := filepath.Abs(filepath.Join(top, "deploy"))
-	require.NoError(t, err)
-
-	const links = `cd "$0" && for dir in bin sbin lib lib64; do ln -s usr/$dir; done && tar -c * | docker import - "$1"`
-	mustRun(t, "sh", "-c", links, t.TempDir(), name)
-	t.Cleanup(func() { cleanUp(t, "docker", "rmi", "--force", name) })
-	mustRun(t, "docker", "network", "create", name)
-	t.Cleanup(func() { cleanUp(t, "docker", "network", "rm", name) })
-
-	hosts := systemdHosts{}
-	for _, host := range append([]string{operator, service}, hostNames...) {
-		args := []string{"docker", "run", "--detach", "--tty", "--network=" + name, "--network-alias=" + host,
-			"--cap-add=SYS_ADMIN", "--cap-add=SYS_PTRACE", "--cgroupns=private", // for the unit's sandbox
-			"--name=" + name + "-" + host, "--hostname=" + host, "--volume=/usr:/usr:ro"}
-		if host == operator {
-			args = append(args, "--volume="+filepath.Dir(program)+":/usr/local/bin:ro",
-				"--volume="+program+":/root/fencelock:ro", "--volume="+files+":/root/deploy:ro",
-				"--volume=/var/run/docker.sock:/var/run/docker.sock", "--env=NETWORK="+name)
-		} else {
-			args = append(args, "--tmpfs=/usr/local/bin:exec,mode=755")
-		}
-		if host == "c.example" {
-			args = append(args, "--volume="+dataDir) // a mount point
-		}
-		id := mustRun(t, append(args, name, "sh", "-ec", boot)...)
-		hosts[host] = id
-
-		t.Cleanup(func() {
-			if t.Failed() {
-				const logs = `docker logs "$0" 2>&1; docker exec "$0" sh -c 'systemctl status fencelock; tail -n 20 /var/log/*'`
-				t.Log(run(context.Background(), testTimeout, nil, "sh", "-c", logs, id))
-			}
-			cleanUp(t, "docker", "rm", "--force", "--volumes", id)
-		})
-	}
-
-	for _, id := range hosts {
-		require.Eventually(t, testTimeout, poll, "systemd is running", func() bool {
-			return require.ErrOf(run(t.Context(), testTimeout, nil, "docker", "exec", id, "systemctl", "is-system-running")) == nil
-		})
-	}
-	return hosts
-}
-
-// shell runs commands as root, in root's home directory. The variables that they export last, as in one long session.
-func (h systemdHosts) shell(t *testing.T, host, script string) string {
-	t.Helper()
-	const session = "touch .exports; . ./.exports; trap 'export -p >/root/.exports' EXIT\n"
-	return mustRun(t, "docker", "exec", "--workdir=/root", "--env=FENCELOCK_CLIENT_REQUEST_TIMEOUT=50s", h[host],
-		"bash", "-ec", remoteShell+session+script)
-}
-
-// startCommands leaves commands running with their input open, as in a terminal, and returns their first output.
-func (h systemdHosts) startCommands(t *testing.T, host, script string) string {
-	t.Helper()
-	return h.shell(t, host, "out=$(mktemp)\n(sleep infinity | {\n"+script+"}) >$out 2>>/var/log/commands &\n"+
-		"until test -s $out; do sleep 0.2; done; cat $out")
-}
-
-// startMembers runs a script that starts the member on every host, and waits until all are ready.
-func (h systemdHosts) startMembers(t *testing.T, script string) {
-	t.Helper()
-	for _, host := range hostNames {
-		h.shell(t, host, "rm -f /var/log/fencelock\n"+script)
-	}
-	h.awaitMembers(t)
-}
-
-func (h systemdHosts) awaitMembers(t *testing.T) {
-	t.Helper()
-	for _, host := range hostNames {
-		h.shell(t, host, "until fencelock health; do sleep 0.2; done")
-	}
-}
-
-// TestSystemd follows the manual on real systemd, with the unchanged files of deploy/, TLS and users.
+// TestSystemd follows the installation guide on real systemd, with the unchanged files of deploy/. It then follows each
+// procedure for hosts on that same cluster, so each has to work with what the earlier ones have left behind. A service holds a
+// lock and writes throughout. Only the steps that stop the whole cluster start a new holder.
 func TestSystemd(t *testing.T) {
 	needDocker(t)
-	page := manual(t)
 	h := startSystemdHosts(t)
-	h.shell(t, "c.example", "mkdir -m 700 "+dataDir+"/lost+found")
-	h.install(t)
 
-	t.Run("Prometheus", h.startPrometheus)
-	t.Run("backup", func(t *testing.T) { h.backUp(t, page) })
-	t.Run("replace", func(t *testing.T) { h.replace(t, page) })
-	t.Run("restore", func(t *testing.T) { h.restore(t, page) })
+	for _, step := range []struct {
+		name string
+		run  func(*testing.T)
+	}{
+		{"install", h.install},
+		{"Prometheus", h.startPrometheus},
+		{"console", h.openConsole},
+		{"schedule backups", h.scheduleBackups},
+		{"move a member", h.move},
+		{"another data directory", h.useAnotherDirectory},
+		{"join without systemd", h.joinWithoutSystemd},
+		{"upgrade", h.upgrade},
+		{"replace a member", h.replace},
+		{"replace the CAs", h.replaceCAs},
+		{"renew certificates", h.renew},
+		{"purge", h.purge},
+		{"restore", h.restore},
+		{"restore from the survivor", h.restoreSurvivor},
+		{"raise the quota", h.raiseQuota},
+		{"renew too late", h.renewTooLate},
+		{"start afresh", h.startAfresh},
+	} {
+		passed := t.Run(step.name, func(t *testing.T) {
+			step.run(t)
+			h.wantHolder(t)
+		})
+		if !passed {
+			return
+		}
+	}
+
+	// TestOperationsPages in test/docs, TestContainers and TestCompose run the exceptions.
+	for _, block := range h.page.Unused("Run without systemd", "Start one member", "Run in containers",
+		"Replace a member with Compose", "Restore with Compose") {
+		t.Errorf("no test runs this block:\n%s", block)
+	}
 }
 
 // install runs every block of the installation guide's five steps, unchanged and in order.
-func (h systemdHosts) install(t *testing.T) {
-	steps, _, _ := strings.Cut(require.File(t, top, "docs/operations/install.md"), "\n## TLS and users")
-	blocks := docpage.Parse(steps).Blocks(t, "", 6)
-	for _, block := range blocks[:3] {
+func (h *systemdHosts) install(t *testing.T) {
+	h.shell(t, operator, h.blocks(t, "Certificates", 1)[0])
+	for _, block := range h.blocks(t, "Run with systemd", 2) {
 		h.shell(t, operator, block)
 	}
 	h.awaitMembers(t)
 
-	h.shell(t, operator, "export FENCELOCK_NEW_PASSWORD=secret\n"+blocks[3])
-	console := h.startCommands(t, operator, blocks[4])
+	h.shell(t, operator, "export FENCELOCK_NEW_PASSWORD=secret\n"+h.blocks(t, "Users", 1)[0])
+	console := h.startCommands(t, operator, h.blocks(t, "Log in to the console", 1)[0])
 
 	h.shell(t, service, "mkdir fencelock-certs")
 	h.shell(t, operator, "scp fencelock "+service+":/usr/local/bin\n"+
 		"scp fencelock-certs/{ca.pem,billing.pem,billing.key} "+service+":/root/fencelock-certs")
-	if got := h.startCommands(t, service, blocks[5]); !strings.HasPrefix(got, "billing/hello#") {
+	if got := h.startCommands(t, service, h.blocks(t, "Hold a lock", 1)[0]); !strings.HasPrefix(got, "billing/hello#") {
 		t.Errorf("got %q, want a sequencer of billing/hello", got)
 	}
 
@@ -190,81 +90,363 @@ func (h systemdHosts) install(t *testing.T) {
 			return strings.Contains(h.shell(t, check.host, check.command), check.want)
 		})
 	}
+	h.startHolder(t)
 }
 
-func (h systemdHosts) startPrometheus(t *testing.T) {
+func (h *systemdHosts) startPrometheus(t *testing.T) {
 	const command = "prometheus --config.file=deploy/prometheus/prometheus.yaml --storage.tsdb.path=/tmp/tsdb"
 	h.shell(t, operator, command+" >/var/log/prometheus 2>&1 &")
 	h.awaitSeries(t, `count(fencelock_ready{job="fencelock"} == 1) == 3`)
 }
 
 // awaitSeries waits until a query has a result in Prometheus.
-func (h systemdHosts) awaitSeries(t *testing.T, query string) {
+func (h *systemdHosts) awaitSeries(t *testing.T, query string) {
 	t.Helper()
 	require.Eventually(t, testTimeout, 5*poll, "Prometheus has "+query, func() bool {
 		out, err := run(t.Context(), testTimeout, nil,
-			"docker", "exec", h[operator], "promtool", "query", "instant", "http://127.0.0.1:9090", query)
+			"docker", "exec", h.ids[operator], "promtool", "query", "instant", "http://127.0.0.1:9090", query)
 		return err == nil && strings.Contains(out, "=>")
 	})
 }
 
-// backUp installs the timer. The first backup has no room for its snapshot, and the second succeeds.
-func (h systemdHosts) backUp(t *testing.T, page *docpage.Page) {
+// newTerminal forgets the variables of the installation.
+const newTerminal = "unset FENCELOCK_CLIENT_ENDPOINTS FENCELOCK_TLS_DIR\n"
+
+func (h *systemdHosts) openConsole(t *testing.T) {
+	url := h.startCommands(t, operator, newTerminal+h.blocks(t, "The console", 1)[0])
+	h.await(t, operator, "curl --silent --location --user oncall:secret "+url+" | grep name=billing%2Fholder")
+}
+
+// scheduleBackups installs the timer. The first backup has no room for its snapshot, and the second succeeds.
+func (h *systemdHosts) scheduleBackups(t *testing.T) {
 	const dir = "/var/lib/fencelock-backup"
-	blocks := page.Blocks(t, "Schedule backups", 2)
-	h.shell(t, operator, blocks[0]+"mkdir -p "+dir+"; mount -t tmpfs -o size=4k tmpfs "+dir)
-	h.shell(t, operator, "systemctl daemon-reload; ! systemctl start fencelock-backup")
-	h.shell(t, operator, "grep 'no space left' /var/log/fencelock-backup; umount "+dir)
+	h.shell(t, backups, "mkdir fencelock-certs")
+	h.shell(t, operator, "scp fencelock "+backups+":/usr/local/bin\n"+
+		"scp fencelock-certs/{ca.pem,root.pem,root.key} "+backups+":fencelock-certs")
+
+	blocks := h.blocks(t, "Schedule backups", 2)
+	h.shell(t, backups, blocks[0]+"mkdir -p "+dir+"; mount -t tmpfs -o size=4k tmpfs "+dir)
+	h.shell(t, backups, "systemctl daemon-reload; ! systemctl start fencelock-backup")
+	h.shell(t, backups, "grep 'no space left' /var/log/fencelock-backup; umount "+dir)
 	if out := h.shell(t, operator, "fencelock jobs"); strings.Contains(out, "fencelock/backup") {
 		t.Errorf("got the jobs\n%s\nwant no record of a backup that has failed", out)
 	}
 
-	if out := h.shell(t, operator, blocks[1]); !strings.Contains(out, "succeeded") {
-		t.Errorf("got the jobs\n%s\nwant a backup that has succeeded", out)
-	}
+	h.shell(t, backups, blocks[1], "succeeded")
 	h.awaitSeries(t, `fencelock_job_success_age_seconds{name="fencelock/backup"}`)
-	h.shell(t, operator, "systemctl is-active fencelock-backup.timer; fencelock snapshot verify $(ls "+dir+"/fencelock-*.db | tail -n 1)")
+	h.shell(t, backups, "systemctl is-active fencelock-backup.timer; fencelock snapshot verify $(ls "+dir+"/fencelock-*.db | tail -n 1)")
 }
 
-// replace deletes a member's data, and brings the member back with its usual unit, which has no access to root's certificate.
-func (h systemdHosts) replace(t *testing.T, page *docpage.Page) {
-	blocks := page.Blocks(t, "Replace a dead member", 2)
-	h.shell(t, "b.example", "systemctl stop fencelock; rm -r "+dataDir+" /var/log/fencelock; systemctl start fencelock")
-	h.shell(t, "b.example", "until grep -q 'member replace' /var/log/fencelock; do sleep 0.2; done")
-	h.shell(t, operator, strings.Replace(blocks[0], "c.example", "b.example", 1))
-	h.shell(t, "b.example", blocks[1]+"until grep -q 'ready name=' /var/log/fencelock; do sleep 0.2; done")
-	if out := h.shell(t, operator, "fencelock status"); strings.Count(out, "follower") != 2 {
-		t.Errorf("got\n%s\nwant two followers", out)
+// move adds d.example, and removes c.example. The holder keeps its old endpoints.
+func (h *systemdHosts) move(t *testing.T) {
+	add := h.blocks(t, "Add a member", 4)
+	h.shell(t, operator, add[0])
+	h.shell(t, operator, strings.Replace(h.blocks(t, "Run with systemd", 2)[0], strings.Join(h.members, " "), "d.example", 1))
+	h.shell(t, operator, add[1])
+	h.awaitVoters(t, 4)
+	h.shell(t, operator, add[2])
+	h.shell(t, "d.example", "systemctl restart fencelock") // still with --join, but without root's certificate
+	h.awaitVoters(t, 4)
+
+	h.shell(t, operator, h.blocks(t, "Remove a member", 1)[0], "removed")
+	h.moveDataAway(t, "c.example")
+	h.members[2] = "d.example"
+
+	h.shell(t, operator, h.blocks(t, "Update the lists of members", 1)[0])
+	h.shell(t, backups, "sed -i s/c.example/d.example/ /etc/fencelock-backup/fencelock-backup.env")
+	h.shell(t, operator, newTerminal+h.blocks(t, "Runbook", 1)[0], "d.example:2380")
+}
+
+// useAnotherDirectory checks on the spare host that the unit forbids another directory, and that the error names the cure.
+func (h *systemdHosts) useAnotherDirectory(t *testing.T) {
+	const host, cure = "c.example", "ReadWritePaths=/srv/locks"
+	h.shell(t, host, "install -d -o fencelock -m 700 /srv/locks\n"+
+		"echo FENCELOCK_SERVER_DATA_DIR=/srv/locks >>/etc/fencelock/fencelock.env; systemctl start fencelock")
+	h.await(t, host, "grep "+cure+" /var/log/fencelock")
+
+	h.shell(t, host, "echo "+cure+" >>/etc/systemd/system/fencelock.service.d/log.conf; systemctl daemon-reload")
+	h.await(t, host, "test -s /srv/locks/member.json")
+	h.shell(t, host, "systemctl stop fencelock")
+}
+
+// joinWithoutSystemd adds the spare host, replaces it with the command that "member replace" prints, and removes it again.
+func (h *systemdHosts) joinWithoutSystemd(t *testing.T) {
+	const host = "c.example"
+	start := func(command string) {
+		h.shell(t, host, strings.TrimSpace(command)+" >>/var/log/fencelock 2>&1 &\necho $! >pid")
+		h.awaitVoters(t, 4)
+	}
+
+	h.shell(t, operator, "scp fencelock-certs/root.{pem,key} "+host+":/etc/fencelock/tls")
+	start(h.blocks(t, "Add a member", 4)[3])
+
+	h.shell(t, host, "kill -KILL $(cat pid)")
+	h.await(t, host, "! kill -0 $(cat pid)")
+	h.moveDataAway(t, host)
+	start(printedCommand(t, h.shell(t, operator, "fencelock member replace c.example:2380"), "server"))
+
+	h.shell(t, operator, "fencelock member remove c.example:2380")
+	h.await(t, host, "! kill -0 $(cat pid)")
+}
+
+// printedCommand finds a fencelock command in the output of another, and fills in its placeholders.
+func printedCommand(t *testing.T, output, name string) string {
+	t.Helper()
+	command := regexp.MustCompile(`(?m)^ *fencelock ` + name + ` .*`).FindString(output)
+	if command == "" {
+		t.Fatalf("got %s, want the command %q in it", output, name)
+	}
+	return strings.NewReplacer("FILE", "backup.db", "DIR", dataDir).Replace(command)
+}
+
+// upgrade installs a binary that differs only in a trailing byte. Package upgrade tests real versions.
+func (h *systemdHosts) upgrade(t *testing.T) {
+	h.takeSnapshot(t)
+	sum := h.shell(t, operator, "echo >>fencelock; cksum <fencelock")
+	h.shell(t, operator, "! scp fencelock root@a.example:/usr/local/bin 2>&1", "busy")
+
+	for _, host := range h.members {
+		h.shell(t, operator, strings.ReplaceAll(h.blocks(t, "Upgrade", 1)[0], "a.example", host))
+		h.awaitVoters(t, 3)
+		h.shell(t, host, "cksum </proc/$(systemctl show --property=MainPID --value fencelock)/exe", sum)
 	}
 }
 
-func (h systemdHosts) restore(t *testing.T, page *docpage.Page) {
-	own := page.Blocks(t, "Restore with systemd", 2)
-	restore := func() {
-		for _, host := range hostNames {
-			mustRun(t, "sh", "-c", `docker cp "$0":/root/backup.db - | docker cp - "$1":/root`, h[operator], h[host])
-		}
+func (h *systemdHosts) takeSnapshot(t *testing.T) {
+	h.shell(t, operator, "rm -f backup.db\n"+h.blocks(t, "Take a snapshot", 1)[0])
+}
 
-		h.shell(t, "a.example", own[0])
-		h.shell(t, "b.example", own[0])
-		h.shell(t, "c.example", "systemctl stop fencelock; mkdir old; mv $(ls -d "+dataDir+"/* | grep -v lost+found) old")
+// replace brings the member that has joined back with its usual unit, which has no access to root's certificate.
+func (h *systemdHosts) replace(t *testing.T) {
+	host := h.members[2]
+	blocks := h.blocks(t, "Replace a dead member", 3)
+	h.shell(t, operator, blocks[0])
+	h.shell(t, host, "rm /var/log/fencelock; systemctl start fencelock") // too early
+	h.await(t, host, "grep 'member replace' /var/log/fencelock")
 
-		out := h.shell(t, "a.example", page.Blocks(t, "Restore a snapshot", 1)[0])
-		printed := regexp.MustCompile(`fencelock snapshot restore .*`).FindString(out)
-		for _, host := range hostNames[1:] {
-			h.shell(t, host, strings.NewReplacer("FILE", "backup.db", "DIR", dataDir).Replace(printed))
-		}
-		h.startMembers(t, own[1])
+	refusal := h.shell(t, operator, "! "+strings.TrimSpace(blocks[1])+" --user oncall 2>&1", "only an administrator")
+	if strings.Contains(refusal, "finish") {
+		t.Errorf("got %s, want no advice to finish a replacement that was refused", refusal)
+	}
+	if out := h.shell(t, operator, blocks[1]); strings.Contains(out, "fencelock-certs") {
+		t.Errorf("got %s, want none of the operator's paths", out)
 	}
 
+	h.shell(t, operator, blocks[2])
+	h.await(t, host, "grep 'ready name=' /var/log/fencelock")
+	h.awaitVoters(t, 3)
+}
+
+// restartInTurn checks that the loop of the manual restarts every member.
+func (h *systemdHosts) restartInTurn(t *testing.T) {
+	t.Helper()
+	if out := h.shell(t, operator, h.blocks(t, "Stopping, rolling restarts", 1)[0]); strings.Count(out, "ready") != 3 {
+		t.Fatalf("got %q, want three members to be ready", out)
+	}
+}
+
+// replaceCAs follows the five steps of "If a key has leaked" in docs/operations/security.md.
+func (h *systemdHosts) replaceCAs(t *testing.T) {
+	copyToMembers := h.copyCertificates(t)
+	copyShared := func() {
+		h.shell(t, operator, strings.ReplaceAll(copyToMembers, "$host{,-peer}.{pem,key}", "{ca.pem,peer-ca.pem,jwt.key}"))
+		h.updateClients(t)
+	}
+
+	h.shell(t, operator, "cp -r fencelock-certs leaked\n"+strings.TrimSpace(h.blocks(t, "Certificates", 1)[0])+" --tls-dir fresh")
+
+	h.shell(t, operator, "for ca in ca.pem peer-ca.pem; do cat fresh/$ca >>fencelock-certs/$ca; done")
+	copyShared()
+	h.restartInTurn(t)
+
+	h.shell(t, operator, "cp fresh/{*.example*,root.*,billing.*,oncall.*} fencelock-certs\n"+copyToMembers)
+	h.updateClients(t)
+	h.shell(t, operator, "cp fresh/ca.pem leaked; fencelock auth list --tls-dir leaked")
+
+	h.shell(t, operator, "rm -r fencelock-certs; mv fresh fencelock-certs")
+	copyShared()
+
+	h.restartInTurn(t)
+	h.shell(t, operator, "! FENCELOCK_CLIENT_REQUEST_TIMEOUT=5s fencelock auth list --tls-dir leaked")
+	h.shell(t, backups, "systemctl start fencelock-backup")
+}
+
+// copyCertificates returns the commands that give every member its own certificates.
+func (h *systemdHosts) copyCertificates(t *testing.T) (script string) {
+	for _, host := range h.members {
+		script += strings.Replace(h.blocks(t, "Renew certificates", 2)[1], "a.example", host, 1)
+	}
+	return script
+}
+
+// updateClients gives the service and the backup host their current files, and checks that they can still connect.
+func (h *systemdHosts) updateClients(t *testing.T) {
+	t.Helper()
+	h.shell(t, operator, "ssh "+service+" mkdir -p new; scp fencelock-certs/{ca.pem,billing.pem,billing.key} "+service+":new")
+	h.shell(t, service, "flock fencelock-certs mv new/* fencelock-certs")
+	h.wantHolder(t)
+
+	h.shell(t, operator, "scp fencelock-certs/{ca.pem,root.pem,root.key} "+backups+":fencelock-certs")
+	loop := regexp.MustCompile(`(?s)for file .*done\n`).FindString(h.blocks(t, "Schedule backups", 2)[0])
+	h.shell(t, backups, loop+"systemctl reset-failed; systemctl start fencelock-backup")
+}
+
+// renew checks that the members present their new certificates without a restart, and can also start with them.
+func (h *systemdHosts) renew(t *testing.T) {
+	presented := func(host string) string {
+		const connect = "openssl s_client -cert fencelock-certs/root.pem -key fencelock-certs/root.key -connect "
+		return h.shell(t, operator, connect+host+":2379 | openssl x509")
+	}
+
+	old := presented("a.example")
+	h.shell(t, operator, h.blocks(t, "Renew certificates", 2)[0]+h.copyCertificates(t))
+	h.updateClients(t)
+	for _, host := range h.members {
+		if got, want := presented(host), h.shell(t, operator, "cat fencelock-certs/"+host+".pem"); got != want || got == old {
+			t.Errorf("%s presents\n%s\nwant the renewed certificate\n%s", host, got, want)
+		}
+	}
+	h.restartInTurn(t)
+}
+
+func (h *systemdHosts) purge(t *testing.T) {
+	h.shell(t, operator, "for name in orders/{2025,2026}/1; do fencelock lock $name -- fencelock kv put $name state paid; done")
+	h.shell(t, operator, h.blocks(t, "When the store is full", 1)[0], "orders/")
+	if out := h.shell(t, operator, "fencelock store usage orders/", "2026/"); strings.Contains(out, "2025/") {
+		t.Errorf("got\n%s\nwant nothing under orders/2025/", out)
+	}
+}
+
+func (h *systemdHosts) restore(t *testing.T) {
 	wantRestored(t,
 		func(args string) string { return h.shell(t, operator, "fencelock "+args) },
-		func() { h.shell(t, operator, page.Blocks(t, "Take a snapshot", 1)[0]) },
-		restore,
+		func() { h.takeSnapshot(t) },
+		func() {
+			h.shell(t, operator, "fencelock history --limit 1000000 -o json", "billing/holder")
+			for _, host := range h.members {
+				h.shell(t, operator, "scp backup.db "+host+":backup.db")
+			}
+			h.restoreCopies(t)
+		},
 		func() (logs []string) {
-			for _, host := range hostNames {
+			for _, host := range h.members {
 				logs = append(logs, h.shell(t, host, "cat /var/log/fencelock"))
 			}
 			return logs
 		})
+	h.replaceHolder(t)
+}
+
+// restoreCopies restores the backup.db that each host has.
+func (h *systemdHosts) restoreCopies(t *testing.T) {
+	for _, host := range h.members {
+		h.moveDataAway(t, host)
+	}
+
+	out := h.shell(t, h.members[0], h.blocks(t, "Restore a snapshot", 1)[0])
+	for _, host := range h.members[1:] {
+		h.shell(t, host, printedCommand(t, out, "snapshot restore"))
+	}
+	h.startMembers(t, h.blocks(t, "Restore with systemd", 2)[1]+"systemctl is-enabled fencelock")
+}
+
+// moveDataAway stops a host's member, and leaves it without data.
+func (h *systemdHosts) moveDataAway(t *testing.T, host string) {
+	t.Helper()
+	script := h.blocks(t, "Restore with systemd", 2)[0]
+	if host == mounted {
+		script = "systemctl stop fencelock; cd " + dataDir + "; ls | grep -v lost+found | xargs -r mv -t $(mktemp -d)"
+	}
+	h.shell(t, host, script)
+}
+
+// restoreSurvivor empties two disks. The survivor has a record that is in no backup.
+func (h *systemdHosts) restoreSurvivor(t *testing.T) {
+	h.shell(t, operator, "fencelock lock orders --endpoints a.example:2379 -- fencelock kv put orders state survived")
+	before := h.token(t)
+	for _, host := range h.members[1:] {
+		h.moveDataAway(t, host)
+	}
+	for _, host := range h.members[1:] {
+		h.shell(t, host, "systemctl start fencelock")
+	}
+
+	blocks := h.blocks(t, "Restore from the last survivor", 4) // the last is for Compose
+	h.shell(t, operator, "! {\n"+blocks[1]+"} 2>&1", "in use")
+	h.shell(t, operator, blocks[0])
+	h.shell(t, operator, blocks[1]+"stat -c 'mode %a' survivor.db", "REVISION", "mode 600")
+	h.shell(t, operator, blocks[2])
+	h.restoreCopies(t)
+
+	h.shell(t, operator, "fencelock lock orders -- fencelock kv get orders state", "survived")
+	h.wantTokenAbove(t, before)
+	h.shell(t, backups, "systemctl start fencelock-backup")
+	h.replaceHolder(t)
+}
+
+// raiseQuota fills the store, and recovers without a purge.
+func (h *systemdHosts) raiseQuota(t *testing.T) {
+	setQuota := func(size string) {
+		for _, host := range h.members {
+			h.shell(t, host, "echo FENCELOCK_SERVER_QUOTA="+size+" >>/etc/fencelock/fencelock.env")
+		}
+		h.restartInTurn(t)
+	}
+
+	setQuota("16MiB")
+	const fill = "head -c 500000 /dev/zero | fencelock lock ballast -- fencelock kv put ballast $RANDOM -"
+	h.await(t, operator, fill+"; fencelock status | grep NOSPACE")
+
+	setQuota("4GiB")
+	h.shell(t, operator, "fencelock alarm clear")
+}
+
+// renewTooLate starts the members with expired certificates. After the renewal, they come back without further help.
+func (h *systemdHosts) renewTooLate(t *testing.T) {
+	const expire = `
+expire() {
+	openssl x509 -x509toreq -copy_extensions copy -in $1.pem -key $1.key -out request
+	openssl x509 -req -copy_extensions copy -in request -CA $2.pem -CAkey $2.key -days 0 -out $1.pem
+}
+(cd fencelock-certs; expire root ca; for host in {a,b,d}.example; do expire $host ca; expire $host-peer peer-ca; done)
+`
+	h.shell(t, operator, expire+h.copyCertificates(t))
+	for _, host := range h.members {
+		h.shell(t, host, "rm /var/log/fencelock; systemctl restart fencelock")
+		h.await(t, host, "grep expired /var/log/fencelock")
+	}
+	h.await(t, service, "test -s ended")
+
+	h.shell(t, operator, h.blocks(t, "Renew certificates", 2)[0]+h.copyCertificates(t))
+	h.awaitVoters(t, 3)
+	h.shell(t, operator, "fencelock lock billing/holder -- true") // waits for the old holder's lease to expire
+	h.replaceHolder(t)
+}
+
+// startAfresh checks that tokens also rise if all data is lost, and there is no backup.
+func (h *systemdHosts) startAfresh(t *testing.T) {
+	before := h.token(t)
+	for _, host := range h.members {
+		h.moveDataAway(t, host)
+	}
+	h.startMembers(t, "systemctl start fencelock")
+
+	h.shell(t, operator, h.blocks(t, "Users", 1)[0])
+	h.wantTokenAbove(t, before)
+	h.replaceHolder(t)
+}
+
+// token takes a lock and returns its token.
+func (h *systemdHosts) token(t *testing.T) int64 {
+	t.Helper()
+	token, err := strconv.ParseInt(h.shell(t, operator, "fencelock lock probe -- printenv FENCELOCK_TOKEN"), 10, 64)
+	require.NoError(t, err)
+	return token
+}
+
+func (h *systemdHosts) wantTokenAbove(t *testing.T, before int64) {
+	t.Helper()
+	if got := h.token(t); got <= before {
+		t.Errorf("got the token %d after %d, want a higher one", got, before)
+	}
 }
