@@ -48,7 +48,7 @@ type Config struct {
 	JWT     bool     // also create the key pair for login tokens
 	Days    int      // validity of certificates; 1 to 3650; default 365
 	Renew   bool     // replace existing certificates and keep their names; fail if one of them or its CA is missing
-	Force   bool     // replace any file except those of the CAs
+	Force   bool     // replace any file except those of the CAs; fail if a CA is missing
 }
 
 // Made is one certificate or key pair in the directory.
@@ -73,6 +73,11 @@ func Create(cfg Config) ([]Made, error) {
 	if cfg.Renew {
 		if err := cfg.prepareRenewal(clientPort, peerPort); err != nil {
 			return nil, fmt.Errorf("nothing was renewed: %w", err)
+		}
+	}
+	if cfg.Force {
+		if err := cfg.checkAuthorities(); err != nil {
+			return nil, fmt.Errorf("nothing was replaced: %w", err)
 		}
 	}
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {

@@ -27,13 +27,28 @@ func (cfg Config) prepareRenewal(clientPort, peerPort []template) error {
 	return nil
 }
 
+// checkAuthorities fails if a CA would have to be created, because nobody would trust the certificates that it signs.
+func (cfg Config) checkAuthorities() error {
+	_, err := cfg.existingAuthority("ca")
+	if err == nil && len(cfg.Hosts) > 0 {
+		_, err = cfg.existingAuthority("peer-ca")
+	}
+	return err
+}
+
+// existingAuthority reads the directory's CA of this kind, and never creates one.
+func (cfg Config) existingAuthority(kind string) (authority, error) {
+	a, err := readAuthority(cfg.path(kind+".pem"), cfg.path(kind+".key"))
+	if errors.Is(err, fs.ErrNotExist) {
+		err = fmt.Errorf("%w; put the CA's files back, or set --tls-dir to the directory in which the certificates were created", err)
+	}
+	return a, err
+}
+
 // inheritNames adds to each template the names of its old certificate, which the CA of this kind must have signed.
 // The old certificates' keys are not needed.
 func (cfg Config) inheritNames(kind string, templates []template) error {
-	a, err := readAuthority(cfg.path(kind+".pem"), cfg.path(kind+".key"))
-	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%w; put the CA's files back, or set --tls-dir to the directory in which the certificates were created", err)
-	}
+	a, err := cfg.existingAuthority(kind)
 	if err != nil {
 		return err
 	}

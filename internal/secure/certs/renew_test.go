@@ -98,3 +98,12 @@ func removeFiles(t *testing.T, dir, pattern string) {
 		require.NoError(t, os.Remove(path))
 	}
 }
+
+// Force is how a renewal drops a name, so it must not create a CA in the wrong directory either.
+func TestForceCreatesNoCA(t *testing.T) {
+	dir := t.TempDir()
+	_, err := certs.Create(certs.Config{Dir: dir, Hosts: []string{"a"}, Force: true})
+	if files := require.Must(os.ReadDir(dir))(t); err == nil || len(files) > 0 {
+		t.Errorf("got %v and the files %v, want a refusal and none", err, files)
+	}
+}
