@@ -142,6 +142,9 @@ func TestOpenDirRefuses(t *testing.T) {
 	}
 
 	dir := require.Must(snapshot.OpenDir(from))(t)
+	if !dir.Checksummed {
+		t.Error("got no checksum, want that of the clean stop")
+	}
 	locktest.WantError(t, "a start during a save", require.ErrOf(cluster.Start(t.Context(), c.Config(0))), cluster.ErrInUse)
 	dir.Close()
 }

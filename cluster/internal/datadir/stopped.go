@@ -17,8 +17,12 @@ func OpenStopped(path string) (*Dir, integrity.Latest, error) {
 	if _, err := os.ReadDir(filepath.Join(path, "member", "wal")); errors.Is(err, fs.ErrPermission) {
 		return nil, integrity.Latest{}, fmt.Errorf("%w; run this as the user that runs the member", err)
 	}
+	if !dir.HasData() && dir.Ran() {
+		return nil, integrity.Latest{}, fmt.Errorf("%w: its log is gone; use another member's directory, or your latest backup",
+			integrity.ErrDamaged)
+	}
 	if !dir.HasData() {
-		return nil, integrity.Latest{}, errors.New("it has no member's data; name the directory that was the member's --data-dir")
+		return nil, integrity.Latest{}, errors.New("it contains no member data; name the directory that was the member's --data-dir")
 	}
 
 	var err error

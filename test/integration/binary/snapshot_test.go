@@ -48,7 +48,7 @@ func TestRestoreAfterTheLossOfAMajority(t *testing.T) {
 		server.Stop(t, syscall.SIGKILL)
 	}
 
-	run(t, "snapshot", "save", file, "--from-dir", survivor).want(t, 0, "any write after revision", "ends every lock")
+	run(t, "snapshot", "save", file, "--from-dir", survivor).want(t, 0, "any write after revision", "no checksum", "ends every lock")
 	if streamed := run(t, "snapshot", "save", "-", "--from-dir", survivor).want(t, 0).stdout; streamed != require.File(t, file) {
 		t.Error("got another snapshot on standard output than in the file")
 	}
