@@ -336,8 +336,8 @@ func (c Config) checkName() error {
 	return nil
 }
 
-// minElection is the timeout that a member may assume of all others, as maxPollAge in package leases and
-// minGrantedTTL in package remote do. With a shorter one, ordinary slow syncs would also cost holders their locks.
+// minElection is the shortest election timeout that any member can have. maxPollAge in package leases and
+// minGrantedTTL in package remote rely on it. With a shorter one, ordinary slow syncs would also cost holders their locks.
 const minElection = time.Second
 
 // maxElection is etcd's limit (embed.maxElectionMs). A longer timeout would leave a

@@ -176,7 +176,8 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	}
 	probing.Wait()
 
-	if quorumErr == nil && !majorityHasLeader(status.Members) { // either they are out of our reach, or the quorum has been lost since
+	// The quorum may have been lost during the survey, which takes long if a member does not answer.
+	if quorumErr == nil && slices.ContainsFunc(status.Members, func(m State) bool { return m.LeaderID == 0 }) {
 		again, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
 		_, quorumErr = c.Members(again)
@@ -205,21 +206,6 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	return status, fmt.Errorf("no quorum: cluster %w (gave up after %v); "+
 		"are a majority of the members running, and can they reach each other?",
 		fencing.ErrUnavailable, c.timeout)
-}
-
-// majorityHasLeader reports whether a majority of the voters have answered that they have a leader.
-func majorityHasLeader(members []State) bool {
-	var voters, led int
-	for _, m := range members {
-		if m.Learner {
-			continue
-		}
-		voters++
-		if m.LeaderID != 0 {
-			led++
-		}
-	}
-	return led > voters/2
 }
 
 // hostOf returns an endpoint without its scheme.

@@ -167,7 +167,8 @@ func (c *Conn) advise(op string, err error) error {
 	switch {
 	case errors.Is(err, rpctypes.ErrNoSpace):
 		return fmt.Errorf("%s: the cluster's store is full (%w); locks can still be released, and renewed with the TTL they have; "+
-			`to make room, run "fencelock store usage", "fencelock store purge", and then "fencelock alarm clear"`, op, err)
+			`raise the members' --quota, or make room with "fencelock store usage" and "fencelock store purge"; `+
+			`then run "fencelock alarm clear"`, op, err)
 	case errors.Is(err, rpctypes.ErrRequestTooLarge), tooLarge(err):
 		return fmt.Errorf("%s: too large for one request (%w); by default, a member accepts 1.5 MiB, reads 64 MiB, "+
 			"and refuses writes of a session that holds many thousands of locks; a proxy may accept less", op, err)
