@@ -31,7 +31,8 @@ var (
 // because the cluster may know it by another name.
 func replaceAdvice(self Answer) string {
 	address, _, _ := strings.Cut(self.Member, ",")
-	return "if this member's disk was lost, run `fencelock member replace " + address + "` against the running members"
+	return "if this member's disk was lost, run `fencelock member replace " + address + "` against the running members; " +
+		"if most members have lost theirs, see `fencelock snapshot save --help`"
 }
 
 func lostData(self Answer) error {
