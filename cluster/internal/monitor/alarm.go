@@ -23,7 +23,8 @@ var alarms = []struct {
 }{
 	{pb.AlarmType_CORRUPT.String(), errCorrupt},
 	{pb.AlarmType_NOSPACE.String(),
-		errors.New(`the cluster's store is full (alarm NOSPACE): make room with "fencelock store", then run "fencelock alarm clear"`)},
+		errors.New(`the cluster's store is full (alarm NOSPACE): ` +
+			`raise --quota, or make room with "fencelock store", then run "fencelock alarm clear"`)},
 }
 
 // CorruptionErr returns an error if any member has raised the alarm CORRUPT.

@@ -138,7 +138,7 @@ Members and clients use the new files for new connections, without a restart.`,
 	cmd.Flags().StringSliceVar(&made.Also, "also", nil, "additional host name or address of the members")
 	cmd.Flags().BoolVar(&made.JWT, "jwt", false, "create a key pair for signing login tokens (default with --peers)")
 	cmd.Flags().BoolVar(&made.Renew, "renew", false, "replace existing certificates, and keep their names")
-	cmd.Flags().BoolVar(&made.Force, "force", false, "replace all existing files except the CAs' certificates and keys")
+	cmd.Flags().BoolVar(&made.Force, "force", false, "replace the named certificates and keys, even damaged ones; needs the CAs")
 	return cmd
 }
 
