@@ -12,7 +12,8 @@ func TestHowTosShowTestedCode(t *testing.T) {
 	kubernetes := []string{ // test/release/deploy and test/release/kubernetes run the commands under these headings
 		"Install", "Add a team", "Administer the cluster", "Backups", "Replace a lost volume", "Restore a snapshot", "Without cert-manager",
 		"Remove a team", "Open the console", "Upgrade", "Roll back", "Repair a stuck rollout", "Fetch a scheduled backup",
-		"Grow the volumes", "Uninstall",
+		"Grow the volumes", "Uninstall", "Restart all members at once", "Renew certificates", "Save the last survivor", "Raise the quota",
+		"If a key has leaked", // except for cert-manager's commands, as the page says
 	}
 	commands := append(kubernetes, "Protect a row") // test/docs has TestGoPage
 	commands = append(commands, "Set up", "Run it") // these download packages, so the tests use their own

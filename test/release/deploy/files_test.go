@@ -61,12 +61,11 @@ type spread struct {
 }
 
 type container struct {
-	Name             string
-	Args             []string
-	Stdin, StdinOnce bool
-	Env              []struct{ Name, Value string }
-	VolumeMounts     []struct{ Name, MountPath string }
-	Ports            []struct {
+	Name         string
+	Args         []string
+	Env          []struct{ Name, Value string }
+	VolumeMounts []struct{ Name, MountPath string }
+	Ports        []struct {
 		Name          string
 		ContainerPort int
 	}

@@ -229,7 +229,7 @@ func (p *pods) runHook(t *testing.T) {
 	require.NoError(t, p.runPod(t, "fencelock", job.Spec.Template))
 }
 
-// adminKubectl stands in for kubectl in the guide's function "admin", and where the guide deletes a volume.
+// adminKubectl stands in for kubectl in the guide's function "admin".
 const adminKubectl = `kubectl() {
 	case "$*" in
 	"-n fencelock create token fencelock-admin-alice --audience fencelock")
@@ -237,9 +237,6 @@ const adminKubectl = `kubectl() {
 	"-n fencelock exec -i service/fencelock -c fencelock -- "*)
 		shift 8
 		docker exec -i $FIRST "$@" ;;
-	"-n fencelock delete pvc/data-fencelock-2 pod/fencelock-2")
-		docker rm --force $LAST
-		docker volume rm $NETWORK-2 ;;
 	*)
 		echo "not what the test expects: kubectl $*" >&2
 		exit 1 ;;
@@ -251,7 +248,6 @@ const adminKubectl = `kubectl() {
 func (p *pods) asAdmin(t *testing.T, commands string) string {
 	t.Helper()
 	function, _, _ := strings.Cut(guide(t).Blocks(t, "Administer the cluster", 1)[0], "admin status")
-	env := []string{"env", "TOKEN=" + p.token("fencelock", "fencelock-admin-alice", "fencelock"),
-		"FIRST=" + p.ids[0], "LAST=" + p.ids[len(p.ids)-1], "NETWORK=" + p.network}
+	env := []string{"env", "TOKEN=" + p.token("fencelock", "fencelock-admin-alice", "fencelock"), "FIRST=" + p.ids[0]}
 	return p.outside.shell(t, env, adminKubectl+function+commands)
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// TestPods follows docs/operations/kubernetes.md with the pods of the chart.
+// TestPods runs the pods of the chart without Kubernetes. TestGuide in test/release/kubernetes covers the procedures for operators.
 func TestPods(t *testing.T) {
 	needDocker(t)
 	p := startPods(t, newHost(t))
@@ -33,10 +33,6 @@ func TestPods(t *testing.T) {
 	}
 
 	p.backUp(t)
-
-	p.asAdmin(t, guide(t).Blocks(t, "Replace a lost volume", 1)[0])
-	p.startMember(t, 2)
-	p.awaitReady(t)
 
 	p.manifests = render(t, "--set=teams.billing.prefixes={invoices/}")
 	p.runHook(t)

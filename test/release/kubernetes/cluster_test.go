@@ -5,7 +5,7 @@
 // "make test-release":
 //
 //	test/setup.sh --release
-//	go test -tags release -timeout 30m ./test/release/kubernetes
+//	go test -tags release -timeout 1h ./test/release/kubernetes
 //
 // To get such a cluster for your own experiments, keep this script running. Its opening comment explains how to use it.
 //

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -19,6 +18,7 @@ const (
 	guideValues  = top + "/test/release/deploy/testdata/values.yaml"
 	guidePod     = top + "/test/release/deploy/testdata/pod.yaml"
 	guideCronJob = top + "/test/release/deploy/testdata/cronjob.yaml"
+	guideIssuers = top + "/test/release/deploy/testdata/renamed-issuer.yaml"
 )
 
 // guide is a cluster on which the commands of docs/operations/kubernetes.md and docs/operations/kubernetes-operations.md are run.
@@ -26,45 +26,70 @@ type guide struct {
 	*cluster
 	page  *docpage.Page
 	admin string // defines the shell function of that name
+
+	holder  string // the pod that holds a lock, if any
+	holders int    // how many such pods have been started
 }
 
-// The guide's commands work as they are written. Each step builds on those before it.
-func TestGuide(t *testing.T) {
-	text := require.File(t, top, "docs/operations/kubernetes.md") + require.File(t, top, "docs/operations/kubernetes-operations.md")
-	g := &guide{cluster: startCluster(t, 3), page: docpage.Parse(text)}
-	g.admin = strings.TrimSuffix(g.page.Blocks(t, "Administer the cluster", 1)[0], "admin status\n")
+// step is a procedure of the guide, with what the guide promises to a holder.
+type step struct {
+	name string
+	run  func(*testing.T)
+	lock outcome
+}
 
-	for _, step := range []struct {
-		name string
-		run  func(*testing.T)
-	}{
-		{"install", g.install},
-		{"add a team", g.addTeam},
-		{"run a scheduled job", g.runCronJob},
-		{"refuse another number of members", g.refuseMembers},
-		{"drain the first member", g.drain},
-		{"refuse an upgrade without it", g.refuseUpgrade},
-		{"open the console without it", g.openConsole},
-		{"back up without it", g.backUp},
-		{"remove a team without it", g.removeTeam},
-		{"bring it back", g.uncordon},
-		{"read the logs", g.readLogs},
-		{"grow the volumes", g.growVolumes},
-		{"roll back and upgrade under load", g.upgrade},
-		{"replace a lost volume", g.replaceVolume},
-		{"restore a scheduled backup to one member", g.restore},
-		{"one member becomes three", g.becomeThree},
-		{"uninstall", g.uninstall},
-	} {
-		if !t.Run(step.name, step.run) {
+// The guide's commands work as they are written, one procedure after the other on the same cluster.
+func TestGuide(t *testing.T) {
+	g := newGuide(t, startCluster(t, 3))
+	for _, s := range g.steps() {
+		if !t.Run(s.name, func(t *testing.T) { g.withHolder(t, s) }) {
 			return
 		}
+	}
+}
+
+func newGuide(t *testing.T, c *cluster) *guide {
+	t.Helper()
+	text := require.File(t, top, "docs/operations/kubernetes.md") + require.File(t, top, "docs/operations/kubernetes-operations.md")
+	g := &guide{cluster: c, page: docpage.Parse(text)}
+	g.admin = strings.TrimSuffix(g.page.Blocks(t, "Administer the cluster", 1)[0], "admin status\n")
+	return g
+}
+
+// steps lists the procedures. Each builds on those before it.
+func (g *guide) steps() []step {
+	return []step{
+		{"install", g.install, noHolder},
+		{"add a team", g.addTeam, noHolder},
+		{"run a scheduled job", g.runCronJob, kept},
+		{"refuse another number of members", g.refuseMembers, kept},
+		{"drain the first member", g.drain, kept},
+		{"refuse an upgrade without it", g.refuseUpgrade, kept},
+		{"open the console without it", g.openConsole, kept},
+		{"back up without it", g.backUp, kept},
+		{"remove a team without it", g.removeTeam, kept},
+		{"bring it back", g.uncordon, kept},
+		{"read the logs", g.readLogs, kept},
+		{"renew the certificates", g.renew, kept},
+		{"grow the volumes", g.growVolumes, kept},
+		{"roll back and upgrade under load", g.upgrade, kept},
+		{"raise the quota of a full store", g.raiseQuota, kept},
+		{"replace a lost volume", g.replaceVolume, kept},
+		{"replace the volume of a dead node", g.replaceNode, kept},
+		{"repair members that cannot start", g.restartAll, lost},
+		{"replace a leaked key", g.replaceKeys, lost},
+		{"restore the last survivor", g.restoreSurvivor, lost},
+		{"restore a scheduled backup to one member", g.restore, lost},
+		{"one member becomes three", g.becomeThree, lost},
+		{"uninstall", g.uninstall, noHolder},
 	}
 }
 
 const (
 	withoutCertManager = "tls: {certManager: false}\n"
 
+	firstHost         = "fencelock-0.fencelock-peers.fencelock.svc"
+	awaitMembers      = "kubectl -n fencelock rollout status statefulset fencelock"
 	helmUpgrade       = "helm upgrade fencelock deploy/helm/fencelock -n fencelock -f values.yaml"
 	getMembers        = "kubectl -n fencelock get pods -l app.kubernetes.io/component=member"
 	enforceRestricted = "kubectl label namespace %s pod-security.kubernetes.io/enforce=restricted"
@@ -81,11 +106,22 @@ func (g *guide) install(t *testing.T) {
 	g.run(t, g.page.Blocks(t, "Install", 1)[0])
 
 	g.run(t, g.admin+"admin status")
-	g.wantRefusal(t, "fencelock locks --cacert fencelock-certs/ca.pem --endpoints fencelock-0.fencelock-peers.fencelock.svc:2379", "user")
+	g.wantAuthRequired(t)
+}
+
+// wantAuthRequired checks that neither an anonymous caller nor a command in a member's pod is root.
+func (g *guide) wantAuthRequired(t *testing.T) {
+	t.Helper()
+	g.wantRefusal(t, "fencelock locks --cacert fencelock-certs/ca.pem --endpoints "+firstHost+":2379", "user")
+	g.wantRefusal(t, "kubectl -n fencelock exec fencelock-0 -c fencelock -- /fencelock auth list", "auth list")
+
+	const curl = "curl -fsS --noproxy '*' --cacert fencelock-certs/ca.pem https://" + firstHost + ":2382/v1/locks"
+	g.wantRefusal(t, curl, "401")
+	g.run(t, curl+" --cert fencelock-certs/root.pem --key fencelock-certs/root.key")
 }
 
 func (g *guide) addTeam(t *testing.T) {
-	g.write(t, "values.yaml", require.File(t, guideValues)+withoutCertManager)
+	g.write(t, "values.yaml", require.File(t, guideValues)+holderTeam+withoutCertManager)
 	g.run(t, g.page.Blocks(t, "Add a team", 1)[0])
 	g.run(t, fmt.Sprintf(enforceRestricted, "billing"))
 
@@ -152,6 +188,9 @@ func (g *guide) openConsole(t *testing.T) {
 
 // backUp creates the backup that the restore step fetches. Its volume may be on the drained node, so the job tolerates all taints.
 func (g *guide) backUp(t *testing.T) {
+	// A backup that ran on schedule during a later step would be fetched instead of this one.
+	g.run(t, `kubectl -n fencelock patch cronjob fencelock-backup -p '{"spec": {"suspend": true}}'`)
+
 	g.runPod(t, "before-backup", fmt.Sprintf(putRecord, "saved"))
 	g.run(t, `kubectl -n fencelock create job first --from cronjob/fencelock-backup --dry-run=client -o json |
 			jq '.spec.template.spec.tolerations = [{operator: "Exists"}]' | kubectl create -f -
@@ -160,7 +199,7 @@ func (g *guide) backUp(t *testing.T) {
 
 func (g *guide) removeTeam(t *testing.T) {
 	values, _, _ := strings.Cut(require.File(t, guideValues), "teams:")
-	g.write(t, "values.yaml", values+withoutCertManager)
+	g.write(t, "values.yaml", values+"teams:\n"+holderTeam+withoutCertManager)
 	g.withoutRestarts(t, func() { g.run(t, g.page.Blocks(t, "Remove a team", 1)[0]) })
 
 	g.startPod(t, "removed", "fencelock lock billing/hello --try -- true")
@@ -168,13 +207,13 @@ func (g *guide) removeTeam(t *testing.T) {
 		t.Errorf("the removed team's pod: got %s, want a refusal of its user:\n%s", phase, log)
 	}
 
-	g.write(t, "values.yaml", require.File(t, guideValues)+withoutCertManager)
+	g.write(t, "values.yaml", require.File(t, guideValues)+holderTeam+withoutCertManager)
 	g.run(t, helmUpgrade)
 }
 
 func (g *guide) uncordon(t *testing.T) {
-	g.run(t, `kubectl uncordon node-1 node-2 node-3
-		kubectl -n fencelock rollout status statefulset fencelock`)
+	g.run(t, "kubectl uncordon node-1 node-2 node-3")
+	g.run(t, awaitMembers)
 }
 
 // readLogs runs the runbook's commands that print a log, except for "logs --previous", which needs a crashed container.
@@ -201,7 +240,8 @@ func (g *guide) growVolumes(t *testing.T) {
 }
 
 // upgrade recovers from a bad image in both ways: by a rollback, and by an upgrade to a good image. That upgrade gets stuck at
-// fencelock-1, and the repair rolls out the new version.
+// fencelock-1, and the repair rolls out the new version. To save two rollouts, that one also brings the issuer's two names, and a quota
+// that the next step can fill.
 func (g *guide) upgrade(t *testing.T) {
 	blocks := g.page.Blocks(t, "Upgrade", 2)
 	deployBadImage := func() {
@@ -217,6 +257,7 @@ func (g *guide) upgrade(t *testing.T) {
 		deployBadImage()
 		g.stallRollout(t)
 		g.run(t, `sed -i 's/tag: "1"/tag: "2"/' values.yaml`)
+		g.write(t, "values.yaml", require.File(t, g.work, "values.yaml")+require.File(t, guideIssuers)+smallQuota)
 		g.wantRefusal(t, helmUpgrade, "not ready (fencelock-1)")
 
 		g.run(t, g.page.Blocks(t, "Repair a stuck rollout", 1)[0])
@@ -232,42 +273,12 @@ func (g *guide) upgrade(t *testing.T) {
 // stallRollout bars the members from the node that has the volume of fencelock-1, and waits until the rollout reaches that pod.
 func (g *guide) stallRollout(t *testing.T) {
 	t.Helper()
-	node := g.run(t, "kubectl -n fencelock get pod fencelock-1 -o jsonpath='{.spec.nodeName}'")
+	node := g.nodeOf(t, "fencelock-1")
 	terms := "[{matchExpressions: [{key: kubernetes.io/hostname, operator: NotIn, values: [" + node + "]}]}]"
 	g.write(t, "stall.yaml", "affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: "+terms+"}}}")
 
 	g.run(t, helmUpgrade+" -f stall.yaml")
 	g.await(t, "kubectl -n fencelock get pod fencelock-1 | grep -q Pending")
-}
-
-func (g *guide) replaceVolume(t *testing.T) {
-	g.underLoad(t, "replace", func() {
-		g.run(t, g.admin+g.page.Blocks(t, "Replace a lost volume", 1)[0])
-		g.run(t, "kubectl -n fencelock wait --for condition=Ready pod/fencelock-2 --timeout 5m")
-		// Kubernetes would now take down another member, so the new one must have a vote.
-		if status := g.run(t, g.admin+"admin status"); strings.Contains(status, "learner") {
-			t.Errorf("the new member is ready before it votes:\n%s", status)
-		}
-	})
-}
-
-// restore restores to a single member. That needs fewer restarts, and gives the next step a cluster of one to grow.
-func (g *guide) restore(t *testing.T) {
-	g.run(t, g.page.Blocks(t, "Fetch a scheduled backup", 1)[0])
-	g.run(t, "echo 'members: 1' >>values.yaml")
-
-	commands := strings.Join(g.page.Blocks(t, "Restore a snapshot", 3), "")
-	g.wantRestored(t, "one", strings.Replace(commands, " fencelock-1 fencelock-2;", ";", 1))
-}
-
-func (g *guide) becomeThree(t *testing.T) {
-	g.run(t, g.admin+g.page.Blocks(t, "Backups", 1)[0])
-	g.run(t, "sed -i 's/members: 1/members: 3/' values.yaml")
-	g.wantRestored(t, "three", strings.Join(g.page.Blocks(t, "Restore a snapshot", 3), ""))
-
-	if status := g.run(t, g.admin+"admin status"); strings.Count(status, "follower") != 2 {
-		t.Errorf("got the status\n%s\nwant two followers", status)
-	}
 }
 
 func (g *guide) uninstall(t *testing.T) {
@@ -282,19 +293,10 @@ func (g *guide) uninstall(t *testing.T) {
 	}
 }
 
-// wantRestored checks that the commands bring back the record in backup.db, and that tokens keep rising.
-func (g *guide) wantRestored(t *testing.T, name, commands string) {
+// nodeOf returns the name of the node on which a member runs.
+func (g *guide) nodeOf(t *testing.T, member string) string {
 	t.Helper()
-	before := number(t, g.runPod(t, name+"-before", fmt.Sprintf(putRecord, "unsaved")))
-
-	g.run(t, commands)
-
-	if got := g.runPod(t, name+"-read", "fencelock kv get billing/record state --peek"); got != "saved" {
-		t.Errorf("got the record %q, want the snapshot's", got)
-	}
-	if after := number(t, g.runPod(t, name+"-after", fmt.Sprintf(putRecord, "saved"))); after <= before {
-		t.Errorf("got the token %d after the restore, want more than %d", after, before)
-	}
+	return g.run(t, "kubectl -n fencelock get pod "+member+" -o jsonpath='{.spec.nodeName}'")
 }
 
 // withoutRestarts checks that change neither replaces a member's pod nor tells Kubernetes to.
@@ -309,81 +311,4 @@ func (g *guide) withoutRestarts(t *testing.T, change func()) {
 	if after := g.run(t, state); after != before {
 		t.Errorf("got the members\n%s\nwant them unchanged:\n%s", after, before)
 	}
-}
-
-// underLoad calls disturb while one pod holds a lock and two others increment a fenced counter. No holder may lose its
-// lock, and the counter must pass through every value exactly once.
-func (g *guide) underLoad(t *testing.T, name string, disturb func()) {
-	t.Helper()
-	holder, counters := name+"-holder", []string{name + "-counter-a", name + "-counter-b"}
-	pods := append([]string{holder}, counters...)
-	g.startPod(t, holder, "fencelock lock billing/held -- sh -c 'echo held; until [ -e /tmp/stop ]; do sleep 1; done'")
-	for _, pod := range counters {
-		g.startPod(t, pod, "lock=billing/"+name+"\n"+require.File(t, "testdata/count.sh"))
-	}
-	for _, pod := range pods {
-		g.await(t, "kubectl -n billing logs "+pod+" | grep -q .")
-	}
-
-	disturb()
-
-	var counts []int
-	for _, pod := range pods {
-		_, stopErr := g.try("kubectl -n billing exec " + pod + " -- touch /tmp/stop") // fails if the pod has ended
-		phase, log := g.awaitExit(t, pod)
-		if phase != "Succeeded" {
-			t.Fatalf("%s: got %s, want Succeeded: %v\n%s", pod, phase, stopErr, log[max(0, len(log)-2000):])
-		}
-		for line := range strings.Lines(log) {
-			if count, ok := strings.CutPrefix(line, "wrote "); ok {
-				counts = append(counts, number(t, count))
-			}
-		}
-	}
-
-	slices.Sort(counts)
-	for i, count := range counts {
-		if count != i+1 {
-			t.Fatalf("increment %d wrote %d", i+1, count)
-		}
-	}
-
-	if got := number(t, g.runPod(t, name+"-total", "fencelock kv get billing/"+name+" count --peek")); got != len(counts) {
-		t.Errorf("the counter is at %d after %d increments", got, len(counts))
-	}
-	t.Logf("%d increments", len(counts))
-}
-
-// startPod starts the guide's pod under another name, with a shell script in place of its command.
-func (g *guide) startPod(t *testing.T, name, script string) {
-	t.Helper()
-	g.write(t, "patch.json", fmt.Sprintf(`{"metadata": {"name": %q}, "spec": {"containers": [
-		{"name": "hello", "image": "registry.example/shell:1", "args": ["sh", "-ec", %q]}]}}`, name, strings.ReplaceAll(script, "$", "$$")))
-	g.run(t, "kubectl patch --local -f pod.yaml --patch-file patch.json -o json | kubectl create -f -")
-}
-
-// awaitExit waits for a pod to end, and returns its phase and its log.
-func (g *guide) awaitExit(t *testing.T, pod string) (phase, log string) {
-	t.Helper()
-	getPhase := "kubectl -n billing get pod " + pod + " -o jsonpath='{.status.phase}'"
-	g.await(t, getPhase+" | grep -qE 'Succeeded|Failed'")
-	return g.run(t, getPhase), g.run(t, "kubectl -n billing logs "+pod)
-}
-
-// runPod runs a shell script in a pod of the team, and returns its output.
-func (g *guide) runPod(t *testing.T, name, script string) string {
-	t.Helper()
-	g.startPod(t, name, script)
-	phase, log := g.awaitExit(t, name)
-	if phase != "Succeeded" {
-		t.Fatalf("%s: got %s, want Succeeded:\n%s", script, phase, log)
-	}
-	return log
-}
-
-func number(t *testing.T, text string) int {
-	t.Helper()
-	n, err := strconv.Atoi(strings.TrimSpace(text))
-	require.NoError(t, err)
-	return n
 }

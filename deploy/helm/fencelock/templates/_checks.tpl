@@ -56,7 +56,8 @@ checksum of the new pods. */}}
   {{- if and $changed $restarted $away (not $restoring) (not $.Values.upgradeWhileUnready) -}}
     {{- fail (print "this upgrade would restart the members while some are not ready (" (join ", " $away) "), so the cluster could lose "
       "its majority. Wait until all are ready, or leave the image and the pods' other settings as they are. "
-      "To go ahead anyway, add --set upgradeWhileUnready=true.") -}}
+      "To go ahead anyway, add --set upgradeWhileUnready=true. If most members are not ready, follow "
+      "\"Restart all members at once\" in docs/operations/kubernetes-operations.md instead.") -}}
   {{- end -}}
 {{- end }}
 
