@@ -32,7 +32,8 @@ func (g *guide) renew(t *testing.T) {
 
 // replaceKeys follows the steps for a cluster without cert-manager. Root's key has leaked.
 func (g *guide) replaceKeys(t *testing.T) {
-	const intrude = "curl -fsS --noproxy '*' --insecure --cert leaked/root.pem --key leaked/root.key https://" + firstHost + ":2382/v1/locks"
+	const intrude = "curl -fsS --noproxy '*' --insecure --cert leaked/root.pem --key leaked/root.key " +
+		"https://" + firstHost + ":2382/v1/locks"
 	g.run(t, "mv fencelock-certs leaked")
 	g.run(t, intrude)
 
