@@ -132,7 +132,7 @@ run_race() {
 }
 
 run_release() {
-	test/setup.sh --release "make test-release takes an hour and a half"
+	test/setup.sh --release "make test-release takes about two hours"
 	tags=long,system,release,nomsgpack
 	local files module
 
