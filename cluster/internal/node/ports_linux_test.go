@@ -1,4 +1,4 @@
-//go:build long
+//go:build system
 
 package node
 
@@ -13,10 +13,12 @@ import (
 
 	"github.com/fencelock/fencelock/internal/secure/connlimit"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
 // The connection of a peer whose machine has died ends long before heartbeats could fill its buffer.
 func TestDeadPeerIsDropped(t *testing.T) {
+	skip.UnlessRoot(t, "attaches a filter to a TCP socket")
 	t.Parallel()
 	server, err := listenForPeers([]url.URL{{Host: "127.0.0.1:0"}}, connlimit.New(10))
 	require.NoError(t, err)
