@@ -201,7 +201,8 @@ func (r *Report) checkFence() {
 	}
 	token := r.Holders[0].Token
 	if r.Fence.Token > token || (r.Fence.Token == token && r.Fence.State == FenceClosed) {
-		r.addf("The fenced key-value store refuses reads and writes with the holder's token %v. The holder must acquire the lock again.", token)
+		r.addf("The fenced key-value store refuses reads and writes with the holder's token %v. "+
+			"The holder must acquire the lock again.", token)
 	}
 }
 
