@@ -8,7 +8,7 @@
 const { http, https } = require("#node")
 const { accept, bearer, hasReplaced } = require("./jwt.js")
 const { Timer } = require("./time.js")
-const { RenewingAgent } = require("./tls.js")
+const { RenewingAgent, newTLSContext } = require("./tls.js")
 
 /** Returns an endpoint's host name or address, the latter without brackets. */
 function hostOf(endpoint) {
@@ -50,7 +50,7 @@ class Connections {
       http: new http.Agent(options),
       https: tlsFiles
         ? new RenewingAgent(options, tls, tlsFiles)
-        : new https.Agent({ ...tls, ...options }),
+        : new https.Agent({ ...tls, ...options, secureContext: tls && newTLSContext(tls) }),
     }
 
     this.#authorization = authorization

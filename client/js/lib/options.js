@@ -5,7 +5,7 @@
 
 const { hostname } = require("#node").os
 const { openJWTFile } = require("./jwt.js")
-const { checkTLS, findTLSFiles, hasTLSVariables, readTLSFiles } = require("./tls.js")
+const { findTLSFiles, hasTLSVariables, newTLSContext, readTLSFiles } = require("./tls.js")
 
 const DEFAULT_ENDPOINT = "127.0.0.1:2382"
 // Variables with which the command line and the Go client find a cluster's gRPC ports.
@@ -53,7 +53,7 @@ function parseSettings(options = {}) {
   const { tls = tlsFiles && readTLSFiles(tlsFiles) } = options
   if (tls !== undefined) {
     checkKeys(tls, ["ca", "cert", "key", "passphrase", "pfx", "servername"])
-    checkTLS(tls)
+    newTLSContext(tls) // it throws if they are unusable
     if (options.tls && plain) {
       throw new TypeError("tls is set, but an endpoint begins with http://: use https://")
     }
@@ -202,6 +202,18 @@ function parseTarget(name, options = {}, defaults, allowed) {
   return { name, ttl, owner, timeout, shared, signal, labels, limit, maxSilence, maxDuration }
 }
 
+/** Like parseTarget, for several exclusive locks. */
+function parseTargets(names, options, defaults) {
+  if (!Array.isArray(names) || names.length === 0) {
+    throw new TypeError("pass an array with the name of at least one lock")
+  }
+  const targets = Array.from(names, (name) => parseTarget(name, options, defaults, WAIT_OPTIONS))
+
+  const repeated = names.find((name, index) => names.indexOf(name) < index)
+  if (repeated) throw new TypeError(`${repeated} is named twice: pass each name only once`)
+  return targets
+}
+
 /**
  * Returns the seconds of a duration such as "30s", if one is given. A bare number is refused,
  * because it means milliseconds in most of JavaScript, and seconds in the HTTP API.
@@ -305,4 +317,5 @@ module.exports = {
   parseIsolationLevel,
   parseSettings,
   parseTarget,
+  parseTargets,
 }

@@ -110,12 +110,13 @@ function readTLSFiles(paths) {
   return tls
 }
 
-function checkTLS(tls) {
+/** Parses keys and certificates. That is slow, so connections share the result. */
+function newTLSContext(tls) {
   if (Boolean(tls.cert) !== Boolean(tls.key)) {
     throw new TLSError("a client certificate and its key go together: give both")
   }
   try {
-    createSecureContext(tls)
+    return createSecureContext(tls)
   } catch (cause) {
     throw new TLSError(`a key or certificate is unusable: ${cause.message}`, { cause })
   }
@@ -123,7 +124,8 @@ function checkTLS(tls) {
 
 /** An agent that reads its files again for each connection, so that they can be renewed. */
 class RenewingAgent extends https.Agent {
-  #tls
+  #tls // the contents of the last files that were usable
+  #context // made from #tls
   #paths
 
   constructor(options, tls, paths) {
@@ -135,14 +137,24 @@ class RenewingAgent extends https.Agent {
 
   createConnection(options, ...rest) {
     try {
-      const tls = readTLSFiles(this.#paths)
-      checkTLS(tls)
-      if (Object.values(tls).every((file) => file.length > 0)) this.#tls = tls
+      this.#reload()
     } catch {
       // The files are being replaced, one after the other. The last good ones serve meanwhile.
     }
-    return super.createConnection({ ...options, ...this.#tls }, ...rest)
+
+    this.#context ??= newTLSContext(this.#tls)
+    return super.createConnection({ ...options, secureContext: this.#context }, ...rest)
+  }
+
+  #reload() {
+    const tls = readTLSFiles(this.#paths)
+    const files = Object.entries(tls)
+    if (files.some(([, content]) => content.length === 0)) return
+    if (files.every(([option, content]) => content.equals(this.#tls[option]))) return
+
+    this.#context = newTLSContext(tls)
+    this.#tls = tls
   }
 }
 
-module.exports = { RenewingAgent, checkTLS, findTLSFiles, hasTLSVariables, readTLSFiles }
+module.exports = { RenewingAgent, findTLSFiles, hasTLSVariables, newTLSContext, readTLSFiles }

@@ -5,13 +5,15 @@ import { getEventListeners } from "node:events"
 import { writeFileSync } from "node:fs"
 import { join } from "node:path"
 import { describe } from "node:test"
+import { Connections } from "../node_modules/fencelock/lib/http.js"
 import { openJWTFile } from "../node_modules/fencelock/lib/jwt.js"
 import { Scope, atMost, sleep } from "../node_modules/fencelock/lib/time.js"
 import { Transport } from "../node_modules/fencelock/lib/transport.js"
 import { temporaryDirectory } from "./support.js"
 import { A, B, C, HANG, it, pass } from "./virtual.js"
 
-const MAX_ACTIVE = 64
+const MIN_SLOTS = 8
+const MAX_SLOTS = 64
 const INSPECT = { method: "GET", path: "locks/a", expect: () => true }
 
 function newTransport(hosts, jwt) {
@@ -30,37 +32,96 @@ function burst(transport, count, seconds) {
   return Promise.all(Array.from({ length: count }, () => send(transport, seconds)))
 }
 
-describe("requests", () => {
+describe("a burst", () => {
+  const takeAll = (client, count) =>
+    Promise.all(
+      Array.from({ length: count }, (_, i) => client.lock(`n${i}`, () => {}, { timeout: "0s" })),
+    )
+
   for (const [end, fault] of Object.entries({
-    "an answer": {},
+    "an answer": { delay: 0.05 },
     "a timeout": HANG,
     "several failures": { status: 503 },
   })) {
-    it(`free their slots exactly once after ${end}`, async (sim) => {
+    it(`starts with a few slots and gains more, also after ${end}`, async (sim) => {
       const transport = newTransport([A])
       await sim.during("", fault, () =>
-        // The last requests give up first, while they may still be queued.
-        Promise.all([burst(transport, MAX_ACTIVE + 3, 0.1), burst(transport, 3, 0.05)]),
+        // The last requests give up first, while they are still queued.
+        Promise.all([burst(transport, 20, 0.1), burst(transport, 3, 0.05)]),
       )
+      await pass(5)
 
-      const next = sim.during("", { delay: 0.2 }, () => burst(transport, MAX_ACTIVE + 3))
-      await pass(0.1)
-      assert.equal(sim.open().length, MAX_ACTIVE)
-      await pass(0.2)
-      assert.equal(sim.open().length, 3)
+      const next = sim.during("", { delay: 1.5 }, () => burst(transport, MAX_SLOTS + 9))
+      await pass(0.01)
+      assert.equal(sim.open().length, MIN_SLOTS)
+      await pass(1.4)
+      assert.equal(sim.open().length, MAX_SLOTS)
       await next
     })
   }
 
-  it("do not keep their slots while they are retried", async (sim) => {
-    const transport = newTransport([A])
-    const failing = sim.during("GET", { status: 503 }, () => burst(transport, MAX_ACTIVE, 0.1))
+  for (const [state, fault] of Object.entries({ hangs: HANG, fails: { status: 503 } })) {
+    it(`leaves a member that ${state} with the first answer of another`, async (sim) => {
+      const transport = newTransport([A, B])
+      await transport.requireOneCluster()
+      await sim.during("", { ...fault, host: A }, () => burst(transport, 100))
 
-    const response = await send(transport, 0.05, { ...INSPECT, method: "DELETE" })
-    assert.equal(response.status, 204)
-    await failing
+      const hosts = sim.seen("GET locks").map(({ host }) => host)
+      const wasted = hosts.filter((host) => host === A).length
+      const want = fault === HANG ? MIN_SLOTS + 20 : MIN_SLOTS // it gains 20 slots in 0.4 s
+      assert(wasted <= want, `got ${wasted} requests to that member, want at most ${want}`)
+      assert(sim.now() <= 0.8, `got all answers in ${sim.now()} s, want at most 0.8`)
+    })
+
+    it(`that ${state} delays no holder, waiter or renewal`, async (sim) => {
+      const client = sim.client()
+      const lock = await client.acquire("held")
+      sim.busy.add("busy")
+      const waiter = client.lock("busy", () => sim.now())
+      await pass(8)
+      sim.busy.clear()
+
+      await sim.during("POST locks/n", fault, async () => {
+        const refused = assert.rejects(takeAll(client, 90), { name: "UnavailableError" })
+        assert.equal(await waiter, 10) // with its second poll
+        await lock.put("k", "v")
+        await lock.release()
+        assert.equal(sim.now(), 10)
+        assert.deepEqual(sim.times("PUT sessions"), [10])
+        await refused
+      })
+    })
+  }
+
+  it("sends nothing more while it times out", async (sim) => {
+    const errors = await sim.during("", HANG, () => burst(newTransport([A]), 100, 1.51))
+    assert.equal(sim.seen().length, MAX_SLOTS)
+    assert.match(errors[0].message, /no answer/)
+    assert.match(errors[MAX_SLOTS].message, /too many of this client's requests/)
   })
 
+  it("of tries succeeds although the members are slow", async (sim) => {
+    await sim.during("POST locks", { delay: 1.5 }, () => takeAll(sim.client(A, B, C), 100))
+  })
+
+  it("keeps its idle connections for as long as members answer", async (sim, t) => {
+    const closeIdle = t.mock.method(Connections.prototype, "closeIdle")
+    const transport = newTransport([A])
+
+    await sim.during("GET", HANG, async () => {
+      const slow = send(transport, 7)
+      await pass(1.5)
+      await send(transport, 1, { ...INSPECT, method: "DELETE" })
+      await pass(1.5)
+      assert.equal(closeIdle.mock.callCount(), 0)
+
+      await slow
+      assert.equal(closeIdle.mock.callCount(), 1)
+    })
+  })
+})
+
+describe("requests", () => {
   it("leave no attempt and no listener behind", async (sim) => {
     const transport = newTransport([A, B])
     const { signal } = new Scope()

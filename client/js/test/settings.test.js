@@ -213,6 +213,39 @@ describe("settings", { concurrency: 4 }, () => {
     assert.match(await missing.exits(1), /TLSError: FENCELOCK_CLIENT_KEY/)
   })
 
+  it("are parsed once for a burst, which starts with a few handshakes", async (t) => {
+    const { http, ...files } = await startCluster(t, { users: true, tls: true, client_certs: true })
+    const env = {
+      FENCELOCK_HTTP: http[0],
+      FENCELOCK_CLIENT_CACERT: files.ca,
+      FENCELOCK_CLIENT_CERT: files.cert,
+      FENCELOCK_CLIENT_KEY: files.key,
+    }
+    const source = `import { setImmediate } from "node:timers/promises"
+      import tls from "node:tls"
+      import { lock } from "fencelock"
+      const take = (i) => lock("orders/" + i, () => {}, { timeout: "2m", ttl: "60s" })
+      await take(0)
+
+      const { connect } = tls
+      const contexts = []
+      tls.connect = (options) => {
+        contexts.push(options.secureContext ?? {})
+        return connect(options)
+      }
+      const burst = Promise.all(Array.from({ length: 100 }, (_, i) => take(i)))
+      await setImmediate()
+      console.log(contexts.length)
+      await burst
+      console.log(new Set(contexts).size)`
+
+    const program = startProgram(t, source, { env })
+    const handshakes = Number(await program.line())
+    assert(handshakes < 16, `got ${handshakes} handshakes at once, want fewer than 16`)
+    assert.equal(await program.line(), "1")
+    await program.exits()
+  })
+
   it("take the same certificate from FENCELOCK_TLS_DIR as Go does", async (t) => {
     const { http, ca, cert, key } = await startCluster(t, { users: true, client_certs: true })
     const address = new URL(http[0]).host

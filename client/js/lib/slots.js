@@ -1,0 +1,82 @@
+// How many requests may be in flight.
+//
+// Each needs a connection. A process that opens many at once is so busy with their handshakes that
+// it takes its own delay for a slow member, and opens still more for the duplicates. But a few
+// connections are not enough if the members really are slow, or far away. So a burst starts with a
+// few slots, and a timer adds more. The busier the event loop is, the less often that timer fires.
+
+"use strict"
+
+const { Timer, monotonicNow } = require("./time.js")
+
+const MIN_SLOTS = 8
+const MAX_SLOTS = 64
+const GROWTH_INTERVAL = 20 // between new slots, while requests are queued
+const RESET_AFTER = 5000 // without a need for more than MIN_SLOTS, the next burst starts over
+
+/** Starts requests in the order of their arrival. */
+class Slots {
+  #limit = MIN_SLOTS
+  #resetDue = 0
+  #active = new Set() // this and #queued hold the functions that start the requests
+  #queued = new Set()
+  #timer // set while requests are queued
+
+  /** Calls start once a slot is free. */
+  take(start) {
+    const now = monotonicNow()
+    if (this.#active.size >= MIN_SLOTS) this.#resetDue = now + RESET_AFTER
+    if (now >= this.#resetDue) this.#limit = MIN_SLOTS
+
+    this.#queued.add(start)
+    this.#admit()
+  }
+
+  isQueued(start) {
+    return this.#queued.has(start)
+  }
+
+  /** Passes the slot of a request that was answered to the next, which can reuse its connection. */
+  handOver(start) {
+    this.#active.delete(start)
+    this.#admit()
+  }
+
+  /**
+   * Frees a request's slot or its place in the queue, but starts no other request yet. The requests
+   * of a burst time out together, and each would open a connection just before it gives up.
+   */
+  abandon(start) {
+    this.#active.delete(start)
+    this.#queued.delete(start)
+    this.#updateGrowth()
+  }
+
+  #admit() {
+    for (const start of this.#queued) {
+      if (this.#active.size >= this.#limit) break
+      this.#queued.delete(start)
+      this.#active.add(start)
+      start()
+    }
+    this.#updateGrowth()
+  }
+
+  #updateGrowth() {
+    if (this.#queued.size > 0) {
+      this.#timer ??= new Timer(GROWTH_INTERVAL, () => this.#grow())
+      return
+    }
+
+    this.#timer?.stop()
+    this.#timer = undefined
+  }
+
+  #grow() {
+    this.#timer = undefined
+    this.#limit = Math.min(this.#limit + 1, MAX_SLOTS)
+    this.#admit()
+  }
+}
+
+module.exports = { Slots }
