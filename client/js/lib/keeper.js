@@ -18,7 +18,8 @@ function startKeeper(warn) {
   shared ??= startWorker().catch((error) => {
     warn(
       `no worker thread (${error.message}), so locks are lost while the event loop is blocked, ` +
-        `and are not released at exit. If you use a bundler, mark "fencelock" as external`,
+        `and are not released at exit. If you use a bundler, mark "fencelock" as external ` +
+        "(in Next.js, with serverExternalPackages)",
     )
 
     const { port1, port2 } = new MessageChannel()

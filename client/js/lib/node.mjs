@@ -17,6 +17,12 @@ export { default as tls } from "node:tls"
 export { default as util } from "node:util"
 export { default as worker_threads } from "node:worker_threads"
 
-export function startKeeperThread(options) {
-  return new Worker(new URL("./fencelock-keeper.js", import.meta.url), options)
+// Turbopack, the bundler of Next.js, bundles the thread's code only if the options are a literal.
+export function startKeeperThread({ workerData, transferList, execArgv, env }) {
+  return new Worker(new URL("./fencelock-keeper.js", import.meta.url), {
+    workerData,
+    transferList,
+    execArgv,
+    env,
+  })
 }
