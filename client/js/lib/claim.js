@@ -140,7 +140,7 @@ class Claim {
 
   /** Returns the error for work that is complete, although the claim has ended before it did. */
   lostAfterWork({ constructor: Class, cause }) {
-    const message = "the work is done, and its acknowledged writes stay: do not repeat them. But"
+    const message = "the work is done: do not repeat its fenced writes, and check any others. But"
     const error = new Class(`${message} ${this.ending}`, cause && { cause })
     return Object.assign(error, { completed: true })
   }
@@ -205,7 +205,7 @@ class Claim {
   // Records how the claim has ended, and returns the error that says so.
   #noteLoss(why, cause, Class = LostError) {
     this.ending = `lock ${this.name} was lost: ${why}`
-    const advice = "Take it again and start from a fresh read; what was written before stays"
+    const advice = "Take it again and start from a fresh read; only fenced writes are safe"
     return new Class(`${this.ending}. ${advice}`, cause && { cause })
   }
 

@@ -165,7 +165,7 @@ async function keepRestartingLimits(claim, signal) {
 function interrupted(claim) {
   const message =
     `${claim.name} has run, but counts as interrupted, so the tick may run again. ` +
-    `Its acknowledged writes stay, but ${claim.ending}`
+    `Only its fenced writes are safe, because ${claim.ending}`
   return Object.assign(claim.lostError(message, claim.signal.reason.cause), { completed: true })
 }
 
