@@ -32,6 +32,7 @@ LINGER = 5.0  # how long slower attempts stay open after the first answer
 # goes on with new connections. It cannot wait for two silent attempts as a renewal
 # does: after slow answers, a try has no time for a third.
 RECONNECT_DELAY = 1.5
+MIN_SILENCE = 1.0  # of all members, before a request suspects the idle connections
 
 # A survey asks the members for their cluster's ID. Once one member has answered, the
 # first lock waits up to SURVEY_GRACE for the others, so a hung member delays it by that
@@ -62,6 +63,7 @@ class Cluster:
 
         self.hedging = Hedging()
         self._strained = False  # the last renewal was slow, so duplicates wait longer
+        self._last_answer = -math.inf  # when any member last answered
         self.reached = False  # a member has answered at some time
         self.failure: Exception | None = None  # the latest, unless an answer came since
 
@@ -229,7 +231,8 @@ class Cluster:
                     warned = True
                     logger.warning("%s: %s; retrying", request.purpose, request.failure)
 
-                if attempts and _clock.now() >= reconnect_due:
+                due = max(reconnect_due, self._last_answer + MIN_SILENCE)
+                if attempts and _clock.now() >= due:
                     reconnect_due = math.inf
                     self.close_idle()  # a firewall may have dropped them all
 
@@ -365,6 +368,7 @@ class Cluster:
                 if member.cluster_id != self._id:
                     raise FencelockError("it belongs to another cluster")
             response = await member.send(request)
+            self._last_answer = _clock.now()
         finally:
             member.polls -= bool(request.wait)
 

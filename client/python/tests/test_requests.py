@@ -1,6 +1,7 @@
 """The slots, duplicates, probes and connections of requests, in virtual time."""
 
 import asyncio
+from unittest import mock
 
 import pytest
 import virtual
@@ -70,6 +71,23 @@ async def test_attempts_are_bounded_and_end_soon_after_their_request(sim):
         await asyncio.sleep(1)
     await virtual.cancel(request)
     assert sim.open() == []
+
+
+@virtual.run
+async def test_idle_connections_are_kept_for_as_long_as_members_answer(sim):
+    client = sim.client(A, B)
+    cluster = client._sessions().cluster
+    with mock.patch.object(cluster, "close_idle") as close_idle:
+        with sim.hang("GET locks/slow"):
+            slow = send(client, "slow")
+            for _ in range(10):
+                await send(client)
+                await asyncio.sleep(0.5)
+            assert close_idle.call_count == 0
+
+            await asyncio.sleep(10)
+            assert close_idle.call_count == 1
+            await virtual.cancel(slow)
 
 
 @virtual.run
