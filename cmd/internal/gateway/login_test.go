@@ -5,6 +5,8 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -470,4 +472,51 @@ func TestWhenARequestStopsLoggingIn(t *testing.T) {
 			})
 		})
 	}
+}
+
+// recordedLogins is like numberedLogins, and notes the address and the earlier token that the last login has presented.
+type recordedLogins struct {
+	*numberedLogins
+	last atomic.Value
+}
+
+func (r *recordedLogins) Authenticate(ctx context.Context, user, password string) (*clientv3.AuthenticateResponse, error) {
+	md, _ := metadata.FromOutgoingContext(ctx)
+	who, _ := outgoing.CallerOf(ctx)
+	r.last.Store(fmt.Sprintf("%v %q", md.Get("x-forwarded-for"), who.Token))
+	return r.numberedLogins.Authenticate(ctx, user, password)
+}
+
+// Members count wrong passwords by address, and give priority to a login that presents an earlier token.
+func TestLoginsPresentTheirCallersAddressAndToken(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		numbered, l := newNumberedLogins(t)
+		cluster := &recordedLogins{numberedLogins: numbered}
+		l.etcd.Auth = cluster
+
+		wantLogin := func(what, address, want string, handle func(context.Context)) {
+			t.Helper()
+			r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/v1/locks/a", nil)
+			r.RemoteAddr = address
+			r.SetBasicAuth("ann", "secret")
+			next := http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { handle(r.Context()) })
+			(&API{logins: l}).authenticate(next).ServeHTTP(httptest.NewRecorder(), r)
+
+			synctest.Wait()
+			if got := cluster.last.Load(); got != want {
+				t.Errorf("%s: got %v, want %s", what, got, want)
+			}
+		}
+
+		wantLogin("the first login", "a:1", `[a:1] ""`, func(context.Context) {})
+		time.Sleep(loginTTL)
+		wantLogin("a refresh", "b:1", `[b:1] "1"`, func(context.Context) {})
+		wantLogin("a login during a request", "c:1", `[c:1] "2"`, func(ctx context.Context) { _ = loginEnded(ctx) })
+
+		time.Sleep(loginTTL)
+		_, err := l.viewerToken(t.Context(), "d:1", "ann", "secret")
+		if got, want := cluster.last.Load(), `[d:1] "3"`; got != want || err != nil {
+			t.Errorf("the console: got %v and %v, want %s", got, err, want)
+		}
+	})
 }

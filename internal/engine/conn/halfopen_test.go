@@ -152,3 +152,40 @@ func TestSilentMemberGetsOneNewConnection(t *testing.T) {
 		})
 	}
 }
+
+// A check that closes nothing must not keep the next one from running, at whichever step it has stopped.
+func TestHalfOpenCheckRunsAgain(t *testing.T) {
+	for name, interfere := range map[string]func(n *fakeNetwork, cancel func()){
+		"an answer has arrived":   func(n *fakeNetwork, _ func()) { n.conn.probeOpenConnections(context.Background()) },
+		"the probe is answered":   func(*fakeNetwork, func()) {},
+		"the renewal has ended":   func(_ *fakeNetwork, cancel func()) { cancel() },
+		"no new connection works": func(n *fakeNetwork, _ func()) { n.hung.Store("a:1") },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			n := newFakeNetwork(t, 1)
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			mark := func() time.Time {
+				time.Sleep(time.Millisecond)
+				defer time.Sleep(time.Millisecond)
+				return time.Now()
+			}
+			open := func() int { return len(n.conn.sockets.Load().allSilent(mark())) }
+
+			since := mark()
+			interfere(n, cancel)
+			n.conn.closeIfHalfOpen(ctx, since)
+			if got := open(); got != 1 {
+				t.Fatalf("%s: got %d open connections, want 1", name, got)
+			}
+
+			n.hung.Store("")
+			n.forgotten.Store(n.dials.Load())
+			n.conn.closeIfHalfOpen(t.Context(), mark())
+			synctest.Wait()
+			if !n.conn.probeOpenConnections(t.Context()) {
+				t.Errorf("%s: got no answer after the next check, want a new connection", name)
+			}
+		})
+	}
+}
