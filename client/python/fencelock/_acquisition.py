@@ -94,7 +94,7 @@ def _deadlock_check(
     return None, lambda: False
 
 
-class _NotedExit:
+class NotedExit:
     """An ``__exit__`` that notes whether a with statement has looked it up.
 
     A with statement looks the method up on the object before it enters, and keeps the
@@ -104,9 +104,9 @@ class _NotedExit:
     def __init__(self, method: Any) -> None:
         self._method = method
 
-    def __get__(self, acquisition: "Acquisition | None", owner: type) -> Any:
+    def __get__(self, acquisition: Any, owner: type) -> Any:
         method = self._method.__get__(acquisition, owner)
-        if acquisition and not acquisition._entry:
+        if acquisition and not acquisition._unused.locked():
             acquisition._exit = weakref.ref(method)
         return method
 
@@ -228,8 +228,8 @@ class Acquisition:
             self._abandon()
 
     if not TYPE_CHECKING:
-        __exit__ = _NotedExit(__exit__)
-        __aexit__ = _NotedExit(__aexit__)
+        __exit__ = NotedExit(__exit__)
+        __aexit__ = NotedExit(__aexit__)
 
     def _lock_to_end(self, error: BaseException | None) -> BaseLock | None:
         lock = self._lock

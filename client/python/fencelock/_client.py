@@ -8,7 +8,7 @@ import functools
 import os
 import ssl
 import weakref
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Self
 
 from . import _runs
@@ -16,6 +16,7 @@ from ._acquisition import Acquisition, completing, require_finished
 from ._engine import Engine, engine
 from ._errors import FencelockError
 from ._locks import AsyncLock, Lock
+from ._multi import MultiAcquisition
 from ._runs import Run
 from ._session import Sessions
 from ._settings import DEFAULT_TTL, VARIABLES, Options, Settings
@@ -128,6 +129,38 @@ class Client:
             name, timeout, ttl, max_silence, max_duration, owner, labels, shared=shared
         )
         return Acquisition(self._sessions, options)
+
+    def lock_all(
+        self,
+        names: Iterable[str],
+        *,
+        timeout: float | None = None,
+        ttl: int | None = None,
+        max_silence: float | None = None,
+        max_duration: float | None = None,
+        owner: str | None = None,
+        labels: Mapping[str, str] | None = None,
+    ) -> MultiAcquisition:
+        """Return several exclusive locks for one ``with`` or ``async with``.
+
+        The block gets a tuple of the locks, in the order of names, each with its own
+        token. ``fencelock.transaction(db, *locks)`` passes all their fences.
+
+        They are taken in the order of the names' UTF-8 bytes, so that callers cannot
+        deadlock. If one cannot be taken, the others are released. A repeated name
+        raises ValueError. Whichever lock is lost, ``LostError.completed`` says whether
+        the block ran to its end.
+
+        timeout covers the whole wait. The other arguments are those of lock, and apply
+        to each lock from its grant, even while the call waits for the next one.
+        """
+        if isinstance(names, str):
+            raise TypeError("pass a list of names, or call lock for a single one")
+        options = [
+            self._options(name, timeout, ttl, max_silence, max_duration, owner, labels)
+            for name in names
+        ]
+        return MultiAcquisition(self._sessions, options)
 
     def acquire(
         self,
@@ -403,6 +436,7 @@ class _DefaultClient(Client):
 
 _default = _DefaultClient()
 lock = _default.lock
+lock_all = _default.lock_all
 acquire = _default.acquire
 acquire_async = _default.acquire_async
 semaphore = _default.semaphore

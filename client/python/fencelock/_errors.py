@@ -22,7 +22,8 @@ class LostError(FencelockError):
     completed = False
     """True if the block ran to its end, without an error.
 
-    It is false once the error has left the block of an enclosing lock.
+    It is false once the error has left the block of an enclosing lock, even if the inner
+    block has committed everything. Use lock_all instead of nesting.
     """
 
 

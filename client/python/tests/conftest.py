@@ -45,9 +45,9 @@ def unmasked_assertions(monkeypatch):
 @pytest.fixture
 def long_ttl(monkeypatch):
     """Let the locks of the default client, which the recipes use, outlast a stall."""
-    for function in fencelock.lock, fencelock.semaphore, fencelock.acquire:
-        with_ttl = functools.partial(function, ttl=60)
-        monkeypatch.setattr(fencelock, function.__name__, with_ttl)
+    for function in "lock", "lock_all", "semaphore", "acquire":
+        with_ttl = functools.partial(getattr(fencelock, function), ttl=60)
+        monkeypatch.setattr(fencelock, function, with_ttl)
 
 
 @pytest.fixture
@@ -81,7 +81,8 @@ def new_client(start_cluster):  # this dependency makes the clusters outlive the
 
     def new_client(*arguments, **settings):
         client = fencelock.Client(*arguments, **settings)
-        for method in "lock acquire acquire_async semaphore once once_async".split():
+        methods = "lock lock_all acquire acquire_async semaphore once once_async"
+        for method in methods.split():
             setattr(client, method, functools.partial(getattr(client, method), ttl=60))
         clients.append(client)
         return client

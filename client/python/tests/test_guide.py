@@ -101,6 +101,11 @@ def test_transfer(account, open_account):
     load("transfer.py").transfer(sessions, stacks.Account, account.id, target.id, 10)
     assert (account.balance, target.balance) == (90, 110)
 
+    transfer = load("Transfer between two accounts").transfer
+    with psycopg.connect(account.url) as connection:
+        transfer(connection, target.id, account.id, 30)
+    assert (account.balance, target.balance) == (120, 80)
+
 
 def test_celery_worker(account, tmp_path, monkeypatch):
     (tmp_path / "tasks.py").write_text(source("celery_task.py"))
