@@ -14,14 +14,15 @@ export class LockedError extends FencelockError {
 
 /**
  * The lock is not held any more: it has expired, or was broken or released. Take it again, and
- * start from a fresh read. Writes that were acknowledged before stay. If renewals have failed,
- * `cause` is the last failure.
+ * start from a fresh read. Acknowledged writes stay if they went through a fence. Others may have
+ * collided with the next holder's. If renewals have failed, `cause` is the last failure.
  */
 export class LostError extends FencelockError {
   /**
    * The lock's function has run to its end, so do not repeat it blindly. After release, it is
    * always false, because only the caller knows. It is also false once the error has left the
-   * function of an enclosing lock.
+   * function of an enclosing lock, even if the inner function has committed everything. Use lockAll
+   * instead of nesting.
    */
   readonly completed: boolean
 }
@@ -174,6 +175,7 @@ export class Client {
   /** Throws TypeError, RangeError or TLSError if an option is unknown or invalid. */
   constructor(options?: ClientOptions)
   lock: typeof lock
+  lockAll: typeof lockAll
   semaphore: typeof semaphore
   acquire: typeof acquire
   once: typeof once
@@ -190,7 +192,7 @@ export class Client {
  * work must await its transactions. One that still runs when work ends does not commit, and lock
  * rejects with FenceError; or with UncertainError, if the commit was already under way.
  *
- * This function and the next four use a shared client for FENCELOCK_HTTP.
+ * This function and the next five use a shared client for FENCELOCK_HTTP.
  */
 export function lock<T>(
   name: string,
@@ -201,6 +203,23 @@ export function lock<T>(
   name: string,
   work: (lock: BaseLock) => T | PromiseLike<T>,
   options: LockOptions,
+): Promise<T>
+
+/**
+ * Like lock, with several exclusive locks. work gets them in the order of names, each with its own
+ * token, and transaction(db, locks, …) passes all their fences.
+ *
+ * They are taken in the order of the names' UTF-8 bytes, so that callers cannot deadlock. If one
+ * cannot be taken, the others are released. A repeated name is a TypeError. Whichever lock is lost,
+ * LostError.completed says whether work ran to its end.
+ *
+ * timeout and signal cover the whole wait. The other options apply to each lock from its grant,
+ * even while the call waits for the next one.
+ */
+export function lockAll<T>(
+  names: readonly string[],
+  work: (locks: Lock[]) => T | PromiseLike<T>,
+  options?: WaitOptions,
 ): Promise<T>
 
 /** Like lock, but up to limit callers run at a time. All of them must pass the same limit. */

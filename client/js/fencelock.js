@@ -42,7 +42,7 @@
 
 "use strict"
 
-const { Client, acquire, lock, locked, once, semaphore } = require("./lib/client.js")
+const { Client, acquire, lock, lockAll, locked, once, semaphore } = require("./lib/client.js")
 const { Sequencer } = require("./lib/sequencer.js")
 const { transaction } = require("./lib/transaction.js")
 
@@ -52,6 +52,7 @@ module.exports = {
   Sequencer,
   acquire,
   lock,
+  lockAll,
   locked,
   once,
   semaphore,

@@ -4,8 +4,14 @@
 
 const { acquireClaim } = require("./acquire.js")
 const { runHolding, watchReentry } = require("./context.js")
-const { FencelockError, LostError, OverdueError, StaleError } = require("./errors.js")
-const { explainFailure } = require("./guards.js")
+const {
+  FencelockError,
+  LostError,
+  OverdueError,
+  StaleError,
+  UncertainError,
+} = require("./errors.js")
+const { byName, explainFailure } = require("./guards.js")
 const { BaseLock, Lock, confirm, release } = require("./lock.js")
 const {
   WAIT_OPTIONS,
@@ -13,10 +19,11 @@ const {
   checkLimit,
   parseSettings,
   parseTarget,
+  parseTargets,
 } = require("./options.js")
 const { explainExpiry, parseSchedule, resolveTick, runOnce } = require("./runs.js")
 const { Sessions } = require("./session.js")
-const { Scope, keepAlive } = require("./time.js")
+const { Scope, keepAlive, monotonicNow } = require("./time.js")
 const { stopTransactions } = require("./transaction.js")
 const { Transport } = require("./transport.js")
 
@@ -41,13 +48,27 @@ class Client {
   }
 
   async lock(name, work, options) {
-    return this.#run(parseTarget(name, options, this.#defaults, LOCK_OPTIONS), work)
+    return this.#run([parseTarget(name, options, this.#defaults, LOCK_OPTIONS)], work)
+  }
+
+  async lockAll(names, work, options) {
+    checkFunction(work)
+    const targets = parseTargets(names, options, this.#defaults)
+    const sorted = [...targets].sort(byName)
+
+    return this.#run(sorted, (...locks) => {
+      for (const lock of locks) {
+        lock.check() // it may have been lost during the wait for a later one
+        lock.progress()
+      }
+      return work(targets.map((target) => locks[sorted.indexOf(target)]))
+    })
   }
 
   async semaphore(name, limit, work, options) {
     if (limit === undefined) throw new TypeError("a semaphore needs a limit")
     const target = parseTarget(name, options, this.#defaults, WAIT_OPTIONS)
-    return this.#run({ ...target, limit: checkLimit(limit) }, work)
+    return this.#run([{ ...target, limit: checkLimit(limit) }], work)
   }
 
   async acquire(name, options) {
@@ -71,7 +92,7 @@ class Client {
     })
 
     try {
-      const job = () => this.#call(claim, target, (lock) => work(lock, new Date(tick)))
+      const job = () => this.#call([claim], [target], (lock) => work(lock, new Date(tick)))
       const start = { ...schedule, tick, at_most_once: Boolean(options.atMostOnce) }
       return await keepAlive(runOnce(claim, start, job))
     } finally {
@@ -85,44 +106,43 @@ class Client {
     this.#transport.close()
   }
 
-  async #run(target, work) {
+  // Takes the targets one after the other, within one timeout, and calls work with their locks.
+  async #run(targets, work) {
     checkFunction(work)
-    const claim = await this.#acquire(target)
+    const began = monotonicNow()
+    const claims = []
 
     try {
-      const result = await keepAlive(this.#call(claim, target, work))
-      await confirm(claim, true)
+      let waited = 0 // seconds
+      for (const target of targets) {
+        const timeout = Math.max(target.timeout - waited, 0)
+        claims.push(await this.#acquire({ ...target, timeout }))
+        waited = (monotonicNow() - began) / 1000
+      }
+
+      const result = await keepAlive(this.#call(claims, targets, work))
+      await Promise.all(claims.map((claim) => confirm(claim, true)))
       return result
     } finally {
-      await release(claim)
+      await Promise.all(claims.map(release))
     }
   }
 
-  async #call(claim, target, work) {
-    const lock = handleOf(claim, target)
+  async #call(claims, targets, work) {
+    const locks = claims.map((claim, index) => handleOf(claim, targets[index]))
     let result
     try {
-      result = await runHolding(lock, target, this.#endpoints, work)
+      result = await runHolding(locks, targets, this.#endpoints, work)
     } catch (error) {
-      stopTransactions(claim)
-
-      if (error instanceof LostError && error.completed) {
-        const message = `the loss of another lock has cut short the function of ${claim.name}`
-        throw new LostError(`${message}: read before you repeat it`, { cause: error })
-      }
-
-      // Node's own functions wrap the reason of their signal in an AbortError.
-      const lost = error?.name === "AbortError" && claim.signal.aborted
-      if (lost && error.cause === claim.signal.reason) throw error.cause
-
-      // If the work was overdue, report that: the refused write is only a symptom.
-      const ended = error instanceof StaleError && !claim.alive() && claim.signal.reason
-      if (ended instanceof OverdueError) throw claim.lostError(ended.message, error)
-      throw await explainFailure(claim, error)
+      for (const claim of claims) stopTransactions(claim)
+      const explanations = await Promise.all(claims.map((claim) => explainError(claim, error)))
+      throw explanations.find((each) => each !== error) ?? error
     }
 
-    const unfinished = stopTransactions(claim)
-    if (unfinished) throw unfinished
+    const unfinished = claims.map((claim) => stopTransactions(claim)).filter(Boolean)
+    if (unfinished.length > 0) {
+      throw unfinished.find((error) => error instanceof UncertainError) ?? unfinished[0]
+    }
     return result
   }
 
@@ -141,6 +161,23 @@ class Client {
       scope.abort()
     }
   }
+}
+
+// Returns the error to throw when the function of a claim has thrown one.
+async function explainError(claim, error) {
+  if (error instanceof LostError && error.completed) {
+    const message = `the loss of another lock has cut short the function of ${claim.name}`
+    return new LostError(`${message}: read before you repeat it`, { cause: error })
+  }
+
+  // Node's own functions wrap the reason of their signal in an AbortError.
+  const lost = error?.name === "AbortError" && claim.signal.aborted
+  if (lost && error.cause === claim.signal.reason) return error.cause
+
+  // If the work was overdue, report that: the refused write is only a symptom.
+  const ended = error instanceof StaleError && !claim.alive() && claim.signal.reason
+  if (ended instanceof OverdueError) return claim.lostError(ended.message, error)
+  return explainFailure(claim, error)
 }
 
 function handleOf(claim, { shared, limit }) {
@@ -177,6 +214,10 @@ async function lock(name, work, options) {
   return defaultClient().lock(name, work, options)
 }
 
+async function lockAll(names, work, options) {
+  return defaultClient().lockAll(names, work, options)
+}
+
 async function semaphore(name, limit, work, options) {
   return defaultClient().semaphore(name, limit, work, options)
 }
@@ -193,4 +234,4 @@ function locked(name, work, options) {
   return wrap(defaultClient, name, work, options)
 }
 
-module.exports = { Client, acquire, lock, locked, once, semaphore }
+module.exports = { Client, acquire, lock, lockAll, locked, once, semaphore }

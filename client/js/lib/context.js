@@ -15,10 +15,11 @@ const REENTRY_WAIT = 10_000 // by then, most holders that only share the context
 const storage = new AsyncLocalStorage() // an array of { lock, target, endpoints }
 const transactions = new AsyncLocalStorage() // an array of { guards, running }
 
-/** Calls work(lock) in an async context that records the lock as held. */
-function runHolding(lock, target, endpoints, work) {
+/** Calls work(...locks) in an async context that records the locks as held. */
+function runHolding(locks, targets, endpoints, work) {
   const outer = (storage.getStore() ?? []).filter((entry) => !entry.lock.signal.aborted)
-  return storage.run([...outer, { lock, target, endpoints }], work, lock)
+  const own = locks.map((lock, index) => ({ lock, target: targets[index], endpoints }))
+  return storage.run([...outer, ...own], work, ...locks)
 }
 
 /**

@@ -36,7 +36,12 @@ function guardsOf(locks) {
   if (new Set(guards.map(({ name }) => name)).size < guards.length) {
     throw new TypeError("pass each lock only once")
   }
-  return guards.sort((a, b) => Buffer.compare(Buffer.from(a.name), Buffer.from(b.name)))
+  return guards.sort(byName)
+}
+
+/** Compares the UTF-8 bytes of names. All clients take locks and pass fences in this order. */
+function byName(a, b) {
+  return Buffer.compare(Buffer.from(a.name), Buffer.from(b.name))
 }
 
 function guardOf(lock) {
@@ -116,4 +121,4 @@ async function explainRefusal(guard, cause) {
   return cause
 }
 
-module.exports = { claims, explainFailure, explainRefusal, guardsOf, isLost }
+module.exports = { byName, claims, explainFailure, explainRefusal, guardsOf, isLost }

@@ -7,7 +7,7 @@ import { describe, it } from "node:test"
 import { fileURLToPath } from "node:url"
 import { promisify } from "node:util"
 import fencelock, * as imported from "fencelock"
-import { BLOCK, fileName, guide, migrations } from "./guide.js"
+import { BLOCK, file, fileName, guide, migrations } from "./guide.js"
 import { stacks } from "./stacks.js"
 import { control, newClient, project, root, startCluster, startProgram, tests } from "./support.js"
 
@@ -119,6 +119,14 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
       globalThis.fetch(...request).then(() => globalThis.fetch(...request))\n`
     await startProgram(t, duplicating + read("examples/service.mjs"), { env }).exits()
     assert.equal(await query("SELECT balance FROM accounts WHERE id = 42"), "470")
+
+    const transferring = `
+      import pg from "pg"
+      const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
+      await transfer(pool, 7, 42, 3)
+      await pool.end()`
+    await startProgram(t, file("transfer.mjs") + transferring, { env }).exits()
+    assert.equal(await query("SELECT balance FROM accounts ORDER BY id"), "7\n473")
 
     // Without the rig's variables, the test can only pass with the member that the example starts.
     const test = `

@@ -68,6 +68,13 @@ const everywhere = {
     assert.deepEqual([await account.balance(), await other.balance()], [90, 110])
   },
 
+  async "passes fences in the order of their names' bytes"({ pool, account }) {
+    const names = [`${account.name}/\u{1f512}`, `${account.name}/\uff21`] // as UTF-16 sorts them
+    const holders = (token) => names.map((name) => new Sequencer(name, token))
+    await transaction(pool, holders(2n), () => {})
+    await assert.rejects(transaction(pool, holders(1n), assert.fail), /\uff21 has refused/)
+  },
+
   async "refuses a late statement through its callback"({ pool, account }) {
     const { tx } = await account.holder(1).transaction(pool, (tx) => ({ tx }))
     const error = await new Promise((resolve) => tx.query(account.set(90), resolve))

@@ -41,6 +41,10 @@ const text: string = await transaction(pool, [held, holder], () => "done")
 await holder.transaction(pool, (tx) => tx.query(""), { isolationLevel: "serializable" })
 await held.release()
 
+await client.lockAll(["a", "b"], (locks) => transaction(pool, locks, () => {}), { timeout: "1s" })
+// @ts-expect-error: the locks are exclusive
+await client.lockAll(["a", "b"], () => {}, { shared: true })
+
 const result = await once("a", async () => balance, { every: "1h", zone: "UTC", atMostOnce: true })
 if (result.ran) result.value.toFixed()
 

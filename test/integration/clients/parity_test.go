@@ -44,7 +44,7 @@ options("Lock.transaction", fencelock.Lock.transaction)
 	describeJavaScript = `
 import fencelock from "fencelock"
 
-const print = (item) => console.log(item.replace(/(?<=[a-z])[A-Z](?=\w*\))/g, (letter) => "_" + letter.toLowerCase()))
+const print = (item) => console.log(item.replace(/(?<=\b[a-z]\w*)[A-Z]/g, (letter) => "_" + letter.toLowerCase()))
 for (const [name, value] of Object.entries(fencelock)) {
   print(name)
   if (value.prototype instanceof fencelock.FencelockError) print(name + "<" + Object.getPrototypeOf(value).name)
@@ -73,6 +73,7 @@ const work = () => {}
 const calls = {
   Client: (options) => new fencelock.Client(options),
   lock: (options) => fencelock.lock("a", work, options),
+  lockAll: (options) => fencelock.lockAll(["a"], work, options),
   semaphore: (options) => fencelock.semaphore("a", 1, work, options),
   acquire: (options) => fencelock.acquire("a", options),
   once: (options) => fencelock.once("a", work, { tick: new Date(0), ...options }),
@@ -90,10 +91,10 @@ var differences = []struct {
 	python, javaScript []string
 }{
 	{"A with statement needs objects. A callback needs only types.",
-		[]string{"Acquisition", "Lock", "LostEvent", "Run", "Transaction"}, nil},
+		[]string{"Acquisition", "Lock", "LostEvent", "MultiAcquisition", "Run", "Transaction"}, nil},
 	{"Python's lock is also a decorator, which keeps the signature.", []string{"current_lock"}, []string{"locked", "Client.locked"}},
 	{"Each has its own way to signal.", []string{"Lock.lost"}, []string{"Lock.signal", "Lock.held"}},
-	{"Python cancels the task.", nil, []string{"lock(signal)", "semaphore(signal)", "acquire(signal)", "once(signal)"}},
+	{"Python cancels the task.", nil, []string{"lock(signal)", "lock_all(signal)", "semaphore(signal)", "acquire(signal)", "once(signal)"}},
 	{"Only Django and SQLAlchemy choose a database by the model.", []string{"transaction(model)", "Lock.transaction(model)"}, nil},
 	{"Each has its own settings for TLS.", []string{"Client(ssl_context)"}, []string{"Client(tls)"}},
 	{"Python has the module logging.", nil, []string{"Client(logger)"}},
