@@ -39,8 +39,11 @@ func TestHowTosShowTestedCode(t *testing.T) {
 			"go": {"examples/invoices/main.go", "examples/fences/leader.go"},
 		},
 		"docs/guides/java.md": {
-			"java": {"client/java/fencelock/src/test/resources/guide/*.java"},
-			"xml":  {"client/java/fencelock/src/test/resources/guide/*.xml"},
+			"java": {
+				"client/java/fencelock/src/test/resources/guide/*.java",
+				"client/java/fencelock/src/test/java/io/github/fencelock/GuideTest.java",
+			},
+			"xml": {"client/java/fencelock/src/test/resources/guide/*.xml"},
 		},
 		"docs/guides/spring.md": {
 			"java":       {"client/java/fencelock-spring-boot/src/test/java/com/example/bank/*.java"},

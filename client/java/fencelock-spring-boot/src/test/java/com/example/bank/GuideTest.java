@@ -1,6 +1,7 @@
 package com.example.bank;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.catchThrowable;
 
 import io.github.fencelock.Fencelock;
 import io.github.fencelock.Rig;
@@ -24,6 +25,7 @@ import org.springframework.test.context.TestPropertySource;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.web.method.annotation.ExceptionHandlerMethodResolver;
 
 /** Runs the code of docs/guides/spring.md. TestHowTosShowTestedCode in test/rules checks that the page quotes it. */
 @SpringBootTest(webEnvironment = SpringBootTest.WebEnvironment.RANDOM_PORT)
@@ -79,6 +81,18 @@ class GuideTest {
 
         assertThat(jdbc.queryForObject("SELECT balance FROM accounts WHERE id = ?", Integer.class, id))
                 .isEqualTo(101);
+    }
+
+    @Test
+    void workThatIsCutShortDoesNotReachTheHandler() throws Exception {
+        Throwable cutShort = catchThrowable(() -> locks.runWithLock(Rig.lockName(), Rig.TIMEOUT, outer -> {
+            locks.runWithLock(Rig.lockName(), Rig.TIMEOUT, Rig::breakLock);
+        }));
+
+        var handlers = new ExceptionHandlerMethodResolver(Class.forName("com.example.bank.AccountController"));
+        assertThat(handlers.resolveMethodByThrowable(cutShort)).isNull();
+        assertThat(handlers.resolveMethodByThrowable(cutShort.getSuppressed()[0]))
+                .isNotNull();
     }
 
     @Test

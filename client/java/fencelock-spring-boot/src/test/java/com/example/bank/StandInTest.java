@@ -11,6 +11,7 @@ import io.github.fencelock.Fencelock;
 import io.github.fencelock.LockOptions;
 import io.github.fencelock.RenewedLock;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.junit.jupiter.api.Test;
 
@@ -27,8 +28,10 @@ class StandInTest {
 
         locks.runWithLock("accounts/42", Duration.ZERO, lock -> done.set(true));
         int result = locks.withLock("accounts/42", Duration.ZERO, lock -> 90);
+        int held = locks.withLocks(List.of("accounts/42", "accounts/7"), Duration.ZERO, List::size);
 
         assertThat(done).isTrue();
         assertThat(result).isEqualTo(90);
+        assertThat(held).isEqualTo(2);
     }
 }

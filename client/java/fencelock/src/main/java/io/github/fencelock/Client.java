@@ -82,6 +82,11 @@ final class Client implements Fencelock, UnfencedLocks {
                         + result.getClass().getName() + ", which would run without the lock: wait for it in the work");
             }
             return result;
+        } catch (LostAtEndException inner) {
+            var cutShort = new UncertainException("the loss of an inner lock has cut short the work under "
+                    + lock.name() + ": read before you repeat it, and use withLocks to take several locks");
+            cutShort.addSuppressed(inner); // not the cause, because Spring's exception handlers match causes too
+            throw cutShort;
         } finally {
             names.remove(lock.name());
             if (names.isEmpty()) {

@@ -57,6 +57,7 @@ public interface Fencelock extends AutoCloseable {
      * @throws E if the work throws it; if the lock was lost too, that is attached as a suppressed exception
      * @throws LockedException if someone else held the lock until the wait ended
      * @throws LostAtEndException if the work returned, but the lock had been lost by then
+     * @throws UncertainException if an inner lock's {@code LostAtEndException} has cut the work short
      * @throws IllegalStateException if the work returns an unfinished future, a stream, or a {@code Publisher} of
      *     {@link Flow} or Reactive Streams, such as a {@code Mono}, which would run without the lock
      */
@@ -98,6 +99,48 @@ public interface Fencelock extends AutoCloseable {
             Thread.currentThread().interrupt();
             throw new FencelockException("interrupted while using the lock " + name, e);
         }
+    }
+
+    /** Runs work under several locks that have no limits. See {@link #withLocks(List, LockOptions, CheckedFunction)}. */
+    default <T extends @Nullable Object, E extends Exception> T withLocks(
+            List<String> names, Duration wait, CheckedFunction<List<RenewedLock>, T, E> work)
+            throws E, InterruptedException {
+        return withLocks(names, LockOptions.waitAtMost(wait), work);
+    }
+
+    /**
+     * Like {@link #withLock(String, LockOptions, CheckedFunction)}, with several locks. The work gets them in the order
+     * of {@code names}, each with its own token. In Kotlin, spell out the type arguments.
+     *
+     * <p>They are acquired in the order of the names' UTF-8 bytes, so that callers cannot deadlock. If one cannot be
+     * acquired, the others are released. The wait covers all of them. The limits apply to each lock from its grant, even
+     * while the call waits for the next one.
+     *
+     * @throws IllegalArgumentException if there is no name, or one is repeated
+     * @throws StaleException if a lock was lost before the work began
+     * @throws LostAtEndException if the work returned, but any of the locks had been lost by then
+     */
+    default <T extends @Nullable Object, E extends Exception> T withLocks(
+            List<String> names, LockOptions options, CheckedFunction<List<RenewedLock>, T, E> work)
+            throws E, InterruptedException {
+        return new MultiAcquisition<>(this, names, options, work).run();
+    }
+
+    /** Like {@link #withLocks(List, Duration, CheckedFunction)}, for work without a result. */
+    default <E extends Exception> void runWithLocks(
+            List<String> names, Duration wait, CheckedConsumer<List<RenewedLock>, E> work)
+            throws E, InterruptedException {
+        runWithLocks(names, LockOptions.waitAtMost(wait), work);
+    }
+
+    /** Like {@link #withLocks(List, LockOptions, CheckedFunction)}, for work without a result. */
+    default <E extends Exception> void runWithLocks(
+            List<String> names, LockOptions options, CheckedConsumer<List<RenewedLock>, E> work)
+            throws E, InterruptedException {
+        withLocks(names, options, locks -> {
+            work.accept(locks);
+            return null;
+        });
     }
 
     /** Returns the calls that hand a lock to you, and do not fence this thread's transactions. */

@@ -53,6 +53,10 @@ public final class LockOptions {
         return new LockOptions(waitMillis, maxSilenceMillis, maxDurationMillis, true);
     }
 
+    LockOptions withWaitMillis(long millis) {
+        return new LockOptions(millis, maxSilenceMillis, maxDurationMillis, election);
+    }
+
     private static long limitMillis(Duration limit) {
         if (limit.toSeconds() < 1) {
             throw new IllegalArgumentException("a limit must be at least a second, not " + limit);

@@ -7,6 +7,8 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>This is not a {@link StaleException}, so that code which retries after one does not repeat finished work. The cause
  * is a {@code StaleException} that says why the lock was lost.
+ *
+ * <p>If it ends the work of an enclosing {@code withLock}, that call throws {@link UncertainException} instead.
  */
 public final class LostAtEndException extends FencelockException {
     /** Creates an exception without a cause. */

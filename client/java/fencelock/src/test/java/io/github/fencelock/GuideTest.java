@@ -2,12 +2,17 @@ package io.github.fencelock;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import io.github.fencelock.jdbc.SqlFence;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.SQLException;
+import java.time.Duration;
+import java.util.List;
 import java.util.regex.Pattern;
 import org.junit.jupiter.api.Test;
+import org.postgresql.ds.PGSimpleDataSource;
 
 /** Runs the code of docs/guides/java.md, except for the leader, which TestLeaders in test/integration/clients runs. */
 class GuideTest {
@@ -41,12 +46,47 @@ class GuideTest {
         String output = Rig.runInGuide(url, java, "-cp", System.getProperty("java.class.path"), FILES + "Bank.java");
         String shown = Files.readString(Path.of("../../../docs/guides/java.md")).split("```text\n|…")[1];
         assertThat(output).containsPattern(shown.replaceAll("\\d{9,}", "\\\\d+"));
-        assertThat(balance(url)).isEqualTo(500);
+        assertThat(balance(url, 42)).isEqualTo(500);
     }
 
-    private static int balance(String url) throws SQLException {
+    @Test
+    void transferChangesBothAccounts() throws Exception {
+        String url = Rig.newDatabase("postgresql");
+        Rig.runInGuide(url, "sh", "-e", FILES + "protect.sh");
+        var source = new PGSimpleDataSource();
+        source.setUrl(url);
+
+        try (Fencelock locks = Rig.client().build();
+                Connection db = source.getConnection()) {
+            db.createStatement().execute("INSERT INTO accounts VALUES (7, 0)");
+            transfer(locks, SqlFence.of(source), 42, 7, 10);
+        }
+
+        assertThat(List.of(balance(url, 42), balance(url, 7))).containsExactly(90, 10);
+    }
+
+    static void transfer(Fencelock locks, SqlFence fence, long from, long to, int amount)
+            throws SQLException, InterruptedException {
+        List<String> names = List.of("accounts/" + from, "accounts/" + to);
+        locks.runWithLocks(names, Duration.ofSeconds(30), held -> {
+            fence.runTransaction(held, db -> {
+                add(db, from, -amount);
+                add(db, to, amount);
+            });
+        });
+    }
+
+    static void add(Connection db, long id, int amount) throws SQLException {
+        try (var update = db.prepareStatement("UPDATE accounts SET balance = balance + ? WHERE id = ?")) {
+            update.setInt(1, amount);
+            update.setLong(2, id);
+            update.executeUpdate();
+        }
+    }
+
+    private static int balance(String url, long id) throws SQLException {
         try (var connection = DriverManager.getConnection(url);
-                var rows = connection.createStatement().executeQuery("SELECT balance FROM accounts")) {
+                var rows = connection.createStatement().executeQuery("SELECT balance FROM accounts WHERE id = " + id)) {
             rows.next();
             return rows.getInt(1);
         }

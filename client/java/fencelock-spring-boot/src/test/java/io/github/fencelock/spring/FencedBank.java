@@ -235,16 +235,27 @@ abstract class FencedBank {
     void twoLocksFenceOneTransaction() throws Exception {
         long other = database.openAccount();
 
-        locks.withLock(
-                name,
+        locks.withLocks(
+                List.of(name, "accounts/" + other),
                 TIMEOUT,
-                first -> locks.withLock(
-                        "accounts/" + other,
-                        TIMEOUT,
-                        second -> transactions.execute(status -> teller.add(id, -10) + teller.add(other, 10))));
+                held -> transactions.execute(status -> teller.add(id, -10) + teller.add(other, 10)));
 
         assertThat(database.balance(id)).isEqualTo(90);
         assertThat(database.balance(other)).isEqualTo(110);
+    }
+
+    @Test
+    void aNewerHolderOfEitherLockStopsTheTransaction() {
+        List<String> names = List.of(name, name + "/other");
+        for (int overtaken : List.of(0, 1)) {
+            assertThatThrownBy(() -> locks.runWithLocks(names, TIMEOUT, held -> {
+                        SqlFence.of(database.source()).runTransaction(successor(held.get(overtaken)), db -> {});
+                        teller.add(id, -10);
+                    }))
+                    .isInstanceOf(StaleException.class);
+        }
+
+        assertThat(database.balance(id)).isEqualTo(100);
     }
 
     // Releasing the lock only after the commit would be no cure, because the transaction may have read already.

@@ -2,11 +2,17 @@ package io.github.fencelock.internal;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.util.Arrays;
+import java.util.Comparator;
 import java.util.Objects;
 import java.util.regex.Pattern;
 
 /** The rules for the names of locks. */
 public final class Names {
+    /** Compares the UTF-8 bytes of names. All clients take locks and pass fences in this order. */
+    public static final Comparator<String> ORDER =
+            Comparator.comparing(name -> name.getBytes(UTF_8), Arrays::compareUnsigned);
+
     private static final int MAX_BYTES = 255;
     private static final Pattern INVALID =
             Pattern.compile("[#\\p{Cc}\\p{Cs}]|(^|/)(|@|@seal|@broken|\\.|\\.\\.|null)(/|\\z)");

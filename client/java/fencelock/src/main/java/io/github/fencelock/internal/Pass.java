@@ -1,6 +1,5 @@
 package io.github.fencelock.internal;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.util.concurrent.TimeUnit.NANOSECONDS;
 import static java.util.concurrent.TimeUnit.SECONDS;
 
@@ -13,7 +12,6 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.Savepoint;
 import java.util.ArrayList;
-import java.util.Arrays;
 import java.util.Collection;
 import java.util.LinkedHashMap;
 import java.util.List;
@@ -103,9 +101,9 @@ public final class Pass implements AutoCloseable {
 
     /** Sorts by the bytes of the names, as all other clients do, so that two transactions cannot deadlock. */
     private static Collection<TokenHolder> inNameOrder(Collection<? extends TokenHolder> holders) {
-        Map<byte[], TokenHolder> sorted = new TreeMap<>(Arrays::compareUnsigned);
+        Map<String, TokenHolder> sorted = new TreeMap<>(Names.ORDER);
         for (TokenHolder holder : holders) {
-            TokenHolder other = sorted.put(holder.name().getBytes(UTF_8), holder);
+            TokenHolder other = sorted.put(holder.name(), holder);
             if (other != null && other.token() != holder.token()) {
                 throw new IllegalArgumentException("want one holder of " + holder.name() + ", got two tokens");
             }
