@@ -3,7 +3,7 @@
 // Each needs a connection. A process that opens many at once is so busy with their handshakes that
 // it takes its own delay for a slow member, and opens still more for the duplicates. But a few
 // connections are not enough if the members really are slow, or far away. So a burst starts with a
-// few slots, and a timer adds more. The busier the event loop is, the less often that timer fires.
+// few slots, and a timer adds more, but only while the process has time to spare.
 
 "use strict"
 
@@ -12,11 +12,14 @@ const { Timer, monotonicNow } = require("./time.js")
 const MIN_SLOTS = 8
 const MAX_SLOTS = 64
 const GROWTH_INTERVAL = 20 // between new slots, while requests are queued
+const SLOW_GROWTH_INTERVAL = 250 // the same, unless the last answer needed no duplicate
+const MAX_LAG = 2 // a timer that is later than this shows that the process is busy
 const RESET_AFTER = 5000 // without a need for more than MIN_SLOTS, the next burst starts over
 
 /** Starts requests in the order of their arrival. */
 class Slots {
   #limit = MIN_SLOTS
+  #interval = SLOW_GROWTH_INTERVAL
   #resetDue = 0
   #active = new Set() // this and #queued hold the functions that start the requests
   #queued = new Set()
@@ -26,7 +29,10 @@ class Slots {
   take(start) {
     const now = monotonicNow()
     if (this.#active.size >= MIN_SLOTS) this.#resetDue = now + RESET_AFTER
-    if (now >= this.#resetDue) this.#limit = MIN_SLOTS
+    if (now >= this.#resetDue) {
+      this.#limit = MIN_SLOTS
+      this.#interval = SLOW_GROWTH_INTERVAL
+    }
 
     this.#queued.add(start)
     this.#admit()
@@ -37,8 +43,9 @@ class Slots {
   }
 
   /** Passes the slot of a request that was answered to the next, which can reuse its connection. */
-  handOver(start) {
-    this.#active.delete(start)
+  handOver(start, duplicated) {
+    if (!this.#active.delete(start)) return // a long poll has no slot
+    this.#interval = duplicated ? SLOW_GROWTH_INTERVAL : GROWTH_INTERVAL
     this.#admit()
   }
 
@@ -64,7 +71,8 @@ class Slots {
 
   #updateGrowth() {
     if (this.#queued.size > 0) {
-      this.#timer ??= new Timer(GROWTH_INTERVAL, () => this.#grow())
+      const due = monotonicNow() + this.#interval
+      this.#timer ??= new Timer(this.#interval, () => this.#grow(due))
       return
     }
 
@@ -72,9 +80,9 @@ class Slots {
     this.#timer = undefined
   }
 
-  #grow() {
+  #grow(due) {
     this.#timer = undefined
-    this.#limit = Math.min(this.#limit + 1, MAX_SLOTS)
+    if (monotonicNow() - due <= MAX_LAG) this.#limit = Math.min(this.#limit + 1, MAX_SLOTS)
     this.#admit()
   }
 }

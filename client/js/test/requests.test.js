@@ -51,11 +51,11 @@ describe("a burst", () => {
       )
       await pass(5)
 
-      const next = sim.during("", { delay: 1.5 }, () => burst(transport, MAX_SLOTS + 9))
+      const next = sim.during("", { delay: 0.4 }, () => burst(transport, 20))
       await pass(0.01)
       assert.equal(sim.open().length, MIN_SLOTS)
-      await pass(1.4)
-      assert.equal(sim.open().length, MAX_SLOTS)
+      await pass(0.3)
+      assert.equal(sim.open().length, MIN_SLOTS + 1)
       await next
     })
   }
@@ -68,7 +68,7 @@ describe("a burst", () => {
 
       const hosts = sim.seen("GET locks").map(({ host }) => host)
       const wasted = hosts.filter((host) => host === A).length
-      const want = fault === HANG ? MIN_SLOTS + 20 : MIN_SLOTS // it gains 20 slots in 0.4 s
+      const want = fault === HANG ? MIN_SLOTS + 1 : MIN_SLOTS // it gains one slot in 0.4 s
       assert(wasted <= want, `got ${wasted} requests to that member, want at most ${want}`)
       assert(sim.now() <= 0.8, `got all answers in ${sim.now()} s, want at most 0.8`)
     })
@@ -93,15 +93,26 @@ describe("a burst", () => {
     })
   }
 
-  it("sends nothing more while it times out", async (sim) => {
-    const errors = await sim.during("", HANG, () => burst(newTransport([A]), 100, 1.51))
-    assert.equal(sim.seen().length, MAX_SLOTS)
-    assert.match(errors[0].message, /no answer/)
-    assert.match(errors[MAX_SLOTS].message, /too many of this client's requests/)
+  it("gains no slots while its timers are late", async (sim, t) => {
+    const { uptime } = process
+    t.mock.method(process, "uptime", () => 2 * uptime())
+
+    await sim.during("", HANG, () => burst(newTransport([A]), 20, 0.31))
+    assert.equal(sim.seen().length, MIN_SLOTS)
   })
 
-  it("of tries succeeds although the members are slow", async (sim) => {
-    await sim.during("POST locks", { delay: 1.5 }, () => takeAll(sim.client(A, B, C), 100))
+  it("sends nothing more while it times out", async (sim) => {
+    const errors = await sim.during("", HANG, () => burst(newTransport([A]), 100, 0.1))
+    assert.equal(sim.seen().length, MIN_SLOTS)
+    assert.match(errors[0].message, /no answer/)
+    assert.match(errors[MIN_SLOTS].message, /too many of this client's requests/)
+  })
+
+  it("soon uses all slots if the members are merely far away", async (sim) => {
+    const answered = sim.during("", { delay: 0.35 }, () => burst(newTransport([A]), 300))
+    await pass(1.805)
+    assert.equal(sim.open().length, MAX_SLOTS)
+    await answered
   })
 
   it("keeps its idle connections for as long as members answer", async (sim, t) => {
