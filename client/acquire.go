@@ -9,6 +9,7 @@ import (
 
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/wait"
@@ -63,8 +64,11 @@ func (l locker) AcquireShared(ctx context.Context, name string, opts Options) (*
 }
 
 // AcquireAll is like [Client.Acquire] but takes 1 to [MaxLocks] exclusive locks, either all of them or none. The
-// claims join all their queues atomically, so callers that hold no other locks cannot deadlock, regardless of
-// the order of the names. AcquireAll returns ErrInvalidName if a name appears twice.
+// names may be in any order. AcquireAll returns ErrInvalidName if a name appears twice.
+//
+// It does not deadlock with other such calls, or with callers that nest locks in the order of their names; see
+// "Several locks" in the package documentation. If it has not got all the locks after 250 ms, it lets others
+// go first, waits for the lock that was taken, and then joins all the queues again for a longer time.
 func (l locker) AcquireAll(ctx context.Context, names []string, opts Options) (*LockSet, error) {
 	if len(names) == 0 || len(names) > MaxLocks {
 		return nil, fmt.Errorf("lock %d names together: want 1 to %d", len(names), MaxLocks)
@@ -82,8 +86,7 @@ func (l locker) AcquireAll(ctx context.Context, names []string, opts Options) (*
 	return set, nil
 }
 
-// acquire takes the locks of a request. While the cluster is unavailable, it retries until ctx ends or, for a
-// try, until the request timeout.
+// acquire takes the locks of a request, and reports that to the observer.
 func (l locker) acquire(ctx context.Context, req request) (lock *holder, err error) {
 	if err := req.check(ctx); err != nil {
 		return nil, err
@@ -94,6 +97,16 @@ func (l locker) acquire(ctx context.Context, req request) (lock *holder, err err
 	l.client.config.Observer.Acquiring(observed, req.names)
 	defer func() { l.observeAcquired(observed, req, time.Since(began), lock, err) }()
 
+	if len(req.names) > 1 && !req.try {
+		return l.acquireSet(ctx, req)
+	}
+	return l.attemptWithRetries(ctx, req)
+}
+
+// attemptWithRetries repeats an attempt while the cluster is unavailable, until ctx ends or, for a try, until the
+// request timeout.
+func (l locker) attemptWithRetries(ctx context.Context, req request) (*holder, error) {
+	began := time.Now()
 	if req.try {
 		var cancel context.CancelFunc
 		ctx, cancel = l.client.core.Conn.WithTimeout(ctx)
@@ -102,7 +115,7 @@ func (l locker) acquire(ctx context.Context, req request) (lock *holder, err err
 
 	var backoff wait.Backoff
 	for {
-		lock, err = l.attempt(ctx, req)
+		lock, err := l.attempt(ctx, req)
 		switch {
 		case errors.Is(err, errRetired), l.needsNewSession(err):
 			continue
@@ -184,6 +197,10 @@ func (l locker) attempt(caller context.Context, req request) (_ *holder, err err
 	}
 	if err != nil {
 		return nil, err
+	}
+	if req.passThrough {
+		t.release(journal.Now)
+		return nil, nil
 	}
 
 	// Hold: from now on, the claims last until they are released, or their lease ends.

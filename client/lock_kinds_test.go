@@ -199,7 +199,7 @@ func TestEveryKindOverBadLinks(t *testing.T) {
 		proxy := netfault.New(t, cluster.Endpoint(0))
 		proxies = append(proxies, proxy)
 		cfg := client.Config{Endpoints: []string{proxy.Addr()}, TTL: time.Minute, RequestTimeout: 900 * time.Millisecond}
-		clients = append(clients, hedging(newClientWith(t, cfg)))
+		clients = append(clients, steppingBack(hedging(newClientWith(t, cfg))))
 	}
 
 	all := chaos{inside: map[string]*occupants{"x": {}, "y": {}, "jobs": {}}}

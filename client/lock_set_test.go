@@ -133,6 +133,9 @@ func TestAcquireAllDoesNotDeadlock(t *testing.T) {
 	etcd := cluster.Client(t)
 	rng := newRandom(t)
 	clients := []*client.Client{newClient(t, cluster, "a"), newClient(t, cluster, "b"), newClient(t, cluster, "c")}
+	for _, c := range clients {
+		steppingBack(c)
+	}
 	names := manyNames(6)
 	ledgers := map[string]*ledger{}
 	for _, name := range names {

@@ -12,7 +12,6 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
-	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -55,10 +54,9 @@ func (l locker) Update(ctx context.Context, name string, fn func(ctx context.Con
 //		return errors.Join(add(txs.Of(from), -10), add(txs.Of(to), +10))
 //	})
 //
-// If any of the locks is contended, UpdateAll takes all of them together, so the order of the names cannot cause
-// a deadlock. It does not tie up the other locks during a long wait for one of them. An update can name 1 to 25
-// locks ([kv.MaxUpdateLocks]) and change up to 100 records in total. UpdateAll returns ErrInvalidName if a name
-// appears twice.
+// If any of the locks is contended, UpdateAll takes all of them like [Client.AcquireAll], so the order of the names
+// cannot cause a deadlock. An update can name 1 to 25 locks ([kv.MaxUpdateLocks]) and change up to 100 records in
+// total. UpdateAll returns ErrInvalidName if a name appears twice.
 func (l locker) UpdateAll(ctx context.Context, names []string, fn func(ctx context.Context, txs kv.Txs) error) error {
 	if err := kvstore.CheckLocks(names); err != nil {
 		return err
@@ -118,56 +116,12 @@ func (u *update) run(ctx context.Context) func(*kvstore.Txs) error {
 // same token can cause.
 func (l locker) updateLocked(ctx context.Context, u *update) error {
 	return kvstore.Retry(ctx, u.request.names, func() (conflict bool, err error) {
-		lock, err := l.lockForUpdate(ctx, u.request)
+		lock, err := l.acquire(ctx, u.request)
 		if err != nil {
 			return false, err
 		}
 		return lock.updateAndRelease(ctx, u)
 	})
-}
-
-// firstUpdateWait is how long an update of several locks initially waits in all their queues.
-const firstUpdateWait = 250 * time.Millisecond
-
-// lockForUpdate takes the locks of an update. While it waits for one lock, its claims block the other queues, so
-// one dead holder would cause a convoy. It therefore leaves the queues after a while and waits for that lock
-// alone. The time that it stays in the queues doubles with each attempt, so that it does not starve.
-func (l locker) lockForUpdate(ctx context.Context, req request) (*holder, error) {
-	if len(req.names) == 1 {
-		return l.acquire(ctx, req)
-	}
-
-	var seen error // the last refusal
-	var seenAt time.Time
-	// The deadline may pass between two waits, while a claim is in flight. That is not an outage.
-	explain := func(err error) error {
-		recent := seen != nil && time.Since(seenAt) < l.client.core.Conn.Timeout()
-		if recent && errors.Is(err, ErrUnavailable) && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			return wait.WithCause(seen, ctx.Err())
-		}
-		return err
-	}
-
-	for req.maxWait = firstUpdateWait; ; req.maxWait *= 2 {
-		lock, err := l.acquire(ctx, req)
-		locked, ok := errors.AsType[*LockedError](err)
-		switch {
-		case !ok:
-			return lock, explain(err)
-		case ctx.Err() != nil:
-			return nil, wait.WithCause(err, ctx.Err())
-		}
-
-		seen, seenAt = err, time.Now()
-		if locked.Holder.Lock != "" {
-			// sim:reached update: UpdateAll waits for one lock alone
-			alone, err := l.acquire(ctx, request{names: []string{locked.Holder.Lock}, mode: req.mode})
-			if err != nil {
-				return nil, explain(err)
-			}
-			alone.UnlockAsync()
-		}
-	}
 }
 
 // updateUnlocked runs an update without a claim. If retry is true, nothing was written, and the

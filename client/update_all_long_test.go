@@ -47,7 +47,7 @@ func TestTransfersAmidEverything(t *testing.T) {
 
 	var working sync.WaitGroup
 	for i := range clients {
-		c := newClient(t, cluster, fmt.Sprint("client ", i))
+		c := steppingBack(newClient(t, cluster, fmt.Sprint("client ", i)))
 		for _, step := range []func(ctx context.Context, names []string) error{
 			func(ctx context.Context, names []string) error {
 				return c.UpdateAll(ctx, names, move(names[0], names[1]))

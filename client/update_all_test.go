@@ -152,7 +152,7 @@ func TestUpdateAllWaitsForEachHolder(t *testing.T) {
 func TestWaitingUpdateAllIsNotInTheWay(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
-	etcd, holder, payer := cluster.Client(t), newClient(t, cluster, "holder"), newClient(t, cluster, "payer")
+	etcd, holder, payer := cluster.Client(t), steppingBack(newClient(t, cluster, "holder")), steppingBack(newClient(t, cluster, "payer"))
 	a := mustLock(t, holder, "a")
 	transferred := goCall(func() error { return payer.UpdateAll(within(t, 2*require.Timeout), []string{"a", "b"}, move("a", "b")) })
 	awaitQueue(t, etcd, "a", 2)
@@ -290,7 +290,7 @@ func TestNestedUpdateWithAnotherContext(t *testing.T) {
 // one account with Update and two accounts with UpdateAll. Run it with -benchtime 5x.
 func BenchmarkTransfers(b *testing.B) {
 	const accounts, goroutines, each = 1000, 64, 50
-	c := newClient(b, startCluster(b), "a")
+	c := steppingBack(newClient(b, startCluster(b), "a"))
 	account := func(i int) string { return fmt.Sprint("accounts/", i%accounts) }
 	run := func(step func(i int) error) time.Duration {
 		began := time.Now()
