@@ -2,7 +2,10 @@ package diagnose
 
 import (
 	"context"
+	"errors"
 	"fmt"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/breaks"
@@ -73,8 +76,9 @@ const (
 )
 
 // Inspect reads a lock and finds out why it is not changing hands. If only its fence is invalid,
-// that is one of the findings. If the lock has waiters, Inspect reads all other locks, too.
-func Inspect(ctx context.Context, c *core.Core, name string) (Report, error) {
+// that is one of the findings. If the lock has waiters, Inspect also reads all other locks that it may read.
+// user is the name under which the requests are made, or empty if there is none.
+func Inspect(ctx context.Context, c *core.Core, user, name string) (Report, error) {
 	info, err := inspect.Lock(ctx, c, name)
 	if err != nil && info.Name == "" {
 		return Report{}, err
@@ -98,7 +102,7 @@ func Inspect(ctx context.Context, c *core.Core, name string) (Report, error) {
 
 	graph := NewGraph()
 	if len(r.Waiters) > 0 {
-		graph = r.readGraph(ctx, c)
+		graph = r.readGraph(ctx, c, user)
 	}
 
 	contended := r.Lock.Contended()
@@ -132,17 +136,34 @@ func newReport(l Lock) Report {
 	return Report{Lock: l, Findings: []string{}, Deadlock: []string{}}
 }
 
-// readGraph returns the graph of all locks. If they cannot be read, it adds a finding and returns an empty graph.
-func (r *Report) readGraph(ctx context.Context, c *core.Core) *Graph {
-	graph := NewGraph()
-	for info, err := range inspect.Locks(ctx, c, "") {
-		if err != nil {
-			r.addf("The deadlock check was skipped because the other locks could not be read: %v", err)
-			return NewGraph()
+// readGraph returns the graph of the locks that the user may read. If that fails, it adds a finding and returns an empty graph.
+func (r *Report) readGraph(ctx context.Context, c *core.Core, user string) *Graph {
+	graph, err := readGraphUnder(ctx, c, "")
+	if errors.Is(err, rpctypes.ErrPermissionDenied) {
+		if prefixes, _ := GrantedPrefixes(ctx, c, user); len(prefixes) > 0 { // otherwise the refusal is reported
+			graph, err = readGraphUnder(ctx, c, prefixes...)
 		}
-		graph.Add(LockOf(info, nil))
+	}
+
+	if err != nil {
+		r.addf("The deadlock check was skipped because the other locks could not be read: %v", err)
+		return NewGraph()
 	}
 	return graph
+}
+
+// readGraphUnder returns the graph of the locks under the prefixes, which must not overlap.
+func readGraphUnder(ctx context.Context, c *core.Core, prefixes ...string) (*Graph, error) {
+	graph := NewGraph()
+	for _, prefix := range prefixes {
+		for info, err := range inspect.Locks(ctx, c, prefix) {
+			if err != nil {
+				return nil, err
+			}
+			graph.Add(LockOf(info, nil))
+		}
+	}
+	return graph, nil
 }
 
 func (r *Report) addf(format string, args ...any) {

@@ -41,11 +41,13 @@ type inspectInput struct {
 type inspectOutput struct{ Body diagnose.Report }
 
 func (a *API) inspect(ctx context.Context, in *inspectInput) (*inspectOutput, error) {
-	inspect := diagnose.Inspect
+	var report diagnose.Report
+	var err error
 	if in.Semaphore {
-		inspect = diagnose.InspectSemaphore
+		report, err = diagnose.InspectSemaphore(ctx, a.core, in.Lock)
+	} else {
+		report, err = diagnose.Inspect(ctx, a.core, callerOf(ctx).user, in.Lock)
 	}
-	report, err := inspect(ctx, a.core, in.Lock)
 	if err != nil {
 		return nil, err
 	}

@@ -195,6 +195,9 @@ func TestWaiterKeepsItsPlaceThroughAGrant(t *testing.T) {
 	held := ann.take("ann/a", "ttl=60")
 	answer := ann.sendAsync(t.Context(), "POST /v1/locks/ann/a?wait=60&ttl=60")
 	place := awaitClaims(t, root, "ann/a", 2).Waiters[0].Token
+	if r := ann.want(200, "GET /v1/locks/ann/a", ""); strings.Contains(r.body, "skipped") {
+		t.Errorf("got %s, want a search for deadlocks under ann's prefix", r.body)
+	}
 
 	addColleagues(t, members, 2)
 	ann.want(204, "DELETE /v1/locks/ann/a", "", held)

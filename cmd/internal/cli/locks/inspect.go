@@ -55,7 +55,11 @@ in as.`,
 			}
 
 			return withClientFor(a, cmd, args[0], func(c *app.Client, cfg config.Config) error {
-				result, err := inspectLock(cmd.Context(), c, args[0])
+				user, err := c.User(cfg)
+				if err != nil {
+					return err
+				}
+				result, err := inspectLock(cmd.Context(), c, user, args[0])
 				if err != nil {
 					return err
 				}
@@ -67,8 +71,8 @@ in as.`,
 
 // inspectLock reads the lock, the semaphore of the same name, and the locks below that name. It skips the last two
 // if the user may not read them.
-func inspectLock(ctx context.Context, c *app.Client, name string) (inspection, error) {
-	report, err := diagnose.Inspect(ctx, c.Core, name)
+func inspectLock(ctx context.Context, c *app.Client, user, name string) (inspection, error) {
+	report, err := diagnose.Inspect(ctx, c.Core, user, name)
 	if err != nil {
 		return inspection{}, err
 	}

@@ -29,7 +29,7 @@ func TestInspectShowsLimitsAndWhyAHolderGaveUp(t *testing.T) {
 			require.NoError(t, err)
 		}
 
-		result, err := inspectLock(t.Context(), &app.Client{Client: c, Core: core.Of(c)}, name)
+		result, err := inspectLock(t.Context(), &app.Client{Client: c, Core: core.Of(c)}, "", name)
 		require.NoError(t, err)
 		var shown strings.Builder
 		result.Table(&shown)

@@ -11,9 +11,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -101,6 +103,27 @@ func TestOwnPrefixes(t *testing.T) {
 			if got := strings.Join(strings.Fields(screen), " "); !strings.Contains(got, want) || strings.Contains(got, "auth grant") {
 				t.Errorf("%s: got %q, want %q, and no advice to grant by hand", command, got, want)
 			}
+		}
+	})
+
+	t.Run("a deadlock across two prefixes", func(t *testing.T) {
+		connect := func(owner string) *client.Client {
+			return locktest.NewClient(t, client.Config{
+				Endpoints: cluster.Endpoints(), Owner: owner, Username: "root", Password: "secret", RequestTimeout: clitest.Timeout,
+			})
+		}
+		ann, ben := connect("ann"), connect("ben")
+		clitest.Lock(t, ann, "t/a/x")
+		clitest.Lock(t, ben, "t/b/x")
+		startWaiting(t, ann, "other/1", 1)
+		startWaiting(t, ben, "t/a/x", 1)
+		if findings, _ := inspected(t, team, "t/a/x"); strings.Contains(findings, "other/") || strings.Contains(findings, "skipped") {
+			t.Errorf("got %s, want nothing about the locks that the user may not read", findings)
+		}
+
+		startWaiting(t, ann, "t/b/x", 1)
+		if findings, deadlock := inspected(t, team, "t/a/x"); len(deadlock) != 2 {
+			t.Errorf("got the deadlock %v, want ann and ben: %s", deadlock, findings)
 		}
 	})
 
