@@ -67,7 +67,7 @@ func TestHTTPGuide(t *testing.T) {
 
 	run(`curl -fsS "$F/locks"`, `"locks":[]`)
 
-	if unused := page.Unused(); len(unused) > 0 {
+	if unused := page.Unused("Connect from another machine"); len(unused) > 0 { // TestGuidesInProduction runs that one
 		t.Errorf("no test runs these blocks: %q", unused)
 	}
 }

@@ -14,6 +14,8 @@ import io.github.fencelock.StaleException;
 import io.github.fencelock.TokenHolder;
 import io.github.fencelock.UsageException;
 import io.github.fencelock.internal.FencedDatabase;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
@@ -24,6 +26,7 @@ import java.util.function.Supplier;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.api.io.TempDir;
 import org.springframework.beans.factory.UnsatisfiedDependencyException;
 import org.springframework.boot.WebApplicationType;
 import org.springframework.boot.autoconfigure.AutoConfigurations;
@@ -280,16 +283,36 @@ class FencelockAutoConfigurationTest {
     }
 
     @Test
-    void theGuidesPropertiesLogInOverTls() {
-        var cluster = Rig.control("/clusters", Map.of("users", true, "tls", true));
+    void theGuidesPropertiesLogInWithACertificate(@TempDir Path certs) throws Exception {
+        var cluster = Rig.control("/clusters", Map.of("users", true, "client_certs", true));
         try {
+            Files.copy(Path.of(cluster.getString("ca")), certs.resolve("ca.pem"));
+            Files.copy(Path.of(cluster.getString("cert")), certs.resolve("billing.pem"));
+            Files.copy(Path.of(cluster.getString("key")), certs.resolve("billing.key"));
+
             application
                     .withPropertyValues(
                             "spring.config.location=classpath:guide/cluster.properties",
                             "fencelock.endpoints=" + cluster.getArray("http").getString(0),
-                            "CA_FILE=" + cluster.getString("ca"),
-                            "ANNS_PASSWORD=secret")
+                            "CERTS=" + certs)
                     .withInitializer(new ConfigDataApplicationContextInitializer())
+                    .run(context -> context.getBean(Fencelock.class).withLock("orders/1", TIMEOUT, TokenHolder::token));
+        } finally {
+            Rig.http("DELETE", cluster.getString("control"), Map.of());
+        }
+    }
+
+    @Test
+    void aPasswordLogsInOverTls() {
+        var cluster = Rig.control("/clusters", Map.of("users", true, "tls", true));
+        try {
+            application
+                    .withPropertyValues(
+                            "fencelock.endpoints=" + cluster.getArray("http").getString(0),
+                            "fencelock.username=ann",
+                            "fencelock.password=secret",
+                            "fencelock.ssl.bundle=locks",
+                            "spring.ssl.bundle.pem.locks.truststore.certificate=file:" + cluster.getString("ca"))
                     .run(context -> {
                         Fencelock locks = context.getBean(Fencelock.class);
                         locks.ping();
