@@ -91,7 +91,8 @@ class ClusterTest extends ClientTestBase {
     @Test
     void onlyARenewalIsSentWhileAllSlotsAreTaken() throws Exception {
         Cluster cluster = newCluster(first);
-        Semaphore slots = Fields.get(cluster, "slots");
+        Semaphore slots = Fields.get(cluster, "slots.free");
+        Fields.set(Fields.get(cluster, "slots"), "total", Slots.MAX);
         slots.drainPermits();
 
         assertThatNoException().isThrownBy(() -> renew(cluster));
@@ -108,7 +109,7 @@ class ClusterTest extends ClientTestBase {
     }
 
     private static int freeSlots(Cluster cluster) {
-        return Fields.<Semaphore>get(cluster, "slots").availablePermits();
+        return Fields.<Semaphore>get(cluster, "slots.free").availablePermits();
     }
 
     @Test
@@ -131,14 +132,15 @@ class ClusterTest extends ClientTestBase {
 
         try (var server = new ServerSocket(0, 1, InetAddress.getByName("127.0.0.1"))) {
             Cluster cluster = newCluster(new Proxy("http://127.0.0.1:" + server.getLocalPort(), ""));
-            int allSlots = freeSlots(cluster);
             var caller = startTask(() -> cluster.send(poll, poll.waitMillis));
 
             server.setSoTimeout((int) WAIT.toMillis());
             try (Socket connection = server.accept()) {
                 connection.setSoTimeout(server.getSoTimeout());
                 connection.getInputStream().read();
-                Rig.await("the waiting poll has freed its slot", () -> freeSlots(cluster) == allSlots);
+                Rig.await(
+                        "the waiting poll no longer counts",
+                        () -> Fields.<Integer>get(cluster, "slots.total") < Slots.MIN);
 
                 caller.thread().interrupt();
                 assertThatThrownBy(caller.result()::get).hasCauseInstanceOf(InterruptedException.class);
