@@ -10,6 +10,7 @@ import org.jspecify.annotations.Nullable;
 final class Claim {
     // A member without a leader still answers probes. The first poll is short, to tell such a member from a busy lock.
     private static final long FIRST_POLL_MILLIS = 1000;
+    private static final long BRIEF_POLL_MILLIS = 10; // the first poll, while other claims wait for its slot
 
     private static final long POLL_MILLIS = 4000; // roughly the delay that a silently lost response causes
     private static final long BUSY_MILLIS = 1000; // the backoff after a member has refused to let another request wait
@@ -36,7 +37,7 @@ final class Claim {
     SessionLock acquire(String owner, LockOptions options, LongSupplier waitLeft, LongSupplier answerLeft)
             throws InterruptedException {
         Request request = request("POST").with("owner", owner);
-        request.waitMillis = () -> Math.min(waitLeft.getAsLong(), accepted ? POLL_MILLIS : FIRST_POLL_MILLIS);
+        request.waitMillis = () -> Math.min(waitLeft.getAsLong(), pollMillis());
         if (options.maxSilenceMillis > 0) {
             request.with("max_silence", Request.seconds(options.maxSilenceMillis));
         }
@@ -63,11 +64,19 @@ final class Claim {
         }
     }
 
+    private long pollMillis() {
+        if (accepted) {
+            return POLL_MILLIS;
+        }
+        return session.cluster.claimSlots.hasQueue() ? BRIEF_POLL_MILLIS : FIRST_POLL_MILLIS;
+    }
+
     private @Nullable SessionLock poll(
             Request request, LockOptions options, LongSupplier waitLeft, LongSupplier answerLeft)
             throws InterruptedException {
         while (true) {
-            Response response = session.cluster.send(request, session.within(answerLeft));
+            LongSupplier left = session.within(answerLeft);
+            Response response = accepted ? session.cluster.sendNow(request, left) : session.cluster.send(request, left);
             if (response.status() == 200) {
                 accepted = true;
                 SessionLock lock = new SessionLock(this, Long.parseLong(response.field("token")), options);

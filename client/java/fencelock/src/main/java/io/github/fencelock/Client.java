@@ -82,7 +82,10 @@ final class Client implements Fencelock, UnfencedLocks {
                         + result.getClass().getName() + ", which would run without the lock: wait for it in the work");
             }
             return result;
-        } catch (LostAtEndException inner) {
+        } catch (Exception inner) {
+            if (!isLossAtEnd(inner)) {
+                throw inner;
+            }
             var cutShort = new UncertainException("the loss of an inner lock has cut short the work under "
                     + lock.name() + ": read before you repeat it, and use withLocks to take several locks");
             cutShort.addSuppressed(inner); // not the cause, because Spring's exception handlers match causes too
@@ -93,6 +96,17 @@ final class Client implements Fencelock, UnfencedLocks {
                 entered.remove();
             }
         }
+    }
+
+    /** Also looks at the causes, because a future wraps the exception of an inner lock. They may form a cycle. */
+    private static boolean isLossAtEnd(Throwable failure) {
+        Set<Throwable> seen = new HashSet<>();
+        for (Throwable cause = failure; cause != null && seen.add(cause); cause = cause.getCause()) {
+            if (cause instanceof LostAtEndException) {
+                return true;
+            }
+        }
+        return false;
     }
 
     private static <T extends @Nullable Object, E extends Exception> T intercept(

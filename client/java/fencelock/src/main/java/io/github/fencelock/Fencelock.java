@@ -116,7 +116,7 @@ public interface Fencelock extends AutoCloseable {
      * acquired, the others are released. The wait covers all of them. The limits apply to each lock from its grant, even
      * while the call waits for the next one.
      *
-     * @throws IllegalArgumentException if there is no name, or one is repeated
+     * @throws IllegalArgumentException unless there are 1 to 100 names, none of them repeated
      * @throws StaleException if a lock was lost before the work began
      * @throws LostAtEndException if the work returned, but any of the locks had been lost by then
      */

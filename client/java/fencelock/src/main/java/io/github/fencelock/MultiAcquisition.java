@@ -12,6 +12,8 @@ import org.jspecify.annotations.Nullable;
 
 /** One call of {@code withLocks}. It nests calls of {@code withLock}, so interceptors and stand-ins see each lock. */
 final class MultiAcquisition<T extends @Nullable Object, E extends Exception> {
+    private static final int MAX_LOCKS = 100; // as in Go; each lock takes some of the thread's stack
+
     private final Fencelock client;
     private final List<String> names; // in the caller's order
     private final LockOptions options;
@@ -30,8 +32,8 @@ final class MultiAcquisition<T extends @Nullable Object, E extends Exception> {
         this.work = Objects.requireNonNull(work, "work");
         this.waitLeft = Moment.countdown(options.waitMillis);
 
-        if (names.isEmpty()) {
-            throw new IllegalArgumentException("pass the name of at least one lock");
+        if (names.isEmpty() || names.size() > MAX_LOCKS) {
+            throw new IllegalArgumentException("pass the names of 1 to " + MAX_LOCKS + " locks, not " + names.size());
         }
         for (String name : names) {
             Names.check(name);

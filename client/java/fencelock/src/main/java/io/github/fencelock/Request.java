@@ -63,6 +63,10 @@ final class Request {
         return method.equals("GET");
     }
 
+    boolean isClaim() {
+        return method.equals("POST") && path.startsWith("/v1/locks/");
+    }
+
     boolean isForRecord() {
         return path.startsWith("/v1/kv/");
     }

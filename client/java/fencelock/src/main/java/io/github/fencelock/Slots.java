@@ -2,15 +2,13 @@ package io.github.fencelock;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
-import java.util.concurrent.Future;
 import java.util.concurrent.Semaphore;
-import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
  * Limits the requests in flight, so that 10,000 virtual threads do not open 10,000 connections.
  *
- * <p>Each new slot costs a connection. A process that opens many at once is so busy with their handshakes that it takes
- * its own delay for a slow member, and opens still more for the duplicates. So a burst starts with a few slots, and a
+ * <p>Each new slot costs a connection. A process that opens many at once is so busy with their handshakes that it
+ * mistakes its own lag for a slow member, and opens still more for the duplicates. So a burst starts with a few slots, and a
  * timer adds more while requests are queued: quickly as long as it runs on time, and otherwise slowly.
  */
 final class Slots {
@@ -27,7 +25,7 @@ final class Slots {
     private final Semaphore free = new Semaphore(MIN, true);
 
     // These fields are guarded by this.
-    private int total = MIN; // free or taken, but without those of slow requests
+    private int total = MIN; // free or taken
     private int queued;
     private boolean ticking;
     private Moment grown = Moment.now();
@@ -37,24 +35,21 @@ final class Slots {
         this.threads = threads;
     }
 
-    /**
-     * Waits for a slot, and returns the action that frees it. After slowMillis, the slot no longer counts toward the
-     * maximum, because its request is only waiting.
-     */
-    Runnable take(long timeoutMillis, long slowMillis) throws InterruptedException {
+    /** Waits for a slot, or throws UnavailableException after the timeout. */
+    void acquire(long timeoutMillis) throws InterruptedException {
         resetIfQuiet();
         if (!free.tryAcquire(0, MILLISECONDS) && !awaitFree(timeoutMillis)) {
             throw new UnavailableException("too many of this client's requests are in flight: "
                     + "retry, and check \"fencelock status\" and the load on this process");
         }
+    }
 
-        AtomicBoolean counts = new AtomicBoolean(true);
-        Future<?> slow = threads.after(slowMillis, () -> discount(counts));
-        return () -> {
-            slow.cancel(false);
-            discount(counts);
-            add(1); // its connection can be reused
-        };
+    void release() {
+        free.release();
+    }
+
+    synchronized boolean hasQueue() {
+        return queued > 0;
     }
 
     private synchronized void resetIfQuiet() {
@@ -96,22 +91,12 @@ final class Slots {
         }
 
         int count = Math.max(onTime ? growth : 0, grown.age() >= SLOW_GROWTH_MILLIS ? 1 : 0);
+        count = Math.min(count, MAX - total);
         if (count > 0) {
-            add(count);
+            total += count;
+            free.release(count);
             grown = Moment.now();
         }
         scheduleTick(onTime ? Math.min(growth + 1, MAX_GROWTH) : 0);
-    }
-
-    private synchronized void add(int count) {
-        int added = Math.min(count, MAX - total);
-        total += added;
-        free.release(added);
-    }
-
-    private synchronized void discount(AtomicBoolean counts) {
-        if (counts.getAndSet(false)) {
-            total--;
-        }
     }
 }

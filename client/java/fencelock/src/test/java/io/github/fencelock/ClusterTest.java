@@ -91,14 +91,30 @@ class ClusterTest extends ClientTestBase {
     @Test
     void onlyARenewalIsSentWhileAllSlotsAreTaken() throws Exception {
         Cluster cluster = newCluster(first);
-        Semaphore slots = Fields.get(cluster, "slots.free");
-        Fields.set(Fields.get(cluster, "slots"), "total", Slots.MAX);
+        Semaphore slots = Fields.get(cluster, "otherSlots.free");
+        Fields.set(Fields.get(cluster, "otherSlots"), "total", Slots.MAX);
         slots.drainPermits();
 
         assertThatNoException().isThrownBy(() -> renew(cluster));
         assertThatThrownBy(() -> cluster.send(newRequest(), Moment.countdown(50)))
                 .isInstanceOf(UnavailableException.class);
         assertThat(slots.availablePermits()).as("the free slots").isZero();
+    }
+
+    @Test
+    void waitersLeaveTheirSlotsToOtherClaims() throws Exception {
+        try (Fencelock waiter = first.client().build()) {
+            Fields.set(Fields.get(waiter, "cluster.claimSlots"), "total", Slots.MAX); // so that no slots are added
+            for (int i = 0; i < Slots.MIN; i++) {
+                String busy = name + "/" + i;
+                client.unfenced().lock(busy, WAIT);
+                startTask(() -> waiter.unfenced().lock(busy, WAIT.multipliedBy(2)));
+                awaitClaims(busy, 1, 1);
+            }
+
+            Semaphore free = Fields.get(waiter, "cluster.claimSlots.free");
+            Rig.await("the slots are free again", () -> free.availablePermits() == Slots.MIN);
+        }
     }
 
     private static void wantNothingInUse(Cluster cluster, String after) throws Exception {
@@ -109,7 +125,8 @@ class ClusterTest extends ClientTestBase {
     }
 
     private static int freeSlots(Cluster cluster) {
-        return Fields.<Semaphore>get(cluster, "slots.free").availablePermits();
+        return Fields.<Semaphore>get(cluster, "otherSlots.free").availablePermits()
+                + Fields.<Semaphore>get(cluster, "claimSlots.free").availablePermits();
     }
 
     @Test
@@ -138,9 +155,6 @@ class ClusterTest extends ClientTestBase {
             try (Socket connection = server.accept()) {
                 connection.setSoTimeout(server.getSoTimeout());
                 connection.getInputStream().read();
-                Rig.await(
-                        "the waiting poll no longer counts",
-                        () -> Fields.<Integer>get(cluster, "slots.total") < Slots.MIN);
 
                 caller.thread().interrupt();
                 assertThatThrownBy(caller.result()::get).hasCauseInstanceOf(InterruptedException.class);

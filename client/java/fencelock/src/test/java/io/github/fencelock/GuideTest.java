@@ -80,7 +80,9 @@ class GuideTest {
         try (var update = db.prepareStatement("UPDATE accounts SET balance = balance + ? WHERE id = ?")) {
             update.setInt(1, amount);
             update.setLong(2, id);
-            update.executeUpdate();
+            if (update.executeUpdate() != 1) {
+                throw new SQLException("there is no account " + id);
+            }
         }
     }
 

@@ -8,6 +8,8 @@ import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 
 class MultiAcquisitionTest extends ClientTestBase {
@@ -33,7 +35,9 @@ class MultiAcquisitionTest extends ClientTestBase {
     @Test
     void mistakesAreRefusedBeforeAnyLockIsTaken() {
         client.close();
-        for (List<String> wrong : List.of(List.of("a", "b", "a"), List.of("a", "b#"), List.<String>of())) {
+        List<String> tooMany =
+                IntStream.range(0, 101).mapToObj(Integer::toString).toList();
+        for (List<String> wrong : List.of(tooMany, List.of("a", "b", "a"), List.of("a", "b#"), List.<String>of())) {
             assertThatIllegalArgumentException().isThrownBy(() -> client.withLocks(wrong, WAIT, held -> never(held)));
         }
     }
@@ -108,6 +112,18 @@ class MultiAcquisitionTest extends ClientTestBase {
                 .hasNoCause();
         assertThatThrownBy(() -> client.runWithLocks(names, WAIT, outer -> loseAnInnerLock()))
                 .isInstanceOf(UncertainException.class);
+    }
+
+    @Test
+    void anInnerLossIsRecognizedInsideAnotherException() {
+        Runnable inner = () -> client.withLockUnchecked(name, WAIT, lock -> {
+            Rig.breakLock(lock);
+            return 0;
+        });
+        assertThatThrownBy(() -> client.runWithLock(
+                        first, WAIT, outer -> CompletableFuture.runAsync(inner).join()))
+                .isInstanceOf(UncertainException.class)
+                .hasNoCause();
     }
 
     private void loseAnInnerLock() throws InterruptedException {

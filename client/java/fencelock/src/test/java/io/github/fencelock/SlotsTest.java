@@ -3,8 +3,6 @@ package io.github.fencelock;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
-import java.util.ArrayList;
-import java.util.List;
 import java.util.concurrent.CountDownLatch;
 import org.junit.jupiter.api.Test;
 
@@ -14,16 +12,14 @@ class SlotsTest {
     private final Threads threads = new Threads();
     private final Slots slots = new Slots(threads);
 
-    private List<Runnable> take(int count, long slowMillis) throws InterruptedException {
-        List<Runnable> taken = new ArrayList<>();
-        while (taken.size() < count) {
-            taken.add(slots.take(MINUTE, slowMillis));
+    private void take(int count) throws InterruptedException {
+        for (int i = 0; i < count; i++) {
+            slots.acquire(MINUTE);
         }
-        return taken;
     }
 
     private void wantNoMore() {
-        assertThatThrownBy(() -> slots.take(200, MINUTE)).isInstanceOf(UnavailableException.class);
+        assertThatThrownBy(() -> slots.acquire(200)).isInstanceOf(UnavailableException.class);
     }
 
     @Test
@@ -34,26 +30,27 @@ class SlotsTest {
             return null;
         });
 
-        take(Slots.MIN, MINUTE);
+        take(Slots.MIN);
         wantNoMore();
         busy.countDown();
-        take(1, MINUTE);
+        take(1);
     }
 
     @Test
-    void onlySlowRequestsMayExceedTheMaximum() throws Exception {
-        take(Slots.MAX + 1, 0).forEach(Runnable::run);
-
-        take(Slots.MAX, MINUTE);
+    void slotsGrowUpToTheMaximum() throws Exception {
+        take(Slots.MAX);
         wantNoMore();
     }
 
     @Test
     void aLaterBurstStartsOver() throws Exception {
-        take(Slots.MIN + 1, MINUTE).forEach(Runnable::run);
+        take(Slots.MIN + 1);
+        for (int i = 0; i < Slots.MIN + 1; i++) {
+            slots.release();
+        }
         Fields.backdate(slots, "needed", 60);
 
-        take(1, MINUTE);
+        take(1);
         assertThat(Fields.<Integer>get(slots, "total")).isEqualTo(Slots.MIN);
     }
 }
