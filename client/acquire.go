@@ -68,7 +68,8 @@ func (l locker) AcquireShared(ctx context.Context, name string, opts Options) (*
 //
 // It does not deadlock with other such calls, or with callers that nest locks in the order of their names; see
 // "Several locks" in the package documentation. If it has not got all the locks after 250 ms, it lets others
-// go first, waits for the lock that was taken, and then joins all the queues again for a longer time.
+// go first, waits for the lock that blocked it, and then joins all the queues again for a longer time. Two processes
+// that nest the same locks in a loop can keep it waiting for as long as they run. Beside those, nest your calls too.
 func (l locker) AcquireAll(ctx context.Context, names []string, opts Options) (*LockSet, error) {
 	if len(names) == 0 || len(names) > MaxLocks {
 		return nil, fmt.Errorf("lock %d names together: want 1 to %d", len(names), MaxLocks)

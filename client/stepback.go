@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"time"
 
@@ -11,8 +12,14 @@ import (
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// firstSetWait is how long a request for several locks waits in all their queues before it first steps back.
-const firstSetWait = 250 * time.Millisecond
+const (
+	// firstSetWait is how long a request for several locks waits in all their queues before it first steps back.
+	firstSetWait = 250 * time.Millisecond
+
+	// From one round to the next, that wait may double, or grow by maxSetGrowth if that is more. Without a limit, a set
+	// that has waited an hour for one holder could then block a nesting caller for an hour.
+	maxSetGrowth = 5 * time.Second
+)
 
 // acquireSet waits for several locks. Their claims are put in one commit, so they share a token, and two sets have the
 // same order in all their queues. But a set that waits for lock A already blocks the queue of lock B. If the holder of A
@@ -32,7 +39,7 @@ const firstSetWait = 250 * time.Millisecond
 // rounds, so a set that keeps failing blocks the queues for a shrinking share of the time.
 //
 // A set does not starve behind single locks or other sets, because maxWait grows until it covers the claims ahead. It
-// grows by the duration of step 2, which is how much longer that queue needed, and at most doubles. Always doubling it
+// grows by the duration of step 2, which is how much longer that queue needed, plus a margin. Always doubling it
 // would be simpler, but a longer wait does not help against a nesting caller, and only stalls that caller for longer.
 //
 // Against callers that nest two of its locks, a set succeeds if it joins while none of them is between asking for the
@@ -40,52 +47,77 @@ const firstSetWait = 250 * time.Millisecond
 // schedule could do better with one token: it would have to be above one caller's token for B, and below the next
 // caller's token for A, which is the older of the two.
 func (l locker) acquireSet(ctx context.Context, req request) (*holder, error) {
-	var blocked *queue.BlockedError // why the set last stepped back
-	var answered time.Time          // when the last step ended
-
-	// The deadline may pass between two waits, while a claim is in flight. That is not an outage.
-	explain := func(err error) error {
-		c := l.client.core
-		recent := blocked != nil && time.Since(answered) < c.Conn.Timeout()
-		if recent && errors.Is(err, ErrUnavailable) && errors.Is(conn.CallerErr(ctx), context.DeadlineExceeded) {
-			return queue.Waiter{Conn: c.Conn, Queues: []queue.Queue{blocked.Queue}}.GiveUp(ctx, true)
-		}
-		return err
-	}
-
-	try := req
-	try.try = true
+	w := setWaiter{locker: l}
 	req.maxWait = l.client.stepBackAfter
-	for round := 0; ; round++ {
+	for {
+		// Step 1.
 		lock, err := l.attemptWithRetries(ctx, req)
-		if !errors.As(err, &blocked) {
-			return lock, explain(err)
+		if !errors.As(err, &w.blocked) {
+			return lock, w.explain(ctx, err)
 		}
-		answered = time.Now()
+		w.stepsBack++
+		w.answered = time.Now()
 
+		// Step 2. It creates no holder, because the caller and the observer must never see this lock.
 		// sim:reached queue: a set steps back, and waits for one lock alone
-		alone := request{names: []string{blocked.Queue.Lock}, mode: req.mode, claimant: req.claimant, passThrough: true}
+		began := time.Now()
+		alone := request{names: []string{w.blocked.Queue.Lock}, mode: req.mode, claimant: req.claimant, passThrough: true}
 		if _, err := l.attemptWithRetries(ctx, alone); err != nil {
-			return nil, explain(err)
+			return nil, w.explain(ctx, err)
 		}
-		needed := time.Since(answered)
-		answered = time.Now()
+		needed := time.Since(began)
+		w.answered = time.Now()
 
-		rejoin := time.Now().Add(time.Duration(round) * rand.N(req.maxWait))
-		var backoff wait.Backoff
-		for time.Now().Before(rejoin) {
-			lock, err := l.attempt(ctx, try)
-			if errors.Is(err, ErrLocked) {
-				answered = time.Now()
-				wait.Sleep(ctx, min(backoff.Next(), time.Until(rejoin)))
-				continue
-			}
-			if err == nil || ctx.Err() != nil {
-				return lock, explain(err)
-			}
-			break // the next round retries, or reports the failure
+		// Step 3.
+		pause := time.Duration(w.stepsBack-1) * rand.N(req.maxWait)
+		if lock, err := w.tryFor(ctx, req, pause); lock != nil || err != nil {
+			return lock, w.explain(ctx, err)
 		}
 
-		req.maxWait += min(needed, req.maxWait)
+		req.maxWait += min(needed*5/4, max(req.maxWait, maxSetGrowth))
 	}
+}
+
+// setWaiter is the state of one call of acquireSet.
+type setWaiter struct {
+	locker
+	stepsBack int
+	blocked   *queue.BlockedError // why the set last stepped back
+	answered  time.Time           // when the cluster last answered
+}
+
+// tryFor tries to take the locks for a while, without joining their queues. It returns an error only if ctx has ended, and
+// leaves other failures to the next round.
+func (w *setWaiter) tryFor(ctx context.Context, req request, length time.Duration) (*holder, error) {
+	req.try = true
+	end := time.Now().Add(length)
+	var backoff wait.Backoff
+	for time.Now().Before(end) {
+		switch lock, err := w.attempt(ctx, req); {
+		case errors.Is(err, ErrLocked):
+			w.answered = time.Now()
+			wait.Sleep(ctx, min(backoff.Next(), time.Until(end)))
+		case err == nil, ctx.Err() != nil:
+			return lock, err
+		default:
+			return nil, nil
+		}
+	}
+	return nil, nil
+}
+
+// explain returns the caller's error for the failure of a step.
+func (w *setWaiter) explain(ctx context.Context, err error) error {
+	// The deadline may pass between two waits, while a claim is in flight. That is not an outage.
+	c := w.client.core.Conn
+	recent := time.Since(w.answered) < c.Timeout()
+	if recent && errors.Is(err, ErrUnavailable) && errors.Is(conn.CallerErr(ctx), context.DeadlineExceeded) {
+		err = queue.Waiter{Conn: c, Queues: []queue.Queue{w.blocked.Queue}}.GiveUp(ctx, true)
+	}
+
+	if w.stepsBack > 2 && errors.Is(err, ErrLocked) {
+		return fmt.Errorf("%w; others went first %d times: take locks that are this busy one inside the other, "+
+			"in the order of their names", err, w.stepsBack)
+	}
+	return err
 }

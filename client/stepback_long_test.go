@@ -93,3 +93,26 @@ func TestSetDoesNotStarveNestingCallers(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// A set learns from one round how long a queue takes. So it keeps its places behind the next holder, who is much quicker.
+func TestSetAdaptsToASlowQueue(t *testing.T) {
+	t.Parallel()
+	cluster := startMember(t)
+	etcd, single, c := cluster.Client(t), newClient(t, cluster, "single"), newClient(t, cluster, "set")
+	c.SetStepBackAfter(25 * time.Millisecond)
+
+	slow := mustLock(t, single, "a")
+	waiting := goLockAll(t.Context(), c, "a", "b")
+	awaitStepBack(t, etcd)
+	quick := mustLock(t, single, "b")
+	time.Sleep(4 * time.Second) // the work of each holder
+	mustUnlock(t, slow)
+
+	awaitQueue(t, etcd, "b", 2)
+	joined := queueOf(t, etcd, "b")[1].CreateRevision
+	time.Sleep(200 * time.Millisecond)
+	mustUnlock(t, quick)
+	if got := locktest.AwaitGrant(t, waiting).Token(); int64(got) != joined {
+		t.Errorf("got the token %v, want %d from the second round", got, joined)
+	}
+}
