@@ -140,8 +140,8 @@ class Claim {
 
   /** Returns the error for work that is complete, although the claim has ended before it did. */
   lostAfterWork({ constructor: Class, cause }) {
-    const message = "the work is done: do not repeat its fenced writes, and check any others. But"
-    const error = new Class(`${message} ${this.ending}`, cause && { cause })
+    const advice = "Do not repeat its fenced writes, and check any unfenced ones"
+    const error = new Class(`the work is done, but ${this.ending}. ${advice}`, cause && { cause })
     return Object.assign(error, { completed: true })
   }
 

@@ -1,9 +1,10 @@
 // How many requests may be in flight.
 //
 // Each needs a connection. A process that opens many at once is so busy with their handshakes that
-// it takes its own delay for a slow member, and opens still more for the duplicates. But a few
-// connections are not enough if the members really are slow, or far away. So a burst starts with a
-// few slots, and a timer adds more, but only while the process has time to spare.
+// it mistakes its own lag for a slow member, and opens still more for the duplicates. But a few
+// connections are not enough if the members really are slow, or far away: with a round trip of
+// 50 ms, 8 fixed slots halved the rate of 64 callers. So a burst starts with a few slots, and a
+// timer adds more, but only while the process has time to spare.
 
 "use strict"
 
@@ -12,7 +13,7 @@ const { Timer, monotonicNow } = require("./time.js")
 const MIN_SLOTS = 8
 const MAX_SLOTS = 64
 const GROWTH_INTERVAL = 20 // between new slots, while requests are queued
-const SLOW_GROWTH_INTERVAL = 250 // the same, unless the last answer needed no duplicate
+const SLOW_GROWTH_INTERVAL = 250 // used at first, and after a request has needed a duplicate
 const MAX_LAG = 2 // a timer that is later than this shows that the process is busy
 const RESET_AFTER = 5000 // without a need for more than MIN_SLOTS, the next burst starts over
 

@@ -307,13 +307,21 @@ class Acquisition:
 @contextlib.contextmanager
 def completing(error: BaseException | None) -> Iterator[None]:
     """Note in a LostError whether the block completed. error is what it raised."""
-    if isinstance(error, LostError):  # the loss of an inner lock cut this block short
-        error.completed = False
+    _note_cut_short(error)
     try:
         yield
     except LostError as lost:
         lost.completed = error is None
         raise
+
+
+def _note_cut_short(error: BaseException | None) -> None:
+    """Correct the error of an inner lock, whose loss has cut the outer block short."""
+    if isinstance(error, LostError):
+        error.completed = False
+    elif isinstance(error, BaseExceptionGroup):  # as from a TaskGroup
+        for each in error.exceptions:
+            _note_cut_short(each)
 
 
 class _NameFormatter(string.Formatter):

@@ -158,7 +158,7 @@ def transaction(
     if not locks or not all(isinstance(lock, BaseLock | Sequencer) for lock in locks):
         raise TypeError(
             "pass the locks that a with statement has taken, or the results of"
-            " Sequencer.parse"
+            " Sequencer.parse, each as an argument of its own: write *locks for several"
         )
 
     held = [lock for lock in locks if isinstance(lock, BaseLock)]

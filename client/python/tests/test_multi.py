@@ -136,6 +136,20 @@ def test_loss_of_an_inner_lock(run, client, name, names):
     assert not lost.value.completed
 
 
+def test_loss_of_an_inner_lock_in_a_task_group(client, name, names):
+    async def inner():
+        async with client.lock(name):
+            rig.break_lock(name)
+
+    async def main():
+        async with client.lock_all(names), asyncio.TaskGroup() as tasks:
+            tasks.create_task(inner())
+
+    with pytest.raises(ExceptionGroup) as group:
+        asyncio.run(main())
+    assert [lost.completed for lost in group.value.exceptions] == [False]
+
+
 def test_unfinished_transaction_outranks_a_loss(client, account, open_stack, name):
     with pytest.raises(fencelock.FenceError, match="rolled back"):
         with contextlib.ExitStack() as outliving:
