@@ -148,7 +148,7 @@ var script = string(must(os.ReadFile("fenced.lua")))
 func main() {
 	ctx := context.Background()
 	locks := must(client.New(must(client.ConfigFromEnv())))
-	rdb := redis.NewClient(must(redis.ParseURL(os.Getenv("TEST_REDIS") + "?read_timeout=60s")))
+	rdb := redis.NewClient(must(redis.ParseURL(os.Getenv("TEST_REDIS") + "?read_timeout=60s&max_retries=-1")))
 
 	var lock *client.Lock
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
@@ -184,8 +184,10 @@ import os
 import sys
 
 from redis import Redis, ResponseError
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
-redis = Redis.from_url(os.environ["TEST_REDIS"], decode_responses=True, socket_timeout=60)
+redis = Redis.from_url(os.environ["TEST_REDIS"], decode_responses=True, socket_timeout=60, retry=Retry(NoBackoff(), 0))
 for line in sys.stdin:
     command, *args = line.split()
     try:
@@ -202,7 +204,7 @@ for line in sys.stdin:
 `
 
 const connectIORedis = `import Redis from "ioredis"
-const redis = new Redis(process.env.TEST_REDIS)
+const redis = new Redis(process.env.TEST_REDIS, { autoResendUnfulfilledCommands: false })
 `
 
 const connectNodeRedis = `import { createClient } from "redis"
