@@ -81,6 +81,10 @@ func (c *controller) checkCost(ctx context.Context, req any, p plan, root bool) 
 		return nil
 	}
 
+	if c.visitsFewKeys(ctx, p) {
+		return nil
+	}
+
 	repeats := overlap(p.scans)
 	if repeats > maxOverlap || overlap(ranges) > maxRangeOverlap {
 		return rpctypes.ErrGRPCRequestTooLarge
@@ -96,6 +100,29 @@ func (c *controller) checkCost(ctx context.Context, req any, p plan, root bool) 
 		}
 	}
 	return nil
+}
+
+// visitsFewKeys reports whether a request fits in MaxRead even if all the values that it visits have the largest size.
+// That is true of most locks and unlocks, and finding it out takes only the index.
+func (c *controller) visitsFewKeys(ctx context.Context, p plan) bool {
+	if len(p.scans) > fewRanges {
+		return false
+	}
+
+	largest := keyOverhead + int(c.Server().Cfg.MaxRequestBytes)
+	left := (MaxRead - len(p.scans)*p.putBytes) / largest
+	for _, s := range p.scans {
+		switch {
+		case left <= 0:
+			return false
+		case s.single():
+			left--
+		default:
+			s.keysOnly = true
+			left -= len(c.read(ctx, s, int64(left)))
+		}
+	}
+	return left > 0
 }
 
 // deletesTooMany reports whether the ranges have more than maxDeleted keys.

@@ -60,11 +60,7 @@ func isSeal(key string) bool {
 // stampClaim appends the user as the last field of a claim. When a field is repeated, the last one wins, however
 // the others are spelled. Nothing else changes, so a claim keeps any fields that this release does not know.
 func stampClaim(value []byte, user string) []byte {
-	var claim struct {
-		Mode Mode            `json:"mode"`
-		User json.RawMessage `json:"user"`
-	}
-	if json.Unmarshal(value, &claim) != nil || !isStored(claim.Mode) || (user == "" && claim.User == nil) {
+	if !needsStamp(value, user) {
 		return value
 	}
 
@@ -75,6 +71,19 @@ func stampClaim(value []byte, user string) []byte {
 		return value
 	}
 	return slices.Concat(body, field, quoted, []byte{'}'})
+}
+
+// needsStamp reports whether a value is a claim that must get a user, or lose the one that it names.
+func needsStamp(value []byte, user string) bool {
+	if plain, ok := decodePlainClaim(string(value)); ok && user != "" { // much faster than encoding/json
+		return isStored(plain.Mode)
+	}
+
+	var claim struct {
+		Mode Mode            `json:"mode"`
+		User json.RawMessage `json:"user"`
+	}
+	return json.Unmarshal(value, &claim) == nil && isStored(claim.Mode) && (user != "" || claim.User != nil)
 }
 
 // mayNameUser reports whether the JSON may have a key that encoding/json would match to "user". Such a key
