@@ -149,7 +149,7 @@ func testMetrics(t *testing.T) {
 		require.NoError(t, err)
 		byName := map[string]float64{}
 		for _, family := range families {
-			byName[family.GetName()] = family.Metric[0].GetCounter().GetValue()
+			byName[family.GetName()] = family.Metric[0].GetCounter().GetValue() + family.Metric[0].GetGauge().GetValue()
 		}
 		return byName
 	}
@@ -159,6 +159,8 @@ func testMetrics(t *testing.T) {
 		"etcd_debugging_server_lease_expired_total":     ExpiredLeases,
 		"etcd_network_client_grpc_sent_bytes_total":     SentBytes,
 		"etcd_network_client_grpc_received_bytes_total": ReceivedBytes,
+		"etcd_server_proposals_failed_total":            FailedProposals,
+		"etcd_server_proposals_pending":                 func() prometheus.Counter { return PendingProposals() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			counter().Inc()

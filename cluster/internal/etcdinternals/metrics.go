@@ -21,11 +21,27 @@ func ReceivedBytes() prometheus.Counter {
 	return counter("etcd_network_client_grpc_received_bytes_total", "The total number of bytes received from grpc clients.")
 }
 
-// counter returns a counter that etcd has registered. The registry finds it by its name and help.
+// FailedProposals returns etcd's count of the entries that were dropped, or whose results did not come in time.
+func FailedProposals() prometheus.Counter {
+	return counter("etcd_server_proposals_failed_total", "The total number of failed proposals seen.")
+}
+
+// PendingProposals returns etcd's gauge of the entries that it has proposed, and is waiting for.
+func PendingProposals() prometheus.Gauge {
+	return registered(prometheus.NewGauge(prometheus.GaugeOpts{
+		Name: "etcd_server_proposals_pending",
+		Help: "The current number of pending proposals to commit.",
+	}))
+}
+
 func counter(name, help string) prometheus.Counter {
-	ours := prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help})
-	if registered, ok := errors.AsType[prometheus.AlreadyRegisteredError](prometheus.Register(ours)); ok {
-		return registered.ExistingCollector.(prometheus.Counter)
+	return registered(prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help}))
+}
+
+// registered returns the metric that etcd has registered with the same name and help as ours.
+func registered[T prometheus.Collector](ours T) T {
+	if found, ok := errors.AsType[prometheus.AlreadyRegisteredError](prometheus.Register(ours)); ok {
+		return found.ExistingCollector.(T)
 	}
 	return ours
 }

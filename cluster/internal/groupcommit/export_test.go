@@ -1,3 +1,11 @@
 package groupcommit
 
-const MaxInFlight = maxInFlight
+const (
+	MaxInFlight = maxInFlight
+	MaxBacklog  = maxBacklog
+)
+
+var (
+	ErrUseHandler = errUseHandler
+	IsStep        = isStep
+)

@@ -45,6 +45,14 @@ func sendUntilGrouped(t *testing.T, send func(session int) int64) {
 	})
 }
 
+// inEitherShape makes every other burst consist of steps, whose entries bypass etcd's handler.
+func inEitherShape(session int, claim ...clientv3.Op) clientv3.Op {
+	if session/burst%2 == 0 {
+		return asStep(session, claim...)
+	}
+	return sealed(session, claim...)
+}
+
 // Each caller gets its own answer, and a token that no other claim on its lock has.
 func TestGroupedClaims(t *testing.T) {
 	c := clustertest.Start(t, 3)
@@ -55,7 +63,7 @@ func TestGroupedClaims(t *testing.T) {
 	sendUntilGrouped(t, func(session int) int64 {
 		queue := fmt.Sprintf("app/lock/%d/@/", session%50)
 		claim := fmt.Sprintf("%s%x-0", queue, session)
-		resp, err := etcd.Do(t.Context(), sealed(session, put(claim), clientv3.OpGet(claim)))
+		resp, err := etcd.Do(t.Context(), inEitherShape(session, put(claim), clientv3.OpGet(claim)))
 		if err != nil || !resp.Txn().Succeeded {
 			t.Errorf("%s: got %v and %v, want success", claim, resp.Txn(), err)
 			return 0
@@ -108,7 +116,7 @@ func TestGroupedRefusals(t *testing.T) {
 		}
 
 		claim := clientv3.OpPut(fmt.Sprintf("app/lock/%d/@/1-0", session), "", clientv3.WithLease(lease))
-		resp, err := users[session%2].Do(ctx, sealed(session, claim))
+		resp, err := users[session%2].Do(ctx, inEitherShape(session, claim))
 		if !errors.Is(err, want) || (err == nil && !resp.Txn().Succeeded) {
 			t.Errorf("session %d: got %v and %v, want the error %v", session, resp.Txn(), err, want)
 		}

@@ -11,16 +11,12 @@ import pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 // Otherwise it does nothing, and the nested form follows. The flat one is tried first, because the compares
 // of a session rarely fail unless its request is a duplicate.
 
-// commitTogether commits transactions as one, and returns the response to each of them.
-func commitTogether(txns []*pb.TxnRequest, commit func(*pb.TxnRequest) (*pb.TxnResponse, error)) ([]*pb.TxnResponse, error) {
+// complete returns the response to each transaction, given the response to their flat form. If that had no effect, it
+// commits the nested form.
+func complete(txns []*pb.TxnRequest, resp *pb.TxnResponse,
+	commit func(*pb.TxnRequest) (*pb.TxnResponse, error)) ([]*pb.TxnResponse, error) {
 	if len(txns) == 1 {
-		resp, err := commit(txns[0])
-		return []*pb.TxnResponse{resp}, err
-	}
-
-	resp, err := commit(flatten(txns))
-	if err != nil {
-		return nil, err
+		return []*pb.TxnResponse{resp}, nil
 	}
 	if resp.Succeeded {
 		// sim:reached group commit: an entry is applied flat
@@ -28,14 +24,19 @@ func commitTogether(txns []*pb.TxnRequest, commit func(*pb.TxnRequest) (*pb.TxnR
 	}
 
 	// sim:reached group commit: a flat entry fails, and is sent nested
-	resp, err = commit(nest(txns))
+	resp, err := commit(nest(txns))
 	if err != nil {
 		return nil, err
 	}
 	return splitNested(resp), nil
 }
 
+// flatten returns the flat form. A single transaction stays as it is, with its Else.
 func flatten(txns []*pb.TxnRequest) *pb.TxnRequest {
+	if len(txns) == 1 {
+		return txns[0]
+	}
+
 	all := new(pb.TxnRequest)
 	for _, txn := range txns {
 		all.Compare = append(all.Compare, txn.Compare...)

@@ -124,6 +124,12 @@ func proposeInTerm(ctx context.Context, server *etcdserver.EtcdServer, term uint
 	return server.Process(ctx, proposal)
 }
 
+// Propose hands requests to Raft in one proposal, which a follower passes on to the leader. It waits while there is
+// no leader. After an error, none of them has been proposed. Otherwise they may still be dropped silently.
+func Propose(ctx context.Context, server *etcdserver.EtcdServer, requests ...*pb.InternalRaftRequest) error {
+	return proposeInTerm(ctx, server, 0, requests...)
+}
+
 // Apply appends a request to the Raft log through any member, and returns the result of applying it locally.
 // If the proposal is lost, Apply returns when ctx ends.
 func Apply(ctx context.Context, server *etcdserver.EtcdServer, request *pb.InternalRaftRequest) (proto.Message, error) {
@@ -133,8 +139,7 @@ func Apply(ctx context.Context, server *etcdserver.EtcdServer, request *pb.Inter
 	applied := results.Register(id)
 	defer results.Trigger(id, nil) // unregisters
 
-	// Raft passes a proposal without a term on to the leader.
-	if err := proposeInTerm(ctx, server, 0, request); err != nil {
+	if err := Propose(ctx, server, request); err != nil {
 		return nil, err
 	}
 

@@ -1,0 +1,151 @@
+package groupcommit
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/server/v3/auth"
+	"go.etcd.io/etcd/server/v3/etcdserver/apply"
+	etcderrors "go.etcd.io/etcd/server/v3/etcdserver/errors"
+	"go.etcd.io/etcd/server/v3/lease"
+	"go.etcd.io/etcd/server/v3/storage"
+	"go.etcd.io/raft/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
+	"github.com/fencelock/fencelock/cluster/internal/leases"
+	"github.com/fencelock/fencelock/cluster/internal/node"
+)
+
+const (
+	// maxBacklog is how many entries may be waiting to be applied. It is well below the 5,000 at which etcd refuses writes.
+	maxBacklog = 1000
+
+	// leaderTimeout is how long a proposal waits for a leader. After that, each entry waits in etcd's handler, where its
+	// callers can cancel it.
+	leaderTimeout = 100 * time.Millisecond
+)
+
+// errUseHandler means that an entry has had no effect and never will, and must be passed to etcd's handler.
+var errUseHandler = errors.New("the entry must go through etcd's handler")
+
+// Outcome waits until an entry has been applied. It must be called exactly once.
+type Outcome func(context.Context) (*pb.TxnResponse, error)
+
+func useHandler(context.Context) (*pb.TxnResponse, error) { return nil, errUseHandler }
+
+// Proposer hands several entries to Raft in one proposal, which etcd's handler for Txn cannot do.
+//
+// It refuses nothing itself. An entry that the handler might refuse is not proposed, and one that etcd refuses when it
+// applies it has had no effect. Both are left to the handler, which also raises the alarms. Any other failure may come
+// after the entry was applied, so the entry is not sent again, and its error leaves the outcome open.
+type Proposer struct {
+	node    *node.Node
+	pending prometheus.Gauge
+	failed  prometheus.Counter
+}
+
+// NewProposer returns the Proposer of a node, which need not have been started yet.
+func NewProposer(n *node.Node) *Proposer {
+	return &Proposer{node: n, pending: etcdinternals.PendingProposals(), failed: etcdinternals.FailedProposals()}
+}
+
+// Propose proposes valid transactions, whose headers name their users, and returns the outcome of each.
+func (p *Proposer) Propose(requests []*pb.InternalRaftRequest) []Outcome {
+	server := p.node.Server
+	results := etcdinternals.Results(server)
+	quota := storage.NewBackendQuota(server.Logger(), server.Cfg.QuotaBackendBytes, server.Backend(), "kv")
+	healthy := p.node.Backlog() <= maxBacklog && len(server.Alarms()) == 0
+	room := int(server.Cfg.MaxRequestBytes) // for the whole proposal
+
+	var proposal []*pb.InternalRaftRequest
+	var failure error // set before any outcome is called
+	outcomes := make([]Outcome, len(requests))
+	for i, request := range requests {
+		request.Header.ID = server.NextRequestID()
+		size := proto.Size(request)
+		if !healthy || size > room || !quota.Available(request.Txn) {
+			outcomes[i] = useHandler
+			continue
+		}
+		room -= size
+		proposal = append(proposal, request)
+
+		applied := results.Register(request.Header.ID)
+		outcomes[i] = func(ctx context.Context) (*pb.TxnResponse, error) {
+			defer results.Trigger(request.Header.ID, nil) // unregisters
+			if failure != nil {
+				return nil, failure
+			}
+			return p.await(ctx, applied)
+		}
+	}
+
+	if len(proposal) > 0 {
+		failure = p.send(proposal)
+	}
+	return outcomes
+}
+
+// send passes a proposal to Raft.
+func (p *Proposer) send(proposal []*pb.InternalRaftRequest) error {
+	ctx, cancel := context.WithTimeout(context.Background(), leaderTimeout)
+	defer cancel()
+	if leases.Propose(ctx, p.node.Server, proposal...) != nil {
+		return errUseHandler
+	}
+	// sim:reached group commit: steps are proposed without etcd's handler
+
+	// A leader that is handing over drops proposals, and tells only etcd's handler. Clients should retry at once, rather than
+	// wait for their timers. The transfer may also have begun just after the proposal, so the outcome is unknown.
+	if etcdinternals.Raft(p.node.Server).Status().LeadTransferee != raft.None {
+		p.failed.Add(float64(len(proposal)))
+		return rpctypes.ErrGRPCTimeoutDueToLeaderFail
+	}
+	return nil
+}
+
+// await waits for the result of an entry, with the timeout and the metrics of etcd's handler.
+func (p *Proposer) await(ctx context.Context, applied <-chan any) (*pb.TxnResponse, error) {
+	p.pending.Inc()
+	defer p.pending.Dec()
+
+	server := p.node.Server
+	select {
+	case result := <-applied:
+		return p.response(result.(*apply.Result))
+	case <-time.After(server.Cfg.ReqTimeout()):
+		p.failed.Inc()
+		return nil, rpctypes.ErrGRPCTimeout
+	case <-ctx.Done():
+		p.failed.Inc()
+		return nil, status.FromContextError(ctx.Err()).Err()
+	case <-server.StopNotify():
+		return nil, rpctypes.ErrGRPCStopped
+	}
+}
+
+// response turns the result of applying an entry into the answer for its callers.
+func (p *Proposer) response(result *apply.Result) (*pb.TxnResponse, error) {
+	switch err := result.Err; {
+	case isAny(err, lease.ErrLeaseNotFound, auth.ErrPermissionDenied, auth.ErrUserEmpty, auth.ErrAuthOldRevision, etcderrors.ErrCorrupt):
+		return nil, errUseHandler
+	case errors.Is(err, etcderrors.ErrNoSpace): // etcd applies the write that fills the store
+		return nil, rpctypes.ErrGRPCNoSpace
+	case err != nil:
+		return nil, status.Error(codes.Unknown, err.Error())
+	}
+
+	server := p.node.Server
+	resp := result.Resp.(*pb.TxnResponse)
+	resp.Header.ClusterId = uint64(server.Cluster().ID())
+	resp.Header.MemberId = uint64(server.MemberID())
+	resp.Header.RaftTerm = server.Term()
+	return resp, nil
+}
