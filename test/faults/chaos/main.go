@@ -18,7 +18,7 @@
 //	checks     what must be true of the history
 //	report     human-readable results
 //
-// The members have TLS and users, unless -secure=false is given. The clients log in with a certificate.
+// The members have TLS and users, unless -secure=false is given. The clients log in with certificates, as three users.
 //
 // Beside the busy clients, idle holders in Go, Python, JavaScript and Java each keep one lock with the default TTL.
 //

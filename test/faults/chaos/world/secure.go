@@ -18,8 +18,11 @@ import (
 // The users of a world with Options.Secure.
 const (
 	Root = "root" // the run itself
-	User = "app"  // all clients; it may use every lock, but is no administrator
+	User = "app"  // it may use every lock, but is no administrator
 )
+
+// clientUsers all have the rights of User. The clients take turns, so that several users meet in a group commit.
+var clientUsers = []string{User, "app2", "app3"}
 
 // createCertificates creates the files of a secure world. The members' certificates are valid for their proxies too.
 func (w *World) createCertificates() error {
@@ -28,7 +31,7 @@ func (w *World) createCertificates() error {
 	}
 
 	w.tlsDir = filepath.Join(w.folder, "tls")
-	wanted := certs.Config{Dir: w.tlsDir, Also: []string{w.Hosts.Outside}, Clients: []string{Root, User}, JWT: true}
+	wanted := certs.Config{Dir: w.tlsDir, Also: []string{w.Hosts.Outside}, Clients: append([]string{Root}, clientUsers...), JWT: true}
 	for _, host := range w.Hosts.Members {
 		wanted.Hosts = append(wanted.Hosts, host.Address)
 	}
@@ -42,7 +45,11 @@ func (w *World) EnableUsers(ctx context.Context) error {
 		return nil
 	}
 
-	for _, command := range []string{"user add " + Root + " --no-password", "grant " + User + " --all --no-password", "enable"} {
+	commands := []string{"user add " + Root + " --no-password"}
+	for _, user := range clientUsers {
+		commands = append(commands, "grant "+user+" --all --no-password")
+	}
+	for _, command := range append(commands, "enable") {
 		args := strings.Fields("auth " + command + " --request-timeout 60s --endpoints " + strings.Join(w.Etcd.Endpoints(), ","))
 		if _, err := w.CLI(ctx, args...); err != nil {
 			return err

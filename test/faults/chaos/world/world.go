@@ -104,9 +104,9 @@ func New(ctx context.Context, o Options) (*World, error) {
 	}
 
 	for i, h := range w.Hosts.Clients {
-		w.Clients = append(w.Clients, w.client(fmt.Sprintf("c%d", i+1), h))
+		w.Clients = append(w.Clients, w.client(fmt.Sprintf("c%d", i+1), clientUsers[i%len(clientUsers)], h))
 	}
-	w.Reader = w.client("c0", &Host{})
+	w.Reader = w.client("c0", User, &Host{})
 	return w, nil
 }
 
@@ -305,12 +305,12 @@ func (w *World) openMembers(ctx context.Context) error {
 }
 
 // client creates a client that Close kills.
-func (w *World) client(name string, host *Host) *Client {
+func (w *World) client(name, user string, host *Host) *Client {
 	cfg := w.options.Traffic
 	for _, m := range w.Members {
 		cfg.Endpoints = append(slices.Clip(cfg.Endpoints), m.Link.Addr())
 	}
-	cfg.TLS = w.TLSFiles(User)
+	cfg.TLS = w.TLSFiles(user)
 	cfg.Postgres, cfg.Redis, cfg.S3 = w.Postgres.Address, w.Redis.Address, w.s3
 	cfg.Folder = filepath.Join(w.options.Folder, "files")
 
