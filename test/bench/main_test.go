@@ -144,7 +144,7 @@ func small(rows string, more ...string) []string {
 
 // rateLine matches a service's line in a table of rates, with processor time in both servers and clients, and no failures.
 func rateLine(row, service string) string {
-	return row + ` \| ` + service + ` \| [1-9][\d,]*/s \| [^|]* (\| [1-9][\d,]* µs ){3}\| [1-9][\d,]* \| 0 \| 0 \| \d+ % \|\n`
+	return row + ` \| ` + service + ` \| [1-9][\d,]*/s \| [^|]* (\| [1-9][\d,]* µs ){3}\| [1-9][\d,]* \| [^|]+ \| 0 \| 0 \| \d+ % \|\n`
 }
 
 func TestSpeed(t *testing.T) {
@@ -179,19 +179,20 @@ func TestFleet(t *testing.T) {
 		`1,000 hosts \| etcd Mutex \| [\d.]+ .* \| 5 \| 1 \| 0 \|`,
 		`pool beside a semaphore \| after a burst \| [\d.]+/s \| [\d.]+/s \| [\d.]+ `,
 		`other follower hangs \| fencelock \| \d+ % \| [\d.]+ s `,
+		`planned restart \| fencelock \| [\d.]+ `,
 		`idle holders \| [\d.]+ % \| [\d.]+ % \| \d+ MiB`,
 		`holders \| 3s \| [\d.]+ s \| [\d.]+ s \| \d of 5 `,
 		`idle clients with passwords \| [\d.]+ % \| [\d.]+ % \| [\d.]+ ms \| [\d.]+ ms \| \d+ `,
 	}
 
-	const rows = "^1,024 clients|^64 clients with|of 1,024|once|pool|other follower|holders|2,000 idle"
+	const rows = "^1,024 clients|^64 clients with|of 1,024|once|pool|other follower|restart|holders|2,000 idle"
 	report := wantOutput(t, 0, strings.Join(lines, "(?s:.*)"), small(rows)...)
 	wantChart(t, report, "fleet.svg", "64 clients with passwords")
 }
 
 // driverLine is rateLine for a client in another language, whose result has a unit.
 func driverLine(row, service, unit string) string {
-	return row + ` \| ` + service + ` \| [\d,.]+` + unit + ` \| [^|]* (\| [1-9][\d,]* µs ){3}\| not counted \| 0 \| 0 \|`
+	return row + ` \| ` + service + ` \| [\d,.]+` + unit + ` \| [^|]* (\| [1-9][\d,]* µs ){3}(\| not counted ){2}\| 0 \| 0 \|`
 }
 
 func TestLanguages(t *testing.T) {

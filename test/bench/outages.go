@@ -70,6 +70,52 @@ func (b *bench) hangMember(ctx context.Context, name string, s service, index in
 	printRow(name, s.name, fmt.Sprintf("%.0f %%", 100*during/usual), seconds(time.Duration(l.longest.Load())), l.failures.Load())
 }
 
+func (b *bench) restartTable() table {
+	return table{
+		title:   "The longest lock and unlock among 64 busy clients while the leader is stopped with SIGTERM",
+		note:    securedNote,
+		columns: []any{"fault", "service", "longest wait, in seconds", "failed calls"},
+		rows:    []row{extra(row{name: "planned restart", measure: b.restartLeaders})},
+	}
+}
+
+// restartLeaders restarts the leader of fencelock once in each round.
+func (b *bench) restartLeaders(ctx context.Context, name string) {
+	ours := b.fencelock().with(certificates)
+	services := append([]service{ours}, b.besideOf(ours)...)
+	waits := make([][]float64, len(services))
+	failures := make([]int64, len(services))
+	for _, i := range interleave(b.rounds, len(services)) {
+		l := b.restartLeader(ctx, services[i])
+		waits[i] = append(waits[i], time.Duration(l.longest.Load()).Seconds())
+		failures[i] += l.failures.Load()
+	}
+
+	for i, s := range services {
+		printRow(name, s.name, spread(waits[i]), failures[i])
+	}
+}
+
+// restartLeader stops the leader under load, starts it again, and returns the load that has ended.
+func (b *bench) restartLeader(ctx context.Context, s service) *load {
+	servers := b.servers(ctx, s)
+	leader := servers.leaderLast(ctx)[2].(*member)
+	clients := b.scale(64)
+	f := openFleet(ctx, s, servers, clients, clients, b.ttl)
+	defer f.close()
+	l := b.startLoad(ctx, workload{callers: clients, step: pair}, f)
+	defer l.stop()
+
+	sleep(ctx, b.turn)
+	l.longest.Store(0)
+	check(leader.Finish(ctx))
+	l.stopWithin(30 * time.Second)
+
+	check(leader.Launch())
+	servers.awaitReady(ctx)
+	return l
+}
+
 // leaderFault is a fault that is injected repeatedly, each time into the current leader.
 type leaderFault struct {
 	times int
@@ -134,6 +180,7 @@ var failoverColumns = []any{"fault", "service", "median", "worst", "idle holders
 
 func (b *bench) failoverTable() table {
 	all := secured(certificates, b.fencelock(), mutexService(false), zooKeeperService())
+	all = append(all, b.besideOf(all[0])...)
 	of := func(name string, fault leaderFault) row {
 		return row{name: name, measure: func(ctx context.Context, name string) { b.failLeaders(ctx, name, fault, all...) }}
 	}

@@ -71,7 +71,7 @@ func (b *bench) rateTables() []table {
 // rateColumns returns the columns of a table of rateRows. The argument is the title of the result's column.
 func rateColumns(result string) []any {
 	return []any{"workload", "service", result, "fencelock against it", "processor time per pair", "in the servers", "in the clients",
-		"allocations in the clients", "failed calls", "sessions lost", "other programs, of the machine"}
+		"allocations in the clients", "syncs of a member's log", "failed calls", "sessions lost", "other programs, of the machine"}
 }
 
 // sharedClients is the number of clients in the rows where sessions share clients.
@@ -83,11 +83,7 @@ func (b *bench) rateRow(name string, w workload, do step, services ...service) r
 		w := b.scaled(w)
 		w.step = do
 
-		subjects := b.selected(services...)
-		if b.beside != "" {
-			subjects = append(subjects, besideService(services[0], b.beside))
-		}
-
+		subjects := append(b.selected(services...), b.besideOf(services[0])...)
 		if !w.brief {
 			b.discardMembers()
 		}
@@ -110,6 +106,10 @@ func (b *bench) rateRow(name string, w workload, do step, services ...service) r
 			if s.language != nil {
 				allocations = "not counted"
 			}
+			syncs := "not counted"
+			if sum.syncs > 0 {
+				syncs = fmt.Sprintf("%.3f", sum.syncs/float64(sum.allPairs))
+			}
 			rate := median(results[i].rates())
 			result := thousands(int(rate)) + "/s"
 			if w.timed {
@@ -118,7 +118,7 @@ func (b *bench) rateRow(name string, w workload, do step, services ...service) r
 
 			printRow(name, s.name, result, against,
 				sum.perPair(sum.servers+sum.clients), sum.perPair(sum.servers), sum.perPair(sum.clients),
-				allocations, sum.failures, sum.sessionsLost, sum.shareOfOthers())
+				allocations, syncs, sum.failures, sum.sessionsLost, sum.shareOfOthers())
 		}
 	}}
 }

@@ -148,6 +148,11 @@ func (s *deployment) touchHeaps(ctx context.Context) {
 	}))
 }
 
+// logSyncs returns how often a member of fencelock or etcd has synced its Raft log, on average. It is 0 for other services.
+func (s *deployment) logSyncs(ctx context.Context) float64 {
+	return s.metric(ctx, "etcd_disk_wal_fsync_duration_seconds_count") / float64(len(s.servers))
+}
+
 // metric returns the sum of a metric over all members.
 func (s *deployment) metric(ctx context.Context, name string) (sum float64) {
 	for _, url := range s.metrics {
