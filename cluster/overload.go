@@ -20,9 +20,10 @@ import (
 )
 
 const (
-	// maxDelay is how long a write may wait before the member counts as behind. A burst of a few thousand writes
-	// finishes sooner. It is a tenth of a request's default timeout, so admitted requests have time to finish.
-	maxDelay = 500 * time.Millisecond
+	// maxDelay is how long a write may wait before the member counts as behind. Waiting costs nothing, whereas each refusal
+	// costs a message and a retry: at 500 ms, 4,096 busy clients got more refusals than locks. It is less than a third of a
+	// request's default timeout, so admitted requests still have time to finish.
+	maxDelay = 1500 * time.Millisecond
 
 	// minPending is the number of pending writes that is always allowed. If so few writes are slow, refusing more does not
 	// help: they were lost with a leader, or the disk is slow. The minimum also keeps the member busy while it sheds load.

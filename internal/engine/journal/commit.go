@@ -23,8 +23,9 @@ import (
 
 const (
 	// stuckTime is how long a transaction may go unanswered before a different one is tried, in case
-	// something about the transaction itself keeps it from getting through.
-	stuckTime = 4 * time.Second
+	// something about the transaction itself keeps it from getting through. A duplicate is sent after half of
+	// this time at the latest, so a shorter one would make a fleet duplicate every write while the members are slow.
+	stuckTime = 8 * time.Second
 
 	// retryDelay is the pause before a refused request is retried.
 	retryDelay = time.Second
