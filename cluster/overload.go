@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	// maxDelay is how long a write may wait before the member counts as behind. Waiting costs nothing, whereas each refusal
-	// costs a message and a retry: at 500 ms, 4,096 busy clients got more refusals than locks. It is less than a third of a
-	// request's default timeout, so admitted requests still have time to finish.
+	// maxDelay is how long a write may wait before the member counts as behind. A backlog delays releases, but refusals
+	// and their retries use up the CPU: at 500 ms, 4,096 busy clients got more refusals than locks. It is less than a third
+	// of a request's default timeout, so admitted requests still have time to finish.
 	maxDelay = 1500 * time.Millisecond
 
 	// minPending is the number of pending writes that is always allowed. If so few writes are slow, refusing more does not

@@ -103,7 +103,7 @@ func (c *controller) checkCost(ctx context.Context, req any, p plan, root bool) 
 }
 
 // visitsFewKeys reports whether a request fits in MaxRead even if all the values that it visits have the largest size.
-// That is true of most locks and unlocks, and finding it out takes only the index.
+// That is true of most locks and unlocks, and the check reads only the index.
 func (c *controller) visitsFewKeys(ctx context.Context, p plan) bool {
 	if len(p.scans) > fewRanges {
 		return false

@@ -35,8 +35,8 @@ const (
 // errUseHandler means that an entry has had no effect and never will, and must be passed to etcd's handler.
 var errUseHandler = errors.New("the entry must go through etcd's handler")
 
-// Outcome waits until an entry has been applied. It must be called exactly once.
-type Outcome func(context.Context) (*pb.TxnResponse, error)
+// WaitFunc waits until an entry has been applied. It must be called exactly once.
+type WaitFunc func(context.Context) (*pb.TxnResponse, error)
 
 func useHandler(context.Context) (*pb.TxnResponse, error) { return nil, errUseHandler }
 
@@ -44,7 +44,7 @@ func useHandler(context.Context) (*pb.TxnResponse, error) { return nil, errUseHa
 //
 // It refuses nothing itself. An entry that the handler might refuse is not proposed, and one that etcd refuses when it
 // applies it has had no effect. Both are left to the handler, which also raises the alarms. Any other failure may come
-// after the entry was applied, so the entry is not sent again, and its error leaves the outcome open.
+// after the entry was applied, so the entry is not sent again, and its error reports an unknown outcome.
 type Proposer struct {
 	node    *node.Node
 	pending prometheus.Gauge
@@ -56,8 +56,8 @@ func NewProposer(n *node.Node) *Proposer {
 	return &Proposer{node: n, pending: etcdinternals.PendingProposals(), failed: etcdinternals.FailedProposals()}
 }
 
-// Propose proposes valid transactions, whose headers name their users, and returns the outcome of each.
-func (p *Proposer) Propose(requests []*pb.InternalRaftRequest) []Outcome {
+// Propose proposes valid transactions, whose headers name their users, and returns a WaitFunc for each.
+func (p *Proposer) Propose(requests []*pb.InternalRaftRequest) []WaitFunc {
 	server := p.node.Server
 	results := etcdinternals.Results(server)
 	quota := storage.NewBackendQuota(server.Logger(), server.Cfg.QuotaBackendBytes, server.Backend(), "kv")
@@ -65,20 +65,20 @@ func (p *Proposer) Propose(requests []*pb.InternalRaftRequest) []Outcome {
 	room := int(server.Cfg.MaxRequestBytes) // for the whole proposal
 
 	var proposal []*pb.InternalRaftRequest
-	var failure error // set before any outcome is called
-	outcomes := make([]Outcome, len(requests))
+	var failure error // set before any WaitFunc is called
+	waits := make([]WaitFunc, len(requests))
 	for i, request := range requests {
 		request.Header.ID = server.NextRequestID()
 		size := proto.Size(request)
 		if !healthy || size > room || !quota.Available(request.Txn) {
-			outcomes[i] = useHandler
+			waits[i] = useHandler
 			continue
 		}
 		room -= size
 		proposal = append(proposal, request)
 
 		applied := results.Register(request.Header.ID)
-		outcomes[i] = func(ctx context.Context) (*pb.TxnResponse, error) {
+		waits[i] = func(ctx context.Context) (*pb.TxnResponse, error) {
 			defer results.Trigger(request.Header.ID, nil) // unregisters
 			if failure != nil {
 				return nil, failure
@@ -90,7 +90,7 @@ func (p *Proposer) Propose(requests []*pb.InternalRaftRequest) []Outcome {
 	if len(proposal) > 0 {
 		failure = p.send(proposal)
 	}
-	return outcomes
+	return waits
 }
 
 // send passes a proposal to Raft.
@@ -102,8 +102,8 @@ func (p *Proposer) send(proposal []*pb.InternalRaftRequest) error {
 	}
 	// sim:reached group commit: steps are proposed without etcd's handler
 
-	// A leader that is handing over drops proposals, and tells only etcd's handler. Clients should retry at once, rather than
-	// wait for their timers. The transfer may also have begun just after the proposal, so the outcome is unknown.
+	// A leader that is handing over drops proposals, and Raft reports that only for single entries. Clients should retry at once,
+	// rather than wait for their timers. The transfer may also have begun just after the proposal, so the outcome is unknown.
 	if etcdinternals.Raft(p.node.Server).Status().LeadTransferee != raft.None {
 		p.failed.Add(float64(len(proposal)))
 		return rpctypes.ErrGRPCTimeoutDueToLeaderFail
@@ -111,7 +111,7 @@ func (p *Proposer) send(proposal []*pb.InternalRaftRequest) error {
 	return nil
 }
 
-// await waits for the result of an entry, with the timeout and the metrics of etcd's handler.
+// await waits for the result of an entry with etcd's timeout, and updates etcd's counts of pending and failed proposals.
 func (p *Proposer) await(ctx context.Context, applied <-chan any) (*pb.TxnResponse, error) {
 	p.pending.Inc()
 	defer p.pending.Dec()
@@ -131,7 +131,8 @@ func (p *Proposer) await(ctx context.Context, applied <-chan any) (*pb.TxnRespon
 	}
 }
 
-// response turns the result of applying an entry into the answer for its callers.
+// response turns the result of applying an entry into the answer for its callers. It knows fewer refusals than
+// isRefusal does, because isStep has ruled out the others.
 func (p *Proposer) response(result *apply.Result) (*pb.TxnResponse, error) {
 	switch err := result.Err; {
 	case isAny(err, lease.ErrLeaseNotFound, auth.ErrPermissionDenied, auth.ErrUserEmpty, auth.ErrAuthOldRevision, etcderrors.ErrCorrupt):

@@ -63,7 +63,7 @@ func claimStep(session int) *txnstream.Step {
 	return &txnstream.Step{Seal: sealKey(session), Claim: fmt.Sprintf("app/lock/%d/@/1-0", session)}
 }
 
-func (p proposer) propose(steps ...*txnstream.Step) []groupcommit.Outcome {
+func (p proposer) propose(steps ...*txnstream.Step) []groupcommit.WaitFunc {
 	var requests []*pb.InternalRaftRequest
 	for _, step := range steps {
 		requests = append(requests, &pb.InternalRaftRequest{Header: &pb.RequestHeader{}, Txn: step.Txn()})
@@ -72,7 +72,7 @@ func (p proposer) propose(steps ...*txnstream.Step) []groupcommit.Outcome {
 }
 
 // want checks the error of a session's step, and whether its claim exists.
-func (p proposer) want(session int, outcome groupcommit.Outcome, wantErr error, wantApplied bool) {
+func (p proposer) want(session int, outcome groupcommit.WaitFunc, wantErr error, wantApplied bool) {
 	p.t.Helper()
 	_, err := outcome(p.t.Context())
 	found := require.Must(p.Server.KV().Range(p.t.Context(), []byte(claimStep(session).Claim), nil, mvcc.RangeOptions{}))(p.t)
