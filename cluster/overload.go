@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	// maxDelay is how long a write may wait before the member counts as behind. A backlog delays releases, but refusals
-	// and their retries use up the CPU: at 500 ms, 4,096 busy clients got more refusals than locks. It is less than a third
-	// of a request's default timeout, so admitted requests still have time to finish.
+	// maxDelay is how long the pending writes may need before the member counts as behind. A backlog delays releases, but
+	// refusals and their retries use up the CPU: at 500 ms, 4,096 busy clients got more refusals than locks. It is less than
+	// a third of a request's default timeout, so admitted requests still have time to finish.
 	maxDelay = 1500 * time.Millisecond
 
 	// minPending is the number of pending writes that is always allowed. If so few writes are slow, refusing more does not
@@ -35,7 +35,7 @@ const (
 // Without it, the queue grows until all requests time out, or until etcd refuses writes of every kind,
 // releases included. A member is behind while one of these is true:
 //
-//   - More than minPending writes are waiting, and the oldest has waited for longer than maxDelay.
+//   - More than minPending writes are waiting, and at the recent rate they will take longer than maxDelay.
 //   - Compaction does not keep up with the writes, which would fill the store; see maintenance.Compactor.
 //
 // It then refuses new leases and new claims with etcd's own "too many requests", before it has done
@@ -47,8 +47,15 @@ type shedder struct {
 	compactionBehind func() bool
 	refused          prometheus.Counter
 
-	mu      sync.Mutex
-	pending list.List // the arrival time.Time of each unanswered write, oldest first
+	mu        sync.Mutex
+	pending   list.List // the arrival of each unanswered write, oldest first
+	succeeded int       // counts the writes that have been answered without an error
+}
+
+// arrival describes the moment at which a write arrived.
+type arrival struct {
+	at        time.Time
+	succeeded int // shedder.succeeded at that moment
 }
 
 // newShedder returns a member's shedder. compactionBehind reports whether compaction is falling
@@ -80,7 +87,7 @@ func (s *shedder) Metrics() []prometheus.Collector {
 }
 
 // Unary is the interceptor for calls.
-func (s *shedder) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+func (s *shedder) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (_ any, err error) {
 	if s.isBehind() && isNewWork(ctx, req) {
 		// sim:reached overload: a member refuses new work
 		s.refused.Inc()
@@ -89,14 +96,31 @@ func (s *shedder) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, n
 
 	if isWrite(req) {
 		write := s.add()
-		defer s.remove(write)
+		defer func() { s.remove(write, err) }()
 	}
 	return next(ctx, req)
 }
 
 func (s *shedder) isBehind() bool {
-	pending, delay := s.queue()
-	return (pending > minPending && delay > maxDelay) || s.compactionBehind()
+	return s.backlogTooLong() || s.compactionBehind()
+}
+
+// backlogTooLong estimates the rate from the writes that have succeeded since the oldest one arrived. Waiting until that
+// write is maxDelay old would be simpler, but by then a whole fleet may have joined the queue.
+func (s *shedder) backlogTooLong() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.pending.Len() <= minPending {
+		return false
+	}
+
+	oldest := s.pending.Front().Value.(arrival)
+	age := time.Since(oldest.at)
+	if age < maxDelay/3 { // too short to tell a burst from a backlog
+		return false
+	}
+	perSecond := float64(s.succeeded-oldest.succeeded) / age.Seconds()
+	return float64(s.pending.Len()) > perSecond*maxDelay.Seconds()
 }
 
 // queue returns the number of pending writes, and how long the oldest has waited.
@@ -104,7 +128,7 @@ func (s *shedder) queue() (pending int, delay time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if oldest := s.pending.Front(); oldest != nil {
-		delay = time.Since(oldest.Value.(time.Time))
+		delay = time.Since(oldest.Value.(arrival).at)
 	}
 	return s.pending.Len(), delay
 }
@@ -112,13 +136,16 @@ func (s *shedder) queue() (pending int, delay time.Duration) {
 func (s *shedder) add() *list.Element {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.pending.PushBack(time.Now())
+	return s.pending.PushBack(arrival{at: time.Now(), succeeded: s.succeeded})
 }
 
-func (s *shedder) remove(write *list.Element) {
+func (s *shedder) remove(write *list.Element, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.pending.Remove(write)
+	if err == nil {
+		s.succeeded++
+	}
 }
 
 // isWrite reports whether a request for keys or leases goes through the Raft log. A transaction that only reads does not.

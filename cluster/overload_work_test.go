@@ -110,3 +110,38 @@ func TestQueueFollowsThePendingWrites(t *testing.T) {
 		}
 	})
 }
+
+// A member is behind if its backlog will take too long at the recent rate, whatever the age of its oldest write.
+func TestBacklogIsJudgedByTheRate(t *testing.T) {
+	const backlog = 2 * minPending
+	for name, c := range map[string]struct {
+		after  time.Duration
+		ended  int
+		result error
+		behind bool
+	}{
+		"a burst that has just arrived": {after: maxDelay / 4},
+		"just fast enough":              {after: maxDelay / 2, ended: backlog/2 + 1},
+		"just too slow":                 {after: maxDelay / 2, ended: backlog/2 - 1, behind: true},
+		"callers that give up":          {after: maxDelay / 2, ended: backlog, result: context.Canceled, behind: true},
+		"writes lost with a leader":     {after: 2 * maxDelay, ended: 3 * backlog},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newShedder(func() bool { return false })
+			for range backlog {
+				s.remove(s.add(), nil) // an earlier rate does not count
+			}
+			for range backlog {
+				s.add()
+			}
+
+			time.Sleep(c.after)
+			for range c.ended {
+				_, _ = s.Unary(t.Context(), &pb.PutRequest{}, nil, func(context.Context, any) (any, error) { return nil, c.result })
+			}
+			if got := s.isBehind(); got != c.behind {
+				t.Errorf("%s: got behind: %t, want %t", name, got, c.behind)
+			}
+		})
+	}
+}

@@ -42,6 +42,7 @@ func TestReadsAreBounded(t *testing.T) {
 		{"the oldest of everything", clientv3.OpGet("ann/big/", clientv3.WithFirstCreate()...), rpctypes.ErrRequestTooLarge},
 		{"a compare of everything", clientv3.OpTxn([]clientv3.Cmp{compareAll}, nil, nil), rpctypes.ErrRequestTooLarge},
 		{"a delete that returns everything", clientv3.OpDelete("ann/big/", all, clientv3.WithPrevKV()), rpctypes.ErrRequestTooLarge},
+		{"ten values seven times", then(times(7, clientv3.OpGet("ann/big/0", all))...), rpctypes.ErrRequestTooLarge},
 		{"one value many times", then(times(10, then(times(10, one)...))...), rpctypes.ErrRequestTooLarge},
 		{
 			"at a revision yet to come",
