@@ -3,7 +3,9 @@ package conn
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -95,21 +97,29 @@ func (c *Conn) TryAcquireWrite(class Class) (release func(), ok bool) {
 // ErrOverloaded is how [TrySend] reports that a member is behind.
 var ErrOverloaded = errors.New(overloadText)
 
+// ErrDuplicateRefused is an [ErrOverloaded] for a request that was sent more than once, so another attempt may be applied.
+var ErrDuplicateRefused = fmt.Errorf("%w", ErrOverloaded)
+
 // TrySend is like [Conn.Send], but does not retry a transaction that a member refuses because it is behind.
-// A hedged duplicate may still be applied.
 func (c *Conn) TrySend(ctx context.Context, p Policy, txn Txn) (*clientv3.TxnResponse, error) {
 	return TrySend(ctx, c, p, c.sender(txn))
 }
 
 // TrySend is like [Hedge], but returns ErrOverloaded as soon as a member refuses the request because it is behind.
 func TrySend[T any](ctx context.Context, c *Conn, p Policy, send func(context.Context) (T, error)) (T, error) {
-	return Hedge(ctx, c, p, func(ctx context.Context) (T, error) {
+	var attempts atomic.Int64
+	resp, err := Hedge(ctx, c, p, func(ctx context.Context) (T, error) {
+		attempts.Add(1)
 		resp, err := send(ctx)
 		if c.noteOverload(err) {
 			err = ErrOverloaded
 		}
 		return resp, err
 	})
+	if errors.Is(err, ErrOverloaded) && attempts.Load() > 1 {
+		err = ErrDuplicateRefused
+	}
+	return resp, err
 }
 
 // Overloaded reports whether a member refused a request because it is behind. Other members may not be behind.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 
@@ -16,6 +17,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // putBehind returns a write of a key behind a lock's fence. Writes behind the same lock
@@ -148,6 +150,33 @@ func TestUrgentHalfPassesARefusedClaim(t *testing.T) {
 
 	s.wantOutcome(urgent, true, nil)
 	s.wantOutcome(claim, false, conn.ErrOverloaded)
+}
+
+// A claim is put, but its answer is late, and its duplicate is refused for overload. The claim already blocks its queue, so
+// its caller must not wait for the end of the overload.
+func TestRefusedDuplicateDoesNotHideAClaim(t *testing.T) {
+	t.Parallel()
+	s := newSession(t, clustertest.Start(t, 1))
+	s.conn.SetHedging(true)
+	var first sync.Once
+	s.inject(func(r grpcfault.Request) error {
+		if !grpcfault.Puts("claim")(r.Txn) {
+			return r.Send()
+		}
+
+		first.Do(func() { s.land(r.Txn) })
+		if r.N == 1 {
+			return grpcfault.Hang(r)
+		}
+		return rpctypes.ErrGRPCRequestTooManyRequests
+	})
+
+	claim := put("claim")
+	claim.Enqueues = true
+	ctx, cancel := context.WithTimeout(t.Context(), require.Timeout)
+	defer cancel()
+	require.NoError(t, s.Do(ctx, claim))
+	s.wantOutcome(claim, true, nil)
 }
 
 // The journal is flushed while a write lingers, and the write is withdrawn.

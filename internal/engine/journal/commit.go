@@ -289,8 +289,9 @@ func (j *Journal) Copied(ctx context.Context) (bool, error) {
 // handleRefusal deals with a transaction that was refused or not answered. If one of its writes may be the
 // cause, handleRefusal isolates that write.
 func (j *Journal) handleRefusal(batch []group, refusal error) {
+	mayBackOff := errors.Is(refusal, conn.ErrOverloaded) && !errors.Is(refusal, conn.ErrDuplicateRefused)
 	switch first := batch[0]; {
-	case errors.Is(refusal, conn.ErrOverloaded) && somebodyWaits(batch) && j.backOff():
+	case mayBackOff && somebodyWaits(batch) && j.backOff():
 		j.write(batch)
 	case errors.Is(refusal, conn.ErrOverloaded):
 		j.refuseAll(batch, errors.Join(refusal, j.advanceSeal()))

@@ -53,7 +53,8 @@
 // They need none, because they can be applied only once.
 //
 // A member that is behind refuses transactions that only put claims. The journal backs off and resends them.
-// It abandons them as soon as any other write is queued, so that a holder never waits behind them.
+// It abandons them as soon as any other write is queued, so that a holder never waits behind them. If only a
+// duplicate was refused, it finds out the outcome at once, because a claim that was put would block its queue meanwhile.
 //
 // # Goroutines
 //
