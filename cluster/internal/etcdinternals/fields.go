@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/pkg/v3/wait"
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/etcd/server/v3/lease"
+	"go.etcd.io/etcd/server/v3/lease/leasepb"
 	"go.etcd.io/etcd/server/v3/storage/backend"
 	"go.etcd.io/etcd/server/v3/storage/schema"
 	"go.etcd.io/raft/v3"
@@ -105,14 +106,16 @@ func KeepGrantedTTLs(server *etcdserver.EtcdServer) {
 	lessor := Lessor(server)
 	*unexported[int64](lessor, "minLeaseTTL") = 0
 
-	tx := server.Backend().ReadTx()
-	tx.RLock()
-	stored := schema.MustUnsafeGetAllLeases(tx)
-	tx.RUnlock()
-
-	for _, granted := range stored {
+	for _, granted := range storedLeases(server) {
 		*unexported[int64](lessor.Lookup(lease.LeaseID(granted.ID)), "ttl") = granted.TTL
 	}
+}
+
+func storedLeases(server *etcdserver.EtcdServer) []*leasepb.Lease {
+	tx := server.Backend().ReadTx()
+	tx.RLock()
+	defer tx.RUnlock()
+	return schema.MustUnsafeGetAllLeases(tx)
 }
 
 // HasCheckpoint reports whether the remaining time of a lease has been recorded since its last renewal.
