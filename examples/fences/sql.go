@@ -56,11 +56,13 @@ func transfer(ctx context.Context, c *client.Client, fence *sqlfence.Fence, db *
 	names := []string{"accounts/42", "accounts/7"}
 	return c.DoAll(ctx, names, func(ctx context.Context, _ *client.LockSet) error {
 		return fence.DoAll(ctx, db, names, func(tx *sql.Tx) error {
-			if _, err := tx.ExecContext(ctx, "UPDATE accounts SET balance = balance - 10 WHERE id = 42"); err != nil {
+			// If an account does not exist, Scan returns sql.ErrNoRows, and neither balance changes.
+			const add = "UPDATE accounts SET balance = balance + $1 WHERE id = $2 RETURNING balance"
+			var balance int
+			if err := tx.QueryRowContext(ctx, add, -10, 42).Scan(&balance); err != nil {
 				return err
 			}
-			_, err := tx.ExecContext(ctx, "UPDATE accounts SET balance = balance + 10 WHERE id = 7")
-			return err
+			return tx.QueryRowContext(ctx, add, 10, 7).Scan(&balance)
 		})
 	})
 }

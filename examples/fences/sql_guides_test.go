@@ -204,4 +204,11 @@ func TestAllRecipesAtOnce(t *testing.T) {
 	g.awaitAccount(t, "id = 42 AND fees_due = 0 AND paid_until = CURRENT_DATE")
 	wantBalance(t, db, 42, want)
 	wantBalance(t, db, 7, 10)
+
+	// A transfer to a missing account takes no money.
+	g.exec(t, "SELECT fencelock.bypass(); DELETE FROM accounts WHERE id = 7")
+	if err := transfer(ctx, locks, fence, db); !errors.Is(err, sql.ErrNoRows) {
+		t.Errorf("transfer to a missing account: got %v, want %v", err, sql.ErrNoRows)
+	}
+	wantBalance(t, db, 42, want)
 }

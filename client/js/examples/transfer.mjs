@@ -7,8 +7,9 @@ const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
 
 await lockAll(["accounts/42", "accounts/7"], (locks) =>
   transaction(pool, locks, async (tx) => {
-    await tx.query("UPDATE accounts SET balance = balance - 10 WHERE id = 42")
-    await tx.query("UPDATE accounts SET balance = balance + 10 WHERE id = 7")
+    const debit = await tx.query("UPDATE accounts SET balance = balance - 10 WHERE id = 42")
+    const credit = await tx.query("UPDATE accounts SET balance = balance + 10 WHERE id = 7")
+    if (debit.rowCount + credit.rowCount !== 2) throw new Error("an account does not exist")
   }),
 )
 await pool.end()

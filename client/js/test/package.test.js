@@ -106,6 +106,10 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
     const lock = await newClient(t, { endpoints: http }).acquire("visits")
     assert.equal(String(await lock.get("count")), "1")
 
+    // Account 7 does not exist yet, so the transfer must take no money.
+    await startProgram(t, read("examples/transfer.mjs"), { env }).exits(1)
+    assert.equal(await query("SELECT balance FROM accounts"), "500")
+
     await query("INSERT INTO accounts VALUES (7, 0); CREATE TABLE requests (name text PRIMARY KEY)")
     for (const name of readdirSync(new URL("examples", root))) {
       assert(guide.includes(`examples/${name}`), `the guide does not link to ${name}`)
