@@ -67,9 +67,11 @@ func TestUnansweredWriteThenNoHistory(t *testing.T) {
 // checkUnansweredWrites tries every way to write with every second fault. The cases mostly wait, so they all run at once.
 func checkUnansweredWrites(t *testing.T, secondFaults map[string]func(*unansweredWrite)) {
 	cluster := startMember(t)
-	cfg := testbed.EtcdConfig(t, cluster.Endpoints(), grpc.WithChainUnaryInterceptor(retryTransient))
-	cfg.TLS = testbed.RootTLS(t) // this client causes the faults, such as a compaction
-	etcd := new(grpcfault.Injector).Client(t, cfg)
+	etcd := new(grpcfault.Injector).Client(t, clientv3.Config{
+		Endpoints:   cluster.Endpoints(),
+		TLS:         testbed.RootTLS(t), // this client causes the faults, such as a compaction
+		DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(retryTransient)},
+	})
 
 	var cases sync.WaitGroup
 	defer cases.Wait()
@@ -99,10 +101,10 @@ func retryTransient(ctx context.Context, method string, req, reply any,
 
 // waysToWrite returns functions that prepare a call. Each call changes the record "k" once.
 func waysToWrite() map[string]func(*unansweredWrite) func() error {
-	change := func(tx kv.Tx) error { return tx.Put("k", nil) }
+	change := func(_ context.Context, tx kv.Tx) error { return tx.Put("k", nil) }
 	update := func(w *unansweredWrite) func() error {
 		return func() error {
-			return w.Update(w.ctx, w.lock, func(_ context.Context, tx kv.Tx) error { return change(tx) })
+			return w.Update(w.ctx, w.lock, change)
 		}
 	}
 
@@ -142,7 +144,9 @@ type unansweredWrite struct {
 func newUnansweredWrite(t *testing.T, cluster *clustertest.Cluster, etcd *clientv3.Client) *unansweredWrite {
 	w := &unansweredWrite{t: t, lock: strings.ToLower(t.Name())}
 	w.etcd = etcd
-	w.client = require.Must(client.New(client.Config{Etcd: dialThrough(t, &w.faults, cluster), RequestTimeout: require.Timeout}))(t)
+	w.client = require.Must(client.New(client.Config{
+		Endpoints: cluster.Endpoints(), TLS: testbed.UserTLS(t), DialOptions: w.faults.DialOptions(), RequestTimeout: require.Timeout,
+	}))(t)
 	core.Of(w.client).Conn.SetHedging(false)
 	t.Cleanup(func() {
 		w.faults.Clear()

@@ -34,6 +34,7 @@ func newHolder(caller context.Context, t *ticket) *holder {
 	l.grant = session.Grant{Session: t.session.lifetime, Watchdog: watchdog.New(t.request.timeouts, t.session.client.core.Clock)}
 	l.binding.Entries = t.entries
 	l.ctx, l.cancel = context.WithCancelCause(l.binding.NewContext(context.Background()))
+	l.grant.Context = l.ctx
 
 	if l.grant.Watchdog != nil {
 		var held []fencing.Sequencer
@@ -96,16 +97,10 @@ func (l *holder) Bind(ctx context.Context) (bound context.Context, cancel contex
 }
 
 func (l *holder) bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
-	bound, end := context.WithCancelCause(ctx)
-	if err := l.Err(); err != nil { // AfterFunc would cancel it only later, in another goroutine
-		end(err)
+	if l.grant.Watchdog != nil {
+		l.endIfOverdue()
 	}
-
-	stop := context.AfterFunc(l.ctx, func() { end(context.Cause(l.ctx)) })
-	return bound, func() {
-		stop()
-		end(nil)
-	}
+	return l.grant.Bind(ctx)
 }
 
 func sequencerOf(e queue.Entry) fencing.Sequencer {

@@ -91,7 +91,7 @@ func (l *LockSet) UpdateAll(ctx context.Context, names []string, fn func(ctx con
 		}
 		set = append(set, l.stores[name])
 	}
-	return set.Update(ctx, func(txs *kvstore.Txs) error { return fn(kvstore.NewContext(ctx, txs), txs) })
+	return set.Update(ctx, fn)
 }
 
 // update is one call of UpdateAll.

@@ -28,7 +28,7 @@ func TestTransfersAmidEverything(t *testing.T) {
 		order := rand.Perm(len(accounts))
 		return []string{accounts[order[0]], accounts[order[1]]}
 	}
-	touch := func(tx kv.Tx) error { return addTo(tx, 0) } // would undo a transfer if it read a stale balance
+	touch := func(_ context.Context, tx kv.Tx) error { return addTo(tx, 0) } // would undo a transfer if it read a stale balance
 	audit := func(_ context.Context, txs kv.Txs) error {
 		sum := 0
 		for _, account := range accounts {
@@ -57,7 +57,7 @@ func TestTransfersAmidEverything(t *testing.T) {
 			},
 			func(ctx context.Context, _ []string) error { return c.UpdateAll(ctx, accounts, audit) },
 			func(ctx context.Context, names []string) error {
-				return c.Update(ctx, names[0], func(_ context.Context, tx kv.Tx) error { return touch(tx) })
+				return c.Update(ctx, names[0], touch)
 			},
 			func(ctx context.Context, names []string) error {
 				set, err := c.AcquireAll(ctx, names, client.Options{})

@@ -263,7 +263,9 @@ func TestNestedUpdateWithAnotherContext(t *testing.T) {
 			"LockSet.UpdateAll": func(body func() error) error {
 				return set.UpdateAll(ctx, set.Names(), func(context.Context, kv.Txs) error { return body() })
 			},
-			"KV.Update": func(body func() error) error { return l.KV().Update(ctx, func(kv.Tx) error { return body() }) },
+			"KV.Update": func(body func() error) error {
+				return l.KV().Update(ctx, func(context.Context, kv.Tx) error { return body() })
+			},
 		}
 	}
 
@@ -284,6 +286,23 @@ func TestNestedUpdateWithAnotherContext(t *testing.T) {
 			}
 		}
 	}
+}
+
+// As in Client.Update, the function's context reveals nesting in other goroutines, and ends with the lock.
+func TestContextOfKVUpdate(t *testing.T) {
+	t.Parallel()
+	c := newClient(t, startMember(t), "a")
+	l := mustLock(t, c, "a")
+
+	err := l.KV().Update(bounded(t), func(ctx context.Context, _ kv.Tx) error {
+		wantError(t, "another lock", elsewhere(func() error { return c.Update(ctx, "b", increment) }), client.ErrNestedUpdate)
+		wantError(t, "the same lock", elsewhere(func() error { return c.Update(ctx, "a", increment) }), client.ErrReentrant)
+
+		require.NoError(t, c.Break(bounded(t), client.Claim{Lock: "a", Token: l.Token()}, ""))
+		<-ctx.Done()
+		return ctx.Err()
+	})
+	wantError(t, "Update", err, client.ErrLost)
 }
 
 // BenchmarkTransfers has 64 goroutines change accounts that they pick at random from 1,000. It alternates between changing

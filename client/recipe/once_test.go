@@ -71,7 +71,7 @@ func TestOnceRunsEachTickInOneProcess(t *testing.T) {
 				run, err := recipe.Once(bounded(t), c, job, func(ctx context.Context, l *client.Lock, _ time.Time) error {
 					runs[tick].Add(1)
 					runners[tick].Store(fmt.Sprint("replica ", i), l.Token())
-					return l.KV().Update(ctx, func(tx kv.Tx) error { return addTo(tx, 1) })
+					return l.KV().Update(ctx, func(_ context.Context, tx kv.Tx) error { return addTo(tx, 1) })
 				})
 				if token, _ := runners[tick].Load(run.Owner); err != nil || run.Outcome != recipe.Succeeded || token != run.Token {
 					t.Errorf("tick %d: got %+v, %v, want to learn who has succeeded", tick, run, err)
@@ -452,7 +452,7 @@ func TestJobThatClearsItsRecordsRunsOnce(t *testing.T) {
 		for record, err := range l.KV().Scan(ctx, "", "") {
 			t.Errorf("a scan has found %+v, %v", record, err)
 		}
-		return l.KV().Update(ctx, func(tx kv.Tx) error {
+		return l.KV().Update(ctx, func(_ context.Context, tx kv.Tx) error {
 			records, err := tx.List("")
 			for _, record := range records {
 				_ = tx.Delete(record.Key)

@@ -193,7 +193,7 @@ func (b *backend) updateGrant(ctx context.Context, seq fencing.Sequencer, id str
 		return err
 	}
 
-	return records.Update(ctx, func(tx kv.Tx) error {
+	return records.Update(ctx, func(_ context.Context, tx kv.Tx) error {
 		g := grant{Token: seq.Token, Serial: -1}
 		value, err := tx.Get(grantKey(id))
 		if value != nil {

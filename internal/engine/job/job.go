@@ -89,7 +89,7 @@ func Start(ctx context.Context, records kv.KV, job Job, owner string) (run Run, 
 	}
 
 	token := seq.Token
-	err := records.Update(ctx, func(tx kv.Tx) error {
+	err := records.Update(ctx, func(_ context.Context, tx kv.Tx) error {
 		value, err := tx.Get(keys.RunKey)
 		if err != nil {
 			return err
@@ -155,7 +155,7 @@ func Start(ctx context.Context, records kv.KV, job Job, owner string) (run Run, 
 // release the lock. If there is no such run, it returns [ErrNotStarted].
 func Finish(ctx context.Context, records kv.KV, result error) (run Run, _ error) {
 	seq := records.Sequencer()
-	err := records.Update(ctx, func(tx kv.Tx) error {
+	err := records.Update(ctx, func(_ context.Context, tx kv.Tx) error {
 		value, err := tx.Get(keys.RunKey)
 		if err != nil {
 			return err

@@ -102,13 +102,13 @@ func operations() map[string]func(context.Context, kv.KV) error {
 		"delete":  func(ctx context.Context, h kv.KV) error { _, err := h.Delete(ctx, "k"); return err },
 		"advance": func(ctx context.Context, h kv.KV) error { return h.Advance(ctx) },
 		"update that only reads": func(ctx context.Context, h kv.KV) error {
-			return h.Update(ctx, func(tx kv.Tx) error {
+			return h.Update(ctx, func(_ context.Context, tx kv.Tx) error {
 				_, err := tx.Get("k")
 				return err
 			})
 		},
 		"update that only writes": func(ctx context.Context, h kv.KV) error {
-			return h.Update(ctx, func(tx kv.Tx) error { return tx.Put("k", []byte("v")) })
+			return h.Update(ctx, func(_ context.Context, tx kv.Tx) error { return tx.Put("k", []byte("v")) })
 		},
 		"update": func(ctx context.Context, h kv.KV) error { return h.Update(ctx, appendTo("k", "v")) },
 	}

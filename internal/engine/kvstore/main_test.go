@@ -52,22 +52,21 @@ func storeOf(t *testing.T, cluster *clustertest.Cluster) *store {
 // connect returns a new client whose requests pass through faults, if that is not nil.
 func (s *store) connect(faults *grpcfault.Injector) *client.Client {
 	s.t.Helper()
-	return connect(s.t, faults, clientv3.Config{Endpoints: s.cluster.Endpoints()}, client.Config{})
+	return connect(s.t, faults, client.Config{Endpoints: s.cluster.Endpoints()})
 }
 
 // connect returns a client that does not notice when its claims are deleted, like one that is paused.
 // So its operations reach the fence. It hedges only if it has several endpoints.
-func connect(t testing.TB, faults *grpcfault.Injector, etcd clientv3.Config, cfg client.Config) *client.Client {
+func connect(t testing.TB, faults *grpcfault.Injector, cfg client.Config) *client.Client {
 	t.Helper()
 	faults = cmp.Or(faults, &grpcfault.Injector{})
-	faults.Deny("LeaseTimeToLive")
-	cfg.Etcd = faults.Client(t, etcd)
+	cfg.DialOptions = append(faults.DialOptions(), grpcfault.DropClaimWatches())
 	cfg.TTL = 10 * time.Minute
 	cfg.RequestTimeout = cmp.Or(cfg.RequestTimeout, time.Minute)
 
 	c, err := client.New(cfg)
 	require.NoError(t, err)
-	core.Of(c).Conn.SetHedging(len(etcd.Endpoints) > 1)
+	core.Of(c).Conn.SetHedging(len(cfg.Endpoints) > 1)
 	t.Cleanup(func() {
 		faults.Clear()
 		_ = c.Close() // the test may have deleted its claims
@@ -187,7 +186,7 @@ func (c claim) pose(ended error) *kvstore.KV {
 	_, err = s.Journal.Begin(c.store.ctx(), q.SealAt())
 	require.NoError(t, err)
 
-	grant := &session.Grant{Session: s}
+	grant := &session.Grant{Session: s, Context: s.Context}
 	grant.End(ended)
 	return kvstore.NewOwned(grant, queue.Entry{Queue: q, Key: c.key, Token: c.token})
 }

@@ -36,12 +36,7 @@ func NewContext(ctx context.Context, txs *Txs) context.Context {
 }
 
 // call calls an update's function, and marks the stack while that function runs. A mark in the context is not
-// enough, because the function of [KV.Update] is given no context. In the most obvious mistake, both updates
-// therefore have the same one:
-//
-//	from.KV().Update(ctx, func(tx kv.Tx) error {
-//		return to.KV().Update(ctx, deposit)
-//	})
+// enough, because the function may ignore its own context, and start another update with its caller's.
 //
 //go:noinline
 func call(fn func(*Txs) error, txs *Txs) error { return fn(txs) }

@@ -1,6 +1,7 @@
 package kvstore_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -23,10 +24,10 @@ func TestGoroutinesOfAHolderDoNotConflict(t *testing.T) {
 			key := fmt.Sprint("queues/", i)
 			runs := 0
 			for range updates {
-				err := handle.Update(t.Context(), func(tx kv.Tx) error {
+				err := handle.Update(t.Context(), func(ctx context.Context, tx kv.Tx) error {
 					runs++
 					_, err := tx.List(key + "/")
-					return errors.Join(err, appendTo(key, "+")(tx))
+					return errors.Join(err, appendTo(key, "+")(ctx, tx))
 				})
 				if _, failed := handle.Put(t.Context(), "heartbeat", nil); err != nil || failed != nil {
 					t.Errorf("%s: update: %v, put: %v", key, err, failed)
@@ -54,7 +55,7 @@ func TestUpdateDependsOnWhatItHasSeen(t *testing.T) {
 		}
 	}
 
-	require.NoError(t, handle.Update(t.Context(), func(tx kv.Tx) error {
+	require.NoError(t, handle.Update(t.Context(), func(_ context.Context, tx kv.Tx) error {
 		for i := range kv.MaxChanges {
 			_ = tx.Put(fmt.Sprint("many/", i), nil)
 		}
@@ -76,7 +77,7 @@ func TestUpdateDependsOnWhatItHasSeen(t *testing.T) {
 		{"a record leaves a list that is too long to compare", "a", "many/", remove("many/1"), 2},
 	} {
 		runs := 0
-		err := handle.Update(t.Context(), func(tx kv.Tx) error {
+		err := handle.Update(t.Context(), func(_ context.Context, tx kv.Tx) error {
 			runs++
 			_, errGet := tx.Get(c.get)
 			_, errList := tx.List(c.list)
@@ -96,12 +97,14 @@ func TestUpdateOfAHolderSeesOneState(t *testing.T) {
 	t.Parallel()
 	s := newStore(t, 1)
 	handle := s.lock().owned
-	both := func(tx kv.Tx) error { return errors.Join(appendTo("a", "+")(tx), appendTo("b", "+")(tx)) }
+	both := func(ctx context.Context, tx kv.Tx) error {
+		return errors.Join(appendTo("a", "+")(ctx, tx), appendTo("b", "+")(ctx, tx))
+	}
 	for _, compact := range []bool{false, true} {
 		require.NoError(t, handle.Update(t.Context(), both))
 
 		runs := 0
-		require.NoError(t, handle.Update(t.Context(), func(tx kv.Tx) error {
+		require.NoError(t, handle.Update(t.Context(), func(_ context.Context, tx kv.Tx) error {
 			runs++
 			a, err := tx.Get("a")
 			require.NoError(t, err)

@@ -8,8 +8,6 @@ import (
 	"testing"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
@@ -22,7 +20,9 @@ func writes() map[string]func(context.Context, kv.KV) error {
 		"put":    func(ctx context.Context, h kv.KV) error { _, err := h.Put(ctx, "k", []byte("lost")); return err },
 		"delete": func(ctx context.Context, h kv.KV) error { _, err := h.Delete(ctx, "k"); return err },
 		"update": func(ctx context.Context, h kv.KV) error {
-			return h.Update(ctx, func(tx kv.Tx) error { return errors.Join(tx.Put("k", []byte("lost")), tx.Put("other", nil)) })
+			return h.Update(ctx, func(_ context.Context, tx kv.Tx) error {
+				return errors.Join(tx.Put("k", []byte("lost")), tx.Put("other", nil))
+			})
 		},
 	}
 }
@@ -112,7 +112,7 @@ func TestSessionEndsWhileAReadWaits(t *testing.T) {
 	t.Parallel()
 	s := newStore(t, 1)
 	faults := &grpcfault.Injector{}
-	c := connect(t, faults, clientv3.Config{Endpoints: s.cluster.Endpoints()}, client.Config{RequestTimeout: 3 * time.Second})
+	c := connect(t, faults, client.Config{Endpoints: s.cluster.Endpoints(), RequestTimeout: 3 * time.Second})
 	session, err := c.NewSession(t.Context(), time.Minute)
 	require.NoError(t, err)
 	lock, err := session.Lock(t.Context(), guard)

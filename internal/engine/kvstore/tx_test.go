@@ -1,6 +1,7 @@
 package kvstore_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -18,8 +19,8 @@ import (
 )
 
 // appendTo returns an update that reads a record, and appends to its value.
-func appendTo(key, suffix string) func(kv.Tx) error {
-	return func(tx kv.Tx) error {
+func appendTo(key, suffix string) func(context.Context, kv.Tx) error {
+	return func(_ context.Context, tx kv.Tx) error {
 		value, err := tx.Get(key)
 		if err != nil {
 			return err
@@ -48,7 +49,7 @@ func TestUpdateAppliesAllOrNothing(t *testing.T) {
 				result error
 				want   string
 			}{{errors.New("abort"), "a=1"}, {nil, "b=2 c=3"}} {
-				err := handle.Update(t.Context(), func(tx kv.Tx) error {
+				err := handle.Update(t.Context(), func(_ context.Context, tx kv.Tx) error {
 					require.NoError(t, errors.Join(tx.Delete("a"), tx.Put("b", []byte("2")), tx.Put("c", []byte("3"))))
 					if own, err := tx.List(""); err != nil || describe(own) != "b=2 c=3" {
 						t.Errorf("the update sees %s, %v; want its own changes", describe(own), err)
@@ -82,9 +83,9 @@ func TestUpdateStartsOverAfterAConflict(t *testing.T) {
 
 			const conflicts = 4
 			runs := 0
-			err := handle.Update(t.Context(), func(tx kv.Tx) error {
+			err := handle.Update(t.Context(), func(ctx context.Context, tx kv.Tx) error {
 				runs++
-				err := appendTo("k", "+")(tx)
+				err := appendTo("k", "+")(ctx, tx)
 				if runs <= conflicts {
 					mustPut(t, other, "k", "other")
 				}
@@ -131,7 +132,7 @@ func TestFailedReadStopsTheCommit(t *testing.T) {
 				"invalid key":    {func(tx kv.Tx) { _, _ = tx.Get("") }, fencing.ErrInvalidName},
 				"invalid prefix": {func(tx kv.Tx) { _, _ = tx.List(strings.Repeat("k", 1<<20)) }, fencing.ErrInvalidName},
 			} {
-				err := handle.Update(t.Context(), func(tx kv.Tx) error {
+				err := handle.Update(t.Context(), func(_ context.Context, tx kv.Tx) error {
 					faults.Set(grpcfault.All, grpcfault.Any, grpcfault.Refuse(rpctypes.ErrGRPCPermissionDenied))
 					c.read(tx)
 					faults.Clear()
@@ -155,7 +156,7 @@ func TestUpdateInAFullStore(t *testing.T) {
 	mustPut(t, handle, "k", "open")
 	s.cluster.SetFull(t, true)
 
-	require.NoError(t, handle.Update(t.Context(), func(tx kv.Tx) error {
+	require.NoError(t, handle.Update(t.Context(), func(_ context.Context, tx kv.Tx) error {
 		first, err := tx.List("")
 		require.NoError(t, err)
 		if _, err := handle.Delete(t.Context(), "k"); !errors.Is(err, rpctypes.ErrNoSpace) {
@@ -171,8 +172,8 @@ func TestUpdateInAFullStore(t *testing.T) {
 
 func TestUpdateLimits(t *testing.T) {
 	t.Parallel()
-	put := func(n int, more ...string) func(kv.Tx) error {
-		return func(tx kv.Tx) error {
+	put := func(n int, more ...string) func(context.Context, kv.Tx) error {
+		return func(_ context.Context, tx kv.Tx) error {
 			for i := range n {
 				_ = tx.Put(fmt.Sprint(i), nil) // the update fails even if this error is ignored
 			}
@@ -190,7 +191,10 @@ func TestUpdateLimits(t *testing.T) {
 			require.NoError(t, handle.Update(t.Context(), put(kv.MaxChanges, "0"))) // a key counts once
 
 			before := s.revision()
-			for name, update := range map[string]func(kv.Tx) error{"one change more": put(kv.MaxChanges + 1), "an empty key": put(1, "")} {
+			for name, update := range map[string]func(context.Context, kv.Tx) error{
+				"one change more": put(kv.MaxChanges + 1),
+				"an empty key":    put(1, ""),
+			} {
 				if err := handle.Update(t.Context(), update); err == nil || errors.Is(err, fencing.ErrUncertain) {
 					t.Errorf("%s: got %v, want a refusal", name, err)
 				}

@@ -22,12 +22,12 @@ import (
 const retryTimeout = 10 * time.Second
 
 // Update implements [kv.KV].
-func (h *KV) Update(ctx context.Context, fn func(tx kv.Tx) error) error {
-	return Set{h}.Update(ctx, func(txs *Txs) error { return fn(txs.Of(h.seq.Lock)) })
+func (h *KV) Update(ctx context.Context, fn func(ctx context.Context, tx kv.Tx) error) error {
+	return Set{h}.Update(ctx, func(ctx context.Context, txs kv.Txs) error { return fn(ctx, txs.Of(h.seq.Lock)) })
 }
 
 // Update is [KV.Update] for the records of all the set's locks.
-func (s Set) Update(ctx context.Context, fn func(txs *Txs) error) error {
+func (s Set) Update(ctx context.Context, fn func(ctx context.Context, txs kv.Txs) error) error {
 	if err := cmp.Or(CheckLocks(s.locks()), CheckNotNested(ctx)); err != nil {
 		return err
 	}
@@ -35,7 +35,24 @@ func (s Set) Update(ctx context.Context, fn func(txs *Txs) error) error {
 		return fmt.Errorf("update %q: the locks were not taken together: acquire them in one request, or use the client's UpdateAll",
 			s.locks())
 	}
-	return Retry(ctx, s.locks(), func() (bool, error) { return s.tryUpdate(ctx, fn) })
+
+	bound, cancel := s[0].bind(ctx)
+	defer cancel()
+	run := func(txs *Txs) error { return fn(NewContext(bound, txs), txs) }
+
+	err := Retry(ctx, s.locks(), func() (bool, error) { return s.tryUpdate(ctx, run) })
+	if errors.Is(err, context.Canceled) && bound.Err() != nil && ctx.Err() == nil { // the end of the lock has interrupted fn
+		return errors.Join(context.Cause(bound), err)
+	}
+	return err
+}
+
+// bind returns a child of ctx that is canceled when the lock ends. Only an owned handle knows when that happens.
+func (h *KV) bind(ctx context.Context) (context.Context, context.CancelFunc) {
+	if h.grant == nil {
+		return context.WithCancel(ctx)
+	}
+	return h.grant.Bind(ctx)
 }
 
 // Retry calls run, which makes one attempt at an update of these locks, until an attempt ends without a

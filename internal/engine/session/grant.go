@@ -1,6 +1,7 @@
 package session
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"sync"
@@ -13,6 +14,7 @@ import (
 // Grant records whether a lock is still held, as far as this process knows. It is safe for concurrent use.
 type Grant struct {
 	Session  *Lifetime
+	Context  context.Context    // the lock's context, which its holder cancels when the grant ends
 	Watchdog *watchdog.Watchdog // nil if the lock has no limits
 
 	mu  sync.Mutex
@@ -58,6 +60,21 @@ func (g *Grant) Check() error {
 		return overdue
 	}
 	return nil
+}
+
+// Bind returns a child of ctx that is canceled when the grant ends, with the same cause.
+func (g *Grant) Bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
+	bound, end := context.WithCancelCause(ctx)
+	if err := g.Err(); err != nil { // AfterFunc would cancel it only later, in another goroutine
+		end(err)
+		return bound, func() {}
+	}
+
+	stop := context.AfterFunc(g.Context, func() { end(context.Cause(g.Context)) })
+	return bound, func() {
+		stop()
+		end(nil)
+	}
 }
 
 // LockError returns the error of a session's locks, given the session's Err.

@@ -87,7 +87,7 @@ func (s kvStore) Delete(ctx context.Context, key string) error {
 }
 
 func (s kvStore) Apply(ctx context.Context, values map[string]string) error {
-	return s.records.Update(ctx, func(tx kv.Tx) error { return (&txStore{tx: tx}).Apply(ctx, values) })
+	return s.records.Update(ctx, func(ctx context.Context, tx kv.Tx) error { return (&txStore{tx: tx}).Apply(ctx, values) })
 }
 
 // controlTarget has no fence: it shows what a lock service alone protects.
