@@ -29,10 +29,6 @@
 // prints. Everything else is checked, and fails if it does not work. The only exceptions are the cases
 // that inject a fault, such as [Harness.BackUp]: they run only if the harness provides the function.
 //
-// Two suites are separate from Run. [Crash] kills an adapter's process before each of its steps.
-// [RunService] tests middleware with empty and streamed requests, callers that pause or hang up,
-// and handlers that fail.
-//
-// The package's own tests run the cases of Run and RunService against fences and services that
+// The package's own tests run the cases of Run against fences that
 // are deliberately wrong, and make sure that each case rejects at least one of them.
 package fencingtest

@@ -3,14 +3,13 @@ package fencingtest
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
-	"runtime"
 	"slices"
 	"sync"
 	"testing"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/test/objection"
 )
 
 func harness(f faults) Harness {
@@ -149,44 +148,12 @@ func objections(t *testing.T, h Harness) map[string][]string {
 		if h.leavesOut(c) != "" {
 			continue
 		}
-		if texts := objectionsOf(t, func(tb testing.TB) { c.check(newProbe(tb, h)) }); len(texts) > 0 {
+		if texts := objection.Collect(t, func(tb testing.TB) { c.check(newProbe(tb, h)) }); len(texts) > 0 {
 			found[c.name] = texts
 		}
 	}
 	return found
 }
-
-// objectionsOf runs check with a recorder instead of a test.
-func objectionsOf(t *testing.T, check func(testing.TB)) []string {
-	r := &recorder{TB: t}
-	done := make(chan struct{})
-	go func() { defer close(done); check(r) }()
-	<-done
-	return r.texts
-}
-
-// recorder is a testing.TB that collects failures instead of failing the test.
-type recorder struct {
-	testing.TB
-	mu    sync.Mutex
-	texts []string
-}
-
-func (r *recorder) note(text string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.texts = append(r.texts, text)
-}
-
-func (r *recorder) Error(args ...any)                 { r.note(fmt.Sprint(args...)) }
-func (r *recorder) Errorf(format string, args ...any) { r.note(fmt.Sprintf(format, args...)) }
-func (r *recorder) Fatal(args ...any)                 { r.note(fmt.Sprint(args...)); runtime.Goexit() }
-func (r *recorder) Fatalf(format string, args ...any) {
-	r.note(fmt.Sprintf(format, args...))
-	runtime.Goexit()
-}
-func (r *recorder) Logf(string, ...any) {}
-func (r *recorder) Failed() bool        { r.mu.Lock(); defer r.mu.Unlock(); return len(r.texts) > 0 }
 
 // An incomplete or contradictory harness is rejected.
 func TestHarnessMustSayWhatItLacks(t *testing.T) {
@@ -200,7 +167,7 @@ func TestHarnessMustSayWhatItLacks(t *testing.T) {
 		"issues tokens, says nothing":    change(func(h *Harness) { h.NextToken = issuing(faults{}).NextToken }),
 		"says that tokens are issued":    change(func(h *Harness) { h.Without = map[Capability]string{AnyToken: "issued"} }),
 	} {
-		if texts := objectionsOf(t, func(tb testing.TB) { h.validate(tb) }); len(texts) == 0 {
+		if texts := objection.Collect(t, func(tb testing.TB) { h.validate(tb) }); len(texts) == 0 {
 			t.Errorf("%s: accepted", name)
 		}
 	}

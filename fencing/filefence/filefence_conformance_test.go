@@ -15,6 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing/fencingtest"
 	"github.com/fencelock/fencelock/fencing/filefence"
+	"github.com/fencelock/fencelock/fencing/internal/adaptertest"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -142,7 +143,7 @@ func TestConformance(t *testing.T) {
 func TestCrash(t *testing.T) {
 	for name, kind := range map[string]kind{"write": {}, "append": {appends: true}} {
 		t.Run(name, func(t *testing.T) {
-			fencingtest.Crash(t, fencingtest.CrashHarness{
+			adaptertest.Crash(t, adaptertest.CrashHarness{
 				Open: func(_ testing.TB, dir string, step func(string)) fencingtest.Resource {
 					return newFolder(dir, kind, nil, step)
 				},

@@ -12,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/fencingtest"
 	"github.com/fencelock/fencelock/fencing/grpcfence"
+	"github.com/fencelock/fencelock/fencing/internal/adaptertest"
 	"github.com/fencelock/fencelock/fencing/memfence"
 )
 
@@ -84,11 +85,11 @@ func TestConformance(t *testing.T) {
 }
 
 func TestService(t *testing.T) {
-	t.Run("unary", func(t *testing.T) { fencingtest.RunService(t, fencingtest.Service{Start: startUnary, Unary: true}) })
-	t.Run("stream", func(t *testing.T) { fencingtest.RunService(t, fencingtest.Service{Start: startStream}) })
+	t.Run("unary", func(t *testing.T) { adaptertest.RunService(t, adaptertest.Service{Start: startUnary, Unary: true}) })
+	t.Run("stream", func(t *testing.T) { adaptertest.RunService(t, adaptertest.Service{Start: startStream}) })
 }
 
-func startUnary(t testing.TB, fence *memfence.Fence, guard string, handle fencingtest.ServiceHandler) fencingtest.ServiceCaller {
+func startUnary(t testing.TB, fence *memfence.Fence, guard string, handle adaptertest.ServiceHandler) adaptertest.ServiceCaller {
 	s := &store{unary: func(ctx context.Context, parts []string) (string, error) {
 		return "", handle(ctx, func() (string, error) {
 			if len(parts) == 0 {
@@ -110,7 +111,7 @@ func startUnary(t testing.TB, fence *memfence.Fence, guard string, handle fencin
 	}
 }
 
-func startStream(t testing.TB, fence *memfence.Fence, guard string, handle fencingtest.ServiceHandler) fencingtest.ServiceCaller {
+func startStream(t testing.TB, fence *memfence.Fence, guard string, handle adaptertest.ServiceHandler) adaptertest.ServiceCaller {
 	s := &store{stream: func(ss grpc.ServerStream) error {
 		return handle(ss.Context(), func() (string, error) {
 			m := message()

@@ -19,6 +19,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/fencingtest"
 	"github.com/fencelock/fencelock/fencing/httpfence"
+	"github.com/fencelock/fencelock/fencing/internal/adaptertest"
 	"github.com/fencelock/fencelock/fencing/memfence"
 )
 
@@ -110,8 +111,8 @@ func TestService(t *testing.T) {
 		"ReverseProxy":   {inside: func(t testing.TB, h http.Handler) http.Handler { return proxyTo(t, h) }},
 	} {
 		startService := func(
-			t testing.TB, fence *memfence.Fence, guard string, handle fencingtest.ServiceHandler,
-		) fencingtest.ServiceCaller {
+			t testing.TB, fence *memfence.Fence, guard string, handle adaptertest.ServiceHandler,
+		) adaptertest.ServiceCaller {
 			fenced := httpfence.Handler(func(*http.Request) string { return guard }, fence, c.inside(t, byLines(handle)))
 			server := httptest.NewUnstartedServer(fenced)
 			if c.http2 {
@@ -126,7 +127,7 @@ func TestService(t *testing.T) {
 
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			fencingtest.RunService(t, fencingtest.Service{Start: startService})
+			adaptertest.RunService(t, adaptertest.Service{Start: startService})
 		})
 	}
 }
@@ -144,7 +145,7 @@ func proxyTo(t testing.TB, h http.Handler) *httputil.ReverseProxy {
 }
 
 // byLines passes each line of the request's body to handle as one part.
-func byLines(handle fencingtest.ServiceHandler) http.HandlerFunc {
+func byLines(handle adaptertest.ServiceHandler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		lines := bufio.NewReader(r.Body)
 		err := handle(r.Context(), func() (string, error) {

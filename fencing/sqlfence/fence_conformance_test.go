@@ -8,6 +8,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/fencingtest"
+	"github.com/fencelock/fencelock/fencing/internal/adaptertest"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
 )
 
@@ -161,7 +162,7 @@ func put(ctx context.Context, tx *sql.Tx, db *database, guard, key, value string
 
 // SQLite does its work inside the user's process, which is killed here.
 func TestCrash(t *testing.T) {
-	fencingtest.Crash(t, fencingtest.CrashHarness{
+	adaptertest.Crash(t, adaptertest.CrashHarness{
 		Open: func(t testing.TB, dir string, step func(name string)) fencingtest.Resource {
 			db := connect(t, sqlfence.SQLite, sqliteFile(dir))
 			db.exec(t, "CREATE TABLE IF NOT EXISTS records (guard TEXT, name TEXT, value TEXT, PRIMARY KEY (guard, name))")

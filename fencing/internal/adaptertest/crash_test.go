@@ -1,4 +1,4 @@
-package fencingtest
+package adaptertest
 
 import (
 	"context"
@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/fencingtest"
+	"github.com/fencelock/fencelock/internal/test/objection"
 )
 
 // folder is a fence made of two files. It is correct only for a single process, which
@@ -23,7 +25,7 @@ type folder struct {
 	noSteps   bool // does not report its steps
 }
 
-func (f folder) Do(_ context.Context, op Op) (string, error) {
+func (f folder) Do(_ context.Context, op fencingtest.Op) (string, error) {
 	if f.noSteps {
 		f.step = func(string) {}
 	}
@@ -60,11 +62,11 @@ func (f folder) Do(_ context.Context, op Op) (string, error) {
 	return string(data), err
 }
 
-func (f folder) apply(op Op) error {
+func (f folder) apply(op fencingtest.Op) error {
 	switch op.Kind {
-	case Write:
+	case fencingtest.Write:
 		return f.put(op.Key, op.Value)
-	case Delete:
+	case fencingtest.Delete:
 		f.step("remove " + op.Key)
 		return os.RemoveAll(filepath.Join(f.dir, op.Key))
 	}
@@ -103,7 +105,7 @@ func (f folder) put(name, text string) error {
 
 func TestCrash(t *testing.T) {
 	open := func(f folder) CrashHarness {
-		return CrashHarness{Open: func(_ testing.TB, dir string, step func(string)) Resource {
+		return CrashHarness{Open: func(_ testing.TB, dir string, step func(string)) fencingtest.Resource {
 			f.dir, f.step = dir, step
 			return f
 		}}
@@ -121,8 +123,8 @@ func TestCrash(t *testing.T) {
 				Crash(t, open(wrong))
 			}
 
-			texts := objectionsOf(t, func(tb testing.TB) {
-				crash{TB: tb, harness: open(wrong), kind: Write, used: true}.killAtEachStep()
+			texts := objection.Collect(t, func(tb testing.TB) {
+				crash{TB: tb, harness: open(wrong), kind: fencingtest.Write, used: true}.killAtEachStep()
 			})
 			if len(texts) == 0 {
 				t.Error("no objection")

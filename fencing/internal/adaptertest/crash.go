@@ -1,4 +1,4 @@
-package fencingtest
+package adaptertest
 
 import (
 	"context"
@@ -13,10 +13,11 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/fencingtest"
 )
 
 // crashVariable tells a test binary that it is the process to be killed.
-const crashVariable = "FENCINGTEST_CRASH"
+const crashVariable = "ADAPTERTEST_CRASH"
 
 const (
 	killedAt  = "killed before step: " // printed by a process before it dies
@@ -36,10 +37,7 @@ const (
 type CrashHarness struct {
 	// Open opens the resource in the directory dir, as its last user left it. The adapter
 	// calls step before each step of an operation that changes anything.
-	Open func(t testing.TB, dir string, step func(name string)) Resource
-
-	// Without may contain Deletes.
-	Without map[Capability]string
+	Open func(t testing.TB, dir string, step func(name string)) fencingtest.Resource
 }
 
 // Crash kills a process with SIGKILL before each step of each kind of operation, on a
@@ -55,7 +53,7 @@ func Crash(t *testing.T, h CrashHarness) {
 		h.die(t, text)
 	}
 
-	for _, kind := range (&probe{harness: Harness{Without: h.Without}}).kinds() {
+	for _, kind := range []fencingtest.Kind{fencingtest.Read, fencingtest.Write, fencingtest.Delete, fencingtest.Advance} {
 		for _, used := range []bool{false, true} {
 			crash{TB: t, harness: h, kind: kind, used: used}.killAtEachStep()
 		}
@@ -66,7 +64,7 @@ func Crash(t *testing.T, h CrashHarness) {
 type crash struct {
 	testing.TB
 	harness CrashHarness
-	kind    Kind
+	kind    fencingtest.Kind
 	used    bool // whether the old token has written a value
 }
 
@@ -76,7 +74,7 @@ func (c crash) killAtEachStep() {
 	for {
 		dir := c.TempDir()
 		if c.used {
-			c.open(dir).write(oldToken, "old")
+			c.write(c.open(dir), oldToken, "old")
 		}
 
 		step, killed := c.process(dir, len(steps)+1)
@@ -97,8 +95,22 @@ func (c crash) killAtEachStep() {
 	c.Logf("%v (used before: %v): killed before %s", c.kind, c.used, strings.Join(steps, ", "))
 }
 
-func (c crash) open(dir string) *probe {
-	return &probe{TB: c, resource: c.harness.Open(c, dir, func(string) {})}
+func (c crash) open(dir string) fencingtest.Resource { return c.harness.Open(c, dir, func(string) {}) }
+
+// do performs an operation as the holder of token.
+func do(t testing.TB, r fencingtest.Resource, token fencing.Token, kind fencingtest.Kind, value string) (string, error) {
+	ctx, cancel := context.WithTimeout(t.Context(), opTimeout)
+	defer cancel()
+
+	seq := fencing.Sequencer{Lock: guard, Token: token}
+	return r.Do(ctx, fencingtest.Op{Kind: kind, Guard: guard, Key: "balance", Value: value, Sequencer: seq})
+}
+
+func (c crash) write(r fencingtest.Resource, token fencing.Token, value string) {
+	c.Helper()
+	if _, err := do(c, r, token, fencingtest.Write, value); err != nil {
+		c.Errorf("write with token %v: got %v, want it admitted", token, err)
+	}
 }
 
 // process runs the operation in another process, which dies before the n-th step. It
@@ -124,7 +136,7 @@ func (c crash) process(dir string, n int) (step string, killed bool) {
 
 // die runs in the child process that crash.process starts.
 func (h CrashHarness) die(t testing.TB, text string) {
-	var kind Kind
+	var kind fencingtest.Kind
 	var fatal, n int
 	var dir string
 	if _, err := fmt.Sscanf(text, "%d %d %q", &kind, &fatal, &dir); err != nil {
@@ -141,7 +153,7 @@ func (h CrashHarness) die(t testing.TB, text string) {
 		}
 	})
 
-	if _, err := r.Do(context.Background(), as(newToken, kind, "new")); err != nil {
+	if _, err := do(t, r, newToken, kind, "new"); err != nil {
 		fmt.Println(err)
 		os.Exit(workFails)
 	}
@@ -156,21 +168,21 @@ func (c crash) inspect(dir, step string, done bool) {
 	if done {
 		when = fmt.Sprintf("%v (used before: %v), not killed", c.kind, c.used)
 	}
-	p := c.open(dir)
+	r := c.open(dir)
 	before, after := c.values()
 
 	if c.used {
-		if _, err := p.do(as(oldToken-1, Advance, "")); !errors.Is(err, fencing.ErrStale) {
+		if _, err := do(c, r, oldToken-1, fencingtest.Advance, ""); !errors.Is(err, fencing.ErrStale) {
 			c.Errorf("%s: the fence fell: token %v: got %v, want ErrStale", when, oldToken-1, err)
 		}
 	}
 
-	value, err := p.do(as(betweenToken, Read, ""))
+	value, err := do(c, r, betweenToken, fencingtest.Read, "")
 	allowed := []string{before}
 	var stale *fencing.StaleError
 	if errors.As(err, &stale) && stale.Highest == newToken {
 		allowed = append(allowed, after)
-		value, err = p.do(as(newToken, Read, ""))
+		value, err = do(c, r, newToken, fencingtest.Read, "")
 	} else if done {
 		c.Errorf("%s: the fence is not at %v: token %v got %q, %v", when, newToken, betweenToken, value, err)
 	}
@@ -182,8 +194,10 @@ func (c crash) inspect(dir, step string, done bool) {
 			when, betweenToken, stale != nil, value, err, allowed)
 	}
 
-	p.write(newToken, "again")
-	p.wantValue(newToken, "again")
+	c.write(r, newToken, "again")
+	if got, err := do(c, r, newToken, fencingtest.Read, ""); got != "again" || err != nil {
+		c.Errorf("%s: after another write: got %q, %v, want %q", when, got, err, "again")
+	}
 }
 
 // values returns the key's value before and after the operation.
@@ -191,5 +205,5 @@ func (c crash) values() (before, after string) {
 	if c.used {
 		before = "old"
 	}
-	return before, map[Kind]string{Write: "new", Read: before, Advance: before}[c.kind]
+	return before, map[fencingtest.Kind]string{fencingtest.Write: "new", fencingtest.Read: before, fencingtest.Advance: before}[c.kind]
 }

@@ -1,4 +1,4 @@
-package fencingtest
+package adaptertest
 
 import (
 	"context"
@@ -33,7 +33,7 @@ type ServiceHandler func(ctx context.Context, receive func() (string, error)) er
 // hangs up when ctx ends. It returns the error that a user of the middleware's client would see.
 type ServiceCaller func(ctx context.Context, parts <-chan string) error
 
-// RunService checks what a fence in front of a handler must do in addition to [Run]: the guard is
+// RunService checks what a fence in front of a handler must do in addition to fencingtest.Run: the guard is
 // released only when the older holder's work has ended, and a refusal means that no handler ran.
 func RunService(t *testing.T, s Service) {
 	t.Helper()

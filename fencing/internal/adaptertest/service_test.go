@@ -1,4 +1,4 @@
-package fencingtest
+package adaptertest
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/internal/work"
 	"github.com/fencelock/fencelock/fencing/memfence"
+	"github.com/fencelock/fencelock/internal/test/objection"
 )
 
 // serviceModel is middleware without a network. Each field makes it wrong in one way.
@@ -116,7 +117,9 @@ func serviceObjections(t *testing.T, m serviceModel) map[string][]string {
 	found := map[string][]string{}
 	for _, c := range serviceCases() {
 		synctest.Test(t, func(t *testing.T) {
-			texts := objectionsOf(t, func(tb testing.TB) { c.check(serviceProbe{tb, Service{Start: m.startService}, 5 * time.Second}) })
+			texts := objection.Collect(t, func(tb testing.TB) {
+				c.check(serviceProbe{tb, Service{Start: m.startService}, 5 * time.Second})
+			})
 			if len(texts) > 0 {
 				found[c.name] = texts
 			}
