@@ -20,7 +20,7 @@ public final class Worker {
             LockedException.class, "locked",
             LostAtEndException.class, "lost",
             StaleException.class, "lost",
-            CommitLostException.class, "gone",
+            FenceLostException.class, "gone",
             UncertainException.class, "uncertain",
             UnavailableException.class, "unavailable");
 

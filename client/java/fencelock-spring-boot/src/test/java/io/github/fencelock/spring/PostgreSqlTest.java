@@ -4,7 +4,7 @@ import static io.github.fencelock.Rig.TIMEOUT;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
-import io.github.fencelock.CommitLostException;
+import io.github.fencelock.FenceLostException;
 import io.github.fencelock.Rig;
 import io.github.fencelock.StaleException;
 import io.github.fencelock.TokenHolder;
@@ -131,7 +131,7 @@ class PostgreSqlTest extends FencedBank {
             teller.add(id, -10);
 
             jdbc.update("UPDATE fencelock.fence SET passes = passes - 1 WHERE guard = ?", name); // as by a failover
-            assertThatThrownBy(() -> teller.add(id, -10)).isInstanceOf(CommitLostException.class);
+            assertThatThrownBy(() -> teller.add(id, -10)).isInstanceOf(FenceLostException.class);
         }
     }
 

@@ -1,6 +1,6 @@
 package io.github.fencelock.internal;
 
-import io.github.fencelock.CommitLostException;
+import io.github.fencelock.FenceLostException;
 import io.github.fencelock.StaleException;
 import io.github.fencelock.TokenHolder;
 import io.github.fencelock.UnavailableException;
@@ -115,7 +115,7 @@ final class FenceStatements {
 
             throw switch (String.valueOf(e.getSQLState())) {
                 case "FL001", "FL002", "FL006" -> new StaleException(text, e);
-                case "FL008" -> new CommitLostException(text, e);
+                case "FL008" -> new FenceLostException(text, e);
                 case "FL004" -> new IllegalArgumentException(text, e);
                 case "FL003", "FL005", "FL007", "FL009" -> new UsageException(text, e);
                 // A serialization failure, a deadlock, the end of lock_timeout, and an eviction while waiting.

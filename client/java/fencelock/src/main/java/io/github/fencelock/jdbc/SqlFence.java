@@ -2,7 +2,7 @@ package io.github.fencelock.jdbc;
 
 import io.github.fencelock.CheckedConsumer;
 import io.github.fencelock.CheckedFunction;
-import io.github.fencelock.CommitLostException;
+import io.github.fencelock.FenceLostException;
 import io.github.fencelock.StaleException;
 import io.github.fencelock.TokenHolder;
 import io.github.fencelock.UnavailableException;
@@ -67,7 +67,7 @@ public class SqlFence {
      * @param holder a lock, a hold, or the result of {@link #nextToken}
      * @param work must not commit, roll back or close the connection, or run DDL in MariaDB or MySQL
      * @throws StaleException if a newer holder has passed the fence, or the lock has ended
-     * @throws CommitLostException if the database has lost an earlier transaction of this holder
+     * @throws FenceLostException if the database has lost an earlier transaction of this holder
      * @throws UnavailableException if the fence has stayed busy for a minute
      * @throws UsageException if the fence is not installed, or is used wrongly
      * @throws UncertainException if the answer to the commit was lost, or the work has ended the transaction

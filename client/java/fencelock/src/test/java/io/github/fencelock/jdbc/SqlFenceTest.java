@@ -8,7 +8,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.zaxxer.hikari.HikariDataSource;
 import io.github.fencelock.CheckedFunction;
-import io.github.fencelock.CommitLostException;
+import io.github.fencelock.FenceLostException;
 import io.github.fencelock.Fencelock;
 import io.github.fencelock.RenewedLock;
 import io.github.fencelock.Rig;
@@ -225,7 +225,7 @@ class SqlFenceTest {
 
             loseFence();
             assertThatThrownBy(() -> fence.transaction(asSecond(1), this::deposit))
-                    .isInstanceOf(CommitLostException.class);
+                    .isInstanceOf(FenceLostException.class);
         }
 
         @Test
@@ -237,7 +237,7 @@ class SqlFenceTest {
                 assertThatThrownBy(() -> restored.transaction(holder(1), borrowed -> {
                             throw new IllegalStateException("insufficient funds");
                         }))
-                        .isInstanceOf(CommitLostException.class);
+                        .isInstanceOf(FenceLostException.class);
             }
         }
 
