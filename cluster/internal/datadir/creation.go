@@ -9,8 +9,8 @@ import (
 // creation returns the directory's origin, with the floor that all members agreed on. It returns
 // false if the member joined an existing cluster, or if the files are inconclusive.
 func (dir *Dir) creation() (staging.Origin, bool) {
-	origin, born, err := staging.ReadOrigin(dir.path)
-	if !born || err != nil || dir.Joined() {
+	origin, hasOrigin, err := staging.ReadOrigin(dir.path)
+	if !hasOrigin || err != nil || dir.Joined() {
 		return origin, false
 	}
 

@@ -24,7 +24,7 @@ func (dir *Dir) ranPath() string      { return filepath.Join(dir.path, "ran") }
 // floor, or if the floor was taken from a clock that has since been set back: the next
 // cluster created with the current time as its floor would start below it.
 func (dir *Dir) prepareOrigin(cfg Config) error {
-	origin, born, err := staging.ReadOrigin(dir.path)
+	origin, hasOrigin, err := staging.ReadOrigin(dir.path)
 	if err != nil {
 		return err
 	}
@@ -33,13 +33,13 @@ func (dir *Dir) prepareOrigin(cfg Config) error {
 	switch {
 	case err != nil:
 		return err
-	case decision != nil && !born:
+	case decision != nil && !hasOrigin:
 		return errors.New("it has a decision.json, but no origin.json; empty the directory")
-	case !born && dir.hasStaged(): // origin.json is always written first
+	case !hasOrigin && dir.hasStaged(): // origin.json is always written first
 		return errors.New("it has an origin.db, but no origin.json; move the directory away, and restore the snapshot again")
 	case decision != nil:
 		return checkDecidedFloor(origin, *decision, cfg)
-	case born && origin.Snapshot != "":
+	case hasOrigin && origin.Snapshot != "":
 		return nil
 	}
 
@@ -47,7 +47,7 @@ func (dir *Dir) prepareOrigin(cfg Config) error {
 	if err != nil {
 		return err
 	}
-	if born && dir.wasGiven(cfg.TokenFloor) && (cfg.TokenFloor != 0 || origin.Floor <= floor) {
+	if hasOrigin && dir.wasGiven(cfg.TokenFloor) && (cfg.TokenFloor != 0 || origin.Floor <= floor) {
 		return nil
 	}
 

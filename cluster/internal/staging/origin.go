@@ -78,7 +78,7 @@ func WriteOrigin(dir string, o Origin) error {
 func (o Origin) check() error {
 	switch {
 	case !isHex(o.IncarnationID, 16):
-		return fmt.Errorf("birth %q: want 32 hex digits", o.IncarnationID)
+		return fmt.Errorf("incarnation ID %q: want 32 hex digits", o.IncarnationID)
 	case o.Snapshot != "" && !isHex(o.Snapshot, sha256.Size):
 		return fmt.Errorf("snapshot %q: want 64 hex digits", o.Snapshot)
 	case o.Snapshot == "" && o.Source != "":
