@@ -7,6 +7,9 @@
 // It works with any SDK, through an interface with two methods ([Store]), or four for
 // large data ([Bucket]). Package test/integration/s3 implements them with aws-sdk-go-v2 and minio-go.
 //
+// The API of this package and the format that it stores are not stable in 0.1: any release may
+// change them. They have not been tested against Amazon S3 itself.
+//
 // # How it works
 //
 // The fence is stored in the object itself, as about eight hundred blank lines after the
