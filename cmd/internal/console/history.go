@@ -155,6 +155,9 @@ type eventList struct {
 	Fault     string
 }
 
+// ShowsLoss reports whether a row shows that a holder has lost its lock.
+func (l eventList) ShowsLoss() bool { return slices.ContainsFunc(l.Rows, eventRow.Warn) }
+
 // eventRow is an event, or a gap.
 type eventRow struct {
 	Time, Owner, Token string
@@ -289,9 +292,4 @@ func breaker(e history.Event) string {
 func (r eventRow) Label() string { return capitalize(string(r.Kind)) }
 
 // Warn reports whether the event is one that should not happen.
-func (r eventRow) Warn() bool { return slices.Contains(unusualKinds(), r.Kind) }
-
-// unusualKinds returns the kinds of events that should not happen.
-func unusualKinds() []history.Kind {
-	return []history.Kind{history.Broken, history.Expired, history.Refused}
-}
+func (r eventRow) Warn() bool { return slices.Contains(diagnose.UnusualKinds(), r.Kind) }

@@ -20,6 +20,7 @@ import (
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/client/recipe"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/internal/test/busy"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -121,7 +122,7 @@ func TestBreakBeforeTheCompleteRecord(t *testing.T) {
 	}}
 
 	var p historyPage
-	p.describePeriod(read, unusualKinds(), option{Name: "24 hours"}, now)
+	p.describePeriod(read, diagnose.UnusualKinds(), option{Name: "24 hours"}, now)
 	const want = "No breaks, expiries or refused writes since 13:30:00. The record before that is incomplete, and has at least 1 break."
 	if got := p.Headline + " " + p.Subline; got != want {
 		t.Errorf("got %q, want %q", got, want)
@@ -229,7 +230,7 @@ func TestHeadlineSaysWhatItCovers(t *testing.T) {
 		"Events in the last hour could not be counted.":                {err: errors.New("no permission")},
 	} {
 		var page historyPage
-		page.describePeriod(&read, unusualKinds(), option{Name: "hour"}, now)
+		page.describePeriod(&read, diagnose.UnusualKinds(), option{Name: "hour"}, now)
 		if page.Headline != want {
 			t.Errorf("got %q, want %q", page.Headline, want)
 		}
@@ -245,7 +246,7 @@ func TestHeadlineDoesNotDateLateEvents(t *testing.T) {
 	}}
 
 	var page historyPage
-	page.describePeriod(read, unusualKinds(), option{Name: "hour"}, now)
+	page.describePeriod(read, diagnose.UnusualKinds(), option{Name: "hour"}, now)
 	const want = "1 break recorded since 14:30:00. Events that were recorded late may have happened earlier."
 	if got := page.Headline + " " + page.Subline; got != want {
 		t.Errorf("got %q, want %q", got, want)

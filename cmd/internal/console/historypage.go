@@ -33,6 +33,13 @@ type historyPage struct {
 	Held    *eventList // the holders at the moment that the viewer has picked
 	Events  eventList
 	Earlier string // the address of the page with earlier events
+
+	kinds []history.Kind // the kinds of events that the viewer has picked; nil for all
+}
+
+// NotesOtherFences reports whether the viewer may be looking for writes that other fences have refused.
+func (p *historyPage) NotesOtherFences() bool {
+	return slices.Contains(p.kinds, history.Refused) || (p.kinds == nil && p.Events.ShowsLoss())
 }
 
 // option is a choice in the page's form.
@@ -93,7 +100,7 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 
 	q.Cursor = v.FormValue("cursor")
 	q.Limit = maxRows
-	counted := unusualKinds()
+	counted := diagnose.UnusualKinds()
 	switch show.Value {
 	case "breaks":
 		counted = []history.Kind{history.Broken}
@@ -102,6 +109,7 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 	}
 	if show.Value != "" {
 		q.Kinds = counted
+		p.kinds = counted
 	}
 
 	c.readHistory(v.Context(), &v.period, q, historyTimeout)

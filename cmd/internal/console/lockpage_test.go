@@ -60,9 +60,8 @@ func TestHungHolder(t *testing.T) {
 
 	awaitPage(t, s, "", `<h1>The longest wait is 2 h, for <a href="/console/lock?name=b">`)
 	awaitPage(t, s, "/lock?name=b", "cid has been waiting for 2 h.")
-	awaitPage(t, s, "/lock?name=b", "The members cannot see goroutines")
 	page := awaitPage(t, s, "/lock?name=b", "a hung process can keep renewing")
-	if strings.Contains(page, "expires") || strings.Contains(page, "Fences in databases") {
+	if strings.Contains(page, "expires") || strings.Contains(page, "Fences in databases") || strings.Contains(page, "other fences") {
 		t.Errorf("got %s, want nothing about an expiry, and no caveat about fences before a break", page)
 	}
 

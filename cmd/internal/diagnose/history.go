@@ -181,3 +181,8 @@ func trailingPrefix(ranges []keys.Range, space keys.Space) (prefix string, n int
 func changesPermission(e history.Event) bool {
 	return e.Action == "role-grant-permission" || e.Action == "role-revoke-permission"
 }
+
+// UnusualKinds returns the kinds of events that should not happen. Each shows that a holder has lost its lock.
+func UnusualKinds() []history.Kind {
+	return []history.Kind{history.Broken, history.Expired, history.Refused}
+}

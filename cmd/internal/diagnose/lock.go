@@ -14,7 +14,6 @@
 package diagnose
 
 import (
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -81,17 +80,6 @@ func (l Lock) Purpose() keys.Purpose {
 
 // Contended reports whether somebody waits for an ordinary lock or a semaphore.
 func (l Lock) Contended() bool { return len(l.Waiters) > 0 && l.Purpose() == "" }
-
-// UnseenWaiters says which waiters the members cannot see, or returns "" if the lock can have none. A Go client
-// has only one claim on an exclusive lock for all its goroutines, unless the claim is a hold or a candidate's.
-func (l Lock) UnseenWaiters() string {
-	standsForOthers := func(c Claim) bool { return c.Mode == string(keys.Exclusive) && !c.Manual() }
-	if l.Purpose() == keys.Election || !slices.ContainsFunc(slices.Concat(l.Holders, l.Waiters), standsForOthers) {
-		return ""
-	}
-	return "The members cannot see goroutines that wait behind another one in their own process. " +
-		"The Go client's metric fencelock_client_waiters counts them."
-}
 
 // LongestWait returns the waiter that asked for the lock first, and how long ago that was. The start of the wait
 // comes from the waiter's clock. ok is false if no waiter has recorded a start, as with other etcd clients.

@@ -53,6 +53,8 @@ members), although a login with a password requires one. The kinds of events are
   admin      someone changed users, roles or members, took or restored a snapshot,
              or purged records; shown only if you omit NAME and PREFIX/
 
+Administrative actions taken while the store is full appear once its alarm has been cleared.
+
 Only the newest --limit events are shown, which on a busy cluster may cover just a
 few seconds. To find a rare event such as a break, use --event: the limit then
 counts only the matching events.
@@ -206,25 +208,24 @@ func (r historyResult) Table(w io.Writer) {
 	}
 	warnings = append(warnings, r.omissions()...)
 
-	if len(warnings) > 0 || !instant {
-		output.Row(w, "")
-	}
+	var notes []string
 	for _, warning := range warnings {
-		output.Row(w, "! "+warning)
+		notes = append(notes, "! "+warning)
 	}
-
 	if slices.ContainsFunc(r.Events, func(e history.Event) bool { return e.Late }) ||
 		(instant && slices.ContainsFunc(r.Holders, func(e history.Event) bool { return e.AcquiredLate })) {
-		output.Row(w, `"<" means at or before that time: the members recorded the event late.`)
+		notes = append(notes, `"<" means at or before that time: the members recorded the event late.`)
 	}
-	if !instant && (len(r.Holders) > 0 || slices.ContainsFunc(r.Events, func(e history.Event) bool { return e.Kind == history.Held })) {
-		output.Row(w, `"held" means already held at the start of the period, or after a gap.`)
+	showsLoss := slices.ContainsFunc(r.Events, func(e history.Event) bool { return slices.Contains(diagnose.UnusualKinds(), e.Kind) })
+	if slices.Contains(r.query.Kinds, history.Refused) || (len(r.query.Kinds) == 0 && showsLoss) {
+		notes = append(notes, "Writes refused by other fences (SQL, Redis, files, services) are not recorded.")
 	}
-	if !instant && (len(r.query.Kinds) == 0 || slices.Contains(r.query.Kinds, history.Refused)) {
-		output.Row(w, "Writes refused by other fences (SQL, Redis, files, services) are not recorded.")
+
+	if len(notes) > 0 {
+		output.Row(w, "")
 	}
-	if slices.Contains(r.query.Kinds, history.Admin) {
-		output.Row(w, "Actions taken while the store is full appear once its alarm has been cleared.")
+	for _, note := range notes {
+		output.Row(w, note)
 	}
 }
 
@@ -250,9 +251,9 @@ func (r historyResult) omissions() (notes []string) {
 func (r historyResult) limitNote() string {
 	note := fmt.Sprintf("Stopped at --limit %d, so this only goes back to %s. ", r.query.Limit, r.format(r.Since, zonedLayout))
 	if len(r.query.Kinds) > 0 {
-		return note + "To see earlier events, raise --limit or set --until."
+		return note + "For more, raise --limit or set --until."
 	}
-	return note + "To see earlier events, raise --limit, set --until, or filter them, as in --event broken."
+	return note + "For more, raise --limit, set --until, or filter, as in --event broken."
 }
 
 // kinds names the kinds of events that were asked for, each in quotes.

@@ -117,7 +117,7 @@ func TestHistoryFindsABreakOnABusyCluster(t *testing.T) {
 		t.Errorf("got %q with JSON, want %q", notes, cut)
 	}
 
-	awaitHistory(t, caller, `only "broken" events:\n\nTIME.*\n.* broken +billing .*"it hangs"\n\n[^!]*$`, "--event", "broken")
+	awaitHistory(t, caller, `only "broken" events:\n\nTIME.*\n.* broken +billing .*"it hangs"\n$`, "--event", "broken")
 	awaitHistory(t, caller, `^The history of all locks has no "expired" or "refused" events`, "--event", "expired,refused")
 	caller.Run("history", "--event", "break").Want(t, app.ExitUsage, "want one of")
 	caller.Run("history", "--event", "broken", "--at", "1m").Want(t, app.ExitUsage, "--at cannot be used")

@@ -146,7 +146,6 @@ TIME       EVENT     TOKEN             OWNER             USER   HELD FOR
 ! No record from 2026-12-25 14:06:00 to 2026-12-25 14:08:00.
 ! No answer from m2; showing what the other members recorded.
 "<" means at or before that time: the members recorded the event late.
-"held" means already held at the start of the period, or after a gap.
 Writes refused by other fences (SQL, Redis, files, services) are not recorded.
 `: period,
 		`The holders of all locks at 2026-12-25 14:07:00 CET are not known.
@@ -164,6 +163,28 @@ billing   1798261091234567   ci-runner-7:4242   ci     <2026-12-25 12:00:00
 		result.Table(&rows)
 		if got := (output.Screen{Width: 80}).LayOut(rows.String()); got != want {
 			t.Errorf("got\n%s\nwant\n%s", got, want)
+		}
+	}
+}
+
+func TestHistoryMentionsOtherFencesOnlyWhereTheyMatter(t *testing.T) {
+	for _, c := range []struct {
+		event  history.Kind
+		filter []history.Kind
+		want   bool
+	}{
+		{history.Released, nil, false},
+		{history.Expired, nil, true},
+		{history.Expired, []history.Kind{history.Expired}, false},
+		{history.Released, []history.Kind{history.Released, history.Refused}, true},
+	} {
+		r := historyResult{zone: time.UTC, query: history.Query{Kinds: c.filter}}
+		r.Events = []history.Event{{Kind: c.event}}
+
+		var table strings.Builder
+		r.Table(&table)
+		if got := strings.Contains(table.String(), "other fences"); got != c.want {
+			t.Errorf("%s with the filter %v: got the note: %v, want %v", c.event, c.filter, got, c.want)
 		}
 	}
 }

@@ -45,7 +45,10 @@ for a scheduled job, the last run. NAME can also be a semaphore or a group of pa
 Lines that begin with "!" point out what may be blocking the lock, and what to do about it.
 
 OWNER is a name that the client chooses. If authentication is on, USER shows who it logged
-in as.`,
+in as.
+
+Goroutines that wait behind another one in their own process are not listed. The Go
+client's metric fencelock_client_waiters counts them.`,
 		Example: `  fencelock inspect nightly-report`,
 		Args:    app.Args(1, 1, "NAME"),
 		PreRun:  a.WarnOfVerb(seeAllLocks),
@@ -160,10 +163,6 @@ func (i inspection) lockRows(w io.Writer) {
 	}
 
 	claimRows(w, i.Holders, i.Waiters)
-	if unseen := i.UnseenWaiters(); unseen != "" {
-		output.Row(w, "")
-		output.Row(w, unseen)
-	}
 	if len(i.Findings) > 0 {
 		output.Row(w, "")
 	}
