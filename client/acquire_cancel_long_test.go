@@ -118,7 +118,7 @@ func TestCancelAtTheMomentOfTheGrant(t *testing.T) {
 	cluster := startMember(t)
 	etcd := cluster.Client(t)
 	var f grpcfault.Injector
-	c := newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster)})
+	c := dialThrough(t, &f, cluster)
 
 	won, canceled := 0, 0
 	for i := range 400 {
@@ -158,7 +158,8 @@ func TestTimeOutWhileTheClusterIsSlow(t *testing.T) {
 		cluster := startMember(t)
 		var f grpcfault.Injector
 		k.block(t, newClient(t, cluster, "holder"))
-		s := newSession(t, newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster), RequestTimeout: require.Timeout}), time.Minute)
+		cfg := client.Config{Endpoints: cluster.Endpoints(), DialOptions: f.DialOptions(), RequestTimeout: require.Timeout}
+		s := newSession(t, newClientWith(t, cfg), time.Minute)
 
 		ctx, expire := withManualDeadline(t)
 		waiting := k.goGet(ctx, s)

@@ -51,7 +51,7 @@ func TestWaitersNeverWatchThePast(t *testing.T) {
 			t.Errorf("the watch of %s starts at revision %d, want it to start now", create.Key, create.StartRevision)
 		}
 	}}
-	waiter := newClientWith(t, client.Config{Etcd: dial(t, cluster.Endpoints(), hooks.option())})
+	waiter := dial(t, cluster.Endpoints(), hooks.option())
 
 	held := mustLock(t, newClient(t, cluster, "holder"), "orders")
 	waiting := startWaiter(t, cluster.Client(t), waiter, "orders", 2)

@@ -100,7 +100,7 @@ func TestVictimStopsWithoutTheRecord(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
 	var f grpcfault.Injector
-	held := mustLock(t, newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster)}), "orders")
+	held := mustLock(t, dialThrough(t, &f, cluster), "orders")
 
 	f.Set(1000, func(txn *pb.TxnRequest) bool { return strings.Contains(txn.String(), keys.BreakSegment) }, grpcfault.Hang)
 	require.NoError(t, newClient(t, cluster, "breaker").Break(t.Context(), client.Claim{Lock: "orders", Token: held.Token()}, whyBroken))
@@ -117,7 +117,7 @@ func TestBreakIsRetried(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
 	var f grpcfault.Injector
-	breaker, victim := newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster)}), newClient(t, cluster, "victim")
+	breaker, victim := dialThrough(t, &f, cluster), newClient(t, cluster, "victim")
 
 	for _, fault := range []grpcfault.Fault{grpcfault.Drop, grpcfault.LoseAnswer, grpcfault.Duplicate} {
 		held := mustLock(t, victim, "orders")

@@ -169,7 +169,7 @@ func TestBreakOfAWaiterThatIsGrantedMeanwhile(t *testing.T) {
 	cluster := startMember(t)
 	etcd := cluster.Client(t)
 	var f grpcfault.Injector
-	breaker := newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster)})
+	breaker := dialThrough(t, &f, cluster)
 
 	held := mustLock(t, newClient(t, cluster, "holder"), "orders")
 	waiting := startWaiter(t, etcd, newClient(t, cluster, "victim"), "orders", 2)
@@ -197,7 +197,7 @@ func TestBreakOfAClaimWhoseKeyCameBack(t *testing.T) {
 	cluster := startMember(t)
 	etcd := cluster.Client(t)
 	var f grpcfault.Injector
-	breaker := newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster)})
+	breaker := dialThrough(t, &f, cluster)
 	held := mustLock(t, newClient(t, cluster, "holder"), "orders")
 	victim := newClient(t, cluster, "victim")
 
@@ -231,7 +231,7 @@ func TestBreakWhileTheFenceMoves(t *testing.T) {
 	etcd := cluster.Client(t)
 	for _, higher := range []bool{false, true} {
 		var f grpcfault.Injector
-		breaker := newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster)})
+		breaker := dialThrough(t, &f, cluster)
 		held := mustLock(t, newClient(t, cluster, "holder"), "orders")
 
 		want := keys.Closed(held.Token())
@@ -260,7 +260,7 @@ func TestBreakOfAHolderThatKeepsWriting(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
 	var f grpcfault.Injector
-	breaker := newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster)})
+	breaker := dialThrough(t, &f, cluster)
 	held := mustLock(t, newClient(t, cluster, "holder"), "orders")
 
 	const writes = 50 // then the holder stops, so that the test ends even if the break keeps starting over
@@ -286,7 +286,7 @@ func TestBreakWithoutAnAnswer(t *testing.T) {
 	cluster := startMember(t)
 	etcd := cluster.Client(t)
 	var f grpcfault.Injector
-	breaker := newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster)})
+	breaker := dialThrough(t, &f, cluster)
 	held := mustLock(t, newClient(t, cluster, "victim"), "orders")
 
 	ctx, giveUp := context.WithCancel(t.Context())
@@ -349,7 +349,7 @@ func TestBreakInAFullStore(t *testing.T) {
 func TestBreakWithoutAnAnswerThenARefusal(t *testing.T) {
 	t.Parallel()
 	f := newFaulty(t, require.Timeout)
-	held := mustLock(t, clientOf(t, f.direct), "orders")
+	held := mustLock(t, dial(t, f.endpoints), "orders")
 
 	for name, first := range map[string]error{"denied": rpctypes.ErrGRPCPermissionDenied, "full, then denied": rpctypes.ErrGRPCNoSpace} {
 		f.faults.Set(1, claimDelete("orders"), func(r grpcfault.Request) error {

@@ -7,10 +7,14 @@ import (
 	"log/slog"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/netfault"
@@ -92,23 +96,26 @@ func TestNoMajority(t *testing.T) {
 	awaitQueue(t, cluster.Client(t), "orders", 0)
 }
 
-// One of two endpoints hangs, and the etcd client sends every second request there. A write
-// that is refused does not wait for it.
+// Every second request hangs, whichever member it goes to. A write that is refused does not wait for those.
 func TestRefusalDoesNotWaitForAMemberThatHangs(t *testing.T) {
 	t.Parallel()
-	cluster := startMember(t)
-	proxy := netfault.New(t, cluster.Endpoint(0))
-	etcd := dial(t, []string{proxy.Addr(), cluster.Endpoint(0)})
-	service := newClientWith(t, client.Config{Etcd: etcd, RequestTimeout: require.Timeout})
+	var hanging atomic.Bool
+	var requests atomic.Int64
+	options := grpcfault.Intercept(func(ctx context.Context, method string, req, reply any,
+		conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		if hanging.Load() && requests.Add(1)%2 == 1 {
+			return grpcfault.Hang(grpcfault.Request{Ctx: ctx})
+		}
+		return invoke(ctx, method, req, reply, conn, opts...)
+	})
+
+	cfg := client.Config{Endpoints: startMember(t).Endpoints(), DialOptions: options, RequestTimeout: require.Timeout}
+	service := hedging(newClientWith(t, cfg))
 	held := mustLock(t, service, "orders")
 	mustUnlock(t, held)
 
-	eventually(t, "a request has gone through the proxy", func() bool {
-		revision(t, etcd)
-		return proxy.BytesDown() > 200
-	})
-
-	proxy.Stall()
+	hanging.Store(true)
+	defer hanging.Store(false)
 	for range 4 {
 		records, err := service.KV(held.Sequencer())
 		require.NoError(t, err)

@@ -25,8 +25,9 @@ import (
 func TestIdleLocksAreCheap(t *testing.T) {
 	cluster := startMember(t)
 	var requests atomic.Int64
-	etcd := dial(t, cluster.Endpoints(), onCall(func(any) { requests.Add(1) }))
-	c := newClientWith(t, client.Config{Etcd: etcd, TTL: time.Minute, RequestTimeout: require.Timeout})
+	count := onCall(func(any) { requests.Add(1) })
+	cfg := client.Config{Endpoints: cluster.Endpoints(), DialOptions: count, TTL: time.Minute, RequestTimeout: require.Timeout}
+	c := newClientWith(t, cfg)
 
 	var held []*client.Lock
 	for len(held) < 10_000 {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
@@ -81,8 +82,11 @@ func eventsPerHandOver(t *testing.T, waiters int, together bool) float64 {
 	cluster := startMember(t)
 	var events atomic.Int64
 	hooks := watchHooks{response: func(resp *pb.WatchResponse) { events.Add(int64(len(resp.Events))) }}
-	etcd := dial(t, cluster.Endpoints(), hooks.option())
-	c := newClientWith(t, client.Config{Etcd: etcd, RequestTimeout: require.Timeout}) // a session commits its claims on one lock one by one
+	c := newClientWith(t, client.Config{
+		Endpoints:      cluster.Endpoints(),
+		DialOptions:    []grpc.DialOption{hooks.option()},
+		RequestTimeout: require.Timeout, // a session commits its claims on one lock one by one
+	})
 	first := mustLock(t, c, "orders")
 
 	locked := make(chan locktest.Result[*client.Lock], waiters)
@@ -154,18 +158,19 @@ type handOverCost struct {
 func countHandOvers(t *testing.T, clients, rounds int) *handOverCost {
 	t.Helper()
 	cluster, cost := startMember(t), &handOverCost{}
-	transactions := onCall(func(request any) {
+	options := onCall(func(request any) {
 		if txn, ok := request.(*pb.TxnRequest); ok && !grpcfault.Writes(txn) {
 			cost.reads.Add(1)
 		}
 	})
 	hooks := watchHooks{request: func(*pb.WatchCreateRequest) { cost.watches.Add(1) }}
+	options = append(options, hooks.option())
 
 	etcd := cluster.Client(t)
 	before := revision(t, etcd)
 	var going sync.WaitGroup
 	for range clients {
-		c := newClientWith(t, client.Config{Etcd: dial(t, cluster.Endpoints(), transactions, hooks.option()), TTL: time.Minute})
+		c := newClientWith(t, client.Config{Endpoints: cluster.Endpoints(), DialOptions: options, TTL: time.Minute})
 		going.Go(func() {
 			for range rounds {
 				began := time.Now()

@@ -11,8 +11,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/client/v3/namespace"
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
@@ -22,7 +20,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// traffic counts the calls, streams and watches of an etcd client.
+// traffic counts the calls, streams and watches of a client.
 type traffic struct {
 	mu   sync.Mutex
 	sent map[string]int
@@ -54,7 +52,7 @@ func (tr *traffic) awaitWatches(t *testing.T, n int) {
 	eventually(t, "the claims are watched", func() bool { return tr.count("watch") >= n && tr.count("claim read") >= n })
 }
 
-func withTraffic(t *testing.T, endpoints []string) (*clientv3.Client, *traffic) {
+func withTraffic(t *testing.T, endpoints []string) (*client.Client, *traffic) {
 	tr := &traffic{sent: map[string]int{}}
 	calls := onCall(func(request any) {
 		tr.add(fmt.Sprintf("%T", request))
@@ -71,14 +69,14 @@ func withTraffic(t *testing.T, endpoints []string) (*clientv3.Client, *traffic) 
 	})
 	watches := watchHooks{request: func(*pb.WatchCreateRequest) { tr.add("watch") }}
 
-	return dial(t, endpoints, calls, streams, watches.option()), tr
+	return dial(t, endpoints, append(calls, streams, watches.option())...), tr
 }
 
 // Once its claim is watched, a holder that does nothing sends nothing but renewals.
 func TestIdleHolderOnlyRenews(t *testing.T) {
 	t.Parallel()
-	etcd, tr := withTraffic(t, startMember(t).Endpoints())
-	l := mustLock(t, newSession(t, clientOf(t, etcd), 9*time.Second), "idle")
+	c, tr := withTraffic(t, startMember(t).Endpoints())
+	l := mustLock(t, newSession(t, c, 9*time.Second), "idle")
 	tr.awaitWatches(t, 1)
 	nextRenewal := func() {
 		before := l.Deadline()
@@ -88,7 +86,7 @@ func TestIdleHolderOnlyRenews(t *testing.T) {
 	nextRenewal()
 	tr.take()
 	nextRenewal()
-	if sent := tr.take(); len(sent) != 1 || sent["LeaseKeepAlive"] == 0 {
+	if sent := tr.take(); len(sent) != 1 || sent["*etcdserverpb.LeaseKeepAliveRequest"] == 0 {
 		t.Errorf("from one renewal to the next, the client sent %v, want only that renewal", sent)
 	}
 }
@@ -97,8 +95,8 @@ func TestIdleHolderOnlyRenews(t *testing.T) {
 func TestIdleHolderRenewsOnItsStream(t *testing.T) {
 	t.Parallel()
 	var faults grpcfault.Injector
-	etcd := faults.Client(t, testbed.EtcdConfig(t, startMember(t).Endpoints()))
-	l := mustLock(t, newSession(t, clientOf(t, etcd), 3*time.Second), "idle")
+	c := dialThrough(t, &faults, startMember(t))
+	l := mustLock(t, newSession(t, c, 3*time.Second), "idle")
 
 	faults.Deny("LeaseKeepAlive") // a separate keep-alive stream would not be affected
 	locktest.AwaitWithin(t, require.Timeout, l.Done(), "the end of a lock whose renewals are refused")
@@ -110,28 +108,22 @@ func TestIdleHolderRenewsOnItsStream(t *testing.T) {
 // Only the watch can report this break, because the session's next renewal is minutes away.
 func TestBreakOfAWatchedClaim(t *testing.T) {
 	t.Parallel()
-	cluster := startMember(t)
-	for _, prefix := range []string{"", "fencelock/kv/tenant/"} { // where the user of a secured cluster may write
-		etcd, tr := withTraffic(t, cluster.Endpoints())
-		etcd.KV = namespace.NewKV(etcd.KV, prefix)
-		etcd.Lease = namespace.NewLease(etcd.Lease, prefix)
-		c := clientOf(t, etcd)
-		s := newSession(t, c, 10*time.Minute)
-		broken, other := mustLock(t, s, "broken"), mustLock(t, s, "other")
-		tr.awaitWatches(t, 2)
+	c, tr := withTraffic(t, startMember(t).Endpoints())
+	s := newSession(t, c, 10*time.Minute)
+	broken, other := mustLock(t, s, "broken"), mustLock(t, s, "other")
+	tr.awaitWatches(t, 2)
 
-		require.NoError(t, c.Break(bounded(t), client.Claim{Lock: broken.Name(), Token: broken.Token()}, ""))
-		locktest.AwaitWithin(t, noticeTimeout, broken.Done(), "the end of the broken lock")
-		wantError(t, "the broken lock", broken.Err(), client.ErrLost)
-		mustUnlock(t, other)
-	}
+	require.NoError(t, c.Break(bounded(t), client.Claim{Lock: broken.Name(), Token: broken.Token()}, ""))
+	locktest.AwaitWithin(t, noticeTimeout, broken.Done(), "the end of the broken lock")
+	wantError(t, "the broken lock", broken.Err(), client.ErrLost)
+	mustUnlock(t, other)
 }
 
 func TestBreakAfterTheWatchingMemberHasStopped(t *testing.T) {
 	t.Parallel()
 	cluster := testbed.Start(t, 1)
-	etcd, tr := withTraffic(t, cluster.Endpoints())
-	l := mustLock(t, newSession(t, clientOf(t, etcd), 10*time.Minute), "broken")
+	c, tr := withTraffic(t, cluster.Endpoints())
+	l := mustLock(t, newSession(t, c, 10*time.Minute), "broken")
 	tr.awaitWatches(t, 1)
 
 	cluster.Stop(0)
@@ -158,7 +150,7 @@ func TestWatchesEndWithTheirLocks(t *testing.T) {
 	t.Parallel()
 	streams := make(chan context.Context, 10)
 	hooks := watchHooks{stream: func(ctx context.Context) { streams <- ctx }}
-	c := clientOf(t, dial(t, startMember(t).Endpoints(), hooks.option()))
+	c := dial(t, startMember(t).Endpoints(), hooks.option())
 
 	for range 2 {
 		set := require.Must(c.AcquireAll(bounded(t), []string{"a", "b"}, client.Options{}))(t)

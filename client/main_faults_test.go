@@ -15,24 +15,25 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
-	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 )
 
 // faulty is a session whose transactions pass through a fault injector.
 type faulty struct {
 	*client.Session
-	client *client.Client
-	faults grpcfault.Injector
-	etcd   *clientv3.Client // without faults, to inspect the store
-	direct *clientv3.Client // without faults, to build other clients on
+	client    *client.Client
+	faults    grpcfault.Injector
+	etcd      *clientv3.Client // without faults, to inspect the store
+	endpoints []string         // for other clients, without faults
 }
 
 // newFaulty starts a member, and returns a faulty session with the given request timeout.
 func newFaulty(t *testing.T, timeout time.Duration) *faulty {
 	t.Helper()
 	cluster := startMember(t)
-	f := &faulty{etcd: cluster.Client(t), direct: dial(t, cluster.Endpoints())}
-	f.client = newClientWith(t, client.Config{Etcd: dialThrough(t, &f.faults, cluster), Owner: "faulty", RequestTimeout: timeout})
+	f := &faulty{etcd: cluster.Client(t), endpoints: cluster.Endpoints()}
+	f.client = newClientWith(t, client.Config{
+		Endpoints: f.endpoints, DialOptions: f.faults.DialOptions(), Owner: "faulty", RequestTimeout: timeout,
+	})
 	f.Session = newSession(t, f.client, time.Minute)
 	f.awaitStream(t)
 	return f
@@ -65,17 +66,16 @@ func (f *faulty) awaitOnlyClaim(t *testing.T, l *client.Lock) {
 	})
 }
 
-// dialThrough returns an etcd client whose transactions pass through an injector.
-func dialThrough(t testing.TB, in *grpcfault.Injector, cluster *clustertest.Cluster) *clientv3.Client {
+// dialThrough returns a client whose transactions pass through an injector.
+func dialThrough(t testing.TB, in *grpcfault.Injector, cluster *clustertest.Cluster) *client.Client {
 	t.Helper()
-	return in.Client(t, testbed.EtcdConfig(t, cluster.Endpoints()))
+	return dial(t, cluster.Endpoints(), in.DialOptions()...)
 }
 
-// dial returns an etcd client that is closed when the test ends. Like a user's own client, it does not use the stream.
-func dial(t testing.TB, endpoints []string, options ...grpc.DialOption) *clientv3.Client {
+// dial is [newClientWith] for a client that has only endpoints and dial options.
+func dial(t testing.TB, endpoints []string, options ...grpc.DialOption) *client.Client {
 	t.Helper()
-	options = append(options, grpc.EmptyDialOption{}) // with any option, grpcfault does not allow the stream
-	return new(grpcfault.Injector).Client(t, testbed.EtcdConfig(t, endpoints, options...))
+	return newClientWith(t, client.Config{Endpoints: endpoints, DialOptions: options})
 }
 
 // awaitIntercept waits until a rule has taken a transaction, and returns the first.
@@ -137,16 +137,16 @@ func claimCheck(txn *pb.TxnRequest) bool {
 	return read.GetKeysOnly() && len(read.RangeEnd) == 0 && strings.HasPrefix(string(read.Key), "fencelock/lock/")
 }
 
-// onCall calls f with each unary request, before its sender gets the answer.
-func onCall(f func(request any)) grpc.DialOption {
-	return grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any,
+// onCall calls f with each unary request and each request on the stream, before its sender gets the answer.
+func onCall(f func(request any)) []grpc.DialOption {
+	return grpcfault.Intercept(func(ctx context.Context, method string, req, reply any,
 		conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		defer f(req)
 		return invoke(ctx, method, req, reply, conn, opts...)
 	})
 }
 
-// watchHooks observe the watches of an etcd client, and may change their messages. Any of the hooks may be nil.
+// watchHooks observe the watches of a client, and may change their messages. Any of the hooks may be nil.
 type watchHooks struct {
 	stream   func(context.Context) // a stream of watches is opened
 	request  func(*pb.WatchCreateRequest)

@@ -21,8 +21,8 @@ func TestSecuredClientsAreRestricted(t *testing.T) {
 
 	for helper, c := range map[string]*client.Client{
 		"newClient":   newClient(t, cluster, "a"),
-		"dial":        clientOf(t, dial(t, cluster.Endpoints())),
-		"dialThrough": clientOf(t, dialThrough(t, new(grpcfault.Injector), cluster)),
+		"dial":        dial(t, cluster.Endpoints()),
+		"dialThrough": dialThrough(t, new(grpcfault.Injector), cluster),
 	} {
 		t.Run(helper, func(t *testing.T) {
 			ctx := bounded(t)

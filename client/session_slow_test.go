@@ -9,16 +9,13 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
-	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wait"
-	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
 // After its connection has been cut, a holder renews its session before it watches its claim again.
@@ -27,14 +24,8 @@ func TestWatchWaitsForARenewalAfterAFailure(t *testing.T) {
 	proxy := netfault.New(t, startMember(t).Endpoint(0))
 	var watches atomic.Int64
 	hooks := watchHooks{request: func(*pb.WatchCreateRequest) { watches.Add(1) }}
-	etcd := new(grpcfault.Injector).Client(t, clientv3.Config{
-		Endpoints:   []string{proxy.Addr()},
-		TLS:         testbed.UserTLS(t),
-		Context:     txnstream.Allow(context.Background()),
-		DialOptions: []grpc.DialOption{hooks.option()},
-	})
 
-	l := mustLock(t, clientOf(t, etcd), "idle")
+	l := mustLock(t, dial(t, []string{proxy.Addr()}, hooks.option()), "idle")
 	awaitRenewal(t, l)
 	eventually(t, "the claim is watched", func() bool { return watches.Load() > 0 })
 
@@ -51,22 +42,32 @@ func TestWatchWaitsForARenewalAfterAFailure(t *testing.T) {
 func TestSlowRenewalGetsFewDuplicates(t *testing.T) {
 	t.Parallel()
 	var attempts atomic.Int64
-	slow := grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn,
-		method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	delay := func(ctx context.Context, method string) {
 		if method == pb.Lease_LeaseKeepAlive_FullMethodName {
 			attempts.Add(1)
 			wait.Sleep(ctx, 2500*time.Millisecond)
 		}
-		return open(ctx, desc, conn, method, opts...)
-	})
+	}
 
-	c := clientOf(t, dial(t, startMember(t).Endpoints(), slow))
+	// The first attempt goes on the client's stream, and each duplicate opens a stream of its own.
+	first := grpcfault.OnStream(func(ctx context.Context, method string, req, reply any,
+		conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		delay(ctx, method)
+		return invoke(ctx, method, req, reply, conn, opts...)
+	})
+	duplicates := func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn,
+		method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+		delay(ctx, method)
+		return open(ctx, desc, conn, method, opts...)
+	}
+
+	c := dial(t, startMember(t).Endpoints(), grpc.WithChainStreamInterceptor(first, duplicates))
 	l := mustLock(t, c, "idle")
 	hedging(c)
 
 	awaitRenewal(t, l)
-	if got := attempts.Load(); got > 2 {
-		t.Errorf("got %d attempts, want at most 2", got)
+	if got := attempts.Load(); got < 1 || got > 2 {
+		t.Errorf("got %d attempts, want 1 or 2", got)
 	}
 }
 
@@ -83,8 +84,8 @@ func TestSlowGrantLeavesFewLeases(t *testing.T) {
 	})
 
 	cluster := startMember(t)
-	etcd := dial(t, cluster.Endpoints(), slow)
-	newSession(t, hedging(newClientWith(t, client.Config{Etcd: etcd, RequestTimeout: require.Timeout})), time.Minute)
+	cfg := client.Config{Endpoints: cluster.Endpoints(), DialOptions: []grpc.DialOption{slow}, RequestTimeout: require.Timeout}
+	newSession(t, hedging(newClientWith(t, cfg)), time.Minute)
 
 	if got := len(require.Must(cluster.Client(t).Leases(bounded(t)))(t).Leases); got > 2 {
 		t.Errorf("got %d leases, want at most 2", got)

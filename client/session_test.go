@@ -66,13 +66,13 @@ func TestFirstDeadlineCountsFromTheSend(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
 	const delay, ttl = 600 * time.Millisecond, 10 * time.Second
-	etcd := dial(t, cluster.Endpoints(), onCall(func(request any) {
+	slow := onCall(func(request any) {
 		if _, ok := request.(*pb.LeaseGrantRequest); ok {
 			<-time.NewTimer(delay).C
 		}
-	}))
+	})
 
-	s := newSession(t, newClientWith(t, client.Config{Etcd: etcd}), ttl)
+	s := newSession(t, dial(t, cluster.Endpoints(), slow...), ttl)
 	answered := time.Now()
 	if got, most := mustLock(t, s, "orders").Deadline(), answered.Add(ttl*9/10-delay); got.After(most) {
 		t.Errorf("deadline %v after the answer, want at most %v: it was sent %v earlier", got.Sub(answered), most.Sub(answered), delay)

@@ -24,7 +24,7 @@ func TestFirstFencedOperationIsOneTransaction(t *testing.T) {
 	cluster := startMember(t)
 	etcd := cluster.Client(t)
 	var f grpcfault.Injector
-	c := newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster)})
+	c := dialThrough(t, &f, cluster)
 	other := newClient(t, cluster, "other")
 
 	for _, how := range []string{"free", "waited for", "tried"} {

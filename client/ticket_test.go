@@ -309,7 +309,7 @@ func TestLateClaimAfterARefusal(t *testing.T) {
 func TestEveryTicketReturnsWhatItTook(t *testing.T) {
 	t.Parallel()
 	f := newFaulty(t, require.Timeout)
-	mustLock(t, clientOf(t, f.direct), "taken")
+	mustLock(t, dial(t, f.endpoints), "taken")
 	refuse := func(s *client.Session, match grpcfault.Match) {
 		f.faults.Set(1, match, grpcfault.Refuse(rpctypes.ErrGRPCPermissionDenied))
 		wantError(t, "Lock", errOf(s.Lock(bounded(t), "a")), rpctypes.ErrPermissionDenied)

@@ -59,7 +59,8 @@ func TestTryThatIsOvertakenWaitsForNobody(t *testing.T) {
 			cluster := startMember(t)
 			etcd := cluster.Client(t)
 			var f grpcfault.Injector
-			c := newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster), RequestTimeout: require.Timeout})
+			cfg := client.Config{Endpoints: cluster.Endpoints(), DialOptions: f.DialOptions(), RequestTimeout: require.Timeout}
+			c := newClientWith(t, cfg)
 			faster := newClient(t, cluster, "faster")
 
 			// A client repeats a put that gets no answer, so all of its puts are held back.
@@ -135,7 +136,7 @@ func TestCanceledTryLeavesNothing(t *testing.T) {
 	cluster := startMember(t)
 	etcd := cluster.Client(t)
 	var f grpcfault.Injector
-	c := hedging(newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster)}))
+	c := hedging(dialThrough(t, &f, cluster))
 	mustUnlock(t, mustLock(t, c, "orders"))
 
 	began := time.Now()
@@ -197,7 +198,7 @@ func TestTriesThatDoNotExcludeEachOther(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
 	var f grpcfault.Injector
-	c, other := newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster)}), newClient(t, cluster, "other")
+	c, other := dialThrough(t, &f, cluster), newClient(t, cluster, "other")
 
 	for name, try := range map[string]func(c *client.Client) error{
 		"lock": func(c *client.Client) error {

@@ -141,15 +141,15 @@ func TestCancelAtTheTurnstileSendsNothing(t *testing.T) {
 	t.Parallel()
 	var requests atomic.Int64
 	count := onCall(func(request any) {
-		_, ofLease := request.(*pb.LeaseTimeToLiveRequest)
+		_, isRenewal := request.(*pb.LeaseKeepAliveRequest)
 		txn, isTxn := request.(*pb.TxnRequest)
-		// The holder begins to watch its claim at some point.
-		if watching := ofLease || (isTxn && claimCheck(txn)); !watching {
+		// The holder renews its lease, and begins to watch its claim at some point.
+		if ofHolder := isRenewal || (isTxn && claimCheck(txn)); !ofHolder {
 			requests.Add(1)
 		}
 	})
 
-	s := newSession(t, clientOf(t, dial(t, startMember(t).Endpoints(), count)), time.Minute)
+	s := newSession(t, dial(t, startMember(t).Endpoints(), count...), time.Minute)
 	held := mustLock(t, s, "orders")
 	ctx, cancel := context.WithCancel(t.Context())
 	waiting := goLock(ctx, s, "orders")

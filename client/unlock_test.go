@@ -237,7 +237,7 @@ func TestUnlockOfABrokenLockIsLost(t *testing.T) {
 	f := newFaulty(t, require.Timeout)
 	l := mustLock(t, f, "orders")
 	f.faults.Set(1, claimDelete("orders"), func(r grpcfault.Request) error {
-		other := newClientWith(t, client.Config{Etcd: f.direct})
+		other := dial(t, f.endpoints)
 		if err := other.Break(context.Background(), client.Claim{Lock: "orders", Token: l.Token()}, ""); err != nil {
 			t.Errorf("break: %v", err)
 		}
@@ -252,7 +252,7 @@ type meanwhile func(t *testing.T, f *faulty, l *client.LockSet)
 // taken lets another client take a lock that is free, and work behind its fence.
 func taken(lock string) meanwhile {
 	return func(t *testing.T, f *faulty, _ *client.LockSet) {
-		next := mustLock(t, newClientWith(t, client.Config{Etcd: f.direct, Owner: "next"}), lock)
+		next := mustLock(t, newClientWith(t, client.Config{Endpoints: f.endpoints, Owner: "next"}), lock)
 		if _, err := next.KV().Put(context.Background(), "balance", []byte("9")); err != nil {
 			t.Errorf("put of the next holder: %v", err)
 		}
@@ -262,7 +262,7 @@ func taken(lock string) meanwhile {
 
 func broken(lock string) meanwhile {
 	return func(t *testing.T, f *faulty, l *client.LockSet) {
-		breaker := newClientWith(t, client.Config{Etcd: f.direct})
+		breaker := dial(t, f.endpoints)
 		if err := breaker.Break(context.Background(), client.Claim{Lock: lock, Token: l.Token()}, ""); err != nil {
 			t.Errorf("break: %v", err)
 		}

@@ -182,7 +182,7 @@ func TestFirstReadsThatCross(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
 	var f grpcfault.Injector
-	c, other := newClientWith(t, client.Config{Etcd: dialThrough(t, &f, cluster)}), newClient(t, cluster, "b")
+	c, other := dialThrough(t, &f, cluster), newClient(t, cluster, "b")
 	for _, c := range []*client.Client{other, c} { // so that there is a fence, and no count yet
 		require.NoError(t, c.Update(t.Context(), "orders", func(_ context.Context, tx kv.Tx) error { return tx.Put("another", nil) }))
 	}

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
@@ -27,12 +26,24 @@ import (
 // The client labels each lease and each write with a class, which says whether an overloaded member may refuse it.
 func TestClientSaysTheClass(t *testing.T) {
 	t.Parallel()
+	endpoints := clustertest.Start(t, 1).Endpoints()
+	t.Run("stream", func(t *testing.T) { checkClasses(t, endpoints, true) })
+	t.Run("calls", func(t *testing.T) { checkClasses(t, endpoints, false) })
+}
+
+func checkClasses(t *testing.T, endpoints []string, onStream bool) {
 	var mu sync.Mutex
 	sent := map[string]bool{}
 	record := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn,
 		invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		md, _ := metadata.FromOutgoingContext(ctx)
 		class := strings.Join(md.Get(keys.RequestClass), "+")
+		if grpcfault.StreamedNewWork(ctx) {
+			class = "new"
+		} else if grpcfault.Streamed(ctx) {
+			class = "urgent"
+		}
+
 		mu.Lock()
 		if txn, ok := req.(*pb.TxnRequest); ok && grpcfault.Writes(txn) {
 			sent[class+" write"] = true
@@ -54,15 +65,19 @@ func TestClientSaysTheClass(t *testing.T) {
 		clear(sent)
 	}
 
-	etcd := new(grpcfault.Injector).Client(t, clientv3.Config{
-		Endpoints:   clustertest.Start(t, 1).Endpoints(),
-		DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(record)},
-	})
-	c, err := client.New(client.Config{Etcd: etcd, RequestTimeout: time.Minute})
+	var faults grpcfault.Injector
+	options := append(faults.DialOptions(), grpcfault.Intercept(record)...)
+	if !onStream {
+		options = append(options, grpcfault.RefuseStream())
+	}
+	c, err := client.New(client.Config{Endpoints: endpoints, Namespace: t.Name(), DialOptions: options, RequestTimeout: time.Minute})
 	require.NoError(t, err)
 	defer c.Close()
 	core.Of(c).Conn.SetHedging(false) // a late duplicate would count for the next step
 	ctx := t.Context()
+	if onStream {
+		faults.AwaitStream(t, func() error { return core.Of(c).Conn.CheckRead(ctx) })
+	}
 
 	held, err := c.Lock(ctx, "a")
 	want("a session's first lock, and its seal", err, "new lease", "new write", "urgent write")

@@ -13,7 +13,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
@@ -52,7 +51,7 @@ func newGRPCConn(t *testing.T, endpoint string) *grpc.ClientConn {
 // newStreamingConn returns a client's connection whose stream is open. It does not hedge, so a request stays on the stream.
 func newStreamingConn(t *testing.T, faults *grpcfault.Injector, endpoints ...string) *conn.Conn {
 	t.Helper()
-	c, err := conn.Dial(conn.Config{Etcd: faults.Client(t, clientv3.Config{Endpoints: endpoints}), Timeout: time.Minute})
+	c, err := conn.Dial(conn.Config{Endpoints: endpoints, DialOptions: faults.DialOptions(), Timeout: time.Minute})
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
 	c.SetHedging(false)
@@ -222,7 +221,7 @@ func TestOverloadRefusesAClaimAsAStep(t *testing.T) {
 	t.Parallel()
 	m := startMember(t, singleConfig(t))
 	var faults grpcfault.Injector
-	c, err := client.New(client.Config{Etcd: faults.Client(t, clientv3.Config{Endpoints: m.ClientAddrs()}), RequestTimeout: time.Minute})
+	c, err := client.New(client.Config{Endpoints: m.ClientAddrs(), DialOptions: faults.DialOptions(), RequestTimeout: time.Minute})
 	require.NoError(t, err)
 	defer c.Close()
 	session, err := c.NewSession(t.Context(), time.Hour)

@@ -59,8 +59,9 @@ func newClient(t testing.TB, cluster *clustertest.Cluster, owner string) *client
 // newFaultyClient returns a client whose requests pass through faults. It does not hedge, so a slow machine sends the same requests.
 func newFaultyClient(t testing.TB, cluster *clustertest.Cluster, faults *grpcfault.Injector) *client.Client {
 	t.Helper()
-	etcd := faults.Client(t, testbed.EtcdConfig(t, cluster.Endpoints()))
-	c := newClientWith(t, client.Config{Etcd: etcd, TTL: time.Minute, RequestTimeout: require.Timeout})
+	c := newClientWith(t, client.Config{
+		Endpoints: cluster.Endpoints(), DialOptions: faults.DialOptions(), TTL: time.Minute, RequestTimeout: require.Timeout,
+	})
 	core.Of(c).Conn.SetHedging(false)
 	return c
 }

@@ -11,10 +11,13 @@ import (
 	"sync/atomic"
 	"testing"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -33,18 +36,16 @@ func putAll(t testing.TB, etcd *clientv3.Client, n int, pair func(i int) (key, v
 	}
 }
 
-// onRead calls a function with each page that a client reads.
-type onRead struct {
-	clientv3.KV
-	call func(*clientv3.GetResponse)
-}
-
-func (kv onRead) Do(ctx context.Context, op clientv3.Op) (clientv3.OpResponse, error) {
-	resp, err := kv.KV.Do(ctx, op)
-	if err == nil && op.IsGet() {
-		kv.call(resp.Get())
-	}
-	return resp, err
+// onRead calls f with each page that a client reads.
+func onRead(f func(*pb.RangeResponse)) []grpc.DialOption {
+	return grpcfault.Intercept(func(ctx context.Context, method string, req, reply any,
+		conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		err := invoke(ctx, method, req, reply, conn, opts...)
+		if page, ok := reply.(*pb.RangeResponse); ok && err == nil {
+			f(page)
+		}
+		return err
+	})
 }
 
 // page is a page of locks or of records.
@@ -86,8 +87,8 @@ func TestPagesDoNotReadWhatCameBefore(t *testing.T) {
 	putAll(t, etcd, locks, func(i int) (string, string) { return fmt.Sprintf("fencelock/lock/n/%04d/@/1", i), "" })
 
 	var read atomic.Int64
-	etcd.KV = onRead{etcd.KV, func(page *clientv3.GetResponse) { read.Add(int64(len(page.Kvs))) }}
-	a := startGatewayFor(t, client.Config{Etcd: etcd})
+	options := onRead(func(page *pb.RangeResponse) { read.Add(int64(len(page.Kvs))) })
+	a := startGatewayFor(t, client.Config{Endpoints: cluster.Endpoints(), DialOptions: options})
 
 	names, _ := a.pages("GET /v1/locks?prefix=n/&limit=50")
 	for i, name := range names {
@@ -175,10 +176,11 @@ func TestPagesOfRecords(t *testing.T) {
 
 // A panic fails its request, is logged, and leaves the process alive.
 func TestPanics(t *testing.T) {
-	etcd := startMember(t).Client(t)
-	etcd.KV = onRead{etcd.KV, func(*clientv3.GetResponse) { panic("boom") }}
+	cluster := startMember(t)
+	options := onRead(func(*pb.RangeResponse) { panic("boom") })
 	var log strings.Builder
-	a := startGatewayFor(t, client.Config{Etcd: etcd, Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	logger := slog.New(slog.NewTextHandler(&log, nil))
+	a := startGatewayFor(t, client.Config{Endpoints: cluster.Endpoints(), DialOptions: options, Logger: logger})
 
 	w := httptest.NewRecorder()
 	a.handler.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "http://localhost/v1/locks", nil))

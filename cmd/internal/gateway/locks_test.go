@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/stats"
 
@@ -272,12 +271,7 @@ func TestRequestsOfWaiters(t *testing.T) {
 	const waiters = 200
 	cluster := startMember(t)
 	sent := &sentMessages{}
-	etcd, err := clientv3.New(clientv3.Config{Endpoints: cluster.Endpoints(), DialOptions: []grpc.DialOption{grpc.WithStatsHandler(sent)}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer etcd.Close()
-	a := startGatewayFor(t, client.Config{Etcd: etcd})
+	a := startGatewayFor(t, client.Config{Endpoints: cluster.Endpoints(), DialOptions: []grpc.DialOption{grpc.WithStatsHandler(sent)}})
 	c := newClient(t, client.Config{Endpoints: cluster.Endpoints()})
 	held := a.take("a", "ttl=60")
 

@@ -19,7 +19,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
@@ -50,11 +49,7 @@ func (a api) withCertificate(name string) api {
 // startInterceptedAPI starts the API and the console of the first member, with an interceptor on their connection.
 func startInterceptedAPI(t *testing.T, members *clustertest.Cluster, interceptor grpc.DialOption) api {
 	t.Helper()
-	cfg := client.Config{Endpoints: members.Endpoints()[:1], RequestTimeout: require.Timeout}
-	options := []grpc.DialOption{interceptor}
-	settings := clientv3.Config{Endpoints: cfg.Endpoints, DialOptions: options, Logger: zap.NewNop()}
-	cfg.Etcd = require.Must(clientv3.New(settings))(t)
-	t.Cleanup(func() { _ = cfg.Etcd.Close() })
+	cfg := client.Config{Endpoints: members.Endpoints()[:1], DialOptions: []grpc.DialOption{interceptor}, RequestTimeout: require.Timeout}
 
 	pages := require.Must(console.New(console.Config{Client: cfg}))(t)
 	t.Cleanup(func() { _ = pages.Close() })

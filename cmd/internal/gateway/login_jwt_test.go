@@ -12,7 +12,6 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
@@ -26,8 +25,8 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/history"
 )
 
-// newStallingEtcd returns an etcd client whose first request to follow the history succeeds, and whose later ones hang.
-func newStallingEtcd(t *testing.T, members *clustertest.Cluster) *clientv3.Client {
+// stallHistory lets a client's first request to follow the history succeed, and makes its later ones hang.
+func stallHistory() []grpc.DialOption {
 	var begun atomic.Bool
 	stall := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn,
 		next grpc.UnaryInvoker, o ...grpc.CallOption) error {
@@ -37,11 +36,7 @@ func newStallingEtcd(t *testing.T, members *clustertest.Cluster) *clientv3.Clien
 		return next(ctx, method, req, reply, cc, o...)
 	}
 
-	options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(stall)}
-	etcd, err := clientv3.New(clientv3.Config{Endpoints: members.Endpoints(), DialOptions: options, Logger: zap.NewNop()})
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = etcd.Close() })
-	return etcd
+	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(stall)}
 }
 
 // The subject of a workload's JWT, and the user that it stands for.
@@ -77,7 +72,7 @@ func TestRequestsEndWithTheirJWT(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = pages.Close() })
 	a := startAPI(t, gateway.Config{Client: settings, Console: pages})
-	stalled := startAPI(t, gateway.Config{Client: client.Config{Etcd: newStallingEtcd(t, members)}})
+	stalled := startAPI(t, gateway.Config{Client: client.Config{Endpoints: members.Endpoints(), DialOptions: stallHistory()}})
 
 	lasting := "Authorization: Bearer " + platform.JWT(workload, time.Hour)
 	held := "Fencing-Token: " + a.want(200, "POST /v1/locks/ann/a?ttl=60", "", lasting).header.Get("Fencing-Token")

@@ -19,7 +19,6 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
@@ -202,8 +201,8 @@ func TestLosingOnePrefixEndsASharedSession(t *testing.T) {
 	}
 }
 
-// newCountingEtcd returns an etcd client that counts its concurrent logins, and fails the test if there are more than most.
-func newCountingEtcd(t *testing.T, members *clustertest.Cluster, most int64) (_ *clientv3.Client, underWay *atomic.Int64) {
+// countLogins counts a client's concurrent logins, and fails the test if there are more than most.
+func countLogins(t *testing.T, most int64) (_ []grpc.DialOption, underWay *atomic.Int64) {
 	underWay = new(atomic.Int64)
 	count := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn,
 		next grpc.UnaryInvoker, o ...grpc.CallOption) error {
@@ -216,19 +215,16 @@ func newCountingEtcd(t *testing.T, members *clustertest.Cluster, most int64) (_ 
 		return next(ctx, method, req, reply, cc, o...)
 	}
 
-	options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(count)}
-	etcd, err := clientv3.New(clientv3.Config{Endpoints: members.Endpoints(), DialOptions: options, Logger: zap.NewNop()})
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = etcd.Close() })
-	return etcd, underWay
+	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(count)}, underWay
 }
 
 // A stranger at the holders' own address keeps more logins open than the API's connection has streams.
 func TestHoldersBesideAStranger(t *testing.T) {
 	const connections, requests = 24, 200
 	members, platform, _ := startMemberWithIssuer(t)
-	etcd, underWay := newCountingEtcd(t, members, 128)
-	web := startAPI(t, gateway.Config{Client: client.Config{Etcd: etcd, RequestTimeout: require.Timeout}})
+	options, underWay := countLogins(t, 128)
+	cfg := client.Config{Endpoints: members.Endpoints(), DialOptions: options, RequestTimeout: require.Timeout}
+	web := startAPI(t, gateway.Config{Client: cfg})
 	byPassword, byJWT := web.as("ann"), web.as(workloadUser)
 	byJWT.password = platform.JWT(workload, time.Hour)
 	sessions := map[*api]session{&byPassword: byPassword.openSession("ttl=60&prefix=ann/"), &byJWT: byJWT.openSession("ttl=60&prefix=ann/")}

@@ -5,12 +5,9 @@ import (
 	"testing"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/internal/test/require"
-	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
 // dialFake returns a connection with two endpoints, whose unary calls pass through the options and then go to answer.
@@ -21,15 +18,9 @@ func dialFake(t *testing.T, answer func(ctx context.Context, reply any) error, o
 		_ grpc.UnaryInvoker, _ ...grpc.CallOption) error {
 		return answer(ctx, reply)
 	}
-	etcd := require.Must(clientv3.New(clientv3.Config{
-		Context:     txnstream.Allow(context.Background()),
-		Endpoints:   []string{"a:1", "b:1"},
-		DialOptions: append(options, grpc.WithChainUnaryInterceptor(intercept)),
-		Logger:      zap.NewNop(),
-	}))(t)
+	options = append(options, grpc.WithChainUnaryInterceptor(intercept))
 
-	c := require.Must(Dial(Config{Etcd: etcd, Endpoints: etcd.Endpoints(), Timeout: time.Minute}))(t)
-	c.config.Etcd = nil // The connection treats the client as its own from here on.
+	c := require.Must(Dial(Config{Endpoints: []string{"a:1", "b:1"}, DialOptions: options, Timeout: time.Minute}))(t)
 	t.Cleanup(c.Close)
 	return c
 }

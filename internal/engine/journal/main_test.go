@@ -45,7 +45,13 @@ func newSessionWith(t testing.TB, cfg clientv3.Config) *session {
 	t.Helper()
 	s := &session{t: t, etcd: new(grpcfault.Injector).Client(t, cfg), over: make(chan error, 100)}
 	var err error
-	s.conn, err = conn.Dial(conn.Config{Etcd: s.faults.Client(t, cfg), Timeout: time.Minute})
+	s.conn, err = conn.Dial(conn.Config{
+		Endpoints:   cfg.Endpoints,
+		Username:    cfg.Username,
+		Password:    cfg.Password,
+		DialOptions: s.faults.DialOptions(),
+		Timeout:     time.Minute,
+	})
 	require.NoError(t, err)
 	t.Cleanup(s.conn.Close)
 	s.conn.SetHedging(len(cfg.Endpoints) > 1)

@@ -41,12 +41,12 @@ func enableAuth(t *testing.T, s *store) rights {
 	readWrite := clientv3.PermissionType(clientv3.PermReadWrite)
 	must(s.etcd.RoleGrantPermission(s.ctx(), "u", "fencelock/", clientv3.GetPrefixRangeEnd("fencelock/"), readWrite))
 	must(s.etcd.AuthEnable(s.ctx()))
-	return rights{t, new(grpcfault.Injector).Client(t, s.login("root"))}
+	return rights{t, connect(t, nil, s.login("root")).Etcd()}
 }
 
 // login returns the settings of a user whose password is its name.
-func (s *store) login(user string) clientv3.Config {
-	return clientv3.Config{Endpoints: s.cluster.Endpoints(), Username: user, Password: user}
+func (s *store) login(user string) client.Config {
+	return client.Config{Endpoints: s.cluster.Endpoints(), Username: user, Password: user}
 }
 
 // set changes the permissions of "u".
@@ -74,7 +74,7 @@ func TestRefusedBarrierSaysSo(t *testing.T) {
 	faults := &grpcfault.Injector{}
 	a := s.hold()
 	rights := enableAuth(t, s)
-	handle := a.delegatedTo(connect(t, faults, s.login("u"), client.Config{}))
+	handle := a.delegatedTo(connect(t, faults, s.login("u")))
 	mustPut(t, handle, "k", "0")
 
 	held := dropAfter(faults, func() { rights.set(s, clientv3.PermissionType(clientv3.PermRead)) })
@@ -110,7 +110,7 @@ func TestRefusedBarrierEndsWithTheClaim(t *testing.T) {
 	faults := &grpcfault.Injector{}
 	a := s.hold()
 	rights := enableAuth(t, s)
-	handle := a.delegatedTo(connect(t, faults, s.login("u"), client.Config{}))
+	handle := a.delegatedTo(connect(t, faults, s.login("u")))
 	mustPut(t, handle, "k", "0")
 
 	dropAfter(faults, func() {

@@ -255,7 +255,7 @@ func TestStarvedServiceGetsAConflict(t *testing.T) {
 	s := newStore(t, 1)
 	faults := &grpcfault.Injector{}
 	a := s.lock()
-	service := a.delegatedTo(connect(t, faults, clientv3.Config{Endpoints: s.cluster.Endpoints()}, client.Config{RequestTimeout: timeout}))
+	service := a.delegatedTo(connect(t, faults, client.Config{Endpoints: s.cluster.Endpoints(), RequestTimeout: timeout}))
 	attempts := faults.Set(grpcfault.All, grpcfault.Writes, func(r grpcfault.Request) error {
 		if _, err := a.owned.Put(context.WithoutCancel(r.Ctx), "other", nil); err != nil {
 			return err

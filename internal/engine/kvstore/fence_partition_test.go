@@ -6,8 +6,6 @@ import (
 	"sync"
 	"testing"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
@@ -22,14 +20,14 @@ func TestMemberThatIsCutOffAdmitsNothing(t *testing.T) {
 	follower := (leader + 1) % 3
 	s.etcd = s.cluster.MemberClient(t, leader)
 
-	there := connect(t, nil, clientv3.Config{Endpoints: []string{s.cluster.Endpoint(follower)}}, client.Config{})
+	there := connect(t, nil, client.Config{Endpoints: []string{s.cluster.Endpoint(follower)}})
 	a := s.lockWith(there)
 	owned, delegated := a.owned, a.delegatedTo(there)
 	mustPut(t, owned, "k", "1")
 
 	s.cluster.Isolate(follower)
 	a.end()
-	b := s.lockWith(connect(t, nil, clientv3.Config{Endpoints: []string{s.cluster.Endpoint(leader)}}, client.Config{}))
+	b := s.lockWith(connect(t, nil, client.Config{Endpoints: []string{s.cluster.Endpoint(leader)}}))
 	mustPut(t, b.owned, "k", "2")
 
 	// The reads go first, because they would not be sent while an earlier write is unanswered.

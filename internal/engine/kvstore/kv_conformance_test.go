@@ -90,7 +90,7 @@ func (r *resource) nextToken(t testing.TB, lock string) fencing.Token {
 
 func (r *resource) connect(t testing.TB) *client.Client {
 	t.Helper()
-	return connect(t, r.faults, clientv3.Config{Endpoints: r.cluster.Endpoints()}, client.Config{Namespace: r.name})
+	return connect(t, r.faults, client.Config{Endpoints: r.cluster.Endpoints(), Namespace: r.name})
 }
 
 func TestConformance(t *testing.T) {

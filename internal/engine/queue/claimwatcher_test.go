@@ -13,16 +13,15 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// watchedMember is a ClaimWatcher with a simulated member, for a synctest bubble. The member stores all keys with the
-// prefix "tenant/", as for a client that is wrapped by etcd's namespace package.
+// watchedMember is a ClaimWatcher with a simulated member, for a synctest bubble.
 type watchedMember struct {
 	*ClaimWatcher
 	t *testing.T
@@ -44,13 +43,8 @@ type watchStream struct {
 
 func startClaimWatcher(t *testing.T) *watchedMember {
 	m := &watchedMember{t: t, claims: map[string]bool{}}
-	etcd := require.Must(clientv3.New(clientv3.Config{
-		Endpoints:   []string{"member:1"},
-		DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(m.call), grpc.WithChainStreamInterceptor(m.open)},
-		Logger:      zap.NewNop(),
-	}))(t)
-	t.Cleanup(func() { _ = etcd.Close() })
-	c := require.Must(conn.Dial(conn.Config{Etcd: etcd, Timeout: time.Minute}))(t)
+	options := []grpc.DialOption{grpcfault.RefuseStream(), grpc.WithChainUnaryInterceptor(m.call), grpc.WithChainStreamInterceptor(m.open)}
+	c := require.Must(conn.Dial(conn.Config{Endpoints: []string{"member:1"}, DialOptions: options, Timeout: time.Minute}))(t)
 	t.Cleanup(c.Close)
 
 	m.ClaimWatcher = NewClaimWatcher(c)
@@ -63,12 +57,7 @@ func (m *watchedMember) call(_ context.Context, _ string, req, reply any, _ *grp
 	m.state.Lock()
 	defer m.state.Unlock()
 
-	switch resp := reply.(type) {
-	case *pb.LeaseTimeToLiveResponse:
-		for key := range m.claims {
-			resp.Keys = append(resp.Keys, []byte("tenant/"+key))
-		}
-	case *pb.TxnResponse:
+	if resp, ok := reply.(*pb.TxnResponse); ok {
 		for _, op := range req.(*pb.TxnRequest).Success {
 			found := &pb.ResponseOp_ResponseRange{ResponseRange: new(pb.RangeResponse)}
 			if m.claims[string(op.GetRequestRange().Key)] {
@@ -166,10 +155,10 @@ func TestWatchesFollowTheClaims(t *testing.T) {
 			a, _ := m.hold("a")
 			time.Sleep(monitorDelay / 2)
 			b, _ := m.hold("b")
-			m.wantWatched(2*monitorDelay, "tenant/a", "tenant/b")
+			m.wantWatched(2*monitorDelay, "a", "b")
 
 			m.Remove(a)
-			m.wantWatched(2*monitorDelay, "tenant/b")
+			m.wantWatched(2*monitorDelay, "b")
 
 			m.Remove(b)
 			m.wantWatched(2 * monitorDelay)
@@ -186,7 +175,7 @@ func TestShortLocksDoNotPostponeAWatch(t *testing.T) {
 			time.Sleep(monitorDelay / 5)
 			m.Remove(short)
 		}
-		m.wantWatched(0, "tenant/long")
+		m.wantWatched(0, "long")
 	})
 }
 
@@ -201,11 +190,11 @@ func TestClaimsAreCheckedOnEveryNewStream(t *testing.T) {
 			_, keptIsGone := m.hold("kept")
 			for i := range 4 {
 				id, gone := m.hold("broken")
-				stream := m.wantWatched(2*monitorDelay, "tenant/broken", "tenant/kept")
+				stream := m.wantWatched(2*monitorDelay, "broken", "kept")
 
 				m.deleteSilently("broken")
 				end(stream)
-				m.wantWatched(monitorPause*3/2, "tenant/broken", "tenant/kept")
+				m.wantWatched(monitorPause*3/2, "broken", "kept")
 				if !gone.Load() || keptIsGone.Load() {
 					t.Fatalf("%s %d: got a report of the broken claim: %t, and of the other: %t; want true and false",
 						name, i, gone.Load(), keptIsGone.Load())
@@ -216,26 +205,12 @@ func TestClaimsAreCheckedOnEveryNewStream(t *testing.T) {
 	}
 }
 
-// A claim that is gone does not reveal the prefix of the keys, so the next claim has to.
-func TestUnknownPrefixIsNotRemembered(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		m := startClaimWatcher(t)
-		id, _ := m.hold("broken")
-		m.deleteSilently("broken")
-		time.Sleep(2 * monitorDelay)
-		m.Remove(id)
-
-		m.hold("next")
-		m.wantWatched(2*monitorDelay, "tenant/next")
-	})
-}
-
 // Keys are reused, and a member that is behind reports the deletion of the previous claim with the same key.
 func TestDeletionOfAnEarlierClaimIsIgnored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := startClaimWatcher(t)
 		id, gone := m.hold("key")
-		stream := m.wantWatched(2*monitorDelay, "tenant/key")
+		stream := m.wantWatched(2*monitorDelay, "key")
 
 		for _, revision := range []int64{claimToken - 1, claimToken + 1} {
 			deletion := &mvccpb.Event{Type: clientv3.EventTypeDelete, Kv: &mvccpb.KeyValue{ModRevision: revision}}

@@ -10,7 +10,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/client"
@@ -102,8 +101,9 @@ func TestRequestReturnsItsWriteSlot(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
 	var faults grpcfault.Injector
-	etcd := faults.Client(t, clientv3.Config{Endpoints: cluster.Endpoints()})
-	c := core.Of(connect(t, client.Config{Etcd: etcd, RequestTimeout: require.Timeout}))
+	etcd := cluster.Client(t)
+	cfg := client.Config{Endpoints: cluster.Endpoints(), DialOptions: faults.DialOptions(), RequestTimeout: require.Timeout}
+	c := core.Of(connect(t, cfg))
 	releaseOne := require.Must(c.Conn.AcquireWrite(bounded(t), conn.NewWork))(t)
 	for more := true; more; {
 		_, more = c.Conn.TryAcquireWrite(conn.NewWork)

@@ -28,7 +28,7 @@ import (
 func TestMoveLandsLate(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
 	etcd := cluster.Client(t)
-	h := connect(t, client.Config{Etcd: etcd})
+	h := connect(t, client.Config{Endpoints: etcd.Endpoints()})
 	for name, c := range map[string]struct{ later, want time.Duration }{
 		"no-renewal": {-1, time.Minute},
 		"as-before":  {0, time.Hour},
@@ -64,7 +64,8 @@ func TestMoveLandsLate(t *testing.T) {
 // Renewals with different TTLs at the same time all succeed, and none revokes the lease that
 // another has moved the claim to.
 func TestConcurrentRenewals(t *testing.T) {
-	h := connect(t, client.Config{Etcd: clustertest.Start(t, 1).Client(t)})
+	cfg := client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()}
+	h := connect(t, cfg)
 	held, err := remote.Acquire(t.Context(), core.Of(h), remote.Request{Name: "a", TTL: time.Minute})
 	require.NoError(t, err)
 
@@ -82,13 +83,13 @@ func TestConcurrentRenewals(t *testing.T) {
 	renewals.Wait()
 
 	require.NoError(t, h.Close())
-	require.NoError(t, remote.Release(t.Context(), core.Of(connect(t, client.Config{Etcd: h.Etcd()})), held.ID))
+	require.NoError(t, remote.Release(t.Context(), core.Of(connect(t, cfg)), held.ID))
 }
 
 // A move and a release revoke the lease that the claim has left, and with it the seal.
 func TestHoldLeavesNoKeys(t *testing.T) {
 	etcd := clustertest.Start(t, 1).Client(t)
-	h := connect(t, client.Config{Etcd: etcd})
+	h := connect(t, client.Config{Endpoints: etcd.Endpoints()})
 	held, err := remote.Acquire(t.Context(), core.Of(h), remote.Request{Name: "a", TTL: time.Hour})
 	require.NoError(t, err)
 	require.NoError(t, remote.Release(t.Context(), core.Of(h), held.ID))
@@ -116,7 +117,7 @@ func TestForgedHoldKeepsSession(t *testing.T) {
 
 	endForged := func(when string) {
 		for _, renew := range []bool{false, true} {
-			h := connect(t, client.Config{Etcd: etcd})
+			h := connect(t, client.Config{Endpoints: etcd.Endpoints()})
 			value := keys.ClaimValue{Kind: keys.KindHold, Seal: keys.SealAt("forged", false)}
 			put, err := etcd.Put(t.Context(), space.Claim("forged", 1, 0), value.Encode(), clientv3.WithLease(lease))
 			require.NoError(t, err)
@@ -170,7 +171,7 @@ func TestLimitIsRemovedBeforeTheClaim(t *testing.T) {
 // says what is left.
 func TestAcquireLosesAnAnswer(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
-	h := connect(t, client.Config{Etcd: cluster.Client(t)})
+	h := connect(t, client.Config{Endpoints: cluster.Endpoints()})
 	const week = 7 * 24 * time.Hour
 	for name, c := range map[string]struct {
 		write     int32 // 1 puts the claim, and 2 moves it to its TTL

@@ -47,7 +47,7 @@ func newClient(t *testing.T, cluster *clustertest.Cluster, owner string) *client
 // newFaultyClient returns a client whose requests pass through faults.
 func newFaultyClient(t *testing.T, faults *grpcfault.Injector, cluster *clustertest.Cluster, options ...grpc.DialOption) *client.Client {
 	t.Helper()
-	return connect(t, client.Config{Etcd: faults.Client(t, clientv3.Config{Endpoints: cluster.Endpoints(), DialOptions: options})})
+	return connect(t, client.Config{Endpoints: cluster.Endpoints(), DialOptions: append(options, faults.DialOptions()...)})
 }
 
 // within returns a context that ends after d.

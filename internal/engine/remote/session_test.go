@@ -141,12 +141,12 @@ func TestRenewalSucceedsWithoutItsList(t *testing.T) {
 			return err
 		}
 		options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(intercept)}
-		etcd := faults.Client(t, clientv3.Config{Endpoints: direct.Etcd().Endpoints(), DialOptions: options})
-		wantNoList(what, connect(t, client.Config{Etcd: etcd, RequestTimeout: require.Timeout}))
+		cfg := client.Config{Endpoints: direct.Etcd().Endpoints(), DialOptions: options, RequestTimeout: require.Timeout}
+		wantNoList(what, connect(t, cfg))
 	}
 
-	etcd := faults.Client(t, clientv3.Config{Endpoints: direct.Etcd().Endpoints()})
-	faulty := connect(t, client.Config{Etcd: etcd, RequestTimeout: require.Timeout})
+	cfg := client.Config{Endpoints: direct.Etcd().Endpoints(), DialOptions: faults.DialOptions(), RequestTimeout: require.Timeout}
+	faulty := connect(t, cfg)
 	readsClaims := func(txn *pb.TxnRequest) bool { return len(txn.Compare) == 0 }
 	faults.Set(grpcfault.All, readsClaims, grpcfault.Refuse(rpctypes.ErrGRPCPermissionDenied))
 	wantNoList("the claims cannot be read", faulty)
@@ -161,8 +161,8 @@ func TestRenewalAtASlowMember(t *testing.T) {
 	var faults grpcfault.Injector
 	s, direct, _ := openSession(t, &faults)
 	const timeout = 100 * time.Millisecond
-	etcd := faults.Client(t, clientv3.Config{Endpoints: direct.Etcd().Endpoints()})
-	hasty := require.Must(client.New(client.Config{Etcd: etcd, RequestTimeout: timeout}))(t)
+	cfg := client.Config{Endpoints: direct.Etcd().Endpoints(), DialOptions: faults.DialOptions(), RequestTimeout: timeout}
+	hasty := require.Must(client.New(cfg))(t)
 	defer hasty.Close()
 
 	faults.Set(grpcfault.All, isLocalRead, func(r grpcfault.Request) error {
@@ -186,9 +186,9 @@ func TestRenewalAtAMemberThatDoesNotKnowTheSession(t *testing.T) {
 		return err
 	}
 
-	options := []grpc.DialOption{grpc.WithChainUnaryInterceptor(lag)}
-	etcd := faults.Client(t, clientv3.Config{Endpoints: direct.Etcd().Endpoints(), DialOptions: options})
-	lagging := require.Must(client.New(client.Config{Etcd: etcd}))(t)
+	options := grpcfault.Intercept(lag)
+	cfg := client.Config{Endpoints: direct.Etcd().Endpoints(), DialOptions: options}
+	lagging := require.Must(client.New(cfg))(t)
 	defer lagging.Close()
 
 	if _, err := remote.RenewSession(bounded(t), core.Of(lagging), s); err != nil {

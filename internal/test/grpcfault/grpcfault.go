@@ -1,4 +1,4 @@
-// Package grpcfault injects faults into the transactions of an etcd client. It does on demand what
+// Package grpcfault injects faults into the transactions of a client. It does on demand what
 // a bad network does by chance: it loses requests and responses, duplicates requests, and delivers
 // them after their sender has given up. Faults apply both to unary calls and to requests on a
 // stream.
@@ -23,7 +23,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fencelock/fencelock/internal/test/require"
-	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
 // All is the count for a rule that applies to every matching transaction until [Injector.Clear].
@@ -64,18 +63,14 @@ type Request struct {
 	Send func() error    // delivers the request, and keeps the answer for the sender
 }
 
+// DialOptions returns the options that make a client's requests pass through the injector.
+func (in *Injector) DialOptions() []grpc.DialOption { return Intercept(in.intercept) }
+
 // Client returns an etcd client whose requests pass through the injector. The client is closed when the test ends.
-//
-// A fencelock client built on it sends first attempts on a stream, as it does on its own connection. If cfg has
-// dial options, it uses only unary calls, because their interceptors would not see the stream's transactions.
 func (in *Injector) Client(t testing.TB, cfg clientv3.Config) *clientv3.Client {
 	t.Helper()
 	cfg.Logger = zap.NewNop()
-	if len(cfg.DialOptions) == 0 {
-		cfg.Context = txnstream.Allow(context.Background())
-	}
-	cfg.DialOptions = append(slices.Clip(cfg.DialOptions),
-		grpc.WithChainUnaryInterceptor(in.intercept), grpc.WithChainStreamInterceptor(OnStream(in.intercept)))
+	cfg.DialOptions = slices.Concat(cfg.DialOptions, in.DialOptions())
 
 	etcd, err := clientv3.New(cfg)
 	if err != nil {

@@ -6,12 +6,29 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
+
+// Intercept returns the options that apply an interceptor both to a client's unary calls and to the requests on its stream.
+func Intercept(intercept grpc.UnaryClientInterceptor) []grpc.DialOption {
+	return []grpc.DialOption{grpc.WithChainUnaryInterceptor(intercept), grpc.WithChainStreamInterceptor(OnStream(intercept))}
+}
+
+// RefuseStream returns an option that refuses a client's stream, as a plain etcd does. The client then sends unary calls.
+func RefuseStream() grpc.DialOption {
+	return grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn,
+		method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+		if method == txnstream.FullMethod {
+			return nil, status.Error(codes.Unimplemented, "unknown service")
+		}
+		return open(ctx, desc, conn, method, opts...)
+	})
+}
 
 // OnStream applies a unary interceptor to the requests on a client's stream; see package txnstream.
 //
@@ -49,8 +66,9 @@ func OnStream(intercept grpc.UnaryClientInterceptor) grpc.StreamClientIntercepto
 
 // streamed describes a request on a stream. It is stored under streamedKey in the context that the interceptor sees.
 type streamed struct {
-	on     *relay
-	isStep bool
+	on        *relay
+	isStep    bool
+	isNewWork bool
 }
 
 type streamedKey struct{}
@@ -62,6 +80,12 @@ func Streamed(ctx context.Context) bool { return ctx.Value(streamedKey{}) != nil
 func StreamedStep(ctx context.Context) bool {
 	request, _ := ctx.Value(streamedKey{}).(streamed)
 	return request.isStep
+}
+
+// StreamedNewWork reports whether the call with this context stands for a request on a stream that is marked as new work.
+func StreamedNewWork(ctx context.Context) bool {
+	request, _ := ctx.Value(streamedKey{}).(streamed)
+	return request.isNewWork
 }
 
 // BreakStream ends the stream of the request with this context, which fails all requests on it. It has no effect on a unary call.
@@ -105,7 +129,7 @@ func (r *relay) RecvMsg(m any) error {
 
 // pass sends a request through the interceptor, and hands its answer to the client.
 func (r *relay) pass(req txnstream.Request) {
-	ctx := context.WithValue(r.ctx, streamedKey{}, streamed{on: r, isStep: req.Step != nil})
+	ctx := context.WithValue(r.ctx, streamedKey{}, streamed{on: r, isStep: req.Step != nil, isNewWork: req.NewWork})
 	answer := txnstream.Response{ID: req.ID}
 	if req.Renewal != nil {
 		answer.Renewal = new(pb.LeaseKeepAliveResponse)

@@ -13,10 +13,10 @@ import (
 )
 
 // NewClient returns a client that is closed when the test ends. With TEST_SECURED=true it is the user of package
-// testbed, unless cfg has TLS settings or an etcd client of its own.
+// testbed, unless cfg has TLS settings of its own.
 func NewClient(t testing.TB, cfg client.Config) *client.Client {
 	t.Helper()
-	if cfg.Etcd == nil && cfg.TLS == nil && cfg.TLSFiles == (client.TLSFiles{}) {
+	if cfg.TLS == nil && cfg.TLSFiles == (client.TLSFiles{}) {
 		cfg.TLS = testbed.UserTLS(t)
 	}
 

@@ -20,7 +20,7 @@ var (
 
 func TestOldestEtcd(t *testing.T) {
 	t.Run("users", func(t *testing.T) { testUsers(t, startEtcd35(t)) })
-	t.Run("namespace", func(t *testing.T) { testReadyClientInANamespace(t, startEtcd35(t)) })
+	t.Run("namespace", func(t *testing.T) { testEtcdNamespace(t, startEtcd35(t)) })
 }
 
 // startEtcd35 starts the oldest supported etcd, with the timings of onMember.

@@ -47,8 +47,7 @@ func enableUsers(t *testing.T, s server) *clientv3.Client {
 	return s.newEtcd(t, admin)
 }
 
-// Permissions on a prefix's locks, fences and records allow everything there and nothing
-// elsewhere, whether the client logs in itself or wraps a logged-in etcd client.
+// Permissions on a prefix's locks, fences and records allow everything there and nothing elsewhere.
 func TestUsers(t *testing.T) { onMember(t, testUsers) }
 
 func testUsers(t *testing.T, s server) {
@@ -58,14 +57,12 @@ func testUsers(t *testing.T, s server) {
 	wantError(t, "Lock without a login", errOf(s.newClient(t, "").Lock(stepContext(t), "orders/1")), rpctypes.ErrUserEmpty)
 	testOutsidePrefix(t, s, etcd)
 
-	ready := s.newEtcd(t, clerk)
-	a, b := s.newClient(t, clerk), newClient(t, client.Config{Etcd: ready, Endpoints: []string{"127.0.0.1:1"}})
+	a, b := s.newClient(t, clerk), s.newClient(t, clerk)
 	t.Run("flows", func(t *testing.T) { runFlows(t, etcd, a, b) })
 	t.Run("follow", func(t *testing.T) { flowFollow(t, a, b, "orders/follow") })
 
 	must(t, "close", a.Close()) // revokes a lease that has had keys
 	must(t, "close", b.Close())
-	must(t, "get, after our client's Close", errOf(ready.Get(stepContext(t), "fencelock/lock/orders/")))
 
 	testChangedRights(t, s, etcd)
 }
@@ -167,21 +164,17 @@ func testChangedRights(t *testing.T, s server, etcd *clientv3.Client) {
 	wantDenied(t, "Lock without rights any more", receive(t, got), "orders/1")
 }
 
-// A service's own etcd client is used regardless of the configured endpoints, and is not
-// closed. If it is confined to a prefix, all our keys are stored there.
-func TestReadyClientInANamespace(t *testing.T) { onMember(t, testReadyClientInANamespace) }
+// A Namespace that begins with the prefix of etcd's namespace package keeps all our keys under that prefix.
+func TestEtcdNamespace(t *testing.T) { onMember(t, testEtcdNamespace) }
 
-func testReadyClientInANamespace(t *testing.T, s server) {
+func testEtcdNamespace(t *testing.T, s server) {
 	inside := s.newEtcd(t, "")
 	inside.KV = namespace.NewKV(inside.KV, "tenant/")
 	inside.Watcher = namespace.NewWatcher(inside.Watcher, "tenant/")
 	inside.Lease = namespace.NewLease(inside.Lease, "tenant/")
 
-	cfg := client.Config{Etcd: inside, Endpoints: []string{"127.0.0.1:1"}}
+	cfg := client.Config{Endpoints: []string{s.endpoint}, Namespace: "tenant/fencelock/"}
 	a, b := newClient(t, cfg), newClient(t, cfg)
-	if a.Etcd() != inside {
-		t.Error("Etcd is another client than the one given")
-	}
 
 	t.Run("flows", func(t *testing.T) { runFlows(t, inside, a, b) })
 	testSemaphore(t, inside, a, b)

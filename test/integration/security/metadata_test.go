@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
@@ -22,6 +20,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/snapshot"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -79,7 +78,7 @@ func TestForwardedMetadataHasNoEffect(t *testing.T) {
 	})
 }
 
-// The interceptors of Config.Etcd also see the requests whose failure a call would survive, such as watches.
+// Interceptors also see the requests whose failure a call would survive, such as watches.
 func TestForwardedMetadataIsNeverSent(t *testing.T) {
 	check := func(ctx context.Context, method string) {
 		if hasBearer(ctx) {
@@ -98,18 +97,20 @@ func TestForwardedMetadataIsNeverSent(t *testing.T) {
 	}
 
 	members := clustertest.Start(t, 1)
-	etcd := require.Must(clientv3.New(clientv3.Config{
-		Endpoints:   slices.Repeat(members.Endpoints(), 2), // so that the client compares their clusters
-		DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(unary), grpc.WithChainStreamInterceptor(stream)},
-		Logger:      zap.NewNop(),
-	}))(t)
-	t.Cleanup(func() { _ = etcd.Close() })
-	c := locktest.NewClient(t, client.Config{Etcd: etcd, RequestTimeout: testTimeout})
+	c := locktest.NewClient(t, client.Config{
+		Endpoints: slices.Repeat(members.Endpoints(), 2), // so that the client compares their clusters
+		DialOptions: []grpc.DialOption{
+			grpc.WithChainUnaryInterceptor(unary),
+			grpc.WithChainStreamInterceptor(stream),
+			grpcfault.RefuseStream(), // any request may be sent as a call, and only then has metadata of its own
+		},
+		RequestTimeout: testTimeout,
+	})
 
 	ctx := forwarding(t)
 	useEveryPackage(ctx, t, c)
-	must(t, "read the revision", errOf(snapshot.Revision(ctx, etcd)))
-	must(t, "take a snapshot", snapshot.Stream(ctx, etcd, io.Discard))
+	must(t, "read the revision", errOf(snapshot.Revision(ctx, c.Etcd())))
+	must(t, "take a snapshot", snapshot.Stream(ctx, c.Etcd(), io.Discard))
 
 	must(t, "lock", errOf(c.Lock(ctx, "orders/full")))
 	holders := require.Must(c.Holders(ctx, "orders/full"))(t)

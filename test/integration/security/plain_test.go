@@ -5,12 +5,10 @@ import (
 	"net/url"
 	"testing"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 )
 
@@ -49,18 +47,13 @@ func TestSessionsOfAUserStaySmallOnAPlainEtcd(t *testing.T) {
 			t.Errorf("%s: got sessions with %v locks, want %d sessions", what, sizes, want)
 		}
 	}
-	dial := func(endpoints []string, user string) *clientv3.Client {
-		return new(grpcfault.Injector).Client(t, clientv3.Config{Endpoints: endpoints, Username: user, Password: user})
-	}
 
 	plain := startPlainEtcd(t)
 	wantSessions("plain, open", client.Config{Endpoints: plain}, 1)
 
-	enableAuth(t, dial(plain, ""), "clerk", true)
+	enableAuth(t, locktest.NewClient(t, client.Config{Endpoints: plain}).Etcd(), "clerk", true)
 	wantSessions("plain, password", client.Config{Endpoints: plain, Username: "clerk", Password: "clerk"}, 3)
-	wantSessions("plain, Config.Etcd", client.Config{Etcd: dial(plain, "clerk")}, 3)
 
 	members := startWithLogins(t, 1, 0).Endpoints()
 	wantSessions("member, password", client.Config{Endpoints: members, Username: "clerk", Password: "clerk"}, 1)
-	wantSessions("member, Config.Etcd", client.Config{Etcd: dial(members, "clerk")}, 1)
 }

@@ -19,7 +19,6 @@ import (
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
@@ -124,12 +123,6 @@ func clientTLS(t testing.TB, user string) *tls.Config {
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(files["ca.pem"])
 	return &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: roots}
-}
-
-// EtcdConfig returns the configuration of an etcd client on which a client under test can be built.
-func EtcdConfig(t testing.TB, endpoints []string, options ...grpc.DialOption) clientv3.Config {
-	t.Helper()
-	return clientv3.Config{Endpoints: endpoints, TLS: UserTLS(t), DialOptions: options}
 }
 
 // Env returns the variables from which client.ConfigFromEnv configures a client under test in another process.
