@@ -74,7 +74,7 @@ func (c *Conn) signalMove() {
 // was an election, or that the same generation now selects another member because one has connected or disconnected.
 func (c *Conn) NoteMember(ctx context.Context, header *pb.ResponseHeader) {
 	a, ok := ctx.Value(attemptKey{}).(*attempt)
-	if !ok || c.config.Etcd != nil || a.n.Load() > 1 || a.generation != c.Generation() { // not a first attempt at the current member
+	if !ok || a.n.Load() > 1 || a.generation != c.Generation() { // not a first attempt at the current member
 		return
 	}
 
@@ -105,7 +105,7 @@ func (c *Conn) noteWrite() {
 
 // FollowLeader directs requests to the leader and, as long as the client writes, follows leader changes until ctx ends.
 func (c *Conn) FollowLeader(ctx context.Context) {
-	if c.config.Etcd != nil || len(c.Etcd.Endpoints()) < 2 { // there is no choice
+	if len(c.Etcd.Endpoints()) < 2 { // there is no choice
 		return
 	}
 

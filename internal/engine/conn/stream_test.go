@@ -290,31 +290,6 @@ func TestPlainEtcdGetsCalls(t *testing.T) {
 	}
 }
 
-// A user's own etcd client may change keys or add credentials, so nothing may bypass it.
-func TestOwnEtcdClientGetsCalls(t *testing.T) {
-	t.Parallel()
-	var streams atomic.Int64
-	count := func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
-		open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-		streams.Add(1)
-		return open(ctx, desc, cc, method, opts...)
-	}
-	etcd, err := clientv3.New(clientv3.Config{
-		Endpoints:   clustertest.Start(t, 1).Endpoints(),
-		DialOptions: []grpc.DialOption{grpc.WithChainStreamInterceptor(count)},
-		Logger:      zap.NewNop(),
-	})
-	require.NoError(t, err)
-	defer etcd.Close()
-
-	c := newConn(t, Config{Etcd: etcd})
-	require.NoError(t, c.CheckRead(t.Context()))
-	c.Close() // it waits for a stream that is opening
-	if got := streams.Load(); got > 0 {
-		t.Errorf("got %d streams, want none", got)
-	}
-}
-
 // As members connect and disconnect, the stream and unary calls can end up at different members. A renewal reveals this.
 func TestStreamToAnUnexpectedMemberIsReplaced(t *testing.T) {
 	t.Parallel()

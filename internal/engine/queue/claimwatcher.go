@@ -45,9 +45,8 @@ const (
 //
 // Run uses one goroutine, and two more while a stream is open. A ClaimWatcher is safe for concurrent use.
 type ClaimWatcher struct {
-	conn   *conn.Conn
-	due    *time.Timer // fires when Run has to look for changes
-	prefix *string     // see conn.KeyPrefix; nil until it is known; belongs to Run
+	conn *conn.Conn
+	due  *time.Timer // fires when Run has to look for changes
 
 	mu        sync.Mutex
 	lastID    int64
@@ -60,7 +59,6 @@ type ClaimWatcher struct {
 type heldClaim struct {
 	Entry
 	id    int64
-	lease clientv3.LeaseID
 	since time.Time
 	gone  func()
 }
@@ -72,11 +70,11 @@ func NewClaimWatcher(c *conn.Conn) *ClaimWatcher {
 
 // Add monitors a claim until Remove is called with the returned ID. If the claim is deleted, gone is called,
 // possibly more than once. gone must not block.
-func (cw *ClaimWatcher) Add(e Entry, lease clientv3.LeaseID, gone func()) (id int64) {
+func (cw *ClaimWatcher) Add(e Entry, gone func()) (id int64) {
 	cw.mu.Lock()
 	defer cw.mu.Unlock()
 	cw.lastID++
-	cw.unwatched[cw.lastID] = &heldClaim{Entry: e, id: cw.lastID, lease: lease, since: time.Now(), gone: gone}
+	cw.unwatched[cw.lastID] = &heldClaim{Entry: e, id: cw.lastID, since: time.Now(), gone: gone}
 	cw.schedule()
 	return cw.lastID
 }
@@ -256,12 +254,7 @@ func (cw *ClaimWatcher) idle() bool {
 // watch returns when the member has confirmed a watch for each of the claims.
 func (cw *ClaimWatcher) watch(ctx context.Context, stream pb.Watch_WatchClient, claims []*heldClaim, created <-chan struct{}) error {
 	for _, claim := range claims {
-		key, err := cw.storedKey(ctx, claim)
-		if err != nil {
-			return err
-		}
-
-		create := &pb.WatchCreateRequest{WatchId: claim.id, Key: key}
+		create := &pb.WatchCreateRequest{WatchId: claim.id, Key: []byte(claim.Key)}
 		create.Filters = append(create.Filters, pb.WatchCreateRequest_NOPUT)
 		if err := stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}); err != nil {
 			return err
@@ -276,18 +269,6 @@ func (cw *ClaimWatcher) watch(ctx context.Context, stream pb.Watch_WatchClient, 
 		}
 	}
 	return nil
-}
-
-// storedKey returns a claim's key as the members store it. The result may be wrong if the claim is gone.
-func (cw *ClaimWatcher) storedKey(ctx context.Context, claim *heldClaim) ([]byte, error) {
-	if cw.prefix == nil {
-		prefix, found, err := cw.conn.KeyPrefix(ctx, claim.lease, claim.Key)
-		if !found {
-			return []byte(claim.Key), err
-		}
-		cw.prefix = &prefix
-	}
-	return []byte(*cw.prefix + claim.Key), nil
 }
 
 // check reads claims, and reports those that are gone.

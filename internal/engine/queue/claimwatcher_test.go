@@ -114,7 +114,7 @@ func (m *watchedMember) hold(key string) (id int64, gone *atomic.Bool) {
 
 	m.claims[key] = true
 	gone = new(atomic.Bool)
-	return m.Add(Entry{Key: key, Token: claimToken}, 1, func() { gone.Store(true) }), gone
+	return m.Add(Entry{Key: key, Token: claimToken}, func() { gone.Store(true) }), gone
 }
 
 // deleteSilently deletes a claim without an event.

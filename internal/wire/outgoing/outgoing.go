@@ -8,7 +8,7 @@
 // application can set, and Sanitize turns it into metadata again. Two things determine where Sanitize is called:
 //
 //   - It comes before etcd's client, and not in an interceptor. That client sends all watches with equal metadata over
-//     one stream, which has the rights of whoever opened it. Also, an application may supply a client of its own.
+//     one stream, which has the rights of whoever opened it.
 //   - It is called for each request, and not once for a whole call. The gateway replaces its caller's token during a
 //     long wait, and the contexts that go back to the application's code must keep the application's metadata.
 package outgoing

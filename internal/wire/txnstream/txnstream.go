@@ -29,7 +29,6 @@
 package txnstream
 
 import (
-	"context"
 	"errors"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -230,12 +229,3 @@ func (r *reader) skip(n int) {
 	}
 	r.rest = r.rest[n:]
 }
-
-type allowKey struct{}
-
-// Allow returns a context for clientv3.Config that permits using the stream with that etcd client, although fencelock did not
-// create it. It is meant for tests: a user's client may rewrite keys or add credentials, and the stream would bypass that.
-func Allow(ctx context.Context) context.Context { return context.WithValue(ctx, allowKey{}, true) }
-
-// Allowed reports whether ctx comes from [Allow].
-func Allowed(ctx context.Context) bool { return ctx.Value(allowKey{}) != nil }

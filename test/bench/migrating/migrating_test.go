@@ -10,14 +10,18 @@ import (
 	"github.com/go-redsync/redsync/v4"
 	"github.com/go-redsync/redsync/v4/redis/goredis/v9"
 	"github.com/redis/go-redis/v9"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
+	"go.etcd.io/etcd/client/v3/namespace"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/memfence"
 	"github.com/fencelock/fencelock/internal/test/docpage"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/servers"
 )
@@ -61,6 +65,51 @@ func withEtcdAndFence(ctx context.Context, s *concurrency.Session, work func(con
 	}
 	token := fencing.Token(own.Responses[0].GetResponseRange().Kvs[0].CreateRevision)
 	return work(fencing.NewContext(ctx, fencing.Sequencer{Lock: "accounts/42", Token: token}))
+}
+
+func fromEtcd(old clientv3.Config, prefix string) (*client.Client, error) {
+	return client.New(client.Config{
+		Endpoints:   old.Endpoints,
+		TLS:         old.TLS,
+		Username:    old.Username,
+		Password:    old.Password,
+		DialOptions: old.DialOptions,
+		Namespace:   prefix + "fencelock/", // the prefix that you give etcd's namespace package, if any
+	})
+}
+
+func TestEtcdSettingsCarryOver(t *testing.T) {
+	t.Setenv("TEST_SECURED", "true")
+	cluster := testbed.Start(t, 1)
+	var faults grpcfault.Injector
+	writes := faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Pass)
+	old := clientv3.Config{
+		Endpoints:   cluster.Endpoints(),
+		TLS:         testbed.RootTLS(t),
+		Username:    testbed.User,
+		Password:    testbed.User,
+		DialOptions: faults.DialOptions(),
+	}
+
+	const prefix = "fencelock/kv/tenant/" // the user may write here
+	c := require.Must(fromEtcd(old, prefix))(t)
+	defer c.Close()
+	require.Must(c.Lock(t.Context(), "orders"))(t)
+
+	inside := namespace.NewKV(cluster.Client(t), prefix)
+	if got := require.Must(inside.Get(t.Context(), "fencelock/lock/orders/@/", clientv3.WithPrefix()))(t).Count; got != 1 {
+		t.Errorf("got %d claims in etcd's namespace, want 1", got)
+	}
+	if len(writes.Taken()) == 0 {
+		t.Error("the interceptors got no write, want the claim")
+	}
+	if _, err := c.Etcd().UserList(t.Context()); !errors.Is(err, rpctypes.ErrPermissionDenied) {
+		t.Errorf("list the users: got %v, want a refusal, because the password takes precedence over root's certificate", err)
+	}
+
+	if _, err := fromEtcd(old, "/tenant/"); !errors.Is(err, fencing.ErrInvalidName) {
+		t.Errorf("a prefix that begins with a slash: got %v, want %v", err, fencing.ErrInvalidName)
+	}
 }
 
 // Every Go block of the page is an excerpt of this file. The shell block runs in test/docs.
