@@ -16,7 +16,6 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
-	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -117,19 +116,6 @@ func TestBreakOfAWatchedClaim(t *testing.T) {
 	locktest.AwaitWithin(t, noticeTimeout, broken.Done(), "the end of the broken lock")
 	wantError(t, "the broken lock", broken.Err(), client.ErrLost)
 	mustUnlock(t, other)
-}
-
-func TestBreakAfterTheWatchingMemberHasStopped(t *testing.T) {
-	t.Parallel()
-	cluster := testbed.Start(t, 1)
-	c, tr := withTraffic(t, cluster.Endpoints())
-	l := mustLock(t, newSession(t, c, 10*time.Minute), "broken")
-	tr.awaitWatches(t, 1)
-
-	cluster.Stop(0)
-	cluster.Restart(0)
-	require.NoError(t, newClient(t, cluster, "operator").Break(bounded(t), client.Claim{Lock: l.Name(), Token: l.Token()}, ""))
-	locktest.Await(t, l.Done(), "the end of the broken lock")
 }
 
 func TestBreakPermit(t *testing.T) {

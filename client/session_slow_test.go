@@ -13,6 +13,8 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/locktest"
+	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wait"
@@ -36,6 +38,20 @@ func TestWatchWaitsForARenewalAfterAFailure(t *testing.T) {
 	if l.Deadline().Sub(deadline) < time.Second {
 		t.Error("got a watch before the next renewal, want it afterwards")
 	}
+}
+
+// No renewal is due, so the holder watches again only when it stops suspecting the members, after about 10 s.
+func TestBreakAfterTheWatchingMemberHasStopped(t *testing.T) {
+	t.Parallel()
+	cluster := testbed.Start(t, 1)
+	c, tr := withTraffic(t, cluster.Endpoints())
+	l := mustLock(t, newSession(t, c, 10*time.Minute), "broken")
+	tr.awaitWatches(t, 1)
+
+	cluster.Stop(0)
+	cluster.Restart(0)
+	require.NoError(t, newClient(t, cluster, "operator").Break(bounded(t), client.Claim{Lock: l.Name(), Token: l.Token()}, ""))
+	locktest.Await(t, l.Done(), "the end of the broken lock")
 }
 
 // A renewal that takes 2.5 s is duplicated once, not once a second.
