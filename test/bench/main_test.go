@@ -190,6 +190,17 @@ func TestFleet(t *testing.T) {
 	wantChart(t, report, "fleet.svg", "64 clients with passwords")
 }
 
+// TestSafeguards checks that the overlay slows the members down, and that a switch reaches the clients.
+func TestSafeguards(t *testing.T) {
+	const slowRate = `(\d\d?|[12]\d\d)`
+	lines := []string{
+		`fencelock \| ` + slowRate + ` \| 0 \| 0 \| 0 \|`,
+		`without the limit on writes \| ` + slowRate + ` \| [\d,]+ \| [\d,]+ \| [1-9][\d,]* \|`,
+	}
+	wantOutput(t, 0, strings.Join(lines, "(?s:.*)"),
+		"speed", "-run", "slow apply, 4,096", "-services", "fencelock|limit on writes", "-divide", "2", "-rounds", "1")
+}
+
 // driverLine is rateLine for a client in another language, whose result has a unit.
 func driverLine(row, service, unit string) string {
 	return row + ` \| ` + service + ` \| [\d,.]+` + unit + ` \| [^|]* (\| [1-9][\d,]* µs ){3}(\| not counted ){2}\| 0 \| 0 \|`

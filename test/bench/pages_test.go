@@ -12,8 +12,6 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-const repository = "../.."
-
 // quotedCommand matches a line of a code block, or a code span, up to its comment, pipe or redirection.
 var quotedCommand = regexp.MustCompile("(?m)(?:^|`)((?:go run|go test|make) .*?)(?:`| +[#|<>] |$)")
 
