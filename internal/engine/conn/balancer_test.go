@@ -1,13 +1,17 @@
 package conn
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/balancer"
 	"google.golang.org/grpc/balancer/base"
 	"google.golang.org/grpc/balancer/endpointsharding"
+
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // The reason for an outage is forgotten when a member is connected, so the next outage is reported too.
@@ -28,5 +32,22 @@ func TestEveryOutageIsReportedOnce(t *testing.T) {
 		if err := c.Unavailable(); strings.Contains(err.Error(), "refused") {
 			t.Errorf("after outage %d: got %q, want no mention of it", outages, err)
 		}
+	}
+}
+
+// Only our balancer reports an outage, so the report shows that the option has not replaced it.
+func TestServiceConfigLeavesTheBalancer(t *testing.T) {
+	ctx, reported := context.WithCancel(within(t.Context(), t, require.Timeout))
+	defer reported()
+	c := require.Must(Dial(Config{
+		Endpoints:     []string{"127.0.0.1:1"},
+		Timeout:       require.Timeout,
+		DialOptions:   []grpc.DialOption{grpc.WithDefaultServiceConfig(`{"methodConfig":[]}`)},
+		OnUnreachable: func(error) { reported() },
+	}))(t)
+	defer c.Close()
+
+	if _, err := c.Read(ctx, "read", Txn{}); !errors.Is(ctx.Err(), context.Canceled) {
+		t.Errorf("got %v without a report of the outage, want one", err)
 	}
 }

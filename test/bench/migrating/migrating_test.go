@@ -20,7 +20,6 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/memfence"
 	"github.com/fencelock/fencelock/internal/test/docpage"
-	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/servers"
@@ -69,26 +68,22 @@ func withEtcdAndFence(ctx context.Context, s *concurrency.Session, work func(con
 
 func fromEtcd(old clientv3.Config, prefix string) (*client.Client, error) {
 	return client.New(client.Config{
-		Endpoints:   old.Endpoints,
-		TLS:         old.TLS,
-		Username:    old.Username,
-		Password:    old.Password,
-		DialOptions: old.DialOptions,
-		Namespace:   prefix + "fencelock/", // the prefix that you give etcd's namespace package, if any
+		Endpoints: old.Endpoints,
+		TLS:       old.TLS,
+		Username:  old.Username,
+		Password:  old.Password,
+		Namespace: prefix + "fencelock/", // the prefix that you give etcd's namespace package, if any
 	})
 }
 
 func TestEtcdSettingsCarryOver(t *testing.T) {
 	t.Setenv("TEST_SECURED", "true")
 	cluster := testbed.Start(t, 1)
-	var faults grpcfault.Injector
-	writes := faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Pass)
 	old := clientv3.Config{
-		Endpoints:   cluster.Endpoints(),
-		TLS:         testbed.RootTLS(t),
-		Username:    testbed.User,
-		Password:    testbed.User,
-		DialOptions: faults.DialOptions(),
+		Endpoints: cluster.Endpoints(),
+		TLS:       testbed.RootTLS(t),
+		Username:  testbed.User,
+		Password:  testbed.User,
 	}
 
 	const prefix = "fencelock/kv/tenant/" // the user may write here
@@ -99,9 +94,6 @@ func TestEtcdSettingsCarryOver(t *testing.T) {
 	inside := namespace.NewKV(cluster.Client(t), prefix)
 	if got := require.Must(inside.Get(t.Context(), "fencelock/lock/orders/@/", clientv3.WithPrefix()))(t).Count; got != 1 {
 		t.Errorf("got %d claims in etcd's namespace, want 1", got)
-	}
-	if len(writes.Taken()) == 0 {
-		t.Error("the interceptors got no write, want the claim")
 	}
 	if _, err := c.Etcd().UserList(t.Context()); !errors.Is(err, rpctypes.ErrPermissionDenied) {
 		t.Errorf("list the users: got %v, want a refusal, because the password takes precedence over root's certificate", err)
