@@ -303,6 +303,14 @@ func TestContextOfKVUpdate(t *testing.T) {
 		return ctx.Err()
 	})
 	wantError(t, "Update", err, client.ErrLost)
+
+	l = mustLock(t, c, "b")
+	err = l.KV().Update(l.Context(), func(ctx context.Context, _ kv.Tx) error {
+		require.NoError(t, c.Break(bounded(t), client.Claim{Lock: "b", Token: l.Token()}, ""))
+		<-ctx.Done()
+		return ctx.Err()
+	})
+	wantError(t, "Update with the lock's context", err, client.ErrLost)
 }
 
 // BenchmarkTransfers has 64 goroutines change accounts that they pick at random from 1,000. It alternates between changing

@@ -41,8 +41,8 @@ func (s Set) Update(ctx context.Context, fn func(ctx context.Context, txs kv.Txs
 	run := func(txs *Txs) error { return fn(NewContext(bound, txs), txs) }
 
 	err := Retry(ctx, s.locks(), func() (bool, error) { return s.tryUpdate(ctx, run) })
-	if errors.Is(err, context.Canceled) && bound.Err() != nil && ctx.Err() == nil { // the end of the lock has interrupted fn
-		return errors.Join(context.Cause(bound), err)
+	if grant := s[0].grant; grant != nil && errors.Is(err, context.Canceled) && grant.Err() != nil { // the lock's end has interrupted fn
+		return errors.Join(grant.Err(), err)
 	}
 	return err
 }
