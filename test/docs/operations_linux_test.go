@@ -109,7 +109,7 @@ func TestCertCreatePrintsWorkingCommands(t *testing.T) {
 	follow(output)
 	for args, want := range map[string]int{
 		"--client later": 2, // a grant and a lock
-		"--peers b.example:2380 --client root,billing --force": 0, // the users exist
+		"--peers b.example:2380 --client root,billing --force": 3, // also the grant for the console
 	} {
 		if got := follow(s.shell("a", "fencelock cert create "+args)); len(got) != want {
 			t.Errorf("%s: got %q, want %d commands", args, got, want)

@@ -59,9 +59,9 @@ type certFiles struct {
 	Console []string   `json:"console,omitempty"` // the commands that create a person's user and open the console
 	Client  string     `json:"client,omitempty"`  // the command with which the first service takes a lock
 
-	dir      string
-	members  bool // some of the files are for members
-	replaced bool // certificates that are in use have been replaced
+	dir     string
+	members bool // some of the files are for members
+	renewed bool
 }
 
 func newCertCreateCommand(a *app.App) *cobra.Command {
@@ -145,12 +145,11 @@ Members and clients use the new files for new connections, without a restart.`,
 // describeCerts lists the files and the commands to run next. They are the commands of
 // docs/operations/install.md, and work as printed.
 func describeCerts(files []certs.Made, made certs.Config, cfg config.Config) (certFiles, error) {
-	out := certFiles{Files: []certFile{}, dir: made.Dir, members: len(made.Hosts) > 0}
+	out := certFiles{Files: []certFile{}, dir: made.Dir, members: len(made.Hosts) > 0, renewed: made.Renew}
 	for _, f := range files {
 		out.Files = append(out.Files, certFile(f))
 	}
-	if made.Renew || made.Force { // the members are running, and the users have their rights
-		out.replaced = out.members || len(made.Clients) > 0
+	if made.Renew { // the members are running, and the users have their rights
 		return out, nil
 	}
 
@@ -234,8 +233,8 @@ func (c certFiles) Table(w io.Writer) {
 	}
 
 	switch {
-	case c.replaced:
-		fmt.Fprint(w, "\nMembers and clients use the new certificates as soon as they have them, without a restart.\n")
+	case c.renewed:
+		fmt.Fprint(w, "\nMembers and clients use the new files as soon as they have them, without a restart.\n")
 	case c.Server != "":
 		printStep(w, "To start a new cluster, use the systemd unit as in docs/operations/install.md, "+
 			"or run this on each host:", c.Server)

@@ -156,18 +156,6 @@ func TestCertificateForAnotherUser(t *testing.T) {
 	}
 }
 
-func TestReplacingCertificatesPrintsNoSetup(t *testing.T) {
-	create := []string{"cert", "create", "--tls-dir", t.TempDir(), "--peers", "a:2380", "--client", "billing"}
-	clitest.Caller{}.Run(create...).Want(t, app.ExitOK)
-
-	for _, flag := range []string{"--renew", "--force"} {
-		out := clitest.Caller{}.Run(append(create, flag)...).Want(t, app.ExitOK).Stdout
-		if !strings.HasSuffix(out, "without a restart.\n") {
-			t.Errorf("%s: printed %q, want no steps after copying the files", flag, out)
-		}
-	}
-}
-
 // A renewal creates no directory, no CA and no key for logins, because the members have theirs.
 func TestRenewalCreatesNothingNew(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "certs")

@@ -329,7 +329,7 @@ func (r historyResult) writeEvents(w io.Writer) {
 	}
 	if len(events) == 0 {
 		output.Row(w, r.noEvents(what))
-		if r.query.Name != "" {
+		if r.query.Name != "" && len(r.query.Kinds) == 0 {
 			output.Row(w, fmt.Sprintf("To see the locks under that name, add a slash: %s/", r.subject()))
 		}
 		return
