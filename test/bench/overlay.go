@@ -32,7 +32,7 @@ const (
 	shedding       safeguard = "refusing new work"
 )
 
-// switches say how to turn each safeguard off: where the file has the expression on after the text before, use off instead.
+// switches say how to turn each safeguard off. Each replaces the expression "on" with "off", and "before" makes the match unique.
 var switches = []struct {
 	safeguard             safeguard
 	file, before, on, off string

@@ -86,7 +86,7 @@ func (b *bench) safeguardRow(name string, o overload, safeguards ...safeguard) r
 	}}
 }
 
-// service returns the name of fencelock without the safeguard, which may be empty.
+// service returns the label of a run without s. If s is empty, the run has all safeguards.
 func (s safeguard) service() string {
 	if s == "" {
 		return "fencelock"
