@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -121,12 +123,18 @@ func TestNoProposalWhileApplyingLags(t *testing.T) {
 
 	tx := p.Server.Backend().BatchTx()
 	tx.LockOutsideApply()
-	outcomes := p.propose(steps...)
+	unlock := sync.OnceFunc(tx.Unlock)
+	defer unlock() // or the server could not stop after a failure
+
+	var outcomes []groupcommit.WaitFunc
+	for batch := range slices.Chunk(steps, 64) { // encoding all at once can use up a proposal's timeout
+		outcomes = append(outcomes, p.propose(batch...)...)
+	}
 	require.Eventually(t, time.Minute, time.Millisecond, "the entries are committed", func() bool {
 		return p.Backlog() > groupcommit.MaxBacklog
 	})
 	late := p.propose(claimStep(len(steps)))[0]
-	tx.Unlock()
+	unlock()
 
 	for session, outcome := range outcomes {
 		p.want(session, outcome, nil, true)
