@@ -193,7 +193,9 @@ func TestLogin(t *testing.T) {
 	b.click(".ask button")
 	b.awaitText(".events .broken", "by user mara")
 
+	// The lock's page shows the same event, so the text alone does not prove that the history has loaded.
 	b.click(`nav a[href$=history]`)
+	b.awaitTrue(`location.pathname.endsWith("/history") && document.readyState == "complete"`)
 	b.awaitText("#events", "it hangs")
 	b.wantNoText("payouts")
 
