@@ -4,6 +4,7 @@ package supervisor
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -215,17 +216,29 @@ func collectSignals(signals <-chan os.Signal, handle func(unix.Signal)) {
 	}
 }
 
-// awaitPendingSignals waits until the signals that were sent to this process have reached their channels. It sends itself
-// a harmless SIGWINCH as a marker, which arrives last: the kernel and Go both deliver lower signal numbers first.
+// awaitPendingSignals waits until the signals that were sent to this process have reached their channels.
+//
+// It first sends a marker to the process. The kernel and Go both deliver lower signal numbers first, so by the time the marker
+// arrives, some thread has taken each earlier signal. That thread may still be waiting for a processor, though. So each
+// thread then gets a marker of its own, which it cannot handle before it has finished with the earlier signal.
 func awaitPendingSignals() {
-	marker := make(chan os.Signal, 1)
-	signal.Notify(marker, unix.SIGWINCH)
-	defer signal.Stop(marker)
-	_ = unix.Kill(unix.Getpid(), unix.SIGWINCH)
-	select {
-	case <-marker:
-	case <-time.After(ownSignalTimeout):
+	const marker = unix.SIGCHLD // harmless, and Go unblocks it in every thread, whatever mask the process has inherited
+	arrived := make(chan os.Signal, 1)
+	signal.Notify(arrived, marker)
+	defer signal.Stop(arrived)
+
+	ctx, cancel := context.WithTimeout(context.Background(), ownSignalTimeout)
+	defer cancel()
+	await := func() {
+		select {
+		case <-arrived:
+		case <-ctx.Done():
+		}
 	}
+
+	_ = unix.Kill(unix.Getpid(), marker)
+	await()
+	signalEachThread(marker, await)
 }
 
 func asksToEnd(s os.Signal) bool {

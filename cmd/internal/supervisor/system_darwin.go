@@ -42,6 +42,9 @@ func (g group) running() (running []process) {
 	return running
 }
 
+// signalEachThread does nothing. On macOS, signaling a single thread would take cgo.
+func signalEachThread(unix.Signal, func()) {}
+
 // foregroundOf returns the foreground group of a terminal. It fails if the descriptor is
 // not this session's controlling terminal.
 func foregroundOf(tty int) (group, error) {

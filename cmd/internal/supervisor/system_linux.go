@@ -3,6 +3,7 @@ package supervisor
 import (
 	"unsafe"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -42,6 +43,17 @@ func awaitChange(pid int) int {
 			// Consume the stop, or it would be reported again.
 			_ = unix.Waitid(unix.P_PID, pid, nil, unix.WSTOPPED|unix.WNOHANG, nil)
 			return int(child.status)
+		}
+	}
+}
+
+// signalEachThread sends a signal to each thread of this process in turn, and calls await after each.
+func signalEachThread(s unix.Signal, await func()) {
+	pid := unix.Getpid()
+	threads, _ := procfs.AllThreads(pid) // without /proc, fencelock could not have started the reaper
+	for _, thread := range threads {
+		if unix.Tgkill(pid, thread.PID, s) == nil {
+			await()
 		}
 	}
 }
