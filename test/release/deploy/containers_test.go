@@ -89,6 +89,12 @@ func inspect(t *testing.T, id, format string) string {
 func (c *containers) awaitHealth(t *testing.T, member string) {
 	t.Helper()
 	id := c.id(t, member)
+	defer func() {
+		if t.Failed() {
+			t.Logf("the state of %s, with its last health checks: %s", member, inspect(t, id, "{{json .State}}"))
+		}
+	}()
+
 	require.Eventually(t, testTimeout, poll, member+" is healthy", func() bool {
 		return inspect(t, id, "{{.State.Status}} {{.State.Health.Status}}") == "running healthy"
 	})
