@@ -219,8 +219,10 @@ func collectSignals(signals <-chan os.Signal, handle func(unix.Signal)) {
 // awaitPendingSignals waits until the signals that were sent to this process have reached their channels.
 //
 // It first sends a marker to the process. The kernel and Go both deliver lower signal numbers first, so by the time the marker
-// arrives, some thread has taken each earlier signal. That thread may still be waiting for a processor, though. So each
-// thread then gets a marker of its own, which it cannot handle before it has finished with the earlier signal.
+// arrives, some thread has taken each earlier signal. That thread may still be waiting for a processor, though. So on Linux,
+// each thread then gets a marker of its own, which it cannot handle before it has finished with the earlier signal.
+//
+// A real SIGCHLD passes for a marker, and can end the wait early. The command's exit causes none, since its parent is the reaper.
 func awaitPendingSignals() {
 	const marker = unix.SIGCHLD // harmless, and Go unblocks it in every thread, whatever mask the process has inherited
 	arrived := make(chan os.Signal, 1)

@@ -38,7 +38,7 @@ class ClientVirtualThreadsTest extends ClientTestBase {
             int index = i % locks;
             results.add(virtual.submit(() -> client.withLock(name + "/" + index, WAIT.multipliedBy(2), lock -> {
                 int count = counts[index];
-                Thread.yield(); // a sleep can last as long as the waiters do: JDK-8370887
+                Thread.yield(); // gives up the carrier; a sleep could last until the waiters time out (JDK-8370887)
                 return counts[index] = count + 1;
             })));
         }
