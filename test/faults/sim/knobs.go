@@ -22,7 +22,9 @@ func knobs() []patch.Knob {
 		knob("transactions in flight before grouping", "cluster/internal/groupcommit/groupcommit.go", "maxInFlight", 0, 0, 1),
 		knob("transactions in an entry", "cluster/internal/groupcommit/groupcommit.go", "maxTxns", 2, 3),
 		knob("pending writes before overload", "cluster/overload.go", "minPending", 0, 0, 2),
-		knob("delay before overload", "cluster/overload.go", "maxDelay", 50*ms),
+		// A member may refuse work after a third of this delay. That must be no less than the 50 ms for which a write may wait
+		// for its group, or members would be overloaded without any fault.
+		knob("delay before overload", "cluster/overload.go", "maxDelay", 150*ms),
 		knob("age of garbage", "cluster/internal/maintenance/sweep.go", "garbageAge", 100*ms, 2*time.Second),
 		knob("young garbage that is kept", "cluster/internal/maintenance/sweep.go", "youngGarbage", 0),
 		knob("pause between sweeps", "cluster/internal/maintenance/sweep.go", "sweepPause", 200*ms),
