@@ -26,8 +26,10 @@ import (
 	"time"
 )
 
-// maxMemory is the memory use, in bytes, at which a run crashes. A typical run needs a tenth as much.
-const maxMemory = 3 << 30
+// maxMemory is the memory use, in bytes, at which a run crashes. A typical run needs a twentieth as much, but one has reached
+// 4.5 GiB, mostly garbage. When a paused member answers its backlog of heartbeats, Raft may send it the missing entries once for
+// each answer, and simulated connections have no flow control.
+const maxMemory = 6 << 30
 
 // Run calls f in a bubble, and exits with its result. It does not wait for other goroutines.
 func Run(seed uint64, f func(*Network) (exitCode int)) {
