@@ -24,23 +24,16 @@ import (
 
 // retry repeats a request until it succeeds.
 func retry(request func(context.Context) error) {
-	for {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		err := request(ctx)
-		cancel()
-		if err == nil {
-			return
-		}
+	for !tryOnce(request) {
 		time.Sleep(100 * time.Millisecond)
 	}
 }
 
-// tryOnce makes a request whose failure does not matter.
-func tryOnce(request func(context.Context) error) {
-	retry(func(ctx context.Context) error {
-		_ = request(ctx)
-		return nil
-	})
+// tryOnce makes a request, and reports whether it has succeeded within a second.
+func tryOnce(request func(context.Context) error) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	return request(ctx) == nil
 }
 
 // chooseClaim returns the claim of a holder or a waiter. It prefers the victim's claims.
@@ -175,13 +168,19 @@ func (w *world) fillStore(_ victim, d time.Duration, f *history.Fault) bool {
 	f.Victims = nil
 	f.Cost.Sessions = true
 
-	tryOnce(w.setAlarm(pb.AlarmRequest_ACTIVATE))
+	// A request that gets stuck, as at a paused leader, could raise the alarm after the fault has been recorded as healed.
+	// Reading the alarms takes the same path through Raft, and does no harm if it is late.
+	if !tryOnce(w.alarmRequest(pb.AlarmRequest_GET)) {
+		return false
+	}
+
+	tryOnce(w.alarmRequest(pb.AlarmRequest_ACTIVATE))
 	time.Sleep(d)
-	retry(w.setAlarm(pb.AlarmRequest_DEACTIVATE))
+	retry(w.alarmRequest(pb.AlarmRequest_DEACTIVATE))
 	return true
 }
 
-func (w *world) setAlarm(action pb.AlarmRequest_AlarmAction) func(context.Context) error {
+func (w *world) alarmRequest(action pb.AlarmRequest_AlarmAction) func(context.Context) error {
 	return func(ctx context.Context) error {
 		request := &pb.AlarmRequest{Action: action, MemberID: 1, Alarm: pb.AlarmType_NOSPACE}
 		_, err := pb.NewMaintenanceClient(w.observer.Etcd().ActiveConnection()).Alarm(ctx, request)
@@ -191,7 +190,7 @@ func (w *world) setAlarm(action pb.AlarmRequest_AlarmAction) func(context.Contex
 
 // undoLateRequests undoes what the operator's unanswered requests have done after their faults were over.
 func (w *world) undoLateRequests() {
-	retry(w.setAlarm(pb.AlarmRequest_DEACTIVATE))
+	retry(w.alarmRequest(pb.AlarmRequest_DEACTIVATE))
 	w.removeForeignClaims()
 }
 
