@@ -194,13 +194,21 @@ for need in ${missing[@]+"${missing[@]}"}; do
 	fi
 done
 
-# start_engine starts dockerd unless one is running, and waits until it answers or has given up. It gets a new directory
-# for its process IDs, because it does not start if it finds those of an engine that was killed, and they are in use again.
+# start_engine starts dockerd unless one is running, and waits until it answers or has given up.
+#
+# The engine keeps its files in memory. On a disk, its containers would share their syncs with the compiler and all other
+# tests, and a cluster whose syncs take seconds loses its leader. Whenever a container stops, the kernel also writes out
+# the whole file system below it, which stalls the servers of the other tests.
+#
+# The directory is new each time, because dockerd does not start if it finds the process IDs of an engine that was
+# killed, and they are in use again.
 start_engine() {
 	local state deadline=$((SECONDS + 120))
 	if ! engine_runs; then
 		state=$(mktemp -d /run/docker.XXXXXX)
-		setsid dockerd --pidfile "$state/pid" --exec-root "$state" </dev/null >/var/log/dockerd.log 2>&1 &
+		mount -t tmpfs -o mode=700 docker "$state" || return
+		setsid dockerd --pidfile "$state/pid" --exec-root "$state" --data-root "$state/data" \
+			</dev/null >/var/log/dockerd.log 2>&1 &
 	fi
 	until engine_answers; do
 		sleep 1

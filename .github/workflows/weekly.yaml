@@ -43,8 +43,6 @@ jobs:
     container:
       image: golang:1.26-bookworm
       options: --privileged --init
-      volumes:
-        - /var/lib/docker
     steps:
       - uses: actions/checkout@v4
         with:
