@@ -67,15 +67,26 @@ func (b *browser) open(url string) {
 	}
 }
 
-// click clicks an element. It retries if a page update has just replaced the element.
 func (b *browser) click(selector string) {
+	b.Helper()
+	b.onElement(chromedp.Click(selector))
+}
+
+func (b *browser) typeInto(selector, text string) {
+	b.Helper()
+	b.onElement(chromedp.SendKeys(selector, text))
+}
+
+// onElement runs an action that looks up an element's ID, and then uses it. It retries if the ID has expired in
+// between, which happens when an update replaces the element, and when the page finishes loading.
+func (b *browser) onElement(action chromedp.Action[chromedp.Void]) {
 	b.Helper()
 	ctx, cancel := context.WithTimeout(b.ctx, time.Minute)
 	defer cancel()
 
-	_, err := chromedp.Run(ctx, chromedp.Click(selector))
+	_, err := chromedp.Run(ctx, action)
 	for err != nil && strings.Contains(err.Error(), "Could not find node with given id") {
-		_, err = chromedp.Run(ctx, chromedp.Click(selector))
+		_, err = chromedp.Run(ctx, action)
 	}
 	require.NoError(b, err)
 }

@@ -127,7 +127,7 @@ func TestBreak(t *testing.T) {
 	b.awaitTrue(`!document.querySelector(".ask").checkValidity()`) // without a reason
 
 	const reason = "job/42 hangs, ask jack" // contains "/", "j" and "k", which are keyboard shortcuts
-	do(b, chromedp.SendKeys("input[name=reason]", reason))
+	b.typeInto("input[name=reason]", reason)
 	b.awaitUpdate()
 	b.screenshot("break")
 	b.click(".ask button")
@@ -156,7 +156,7 @@ func TestBreakAnyHolder(t *testing.T) {
 		b.awaitText(".claims tbody tr:last-child", "ben:2")
 		b.click(".claims tbody tr:last-child a")
 		b.awaitTrue(fmt.Sprintf(`document.querySelector(".ask").innerText.includes(%q)`, c.fenced))
-		do(b, chromedp.SendKeys("input[name=reason]", "a test"))
+		b.typeInto("input[name=reason]", "a test")
 		b.click(".ask button")
 		b.awaitText(".events .broken", "ben:2")
 		b.awaitTrue(`!document.querySelector(".ask") && document.querySelectorAll(".events .broken").length == 1`)
@@ -189,7 +189,7 @@ func TestLogin(t *testing.T) {
 	b.awaitTrue(`document.querySelector(".choices a").textContent.startsWith("Take it away now")`)
 	b.click(".choices a")
 	b.awaitTrue(`document.querySelector(".ask button")`)
-	do(b, chromedp.SendKeys("input[name=reason]", "it hangs"))
+	b.typeInto("input[name=reason]", "it hangs")
 	b.click(".ask button")
 	b.awaitText(".events .broken", "by user mara")
 
@@ -272,6 +272,6 @@ func TestManyLocks(t *testing.T) {
 
 	b.open(address + "/console?in=orders/")
 	b.awaitTrue(`document.querySelectorAll("td.name").length == 50`)
-	do(b, chromedp.SendKeys("input[type=search]", "/99999"))
+	b.typeInto("input[type=search]", "/99999")
 	b.awaitTrue(`document.querySelectorAll("td.name").length == 1 && document.querySelector("td.name").innerText == "orders/49/99999"`)
 }

@@ -5,8 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/chromedp/chromedp"
-
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -83,7 +81,7 @@ func TestJobs(t *testing.T) {
 	// A job can be found with the keyboard.
 	const pressSlash = `document.body.dispatchEvent(new KeyboardEvent("keydown", {key: "/", bubbles: true}))`
 	b.awaitTrue(pressSlash + ` && document.activeElement.name == "q"`)
-	do(b, chromedp.SendKeys("input[type=search]", "mailer"))
+	b.typeInto("input[type=search]", "mailer")
 	b.awaitTrue(fmt.Sprintf(names, "", "cron/digest"))
 	b.awaitText("[role=status]", "Showing 1 of 300 jobs.")
 }
