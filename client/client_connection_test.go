@@ -51,6 +51,13 @@ func TestNoClusterReachable(t *testing.T) {
 			wantUnreachable(t, "New with a login", err, time.Since(began), timeout+3*time.Second, endpoints)
 
 			c := newClientWith(t, client.Config{Endpoints: endpoints, RequestTimeout: timeout}) // without a login, New needs no member
+			if how == "refused" {
+				// On a busy machine, the first call can time out before its dials have failed.
+				require.Eventually(t, require.Timeout, time.Millisecond, "the client has been refused", func() bool {
+					return strings.Contains(errOf(c.Inspect(t.Context(), "orders")).Error(), "connection refused")
+				})
+			}
+
 			for what, call := range map[string]func(context.Context) error{
 				"Lock":       func(context.Context) error { return errOf(c.Lock(within(t, 2*timeout), "orders")) },
 				"TryLock":    func(ctx context.Context) error { return errOf(c.TryLock(ctx, "orders")) },

@@ -85,13 +85,17 @@ func eventsPerHandOver(t *testing.T, waiters int, together bool) float64 {
 	c := newClientWith(t, client.Config{
 		Endpoints:      cluster.Endpoints(),
 		DialOptions:    []grpc.DialOption{hooks.option()},
-		RequestTimeout: require.Timeout, // a session commits its claims on one lock one by one
+		RequestTimeout: require.Timeout,
 	})
 	first := mustLock(t, c, "orders")
 
+	// Each waiter has its own claim. They arrive in batches, because a session commits its claims on one lock one by
+	// one, and a busy machine cannot commit them all within one timeout.
+	const batch = 25
+	etcd := cluster.Client(t)
 	locked := make(chan locktest.Result[*client.Lock], waiters)
 	one := newSession(t, c, time.Minute)
-	for range waiters { // each has its own claim
+	for i := range waiters {
 		lock := func() (*client.Lock, error) {
 			return one.Acquire(context.Background(), "orders", client.Options{Labels: keys.Election.Labels()})
 		}
@@ -103,8 +107,11 @@ func eventsPerHandOver(t *testing.T, waiters int, together bool) float64 {
 			l, err := lock()
 			locked <- locktest.Result[*client.Lock]{Handle: l, Err: err}
 		}()
+
+		if started := i + 1; started%batch == 0 || started == waiters {
+			awaitQueue(t, etcd, "orders", started+1)
+		}
 	}
-	awaitQueue(t, cluster.Client(t), "orders", waiters+1)
 
 	before := events.Load()
 	mustUnlock(t, first)
