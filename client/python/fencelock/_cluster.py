@@ -152,7 +152,9 @@ class Cluster:
             await asyncio.wait(surveys)
 
     async def _identify(self, member: Member, timeout: float | None = None) -> None:
-        request = Request("identify the cluster", "GET", "cluster", login=False)
+        request = Request(
+            "identify the cluster", "GET", "cluster", login=False, urgent=True
+        )
         async with asyncio.timeout(timeout):
             await self._members.resolve(member)
             member.cluster_id = str((await member.send(request)).field("id"))

@@ -106,6 +106,10 @@ class Pool:
         self._idle: list[_Connection] = []
         self._max_idle = MAX_IDLE
 
+        # Long polls have separate turns, so that waiters never delay a holder.
+        self._turn = asyncio.Lock()
+        self._poll_turn = asyncio.Lock()
+
     def close(self) -> None:
         """Stop pooling connections. Requests in flight continue."""
         self._max_idle = 0
@@ -136,7 +140,7 @@ class Pool:
 
     async def _exchange(self, request: Request, login: str | None) -> Response:
         sent = _clock.now()
-        connection = await self._connect()
+        connection = self._take_idle() or await self._connect_in_turn(request)
         try:
             request.attempts += 1
             connection.writer.write(self._encode(request, login))
@@ -175,13 +179,35 @@ class Pool:
         lines += [f"{name}: {value}" for name, value in headers.items()]
         return "\r\n".join(lines).encode() + b"\r\n\r\n" + request.body
 
-    async def _connect(self) -> _Connection:
+    def _take_idle(self) -> _Connection | None:
         while self._idle:
             connection = self._idle.pop()
             if connection.is_usable():
                 return connection
             connection.close()
+        return None
 
+    async def _connect_in_turn(self, request: Request) -> _Connection:
+        """Open a connection, unless one becomes idle before the request's turn.
+
+        A process that starts many TLS handshakes at once mistakes its own lag for a slow
+        member, and starts still more for the duplicates, until even its renewals are
+        late. So a turn lasts until the event loop has done the work that is ready. That
+        takes no time in an idle process, and lets a busy one finish what it has begun.
+        """
+        if request.urgent or not self.endpoint.tls:
+            return await self._connect()
+
+        turn = self._poll_turn if request.wait else self._turn
+        await turn.acquire()
+        if connection := self._take_idle():
+            turn.release()
+            return connection
+
+        asyncio.get_running_loop().call_soon(turn.release)
+        return await self._connect()
+
+    async def _connect(self) -> _Connection:
         context = self._settings.ssl_context()
         assert self.address
         reader, writer = await asyncio.open_connection(

@@ -1,6 +1,7 @@
 """The slots, duplicates, probes and connections of requests, in virtual time."""
 
 import asyncio
+import ssl
 from unittest import mock
 
 import pytest
@@ -50,6 +51,74 @@ async def test_slow_requests_give_up_their_slots(sim, wait):
         await asyncio.sleep(1)
 
     assert len({each.line for each in sim.seen()}) == len(burst)
+
+
+def tls_client(sim, handshake_cost):
+    sim.handshake_cost = handshake_cost
+    return sim.client(ssl_context=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+
+
+@pytest.mark.parametrize("wait", [0, 10], ids=["request", "poll"])
+@virtual.run
+async def test_burst_in_a_busy_process_reuses_its_connections(sim, wait):
+    client = tls_client(sim, handshake_cost=0.01)
+    await asyncio.gather(*(send(client, wait=wait) for _ in range(SLOTS)))
+
+    assert len(sim.connections) < SLOTS / 4
+
+
+@virtual.run
+async def test_burst_in_an_idle_process_connects_without_delay(sim):
+    client = tls_client(sim, handshake_cost=0)
+    with sim.hang():
+        for _ in range(SLOTS):
+            send(client)
+        await asyncio.sleep(0.001)
+
+    assert len(sim.connections) == SLOTS
+
+
+@pytest.mark.parametrize(
+    "ahead, behind",
+    [({}, {"urgent": True}), ({"wait": 10}, {})],
+    ids=["renewal behind requests", "request behind polls"],
+)
+@virtual.run
+async def test_holder_connects_ahead_of_a_burst(sim, ahead, behind):
+    client = tls_client(sim, handshake_cost=0.01)
+    with sim.hang():
+        for _ in range(SLOTS):
+            send(client, **ahead)
+        send(client, "holder", **behind)
+        await asyncio.sleep(0.05)
+
+    assert sim.seen("GET locks/holder")
+
+
+@virtual.run
+async def test_probe_connects_ahead_of_a_burst(sim):
+    client = tls_client(sim, handshake_cost=0.1)
+    with sim.hang():
+        for _ in range(SLOTS):
+            send(client)
+        cluster = client._sessions().cluster
+        await asyncio.sleep(0.1)
+        asyncio.create_task(cluster._identify(next(iter(cluster._members))))
+        await asyncio.sleep(0.5)
+
+    assert sim.seen("GET cluster")
+
+
+@virtual.run
+async def test_canceled_requests_pass_their_turns_on(sim):
+    client = tls_client(sim, handshake_cost=0.01)
+    with sim.hang():
+        burst = [send(client) for _ in range(SLOTS)]
+        await asyncio.sleep(0.02)
+        await virtual.cancel(*burst)
+    assert len(sim.connections) < SLOTS
+
+    await asyncio.wait_for(send(client), 0.1)
 
 
 @virtual.run

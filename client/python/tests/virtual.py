@@ -130,6 +130,7 @@ class Simulation:
         self.foreign = set()  # the hosts that belong to another cluster
         self.addresses = [A]  # of every host name
         self.refused_jwts = set()
+        self.handshake_cost = 0.0  # seconds of processor time for each new connection
         self.connections = []
         self.exchanges = []
 
@@ -161,6 +162,7 @@ class Simulation:
         self._monkeypatch.setattr(module, name, choose)
 
     async def _connect(self, host, port, **options):
+        self._clock.now += self.handshake_cost
         connection = _Connection(self, host)
         self.connections.append(connection)
         return connection.reader, connection
@@ -178,7 +180,7 @@ class Simulation:
 
     def client(self, *hosts, **settings):
         """Return a client that renews every 10 s, and relies on a renewal for 27 s."""
-        endpoints = [f"http://{host}:2382" for host in hosts or [A]]
+        endpoints = [f"{host}:2382" for host in hosts or [A]]
         self._clients.append(fencelock.Client(endpoints, ttl=30, **settings))
         return self._clients[-1]
 
