@@ -10,13 +10,16 @@ import (
 
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/skip"
+	"github.com/fencelock/fencelock/test/internal/workers"
 )
 
 // newerJDKs matches the homes of the JDKs that test/setup.sh --release installs. The variable TEST_JDKS replaces the pattern.
 const newerJDKs = "/opt/fencelock-test/openjdk-*/lib/jvm"
 
+// systemCAs is the trust store of Debian's JDKs. The newer JDKs bring their own, which lacks the private CA of a proxy.
+const systemCAs = "/etc/ssl/certs/java/cacerts"
+
 // TestJavaOnNewerJDKs also runs the tests of virtual threads, which TestJava cannot.
-// Those JDKs bring their own CAs, so behind a proxy with a private CA, run TestJava first to fill Maven's cache.
 func TestJavaOnNewerJDKs(t *testing.T) {
 	t.Parallel()
 
@@ -27,7 +30,11 @@ func TestJavaOnNewerJDKs(t *testing.T) {
 		skip.Test(t, "nothing matches %s: run test/setup.sh --release", pattern)
 	}
 
+	options := workers.MavenOptions()
+	if _, err := os.Stat(systemCAs); err == nil {
+		options += " -Djavax.net.ssl.trustStore=" + systemCAs
+	}
 	for _, home := range homes {
-		testJava(t, []string{"JAVA_HOME=" + home}, "test")
+		testJava(t, []string{"JAVA_HOME=" + home, options}, "test")
 	}
 }

@@ -30,7 +30,7 @@ func testJava(t *testing.T, variables []string, phase string) {
 	javaTarget.Lock()
 	defer javaTarget.Unlock()
 
-	variables = slices.Concat(variables, sharedRig(t).variables(), []string{workers.MavenOptions()})
+	variables = slices.Concat([]string{workers.MavenOptions()}, variables, sharedRig(t).variables())
 	runIn(t, javaDir, variables, "mvn", "--batch-mode", "--no-transfer-progress", "clean", phase)
 	runIn(t, javaDir, variables, "mvn", "--batch-mode", "--no-transfer-progress", "-Pboot4", "test")
 }
