@@ -98,10 +98,14 @@ run_system() {
 	CGO_ENABLED=0 compile . ./cmd/fencelock            # for the image
 	go run ./test/faults/sim -gate -seeds 1 >/dev/null # compiles the simulator
 
-	files=$(test_files . ./... | grep -v '/test/faults/sim/[^/]*$')
+	files=$(test_files . ./... | grep -Ev '/test/(faults/sim|release/deploy)/[^/]*$')
 	select_tests system "$files"
 	compile . "${chosen[@]}"
 	go_test . -p 3 -run "$names" "${chosen[@]}"
+
+	# The containers run alone. They share one cgroup, which may get no more processor time than a single thread outside
+	# it. So the dozens of busy threads in the clients' tests would starve their members.
+	go_test . ./test/release/deploy
 
 	# The simulator takes every processor, but has no deadlines. So it runs at a low priority beside the other modules,
 	# whose tests mostly wait. Each job passes its own copy of $status on as its exit code.
