@@ -127,6 +127,13 @@ func (s *script) claim(end history.Time) *history.Claim {
 	return &s.Store.Claims[0]
 }
 
+// job lets c1 run a job's function with a token.
+func (s *script) job(token int64, begin, end history.Time) {
+	o := s.grant("c1.1", token, begin)
+	o.Kind = history.Run
+	o.Return = end
+}
+
 // overlap lets c1 hold token 1 from 5 s until end, although c2 is granted token 2 at 10 s. It returns c1's grant.
 func (s *script) overlap(end history.Time) *op {
 	grant := s.grant("c1.1", 1, 5*second)

@@ -186,7 +186,7 @@ func checkRegrants(r *run, result *Result) {
 		limit, quiet := f.Begin.Add(r.regrantBound()), r.nextFaultAt(f)
 		for _, g := range r.dead(f) {
 			l := r.byName[g.Lock]
-			at, wanted := l.next(f, limit, last)
+			at, wanted := l.next(f, r.killedLives(f), limit, last)
 			if !wanted || (at > quiet && limit > quiet) { // the other fault may be the reason
 				continue
 			}
@@ -207,8 +207,8 @@ func describeRegrant(at, begin history.Time) string {
 	return "the next grant came only " + seconds(at.Sub(begin)) + " later"
 }
 
-// dead returns the grants that were held when a fault killed their clients.
-func (r *run) dead(f *history.Fault) []*op {
+// killedLives returns the processes that a fault has killed, such as c1.1. The client may then start again as c1.2.
+func (r *run) killedLives(f *history.Fault) []string {
 	last := map[string]string{} // the latest life of each victim
 	for i := range r.Ops {
 		if o := &r.Ops[i]; o.Kind == history.Acquire && o.Call <= f.Begin && victim(f, o.Client) {
@@ -216,7 +216,12 @@ func (r *run) dead(f *history.Fault) []*op {
 			last[name] = o.Client
 		}
 	}
-	lives := slices.Collect(maps.Values(last))
+	return slices.Collect(maps.Values(last))
+}
+
+// dead returns the grants that were held when a fault killed their clients.
+func (r *run) dead(f *history.Fault) []*op {
+	lives := r.killedLives(f)
 
 	var dead []*op
 	for _, l := range r.timed {
@@ -229,12 +234,12 @@ func (r *run) dead(f *history.Fault) []*op {
 	return dead
 }
 
-// next returns when another client was granted the lock, if it had a waiter throughout. A request that
+// next returns when a living process was granted the lock, if it had a waiter throughout. A request that
 // never returned has waited until its client last recorded something.
-func (l *lock) next(f *history.Fault, limit history.Time, last map[string]history.Time) (at history.Time, wanted bool) {
+func (l *lock) next(f *history.Fault, killed []string, limit history.Time, last map[string]history.Time) (at history.Time, wanted bool) {
 	at = history.Never
 	for _, o := range l.acquires {
-		if o.Return <= f.Begin || slices.ContainsFunc(f.Victims, func(v string) bool { return strings.HasPrefix(o.Client, v+".") }) {
+		if o.Return <= f.Begin || slices.Contains(killed, o.Client) {
 			continue
 		}
 		if acknowledged(o) {
