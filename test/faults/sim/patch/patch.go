@@ -102,6 +102,9 @@ func edits() []edit {
 		// etcd has loops that retry without a pause, until another goroutine has caught up.
 		prepend("context/context.go", "WithDeadlineCause", "time.SimMayYield()"),
 
+		// etcd's syncWatchersLoop pauses for as long as it has worked. Here that is no time at all, which would make Reset panic.
+		prepend("time/tick.go", "(t *Ticker) Reset", "if d == 0 { d = Nanosecond }"),
+
 		// Addresses make no choice either. Equal hashes cannot be split, so a table must be able to grow further.
 		stableHash("map.go"),
 		stableHash("table.go"),
