@@ -26,8 +26,8 @@ import (
 	"time"
 )
 
-// maxMemory is the memory use, in bytes, at which a run crashes. A typical run needs a twentieth as much, but one has reached
-// 4.5 GiB, mostly garbage. When a paused member answers its backlog of heartbeats, Raft may send it the missing entries once for
+// maxMemory is the memory use, in bytes, at which a run crashes. A typical run needs a twentieth as much, but some make
+// gigabytes of garbage at once. When a paused member answers its backlog of heartbeats, Raft may send it the missing entries once for
 // each answer, and simulated connections have no flow control.
 const maxMemory = 6 << 30
 
@@ -60,8 +60,9 @@ func Run(seed uint64, f func(*Network) (exitCode int)) {
 }
 
 // collectGarbage collects only while all other goroutines wait, so that it cannot change the order in which they run.
+// A seed with thousands of faults can make 5 GiB of garbage in 20 s.
 func collectGarbage() {
-	for range time.Tick(20 * time.Second) {
+	for range time.Tick(5 * time.Second) {
 		synctest.Wait()
 		runtime.GC()
 	}
