@@ -10,10 +10,9 @@ const {
   UnavailableError,
   UncertainError,
 } = require("./errors.js")
-const { ANSWER_TIMEOUT } = require("./acquire.js")
 const { parseDuration } = require("./options.js")
 const { Scope, monotonicNow, sleep } = require("./time.js")
-const { refusal } = require("./transport.js")
+const { ANSWER_TIMEOUT, refusal } = require("./transport.js")
 
 const MAX_ERROR = 1024 // the member truncates a longer error
 const RESTART_INTERVAL = 250 // a quarter of the shortest limit

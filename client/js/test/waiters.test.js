@@ -118,3 +118,92 @@ describe("a waiter", () => {
     assert.equal((await waiting).held, true)
   })
 })
+
+describe("a crowd of waiters", () => {
+  const MAX_QUEUED = 8
+
+  // Resolves to the names of the errors with which some calls end, or to "held".
+  async function outcomes(client, count, options) {
+    const call = () => client.lock("a", () => "held", options).catch((error) => error.name)
+    return [...new Set(await Promise.all(Array.from({ length: count }, call)))]
+  }
+
+  it("has only a few claims in the cluster, and is served in order", async (sim) => {
+    const client = sim.client()
+    sim.busy.add("a")
+    const served = []
+    const call = (_, i) => client.lock("a", () => served.push(i), { timeout: "1h" })
+    const crowd = Array.from({ length: 30 }, call)
+    const canceled = outcomes(client, 2 * MAX_QUEUED, { signal: abortAfter(1) })
+    await pass(2)
+    assert.deepEqual(await canceled, ["AbortError"])
+    assert.equal(sim.open("POST locks").length, MAX_QUEUED)
+
+    sim.busy.clear()
+    await Promise.all(crowd)
+    assert.deepEqual(served, [...crowd.keys()])
+  })
+
+  for (const timeout of ["0s", "3s"]) {
+    it(`shares its last attempts after a timeout of ${timeout}`, async (sim) => {
+      const client = sim.client()
+      sim.busy.add("a")
+      const first = outcomes(client, 1, { timeout: "20s" }) // so both crowds find the same queue
+
+      for (let i = 0; i < 2; i++) {
+        const before = sim.seen("POST locks").length
+        await sim.during("POST locks", { delay: 0.09 }, async () => {
+          assert.deepEqual(await outcomes(client, 300, { timeout }), ["LockedError"])
+        })
+        assert(sim.seen("POST locks").length - before <= 5 * MAX_QUEUED)
+      }
+      await first
+    })
+  }
+
+  for (const [outage, fault] of Object.entries({ hangs: HANG, fails: { status: 503 } })) {
+    it(`does not blame the holder if the cluster ${outage}`, async (sim) => {
+      const client = sim.client()
+      sim.busy.add("a")
+      const first = outcomes(client, MAX_QUEUED, { timeout: "20s" })
+      assert.deepEqual(await outcomes(client, 20, { timeout: "1s" }), ["LockedError"])
+
+      const began = sim.now()
+      await sim.during("", fault, async () => {
+        assert.deepEqual(await outcomes(client, 100, { timeout: "3s" }), ["UnavailableError"])
+      })
+      assert(sim.now() - began < 3 + 5 + 1.5, `got an end after ${sim.now() - began} s`)
+      await first
+    })
+  }
+
+  it("takes no refusal for the answer to a later try, or to a reader", async (sim) => {
+    const client = sim.client()
+    sim.busy.add("a")
+    const first = outcomes(client, MAX_QUEUED, { timeout: "20s" })
+    await pass(2)
+
+    // The lock is freed while the refusals of eight tries are on their way.
+    await sim.during("POST locks", { delay: 0.09 }, async () => {
+      const refused = outcomes(client, MAX_QUEUED, { timeout: "0s" })
+      await pass(0.05)
+      sim.busy.clear()
+      assert.deepEqual(await outcomes(client, 1, { timeout: "0s" }), ["held"])
+      assert.deepEqual(await refused, ["LockedError"])
+    })
+
+    const began = sim.now()
+    assert.deepEqual(await outcomes(client, 1, { shared: true, timeout: "3s" }), ["held"])
+    assert(sim.now() - began < 1, "got a reader behind this client's writers")
+    await first
+  })
+
+  it("stops waiting when the client is closed", async (sim) => {
+    const client = sim.client()
+    sim.busy.add("a")
+    const crowd = outcomes(client, 30, { timeout: "1h" })
+    await pass(2)
+    await client.close()
+    assert.deepEqual(await crowd, ["FencelockError"])
+  })
+})

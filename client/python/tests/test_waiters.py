@@ -9,7 +9,7 @@ from virtual import A, B
 
 import fencelock
 from fencelock._lanes import LANES
-from fencelock._session import MAX_QUEUED
+from fencelock._local_queue import MAX_QUEUED
 
 
 def start_waiters(client, count, **options):
@@ -115,3 +115,70 @@ async def test_timeout_blames_the_holder_only_if_a_member_answers(
     with sim.fault(host=host, **{"delay": 0.3, **outage}), pytest.raises(error):
         await waiter
     assert sim.now() < timeout + 2
+
+
+async def outcomes(waiters):
+    """Return the classes of the errors with which the waiters end."""
+    return set(map(type, await asyncio.gather(*waiters, return_exceptions=True)))
+
+
+@pytest.mark.parametrize("timeout", [0, 3])
+@virtual.run
+async def test_crowd_that_times_out_shares_its_last_attempts(sim, timeout):
+    client = sim.client()
+    sim.busy.add("a")
+    first = start_waiters(client, 1)  # it stays, so both crowds find the same queue
+
+    for _ in range(2):
+        before = len(sim.seen("POST locks"))
+        with sim.fault("POST locks", delay=0.09):
+            crowd = start_waiters(client, 300, timeout=timeout)
+            assert await outcomes(crowd) == {fencelock.LockedError}
+        assert len(sim.seen("POST locks")) - before <= 5 * MAX_QUEUED
+
+    await virtual.cancel(*first)
+
+
+@pytest.mark.parametrize("outage", [{"delay": math.inf}, {"status": 503}], ids=str)
+@virtual.run
+async def test_crowd_that_times_out_in_an_outage_does_not_blame_the_holder(
+    sim, monkeypatch, outage
+):
+    monkeypatch.setattr("fencelock._claim.ANSWER_TIMEOUT", 5)
+    client = sim.client()
+    sim.busy.add("a")
+    first = start_waiters(client, MAX_QUEUED)
+    earlier = start_waiters(client, 20, timeout=1)
+    assert await outcomes(earlier) == {fencelock.LockedError}
+
+    began = sim.now()
+    with sim.fault(**outage):
+        crowd = start_waiters(client, 100, timeout=3)
+        assert await outcomes(crowd) == {fencelock.UnavailableError}
+    assert sim.now() - began < 3 + 5 + 1
+
+    await virtual.cancel(*first)
+
+
+@virtual.run
+async def test_refusal_answers_only_earlier_callers_of_the_same_mode(sim):
+    client = sim.client()
+    sim.busy.add("a")
+    first = start_waiters(client, MAX_QUEUED)
+    await asyncio.sleep(2)
+
+    # The lock is freed while the refusals of eight tries are on their way.
+    with sim.fault("POST locks", delay=0.09):
+        refused = start_waiters(client, MAX_QUEUED, timeout=0)
+        await asyncio.sleep(0.05)
+        sim.busy.clear()
+        later = start_waiters(client, 1, timeout=0)
+        assert await outcomes(refused) == {fencelock.LockedError}
+        assert await outcomes(later) == {type(None)}
+
+    # Nor does a reader queue behind this client's writers.
+    began = sim.now()
+    await asyncio.gather(*start_waiters(client, 1, shared=True, timeout=3))
+    assert sim.now() - began < 1
+
+    await virtual.cancel(*first)

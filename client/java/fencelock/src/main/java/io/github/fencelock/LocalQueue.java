@@ -1,0 +1,90 @@
+package io.github.fencelock;
+
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import java.util.concurrent.Semaphore;
+import java.util.function.LongSupplier;
+
+/**
+ * Where a client's callers wait for their turn to join one lock's queue in the cluster.
+ *
+ * <p>Each waiter in the cluster costs a connection, so only a few are admitted. A caller whose wait ends before that still
+ * makes a last attempt, which tells a busy lock from an outage. Thousands may time out together, and their attempts would
+ * overload the process. So those take turns too, and a refusal also counts for all callers whose waits had ended before it.
+ */
+final class LocalQueue {
+    static final int MAX_QUEUED = 4; // waiters in the cluster, and as many last attempts
+
+    /** Asks the cluster for the lock, and waits there for as long as the caller has time left. */
+    interface Attempt {
+        SessionLock run() throws InterruptedException;
+    }
+
+    int callers; // guarded by the map that has this queue
+
+    private final Semaphore places = new Semaphore(MAX_QUEUED, true);
+    private final Semaphore lastAttempts = new Semaphore(MAX_QUEUED, true);
+
+    // These fields are guarded by this.
+    private long timeouts; // how many callers have timed out without a place
+    private long refused; // how many of them a refusal has answered
+    private String refusal = "";
+
+    /** Runs an attempt once it is the caller's turn. The countdowns are those of {@link Claim#acquire}. */
+    SessionLock acquire(LongSupplier waitLeft, LongSupplier answerLeft, Attempt attempt) throws InterruptedException {
+        if (!places.tryAcquire(waitLeft.getAsLong(), MILLISECONDS)) {
+            return attemptLast(answerLeft, attempt);
+        }
+
+        try {
+            return attempt.run();
+        } finally {
+            places.release();
+        }
+    }
+
+    private SessionLock attemptLast(LongSupplier answerLeft, Attempt attempt) throws InterruptedException {
+        long position = noteTimeout();
+        if (!lastAttempts.tryAcquire(answerLeft.getAsLong(), MILLISECONDS)) {
+            throwIfRefused(position);
+            throw new UnavailableException(
+                    "no member responded in time: check \"fencelock status\" and the load on this process");
+        }
+
+        try {
+            throwIfRefused(position);
+            return runForAll(attempt);
+        } finally {
+            lastAttempts.release();
+        }
+    }
+
+    /** Runs a last attempt, whose refusal answers all callers that have timed out so far. */
+    private SessionLock runForAll(Attempt attempt) throws InterruptedException {
+        long answered;
+        synchronized (this) {
+            answered = timeouts;
+        }
+
+        try {
+            return attempt.run();
+        } catch (LockedException e) {
+            synchronized (this) {
+                refused = Math.max(refused, answered);
+                refusal = String.valueOf(e.getMessage());
+            }
+            throw e;
+        }
+    }
+
+    private synchronized long noteTimeout() {
+        timeouts++;
+        return timeouts;
+    }
+
+    private synchronized void throwIfRefused(long position) {
+        if (position <= refused) {
+            throw new LockedException(refusal);
+        }
+    }
+}

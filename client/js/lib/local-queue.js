@@ -1,0 +1,139 @@
+// Where a client's callers wait for their turn to join a lock's queue in the cluster.
+//
+// Each waiter in the cluster keeps a connection open, so only a few of one lock's are admitted. A
+// caller whose timeout ends before that still makes a last attempt, which tells a busy lock from an
+// outage. Thousands may time out together, and their attempts would overload the process. So those
+// take turns too, and a refusal also counts for all callers whose timeouts had ended before it.
+
+"use strict"
+
+const { LockedError, UnavailableError } = require("./errors.js")
+const { Scope, monotonicNow } = require("./time.js")
+const { ANSWER_TIMEOUT } = require("./transport.js")
+
+const MAX_QUEUED = 8 // waiters in the cluster for each lock, and as many last attempts
+
+/** The local queues of a client. Each exists while it has callers. */
+class LocalQueues {
+  #queues = new Map()
+
+  /**
+   * Returns the result of acquire(timeout, answerTimeout) once it is the caller's turn. Both times
+   * are in milliseconds: how long to wait for the lock, and the least time to wait for an answer.
+   */
+  async run({ name, limit, shared, timeout }, signals, acquire) {
+    const key = JSON.stringify([name, Boolean(limit), Boolean(shared)])
+    const queue = this.#queues.get(key) ?? new LocalQueue(name)
+    this.#queues.set(key, queue)
+
+    queue.callers++
+    try {
+      return await queue.run(timeout * 1000, signals, acquire)
+    } finally {
+      queue.callers--
+      if (queue.callers === 0) this.#queues.delete(key)
+    }
+  }
+}
+
+class LocalQueue {
+  callers = 0
+  #name
+  #places = new Semaphore(MAX_QUEUED)
+  #lastAttempts = new Semaphore(MAX_QUEUED)
+  #timeouts = 0 // how many callers have timed out without a place
+  #refused = 0 // how many of them a refusal has answered
+  #refusal
+
+  constructor(name) {
+    this.#name = name
+  }
+
+  async run(timeout, signals, acquire) {
+    const end = monotonicNow() + timeout
+    if (!(await this.#places.acquire(timeout, signals))) return this.#attemptLast(signals, acquire)
+
+    try {
+      return await acquire(Math.max(end - monotonicNow(), 0), ANSWER_TIMEOUT)
+    } finally {
+      this.#places.release()
+    }
+  }
+
+  async #attemptLast(signals, acquire) {
+    this.#timeouts++
+    const position = this.#timeouts
+    const end = monotonicNow() + ANSWER_TIMEOUT
+    const admitted = await this.#lastAttempts.acquire(ANSWER_TIMEOUT, signals)
+
+    const timeouts = this.#timeouts
+    try {
+      if (position <= this.#refused) {
+        const { message, owner } = this.#refusal
+        throw Object.assign(new LockedError(message), { owner })
+      }
+      if (!admitted) {
+        throw new UnavailableError(
+          `lock ${this.#name} was not taken: no answer in time ` +
+            '(check "fencelock status", and the load on this process). Try again later',
+        )
+      }
+
+      return await acquire(0, end - monotonicNow()).catch((error) => {
+        if (error instanceof LockedError) {
+          this.#refused = Math.max(this.#refused, timeouts)
+          this.#refusal = error
+        }
+        throw error
+      })
+    } finally {
+      if (admitted) this.#lastAttempts.release()
+    }
+  }
+}
+
+/** Admits callers in the order of their arrival. */
+class Semaphore {
+  #free
+  #waiting = new Set() // the functions that admit the waiters
+
+  constructor(size) {
+    this.#free = size
+  }
+
+  /** Resolves to false after the timeout, and rejects if one of the signals is aborted. */
+  async acquire(timeout, signals) {
+    if (this.#free > 0) {
+      this.#free--
+      return true
+    }
+
+    const scope = new Scope(signals, timeout)
+    const admitted = await new Promise((resolve) => {
+      const admit = () => resolve(true)
+      const giveUp = () => {
+        this.#waiting.delete(admit)
+        resolve(false)
+      }
+      if (scope.signal.aborted) return giveUp()
+      this.#waiting.add(admit)
+      scope.signal.addEventListener("abort", giveUp)
+    })
+    scope.abort()
+
+    if (!admitted) signals.forEach((signal) => signal.throwIfAborted())
+    return admitted
+  }
+
+  release() {
+    const [admit] = this.#waiting
+    if (admit) {
+      this.#waiting.delete(admit)
+      admit()
+    } else {
+      this.#free++
+    }
+  }
+}
+
+module.exports = { LocalQueues }
