@@ -6,8 +6,8 @@
 //	})
 //
 // [Fence.Do] and [DoPgx] own their transaction. In one that you are handed, call [Fence.Advance]
-// or [AdvancePgx] first. [Fence.Protect] makes a table refuse writes that do neither. The
-// package imports no driver.
+// or [AdvancePgx] first. [Fence.Protect] makes a table refuse updates and deletes that do
+// neither. The package imports no driver.
 //
 // # How it works
 //
@@ -96,9 +96,12 @@
 //
 // # Writes that forget the fence
 //
-// [Fence.Protect] adds triggers to a table that refuse writes which have not passed the
-// fence. In PostgreSQL, a migration gets past them with SELECT fencelock.bypass(); see
-// [Grant]. Triggers cannot refuse TRUNCATE, nor the following; restrict them by privileges:
+// [Fence.Protect] adds triggers to a table that refuse updates and deletes which have not
+// passed the fence. They admit most inserts; Protect says which, and how an upsert can
+// overwrite them. In PostgreSQL, a migration gets past the triggers with
+// SELECT fencelock.bypass(); see [Grant].
+//
+// Triggers cannot refuse TRUNCATE, nor the following; restrict them by privileges:
 //
 //   - PostgreSQL: the table's owner can disable its triggers; a superuser can set
 //     session_replication_role, and logical replication does so when it applies changes;

@@ -37,11 +37,14 @@ type Protection struct {
 // Unfenced is the SQL state of a write that the triggers of [Fence.Protect] refuse.
 const Unfenced = "FENCE"
 
-// Protect adds triggers to a table that refuse to insert, update or delete a row unless
-// the same transaction has passed the fence of the row's lock. An update that moves a row
-// to another lock needs both. An insert needs no lock if p.Column is the table's primary
-// key. Roll back the transaction of a refused statement. In PostgreSQL and MySQL, the
-// refusal has the SQL state [Unfenced].
+// Protect adds triggers to a table that refuse to update or delete a row unless the same
+// transaction has passed the fence of the row's lock. An update that moves a row to another
+// lock needs both. Roll back the transaction of a refused statement. In PostgreSQL and MySQL,
+// the refusal has the SQL state [Unfenced].
+//
+// An insert needs no lock if p.Column is the table's whole primary key. A holder that has found
+// no row can then overwrite such an insert with an upsert, so create a missing row with a plain
+// INSERT, which fails instead. With any other p.Column, or none, inserts need the lock too.
 //
 // PostgreSQL identifies the transaction that has passed a fence by its ID, so it does not matter
 // how the fence was passed. MySQL and SQLite have no such ID, so the only ways to write are

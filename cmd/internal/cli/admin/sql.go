@@ -44,11 +44,14 @@ schemas, name an existing one with --schema. The fence can be used only by the r
 installs it and by the roles that you name with --grant, now or in an earlier installation.
 
 With --protect, the output also creates triggers on a table, in place of its earlier
-protection. They refuse to insert, update or delete a row unless the transaction has passed
-the fence of the row's lock. With --only, an update needs the lock only if it changes one of
-those columns or --column. If --column is the table's primary key, an insert needs no lock.
-With --free-deletes, a delete needs none either. A delete followed by an insert, or REPLACE,
-then skips the fence.
+protection. They refuse to update or delete a row unless the transaction has passed the
+fence of the row's lock. With --only, an update needs the lock only if it changes one of
+those columns or --column.
+
+An insert needs no lock if --column is the table's primary key, and a holder's upsert can
+then overwrite it. So create a missing row with a plain INSERT. With any other --column, or
+none, inserts need the lock too. With --free-deletes, a delete needs no lock. A delete
+followed by an insert, or REPLACE, then skips the fence.
 
 In PostgreSQL, a migration or a repair can write without locks if its transaction begins
 with "SELECT fencelock.bypass()". Only the role that installs the fence and the roles that

@@ -31,7 +31,7 @@ import org.springframework.util.function.SingletonSupplier;
  * }</pre>
  *
  * <p>It does not reach other threads, other transaction managers, or statements outside a transaction. Only a
- * protected table refuses their writes.
+ * protected table refuses their updates and deletes, and even that admits most inserts.
  *
  * <p>Passing the fence is a write, so a {@code readOnly} transaction goes to the primary. In MariaDB and MySQL, it no
  * longer prevents JDBC writes. {@code REQUIRES_NEW} is refused inside a fenced transaction, because the inner
