@@ -18,27 +18,14 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/redisfence"
 	"github.com/fencelock/fencelock/internal/test/netfault"
-	"github.com/fencelock/fencelock/internal/test/port"
-	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
 // startRedisCluster starts a Redis Cluster of one node.
 func startRedisCluster(t testing.TB) (*servers.Server, *redis.Client) {
 	t.Helper()
-	// By default, the bus port is Redis's own port plus 10000, which may belong to another test's stopped server.
-	bus, err := port.Free()
-	require.NoError(t, err)
-	s := servers.StartRedis(t, "--databases", "1", "--cluster-enabled", "yes", "--cluster-port", fmt.Sprint(bus))
-	rdb := dial(t, s.DSN("0"))
-
-	if err := rdb.ClusterAddSlotsRange(t.Context(), 0, 16383).Err(); err != nil {
-		t.Fatal(err)
-	}
-	require.Eventually(t, time.Minute, 10*time.Millisecond, "the cluster is up", func() bool {
-		return strings.Contains(rdb.ClusterInfo(t.Context()).Val(), "cluster_state:ok")
-	})
-	return s, rdb
+	s := servers.StartRedisCluster(t)
+	return s, dial(t, s.DSN("0"))
 }
 
 // go-redis's ClusterClient resends a script when the answer takes too long, whatever

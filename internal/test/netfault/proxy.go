@@ -13,7 +13,7 @@
 //	StallRequests    held       pass      the client's requests do not arrive yet
 //	DropReplies      pass       lost      the member acts, but its replies never arrive
 //
-// Delay, Refuse and StallLarge can be combined with these, and last until Pass. Reset and Forget happen once.
+// Delay, Refuse and StallLarge can be combined with these, and last until Pass. Reset, Disconnect and Forget happen once.
 // So does ForgetAt, which waits for a certain request.
 //
 // A fault affects open connections at once: after Stall returns, the proxy writes nothing
@@ -160,6 +160,17 @@ func (p *Proxy) Reset() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for l := range p.links {
+		l.reset()
+	}
+}
+
+// Disconnect is like Reset, but the clients see a clean end of the stream. Some clients resend a request after that,
+// but not after a reset.
+func (p *Proxy) Disconnect() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for l := range p.links {
+		l.client.Close() // first, so that the reset reaches only the target
 		l.reset()
 	}
 }

@@ -134,6 +134,17 @@ func TestFaults(t *testing.T) {
 	}
 }
 
+func TestDisconnect(t *testing.T) {
+	p, client, server := newConnection(t)
+	p.StallReplies()
+	server.mustSend("pong")
+	client.awaitBytes(p.AwaitDown, len("pong"))
+
+	p.Disconnect()
+	p.Pass()
+	client.wantError(io.EOF, require.Timeout)
+}
+
 // count sends 1, 2, 3, … until the connection ends.
 func (e end) count() {
 	w := bufio.NewWriter(e.TCPConn)
