@@ -4,6 +4,8 @@ package docs
 
 import (
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -11,89 +13,244 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/fencelock/fencelock/internal/test/docpage"
-	"github.com/fencelock/fencelock/internal/test/port"
+	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/servers"
+	"github.com/fencelock/fencelock/internal/test/texts"
 	"github.com/fencelock/fencelock/test/internal/program"
 )
 
-// TestRedisScript runs the script of docs/guides/redis.md in a Redis Cluster of one node.
-// TestRedisGuide in test/integration/clients runs the page's other blocks.
-func TestRedisScript(t *testing.T) {
+// These tests run the script of docs/guides/redis.md. TestRedisGuide in test/integration/clients runs the page's other blocks.
+
+func TestRedisScriptFences(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	script := docpage.Read(t, "../../docs/guides/redis.md").Code(t, "The script", "lua")
-	rdb := startRedisCluster(t)
-
-	fence, key := "fence:{balance:42}", "balance:42"
-	// run expects a reply, or the first word of an error.
-	run := func(want string, argv ...any) {
-		t.Helper()
-		got, err := rdb.Eval(ctx, script, []string{fence, key}, argv...).Result()
-		if err != nil {
-			got, _, _ = strings.Cut(err.Error(), " ")
-		}
-		if fmt.Sprint(got) != want {
-			t.Fatalf("%v on %s: got %v (error: %v), want %s", argv, key, got, err, want)
-		}
-	}
-	require.NoError(t, rdb.Set(ctx, key, 100, 0).Err())
+	s := newRedisScript(t, servers.StartRedis(t, "--appendonly", "no").DSN("0"))
+	const fence, key = "fence:{balance:42}", "balance:42"
+	require.NoError(t, s.rdb.Set(ctx, key, 100, 0).Err())
 
 	// A read raises the fence. Neighboring tokens differ, even if they have other lengths or exceed 2^53.
 	for _, older := range []int64{9, 1798444943518053, 1 << 53, 1<<63 - 3} {
-		run("100", older+1, "GET")
-		run("STALE", older, "SET", 0)
-		run("STALE", older, "GET")
-		if got := rdb.Get(ctx, fence).Val(); got != fmt.Sprint(older+1) {
-			t.Errorf("got the fence %q, want %d", got, older+1)
-		}
+		s.wantReply("100", key, older+1, "GET")
+		s.wantError("^STALE .*may have been applied", key, older, "SET", 0)
+		s.wantError(`^STALE the fence is at \d+: take the lock again, and reread`, key, older, "GET")
+		s.wantValue(fence, fmt.Sprint(older+1))
 	}
 
 	// The page's repair lowers the fence, and only a token can raise it again.
-	require.NoError(t, rdb.Set(ctx, fence, 33, 0).Err())
+	require.NoError(t, s.rdb.Set(ctx, fence, 33, 0).Err())
 	for _, malformed := range []string{"", "0", "034", "-34", "None", "undefined", "1.7984449435181e+15", "accounts/42#34"} {
-		run("ERR", malformed, "SET", 0)
+		s.wantError("^ERR pass the token", key, malformed, "SET", 0)
 	}
 
-	// A duplicate runs again.
-	run("110", 33, "INCRBY", 10)
-	run("120", 33, "INCRBY", 10)
+	// A call that Redis itself rejects raises the fence.
+	s.wantError("^WRONGTYPE", key, 34, "HGETALL")
+	s.wantError("Wrong number of args", key, 35, "SET")
+	s.wantValue(fence, "35")
+
+	// A late copy of a write undoes the same holder's next one, but not a newer holder's.
+	s.wantReply("OK", key, 35, "SET", "first")
+	s.wantReply("OK", key, 35, "SET", "second")
+	s.wantReply("OK", key, 35, "SET", "first")
+	s.wantValue(key, "first")
+	s.wantReply("OK", key, 36, "SET", "third", "EX", 3600)
+	s.wantError("^STALE", key, 35, "SET", "first")
+	s.wantValue(key, "third")
 
 	// The fence outlasts the data.
-	run("OK", 34, "SET", 1, "EX", 3600)
-	run("1", 34, "DEL")
-	run("STALE", 33, "SET", 0)
-	if got := rdb.TTL(ctx, fence).Val(); got != -1 {
+	s.wantReply("1", key, 36, "DEL")
+	s.wantError("^STALE", key, 35, "SET", 0)
+	if got := s.rdb.TTL(ctx, fence).Val(); got != -1 {
 		t.Errorf("got a fence with the TTL %v, want none", got)
 	}
 
 	// A lost fence admits a stale holder.
-	require.NoError(t, rdb.Del(ctx, fence).Err())
-	run("OK", 33, "SET", 0)
-
-	// A key with a hash tag gets no further braces.
-	fence, key = "fence:{{user:7}:cart}", "{user:7}:cart"
-	run("CROSSSLOT", 34, "HSET", "apples", 3)
-	fence = "fence:{user:7}:cart"
-	run("1", 34, "HSET", "apples", 3)
-	run("[apples 3]", 34, "HGETALL")
-
-	// A full Redis refuses everything.
-	require.NoError(t, rdb.ConfigSet(ctx, "maxmemory", "1").Err())
-	run("OOM", 35, "HGETALL")
-	run("OOM", 35, "DEL")
+	require.NoError(t, s.rdb.Del(ctx, fence).Err())
+	s.wantReply("OK", key, 35, "SET", 0)
 }
 
-func startRedisCluster(t *testing.T) *redis.Client {
-	t.Helper()
-	bus := fmt.Sprint(require.Must(port.Free())(t))
-	server := servers.StartRedis(t, "--appendonly", "no", "--databases", "1", "--cluster-enabled", "yes", "--cluster-port", bus)
-	rdb := redis.NewClient(&redis.Options{Addr: server.Addr(), ReadTimeout: program.Timeout, MaxRetries: -1})
-	t.Cleanup(func() { _ = rdb.Close() })
+// Every command that the script accepts leaves the same data when it is repeated, although it may answer differently.
+func TestRedisScriptRepeatsSafely(t *testing.T) {
+	t.Parallel()
+	s := newRedisScript(t, servers.StartRedis(t, "--appendonly", "no").DSN("0"))
+	later := time.Now().Add(time.Hour)
 
-	require.NoError(t, rdb.ClusterAddSlotsRange(t.Context(), 0, 16383).Err())
-	require.Eventually(t, program.Timeout, 50*time.Millisecond, "the cluster is up", func() bool {
-		return strings.Contains(rdb.ClusterInfo(t.Context()).Val(), "cluster_state:ok")
+	for _, step := range []struct {
+		command       []any
+		first, second string
+		writes        bool
+	}{
+		{[]any{"SET", "NX"}, "OK", "OK", true}, // values that look like options
+		{[]any{"set", "GET", "xx", "Ex", 3600}, "OK", "OK", true},
+		{[]any{"SET", 1, "PX", 3600_000}, "OK", "OK", true},
+		{[]any{"SET", 2, "EXAT", later.Unix()}, "OK", "OK", true},
+		{[]any{"SET", 3, "PXAT", later.UnixMilli()}, "OK", "OK", true},
+		{[]any{"SET", 4, "KEEPTTL"}, "OK", "OK", true},
+		{[]any{"Get"}, "4", "4", false},
+		{[]any{"EXISTS"}, "1", "1", false},
+		{[]any{"DEL"}, "1", "0", true},
+		{[]any{"HSET", "balance", 110, "NX", 1, "GET", 2}, "3", "0", true},
+		{[]any{"HGET", "balance"}, "110", "110", false},
+		{[]any{"HMGET", "NX", "GET"}, "[1 2]", "[1 2]", false},
+		{[]any{"HDEL", "NX", "GET"}, "2", "0", true},
+		{[]any{"EXPIRE", 3600}, "1", "1", true},
+		{[]any{"HGETALL"}, "[balance 110]", "[balance 110]", false},
+	} {
+		s.wantReply(step.first, "k", 34, step.command...)
+		once := s.rdb.Dump(t.Context(), "k").Val()
+		s.wantReply(step.second, "k", 34, step.command...)
+		if twice := s.rdb.Dump(t.Context(), "k").Val(); twice != once {
+			t.Errorf("%v: got %q after the second attempt, want %q", step.command, twice, once)
+		}
+
+		stale := "^STALE the fence is at 34: "
+		if step.writes {
+			stale = "^STALE .*may have been applied"
+		}
+		s.wantError(stale, "k", 33, step.command...)
+	}
+}
+
+func TestRedisScriptRefuses(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	s := newRedisScript(t, servers.StartRedis(t, "--appendonly", "no").DSN("0"))
+	s.wantReply("OK", "k", 33, "SET", 100)
+
+	// Of all the commands that Redis has, only these pass.
+	accepted := strings.Fields("get exists hget hmget hgetall set del expire hset hdel")
+	for _, command := range append(require.Must(s.rdb.CommandList(ctx, nil).Result())(t), "", "SET ") {
+		if !slices.Contains(accepted, command) {
+			s.wantError("^ERR .*read, compute, and SET", "k", 34, command, 10)
+		}
+	}
+
+	for _, options := range [][]any{{"NX"}, {"nx"}, {"GET"}, {"XX", "get"}, {"EX", 60, "NX"}, {"EX", "NX"}, {"IFEQ", 100}} {
+		s.wantError("^ERR .*read, compute, and SET", "k", 34, append([]any{"SET", 0}, options...)...)
+	}
+
+	for _, command := range [][]any{{"DEL", "other"}, {"del", "other"}, {"EXISTS", "other"}, {"GET", "other"}, {"EXPIRE", 60, "NX"}} {
+		s.wantError("^ERR .*one key in each call", "k", 34, command...)
+	}
+
+	for _, keys := range [][]string{
+		{"fence:{k}", "k", "other"},
+		{"k", "fence:{k}"},
+		{"fence:{other}", "k"},
+		{"app:fence:{k}", "app:k"}, // from a client with a prefix
+		{"k"},
+		{},
+	} {
+		err := s.rdb.Eval(ctx, s.text, keys, 34, "DEL").Err()
+		if !strings.Contains(fmt.Sprint(err), "one key in each call") && !strings.Contains(fmt.Sprint(err), "is not the fence") {
+			t.Errorf("DEL with the keys %q: got %v, want a refusal", keys, err)
+		}
+	}
+
+	s.wantValue("k", "100")
+	s.wantValue("fence:{k}", "33")
+	if got := s.rdb.Keys(ctx, "*").Val(); len(got) != 2 {
+		t.Errorf("got the keys %q, want only k and its fence", got)
+	}
+}
+
+// Each key has a fence of its own. A Redis Cluster serves every key but those that docs/reference/limits.md names.
+func TestRedisScriptKeys(t *testing.T) {
+	t.Parallel()
+	node := newRedisScript(t, servers.StartRedis(t, "--appendonly", "no").DSN("0"))
+	cluster := newRedisScript(t, servers.StartRedisCluster(t).DSN("0"))
+	hashTag := regexp.MustCompile(`^[^{]*\{[^}]+\}`)
+
+	// The tokens fall, so a key that shared its fence with an earlier one would get STALE.
+	keys := slices.Compact(slices.Sorted(slices.Values(append(texts.All(4, "a", "{", "}", "tagged:"), ""))))
+	for i, key := range keys {
+		token := len(keys) - i
+		node.wantReply("OK", key, token, "SET", 1)
+
+		if key == "" || strings.Contains(key, "}") && !hashTag.MatchString(key) {
+			cluster.wantError("^CROSSSLOT", key, token, "SET", 1)
+		} else {
+			cluster.wantReply("OK", key, token, "SET", 1)
+		}
+	}
+}
+
+func TestRedisScriptInAFullRedis(t *testing.T) {
+	t.Parallel()
+	s := newRedisScript(t, servers.StartRedis(t, "--maxmemory", "1").DSN("0"))
+	s.wantError("^OOM", "k", 35, "GET")
+	s.wantError("^OOM", "k", 35, "DEL")
+}
+
+// A deposit is applied, its reply is lost, and a newer holder reads the account before the client resends it.
+func TestRedisScriptCallsAnAppliedWriteStale(t *testing.T) {
+	t.Parallel()
+	server := servers.StartRedis(t, "--appendonly", "no")
+	proxy := netfault.New(t, server.Addr())
+	older, newer := newRedisScript(t, "redis://"+proxy.Addr()), newRedisScript(t, server.DSN("0"))
+	const key = "account:42"
+	older.wantReply("[]", key, 33, "HGETALL")
+
+	proxy.StallReplies()
+	deposited := make(chan error, 1)
+	go func() { deposited <- older.run(key, 33, "HSET", "balance", 10, "deposit:7f3a", 1).Err() }()
+	require.Eventually(t, program.Timeout, time.Millisecond, "the deposit is applied", func() bool {
+		return newer.rdb.Exists(t.Context(), key).Val() == 1
 	})
-	return rdb
+	newer.wantReply("10", key, 34, "HGET", "balance")
+	proxy.Disconnect()
+	proxy.Pass()
+
+	if err := <-deposited; !strings.Contains(fmt.Sprint(err), "may have been applied") {
+		t.Fatalf("the resent deposit: got %v, want STALE with the warning that it may have been applied", err)
+	}
+
+	// With the lock again, the depositor finds its ID.
+	older.wantReply("[10 1]", key, 35, "HMGET", "balance", "deposit:7f3a")
+}
+
+// redisScript is the page's script and a client, which resends commands as go-redis does by default.
+type redisScript struct {
+	t    *testing.T
+	text string
+	rdb  *redis.Client
+}
+
+func newRedisScript(t *testing.T, url string) redisScript {
+	t.Helper()
+	options := require.Must(redis.ParseURL(url))(t)
+	options.ReadTimeout = program.Timeout
+	rdb := redis.NewClient(options)
+	t.Cleanup(func() { _ = rdb.Close() })
+	return redisScript{t, docpage.Read(t, "../../docs/guides/redis.md").Code(t, "The script", "lua"), rdb}
+}
+
+func (s redisScript) run(key string, token any, command ...any) *redis.Cmd {
+	fence := "fence:{" + key + "}"
+	if strings.Contains(key, "}") {
+		fence = "fence:tagged:" + key
+	}
+	return s.rdb.Eval(s.t.Context(), s.text, []string{fence, key}, append([]any{token}, command...)...)
+}
+
+func (s redisScript) wantReply(want, key string, token any, command ...any) {
+	s.t.Helper()
+	if got, err := s.run(key, token, command...).Result(); err != nil || fmt.Sprint(got) != want {
+		s.t.Fatalf("%v on %q with the token %v: got %v (error: %v), want %s", command, key, token, got, err, want)
+	}
+}
+
+func (s redisScript) wantError(pattern, key string, token any, command ...any) {
+	s.t.Helper()
+	if got, err := s.run(key, token, command...).Result(); err == nil || !regexp.MustCompile(pattern).MatchString(err.Error()) {
+		s.t.Fatalf("%v on %q with the token %v: got %v (error: %v), want an error like %q", command, key, token, got, err, pattern)
+	}
+}
+
+// wantValue reads a key without the script.
+func (s redisScript) wantValue(key, want string) {
+	s.t.Helper()
+	if got, err := s.rdb.Get(s.t.Context(), key).Result(); got != want {
+		s.t.Fatalf("%s: got %q (error: %v), want %q", key, got, err, want)
+	}
 }
