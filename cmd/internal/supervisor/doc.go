@@ -41,6 +41,11 @@
 // Ctrl-\, is sent to the group in the same way, but fencelock then exits with 131.
 // fencelock also dies of a SIGINT that it has forwarded, unless the command goes on to succeed.
 //
+// Whoever stops a whole service signals its processes one by one, so the command may trap the
+// signal and exit with 0 before fencelock gets its own. A caller that must not take this for a
+// success sets [Config.AwaitLateSignal]. The wait comes after the reaper has ended, because only
+// then is the exit code known. So a signal during the wait does not end the command's daemons.
+//
 // SIGHUP and SIGINT stay ignored if they were ignored on entry. The other forwarded signals do
 // not, because Go installs its handlers for them before the program can check.
 //

@@ -49,7 +49,7 @@ func TestCommandBehavesAsWithoutFencelock(t *testing.T) {
 
 			want := outcome("")
 			for _, flags := range []string{"--tick=2026-01-05T00:00:00Z", "--tick=2026-01-06T00:00:00Z --max-silence=5m"} {
-				if got := outcome("fencelock once " + name + " --quiet " + flags + " --"); got != want {
+				if got := outcome("fencelock once " + name + " --quiet --trust-exit-code " + flags + " --"); got != want {
 					t.Errorf("with %s: got %q, want %q", flags, got, want)
 				}
 			}

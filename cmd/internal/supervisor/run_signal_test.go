@@ -3,9 +3,11 @@
 package supervisor_test
 
 import (
+	"crypto/rand"
 	"os/exec"
 	"syscall"
 	"testing"
+	"time"
 )
 
 // trapping returns a command that prints the names of the signals it receives, and ends
@@ -113,6 +115,49 @@ func TestJobIsInterruptedByOtherSignals(t *testing.T) {
 			p.awaitExit(code, "the command exited with 0 after a signal")
 		})
 	}
+}
+
+// Whoever stops a whole service may reach the command first, and fencelock only after the command has exited with 0.
+func TestJobIsInterruptedByASignalAfterItsExit(t *testing.T) {
+	_, other := startMember(t)
+	codes := map[syscall.Signal]int{syscall.SIGTERM: 143, syscall.SIGINT: diedOfSIGINT, syscall.SIGHUP: 129, syscall.SIGQUIT: 131}
+	for s, code := range codes {
+		t.Run(s.String(), func(t *testing.T) {
+			p := pauseAfterExit(t, other)
+			p.signal(syscall.SIGUSR1) // does not end the wait
+			p.signal(s)
+			p.signal(syscall.SIGCONT)
+			p.awaitExit(code, "the command exited with 0 after a signal")
+		})
+	}
+}
+
+func TestJobThatLosesItsLockAfterItsExitIsNoSuccess(t *testing.T) {
+	_, other := startMember(t)
+	p := pauseAfterExit(t, other)
+	other.revoke(p.cmd.Args[2])
+	p.signal(syscall.SIGCONT)
+	p.awaitExit(123, "the command succeeded, but this may not have been recorded")
+}
+
+// pauseAfterExit runs a job whose command exits with 0, and returns it paused, early in its wait for a signal.
+// If a busy machine makes it miss that moment, it tries again.
+func pauseAfterExit(t *testing.T, other other) (p *process) {
+	t.Helper()
+	eventually(t, "a pause soon after the command's exit", func() bool {
+		p = startProcess(t, other.endpoint, "fencelock", "once", rand.Text(), "--ttl=2m", "--tick=2026-01-05T00:00:00Z", "--",
+			"sh", "-c", "echo $PPID; read line; exit 0")
+		reaper := p.pid()
+
+		began := time.Now()
+		p.stdin.Close()
+		eventually(t, "the reaper ends", func() bool { return gone(reaper) })
+		time.Sleep(50 * time.Millisecond) // without a wait, fencelock would have decided by now
+		_ = p.cmd.Process.Signal(syscall.SIGSTOP)
+		eventually(t, "fencelock stops", func() bool { return stat(p.cmd.Process.Pid)[0] == "T" || gone(p.cmd.Process.Pid) })
+		return time.Since(began) < 250*time.Millisecond
+	})
+	return p
 }
 
 // The signal comes while fencelock is terminating what the command has left behind, a second after its success.

@@ -52,6 +52,10 @@ type Config struct {
 	// Signals are forwarded to the command. See [Forwarded].
 	Signals <-chan os.Signal
 
+	// AwaitLateSignal makes Run wait until half a second after an exit with code 0, in case a signal has reached the
+	// command first and is still on its way to fencelock. See [Result.Stopped].
+	AwaitLateSignal bool
+
 	// These become the command's standard files. They are inherited, except that with
 	// Progress, those that are neither regular files nor terminals are copied through pipes.
 	Stdin, Stdout, Stderr *os.File
@@ -70,7 +74,7 @@ type Result struct {
 	Started bool     // if false, nothing was run
 	Code    int      // the exit code, or 128+n if signal n killed the command
 	Lost    error    // why the lock was lost, counted as lost, or overdue before the command ended; else nil
-	Stopped int      // the number of the last signal that asked fencelock to end before the command had ended; else 0
+	Stopped int      // the number of the last signal that asked fencelock to end, before or just after the command ended; else 0
 	Notes   []string // other messages for the user
 
 	Interrupt Interrupt // the signal that killed the command; zero if it ended in another way, or if Lost is set
