@@ -49,8 +49,8 @@ var (
 	// nothing was changed. It is safe to retry.
 	ErrUnavailable = errors.New("unavailable")
 
-	// ErrInvalidName means that a lock's name or a key is not valid. This is detected
-	// before any request is sent.
+	// ErrInvalidName means that a lock's name or a key is not valid, or that a list of names
+	// is empty, too long or repeats a name. This is detected before any request is sent.
 	ErrInvalidName = errors.New("invalid name")
 )
 

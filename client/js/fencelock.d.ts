@@ -210,8 +210,9 @@ export function lock<T>(
  * token, and transaction(db, locks, …) passes all their fences.
  *
  * They are taken in the order of the names' UTF-8 bytes, so that callers cannot deadlock. If one
- * cannot be taken, the others are released. A repeated name is a TypeError. Whichever lock is lost,
- * LostError.completed says whether work ran to its end.
+ * cannot be taken, the others are released. A repeated name is a TypeError, and no names or more
+ * than 100 are a RangeError. Whichever lock is lost, LostError.completed says whether work ran to
+ * its end.
  *
  * timeout and signal cover the whole wait. The other options apply to each lock from its grant,
  * even while the call waits for the next one.

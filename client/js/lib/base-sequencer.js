@@ -4,14 +4,13 @@
 "use strict"
 
 const { FenceError } = require("./errors.js")
+const { checkName } = require("./names.js")
 
 const MAX_TOKEN = 2n ** 63n - 1n
 
 class BaseSequencer {
   constructor(name, token) {
-    if (typeof name !== "string" || name === "") {
-      throw new TypeError("a sequencer needs the name of a lock")
-    }
+    checkName(name)
     if (typeof token === "number" || !isToken(String(token))) {
       throw new RangeError(`a token is a string or a bigint from 1 to ${MAX_TOKEN}`)
     }
@@ -23,6 +22,7 @@ class BaseSequencer {
 
   static parse(text, { name } = {}) {
     if (typeof name !== "string") throw new TypeError("say whose sequencer this must be: { name }")
+    checkName(name)
 
     const [, encoded, token] = /^([^#]+)#(\d+)$/.exec(text) ?? []
     if (!isToken(token) || decode(encoded) !== name) {
@@ -35,7 +35,7 @@ class BaseSequencer {
   }
 
   toString() {
-    return `${this.name.replace(/[^!-~]|[%#]/gu, encodeURIComponent)}#${this.token}`
+    return `${this.name.replace(/[^!-~]|%/gu, encodeURIComponent)}#${this.token}`
   }
 }
 

@@ -35,7 +35,7 @@ describe("several locks", { concurrency: 4 }, () => {
     for (const [names, message] of [
       [["a", "b", "a"], /named twice/],
       [["a", "b#"], /not the name of a lock/],
-      [[], /at least one/],
+      [[], /1 to 100 locks/],
       ["ab", /an array/],
     ]) {
       await assert.rejects(client.lockAll(names, never, { timeout: "0s" }), message)

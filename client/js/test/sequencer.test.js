@@ -4,10 +4,10 @@ import { FenceError, Sequencer } from "fencelock"
 
 it("gives every character of a sequencer the one spelling that fences accept", () => {
   const token = String(2n ** 63n - 1n)
-  const escapes = { " ": "%20", "#": "%23", "%": "%25", é: "%C3%A9", "🔒": "%F0%9F%94%92" }
+  const escapes = { " ": "%20", "%": "%25", é: "%C3%A9", "🔒": "%F0%9F%94%92" }
   const ascii = Array.from({ length: 95 }, (_, i) => String.fromCharCode(32 + i))
 
-  for (const character of [...ascii, "é", "🔒"]) {
+  for (const character of [...ascii.filter((each) => !"#/".includes(each)), "é", "🔒"]) {
     const name = `a${character.repeat(2)}a`
     const text = `a${(escapes[character] ?? character).repeat(2)}a#${token}`
     assert.equal(String(new Sequencer(name, token)), text)

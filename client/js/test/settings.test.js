@@ -114,9 +114,7 @@ describe("settings", { concurrency: 4 }, () => {
         "a".repeat(256),
         undefined,
       ].map((name) => client.lock(name, work)),
-      ...[{}, new Date(), new Date(NaN), undefined, null, NaN].map(
-        client.locked((id) => `users/${id}`, work),
-      ),
+      client.locked((id) => id, work)(42),
       ...["0s", "-1s", "1.5s", "abc", "61s", null].map((ttl) => client.lock("a", work, { ttl })),
       ...["-1s", NaN, "5", null].map((timeout) => client.lock("a", work, { timeout })),
       ...[0, 1.5, undefined].map((limit) => client.semaphore("a", limit, work)),

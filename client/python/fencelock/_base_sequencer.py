@@ -6,8 +6,10 @@ The public Sequencer can also start a transaction, so it is defined a layer abov
 import dataclasses
 import urllib.parse
 
+from ._names import check_name
+
 MAX_TOKEN = 2**63 - 1
-_UNESCAPED = bytes(byte for byte in range(0x21, 0x7F) if byte not in b"%#")
+_UNESCAPED = bytes(byte for byte in range(0x21, 0x7F) if byte != ord("%"))
 
 
 @dataclasses.dataclass(frozen=True, order=True)
@@ -18,8 +20,7 @@ class BaseSequencer:
     token: int
 
     def __post_init__(self) -> None:
-        if not isinstance(self.name, str) or not self.name:
-            raise ValueError("a sequencer needs the name of a lock")
+        check_name(self.name)
         if type(self.token) is not int or not 0 < self.token <= MAX_TOKEN:
             raise ValueError(f"a token is an integer from 1 to {MAX_TOKEN}")
 

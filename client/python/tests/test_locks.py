@@ -91,13 +91,6 @@ def test_loss_is_completed_only_for_a_block_that_ran_to_its_end(client, name):
     assert not outer.value.completed
 
 
-def test_accidental_names(client):
-    for name in f"users/{None}", f"users/{object()}/cart", f"user:{None}:cart":
-        with pytest.raises(ValueError, match="None or a memory address"):
-            client.lock(name)
-    client.lock("users/Nonesuch/0x1f")
-
-
 def test_most_waiters_of_a_process_wait_locally(client, other, name):
     async def wait():
         async with client.lock(name):
@@ -189,16 +182,6 @@ def test_names_and_headers(client, name):
     assert first["Fencing-Request"] != second["Fencing-Request"]
     parsed = fencelock.Sequencer.parse(first["Fencing-Token"], name=name)
     assert parsed.token == lock.token
-
-
-def test_refused_name_leaves_no_request_behind(client, name):
-    taking = client.lock(name + "#1")
-    with pytest.raises(fencelock.FencelockError, match="name"), taking:
-        pass
-
-    session = taking._entry.claim._session
-    rig.eventually(lambda: not session.claims)
-    assert session.lifetime.error is None  # the claim was withdrawn from a live session
 
 
 def test_closing_ends_locks_and_waits(client, other, name, threads):

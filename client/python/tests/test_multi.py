@@ -54,7 +54,7 @@ def test_order(run, names):
 def test_mistakes(client, names):
     with pytest.raises(ValueError, match="named twice"):
         client.lock_all([*names, names[0]])
-    with pytest.raises(ValueError, match="at least one"):
+    with pytest.raises(ValueError, match="1 to 100 locks"):
         client.lock_all([])
     with pytest.raises(TypeError, match="a list of names"):
         client.lock_all("ab")

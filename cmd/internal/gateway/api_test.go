@@ -36,7 +36,7 @@ func TestForeignRequests(t *testing.T) {
 	for _, lock := range []string{
 		"a%23b", "a//b", "a/", "a/../b", "a/%2e%2e/b", "../locks", "./a", "a/@/b", "a%00b", "%ff", "", strings.Repeat("a", 256), "a%0Ab",
 	} {
-		if r := a.send("POST /v1/locks/"+lock, ""); r.status != 400 && r.status != 422 {
+		if r := a.send("POST /v1/locks/"+lock+"?ttl=60", ""); r.status != 400 {
 			t.Errorf("lock %.20q: got %d %s, want a refusal", lock, r.status, r.body)
 		}
 	}

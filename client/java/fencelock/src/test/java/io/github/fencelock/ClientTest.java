@@ -201,8 +201,7 @@ class ClientTest extends ClientTestBase {
     @ParameterizedTest
     @ValueSource(
             strings = {
-                "", "/a", "a/", "a//b", "a/../b", "a/@", "a/@seal", "@broken", "Job#run", "a\n", "a\u0085", "a\ud800",
-                "a/null"
+                "", "/a", "a/", "a//b", "a/../b", "a/@", "a/@seal", "@broken", "Job#run", "a\n", "a\u0085", "a\ud800"
             })
     void invalidNamesAreRefused(String invalid) {
         assertThatIllegalArgumentException()

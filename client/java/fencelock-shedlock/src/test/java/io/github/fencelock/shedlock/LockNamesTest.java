@@ -1,6 +1,7 @@
 package io.github.fencelock.shedlock;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatIllegalArgumentException;
 
 import io.github.fencelock.internal.Names;
 import java.util.HashMap;
@@ -10,7 +11,7 @@ import org.junit.jupiter.api.Test;
 
 class LockNamesTest {
     private static final List<String> PIECES =
-            List.of("", "a", "A", " ", "/", ".", "@", "@seal", "@broken", "null", "#", "%", "23", "2E", "\n", "\u0085");
+            List.of("", "a", "A", " ", "/", ".", "@", "@seal", "@broken", "#", "%", "23", "2E", "\n", "\u0085");
 
     @Test
     void everyJobHasAValidLockOfItsOwn() {
@@ -26,6 +27,13 @@ class LockNamesTest {
                     assertThat(jobOfLock.get(lock)).as("the job of %s", lock).isEqualTo(job);
                 }
             }
+        }
+    }
+
+    @Test
+    void jobThatCanHaveNoLockIsRefused() {
+        for (String job : List.of("a".repeat(256), "#".repeat(86), "a\ud800")) {
+            assertThatIllegalArgumentException().isThrownBy(() -> LockNames.of(job));
         }
     }
 }

@@ -1,0 +1,212 @@
+//go:build system
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+	"unicode/utf16"
+	"unicode/utf8"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/test/internal/workers"
+)
+
+// These are the verdicts on a name or a list. The second one stands for the language's usual error for a bad argument.
+const (
+	validName   = "valid"
+	invalidName = "invalid"
+)
+
+// heldName is held throughout the test, so a call that takes it before it has checked the other names never returns.
+const heldName = "names/a"
+
+// singleNames returns the names to try, by their verdict.
+func singleNames() map[string][]string {
+	return map[string][]string{
+		validName: {
+			"names/ two  words+1 ", "names/%", "names/%2F%2e", "names/?a=b&c;d", `names/\"{}`, "names/.../.a/@a/a@/@Seal",
+			"names/é🔒\u00a0\u2028\ufeff\ufffd", "names/null/undefined/None/NaN", "names/[object Object] at 0x1f",
+			strings.Repeat("n", 255), strings.Repeat("é", 126) + "/nn", strings.Repeat("🔒", 63) + "nnn",
+		},
+		invalidName: {
+			"", "/", "/a", "a/", "a//b", ".", "..", "a/./b", "a/..", "@", "a/@/b", "a/@seal", "@broken/a", "a#1",
+			"a\x00b", "a\n", "\ta", "a\x1f", "a\x7f", "a\u0085", "a\u009f", "a\xff", "\xed\xa0\x80",
+			strings.Repeat("n", 256), strings.Repeat("é", 128), strings.Repeat("🔒", 64),
+		},
+	}
+}
+
+// nameLists returns the lists to try, by their verdict.
+func nameLists() map[string][][]string {
+	var most []string
+	for i := range client.MaxLocks {
+		most = append(most, fmt.Sprint("names/b", i))
+	}
+
+	return map[string][][]string{
+		validName: {{"names/b"}, most},
+		invalidName: {
+			{},
+			{heldName, "names/b", "names/b"},
+			{heldName, "names/b#"},
+			{heldName, "names/b\xff"},
+			append([]string{heldName}, most...),
+		},
+	}
+}
+
+// nameCalls tries the calls of one client that take one name, or those that take a list, and returns a verdict for each call.
+type nameCalls func(list bool, names ...string) []string
+
+func TestAllClientsRefuseTheSameNames(t *testing.T) {
+	t.Parallel()
+	member := require.Must(sharedRig(t).startCluster(clusterConfig{}))(t)
+	t.Cleanup(member.close)
+	c := require.Must(client.New(client.Config{Endpoints: member.Endpoints, TTL: time.Minute, RequestTimeout: testTimeout}))(t)
+	defer c.Close()
+	require.Must(c.Lock(t.Context(), heldName))(t)
+
+	const dir = "testdata/names/"
+	node := []string{"node", dir + "names.mjs"}
+	java := slices.Concat([]string{"java"}, workers.JavaOptions(), []string{dir + "Names.java"})
+	for name, start := range map[string]func(*testing.T) nameCalls{
+		"Go":           func(t *testing.T) nameCalls { return goNameCalls(t, c) },
+		"command line": func(t *testing.T) nameCalls { return commandNameCalls(t, member) },
+		"HTTP":         func(t *testing.T) nameCalls { return httpNameCalls(t, member) },
+		"Python":       workerNameCalls(member, language{name: "Python", command: []string{python, dir + "names.py"}, prepare: needPython}),
+		"JavaScript":   workerNameCalls(member, language{name: "JavaScript", command: node, prepare: needJavaScript}),
+		"Java":         workerNameCalls(member, language{name: "Java", command: java, prepare: needJava}),
+	} {
+		t.Run(name, func(t *testing.T) {
+			calls := start(t)
+			check := func(want string, list bool, names ...string) {
+				if got := calls(list, names...); slices.ContainsFunc(got, func(verdict string) bool { return verdict != want }) {
+					t.Errorf("%d names, beginning with %.40q: got %v, want all %s", len(names), names[:min(len(names), 3)], got, want)
+				}
+			}
+
+			for want, names := range singleNames() {
+				for _, name := range names {
+					check(want, false, name)
+				}
+			}
+			for want, lists := range nameLists() {
+				for _, names := range lists {
+					check(want, true, names...)
+				}
+			}
+		})
+	}
+}
+
+func goNameCalls(t *testing.T, c *client.Client) nameCalls {
+	return func(list bool, names ...string) []string {
+		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+		defer cancel()
+		verdict := func(lock interface{ Unlock(context.Context) error }, err error) string {
+			switch {
+			case errors.Is(err, client.ErrInvalidName):
+				return invalidName
+			case err != nil:
+				return err.Error()
+			}
+			require.NoError(t, lock.Unlock(ctx))
+			return validName
+		}
+
+		if list {
+			return []string{verdict(c.AcquireAll(ctx, names, client.Options{}))}
+		}
+		return []string{
+			verdict(c.Lock(ctx, names[0])),
+			verdict(c.AcquireShared(ctx, names[0], client.Options{})),
+			verdict(c.Semaphore(names[0], 2).Acquire(ctx, client.Options{})),
+		}
+	}
+}
+
+func commandNameCalls(t *testing.T, member *cluster) nameCalls {
+	return func(_ bool, names ...string) []string {
+		if strings.Contains(strings.Join(names, ""), "\x00") { // no argument can contain it
+			return nil
+		}
+
+		flags := []string{"lock", "--endpoints", member.Endpoints[0], "--ttl=1m", "--request-timeout=1m", "--wait=1m"}
+		cmd := exec.CommandContext(t.Context(), sharedRig(t).binary, slices.Concat(flags, names, []string{"--", "true"})...)
+		out, err := cmd.CombinedOutput()
+		switch {
+		case err == nil:
+			return []string{validName}
+		case cmd.ProcessState.ExitCode() == 125:
+			return []string{invalidName}
+		}
+		return []string{string(out)}
+	}
+}
+
+func httpNameCalls(t *testing.T, member *cluster) nameCalls {
+	return func(list bool, names ...string) []string {
+		if list { // each request takes one lock
+			return nil
+		}
+
+		path := strings.ReplaceAll(url.PathEscape(names[0]), "%2F", "/")
+		req := require.Must(http.NewRequestWithContext(t.Context(), http.MethodPost, member.HTTP[0]+"/v1/locks/"+path+"?ttl=1&wait=50", nil))(t)
+		resp := require.Must(http.DefaultClient.Do(req))(t)
+		defer resp.Body.Close()
+		switch resp.StatusCode {
+		case http.StatusOK:
+			return []string{validName}
+		case http.StatusBadRequest:
+			return []string{invalidName}
+		}
+		return []string{resp.Status}
+	}
+}
+
+// workerNameCalls uses a worker from testdata/names. Its commands are "one NAME" and "all NAME...", and it answers with the verdicts.
+func workerNameCalls(member *cluster, l language) func(*testing.T) nameCalls {
+	return func(t *testing.T) nameCalls {
+		w := startWorker(t, l, patient, member.HTTP)
+		return func(list bool, names ...string) []string {
+			command := []string{"one"}
+			if list {
+				command = []string{"all"}
+			}
+			for _, name := range names {
+				command = append(command, encodeName(name))
+			}
+			return strings.Split(w.do(ok, command...), " ")
+		}
+	}
+}
+
+// encodeName returns "x", followed by the name's UTF-16 in hex. A byte that is not valid UTF-8 becomes a lone surrogate.
+func encodeName(name string) string {
+	var units []uint16
+	for name != "" {
+		r, size := utf8.DecodeRuneInString(name)
+		if r == utf8.RuneError && size == 1 {
+			units = append(units, 0xdc00+uint16(name[0]))
+		} else {
+			units = utf16.AppendRune(units, r)
+		}
+		name = name[size:]
+	}
+
+	word := []byte("x")
+	for _, unit := range units {
+		word = fmt.Appendf(word, "%04x", unit)
+	}
+	return string(word)
+}
