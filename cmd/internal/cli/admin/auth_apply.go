@@ -18,7 +18,7 @@ import (
 )
 
 func newAuthApplyCommand(a *app.App) *cobra.Command {
-	cmd := authCommand(a, "apply FILE", "Make users and their permissions match a file", applyUsers)
+	cmd := authCommand(a, "apply FILE", "Make users and their permissions match a file", warnIfAuthIsOff(applyUsers))
 	cmd.Long = `Give the users in a YAML file exactly the permissions that it lists, and delete the users
 that an earlier file listed but this one does not.
 

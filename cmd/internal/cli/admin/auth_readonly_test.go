@@ -74,11 +74,11 @@ func TestReadOnlyLeavesNoWritePermission(t *testing.T) {
 				}
 
 				if command == "grant" {
-					c.Run("auth", "grant", user, "--prefix=orders/", "--read-only", "--no-password").Want(t, app.ExitOK)
+					c.Run("auth", "grant", user, "--prefix=orders/", "--read-only", "--no-password").Want(t, app.ExitOK, notEnforced)
 				} else {
 					file := usersFile(t, "users: [{name: "+user+", read_only_prefixes: [orders/]}]")
-					c.Run("auth", "apply", file).Want(t, app.ExitOK)
-					c.Run("auth", "apply", file).Want(t, app.ExitOK).Prints(t, "nothing to change\n")
+					c.Run("auth", "apply", file).Want(t, app.ExitOK, notEnforced)
+					c.Run("auth", "apply", file).Want(t, app.ExitOK, notEnforced).Prints(t, "nothing to change\n")
 				}
 
 				for _, r := range ranges {
@@ -124,18 +124,18 @@ func TestReadOnlyNamesWhatStillWrites(t *testing.T) {
 		require.Must(etcd.RoleAdd(t.Context(), role))(t)
 		require.Must(etcd.UserGrantRole(t.Context(), user, role))(t)
 		permit(t, etcd, role, clientv3.PermReadWrite, tt.ranges...)
-		wantWarnings(t, c.Run("auth", "grant", user, "--prefix", "orders/", "--read-only"), tt.want...)
+		wantWarnings(t, c.Run("auth", "grant", user, "--prefix", "orders/", "--read-only"), append(tt.want, notEnforced)...)
 	}
 
 	// To make a part of a read-only prefix writable is no mistake, but to cover all of it may be.
-	wantWarnings(t, c.Run("auth", "grant", "ann", "--prefix", "orders/", "--read-only", "--no-password"))
-	wantWarnings(t, c.Run("auth", "grant", "ann", "--prefix", "orders/eu/"))
-	wantWarnings(t, c.Run("auth", "grant", "ann", "--all"), "grant on all locks", "grant on locks under orders/eu/")
+	wantWarnings(t, c.Run("auth", "grant", "ann", "--prefix", "orders/", "--read-only", "--no-password"), notEnforced)
+	wantWarnings(t, c.Run("auth", "grant", "ann", "--prefix", "orders/eu/"), notEnforced)
+	wantWarnings(t, c.Run("auth", "grant", "ann", "--all"), notEnforced, "grant on all locks", "grant on locks under orders/eu/")
 
-	c.Run("auth", "grant", "ann", "--admin").Want(t, app.ExitOK)
+	c.Run("auth", "grant", "ann", "--admin").Want(t, app.ExitOK, notEnforced)
 	permit(t, etcd, "ann.locks", clientv3.PermWrite, keys.Range{From: record})
 	wantWarnings(t, c.Run("auth", "grant", "ann", "--all", "--read-only"),
-		"administrator", "grant on locks under orders/eu/", record+" in the role ann.locks")
+		notEnforced, "administrator", "grant on locks under orders/eu/", record+" in the role ann.locks")
 }
 
 // The result is read back even if the caller gives up its own rights.

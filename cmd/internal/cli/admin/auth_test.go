@@ -47,6 +47,36 @@ func loggedInAs(c clitest.Caller, user string) clitest.Caller {
 	return c.With("FENCELOCK_CLIENT_USER="+user, "FENCELOCK_CLIENT_PASSWORD="+user)
 }
 
+// notEnforced is part of the warning about a change that is made while authentication is off.
+const notEnforced = "warning: authentication is off"
+
+func TestChangesWarnWhileAuthenticationIsOff(t *testing.T) {
+	t.Parallel()
+	_, root := startSecuredCluster(t)
+	root = root.With("FENCELOCK_NEW_PASSWORD=new")
+	changes := []string{
+		"auth grant ann --prefix orders/",
+		"auth grant ann --all --read-only -o json",
+		"auth grant ann --admin",
+		"auth revoke ann --admin",
+		"auth revoke ann --all",
+		"auth user passwd ann",
+		"auth user delete ann",
+		"auth apply " + usersFile(t, "users: [{name: ben, prefixes: [orders/]}]"),
+	}
+
+	for _, change := range changes {
+		if r := root.Run(strings.Fields(change)...); r.Code != app.ExitOK || strings.Contains(r.Stderr, notEnforced) {
+			t.Errorf("%s with authentication on: got code %d, %q; want success, and no such warning", change, r.Code, r.Stderr)
+		}
+	}
+
+	root.Run("auth", "disable").Want(t, app.ExitOK)
+	for _, change := range changes {
+		root.Run(strings.Fields(change)...).Want(t, app.ExitOK, notEnforced, `run "fencelock auth enable"`)
+	}
+}
+
 // One command gives a user all rights that a client needs under a prefix, and no others.
 func TestAuthGrant(t *testing.T) {
 	cluster, root := startSecuredCluster(t)
@@ -484,17 +514,17 @@ func TestRightsEndWithTheirUser(t *testing.T) {
 	}
 	grant := func(prefix, want string) {
 		t.Helper()
-		got := c.Run("auth", "grant", "billing", "--prefix", prefix, "--no-password").Want(t, app.ExitOK).Stdout
+		got := c.Run("auth", "grant", "billing", "--prefix", prefix, "--no-password").Want(t, app.ExitOK, notEnforced).Stdout
 		if !strings.HasSuffix(got, " under "+want+"\n") {
 			t.Errorf("grant %s: got %q, want the prefixes %s", prefix, got, want)
 		}
 	}
 
 	grant("orders/", "orders/")
-	c.Run("auth", "user", "delete", "billing").Want(t, app.ExitOK)
+	c.Run("auth", "user", "delete", "billing").Want(t, app.ExitOK, notEnforced)
 	grant("invoices/", "invoices/")
 
-	c.Run("auth", "grant", "audit", "--prefix", "logs/", "--no-password").Want(t, app.ExitOK)
+	c.Run("auth", "grant", "audit", "--prefix", "logs/", "--no-password").Want(t, app.ExitOK, notEnforced)
 	share("audit", "billing.locks")
 	r := c.Run("auth", "user", "delete", "billing")
 	if r.Code != app.ExitOK || !strings.Contains(r.Stderr, "billing.locks") || !strings.Contains(r.Stderr, "audit") {
@@ -507,8 +537,8 @@ func TestRightsEndWithTheirUser(t *testing.T) {
 
 func TestChangeBelowAWiderRightWarns(t *testing.T) {
 	c := clitest.At(clustertest.Start(t, 1).Endpoints()...)
-	c.Run("auth", "grant", "alice", "--prefix", "orders/", "--no-password").Want(t, app.ExitOK)
-	c.Run("auth", "grant", "alice", "--prefix", "logs/", "--read-only").Want(t, app.ExitOK) // without a warning
+	c.Run("auth", "grant", "alice", "--prefix", "orders/", "--no-password").Want(t, app.ExitOK, notEnforced)
+	wantWarnings(t, c.Run("auth", "grant", "alice", "--prefix", "logs/", "--read-only"), notEnforced) // and no other
 
 	r := c.Run("auth", "grant", "alice", "--prefix", "orders/prod/", "--read-only")
 	if want := "can still modify locks under orders/prod/"; r.Code != app.ExitOK || !strings.Contains(r.Stderr, want) {

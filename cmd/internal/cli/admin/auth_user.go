@@ -44,21 +44,22 @@ other users, because "auth grant" creates them.` + "\n\n" + passwordSources
 }
 
 func newUserPasswordCommand(a *app.App) *cobra.Command {
-	cmd := authCommand(a, "passwd USER", "Change a user's password", func(ctx context.Context, op operator, args []string) error {
+	change := func(ctx context.Context, op operator, args []string) error {
 		text, err := readPassword(ctx, a, args[0])
 		if err != nil {
 			return err
 		}
 		return op.cluster.SetPassword(ctx, args[0], text)
-	})
+	}
 
+	cmd := authCommand(a, "passwd USER", "Change a user's password", warnIfAuthIsOff(change))
 	cmd.Long = "Change a user's password and log the user out everywhere.\n\n" + passwordSources
 	cmd.Example = "  fencelock auth user passwd billing"
 	return cmd
 }
 
 func newUserDeleteCommand(a *app.App) *cobra.Command {
-	cmd := authCommand(a, "delete USER", "Delete a user and its permissions", func(ctx context.Context, op operator, args []string) error {
+	remove := func(ctx context.Context, op operator, args []string) error {
 		user := args[0]
 		others, err := op.cluster.DeleteUser(ctx, user)
 		if err == nil && len(others) > 0 {
@@ -66,8 +67,9 @@ func newUserDeleteCommand(a *app.App) *cobra.Command {
 				output.Visible(admin.OwnRole(user)), output.Visible(strings.Join(others, ", ")), output.Visible(user)))
 		}
 		return err
-	})
+	}
 
+	cmd := authCommand(a, "delete USER", "Delete a user and its permissions", warnIfAuthIsOff(remove))
 	cmd.Long = `Delete a user and the role USER.locks that "auth grant" created for it. If other users
 have that role too, the command keeps the role and prints a warning.`
 	cmd.Example = "  fencelock auth user delete billing"
