@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -59,9 +58,9 @@ type certFiles struct {
 	Console []string   `json:"console,omitempty"` // the commands that create a person's user and open the console
 	Client  string     `json:"client,omitempty"`  // the command with which the first service takes a lock
 
-	dir     string
-	members bool // some of the files are for members
-	renewed bool
+	dir      string
+	members  bool // some of the files are for members
+	replaced bool // the files take the place of those of an existing cluster
 }
 
 func newCertCreateCommand(a *app.App) *cobra.Command {
@@ -108,9 +107,8 @@ Members and clients use the new files for new connections, without a restart.`,
 			if len(made.Hosts)+len(made.Clients) == 0 && !made.JWT {
 				return app.Usagef(cmd, "nothing to create; pass --peers, --client or --jwt")
 			}
-			if len(made.Hosts) > 0 && !made.Renew && !cmd.Flags().Changed("jwt") {
-				_, err := os.Stat(filepath.Join(made.Dir, "jwt.key"))
-				made.JWT = err != nil || !made.Force // running members must keep the same key
+			if len(made.Hosts) > 0 && !cmd.Flags().Changed("jwt") {
+				made.JWT = !made.Renew && !made.Force // running members must keep the same key
 			}
 			if err := made.Check(); err != nil {
 				return app.Usagef(cmd, "%w", err)
@@ -145,11 +143,11 @@ Members and clients use the new files for new connections, without a restart.`,
 // describeCerts lists the files and the commands to run next. They are the commands of
 // docs/operations/install.md, and work as printed.
 func describeCerts(files []certs.Made, made certs.Config, cfg config.Config) (certFiles, error) {
-	out := certFiles{Files: []certFile{}, dir: made.Dir, members: len(made.Hosts) > 0, renewed: made.Renew}
+	out := certFiles{Files: []certFile{}, dir: made.Dir, members: len(made.Hosts) > 0, replaced: made.Renew || made.Force}
 	for _, f := range files {
 		out.Files = append(out.Files, certFile(f))
 	}
-	if made.Renew { // the members are running, and the users have their rights
+	if out.replaced { // the members are running, and the users have their rights
 		return out, nil
 	}
 
@@ -227,14 +225,17 @@ func (c certFiles) Table(w io.Writer) {
 	}
 
 	fmt.Fprintf(w, "\nThe files are in %s.\n", c.dir)
+	if c.replaced {
+		c.printReplacement(w)
+		return
+	}
+
 	if c.members {
 		fmt.Fprintf(w, "\nCopy %s and each member's own four files to %s on its host. "+
 			"The user that runs the member must own them.\n", shared, memberTLSDir)
 	}
 
 	switch {
-	case c.renewed:
-		fmt.Fprint(w, "\nMembers and clients use the new files as soon as they have them, without a restart.\n")
 	case c.Server != "":
 		printStep(w, "To start a new cluster, use the systemd unit as in docs/operations/install.md, "+
 			"or run this on each host:", c.Server)
@@ -253,6 +254,30 @@ func (c certFiles) Table(w io.Writer) {
 	if c.Client != "" {
 		printStep(w, "A service needs the same variables, ca.pem, and its own certificate and key. "+
 			"This holds a lock until you press Ctrl-C:", c.Client)
+	}
+}
+
+// printReplacement prints how to put new files in the place of those that are in use. The CAs have not changed.
+func (c certFiles) printReplacement(w io.Writer) {
+	isNew := func(kind string) bool {
+		return slices.ContainsFunc(c.Files, func(f certFile) bool { return f.Kind == kind && !f.Kept })
+	}
+
+	if isNew("member") {
+		fmt.Fprintf(w, "\nOn one host at a time, replace the member's own four files in %s, as docs/operations/operations.md shows "+
+			"under \"Renew certificates\". The user that runs the member must own them. "+
+			"Check its log and \"fencelock status\" before you go on to the next host.\n", memberTLSDir)
+	}
+	if isNew("client") {
+		fmt.Fprint(w, "\nReplace each client's certificate and key with the new ones.\n")
+	}
+	if isNew("member") || isNew("client") {
+		fmt.Fprint(w, "\nMembers and clients use the new certificates as soon as they have them, without a restart. "+
+			"The old ones stay valid until they expire, so if a key has leaked, follow docs/operations/security.md.\n")
+	}
+	if isNew("jwt") {
+		fmt.Fprintf(w, "\nCopy jwt.key to %s on every member's host. Then restart the members one at a time, "+
+			"because they read it only when they start.\n", memberTLSDir)
 	}
 }
 

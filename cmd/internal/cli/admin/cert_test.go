@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -168,5 +169,46 @@ func TestRenewalCreatesNothingNew(t *testing.T) {
 	createCerts(t, "--tls-dir", dir, "--peers", "a:2380", "--jwt=false")
 	if out := (clitest.Caller{}).Run(renew...).Want(t, app.ExitOK).Stdout; strings.Contains(out, "jwt.key") {
 		t.Errorf("printed %q, want no key for logins", out)
+	}
+}
+
+// The cluster and its users exist, so the steps say only what to do with the files that have changed.
+func TestStepsAfterAReplacement(t *testing.T) {
+	const (
+		members = "the member's own four files"
+		clients = "each client's certificate and key"
+		reload  = "without a restart"
+		leak    = "stay valid"
+		restart = "restart the members"
+	)
+	steps := []string{
+		members, clients, reload, leak, restart,
+		"new cluster", "Start the members", "Copy ca.pem", "export ", "auth grant", "fencelock console", // never wanted
+	}
+
+	dir := t.TempDir()
+	createCerts(t, "--tls-dir", dir, "--peers", "a:2380,b:2380", "--client", "root,billing", "--jwt=false")
+	for _, c := range []struct {
+		args string
+		want []string
+	}{
+		{"--force --peers a:2380,b:2380 --client root,billing", []string{members, clients, reload, leak}},
+		{"--force --peers a:2380,a:2480", []string{members, reload, leak}},
+		{"--force --client billing", []string{clients, reload, leak}},
+		{"--force --jwt", []string{restart}},
+		{"--force --peers a:2380 --jwt", []string{members, reload, leak, restart}},
+		{"--renew --peers a:2380 --jwt", []string{members, reload, leak}}, // a renewal keeps jwt.key
+	} {
+		args := append(strings.Fields(c.args), "--tls-dir", dir)
+		out := clitest.Caller{}.Run(append([]string{"cert", "create"}, args...)...).Want(t, app.ExitOK).Stdout
+		for _, step := range steps {
+			if got, want := strings.Contains(out, step), slices.Contains(c.want, step); got != want {
+				t.Errorf("%s: got %q: %t, want %t, in\n%s", c.args, step, got, want, out)
+			}
+		}
+
+		if got := createCerts(t, args...); got.Server != "" || len(got.Exports)+len(got.Auth)+len(got.Console) > 0 {
+			t.Errorf("%s: got %+v in JSON, want no commands", c.args, got)
+		}
 	}
 }
