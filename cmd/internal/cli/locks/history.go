@@ -55,9 +55,9 @@ members), although a login with a password requires one. The kinds of events are
 
 Administrative actions taken while the store is full appear once its alarm has been cleared.
 
-Only the newest --limit events are shown, which on a busy cluster may cover just a
-few seconds. To find a rare event such as a break, use --event: the limit then
-counts only the matching events.
+Only the newest --limit events are shown, counting those of the kind "held". On a busy
+cluster, they may cover just a few seconds. To find a rare event such as a break, use
+--event: the limit then counts only the matching events.
 
 A TIME can be "2026-12-25 14:05", "14:05" or "2026-12-25" in this machine's time zone, an
 RFC 3339 timestamp, or a duration such as 90m or 3d, meaning that long ago. With "-o json",
@@ -86,6 +86,7 @@ each event is printed as one object per line.`,
 
 				slices.SortStableFunc(result.Holders, func(a, b history.Event) int { return diagnose.CompareNames(a.Lock, b.Lock) })
 				result.query = q
+				result.applyLimit()
 				result.zone = time.Local
 				result.now = time.Now()
 				if cfg.Output == "table" {
@@ -171,8 +172,33 @@ type historyResult struct {
 	zone  *time.Location
 	now   time.Time
 
-	prefixes  []string // the user's own prefixes, if they were read instead of all locks
-	truncated bool     // the merged events of those prefixes were truncated to the limit
+	prefixes   []string // the user's own prefixes, if they were read instead of all locks
+	truncated  bool     // the limit has left out events before Since
+	holdersCut bool     // the limit has left out holders
+}
+
+// applyLimit keeps as many rows as the query's limit allows: the newest events, and holders if there is room left.
+//
+// What was read can have more. Its limit does not count the holders, and it never splits the events of a revision,
+// because a cursor could not continue from there. This command has no cursor.
+func (r *historyResult) applyLimit() {
+	r.truncated = r.truncated || r.Next != ""
+	if excess := len(r.Events) - r.query.Limit; excess > 0 {
+		newest := slices.MaxFunc(r.Events[:excess], func(a, b history.Event) int { return a.Time.Compare(b.Time) })
+		if !r.truncated || newest.Time.After(r.Since) {
+			r.Since = newest.Time
+		}
+		r.Events = r.Events[excess:]
+		r.truncated = true
+	}
+	if r.truncated {
+		r.Gaps = slices.DeleteFunc(r.Gaps, func(gap history.Event) bool { return !gap.To.After(r.Since) })
+	}
+
+	if room := r.query.Limit - len(r.Events); len(r.Holders) > room {
+		r.Holders = r.Holders[:room]
+		r.holdersCut = true
+	}
 }
 
 // stream prints gaps, holders and events one by one, and the other warnings to standard error.
@@ -238,8 +264,11 @@ func (r historyResult) omissions() (notes []string) {
 	for _, failure := range r.Failures {
 		notes = append(notes, "Showing only what the other members recorded, because "+output.Visible(failure)+".")
 	}
-	if r.Next != "" || r.truncated {
+	switch {
+	case r.truncated:
 		notes = append(notes, r.limitNote())
+	case r.holdersCut:
+		notes = append(notes, fmt.Sprintf("Stopped at --limit %d, so not all holders are shown. For more, raise --limit.", r.query.Limit))
 	}
 	if r.MoreHolders {
 		notes = append(notes, "Not all holders are shown. Use a longer prefix to see the rest.")
@@ -249,7 +278,8 @@ func (r historyResult) omissions() (notes []string) {
 
 // limitNote says how far back a truncated result goes, and how to see more.
 func (r historyResult) limitNote() string {
-	note := fmt.Sprintf("Stopped at --limit %d, so this only goes back to %s. ", r.query.Limit, r.format(r.Since, zonedLayout))
+	since := r.format(r.Since, time.DateTime+".000 MST") // as --until, a whole second would skip the events in its remainder
+	note := fmt.Sprintf("Stopped at --limit %d, so this only goes back to %s. ", r.query.Limit, since)
 	if len(r.query.Kinds) > 0 {
 		return note + "For more, raise --limit or set --until."
 	}

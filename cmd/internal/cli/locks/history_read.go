@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"time"
 
@@ -15,8 +14,6 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
-	wire "github.com/fencelock/fencelock/internal/wire/history"
-	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // maxHistoryReads is how many prefixes are read at once. Each read has its own connections to all members.
@@ -63,16 +60,17 @@ func readPrefixes(ctx context.Context, c *app.Client, q history.Query, prefixes 
 		return historyResult{}, err
 	}
 
-	result := mergeHistories(parts, q)
+	result := mergeHistories(parts)
 	result.prefixes = prefixes
 	return result, nil
 }
 
 // mergeHistories combines the results of a query for prefixes that do not overlap. Each result has its prefix's newest events,
 // up to the limit, so together they include the newest events overall.
-func mergeHistories(parts []history.Result, q history.Query) (r historyResult) {
+func mergeHistories(parts []history.Result) (r historyResult) {
 	var cuts []time.Time // the times before which the limit has left events out
 	for _, part := range parts {
+		r.Holders = append(r.Holders, part.Holders...)
 		r.Events = append(r.Events, part.Events...)
 		r.Gaps = append(r.Gaps, part.Gaps...)
 		r.Failures = append(r.Failures, part.Failures...)
@@ -91,27 +89,9 @@ func mergeHistories(parts []history.Result, q history.Query) (r historyResult) {
 	r.Failures = slices.Compact(slices.Sorted(slices.Values(r.Failures)))
 	r.Unanswered = slices.Compact(slices.Sorted(slices.Values(r.Unanswered)))
 
-	// Apply the limit, without splitting the events of a revision.
-	start := max(len(r.Events)-q.Limit, 0)
-	for start > 0 && r.Events[start-1].Revision == r.Events[start].Revision {
-		start--
-	}
-	var dropped history.Event // the newest omitted event
-	if start > 0 {
-		dropped = r.Events[start-1]
-		cuts = append(cuts, dropped.Time)
-		r.Events = r.Events[start:]
-	}
 	if len(cuts) > 0 {
 		r.truncated = true
 		r.Since = slices.MaxFunc(cuts, time.Time.Compare)
-		r.Gaps = slices.DeleteFunc(r.Gaps, func(gap history.Event) bool { return !gap.To.After(r.Since) })
-	}
-
-	if len(q.Kinds) == 0 {
-		for _, part := range parts {
-			r.Holders = append(r.Holders, holdersAt(part, wire.Point{Revision: dropped.Revision, Time: r.Since})...)
-		}
 	}
 
 	// Breaks are kept longer than other events, so some may predate the full record. List the first known holders after those.
@@ -135,41 +115,4 @@ func mergeGaps(gaps []history.Event) (merged []history.Event) {
 		}
 	}
 	return merged
-}
-
-// holdersAt replays the events of a result up to a point, and returns the holders there, sorted by token.
-func holdersAt(h history.Result, at wire.Point) []history.Event {
-	events := slices.DeleteFunc(slices.Clone(h.Events), func(e history.Event) bool { return e.Revision > at.Revision })
-	for _, gap := range h.Gaps {
-		if !gap.From.IsZero() && !gap.To.After(at.Time) && gap.To.After(h.Since) { // the holders are listed again after a gap
-			h.Holders = nil
-			events = slices.DeleteFunc(events, func(e history.Event) bool { return !e.Time.After(gap.From) })
-		}
-	}
-
-	holders := map[wire.ClaimID]history.Event{}
-	for _, e := range slices.Concat(h.Holders, events) {
-		claim := wire.ClaimID{Lock: e.Lock, Semaphore: e.Mode == keys.Permit, Token: e.Token}
-		switch {
-		case e.Kind == history.Held:
-			holders[claim] = e
-		case e.Kind == history.Acquired:
-			e.Kind = history.Held
-			e.Acquired, e.AcquiredLate = e.Time, e.Late
-			e.Late = false
-			holders[claim] = e
-		case e.Kind.Ends():
-			delete(holders, claim)
-		}
-	}
-
-	sorted := slices.SortedFunc(maps.Values(holders), func(a, b history.Event) int {
-		return cmp.Or(cmp.Compare(a.Token, b.Token), cmp.Compare(a.Lock, b.Lock))
-	})
-	for i, e := range sorted {
-		if e.Revision <= at.Revision {
-			sorted[i].Time, sorted[i].Revision = at.Time, at.Revision
-		}
-	}
-	return sorted
 }

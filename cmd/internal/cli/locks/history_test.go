@@ -88,6 +88,60 @@ func TestHistoryShowsAGrantAsOneRow(t *testing.T) {
 	}
 }
 
+// The limit counts the holders at the start of the period too, and may fall between the events of one revision.
+func TestHistoryPrintsAsManyRowsAsTheLimit(t *testing.T) {
+	t.Parallel()
+	members := clustertest.Start(t, 1)
+	caller, c := clitest.At(members.Endpoints()...), clitest.NewClient(t, members.Endpoints())
+	clitest.Lock(t, c, "job/kept1")
+	clitest.Lock(t, c, "job/kept2")
+	awaitHistory(t, caller, "job/kept2")
+	since := time.Now().Format(time.RFC3339Nano)
+
+	ending := clitest.NewClient(t, members.Endpoints())
+	for _, name := range []string{"job/a", "job/b", "job/c"} {
+		clitest.Lock(t, ending, name)
+	}
+	require.NoError(t, ending.Close()) // ends the three claims at once
+	const all = 8                      // two holders, and two events for each other lock
+	awaitHistory(t, caller, `(?s)(job/.*){8}`, "--since", since)
+
+	for format, row := range map[string]string{"table": `job/.*`, "json": `"kind":.*`, "yaml": `kind: .*`} {
+		rows := func(limit int, flags ...string) (found []string, warned bool) {
+			r := caller.Run(append([]string{"history", "-o", format, "--limit", strconv.Itoa(limit)}, flags...)...)
+			return regexp.MustCompile(row).FindAllString(r.Stdout, -1), strings.Contains(r.Stdout+r.Stderr, "Stopped at --limit")
+		}
+
+		for limit := 1; limit <= all+1; limit++ {
+			got, warned := rows(limit, "--since", since)
+			if len(got) != min(limit, all) || warned != (limit < all) {
+				t.Errorf("%s, --limit %d: got %q, warning: %t; want %d rows, and a warning if some are missing",
+					format, limit, got, warned, min(limit, all))
+			}
+		}
+		if got, warned := rows(1, "--at", since); len(got) != 1 || !warned {
+			t.Errorf("%s, --at with --limit 1: got %q, warning: %t; want one holder, and a warning", format, got, warned)
+		}
+	}
+
+	// Whoever follows the warning's advice misses no event.
+	whole := caller.Run("history", "-o", "json").Stdout
+	for limit := 1; limit < all; limit++ {
+		newest := caller.Run("history", "-o", "json", "--limit", strconv.Itoa(limit))
+		until := regexp.MustCompile(`back to (\S+ \S+)`).FindStringSubmatch(newest.Stderr)
+		if until == nil {
+			t.Fatalf("--limit %d: got %q, want to be told how far back the output goes", limit, newest.Stderr)
+		}
+
+		both := caller.Run("history", "-o", "json", "--until", until[1]).Stdout + newest.Stdout
+		for event := range strings.Lines(whole) {
+			if !strings.Contains(both, event) {
+				t.Errorf("--limit %d, and then --until %s: got\n%swant also\n%s", limit, until[1], both, event)
+			}
+		}
+	}
+}
+
 func TestWatchNamesTheUser(t *testing.T) {
 	for _, kind := range []history.Kind{history.Acquired, history.Released, history.Broken} {
 		line := eventLine(history.Event{Kind: kind, Lock: "a", User: "alice"}, output.Screen{})
