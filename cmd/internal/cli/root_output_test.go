@@ -98,7 +98,7 @@ func TestNothingIsCutAt80Columns(t *testing.T) {
 	wantScreen(t, endpoint, "inspect "+name, name, token, owner)
 	wantScreen(t, endpoint, "semaphore uploads", owner)
 	wantScreen(t, endpoint, "lock --try "+name+" -- true", name, token, owner)
-	wantScreen(t, endpoint, "status", endpoint, "17982610900000")
+	wantScreen(t, endpoint, "status", "17982610900000", "no room for ")
 	wantScreen(t, endpoint, "config show", endpoint)
 
 	// If a row has no room for both, the age stays and the token goes.

@@ -28,7 +28,7 @@ func NewStatusCommand(a *app.App) *cobra.Command {
 		Short: "Show the members and their state",
 		Long: `Show each member's role, state and lag behind the leader (in Raft log entries),
 and how many more members the cluster can lose. Members are queried at their own addresses
-and at --endpoints.
+and at --endpoints. A terminal shows only the columns that fit; add "| cat" to see all.
 
 STATE is one of:
   ok            it responded, has a leader, and reports no problem
@@ -175,8 +175,11 @@ func roleOf(s admin.State) string {
 // Table lists the members, and then what is wrong with them and with the endpoints.
 func (s clusterState) Table(w io.Writer) {
 	if len(s.Members) > 0 {
-		output.Row(w, "NAME", "ROLE", "STATE", "VERSION", "BEHIND", "REVISION", "DB SIZE", "CLIENT",
-			output.Optional("PEER"), output.Optional("ID"), output.Optional("ETCD VERSION"))
+		header := []string{"NAME", "ROLE", "STATE"}
+		for _, title := range []string{"VERSION", "BEHIND", "REVISION", "DB SIZE", "CLIENT", "PEER", "ID", "ETCD VERSION"} {
+			header = append(header, output.Extra(title))
+		}
+		output.Row(w, header...)
 	}
 
 	var problems []string

@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -87,6 +89,41 @@ func TestStatus(t *testing.T) {
 	}
 
 	clitest.At(dead).With("FENCELOCK_CLIENT_REQUEST_TIMEOUT=1s").Run("status").Want(t, app.ExitFailure, "no member answered")
+}
+
+func TestStatusHasOneLineForEachMember(t *testing.T) {
+	for _, names := range []string{
+		"m%d",
+		"host%d.example:2380",
+		"fencelock-%d.fencelock-peers:2380",
+		"production-fencelock-%d.production-fencelock-peers:2380",
+	} {
+		for _, version := range []string{"0.1.0", "0.1.0+commit.ad86223562ab"} {
+			state := clusterState{hasLeader: true}
+			for i, role := range []string{"leader", "follower", "unknown"} {
+				name := fmt.Sprintf(names, i)
+				state.Members = append(state.Members, memberState{
+					ID: "8e9e05c52164694d", Name: name, Role: role, Reachable: role != "unknown", Version: version,
+					Revision: 1798851484045433, DBSize: 20 << 20,
+					Clients: []string{"https://" + name}, Peers: []string{"https://" + name},
+				})
+			}
+
+			var rows strings.Builder
+			state.Table(&rows)
+			screen := output.Screen{Width: 80}.LayOut(rows.String())
+			lines := strings.Split(screen, "\n")
+			for i, m := range state.Members {
+				got, want := strings.Fields(lines[i+1]), []string{m.Name, m.Role, m.state()}
+				if len(lines[i+1]) > 80 || len(got) < len(want) || !slices.Equal(got[:len(want)], want) {
+					t.Errorf("got\n%s\nwant line %d to begin with %q, and to fit in 80 columns", screen, i+2, want)
+				}
+			}
+			if !strings.HasPrefix(lines[len(state.Members)+1], "(no room for ") {
+				t.Errorf("got\n%s\nwant the omitted columns to be named below the last member", screen)
+			}
+		}
+	}
 }
 
 // If the network drops large packets, heartbeats and reads still get through, but the first large entry blocks all writes.

@@ -24,7 +24,15 @@ func Row(w io.Writer, cells ...string) {
 // says so. Otherwise, cells that are longer than a line are truncated, so do not use it for names or addresses.
 func Optional(title string) string { return title + optionalMark }
 
-const optionalMark = "\x00" // [Visible] keeps it out of other cells
+// Extra marks a header cell at the right end of a table whose rows should each stay on one line. Such a column is shown
+// in full or not at all, and is omitted before any cell is moved. A line below the table says so.
+func Extra(title string) string { return Optional(title + extraMark) }
+
+// [Visible] keeps these marks out of other cells.
+const (
+	optionalMark = "\x00"
+	extraMark    = "\x01"
+)
 
 // The spaces between columns.
 const (
@@ -74,8 +82,10 @@ func (s Screen) writeTable(out *strings.Builder, rows [][]string) {
 	rows[0] = append(rows[0], make([]string, untitled)...)
 	for i, title := range rows[0] {
 		title, optional := strings.CutSuffix(title, optionalMark)
+		title, extra := strings.CutSuffix(title, extraMark)
 		rows[0][i] = title
 		t.optional = append(t.optional, optional)
+		t.extra = append(t.extra, extra)
 	}
 	t.titles = rows[0]
 	t.fit(rows)
@@ -95,6 +105,7 @@ type table struct {
 	screen   Screen
 	titles   []string
 	optional []bool
+	extra    []bool
 	widths   []int // the widths of the leading columns that fit on the screen
 	gap      int
 	maxCell  int // wider cells are moved out of their column; 0 means no limit
@@ -109,12 +120,15 @@ func (t *table) fit(rows [][]string) {
 	}
 
 	t.gap = narrowGap
+	for !fits() && t.extra[len(t.widths)-1] {
+		t.widths = t.widths[:len(t.widths)-1]
+	}
 	if fits() {
 		return
 	}
 
 	t.maxCell = t.screen.Width / 2
-	t.widths = columnWidths(rows, t.maxCell)
+	t.widths = columnWidths(rows, t.maxCell)[:len(t.widths)]
 	for !fits() && len(t.widths) > 1 {
 		t.widths = t.widths[:len(t.widths)-1]
 	}
