@@ -19,6 +19,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/cluster/internal/groupcommit"
@@ -146,6 +147,41 @@ func TestProposalDuringATransferFailsAtOnce(t *testing.T) {
 	p := startProposer(t, 0)
 	etcdinternals.Raft(p.Server).TransferLeadership(t.Context(), p.Server.Lead(), p.addDeadPeer())
 	p.want(0, p.propose(claimStep(0))[0], rpctypes.ErrGRPCTimeoutDueToLeaderFail, false)
+}
+
+// An entry that Raft has taken may still be applied, however the wait for it ends. If it were sent again, a refusal of
+// the duplicate would be reported as certain.
+func TestUnansweredEntryHasAnUnknownOutcome(t *testing.T) {
+	for name, c := range map[string]struct {
+		endWait func(p proposer, cancel func())
+		want    error
+	}{
+		"it times out": {
+			func(p proposer, _ func()) { p.Server.Cfg.ElectionTicks = 0 }, // leaves etcd's shortest timeout, 5 s
+			rpctypes.ErrGRPCTimeout,
+		},
+		"its caller gives up": {
+			func(_ proposer, cancel func()) { cancel() },
+			status.FromContextError(context.Canceled).Err(),
+		},
+		"the member stops": {
+			func(p proposer, _ func()) { p.Server.HardStop() },
+			rpctypes.ErrGRPCStopped,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := startProposer(t, 0)
+			p.addDeadPeer()
+			outcome := p.propose(claimStep(0))[0]
+
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			c.endWait(p, cancel)
+			if _, err := outcome(ctx); !errors.Is(err, c.want) {
+				t.Errorf("got %v, want %v", err, c.want)
+			}
+		})
+	}
 }
 
 // The alert FencelockNothingCommits depends on the count of failed proposals.
