@@ -114,6 +114,10 @@ type Config struct {
 	// default 60 s. It does not limit a restart, or the time to catch up.
 	StartTimeout time.Duration
 
+	// OnWait, if set, receives a line for people while a start is waiting for other members, such as "m1 is waiting for
+	// m2, m3: …". It is called after about a second, and again whenever those members change. It must not block.
+	OnWait func(line string)
+
 	// Logger receives the member's log from a separate goroutine, so it may block: up to 4 MiB
 	// of entries are queued, and further entries are dropped and counted. Start and Close wait up to a
 	// second for the queue to drain. Events in the cluster are logged at info level, and most of etcd's

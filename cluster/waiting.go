@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"time"
 
@@ -10,7 +11,7 @@ import (
 
 // A member that has data never gives up on its start. After a power cut, nobody can say when the others will be
 // back, or how long the database will take to arrive, and a start that began again would only lose its progress.
-// Instead, the member says what it is waiting for, on /readyz and in its log.
+// Instead, the member says what it is waiting for, on /readyz, in its log and to Config.OnWait.
 
 // phase is the step that a start has reached.
 type phase int32
@@ -46,13 +47,44 @@ func (m *Member) startState() string {
 	}
 }
 
-// logWaiting logs at intervals what the start is waiting for, until stop is called.
-func (m *Member) logWaiting(ctx context.Context) (stop func()) {
+// awaitedPeers names the members that the start is waiting for, and says why. It returns "" if there are none.
+func (m *Member) awaitedPeers() string {
+	var peers []string
+	var why string
+	switch p, silent := phase(m.phase.Load()), m.silentPeers.Load(); {
+	case p == findingCluster && silent != nil:
+		peers, why = *silent, "a new cluster needs all of its members"
+	case p >= catchingUp && !m.node.HasLeader():
+		peers, why = m.node.DisconnectedVoters(), "the cluster needs a majority of its members"
+	}
+
+	if len(peers) == 0 {
+		return ""
+	}
+	return strings.Join(peers, ", ") + ": " + why
+}
+
+// announcePeers calls OnWait whenever the members that the start is waiting for have changed, until ctx ends.
+func (m *Member) announcePeers(ctx context.Context) {
+	var announced string
+	for wait.Sleep(ctx, time.Second) {
+		if peers := m.awaitedPeers(); peers != "" && peers != announced {
+			m.cfg.OnWait(m.cfg.Name + " is waiting for " + peers)
+			announced = peers
+		}
+	}
+}
+
+// reportWaiting says at intervals what the start is waiting for, until stop is called.
+func (m *Member) reportWaiting(ctx context.Context) (stop func()) {
 	const first, next = 10 * time.Second, 30 * time.Second // an ordinary start ends before the first report
 
 	ctx, cancel := context.WithCancel(ctx)
-	var logging sync.WaitGroup
-	logging.Go(func() {
+	var reporting sync.WaitGroup
+	if m.cfg.OnWait != nil {
+		reporting.Go(func() { m.announcePeers(ctx) })
+	}
+	reporting.Go(func() {
 		began := time.Now()
 		for pause := first; wait.Sleep(ctx, pause); pause = next {
 			if phase(m.phase.Load()) == findingCluster {
@@ -64,6 +96,6 @@ func (m *Member) logWaiting(ctx context.Context) (stop func()) {
 
 	return func() {
 		cancel()
-		logging.Wait()
+		reporting.Wait()
 	}
 }

@@ -37,3 +37,30 @@ func TestReadme(t *testing.T) {
 		t.Errorf("no test runs this block:\n%s", block)
 	}
 }
+
+// The README's members log only errors, but a reader who has not started all of them must see why nothing happens.
+func TestReadmeMembersSayWhomTheyWaitFor(t *testing.T) {
+	t.Parallel()
+	term := openTerminal(t)
+	start := func(name string) { term.send("./fencelock server --config deploy/local/" + name + ".yaml &") }
+	wantOnly := func(parts ...string) {
+		t.Helper()
+		line, before := term.shell.AwaitLine(t, "m1 is waiting for ")
+		for _, part := range parts {
+			if !strings.Contains(line, term.withFreePorts(part)) || len(before) > 0 {
+				t.Fatalf("got %q after %q, want only a line with %q", line, before, parts)
+			}
+		}
+	}
+
+	start("m1")
+	wantOnly("127.0.0.1:2480", "127.0.0.1:2580", "needs all of its members")
+	start("m2")
+	term.shell.AwaitLine(t, term.withFreePorts("m1 is waiting for http://127.0.0.1:2580: "))
+
+	start("m3")
+	term.awaitReady(3)
+	term.paste("kill %?m1 %?m2 %?m3; wait", "")
+	start("m1")
+	wantOnly("for m2, m3: ", "needs a majority")
+}

@@ -75,14 +75,20 @@ func (term *terminal) awaitReady(n int) {
 }
 
 // asides are the lines that may appear at any time: those of members, of the shell's job control, and of a caller that waits.
-var asides = regexp.MustCompile(`^(ready |stopped |\d{4}-\d\d-\d\dT|bash: .* Killed |fencelock: waiting for )`)
+var asides = regexp.MustCompile(`^(m\d is waiting for |ready |stopped |\d{4}-\d\d-\d\dT|bash: .* Killed |fencelock: waiting for )`)
+
+// send types a block, and does not wait for its output.
+func (term *terminal) send(block string) {
+	term.t.Helper()
+	_, err := io.WriteString(term.input, term.withFreePorts(block)+"\n")
+	require.NoError(term.t, err)
+}
 
 // paste runs a block, and compares all that it prints with the output that the page shows.
 func (term *terminal) paste(block, shown string) {
 	term.t.Helper()
 	const prompt = "end of the block"
-	_, err := io.WriteString(term.input, term.withFreePorts(block)+"\necho "+prompt+"\n")
-	require.NoError(term.t, err)
+	term.send(block + "\necho " + prompt)
 
 	var got strings.Builder
 	_, lines := term.shell.AwaitLine(term.t, prompt)

@@ -38,6 +38,7 @@ type Config struct {
 
 	ClusterID func(Decision) string // see [Next]
 	Record    func(Decision) error  // returns when the decision is on disk
+	Waiting   func(silent []string) // is told who has not answered, after each round that ends in waiting
 	Log       *zap.Logger
 }
 
@@ -104,6 +105,7 @@ func (r *run) until(ctx context.Context) error {
 			}
 			continue // no pause: the others are waiting for this
 		case Wait:
+			r.Waiting(silentMembers(r.last))
 			r.warn()
 		}
 
@@ -130,6 +132,16 @@ func (r *run) warn() {
 		r.warnAt = now.Add(nextWarning)
 		r.Log.Warn("the first start needs all members; still waiting", zap.String("why", missing(r.last)))
 	}
+}
+
+// silentMembers returns the members that have not answered, in order.
+func silentMembers(heard map[string]Heard) (silent []string) {
+	for member, h := range sortedByMember(heard) {
+		if h.silent() {
+			silent = append(silent, member)
+		}
+	}
+	return silent
 }
 
 // missing returns what a member in step Wait is waiting for.

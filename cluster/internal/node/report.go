@@ -100,6 +100,17 @@ func nameOf(m *membership.Member) string {
 	return quoted[1 : len(quoted)-1]
 }
 
+// DisconnectedVoters returns the sorted names of the other voting members to which this one has no connection.
+func (n *Node) DisconnectedVoters() (names []string) {
+	for _, m := range n.Server.Cluster().Members() {
+		if m.ID != n.Server.MemberID() && !m.IsLearner && !n.etcdLog.link(m.ID).up {
+			names = append(names, nameOf(m))
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
 func (r *reporter) announce(format, name string) {
 	if r.current {
 		r.Log.Info(fmt.Sprintf(format, name))
