@@ -36,6 +36,7 @@ type kind struct {
 	prepare   func(s *Server) error                   // fills an empty directory
 	configure func(s *Server) error                   // writes settings before each start; nil: they are all in args
 	args      func(s *Server) []string                // durable as in production if s.durable is set, otherwise fast
+	started   func(s *Server) error                   // runs after each start; may be nil
 	socket    func(s *Server, database string) string // nil if Unix sockets are not supported
 }
 
@@ -66,15 +67,33 @@ var postgres = kind{
 	},
 	args: func(s *Server) []string {
 		args := []string{"-D", s.path("data"), "-p", strconv.Itoa(s.port), "-c", "listen_addresses=127.0.0.1",
-			"-c", "unix_socket_directories=" + s.at.Sockets, "-c", "max_connections=200"}
+			"-c", "unix_socket_directories=" + s.at.Sockets, "-c", "max_connections=200",
+			"-c", "dynamic_shared_memory_type=mmap"} // in the data directory; a killed server would leave files in /dev/shm
 		if !s.durable {
 			args = append(args, "-F", "-c", "full_page_writes=off")
 		}
 		return args
 	},
+	started: releasePostgresSegment,
 	socket: func(s *Server, database string) string {
 		return fmt.Sprintf("postgres://postgres@/%s?host=%s&port=%d&sslmode=disable", database, url.QueryEscape(s.at.Sockets), s.port)
 	},
+}
+
+// releasePostgresSegment has the kernel free the server's System V segment when its last process exits. PostgreSQL
+// creates one whatever its settings are, and would leave it behind if it were killed.
+func releasePostgresSegment(s *Server) error {
+	text, err := os.ReadFile(s.path("data/postmaster.pid"))
+	if err != nil {
+		return err
+	}
+
+	const segmentLine = 6 // LOCK_FILE_LINE_SHMEM_KEY, counted from 0
+	var key, id int
+	if _, err := fmt.Sscan(strings.Split(string(text), "\n")[segmentLine], &key, &id); err != nil {
+		return fmt.Errorf("postmaster.pid: %w", err)
+	}
+	return releaseSegment(id)
 }
 
 // Psql returns the path of the psql that belongs to the server.

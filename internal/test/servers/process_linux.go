@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 )
 
 const supported = true
@@ -33,6 +35,12 @@ func handOver(folder string) error {
 		return nil
 	}
 	return os.Chown(folder, nobody, nobody)
+}
+
+// releaseSegment marks a System V segment for removal. It stays usable until the last process has detached from it.
+func releaseSegment(id int) error {
+	_, err := unix.SysvShmCtl(id, unix.IPC_RMID, nil)
+	return os.NewSyscallError("shmctl", err)
 }
 
 func alive(pid int) bool { return !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) }

@@ -15,6 +15,8 @@ func (s *Server) command(program string, args ...string) *exec.Cmd {
 
 func handOver(string) error { return errors.ErrUnsupported }
 
+func releaseSegment(int) error { return errors.ErrUnsupported }
+
 func alive(int) bool { return true }
 
 func (p *process) kill() error { return errors.ErrUnsupported }

@@ -16,7 +16,7 @@
 // A package that shares servers must call [Main] from TestMain to stop them and remove
 // their directories. If the process dies first, the kernel kills the servers
 // (PR_SET_PDEATHSIG), and the next test run removes the directories, which are named
-// after the dead process.
+// after the dead process. No server leaves shared memory behind, however it ends.
 //
 // Servers listen on a loopback port. Under root the databases run as "nobody", because
 // PostgreSQL and MariaDB refuse to run as root. Outside Linux, tests that need a server
@@ -345,13 +345,18 @@ func (s *Server) Launch(extra ...string) error {
 		p, err := startProcess(s.command(s.program, slices.Concat(s.kind.args(s), s.at.Args, extra)...), s.kind.ready)
 		if err == nil {
 			s.process = p
-			return nil
+			break
 		}
 		// A killed PostgreSQL's shared memory is freed only after its last child exits.
 		if !strings.Contains(err.Error(), "pre-existing shared memory block") {
 			return err
 		}
 	}
+
+	if s.kind.started == nil {
+		return nil
+	}
+	return s.kind.started(s)
 }
 
 // Pause stops the server and its child processes, with SIGSTOP.
