@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -144,10 +145,24 @@ func processorTime() (total time.Duration) {
 	return total
 }
 
-// dataDir returns a new directory for the members' data, in memory if possible.
-func dataDir() (string, error) {
-	if dir, err := os.MkdirTemp("/dev/shm", "sim"); err == nil {
-		return dir, nil
+// dataPrefix, followed by the run's process ID, begins the names of its data directories.
+const dataPrefix = "fencelock-sim-"
+
+// dataDir returns a new directory for the members' data, in memory if possible. It removes those of runs that were killed.
+func dataDir() (dir string, err error) {
+	for _, in := range []string{"/dev/shm", os.TempDir()} {
+		others, _ := filepath.Glob(filepath.Join(in, dataPrefix+"*"))
+		for _, other := range others {
+			var pid int
+			_, err := fmt.Sscanf(filepath.Base(other), dataPrefix+"%d-", &pid)
+			if err == nil && errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) {
+				_ = os.RemoveAll(other)
+			}
+		}
+
+		if dir, err = os.MkdirTemp(in, fmt.Sprintf("%s%d-", dataPrefix, os.Getpid())); err == nil {
+			break
+		}
 	}
-	return os.MkdirTemp("", "sim")
+	return dir, err
 }
