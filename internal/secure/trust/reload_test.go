@@ -2,6 +2,7 @@ package trust
 
 import (
 	"crypto/tls"
+	"net/url"
 	"os"
 	"path/filepath"
 	"testing"
@@ -68,4 +69,72 @@ func TestBadFilesAreReportedWithoutAConnection(t *testing.T) {
 			}
 		}
 	})
+}
+
+// Each file is checked even if it changes alone, and after an earlier change that was accepted. Above all, the peer port
+// never trusts the clients' CA, which would let every client make itself root.
+func TestEachFileIsCheckedWhenItChanges(t *testing.T) {
+	for _, c := range []struct {
+		name  string
+		port  string              // the port whose files change
+		files map[string][]string // each file becomes a copy of the listed ones
+	}{
+		{"the peers' CA gains the clients'", "peer", map[string][]string{"peer-ca.pem": {"peer-ca.pem", "ca.pem"}}},
+		{"the peers' CA becomes the clients'", "peer", map[string][]string{"peer-ca.pem": {"ca.pem"}}},
+		{"the peers' CA is empty", "peer", map[string][]string{"peer-ca.pem": nil}},
+		{"the peer certificate changes alone", "peer", map[string][]string{"a-peer.pem": {"b-peer.pem"}}},
+		{"the peer key changes alone", "peer", map[string][]string{"a-peer.key": {"b-peer.key"}}},
+		{"the pair is another member's", "peer", map[string][]string{"a-peer.pem": {"b-peer.pem"}, "a-peer.key": {"b-peer.key"}}},
+		{"the pair is the client port's", "peer", map[string][]string{"a-peer.pem": {"a.pem"}, "a-peer.key": {"a.key"}}},
+		{"the clients' CA gains the peers'", "client", map[string][]string{"ca.pem": {"ca.pem", "peer-ca.pem"}}},
+		{"the clients' CA is empty", "client", map[string][]string{"ca.pem": nil}},
+		{"the certificate changes alone", "client", map[string][]string{"a.pem": {"b.pem"}}},
+		{"the key changes alone", "client", map[string][]string{"a.key": {"b.key"}}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			dir, other := t.TempDir(), t.TempDir()
+			path := func(name string) string { return filepath.Join(dir, name) }
+			require.Must(certs.Create(certs.Config{Dir: dir, Hosts: []string{"a", "b"}}))(t)
+			require.Must(certs.Create(certs.Config{Dir: other, Clients: []string{"c"}}))(t)
+			client := Files{CertFile: path("a.pem"), KeyFile: path("a.key"), CAFile: path("ca.pem")}
+			peer := Files{CertFile: path("a-peer.pem"), KeyFile: path("a-peer.key"), CAFile: path("peer-ca.pem")}
+			concatenate := func(to string, from ...string) {
+				var text string
+				for _, file := range from {
+					text += require.File(t, file)
+				}
+				require.NoError(t, os.WriteFile(to, []byte(text), 0o600))
+			}
+
+			core, warnings := observer.New(zap.WarnLevel)
+			reloader := require.Must(NewClientReloader(client, peer, zap.New(core)))(t)
+			if c.port == "peer" {
+				reloader = require.Must(NewPeerReloader(peer, client, []url.URL{{Host: "a:2380"}}, zap.New(core)))(t)
+			}
+
+			first := reloader.current()
+			concatenate(reloader.files.CAFile, reloader.files.CAFile, filepath.Join(other, "ca.pem"))
+			good := reloader.current()
+			if good.ClientCAs.Equal(first.ClientCAs) {
+				t.Fatalf("an additional CA has not taken effect: %v", warnings.All())
+			}
+
+			for name, sources := range c.files {
+				var paths []string
+				for _, source := range sources {
+					paths = append(paths, path(source))
+				}
+				concatenate(path(name), paths...)
+			}
+			for range 2 {
+				got := reloader.current()
+				if !got.ClientCAs.Equal(good.ClientCAs) || !got.Certificates[0].Leaf.Equal(good.Certificates[0].Leaf) {
+					t.Error("got the new files in use, want the last good ones")
+				}
+			}
+			if got := warnings.All(); len(got) != 1 {
+				t.Errorf("got the warnings %v, want one", got)
+			}
+		})
+	}
 }
