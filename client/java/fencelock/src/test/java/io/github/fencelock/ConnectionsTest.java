@@ -8,6 +8,8 @@ import com.sun.net.httpserver.HttpServer;
 import java.io.IOException;
 import java.net.InetSocketAddress;
 import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Set;
@@ -63,5 +65,32 @@ class ConnectionsTest {
         // The time ends just before the second duplicate, so that a stall of the machine does not fail the test.
         Response response = cluster.send(new Request("GET", "cluster"), Moment.countdown(2 * Hedging.MAX_MILLIS - 100));
         assertThat(response.status()).isEqualTo(200);
+    }
+
+    /** Returns whether the client is replaced after so many seconds without a response. */
+    private static boolean reconnectsAfter(Connections connections, int seconds) throws ReflectiveOperationException {
+        HttpClient before = connections.open(null);
+        Fields.backdate(connections, "silentSince", seconds);
+        connections.reconnectIfSilent();
+        return connections.open(null) != before;
+    }
+
+    @Test
+    void theToleratedSilenceDoublesDuringAnOutageAndIsResetByAResponse() throws Exception {
+        URI member = startMember();
+        Connections connections = new Connections(new Threads(), null);
+
+        for (int outage = 1; outage <= 2; outage++) {
+            for (int seconds = 1; seconds <= 64; seconds *= 2) {
+                assertThat(reconnectsAfter(connections, seconds))
+                        .as("a new client after %d s of outage %d", seconds, outage)
+                        .isTrue();
+            }
+            assertThat(reconnectsAfter(connections, 64)).isFalse();
+
+            HttpRequest request = HttpRequest.newBuilder(member).build();
+            connections.send(member, request, null, true).join();
+            assertThat(Fields.<Moment>get(connections, "silentSince")).isNull();
+        }
     }
 }
