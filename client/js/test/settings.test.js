@@ -86,6 +86,7 @@ describe("settings", { concurrency: 4 }, () => {
       )
 
     await ann("secret").acquire("orders/1")
+    await ann("secret").acquire("teams/shop/eu/1") // her session may not be above this prefix
     await assert.rejects(
       ann("hunter2").acquire("orders/2"),
       (error) => /wrong user name/.test(error.message) && hidesPassword(error),

@@ -358,6 +358,14 @@ def test_users(new_client, start_cluster, monkeypatch):
     assert "hunter2" not in str(refused.value)
 
 
+def test_grant_with_several_segments(new_client, start_cluster):
+    """The user may write nothing above its prefix, so its session must be under it."""
+    http = start_cluster(users=True)["http"]
+    for rest in ["1", "2026/12/1", "ü" * 100 + "/1"]:
+        ann = new_client(http, user="ann", password="secret")  # has no session yet
+        take(ann, "teams/shop/eu/" + rest)
+
+
 def test_tls(new_client, start_cluster, monkeypatch, tmp_path):
     secure = start_cluster(users=True, tls=True, client_certs=True)
     context = ssl.create_default_context(cafile=secure["ca"])

@@ -112,11 +112,14 @@ func (r *rig) startCluster(cfg clusterConfig) (*cluster, error) {
 	return c, nil
 }
 
-// enableUsers creates the users root and ann. Ann may use the locks under "orders/". If the cluster trusts an issuer,
-// the user k8s/shop/api gets the same rights.
+// enableUsers creates the users root and ann. Ann may use the locks under "orders/" and "teams/shop/eu/". If the
+// cluster trusts an issuer, the user k8s/shop/api may use those under "orders/".
 func (r *rig) enableUsers(c *cluster, cfg clusterConfig, flags []string) error {
 	flags = append(flags, "--endpoints", strings.Join(c.Endpoints, ","), "--request-timeout", "60s")
-	commands := []string{"auth user add root", "auth user add ann", "auth grant ann --prefix orders/"}
+	commands := []string{
+		"auth user add root", "auth user add ann",
+		"auth grant ann --prefix orders/", "auth grant ann --prefix teams/shop/eu/",
+	}
 	if cfg.issuer != "" {
 		commands = append(commands, "auth grant k8s/shop/api --prefix orders/ --no-password")
 	}

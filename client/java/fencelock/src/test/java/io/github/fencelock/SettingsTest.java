@@ -93,6 +93,7 @@ class SettingsTest extends ClientTestBase {
                     environment("HTTP=" + url, "CLIENT_CACERT=" + ca, "CLIENT_USER=ann", "CLIENT_PASSWORD=secret"),
                     "orders/1");
             lockOnce(environment("HTTP=" + url.replace("//", "//ann:s%65cret@"), "CLIENT_CACERT=" + ca), "orders/1");
+            lockOnce(environment().endpoints(url).tls(ca).login("ann", "secret"), "teams/shop/eu/1");
             assertThatThrownBy(
                             () -> lockOnce(environment().endpoints(url).tls(ca).login("ann", "wrong"), "orders/1"))
                     .isInstanceOf(UsageException.class);
