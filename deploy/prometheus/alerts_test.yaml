@@ -203,12 +203,43 @@ tests:
       - {alertname: FencelockOverloaded, eval_time: 2m, exp_alerts: []}
       - alertname: FencelockOverloaded
         eval_time: 10m
-        exp_alerts:
+        exp_alerts: &overloaded
           - exp_labels: {severity: "warning", job: "fencelock", instance: "a:2381"}
             exp_annotations:
-              summary: "Member a:2381 is refusing new locks"
-              description: "Writes are queuing for too long on this member, although it is still serving current holders. Reduce the load, or give the members more CPU or faster disks."
+              summary: "Member a:2381 is overloaded"
+              description: "This member is refusing new locks, or its writes are waiting for more than a second. Holders' writes and releases may time out too. Reduce the load, or give the members more CPU or faster disks."
               runbook: "docs/operations/runbook.md#the-cluster-is-overloaded"
+  - name: FencelockOverloaded by large writes, without a refusal
+    interval: 30s
+    input_series:
+      # Some scrapes find the queue empty. The load ends after 7 minutes.
+      - {series: 'fencelock_queue_delay_seconds{job="fencelock",instance="a:2381"}', values: '0 4 7 6 0 5 7 2 0 6 7 0.5 5 7 4 0x10'}
+      - {series: 'fencelock_overload_refusals_total{job="fencelock",instance="a:2381"}', values: '0x25'}
+    alert_rule_test:
+      - {alertname: FencelockOverloaded, eval_time: 4m, exp_alerts: []}
+      - {alertname: FencelockOverloaded, eval_time: 6m, exp_alerts: *overloaded}
+      - {alertname: FencelockOverloaded, eval_time: 7m, exp_alerts: *overloaded}
+      - {alertname: FencelockOverloaded, eval_time: 10m, exp_alerts: []}
+  - name: FencelockOverloaded by delays first, and then with refusals, is one alert
+    interval: 1m
+    input_series:
+      - {series: 'fencelock_queue_delay_seconds{job="fencelock",instance="a:2381"}', values: '3x3 0.5x8'}
+      - {series: 'fencelock_overload_refusals_total{job="fencelock",instance="a:2381"}', values: '0x2 100+100x9'}
+    alert_rule_test:
+      - {alertname: FencelockOverloaded, eval_time: 6m, exp_alerts: *overloaded}
+  - name: FencelockOverloaded is silent for healthy members
+    interval: 1m
+    input_series:
+      # This member is busy, and a client has waited for a lock for an hour.
+      - {series: 'fencelock_queue_delay_seconds{job="fencelock",instance="a:2381"}', values: '0.3x12'}
+      - {series: 'fencelock_oldest_waiter_age_seconds{job="fencelock",instance="a:2381"}', values: '3600+60x12'}
+      - {series: 'fencelock_overload_refusals_total{job="fencelock",instance="a:2381"}', values: '0x12'}
+      # Two elections hold up this member's writes.
+      - {series: 'fencelock_queue_delay_seconds{job="fencelock",instance="b:2381"}', values: '0 7 0 0 0 0 7 0x5'}
+    alert_rule_test:
+      - {alertname: FencelockOverloaded, eval_time: 6m, exp_alerts: []}
+      - {alertname: FencelockOverloaded, eval_time: 7m, exp_alerts: []}
+      - {alertname: FencelockOverloaded, eval_time: 12m, exp_alerts: []}
   - name: FencelockOldClaim
     interval: 1m
     input_series:

@@ -83,13 +83,15 @@ groups:
           summary: "Member {{ $labels.instance }} is far behind"
           description: "The member may be overloaded, or cut off from the others. Check its log, its disk and its network."
           runbook: "docs/operations/runbook.md#a-member-is-far-behind"
+      # A few large writes can delay all others without causing a refusal. The delay counts only writes, so waiting
+      # for a lock does not raise it. It is averaged because it drops whenever the oldest writes time out.
       - alert: FencelockOverloaded
-        expr: rate(fencelock_overload_refusals_total[2m]) > 0
+        expr: rate(fencelock_overload_refusals_total[2m]) > 0 or avg_over_time(fencelock_queue_delay_seconds[2m]) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Member {{ $labels.instance }} is refusing new locks"
-          description: "Writes are queuing for too long on this member, although it is still serving current holders. Reduce the load, or give the members more CPU or faster disks."
+          summary: "Member {{ $labels.instance }} is overloaded"
+          description: "This member is refusing new locks, or its writes are waiting for more than a second. Holders' writes and releases may time out too. Reduce the load, or give the members more CPU or faster disks."
           runbook: "docs/operations/runbook.md#the-cluster-is-overloaded"
       - alert: FencelockLocksStuck
         expr: max by (job, cluster) (fencelock_locks_stuck) > 0
