@@ -37,18 +37,24 @@ free local port until it receives SIGINT or SIGTERM.
 If the cluster has users, the page asks for a user name and password. --cert does not log
 you in. If your users only have certificates, either create a user with a password
 ("fencelock auth grant"), or import your certificate into the browser and open a member's
-own console.`,
+own console.
+
+` + hangupHelp,
 		Example: `  fencelock console
   fencelock console --endpoints a.example:2379,b.example:2379`,
 		Args: app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
+			ctx, stop := catchHangups().handle(cmd.Context(), newLogger(a.Stderr, "warn", "console"))
+			defer stop()
+			cmd.SetContext(ctx)
+
 			cfg, err := a.LoadConfig(cmd)
 			if err != nil {
 				return err
 			}
 
 			local := "http://" + config.DefaultHTTP
-			if hasDefaults(cfg) && isConsole(cmd.Context(), local+console.Path) {
+			if hasDefaults(cfg) && isConsole(ctx, local+console.Path) {
 				return browse(a, local)
 			}
 
@@ -62,13 +68,13 @@ own console.`,
 
 			api := gateway.Config{Client: settings, ConsoleOnly: true}
 			limit := connlimit.New(connlimit.ForClients()).Limit
-			server, err := serveHTTP(cmd.Context(), "127.0.0.1:0", limit, api, console.Config{Break: cfg.Server.Break}, nil)
+			server, err := serveHTTP(ctx, "127.0.0.1:0", limit, api, console.Config{Break: cfg.Server.Break}, nil)
 			if err != nil {
 				return err
 			}
 
 			err = browse(a, server.url)
-			<-cmd.Context().Done()
+			<-ctx.Done()
 			return errors.Join(err, server.Close())
 		}),
 	}

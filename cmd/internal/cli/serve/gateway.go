@@ -26,12 +26,17 @@ command receives SIGINT or SIGTERM. Every fencelock member already serves the AP
 console, by default at 127.0.0.1:2382.
 
 The gateway has no credentials of its own. Each caller logs in separately. To serve over
-TLS, pass --client-cert and --client-key.`,
+TLS, pass --client-cert and --client-key.
+
+` + hangupHelp,
 		Example: `  fencelock gateway --endpoints a.example:2379,b.example:2379 --listen-http 127.0.0.1:8080`,
 		Args:    app.Args(0, 0, "no arguments"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error {
 			logger := newLogger(a.QueueStderr(), "warn", "console")
 			logger = a.Logs.Logger(logger)
+			ctx, stop := catchHangups().handle(cmd.Context(), logger)
+			defer stop()
+			cmd.SetContext(ctx)
 
 			cfg, err := a.LoadConfig(cmd)
 			if err != nil {
@@ -65,7 +70,7 @@ TLS, pass --client-cert and --client-key.`,
 
 			settings.Logger = errorLogger(logger)
 			api := gateway.Config{Client: settings, Hosts: cfg.Server.HTTPHosts}
-			return runGateway(cmd.Context(), a, address, api, console.Config{Break: cfg.Server.Break}, reloader.HTTPConfig())
+			return runGateway(ctx, a, address, api, console.Config{Break: cfg.Server.Break}, reloader.HTTPConfig())
 		}),
 	}
 
