@@ -80,7 +80,8 @@ func (c *Client) surveyAll(ctx context.Context) ([]State, error) {
 	states := c.Survey(ctx, list)
 	for _, s := range states {
 		if !s.Reachable {
-			return nil, fmt.Errorf("member %s does not answer; start it or remove it, then try again", s)
+			return nil, fmt.Errorf("member %s does not answer; start it, replace it or remove it, then try again; "+
+				"see docs/operations/runbook.md#a-member-is-dead-while-the-store-is-full", s)
 		}
 	}
 	return states, nil
