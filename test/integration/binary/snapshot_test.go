@@ -2,11 +2,13 @@ package binary
 
 import (
 	"encoding/json"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -79,6 +81,63 @@ func TestRestoreAfterTheLossOfAMajority(t *testing.T) {
 		if _, err := os.Stat(filepath.Join(dirs[i], "origin.db")); !os.IsNotExist(err) {
 			t.Errorf("member %d: origin.db is left: %v", i, err)
 		}
+	}
+}
+
+// The last writes before a crash are only in the log. The command says how to recover them, and that works without a majority.
+func TestSurvivorRecoversItsLog(t *testing.T) {
+	t.Parallel()
+	c := program.NewCluster(t)
+	startAll := func() (servers []*program.Process) {
+		for i := range c.Args {
+			servers = append(servers, c.StartMember(t, i))
+		}
+		for _, server := range servers {
+			server.AwaitLine(t, "ready ")
+		}
+		return servers
+	}
+	killAll := func(servers []*program.Process) {
+		for _, server := range servers {
+			server.Stop(t, syscall.SIGKILL)
+		}
+	}
+
+	// A crash loses the database's last batch of writes. The test makes sure of that by putting an earlier database back.
+	killAll(startAll())
+	database := filepath.Join(c.Dirs[0], "member", "snap", "db")
+	earlier := require.File(t, database)
+
+	servers := startAll()
+	const value = "an acknowledged value"
+	held := strings.TrimSpace(run(t, "acquire", "a", "--ttl", "1h", "--reason", "test", "--endpoints", c.Endpoints[0]).want(t, 0).stdout)
+	run(t, "kv", "put", "a", "record", value, "--sequencer", held, "--endpoints", c.Endpoints[0]).want(t, 0)
+	run(t, "release", held, "--endpoints", c.Endpoints[0]).want(t, 0) // its entry makes the log record that the put is committed
+	killAll(servers)
+	require.NoError(t, os.WriteFile(database, []byte(earlier), 0o600))
+
+	save := []string{"snapshot", "save", "-", "--from-dir", c.Dirs[0]}
+	before := run(t, save...).want(t, 0, "omits the end of this member's log", "run the member for 5 s", "not always")
+	if strings.Contains(before.stdout, value) {
+		t.Fatal("the first snapshot has the write, want it to be only in the log")
+	}
+
+	health := clustertest.FreeAddress(t)
+	survivor := program.Start(t, append(c.Args[0], "--listen-metrics", health)...)
+	awaitListener(t, health)
+	require.Eventually(t, program.Timeout, 50*time.Millisecond, "the survivor waits for a majority", func() bool {
+		_, reason := program.Request(t, http.DefaultClient, http.MethodGet, "http://"+health+"/readyz")
+		return strings.Contains(reason, "waiting for a majority")
+	})
+	require.Eventually(t, program.Timeout, 50*time.Millisecond, "the survivor has applied its log", func() bool {
+		return strings.Contains(require.File(t, database), value)
+	})
+	if code, rest := survivor.Stop(t, syscall.SIGTERM); code != 0 {
+		t.Errorf("exit code %d, want 0; standard error %q", code, rest)
+	}
+
+	if after := run(t, save...).want(t, 0); !strings.Contains(after.stdout, value) {
+		t.Errorf("the second snapshot lacks the write; standard error: %s", after.stderr)
 	}
 }
 

@@ -67,7 +67,7 @@ func TestCompose(t *testing.T) {
 
 	env := append(slices.Clone(c.env), "FENCELOCK_CLIENT_ENDPOINTS="+strings.Join(c.endpoints(), ","))
 	dir := t.TempDir()
-	files := strings.NewReplacer("backup.db", filepath.Join(dir, "backup.db"), "survivor.db", filepath.Join(dir, "survivor.db"))
+	files := strings.NewReplacer("backup.db", filepath.Join(dir, "backup.db"), "survivor.", filepath.Join(dir, "survivor."))
 	shell := func(script string) string { return outside.shell(t, env, files.Replace(script)) }
 
 	h := newHolder(t, c)
@@ -95,7 +95,7 @@ func TestCompose(t *testing.T) {
 		mustRun(t, "docker", "rm", "--force", c.id(t, member))
 		mustRun(t, "docker", "volume", "rm", c.project+"_"+member)
 	}
-	shell(page.Blocks(t, "Restore from the last survivor", 4)[3] + "mv survivor.db backup.db\n" + restore)
+	shell(page.Blocks(t, "Restore from the last survivor", 5)[4] + "mv survivor.db backup.db\n" + restore)
 	if got := shell("fencelock lock --try orders -- fencelock kv get orders state"); got != "survived" {
 		t.Errorf("got the record %q, want the survivor's", got)
 	}
