@@ -82,9 +82,16 @@ func TestForbiddenRequestsDoNotReachRaft(t *testing.T) {
 	denied(pb.NewLeaseClient(m.conn).LeaseGrant(m.ann, &pb.LeaseGrantRequest{ID: maintenance.DefragLease, TTL: 60}))
 	denied(pb.NewLeaseClient(m.conn).LeaseRevoke(m.ann, &pb.LeaseRevokeRequest{ID: maintenance.DefragLease}))
 	denied(pb.NewLeaseClient(m.conn).LeaseLeases(m.ann, &pb.LeaseLeasesRequest{}))
-	denied(v3lockpb.NewLockClient(m.conn).Lock(m.ann, &v3lockpb.LockRequest{Name: []byte("bob/a")}))
-	proclaim := &v3electionpb.ProclaimRequest{Leader: &v3electionpb.LeaderKey{Key: []byte("bob/a")}}
-	denied(v3electionpb.NewElectionClient(m.conn).Proclaim(m.ann, proclaim))
+
+	locks, elections := v3lockpb.NewLockClient(m.conn), v3electionpb.NewElectionClient(m.conn)
+	leader := &v3electionpb.LeaderKey{Name: []byte("bob/a"), Key: []byte("bob/a/1")}
+	denied(locks.Lock(m.ann, &v3lockpb.LockRequest{Name: leader.Name}))
+	denied(locks.Unlock(m.ann, &v3lockpb.UnlockRequest{Key: leader.Key}))
+	denied(elections.Campaign(m.ann, &v3electionpb.CampaignRequest{Name: leader.Name}))
+	denied(elections.Proclaim(m.ann, &v3electionpb.ProclaimRequest{Leader: leader}))
+	denied(elections.Leader(m.ann, &v3electionpb.LeaderRequest{Name: leader.Name}))
+	denied(elections.Resign(m.ann, &v3electionpb.ResignRequest{Leader: leader}))
+
 	if grown := m.raftIndex() - before; grown != 0 {
 		t.Errorf("the Raft log has grown by %d entries, want 0", grown)
 	}
