@@ -168,3 +168,36 @@ func TestReleasedLockIsFreeForTheNextSession(t *testing.T) {
 		next.UnlockAsync()
 	}
 }
+
+// An update is also uncertain if its session is lost while its caller still waits. Its commit can land for as
+// long as the lease exists, so no read may answer until then.
+func TestReadDecidesAnUpdateThatLostItsSession(t *testing.T) {
+	t.Parallel()
+	for name, read := range readers {
+		t.Run(name, func(t *testing.T) {
+			f := newFaulty(t, require.Timeout)
+			require.NoError(t, f.Update(t.Context(), "orders", increment)) // the next one needs no claim
+
+			f.faults.Deny("LeaseRevoke")
+			rule := f.faults.Set(grpcfault.All, writesRecord("orders"), grpcfault.Drop)
+			updated := make(chan error, 1)
+			go func() { updated <- f.Update(t.Context(), "orders", increment) }()
+			commit := awaitIntercept(t, rule)
+			f.Lose()
+			wantError(t, "Update", <-updated, client.ErrUncertain)
+			f.faults.Clear()
+
+			ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+			defer cancel()
+			_, err := read(ctx, f.client)
+			wantError(t, "a read meanwhile", err, client.ErrUnavailable)
+
+			f.faults.Allow("LeaseRevoke")
+			seen, err := read(t.Context(), f.client)
+			grpcfault.Land(t, f.etcd, commit)
+			if want := strconv.Itoa(readCount(t, f.etcd, "orders")); string(seen) != want {
+				t.Errorf("read %q, %v, but the count is %s after the commit has arrived", seen, err, want)
+			}
+		})
+	}
+}
