@@ -113,6 +113,20 @@ async def test_session_ends_a_ttl_after_its_last_release(sim):
     assert not await lock.lost.wait(40), "got a lost lock, want a new session renewed"
 
 
+@pytest.mark.parametrize("shared", [False, True])
+@virtual.run
+async def test_session_with_only_a_waiter_is_not_idle(sim, shared):
+    sim.busy.add("a")
+    waiting = asyncio.create_task(sim.client().acquire_async("a", shared=shared))
+    await asyncio.sleep(100)
+    assert sim.seen("DELETE") == [], "want the waiter to keep its place in the queue"
+
+    sim.busy.clear()
+    lock = await waiting
+    lock.check()
+    assert len(sim.seen("POST sessions")) == 1
+
+
 @virtual.run
 async def test_refused_release_is_retried_after_each_renewal(sim, monkeypatch):
     monkeypatch.setattr("fencelock._claim.RELEASE_TIMEOUT", 5)
