@@ -35,11 +35,12 @@ func singleNames() map[string][]string {
 	return map[string][]string{
 		validName: {
 			"names/ two  words+1 ", "names/%", "names/%2F%2e", "names/?a=b&c;d", `names/\"{}`, "names/.../.a/@a/a@/@Seal",
-			"names/é🔒\u00a0\u2028\ufeff\ufffd", "names/null/undefined/None/NaN", "names/[object Object] at 0x1f",
+			"names/é🔒\u00a0\u2028\ufeff\ufffd", "names/null/undefined/None/NaN", "names/[objects]/at 0x/GMT+1",
 			strings.Repeat("n", 255), strings.Repeat("é", 126) + "/nn", strings.Repeat("🔒", 63) + "nnn",
 		},
 		invalidName: {
 			"", "/", "/a", "a/", "a//b", ".", "..", "a/./b", "a/..", "@", "a/@/b", "a/@seal", "@broken/a", "a#1",
+			"a/<Account object at 0x7f3a>", "a/[object Object]", "a/00:00:00 GMT+0100 (CET)", "a/00:00:00 GMT-0500 (EST)",
 			"a\x00b", "a\n", "\ta", "a\x1f", "a\x7f", "a\u0085", "a\u009f", "a\xff", "\xed\xa0\x80",
 			strings.Repeat("n", 256), strings.Repeat("é", 128), strings.Repeat("🔒", 64),
 		},
