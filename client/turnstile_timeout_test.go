@@ -32,7 +32,7 @@ func TestTimeoutBehindAHolderWhileTheClusterIsSlow(t *testing.T) {
 
 // The lock has been released, and the commit that hands it to the next goroutine has not been answered. That goroutine
 // and the one behind it time out. They blame the cluster only if the commit is overdue.
-func TestTimeoutDuringAHandOver(t *testing.T) {
+func TestTimeoutDuringAHandoff(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		silence time.Duration // from the release to the deadline
@@ -51,11 +51,11 @@ func TestTimeoutDuringAHandOver(t *testing.T) {
 			first, second := goLock(ctx, f, "orders"), goLock(ctx, f, "orders")
 			awaitAtTurnstile(t, f.Session, 2)
 
-			handOver := f.faults.Set(grpcfault.All, tc.fault, grpcfault.Hang)
+			handoff := f.faults.Set(grpcfault.All, tc.fault, grpcfault.Hang)
 			defer f.faults.Clear()
 			released := time.Now()
 			held.UnlockAsync()
-			awaitIntercept(t, handOver)
+			awaitIntercept(t, handoff)
 			awaitAtTurnstile(t, f.Session, 1)
 
 			expireAt(released.Add(tc.silence))
@@ -66,7 +66,7 @@ func TestTimeoutDuringAHandOver(t *testing.T) {
 }
 
 // A goroutine's claim has been put, but the answer is missing. Its error must not name that claim as the holder.
-func TestTimeoutDuringAHandOverDoesNotBlameItself(t *testing.T) {
+func TestTimeoutDuringAHandoffDoesNotBlameItself(t *testing.T) {
 	t.Parallel()
 	f := newFaulty(t, require.Timeout)
 	held := mustLock(t, f, "orders")
@@ -109,12 +109,36 @@ func TestTimeoutBeforeTheFirstClaim(t *testing.T) {
 	wantTimeout(t, locktest.Await(t, second, "the end of a wait").Err, client.ErrUnavailable)
 }
 
+// In an outage, a goroutine that leaves the turnstile without a claim does not make the lock look busy to those behind it.
+func TestTimeoutBehindAGoroutineThatGaveUp(t *testing.T) {
+	t.Parallel()
+	f := newFaulty(t, require.Timeout)
+	outage := f.faults.Set(grpcfault.All, grpcfault.Any, grpcfault.Hang)
+	defer f.faults.Clear()
+
+	impatient, giveUp := context.WithCancel(t.Context())
+	first := goLock(impatient, f, "orders")
+	awaitIntercept(t, outage)
+	ctx, expireAt := withChosenDeadline(t)
+	second, third := goLock(ctx, f, "orders"), goLock(ctx, f, "orders")
+	awaitAtTurnstile(t, f.Session, 2)
+
+	gaveUp := time.Now()
+	giveUp()
+	locktest.Await(t, first, "the end of a wait")
+	awaitAtTurnstile(t, f.Session, 1)
+
+	expireAt(gaveUp)
+	wantTimeout(t, locktest.Await(t, second, "the end of a wait").Err, client.ErrUnavailable)
+	wantTimeout(t, locktest.Await(t, third, "the end of a wait").Err, client.ErrUnavailable)
+}
+
 // A crowd hands a lock around, and times out together. As on a busy machine, no lookup of the holder is answered in time.
 func TestCrowdThatTimesOutIsToldThatTheLockIsBusy(t *testing.T) {
-	const size, handOvers = 500, 20
+	const size, handoffs = 500, 20
 	f := newFaulty(t, require.Timeout)
 	held := mustLock(t, f, "orders")
-	f.faults.Set(grpcfault.All, func(txn *pb.TxnRequest) bool { return !grpcfault.Writes(txn) }, grpcfault.Hang)
+	lookups := f.faults.Set(grpcfault.All, func(txn *pb.TxnRequest) bool { return !grpcfault.Writes(txn) }, grpcfault.Hang)
 	defer f.faults.Clear()
 
 	ctx, expireAt := withChosenDeadline(t)
@@ -135,7 +159,7 @@ func TestCrowdThatTimesOutIsToldThatTheLockIsBusy(t *testing.T) {
 			served++
 			now := time.Now()
 			lock.UnlockAsync()
-			if served == handOvers {
+			if served == handoffs {
 				expireAt(now)
 			}
 		})
@@ -146,6 +170,9 @@ func TestCrowdThatTimesOutIsToldThatTheLockIsBusy(t *testing.T) {
 
 	if refused == 0 {
 		t.Errorf("all %d callers got the lock, want most to time out", served)
+	}
+	if got := len(lookups.Taken()); got > size/2 {
+		t.Errorf("%d callers made %d reads, want them to share their lookups", refused, got)
 	}
 }
 

@@ -307,3 +307,15 @@ func TestLostDuplicatesMakeRoom(t *testing.T) {
 		}
 	})
 }
+
+func TestOutageThresholdFollowsSlowAnswers(t *testing.T) {
+	var c Conn
+	for _, step := range []struct{ answer, want time.Duration }{
+		{10 * time.Millisecond, time.Second}, {time.Second, 3 * time.Second}, {time.Minute, maxSlowDelay},
+	} {
+		c.latency.record(step.answer, true)
+		if got := c.OutageThreshold(); got != step.want {
+			t.Errorf("after an answer that took %v: got %v, want %v", step.answer, got, step.want)
+		}
+	}
+}
