@@ -85,7 +85,8 @@ export interface ClaimOptions {
 export interface WaitOptions extends ClaimOptions {
   /**
    * How long to wait before the call rejects with LockedError or UnavailableError. "0s" tries
-   * once. The cluster always has 5 seconds for its first answer. By default, there is no limit.
+   * once. The cluster always has 5 seconds for its first answer, so in an outage the call can take
+   * that much longer. By default, there is no limit.
    */
   timeout?: Duration
   /** Ends the wait, and rejects with the signal's reason. It has no effect after the wait. */

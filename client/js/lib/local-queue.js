@@ -1,6 +1,6 @@
 // Where a client's callers wait for their turn to join a lock's queue in the cluster.
 //
-// Each waiter in the cluster keeps a connection open, so only a few of one lock's are admitted. A
+// Each waiter in the cluster keeps a connection open, so only a few per lock are admitted. A
 // caller whose timeout ends before that still makes a last attempt, which tells a busy lock from an
 // outage. Thousands may time out together, and their attempts would overload the process. So those
 // take turns too, and a refusal also counts for all callers whose timeouts had ended before it.
@@ -22,7 +22,10 @@ class LocalQueues {
    * are in milliseconds: how long to wait for the lock, and the least time to wait for an answer.
    */
   async run({ name, limit, shared, timeout }, signals, acquire) {
-    const key = JSON.stringify([name, Boolean(limit), Boolean(shared)])
+    // Readers that waited here would lose their places to writers that come later.
+    if (shared) return acquire(timeout * 1000, ANSWER_TIMEOUT)
+
+    const key = JSON.stringify([name, Boolean(limit)])
     const queue = this.#queues.get(key) ?? new LocalQueue(name)
     this.#queues.set(key, queue)
 
@@ -41,8 +44,8 @@ class LocalQueue {
   #name
   #places = new Semaphore(MAX_QUEUED)
   #lastAttempts = new Semaphore(MAX_QUEUED)
-  #timeouts = 0 // how many callers have timed out without a place
-  #refused = 0 // how many of them a refusal has answered
+  #lastNumber = 0 // callers that time out without a place are numbered
+  #refusedThrough = 0 // those up to this number reuse the last refusal
   #refusal
 
   constructor(name) {
@@ -61,14 +64,14 @@ class LocalQueue {
   }
 
   async #attemptLast(signals, acquire) {
-    this.#timeouts++
-    const position = this.#timeouts
+    this.#lastNumber++
+    const number = this.#lastNumber
     const end = monotonicNow() + ANSWER_TIMEOUT
     const admitted = await this.#lastAttempts.acquire(ANSWER_TIMEOUT, signals)
 
-    const timeouts = this.#timeouts
+    const covered = this.#lastNumber
     try {
-      if (position <= this.#refused) {
+      if (number <= this.#refusedThrough) {
         const { message, owner } = this.#refusal
         throw Object.assign(new LockedError(message), { owner })
       }
@@ -81,7 +84,7 @@ class LocalQueue {
 
       return await acquire(0, end - monotonicNow()).catch((error) => {
         if (error instanceof LockedError) {
-          this.#refused = Math.max(this.#refused, timeouts)
+          this.#refusedThrough = Math.max(this.#refusedThrough, covered)
           this.#refusal = error
         }
         throw error

@@ -198,6 +198,39 @@ describe("a crowd of waiters", () => {
     await first
   })
 
+  it("has a claim in the cluster for each reader", async (sim) => {
+    sim.busy.add("a")
+    const readers = outcomes(sim.client(), 3 * MAX_QUEUED, { shared: true, timeout: "5s" })
+    await pass(2)
+    assert.equal(sim.open("POST locks").length, 3 * MAX_QUEUED)
+    await readers
+  })
+
+  it("shares no other error of a last attempt", async (sim) => {
+    const client = sim.client()
+    sim.busy.add("a")
+    const first = outcomes(client, MAX_QUEUED, { timeout: "20s" })
+    await pass(2)
+
+    await sim.during("POST locks", { status: 403, delay: 0.09 }, async () => {
+      assert.deepEqual(await outcomes(client, 30, { timeout: "0s" }), ["DeniedError"])
+    })
+    await first
+  })
+
+  it("loses no place to callers that have given up", async (sim) => {
+    const client = sim.client()
+    sim.busy.add("a")
+    const first = outcomes(client, MAX_QUEUED, { timeout: "1h" })
+    assert.deepEqual(await outcomes(client, MAX_QUEUED, { timeout: "1s" }), ["LockedError"])
+    const last = outcomes(client, 1, { timeout: "5m" })
+
+    const began = sim.now()
+    sim.busy.clear()
+    assert.deepEqual([await first, await last], [["held"], ["held"]])
+    assert(sim.now() - began < 30, `got the free lock after ${sim.now() - began} s`)
+  })
+
   it("stops waiting when the client is closed", async (sim) => {
     const client = sim.client()
     sim.busy.add("a")

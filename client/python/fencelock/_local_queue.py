@@ -1,6 +1,6 @@
 """Where a client's callers wait for their turn to join a lock's queue in the cluster.
 
-Each waiter in the cluster keeps a connection open, so only a few of one lock's are
+Each waiter in the cluster keeps a connection open, so only a few per lock are
 admitted. A caller whose timeout ends before that still makes a last attempt, which
 tells a busy lock from an outage. Thousands may time out together, and their attempts
 would overload the process. So those take turns too, and a refusal also counts for all
@@ -18,6 +18,6 @@ class LocalQueue:
     def __init__(self) -> None:
         self.places = asyncio.Semaphore(MAX_QUEUED)
         self.last_attempts = asyncio.Semaphore(MAX_QUEUED)
-        self.timeouts = 0  # how many callers have timed out without a place
-        self.refused = 0  # how many of them a refusal has answered
+        self.last_number = 0  # callers that time out without a place are numbered
+        self.refused_through = 0  # those up to this number reuse the last refusal
         self.refusal: str | None = None

@@ -26,8 +26,8 @@ final class LocalQueue {
     private final Semaphore lastAttempts = new Semaphore(MAX_QUEUED, true);
 
     // These fields are guarded by this.
-    private long timeouts; // how many callers have timed out without a place
-    private long refused; // how many of them a refusal has answered
+    private long lastNumber; // callers that time out without a place are numbered
+    private long refusedThrough; // those up to this number reuse the last refusal
     private String refusal = "";
 
     /** Runs an attempt once it is the caller's turn. The countdowns are those of {@link Claim#acquire}. */
@@ -44,15 +44,15 @@ final class LocalQueue {
     }
 
     private SessionLock attemptLast(LongSupplier answerLeft, Attempt attempt) throws InterruptedException {
-        long position = noteTimeout();
+        long number = noteTimeout();
         if (!lastAttempts.tryAcquire(answerLeft.getAsLong(), MILLISECONDS)) {
-            throwIfRefused(position);
+            throwIfRefused(number);
             throw new UnavailableException(
                     "no member responded in time: check \"fencelock status\" and the load on this process");
         }
 
         try {
-            throwIfRefused(position);
+            throwIfRefused(number);
             return runForAll(attempt);
         } finally {
             lastAttempts.release();
@@ -61,16 +61,16 @@ final class LocalQueue {
 
     /** Runs a last attempt, whose refusal answers all callers that have timed out so far. */
     private SessionLock runForAll(Attempt attempt) throws InterruptedException {
-        long answered;
+        long covered;
         synchronized (this) {
-            answered = timeouts;
+            covered = lastNumber;
         }
 
         try {
             return attempt.run();
         } catch (LockedException e) {
             synchronized (this) {
-                refused = Math.max(refused, answered);
+                refusedThrough = Math.max(refusedThrough, covered);
                 refusal = String.valueOf(e.getMessage());
             }
             throw e;
@@ -78,12 +78,12 @@ final class LocalQueue {
     }
 
     private synchronized long noteTimeout() {
-        timeouts++;
-        return timeouts;
+        lastNumber++;
+        return lastNumber;
     }
 
-    private synchronized void throwIfRefused(long position) {
-        if (position <= refused) {
+    private synchronized void throwIfRefused(long number) {
+        if (number <= refusedThrough) {
             throw new LockedException(refusal);
         }
     }
