@@ -92,6 +92,7 @@ func TestRedisScriptRepeatsSafely(t *testing.T) {
 		{[]any{"HSET", "balance", 110, "NX", 1, "GET", 2}, "3", "0", true},
 		{[]any{"HGET", "balance"}, "110", "110", false},
 		{[]any{"HMGET", "NX", "GET"}, "[1 2]", "[1 2]", false},
+		{[]any{"TTL"}, "-1", "-1", false},
 		{[]any{"HDEL", "NX", "GET"}, "2", "0", true},
 		{[]any{"EXPIRE", 3600}, "1", "1", true},
 		{[]any{"HGETALL"}, "[balance 110]", "[balance 110]", false},
@@ -118,7 +119,7 @@ func TestRedisScriptRefuses(t *testing.T) {
 	s.wantReply("OK", "k", 33, "SET", 100)
 
 	// Of all the commands that Redis has, only these pass.
-	accepted := strings.Fields("get exists hget hmget hgetall set del expire hset hdel")
+	accepted := strings.Fields("get exists ttl hget hmget hgetall set del expire hset hdel")
 	for _, command := range append(require.Must(s.rdb.CommandList(ctx, nil).Result())(t), "", "SET ") {
 		if !slices.Contains(accepted, command) {
 			s.wantError("^ERR .*read, compute, and SET", "k", 34, command, 10)
@@ -130,7 +131,7 @@ func TestRedisScriptRefuses(t *testing.T) {
 	}
 
 	for _, command := range [][]any{{"DEL", "other"}, {"del", "other"}, {"EXISTS", "other"}, {"GET", "other"}, {"EXPIRE", 60, "NX"}} {
-		s.wantError("^ERR .*one key in each call", "k", 34, command...)
+		s.wantError("^ERR .*pass one key", "k", 34, command...)
 	}
 
 	for _, keys := range [][]string{
@@ -142,7 +143,7 @@ func TestRedisScriptRefuses(t *testing.T) {
 		{},
 	} {
 		err := s.rdb.Eval(ctx, s.text, keys, 34, "DEL").Err()
-		if !strings.Contains(fmt.Sprint(err), "one key in each call") && !strings.Contains(fmt.Sprint(err), "is not the fence") {
+		if !strings.Contains(fmt.Sprint(err), "pass one key") && !strings.Contains(fmt.Sprint(err), "is not the fence") {
 			t.Errorf("DEL with the keys %q: got %v, want a refusal", keys, err)
 		}
 	}
