@@ -4,7 +4,9 @@ package supervisor_test
 
 import (
 	"crypto/rand"
+	"fmt"
 	"os/exec"
+	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -112,7 +114,7 @@ func TestJobIsInterruptedByOtherSignals(t *testing.T) {
 				"sh", "-c", script)
 			p.awaitLine("ready")
 			p.signal(s)
-			p.awaitExit(code, "the command exited with 0 after a signal")
+			p.awaitExit(code, "the command exited with 0, but a signal")
 		})
 	}
 }
@@ -127,7 +129,7 @@ func TestJobIsInterruptedByASignalAfterItsExit(t *testing.T) {
 			p.signal(syscall.SIGUSR1) // does not end the wait
 			p.signal(s)
 			p.signal(syscall.SIGCONT)
-			p.awaitExit(code, "the command exited with 0 after a signal")
+			p.awaitExit(code, "the command exited with 0, but a signal")
 		})
 	}
 }
@@ -158,6 +160,31 @@ func pauseAfterExit(t *testing.T, other other) (p *process) {
 		return time.Since(began) < 250*time.Millisecond
 	})
 	return p
+}
+
+// The wait for a late signal takes half a second, so one run that ends sooner shows that there is none.
+func TestOnlyAJobThatMayHaveSucceededWaitsForASignal(t *testing.T) {
+	_, other := startMember(t)
+	const tick = "--tick=2026-01-05T00:00:00Z"
+	for _, run := range []struct {
+		command []string
+		exit    string
+	}{
+		{[]string{"lock"}, "0"},
+		{[]string{"once", tick, "--trust-exit-code"}, "0"},
+		{[]string{"once", tick}, "1"},
+	} {
+		eventually(t, fmt.Sprint(run, " ends without a wait"), func() bool {
+			args := slices.Concat([]string{"fencelock"}, run.command, []string{rand.Text(), "--", "sh", "-c"})
+			p := startProcess(t, other.endpoint, append(args, "echo $$; read line; exit "+run.exit)...)
+			p.pid()
+
+			began := time.Now()
+			p.stdin.Close()
+			p.await("end", p.ended)
+			return time.Since(began) < 500*time.Millisecond
+		})
+	}
 }
 
 // The signal comes while fencelock is terminating what the command has left behind, a second after its success.

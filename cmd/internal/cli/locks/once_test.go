@@ -154,7 +154,7 @@ func TestOnceIsStopped(t *testing.T) {
 	runner := c.once(monday, untilTerm)
 	runner.Line()
 	require.NoError(t, runner.Cmd.Process.Signal(syscall.SIGTERM))
-	runner.Wait(128+int(syscall.SIGTERM), "interrupted: the command exited with 0 after a signal", "--trust-exit-code")
+	runner.Wait(128+int(syscall.SIGTERM), "interrupted: the command exited with 0, but a signal", "--trust-exit-code")
 	c.wantOutcome(keys.Interrupted)
 
 	runner = c.once(monday, untilTerm, "--trust-exit-code")
