@@ -76,7 +76,8 @@ func TestHangupWithoutTerminal(t *testing.T) {
 	t.Parallel()
 	client, settings := clustertest.FreeAddress(t), filepath.Join(t.TempDir(), "settings.yaml")
 	require.NoError(t, syscall.Mkfifo(settings, 0o600))
-	args := append(program.MemberArgs(t.TempDir()+"/data", client, clustertest.FreeAddress(t)), "--config", settings)
+	args := append(program.MemberArgs(t.TempDir()+"/data", client, clustertest.FreeAddress(t)), "--config", settings,
+		"--log-level", "error")
 	server := program.StartCommand(t, inSession(program.Command(t, args...)))
 
 	var pipe *os.File
