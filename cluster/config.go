@@ -114,7 +114,7 @@ type Config struct {
 	// default 60 s. It does not limit a restart, or the time to catch up.
 	StartTimeout time.Duration
 
-	// OnWait, if set, receives a line for people while a start is waiting for other members, such as "m1 is waiting for
+	// OnWait, if set, is called with a message while a start is waiting for other members, such as "m1 is waiting for
 	// m2, m3: …". It is called after about a second, and again whenever those members change. It must not block.
 	OnWait func(line string)
 

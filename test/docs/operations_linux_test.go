@@ -109,14 +109,14 @@ func TestCertCreatePrintsWorkingCommands(t *testing.T) {
 	follow(output)
 	for args, want := range map[string]int{
 		"--client later": 2, // a grant and a lock
-		"--peers b.example:2380 --client root,billing --force": 3, // also the grant for the console
+
+		// Files that replace those in use need no command, and least of all one that changes a user's rights.
+		"--peers b.example:2380 --client root,billing --force": 0,
+		"--peers b.example:2380 --client billing --renew":      0,
 	} {
 		if got := follow(s.shell("a", "fencelock cert create "+args)); len(got) != want {
 			t.Errorf("%s: got %q, want %d commands", args, got, want)
 		}
-	}
-	if got := follow(s.shell("a", "fencelock cert create --peers b.example:2380 --client billing --renew")); len(got) > 0 {
-		t.Errorf("--renew: got %q, want no command that changes a user's rights", got)
 	}
 
 	const asLater = " --user later --tls-dir fencelock-certs --endpoints b.example:2379"

@@ -38,7 +38,7 @@ type Config struct {
 
 	ClusterID func(Decision) string // see [Next]
 	Record    func(Decision) error  // returns when the decision is on disk
-	Waiting   func(silent []string) // is told who has not answered, after each round that ends in waiting
+	Waiting   func(silent []string) // called after each inconclusive round, with the peers that did not answer
 	Log       *zap.Logger
 }
 

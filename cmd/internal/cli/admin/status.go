@@ -177,7 +177,7 @@ func (s clusterState) Table(w io.Writer) {
 	if len(s.Members) > 0 {
 		header := []string{"NAME", "ROLE", "STATE"}
 		for _, title := range []string{"VERSION", "BEHIND", "REVISION", "DB SIZE", "CLIENT", "PEER", "ID", "ETCD VERSION"} {
-			header = append(header, output.Extra(title))
+			header = append(header, output.OmitIfNarrow(title))
 		}
 		output.Row(w, header...)
 	}

@@ -179,7 +179,7 @@ type historyResult struct {
 
 // applyLimit keeps as many rows as the query's limit allows: the newest events, and holders if there is room left.
 //
-// What was read can have more. Its limit does not count the holders, and it never splits the events of a revision,
+// The query may return more rows than that. Its limit does not count the holders, and it never splits the events of a revision,
 // because a cursor could not continue from there. This command has no cursor.
 func (r *historyResult) applyLimit() {
 	r.truncated = r.truncated || r.Next != ""
@@ -264,11 +264,12 @@ func (r historyResult) omissions() (notes []string) {
 	for _, failure := range r.Failures {
 		notes = append(notes, "Showing only what the other members recorded, because "+output.Visible(failure)+".")
 	}
-	switch {
-	case r.truncated:
+	if r.truncated {
 		notes = append(notes, r.limitNote())
-	case r.holdersCut:
-		notes = append(notes, fmt.Sprintf("Stopped at --limit %d, so not all holders are shown. For more, raise --limit.", r.query.Limit))
+	}
+	if r.holdersCut {
+		const advice = `For more, raise --limit, or see the current ones with "fencelock locks".`
+		notes = append(notes, fmt.Sprintf("Stopped at --limit %d, so not all holders are shown. %s", r.query.Limit, advice))
 	}
 	if r.MoreHolders {
 		notes = append(notes, "Not all holders are shown. Use a longer prefix to see the rest.")
@@ -278,7 +279,8 @@ func (r historyResult) omissions() (notes []string) {
 
 // limitNote says how far back a truncated result goes, and how to see more.
 func (r historyResult) limitNote() string {
-	since := r.format(r.Since, time.DateTime+".000 MST") // as --until, a whole second would skip the events in its remainder
+	// Print milliseconds, so that passing this time to --until skips no events.
+	since := r.format(r.Since, time.DateTime+".000 MST")
 	note := fmt.Sprintf("Stopped at --limit %d, so this only goes back to %s. ", r.query.Limit, since)
 	if len(r.query.Kinds) > 0 {
 		return note + "For more, raise --limit or set --until."

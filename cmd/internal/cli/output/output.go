@@ -3,7 +3,7 @@
 // No name, token or address is ever cut, because the next command needs what this one shows. In a pipe, a
 // row is one line. On a terminal, a table that is too wide is made to fit in three steps:
 //
-//  1. The gaps between the columns narrow, and the [Extra] columns that still do not fit are omitted.
+//  1. The gaps between the columns narrow, and the [OmitIfNarrow] columns that still do not fit are omitted.
 //  2. A cell that is wider than half the screen is moved out of its column: in the first column it gets a line above its
 //     row, elsewhere it goes below, as "holder: …". So one long name does not spoil the other rows.
 //  3. The columns on the right that still do not fit go below each row in the same way, unless they are [Optional].

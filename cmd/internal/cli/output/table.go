@@ -24,9 +24,9 @@ func Row(w io.Writer, cells ...string) {
 // says so. Otherwise, cells that are longer than a line are truncated, so do not use it for names or addresses.
 func Optional(title string) string { return title + optionalMark }
 
-// Extra marks a header cell at the right end of a table whose rows should each stay on one line. Such a column is shown
+// OmitIfNarrow marks a header cell at the right end of a table whose rows should each stay on one line. Such a column is shown
 // in full or not at all, and is omitted before any cell is moved. A line below the table says so.
-func Extra(title string) string { return Optional(title + extraMark) }
+func OmitIfNarrow(title string) string { return Optional(title + extraMark) }
 
 // [Visible] keeps these marks out of other cells.
 const (

@@ -27,7 +27,7 @@ func TestLayOut(t *testing.T) {
 			"NAME  OWNER  NOTE\na            1\n  owner: " + long + "\nb     me     2\n"},
 		"a long optional cell is cut": {Screen{Width: 20}, "KEY\t" + Optional("VALUE") + "\nk\t" + long + "\n",
 			"KEY  VALUE\nk\n  value: xxxxxxxxxx…\n"},
-		"an extra column goes first": {Screen{Width: 60}, "NAME\t" + Extra("A") + "\t" + Extra("B") + "\n" + long + "\t1\tseconds\n",
+		"an extra column goes first": {Screen{Width: 60}, "NAME\t" + OmitIfNarrow("A") + "\t" + OmitIfNarrow("B") + "\n" + long + "\t1\tseconds\n",
 			"NAME" + strings.Repeat(" ", 48) + "A\n" + long + "  1\n(no room for B; add \"| cat\" to see all)\n"},
 		"no room at all": {Screen{Width: 1}, "A\tB\nab\tcd\n", "A\nab\n  b: cd\n"},
 		"no header":      {Screen{Width: 20}, "error\tthe disk is full again\n", "error   the disk is\n        full again\n"},
