@@ -1,8 +1,8 @@
 // Package kvstore is the fenced key-value store: records in etcd that only the holder of a lock can read and write.
 // It implements the interfaces of package [kv].
 //
-// A write passes through three files. [KV.Put] in kv.go describes the change, fence.go adds the compares and the put of
-// the fence, and commit in send.go hands the transaction to the session's journal, which sends it.
+// [KV.Put] in kv.go describes a change, and [Set.write] in write.go carries it out: requestFor builds the transaction, and
+// commit hands it to the session's journal. Reads are in fence.go, and refusal.go explains a compare that has failed.
 //
 // # A live claim is the fence
 //

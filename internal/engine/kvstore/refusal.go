@@ -1,0 +1,148 @@
+package kvstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// The results of the reads that [KV.state] returns.
+const (
+	stateFence = iota
+	stateClaim
+	stateHead
+	stateWriter
+)
+
+// state returns the reads of the lock's state, including the given read of the handle's claim. The head
+// of the queue is read with its value, because the value contains the claim's mode.
+func (h *KV) state(claim clientv3.Op) []clientv3.Op {
+	reads := []clientv3.Op{clientv3.OpGet(h.fenceKey()), claim, clientv3.OpGet(h.queue(), clientv3.WithFirstCreate()...)}
+	if h.delegate != nil {
+		reads = append(reads, clientv3.OpGet(h.core.Space.Writer(h.seq.Lock)))
+	}
+	return reads
+}
+
+// getState returns the reads of the lock's state for a handle that knows its claim.
+func (h *KV) getState() []clientv3.Op {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.state(clientv3.OpGet(h.claim))
+}
+
+// refusal returns why the compares of a fenced request did not hold, given the state of each lock.
+func (s Set) refusal(ctx context.Context, op string, states response) error {
+	each := len(states.Results) / len(s)
+	for i, h := range s {
+		if err := h.checkState(ctx, response{Results: states.Results[i*each:]}); err != nil {
+			return fmt.Errorf("%s: %w", op, handleError{h, err})
+		}
+	}
+	return fmt.Errorf("%s: %w", op, kv.ErrConflict)
+}
+
+// handleError is an error that concerns one handle of a Set.
+type handleError struct {
+	handle *KV
+	err    error
+}
+
+func (e handleError) Error() string { return e.err.Error() }
+func (e handleError) Unwrap() error { return e.err }
+
+// refusedHandle returns the handle that a refusal concerns.
+func (s Set) refusedHandle(refusal error) *KV {
+	if e, ok := errors.AsType[handleError](refusal); ok {
+		return e.handle
+	}
+	return s[0] // a delegated handle, which is always alone, also finds reasons of its own
+}
+
+// checkState returns nil if the handle's claim holds the lock.
+func (h *KV) checkState(ctx context.Context, state response) error {
+	token := h.seq.Token
+	head := state.first(stateHead)
+	highest, err := h.overtakenBy(state.first(stateFence), head)
+	switch exists := state.first(stateClaim).GetCreateRevision() == int64(token); {
+	case err != nil:
+		return err
+	case highest >= token:
+		// sim:reached fence: it refuses a stale token
+		stale := &fencing.StaleError{Guard: h.seq.Lock, Token: token, Highest: highest}
+		if broken := h.findBreak(ctx); broken != nil {
+			return fmt.Errorf("%w: %w", broken, stale)
+		}
+		return stale
+	case !exists:
+		if broken := h.findBreak(ctx); broken != nil {
+			return fmt.Errorf("%w: %w", fencing.ErrNotHeld, broken)
+		}
+		return fmt.Errorf("%w: the claim of token %v is gone: it was released, broken, or its session ended", fencing.ErrNotHeld, token)
+	case head.CreateRevision < int64(token) && !h.shared:
+		// sim:reached fence: it refuses a waiter
+		return fmt.Errorf("%w: token %v still waits in the queue, behind token %v", fencing.ErrNotHeld, token, head.CreateRevision)
+	}
+	return nil
+}
+
+// findBreak returns a *fencing.BrokenError if the handle's claim is known to have been broken, and otherwise
+// nil. It sends a separate request, so that only refused operations pay for the lookup.
+func (h *KV) findBreak(ctx context.Context) error {
+	read := clientv3.OpGet(h.core.Space.Break(h.seq.Lock, false, h.seq.Token))
+	resp, err := sendRead(ctx, h.core, request{Op: "read who broke it", Then: []clientv3.Op{read}})
+	if err != nil {
+		return nil // the operation is refused either way
+	}
+	return keys.Broken(h.seq.Lock, h.seq.Token, resp.first(0).GetValue())
+}
+
+// overtakenBy returns a token that has overtaken the handle's: either the fence's, or that of the first claim
+// in the queue. It returns 0 if there is none.
+func (h *KV) overtakenBy(fence, head *mvccpb.KeyValue) (highest fencing.Token, err error) {
+	if fence != nil {
+		value, err := keys.ParseFence(string(fence.Value))
+		if err != nil {
+			return 0, err
+		}
+		if value > keys.Claimed(h.seq.Token) {
+			highest = value.Token()
+		}
+	}
+
+	if head.GetCreateRevision() > int64(h.seq.Token) {
+		if bothShared := h.shared && keys.DecodeClaim(head.Value).Mode == keys.Shared; !bothShared {
+			highest = max(highest, fencing.Token(head.CreateRevision))
+		}
+	}
+	return highest, nil
+}
+
+// reportRefusal tells the client's observer if err is a refusal by the fence.
+func (s Set) reportRefusal(ctx context.Context, err error) {
+	if isRefusal(err) {
+		h := s.refusedHandle(err)
+		h.core.Refused(ctx, h.seq, err)
+	}
+}
+
+func isRefusal(err error) bool {
+	return errors.Is(err, fencing.ErrStale) || errors.Is(err, fencing.ErrNotHeld) || errors.Is(err, fencing.ErrNotIssued)
+}
+
+// recordRefusal stores the token of a refused write, for people who inspect the lock. It does so once per
+// token.
+func (h *KV) recordRefusal(ctx context.Context) {
+	key, token := h.core.Space.Refused(h.seq.Lock), h.seq.Token.String()
+	req := Set{h}.request("record a refusal")
+	req.If = []clientv3.Cmp{clientv3.Compare(clientv3.Value(key), "=", token)}
+	req.Else = []clientv3.Op{clientv3.OpPut(key, token)}
+	_, _ = sendWrite(ctx, h.core, req) // best effort; the write is refused either way
+}
