@@ -354,7 +354,10 @@ func TestLimitsOfASetStartWithItsLastLock(t *testing.T) {
 		return c.AcquireAll(t.Context(), []string{"a", "b"}, client.Options{MaxDuration: time.Second})
 	})
 	awaitQueue(t, cluster.Client(t), "b", 2)
-	time.Sleep(1500 * time.Millisecond) // longer than the limit
+
+	// A lock that was taken after "a", with the same limit, shows when that would have run out.
+	later := require.Must(c.Acquire(bounded(t), "later", client.Options{MaxDuration: time.Second}))(t)
+	locktest.Await(t, later.Done(), "the limit")
 	mustUnlock(t, held)
 
 	for _, l := range locktest.AwaitGrant(t, waiting) {
