@@ -99,16 +99,64 @@ def test_cancelled_wait(client, other, names):
     assert_free(names)
 
 
-def test_loss_during_the_wait(run, other, names, threads, skip_time):
+def test_lost_session_ends_the_wait(run, other, names, threads, skip_time):
     with other.lock(names[1]):
-        waiting = threads.submit(run, names, never, max_duration=10)
+        waiting = threads.submit(run, names, never, ttl=20)
+        rig.await_claims(names[1], 1, 1)
+        skip_time(20)
+
+        with pytest.raises(fencelock.LostError, match="has not run"):
+            waiting.result(rig.TIMEOUT)
+        rig.await_claims(names[1], 1, 0)
+
+
+@pytest.mark.parametrize("limit", ["max_silence", "max_duration"])
+def test_limits_start_with_the_block(run, other, names, threads, skip_time, limit):
+    def work(locks):
+        assert not any(lock.lost.is_set() for lock in locks)
+        skip_time(10)
+        assert all(lock.lost.is_set() for lock in locks)
+
+    with other.lock(names[1]):
+        waiting = threads.submit(run, names, work, **{limit: 10})
         rig.await_claims(names[1], 1, 1)
         skip_time(10)
 
     with pytest.raises(fencelock.OverdueError) as lost:
         waiting.result(rig.TIMEOUT)
-    assert not lost.value.completed
+    assert lost.value.completed
     assert_free(names)
+
+
+class TestThroughProxy:
+    @pytest.fixture
+    def client(self, new_client, proxy):
+        return new_client(proxy.url)
+
+    def test_break_that_no_renewal_has_found(self, run, other, names, proxy, threads):
+        with other.lock(names[1]):
+            waiting = threads.submit(run, names, never)
+            rig.eventually(lambda: 423 in (each["status"] for each in proxy.requests()))
+            rig.break_lock(names[0])
+
+        with pytest.raises(fencelock.LostError, match="has not run") as lost:
+            waiting.result(rig.TIMEOUT)
+        assert not lost.value.completed
+        assert_free(names)
+
+    def test_free_locks_are_not_verified(self, run, names, proxy):
+        run(names, lambda locks: None)
+        assert not proxy.requests("GET", "/v1/verify/")
+
+    def test_failure_does_not_wait_for_releases(
+        self, run, other, names, proxy, threads
+    ):
+        proxy.inject("hang", "DELETE", "/v1/locks/")
+        with other.lock(names[1]), pytest.raises(fencelock.LockedError):
+            threads.submit(run, names, never, timeout=0).result(rig.TIMEOUT / 2)
+
+        proxy.heal()
+        assert_free(names)
 
 
 @pytest.mark.parametrize("broken", [[0], [1], [0, 1]], ids=str)
