@@ -210,13 +210,18 @@ export function lock<T>(
  * Like lock, with several exclusive locks. work gets them in the order of names, each with its own
  * token, and transaction(db, locks, …) passes all their fences.
  *
- * They are taken in the order of the names' UTF-8 bytes, so that callers cannot deadlock. If one
- * cannot be taken, the others are released. A repeated name is a TypeError, and no names or more
- * than 100 are a RangeError. Whichever lock is lost, LostError.completed says whether work ran to
- * its end.
+ * They are taken one after another, in the order of the names' UTF-8 bytes, so that callers who
+ * keep that order cannot deadlock. Each costs a request. If one cannot be taken, the others are
+ * released. A repeated name is a TypeError, and no names or more than 100 are a RangeError.
+ * Whichever lock is lost, LostError.completed says whether work ran to its end. If a loss is known
+ * before work starts, the wait ends, and work does not run.
  *
- * timeout and signal cover the whole wait. The other options apply to each lock from its grant,
- * even while the call waits for the next one.
+ * Set a timeout. The call holds the earlier locks while it waits for the next, so one stuck lock
+ * also delays those who want the others. And a caller that nests locks in another order can
+ * deadlock with it until a timeout ends either wait.
+ *
+ * timeout and signal cover the whole wait. The other options apply to each lock, and the limits
+ * start with work.
  */
 export function lockAll<T>(
   names: readonly string[],

@@ -21,6 +21,8 @@ const STOPPED = 1
 const SILENT = 2
 const TOO_LONG = 3
 
+const NEVER = 2 ** 50 // milliseconds; a Deadline needs a whole number
+
 /** Measures the time that a lock has left within its limits. Two threads share its state. */
 class Watchdog {
   #state
@@ -70,6 +72,13 @@ class Watchdog {
 
   advance() {
     if (this.left() > 0) this.#silence?.set(now(), this.shared.silence.limit)
+  }
+
+  /** Puts both limits off until restart, unless one has been reached. */
+  suspend() {
+    if (this.left() <= 0) return
+    this.#silence?.set(now(), NEVER)
+    this.#duration?.set(now(), NEVER)
   }
 
   /** Measures both limits from now on, unless one has been reached. */

@@ -2,6 +2,7 @@ import assert from "node:assert/strict"
 import { describe, it } from "node:test"
 import { LockedError } from "fencelock"
 import {
+  awaitAbort,
   awaitFree,
   awaitWaiters,
   breakLock,
@@ -16,6 +17,8 @@ function twoNames() {
   const prefix = unique()
   return [`${prefix}/\uff21`, `${prefix}/\u{1f512}`]
 }
+
+const NOT_RUN = { name: "LostError", completed: false, message: /has not run/ }
 
 const never = () => assert.fail("the function has run")
 const awaitAllFree = (names) => Promise.all(names.map(awaitFree))
@@ -75,19 +78,69 @@ describe("several locks", { concurrency: 4 }, () => {
     assert.deepEqual(new Set(waits), new Set(["0"]))
   })
 
-  it("run nothing if one is lost during the wait", async (t) => {
+  it("run nothing after a break that no renewal has found", async (t) => {
     const client = newClient(t)
     const names = twoNames()
     const holder = await client.acquire(names[1])
-    const waiting = client.lockAll(names, never, { maxDuration: "1s" })
-    const refused = assert.rejects(waiting, (error) => {
-      return error.name === "OverdueError" && !error.completed && !error.cause
-    })
+    const refused = assert.rejects(client.lockAll(names, never), NOT_RUN)
 
     await awaitWaiters(names[1], 1)
-    await awaitFree(names[0])
+    await breakLock(names[0])
     await holder.release()
     await refused
+    await awaitAllFree(names)
+  })
+
+  it("stop waiting once a loss is known", async (t) => {
+    const names = twoNames()
+    await newClient(t).acquire(names[1])
+    const waiting = newClient(t).lockAll(names, never, { ttl: "6s", timeout: "30s" })
+    const refused = assert.rejects(waiting, NOT_RUN)
+
+    await awaitWaiters(names[1], 1)
+    await breakLock(names[0])
+    await refused
+    await awaitWaiters(names[1], 0)
+  })
+
+  it("start their limits with the function", async (t) => {
+    const client = newClient(t)
+    const names = twoNames()
+    const holder = await client.acquire(names[1])
+    const outlast = (locks) => Promise.all(locks.map(({ signal }) => awaitAbort(signal)))
+    const waiting = client.lockAll(names, outlast, { maxSilence: "2s", maxDuration: "2s" })
+    const overdue = assert.rejects(waiting, { name: "OverdueError", completed: true })
+
+    await awaitWaiters(names[1], 1)
+    const later = await client.acquire(unique(), { maxDuration: "2s" })
+    await awaitAbort(later.signal)
+    await holder.release()
+    await overdue
+  })
+
+  it("are not verified if they were free", async (t) => {
+    const proxy = await startProxy(t)
+    await newClient(t, { endpoints: proxy.url }).lockAll(twoNames(), () => {})
+    assert.deepEqual(await proxy.requests("GET", "/v1/verify/"), [])
+  })
+
+  it("are released in the background if the call fails in an outage", async (t) => {
+    const names = twoNames()
+    await newClient(t).acquire(names[1])
+    const proxy = await startProxy(t)
+    await proxy.inject("hang", "DELETE", `/v1/locks/${names[0]}`)
+
+    const client = newClient(t, { endpoints: proxy.url })
+    const stop = new AbortController()
+    const waiting = client.lockAll(names, never, { signal: stop.signal })
+    await awaitWaiters(names[1], 1)
+    const began = performance.now()
+    stop.abort()
+    await assert.rejects(waiting, { name: "AbortError" })
+    assert(performance.now() - began < 5000, "it has waited as long as a release does")
+
+    await proxy.heal()
+    await awaitFree(names[0])
   })
 
   it("say whether the function has completed, whichever is lost", async (t) => {
