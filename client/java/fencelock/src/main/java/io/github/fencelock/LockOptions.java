@@ -1,6 +1,7 @@
 package io.github.fencelock;
 
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.TimeUnit;
 
 /**
@@ -16,12 +17,19 @@ public final class LockOptions {
     final long maxSilenceMillis; // 0 for no limit
     final long maxDurationMillis; // 0 for no limit
     final boolean election;
+    final List<SessionLock> earlier; // the locks that the same call of withLocks holds; their loss ends the wait
 
-    private LockOptions(long waitMillis, long maxSilenceMillis, long maxDurationMillis, boolean election) {
+    private LockOptions(
+            long waitMillis,
+            long maxSilenceMillis,
+            long maxDurationMillis,
+            boolean election,
+            List<SessionLock> earlier) {
         this.waitMillis = waitMillis;
         this.maxSilenceMillis = maxSilenceMillis;
         this.maxDurationMillis = maxDurationMillis;
         this.election = election;
+        this.earlier = earlier;
     }
 
     /** Returns options that wait this long for the lock, and set no limits. A wait of zero tries once. */
@@ -29,7 +37,7 @@ public final class LockOptions {
         if (wait.isNegative()) {
             throw new IllegalArgumentException("the wait is " + wait + ": pass Duration.ZERO to try only once");
         }
-        return new LockOptions(millis(wait), 0, 0, false);
+        return new LockOptions(millis(wait), 0, 0, false, List.of());
     }
 
     /**
@@ -37,12 +45,12 @@ public final class LockOptions {
      * {@link RenewedLock#progress}, writes of records and commits of fenced transactions count as progress.
      */
     public LockOptions withMaxSilence(Duration limit) {
-        return new LockOptions(waitMillis, limitMillis(limit), maxDurationMillis, election);
+        return new LockOptions(waitMillis, limitMillis(limit), maxDurationMillis, election, earlier);
     }
 
     /** Returns a copy that gives the lock up after it has been held for this long, which must be at least a second. */
     public LockOptions withMaxDuration(Duration limit) {
-        return new LockOptions(waitMillis, maxSilenceMillis, limitMillis(limit), election);
+        return new LockOptions(waitMillis, maxSilenceMillis, limitMillis(limit), election, earlier);
     }
 
     /**
@@ -50,11 +58,12 @@ public final class LockOptions {
      * command line treat its holder as a leader and its waiters as standbys, for whom a long wait is normal.
      */
     public LockOptions forElection() {
-        return new LockOptions(waitMillis, maxSilenceMillis, maxDurationMillis, true);
+        return new LockOptions(waitMillis, maxSilenceMillis, maxDurationMillis, true, earlier);
     }
 
-    LockOptions withWaitMillis(long millis) {
-        return new LockOptions(millis, maxSilenceMillis, maxDurationMillis, election);
+    /** Returns the options for the next lock of a call that holds the earlier ones, and may wait this much longer. */
+    LockOptions after(List<SessionLock> earlier, long waitMillis) {
+        return new LockOptions(waitMillis, maxSilenceMillis, maxDurationMillis, election, List.copyOf(earlier));
     }
 
     private static long limitMillis(Duration limit) {

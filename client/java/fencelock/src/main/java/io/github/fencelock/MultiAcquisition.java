@@ -1,6 +1,7 @@
 package io.github.fencelock;
 
 import io.github.fencelock.internal.Names;
+import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -13,6 +14,7 @@ import org.jspecify.annotations.Nullable;
 /** One call of {@code withLocks}. It nests calls of {@code withLock}, so interceptors and stand-ins see each lock. */
 final class MultiAcquisition<T extends @Nullable Object, E extends Exception> {
     private static final int MAX_LOCKS = 100; // as in Go; each lock takes some of the thread's stack
+    private static final long WITHDRAW_MILLIS = 1000; // how long a call that has failed waits for its releases
 
     private final Fencelock client;
     private final List<String> names; // in the caller's order
@@ -22,6 +24,8 @@ final class MultiAcquisition<T extends @Nullable Object, E extends Exception> {
 
     private final NavigableSet<String> pending = new TreeSet<>(Names.ORDER);
     private final Map<String, RenewedLock> held = new HashMap<>();
+    private final List<SessionLock> taken = new ArrayList<>(); // the same locks in order, unless they are stand-ins
+    private boolean started; // the work has been called
     private @Nullable LostAtEndException loss;
 
     MultiAcquisition(
@@ -48,6 +52,8 @@ final class MultiAcquisition<T extends @Nullable Object, E extends Exception> {
         T result;
         try {
             result = runWithPending();
+        } catch (StaleException e) {
+            throw started ? e : new StaleException("the work has not run, because " + e.getMessage(), e);
         } catch (InterruptedException | RuntimeException e) {
             throw e;
         } catch (Exception e) {
@@ -62,14 +68,25 @@ final class MultiAcquisition<T extends @Nullable Object, E extends Exception> {
 
     /** Acquires the locks that are not held yet, and runs the work under them. */
     private @Nullable T runWithPending() throws Exception {
-        String name = pending.pollFirst();
-        if (name == null) {
-            return runWork();
-        }
-
         try {
-            return client.withLock(name, options.withWaitMillis(Math.max(waitLeft.getAsLong(), 0)), lock -> {
+            return pending.isEmpty() ? runWork() : runWithNext();
+        } catch (Throwable failure) {
+            if (!started) {
+                withdraw();
+            }
+            throw failure;
+        }
+    }
+
+    private @Nullable T runWithNext() throws Exception {
+        String name = pending.pollFirst();
+        try {
+            return client.withLock(name, options.after(taken, Math.max(waitLeft.getAsLong(), 0)), lock -> {
                 held.put(name, lock);
+                if (lock instanceof SessionLock real) {
+                    real.suspendLimits();
+                    taken.add(real);
+                }
                 return runWithPending();
             });
         } catch (LostAtEndException e) {
@@ -78,12 +95,30 @@ final class MultiAcquisition<T extends @Nullable Object, E extends Exception> {
         }
     }
 
-    private T runWork() throws E {
-        List<RenewedLock> locks = names.stream().map(held::get).toList();
-        for (RenewedLock lock : locks) {
-            lock.check(); // it may have been lost during the wait for a later one
-            lock.progress();
+    private T runWork() throws E, InterruptedException {
+        if (taken.stream().skip(1).anyMatch(SessionLock::hasWaited)) {
+            findBreaks(taken.subList(0, taken.size() - 1));
         }
+
+        List<RenewedLock> locks = names.stream().map(held::get).toList();
+        locks.forEach(RenewedLock::check);
+        taken.forEach(SessionLock::restartLimits);
+        started = true;
         return work.apply(locks);
+    }
+
+    /** Ends the locks that were broken, which otherwise only a renewal would find. */
+    private static void findBreaks(List<SessionLock> locks) throws InterruptedException {
+        LongSupplier left = Moment.countdown(SessionLock.VERIFY_MILLIS);
+        for (SessionLock lock : locks) {
+            lock.verify(left.getAsLong());
+        }
+    }
+
+    /** Releases the locks of a call that has failed. In an outage, each withLock would wait for its own release. */
+    private void withdraw() {
+        LongSupplier left = Moment.countdown(WITHDRAW_MILLIS);
+        taken.forEach(lock -> lock.withdraw(left));
+        taken.clear();
     }
 }

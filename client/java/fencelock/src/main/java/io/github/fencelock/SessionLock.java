@@ -10,7 +10,7 @@ import org.jspecify.annotations.Nullable;
 
 /** A claim that has been granted. */
 final class SessionLock extends BasicHolder implements RenewedLock {
-    private static final long VERIFY_MILLIS = 2000; // short, because it delays reporting a known loss
+    static final long VERIFY_MILLIS = 2000; // short, because it delays reporting a known loss
 
     private final Claim claim;
     private final Session session;
@@ -61,6 +61,21 @@ final class SessionLock extends BasicHolder implements RenewedLock {
         }
     }
 
+    void suspendLimits() {
+        if (isHeld()) {
+            watchdog.suspend();
+        }
+    }
+
+    void restartLimits() {
+        watchdog.restart();
+    }
+
+    /** Reports whether the lock was busy when it was requested. */
+    boolean hasWaited() {
+        return claim.hasWaited();
+    }
+
     @Override
     public CompletionStage<String> ended() {
         return ending.thenApplyAsync(Ending::reason, cluster.threads.pool);
@@ -96,6 +111,16 @@ final class SessionLock extends BasicHolder implements RenewedLock {
         StaleException loss = releaseClaim();
         cluster.report(observer -> observer.ended(held, loss == null ? Cause.RELEASE : Cause.CLAIM));
         return loss;
+    }
+
+    /** Releases a lock under which no work has run. After millisLeft, the release continues in the background. */
+    void withdraw(LongSupplier millisLeft) {
+        closed.set(true);
+        if (isHeld() && end(new Ending(Cause.RELEASE, "it was released"))) { // a lost lock releases itself
+            Duration held = granted.elapsed();
+            claim.release(millisLeft);
+            cluster.report(observer -> observer.ended(held, Cause.RELEASE));
+        }
     }
 
     private @Nullable StaleException releaseClaim() {
@@ -147,8 +172,16 @@ final class SessionLock extends BasicHolder implements RenewedLock {
     /** Ends the lock if a member says that it is no longer held. */
     void verify() {
         try {
-            send(new Request("GET", "verify", this), VERIFY_MILLIS);
-        } catch (InterruptedException | FencelockException e) {
+            verify(VERIFY_MILLIS);
+        } catch (InterruptedException e) {
+            // The next renewal decides.
+        }
+    }
+
+    void verify(long timeoutMillis) throws InterruptedException {
+        try {
+            send(new Request("GET", "verify", this), timeoutMillis);
+        } catch (FencelockException e) {
             // A loss has been recorded. Without an answer, the next renewal decides.
         }
     }

@@ -3,11 +3,12 @@ package io.github.fencelock;
 import java.time.Duration;
 import org.jspecify.annotations.Nullable;
 
-/** Measures a lock's silence and duration against their limits, from when it was granted. */
+/** Measures a lock's silence and duration against their limits, from its grant or the last restart. */
 final class Watchdog {
     private final LockOptions limits;
-    private final Moment granted = Moment.now();
-    private volatile Moment advanced = granted;
+    private volatile Moment started = Moment.now();
+    private volatile Moment advanced = started;
+    private volatile boolean suspended;
 
     Watchdog(LockOptions limits) {
         this.limits = limits;
@@ -17,13 +18,27 @@ final class Watchdog {
         advanced = Moment.now();
     }
 
+    /** Lifts the limits until restart. */
+    void suspend() {
+        suspended = true;
+    }
+
+    void restart() {
+        started = Moment.now();
+        advanced = started;
+        suspended = false;
+    }
+
     /** Returns the reason to give the lock up, or null if it is within its limits. */
     @Nullable
     String overdue() {
+        if (suspended) {
+            return null;
+        }
         if (limits.maxSilenceMillis > 0 && advanced.age() >= limits.maxSilenceMillis) {
             return "the holder gave it up after " + format(limits.maxSilenceMillis) + " without progress";
         }
-        if (limits.maxDurationMillis > 0 && granted.age() >= limits.maxDurationMillis) {
+        if (limits.maxDurationMillis > 0 && started.age() >= limits.maxDurationMillis) {
             return "the holder gave it up after holding it for " + format(limits.maxDurationMillis);
         }
         return null;

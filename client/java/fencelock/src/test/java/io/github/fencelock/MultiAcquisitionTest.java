@@ -1,9 +1,12 @@
 package io.github.fencelock;
 
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static java.util.concurrent.TimeUnit.SECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatIllegalArgumentException;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import com.grack.nanojson.JsonObject;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
@@ -75,16 +78,92 @@ class MultiAcquisitionTest extends ClientTestBase {
     }
 
     @Test
-    void nothingRunsIfALockIsLostDuringTheWait() throws Exception {
+    void nothingRunsAfterABreakThatNoRenewalHasFound() throws Exception {
         RenewedLock holder = client.unfenced().lock(second, WAIT);
-        LockOptions brief = LockOptions.waitAtMost(WAIT).withMaxDuration(Duration.ofSeconds(1));
-        Task<Object> waiter = startTask(() -> client.withLocks(names, brief, held -> never(held)));
-        awaitClaims(second, 1, 1);
-        awaitClaims(first, 0, 0);
+        Proxy proxy = startProxy();
+        try (Fencelock waiter = proxy.client().build()) {
+            Task<Object> call = startTask(() -> waiter.withLocks(names, WAIT, held -> never(held)));
+            Rig.await(
+                    "the first poll is refused",
+                    () -> proxy.requests().stream().anyMatch(request -> request.getLong("status") == 423));
 
+            breakFirst();
+            holder.close();
+
+            assertNothingRan(call);
+            awaitClaims(second, 0, 0);
+        }
+    }
+
+    @Test
+    void aKnownLossEndsTheWait() throws Exception {
+        client.unfenced().lock(second, WAIT);
+        try (Fencelock waiter = Rig.client().ttl(Duration.ofSeconds(6)).build()) {
+            Task<Object> call = startTask(() -> waiter.withLocks(names, WAIT.multipliedBy(2), held -> never(held)));
+            awaitClaims(second, 1, 1);
+
+            breakFirst();
+
+            assertNothingRan(call);
+            awaitClaims(second, 1, 0);
+        }
+    }
+
+    private void breakFirst() {
+        JsonObject holder = (JsonObject) inspect(first).getArray("holders").get(0);
+        Rig.breakLock(TokenHolder.of(first, Long.parseLong(holder.getString("token"))));
+    }
+
+    private static void assertNothingRan(Task<Object> call) {
+        assertThatThrownBy(() -> call.result().get(WAIT.toSeconds(), SECONDS))
+                .cause()
+                .isInstanceOf(StaleException.class)
+                .hasMessageContaining("has not run");
+    }
+
+    @Test
+    void theLimitsStartWithTheWork() throws Exception {
+        RenewedLock holder = client.unfenced().lock(second, WAIT);
+        Duration limit = Duration.ofSeconds(2);
+        LockOptions brief = LockOptions.waitAtMost(WAIT).withMaxSilence(limit).withMaxDuration(limit);
+        Task<Object> call = startTask(() -> client.withLocks(names, brief, held -> {
+            Rig.await("both locks are overdue", () -> held.stream().noneMatch(RenewedLock::isHeld));
+            return null;
+        }));
+        awaitClaims(second, 1, 1);
+
+        RenewedLock later = client.unfenced().lock(name, brief);
+        Rig.await("a later lock is overdue", () -> !later.isHeld());
         holder.close();
 
-        assertThatThrownBy(waiter.result()::get).hasCauseInstanceOf(StaleException.class);
+        assertThatThrownBy(call.result()::get).hasCauseInstanceOf(LostAtEndException.class);
+    }
+
+    @Test
+    void freeLocksAreNotVerified() throws Exception {
+        Proxy proxy = startProxy();
+        try (Fencelock caller = proxy.client().build()) {
+            caller.runWithLocks(names, WAIT, held -> {});
+        }
+        assertThat(proxy.count("GET", "/v1/verify/")).isZero();
+    }
+
+    @Test
+    void aFailedCallDoesNotWaitOutAnOutage() throws Exception {
+        client.unfenced().lock(second, WAIT);
+        Proxy proxy = startProxy();
+        proxy.inject("hang", "DELETE", "/v1/locks/");
+        try (Fencelock waiter = proxy.client().build()) {
+            Task<Object> call = startTask(() -> waiter.withLocks(names, WAIT, held -> never(held)));
+            awaitClaims(second, 1, 1);
+
+            call.thread().interrupt();
+
+            assertThatThrownBy(() -> call.result().get(Cluster.ANSWER_MILLIS, MILLISECONDS))
+                    .hasCauseInstanceOf(InterruptedException.class);
+            proxy.heal();
+            awaitClaims(first, 0, 0);
+        }
     }
 
     @Test

@@ -4,6 +4,8 @@ import static io.github.fencelock.Rig.TIMEOUT;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import com.grack.nanojson.JsonArray;
+import com.grack.nanojson.JsonObject;
 import io.github.fencelock.Fencelock;
 import io.github.fencelock.LockInterceptor.Scope;
 import io.github.fencelock.Rig;
@@ -19,9 +21,11 @@ import jakarta.persistence.EntityManager;
 import java.sql.SQLException;
 import java.util.Collections;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executors;
+import java.util.concurrent.FutureTask;
 import org.hibernate.FlushMode;
 import org.hibernate.Session;
 import org.junit.jupiter.api.BeforeEach;
@@ -242,6 +246,28 @@ abstract class FencedBank {
 
         assertThat(database.balance(id)).isEqualTo(90);
         assertThat(database.balance(other)).isEqualTo(110);
+    }
+
+    @Test
+    void nothingRunsIfALockIsTakenOverDuringTheWaitForTheNext() throws Exception {
+        String next = name + "/other";
+        var call = new FutureTask<>(() -> locks.withLocks(List.of(name, next), TIMEOUT, held -> teller.add(id, -10)));
+
+        try (var busy = locks.unfenced().lock(next, TIMEOUT)) {
+            new Thread(call).start();
+            Rig.await("the call waits", () -> !claims(next, "waiters").isEmpty());
+            var first = TokenHolder.of(
+                    name, Long.parseLong(claims(name, "holders").getObject(0).getString("token")));
+            SqlFence.of(database.source()).runTransaction(successor(first), db -> {});
+            Rig.breakLock(first);
+        }
+
+        assertThatThrownBy(call::get).cause().isInstanceOf(StaleException.class).hasMessageContaining("has not run");
+        assertThat(database.balance(id)).isEqualTo(100);
+    }
+
+    private static JsonArray claims(String name, String kind) {
+        return ((JsonObject) Rig.http("GET", Rig.endpoints().get(0) + "/v1/locks/" + name, Map.of())).getArray(kind);
     }
 
     @Test
