@@ -42,7 +42,7 @@ type transfer struct {
 var accountIDs = []string{"\uff21", "\U0001f512"}
 
 // All four languages transfer in both directions, as a user with a prefix. Each is paused at each stage until its lease has
-// expired. Nobody's wait for a lock ends, so a deadlock shows as a missing answer.
+// expired. No teller's timeout ends before the test does, so a deadlock shows as a missing answer.
 func TestTransfersInFourLanguages(t *testing.T) {
 	t.Parallel()
 	b := openBank(t)
