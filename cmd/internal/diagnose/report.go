@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
@@ -110,6 +112,7 @@ func Inspect(ctx context.Context, c *core.Core, user, name string) (Report, erro
 	r.checkFence()
 	if contended {
 		r.addChain(graph.chain(ctx, r.Holders))
+		r.addOwnWaits(graph)
 	}
 	r.WhyStuck = graph.WhyStuck(ctx, r.Lock)
 	return r, nil
@@ -230,8 +233,7 @@ func (r *Report) checkFence() {
 // addChain adds findings about the other locks that the holders wait for.
 func (r *Report) addChain(chain []waitgraph.Wait) {
 	for _, w := range chain[:min(len(chain), maxReportedWaits)] {
-		waiter, holder := ClaimOf(w.Waiter), ClaimOf(w.Holder)
-		r.addf("%s is waiting for %s, which %s holds with token %v.", waiter.Who(), Visible(waiter.Lock), holder.Who(), holder.Token)
+		r.addf("%s, which %s holds with token %v.", describeWait(w), ClaimOf(w.Holder).Who(), w.Holder.Token)
 	}
 
 	cycle := waitgraph.CycleIn(chain)
@@ -243,6 +245,26 @@ func (r *Report) addChain(chain []waitgraph.Wait) {
 	}
 	last := ClaimOf(cycle[len(cycle)-1].Holder)
 	r.addf("These sessions are waiting for each other. %s To resolve it, run: %s", maybeDeadlock, breakCommand(last))
+}
+
+// addOwnWaits adds a finding if the holder's own session is waiting for the lock. The cluster cannot tell a session's
+// tasks apart, but it takes two locks for them to wait for each other.
+func (r *Report) addOwnWaits(graph *Graph) {
+	if len(r.Holders) == 0 || len(r.Deadlock) > 0 {
+		return
+	}
+
+	holder := r.Holders[0]
+	switch own := graph.waits.OwnWaits(int64(holder.Lease)); {
+	case !slices.Contains(own, r.Name):
+	case len(own) == 1:
+		r.addf("%s is also waiting for this lock. That is normal if its threads or tasks take turns.", holder.Who())
+	default:
+		r.Deadlock = append(r.Deadlock, holder.Who())
+		r.addf("%s is waiting for locks that it holds itself: %s. "+
+			"This is a deadlock if its threads or tasks nest them in different orders. To resolve it, run: %s",
+			holder.Who(), Visible(strings.Join(own[:min(len(own), maxReportedWaits)], ", ")), breakCommand(holder))
+	}
 }
 
 func breakCommand(c Claim) string {

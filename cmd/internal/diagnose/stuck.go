@@ -28,7 +28,7 @@ func (g *Graph) WhyStuck(ctx context.Context, l Lock) string {
 
 	var waits []string
 	for _, w := range cycle[:min(len(cycle), maxReportedWaits)] {
-		waits = append(waits, ClaimOf(w.Waiter).Who()+" is waiting for "+Visible(w.Waiter.Lock))
+		waits = append(waits, describeWait(w))
 	}
 	return strings.Join(waits, ", ") + ". " + maybeDeadlock
 }

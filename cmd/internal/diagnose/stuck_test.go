@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // Two clients that wait for each other's locks for a moment may do so in different tasks.
@@ -22,6 +24,18 @@ func TestStuckInACycle(t *testing.T) {
 	own := lockOf("a", []int64{1}, []int64{1})
 	if got := graphOf(own).WhyStuck(t.Context(), own); got != "" {
 		t.Errorf("two tasks of one client: got %q, want nothing", got)
+	}
+}
+
+// Session 2 runs inside session 1, and waits for its lock.
+func TestStuckBehindAnOuterCommand(t *testing.T) {
+	a := lockOf("a", []int64{1}, []int64{2})
+	a.Waiters[0].Labels = keys.OuterSessions{1}.Labels()
+	a.Waiters[0].Since = time.Now().Add(-time.Minute)
+
+	const want = "p2, nested inside the lock a, is waiting for a. " + maybeDeadlock
+	if got := graphOf(a).WhyStuck(t.Context(), a); got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 

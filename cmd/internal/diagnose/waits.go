@@ -22,6 +22,15 @@ func (g *Graph) chain(ctx context.Context, holders []Claim) []waitgraph.Wait {
 	return g.waits.Chain(ctx, stored(holders))
 }
 
+// describeWait says who waits for which lock, as a clause.
+func describeWait(w waitgraph.Wait) string {
+	who := ClaimOf(w.Waiter).Who()
+	if w.Held.Lease != w.Waiter.Lease {
+		who += ", nested inside the lock " + Visible(w.Held.Lock) + ","
+	}
+	return who + " is waiting for " + Visible(w.Waiter.Lock)
+}
+
 // stored is the inverse of [ClaimOf], for the fields that a graph needs.
 func stored(claims []Claim) []keys.Claim {
 	list := make([]keys.Claim, len(claims))

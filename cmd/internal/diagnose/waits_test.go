@@ -52,11 +52,21 @@ func TestChains(t *testing.T) {
 		{"a chain into a cycle", []Lock{
 			lockOf("a", ids{1}, ids{9}), lockOf("b", ids{4, 2}, ids{1, 3}), lockOf("c", ids{3}, ids{2}),
 		}, 3, []string{"p2", "p3"}},
+		{"tasks that take turns", []Lock{lockOf("a", ids{1}, ids{1})}, 0, nil},
+		{"a cycle beside tasks that take turns", []Lock{
+			lockOf("a", ids{1}, ids{1, 2}), lockOf("b", ids{2}, ids{2, 1}),
+		}, 2, []string{"p1", "p2"}},
+		{"tasks that may nest two locks", []Lock{lockOf("a", ids{1}, ids{1}), lockOf("b", ids{1}, ids{1})}, 0, []string{"p1"}},
+		{"a wait beside such tasks", []Lock{
+			lockOf("c", ids{1}, ids{2}), lockOf("a", ids{1}, ids{1}), lockOf("b", ids{1}, ids{1}),
+		}, 0, nil},
 		{"claims without a lease", []Lock{lockOf("a", ids{1}, ids{0}), lockOf("b", ids{0}, ids{1})}, 1, nil},
 	} {
-		chain := graphOf(c.locks...).chain(t.Context(), c.locks[0].Holders)
-		var r Report
+		graph := graphOf(c.locks...)
+		chain := graph.chain(t.Context(), c.locks[0].Holders)
+		r := Report{Lock: c.locks[0]}
 		r.addChain(chain)
+		r.addOwnWaits(graph)
 
 		if len(chain) != c.waits || !slices.Equal(r.Deadlock, c.deadlock) {
 			t.Errorf("%s: got %d waits and the deadlock %q, want %d and %q: %q",

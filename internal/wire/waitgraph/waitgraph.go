@@ -21,8 +21,9 @@ const (
 	deadlockAfter = 30 * time.Second
 )
 
-// Wait is one link in a chain: a session waits for a lock that another one holds.
+// Wait is one link in a chain: Held is not released because Waiter waits for a lock that Holder has.
 type Wait struct {
+	Held   keys.Claim // of the waiter's session, or of one of its [keys.OuterSessions]
 	Waiter keys.Claim
 	Holder keys.Claim
 }
@@ -30,23 +31,38 @@ type Wait struct {
 // Graph is a wait-for graph. Both sessions and locks are nodes: with an edge from each waiter to
 // each shared holder, its size would be quadratic.
 type Graph struct {
-	waiters map[int64][]keys.Claim
+	waiters map[int64][]keys.Claim  // keyed by each session that the wait holds up
 	holders map[string][]keys.Claim // keyed by lock name
+	own     map[int64][]string      // see OwnWaits
 }
 
 // New returns an empty graph.
 func New() *Graph {
-	return &Graph{waiters: map[int64][]keys.Claim{}, holders: map[string][]keys.Claim{}}
+	return &Graph{waiters: map[int64][]keys.Claim{}, holders: map[string][]keys.Claim{}, own: map[int64][]string{}}
 }
 
 // Add adds the waits for a lock, which must not be a semaphore.
 func (g *Graph) Add(lock string, holders, waiters []keys.Claim) {
 	for _, w := range waiters {
-		if w.Lease != 0 { // claims without a lease have nothing in common
-			g.waiters[w.Lease] = append(g.waiters[w.Lease], w)
+		switch {
+		case w.Lease == 0: // claims without a lease have nothing in common
+		case len(holders) == 1 && holders[0].Lease == w.Lease:
+			if keys.PurposeOf(holders) == "" {
+				g.own[w.Lease] = append(g.own[w.Lease], lock)
+			}
+		default:
+			for _, session := range append(keys.OuterSessionsIn(w.Labels), w.Lease) {
+				g.waiters[session] = append(g.waiters[session], w)
+			}
 			g.holders[lock] = holders
 		}
 	}
+}
+
+// OwnWaits returns the locks that a session both holds and waits for, in the order of their names. Usually its tasks
+// just take turns. Such waits are not part of any chain, because each would be a cycle, and could hide a real one.
+func (g *Graph) OwnWaits(lease int64) []string {
+	return slices.Compact(slices.Sorted(slices.Values(g.own[lease])))
 }
 
 // Chain returns a chain of waits that starts with one of holders. It prefers a chain that leads
@@ -64,7 +80,8 @@ func (g *Graph) Deadlock(ctx context.Context, holders []keys.Claim) []Wait {
 
 	cycle := CycleIn(g.Chain(ctx, holders))
 	recent := func(w Wait) bool { return time.Since(w.Waiter.Since) < deadlockAfter }
-	if len(cycle) < 2 || slices.ContainsFunc(cycle, recent) { // in a cycle of one, two tasks of a client take turns
+	takeTurns := len(cycle) == 1 && cycle[0].Waiter.Lease == cycle[0].Holder.Lease // a reader and a writer of one client
+	if takeTurns || slices.ContainsFunc(cycle, recent) {
 		return nil
 	}
 	return cycle
@@ -99,12 +116,16 @@ func (s *search) run(ctx context.Context, holders []keys.Claim) (chain []Wait) {
 	}
 
 	inChain := map[int64]bool{}
-	for at := start.next.Lease; !inChain[at] && s.sessions[at] != nil && s.sessions[at].next.Lease != 0; {
-		inChain[at] = true
-		waiter := s.sessions[at].next
-		holder := s.locks[waiter.Lock].next
-		chain = append(chain, Wait{waiter, holder})
-		at = holder.Lease
+	for held := start.next; !inChain[held.Lease]; {
+		session := s.sessions[held.Lease]
+		if session == nil || session.next.Lease == 0 {
+			break
+		}
+
+		inChain[held.Lease] = true
+		holder := s.locks[session.next.Lock].next
+		chain = append(chain, Wait{Held: held, Waiter: session.next, Holder: holder})
+		held = holder
 	}
 	return chain
 }
@@ -170,7 +191,7 @@ func (s *search) visitSession(ctx context.Context, lease int64, depth int) int {
 // CycleIn returns the waits at the end of a chain that form a cycle, if there is one.
 func CycleIn(chain []Wait) []Wait {
 	for i, w := range chain {
-		if w.Waiter.Lease == chain[len(chain)-1].Holder.Lease {
+		if w.Held.Lease == chain[len(chain)-1].Holder.Lease {
 			return chain[i:]
 		}
 	}
