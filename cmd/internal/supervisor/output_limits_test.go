@@ -354,3 +354,20 @@ func (term *terminal) resize(columns uint16) {
 	}))
 	require.NoError(term.t, err)
 }
+
+// Output is progress for every lock of a set. At the limit, all of them stay held until the command has stopped.
+func TestLimitOfSeveralLocks(t *testing.T) {
+	_, other := startMember(t)
+	script := "trap 'echo stopping; read _; exit' TERM; " + chatter + "; echo; sleep 600 & wait"
+	p := startProcess(t, other.endpoint, "fencelock", "lock", "--ttl", "5m", "--max-silence", silence.String(), "x", "y",
+		"--", "sh", "-c", script)
+	p.awaitLine(strings.Repeat(".", 16))
+	p.awaitLine("stopping")
+	other.wantLocked("x")
+	other.wantLocked("y")
+
+	p.stdin.Close()
+	p.awaitExit(123, `fencelock: locks ["x" "y"]: `, gaveUp)
+	other.wantFree("x")
+	other.wantFree("y")
+}

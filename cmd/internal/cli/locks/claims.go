@@ -10,6 +10,7 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // claimRows writes the rows for a queue: first the holders, then the waiters.
@@ -62,7 +63,7 @@ func waiting(l diagnose.Lock) string {
 	return text
 }
 
-// notes returns a claim's LABELS cell: its kind, reason and limits in brackets, if it has any, followed by its labels.
+// notes returns a claim's LABELS cell: its kind, reason, limits and nesting in brackets, followed by its labels.
 // A label that contains a bracket is quoted, so that it cannot imitate a kind.
 func notes(c diagnose.Claim) string {
 	var parts []string
@@ -75,8 +76,14 @@ func notes(c diagnose.Claim) string {
 	if limits := c.Limits(); limits != "" {
 		parts = append(parts, "[gives up "+limits+"]")
 	}
+	if len(keys.OuterSessionsIn(c.Labels)) > 0 {
+		parts = append(parts, "[nested]")
+	}
 
 	for _, key := range slices.Sorted(maps.Keys(c.Labels)) {
+		if key == keys.OuterSessionsLabel {
+			continue
+		}
 		label := key + "=" + c.Labels[key]
 		if strings.Contains(label, "[") {
 			label = strconv.Quote(label)

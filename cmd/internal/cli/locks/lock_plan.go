@@ -3,6 +3,7 @@ package locks
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -40,6 +41,9 @@ type lockPlan struct {
 	names  []string
 	owner  string
 	labels map[string]string
+	outer  keys.OuterSessions // of the "fencelock lock" commands that this one runs inside
+
+	requested *lastRequest // observes the plan's client
 
 	shared bool
 	limit  int  // the semaphore's limit, or 0 for a lock
@@ -82,6 +86,8 @@ func (o *lockOptions) plan(a *app.App, cmd *cobra.Command, names, command []stri
 	p := &lockPlan{
 		config:       cfg,
 		names:        names,
+		outer:        keys.ParseOuterSessions(a.Getenv(sessionsVariable)),
+		requested:    new(lastRequest),
 		shared:       o.shared,
 		limit:        o.limit,
 		anyOne:       o.anyOne,
@@ -101,6 +107,7 @@ func (o *lockOptions) plan(a *app.App, cmd *cobra.Command, names, command []stri
 	if p.labels, err = parseLabels(o.labels); err != nil {
 		return nil, app.WithCommand(cmd, err)
 	}
+	maps.Copy(p.labels, p.outer.Labels())
 
 	if len(command) > 0 {
 		if p.command, err = resolve(a, command); err != nil {
@@ -129,6 +136,7 @@ func (p *lockPlan) newClient(a *app.App) (*app.Client, error) {
 	}
 	cfg.Owner = p.owner
 	cfg.Labels = p.labels
+	cfg.Observer = p.requested
 	return a.Open(cfg)
 }
 
@@ -243,6 +251,13 @@ func (p *lockPlan) limitFlags() string {
 		flags = append(flags, "--max-duration")
 	}
 	return strings.Join(flags, " or ")
+}
+
+// only returns the plan for one of its names.
+func (p *lockPlan) only(name string) *lockPlan {
+	one := *p
+	one.names = []string{name}
+	return &one
 }
 
 // String names the locks in messages.

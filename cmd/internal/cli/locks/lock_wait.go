@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/mattn/go-runewidth"
@@ -40,6 +41,14 @@ const (
 
 // noAnswer is the status of a wait while the cluster is unavailable.
 const noAnswer = ": no answer from the cluster; still trying"
+
+// lastRequest is a [client.Observer] that remembers which lock the client has asked for last.
+type lastRequest struct {
+	client.Observers // empty; supplies the other methods
+	name             atomic.Value
+}
+
+func (r *lastRequest) Acquiring(_ context.Context, name string) { r.name.Store(name) }
 
 // waitReporter says on standard error what a lock command is waiting for.
 type waitReporter struct {
@@ -79,10 +88,12 @@ func (r *waitReporter) redraw(ctx context.Context) {
 	var status string
 	var printed *string // the status in the last line that was too long
 	var refreshed time.Time
+	var awaited []string
 	for wait.Sleep(ctx, reportInterval) {
-		if time.Since(refreshed) >= terminalRefresh {
+		if names := r.awaited(); time.Since(refreshed) >= terminalRefresh || !slices.Equal(names, awaited) {
 			refreshed = time.Now()
-			status = r.status(ctx)
+			awaited = names
+			status = r.status(ctx, awaited)
 		}
 		if ctx.Err() != nil {
 			break
@@ -104,20 +115,36 @@ func (r *waitReporter) redraw(ctx context.Context) {
 	}
 }
 
-// log writes a line at the beginning of the wait, and whenever the cluster becomes unavailable or recovers.
-// With --quiet, it omits the initial line.
+// log writes a line at the beginning of the wait for each lock, and whenever the cluster becomes unavailable or recovers.
+// With --quiet, it writes only the latter.
 func (r *waitReporter) log(ctx context.Context) {
-	logged := r.plan.quiet
+	var awaited []string
+	var refreshed time.Time
 	wasAway := false
-	for delay := reportInterval; wait.Sleep(ctx, delay); delay = min(2*delay, logRefresh) {
-		status := r.status(ctx)
+	for wait.Sleep(ctx, reportInterval) {
+		names := r.awaited()
+		begins := !slices.Equal(names, awaited)
+		if !begins && time.Since(refreshed) < min(refreshed.Sub(r.start), logRefresh) { // the interval doubles
+			continue
+		}
+		refreshed = time.Now()
+		awaited = names
+
+		status := r.status(ctx, awaited)
 		away := status == noAnswer
-		if ctx.Err() == nil && (!logged || away != wasAway) {
+		if ctx.Err() == nil && ((begins && !r.plan.quiet) || away != wasAway) {
 			fmt.Fprintln(r.stderr, r.line(status))
 		}
-		logged = true
 		wasAway = away
 	}
+}
+
+// awaited returns the names that the command is waiting for: all of a pool, but only one of a set at a time.
+func (r *waitReporter) awaited() []string {
+	if name, ok := r.plan.requested.name.Load().(string); ok && !r.plan.anyOne {
+		return []string{name}
+	}
+	return r.plan.names
 }
 
 func (r *waitReporter) line(status string) string {
@@ -128,9 +155,9 @@ func (r *waitReporter) line(status string) string {
 	return fmt.Sprintf("fencelock: waiting for %v for %v%s", r.plan, time.Since(r.start).Round(time.Second), status)
 }
 
-// status says who holds the first lock that this command does not hold, and how many waiters are ahead.
-func (r *waitReporter) status(ctx context.Context) string {
-	for _, name := range r.plan.names {
+// status says who holds the first of the awaited locks that is taken, and how many waiters are ahead.
+func (r *waitReporter) status(ctx context.Context, awaited []string) string {
+	for _, name := range awaited {
 		holders, waiters, err := r.queue(ctx, name)
 		switch {
 		case errors.Is(err, client.ErrUnavailable):

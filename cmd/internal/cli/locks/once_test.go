@@ -207,7 +207,8 @@ func TestOnceThatIsSignaledFirstKeepsItsTick(t *testing.T) {
 	signals := make(chan os.Signal, 1)
 	signals <- syscall.SIGTERM
 
-	h := &holding{held: lock, lock: lock, client: &app.Client{Client: c.client}, plan: plan}
+	h := plan.holdingOf(lock)
+	h.client = &app.Client{Client: c.client}
 	err = h.runJob(&app.App{Process: app.Process{Stderr: t.Output()}}, signals)
 	if exit, ok := errors.AsType[*app.ExitError](err); !ok || exit.Code != 128+int(syscall.SIGTERM) {
 		t.Errorf("got %v, want the exit code of SIGTERM", err)
