@@ -15,6 +15,7 @@ import (
 	"os/signal"
 	"strconv"
 	"syscall"
+	"time"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing/kv"
@@ -58,7 +59,7 @@ func run(ctx context.Context, cfg client.Config) error {
 		case errors.Is(err, errNoMoney), ctx.Err() != nil:
 		case errors.Is(err, client.ErrUncertain): // the transfer may have been applied, so repeating it might pay twice
 			log.Print("the money may have moved: ", err)
-		case errors.Is(err, client.ErrUnavailable), errors.Is(err, client.ErrLost):
+		case errors.Is(err, client.ErrUnavailable), errors.Is(err, client.ErrLost), errors.Is(err, context.DeadlineExceeded):
 			log.Print("nothing has moved: ", err)
 		default:
 			return err
@@ -74,7 +75,11 @@ func run(ctx context.Context, cfg client.Config) error {
 }
 
 // transfer changes both accounts, or neither. The order of the names cannot cause a deadlock.
+// The timeout matters because UpdateAll holds one account while it waits for the other.
 func transfer(ctx context.Context, c *client.Client, from, to string, amount int) error {
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+
 	return c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs kv.Txs) error {
 		if err := add(txs.Of(from), -amount); err != nil {
 			return err
@@ -85,6 +90,9 @@ func transfer(ctx context.Context, c *client.Client, from, to string, amount int
 
 // total reads all accounts as they are at one moment.
 func total(ctx context.Context, c *client.Client) (sum int, err error) {
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+
 	err = c.UpdateAll(ctx, accounts, func(ctx context.Context, txs kv.Txs) error {
 		sum = 0 // this function may run more than once
 		for _, account := range accounts {
