@@ -29,6 +29,9 @@ func deposit(ctx context.Context, locks *client.Client, amount int) error {
 }
 
 func transfer(ctx context.Context, c *client.Client, from, to string, amount int) error {
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+
 	return c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs kv.Txs) error {
 		// Both accounts change, or neither.
 		return errors.Join(book(txs.Of(from), -amount), book(txs.Of(to), amount))
