@@ -47,6 +47,7 @@ func describe(o history.Op) string {
 	add(o.Mode != "", "(%s)", o.Mode)
 	add(o.HTTP, "over HTTP")
 	add(o.Try, "try")
+	add(len(o.Holding) > 0, "holding %s", strings.Join(o.Holding, " "))
 	add(o.Tick != 0, "tick %d", o.Tick)
 	add(o.AtMostOnce, "at most once")
 	add(o.Kind == history.Audit, "sum %d", o.Sum)

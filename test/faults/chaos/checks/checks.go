@@ -192,6 +192,7 @@ type run struct {
 	byName  map[string]*lock
 	leaks   []*op
 	breaks  []*op                     // the Break operations on all locks
+	steps   []*op                     // the Step operations on all locks
 	workers []*op                     // the Work operations
 	values  map[string]*op            // the write that stored an identity
 	leases  map[history.ClaimID]int64 // the lease of each claim; known only in a simulation
@@ -203,6 +204,7 @@ type lock struct {
 
 	acquires               []*op // all attempts
 	grants                 []*op // the attempts that are known to have succeeded
+	waits                  []*op // the attempts too, but with the lock's Step for a call that takes several locks
 	lost, data             []*op
 	breaks, probes, audits []*op
 	ticks, runs            []*op // the calls of Once, and the calls of the job's function
@@ -254,6 +256,9 @@ func newRun(in Input) *run {
 		if o.Kind == history.Break {
 			r.breaks = append(r.breaks, o)
 		}
+		if o.Kind == history.Step {
+			r.steps = append(r.steps, o)
+		}
 		if o.Value != "" && o.Write() && o.Kind != history.Delete {
 			r.values[o.Value] = o
 		}
@@ -283,10 +288,15 @@ func (l *lock) add(o *op) {
 	switch {
 	case o.Kind == history.Acquire:
 		l.acquires = append(l.acquires, o)
+		if o.Mode != history.All {
+			l.waits = append(l.waits, o)
+		}
 		if o.Outcome == history.OK {
 			l.grants = append(l.grants, o)
 			l.granted[holdOf(o)] = o
 		}
+	case o.Kind == history.Step:
+		l.waits = append(l.waits, o)
 	case o.Kind == history.Lost:
 		l.lost = append(l.lost, o)
 		if l.ends[holdOf(o)] == nil {
@@ -308,7 +318,7 @@ func (l *lock) add(o *op) {
 		l.failures = append(l.failures, o)
 	case o.Data():
 		l.data = append(l.data, o)
-		if l.target == "kv" && o.Mode == history.Exclusive && !o.HTTP && acknowledged(o) {
+		if l.target == "kv" && ownHandle(o) && !o.HTTP && acknowledged(o) {
 			l.alive[holdOf(o)] = o.Call
 		}
 	}
@@ -335,6 +345,9 @@ func search(ops []*op, after func(*op) bool) int {
 }
 
 func acknowledged(o *op) bool { return o.Outcome == history.OK }
+
+// ownHandle reports whether the operation is by an exclusive holder that uses its lock's handle, and not a bare sequencer.
+func ownHandle(o *op) bool { return o.Mode == history.Exclusive || o.Mode == history.All }
 
 // shared reports whether the operation is by a holder that excludes no other of its kind, and
 // so has no fencing token.

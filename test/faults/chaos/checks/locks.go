@@ -258,7 +258,7 @@ func checkDeadlines(r *run, result *Result) {
 		}
 
 		for _, o := range l.data {
-			if l.target != "kv" || o.Mode != history.Exclusive || !acknowledged(o) {
+			if l.target != "kv" || !ownHandle(o) || !acknowledged(o) {
 				continue
 			}
 			if end := l.ends[holdOf(o)]; end != nil && end.Return < o.Call {

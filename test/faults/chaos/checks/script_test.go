@@ -171,6 +171,20 @@ func (s *script) wait(end history.Time) *op {
 	return o
 }
 
+// step lets a call that holds some locks wait for the next, and get it. It begins at revision 1.
+func (s *script) step(client, next string, begin, end history.Time, holding ...string) *op {
+	o := s.do(&op{Event: history.Event{Client: client, Lock: next, Holding: holding}}, history.Step, begin)
+	o.Return, o.Before = end, 1
+	return o
+}
+
+// setOverlap is like overlap, but c1 holds the lock in a set with kv/set/0, whose token is 3.
+func (s *script) setOverlap(end history.Time) {
+	s.overlap(end).Mode = history.All
+	other := s.grant("c1.1", 3, 5*second)
+	other.Lock, other.Mode = "kv/set/0", history.All
+}
+
 // otherGrants grants another lock n times.
 func (s *script) otherGrants(n int, at history.Time) {
 	for i := range n {

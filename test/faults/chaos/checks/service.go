@@ -146,7 +146,7 @@ func anyDead(r *run) bool {
 			return o.Call < f.Begin && o.Return > f.Begin && acknowledged(o) && !victim(f, o.Client)
 		}
 		for _, g := range r.dead(f) {
-			if slices.ContainsFunc(r.byName[g.Lock].acquires, inherited) {
+			if slices.ContainsFunc(r.byName[g.Lock].waits, inherited) {
 				return true
 			}
 		}
@@ -238,7 +238,7 @@ func (r *run) dead(f *history.Fault) []*op {
 // never returned has waited until its client last recorded something.
 func (l *lock) next(f *history.Fault, killed []string, limit history.Time, last map[string]history.Time) (at history.Time, wanted bool) {
 	at = history.Never
-	for _, o := range l.acquires {
+	for _, o := range l.waits {
 		if o.Return <= f.Begin || slices.Contains(killed, o.Client) {
 			continue
 		}

@@ -62,7 +62,7 @@ func (r Run) targets() []*target {
 	at, all := map[string]*target{}, &target{Target: "all"}
 	for i := range r.Ops {
 		o := &r.Ops[i]
-		if o.Kind == history.Lost || o.Kind == history.Leaks {
+		if o.Kind == history.Lost || o.Kind == history.Leaks || o.Kind == history.Step {
 			continue
 		}
 		name := history.Target(o.Lock)

@@ -46,7 +46,7 @@ func (t *task) holdAndHang(ctx context.Context) {
 		}
 		sleep(ctx, pause)
 		// sim:reached limits: a holder wakes up, and writes with its old token;
-		// if w.mode == history.Bare && h.handle.Context().Err() != nil
+		// if w.mode == history.Bare && p.own.Context().Err() != nil
 		p.write("n", now.number+1, now)
 	}
 }

@@ -85,7 +85,7 @@ func (t *task) chooseOther() (w acquisition, ok bool) {
 		opts := client.Options{Labels: map[string]string{"task": strconv.Itoa(t.number)}}
 		w.take = func(ctx context.Context) (handle, error) { return t.client.Acquire(ctx, t.lock, opts) }
 	case n < 41 && t.inPair():
-		w = t.lockAll(pair())
+		w = t.chooseLockAll(pair())
 	case n < 55 && t.inPair():
 		w.names = pair()
 		w.take = func(ctx context.Context) (handle, error) {
@@ -139,7 +139,7 @@ func (h *hold) stay(ctx context.Context) {
 		defer cancel()
 		select {
 		case <-term.Done():
-		case <-h.handle.Done():
+		case <-p.own.Done():
 		}
 		return
 	}

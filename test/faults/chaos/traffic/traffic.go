@@ -195,9 +195,9 @@ func Settle(e *history.Event, err error) {
 		e.Outcome = history.OK
 	case !reads && errors.Is(err, fencing.ErrUncertain):
 		e.Outcome, e.Reason = history.Unknown, err.Error()
-	case e.Kind == history.Acquire:
+	case e.Kind == history.Acquire || e.Kind == history.Step:
 		e.Outcome, e.Reason = history.Failed, err.Error()
-		if locked, ok := errors.AsType[*client.LockedError](err); ok {
+		if locked, ok := errors.AsType[*client.LockedError](err); ok && locked.Holder.Lock == e.Lock { // not another lock of a set
 			e.Claim = int64(locked.Holder.Token)
 		}
 	case errors.As(err, &stale):
