@@ -209,6 +209,19 @@ func TestWorkDoesNotStartAfterALoss(t *testing.T) {
 		awaitQueue(t, f.etcd, "b", 1)
 	})
 
+	t.Run("broken just before the last grant", func(t *testing.T) {
+		f := newInterrupted(t, require.Timeout)
+		b := mustLock(t, f.other, "b")
+		f.after["b"] = func() { f.breakLock(t, "a") }
+		reads := f.faults.Set(grpcfault.All, queueRead, grpcfault.Pass)
+		done := f.doAll(t.Context(), t)
+		awaitIntercept(t, reads)
+
+		mustUnlock(t, b)
+		wantError(t, "DoAll", locktest.Await(t, done, "DoAll"), client.ErrLost)
+		awaitQueue(t, f.etcd, "b", 0)
+	})
+
 	t.Run("revoked at the last grant", func(t *testing.T) {
 		f := newInterrupted(t, require.Timeout)
 		s := f.client.DefaultSession()
