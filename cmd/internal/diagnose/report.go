@@ -262,8 +262,8 @@ func (r *Report) addOwnWaits(graph *Graph) {
 	default:
 		r.Deadlock = append(r.Deadlock, holder.Who())
 		r.addf("%s is waiting for locks that it holds itself: %s. "+
-			"This is a deadlock if its threads or tasks nest them in different orders. To resolve it, run: %s",
-			holder.Who(), Visible(strings.Join(own[:min(len(own), maxReportedWaits)], ", ")), breakCommand(holder))
+			"That is normal in a busy client, but a deadlock if the tokens stay the same and its threads or tasks nest them "+
+			"in different orders.", holder.Who(), Visible(strings.Join(own[:min(len(own), maxReportedWaits)], ", ")))
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -67,8 +68,48 @@ func (g *Graph) OwnWaits(lease int64) []string {
 
 // Chain returns a chain of waits that starts with one of holders. It prefers a chain that leads
 // into a cycle, and then the longest one. It returns nil if ctx ends.
+//
+// A cycle of sessions need not be one of tasks. If one account is stuck, the transfers that wait for it hold their other
+// accounts, and two clients with several transfers each soon seem to wait for each other. So if the way to a stuck lock
+// explains the holder's wait just as well, Chain returns that.
 func (g *Graph) Chain(ctx context.Context, holders []keys.Claim) []Wait {
-	return newSearch(g).run(ctx, holders)
+	chain := newSearch(g).run(ctx, holders)
+
+	var closed fencing.Token // when the last wait of the cycle began; a later wait cannot have caused it
+	for _, w := range CycleIn(chain) {
+		closed = max(closed, w.Waiter.Token)
+	}
+	if closed == 0 {
+		return chain
+	}
+
+	if ordered := g.orderedChain(ctx, holders, closed, map[string]bool{}); ordered != nil {
+		return ordered
+	}
+	return chain
+}
+
+// orderedChain returns a chain that keeps the order of the names, as calls for several locks do, and ends at a holder
+// who waits for nothing. It follows only waits that began before the given token, and returns nil if there is no such chain.
+func (g *Graph) orderedChain(ctx context.Context, holders []keys.Claim, before fencing.Token, visited map[string]bool) []Wait {
+	for _, held := range holders {
+		for _, w := range g.waiters[held.Lease] {
+			next := g.holders[w.Lock]
+			follows := held.Lock < w.Lock && held.Token < w.Token && w.Token < before
+			if !follows || visited[w.Lock] || keys.PurposeOf(next) != "" || ctx.Err() != nil {
+				continue
+			}
+			visited[w.Lock] = true
+
+			if i := slices.IndexFunc(next, func(h keys.Claim) bool { return len(g.waiters[h.Lease]) == 0 }); i >= 0 {
+				return []Wait{{Held: held, Waiter: w, Holder: next[i]}}
+			}
+			if rest := g.orderedChain(ctx, next, before, visited); rest != nil {
+				return append([]Wait{{Held: held, Waiter: w, Holder: rest[0].Held}}, rest...)
+			}
+		}
+	}
+	return nil
 }
 
 // Deadlock returns the cycle of waits that the holders of a lock lead into, if it has lasted for 30 s. It
