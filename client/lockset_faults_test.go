@@ -9,12 +9,16 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // interrupted is a client whose first set of the locks "a" and "b" meets a fault.
@@ -83,6 +87,7 @@ type lateDeadline struct {
 // run returns the error of DoAll.
 func (d lateDeadline) run(t *testing.T) error {
 	f := newInterrupted(t, require.Timeout)
+	hedging(f.client) // a duplicate of the claim ends the fault
 	var a *client.Lock
 	if d.waitsForA {
 		a = mustLock(t, f.other, "a")
@@ -129,6 +134,8 @@ func TestDeadlineBetweenTwoLocks(t *testing.T) {
 		{waitsForA: true, bIsHeld: true, inFlight: true, silence: time.Minute}: client.ErrUnavailable,
 	} {
 		t.Run(fmt.Sprintf("%+v", d), func(t *testing.T) {
+			t.Parallel()
+
 			// If only the lookup of the holder can tell, it has 250 ms, which a busy machine sometimes misses.
 			err := d.run(t)
 			for retries := 0; retries < 5 && d.bIsHeld && !d.waitsForA && errors.Is(err, client.ErrUnavailable); retries++ {
@@ -138,6 +145,9 @@ func TestDeadlineBetweenTwoLocks(t *testing.T) {
 			wantTimeout(t, err, want)
 			if !strings.Contains(err.Error(), `"b"`) {
 				t.Errorf("got %v, want it to name the next lock", err)
+			}
+			if !d.bIsHeld && strings.Contains(err.Error(), `"b": held`) {
+				t.Errorf("got %v, but nobody has held b", err)
 			}
 		})
 	}
@@ -279,6 +289,98 @@ func TestRefusalConcernsOneLockOfASet(t *testing.T) {
 			t.Errorf("%s has %d records of a refusal, want %d", name, got, want)
 		}
 	}
+}
+
+// Each fence gets its own lock's token. The next holder of "a" has queued between the set's two claims, so the set's higher
+// token would shut it out.
+func TestEachFenceOfASetGetsItsOwnToken(t *testing.T) {
+	t.Parallel()
+	f := newInterrupted(t, require.Timeout)
+	var next <-chan locktest.Result[*client.Lock]
+	f.after["a"] = func() { next = startWaiter(t, f.etcd, f.other, "a", 2) }
+	set := require.Must(f.client.AcquireAll(bounded(t), []string{"a", "b"}, client.Options{}))(t)
+	require.NoError(t, set.Update(bounded(t), move("a", "b")))
+
+	for _, l := range set {
+		if got, want := fenceOf(t, f.etcd, l.Name()), keys.Claimed(l.Token()); got != want {
+			t.Errorf("the fence of %s is %q, want %q", l.Name(), got, want)
+		}
+	}
+	mustUnlock(t, set)
+	require.NoError(t, errOf(locktest.AwaitGrant(t, next).KV().Put(bounded(t), "k", nil)))
+}
+
+// An update depends on each of its locks, wherever that stands in the set.
+func TestUpdateOfASetNeedsEveryLock(t *testing.T) {
+	t.Parallel()
+	for i, name := range []string{"a", "b", "c"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := newInterrupted(t, require.Timeout)
+			names := []string{"a", "b", "c"}
+			read := func(_ context.Context, txs kv.Txs) error { return errOf(txs.Of("a").Get("k")) }
+			awaitLoss := func(ctx context.Context, _ kv.Txs) error {
+				f.breakLock(t, name)
+				<-ctx.Done()
+				return ctx.Err()
+			}
+
+			// The claim goes just before a read, which the fence has to refuse.
+			set := mustLockAll(t, f.client, names...)
+			fencedRead := func(txn *pb.TxnRequest) bool { return len(txn.Failure) >= len(names) && !grpcfault.Writes(txn) }
+			f.faults.Set(1, fencedRead, grpcfault.Before(func(grpcfault.Request) { f.breakLock(t, name) }))
+			wantError(t, "a read", set.Update(bounded(t), read), client.ErrStale)
+			set.UnlockAsync()
+
+			// The lock is known to have ended, so the store is not asked.
+			set = mustLockAll(t, f.client, names...)
+			mustUnlock(t, set[i])
+			if err := set.Update(bounded(t), read); !errors.Is(err, set[i].Err()) {
+				t.Errorf("after a release: got %v, want the error of that lock", err)
+			}
+			set.UnlockAsync()
+
+			// The loss cancels the function.
+			set = mustLockAll(t, f.client, names...)
+			wantError(t, "Update", set.Update(bounded(t), awaitLoss), client.ErrLost)
+			set.UnlockAsync()
+
+			held := mustLock(t, f.other, "a")
+			updated := goCall(func() error {
+				return f.client.UpdateAll(context.Background(), names, func(ctx context.Context, txs kv.Txs) error {
+					if err := read(ctx, txs); err != nil { // this ends the run without the locks
+						return err
+					}
+					return awaitLoss(ctx, txs)
+				})
+			})
+			awaitQueue(t, f.etcd, "a", 2)
+			mustUnlock(t, held)
+			wantError(t, "UpdateAll", locktest.Await(t, updated, "UpdateAll"), client.ErrLost)
+		})
+	}
+}
+
+// In another session, a lock's release could overtake the update's commit.
+func TestUpdateRefusesLocksOfSeveralSessions(t *testing.T) {
+	t.Parallel()
+	cluster := startMember(t)
+	c := newClient(t, cluster, "payer")
+	set := client.LockSet{mustLock(t, c, "a"), mustLock(t, newSession(t, c, time.Minute), "b")}
+	if err := set.Update(bounded(t), move("a", "b")); err == nil || !strings.Contains(err.Error(), "not taken together") {
+		t.Errorf("got %v, want a refusal", err)
+	}
+}
+
+// The work has released one lock by itself. That does not hide the loss of another.
+func TestLossOutranksARelease(t *testing.T) {
+	t.Parallel()
+	f := newInterrupted(t, require.Timeout)
+	err := f.client.DoAll(bounded(t), []string{"a", "b"}, func(_ context.Context, set client.LockSet) error {
+		f.breakLock(t, "b")
+		return set[0].Unlock(bounded(t))
+	})
+	wantError(t, "DoAll", err, client.ErrLost)
 }
 
 // In an outage, the locks of a set share one request timeout for their releases.

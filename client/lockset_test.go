@@ -60,6 +60,8 @@ func TestLockSetHasEachLock(t *testing.T) {
 	wantError(t, "Lock in its context", err, client.ErrReentrant)
 	_, err = c.AcquireAll(bound, []string{"x", "c"}, client.Options{})
 	wantError(t, "AcquireAll in its context", err, client.ErrReentrant)
+	err = c.UpdateAll(bound, []string{"0", "c"}, move("0", "c"))
+	wantError(t, "UpdateAll in its context", err, client.ErrReentrant)
 
 	require.NoError(t, l.Unlock(bound)) // the release cancels that context
 	wantError(t, "second Unlock", l.Unlock(t.Context()), client.ErrNotHeld)
@@ -249,9 +251,7 @@ func TestAcquireAllWithTryRaces(t *testing.T) {
 		if len(won) != 1 {
 			t.Fatalf("%d tries won, want one", len(won))
 		}
-		if got := claimsUnder(t, etcd, "fencelock/lock/"); got != 3 {
-			t.Errorf("%d claims, want the winner's three", got)
-		}
+		awaitClaims(t, etcd, "fencelock/lock/", 3) // on a busy machine, a loser leaves its release to the background
 		mustUnlock(t, won[0])
 	}
 }
@@ -293,10 +293,10 @@ func TestAcquireAllWithALostClaimGivesUp(t *testing.T) {
 	cluster := startMember(t)
 	etcd := cluster.Client(t)
 	held := mustLock(t, newClient(t, cluster, "holder"), "y")
-	waiting := goLockAll(t.Context(), newClient(t, cluster, "waiter"), "x", "y", "z")
+	waiting := goLockAll(t.Context(), newClient(t, cluster, "waiter"), "w", "x", "y", "z")
 	awaitQueue(t, etcd, "y", 2)
 
-	require.Must(etcd.Delete(t.Context(), string(queueOf(t, etcd, "x")[0].Key)))(t)
+	require.Must(etcd.Delete(t.Context(), string(queueOf(t, etcd, "w")[0].Key)))(t)
 	wantError(t, "AcquireAll", locktest.Await(t, waiting, "AcquireAll").Err, client.ErrLost)
 	awaitQueue(t, etcd, "y", 1)
 	mustUnlock(t, held)

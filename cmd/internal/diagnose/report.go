@@ -248,7 +248,7 @@ func (r *Report) addChain(chain []waitgraph.Wait) {
 }
 
 // addOwnWaits adds a finding if the holder's own session is waiting for the lock. The cluster cannot tell a session's
-// tasks apart, but it takes two locks for them to wait for each other.
+// tasks apart, but a deadlock between them needs at least two locks.
 func (r *Report) addOwnWaits(graph *Graph) {
 	if len(r.Holders) == 0 || len(r.Deadlock) > 0 {
 		return
