@@ -173,12 +173,6 @@ func TestGrowAndShrink(t *testing.T) {
 	leader.Stop(t, syscall.SIGTERM)
 }
 
-// awaitExit waits until a process exits by itself.
-func awaitExit(t *testing.T, p *program.Process) (code int, rest []string) {
-	t.Helper()
-	return p.Stop(t, 0) // signal 0 is not delivered
-}
-
 // One of three members loses its disk. Its old command fails and names the remedy,
 // which works while a lock is held.
 func TestReplaceMemberWithoutDisk(t *testing.T) {

@@ -47,3 +47,9 @@ func (r result) want(t *testing.T, code int, parts ...string) result {
 	}
 	return r
 }
+
+// awaitExit waits until a process exits by itself.
+func awaitExit(t *testing.T, p *program.Process) (code int, rest []string) {
+	t.Helper()
+	return p.Stop(t, 0) // signal 0 is not delivered
+}
