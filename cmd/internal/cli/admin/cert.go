@@ -269,8 +269,7 @@ func (c certFiles) printReplacement(w io.Writer) {
 			"Check its log and \"fencelock status\" before you go on to the next host.\n", memberTLSDir)
 	}
 	if isNew("client") {
-		fmt.Fprint(w, "\nReplace each client's certificate and key with the new ones. "+
-			"If a client is new, also give it rights with \"fencelock auth grant\".\n")
+		fmt.Fprint(w, "\nReplace each client's certificate and key with the new ones. A client that is new also needs rights.\n")
 	}
 	if isNew("member") || isNew("client") {
 		fmt.Fprint(w, "\nMembers and clients use the new certificates as soon as they have them, without a restart. "+
