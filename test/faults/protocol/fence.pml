@@ -16,13 +16,24 @@
  *   NOPURGE     a purge deletes the records, but not the fence
  *   NOCLOSE     a purge in batches does not close the lock first
  *   NOLASTING   the claim that closes it has a lease
+ *
+ * With LOCKS=2 there is a second lock, and a teller who commits transfers under both takes the place
+ * of the service. A transfer is applied at most once, and nobody sees half of one. Its rules are:
+ *   NOCLAIM2    a commit does not check that its claim on the second lock holds
+ *   NOFENCE2    a commit does not compare the second fence
+ *   NOPUT2      a commit does not put the second fence
+ *   NODECIDE    the teller reads while the outcome of a commit is unknown
  */
 mtype = { NONE, NOCLAIM, NOFENCE, NOPUT, NOQUEUE, NOCONFLICT, NOABSENT, NOFREE, NOEMPTY, NOEVIDENCE, NOPURGE, NOCLOSE, NOLASTING }
+mtype = { NOCLAIM2, NOFENCE2, NOPUT2, NODECIDE }
 #ifndef OFF
 #define OFF NONE
 #endif
+#ifndef LOCKS
+#define LOCKS 1
+#endif
 #ifndef HOLDERS
-#define HOLDERS 2
+#define HOLDERS (3 - LOCKS)     /* of the first lock alone */
 #endif
 #ifndef ROUNDS
 #define ROUNDS 2                /* operations under each claim */
@@ -92,6 +103,7 @@ active [HOLDERS] proctype Holder() {
 	}
 }
 
+#if LOCKS == 1
 active proctype Service() {
 	byte t, readVersion, readFence;
 end:	do
@@ -121,6 +133,94 @@ end:	do
 		atomic { told ! 0; t = 0; readVersion = 0; readFence = 0 }
 	od
 }
+#else
+byte claim2, tokens2, fence2, version2, acked2; /* the second lock, which nobody purges */
+byte transfers;                 /* applied so far; each changes a record of both locks */
+
+/* The teller's latest commit. Copies of it may arrive at any time, and any number of times. */
+typedef Commit { bool sent, applied, refused; byte token, token2, readVersion, readVersion2, readFence, readFence2 }
+Commit commit;
+
+inline apply2(base, answered, putFence) {
+	assert(base >= acked2);
+	version2++;
+	if
+	:: answered -> acked2 = version2
+	:: else
+	fi;
+	if
+	:: putFence -> fence2++
+	:: else
+	fi
+}
+
+inline deliver(answered) {
+	if
+	:: claim == commit.token && fence == commit.readFence &&
+	   (OFF == NOCLAIM2 || claim2 == commit.token2) && (OFF == NOFENCE2 || fence2 == commit.readFence2) ->
+		assert(!commit.applied && !commit.refused);     /* any answer to any copy is final */
+		commit.applied = true;
+		transfers++;
+		apply(commit.readVersion, answered);
+		apply2(commit.readVersion2, answered, OFF != NOPUT2)
+	:: else -> commit.refused = true
+	fi
+}
+
+inline acquireBoth() {
+	atomic { claim == 0 && !noSpace -> tokens++; t = tokens; claim = t }
+	atomic { claim2 == 0 -> tokens2++; t2 = tokens2; claim2 = t2 }
+}
+
+/* A holder of both locks, who reaches the store through members that keep no state. */
+active proctype Teller() {
+	byte t, t2, readVersion, readVersion2, readFence, readFence2, seen, n;
+	acquireBoth();
+	do
+	:: n < ROUNDS -> n++;
+		if
+		:: atomic { claim == t -> assert(!partial); readVersion = version; readFence = fence; seen = transfers }
+		:: claim != t -> break
+		fi;
+		if
+		:: atomic { claim2 == t2 -> assert(seen == transfers); readVersion2 = version2; readFence2 = fence2 }
+		:: claim2 != t2 -> break
+		fi;
+		d_step {
+			commit.sent = true; commit.applied = false; commit.refused = false;
+			commit.token = t; commit.readVersion = readVersion; commit.readFence = readFence;
+			commit.token2 = t2; commit.readVersion2 = readVersion2; commit.readFence2 = readFence2;
+			readVersion = 0; readVersion2 = 0; readFence = 0; readFence2 = 0; seen = 0
+		}
+		if
+		:: atomic { deliver(true) }     /* a library repeats the request until it is answered */
+		:: n < ROUNDS -> acquireBoth()  /* a script takes the locks again, once they have ended */
+		:: OFF == NODECIDE
+		fi
+	:: break
+	od
+}
+
+/* Somebody else writes under the second lock: its next holder, or a service that was handed its sequencer. */
+active proctype Neighbor() {
+	byte t2, readVersion, readFence;
+	bool delegated;
+end:	atomic {
+		if
+		:: claim2 == 0 -> tokens2++; claim2 = tokens2
+		:: claim2 != 0 -> delegated = true
+		fi;
+		t2 = claim2; readVersion = version2; readFence = fence2
+	}
+	atomic {
+		if
+		:: claim2 == t2 && (!delegated || fence2 == readFence) -> apply2(readVersion, true, true)
+		:: else
+		fi;
+		t2 = 0; readVersion = 0; readFence = 0; delegated = false
+	}
+}
+#endif
 
 /* An update without a claim, while nobody waits for the lock. */
 active proctype Updater() {
@@ -174,5 +274,9 @@ end:	do
 		fi;
 		late.pending = false; late.token = 0; late.readVersion = 0; late.readFence = 0
 	   }
+#if LOCKS == 2
+	:: atomic { claim2 != 0 -> claim2 = 0 }
+	:: atomic { commit.sent -> deliver(false) }
+#endif
 	od
 }

@@ -6,7 +6,8 @@
 //	journal.pml   each write of a session is applied once, and its caller is told so,
 //	              whatever is lost, late, repeated or refused
 //	fence.pml     no acknowledged update is lost, whoever pauses, and wherever a holder
-//	              has handed its sequencer, even if the fence is removed or the lock purged
+//	              has handed its sequencer, even if the fence is removed or the lock purged;
+//	              with -DLOCKS=2, a commit under two locks is applied once, and seen whole
 //
 // Each rule of the protocol can be disabled, and spin must then find an error.
 //
@@ -31,16 +32,21 @@ import (
 )
 
 func TestModels(t *testing.T) {
-	for file, rules := range map[string][]string{
-		"journal.pml": {"NOCOMPARE", "NONAME", "NOHISTORY", "NOMOVE", "NOUNSURE", "NOFULL"},
-		"fence.pml": {
+	for _, model := range []struct {
+		file  string
+		size  []string
+		rules []string
+	}{
+		{"journal.pml", nil, []string{"NOCOMPARE", "NONAME", "NOHISTORY", "NOMOVE", "NOUNSURE", "NOFULL"}},
+		{"fence.pml", nil, []string{
 			"NOCLAIM", "NOFENCE", "NOPUT", "NOQUEUE", "NOCONFLICT", "NOABSENT",
 			"NOFREE", "NOEMPTY", "NOEVIDENCE", "NOPURGE", "NOCLOSE", "NOLASTING",
-		},
+		}},
+		{"fence.pml", []string{"-DLOCKS=2", "-DHOLDERS=0"}, []string{"NOCLAIM2", "NOFENCE2", "NOPUT2", "NODECIDE"}},
 	} {
-		spin(t, file, "errors: 0", "-run", "-O0")
-		for _, rule := range rules {
-			spin(t, file, "assertion violated", "-DOFF="+rule, "-run", "-O0")
+		spin(t, model.file, "errors: 0", append(model.size, "-run", "-O0")...)
+		for _, rule := range model.rules {
+			spin(t, model.file, "assertion violated", append(model.size, "-DOFF="+rule, "-run", "-O0")...)
 		}
 	}
 }
