@@ -11,7 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// A Set contains the handles of locks that one session holds together, or a single handle of any kind. Its
+// A Set contains the owned handles of locks that one session holds together, or delegated handles. Its
 // operations pass all their fences in one transaction.
 type Set []*KV
 
@@ -113,7 +113,10 @@ func (h *KV) prepare(ctx context.Context, op string) error {
 	if err := (Set{h}).checkHeld(ctx, op); err != nil || h.delegate == nil {
 		return err
 	}
-	return h.delegate.prepare(ctx, op)
+	if err := h.delegate.prepare(ctx, op); err != nil {
+		return handleError{h, err}
+	}
+	return nil
 }
 
 // request returns a request without any condition.

@@ -26,6 +26,13 @@ func (r records) put(key string, value []byte) clientv3.Op {
 
 func (r records) delete(key string) clientv3.Op { return clientv3.OpDelete(r.prefix + key) }
 
+func (r records) apply(c Change) clientv3.Op {
+	if c.Delete {
+		return r.delete(c.Key)
+	}
+	return r.put(c.Key, c.Value)
+}
+
 // one returns the record for key, given the result of reading that key.
 func (r records) one(key string, found []*mvccpb.KeyValue) kv.Record {
 	if len(found) == 0 {

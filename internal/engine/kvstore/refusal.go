@@ -38,15 +38,29 @@ func (h *KV) getState() []clientv3.Op {
 	return h.state(clientv3.OpGet(h.claim))
 }
 
+// stateOf returns the part of an Else branch's results that is the state of the i-th lock.
+func (s Set) stateOf(i int, states response) response {
+	each := len(states.Results) / len(s)
+	states.Results = states.Results[i*each:]
+	return states
+}
+
 // refusal returns why the compares of a fenced request did not hold, given the state of each lock.
 func (s Set) refusal(ctx context.Context, op string, states response) error {
-	each := len(states.Results) / len(s)
 	for i, h := range s {
-		if err := h.checkState(ctx, response{Results: states.Results[i*each:]}); err != nil {
-			return fmt.Errorf("%s: %w", op, handleError{h, err})
+		if err := h.checkState(ctx, s.stateOf(i, states)); err != nil {
+			return fmt.Errorf("%s: %w", op, s.blame(h, err))
 		}
 	}
 	return fmt.Errorf("%s: %w", op, kv.ErrConflict)
+}
+
+// blame marks an error as caused by one handle. If there are others, the message names its lock.
+func (s Set) blame(h *KV, err error) error {
+	if len(s) > 1 {
+		err = fmt.Errorf("lock %q: %w", h.seq.Lock, err)
+	}
+	return handleError{h, err}
 }
 
 // handleError is an error that concerns one handle of a Set.
@@ -58,12 +72,20 @@ type handleError struct {
 func (e handleError) Error() string { return e.err.Error() }
 func (e handleError) Unwrap() error { return e.err }
 
+// LockOf returns the lock that an error of this package concerns, or "" if it concerns no lock in particular.
+func LockOf(err error) string {
+	if e, ok := errors.AsType[handleError](err); ok {
+		return e.handle.seq.Lock
+	}
+	return ""
+}
+
 // refusedHandle returns the handle that a refusal concerns.
 func (s Set) refusedHandle(refusal error) *KV {
 	if e, ok := errors.AsType[handleError](refusal); ok {
 		return e.handle
 	}
-	return s[0] // a delegated handle, which is always alone, also finds reasons of its own
+	return s[0]
 }
 
 // checkState returns nil if the handle's claim holds the lock.

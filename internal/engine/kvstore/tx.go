@@ -58,13 +58,7 @@ type Tx struct {
 	records records
 	fence   int64                       // the fence's revision at the update's first read; AnyRevision before that
 	fetched map[string]*mvccpb.KeyValue // what Get has read; nil for a record that is absent
-	changes map[string]change
-}
-
-// change is a record's new value, or its deletion.
-type change struct {
-	value   []byte
-	deleted bool
+	changes map[string]Change
 }
 
 func newTxs(space keys.Space, locks []string) *Txs {
@@ -77,7 +71,7 @@ func newTxs(space keys.Space, locks []string) *Txs {
 			records: r,
 			fence:   AnyRevision,
 			fetched: map[string]*mvccpb.KeyValue{},
-			changes: map[string]change{},
+			changes: map[string]Change{},
 		})
 	}
 	return txs
@@ -229,7 +223,7 @@ func (tx *Tx) known(key string) (value []byte, known bool) {
 	tx.txs.mu.Lock()
 	defer tx.txs.mu.Unlock()
 	if c, changed := tx.changes[key]; changed {
-		return bytes.Clone(c.value), true
+		return bytes.Clone(c.Value), true
 	}
 
 	record, known := tx.fetched[key]
@@ -267,8 +261,8 @@ func (tx *Tx) List(prefix string) ([]kv.Record, error) {
 		return changed
 	})
 	for key, c := range tx.changes {
-		if strings.HasPrefix(key, prefix) && !c.deleted {
-			list = append(list, kv.Record{Key: key, Value: bytes.Clone(c.value), Found: true})
+		if strings.HasPrefix(key, prefix) && !c.Delete {
+			list = append(list, kv.Record{Key: key, Value: bytes.Clone(c.Value), Found: true})
 		}
 	}
 	slices.SortFunc(list, func(a, b kv.Record) int { return strings.Compare(a.Key, b.Key) })
@@ -277,27 +271,27 @@ func (tx *Tx) List(prefix string) ([]kv.Record, error) {
 
 // Put implements [kv.Tx].
 func (tx *Tx) Put(key string, value []byte) error {
-	return tx.change(key, change{value: append([]byte{}, value...)})
+	return tx.change(Change{Key: key, Value: append([]byte{}, value...)})
 }
 
 // Delete implements [kv.Tx].
-func (tx *Tx) Delete(key string) error { return tx.change(key, change{deleted: true}) }
+func (tx *Tx) Delete(key string) error { return tx.change(Change{Key: key, Delete: true}) }
 
-func (tx *Tx) change(key string, c change) error {
+func (tx *Tx) change(c Change) error {
 	txs := tx.txs
 	txs.mu.Lock()
 	defer txs.mu.Unlock()
 	if txs.err == nil {
-		txs.err = fencing.CheckKey(key)
+		txs.err = fencing.CheckKey(c.Key)
 	}
 	if txs.err != nil {
 		return txs.err
 	}
 
-	if _, changed := tx.changes[key]; !changed {
+	if _, changed := tx.changes[c.Key]; !changed {
 		txs.changes++
 	}
-	tx.changes[key] = c
+	tx.changes[c.Key] = c
 	if txs.changes > kv.MaxChanges {
 		txs.err = fmt.Errorf("update %s: more than %d records are changed at once", quote(txs.locks), kv.MaxChanges)
 	}
@@ -307,11 +301,7 @@ func (tx *Tx) change(key string, c change) error {
 // ops returns the operations that apply the changes.
 func (tx *Tx) ops() (ops []clientv3.Op) {
 	for _, key := range slices.Sorted(maps.Keys(tx.changes)) {
-		if c := tx.changes[key]; c.deleted {
-			ops = append(ops, tx.records.delete(key))
-		} else {
-			ops = append(ops, tx.records.put(key, c.value))
-		}
+		ops = append(ops, tx.records.apply(tx.changes[key]))
 	}
 	return ops
 }

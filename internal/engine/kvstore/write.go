@@ -32,7 +32,7 @@ func (s Set) write(ctx context.Context, writes ...write) (resp response, err err
 	}
 
 	if first.delegate != nil {
-		resp, err = first.delegate.write(ctx, writes[0])
+		resp, err = s.writeDelegated(ctx, writes)
 	} else {
 		resp, err = s.writeOwned(ctx, s.requestFor(writes...))
 	}
