@@ -21,6 +21,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/job"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -39,10 +40,10 @@ type problem struct {
 	Status int    `json:"status"`
 	Detail string `json:"detail,omitempty"`
 
-	Owner   string        `json:"owner,omitempty"` // the holder's owner name
-	Token   fencing.Token `json:"token,omitempty"` // the token of the current or the superseded holder
-	Ahead   int           `json:"ahead,omitempty"` // the number of claims ahead of the caller's
-	Guard   string        `json:"guard,omitempty"`
+	Owner   string        `json:"owner,omitempty"`   // the holder's owner name
+	Token   fencing.Token `json:"token,omitempty"`   // the token of the current or the superseded holder
+	Ahead   int           `json:"ahead,omitempty"`   // the number of claims ahead of the caller's
+	Guard   string        `json:"guard,omitempty"`   // the lock whose records were refused
 	Highest fencing.Token `json:"highest,omitempty"` // the highest token that the guard has seen
 	Run     *diagnose.Run `json:"run,omitempty"`     // the run that causes a tick to be skipped
 
@@ -104,6 +105,10 @@ func (a *API) problemFor(ctx context.Context, err error) *problem {
 		p.Detail = `authentication is off, so only a client certificate is accepted until an administrator runs "fencelock auth enable"`
 	}
 
+	if p.Guard == "" && (p.Status == http.StatusConflict || p.Status == http.StatusForbidden) {
+		p.Guard = kvstore.LockOf(err)
+	}
+
 	if broken, ok := errors.AsType[*fencing.BrokenError](err); ok && !errors.Is(err, fencing.ErrUncertain) {
 		p.Break = &keys.BreakValue{User: broken.User, By: broken.By, Reason: broken.Reason}
 		if !strings.Contains(p.Detail, broken.Error()) {
@@ -158,6 +163,8 @@ func problemOf(err error) *problem {
 			"this request needs a Fencing-Token header: acquire the lock, and send the header from that response")
 	case errors.Is(err, rpctypes.ErrPermissionDenied):
 		return newProblem(http.StatusForbidden, "denied", denialOf(err))
+	case errors.Is(err, kvstore.ErrTooLarge):
+		return newProblem(http.StatusRequestEntityTooLarge, "too-large", err.Error())
 	case errors.Is(err, rpctypes.ErrRequestTooLarge):
 		return newProblem(http.StatusRequestEntityTooLarge, "too-large",
 			"the request or its response is too large: use a longer prefix to read fewer records")
