@@ -1,6 +1,7 @@
 package com.example.bank;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.mockito.Mockito.CALLS_REAL_METHODS;
 import static org.mockito.Mockito.any;
 import static org.mockito.Mockito.mock;
@@ -12,6 +13,7 @@ import io.github.fencelock.LockOptions;
 import io.github.fencelock.RenewedLock;
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.junit.jupiter.api.Test;
 
@@ -33,5 +35,7 @@ class StandInTest {
         assertThat(done).isTrue();
         assertThat(result).isEqualTo(90);
         assertThat(held).isEqualTo(2);
+        assertThatThrownBy(() -> locks.runWithLocks(List.of("accounts/42"), Duration.ZERO, set -> set.commit(Map.of())))
+                .hasMessageContaining("override withLocks");
     }
 }

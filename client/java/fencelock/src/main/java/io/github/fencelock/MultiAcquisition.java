@@ -19,7 +19,7 @@ final class MultiAcquisition<T extends @Nullable Object, E extends Exception> {
     private final Fencelock client;
     private final List<String> names; // in the caller's order
     private final LockOptions options;
-    private final CheckedFunction<List<RenewedLock>, T, E> work;
+    private final CheckedFunction<LockSet, T, E> work;
     private final LongSupplier waitLeft;
 
     private final NavigableSet<String> pending = new TreeSet<>(Names.ORDER);
@@ -28,8 +28,7 @@ final class MultiAcquisition<T extends @Nullable Object, E extends Exception> {
     private boolean started; // the work has been called
     private @Nullable LostAtEndException loss;
 
-    MultiAcquisition(
-            Fencelock client, List<String> names, LockOptions options, CheckedFunction<List<RenewedLock>, T, E> work) {
+    MultiAcquisition(Fencelock client, List<String> names, LockOptions options, CheckedFunction<LockSet, T, E> work) {
         this.client = client;
         this.names = List.copyOf(names);
         this.options = options;
@@ -104,7 +103,7 @@ final class MultiAcquisition<T extends @Nullable Object, E extends Exception> {
         locks.forEach(RenewedLock::check);
         taken.forEach(SessionLock::restartLimits);
         started = true;
-        return work.apply(locks);
+        return work.apply(new HeldLocks(locks));
     }
 
     /** Ends the locks that were broken, which otherwise only a renewal would find. */

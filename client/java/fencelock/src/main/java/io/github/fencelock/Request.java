@@ -68,7 +68,7 @@ final class Request {
     }
 
     boolean isForRecord() {
-        return path.startsWith("/v1/kv/");
+        return path.startsWith("/v1/kv/") || path.equals("/v1/commit");
     }
 
     /** Returns a field that a member's 200 response to this request always has, unless it is a record. */

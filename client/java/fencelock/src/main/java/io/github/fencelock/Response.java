@@ -46,6 +46,11 @@ record Response(URI member, int status, HttpHeaders headers, byte[] body, Moment
         return status() >= 400 && json().getString("type", "").endsWith("#" + problem);
     }
 
+    /** Reports whether a member has refused a holder's request because its lock has ended. */
+    boolean isLoss() {
+        return is("not-held") || is("stale");
+    }
+
     String detail() {
         String detail = json().getString("detail");
         return detail != null

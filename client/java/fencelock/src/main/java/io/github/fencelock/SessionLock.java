@@ -2,6 +2,7 @@ package io.github.fencelock;
 
 import io.github.fencelock.ClientObserver.Cause;
 import java.time.Duration;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -17,6 +18,7 @@ final class SessionLock extends BasicHolder implements RenewedLock {
     private final Cluster cluster;
     private final Watchdog watchdog;
     private final Records records = new Records(this);
+    final RecordStore store; // shared by the locks of one call of withLocks
 
     private final CompletableFuture<Ending> ending = new CompletableFuture<>(); // the first one is final
     private final AtomicBoolean closed = new AtomicBoolean();
@@ -28,6 +30,11 @@ final class SessionLock extends BasicHolder implements RenewedLock {
         this.session = claim.session;
         this.cluster = session.cluster;
         this.watchdog = new Watchdog(options);
+        this.store = options.earlier.stream()
+                .filter(earlier -> earlier.cluster == cluster) // a wrapper may spread a set over several clients
+                .map(earlier -> earlier.store)
+                .findFirst()
+                .orElseGet(RecordStore::new);
     }
 
     @Override
@@ -148,25 +155,35 @@ final class SessionLock extends BasicHolder implements RenewedLock {
 
     /** Sends a holder's request, or throws StaleException if the lock has ended. */
     Response send(Request request, long timeoutMillis) throws InterruptedException {
-        check();
-
-        LongSupplier left = Moment.countdown(timeoutMillis);
-        Response response;
-        try {
-            response = cluster.send(request, () -> isHeld() ? left.getAsLong() : 0);
-        } catch (UnavailableException e) {
-            check();
-            throw e;
-        }
-
-        if (response.is("not-held") || response.is("stale")) {
-            if (request.isForRecord()) {
-                cluster.report(observer -> observer.refused(response.is("stale")));
-            }
-            lose(response.detail());
+        Response response = sendWhileHeld(List.of(this), request, timeoutMillis);
+        if (response.isLoss()) {
+            recordRefusal(request, response);
             check();
         }
         return response;
+    }
+
+    /** Sends a request for locks of one client, or throws StaleException if one ends before a member has answered. */
+    static Response sendWhileHeld(List<SessionLock> locks, Request request, long timeoutMillis)
+            throws InterruptedException {
+        locks.forEach(SessionLock::check);
+
+        Cluster cluster = locks.get(0).cluster;
+        LongSupplier left = Moment.countdown(timeoutMillis);
+        try {
+            return cluster.send(request, () -> locks.stream().allMatch(SessionLock::isHeld) ? left.getAsLong() : 0);
+        } catch (UnavailableException e) {
+            locks.forEach(SessionLock::check);
+            throw e;
+        }
+    }
+
+    /** Ends the lock, because a member has answered a request by saying that it is no longer held. */
+    void recordRefusal(Request request, Response response) {
+        if (request.isForRecord()) {
+            cluster.report(observer -> observer.refused(response.is("stale")));
+        }
+        lose(response.detail());
     }
 
     /** Ends the lock if a member says that it is no longer held. */
@@ -194,7 +211,7 @@ final class SessionLock extends BasicHolder implements RenewedLock {
 
         try {
             Response response = cluster.sendOnce(new Request("GET", "verify", this));
-            if (response.is("not-held") || response.is("stale")) {
+            if (response.isLoss()) {
                 lose(response.detail());
             }
         } catch (InterruptedException | UnavailableException e) {
@@ -238,7 +255,7 @@ final class SessionLock extends BasicHolder implements RenewedLock {
         }
     }
 
-    private StaleException exception(String reason) {
+    StaleException exception(String reason) {
         return new StaleException("the lock " + name() + " is no longer held: " + reason);
     }
 }
