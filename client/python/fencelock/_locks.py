@@ -4,14 +4,14 @@ import asyncio
 import contextlib
 import functools
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TypeVar
 
 from . import _claim, _transaction
 from ._claim import Claim
 from ._engine import Work
 from ._errors import FenceError, FencelockError, LostError, UncertainError
-from ._records import Records, encode
+from ._records import Changes, Records, encode, parse_changes, parse_key
 from ._sequencer import Sequencer
 from ._transaction import Transaction
 
@@ -61,7 +61,7 @@ class BaseLock:
 
     def __init__(self, claim: Claim) -> None:
         self._claim = claim
-        self._records = Records(claim)
+        self._records = Records()  # lock_all replaces it with that of the set
 
     def __repr__(self) -> str:
         return f"<fencelock.{type(self).__name__} {self._claim.sequencer}>"
@@ -119,6 +119,14 @@ class BaseLock:
     def _held_sequencer(self) -> Sequencer:
         self.check()
         return self.sequencer
+
+    def _prepare_get(self, key: str) -> Work[bytes | None]:
+        self._held_sequencer()
+        return functools.partial(self._records.get, self._claim, parse_key(key))
+
+    def _parse(self, changes: Mapping[str, bytes | str | None]) -> Changes:
+        self._held_sequencer()
+        return parse_changes({self._claim: changes})
 
     def _stop_transactions(self, error: BaseException | None) -> None:
         """Stop the transactions that outlive the work. error is what the work raised."""
@@ -213,8 +221,7 @@ class Lock(BaseLock):
 
     def get(self, key: str) -> bytes | None:
         """Read a record behind the fence. Return None if there is none."""
-        self._held_sequencer()
-        return self._claim.engine.call(lambda: self._records.get(key))
+        return self._claim.engine.call(self._prepare_get(key))
 
     def put(self, key: str, value: bytes | str) -> None:
         """Write a record of up to 1 MiB behind the fence, exactly once.
@@ -222,14 +229,24 @@ class Lock(BaseLock):
         After UncertainError, or an interruption, it may have been applied. After any
         other error, it was not.
         """
-        self._held_sequencer()
-        encoded = encode(value)
-        self._claim.engine.call(lambda: self._records.put(key, encoded))
+        parsed = self._parse({key: encode(value)})
+        self._claim.engine.call(lambda: self._records.put(parsed))
 
     def delete(self, key: str) -> None:
         """Delete a record, if it exists. The errors are those of put."""
-        self._held_sequencer()
-        self._claim.engine.call(lambda: self._records.put(key, None))
+        parsed = self._parse({key: None})
+        self._claim.engine.call(lambda: self._records.put(parsed))
+
+    def commit(self, changes: Mapping[str, bytes | str | None]) -> None:
+        """Change several records behind the fence, exactly once: all of them, or none.
+
+        changes maps keys to their new values, as in ``{"balance": "90", "old": None}``.
+        None deletes a record, if it exists. A key has 1 to 1,024 bytes. There may be up
+        to 100 changes, whose values add up to at most 1 MiB. Anything else raises
+        TypeError or ValueError, and nothing is sent. The other errors are those of put.
+        """
+        parsed = self._parse(changes)
+        self._claim.engine.call(lambda: self._records.commit(parsed))
 
 
 class AsyncLock(BaseLock):
@@ -258,8 +275,7 @@ class AsyncLock(BaseLock):
 
     async def get(self, key: str) -> bytes | None:
         """Read a record behind the fence. Return None if there is none."""
-        self._held_sequencer()
-        return await self._claim.engine.call_async(lambda: self._records.get(key))
+        return await self._claim.engine.call_async(self._prepare_get(key))
 
     async def put(self, key: str, value: bytes | str) -> None:
         """Write a record of up to 1 MiB behind the fence, exactly once.
@@ -267,11 +283,70 @@ class AsyncLock(BaseLock):
         After UncertainError, or a cancellation, it may have been applied. After any
         other error, it was not.
         """
-        self._held_sequencer()
-        encoded = encode(value)
-        await self._claim.engine.call_async(lambda: self._records.put(key, encoded))
+        parsed = self._parse({key: encode(value)})
+        await self._claim.engine.call_async(lambda: self._records.put(parsed))
 
     async def delete(self, key: str) -> None:
         """Delete a record, if it exists. The errors are those of put."""
-        self._held_sequencer()
-        await self._claim.engine.call_async(lambda: self._records.put(key, None))
+        parsed = self._parse({key: None})
+        await self._claim.engine.call_async(lambda: self._records.put(parsed))
+
+    async def commit(self, changes: Mapping[str, bytes | str | None]) -> None:
+        """Change several records, all of them or none: see ``Lock.commit``."""
+        parsed = self._parse(changes)
+        await self._claim.engine.call_async(lambda: self._records.commit(parsed))
+
+
+class LockSet(tuple[Lock, ...]):
+    """The locks that a ``with`` block gets from lock_all, in the order of its names."""
+
+    def commit(self, changes: Mapping[str, Mapping[str, bytes | str | None]]) -> None:
+        """Change records behind several locks, exactly once: all of them, or none.
+
+        changes maps the names of locks to what ``Lock.commit`` takes, as in
+        ``{"a": {"balance": "90"}, "b": {"balance": "110"}}``. The limits of that method
+        apply to all changes together. A name that is not in the set, or a set of more
+        than 25 locks, raises ValueError.
+
+        Every lock of the set must still be held, even one without changes, or it raises
+        LostError, which names that lock. After UncertainError, or an interruption, the
+        commit may have been applied. The next read or write behind any of the locks
+        first settles that, so reads never see half of it.
+        """
+        commit = _prepare_commit(self, changes)
+        self[0]._claim.engine.call(commit)
+
+
+class AsyncLockSet(tuple[AsyncLock, ...]):
+    """The locks that an ``async with`` block gets from lock_all: see LockSet."""
+
+    async def commit(
+        self, changes: Mapping[str, Mapping[str, bytes | str | None]]
+    ) -> None:
+        """Change records behind several locks: see ``LockSet.commit``."""
+        commit = _prepare_commit(self, changes)
+        await self[0]._claim.engine.call_async(commit)
+
+
+def _prepare_commit(
+    locks: Sequence[BaseLock], changes: Mapping[str, Mapping[str, bytes | str | None]]
+) -> Work[None]:
+    # Other locks would not know about this set's pending write.
+    if len({lock._records for lock in locks}) != 1:
+        raise TypeError("only the locks of one call of lock_all can commit together")
+    if not isinstance(changes, Mapping):
+        raise TypeError(
+            "the changes must be a mapping whose keys are the names of locks, not"
+            f" {type(changes).__name__}"
+        )
+
+    names = {lock._held_sequencer().name for lock in locks}
+    for name in changes:
+        if name not in names:
+            raise ValueError(
+                f"{name!r} is not the name of a lock in this set: use the names that"
+                " you have passed to lock_all"
+            )
+
+    parsed = parse_changes({lock._claim: changes.get(lock.name, {}) for lock in locks})
+    return functools.partial(locks[0]._records.commit, parsed)

@@ -1,17 +1,55 @@
-"""The records behind a lock.
+"""The records behind a lock, or behind the locks of one lock_all.
 
-Each write names the fence's revision, so at most one of its attempts is applied. A
-write whose outcome is unknown stays pending, and no other request is sent until a retry
-has decided it. Otherwise the write could be applied after a read that missed it.
+A write changes records under one or more locks, in one transaction. put and delete are
+its smallest case, and differ from commit only in the form of their request.
+
+1. A write names the revision of each of its locks' fences, and moves them all. So at
+   most one of its attempts is applied, and none after a later write under any of them.
+   Each request needs the revisions that the previous one returns, so they take turns.
+2. A write is pending until a member has said that it was applied, that a revision has
+   moved, or that one of its locks has ended. From then on, no attempt can be applied.
+3. Before any of the locks is read or written, a pending write is sent again until it is
+   decided. Otherwise it could be applied between two reads, which would see half of it.
+   That retry needs only the caller's locks: the others may have ended meanwhile.
 """
 
 import asyncio
+import base64
+import dataclasses
+import functools
+import json
+from collections.abc import Callable, Mapping, Sequence
 
-from ._claim import Claim
+from ._claim import NOT_HELD, Claim
+from ._engine import Work
 from ._errors import FencelockError, UncertainError
 from ._http import Request, Response
 
-MAX_VALUE = 1 << 20  # bytes
+MAX_KEY = 1024  # bytes
+
+# The limits of one write.
+MAX_LOCKS = 25
+MAX_CHANGES = 100
+MAX_VALUES = 1 << 20  # bytes, in all its values together
+
+# A read of any key, even a missing one, returns the fence's revision.
+ANY_KEY = "-"
+
+# The new values by lock and key. None deletes a record.
+Changes = dict[Claim, dict[str, bytes | None]]
+
+
+def parse_key(key: str) -> str:
+    """Return a key as a plain string, or raise TypeError or ValueError."""
+    if not isinstance(key, str):
+        raise TypeError(f"a key must be a string, not {type(key).__name__}")
+
+    encoded = key.encode()
+    if not 1 <= len(encoded) <= MAX_KEY:
+        raise ValueError(f"a key must have 1 to {MAX_KEY} bytes, not {len(encoded)}")
+    return (
+        encoded.decode()
+    )  # a URL and JSON would spell a member of an Enum differently
 
 
 def encode(value: bytes | str) -> bytes:
@@ -19,105 +57,212 @@ def encode(value: bytes | str) -> bytes:
         raise TypeError(
             f"a value must be bytes or a string, not {type(value).__name__}"
         )
+    return value.encode() if isinstance(value, str) else value
 
-    value = value.encode() if isinstance(value, str) else value
-    # A member may hang up on a larger value, which would look like a lost answer.
-    if len(value) > MAX_VALUE:
-        raise ValueError("a value must not be larger than 1 MiB")
-    return value
+
+def parse_changes(given: Mapping[Claim, Mapping[str, bytes | str | None]]) -> Changes:
+    """Return a copy of a write's changes, or raise TypeError or ValueError."""
+    if len(given) > MAX_LOCKS:
+        raise ValueError(
+            f"a commit covers all locks of its set, and at most {MAX_LOCKS}, not"
+            f" {len(given)}: take fewer locks at a time"
+        )
+
+    changes: Changes = {}
+    for claim, records in given.items():
+        if not isinstance(records, Mapping):
+            raise TypeError(
+                f"the changes of {claim.options.name!r} must be a mapping of keys to"
+                f" values, not {type(records).__name__}"
+            )
+        changes[claim] = {
+            parse_key(key): None if value is None else encode(value)
+            for key, value in records.items()
+        }
+
+    values = [value for records in changes.values() for value in records.values()]
+    if len(values) > MAX_CHANGES:
+        raise ValueError(
+            f"a commit may change at most {MAX_CHANGES} records, not {len(values)}"
+        )
+    # A member may hang up on a larger request, which would look like a lost answer.
+    if sum(len(value) for value in values if value) > MAX_VALUES:
+        raise ValueError("the values of one write must not add up to more than 1 MiB")
+    return changes
+
+
+@dataclasses.dataclass
+class _Write:
+    changes: Changes
+    request: Request
+
+    def uncertain(self, reason: object) -> UncertainError:
+        key = self.request.query.get("key")
+        names = ", ".join(repr(claim.options.name) for claim in self.changes)
+        subject = f"the write of {key!r}" if key else f"the commit behind {names}"
+        return UncertainError(
+            f"{subject} may have been applied: read before you repeat it ({reason})"
+        )
 
 
 class Records:
-    def __init__(self, claim: Claim) -> None:
-        self._claim = claim
-        # Each request needs the revision that the previous one returns.
+    """The state that the locks of a set share. A single lock has its own."""
+
+    def __init__(self) -> None:
         self._mutex = asyncio.Lock()
-        self._revision: str | None = None
-        self._pending: Request | None = None
+        self._revisions: dict[Claim, str] = {}  # those that are known
+        self._pending: _Write | None = None
 
-    async def get(self, key: str) -> bytes | None:
+    async def get(self, claim: Claim, key: str) -> bytes | None:
         async with self._mutex:
-            await self._decide_pending()
-            return await self._read(key)
+            await self._decide_pending([claim])
+            return await self._read(claim, key)
 
-    async def put(self, key: str, value: bytes | None) -> None:
-        """Write a record, or delete it if value is None."""
-        async with self._mutex:
-            await self._decide_pending()
-            if self._revision is None:
-                await self._read(key)
+    async def put(self, changes: Changes) -> None:
+        """Write or delete a single record."""
+        await self._write(changes, self._put_request)
 
-            method = "DELETE" if value is None else "PUT"
-            request = self._request("write behind", method, key)
-            request.headers = {**request.headers, "Fence-Revision": str(self._revision)}
-            request.body = value or b""
-            if await self._write(request):
-                self._claim.progress()
-                return
+    async def commit(self, changes: Changes) -> None:
+        await self._write(changes, self._commit_request)
 
-            # Either a duplicate of this write or another service has moved the
-            # revision. Read the record to find out which.
-            try:
-                if await self._read(key) == value:
-                    self._claim.progress()
-                    return
-            except FencelockError as error:
-                raise _uncertain(key, error) from error
-            raise _uncertain(key, "another service has written with the same token")
+    def _put_request(self, changes: Changes) -> Request:
+        [(claim, records)] = changes.items()
+        [(key, value)] = records.items()
 
-    def _request(self, purpose: str, method: str, key: str) -> Request:
-        request = self._claim.holder_request(purpose, method, "kv")
+        method = "DELETE" if value is None else "PUT"
+        request = claim.holder_request("write behind", method, "kv")
         request.query = {"key": key}
+        request.headers = {**request.headers, "Fence-Revision": self._revisions[claim]}
+        request.body = value or b""
         return request
 
-    async def _read(self, key: str) -> bytes | None:
-        response = await self._claim.send(self._request("read behind", "GET", key))
-        if not self._accept(response):
+    def _commit_request(self, changes: Changes) -> Request:
+        locks = [
+            {
+                "sequencer": claim.sequencer,
+                "fence_revision": self._revisions[claim],
+                "changes": [_change(key, value) for key, value in records.items()],
+            }
+            for claim, records in changes.items()
+        ]
+
+        names = ", ".join(repr(claim.options.name) for claim in changes)
+        request = Request(f"commit behind {names}", "POST", "commit")
+        request.headers = {"Content-Type": "application/json"}
+        request.body = json.dumps({"locks": locks}).encode()
+        return request
+
+    async def _read(self, claim: Claim, key: str) -> bytes | None:
+        request = claim.holder_request("read behind", "GET", "kv")
+        request.query = {"key": key}
+        response = await claim.send(request)
+
+        revision = _revision_of(response)
+        if revision is None:
             raise response.error()
+        self._revisions[claim] = revision
         return response.body if response.status == 200 else None
 
-    def _accept(self, response: Response) -> bool:
-        """Keep the revision of a success. A 404 without one comes from a proxy."""
-        revision = response.headers.get("fence-revision")
-        if revision is None or response.status not in (200, 204, 404):
-            return False
-        self._revision = revision
-        return True
+    async def _write(
+        self, changes: Changes, to_request: Callable[[Changes], Request]
+    ) -> None:
+        async with self._mutex:
+            await self._decide_pending(list(changes))
+            for claim, records in changes.items():
+                if claim not in self._revisions:
+                    await self._read(claim, next(iter(records), ANY_KEY))
 
-    async def _decide_pending(self) -> None:
-        self._claim.check()
-        if self._pending:
-            await self._write(self._pending)
+            write = _Write(changes, to_request(changes))
+            if not await self._apply(write):
+                await self._read_back(write)
 
-    async def _write(self, request: Request) -> bool:
-        """Return True if the write was applied, and False if the revision has moved."""
-        key = str(request.query["key"])
-        self._pending = request  # it stays pending if this call is canceled
+        for claim in changes:
+            claim.progress()
+
+    async def _apply(self, write: _Write) -> bool:
+        """Return True if a new write was applied, and False if a revision has moved."""
+        self._pending = write  # it stays pending if this call is canceled
         try:
-            response = await self._claim.send(request)
+            response = await self._send(write, list(write.changes))
         except FencelockError as error:
-            if request.attempts > int(request.answered):  # an attempt went unanswered
-                raise _uncertain(key, error) from error
+            if write.request.attempts:
+                raise write.uncertain(error) from error
+            self._pending = None
             raise
 
-        if self._accept(response):
-            self._pending = None
+        if _revision_of(response) is not None:
             return True
         if response.problem == "moved":
-            self._pending = None
-            self._revision = None
             return False
 
         # A refusal says nothing about other attempts. Also, the write that fills the
         # store is applied even though it is refused.
-        if request.attempts > 1 or response.status // 100 != 4:
-            raise _uncertain(key, response.detail)
+        if write.request.attempts > 1 or response.status // 100 != 4:
+            raise write.uncertain(response.detail)
         self._pending = None
+        for claim in write.changes:
+            claim.check()
         raise response.error()
 
+    async def _read_back(self, write: _Write) -> None:
+        """Find out whether a duplicate or another service has moved the revision."""
+        for claim, records in write.changes.items():
+            for key, value in records.items():
+                try:
+                    found = await self._read(claim, key)
+                except FencelockError as error:
+                    raise write.uncertain(error) from error
+                if found != value:
+                    reason = "another service has written with the same token"
+                    raise write.uncertain(reason)
 
-def _uncertain(key: str, reason: object) -> UncertainError:
-    return UncertainError(
-        f"the write of {key!r} may have been applied: read before you repeat it"
-        f" ({reason})"
-    )
+    async def _decide_pending(self, claims: Sequence[Claim]) -> None:
+        """Decide the pending write, if any, for an operation that needs these claims."""
+        for claim in claims:
+            claim.check()
+
+        if write := self._pending:
+            try:
+                response = await self._send(write, claims)
+            except FencelockError as error:
+                raise write.uncertain(error) from error
+            if self._pending:
+                raise write.uncertain(response.detail)
+
+    async def _send(self, write: _Write, claims: Sequence[Claim]) -> Response:
+        """Send the pending write while these claims hold, and note if that decides it."""
+        send: Work[Response] = functools.partial(claims[0].cluster.send, write.request)
+        for claim in claims:
+            claim.check()
+            send = functools.partial(claim.lifetime.run, send)
+        response = await send()
+
+        revision = _revision_of(response)
+        if revision is not None:
+            self._pending = None
+            self._revisions.update(dict.fromkeys(write.changes, revision))
+        elif response.problem in ("moved", *NOT_HELD):
+            self._pending = None
+            for claim in write.changes:  # an earlier attempt may have moved them
+                del self._revisions[claim]
+
+        # Of several locks, only the one that the member names has ended.
+        if response.problem in NOT_HELD:
+            guard = response.json().get("guard")
+            for claim in write.changes:
+                if len(write.changes) == 1 or claim.options.name == guard:
+                    claim.note_refusal(response)
+        return response
+
+
+def _change(key: str, value: bytes | None) -> dict[str, object]:
+    if value is None:
+        return {"key": key, "delete": True}
+    return {"key": key, "value": base64.b64encode(value).decode()}
+
+
+def _revision_of(response: Response) -> str | None:
+    """Return the revision of a success. A 404 without one comes from a proxy."""
+    if response.status not in (200, 204, 404):
+        return None
+    return response.headers.get("fence-revision")

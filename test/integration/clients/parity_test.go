@@ -91,7 +91,7 @@ var differences = []struct {
 	python, javaScript []string
 }{
 	{"A with statement needs objects. A callback needs only types.",
-		[]string{"Acquisition", "Lock", "LostEvent", "MultiAcquisition", "Run", "Transaction"}, nil},
+		[]string{"Acquisition", "Lock", "LockSet", "LostEvent", "MultiAcquisition", "Run", "Transaction"}, nil},
 	{"Python's lock is also a decorator, which keeps the signature.", []string{"current_lock"}, []string{"locked", "Client.locked"}},
 	{"Each has its own way to signal.", []string{"Lock.lost"}, []string{"Lock.signal", "Lock.held"}},
 	{"Python cancels the task.", nil, []string{"lock(signal)", "lock_all(signal)", "semaphore(signal)", "acquire(signal)", "once(signal)"}},
