@@ -208,7 +208,8 @@ export function lock<T>(
 
 /**
  * Like lock, with several exclusive locks. work gets them in the order of names, each with its own
- * token, and transaction(db, locks, …) passes all their fences.
+ * token. locks.commit changes the records of all of them at once, and transaction(db, locks, …)
+ * passes all their fences in a database.
  *
  * They are taken one after another, in the order of the names' UTF-8 bytes, so that callers who
  * keep that order cannot deadlock. Each costs a request. If one cannot be taken, the others are
@@ -225,7 +226,7 @@ export function lock<T>(
  */
 export function lockAll<T>(
   names: readonly string[],
-  work: (locks: Lock[]) => T | PromiseLike<T>,
+  work: (locks: LockSet) => T | PromiseLike<T>,
   options?: WaitOptions,
 ): Promise<T>
 
@@ -311,12 +312,41 @@ export interface Lock extends BaseLock {
   put(key: string, value: string | Uint8Array): Promise<void>
   /** Deletes a record, if it exists. The errors are those of put. */
   delete(key: string): Promise<void>
+  /**
+   * Changes several records exactly once: all of them, or none. There may be up to 100 changes, or
+   * it rejects with RangeError, and their values may add up to 1 MiB. A bad key or value, including
+   * undefined, is a TypeError. The other errors are those of put.
+   */
+  commit(changes: Changes): Promise<void>
   /** Calls the function transaction with this lock. */
   transaction<D extends Database, T>(
     db: D,
     work: (tx: TransactionOf<D>) => T | PromiseLike<T>,
     options?: TransactionOptionsOf<D>,
   ): Promise<T>
+}
+
+/**
+ * New values by key, as in { balance: "90", old: null }, in a plain object or a Map. null deletes a
+ * record, if it exists. A key has 1 to 1,024 bytes.
+ */
+export type Changes =
+  | Readonly<Record<string, string | Uint8Array | null>>
+  | ReadonlyMap<string, string | Uint8Array | null>
+
+/** The locks of lockAll, in the order of its names. */
+export interface LockSet extends Array<Lock> {
+  /**
+   * Changes records behind several locks exactly once: all of them, or none. It takes the changes
+   * by the name of their lock, as in { a: { balance: "90" }, b: { balance: "110" } }. The limits of
+   * Lock.commit apply to all changes together. A name that is not in the set is a TypeError, and a
+   * set of more than 25 locks is a RangeError.
+   *
+   * Every lock of the set must still be held, even one without changes, or it rejects with
+   * StaleError, which names that lock. After UncertainError, the commit may have been applied. The
+   * next read or write behind any of the locks first settles that, so reads never see half of it.
+   */
+  commit(changes: Readonly<Record<string, Changes>> | ReadonlyMap<string, Changes>): Promise<void>
 }
 
 /** The name and token of an exclusive lock that is held elsewhere. */

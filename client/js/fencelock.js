@@ -26,7 +26,7 @@
 //   lib/acquire.js      waits in a lock's queue
 //   lib/lock.js         a lock that is held
 //   lib/limits.js       its limits on silence and duration
-//   lib/records.js      the records behind it
+//   lib/records.js      the records behind it; changes.js checks what is to be written
 //   lib/runs.js         jobs that run once per tick
 //   lib/transaction.js  a transaction behind the fence in a database
 //   lib/libraries.js    how each driver and ORM runs one, with pools.js and handles.js

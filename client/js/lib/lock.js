@@ -3,8 +3,8 @@
 "use strict"
 
 const { randomUUID } = require("#node").crypto
+const { changesByClaim } = require("./changes.js")
 const { claims } = require("./guards.js")
-const { Records } = require("./records.js")
 const { keepAlive } = require("./time.js")
 const { stopTransactions, transaction } = require("./transaction.js")
 
@@ -64,13 +64,23 @@ class BaseLock {
 
 /** An exclusive lock. */
 class Lock extends BaseLock {
+  #claim
   #records
 
-  constructor(claim) {
+  /** Adds commit to an array of locks that share their Records. */
+  static toSet(locks) {
+    const records = locks[0].#records
+    const all = locks.map((lock) => lock.#claim) // the caller may change the array
+    const commit = async (changes) => keepAlive(records.commit(changesByClaim(all, changes)))
+    return Object.defineProperty(locks, "commit", { value: commit })
+  }
+
+  constructor(claim, records) {
     super(claim)
     this.sequencer = claim.sequencer
     this.token = claim.sequencer.split("#").at(-1)
-    this.#records = new Records(claim)
+    this.#claim = claim
+    this.#records = records
     claims.set(this, claim)
   }
 
@@ -80,15 +90,19 @@ class Lock extends BaseLock {
   }
 
   get(key) {
-    return keepAlive(this.#records.get(key))
+    return keepAlive(this.#records.get(this.#claim, key))
   }
 
   put(key, value) {
-    return keepAlive(this.#records.put(key, value))
+    return keepAlive(this.#records.put(this.#claim, key, value))
   }
 
   delete(key) {
-    return keepAlive(this.#records.delete(key))
+    return keepAlive(this.#records.delete(this.#claim, key))
+  }
+
+  commit(changes) {
+    return keepAlive(this.#records.commit(new Map([[this.#claim, changes]])))
   }
 
   transaction(db, work, options) {

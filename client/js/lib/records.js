@@ -1,63 +1,89 @@
-// The records behind one lock.
+// The records behind a lock, or behind the locks of one lockAll.
 //
-// Each write names the fence's revision from the last response, so at most one of its duplicates is
-// applied. This requires operations to run one at a time. An unanswered write is retried before the
-// next operation: once it has been answered, no duplicate can be applied any more.
+// A write changes records under one or more locks, in one transaction. put and delete are its
+// smallest case, and differ from commit only in the form of their request.
+//
+// 1. A write names the revision of each of its locks' fences, and moves them all. So at most one of
+//    its duplicates is applied, and none after a later write under any of them. Each request needs
+//    the revisions from the last response, so operations run one at a time.
+// 2. A write with an unanswered attempt is undecided until a member has said that it was applied,
+//    that a revision has moved, or that one of its locks has ended. From then on, no duplicate can
+//    be applied.
+// 3. Before any of the locks is read or written, an undecided write is sent again. Otherwise it
+//    could be applied between two reads, which would see half of it. That retry needs only the
+//    caller's locks: the others may have ended meanwhile.
 
 "use strict"
 
-const { isUint8Array } = require("#node").util.types
-const { FencelockError, LostError, UncertainError } = require("./errors.js")
+const { checkKey, encode, parseChanges } = require("./changes.js")
+const { LostError, UncertainError } = require("./errors.js")
 const { Scope } = require("./time.js")
 const { refusal } = require("./transport.js")
 
-const MAX_VALUE = 1 << 20
+const ANY_KEY = "-" // a read of any key, even a missing one, returns the fence's revision
 
+/** The state that the locks of a set share. A single lock has its own. */
 class Records {
-  #claim
-  #revision
-  #undecided // the request of a write that may still be applied
+  #revisions = new Map() // by claim, those that are known
+  #undecided // the write that may still be applied: { subject, changes, request }
   #queue = Promise.resolve()
 
-  constructor(claim) {
-    this.#claim = claim
-  }
-
-  async get(key) {
+  async get(claim, key) {
     checkKey(key)
-    return this.#enqueue(() => this.#read(key))
+    return this.#enqueue([claim], () => this.#read(claim, key))
   }
 
-  async put(key, value) {
+  async put(claim, key, value) {
     checkKey(key)
-    if (typeof value !== "string" && !isUint8Array(value)) {
-      throw new TypeError(`the value of ${key} must be a string or a Uint8Array`)
-    }
-
-    const body = Buffer.from(value)
-    if (body.length > MAX_VALUE) {
-      // The member may hang up on such a request, which would look like a lost answer.
-      throw new FencelockError(`the value of ${key} is larger than 1 MiB`)
-    }
-
-    await this.#enqueue(() => this.#write(key, body))
-    this.#claim.progress()
+    await this.#writeOne(claim, key, encode(key, value))
   }
 
-  async delete(key) {
-    checkKey(key)
-    await this.#enqueue(() => this.#write(key, undefined))
-    this.#claim.progress()
+  async delete(claim, key) {
+    await this.#writeOne(claim, key, null)
   }
 
-  #enqueue(operation) {
+  /** given is a Map from each claim to the caller's changes of its records. */
+  async commit(given) {
+    const changes = parseChanges(given)
+    const names = [...changes.keys()].map((claim) => claim.name).join(", ")
+    await this.#write(`commit behind ${names}`, changes, () => this.#commitRequest(changes))
+  }
+
+  #writeOne(claim, key, value) {
+    const changes = parseChanges(new Map([[claim, new Map([[key, value]])]]))
+    const body = changes.get(claim).get(key)
+    return this.#write(`write of ${key}`, changes, () => this.#putRequest(claim, key, body))
+  }
+
+  #putRequest(claim, key, body) {
+    const headers = { "Fence-Revision": this.#revisions.get(claim) }
+    return claim.about("kv", { method: body ? "PUT" : "DELETE", query: { key }, headers, body })
+  }
+
+  #commitRequest(changes) {
+    const locks = [...changes].map(([claim, records]) => ({
+      sequencer: claim.sequencer,
+      fence_revision: this.#revisions.get(claim),
+      changes: [...records].map(([key, value]) =>
+        value ? { key, value: value.toString("base64") } : { key, delete: true },
+      ),
+    }))
+
+    const headers = { "Content-Type": "application/json" }
+    const body = Buffer.from(JSON.stringify({ locks }))
+    return { method: "POST", path: "commit", headers, body, slots: "PUT" }
+  }
+
+  // Runs an operation that needs these claims, after all earlier ones.
+  #enqueue(claims, operation) {
     const result = this.#queue.then(async () => {
       try {
-        this.#claim.check()
-        if (this.#undecided) await this.#decide()
+        checkAll(claims)
+        if (this.#undecided) await this.#decide(claims)
         return await operation()
       } catch (error) {
-        throw error instanceof LostError ? this.#claim.staleError() : error
+        const ended = error instanceof LostError && claims.find((c) => c.signal.reason === error)
+        throw ended ? ended.staleError() : error
       }
     })
 
@@ -65,93 +91,135 @@ class Records {
     return result
   }
 
-  async #read(key) {
-    const response = await this.#send({ method: "GET", query: { key } }).catch((error) => {
-      this.#claim.check()
+  async #read(claim, key) {
+    const request = claim.about("kv", { method: "GET", query: { key } })
+    const response = await send([claim], request).catch((error) => {
+      claim.check()
       throw error
     })
 
-    if (response.ok) return response.body
-    if (response.type === "not-found") return undefined
-    throw this.#refusal(`get ${key}`, response)
+    if (succeeded(response)) {
+      this.#revisions.set(claim, revisionOf(response))
+      return response.ok ? response.body : undefined
+    }
+    if (response.status !== 409) throw refusal(`get ${key}`, response)
+    claim.broken(response)
+    throw claim.signal.reason
   }
 
-  async #write(key, body) {
-    if (!this.#revision) await this.#read(key)
+  async #write(subject, changes, toRequest) {
+    const claims = [...changes.keys()]
+    await this.#enqueue(claims, async () => {
+      for (const [claim, records] of changes) {
+        const [key = ANY_KEY] = records.keys()
+        if (!this.#revisions.has(claim)) await this.#read(claim, key)
+      }
 
-    const headers = { "Fence-Revision": this.#revision }
-    const request = { method: body ? "PUT" : "DELETE", query: { key }, headers, body }
-    const uncertain = (cause) =>
-      new UncertainError(
-        `the write of ${key} may have been applied: read before you write again (${cause.message})`,
-        { cause },
-      )
+      const write = { subject, changes, request: toRequest() }
+      if (!(await this.#apply(write, claims))) await this.#readBack(write)
+    })
 
+    for (const claim of claims) claim.progress()
+  }
+
+  // Resolves to true if a new write was applied, and to false if a revision has moved.
+  async #apply(write, claims) {
+    const loss = () => claims.find((claim) => !claim.alive())?.signal.reason
+
+    checkAll(claims)
     let response
     try {
-      response = await this.#send(request)
+      response = await send(claims, write.request)
     } catch (error) {
-      if (!error.ambiguous) {
-        this.#claim.check()
-        throw error
-      }
-      this.#undecided = request
-      throw uncertain(this.#claim.signal.reason ?? error)
-    }
-    if (response.ok || response.type === "not-found") return
-
-    if (response.status === 412) {
-      // A duplicate of this request was applied, or a service with the sequencer has written.
-      this.#revision = undefined
-      const found = await this.#read(key).catch((error) => {
-        throw uncertain(error)
-      })
-      if (found && body ? found.equals(body) : found === body) return
-      throw uncertain(new Error(`another service has written behind ${this.#claim.name}`))
+      if (!error.ambiguous) throw loss() ?? error
+      this.#undecided = write
+      throw uncertain(write, loss() ?? error)
     }
 
-    const refused = this.#refusal(`write ${key}`, response)
-    if (response.ambiguous) this.#undecided = request
+    const decided = this.#noteOutcome(write, response)
+    if (succeeded(response)) return true
+    if (response.status === 412) return false
+
+    const refused = (response.status === 409 && loss()) || refusal(write.subject, response)
+    if (response.ambiguous && !decided) this.#undecided = write
     // The write that fills the store is applied, although it is refused.
-    throw response.ambiguous || response.type === "full" ? uncertain(refused) : refused
+    throw response.ambiguous || response.type === "full" ? uncertain(write, refused) : refused
   }
 
-  async #decide() {
-    const { key } = this.#undecided.query
+  // Finds out whether a duplicate has moved the revision, or a service with the sequencer.
+  async #readBack(write) {
+    for (const [claim, records] of write.changes) {
+      for (const [key, value] of records) {
+        const found = await this.#read(claim, key).catch((error) => {
+          throw uncertain(write, error)
+        })
+        if (found && value ? found.equals(value) : !found && !value) continue
+        throw uncertain(write, new Error(`another service has written behind ${claim.name}`))
+      }
+    }
+  }
+
+  async #decide(claims) {
+    const write = this.#undecided
     try {
-      const response = await this.#send(this.#undecided)
-      if (response.status === 412) this.#revision = undefined
-      else if (!response.ok && response.type !== "not-found") throw this.#refusal(key, response)
+      const response = await send(claims, write.request)
+      if (!this.#noteOutcome(write, response)) throw refusal(write.subject, response)
       this.#undecided = undefined
     } catch (cause) {
-      this.#claim.check()
-      const message = `an earlier write of ${key} may still be applied: read again later`
+      checkAll(claims)
+      const message = `an earlier ${write.subject} may still be applied: read again later`
       throw new UncertainError(`${message} (${cause.message})`, { cause })
     }
+    checkAll(claims)
   }
 
-  async #send(request) {
-    const claim = this.#claim
-    const scope = new Scope([claim.signal], claim.session.ttl)
-    const expect = (response) => response.headers["fence-revision"]
-    try {
-      const response = await claim.send("kv", { ...request, expect }, scope.signal)
-      this.#revision = expect(response) ?? this.#revision
-      return response
-    } finally {
-      scope.abort()
+  // Notes what a response says about a write's locks, and reports whether it decides the write.
+  #noteOutcome({ changes }, response) {
+    const claims = [...changes.keys()]
+    if (succeeded(response)) {
+      for (const claim of claims) this.#revisions.set(claim, revisionOf(response))
+      return true
     }
-  }
+    if (response.status !== 409 && response.status !== 412) return false
 
-  #refusal(action, response) {
-    if (response.status !== 409) return refusal(action, response)
-    this.#claim.broken(response)
-    return this.#claim.signal.reason
+    for (const claim of claims) {
+      this.#revisions.delete(claim) // an earlier attempt may have moved it
+      // Of several locks, only the one that the member names has ended.
+      const named = claims.length === 1 || claim.name === response.problem.guard
+      if (response.status === 409 && named) claim.broken(response)
+    }
+    return true
   }
 }
 
-function checkKey(key) {
-  if (typeof key !== "string" || key === "") throw new TypeError("a key must be a non-empty string")
+// Sends a request while these claims hold, and for at most their TTL.
+async function send(claims, request) {
+  const { transport, ttl } = claims[0].session
+  const signals = claims.map((claim) => claim.signal)
+  const scope = new Scope(signals, ttl)
+  try {
+    return await transport.request({ ...request, expect: revisionOf }, scope.signal)
+  } finally {
+    scope.abort()
+  }
+}
+
+function revisionOf(response) {
+  return response.headers["fence-revision"]
+}
+
+// A 404 with a revision is a missing record. One without is a path that the member does not know.
+function succeeded(response) {
+  return response.ok || (response.type === "not-found" && revisionOf(response) !== undefined)
+}
+
+function checkAll(claims) {
+  for (const claim of claims) claim.check()
+}
+
+function uncertain({ subject }, cause) {
+  const message = `the ${subject} may have been applied: read before you write again`
+  return new UncertainError(`${message} (${cause.message})`, { cause })
 }
 
 module.exports = { Records }

@@ -42,6 +42,15 @@ await holder.transaction(pool, (tx) => tx.query(""), { isolationLevel: "serializ
 await held.release()
 
 await client.lockAll(["a", "b"], (locks) => transaction(pool, locks, () => {}), { timeout: "1s" })
+await client.lockAll(["a", "b"], async (locks) => {
+  const [a, b] = locks
+  await locks.commit({ [a.name]: { balance: "90", old: null }, [b.name]: new Map([["k", "v"]]) })
+  await a.commit({ balance: new Uint8Array() })
+  // @ts-expect-error: only null deletes
+  await a.commit({ balance: undefined })
+  // @ts-expect-error: a set takes its changes by lock
+  await locks.commit({ balance: "90" })
+})
 // @ts-expect-error: the locks are exclusive
 await client.lockAll(["a", "b"], () => {}, { shared: true })
 
