@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"iter"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
@@ -37,4 +38,18 @@ func (c *Client) Peek(ctx context.Context, lock, key string) (kv.Record, error) 
 // PeekList is like [Client.Peek], for the records whose keys begin with prefix.
 func (c *Client) PeekList(ctx context.Context, lock, prefix string) ([]kv.Record, error) {
 	return kvstore.PeekList(ctx, c.core, lock, prefix)
+}
+
+// PeekAll is like [Client.Peek], for all records of the locks whose names begin with prefix. The empty prefix means all
+// locks, and "accounts/" does not include the lock "accounts". It needs only the right to read that prefix. The records of
+// one lock come together, sorted by key. As in [kv.Reader.List], the record of a job's last run is omitted.
+//
+// All records are read at one revision, so the loop sees either all changes of an update or none. They are read in pages
+// of about 1 MiB as the loop proceeds, and the request timeout applies to each page.
+//
+// If PeekAll fails, it yields an error and stops, and the records so far are incomplete. A slow loop fails with etcd's
+// rpctypes.ErrCompacted once the members have discarded its revision. By default they keep it for five minutes, space
+// permitting. Start over in that case.
+func (c *Client) PeekAll(ctx context.Context, prefix string) iter.Seq2[kv.LockRecord, error] {
+	return kvstore.PeekAll(ctx, c.core, prefix)
 }

@@ -3,14 +3,19 @@ package kvstore
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"iter"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/scan"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // Peek reads a record without passing the fence. It is for display: the record may change at any
@@ -44,4 +49,65 @@ func peek(ctx context.Context, c *core.Core, lock string, get clientv3.Op) ([]*m
 		return nil, err
 	}
 	return resp.found(0), nil
+}
+
+// PeekAll is like [Peek], for all records of the locks whose names begin with one of the prefixes. There must be at
+// least one, and they must be sorted and must not overlap. It reads page by page, at one revision. If it fails, it
+// yields an error and stops.
+func PeekAll(ctx context.Context, c *core.Core, prefixes ...string) iter.Seq2[kv.LockRecord, error] {
+	return func(yield func(kv.LockRecord, error) bool) {
+		var s scan.Scanner
+		for _, prefix := range prefixes {
+			if err := fencing.CheckPrefix(prefix); err != nil {
+				yield(kv.LockRecord{}, err)
+				return
+			}
+			s.Within = append(s.Within, c.Space.RecordRanges(prefix)...)
+		}
+
+		op := "peek at records"
+		if len(prefixes) == 1 && prefixes[0] != "" {
+			op += fmt.Sprintf(" under %q", prefixes[0])
+		}
+		peekPages(ctx, c, op, s, yield)
+	}
+}
+
+// PeekScan is like [PeekAll], for the records of one lock whose keys begin with prefix.
+func PeekScan(ctx context.Context, c *core.Core, lock, prefix string) iter.Seq2[kv.LockRecord, error] {
+	return func(yield func(kv.LockRecord, error) bool) {
+		if err := cmp.Or(fencing.CheckName(lock), CheckKeyPrefix(prefix)); err != nil {
+			yield(kv.LockRecord{}, err)
+			return
+		}
+		peekPages(ctx, c, fmt.Sprintf("peek at records of %q", lock), scan.Scanner{Prefix: c.Space.Record(lock, prefix)}, yield)
+	}
+}
+
+// peekPages yields the records among the keys that s reads.
+func peekPages(ctx context.Context, c *core.Core, op string, s scan.Scanner, yield func(kv.LockRecord, error) bool) {
+	// A page is not sent as a transaction, because a member would then not limit its size for root.
+	get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
+		resp, err := core.Call(ctx, c, op, func(ctx context.Context) (clientv3.OpResponse, error) { return c.Conn.Etcd.Do(ctx, page) })
+		return resp.Get(), err
+	}
+
+	for found, err := range s.Keys(ctx, get) {
+		if errors.Is(err, rpctypes.ErrCompacted) {
+			err = fmt.Errorf("%w; start over, and read faster, choose a longer prefix, or raise the members' --retention", err)
+		}
+		if err != nil {
+			yield(kv.LockRecord{}, err)
+			return
+		}
+
+		key := c.Space.Parse(string(found.Key))
+		if key.Type != keys.RecordKey { // another tool has written it
+			continue
+		}
+		r := records{prefix: c.Space.Records(key.Name)}
+		if listed := r.all([]*mvccpb.KeyValue{found}); len(listed) > 0 && !yield(kv.LockRecord{Lock: key.Name, Record: listed[0]}, nil) {
+			return
+		}
+	}
 }

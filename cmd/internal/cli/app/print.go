@@ -2,6 +2,7 @@ package app
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -40,22 +41,37 @@ func (a *App) Confirm(ctx context.Context, yes bool, question string) error {
 func (a *App) CanAsk() bool { return output.IsTerminal(a.Stdin) && output.IsTerminal(a.Stderr) }
 
 // Print writes a result in the format selected by the "output" setting.
-func (a *App) Print(format string, v output.Tabular) error {
+func (a *App) Print(format string, v output.Tabular) error { return a.PrintPart(format, v, true, true) }
+
+// PrintPart is like Print for one part of a list that is too long to collect. Together, the parts form one JSON array,
+// one YAML sequence, or one table whose columns are aligned within each part. A part may be empty only if it is both the
+// first and the last.
+func (a *App) PrintPart(format string, part output.Tabular, first, last bool) error {
+	var text []byte
 	var err error
 	switch format {
 	case "json":
-		encoder := json.NewEncoder(a.Stdout)
-		encoder.SetIndent("", "  ")
-		err = encoder.Encode(v)
-	case "yaml":
-		var text []byte
-		if text, err = yaml.Marshal(v); err == nil {
-			_, err = a.Stdout.Write(text)
+		text, err = json.MarshalIndent(part, "", "  ")
+		if !first {
+			text = bytes.TrimPrefix(text, []byte("[\n"))
 		}
+		if !last {
+			text = append(bytes.TrimSuffix(text, []byte("\n]")), ',')
+		}
+		text = append(text, '\n')
+	case "yaml":
+		text, err = yaml.Marshal(part)
 	default:
 		var rows strings.Builder
-		v.Table(&rows)
-		_, err = io.WriteString(a.Stdout, a.Screen(a.Stdout).LayOut(rows.String()))
+		part.Table(&rows)
+		text = []byte(a.Screen(a.Stdout).LayOut(rows.String()))
+		if !first {
+			_, text, _ = bytes.Cut(text, []byte("\n")) // the header
+		}
+	}
+
+	if err == nil {
+		_, err = a.Stdout.Write(text)
 	}
 	if err != nil {
 		return fmt.Errorf("write the result: %w", err)

@@ -14,7 +14,6 @@ import (
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/internal/engine/kvstore"
 )
 
 // NewKVCommand returns "fencelock kv".
@@ -201,64 +200,6 @@ func (o *kvOptions) read(ctx context.Context, store kvAccess) (kv.Record, error)
 		return store.client.Peek(ctx, o.guard, o.key)
 	}
 	return store.kv.Get(ctx, o.key)
-}
-
-func newKVListCommand(a *app.App) *cobra.Command {
-	o := &kvOptions{App: a}
-	cmd := &cobra.Command{
-		Use:   "list GUARD [PREFIX]",
-		Short: "Print several records",
-		Long: `Print all records, or those whose keys begin with PREFIX, sorted by key. Unprintable text
-is quoted. With "-o json" and "-o yaml", keys and values that are not valid UTF-8 are
-encoded in base64, as the "key_encoding" and "encoding" fields indicate.`,
-		Example: `  fencelock kv list acct --peek`,
-		Args:    app.Args(1, 2, "GUARD and an optional PREFIX"),
-		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
-			o.guard = args[0]
-			if len(args) == 2 {
-				o.key = args[1]
-			}
-			if err := kvstore.CheckKeyPrefix(o.key); err != nil {
-				return app.WithCommand(cmd, err)
-			}
-
-			return o.open(cmd, func(store kvAccess) error { return o.list(cmd.Context(), store) })
-		}),
-	}
-
-	o.addSequencerFlag(cmd)
-	o.addPeekFlag(cmd)
-	cmd.Flags().BoolVar(&o.base64, "base64", false, "print the values in base64")
-	return cmd
-}
-
-func (o *kvOptions) list(ctx context.Context, store kvAccess) error {
-	found, err := o.readAll(ctx, store)
-	if err != nil {
-		return err
-	}
-
-	list := records{}
-	for _, r := range found {
-		list = append(list, o.recordOf(r))
-	}
-	if err := o.Print(store.config.Output, list); err != nil || len(list) > 0 {
-		return err
-	}
-
-	none := fmt.Sprintf("the lock %q has no records", o.guard)
-	if o.key != "" {
-		none += fmt.Sprintf(" under the prefix %q", o.key)
-	}
-	o.NoteEmpty(store.config, none)
-	return nil
-}
-
-func (o *kvOptions) readAll(ctx context.Context, store kvAccess) ([]kv.Record, error) {
-	if o.peek {
-		return store.client.PeekList(ctx, o.guard, o.key)
-	}
-	return store.kv.List(ctx, o.key)
 }
 
 // maxValueSize is the largest request that a member can be configured to accept

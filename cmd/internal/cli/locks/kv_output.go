@@ -2,9 +2,12 @@ package locks
 
 import (
 	"encoding/base64"
+	"encoding/json"
 	"io"
 	"strconv"
 	"unicode/utf8"
+
+	"github.com/mattn/go-runewidth"
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/fencing/kv"
@@ -25,6 +28,7 @@ type recordKey struct {
 // record is a key with its value. Its revision is a string, like all numbers that can
 // exceed 2^53.
 type record struct {
+	Lock string `json:"lock,omitempty"` // set only in a list of several locks
 	recordKey
 	Value    string `json:"value"`
 	Encoding string `json:"encoding"` // the value's encoding
@@ -34,7 +38,12 @@ type record struct {
 	base64 bool // show the value in base64 in table format
 }
 
-type records []record
+// recordList is the result of a list, or a part of it. In JSON, it is the array of its records.
+type recordList struct {
+	records      []record
+	severalLocks bool
+	width        int // the width of the terminal, or 0 if there is none
+}
 
 // written is the result of a put, and removed that of a delete. Neither prints anything
 // in table format.
@@ -75,15 +84,31 @@ func encode(b []byte) (text, encoding string) {
 	return base64.StdEncoding.EncodeToString(b), encodingBase64
 }
 
-func (r record) Table(w io.Writer) { records{r}.Table(w) }
+func (r record) Table(w io.Writer) { recordList{records: []record{r}}.Table(w) }
 
-func (list records) Table(w io.Writer) {
-	output.Row(w, "KEY", "REVISION", output.Optional("VALUE"))
-	for _, r := range list {
-		value := output.Visible(string(r.raw.Value))
+func (list recordList) MarshalJSON() ([]byte, error) { return json.Marshal(list.records) }
+
+// Table cuts long values on a terminal. Their column is not [output.Optional], because one wide row would then hide all values.
+func (list recordList) Table(w io.Writer) {
+	if list.severalLocks {
+		output.Row(w, "LOCK", "KEY", "VALUE")
+	} else {
+		output.Row(w, "KEY", "REVISION", "VALUE")
+	}
+
+	for _, r := range list.records {
+		key, value := output.Visible(r.raw.Key), output.Visible(string(r.raw.Value))
 		if r.base64 {
 			value = r.Value
 		}
-		output.Row(w, output.Visible(r.raw.Key), strconv.FormatInt(r.Revision, 10), value)
+		if list.width > 0 {
+			value = runewidth.Truncate(value, list.width-len("  value: "), "…")
+		}
+
+		if list.severalLocks {
+			output.Row(w, output.Visible(r.Lock), key, value)
+		} else {
+			output.Row(w, key, strconv.FormatInt(r.Revision, 10), value)
+		}
 	}
 }

@@ -214,7 +214,10 @@ func totalWidth(widths []int, gap int) int {
 func align(cells []string, widths []int, gap int) string {
 	var line strings.Builder
 	for i, cell := range cells {
-		line.WriteString(runewidth.FillRight(cell, widths[i]+gap))
+		if i < len(cells)-1 { // the last column may be megabytes wide
+			cell = runewidth.FillRight(cell, widths[i]+gap)
+		}
+		line.WriteString(cell)
 	}
 	return strings.TrimRight(line.String(), " ")
 }
