@@ -190,6 +190,10 @@ func TestFleet(t *testing.T) {
 	wantChart(t, report, "fleet.svg", "64 clients with passwords")
 }
 
+func TestListing(t *testing.T) {
+	wantOutput(t, 0, `100,000 records \| median (\| [\d.]+ ms ){2}\| [^|]+ \| [\d.]+ s \| \d+ MiB `, small("listing")...)
+}
+
 // TestSafeguards checks that the overlay slows the members down, and that a switch reaches the clients.
 func TestSafeguards(t *testing.T) {
 	const slowRate = `(\d\d?|[12]\d\d)`
