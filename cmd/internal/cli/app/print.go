@@ -10,6 +10,8 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"sigs.k8s.io/yaml"
 
@@ -60,7 +62,7 @@ func (a *App) PrintPart(format string, part output.Tabular, first, last bool) er
 		}
 		text = append(text, '\n')
 	case "yaml":
-		text, err = yaml.Marshal(part)
+		text, err = marshalYAML(part)
 	default:
 		var rows strings.Builder
 		part.Table(&rows)
@@ -77,6 +79,25 @@ func (a *App) PrintPart(format string, part output.Tabular, first, last bool) er
 		return fmt.Errorf("write the result: %w", err)
 	}
 	return nil
+}
+
+// marshalYAML is like yaml.Marshal, which parses the JSON of v as YAML. It first escapes the characters that JSON allows
+// in a string, but that a YAML parser refuses or takes for a line break.
+func marshalYAML(v any) ([]byte, error) {
+	text, err := json.Marshal(v)
+	if err != nil {
+		return nil, err
+	}
+
+	escaped := make([]byte, 0, len(text))
+	for _, r := range string(text) {
+		if unicode.IsControl(r) || r == 0xfffe || r == 0xffff {
+			escaped = fmt.Appendf(escaped, `\u%04x`, r)
+		} else {
+			escaped = utf8.AppendRune(escaped, r)
+		}
+	}
+	return yaml.JSONToYAML(escaped)
 }
 
 // NoteEmpty says on standard error why a result is empty: text names what was looked for, and NoteEmpty adds the
@@ -99,7 +120,7 @@ func (a *App) PrintStream(format string, v any, line string) error {
 		}
 		return a.Write(string(text) + "\n")
 	case "yaml":
-		text, err := yaml.Marshal(v)
+		text, err := marshalYAML(v)
 		if err != nil {
 			return fmt.Errorf("encode the result: %w", err)
 		}

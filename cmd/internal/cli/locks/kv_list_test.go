@@ -96,7 +96,9 @@ func TestKVListInParts(t *testing.T) {
 		want = append(want, r)
 		puts = append(puts, putOp(r.Lock, r.Key, r.Value))
 	}
-	putAll(t, etcd, puts...)
+	odd := listed{"accounts/odd", "k", "\x00\x7f\u0085\u2028\ufeff\uffff"}
+	want = append(want, odd)
+	putAll(t, etcd, append(puts, putOp(odd.Lock, odd.Key, odd.Value))...)
 
 	parsers := map[string]func([]byte, any) error{
 		"json": json.Unmarshal,
