@@ -45,7 +45,7 @@ func (c *Client) PeekList(ctx context.Context, lock, prefix string) ([]kv.Record
 // one lock come together, sorted by key. As in [kv.Reader.List], the record of a job's last run is omitted.
 //
 // All records are read at one revision, so the loop sees either all changes of an update or none. They are read in pages
-// of about 1 MiB as the loop proceeds, and the request timeout applies to each page.
+// of a few MiB at most as the loop proceeds, and the request timeout applies to each page.
 //
 // If PeekAll fails, it yields an error and stops, and the records so far are incomplete. A slow loop fails with etcd's
 // rpctypes.ErrCompacted once the members have discarded its revision. By default they keep it for five minutes, space

@@ -10,8 +10,11 @@ import (
 	"sync"
 	"testing"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing/kv"
@@ -153,5 +156,39 @@ func TestPeekAllFailsAfterACompaction(t *testing.T) {
 
 	if total, err := totalOf(records, nil); err != nil || total != 7 {
 		t.Errorf("the second loop: got %d, %v, want 7, from a new revision", total, err)
+	}
+}
+
+// The size of a page is guessed from the values before it, which here are small.
+func TestPeekAllReceivesSmallPages(t *testing.T) {
+	t.Parallel()
+	cluster := startMember(t)
+	etcd := cluster.Client(t)
+	small := len(putAccounts(t, etcd))
+	const large = 9
+	for i := range large {
+		require.Must(etcd.Put(t.Context(), fmt.Sprint("fencelock/kv/accounts/z/@/", i), strings.Repeat("x", 1<<20)))(t)
+	}
+
+	measure := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn,
+		invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		err := invoke(ctx, method, req, reply, cc, opts...)
+		if page, ok := reply.(*pb.RangeResponse); ok && proto.Size(page) > 5<<20 {
+			t.Errorf("got a page of %d bytes, want at most 5 MiB", proto.Size(page))
+		}
+		return err
+	}
+	c := newClientWith(t, client.Config{
+		Endpoints: cluster.Endpoints(), RequestTimeout: require.Timeout,
+		DialOptions: []grpc.DialOption{grpc.WithChainUnaryInterceptor(measure)},
+	})
+
+	count := 0
+	for _, err := range c.PeekAll(bounded(t), "accounts/") {
+		require.NoError(t, err)
+		count++
+	}
+	if count != small+large {
+		t.Errorf("got %d records, want %d", count, small+large)
 	}
 }

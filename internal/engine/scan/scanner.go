@@ -14,9 +14,11 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
+// MinPage is the number of keys in the smallest page. If that is refused as too large, the scan fails.
+const MinPage = 4
+
 const (
 	// The number of keys in a page.
-	minPage   = 4
 	firstPage = 16
 	maxPage   = 1024
 
@@ -81,8 +83,8 @@ func (s *Scanner) Keys(ctx context.Context, get Getter) iter.Seq2[*mvccpb.KeyVal
 			}
 
 			page, err := s.page(ctx, get, from, end, limit)
-			if errors.Is(err, rpctypes.ErrRequestTooLarge) && limit > minPage {
-				limit = max(minPage, limit/4)
+			if errors.Is(err, rpctypes.ErrRequestTooLarge) && limit > MinPage {
+				limit = max(MinPage, limit/4)
 				continue
 			}
 			if err != nil {
@@ -108,7 +110,7 @@ func (s *Scanner) Keys(ctx context.Context, get Getter) iter.Seq2[*mvccpb.KeyVal
 			if shared := min(sharedBytes(first, last), maxWindow); page.Count > largeWindow && shared > len(window) {
 				window = last[:shared]
 			}
-			limit = max(minPage, min(pageBytes/(size/len(page.Kvs)), 4*limit, maxPage))
+			limit = max(MinPage, min(pageBytes/(size/len(page.Kvs)), 4*limit, maxPage))
 		}
 	}
 }
