@@ -1,0 +1,136 @@
+package gateway_test
+
+import (
+	"encoding/base64"
+	"fmt"
+	"strings"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+// lockIn returns one lock's part of a commit, given the header with its sequencer.
+func lockIn(held, revision string, changes ...string) string {
+	sequencer := strings.TrimPrefix(held, "Fencing-Token: ")
+	return fmt.Sprintf(`{"sequencer":%q,"fence_revision":%q,"changes":[%s]}`, sequencer, revision, strings.Join(changes, ","))
+}
+
+func putIn(key, value string) string {
+	return fmt.Sprintf(`{"key":"%s","value":%q}`, key, base64.StdEncoding.EncodeToString([]byte(value)))
+}
+
+// commit sends a commit and checks the status of the response.
+func (a api) commit(status int, locks ...string) reply {
+	a.t.Helper()
+	return a.want(status, "POST /v1/commit", `{"locks":[`+strings.Join(locks, ",")+`]}`, "Content-Type: application/json")
+}
+
+func TestCommit(t *testing.T) {
+	member := startMember(t)
+	a := startGateway(t, member.Endpoints()...)
+	x, y := a.take("x", "ttl=60"), a.take("y", "ttl=60")
+
+	first := []string{lockIn(x, "0", putIn("k", "90"), putIn("empty", "")), lockIn(y, "0", putIn("k", "110"))}
+	revision := a.commit(204, first...).header.Get("Fence-Revision")
+	a.commit(412, first...)
+	a.want(200, "GET /v1/kv/x?key=empty", "", x)
+	for lock, want := range map[string][]string{"x": {x, "90"}, "y": {y, "110"}} {
+		r := a.want(200, "GET /v1/kv/"+lock+"?key=k", "", want[0])
+		if got := r.header.Get("Fence-Revision"); r.body != want[1] || got != revision {
+			t.Errorf("%s: got %q at %s, want %s at %s", lock, r.body, got, want[1], revision)
+		}
+	}
+
+	revision = a.commit(204, lockIn(x, revision, `{"key":"k","delete":true}`), lockIn(y, revision)).header.Get("Fence-Revision")
+	a.want(404, "GET /v1/kv/x?key=k", "", x)
+
+	member.SetFull(t, true)
+	if r := a.commit(507, lockIn(x, revision, putIn("k", "1")), lockIn(y, revision)); !strings.Contains(r.body, "may have been applied") {
+		t.Errorf("a full store: got %s, want that the commit may have been applied", r.body)
+	}
+}
+
+func TestCommitNamesTheRefusedLock(t *testing.T) {
+	member := startMember(t)
+	ann := startAPIInMember(t, member)
+	readable, secret := ann.take("readable/a", "ttl=60"), ann.take("secret/a", "ttl=60")
+
+	root := member.Client(t)
+	enableUsers(t, member)
+	root = loginAsRoot(t, root)
+	space, _ := keys.NewSpace("")
+	for _, r := range space.Ranges("readable/") {
+		_, err := root.RoleGrantPermission(t.Context(), "ann", r.From, r.To, clientv3.PermissionType(clientv3.PermRead))
+		require.NoError(t, err)
+	}
+
+	ann.user, ann.password = "ann", "secret"
+	own := ann.take("ann/own", "ttl=60")
+	released, stale := ann.take("ann/released", "ttl=60"), ann.take("ann/stale", "ttl=60")
+	ann.want(204, "DELETE /v1/locks/ann/released", "", released)
+	ann.want(204, "DELETE /v1/locks/ann/stale", "", stale)
+	ann.take("ann/stale", "ttl=60")
+
+	for _, c := range []struct {
+		status              int
+		problem, lock, held string
+	}{
+		{409, "stale", "ann/stale", stale},
+		{409, "not-held", "ann/released", released},
+		{403, "not-issued", "ann/foreign", "ann/foreign#9000000000000000000"},
+		{403, "denied", "secret/a", secret},
+		{403, "denied", "readable/a", readable},
+	} {
+		r := ann.commit(c.status, lockIn(own, "0", putIn("k", "1")), lockIn(c.held, "0", putIn("k", "1")))
+		prefix, _, _ := strings.Cut(c.lock, "/")
+		named := strings.Contains(r.text("detail"), c.lock) || (c.problem == "denied" && strings.Contains(r.text("detail"), prefix+"/"))
+		if !strings.HasSuffix(r.text("type"), "#"+c.problem) || r.text("guard") != c.lock || !named {
+			t.Errorf("got %s, want the problem %s for %s", r.body, c.problem, c.lock)
+		}
+	}
+	ann.want(404, "GET /v1/kv/ann/own?key=k", "", own)
+}
+
+// loginAsRoot returns a client of the same members, after enableUsers.
+func loginAsRoot(t *testing.T, anonymous *clientv3.Client) *clientv3.Client {
+	t.Helper()
+	root, err := clientv3.New(clientv3.Config{Endpoints: anonymous.Endpoints(), Username: "root", Password: "secret"})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = root.Close() })
+	return root
+}
+
+func TestCommitRefusesBadInput(t *testing.T) {
+	a := startAPIInMember(t, startMember(t))
+	x := a.take("x", "ttl=60")
+	shared := a.take("shared", "ttl=60&shared=true")
+	good := putIn("k", "1")
+
+	a.commit(400)
+	a.commit(400, lockIn(x, "0", good), lockIn(x, "0"))
+	a.commit(400, lockIn(x, "0", good), lockIn(shared, "0"))
+	a.commit(400, lockIn(x, "0", good), lockIn("", "0"))
+	a.commit(400, lockIn(x, "0", good, good))
+	a.commit(400, lockIn(x, "0", good, `{"key":"neither"}`))
+	a.commit(400, lockIn(x, "0", good, `{"key":"neither","value":null}`))
+	a.commit(400, lockIn(x, "0", good, `{"key":"both","value":"","delete":true}`))
+	a.commit(400, lockIn(x, "0", good, putIn("", "1")))
+	a.commit(400, lockIn(x, "0", good, putIn("\xff", "1")))
+	a.commit(400, lockIn(x, "0", good, putIn(`\ud800`, "1")))
+	a.commit(413, lockIn(x, "0", good, putIn("large", strings.Repeat("x", 1<<20))))
+	a.commit(422, lockIn(x, "0", good, `{"key":"plain","value":"90"}`))
+	a.commit(422, lockIn(x, "", good))
+	a.commit(422, strings.Replace(lockIn(x, "0", good), `"fence_revision":"0",`, "", 1))
+	a.want(404, "GET /v1/kv/x?key=k", "", x)
+
+	// The longest body that a client may need.
+	changes := []string{putIn("large", strings.Repeat("x", 1<<20))}
+	for i := range 99 {
+		changes = append(changes, putIn(fmt.Sprintf("%s%02d", strings.Repeat(`\u0001`, 1022), i), ""))
+	}
+	a.commit(413, lockIn(x, "0", append(changes, putIn("one more", ""))...))
+	a.commit(204, lockIn(x, "0", changes...))
+}
