@@ -141,9 +141,10 @@ class Records {
     if (response.status === 412) return false
 
     const refused = (response.status === 409 && loss()) || refusal(write.subject, response)
-    if (response.ambiguous && !decided) this.#undecided = write
     // The write that fills the store is applied, although it is refused.
-    throw response.ambiguous || response.type === "full" ? uncertain(write, refused) : refused
+    if (!response.ambiguous && response.type !== "full") throw refused
+    if (!decided) this.#undecided = write
+    throw uncertain(write, refused)
   }
 
   // Finds out whether a duplicate has moved the revision, or a service with the sequencer.

@@ -195,6 +195,7 @@ describe("a commit", { concurrency: 4 }, () => {
     await newClient(t, { endpoints: own.http }).lockAll(["a", "b"], async (locks) => {
       await control("POST", `${own.control}/fill`)
       await assert.rejects(move(locks), /UncertainError: .*store is full/)
+      await assert.rejects(locks[1].get("balance"), /UncertainError: .*may still be applied/)
     })
   })
 })
