@@ -1,5 +1,6 @@
 // Bank moves money between ten accounts, each behind a lock of its own. A transfer changes both
 // accounts in one commit, so the total stays at 1000 however many processes you start, pause or kill.
+// Each transfer has an ID, so it can be retried when its outcome is unknown; see requests.go.
 //
 //	fencelock server &
 //	go run ./bank
@@ -16,6 +17,8 @@ import (
 	"strconv"
 	"syscall"
 	"time"
+
+	"github.com/google/uuid"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing/kv"
@@ -53,14 +56,20 @@ func run(ctx context.Context, cfg client.Config) error {
 		from, to := accounts[order[0]], accounts[order[1]]
 		amount := 1 + rand.IntN(50)
 
-		switch err := transfer(ctx, c, from, to, amount); {
+		id := uuid.Must(uuid.NewV7())
+		err := transfer(ctx, c, id, from, to, amount)
+		for isTemporary(err) && ctx.Err() == nil {
+			log.Print("retrying: ", err)
+			time.Sleep(time.Second)
+			err = transfer(ctx, c, id, from, to, amount)
+		}
+
+		switch {
 		case err == nil:
 			fmt.Printf("moved %d from %s to %s\n", amount, from, to)
 		case errors.Is(err, errNoMoney), ctx.Err() != nil:
-		case errors.Is(err, client.ErrUncertain): // the transfer may have been applied, so repeating it might pay twice
+		case errors.Is(err, errTooOld):
 			log.Print("the money may have moved: ", err)
-		case errors.Is(err, client.ErrUnavailable), errors.Is(err, client.ErrLost), errors.Is(err, context.DeadlineExceeded):
-			log.Print("nothing has moved: ", err)
 		default:
 			return err
 		}
@@ -74,13 +83,22 @@ func run(ctx context.Context, cfg client.Config) error {
 	return nil
 }
 
-// transfer changes both accounts, or neither. The order of the names cannot cause a deadlock.
-// The timeout matters because UpdateAll holds one account while it waits for the other.
-func transfer(ctx context.Context, c *client.Client, from, to string, amount int) error {
+// isTemporary reports whether a retry may succeed. After ErrUncertain, only the request's ID makes it safe.
+func isTemporary(err error) bool {
+	return errors.Is(err, client.ErrUncertain) || errors.Is(err, client.ErrUnavailable) ||
+		errors.Is(err, client.ErrLost) || errors.Is(err, context.DeadlineExceeded)
+}
+
+// transfer changes both accounts, or neither, at most once for each ID. The order of the names cannot
+// cause a deadlock. The timeout matters because UpdateAll holds one account while it waits for the other.
+func transfer(ctx context.Context, c *client.Client, id uuid.UUID, from, to string, amount int) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 
 	return c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs kv.Txs) error {
+		if isNew, err := remember(txs.Of(from), id); err != nil || !isNew {
+			return err // nil if an earlier attempt has moved the money
+		}
 		if err := add(txs.Of(from), -amount); err != nil {
 			return err
 		}
