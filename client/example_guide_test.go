@@ -17,14 +17,40 @@ import (
 
 // docs/guides/go.md and docs/guides/kv.md show some of these functions, and test/rules compares them.
 
-func deposit(ctx context.Context, locks *client.Client, amount int) error {
-	return locks.Update(ctx, "accounts/42", func(ctx context.Context, tx kv.Tx) error {
-		balance, err := tx.Get("balance") // nil if there is none
+func chargeFee(ctx context.Context, locks *client.Client, askForFee func(balance int) int) error {
+	return locks.Do(ctx, "accounts/42", func(ctx context.Context, l *client.Lock) error {
+		record, err := l.KV().Get(ctx, "balance")
 		if err != nil {
 			return err
 		}
-		n, _ := strconv.Atoi(string(balance))
-		return tx.Put("balance", []byte(strconv.Itoa(n+amount)))
+		balance, err := strconv.Atoi(string(record.Value))
+		if err != nil {
+			return err
+		}
+
+		balance -= askForFee(balance) // a slow call, during which the lock can be lost
+
+		_, err = l.KV().Put(ctx, "balance", []byte(strconv.Itoa(balance))) // refused if it was
+		return err
+	})
+}
+
+func closeAccounts(ctx context.Context, locks *client.Client, names []string, archive func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+
+	return locks.DoAll(ctx, names, func(ctx context.Context, held client.LockSet) error {
+		if err := archive(ctx); err != nil { // nobody else can change the accounts meanwhile
+			return err
+		}
+		return held.Update(ctx, func(_ context.Context, txs kv.Txs) error { // all or none
+			for _, name := range names {
+				if err := txs.Of(name).Delete("balance"); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
 	})
 }
 
@@ -33,21 +59,23 @@ func transfer(ctx context.Context, c *client.Client, from, to string, amount int
 	defer cancel()
 
 	return c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs kv.Txs) error {
-		// Both accounts change, or neither.
 		return errors.Join(book(txs.Of(from), -amount), book(txs.Of(to), amount))
 	})
 }
 
 func book(account kv.Tx, amount int) error {
-	balance, err := account.Get("balance")
+	value, err := account.Get("balance")
 	if err != nil {
 		return err
 	}
-	n, _ := strconv.Atoi(string(balance))
-	if n+amount < 0 {
+	balance, err := strconv.Atoi(string(value)) // also fails if there is no such account
+	if err != nil {
+		return err
+	}
+	if balance+amount < 0 {
 		return errors.New("not enough money") // nothing is written, to either account
 	}
-	return account.Put("balance", []byte(strconv.Itoa(n+amount)))
+	return account.Put("balance", []byte(strconv.Itoa(balance+amount)))
 }
 
 func report(ctx context.Context, c *client.Client, build func(context.Context, time.Time) error) error {
@@ -100,10 +128,16 @@ func ExampleClient() {
 	}
 	defer c.Close()
 
-	for range 3 {
-		if err := deposit(ctx, c, 10); err != nil {
-			log.Fatal(err)
-		}
+	accounts := []string{"accounts/42", "accounts/43"}
+	err = c.UpdateAll(ctx, accounts, func(_ context.Context, txs kv.Txs) error {
+		return errors.Join(txs.Of("accounts/42").Put("balance", []byte("31")), txs.Of("accounts/43").Put("balance", []byte("0")))
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	if err := chargeFee(ctx, c, func(int) int { return 1 }); err != nil {
+		log.Fatal(err)
 	}
 	if err := transfer(ctx, c, "accounts/42", "accounts/43", 5); err != nil {
 		log.Fatal(err)
@@ -114,6 +148,11 @@ func ExampleClient() {
 		log.Fatal(err)
 	}
 	fmt.Printf("%s\n", balance.Value)
+
+	if err := closeAccounts(ctx, c, accounts, func(ctx context.Context) error { return ctx.Err() }); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(transfer(ctx, c, "accounts/42", "accounts/43", 0) != nil)
 
 	if err := report(ctx, c, func(ctx context.Context, _ time.Time) error { return ctx.Err() }); err != nil {
 		log.Fatal(err)
@@ -134,4 +173,5 @@ func ExampleClient() {
 	// Output:
 	// not enough money
 	// 25
+	// true
 }

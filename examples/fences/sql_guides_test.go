@@ -58,7 +58,7 @@ type guide struct {
 func followGuides(t *testing.T) guide {
 	dsn := servers.Postgres(t)
 	forPsql, _, _ := strings.Cut(dsn, "&") // the rest is for pgx
-	commands := docpage.Read(t, "../../docs/guides/go.md").Blocks(t, "Protect a row", 2)[0] +
+	commands := docpage.Read(t, "../../docs/guides/go-sql.md").Blocks(t, "Protect a row", 2)[0] +
 		docpage.Read(t, "../../docs/guides/go-jobs.md").Blocks(t, "Elect a leader", 1)[0]
 	require.NoError(t, shell(t, ".", commands, "DATABASE_URL="+forPsql))
 

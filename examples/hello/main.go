@@ -1,4 +1,4 @@
-// Hello takes a lock, and adds 10 to a balance in the fenced key-value store.
+// Hello adds 10 to a balance in the fenced key-value store.
 package main
 
 import (
@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing/kv"
 )
 
 func main() {
@@ -22,15 +23,19 @@ func main() {
 	defer c.Close()
 
 	var balance int
-	err = c.Do(context.Background(), "acct", func(ctx context.Context, l *client.Lock) error {
-		record, err := l.KV().Get(ctx, "balance")
+	err = c.Update(context.Background(), "acct", func(ctx context.Context, tx kv.Tx) error {
+		value, err := tx.Get("balance")
 		if err != nil {
 			return err
 		}
-		balance, _ = strconv.Atoi(string(record.Value)) // 0 if there is none
+		balance = 0
+		if value != nil {
+			if balance, err = strconv.Atoi(string(value)); err != nil {
+				return err
+			}
+		}
 		balance += 10
-		_, err = l.KV().Put(ctx, "balance", []byte(strconv.Itoa(balance))) // refused if the lock is lost
-		return err
+		return tx.Put("balance", []byte(strconv.Itoa(balance)))
 	})
 	if err != nil {
 		log.Fatal(err)

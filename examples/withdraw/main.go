@@ -1,5 +1,5 @@
 // Withdraw changes a row of a protected table under a lock, and then shows the database refusing a former holder.
-// It is the first program of docs/guides/go.md, and TestGoPage in test/docs runs it.
+// It is the first program of docs/guides/go-sql.md, and TestGoSQLPage in test/docs runs it.
 package main
 
 import (

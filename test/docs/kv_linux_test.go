@@ -10,9 +10,9 @@ import (
 // TestStorePage runs the commands of docs/guides/kv.md. test/rules says what checks its other blocks.
 func TestStorePage(t *testing.T) {
 	t.Parallel()
-	const heading = "From the command line"
 	page := docpage.Read(t, "../../docs/guides/kv.md")
-
 	term := openTerminal(t, "FENCELOCK_CLIENT_ENDPOINTS="+clustertest.Start(t, 1).Endpoint(0))
-	term.paste(page.Blocks(t, heading, 1)[0], page.Output(t, heading))
+
+	term.paste(page.Blocks(t, "From the command line", 1)[0], page.Output(t, "From the command line"))
+	term.paste(page.Blocks(t, "In a shell", 1)[0]+page.Blocks(t, "List the records", 1)[0], page.Output(t, "List the records"))
 }

@@ -15,24 +15,27 @@ func TestHowTosShowTestedCode(t *testing.T) {
 		"Grow the volumes", "Uninstall", "Restart all members at once", "Renew certificates", "Save the last survivor", "Raise the quota",
 		"If a key has leaked", // except for cert-manager's commands, as the page says
 	}
-	commands := append(kubernetes, "Protect a row") // test/docs has TestGoPage
-	commands = append(commands, "Set up", "Run it") // these download packages, so the tests use their own
+	commands := append(kubernetes, "Keep a balance: `Update`", "Protect a row") // test/docs has TestGoPage and TestGoSQLPage
+	commands = append(commands, "Set up", "Run it")                             // these download packages, so the tests use their own
 
 	// See TestStorePage in test/docs, and TestHTTPGuide in test/integration/clients.
-	commands = append(commands, "From the command line", "Over HTTP")
+	commands = append(commands, "From the command line", "In a shell", "List the records", "Over HTTP")
 
 	// The tests in examples/fences run these.
 	commands = append(commands, "Elect a leader: `recipe.Lead`", "Install the fence with goose")
 
 	for path, sources := range map[string]map[string][]string{
 		"docs/guides/kv.md": {
-			"go": {"client/example_guide_test.go"},
+			"go":     {"client/example_guide_test.go", "examples/bank/*.go"},
+			"python": {"client/python/tests/test_transfer.py"},
+			"js":     {"client/js/test/transfer.test.js"},
+			"java":   {"client/java/fencelock/src/test/java/io/github/fencelock/StoreGuideTest.java"},
 		},
 		"docs/guides/go.md": {
-			"go": {"examples/withdraw/main.go", "client/example_guide_test.go", "examples/payments/*.go", "examples/fences/sql.go"},
+			"go": {"examples/deposits/main.go", "client/example_guide_test.go", "examples/payments/*.go"},
 		},
 		"docs/guides/go-sql.md": {
-			"go":  {"examples/fences/*.go"},
+			"go":  {"examples/withdraw/main.go", "examples/payments/*.go", "examples/fences/*.go"},
 			"sql": {"examples/fences/migrations/*.sql"},
 		},
 		"docs/guides/go-jobs.md": {
@@ -73,10 +76,15 @@ func TestHowTosShowTestedCode(t *testing.T) {
 				page.Excerpts(t, language, patterns...)
 			}
 			if path == "docs/guides/go.md" {
-				page.Output(t, "Protect a row") // TestGoPage compares it
+				page.Output(t, "Keep a balance") // TestGoPage compares it
+			}
+			if path == "docs/guides/go-sql.md" {
+				page.Output(t, "Protect a row") // TestGoSQLPage compares it
 			}
 			if path == "docs/guides/kv.md" {
 				page.Output(t, "From the command line")                // TestStorePage compares it
+				page.Output(t, "List the records")                     // and this
+				page.Code(t, "Over HTTP", "json")                      // TestCommitOfTheGuide in cmd/internal/gateway sends it
 				page.Code(t, "The transaction behind a write", "text") // an illustration
 			}
 			if path == "docs/guides/java.md" {

@@ -4,33 +4,33 @@ import assert from "node:assert/strict"
 import { describe, it } from "node:test"
 import { newClient, unique } from "./support.js"
 
-function transfer(client, source, target, amount) {
+function transfer(client, from, to, amount) {
   async function move(locks) {
-    const changes = new Map()
-    for (const lock of locks) {
-      const text = String(await lock.get("balance"))
-      if (!/^\d+$/.test(text)) throw new Error(`${lock.name} has no readable balance`)
-      const balance = BigInt(text) + BigInt(lock === locks[0] ? -amount : amount)
-      if (balance < 0) throw new Error("not enough money") // nothing is written
-      changes.set(lock.name, { balance: String(balance) })
-    }
-    await locks.commit(changes) // both accounts change, or neither
+    const debited = (await readBalance(locks[0])) - amount
+    const credited = (await readBalance(locks[1])) + amount
+    if (debited < 0) throw new Error("not enough money")
+    await locks.commit({ [from]: { balance: `${debited}` }, [to]: { balance: `${credited}` } })
   }
 
-  return client.lockAll([`accounts/${source}`, `accounts/${target}`], move, { timeout: "30s" })
+  return client.lockAll([from, to], move, { timeout: "30s" })
+}
+
+async function readBalance(account) {
+  const text = String(await account.get("balance"))
+  if (!/^\d+$/.test(text)) throw new Error(`${account.name} has no readable balance`)
+  return Number(text)
 }
 
 async function openAccounts(t, ...initial) {
   const client = newClient(t)
-  const accounts = initial.map(() => unique())
-  const names = accounts.map((account) => `accounts/${account}`)
+  const names = initial.map(() => `accounts/${unique()}`)
   await client.lockAll(names, (locks) =>
     locks.commit(new Map(names.map((name, index) => [name, { balance: initial[index] }]))),
   )
 
   const read = async (lock) => (await lock.get("balance"))?.toString() ?? null
   const balances = () => client.lockAll(names, (locks) => Promise.all(locks.map(read)))
-  return { client, accounts, balances }
+  return { client, accounts: names, balances }
 }
 
 describe("a transfer", { concurrency: 4 }, () => {

@@ -47,9 +47,9 @@ def parse_key(key: str) -> str:
     encoded = key.encode()
     if not 1 <= len(encoded) <= MAX_KEY:
         raise ValueError(f"a key must have 1 to {MAX_KEY} bytes, not {len(encoded)}")
-    return (
-        encoded.decode()
-    )  # a URL and JSON would spell a member of an Enum differently
+
+    # This is not key itself, because a URL and JSON would spell an Enum differently.
+    return encoded.decode()
 
 
 def encode(value: bytes | str) -> bytes:

@@ -5,33 +5,35 @@ import rig
 
 
 def transfer(client, source, target, amount):
-    names = [f"accounts/{source}", f"accounts/{target}"]
-    with client.lock_all(names, timeout=30) as locks:
-        changes = {}
-        for lock, change in zip(locks, [-amount, amount]):
-            record = lock.get("balance")
-            if record is None:
-                raise LookupError(f"{lock.name} has no balance")
-            balance = int(record) + change  # ValueError unless it is a number
-            if balance < 0:
-                raise ValueError("not enough money")  # nothing is written
-            changes[lock.name] = {"balance": str(balance)}
+    with client.lock_all([source, target], timeout=30) as locks:
+        debited = read_balance(locks[0]) - amount
+        credited = read_balance(locks[1]) + amount
+        if debited < 0:
+            raise ValueError("not enough money")
+        locks.commit(
+            {source: {"balance": str(debited)}, target: {"balance": str(credited)}}
+        )
 
-        locks.commit(changes)  # both accounts change, or neither
+
+def read_balance(account):
+    value = account.get("balance")
+    if value is None:
+        raise LookupError(f"{account.name} has no balance")
+    return int(value)
 
 
 @pytest.fixture
 def accounts(client, name):
     """Two accounts with a balance of 100."""
-    accounts = [f"{name}/a", f"{name}/b"]
+    accounts = [f"accounts/{name}/a", f"accounts/{name}/b"]
     for account in accounts:
-        with client.lock(f"accounts/{account}") as lock:
+        with client.lock(account) as lock:
             lock.put("balance", "100")
     return accounts
 
 
 def balances(client, accounts):
-    with client.lock_all([f"accounts/{account}" for account in accounts]) as locks:
+    with client.lock_all(accounts) as locks:
         return [lock.get("balance") for lock in locks]
 
 
@@ -48,7 +50,7 @@ def test_transfers_in_both_directions(client, other, accounts, threads):
 
 @pytest.mark.parametrize("balance", [None, b"", b"ten"])
 def test_unreadable_balance_is_not_zero(client, accounts, balance):
-    with client.lock(f"accounts/{accounts[1]}") as lock:
+    with client.lock(accounts[1]) as lock:
         lock.commit({"balance": balance})
 
     with pytest.raises((LookupError, ValueError)):

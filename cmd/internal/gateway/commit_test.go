@@ -8,14 +8,16 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/internal/test/docpage"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
+func sequencerIn(header string) string { return strings.TrimPrefix(header, "Fencing-Token: ") }
+
 // lockIn returns one lock's part of a commit, given the header with its sequencer.
 func lockIn(held, revision string, changes ...string) string {
-	sequencer := strings.TrimPrefix(held, "Fencing-Token: ")
-	return fmt.Sprintf(`{"sequencer":%q,"fence_revision":%q,"changes":[%s]}`, sequencer, revision, strings.Join(changes, ","))
+	return fmt.Sprintf(`{"sequencer":%q,"fence_revision":%q,"changes":[%s]}`, sequencerIn(held), revision, strings.Join(changes, ","))
 }
 
 func putIn(key, value string) string {
@@ -50,6 +52,18 @@ func TestCommit(t *testing.T) {
 	member.SetFull(t, true)
 	if r := a.commit(507, lockIn(x, revision, putIn("k", "1")), lockIn(y, revision)); !strings.Contains(r.body, "may have been applied") {
 		t.Errorf("a full store: got %s, want that the commit may have been applied", r.body)
+	}
+}
+
+func TestCommitOfTheGuide(t *testing.T) {
+	a := startAPIInMember(t, startMember(t))
+	from, to := a.take("accounts/42", "ttl=60"), a.take("accounts/7", "ttl=60")
+	ours := strings.NewReplacer("accounts/42#34", sequencerIn(from), "accounts/7#35", sequencerIn(to), `"29"`, `"0"`, `"31"`, `"0"`)
+
+	body := docpage.Read(t, "../../../docs/guides/kv.md").Code(t, "Over HTTP", "json")
+	a.want(204, "POST /v1/commit", ours.Replace(body), "Content-Type: application/json")
+	if got := a.want(200, "GET /v1/kv/accounts/7?key=balance", "", to).body; got != "130" {
+		t.Errorf("got the balance %q, want 130", got)
 	}
 }
 

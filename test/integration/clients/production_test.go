@@ -30,7 +30,7 @@ func TestGuidesInProduction(t *testing.T) {
 	overGRPC += "export FENCELOCK_CLIENT_USER=billing\n"
 
 	t.Run("Go", func(t *testing.T) {
-		host, page := site.newHost(t, overGRPC), site.page(t, "guides/go.md")
+		host, page := site.newHost(t, overGRPC), site.page(t, "guides/go-sql.md")
 		host.run(page.Blocks(t, "Protect a row", 2)[0])
 		host.runGo(page.Code(t, "Protect a row", "go"), "withdrew 10", "stale fencing token")
 		host.runGo(site.page(t, "guides/go-jobs.md").Code(t, "Run a scheduled job", "go"), "sending the invoices")
@@ -92,7 +92,7 @@ func TestGuidesInProduction(t *testing.T) {
 		page := site.page(t, "guides/sql.md")
 		withdraw := page.Blocks(t, "Write behind it", 1)[0]
 		host.save("withdraw.sql", page.Code(t, "Write behind it", "sql"))
-		host.run(strings.ReplaceAll(site.page(t, "guides/go.md").Blocks(t, "Protect a row", 2)[0], productionPrefix, ""))
+		host.run(strings.ReplaceAll(site.page(t, "guides/go-sql.md").Blocks(t, "Protect a row", 2)[0], productionPrefix, ""))
 		host.run("! "+withdraw, "needs the lock accounts/42")
 		host.run(page.Blocks(t, "Install it", 2)[0])
 		host.run(withdraw, "COMMIT")
