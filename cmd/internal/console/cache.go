@@ -22,7 +22,7 @@ const (
 // cacheAge returns how long to reuse something, given how long it took to read.
 func cacheAge(took time.Duration) time.Duration { return min(max(ageFactor*took, minAge), maxAge) }
 
-// cache holds the latest snapshot and jobs for all viewers who may read the same prefixes.
+// cache holds the latest snapshot, jobs and lists of records for all viewers who may read the same prefixes.
 type cache struct {
 	console  *Console
 	prefixes []string
@@ -33,6 +33,9 @@ type cache struct {
 
 	jobsBusy chan struct{} // like busy; guards jobs
 	jobs     jobList
+
+	recordsBusy chan struct{}         // like busy; guards records
+	records     map[string]recordList // keyed by the lock's name; never holds a value
 }
 
 // cacheFor returns the cache for a set of prefixes, and resets its idle timer.
@@ -46,7 +49,14 @@ func (c *Console) cacheFor(prefixes []string) *cache {
 		return known
 	}
 
-	created := &cache{console: c, prefixes: prefixes, busy: make(chan struct{}, 1), jobsBusy: make(chan struct{}, 1)}
+	created := &cache{
+		console:     c,
+		prefixes:    prefixes,
+		busy:        make(chan struct{}, 1),
+		jobsBusy:    make(chan struct{}, 1),
+		recordsBusy: make(chan struct{}, 1),
+		records:     map[string]recordList{},
+	}
 	created.idle = time.AfterFunc(idleTimeout, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()

@@ -42,10 +42,13 @@ func TestViewerWhoLeavesSpoilsNoCache(t *testing.T) {
 	for range 30 { // Each has an even chance of getting its turn before it notices the cancellation.
 		_, _ = shared.get(left, true)
 		_, _ = shared.getJobs(left)
+		_, _ = shared.getRecords(left, "a")
 		c.readHistory(left, &cachedHistory{}, history.Query{}, require.Timeout)
 	}
 
-	turns := map[string]chan struct{}{"locks": shared.busy, "jobs": shared.jobsBusy, "history": c.readingHistory}
+	turns := map[string]chan struct{}{
+		"locks": shared.busy, "jobs": shared.jobsBusy, "records": shared.recordsBusy, "history": c.readingHistory,
+	}
 	for name, taken := range turns {
 		if len(taken) != 0 {
 			t.Errorf("got %d turns taken for the %s, want none", len(taken), name)

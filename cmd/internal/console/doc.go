@@ -1,5 +1,5 @@
 // Package console serves web pages that show what is locked, by whom, and whether everything
-// works: a list of locks, one lock with its queue, the jobs, the history, and the cluster.
+// works: a list of locks, one lock with its queue and records, the jobs, the history, and the cluster.
 //
 // # Where the data comes from
 //
@@ -13,6 +13,11 @@
 // has no index of jobs, so each refresh scans a limited number of record keys for new jobs, and
 // then inspects every known job, as "fencelock jobs" does.
 //
+// The keys and sizes of a lock's first records are cached there too, and are shown only after a check that the
+// viewer may read that lock's records. A value has to be read to learn its size, but is then dropped, and is not read
+// again until it changes. Only the value that a page's address asks for is kept. It is read with that viewer's own
+// credentials, and is never shared.
+//
 // The history of locks comes from diagnose.ReadHistory, with the viewer's own credentials. The members
 // have to read files to answer, so only pages that show the history request it, and an open page spends
 // at most about 5% of its time on these requests.
@@ -21,7 +26,7 @@
 //
 // A page states only what has been read. If the locks cannot be read, it shows the last snapshot,
 // if there is one, as the last known state. The sessions are left out, so that no lock is called
-// stuck and no expiry is predicted. Jobs are not shown.
+// stuck and no expiry is predicted. Jobs and records are not shown.
 //
 // # Pages
 //

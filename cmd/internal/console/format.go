@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 )
@@ -68,6 +69,20 @@ func clock(t, now time.Time) string {
 
 // capitalize capitalizes a string that begins with an ASCII letter.
 func capitalize(s string) string { return strings.ToUpper(s[:1]) + s[1:] }
+
+// cut returns a copy of the first bytes of text, up to limit. It does not split a character of valid UTF-8.
+func cut(text []byte, limit int) string {
+	if len(text) <= limit {
+		return string(text)
+	}
+
+	for end := limit; end > limit-utf8.UTFMax; end-- {
+		if utf8.RuneStart(text[end]) {
+			return string(text[:end])
+		}
+	}
+	return string(text[:limit])
+}
 
 // count formats a number with the singular or plural of what it counts.
 func count(n int, one, many string) string {

@@ -47,6 +47,7 @@ type lockPage struct {
 	FenceClosed bool          // a break or a restore has closed the fence
 	Refused     string        // the last write that the fence has refused, if any
 	LastRun     *diagnose.Run // nil unless the lock belongs to a job
+	Records     *recordTable  // nil if the lock has no records
 
 	MayBreak bool            // the console accepts breaks from this viewer
 	ReadOnly bool            // the viewer's roles do not allow breaking this lock
@@ -90,6 +91,10 @@ func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 		p.ReadOnly = len(p.Holders) > 0 && !s.outage && c.readOnly(v.Context(), name, p.Semaphore)
 		c.readHistory(v.Context(), &v.period, q, requestTimeout)
 		breaks = c.readWholePeriod(v, q, []history.Kind{history.Broken}, requestTimeout)
+	}
+
+	if !p.Semaphore {
+		p.Records = c.recordTable(v, p.lock)
 	}
 
 	p.listEvents(&v.period, breaks)

@@ -81,6 +81,13 @@ function syncChildren(old, next) {
       continue
     }
 
+    // Moving an element would clear the selection in it, so drop the nodes that are in its way instead.
+    while (cursor && cursor !== have && !cursor.id) {
+      const obsolete = cursor
+      cursor = cursor.nextSibling
+      obsolete.remove()
+    }
+
     if (have === cursor) {
       cursor = cursor.nextSibling
     } else {

@@ -27,6 +27,8 @@ type viewer struct {
 	period cachedHistory // the events that the page lists
 	search cachedHistory // the events that the page counts, if the list does not cover the whole period
 	moment cachedHistory // the holders at the time that the viewer has picked, if any
+
+	revealed recordList // the record whose value the viewer has asked for, if any; not shared either
 }
 
 // readablePrefixes returns the prefixes of the names that the viewer may read. If there are none,

@@ -148,6 +148,18 @@ func (b *browser) wantFit(name string, width int64) {
 	}
 }
 
+// wantFitEverywhere checks the page on a wide and a narrow screen, in both color schemes.
+func (b *browser) wantFitEverywhere(name string) {
+	b.Helper()
+	for _, scheme := range []string{"light", "dark"} {
+		for _, width := range []int64{1280, 390} {
+			b.emulate(width, scheme)
+			b.wantFit(name, width)
+			b.screenshot(fmt.Sprintf("%s-%s-%d", name, scheme, width))
+		}
+	}
+}
+
 func (b *browser) emulate(width int64, scheme string) {
 	b.Helper()
 	do(b, chromedp.EmulateViewport(width, 800, chromedp.EmulateScale(2)))

@@ -46,26 +46,17 @@ func TestJobs(t *testing.T) {
 	f.putDailyJob("cron/digest", "mailer-1:640", "America/New_York", 0, "exit status 1")
 	f.putDailyJob("cron/invoices", "billing-2:4121", "Europe/Berlin", 4, "connect to ledger-db: connection refused")
 	b := newBrowser(t)
-	wantFitEverywhere := func(name string) {
-		for _, scheme := range []string{"light", "dark"} {
-			for _, width := range []int64{1280, 390} {
-				b.emulate(width, scheme)
-				b.wantFit(name, width)
-				b.screenshot(fmt.Sprintf("%s-%s-%d", name, scheme, width))
-			}
-		}
-	}
 
 	// The front page leads to the jobs, where those that need attention come first, and are marked by more than color.
 	b.open(f.startConsole(false) + "/console")
 	b.awaitText("h1", "The job cron/invoices is overdue.")
-	wantFitEverywhere("overdue")
+	b.wantFitEverywhere("overdue")
 	b.click("h1 a")
 	b.awaitText("nav [aria-current=page]", "Jobs")
 	const names = `[...document.querySelectorAll("td.name%s")].map(e => e.innerText.trim()).join() == %q`
 	b.awaitTrue(fmt.Sprintf(names, "", "cron/invoices,cron/digest,cron/backup"))
 	b.awaitTrue(fmt.Sprintf(names, ":has([aria-label='Needs attention:'])", "cron/invoices,cron/digest"))
-	wantFitEverywhere("jobs")
+	b.wantFitEverywhere("jobs")
 
 	for i := range 297 {
 		hoursAgo := i % 20
@@ -76,7 +67,7 @@ func TestJobs(t *testing.T) {
 	}
 	b.awaitTrue(`document.querySelectorAll("td.name").length == 300`)
 	b.awaitText("h1", "cron/invoices and 2 other jobs are overdue.")
-	wantFitEverywhere("many-jobs")
+	b.wantFitEverywhere("many-jobs")
 
 	// A job can be found with the keyboard.
 	const pressSlash = `document.body.dispatchEvent(new KeyboardEvent("keydown", {key: "/", bubbles: true}))`

@@ -203,6 +203,8 @@ func TestNoQuorum(t *testing.T) {
 
 	b.click(".reason a")
 	b.awaitText("#events", "import-2")
+	b.open(warm + "/console/lock?name=deploy/search")
+	b.awaitText("#records", "Records cannot be read during the outage.")
 	b.open(warm + "/console/history?of=deploy/search")
 	b.awaitText("#events", "mara.k")
 	b.screenshot("no-quorum-history")

@@ -1,0 +1,112 @@
+package console
+
+import (
+	"cmp"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/fencelock/fencelock/cmd/internal/auth"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/fencing"
+)
+
+// shownKeyBytes is how much of a key is shown until the viewer asks for its value.
+const shownKeyBytes = 100
+
+// recordTable is the data for the records on a lock's page.
+type recordTable struct {
+	Caption string
+	Rows    []recordRow
+	Notice  string // why the records, or the value that the viewer has asked for, are missing
+	Command string // the shell command that lists all records
+}
+
+// recordRow is a record. Its key and value are quoted if they are not printable.
+type recordRow struct {
+	Key    string
+	KeyCut bool
+	Size   int    // in bytes
+	Link   string // shows the value, or hides it again; empty if the key is not valid
+
+	// These are set only for the record that the viewer has asked for.
+	Value      string // an empty value is quoted
+	ShownBytes int    // zero unless the value is cut
+	Command    string // the shell command that prints a value that is cut, if the key can be typed
+}
+
+// recordTable reads the records of a lock for its page. It returns nil if there is nothing to say.
+func (c *Console) recordTable(v *viewer, l lock) *recordTable {
+	if l.Outage() {
+		return &recordTable{Notice: "Records cannot be read during the outage."}
+	}
+
+	asked := v.FormValue("record")
+	if fencing.CheckKey(asked) != nil {
+		asked = ""
+	}
+	list, err := c.recordsFor(v, l.Name, asked)
+	switch {
+	case auth.Refused(err):
+		return &recordTable{Notice: "Your roles do not allow you to read this lock’s records."}
+	case err != nil:
+		return &recordTable{Notice: "The records could not be read: " + err.Error()}
+	}
+
+	// The record that the viewer has asked for stays on the page, even if new keys push it out of the list.
+	records := slices.DeleteFunc(slices.Clone(list.records), func(r record) bool { return r.key == asked && asked != "" })
+	records = append(records, v.revealed.records...)
+	slices.SortFunc(records, func(a, b record) int { return cmp.Compare(a.key, b.key) })
+	if len(records) == 0 && asked == "" {
+		return nil
+	}
+
+	table := &recordTable{Command: peekCommand("list", l.Name)}
+	if list.total > len(list.records) {
+		table.Caption = "The first " + thousands(len(list.records)) + " of " + thousands(list.total) + ", sorted by key"
+	}
+	if asked != "" && len(v.revealed.records) == 0 {
+		table.Notice = "The record that you asked for does not exist."
+	}
+	for _, r := range records {
+		if asked != "" && r.key == asked {
+			table.Rows = append(table.Rows, revealedRow(l, r))
+		} else {
+			table.Rows = append(table.Rows, listedRow(l, r))
+		}
+	}
+	return table
+}
+
+func listedRow(l lock, r record) recordRow {
+	shown := cut([]byte(r.key), shownKeyBytes)
+	row := recordRow{Key: diagnose.Visible(shown), KeyCut: shown != r.key, Size: r.size}
+	if fencing.CheckKey(r.key) == nil {
+		row.Link = l.Link() + "&record=" + url.QueryEscape(r.key)
+	}
+	return row
+}
+
+func revealedRow(l lock, r record) recordRow {
+	row := recordRow{Key: diagnose.Visible(r.key), Size: r.size, Link: l.Link(), Value: diagnose.Visible(r.value)}
+	if len(r.value) < r.size {
+		row.ShownBytes = len(r.value)
+		if row.Key == r.key {
+			row.Command = peekCommand("get", l.Name, r.key)
+		}
+	}
+	return row
+}
+
+// peekCommand returns a "fencelock kv" command that reads without the lock, quoted for a shell.
+func peekCommand(verb string, args ...string) string {
+	var words []string
+	for _, arg := range args {
+		words = append(words, diagnose.ShellQuote(arg))
+	}
+
+	if slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "-") }) { // it would be taken for a flag
+		return "fencelock kv " + verb + " --peek -- " + strings.Join(words, " ")
+	}
+	return "fencelock kv " + verb + " " + strings.Join(words, " ") + " --peek"
+}
