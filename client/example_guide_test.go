@@ -40,7 +40,7 @@ func closeAccounts(ctx context.Context, locks *client.Client, names []string, ar
 	defer cancel()
 
 	return locks.DoAll(ctx, names, func(ctx context.Context, held client.LockSet) error {
-		if err := archive(ctx); err != nil { // nobody else can change the accounts meanwhile
+		if err := archive(ctx); err != nil { // if a lock is lost meanwhile, the update below is refused
 			return err
 		}
 		return held.Update(ctx, func(_ context.Context, txs kv.Txs) error { // all or none

@@ -21,7 +21,7 @@ const keptRequests = 100
 
 // remember adds a request to the account's latest ones, and reports whether it is new.
 func remember(account kv.Tx, id uuid.UUID) (isNew bool, err error) {
-	// Such IDs would sort last and never be dropped, until they left no room for the others.
+	// A random ID, or one from the future, might never be dropped, and would crowd out the valid ones.
 	if id.Version() != 7 || time.Until(time.Unix(id.Time().UnixTime())) > time.Minute {
 		return false, errBadID
 	}

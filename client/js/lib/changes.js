@@ -28,7 +28,10 @@ function encode(key, value) {
   return Buffer.from(value)
 }
 
-/** Returns the entries of a plain object or a Map. Others, such as a Promise, only seem empty. */
+/**
+ * Returns the entries of a plain object or a Map. Other objects, such as a Promise, are refused,
+ * because they would look empty.
+ */
 function entriesOf(changes, what) {
   if (isMap(changes)) return [...changes]
 

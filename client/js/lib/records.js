@@ -6,10 +6,10 @@
 // 1. A write names the revision of each of its locks' fences, and moves them all. So at most one of
 //    its duplicates is applied, and none after a later write under any of them. Each request needs
 //    the revisions from the last response, so operations run one at a time.
-// 2. A write with an unanswered attempt is undecided until a member has said that it was applied,
+// 2. A write with an unanswered attempt is pending until a member has said that it was applied,
 //    that a revision has moved, or that one of its locks has ended. From then on, no duplicate can
 //    be applied.
-// 3. Before any of the locks is read or written, an undecided write is sent again. Otherwise it
+// 3. Before any of the locks is read or written, a pending write is sent again. Otherwise it
 //    could be applied between two reads, which would see half of it. That retry needs only the
 //    caller's locks: the others may have ended meanwhile.
 
@@ -25,7 +25,7 @@ const ANY_KEY = "-" // a read of any key, even a missing one, returns the fence'
 /** The state that the locks of a set share. A single lock has its own. */
 class Records {
   #revisions = new Map() // by claim, those that are known
-  #undecided // the write that may still be applied: { subject, changes, request }
+  #pending // the write that may still be applied: { subject, changes, request }
   #queue = Promise.resolve()
 
   async get(claim, key) {
@@ -79,7 +79,7 @@ class Records {
     const result = this.#queue.then(async () => {
       try {
         checkAll(claims)
-        if (this.#undecided) await this.#decide(claims)
+        if (this.#pending) await this.#decidePending(claims)
         return await operation()
       } catch (error) {
         const ended = error instanceof LostError && claims.find((c) => c.signal.reason === error)
@@ -132,7 +132,7 @@ class Records {
       response = await send(claims, write.request)
     } catch (error) {
       if (!error.ambiguous) throw loss() ?? error
-      this.#undecided = write
+      this.#pending = write
       throw uncertain(write, loss() ?? error)
     }
 
@@ -143,7 +143,7 @@ class Records {
     const refused = (response.status === 409 && loss()) || refusal(write.subject, response)
     // The write that fills the store is applied, although it is refused.
     if (!response.ambiguous && response.type !== "full") throw refused
-    if (!decided) this.#undecided = write
+    if (!decided) this.#pending = write
     throw uncertain(write, refused)
   }
 
@@ -160,12 +160,12 @@ class Records {
     }
   }
 
-  async #decide(claims) {
-    const write = this.#undecided
+  async #decidePending(claims) {
+    const write = this.#pending
     try {
       const response = await send(claims, write.request)
       if (!this.#noteOutcome(write, response)) throw refusal(write.subject, response)
-      this.#undecided = undefined
+      this.#pending = undefined
     } catch (cause) {
       checkAll(claims)
       const message = `an earlier ${write.subject} may still be applied: read again later`

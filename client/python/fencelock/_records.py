@@ -205,7 +205,7 @@ class Records:
         raise response.error()
 
     async def _read_back(self, write: _Write) -> None:
-        """Find out whether a duplicate or another service has moved the revision."""
+        """Raise UncertainError unless a duplicate of this write moved the revision."""
         for claim, records in write.changes.items():
             for key, value in records.items():
                 try:

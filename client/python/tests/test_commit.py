@@ -222,3 +222,5 @@ def test_full_store(new_client, start_cluster):
         rig.call("POST", cluster["control"] + "/fill")
         with pytest.raises(fencelock.UncertainError, match="store is full"):
             move(locks)
+        with pytest.raises(fencelock.UncertainError):  # the commit is still pending
+            locks[1].get("balance")

@@ -11,19 +11,20 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// MaxCommitBytes is how many bytes the values of one [Commit] may add up to. With the longest keys and lock
+// MaxCommitBytes is the maximum total size of the values in one [Commit]. With the longest keys and lock
 // names, the transaction then still fits into the 1.5 MiB that etcd accepts.
 const MaxCommitBytes = 1 << 20
 
-// ErrTooLarge means that a [Commit] exceeds [kv.MaxChanges] or [MaxCommitBytes]. Nothing was sent.
+// ErrTooLarge means that a [Commit] exceeds [kv.MaxUpdateLocks], [kv.MaxChanges] or [MaxCommitBytes]. Nothing was sent.
 var ErrTooLarge = errors.New("too large")
 
 // A Batch is one lock's part of a [Commit]. It has no changes if the lock's records were only read.
 type Batch struct {
 	Sequencer     fencing.Sequencer
-	FenceRevision int64 // as in [KV.PutIf]; AnyRevision for all batches of a commit, or for none
+	FenceRevision int64 // as in [KV.PutIf]
 	Changes       []Change
 }
 
@@ -61,7 +62,7 @@ func Commit(ctx context.Context, c *core.Core, batches []Batch) (revision int64,
 
 	resp, err := set.write(ctx, writes...)
 	if errors.Is(err, rpctypes.ErrPermissionDenied) && !errors.Is(err, fencing.ErrUncertain) && LockOf(err) == "" {
-		err = set.explainDenial(ctx, writes, err)
+		err = set.findDeniedLock(ctx, writes, err)
 	}
 	return resp.Revision, err
 }
@@ -90,18 +91,22 @@ func CheckCommit(batches []Batch) error {
 	}
 
 	switch {
+	case len(locks) == 0:
+		return fmt.Errorf("%w: a commit needs at least one lock", fencing.ErrInvalidName)
+	case len(locks) > kv.MaxUpdateLocks:
+		return fmt.Errorf("%w: a commit spans at most %d locks, and this one spans %d", ErrTooLarge, kv.MaxUpdateLocks, len(locks))
 	case changes > kv.MaxChanges:
 		return fmt.Errorf("%w: a commit changes at most %d records, and this one changes %d", ErrTooLarge, kv.MaxChanges, changes)
 	case size > MaxCommitBytes:
 		return fmt.Errorf("%w: the values of a commit may add up to 1 MiB, and these have %d bytes", ErrTooLarge, size)
 	}
-	return CheckLocks(locks)
+	return keys.CheckNames(locks)
 }
 
-// explainDenial finds the lock whose records the user may read but not write, because etcd does not say which
-// key it has denied. It sends each lock's write alone, with a fence revision that can never match. etcd checks
-// the permissions of a transaction whether or not its compares hold.
-func (s Set) explainDenial(ctx context.Context, writes []write, denial error) error {
+// findDeniedLock blames a denial on the lock whose records the user may read but not write, because etcd does not
+// say which key it has denied. It sends each lock's write alone, with a fence revision that can never match.
+// etcd checks the permissions of a transaction whether or not its compares hold.
+func (s Set) findDeniedLock(ctx context.Context, writes []write, denial error) error {
 	for i, h := range s {
 		probe := writes[i]
 		probe.ifFence = math.MaxInt64

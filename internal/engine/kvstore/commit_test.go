@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/fencelock/fencelock/client"
@@ -134,6 +135,18 @@ func TestLateCommitCannotOverwriteAWriteUnderOneLock(t *testing.T) {
 	})
 }
 
+// A delayed HTTP request looks the locks up only after the later write.
+func TestCommitWithOneOldRevision(t *testing.T) {
+	forEachLock(t, func(t *testing.T, p *pair, i int) {
+		batches := p.batches("late")
+		mustPut(t, p.locks[i].KV(), "k", "0")
+		if _, err := kvstore.Commit(t.Context(), p.caller, batches); !errors.Is(err, kv.ErrConflict) {
+			t.Errorf("got %v, want ErrConflict", err)
+		}
+		p.want("0", "0")
+	})
+}
+
 func TestLateWriteUnderOneLockCannotOverwriteACommit(t *testing.T) {
 	forEachLock(t, func(t *testing.T, p *pair, i int) {
 		batches := p.batches("1")
@@ -161,10 +174,13 @@ func TestCommitThatIsOvertaken(t *testing.T) {
 		}
 		p.want("0", "0")
 
+		var once sync.Once
 		batches[0].FenceRevision, batches[1].FenceRevision = kvstore.AnyRevision, kvstore.AnyRevision
-		p.before(overtake)
+		attempts := p.faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Before(func(grpcfault.Request) { once.Do(overtake) }))
 		_, err := kvstore.Commit(t.Context(), p.caller, batches)
-		require.NoError(t, err)
+		if got := len(attempts.Taken()); err != nil || got != 2 {
+			t.Errorf("without revisions: got %v after %d attempts, want a success after 2", err, got)
+		}
 		p.want("1", "1")
 	})
 }
@@ -203,7 +219,7 @@ func TestLargestCommit(t *testing.T) {
 		want    error
 	}{
 		"no lock":         {nil, fencing.ErrInvalidName},
-		"one lock more":   {append(largest(), kvstore.Batch{Sequencer: locks[kv.MaxUpdateLocks].Sequencer()}), fencing.ErrInvalidName},
+		"one lock more":   {append(largest(), kvstore.Batch{Sequencer: locks[kv.MaxUpdateLocks].Sequencer()}), kvstore.ErrTooLarge},
 		"one change more": {oneChangeMore, kvstore.ErrTooLarge},
 		"one byte more":   {oneByteMore, kvstore.ErrTooLarge},
 		"a key twice":     {keyTwice, fencing.ErrInvalidName},

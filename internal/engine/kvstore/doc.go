@@ -61,8 +61,8 @@
 //
 // [Commit] is the same write for the delegated handles of several locks. It compares every claim, and it compares
 // and puts every fence. So a late duplicate fails after a write under any one of the locks, and a late write under
-// one of them fails after the commit. Only the first lock's writer key is put. The commit is atomic, so one
-// witness is enough, and 100 changes under 25 locks then fit into etcd's 128 operations.
+// one of them fails after the commit. Only the first lock's writer key is put. The commit is atomic, so that
+// key shows whether it was applied, and 100 changes under 25 locks then fit into etcd's 128 operations.
 //
 // A commit's handles end with the call, so nothing here remembers one whose outcome is unknown. Its caller must not read
 // under any of the locks until a repeated request has been answered, or one of the claims has ended. Otherwise it could

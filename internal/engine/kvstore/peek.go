@@ -74,8 +74,8 @@ func PeekAll(ctx context.Context, c *core.Core, prefixes ...string) iter.Seq2[kv
 	}
 }
 
-// PeekScan is like [PeekAll], for the records of one lock whose keys begin with prefix.
-func PeekScan(ctx context.Context, c *core.Core, lock, prefix string) iter.Seq2[kv.LockRecord, error] {
+// PeekLock is like [PeekAll], for the records of one lock whose keys begin with prefix.
+func PeekLock(ctx context.Context, c *core.Core, lock, prefix string) iter.Seq2[kv.LockRecord, error] {
 	return func(yield func(kv.LockRecord, error) bool) {
 		if err := cmp.Or(fencing.CheckName(lock), CheckKeyPrefix(prefix)); err != nil {
 			yield(kv.LockRecord{}, err)
@@ -91,7 +91,7 @@ const maxPageBytes = 4 << 20
 
 // peekPages yields the records among the keys that s reads.
 func peekPages(ctx context.Context, c *core.Core, op string, s scan.Scanner, yield func(kv.LockRecord, error) bool) {
-	// A page is not sent as a transaction, because a member would then not limit its size for root.
+	// A page is not sent as a transaction, because members do not limit the size of root's transactions.
 	get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
 		if page.Limit() > scan.MinPage {
 			ctx = conn.WithMaxResponse(ctx, maxPageBytes)

@@ -51,4 +51,7 @@ func TestKVCommit(t *testing.T) {
 	require.NoError(t, b.Unlock(t.Context())) // a lock without changes counts too
 	commit(inside, "put a k 0").Want(t, app.ExitRefused, b.Sequencer().String())
 	want("a", "k", "90")
+
+	commit(inside, "--sequencer "+a.Sequencer().String()+" put a k 80").Want(t, app.ExitOK) // the flag replaces the environment
+	want("a", "k", "80")
 }

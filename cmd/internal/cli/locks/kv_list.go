@@ -82,7 +82,7 @@ func (o *kvOptions) listLock(ctx context.Context, store kvAccess) error {
 		if o.key == "" {
 			none += fmt.Sprintf("; for the locks under it, list %q", o.guard+"/")
 		}
-		return o.printRecords(store.config, kvstore.PeekScan(ctx, store.client.Core, o.guard, o.key), none)
+		return o.printRecords(store.config, kvstore.PeekLock(ctx, store.client.Core, o.guard, o.key), none)
 	}
 
 	fenced := func(yield func(kv.LockRecord, error) bool) {

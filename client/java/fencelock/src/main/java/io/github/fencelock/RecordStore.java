@@ -54,7 +54,7 @@ final class RecordStore {
 
         turn.lockInterruptibly();
         try {
-            settle(List.of(lock));
+            decidePending(List.of(lock));
             return read(lock, key);
         } finally {
             turn.unlock();
@@ -107,7 +107,7 @@ final class RecordStore {
 
         turn.lockInterruptibly();
         try {
-            settle(locks);
+            decidePending(locks);
             for (SessionLock lock : locks) {
                 if (!revisions.containsKey(lock)) {
                     read(lock, ANY_KEY);
@@ -117,7 +117,7 @@ final class RecordStore {
             Write write = new Write(newRequest.get(), locks);
             Response response = decide(write, locks);
             if (response.is("moved")) {
-                confirm(write, changes);
+                readBack(write, changes);
             } else if (response.isLoss()) {
                 throw failure(write, refusedLock(write, response).exception(response.detail()));
             }
@@ -128,7 +128,7 @@ final class RecordStore {
     }
 
     /** Begins a call on some locks: it checks that they are held, and decides the pending write. */
-    private void settle(List<SessionLock> callers) throws InterruptedException {
+    private void decidePending(List<SessionLock> callers) throws InterruptedException {
         callers.forEach(SessionLock::check);
         if (pending != null) {
             decide(pending, callers);
@@ -170,7 +170,7 @@ final class RecordStore {
     }
 
     /** Finds out whether it was a duplicate of this write that moved the revisions. */
-    private void confirm(Write write, Map<SessionLock, Changes> changes) throws InterruptedException {
+    private void readBack(Write write, Map<SessionLock, Changes> changes) throws InterruptedException {
         try {
             for (SessionLock lock : write.locks) {
                 for (var change : changes.get(lock).values.entrySet()) {
