@@ -1,16 +1,20 @@
 package gateway
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"strconv"
 	"strings"
 	"unicode/utf8"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 )
 
@@ -27,16 +31,39 @@ const commitDescription = "All the changes are applied in one transaction, or no
 	"After a 500, a 507 or no response, retry the request unchanged until you get a 204, a 409 or a 412, or else release the locks. " +
 	"Until then, do not read under any of them: the commit could be applied between two of your reads."
 
+// commitInput is not validated against its schema, although its tags describe the API. huma would build an error for every
+// flaw, each with a copy of the flawed value, so that a caller without a login could use up the member's memory.
 type commitInput struct {
 	Body struct {
-		Locks []lockChanges `json:"locks" nullable:"false" doc:"1 to 25 locks that the caller holds exclusively."`
+		Locks shortList[lockChanges] `json:"locks" nullable:"false" doc:"1 to 25 locks that the caller holds exclusively."`
 	}
 }
 
+// shortList is a JSON array of objects without unknown fields. Decoding stops at the first element that is too many for any commit.
+type shortList[T any] []T
+
+func (l *shortList[T]) UnmarshalJSON(text []byte) error {
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.DisallowUnknownFields()
+	if first, err := decoder.Token(); err != nil || (first != json.Delim('[') && first != nil) {
+		return errors.New("locks and changes must be arrays")
+	}
+
+	for decoder.More() && len(*l) <= kv.MaxChanges {
+		var element T
+		if err := decoder.Decode(&element); err != nil {
+			return err
+		}
+		*l = append(*l, element)
+	}
+	return nil
+}
+
 type lockChanges struct {
-	Sequencer string         `json:"sequencer" doc:"The sequencer returned when the lock was acquired."`
-	Revision  string         `json:"fence_revision" pattern:"^[0-9]{1,18}$" doc:"The Fence-Revision of the last response about this lock."`
-	Changes   []recordChange `json:"changes" doc:"The changes to this lock's records, at most one for each key."`
+	Sequencer string `json:"sequencer" doc:"The sequencer returned when the lock was acquired."`
+	Revision  string `json:"fence_revision" pattern:"^[0-9]{1,18}$" doc:"The Fence-Revision of the last response about this lock."`
+
+	Changes shortList[recordChange] `json:"changes,omitempty" doc:"The changes to this lock's records, at most one for each key."`
 }
 
 type recordChange struct {
@@ -74,14 +101,20 @@ func (in lockChanges) batch() (kvstore.Batch, error) {
 		return kvstore.Batch{}, err
 	}
 
-	batch := kvstore.Batch{Sequencer: seq, FenceRevision: Bound{in.Revision}.revision()}
+	revision, err := strconv.ParseUint(in.Revision, 10, 63)
+	if err != nil {
+		detail := fmt.Sprintf(`%q needs a "fence_revision": read any of its keys, and send the Fence-Revision of that response`, seq.Lock)
+		return kvstore.Batch{}, newProblem(http.StatusBadRequest, "body", detail)
+	}
+
+	batch := kvstore.Batch{Sequencer: seq, FenceRevision: int64(revision)}
 	for _, c := range in.Changes {
 		switch {
 		case c.Delete == (c.Value != nil):
 			detail := fmt.Sprintf(`the change to %.100q of %q needs either a "value" or "delete": true`, c.Key, seq.Lock)
 			return kvstore.Batch{}, newProblem(http.StatusBadRequest, "body", detail)
 		case strings.ContainsRune(c.Key, utf8.RuneError): // the JSON decoder has replaced something, so this would be another key
-			return kvstore.Batch{}, fmt.Errorf("%w: the key %.100q of %q is not valid UTF-8, or contains U+FFFD: write it with PUT",
+			return kvstore.Batch{}, fmt.Errorf("%w: the key %.100q of %q is not valid UTF-8, or contains U+FFFD, which a commit cannot carry",
 				fencing.ErrInvalidName, c.Key, seq.Lock)
 		}
 		batch.Changes = append(batch.Changes, kvstore.Change(c))

@@ -3,6 +3,7 @@ package gateway_test
 import (
 	"encoding/base64"
 	"fmt"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -136,8 +137,11 @@ func TestCommitRefusesBadInput(t *testing.T) {
 	a.commit(400, lockIn(x, "0", good, putIn(`\ud800`, "1")))
 	a.commit(413, lockIn(x, "0", good, putIn("large", strings.Repeat("x", 1<<20))))
 	a.commit(422, lockIn(x, "0", good, `{"key":"plain","value":"90"}`))
-	a.commit(422, lockIn(x, "", good))
-	a.commit(422, strings.Replace(lockIn(x, "0", good), `"fence_revision":"0",`, "", 1))
+	a.commit(422, lockIn(x, "0", good, `{"key":"misspelled","value":"","delet":true}`))
+	a.commit(422, strings.Replace(lockIn(x, "0", good), "changes", "change", 1))
+	a.commit(400, lockIn(x, "0", good, "null"))
+	a.commit(400, lockIn(x, "-1", good))
+	a.commit(400, strings.Replace(lockIn(x, "0", good), `"fence_revision":"0",`, "", 1))
 	a.want(404, "GET /v1/kv/x?key=k", "", x)
 
 	// The longest body that a client may need.
@@ -147,4 +151,19 @@ func TestCommitRefusesBadInput(t *testing.T) {
 	}
 	a.commit(413, lockIn(x, "0", append(changes, putIn("one more", ""))...))
 	a.commit(204, lockIn(x, "0", changes...))
+}
+
+// Anybody can send a body, even without a login.
+func TestCommitOfManyFlawsCostsLittle(t *testing.T) {
+	a := startAPIInMember(t, startMember(t))
+	flaws := strings.Repeat("{},", 600_000) + "{}"
+	for _, locks := range []string{flaws, lockIn("x#1", "0", flaws)} {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		a.commit(400, locks)
+		runtime.ReadMemStats(&after)
+		if got := after.Mallocs - before.Mallocs; got > 300_000 {
+			t.Errorf("got %d allocations, want fewer than one for each flaw", got)
+		}
+	}
 }

@@ -94,9 +94,9 @@ func CheckCommit(batches []Batch) error {
 	case len(locks) == 0:
 		return fmt.Errorf("%w: a commit needs at least one lock", fencing.ErrInvalidName)
 	case len(locks) > kv.MaxUpdateLocks:
-		return fmt.Errorf("%w: a commit spans at most %d locks, and this one spans %d", ErrTooLarge, kv.MaxUpdateLocks, len(locks))
+		return fmt.Errorf("%w: a commit spans at most %d locks", ErrTooLarge, kv.MaxUpdateLocks)
 	case changes > kv.MaxChanges:
-		return fmt.Errorf("%w: a commit changes at most %d records, and this one changes %d", ErrTooLarge, kv.MaxChanges, changes)
+		return fmt.Errorf("%w: a commit changes at most %d records", ErrTooLarge, kv.MaxChanges)
 	case size > MaxCommitBytes:
 		return fmt.Errorf("%w: the values of a commit may add up to 1 MiB, and these have %d bytes", ErrTooLarge, size)
 	}
