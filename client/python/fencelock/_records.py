@@ -197,7 +197,7 @@ class Records:
 
         # A refusal says nothing about other attempts. Also, the write that fills the
         # store is applied even though it is refused.
-        if write.request.attempts > 1 or response.status // 100 != 4:
+        if write.request.attempts > 1 or not _is_refusal(response):
             raise write.uncertain(response.detail)
         self._pending = None
         for claim in write.changes:
@@ -259,6 +259,13 @@ def _change(key: str, value: bytes | None) -> dict[str, object]:
     if value is None:
         return {"key": key, "delete": True}
     return {"key": key, "value": base64.b64encode(value).decode()}
+
+
+def _is_refusal(response: Response) -> bool:
+    """Report whether an attempt was not applied. A proxy's 408 or 499 leaves that open."""
+    if response.problem:
+        return response.status // 100 == 4
+    return response.status in (401, 403, 413)
 
 
 def _revision_of(response: Response) -> str | None:
