@@ -55,27 +55,33 @@ func closeAccounts(ctx context.Context, locks *client.Client, names []string, ar
 }
 
 func transfer(ctx context.Context, c *client.Client, from, to string, amount int) error {
+	if amount <= 0 {
+		return errors.New("the amount must be positive")
+	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 
 	return c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs kv.Txs) error {
-		return errors.Join(book(txs.Of(from), -amount), book(txs.Of(to), amount))
+		if err := book(txs, from, -amount); err != nil {
+			return err
+		}
+		return book(txs, to, amount)
 	})
 }
 
-func book(account kv.Tx, amount int) error {
-	value, err := account.Get("balance")
+func book(txs kv.Txs, account string, amount int) error {
+	value, err := txs.Of(account).Get("balance")
 	if err != nil {
 		return err
 	}
-	balance, err := strconv.Atoi(string(value)) // also fails if there is no such account
+	balance, err := strconv.Atoi(string(value))
 	if err != nil {
-		return err
+		return fmt.Errorf("%s has no readable balance: %w", account, err)
 	}
 	if balance+amount < 0 {
 		return errors.New("not enough money") // nothing is written, to either account
 	}
-	return account.Put("balance", []byte(strconv.Itoa(balance+amount)))
+	return txs.Of(account).Put("balance", []byte(strconv.Itoa(balance+amount)))
 }
 
 func report(ctx context.Context, c *client.Client, build func(context.Context, time.Time) error) error {
@@ -152,7 +158,7 @@ func ExampleClient() {
 	if err := closeAccounts(ctx, c, accounts, func(ctx context.Context) error { return ctx.Err() }); err != nil {
 		log.Fatal(err)
 	}
-	fmt.Println(transfer(ctx, c, "accounts/42", "accounts/43", 0) != nil)
+	fmt.Println(transfer(ctx, c, "accounts/42", "accounts/43", 1))
 
 	if err := report(ctx, c, func(ctx context.Context, _ time.Time) error { return ctx.Err() }); err != nil {
 		log.Fatal(err)
@@ -173,5 +179,5 @@ func ExampleClient() {
 	// Output:
 	// not enough money
 	// 25
-	// true
+	// accounts/42 has no readable balance: strconv.Atoi: parsing "": invalid syntax
 }

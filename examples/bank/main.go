@@ -18,8 +18,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/google/uuid"
-
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing/kv"
 )
@@ -56,7 +54,7 @@ func run(ctx context.Context, cfg client.Config) error {
 		from, to := accounts[order[0]], accounts[order[1]]
 		amount := 1 + rand.IntN(50)
 
-		id := uuid.Must(uuid.NewV7())
+		id := newRequestID()
 		err := transfer(ctx, c, id, from, to, amount)
 		for isTemporary(err) && ctx.Err() == nil {
 			log.Print("retrying: ", err)
@@ -91,7 +89,7 @@ func isTemporary(err error) bool {
 
 // transfer changes both accounts, or neither, at most once for each ID. The order of the names cannot
 // cause a deadlock. The timeout matters because UpdateAll holds one account while it waits for the other.
-func transfer(ctx context.Context, c *client.Client, id uuid.UUID, from, to string, amount int) error {
+func transfer(ctx context.Context, c *client.Client, id, from, to string, amount int) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 

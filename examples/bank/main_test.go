@@ -25,8 +25,8 @@ func startMember(t *testing.T) (c *client.Client, endpoints []string) {
 
 func TestTransferNeedsTheMoney(t *testing.T) {
 	c, _ := startMember(t)
-	require.NoError(t, transfer(t.Context(), c, newID(), "bank/0", "bank/1", 60))
-	if err := transfer(t.Context(), c, newID(), "bank/0", "bank/1", 60); !errors.Is(err, errNoMoney) {
+	require.NoError(t, transfer(t.Context(), c, newRequestID(), "bank/0", "bank/1", 60))
+	if err := transfer(t.Context(), c, newRequestID(), "bank/0", "bank/1", 60); !errors.Is(err, errNoMoney) {
 		t.Errorf("the second transfer: got %v, want %v", err, errNoMoney)
 	}
 

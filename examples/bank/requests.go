@@ -2,45 +2,53 @@ package main
 
 import (
 	"cmp"
+	"crypto/rand"
 	"errors"
+	"fmt"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
-
-	"github.com/google/uuid"
 
 	"github.com/fencelock/fencelock/fencing/kv"
 )
 
-var (
-	errBadID  = errors.New("a request's ID must be a UUID of version 7, from a clock that is not ahead")
-	errTooOld = errors.New("the request is too old to tell whether it was applied")
-)
+var errTooOld = errors.New("the request is too old to tell whether it was applied")
 
-const keptRequests = 100
+var idPattern = regexp.MustCompile(`^(\d{10})-\w{1,64}$`)
 
-// remember adds a request to the account's latest ones, and reports whether it is new.
-func remember(account kv.Tx, id uuid.UUID) (isNew bool, err error) {
-	// A random ID, or one from the future, might never be dropped, and would crowd out the valid ones.
-	if id.Version() != 7 || time.Until(time.Unix(id.Time().UnixTime())) > time.Minute {
-		return false, errBadID
+func newRequestID() string { return fmt.Sprintf("%d-%s", time.Now().Unix(), rand.Text()) }
+
+// remember adds a request to those that an account has paid, and reports whether it is new.
+func remember(account kv.Tx, id string) (isNew bool, err error) {
+	match := idPattern.FindStringSubmatch(id)
+	if match == nil {
+		return false, errors.New("the request's ID is malformed")
+	}
+	created, _ := strconv.ParseInt(match[1], 10, 64) // the pattern allows only digits
+	if created > time.Now().Unix()+60 {
+		return false, errors.New("the request's ID is from the future") // it would keep valid ones out
 	}
 
-	stored, err := account.Get("requests")
+	period := created / 10
+	key := fmt.Sprint("requests/", period%60)
+	stored, err := account.Get(key) // a period, followed by its IDs
 	if err != nil {
 		return false, err
 	}
-	ids := strings.Fields(cmp.Or(string(stored), "0")) // "0" sorts before every ID
+	fields := strings.Split(cmp.Or(string(stored), "0"), " ")
+	kept, err := strconv.ParseInt(fields[0], 10, 64)
 
-	i, found := slices.BinarySearch(ids, id.String())
-	if found {
+	switch {
+	case err != nil:
+		return false, err
+	case kept > period:
+		return false, errTooOld
+	case kept < period:
+		fields = []string{fmt.Sprint(period)}
+	case slices.Contains(fields, id):
 		return false, nil
 	}
-	if i == 0 { // it may be one of those that were dropped
-		return false, errTooOld
-	}
-
-	ids = slices.Insert(ids, i, id.String())
-	ids = ids[max(0, len(ids)-keptRequests):]
-	return true, account.Put("requests", []byte(strings.Join(ids, " ")))
+	return true, account.Put(key, []byte(strings.Join(append(fields, id), " ")))
 }

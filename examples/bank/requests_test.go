@@ -3,17 +3,16 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strconv"
+	"sync"
 	"testing"
-
-	"github.com/google/uuid"
+	"time"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
-
-func newID() uuid.UUID { return uuid.Must(uuid.NewV7()) }
 
 func wantBalance(t *testing.T, c *client.Client, account string, want int) {
 	t.Helper()
@@ -30,7 +29,7 @@ func TestRetryAfterAnUnknownOutcome(t *testing.T) {
 	require.NoError(t, err)
 	defer c.Close()
 	defer faults.Clear()
-	require.NoError(t, transfer(t.Context(), c, newID(), "bank/0", "bank/1", 10))
+	require.NoError(t, transfer(t.Context(), c, newRequestID(), "bank/0", "bank/1", 10))
 
 	ctx, giveUp := context.WithCancel(t.Context())
 	defer giveUp()
@@ -39,7 +38,7 @@ func TestRetryAfterAnUnknownOutcome(t *testing.T) {
 		return grpcfault.LoseAnswer(r)
 	})
 
-	id := newID()
+	id := newRequestID()
 	if err := transfer(ctx, c, id, "bank/0", "bank/1", 10); !errors.Is(err, client.ErrUncertain) {
 		t.Fatalf("got %v, want ErrUncertain", err)
 	}
@@ -50,27 +49,29 @@ func TestRetryAfterAnUnknownOutcome(t *testing.T) {
 	wantBalance(t, other, "bank/0", 80)
 }
 
+// An account has paid every five seconds for twenty minutes, and all those requests are retried.
 func TestRequestsStayBounded(t *testing.T) {
 	c, _ := startMember(t)
-	var ids []uuid.UUID
-	for range 270 {
-		ids = append(ids, newID())
-	}
-	ids[0], ids[1] = ids[1], ids[0] // requests need not arrive in order
-
-	for _, id := range ids {
+	now := time.Now().Unix()/10*10 - 5
+	var ids []string
+	for age := int64(1195); age >= 0; age -= 5 {
+		id := fmt.Sprintf("%d-x", now-age)
+		ids = append(ids, id)
 		require.NoError(t, transfer(t.Context(), c, id, "bank/0", "bank/1", 1))
-		require.NoError(t, transfer(t.Context(), c, newID(), "bank/1", "bank/0", 1))
+		require.NoError(t, transfer(t.Context(), c, id, "bank/1", "bank/0", 1))
 	}
 
-	records, err := c.PeekList(t.Context(), "bank/0", "")
-	if err != nil || len(records) != 2 || len(records[1].Value) > 37*keptRequests {
-		t.Errorf("got %d records and %v, want the balance and %d IDs", len(records), err, keptRequests)
+	records, err := c.PeekList(t.Context(), "bank/0", "requests/")
+	if err != nil || len(records) != 60 {
+		t.Fatalf("got %d records of requests and %v, want 60", len(records), err)
+	}
+	if got := string(records[0].Value); len(got) != len("123456789 1234567890-x 1234567895-x") {
+		t.Errorf("got the record %q, want a period and its two IDs", got)
 	}
 
 	for i, id := range ids {
 		want := errTooOld
-		if newer := len(ids) - 1 - i; newer < keptRequests {
+		if inLastTenMinutes := i >= len(ids)/2; inLastTenMinutes {
 			want = nil
 		}
 		if err := transfer(t.Context(), c, id, "bank/0", "bank/1", 1); !errors.Is(err, want) {
@@ -78,11 +79,24 @@ func TestRequestsStayBounded(t *testing.T) {
 		}
 	}
 
-	random, future := uuid.New(), uuid.MustParse("0fffffff-ffff-7fff-bfff-ffffffffffff")
-	for _, id := range []uuid.UUID{random, future} {
-		if err := transfer(t.Context(), c, id, "bank/0", "bank/1", 1); !errors.Is(err, errBadID) {
-			t.Errorf("the ID %s: got %v, want %v", id, err, errBadID)
+	for _, id := range []string{"", "x", fmt.Sprint(now, "-two words"), fmt.Sprint(now+3600, "-x")} {
+		if err := transfer(t.Context(), c, id, "bank/0", "bank/1", 1); err == nil || errors.Is(err, errTooOld) {
+			t.Errorf("the ID %q: got %v, want it to be invalid", id, err)
 		}
 	}
 	wantBalance(t, c, "bank/0", openingBalance)
+}
+
+// The requests of a burst are not served in the order of their IDs.
+func TestBurstFromOneAccount(t *testing.T) {
+	c, _ := startMember(t)
+	var payments sync.WaitGroup
+	for range 150 {
+		payments.Go(func() {
+			if err := transfer(t.Context(), c, newRequestID(), "bank/0", "bank/1", 0); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	payments.Wait()
 }

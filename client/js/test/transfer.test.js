@@ -4,10 +4,14 @@ import assert from "node:assert/strict"
 import { describe, it } from "node:test"
 import { newClient, unique } from "./support.js"
 
-function transfer(client, from, to, amount) {
+async function transfer(client, from, to, amount) {
+  if (!Number.isSafeInteger(amount) || amount <= 0) {
+    throw new RangeError("the amount must be a positive integer")
+  }
+
   async function move(locks) {
-    const debited = (await readBalance(locks[0])) - amount
-    const credited = (await readBalance(locks[1])) + amount
+    const debited = (await readBalance(locks[0])) - BigInt(amount)
+    const credited = (await readBalance(locks[1])) + BigInt(amount)
     if (debited < 0) throw new Error("not enough money")
     await locks.commit({ [from]: { balance: `${debited}` }, [to]: { balance: `${credited}` } })
   }
@@ -18,7 +22,7 @@ function transfer(client, from, to, amount) {
 async function readBalance(account) {
   const text = String(await account.get("balance"))
   if (!/^\d+$/.test(text)) throw new Error(`${account.name} has no readable balance`)
-  return Number(text)
+  return BigInt(text)
 }
 
 async function openAccounts(t, ...initial) {
@@ -42,6 +46,15 @@ describe("a transfer", { concurrency: 4 }, () => {
 
     await assert.rejects(transfer(client, a, b, 80), /not enough money/)
     assert.deepEqual(await balances(), ["79", "121"])
+  })
+
+  it("is exact, and takes only a positive integer", async (t) => {
+    const { client, accounts, balances } = await openAccounts(t, "9007199254740993", "0")
+    for (const amount of ["30", 1.5, 0, -10]) {
+      await assert.rejects(transfer(client, ...accounts, amount), RangeError)
+    }
+    await transfer(client, ...accounts, 10)
+    assert.deepEqual(await balances(), ["9007199254740983", "10"])
   })
 
   for (const balance of [null, "", "ten"]) {

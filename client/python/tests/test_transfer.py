@@ -1,10 +1,17 @@
-"""The transfer that docs/guides/kv.md shows."""
+"""The transfers that docs/guides/kv.md shows."""
+
+import re
+import secrets
+import time
 
 import pytest
 import rig
 
 
 def transfer(client, source, target, amount):
+    if not isinstance(amount, int) or amount <= 0:
+        raise ValueError("the amount must be a positive integer")
+
     with client.lock_all([source, target], timeout=30) as locks:
         debited = read_balance(locks[0]) - amount
         credited = read_balance(locks[1]) + amount
@@ -20,6 +27,28 @@ def read_balance(account):
     if value is None:
         raise LookupError(f"{account.name} has no balance")
     return int(value)
+
+
+def new_request_id():
+    return f"{int(time.time())}-{secrets.token_hex(12)}"
+
+
+def remember(account, request_id):
+    """Return the change that stores a request, or None if it is stored already."""
+    match = re.fullmatch(r"(\d{10})-\w{1,64}", request_id, re.ASCII)
+    if not match or int(match[1]) > time.time() + 60:
+        raise ValueError("the request's ID is malformed, or from the future")
+
+    period = int(match[1]) // 10
+    key = f"requests/{period % 60}"
+    kept, *ids = (account.get(key) or b"0").decode().split(" ")
+    if int(kept) > period:
+        raise LookupError("the request is too old to tell whether it was applied")
+    if int(kept) < period:
+        ids = []
+    if request_id in ids:
+        return None
+    return {key: " ".join([str(period), *ids, request_id])}
 
 
 @pytest.fixture
@@ -56,3 +85,30 @@ def test_unreadable_balance_is_not_zero(client, accounts, balance):
     with pytest.raises((LookupError, ValueError)):
         transfer(client, *accounts, 10)
     assert balances(client, accounts) == [b"100", balance]
+
+
+@pytest.mark.parametrize("amount", [10.0, "10", 0, -10])
+def test_bad_amount(client, accounts, amount):
+    with pytest.raises(ValueError, match="positive integer"):
+        transfer(client, *accounts, amount)
+
+
+def test_requests_are_remembered_for_ten_minutes(client, name):
+    start = int(time.time()) // 10 * 10 - 600
+    first, second, later = f"{start}-a", f"{start + 9}-b", f"{start + 590}-c"
+
+    with client.lock(name) as account:
+        for request_id in first, second, later:
+            account.commit(remember(account, request_id))
+        for request_id in first, second, later:
+            assert remember(account, request_id) is None
+
+        account.commit(remember(account, f"{start + 600}-d"))
+        assert account.get(f"requests/{start // 10 % 60}").count(b"-") == 1
+        with pytest.raises(LookupError, match="too old"):
+            remember(account, first)
+
+        assert remember(account, new_request_id())
+        for bad in "x", f"{start}-two words", f"{start + 3600}-x":
+            with pytest.raises(ValueError):
+                remember(account, bad)

@@ -16,9 +16,12 @@ class StoreGuideTest extends ClientTestBase {
     private final String target = "accounts/" + name + "/b";
 
     static void transfer(Fencelock locks, String from, String to, long amount) throws Exception {
+        if (amount <= 0) {
+            throw new IllegalArgumentException("the amount must be positive");
+        }
         locks.runWithLocks(List.of(from, to), Duration.ofSeconds(30), held -> {
             long source = balance(held.get(0)) - amount;
-            long target = balance(held.get(1)) + amount;
+            long target = Math.addExact(balance(held.get(1)), amount);
             if (source < 0) {
                 throw new IllegalStateException("not enough money");
             }
@@ -27,7 +30,9 @@ class StoreGuideTest extends ClientTestBase {
     }
 
     static long balance(RenewedLock account) throws InterruptedException {
-        byte[] value = account.records().get("balance").orElseThrow();
+        byte[] value = account.records()
+                .get("balance")
+                .orElseThrow(() -> new NoSuchElementException(account.name() + " has no balance"));
         return Long.parseLong(new String(value, UTF_8));
     }
 
