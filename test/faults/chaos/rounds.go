@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -118,6 +119,23 @@ func (s *scenario) awaitService(ctx context.Context, since history.Time) error {
 	})
 }
 
+// awaitHTTPTransfer waits until a transfer over HTTP has been acknowledged, if the run has accounts.
+// If all of them failed, Go's transfers would hide that from the checks.
+func (s *scenario) awaitHTTPTransfer(ctx context.Context) error {
+	if !slices.Contains(s.targets, "kv") || !slices.Contains(s.workloads, history.Accounts) {
+		return nil
+	}
+	return world.Until(ctx, func() error {
+		if err := s.follow(); err != nil {
+			return world.Permanent{Err: err}
+		}
+		if !s.committed {
+			return errors.New("no transfer over HTTP was acknowledged")
+		}
+		return nil
+	})
+}
+
 // awaitRegrants waits until each lock has been granted after since. After a single fault, the checks measure how
 // long that takes, and would blame the fault for a delay that the next round has caused. A partition may stay
 // with its worker, so for locks that are not timed, an acknowledged operation counts instead.
@@ -142,6 +160,7 @@ func (s *scenario) follow() error {
 		case o.Outcome != history.OK:
 		case o.Data():
 			s.latest[target] = max(s.latest[target], o.Call)
+			s.committed = s.committed || (o.HTTP && o.Kind == history.Apply)
 			if !history.Timed(o.Lock) {
 				s.granted[o.Lock] = max(s.granted[o.Lock], o.Call)
 			}

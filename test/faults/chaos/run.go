@@ -38,9 +38,10 @@ type scenario struct {
 	samples    []history.Sample // one after each round
 	start, end history.Facts
 
-	follower *history.Follower       // reads the clients' histories
-	latest   map[string]history.Time // the latest acknowledged operation on data, by target
-	granted  map[string]history.Time // the latest grant, by lock; see awaitRegrants
+	follower  *history.Follower       // reads the clients' histories
+	latest    map[string]history.Time // the latest acknowledged operation on data, by target
+	granted   map[string]history.Time // the latest grant, by lock; see awaitRegrants
+	committed bool                    // whether a transfer over HTTP has been acknowledged
 }
 
 // run performs a whole run and returns an error if it fails.
@@ -203,7 +204,7 @@ func (s *scenario) runFaults(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	if err := errors.Join(s.awaitService(within, 0), s.world.AwaitIdleHolders(within)); err != nil {
+	if err := errors.Join(s.awaitService(within, 0), s.awaitHTTPTransfer(within), s.world.AwaitIdleHolders(within)); err != nil {
 		return fmt.Errorf("before any fault: %w", err)
 	}
 

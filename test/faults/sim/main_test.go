@@ -37,7 +37,12 @@ var (
 	formerLeaderGroup = group{trials: formerLeader()}
 	fiveMembersGroup  = group{trials: fiveMembers()}
 	mixedTimingsGroup = group{trials: mixedTimings()}
+	accountsGroup     = group{trials: slices.DeleteFunc(general(), func(t trial) bool { return !aimsAtAccounts(t) })}
 )
+
+func aimsAtAccounts(t trial) bool {
+	return slices.ContainsFunc(t.flags, func(flag string) bool { return strings.HasPrefix(flag, "-workload=accounts") })
+}
 
 func TestMain(m *testing.M) {
 	m.Run()
@@ -116,12 +121,18 @@ func TestVet(t *testing.T) {
 }
 
 func TestGate(t *testing.T) {
-	sum := runTrials(t, general())
+	sum := runTrials(t, slices.DeleteFunc(general(), aimsAtAccounts))
+	sum.merge(accountsGroup.run(t))
 	sum.merge(formerLeaderGroup.run(t))
 	sum.merge(fiveMembersGroup.run(t))
 	sum.merge(mixedTimingsGroup.run(t))
 	t.Logf("\n%v", sum)
 	require.NoError(t, sum.checkReach())
+}
+
+// Commits over HTTP and Go's updates move money between the same accounts, and none is created or lost.
+func TestTransfersOverHTTP(t *testing.T) {
+	accountsGroup.run(t, acknowledgedCommit, overtakenCommit, abandonedCommit)
 }
 
 // A leader that wakes from a pause, or is taken for dead, neither ends nor renews leases behind its successor's back.

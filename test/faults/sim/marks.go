@@ -14,6 +14,13 @@ const (
 	twoLeaders        = "failover: a leader lives on beside its successor"
 )
 
+// These marks are the subject of TestTransfersOverHTTP.
+const (
+	acknowledgedCommit = "transfer: a commit over HTTP is acknowledged"
+	overtakenCommit    = "transfer: a commit over HTTP is overtaken"
+	abandonedCommit    = "transfer: a commit over HTTP follows a release"
+)
+
 // These marks are the subjects of TestFiveMembers and TestMixedTimings.
 const (
 	leaderWithFollower = "members: a leader is cut off together with a follower"

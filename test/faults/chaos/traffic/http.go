@@ -8,17 +8,22 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	mathrand "math/rand/v2"
 	"net/http"
 	"net/url"
 	"strings"
+	"sync"
 	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/transport"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/remote"
+	"github.com/fencelock/fencelock/test/faults/chaos/history"
 )
 
-// Only the simulator uses the HTTP API. Its processes run one goroutine at a time, so there are no mutexes here.
+// A real process uses the HTTP API only for transfers between accounts. The simulator uses it for most workloads.
 
 const (
 	// hedgeDelay is how long an answer may be overdue before the next API gets the request, too.
@@ -29,6 +34,20 @@ const (
 	retryPause = 20 * time.Millisecond
 	pollPause  = 50 * time.Millisecond
 )
+
+// newTransport returns what carries the HTTP requests of a process.
+func newTransport(cfg Config) (http.RoundTripper, error) {
+	if cfg.Sim != nil {
+		return cfg.Sim.Transport, nil
+	}
+
+	files := transport.TLSInfo{TrustedCAFile: cfg.TLS.CACert, CertFile: cfg.TLS.Cert, KeyFile: cfg.TLS.Key}
+	secure, err := files.ClientConfig()
+	if err != nil {
+		return nil, err
+	}
+	return &http.Transport{TLSClientConfig: secure, TLSHandshakeTimeout: opTimeout}, nil
+}
 
 type request struct {
 	method, path string
@@ -81,7 +100,7 @@ func (p *process) send(ctx context.Context, r request) (response, error) {
 
 	answers := make(chan answer)
 	var last answer
-	for api := p.api; ctx.Err() == nil; api++ {
+	for api := int(p.api.Load()); ctx.Err() == nil; api++ {
 		go func() {
 			resp, err := p.sendOnce(ctx, api, r)
 			select {
@@ -93,7 +112,7 @@ func (p *process) send(ctx context.Context, r request) (response, error) {
 		select {
 		case last = <-answers:
 			if last.failure == nil && last.status < http.StatusInternalServerError {
-				p.api = last.api
+				p.api.Store(int64(last.api))
 				return last.response, nil
 			}
 			sleep(ctx, retryPause)
@@ -105,7 +124,7 @@ func (p *process) send(ctx context.Context, r request) (response, error) {
 }
 
 func (p *process) sendOnce(ctx context.Context, api int, r request) (response, error) {
-	apis := p.cfg.Sim.APIs
+	apis := p.cfg.APIs
 	ctx, cancel := context.WithTimeout(ctx, r.wait+time.Duration(len(apis))*hedgeDelay)
 	defer cancel()
 
@@ -119,8 +138,11 @@ func (p *process) sendOnce(ctx context.Context, api int, r request) (response, e
 	if r.revision != "" {
 		req.Header.Set("Fence-Revision", r.revision)
 	}
+	if r.path == commitPath {
+		req.Header.Set("Content-Type", "application/json")
+	}
 
-	resp, err := p.cfg.Sim.Transport.RoundTrip(req)
+	resp, err := p.transport.RoundTrip(req)
 	if err != nil {
 		return response{}, err
 	}
@@ -133,10 +155,12 @@ var errNoRenewal = fmt.Errorf("%w: no renewal before the deadline", client.ErrLo
 
 // httpTrust says how long a hold or a session can be relied on.
 type httpTrust struct {
-	ctx     context.Context // ends with the hold or session
-	end     context.CancelCauseFunc
-	ttl     time.Duration
-	renewed time.Time // when the last successful renewal was sent
+	ctx context.Context // ends with the hold or session
+	end context.CancelCauseFunc
+	ttl time.Duration
+
+	mu      sync.Mutex // guards renewed, which only keep changes
+	renewed time.Time  // when the last successful renewal was sent
 }
 
 func (p *process) newTrust(parent context.Context, sent time.Time) *httpTrust {
@@ -146,6 +170,8 @@ func (p *process) newTrust(parent context.Context, sent time.Time) *httpTrust {
 }
 
 func (t *httpTrust) deadline() time.Time {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	return t.renewed.Add(t.ttl - max(t.ttl/10, 500*time.Millisecond))
 }
 
@@ -168,7 +194,9 @@ func (t *httpTrust) keep(renew func(context.Context) error) {
 		case err != nil:
 			sleep(ctx, retryPause)
 		case t.err() == nil:
+			t.mu.Lock()
 			t.renewed = sent
+			t.mu.Unlock()
 		}
 		cancel()
 	}
@@ -185,14 +213,45 @@ type httpHold struct {
 	// release ends the claim. It returns nil only if this call has deleted the claim.
 	release func(ctx context.Context) error
 
-	revision   string   // the last Fence-Revision
-	unanswered *request // a write that has to be sent again before anything is read
+	revision   string     // the last Fence-Revision
+	unanswered *httpWrite // a write that has to be sent again before anything is read
 }
 
 // send sends a request with the hold's sequencer.
 func (h *httpHold) send(ctx context.Context, r request) (response, error) {
 	r.holder = h.id
 	return h.process.send(ctx, r)
+}
+
+// These percentages control how locks are taken through the HTTP API.
+const (
+	ownLease       = 25 // acquisitions that use no session
+	sharedOverHTTP = 15 // acquisitions in a session that are shared, if they may be
+)
+
+// chooseHTTP picks a way to take a lock through the HTTP API, which is usually a request in the session of the process.
+func (t *task) chooseHTTP(mayShare bool) acquisition {
+	w := acquisition{names: []string{t.lock}, mode: history.Bare, http: true, wait: longWait}
+	switch {
+	case history.Workload(t.lock) == permits:
+		w.mode = history.Permit
+	case t.percent(ownLease):
+		w.take = t.takeOverHTTP
+		return w
+	case mayShare && t.percent(sharedOverHTTP):
+		w.mode = history.Shared
+	}
+
+	w.take = func(ctx context.Context) (handle, error) { return t.takeInSession(ctx, w.mode, w.try) }
+	switch n := t.rand.IntN(100); {
+	case n < 25:
+		w.try = true
+	case n < 40:
+		w.wait = t.upTo(2 * time.Millisecond) // the cancellation races with the request
+	case n < 55:
+		w.wait = t.upTo(2*t.cfg.Think + 5*time.Millisecond) // the cancellation races with the grant
+	}
+	return w
 }
 
 // takeOverHTTP waits for a hold with a lease of its own, and renews it until it is released.
@@ -234,7 +293,7 @@ func (t *task) takeOverHTTP(ctx context.Context) (handle, error) {
 // renew sometimes asks for one more second, which moves the hold to another lease. It does not
 // count on that second: an earlier renewal may still be on its way.
 func (h *httpHold) renew(ctx context.Context) error {
-	seconds := int(h.cfg.TTL/time.Second) + h.rand.IntN(2)
+	seconds := int(h.cfg.TTL/time.Second) + mathrand.IntN(2) // not h.rand, which belongs to the task's goroutine
 	resp, err := h.send(ctx, request{method: http.MethodPut, path: fmt.Sprintf("locks/%s?ttl=%d", h.lock, seconds)})
 	return cmp.Or(err, resp.stillHolds(http.StatusOK))
 }
@@ -265,43 +324,67 @@ func (h *httpHold) Unlock(ctx context.Context) error {
 	return lost
 }
 
-// decide sends the last write again until it can no longer be applied. It reports whether
-// the answer says that it was applied.
-func (h *httpHold) decide(ctx context.Context) (applied bool, _ error) {
-	if h.unanswered == nil {
-		return false, nil
-	}
-	resp, err := h.send(ctx, *h.unanswered)
-	if err != nil {
-		return false, err
-	}
-
-	switch resp.status {
-	case http.StatusNoContent, http.StatusNotFound:
-		h.revision = resp.header.Get("Fence-Revision")
-		h.unanswered = nil
-		return true, nil
-	case http.StatusConflict, http.StatusPreconditionFailed:
-		h.unanswered = nil
-		return false, nil
-	}
-	return false, resp.err()
+// httpWrite is a request that changes records, and the holds whose sequencers it carries.
+type httpWrite struct {
+	request
+	holds []*httpHold
 }
 
-func (h *httpHold) write(ctx context.Context, method, key, value string) error {
-	if _, err := h.decide(ctx); err != nil {
-		return err
+// start sends the write for the first time. No earlier write of its holds may be unanswered. Even a refusal leaves
+// the outcome unknown, because a duplicate may have been applied first.
+func (w *httpWrite) start(ctx context.Context) error {
+	for _, h := range w.holds {
+		h.unanswered = w
 	}
-
-	h.unanswered = &request{method: method, path: h.recordPath(key), revision: h.revision, body: value}
-	if applied, err := h.decide(ctx); !applied {
-		return errors.Join(fencing.ErrUncertain, err)
+	if refusal, err := w.decide(ctx); refusal != nil || err != nil {
+		return errors.Join(fencing.ErrUncertain, refusal, err)
 	}
 	return nil
 }
 
+// decide sends the write until it can no longer be applied, and returns an error if it still can.
+// Otherwise, refusal is nil if the answer says that the write was applied.
+func (w *httpWrite) decide(ctx context.Context) (refusal, err error) {
+	resp, err := w.holds[0].process.send(ctx, w.request)
+	switch {
+	case err != nil:
+		return nil, err
+	case resp.status == http.StatusNoContent, resp.status == http.StatusNotFound && w.method == http.MethodDelete:
+		for _, h := range w.holds {
+			h.revision = resp.header.Get("Fence-Revision")
+		}
+	case resp.status == http.StatusConflict, resp.status == http.StatusPreconditionFailed:
+		refusal = resp.err()
+	default:
+		return nil, resp.err()
+	}
+
+	for _, h := range w.holds {
+		h.unanswered = nil
+	}
+	return refusal, nil
+}
+
+// decide makes sure that no earlier write of the hold can still be applied.
+func (h *httpHold) decide(ctx context.Context) error {
+	if h.unanswered == nil {
+		return nil
+	}
+	_, err := h.unanswered.decide(ctx)
+	return err
+}
+
+func (h *httpHold) write(ctx context.Context, method, key, value string) error {
+	if err := h.decide(ctx); err != nil {
+		return err
+	}
+
+	r := request{method: method, path: h.recordPath(key), holder: h.id, revision: h.revision, body: value}
+	return (&httpWrite{r, []*httpHold{h}}).start(ctx)
+}
+
 func (h *httpHold) read(ctx context.Context, path string) (response, error) {
-	if _, err := h.decide(ctx); err != nil {
+	if err := h.decide(ctx); err != nil {
 		return response{}, err
 	}
 
@@ -362,5 +445,5 @@ func (h *httpHold) Delete(ctx context.Context, key string) error {
 }
 
 func (h *httpHold) Apply(context.Context, map[string]string) error {
-	return errors.New("the HTTP API has no transactions")
+	return errors.New("the workload bank does not use the HTTP API")
 }

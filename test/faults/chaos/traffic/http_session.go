@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"sync"
 	"time"
 
 	"github.com/fencelock/fencelock/client"
@@ -40,6 +41,7 @@ type httpSession struct {
 	trust  *httpTrust
 	closed chan struct{} // closed when the cluster has been told of its end, or could not be
 
+	mu     sync.Mutex
 	number int       // the number of the last request
 	claims int       // requests that may have a claim
 	used   time.Time // when the last request ended
@@ -76,7 +78,7 @@ func (s *httpSession) run() {
 	defer close(s.closed)
 	path := "sessions/" + s.id
 	s.trust.keep(func(ctx context.Context) error {
-		if s.claims == 0 && time.Since(s.used) > s.cfg.TTL {
+		if s.closeIfIdle() {
 			return errSessionClosed
 		}
 		resp, err := s.send(ctx, request{method: http.MethodPut, path: path})
@@ -86,6 +88,17 @@ func (s *httpSession) run() {
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
 	_, _ = s.send(ctx, request{method: http.MethodDelete, path: path})
+}
+
+// closeIfIdle ends the session if it has had no request for a TTL, and reports whether it did.
+func (s *httpSession) closeIfIdle() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	idle := s.claims == 0 && time.Since(s.used) > s.cfg.TTL
+	if idle {
+		s.trust.end(errSessionClosed)
+	}
+	return idle
 }
 
 func (s *httpSession) close() {
@@ -102,6 +115,8 @@ type numbered struct {
 }
 
 func (s *httpSession) newRequest(t *task, mode string) *numbered {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.number++
 	s.claims++
 	path := fmt.Sprintf("locks/%s?session=%s&request=%d", t.lock, s.id, s.number)
@@ -130,15 +145,19 @@ func (n *numbered) acquire(ctx context.Context, seconds int) (response, error) {
 
 // forget ends a request that has left nothing behind in the cluster.
 func (n *numbered) forget() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
 	n.claims--
 	n.used = time.Now()
 }
 
 // cancel cancels the request in the background, and retries until it gets an answer or the session ends. The channel gets the result.
 func (n *numbered) cancel() <-chan error {
+	n.mu.Lock()
 	if n.closes && n.claims == 1 {
 		n.trust.end(errSessionClosed)
 	}
+	n.mu.Unlock()
 
 	result := make(chan error, 1)
 	go func() {

@@ -24,8 +24,7 @@ type Sim struct {
 	// Username makes the client pass its requests through the code that handles logins. It may be empty.
 	Username string
 
-	OverHTTP  int      // the percentage of the other acquisitions that use the HTTP API
-	APIs      []string // URLs of the HTTP API; the first is asked first
+	OverHTTP  int // the percentage of the other acquisitions that use the HTTP API
 	Transport http.RoundTripper
 
 	Revision func() int64 // returns the last revision that any member has applied
@@ -52,16 +51,14 @@ const (
 	longPermit       = 15 // permits that are kept while several others come and go
 	probing          = 10 // acquisitions that follow a probe
 	leading          = 30 // election campaigns that use Lead
-	ownLease         = 25 // HTTP acquisitions that use no session
-	sharedOverHTTP   = 15 // HTTP acquisitions in a session that are shared
 )
 
 // chooseOther sometimes picks a kind of acquisition that only the simulator uses.
 func (t *task) chooseOther() (w acquisition, ok bool) {
 	w = t.waiting(longWait)
 	switch n, workload := t.rand.IntN(100), history.Workload(t.lock); {
-	case workload != "bank" && t.percent(t.cfg.Sim.OverHTTP): // the HTTP API has no transactions
-		w = t.chooseHTTP()
+	case workload != "bank" && t.percent(t.cfg.Sim.OverHTTP): // httpHold has no Apply
+		w = t.chooseHTTP(workload != office)
 	case workload == permits && n < 15:
 		w = t.permit(longWait, client.Options{Try: true})
 		w.try = true
@@ -95,31 +92,6 @@ func (t *task) chooseOther() (w acquisition, ok bool) {
 		return w, false
 	}
 	return w, true
-}
-
-// chooseHTTP picks a way to take a lock through the HTTP API, which is usually a request in the session of the process.
-func (t *task) chooseHTTP() acquisition {
-	w := acquisition{names: []string{t.lock}, mode: history.Bare, http: true, wait: longWait}
-	switch workload := history.Workload(t.lock); {
-	case workload == permits:
-		w.mode = history.Permit
-	case t.percent(ownLease):
-		w.take = t.takeOverHTTP
-		return w
-	case workload != office && t.percent(sharedOverHTTP):
-		w.mode = history.Shared
-	}
-
-	w.take = func(ctx context.Context) (handle, error) { return t.takeInSession(ctx, w.mode, w.try) }
-	switch n := t.rand.IntN(100); {
-	case n < 25:
-		w.try = true
-	case n < 40:
-		w.wait = t.upTo(2 * time.Millisecond) // the cancellation races with the request
-	case n < 55:
-		w.wait = t.upTo(2*t.cfg.Think + 5*time.Millisecond) // the cancellation races with the grant
-	}
-	return w
 }
 
 // stay keeps an office or a permit for so long that its lease has to be renewed.

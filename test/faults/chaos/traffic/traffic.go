@@ -7,6 +7,7 @@
 //	read ── think ── write        a pause while thinking makes the write late
 //
 // The tasks of the workloads accounts and partitions have several locks each, see accounts.go and managed.go.
+// Some transfers between accounts use the HTTP API, see http_transfer.go.
 //
 // # Targets
 //
@@ -41,6 +42,8 @@
 //
 //	kv     the handle first rewrites the fence (the barrier), so that etcd refuses
 //	       requests that are still in flight; a hold uses one handle
+//	HTTP   the holder retries the write until it is decided, before it uses any of
+//	       the write's locks again
 //	sql    the transaction locks the row of its fence until its outcome is decided, and
 //	       the guard's next transaction waits for that row
 //	redis  requests contain the fence's version, and the handle first changes it;
@@ -70,6 +73,7 @@ type Config struct {
 	Client    string          // name of the process's life, "c3.1": client 3, first life; the identities of written values begin with it
 	History   string          // the history file to create
 	Endpoints []string        // the addresses of the members, or of the proxies in front of them
+	APIs      []string        // the URLs of the HTTP API, of which the first is asked first; without any, it is not used
 	TLS       client.TLSFiles // the zero value disables TLS
 	TTL       time.Duration   // the session's TTL, which the client rounds up to whole seconds
 

@@ -94,16 +94,13 @@ func (w *World) install(language string) (command []string, err error) {
 
 // proxies returns the endpoints for a language's client.
 func (w *World) proxies(language string) []string {
+	if language != "go" {
+		return w.apis()
+	}
+
 	var endpoints []string
 	for _, m := range w.Members {
-		switch {
-		case language == "go":
-			endpoints = append(endpoints, m.Link.Addr())
-		case w.options.Secure:
-			endpoints = append(endpoints, "https://"+m.HTTPLink.Addr())
-		default:
-			endpoints = append(endpoints, "http://"+m.HTTPLink.Addr())
-		}
+		endpoints = append(endpoints, m.Link.Addr())
 	}
 	return endpoints
 }

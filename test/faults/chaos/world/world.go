@@ -55,7 +55,7 @@ type Options struct {
 	Clients int            // number of client processes at a time
 	Binary  string         // the program that members run
 	Self    string         // the program that runs client processes (with the argument "client"), the load generator and Go's worker
-	Traffic traffic.Config // the clients' settings; Client, History, Endpoints, TLS, Postgres, Redis, S3 and Folder are filled in
+	Traffic traffic.Config // the clients' settings; Client, History, Endpoints, APIs, TLS, Postgres, Redis, S3 and Folder are filled in
 	Clocks  clock.Clocks   // the members' and clients' clocks; Binary and Self must be built to use them
 	Secure  bool           // use TLS on every port, and users who log in with certificates
 	Idle    []string       // the languages that have idle holders, see Languages
@@ -310,6 +310,7 @@ func (w *World) client(name, user string, host *Host) *Client {
 	for _, m := range w.Members {
 		cfg.Endpoints = append(slices.Clip(cfg.Endpoints), m.Link.Addr())
 	}
+	cfg.APIs = w.apis()
 	cfg.TLS = w.TLSFiles(user)
 	cfg.Postgres, cfg.Redis, cfg.S3 = w.Postgres.Address, w.Redis.Address, w.s3
 	cfg.Folder = filepath.Join(w.options.Folder, "files")
@@ -319,4 +320,16 @@ func (w *World) client(name, user string, host *Host) *Client {
 	c.env = w.Clocks.Env(name)
 	w.onClose(c.Kill)
 	return c
+}
+
+// apis returns the URLs of the proxies in front of the members' HTTP API.
+func (w *World) apis() (urls []string) {
+	scheme := "http://"
+	if w.options.Secure {
+		scheme = "https://"
+	}
+	for _, m := range w.Members {
+		urls = append(urls, scheme+m.HTTPLink.Addr())
+	}
+	return urls
 }

@@ -306,8 +306,8 @@ func (s stream) RecvMsg(m any) error {
 	return theWorld.passRenewal(s.ctx, s.client, s.opened, renewal)
 }
 
-// httpProxy is the same proxy for HTTP, where it repeats requests and loses answers. It disturbs only the numbered requests
-// of an open session: a late duplicate of a request for a hold takes the lock for a TTL, so it is a fault.
+// httpProxy is the same proxy for HTTP, where it repeats requests and loses answers. It disturbs only commits, and the
+// numbered requests of an open session: a late duplicate of a request for a hold takes the lock for a TTL, so it is a fault.
 type httpProxy struct {
 	http.RoundTripper
 	client *clientHost
@@ -316,7 +316,7 @@ type httpProxy struct {
 func (p httpProxy) RoundTrip(req *http.Request) (resp *http.Response, err error) {
 	theWorld.aimAt(p.client)
 	pass := p.client.relay
-	if req.URL.Query().Has("request") && theWorld.noisy() {
+	if (req.URL.Path == "/v1/commit" || req.URL.Query().Has("request")) && theWorld.noisy() {
 		pass = disturb
 	}
 

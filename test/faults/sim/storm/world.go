@@ -303,6 +303,7 @@ func (w *world) trafficConfig(life string) traffic.Config {
 		Client:    life,
 		History:   life + ".history",
 		Endpoints: w.endpoints(),
+		APIs:      apis,
 		TTL:       w.ttl,
 		Seed:      w.seed,
 		Targets:   []string{"kv"},
@@ -312,7 +313,6 @@ func (w *world) trafficConfig(life string) traffic.Config {
 		Sim: &traffic.Sim{
 			Pause:    w.pause,
 			Updates:  w.updates,
-			APIs:     apis,
 			Revision: w.revision,
 			Idle:     func() {},
 		},
