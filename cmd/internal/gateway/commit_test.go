@@ -136,12 +136,16 @@ func TestCommitRefusesBadInput(t *testing.T) {
 	a.commit(400, lockIn(x, "0", good, putIn("\xff", "1")))
 	a.commit(400, lockIn(x, "0", good, putIn(`\ud800`, "1")))
 	a.commit(413, lockIn(x, "0", good, putIn("large", strings.Repeat("x", 1<<20))))
-	a.commit(422, lockIn(x, "0", good, `{"key":"plain","value":"90"}`))
-	a.commit(422, lockIn(x, "0", good, `{"key":"misspelled","value":"","delet":true}`))
-	a.commit(422, strings.Replace(lockIn(x, "0", good), "changes", "change", 1))
+	a.commit(400, lockIn(x, "0", good, `{"key":"plain","value":"90"}`))
+	a.commit(400, lockIn(x, "0", good, `{"key":"misspelled","value":"","delet":true}`))
+	a.commit(400, strings.Replace(lockIn(x, "0", good), "changes", "change", 1))
 	a.commit(400, lockIn(x, "0", good, "null"))
 	a.commit(400, lockIn(x, "-1", good))
 	a.commit(400, strings.Replace(lockIn(x, "0", good), `"fence_revision":"0",`, "", 1))
+	a.commit(400, lockIn(x, "0", good, `{"key":"numbers","value":[49]}`))
+	for _, after := range []string{`],"changes":[]}`, `]} {}`, `]`} {
+		a.want(400, "POST /v1/commit", `{"locks":[`+lockIn(x, "0", good)+after)
+	}
 	a.want(404, "GET /v1/kv/x?key=k", "", x)
 
 	// The longest body that a client may need.
@@ -164,6 +168,17 @@ func TestCommitOfManyFlawsCostsLittle(t *testing.T) {
 		runtime.ReadMemStats(&after)
 		if got := after.Mallocs - before.Mallocs; got > 300_000 {
 			t.Errorf("got %d allocations, want fewer than one for each flaw", got)
+		}
+	}
+}
+
+// A member holds a response until its caller reads it.
+func TestRefusalOfALargeCommitIsShort(t *testing.T) {
+	a := startAPIInMember(t, startMember(t))
+	long := strings.Repeat("<", 1<<20)
+	for _, locks := range []string{long, `{"` + long + `":1}`, lockIn(long, "0"), lockIn("x#1", "0", putIn(long, ""))} {
+		if got := len(a.commit(400, locks).body); got > 4<<10 {
+			t.Errorf("%.20s: got a response of %d bytes, want a short one", locks, got)
 		}
 	}
 }
