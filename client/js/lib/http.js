@@ -25,7 +25,8 @@ class Response {
 
     const type = message.headers["content-type"] ?? ""
     this.json = type.includes("json") ? parseJSON(body) : undefined
-    this.problem = type.includes("problem+json") ? this.json : undefined
+    const timeout = [408, 499].includes(this.status) // a proxy may have sent the request on
+    this.problem = type.includes("problem+json") && !timeout ? this.json : undefined
     this.type = String(this.problem?.type).split("#")[1]
     this.detail = this.problem?.detail ?? `status ${this.status}`
   }

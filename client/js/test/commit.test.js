@@ -128,6 +128,13 @@ describe("a commit", { concurrency: 4 }, () => {
       }))
   }
 
+  it("does not take a proxy's timeout for a refusal", (t) =>
+    withAccounts(t, async (locks, faults) => {
+      await faults.inject("refuse", ...COMMIT, { status: 408, problem: "timeout", count: 1 })
+      await move(locks)
+      assert.deepEqual(await balances(locks), [90, 110])
+    }))
+
   it("is uncertain if another service has written", (t) =>
     withAccounts(t, async (locks) => {
       const [a, b] = locks

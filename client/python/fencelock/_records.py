@@ -264,7 +264,7 @@ def _change(key: str, value: bytes | None) -> dict[str, object]:
 def _is_refusal(response: Response) -> bool:
     """Report whether an attempt was not applied. A proxy's 408 or 499 leaves that open."""
     if response.problem:
-        return response.status // 100 == 4
+        return response.status // 100 == 4 and response.status not in (408, 499)
     return response.status in (401, 403, 413)
 
 

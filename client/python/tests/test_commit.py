@@ -216,10 +216,10 @@ def test_commit_is_progress_for_every_lock(locks, monkeypatch):
     assert advanced == [lock.name for lock in locks]
 
 
-@pytest.mark.parametrize("status", [408, 499])
-def test_timeout_of_a_proxy_is_no_refusal(new_client, proxy, name, status):
+@pytest.mark.parametrize("status, problem", [(460, ""), (408, "late"), (499, "late")])
+def test_timeout_of_a_proxy_is_no_refusal(new_client, proxy, name, status, problem):
     with new_client(proxy.url).lock_all([f"{name}/a", f"{name}/b"]) as locks:
-        proxy.inject("refuse", *COMMIT, status=status, count=1)
+        proxy.inject("refuse", *COMMIT, status=status, problem=problem, count=1)
         with pytest.raises(fencelock.UncertainError):
             locks.commit({locks[0].name: {"k": "v"}})
         assert locks[0].get("k") == b"v"  # the read has decided the commit

@@ -27,6 +27,7 @@ record Response(URI member, int status, HttpHeaders headers, byte[] body, Moment
         return switch (status()) {
             case 200 -> json().has(request.expectedField());
             case 204 -> true;
+            case 408, 499 -> false; // a proxy's timeout, after which the request may still be applied
             case 429 -> is("waiting");
             default -> status() >= 400 && json().has("detail");
         };

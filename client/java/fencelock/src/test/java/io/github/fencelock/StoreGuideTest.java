@@ -20,7 +20,7 @@ class StoreGuideTest extends ClientTestBase {
             throw new IllegalArgumentException("the amount must be positive");
         }
         locks.runWithLocks(List.of(from, to), Duration.ofSeconds(30), held -> {
-            long source = balance(held.get(0)) - amount;
+            long source = Math.subtractExact(balance(held.get(0)), amount);
             long target = Math.addExact(balance(held.get(1)), amount);
             if (source < 0) {
                 throw new IllegalStateException("not enough money");
