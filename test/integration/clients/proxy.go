@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"log"
@@ -88,6 +89,7 @@ type openedKey struct{}
 
 // proxy stands in front of one member's HTTP API or gRPC port. It is safe for concurrent use.
 type proxy struct {
+	scheme    string // of both the proxy and its target
 	target    atomic.Pointer[url.URL]
 	server    *httptest.Server
 	transport *http.Transport
@@ -101,8 +103,15 @@ type proxy struct {
 	dropped  time.Time  // see dropConnections
 }
 
-func startProxy(target string, grpc bool) (*proxy, error) {
-	p := &proxy{transport: &http.Transport{MaxIdleConnsPerHost: 16}}
+func startProxy(target string, grpc bool) (*proxy, error) { return startTLSProxy(target, grpc, nil) }
+
+// startTLSProxy starts a proxy that serves the certificate in cfg, and verifies the member with its CA. If cfg is nil,
+// neither side uses TLS.
+func startTLSProxy(target string, grpc bool, cfg *tls.Config) (*proxy, error) {
+	p := &proxy{scheme: "http", transport: &http.Transport{MaxIdleConnsPerHost: 16, TLSClientConfig: cfg.Clone()}}
+	if cfg != nil {
+		p.scheme = "https"
+	}
 	if err := p.setTarget(target); err != nil {
 		return nil, err
 	}
@@ -115,19 +124,26 @@ func startProxy(target string, grpc bool) (*proxy, error) {
 	}
 	if grpc {
 		p.transport.Protocols = new(http.Protocols)
-		p.transport.Protocols.SetUnencryptedHTTP2(true)
+		p.transport.Protocols.SetUnencryptedHTTP2(cfg == nil)
+		p.transport.Protocols.SetHTTP2(cfg != nil)
 		p.server.Config.Protocols = p.transport.Protocols
 	}
 
-	p.server.Start()
+	if cfg == nil {
+		p.server.Start()
+	} else {
+		p.server.TLS = cfg
+		p.server.EnableHTTP2 = grpc
+		p.server.StartTLS()
+	}
 	return p, nil
 }
 
 // setTarget chooses the member that gets the requests from now on.
 func (p *proxy) setTarget(target string) error {
 	parsed, err := url.Parse(target)
-	if err != nil || parsed.Scheme != "http" {
-		return fmt.Errorf("the target %q is not an http:// URL", target)
+	if err != nil || parsed.Scheme != p.scheme {
+		return fmt.Errorf("the target %q is not an %s:// URL", target, p.scheme)
 	}
 	p.target.Store(parsed)
 	return nil
@@ -327,7 +343,7 @@ type answer struct {
 
 // send delivers a request whether or not its sender still waits.
 func (p *proxy) send(req *request) (answer, error) {
-	target := "http://" + p.target.Load().Host + req.url.RequestURI()
+	target := p.scheme + "://" + p.target.Load().Host + req.url.RequestURI()
 	out, err := http.NewRequestWithContext(p.ctx, req.Method, target, bytes.NewReader(req.body))
 	if err != nil {
 		return answer{}, err

@@ -61,7 +61,7 @@ type worker struct {
 	t       *testing.T
 	process *os.Process
 	in      io.WriteCloser
-	answers chan string // closed at the end of its output
+	answers chan string // has room for one, and is closed at the end of its output
 	command string      // the last command sent, for error messages
 }
 
@@ -86,7 +86,7 @@ func startWorker(t *testing.T, l language, cfg settings, endpoints []string, var
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
 
-	w := &worker{t: t, process: cmd.Process, in: in, answers: make(chan string)}
+	w := &worker{t: t, process: cmd.Process, in: in, answers: make(chan string, 1)}
 	go func() {
 		defer close(w.answers)
 		for lines := bufio.NewScanner(out); lines.Scan(); {
