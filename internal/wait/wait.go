@@ -14,6 +14,13 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	return !For(ctx.Done(), d)
 }
 
+// UntilTick returns the time until the clock next shows a multiple of interval, which is more than 0 and at most interval.
+// Loops that pause for this long wake up together. At rest, waking the process costs more than what each of them does.
+func UntilTick(interval time.Duration) time.Duration {
+	now := time.Now()
+	return interval - now.Sub(now.Truncate(interval))
+}
+
 // For reports whether done is closed within timeout.
 func For(done <-chan struct{}, timeout time.Duration) bool {
 	select {

@@ -67,9 +67,6 @@ func newLeaderWatch(election time.Duration) *leaderWatch {
 // WatchLeader polls hasLeader until ctx ends, because etcd only reports new leaders. hasLeader must stay true for an
 // election timeout after the leader's last message, even if the member knows sooner that the leader is dead.
 func (g *Gate) WatchLeader(ctx context.Context, every time.Duration, log *zap.Logger, hasLeader func() bool) {
-	tick := time.NewTicker(every)
-	defer tick.Stop()
-
 	lastSeen := time.Now()
 	for {
 		state := absent
@@ -88,9 +85,7 @@ func (g *Gate) WatchLeader(ctx context.Context, every time.Duration, log *zap.Lo
 			log.Warn("the majority is back: this member has a leader again")
 		}
 
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, wait.UntilTick(every)) {
 			return
 		}
 	}

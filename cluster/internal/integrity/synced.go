@@ -30,7 +30,7 @@ func (f Files) TrackSynced(ctx context.Context, server *etcdserver.EtcdServer, i
 			}
 		}
 
-		if !wait.Sleep(ctx, interval) {
+		if !wait.Sleep(ctx, wait.UntilTick(interval)) {
 			return
 		}
 	}

@@ -72,7 +72,7 @@ func (c *Compactor) MeasuredAfter(t time.Time) bool {
 func (c *Compactor) Run(ctx context.Context, recorded func() int64) {
 	step := func() error { return c.step(ctx, recorded()) }
 	failed := false
-	for wait.Sleep(ctx, sizePoll) {
+	for wait.Sleep(ctx, wait.UntilTick(sizePoll)) {
 		err := c.node.Attach(func() error { return c.node.Catch(step) })
 		if errors.Is(err, node.ErrStopping) || ctx.Err() != nil {
 			return

@@ -54,7 +54,7 @@ func TrimLog(n *node.Node) {
 		log     logSizes
 		unsaved int // the bytes that were measured since a snapshot was last requested
 	)
-	for !wait.For(server.StoppingNotify(), logPoll) {
+	for !wait.For(server.StoppingNotify(), wait.UntilTick(logPoll)) {
 		unsaved += log.update(storage, server.AppliedIndex())
 		if unsaved >= snapshotBytes {
 			etcdinternals.RequestSnapshot(server)

@@ -39,7 +39,7 @@ func CorruptionErr(n *node.Node) error {
 // etcd has no event for that, so it polls.
 func LogAlarms(ctx context.Context, n *node.Node) {
 	var before map[string]bool
-	for wait.Sleep(ctx, alarmPoll) {
+	for wait.Sleep(ctx, wait.UntilTick(alarmPoll)) {
 		now := raisedAlarms(n)
 		for _, a := range alarms {
 			switch {

@@ -26,16 +26,12 @@ func (n *Node) ReportCluster(heartbeat, election time.Duration) {
 	}
 
 	r := reporter{Node: n, election: election, members: map[types.ID]*member{}}
-	tick := time.NewTicker(heartbeat)
-	defer tick.Stop()
 	for {
 		r.reportMembers()
 		r.reportLinks()
 		r.reportLeader()
 
-		select {
-		case <-tick.C:
-		case <-n.Server.StoppingNotify():
+		if wait.For(n.Server.StoppingNotify(), wait.UntilTick(heartbeat)) {
 			return
 		}
 	}

@@ -70,7 +70,7 @@ func (d *silenceDetector) run(ctx context.Context) {
 		answered = err == nil
 		if answered {
 			roundTrip = max(time.Since(began), roundTrip*7/8) // a slow answer counts for half as much five polls later
-			wait.Sleep(ctx, d.interval)
+			wait.Sleep(ctx, wait.UntilTick(d.interval))
 		} else {
 			// sim:reached silence: a poll fails; if ctx.Err() == nil
 			wait.Sleep(ctx, pollRetryDelay)

@@ -6,7 +6,7 @@
 //		       (store.go)            (tracker.go)        (writer.go)  (segment.go)  (read.go,  (service.go)
 //	                                                                           tail.go)
 //
-// etcd's database is a log of revisions until it is compacted, and one goroutine reads its end every 50 ms.
+// etcd's database is a log of revisions until it is compacted, and one goroutine reads its end every 50 to 100 ms.
 // So nothing on the path of a write knows of the recorder, and nothing is buffered for it: if it is slow, or
 // its disk hangs, it falls behind, and if a compaction overtakes it, its record has a gap. (A compaction
 // by size waits a few seconds for it.) The recorder does not use a watch: for every 1,000 revisions that etcd
@@ -36,7 +36,9 @@ import (
 )
 
 const (
-	pollEvery = 50 * time.Millisecond
+	// The store is read every pollEvery while it changes, and otherwise every pollAtRest, when the member wakes up anyway.
+	pollEvery  = 50 * time.Millisecond
+	pollAtRest = 100 * time.Millisecond
 
 	// maxLag is how long the member may go without being current before new events are marked as late.
 	maxLag = 2 * time.Second
@@ -195,14 +197,20 @@ func (r *Recorder) record(ctx context.Context) error {
 		return err
 	}
 
-	for {
-		running := wait.Sleep(ctx, pollEvery)
+	for interval := pollEvery; ; {
+		running := wait.Sleep(ctx, wait.UntilTick(interval))
+		before := w.at.Revision
 		if err := r.poll(ctx, t, w); err != nil {
 			return err
 		}
 		r.warnIfGaveWay(w)
 		if !running {
 			return w.checkpoint()
+		}
+
+		interval = pollEvery
+		if w.at.Revision == before {
+			interval = pollAtRest
 		}
 	}
 }
