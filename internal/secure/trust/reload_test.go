@@ -40,6 +40,9 @@ func TestFilesAreReplacedRepeatedly(t *testing.T) {
 		}
 		wantLatest("as a server", served())
 		wantLatest("as its own client", require.Must(loopback.GetClientCertificate(nil))(t))
+		if one, other := served(), served(); one.Leaf != other.Leaf {
+			t.Errorf("renewal %d: got a copy of the certificate for each connection, want them to share one", renewal)
+		}
 
 		require.NoError(t, os.Truncate(files.KeyFile, 0))
 		for range 2 {
