@@ -52,16 +52,15 @@ func (c *Conn) usesTLS() bool {
 
 // fileCredentials implements gRPC's credentials with TLSFiles.
 type fileCredentials struct {
-	credentials.TransportCredentials // built from the files' initial contents; serves the methods that do not connect
+	credentials.TransportCredentials // serves the methods that do not connect, and so need no certificates
 	files                            TLSFiles
 }
 
 func (f TLSFiles) credentials() (credentials.TransportCredentials, error) {
-	cfg, err := f.config()
-	if err != nil {
+	if err := f.Check(); err != nil {
 		return nil, err
 	}
-	return fileCredentials{credentials.NewTLS(cfg), f}, nil
+	return fileCredentials{credentials.NewTLS(nil), f}, nil
 }
 
 // ClientHandshake fails while the files do not match each other; gRPC tries again.
