@@ -43,6 +43,9 @@ const (
 // because a short-lived client sends all its requests to one endpoint and would never notice the others.
 // Later surveys run concurrently with the requests that trigger them. IDs are compared only within a survey,
 // so a client keeps working after its cluster has been restored.
+//
+// Surveys are repeated even if no connection has changed, because a proxy that speaks gRPC can lead the same connection
+// to another cluster.
 type clusterCheck struct {
 	etcd          *clientv3.Client
 	latency       *latency // seeded with a survey's first answer, so that the next request knows how slow the cluster is
