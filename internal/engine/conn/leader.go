@@ -51,20 +51,20 @@ func (c *Conn) move(generation, n int64) {
 	}
 }
 
-// Moved returns a channel that is closed when the connection switches to another member.
-func (c *Conn) Moved() <-chan struct{} {
+// Moved returns a context that ends when the connection switches to another member.
+func (c *Conn) Moved() context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.moved == nil {
-		c.moved = make(chan struct{})
+		c.moved, c.endMoved = context.WithCancel(context.Background())
 	}
 	return c.moved
 }
 
-// signalMove closes the channel returned by Moved. The caller holds c.mu.
+// signalMove ends the context returned by Moved. The caller holds c.mu.
 func (c *Conn) signalMove() {
 	if c.moved != nil {
-		close(c.moved)
+		c.endMoved()
 	}
 	c.moved = nil
 	c.member = 0

@@ -59,7 +59,7 @@ func TestOnlyAnotherMemberIsAMove(t *testing.T) {
 		{&pb.ResponseHeader{MemberId: 2, RaftTerm: 2}, true},
 	} {
 		c.NoteMember(attempt, answer.header)
-		if got := wait.Closed(moved); got != answer.moves {
+		if got := wait.Closed(moved.Done()); got != answer.moves {
 			t.Errorf("after an answer with %v: moved: got %t, want %t", answer.header, got, answer.moves)
 		}
 	}
@@ -77,12 +77,12 @@ func TestEveryMoveStartsAfresh(t *testing.T) {
 		// A late answer and a late failure of the previous member change nothing.
 		c.NoteMember(c.attempt(t.Context(), generation-1, 0), &pb.ResponseHeader{MemberId: 99})
 		c.Failover(generation - 1)
-		if wait.Closed(moved) {
+		if wait.Closed(moved.Done()) {
 			t.Fatalf("generation %d: got a signal before the move, want none", generation)
 		}
 
 		c.Failover(generation)
-		if signaled, leader := wait.Closed(moved), c.leader.Load(); !signaled || leader != nil {
+		if signaled, leader := wait.Closed(moved.Done()), c.leader.Load(); !signaled || leader != nil {
 			t.Fatalf("generation %d: got a signal: %t, leader %v; want true, nil", generation, signaled, leader)
 		}
 	}

@@ -43,7 +43,7 @@ const (
 // another member, all claims are watched and read anew. This is postponed while the members are strained,
 // because renewals come first.
 //
-// Run uses one goroutine, and two more while a stream is open. A ClaimWatcher is safe for concurrent use.
+// Run uses one goroutine, and one more while a stream is open. A ClaimWatcher is safe for concurrent use.
 type ClaimWatcher struct {
 	conn *conn.Conn
 	due  *time.Timer // fires when Run has to look for changes
@@ -115,14 +115,14 @@ func (cw *ClaimWatcher) Run(ctx context.Context) {
 
 		began := time.Now()
 		moved := cw.conn.Moved()
-		err := cw.stream(ctx, fresh, moved)
+		err := cw.stream(ctx, moved, fresh)
 		// sim:reached claim watcher: a stream ends
 		cw.unwatchAll()
 
 		switch {
 		case err == nil:
 			continue
-		case wait.Closed(moved):
+		case moved.Err() != nil:
 			if left := pause.Next() - time.Since(began); left > 0 {
 				wait.Sleep(ctx, left)
 			}
@@ -186,21 +186,15 @@ func (cw *ClaimWatcher) unwatchAll() {
 	cw.obsolete = nil
 }
 
-// stream watches the fresh claims, and later ones, over a single stream until moved is closed. It returns nil
+// stream watches the fresh claims, and later ones, over a single stream until moved ends. It returns nil
 // when no claims are left, and otherwise the reason why the stream ended.
-func (cw *ClaimWatcher) stream(running context.Context, fresh []*heldClaim, moved <-chan struct{}) error {
+func (cw *ClaimWatcher) stream(running, moved context.Context, fresh []*heldClaim) error {
 	var work sync.WaitGroup
 	defer work.Wait()
 	ctx, cancel := context.WithCancel(running)
 	defer cancel()
-
-	work.Go(func() {
-		select {
-		case <-moved:
-			cancel()
-		case <-ctx.Done():
-		}
-	})
+	stop := context.AfterFunc(moved, cancel)
+	defer stop()
 
 	stream, err := cw.conn.OpenWatchStream(ctx)
 	if err != nil {
