@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"slices"
@@ -11,8 +12,6 @@ import (
 	"go.etcd.io/etcd/pkg/v3/traceutil"
 	"go.etcd.io/etcd/server/v3/etcdserver/txn"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
-
-	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // MaxRead is how many bytes of keys and values one request may make a member read. etcd has no
@@ -46,10 +45,10 @@ const (
 
 // scan is a range of keys that a request visits.
 type scan struct {
-	keys.Range       // see rangeOf
-	revision   int64 // 0 means the current revision
-	values     int64 // number of values read, or allValues
-	keysOnly   bool  // etcd answers from its index, without reading the values
+	key, end []byte // as in etcd's API, where an empty end means a single key; they belong to the request
+	revision int64  // 0 means the current revision
+	values   int64  // number of values read, or allValues
+	keysOnly bool   // etcd answers from its index, without reading the values
 }
 
 const allValues = -1
@@ -171,7 +170,7 @@ func (c *controller) bytesStored(ctx context.Context, s scan, limit int) (size i
 		if int64(len(page)) < want {
 			break
 		}
-		s.From = string(page[len(page)-1].Key) + "\x00"
+		s.key = keyAfter(page[len(page)-1].Key)
 	}
 	return size
 }
@@ -179,7 +178,7 @@ func (c *controller) bytesStored(ctx context.Context, s scan, limit int) (size i
 // read reads from this member's store. It returns nil if the revision has been compacted or the
 // request was canceled; etcd reports those errors itself.
 func (c *controller) read(ctx context.Context, s scan, limit int64) []*mvccpb.KeyValue {
-	end := []byte(s.To)
+	end := s.end
 	switch {
 	case s.single():
 		end = nil
@@ -190,7 +189,7 @@ func (c *controller) read(ctx context.Context, s scan, limit int64) []*mvccpb.Ke
 	view := c.Server().KV().Read(mvcc.SharedBufReadTxMode, traceutil.Get(ctx))
 	defer view.End()
 	revision := min(s.revision, view.Rev()) // a future revision may exist by the time the request is applied
-	result, err := view.Range(ctx, []byte(s.From), end, mvcc.RangeOptions{Rev: revision, Limit: limit, FastKeysOnly: s.keysOnly})
+	result, err := view.Range(ctx, s.key, end, mvcc.RangeOptions{Rev: revision, Limit: limit, FastKeysOnly: s.keysOnly})
 	if err != nil {
 		return nil
 	}
@@ -207,20 +206,25 @@ type plan struct {
 
 func (p *plan) add(request *pb.TxnRequest) {
 	for _, compare := range request.Compare {
-		p.scans = append(p.scans, scan{Range: rangeOf(compare.Key, compare.RangeEnd), values: allValues})
+		p.scans = append(p.scans, scan{key: compare.Key, end: compare.RangeEnd, values: allValues})
 	}
 
-	for _, op := range slices.Concat(request.Success, request.Failure) {
+	p.addBranch(request.Success)
+	p.addBranch(request.Failure)
+}
+
+func (p *plan) addBranch(ops []*pb.RequestOp) {
+	for _, op := range ops {
 		switch op := op.Request.(type) {
 		case *pb.RequestOp_RequestRange:
 			r := op.RequestRange
 			keysOnly := r.KeysOnly && r.SortTarget != pb.RangeRequest_VALUE
-			p.scans = append(p.scans, scan{rangeOf(r.Key, r.RangeEnd), r.Revision, valuesRead(r), keysOnly})
+			p.scans = append(p.scans, scan{r.Key, r.RangeEnd, r.Revision, valuesRead(r), keysOnly})
 		case *pb.RequestOp_RequestDeleteRange:
 			r := op.RequestDeleteRange
-			s := scan{Range: rangeOf(r.Key, r.RangeEnd)}
+			s := scan{key: r.Key, end: r.RangeEnd}
 			if !s.single() {
-				p.deletes = append(p.deletes, scan{Range: s.Range, keysOnly: true})
+				p.deletes = append(p.deletes, scan{key: r.Key, end: r.RangeEnd, keysOnly: true})
 			}
 			if r.PrevKv {
 				s.values = allValues
@@ -235,7 +239,7 @@ func (p *plan) add(request *pb.TxnRequest) {
 				p.leased = append(p.leased, r)
 			}
 			if r.PrevKv || r.IgnoreValue || r.IgnoreLease {
-				p.scans = append(p.scans, scan{Range: rangeOf(r.Key, nil), values: allValues})
+				p.scans = append(p.scans, scan{key: r.Key, values: allValues})
 			}
 		case *pb.RequestOp_RequestTxn:
 			p.add(op.RequestTxn)
@@ -258,7 +262,7 @@ func valuesRead(r *pb.RangeRequest) int64 {
 // overlap returns the highest number of scans that visit the same key.
 func overlap(scans []scan) (most int) {
 	type edge struct {
-		key   string
+		key   []byte
 		delta int // +1 where a scan begins, -1 where it ends
 	}
 
@@ -266,14 +270,14 @@ func overlap(scans []scan) (most int) {
 	for _, s := range scans {
 		switch {
 		case s.single():
-			edges = append(edges, edge{s.From, +1}, edge{s.From + "\x00", -1})
+			edges = append(edges, edge{s.key, +1}, edge{keyAfter(s.key), -1})
 		case s.unbounded():
-			edges = append(edges, edge{s.From, +1})
-		case s.From < s.To:
-			edges = append(edges, edge{s.From, +1}, edge{s.To, -1})
+			edges = append(edges, edge{s.key, +1})
+		case bytes.Compare(s.key, s.end) < 0:
+			edges = append(edges, edge{s.key, +1}, edge{s.end, -1})
 		}
 	}
-	slices.SortFunc(edges, func(a, b edge) int { return cmp.Or(cmp.Compare(a.key, b.key), a.delta-b.delta) })
+	slices.SortFunc(edges, func(a, b edge) int { return cmp.Or(bytes.Compare(a.key, b.key), a.delta-b.delta) })
 
 	open := 0
 	for _, e := range edges {
@@ -286,8 +290,8 @@ func overlap(scans []scan) (most int) {
 // noEnd is the range end that means "no upper bound" in etcd's API.
 const noEnd = "\x00"
 
-// rangeOf returns a range in the notation of etcd's API, where an empty end means a single key.
-func rangeOf(key, end []byte) keys.Range { return keys.Range{From: string(key), To: string(end)} }
+// keyAfter returns the next key in etcd's order. It does not modify key.
+func keyAfter(key []byte) []byte { return append(slices.Clip(key), 0) }
 
-func (s scan) single() bool    { return s.To == "" }
-func (s scan) unbounded() bool { return s.To == noEnd }
+func (s scan) single() bool    { return len(s.end) == 0 }
+func (s scan) unbounded() bool { return string(s.end) == noEnd }

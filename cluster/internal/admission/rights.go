@@ -197,7 +197,7 @@ func (c *controller) checkNestedRead(caller *auth.AuthInfo, txn *pb.TxnRequest) 
 	}
 
 	for _, s := range scans {
-		if err := c.Server().AuthStore().IsDeleteRangePermitted(caller, []byte(s.From), []byte(s.To)); err != nil {
+		if err := c.Server().AuthStore().IsDeleteRangePermitted(caller, s.key, s.end); err != nil {
 			return err
 		}
 	}
@@ -218,16 +218,16 @@ func writes(txn *pb.TxnRequest) bool {
 // asTxn returns a request to the key-value store as a transaction, and nil for other requests.
 // For a lock or election request, it returns the equivalent reads and puts.
 func asTxn(req any) *pb.TxnRequest {
-	var op pb.RequestOp
+	var op *pb.RequestOp
 	switch r := req.(type) {
 	case *pb.TxnRequest:
 		return r
 	case *pb.RangeRequest:
-		op.Request = &pb.RequestOp_RequestRange{RequestRange: r}
+		op = &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: r}}
 	case *pb.PutRequest:
-		op.Request = &pb.RequestOp_RequestPut{RequestPut: r}
+		op = &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: r}}
 	case *pb.DeleteRangeRequest:
-		op.Request = &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}
+		op = &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: r}}
 	case *v3lockpb.LockRequest:
 		return joinQueue(r.Name, nil, r.Lease)
 	case *v3electionpb.CampaignRequest:
@@ -239,7 +239,7 @@ func asTxn(req any) *pb.TxnRequest {
 	default:
 		return nil
 	}
-	return &pb.TxnRequest{Success: []*pb.RequestOp{&op}}
+	return &pb.TxnRequest{Success: []*pb.RequestOp{op}}
 }
 
 // readQueue returns the read by which etcd finds the oldest key of a lock or an election: it reads and sorts all the keys.
