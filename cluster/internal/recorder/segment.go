@@ -110,7 +110,8 @@ func appendLine(b []byte, e history.Event) []byte {
 	b = appendField(b, `,"lock":`, e.Lock)
 	b = appendField(b, `,"mode":`, string(e.Mode))
 	if e.Token != 0 {
-		b = appendField(b, `,"token":`, e.Token.String())
+		b = strconv.AppendInt(append(b, `,"token":"`...), int64(e.Token), 10)
+		b = append(b, '"')
 	}
 	b = appendField(b, `,"owner":`, e.Owner)
 	b = appendTimeField(b, `,"acquired":"`, e.Acquired)
