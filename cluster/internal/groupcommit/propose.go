@@ -135,7 +135,8 @@ func (p *Proposer) await(ctx context.Context, applied <-chan any) (*pb.TxnRespon
 // isRefusal does, because isStep has ruled out the others.
 func (p *Proposer) response(result *apply.Result) (*pb.TxnResponse, error) {
 	switch err := result.Err; {
-	case isAny(err, lease.ErrLeaseNotFound, auth.ErrPermissionDenied, auth.ErrUserEmpty, auth.ErrAuthOldRevision, etcderrors.ErrCorrupt):
+	case isAny(err, lease.ErrLeaseNotFound, etcderrors.ErrKeyNotFound, etcderrors.ErrCorrupt,
+		auth.ErrPermissionDenied, auth.ErrUserEmpty, auth.ErrAuthOldRevision):
 		return nil, errUseHandler
 	case errors.Is(err, etcderrors.ErrNoSpace): // etcd applies the write that fills the store
 		return nil, rpctypes.ErrGRPCNoSpace

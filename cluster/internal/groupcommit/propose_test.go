@@ -103,6 +103,17 @@ func TestRefusedEntriesLeaveTheOthersAlone(t *testing.T) {
 	p.want(1, outcomes[1], groupcommit.ErrUseHandler, false)
 }
 
+// The handler turns etcd's refusal into the error that callers know.
+func TestMissingLaneIsLeftToTheHandler(t *testing.T) {
+	p := startProposer(t, 0)
+	require.Must(p.Server.Put(t.Context(), &pb.PutRequest{Key: []byte(remoteSeal + "user"), Value: []byte("ann")}))(t)
+
+	outcomes := p.Propose([]*pb.InternalRaftRequest{{Header: &pb.RequestHeader{}, Txn: remoteRelease()}})
+	if _, err := outcomes[0](t.Context()); !errors.Is(err, groupcommit.ErrUseHandler) {
+		t.Errorf("got %v, want %v", err, groupcommit.ErrUseHandler)
+	}
+}
+
 func TestProposalInAFullStore(t *testing.T) {
 	p := startProposer(t, 1)
 	p.want(0, p.propose(claimStep(0))[0], groupcommit.ErrUseHandler, false)

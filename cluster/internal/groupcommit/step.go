@@ -2,18 +2,20 @@ package groupcommit
 
 import (
 	"bytes"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// isStep reports whether a transaction has the shape of a txnstream.Step, and would pass the validation in etcd's handler:
+// isStep reports whether a transaction only puts or deletes a session's claim, and would pass the validation in etcd's handler.
+func isStep(txn *pb.TxnRequest) bool { return isSealedStep(txn) || isRemoteStep(txn) }
+
+// isSealedStep is isStep for the shape of a txnstream.Step:
 //
 //	If    the seal is unchanged, and a compare of the claim holds
 //	Then  Put the seal; Put or Delete the claim; and perhaps Get
 //	Else  Get
-//
-// The flat form of several steps is valid too, because they touch different scopes.
-func isStep(txn *pb.TxnRequest) bool {
+func isSealedStep(txn *pb.TxnRequest) bool {
 	then := txn.Success
 	if !isSealed(txn) || len(txn.Compare) != 2 || len(then) < 2 || len(then) > 3 || len(txn.Failure) != 1 {
 		return false
@@ -26,6 +28,59 @@ func isStep(txn *pb.TxnRequest) bool {
 	writes := isPut(then[0], seal) && (isPut(then[1], claim) || isDelete(then[1], claim))
 	reads := (len(then) == 2 || isGet(then[2])) && isGet(txn.Failure[0])
 	return writes && reads
+}
+
+// isRemoteStep is isStep for the two usual writes of a remote session:
+//
+//	If    the session is the caller's, and a compare of the lane holds; perhaps also of the claim, and of a semaphore's limit
+//	Then  Get, and Put the claim; or Delete the claim
+//	      Put the lane, which may keep its lease
+func isRemoteStep(txn *pb.TxnRequest) bool {
+	then := txn.Success
+	if !isRemote(txn) || len(then) < 2 || len(then) > 3 || len(txn.Failure) != 0 {
+		return false
+	}
+	lacksKey := func(compare *pb.Compare) bool { return len(compare.Key) == 0 }
+	if len(txn.Compare) < 2 || len(txn.Compare) > 4 || slices.ContainsFunc(txn.Compare, lacksKey) {
+		return false
+	}
+
+	lane := then[len(then)-1].GetRequestPut()
+	if !bytes.Equal(lane.GetKey(), txn.Compare[1].Key) || lane.IgnoreValue || (lane.IgnoreLease && lane.Lease != 0) {
+		return false
+	}
+
+	write := then[len(then)-2]
+	claim := keyWrittenBy(write)
+	if len(claim) == 0 || bytes.Equal(lane.Key, claim) {
+		return false
+	}
+	return (isPut(write, claim) || isDelete(write, claim)) && (len(then) == 2 || isGet(then[0]))
+}
+
+// writesKeysOnce reports whether no two steps write the same key, so that their flat form is valid too. Their scopes do not
+// prove that: the requests of a remote session all touch its user, and its lanes have another scope in a sealed transaction.
+// Our clients never send such steps, but etcd panics if a put keeps the lease of a key that the same entry has deleted.
+func writesKeysOnce(steps []*pb.TxnRequest) bool {
+	keys := make([][]byte, 0, 2*len(steps))
+	for _, step := range steps {
+		for _, op := range step.Success {
+			if key := keyWrittenBy(op); key != nil {
+				keys = append(keys, key)
+			}
+		}
+	}
+
+	slices.SortFunc(keys, bytes.Compare)
+	return len(slices.CompactFunc(keys, bytes.Equal)) == len(keys)
+}
+
+// keyWrittenBy returns the key of a put or a delete, and nil for other operations.
+func keyWrittenBy(op *pb.RequestOp) []byte {
+	if put := op.GetRequestPut(); put != nil {
+		return put.Key
+	}
+	return op.GetRequestDeleteRange().GetKey()
 }
 
 func isPut(op *pb.RequestOp, key []byte) bool {

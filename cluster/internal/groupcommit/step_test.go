@@ -1,16 +1,27 @@
 package groupcommit_test
 
 import (
+	"context"
 	"errors"
+	"slices"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
+	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cluster/internal/groupcommit"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
 
 // Whatever may bypass etcd's handler would have passed it.
@@ -18,7 +29,7 @@ func FuzzStepsAreValid(f *testing.F) {
 	add := func(txn *pb.TxnRequest) { f.Add(require.Must(proto.Marshal(txn))(f)) }
 	release := claimStep(1)
 	release.Token = 7
-	for _, txn := range []*pb.TxnRequest{claimStep(1).Txn(), release.Txn()} {
+	for _, txn := range []*pb.TxnRequest{claimStep(1).Txn(), release.Txn(), remoteClaim(), remoteRelease()} {
 		if !groupcommit.IsStep(txn) {
 			f.Fatalf("got no step for %v", txn)
 		}
@@ -54,14 +65,102 @@ func FuzzStepsAreValid(f *testing.F) {
 		add(txn)
 	}
 
+	for _, spoil := range []func(*pb.TxnRequest){
+		func(txn *pb.TxnRequest) { txn.Compare = append(txn.Compare, &pb.Compare{}) },
+		func(txn *pb.TxnRequest) { txn.Compare = slices.Repeat(txn.Compare, 65) },
+		func(txn *pb.TxnRequest) { txn.Failure = append(txn.Failure, &pb.RequestOp{}) },
+		func(txn *pb.TxnRequest) { txn.Success = append(txn.Success, txn.Success[2]) },
+		func(txn *pb.TxnRequest) { txn.Success[0] = txn.Success[1] },
+		func(txn *pb.TxnRequest) { txn.Success[1] = txn.Success[2] },
+		func(txn *pb.TxnRequest) { txn.Success[2] = &pb.RequestOp{} },
+		func(txn *pb.TxnRequest) { txn.Success[1].GetRequestPut().Key = nil },
+		func(txn *pb.TxnRequest) { txn.Success[1].GetRequestPut().IgnoreValue = true },
+		func(txn *pb.TxnRequest) { txn.Success[2].GetRequestPut().Key = nil },
+		func(txn *pb.TxnRequest) { txn.Success[2].GetRequestPut().IgnoreValue = true },
+		func(txn *pb.TxnRequest) { txn.Success[2].GetRequestPut().IgnoreLease = true },
+	} {
+		txn := remoteClaim()
+		spoil(txn)
+		add(txn)
+	}
+
 	handler := v3rpc.NewKVServer(startProposer(f, 0).Server)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		txn := new(pb.TxnRequest)
 		if proto.Unmarshal(data, txn) != nil || !groupcommit.IsStep(txn) {
 			return
 		}
-		if _, err := handler.Txn(t.Context(), txn); err != nil && !errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
+		_, err := handler.Txn(t.Context(), txn)
+		if err != nil && !errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) && !errors.Is(err, rpctypes.ErrGRPCKeyNotFound) {
 			t.Errorf("etcd refuses the step %v: %v", txn, err)
 		}
 	})
+}
+
+// remoteClaim returns a step of a remote session, which puts a claim and a new lane.
+func remoteClaim() *pb.TxnRequest {
+	claim, lane := []byte("app/lock/a/@/7-1"), []byte(remoteSeal+"1")
+	return &pb.TxnRequest{
+		Compare: []*pb.Compare{
+			{Key: []byte(remoteSeal + "user"), Target: pb.Compare_VALUE, TargetUnion: &pb.Compare_Value{Value: []byte("ann")}},
+			{Key: lane, Target: pb.Compare_CREATE},
+		},
+		Success: []*pb.RequestOp{
+			{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: claim}}},
+			{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: claim, Value: []byte("v"), Lease: 7}}},
+			{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: lane, Value: []byte("v"), Lease: 7}}},
+		},
+	}
+}
+
+// remoteRelease returns a step that deletes the claim of remoteClaim, and lets the lane keep its lease.
+func remoteRelease() *pb.TxnRequest {
+	txn := remoteClaim()
+	claim, lane := txn.Success[1].GetRequestPut(), txn.Success[2].GetRequestPut()
+	txn.Success = []*pb.RequestOp{
+		{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: claim.Key}}},
+		{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: lane.Key, IgnoreLease: true}}},
+	}
+	return txn
+}
+
+// stepCounter counts the transactions that pass through it and are steps.
+type stepCounter struct {
+	pb.KVClient
+	steps int
+}
+
+func (c *stepCounter) Txn(ctx context.Context, txn *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
+	if groupcommit.IsStep(txn) {
+		c.steps++
+	}
+	return c.KVClient.Txn(ctx, txn, opts...)
+}
+
+// Nothing but the cost would show if package remote changed the shape of its transactions.
+func TestRemoteSessionsSendSteps(t *testing.T) {
+	c := require.Must(client.New(client.Config{Endpoints: clustertest.Start(t, 1).Endpoints(), RequestTimeout: time.Minute}))(t)
+	defer c.Close()
+	engine, etcd := core.Of(c), c.Etcd()
+	engine.Conn.SetHedging(false)
+	counter := &stepCounter{KVClient: clientv3.RetryKVClient(etcd)}
+	etcd.KV = clientv3.NewKVFromKVClient(counter, etcd)
+
+	ctx := outgoing.WithCaller(t.Context(), outgoing.Caller{}) // as in the HTTP API, which does not use the stream
+	session, _, err := remote.OpenSession(ctx, engine, "", "", time.Minute)
+	require.NoError(t, err)
+
+	for _, req := range []remote.Request{
+		{Name: "a", Number: 1},
+		{Name: "a", Number: 129, Wait: time.Minute}, // reuses the lane
+		{Name: "b", Number: 2, Mode: keys.Permit, Permits: 3},
+	} {
+		req.Session = session
+		counter.steps = 0
+		require.Must(remote.Acquire(ctx, engine, req))(t)
+		require.NoError(t, remote.Cancel(ctx, engine, req))
+		if counter.steps != 2 {
+			t.Errorf("request %d: got %d steps, want 2", req.Number, counter.steps)
+		}
+	}
 }

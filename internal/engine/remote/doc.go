@@ -21,6 +21,7 @@
 //
 // A request in an open session normally changes only its claim and its lane, in transactions that have no nested ones. So
 // members can commit many requests of one session in a single Raft entry, and check the user's rights once for each key.
+// Members also recognize the shapes of the usual claim and release, and let those of all users share one proposal.
 //
 // # Protocol
 //
