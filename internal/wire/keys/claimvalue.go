@@ -2,6 +2,7 @@ package keys
 
 import (
 	"encoding/json"
+	"strconv"
 	"strings"
 	"time"
 
@@ -143,13 +144,29 @@ func decodePlainClaim(text string) (v ClaimValue, ok bool) {
 		return value, found
 	}
 
+	// A field that is not a positive integer stays in the text, which then does not parse.
+	number := func(beginning string) int64 {
+		rest, found := strings.CutPrefix(text, beginning)
+		if !found {
+			return 0
+		}
+		after := strings.TrimLeft(rest, "0123456789")
+		n, err := strconv.ParseInt(strings.TrimSuffix(rest, after), 10, 64)
+		if err != nil || rest[0] == '0' { // JSON allows no leading zero
+			return 0
+		}
+		text = after
+		return n
+	}
+
 	owner, hasOwner := field(`{"owner":"`)
 	mode, _ := field(`,"mode":"`)
 	since, _ := field(`,"since":"`)
 	seal, _ := field(`,"seal":"`)
+	request := number(`,"request":`)
 	user, _ := field(`,"user":"`)
 
-	v = ClaimValue{Claimant: Claimant{Owner: owner}, Mode: Mode(mode), Seal: seal, User: user}
+	v = ClaimValue{Claimant: Claimant{Owner: owner}, Mode: Mode(mode), Seal: seal, Request: request, User: user}
 	ok = hasOwner && text == "}" && v.Since.UnmarshalText([]byte(since)) == nil
 	return v, ok
 }

@@ -15,11 +15,18 @@ func FuzzPlainClaim(f *testing.F) {
 		Seal:     "lock/a",
 		User:     "ann",
 	}
-	if _, ok := decodePlainClaim(ordinary.Encode()); !ok {
-		f.Errorf("%s: got no result from the shortcut, want one", ordinary.Encode())
+	remote := ordinary
+	remote.Request = 129
+	for _, text := range []string{ordinary.Encode(), remote.Encode()} {
+		if _, ok := decodePlainClaim(text); !ok {
+			f.Errorf("%s: got no result from the shortcut, want one", text)
+		}
+		f.Add(text)
 	}
 
-	f.Add(ordinary.Encode())
+	for _, number := range []string{"", "0", "01", "+1", "-1", "1.5", "1e3", `"1"`, "9223372036854775808"} {
+		f.Add(`{"owner":"a","since":"2026-01-01T00:00:00Z","request":` + number + `}`)
+	}
 	f.Add(`{"owner":"a\"","mode":"shared","since":"2026-01-01T00:00:00+01:00"}`)
 	f.Add(`{"owner":"a","since":"2026-01-01T00:00:00Z","seal":"b}`)
 	f.Add(`{"owner":"a","since":"2026-01-01T00:00:00Z","owner":"b"}`)
