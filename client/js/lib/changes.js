@@ -35,9 +35,10 @@ function encode(key, value) {
 function entriesOf(changes, what) {
   if (isMap(changes)) return [...changes]
 
-  if (typeof changes === "object" && changes !== null) {
-    const prototype = Object.getPrototypeOf(changes) // under Jest, it is not our Object.prototype
-    if (!prototype || !Object.getPrototypeOf(prototype)) return Object.entries(changes)
+  // This goes by names, because under Jest the caller's Object is not ours.
+  if ({}.toString.call(changes) === "[object Object]") {
+    const isPlain = !changes.constructor || changes.constructor.name === "Object"
+    if (isPlain || Object.hasOwn(changes, "constructor")) return Object.entries(changes)
   }
   throw new TypeError(`${what} must be a plain object or a Map`)
 }

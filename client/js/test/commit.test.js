@@ -59,6 +59,9 @@ describe("a commit", { concurrency: 4 }, () => {
     await lock.commit(runInNewContext("({ old: 'v' })")) // as under Jest
     assert.equal(String(await lock.get("old")), "v")
 
+    await lock.commit({ constructor: "v" })
+    assert.equal(String(await lock.get("constructor")), "v")
+
     const bytes = new Uint8Array([255, 0])
     const changes = { bytes, ["__proto__"]: "é", "\u{1f512}&": "", old: null, missing: null }
     const committing = lock.commit(changes)
