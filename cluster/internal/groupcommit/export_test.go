@@ -1,5 +1,7 @@
 package groupcommit
 
+import "time"
+
 const (
 	MaxInFlight = maxInFlight
 	MaxBacklog  = maxBacklog
@@ -9,3 +11,9 @@ var (
 	ErrUseHandler = errUseHandler
 	IsStep        = isStep
 )
+
+// DivideTimeout shortens the wait for an entry. etcd's own setting cannot be changed while etcd runs.
+func (p *Proposer) DivideTimeout(by time.Duration) {
+	timeout := p.timeout() / by
+	p.timeout = func() time.Duration { return timeout }
+}

@@ -47,13 +47,19 @@ func useHandler(context.Context) (*pb.TxnResponse, error) { return nil, errUseHa
 // after the entry was applied, so the entry is not sent again, and its error reports an unknown outcome.
 type Proposer struct {
 	node    *node.Node
+	timeout func() time.Duration // etcd's, which is known once the node has started
 	pending prometheus.Gauge
 	failed  prometheus.Counter
 }
 
 // NewProposer returns the Proposer of a node, which need not have been started yet.
 func NewProposer(n *node.Node) *Proposer {
-	return &Proposer{node: n, pending: etcdinternals.PendingProposals(), failed: etcdinternals.FailedProposals()}
+	return &Proposer{
+		node:    n,
+		timeout: func() time.Duration { return n.Server.Cfg.ReqTimeout() },
+		pending: etcdinternals.PendingProposals(),
+		failed:  etcdinternals.FailedProposals(),
+	}
 }
 
 // Propose proposes valid transactions, whose headers name their users, and returns a WaitFunc for each.
@@ -120,7 +126,7 @@ func (p *Proposer) await(ctx context.Context, applied <-chan any) (*pb.TxnRespon
 	select {
 	case result := <-applied:
 		return p.response(result.(*apply.Result))
-	case <-time.After(server.Cfg.ReqTimeout()):
+	case <-time.After(p.timeout()):
 		p.failed.Inc()
 		return nil, rpctypes.ErrGRPCTimeout
 	case <-ctx.Done():

@@ -168,7 +168,7 @@ func TestUnansweredEntryHasAnUnknownOutcome(t *testing.T) {
 		want    error
 	}{
 		"it times out": {
-			func(p proposer, _ func()) { p.Server.Cfg.ElectionTicks = 0 }, // leaves etcd's shortest timeout, 5 s
+			func(p proposer, _ func()) { p.DivideTimeout(1000) }, // etcd's is 105 s here
 			rpctypes.ErrGRPCTimeout,
 		},
 		"its caller gives up": {
