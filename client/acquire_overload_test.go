@@ -70,7 +70,7 @@ func TestTryLockSaysThatTheMembersAreOverloaded(t *testing.T) {
 		t.Errorf("got %v, want it to say that the members are overloaded", err)
 	}
 
-	// The journal gives up the claim, and no duplicate can put it after that.
+	// The committer gives up the claim, and no duplicate can put it after that.
 	mustUnlock(t, mustLock(t, f, "second"))
 	if grpcfault.Land(t, f.etcd, rule.Taken()...) {
 		t.Error("a refused claim was put by a late duplicate")

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/fencelock/fencelock/internal/engine/conn"
-	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/engine/lease"
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 )
 
 // defaultSession returns the default session. It opens a new one if there is none, or if the last one was lost
@@ -78,7 +78,7 @@ func (c *Client) removeSession(s *Session, cause error) {
 	delete(c.sessions, s)
 	c.current.CompareAndSwap(s, nil)
 
-	leaseRemains := errors.Is(cause, lease.ErrDeadline) || errors.Is(cause, journal.ErrSealLost)
+	leaseRemains := errors.Is(cause, lease.ErrDeadline) || errors.Is(cause, sessiontxn.ErrSealLost)
 	if leaseRemains {
 		c.core.Background(s.lifetime.EndLease)
 	}

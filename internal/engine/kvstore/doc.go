@@ -2,7 +2,7 @@
 // It implements the interfaces of package [kv].
 //
 // [KV.Put] in kv.go describes a change, and [Set.write] in write.go carries it out: requestFor builds the transaction, and
-// commit hands it to the session's journal. Reads are in fence.go, and refusal.go explains a compare that has failed.
+// commit hands it to the session's committer. Reads are in fence.go, and refusal.go explains a compare that has failed.
 //
 // # A live claim is the fence
 //

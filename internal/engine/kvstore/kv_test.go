@@ -79,7 +79,7 @@ func TestTooLargeAValue(t *testing.T) {
 }
 
 // A full store certainly refuses writes. etcd applies the write that exceeds its quota
-// and returns the same error, but the journal knows the difference. Reads still work,
+// and returns the same error, but the committer knows the difference. Reads still work,
 // but a delete is a write.
 func TestFullStore(t *testing.T) {
 	t.Parallel()

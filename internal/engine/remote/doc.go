@@ -25,7 +25,7 @@
 //
 // # Protocol
 //
-// There is no journal to put writes in order. A caller may repeat its request on another member, and every
+// There is no committer to put writes in order. A caller may repeat its request on another member, and every
 // transaction is hedged, so a duplicate may be answered first, or be applied long after the call has returned.
 // These rules make that harmless:
 //

@@ -74,7 +74,7 @@ func validSealAt(at string) bool {
 	return (kind == "lock" || kind == "semaphore") && fencing.CheckName(name) == nil
 }
 
-// Seal returns the prefix of a session's seal, which its journal puts with every write.
+// Seal returns the prefix of a session's seal, which the session puts with every write.
 // It is in no queue, because no name has the segment "@".
 func (s Space) Seal(at string, lease int64) string {
 	return s.seals(at) + strconv.FormatInt(lease, 16)

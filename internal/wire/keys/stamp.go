@@ -99,7 +99,7 @@ type SealValue struct {
 }
 
 // ParseSeal parses a key of the type [SealKey] and its value. It returns the zero SealValue for the other keys of
-// a seal: the marks of a journal, and the user and the lanes of a remote session. A lane that a release has put counts as a seal.
+// a seal: the marks of a session's transaction, and the user and the lanes of a remote session. A lane that a release has put counts as a seal.
 func ParseSeal(key string, value []byte, lease int64) SealValue {
 	name, user, ok := cutSeal(value)
 	if !ok || strings.HasSuffix(key, SealUserSuffix) {

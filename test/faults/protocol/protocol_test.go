@@ -3,7 +3,7 @@
 // Package protocol contains Promela models of fencelock's safety rules. spin visits
 // every state that a model can reach:
 //
-//	journal.pml   each write of a session is applied once, and its caller is told so,
+//	sessiontxn.pml   each write of a session is applied once, and its caller is told so,
 //	              whatever is lost, late, repeated or refused
 //	fence.pml     no acknowledged update is lost, whoever pauses, and wherever a holder
 //	              has handed its sequencer, even if the fence is removed or the lock purged;
@@ -37,7 +37,7 @@ func TestModels(t *testing.T) {
 		size  []string
 		rules []string
 	}{
-		{"journal.pml", nil, []string{"NOCOMPARE", "NONAME", "NOHISTORY", "NOMOVE", "NOUNSURE", "NOFULL"}},
+		{"sessiontxn.pml", nil, []string{"NOCOMPARE", "NONAME", "NOHISTORY", "NOMOVE", "NOUNSURE", "NOFULL"}},
 		{"fence.pml", nil, []string{
 			"NOCLAIM", "NOFENCE", "NOPUT", "NOQUEUE", "NOCONFLICT", "NOABSENT",
 			"NOFREE", "NOEMPTY", "NOEVIDENCE", "NOPURGE", "NOCLOSE", "NOLASTING",

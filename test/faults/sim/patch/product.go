@@ -34,8 +34,8 @@ type Knob struct {
 // Mark is a place in the source that counts how often it is reached. It is a comment on a line of its own, where a
 // statement could be. It may end with a condition, which must have no side effects, and may go on the next line:
 //
-//	// sim:reached journal: a batch is full
-//	// sim:reached journal: writes share a transaction; if len(batch) > 1
+//	// sim:reached committer: a batch is full
+//	// sim:reached committer: writes share a transaction; if len(batch) > 1
 type Mark struct {
 	Name string
 	File string // the path relative to the repository root

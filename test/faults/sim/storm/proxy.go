@@ -56,7 +56,7 @@ const overloadMemory = 10500 * time.Millisecond
 // request is a call on its way through a proxy.
 type request struct {
 	write  bool
-	sealed bool // the request is a transaction from a session's journal
+	sealed bool // the request is a transaction from a session's committer
 	revoke bool
 
 	// send sends the request. If wanted is false, it discards the answer.
@@ -85,7 +85,7 @@ func (p *proxy) relay(ctx context.Context, r request) error {
 		time.AfterFunc(held+upTo(100*time.Millisecond), func() { r.duplicate(ctx) })
 		return errReset
 	case p.refusals > 0 && r.write && oneIn(2):
-		if r.sealed && oneIn(2) { // only the journal promises that a refusal is final for every duplicate
+		if r.sealed && oneIn(2) { // only the committer promises that a refusal is final for every duplicate
 			r.duplicateLater(ctx)
 		}
 		return rpctypes.ErrGRPCPermissionDenied

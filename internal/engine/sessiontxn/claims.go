@@ -1,4 +1,4 @@
-package journal
+package sessiontxn
 
 import (
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -55,7 +55,7 @@ func (r Result) Position(e queue.Entry) (at queue.Position, known bool) {
 }
 
 // NewDelete returns a write that deletes a claim if the claim is unchanged. It is applied at most once even
-// without a seal, and works in a full store. If the cluster refuses it, the write fails but the journal keeps
+// without a seal, and works in a full store. If the cluster refuses it, the write fails but the committer keeps
 // retrying the delete. onDone is called when the claim is gone or the session is over.
 func NewDelete(lock, key string, token fencing.Token, onDone func()) *Write {
 	w := NewWrite(Request{Locks: []string{lock}, Independent: true})

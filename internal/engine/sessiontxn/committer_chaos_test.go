@@ -1,6 +1,6 @@
 //go:build long
 
-package journal_test
+package sessiontxn_test
 
 import (
 	"context"
@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
-	"github.com/fencelock/fencelock/internal/engine/journal"
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/wait"
 )
@@ -67,7 +67,7 @@ type hunt struct {
 
 	mu         sync.Mutex
 	duplicates []*pb.TxnRequest
-	writes     []*journal.Write
+	writes     []*sessiontxn.Write
 	sessions   int
 }
 
@@ -181,7 +181,7 @@ func (h *hunt) check() {
 		key := string(w.Then[0].KeyBytes())
 		var landed int64
 		switch {
-		case errors.Is(w.Err, journal.ErrUnknown):
+		case errors.Is(w.Err, sessiontxn.ErrUnknown):
 			told["unknown"]++
 			continue
 		case w.Applied:

@@ -1,4 +1,4 @@
-package journal_test
+package sessiontxn_test
 
 import (
 	"context"
@@ -18,7 +18,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/conn"
-	"github.com/fencelock/fencelock/internal/engine/journal"
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -92,7 +92,7 @@ func TestRefusedWriteSpoilsNoOther(t *testing.T) {
 	t.Parallel()
 	s := newSession(t, clustertest.Start(t, 1))
 	var duplicates []*pb.TxnRequest
-	writes := []*journal.Write{put("1"), put("2"), put("3"), put("forbidden")}
+	writes := []*sessiontxn.Write{put("1"), put("2"), put("3"), put("forbidden")}
 
 	s.together(func(r grpcfault.Request) error {
 		if grpcfault.Puts("forbidden")(r.Txn) {
@@ -205,7 +205,7 @@ func TestWhatIsTakenBackIsTriedAgain(t *testing.T) {
 	}
 
 	gone := make(chan struct{})
-	back := journal.NewDelete("lock", "claim", fencing.Token(first.Header.Revision), func() { close(gone) })
+	back := sessiontxn.NewDelete("lock", "claim", fencing.Token(first.Header.Revision), func() { close(gone) })
 	s.together(func(r grpcfault.Request) error {
 		if r.N == 1 {
 			return rpctypes.ErrGRPCPermissionDenied
@@ -234,7 +234,7 @@ func TestWhatIsTakenBackIsTriedAgain(t *testing.T) {
 func TestSealIsWhereBeginSays(t *testing.T) {
 	t.Parallel()
 	s := newSession(t, clustertest.Start(t, 1))
-	j := journal.New(t.Context(), s.conn, space, s.lease, func(error) {})
+	committer := sessiontxn.New(t.Context(), s.conn, space, s.lease, func(error) {})
 
 	ctx, leave := context.WithCancel(t.Context())
 	left := make(chan struct{})
@@ -243,22 +243,22 @@ func TestSealIsWhereBeginSays(t *testing.T) {
 		<-left
 		return r.Send()
 	})
-	_, err := j.Begin(ctx, "lock/first")
-	if !errors.Is(err, journal.ErrUnanswered) {
+	_, err := committer.Begin(ctx, "lock/first")
+	if !errors.Is(err, sessiontxn.ErrUnanswered) {
 		t.Fatalf("the first Begin: got %v, want ErrUnanswered", err)
 	}
 
 	write := put("beside")
-	j.Hand(write)
+	committer.Hand(write)
 	second := make(chan string, 1)
 	go func() {
-		at, err := j.Begin(t.Context(), "lock/second")
+		at, err := committer.Begin(t.Context(), "lock/second")
 		if err != nil {
 			t.Error(err)
 		}
 		second <- at
 	}()
-	j.AwaitWaiting(2)
+	committer.AwaitWaiting(2)
 
 	close(left)
 	if at := <-second; at != "lock/first" {
@@ -320,7 +320,7 @@ func TestOldMarkDoesNotCount(t *testing.T) {
 	}
 
 	if got := s.Undecided(); got != 0 {
-		t.Errorf("the journal remembers %d transactions, want none", got)
+		t.Errorf("the committer remembers %d transactions, want none", got)
 	}
 }
 
@@ -335,7 +335,7 @@ func TestDeleteOutlastsSeveralRefusals(t *testing.T) {
 	moreThanTheSeal := func(txn *pb.TxnRequest) bool { return len(txn.Success) > 1 }
 	s.faults.Set(2, moreThanTheSeal, grpcfault.Refuse(rpctypes.ErrGRPCPermissionDenied))
 	var freed atomic.Int64
-	s.Hand(journal.NewDelete("claim", "claim", fencing.Token(claim.Revision), func() { freed.Add(1) }))
+	s.Hand(sessiontxn.NewDelete("claim", "claim", fencing.Token(claim.Revision), func() { freed.Add(1) }))
 	require.Eventually(t, require.Timeout, 10*time.Millisecond, "the key is free", func() bool {
 		return freed.Load() > 0
 	})
@@ -372,7 +372,7 @@ func TestWriterReturnsItsSlot(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 		_ = s.Do(ctx, claim)
 		cancel()
-		s.wantOutcome(claim, false, journal.ErrNotSent)
+		s.wantOutcome(claim, false, sessiontxn.ErrNotSent)
 	}
 	for _, release := range taken {
 		release()

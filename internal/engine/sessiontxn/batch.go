@@ -1,4 +1,4 @@
-package journal
+package sessiontxn
 
 import (
 	"bytes"
@@ -104,20 +104,20 @@ func (g group) joins(next *Write) bool {
 
 // next returns the writes for the next transaction: all queued writes, except those
 // that must wait for an earlier write on the same lock.
-func (j *Journal) next() []group {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if len(j.waiting) == 1 {
-		alone := j.waiting
-		j.waiting = nil
+func (c *Committer) next() []group {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.waiting) == 1 {
+		alone := c.waiting
+		c.waiting = nil
 		return []group{alone}
 	}
 
 	b := batch{locks: map[string]lockState{}}
 	var rest []*Write
-	for i, w := range j.waiting {
+	for i, w := range c.waiting {
 		if b.full {
-			rest = append(rest, j.waiting[i:]...)
+			rest = append(rest, c.waiting[i:]...)
 			break
 		}
 		w.expand()
@@ -126,7 +126,7 @@ func (j *Journal) next() []group {
 		}
 	}
 
-	j.waiting = rest
+	c.waiting = rest
 	return b.groups
 }
 
@@ -151,7 +151,7 @@ func (b *batch) take(w *Write) bool {
 	at, ok := b.place(w)
 	if !ok {
 		for _, lock := range w.Locks {
-			// sim:reached journal: a write waits for one on its lock
+			// sim:reached committer: a write waits for one on its lock
 			b.locks[lock] = lockState{deferred: true}
 		}
 		return false
@@ -164,7 +164,7 @@ func (b *batch) take(w *Write) bool {
 	size, ops := b.size+w.size(), max(b.ops, g.ops())
 	groups := max(at+1, len(b.groups))
 	if len(b.groups) > 0 && (w.sealAt != "" || groups > maxBatch || size > maxBytes || 1+groups+ops > maxOps) {
-		// sim:reached journal: a batch is full
+		// sim:reached committer: a batch is full
 		b.full = true
 		return false
 	}

@@ -1,4 +1,4 @@
-// Package journal commits the writes of one session, each at most once, and finds out
+// Package sessiontxn commits the writes of one session, each at most once, and finds out
 // whether it was applied.
 //
 // A request that gets no answer may have been applied, may still be on its way, or may be
@@ -12,7 +12,7 @@
 //	Else  Get seal and seal/*
 //
 // At most one transaction sent with a given m is applied, and only once, because it
-// changes m. If an answer is late, the journal can therefore send the transaction again,
+// changes m. If an answer is late, the committer can therefore send the transaction again,
 // even to another member. If the compare fails, the name in the seal shows which
 // transaction was applied, and the marks seal/i show which of its writes took their Else
 // branch. There are three outcomes:
@@ -21,7 +21,7 @@
 //	the seal has another name         the session is over: another process writes under it,
 //	                                  for example on a copy of this machine
 //	there is no seal                  its lease has ended, and the session is over, or
-//	                                  somebody has deleted the seal, and the journal creates
+//	                                  somebody has deleted the seal, and the committer creates
 //	                                  a new one. The seal's history shows what was applied
 //	                                  before that
 //
@@ -42,17 +42,17 @@
 // # Refusals
 //
 // etcd refuses a whole transaction because of a single write, for example if the user
-// lacks a right or a value is too large. The journal then sends each half of the
+// lacks a right or a value is too large. The committer then sends each half of the
 // transaction separately, and so on, until the write that is refused is on its own. It
 // reports the refusal only after the seal has changed, because until then a late duplicate of
 // the write could still be applied.
 //
 // A full store refuses puts, including that of the seal, but not deletes. In this case,
-// the journal deletes the seal, and the next transaction creates a new one. Writes that
+// the committer deletes the seal, and the next transaction creates a new one. Writes that
 // only delete what they compare, such as the end of a claim, are then sent without a seal.
 // They need none, because they can be applied only once.
 //
-// A member that is behind refuses transactions that only put claims. The journal backs off and resends them.
+// A member that is behind refuses transactions that only put claims. The committer backs off and resends them.
 // It abandons them as soon as any other write is queued, so that a holder never waits behind them. If only a
 // duplicate was refused, it finds out the outcome at once, because a claim that was put would block its queue meanwhile.
 //
@@ -62,7 +62,7 @@
 // has a slot for it. Writes that arrive in the meantime join the next transaction, in order. etcd evaluates
 // the compares of all writes before it applies the first, so a write is deferred to a later transaction if an
 // earlier write on its lock could change the result of its compares.
-package journal
+package sessiontxn
 
 import (
 	"context"
@@ -88,7 +88,7 @@ var (
 	ErrNotSent = errors.New("not sent in time")
 
 	// ErrUnanswered means that the caller gave up while the write was under way. The
-	// journal continues until the outcome is known.
+	// committer continues until the outcome is known.
 	ErrUnanswered = errors.New("no answer yet")
 
 	// ErrUnknown means that the session ended while the write was under way, and that the
@@ -110,8 +110,8 @@ var (
 // linger is how long a write submitted with WithNext waits for other writes to join it.
 const linger = 200 * time.Microsecond
 
-// Journal commits the writes of one session. It is safe for concurrent use.
-type Journal struct {
+// Committer commits the writes of one session. It is safe for concurrent use.
+type Committer struct {
 	conn  *conn.Conn
 	space keys.Space
 	lease clientv3.LeaseID
@@ -135,35 +135,35 @@ type Journal struct {
 	interrupt func() // cancels the context that untilUrgent last returned
 }
 
-// New returns the journal of a session. Begin must be called before the first write. The
-// journal calls onEnd when it finds that the session is over. ctx must end with the
+// New returns the committer of a session. Begin must be called before the first write. The
+// committer calls onEnd when it finds that the session is over. ctx must end with the
 // session, whoever ends it.
-func New(ctx context.Context, c *conn.Conn, space keys.Space, lease clientv3.LeaseID, onEnd func(error)) *Journal {
-	j := &Journal{conn: c, space: space, lease: lease, ctx: ctx, onEnd: onEnd, sent: map[string][]group{}}
-	j.interrupt = func() {}
-	j.backoff.Min, j.backoff.Max = conn.OverloadBackoff/2, conn.OverloadBackoff
-	j.idle = sync.NewCond(&j.mu)
-	return j
+func New(ctx context.Context, cluster *conn.Conn, space keys.Space, lease clientv3.LeaseID, onEnd func(error)) *Committer {
+	c := &Committer{conn: cluster, space: space, lease: lease, ctx: ctx, onEnd: onEnd, sent: map[string][]group{}}
+	c.interrupt = func() {}
+	c.backoff.Min, c.backoff.Max = conn.OverloadBackoff/2, conn.OverloadBackoff
+	c.idle = sync.NewCond(&c.mu)
+	return c
 }
 
 // Begin creates the seal at a lock or semaphore (see [keys.SealAt]) and returns the seal's location, which
 // may differ from at if the seal already exists. If the user has no permission to write there, Begin can be
 // called again with another lock.
-func (j *Journal) Begin(ctx context.Context, at string) (string, error) {
-	if j.sealLocation.Load() == nil {
+func (c *Committer) Begin(ctx context.Context, at string) (string, error) {
+	if c.sealLocation.Load() == nil {
 		w := NewWrite(Request{})
 		w.sealAt = at
-		if err := j.Do(ctx, w); err != nil {
+		if err := c.Do(ctx, w); err != nil {
 			return "", err
 		}
 	}
-	return *j.sealLocation.Load(), nil
+	return *c.sealLocation.Load(), nil
 }
 
 // Do submits a write and waits for it.
-func (j *Journal) Do(ctx context.Context, w *Write) error {
-	j.Submit(w, Now)
-	return j.Wait(ctx, w)
+func (c *Committer) Do(ctx context.Context, w *Write) error {
+	c.Submit(w, Now)
+	return c.Wait(ctx, w)
 }
 
 // Timing says when a write is sent.
@@ -175,21 +175,21 @@ const (
 )
 
 // Submit queues a write.
-func (j *Journal) Submit(w *Write, when Timing) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	j.waiting = append(j.waiting, w)
+func (c *Committer) Submit(w *Write, when Timing) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.waiting = append(c.waiting, w)
 	if w.urgent() {
-		j.interrupt()
+		c.interrupt()
 	}
 
 	switch {
-	case j.writing:
+	case c.writing:
 	case when == Now:
-		j.writing = true
-		go j.run()
+		c.writing = true
+		go c.run()
 	default:
-		time.AfterFunc(linger, j.wake)
+		time.AfterFunc(linger, c.wake)
 	}
 }
 
@@ -197,7 +197,7 @@ func (j *Journal) Submit(w *Write, when Timing) {
 // unknown; see this package's errors. Failed compares are not an error; see [Result.Applied]. If ctx ends
 // first, Wait returns ErrNotSent, which is definite, or ErrUnanswered, in which case the write remains in
 // flight until [Write.Done] is closed.
-func (j *Journal) Wait(ctx context.Context, w *Write) error {
+func (c *Committer) Wait(ctx context.Context, w *Write) error {
 	w.awaited.Store(true)
 	defer w.awaited.Store(false)
 
@@ -207,7 +207,7 @@ func (j *Journal) Wait(ctx context.Context, w *Write) error {
 	case <-ctx.Done():
 	}
 
-	if j.withdraw(w) {
+	if c.withdraw(w) {
 		w.fail(ErrNotSent)
 		return w.Err
 	}
@@ -222,88 +222,88 @@ func (j *Journal) Wait(ctx context.Context, w *Write) error {
 
 // Explain returns the error for a write that failed or whose outcome is unknown.
 // op describes the write, and ctx is the caller's.
-func (j *Journal) Explain(ctx context.Context, op string, err error) error {
+func (c *Committer) Explain(ctx context.Context, op string, err error) error {
 	switch {
 	case errors.Is(err, ErrNotSent):
-		return j.conn.ReadError(ctx, op, ctx.Err())
+		return c.conn.ReadError(ctx, op, ctx.Err())
 	case errors.Is(err, ErrUnanswered):
-		return j.conn.WriteError(ctx, op, ctx.Err())
+		return c.conn.WriteError(ctx, op, ctx.Err())
 	case errors.Is(err, ErrUnknown):
 		return fmt.Errorf("%s: %w: %w", op, fencing.ErrUncertain, err)
 	}
-	return j.conn.Refused(op, err)
+	return c.conn.Refused(op, err)
 }
 
 // withdraw takes back a write that has not been sent, and reports whether it did.
-func (j *Journal) withdraw(w *Write) bool {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	i := slices.Index(j.waiting, w)
+func (c *Committer) withdraw(w *Write) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	i := slices.Index(c.waiting, w)
 	if i >= 0 {
-		j.waiting = slices.Delete(j.waiting, i, i+1)
-		j.idle.Broadcast()
+		c.waiting = slices.Delete(c.waiting, i, i+1)
+		c.idle.Broadcast()
 	}
 	return i >= 0
 }
 
 // Flush waits until all submitted writes are decided.
-func (j *Journal) Flush() {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	for j.writing || len(j.waiting) > 0 {
-		j.idle.Wait()
+func (c *Committer) Flush() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for c.writing || len(c.waiting) > 0 {
+		c.idle.Wait()
 	}
 }
 
 // wake runs the writer if any writes are still queued after they have lingered.
-func (j *Journal) wake() {
-	j.mu.Lock()
-	run := !j.writing && len(j.waiting) > 0
-	j.writing = j.writing || run
-	j.mu.Unlock()
+func (c *Committer) wake() {
+	c.mu.Lock()
+	run := !c.writing && len(c.waiting) > 0
+	c.writing = c.writing || run
+	c.mu.Unlock()
 	if run {
-		j.run()
+		c.run()
 	}
 }
 
 // run is the writer. It returns when no more writes are queued.
-func (j *Journal) run() {
-	for !j.stopIfIdle() {
-		release := j.acquireWrite()
+func (c *Committer) run() {
+	for !c.stopIfIdle() {
+		release := c.acquireWrite()
 		txnstream.GrowStack() // not earlier: thousands of writers may be waiting for a slot
-		j.batch = j.next()
-		j.write(j.batch)
-		j.batch = nil
+		c.batch = c.next()
+		c.write(c.batch)
+		c.batch = nil
 		release()
 	}
 }
 
 // acquireWrite waits for one of the connection's write slots: a NewWork slot, or an Urgent one as soon as an
 // urgent write is queued. If the session ends first, it returns without a slot, and nothing will be sent.
-func (j *Journal) acquireWrite() (release func()) {
-	if release, ok := j.conn.TryAcquireWrite(conn.NewWork); ok {
+func (c *Committer) acquireWrite() (release func()) {
+	if release, ok := c.conn.TryAcquireWrite(conn.NewWork); ok {
 		return release
 	}
 
-	if !j.hasUrgent() {
-		ctx, cancel := j.untilUrgent()
+	if !c.hasUrgent() {
+		ctx, cancel := c.untilUrgent()
 		defer cancel()
-		if release, err := j.conn.AcquireWrite(ctx, conn.NewWork); err == nil {
+		if release, err := c.conn.AcquireWrite(ctx, conn.NewWork); err == nil {
 			return release
 		}
 	}
 
-	release, _ = j.conn.AcquireWrite(j.ctx, conn.Urgent)
+	release, _ = c.conn.AcquireWrite(c.ctx, conn.Urgent)
 	return release
 }
 
 // untilUrgent returns a context for the writer that ends once an urgent write is queued.
-func (j *Journal) untilUrgent() (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(j.ctx)
-	j.mu.Lock()
-	j.interrupt = cancel
-	j.mu.Unlock()
-	if j.hasUrgent() {
+func (c *Committer) untilUrgent() (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(c.ctx)
+	c.mu.Lock()
+	c.interrupt = cancel
+	c.mu.Unlock()
+	if c.hasUrgent() {
 		cancel()
 	}
 	return ctx, cancel
@@ -311,22 +311,22 @@ func (j *Journal) untilUrgent() (context.Context, context.CancelFunc) {
 
 // hasUrgent reports whether an urgent write is waiting, either in the queue or, if the current batch was
 // split, in another part of that batch.
-func (j *Journal) hasUrgent() bool {
-	j.mu.Lock()
-	defer j.mu.Unlock()
+func (c *Committer) hasUrgent() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	inLine := func(w *Write) bool { return w.urgent() && !w.finished() }
 	hasOne := func(g group) bool { return slices.ContainsFunc(g, inLine) }
-	return slices.ContainsFunc(j.waiting, inLine) || slices.ContainsFunc(j.batch, hasOne)
+	return slices.ContainsFunc(c.waiting, inLine) || slices.ContainsFunc(c.batch, hasOne)
 }
 
 // stopIfIdle reports whether no writes are queued, in which case the writer must stop.
-func (j *Journal) stopIfIdle() bool {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	if len(j.waiting) > 0 {
+func (c *Committer) stopIfIdle() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.waiting) > 0 {
 		return false
 	}
-	j.writing = false
-	j.idle.Broadcast()
+	c.writing = false
+	c.idle.Broadcast()
 	return true
 }

@@ -1,4 +1,4 @@
-package journal_test
+package sessiontxn_test
 
 import (
 	"context"
@@ -12,7 +12,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/engine/conn"
-	"github.com/fencelock/fencelock/internal/engine/journal"
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -22,17 +22,17 @@ func TestMain(m *testing.M) { clustertest.Main(m) }
 
 var space, _ = keys.NewSpace("")
 
-// session is a lease with a journal. The test can lose, delay and repeat the journal's
+// session is a lease with a committer. The test can lose, delay and repeat the committer's
 // transactions.
 type session struct {
-	*journal.Journal
+	*sessiontxn.Committer
 	t      testing.TB
 	etcd   *clientv3.Client // for the test, without interference
 	faults grpcfault.Injector
-	conn   *conn.Conn // for the journal, through faults
+	conn   *conn.Conn // for the committer, through faults
 	lease  clientv3.LeaseID
 	end    context.CancelFunc // ends the session, like its local deadline
-	over   chan error         // the reason from the journal when it finds that the session is over
+	over   chan error         // the reason from the committer when it finds that the session is over
 }
 
 // newSession grants a lease and puts the seal. The session hedges only if it has several endpoints.
@@ -66,7 +66,7 @@ func newSessionWith(t testing.TB, cfg clientv3.Config) *session {
 	ctx, end := context.WithCancel(context.Background())
 	s.lease = lease.ID
 	s.end = end
-	s.Journal = journal.New(ctx, s.conn, space, lease.ID, func(why error) {
+	s.Committer = sessiontxn.New(ctx, s.conn, space, lease.ID, func(why error) {
 		s.over <- why
 		end()
 	})
@@ -80,7 +80,7 @@ func newSessionWith(t testing.TB, cfg clientv3.Config) *session {
 	return s
 }
 
-// awaitStream waits until the journal's first attempts go on a stream.
+// awaitStream waits until the committer's first attempts go on a stream.
 func (s *session) awaitStream() {
 	s.t.Helper()
 	s.faults.AwaitStream(s.t, func() error { return s.conn.CheckRead(context.Background()) })
@@ -120,11 +120,11 @@ func (s *session) version(key string) int64 {
 }
 
 // put returns a write of one key, on a lock of the same name.
-func put(key string) *journal.Write {
-	return journal.NewWrite(journal.Request{Locks: []string{key}, Then: []clientv3.Op{clientv3.OpPut(key, "x")}})
+func put(key string) *sessiontxn.Write {
+	return sessiontxn.NewWrite(sessiontxn.Request{Locks: []string{key}, Then: []clientv3.Op{clientv3.OpPut(key, "x")}})
 }
 
-func awaitWrite(t testing.TB, w *journal.Write) {
+func awaitWrite(t testing.TB, w *sessiontxn.Write) {
 	t.Helper()
 	select {
 	case <-w.Done():
@@ -134,7 +134,7 @@ func awaitWrite(t testing.TB, w *journal.Write) {
 }
 
 // wantOutcome checks the result of a write, and that the store agrees.
-func (s *session) wantOutcome(w *journal.Write, applied bool, err error) {
+func (s *session) wantOutcome(w *sessiontxn.Write, applied bool, err error) {
 	s.t.Helper()
 	awaitWrite(s.t, w)
 	if w.Applied != applied || (err == nil) != (w.Err == nil) || (err != nil && !errors.Is(w.Err, err)) {

@@ -1,4 +1,4 @@
-package journal
+package sessiontxn
 
 import (
 	"sync/atomic"
@@ -43,7 +43,7 @@ type Result struct {
 	uncontended bool // the write is an applied step with no claim ahead of it; Responses is nil
 }
 
-// Write is one transaction of a session, on its way through the journal. The caller must not change the
+// Write is one transaction of a session, on its way through the committer. The caller must not change the
 // Request after submitting the write, or read the Result before the write is done.
 type Write struct {
 	Request
@@ -54,7 +54,7 @@ type Write struct {
 	step *txnstream.Step
 
 	done    chan struct{}
-	sealAt  string      // the first seal's location; set only by Journal.Begin, whose write does nothing else
+	sealAt  string      // the first seal's location; set only by Committer.Begin, whose write does nothing else
 	notFlat bool        // the write's compares have failed in the flat form
 	stuck   bool        // the write has gone unanswered for a long time
 	onDone  func()      // called when the outcome is known, before done is closed

@@ -1,4 +1,4 @@
-package journal_test
+package sessiontxn_test
 
 import (
 	"context"
@@ -15,16 +15,16 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/engine/conn"
-	"github.com/fencelock/fencelock/internal/engine/journal"
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // putBehind returns a write of a key behind a lock's fence. Writes behind the same lock
 // are batched.
-func putBehind(lock, key string) *journal.Write {
+func putBehind(lock, key string) *sessiontxn.Write {
 	fence := clientv3.OpPut("fence/"+lock, "7")
-	return journal.NewWrite(journal.Request{Locks: []string{lock}, Common: &fence, Then: []clientv3.Op{clientv3.OpPut(key, "x")}})
+	return sessiontxn.NewWrite(sessiontxn.Request{Locks: []string{lock}, Common: &fence, Then: []clientv3.Op{clientv3.OpPut(key, "x")}})
 }
 
 // together makes the writes that hand submits share one transaction, by holding up an earlier write
@@ -58,7 +58,7 @@ func TestLandedWithOneThatWasGivenUp(t *testing.T) {
 		defer s.end()
 		return grpcfault.LoseAnswer(r)
 	}, func() {
-		s.Submit(givenUp, journal.Now)
+		s.Submit(givenUp, sessiontxn.Now)
 		s.Hand(awaited)
 	})
 
@@ -121,8 +121,8 @@ func TestRefusedTogetherAndNotRepeated(t *testing.T) {
 	awaitWrite(t, one)
 	awaitWrite(t, other)
 	landed := s.land(copied)
-	for _, w := range []*journal.Write{one, other} {
-		if landed && !w.Applied && !errors.Is(w.Err, journal.ErrUnknown) {
+	for _, w := range []*sessiontxn.Write{one, other} {
+		if landed && !w.Applied && !errors.Is(w.Err, sessiontxn.ErrUnknown) {
 			t.Errorf("%s: told %v, and it has landed", w.Locks, w.Err)
 		}
 	}
@@ -179,22 +179,22 @@ func TestRefusedDuplicateDoesNotHideAClaim(t *testing.T) {
 	s.wantOutcome(claim, true, nil)
 }
 
-// The journal is flushed while a write lingers, and the write is withdrawn.
+// The committer is flushed while a write lingers, and the write is withdrawn.
 func TestFlushWhileTheLastWriteIsWithdrawn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		j := journal.New(t.Context(), nil, space, 0, nil)
+		committer := sessiontxn.New(t.Context(), nil, space, 0, nil)
 		w := put("a")
-		j.Submit(w, journal.WithNext)
+		committer.Submit(w, sessiontxn.WithNext)
 		flushed := make(chan struct{})
 		go func() {
-			j.Flush()
+			committer.Flush()
 			close(flushed)
 		}()
 		synctest.Wait()
 
 		gaveUp, cancel := context.WithCancel(t.Context())
 		cancel()
-		if err := j.Wait(gaveUp, w); !errors.Is(err, journal.ErrNotSent) {
+		if err := committer.Wait(gaveUp, w); !errors.Is(err, sessiontxn.ErrNotSent) {
 			t.Fatalf("got %v, want ErrNotSent", err)
 		}
 		<-flushed
@@ -246,7 +246,7 @@ func TestWhichWritesOnOneLockShareATransaction(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newSession(t, cluster)
-			var writes []*journal.Write
+			var writes []*sessiontxn.Write
 			for i, k := range c.writes {
 				w := put(fmt.Sprint(t.Name(), i))
 				w.Locks = []string{"lock"}
@@ -280,14 +280,14 @@ func TestWhichWritesOnOneLockShareATransaction(t *testing.T) {
 func TestEveryTransactionIsWithinTheLimits(t *testing.T) {
 	t.Parallel()
 	s := newSession(t, clustertest.Start(t, 1))
-	var writes []*journal.Write
+	var writes []*sessiontxn.Write
 	for size := 1; size <= 100; size += 9 {
 		for _, common := range []bool{false, true} {
 			writes = append(writes, sized(size, common))
 		}
 	}
 
-	all := journal.NewWrite(journal.Request{Then: []clientv3.Op{clientv3.OpPut("all", "x")}}) // like UpdateAll
+	all := sessiontxn.NewWrite(sessiontxn.Request{Then: []clientv3.Op{clientv3.OpPut("all", "x")}}) // like UpdateAll
 	for i := range 99 {
 		name := fmt.Sprintf("all/%d", i)
 		all.Locks = append(all.Locks, name)
@@ -310,7 +310,7 @@ func TestEveryTransactionIsWithinTheLimits(t *testing.T) {
 
 // sized returns a write of n keys. If common is set, it is behind a fence that other
 // writes put, too.
-func sized(n int, common bool) *journal.Write {
+func sized(n int, common bool) *sessiontxn.Write {
 	w := putBehind("common", fmt.Sprintf("common/%d", n))
 	if !common {
 		w = put(fmt.Sprintf("own/%d", n))

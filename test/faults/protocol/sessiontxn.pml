@@ -1,6 +1,6 @@
-/* The journal, for spin: each write of a session is applied at most once, and its caller is
+/* The committer, for spin: each write of a session is applied at most once, and its caller is
  * told the truth about it, whatever is lost, late, repeated or refused. The comment of
- * package internal/engine/journal explains the rules.
+ * package internal/engine/sessiontxn explains the rules.
  *
  * protocol_test.go checks the model, then checks it again with each rule disabled:
  *   NOCOMPARE  a request does not compare the seal's revision
@@ -70,7 +70,7 @@ end:	do
 	od
 }
 
-active proctype Journal() {
+active proctype Committer() {
 	byte m = 1;                 /* the seal's revision, as far as it knows */
 	byte refused;               /* a write that a member has refused; a copy may still be applied */
 	byte unanswered;            /* writes that were sent since the seal last moved */

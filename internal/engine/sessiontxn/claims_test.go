@@ -1,4 +1,4 @@
-package journal_test
+package sessiontxn_test
 
 import (
 	"fmt"
@@ -7,8 +7,8 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/engine/queue"
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -28,7 +28,7 @@ func TestEachStepLandsOnce(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newSession(t, cluster)
-			do := func(w *journal.Write) *grpcfault.Rule {
+			do := func(w *sessiontxn.Write) *grpcfault.Rule {
 				t.Helper()
 				s.awaitStream()
 				var streamed atomic.Bool
@@ -51,7 +51,7 @@ func TestEachStepLandsOnce(t *testing.T) {
 
 			key := fmt.Sprintf("%s%x-0", space.Queue("a"), s.lease)
 			entry := queue.Entry{Queue: queue.Queue{Space: space, Lock: "a", Mode: keys.Exclusive}, Key: key}
-			claim := journal.NewEnqueue(journal.Claim{Entry: entry, Lease: s.lease})
+			claim := sessiontxn.NewEnqueue(sessiontxn.Claim{Entry: entry, Lease: s.lease})
 			claims := do(claim)
 			stored, err := s.etcd.Get(bounded(t), key)
 			require.NoError(t, err)
@@ -59,7 +59,7 @@ func TestEachStepLandsOnce(t *testing.T) {
 				t.Fatalf("got %v, want a claim that was put once, at revision %d", stored.Kvs, claim.Revision)
 			}
 
-			do(journal.NewDelete("a", key, fencing.Token(claim.Revision), nil))
+			do(sessiontxn.NewDelete("a", key, fencing.Token(claim.Revision), nil))
 			if s.land(claims.Taken()...) || s.version(key) != 0 {
 				t.Error("the claim exists after its release and its late duplicates, want it gone")
 			}

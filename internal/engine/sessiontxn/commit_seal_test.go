@@ -1,4 +1,4 @@
-package journal_test
+package sessiontxn_test
 
 import (
 	"errors"
@@ -12,8 +12,8 @@ import (
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/internal/engine/journal"
 	"github.com/fencelock/fencelock/internal/engine/lease"
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -28,8 +28,8 @@ func TestLeaseEndsUnderWay(t *testing.T) {
 		err               error
 	}{
 		"landed":     {landed: true},
-		"not landed": {err: journal.ErrOver},
-		"compacted":  {landed: true, compacted: true, err: journal.ErrUnknown},
+		"not landed": {err: sessiontxn.ErrOver},
+		"compacted":  {landed: true, compacted: true, err: sessiontxn.ErrUnknown},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newSession(t, cluster)
@@ -100,10 +100,10 @@ func TestSealAndHistoryAreGone(t *testing.T) {
 	w := put("a")
 	s.Hand(w)
 	awaitWrite(t, w)
-	s.wantOver(journal.ErrSealLost)
+	s.wantOver(sessiontxn.ErrSealLost)
 }
 
-// wantOver checks the reason that the journal gave when it found that the session was
+// wantOver checks the reason that the committer gave when it found that the session was
 // over.
 func (s *session) wantOver(want error) {
 	s.t.Helper()
@@ -152,8 +152,8 @@ func TestCopyIsNoticed(t *testing.T) {
 	}
 
 	s.Hand(second)
-	s.wantOutcome(second, false, journal.ErrOver)
-	s.wantOver(journal.ErrCopied)
+	s.wantOutcome(second, false, sessiontxn.ErrOver)
+	s.wantOver(sessiontxn.ErrCopied)
 	if len(over) > 0 {
 		t.Errorf("the session that goes on is over, too: %v", <-over)
 	}
@@ -196,7 +196,7 @@ func TestFullStore(t *testing.T) {
 	s.wantOutcome(last, true, nil)
 
 	refused := put("refused")
-	end := journal.NewDelete("claim", "claim", fencing.Token(claim.Revision), nil)
+	end := sessiontxn.NewDelete("claim", "claim", fencing.Token(claim.Revision), nil)
 	s.together(grpcfault.Pass, func() {
 		s.Hand(refused)
 		s.Hand(end)
@@ -290,12 +290,12 @@ func TestLeaseEndsWithAFullStore(t *testing.T) {
 	if s.version("last") != 1 {
 		t.Fatal("the write has not landed")
 	}
-	if !last.Applied && !errors.Is(last.Err, journal.ErrUnknown) {
+	if !last.Applied && !errors.Is(last.Err, sessiontxn.ErrUnknown) {
 		t.Errorf("told %v, and it has landed", last.Err)
 	}
 }
 
-// A member adds the user to the seal's value. The journal still finds its own transaction in it.
+// A member adds the user to the seal's value. The committer still finds its own transaction in it.
 func TestLostAnswerWithAStampedSeal(t *testing.T) {
 	t.Parallel()
 	members := clustertest.Start(t, 1)
