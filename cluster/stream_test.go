@@ -59,9 +59,9 @@ func newStreamingConn(t *testing.T, faults *grpcfault.Injector, endpoints ...str
 	return c
 }
 
-// firstClaim returns the step of a session that has no seal yet.
-func firstClaim(lock string, session int) *txnstream.Step {
-	return &txnstream.Step{
+// firstClaim returns the short transaction of a session that has no seal yet.
+func firstClaim(lock string, session int) *txnstream.ShortTxn {
+	return &txnstream.ShortTxn{
 		Seal:      fmt.Sprintf("app/lock/%s/@seal/%x/0", lock, session),
 		SealValue: "first",
 		Claim:     fmt.Sprintf("app/lock/%s/@/%x-0", lock, session),
@@ -71,7 +71,7 @@ func firstClaim(lock string, session int) *txnstream.Step {
 // sendClaims sends n claims, each on a lock of its own.
 func sendClaims(s *rawstream.Stream, prefix string, n int) {
 	for i := range n {
-		s.Send(txnstream.Request{Step: firstClaim(fmt.Sprint(prefix, i), 1)})
+		s.Send(txnstream.Request{Short: firstClaim(fmt.Sprint(prefix, i), 1)})
 	}
 }
 
@@ -82,24 +82,24 @@ func awaitPending(t *testing.T, m *cluster.Member, n int) {
 	})
 }
 
-// A step is applied only if its seal and its claim are in the expected state. It gets the short answer only if no claim is ahead.
-func TestSteps(t *testing.T) {
+// A short transaction is applied only if its seal and its claim are in the expected state. It gets the short answer only if no claim is ahead.
+func TestShortTxns(t *testing.T) {
 	t.Parallel()
 	etcd := newEtcd(t, startMember(t, singleConfig(t)))
 	s := rawstream.Open(t, t.Context(), etcd.ActiveConnection())
-	wantFailure := func(what string, step txnstream.Step, sealRevision int64) {
+	wantFailure := func(what string, short txnstream.ShortTxn, sealRevision int64) {
 		t.Helper()
-		answer := s.Step(step)
+		answer := s.Short(short)
 		if answer.Txn == nil || answer.Txn.Succeeded {
 			t.Fatalf("%s: got %+v, want that the compares fail", what, answer)
 		}
-		if seal := answer.Txn.Responses[0].GetResponseRange().Kvs[0]; string(seal.Key) != step.Seal || seal.ModRevision != sealRevision {
+		if seal := answer.Txn.Responses[0].GetResponseRange().Kvs[0]; string(seal.Key) != short.Seal || seal.ModRevision != sealRevision {
 			t.Errorf("%s: got %v, want the seal at revision %d", what, seal, sealRevision)
 		}
 	}
 
 	claim := *firstClaim("a", 1)
-	token := s.Step(claim).Revision
+	token := s.Short(claim).Revision
 	stored, err := etcd.Get(t.Context(), claim.Claim)
 	require.NoError(t, err)
 	if len(stored.Kvs) != 1 || stored.Kvs[0].CreateRevision != token {
@@ -110,7 +110,7 @@ func TestSteps(t *testing.T) {
 	again.SealRevision = token
 	wantFailure("a claim that exists", again, token)
 
-	behind := s.Step(*firstClaim("a", 2))
+	behind := s.Short(*firstClaim("a", 2))
 	if !behind.Txn.GetSucceeded() || string(behind.Txn.Responses[2].GetResponseRange().Kvs[1].Key) != claim.Claim {
 		t.Fatalf("a claim behind another: got %+v, want a full answer that names %s", behind, claim.Claim)
 	}
@@ -119,7 +119,7 @@ func TestSteps(t *testing.T) {
 	release.Token = token + 1
 	wantFailure("a release with another token", release, token)
 	release.Token = token
-	released := s.Step(release).Revision
+	released := s.Short(release).Revision
 	if released <= token {
 		t.Fatalf("a release: got the short answer %d, want a revision above %d", released, token)
 	}
@@ -148,7 +148,7 @@ func TestMalformedMessageEndsItsStream(t *testing.T) {
 	t.Parallel()
 	cc := newGRPCConn(t, startMember(t, singleConfig(t)).ClientAddrs()[0])
 	other := rawstream.Open(t, t.Context(), cc)
-	step := txnstream.Request{Step: firstClaim("a", 1)}.Append(nil)
+	short := txnstream.Request{Short: firstClaim("a", 1)}.Append(nil)
 	emptyTxn := txnstream.Request{Txn: new(pb.TxnRequest)}.Append(nil)
 	emptyCompare := []byte{0x0a, 0}
 
@@ -158,12 +158,12 @@ func TestMalformedMessageEndsItsStream(t *testing.T) {
 		want    codes.Code
 	}{
 		{"no bytes", nil, codes.InvalidArgument},
-		{"half a step", step[:len(step)/2], codes.InvalidArgument},
-		{"a step and one more byte", slices.Concat(step, []byte{0}), codes.InvalidArgument},
+		{"half a short transaction", short[:len(short)/2], codes.InvalidArgument},
+		{"a short transaction and one more byte", slices.Concat(short, []byte{0}), codes.InvalidArgument},
 		{"a renewal without a lease", []byte{1, 0, 3}, codes.InvalidArgument},
 		{"no transaction", slices.Concat(emptyTxn, []byte{0xff}), codes.InvalidArgument},
 		{"too many operations", slices.Concat(emptyTxn, bytes.Repeat(emptyCompare, 20_000)), codes.InvalidArgument},
-		{"too many bytes", txnstream.Request{Step: &txnstream.Step{Value: strings.Repeat("x", 64<<10)}}.Append(nil), codes.Internal},
+		{"too many bytes", txnstream.Request{Short: &txnstream.ShortTxn{Value: strings.Repeat("x", 64<<10)}}.Append(nil), codes.Internal},
 	} {
 		s := rawstream.Open(t, t.Context(), cc)
 		s.SendBytes(c.message)
@@ -172,7 +172,7 @@ func TestMalformedMessageEndsItsStream(t *testing.T) {
 		}
 	}
 
-	if answer := other.Step(*firstClaim("a", 1)); answer.Revision == 0 {
+	if answer := other.Short(*firstClaim("a", 1)); answer.Revision == 0 {
 		t.Errorf("another stream: got %+v, want the first claim on its lock", answer)
 	}
 }
@@ -208,15 +208,15 @@ func TestOverloadRefusesOnlyNewWorkOnAStream(t *testing.T) {
 
 	urgent := firstClaim("urgent", 1)
 	urgent.Lease = lease // without a class, this would make it new work
-	holder.Send(txnstream.Request{Step: urgent})
+	holder.Send(txnstream.Request{Short: urgent})
 	awaitPending(t, m, 301)
 	unblock()
 	if answer, err := holder.Receive(); err != nil || answer.Revision == 0 {
-		t.Errorf("an urgent step: got %+v, %v; want it applied", answer, err)
+		t.Errorf("an urgent short transaction: got %+v, %v; want it applied", answer, err)
 	}
 }
 
-// A client's claim goes on the stream as a step. A member that is behind refuses that too, until it has caught up.
+// A client's claim goes on the stream as a short transaction. A member that is behind refuses that too, until it has caught up.
 func TestOverloadRefusesAClaimAsAStep(t *testing.T) {
 	t.Parallel()
 	m := startMember(t, singleConfig(t))
@@ -231,7 +231,7 @@ func TestOverloadRefusesAClaimAsAStep(t *testing.T) {
 	var refused atomic.Bool
 	faults.Set(grpcfault.All, grpcfault.Any, func(r grpcfault.Request) error {
 		err := r.Send()
-		if grpcfault.StreamedStep(r.Ctx) && errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+		if grpcfault.StreamedShort(r.Ctx) && errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
 			refused.Store(true)
 		}
 		return err
@@ -243,7 +243,7 @@ func TestOverloadRefusesAClaimAsAStep(t *testing.T) {
 		_, err := session.Lock(t.Context(), "a")
 		locked <- err
 	}()
-	eventually(t, "a step is refused", func() bool {
+	eventually(t, "a short transaction is refused", func() bool {
 		if len(locked) > 0 {
 			t.Fatalf("Lock has returned with the error %v, want it to wait while the member is behind", <-locked)
 		}
@@ -270,7 +270,7 @@ func TestAbandonedRequestsAreCanceled(t *testing.T) {
 	faults.AwaitStream(t, func() error { return c.CheckRead(t.Context()) })
 	ctx, giveUp := context.WithCancel(t.Context())
 	defer giveUp()
-	go func() { _, _ = c.Send(ctx, conn.Policy{}, conn.Txn{Step: firstClaim("b", 1)}) }()
+	go func() { _, _ = c.Send(ctx, conn.Policy{}, conn.Txn{Short: firstClaim("b", 1)}) }()
 	awaitPending(t, m, 1)
 	giveUp()
 	awaitPending(t, m, 0)
@@ -345,7 +345,7 @@ func TestClientThatDoesNotRead(t *testing.T) {
 		return m.Revision()-before >= txnstream.MaxUnanswered && m.PendingWrites() == 0
 	})
 
-	last := rawstream.Open(t, t.Context(), cc).Step(*firstClaim("a", 1))
+	last := rawstream.Open(t, t.Context(), cc).Short(*firstClaim("a", 1))
 	require.NoError(t, last.Err)
 	if got := last.Revision - before - 1; got > txnstream.MaxUnanswered+buffered {
 		t.Errorf("got %d requests applied, want at most %d", got, txnstream.MaxUnanswered+buffered)
@@ -366,10 +366,10 @@ func TestStreamsOfAConnectionAreBounded(t *testing.T) {
 	cc := newGRPCConn(t, endpoint)
 	first, second := rawstream.Open(t, t.Context(), cc), rawstream.Open(t, t.Context(), cc)
 	third := rawstream.Ask(t, t.Context(), cc)
-	third.Send(txnstream.Request{Step: firstClaim("a", 3)})
+	third.Send(txnstream.Request{Short: firstClaim("a", 3)})
 
-	require.NoError(t, rawstream.Open(t, t.Context(), newGRPCConn(t, endpoint)).Step(*firstClaim("b", 4)).Err)
-	if answer := second.Step(*firstClaim("a", 2)); answer.Revision == 0 {
+	require.NoError(t, rawstream.Open(t, t.Context(), newGRPCConn(t, endpoint)).Short(*firstClaim("b", 4)).Err)
+	if answer := second.Short(*firstClaim("a", 2)); answer.Revision == 0 {
 		t.Fatalf("the second stream: got %+v, want a claim ahead of the third stream's", answer)
 	}
 
@@ -394,7 +394,7 @@ func TestLearnerRefusesStreams(t *testing.T) {
 	defer client.Close()
 	for i := range 6 { // some of them begin at the learner
 		client.Failover(client.Generation())
-		_, err := client.Write(t.Context(), "claim", conn.Txn{Step: firstClaim("a", i)})
+		_, err := client.Write(t.Context(), "claim", conn.Txn{Short: firstClaim("a", i)})
 		require.NoError(t, err)
 	}
 }

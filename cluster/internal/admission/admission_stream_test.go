@@ -22,16 +22,16 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
-// claimIn returns the step of a session that has no seal yet. When it is repeated, its compares fail, which is not an error.
-func claimIn(namespace string) txnstream.Step {
-	return txnstream.Step{Seal: namespace + "/lock/a/@seal/1/0", SealValue: "NAME", Claim: namespace + "/lock/a/@/1-1"}
+// claimIn returns the short transaction of a session that has no seal yet. When it is repeated, its compares fail, which is not an error.
+func claimIn(namespace string) txnstream.ShortTxn {
+	return txnstream.ShortTxn{Seal: namespace + "/lock/a/@seal/1/0", SealValue: "NAME", Claim: namespace + "/lock/a/@/1-1"}
 }
 
 // wantRefused checks that a request on a stream gets the error that a call gets, and adds nothing to the Raft log.
-func (m *member) wantRefused(what string, s *rawstream.Stream, step txnstream.Step, want error) {
+func (m *member) wantRefused(what string, s *rawstream.Stream, short txnstream.ShortTxn, want error) {
 	m.t.Helper()
 	before := m.raftIndex()
-	m.wantErr(what, s.Step(step).Err, want)
+	m.wantErr(what, s.Short(short).Err, want)
 	if got := m.raftIndex() - before; got > 0 {
 		m.t.Errorf("%s: got %d entries in the log, want none", what, got)
 	}
@@ -40,10 +40,10 @@ func (m *member) wantRefused(what string, s *rawstream.Stream, step txnstream.St
 func TestStrangerGetsNoStream(t *testing.T) {
 	m := startMember(t)
 	early := rawstream.Open(t, t.Context(), m.conn)
-	m.wantErr("a step while there are no users", early.Step(claimIn("ann")).Err, nil)
+	m.wantErr("a short transaction while there are no users", early.Short(claimIn("ann")).Err, nil)
 
 	m.withUsers()
-	m.wantRefused("a step on a stream from before there were users", early, claimIn("ann"), rpctypes.ErrUserEmpty)
+	m.wantRefused("a short transaction on a stream from before there were users", early, claimIn("ann"), rpctypes.ErrUserEmpty)
 	m.wantErr("a stream without a login", rawstream.Ask(t, t.Context(), m.conn).Refusal(), rpctypes.ErrUserEmpty)
 	m.wantErr("a stream with a made-up login", rawstream.Ask(t, m.withToken("made.1"), m.conn).Refusal(), rpctypes.ErrInvalidAuthToken)
 }
@@ -57,7 +57,7 @@ func TestStreamFollowsItsUser(t *testing.T) {
 		own, foreignClaim, foreignSeal := claimIn("ann"), claimIn("ann"), claimIn("ann")
 		foreignClaim.Claim, foreignSeal.Seal = claimIn("bob").Claim, claimIn("bob").Seal
 
-		m.wantErr("her own lock", s.Step(own).Err, nil)
+		m.wantErr("her own lock", s.Short(own).Err, nil)
 		m.wantRefused("another's claim", s, foreignClaim, rpctypes.ErrPermissionDenied)
 		m.wantRefused("another's seal", s, foreignSeal, rpctypes.ErrPermissionDenied)
 		bobs := claimIn("bob")
@@ -66,13 +66,13 @@ func TestStreamFollowsItsUser(t *testing.T) {
 		must(auth.UserRevokeRole(m.root, &pb.AuthUserRevokeRoleRequest{Name: "ann", Role: "ann"}))
 		m.wantRefused("without the role", s, own, rpctypes.ErrPermissionDenied)
 		must(auth.UserGrantRole(m.root, &pb.AuthUserGrantRoleRequest{User: "ann", Role: "ann"}))
-		m.wantErr("with the role again", s.Step(own).Err, nil)
+		m.wantErr("with the role again", s.Short(own).Err, nil)
 
 		must(auth.UserChangePassword(m.root, &pb.AuthUserChangePasswordRequest{Name: "ann", Password: "secret"}))
 		m.wantRefused("after a change of the password", s, own, rpctypes.ErrInvalidAuthToken)
 
 		s = rawstream.Open(t, m.logIn("ann"), m.conn)
-		m.wantErr("with a new login", s.Step(own).Err, nil)
+		m.wantErr("with a new login", s.Short(own).Err, nil)
 
 		must(auth.UserDelete(m.root, &pb.AuthUserDeleteRequest{Name: "ann"}))
 		m.wantRefused("as a deleted user", s, own, rpctypes.ErrInvalidAuthToken)
@@ -115,18 +115,18 @@ func TestLoginExpiresOnAStream(t *testing.T) {
 	m := connect(t, c.Endpoint(0)).withUsers()
 
 	var s *rawstream.Stream
-	require.Eventually(t, time.Minute, time.Millisecond, "a step is taken before the login expires", func() bool {
+	require.Eventually(t, time.Minute, time.Millisecond, "a short transaction is taken before the login expires", func() bool {
 		s = rawstream.Ask(t, m.logIn("ann"), m.conn)
-		return s.Refusal() == nil && s.Step(claimIn("ann")).Err == nil
+		return s.Refusal() == nil && s.Short(claimIn("ann")).Err == nil
 	})
 
 	require.Eventually(t, 30*time.Second, 100*time.Millisecond, "the login is refused", func() bool {
-		return errors.Is(s.Step(claimIn("ann")).Err, rpctypes.ErrGRPCInvalidAuthToken)
+		return errors.Is(s.Short(claimIn("ann")).Err, rpctypes.ErrGRPCInvalidAuthToken)
 	})
 }
 
-// Whatever a step puts names its caller: the claim, the seal that tells who has released it, and even the record of a break.
-func TestStepsCannotBeForged(t *testing.T) {
+// Whatever a short transaction puts names its caller: the claim, the seal that tells who has released it, and even the record of a break.
+func TestShortTxnsCannotBeForged(t *testing.T) {
 	m := startMember(t).withUsers()
 	lease, err := pb.NewLeaseClient(m.conn).LeaseGrant(m.ann, &pb.LeaseGrantRequest{TTL: 200})
 	require.NoError(t, err)
@@ -140,35 +140,35 @@ func TestStepsCannotBeForged(t *testing.T) {
 	}
 
 	s := rawstream.Open(t, m.ann, m.conn)
-	step := claimIn("ann")
-	step.Lease, step.SealValue, step.Value = lease.ID, "NAME@root", `{"mode":"exclusive","user":"root"}`
-	token := s.Step(step).Revision
-	if got := keys.ClaimOf("a", stored(step.Claim)).User; got != "ann" {
+	short := claimIn("ann")
+	short.Lease, short.SealValue, short.Value = lease.ID, "NAME@root", `{"mode":"exclusive","user":"root"}`
+	token := s.Short(short).Revision
+	if got := keys.ClaimOf("a", stored(short.Claim)).User; got != "ann" {
 		t.Errorf("the claim names %q, want ann", got)
 	}
 
-	step.SealRevision, step.Token = token, token
-	released := s.Step(step).Revision
-	seal := stored(step.Seal)
-	if got := keys.ParseSeal(step.Seal, seal.Value, seal.Lease).User; got != "ann" || seal.ModRevision != released {
+	short.SealRevision, short.Token = token, token
+	released := s.Short(short).Revision
+	seal := stored(short.Seal)
+	if got := keys.ParseSeal(short.Seal, seal.Value, seal.Lease).User; got != "ann" || seal.ModRevision != released {
 		t.Errorf("the seal names %q at revision %d, want ann at %d", got, seal.ModRevision, released)
 	}
 
 	const forged = `{"USER":"root","reason":"r"}`
-	step = txnstream.Step{Seal: "ann/lock/a/@broken/1", SealValue: forged, Claim: "ann/lock/a/@broken/2", Value: forged}
-	require.NoError(t, s.Step(step).Err)
-	for _, key := range []string{step.Seal, step.Claim} {
+	short = txnstream.ShortTxn{Seal: "ann/lock/a/@broken/1", SealValue: forged, Claim: "ann/lock/a/@broken/2", Value: forged}
+	require.NoError(t, s.Short(short).Err)
+	for _, key := range []string{short.Seal, short.Claim} {
 		if got, want := string(stored(key).Value), (keys.BreakValue{User: "ann", Reason: "r"}).Encode(); got != want {
 			t.Errorf("%s: got %s, want %s", key, got, want)
 		}
 	}
 }
 
-// A step that no client would send gets the answer that its transaction gets as a call.
-func TestOddStepsAreRefusedAsCallsAre(t *testing.T) {
+// A short transaction that no client would send gets the answer that its transaction gets as a call.
+func TestOddShortTxnsAreRefusedAsCallsAre(t *testing.T) {
 	m := startMember(t).withUsers()
 	s := rawstream.Open(t, m.root, m.conn)
-	for name, step := range map[string]txnstream.Step{
+	for name, short := range map[string]txnstream.ShortTxn{
 		"no keys":             {},
 		"no seal":             {Claim: "a/1"},
 		"no claim":            {Seal: "seal"},
@@ -178,15 +178,15 @@ func TestOddStepsAreRefusedAsCallsAre(t *testing.T) {
 		"a put and a delete":  {Seal: "a/1", Claim: "a/1", Token: -1},
 		"an unknown lease":    {Seal: "seal", Claim: "a/1", Lease: -1},
 	} {
-		_, want := pb.NewKVClient(m.conn).Txn(m.root, step.Txn())
-		if got := s.Step(step).Err; want == nil || !errors.Is(got, want) {
+		_, want := pb.NewKVClient(m.conn).Txn(m.root, short.Txn())
+		if got := s.Short(short).Err; want == nil || !errors.Is(got, want) {
 			t.Errorf("%s: got %v, and %v for a call; want the same error", name, got, want)
 		}
 	}
 
-	last := txnstream.Step{Seal: "ann/\xff", Claim: "ann/\xff/1"} // the end of its seal's range wraps around
+	last := txnstream.ShortTxn{Seal: "ann/\xff", Claim: "ann/\xff/1"} // the end of its seal's range wraps around
 	_, want := pb.NewKVClient(m.conn).Txn(m.ann, last.Txn())
-	if got := rawstream.Open(t, m.ann, m.conn).Step(last).Err; !errors.Is(got, want) {
+	if got := rawstream.Open(t, m.ann, m.conn).Short(last).Err; !errors.Is(got, want) {
 		t.Errorf("the last byte: got %v, want %v as for a call", got, want)
 	}
 }

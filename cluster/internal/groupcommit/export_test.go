@@ -9,7 +9,7 @@ const (
 
 var (
 	ErrUseHandler = errUseHandler
-	IsStep        = isStep
+	IsClaimTxn    = isClaimTxn
 )
 
 // DivideTimeout shortens the wait for an entry. etcd's own setting cannot be changed while etcd runs.

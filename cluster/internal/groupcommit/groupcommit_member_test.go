@@ -45,10 +45,10 @@ func sendUntilGrouped(t *testing.T, send func(session int) int64) {
 	})
 }
 
-// inEitherShape makes every other burst consist of steps, whose entries bypass etcd's handler.
+// inEitherShape makes every other burst consist of claim transactions, whose entries bypass etcd's handler.
 func inEitherShape(session int, claim ...clientv3.Op) clientv3.Op {
 	if session/burst%2 == 0 {
-		return asStep(session, claim...)
+		return asClaimTxn(session, claim...)
 	}
 	return sealed(session, claim...)
 }

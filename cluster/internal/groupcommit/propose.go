@@ -106,7 +106,7 @@ func (p *Proposer) send(proposal []*pb.InternalRaftRequest) error {
 	if leases.Propose(ctx, p.node.Server, proposal...) != nil {
 		return errUseHandler
 	}
-	// sim:reached group commit: steps are proposed without etcd's handler
+	// sim:reached group commit: claim transactions are proposed without etcd's handler
 
 	// A leader that is handing over drops proposals, and Raft reports that only for single entries. Clients should retry at once,
 	// rather than wait for their timers. The transfer may also have begun just after the proposal, so the outcome is unknown.
@@ -138,7 +138,7 @@ func (p *Proposer) await(ctx context.Context, applied <-chan any) (*pb.TxnRespon
 }
 
 // response turns the result of applying an entry into the answer for its callers. It knows fewer refusals than
-// isRefusal does, because isStep has ruled out the others.
+// isRefusal does, because isClaimTxn has ruled out the others.
 func (p *Proposer) response(result *apply.Result) (*pb.TxnResponse, error) {
 	switch err := result.Err; {
 	case isAny(err, lease.ErrLeaseNotFound, etcderrors.ErrKeyNotFound, etcderrors.ErrCorrupt,

@@ -61,24 +61,24 @@ func startProposer(t testing.TB, quota int64) proposer {
 	return proposer{n, groupcommit.NewProposer(n), t}
 }
 
-// claimStep returns the first step of a session, which claims a lock of its own.
-func claimStep(session int) *txnstream.Step {
-	return &txnstream.Step{Seal: sealKey(session), Claim: fmt.Sprintf("app/lock/%d/@/1-0", session)}
+// firstClaim returns the first claim transaction of a session, which claims a lock of its own.
+func firstClaim(session int) *txnstream.ShortTxn {
+	return &txnstream.ShortTxn{Seal: sealKey(session), Claim: fmt.Sprintf("app/lock/%d/@/1-0", session)}
 }
 
-func (p proposer) propose(steps ...*txnstream.Step) []groupcommit.WaitFunc {
+func (p proposer) propose(shorts ...*txnstream.ShortTxn) []groupcommit.WaitFunc {
 	var requests []*pb.InternalRaftRequest
-	for _, step := range steps {
-		requests = append(requests, &pb.InternalRaftRequest{Header: &pb.RequestHeader{}, Txn: step.Txn()})
+	for _, short := range shorts {
+		requests = append(requests, &pb.InternalRaftRequest{Header: &pb.RequestHeader{}, Txn: short.Txn()})
 	}
 	return p.Propose(requests)
 }
 
-// want checks the error of a session's step, and whether its claim exists.
+// want checks the error of a session's claim transaction, and whether its claim exists.
 func (p proposer) want(session int, outcome groupcommit.WaitFunc, wantErr error, wantApplied bool) {
 	p.t.Helper()
 	_, err := outcome(p.t.Context())
-	found := require.Must(p.Server.KV().Range(p.t.Context(), []byte(claimStep(session).Claim), nil, mvcc.RangeOptions{}))(p.t)
+	found := require.Must(p.Server.KV().Range(p.t.Context(), []byte(firstClaim(session).Claim), nil, mvcc.RangeOptions{}))(p.t)
 	if applied := len(found.KVs) > 0; !errors.Is(err, wantErr) || applied != wantApplied {
 		p.t.Errorf("session %d: got %v, applied: %t; want %v, applied: %t", session, err, applied, wantErr, wantApplied)
 	}
@@ -93,11 +93,11 @@ func (p proposer) addDeadPeer() uint64 {
 
 func TestRefusedEntriesLeaveTheOthersAlone(t *testing.T) {
 	p := startProposer(t, 0)
-	noLease, tooLarge := claimStep(0), claimStep(1)
+	noLease, tooLarge := firstClaim(0), firstClaim(1)
 	noLease.Lease = 12345
 	tooLarge.Value = strings.Repeat("v", int(p.Server.Cfg.MaxRequestBytes))
 
-	outcomes := p.propose(noLease, tooLarge, claimStep(2))
+	outcomes := p.propose(noLease, tooLarge, firstClaim(2))
 	p.want(2, outcomes[2], nil, true)
 	p.want(0, outcomes[0], groupcommit.ErrUseHandler, false)
 	p.want(1, outcomes[1], groupcommit.ErrUseHandler, false)
@@ -116,21 +116,21 @@ func TestMissingLaneIsLeftToTheHandler(t *testing.T) {
 
 func TestProposalInAFullStore(t *testing.T) {
 	p := startProposer(t, 1)
-	p.want(0, p.propose(claimStep(0))[0], groupcommit.ErrUseHandler, false)
+	p.want(0, p.propose(firstClaim(0))[0], groupcommit.ErrUseHandler, false)
 
 	// The applier keeps its own copy of the quota, so now the store seems to fill up between proposing and applying.
 	p.Server.Cfg.QuotaBackendBytes = 1 << 30
-	p.want(1, p.propose(claimStep(1))[0], rpctypes.ErrGRPCNoSpace, true)
+	p.want(1, p.propose(firstClaim(1))[0], rpctypes.ErrGRPCNoSpace, true)
 
 	// That has raised the alarm.
-	p.want(2, p.propose(claimStep(2))[0], groupcommit.ErrUseHandler, false)
+	p.want(2, p.propose(firstClaim(2))[0], groupcommit.ErrUseHandler, false)
 }
 
 func TestNoProposalWhileApplyingLags(t *testing.T) {
 	p := startProposer(t, 0)
-	var steps []*txnstream.Step
+	var shorts []*txnstream.ShortTxn
 	for session := range groupcommit.MaxBacklog + 1 {
-		steps = append(steps, claimStep(session))
+		shorts = append(shorts, firstClaim(session))
 	}
 
 	tx := p.Server.Backend().BatchTx()
@@ -139,25 +139,25 @@ func TestNoProposalWhileApplyingLags(t *testing.T) {
 	defer unlock() // or the server could not stop after a failure
 
 	var outcomes []groupcommit.WaitFunc
-	for batch := range slices.Chunk(steps, 64) { // encoding all at once can use up a proposal's timeout
+	for batch := range slices.Chunk(shorts, 64) { // encoding all at once can use up a proposal's timeout
 		outcomes = append(outcomes, p.propose(batch...)...)
 	}
 	require.Eventually(t, time.Minute, time.Millisecond, "the entries are committed", func() bool {
 		return p.Backlog() > groupcommit.MaxBacklog
 	})
-	late := p.propose(claimStep(len(steps)))[0]
+	late := p.propose(firstClaim(len(shorts)))[0]
 	unlock()
 
 	for session, outcome := range outcomes {
 		p.want(session, outcome, nil, true)
 	}
-	p.want(len(steps), late, groupcommit.ErrUseHandler, false)
+	p.want(len(shorts), late, groupcommit.ErrUseHandler, false)
 }
 
 func TestProposalDuringATransferFailsAtOnce(t *testing.T) {
 	p := startProposer(t, 0)
 	etcdinternals.Raft(p.Server).TransferLeadership(t.Context(), p.Server.Lead(), p.addDeadPeer())
-	p.want(0, p.propose(claimStep(0))[0], rpctypes.ErrGRPCTimeoutDueToLeaderFail, false)
+	p.want(0, p.propose(firstClaim(0))[0], rpctypes.ErrGRPCTimeoutDueToLeaderFail, false)
 }
 
 // An entry that Raft has taken may still be applied, however the wait for it ends. If it were sent again, a refusal of
@@ -183,7 +183,7 @@ func TestUnansweredEntryHasAnUnknownOutcome(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			p := startProposer(t, 0)
 			p.addDeadPeer()
-			outcome := p.propose(claimStep(0))[0]
+			outcome := p.propose(firstClaim(0))[0]
 
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
@@ -215,7 +215,7 @@ func TestLostProposalIsCounted(t *testing.T) {
 	ctx, giveUp := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() {
-		_, err := p.propose(claimStep(0))[0](ctx)
+		_, err := p.propose(firstClaim(0))[0](ctx)
 		ended <- err
 	}()
 	require.Eventually(t, time.Minute, time.Millisecond, "the entry is pending", func() bool { return value(pending) == 1 })

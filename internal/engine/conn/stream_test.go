@@ -69,17 +69,17 @@ func awaitStream(t *testing.T, c *Conn) (s *txnStream) {
 
 func putOf(key, value string) Txn { return Txn{Then: []clientv3.Op{clientv3.OpPut(key, value)}} }
 
-// A duplicate of a step is sent as a unary call, which must contain the same transaction.
-func TestStepIsTheSameAsItsCall(t *testing.T) {
+// A duplicate of a short transaction is sent as a unary call, which must contain the same transaction.
+func TestShortTxnIsTheSameAsItsCall(t *testing.T) {
 	for _, token := range []int64{0, 9} {
-		step := &txnstream.Step{
+		short := &txnstream.ShortTxn{
 			Lease: 5, Seal: "a/@seal/5/0", SealRevision: 7, SealValue: "name",
 			Claim: "a/@/5-1", Token: token, Value: "{}",
 		}
 		var kv recordingKV
-		_, err := Txn{Step: step}.call(t.Context(), clientv3.NewKVFromKVClient(&kv, nil))
-		if err != nil || !proto.Equal(kv.txn, step.Txn()) {
-			t.Errorf("token %d: got %v, %v; want %v", token, kv.txn, err, step.Txn())
+		_, err := Txn{Short: short}.call(t.Context(), clientv3.NewKVFromKVClient(&kv, nil))
+		if err != nil || !proto.Equal(kv.txn, short.Txn()) {
+			t.Errorf("token %d: got %v, %v; want %v", token, kv.txn, err, short.Txn())
 		}
 	}
 }
@@ -230,7 +230,7 @@ func TestRenewalAvoidsLargeAnswers(t *testing.T) {
 	for _, before := range []struct {
 		txn  Txn
 		want error
-	}{{Txn{Step: &txnstream.Step{}}, nil}, {putOf("key", ""), ErrUseCall}} {
+	}{{Txn{Short: &txnstream.ShortTxn{}}, nil}, {putOf("key", ""), ErrUseCall}} {
 		_, _, err := s.send(before.txn.request())
 		require.NoError(t, err)
 		if _, _, err := s.send(txnstream.Request{Renewal: &pb.LeaseKeepAliveRequest{ID: 1}}); !errors.Is(err, before.want) {
@@ -277,7 +277,7 @@ func TestPlainEtcdGetsCalls(t *testing.T) {
 	streams := map[*txnStream]bool{}
 	const writes = 30
 	for range writes {
-		_, err := c.Write(t.Context(), "claim", Txn{Step: &txnstream.Step{Seal: "a/@seal/1/0", Claim: "a/@/1-0"}})
+		_, err := c.Write(t.Context(), "claim", Txn{Short: &txnstream.ShortTxn{Seal: "a/@seal/1/0", Claim: "a/@/1-0"}})
 		require.NoError(t, err)
 		streams[c.currentStream()] = true
 		if got := c.currentStream().carried(); got > 0 {

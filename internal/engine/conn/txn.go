@@ -17,9 +17,9 @@ type Txn struct {
 	Then, Else []clientv3.Op
 	Class      Class // default Urgent
 
-	// Step is the transaction in its short form, and replaces If, Then and Else. If the step was applied and
+	// Short is the transaction in its short form, and replaces If, Then and Else. If it was applied and
 	// did not put a claim behind another, the response may lack the results of its operations.
-	Step *txnstream.Step
+	Short *txnstream.ShortTxn
 }
 
 // sender returns a function that makes one attempt at a transaction: on the stream if possible, and otherwise as a unary call.
@@ -56,8 +56,8 @@ func (c *Conn) RenewOnStream(ctx context.Context, id clientv3.LeaseID) (*pb.Leas
 
 // call sends the transaction through etcd's client.
 func (t Txn) call(ctx context.Context, etcd clientv3.KV) (*clientv3.TxnResponse, error) {
-	if t.Step != nil {
-		full := t.Step.Txn()
+	if t.Short != nil {
+		full := t.Short.Txn()
 		t.If, t.Then, t.Else = compares(full.Compare...), operations(full.Success), operations(full.Failure)
 	}
 	return etcd.Txn(ctx).If(t.If...).Then(t.Then...).Else(t.Else...).Commit()
@@ -65,8 +65,8 @@ func (t Txn) call(ctx context.Context, etcd clientv3.KV) (*clientv3.TxnResponse,
 
 // request returns the transaction as a request on the stream.
 func (t Txn) request() txnstream.Request {
-	req := txnstream.Request{NewWork: t.Class == NewWork, Step: t.Step}
-	if t.Step == nil {
+	req := txnstream.Request{NewWork: t.Class == NewWork, Short: t.Short}
+	if t.Short == nil {
 		var kv recordingKV // etcd's client has no other way to turn its operations into a message
 		_, _ = t.call(context.Background(), clientv3.NewKVFromKVClient(&kv, nil))
 		req.Txn = kv.txn
@@ -85,9 +85,9 @@ func (kv *recordingKV) Txn(_ context.Context, txn *pb.TxnRequest, _ ...grpc.Call
 	return nil, nil
 }
 
-// WriteOf converts the result of [txnstream.Step.Write] to the types of etcd's client.
-func WriteOf(step *txnstream.Step) (ifs []clientv3.Cmp, then []clientv3.Op) {
-	condition, ops := step.Write()
+// WriteOf converts the result of [txnstream.ShortTxn.Write] to the types of etcd's client.
+func WriteOf(short *txnstream.ShortTxn) (ifs []clientv3.Cmp, then []clientv3.Op) {
+	condition, ops := short.Write()
 	return compares(condition), operations(ops)
 }
 
@@ -99,7 +99,7 @@ func compares(list ...*pb.Compare) []clientv3.Cmp {
 	return cmps
 }
 
-// operations translates the operations of a step. It knows only the options that steps use.
+// operations translates the operations of a short transaction. It knows only the options that these use.
 func operations(list []*pb.RequestOp) []clientv3.Op {
 	ops := make([]clientv3.Op, len(list))
 	for i, op := range list {

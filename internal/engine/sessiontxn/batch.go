@@ -38,7 +38,7 @@ func (g group) complete(revision int64, applied bool, found []*pb.ResponseOp) {
 		var own []*pb.ResponseOp
 		switch {
 		case found == nil:
-		case applied && w.step != nil: // a step is always alone in its group
+		case applied && w.short != nil: // a short transaction is always alone in its group
 			own = found
 		case applied:
 			own, found = found[:len(w.Then):len(w.Then)], found[len(w.Then):]

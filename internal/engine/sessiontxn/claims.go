@@ -22,7 +22,7 @@ func NewEnqueue(c Claim) *Write {
 	e := c.Entry
 	w := NewWrite(Request{Locks: []string{e.Lock}, Enqueues: true, Independent: true})
 	if e.Mode == keys.Exclusive {
-		w.step = &txnstream.Step{Lease: int64(c.Lease), Claim: e.Key, Value: e.Encode(c.Value)}
+		w.short = &txnstream.ShortTxn{Lease: int64(c.Lease), Claim: e.Key, Value: e.Encode(c.Value)}
 		return w
 	}
 
@@ -59,7 +59,7 @@ func (r Result) Position(e queue.Entry) (at queue.Position, known bool) {
 // retrying the delete. onDone is called when the claim is gone or the session is over.
 func NewDelete(lock, key string, token fencing.Token, onDone func()) *Write {
 	w := NewWrite(Request{Locks: []string{lock}, Independent: true})
-	w.step = &txnstream.Step{Claim: key, Token: int64(token)}
+	w.short = &txnstream.ShortTxn{Claim: key, Token: int64(token)}
 	w.onDone = onDone
 	return w
 }

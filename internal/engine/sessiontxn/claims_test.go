@@ -14,8 +14,8 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// Whatever happens to a step on the stream, it is applied once, and no duplicate of a claim brings it back after its release.
-func TestEachStepLandsOnce(t *testing.T) {
+// Whatever happens to a short transaction on the stream, it is applied once, and no duplicate of a claim brings it back after its release.
+func TestEachShortTxnLandsOnce(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, 1)
 	for name, fault := range map[string]grpcfault.Fault{
@@ -33,7 +33,7 @@ func TestEachStepLandsOnce(t *testing.T) {
 				s.awaitStream()
 				var streamed atomic.Bool
 				rule := s.inject(func(r grpcfault.Request) error {
-					if grpcfault.StreamedStep(r.Ctx) && !streamed.Swap(true) {
+					if grpcfault.StreamedShort(r.Ctx) && !streamed.Swap(true) {
 						return fault(r)
 					}
 					return r.Send()
@@ -44,7 +44,7 @@ func TestEachStepLandsOnce(t *testing.T) {
 				s.conn.SetHedging(false)
 				s.faults.Clear()
 				if !w.Applied || !streamed.Load() {
-					t.Fatalf("got applied: %t, a step on the stream: %t; want both", w.Applied, streamed.Load())
+					t.Fatalf("got applied: %t, a short transaction on the stream: %t; want both", w.Applied, streamed.Load())
 				}
 				return rule
 			}

@@ -66,7 +66,7 @@ func (c *Committer) write(batch []group) {
 		c.endWith(batch)
 	case err != nil:
 		c.handleRefusal(batch, err)
-	case resp.Succeeded && len(resp.Responses) == 0: // the short answer to a step
+	case resp.Succeeded && len(resp.Responses) == 0: // the short answer to a short transaction
 		c.setSealRevision(resp.Header.Revision)
 		batch[0][0].uncontended = true
 		batch[0].complete(c.sealRevision, true, nil)
@@ -128,13 +128,13 @@ func (c *Committer) send(batch []group) (*clientv3.TxnResponse, error) {
 
 // transaction returns the transaction that gives the seal a new name, and carries out a batch.
 func (c *Committer) transaction(batch []group, name string) conn.Txn {
-	if isFlat(batch) && batch[0][0].step != nil {
-		step := *batch[0][0].step
-		step.Lease = int64(c.lease)
-		step.Seal = c.seal
-		step.SealRevision = c.sealRevision
-		step.SealValue = name
-		return conn.Txn{Step: &step}
+	if isFlat(batch) && batch[0][0].short != nil {
+		short := *batch[0][0].short
+		short.Lease = int64(c.lease)
+		short.Seal = c.seal
+		short.SealRevision = c.sealRevision
+		short.SealValue = name
+		return conn.Txn{Short: &short}
 	}
 
 	then := []clientv3.Op{clientv3.OpPut(c.seal, name, clientv3.WithLease(c.lease))}
@@ -461,7 +461,7 @@ func (c *Committer) retryLater(w *Write) {
 		return
 	}
 	// sim:reached committer: a refused delete is retried
-	retry := NewDelete(w.Locks[0], w.step.Claim, fencing.Token(w.step.Token), w.onDone)
+	retry := NewDelete(w.Locks[0], w.short.Claim, fencing.Token(w.short.Token), w.onDone)
 	w.onDone = nil
 	time.AfterFunc(retryDelay, func() { c.Submit(retry, Now) })
 }

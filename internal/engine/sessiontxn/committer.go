@@ -36,7 +36,7 @@
 // If this fails although the seal has not changed, nothing is decided: a late duplicate may find
 // that the compares hold. So the write is sent again in the full form, with the same m.
 //
-// If that write puts an exclusive claim or deletes a claim, the flat transaction is a txnstream.Step, and
+// If that write puts an exclusive claim or deletes a claim, the flat transaction is a txnstream.ShortTxn, and
 // travels in its short form where it can.
 //
 // # Refusals

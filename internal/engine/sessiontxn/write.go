@@ -40,7 +40,7 @@ type Result struct {
 	Responses []*pb.ResponseOp // the answers to Then or Else; nil if they were lost
 	Err       error
 
-	uncontended bool // the write is an applied step with no claim ahead of it; Responses is nil
+	uncontended bool // the write is an applied short transaction with no claim ahead of it; Responses is nil
 }
 
 // Write is one transaction of a session, on its way through the committer. The caller must not change the
@@ -49,9 +49,9 @@ type Write struct {
 	Request
 	Result
 
-	// step takes the place of If and Then in a write that puts one exclusive claim, or deletes a claim.
-	// The seal is added when the step is sent.
-	step *txnstream.Step
+	// short takes the place of If and Then in a write that puts one exclusive claim, or deletes a claim.
+	// The seal is added when it is sent.
+	short *txnstream.ShortTxn
 
 	done    chan struct{}
 	sealAt  string      // the first seal's location; set only by Committer.Begin, whose write does nothing else
@@ -65,12 +65,12 @@ type Write struct {
 func NewWrite(r Request) *Write { return &Write{Request: r, done: make(chan struct{})} }
 
 // isDelete reports whether the write comes from NewDelete.
-func (w *Write) isDelete() bool { return w.step != nil && w.step.Token != 0 }
+func (w *Write) isDelete() bool { return w.short != nil && w.short.Token != 0 }
 
-// expand sets If and Then for a step that cannot be sent in its short form.
+// expand sets If and Then from w.short, for a write that cannot be sent in the short form.
 func (w *Write) expand() {
-	if w.step != nil && w.Then == nil {
-		w.If, w.Then = conn.WriteOf(w.step)
+	if w.short != nil && w.Then == nil {
+		w.If, w.Then = conn.WriteOf(w.short)
 	}
 }
 
@@ -104,8 +104,8 @@ func (w *Write) close() {
 
 // size estimates how many bytes the write adds to a transaction.
 func (w *Write) size() int {
-	if w.step != nil {
-		return 3*64 + 2*len(w.step.Claim) + len(w.step.Value)
+	if w.short != nil {
+		return 3*64 + 2*len(w.short.Claim) + len(w.short.Value)
 	}
 	size := 64 * (len(w.If) + len(w.Then) + len(w.Else))
 	for _, op := range w.Then {

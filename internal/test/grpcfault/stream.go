@@ -67,7 +67,7 @@ func OnStream(intercept grpc.UnaryClientInterceptor) grpc.StreamClientIntercepto
 // streamed describes a request on a stream. It is stored under streamedKey in the context that the interceptor sees.
 type streamed struct {
 	on        *relay
-	isStep    bool
+	isShort   bool
 	isNewWork bool
 }
 
@@ -76,10 +76,10 @@ type streamedKey struct{}
 // Streamed reports whether the call with this context stands for a request on a stream.
 func Streamed(ctx context.Context) bool { return ctx.Value(streamedKey{}) != nil }
 
-// StreamedStep reports whether the call with this context stands for a step on a stream.
-func StreamedStep(ctx context.Context) bool {
+// StreamedShort reports whether the call with this context stands for a short transaction on a stream.
+func StreamedShort(ctx context.Context) bool {
 	request, _ := ctx.Value(streamedKey{}).(streamed)
-	return request.isStep
+	return request.isShort
 }
 
 // StreamedNewWork reports whether the call with this context stands for a request on a stream that is marked as new work.
@@ -129,7 +129,7 @@ func (r *relay) RecvMsg(m any) error {
 
 // pass sends a request through the interceptor, and hands its answer to the client.
 func (r *relay) pass(req txnstream.Request) {
-	ctx := context.WithValue(r.ctx, streamedKey{}, streamed{on: r, isStep: req.Step != nil, isNewWork: req.NewWork})
+	ctx := context.WithValue(r.ctx, streamedKey{}, streamed{on: r, isShort: req.Short != nil, isNewWork: req.NewWork})
 	answer := txnstream.Response{ID: req.ID}
 	if req.Renewal != nil {
 		answer.Renewal = new(pb.LeaseKeepAliveResponse)
@@ -139,7 +139,7 @@ func (r *relay) pass(req txnstream.Request) {
 		answer.Err = r.intercept(ctx, pb.KV_Txn_FullMethodName, req.Transaction(), answer.Txn, r.conn, r.invoker(req))
 	}
 
-	if answer.Err == nil && req.Step != nil && len(answer.Txn.Responses) == 0 { // the member has given the short answer
+	if answer.Err == nil && req.Short != nil && len(answer.Txn.Responses) == 0 { // the member has given the short answer
 		answer = txnstream.Response{ID: req.ID, Revision: answer.Txn.Header.Revision}
 	}
 

@@ -81,8 +81,8 @@ func (s *Stream) Do(req txnstream.Request) txnstream.Response {
 	return answer
 }
 
-// Step is Do for a step.
-func (s *Stream) Step(step txnstream.Step) txnstream.Response {
+// Short is Do for a short transaction.
+func (s *Stream) Short(short txnstream.ShortTxn) txnstream.Response {
 	s.t.Helper()
-	return s.Do(txnstream.Request{Step: &step})
+	return s.Do(txnstream.Request{Short: &short})
 }

@@ -1,7 +1,7 @@
 // Package txnstream is the wire format of the gRPC stream on which a client sends transactions and renewals to a member.
 //
 // A gRPC call costs both sides more CPU time than the small transaction that it carries. A message on
-// a stream that is already open costs little, and a [Step] even less. The stream is only a transport:
+// a stream that is already open costs little, and a [ShortTxn] even less. The stream is only a transport:
 //
 //   - Each request is one transaction, or the renewal of one lease. The member treats it like a call to etcd's Txn
 //     or LeaseKeepAlive with the stream's metadata. That includes the login, which is checked for every request.
@@ -17,7 +17,7 @@
 // Responses may come in any order, and have the ID of their request.
 //
 //	request   ID, 1 for new work or else 0, and one of   0, a TxnRequest
-//	                                                     1, a step: see [Step.appendTo]
+//	                                                     1, a short transaction: see [ShortTxn.appendTo]
 //	                                                     3, the ID of a lease to renew
 //	response  ID, and one of                             0, a TxnResponse
 //	                                                     1, a revision: see [Response.Revision]
@@ -71,7 +71,7 @@ type Request struct {
 	NewWork bool // the request's class; see keys.RequestClass
 
 	Txn     *pb.TxnRequest
-	Step    *Step
+	Short   *ShortTxn
 	Renewal *pb.LeaseKeepAliveRequest
 }
 
@@ -80,8 +80,8 @@ func (r Request) Append(data []byte) []byte {
 	data = protowire.AppendVarint(data, r.ID)
 	data = protowire.AppendVarint(data, protowire.EncodeBool(r.NewWork))
 	switch {
-	case r.Step != nil:
-		return r.Step.appendTo(append(data, short))
+	case r.Short != nil:
+		return r.Short.appendTo(append(data, short))
 	case r.Renewal != nil:
 		return protowire.AppendVarint(append(data, renewal), uint64(r.Renewal.ID))
 	}
@@ -100,7 +100,7 @@ func ParseRequest(data []byte, unmarshal func([]byte, proto.Message) error) (Req
 		r.Txn = new(pb.TxnRequest)
 		return r, unmarshal(message.rest, r.Txn)
 	case form == short:
-		r.Step = readStep(&message)
+		r.Short = readShortTxn(&message)
 	case form == renewal:
 		r.Renewal = &pb.LeaseKeepAliveRequest{ID: int64(message.number())}
 	default:
@@ -115,8 +115,8 @@ func ParseRequest(data []byte, unmarshal func([]byte, proto.Message) error) (Req
 
 // Transaction returns the transaction that the request stands for, or nil for a renewal.
 func (r Request) Transaction() *pb.TxnRequest {
-	if r.Step != nil {
-		return r.Step.Txn()
+	if r.Short != nil {
+		return r.Short.Txn()
 	}
 	return r.Txn
 }
@@ -126,7 +126,7 @@ func (r Request) Response(resp *pb.TxnResponse, err error) Response {
 	switch {
 	case err != nil:
 		return Response{ID: r.ID, Err: err}
-	case r.Step != nil && r.Step.uncontended(resp):
+	case r.Short != nil && r.Short.uncontended(resp):
 		return Response{ID: r.ID, Revision: resp.Header.Revision}
 	}
 	return Response{ID: r.ID, Txn: resp}
@@ -136,7 +136,7 @@ func (r Request) Response(resp *pb.TxnResponse, err error) Response {
 type Response struct {
 	ID uint64
 
-	// Revision is the whole response to a step that was applied, unless the step queued a claim behind another.
+	// Revision is the whole response to a short transaction that was applied, unless it queued a claim behind another.
 	Revision int64
 
 	Txn     *pb.TxnResponse

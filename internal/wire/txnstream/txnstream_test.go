@@ -21,11 +21,11 @@ func addWithPrefixes(f *testing.F, message []byte) {
 
 // No message makes a member panic, and a parsed request is unchanged after being encoded and parsed again.
 func FuzzRequest(f *testing.F) {
-	claim := &txnstream.Step{Lease: 1 << 62, Seal: "seal/0", SealRevision: 5, SealValue: "name", Claim: "a/@/1", Value: "{}"}
+	claim := &txnstream.ShortTxn{Lease: 1 << 62, Seal: "seal/0", SealRevision: 5, SealValue: "name", Claim: "a/@/1", Value: "{}"}
 	for _, req := range []txnstream.Request{
-		{ID: 1, NewWork: true, Step: claim},
-		{ID: 2, Step: &txnstream.Step{Lease: -1, Seal: "\xff", Claim: "/", Token: -1}},
-		{ID: 3, Step: &txnstream.Step{}},
+		{ID: 1, NewWork: true, Short: claim},
+		{ID: 2, Short: &txnstream.ShortTxn{Lease: -1, Seal: "\xff", Claim: "/", Token: -1}},
+		{ID: 3, Short: &txnstream.ShortTxn{}},
 		{ID: 1 << 63, Txn: claim.Txn()},
 	} {
 		message := req.Append(nil)

@@ -25,13 +25,13 @@ import (
 )
 
 // Whatever may bypass etcd's handler would have passed it.
-func FuzzStepsAreValid(f *testing.F) {
+func FuzzClaimTxnsAreValid(f *testing.F) {
 	add := func(txn *pb.TxnRequest) { f.Add(require.Must(proto.Marshal(txn))(f)) }
-	release := claimStep(1)
+	release := firstClaim(1)
 	release.Token = 7
-	for _, txn := range []*pb.TxnRequest{claimStep(1).Txn(), release.Txn(), remoteClaim(), remoteRelease()} {
-		if !groupcommit.IsStep(txn) {
-			f.Fatalf("got no step for %v", txn)
+	for _, txn := range []*pb.TxnRequest{firstClaim(1).Txn(), release.Txn(), remoteClaim(), remoteRelease()} {
+		if !groupcommit.IsClaimTxn(txn) {
+			f.Fatalf("got no claim transaction for %v", txn)
 		}
 		add(txn)
 	}
@@ -58,9 +58,9 @@ func FuzzStepsAreValid(f *testing.F) {
 			txn.Success[1].Request = &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: withSeal}
 		},
 	} {
-		step := claimStep(1)
-		step.SealRevision, step.Lease, step.Value = 1, 1, "v"
-		txn := step.Txn()
+		short := firstClaim(1)
+		short.SealRevision, short.Lease, short.Value = 1, 1, "v"
+		txn := short.Txn()
 		spoil(txn)
 		add(txn)
 	}
@@ -87,17 +87,17 @@ func FuzzStepsAreValid(f *testing.F) {
 	handler := v3rpc.NewKVServer(startProposer(f, 0).Server)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		txn := new(pb.TxnRequest)
-		if proto.Unmarshal(data, txn) != nil || !groupcommit.IsStep(txn) {
+		if proto.Unmarshal(data, txn) != nil || !groupcommit.IsClaimTxn(txn) {
 			return
 		}
 		_, err := handler.Txn(t.Context(), txn)
 		if err != nil && !errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) && !errors.Is(err, rpctypes.ErrGRPCKeyNotFound) {
-			t.Errorf("etcd refuses the step %v: %v", txn, err)
+			t.Errorf("etcd refuses the claim transaction %v: %v", txn, err)
 		}
 	})
 }
 
-// remoteClaim returns a step of a remote session, which puts a claim and a new lane.
+// remoteClaim returns a claim transaction of a remote session, which puts a claim and a new lane.
 func remoteClaim() *pb.TxnRequest {
 	claim, lane := []byte("app/lock/a/@/7-1"), []byte(remoteSeal+"1")
 	return &pb.TxnRequest{
@@ -113,7 +113,7 @@ func remoteClaim() *pb.TxnRequest {
 	}
 }
 
-// remoteRelease returns a step that deletes the claim of remoteClaim, and lets the lane keep its lease.
+// remoteRelease returns a claim transaction that deletes the claim of remoteClaim, and lets the lane keep its lease.
 func remoteRelease() *pb.TxnRequest {
 	txn := remoteClaim()
 	claim, lane := txn.Success[1].GetRequestPut(), txn.Success[2].GetRequestPut()
@@ -124,26 +124,26 @@ func remoteRelease() *pb.TxnRequest {
 	return txn
 }
 
-// stepCounter counts the transactions that pass through it and are steps.
-type stepCounter struct {
+// claimTxnCounter counts the claim transactions that pass through it.
+type claimTxnCounter struct {
 	pb.KVClient
-	steps int
+	claimTxns int
 }
 
-func (c *stepCounter) Txn(ctx context.Context, txn *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
-	if groupcommit.IsStep(txn) {
-		c.steps++
+func (c *claimTxnCounter) Txn(ctx context.Context, txn *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
+	if groupcommit.IsClaimTxn(txn) {
+		c.claimTxns++
 	}
 	return c.KVClient.Txn(ctx, txn, opts...)
 }
 
 // Nothing but the cost would show if package remote changed the shape of its transactions.
-func TestRemoteSessionsSendSteps(t *testing.T) {
+func TestRemoteSessionsSendClaimTxns(t *testing.T) {
 	c := require.Must(client.New(client.Config{Endpoints: clustertest.Start(t, 1).Endpoints(), RequestTimeout: time.Minute}))(t)
 	defer c.Close()
 	engine, etcd := core.Of(c), c.Etcd()
 	engine.Conn.SetHedging(false)
-	counter := &stepCounter{KVClient: clientv3.RetryKVClient(etcd)}
+	counter := &claimTxnCounter{KVClient: clientv3.RetryKVClient(etcd)}
 	etcd.KV = clientv3.NewKVFromKVClient(counter, etcd)
 
 	ctx := outgoing.WithCaller(t.Context(), outgoing.Caller{}) // as in the HTTP API, which does not use the stream
@@ -156,11 +156,11 @@ func TestRemoteSessionsSendSteps(t *testing.T) {
 		{Name: "b", Number: 2, Mode: keys.Permit, Permits: 3},
 	} {
 		req.Session = session
-		counter.steps = 0
+		counter.claimTxns = 0
 		require.Must(remote.Acquire(ctx, engine, req))(t)
 		require.NoError(t, remote.Cancel(ctx, engine, req))
-		if counter.steps != 2 {
-			t.Errorf("request %d: got %d steps, want 2", req.Number, counter.steps)
+		if counter.claimTxns != 2 {
+			t.Errorf("request %d: got %d claim transactions, want 2", req.Number, counter.claimTxns)
 		}
 	}
 }

@@ -7,15 +7,16 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// isStep reports whether a transaction only puts or deletes a session's claim, and would pass the validation in etcd's handler.
-func isStep(txn *pb.TxnRequest) bool { return isSealedStep(txn) || isRemoteStep(txn) }
+// isClaimTxn reports whether txn is a claim transaction: one that only puts or deletes a session's claim, and
+// would pass the validation in etcd's handler.
+func isClaimTxn(txn *pb.TxnRequest) bool { return isSealedClaimTxn(txn) || isRemoteClaimTxn(txn) }
 
-// isSealedStep is isStep for the shape of a txnstream.Step:
+// isSealedClaimTxn is isClaimTxn for the shape of a txnstream.ShortTxn:
 //
 //	If    the seal is unchanged, and a compare of the claim holds
 //	Then  Put the seal; Put or Delete the claim; and perhaps Get
 //	Else  Get
-func isSealedStep(txn *pb.TxnRequest) bool {
+func isSealedClaimTxn(txn *pb.TxnRequest) bool {
 	then := txn.Success
 	if !isSealed(txn) || len(txn.Compare) != 2 || len(then) < 2 || len(then) > 3 || len(txn.Failure) != 1 {
 		return false
@@ -30,12 +31,12 @@ func isSealedStep(txn *pb.TxnRequest) bool {
 	return writes && reads
 }
 
-// isRemoteStep is isStep for the two usual writes of a remote session:
+// isRemoteClaimTxn is isClaimTxn for the two usual writes of a remote session:
 //
 //	If    the session is the caller's, and a compare of the lane holds; perhaps also of the claim, and of a semaphore's limit
 //	Then  Get, and Put the claim; or Delete the claim
 //	      Put the lane, which may keep its lease
-func isRemoteStep(txn *pb.TxnRequest) bool {
+func isRemoteClaimTxn(txn *pb.TxnRequest) bool {
 	then := txn.Success
 	if !isRemote(txn) || len(then) < 2 || len(then) > 3 || len(txn.Failure) != 0 {
 		return false
@@ -58,13 +59,13 @@ func isRemoteStep(txn *pb.TxnRequest) bool {
 	return (isPut(write, claim) || isDelete(write, claim)) && (len(then) == 2 || isGet(then[0]))
 }
 
-// writesKeysOnce reports whether no two steps write the same key, so that their flat form is valid too. Their scopes do not
+// writesKeysOnce reports whether no two claim transactions write the same key, so that their flat form is valid too. Their scopes do not
 // prove that: the requests of a remote session all touch its user, and its lanes have another scope in a sealed transaction.
-// Our clients never send such steps, but etcd panics if a put keeps the lease of a key that the same entry has deleted.
-func writesKeysOnce(steps []*pb.TxnRequest) bool {
-	keys := make([][]byte, 0, 2*len(steps))
-	for _, step := range steps {
-		for _, op := range step.Success {
+// Our clients never send such transactions, but etcd panics if a put keeps the lease of a key that the same entry has deleted.
+func writesKeysOnce(txns []*pb.TxnRequest) bool {
+	keys := make([][]byte, 0, 2*len(txns))
+	for _, txn := range txns {
+		for _, op := range txn.Success {
 			if key := keyWrittenBy(op); key != nil {
 				keys = append(keys, key)
 			}

@@ -7,9 +7,9 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// Step is the short form of a session's two most common transactions: one puts an exclusive claim, and the other
-// deletes a claim. A step and its [Step.Txn] are the same write, so either can be the duplicate of the other.
-type Step struct {
+// ShortTxn is the short form of a session's two most common transactions: one puts an exclusive claim, and the other
+// deletes a claim. A ShortTxn and its [ShortTxn.Txn] are the same write, so either can be the duplicate of the other.
+type ShortTxn struct {
 	Lease        int64  // the session's lease
 	Seal         string // the key of the session's seal
 	SealRevision int64  // the mod revision that the seal must have
@@ -20,12 +20,12 @@ type Step struct {
 	Value string // the value of the claim to put
 }
 
-// Txn returns the transaction that a step stands for. It is the only place, in client or member, that expands a step into operations.
+// Txn returns the transaction that s stands for. It is the only place, in client or member, that expands the short form into operations.
 //
-//	If    ModRevision(seal) = SealRevision, and the step's Write.If
-//	Then  Put seal = SealValue, and the step's Write.Then
+//	If    ModRevision(seal) = SealRevision, and the condition that Write returns
+//	Then  Put seal = SealValue, and the operations that Write returns
 //	Else  Get seal and seal/*
-func (s *Step) Txn() *pb.TxnRequest {
+func (s *ShortTxn) Txn() *pb.TxnRequest {
 	seal := []byte(s.Seal)
 	unchanged := &pb.Compare{Key: seal, Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{ModRevision: s.SealRevision}}
 	condition, then := s.Write()
@@ -36,13 +36,13 @@ func (s *Step) Txn() *pb.TxnRequest {
 	}
 }
 
-// Write returns the step without its seal, for use in a transaction that also has other writes.
+// Write returns s without its seal, for use in a transaction that also has other writes.
 //
 //	to put a claim      If CreateRevision(claim) = 0      Then Put claim; Get the keys of the queue's last two claims
 //	to delete a claim   If CreateRevision(claim) = Token  Then Delete claim
 //
 // queue.Queue's Enqueue and Place build the same operations for claims of any mode. A test checks that both agree for exclusive claims.
-func (s *Step) Write() (condition *pb.Compare, then []*pb.RequestOp) {
+func (s *ShortTxn) Write() (condition *pb.Compare, then []*pb.RequestOp) {
 	claim := []byte(s.Claim)
 	condition = &pb.Compare{Key: claim, Target: pb.Compare_CREATE, TargetUnion: &pb.Compare_CreateRevision{CreateRevision: s.Token}}
 	if s.Token != 0 {
@@ -58,8 +58,8 @@ func (s *Step) Write() (condition *pb.Compare, then []*pb.RequestOp) {
 	return condition, []*pb.RequestOp{put(claim, s.Value, s.Lease), get(lastTwo)}
 }
 
-// uncontended reports whether a step was applied and, if it put a claim, whether that claim is alone in its queue.
-func (s *Step) uncontended(resp *pb.TxnResponse) bool {
+// uncontended reports whether a short transaction was applied and, if it put a claim, whether that claim is alone in its queue.
+func (s *ShortTxn) uncontended(resp *pb.TxnResponse) bool {
 	if !resp.Succeeded || s.Token != 0 {
 		return resp.Succeeded
 	}
@@ -85,8 +85,8 @@ func withPrefix(prefix []byte) *pb.RangeRequest {
 	return r
 }
 
-// appendTo appends the fields of a step, in their order.
-func (s *Step) appendTo(data []byte) []byte {
+// appendTo appends the fields of a short transaction, in their order.
+func (s *ShortTxn) appendTo(data []byte) []byte {
 	data = protowire.AppendVarint(data, uint64(s.Lease))
 	data = protowire.AppendString(data, s.Seal)
 	data = protowire.AppendVarint(data, uint64(s.SealRevision))
@@ -96,8 +96,8 @@ func (s *Step) appendTo(data []byte) []byte {
 	return protowire.AppendString(data, s.Value)
 }
 
-func readStep(r *reader) *Step {
-	return &Step{
+func readShortTxn(r *reader) *ShortTxn {
+	return &ShortTxn{
 		Lease:        int64(r.number()),
 		Seal:         r.text(),
 		SealRevision: int64(r.number()),

@@ -26,8 +26,8 @@ func (kv *recordingKV) Txn(_ context.Context, txn *pb.TxnRequest, _ ...grpc.Call
 	return new(pb.TxnResponse), nil
 }
 
-// A lone exclusive claim is sent as a step, whereas Enqueue builds all other claims. Both must join a queue in the same way.
-func TestStepEnqueuesAsAQueueDoes(t *testing.T) {
+// A lone exclusive claim is sent as a short transaction, whereas Enqueue builds all other claims. Both must join a queue in the same way.
+func TestShortTxnEnqueuesAsAQueueDoes(t *testing.T) {
 	space, err := keys.NewSpace("")
 	require.NoError(t, err)
 	q := queue.Queue{Space: space, Lock: "a/b", Mode: keys.Exclusive}
@@ -38,8 +38,8 @@ func TestStepEnqueuesAsAQueueDoes(t *testing.T) {
 	_, err = clientv3.NewKVFromKVClient(&want, nil).Txn(t.Context()).If(ifs...).Then(put, q.Place(0)).Commit()
 	require.NoError(t, err)
 
-	step := txnstream.Step{Lease: 5, Claim: key, Value: q.Encode(value)}
-	condition, then := step.Write()
+	short := txnstream.ShortTxn{Lease: 5, Claim: key, Value: q.Encode(value)}
+	condition, then := short.Write()
 	if got := (&pb.TxnRequest{Compare: []*pb.Compare{condition}, Success: then}); !proto.Equal(got, want.txn) {
 		t.Errorf("got %v, want %v", got, want.txn)
 	}
