@@ -1,0 +1,44 @@
+package client
+
+import (
+	"slices"
+	"sync"
+)
+
+// claimNumbers assigns the numbers n in a session's claim keys, <lease>-<n>, for each queue.
+// Keys are reused, because etcd's index remembers deleted keys until a compaction, and
+// every read of the queue visits them.
+type claimNumbers struct {
+	mu    sync.Mutex
+	taken map[string][]bool // keyed by queue prefix
+}
+
+// take reserves and returns the lowest unused number in a queue.
+func (c *claimNumbers) take(prefix string) int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if c.taken == nil {
+		c.taken = map[string][]bool{}
+	}
+
+	n := slices.Index(c.taken[prefix], false)
+	if n < 0 {
+		n = len(c.taken[prefix])
+		c.taken[prefix] = append(c.taken[prefix], true)
+	}
+	c.taken[prefix][n] = true
+	return n
+}
+
+// free releases the number of a claim that is known to be deleted.
+func (c *claimNumbers) free(prefix string, n int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	taken := c.taken[prefix]
+	taken[n] = false
+	if !slices.Contains(taken, true) {
+		delete(c.taken, prefix)
+	}
+}
