@@ -71,7 +71,7 @@ class Records {
 
     const headers = { "Content-Type": "application/json" }
     const body = Buffer.from(JSON.stringify({ locks }))
-    return { method: "POST", path: "commit", headers, body, slots: "PUT" }
+    return { method: "POST", path: "commit", headers, body, limiter: "PUT" }
   }
 
   // Runs an operation that needs these claims, after all earlier ones.

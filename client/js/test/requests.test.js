@@ -12,8 +12,8 @@ import { Transport } from "../node_modules/fencelock/lib/transport.js"
 import { temporaryDirectory } from "./support.js"
 import { A, B, C, HANG, it, pass } from "./virtual.js"
 
-const MIN_SLOTS = 8
-const MAX_SLOTS = 64
+const MIN_IN_FLIGHT = 8
+const MAX_IN_FLIGHT = 64
 const INSPECT = { method: "GET", path: "locks/a", expect: () => true }
 
 function newTransport(hosts, jwt) {
@@ -53,9 +53,9 @@ describe("a burst", () => {
 
       const next = sim.during("", { delay: 0.4 }, () => burst(transport, 20))
       await pass(0.01)
-      assert.equal(sim.open().length, MIN_SLOTS)
+      assert.equal(sim.open().length, MIN_IN_FLIGHT)
       await pass(0.3)
-      assert.equal(sim.open().length, MIN_SLOTS + 1)
+      assert.equal(sim.open().length, MIN_IN_FLIGHT + 1)
       await next
     })
   }
@@ -68,7 +68,7 @@ describe("a burst", () => {
 
       const hosts = sim.seen("GET locks").map(({ host }) => host)
       const wasted = hosts.filter((host) => host === A).length
-      const want = fault === HANG ? MIN_SLOTS + 1 : MIN_SLOTS // it gains one slot in 0.4 s
+      const want = fault === HANG ? MIN_IN_FLIGHT + 1 : MIN_IN_FLIGHT // it gains one slot in 0.4 s
       assert(wasted <= want, `got ${wasted} requests to that member, want at most ${want}`)
       assert(sim.now() <= 0.8, `got all answers in ${sim.now()} s, want at most 0.8`)
     })
@@ -98,20 +98,20 @@ describe("a burst", () => {
     t.mock.method(process, "uptime", () => 2 * uptime())
 
     await sim.during("", HANG, () => burst(newTransport([A]), 20, 0.31))
-    assert.equal(sim.seen().length, MIN_SLOTS)
+    assert.equal(sim.seen().length, MIN_IN_FLIGHT)
   })
 
   it("sends nothing more while it times out", async (sim) => {
     const errors = await sim.during("", HANG, () => burst(newTransport([A]), 100, 0.1))
-    assert.equal(sim.seen().length, MIN_SLOTS)
+    assert.equal(sim.seen().length, MIN_IN_FLIGHT)
     assert.match(errors[0].message, /no answer/)
-    assert.match(errors[MIN_SLOTS].message, /too many of this client's requests/)
+    assert.match(errors[MIN_IN_FLIGHT].message, /too many of this client's requests/)
   })
 
   it("soon uses all slots if the members are merely far away", async (sim) => {
     const answered = sim.during("", { delay: 0.35 }, () => burst(newTransport([A]), 300))
     await pass(1.805)
-    assert.equal(sim.open().length, MAX_SLOTS)
+    assert.equal(sim.open().length, MAX_IN_FLIGHT)
     await answered
   })
 

@@ -91,8 +91,8 @@ class ClusterTest extends ClientTestBase {
     @Test
     void onlyARenewalIsSentWhileAllSlotsAreTaken() throws Exception {
         Cluster cluster = newCluster(first);
-        Semaphore slots = Fields.get(cluster, "otherSlots.free");
-        Fields.set(Fields.get(cluster, "otherSlots"), "total", Slots.MAX);
+        Semaphore slots = Fields.get(cluster, "otherLimiter.free");
+        Fields.set(Fields.get(cluster, "otherLimiter"), "total", RequestLimiter.MAX);
         slots.drainPermits();
 
         assertThatNoException().isThrownBy(() -> renew(cluster));
@@ -104,16 +104,16 @@ class ClusterTest extends ClientTestBase {
     @Test
     void waitersLeaveTheirSlotsToOtherClaims() throws Exception {
         try (Fencelock waiter = first.client().build()) {
-            Fields.set(Fields.get(waiter, "cluster.claimSlots"), "total", Slots.MAX); // so that no slots are added
-            for (int i = 0; i < Slots.MIN; i++) {
+            Fields.set(Fields.get(waiter, "cluster.claimLimiter"), "total", RequestLimiter.MAX); // so that no slots are added
+            for (int i = 0; i < RequestLimiter.MIN; i++) {
                 String busy = name + "/" + i;
                 client.unfenced().lock(busy, WAIT);
                 startTask(() -> waiter.unfenced().lock(busy, WAIT.multipliedBy(2)));
                 awaitClaims(busy, 1, 1);
             }
 
-            Semaphore free = Fields.get(waiter, "cluster.claimSlots.free");
-            Rig.await("the slots are free again", () -> free.availablePermits() == Slots.MIN);
+            Semaphore free = Fields.get(waiter, "cluster.claimLimiter.free");
+            Rig.await("the slots are free again", () -> free.availablePermits() == RequestLimiter.MIN);
         }
     }
 
@@ -125,8 +125,8 @@ class ClusterTest extends ClientTestBase {
     }
 
     private static int freeSlots(Cluster cluster) {
-        return Fields.<Semaphore>get(cluster, "otherSlots.free").availablePermits()
-                + Fields.<Semaphore>get(cluster, "claimSlots.free").availablePermits();
+        return Fields.<Semaphore>get(cluster, "otherLimiter.free").availablePermits()
+                + Fields.<Semaphore>get(cluster, "claimLimiter.free").availablePermits();
     }
 
     @Test

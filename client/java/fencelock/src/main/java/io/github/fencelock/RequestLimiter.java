@@ -11,7 +11,7 @@ import java.util.concurrent.Semaphore;
  * mistakes its own lag for a slow member, and opens still more for the duplicates. So a burst starts with a few slots, and a
  * timer adds more while requests are queued: quickly as long as it runs on time, and otherwise slowly.
  */
-final class Slots {
+final class RequestLimiter {
     static final int MIN = 4;
     static final int MAX = 64;
 
@@ -31,7 +31,7 @@ final class Slots {
     private Moment grown = Moment.now();
     private Moment needed = Moment.now(); // when MIN slots were last too few
 
-    Slots(Threads threads) {
+    RequestLimiter(Threads threads) {
         this.threads = threads;
     }
 

@@ -1,4 +1,4 @@
-// How many requests may be in flight.
+// Limits how many requests are in flight. Each of them takes a slot, as of a semaphore.
 //
 // Each needs a connection. A process that opens many at once is so busy with their handshakes that
 // it mistakes its own lag for a slow member, and opens still more for the duplicates. But a few
@@ -10,16 +10,16 @@
 
 const { Timer, monotonicNow } = require("./time.js")
 
-const MIN_SLOTS = 8
-const MAX_SLOTS = 64
+const MIN_IN_FLIGHT = 8
+const MAX_IN_FLIGHT = 64
 const GROWTH_INTERVAL = 20 // between new slots, while requests are queued
 const SLOW_GROWTH_INTERVAL = 250 // used at first, and after a request has needed a duplicate
 const MAX_LAG = 2 // a timer that is later than this shows that the process is busy
-const RESET_AFTER = 5000 // without a need for more than MIN_SLOTS, the next burst starts over
+const RESET_AFTER = 5000 // if MIN_IN_FLIGHT was enough for this long, the next burst starts over
 
 /** Starts requests in the order of their arrival. */
-class Slots {
-  #limit = MIN_SLOTS
+class RequestLimiter {
+  #limit = MIN_IN_FLIGHT
   #interval = SLOW_GROWTH_INTERVAL
   #resetDue = 0
   #active = new Set() // this and #queued hold the functions that start the requests
@@ -29,9 +29,9 @@ class Slots {
   /** Calls start once a slot is free. */
   take(start) {
     const now = monotonicNow()
-    if (this.#active.size >= MIN_SLOTS) this.#resetDue = now + RESET_AFTER
+    if (this.#active.size >= MIN_IN_FLIGHT) this.#resetDue = now + RESET_AFTER
     if (now >= this.#resetDue) {
-      this.#limit = MIN_SLOTS
+      this.#limit = MIN_IN_FLIGHT
       this.#interval = SLOW_GROWTH_INTERVAL
     }
 
@@ -83,9 +83,9 @@ class Slots {
 
   #grow(due) {
     this.#timer = undefined
-    if (monotonicNow() - due <= MAX_LAG) this.#limit = Math.min(this.#limit + 1, MAX_SLOTS)
+    if (monotonicNow() - due <= MAX_LAG) this.#limit = Math.min(this.#limit + 1, MAX_IN_FLIGHT)
     this.#admit()
   }
 }
 
-module.exports = { Slots }
+module.exports = { RequestLimiter }

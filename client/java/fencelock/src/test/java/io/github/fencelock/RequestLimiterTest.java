@@ -6,20 +6,20 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import java.util.concurrent.CountDownLatch;
 import org.junit.jupiter.api.Test;
 
-class SlotsTest {
+class RequestLimiterTest {
     private static final long MINUTE = 60_000;
 
     private final Threads threads = new Threads();
-    private final Slots slots = new Slots(threads);
+    private final RequestLimiter limiter = new RequestLimiter(threads);
 
     private void take(int count) throws InterruptedException {
         for (int i = 0; i < count; i++) {
-            slots.acquire(MINUTE);
+            limiter.acquire(MINUTE);
         }
     }
 
     private void wantNoMore() {
-        assertThatThrownBy(() -> slots.acquire(200)).isInstanceOf(UnavailableException.class);
+        assertThatThrownBy(() -> limiter.acquire(200)).isInstanceOf(UnavailableException.class);
     }
 
     @Test
@@ -30,7 +30,7 @@ class SlotsTest {
             return null;
         });
 
-        take(Slots.MIN);
+        take(RequestLimiter.MIN);
         wantNoMore();
         busy.countDown();
         take(1);
@@ -38,19 +38,19 @@ class SlotsTest {
 
     @Test
     void slotsGrowUpToTheMaximum() throws Exception {
-        take(Slots.MAX);
+        take(RequestLimiter.MAX);
         wantNoMore();
     }
 
     @Test
     void aLaterBurstStartsOver() throws Exception {
-        take(Slots.MIN + 1);
-        for (int i = 0; i < Slots.MIN + 1; i++) {
-            slots.release();
+        take(RequestLimiter.MIN + 1);
+        for (int i = 0; i < RequestLimiter.MIN + 1; i++) {
+            limiter.release();
         }
-        Fields.backdate(slots, "needed", 60);
+        Fields.backdate(limiter, "needed", 60);
 
         take(1);
-        assertThat(Fields.<Integer>get(slots, "total")).isEqualTo(Slots.MIN);
+        assertThat(Fields.<Integer>get(limiter, "total")).isEqualTo(RequestLimiter.MIN);
     }
 }
