@@ -5,7 +5,7 @@
 const { Claim } = require("./claim.js")
 const { FencelockError, UnavailableError } = require("./errors.js")
 const { startKeeper } = require("./keeper.js")
-const { Lanes } = require("./lanes.js")
+const { DedupSlots } = require("./dedup.js")
 const { Deadline, Scope, WATCH_INTERVAL, monotonicNow, sleep, untilAborted } = require("./time.js")
 const { refusal } = require("./transport.js")
 
@@ -92,7 +92,7 @@ function prefixOf(name) {
 }
 
 class Session {
-  lanes = new Lanes()
+  dedupSlots = new DedupSlots()
   #keeper
   #askedTTL // seconds
   #deadline = new Deadline()
@@ -143,7 +143,7 @@ class Session {
   }
 
   claim(target) {
-    const claim = new Claim(this, this.lanes.take(), target)
+    const claim = new Claim(this, this.dedupSlots.take(), target)
     this.#claims.add(claim)
     this.#idle = false
     return claim

@@ -116,8 +116,8 @@ describe("requests", { concurrency: 4 }, () => {
     return requests.map(({ query }) => Number(new URLSearchParams(query).get("request")))
   }
 
-  it("reuse the lanes of those that have ended", async (t) => {
-    // A slow try is sent twice. Its duplicate may withdraw its claim, and then it rightly takes another lane.
+  it("reuse the deduplication slots of those that have ended", async (t) => {
+    // A slow try is sent twice. Its duplicate may withdraw its claim, and then it rightly takes another slot.
     let numbers = await numbersOfFiveClaims(t)
     for (let i = 0; i < 5 && numbers.filter((n) => n === 2 + 128).length > 1; i++) {
       numbers = await numbersOfFiveClaims(t)

@@ -5,7 +5,7 @@ import { describe } from "node:test"
 import { DeniedError, LockedError, UnavailableError } from "fencelock"
 import { A, B, HANG, it, pass } from "./virtual.js"
 
-const LANES = 128
+const DEDUP_SLOTS = 128
 
 function abortAfter(seconds) {
   const controller = new AbortController()
@@ -20,7 +20,7 @@ describe("a waiter", () => {
     "a refusal": { status: 403 },
     "a break": { status: 409, problem: "not-held", delay: 0.3 },
   })) {
-    it(`frees its lane and its place in the session after ${end}`, async (sim) => {
+    it(`frees its deduplication slot and its place in the session after ${end}`, async (sim) => {
       const client = sim.client()
       sim.busy.add("a")
       await sim.during("POST locks", fault, async () => {
@@ -29,8 +29,8 @@ describe("a waiter", () => {
       })
 
       await client.lock("b", () => client.lock("c", () => {}))
-      const lanes = sim.seen("POST locks").map(({ query }) => query.request % LANES)
-      assert.deepEqual(lanes.slice(-2), [1, 2])
+      const slots = sim.seen("POST locks").map(({ query }) => query.request % DEDUP_SLOTS)
+      assert.deepEqual(slots.slice(-2), [1, 2])
 
       await pass(21)
       assert.equal(sim.seen("DELETE sessions").length, 1)

@@ -11,7 +11,7 @@ import pytest
 import rig
 
 import fencelock
-from fencelock import _clock, _http, _lanes
+from fencelock import _clock, _dedup, _http
 
 
 def take(client, name, **options):
@@ -48,7 +48,7 @@ def test_one_session_for_each_ttl(new_client, proxy, name):
     assert len(sessions_used(proxy)) == 2
 
 
-def test_lanes_are_reused(new_client, other, proxy, name):
+def test_dedup_slots_are_reused(new_client, other, proxy, name):
     def numbers_of_five_claims():
         earlier = len(proxy.requests("POST", "/v1/locks/"))
         client = new_client(proxy.url)
@@ -64,7 +64,7 @@ def test_lanes_are_reused(new_client, other, proxy, name):
         return [int(query["request"][0]) for query in queries]
 
     # A slow try is sent twice. Its duplicate may withdraw its claim, and then it
-    # rightly takes another lane.
+    # rightly takes another deduplication slot.
     for _ in range(5):
         numbers = numbers_of_five_claims()
         if numbers.count(2 + 128) <= 1:
@@ -72,11 +72,11 @@ def test_lanes_are_reused(new_client, other, proxy, name):
     assert set(numbers) == {1, 2, 2 + 128, 2 + 256, 1 + 128}
 
 
-def test_lanes_are_shared_evenly_once_all_are_busy():
-    lanes = _lanes.Lanes()
-    assert [lanes.take() for _ in range(300)] == list(range(1, 301))
-    lanes.free(100)
-    assert lanes.take() == 100 + 256
+def test_dedup_slots_are_shared_evenly_once_all_are_busy():
+    dedup_slots = _dedup.DedupSlots()
+    assert [dedup_slots.take() for _ in range(300)] == list(range(1, 301))
+    dedup_slots.free(100)
+    assert dedup_slots.take() == 100 + 256
 
 
 def test_clock_counts_suspension(monkeypatch):

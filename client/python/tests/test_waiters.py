@@ -8,7 +8,7 @@ import virtual
 from virtual import A, B
 
 import fencelock
-from fencelock._lanes import LANES
+from fencelock._dedup import DEDUP_SLOTS
 from fencelock._local_queue import MAX_QUEUED
 
 
@@ -20,13 +20,13 @@ def start_waiters(client, count, **options):
     return [asyncio.create_task(take()) for _ in range(count)]
 
 
-def lanes_of_polls(sim):
-    return sorted(int(poll.query["request"]) % LANES for poll in sim.open("POST locks"))
+def dedup_slots_of_polls(sim):
+    return sorted(int(poll.query["request"]) % DEDUP_SLOTS for poll in sim.open("POST locks"))
 
 
 @pytest.mark.parametrize("end", ["cancel", "timeout", "grant", "denied", "not-held"])
 @virtual.run
-async def test_waiters_free_their_places_and_lanes(sim, end):
+async def test_waiters_free_their_places_and_dedup_slots(sim, end):
     client = sim.client()
     sim.busy.add("a")
     first = start_waiters(client, 1)  # it stays, because an empty queue is dropped
@@ -47,7 +47,7 @@ async def test_waiters_free_their_places_and_lanes(sim, end):
     sim.busy.add("a")
     waiters = start_waiters(client, 2 * MAX_QUEUED)
     await asyncio.sleep(0.5)
-    assert lanes_of_polls(sim) == list(range(1, MAX_QUEUED + 1))
+    assert dedup_slots_of_polls(sim) == list(range(1, MAX_QUEUED + 1))
 
     await virtual.cancel(*first, *waiters)
     await asyncio.sleep(31)
@@ -67,7 +67,7 @@ async def test_waiter_takes_a_new_number_in_a_new_session(sim):
         # Two waiters with the same number would both get the lock.
         waiters += start_waiters(client, 1)
         await asyncio.sleep(0.5)
-        assert lanes_of_polls(sim) == list(range(1, count + 1))
+        assert dedup_slots_of_polls(sim) == list(range(1, count + 1))
 
     await virtual.cancel(*waiters)
 
@@ -80,7 +80,7 @@ async def test_waiter_that_is_broken_takes_a_new_number(sim):
 
     await waiter
     numbers = [int(each.query["request"]) for each in sim.seen("POST locks")]
-    assert numbers == [1, 1 + LANES, 1 + 2 * LANES]
+    assert numbers == [1, 1 + DEDUP_SLOTS, 1 + 2 * DEDUP_SLOTS]
 
 
 @virtual.run

@@ -33,9 +33,9 @@ func isSealedClaimTxn(txn *pb.TxnRequest) bool {
 
 // isRemoteClaimTxn is isClaimTxn for the two usual writes of a remote session:
 //
-//	If    the session is the caller's, and a compare of the lane holds; perhaps also of the claim, and of a semaphore's limit
+//	If    the session is the caller's, and a compare of the deduplication slot holds; perhaps also of the claim, and of a semaphore's limit
 //	Then  Get, and Put the claim; or Delete the claim
-//	      Put the lane, which may keep its lease
+//	      Put the slot, which may keep its lease
 func isRemoteClaimTxn(txn *pb.TxnRequest) bool {
 	then := txn.Success
 	if !isRemote(txn) || len(then) < 2 || len(then) > 3 || len(txn.Failure) != 0 {
@@ -46,21 +46,21 @@ func isRemoteClaimTxn(txn *pb.TxnRequest) bool {
 		return false
 	}
 
-	lane := then[len(then)-1].GetRequestPut()
-	if !bytes.Equal(lane.GetKey(), txn.Compare[1].Key) || lane.IgnoreValue || (lane.IgnoreLease && lane.Lease != 0) {
+	slot := then[len(then)-1].GetRequestPut()
+	if !bytes.Equal(slot.GetKey(), txn.Compare[1].Key) || slot.IgnoreValue || (slot.IgnoreLease && slot.Lease != 0) {
 		return false
 	}
 
 	write := then[len(then)-2]
 	claim := keyWrittenBy(write)
-	if len(claim) == 0 || bytes.Equal(lane.Key, claim) {
+	if len(claim) == 0 || bytes.Equal(slot.Key, claim) {
 		return false
 	}
 	return (isPut(write, claim) || isDelete(write, claim)) && (len(then) == 2 || isGet(then[0]))
 }
 
 // writesKeysOnce reports whether no two claim transactions write the same key, so that their flat form is valid too. Their scopes do not
-// prove that: the requests of a remote session all touch its user, and its lanes have another scope in a sealed transaction.
+// prove that: the requests of a remote session all touch its user, and its slots have another scope in a sealed transaction.
 // Our clients never send such transactions, but etcd panics if a put keeps the lease of a key that the same entry has deleted.
 func writesKeysOnce(txns []*pb.TxnRequest) bool {
 	keys := make([][]byte, 0, 2*len(txns))

@@ -97,29 +97,29 @@ func FuzzClaimTxnsAreValid(f *testing.F) {
 	})
 }
 
-// remoteClaim returns a claim transaction of a remote session, which puts a claim and a new lane.
+// remoteClaim returns a claim transaction of a remote session, which puts a claim and a new deduplication slot.
 func remoteClaim() *pb.TxnRequest {
-	claim, lane := []byte("app/lock/a/@/7-1"), []byte(remoteSeal+"1")
+	claim, slot := []byte("app/lock/a/@/7-1"), []byte(remoteSeal+"1")
 	return &pb.TxnRequest{
 		Compare: []*pb.Compare{
 			{Key: []byte(remoteSeal + "user"), Target: pb.Compare_VALUE, TargetUnion: &pb.Compare_Value{Value: []byte("ann")}},
-			{Key: lane, Target: pb.Compare_CREATE},
+			{Key: slot, Target: pb.Compare_CREATE},
 		},
 		Success: []*pb.RequestOp{
 			{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: claim}}},
 			{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: claim, Value: []byte("v"), Lease: 7}}},
-			{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: lane, Value: []byte("v"), Lease: 7}}},
+			{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: slot, Value: []byte("v"), Lease: 7}}},
 		},
 	}
 }
 
-// remoteRelease returns a claim transaction that deletes the claim of remoteClaim, and lets the lane keep its lease.
+// remoteRelease returns a claim transaction that deletes the claim of remoteClaim, and lets the slot keep its lease.
 func remoteRelease() *pb.TxnRequest {
 	txn := remoteClaim()
-	claim, lane := txn.Success[1].GetRequestPut(), txn.Success[2].GetRequestPut()
+	claim, slot := txn.Success[1].GetRequestPut(), txn.Success[2].GetRequestPut()
 	txn.Success = []*pb.RequestOp{
 		{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: claim.Key}}},
-		{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: lane.Key, IgnoreLease: true}}},
+		{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: slot.Key, IgnoreLease: true}}},
 	}
 	return txn
 }
@@ -152,7 +152,7 @@ func TestRemoteSessionsSendClaimTxns(t *testing.T) {
 
 	for _, req := range []remote.Request{
 		{Name: "a", Number: 1},
-		{Name: "a", Number: 129, Wait: time.Minute}, // reuses the lane
+		{Name: "a", Number: 129, Wait: time.Minute}, // reuses the slot
 		{Name: "b", Number: 2, Mode: keys.Permit, Permits: 3},
 	} {
 		req.Session = session

@@ -14,7 +14,7 @@ const (
 	sealSegment     = "/@seal/" // followed by a lease: the seal of one session, and its marks
 )
 
-// userName is the last segment of the key that names the owner of a remote session. The session's lanes are its siblings.
+// userName is the last segment of the key that names the owner of a remote session. The session's deduplication slots are its siblings.
 const userName = "user"
 
 // opOverhead is an upper bound on the bytes that an operation or a compare takes in an entry, besides its keys and its value.
@@ -134,7 +134,7 @@ func (f *footprint) add(key, end, value []byte) {
 		f.wide = f.wide || !(isPrefix && endsWithin(scope, end))
 	case inSession && name == userName: // every request of the session compares this key, but none changes it
 		return
-	case inSession: // a lane, the only part of a session that a request changes
+	case inSession: // a slot, the only part of a session that a request changes
 		scope = key
 	}
 
@@ -143,7 +143,7 @@ func (f *footprint) add(key, end, value []byte) {
 	f.scopes = append(f.scopes, hash.Sum64())
 }
 
-// nameInSession returns the last segment of a key that is the user or a lane of the transaction's remote session.
+// nameInSession returns the last segment of a key that is the user or a slot of the transaction's remote session.
 func (f *footprint) nameInSession(key []byte) (name string, ok bool) {
 	rest, ok := bytes.CutPrefix(key, f.session)
 	if !ok || f.session == nil || bytes.Contains(rest, []byte("/")) {

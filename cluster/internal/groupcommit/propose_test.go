@@ -104,7 +104,7 @@ func TestRefusedEntriesLeaveTheOthersAlone(t *testing.T) {
 }
 
 // The handler turns etcd's refusal into the error that callers know.
-func TestMissingLaneIsLeftToTheHandler(t *testing.T) {
+func TestMissingDedupSlotIsLeftToTheHandler(t *testing.T) {
 	p := startProposer(t, 0)
 	require.Must(p.Server.Put(t.Context(), &pb.PutRequest{Key: []byte(remoteSeal + "user"), Value: []byte("ann")}))(t)
 

@@ -48,7 +48,7 @@ func TestSessionSharedByCallersStaysSmall(t *testing.T) {
 	stored, err := members.Client(t).Get(t.Context(), "fencelock/", clientv3.WithPrefix(), clientv3.WithCountOnly())
 	require.NoError(t, err)
 	if stored.Count != 128+2 {
-		t.Errorf("got %d keys, want the lanes, the user and the seal", stored.Count)
+		t.Errorf("got %d keys, want the deduplication slots, the user and the seal", stored.Count)
 	}
 }
 
@@ -74,10 +74,10 @@ func TestRequestsOfASessionShareEntries(t *testing.T) {
 	require.Eventually(t, 2*require.Timeout, time.Millisecond, "a lock and unlock cost less than a fifth of an entry", func() bool {
 		s, before := a.openSession("ttl=60"), entries()
 		var calling sync.WaitGroup
-		for lane := range callers {
+		for slot := range callers {
 			calling.Go(func() {
 				for i := range pairs {
-					request := fmt.Sprintf("/v1/locks/%d?%s", lane, s.request(1+lane+128*i))
+					request := fmt.Sprintf("/v1/locks/%d?%s", slot, s.request(1+slot+128*i))
 					send("POST", request)
 					send("DELETE", request)
 				}

@@ -76,7 +76,7 @@ func TestRenewalListsClaims(t *testing.T) {
 	a.take("other", a.openSession("ttl=60").request(1))
 
 	held := []string{a.take("a", s.request(1)), a.take("b", s.request(2)+"&shared=true"), a.take("b", s.request(3)+"&limit=2")}
-	for n := 4; n < 140; n++ { // more claims than there are lanes, and more than one transaction can read
+	for n := 4; n < 140; n++ { // more claims than there are deduplication slots, and more than one transaction can read
 		held = append(held, a.take(fmt.Sprint("many/", n), s.request(n)))
 	}
 	a.wantClaims(s, held...)
@@ -232,8 +232,8 @@ func TestSessionWaiterKeepsItsPlace(t *testing.T) {
 	}
 }
 
-// A member guesses from a request's number whether its lane exists. A wrong guess only takes longer.
-func TestLanesThatAreNotAsExpected(t *testing.T) {
+// A member guesses from a request's number whether its slot exists. A wrong guess only takes longer.
+func TestDedupSlotsThatAreNotAsExpected(t *testing.T) {
 	a := startAPIInMember(t, startMember(t))
 	s := a.openSession("ttl=60")
 	a.want(204, "DELETE /v1/locks/a?"+s.request(1+1280), "", a.take("a", s.request(1+1280)))

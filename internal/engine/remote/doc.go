@@ -11,15 +11,15 @@
 //
 // All keys of a session are attached to its lease. A hold has only the first two of these:
 //
-//	<queue>/<id>-<lane>  a claim; <id> is the lease, or for a hold a hash of the session's name and user
-//	<seal>               this or a lane is put with each release, which shows that the claim was not broken
+//	<queue>/<id>-<slot>  a claim; <id> is the lease, or for a hold a hash of the session's name and user
+//	<seal>               this or a slot is put with each release, which shows that the claim was not broken
 //	<seal>/user          who has opened the session
-//	<seal>/<lane>        the highest request number that was used in this lane, and the key of its claim or "released"
+//	<seal>/<slot>        a deduplication slot: the highest request number used in it, and the key of its claim or "released"
 //
 // Claims reuse their keys, because etcd's index keeps deleted keys until a compaction, and every read of the queue
-// walks them. If an earlier request in the same lane is still in the queue, the key gets the suffix -<n>.
+// walks them. If an earlier request in the same slot is still in the queue, the key gets the suffix -<n>.
 //
-// A request in an open session normally changes only its claim and its lane, in transactions that have no nested ones. So
+// A request in an open session normally changes only its claim and its slot, in transactions that have no nested ones. So
 // members can commit many requests of one session in a single Raft entry, and check the user's rights once for each key.
 // Members also recognize the shapes of the usual claim and release, and let those of all users share one proposal.
 //
@@ -32,14 +32,15 @@
 //  1. A session is opened once. etcd chooses the ID of its lease, so a late grant cannot revive it, and the
 //     opening transaction requires that the lease has no seal yet, and puts one. From then on, a hold's lease
 //     that does not carry the claim never will, and may be revoked.
-//  2. A number is used once. Request n uses lane n mod 128. The transaction that puts its claim requires that
-//     the lane is below n, and raises it to n; so does a cancellation. Lanes never fall, so a duplicate that
+//  2. A number is used once. Request n uses deduplication slot n mod 128, much as a request of an NFSv4.1
+//     session uses one of its slots. The transaction that puts its claim requires that
+//     the slot is below n, and raises it to n; so does a cancellation. Slots never fall, so a duplicate that
 //     arrives after a release creates nothing, and the state does not grow with the number of requests. The
-//     price is that a request which has been overtaken in its lane is refused, and needs a new number. Nothing
+//     price is that a request which has been overtaken in its slot is refused, and needs a new number. Nothing
 //     remembers a hold that has ended, so a caller that repeats it after that acquires a new one.
 //  3. A failed compare proves nothing, since a duplicate may have succeeded. The claim is read with the
 //     transaction or after it, and only that decides what happens next. A claim that exists is continued.
-//     To change or delete it, a transaction compares its mod revision, or the lane that names it.
+//     To change or delete it, a transaction compares its mod revision, or the slot that names it.
 //  4. If a request names its session, only the caller gives up a claim that waits, since any call may be a
 //     duplicate of one that is still running. The exception is a try, whose claim is tentative. Of two
 //     duplicates, one may find the lock taken and the other, a moment later, free. So the first deletes the

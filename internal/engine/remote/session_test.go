@@ -54,7 +54,7 @@ func TestClaimArrivesAfterItsCancellation(t *testing.T) {
 }
 
 // A request that never arrived is canceled twice. Its claim would have had the same key as that of the holder.
-func TestCancellationSparesTheHolderInItsLane(t *testing.T) {
+func TestCancellationSparesTheHolderInItsDedupSlot(t *testing.T) {
 	s, c, _ := openSession(t, new(grpcfault.Injector))
 	require.Must(remote.Acquire(bounded(t), core.Of(c), remote.Request{Name: "a", Session: s, Number: 1}))(t)
 

@@ -99,7 +99,8 @@ type SealValue struct {
 }
 
 // ParseSeal parses a key of the type [SealKey] and its value. It returns the zero SealValue for the other keys of
-// a seal: the marks of a session's transaction, and the user and the lanes of a remote session. A lane that a release has put counts as a seal.
+// a seal: the marks of a session's transaction, and the user and the deduplication slots of a remote session.
+// A slot that a release has put counts as a seal.
 func ParseSeal(key string, value []byte, lease int64) SealValue {
 	name, user, ok := cutSeal(value)
 	if !ok || strings.HasSuffix(key, SealUserSuffix) {
@@ -111,7 +112,7 @@ func ParseSeal(key string, value []byte, lease int64) SealValue {
 	return SealValue{Name: string(name), User: printable(string(user))}
 }
 
-// cutSeal splits the value of a seal. It rejects the value of a mark (which is empty) and of a lane in use (which contains a space).
+// cutSeal splits the value of a seal. It rejects the value of a mark (which is empty) and of a slot in use (which contains a space).
 func cutSeal(value []byte) (name, user []byte, ok bool) {
 	name, user, _ = bytes.Cut(value, []byte{'@'})
 	for _, c := range name {

@@ -36,10 +36,10 @@ class SessionsTest extends ClientTestBase {
     }
 
     @Test
-    void lanesAreReused() throws Exception {
+    void dedupSlotsAreReused() throws Exception {
         client.unfenced().lock(name + "/taken", WAIT);
 
-        // A slow try is sent twice. Its duplicate may withdraw its claim, and then it rightly takes another lane.
+        // A slow try is sent twice. Its duplicate may withdraw its claim, and then it rightly takes another slot.
         List<Integer> numbers = numbersOfFiveClaims();
         for (int i = 0; i < 5 && Collections.frequency(numbers, 2 + 128) > 1; i++) {
             numbers = numbersOfFiveClaims();
