@@ -22,7 +22,7 @@ type Semaphore struct {
 type Permit struct{ *holder }
 
 // Name returns the name of the semaphore.
-func (p *Permit) Name() string { return p.ticket.entry.Lock }
+func (p *Permit) Name() string { return p.acquisition.claim.Lock }
 
 // Semaphore returns the named semaphore, which has 1 to [MaxPermits] permits. It sends no request. All users of a
 // semaphore must pass the same number; a different one is accepted only while there are no holders or waiters.

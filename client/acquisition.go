@@ -18,59 +18,61 @@ import (
 // its claim. A healthy cluster answers within this time, so nothing is left when the call returns.
 const withdrawTimeout = 250 * time.Millisecond
 
-// ticket is one request's place in its queue. It puts the claim, and is solely responsible for deleting it.
-type ticket struct {
+// acquisition is one request's attempt to get its lock. It puts the claim, and is solely responsible for deleting it.
+type acquisition struct {
 	session   *Session
 	request   request
-	turnstile *turnstile // the turnstile that this ticket holds, or nil
+	turnstile *turnstile // the turnstile that this acquisition holds, or nil
 	waited    bool       // another claim has held it up, at the turnstile or in the queue
 	movable   bool       // the request may move to another default session
 	reserved  int        // how many claims count towards the session's size
 
-	entry  queue.Entry       // the claim; its token is 0 until it is known to have been put
+	claim  queue.Entry       // the claim; its token is 0 until it is known to have been put
 	value  keys.ClaimValue   // the value stored in the claim
 	number int               // the number in the claim's key
 	put    *sessiontxn.Write // the write that puts the claim; nil once its outcome is recorded
 }
 
-func (s *Session) newTicket(req request, movable bool) *ticket {
+func (s *Session) newAcquisition(req request, movable bool) *acquisition {
 	q := queue.Queue{Space: s.client.core.Space, Lock: req.name, Mode: req.mode, Permits: req.permits}
-	return &ticket{session: s, request: req, movable: movable, entry: queue.Entry{Queue: q}}
+	return &acquisition{session: s, request: req, movable: movable, claim: queue.Entry{Queue: q}}
 }
 
-func (t *ticket) waiter() queue.Waiter { return queue.Waiter{Conn: t.session.conn, Entry: t.entry} }
+func (a *acquisition) waiter() queue.Waiter {
+	return queue.Waiter{Conn: a.session.conn, Entry: a.claim}
+}
 
 // prepare waits until no other goroutine of the session has a claim on the same lock, and builds the claim's value.
-func (t *ticket) prepare(ctx context.Context) (err error) {
-	s := t.session
-	turnstile, err := s.turnstiles.enter(ctx, t.request)
-	if errors.Is(err, context.DeadlineExceeded) && t.waitedForOthers(ctx, turnstile) {
+func (a *acquisition) prepare(ctx context.Context) (err error) {
+	s := a.session
+	turnstile, err := s.turnstiles.enter(ctx, a.request)
+	if errors.Is(err, context.DeadlineExceeded) && a.waitedForOthers(ctx, turnstile) {
 		// Callers that time out together share one lookup of the holder, because thousands would delay the next handoffs.
-		_, err, _ = turnstile.lookups.Do("", func() (any, error) { return nil, t.waiter().GiveUp(ctx, true) })
+		_, err, _ = turnstile.lookups.Do("", func() (any, error) { return nil, a.waiter().GiveUp(ctx, true) })
 	}
 	if err != nil {
 		return err
 	}
-	t.turnstile = turnstile
-	t.waited = turnstile.claimedSince(time.Time{})
+	a.turnstile = turnstile
+	a.waited = turnstile.claimedSince(time.Time{})
 
-	if err := t.reserve(); err != nil {
+	if err := a.reserve(); err != nil {
 		return err
 	}
-	t.value, err = s.claimValue(ctx, t.entry.Queue, t.request)
+	a.value, err = s.claimValue(ctx, a.claim.Queue, a.request)
 	return err
 }
 
 // enqueue puts the claim, and returns its position.
-func (t *ticket) enqueue(ctx context.Context) (queue.Position, error) {
+func (a *acquisition) enqueue(ctx context.Context) (queue.Position, error) {
 	for {
-		at, applied, err := t.putClaim(ctx, sessiontxn.NewEnqueue(t.newClaim()))
+		at, applied, err := a.putClaim(ctx, sessiontxn.NewEnqueue(a.newClaim()))
 		if applied || err != nil {
 			return at, err
 		}
 
 		// Another tool has taken the key, or the semaphore's stored number of permits differs from the request's.
-		if err := t.entry.AgreeOnPermits(ctx, t.session.conn); err != nil {
+		if err := a.claim.AgreeOnPermits(ctx, a.session.conn); err != nil {
 			return at, err
 		}
 	}
@@ -78,54 +80,54 @@ func (t *ticket) enqueue(ctx context.Context) (queue.Position, error) {
 
 // putClaim sends a write that puts the claim, and returns its position. If the write is not applied, and there is
 // no error, one of its conditions did not hold.
-func (t *ticket) putClaim(ctx context.Context, put *sessiontxn.Write) (at queue.Position, applied bool, err error) {
-	t.put = put
-	if err := t.session.lifetime.Committer.Do(ctx, put); errors.Is(err, sessiontxn.ErrUnanswered) {
+func (a *acquisition) putClaim(ctx context.Context, put *sessiontxn.Write) (at queue.Position, applied bool, err error) {
+	a.put = put
+	if err := a.session.lifetime.Committer.Do(ctx, put); errors.Is(err, sessiontxn.ErrUnanswered) {
 		return at, false, err // withdraw waits for the outcome
 	}
 
-	t.recordPut()
+	a.recordPut()
 	if put.Err != nil || !put.Applied {
 		return at, false, put.Err
 	}
 
-	at, known := put.Position(t.entry)
+	at, known := put.Position(a.claim)
 	if !known {
-		at, err = queue.Locate(ctx, t.session.conn, t.entry, nil, 0)
+		at, err = queue.Locate(ctx, a.session.conn, a.claim, nil, 0)
 	}
 	return at, true, err
 }
 
 // newClaim chooses a key in the queue, and returns the claim to put there.
-func (t *ticket) newClaim() sessiontxn.Claim {
-	s, prefix := t.session, t.entry.Prefix()
-	t.number = s.claimNumbers.take(prefix)
-	t.entry.Key = keys.ClaimIn(prefix, s.Lease(), t.number)
-	return sessiontxn.Claim{Entry: t.entry, Value: t.value, Lease: s.lifetime.Lease.ID}
+func (a *acquisition) newClaim() sessiontxn.Claim {
+	s, prefix := a.session, a.claim.Prefix()
+	a.number = s.claimNumbers.take(prefix)
+	a.claim.Key = keys.ClaimIn(prefix, s.Lease(), a.number)
+	return sessiontxn.Claim{Entry: a.claim, Value: a.value, Lease: s.lifetime.Lease.ID}
 }
 
 // recordPut records the outcome of the write that puts the claim.
-func (t *ticket) recordPut() {
-	put := t.put
-	t.put = nil
+func (a *acquisition) recordPut() {
+	put := a.put
+	a.put = nil
 	if put.Applied {
-		t.entry.Token = fencing.Token(put.Revision)
-		t.turnstile.noteClaim()
+		a.claim.Token = fencing.Token(put.Revision)
+		a.turnstile.noteClaim()
 		return
 	}
 
 	// If the write's only condition was that its key did not exist, another tool must have put that key.
 	// In that case the number stays taken, so that the next attempt chooses another key.
-	if keyExists := put.Err == nil && !t.request.try && t.request.mode != keys.Permit; !keyExists {
-		t.session.claimNumbers.free(t.entry.Prefix(), t.number)
+	if keyExists := put.Err == nil && !a.request.try && a.request.mode != keys.Permit; !keyExists {
+		a.session.claimNumbers.free(a.claim.Prefix(), a.number)
 	}
 }
 
 // release submits the deletion of the claim, and then lets the next goroutine through the turnstile. It
 // returns nil if there is no claim.
-func (t *ticket) release(when sessiontxn.Timing) (deletion *sessiontxn.Write) {
-	s, e := t.session, t.entry
-	if s.turnstiles.hasWaiters(t.turnstile) {
+func (a *acquisition) release(when sessiontxn.Timing) (deletion *sessiontxn.Write) {
+	s, e := a.session, a.claim
+	if s.turnstiles.hasWaiters(a.turnstile) {
 		when = sessiontxn.WithNext // one commit deletes this claim and puts the next
 	}
 
@@ -133,45 +135,45 @@ func (t *ticket) release(when sessiontxn.Timing) (deletion *sessiontxn.Write) {
 		decided := s.client.core.Pending.Add(e.Lock)
 		s.lifetime.Pin() // a retired session would otherwise close, and give up on the deletion
 		deletion = sessiontxn.NewDelete(e.Lock, e.Key, e.Token, func() {
-			s.claimNumbers.free(e.Prefix(), t.number)
+			s.claimNumbers.free(e.Prefix(), a.number)
 			decided()
 			s.lifetime.Unpin()
 		})
 		s.lifetime.Committer.Submit(deletion, when)
 	}
 
-	t.unreserve()
-	s.turnstiles.leave(t.turnstile)
+	a.unreserve()
+	s.turnstiles.leave(a.turnstile)
 	return deletion
 }
 
 // withdraw gives up the claim after a failure, and returns the error for the caller.
-func (t *ticket) withdraw(ctx context.Context, failure error) error {
-	err := t.explain(ctx, failure)
-	t.releaseAndWait()
+func (a *acquisition) withdraw(ctx context.Context, failure error) error {
+	err := a.explain(ctx, failure)
+	a.releaseAndWait()
 	return err
 }
 
-// releaseAndWait releases a ticket whose claim may still be in flight. It waits for its deletion
+// releaseAndWait releases an acquisition whose claim may still be in flight. It waits for its deletion
 // for at most withdrawTimeout, and leaves the rest to the background.
-func (t *ticket) releaseAndWait() {
-	s := t.session
-	if t.put == nil && t.entry.Token == 0 {
-		t.release(sessiontxn.Now)
+func (a *acquisition) releaseAndWait() {
+	s := a.session
+	if a.put == nil && a.claim.Token == 0 {
+		a.release(sessiontxn.Now)
 		return
 	}
 
 	withdrawn := make(chan struct{})
-	decided := s.client.core.Pending.Add(t.request.name)
+	decided := s.client.core.Pending.Add(a.request.name)
 	s.lifetime.Go(func() {
 		defer close(withdrawn)
-		if t.put != nil {
+		if a.put != nil {
 			// sim:reached queue: a caller leaves before its claim is answered
-			<-t.put.Done()
-			t.recordPut()
+			<-a.put.Done()
+			a.recordPut()
 		}
 
-		if deletion := t.release(sessiontxn.Now); deletion != nil {
+		if deletion := a.release(sessiontxn.Now); deletion != nil {
 			<-deletion.Done()
 		}
 		decided()
@@ -184,24 +186,24 @@ func (t *ticket) releaseAndWait() {
 }
 
 // explain returns the error for a caller that gets no lock.
-func (t *ticket) explain(ctx context.Context, err error) error {
-	s, req := t.session, t.request
+func (a *acquisition) explain(ctx context.Context, err error) error {
+	s, req := a.session, a.request
 	unanswered := errors.Is(err, sessiontxn.ErrNotSent) || errors.Is(err, sessiontxn.ErrUnanswered) || errors.Is(err, ErrUnavailable)
 	switch lost, ended := s.Err(), conn.CallerErr(ctx); {
 	case errors.Is(err, ErrLocked), errors.Is(err, errRetired):
 		return err
-	case lost != nil && t.entry.Token == 0 && s.client.core.ErrIfClosed() == nil:
+	case lost != nil && a.claim.Token == 0 && s.client.core.ErrIfClosed() == nil:
 		return fmt.Errorf("%v: %w: %w", req, errNoClaim, lost)
 	case lost != nil:
 		return fmt.Errorf("%v: %w", req, lost)
 	case errors.Is(err, queue.ErrClaimGone):
-		if broken := breaks.Find(ctx, s.client.core, t.entry); broken != nil {
+		if broken := breaks.Find(ctx, s.client.core, a.claim); broken != nil {
 			return fmt.Errorf("%w: %w: %w", ErrLost, err, broken)
 		}
 		s.lifetime.RenewNow() // find out whether the whole lease is gone
 		return fmt.Errorf("%w: %w: it was broken, or the session's lease ended", ErrLost, err)
-	case errors.Is(ended, context.DeadlineExceeded) && t.waitedForOthers(ctx, t.turnstile):
-		return t.waiter().GiveUp(ctx, true)
+	case errors.Is(ended, context.DeadlineExceeded) && a.waitedForOthers(ctx, a.turnstile):
+		return a.waiter().GiveUp(ctx, true)
 	case errors.Is(ended, context.DeadlineExceeded):
 		return fmt.Errorf("%v: %w: %w", req, s.conn.Unavailable(), ended)
 	case ended != nil:
@@ -217,6 +219,6 @@ func (t *ticket) explain(ctx context.Context, err error) error {
 //
 // A lock that goroutines keep handing to each other has no claim for most of the time, because each handoff takes a
 // commit. So the absence of a claim suggests an outage only once that commit is overdue.
-func (t *ticket) waitedForOthers(ctx context.Context, at *turnstile) bool {
-	return t.entry.Token == 0 && at.claimedSince(t.session.outageBefore(ctx))
+func (a *acquisition) waitedForOthers(ctx context.Context, at *turnstile) bool {
+	return a.claim.Token == 0 && at.claimedSince(a.session.outageBefore(ctx))
 }

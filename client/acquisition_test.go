@@ -306,7 +306,7 @@ func TestLateClaimAfterARefusal(t *testing.T) {
 }
 
 // However a request ends, it returns all that it took from its session, which can then retire.
-func TestEveryTicketReturnsWhatItTook(t *testing.T) {
+func TestEveryAcquisitionReturnsWhatItTook(t *testing.T) {
 	t.Parallel()
 	f := newFaulty(t, require.Timeout)
 	mustLock(t, dial(t, f.endpoints), "taken")
