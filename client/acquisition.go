@@ -20,12 +20,12 @@ const withdrawTimeout = 250 * time.Millisecond
 
 // acquisition is one request's attempt to get its lock. It puts the claim, and is solely responsible for deleting it.
 type acquisition struct {
-	session   *Session
-	request   request
-	turnstile *turnstile // the turnstile that this acquisition holds, or nil
-	waited    bool       // another claim has held it up, at the turnstile or in the queue
-	movable   bool       // the request may move to another default session
-	reserved  int        // how many claims count towards the session's size
+	session    *Session
+	request    request
+	localQueue *localQueue // the local queue that this acquisition is at the head of, or nil
+	waited     bool        // another claim has held it up, in the local queue or in the cluster's
+	movable    bool        // the request may move to another default session
+	reserved   int         // how many claims count towards the session's size
 
 	claim  queue.Entry       // the claim; its token is 0 until it is known to have been put
 	value  keys.ClaimValue   // the value stored in the claim
@@ -45,16 +45,16 @@ func (a *acquisition) waiter() queue.Waiter {
 // prepare waits until no other goroutine of the session has a claim on the same lock, and builds the claim's value.
 func (a *acquisition) prepare(ctx context.Context) (err error) {
 	s := a.session
-	turnstile, err := s.turnstiles.enter(ctx, a.request)
-	if errors.Is(err, context.DeadlineExceeded) && a.waitedForOthers(ctx, turnstile) {
+	local, err := s.localQueues.enter(ctx, a.request)
+	if errors.Is(err, context.DeadlineExceeded) && a.waitedForOthers(ctx, local) {
 		// Callers that time out together share one lookup of the holder, because thousands would delay the next handoffs.
-		_, err, _ = turnstile.lookups.Do("", func() (any, error) { return nil, a.waiter().GiveUp(ctx, true) })
+		_, err, _ = local.lookups.Do("", func() (any, error) { return nil, a.waiter().GiveUp(ctx, true) })
 	}
 	if err != nil {
 		return err
 	}
-	a.turnstile = turnstile
-	a.waited = turnstile.claimedSince(time.Time{})
+	a.localQueue = local
+	a.waited = local.claimedSince(time.Time{})
 
 	if err := a.reserve(); err != nil {
 		return err
@@ -112,7 +112,7 @@ func (a *acquisition) recordPut() {
 	a.put = nil
 	if put.Applied {
 		a.claim.Token = fencing.Token(put.Revision)
-		a.turnstile.noteClaim()
+		a.localQueue.noteClaim()
 		return
 	}
 
@@ -123,11 +123,11 @@ func (a *acquisition) recordPut() {
 	}
 }
 
-// release submits the deletion of the claim, and then lets the next goroutine through the turnstile. It
+// release submits the deletion of the claim, and then makes way for the next goroutine in the local queue. It
 // returns nil if there is no claim.
 func (a *acquisition) release(when sessiontxn.Timing) (deletion *sessiontxn.Write) {
 	s, e := a.session, a.claim
-	if s.turnstiles.hasWaiters(a.turnstile) {
+	if s.localQueues.hasWaiters(a.localQueue) {
 		when = sessiontxn.WithNext // one commit deletes this claim and puts the next
 	}
 
@@ -143,7 +143,7 @@ func (a *acquisition) release(when sessiontxn.Timing) (deletion *sessiontxn.Writ
 	}
 
 	a.unreserve()
-	s.turnstiles.leave(a.turnstile)
+	s.localQueues.leave(a.localQueue)
 	return deletion
 }
 
@@ -202,7 +202,7 @@ func (a *acquisition) explain(ctx context.Context, err error) error {
 		}
 		s.lifetime.RenewNow() // find out whether the whole lease is gone
 		return fmt.Errorf("%w: %w: it was broken, or the session's lease ended", ErrLost, err)
-	case errors.Is(ended, context.DeadlineExceeded) && a.waitedForOthers(ctx, a.turnstile):
+	case errors.Is(ended, context.DeadlineExceeded) && a.waitedForOthers(ctx, a.localQueue):
 		return a.waiter().GiveUp(ctx, true)
 	case errors.Is(ended, context.DeadlineExceeded):
 		return fmt.Errorf("%v: %w: %w", req, s.conn.Unavailable(), ended)
@@ -219,6 +219,6 @@ func (a *acquisition) explain(ctx context.Context, err error) error {
 //
 // A lock that goroutines keep handing to each other has no claim for most of the time, because each handoff takes a
 // commit. So the absence of a claim suggests an outage only once that commit is overdue.
-func (a *acquisition) waitedForOthers(ctx context.Context, at *turnstile) bool {
-	return a.claim.Token == 0 && at.claimedSince(a.session.outageBefore(ctx))
+func (a *acquisition) waitedForOthers(ctx context.Context, local *localQueue) bool {
+	return a.claim.Token == 0 && local.claimedSince(a.session.outageBefore(ctx))
 }

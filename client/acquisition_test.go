@@ -340,7 +340,7 @@ func TestEveryAcquisitionReturnsWhatItTook(t *testing.T) {
 			f.faults.Set(1, claimPut("taken"), grpcfault.Before(func(grpcfault.Request) { cancel() }))
 			wantError(t, "Lock", errOf(s.Lock(ctx, "taken")), context.Canceled)
 		},
-		"a timeout at the turnstile": func(s *client.Session) {
+		"a timeout in the local queue": func(s *client.Session) {
 			l := mustLock(t, s, "a")
 			wantError(t, "Lock", errOf(s.Lock(within(t, 50*time.Millisecond), "a")), context.DeadlineExceeded)
 			mustUnlock(t, l)

@@ -43,7 +43,7 @@ func mostClaims(t *testing.T, etcd *clientv3.Client, lock string, since int64) i
 
 // Each of 64 goroutines gets the lock as often as it requests it, for one commit each
 // time.
-func TestTurnstileServesEverybodyForOneCommitEach(t *testing.T) {
+func TestLocalQueueServesEverybodyForOneCommitEach(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
 	etcd := cluster.Client(t)
@@ -63,9 +63,9 @@ func TestTurnstileServesEverybodyForOneCommitEach(t *testing.T) {
 			}
 		})
 	}
-	eventually(t, "everybody waits at the turnstile", func() bool { return s.WaitersAtTurnstile("orders") == goroutines })
+	eventually(t, "everybody waits in the local queue", func() bool { return s.WaitersInLocalQueue("orders") == goroutines })
 	if got := revision(t, etcd); got != before {
-		t.Errorf("%d commits by goroutines that wait at the turnstile, want none", got-before)
+		t.Errorf("%d commits by goroutines that wait in the local queue, want none", got-before)
 	}
 
 	mustUnlock(t, first)
@@ -131,13 +131,13 @@ func TestProcessesAlternate(t *testing.T) {
 	awaitQueue(t, etcd, "orders", 0)
 }
 
-func awaitAtTurnstile(t *testing.T, s *client.Session, n int) {
+func awaitInLocalQueue(t *testing.T, s *client.Session, n int) {
 	t.Helper()
-	eventually(t, fmt.Sprintf("%d goroutines wait at the turnstile", n), func() bool { return s.WaitersAtTurnstile("orders") == n })
+	eventually(t, fmt.Sprintf("%d goroutines wait in the local queue", n), func() bool { return s.WaitersInLocalQueue("orders") == n })
 }
 
-// A goroutine that gives up at the turnstile sends nothing to the cluster.
-func TestCancelAtTheTurnstileSendsNothing(t *testing.T) {
+// A goroutine that gives up in the local queue sends nothing to the cluster.
+func TestCancelInTheLocalQueueSendsNothing(t *testing.T) {
 	t.Parallel()
 	var requests atomic.Int64
 	count := onCall(func(request any) {
@@ -153,7 +153,7 @@ func TestCancelAtTheTurnstileSendsNothing(t *testing.T) {
 	held := mustLock(t, s, "orders")
 	ctx, cancel := context.WithCancel(t.Context())
 	waiting := goLock(ctx, s, "orders")
-	awaitAtTurnstile(t, s, 1)
+	awaitInLocalQueue(t, s, 1)
 
 	before := requests.Load()
 	began := time.Now()
@@ -173,9 +173,9 @@ func TestCancelAtTheTurnstileSendsNothing(t *testing.T) {
 	mustUnlock(t, mustLock(t, s, "orders"))
 }
 
-// If a goroutine times out at the turnstile, its error names the client that holds the lock, not
-// the goroutine that has passed the turnstile.
-func TestTimeoutAtTheTurnstileNamesTheHolder(t *testing.T) {
+// If a goroutine times out in the local queue, its error names the client that holds the lock, not
+// the goroutine at the head of the local queue.
+func TestTimeoutInTheLocalQueueNamesTheHolder(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
 	etcd := cluster.Client(t)
@@ -201,7 +201,7 @@ func TestLocalQueueGoesOnAfterABrokenClaim(t *testing.T) {
 			s := newSession(t, newClient(t, cluster, "a"), time.Minute)
 			held := mustLock(t, s, "orders")
 			next := goLock(t.Context(), s, "orders")
-			awaitAtTurnstile(t, s, 1)
+			awaitInLocalQueue(t, s, 1)
 
 			if _, err := etcd.Delete(t.Context(), string(claimOf(t, etcd, held).Key)); err != nil {
 				t.Fatal(err)
@@ -223,7 +223,7 @@ func TestLocalQueueGoesOnAfterABrokenClaim(t *testing.T) {
 }
 
 // The claim of a waiter is deleted. It fails, and the goroutines behind it go on waiting.
-func TestTurnstileOpensAfterABrokenWaiter(t *testing.T) {
+func TestLocalQueueMovesOnAfterABrokenWaiter(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
 	etcd := cluster.Client(t)
@@ -234,7 +234,7 @@ func TestTurnstileOpensAfterABrokenWaiter(t *testing.T) {
 	var others []<-chan locktest.Result[*client.Lock]
 	for i := range 3 {
 		others = append(others, goLock(t.Context(), s, "orders"))
-		awaitAtTurnstile(t, s, i+1)
+		awaitInLocalQueue(t, s, i+1)
 	}
 
 	if _, err := etcd.Delete(t.Context(), string(queueOf(t, etcd, "orders")[1].Key)); err != nil {
@@ -258,14 +258,14 @@ func TestHandOverAfterTheLeaseEndedIsLost(t *testing.T) {
 	s := newSession(t, newClient(t, cluster, "a"), time.Minute)
 	held := mustLock(t, s, "orders")
 	next := goLock(t.Context(), s, "orders")
-	awaitAtTurnstile(t, s, 1)
+	awaitInLocalQueue(t, s, 1)
 
 	revoke(t, etcd, s)
 	wantError(t, "Unlock", held.Unlock(t.Context()), client.ErrLost)
 	wantError(t, "Lock of the next", locktest.Await(t, next, "the next goroutine").Err, client.ErrLost)
 }
 
-func TestEndOfTheSessionEndsWaitsAtTheTurnstile(t *testing.T) {
+func TestEndOfTheSessionEndsWaitsInTheLocalQueue(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		end  func(*testing.T, *clientv3.Client, *client.Session)
@@ -285,7 +285,7 @@ func TestEndOfTheSessionEndsWaitsAtTheTurnstile(t *testing.T) {
 			for range waiters {
 				waiting = append(waiting, goLock(context.Background(), s, "orders"))
 			}
-			awaitAtTurnstile(t, s, waiters)
+			awaitInLocalQueue(t, s, waiters)
 
 			c.end(t, etcd, s)
 			for _, w := range waiting {
@@ -299,8 +299,8 @@ func TestEndOfTheSessionEndsWaitsAtTheTurnstile(t *testing.T) {
 	}
 }
 
-// The goroutine that has passed the turnstile gives up. The next one puts a claim of its own, with its labels.
-func TestTurnstileOpensWhenAWaiterGivesUp(t *testing.T) {
+// The goroutine at the head of the local queue gives up. The next one puts a claim of its own, with its labels.
+func TestLocalQueueMovesOnWhenAWaiterGivesUp(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
 	etcd := cluster.Client(t)
@@ -311,7 +311,7 @@ func TestTurnstileOpensWhenAWaiterGivesUp(t *testing.T) {
 	head := goLock(ctx, labeled{s, "one"}, "orders")
 	awaitQueue(t, etcd, "orders", 2)
 	next := goLock(t.Context(), labeled{s, "two"}, "orders")
-	awaitAtTurnstile(t, s, 1)
+	awaitInLocalQueue(t, s, 1)
 	passed := queueOf(t, etcd, "orders")[1].CreateRevision
 
 	cancel()
@@ -341,11 +341,11 @@ func TestCancelDuringAHandOver(t *testing.T) {
 
 			ctx, cancel := context.WithCancel(t.Context())
 			leaver := goLock(ctx, f, "orders")
-			awaitAtTurnstile(t, f.Session, 1)
+			awaitInLocalQueue(t, f.Session, 1)
 			var last <-chan locktest.Result[*client.Lock]
 			if waiters == 2 {
 				last = goLock(t.Context(), f, "orders")
-				awaitAtTurnstile(t, f.Session, 2)
+				awaitInLocalQueue(t, f.Session, 2)
 			}
 
 			left := make(chan struct{})
@@ -377,7 +377,7 @@ func TestHandOverWithoutAnAnswer(t *testing.T) {
 			f := newHedging(t, require.Timeout)
 			held := mustLock(t, f, "orders")
 			next := goLock(t.Context(), f, "orders")
-			awaitAtTurnstile(t, f.Session, 1)
+			awaitInLocalQueue(t, f.Session, 1)
 
 			lost := f.faults.Set(1, claimDelete("orders"), fault)
 			began := time.Now()
@@ -408,7 +408,7 @@ func TestHandOverThatLandsAfterItsUnlockWasGivenUp(t *testing.T) {
 	held := mustLock(t, f, "orders")
 	ctx, cancel := context.WithCancel(t.Context())
 	next := goLock(ctx, f, "orders")
-	awaitAtTurnstile(t, f.Session, 1)
+	awaitInLocalQueue(t, f.Session, 1)
 
 	lost := f.faults.Set(grpcfault.All, claimDelete("orders"), grpcfault.Drop)
 	wantError(t, "Unlock", held.Unlock(t.Context()), client.ErrUncertain)
@@ -430,7 +430,7 @@ func TestHandOverThatIsRefusedUnlocks(t *testing.T) {
 	f := newFaulty(t, require.Timeout)
 	held := mustLock(t, f, "orders")
 	next := goLock(t.Context(), f, "orders")
-	awaitAtTurnstile(t, f.Session, 1)
+	awaitInLocalQueue(t, f.Session, 1)
 
 	f.faults.Set(grpcfault.All, claimPut("orders"), grpcfault.Refuse(rpctypes.ErrGRPCNoSpace))
 	mustUnlock(t, held)
@@ -445,7 +445,7 @@ func TestHandOverThatIsRefusedUnlocks(t *testing.T) {
 
 // Goroutines of two clients come and leave at random. None of them hangs, nothing is left
 // behind, and the tokens rise.
-func TestRandomCancelsAtTheTurnstile(t *testing.T) {
+func TestRandomCancelsInTheLocalQueue(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
 	etcd := cluster.Client(t)

@@ -25,7 +25,7 @@ func TestTimeoutBehindAHolderWhileTheClusterIsSlow(t *testing.T) {
 
 	ctx, expireAt := withChosenDeadline(t)
 	waiting := goLock(ctx, f, "orders")
-	awaitAtTurnstile(t, f.Session, 1)
+	awaitInLocalQueue(t, f.Session, 1)
 	expireAt(time.Now().Add(time.Minute))
 	wantTimeout(t, locktest.Await(t, waiting, "the end of the wait").Err, client.ErrLocked)
 }
@@ -49,14 +49,14 @@ func TestTimeoutDuringAHandoff(t *testing.T) {
 			held := mustLock(t, f, "orders")
 			ctx, expireAt := withChosenDeadline(t)
 			first, second := goLock(ctx, f, "orders"), goLock(ctx, f, "orders")
-			awaitAtTurnstile(t, f.Session, 2)
+			awaitInLocalQueue(t, f.Session, 2)
 
 			handoff := f.faults.Set(grpcfault.All, tc.fault, grpcfault.Hang)
 			defer f.faults.Clear()
 			released := time.Now()
 			held.UnlockAsync()
 			awaitIntercept(t, handoff)
-			awaitAtTurnstile(t, f.Session, 1)
+			awaitInLocalQueue(t, f.Session, 1)
 
 			expireAt(released.Add(tc.silence))
 			wantTimeout(t, locktest.Await(t, first, "the end of a wait").Err, tc.want)
@@ -72,7 +72,7 @@ func TestTimeoutDuringAHandoffDoesNotBlameItself(t *testing.T) {
 	held := mustLock(t, f, "orders")
 	ctx, expireAt := withChosenDeadline(t)
 	waiting := goLock(ctx, f, "orders")
-	awaitAtTurnstile(t, f.Session, 1)
+	awaitInLocalQueue(t, f.Session, 1)
 
 	f.faults.Set(grpcfault.All, claimPut("orders"), func(r grpcfault.Request) error {
 		_ = r.Send()
@@ -103,13 +103,13 @@ func TestTimeoutBeforeTheFirstClaim(t *testing.T) {
 
 	ctx, expire := withManualDeadline(t)
 	first, second := goLock(ctx, f, "orders"), goLock(ctx, f, "orders")
-	awaitAtTurnstile(t, f.Session, 1)
+	awaitInLocalQueue(t, f.Session, 1)
 	expire()
 	wantTimeout(t, locktest.Await(t, first, "the end of a wait").Err, client.ErrUnavailable)
 	wantTimeout(t, locktest.Await(t, second, "the end of a wait").Err, client.ErrUnavailable)
 }
 
-// In an outage, a goroutine that leaves the turnstile without a claim does not make the lock look busy to those behind it.
+// In an outage, a goroutine that leaves the local queue without a claim does not make the lock look busy to those behind it.
 func TestTimeoutBehindAGoroutineThatGaveUp(t *testing.T) {
 	t.Parallel()
 	f := newFaulty(t, require.Timeout)
@@ -121,12 +121,12 @@ func TestTimeoutBehindAGoroutineThatGaveUp(t *testing.T) {
 	awaitIntercept(t, outage)
 	ctx, expireAt := withChosenDeadline(t)
 	second, third := goLock(ctx, f, "orders"), goLock(ctx, f, "orders")
-	awaitAtTurnstile(t, f.Session, 2)
+	awaitInLocalQueue(t, f.Session, 2)
 
 	gaveUp := time.Now()
 	giveUp()
 	locktest.Await(t, first, "the end of a wait")
-	awaitAtTurnstile(t, f.Session, 1)
+	awaitInLocalQueue(t, f.Session, 1)
 
 	expireAt(gaveUp)
 	wantTimeout(t, locktest.Await(t, second, "the end of a wait").Err, client.ErrUnavailable)
@@ -164,7 +164,7 @@ func TestCrowdThatTimesOutIsToldThatTheLockIsBusy(t *testing.T) {
 			}
 		})
 	}
-	awaitAtTurnstile(t, f.Session, size)
+	awaitInLocalQueue(t, f.Session, size)
 	held.UnlockAsync()
 	crowd.Wait()
 
