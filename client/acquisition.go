@@ -103,7 +103,7 @@ func (a *acquisition) newClaim() sessiontxn.Claim {
 	s, prefix := a.session, a.claim.Prefix()
 	a.number = s.claimNumbers.take(prefix)
 	a.claim.Key = keys.ClaimIn(prefix, s.Lease(), a.number)
-	return sessiontxn.Claim{Entry: a.claim, Value: a.value, Lease: s.lifetime.Lease.ID}
+	return sessiontxn.Claim{Entry: a.claim, Value: a.value, Lease: s.lifetime.LeaseRef.ID}
 }
 
 // recordPut records the outcome of the write that puts the claim.

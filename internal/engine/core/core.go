@@ -74,7 +74,7 @@ func (c *Core) ClaimValue(claimant keys.Claimant) keys.ClaimValue {
 }
 
 // GrantLease grants a lease for keys that belong to no session of this process.
-func (c *Core) GrantLease(ctx context.Context, op string, ttl time.Duration) (*lease.Lease, error) {
+func (c *Core) GrantLease(ctx context.Context, op string, ttl time.Duration) (*lease.Ref, error) {
 	ctx, cancel := c.Conn.WithTimeout(ctx)
 	defer cancel()
 	granted, err := lease.Grant(ctx, c.Conn, c.Clock, ttl)
@@ -85,7 +85,7 @@ func (c *Core) GrantLease(ctx context.Context, op string, ttl time.Duration) (*l
 }
 
 // Revoke revokes, in the background, a lease that this client granted and no longer needs. If that fails, the lease expires.
-func (c *Core) Revoke(ctx context.Context, l *lease.Lease) {
+func (c *Core) Revoke(ctx context.Context, l *lease.Ref) {
 	c.CleanUp(ctx, func(ctx context.Context) { _ = l.Revoke(ctx) })
 }
 

@@ -1,96 +1,176 @@
+// Package lease keeps etcd leases alive, and reports how long their owners can trust them.
+//
+// A lease is renewed three times per TTL. Its deadline is measured on the owner's clock, from the time at
+// which the last successful renewal was sent. If it were measured from the response, a slow member could push
+// it past the end of the lease. Once a [Lease] has ended, it stays ended.
+//
+//	sent          next renewal              deadline   end of the lease, at the earliest
+//	 │◀── TTL/3 ──▶│                           │◀─ margin ─▶│
+//	 │◀──────────────────────── TTL ────────────────────────▶│
+//
+// # Goroutines
+//
+// A Lease has no goroutine or timer. A [Renewer] runs one goroutine for all its leases, which ends the
+// Leases whose deadline has passed and starts another goroutine for each batch of renewals.
 package lease
 
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// Lease is a lease in the cluster. Its methods hedge their requests until ctx ends, and return
-// etcd's own errors.
+// minMargin is the shortest time between the local deadline and the end of the lease. It allows for
+// clocks that run at slightly different rates, and gives the process a moment to react to the loss.
+const minMargin = 500 * time.Millisecond
+
+// ErrLost means that the lease ended without its owner requesting it.
+var ErrLost = errors.New("lock lost")
+
+// ErrGone means that the cluster no longer knows the lease. A renewal that gets this
+// answer ends the Lease.
+var ErrGone = errors.New("the cluster does not know the lease any more: it expired or was revoked")
+
+// ErrDeadline means that no renewal was answered in time. The cluster may still have the
+// lease.
+var ErrDeadline = errors.New("no renewal before the session's deadline")
+
+// Clock measures the time since an arbitrary origin, including time spent suspended.
+type Clock interface{ Now() time.Duration }
+
+// Lease is a lease that a [Renewer] keeps alive, with the deadline until which its owner can trust it.
+// It is safe for concurrent use.
 type Lease struct {
-	ID  clientv3.LeaseID
-	TTL time.Duration // the TTL that the cluster granted, or 0 if unknown
+	renewer *Renewer
+	id      clientv3.LeaseID
+	onEnd   func(cause error) // called once, before done is closed
+	done    chan struct{}     // closed when the Lease has ended
+	waiter  context.Context   // if set, the call that waits with this lease; see [Renewer.KeepForWaiter]
 
-	Cluster uint64 // the ID of the cluster that granted the lease; set only by Grant and TryGrant
-
-	conn  *conn.Conn
-	clock Clock
-	sent  time.Duration // the earliest time at which the TTL can have started
+	// The following fields are guarded by renewer.mu.
+	ttl      time.Duration // the TTL that the cluster granted
+	deadline time.Duration
+	next     time.Duration // when the Renewer must next act: at the next renewal, or at the deadline
+	index    int           // the position in the Renewer's schedule, or -1 if not scheduled
+	renewing bool          // a renewal is under way
+	again    bool          // RenewNow was called after that renewal was sent
+	refusal  error         // the last refusal since a renewal succeeded, if any
+	backoff  wait.Backoff  // paces the retries since the last successful renewal
+	cause    error         // why the Lease ended; nil until then
 }
 
-// grantReserve is shorter than renewalReserve, because no lock is lost if a grant fails.
-const grantReserve = 2 * time.Second
-
-// Grant requests a lease. If the answer is lost or late, it requests another. The unused lease expires after
-// its TTL, with nothing attached to it. That costs the members two writes for each duplicate, so Grant hedges late.
-func Grant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration) (*Lease, error) {
-	return conn.Hedge(ctx, c, conn.Policy{Reserve: grantReserve}, granter(c, clock, ttl))
+// trustedUntil returns the deadline that a renewal sets: the earliest end of the lease, less a margin of 10%
+// of the TTL or minMargin, whichever is greater.
+func trustedUntil(sent, ttl time.Duration) time.Duration {
+	return sent + ttl - max(ttl/10, minMargin)
 }
 
-// TryGrant is like [Grant], but returns [conn.ErrOverloaded] instead of waiting for members that are behind.
-func TryGrant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration) (*Lease, error) {
-	return conn.TrySend(ctx, c, conn.Policy{Reserve: grantReserve}, granter(c, clock, ttl))
-}
+// record records the outcome of a renewal that was sent at the given time, and schedules the next renewal.
+// A reply after the deadline has no effect.
+func (l *Lease) record(sent time.Duration, outcome renewal) {
+	if l.Err() != nil {
+		return
+	}
+	if errors.Is(outcome.err, ErrGone) {
+		l.End(fmt.Errorf("%w: %w", ErrLost, outcome.err))
+		return
+	}
 
-// granter returns a function that requests a lease once. Each attempt gets a lease of its own, whose TTL
-// counts from when that attempt was sent.
-func granter(c *conn.Conn, clock Clock, ttl time.Duration) func(context.Context) (*Lease, error) {
-	return func(ctx context.Context) (*Lease, error) {
-		sent := clock.Now()
-		granted, err := c.GrantLease(ctx, int64((ttl+time.Second-1)/time.Second))
-		if err != nil {
-			return nil, err
+	r := l.renewer
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	var pause time.Duration
+	if outcome.err == nil {
+		l.ttl = outcome.ttl
+		l.refusal = nil
+		if l.waiter == nil {
+			l.deadline = trustedUntil(sent, outcome.ttl)
 		}
+		l.backoff.Reset()
+		if !l.again {
+			pause = l.ttl / 3
+		}
+	} else {
+		pause = min(l.backoff.Next(), (l.deadline-sent)/2) // retry sooner as the deadline approaches
+	}
+	if conn.Answered(outcome.err) { // explains later why the session ended; timeouts do not overwrite it
+		l.refusal = outcome.err
+	}
 
-		cluster := granted.GetHeader().GetClusterId()
-		id := clientv3.LeaseID(granted.ID)
-		lifetime := time.Duration(granted.TTL) * time.Second
-		return &Lease{ID: id, TTL: lifetime, Cluster: cluster, conn: c, clock: clock, sent: sent}, nil
+	l.renewing, l.again = false, false
+	r.schedule(l, sent+max(pause, minRenewPause))
+}
+
+// Err returns nil while the lease can be trusted, and afterwards the reason why it cannot. It reads the
+// clock.
+func (l *Lease) Err() error {
+	r := l.renewer
+	now := r.clock.Now()
+	r.mu.Lock()
+	cause, refusal := l.cause, l.refusal
+	late := now >= l.deadline
+	r.mu.Unlock()
+
+	switch {
+	case cause != nil || !late:
+		return cause
+	case refusal != nil:
+		l.End(fmt.Errorf("%w: %w: the cluster refused to renew: %w", ErrLost, ErrDeadline, refusal))
+	default:
+		l.End(fmt.Errorf("%w: %w: this process was paused, or no member answered", ErrLost, ErrDeadline))
+	}
+	return l.Err()
+}
+
+// End ends the Lease, unless it has ended already.
+func (l *Lease) End(cause error) {
+	r := l.renewer
+	r.mu.Lock()
+	first := l.cause == nil
+	if first {
+		l.cause = cause
+		r.remove(l)
+	}
+	r.mu.Unlock()
+
+	if first {
+		defer close(l.done)
+		l.onEnd(cause)
 	}
 }
 
-// Of returns the lease with the given ID, regardless of who granted it.
-func Of(c *conn.Conn, clock Clock, id int64) *Lease {
-	return &Lease{ID: clientv3.LeaseID(id), conn: c, clock: clock}
+// Done returns a channel that is closed when the Lease has ended.
+func (l *Lease) Done() <-chan struct{} { return l.done }
+
+// TTL returns the time to live that the cluster most recently granted.
+func (l *Lease) TTL() time.Duration {
+	l.renewer.mu.Lock()
+	defer l.renewer.mu.Unlock()
+	return l.ttl
 }
 
-// Renew renews the lease once, and returns it with its new TTL. If the lease has ended, the error is ErrGone.
-func (l *Lease) Renew(ctx context.Context) (*Lease, error) {
-	renewed := &Lease{ID: l.ID, conn: l.conn, clock: l.clock, sent: l.clock.Now()}
-	outcome := renewAll(ctx, l.conn, []clientv3.LeaseID{l.ID}, noReserve)[0]
-	if outcome.err != nil {
-		return nil, outcome.err
+// Left returns the time until the deadline, which is zero or negative once the deadline has passed.
+func (l *Lease) Left() time.Duration {
+	l.renewer.mu.Lock()
+	defer l.renewer.mu.Unlock()
+	return l.deadline - l.renewer.clock.Now()
+}
+
+// RenewNow requests a renewal at once, to find out whether the lease still exists.
+func (l *Lease) RenewNow() {
+	r := l.renewer
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if l.renewing {
+		l.again = true
+		return
 	}
-	renewed.TTL = outcome.ttl
-	return renewed, nil
+	r.schedule(l, r.clock.Now())
 }
-
-// Revoke ends the lease and deletes its keys. It is not an error if the lease has already ended.
-func (l *Lease) Revoke(ctx context.Context) error {
-	_, err := conn.Hedge(ctx, l.conn, conn.Policy{}, func(ctx context.Context) (*clientv3.LeaseRevokeResponse, error) {
-		return l.conn.Etcd.Revoke(ctx, l.ID)
-	})
-	if errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		return nil
-	}
-	return err
-}
-
-// State returns the time that the lease has left, and its keys.
-func (l *Lease) State(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
-	return conn.Hedge(ctx, l.conn, conn.Policy{}, func(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
-		return l.conn.Etcd.TimeToLive(ctx, l.ID, clientv3.WithAttachedKeys())
-	})
-}
-
-// These are the limits of a TTL that can be requested. Package client explains them.
-const (
-	MinTTL = time.Second
-	MaxTTL = 250_000 * time.Hour
-)

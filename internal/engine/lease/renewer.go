@@ -53,13 +53,13 @@ type Renewer struct {
 	clock   Clock
 	renew   renewFunc
 	observe func(took time.Duration, err error)
-	wake    chan struct{} // signaled when the first keeper changes
+	wake    chan struct{} // signaled when the first lease changes
 	work    sync.WaitGroup
 	slots   *semaphore.Weighted // one for each renewal that is under way
 
 	mu      sync.Mutex
-	keepers schedule
-	running bool // run is active; it returns when there are no keepers
+	leases  schedule
+	running bool // run is active; it returns when there are no leases
 }
 
 // NewRenewer returns a Renewer that calls observe after each renewal.
@@ -76,17 +76,17 @@ func NewRenewer(c *conn.Conn, clock Clock, observe func(took time.Duration, err 
 	}
 }
 
-// Keep returns the Keeper of a lease that was just granted. onEnd is called once, with the reason why
-// the lease ended. The caller must call [Keeper.Start].
-func (r *Renewer) Keep(l *Lease, onEnd func(cause error)) *Keeper {
-	return &Keeper{
+// Keep keeps a lease alive that was just granted. onEnd is called once, with the reason why
+// the lease ended. The caller must call [Lease.Start].
+func (r *Renewer) Keep(ref *Ref, onEnd func(cause error)) *Lease {
+	return &Lease{
 		renewer:  r,
-		id:       l.ID,
+		id:       ref.ID,
 		onEnd:    onEnd,
 		done:     make(chan struct{}),
-		ttl:      l.TTL,
-		deadline: trustedUntil(l.sent, l.TTL),
-		next:     l.sent + l.TTL/3,
+		ttl:      ref.TTL,
+		deadline: trustedUntil(ref.sent, ref.TTL),
+		next:     ref.sent + ref.TTL/3,
 		index:    -1,
 		backoff:  wait.Backoff{Min: minRenewPause, Max: maxRenewPause},
 	}
@@ -94,53 +94,53 @@ func (r *Renewer) Keep(l *Lease, onEnd func(cause error)) *Keeper {
 
 // KeepForWaiter renews a lease, using the login in ctx, until stop is called or the lease is gone. If the lease's TTL is not known, the
 // first renewal is sent at once. There is no deadline, because a waiter relies on nothing and its lease may outlast an outage.
-func (r *Renewer) KeepForWaiter(ctx context.Context, l *Lease) (stop func()) {
+func (r *Renewer) KeepForWaiter(ctx context.Context, ref *Ref) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
-	k := r.Keep(l, func(error) { cancel() })
-	k.waiter = ctx
-	k.deadline = never
-	k.Start()
-	return func() { k.End(context.Canceled) }
+	l := r.Keep(ref, func(error) { cancel() })
+	l.waiter = ctx
+	l.deadline = never
+	l.Start()
+	return func() { l.End(context.Canceled) }
 }
 
 // Start starts renewing the lease and watching its deadline.
-func (k *Keeper) Start() {
-	k.renewer.mu.Lock()
-	defer k.renewer.mu.Unlock()
-	k.renewer.schedule(k, k.next)
+func (l *Lease) Start() {
+	l.renewer.mu.Lock()
+	defer l.renewer.mu.Unlock()
+	l.renewer.schedule(l, l.next)
 }
 
-// Wait returns when all Keepers and the Renewer's goroutines have ended.
+// Wait returns when all Leases and the Renewer's goroutines have ended.
 func (r *Renewer) Wait() { r.work.Wait() }
 
-// schedule makes run look at a Keeper when its renewal is due. The caller holds r.mu.
-func (r *Renewer) schedule(k *Keeper, due time.Duration) {
-	if k.cause != nil {
+// schedule makes run look at a Lease when its renewal is due. The caller holds r.mu.
+func (r *Renewer) schedule(l *Lease, due time.Duration) {
+	if l.cause != nil {
 		return
 	}
 
-	k.next = min(due, k.deadline)
-	if k.index < 0 {
-		heap.Push(&r.keepers, k)
+	l.next = min(due, l.deadline)
+	if l.index < 0 {
+		heap.Push(&r.leases, l)
 	} else {
-		heap.Fix(&r.keepers, k.index)
+		heap.Fix(&r.leases, l.index)
 	}
 
 	switch {
 	case !r.running:
 		r.running = true
 		r.work.Go(r.run)
-	case k.index == 0:
+	case l.index == 0:
 		r.wakeUp()
 	}
 }
 
-// remove takes a Keeper out of the schedule. The caller holds r.mu.
-func (r *Renewer) remove(k *Keeper) {
-	if k.index >= 0 {
-		heap.Remove(&r.keepers, k.index)
+// remove takes a Lease out of the schedule. The caller holds r.mu.
+func (r *Renewer) remove(l *Lease) {
+	if l.index >= 0 {
+		heap.Remove(&r.leases, l.index)
 	}
-	if len(r.keepers) == 0 {
+	if len(r.leases) == 0 {
 		r.wakeUp()
 	}
 }
@@ -152,7 +152,7 @@ func (r *Renewer) wakeUp() {
 	}
 }
 
-// run starts renewals and ends Keepers at their deadlines, until none is left.
+// run starts renewals and ends Leases at their deadlines, until none is left.
 func (r *Renewer) run() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel() // ends the renewals that are under way
@@ -173,55 +173,55 @@ func (r *Renewer) run() {
 	}
 }
 
-// startWhatIsDue starts the renewals that are due. It returns the time until there is more to do, or false if there are no Keepers.
+// startWhatIsDue starts the renewals that are due. It returns the time until there is more to do, or false if there are no Leases.
 func (r *Renewer) startWhatIsDue(ctx context.Context) (pause time.Duration, more bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
 	now := r.clock.Now()
-	var due []*Keeper
-	for len(r.keepers) > 0 {
-		k := r.keepers[0]
-		joins := len(due) > 0 && !k.renewing && k.next-now < k.ttl/30 // a renewal may join a batch up to a tenth of its interval early
-		if k.next > now && !joins {
+	var due []*Lease
+	for len(r.leases) > 0 {
+		l := r.leases[0]
+		joins := len(due) > 0 && !l.renewing && l.next-now < l.ttl/30 // a renewal may join a batch up to a tenth of its interval early
+		if l.next > now && !joins {
 			break
 		}
-		if now >= k.deadline {
-			heap.Pop(&r.keepers)
-			r.work.Go(func() { _ = k.Err() }) // Err ends the Keeper, and onEnd may take a while
+		if now >= l.deadline {
+			heap.Pop(&r.leases)
+			r.work.Go(func() { _ = l.Err() }) // Err ends the Lease, and onEnd may take a while
 			continue
 		}
 
-		k.renewing = true
-		k.next = k.deadline
-		heap.Fix(&r.keepers, 0)
-		if k.waiter != nil { // a waiter has its own login, so it cannot share a stream
-			r.work.Go(func() { r.attempt(k.waiter, []*Keeper{k}, noReserve) })
+		l.renewing = true
+		l.next = l.deadline
+		heap.Fix(&r.leases, 0)
+		if l.waiter != nil { // a waiter has its own login, so it cannot share a stream
+			r.work.Go(func() { r.attempt(l.waiter, []*Lease{l}, noReserve) })
 			continue
 		}
-		due = append(due, k)
+		due = append(due, l)
 	}
 
 	for batch := range slices.Chunk(due, maxBatch) {
 		r.work.Go(func() { r.attempt(ctx, batch, renewalReserve) })
 	}
 
-	if len(r.keepers) == 0 {
+	if len(r.leases) == 0 {
 		r.running = false
 		return 0, false
 	}
-	return r.keepers[0].next - now, true
+	return r.leases[0].next - now, true
 }
 
 // attempt renews a batch once, waiting until the earliest deadline in the batch. Hedging finds another member
 // if one hangs, and if all are slow, a new attempt would only go to the back of their queues.
-func (r *Renewer) attempt(running context.Context, batch []*Keeper, reserve time.Duration) {
+func (r *Renewer) attempt(running context.Context, batch []*Lease, reserve time.Duration) {
 	if r.slots.Acquire(running, int64(len(batch))) != nil {
 		return
 	}
 	defer r.slots.Release(int64(len(batch)))
 
-	batch = slices.DeleteFunc(batch, func(k *Keeper) bool { return k.Err() != nil })
+	batch = slices.DeleteFunc(batch, func(l *Lease) bool { return l.Err() != nil })
 	if len(batch) == 0 {
 		return
 	}
@@ -229,9 +229,9 @@ func (r *Renewer) attempt(running context.Context, batch []*Keeper, reserve time
 	// sim:reached session: renewals share a batch; if len(batch) > 1
 	left := batch[0].Left()
 	var ids []clientv3.LeaseID
-	for _, k := range batch {
-		left = min(left, k.Left())
-		ids = append(ids, k.id)
+	for _, l := range batch {
+		left = min(left, l.Left())
+		ids = append(ids, l.id)
 	}
 
 	ctx, cancel := context.WithTimeout(running, max(left, time.Millisecond))
@@ -240,17 +240,17 @@ func (r *Renewer) attempt(running context.Context, batch []*Keeper, reserve time
 	outcomes := r.renew(ctx, ids, reserve)
 	took := r.clock.Now() - sent
 
-	for i, k := range batch {
-		// A canceled renewal is not reported, unless it was canceled because the last Keeper reached its deadline.
-		if outcomes[i].err == nil || running.Err() == nil || errors.Is(k.Err(), ErrDeadline) {
+	for i, l := range batch {
+		// A canceled renewal is not reported, unless it was canceled because the last Lease reached its deadline.
+		if outcomes[i].err == nil || running.Err() == nil || errors.Is(l.Err(), ErrDeadline) {
 			r.observe(took, outcomes[i].err)
 		}
-		k.record(sent, outcomes[i])
+		l.record(sent, outcomes[i])
 	}
 }
 
-// schedule is a heap of Keepers, ordered by Keeper.next.
-type schedule []*Keeper
+// schedule is a heap of Leases, ordered by Lease.next.
+type schedule []*Lease
 
 func (s schedule) Len() int           { return len(s) }
 func (s schedule) Less(i, j int) bool { return s[i].next < s[j].next }
@@ -261,15 +261,15 @@ func (s schedule) Swap(i, j int) {
 }
 
 func (s *schedule) Push(x any) {
-	k := x.(*Keeper)
-	k.index = len(*s)
-	*s = append(*s, k)
+	l := x.(*Lease)
+	l.index = len(*s)
+	*s = append(*s, l)
 }
 
 func (s *schedule) Pop() any {
 	last := len(*s) - 1
-	k := (*s)[last]
-	k.index = -1
+	l := (*s)[last]
+	l.index = -1
 	*s = slices.Delete(*s, last, last+1)
-	return k
+	return l
 }

@@ -29,8 +29,8 @@ func newRenewerWith(t *testing.T, answer func(context.Context) error) *Renewer {
 }
 
 // startLease keeps a lease that was just granted.
-func startLease(t *testing.T, r *Renewer, ttl time.Duration) *Keeper {
-	k := r.Keep(&Lease{TTL: ttl, sent: r.clock.Now()}, func(error) {})
+func startLease(t *testing.T, r *Renewer, ttl time.Duration) *Lease {
+	k := r.Keep(&Ref{TTL: ttl, sent: r.clock.Now()}, func(error) {})
 	k.Start()
 	t.Cleanup(func() { k.End(context.Canceled) })
 	return k
@@ -72,7 +72,7 @@ func TestBatchReturnsAllItsSlots(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			r := newRenewerWith(t, test.answer)
 			startLease(t, r, time.Hour) // This lease keeps the Renewer running.
-			batch := []*Keeper{startLease(t, r, testTTL), startLease(t, r, testTTL)}
+			batch := []*Lease{startLease(t, r, testTTL), startLease(t, r, testTTL)}
 
 			require.NoError(t, r.slots.Acquire(t.Context(), allSlots))
 			time.Sleep(testTTL / 2)
@@ -107,7 +107,7 @@ func TestWaiterIsRenewedUntilItStops(t *testing.T) {
 			defer hanging.Add(-1)
 			return require.ErrOf(silence(ctx, 0))
 		})
-		stop := r.KeepForWaiter(t.Context(), &Lease{TTL: testTTL})
+		stop := r.KeepForWaiter(t.Context(), &Ref{TTL: testTTL})
 
 		time.Sleep(5 * testTTL)
 		if got := hanging.Load(); got != 1 {

@@ -46,7 +46,7 @@ func OpenSession(ctx context.Context, c *core.Core, user, prefix string, ttl tim
 		return SessionRef{}, 0, err
 	}
 
-	granted, err := core.WhileOpen(ctx, c, func(ctx context.Context) (*lease.Lease, error) {
+	granted, err := core.WhileOpen(ctx, c, func(ctx context.Context) (*lease.Ref, error) {
 		granted, err := c.GrantLease(ctx, op, ttl)
 		if err != nil {
 			return nil, err
@@ -215,13 +215,13 @@ var errNoSession = fmt.Errorf("%w: the session has ended, or belongs to another 
 
 // sessionKeys locates the stored state of a session.
 type sessionKeys struct {
-	lease  *lease.Lease
+	lease  *lease.Ref
 	sealAt string // see [keys.SealAt]
 	seal   string
 	user   string // the user who must own an open session
 }
 
-func newSessionKeys(c *core.Core, sealAt string, l *lease.Lease) sessionKeys {
+func newSessionKeys(c *core.Core, sealAt string, l *lease.Ref) sessionKeys {
 	return sessionKeys{lease: l, sealAt: sealAt, seal: c.Space.Seal(sealAt, int64(l.ID))}
 }
 

@@ -29,12 +29,12 @@ func (c *bubbleClock) Now() time.Duration {
 // suspend advances the clock, but not the timers.
 func (c *bubbleClock) suspend(d time.Duration) { c.ahead.Add(int64(d)) }
 
-// attemptAt is a renewal that the Keeper has requested.
+// attemptAt is a renewal that the Lease has requested.
 type attemptAt struct{ sent, timeout time.Duration }
 
-// testKeeper is a Keeper in a bubble, with renewals that the test answers.
-type testKeeper struct {
-	*Keeper
+// testLease is a Lease in a bubble, with renewals that the test answers.
+type testLease struct {
+	*Lease
 	clock  *bubbleClock
 	answer func(ctx context.Context, n int) (time.Duration, error) // n counts from 0
 
@@ -44,22 +44,22 @@ type testKeeper struct {
 	endedAt  time.Duration
 }
 
-// startKeeper starts a Keeper whose lease was granted at once.
-func startKeeper(t *testing.T, ttl time.Duration, answer func(ctx context.Context, n int) (time.Duration, error)) *testKeeper {
+// startTestLease starts a Lease whose lease was granted at once.
+func startTestLease(t *testing.T, ttl time.Duration, answer func(ctx context.Context, n int) (time.Duration, error)) *testLease {
 	t.Helper()
-	k := &testKeeper{clock: &bubbleClock{origin: time.Now()}, answer: answer}
-	r := newTestRenewer(k.clock, func(ctx context.Context, _ []clientv3.LeaseID) []renewal {
-		ttl, err := k.renewOnce(ctx)
+	l := &testLease{clock: &bubbleClock{origin: time.Now()}, answer: answer}
+	r := newTestRenewer(l.clock, func(ctx context.Context, _ []clientv3.LeaseID) []renewal {
+		ttl, err := l.renewOnce(ctx)
 		return []renewal{{ttl, err}}
 	})
 
-	k.Keeper = r.Keep(&Lease{TTL: ttl}, k.onEnded)
-	k.Start()
+	l.Lease = r.Keep(&Ref{TTL: ttl}, l.onEnded)
+	l.Start()
 	t.Cleanup(func() {
-		k.End(errors.New("the test is over"))
+		l.End(errors.New("the test is over"))
 		r.Wait()
 	})
-	return k
+	return l
 }
 
 func newTestRenewer(clock Clock, renew func(context.Context, []clientv3.LeaseID) []renewal) *Renewer {
@@ -68,38 +68,38 @@ func newTestRenewer(clock Clock, renew func(context.Context, []clientv3.LeaseID)
 	return r
 }
 
-func (k *testKeeper) renewOnce(ctx context.Context) (time.Duration, error) {
+func (l *testLease) renewOnce(ctx context.Context) (time.Duration, error) {
 	end, _ := ctx.Deadline()
-	k.mu.Lock()
-	n := len(k.attempts)
-	k.attempts = append(k.attempts, attemptAt{k.clock.Now(), time.Until(end)})
-	k.mu.Unlock()
-	return k.answer(ctx, n)
+	l.mu.Lock()
+	n := len(l.attempts)
+	l.attempts = append(l.attempts, attemptAt{l.clock.Now(), time.Until(end)})
+	l.mu.Unlock()
+	return l.answer(ctx, n)
 }
 
-func (k *testKeeper) onEnded(cause error) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.ends = append(k.ends, cause)
-	k.endedAt = k.clock.Now()
+func (l *testLease) onEnded(cause error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.ends = append(l.ends, cause)
+	l.endedAt = l.clock.Now()
 }
 
-func (k *testKeeper) asked() []attemptAt {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return slices.Clone(k.attempts)
+func (l *testLease) asked() []attemptAt {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Clone(l.attempts)
 }
 
-// awaitLoss waits for the Keeper's end, which must be a loss, and returns its time.
-func (k *testKeeper) awaitLoss(t *testing.T) time.Duration {
+// awaitLoss waits for the Lease's end, which must be a loss, and returns its time.
+func (l *testLease) awaitLoss(t *testing.T) time.Duration {
 	t.Helper()
-	<-k.done
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if len(k.ends) != 1 || !errors.Is(k.ends[0], ErrLost) {
-		t.Errorf("onEnd was called with %v, want one ErrLost", k.ends)
+	<-l.done
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.ends) != 1 || !errors.Is(l.ends[0], ErrLost) {
+		t.Errorf("onEnd was called with %v, want one ErrLost", l.ends)
 	}
-	return k.endedAt
+	return l.endedAt
 }
 
 // silence answers like a member that hangs.
@@ -111,14 +111,14 @@ func silence(ctx context.Context, _ int) (time.Duration, error) {
 // A slow reply must not extend the time for which the lease is trusted.
 func TestDeadlineCountsFromTheSend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := startKeeper(t, 12*time.Second, func(ctx context.Context, n int) (time.Duration, error) {
+		l := startTestLease(t, 12*time.Second, func(ctx context.Context, n int) (time.Duration, error) {
 			if n > 0 {
 				return silence(ctx, n)
 			}
 			time.Sleep(2 * time.Second)
 			return 12 * time.Second, nil
 		})
-		if got, want := k.awaitLoss(t), 14800*time.Millisecond; got != want { // sent at 4 s, + 12 s − 10 %
+		if got, want := l.awaitLoss(t), 14800*time.Millisecond; got != want { // sent at 4 s, + 12 s − 10 %
 			t.Errorf("lost at %v, want %v", got, want)
 		}
 	})
@@ -137,7 +137,7 @@ func TestRefusedRenewalsAreTold(t *testing.T) {
 		"never answered":              {func(int) error { return context.DeadlineExceeded }, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			k := startKeeper(t, 9*time.Second, func(ctx context.Context, n int) (time.Duration, error) {
+			l := startTestLease(t, 9*time.Second, func(ctx context.Context, n int) (time.Duration, error) {
 				if err := c.answer(n); err != nil {
 					return 0, err
 				}
@@ -147,8 +147,8 @@ func TestRefusedRenewalsAreTold(t *testing.T) {
 				return silence(ctx, n)
 			})
 
-			k.awaitLoss(t)
-			err := k.Err()
+			l.awaitLoss(t)
+			err := l.Err()
 			if got := strings.Contains(err.Error(), "refused to renew"); got != c.refused || !errors.Is(err, ErrDeadline) {
 				t.Errorf("%s: got %v, want ErrDeadline, a refusal told of: %t", name, err, c.refused)
 			}
@@ -165,13 +165,13 @@ func errIf(yes bool, err error) error {
 
 func TestTTLGrantedByARenewalCounts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := startKeeper(t, 9*time.Second, func(ctx context.Context, n int) (time.Duration, error) {
+		l := startTestLease(t, 9*time.Second, func(ctx context.Context, n int) (time.Duration, error) {
 			if n > 0 {
 				return silence(ctx, n)
 			}
 			return 20 * time.Second, nil
 		})
-		if got, want := k.awaitLoss(t), 21*time.Second; got != want { // sent at 3 s, + 20 s − 10 %
+		if got, want := l.awaitLoss(t), 21*time.Second; got != want { // sent at 3 s, + 20 s − 10 %
 			t.Errorf("lost at %v, want %v", got, want)
 		}
 	})
@@ -186,7 +186,7 @@ func TestMarginIsATenthAndAtLeastHalfASecond(t *testing.T) {
 		60 * time.Second: 54 * time.Second,
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			if got := startKeeper(t, ttl, silence).awaitLoss(t); got != want {
+			if got := startTestLease(t, ttl, silence).awaitLoss(t); got != want {
 				t.Errorf("TTL %v: lost at %v, want %v", ttl, got, want)
 			}
 		})
@@ -196,10 +196,10 @@ func TestMarginIsATenthAndAtLeastHalfASecond(t *testing.T) {
 func TestThreeRenewalsPerTTL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const ttl, ttls = 9 * time.Second, 1000
-		k := startKeeper(t, ttl, func(context.Context, int) (time.Duration, error) { return ttl, nil })
+		l := startTestLease(t, ttl, func(context.Context, int) (time.Duration, error) { return ttl, nil })
 		time.Sleep(ttls*ttl + time.Second)
 
-		attempts := k.asked()
+		attempts := l.asked()
 		if got, want := len(attempts), 3*ttls; got != want {
 			t.Errorf("%d renewals in %d TTLs, want %d", got, ttls, want)
 		}
@@ -208,7 +208,7 @@ func TestThreeRenewalsPerTTL(t *testing.T) {
 				t.Fatalf("renewal %d was sent at %v, want %v", i, a.sent, want)
 			}
 		}
-		if err := k.Err(); err != nil {
+		if err := l.Err(); err != nil {
 			t.Errorf("after %d TTLs: got %v, want a lease that lasts", ttls, err)
 		}
 	})
@@ -218,7 +218,7 @@ func TestThreeRenewalsPerTTL(t *testing.T) {
 func TestSlowRenewalIsAwaited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const ttl = 15 * time.Second
-		k := startKeeper(t, ttl, func(ctx context.Context, _ int) (time.Duration, error) {
+		l := startTestLease(t, ttl, func(ctx context.Context, _ int) (time.Duration, error) {
 			select {
 			case <-time.After(6 * time.Second):
 				return ttl, nil
@@ -228,7 +228,7 @@ func TestSlowRenewalIsAwaited(t *testing.T) {
 		})
 
 		time.Sleep(10 * ttl)
-		if err := k.Err(); err != nil {
+		if err := l.Err(); err != nil {
 			t.Errorf("got %v, want the lease to be kept", err)
 		}
 	})
@@ -238,19 +238,19 @@ func TestSlowRenewalIsAwaited(t *testing.T) {
 func TestRefusedRenewalsBackOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const leases, ttl, deadline = 20, 15 * time.Second, 13500 * time.Millisecond
-		var all []*testKeeper
+		var all []*testLease
 		for range leases {
 			refuse := func(context.Context, int) (time.Duration, error) { return 0, rpctypes.ErrPermissionDenied }
-			all = append(all, startKeeper(t, ttl, refuse))
+			all = append(all, startTestLease(t, ttl, refuse))
 		}
 
 		fifth := map[time.Duration]bool{}
-		for _, k := range all {
-			if got := k.awaitLoss(t); got != deadline {
+		for _, l := range all {
+			if got := l.awaitLoss(t); got != deadline {
 				t.Errorf("lost at %v, want %v", got, deadline)
 			}
 
-			attempts := k.asked()
+			attempts := l.asked()
 			if n := len(attempts); n < 10 || n > 25 {
 				t.Fatalf("%d attempts, want 10 to 25", n)
 			}
@@ -271,17 +271,17 @@ func TestRefusedRenewalsBackOff(t *testing.T) {
 func TestSuccessAfterErrorsKeepsTheLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		accepted := time.Now().Add(2400 * time.Millisecond) // 0.1 s before the deadline
-		k := startKeeper(t, 3*time.Second, func(context.Context, int) (time.Duration, error) {
+		l := startTestLease(t, 3*time.Second, func(context.Context, int) (time.Duration, error) {
 			return 3 * time.Second, errIf(time.Now().Before(accepted), errors.New("refused"))
 		})
 		time.Sleep(time.Hour)
-		if err := k.Err(); err != nil {
+		if err := l.Err(); err != nil {
 			t.Errorf("an hour later: got %v, want a lease that lasts", err)
 		}
 	})
 }
 
-// The deadline ends the only Keeper, and with it the Renewer, before the renewal has returned.
+// The deadline ends the only Lease, and with it the Renewer, before the renewal has returned.
 func TestRenewalThatMissesTheDeadlineIsObserved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestRenewer(&bubbleClock{origin: time.Now()}, func(ctx context.Context, _ []clientv3.LeaseID) []renewal {
@@ -292,7 +292,7 @@ func TestRenewalThatMissesTheDeadlineIsObserved(t *testing.T) {
 		var observed []error
 		r.observe = func(_ time.Duration, err error) { observed = append(observed, err) }
 
-		r.Keep(&Lease{TTL: 3 * time.Second}, func(error) {}).Start()
+		r.Keep(&Ref{TTL: 3 * time.Second}, func(error) {}).Start()
 		r.Wait()
 		if len(observed) != 1 || observed[0] == nil {
 			t.Errorf("observed %v, want one failure", observed)
@@ -302,11 +302,11 @@ func TestRenewalThatMissesTheDeadlineIsObserved(t *testing.T) {
 
 func TestLeaseGoneEndsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := startKeeper(t, 15*time.Second, func(context.Context, int) (time.Duration, error) { return 0, ErrGone })
-		if got, want := k.awaitLoss(t), 5*time.Second; got != want {
+		l := startTestLease(t, 15*time.Second, func(context.Context, int) (time.Duration, error) { return 0, ErrGone })
+		if got, want := l.awaitLoss(t), 5*time.Second; got != want {
 			t.Errorf("lost at %v, want at the first renewal, %v", got, want)
 		}
-		if err := k.Err(); !errors.Is(err, ErrGone) {
+		if err := l.Err(); !errors.Is(err, ErrGone) {
 			t.Errorf("got %v, want the reason in it: %v", err, ErrGone)
 		}
 	})
@@ -314,18 +314,18 @@ func TestLeaseGoneEndsAtOnce(t *testing.T) {
 
 func TestLateReplyRevivesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := startKeeper(t, 3*time.Second, func(context.Context, int) (time.Duration, error) {
+		l := startTestLease(t, 3*time.Second, func(context.Context, int) (time.Duration, error) {
 			time.Sleep(time.Minute) // ignores its context, too
 			return time.Hour, nil
 		})
-		if got, want := k.awaitLoss(t), 2500*time.Millisecond; got != want {
+		if got, want := l.awaitLoss(t), 2500*time.Millisecond; got != want {
 			t.Errorf("lost at %v, want %v", got, want)
 		}
 
-		before := k.Err()
-		k.renewer.Wait()
-		if got := k.Err(); got != before || k.Left() > 0 {
-			t.Errorf("after the late reply: got %v with %v left, want %v and nothing", got, k.Left(), before)
+		before := l.Err()
+		l.renewer.Wait()
+		if got := l.Err(); got != before || l.Left() > 0 {
+			t.Errorf("after the late reply: got %v with %v left, want %v and nothing", got, l.Left(), before)
 		}
 	})
 }
@@ -337,24 +337,24 @@ func TestSuspendIsNoticed(t *testing.T) {
 
 	t.Run("by itself", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			k := startKeeper(t, ttl, renewing)
+			l := startTestLease(t, ttl, renewing)
 			time.Sleep(time.Second)
 			woke := time.Now()
-			k.clock.suspend(3 * ttl)
-			<-k.done
+			l.clock.suspend(3 * ttl)
+			<-l.done
 			if got := time.Since(woke); got > clockPoll {
 				t.Errorf("loss was noticed %v after waking, want at most %v", got, clockPoll)
 			}
-			k.awaitLoss(t)
+			l.awaitLoss(t)
 		})
 	})
 
 	t.Run("by the first question", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			k := startKeeper(t, ttl, renewing)
+			l := startTestLease(t, ttl, renewing)
 			time.Sleep(time.Second)
-			k.clock.suspend(3 * ttl)
-			if err := k.Err(); !errors.Is(err, ErrLost) {
+			l.clock.suspend(3 * ttl)
+			if err := l.Err(); !errors.Is(err, ErrLost) {
 				t.Errorf("got %v, want ErrLost", err)
 			}
 		})
@@ -362,11 +362,11 @@ func TestSuspendIsNoticed(t *testing.T) {
 
 	t.Run("in the middle of a renewal", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			k := startKeeper(t, ttl, silence)
+			l := startTestLease(t, ttl, silence)
 			time.Sleep(ttl/3 + 100*time.Millisecond)
 			woke := time.Now()
-			k.clock.suspend(3 * ttl)
-			k.renewer.Wait()
+			l.clock.suspend(3 * ttl)
+			l.renewer.Wait()
 			if got := time.Since(woke); got > clockPoll {
 				t.Errorf("it ended %v after waking, want at most %v", got, clockPoll)
 			}
@@ -375,13 +375,13 @@ func TestSuspendIsNoticed(t *testing.T) {
 
 	t.Run("a short one brings the renewal forward", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			k := startKeeper(t, ttl, renewing)
+			l := startTestLease(t, ttl, renewing)
 			time.Sleep(time.Second)
-			k.clock.suspend(10 * time.Second)
+			l.clock.suspend(10 * time.Second)
 			time.Sleep(clockPoll)
 			synctest.Wait()
-			if got := len(k.asked()); got != 1 || k.Err() != nil {
-				t.Errorf("%v after waking: %d renewals, %v, want one and nil", clockPoll, got, k.Err())
+			if got := len(l.asked()); got != 1 || l.Err() != nil {
+				t.Errorf("%v after waking: %d renewals, %v, want one and nil", clockPoll, got, l.Err())
 			}
 		})
 	})
@@ -389,11 +389,11 @@ func TestSuspendIsNoticed(t *testing.T) {
 
 func TestRenewNowDoesNotWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := startKeeper(t, 15*time.Second, func(context.Context, int) (time.Duration, error) { return 0, ErrGone })
+		l := startTestLease(t, 15*time.Second, func(context.Context, int) (time.Duration, error) { return 0, ErrGone })
 		time.Sleep(time.Second)
-		k.RenewNow()
-		k.RenewNow() // does not block while another request is pending
-		if got, want := k.awaitLoss(t), time.Second; got != want {
+		l.RenewNow()
+		l.RenewNow() // does not block while another request is pending
+		if got, want := l.awaitLoss(t), time.Second; got != want {
 			t.Errorf("lost at %v, want %v", got, want)
 		}
 	})
@@ -401,26 +401,26 @@ func TestRenewNowDoesNotWait(t *testing.T) {
 
 func TestTheFirstEndIsFinal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		k := startKeeper(t, 15*time.Second, silence)
+		l := startTestLease(t, 15*time.Second, silence)
 		first := errors.New("first")
-		k.End(first)
+		l.End(first)
 
 		var later sync.WaitGroup
 		for range 10 {
-			later.Go(func() { k.End(errors.New("later")) })
+			later.Go(func() { l.End(errors.New("later")) })
 		}
 		later.Wait()
 		time.Sleep(time.Hour)
-		<-k.done
+		<-l.done
 
-		if got := k.Err(); got != first {
+		if got := l.Err(); got != first {
 			t.Errorf("got %v, want %v", got, first)
 		}
-		if len(k.ends) != 1 || k.ends[0] != first {
-			t.Errorf("onEnd was called with %v, want once with %v", k.ends, first)
+		if len(l.ends) != 1 || l.ends[0] != first {
+			t.Errorf("onEnd was called with %v, want once with %v", l.ends, first)
 		}
-		if len(k.asked()) != 0 {
-			t.Errorf("%d renewals after the end, want none", len(k.asked()))
+		if len(l.asked()) != 0 {
+			t.Errorf("%d renewals after the end, want none", len(l.asked()))
 		}
 	})
 }
@@ -428,7 +428,7 @@ func TestTheFirstEndIsFinal(t *testing.T) {
 // When done is closed, all effects of the end are already visible.
 func TestOnEndComesBeforeDone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := newTestRenewer(&bubbleClock{origin: time.Now()}, nil).Keep(&Lease{TTL: time.Minute}, nil)
+		l := newTestRenewer(&bubbleClock{origin: time.Now()}, nil).Keep(&Ref{TTL: time.Minute}, nil)
 		l.onEnd = func(error) {
 			select {
 			case <-l.done:
@@ -456,13 +456,13 @@ func TestRenewalsAreBatched(t *testing.T) {
 		defer r.Wait()
 
 		for i := range leases {
-			k := r.Keep(&Lease{ID: clientv3.LeaseID(i), TTL: ttl, sent: clock.Now()}, func(cause error) {
+			l := r.Keep(&Ref{ID: clientv3.LeaseID(i), TTL: ttl, sent: clock.Now()}, func(cause error) {
 				if errors.Is(cause, ErrLost) {
 					t.Errorf("lease %d: %v", i, cause)
 				}
 			})
-			k.Start()
-			defer k.End(errors.New("the test is over"))
+			l.Start()
+			defer l.End(errors.New("the test is over"))
 			time.Sleep(ttl / 3 / leases)
 		}
 
@@ -480,15 +480,15 @@ func TestRenewalsAreBatched(t *testing.T) {
 func TestReplyAfterASuspendRevivesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		suspend := make(chan *bubbleClock, 1)
-		k := startKeeper(t, 3*time.Second, func(context.Context, int) (time.Duration, error) {
+		l := startTestLease(t, 3*time.Second, func(context.Context, int) (time.Duration, error) {
 			(<-suspend).suspend(time.Minute)
 			return time.Hour, nil
 		})
 
 		time.Sleep(time.Second + clockPoll/2)
-		suspend <- k.clock
+		suspend <- l.clock
 		synctest.Wait()
-		if err := k.Err(); !errors.Is(err, ErrDeadline) {
+		if err := l.Err(); !errors.Is(err, ErrDeadline) {
 			t.Errorf("got %v, want %v", err, ErrDeadline)
 		}
 	})
@@ -498,19 +498,19 @@ func TestReplyAfterASuspendRevivesNothing(t *testing.T) {
 func TestRenewNowDuringARenewalAddsOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const s = time.Second
-		k := startKeeper(t, 15*s, func(context.Context, int) (time.Duration, error) {
+		l := startTestLease(t, 15*s, func(context.Context, int) (time.Duration, error) {
 			time.Sleep(s)
 			return 15 * s, nil
 		})
 
 		time.Sleep(5*s + s/2)
-		k.RenewNow()
+		l.RenewNow()
 		time.Sleep(7*s + s/2)
-		k.RenewNow() // No renewal is under way this time.
+		l.RenewNow() // No renewal is under way this time.
 		time.Sleep(7 * s)
 
 		var got []time.Duration
-		for _, a := range k.asked() {
+		for _, a := range l.asked() {
 			got = append(got, a.sent)
 		}
 		if want := []time.Duration{5 * s, 6 * s, 11 * s, 13 * s, 18 * s}; !slices.Equal(got, want) {
@@ -522,12 +522,12 @@ func TestRenewNowDuringARenewalAddsOne(t *testing.T) {
 func TestSuccessResetsTheBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const ttl = 15 * time.Second
-		k := startKeeper(t, ttl, func(_ context.Context, n int) (time.Duration, error) {
+		l := startTestLease(t, ttl, func(_ context.Context, n int) (time.Duration, error) {
 			return ttl, errIf(n%2 == 0, rpctypes.ErrPermissionDenied)
 		})
 		time.Sleep(3 * ttl)
 
-		attempts := k.asked()
+		attempts := l.asked()
 		for i := 1; i < len(attempts); i += 2 {
 			if got := attempts[i].sent - attempts[i-1].sent; got > 2*minRenewPause {
 				t.Errorf("renewal %d was retried after %v, want at most %v", i-1, got, 2*minRenewPause)
