@@ -34,7 +34,7 @@
 //   lib/receipts.js     what the fence has answered
 //   lib/session.js      sessions, which keep claims alive
 //   lib/claim.js        the states of a claim, and its release
-//   lib/keeper.js       starts the worker thread, which runs lib/renewals.js
+//   lib/worker.js       starts the renewal worker, a thread that runs lib/renewals.js
 //   lib/transport.js    hedges and retries requests; lib/http.js sends one
 //   lib/members.js      the addresses that the endpoints lead to
 //   lib/time.js         clocks and timers

@@ -1,5 +1,5 @@
 // The login with a JWT that the platform keeps in a file. Its state is a plain object, so that the
-// keeper's thread can get a copy. If the file holds no JWT, the client uses the one that it read
+// renewal worker can get a copy. If the file holds no JWT, the client uses the one that it read
 // last. A member may not have the key for a new JWT yet, so the last accepted one stays in use
 // until the new one works.
 

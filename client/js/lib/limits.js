@@ -1,14 +1,14 @@
 // The limits on a holder's silence, and on how long it holds its lock.
 //
 // Work that hangs may well block the event loop. So the limits are in shared memory, and it is the
-// keeper's thread that gives a lock up:
+// renewal worker that gives a lock up:
 //
 //  1. Whichever thread reads the clock first after a limit marks the work as overdue. That is
 //     final: later progress does not revive the lock.
-//  2. The keeper tells the caller's thread, which aborts the claim's signal and acknowledges.
-//  3. The keeper breaks the claim, with the reason. If the event loop is blocked, it does not wait
+//  2. The worker tells the caller's thread, which aborts the claim's signal and acknowledges.
+//  3. The worker breaks the claim, with the reason. If the event loop is blocked, it does not wait
 //     for step 2: the work then finds out as soon as it asks, or yields.
-//  4. If the break fails, the keeper releases the claim, so only the reason is lost. The caller's
+//  4. If the break fails, the worker releases the claim, so only the reason is lost. The caller's
 //     thread also withdraws the claim, and retries if the release is refused.
 
 "use strict"

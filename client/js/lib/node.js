@@ -9,8 +9,8 @@ const load = process.getBuiltinModule ?? require
 const path = load("node:path")
 const worker_threads = load("node:worker_threads")
 
-function startKeeperThread(options) {
-  return new worker_threads.Worker(path.join(__dirname, "fencelock-keeper.js"), options)
+function startWorkerThread(options) {
+  return new worker_threads.Worker(path.join(__dirname, "fencelock-worker.js"), options)
 }
 
 module.exports = {
@@ -27,5 +27,5 @@ module.exports = {
   tls: load("node:tls"),
   util: load("node:util"),
   worker_threads,
-  startKeeperThread,
+  startWorkerThread,
 }

@@ -18,8 +18,8 @@ export { default as util } from "node:util"
 export { default as worker_threads } from "node:worker_threads"
 
 // Turbopack, the bundler of Next.js, bundles the thread's code only if the options are a literal.
-export function startKeeperThread({ workerData, transferList, execArgv, env }) {
-  return new Worker(new URL("./fencelock-keeper.js", import.meta.url), {
+export function startWorkerThread({ workerData, transferList, execArgv, env }) {
+  return new Worker(new URL("./fencelock-worker.js", import.meta.url), {
     workerData,
     transferList,
     execArgv,

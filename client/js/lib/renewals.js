@@ -1,5 +1,5 @@
-// The keeper's side of its channel: renews sessions, enforces the limits of their claims, and ends
-// them. keeper.js has the caller's side.
+// The renewal worker's side of its channel: renews sessions, enforces the limits of their claims,
+// and ends them. worker.js has the caller's side.
 
 "use strict"
 

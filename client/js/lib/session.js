@@ -3,10 +3,10 @@
 "use strict"
 
 const { Claim } = require("./claim.js")
-const { FencelockError, UnavailableError } = require("./errors.js")
-const { startKeeper } = require("./keeper.js")
 const { DedupSlots } = require("./dedup.js")
+const { FencelockError, UnavailableError } = require("./errors.js")
 const { Deadline, Scope, WATCH_INTERVAL, monotonicNow, sleep, untilAborted } = require("./time.js")
+const { startRenewalWorker } = require("./worker.js")
 const { refusal } = require("./transport.js")
 
 const MAX_CLAIMS = 100 // in a cluster with users, larger sessions slow everybody down
@@ -54,8 +54,8 @@ class Sessions {
   }
 
   async #openSession(name, ttl, signal, onFailure) {
-    const keeper = await untilAborted(signal, startKeeper(this.#warn))
-    if (!keeper) return
+    const worker = await untilAborted(signal, startRenewalWorker(this.#warn))
+    if (!worker) return
 
     const request = {
       method: "POST",
@@ -71,7 +71,7 @@ class Sessions {
     if (!response.ok) throw refusal(`lock ${name}`, response)
 
     await this.#transport.noteSession(response.json.cluster)
-    const session = new Session(this.#transport, keeper, this.#warn, ttl, response)
+    const session = new Session(this.#transport, worker, this.#warn, ttl, response)
     this.#open.add(session)
     session.closed.then(() => this.#open.delete(session))
   }
@@ -93,7 +93,7 @@ function prefixOf(name) {
 
 class Session {
   dedupSlots = new DedupSlots()
-  #keeper
+  #worker
   #askedTTL // seconds
   #deadline = new Deadline()
   #scope = new Scope()
@@ -108,7 +108,7 @@ class Session {
   #verifyDue = monotonicNow() + VERIFY_INTERVAL
   #onClosed
 
-  constructor(transport, keeper, warn, askedTTL, opened) {
+  constructor(transport, worker, warn, askedTTL, opened) {
     this.id = opened.json.session
     this.ttl = opened.json.ttl * 1000
     this.transport = transport
@@ -117,19 +117,19 @@ class Session {
     this.signal = this.#scope.signal
     this.closed = new Promise((resolve) => (this.#onClosed = resolve))
 
-    this.#keeper = keeper
+    this.#worker = worker
     this.#askedTTL = askedTTL
 
     this.#deadline.extend(opened.sent, this.ttl)
     const { id, ttl } = this
     const kept = { id, ttl, deadline: this.#deadline.buffer, transport: transport.snapshot() }
-    keeper.keep(kept, (event) => this.#handle(event))
+    worker.keep(kept, (event) => this.#handle(event))
     this.#watch()
   }
 
   /** Reports whether the session can still be relied on, and ends it if it cannot. */
   alive() {
-    this.#keeper.flush()
+    this.#worker.flush()
     if (!this.signal.aborted && this.#deadline.remaining() <= 0) {
       const why = this.#failure?.message ?? "the process was paused, or no member answered"
       this.#lose(`it was not renewed in time: ${why}`, this.#failure)
@@ -154,13 +154,13 @@ class Session {
     if (this.#retired) this.retire()
   }
 
-  /** Has the keeper enforce a claim's limits. Resolves if it has given the claim up. */
+  /** Has the renewal worker enforce a claim's limits. Resolves if it has given the claim up. */
   enforce(claim, description) {
     const { number } = description
-    this.#keeper.enforce(this.id, description)
+    this.#worker.enforce(this.id, description)
 
     claim.signal.addEventListener("abort", () => {
-      this.#keeper.ended(this.id, number)
+      this.#worker.ended(this.id, number)
       if (claim.state !== "overdue") this.#limited.delete(number)
     })
 
@@ -173,11 +173,11 @@ class Session {
     if (this.#claims.size === 0) this.end("its session was no longer needed")
   }
 
-  /** Ends the session, and resolves when the keeper has told the cluster, or has given up. */
+  /** Ends the session, and resolves when the worker has told the cluster, or has given up. */
   end(why, cause) {
     if (!this.signal.aborted) {
       this.#scope.abort(new Error(why, cause && { cause }))
-      this.#keeper.close(this.id)
+      this.#worker.close(this.id)
     }
     return this.closed
   }

@@ -36,9 +36,9 @@ function monotonicNow() {
 /**
  * Advances this thread's monotonic clock to a time that another thread has read, if it is behind.
  *
- * In Node.js it never is. In Bun, the clock starts at zero in each thread, so the keeper catches
+ * In Node.js it never is. In Bun, the clock starts at zero in each thread, so the worker catches
  * up with each message. It then lags by as long as the fastest message has taken. That is safe: it
- * only makes the deadlines that the keeper sets earlier. performance.timeOrigin would not do,
+ * only makes the deadlines that the worker sets earlier. performance.timeOrigin would not do,
  * because Bun takes it from the wall clock, which may be set between the starts of two threads.
  */
 function catchUp(monotonic) {

@@ -21,8 +21,8 @@ import {
   unique,
 } from "./support.js"
 
-// The keeper's thread uses the real resolver. This label is too long for a DNS query, so the
-// keeper's lookups fail at once, and it has to keep using the addresses that it was given.
+// The renewal worker uses the real resolver. This label is too long for a DNS query, so the
+// worker's lookups fail at once, and it has to keep using the addresses that it was given.
 const HOST = `${"m".repeat(64)}.test`
 
 const take = (client, name = unique()) => client.lock(name, () => {}, { timeout: "30s" })

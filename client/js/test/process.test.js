@@ -132,7 +132,7 @@ describe("a process", { concurrency: 4, timeout: 300_000 }, () => {
     const source = `import { once } from "node:events"
       import { lock } from "fencelock"
       const { uptime } = process
-      process.uptime = () => uptime() + 3600 // the keeper starts an hour later
+      process.uptime = () => uptime() + 3600 // the renewal worker starts an hour later
       await lock("${unique()}", () => once(process.stdin.resume(), "end"))`
 
     const holder = startProgram(t, source, { env: { FENCELOCK_HTTP: faults.url } })

@@ -1,4 +1,4 @@
-// The keeper's work over many renewals, in virtual time. One is due every 10 s.
+// The renewal worker's work over many renewals, in virtual time. One is due every 10 s.
 
 import assert from "node:assert/strict"
 import { once } from "node:events"
@@ -135,7 +135,7 @@ describe("a session", () => {
   })
 })
 
-describe("the keeper", () => {
+describe("the renewal worker", () => {
   it("gives up each lock after its latest progress, and none that was released", async (sim) => {
     const client = sim.client()
     await client.lock("released", () => {}, { maxSilence: "5s" })

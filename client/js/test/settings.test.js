@@ -188,7 +188,7 @@ describe("settings", { concurrency: 4 }, () => {
 
     const client = newClient(t, { endpoints: http, tls: { ca, cert, key } })
     await client.acquire("orders/1")
-    await client.close() // the keeper's thread sends this request
+    await client.close() // the renewal worker sends this request
 
     const next = newClient(t, { endpoints: http, tls: { ca, cert, key } })
     await next.lock("orders/1", () => {}, { timeout: "30s" })

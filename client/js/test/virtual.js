@@ -14,13 +14,13 @@ import { it as test } from "node:test"
 import { setImmediate as nextTurn } from "node:timers/promises"
 import threads from "node:worker_threads"
 import { Client } from "fencelock"
-import { startKeeper } from "../node_modules/fencelock/lib/keeper.js"
+import { startRenewalWorker } from "../node_modules/fencelock/lib/worker.js"
 
 export const [A, B, C] = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
 export const HANG = { delay: Infinity }
 
 const MAX_TIME = 3600 // virtual seconds for each test
-const TURNS = 4 // of the event loop before time moves on, for messages to and from the keeper
+const TURNS = 4 // of the event loop before time moves on, for messages to and from the renewal worker
 
 const timers = new Set()
 let clock = 0 // milliseconds
@@ -52,9 +52,9 @@ process.uptime = () => clock / 1000
 os.uptime = () => clock / 1000
 Math.random = () => 0.5
 
-// Without a thread of its own, the keeper runs on this one, and so shares the clock.
+// Without a thread of its own, the renewal worker runs on this one, and so shares the clock.
 threads.Worker = undefined
-await startKeeper(() => {})
+await startRenewalWorker(() => {})
 
 /** Waits for some virtual seconds. */
 export function pass(seconds) {

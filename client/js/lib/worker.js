@@ -1,10 +1,10 @@
-// The keeper renews sessions in a worker thread, so that a busy event loop does not lose its locks,
-// and so that they can be released in the "exit" event, where this thread can no longer do I/O.
+// The renewal worker is a thread that renews sessions, so that a busy event loop does not lose its
+// locks, and so that they can be released in the "exit" event, where this thread can do no more I/O.
 // It also gives up the locks whose work is overdue; see limits.js.
 
 "use strict"
 
-const { startKeeperThread } = require("#node")
+const { startWorkerThread } = require("#node")
 const { MessageChannel, receiveMessageOnPort } = require("#node").worker_threads
 const { serve } = require("./renewals.js")
 const { monotonicNow } = require("./time.js")
@@ -13,8 +13,8 @@ const EXIT_TIMEOUT = 2000
 
 let shared
 
-/** Returns the keeper that all clients share, once it runs. */
-function startKeeper(warn) {
+/** Returns the renewal worker that all clients share, once it runs. */
+function startRenewalWorker(warn) {
   shared ??= startWorker().catch((error) => {
     warn(
       `no worker thread (${error.message}), so locks are lost while the event loop is blocked, ` +
@@ -25,7 +25,7 @@ function startKeeper(warn) {
     const { port1, port2 } = new MessageChannel()
     serve(port2)
     port2.unref()
-    return new Keeper(port1)
+    return new RenewalWorker(port1)
   })
   return shared
 }
@@ -33,7 +33,7 @@ function startKeeper(warn) {
 function startWorker() {
   return new Promise((resolve, reject) => {
     const { port1, port2 } = new MessageChannel()
-    const worker = startKeeperThread({
+    const worker = startWorkerThread({
       workerData: { port: port2 },
       transferList: [port2],
       // The program's loaders and preloaded modules must not run in this thread.
@@ -44,11 +44,11 @@ function startWorker() {
 
     worker.on("error", reject)
     worker.on("exit", (code) => reject(new Error(`it has exited with code ${code}`)))
-    port1.once("message", () => resolve(new Keeper(port1, worker)))
+    port1.once("message", () => resolve(new RenewalWorker(port1, worker)))
   })
 }
 
-class Keeper {
+class RenewalWorker {
   #port
   #listeners = new Map() // by session ID, until the session has been closed
 
@@ -117,4 +117,4 @@ class Keeper {
   }
 }
 
-module.exports = { startKeeper }
+module.exports = { startRenewalWorker }

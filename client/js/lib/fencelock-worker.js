@@ -1,4 +1,4 @@
-// The main module of the keeper's thread. A bundler may leave this file out, and the keeper then
+// The main module of the renewal worker. A bundler may leave this file out, and the client then
 // looks for it next to the bundle. So it has a name that no file of the application has.
 
 "use strict"
