@@ -62,7 +62,7 @@ class Cluster:
         self._survey_due = -math.inf
 
         self.hedging = Hedging()
-        self._strained = False  # the last renewal was slow, so duplicates wait longer
+        self._congested = False  # the last renewal was slow, so duplicates wait longer
         self._last_answer = -math.inf  # when any member last answered
         self.reached = False  # a member has answered at some time
         self.failure: Exception | None = None  # the latest, unless an answer came since
@@ -322,9 +322,9 @@ class Cluster:
                     count += 1
                     attempts[engine().spawn(self._attempt(member, request))] = member
                     delay = min(max((deadline - now) / 2, HEDGE_DELAY), MAX_DELAY)
-                    due = now + (delay if self._strained else HEDGE_DELAY)
+                    due = now + (delay if self._congested else HEDGE_DELAY)
                     ready[member] = now + delay if len(members) > 1 else due
-                    self._strained = True  # until a prompt answer
+                    self._congested = True  # until a prompt answer
                     continue
 
                 timeout = min(start, deadline) - now
@@ -340,7 +340,7 @@ class Cluster:
                     failure = attempt.exception()
                     if failure is None:
                         response = attempt.result()
-                        self._strained = _clock.now() - response.sent > HEDGE_DELAY
+                        self._congested = _clock.now() - response.sent > HEDGE_DELAY
                         self._note_answer(sender, hedged=count > 1)
                         answered = True
                         return response

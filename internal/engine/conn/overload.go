@@ -23,7 +23,7 @@ import (
 // When a member fails, a whole fleet turns to the others at once. They are then slow, but no client has a
 // latency sample that says so. If each went on to send duplicates and to watch its claims, the members would
 // answer no renewal in time. So a client whose stream is cut, or whose request needs a duplicate, assumes that
-// the members are strained until one of them has answered promptly; see [Conn.Strained].
+// the members are congested until one of them has answered promptly; see [Conn.Congested].
 
 const (
 	// maxWrites is how many sessions and holds of one client write at the same time, for each Class.
@@ -37,7 +37,7 @@ const (
 	// OverloadBackoff is the maximum backoff after a member has refused a request because it is behind.
 	OverloadBackoff = 2 * time.Second
 
-	// An answer that takes longer than promptAnswer indicates that the members are under strain.
+	// An answer that takes longer than promptAnswer indicates that the members are congested.
 	promptAnswer = 500 * time.Millisecond
 )
 
@@ -142,15 +142,15 @@ func (c *Conn) refusedRecently() bool {
 	return refused != nil && time.Since(*refused) < slowMemory
 }
 
-// Strained reports whether the members may be too busy for anything but renewals: they recently refused work or answered
+// Congested reports whether the members may be too busy for anything but renewals: they recently refused work or answered
 // slowly, or one of them seems to have failed and none has answered since.
-func (c *Conn) Strained() bool {
+func (c *Conn) Congested() bool {
 	return c.refusedRecently() || c.latency.recent() > promptAnswer || c.latency.suspected()
 }
 
-// strainDelay returns the minimum time to wait before the next duplicate, which may be negative; see [Policy.Reserve].
-func (c *Conn) strainDelay(ctx context.Context, p Policy) time.Duration {
-	if p.Reserve <= 0 || !c.Strained() {
+// congestionDelay returns the minimum time to wait before the next duplicate, which may be negative; see [Policy.Reserve].
+func (c *Conn) congestionDelay(ctx context.Context, p Policy) time.Duration {
+	if p.Reserve <= 0 || !c.Congested() {
 		return 0
 	}
 	if deadline, ok := ctx.Deadline(); ok {

@@ -206,7 +206,7 @@ func TestStarvedClientTakesAnAnswerAtOnce(t *testing.T) {
 }
 
 // After a failure, a request with late hedging waits for a slow member, but still gets past members that hang.
-func TestLateHedgingUnderStrain(t *testing.T) {
+func TestLateHedgingDuringCongestion(t *testing.T) {
 	const (
 		ms      = time.Millisecond
 		reserve = 3 * time.Second
@@ -215,11 +215,11 @@ func TestLateHedgingUnderStrain(t *testing.T) {
 	)
 	ok, slow3, slow8 := answers(1), slow(3*time.Second), slow(8*time.Second)
 	for name, c := range map[string]struct {
-		members  []member
-		strained bool
-		left     time.Duration
-		took     time.Duration
-		requests int64
+		members   []member
+		congested bool
+		left      time.Duration
+		took      time.Duration
+		requests  int64
 	}{
 		"slow members":                 {[]member{slow3, slow3, slow3}, true, ttl15, 3000 * ms, 1},
 		"slow members without warning": {[]member{slow3, slow3, slow3}, false, ttl15, 3000 * ms, 2},
@@ -231,7 +231,7 @@ func TestLateHedgingUnderStrain(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			conn, send, asked := fakeCluster(c.members...)
-			if c.strained {
+			if c.congested {
 				conn.latency.suspect()
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), c.left)
@@ -269,7 +269,7 @@ func TestLateHedgingLeavesTimeForAnElection(t *testing.T) {
 	}
 }
 
-func TestStrainDelaysOnlyLateHedging(t *testing.T) {
+func TestCongestionDelaysOnlyLateHedging(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conn, send, _ := fakeCluster(hangs, answers(1))
 		conn.latency.suspect()
@@ -280,7 +280,7 @@ func TestStrainDelaysOnlyLateHedging(t *testing.T) {
 	})
 }
 
-func TestStrained(t *testing.T) {
+func TestCongested(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conn := &Conn{}
 		for _, step := range []struct {
@@ -296,7 +296,7 @@ func TestStrained(t *testing.T) {
 			{"a refusal", func() { conn.noteOverload(rpctypes.ErrTooManyRequests) }, true},
 		} {
 			step.do()
-			if got := conn.Strained(); got != step.want {
+			if got := conn.Congested(); got != step.want {
 				t.Errorf("after %s: got %t, want %t", step.name, got, step.want)
 			}
 		}
@@ -338,9 +338,9 @@ func TestEveryRefusalCountsForAWhile(t *testing.T) {
 			for _, want := range []bool{true, false} {
 				delayed := conn.hedgeDelay(t.Context(), Policy{}) > minHedgeDelay
 				named := strings.Contains(conn.Unavailable().Error(), "overloaded")
-				if conn.Strained() != want || delayed != want || named != want {
-					t.Errorf("refusal %d: got strained: %t, late duplicates: %t, named in errors: %t; want %t",
-						i, conn.Strained(), delayed, named, want)
+				if conn.Congested() != want || delayed != want || named != want {
+					t.Errorf("refusal %d: got congested: %t, late duplicates: %t, named in errors: %t; want %t",
+						i, conn.Congested(), delayed, named, want)
 				}
 				time.Sleep(slowMemory)
 			}

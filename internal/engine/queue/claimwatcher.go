@@ -31,8 +31,8 @@ const (
 	// delay counts from when the stream was opened, so a single move leaves no gap.
 	monitorPause = 2 * time.Second
 
-	// maxStrainPause caps the extra delay before reopening the stream while the members are strained, since some links are always slow.
-	maxStrainPause = 30 * time.Second
+	// maxCongestionPause caps the extra delay before reopening the stream while the members are congested, since some links are always slow.
+	maxCongestionPause = 30 * time.Second
 )
 
 // ClaimWatcher notifies a client's holders when somebody else deletes their claims. It sends nothing while
@@ -40,7 +40,7 @@ const (
 //
 // All claims are watched over one stream. A watch begins at the member's current revision, and the
 // claim is read after that, so no deletion is missed. If the stream fails, or the client moves on to
-// another member, all claims are watched and read anew. This is postponed while the members are strained,
+// another member, all claims are watched and read anew. This is postponed while the members are congested,
 // because renewals come first.
 //
 // Run uses one goroutine, and one more while a stream is open. A ClaimWatcher is safe for concurrent use.
@@ -134,12 +134,12 @@ func (cw *ClaimWatcher) Run(ctx context.Context) {
 	}
 }
 
-// awaitCalm waits until the members are no longer strained, for at most maxStrainPause.
+// awaitCalm waits until the members are no longer congested, for at most maxCongestionPause.
 func (cw *ClaimWatcher) awaitCalm(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, maxStrainPause)
+	ctx, cancel := context.WithTimeout(ctx, maxCongestionPause)
 	defer cancel()
-	for cw.conn.Strained() && wait.Sleep(ctx, wait.Jitter(monitorPause)) {
-		// sim:reached claim watcher: it waits for strained members
+	for cw.conn.Congested() && wait.Sleep(ctx, wait.Jitter(monitorPause)) {
+		// sim:reached claim watcher: it waits for congested members
 	}
 }
 

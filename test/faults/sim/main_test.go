@@ -89,7 +89,7 @@ func (g *group) run(t *testing.T, wanted ...string) *totals {
 // After a change to the product, this reports which knobs and marks need updating, without building the simulator.
 func TestProbesFitTheSource(t *testing.T) {
 	marks := require.Must(patch.FindMarks("../../.."))(t)
-	for _, name := range []string{probe.WatchEnded, probe.WatchPaused, probe.WatchStrained} {
+	for _, name := range []string{probe.WatchEnded, probe.WatchPaused, probe.WatchCongested} {
 		if !slices.ContainsFunc(marks, func(m patch.Mark) bool { return m.Name == name }) {
 			t.Errorf("got no mark %q, which package storm relies on", name)
 		}

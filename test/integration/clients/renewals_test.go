@@ -19,7 +19,7 @@ func TestRenewals(t *testing.T) {
 	var group sync.WaitGroup
 	for _, sc := range []namedScenario{
 		{"slow members get no duplicates", slowRenewals},
-		{"a strained client passes two hung members of five", strainedClientPassesHungMembers},
+		{"a congested client passes two hung members of five", congestedClientPassesHungMembers},
 		{"a firewall drops every connection", droppedConnections},
 		{"claims that are not listed are verified late", unlistedClaims},
 	} {
@@ -68,7 +68,7 @@ func slowRenewals(s *scenario) {
 
 // The first attempt to renew fails, so the client delays its duplicates as long as it can. Even with two hung members,
 // it must reach a healthy member in time.
-func strainedClientPassesHungMembers(s *scenario) {
+func congestedClientPassesHungMembers(s *scenario) {
 	for _, address := range s.addresses(s.rig.cluster)[:2] {
 		p, err := startProxy("http://"+address, false)
 		require.NoError(s, err)

@@ -31,9 +31,9 @@ var counters []counter
 
 // A client pauses before it watches its claims again. The first mark begins that pause, and the others follow each sleep in it.
 const (
-	WatchEnded    = "claim watcher: a stream ends"
-	WatchPaused   = "claim watcher: it pauses between two streams"
-	WatchStrained = "claim watcher: it waits for strained members"
+	WatchEnded     = "claim watcher: a stream ends"
+	WatchPaused    = "claim watcher: it pauses between two streams"
+	WatchCongested = "claim watcher: it waits for congested members"
 )
 
 // OnMark is called by the goroutine that reaches a mark. Like this package, it must not change the run.

@@ -131,7 +131,7 @@ func (w *world) finish() int {
 
 // recordPostponement tells the checks when a client has put off watching its claims, which no fault needs to explain.
 func (w *world) recordPostponement(mark string) {
-	if mark != probe.WatchEnded && mark != probe.WatchPaused && mark != probe.WatchStrained {
+	if mark != probe.WatchEnded && mark != probe.WatchPaused && mark != probe.WatchCongested {
 		return
 	}
 	for _, c := range w.clients {

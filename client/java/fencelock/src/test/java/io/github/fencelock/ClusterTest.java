@@ -58,13 +58,13 @@ class ClusterTest extends ClientTestBase {
     }
 
     @Test
-    void aPromptRenewalEndsTheStrainOfASlowOne() throws Exception {
+    void aPromptRenewalEndsTheCongestionOfASlowOne() throws Exception {
         Cluster cluster = newCluster(first);
-        Fields.set(cluster, "strained", true);
+        Fields.set(cluster, "congested", true);
 
         Rig.await("renewals are hedged eagerly again", () -> {
             renew(cluster); // A busy machine may need several tries for a prompt one.
-            return !Fields.<Boolean>get(cluster, "strained");
+            return !Fields.<Boolean>get(cluster, "congested");
         });
     }
 
