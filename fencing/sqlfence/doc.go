@@ -30,9 +30,9 @@
 //
 // A rollback undoes the raising of the fence, but the holder still knows what it has read. If an
 // older holder now writes, the newer holder's next transaction would overwrite that write. So each
-// pass returns a receipt, whose stem identifies the last pass with a lower token. As long as no
-// older holder gets in, all passes with one token get the same stem. Each pass sends the holder's
-// earlier receipts to the database, which refuses the holder if the stems differ.
+// pass returns a receipt, whose prefix identifies the last pass with a lower token. As long as no
+// older holder gets in, all passes with one token get the same prefix. Each pass sends the holder's
+// earlier receipts to the database, which refuses the holder if the prefixes differ.
 //
 // Receipts are kept in memory, for at least the last 50,000 holders. They do not help if a
 // holder's requests reach several processes. So [Fence.Do] also raises the fence again after
@@ -41,7 +41,7 @@
 // # Lost commits
 //
 // A receipt ends with the number of its pass. Once [Fence.Do] has committed, the holder presents that receipt
-// as committed. If a later pass gets a different stem, or a number that is not higher, the database has
+// as committed. If a later pass gets a different prefix, or a number that is not higher, the database has
 // reverted to an earlier state, as in a failover or a restore, and the holder gets [fencing.ErrFenceLost].
 //
 // This check does not cover a transaction whose commit was uncertain, or one that you committed

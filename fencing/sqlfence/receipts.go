@@ -20,15 +20,15 @@ type receipts struct {
 	recent memory.Recent[fencing.Sequencer, []receipt]
 }
 
-// receipt stands for all of a holder's receipts that have the same stem.
+// receipt stands for all of a holder's receipts that have the same prefix.
 type receipt struct {
-	stem      string
+	prefix    string
 	last      uint64 // the highest number of any pass
 	committed uint64 // the highest number of a pass that is known to have been committed, or 0
 }
 
-// splitReceipt splits a receipt into its stem and the number of the pass.
-func splitReceipt(issued string) (stem string, number uint64) {
+// splitReceipt splits a receipt into its prefix and the number of the pass.
+func splitReceipt(issued string) (prefix string, number uint64) {
 	end := strings.LastIndex(issued, ":") + 1
 	number, _ = strconv.ParseUint(issued[end:], 10, 64) // a malformed number yields 0, which stands for no pass
 	return issued[:end], number
@@ -41,9 +41,9 @@ func (r *receipts) of(seq fencing.Sequencer) string {
 
 	var shown []string
 	for _, kept := range r.recent.Get(seq) {
-		text := kept.stem
+		text := kept.prefix
 		if kept.committed > 0 {
-			text = "committed-" + kept.stem + strconv.FormatUint(kept.committed, 10)
+			text = "committed-" + kept.prefix + strconv.FormatUint(kept.committed, 10)
 		}
 		shown = append(shown, text)
 	}
@@ -55,23 +55,23 @@ func (r *receipts) of(seq fencing.Sequencer) string {
 func (r *receipts) repeats(seq fencing.Sequencer, issued string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	stem, number := splitReceipt(issued)
-	return slices.ContainsFunc(r.recent.Get(seq), func(kept receipt) bool { return kept.stem == stem && kept.last >= number })
+	prefix, number := splitReceipt(issued)
+	return slices.ContainsFunc(r.recent.Get(seq), func(kept receipt) bool { return kept.prefix == prefix && kept.last >= number })
 }
 
 // add keeps one receipt for each of seqs, from a transaction that may yet be rolled back.
 func (r *receipts) add(seqs []fencing.Sequencer, issued []string) {
 	for i, seq := range seqs {
-		stem, number := splitReceipt(issued[i])
-		r.keep(seq, receipt{stem: stem, last: number})
+		prefix, number := splitReceipt(issued[i])
+		r.keep(seq, receipt{prefix: prefix, last: number})
 	}
 }
 
 // addCommitted is like add for a transaction that has been committed.
 func (r *receipts) addCommitted(seqs []fencing.Sequencer, issued []string) {
 	for i, seq := range seqs {
-		stem, number := splitReceipt(issued[i])
-		r.keep(seq, receipt{stem: stem, last: number, committed: number})
+		prefix, number := splitReceipt(issued[i])
+		r.keep(seq, receipt{prefix: prefix, last: number, committed: number})
 	}
 }
 
@@ -80,7 +80,7 @@ func (r *receipts) keep(seq fencing.Sequencer, got receipt) {
 	defer r.mu.Unlock()
 
 	all := r.recent.Get(seq)
-	if i := slices.IndexFunc(all, func(kept receipt) bool { return kept.stem == got.stem }); i >= 0 {
+	if i := slices.IndexFunc(all, func(kept receipt) bool { return kept.prefix == got.prefix }); i >= 0 {
 		all[i].last = max(all[i].last, got.last)
 		all[i].committed = max(all[i].committed, got.committed) // the answers to commits may arrive in any order
 	} else {

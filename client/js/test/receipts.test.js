@@ -4,8 +4,8 @@ import { keepReceipts, receiptsOf } from "../node_modules/fencelock/lib/receipts
 
 const HOLDERS = 50_000
 
-function keep(holder, stem, number, committed) {
-  keepReceipts([[holder, { stem, number }]], { committed })
+function keep(holder, prefix, number, committed) {
+  keepReceipts([[holder, { prefix, number }]], { committed })
 }
 
 it("receipts name the latest commit of their own holder", () => {
@@ -21,13 +21,13 @@ it("receipts name the latest commit of their own holder", () => {
 it("receipts are kept for an active holder, and dropped for an idle one", () => {
   const active = { name: "active", token: 1 }
   const idle = { name: "idle", token: 1 }
-  keep(active, "stem:", 1n, true)
-  keep(idle, "stem:", 1n, true)
+  keep(active, "prefix:", 1n, true)
+  keep(idle, "prefix:", 1n, true)
 
   for (const name of ["first crowd", "second crowd"]) {
-    for (let token = 1; token < HOLDERS; token++) keep({ name, token }, "stem:", 1n, true)
-    keep(active, "stem:", 2n, false)
-    assert.deepEqual(receiptsOf(active), ["committed-stem:1"])
+    for (let token = 1; token < HOLDERS; token++) keep({ name, token }, "prefix:", 1n, true)
+    keep(active, "prefix:", 2n, false)
+    assert.deepEqual(receiptsOf(active), ["committed-prefix:1"])
   }
 
   assert.deepEqual(receiptsOf(idle), [])

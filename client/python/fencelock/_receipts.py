@@ -16,14 +16,14 @@ from ._errors import FenceError
 
 HOLDERS = 100_000  # how many holders' receipts are kept; the least recent go first
 
-# For each holder, the number of the last committed pass of each stem, or 0.
+# For each holder, the number of the last committed pass of each receipt prefix, or 0.
 _receipts = collections.OrderedDict[BaseSequencer, dict[str, int]]()
 _mutex = threading.RLock()
 
 
 class Receipt(NamedTuple):
     holder: BaseSequencer
-    stem: str
+    prefix: str
     number: int
 
 
@@ -31,8 +31,8 @@ def of(sequencer: BaseSequencer) -> str:
     """Return a holder's receipts in the format that the fence expects."""
     with _mutex:
         return " ".join(
-            f"committed-{stem}{number}" if number else stem
-            for stem, number in _receipts.get(sequencer, {}).items()
+            f"committed-{prefix}{number}" if number else prefix
+            for prefix, number in _receipts.get(sequencer, {}).items()
         )
 
 
@@ -47,11 +47,11 @@ def parse(sequencer: BaseSequencer, answer: object) -> Receipt:
 
 
 def keep(receipt: Receipt, *, committed: bool) -> None:
-    holder, stem, number = receipt
+    holder, prefix, number = receipt
     with _mutex:
-        stems = _receipts.pop(holder, {})
-        stems[stem] = max(stems.get(stem, 0), number if committed else 0)
-        _receipts[holder] = stems
+        prefixes = _receipts.pop(holder, {})
+        prefixes[prefix] = max(prefixes.get(prefix, 0), number if committed else 0)
+        _receipts[holder] = prefixes
         if len(_receipts) > HOLDERS:
             _receipts.popitem(last=False)
 

@@ -20,26 +20,26 @@ import java.util.Map;
 final class Receipts {
     private static final int MAX_HOLDERS = 100_000;
 
-    /** For each sequencer, least recently used first: the number of the last committed pass of each stem, or 0. */
-    private static final Map<String, Map<String, Long>> STEMS = new LinkedHashMap<>(16, 0.75f, true);
+    /** For each sequencer, least recently used first: the number of the last committed pass of each receipt prefix, or 0. */
+    private static final Map<String, Map<String, Long>> PREFIXES = new LinkedHashMap<>(16, 0.75f, true);
 
     private Receipts() {}
 
     /** Returns a holder's receipts in the format that the database expects. */
     static synchronized String of(TokenHolder holder) {
-        return STEMS.getOrDefault(holder.sequencer(), Map.of()).entrySet().stream()
-                .map(stem -> stem.getValue() == 0 ? stem.getKey() : "committed-" + stem.getKey() + stem.getValue())
+        return PREFIXES.getOrDefault(holder.sequencer(), Map.of()).entrySet().stream()
+                .map(prefix -> prefix.getValue() == 0 ? prefix.getKey() : "committed-" + prefix.getKey() + prefix.getValue())
                 .collect(joining(" "));
     }
 
     static synchronized void keep(TokenHolder holder, String receipt, boolean committed) {
         int end = receipt.lastIndexOf(':') + 1;
         long number = committed ? Long.parseLong(receipt.substring(end)) : 0;
-        STEMS.computeIfAbsent(holder.sequencer(), sequencer -> new HashMap<>())
+        PREFIXES.computeIfAbsent(holder.sequencer(), sequencer -> new HashMap<>())
                 .merge(receipt.substring(0, end), number, Math::max);
 
-        if (STEMS.size() > MAX_HOLDERS) {
-            STEMS.remove(STEMS.keySet().iterator().next());
+        if (PREFIXES.size() > MAX_HOLDERS) {
+            PREFIXES.remove(PREFIXES.keySet().iterator().next());
         }
     }
 }

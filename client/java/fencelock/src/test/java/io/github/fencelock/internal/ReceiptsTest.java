@@ -17,8 +17,8 @@ class ReceiptsTest {
     }
 
     @Test
-    void aHolderKeepsTheLastCommitOfEachStem() {
-        TokenHolder holder = new Holder("stems", 1);
+    void aHolderKeepsTheLastCommitOfEachPrefix() {
+        TokenHolder holder = new Holder("prefixes", 1);
 
         Receipts.keep(holder, "a:1", true);
         Receipts.keep(holder, "a:2", true);
@@ -26,7 +26,7 @@ class ReceiptsTest {
         Receipts.keep(holder, "b:1", false);
 
         assertThat(Receipts.of(holder).split(" ")).containsExactlyInAnyOrder("committed-a:2", "b:");
-        assertThat(Receipts.of(new Holder("stems", 2)))
+        assertThat(Receipts.of(new Holder("prefixes", 2)))
                 .as("the next holder's receipts")
                 .isEmpty();
     }
