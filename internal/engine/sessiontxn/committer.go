@@ -3,8 +3,9 @@
 //
 // A request that gets no answer may have been applied, may still be on its way, or may be
 // repeated by a proxy minutes later. So every transaction of a session names the one
-// before it, by means of the seal, a key attached to the session's lease. With m as the
-// seal's mod revision:
+// before it, by means of the seal, a key attached to the session's lease. The seal's mod
+// revision, m, works like the sequence number of a client session in Raft, or of Kafka's
+// idempotent producer:
 //
 //	If    ModRevision(seal) = m
 //	Then  Put seal = a new random name
