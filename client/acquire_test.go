@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -27,8 +28,8 @@ func TestLockIsHeldUntilUnlock(t *testing.T) {
 		t.Errorf("got %q, token %v, Err %v, context %v, want a live lock on orders",
 			first.Name(), first.Token(), first.Err(), first.Context().Err())
 	}
-	if left := time.Until(first.Deadline()); left <= 0 || left > client.DefaultTTL {
-		t.Errorf("deadline in %v, want within %v", left, client.DefaultTTL)
+	if left := time.Until(first.Deadline()); left <= 0 || left > lease.DefaultTTL {
+		t.Errorf("deadline in %v, want within %v", left, lease.DefaultTTL)
 	}
 
 	second := startWaiter(t, cluster.Client(t), b, "orders", 2)

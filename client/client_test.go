@@ -14,6 +14,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -194,7 +195,7 @@ func TestTLSFilesHalfWritten(t *testing.T) {
 
 	for _, text := range []string{part[:len(part)/2], part + part[:len(part)/2], part[:len(part)/2] + "\n" + part} {
 		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
-		err := client.TLSFiles{CACert: path}.Check()
+		err := conn.TLSFiles{CACert: path}.Check()
 		if err == nil || !strings.Contains(err.Error(), path) || !strings.Contains(err.Error(), "incomplete PEM block") {
 			t.Errorf("%q: got %v, want the file, and that it is half written", text, err)
 		}

@@ -104,23 +104,6 @@ func (c *Client) InspectSemaphore(ctx context.Context, name string) (SemaphoreIn
 	return semaphoreInfoOf(info), err
 }
 
-// ListSemaphores is like [Client.List] for semaphores. It yields them sorted by name.
-func (c *Client) ListSemaphores(ctx context.Context, prefix string) iter.Seq2[SemaphoreInfo, error] {
-	return func(yield func(SemaphoreInfo, error) bool) {
-		all, err := inspect.Semaphores(ctx, c.core, prefix)
-		if err != nil {
-			yield(SemaphoreInfo{}, err)
-			return
-		}
-
-		for _, info := range all {
-			if !yield(semaphoreInfoOf(info), nil) {
-				return
-			}
-		}
-	}
-}
-
 // OldestToken returns the lowest token that any lock in this namespace has or can still be granted. That is the
 // token of the oldest holder or waiter or, if there is none, the next token to be issued. From then on, only
 // holders that have lost their locks can present a lower token to a fence. OldestToken reads all locks.

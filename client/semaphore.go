@@ -7,9 +7,6 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// MaxPermits is the maximum number of permits in a semaphore. Each waiter reads up to one claim per permit.
-const MaxPermits = keys.MaxPermits
-
 // Semaphore allows a limited number of holders at once. The holders do not exclude each other, so they get no
 // fencing tokens.
 type Semaphore struct {
@@ -24,8 +21,9 @@ type Permit struct{ *holder }
 // Name returns the name of the semaphore.
 func (p *Permit) Name() string { return p.acquisition.claim.Lock }
 
-// Semaphore returns the named semaphore, which has 1 to [MaxPermits] permits. It sends no request. All users of a
+// Semaphore returns the named semaphore, which has 1 to 10,000 permits. It sends no request. All users of a
 // semaphore must pass the same number; a different one is accepted only while there are no holders or waiters.
+// Each waiter reads up to one claim per permit.
 func (l locker) Semaphore(name string, permits int) *Semaphore {
 	return &Semaphore{locker: l, name: name, permits: permits}
 }
@@ -34,8 +32,8 @@ func (l locker) Semaphore(name string, permits int) *Semaphore {
 // first come, first served, and Unlock gives one back. The errors are those of [Client.Acquire], and [ErrWrongPermits]
 // if the semaphore is in use with a different number of permits.
 func (s *Semaphore) Acquire(ctx context.Context, opts Options) (*Permit, error) {
-	if s.permits < 1 || s.permits > MaxPermits {
-		return nil, fmt.Errorf("semaphore %q: %w %d: want 1 to %d", s.name, ErrWrongPermits, s.permits, MaxPermits)
+	if s.permits < 1 || s.permits > keys.MaxPermits {
+		return nil, fmt.Errorf("semaphore %q: %w %d: want 1 to %d", s.name, ErrWrongPermits, s.permits, keys.MaxPermits)
 	}
 
 	req := opts.request(keys.Permit, s.name)

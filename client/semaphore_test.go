@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 func goPermit(ctx context.Context, s *client.Semaphore) <-chan locktest.Result[*client.Permit] {
@@ -121,7 +122,7 @@ func TestSemaphoreHasOnePermitCountAtATime(t *testing.T) {
 
 func TestSemaphoreRefusesBadPermitCounts(t *testing.T) {
 	c := newClientWith(t, client.Config{Endpoints: []string{"127.0.0.1:1"}})
-	for _, permits := range []int{0, -1, client.MaxPermits + 1} {
+	for _, permits := range []int{0, -1, keys.MaxPermits + 1} {
 		_, err := c.Semaphore("jobs", permits).Acquire(t.Context(), client.Options{})
 		if err == nil || !strings.Contains(err.Error(), "limit") {
 			t.Errorf("%d permits: got %v, want an error", permits, err)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/skip"
@@ -80,8 +81,8 @@ func TestFirewallDropsOpenConnectionsAsRoot(t *testing.T) {
 	}
 
 	// Only a renewal that was sent after the drop can move a deadline beyond this.
-	renewed := time.Now().Add(client.DefaultTTL * 9 / 10)
-	margin := client.DefaultTTL
+	renewed := time.Now().Add(lease.DefaultTTL * 9 / 10)
+	margin := lease.DefaultTTL
 	eventually(t, "each lock is renewed or lost", func() bool {
 		settled := true
 		for _, l := range locks {

@@ -10,6 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/locktest/testbed"
 	"github.com/fencelock/fencelock/internal/test/netfault"
@@ -56,8 +57,8 @@ func TestTTLIsTheOneThatWasGranted(t *testing.T) {
 	}
 
 	l := mustLock(t, c, "orders")
-	if left := time.Until(l.Deadline()); left > client.DefaultTTL*9/10 || left < client.DefaultTTL/2 {
-		t.Errorf("deadline of the default session in %v, want a little less than nine tenths of %v", left, client.DefaultTTL)
+	if left := time.Until(l.Deadline()); left > lease.DefaultTTL*9/10 || left < lease.DefaultTTL/2 {
+		t.Errorf("deadline of the default session in %v, want a little less than nine tenths of %v", left, lease.DefaultTTL)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 )
 
 // Config returns the configuration for client.New. It reads the TLS files only to report
@@ -23,7 +24,7 @@ func (c Client) Config() (client.Config, error) {
 	}
 
 	files := client.TLSFiles{CACert: c.CACert, Cert: c.Cert, Key: c.Key}
-	if err := files.Check(); err != nil {
+	if err := conn.TLSFiles(files).Check(); err != nil {
 		return client.Config{}, err
 	}
 

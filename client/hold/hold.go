@@ -23,7 +23,7 @@ import (
 // Request says which lock to hold, and for how long.
 type Request struct {
 	Name string        // the lock, which is held exclusively
-	TTL  time.Duration // in whole seconds, at least [client.MinTTL]
+	TTL  time.Duration // in whole seconds, at least 1 s
 	Wait time.Duration // how long to wait if the lock is taken; 0: do not wait
 
 	Owner  string            // default [client.Config.Owner]

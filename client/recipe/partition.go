@@ -18,8 +18,8 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// MaxPartitions is the maximum number of partitions in a group.
-const MaxPartitions = 4096
+// maxPartitions is the maximum number of partitions in a group.
+const maxPartitions = 4096
 
 // ErrWrongPartitions means that a live worker of the group has a different number of partitions.
 var ErrWrongPartitions = errors.New("the workers disagree on the number of partitions")
@@ -31,7 +31,7 @@ type Group struct {
 	// your own locks, such as "<name>/3".
 	Name string
 
-	// Partitions is the number of partitions, from 1 to MaxPartitions. It must be the same for all workers; to change it,
+	// Partitions is the number of partitions, from 1 to 4,096. It must be the same for all workers; to change it,
 	// stop them all first. A worker with a new number waits for old workers that are leaving or have died, which can take
 	// their TTL. If one of them turns out to be alive, Partition returns [ErrWrongPartitions].
 	Partitions int
@@ -73,8 +73,8 @@ func (g Group) LockName(partition int) string {
 // cannot fix, such as a closed client, missing permissions, or TLS settings that have never worked. It never returns nil.
 func Partition(ctx context.Context, c *client.Client, g Group, fn func(ctx context.Context, l *client.Lock, partition int) error) error {
 	w := &worker{client: c, engine: core.Of(c), group: g, fn: fn, taking: make(chan struct{}, maxTaking)}
-	if g.Partitions < 1 || g.Partitions > MaxPartitions {
-		return fmt.Errorf("group %q: %d partitions: want 1 to %d", g.Name, g.Partitions, MaxPartitions)
+	if g.Partitions < 1 || g.Partitions > maxPartitions {
+		return fmt.Errorf("group %q: %d partitions: want 1 to %d", g.Name, g.Partitions, maxPartitions)
 	}
 	timeouts := keys.Timeouts{MaxSilence: g.MaxSilence}
 	if err := cmp.Or(fencing.CheckName(g.Name), fencing.CheckName(g.LockName(g.Partitions-1)), timeouts.Check()); err != nil {

@@ -253,7 +253,7 @@ func TestWorkersMustAgreeOnTheNumber(t *testing.T) {
 	}
 	for _, bad := range []recipe.Group{
 		{Name: "other"},
-		{Name: "other", Partitions: recipe.MaxPartitions + 1},
+		{Name: "other", Partitions: 4097},
 		{Partitions: 1},
 		{Name: "other", Partitions: 1, MaxSilence: time.Millisecond},
 	} {

@@ -12,6 +12,8 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/recipe"
+	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/inspect"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -37,9 +39,11 @@ func goLockAny(t *testing.T, c *client.Client, names []string, n int) <-chan loc
 func awaitCallers(t *testing.T, c *client.Client, n int) {
 	t.Helper()
 	eventually(t, fmt.Sprint("the pool has callers: ", n), func() bool {
+		semaphores, err := inspect.Semaphores(t.Context(), core.Of(c), "devices/0.pool-")
+		require.NoError(t, err)
+
 		claims := 0
-		for info, err := range c.ListSemaphores(t.Context(), "devices/0.pool-") {
-			require.NoError(t, err)
+		for _, info := range semaphores {
 			claims += len(info.Holders) + len(info.Waiters)
 		}
 		return claims == n
@@ -87,7 +91,7 @@ func TestLockAnyRefusesBadPools(t *testing.T) {
 	c := newClientWith(t, client.Config{Endpoints: []string{"127.0.0.1:1"}}) // so nothing can be written
 	for want, pool := range map[string]recipe.Pool{
 		"0 names":    {},
-		"4097 names": {Names: devices(recipe.MaxPool + 1)},
+		"4097 names": {Names: devices(4097)},
 		"twice":      {Names: []string{"a", "b", "a"}},
 		"b#":         {Names: []string{"a", "b#"}},
 		"1ms":        {Names: devices(2), MaxSilence: time.Millisecond},

@@ -12,8 +12,8 @@ import (
 	"github.com/fencelock/fencelock/fencing/internal/work"
 )
 
-// Domain is the domain of the ErrorInfo in a refusal's details.
-const Domain = "fencelock"
+// errorDomain is the domain of the ErrorInfo in a refusal's details.
+const errorDomain = "fencelock"
 
 // kind describes an error of package fencing as a status.
 type kind struct {
@@ -75,7 +75,7 @@ func ToStatus(err error) error {
 
 func (k kind) refusal(err error) error {
 	message, is := k.is.Error(), k.is
-	info := &errdetails.ErrorInfo{Reason: k.reason, Domain: Domain}
+	info := &errdetails.ErrorInfo{Reason: k.reason, Domain: errorDomain}
 	var stale *fencing.StaleError
 	var busy *work.BusyError
 	if errors.As(err, &stale) && k.is == fencing.ErrStale {
@@ -117,7 +117,7 @@ func FromStatus(err error) error {
 	}
 
 	for _, detail := range st.Details() {
-		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.GetDomain() == Domain {
+		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.GetDomain() == errorDomain {
 			for _, k := range kinds() {
 				if k.reason == info.GetReason() {
 					return &refusal{st, refused(k.is, info.GetMetadata())}

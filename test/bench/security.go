@@ -86,7 +86,7 @@ func (b *bench) takePartitions(ctx context.Context, s service) sample {
 	defer c.Close()
 
 	b.turns++
-	group := recipe.Group{Name: fmt.Sprint("busy/", b.turns), Partitions: b.scale(recipe.MaxPartitions)}
+	group := recipe.Group{Name: fmt.Sprint("busy/", b.turns), Partitions: b.scale(4096)} // the most that a group can have
 	working, leave := context.WithTimeout(ctx, 2*time.Minute)
 	defer leave()
 

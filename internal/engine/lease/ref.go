@@ -89,8 +89,9 @@ func (r *Ref) State(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, err
 	})
 }
 
-// These are the limits of a TTL that can be requested. Package client explains them.
+// These are the default TTL of a session, and the limits of a TTL that can be requested.
 const (
-	MinTTL = time.Second
-	MaxTTL = 250_000 * time.Hour
+	DefaultTTL = 15 * time.Second
+	MinTTL     = time.Second         // etcd grants whole seconds
+	MaxTTL     = 250_000 * time.Hour // within etcd's limit of 9,000,000,000 s
 )

@@ -9,6 +9,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -57,7 +58,7 @@ func TestAllConnectionsHalfOpen(t *testing.T) {
 	}
 
 	// Only a renewal that was sent after the fault can move a deadline beyond this.
-	renewed := time.Now().Add(client.DefaultTTL * 9 / 10)
+	renewed := time.Now().Add(lease.DefaultTTL * 9 / 10)
 	for own, l := range holders {
 		locktest.Eventually(t, "the lock is renewed or lost", func() bool {
 			return l.Err() != nil || l.Deadline().After(renewed)

@@ -12,12 +12,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/secure/certs"
 )
 
@@ -189,7 +189,7 @@ func describeCerts(files []certs.Made, made certs.Config, cfg config.Config) (ce
 
 // endpointsFor returns the endpoints that the user has set, or else the client ports of the members that have certificates.
 func endpointsFor(made certs.Config, configured []string) (endpoints []string, err error) {
-	if len(configured) > 0 && !slices.Equal(configured, []string{client.DefaultEndpoint}) {
+	if len(configured) > 0 && !slices.Equal(configured, []string{conn.DefaultEndpoint}) {
 		return configured, nil
 	}
 
@@ -200,7 +200,7 @@ func endpointsFor(made certs.Config, configured []string) (endpoints []string, e
 		}
 	}
 
-	_, port, _ := net.SplitHostPort(client.DefaultEndpoint)
+	_, port, _ := net.SplitHostPort(conn.DefaultEndpoint)
 	for _, host := range hosts {
 		endpoints = append(endpoints, net.JoinHostPort(host, port))
 	}

@@ -12,12 +12,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/console"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/secure/connlimit"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -85,7 +85,7 @@ own console.
 
 // hasDefaults reports whether the console of a member on this host shows what cfg asks for.
 func hasDefaults(cfg config.Config) bool {
-	return slices.Equal(cfg.Client.Endpoints, []string{client.DefaultEndpoint}) &&
+	return slices.Equal(cfg.Client.Endpoints, []string{conn.DefaultEndpoint}) &&
 		cfg.Client.Namespace == keys.DefaultNamespace && !cfg.Server.Break
 }
 

@@ -17,14 +17,14 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/test/faults/chaos/history"
 	"github.com/fencelock/fencelock/test/internal/workers"
 )
 
 // IdleTTL is the TTL of the idle holders, which is the default in every language.
-const IdleTTL = client.DefaultTTL
+const IdleTTL = lease.DefaultTTL
 
 // WorkerMode is the first argument of Go's worker. Options.Self must pass the other arguments to [workers.RunGo].
 const WorkerMode = "worker"
