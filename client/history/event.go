@@ -1,6 +1,8 @@
 // Package history reads and follows the record that the members keep of every lock and semaphore: who acquired
 // it, how each claim and job run ended, and which writes the fenced key-value store refused.
 //
+// The API of this package is not stable in 0.1: any release may change it.
+//
 // [Read] returns the events of a past period, and [Follow] yields events as they happen. Each member keeps its
 // own record, for 30 days by default, and its breaks and administrative actions for a year. Both calls report any
 // gaps in it. Plain etcd keeps no history; see [ErrNotKept].

@@ -26,8 +26,12 @@ import (
 var update = flag.Bool("update", false, "rewrite "+apiFile+" from the code")
 
 const (
+	unstablePackages = "client/history cluster cluster/snapshot config fencing/s3fence"
+
 	apiFile   = "docs/reference/api.txt"
 	apiHeader = `# Every exported identifier of the public packages.
+# These packages are not stable in 0.1, so any release may change them:
+# ` + unstablePackages + `
 # To update this file, run: go test -tags long ./test/rules -run TestAPI -update
 `
 )
@@ -71,6 +75,15 @@ func TestAPI(t *testing.T) {
 						t.Errorf("the doc comment of %s.%s does not list %s", pkg.Name(), alias, m[1])
 					}
 				}
+			}
+		}
+	})
+
+	t.Run("says which packages are unstable", func(t *testing.T) {
+		for _, folder := range publicPackages(t) {
+			got := strings.Contains(packageComment(t, folder), "not stable in 0.1")
+			if want := slices.Contains(strings.Fields(unstablePackages), folder); got != want {
+				t.Errorf("%s: its package comment calls it unstable: got %t, want %t", folder, got, want)
 			}
 		}
 	})
@@ -135,6 +148,21 @@ pkg sample, var V error
 			t.Errorf("%s: got the objections %q, want %d", source, got, want)
 		}
 	}
+}
+
+// packageComment returns the doc comment of the package in a folder, on one line.
+func packageComment(t *testing.T, folder string) string {
+	t.Helper()
+	files, err := filepath.Glob(filepath.Join(root, folder, "*.go"))
+	require.NoError(t, err)
+
+	var words []string
+	for _, name := range files {
+		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.PackageClauseOnly|parser.ParseComments)
+		require.NoError(t, err)
+		words = append(words, strings.Fields(file.Doc.Text())...)
+	}
+	return strings.Join(words, " ")
 }
 
 // differences compares the list with the code. A line that only the code has gets a plus, and one that only the list has gets a minus.
