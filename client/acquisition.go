@@ -22,10 +22,10 @@ const withdrawTimeout = 250 * time.Millisecond
 type acquisition struct {
 	session    *Session
 	request    request
-	localQueue *localQueue // the local queue that this acquisition is at the head of, or nil
-	waited     bool        // another claim has held it up, in the local queue or in the cluster's
-	movable    bool        // the request may move to another default session
-	reserved   int         // how many claims count towards the session's size
+	localQueue *localQueue // the local queue that it has reached the head of, or nil
+	waited     bool        // it has had to wait for another claim, in the local queue or in etcd
+	movable    bool        // it uses the default session, and may move to the next one if that is retired
+	reserved   int         // how much it has added to Session.claims; see reserve
 
 	claim  queue.Entry       // the claim; its token is 0 until it is known to have been put
 	value  keys.ClaimValue   // the value stored in the claim
@@ -42,12 +42,14 @@ func (a *acquisition) waiter() queue.Waiter {
 	return queue.Waiter{Conn: a.session.conn, Entry: a.claim}
 }
 
-// prepare waits until no other goroutine of the session has a claim on the same lock, and builds the claim's value.
+// prepare does what must happen before the claim is put. It waits for its turn among the session's goroutines that want
+// the same lock, reserves room in the session, and builds the claim's value.
 func (a *acquisition) prepare(ctx context.Context) (err error) {
 	s := a.session
 	local, err := s.localQueues.enter(ctx, a.request)
 	if errors.Is(err, context.DeadlineExceeded) && a.waitedForOthers(ctx, local) {
-		// Callers that time out together share one lookup of the holder, because thousands would delay the next handoffs.
+		// The error should name the holder, which takes a read. If thousands of goroutines time out together, their
+		// reads would delay the lock's next handoffs, so they share one.
 		_, err, _ = local.lookups.Do("", func() (any, error) { return nil, a.waiter().GiveUp(ctx, true) })
 	}
 	if err != nil {
@@ -116,8 +118,9 @@ func (a *acquisition) recordPut() {
 		return
 	}
 
-	// If the write's only condition was that its key did not exist, another tool must have put that key.
-	// In that case the number stays taken, so that the next attempt chooses another key.
+	// The claim was not put, so its number can be used again, with one exception. A waiting request for a lock has only
+	// one condition, that its key does not exist. If that failed, another tool has put the key. The number then stays
+	// taken, so that the next attempt chooses another key.
 	if keyExists := put.Err == nil && !a.request.try && a.request.mode != keys.Permit; !keyExists {
 		a.session.claimNumbers.free(a.claim.Prefix(), a.number)
 	}
@@ -132,6 +135,7 @@ func (a *acquisition) release(when sessiontxn.Timing) (deletion *sessiontxn.Writ
 	}
 
 	if e.Token != 0 {
+		// A TryLock right after UnlockAsync must not find our own old claim, so it waits for this deletion.
 		decided := s.client.core.Pending.Add(e.Lock)
 		s.lifetime.Pin() // a retired session would otherwise close, and give up on the deletion
 		deletion = sessiontxn.NewDelete(e.Lock, e.Key, e.Token, func() {
@@ -154,8 +158,9 @@ func (a *acquisition) withdraw(ctx context.Context, failure error) error {
 	return err
 }
 
-// releaseAndWait releases an acquisition whose claim may still be in flight. It waits for its deletion
-// for at most withdrawTimeout, and leaves the rest to the background.
+// releaseAndWait deletes the claim of a failed request. If the caller gave up before the put was answered, the claim
+// may still appear, and would block the lock for as long as the session lives. A goroutine therefore waits for the
+// outcome of the put, and then deletes the claim. releaseAndWait waits for that goroutine for at most withdrawTimeout.
 func (a *acquisition) releaseAndWait() {
 	s := a.session
 	if a.put == nil && a.claim.Token == 0 {
@@ -185,7 +190,9 @@ func (a *acquisition) releaseAndWait() {
 	}
 }
 
-// explain returns the error for a caller that gets no lock.
+// explain returns the error for a caller that gets no lock. err often says only that ctx has ended, so explain looks
+// for the cause: the session may have ended, the claim may have been broken, or the caller may have run out of time,
+// either behind another claim or in an outage.
 func (a *acquisition) explain(ctx context.Context, err error) error {
 	s, req := a.session, a.request
 	unanswered := errors.Is(err, sessiontxn.ErrNotSent) || errors.Is(err, sessiontxn.ErrUnanswered) || errors.Is(err, ErrUnavailable)
@@ -217,8 +224,9 @@ func (a *acquisition) explain(ctx context.Context, err error) error {
 // waitedForOthers reports whether a request that has timed out without a claim was held up by the claims of
 // other goroutines, and not by the cluster.
 //
-// A lock that goroutines keep handing to each other has no claim for most of the time, because each handoff takes a
-// commit. So the absence of a claim suggests an outage only once that commit is overdue.
+// It is not enough to check whether another goroutine has a claim right now. When goroutines keep handing a lock to
+// each other, most of the time goes into the commits that replace one claim with the next, and nobody has a claim
+// meanwhile. So the cluster is blamed only if there has been no claim for longer than a commit should take.
 func (a *acquisition) waitedForOthers(ctx context.Context, local *localQueue) bool {
 	return a.claim.Token == 0 && local.claimedSince(a.session.outageBefore(ctx))
 }

@@ -9,11 +9,10 @@ import (
 // Break deletes a claim, which takes a lock or permit away from its holder, or removes a waiter from its queue.
 // Pass a claim from Inspect, InspectSemaphore or a [LockedError]; only its Lock, Mode and Token fields are used.
 //
-// If the claim held the lock exclusively, the store's fence refuses its token from then on. The holder notices
-// within a second. If its cluster member has just failed, it may notice 8 s later at the default TTL. Under overload,
-// or while answers keep getting lost, it may notice 30 s later. It gets a [*fencing.BrokenError] that contains the
-// caller's authenticated user, Config.Owner and reason. The reason must be a single line of at most 512 bytes, and
-// may be empty.
+// If the claim held the lock exclusively, the fenced key-value store refuses its token from then on. The holder
+// normally notices within a second; docs/reference/limits.md has the exceptions. It gets a [*fencing.BrokenError] that
+// contains the caller's authenticated user, Config.Owner and reason. The reason must be a single line of at most 512
+// bytes, and may be empty.
 //
 // SQL databases, Redis, files and other resources are not told about a break. They refuse the old holder as soon
 // as the next holder has used them.

@@ -5,9 +5,10 @@ import (
 	"sync"
 )
 
-// claimNumbers assigns the numbers n in a session's claim keys, <lease>-<n>, for each queue.
-// Keys are reused, because etcd's index remembers deleted keys until a compaction, and
-// every read of the queue visits them.
+// claimNumbers assigns the number n in a session's claim keys, <lease>-<n>, which tells its claims in one queue apart.
+//
+// It reuses numbers instead of counting up. etcd's index remembers deleted keys until a compaction, and every read of
+// the queue visits them, so a new key for each claim would make a busy lock slower and slower.
 type claimNumbers struct {
 	mu    sync.Mutex
 	taken map[string][]bool // keyed by queue prefix
@@ -31,7 +32,7 @@ func (c *claimNumbers) take(prefix string) int {
 	return n
 }
 
-// free releases the number of a claim that is known to be deleted.
+// free makes a number available again. Its claim must be known to be deleted, or never to have been put.
 func (c *claimNumbers) free(prefix string, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -39,7 +39,8 @@ func (c *Client) defaultSession(ctx context.Context) (*Session, error) {
 		if ended := conn.CallerErr(ctx); ended != nil {
 			return nil, fmt.Errorf("open a session: %w: %w", c.core.Conn.Unavailable(), ended)
 		}
-		result = <-opened // the attempt has the same request timeout, and a more specific error
+		// Only the request timeout has expired. The attempt has one too, so it ends soon, and with a more specific error.
+		result = <-opened
 	}
 	return result.Val.(*Session), result.Err
 }
@@ -68,9 +69,9 @@ func (c *Client) addSession(s *Session) (refused error) {
 	return c.refused
 }
 
-// removeSession removes a session that has ended. If the session missed its deadline or lost its seal, its lease
-// may still exist, and its claims may block others. removeSession then revokes the lease as soon as a member
-// answers.
+// removeSession removes a session that has ended. If the client gave the session up by itself, because it missed its
+// deadline or could no longer tell which of its writes were applied, the lease may still exist. Its claims would then
+// block others until it expires, so removeSession revokes it as soon as a member answers.
 func (c *Client) removeSession(s *Session, cause error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -33,10 +33,13 @@ var (
 	// ErrReentrant means that the context already carries this lock. Locks are not
 	// reentrant: the caller would wait for itself forever.
 	//
-	// A context that outlives its lock, as with [context.WithoutCancel], may take that lock again once this process has
-	// called Unlock or UnlockAsync, or Do has ended. Until then it is refused, even if the lock has been lost. A context
-	// that only got the sequencer from [fencing.NewContext] or from a middleware is always refused. The old context
-	// keeps its old token, so give fences the context of the new lock.
+	// Work that continues after the release, for example under [context.WithoutCancel], may use the old context to take
+	// the lock again once this process has called Unlock or UnlockAsync, or Do has returned. Losing the lock is not
+	// enough, because the work under it may still be running. The old context keeps its old token, so give fences the
+	// context of the new lock.
+	//
+	// A context that got its sequencer from [fencing.NewContext] or from a middleware is always refused, because this
+	// process cannot tell when that holder is done.
 	ErrReentrant = errors.New("lock already held by this context")
 
 	// ErrNestedUpdate means that an update was started from inside another update's function. The inner update

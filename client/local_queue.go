@@ -27,7 +27,7 @@ type localQueue struct {
 	taken chan struct{} // full while a goroutine is at the head of the queue
 	users int           // that goroutine plus the waiters; guarded by localQueues.mu
 
-	lookups singleflight.Group // of the lock's holder, for the errors of waiters that time out
+	lookups singleflight.Group // lets waiters that time out share one read of the lock's holder
 
 	mu       sync.Mutex
 	claimed  bool      // the goroutine at the head has put its claim
@@ -64,11 +64,12 @@ func (q *localQueue) claimedSince(since time.Time) bool {
 	return q.claimed || q.released.After(since)
 }
 
-// enter waits until no other goroutine has a claim on the request's lock, and returns the local queue. The caller
-// must leave it. If ctx ends first, enter returns an error, and the local queue only so that the caller can explain that.
+// enter waits until the caller is at the head of the lock's local queue, and returns that queue. The caller must then
+// call leave. If ctx ends first, enter returns ctx's error. It still returns the queue, so that the caller can find out
+// what it was waiting for, but the caller must not call leave.
 //
-// The local queue is nil unless the request waits for an exclusive lock. Election candidates
-// and claims with a value also bypass the local queue, because each of them must be visible to other clients.
+// Only requests that wait for an exclusive lock use a local queue; for the others, enter returns nil at once. It also
+// does so for election candidates and claims with a value, because each of them must be visible to other clients.
 func (all *localQueues) enter(ctx context.Context, req request) (*localQueue, error) {
 	isCandidate := keys.PurposeIn(req.claimant.Labels) == keys.Election
 	if req.mode != keys.Exclusive || req.try || isCandidate || req.value != nil {

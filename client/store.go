@@ -9,8 +9,9 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 )
 
-// KV returns the records behind a lock, for a service that was handed the holder's
-// sequencer. It sends no request.
+// KV returns the records behind a lock, for a service that was handed the holder's sequencer. It sends no request, so a
+// stale sequencer is refused only by the first operation. KV itself returns ErrMissing, ErrMalformed or ErrInvalidName
+// if seq is empty or invalid, and ErrClosed if the client is closed.
 func (c *Client) KV(seq fencing.Sequencer) (kv.KV, error) {
 	if err := c.core.ErrIfClosed(); err != nil {
 		return nil, err
