@@ -7,13 +7,14 @@ import (
 	"strings"
 )
 
-// BrokenError reports who took a lock away from its holder, and why. Find it with errors.As. It accompanies
-// the error that tells the caller what to do: client.ErrLost for a session's lock or a waiter, [ErrNotHeld]
-// for a hold, and [ErrStale] or ErrNotHeld from the fenced key-value store. Other fences do not know about breaks.
+// BrokenError reports who took a lock away from its holder, and why. Find it with errors.As. It accompanies the error
+// that tells the caller what to do: client.ErrLost for a holder or waiter in package client, [ErrNotHeld] for a lock
+// from package client/hold, and [ErrStale] or ErrNotHeld from the fenced key-value store. Other fences do not know
+// about breaks.
 //
-// There is no BrokenError if the break is more than an hour old, if the store was full, or if the session
-// was lost before the holder noticed the break. If the cluster is slow, it is also missing from the cause
-// of the lock's context, because stopping the holder comes first; Unlock then looks it up again.
+// There is no BrokenError if the break is more than an hour old, if the store was full, or if the session was lost
+// before the holder noticed the break. If the cluster is slow, the client cancels the lock's context without waiting to
+// learn who broke the lock. The context's cause then has no BrokenError, and Unlock looks it up again.
 type BrokenError struct {
 	Lock  string // the name of the lock or semaphore
 	Token Token

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// There is one error for each decision that a caller makes. Errors are returned wrapped,
-// with the guard and the reason: compare them with [errors.Is].
+// Each of these errors corresponds to a decision that the caller has to make. They are returned wrapped with the lock's
+// name and the reason, so test for them with [errors.Is].
 var (
 	// ErrStale means that the fence has admitted a higher token, or refuses this one
 	// after a break or a restore. The caller has been overtaken and must stop; retrying
@@ -24,7 +24,8 @@ var (
 	// ErrMissing means that the operation had no sequencer.
 	ErrMissing = errors.New("missing")
 
-	// ErrMalformed means that the text is not a token or not a sequencer.
+	// ErrMalformed means that a token or a sequencer is not well formed. Package client also returns it for other
+	// invalid arguments, such as a time limit or the reason for a break.
 	ErrMalformed = errors.New("malformed")
 
 	// ErrWrongGuard means that the sequencer belongs to a lock other than the one that
@@ -40,9 +41,9 @@ var (
 	// ErrUncertain means that the operation may or may not have been applied: no response proved
 	// either outcome. Each fence documents the responses that it accepts as proof.
 	//
-	// The operation is applied at most once, and never after a later operation on the same handle has
-	// been acknowledged. Read through that handle before you decide whether to retry: a read by any
-	// other route may run before the operation is applied.
+	// The operation is applied at most once, and never after a later operation on the same handle, such as a kv.KV, has
+	// been acknowledged. Read through that handle before you decide whether to retry: a read by any other route may run
+	// before the operation is applied.
 	ErrUncertain = errors.New("outcome unknown")
 
 	// ErrUnavailable means that the resource could not be reached or has no quorum, and

@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// CheckGuard returns an error if s cannot be used behind guard. It does not consult the fence;
-// every fence calls it first. The error is [ErrMissing] for the zero Sequencer, [ErrMalformed] for
-// one that cannot have been issued, and [ErrWrongGuard] for one of another lock.
+// CheckGuard returns an error unless s is a valid sequencer of the lock named guard. Every fence calls it before it
+// compares tokens. The error is [ErrMissing] for the zero Sequencer, [ErrMalformed] for one that cannot have been
+// issued, and [ErrWrongGuard] for one of another lock.
 func (s Sequencer) CheckGuard(guard string) error {
 	switch {
 	case s == Sequencer{}:
@@ -36,9 +36,9 @@ func ForGuard(ctx context.Context, guard string) (Sequencer, error) {
 		Sequencer{}.CheckGuard(guard))
 }
 
-// Sole returns the only sequencer in ctx, for a request whose guard is not known. If
-// there is none, the error is [ErrMissing]. If there are several, it is [ErrWrongGuard]:
-// guessing would be wrong for all guards but one.
+// Sole returns the only sequencer in ctx, for a caller that does not know which lock guards its request. If there is
+// none, the error is [ErrMissing]. If there are several, it is [ErrWrongGuard], because Sole could only guess which one
+// is meant.
 func Sole(ctx context.Context) (Sequencer, error) {
 	switch all := allFromContext(ctx); len(all) {
 	case 0:

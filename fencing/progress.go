@@ -9,8 +9,8 @@ import (
 // Progress reports that the work under ctx has advanced. It resets the MaxSilence timer of every lock that ctx
 // is bound to, or whose sequencer ctx carries. It sends no request, and does nothing if there is no such lock.
 //
-// A fence calls it after a successful write, but not after a read or a refusal. So a write under a row's lock is also
-// progress for the job or the leader that took that lock.
+// A fence calls it after a successful write, but not after a read or a refusal. For example, if a job holds one lock
+// and uses its context to lock and write one row after another, each write is also progress for the job's lock.
 func Progress(ctx context.Context) {
 	holders, _ := ctx.Value(progressKey{}).([]*func())
 	reportTo(holders)
@@ -47,9 +47,11 @@ var bySequencer = struct {
 	holders map[Sequencer][]*func() // elements are never overwritten, so a slice can be read after unlocking
 }{holders: map[Sequencer][]*func(){}}
 
-// WithProgress is for lock services, and for tests of a fence. It returns a child of ctx for which [Progress] also calls
-// report. Until ctx ends, Progress does so for any other context that carries one of the held sequencers, too.
-// report runs in the reporting goroutine, perhaps more than once, so it must be quick.
+// WithProgress returns a child of ctx for which [Progress] also calls report. Until ctx ends, Progress also calls
+// report for any other context that carries one of the sequencers in held. report runs in the goroutine that calls
+// Progress, perhaps more than once for one call, so it must be quick.
+//
+// Only lock services and the tests of a fence need WithProgress.
 func WithProgress(ctx context.Context, report func(), held ...Sequencer) context.Context {
 	bySequencer.Lock()
 	defer bySequencer.Unlock()

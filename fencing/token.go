@@ -5,8 +5,8 @@ import (
 	"strconv"
 )
 
-// Token is a fencing token. It rises with every acquisition of a lock, across all clients, and
-// is never issued twice. Valid tokens are greater than zero; the zero Token means that
+// Token is a fencing token. It rises with every acquisition of a lock, across all clients, and is never issued twice
+// for that lock. Tokens of different locks can be equal. Valid tokens are greater than zero; the zero Token means that
 // there is none.
 //
 // A token may exceed 2^53, the largest integer that JSON numbers, Lua and JavaScript
