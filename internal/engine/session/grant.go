@@ -32,7 +32,8 @@ func (g *Grant) End(cause error) bool {
 	return true
 }
 
-// Correct replaces the cause of a grant that has ended, and returns the new one.
+// Correct replaces the cause of a grant that has ended, and returns the new one. For example, Unlock ends the grant as
+// released before it asks the cluster, and may then learn that the lock had already been lost.
 func (g *Grant) Correct(cause error) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -51,7 +52,8 @@ func (g *Grant) Err() error {
 	return LockError(g.Session.Err())
 }
 
-// Check is like Err, but also fails if the lock is overdue and its holder has yet to give it up.
+// Check is like Err, but also fails if the holder has exceeded one of the lock's time limits and the grant has not been
+// ended yet. It does not fail if the holder has asked to stop its work first; see [watchdog.Watchdog.DeferGiveUp].
 func (g *Grant) Check() error {
 	if err := g.Err(); err != nil || g.Watchdog == nil {
 		return err
@@ -77,7 +79,8 @@ func (g *Grant) Bind(ctx context.Context) (bound context.Context, cancel context
 	}
 }
 
-// LockError returns the error of a session's locks, given the session's Err.
+// LockError returns the error of a session's locks, given the session's Err. The locks of a closed session count as
+// released, and those of a lost session as lost.
 func LockError(cause error) error {
 	if errors.Is(cause, core.ErrClosed) {
 		return fmt.Errorf("%w: released when its session was closed: %w", fencing.ErrNotHeld, core.ErrClosed)
