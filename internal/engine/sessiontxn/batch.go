@@ -16,8 +16,8 @@ const (
 	maxBytes = 128 << 10 // larger writes go alone, so that others need not wait for them
 )
 
-// group is sent as one write. It is a single write, or several with a common operation;
-// see [Request.Common]. It never changes once it has been sent.
+// group is one of the writes in a transaction. It is usually a single Write, but concurrent puts under one claim are
+// merged into a group with one set of compares; see [Request.Common]. It never changes once it has been sent.
 type group []*Write
 
 // unfinished returns the writes of the group whose outcome is not known yet.
@@ -28,7 +28,8 @@ func isFlat(batch []group) bool {
 	return len(batch) == 1 && len(batch[0]) == 1 && !batch[0][0].Optimistic && !batch[0][0].notFlat
 }
 
-// complete ends the writes of the group with their result. found may be nil.
+// complete gives each write of the group its outcome and its share of found, the responses to the group's operations.
+// found is nil if the response was lost, or had only a revision.
 func (g group) complete(revision int64, applied bool, found []*pb.ResponseOp) {
 	if found != nil && applied && g[0].Common != nil {
 		found = found[1:]

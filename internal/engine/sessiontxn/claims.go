@@ -31,8 +31,8 @@ func NewEnqueue(c Claim) *Write {
 	return w
 }
 
-// NewEnqueueIfFree is like [NewEnqueue], for a queue that was free at the revision freeAt. An exclusive claim
-// is put only if no other claim has arrived since.
+// NewEnqueueIfFree is like [NewEnqueue], for a caller that will not wait and has found the queue free at the revision
+// freeAt. An exclusive claim is put only if no other claim has arrived since.
 func NewEnqueueIfFree(c Claim, freeAt int64) *Write {
 	e := c.Entry
 	ifs, put := e.Enqueue(e.Key, c.Value, c.Lease)

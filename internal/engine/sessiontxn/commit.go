@@ -22,9 +22,10 @@ import (
 )
 
 const (
-	// stuckTime is how long a transaction may go unanswered before a different one is tried, in case
-	// something about the transaction itself keeps it from getting through. A duplicate is sent after half of
-	// this time at the latest, so a shorter one would make a fleet duplicate every write while the members are slow.
+	// stuckTime is how long a transaction may go unanswered before the committer gives up on it, in case something
+	// about the transaction itself keeps it from getting through; see handleRefusal. [conn.Hedge] sends a duplicate
+	// after half of this time at the latest. With a shorter time, all clients would therefore duplicate every write
+	// just when the members are slow.
 	stuckTime = 8 * time.Second
 
 	// retryDelay is the pause before a refused request is retried.
@@ -66,7 +67,7 @@ func (c *Committer) write(batch []group) {
 		c.endWith(batch)
 	case err != nil:
 		c.handleRefusal(batch, err)
-	case resp.Succeeded && len(resp.Responses) == 0: // the short answer to a short transaction
+	case resp.Succeeded && len(resp.Responses) == 0: // the member has answered a ShortTxn with only a revision
 		c.setSealRevision(resp.Header.Revision)
 		batch[0][0].uncontended = true
 		batch[0].complete(c.sealRevision, true, nil)
@@ -105,7 +106,8 @@ func unfinished(batch []group) (left []group) {
 	return left
 }
 
-// send sends one transaction until it is answered, takes too long, or the session ends.
+// send sends one transaction until it is answered or the session ends, and for at most stuckTime if it has any writes.
+// With an empty batch, it only changes the seal.
 func (c *Committer) send(batch []group) (*clientv3.TxnResponse, error) {
 	// sim:reached committer: writes share a transaction; if len(batch) > 1
 	name := rand.Text()
@@ -182,8 +184,9 @@ func (c *Committer) putFirstSeal(w *Write) {
 	group{w}.complete(c.sealRevision, true, nil)
 }
 
-// putSeal creates a seal or changes the existing one. It includes no writes, because a write sent while there
-// is no seal could be applied a second time after the seal is deleted.
+// putSeal creates a seal or changes the existing one, in a transaction without writes. To create a seal, it compares
+// the mod revision with 0, and that holds again once the seal has been deleted. A late duplicate could then apply any
+// write in the transaction a second time.
 func (c *Committer) putSeal() error {
 	resp, err := c.send(nil)
 	switch {
@@ -199,8 +202,9 @@ func (c *Committer) putSeal() error {
 	return nil
 }
 
-// reconcile handles a seal that has changed. It completes the writes that were applied, and reports whether
-// the session continues.
+// reconcile handles a seal that has changed, given a read of the seal and its marks. Usually an earlier attempt was
+// applied and its answer was lost, and reconcile completes that attempt's writes. If the seal has a name that this
+// committer has not sent, another process is using the session, and reconcile ends the session and returns false.
 func (c *Committer) reconcile(found []*mvccpb.KeyValue) bool {
 	applied, mine := c.sent[nameIn(found[0])]
 	if string(found[0].Key) != c.seal || !mine {
@@ -244,8 +248,9 @@ func (c *Committer) endWith(batch []group) {
 	c.refuseAll(batch, ErrOver)
 }
 
-// readHistory uses the seal's history to find out which transaction, if any, was applied on top of the seal's
-// last known revision. Once the seal has changed or been deleted, no other can be applied.
+// readHistory reads etcd's old revisions of the seal to find out which transaction, if any, was applied on top of the
+// seal's last known revision. Only the first change matters: once the seal has changed or been deleted, no other
+// transaction that was sent with that revision can be applied.
 func (c *Committer) readHistory() error {
 	first, err := c.conn.FirstChange(context.Background(), c.seal, c.sealRevision)
 	if err != nil {
@@ -267,7 +272,7 @@ func somebodyWaits(batch []group) bool {
 	return slices.ContainsFunc(slices.Concat(batch...), func(w *Write) bool { return w.awaited.Load() })
 }
 
-// Copied reports whether another process has written under the session.
+// Copied reports whether another process has written under the session, as happens when a machine is cloned.
 func (c *Committer) Copied(ctx context.Context) (bool, error) {
 	c.Flush() // from here on, the writer's fields do not change
 	if c.sealRevision == 0 {
@@ -286,8 +291,12 @@ func (c *Committer) Copied(ctx context.Context) (bool, error) {
 	return !mine, nil
 }
 
-// handleRefusal deals with a transaction that was refused or not answered. If one of its writes may be the
-// cause, handleRefusal isolates that write.
+// handleRefusal deals with a transaction that was refused or not answered. If one of its writes may be the cause, it
+// splits the batch until that write is on its own. The first time that a transaction goes unanswered, an outage is more
+// likely, so it changes the seal and sends the same writes again.
+//
+// A late duplicate of a refused transaction could still be applied, so the seal is changed before the refusal is
+// reported.
 func (c *Committer) handleRefusal(batch []group, refusal error) {
 	mayBackOff := errors.Is(refusal, conn.ErrOverloaded) && !errors.Is(refusal, conn.ErrDuplicateRefused)
 	switch first := batch[0]; {
@@ -361,7 +370,9 @@ func (c *Committer) advanceSeal() error {
 	}
 }
 
-// sealChanged records that the seal has changed or was deleted.
+// sealChanged handles the response to a transaction that has deleted the seal, or has found it changed or gone. It
+// completes the writes that turn out to have been applied, and chooses a new key for a seal that is gone. It returns
+// ErrUnknown if the session is over.
 func (c *Committer) sealChanged(resp *clientv3.TxnResponse) error {
 	switch {
 	case resp.Succeeded, c.sealDeleted(rangeOf(resp)): // deleted just now, by a duplicate, by hand, or with the lease

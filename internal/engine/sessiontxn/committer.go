@@ -1,21 +1,19 @@
-// Package sessiontxn commits the writes of one session, each at most once, and finds out
-// whether it was applied.
+// Package sessiontxn commits the writes of one session, each at most once, and finds out whether each was applied.
 //
-// A request that gets no answer may have been applied, may still be on its way, or may be
-// repeated by a proxy minutes later. So every transaction of a session names the one
-// before it, by means of the seal, a key attached to the session's lease. The seal's mod
-// revision, m, works like the sequence number of a client session in Raft, or of Kafka's
-// idempotent producer:
+// A request that gets no answer may have been applied, may still be on its way, or may be repeated by a proxy minutes
+// later. If the put of a claim arrived again after its release, it would block the lock for as long as the session
+// lived. So every transaction of a session compares and rewrites the seal, a key attached to the session's lease. The
+// seal's mod revision, m, works like the sequence number of a client session in Raft, or of Kafka's idempotent
+// producer:
 //
 //	If    ModRevision(seal) = m
 //	Then  Put seal = a new random name
 //	      for each write i:  If …  Then …  Else …, Put seal/i
 //	Else  Get seal and seal/*
 //
-// At most one transaction sent with a given m is applied, and only once, because it
-// changes m. If an answer is late, the committer can therefore send the transaction again,
-// even to another member. If the compare fails, the name in the seal shows which
-// transaction was applied, and the marks seal/i show which of its writes took their Else
+// At most one transaction sent with a given m is applied, and only once, because it changes m. If an answer is late,
+// the committer can therefore send the transaction again, even to another member. If the compare fails, the name in the
+// seal shows which transaction was applied, and the keys seal/i, called marks, show which of its writes took their Else
 // branch. There are three outcomes:
 //
 //	the seal has a name sent with m   that transaction was applied, at the seal's revision
@@ -28,17 +26,19 @@
 //
 // # A lone write
 //
-// Most transactions contain a single write whose compares hold. Such a write is first sent in a flat form:
+// Most transactions contain a single write whose compares hold. Such a write is first sent in a flat form, which has no
+// nested transaction:
 //
 //	If    ModRevision(seal) = m, and the write's compares
 //	Then  Put seal = a new random name, and the write's Then
 //	Else  Get seal and seal/*
 //
-// If this fails although the seal has not changed, nothing is decided: a late duplicate may find
-// that the compares hold. So the write is sent again in the full form, with the same m.
+// If the write's own compares fail, this form leaves the seal unchanged. A late duplicate could then find that they
+// hold, and be applied after the caller has been told otherwise. So the write is sent again with the same m, in the
+// nested form above, which changes the seal either way.
 //
-// If that write puts an exclusive claim or deletes a claim, the flat transaction is a txnstream.ShortTxn, and
-// travels in its short form where it can.
+// A flat transaction that puts an exclusive claim or deletes a claim always has the same shape. On the stream to a
+// member, only its keys and values are sent; see [txnstream.ShortTxn].
 //
 // # Refusals
 //
@@ -48,21 +48,23 @@
 // reports the refusal only after the seal has changed, because until then a late duplicate of
 // the write could still be applied.
 //
-// A full store refuses puts, including that of the seal, but not deletes. In this case,
-// the committer deletes the seal, and the next transaction creates a new one. Writes that
-// only delete what they compare, such as the end of a claim, are then sent without a seal.
-// They need none, because they can be applied only once.
+// A store that has reached its quota refuses puts, including that of the seal, but not deletes. In this case, the
+// committer deletes the seal, and the next transaction creates a new one. While the store stays full, claims are
+// deleted without a seal. They need none: the delete compares the claim's create revision, so a duplicate cannot remove
+// a later claim under the same key.
 //
-// A member that is behind refuses transactions that only put claims. The committer backs off and resends them.
-// It abandons them as soon as any other write is queued, so that a holder never waits behind them. If only a
-// duplicate was refused, it finds out the outcome at once, because a claim that was put would block its queue meanwhile.
+// An overloaded member refuses transactions that only put claims. The committer backs off and resends them. It abandons
+// them as soon as any other write is queued, so that a holder never waits behind them. If the transaction was sent more
+// than once, another attempt may have put a claim, which would block its queue during the backoff. In that case the
+// committer changes the seal at once to find out.
 //
 // # Goroutines
 //
-// While there is something to write, one goroutine sends one transaction at a time, as soon as the connection
-// has a slot for it. Writes that arrive in the meantime join the next transaction, in order. etcd evaluates
-// the compares of all writes before it applies the first, so a write is deferred to a later transaction if an
-// earlier write on its lock could change the result of its compares.
+// While there is something to write, one goroutine, the writer, sends one transaction at a time. It may have to wait
+// first, because the connection limits how many sessions write at once; see [conn.Conn.AcquireWrite]. Writes that
+// arrive in the meantime join the next transaction, in order. etcd evaluates the compares of all writes before it
+// applies the first, so a write is deferred to a later transaction if an earlier write on its lock could change the
+// result of its compares.
 package sessiontxn
 
 import (
@@ -121,7 +123,7 @@ type Committer struct {
 
 	sealLocation atomic.Pointer[string] // the lock or semaphore under which the seal is stored; nil before the first seal
 
-	// The following fields belong to the writer.
+	// The following fields belong to the writer, the goroutine that executes run.
 	seal         string             // the seal's key
 	sealNumber   int                // part of the key; incremented when a deleted seal is replaced
 	sealRevision int64              // the seal's mod revision (m in the package comment), or 0 if there is no seal
@@ -136,9 +138,8 @@ type Committer struct {
 	interrupt func() // cancels the context that untilUrgent last returned
 }
 
-// New returns the committer of a session. Begin must be called before the first write. The
-// committer calls onEnd when it finds that the session is over. ctx must end with the
-// session, whoever ends it.
+// New returns the committer of a session. Begin must be called before the first write. The committer calls onEnd when
+// it finds that the session is over. ctx must end with the session, whoever ends it.
 func New(ctx context.Context, cluster *conn.Conn, space keys.Space, lease clientv3.LeaseID, onEnd func(error)) *Committer {
 	c := &Committer{conn: cluster, space: space, lease: lease, ctx: ctx, onEnd: onEnd, sent: map[string][]group{}}
 	c.interrupt = func() {}
@@ -147,9 +148,10 @@ func New(ctx context.Context, cluster *conn.Conn, space keys.Space, lease client
 	return c
 }
 
-// Begin creates the seal at a lock or semaphore (see [keys.SealAt]) and returns the seal's location, which
-// may differ from at if the seal already exists. If the user has no permission to write there, Begin can be
-// called again with another lock.
+// Begin creates the session's seal, unless it exists, and returns its location, which may therefore differ from at.
+//
+// A user may have rights only on some locks, so the seal is stored beside a lock or semaphore that the session is about
+// to take; see [keys.SealAt]. If the user may not write there, Begin can be called again with another lock.
 func (c *Committer) Begin(ctx context.Context, at string) (string, error) {
 	if c.sealLocation.Load() == nil {
 		w := NewWrite(Request{})
@@ -279,8 +281,10 @@ func (c *Committer) run() {
 	}
 }
 
-// acquireWrite waits for one of the connection's write slots: a NewWork slot, or an Urgent one as soon as an
-// urgent write is queued. If the session ends first, it returns without a slot, and nothing will be sent.
+// acquireWrite waits until the connection lets this session write. New claims wait for a write slot of the class
+// NewWork. A release or a holder's write must not be stuck behind the new claims of other sessions, so as soon as one
+// is queued, the writer waits for an Urgent slot instead. If the session ends first, acquireWrite returns without a
+// slot, and nothing will be sent.
 func (c *Committer) acquireWrite() (release func()) {
 	if release, ok := c.conn.TryAcquireWrite(conn.NewWork); ok {
 		return release

@@ -17,10 +17,12 @@ type Request struct {
 	Then  []clientv3.Op
 	Else  []clientv3.Op // reads that show why a compare failed
 
-	// Writes on one lock go in separate transactions, with two exceptions.
+	// etcd evaluates all compares of a transaction before it applies any write. So writes on one lock go in separate
+	// transactions, unless Common or Independent says that they can share one.
 	//
-	// Common is an operation that all writes under the same claim have in common, such as
-	// the put of its fence. These writes compare nothing but the claim, and go together.
+	// Common is an operation that all writes under the same claim have in common, such as the put of its fence. These
+	// writes must compare nothing but the claim. They are merged into one write that has the operation only once,
+	// because etcd refuses a transaction that puts a key twice.
 	Common *clientv3.Op
 	// Independent means that no earlier write of the session can change the result of this write's compares,
 	// so it can follow them in the same transaction. That is how a lock is released and reacquired in one
@@ -29,7 +31,8 @@ type Request struct {
 	// Enqueues means that the write puts a claim. Two claims on one lock never share a transaction, since
 	// they would have the same token.
 	Enqueues bool
-	// Optimistic means that the write's compares often fail, so it is never sent in the flat form.
+	// Optimistic means that the write's compares often fail. It is never sent in the flat form, in which a failed
+	// compare costs a second round trip.
 	Optimistic bool
 }
 
@@ -40,7 +43,7 @@ type Result struct {
 	Responses []*pb.ResponseOp // the answers to Then or Else; nil if they were lost
 	Err       error
 
-	uncontended bool // the write is an applied short transaction with no claim ahead of it; Responses is nil
+	uncontended bool // the member sent only a revision: the write was applied, and put no claim behind another
 }
 
 // Write is one transaction of a session, on its way through the committer. The caller must not change the
@@ -49,14 +52,14 @@ type Write struct {
 	Request
 	Result
 
-	// short takes the place of If and Then in a write that puts one exclusive claim, or deletes a claim.
-	// The seal is added when it is sent.
+	// short takes the place of If and Then in a write that puts one exclusive claim, or deletes a claim. Its fields for
+	// the seal are filled in when it is sent.
 	short *txnstream.ShortTxn
 
 	done    chan struct{}
 	sealAt  string      // the first seal's location; set only by Committer.Begin, whose write does nothing else
 	notFlat bool        // the write's compares have failed in the flat form
-	stuck   bool        // the write has gone unanswered for a long time
+	stuck   bool        // the write has gone unanswered for stuckTime
 	onDone  func()      // called when the outcome is known, before done is closed
 	awaited atomic.Bool // a caller is waiting for the outcome
 }
@@ -77,7 +80,8 @@ func (w *Write) expand() {
 // Done returns a channel that is closed when the outcome is known.
 func (w *Write) Done() <-chan struct{} { return w.done }
 
-// urgent reports whether the write has priority; all writes do, except new claims and the first seal.
+// urgent reports whether the write has priority under overload. All writes do, except those that begin new work: new
+// claims, and the first seal.
 func (w *Write) urgent() bool { return !w.Enqueues && w.sealAt == "" }
 
 func (w *Write) finished() bool {
