@@ -46,7 +46,9 @@ func renewAll(ctx context.Context, c *conn.Conn, ids []clientv3.LeaseID, reserve
 // renew records an outcome for each lease. A member that refuses one renewal ends the whole stream, so the
 // unanswered ones are resent in halves.
 func (b *batch) renew(ctx context.Context, ids []clientv3.LeaseID) {
-	const bytesEach = 4000 // lengthens the hedge delay, because a follower forwards each renewal to the leader
+	// A follower forwards each renewal to the leader, so a large batch takes longer. Counting each further renewal as
+	// this many bytes delays a duplicate by 4 ms for each.
+	const bytesEach = 4000
 	policy := conn.Policy{Renewal: true, Reserve: b.reserve, Bytes: bytesEach * (len(ids) - 1)}
 	_, err := conn.Hedge(ctx, b.conn, policy, func(ctx context.Context) (struct{}, error) {
 		return struct{}{}, clientv3.ContextError(ctx, b.send(ctx, b.unanswered(ids)))

@@ -1,17 +1,20 @@
 // Package lease keeps etcd leases alive, and reports how long their owners can trust them.
 //
-// A lease is renewed three times per TTL. Its deadline is measured on the owner's clock, from the time at
-// which the last successful renewal was sent. If it were measured from the response, a slow member could push
-// it past the end of the lease. Once a [Lease] has ended, it stays ended.
+// A lease is renewed three times per TTL. Its deadline is measured on the owner's clock, from the time at which the
+// last successful renewal was sent. If it were measured from the response, a slow member could push it past the end of
+// the lease, and the owner would trust a lock that someone else already holds.
 //
 //	sent          next renewal              deadline   end of the lease, at the earliest
 //	 │◀── TTL/3 ──▶│                           │◀─ margin ─▶│
 //	 │◀──────────────────────── TTL ────────────────────────▶│
 //
+// A [Ref] only names a lease in the cluster. A [Lease] is the owner's view of one that is being kept alive. Once it has
+// ended, it stays ended, even if a late reply shows that the cluster still has the lease.
+//
 // # Goroutines
 //
-// A Lease has no goroutine or timer. A [Renewer] runs one goroutine for all its leases, which ends the
-// Leases whose deadline has passed and starts another goroutine for each batch of renewals.
+// A Lease has no goroutine or timer. A [Renewer] runs one goroutine for all its Leases. That goroutine ends those whose
+// deadline has passed, and starts another goroutine for each batch of renewals.
 package lease
 
 import (
@@ -108,8 +111,8 @@ func (l *Lease) record(sent time.Duration, outcome renewal) {
 	r.schedule(l, sent+max(pause, minRenewPause))
 }
 
-// Err returns nil while the lease can be trusted, and afterwards the reason why it cannot. It reads the
-// clock.
+// Err returns nil while the lease can be trusted, and afterwards the reason why it cannot. It reads the clock itself,
+// so a process that wakes from a pause sees the loss at once, even before the Renewer has run.
 func (l *Lease) Err() error {
 	r := l.renewer
 	now := r.clock.Now()
@@ -129,7 +132,8 @@ func (l *Lease) Err() error {
 	return l.Err()
 }
 
-// End ends the Lease, unless it has ended already.
+// End stops the renewals and calls onEnd, unless the Lease has ended already. It does not revoke the lease in the
+// cluster; [Ref.Revoke] does.
 func (l *Lease) End(cause error) {
 	r := l.renewer
 	r.mu.Lock()

@@ -11,8 +11,8 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/conn"
 )
 
-// Ref refers to a lease in the cluster, and does not keep it alive. Its methods hedge their requests until ctx ends, and return
-// etcd's own errors.
+// Ref refers to a lease in the cluster, and does not keep it alive. Its methods hedge their requests until ctx ends,
+// and return etcd's own errors.
 type Ref struct {
 	ID  clientv3.LeaseID
 	TTL time.Duration // the TTL that the cluster granted, or 0 if unknown
@@ -24,11 +24,13 @@ type Ref struct {
 	sent  time.Duration // the earliest time at which the TTL can have started
 }
 
-// grantReserve is shorter than renewalReserve, because no lock is lost if a grant fails.
+// grantReserve is the [conn.Policy.Reserve] of a grant. It is shorter than renewalReserve, because no lock is lost if a
+// grant fails.
 const grantReserve = 2 * time.Second
 
-// Grant requests a lease. If the answer is lost or late, it requests another. The unused lease expires after
-// its TTL, with nothing attached to it. That costs the members two writes for each duplicate, so Grant hedges late.
+// Grant requests a lease. If the answer is lost or late, it requests another. The unused lease expires after its TTL,
+// with nothing attached to it. Each duplicate thus costs the members two writes, so while they are congested, Grant
+// sends one as late as it can.
 func Grant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration) (*Ref, error) {
 	return conn.Hedge(ctx, c, conn.Policy{Reserve: grantReserve}, granter(c, clock, ttl))
 }

@@ -25,12 +25,13 @@ const (
 	minRenewPause = 50 * time.Millisecond
 	maxRenewPause = 2 * time.Second
 
-	// Within renewalReserve of the deadline, renewals are hedged promptly even under load; see [conn.Policy].
-	// The reserve leaves time for an election or two hung members. With a TTL of 5 s or less, every renewal falls within it.
+	// While the members are congested, a slow renewal is not duplicated at once, because that would add to their load.
+	// Within renewalReserve of the deadline it is, since the lock is then at stake; see [conn.Policy]. The reserve
+	// leaves time for an election or two hung members. With a TTL of 5 s or less, every renewal falls within it.
 	renewalReserve = 3 * time.Second
 
 	// noReserve hedges a renewal promptly from the start. It is for leases whose deadlines are not known here, such as
-	// those of a gateway's callers.
+	// those of the HTTP API's callers.
 	noReserve = 0
 
 	// maxBatch is how many renewals share a stream. The requests and their answers fit in the stream's flow control window.
@@ -76,8 +77,8 @@ func NewRenewer(c *conn.Conn, clock Clock, observe func(took time.Duration, err 
 	}
 }
 
-// Keep keeps a lease alive that was just granted. onEnd is called once, with the reason why
-// the lease ended. The caller must call [Lease.Start].
+// Keep returns the Lease for a lease that was just granted. Its renewals begin when the caller calls [Lease.Start].
+// onEnd is called once, with the reason why the Lease ended.
 func (r *Renewer) Keep(ref *Ref, onEnd func(cause error)) *Lease {
 	return &Lease{
 		renewer:  r,
@@ -92,8 +93,11 @@ func (r *Renewer) Keep(ref *Ref, onEnd func(cause error)) *Lease {
 	}
 }
 
-// KeepForWaiter renews a lease, using the login in ctx, until stop is called or the lease is gone. If the lease's TTL is not known, the
-// first renewal is sent at once. There is no deadline, because a waiter relies on nothing and its lease may outlast an outage.
+// KeepForWaiter renews a lease, using the login in ctx, until stop is called or the lease is gone. If the lease's TTL
+// is not known, the first renewal is sent at once.
+//
+// It is for a request that still waits in a queue. Such a request holds no lock, so it needs no deadline, and can keep
+// its place if the lease outlasts an outage.
 func (r *Renewer) KeepForWaiter(ctx context.Context, ref *Ref) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	l := r.Keep(ref, func(error) { cancel() })
