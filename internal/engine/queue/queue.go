@@ -1,6 +1,8 @@
-// Package queue reads and watches the queues of locks and semaphores in etcd. Both sessions and holds use it:
-// they put claims with [Queue.Enqueue] and wait with [Wait]. A [ClaimWatcher] notifies holders when their
-// claims are deleted. Code that only inspects queues uses [keys.Queues].
+// Package queue reads and watches the queues of locks and semaphores in etcd. A queue is the keys under one prefix,
+// called claims, in the order of their create revisions. A claim's create revision is its token.
+//
+// Packages client and remote both put claims with [Queue.Enqueue] and wait with [Wait]. A [ClaimWatcher] notifies
+// holders when their claims are deleted. Code that only inspects queues uses [keys.Queues].
 //
 // [keys.Rule] decides which claims hold. Queues can be long, so only as many claims are read as that rule
 // needs.
@@ -44,7 +46,8 @@ func (q Queue) Prefix() string {
 	return q.Space.Queue(q.Lock)
 }
 
-// SealAt returns a location for a seal that any user of this queue may write to.
+// SealAt returns a location beside this queue for a session's seal, the key that it rewrites in every transaction. Any
+// user who may put a claim in the queue may also write there.
 func (q Queue) SealAt() string { return keys.SealAt(q.Lock, q.Mode == keys.Permit) }
 
 // Enqueue returns the conditions for a new claim, and the operation that puts it.
@@ -65,14 +68,14 @@ func (q Queue) Encode(value keys.ClaimValue) string {
 	return value.Encode()
 }
 
-// Tail reads the claim with a token and as many claims ahead as [Queue.Predecessor] needs, the
-// latest first. Token 0 stands for the last claim in the queue.
+// Tail returns an operation that reads the claim with the given token, and as many claims ahead of it as
+// [Queue.Predecessor] needs, the latest first. Token 0 stands for the last claim in the queue.
 func (q Queue) Tail(token fencing.Token, opts ...clientv3.OpOption) clientv3.Op {
 	return q.read(1, clientv3.SortDescend, append(opts, clientv3.WithMaxCreateRev(int64(token)))...)
 }
 
-// Place is like Tail, but for [Queue.Position]. Where possible it reads only keys, which etcd keeps in its
-// index, so that long queues stay cheap.
+// Place is like Tail, but reads only what [Queue.Position] needs to tell where the claim stands. Where possible that is
+// only the keys, which etcd keeps in its index, so that long queues stay cheap.
 func (q Queue) Place(token fencing.Token, opts ...clientv3.OpOption) clientv3.Op {
 	opts = append(slices.Clip(opts), clientv3.WithMaxCreateRev(int64(token)))
 	if !q.placeHasValues() {
@@ -81,8 +84,9 @@ func (q Queue) Place(token fencing.Token, opts ...clientv3.OpOption) clientv3.Op
 	return q.read(1, clientv3.SortDescend, opts...)
 }
 
-// placeHasValues reports whether a waiter needs more than keys: the modes of the claims ahead, or their leases if
-// there are too many for [Locate] to compare.
+// placeHasValues reports whether Place must read more than keys. A shared claim needs the values, because they say
+// which of the claims ahead are exclusive. Any waiter needs to know whether the claim ahead has a lease. It usually
+// learns that from a later [Locate], but not on a semaphore with more than maxNearest permits.
 func (q Queue) placeHasValues() bool { return q.Mode == keys.Shared || q.Permits > maxNearest }
 
 // Head reads the oldest claims, as many as are needed to decide whether a new claim would hold at once.
