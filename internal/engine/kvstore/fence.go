@@ -11,8 +11,9 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// A Set contains the owned handles of locks that one session holds together, or delegated handles. Its
-// operations pass all their fences in one transaction.
+// A Set is the handles that one transaction works under: the owned handles of locks that one session holds together, or
+// delegated handles. The transaction succeeds only if all their claims hold. An operation on a single handle, such as
+// [KV.Put], uses a Set of one.
 type Set []*KV
 
 // String lists the sequencers, for messages.
@@ -26,6 +27,9 @@ func (s Set) String() string {
 
 // ifHolder returns compares that hold only while the handle's claim holds the lock and, unless ifFence is AnyRevision,
 // while the fence has that revision.
+//
+// A waiter's claim exists too, so at first the compares also require that no claim is ahead. Once an operation has
+// succeeded, they no longer need to, because new claims can only join the end of the queue.
 func (h *KV) ifHolder(ifFence int64) []clientv3.Cmp {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -48,7 +52,8 @@ func (s Set) read(ctx context.Context, op string, reads ...clientv3.Op) (respons
 	return resp, err
 }
 
-// fetch passes the fences and performs the reads. The fences themselves are appended to the results.
+// fetch performs the reads in a transaction that requires all claims to hold. It also reads each lock's fence key, and
+// appends those to the results.
 func (s Set) fetch(ctx context.Context, op string, reads ...clientv3.Op) (resp response, err error) {
 	req := s.request(op, slices.Clip(reads)...)
 	for _, h := range s {
@@ -77,7 +82,8 @@ func (s Set) fetch(ctx context.Context, op string, reads ...clientv3.Op) (resp r
 	return resp, nil
 }
 
-// admitted records that the fence has admitted an operation.
+// admitted records that an operation has found the claim holding the lock at a revision, and what the fence's mod
+// revision was then. Concurrent operations may return out of order, so only the latest revision counts.
 func (h *KV) admitted(revision, fence int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// records builds requests for the records of one guard, and decodes their results.
+// records builds requests for the records of one lock, and decodes their results.
 type records struct{ prefix string }
 
 func (r records) get(key string) clientv3.Op { return clientv3.OpGet(r.prefix + key) }

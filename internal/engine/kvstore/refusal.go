@@ -45,7 +45,8 @@ func (s Set) stateOf(i int, states response) response {
 	return states
 }
 
-// refusal returns why the compares of a fenced request did not hold, given the state of each lock.
+// refusal returns why the compares of a fenced request did not hold, given the state of each lock. If every claim still
+// holds, a condition on the fence's revision or on a record must have failed, which is a conflict.
 func (s Set) refusal(ctx context.Context, op string, states response) error {
 	for i, h := range s {
 		if err := h.checkState(ctx, s.stateOf(i, states)); err != nil {
@@ -159,8 +160,8 @@ func isRefusal(err error) bool {
 	return errors.Is(err, fencing.ErrStale) || errors.Is(err, fencing.ErrNotHeld) || errors.Is(err, fencing.ErrNotIssued)
 }
 
-// recordRefusal stores the token of a refused write, for people who inspect the lock. It does so once per
-// token.
+// recordRefusal stores the token of a refused write, for people who inspect the lock. A stale holder may keep trying,
+// so nothing is put if the key already has that token.
 func (h *KV) recordRefusal(ctx context.Context) {
 	key, token := h.core.Space.Refused(h.seq.Lock), h.seq.Token.String()
 	req := Set{h}.request("record a refusal")

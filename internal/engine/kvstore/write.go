@@ -83,6 +83,7 @@ func (s Set) interpret(ctx context.Context, req request, resp response) (_ respo
 		return resp, nil
 	}
 
+	// The session knows that the compares failed, but the response that would show why was lost. Read the state again.
 	if resp.Results == nil {
 		if resp, err = sendRead(ctx, s[0].core, request{Op: req.Op, Locks: req.Locks, Then: req.Else}); err != nil {
 			return response{}, err
@@ -91,7 +92,8 @@ func (s Set) interpret(ctx context.Context, req request, resp response) (_ respo
 	return response{}, s.refusal(ctx, req.Op, resp)
 }
 
-// recordWrite records the result of a write: a success as progress, and a refusal in the store.
+// recordWrite records the result of a write. A success counts as progress, so a holder that keeps writing is not taken
+// for hung. A refused token is stored beside the fence, where operators can see it.
 func (s Set) recordWrite(ctx context.Context, err error) {
 	if err == nil {
 		fencing.Progress(ctx)
