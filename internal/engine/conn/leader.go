@@ -34,8 +34,11 @@ func memberOf(header *pb.ResponseHeader) memberInTerm {
 	return memberInTerm{header.GetMemberId(), header.GetRaftTerm()}
 }
 
-// Generation returns a number that changes whenever the connection switches to another member. Streams that
-// were opened earlier should then be reopened.
+// Generation returns a number that grows whenever the connection switches to another member. Streams that were opened
+// earlier should then be reopened. Modulo the number of connected members, it is the index of the current one.
+//
+// A request notes the generation before it is sent. If a member hangs and many requests fail together, only the first
+// of them still finds that generation, so the connection moves only once.
 func (c *Conn) Generation() int64 { return c.generation.Load() }
 
 // Failover moves on to the next member, unless another call has done so since generation.

@@ -20,10 +20,10 @@ import (
 // them while responses are slow or work is refused; and it backs off after such a refusal. Renewals are
 // exempt from the bound and the budget, so that holders keep their locks.
 //
-// When a member fails, a whole fleet turns to the others at once. They are then slow, but no client has a
-// latency sample that says so. If each went on to send duplicates and to watch its claims, the members would
-// answer no renewal in time. So a client whose stream is cut, or whose request needs a duplicate, assumes that
-// the members are congested until one of them has answered promptly; see [Conn.Congested].
+// When a member fails, all its clients turn to the others at once. Those are then slow, but no client has a latency
+// sample that says so. If each client went on to send duplicates and to watch its claims, the members would answer no
+// renewal in time. So a client whose stream is cut, or whose request needs a duplicate, assumes that the members are
+// congested until one of them has answered promptly; see [Conn.Congested].
 
 const (
 	// maxWrites is how many sessions and holds of one client write at the same time, for each Class.
@@ -64,7 +64,9 @@ func (class Class) Label(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, keys.RequestClass, class.String())
 }
 
-// AcquireWrite waits for a slot for a write, first come, first served. It fails only if ctx ends.
+// AcquireWrite waits for one of the maxWrites slots of a class, first come, first served. The caller holds the slot
+// while its write is in flight. Each class has its own slots, so a release does not wait for a slot behind new claims.
+// AcquireWrite fails only if ctx ends.
 //
 // A gateway's callers share the slots. Each caller may have at most maxWrites places in the queue for them, so
 // a burst from one caller delays the others by only one round of writes.
@@ -142,13 +144,14 @@ func (c *Conn) refusedRecently() bool {
 	return refused != nil && time.Since(*refused) < slowMemory
 }
 
-// Congested reports whether the members may be too busy for anything but renewals: they recently refused work or answered
-// slowly, or one of them seems to have failed and none has answered since.
+// Congested reports whether the members may be too busy for anything but renewals: they recently refused work or
+// answered slowly, or one of them seems to have failed and none has answered since.
 func (c *Conn) Congested() bool {
 	return c.refusedRecently() || c.latency.recent() > promptAnswer || c.latency.suspected()
 }
 
-// congestionDelay returns the minimum time to wait before the next duplicate, which may be negative; see [Policy.Reserve].
+// congestionDelay returns how long congestion holds back the next duplicate of a request; see [Policy.Reserve]. The
+// result is negative if the request has less time left than its reserve.
 func (c *Conn) congestionDelay(ctx context.Context, p Policy) time.Duration {
 	if p.Reserve <= 0 || !c.Congested() {
 		return 0

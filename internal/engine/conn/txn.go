@@ -17,8 +17,8 @@ type Txn struct {
 	Then, Else []clientv3.Op
 	Class      Class // default Urgent
 
-	// Short is the transaction in its short form, and replaces If, Then and Else. If it was applied and
-	// did not put a claim behind another, the response may lack the results of its operations.
+	// Short, if set, replaces If, Then and Else. It is sent as it is on the stream, and expanded for a unary call. If
+	// it was applied and did not put a claim behind another, the response may lack the results of its operations.
 	Short *txnstream.ShortTxn
 }
 
