@@ -8,7 +8,12 @@ import (
 )
 
 // ShortTxn is the short form of a session's two most common transactions: one puts an exclusive claim, and the other
-// deletes a claim. A ShortTxn and its [ShortTxn.Txn] are the same write, so either can be the duplicate of the other.
+// deletes a claim. Their shapes never vary, so only the keys and values are sent, and the member rebuilds the etcd
+// transaction with [ShortTxn.Txn]. A client can therefore send the short form on the stream, and the full form as its
+// duplicate in a unary call.
+//
+// The seal is a key that a session compares and rewrites in every transaction, so that each is applied at most once;
+// see package sessiontxn.
 type ShortTxn struct {
 	Lease        int64  // the session's lease
 	Seal         string // the key of the session's seal
@@ -20,7 +25,8 @@ type ShortTxn struct {
 	Value string // the value of the claim to put
 }
 
-// Txn returns the transaction that s stands for. It is the only place, in client or member, that expands the short form into operations.
+// Txn returns the transaction that s stands for. It is the only place, in client or member, that expands the short form
+// into operations.
 //
 //	If    ModRevision(seal) = SealRevision, and the condition that Write returns
 //	Then  Put seal = SealValue, and the operations that Write returns
@@ -41,7 +47,8 @@ func (s *ShortTxn) Txn() *pb.TxnRequest {
 //	to put a claim      If CreateRevision(claim) = 0      Then Put claim; Get the keys of the queue's last two claims
 //	to delete a claim   If CreateRevision(claim) = Token  Then Delete claim
 //
-// queue.Queue's Enqueue and Place build the same operations for claims of any mode. A test checks that both agree for exclusive claims.
+// queue.Queue's Enqueue and Place build the same operations for claims of any mode. A test checks that both agree for
+// exclusive claims.
 func (s *ShortTxn) Write() (condition *pb.Compare, then []*pb.RequestOp) {
 	claim := []byte(s.Claim)
 	condition = &pb.Compare{Key: claim, Target: pb.Compare_CREATE, TargetUnion: &pb.Compare_CreateRevision{CreateRevision: s.Token}}
@@ -58,7 +65,8 @@ func (s *ShortTxn) Write() (condition *pb.Compare, then []*pb.RequestOp) {
 	return condition, []*pb.RequestOp{put(claim, s.Value, s.Lease), get(lastTwo)}
 }
 
-// uncontended reports whether a short transaction was applied and, if it put a claim, whether that claim is alone in its queue.
+// uncontended reports whether a short transaction was applied and, if it put a claim, whether that claim is alone in
+// its queue. The client then needs nothing from the response but its revision.
 func (s *ShortTxn) uncontended(resp *pb.TxnResponse) bool {
 	if !resp.Succeeded || s.Token != 0 {
 		return resp.Succeeded

@@ -68,7 +68,7 @@ var ErrUnknownForm = status.Error(codes.Unimplemented, "fencelock: unknown form 
 // Request is a transaction, in one of its two forms, or a renewal. Exactly one of its last three fields is set.
 type Request struct {
 	ID      uint64
-	NewWork bool // the request's class; see keys.RequestClass
+	NewWork bool // the request begins new work, which an overloaded member refuses; see keys.RequestClass
 
 	Txn     *pb.TxnRequest
 	Short   *ShortTxn
@@ -136,7 +136,8 @@ func (r Request) Response(resp *pb.TxnResponse, err error) Response {
 type Response struct {
 	ID uint64
 
-	// Revision is the whole response to a short transaction that was applied, unless it queued a claim behind another.
+	// Revision is the whole response to a short transaction that was applied. If that put a claim behind another, the
+	// client needs to know which one, and gets Txn instead.
 	Revision int64
 
 	Txn     *pb.TxnResponse
