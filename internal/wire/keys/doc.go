@@ -5,7 +5,7 @@
 // Under a namespace, "fencelock/" by default:
 //
 //	lock/<name>/@/<lease ID in lowercase hex>-<n>   a claim in the lock's queue
-//	lock/<name>/@seal/<lease>/…                     what a session puts with every write
+//	lock/<name>/@seal/<lease>/…                     a session's seal, which lets each write be applied only once
 //	lock/<prefix>sessions/@seal/<lease>/…           the user and the request numbers of a remote session
 //	lock/<name>/@broken/<token>                     who has broken that claim, and why; for an hour
 //	semaphore/<name>/@broken/<token>                the same for a permit

@@ -42,12 +42,12 @@ func (s Space) Locks(prefix string) string { return s.prefix + "lock/" + prefix 
 // Queue returns the prefix of all claims on one lock.
 func (s Space) Queue(name string) string { return s.prefix + "lock/" + name + separator }
 
-// Claim returns the key of a session's n-th claim on a lock.
+// Claim returns the key of a session's claim on a lock. The number n tells the session's claims on that lock apart.
 func (s Space) Claim(name string, lease int64, n int) string {
 	return ClaimIn(s.Queue(name), lease, n)
 }
 
-// ClaimIn returns the key of a session's n-th claim in a queue, given the queue's prefix.
+// ClaimIn is like [Space.Claim], given the prefix of the queue.
 func ClaimIn(queue string, lease int64, n int) string {
 	return queue + strconv.FormatInt(lease, 16) + "-" + strconv.Itoa(n)
 }
@@ -74,8 +74,9 @@ func validSealAt(at string) bool {
 	return (kind == "lock" || kind == "semaphore") && fencing.CheckName(name) == nil
 }
 
-// Seal returns the prefix of a session's seal, which the session puts with every write.
-// It is in no queue, because no name has the segment "@".
+// Seal returns the prefix of a session's seal, given a result of [SealAt]. The seal is a key that the session compares
+// and rewrites in every transaction, so that each is applied at most once. It is in no queue, because no name has the
+// segment "@".
 func (s Space) Seal(at string, lease int64) string {
 	return s.seals(at) + strconv.FormatInt(lease, 16)
 }

@@ -98,9 +98,10 @@ type SealValue struct {
 	User string // who sent that transaction, as in [ClaimValue]; safe to print
 }
 
-// ParseSeal parses a key of the type [SealKey] and its value. It returns the zero SealValue for the other keys of
-// a seal: the marks of a session's transaction, and the user and the deduplication slots of a remote session.
-// A slot that a release has put counts as a seal.
+// ParseSeal parses a key of the type [SealKey] and its value. It returns the zero SealValue for the other keys under a
+// seal's prefix: the marks that show which writes of a transaction took their Else branch, and the user and the
+// deduplication slots of a remote session. The exception is a slot whose request has been released, which has the form
+// of a seal so that it names the user who released it.
 func ParseSeal(key string, value []byte, lease int64) SealValue {
 	name, user, ok := cutSeal(value)
 	if !ok || strings.HasSuffix(key, SealUserSuffix) {
