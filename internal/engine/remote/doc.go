@@ -12,9 +12,10 @@
 // All keys of a session are attached to its lease. A hold has only the first two of these:
 //
 //	<queue>/<id>-<slot>  a claim; <id> is the lease, or for a hold a hash of the session's name and user
-//	<seal>               this or a slot is put with each release, which shows that the claim was not broken
+//	<seal>               each release puts this or its slot, which shows that the claim was not broken
 //	<seal>/user          who has opened the session
-//	<seal>/<slot>        a deduplication slot: the highest request number used in it, and the key of its claim or "released"
+//	<seal>/<slot>        a deduplication slot (see rule 2): the highest request number used in it, and
+//	                     either the key of that request's claim or "released"
 //
 // Claims reuse their keys, because etcd's index keeps deleted keys until a compaction, and every read of the queue
 // walks them. If an earlier request in the same slot is still in the queue, the key gets the suffix -<n>.
@@ -33,10 +34,10 @@
 //     opening transaction requires that the lease has no seal yet, and puts one. From then on, a hold's lease
 //     that does not carry the claim never will, and may be revoked.
 //  2. A number is used once. Request n uses deduplication slot n mod 128, much as a request of an NFSv4.1
-//     session uses one of its slots. The transaction that puts its claim requires that
-//     the slot is below n, and raises it to n; so does a cancellation. Slots never fall, so a duplicate that
-//     arrives after a release creates nothing, and the state does not grow with the number of requests. The
-//     price is that a request which has been overtaken in its slot is refused, and needs a new number. Nothing
+//     session uses one of its slots. The transaction that puts its claim requires that the number in the
+//     slot is below n, and raises it to n; so does a cancellation. That number never falls, so a duplicate
+//     that arrives after a release creates nothing, and the state does not grow with the number of requests.
+//     The price is that request n is refused, and needs a new number, if request n+128 arrives first. Nothing
 //     remembers a hold that has ended, so a caller that repeats it after that acquires a new one.
 //  3. A failed compare proves nothing, since a duplicate may have succeeded. The claim is read with the
 //     transaction or after it, and only that decides what happens next. A claim that exists is continued.
