@@ -25,18 +25,22 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
-// txnStreams serves the streams of package txnstream.
+// txnStreams serves the long-lived gRPC streams on which Go clients send transactions and lease renewals, to save the
+// cost of a unary call for each. Package txnstream defines the messages.
 //
-// It has no rules of its own. Each transaction runs in a goroutine, and passes the member's interceptors for calls, with the
-// stream's metadata. So the gate, the shedder, admission and group commit cannot tell it from a call. etcd's own interceptors
-// see only the stream: they refuse it on a learner, and count its messages, but do not count or log them as calls of Txn.
-// In the same way, each renewal passes the member's interceptors for streams, as a stream of its own.
+// A stream is only a transport. Each transaction runs in its own goroutine, and passes through the member's unary
+// interceptors with the stream's metadata, so they treat it exactly like a call of Txn. Likewise, each renewal passes
+// through the stream interceptors as if it were a LeaseKeepAlive stream with one message.
+//
+// etcd's own interceptors see only the stream as a whole. They refuse it on a learner and count its messages, but do
+// not count or log those as calls of Txn.
 type txnStreams struct {
 	call  grpc.UnaryHandler  // etcd's Txn, wrapped in the interceptors
 	renew grpc.StreamHandler // LeaseKeepAlive, wrapped in the interceptors
 
-	// The streams of a connection may have as many transactions in flight as the connection may have calls. Further
-	// streams wait to be accepted, and their clients use unary calls meanwhile.
+	// gRPC limits the concurrent calls of a connection, but counts a stream as one call, although it can have
+	// txnstream.MaxUnanswered requests in flight. To keep that limit, a connection gets only perConnection streams.
+	// Further streams wait to be accepted, and their clients use unary calls meanwhile.
 	byConnection  wait.KeyedSemaphore
 	perConnection int
 }
@@ -75,7 +79,7 @@ func renewalHandler(interceptors []grpc.StreamServerInterceptor) grpc.StreamHand
 	return handle
 }
 
-// Register adds the stream to a server.
+// Register adds the stream service to a gRPC server.
 func (streams *txnStreams) Register(server *grpc.Server) {
 	server.RegisterService(&grpc.ServiceDesc{
 		ServiceName: txnstream.Service,
@@ -83,7 +87,7 @@ func (streams *txnStreams) Register(server *grpc.Server) {
 	}, nil)
 }
 
-// serve serves one stream, until its client leaves or the gate ends it.
+// serve serves one stream, until its client leaves or the member ends it, as it does when it shuts down.
 func (streams *txnStreams) serve(_ any, stream grpc.ServerStream) error {
 	from, _ := peer.FromContext(stream.Context())
 	release, err := streams.byConnection.Acquire(stream.Context(), from.Addr.String(), streams.perConnection)
@@ -96,7 +100,9 @@ func (streams *txnStreams) serve(_ any, stream grpc.ServerStream) error {
 		return err
 	}
 
-	// A member that stops ends its streams at once, but lets calls finish. So only the client cancels transactions here.
+	// A member that shuts down cancels its streams at once, but gives unary calls time to finish. The transactions on
+	// this stream should get that time too, so their context is detached from the stream's. It is canceled when receive
+	// returns, normally because the client has closed the stream.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(stream.Context()))
 	defer cancel()
 	s := &txnStream{
@@ -134,8 +140,9 @@ type txnStream struct {
 	sending bool
 }
 
-// send sends an answer, or queues it for the goroutine that is already sending. If the goroutines took turns instead,
-// every handoff would wait for the scheduler on a busy member.
+// send sends an answer, or queues it for the goroutine that is already sending, since gRPC allows only one sender at a
+// time. If each goroutine waited for a mutex to send its own answer, every handoff would wait for the scheduler on a
+// busy member.
 func (s *txnStream) send(answer txnstream.Response) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -161,6 +168,8 @@ func (s *txnStream) send(answer txnstream.Response) {
 
 // receive reads the stream's requests, and starts each with ctx. It returns when it cannot read another request.
 func (s *txnStream) receive(ctx context.Context) error {
+	// The shedder reads a request's class from the metadata, as it does for a unary call. On a stream the class comes
+	// with each message, so there is one context for each class.
 	urgent, newWork := gate.Share(classified(ctx, keys.ClassUrgent)), gate.Share(classified(ctx, keys.ClassNew))
 	var message wrapperspb.BytesValue
 
@@ -177,7 +186,9 @@ func (s *txnStream) receive(ctx context.Context) error {
 		select {
 		case s.unanswered <- struct{}{}:
 		case <-s.Context().Done():
-			continue // returning would cancel the requests in flight; if the client has left, the next read fails
+			// The stream is ending, so drop this request. Do not return: that would cancel the requests in flight,
+			// which may still finish. If the client has left, the next read fails anyway.
+			continue
 		}
 
 		switch {
@@ -193,7 +204,7 @@ func (s *txnStream) receive(ctx context.Context) error {
 	}
 }
 
-// answer runs the transaction of a request.
+// answer runs the transaction of a request, and sends the response.
 func (s *txnStream) answer(ctx context.Context, req txnstream.Request) {
 	txnstream.GrowStack()
 	result, err := s.service.call(ctx, req.Transaction())
@@ -201,14 +212,14 @@ func (s *txnStream) answer(ctx context.Context, req txnstream.Request) {
 	s.send(req.Response(resp, err))
 }
 
-// answerRenewal renews the lease of a request.
+// answerRenewal renews the lease of a request, and sends the response.
 func (s *txnStream) answerRenewal(ctx context.Context, req txnstream.Request) {
 	txnstream.GrowStack()
 	resp, err := leases.RenewOne(ctx, s.service.renew, req.Renewal.ID)
 	s.send(txnstream.Response{ID: req.ID, Renewal: resp, Err: err})
 }
 
-// classified returns a copy of ctx whose incoming metadata has the given request class.
+// classified returns a copy of ctx whose incoming metadata has the given request class; see isNewWork.
 func classified(ctx context.Context, class string) context.Context {
 	md, _ := metadata.FromIncomingContext(ctx) // a copy
 	md.Set(keys.RequestClass, class)
