@@ -20,6 +20,9 @@ import (
 const behalfKey = keys.OnBehalf
 
 // Behalf lets this process make requests to its own member as one of its callers.
+//
+// The HTTP API, for example, verifies a caller's TLS certificate, but cannot present that certificate to the member. It
+// sends the certificate's name in the metadata instead, together with a secret that only this process knows.
 type Behalf struct{ secret string }
 
 // NewBehalf returns a Behalf with a new secret.
@@ -40,8 +43,8 @@ func (b Behalf) Stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, 
 	return next(srv, contextStream{ss, b.caller(ss.Context())})
 }
 
-// caller returns a context with the certificate's owner as etcd's peer, if the request
-// was made on behalf of one.
+// caller returns a context in which etcd sees the user that the request's metadata names, if the metadata also has the
+// right secret. Otherwise it returns ctx unchanged.
 func (b Behalf) caller(ctx context.Context) context.Context {
 	values := metadata.ValueFromIncomingContext(ctx, behalfKey)
 	if len(values) != 1 || len(values[0]) < len(b.secret) {

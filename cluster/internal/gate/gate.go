@@ -28,13 +28,14 @@ import (
 //	                 ▼  │
 //	                 shut
 //
-// While the gate is closed, requests wait. Drain refuses new requests and ends the streams, which
-// would otherwise last as long as their clients. Cut also ends the remaining calls. Shut does both,
-// but only until the member can serve again; see package stall.
+// The gate is closed while the member starts, and requests wait for it to open. A shutdown has two steps. Drain refuses
+// new requests and ends the streams, which would otherwise last as long as their clients, but lets unary calls finish.
+// Cut then cancels the calls that remain. Shut refuses and cancels everything too, but only until Reopen: package stall
+// uses it while the member is stalled, as it is when its disk hangs.
 //
-// Requests that are ended get ErrGRPCStopped: its code, Unavailable, makes etcd's client try
-// another member, and leaves open whether a write took effect. Requests that were never
-// admitted get admission.ErrNotAdmitted.
+// A request that the gate cancels gets ErrGRPCStopped. Its code, Unavailable, makes etcd's client try another member,
+// and leaves open whether a write took effect. A call that was never admitted gets admission.ErrNotAdmitted, which says
+// that it had no effect.
 type Gate struct {
 	leader *leaderWatch
 
@@ -80,14 +81,14 @@ func (g *Gate) Open(clusterID uint64, stopping <-chan struct{}) {
 	close(g.opened)
 }
 
-// Drain waits until no request is left, or timeout has passed.
+// Drain refuses new requests and ends all streams. It then waits until no request is left, or timeout has passed.
 func (g *Gate) Drain(timeout time.Duration) {
 	g.beginDraining()
 	_ = wait.For(g.idle, timeout)
 }
 
-// Cut cancels all requests, and waits for them until timeout has passed: a read panics if etcd
-// closes its database in the meantime.
+// Cut cancels all requests, and waits until they have returned or timeout has passed. It waits because a read that is
+// still running panics when etcd closes its database.
 func (g *Gate) Cut(timeout time.Duration) {
 	g.beginDraining()
 	g.mu.Lock()
@@ -96,8 +97,8 @@ func (g *Gate) Cut(timeout time.Duration) {
 	_ = wait.For(g.idle, timeout)
 }
 
-// Shut cancels all requests, and refuses new ones until Reopen. It does not wait, since
-// requests may hang as the member does.
+// Shut cancels all requests, and refuses new ones until Reopen. It does not wait for them to return, because whatever
+// has stalled the member may be blocking them too.
 func (g *Gate) Shut() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -130,7 +131,8 @@ func (g *Gate) beginDraining() {
 	}
 }
 
-// enter admits a request. It returns the contexts that end when the gate ends its streams and its calls.
+// enter waits for the gate to open, and admits a request. It returns the contexts that end when the gate ends its
+// streams and its calls. Unless it returns an error, the caller must call leave.
 func (g *Gate) enter(ctx context.Context) (streams, calls context.Context, err error) {
 	select {
 	case <-g.opened:
@@ -161,8 +163,10 @@ func (g *Gate) leave() {
 	}
 }
 
-// Unary is the gate's interceptor for calls. It answers a request for [keys.ClusterIDOnly] itself,
-// since that needs no login.
+// Unary is the gate's interceptor for unary calls.
+//
+// It answers a request for [keys.ClusterIDOnly] itself, before admission can ask for a login. A login is valid in only
+// one cluster, so a client must be able to learn the ID without one.
 func (g *Gate) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (resp any, err error) {
 	if asksForClusterID(ctx, req) && wait.Closed(g.opened) {
 		return &pb.StatusResponse{Header: &pb.ResponseHeader{ClusterId: g.clusterID}}, nil
@@ -192,7 +196,8 @@ func asksForClusterID(ctx context.Context, req any) bool {
 	return ok && len(metadata.ValueFromIncomingContext(ctx, keys.ClusterIDOnly)) > 0
 }
 
-// withLeader passes a request on. If it needs a leader, it is canceled when there is none.
+// withLeader passes a request to next. A request that needs a leader first waits for an election in progress. It is
+// canceled if the member is left without a leader, or if it is still unanswered soon after the leader has changed.
 func (g *Gate) withLeader(ctx context.Context, req any, next grpc.UnaryHandler) (any, error) {
 	if !needsLeader(req) {
 		return next(ctx, req)
@@ -226,8 +231,8 @@ func (g *Gate) Stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, n
 	return stoppedIf(next(srv, contextStream{ss, ctx}), streams)
 }
 
-// recoverIfStopping turns a panic into an error if etcd is stopping: when the member is removed, etcd
-// closes its database under running reads.
+// recoverIfStopping turns a panic into an error if etcd is stopping. When the member is removed from the cluster, etcd
+// stops by itself and closes its database, and the reads that are still running panic.
 func (g *Gate) recoverIfStopping(err *error) {
 	switch p := recover(); {
 	case p == nil:

@@ -14,15 +14,15 @@ import (
 	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// leaderWatch tracks whether the member has a leader, itself included.
+// leaderWatch tracks whether the member knows of a leader, which may be the member itself.
 //
 //	present ──no leader──▶ electing ──1.5 election timeouts──▶ absent
 //	   ▲                      │                                  │
 //	   └───────leader─────────┴──────────────leader──────────────┘
 //
-// etcd lets requests wait for a leader forever, which is pointless on a member that is cut
-// off from the others. Here, requests wait for the duration of an election and are then
-// refused, so that clients try another member. Running requests are canceled.
+// etcd lets requests wait for a leader forever, which is pointless on a member that is cut off from the others. Here,
+// requests wait only as long as an election should take. Once the leader counts as absent, new requests are refused and
+// running ones are canceled, so that their clients try another member.
 type leaderWatch struct {
 	grace time.Duration // how long requests wait for a leader
 
@@ -41,12 +41,13 @@ const (
 	absent
 )
 
-// leaderlessDelay delays a refusal while there is no leader. etcd's client makes 100 attempts in all, and
-// this spreads them over the 5 s that a request has by default.
+// leaderlessDelay delays a refusal while there is no leader. etcd's client retries a refused request, but gives up
+// after 100 attempts. The delay spreads those over the 5 s that a request has by default.
 const leaderlessDelay = 50 * time.Millisecond
 
-// stalledDelay delays a refusal while the member is stalled. It is shorter, since the other members
-// are probably serving, and a client of three members sends every third request here.
+// stalledDelay delays a refusal while the gate is shut because the member is stalled. It is shorter than
+// leaderlessDelay because the other members are probably serving, and a client that balances over three members sends
+// every third request here.
 const stalledDelay = 10 * time.Millisecond
 
 // refusal returns admission.ErrNotAdmitted after a pause.
@@ -55,17 +56,21 @@ func refusal(ctx context.Context, pause time.Duration) error {
 	return admission.ErrNotAdmitted
 }
 
-// newLeaderWatch starts in the state present, because a member needs a leader to become
-// ready. A new leader is elected within two election timeouts of the old one's last
-// message, and the first of them is over when its loss is noticed.
+// newLeaderWatch starts in the state present, because a member needs a leader to become ready.
+//
+// Raft normally elects a new leader within two election timeouts of the old one's last message. One of them has already
+// passed when the member notices the loss, so a grace period of 1.5 timeouts covers the other with a margin.
 func newLeaderWatch(election time.Duration) *leaderWatch {
 	w := &leaderWatch{grace: election * 3 / 2, changed: make(chan struct{})}
 	w.calls, w.end = context.WithCancelCause(context.Background())
 	return w
 }
 
-// WatchLeader polls hasLeader until ctx ends, because etcd only reports new leaders. hasLeader must stay true for an
-// election timeout after the leader's last message, even if the member knows sooner that the leader is dead.
+// WatchLeader keeps the gate informed of whether there is a leader, until ctx ends. It polls hasLeader, because etcd
+// announces a new leader but not the loss of one.
+//
+// hasLeader must stay true for an election timeout after the leader's last message, even if the member knows sooner
+// that the leader is dead. Otherwise the grace period could end before the election does.
 func (g *Gate) WatchLeader(ctx context.Context, every time.Duration, log *zap.Logger, hasLeader func() bool) {
 	lastSeen := time.Now()
 	for {
@@ -97,11 +102,11 @@ type Server interface {
 	LinearizableReadNotify(context.Context) error
 }
 
-// EndLostRequests ends the requests that were lost with a leader, after each election, until ctx ends.
+// EndLostRequests fails, after each election, the requests that were lost with the old leader. It runs until ctx ends.
 //
-// A follower forwards proposals to its leader, and never sends them again. If the leader is dead, etcd lets
-// them wait for 7 s, long after there is a new one. Here they get the same error sooner, so that their
-// clients try again. That error leaves open whether a write took effect.
+// A follower forwards a proposal to its leader once, and never sends it again. If that leader has died, etcd lets the
+// request wait for 7 s, long after there is a new leader. Here the request gets the same error sooner, so that its
+// client can try again. That error leaves open whether a write took effect.
 //
 // Some requests survive an election, especially a planned leadership transfer. They are therefore
 // given one heartbeat to commit, plus the time that the member needs to apply them.
@@ -162,8 +167,8 @@ func (w *leaderWatch) current() (leaderState, context.Context, <-chan struct{}) 
 	return w.state, w.calls, w.changed
 }
 
-// await waits for a leader while an election is in progress. The returned context ends when the
-// member becomes leaderless, or soon after the leader changes.
+// await waits for a leader while an election is in progress, and returns admission.ErrNotAdmitted if there is none. The
+// returned context ends when the member becomes leaderless, or soon after the leader changes.
 func (w *leaderWatch) await(ctx context.Context) (context.Context, error) {
 	for {
 		state, calls, changed := w.current()
@@ -189,8 +194,10 @@ func needsLeader(req any) bool {
 	case *pb.RangeRequest:
 		return !r.Serializable
 	case *pb.TxnRequest:
-		// A transaction that executes nothing only checks permissions, and needs no leader. Other serializable
-		// transactions come from waiters, which are better off at another member.
+		// A client checks its permissions with a transaction that has only serializable reads in its Else branch, and
+		// no compares. That executes nothing, and needs no leader. Other serializable transactions could be answered
+		// without one too, but they come from clients that are waiting for a lock, for example, and those are better
+		// off at a member that is up to date.
 		notLocal := func(op *pb.RequestOp) bool { return !op.GetRequestRange().GetSerializable() }
 		return len(r.Compare)+len(r.Success) > 0 || len(r.Failure) == 0 || slices.ContainsFunc(r.Failure, notLocal)
 	case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.LeaseGrantRequest, *pb.LeaseRevokeRequest, *pb.AuthenticateRequest:

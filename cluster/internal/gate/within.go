@@ -5,7 +5,8 @@ import (
 	"sync"
 )
 
-// within returns a child of ctx that also ends with outer. The request calls done when it has ended.
+// within returns a child of ctx that is also canceled when outer ends. The caller must call done when the request has
+// finished.
 func within(ctx, outer context.Context) (_ context.Context, done func()) {
 	if shared, ok := ctx.(*sharedContext); ok {
 		return shared.within(outer), func() {}
@@ -19,11 +20,12 @@ func within(ctx, outer context.Context) (_ context.Context, done func()) {
 	}
 }
 
-// Share marks a context that many requests use, such as a stream's. The gate then derives its own contexts from it once, instead
-// of once per request. As a result, answering a request does not cancel its context, so the caller must eventually cancel ctx.
+// Share marks a context that many requests use, such as that of a stream of transactions. The gate normally derives a
+// cancelable context for each request. From a shared context it derives one, and reuses it for all of them. That
+// context is not canceled when a request is answered, so the caller must eventually cancel ctx.
 func Share(ctx context.Context) context.Context { return &sharedContext{Context: ctx} }
 
-// sharedContext remembers its latest child.
+// sharedContext caches the child that within derived from it last, and reuses it as long as outer stays the same.
 type sharedContext struct {
 	context.Context
 
@@ -35,7 +37,9 @@ type sharedContext struct {
 func (s *sharedContext) within(outer context.Context) *sharedContext {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.outer != outer { // the gate has ended the previous outer context, or is about to, which also ends the old child
+	// The gate replaces an outer context only when it has canceled the previous one, or is about to. That cancels the
+	// old child too, so it needs no cleanup here.
+	if s.outer != outer {
 		ctx, cancel := context.WithCancel(s.Context)
 		stop := context.AfterFunc(outer, cancel)
 		context.AfterFunc(ctx, func() { stop() })
