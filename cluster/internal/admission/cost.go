@@ -26,8 +26,9 @@ const (
 	// fewRanges is the number of ranges that root may read in one request, whatever their size.
 	fewRanges = 8
 
-	// maxOverlap is how many times a request may read the same key. It bounds the cost of a value that is written after
-	// the request was measured. etcd allows 128 compares and 128 operations in a flat transaction.
+	// maxOverlap is how many times a request may read the same key. Another client may store a large value under that
+	// key after the request has been measured, and this limit bounds what the request costs then. It leaves room for
+	// the 128 compares and 128 operations that etcd allows in a transaction without nesting.
 	maxOverlap = 256
 
 	// maxRangeOverlap is how many ranges of a request may contain the same key. Each range walks the
@@ -62,8 +63,10 @@ func planOf(req any) (p plan) {
 	return p
 }
 
-// checkCost refuses a request that would read more than MaxRead, or delete too many keys. It measures
-// the data as it is now, with the request's own puts.
+// checkCost refuses a request that would read more than MaxRead, or delete too many keys. It measures the data that
+// this member has now, and adds the request's own puts, which the request may read back.
+//
+// Measuring means reading the values, so it first tries two cheaper ways to show that the request is small enough.
 func (c *controller) checkCost(ctx context.Context, req any, p plan, root bool) error {
 	if c.deletesTooMany(ctx, p.deletes) {
 		return rpctypes.ErrGRPCRequestTooLarge
@@ -75,6 +78,8 @@ func (c *controller) checkCost(ctx context.Context, req any, p plan, root bool) 
 			ranges = append(ranges, s)
 		}
 	}
+	// No value is larger than a request, so a few single keys fit without a look at the store. Root may also read a few
+	// ranges of any size.
 	worstCase := len(p.scans) * int(c.Server().Cfg.MaxRequestBytes) // assuming that every scan is a single key
 	if worstCase <= MaxRead && (len(ranges) == 0 || (root && len(ranges) <= fewRanges && !isPage(req))) {
 		return nil

@@ -16,19 +16,23 @@ import (
 	"github.com/fencelock/fencelock/cluster/internal/leases"
 )
 
-// What a put under a lease costs depends on the keys that the lease has when the put is applied. So a member
-// counts the puts that it has admitted as keys of their lease, until it has applied them.
+// A put under a lease costs more the more keys the lease has when the put is applied; see maxLeaseChecks. If a member
+// counted only the keys that exist, a client could send many requests at once for an empty lease, and each would look
+// cheap. So the member also counts the puts that it has admitted as keys of their lease, until it has applied them.
 //
-// A member cannot see the puts that other members have admitted. But a request's own puts count as keys, too, so each member
-// has at most the square root of maxLeaseChecks in flight for a user's lease. That bounds the error in the others' counts.
+// A member cannot see the puts that other members have admitted, so its count may be too low. That error is bounded: n
+// puts in flight count as at least n × n checks, so no member admits more than the square root of maxLeaseChecks at a
+// time for one lease, unless they are root's.
 
 const (
-	// maxLeaseChecks limits the work of puts under leases: for each of them, etcd checks a user's right to every
-	// key of the lease, in about 2 µs a key. Members usually skip that (see etcdinternals.CheckLeasesOnce), but not
-	// if two users take turns on a lease. A session's batch of 100 claims, under a lease with 1,000, fits.
+	// maxLeaseChecks limits the number of puts under a lease, multiplied by the number of keys that the lease will
+	// have. For each put, etcd checks the user's right to every key of the lease, which takes about 2 µs a key. Members
+	// usually skip that check (see etcdinternals.CheckLeasesOnce), but cannot if two users take turns on a lease. The
+	// limit leaves room for a session's full batch of 100 claims under a lease with 1,000 keys.
 	maxLeaseChecks = 300_000
 
-	// abandonedFor is how long an abandoned request's puts count, unless the member learns sooner that they are no longer pending.
+	// A request is abandoned if it ends with an unknown outcome, such as a timeout. Raft may still apply it, so its
+	// puts keep counting for abandonedFor, unless the member learns sooner that they are no longer pending.
 	abandonedFor = time.Minute
 )
 
@@ -43,7 +47,8 @@ type leaseLoad struct {
 	abandoned []func() // each releases the puts of a request that has ended with an unknown outcome
 }
 
-// reserveLeases admits the puts of a request. The caller must call done with the request's error.
+// reserveLeases counts a request's puts against the limits of their leases, or refuses them. If it admits them, the
+// caller must call done with the request's error.
 func (c *controller) reserveLeases(ctx context.Context, puts []*pb.PutRequest, root bool) (done func(error), err error) {
 	if len(puts) == 0 {
 		return func(error) {}, nil
@@ -54,6 +59,8 @@ func (c *controller) reserveLeases(ctx context.Context, puts []*pb.PutRequest, r
 		counts[put.Lease]++
 	}
 
+	// If abandoned requests are in the way, wait until each has been applied or lost. They then need not count any
+	// longer, and the puts may fit.
 	abandoned, err := c.tryReserve(puts, counts, root)
 	if len(abandoned) > 0 && c.flushProposals(ctx) == nil {
 		for _, release := range abandoned {
@@ -93,8 +100,9 @@ func (c *controller) tryReserve(puts []*pb.PutRequest, counts map[int64]int, roo
 	return nil, nil
 }
 
-// overloadsLeases reports whether the puts, with those in flight, would leave a lease with more than maxDeleted keys, or cost
-// more than maxLeaseChecks. A full lease still lets its keys be rewritten, which a session needs to release its locks.
+// overloadsLeases reports whether the puts, together with those in flight, would leave a lease with more than
+// maxDeleted keys, or cost more than maxLeaseChecks. A put of a key that the lease already has needs no room. Otherwise
+// a session with a full lease could not release its locks, because each release rewrites its seal.
 func (c *controller) overloadsLeases(puts []*pb.PutRequest, counts map[int64]int, inFlight map[int64]leaseLoad, root bool) bool {
 	checks := 0
 	room := map[int64]int{} // how many more keys fit in each lease that may fill up
@@ -142,7 +150,8 @@ func (l *leasedPuts) release(id int64, puts int) {
 
 	load := l.byLease[id]
 	load.puts -= puts
-	// Each abandoned request holds at least one put, and the oldest are released first.
+	// Drop the functions that have already run. Each abandoned request holds at least one put, and the oldest are
+	// released first, so only the last load.puts of them can still be needed.
 	load.abandoned = load.abandoned[max(0, len(load.abandoned)-load.puts):]
 
 	if load.puts == 0 {

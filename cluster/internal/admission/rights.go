@@ -27,8 +27,8 @@ type identity struct {
 	user *auth.AuthInfo // nil if the cluster has no users
 	root bool           // has all rights, as every caller does in a cluster without users
 
-	stamp   string // the account's stamp at the time the caller was identified
-	byToken bool   // the caller presented a token rather than a certificate
+	stamp   string // a digest of the user's password hash when the caller was identified; see account
+	byToken bool   // the caller presented a login token rather than a certificate
 
 	ends time.Time // when a JWT login expires; zero for other logins, whose streams outlast their tokens
 }
@@ -62,9 +62,11 @@ func User(ctx context.Context) auth.AuthInfo {
 
 // authorize returns etcd's own error if the caller may not make a request; req is nil for a stream.
 //
-// The member may not yet have applied the login or the grant that allows the request. So it
-// catches up and checks again before it refuses. It also catches up if a request carries a token while the member
-// knows of no users: otherwise the request would be proposed without its user, and refused once users are enabled.
+// A client may log in or be granted a right at one member, and send its next request to another that has not applied
+// that yet. So a member catches up and checks again before it refuses.
+//
+// It also catches up if a request carries a login token although authentication seems to be off. Authentication may
+// just have been enabled, and etcd would then refuse the request, because it was proposed without its user.
 func (c *controller) authorize(ctx context.Context, method string, req any) (identity, error) {
 	if strings.HasPrefix(method, "/grpc.health.v1.Health/") {
 		return identity{}, nil
@@ -98,7 +100,8 @@ func (c *controller) authorize(ctx context.Context, method string, req any) (ide
 	}
 }
 
-// trustConnection protects a request's connection from being evicted by unauthenticated callers.
+// trustConnection protects the connection of an authorized request. A member that is at its limit of connections closes
+// unprotected ones to make room, so a flood of unauthenticated callers could otherwise evict a client.
 func trustConnection(ctx context.Context, who identity) {
 	if p, ok := peer.FromContext(ctx); ok {
 		connlimit.Trust(p.LocalAddr, who.name())
@@ -120,7 +123,9 @@ func (c *controller) checkAccess(ctx context.Context, method string, req any) (i
 		return identity{}, err
 	}
 
-	// This also fails if there is no such user. etcd itself lets any certificate grant leases and list the members.
+	// Root may do anything, and ErrPermissionDenied means an ordinary user. Any other error refuses the request, as it
+	// does for a certificate whose name is not a user. etcd itself would let such a caller grant leases and list the
+	// members.
 	if err := store.IsAdminPermitted(who.user); !errors.Is(err, auth.ErrPermissionDenied) {
 		who.root = err == nil
 		return who, err
@@ -138,7 +143,9 @@ func (c *controller) checkPermissions(caller *auth.AuthInfo, method string, req 
 				return err
 			}
 		}
-		return apply.CheckTxnAuth(store, caller, &lease.FakeLessor{}, txn) // the keys of leases are left to etcd
+		// For a put under a lease, etcd also checks the lease's other keys when it applies the put. The fake lessor
+		// skips that expensive check here.
+		return apply.CheckTxnAuth(store, caller, &lease.FakeLessor{}, txn)
 	}
 
 	switch r := req.(type) {
@@ -151,7 +158,7 @@ func (c *controller) checkPermissions(caller *auth.AuthInfo, method string, req 
 			}
 		}
 		return c.checkLease(caller, r.ID)
-	case *pb.LeaseLeasesRequest: // only its secret ID protects a lease that has no keys yet
+	case *pb.LeaseLeasesRequest: // the list would reveal IDs, and whoever knows the ID of an empty lease can revoke it
 		return auth.ErrPermissionDenied
 
 	// The lock and election services call etcd directly, bypassing all interceptors. See also asTxn.
@@ -180,7 +187,8 @@ func (c *controller) checkPermissions(caller *auth.AuthInfo, method string, req 
 	return nil
 }
 
-// checkLease checks the right to grant or revoke a lease. etcd would let a reader fill the store and the log that way.
+// checkLease checks the right to grant or revoke a lease: the user must be allowed to write some key. etcd requires no
+// such right, so a user who may only read could fill the store and the Raft log with leases.
 func (c *controller) checkLease(caller *auth.AuthInfo, id int64) error {
 	if id == c.RootLease || !c.account(caller.Username).mayWrite {
 		return auth.ErrPermissionDenied

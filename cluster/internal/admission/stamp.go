@@ -15,9 +15,12 @@ var errKeepsValue = status.Error(codes.InvalidArgument, "a put of a claim or a s
 
 var errAuditKey = status.Error(codes.InvalidArgument, "the key "+keys.AuditKey+" is reserved for the audit trail")
 
-// stampUser overwrites the user in every claim and seal that a request may put: see [keys.Stamp]. The user is "" if
-// the cluster has no users. A put that keeps the old value of a claim or seal is refused, because it would be
-// attributed to whoever wrote that value. Any put of [keys.AuditKey] is refused, too.
+// stampUser writes the authenticated user's name into every claim and seal that a request may put, in place of any name
+// that the client has sent; see [keys.Stamp]. The user is "" if the cluster has no users. Puts without a lease are left
+// alone.
+//
+// It refuses a put that keeps the old value of a claim or seal (IgnoreValue), because that put would be attributed to
+// whoever wrote the value. It also refuses any put of [keys.AuditKey].
 func stampUser(req any, user string) (err error) {
 	eachValue(req, func(put *pb.PutRequest) {
 		switch {
@@ -35,8 +38,9 @@ func stampUser(req any, user string) (err error) {
 
 // eachValue calls f for each put that a request may make. f may change its value.
 func eachValue(req any, f func(*pb.PutRequest)) {
-	// The election service puts arbitrary values under a lease, bypassing all interceptors. A
-	// candidate's key ends in its lease ID, which the caller can choose to look like a token.
+	// etcd's election service puts the caller's value under a lease, and that put passes no interceptor. The key ends
+	// in the lease's ID, which the caller can choose so that the key looks like one of ours. So f sees these requests
+	// as puts too.
 	elect := func(key []byte, value *[]byte) {
 		put := &pb.PutRequest{Key: key, Value: *value, Lease: 1}
 		f(put)
