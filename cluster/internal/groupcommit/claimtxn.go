@@ -7,11 +7,14 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// isClaimTxn reports whether txn is a claim transaction: one that only puts or deletes a session's claim, and
-// would pass the validation in etcd's handler.
+// isClaimTxn reports whether txn is a claim transaction: one that puts or deletes a single claim, and otherwise writes
+// only its session's seal or deduplication slot.
+//
+// Such a transaction may be proposed without etcd's handler, and so without the handler's validation. The checks in
+// this file therefore accept only shapes that the handler would accept.
 func isClaimTxn(txn *pb.TxnRequest) bool { return isSealedClaimTxn(txn) || isRemoteClaimTxn(txn) }
 
-// isSealedClaimTxn is isClaimTxn for the shape of a txnstream.ShortTxn:
+// isSealedClaimTxn is isClaimTxn for a Go client's session. It accepts the shape of a txnstream.ShortTxn:
 //
 //	If    the seal is unchanged, and a compare of the claim holds
 //	Then  Put the seal; Put or Delete the claim; and perhaps Get
@@ -33,7 +36,8 @@ func isSealedClaimTxn(txn *pb.TxnRequest) bool {
 
 // isRemoteClaimTxn is isClaimTxn for the two usual writes of a remote session:
 //
-//	If    the session is the caller's, and a compare of the deduplication slot holds; perhaps also of the claim, and of a semaphore's limit
+//	If    the session is the caller's, and a compare of the deduplication slot holds;
+//	      perhaps also a compare of the claim, and one of a semaphore's limit
 //	Then  Get, and Put the claim; or Delete the claim
 //	      Put the slot, which may keep its lease
 func isRemoteClaimTxn(txn *pb.TxnRequest) bool {
@@ -59,9 +63,12 @@ func isRemoteClaimTxn(txn *pb.TxnRequest) bool {
 	return (isPut(write, claim) || isDelete(write, claim)) && (len(then) == 2 || isGet(then[0]))
 }
 
-// writesKeysOnce reports whether no two claim transactions write the same key, so that their flat form is valid too. Their scopes do not
-// prove that: the requests of a remote session all touch its user, and its slots have another scope in a sealed transaction.
-// Our clients never send such transactions, but etcd panics if a put keeps the lease of a key that the same entry has deleted.
+// writesKeysOnce reports whether no two claim transactions write the same key, so that their flat form is valid too.
+//
+// Distinct scopes do not prove that. The footprint of a remote session's request leaves out the key that names the
+// session's user, and a deduplication slot has one scope in such a request and another in a sealed transaction. Our
+// clients never send transactions that collide in this way, but another client could. etcd panics if a put keeps the
+// lease of a key that the same entry has deleted.
 func writesKeysOnce(txns []*pb.TxnRequest) bool {
 	keys := make([][]byte, 0, 2*len(txns))
 	for _, txn := range txns {

@@ -8,13 +8,14 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// These segments of a key begin a scope; see package keys for the layout.
+// These segments of a key mark the end of its scope; see scopeOf. Package keys has the layout.
 const (
-	contentsSegment = "/@/"     // the queue, the records or the notes of one lock
-	sealSegment     = "/@seal/" // followed by a lease: the seal of one session, and its marks
+	contentsSegment = "/@/"     // follows a lock's name in the keys of its queue, of its data, and below its fence
+	sealSegment     = "/@seal/" // followed by a lease: the keys that deduplicate the writes of one session
 )
 
-// userName is the last segment of the key that names the owner of a remote session. The session's deduplication slots are its siblings.
+// userName is the last segment of the key that names the owner of a remote session, …/@seal/<lease>/user. The session's
+// deduplication slots are the other keys directly under …/@seal/<lease>/.
 const userName = "user"
 
 // opOverhead is an upper bound on the bytes that an operation or a compare takes in an entry, besides its keys and its value.
@@ -38,8 +39,8 @@ func isSealed(txn *pb.TxnRequest) bool {
 	return slices.ContainsFunc(txn.Success, func(op *pb.RequestOp) bool { return bytes.Equal(op.GetRequestPut().GetKey(), first.Key) })
 }
 
-// isRemote reports whether a transaction is a write of a remote session: it first compares the session's user,
-// …/@seal/<lease>/user, and may put a key. Its request number makes it safe to repeat.
+// isRemote reports whether a transaction is a write of a remote session: it first compares the key that names the
+// session's owner, …/@seal/<lease>/user, and may put a key. The request's number makes such a write safe to repeat.
 func isRemote(txn *pb.TxnRequest) bool {
 	if len(txn.Compare) == 0 || txn.Compare[0].Target != pb.Compare_VALUE {
 		return false
@@ -55,12 +56,12 @@ func mayPut(txn *pb.TxnRequest) bool {
 	return slices.ContainsFunc(txn.Success, puts) || slices.ContainsFunc(txn.Failure, puts)
 }
 
-// scopeOf returns the scope of a key, which is the unit in which conflicts are found: the key up to its
-// first "/@/" or "/@seal/<lease>/", or else the whole key. If isPrefix is true, all keys that begin with
-// the scope are in it.
+// scopeOf returns the scope of a key. Two transactions conflict if they touch the same scope. The scope is the key up
+// to and including its first "/@/" or "/@seal/<lease>/", or else the whole key. For example, all claims on the lock "a"
+// have the scope …/lock/a/@/. If isPrefix is true, all keys that begin with the scope are in it.
 //
-// Comparing keys and ranges would be slower, and would not be enough: two claims on one lock have
-// different keys, and need not read the queue.
+// Comparing the keys and ranges themselves would be slower, and would miss a conflict: two claims on one lock have
+// different keys, and need not read the queue, but must not get the same revision.
 func scopeOf(key []byte) (scope []byte, isPrefix bool) {
 	if i := bytes.Index(key, []byte(contentsSegment)); i >= 0 {
 		key, isPrefix = key[:i+len(contentsSegment)], true
@@ -80,7 +81,7 @@ func endsWithin(scope, end []byte) bool {
 		(len(end) == len(scope) && bytes.HasPrefix(end, scope[:last]) && end[last] == '0')
 }
 
-// footprint is what a transaction takes up in an entry, whichever of its branches run.
+// footprint is what a transaction touches and how much room it needs in an entry, whichever of its branches run.
 type footprint struct {
 	scopes []uint64 // hashes of every scope compared, read or written; a collision only costs an extra entry
 	bytes  int      // upper bound on the encoded size
@@ -134,7 +135,7 @@ func (f *footprint) add(key, end, value []byte) {
 		f.wide = f.wide || !(isPrefix && endsWithin(scope, end))
 	case inSession && name == userName: // every request of the session compares this key, but none changes it
 		return
-	case inSession: // a slot, the only part of a session that a request changes
+	case inSession: // a deduplication slot is its own scope, so requests in different slots can share an entry
 		scope = key
 	}
 
@@ -143,7 +144,8 @@ func (f *footprint) add(key, end, value []byte) {
 	f.scopes = append(f.scopes, hash.Sum64())
 }
 
-// nameInSession returns the last segment of a key that is the user or a slot of the transaction's remote session.
+// nameInSession returns the last segment of key, if the key belongs to the transaction's remote session: it then names
+// the session's owner, or is one of its deduplication slots.
 func (f *footprint) nameInSession(key []byte) (name string, ok bool) {
 	rest, ok := bytes.CutPrefix(key, f.session)
 	if !ok || f.session == nil || bytes.Contains(rest, []byte("/")) {

@@ -7,9 +7,10 @@ import pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 //	nested   Then  If₁ Then₁ Else₁, If₂ Then₂ Else₂, …
 //	flat     If    If₁, If₂, …      Then  Then₁, Then₂, …
 //
-// The nested form is always right. The flat form is smaller and cheaper to apply, and does the same if all compares hold.
-// Otherwise it does nothing, and the nested form follows. The flat one is tried first, because the compares
-// of a session rarely fail unless its request is a duplicate.
+// The nested form is always correct, because each transaction takes its own branch. The flat form is smaller and
+// cheaper to apply, and has the same effect if all compares hold. If any compare fails, the flat form does nothing, and
+// the entry is sent again in the nested form. The flat form is tried first because a session's compares rarely fail,
+// unless its request is a duplicate of one that has been applied.
 
 // complete returns the response to each transaction, given the response to their flat form. If that had no effect, it
 // commits the nested form.

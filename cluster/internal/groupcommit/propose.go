@@ -24,7 +24,8 @@ import (
 )
 
 const (
-	// maxBacklog is how many entries may be waiting to be applied. It is well below the 5,000 at which etcd refuses writes.
+	// maxBacklog is how many committed entries may be waiting to be applied before the Proposer leaves new ones to
+	// etcd's handler. It is well below the 5,000 at which that handler refuses writes.
 	maxBacklog = 1000
 
 	// leaderTimeout is how long a proposal waits for a leader. After that, each entry waits in etcd's handler, where its
@@ -42,9 +43,12 @@ func useHandler(context.Context) (*pb.TxnResponse, error) { return nil, errUseHa
 
 // Proposer hands several entries to Raft in one proposal, which etcd's handler for Txn cannot do.
 //
-// It refuses nothing itself. An entry that the handler might refuse is not proposed, and one that etcd refuses when it
-// applies it has had no effect. Both are left to the handler, which also raises the alarms. Any other failure may come
-// after the entry was applied, so the entry is not sent again, and its error reports an unknown outcome.
+// It never refuses an entry itself, but returns errUseHandler, so that the refusal and any alarm come from etcd's
+// handler. It does so in two cases: if the handler might refuse the entry, which is then not proposed, and if etcd
+// refuses the entry when it applies it, which leaves it without effect.
+//
+// Any other failure may come after the entry was applied. The entry is then not sent again, and its error reports an
+// unknown outcome.
 type Proposer struct {
 	node    *node.Node
 	timeout func() time.Duration // etcd's, which is known once the node has started
@@ -108,8 +112,10 @@ func (p *Proposer) send(proposal []*pb.InternalRaftRequest) error {
 	}
 	// sim:reached group commit: claim transactions are proposed without etcd's handler
 
-	// A leader that is handing over drops proposals, and Raft reports that only for single entries. Clients should retry at once,
-	// rather than wait for their timers. The transfer may also have begun just after the proposal, so the outcome is unknown.
+	// A leader drops proposals while it transfers its leadership. Raft reports that only from its Propose method, which
+	// takes a single entry, so look for a transfer here. Otherwise the clients would wait for their timers instead of
+	// retrying at once. The transfer may also have begun just after the proposal was accepted, so the error says that
+	// the outcome is unknown.
 	if etcdinternals.Raft(p.node.Server).Status().LeadTransferee != raft.None {
 		p.failed.Add(float64(len(proposal)))
 		return rpctypes.ErrGRPCTimeoutDueToLeaderFail
