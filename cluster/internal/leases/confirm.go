@@ -8,11 +8,14 @@ import (
 	"go.etcd.io/etcd/server/v3/lease"
 )
 
-// maxPollAge is half of the minimum election timeout. A leader with a longer timeout cannot assume that its successor
-// has the same timeout, because operators change the setting one member at a time.
+// maxPollAge limits how long a poll confirms a leader. It is half of the shortest election timeout that a member can
+// have. A leader with a longer timeout cannot use half of its own, because the lease's extra time comes from its
+// successor's timeout, and operators change that setting one member at a time.
 const maxPollAge = 500 * time.Millisecond
 
-// confirmer delays a leader's renewals until a poll confirms that it still leads. The package comment explains why this is safe.
+// confirmer delays a leader's renewals until a poll confirms that it still leads. A poll asks the voters for their Raft
+// terms. Without it, a leader that was replaced during a pause could renew a lease that its successor is about to
+// expire. The package comment explains why a recent poll is enough.
 //
 // A poll starts only when a renewal has to wait, so a busy leader polls about twice a second, and an idle
 // leader never does. Polls may overlap, because an earlier poll may be stuck on a dead connection.
@@ -77,7 +80,8 @@ func (c *confirmer) isConfirmed(arrived time.Time) bool {
 	return c.covers(term, arrived)
 }
 
-// covers reports whether a poll has succeeded in term that is recent enough for a renewal. The caller holds mu.
+// covers reports whether a poll has confirmed term, and began late enough to count for a renewal that arrived at the
+// given time. The caller holds mu.
 func (c *confirmer) covers(term uint64, arrived time.Time) bool {
 	return c.confirmed.term == term && c.confirmed.began.After(arrived.Add(-c.maxAge))
 }

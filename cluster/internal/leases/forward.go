@@ -18,13 +18,14 @@ import (
 )
 
 // A follower forwards each renewal to the leader in an HTTP request, which occupies a connection until it completes.
-// After an election, half of a fleet renews at a follower at once, and a TLS handshake for each renewal would cost
-// twenty times as much as the renewals do. So a follower limits how many it forwards at a time.
+// After an election, half of all clients may renew at one follower at once. If each renewal opened a connection, the
+// TLS handshakes would cost twenty times as much as the renewals do. So a follower has a fixed number of slots, and a
+// renewal must hold one while it is forwarded.
 //
 // A forwarded renewal can get stuck in three ways, none of which may block the other renewals:
 //
-//   - The leader holds the renewal until its lease has been revoked or checkpointed. No single client
-//     or user may therefore take all the slots, and each has a separate queue.
+//   - The leader delays its answer until an expired lease has been revoked, or a checkpoint has been written. No single
+//     client or user may therefore take all the slots, and each has a separate queue.
 //   - The leader hangs, or there is no leader. All renewals therefore restart when a new leader is elected.
 //   - The client does not read the response. The slot is therefore released before the response is sent.
 
@@ -68,7 +69,7 @@ func (f *forwarder) forward(ctx context.Context, newLeader <-chan struct{}, send
 	}
 
 	release, err := f.turns.AcquireAll(ctx,
-		// The users of the HTTP API share a connection.
+		// A client is an address and a user, because all users of the HTTP API arrive on one connection.
 		wait.Limit{Key: "client " + address + " " + user, Permits: maxForwardedByClient},
 		wait.Limit{Key: "user " + user, Permits: maxForwardedByUser},
 		wait.Limit{Key: "all", Permits: maxForwarded},
@@ -108,8 +109,9 @@ func (r *Renewals) askLeader(ctx context.Context, id lease.LeaseID) (int64, erro
 	}
 }
 
-// serveFollower answers a renewal forwarded by a follower. It uses etcd's handler for decoding,
-// but skips the handler's wait for the member's backlog.
+// serveFollower answers a renewal forwarded by a follower. It uses etcd's handler for decoding. That handler would
+// first wait until the member has applied all committed entries, which can take long under load. The wait is skipped
+// here, because renewAsLeader catches up by itself when it has to.
 func (r *Renewals) serveFollower(w http.ResponseWriter, request *http.Request) {
 	noBacklog := make(chan struct{})
 	close(noBacklog)

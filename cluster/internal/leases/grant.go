@@ -9,11 +9,12 @@ import (
 	"google.golang.org/grpc"
 )
 
-// RaiseShortTTLs returns an interceptor that raises the TTL of a new lease to 1.5 election timeouts, in whole seconds.
-// That is etcd's rule, which gives a holder a chance to outlast an election.
+// RaiseShortTTLs returns an interceptor that raises the TTL of a new lease to at least 1.5 election timeouts, rounded
+// up to whole seconds. That is etcd's own minimum, which gives a holder a chance to outlast an election.
 //
-// etcd applies the rule on each member separately, so a member with a longer election timeout would promise more time
-// than the others honor. Here it is applied once, before the grant is proposed; see [etcdinternals.KeepGrantedTTLs].
+// etcd enforces the minimum on each member separately, when the member applies the grant. A member with a longer
+// election timeout would then promise the client more time than a leader with a shorter one honors. Here the TTL is
+// raised once, before the grant is proposed; see [etcdinternals.KeepGrantedTTLs].
 func RaiseShortTTLs(election time.Duration) grpc.UnaryServerInterceptor {
 	shortest := int64(math.Ceil((election * 3 / 2).Seconds()))
 	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {

@@ -98,9 +98,10 @@ func TimeToLive(server *etcdserver.EtcdServer, id int64) (left, ttl int64) {
 
 // leadingTerm returns the term in which the member leads, or 0.
 //
-// Server.Term is the term of the last applied entry, and etcd notes a new leader before it applies
-// any entry of that leader's term. So, read in this order, either the member has led in the term, or
-// Raft is in a later one and drops what is proposed in it.
+// The order of the two reads matters. Server.Term is the term of the last applied entry, and etcd notes a new leader
+// before it applies any entry of that leader's term. So if the member is the leader at the second read, either it has
+// led in the term from the first, or it has been elected in a later one. That case is harmless, because Raft then drops
+// whatever is proposed in the earlier term.
 func leadingTerm(server *etcdserver.EtcdServer) uint64 {
 	term := server.Term()
 	if server.Leader() != server.MemberID() {
@@ -109,8 +110,9 @@ func leadingTerm(server *etcdserver.EtcdServer) uint64 {
 	return term
 }
 
-// proposeInTerm hands requests to Raft, which appends them in this term, or drops them silently.
-// The term must be 0, or come from leadingTerm: a follower panics at a proposal of its own term.
+// proposeInTerm hands requests to Raft, which appends them in this term, or drops them silently. A term of 0 means any
+// term. Any other term must come from leadingTerm, because a follower panics when it has to forward a proposal that
+// carries its current term.
 func proposeInTerm(ctx context.Context, server *etcdserver.EtcdServer, term uint64, requests ...*pb.InternalRaftRequest) error {
 	self := uint64(server.MemberID())
 	proposal := &raftpb.Message{Type: raftpb.MsgProp.Enum(), From: &self, To: &self, Term: &term}

@@ -49,7 +49,9 @@ func (r *Renewals) SetCheckpointer(c *Checkpointer) { r.checkpoints.Store(c) }
 // It keeps retrying across elections until ctx ends.
 func (r *Renewals) renew(ctx context.Context, id lease.LeaseID, arrived time.Time) (*pb.LeaseKeepAliveResponse, error) {
 	server := r.node.Server
-	header := &pb.ResponseHeader{ // built first, as in etcd: the lease is alive at this revision, but may not be at a later one
+	// As in etcd, the header is built before the renewal. If that succeeds, the lease was alive at the header's
+	// revision, which need not be true of a revision that is read afterwards.
+	header := &pb.ResponseHeader{
 		ClusterId: uint64(server.Cluster().ID()),
 		MemberId:  uint64(server.MemberID()),
 		Revision:  server.KV().Rev(),
@@ -91,7 +93,9 @@ func (r *Renewals) renewAsLeader(ctx context.Context, id lease.LeaseID, arrived 
 		return 0, err
 	}
 
-	// An unknown lease may have been granted through a member that is further ahead, or by a successor since the poll.
+	// A lease that this member does not know may still exist. It may have been granted through a member that has
+	// applied more of the log, or by a new leader since the last poll. Catch up before telling its holder that it is
+	// gone.
 	lessor := etcdinternals.Lessor(r.node.Server)
 	if lessor.Lookup(id) == nil {
 		if err := r.node.Server.LinearizableReadNotify(ctx); err != nil {
@@ -103,8 +107,10 @@ func (r *Renewals) renewAsLeader(ctx context.Context, id lease.LeaseID, arrived 
 
 // extend makes a lease last for at least its TTL, and returns the TTL in seconds.
 //
-// It leaves alone the extra time that a new leader has given the lease. etcd would take it away, but a former leader
-// may still be answering renewals that rely on it.
+// A new leader gives each lease its TTL plus an election timeout. etcd's Renew would cut that back to the TTL, but the
+// former leader may still be answering renewals that rely on the extra time; see condition 4 in the package comment. So
+// extend leaves the expiry of such a lease alone. If the lease has a checkpoint (its remaining time, recorded in the
+// Raft log), that must still be raised, or the next leader would start from the old value.
 func (r *Renewals) extend(ctx context.Context, id lease.LeaseID) (int64, error) {
 	lessor := etcdinternals.Lessor(r.node.Server)
 	l := lessor.Lookup(id)
@@ -127,7 +133,8 @@ func hasExtraTime(l *lease.Lease) bool {
 	return !l.Demoted() && l.Remaining() > time.Duration(l.TTL())*time.Second
 }
 
-// renewsAtOnce reports whether a renewal needs no wait: the member is a confirmed leader, and the lease is alive and has no checkpoint.
+// renewsAtOnce reports whether a renewal can be answered from memory: a recent poll has confirmed that this member
+// leads, and the lease is alive and has no checkpoint that would have to be raised through the Raft log.
 func (r *Renewals) renewsAtOnce(id lease.LeaseID, arrived time.Time) bool {
 	if !r.confirmer.isConfirmed(arrived) {
 		return false
@@ -154,7 +161,7 @@ func (r *Renewals) checkPermissions(ctx context.Context, id lease.LeaseID) error
 		return rpctypes.ErrGRPCUserEmpty
 	}
 
-	current := &auth.AuthInfo{Username: caller.Username, Revision: math.MaxUint64} // no change of rights is newer
+	current := &auth.AuthInfo{Username: caller.Username, Revision: math.MaxUint64} // so etcd never finds the revision too old
 	if store.IsAdminPermitted(current) == nil {
 		return nil
 	}

@@ -14,16 +14,19 @@ import (
 	"google.golang.org/grpc"
 )
 
-// A stream may carry thousands of renewals a second. Those that the member can answer from memory are answered in order.
-// Each of the others is set aside in a goroutine, and is answered when it is done. It may have to wait for:
+// A LeaseKeepAlive stream may carry thousands of renewals a second, and one that has to wait must not delay the rest.
+// Those that the member can answer from memory are answered in order. Each of the others is set aside in a goroutine,
+// and is answered when it is done. It may have to wait for:
 //
-//   - the confirmation, which takes a round trip, or as long as an election;
-//   - the leader, if the member is a follower; see forward.go;
-//   - a checkpoint, if the lease has one;
-//   - the lease's revocation if it has expired, or the member's backlog if it is unknown.
+//   - the poll that confirms the leader, which takes a round trip, or as long as an election; see confirm.go;
+//   - the leader's answer, if the member is a follower; see forward.go;
+//   - a write to the Raft log, if the lease has a checkpoint; see checkpoint.go;
+//   - the lease's revocation, if it has expired;
+//   - the member to catch up with the log, if it does not know the lease.
 
-// maxWaiting limits the goroutines of all streams, each of which takes about 10 KiB. It is enough for
-// 10,000 renewals a second during an election. Beyond it, a renewal holds up its stream.
+// maxWaiting limits the renewals that are set aside, over all streams. Each has a goroutine, which takes about 10 KiB.
+// The limit is enough for 10,000 renewals a second during an election. Beyond it, a renewal that has to wait blocks the
+// later ones on its stream.
 const maxWaiting = 16 << 10
 
 // Stream is the interceptor for streams. It must be the last one, because it serves LeaseKeepAlive without calling next.
@@ -101,7 +104,8 @@ func (s *renewalStream) answer(ctx context.Context, id lease.LeaseID, arrived ti
 	}
 }
 
-// RenewOne renews a lease through a handler of LeaseKeepAlive, as if the renewal had come on a stream of its own with ctx.
+// RenewOne renews one lease by calling handle, a handler of LeaseKeepAlive, with a stream that has the context ctx and
+// only that renewal. A renewal that arrives on a stream of transactions thus passes the same interceptors as any other.
 func RenewOne(ctx context.Context, handle grpc.StreamHandler, id int64) (*pb.LeaseKeepAliveResponse, error) {
 	stream := &singleRenewal{ctx: ctx, id: id, answer: make(chan *pb.LeaseKeepAliveResponse, 1)}
 	err := handle(nil, stream)
