@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	// A claim is watched once it has been held for between monitorDelay and twice that. Most locks are
+	// A claim is watched once it has been held for between watchDelay and twice that. Most locks are
 	// released sooner, and never need a watch.
-	monitorDelay = 250 * time.Millisecond
+	watchDelay = 250 * time.Millisecond
 
 	// claimsPerRead is how many claims are checked in one transaction; etcd allows 128 operations.
 	claimsPerRead = 100
@@ -26,10 +26,10 @@ const (
 	// election, a whole fleet re-creates its watches, and must leave the members time for its renewals.
 	restFactor = 4
 
-	// monitorPause is the average delay before a failed stream is reopened. It outlasts most of an election,
+	// reopenPause is the average delay before a failed stream is reopened. It outlasts most of an election,
 	// after which the fleet's renewals must come first. If the client has merely moved to another member, the
 	// delay counts from when the stream was opened, so a single move leaves no gap.
-	monitorPause = 2 * time.Second
+	reopenPause = 2 * time.Second
 
 	// maxCongestionPause caps the extra delay before reopening the stream while the members are congested, since some links are always slow.
 	maxCongestionPause = 30 * time.Second
@@ -65,7 +65,7 @@ type heldClaim struct {
 
 // NewClaimWatcher returns a ClaimWatcher. The caller must call Run.
 func NewClaimWatcher(c *conn.Conn) *ClaimWatcher {
-	return &ClaimWatcher{conn: c, due: time.NewTimer(monitorDelay), unwatched: map[int64]*heldClaim{}, watched: map[int64]*heldClaim{}}
+	return &ClaimWatcher{conn: c, due: time.NewTimer(watchDelay), unwatched: map[int64]*heldClaim{}, watched: map[int64]*heldClaim{}}
 }
 
 // Add monitors a claim until Remove is called with the returned ID. If the claim is deleted, gone is called,
@@ -97,7 +97,7 @@ func (cw *ClaimWatcher) schedule() {
 	changes := len(cw.unwatched)+len(cw.obsolete) > 0
 	switch {
 	case changes && !cw.scheduled:
-		cw.due.Reset(monitorDelay)
+		cw.due.Reset(watchDelay)
 	case !changes:
 		cw.due.Stop()
 	}
@@ -106,7 +106,7 @@ func (cw *ClaimWatcher) schedule() {
 
 // Run monitors the claims until ctx ends.
 func (cw *ClaimWatcher) Run(ctx context.Context) {
-	pause := wait.Backoff{Min: monitorPause, Max: monitorPause}
+	pause := wait.Backoff{Min: reopenPause, Max: reopenPause}
 	for {
 		fresh, _, ok := cw.awaitChanges(ctx)
 		if !ok {
@@ -138,7 +138,7 @@ func (cw *ClaimWatcher) Run(ctx context.Context) {
 func (cw *ClaimWatcher) awaitCalm(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, maxCongestionPause)
 	defer cancel()
-	for cw.conn.Congested() && wait.Sleep(ctx, wait.Jitter(monitorPause)) {
+	for cw.conn.Congested() && wait.Sleep(ctx, wait.Jitter(reopenPause)) {
 		// sim:reached claim watcher: it waits for congested members
 	}
 }
@@ -164,7 +164,7 @@ func (cw *ClaimWatcher) takeChanges() (fresh []*heldClaim, obsolete []int64) {
 
 	now := time.Now()
 	for id, claim := range cw.unwatched {
-		if now.Sub(claim.since) >= monitorDelay {
+		if now.Sub(claim.since) >= watchDelay {
 			delete(cw.unwatched, id)
 			cw.watched[id] = claim
 			fresh = append(fresh, claim)

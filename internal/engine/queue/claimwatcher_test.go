@@ -149,19 +149,19 @@ func TestWatchesFollowTheClaims(t *testing.T) {
 		for range 3 {
 			short, _ := m.hold("short")
 			m.Remove(short)
-			m.wantWatched(2 * monitorDelay)
+			m.wantWatched(2 * watchDelay)
 
 			// The second claim is still too young when the first one is due.
 			a, _ := m.hold("a")
-			time.Sleep(monitorDelay / 2)
+			time.Sleep(watchDelay / 2)
 			b, _ := m.hold("b")
-			m.wantWatched(2*monitorDelay, "a", "b")
+			m.wantWatched(2*watchDelay, "a", "b")
 
 			m.Remove(a)
-			m.wantWatched(2*monitorDelay, "b")
+			m.wantWatched(2*watchDelay, "b")
 
 			m.Remove(b)
-			m.wantWatched(2 * monitorDelay)
+			m.wantWatched(2 * watchDelay)
 		}
 	})
 }
@@ -172,7 +172,7 @@ func TestShortLocksDoNotPostponeAWatch(t *testing.T) {
 		m.hold("long")
 		for range 10 {
 			short, _ := m.hold("short")
-			time.Sleep(monitorDelay / 5)
+			time.Sleep(watchDelay / 5)
 			m.Remove(short)
 		}
 		m.wantWatched(0, "long")
@@ -190,11 +190,11 @@ func TestClaimsAreCheckedOnEveryNewStream(t *testing.T) {
 			_, keptIsGone := m.hold("kept")
 			for i := range 4 {
 				id, gone := m.hold("broken")
-				stream := m.wantWatched(2*monitorDelay, "broken", "kept")
+				stream := m.wantWatched(2*watchDelay, "broken", "kept")
 
 				m.deleteSilently("broken")
 				end(stream)
-				m.wantWatched(monitorPause*3/2, "broken", "kept")
+				m.wantWatched(reopenPause*3/2, "broken", "kept")
 				if !gone.Load() || keptIsGone.Load() {
 					t.Fatalf("%s %d: got a report of the broken claim: %t, and of the other: %t; want true and false",
 						name, i, gone.Load(), keptIsGone.Load())
@@ -210,7 +210,7 @@ func TestDeletionOfAnEarlierClaimIsIgnored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := startClaimWatcher(t)
 		id, gone := m.hold("key")
-		stream := m.wantWatched(2*monitorDelay, "key")
+		stream := m.wantWatched(2*watchDelay, "key")
 
 		for _, revision := range []int64{claimToken - 1, claimToken + 1} {
 			deletion := &mvccpb.Event{Type: clientv3.EventTypeDelete, Kv: &mvccpb.KeyValue{ModRevision: revision}}

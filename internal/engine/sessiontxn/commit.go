@@ -81,7 +81,7 @@ func (c *Committer) write(batch []group) {
 			g.complete(c.sealRevision, t.Succeeded, t.Responses)
 		}
 	case isFlat(batch) && c.sealUnchanged(rangeOf(resp)):
-		// sim:reached committer: a flat write is sent again in full
+		// sim:reached committer: a flat write is sent again in the nested form
 		batch[0][0].notFlat = true
 		c.write(batch)
 	case c.sealChanged(resp) == nil:
