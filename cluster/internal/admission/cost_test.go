@@ -26,7 +26,7 @@ func TestPutsUnderALeaseAreBounded(t *testing.T) {
 	m := startMember(t).withUsers()
 	lease, err := pb.NewLeaseClient(m.conn).LeaseGrant(m.ann, &pb.LeaseGrantRequest{TTL: 600})
 	require.NoError(t, err)
-	put := func(ctx context.Context, groups int) error {
+	puts := func(groups int) []clientv3.Op {
 		var outer []clientv3.Op
 		for i := range groups {
 			var inner []clientv3.Op
@@ -35,11 +35,14 @@ func TestPutsUnderALeaseAreBounded(t *testing.T) {
 			}
 			outer = append(outer, clientv3.OpTxn(nil, inner, nil))
 		}
-		_, err := m.kv().Txn(ctx).Then(outer...).Commit()
-		return err
+		return outer
+	}
+	put := func(ctx context.Context, groups int) error {
+		return require.ErrOf(m.kv().Txn(ctx).Then(puts(groups)...).Commit())
 	}
 
 	m.wantErr("1,000 puts under a new lease", put(m.ann, 25), rpctypes.ErrRequestTooLarge)
+	m.wantErr("the same in an Else", require.ErrOf(m.kv().Txn(m.ann).Else(puts(25)...).Commit()), rpctypes.ErrRequestTooLarge)
 	m.wantErr("520 puts", put(m.ann, 13), nil)
 	m.wantErr("520 more", put(m.ann, 13), rpctypes.ErrRequestTooLarge)
 	m.wantErr("40 more", put(m.ann, 1), nil)

@@ -134,7 +134,9 @@ func TestReadersDoNotReachRaft(t *testing.T) {
 	reader := m.logIn("reader")
 	large := clientv3.Compare(clientv3.Value("bob/a"), "=", strings.Repeat("x", 1400<<10))
 	empty := clientv3.OpTxn(nil, nil, nil)
-	nestedGet := func(key string) clientv3.Op { return clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpGet(key)}, nil) }
+	nestedGet := func(key string, opts ...clientv3.OpOption) clientv3.Op {
+		return clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpGet(key, opts...)}, nil)
+	}
 
 	before := m.raftIndex()
 	for _, user := range []context.Context{reader, m.ann} { // ann may write, but not these keys
@@ -142,6 +144,7 @@ func TestReadersDoNotReachRaft(t *testing.T) {
 		denied(m.kv().Txn(user).Else(clientv3.OpTxn([]clientv3.Cmp{large}, nil, nil)).Commit())
 		denied(m.kv().Txn(user).Then(empty).Commit())
 		denied(m.kv().Txn(user).Then(nestedGet("bob/a")).Commit())
+		denied(m.kv().Txn(user).Then(nestedGet("ann/a", clientv3.WithFromKey())).Commit())
 		denied(leases.LeaseRevoke(user, &pb.LeaseRevokeRequest{ID: bobs.ID}))
 		denied(nil, m.conn.Invoke(user, pb.Lease_LeaseKeepAlive_FullMethodName, renewal, &pb.LeaseKeepAliveResponse{}))
 		denied(auth.UserGet(user, "root"))

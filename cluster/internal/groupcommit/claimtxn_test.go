@@ -69,6 +69,7 @@ func FuzzClaimTxnsAreValid(f *testing.F) {
 		func(txn *pb.TxnRequest) { txn.Compare = append(txn.Compare, &pb.Compare{}) },
 		func(txn *pb.TxnRequest) { txn.Compare = slices.Repeat(txn.Compare, 65) },
 		func(txn *pb.TxnRequest) { txn.Failure = append(txn.Failure, &pb.RequestOp{}) },
+		func(txn *pb.TxnRequest) { txn.Failure = []*pb.RequestOp{txn.Success[1], txn.Success[1]} },
 		func(txn *pb.TxnRequest) { txn.Success = append(txn.Success, txn.Success[2]) },
 		func(txn *pb.TxnRequest) { txn.Success[0] = txn.Success[1] },
 		func(txn *pb.TxnRequest) { txn.Success[1] = txn.Success[2] },
@@ -83,6 +84,11 @@ func FuzzClaimTxnsAreValid(f *testing.F) {
 		spoil(txn)
 		add(txn)
 	}
+
+	withSlot := remoteRelease()
+	deletion := withSlot.Success[0].GetRequestDeleteRange()
+	deletion.Key, deletion.RangeEnd = []byte(remoteSeal), []byte(remoteSeal+"9")
+	add(withSlot)
 
 	handler := v3rpc.NewKVServer(startProposer(f, 0).Server)
 	f.Fuzz(func(t *testing.T, data []byte) {

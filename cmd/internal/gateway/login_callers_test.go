@@ -181,6 +181,13 @@ func TestCallWithoutACallerHasNoRights(t *testing.T) {
 			}
 		}
 		require.Must(c.Inspect(own.AsMember(ctx), "a"))(t)
+
+		// The member itself must refuse. etcd's handler would refuse too, but a shared proposal bypasses that.
+		raftIndex := func() uint64 { return require.Must(root.Etcd().Status(ctx, members.Endpoints()[0]))(t).RaftIndex }
+		before := raftIndex()
+		if _, err := c.Etcd().Put(ctx, "a", ""); err == nil || raftIndex() != before {
+			t.Errorf("%s: got %v and %d Raft entries for a put, want a refusal and none", name, err, raftIndex()-before)
+		}
 	}
 
 	pages := require.Must(console.New(console.Config{Client: cfg}))(t)

@@ -93,6 +93,9 @@ func TestRequestsEndWithTheirJWT(t *testing.T) {
 		awaitClaims(t, root, "ann/a", 2+i)
 	}
 	before := awaitClaims(t, root, "ann/a", 3)
+	if got := before.Holders[0].Owner; got != workloadUser {
+		t.Errorf("got the owner %q, want the JWT's user %q", got, workloadUser)
+	}
 
 	page := a.sendAsync(t.Context(), "GET /console", brief, "Accept: text/event-stream")
 	for _, events := range []stream{asPassword.events("ann/"), stalled.events("ann/")} {
