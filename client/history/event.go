@@ -65,7 +65,7 @@ func selectableKinds() []Kind {
 
 // Event is one entry of the history. Its strings are supplied by users, and are truncated to about 1 KiB each.
 type Event struct {
-	Time     time.Time     `json:"time,omitzero"`            // when a member saw the event, in UTC; at most about 50 ms late
+	Time     time.Time     `json:"time,omitzero"`            // when a member saw the event, in UTC; at most about 100 ms late
 	Revision int64         `json:"revision,omitzero,string"` // the store's revision; several events may share one
 	Kind     Kind          `json:"kind"`
 	Late     bool          `json:"late,omitempty"` // the event was seen while catching up, so Time is an upper bound

@@ -14,8 +14,9 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	return !For(ctx.Done(), d)
 }
 
-// UntilTick returns the time until the clock next shows a multiple of interval, which is more than 0 and at most interval.
-// Loops that pause for this long wake up together. At rest, waking the process costs more than what each of them does.
+// UntilTick returns the time until the next wall-clock multiple of interval. The result may be almost zero, so it is no
+// measure of time. Loops that pause for this long wake up together, which matters in an idle process, where a wake-up
+// costs more than the loops' own work.
 func UntilTick(interval time.Duration) time.Duration {
 	now := time.Now()
 	return interval - now.Sub(now.Truncate(interval))

@@ -224,7 +224,7 @@ func (p *plan) addBranch(ops []*pb.RequestOp) {
 		case *pb.RequestOp_RequestRange:
 			r := op.RequestRange
 			keysOnly := r.KeysOnly && r.SortTarget != pb.RangeRequest_VALUE
-			p.scans = append(p.scans, scan{r.Key, r.RangeEnd, r.Revision, valuesRead(r), keysOnly})
+			p.scans = append(p.scans, scan{key: r.Key, end: r.RangeEnd, revision: r.Revision, values: valuesRead(r), keysOnly: keysOnly})
 		case *pb.RequestOp_RequestDeleteRange:
 			r := op.RequestDeleteRange
 			s := scan{key: r.Key, end: r.RangeEnd}

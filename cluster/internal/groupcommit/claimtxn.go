@@ -38,8 +38,8 @@ func isSealedClaimTxn(txn *pb.TxnRequest) bool {
 //
 //	If    the session is the caller's, and a compare of the deduplication slot holds;
 //	      perhaps also a compare of the claim, and one of a semaphore's limit
-//	Then  Get, and Put the claim; or Delete the claim
-//	      Put the slot, which may keep its lease
+//	Then  to acquire: Get; Put the claim; Put the slot
+//	      to release: Delete the claim; Put the slot, which keeps its lease
 func isRemoteClaimTxn(txn *pb.TxnRequest) bool {
 	then := txn.Success
 	if !isRemote(txn) || len(then) < 2 || len(then) > 3 || len(txn.Failure) != 0 {

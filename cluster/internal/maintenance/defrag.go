@@ -52,12 +52,7 @@ func Defragment(ctx context.Context, n *node.Node, s Schedule) {
 		return
 	}
 
-	for {
-		now := time.Now()
-		if !wait.Sleep(ctx, now.Truncate(s.Every).Add(s.Every).Sub(now)) {
-			return
-		}
-
+	for wait.Sleep(ctx, wait.UntilTick(s.Every)) {
 		err := n.Attach(func() error { return s.run(ctx, n) })
 		if err != nil && !errors.Is(err, node.ErrStopping) && ctx.Err() == nil {
 			n.Log.Warn("not defragmented this time", zap.Error(err))

@@ -36,9 +36,10 @@ import (
 )
 
 const (
-	// The store is read every pollEvery while it changes, and otherwise every pollAtRest, when the member wakes up anyway.
-	pollEvery  = 50 * time.Millisecond
-	pollAtRest = 100 * time.Millisecond
+	// The store is read every busyPoll while it changes. An idle store is read only every idlePoll, when the loops of
+	// package maintenance wake the member anyway.
+	busyPoll = 50 * time.Millisecond
+	idlePoll = 100 * time.Millisecond
 
 	// maxLag is how long the member may go without being current before new events are marked as late.
 	maxLag = 2 * time.Second
@@ -169,7 +170,7 @@ func (r *Recorder) run(ctx context.Context) {
 		case ctx.Err() != nil, errors.Is(err, node.ErrStopping):
 			return
 		case errors.Is(err, mvcc.ErrCompacted):
-			delay = pollEvery
+			delay = busyPoll
 			r.node.Log.Warn("the store was compacted before this member had recorded it, " +
 				"so its history has a gap; other members may fill it")
 		case !r.failed:
@@ -197,7 +198,7 @@ func (r *Recorder) record(ctx context.Context) error {
 		return err
 	}
 
-	for interval := pollEvery; ; {
+	for interval := busyPoll; ; {
 		running := wait.Sleep(ctx, wait.UntilTick(interval))
 		before := w.at.Revision
 		if err := r.poll(ctx, t, w); err != nil {
@@ -208,9 +209,9 @@ func (r *Recorder) record(ctx context.Context) error {
 			return w.checkpoint()
 		}
 
-		interval = pollEvery
+		interval = busyPoll
 		if w.at.Revision == before {
-			interval = pollAtRest
+			interval = idlePoll
 		}
 	}
 }

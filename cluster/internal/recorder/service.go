@@ -63,7 +63,7 @@ func method[Request, Answer any](name string, serve func(context.Context, Reques
 // compacted, as "fencelock alarm clear" does. The members' own compactions keep the newest revisions anyway.
 func DelayCompaction(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	if _, ok := req.(*pb.CompactionRequest); ok {
-		wait.Sleep(ctx, 4*pollEvery)
+		wait.Sleep(ctx, 4*busyPoll)
 	}
 	return next(ctx, req)
 }
@@ -195,7 +195,7 @@ func (r *Recorder) catchUp(ctx context.Context, until time.Time) bool {
 	ctx, cancel := context.WithTimeout(ctx, maxLag)
 	defer cancel()
 	confirmed := time.Now()
-	for !reached(confirmed) && wait.Sleep(ctx, pollEvery/5) {
+	for !reached(confirmed) && wait.Sleep(ctx, busyPoll/5) {
 	}
 	return reached(confirmed)
 }

@@ -94,7 +94,7 @@ func (r *Recorder) awaitRevision(ctx context.Context, revision int64) *progress 
 	for ctx.Err() == nil {
 		switch live := r.progress.Load(); {
 		case live == nil:
-			wait.Sleep(ctx, pollEvery)
+			wait.Sleep(ctx, busyPoll)
 		case live.revision >= revision:
 			return live
 		default:

@@ -44,7 +44,7 @@ const (
 // Later surveys run concurrently with the requests that trigger them. IDs are compared only within a survey,
 // so a client keeps working after its cluster has been restored.
 //
-// Surveys are repeated even if no connection has changed, because a proxy that speaks gRPC can lead the same connection
+// Surveys are repeated even if no connection has changed, because a gRPC proxy can reroute an open connection
 // to another cluster.
 type clusterCheck struct {
 	etcd          *clientv3.Client

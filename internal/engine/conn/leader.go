@@ -54,8 +54,8 @@ func (c *Conn) move(generation, n int64) {
 	}
 }
 
-// Moved returns a context that ends when the connection switches to another member.
-func (c *Conn) Moved() context.Context {
+// UntilMove returns a context that ends when the connection switches to another member.
+func (c *Conn) UntilMove() context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.moved == nil {

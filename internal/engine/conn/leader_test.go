@@ -49,7 +49,7 @@ func TestWritesFollowTheLeader(t *testing.T) {
 // Watches stay where they are after an election, but follow the renewals to another member.
 func TestOnlyAnotherMemberIsAMove(t *testing.T) {
 	c := &Conn{streams: new(txnStreams)}
-	attempt, moved := c.attempt(t.Context(), 0, 0), c.Moved()
+	attempt, moved := c.attempt(t.Context(), 0, 0), c.UntilMove()
 	for _, answer := range []struct {
 		header *pb.ResponseHeader
 		moves  bool
@@ -69,7 +69,7 @@ func TestOnlyAnotherMemberIsAMove(t *testing.T) {
 func TestEveryMoveStartsAfresh(t *testing.T) {
 	c := &Conn{streams: new(txnStreams)}
 	for generation := range int64(3) {
-		moved := c.Moved()
+		moved := c.UntilMove()
 		header := &pb.ResponseHeader{MemberId: uint64(generation + 1)}
 		c.leader.Store(new(memberOf(header)))
 		c.NoteMember(c.attempt(t.Context(), generation, 0), header)

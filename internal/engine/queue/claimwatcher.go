@@ -114,7 +114,7 @@ func (cw *ClaimWatcher) Run(ctx context.Context) {
 		}
 
 		began := time.Now()
-		moved := cw.conn.Moved()
+		moved := cw.conn.UntilMove()
 		err := cw.stream(ctx, moved, fresh)
 		// sim:reached claim watcher: a stream ends
 		cw.unwatchAll()

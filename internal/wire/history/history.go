@@ -40,7 +40,7 @@ func (k Kind) Ends() bool { return k == Released || k == Expired || k == Broken 
 // Event is one entry of the history. Its strings come from users, and are truncated to about 1 KiB of
 // JSON each. Members rely on the order of the first four fields to skip lines without decoding them.
 type Event struct {
-	Time      time.Time     `json:"time"`            // when a member saw the event, in UTC; at most about 50 ms late
+	Time      time.Time     `json:"time"`            // when a member saw the event, in UTC; at most about 100 ms late
 	Revision  int64         `json:"revision,string"` // the store's revision; several events may share one
 	Kind      Kind          `json:"kind"`
 	Late      bool          `json:"late,omitempty"`      // the event was seen while catching up, so Time is an upper bound

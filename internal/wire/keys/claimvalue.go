@@ -144,7 +144,8 @@ func decodePlainClaim(text string) (v ClaimValue, ok bool) {
 		return value, found
 	}
 
-	// A field that is not a positive integer stays in the text, which then does not parse.
+	// number consumes a field that is a positive integer. It leaves anything else unread, so that decoding falls back
+	// to encoding/json.
 	number := func(beginning string) int64 {
 		rest, found := strings.CutPrefix(text, beginning)
 		if !found {
