@@ -136,11 +136,11 @@ func (a *acquisition) release(when sessiontxn.Timing) (deletion *sessiontxn.Writ
 
 	if e.Token != 0 {
 		// A TryLock right after UnlockAsync must not find our own old claim, so it waits for this deletion.
-		decided := s.client.core.Pending.Add(e.Lock)
+		done := s.client.core.PendingWrites.Add(e.Lock)
 		s.lifetime.Pin() // a retired session would otherwise close, and give up on the deletion
 		deletion = sessiontxn.NewDelete(e.Lock, e.Key, e.Token, func() {
 			s.claimNumbers.free(e.Prefix(), a.number)
-			decided()
+			done()
 			s.lifetime.Unpin()
 		})
 		s.lifetime.Committer.Submit(deletion, when)
@@ -169,7 +169,7 @@ func (a *acquisition) releaseAndWait() {
 	}
 
 	withdrawn := make(chan struct{})
-	decided := s.client.core.Pending.Add(a.request.name)
+	done := s.client.core.PendingWrites.Add(a.request.name)
 	s.lifetime.Go(func() {
 		defer close(withdrawn)
 		if a.put != nil {
@@ -181,7 +181,7 @@ func (a *acquisition) releaseAndWait() {
 		if deletion := a.release(sessiontxn.Now); deletion != nil {
 			<-deletion.Done()
 		}
-		decided()
+		done()
 	})
 
 	select {

@@ -362,7 +362,7 @@ func TestEveryAcquisitionReturnsWhatItTook(t *testing.T) {
 				t.Fatalf("after %s: got %+v, want nothing in use", name, s.Usage())
 			}
 		}
-		if err := core.Of(f.client).Pending.Wait(bounded(t), "a", "b", "row", "taken"); err != nil {
+		if err := core.Of(f.client).PendingWrites.Wait(bounded(t), "a", "b", "row", "taken"); err != nil {
 			t.Fatalf("after %s: got %v, want no pending write", name, err)
 		}
 

@@ -210,7 +210,7 @@ func TestBreakOfAClaimWhoseKeyCameBack(t *testing.T) {
 	f.Set(1, claimDelete("orders"), grpcfault.Before(func(grpcfault.Request) {
 		cancel()
 		wantError(t, "Lock", locktest.Await(t, leaving, "the waiter that leaves").Err, context.Canceled)
-		require.NoError(t, core.Of(victim).Pending.Wait(bounded(t), "orders")) // the key is free once its deletion is answered
+		require.NoError(t, core.Of(victim).PendingWrites.Wait(bounded(t), "orders")) // the key is free once its deletion is answered
 		waiting = startWaiter(t, etcd, victim, "orders", 2)
 		if again := queueOf(t, etcd, "orders")[1]; string(again.Key) != string(old.Key) {
 			t.Errorf("the second claim is at %s, want %s again", again.Key, old.Key)

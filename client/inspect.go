@@ -150,7 +150,7 @@ func (c *Client) WatchHolders(ctx context.Context, name string) iter.Seq2[[]Clai
 			return
 		}
 
-		ctx, cancel := core.Until(ctx, c.core.Context())
+		ctx, cancel := core.WithCancelOn(ctx, c.core.Context())
 		defer cancel()
 
 		var last []Claim

@@ -97,7 +97,7 @@ func Lead(ctx context.Context, c *client.Client, e Election, fn func(ctx context
 		}
 
 		wait.Sleep(ctx, pause)
-		whileOpen, cancel := core.Until(ctx, engine.Context())
+		whileOpen, cancel := core.WithCancelOn(ctx, engine.Context())
 		term.join(whileOpen)
 		cancel()
 	}

@@ -4,8 +4,9 @@
 //
 // # Goroutines
 //
-// Every call runs within [Core.WhileOpen], and every goroutine is started by [Core.Background], or by
-// [Core.HoldRenewer] for a call. [Core.Stop] cancels them and waits, so the connection can be closed afterwards.
+// A call that needs no session runs within [Core.WhileOpen], and its goroutines are started by [Core.Background] or
+// [Core.HoldRenewer]. [Core.Stop] cancels them and waits. Each session tracks its own calls and goroutines, and waits
+// for them when it is closed. The connection can be closed once the core has stopped and the sessions are closed.
 package core
 
 import (
@@ -28,8 +29,8 @@ var ErrClosed = errors.New("closed")
 // Config configures a Core. All fields are required.
 type Config struct {
 	Conn     *conn.Conn
-	Space    keys.Space
-	Claimant keys.Claimant // the default owner, and the labels that are added to every claim
+	Space    keys.Space    // builds the etcd keys of the client's namespace
+	Claimant keys.Claimant // how the client describes itself in its claims: the default owner and labels
 	Log      *slog.Logger
 
 	Refused func(context.Context, fencing.Sequencer, error) // called when the store refuses a token
@@ -38,9 +39,12 @@ type Config struct {
 // Core is what all parts of one client share. It is safe for concurrent use.
 type Core struct {
 	Config
-	Clock       lease.Clock
-	Pending     Pending
-	HoldRenewer *lease.Renewer // renews the leases of waiting holds, separately so that they cannot delay those of sessions
+	Clock         lease.Clock
+	PendingWrites PendingWrites
+
+	// HoldRenewer renews the leases of holds while they wait in a queue. A hold is a lock that belongs to no process;
+	// see package remote. Holds have a renewer of their own so that they cannot delay the renewals of sessions.
+	HoldRenewer *lease.Renewer
 
 	ctx  context.Context // ends with Stop
 	stop context.CancelFunc
@@ -52,7 +56,7 @@ type Core struct {
 
 // New returns a core. The caller closes the connection after it has called Stop.
 func New(cfg Config) *Core {
-	c := &Core{Config: cfg, Clock: lease.NewClock(), Pending: Pending{byLock: map[string][]chan struct{}{}}}
+	c := &Core{Config: cfg, Clock: lease.NewClock(), PendingWrites: PendingWrites{byLock: map[string][]chan struct{}{}}}
 	c.HoldRenewer = lease.NewRenewer(cfg.Conn, c.Clock, func(time.Duration, error) {})
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	return c

@@ -69,7 +69,7 @@ func (c *Core) WhileOpen(ctx context.Context, request func(context.Context) erro
 	}
 	defer leave()
 
-	ctx, cancel := Until(ctx, c.ctx)
+	ctx, cancel := WithCancelOn(ctx, c.ctx)
 	defer cancel()
 	return c.OrClosed(request(ctx))
 }
@@ -100,8 +100,8 @@ func (c *Core) OrClosed(err error) error {
 	return fmt.Errorf("client: %w (%v)", ErrClosed, err)
 }
 
-// Until returns a child of ctx that is also canceled when end is done.
-func Until(ctx, end context.Context) (context.Context, context.CancelFunc) {
+// WithCancelOn returns a child of ctx that is also canceled when end is done.
+func WithCancelOn(ctx, end context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(end, cancel)
 	return ctx, func() {

@@ -6,31 +6,31 @@ import (
 	"sync"
 )
 
-// Pending tracks the client's writes that may still be applied although their callers have moved on:
+// PendingWrites tracks the client's writes that may still be applied although their callers have moved on:
 // releases, withdrawals, and writes that returned [fencing.ErrUncertain]. Every read on a lock waits for them
 // first. That way a released lock does not look taken, and a write cannot land after the read that its caller
 // makes to decide whether to retry it.
-type Pending struct {
+type PendingWrites struct {
 	mu     sync.Mutex
-	byLock map[string][]chan struct{} // each is closed when its write is decided
+	byLock map[string][]chan struct{} // each is closed once its write has been applied, or never will be
 }
 
-// Add records a write on the given locks. The caller must call decided once the write has been applied,
+// Add records a write on the given locks. The caller must call done once the write has been applied,
 // or never will be.
-func (p *Pending) Add(locks ...string) (decided func()) {
-	done := make(chan struct{})
+func (p *PendingWrites) Add(locks ...string) (done func()) {
+	finished := make(chan struct{})
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, lock := range locks {
-		p.byLock[lock] = append(p.byLock[lock], done)
+		p.byLock[lock] = append(p.byLock[lock], finished)
 	}
 
 	return func() {
-		close(done)
+		close(finished)
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		for _, lock := range locks {
-			p.byLock[lock] = slices.DeleteFunc(p.byLock[lock], func(other chan struct{}) bool { return other == done })
+			p.byLock[lock] = slices.DeleteFunc(p.byLock[lock], func(other chan struct{}) bool { return other == finished })
 			if len(p.byLock[lock]) == 0 {
 				delete(p.byLock, lock)
 			}
@@ -39,7 +39,7 @@ func (p *Pending) Add(locks ...string) (decided func()) {
 }
 
 // Wait waits for the writes that are currently pending on the given locks, or returns ctx's error.
-func (p *Pending) Wait(ctx context.Context, locks ...string) error {
+func (p *PendingWrites) Wait(ctx context.Context, locks ...string) error {
 	var writes []chan struct{}
 	p.mu.Lock()
 	for _, lock := range locks {
@@ -47,10 +47,10 @@ func (p *Pending) Wait(ctx context.Context, locks ...string) error {
 	}
 	p.mu.Unlock()
 
-	for _, done := range writes {
+	for _, finished := range writes {
 		// sim:reached store: a read waits for a pending write
 		select {
-		case <-done:
+		case <-finished:
 		case <-ctx.Done():
 			return ctx.Err()
 		}

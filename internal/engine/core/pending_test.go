@@ -12,7 +12,7 @@ import (
 func TestEachWriteIsPendingUntilItIsDecided(t *testing.T) {
 	for first := range 2 {
 		synctest.Test(t, func(t *testing.T) {
-			p := Pending{byLock: map[string][]chan struct{}{}}
+			p := PendingWrites{byLock: map[string][]chan struct{}{}}
 			wantWait := func(when string, want error) {
 				for _, lock := range []string{"a", "b"} {
 					ctx, cancel := context.WithTimeout(t.Context(), time.Second)

@@ -77,7 +77,7 @@ func commonPrefix(all []string) string {
 func freeLocks(ctx context.Context, c *core.Core, names []string) (free []string, _ error) {
 	ctx, cancel := c.Conn.WithTimeout(ctx)
 	defer cancel()
-	if err := c.Pending.Wait(ctx, names...); err != nil { // a lock that this client has released must not look taken
+	if err := c.PendingWrites.Wait(ctx, names...); err != nil { // a lock that this client has released must not look taken
 		return nil, c.Conn.ReadError(ctx, "wait for an earlier write", err)
 	}
 
