@@ -96,10 +96,10 @@ func (h *KV) admitted(revision, fence int64) {
 // held returns nil unless one of the locks is known to have ended. A delegated handle never knows.
 func (s Set) held() error {
 	for _, h := range s {
-		if h.grant == nil {
+		if h.lockState == nil {
 			continue
 		}
-		if err := h.grant.Check(); err != nil {
+		if err := h.lockState.Check(); err != nil {
 			return handleError{h, err}
 		}
 	}

@@ -186,9 +186,9 @@ func (c claim) pose(ended error) *kvstore.KV {
 	_, err = s.Committer.Begin(c.store.ctx(), q.SealAt())
 	require.NoError(t, err)
 
-	grant := &session.Grant{Session: s, Context: s.Context}
-	grant.End(ended)
-	return kvstore.NewOwned(grant, queue.Entry{Queue: q, Key: c.key, Token: c.token})
+	lockState := &session.LockState{Session: s, Context: s.Context}
+	lockState.End(ended)
+	return kvstore.NewOwned(lockState, queue.Entry{Queue: q, Key: c.key, Token: c.token})
 }
 
 // briefly returns a context for an operation that gets no answer.

@@ -67,7 +67,7 @@ func (s Set) writeOwned(ctx context.Context, req request) (response, error) {
 	limited, cancel := s[0].core.Conn.WithTimeout(ctx)
 	defer cancel()
 
-	resp, err := commit(limited, s[0].grant.Session, req)
+	resp, err := commit(limited, s[0].lockState.Session, req)
 	if err != nil {
 		return response{}, err
 	}
