@@ -50,7 +50,7 @@ func (a *acquisition) prepare(ctx context.Context) (err error) {
 	if errors.Is(err, context.DeadlineExceeded) && a.waitedForOthers(ctx, local) {
 		// The error should name the holder, which takes a read. If thousands of goroutines time out together, their
 		// reads would delay the lock's next handoffs, so they share one.
-		_, err, _ = local.lookups.Do("", func() (any, error) { return nil, a.waiter().GiveUp(ctx, true) })
+		_, err, _ = local.lookups.Do("", func() (any, error) { return nil, a.waiter().FinalCheck(ctx, true) })
 	}
 	if err != nil {
 		return err
@@ -68,36 +68,36 @@ func (a *acquisition) prepare(ctx context.Context) (err error) {
 // enqueue puts the claim, and returns its position.
 func (a *acquisition) enqueue(ctx context.Context) (queue.Position, error) {
 	for {
-		at, applied, err := a.putClaim(ctx, sessiontxn.NewEnqueue(a.newClaim()))
+		pos, applied, err := a.putClaim(ctx, sessiontxn.NewEnqueue(a.newClaim()))
 		if applied || err != nil {
-			return at, err
+			return pos, err
 		}
 
 		// Another tool has taken the key, or the semaphore's stored number of permits differs from the request's.
 		if err := a.claim.AgreeOnPermits(ctx, a.session.conn); err != nil {
-			return at, err
+			return pos, err
 		}
 	}
 }
 
 // putClaim sends a write that puts the claim, and returns its position. If the write is not applied, and there is
 // no error, one of its conditions did not hold.
-func (a *acquisition) putClaim(ctx context.Context, put *sessiontxn.Write) (at queue.Position, applied bool, err error) {
+func (a *acquisition) putClaim(ctx context.Context, put *sessiontxn.Write) (pos queue.Position, applied bool, err error) {
 	a.put = put
 	if err := a.session.lifetime.Committer.Do(ctx, put); errors.Is(err, sessiontxn.ErrUnanswered) {
-		return at, false, err // withdraw waits for the outcome
+		return pos, false, err // withdraw waits for the outcome
 	}
 
 	a.recordPut()
 	if put.Err != nil || !put.Applied {
-		return at, false, put.Err
+		return pos, false, put.Err
 	}
 
-	at, known := put.Position(a.claim)
+	pos, known := put.Position(a.claim)
 	if !known {
-		at, err = queue.Locate(ctx, a.session.conn, a.claim, nil, 0)
+		pos, err = queue.Locate(ctx, a.session.conn, a.claim, nil, 0)
 	}
-	return at, true, err
+	return pos, true, err
 }
 
 // newClaim chooses a key in the queue, and returns the claim to put there.
@@ -210,7 +210,7 @@ func (a *acquisition) explain(ctx context.Context, err error) error {
 		s.lifetime.RenewNow() // find out whether the whole lease is gone
 		return fmt.Errorf("%w: %w: it was broken, or the session's lease ended", ErrLost, err)
 	case errors.Is(ended, context.DeadlineExceeded) && a.waitedForOthers(ctx, a.localQueue):
-		return a.waiter().GiveUp(ctx, true)
+		return a.waiter().FinalCheck(ctx, true)
 	case errors.Is(ended, context.DeadlineExceeded):
 		return fmt.Errorf("%v: %w: %w", req, s.conn.Unavailable(), ended)
 	case ended != nil:

@@ -124,7 +124,7 @@ func checkSubject(req history.Subject) (keys.Space, error) {
 	if err != nil {
 		return space, err
 	}
-	for _, key := range []string{space.Claim("a", 1, 1), space.Seal(keys.SealAt("a", false), 1)} {
+	for _, key := range []string{space.Claim("a", 1, 1), space.Seal(keys.SealLocation("a", false), 1)} {
 		if parseKey(key).Space != space {
 			return space, errors.New(`no history is kept of a namespace with "lock", "semaphore", "fence" or "kv" after a "/"`)
 		}

@@ -136,7 +136,7 @@ func TestQuietWatchKeepsPolling(t *testing.T) {
 
 // The extra poll happens once. After that, the waiter returns to its usual interval.
 func TestExtraPollIsNotRepeated(t *testing.T) {
-	w := Watched{Poll: time.Minute, LookAt: time.Now().Add(-time.Second)}
+	w := Watched{Poll: time.Minute, PollAt: time.Now().Add(-time.Second)}
 	if got := w.nextPoll(); got < w.Poll {
 		t.Errorf("got the next poll in %v, want at least %v", got, w.Poll)
 	}

@@ -1,10 +1,11 @@
 // Package queue reads and watches the queues of locks and semaphores in etcd. A queue is the keys under one prefix,
 // called claims, in the order of their create revisions. A claim's create revision is its token.
 //
-// Packages client and remote both put claims with [Queue.Enqueue] and wait with [Wait]. A [ClaimWatcher] notifies
-// holders when their claims are deleted. Code that only inspects queues uses [keys.Queues].
+// [Queue.Enqueue] builds the write that puts a claim. For an exclusive lock, Client.Lock uses the equivalent
+// txnstream.ShortTxn instead. Packages client and remote both wait with a [Waiter]. A [ClaimWatcher] notifies holders
+// when their claims are deleted. Code that only inspects queues uses [keys.Queues].
 //
-// [keys.Rule] decides which claims hold. Queues can be long, so only as many claims are read as that rule
+// [keys.Rule] decides which claims hold the lock. Queues can be long, so only as many claims are read as that rule
 // needs.
 package queue
 
@@ -46,9 +47,9 @@ func (q Queue) Prefix() string {
 	return q.Space.Queue(q.Lock)
 }
 
-// SealAt returns a location beside this queue for a session's seal, the key that it rewrites in every transaction. Any
-// user who may put a claim in the queue may also write there.
-func (q Queue) SealAt() string { return keys.SealAt(q.Lock, q.Mode == keys.Permit) }
+// SealLocation returns a location beside this queue for a session's seal, the key that it rewrites in every
+// transaction. Any user who may put a claim in the queue may also write there.
+func (q Queue) SealLocation() string { return keys.SealLocation(q.Lock, q.Mode == keys.Permit) }
 
 // Enqueue returns the conditions for a new claim, and the operation that puts it.
 func (q Queue) Enqueue(key string, value keys.ClaimValue, lease clientv3.LeaseID) (ifs []clientv3.Cmp, put clientv3.Op) {
@@ -74,22 +75,27 @@ func (q Queue) Tail(token fencing.Token, opts ...clientv3.OpOption) clientv3.Op 
 	return q.read(1, clientv3.SortDescend, append(opts, clientv3.WithMaxCreateRev(int64(token)))...)
 }
 
-// Place is like Tail, but reads only what [Queue.Position] needs to tell where the claim stands. Where possible that is
-// only the keys, which etcd keeps in its index, so that long queues stay cheap.
-func (q Queue) Place(token fencing.Token, opts ...clientv3.OpOption) clientv3.Op {
+// PositionOp is like Tail, but reads only what [Queue.Position] needs to tell where the claim stands. Where possible
+// that is only the keys, which etcd keeps in its index, so that long queues stay cheap.
+func (q Queue) PositionOp(token fencing.Token, opts ...clientv3.OpOption) clientv3.Op {
 	opts = append(slices.Clip(opts), clientv3.WithMaxCreateRev(int64(token)))
-	if !q.placeHasValues() {
+	if !q.positionNeedsValues() {
 		opts = append(opts, clientv3.WithKeysOnly())
 	}
 	return q.read(1, clientv3.SortDescend, opts...)
 }
 
-// placeHasValues reports whether Place must read more than keys. A shared claim needs the values, because they say
-// which of the claims ahead are exclusive. Any waiter needs to know whether the claim ahead has a lease. It usually
-// learns that from a later [Locate], but not on a semaphore with more than maxNearest permits.
-func (q Queue) placeHasValues() bool { return q.Mode == keys.Shared || q.Permits > maxNearest }
+// positionNeedsValues reports whether PositionOp must read the claims in full, and not only their keys. There are two
+// such cases:
+//
+//   - A shared claim has to know which of the claims ahead are exclusive, and only their values show that.
+//   - Every waiter has to know whether the claim ahead has a lease, which a keys-only read omits. Normally, the next
+//     [Locate] reads that one claim in full. It does not on a semaphore with more than maxWatchedPredecessors permits.
+func (q Queue) positionNeedsValues() bool {
+	return q.Mode == keys.Shared || q.Permits > maxWatchedPredecessors
+}
 
-// Head reads the oldest claims, as many as are needed to decide whether a new claim would hold at once.
+// Head reads the oldest claims, as many as are needed to decide whether a new claim would hold the lock at once.
 func (q Queue) Head(opts ...clientv3.OpOption) clientv3.Op {
 	return q.read(0, clientv3.SortAscend, opts...)
 }
@@ -106,8 +112,8 @@ func (q Queue) read(extra int, order clientv3.SortOrder, opts ...clientv3.OpOpti
 	return clientv3.OpGet(q.Prefix(), opts...)
 }
 
-// Predecessor returns the claim that a claim has to wait for, or nil if it holds. ahead contains the earlier
-// claims, as read by Tail or Head.
+// Predecessor returns the claim that a claim has to wait for, or nil if it holds the lock. ahead contains the
+// earlier claims, as read by Tail or Head.
 func (q Queue) Predecessor(ahead []*mvccpb.KeyValue) *keys.Claim {
 	var claims []keys.Claim
 	for _, kv := range ahead {

@@ -35,7 +35,7 @@ func TestShortTxnEnqueuesAsAQueueDoes(t *testing.T) {
 
 	ifs, put := q.Enqueue(key, value, 5)
 	var want recordingKV
-	_, err = clientv3.NewKVFromKVClient(&want, nil).Txn(t.Context()).If(ifs...).Then(put, q.Place(0)).Commit()
+	_, err = clientv3.NewKVFromKVClient(&want, nil).Txn(t.Context()).If(ifs...).Then(put, q.PositionOp(0)).Commit()
 	require.NoError(t, err)
 
 	short := txnstream.ShortTxn{Lease: 5, Claim: key, Value: q.Encode(value)}

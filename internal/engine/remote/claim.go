@@ -123,12 +123,12 @@ func deleteClaim(ctx context.Context, c *core.Core, q queue.Queue, claim storedC
 func deleteIfUnchanged(ctx context.Context, c *core.Core, q queue.Queue, claim storedClaim) (storedClaim, error) {
 	const op = "delete its claim"
 	isHold := claim.Kind == keys.KindHold
-	sealAt := claim.Seal
+	sealLocation := claim.Seal
 	if isHold {
-		sealAt = q.SealAt()
+		sealLocation = q.SealLocation()
 	}
 
-	seal := touchSeal(c.Space.Seal(sealAt, claim.Lease)) // revokeFormer relies on a seal that was there before
+	seal := touchSeal(c.Space.Seal(sealLocation, claim.Lease)) // revokeFormer relies on a seal that was there before
 	now, err := rewriteClaim(ctx, c, op, claim, clientv3.OpDelete(claim.Key), seal)
 	if errors.Is(err, rpctypes.ErrNoSpace) { // a full store refuses puts, but not deletes
 		now, err = rewriteClaim(ctx, c, op, claim, clientv3.OpDelete(claim.Key))

@@ -118,7 +118,7 @@ func TestForgedHoldKeepsSession(t *testing.T) {
 	endForged := func(when string) {
 		for _, renew := range []bool{false, true} {
 			h := connect(t, client.Config{Endpoints: etcd.Endpoints()})
-			value := keys.ClaimValue{Kind: keys.KindHold, Seal: keys.SealAt("forged", false)}
+			value := keys.ClaimValue{Kind: keys.KindHold, Seal: keys.SealLocation("forged", false)}
 			put, err := etcd.Put(t.Context(), space.Claim("forged", 1, 0), value.Encode(), clientv3.WithLease(lease))
 			require.NoError(t, err)
 			ref := remote.ID{Sequencer: fencing.Sequencer{Lock: "forged", Token: fencing.Token(put.Header.Revision)}}
@@ -139,7 +139,7 @@ func TestForgedHoldKeepsSession(t *testing.T) {
 
 	_, err = session.Lock(t.Context(), "a")
 	require.NoError(t, err)
-	_, err = etcd.Put(t.Context(), space.Seal(keys.SealAt("forged", false), session.Lease()), "", clientv3.WithLease(lease))
+	_, err = etcd.Put(t.Context(), space.Seal(keys.SealLocation("forged", false), session.Lease()), "", clientv3.WithLease(lease))
 	require.NoError(t, err)
 	endForged("with a lock and a forged seal")
 }

@@ -87,7 +87,7 @@ func moveHold(ctx context.Context, c *core.Core, q queue.Queue, claim storedClai
 		return next.TTL, false, err
 	}
 
-	putSeal := newSessionKeys(c, q.SealAt(), next).putSeal()
+	putSeal := newSessionKeys(c, q.SealLocation(), next).putSeal()
 	now, err := rewriteClaim(ctx, c, op, claim, claim.put(false, clientv3.WithLease(next.ID)), putSeal)
 	if errors.Is(err, rpctypes.ErrLeaseNotFound) { // the new lease has already ended
 		return next.TTL, false, nil
@@ -111,7 +111,7 @@ func moveHold(ctx context.Context, c *core.Core, q queue.Queue, claim storedClai
 // claim under any lease, so the lease is revoked only if it carries a hold's seal and no other keys. Any
 // other lease is left to its owner.
 func revokeFormer(ctx context.Context, c *core.Core, q queue.Queue, claim storedClaim) {
-	former := newSessionKeys(c, q.SealAt(), lease.Of(c.Conn, c.Clock, claim.Lease))
+	former := newSessionKeys(c, q.SealLocation(), lease.Of(c.Conn, c.Clock, claim.Lease))
 	c.CleanUp(ctx, func(ctx context.Context) {
 		state, err := former.lease.State(ctx)
 		if err != nil {

@@ -215,14 +215,14 @@ var errNoSession = fmt.Errorf("%w: the session has ended, or belongs to another 
 
 // sessionKeys locates the stored state of a session.
 type sessionKeys struct {
-	lease  *lease.Ref
-	sealAt string // see [keys.SealAt]
-	seal   string
-	user   string // the user who must own an open session
+	lease        *lease.Ref
+	sealLocation string // see [keys.SealLocation]
+	seal         string
+	user         string // the user who must own an open session
 }
 
-func newSessionKeys(c *core.Core, sealAt string, l *lease.Ref) sessionKeys {
-	return sessionKeys{lease: l, sealAt: sealAt, seal: c.Space.Seal(sealAt, int64(l.ID))}
+func newSessionKeys(c *core.Core, sealLocation string, l *lease.Ref) sessionKeys {
+	return sessionKeys{lease: l, sealLocation: sealLocation, seal: c.Space.Seal(sealLocation, int64(l.ID))}
 }
 
 // sessionName returns the name under which the open sessions of a prefix keep their seals. The seals are not
@@ -233,7 +233,7 @@ func checkSessionPrefix(prefix string) error {
 	return cmp.Or(fencing.CheckPrefix(prefix), fencing.CheckName(sessionName(prefix)))
 }
 
-func sessionsAt(prefix string) string { return keys.SealAt(sessionName(prefix), false) }
+func sessionsAt(prefix string) string { return keys.SealLocation(sessionName(prefix), false) }
 
 // parseSession parses a session's ID: its lease in hex and, after a dot, its prefix in base64.
 func parseSession(c *core.Core, named SessionRef) (sessionKeys, error) {

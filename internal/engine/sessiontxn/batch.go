@@ -164,7 +164,7 @@ func (b *batch) take(w *Write) bool {
 	}
 	size, ops := b.size+w.size(), max(b.ops, g.ops())
 	groups := max(at+1, len(b.groups))
-	if len(b.groups) > 0 && (w.sealAt != "" || groups > maxBatch || size > maxBytes || 1+groups+ops > maxOps) {
+	if len(b.groups) > 0 && (w.sealLocation != "" || groups > maxBatch || size > maxBytes || 1+groups+ops > maxOps) {
 		// sim:reached committer: a batch is full
 		b.full = true
 		return false

@@ -27,7 +27,7 @@ func NewEnqueue(c Claim) *Write {
 	}
 
 	ifs, put := e.Enqueue(e.Key, c.Value, c.Lease)
-	w.If, w.Then = ifs, []clientv3.Op{put, e.Place(0)}
+	w.If, w.Then = ifs, []clientv3.Op{put, e.PositionOp(0)}
 	return w
 }
 
@@ -39,12 +39,12 @@ func NewEnqueueIfFree(c Claim, freeAt int64) *Write {
 	if e.Mode == keys.Exclusive { // if the queue is still empty, the key is absent too
 		ifs = []clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(e.Prefix()), "<", freeAt+1).WithPrefix()}
 	}
-	return NewWrite(Request{Locks: []string{e.Lock}, If: ifs, Then: []clientv3.Op{put, e.Place(0)}, Enqueues: true, Optimistic: true})
+	return NewWrite(Request{Locks: []string{e.Lock}, If: ifs, Then: []clientv3.Op{put, e.PositionOp(0)}, Enqueues: true, Optimistic: true})
 }
 
 // Position returns the position of the claim that an applied write has put. If the response was lost, known
 // is false, and the caller has to read the queue.
-func (r Result) Position(e queue.Entry) (at queue.Position, known bool) {
+func (r Result) Position(e queue.Entry) (pos queue.Position, known bool) {
 	switch {
 	case r.uncontended:
 		return queue.Position{Revision: r.Revision}, true

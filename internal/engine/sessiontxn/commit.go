@@ -50,7 +50,7 @@ func (c *Committer) write(batch []group) {
 	case c.ctx.Err() != nil:
 		c.refuseAll(batch, ErrOver)
 		return
-	case batch[0][0].sealAt != "":
+	case batch[0][0].sealLocation != "":
 		c.putFirstSeal(batch[0][0])
 		c.write(batch[1:])
 		return
@@ -174,12 +174,12 @@ func (c *Committer) setSealRevision(revision int64) {
 // putFirstSeal creates the first seal at the place that w names, unless a seal already exists.
 func (c *Committer) putFirstSeal(w *Write) {
 	if c.sealLocation.Load() == nil {
-		c.seal = c.sealKey(w.sealAt)
+		c.seal = c.sealKey(w.sealLocation)
 		if err := c.putSeal(); err != nil {
 			w.fail(err)
 			return
 		}
-		c.sealLocation.Store(&w.sealAt)
+		c.sealLocation.Store(&w.sealLocation)
 	}
 	group{w}.complete(c.sealRevision, true, nil)
 }

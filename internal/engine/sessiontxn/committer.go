@@ -151,11 +151,11 @@ func New(ctx context.Context, cluster *conn.Conn, space keys.Space, lease client
 // Begin creates the session's seal, unless it exists, and returns its location, which may therefore differ from at.
 //
 // A user may have rights only on some locks, so the seal is stored beside a lock or semaphore that the session is about
-// to take; see [keys.SealAt]. If the user may not write there, Begin can be called again with another lock.
+// to take; see [keys.SealLocation]. If the user may not write there, Begin can be called again with another lock.
 func (c *Committer) Begin(ctx context.Context, at string) (string, error) {
 	if c.sealLocation.Load() == nil {
 		w := NewWrite(Request{})
-		w.sealAt = at
+		w.sealLocation = at
 		if err := c.Do(ctx, w); err != nil {
 			return "", err
 		}

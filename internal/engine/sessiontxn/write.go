@@ -56,12 +56,12 @@ type Write struct {
 	// the seal are filled in when it is sent.
 	short *txnstream.ShortTxn
 
-	done    chan struct{}
-	sealAt  string      // the first seal's location; set only by Committer.Begin, whose write does nothing else
-	notFlat bool        // the write's compares have failed in the flat form
-	stuck   bool        // the write has gone unanswered for stuckTime
-	onDone  func()      // called when the outcome is known, before done is closed
-	awaited atomic.Bool // a caller is waiting for the outcome
+	done         chan struct{}
+	sealLocation string      // the first seal's location; set only by Committer.Begin, whose write does nothing else
+	notFlat      bool        // the write's compares have failed in the flat form
+	stuck        bool        // the write has gone unanswered for stuckTime
+	onDone       func()      // called when the outcome is known, before done is closed
+	awaited      atomic.Bool // a caller is waiting for the outcome
 }
 
 // NewWrite returns a write that carries out a request.
@@ -82,7 +82,7 @@ func (w *Write) Done() <-chan struct{} { return w.done }
 
 // urgent reports whether the write has priority under overload. All writes do, except those that begin new work: new
 // claims, and the first seal.
-func (w *Write) urgent() bool { return !w.Enqueues && w.sealAt == "" }
+func (w *Write) urgent() bool { return !w.Enqueues && w.sealLocation == "" }
 
 func (w *Write) finished() bool {
 	select {

@@ -61,7 +61,7 @@ type ClaimValue struct {
 	Kind  string    `json:"kind,omitempty"` // KindHold, or "" for a session's claim
 	Since time.Time `json:"since,omitzero"` // when the claim was put, by the owner's clock
 	Value []byte    `json:"value,omitzero"` // data for others to read, such as a leader's address
-	Seal  string    `json:"seal,omitempty"` // where the session writes its seal, see SealAt
+	Seal  string    `json:"seal,omitempty"` // where the session writes its seal, see SealLocation
 
 	// Timeouts are the limits that the holder says it enforces.
 	Timeouts
@@ -118,7 +118,7 @@ func DecodeClaim(value []byte) ClaimValue {
 		v.Since = time.Time{}
 	}
 
-	if !validSealAt(v.Seal) {
+	if !validSealLocation(v.Seal) {
 		v.Seal = ""
 	}
 	return v

@@ -27,7 +27,7 @@ func KeyRange(key string) Range { return Range{key, key + "\x00"} }
 func (s Space) LockRanges(prefix string) []Range {
 	return rangesOf(s.Locks(""), prefix, func(parent string) []Range {
 		return []Range{
-			PrefixRange(s.Queue(parent)), PrefixRange(s.Breaks(parent, false)), PrefixRange(s.seals(SealAt(parent, false))),
+			PrefixRange(s.Queue(parent)), PrefixRange(s.Breaks(parent, false)), PrefixRange(s.seals(SealLocation(parent, false))),
 		}
 	})
 }
@@ -36,7 +36,7 @@ func (s Space) LockRanges(prefix string) []Range {
 func (s Space) SemaphoreRanges(prefix string) []Range {
 	return rangesOf(s.Semaphores(), prefix, func(parent string) []Range {
 		return []Range{
-			PrefixRange(s.Permits(parent)), PrefixRange(s.Breaks(parent, true)), PrefixRange(s.seals(SealAt(parent, true))),
+			PrefixRange(s.Permits(parent)), PrefixRange(s.Breaks(parent, true)), PrefixRange(s.seals(SealLocation(parent, true))),
 			KeyRange(s.Limit(parent)),
 		}
 	})

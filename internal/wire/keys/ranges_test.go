@@ -22,17 +22,17 @@ func awkwardNames(segments int) (names []string) {
 // keysOf returns a key of each form for a name.
 func keysOf(space keys.Space, name string) map[string]keys.KeyType {
 	return map[string]keys.KeyType{
-		space.Claim(name, 1, 0):                        keys.ClaimKey,
-		keys.ClaimIn(space.Permits(name), 1, 0):        keys.PermitKey,
-		space.Seal(keys.SealAt(name, false), 1) + "/0": keys.SealKey,
-		space.Seal(keys.SealAt(name, true), 1):         keys.SealKey,
-		space.Limit(name):                              keys.LimitKey,
-		space.Fence(name):                              keys.FenceKey,
-		space.Refused(name):                            keys.NoteKey,
-		space.Writer(name):                             keys.NoteKey,
-		space.Break(name, false, 7):                    keys.BreakKey,
-		space.Break(name, true, 7):                     keys.BreakKey,
-		space.Record(name, "\xff/@/@limit"):            keys.RecordKey,
+		space.Claim(name, 1, 0):                              keys.ClaimKey,
+		keys.ClaimIn(space.Permits(name), 1, 0):              keys.PermitKey,
+		space.Seal(keys.SealLocation(name, false), 1) + "/0": keys.SealKey,
+		space.Seal(keys.SealLocation(name, true), 1):         keys.SealKey,
+		space.Limit(name):                                    keys.LimitKey,
+		space.Fence(name):                                    keys.FenceKey,
+		space.Refused(name):                                  keys.NoteKey,
+		space.Writer(name):                                   keys.NoteKey,
+		space.Break(name, false, 7):                          keys.BreakKey,
+		space.Break(name, true, 7):                           keys.BreakKey,
+		space.Record(name, "\xff/@/@limit"):                  keys.RecordKey,
 	}
 }
 

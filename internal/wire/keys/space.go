@@ -59,22 +59,22 @@ func NamesLease(claim string, lease int64) bool {
 	return name == id || strings.HasPrefix(name, id+"-")
 }
 
-// SealAt returns the lock or semaphore at which a session keeps its seal, in the form
+// SealLocation returns the lock or semaphore at which a session keeps its seal, in the form
 // used in [ClaimValue].
-func SealAt(name string, semaphore bool) string {
+func SealLocation(name string, semaphore bool) string {
 	if semaphore {
 		return "semaphore/" + name
 	}
 	return "lock/" + name
 }
 
-// validSealAt reports whether at is a possible result of [SealAt] for a valid name.
-func validSealAt(at string) bool {
+// validSealLocation reports whether at is a possible result of [SealLocation] for a valid name.
+func validSealLocation(at string) bool {
 	kind, name, _ := strings.Cut(at, "/")
 	return (kind == "lock" || kind == "semaphore") && fencing.CheckName(name) == nil
 }
 
-// Seal returns the prefix of a session's seal, given a result of [SealAt]. The seal is a key that the session compares
+// Seal returns the prefix of a session's seal, given a result of [SealLocation]. The seal is a key that the session compares
 // and rewrites in every transaction, so that each is applied at most once. It is in no queue, because no name has the
 // segment "@".
 func (s Space) Seal(at string, lease int64) string {
@@ -104,7 +104,7 @@ func (s Space) Break(name string, semaphore bool, token fencing.Token) string {
 
 // Breaks returns the prefix of all break records of one lock or semaphore.
 func (s Space) Breaks(name string, semaphore bool) string {
-	return s.prefix + SealAt(name, semaphore) + BreakSegment
+	return s.prefix + SealLocation(name, semaphore) + BreakSegment
 }
 
 // BreakOf is the inverse of [Space.Break]. For other keys, ok is false.

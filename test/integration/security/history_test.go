@@ -117,7 +117,7 @@ func TestHistoryBlamesNoOtherUser(t *testing.T) {
 		info, err := root.Inspect(ctx, name)
 		must(t, "inspect", err)
 		lease := info.Holders[0].Lease
-		seal := space.Seal(keys.SealAt(name, false), lease)
+		seal := space.Seal(keys.SealLocation(name, false), lease)
 		release := clientv3.OpDelete(space.Queue(name), clientv3.WithPrefix())
 
 		if errOf(clerk.Txn(ctx).Then(release, clientv3.OpPut(seal, "", keep, clientv3.WithIgnoreValue())).Commit()) == nil {

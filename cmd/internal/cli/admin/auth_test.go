@@ -221,9 +221,9 @@ func TestAuthGrantLeavesOutTheParentLock(t *testing.T) {
 
 	clerk := newUserClient(t, cluster.Endpoints(), "clerk")
 	for _, key := range []string{
-		space.Claim("orders", 1, 0), space.Seal(keys.SealAt("orders", false), 1), space.Record("orders", "k"),
+		space.Claim("orders", 1, 0), space.Seal(keys.SealLocation("orders", false), 1), space.Record("orders", "k"),
 		space.Fence("orders"), space.Writer("orders"), space.Refused("orders"),
-		space.Permits("orders") + "1-0", space.Seal(keys.SealAt("orders", true), 1),
+		space.Permits("orders") + "1-0", space.Seal(keys.SealLocation("orders", true), 1),
 		space.Limit("orders"),
 	} {
 		_, read := clerk.Etcd().Get(ctx, key)
