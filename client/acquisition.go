@@ -131,7 +131,7 @@ func (a *acquisition) recordPut() {
 func (a *acquisition) release(when sessiontxn.Timing) (deletion *sessiontxn.Write) {
 	s, e := a.session, a.claim
 	if s.localQueues.hasWaiters(a.localQueue) {
-		when = sessiontxn.WithNext // one commit deletes this claim and puts the next
+		when = sessiontxn.Linger // one commit deletes this claim and puts the next
 	}
 
 	if e.Token != 0 {
@@ -164,7 +164,7 @@ func (a *acquisition) withdraw(ctx context.Context, failure error) error {
 func (a *acquisition) releaseAndWait() {
 	s := a.session
 	if a.put == nil && a.claim.Token == 0 {
-		a.release(sessiontxn.Now)
+		a.release(sessiontxn.SendNow)
 		return
 	}
 
@@ -178,7 +178,7 @@ func (a *acquisition) releaseAndWait() {
 			a.recordPut()
 		}
 
-		if deletion := a.release(sessiontxn.Now); deletion != nil {
+		if deletion := a.release(sessiontxn.SendNow); deletion != nil {
 			<-deletion.Done()
 		}
 		done()

@@ -183,7 +183,7 @@ func (c claim) pose(ended error) *kvstore.KV {
 	t.Cleanup(func() { s.Lose(context.Canceled) })
 
 	q := engine.Queue(guard, keys.Exclusive)
-	_, err = s.Committer.Begin(c.store.ctx(), q.SealLocation())
+	_, err = s.Committer.EnsureSeal(c.store.ctx(), q.SealLocation())
 	require.NoError(t, err)
 
 	lockState := &session.LockState{Session: s, Context: s.Context}

@@ -16,30 +16,33 @@ const (
 	maxBytes = 128 << 10 // larger writes go alone, so that others need not wait for them
 )
 
-// group is one of the writes in a transaction. It is usually a single Write, but concurrent puts under one claim are
-// merged into a group with one set of compares; see [Request.Common]. It never changes once it has been sent.
-type group []*Write
+// mergedWrite is one entry in a transaction: a single If, Then and Else. Usually it carries one Write. If a holder puts
+// several records at once, their Writes have the same compares and the same put of the fence, so they are merged into
+// one entry; see [Request.SharedPut]. A mergedWrite never changes once it has been sent.
+type mergedWrite []*Write
 
-// unfinished returns the writes of the group whose outcome is not known yet.
-func (g group) unfinished() group { return slices.DeleteFunc(slices.Clone(g), (*Write).finished) }
-
-// isFlat reports whether a batch is sent in the flat form; see the package comment.
-func isFlat(batch []group) bool {
-	return len(batch) == 1 && len(batch[0]) == 1 && !batch[0][0].Optimistic && !batch[0][0].notFlat
+// unfinished returns the writes in mw whose outcome is not known yet.
+func (mw mergedWrite) unfinished() mergedWrite {
+	return slices.DeleteFunc(slices.Clone(mw), (*Write).finished)
 }
 
-// complete gives each write of the group its outcome and its share of found, the responses to the group's operations.
+// isFlat reports whether a batch is sent in the flat form; see the package comment.
+func isFlat(batch []mergedWrite) bool {
+	return len(batch) == 1 && len(batch[0]) == 1 && !batch[0][0].MayConflict && !batch[0][0].notFlat
+}
+
+// complete gives each write in mw its outcome and its share of found, the responses to mw's operations.
 // found is nil if the response was lost, or had only a revision.
-func (g group) complete(revision int64, applied bool, found []*pb.ResponseOp) {
-	if found != nil && applied && g[0].Common != nil {
+func (mw mergedWrite) complete(revision int64, applied bool, found []*pb.ResponseOp) {
+	if found != nil && applied && mw[0].SharedPut != nil {
 		found = found[1:]
 	}
 
-	for _, w := range g {
+	for _, w := range mw {
 		var own []*pb.ResponseOp
 		switch {
 		case found == nil:
-		case applied && w.short != nil: // a short transaction is always alone in its group
+		case applied && w.short != nil: // a short transaction is never merged
 			own = found
 		case applied:
 			own, found = found[:len(w.Then):len(w.Then)], found[len(w.Then):]
@@ -56,19 +59,19 @@ func (g group) complete(revision int64, applied bool, found []*pb.ResponseOp) {
 	}
 }
 
-// thenOps returns all operations of the group.
-func (g group) thenOps() (ops []clientv3.Op) {
-	if g[0].Common != nil {
-		ops = append(ops, *g[0].Common)
+// thenOps returns the operations of all writes in mw.
+func (mw mergedWrite) thenOps() (ops []clientv3.Op) {
+	if mw[0].SharedPut != nil {
+		ops = append(ops, *mw[0].SharedPut)
 	}
-	for _, w := range g {
+	for _, w := range mw {
 		ops = append(ops, w.Then...)
 	}
 	return ops
 }
 
-// ops returns how many operations the group adds to a transaction, counted as etcd does.
-func (g group) ops() int { return max(depth(g.thenOps()), len(g[0].If), len(g[0].Else)+1) }
+// ops returns how many operations mw adds to a transaction, counted as etcd does.
+func (mw mergedWrite) ops() int { return max(depth(mw.thenOps()), len(mw[0].If), len(mw[0].Else)+1) }
 
 // depth counts operations as etcd does: those on one level, plus those of the largest
 // transaction among them.
@@ -83,17 +86,17 @@ func depth(ops []clientv3.Op) int {
 	return len(ops) + inner
 }
 
-// joins reports whether a write can join the group: it must be under the same claim and write different keys.
-func (g group) joins(next *Write) bool {
-	with := g[0].Common
-	if with == nil || next.Common == nil {
+// joins reports whether a write can be merged into mw: it must be under the same claim and write different keys.
+func (mw mergedWrite) joins(next *Write) bool {
+	with := mw[0].SharedPut
+	if with == nil || next.SharedPut == nil {
 		return false
 	}
-	if !bytes.Equal(with.KeyBytes(), next.Common.KeyBytes()) || !bytes.Equal(with.ValueBytes(), next.Common.ValueBytes()) {
+	if !bytes.Equal(with.KeyBytes(), next.SharedPut.KeyBytes()) || !bytes.Equal(with.ValueBytes(), next.SharedPut.ValueBytes()) {
 		return false
 	}
 
-	for _, op := range g.thenOps() {
+	for _, op := range mw.thenOps() {
 		for _, other := range next.Then {
 			if bytes.Equal(op.KeyBytes(), other.KeyBytes()) {
 				return false
@@ -105,13 +108,13 @@ func (g group) joins(next *Write) bool {
 
 // next returns the writes for the next transaction: all queued writes, except those
 // that must wait for an earlier write on the same lock.
-func (c *Committer) next() []group {
+func (c *Committer) next() []mergedWrite {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.waiting) == 1 {
 		alone := c.waiting
 		c.waiting = nil
-		return []group{alone}
+		return []mergedWrite{alone}
 	}
 
 	b := batch{locks: map[string]lockState{}}
@@ -128,12 +131,12 @@ func (c *Committer) next() []group {
 	}
 
 	c.waiting = rest
-	return b.groups
+	return b.writes
 }
 
 // batch is the content of one transaction.
 type batch struct {
-	groups    []group
+	writes    []mergedWrite
 	locks     map[string]lockState
 	size, ops int
 	full      bool
@@ -141,8 +144,8 @@ type batch struct {
 
 // lockState is what a batch does with one lock.
 type lockState struct {
-	last     int  // the index of the last group that touches the lock
-	enqueued bool // one of the groups puts a claim on the lock
+	last     int  // the index of the last entry of writes that touches the lock
+	enqueued bool // one of the writes puts a claim on the lock
 	deferred bool // a write on the lock waits for the next transaction, and so must all later ones
 }
 
@@ -158,22 +161,22 @@ func (b *batch) take(w *Write) bool {
 		return false
 	}
 
-	g := group{w}
-	if at < len(b.groups) {
-		g = append(slices.Clip(b.groups[at]), w)
+	mw := mergedWrite{w}
+	if at < len(b.writes) {
+		mw = append(slices.Clip(b.writes[at]), w)
 	}
-	size, ops := b.size+w.size(), max(b.ops, g.ops())
-	groups := max(at+1, len(b.groups))
-	if len(b.groups) > 0 && (w.sealLocation != "" || groups > maxBatch || size > maxBytes || 1+groups+ops > maxOps) {
+	size, ops := b.size+w.size(), max(b.ops, mw.ops())
+	count := max(at+1, len(b.writes))
+	if len(b.writes) > 0 && (w.sealLocation != "" || count > maxBatch || size > maxBytes || 1+count+ops > maxOps) {
 		// sim:reached committer: a batch is full
 		b.full = true
 		return false
 	}
 
-	if at < len(b.groups) {
-		b.groups[at] = g
+	if at < len(b.writes) {
+		b.writes[at] = mw
 	} else {
-		b.groups = append(b.groups, g)
+		b.writes = append(b.writes, mw)
 	}
 	b.size, b.ops = size, ops
 	for _, lock := range w.Locks {
@@ -182,19 +185,19 @@ func (b *batch) take(w *Write) bool {
 	return true
 }
 
-// place returns the index of the group for a write, which may be a new group. It returns false if the write
-// must wait.
+// place returns the index in b.writes for a write: that of the entry into which it can be merged, or else that of a new
+// entry. It returns false if the write must wait.
 func (b *batch) place(w *Write) (at int, ok bool) {
 	for _, lock := range w.Locks {
 		switch earlier, concerned := b.locks[lock]; {
 		case !concerned:
 		case earlier.deferred, earlier.enqueued && w.Enqueues:
 			return 0, false
-		case b.groups[earlier.last].joins(w):
+		case b.writes[earlier.last].joins(w):
 			return earlier.last, true
-		case !w.Independent:
+		case !w.MayShareTxn:
 			return 0, false
 		}
 	}
-	return len(b.groups), true
+	return len(b.writes), true
 }

@@ -24,7 +24,7 @@ import (
 // are batched.
 func putBehind(lock, key string) *sessiontxn.Write {
 	fence := clientv3.OpPut("fence/"+lock, "7")
-	return sessiontxn.NewWrite(sessiontxn.Request{Locks: []string{lock}, Common: &fence, Then: []clientv3.Op{clientv3.OpPut(key, "x")}})
+	return sessiontxn.NewWrite(sessiontxn.Request{Locks: []string{lock}, SharedPut: &fence, Then: []clientv3.Op{clientv3.OpPut(key, "x")}})
 }
 
 // together makes the writes that hand submits share one transaction, by holding up an earlier write
@@ -58,7 +58,7 @@ func TestLandedWithOneThatWasGivenUp(t *testing.T) {
 		defer s.end()
 		return grpcfault.LoseAnswer(r)
 	}, func() {
-		s.Submit(givenUp, sessiontxn.Now)
+		s.Submit(givenUp, sessiontxn.SendNow)
 		s.Hand(awaited)
 	})
 
@@ -184,7 +184,7 @@ func TestFlushWhileTheLastWriteIsWithdrawn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		committer := sessiontxn.New(t.Context(), nil, space, 0, nil)
 		w := put("a")
-		committer.Submit(w, sessiontxn.WithNext)
+		committer.Submit(w, sessiontxn.Linger)
 		flushed := make(chan struct{})
 		go func() {
 			committer.Flush()
@@ -220,15 +220,15 @@ func TestWritesOnOneLockSeeEachOther(t *testing.T) {
 	s.wantOutcome(other, false, nil)
 }
 
-// Writes on one lock share a transaction, and thus a revision, only as far as Independent and Enqueues allow.
+// Writes on one lock share a transaction, and thus a revision, only as far as MayShareTxn and Enqueues allow.
 func TestWhichWritesOnOneLockShareATransaction(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, 1)
-	type kind struct{ independent, enqueues bool }
+	type kind struct{ mayShareTxn, enqueues bool }
 	var (
 		plain       = kind{}
-		release     = kind{independent: true}
-		claim       = kind{independent: true, enqueues: true}
+		release     = kind{mayShareTxn: true}
+		claim       = kind{mayShareTxn: true, enqueues: true}
 		claimIfFree = kind{enqueues: true}
 	)
 
@@ -250,7 +250,7 @@ func TestWhichWritesOnOneLockShareATransaction(t *testing.T) {
 			for i, k := range c.writes {
 				w := put(fmt.Sprint(t.Name(), i))
 				w.Locks = []string{"lock"}
-				w.Independent, w.Enqueues = k.independent, k.enqueues
+				w.MayShareTxn, w.Enqueues = k.mayShareTxn, k.enqueues
 				writes = append(writes, w)
 			}
 			elsewhere := put(t.Name())

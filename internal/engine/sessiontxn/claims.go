@@ -20,8 +20,8 @@ type Claim struct {
 // It is not applied if the key exists, or if a semaphore has a different number of permits.
 func NewEnqueue(c Claim) *Write {
 	e := c.Entry
-	w := NewWrite(Request{Locks: []string{e.Lock}, Enqueues: true, Independent: true})
-	if e.Mode == keys.Exclusive {
+	w := NewWrite(Request{Locks: []string{e.Lock}, Enqueues: true, MayShareTxn: true})
+	if e.Mode == keys.Exclusive { // the common case has a short form, in which only the key and the value are sent
 		w.short = &txnstream.ShortTxn{Lease: int64(c.Lease), Claim: e.Key, Value: e.Encode(c.Value)}
 		return w
 	}
@@ -39,7 +39,8 @@ func NewEnqueueIfFree(c Claim, freeAt int64) *Write {
 	if e.Mode == keys.Exclusive { // if the queue is still empty, the key is absent too
 		ifs = []clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(e.Prefix()), "<", freeAt+1).WithPrefix()}
 	}
-	return NewWrite(Request{Locks: []string{e.Lock}, If: ifs, Then: []clientv3.Op{put, e.PositionOp(0)}, Enqueues: true, Optimistic: true})
+	then := []clientv3.Op{put, e.PositionOp(0)}
+	return NewWrite(Request{Locks: []string{e.Lock}, If: ifs, Then: then, Enqueues: true, MayConflict: true})
 }
 
 // Position returns the position of the claim that an applied write has put. If the response was lost, known
@@ -58,7 +59,7 @@ func (r Result) Position(e queue.Entry) (pos queue.Position, known bool) {
 // without a seal, and works in a full store. If the cluster refuses it, the write fails but the committer keeps
 // retrying the delete. onDone is called when the claim is gone or the session is over.
 func NewDelete(lock, key string, token fencing.Token, onDone func()) *Write {
-	w := NewWrite(Request{Locks: []string{lock}, Independent: true})
+	w := NewWrite(Request{Locks: []string{lock}, MayShareTxn: true})
 	w.short = &txnstream.ShortTxn{Claim: key, Token: int64(token)}
 	w.onDone = onDone
 	return w

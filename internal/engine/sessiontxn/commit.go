@@ -23,9 +23,11 @@ import (
 
 const (
 	// stuckTime is how long a transaction may go unanswered before the committer gives up on it, in case something
-	// about the transaction itself keeps it from getting through; see handleRefusal. [conn.Hedge] sends a duplicate
-	// after half of this time at the latest. With a shorter time, all clients would therefore duplicate every write
-	// just when the members are slow.
+	// about the transaction itself keeps it from getting through; see handleRefusal.
+	//
+	// [conn.Hedge] waits for at most half of this time before it tries to send a duplicate, although its budget for
+	// duplicates can delay that further. With a shorter time, clients would therefore send duplicates sooner, just when
+	// the members are slow.
 	stuckTime = 8 * time.Second
 
 	// retryDelay is the pause before a refused request is retried.
@@ -42,21 +44,21 @@ func (c *Committer) sealKey(at string) string {
 func (c *Committer) mark(i int) string { return c.seal + "/" + strconv.Itoa(i) }
 
 // write sends a batch, and returns when all of its writes are decided.
-func (c *Committer) write(batch []group) {
+func (c *Committer) write(batch []mergedWrite) {
 	batch = unfinished(batch)
 	switch {
 	case len(batch) == 0:
 		return
 	case c.ctx.Err() != nil:
-		c.refuseAll(batch, ErrOver)
+		c.failBatch(batch, ErrSessionEnded)
 		return
 	case batch[0][0].sealLocation != "":
 		c.putFirstSeal(batch[0][0])
 		c.write(batch[1:])
 		return
-	case c.sealRevision == 0: // the previous seal was deleted because the store was full
+	case c.sealRevision == 0: // the previous seal was deleted, by the committer in a full store or by someone else
 		if err := c.putSeal(); err != nil {
-			c.refuseAll(batch, err)
+			c.failBatch(batch, err)
 			return
 		}
 	}
@@ -76,9 +78,9 @@ func (c *Committer) write(batch []group) {
 		batch[0].complete(c.sealRevision, true, resp.Responses[1:])
 	case resp.Succeeded:
 		c.setSealRevision(resp.Header.Revision)
-		for i, g := range batch {
+		for i, mw := range batch {
 			t := resp.Responses[i+1].GetResponseTxn()
-			g.complete(c.sealRevision, t.Succeeded, t.Responses)
+			mw.complete(c.sealRevision, t.Succeeded, t.Responses)
 		}
 	case isFlat(batch) && c.sealUnchanged(rangeOf(resp)):
 		// sim:reached committer: a flat write is sent again in the nested form
@@ -93,14 +95,14 @@ func (c *Committer) write(batch []group) {
 
 // unfinished returns the writes of a batch that are still undecided. The others may have been applied by an
 // earlier duplicate.
-func unfinished(batch []group) (left []group) {
-	if !slices.ContainsFunc(batch, func(g group) bool { return slices.ContainsFunc(g, (*Write).finished) }) {
+func unfinished(batch []mergedWrite) (left []mergedWrite) {
+	if !slices.ContainsFunc(batch, func(mw mergedWrite) bool { return slices.ContainsFunc(mw, (*Write).finished) }) {
 		return batch
 	}
 
-	for _, g := range batch {
-		if g = g.unfinished(); len(g) > 0 {
-			left = append(left, g)
+	for _, mw := range batch {
+		if mw = mw.unfinished(); len(mw) > 0 {
+			left = append(left, mw)
 		}
 	}
 	return left
@@ -108,11 +110,11 @@ func unfinished(batch []group) (left []group) {
 
 // send sends one transaction until it is answered or the session ends, and for at most stuckTime if it has any writes.
 // With an empty batch, it only changes the seal.
-func (c *Committer) send(batch []group) (*clientv3.TxnResponse, error) {
+func (c *Committer) send(batch []mergedWrite) (*clientv3.TxnResponse, error) {
 	// sim:reached committer: writes share a transaction; if len(batch) > 1
-	name := rand.Text()
-	c.sent[name] = batch
-	txn := c.transaction(batch, name)
+	txnID := rand.Text()
+	c.sent[txnID] = batch
+	txn := c.transaction(batch, txnID)
 	if len(batch) == 0 {
 		return c.conn.Send(c.ctx, conn.Policy{}, txn)
 	}
@@ -120,35 +122,37 @@ func (c *Committer) send(batch []group) (*clientv3.TxnResponse, error) {
 	ctx, cancel := context.WithTimeout(c.ctx, stuckTime)
 	defer cancel()
 
-	policy := conn.Policy{Bytes: batch[0][0].size()} // large writes go alone
-	if !slices.ContainsFunc(batch, func(g group) bool { return g[0].urgent() }) {
+	// A large request is given more time before it is duplicated. A large write is always alone in its batch, so it is
+	// enough to look at the size of the first.
+	policy := conn.Policy{Bytes: batch[0][0].size()}
+	if !slices.ContainsFunc(batch, func(mw mergedWrite) bool { return mw[0].urgent() }) {
 		txn.Class = conn.NewWork
 		return c.conn.TrySend(ctx, policy, txn)
 	}
 	return c.conn.Send(ctx, policy, txn)
 }
 
-// transaction returns the transaction that gives the seal a new name, and carries out a batch.
-func (c *Committer) transaction(batch []group, name string) conn.Txn {
+// transaction returns the transaction that puts txnID in the seal, and carries out a batch.
+func (c *Committer) transaction(batch []mergedWrite, txnID string) conn.Txn {
 	if isFlat(batch) && batch[0][0].short != nil {
 		short := *batch[0][0].short
 		short.Lease = int64(c.lease)
 		short.Seal = c.seal
 		short.SealRevision = c.sealRevision
-		short.SealValue = name
+		short.SealValue = txnID
 		return conn.Txn{Short: &short}
 	}
 
-	then := []clientv3.Op{clientv3.OpPut(c.seal, name, clientv3.WithLease(c.lease))}
+	then := []clientv3.Op{clientv3.OpPut(c.seal, txnID, clientv3.WithLease(c.lease))}
 	var ifs []clientv3.Cmp
 	if isFlat(batch) {
 		ifs = batch[0][0].If
 		then = append(then, batch[0].thenOps()...)
 	} else {
-		for i, g := range batch {
-			g[0].expand()
+		for i, mw := range batch {
+			mw[0].expand()
 			putMark := clientv3.OpPut(c.mark(i), "", clientv3.WithLease(c.lease))
-			then = append(then, clientv3.OpTxn(g[0].If, g.thenOps(), append(slices.Clip(g[0].Else), putMark)))
+			then = append(then, clientv3.OpTxn(mw[0].If, mw.thenOps(), append(slices.Clip(mw[0].Else), putMark)))
 		}
 	}
 	return c.ifSealUnchanged(ifs, then...)
@@ -181,34 +185,35 @@ func (c *Committer) putFirstSeal(w *Write) {
 		}
 		c.sealLocation.Store(&w.sealLocation)
 	}
-	group{w}.complete(c.sealRevision, true, nil)
+	mergedWrite{w}.complete(c.sealRevision, true, nil)
 }
 
-// putSeal creates a seal or changes the existing one, in a transaction without writes. To create a seal, it compares
-// the mod revision with 0, and that holds again once the seal has been deleted. A late duplicate could then apply any
-// write in the transaction a second time.
+// putSeal creates a seal or changes the existing one, in a transaction of its own.
+//
+// The transaction that creates a seal must not carry any writes. It checks that the seal's mod revision is 0, which
+// becomes true again if the seal is later deleted. A late duplicate would then succeed, and apply those writes twice.
 func (c *Committer) putSeal() error {
 	resp, err := c.send(nil)
 	switch {
 	case err != nil && c.endIfLeaseGone(err):
-		return ErrOver
+		return ErrSessionEnded
 	case err != nil:
 		return err
 	case resp.Succeeded:
 		c.setSealRevision(resp.Header.Revision)
 	case c.sealChanged(resp) != nil:
-		return ErrOver
+		return ErrSessionEnded
 	}
 	return nil
 }
 
 // reconcile handles a seal that has changed, given a read of the seal and its marks. Usually an earlier attempt was
-// applied and its answer was lost, and reconcile completes that attempt's writes. If the seal has a name that this
+// applied and its answer was lost, and reconcile completes that attempt's writes. If the seal has an ID that this
 // committer has not sent, another process is using the session, and reconcile ends the session and returns false.
 func (c *Committer) reconcile(found []*mvccpb.KeyValue) bool {
-	applied, mine := c.sent[nameIn(found[0])]
+	applied, mine := c.sent[txnIDIn(found[0])]
 	if string(found[0].Key) != c.seal || !mine {
-		c.onEnd(ErrCopied)
+		c.onEnd(ErrSessionCloned)
 		return false
 	}
 
@@ -220,14 +225,14 @@ func (c *Committer) reconcile(found []*mvccpb.KeyValue) bool {
 
 // resolve completes the writes of a transaction that was applied at the seal's revision, but whose response
 // was lost. Writes that left a mark took their Else branch.
-func (c *Committer) resolve(applied []group, marks []*mvccpb.KeyValue) {
+func (c *Committer) resolve(applied []mergedWrite, marks []*mvccpb.KeyValue) {
 	not := map[string]bool{}
 	for _, mark := range marks {
 		not[string(mark.Key)] = mark.ModRevision == c.sealRevision
 	}
-	for i, g := range applied {
+	for i, mw := range applied {
 		// sim:reached committer: a mark shows an Else branch; if not[c.mark(i)]
-		g.complete(c.sealRevision, !not[c.mark(i)], nil)
+		mw.complete(c.sealRevision, !not[c.mark(i)], nil)
 	}
 }
 
@@ -241,11 +246,11 @@ func (c *Committer) endIfLeaseGone(err error) bool {
 }
 
 // endWith settles the writes in the last batch of a session that is over.
-func (c *Committer) endWith(batch []group) {
-	if somebodyWaits(batch) {
+func (c *Committer) endWith(batch []mergedWrite) {
+	if hasWaiter(batch) {
 		_ = c.readHistory()
 	}
-	c.refuseAll(batch, ErrOver)
+	c.failBatch(batch, ErrSessionEnded)
 }
 
 // readHistory reads etcd's old revisions of the seal to find out which transaction, if any, was applied on top of the
@@ -258,7 +263,7 @@ func (c *Committer) readHistory() error {
 	}
 
 	if len(first) > 0 && string(first[0].Key) == c.seal {
-		if applied, mine := c.sent[nameIn(first[0])]; mine {
+		if applied, mine := c.sent[txnIDIn(first[0])]; mine {
 			c.sealRevision = first[0].ModRevision
 			// sim:reached committer: the history shows a lost outcome
 			c.resolve(applied, first[1:])
@@ -268,12 +273,12 @@ func (c *Committer) readHistory() error {
 	return nil
 }
 
-func somebodyWaits(batch []group) bool {
+func hasWaiter(batch []mergedWrite) bool {
 	return slices.ContainsFunc(slices.Concat(batch...), func(w *Write) bool { return w.awaited.Load() })
 }
 
-// Copied reports whether another process has written under the session, as happens when a machine is cloned.
-func (c *Committer) Copied(ctx context.Context) (bool, error) {
+// Cloned reports whether another process has used the session for a write, as happens when a machine is cloned.
+func (c *Committer) Cloned(ctx context.Context) (bool, error) {
 	c.Flush() // from here on, the writer's fields do not change
 	if c.sealRevision == 0 {
 		return false, nil
@@ -287,7 +292,7 @@ func (c *Committer) Copied(ctx context.Context) (bool, error) {
 		return false, err
 	}
 
-	_, mine := c.sent[nameIn(resp.Kvs[0])]
+	_, mine := c.sent[txnIDIn(resp.Kvs[0])]
 	return !mine, nil
 }
 
@@ -297,21 +302,21 @@ func (c *Committer) Copied(ctx context.Context) (bool, error) {
 //
 // A late duplicate of a refused transaction could still be applied, so the seal is changed before the refusal is
 // reported.
-func (c *Committer) handleRefusal(batch []group, refusal error) {
+func (c *Committer) handleRefusal(batch []mergedWrite, refusal error) {
 	mayBackOff := errors.Is(refusal, conn.ErrOverloaded) && !errors.Is(refusal, conn.ErrDuplicateRefused)
 	switch first := batch[0]; {
-	case mayBackOff && somebodyWaits(batch) && c.backOff():
+	case mayBackOff && hasWaiter(batch) && c.backOff():
 		c.write(batch)
 	case errors.Is(refusal, conn.ErrOverloaded):
-		c.refuseAll(batch, errors.Join(refusal, c.advanceSeal()))
-	case !conn.Answered(refusal) && !first[0].stuck: // the cluster may have been unavailable
+		c.failBatch(batch, errors.Join(refusal, c.advanceSeal()))
+	case !conn.Answered(refusal) && !first[0].timedOutOnce: // the cluster may have been unavailable
 		for _, w := range slices.Concat(batch...) {
 			// sim:reached committer: a transaction is stuck
-			w.stuck = true
+			w.timedOutOnce = true
 		}
 
 		switch err := c.putSeal(); {
-		case errors.Is(err, ErrOver):
+		case errors.Is(err, ErrSessionEnded):
 			c.endWith(batch)
 		case err != nil:
 			c.handleRefusal(batch, err)
@@ -319,17 +324,17 @@ func (c *Committer) handleRefusal(batch []group, refusal error) {
 			c.write(batch)
 		}
 	case errors.Is(refusal, rpctypes.ErrNoSpace): // none of the writes caused this
-		c.refuseAll(batch, errors.Join(refusal, c.advanceSeal()))
+		c.failBatch(batch, errors.Join(refusal, c.advanceSeal()))
 	case len(batch) > 1:
 		// sim:reached committer: a refused batch is split
 		c.write(batch[:len(batch)/2])
 		c.write(batch[len(batch)/2:])
 	case len(first) > 1:
 		for _, w := range first {
-			c.write([]group{{w}})
+			c.write([]mergedWrite{{w}})
 		}
 	default:
-		c.refuseAll(batch, errors.Join(refusal, c.advanceSeal()))
+		c.failBatch(batch, errors.Join(refusal, c.advanceSeal()))
 	}
 }
 
@@ -412,15 +417,16 @@ func (c *Committer) sealDeleted(found []*mvccpb.KeyValue) bool {
 		(c.sealRevision > 0 && string(found[0].Key) == c.seal && found[0].CreateRevision > c.sealRevision)
 }
 
-// refuseAll ends writes that will not be sent again.
-func (c *Committer) refuseAll(batch []group, err error) {
+// failBatch gives up on the unfinished writes of a batch. They fail with err, or with ErrUnknown if the session has
+// ended and they may have been applied. Deletes of claims get another chance; see failWrite.
+func (c *Committer) failBatch(batch []mergedWrite, err error) {
 	for _, w := range slices.Concat(unfinished(batch)...) {
-		if errors.Is(err, ErrOver) && c.mayBeApplied(w) {
+		if errors.Is(err, ErrSessionEnded) && c.mayBeApplied(w) {
 			// sim:reached committer: an outcome stays unknown
 			w.fail(ErrUnknown)
 			continue
 		}
-		c.refuse(w, err)
+		c.failWrite(w, err)
 	}
 }
 
@@ -428,17 +434,17 @@ func (c *Committer) refuseAll(batch []group, err error) {
 // applied.
 func (c *Committer) mayBeApplied(w *Write) bool {
 	for _, batch := range c.sent {
-		if slices.ContainsFunc(batch, func(g group) bool { return slices.Contains(g, w) }) {
+		if slices.ContainsFunc(batch, func(mw mergedWrite) bool { return slices.Contains(mw, w) }) {
 			return true
 		}
 	}
 	return false
 }
 
-// refuse ends a write that cannot be sent with a seal. If the store is full, a delete is sent without the
+// failWrite ends a write that cannot be sent with a seal. If the store is full, a delete is sent without the
 // seal. A delete that is refused for any other reason is retried until the session ends, because nothing else
 // would remove the claim.
-func (c *Committer) refuse(w *Write, err error) {
+func (c *Committer) failWrite(w *Write, err error) {
 	switch {
 	case !w.isDelete():
 		w.fail(err)
@@ -463,7 +469,7 @@ func (c *Committer) refuse(w *Write, err error) {
 	}
 
 	// If a second attempt finds nothing to delete, the first one has usually deleted it.
-	group{w}.complete(resp.Header.Revision, resp.Succeeded || attempts.Load() > 1, nil)
+	mergedWrite{w}.complete(resp.Header.Revision, resp.Succeeded || attempts.Load() > 1, nil)
 }
 
 // retryLater submits a delete again after a pause. The retry takes over w's onDone callback.
@@ -474,12 +480,12 @@ func (c *Committer) retryLater(w *Write) {
 	// sim:reached committer: a refused delete is retried
 	retry := NewDelete(w.Locks[0], w.short.Claim, fencing.Token(w.short.Token), w.onDone)
 	w.onDone = nil
-	time.AfterFunc(retryDelay, func() { c.Submit(retry, Now) })
+	time.AfterFunc(retryDelay, func() { c.Submit(retry, SendNow) })
 }
 
-// nameIn returns the name of the transaction that put a seal. A member may have added the user to the seal's value.
-func nameIn(seal *mvccpb.KeyValue) string {
-	return keys.ParseSeal(string(seal.Key), seal.Value, seal.Lease).Name
+// txnIDIn returns the ID of the transaction that put a seal. A member may have added the user to the seal's value.
+func txnIDIn(seal *mvccpb.KeyValue) string {
+	return keys.ParseSeal(string(seal.Key), seal.Value, seal.Lease).TxnID
 }
 
 // rangeOf returns the seal and its marks, as read in the Else branch of a transaction.

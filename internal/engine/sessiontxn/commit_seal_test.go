@@ -28,7 +28,7 @@ func TestLeaseEndsUnderWay(t *testing.T) {
 		err               error
 	}{
 		"landed":     {landed: true},
-		"not landed": {err: sessiontxn.ErrOver},
+		"not landed": {err: sessiontxn.ErrSessionEnded},
 		"compacted":  {landed: true, compacted: true, err: sessiontxn.ErrUnknown},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -139,21 +139,21 @@ func TestCopyIsNoticed(t *testing.T) {
 
 	over := make(chan error, 10)
 	other := s.Copy(func(why error) { over <- why })
-	if copied, err := s.Copied(t.Context()); copied || err != nil {
-		t.Errorf("before the other writes: copied = %t, %v", copied, err)
+	if cloned, err := s.Cloned(t.Context()); cloned || err != nil {
+		t.Errorf("before the other writes: cloned = %t, %v", cloned, err)
 	}
 
 	first, second := put("first"), put("second")
 	if err := other.Do(t.Context(), first); err != nil || !first.Applied {
 		t.Fatalf("the first write of the copy: %v", err)
 	}
-	if copied, err := s.Copied(t.Context()); !copied || err != nil {
-		t.Errorf("when the other has written: copied = %t, %v", copied, err)
+	if cloned, err := s.Cloned(t.Context()); !cloned || err != nil {
+		t.Errorf("when the other has written: cloned = %t, %v", cloned, err)
 	}
 
 	s.Hand(second)
-	s.wantOutcome(second, false, sessiontxn.ErrOver)
-	s.wantOver(sessiontxn.ErrCopied)
+	s.wantOutcome(second, false, sessiontxn.ErrSessionEnded)
+	s.wantOver(sessiontxn.ErrSessionCloned)
 	if len(over) > 0 {
 		t.Errorf("the session that goes on is over, too: %v", <-over)
 	}
@@ -261,8 +261,8 @@ func TestLateDuplicateRecreatesADeletedSeal(t *testing.T) {
 	if !s.land(sent.Taken()...) {
 		t.Fatal("no duplicate has created the seal again")
 	}
-	if copied, err := s.Copied(t.Context()); copied || err != nil {
-		t.Errorf("copied = %t, %v; want false", copied, err)
+	if cloned, err := s.Cloned(t.Context()); cloned || err != nil {
+		t.Errorf("cloned = %t, %v; want false", cloned, err)
 	}
 
 	after := put("after")

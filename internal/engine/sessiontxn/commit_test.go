@@ -228,7 +228,7 @@ func TestWhatIsTakenBackIsTriedAgain(t *testing.T) {
 	}
 }
 
-// Clients that watch a lock look for the seal where Begin says it is, to find out how a
+// Clients that watch a lock look for the seal where EnsureSeal says it is, to find out how a
 // claim ended. That location is right even if the seal was put for an earlier caller that has
 // given up, and while other writes are queued.
 func TestSealIsWhereBeginSays(t *testing.T) {
@@ -243,16 +243,16 @@ func TestSealIsWhereBeginSays(t *testing.T) {
 		<-left
 		return r.Send()
 	})
-	_, err := committer.Begin(ctx, "lock/first")
+	_, err := committer.EnsureSeal(ctx, "lock/first")
 	if !errors.Is(err, sessiontxn.ErrUnanswered) {
-		t.Fatalf("the first Begin: got %v, want ErrUnanswered", err)
+		t.Fatalf("the first EnsureSeal: got %v, want ErrUnanswered", err)
 	}
 
 	write := put("beside")
 	committer.Hand(write)
 	second := make(chan string, 1)
 	go func() {
-		at, err := committer.Begin(t.Context(), "lock/second")
+		at, err := committer.EnsureSeal(t.Context(), "lock/second")
 		if err != nil {
 			t.Error(err)
 		}
@@ -262,7 +262,7 @@ func TestSealIsWhereBeginSays(t *testing.T) {
 
 	close(left)
 	if at := <-second; at != "lock/first" {
-		t.Errorf("Begin says that the seal is at %q, and it is at lock/first", at)
+		t.Errorf("EnsureSeal says that the seal is at %q, and it is at lock/first", at)
 	}
 	awaitWrite(t, write)
 }

@@ -7,22 +7,22 @@
 // producer:
 //
 //	If    ModRevision(seal) = m
-//	Then  Put seal = a new random name
+//	Then  Put seal = a new, random transaction ID
 //	      for each write i:  If …  Then …  Else …, Put seal/i
 //	Else  Get seal and seal/*
 //
 // At most one transaction sent with a given m is applied, and only once, because it changes m. If an answer is late,
-// the committer can therefore send the transaction again, even to another member. If the compare fails, the name in the
+// the committer can therefore send the transaction again, even to another member. If the compare fails, the ID in the
 // seal shows which transaction was applied, and the keys seal/i, called marks, show which of its writes took their Else
-// branch. There are three outcomes:
+// branch. There are four outcomes:
 //
-//	the seal has a name sent with m   that transaction was applied, at the seal's revision
-//	the seal has another name         the session is over: another process writes under it,
-//	                                  for example on a copy of this machine
-//	there is no seal                  its lease has ended, and the session is over, or
-//	                                  somebody has deleted the seal, and the committer creates
-//	                                  a new one. The seal's history shows what was applied
-//	                                  before that
+//	the seal has an ID sent with m   That transaction was applied, at the seal's revision.
+//	the seal has another ID          Another process is using the session, for example on a clone
+//	                                 of this machine. The session ends.
+//	no seal, and no lease            The lease has expired or was revoked. The session ends.
+//	no seal, but the lease exists    Somebody has deleted the seal. The committer creates a new one.
+//
+// If the seal is gone, its history shows what was applied before that.
 //
 // # A lone write
 //
@@ -30,7 +30,7 @@
 // nested transaction:
 //
 //	If    ModRevision(seal) = m, and the write's compares
-//	Then  Put seal = a new random name, and the write's Then
+//	Then  Put seal = a new transaction ID, and the write's Then
 //	Else  Get seal and seal/*
 //
 // If the write's own compares fail, this form leaves the seal unchanged. A late duplicate could then find that they
@@ -98,20 +98,20 @@ var (
 	// history which would show whether it was applied cannot be read.
 	ErrUnknown = errors.New("the session has ended, and the write may have been applied")
 
-	// ErrOver means that the session ended before the write was applied.
-	ErrOver = errors.New("the session is over")
+	// ErrSessionEnded means that the session ended before the write was applied.
+	ErrSessionEnded = errors.New("the session is over")
 
 	// ErrSealLost means that the session is over because its seal is gone, and the history
 	// that would show which of its writes were applied cannot be read.
 	ErrSealLost = errors.New("the session's seal (a key below @seal/) was deleted, and its history is compacted or cannot be read")
 
-	// ErrCopied means that the session is over because another process has written under
-	// it.
-	ErrCopied = errors.New("another process writes under this session: was this machine copied, or restored from an image?")
+	// ErrSessionCloned means that the session is over because another process has used it for a
+	// write.
+	ErrSessionCloned = errors.New("another process writes under this session: was this machine copied, or restored from an image?")
 )
 
-// linger is how long a write submitted with WithNext waits for other writes to join it.
-const linger = 200 * time.Microsecond
+// lingerTime is how long a write submitted with Linger waits for other writes to join it.
+const lingerTime = 200 * time.Microsecond
 
 // Committer commits the writes of one session. It is safe for concurrent use.
 type Committer struct {
@@ -124,12 +124,12 @@ type Committer struct {
 	sealLocation atomic.Pointer[string] // the lock or semaphore under which the seal is stored; nil before the first seal
 
 	// The following fields belong to the writer, the goroutine that executes run.
-	seal         string             // the seal's key
-	sealNumber   int                // part of the key; incremented when a deleted seal is replaced
-	sealRevision int64              // the seal's mod revision (m in the package comment), or 0 if there is no seal
-	sent         map[string][]group // the batches sent with sealRevision, by the name that each puts in the seal
-	batch        []group            // the batch that is being written, perhaps in parts
-	backoff      wait.Backoff       // paces retries while the member is overloaded
+	seal         string                   // the seal's key
+	sealNumber   int                      // part of the key; incremented when a deleted seal is replaced
+	sealRevision int64                    // the seal's mod revision (m in the package comment), or 0 if there is no seal
+	sent         map[string][]mergedWrite // the batches sent with sealRevision, by transaction ID
+	batch        []mergedWrite            // the batch that is being written, perhaps in parts
+	backoff      wait.Backoff             // paces retries while the member is overloaded
 
 	mu        sync.Mutex
 	waiting   []*Write // the writes that have not been sent yet, in order
@@ -138,24 +138,25 @@ type Committer struct {
 	interrupt func() // cancels the context that untilUrgent last returned
 }
 
-// New returns the committer of a session. Begin must be called before the first write. The committer calls onEnd when
-// it finds that the session is over. ctx must end with the session, whoever ends it.
+// New returns the committer of a session. EnsureSeal must be called before the first write. The committer calls onEnd
+// when it finds that the session is over. ctx must end with the session, whoever ends it.
 func New(ctx context.Context, cluster *conn.Conn, space keys.Space, lease clientv3.LeaseID, onEnd func(error)) *Committer {
-	c := &Committer{conn: cluster, space: space, lease: lease, ctx: ctx, onEnd: onEnd, sent: map[string][]group{}}
+	c := &Committer{conn: cluster, space: space, lease: lease, ctx: ctx, onEnd: onEnd, sent: map[string][]mergedWrite{}}
 	c.interrupt = func() {}
 	c.backoff.Min, c.backoff.Max = conn.OverloadBackoff/2, conn.OverloadBackoff
 	c.idle = sync.NewCond(&c.mu)
 	return c
 }
 
-// Begin creates the session's seal, unless it exists, and returns its location, which may therefore differ from at.
+// EnsureSeal returns the location of the session's seal. If there is no seal yet, it first creates one at the given
+// location, which costs a commit. Otherwise it ignores that argument.
 //
 // A user may have rights only on some locks, so the seal is stored beside a lock or semaphore that the session is about
-// to take; see [keys.SealLocation]. If the user may not write there, Begin can be called again with another lock.
-func (c *Committer) Begin(ctx context.Context, at string) (string, error) {
+// to take; see [keys.SealLocation]. If the user may not write there, EnsureSeal can be called again with another lock.
+func (c *Committer) EnsureSeal(ctx context.Context, location string) (string, error) {
 	if c.sealLocation.Load() == nil {
 		w := NewWrite(Request{})
-		w.sealLocation = at
+		w.sealLocation = location
 		if err := c.Do(ctx, w); err != nil {
 			return "", err
 		}
@@ -165,7 +166,7 @@ func (c *Committer) Begin(ctx context.Context, at string) (string, error) {
 
 // Do submits a write and waits for it.
 func (c *Committer) Do(ctx context.Context, w *Write) error {
-	c.Submit(w, Now)
+	c.Submit(w, SendNow)
 	return c.Wait(ctx, w)
 }
 
@@ -173,8 +174,8 @@ func (c *Committer) Do(ctx context.Context, w *Write) error {
 type Timing int
 
 const (
-	Now      Timing = iota // at once, because a caller is waiting
-	WithNext               // together with the next write, or after a moment if there is none
+	SendNow Timing = iota // at once, because a caller is waiting
+	Linger                // together with the next write, or after a moment if there is none
 )
 
 // Submit queues a write.
@@ -188,11 +189,11 @@ func (c *Committer) Submit(w *Write, when Timing) {
 
 	switch {
 	case c.writing:
-	case when == Now:
+	case when == SendNow:
 		c.writing = true
 		go c.run()
 	default:
-		time.AfterFunc(linger, c.wake)
+		time.AfterFunc(lingerTime, c.wake)
 	}
 }
 
@@ -273,7 +274,11 @@ func (c *Committer) wake() {
 func (c *Committer) run() {
 	for !c.stopIfIdle() {
 		release := c.acquireWrite()
-		txnstream.GrowStack() // not earlier: thousands of writers may be waiting for a slot
+
+		// Sending needs a large stack. It is grown only now that the writer has a slot, because thousands of writers
+		// may be waiting for one, and their stacks should stay small.
+		txnstream.GrowStack()
+
 		c.batch = c.next()
 		c.write(c.batch)
 		c.batch = nil
@@ -281,10 +286,10 @@ func (c *Committer) run() {
 	}
 }
 
-// acquireWrite waits until the connection lets this session write. New claims wait for a write slot of the class
-// NewWork. A release or a holder's write must not be stuck behind the new claims of other sessions, so as soon as one
-// is queued, the writer waits for an Urgent slot instead. If the session ends first, acquireWrite returns without a
-// slot, and nothing will be sent.
+// acquireWrite waits until the connection lets this session write. Any write first takes a slot of the class NewWork,
+// if one is free. Otherwise, new claims wait for such a slot. A release or a holder's write must not be stuck behind
+// the new claims of other sessions, so as soon as one is queued, the writer waits for an Urgent slot instead. If the
+// session ends first, acquireWrite returns without a slot, and nothing will be sent.
 func (c *Committer) acquireWrite() (release func()) {
 	if release, ok := c.conn.TryAcquireWrite(conn.NewWork); ok {
 		return release
@@ -320,7 +325,7 @@ func (c *Committer) hasUrgent() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	inLine := func(w *Write) bool { return w.urgent() && !w.finished() }
-	hasOne := func(g group) bool { return slices.ContainsFunc(g, inLine) }
+	hasOne := func(mw mergedWrite) bool { return slices.ContainsFunc(mw, inLine) }
 	return slices.ContainsFunc(c.waiting, inLine) || slices.ContainsFunc(c.batch, hasOne)
 }
 

@@ -5,7 +5,7 @@ import "runtime"
 // Hand submits a write as Do does, but leaves the waiting to the caller.
 func (c *Committer) Hand(w *Write) {
 	w.awaited.Store(true)
-	c.Submit(w, Now)
+	c.Submit(w, SendNow)
 }
 
 // AwaitWaiting returns when n writes are waiting for the one in flight.

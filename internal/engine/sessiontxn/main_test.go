@@ -75,7 +75,7 @@ func newSessionWith(t testing.TB, cfg clientv3.Config) *session {
 		s.Flush()
 	})
 
-	_, err = s.Begin(bounded(t), "lock/"+t.Name())
+	_, err = s.EnsureSeal(bounded(t), "lock/"+t.Name())
 	require.NoError(t, err)
 	return s
 }

@@ -18,32 +18,34 @@ type Request struct {
 	Else  []clientv3.Op // reads that show why a compare failed
 
 	// etcd evaluates all compares of a transaction before it applies any write. So writes on one lock go in separate
-	// transactions, unless Common or Independent says that they can share one.
+	// transactions, unless SharedPut or MayShareTxn says that they can share one.
 	//
-	// Common is an operation that all writes under the same claim have in common, such as the put of its fence. These
-	// writes must compare nothing but the claim. They are merged into one write that has the operation only once,
+	// SharedPut is the put that all writes under the same claim have in common, which is that of the fence. These
+	// writes must compare nothing but the claim. They are merged into one write that has the put only once,
 	// because etcd refuses a transaction that puts a key twice.
-	Common *clientv3.Op
-	// Independent means that no earlier write of the session can change the result of this write's compares,
+	SharedPut *clientv3.Op
+	// MayShareTxn means that no earlier write of the session can change the result of this write's compares,
 	// so it can follow them in the same transaction. That is how a lock is released and reacquired in one
 	// commit.
-	Independent bool
+	MayShareTxn bool
 	// Enqueues means that the write puts a claim. Two claims on one lock never share a transaction, since
 	// they would have the same token.
 	Enqueues bool
-	// Optimistic means that the write's compares often fail. It is never sent in the flat form, in which a failed
+	// MayConflict means that the write's compares often fail. It is never sent in the flat form, in which a failed
 	// compare costs a second round trip.
-	Optimistic bool
+	MayConflict bool
 }
 
 // Result is the outcome of a [Write].
 type Result struct {
 	Applied   bool             // whether the compares held
 	Revision  int64            // the store's revision when the write was decided
-	Responses []*pb.ResponseOp // the answers to Then or Else; nil if they were lost
+	Responses []*pb.ResponseOp // the answers to Then or Else; nil if they were lost, or if the member sent only a revision
 	Err       error
 
-	uncontended bool // the member sent only a revision: the write was applied, and put no claim behind another
+	// uncontended means that the member answered with only a revision. The write was applied, and if it put a claim,
+	// no other claim was ahead of that one.
+	uncontended bool
 }
 
 // Write is one transaction of a session, on its way through the committer. The caller must not change the
@@ -52,14 +54,14 @@ type Write struct {
 	Request
 	Result
 
-	// short takes the place of If and Then in a write that puts one exclusive claim, or deletes a claim. Its fields for
-	// the seal are filled in when it is sent.
+	// short is the write in an abbreviated form, which has only its keys and values. It takes the place of If and Then
+	// in a write that puts one exclusive claim, or deletes a claim. Its fields for the seal are filled in when it is sent.
 	short *txnstream.ShortTxn
 
 	done         chan struct{}
-	sealLocation string      // the first seal's location; set only by Committer.Begin, whose write does nothing else
+	sealLocation string      // the first seal's location; set only by EnsureSeal, whose write does nothing else
 	notFlat      bool        // the write's compares have failed in the flat form
-	stuck        bool        // the write has gone unanswered for stuckTime
+	timedOutOnce bool        // the write has gone unanswered for stuckTime
 	onDone       func()      // called when the outcome is known, before done is closed
 	awaited      atomic.Bool // a caller is waiting for the outcome
 }

@@ -94,8 +94,8 @@ func mayNameUser(value []byte) bool {
 
 // SealValue is the value of a seal: "<name>", or "<name>@<user>" once a member has stamped it.
 type SealValue struct {
-	Name string // identifies the transaction that put the seal; random ASCII letters and digits
-	User string // who sent that transaction, as in [ClaimValue]; safe to print
+	TxnID string // identifies the transaction that put the seal; random ASCII letters and digits
+	User  string // who sent that transaction, as in [ClaimValue]; safe to print
 }
 
 // ParseSeal parses a key of the type [SealKey] and its value. It returns the zero SealValue for the other keys under a
@@ -103,23 +103,23 @@ type SealValue struct {
 // deduplication slots of a remote session. The exception is a slot whose request has been released, which has the form
 // of a seal so that it names the user who released it.
 func ParseSeal(key string, value []byte, lease int64) SealValue {
-	name, user, ok := cutSeal(value)
+	txnID, user, ok := cutSeal(value)
 	if !ok || strings.HasSuffix(key, SealUserSuffix) {
 		return SealValue{}
 	}
 	if lease == 0 { // see Stamp
 		user = nil
 	}
-	return SealValue{Name: string(name), User: printable(string(user))}
+	return SealValue{TxnID: string(txnID), User: printable(string(user))}
 }
 
 // cutSeal splits the value of a seal. It rejects the value of a mark (which is empty) and of a slot in use (which contains a space).
-func cutSeal(value []byte) (name, user []byte, ok bool) {
-	name, user, _ = bytes.Cut(value, []byte{'@'})
-	for _, c := range name {
+func cutSeal(value []byte) (txnID, user []byte, ok bool) {
+	txnID, user, _ = bytes.Cut(value, []byte{'@'})
+	for _, c := range txnID {
 		if (c < 'A' || c > 'Z') && (c < 'a' || c > 'z') && (c < '0' || c > '9') {
 			return nil, nil, false
 		}
 	}
-	return name, user, len(name) > 0
+	return txnID, user, len(txnID) > 0
 }

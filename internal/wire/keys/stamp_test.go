@@ -77,7 +77,7 @@ func FuzzStamp(f *testing.F) {
 			}
 
 			sent.User = claim.User
-			if claim.Encode() != sent.Encode() || seal.Name != keys.ParseSeal(someSeal, value, 1).Name {
+			if claim.Encode() != sent.Encode() || seal.TxnID != keys.ParseSeal(someSeal, value, 1).TxnID {
 				t.Errorf("got %+v and %+v, want only the user to change", claim, seal)
 			}
 		}
