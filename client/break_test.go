@@ -238,7 +238,7 @@ func TestBreakWhileTheFenceMoves(t *testing.T) {
 		f.Set(1, claimDelete("orders"), grpcfault.Before(func(grpcfault.Request) {
 			var err error
 			if higher {
-				want = keys.Claimed(1 << 60)
+				want = keys.FenceValueOf(1 << 60)
 				_, err = etcd.Put(context.Background(), "fencelock/fence/orders", string(want))
 			} else {
 				err = put(held)

@@ -302,7 +302,7 @@ func TestEachFenceOfASetGetsItsOwnToken(t *testing.T) {
 	require.NoError(t, set.Update(bounded(t), move("a", "b")))
 
 	for _, l := range set {
-		if got, want := fenceOf(t, f.etcd, l.Name()), keys.Claimed(l.Token()); got != want {
+		if got, want := fenceOf(t, f.etcd, l.Name()), keys.FenceValueOf(l.Token()); got != want {
 			t.Errorf("the fence of %s is %q, want %q", l.Name(), got, want)
 		}
 	}

@@ -46,7 +46,7 @@ func putAll(t *testing.T, etcd *clientv3.Client, values map[string]string) {
 // scan took. On a busy machine with -race, a scan takes seconds.
 const sweepTimeout = 5 * time.Minute
 
-var oldFence = string(keys.Claimed(1))
+var oldFence = string(keys.FenceValueOf(1))
 
 // The leader removes the keys that unused locks have left behind, in any namespace, and nothing else.
 // This also works with authentication on.
@@ -67,7 +67,7 @@ func TestSweep(t *testing.T) {
 		"app/fence/fence/c": oldFence, "app/fence/lock/c/@/1-0": "{}",
 
 		// fencelock has not written these.
-		"garden/fence/north": "oak", "garden/fence/south": string(keys.Claimed(1 << 60)), "garden/fence/west/@/gate": "",
+		"garden/fence/north": "oak", "garden/fence/south": string(keys.FenceValueOf(1 << 60)), "garden/fence/west/@/gate": "",
 		"railway/semaphore/7/limit": "80", "railway/semaphore/8/@limit": "slow",
 	}
 	putAll(t, etcd, kept)

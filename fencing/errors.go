@@ -33,9 +33,9 @@ var (
 	ErrWrongGuard = errors.New("sequencer of another lock")
 
 	// ErrFenceLost means that the resource has lost data that this holder previously read or wrote,
-	// for example in a failover, an eviction, a restore or a delete. An older holder may have been
-	// admitted since. The operation wrote nothing, and the holder's later operations are refused too.
-	// Take the lock again, and check the data.
+	// for example in a failover, an eviction, a restore or a delete. Its fence has reverted to an
+	// earlier state, so an older holder may have been admitted since. The operation wrote nothing,
+	// and the holder's later operations are refused too. Take the lock again, and check the data.
 	ErrFenceLost = errors.New("the fence has gone back")
 
 	// ErrUncertain means that the operation may or may not have been applied: no response proved

@@ -39,7 +39,7 @@ func newFixture(t *testing.T) fixture {
 		t.Fatal(err)
 	}
 
-	fence := string(keys.Claimed(7))
+	fence := string(keys.FenceValueOf(7))
 	var fix fixture
 	put(t, etcd, "fencelock/kv/a/@/x", "old")
 	fix.kept = put(t, etcd, "fencelock/kv/a/@/x", "new")
@@ -175,7 +175,7 @@ func wantEdited(t *testing.T, etcd *clientv3.Client, fix fixture) {
 	closed := string(keys.Closed(floor))
 	want := []string{
 		"fencelock/fence/a=" + closed + fmt.Sprintf("@%d", int64(floor)),
-		"fencelock/kv/a/@/fence/b=" + string(keys.Claimed(7)) + "@0",
+		"fencelock/kv/a/@/fence/b=" + string(keys.FenceValueOf(7)) + "@0",
 		fmt.Sprintf("fencelock/kv/a/@/x=new@%d", fix.kept),
 		"fencelock/semaphore/s/@limit=3@0",
 		"last=@0",

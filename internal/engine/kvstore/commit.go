@@ -44,7 +44,7 @@ func Commit(ctx context.Context, c *core.Core, batches []Batch) (revision int64,
 		return 0, err
 	}
 
-	var set Set
+	var handles Handles
 	var writes []write
 	for _, batch := range batches {
 		h, err := NewDelegated(c, batch.Sequencer)
@@ -52,17 +52,17 @@ func Commit(ctx context.Context, c *core.Core, batches []Batch) (revision int64,
 			return 0, err
 		}
 
-		w := write{op: "commit", ifFence: batch.FenceRevision}
+		w := write{op: "commit", wantFenceRevision: batch.FenceRevision}
 		for _, change := range batch.Changes {
 			w.ops = append(w.ops, h.records.apply(change))
 		}
-		set = append(set, h)
+		handles = append(handles, h)
 		writes = append(writes, w)
 	}
 
-	resp, err := set.write(ctx, writes...)
+	resp, err := handles.write(ctx, writes...)
 	if errors.Is(err, rpctypes.ErrPermissionDenied) && !errors.Is(err, fencing.ErrUncertain) && LockOf(err) == "" {
-		err = set.findDeniedLock(ctx, writes, err)
+		err = handles.findDeniedLock(ctx, writes, err)
 	}
 	return resp.Revision, err
 }
@@ -106,12 +106,12 @@ func CheckCommit(batches []Batch) error {
 // findDeniedLock blames a denial on the lock whose records the user may read but not write, because etcd does not
 // say which key it has denied. It sends each lock's write alone, with a fence revision that can never match.
 // etcd checks the permissions of a transaction whether or not its compares hold.
-func (s Set) findDeniedLock(ctx context.Context, writes []write, denial error) error {
+func (s Handles) findDeniedLock(ctx context.Context, writes []write, denial error) error {
 	for i, h := range s {
 		probe := writes[i]
-		probe.ifFence = math.MaxInt64
+		probe.wantFenceRevision = math.MaxInt64
 
-		_, err := sendWrite(ctx, h.core, Set{h}.requestFor(probe))
+		_, err := sendWrite(ctx, h.core, Handles{h}.requestFor(probe))
 		switch {
 		case errors.Is(err, rpctypes.ErrPermissionDenied):
 			return s.blame(h, denial)

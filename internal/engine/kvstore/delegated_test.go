@@ -23,7 +23,7 @@ func TestDelegatedSequencerOfTheHolderWorks(t *testing.T) {
 	a := s.hold()
 	s.hold() // another client waits
 	mustPut(t, a.delegated(), "k", "1")
-	if got, want := s.fence(), keys.Claimed(a.token); got != want {
+	if got, want := s.fence(), keys.FenceValueOf(a.token); got != want {
 		t.Errorf("fence is %s, want %s", got, want)
 	}
 }

@@ -1,13 +1,25 @@
 // Package kvstore is the fenced key-value store: records in etcd that only the holder of a lock can read and write.
 // It implements the interfaces of package [kv].
 //
-// [KV.Put] in kv.go describes a change, and [Set.write] in write.go carries it out: requestFor builds the transaction, and
-// commit hands it to the session's committer. Reads are in fence.go, and refusal.go explains a compare that has failed.
+// # The path of a write
 //
-// # A live claim is the fence
+// A holder's [KV.Put] passes through these layers:
+//
+//	kvstore      Handles.write (write.go) builds the transaction, and the function commit (send.go) submits it
+//	session      stays open until the write has an outcome
+//	sessiontxn   batches it with the session's other writes, and adds the seal so that it is applied at most once
+//	conn         sends it on the stream to a member, and sends a duplicate to another if the answer is late
+//	the member   reads it from the stream (cluster/stream.go), and runs the interceptors in cluster/start.go,
+//	             which check the member's state and the caller's rights, and merge concurrent transactions
+//	etcd         commits it through Raft, evaluates the compares, and applies it
+//
+// Reads are in fence.go, and refusal.go explains a compare that has failed. The file commit.go is not on this path: it
+// has [Commit], a write under the sequencers of several locks.
+//
+// # The compare on the claim does the fencing
 //
 // The first claim in a lock's queue stays first until it is deleted, and only then can
-// the next client hold the lock. So every operation compares that its claim exists, in
+// the next client hold the lock. So every operation checks that its claim exists, in
 // the same transaction that reads or writes:
 //
 //	If    CreateRevision(claim) = token
@@ -16,25 +28,26 @@
 //
 // Therefore the operations of different holders never overlap: once a newer holder has
 // been granted the lock, an older one can neither write nor read. A handle's first operation
-// also compares that no claim is ahead of its own. Reads need no entry in the Raft log.
+// also checks that no claim is ahead of its own. Reads need no entry in the Raft log.
 //
 // If the compare fails, the Else branch shows why. [fencing.StaleError] names the newer
 // token, found in the queue or in the fence. [fencing.ErrNotHeld] means that there is
 // none: the claim was released, broken, or ended with its session.
 //
-// # The fence's revision
+// # The fence key versions the records
 //
-// Every write puts the fence, a key with the highest token that has written. So the fence's mod
-// revision is a version of all records behind the lock, and a write can be made to depend on it.
+// Every write also puts a key called the fence, which has the highest token that has written. That key is not what
+// stops a former holder. Its value explains refusals, and its mod revision is a version of all records behind the lock,
+// so a write can be made to depend on it.
 // That one compare has four uses:
 //
 //   - [KV.PutIf] and [KV.DeleteIf] offer it to callers whose requests may be duplicated.
 //   - A [Tx] commits only if nothing was written since it first read. An owned handle's Tx compares
 //     the records that it has read instead, unless there are too many; see readset.go.
-//   - [UpdateUnlocked] does the same without a claim, and compares that the queue is empty instead.
+//   - [UpdateUnlocked] does the same without a claim, and checks that the queue is empty instead.
 //   - A delegated handle makes each of its writes depend on it.
 //
-// An update of several locks, a [Set], is the same transaction with the compares of all the locks. Each of its reads
+// An update of several locks is the same transaction with the compares of all their [Handles]. Each of its reads
 // also fetches all their fences, so that the update sees a consistent state even if it never commits.
 //
 // A delete puts the fence like any other write, so a full store refuses it. Only a purge makes room there.

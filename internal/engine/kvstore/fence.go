@@ -11,13 +11,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// A Set is the handles that one transaction works under: the owned handles of locks that one session holds together, or
-// delegated handles. The transaction succeeds only if all their claims hold. An operation on a single handle, such as
-// [KV.Put], uses a Set of one.
-type Set []*KV
+// Handles lists the handles that take part in one transaction, one for each lock. Either all of them are owned and
+// belong to one session, or all are delegated. The transaction succeeds only if every claim holds its lock. For an
+// operation on a single handle, such as [KV.Put], the list has one element.
+type Handles []*KV
 
 // String lists the sequencers, for messages.
-func (s Set) String() string {
+func (s Handles) String() string {
 	sequencers := make([]string, len(s))
 	for i, h := range s {
 		sequencers[i] = h.seq.String()
@@ -25,28 +25,28 @@ func (s Set) String() string {
 	return strings.Join(sequencers, " and ")
 }
 
-// ifHolder returns compares that hold only while the handle's claim holds the lock and, unless ifFence is AnyRevision,
-// while the fence has that revision.
+// ifHolder returns compares that succeed only while the handle's claim holds the lock. Unless wantFenceRevision is
+// AnyRevision, the fence must also have that revision.
 //
 // A waiter's claim exists too, so at first the compares also require that no claim is ahead. Once an operation has
 // succeeded, they no longer need to, because new claims can only join the end of the queue.
-func (h *KV) ifHolder(ifFence int64) []clientv3.Cmp {
+func (h *KV) ifHolder(wantFenceRevision int64) []clientv3.Cmp {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
 	token := int64(h.seq.Token)
 	compares := []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(h.claim), "=", token)}
-	if !h.first { // every key in the queue is at least as new as the claim
+	if !h.knownHead { // every key in the queue is at least as new as the claim
 		compares = append(compares, clientv3.Compare(clientv3.CreateRevision(h.queue()), ">", token-1).WithPrefix())
 	}
-	if ifFence != AnyRevision {
-		compares = append(compares, modRevisionIs(h.fenceKey(), ifFence))
+	if wantFenceRevision != AnyRevision {
+		compares = append(compares, modRevisionIs(h.fenceKey(), wantFenceRevision))
 	}
 	return compares
 }
 
 // read is like fetch, but also reports a refusal.
-func (s Set) read(ctx context.Context, op string, reads ...clientv3.Op) (response, error) {
+func (s Handles) read(ctx context.Context, op string, reads ...clientv3.Op) (response, error) {
 	resp, err := s.fetch(ctx, op, reads...)
 	s.reportRefusal(ctx, err)
 	return resp, err
@@ -54,14 +54,14 @@ func (s Set) read(ctx context.Context, op string, reads ...clientv3.Op) (respons
 
 // fetch performs the reads in a transaction that requires all claims to hold. It also reads each lock's fence key, and
 // appends those to the results.
-func (s Set) fetch(ctx context.Context, op string, reads ...clientv3.Op) (resp response, err error) {
+func (s Handles) fetch(ctx context.Context, op string, reads ...clientv3.Op) (resp response, err error) {
 	req := s.request(op, slices.Clip(reads)...)
 	for _, h := range s {
 		if err := h.prepare(ctx, op); err != nil {
 			return response{}, err
 		}
 		req.If = append(req.If, h.ifHolder(AnyRevision)...)
-		req.Else = append(req.Else, h.getState()...)
+		req.Else = append(req.Else, h.refusalReads()...)
 
 		// The fence is read even if nothing else is: etcd answers a transaction that only compares
 		// without a quorum, even on a member that is cut off.
@@ -77,24 +77,24 @@ func (s Set) fetch(ctx context.Context, op string, reads ...clientv3.Op) (resp r
 	}
 
 	for i, h := range s {
-		h.admitted(resp.Revision, resp.first(len(reads)+i).GetModRevision())
+		h.noteHeld(resp.Revision, resp.first(len(reads)+i).GetModRevision())
 	}
 	return resp, nil
 }
 
-// admitted records that an operation has found the claim holding the lock at a revision, and what the fence's mod
+// noteHeld records that an operation has found the claim holding the lock at a revision, and what the fence's mod
 // revision was then. Concurrent operations may return out of order, so only the latest revision counts.
-func (h *KV) admitted(revision, fence int64) {
+func (h *KV) noteHeld(revision, fence int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.first = true
-	if revision >= h.alive {
-		h.alive, h.fence = revision, fence
+	h.knownHead = true
+	if revision >= h.heldAtRevision {
+		h.heldAtRevision, h.fence = revision, fence
 	}
 }
 
 // held returns nil unless one of the locks is known to have ended. A delegated handle never knows.
-func (s Set) held() error {
+func (s Handles) held() error {
 	for _, h := range s {
 		if h.lockState == nil {
 			continue
@@ -107,7 +107,7 @@ func (s Set) held() error {
 }
 
 // checkHeld fails if one of the locks is known to be lost or ctx has ended. It sends no request.
-func (s Set) checkHeld(ctx context.Context, op string) error {
+func (s Handles) checkHeld(ctx context.Context, op string) error {
 	if err := cmp.Or(s.held(), ctx.Err()); err != nil {
 		return fmt.Errorf("%s of %s: %w", op, s, err)
 	}
@@ -116,7 +116,7 @@ func (s Set) checkHeld(ctx context.Context, op string) error {
 
 // prepare runs the checks that must precede an operation.
 func (h *KV) prepare(ctx context.Context, op string) error {
-	if err := (Set{h}).checkHeld(ctx, op); err != nil || h.delegate == nil {
+	if err := (Handles{h}).checkHeld(ctx, op); err != nil || h.delegate == nil {
 		return err
 	}
 	if err := h.delegate.prepare(ctx, op); err != nil {
@@ -126,7 +126,7 @@ func (h *KV) prepare(ctx context.Context, op string) error {
 }
 
 // request returns a request without any condition.
-func (s Set) request(op string, ops ...clientv3.Op) request {
+func (s Handles) request(op string, ops ...clientv3.Op) request {
 	return request{Op: fmt.Sprintf("%s of %s", op, s), Locks: s.locks(), Then: ops}
 }
 

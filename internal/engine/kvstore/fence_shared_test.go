@@ -50,7 +50,7 @@ func TestSharedReadersDoNotFenceEachOther(t *testing.T) {
 	read("the third", young)
 	read("the second", middle)
 
-	if got, want := s.fence(), keys.Claimed(writer.token); got != want {
+	if got, want := s.fence(), keys.FenceValueOf(writer.token); got != want {
 		t.Errorf("readers moved the fence to %s, want %s", got, want)
 	}
 	for what, operate := range readOperations() { // the reader has left
@@ -125,7 +125,7 @@ func TestExclusiveHolderFencesReadersBefore(t *testing.T) {
 	second.end()
 	writer := s.lock()
 	mustPut(t, writer.owned, "k", "1")
-	if got, want := s.fence(), keys.Claimed(writer.token); got != want {
+	if got, want := s.fence(), keys.FenceValueOf(writer.token); got != want {
 		t.Errorf("fence %s, want %s", got, want)
 	}
 
@@ -135,7 +135,7 @@ func TestExclusiveHolderFencesReadersBefore(t *testing.T) {
 			t.Errorf("%s of a reader that comes late: got %v, want ErrStale", what, err)
 		}
 	}
-	if got, want := s.fence(), keys.Claimed(writer.token); got != want {
+	if got, want := s.fence(), keys.FenceValueOf(writer.token); got != want {
 		t.Errorf("readers moved the fence to %s, want %s", got, want)
 	}
 }

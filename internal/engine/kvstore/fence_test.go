@@ -241,7 +241,7 @@ func TestDeletingEverythingKeepsTheFence(t *testing.T) {
 		t.Errorf("delete again: %v, %v, want false", deleted, err)
 	}
 
-	if got, want := s.fence(), keys.Claimed(a.token); got != want {
+	if got, want := s.fence(), keys.FenceValueOf(a.token); got != want {
 		t.Errorf("fence is %s, want %s", got, want)
 	}
 }

@@ -31,15 +31,16 @@ func (h *KV) state(claim clientv3.Op) []clientv3.Op {
 	return reads
 }
 
-// getState returns the reads of the lock's state for a handle that knows its claim.
-func (h *KV) getState() []clientv3.Op {
+// refusalReads returns the reads for a transaction's Else branch, which show why it was refused. The handle must know
+// its claim.
+func (h *KV) refusalReads() []clientv3.Op {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.state(clientv3.OpGet(h.claim))
 }
 
 // stateOf returns the part of an Else branch's results that is the state of the i-th lock.
-func (s Set) stateOf(i int, states response) response {
+func (s Handles) stateOf(i int, states response) response {
 	each := len(states.Results) / len(s)
 	states.Results = states.Results[i*each:]
 	return states
@@ -47,7 +48,7 @@ func (s Set) stateOf(i int, states response) response {
 
 // refusal returns why the compares of a fenced request did not hold, given the state of each lock. If every claim still
 // holds, a condition on the fence's revision or on a record must have failed, which is a conflict.
-func (s Set) refusal(ctx context.Context, op string, states response) error {
+func (s Handles) refusal(ctx context.Context, op string, states response) error {
 	for i, h := range s {
 		if err := h.checkState(ctx, s.stateOf(i, states)); err != nil {
 			return fmt.Errorf("%s: %w", op, s.blame(h, err))
@@ -57,14 +58,14 @@ func (s Set) refusal(ctx context.Context, op string, states response) error {
 }
 
 // blame marks an error as caused by one handle. If there are others, the message names its lock.
-func (s Set) blame(h *KV, err error) error {
+func (s Handles) blame(h *KV, err error) error {
 	if len(s) > 1 {
 		err = fmt.Errorf("lock %q: %w", h.seq.Lock, err)
 	}
 	return handleError{h, err}
 }
 
-// handleError is an error that concerns one handle of a Set.
+// handleError is an error that concerns one particular handle of a transaction.
 type handleError struct {
 	handle *KV
 	err    error
@@ -82,14 +83,15 @@ func LockOf(err error) string {
 }
 
 // refusedHandle returns the handle that a refusal concerns.
-func (s Set) refusedHandle(refusal error) *KV {
+func (s Handles) refusedHandle(refusal error) *KV {
 	if e, ok := errors.AsType[handleError](refusal); ok {
 		return e.handle
 	}
 	return s[0]
 }
 
-// checkState returns nil if the handle's claim holds the lock.
+// checkState returns nil if the handle's claim holds the lock. A StaleError calls that lock the guard, because it
+// guards the records.
 func (h *KV) checkState(ctx context.Context, state response) error {
 	token := h.seq.Token
 	head := state.first(stateHead)
@@ -135,7 +137,7 @@ func (h *KV) overtakenBy(fence, head *mvccpb.KeyValue) (highest fencing.Token, e
 		if err != nil {
 			return 0, err
 		}
-		if value > keys.Claimed(h.seq.Token) {
+		if value > keys.FenceValueOf(h.seq.Token) {
 			highest = value.Token()
 		}
 	}
@@ -149,7 +151,7 @@ func (h *KV) overtakenBy(fence, head *mvccpb.KeyValue) (highest fencing.Token, e
 }
 
 // reportRefusal tells the client's observer if err is a refusal by the fence.
-func (s Set) reportRefusal(ctx context.Context, err error) {
+func (s Handles) reportRefusal(ctx context.Context, err error) {
 	if isRefusal(err) {
 		h := s.refusedHandle(err)
 		h.core.Refused(ctx, h.seq, err)
@@ -164,7 +166,7 @@ func isRefusal(err error) bool {
 // so nothing is put if the key already has that token.
 func (h *KV) recordRefusal(ctx context.Context) {
 	key, token := h.core.Space.Refused(h.seq.Lock), h.seq.Token.String()
-	req := Set{h}.request("record a refusal")
+	req := Handles{h}.request("record a refusal")
 	req.If = []clientv3.Cmp{clientv3.Compare(clientv3.Value(key), "=", token)}
 	req.Else = []clientv3.Op{clientv3.OpPut(key, token)}
 	_, _ = sendWrite(ctx, h.core, req) // best effort; the write is refused either way

@@ -22,7 +22,7 @@ func (h *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[kv.Record
 
 		// The fence admits this read at some revision, and all pages are then read at that revision.
 		op := describe("list", prefix)
-		admitted, err := Set{h}.read(ctx, op)
+		admitted, err := Handles{h}.read(ctx, op)
 		if err != nil {
 			yield(kv.Record{}, err)
 			return
@@ -37,7 +37,7 @@ func (h *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[kv.Record
 		}
 
 		get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
-			resp, err := sendRead(ctx, h.core, Set{h}.request(op, page))
+			resp, err := sendRead(ctx, h.core, Handles{h}.request(op, page))
 			if err != nil {
 				return nil, err
 			}

@@ -13,17 +13,18 @@ import (
 
 // write is a change to the records of one lock.
 type write struct {
-	op        string         // describes the write in errors
-	ifFence   int64          // the revision that the fence must have, or AnyRevision
-	ifRecords []clientv3.Cmp // further conditions, for an owned handle
-	ops       []clientv3.Op
+	op                string         // describes the write in errors
+	wantFenceRevision int64          // the revision that the fence must have, or AnyRevision
+	ifRecords         []clientv3.Cmp // further conditions, for an owned handle
+	ops               []clientv3.Op
 }
 
-// write applies one write for each handle, all in one transaction. The results begin with those of the first write.
-func (s Set) write(ctx context.Context, writes ...write) (resp response, err error) {
+// write applies writes[i] under the lock of s[i], all in one transaction. The response has the results of the
+// operations in the same order, so a caller with a single write finds its results from index 0 on.
+func (s Handles) write(ctx context.Context, writes ...write) (resp response, err error) {
 	first := s[0]
 	if first.shared {
-		return response{}, fmt.Errorf("%s behind %q: %w: a shared holder has none, and can only read: take the lock exclusively",
+		return response{}, fmt.Errorf("%s behind %q: %w: a shared holder has no token, and can only read: take the lock exclusively",
 			writes[0].op, first.seq.Lock, fencing.ErrMissing)
 	}
 	if err := s.checkHeld(ctx, writes[0].op); err != nil {
@@ -47,23 +48,26 @@ func (s Set) write(ctx context.Context, writes ...write) (resp response, err err
 //	If    CreateRevision(claim) = token, and no claim is ahead
 //	Then  the write's operations, Put fence = token
 //	Else  Get fence, Get claim, Get the head of the queue
-func (s Set) requestFor(writes ...write) request {
+//
+// This is the logical form. The check that no claim is ahead is dropped after the handle's first success, and a session
+// adds the compare and the put of its seal.
+func (s Handles) requestFor(writes ...write) request {
 	req := s.request(writes[0].op)
 	for i, h := range s {
 		w := writes[i]
-		putFence := clientv3.OpPut(h.fenceKey(), string(keys.Claimed(h.seq.Token)))
+		putFence := clientv3.OpPut(h.fenceKey(), string(keys.FenceValueOf(h.seq.Token)))
 
-		req.If = slices.Concat(req.If, h.ifHolder(w.ifFence), w.ifRecords)
+		req.If = slices.Concat(req.If, h.ifHolder(w.wantFenceRevision), w.ifRecords)
 		req.Then = slices.Concat(req.Then, w.ops, []clientv3.Op{putFence})
-		req.Else = append(req.Else, h.getState()...)
+		req.Else = append(req.Else, h.refusalReads()...)
 	}
 
-	req.Groupable = len(s) == 1 && writes[0].ifFence == AnyRevision && len(writes[0].ifRecords) == 0
+	req.SharesFencePut = len(s) == 1 && writes[0].wantFenceRevision == AnyRevision && len(writes[0].ifRecords) == 0
 	return req
 }
 
 // writeOwned commits a request through the session of the handles' locks, within the request timeout.
-func (s Set) writeOwned(ctx context.Context, req request) (response, error) {
+func (s Handles) writeOwned(ctx context.Context, req request) (response, error) {
 	limited, cancel := s[0].core.Conn.WithTimeout(ctx)
 	defer cancel()
 
@@ -75,10 +79,10 @@ func (s Set) writeOwned(ctx context.Context, req request) (response, error) {
 }
 
 // interpret returns the response to a fenced write if it was applied, and otherwise the reason why it was not.
-func (s Set) interpret(ctx context.Context, req request, resp response) (_ response, err error) {
+func (s Handles) interpret(ctx context.Context, req request, resp response) (_ response, err error) {
 	if resp.Succeeded {
 		for _, h := range s {
-			h.admitted(resp.Revision, resp.Revision)
+			h.noteHeld(resp.Revision, resp.Revision)
 		}
 		return resp, nil
 	}
@@ -92,9 +96,9 @@ func (s Set) interpret(ctx context.Context, req request, resp response) (_ respo
 	return response{}, s.refusal(ctx, req.Op, resp)
 }
 
-// recordWrite records the result of a write. A success counts as progress, so a holder that keeps writing is not taken
-// for hung. A refused token is stored beside the fence, where operators can see it.
-func (s Set) recordWrite(ctx context.Context, err error) {
+// recordWrite records the result of a write. A success counts as progress, so a holder that keeps writing does not
+// appear to hang. A refused token is stored beside the fence, where operators can see it.
+func (s Handles) recordWrite(ctx context.Context, err error) {
 	if err == nil {
 		fencing.Progress(ctx)
 		for _, h := range s {

@@ -22,18 +22,18 @@ const (
 	hexDigits  = 16
 )
 
-// Claimed returns the value that the exclusive holder of token t puts.
-func Claimed(t fencing.Token) FenceValue { return FenceValue(fmt.Sprintf("%016x", int64(t))) }
+// FenceValueOf returns the value that the exclusive holder of token t puts.
+func FenceValueOf(t fencing.Token) FenceValue { return FenceValue(fmt.Sprintf("%016x", int64(t))) }
 
 // Closed returns the value that refuses token t and everything below it.
-func Closed(t fencing.Token) FenceValue { return Claimed(t) + closedMark }
+func Closed(t fencing.Token) FenceValue { return FenceValueOf(t) + closedMark }
 
-// ParseFence parses a fence's value. It returns an error for a value that this protocol never
-// writes, so an unreadable fence refuses every write.
+// ParseFence parses a fence's value. It returns an error for a value that this protocol never writes.
+// A holder's Put neither reads nor compares the value, so it simply overwrites a fence that cannot be parsed.
 func ParseFence(value string) (FenceValue, error) {
 	digits := strings.TrimSuffix(value, closedMark)
 	n, err := strconv.ParseInt(digits, 16, 64)
-	if err != nil || n <= 0 || len(digits) != hexDigits || string(Claimed(fencing.Token(n))) != digits {
+	if err != nil || n <= 0 || len(digits) != hexDigits || string(FenceValueOf(fencing.Token(n))) != digits {
 		return "", fmt.Errorf("fence holds %s, which is no fence value: it was written by something other than fencelock", show(value))
 	}
 	return FenceValue(value), nil

@@ -12,8 +12,8 @@ import (
 func TestFenceValuesAreOrderedAsBytes(t *testing.T) {
 	const big = fencing.Token(1<<53 + 1)
 	rising := []keys.FenceValue{
-		"", keys.Claimed(1), keys.Closed(1), keys.Claimed(2), keys.Claimed(15), keys.Claimed(16), keys.Closed(255),
-		keys.Claimed(256), keys.Claimed(big - 1), keys.Closed(big - 1), keys.Claimed(big), keys.Claimed(1<<63 - 1),
+		"", keys.FenceValueOf(1), keys.Closed(1), keys.FenceValueOf(2), keys.FenceValueOf(15), keys.FenceValueOf(16), keys.Closed(255),
+		keys.FenceValueOf(256), keys.FenceValueOf(big - 1), keys.Closed(big - 1), keys.FenceValueOf(big), keys.FenceValueOf(1<<63 - 1),
 	}
 	if !slices.IsSorted(rising) {
 		t.Errorf("not rising: %q", rising)
@@ -60,7 +60,7 @@ func FuzzParseFence(f *testing.F) {
 		}
 
 		token := fence.Token()
-		if !token.Valid() || (fence != keys.Claimed(token) && fence != keys.Closed(token)) {
+		if !token.Valid() || (fence != keys.FenceValueOf(token) && fence != keys.Closed(token)) {
 			t.Errorf("%q: got token %v, want an error", value, token)
 		}
 	})

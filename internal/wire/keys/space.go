@@ -127,7 +127,8 @@ func (s Space) Limit(name string) string { return s.prefix + "semaphore/" + name
 // Semaphores returns the prefix of all keys of all semaphores.
 func (s Space) Semaphores() string { return s.prefix + "semaphore/" }
 
-// Fence returns the key of a guard's fence, whose value is a [FenceValue].
+// Fence returns the key of a guard's fence, whose value is a [FenceValue]. A guard is the lock that protects a set
+// of records.
 func (s Space) Fence(name string) string { return s.prefix + "fence/" + name }
 
 // FenceNotes returns the prefix of the keys beside a fence: [Space.Writer] and
