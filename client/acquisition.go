@@ -22,10 +22,11 @@ const withdrawTimeout = 250 * time.Millisecond
 type acquisition struct {
 	session    *Session
 	request    request
-	localQueue *localQueue // the local queue that it has reached the head of, or nil
+	localQueue *localQueue // the local queue in which it is first, or nil
 	waited     bool        // it has had to wait for another claim, in the local queue or in etcd
-	movable    bool        // it uses the default session, and may move to the next one if that is retired
 	reserved   int         // how much it has added to Session.claims; see reserve
+
+	usesDefaultSession bool // if so, it moves to the next default session when this one is retired
 
 	claim  queue.Entry       // the claim; its token is 0 until it is known to have been put
 	value  keys.ClaimValue   // the value stored in the claim
@@ -33,9 +34,9 @@ type acquisition struct {
 	put    *sessiontxn.Write // the write that puts the claim; nil once its outcome is recorded
 }
 
-func (s *Session) newAcquisition(req request, movable bool) *acquisition {
+func (s *Session) newAcquisition(req request, usesDefaultSession bool) *acquisition {
 	q := queue.Queue{Space: s.client.core.Space, Lock: req.name, Mode: req.mode, Permits: req.permits}
-	return &acquisition{session: s, request: req, movable: movable, claim: queue.Entry{Queue: q}}
+	return &acquisition{session: s, request: req, usesDefaultSession: usesDefaultSession, claim: queue.Entry{Queue: q}}
 }
 
 func (a *acquisition) waiter() queue.Waiter {
@@ -43,8 +44,8 @@ func (a *acquisition) waiter() queue.Waiter {
 }
 
 // prepare does what must happen before the claim is put. It waits for its turn among the session's goroutines that want
-// the same lock, reserves room in the session, and builds the claim's value.
-func (a *acquisition) prepare(ctx context.Context) (err error) {
+// the same lock, reserves room in the session, makes sure that the session has a seal, and builds the claim's value.
+func (a *acquisition) prepare(ctx context.Context) error {
 	s := a.session
 	local, err := s.localQueues.enter(ctx, a.request)
 	if errors.Is(err, context.DeadlineExceeded) && a.waitedForOthers(ctx, local) {
@@ -56,13 +57,22 @@ func (a *acquisition) prepare(ctx context.Context) (err error) {
 		return err
 	}
 	a.localQueue = local
-	a.waited = local.claimedSince(time.Time{})
+	a.waited = local.everClaimed()
 
 	if err := a.reserve(); err != nil {
 		return err
 	}
-	a.value, err = s.claimValue(ctx, a.claim.Queue, a.request)
-	return err
+
+	// The session's first request creates the seal, which commits a Raft entry. The seal is the key that the session's
+	// transactions compare and rewrite, so that a duplicate is not applied (see package sessiontxn). It is stored next
+	// to that request's lock, because a user who may take the lock may also write there.
+	sealLocation, err := s.lifetime.Committer.EnsureSeal(ctx, a.claim.SealLocation())
+	if err != nil {
+		return err
+	}
+
+	a.value = s.claimValue(a.request, sealLocation)
+	return nil
 }
 
 // enqueue puts the claim, and returns its position.
@@ -118,9 +128,9 @@ func (a *acquisition) recordPut() {
 		return
 	}
 
-	// The claim was not put, so its number can be used again, with one exception. A waiting request for a lock has only
-	// one condition, that its key does not exist. If that failed, another tool has put the key. The number then stays
-	// taken, so that the next attempt chooses another key.
+	// The claim was not put, so its number is normally free again. The exception is a key that another tool has already
+	// created: its number stays taken, so that the next attempt chooses a different key. For a request that waits for a
+	// lock, a failed compare proves that case, because the write checks only that the key does not exist.
 	if keyExists := put.Err == nil && !a.request.try && a.request.mode != keys.Permit; !keyExists {
 		a.session.claimNumbers.free(a.claim.Prefix(), a.number)
 	}

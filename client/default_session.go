@@ -48,7 +48,7 @@ func (c *Client) defaultSession(ctx context.Context) (*Session, error) {
 // usableSession returns the default session if it accepts new locks, and nil otherwise.
 func (c *Client) usableSession() *Session {
 	s := c.current.Load()
-	if s == nil || s.Err() != nil || s.retire() {
+	if s == nil || s.Err() != nil || s.retireIfFull() {
 		return nil
 	}
 	return s

@@ -64,6 +64,9 @@ func (q *localQueue) claimedSince(since time.Time) bool {
 	return q.claimed || q.released.After(since)
 }
 
+// everClaimed reports whether any goroutine has put a claim since the local queue was created. q may be nil.
+func (q *localQueue) everClaimed() bool { return q.claimedSince(time.Time{}) }
+
 // enter waits until the caller is at the head of the lock's local queue, and returns that queue. The caller must then
 // call leave. If ctx ends first, enter returns ctx's error. It still returns the queue, so that the caller can find out
 // what it was waiting for, but the caller must not call leave.

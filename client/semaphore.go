@@ -16,7 +16,7 @@ type Semaphore struct {
 }
 
 // Permit is a held permit of a semaphore. It has no token and no records, but otherwise behaves like a [Lock].
-type Permit struct{ *holder }
+type Permit struct{ *heldLock }
 
 // Name returns the name of the semaphore.
 func (p *Permit) Name() string { return p.acquisition.claim.Lock }

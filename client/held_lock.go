@@ -12,9 +12,10 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// holder is the state that Lock, SharedLock and Permit have in common. It tracks one claim from the moment that it
-// holds the lock until the lock is released or lost.
-type holder struct {
+// heldLock is the state that Lock, SharedLock and Permit have in common. It tracks one claim from the moment that it
+// holds the lock until the lock is released or lost. A lock that reaches one of its time limits is called overdue, and
+// is given up; see limits.go.
+type heldLock struct {
 	session     *Session
 	acquisition *acquisition
 
@@ -23,23 +24,23 @@ type holder struct {
 	ctx    context.Context // ends with the lock
 	cancel context.CancelCauseFunc
 
-	binding core.Binding      // stored in the lock's contexts, so that ErrReentrant can be detected
+	binding core.Binding      // marks the lock's contexts as holding it, so that taking it again returns ErrReentrant
 	state   session.LockState // tracks whether the lock is still held; shared with the lock's KV
 	givenUp chan struct{}     // closed when giveUp has finished; nil if the lock has no limits
 	watched int64             // the claim's ID in the client's ClaimWatcher; guarded by session.mu
 }
 
-// newHolder returns the holder for an acquisition whose claim now holds the lock.
-func newHolder(caller context.Context, a *acquisition) *holder {
-	l := &holder{session: a.session, acquisition: a, caller: context.WithoutCancel(caller), since: time.Now()}
+// newHeldLock returns the heldLock for an acquisition whose claim now holds the lock.
+func newHeldLock(caller context.Context, a *acquisition) *heldLock {
+	l := &heldLock{session: a.session, acquisition: a, caller: context.WithoutCancel(caller), since: time.Now()}
 	l.state = session.LockState{Session: a.session.lifetime, Watchdog: watchdog.New(a.request.timeouts, a.session.client.core.Clock)}
 	l.binding.Entry = a.claim
 	l.ctx, l.cancel = context.WithCancelCause(l.binding.NewContext(context.Background()))
 	l.state.Context = l.ctx
 
 	if l.state.Watchdog != nil {
-		// The lock has a time limit. Its watchdog must hear of progress that is reported with the lock's context, and
-		// of fenced writes with the lock's token, whatever their context.
+		// The lock has a time limit. Two things must reach its watchdog: progress that is reported with the lock's
+		// context, and fenced writes with the lock's token, whatever their context.
 		var held []fencing.Sequencer
 		if a.claim.Mode == keys.Exclusive {
 			held = append(held, sequencerOf(a.claim))
@@ -53,7 +54,7 @@ func newHolder(caller context.Context, a *acquisition) *holder {
 }
 
 // claim returns the holder's own entry in the queue.
-func (l *holder) claim() Claim {
+func (l *heldLock) claim() Claim {
 	e := l.acquisition.claim
 	claim := keys.Claim{ClaimValue: l.acquisition.value, Lock: e.Lock, Key: e.Key, Token: e.Token, Lease: l.session.Lease()}.Public()
 	claim.Mode = e.Mode
@@ -63,16 +64,16 @@ func (l *holder) claim() Claim {
 // Context returns a context that is canceled when the lock ends, with the lock's Err as its cause. The context
 // carries the lock's sequencer, if there is one; see [fencing.FromContext]. If a loss is only discovered during
 // Unlock, Err reports the loss afterwards, but the context's cause still says that the lock was released.
-func (l *holder) Context() context.Context { return l.ctx }
+func (l *heldLock) Context() context.Context { return l.ctx }
 
 // Done returns a channel that is closed when the lock has ended, whether it was lost or
 // released.
-func (l *holder) Done() <-chan struct{} { return l.ctx.Done() }
+func (l *heldLock) Done() <-chan struct{} { return l.ctx.Done() }
 
 // Err returns nil while the lock is held. After that, it returns ErrLost, or ErrNotHeld if the lock was
 // released, wrapped with the reason. Err reads the clock, so its result is correct as soon as a paused process
 // resumes. However, a process can also pause right after calling Err, so only a fence can protect a write.
-func (l *holder) Err() error {
+func (l *heldLock) Err() error {
 	if l.state.Watchdog != nil {
 		l.endIfOverdue()
 	}
@@ -82,15 +83,15 @@ func (l *holder) Err() error {
 // Deadline returns the time until which the lock can be trusted if no further renewal succeeds. Each renewal
 // extends the deadline. It belongs to the session, so it does not show whether this lock has ended; use Err for
 // that.
-func (l *holder) Deadline() time.Time { return time.Now().Add(l.session.lifetime.Left()) }
+func (l *heldLock) Deadline() time.Time { return time.Now().Add(l.session.lifetime.Left()) }
 
 // TTL returns how long the lock stays taken after its holder has died, as granted by the cluster.
-func (l *holder) TTL() time.Duration { return l.session.TTL() }
+func (l *heldLock) TTL() time.Duration { return l.session.TTL() }
 
 // Bind returns a child of ctx that is canceled when the lock or permit ends, with its Err as
 // the cause. Only for an exclusive lock does the child also carry a sequencer: a shared lock
 // or a permit has none. Call cancel when the work is done.
-func (l *holder) Bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
+func (l *heldLock) Bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
 	if l.state.Watchdog != nil {
 		ctx = fencing.WithProgress(ctx, l.state.Watchdog.Advance)
 	}
@@ -98,7 +99,7 @@ func (l *holder) Bind(ctx context.Context) (bound context.Context, cancel contex
 }
 
 // bind is like Bind, but only passes on the cancellation. It adds no sequencer to ctx, and no way to report progress.
-func (l *holder) bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
+func (l *heldLock) bind(ctx context.Context) (bound context.Context, cancel context.CancelFunc) {
 	if l.state.Watchdog != nil {
 		l.endIfOverdue()
 	}
