@@ -228,7 +228,7 @@ func (a *acquisition) explain(ctx context.Context, err error) error {
 	case unanswered, conn.Transient(err), errors.Is(err, conn.ErrOverloaded):
 		return fmt.Errorf("%v: %w", req, s.conn.Unavailable())
 	}
-	return s.conn.Refused(req.String(), err)
+	return s.conn.RefusalError(req.String(), err)
 }
 
 // waitedForOthers reports whether a request that has timed out without a claim was held up by the claims of

@@ -22,12 +22,12 @@ import (
 // A full store proves nothing either: etcd applies the write that takes the store over
 // its quota, and then returns this error.
 func Certain(err error) bool {
-	return Answered(err) && !errors.Is(etcdError(err), rpctypes.ErrNoSpace)
+	return Decided(err) && !errors.Is(etcdError(err), rpctypes.ErrNoSpace)
 }
 
-// Answered reports whether err means that a write is decided: it may have been applied,
-// but it cannot be applied later.
-func Answered(err error) bool {
+// Decided reports whether err means that the outcome of a write is final: it may have been applied, but it cannot be
+// applied later. A refusal under overload does not count, because such a request is retried.
+func Decided(err error) bool {
 	if tooLarge(err) || errors.Is(err, ErrTwoClusters) {
 		return true
 	}
@@ -62,7 +62,7 @@ func etcdError(err error) error {
 // Transient reports whether the same request may succeed on another member, or a moment
 // later.
 func Transient(err error) bool {
-	if withoutPassword(err) || Answered(err) {
+	if withoutPassword(err) || Decided(err) {
 		return false
 	}
 	switch codeOf(err) {
@@ -79,10 +79,11 @@ var ErrSilent = errors.New("no answer")
 
 const overloadText = "the members are overloaded, and refuse new work for now; try again later, or see docs/operations/scaling.md"
 
-// ReadError returns the error for a request that cannot have changed anything. op describes the
-// request, as in "get balance of accounts/42". The result matches [fencing.ErrUnavailable] if no
+// NoEffectError returns the error for a request that leaves its caller nothing to be uncertain about: a read, a write
+// that was never sent, or a request that is harmless if it was applied, such as the grant or renewal of a lease. op
+// describes the request, as in "get balance of accounts/42". The result matches [fencing.ErrUnavailable] if no
 // answer came in time, the error of ctx if that has ended, and otherwise the error from etcd.
-func (c *Conn) ReadError(ctx context.Context, op string, err error) error {
+func (c *Conn) NoEffectError(ctx context.Context, op string, err error) error {
 	switch ended := CallerErr(ctx); {
 	case Overloaded(err) && ended == nil:
 		return fmt.Errorf("%s: cluster %w: %s", op, fencing.ErrUnavailable, overloadText)
@@ -109,18 +110,18 @@ func (c *Conn) ReadError(ctx context.Context, op string, err error) error {
 			"%s: cluster %w: no answer from %s (%v); is a majority of the members running and reachable?",
 			op, fencing.ErrUnavailable, c.endpoints(), err))
 	}
-	return c.Refused(op, err)
+	return c.RefusalError(op, err)
 }
 
 // WriteError returns the error for a request that may have changed something. If the request certainly had no
-// effect, the result is that of [Conn.Refused]. Otherwise it matches [fencing.ErrUncertain], and also ctx.Err if
+// effect, the result is that of [Conn.RefusalError]. Otherwise it matches [fencing.ErrUncertain], and also ctx.Err if
 // ctx has ended.
 func (c *Conn) WriteError(ctx context.Context, op string, err error) error {
 	switch ended := CallerErr(ctx); {
 	case Certain(err):
-		return c.Refused(op, err)
-	case Answered(err):
-		return fmt.Errorf("%w; it may have been applied all the same: %w", c.Refused(op, err), fencing.ErrUncertain)
+		return c.RefusalError(op, err)
+	case Decided(err):
+		return fmt.Errorf("%w; it may have been applied all the same: %w", c.RefusalError(op, err), fencing.ErrUncertain)
 	case ended != nil:
 		return c.withProxyAdvice(fmt.Errorf("%s: %w: %w before an answer came", op, fencing.ErrUncertain, ended))
 	}
@@ -129,7 +130,7 @@ func (c *Conn) WriteError(ctx context.Context, op string, err error) error {
 }
 
 // RefusedDuplicate returns the error for a write that was sent several times and refused once. It does not
-// use [Conn.Refused], whose error may match ErrUnavailable and so imply that nothing was changed.
+// use [Conn.RefusalError], whose error may match ErrUnavailable and so imply that nothing was changed.
 func RefusedDuplicate(op string, err error) error {
 	return fmt.Errorf("%s: %w: one duplicate of the request was refused (%w), but another may have been applied",
 		op, fencing.ErrUncertain, err)
@@ -148,16 +149,16 @@ func (c *Conn) Unavailable() error {
 	return c.withProxyAdvice(err)
 }
 
-// Refused returns the error for a request that a member understood and refused. It wraps
+// RefusalError returns the error for a request that a member understood and refused. It wraps
 // err, and says what to do unless an earlier call has already said so.
-func (c *Conn) Refused(op string, err error) error {
+func (c *Conn) RefusalError(op string, err error) error {
 	if errors.As(err, new(advisedError)) {
 		return fmt.Errorf("%s: %w", op, err)
 	}
 	return advisedError{c.advise(op, err)}
 }
 
-// advisedError marks a result of [Conn.Refused].
+// advisedError marks a result of [Conn.RefusalError].
 type advisedError struct{ error }
 
 func (e advisedError) Unwrap() error { return e.error }
@@ -173,7 +174,7 @@ func (c *Conn) advise(op string, err error) error {
 		return fmt.Errorf("%s: too large for one request (%w); by default, a member accepts 1.5 MiB, reads 64 MiB, "+
 			"and refuses writes of a session that holds many thousands of locks; a proxy may accept less", op, err)
 	case byLearner(err):
-		return fmt.Errorf("%s: cluster %w: only a learner answered (%w), which serves nobody before it is promoted; "+
+		return fmt.Errorf("%s: cluster %w: only a learner answered (%w), and it serves no requests until it is promoted; "+
 			"add other members to the endpoints", op, fencing.ErrUnavailable, err)
 	case withoutPassword(err):
 		return fmt.Errorf("%s: the login was refused (%w): this user has no password and authenticates with a client certificate; "+

@@ -57,7 +57,7 @@ func TestWhoEndedTheContext(t *testing.T) {
 		defer cancel()
 		<-bounded.Done()
 
-		err := c.ReadError(bounded, "get", bounded.Err())
+		err := c.NoEffectError(bounded, "get", bounded.Err())
 		if !errors.Is(err, fencing.ErrUnavailable) || errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "host:1") {
 			t.Errorf("own bound: got %v, want ErrUnavailable that names host:1", err)
 		}
@@ -69,7 +69,7 @@ func TestWhoEndedTheContext(t *testing.T) {
 		defer cancel()
 		<-bounded.Done()
 
-		if err := c.ReadError(bounded, "get", bounded.Err()); !errors.Is(err, context.DeadlineExceeded) {
+		if err := c.NoEffectError(bounded, "get", bounded.Err()); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("the user's: got %v, want DeadlineExceeded", err)
 		}
 		err = c.WriteError(bounded, "put", bounded.Err())
@@ -79,12 +79,12 @@ func TestWhoEndedTheContext(t *testing.T) {
 	})
 }
 
-// A denied TryLock passes through Refused twice: as a read of the queue, and as a request for a lock.
+// A denied TryLock passes through RefusalError twice: as a read of the queue, and as a request for a lock.
 func TestAdviceIsGivenOnce(t *testing.T) {
 	var c Conn
 	for _, refused := range []error{rpctypes.ErrPermissionDenied, rpctypes.ErrUserEmpty, rpctypes.ErrNoSpace} {
-		read := c.Refused("read its queue", refused)
-		got := c.Refused("lock", read)
+		read := c.RefusalError("read its queue", refused)
+		got := c.RefusalError("lock", read)
 		if want := "lock: " + read.Error(); got.Error() != want || !errors.Is(got, refused) {
 			t.Errorf("got %q, want %q, which matches etcd's error", got, want)
 		}
@@ -94,7 +94,7 @@ func TestAdviceIsGivenOnce(t *testing.T) {
 // A login that can never succeed does not mean that the cluster is down.
 func TestLoginWithoutAPassword(t *testing.T) {
 	refused := status.Error(codes.Unknown, "auth: authentication failed, password was given for no password user")
-	err := new(Conn).ReadError(t.Context(), "connect", refused)
+	err := new(Conn).NoEffectError(t.Context(), "connect", refused)
 	if Transient(refused) || errors.Is(err, fencing.ErrUnavailable) || !strings.Contains(err.Error(), "this user has no password") {
 		t.Errorf("got %v, want a refusal that says so", err)
 	}

@@ -83,7 +83,7 @@ func (c *Core) GrantLease(ctx context.Context, op string, ttl time.Duration) (*l
 	defer cancel()
 	granted, err := lease.Grant(ctx, c.Conn, c.Clock, ttl)
 	if err != nil {
-		return nil, c.Conn.ReadError(ctx, op, err)
+		return nil, c.Conn.NoEffectError(ctx, op, err)
 	}
 	return granted, nil
 }

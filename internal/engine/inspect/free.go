@@ -78,7 +78,7 @@ func freeLocks(ctx context.Context, c *core.Core, names []string) (free []string
 	ctx, cancel := c.Conn.WithTimeout(ctx)
 	defer cancel()
 	if err := c.PendingWrites.Wait(ctx, names...); err != nil { // a lock that this client has released must not look taken
-		return nil, c.Conn.ReadError(ctx, "wait for an earlier write", err)
+		return nil, c.Conn.NoEffectError(ctx, "wait for an earlier write", err)
 	}
 
 	for some := range slices.Chunk(names, maxQueueReads) {

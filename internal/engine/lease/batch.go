@@ -55,7 +55,7 @@ func (b *batch) renew(ctx context.Context, ids []clientv3.LeaseID) {
 	})
 
 	rest := b.unanswered(ids)
-	if len(rest) > 1 && conn.Answered(err) {
+	if len(rest) > 1 && conn.Decided(err) {
 		b.renew(ctx, rest[:len(rest)/2])
 		b.renew(ctx, rest[len(rest)/2:])
 		return

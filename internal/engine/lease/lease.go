@@ -103,7 +103,7 @@ func (l *Lease) record(sent time.Duration, outcome renewal) {
 	} else {
 		pause = min(l.backoff.Next(), (l.deadline-sent)/2) // retry sooner as the deadline approaches
 	}
-	if conn.Answered(outcome.err) { // explains later why the session ended; timeouts do not overwrite it
+	if conn.Decided(outcome.err) { // explains later why the session ended; timeouts do not overwrite it
 		l.refusal = outcome.err
 	}
 

@@ -44,7 +44,7 @@ func renewHold(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (tim
 			continue // the claim has moved, or ended
 		}
 		if err != nil {
-			return 0, c.Conn.ReadError(ctx, "renew its lease", err)
+			return 0, c.Conn.NoEffectError(ctx, "renew its lease", err)
 		}
 
 		if ttl != 0 && ttl != current.TTL {
@@ -76,7 +76,7 @@ func moveHold(ctx context.Context, c *core.Core, q queue.Queue, claim storedClai
 	op := fmt.Sprintf("change its TTL from %v to %v", from, to)
 	next, err := lease.TryGrant(ctx, c.Conn, c.Clock, to) // the claim's lease could end while Grant retries
 	if err != nil {
-		return 0, false, c.Conn.ReadError(ctx, op, err)
+		return 0, false, c.Conn.NoEffectError(ctx, op, err)
 	}
 
 	if next.TTL != from && !claim.Moving {

@@ -102,7 +102,7 @@ func RenewSession(ctx context.Context, c *core.Core, named SessionRef) (Renewal,
 		case errors.Is(err, lease.ErrGone):
 			return Renewal{}, errNoSession
 		case err != nil:
-			return Renewal{}, c.Conn.ReadError(ctx, "renew the session", err)
+			return Renewal{}, c.Conn.NoEffectError(ctx, "renew the session", err)
 		}
 
 		// Listing the claims does wait for the Raft log, and must not hold up the renewal. So a late renewal gets no list.
@@ -277,7 +277,7 @@ func findSessionLocally(ctx context.Context, c *core.Core, named SessionRef) (se
 	read := s.ifOpen(clientv3.OpGet(s.userKey(), clientv3.WithSerializable()))
 	resp, err := c.Conn.Send(ctx, conn.Policy{Renewal: true}, read)
 	if err != nil {
-		return sessionKeys{}, c.Conn.ReadError(ctx, "read the session", err)
+		return sessionKeys{}, c.Conn.NoEffectError(ctx, "read the session", err)
 	}
 	if !resp.Succeeded {
 		return sessionKeys{}, errNoSession

@@ -309,7 +309,7 @@ func (c *Committer) handleRefusal(batch []mergedWrite, refusal error) {
 		c.write(batch)
 	case errors.Is(refusal, conn.ErrOverloaded):
 		c.failBatch(batch, errors.Join(refusal, c.advanceSeal()))
-	case !conn.Answered(refusal) && !first[0].timedOutOnce: // the cluster may have been unavailable
+	case !conn.Decided(refusal) && !first[0].timedOutOnce: // the cluster may have been unavailable
 		for _, w := range slices.Concat(batch...) {
 			// sim:reached committer: a transaction is stuck
 			w.timedOutOnce = true

@@ -229,13 +229,13 @@ func (c *Committer) Wait(ctx context.Context, w *Write) error {
 func (c *Committer) Explain(ctx context.Context, op string, err error) error {
 	switch {
 	case errors.Is(err, ErrNotSent):
-		return c.conn.ReadError(ctx, op, ctx.Err())
+		return c.conn.NoEffectError(ctx, op, ctx.Err())
 	case errors.Is(err, ErrUnanswered):
 		return c.conn.WriteError(ctx, op, ctx.Err())
 	case errors.Is(err, ErrUnknown):
 		return fmt.Errorf("%s: %w: %w", op, fencing.ErrUncertain, err)
 	}
-	return c.conn.Refused(op, err)
+	return c.conn.RefusalError(op, err)
 }
 
 // withdraw takes back a write that has not been sent, and reports whether it did.

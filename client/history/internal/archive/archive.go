@@ -162,7 +162,7 @@ func (m *Members) Read(ctx context.Context, req history.Request) ([]history.Page
 	var failure error
 	var stragglers *time.Timer
 	for a := range answers {
-		if stragglers == nil && (a.Err == nil || conn.Answered(a.Err)) {
+		if stragglers == nil && (a.Err == nil || conn.Decided(a.Err)) {
 			stragglers = time.AfterFunc(grace+time.Since(began), cancel)
 			defer stragglers.Stop()
 		}
@@ -206,7 +206,7 @@ func (m *Members) explain(ctx context.Context, failure error) error {
 	if e, ok := errors.AsType[memberError](failure); ok {
 		return fmt.Errorf("%s: %w", op, m.named(e))
 	}
-	return m.conn.ReadError(ctx, op, clientv3.ContextError(ctx, failure))
+	return m.conn.NoEffectError(ctx, op, clientv3.ContextError(ctx, failure))
 }
 
 var errNoMember = status.Error(codes.Unavailable, "no member of this cluster is at its address")
@@ -214,7 +214,7 @@ var errNoMember = status.Error(codes.Unavailable, "no member of this cluster is 
 // rank orders errors by how informative they are, from an unresponsive address (lowest) to a refusal (highest).
 func rank(err error) int {
 	switch {
-	case conn.Answered(err):
+	case conn.Decided(err):
 		return 3
 	case errors.As(err, new(memberError)):
 		return 2

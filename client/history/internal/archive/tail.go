@@ -37,7 +37,7 @@ func (m *Members) Tail(ctx context.Context, req history.TailRequest) (history.Ta
 			switch {
 			case err == nil && tail.Gap == nil:
 				return tail, nil
-			case ctx.Err() != nil, conn.Answered(err), status.Code(err) == codes.InvalidArgument:
+			case ctx.Err() != nil, conn.Decided(err), status.Code(err) == codes.InvalidArgument:
 				return history.Tail{}, m.explain(ctx, err)
 			case err == nil && (gap == nil || tail.Next.Before(gap.Next)):
 				gap = &tail
