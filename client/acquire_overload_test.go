@@ -15,7 +15,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// shed refuses the transactions that only put claims, as a member does while it is behind.
+// shed refuses the transactions that only put claims, as a member does while it is overloaded.
 func shed(f *faulty) *grpcfault.Rule {
 	const locks = "fencelock/lock/new/"
 	onlyClaims := func(txn *pb.TxnRequest) bool {

@@ -72,9 +72,9 @@ func TestLocalTxnIsLimitedAndCounted(t *testing.T) {
 	ctx := t.Context()
 	wantLocal(t, ctx, m, "a large value", puts(strings.Repeat("v", 4<<20), "a"), rpctypes.ErrGRPCRequestTooLarge)
 
-	newWork := metadata.AppendToOutgoingContext(ctx, keys.RequestClass, keys.ClassNew)
+	sheddable := metadata.AppendToOutgoingContext(ctx, keys.RequestClass, keys.ClassNew)
 	relieve := m.Overload()
-	wantLocal(t, newWork, m, "new work under overload", puts("", "a"), rpctypes.ErrGRPCRequestTooManyRequests)
+	wantLocal(t, sheddable, m, "new work under overload", puts("", "a"), rpctypes.ErrGRPCRequestTooManyRequests)
 	wantLocal(t, ctx, m, "other work under overload", puts("", "a"), nil)
 	relieve()
 

@@ -57,7 +57,7 @@ func TestLocksDoNotFillTheStore(t *testing.T) {
 	const key = "other/lock/a/@/1-0"
 	claim := clientv3.OpPut(key, strings.Repeat("x", claimBytes))
 	for written := 0; written < 2*quota; <-ticker.C {
-		_, err := etcd.Txn(conn.NewWork.Label(ctx)).Then(claim).Commit()
+		_, err := etcd.Txn(conn.Sheddable.Label(ctx)).Then(claim).Commit()
 		if errors.Is(err, rpctypes.ErrTooManyRequests) {
 			refusals++
 			continue

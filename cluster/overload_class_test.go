@@ -38,7 +38,7 @@ func checkClasses(t *testing.T, endpoints []string, onStream bool) {
 		invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		md, _ := metadata.FromOutgoingContext(ctx)
 		class := strings.Join(md.Get(keys.RequestClass), "+")
-		if grpcfault.StreamedNewWork(ctx) {
+		if grpcfault.StreamedSheddable(ctx) {
 			class = "new"
 		} else if grpcfault.Streamed(ctx) {
 			class = "urgent"

@@ -23,7 +23,7 @@ func grant(t *testing.T, etcd *clientv3.Client, ttl int64) int64 {
 	return int64(granted.ID)
 }
 
-// A member that is behind refuses new leases and claims, and nothing that a holder needs.
+// A member that is overloaded refuses new leases and claims, and nothing that a holder needs.
 func TestOverloadRefusesOnlyNewWork(t *testing.T) {
 	t.Parallel()
 	c := startMonitored(t, 1, nil)
@@ -52,7 +52,7 @@ func TestOverloadRefusesOnlyNewWork(t *testing.T) {
 	}
 	claim := clientv3.OpPut("app/lock/a/@/1-0", "", clientv3.WithLease(clientv3.LeaseID(lease)))
 	require.Eventually(t, time.Minute, 10*time.Millisecond, "a claim is refused", func() bool {
-		return isRefused(conn.NewWork.Label(ctx), claim)
+		return isRefused(conn.Sheddable.Label(ctx), claim)
 	})
 	require.Eventually(t, time.Minute, 10*time.Millisecond, "a claim without a class is refused", func() bool {
 		return isRefused(ctx, claim)

@@ -170,7 +170,7 @@ func (s *txnStream) send(answer txnstream.Response) {
 func (s *txnStream) receive(ctx context.Context) error {
 	// The shedder reads a request's class from the metadata, as it does for a unary call. On a stream the class comes
 	// with each message, so there is one context for each class.
-	urgent, newWork := gate.Share(classified(ctx, keys.ClassUrgent)), gate.Share(classified(ctx, keys.ClassNew))
+	urgent, sheddable := gate.Share(classified(ctx, keys.ClassUrgent)), gate.Share(classified(ctx, keys.ClassNew))
 	var message wrapperspb.BytesValue
 
 	for {
@@ -196,8 +196,8 @@ func (s *txnStream) receive(ctx context.Context) error {
 			go s.send(txnstream.Response{ID: req.ID, Err: err})
 		case req.Renewal != nil:
 			go s.answerRenewal(ctx, req)
-		case req.NewWork:
-			go s.answer(newWork, req)
+		case req.Sheddable:
+			go s.answer(sheddable, req)
 		default:
 			go s.answer(urgent, req)
 		}
@@ -219,7 +219,7 @@ func (s *txnStream) answerRenewal(ctx context.Context, req txnstream.Request) {
 	s.send(txnstream.Response{ID: req.ID, Renewal: resp, Err: err})
 }
 
-// classified returns a copy of ctx whose incoming metadata has the given request class; see isNewWork.
+// classified returns a copy of ctx whose incoming metadata has the given request class; see isSheddable.
 func classified(ctx context.Context, class string) context.Context {
 	md, _ := metadata.FromIncomingContext(ctx) // a copy
 	md.Set(keys.RequestClass, class)

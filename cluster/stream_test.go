@@ -177,7 +177,7 @@ func TestMalformedMessageEndsItsStream(t *testing.T) {
 	}
 }
 
-// A member that is behind refuses a request on a stream by the class that its client has given it.
+// A member that is overloaded refuses a request on a stream by the class that its client has given it.
 func TestOverloadRefusesOnlyNewWorkOnAStream(t *testing.T) {
 	t.Parallel()
 	m, cc := startBlockable(t)
@@ -202,7 +202,7 @@ func TestOverloadRefusesOnlyNewWorkOnAStream(t *testing.T) {
 		return err
 	})
 	require.Eventually(t, pendingTimeout, 10*time.Millisecond, "new work is refused on the stream", func() bool {
-		_, _ = c.TrySend(t.Context(), conn.Policy{}, conn.Txn{Class: conn.NewWork}) // answered at once if admitted
+		_, _ = c.TrySend(t.Context(), conn.Policy{}, conn.Txn{Class: conn.Sheddable}) // answered at once if admitted
 		return refused.Load()
 	})
 
@@ -216,7 +216,7 @@ func TestOverloadRefusesOnlyNewWorkOnAStream(t *testing.T) {
 	}
 }
 
-// A client's claim goes on the stream as a short transaction. A member that is behind refuses that too, until it has caught up.
+// A client's claim goes on the stream as a short transaction. A member that is overloaded refuses that too, until it has caught up.
 func TestOverloadRefusesAClaimAsAStep(t *testing.T) {
 	t.Parallel()
 	m := startMember(t, singleConfig(t))
@@ -245,7 +245,7 @@ func TestOverloadRefusesAClaimAsAStep(t *testing.T) {
 	}()
 	eventually(t, "a short transaction is refused", func() bool {
 		if len(locked) > 0 {
-			t.Fatalf("Lock has returned with the error %v, want it to wait while the member is behind", <-locked)
+			t.Fatalf("Lock has returned with the error %v, want it to wait while the member is overloaded", <-locked)
 		}
 		return refused.Load()
 	})

@@ -37,8 +37,8 @@ var switches = []struct {
 	safeguard             safeguard
 	file, before, on, off string
 }{
-	{writeLimit, "internal/engine/conn/conn.go", "[NewWork] = semaphore.NewWeighted(", "maxWrites", "int64(1 << 30)"},
-	{urgentSlots, "internal/engine/conn/conn.go", "[Urgent] = ", "semaphore.NewWeighted(maxWrites)", "c.writes[NewWork]"},
+	{writeLimit, "internal/engine/conn/conn.go", "[Sheddable] = semaphore.NewWeighted(", "maxWrites", "int64(1 << 30)"},
+	{urgentSlots, "internal/engine/conn/conn.go", "[Urgent] = ", "semaphore.NewWeighted(maxWrites)", "c.writes[Sheddable]"},
 	{budget, "internal/engine/conn/overload.go", "|| ", "c.budget.take()", "true"},
 	{refusalBackoff, "internal/engine/conn/hedge.go", "backoff.Max = ", "OverloadBackoff", "0"},
 	{refusalBackoff, "internal/engine/sessiontxn/committer.go", ", ", "conn.OverloadBackoff", "0"},

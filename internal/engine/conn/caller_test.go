@@ -28,7 +28,7 @@ func TestOnlyOurMetadataIsSent(t *testing.T) {
 		sent context.Context
 		want string
 	}{
-		"class":       {NewWork.Label(own.Outgoing(forged(traced))), "map[fencelock-class:[new]]"},
+		"class":       {Sheddable.Label(own.Outgoing(forged(traced))), "map[fencelock-class:[new]]"},
 		"leader":      {own.Outgoing(forged(WithRequireLeader(traced))), "map[hasleader:[true]]"},
 		"watch":       {own.Stream(forged(traced)), "map[fencelock-stream:[0] hasleader:[true]]"},
 		"caller":      {gateway.Outgoing(forged(ann)), "map[grpcgateway-accept:[*/*] token:[ann]]"},

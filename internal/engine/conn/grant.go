@@ -17,7 +17,7 @@ func (c *Conn) GrantLease(ctx context.Context, seconds int64) (*pb.LeaseGrantRes
 	var header metadata.MD
 	leases := clientv3.RetryLeaseClient(c.Etcd)
 	request := &pb.LeaseGrantRequest{TTL: seconds}
-	granted, err := leases.LeaseGrant(NewWork.Label(ctx), request, grpc.WaitForReady(true), grpc.Header(&header))
+	granted, err := leases.LeaseGrant(Sheddable.Label(ctx), request, grpc.WaitForReady(true), grpc.Header(&header))
 	if err != nil {
 		return nil, clientv3.ContextError(ctx, err)
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// A slow cluster must not receive more requests because it is slow, or it will never recover. So a client
+// If clients respond to a slow cluster by sending it more requests, it will never recover. So a client
 // limits itself in three ways: it bounds the writes in flight; it has a budget for duplicates, and delays
 // them while responses are slow or work is refused; and it backs off after such a refusal. Renewals are
 // exempt from the bound and the budget, so that holders keep their locks.
@@ -26,7 +26,8 @@ import (
 // congested until one of them has answered promptly; see [Conn.Congested].
 
 const (
-	// maxWrites is how many sessions and holds of one client write at the same time, for each Class.
+	// maxWrites is how many writes of each Class one client may have in flight. They come from its sessions, and from
+	// its holds, which are locks that belong to no process; see package hold.
 	// Members allow 4,096 streams on a connection, and renewals must not have to wait for one.
 	maxWrites = 64
 
@@ -34,7 +35,7 @@ const (
 	hedgeBurst    = 32
 	hedgeInterval = 100 * time.Millisecond
 
-	// OverloadBackoff is the maximum backoff after a member has refused a request because it is behind.
+	// OverloadBackoff is the maximum backoff after a member has refused a request because it is overloaded.
 	OverloadBackoff = 2 * time.Second
 
 	// An answer that takes longer than promptAnswer indicates that the members are congested.
@@ -46,13 +47,13 @@ type Class int
 
 // These are the classes.
 const (
-	Urgent  Class = iota // finishes work that has begun: a release, a break, or any write by a holder
-	NewWork              // a new lease or a new claim, which members refuse while they are behind
+	Urgent    Class = iota // finishes work that has begun: a release, a break, or any write by a holder
+	Sheddable              // a new lease or a new claim, which members refuse while they are overloaded
 )
 
 // String returns the name of the class as it is sent to the members.
 func (class Class) String() string {
-	if class == NewWork {
+	if class == Sheddable {
 		return keys.ClassNew
 	}
 	return keys.ClassUrgent
@@ -96,18 +97,18 @@ func (c *Conn) TryAcquireWrite(class Class) (release func(), ok bool) {
 	return func() { c.writes[class].Release(1) }, true
 }
 
-// ErrOverloaded is how [TrySend] reports that a member is behind.
+// ErrOverloaded is how [TrySend] reports that a member is overloaded.
 var ErrOverloaded = errors.New(overloadText)
 
 // ErrDuplicateRefused is an [ErrOverloaded] for a request that was sent more than once, so another attempt may be applied.
 var ErrDuplicateRefused = fmt.Errorf("%w", ErrOverloaded)
 
-// TrySend is like [Conn.Send], but does not retry a transaction that a member refuses because it is behind.
+// TrySend is like [Conn.Send], but does not retry a transaction that a member refuses because it is overloaded.
 func (c *Conn) TrySend(ctx context.Context, p Policy, txn Txn) (*clientv3.TxnResponse, error) {
 	return TrySend(ctx, c, p, c.sender(txn))
 }
 
-// TrySend is like [Hedge], but returns ErrOverloaded as soon as a member refuses the request because it is behind.
+// TrySend is like [Hedge], but returns ErrOverloaded as soon as a member refuses the request because it is overloaded.
 func TrySend[T any](ctx context.Context, c *Conn, p Policy, send func(context.Context) (T, error)) (T, error) {
 	var attempts atomic.Int64
 	resp, err := Hedge(ctx, c, p, func(ctx context.Context) (T, error) {
@@ -124,7 +125,7 @@ func TrySend[T any](ctx context.Context, c *Conn, p Policy, send func(context.Co
 	return resp, err
 }
 
-// Overloaded reports whether a member refused a request because it is behind. Other members may not be behind.
+// Overloaded reports whether a member refused a request because it is overloaded. Other members may not be.
 func Overloaded(err error) bool {
 	return err != nil && errors.Is(etcdError(err), rpctypes.ErrTooManyRequests)
 }
@@ -138,7 +139,7 @@ func (c *Conn) noteOverload(err error) bool {
 	return overloaded
 }
 
-// refusedRecently reports whether a member recently refused a request because it was behind.
+// refusedRecently reports whether a member recently refused a request because it was overloaded.
 func (c *Conn) refusedRecently() bool {
 	refused := c.overloaded.Load()
 	return refused != nil && time.Since(*refused) < slowMemory

@@ -353,7 +353,7 @@ func TestAbandonedWritesLeaveAllSlots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conn := dialFake(t, nil)
 		ann := outgoing.WithCaller(t.Context(), outgoing.Caller{Token: "ann"})
-		for _, class := range []Class{NewWork, Urgent} {
+		for _, class := range []Class{Sheddable, Urgent} {
 			for round, writer := range []context.Context{t.Context(), ann, ann} {
 				var releases []func()
 				for i := range maxWrites {

@@ -28,11 +28,11 @@ func TestCallersTakeTurns(t *testing.T) {
 				defer streams.Release(1)
 				return slow(round)(ctx)
 			})
-			conn.writes[NewWork] = semaphore.NewWeighted(maxWrites)
+			conn.writes[Sheddable] = semaphore.NewWeighted(maxWrites)
 
 			request := func(ctx context.Context, p Policy) {
 				if work == "writes" && !p.Renewal {
-					release, _ := conn.AcquireWrite(ctx, NewWork) // ctx does not end
+					release, _ := conn.AcquireWrite(ctx, Sheddable) // ctx does not end
 					defer release()
 				}
 				if _, err := Hedge(ctx, conn, p, send); err != nil {

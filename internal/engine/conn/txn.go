@@ -65,7 +65,7 @@ func (t Txn) call(ctx context.Context, etcd clientv3.KV) (*clientv3.TxnResponse,
 
 // request returns the transaction as a request on the stream.
 func (t Txn) request() txnstream.Request {
-	req := txnstream.Request{NewWork: t.Class == NewWork, Short: t.Short}
+	req := txnstream.Request{Sheddable: t.Class == Sheddable, Short: t.Short}
 	if t.Short == nil {
 		var kv recordingKV // etcd's client has no other way to turn its operations into a message
 		_, _ = t.call(context.Background(), clientv3.NewKVFromKVClient(&kv, nil))

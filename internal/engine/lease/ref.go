@@ -35,7 +35,7 @@ func Grant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration) (*
 	return conn.Hedge(ctx, c, conn.Policy{Reserve: grantReserve}, granter(c, clock, ttl))
 }
 
-// TryGrant is like [Grant], but returns [conn.ErrOverloaded] instead of waiting for members that are behind.
+// TryGrant is like [Grant], but returns [conn.ErrOverloaded] instead of waiting for members that are overloaded.
 func TryGrant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration) (*Ref, error) {
 	return conn.TrySend(ctx, c, conn.Policy{Reserve: grantReserve}, granter(c, clock, ttl))
 }

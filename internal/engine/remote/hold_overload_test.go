@@ -20,7 +20,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// shedLeases refuses leases of more than a minute for as long as refuse returns true, as a member does while it is behind.
+// shedLeases refuses leases of more than a minute for as long as refuse returns true, as a member does while it is overloaded.
 func shedLeases(refuse func() bool) grpc.DialOption {
 	return grpc.WithChainUnaryInterceptor(func(ctx context.Context, method string, req, reply any,
 		conn *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption) error {
@@ -104,13 +104,13 @@ func TestRequestReturnsItsWriteSlot(t *testing.T) {
 	etcd := cluster.Client(t)
 	cfg := client.Config{Endpoints: cluster.Endpoints(), DialOptions: faults.DialOptions(), RequestTimeout: require.Timeout}
 	c := core.Of(connect(t, cfg))
-	releaseOne := require.Must(c.Conn.AcquireWrite(bounded(t), conn.NewWork))(t)
+	releaseOne := require.Must(c.Conn.AcquireWrite(bounded(t), conn.Sheddable))(t)
 	for more := true; more; {
-		_, more = c.Conn.TryAcquireWrite(conn.NewWork)
+		_, more = c.Conn.TryAcquireWrite(conn.Sheddable)
 	}
 	releaseOne()
 	awaitSlot := func(when string) {
-		release, err := c.Conn.AcquireWrite(bounded(t), conn.NewWork)
+		release, err := c.Conn.AcquireWrite(bounded(t), conn.Sheddable)
 		if err != nil {
 			t.Fatalf("%s: got %v, want a free slot", when, err)
 		}

@@ -18,7 +18,7 @@ import (
 )
 
 // renewHold renews a claim that holds, and returns its TTL. A lease's TTL cannot change, so to get a
-// different TTL the claim moves to a new lease. If the members refuse the move because they are behind, the
+// different TTL the claim moves to a new lease. If the members refuse the move because they are overloaded, the
 // error is [conn.ErrOverloaded], and the old lease has just been renewed.
 func renewHold(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (time.Duration, error) {
 	ctx, cancel := c.Conn.WithTimeout(ctx)

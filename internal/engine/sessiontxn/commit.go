@@ -126,7 +126,7 @@ func (c *Committer) send(batch []mergedWrite) (*clientv3.TxnResponse, error) {
 	// enough to look at the size of the first.
 	policy := conn.Policy{Bytes: batch[0][0].size()}
 	if !slices.ContainsFunc(batch, func(mw mergedWrite) bool { return mw[0].urgent() }) {
-		txn.Class = conn.NewWork
+		txn.Class = conn.Sheddable
 		return c.conn.TrySend(ctx, policy, txn)
 	}
 	return c.conn.Send(ctx, policy, txn)

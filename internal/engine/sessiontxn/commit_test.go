@@ -359,7 +359,7 @@ func TestWriterReturnsItsSlot(t *testing.T) {
 		}
 	}
 	s.Flush()
-	taken := takeAll(conn.NewWork)
+	taken := takeAll(conn.Sheddable)
 
 	// Each claim waits in vain. The next write interrupts the writer's wait, except after the last claim.
 	for i := range 3 {
@@ -385,7 +385,7 @@ func TestWriterReturnsItsSlot(t *testing.T) {
 	s.wantOutcome(refused, false, rpctypes.ErrPermissionDenied)
 	s.Flush()
 
-	for _, class := range []conn.Class{conn.NewWork, conn.Urgent} {
+	for _, class := range []conn.Class{conn.Sheddable, conn.Urgent} {
 		if got := len(takeAll(class)); got != len(taken) {
 			t.Errorf("got %d free slots of the class %v, want %d", got, class, len(taken))
 		}

@@ -286,19 +286,19 @@ func (c *Committer) run() {
 	}
 }
 
-// acquireWrite waits until the connection lets this session write. Any write first takes a slot of the class NewWork,
+// acquireWrite waits until the connection lets this session write. Any write first takes a slot of the class Sheddable,
 // if one is free. Otherwise, new claims wait for such a slot. A release or a holder's write must not be stuck behind
 // the new claims of other sessions, so as soon as one is queued, the writer waits for an Urgent slot instead. If the
 // session ends first, acquireWrite returns without a slot, and nothing will be sent.
 func (c *Committer) acquireWrite() (release func()) {
-	if release, ok := c.conn.TryAcquireWrite(conn.NewWork); ok {
+	if release, ok := c.conn.TryAcquireWrite(conn.Sheddable); ok {
 		return release
 	}
 
 	if !c.hasUrgent() {
 		ctx, cancel := c.untilUrgent()
 		defer cancel()
-		if release, err := c.conn.AcquireWrite(ctx, conn.NewWork); err == nil {
+		if release, err := c.conn.AcquireWrite(ctx, conn.Sheddable); err == nil {
 			return release
 		}
 	}

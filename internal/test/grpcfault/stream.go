@@ -66,9 +66,9 @@ func OnStream(intercept grpc.UnaryClientInterceptor) grpc.StreamClientIntercepto
 
 // streamed describes a request on a stream. It is stored under streamedKey in the context that the interceptor sees.
 type streamed struct {
-	on        *relay
-	isShort   bool
-	isNewWork bool
+	on          *relay
+	isShort     bool
+	isSheddable bool
 }
 
 type streamedKey struct{}
@@ -82,10 +82,10 @@ func StreamedShort(ctx context.Context) bool {
 	return request.isShort
 }
 
-// StreamedNewWork reports whether the call with this context stands for a request on a stream that is marked as new work.
-func StreamedNewWork(ctx context.Context) bool {
+// StreamedSheddable reports whether the call with this context stands for a request on a stream that is marked as sheddable.
+func StreamedSheddable(ctx context.Context) bool {
 	request, _ := ctx.Value(streamedKey{}).(streamed)
-	return request.isNewWork
+	return request.isSheddable
 }
 
 // BreakStream ends the stream of the request with this context, which fails all requests on it. It has no effect on a unary call.
@@ -129,7 +129,7 @@ func (r *relay) RecvMsg(m any) error {
 
 // pass sends a request through the interceptor, and hands its answer to the client.
 func (r *relay) pass(req txnstream.Request) {
-	ctx := context.WithValue(r.ctx, streamedKey{}, streamed{on: r, isShort: req.Short != nil, isNewWork: req.NewWork})
+	ctx := context.WithValue(r.ctx, streamedKey{}, streamed{on: r, isShort: req.Short != nil, isSheddable: req.Sheddable})
 	answer := txnstream.Response{ID: req.ID}
 	if req.Renewal != nil {
 		answer.Renewal = new(pb.LeaseKeepAliveResponse)

@@ -67,8 +67,8 @@ var ErrUnknownForm = status.Error(codes.Unimplemented, "fencelock: unknown form 
 
 // Request is a transaction, in one of its two forms, or a renewal. Exactly one of its last three fields is set.
 type Request struct {
-	ID      uint64
-	NewWork bool // the request begins new work, which an overloaded member refuses; see keys.RequestClass
+	ID        uint64
+	Sheddable bool // an overloaded member may refuse the request, which begins new work; see keys.RequestClass
 
 	Txn     *pb.TxnRequest
 	Short   *ShortTxn
@@ -78,7 +78,7 @@ type Request struct {
 // Append appends the request's message.
 func (r Request) Append(data []byte) []byte {
 	data = protowire.AppendVarint(data, r.ID)
-	data = protowire.AppendVarint(data, protowire.EncodeBool(r.NewWork))
+	data = protowire.AppendVarint(data, protowire.EncodeBool(r.Sheddable))
 	switch {
 	case r.Short != nil:
 		return r.Short.appendTo(append(data, short))
@@ -92,7 +92,7 @@ func (r Request) Append(data []byte) []byte {
 // If the error is [ErrUnknownForm], the request still has its ID.
 func ParseRequest(data []byte, unmarshal func([]byte, proto.Message) error) (Request, error) {
 	message := reader{rest: data}
-	r := Request{ID: message.number(), NewWork: message.number() != 0}
+	r := Request{ID: message.number(), Sheddable: message.number() != 0}
 
 	switch form := message.number(); {
 	case message.malformed:

@@ -23,7 +23,7 @@ func addWithPrefixes(f *testing.F, message []byte) {
 func FuzzRequest(f *testing.F) {
 	claim := &txnstream.ShortTxn{Lease: 1 << 62, Seal: "seal/0", SealRevision: 5, SealValue: "name", Claim: "a/@/1", Value: "{}"}
 	for _, req := range []txnstream.Request{
-		{ID: 1, NewWork: true, Short: claim},
+		{ID: 1, Sheddable: true, Short: claim},
 		{ID: 2, Short: &txnstream.ShortTxn{Lease: -1, Seal: "\xff", Claim: "/", Token: -1}},
 		{ID: 3, Short: &txnstream.ShortTxn{}},
 		{ID: 1 << 63, Txn: claim.Txn()},
@@ -50,7 +50,7 @@ func FuzzRequest(f *testing.F) {
 }
 
 func sameRequest(a, b txnstream.Request) bool {
-	return a.ID == b.ID && a.NewWork == b.NewWork && proto.Equal(a.Transaction(), b.Transaction())
+	return a.ID == b.ID && a.Sheddable == b.Sheddable && proto.Equal(a.Transaction(), b.Transaction())
 }
 
 // No message makes a client panic, and an answer is either a response or an error.
