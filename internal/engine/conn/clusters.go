@@ -119,12 +119,13 @@ func anyCluster(req any) bool {
 	return false
 }
 
-type withoutSurveyKey struct{}
+type skipRecheckKey struct{}
 
-// WithoutSurvey keeps a request from starting any survey but the first. It is meant for the reads that an idle client
+// SkipClusterIDRecheck keeps a request from starting another survey of the endpoints' cluster IDs. The request still
+// waits for the first survey, and fails if any has found two clusters. It is meant for the reads that an idle client
 // uses to check its claims: they create no claims, and after an election a whole fleet sends them at once.
-func WithoutSurvey(ctx context.Context) context.Context {
-	return context.WithValue(ctx, withoutSurveyKey{}, true)
+func SkipClusterIDRecheck(ctx context.Context) context.Context {
+	return context.WithValue(ctx, skipRecheckKey{}, true)
 }
 
 // refresh starts a survey if one is due, as the caller in ctx, if any. It returns a channel that is closed
@@ -132,7 +133,7 @@ func WithoutSurvey(ctx context.Context) context.Context {
 func (c *clusterCheck) refresh(ctx context.Context) <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.ready != nil && (c.err != nil || time.Now().Before(c.due) || ctx.Value(withoutSurveyKey{}) != nil) {
+	if c.ready != nil && (c.err != nil || time.Now().Before(c.due) || ctx.Value(skipRecheckKey{}) != nil) {
 		return c.ready
 	}
 

@@ -88,7 +88,7 @@ func (n *fakeNetwork) renew(t *testing.T) error {
 	send := func(ctx context.Context) (*pb.RangeResponse, error) {
 		return pb.NewKVClient(n.conn.Etcd.ActiveConnection()).Range(ctx, &pb.RangeRequest{}, grpc.WaitForReady(true))
 	}
-	_, err := Hedge(within(t.Context(), t, renewalTime), n.conn, Policy{Renewal: true, Reserve: 3 * time.Second}, send)
+	_, err := Hedge(within(t.Context(), t, renewalTime), n.conn, Policy{Renewal: true, HedgeBeforeDeadline: 3 * time.Second}, send)
 	return err
 }
 

@@ -96,8 +96,9 @@ func (c *Conn) NoteMember(ctx context.Context, header *pb.ResponseHeader) {
 	c.member = id
 }
 
-// noteWrite makes FollowLeader look for the leader, unless the leader is already known.
-func (c *Conn) noteWrite() {
+// findLeaderIfUnknown makes FollowLeader look for the leader, unless the leader is already known. Every write calls it,
+// and it does not block.
+func (c *Conn) findLeaderIfUnknown() {
 	if c.leader.Load() == nil {
 		select {
 		case c.wrote <- struct{}{}:

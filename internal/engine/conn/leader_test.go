@@ -104,7 +104,7 @@ func TestEveryNewLeaderIsFoundAsSoon(t *testing.T) {
 		for election := range uint64(8) {
 			leader.Store(election % 2)
 			c.leader.Store(nil)
-			c.noteWrite()
+			c.findLeaderIfUnknown()
 
 			time.Sleep(minLookupPause * 3 / 2)
 			if got, want := uint64(c.Generation()%2), leader.Load(); got != want {

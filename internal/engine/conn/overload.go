@@ -72,7 +72,7 @@ func (class Class) Label(ctx context.Context) context.Context {
 // A gateway's callers share the slots. Each caller may have at most maxWrites places in the queue for them, so
 // a burst from one caller delays the others by only one round of writes.
 func (c *Conn) AcquireWrite(ctx context.Context, class Class) (release func(), err error) {
-	c.noteWrite()
+	c.findLeaderIfUnknown()
 	leave, err := c.acquirePermit(ctx, class.String(), maxWrites)
 	if err != nil {
 		return func() {}, err
@@ -90,7 +90,7 @@ func (c *Conn) AcquireWrite(ctx context.Context, class Class) (release func(), e
 
 // TryAcquireWrite is like [Conn.AcquireWrite] for the client's own writes, but fails if it would have to wait.
 func (c *Conn) TryAcquireWrite(class Class) (release func(), ok bool) {
-	c.noteWrite()
+	c.findLeaderIfUnknown()
 	if !c.writes[class].TryAcquire(1) {
 		return nil, false
 	}
@@ -151,14 +151,14 @@ func (c *Conn) Congested() bool {
 	return c.refusedRecently() || c.latency.recent() > promptAnswer || c.latency.suspected()
 }
 
-// congestionDelay returns how long congestion holds back the next duplicate of a request; see [Policy.Reserve]. The
-// result is negative if the request has less time left than its reserve.
+// congestionDelay returns how long congestion holds back the next duplicate of a request. The result is negative if the
+// request has less time left than its [Policy.HedgeBeforeDeadline].
 func (c *Conn) congestionDelay(ctx context.Context, p Policy) time.Duration {
-	if p.Reserve <= 0 || !c.Congested() {
+	if p.HedgeBeforeDeadline <= 0 || !c.Congested() {
 		return 0
 	}
 	if deadline, ok := ctx.Deadline(); ok {
-		return min(maxSlowDelay, time.Until(deadline)-p.Reserve)
+		return min(maxSlowDelay, time.Until(deadline)-p.HedgeBeforeDeadline)
 	}
 	return maxSlowDelay
 }

@@ -238,7 +238,7 @@ func TestLateHedgingDuringCongestion(t *testing.T) {
 			defer cancel()
 
 			began := time.Now()
-			_, err := Hedge(ctx, conn, Policy{Reserve: reserve}, send)
+			_, err := Hedge(ctx, conn, Policy{HedgeBeforeDeadline: reserve}, send)
 			if took := time.Since(began); err != nil || took != c.took || asked.Load() != c.requests {
 				t.Errorf("%s: got %v after %v and %d requests, want an answer after %v and %d",
 					name, err, took, asked.Load(), c.took, c.requests)
@@ -262,7 +262,7 @@ func TestLateHedgingLeavesTimeForAnElection(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), left)
 			defer cancel()
 
-			if _, err := Hedge(ctx, conn, Policy{Reserve: 3 * time.Second}, send); err != nil {
+			if _, err := Hedge(ctx, conn, Policy{HedgeBeforeDeadline: 3 * time.Second}, send); err != nil {
 				t.Errorf("with %v left: got %v, want an answer", left, err)
 			}
 		})

@@ -118,8 +118,8 @@ func TestUnknownFormFallsBackToACall(t *testing.T) {
 	s.stream = futureStream{original}
 	s.mu.Unlock()
 
-	if _, err := s.roundTrip(t.Context(), putOf("key", "").request()); !errors.Is(err, ErrUseCall) {
-		t.Fatalf("got %v, want %v", err, ErrUseCall)
+	if _, err := s.roundTrip(t.Context(), putOf("key", "").request()); !errors.Is(err, ErrUseUnary) {
+		t.Fatalf("got %v, want %v", err, ErrUseUnary)
 	}
 
 	before := s.carried()
@@ -230,7 +230,7 @@ func TestRenewalAvoidsLargeAnswers(t *testing.T) {
 	for _, before := range []struct {
 		txn  Txn
 		want error
-	}{{Txn{Short: &txnstream.ShortTxn{}}, nil}, {putOf("key", ""), ErrUseCall}} {
+	}{{Txn{Short: &txnstream.ShortTxn{}}, nil}, {putOf("key", ""), ErrUseUnary}} {
 		_, _, err := s.send(before.txn.request())
 		require.NoError(t, err)
 		if _, _, err := s.send(txnstream.Request{Renewal: &pb.LeaseKeepAliveRequest{ID: 1}}); !errors.Is(err, before.want) {
@@ -313,26 +313,26 @@ func TestStreamToAnUnexpectedMemberIsReplaced(t *testing.T) {
 }
 
 // A busy client needs no unary calls while it replaces a stream: it uses the old stream until the member has accepted the new one.
-func TestWornStreamStandsIn(t *testing.T) {
+func TestStreamNearItsByteLimitStandsIn(t *testing.T) {
 	t.Parallel()
 	proxy := netfault.New(t, clustertest.Start(t, 1).Endpoint(0))
 	c := newConn(t, Config{Endpoints: []string{proxy.Addr()}})
 	old := awaitStream(t, c)
 	old.mu.Lock()
-	old.sentBytes = wornAfter + 1
+	old.sentBytes = replaceAfter + 1
 	old.mu.Unlock()
 
 	proxy.Stall()
 	for range 2 {
 		if got := c.streamFor(c.attempt(t.Context(), c.Generation(), 0)); got != old || c.currentStream() == old {
-			t.Fatalf("got the worn stream: %t, and a successor: %t; want both", got == old, c.currentStream() != old)
+			t.Fatalf("got the old stream: %t, and a successor: %t; want both", got == old, c.currentStream() != old)
 		}
 	}
 
 	proxy.Pass()
 	awaitStream(t, c)
 	if old.serves(c.Generation(), 1) {
-		t.Error("the worn stream serves beside its successor, want it retired")
+		t.Error("the old stream serves beside its successor, want it retired")
 	}
 }
 

@@ -19,8 +19,9 @@ const (
 	renewalQueue = "renewals"
 )
 
-// awaitTurn waits until the caller may send another request. It fails only if ctx ends.
-func (c *Conn) awaitTurn(ctx context.Context, p Policy) (leave func(), err error) {
+// limitGatewayCaller waits until the gateway's caller in ctx, if there is one, may send another request. It fails only
+// if ctx ends.
+func (c *Conn) limitGatewayCaller(ctx context.Context, p Policy) (leave func(), err error) {
 	if p.Renewal {
 		return c.acquirePermit(ctx, renewalQueue, maxRequests)
 	}

@@ -69,7 +69,7 @@ func TestWaitForATurnEndsWithItsContext(t *testing.T) {
 		conn, send, asked := fakeCluster(answers(1))
 		ann := outgoing.WithCaller(t.Context(), outgoing.Caller{Token: "ann"})
 		for range maxRequests {
-			_, err := conn.awaitTurn(ann, Policy{})
+			_, err := conn.limitGatewayCaller(ann, Policy{})
 			require.NoError(t, err)
 		}
 
@@ -97,7 +97,7 @@ func TestRequestReturnsItsTurnHoweverItEnds(t *testing.T) {
 			_, _ = Hedge(within(ann, t, test.timeout), conn, Policy{}, send)
 
 			for i := range maxRequests {
-				if _, err := conn.awaitTurn(within(ann, t, time.Second), Policy{}); err != nil {
+				if _, err := conn.limitGatewayCaller(within(ann, t, time.Second), Policy{}); err != nil {
 					t.Fatalf("after %s: got %d turns, want %d", name, i, maxRequests)
 				}
 			}

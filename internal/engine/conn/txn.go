@@ -35,7 +35,7 @@ func (c *Conn) sender(t Txn) func(context.Context) (*clientv3.TxnResponse, error
 				resp, err := answer.TxnResponse()
 				return (*clientv3.TxnResponse)(resp), err
 			}
-			if !errors.Is(err, ErrUseCall) {
+			if !errors.Is(err, ErrUseUnary) {
 				return nil, clientv3.ContextError(ctx, err)
 			}
 		}
@@ -44,11 +44,11 @@ func (c *Conn) sender(t Txn) func(context.Context) (*clientv3.TxnResponse, error
 	}
 }
 
-// RenewOnStream sends one [Hedge] attempt to renew a lease on the stream. It returns ErrUseCall if the stream cannot be used.
+// RenewOnStream sends one [Hedge] attempt to renew a lease on the stream. It returns ErrUseUnary if the stream cannot be used.
 func (c *Conn) RenewOnStream(ctx context.Context, id clientv3.LeaseID) (*pb.LeaseKeepAliveResponse, error) {
 	stream := c.streamFor(ctx)
 	if stream == nil {
-		return nil, ErrUseCall
+		return nil, ErrUseUnary
 	}
 	answer, err := stream.roundTrip(ctx, txnstream.Request{Renewal: &pb.LeaseKeepAliveRequest{ID: int64(id)}})
 	return answer.Renewal, err

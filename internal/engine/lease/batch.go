@@ -23,7 +23,7 @@ type renewal struct {
 // has completed.
 type batch struct {
 	conn    *conn.Conn
-	reserve time.Duration // see [conn.Policy.Reserve]
+	reserve time.Duration // see [conn.Policy.HedgeBeforeDeadline]
 
 	mu       sync.Mutex
 	outcomes map[clientv3.LeaseID]renewal
@@ -49,7 +49,7 @@ func (b *batch) renew(ctx context.Context, ids []clientv3.LeaseID) {
 	// A follower forwards each renewal to the leader, so a large batch takes longer. Counting each further renewal as
 	// this many bytes delays a duplicate by 4 ms for each.
 	const bytesEach = 4000
-	policy := conn.Policy{Renewal: true, Reserve: b.reserve, Bytes: bytesEach * (len(ids) - 1)}
+	policy := conn.Policy{Renewal: true, HedgeBeforeDeadline: b.reserve, Bytes: bytesEach * (len(ids) - 1)}
 	_, err := conn.Hedge(ctx, b.conn, policy, func(ctx context.Context) (struct{}, error) {
 		return struct{}{}, clientv3.ContextError(ctx, b.send(ctx, b.unanswered(ids)))
 	})
@@ -73,7 +73,7 @@ func (b *batch) send(ctx context.Context, ids []clientv3.LeaseID) error {
 		if err == nil {
 			b.recordAnswer(ctx, resp)
 		}
-		if !errors.Is(err, conn.ErrUseCall) {
+		if !errors.Is(err, conn.ErrUseUnary) {
 			return err
 		}
 	}

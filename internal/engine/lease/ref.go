@@ -24,7 +24,7 @@ type Ref struct {
 	sent  time.Duration // the earliest time at which the TTL can have started
 }
 
-// grantReserve is the [conn.Policy.Reserve] of a grant. It is shorter than renewalReserve, because no lock is lost if a
+// grantReserve is the [conn.Policy.HedgeBeforeDeadline] of a grant. It is shorter than renewalReserve, because no lock is lost if a
 // grant fails.
 const grantReserve = 2 * time.Second
 
@@ -32,12 +32,12 @@ const grantReserve = 2 * time.Second
 // with nothing attached to it. Each duplicate thus costs the members two writes, so while they are congested, Grant
 // sends one as late as it can.
 func Grant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration) (*Ref, error) {
-	return conn.Hedge(ctx, c, conn.Policy{Reserve: grantReserve}, granter(c, clock, ttl))
+	return conn.Hedge(ctx, c, conn.Policy{HedgeBeforeDeadline: grantReserve}, granter(c, clock, ttl))
 }
 
 // TryGrant is like [Grant], but returns [conn.ErrOverloaded] instead of waiting for members that are overloaded.
 func TryGrant(ctx context.Context, c *conn.Conn, clock Clock, ttl time.Duration) (*Ref, error) {
-	return conn.TrySend(ctx, c, conn.Policy{Reserve: grantReserve}, granter(c, clock, ttl))
+	return conn.TrySend(ctx, c, conn.Policy{HedgeBeforeDeadline: grantReserve}, granter(c, clock, ttl))
 }
 
 // granter returns a function that requests a lease once. Each attempt gets a lease of its own, whose TTL

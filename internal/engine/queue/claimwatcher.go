@@ -271,7 +271,7 @@ func (cw *ClaimWatcher) check(ctx context.Context, claims []*heldClaim) error {
 	for _, claim := range claims {
 		reads = append(reads, clientv3.OpGet(claim.Key, clientv3.WithKeysOnly()))
 	}
-	resp, err := cw.conn.Read(conn.WithoutSurvey(ctx), "read claims", conn.Txn{Then: reads})
+	resp, err := cw.conn.Read(conn.SkipClusterIDRecheck(ctx), "read claims", conn.Txn{Then: reads})
 	if err != nil {
 		return err
 	}
