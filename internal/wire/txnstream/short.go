@@ -25,8 +25,8 @@ type ShortTxn struct {
 	Value string // the value of the claim to put
 }
 
-// Txn returns the transaction that s stands for. It is the only place, in client or member, that expands the short form
-// into operations.
+// Txn returns the transaction that s stands for. Clients and members both expand the short form with Txn or
+// [ShortTxn.Write], so they cannot disagree about what it means.
 //
 //	If    ModRevision(seal) = SealRevision, and the condition that Write returns
 //	Then  Put seal = SealValue, and the operations that Write returns
