@@ -170,7 +170,8 @@ func (s *txnStream) send(answer txnstream.Response) {
 func (s *txnStream) receive(ctx context.Context) error {
 	// The shedder reads a request's class from the metadata, as it does for a unary call. On a stream the class comes
 	// with each message, so there is one context for each class.
-	urgent, sheddable := gate.Share(classified(ctx, keys.ClassUrgent)), gate.Share(classified(ctx, keys.ClassNew))
+	urgent := gate.ReusableContext(classified(ctx, keys.ClassUrgent))
+	sheddable := gate.ReusableContext(classified(ctx, keys.ClassNew))
 	var message wrapperspb.BytesValue
 
 	for {

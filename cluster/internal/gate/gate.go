@@ -182,7 +182,7 @@ func (g *Gate) Unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next
 	}
 	defer g.leave()
 
-	ctx, cancel := within(ctx, calls)
+	ctx, cancel := withCancelOn(ctx, calls)
 	defer cancel()
 	resp, err = g.withLeader(ctx, req, next)
 	if err != nil && status.Convert(err).Message() == raft.ErrProposalDropped.Error() {
@@ -208,7 +208,7 @@ func (g *Gate) withLeader(ctx context.Context, req any, next grpc.UnaryHandler) 
 		return nil, err
 	}
 
-	ctx, cancel := within(ctx, calls)
+	ctx, cancel := withCancelOn(ctx, calls)
 	defer cancel()
 	resp, err := next(ctx, req)
 	if err != nil && calls.Err() != nil {
@@ -226,7 +226,7 @@ func (g *Gate) Stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, n
 	}
 	defer g.leave()
 
-	ctx, cancel := within(ss.Context(), streams)
+	ctx, cancel := withCancelOn(ss.Context(), streams)
 	defer cancel()
 	return stoppedIf(next(srv, contextStream{ss, ctx}), streams)
 }

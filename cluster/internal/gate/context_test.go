@@ -8,19 +8,19 @@ import (
 )
 
 // The requests of a stream share a context. It ends with the stream, or with the outer context under which they began.
-func TestSharedContext(t *testing.T) {
+func TestReusableContext(t *testing.T) {
 	stream, endStream := context.WithCancel(t.Context())
-	shared := Share(stream)
+	reusable := ReusableContext(stream)
 	oldTerm, endOldTerm := context.WithCancel(t.Context())
 
-	first, done := within(shared, oldTerm)
-	second, _ := within(shared, oldTerm)
+	first, done := withCancelOn(reusable, oldTerm)
+	second, _ := withCancelOn(reusable, oldTerm)
 	done()
 	if second != first || second.Err() != nil {
 		t.Fatalf("got the same context: %t, with the error %v; want one that outlasts a request", second == first, second.Err())
 	}
 
-	later, _ := within(shared, t.Context())
+	later, _ := withCancelOn(reusable, t.Context())
 	endOldTerm()
 	<-second.Done()
 	if later.Err() != nil {
@@ -53,8 +53,8 @@ func TestOuterContextForgetsEndedRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		outer := &countingContext{Context: context.Background(), done: make(chan struct{})}
 		stream, endStream := context.WithCancel(t.Context())
-		_, endRequest := within(t.Context(), outer)
-		_, _ = within(Share(stream), outer)
+		_, endRequest := withCancelOn(t.Context(), outer)
+		_, _ = withCancelOn(ReusableContext(stream), outer)
 		before := outer.waiting.Load()
 
 		endRequest()
