@@ -54,48 +54,48 @@ type scan struct {
 
 const allValues = -1
 
-// planOf returns what a request may read and put. It counts both branches of a transaction.
-func planOf(req any) (p plan) {
+// accessesOf returns what a request may read and put. It counts both branches of a transaction.
+func accessesOf(req any) (a accesses) {
 	if request := asTxn(req); request != nil {
-		p.scans = make([]scan, 0, len(request.Compare)+2)
-		p.add(request)
+		a.scans = make([]scan, 0, len(request.Compare)+2)
+		a.add(request)
 	}
-	return p
+	return a
 }
 
 // checkCost refuses a request that would read more than MaxRead, or delete too many keys. It measures the data that
 // this member has now, and adds the request's own puts, which the request may read back.
 //
 // Measuring means reading the values, so it first tries two cheaper ways to show that the request is small enough.
-func (c *controller) checkCost(ctx context.Context, req any, p plan, root bool) error {
-	if c.deletesTooMany(ctx, p.deletes) {
+func (c *controller) checkCost(ctx context.Context, req any, a accesses, root bool) error {
+	if c.deletesTooMany(ctx, a.deletes) {
 		return rpctypes.ErrGRPCRequestTooLarge
 	}
 
 	ranges := make([]scan, 0, fewRanges)
-	for _, s := range p.scans {
+	for _, s := range a.scans {
 		if !s.single() {
 			ranges = append(ranges, s)
 		}
 	}
 	// No value is larger than a request, so a few single keys fit without a look at the store. Root may also read a few
 	// ranges of any size.
-	worstCase := len(p.scans) * int(c.Server().Cfg.MaxRequestBytes) // assuming that every scan is a single key
+	worstCase := len(a.scans) * int(c.Server().Cfg.MaxRequestBytes) // assuming that every scan is a single key
 	if worstCase <= MaxRead && (len(ranges) == 0 || (root && len(ranges) <= fewRanges && !isPage(req))) {
 		return nil
 	}
 
-	if c.visitsFewKeys(ctx, p) {
+	if c.visitsFewKeys(ctx, a) {
 		return nil
 	}
 
-	repeats := overlap(p.scans)
+	repeats := overlap(a.scans)
 	if repeats > maxOverlap || overlap(ranges) > maxRangeOverlap {
 		return rpctypes.ErrGRPCRequestTooLarge
 	}
 
-	left := MaxRead - repeats*p.putBytes
-	for _, s := range p.scans {
+	left := MaxRead - repeats*a.putBytes
+	for _, s := range a.scans {
 		if s.values != 0 {
 			left -= c.bytesStored(ctx, s, left)
 		}
@@ -108,14 +108,14 @@ func (c *controller) checkCost(ctx context.Context, req any, p plan, root bool) 
 
 // visitsFewKeys reports whether a request fits in MaxRead even if all the values that it visits have the largest size.
 // That is true of most locks and unlocks, and the check reads only the index.
-func (c *controller) visitsFewKeys(ctx context.Context, p plan) bool {
-	if len(p.scans) > fewRanges {
+func (c *controller) visitsFewKeys(ctx context.Context, a accesses) bool {
+	if len(a.scans) > fewRanges {
 		return false
 	}
 
 	largest := keyOverhead + int(c.Server().Cfg.MaxRequestBytes)
-	left := (MaxRead - len(p.scans)*p.putBytes) / largest
-	for _, s := range p.scans {
+	left := (MaxRead - len(a.scans)*a.putBytes) / largest
+	for _, s := range a.scans {
 		switch {
 		case left <= 0:
 			return false
@@ -201,53 +201,53 @@ func (c *controller) read(ctx context.Context, s scan, limit int64) []*mvccpb.Ke
 	return result.KVs
 }
 
-// plan lists what a transaction may read and put.
-type plan struct {
+// accesses lists what a transaction may read and put.
+type accesses struct {
 	scans    []scan
 	deletes  []scan // ranges that the transaction deletes
 	putBytes int
 	leased   []*pb.PutRequest // the puts under a lease
 }
 
-func (p *plan) add(request *pb.TxnRequest) {
+func (a *accesses) add(request *pb.TxnRequest) {
 	for _, compare := range request.Compare {
-		p.scans = append(p.scans, scan{key: compare.Key, end: compare.RangeEnd, values: allValues})
+		a.scans = append(a.scans, scan{key: compare.Key, end: compare.RangeEnd, values: allValues})
 	}
 
-	p.addBranch(request.Success)
-	p.addBranch(request.Failure)
+	a.addBranch(request.Success)
+	a.addBranch(request.Failure)
 }
 
-func (p *plan) addBranch(ops []*pb.RequestOp) {
+func (a *accesses) addBranch(ops []*pb.RequestOp) {
 	for _, op := range ops {
 		switch op := op.Request.(type) {
 		case *pb.RequestOp_RequestRange:
 			r := op.RequestRange
 			keysOnly := r.KeysOnly && r.SortTarget != pb.RangeRequest_VALUE
-			p.scans = append(p.scans, scan{key: r.Key, end: r.RangeEnd, revision: r.Revision, values: valuesRead(r), keysOnly: keysOnly})
+			a.scans = append(a.scans, scan{key: r.Key, end: r.RangeEnd, revision: r.Revision, values: valuesRead(r), keysOnly: keysOnly})
 		case *pb.RequestOp_RequestDeleteRange:
 			r := op.RequestDeleteRange
 			s := scan{key: r.Key, end: r.RangeEnd}
 			if !s.single() {
-				p.deletes = append(p.deletes, scan{key: r.Key, end: r.RangeEnd, keysOnly: true})
+				a.deletes = append(a.deletes, scan{key: r.Key, end: r.RangeEnd, keysOnly: true})
 			}
 			if r.PrevKv {
 				s.values = allValues
 			}
 			if r.PrevKv || !s.single() {
-				p.scans = append(p.scans, s)
+				a.scans = append(a.scans, s)
 			}
 		case *pb.RequestOp_RequestPut:
 			r := op.RequestPut
-			p.putBytes += keyOverhead + len(r.Key) + len(r.Value)
+			a.putBytes += keyOverhead + len(r.Key) + len(r.Value)
 			if r.Lease != 0 {
-				p.leased = append(p.leased, r)
+				a.leased = append(a.leased, r)
 			}
 			if r.PrevKv || r.IgnoreValue || r.IgnoreLease {
-				p.scans = append(p.scans, scan{key: r.Key, values: allValues})
+				a.scans = append(a.scans, scan{key: r.Key, values: allValues})
 			}
 		case *pb.RequestOp_RequestTxn:
-			p.add(op.RequestTxn)
+			a.add(op.RequestTxn)
 		}
 	}
 }

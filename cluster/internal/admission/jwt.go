@@ -30,7 +30,7 @@ func (c *controller) exchangeJWT(ctx context.Context, r *pb.AuthenticateRequest)
 	if refusal != nil {
 		return "", c.refuseJWT(ctx, refusal)
 	}
-	if c.account(proven.User).stamp == "" && c.Server().LinearizableReadNotify(ctx) != nil { // the user may just have been added
+	if c.account(proven.User).passwordDigest == "" && c.Server().LinearizableReadNotify(ctx) != nil { // the user may just have been added
 		return "", ErrNotAdmitted
 	}
 
@@ -38,11 +38,11 @@ func (c *controller) exchangeJWT(ctx context.Context, r *pb.AuthenticateRequest)
 	switch {
 	case r.Name != "" && r.Name != user.name:
 		return "", c.refuseJWT(ctx, issuers.Refuse("it stands for the user %.300q, and not for the one that was given", user.name))
-	case user.stamp == "":
+	case user.passwordDigest == "":
 		return "", c.refuseJWT(ctx, issuers.Refuse("there is no user %.300q; ask an administrator to add it", user.name))
 	}
 
-	login := trust.Login{User: user.name, Revision: user.revision, Stamp: user.stamp, ByJWT: true}
+	login := trust.Login{User: user.name, Revision: user.revision, PasswordDigest: user.passwordDigest, ByJWT: true}
 	login.ExpiresAt = jwt.NewNumericDate(proven.Expires)
 	return c.Signer.Sign(login)
 }

@@ -20,9 +20,9 @@ import (
 // counted only the keys that exist, a client could send many requests at once for an empty lease, and each would look
 // cheap. So the member also counts the puts that it has admitted as keys of their lease, until it has applied them.
 //
-// A member cannot see the puts that other members have admitted, so its count may be too low. That error is bounded: n
-// puts in flight count as at least n × n checks, so no member admits more than the square root of maxLeaseChecks at a
-// time for one lease, unless they are root's.
+// A member cannot see the puts that other members have admitted, so its count may be too low. But no member can admit
+// many at once. If it has n puts in flight under one lease, it counts at least n keys for each of them, and n × n must
+// not exceed maxLeaseChecks. That allows about 550 puts on each member. Root is exempt from this limit.
 
 const (
 	// maxLeaseChecks limits the number of puts under a lease, multiplied by the number of keys that the lease will

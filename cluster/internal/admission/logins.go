@@ -58,12 +58,12 @@ type logins struct {
 type login struct {
 	from           origin
 	user, password string
-	stamp          string // changes whenever the user's password does
+	passwordDigest string // changes whenever the user's password does
 	renewal        bool   // the caller is logged in as this user
 }
 
-// digest identifies a user, its stamp and a password, so that the password need not be kept. Changing
-// the password changes the stamp, so the verdict on a digest stays true.
+// digest identifies a user, its passwordDigest and the password of an attempt, so that this password need not be kept.
+// Changing the user's password changes the passwordDigest, so the verdict on a digest stays true.
 type digest [sha256.Size]byte
 
 // rightLogin pairs the digest of a correct password with the network that sent it.
@@ -156,7 +156,7 @@ func (l *logins) verdict(secret digest) (right, known bool) {
 
 func (l *logins) digest(attempt login) digest {
 	mac := hmac.New(sha256.New, l.key)
-	fmt.Fprintf(mac, "%q%q%q", attempt.user, attempt.stamp, attempt.password)
+	fmt.Fprintf(mac, "%q%q%q", attempt.user, attempt.passwordDigest, attempt.password)
 	return digest(mac.Sum(nil))
 }
 

@@ -40,7 +40,7 @@ func (p *passwords) set(password string) {
 }
 
 func (p *passwords) logIn(ctx context.Context, attempt login) error {
-	attempt.stamp = fmt.Sprint(p.changes.Load())
+	attempt.passwordDigest = fmt.Sprint(p.changes.Load())
 	return p.try(ctx, attempt, func() error {
 		p.checks.Add(1)
 		time.Sleep(hashTime)

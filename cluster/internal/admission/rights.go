@@ -27,8 +27,8 @@ type identity struct {
 	user *auth.AuthInfo // nil if the cluster has no users
 	root bool           // has all rights, as every caller does in a cluster without users
 
-	stamp   string // a digest of the user's password hash when the caller was identified; see account
-	byToken bool   // the caller presented a login token rather than a certificate
+	passwordDigest string // a digest of the user's password hash when the caller was identified; see account
+	byToken        bool   // the caller presented a login token rather than a certificate
 
 	ends time.Time // when a JWT login expires; zero for other logins, whose streams outlast their tokens
 }
@@ -43,8 +43,8 @@ func (who identity) name() string {
 
 type userKey struct{}
 
-// remember returns a context for which [User] returns this caller.
-func (who identity) remember(ctx context.Context) context.Context {
+// withUser returns a context for which [User] returns this caller.
+func (who identity) withUser(ctx context.Context) context.Context {
 	if who.user == nil {
 		return ctx
 	}
@@ -199,7 +199,7 @@ func (c *controller) checkLease(caller *auth.AuthInfo, id int64) error {
 // checkNestedRead checks a read-only transaction that etcd appends to the Raft log because it contains a nested
 // transaction. It must name at least one key, and the caller must have the right to write every key that it names.
 func (c *controller) checkNestedRead(caller *auth.AuthInfo, txn *pb.TxnRequest) error {
-	scans := planOf(txn).scans
+	scans := accessesOf(txn).scans
 	if len(scans) == 0 {
 		return auth.ErrPermissionDenied
 	}

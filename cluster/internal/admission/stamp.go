@@ -11,7 +11,7 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-var errKeepsValue = status.Error(codes.InvalidArgument, "a put of a claim or a seal must have a value, since that says who has put it")
+var errKeepsValue = status.Error(codes.InvalidArgument, "a put of a claim or a seal must have a value, because the value records its author")
 
 var errAuditKey = status.Error(codes.InvalidArgument, "the key "+keys.AuditKey+" is reserved for the audit trail")
 

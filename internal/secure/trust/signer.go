@@ -15,10 +15,10 @@ const maxVerified = 20_000
 // Login holds the claims of a signed token. They include etcd's own claims, because when a follower
 // asks the leader to promote a learner, etcd on the leader verifies the token itself.
 type Login struct {
-	User     string `json:"username"`
-	Revision uint64 `json:"revision"`         // the revision of the users and roles
-	Stamp    string `json:"stamp"`            // changes with the user's password
-	ByJWT    bool   `json:"by_jwt,omitempty"` // issued in exchange for a platform's JWT, so streams end when this token expires
+	User           string `json:"username"`
+	Revision       uint64 `json:"revision"`         // the revision of the users and roles
+	PasswordDigest string `json:"stamp"`            // changes with the user's password
+	ByJWT          bool   `json:"by_jwt,omitempty"` // issued in exchange for a platform's JWT, so streams end when this token expires
 	jwt.RegisteredClaims
 }
 
