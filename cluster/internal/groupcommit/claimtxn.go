@@ -42,7 +42,7 @@ func isSealedClaimTxn(txn *pb.TxnRequest) bool {
 //	      to release: Delete the claim; Put the slot, which keeps its lease
 func isRemoteClaimTxn(txn *pb.TxnRequest) bool {
 	then := txn.Success
-	if !isRemote(txn) || len(then) < 2 || len(then) > 3 || len(txn.Failure) != 0 {
+	if !isRemoteSessionTxn(txn) || len(then) < 2 || len(then) > 3 || len(txn.Failure) != 0 {
 		return false
 	}
 	lacksKey := func(compare *pb.Compare) bool { return len(compare.Key) == 0 }
@@ -63,7 +63,7 @@ func isRemoteClaimTxn(txn *pb.TxnRequest) bool {
 	return (isPut(write, claim) || isDelete(write, claim)) && (len(then) == 2 || isGet(then[0]))
 }
 
-// writesKeysOnce reports whether no two claim transactions write the same key, so that their flat form is valid too.
+// writesKeysOnce reports whether no two claim transactions write the same key, so that they can be concatenated.
 //
 // Distinct scopes do not prove that. The footprint of a remote session's request leaves out the key that names the
 // session's user, and a deduplication slot has one scope in such a request and another in a sealed transaction. Our

@@ -39,9 +39,9 @@ func isSealed(txn *pb.TxnRequest) bool {
 	return slices.ContainsFunc(txn.Success, func(op *pb.RequestOp) bool { return bytes.Equal(op.GetRequestPut().GetKey(), first.Key) })
 }
 
-// isRemote reports whether a transaction is a write of a remote session: it first compares the key that names the
-// session's owner, …/@seal/<lease>/user, and may put a key. The request's number makes such a write safe to repeat.
-func isRemote(txn *pb.TxnRequest) bool {
+// isRemoteSessionTxn reports whether a transaction is a write of a remote session: it first compares the key that names
+// the session's owner, …/@seal/<lease>/user, and may put a key. The request's number makes such a write safe to repeat.
+func isRemoteSessionTxn(txn *pb.TxnRequest) bool {
 	if len(txn.Compare) == 0 || txn.Compare[0].Target != pb.Compare_VALUE {
 		return false
 	}
@@ -94,7 +94,7 @@ type footprint struct {
 // footprintOf returns the footprint of a transaction. ok is false if it has a range that is not within one scope.
 func footprintOf(txn *pb.TxnRequest) (f footprint, ok bool) {
 	f.scopes = make([]uint64, 0, 8)
-	if isRemote(txn) {
+	if isRemoteSessionTxn(txn) {
 		f.session = bytes.TrimSuffix(txn.Compare[0].Key, []byte(userName))
 	}
 	f.ops = f.addTxn(txn)

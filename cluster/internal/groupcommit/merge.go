@@ -4,27 +4,27 @@ import pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 // Transactions that do not touch each other's keys can be merged in two ways:
 //
-//	nested   Then  If₁ Then₁ Else₁, If₂ Then₂ Else₂, …
-//	flat     If    If₁, If₂, …      Then  Then₁, Then₂, …
+//	nested         Then  If₁ Then₁ Else₁, If₂ Then₂ Else₂, …
+//	concatenated   If    If₁, If₂, …      Then  Then₁, Then₂, …
 //
-// The nested form is always correct, because each transaction takes its own branch. The flat form is smaller and
-// cheaper to apply, and has the same effect if all compares hold. If any compare fails, the flat form does nothing, and
-// the entry is sent again in the nested form. The flat form is tried first because a session's compares rarely fail,
-// unless its request is a duplicate of one that has been applied.
+// The nested form is always correct, because each transaction takes its own branch. The concatenated form is smaller
+// and cheaper to apply, and has the same effect if all compares hold. If any compare fails, it does nothing, and the
+// entry is sent again in the nested form. The concatenated form is tried first because a session's compares rarely
+// fail, unless its request is a duplicate of one that has been applied.
 
-// complete returns the response to each transaction, given the response to their flat form. If that had no effect, it
-// commits the nested form.
+// complete returns the response to each transaction, given the response to their concatenated form. If that had no
+// effect, it commits the nested form.
 func complete(txns []*pb.TxnRequest, resp *pb.TxnResponse,
 	commit func(*pb.TxnRequest) (*pb.TxnResponse, error)) ([]*pb.TxnResponse, error) {
 	if len(txns) == 1 {
 		return []*pb.TxnResponse{resp}, nil
 	}
 	if resp.Succeeded {
-		// sim:reached group commit: an entry is applied flat
-		return splitFlat(txns, resp), nil
+		// sim:reached group commit: a concatenated entry is applied
+		return splitConcatenated(txns, resp), nil
 	}
 
-	// sim:reached group commit: a flat entry fails, and is sent nested
+	// sim:reached group commit: a concatenated entry fails, and is sent nested
 	resp, err := commit(nest(txns))
 	if err != nil {
 		return nil, err
@@ -32,8 +32,8 @@ func complete(txns []*pb.TxnRequest, resp *pb.TxnResponse,
 	return splitNested(resp), nil
 }
 
-// flatten returns the flat form. A single transaction stays as it is, with its Else.
-func flatten(txns []*pb.TxnRequest) *pb.TxnRequest {
+// concatenate returns the concatenated form. A single transaction stays as it is, with its Else.
+func concatenate(txns []*pb.TxnRequest) *pb.TxnRequest {
 	if len(txns) == 1 {
 		return txns[0]
 	}
@@ -46,7 +46,7 @@ func flatten(txns []*pb.TxnRequest) *pb.TxnRequest {
 	return all
 }
 
-func splitFlat(txns []*pb.TxnRequest, all *pb.TxnResponse) []*pb.TxnResponse {
+func splitConcatenated(txns []*pb.TxnRequest, all *pb.TxnResponse) []*pb.TxnResponse {
 	resps := make([]*pb.TxnResponse, len(txns))
 	results := all.Responses
 	for i, txn := range txns {
