@@ -216,7 +216,7 @@ func TestOverloadRefusesOnlyNewWorkOnAStream(t *testing.T) {
 	}
 }
 
-// A client's claim goes on the stream as a short transaction. A member that is overloaded refuses that too, until it has caught up.
+// A client's claim goes on the stream as a short transaction. An overloaded member refuses that too, until it has caught up.
 func TestOverloadRefusesAClaimAsAStep(t *testing.T) {
 	t.Parallel()
 	m := startMember(t, singleConfig(t))

@@ -30,7 +30,8 @@ func (c *controller) exchangeJWT(ctx context.Context, r *pb.AuthenticateRequest)
 	if refusal != nil {
 		return "", c.refuseJWT(ctx, refusal)
 	}
-	if c.account(proven.User).passwordDigest == "" && c.Server().LinearizableReadNotify(ctx) != nil { // the user may just have been added
+	// An unknown user may just have been added.
+	if c.account(proven.User).passwordDigest == "" && c.Server().LinearizableReadNotify(ctx) != nil {
 		return "", ErrNotAdmitted
 	}
 

@@ -26,7 +26,7 @@ func Certain(err error) bool {
 }
 
 // Decided reports whether err means that the outcome of a write is final: it may have been applied, but it cannot be
-// applied later. A refusal under overload does not count, because such a request is retried.
+// applied later. A refusal under overload does not count, because it is [Transient].
 func Decided(err error) bool {
 	if tooLarge(err) || errors.Is(err, ErrTwoClusters) {
 		return true

@@ -96,8 +96,8 @@ func (c *Conn) NoteMember(ctx context.Context, header *pb.ResponseHeader) {
 	c.member = id
 }
 
-// findLeaderIfUnknown makes FollowLeader look for the leader, unless the leader is already known. Every write calls it,
-// and it does not block.
+// findLeaderIfUnknown makes FollowLeader look for the leader, unless the leader is already known. It is called before a
+// write, and does not block.
 func (c *Conn) findLeaderIfUnknown() {
 	if c.leader.Load() == nil {
 		select {

@@ -26,8 +26,8 @@ import (
 // congested until one of them has answered promptly; see [Conn.Congested].
 
 const (
-	// maxWrites is how many writes of each Class one client may have in flight. They come from its sessions, and from
-	// its holds, which are locks that belong to no process; see package hold.
+	// maxWrites is how many sessions and holds of one client write at the same time, for each Class. (A hold is a lock
+	// that belongs to no process; see package hold.)
 	// Members allow 4,096 streams on a connection, and renewals must not have to wait for one.
 	maxWrites = 64
 

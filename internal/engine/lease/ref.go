@@ -24,8 +24,8 @@ type Ref struct {
 	sent  time.Duration // the earliest time at which the TTL can have started
 }
 
-// grantReserve is the [conn.Policy.HedgeBeforeDeadline] of a grant. It is shorter than renewalReserve, because no lock is lost if a
-// grant fails.
+// grantReserve is the [conn.Policy.HedgeBeforeDeadline] of a grant. It is shorter than renewalReserve, because no lock
+// is lost if a grant fails.
 const grantReserve = 2 * time.Second
 
 // Grant requests a lease. If the answer is lost or late, it requests another. The unused lease expires after its TTL,
