@@ -18,7 +18,9 @@ const prefixesOf = (guard) => recent.get(keyOf(guard)) ?? older.get(keyOf(guard)
 
 /** Returns the receipts that a guard's next pass has to show. */
 function receiptsOf(guard) {
-  return [...prefixesOf(guard)].map(([prefix, number]) => (number ? `committed-${prefix}${number}` : prefix))
+  return [...prefixesOf(guard)].map(([prefix, number]) =>
+    number ? `committed-${prefix}${number}` : prefix,
+  )
 }
 
 /** Returns the receipt in the result of a pass. */

@@ -15,7 +15,9 @@ class DedupSlots:
     def __init__(self) -> None:
         # Members expect a slot to begin with its lowest number.
         self._next = list(range(1, DEDUP_SLOTS + 1))
-        self._active = [0] * DEDUP_SLOTS  # how many requests of each slot have not ended
+        self._active = [
+            0
+        ] * DEDUP_SLOTS  # how many requests of each slot have not ended
 
     def take(self) -> int:
         """Return a new number in the first free slot, or else in the least busy one."""

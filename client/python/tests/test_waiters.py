@@ -21,7 +21,9 @@ def start_waiters(client, count, **options):
 
 
 def dedup_slots_of_polls(sim):
-    return sorted(int(poll.query["request"]) % DEDUP_SLOTS for poll in sim.open("POST locks"))
+    return sorted(
+        int(poll.query["request"]) % DEDUP_SLOTS for poll in sim.open("POST locks")
+    )
 
 
 @pytest.mark.parametrize("end", ["cancel", "timeout", "grant", "denied", "not-held"])

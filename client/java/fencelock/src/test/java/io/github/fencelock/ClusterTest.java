@@ -104,7 +104,10 @@ class ClusterTest extends ClientTestBase {
     @Test
     void waitersLeaveTheirSlotsToOtherClaims() throws Exception {
         try (Fencelock waiter = first.client().build()) {
-            Fields.set(Fields.get(waiter, "cluster.claimLimiter"), "total", RequestLimiter.MAX); // so that no slots are added
+            Fields.set(
+                    Fields.get(waiter, "cluster.claimLimiter"),
+                    "total",
+                    RequestLimiter.MAX); // so that no slots are added
             for (int i = 0; i < RequestLimiter.MIN; i++) {
                 String busy = name + "/" + i;
                 client.unfenced().lock(busy, WAIT);

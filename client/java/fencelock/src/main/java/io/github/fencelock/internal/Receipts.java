@@ -28,7 +28,8 @@ final class Receipts {
     /** Returns a holder's receipts in the format that the database expects. */
     static synchronized String of(TokenHolder holder) {
         return PREFIXES.getOrDefault(holder.sequencer(), Map.of()).entrySet().stream()
-                .map(prefix -> prefix.getValue() == 0 ? prefix.getKey() : "committed-" + prefix.getKey() + prefix.getValue())
+                .map(prefix ->
+                        prefix.getValue() == 0 ? prefix.getKey() : "committed-" + prefix.getKey() + prefix.getValue())
                 .collect(joining(" "));
     }
 
