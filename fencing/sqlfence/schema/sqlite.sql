@@ -15,7 +15,7 @@ CREATE TABLE IF NOT EXISTS fencelock_fence (
     guard TEXT NOT NULL PRIMARY KEY CHECK (typeof(guard) = 'text'),
     token INTEGER NOT NULL CHECK (typeof(token) = 'integer' AND token > 0), -- the highest that was admitted
     passes INTEGER NOT NULL,
-    stem TEXT NOT NULL,      -- the receipt's prefix, which identifies the last pass with a lower token; passes follows it
+    stem TEXT NOT NULL,      -- identifies the last pass with a lower token; followed by passes, it is the receipt
     entered INTEGER NOT NULL -- the writer has entered a block, and not yet called fencelock_leave
 ) WITHOUT ROWID;
 
@@ -71,7 +71,7 @@ BEGIN
         stem = CASE WHEN token < excluded.token THEN (SELECT issuer FROM fencelock_installation) || token || '.' || passes || ':'
             ELSE stem END;
 
-    -- After a committed pass, the prefix stays as it is, and every later pass has a higher number. CAST stops at a space.
+    -- After a committed pass, the stem stays as it is, and every later pass has a higher number. CAST stops at a space.
     SELECT RAISE(ABORT, 'fencelock FL008: a committed transaction of this holder is gone. Take the lock again, and check the data.')
     FROM fencelock_fence, fencelock_installation
     WHERE guard = NEW.lock_name AND instr(NEW.receipts, 'committed-' || issuer) AND (passes > CAST(

@@ -127,7 +127,7 @@ BEGIN
     DECLARE lock_name BLOB DEFAULT CAST(lock_text AS BINARY);
     DECLARE highest, lowest, passed, passed_in_snapshot, lowest_in_snapshot BIGINT;
     DECLARE earlier, issuer VARBINARY(48);
-    DECLARE receipt_prefix VARBINARY(128);
+    DECLARE stem VARBINARY(128);
     DECLARE committed BIGINT;
     DECLARE evicted BOOLEAN;
     DECLARE message VARCHAR(128);
@@ -206,18 +206,18 @@ BEGIN
         IF issuer IS NULL THEN
             SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT = 'fencelock FL007: the fence cannot see its own rows. Install its newest version.';
         END IF;
-        SET receipt_prefix = CONCAT(issuer, earlier, ':');
-        SET receipt = CONCAT(receipt_prefix, passed + 1);
+        SET stem = CONCAT(issuer, earlier, ':');
+        SET receipt = CONCAT(stem, passed + 1);
 
         -- After a committed pass, the predecessor stays as it is, and every later pass has a higher number.
-        IF INSTR(receipts, CONCAT('committed-', receipt_prefix)) THEN
-            SET committed = SUBSTRING_INDEX(SUBSTRING_INDEX(receipts, CONCAT('committed-', receipt_prefix), -1), ' ', 1);
+        IF INSTR(receipts, CONCAT('committed-', stem)) THEN
+            SET committed = SUBSTRING_INDEX(SUBSTRING_INDEX(receipts, CONCAT('committed-', stem), -1), ' ', 1);
         END IF;
         IF INSTR(receipts, CONCAT('committed-', issuer)) AND (passed >= committed) IS NOT TRUE THEN
             SIGNAL SQLSTATE 'FL008' SET MESSAGE_TEXT =
                 'fencelock FL008: a committed transaction of this holder is gone. Take the lock again, and check the data.';
         END IF;
-        IF INSTR(REPLACE(receipts, receipt_prefix, ''), issuer) THEN
+        IF INSTR(REPLACE(receipts, stem, ''), issuer) THEN
             SIGNAL SQLSTATE 'FL006' SET MESSAGE_TEXT =
                 'fencelock FL006: another holder may have written since a rollback. Take the lock again, and read afresh.';
         END IF;

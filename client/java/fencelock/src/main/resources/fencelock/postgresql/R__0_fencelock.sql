@@ -148,7 +148,7 @@ DECLARE
     lowest bigint;
     passes bigint;
     issuer text;
-    receipt_prefix text;
+    stem text;
     committed bigint;
     query text;
 BEGIN
@@ -220,15 +220,15 @@ BEGIN
 
     -- After a committed pass, the predecessor stays as it is, and every later pass has a higher number.
     issuer := 'receipt:' || fencelock.digest(secret, '') || ':';
-    receipt_prefix := issuer || earlier || ':';
-    committed := nullif(split_part(split_part(receipts, 'committed-' || receipt_prefix, 2), ' ', 1), '');
+    stem := issuer || earlier || ':';
+    committed := nullif(split_part(split_part(receipts, 'committed-' || stem, 2), ' ', 1), '');
     IF strpos(receipts, 'committed-' || issuer) > 0 AND (passes > committed) IS NOT TRUE THEN
         RAISE SQLSTATE 'FL008' USING MESSAGE = concat('fencelock FL008: a committed transaction of this holder of lock ',
             quote_literal(lock_name), ' is gone, as after a failover or a restore. Take the lock again, and check the data.');
     END IF;
 
-    -- Once the copies of the current prefix are removed, any other receipt from this database shows that the predecessor has changed.
-    IF strpos(replace(receipts, receipt_prefix, ''), issuer) > 0 THEN
+    -- Once the copies of the current stem are removed, any other receipt from this database shows that the predecessor has changed.
+    IF strpos(replace(receipts, stem, ''), issuer) > 0 THEN
         RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: another holder of lock ', quote_literal(lock_name),
             ', or a bypass, may have written since an earlier transaction of this one was rolled back. ',
             'Take the lock again, and read afresh.');
@@ -240,7 +240,7 @@ BEGIN
         AND query !~* '^\s*with\M.*\m(insert|update|delete|merge)\M' THEN
         PERFORM set_config('fencelock_call.bare', extract(epoch FROM statement_timestamp())::text, true);
     END IF;
-    RETURN receipt_prefix || passes;
+    RETURN stem || passes;
 END $$;
 END $create$;
 
