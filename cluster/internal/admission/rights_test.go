@@ -118,6 +118,7 @@ func TestReadersDoNotReachRaft(t *testing.T) {
 
 	must(auth.RoleAdd(m.root, "reader"))
 	must(auth.RoleGrantPermission(m.root, "reader", "bob/", "bob0", clientv3.PermissionType(clientv3.PermRead)))
+	must(auth.RoleGrantPermission(m.root, "reader", "ann0", "ann1", clientv3.PermissionType(clientv3.PermRead)))
 	must(auth.UserAdd(m.root, "reader", "secret"))
 	must(auth.UserGrantRole(m.root, "reader", "reader"))
 	must(auth.UserGrantRole(m.root, "ann", "reader"))
@@ -144,7 +145,7 @@ func TestReadersDoNotReachRaft(t *testing.T) {
 		denied(m.kv().Txn(user).Else(clientv3.OpTxn([]clientv3.Cmp{large}, nil, nil)).Commit())
 		denied(m.kv().Txn(user).Then(empty).Commit())
 		denied(m.kv().Txn(user).Then(nestedGet("bob/a")).Commit())
-		denied(m.kv().Txn(user).Then(nestedGet("ann/a", clientv3.WithFromKey())).Commit())
+		denied(m.kv().Txn(user).Then(nestedGet("ann/a", clientv3.WithRange("ann1"))).Commit()) // ann may only read the range's end
 		denied(leases.LeaseRevoke(user, &pb.LeaseRevokeRequest{ID: bobs.ID}))
 		denied(nil, m.conn.Invoke(user, pb.Lease_LeaseKeepAlive_FullMethodName, renewal, &pb.LeaseKeepAliveResponse{}))
 		denied(auth.UserGet(user, "root"))
