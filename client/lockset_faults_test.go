@@ -81,6 +81,7 @@ type lateDeadline struct {
 	waitsForA bool
 	bIsHeld   bool
 	inFlight  bool          // the claim of "b" has been sent
+	applied   bool          // that claim has been put, but its answer is lost
 	silence   time.Duration // from the grant of "a" to the deadline
 }
 
@@ -101,6 +102,9 @@ func (d lateDeadline) run(t *testing.T) error {
 	if d.inFlight {
 		f.faults.Set(grpcfault.All, claimPut("b"), func(r grpcfault.Request) error {
 			expireAt(deadline)
+			if d.applied {
+				return grpcfault.LoseAnswer(r)
+			}
 			return grpcfault.Hang(r)
 		})
 	} else {
@@ -131,6 +135,9 @@ func TestDeadlineBetweenTwoLocks(t *testing.T) {
 		{}:               client.ErrUnavailable, // as for a free lock whose claim is not answered in time
 		{inFlight: true}: client.ErrUnavailable,
 
+		{inFlight: true, applied: true}:                  client.ErrUnavailable, // the call must not blame its own claim
+		{waitsForA: true, inFlight: true, applied: true}: client.ErrLocked,
+
 		{waitsForA: true, bIsHeld: true, inFlight: true, silence: time.Minute}: client.ErrUnavailable,
 	} {
 		t.Run(fmt.Sprintf("%+v", d), func(t *testing.T) {
@@ -146,7 +153,7 @@ func TestDeadlineBetweenTwoLocks(t *testing.T) {
 			if !strings.Contains(err.Error(), `"b"`) {
 				t.Errorf("got %v, want it to name the next lock", err)
 			}
-			if !d.bIsHeld && strings.Contains(err.Error(), `"b": held`) {
+			if !d.bIsHeld && (strings.Contains(err.Error(), `"b": held`) || strings.Contains(err.Error(), `"b" is held`)) {
 				t.Errorf("got %v, but nobody has held b", err)
 			}
 		})
