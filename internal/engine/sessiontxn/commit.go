@@ -212,7 +212,7 @@ func (c *Committer) putSeal() error {
 // committer has not sent, another process is using the session, and reconcile ends the session and returns false.
 func (c *Committer) reconcile(found []*mvccpb.KeyValue) bool {
 	applied, mine := c.sent[txnIDIn(found[0])]
-	if string(found[0].Key) != c.seal || !mine {
+	if !mine {
 		c.onEnd(ErrSessionCloned)
 		return false
 	}
@@ -410,11 +410,14 @@ func (c *Committer) sealUnchanged(found []*mvccpb.KeyValue) bool {
 	return len(found) > 0 && string(found[0].Key) == c.seal && found[0].ModRevision == c.sealRevision
 }
 
-// sealDeleted reports whether the seal has been deleted, given a read of it. If the seal was created after its last
-// known revision, then it was deleted, and a late duplicate of the request that first created it has brought it back.
+// sealDeleted reports whether the seal has been deleted, given a read of it, which may find only the marks that it has
+// left behind. If the seal was created after its last known revision, then it was deleted, and a late duplicate of the
+// request that first created it has brought it back.
 func (c *Committer) sealDeleted(found []*mvccpb.KeyValue) bool {
-	return len(found) == 0 ||
-		(c.sealRevision > 0 && string(found[0].Key) == c.seal && found[0].CreateRevision > c.sealRevision)
+	if len(found) == 0 || string(found[0].Key) != c.seal {
+		return true
+	}
+	return c.sealRevision > 0 && found[0].CreateRevision > c.sealRevision
 }
 
 // failBatch gives up on the unfinished writes of a batch. They fail with err, or with ErrUnknown if the session has

@@ -87,6 +87,29 @@ func TestSealIsDeletedByHand(t *testing.T) {
 	}
 }
 
+// Somebody deletes the seal, but not the mark that an earlier write has left under it. That is no sign of a clone.
+func TestSealIsDeletedWithoutItsMark(t *testing.T) {
+	t.Parallel()
+	s := newSession(t, clustertest.Start(t, 1))
+	never := clientv3.Compare(clientv3.Version("a"), ">", 0)
+	refused := sessiontxn.NewWrite(sessiontxn.Request{Locks: []string{"a"}, If: []clientv3.Cmp{never}})
+	s.Hand(refused)
+	awaitWrite(t, refused)
+
+	found := require.Must(s.etcd.Get(bounded(t), "fencelock/lock/", clientv3.WithPrefix()))(t).Kvs
+	if len(found) != 2 {
+		t.Fatalf("found %v, want the seal and a mark", found)
+	}
+	require.Must(s.etcd.Delete(bounded(t), string(found[0].Key)))(t)
+
+	w := put("b")
+	s.Hand(w)
+	s.wantOutcome(w, true, nil)
+	if len(s.over) > 0 {
+		t.Errorf("the session is over: %v", <-s.over)
+	}
+}
+
 // Without its seal and the seal's history, a session is over. The reason does not blame the
 // lease, which still exists.
 func TestSealAndHistoryAreGone(t *testing.T) {
