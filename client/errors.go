@@ -54,7 +54,8 @@ var (
 	ErrUnavailable = fencing.ErrUnavailable
 
 	// ErrFull means that the cluster's store is full, which lasts until an operator makes room. Locks can still be renewed and
-	// released, but not acquired. The write that filled the store may have been applied, so its error also matches ErrUncertain.
+	// released, but not acquired. The write that filled the store may have been applied. If the client cannot find
+	// out whether it was, the error also matches ErrUncertain.
 	ErrFull = rpctypes.ErrNoSpace
 
 	// ErrTwoClusters means that the endpoints belong to different clusters. The client checks this before its

@@ -55,6 +55,6 @@ func decode(text string) (record, error) {
 			return r, nil
 		}
 	}
-	return record{}, fmt.Errorf("%.60q is no fence: it was damaged, cut off, or written by something else; "+
+	return record{}, fmt.Errorf("%.60q is not a fence: it was damaged, cut off, or written by something else; "+
 		"when you are sure that no old holder is at work, remove it", text)
 }

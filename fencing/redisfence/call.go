@@ -199,9 +199,9 @@ func (h *Handle) refusal(op operation, answer words) error {
 		}
 		return err
 	}
-	return op.unknown(fmt.Errorf("redis answers %q, which is no verdict of this package's script", verdict))
+	return op.unknown(fmt.Errorf("redis answers %q, which is not a verdict of this package's script", verdict))
 }
 
 func notAFence(value string) error {
-	return fmt.Errorf("the fence's key holds %.40q, which is no fence: something else has written it", value)
+	return fmt.Errorf("the fence's key holds %.40q, which is not a fence: something else has written it", value)
 }

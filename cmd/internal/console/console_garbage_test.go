@@ -60,7 +60,7 @@ func TestGarbageInTheStore(t *testing.T) {
 		"/lock?kind=semaphore&name=negative": "It has no valid limit",
 		"/lock?kind=semaphore&name=large":    "It has no valid limit",
 		"/lock?name=old":                     "is held",
-		"/lock?name=huge":                    "no fence value",
+		"/lock?name=huge":                    "not a fence value",
 		"/lock?name=job":                     `\x1b&lt;b&gt;xxx`,
 		"/lock?name=long":                    "Show 1,188 more",
 		"/lock?name=keys":                    "400,000 bytes",

@@ -146,7 +146,7 @@ func TestGarbageInTheStore(t *testing.T) {
 	for what, want := range map[string]string{
 		"GET /v1/locks/a/huge":       "xx…",
 		"GET /v1/locks/a/key":        "no lease",
-		"GET /v1/locks/a/fence":      "no fence value",
+		"GET /v1/locks/a/fence":      "not a fence value",
 		"POST /v1/locks/a/s?limit=2": "is not a number from 1 to",
 	} {
 		if r := a.send(what, ""); !strings.Contains(r.body, want) || len(r.body) > 10_000 {

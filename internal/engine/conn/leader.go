@@ -64,7 +64,7 @@ func (c *Conn) UntilMove() context.Context {
 	return c.moved
 }
 
-// signalMove ends the context returned by Moved. The caller holds c.mu.
+// signalMove ends the context returned by UntilMove. The caller holds c.mu.
 func (c *Conn) signalMove() {
 	if c.moved != nil {
 		c.endMoved()

@@ -73,7 +73,7 @@ func (class Class) Label(ctx context.Context) context.Context {
 // a burst from one caller delays the others by only one round of writes.
 func (c *Conn) AcquireWrite(ctx context.Context, class Class) (release func(), err error) {
 	c.findLeaderIfUnknown()
-	leave, err := c.acquirePermit(ctx, class.String(), maxWrites)
+	leave, err := c.awaitPlace(ctx, class.String(), maxWrites)
 	if err != nil {
 		return func() {}, err
 	}

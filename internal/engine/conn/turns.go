@@ -23,16 +23,16 @@ const (
 // if ctx ends.
 func (c *Conn) limitGatewayCaller(ctx context.Context, p Policy) (leave func(), err error) {
 	if p.Renewal {
-		return c.acquirePermit(ctx, renewalQueue, maxRequests)
+		return c.awaitPlace(ctx, renewalQueue, maxRequests)
 	}
-	return c.acquirePermit(ctx, requestQueue, maxRequests)
+	return c.awaitPlace(ctx, requestQueue, maxRequests)
 }
 
-// acquirePermit waits for a permit in the caller's queue with the given name.
-func (c *Conn) acquirePermit(ctx context.Context, name string, permits int64) (release func(), err error) {
+// awaitPlace waits for a place in the caller's queue with the given name.
+func (c *Conn) awaitPlace(ctx context.Context, name string, places int64) (release func(), err error) {
 	caller, ok := c.effectiveCaller(ctx)
 	if !ok {
 		return func() {}, nil
 	}
-	return c.turns.Acquire(ctx, fmt.Sprint(name, caller), int(permits))
+	return c.turns.Acquire(ctx, fmt.Sprint(name, caller), int(places))
 }

@@ -65,7 +65,7 @@
 // granted are refused. With m as the fence's revision, each write is:
 //
 //	If    CreateRevision(claim) = token, ModRevision(fence) = m
-//	Then  the operations, Put fence, Put fence/…/writer = m and a random name
+//	Then  the operations, Put fence, Put fence/…/writer, which adds m and a random name to its list
 //
 // At most one of the writes sent with the same m is applied, only once, and never after a later write by the
 // holder. The name shows which one, even if a duplicate arrives before the original. If somebody else writes
@@ -87,6 +87,7 @@
 //
 //   - The write was not sent, because the lock is lost, the context has ended, or a preceding read failed.
 //   - Its compares did not hold, and the session or the writer's key shows that no duplicate came first.
+//   - The handle is owned, and the session's seal shows that the write was not applied, and no longer can be.
 //   - Only one request was sent, and etcd refused it with an error that is raised before any change,
 //     such as a missing permission or a request that is too large.
 //

@@ -89,7 +89,7 @@ func (h *KV) noteHeld(revision, fence int64) {
 	defer h.mu.Unlock()
 	h.knownHead = true
 	if revision >= h.heldAtRevision {
-		h.heldAtRevision, h.fence = revision, fence
+		h.heldAtRevision, h.fenceRevision = revision, fence
 	}
 }
 

@@ -18,7 +18,7 @@ const (
 	stateFence = iota
 	stateClaim
 	stateHead
-	stateWriter
+	stateWriter // the key that lists the latest delegated writes
 )
 
 // state returns the reads of the lock's state, including the given read of the handle's claim. The head

@@ -23,7 +23,7 @@ const (
 	claimsPerRead = 100
 
 	// After each full batch of claims, the ClaimWatcher rests restFactor times as long as the batch took. After an
-	// election, a whole fleet re-creates its watches, and must leave the members time for its renewals.
+	// election, all clients re-create their watches, and must leave the members time for renewals.
 	restFactor = 4
 
 	// reopenPause is the average delay before a failed stream is reopened. It outlasts most of an election,

@@ -106,7 +106,7 @@ func (mw mergedWrite) joins(next *Write) bool {
 	return true
 }
 
-// next returns the writes for the next transaction: all queued writes, except those
+// next returns the writes for the next transaction: as many queued writes as fit, except those
 // that must wait for an earlier write on the same lock.
 func (c *Committer) next() []mergedWrite {
 	c.mu.Lock()

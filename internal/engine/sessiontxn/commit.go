@@ -66,7 +66,7 @@ func (c *Committer) write(batch []mergedWrite) {
 	resp, err := c.send(batch)
 	switch {
 	case err != nil && c.endIfLeaseGone(err):
-		c.endWith(batch)
+		c.settleLastBatch(batch)
 	case err != nil:
 		c.handleRefusal(batch, err)
 	case resp.Succeeded && len(resp.Responses) == 0: // the member has answered a ShortTxn with only a revision
@@ -89,7 +89,7 @@ func (c *Committer) write(batch []mergedWrite) {
 	case c.sealChanged(resp) == nil:
 		c.write(batch) // skips the writes that turned out to be applied
 	default:
-		c.endWith(batch)
+		c.settleLastBatch(batch)
 	}
 }
 
@@ -245,8 +245,8 @@ func (c *Committer) endIfLeaseGone(err error) bool {
 	return c.ctx.Err() != nil || errors.Is(err, rpctypes.ErrLeaseNotFound)
 }
 
-// endWith settles the writes in the last batch of a session that is over.
-func (c *Committer) endWith(batch []mergedWrite) {
+// settleLastBatch settles the writes in the last batch of a session that is over.
+func (c *Committer) settleLastBatch(batch []mergedWrite) {
 	if hasWaiter(batch) {
 		_ = c.readHistory()
 	}
@@ -317,7 +317,7 @@ func (c *Committer) handleRefusal(batch []mergedWrite, refusal error) {
 
 		switch err := c.putSeal(); {
 		case errors.Is(err, ErrSessionEnded):
-			c.endWith(batch)
+			c.settleLastBatch(batch)
 		case err != nil:
 			c.handleRefusal(batch, err)
 		default:

@@ -54,9 +54,9 @@
 // a later claim under the same key.
 //
 // An overloaded member refuses transactions that only put claims. The committer backs off and resends them. It abandons
-// them as soon as any other write is queued, so that a holder never waits behind them. If the transaction was sent more
-// than once, another attempt may have put a claim, which would block its queue during the backoff. In that case the
-// committer changes the seal at once to find out.
+// them as soon as a holder's write or a release is queued, so that those never wait behind them. If the transaction was
+// sent more than once, another attempt may have put a claim, which would block its queue during the backoff. In that
+// case the committer changes the seal at once to find out.
 //
 // # Goroutines
 //

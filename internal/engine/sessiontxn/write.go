@@ -20,7 +20,7 @@ type Request struct {
 	// etcd evaluates all compares of a transaction before it applies any write. So writes on one lock go in separate
 	// transactions, unless SharedPut or MayShareTxn says that they can share one.
 	//
-	// SharedPut is the put that all writes under the same claim have in common, which is that of the fence. These
+	// SharedPut is the put of the fence, which is the same for all writes under one claim. These
 	// writes must compare nothing but the claim. They are merged into one write that has the put only once,
 	// because etcd refuses a transaction that puts a key twice.
 	SharedPut *clientv3.Op
@@ -82,8 +82,8 @@ func (w *Write) expand() {
 // Done returns a channel that is closed when the outcome is known.
 func (w *Write) Done() <-chan struct{} { return w.done }
 
-// urgent reports whether the write has priority under overload. All writes do, except those that begin new work: new
-// claims, and the first seal.
+// urgent reports whether the write has priority in this client when the cluster is overloaded. Every write has, except
+// those that begin new work: new claims, and the first seal.
 func (w *Write) urgent() bool { return !w.Enqueues && w.sealLocation == "" }
 
 func (w *Write) finished() bool {

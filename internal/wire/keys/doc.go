@@ -14,7 +14,7 @@
 //	semaphore/<name>/@limit                         the semaphore's number of permits, in decimal
 //	fence/<name>                                    the highest token that has written
 //	fence/<name>/@/refused                          the token whose write was refused last
-//	fence/<name>/@/writer                           the last write by a service with a sequencer
+//	fence/<name>/@/writer                           the latest writes by services with a sequencer
 //	kv/<name>/@/<key>                               the user's data behind the fence
 //	kv/<name>/@/@run                                the last run, if the lock is that of a scheduled job
 //

@@ -34,7 +34,7 @@ func ParseFence(value string) (FenceValue, error) {
 	digits := strings.TrimSuffix(value, closedMark)
 	n, err := strconv.ParseInt(digits, 16, 64)
 	if err != nil || n <= 0 || len(digits) != hexDigits || string(FenceValueOf(fencing.Token(n))) != digits {
-		return "", fmt.Errorf("fence holds %s, which is no fence value: it was written by something other than fencelock", show(value))
+		return "", fmt.Errorf("fence holds %s, which is not a fence value: it was written by something other than fencelock", show(value))
 	}
 	return FenceValue(value), nil
 }

@@ -20,14 +20,14 @@ const SealUserSuffix = "/user"
 // A put without a lease is not stamped, and names no user. That is because a record's key can parse
 // as a claim's key in another namespace, and the user's data must never be changed.
 func Stamp(key, value []byte, user string) []byte {
-	if name, named, ok := cutSeal(value); ok {
+	if txnID, stampedUser, ok := cutSeal(value); ok {
 		switch {
-		case string(named) == user, !isSeal(string(key)):
+		case string(stampedUser) == user, !isSeal(string(key)):
 			return value
 		case user == "":
-			return name
+			return txnID
 		}
-		return slices.Concat(name, []byte{'@'}, []byte(user))
+		return slices.Concat(txnID, []byte{'@'}, []byte(user))
 	}
 
 	if (user == "" && !mayNameUser(value)) || !isClaim(string(key)) {
@@ -92,7 +92,7 @@ func mayNameUser(value []byte) bool {
 	return bytes.IndexByte(value, '\\') >= 0 || bytes.Contains(value, []byte(`"u`)) || bytes.Contains(value, []byte(`"U`))
 }
 
-// SealValue is the value of a seal: "<name>", or "<name>@<user>" once a member has stamped it.
+// SealValue is the value of a seal: "<txnID>", or "<txnID>@<user>" once a member has stamped it.
 type SealValue struct {
 	TxnID string // identifies the transaction that put the seal; random ASCII letters and digits
 	User  string // who sent that transaction, as in [ClaimValue]; safe to print

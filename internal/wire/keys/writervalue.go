@@ -27,7 +27,7 @@ func ParseWriter(value string) (writes WriterValue, since int64, _ error) {
 		revision, _, ok := strings.Cut(name, "/")
 		m, err := strconv.ParseInt(revision, 36, 64)
 		if !ok || err != nil || m < 0 || len(name) > maxWrite || len(writes) == maxWrites {
-			return nil, 0, fmt.Errorf("the writer's key holds %s, which is no list of writes", show(value))
+			return nil, 0, fmt.Errorf("the writer's key holds %s, which is not a list of writes", show(value))
 		}
 		writes = append(writes, name)
 		since = m

@@ -47,8 +47,8 @@ func (s *ShortTxn) Txn() *pb.TxnRequest {
 //	to put a claim      If CreateRevision(claim) = 0      Then Put claim; Get the keys of the queue's last two claims
 //	to delete a claim   If CreateRevision(claim) = Token  Then Delete claim
 //
-// queue.Queue's Enqueue and Place build the same operations for claims of any mode. A test checks that both agree for
-// exclusive claims.
+// queue.Queue's Enqueue and PositionOp build the same operations for claims of any mode. A test checks that both agree
+// for exclusive claims.
 func (s *ShortTxn) Write() (condition *pb.Compare, then []*pb.RequestOp) {
 	claim := []byte(s.Claim)
 	condition = &pb.Compare{Key: claim, Target: pb.Compare_CREATE, TargetUnion: &pb.Compare_CreateRevision{CreateRevision: s.Token}}
