@@ -44,7 +44,7 @@ var switches = []struct {
 	{refusalBackoff, "internal/engine/sessiontxn/committer.go", ", ", "conn.OverloadBackoff", "0"},
 	{refusalBackoff, "internal/engine/sessiontxn/committer.go", "= ", "conn.OverloadBackoff/2", "0"},
 	{refusalDelay, "internal/engine/conn/hedge.go", "if ", "c.refusedRecently()", "false"},
-	{slowDelay, "internal/engine/conn/hedge.go", "min(slowFactor*", "c.latency.recent()", "0"},
+	{slowDelay, "internal/engine/conn/hedge.go", "minHedgeDelay, min(slowFactor*", "c.latency.recent()", "0"},
 	{starvedDelay, "internal/engine/conn/hedge.go", "; ", "queued > starved", "false"},
 	{staying, "internal/engine/conn/hedge.go", "if ", "!overloaded && !errors.Is(a.err, ErrOverloaded) && !slow", "true"},
 	{renewalLimit, "internal/engine/lease/renewer.go", "NewWeighted(", "int64(maxBatches * maxBatch)", "1 << 30"},
