@@ -9,10 +9,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/test/faults/chaos/history"
 )
 
 const root = "../../.."
@@ -27,6 +29,8 @@ type build struct {
 	fencelock string // the path of the binary
 	chaos     string // the path of test/faults/chaos, whose client mode generates load with this version's Go client
 	version   string // what its members report; empty if they cannot
+
+	workloads []string // what its client mode runs
 }
 
 // lastRelease returns the newest release before HEAD. A tag on HEAD itself is the release that is being tested.
@@ -58,6 +62,10 @@ func buildLastRelease(t *testing.T) *build {
 	b := compile(t, "old", source)
 	if release == beforeFirstRelease {
 		b.version = ""
+
+		// Its AcquireAll joins all queues at once, so it deadlocks with today's, which takes the locks in order. The
+		// traffic calls it only if it has both this workload and the counter.
+		b.workloads = slices.DeleteFunc(b.workloads, func(w string) bool { return w == "set" })
 	}
 	return b
 }
@@ -73,6 +81,7 @@ func compile(t *testing.T, name, source string) *build {
 	folder := t.TempDir()
 	run(t, source, "go", "build", "-trimpath", "-o", folder, "./cmd/fencelock", chaos)
 	b := &build{name: name, fencelock: filepath.Join(folder, "fencelock"), chaos: filepath.Join(folder, "chaos")}
+	b.workloads = history.Workloads()
 
 	var printed struct{ Version string }
 	require.NoError(t, json.Unmarshal([]byte(run(t, folder, b.fencelock, "version", "--output", "json")), &printed))
