@@ -165,7 +165,7 @@ func (c *Cluster) startMembers(members []int) error {
 	var wg sync.WaitGroup
 	for _, i := range members {
 		wg.Go(func() {
-			m, err := cluster.Start(limited, c.configs[i])
+			m, err := c.startMember(limited, i)
 			if err != nil {
 				cancel(err) // keeps the first error
 				return
@@ -175,6 +175,24 @@ func (c *Cluster) startMembers(members []int) error {
 	}
 	wg.Wait()
 	return context.Cause(ctx)
+}
+
+// startMember starts member i. If it has run before, its ports may still be in use for a moment: a child that the test
+// forked while they were open shares them until it executes its program.
+func (c *Cluster) startMember(ctx context.Context, i int) (*cluster.Member, error) {
+	hasRun := c.ids[i] != 0
+	for {
+		m, err := cluster.Start(ctx, c.configs[i])
+		if !hasRun || !errors.Is(err, syscall.EADDRINUSE) {
+			return m, err
+		}
+
+		select {
+		case <-time.After(10 * time.Millisecond):
+		case <-ctx.Done():
+			return nil, err
+		}
+	}
 }
 
 // killAll stops all members without a graceful shutdown.
