@@ -65,6 +65,7 @@ func TestMembersAgreeOnTTLs(t *testing.T) {
 
 	require.NoError(t, changed.Kill())
 	missed := grant(etcd)
+	require.Must(etcd.KeepAlive(t.Context(), missed.ID))(t) // the next two steps can outlast the TTL
 	outrunLog(t, c.Members[leader], etcd)
 	start()
 	wantTTL("a lease from a snapshot", missed, short)
