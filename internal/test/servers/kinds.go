@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -268,6 +269,10 @@ func (s *Server) path(name string) string { return filepath.Join(s.at.Folder, na
 
 // run runs a program in the server's directory, as the server's user, and waits for it.
 func (s *Server) run(stdin, program string, args ...string) error {
+	// The kernel signals the program when the thread that started it exits, so no other goroutine may get that thread.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+
 	cmd := s.command(program, args...)
 	cmd.Stdin = strings.NewReader(stdin)
 	if out, err := cmd.CombinedOutput(); err != nil {
