@@ -49,8 +49,8 @@ var (
 	// ErrClosed means that the client or session was closed.
 	ErrClosed = core.ErrClosed
 
-	// ErrUnavailable means that no majority of the cluster answered in time, and that the
-	// lock is not held. It is safe to retry.
+	// ErrUnavailable means that the cluster did not answer in time, or is overloaded. The call acquired no lock and
+	// wrote nothing, so it is safe to retry. A lock that the caller already held may still be held, and needs its Unlock.
 	ErrUnavailable = fencing.ErrUnavailable
 
 	// ErrFull means that the cluster's store is full, which lasts until an operator makes room. Locks can still be renewed and
