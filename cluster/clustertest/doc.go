@@ -10,4 +10,6 @@
 // By default, members do not sync to disk. A test cannot notice this, because a member
 // that is stopped within the process loses no data either way. They also hash passwords at
 // the lowest cost.
+//
+// Package cluster is not stable yet, so the fields and functions here that expose its types may change with it.
 package clustertest

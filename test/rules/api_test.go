@@ -26,7 +26,7 @@ import (
 var update = flag.Bool("update", false, "rewrite "+apiFile+" from the code")
 
 const (
-	unstablePackages = "client/history cluster cluster/snapshot config fencing/s3fence"
+	unstablePackages = "client/history cluster cluster/snapshot config fencing/s3fence fencing/s3fence/s3test"
 
 	apiFile   = "docs/reference/api.txt"
 	apiHeader = `# Every exported identifier of the public packages.

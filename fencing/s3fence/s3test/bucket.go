@@ -1,5 +1,7 @@
 // Package s3test provides an in-memory bucket for testing code that uses package s3fence, and the
 // tests that any other bucket must pass before it can hold fences.
+//
+// Like s3fence, this package is not stable in 0.1: any release may change it.
 package s3test
 
 import (
