@@ -40,6 +40,7 @@ func TestSecondValueIsRefused(t *testing.T) {
 		{"auth grant app --prefix= --prefix b/", `already has ""`},
 		{"store purge --prefix a/ --prefix b/ -y", `already has "a/"`},
 		{"break orders --token 1 --token 2", `already has "1"`},
+		{"locks --config a.yaml --config b.yaml", `already has "a.yaml"`},
 	})
 }
 
@@ -203,6 +204,8 @@ func TestCompletion(t *testing.T) {
 		"server --defrag ":    "off",
 		"completion ":         "bash zsh fish",
 		"config ":             "show validate",
+
+		"sql --protect a --colu": "--column", // cobra sets the earlier flags twice
 	} {
 		var words []string
 		for line := range strings.Lines(clitest.Caller{}.Run(strings.Split("__complete "+typed, " ")...).Stdout) {

@@ -120,7 +120,8 @@ schema, its table is called fencelock_fence.
 	flags := cmd.Flags()
 	flags.StringArrayVar(&roles, "grant", nil, "allow this PostgreSQL `ROLE` to use the fence; may be repeated")
 	flags.StringArrayVar(&bypassRoles, "grant-bypass", nil, "like --grant, and also allow this `ROLE` to bypass protection")
-	flags.StringVar(&schema, "schema", "", "the `NAME` of the fence's schema in PostgreSQL (default $"+schemaVariable+", or fencelock)")
+	flags.Var(&app.SingleValue{To: &schema}, "schema",
+		"the `NAME` of the fence's schema in PostgreSQL (default $"+schemaVariable+", or fencelock)")
 	flags.Var(&app.SingleValue{To: &protection.Table}, "protect", "add the triggers that protect `TABLE`")
 	flags.Var(&app.SingleValue{To: &protection.Guard}, "guard",
 		"the `NAME` of the lock that guards the table; with --column, the name's prefix")

@@ -71,7 +71,7 @@ type SingleValue struct {
 }
 
 func (v *SingleValue) Set(text string) error {
-	if v.given {
+	if v.given && text != *v.To { // to complete a command line, cobra sets each flag twice
 		return fmt.Errorf("the flag takes one value, and already has %q", Shorten(*v.To))
 	}
 
