@@ -13,8 +13,8 @@ var (
 	// cannot help. It is returned as a [*StaleError].
 	ErrStale = errors.New("stale fencing token")
 
-	// ErrNotHeld means that the token does not hold the lock: its claim has ended, is still waiting, or
-	// never was a claim on this lock. Nothing was written.
+	// ErrNotHeld means that the token does not hold the lock: its claim has ended, or is still waiting. It also
+	// stands in for ErrNotIssued if the store can no longer tell whether the claim ever existed. Nothing was written.
 	ErrNotHeld = errors.New("lock not held")
 
 	// ErrNotIssued means that no claim on this lock ever had that token. Nothing was
