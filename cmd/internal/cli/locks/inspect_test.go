@@ -157,26 +157,18 @@ func TestInspectOfAStoppedHolder(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
 	p := clitest.Start(t, cluster.Endpoint(0), "lock", "--ttl", "12s", "--owner", "sleeper", "a", "--", "sleep", "100")
 	c := clitest.At(cluster.Endpoint(0))
-	await := func(part string) {
-		t.Helper()
-		for end := time.Now().Add(clitest.Timeout); ; {
-			findings, _ := inspected(t, c, "a")
-			if strings.Contains(findings, part) {
-				return
-			}
-			if time.Now().After(end) {
-				t.Fatalf("findings %s, want %q", findings, part)
-			}
-		}
-	}
 
-	for len(clitest.Decode(t, c.Run("locks", "-o", "json").Stdout).([]any)) == 0 {
-	}
+	require.Eventually(t, clitest.Timeout, 10*time.Millisecond, "the lock is held", func() bool {
+		return len(clitest.Decode(t, c.Run("locks", "-o", "json").Stdout).([]any)) > 0
+	})
 	if err := p.Cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 
-	await("sleeper has not renewed its session for about ")
+	require.Eventually(t, clitest.Timeout, 100*time.Millisecond, "inspect reports the missing renewals", func() bool {
+		findings, _ := inspected(t, c, "a")
+		return strings.Contains(findings, "sleeper has not renewed its session for about ")
+	})
 
 	if err := p.Cmd.Process.Signal(syscall.SIGCONT); err != nil {
 		t.Fatal(err)
