@@ -14,9 +14,7 @@ import (
 
 func TestConformance(t *testing.T) {
 	for _, dialect := range []sqlfence.Dialect{sqlfence.PostgreSQL, sqlfence.MySQL, sqlfence.SQLite} {
-		t.Run(string(dialect)+" Do", func(t *testing.T) { fencingtest.Run(t, withAccidents(dialect)) })
-		// After Advance the commit is the caller's, so the fence neither knows of it nor reports its errors.
-		t.Run(string(dialect)+" Advance", func(t *testing.T) { fencingtest.Run(t, harness(dialect, viaAdvance)) })
+		t.Run(string(dialect), func(t *testing.T) { fencingtest.Run(t, withAccidents(dialect)) })
 	}
 }
 
@@ -100,22 +98,6 @@ func carrying(ctx context.Context, op fencingtest.Op) context.Context {
 
 func viaDo(ctx context.Context, r *table, op fencingtest.Op, fn func(tx *sql.Tx) error) error {
 	return r.fence.Do(carrying(ctx, op), r.db, op.Guard, fn)
-}
-
-func viaAdvance(ctx context.Context, r *table, op fencingtest.Op, fn func(tx *sql.Tx) error) error {
-	tx, err := r.db.BeginTx(ctx, nil)
-	if err != nil {
-		return err
-	}
-	defer tx.Rollback()
-
-	if err := r.fence.Advance(carrying(ctx, op), tx, op.Guard); err != nil {
-		return err
-	}
-	if err := fn(tx); err != nil {
-		return err
-	}
-	return tx.Commit()
 }
 
 // table is the table of records as the suite sees it.

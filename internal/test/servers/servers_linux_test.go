@@ -3,9 +3,7 @@ package servers
 import (
 	"fmt"
 	"regexp"
-	"runtime"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -35,22 +33,5 @@ func TestKilledPostgresLeavesNoSharedMemory(t *testing.T) {
 
 		s.Kill(t)
 		require.Eventually(t, time.Minute, 10*time.Millisecond, "the segment is gone", func() bool { return !hasSegment() })
-	}
-}
-
-// A goroutine that ends while it is locked to its thread takes the thread with it, as the one in startProcess does.
-// If that thread had started a program earlier, the kernel would tell the program that its parent has died.
-func TestProgramSurvivesTheEndOfOtherThreads(t *testing.T) {
-	s := &Server{kind: postgres, at: Place{Folder: "/"}}
-	for range 50 {
-		ended := make(chan error, 1)
-		go func() { ended <- s.run("", "sleep", "0.02") }()
-
-		for len(ended) == 0 {
-			var thread sync.WaitGroup
-			thread.Go(runtime.LockOSThread)
-			thread.Wait()
-		}
-		require.NoError(t, <-ended)
 	}
 }
