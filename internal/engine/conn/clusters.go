@@ -67,10 +67,10 @@ func newClusterCheck(etcd *clientv3.Client, l *latency, onTwoClusters func(error
 	return check
 }
 
-// CheckCluster returns an error that matches [ErrTwoClusters] once the endpoints have been found to lead to
+// CheckClusterID returns an error that matches [ErrTwoClusters] once the endpoints have been found to lead to
 // two clusters. The error is permanent. The first call blocks until the endpoints answer or ctx ends.
 // Every request is checked, whoever sends it.
-func (c *Conn) CheckCluster(ctx context.Context) error {
+func (c *Conn) CheckClusterID(ctx context.Context) error {
 	if check := c.clusters.Load(); check != nil {
 		return check.wait(ctx)
 	}

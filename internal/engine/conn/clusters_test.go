@@ -55,7 +55,7 @@ func TestSurveysAreRepeated(t *testing.T) {
 				leadTo(step.first, step.second)
 				var got error
 				for range step.lasts / time.Second {
-					got = c.CheckCluster(t.Context())
+					got = c.CheckClusterID(t.Context())
 					time.Sleep(time.Second)
 				}
 
@@ -73,11 +73,11 @@ func TestUnansweredSurveyDoesNotCount(t *testing.T) {
 		c, leadTo := dialClusters(t)
 		leadTo(0, 0)
 		for range 2 {
-			require.NoError(t, c.CheckCluster(t.Context()))
+			require.NoError(t, c.CheckClusterID(t.Context()))
 		}
 
 		leadTo(1, 2)
-		if err := c.CheckCluster(t.Context()); !errors.Is(err, ErrTwoClusters) {
+		if err := c.CheckClusterID(t.Context()); !errors.Is(err, ErrTwoClusters) {
 			t.Errorf("got %v, want %v", err, ErrTwoClusters)
 		}
 	})

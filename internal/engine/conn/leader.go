@@ -114,7 +114,7 @@ func (c *Conn) FollowLeader(ctx context.Context) {
 	}
 
 	backoff := wait.Backoff{Min: minLookupPause, Max: maxLookupPause}
-	for pause := firstLookup; wait.Sleep(ctx, pause) && c.CheckCluster(ctx) == nil; pause = backoff.Next() {
+	for pause := firstLookup; wait.Sleep(ctx, pause) && c.CheckClusterID(ctx) == nil; pause = backoff.Next() {
 		if c.selectLeader(ctx) {
 			backoff.Reset()
 		}

@@ -26,7 +26,7 @@ type Txn struct {
 func (c *Conn) sender(t Txn) func(context.Context) (*clientv3.TxnResponse, error) {
 	return func(ctx context.Context) (*clientv3.TxnResponse, error) {
 		if stream := c.streamFor(ctx); stream != nil {
-			if err := c.CheckCluster(ctx); err != nil {
+			if err := c.CheckClusterID(ctx); err != nil {
 				return nil, clientv3.ContextError(ctx, err)
 			}
 
