@@ -198,7 +198,7 @@ func (c *Conn) advise(op string, err error) error {
 // an outage like any other: a proxy may have lost its members, or a certificate may be about to be replaced.
 func (c *Conn) HandshakeFailed() bool {
 	reason := c.unreachable.Load()
-	return reason != nil && reason.isTLS() && c.connected.Load() == 0
+	return reason != nil && reason.isTLS() && c.numConnected.Load() == 0
 }
 
 // byLearner reports whether a learner refused a request. etcd's client then tries another endpoint on its
