@@ -62,7 +62,7 @@ func (s Handles) requestFor(writes ...write) request {
 		req.Else = append(req.Else, h.refusalReads()...)
 	}
 
-	req.SharesFencePut = len(s) == 1 && writes[0].wantFenceRevision == AnyRevision && len(writes[0].ifRecords) == 0
+	req.Mergeable = len(s) == 1 && writes[0].wantFenceRevision == AnyRevision && len(writes[0].ifRecords) == 0
 	return req
 }
 
