@@ -23,7 +23,7 @@ import (
 
 const (
 	// stuckTime is how long a transaction may go unanswered before the committer gives up on it, in case something
-	// about the transaction itself keeps it from getting through; see handleRefusal.
+	// about the transaction itself keeps it from getting through; see handleFailure.
 	//
 	// [conn.Hedge] waits for at most half of this time before it tries to send a duplicate, although its budget for
 	// duplicates can delay that further. With a shorter time, clients would therefore send duplicates sooner, just when
@@ -68,7 +68,7 @@ func (c *Committer) write(batch []mergedWrite) {
 	case err != nil && c.endIfLeaseGone(err):
 		c.settleLastBatch(batch)
 	case err != nil:
-		c.handleRefusal(batch, err)
+		c.handleFailure(batch, err)
 	case resp.Succeeded && len(resp.Responses) == 0: // the member has answered a ShortTxn with only a revision
 		c.setSealRevision(resp.Header.Revision)
 		batch[0][0].uncontended = true
@@ -296,20 +296,20 @@ func (c *Committer) Cloned(ctx context.Context) (bool, error) {
 	return !mine, nil
 }
 
-// handleRefusal deals with a transaction that was refused or not answered. If one of its writes may be the cause, it
+// handleFailure deals with a transaction that was refused or not answered. If one of its writes may be the cause, it
 // splits the batch until that write is on its own. The first time that a transaction goes unanswered, an outage is more
 // likely, so it changes the seal and sends the same writes again.
 //
 // A late duplicate of a refused transaction could still be applied, so the seal is changed before the refusal is
 // reported.
-func (c *Committer) handleRefusal(batch []mergedWrite, refusal error) {
-	mayBackOff := errors.Is(refusal, conn.ErrOverloaded) && !errors.Is(refusal, conn.ErrDuplicateRefused)
+func (c *Committer) handleFailure(batch []mergedWrite, failure error) {
+	mayBackOff := errors.Is(failure, conn.ErrOverloaded) && !errors.Is(failure, conn.ErrDuplicateRefused)
 	switch first := batch[0]; {
 	case mayBackOff && hasWaiter(batch) && c.backOff():
 		c.write(batch)
-	case errors.Is(refusal, conn.ErrOverloaded):
-		c.failBatch(batch, errors.Join(refusal, c.advanceSeal()))
-	case !conn.Decided(refusal) && !first[0].timedOutOnce: // the cluster may have been unavailable
+	case errors.Is(failure, conn.ErrOverloaded):
+		c.failBatch(batch, errors.Join(failure, c.advanceSeal()))
+	case !conn.Decided(failure) && !first[0].timedOutOnce: // the cluster may have been unavailable
 		for _, w := range slices.Concat(batch...) {
 			// sim:reached committer: a transaction is stuck
 			w.timedOutOnce = true
@@ -319,12 +319,12 @@ func (c *Committer) handleRefusal(batch []mergedWrite, refusal error) {
 		case errors.Is(err, ErrSessionEnded):
 			c.settleLastBatch(batch)
 		case err != nil:
-			c.handleRefusal(batch, err)
+			c.handleFailure(batch, err)
 		default:
 			c.write(batch)
 		}
-	case errors.Is(refusal, rpctypes.ErrNoSpace): // none of the writes caused this
-		c.failBatch(batch, errors.Join(refusal, c.advanceSeal()))
+	case errors.Is(failure, rpctypes.ErrNoSpace): // none of the writes caused this
+		c.failBatch(batch, errors.Join(failure, c.advanceSeal()))
 	case len(batch) > 1:
 		// sim:reached committer: a refused batch is split
 		c.write(batch[:len(batch)/2])
@@ -334,7 +334,7 @@ func (c *Committer) handleRefusal(batch []mergedWrite, refusal error) {
 			c.write([]mergedWrite{{w}})
 		}
 	default:
-		c.failBatch(batch, errors.Join(refusal, c.advanceSeal()))
+		c.failBatch(batch, errors.Join(failure, c.advanceSeal()))
 	}
 }
 
