@@ -85,9 +85,9 @@ func (kv *recordingKV) Txn(_ context.Context, txn *pb.TxnRequest, _ ...grpc.Call
 	return nil, nil
 }
 
-// WriteOf converts the result of [txnstream.ShortTxn.Write] to the types of etcd's client.
-func WriteOf(short *txnstream.ShortTxn) (ifs []clientv3.Cmp, then []clientv3.Op) {
-	condition, ops := short.Write()
+// BodyOf converts the result of [txnstream.ShortTxn.Body] to the types of etcd's client.
+func BodyOf(short *txnstream.ShortTxn) (ifs []clientv3.Cmp, then []clientv3.Op) {
+	condition, ops := short.Body()
 	return compares(condition), operations(ops)
 }
 

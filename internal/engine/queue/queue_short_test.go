@@ -39,7 +39,7 @@ func TestShortTxnEnqueuesAsAQueueDoes(t *testing.T) {
 	require.NoError(t, err)
 
 	short := txnstream.ShortTxn{Lease: 5, Claim: key, Value: q.Encode(value)}
-	condition, then := short.Write()
+	condition, then := short.Body()
 	if got := (&pb.TxnRequest{Compare: []*pb.Compare{condition}, Success: then}); !proto.Equal(got, want.txn) {
 		t.Errorf("got %v, want %v", got, want.txn)
 	}

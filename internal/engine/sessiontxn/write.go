@@ -75,7 +75,7 @@ func (w *Write) isDelete() bool { return w.short != nil && w.short.Token != 0 }
 // expand sets If and Then from w.short, for a write that cannot be sent in the short form.
 func (w *Write) expand() {
 	if w.short != nil && w.Then == nil {
-		w.If, w.Then = conn.WriteOf(w.short)
+		w.If, w.Then = conn.BodyOf(w.short)
 	}
 }
 

@@ -28,13 +28,13 @@ type ShortTxn struct {
 // Txn returns the transaction that s stands for. Clients and members both expand the short form with Txn or
 // [ShortTxn.Write], so they cannot disagree about what it means.
 //
-//	If    ModRevision(seal) = SealRevision, and the condition that Write returns
-//	Then  Put seal = SealValue, and the operations that Write returns
+//	If    ModRevision(seal) = SealRevision, and the condition that Body returns
+//	Then  Put seal = SealValue, and the operations that Body returns
 //	Else  Get seal and seal/*
 func (s *ShortTxn) Txn() *pb.TxnRequest {
 	seal := []byte(s.Seal)
 	unchanged := &pb.Compare{Key: seal, Target: pb.Compare_MOD, TargetUnion: &pb.Compare_ModRevision{ModRevision: s.SealRevision}}
-	condition, then := s.Write()
+	condition, then := s.Body()
 	return &pb.TxnRequest{
 		Compare: []*pb.Compare{unchanged, condition},
 		Success: append([]*pb.RequestOp{put(seal, s.SealValue, s.Lease)}, then...),
@@ -42,14 +42,14 @@ func (s *ShortTxn) Txn() *pb.TxnRequest {
 	}
 }
 
-// Write returns s without its seal, for use in a transaction that also has other writes.
+// Body returns s without its seal, for use in a transaction that also has other writes.
 //
 //	to put a claim      If CreateRevision(claim) = 0      Then Put claim; Get the keys of the queue's last two claims
 //	to delete a claim   If CreateRevision(claim) = Token  Then Delete claim
 //
 // queue.Queue's Enqueue and PositionOp build the same operations for claims of any mode. A test checks that both agree
 // for exclusive claims.
-func (s *ShortTxn) Write() (condition *pb.Compare, then []*pb.RequestOp) {
+func (s *ShortTxn) Body() (condition *pb.Compare, then []*pb.RequestOp) {
 	claim := []byte(s.Claim)
 	condition = &pb.Compare{Key: claim, Target: pb.Compare_CREATE, TargetUnion: &pb.Compare_CreateRevision{CreateRevision: s.Token}}
 	if s.Token != 0 {
