@@ -45,7 +45,7 @@ func (m *Member) releaseDataDir(graceful bool) {
 	if !graceful || !m.serving.Load() {
 		return
 	}
-	if err := errors.Join(m.files().NoteStopped(m.node.Server), m.files().Seal()); err != nil {
+	if err := errors.Join(m.files().NoteStopped(m.node.Server), m.files().WriteChecksum()); err != nil {
 		m.log.Warn("the next start cannot verify that the data is unchanged", zap.Error(err))
 	}
 }

@@ -228,12 +228,12 @@ func TestReceivedDatabase(t *testing.T) {
 		{name: "the log has not accepted it", index: 9, change: func(f Files, received string) error {
 			return os.Rename(received, f.path("snap", "0000000000000009.snap.db"))
 		}},
-		{name: "the other was sealed", index: 5, change: func(f Files, _ string) error { return f.Seal() }},
-		{name: "it was sealed", index: 5, switched: true, change: func(f Files, received string) error {
+		{name: "the checksum is the other's", index: 5, change: func(f Files, _ string) error { return f.WriteChecksum() }},
+		{name: "the checksum is its own", index: 5, switched: true, change: func(f Files, received string) error {
 			db, err := readDatabase(received)
 			return errors.Join(err, f.writeNote(sumNote, note{Sum: db.sum}))
 		}},
-		{name: "neither fits the seal", index: 5, want: ErrDamaged, change: func(f Files, _ string) error {
+		{name: "neither fits the checksum", index: 5, want: ErrDamaged, change: func(f Files, _ string) error {
 			return f.writeNote(sumNote, note{Sum: 1})
 		}},
 	} {

@@ -63,7 +63,7 @@ func awaitListener(t *testing.T, address string) {
 	})
 }
 
-// wantStoppedCleanly checks that the member of a data directory has sealed its database, which a killed one does not do.
+// wantStoppedCleanly checks that the member has written its database's checksum, which a killed one does not do.
 func wantStoppedCleanly(t *testing.T, dir string) {
 	t.Helper()
 	if notes := run(t, "snapshot", "save", "-", "--from-dir", dir).want(t, 0).stderr; strings.Contains(notes, "no checksum") {
