@@ -22,15 +22,15 @@ import (
 
 // Gate admits, delays or refuses the gRPC requests of clients.
 //
-//	closed ──Open──▶ open ──Drain──▶ draining ──Cut──▶ cut
-//	                 │  ▲
-//	               Shut Reopen
-//	                 ▼  │
-//	                 shut
+//	starting ──Open──▶ open ──Drain──▶ draining ──Stop──▶ stopped
+//	                   │  ▲
+//	               Pause  Resume
+//	                   ▼  │
+//	                  paused
 //
-// The gate is closed while the member starts, and requests wait for it to open. A shutdown has two steps. Drain refuses
+// While the member is starting, requests wait for the gate to open. A shutdown has two steps. Drain refuses
 // new requests and ends the streams, which would otherwise last as long as their clients, but lets unary calls finish.
-// Cut then cancels the calls that remain. Shut refuses and cancels everything too, but only until Reopen: package stall
+// Stop then cancels the calls that remain. Pause refuses and cancels everything too, but only until Resume: package stall
 // uses it while the member is stalled, as it is when its disk hangs.
 //
 // A request that the gate cancels gets ErrGRPCStopped. Its code, Unavailable, makes etcd's client try another member,
@@ -50,14 +50,14 @@ type Gate struct {
 	mu       sync.Mutex
 	running  int // number of calls and streams in progress
 	draining bool
-	isShut   bool
-	streams  context.Context // ends with Drain and Shut
-	calls    context.Context // ends with Cut and Shut
+	paused   bool
+	streams  context.Context // ends with Drain and Pause
+	calls    context.Context // ends with Stop and Pause
 
 	endStreams, endCalls context.CancelFunc
 }
 
-// New returns a closed gate for a member with this election timeout.
+// New returns a gate that is not open yet, for a member with this election timeout.
 func New(election time.Duration) *Gate {
 	g := &Gate{
 		leader:  newLeaderWatch(election),
@@ -87,9 +87,9 @@ func (g *Gate) Drain(timeout time.Duration) {
 	_ = wait.For(g.idle, timeout)
 }
 
-// Cut cancels all requests, and waits until they have returned or timeout has passed. It waits because a read that is
+// Stop cancels all requests, and waits until they have returned or timeout has passed. It waits because a read that is
 // still running panics when etcd closes its database.
-func (g *Gate) Cut(timeout time.Duration) {
+func (g *Gate) Stop(timeout time.Duration) {
 	g.beginDraining()
 	g.mu.Lock()
 	g.endCalls()
@@ -97,20 +97,20 @@ func (g *Gate) Cut(timeout time.Duration) {
 	_ = wait.For(g.idle, timeout)
 }
 
-// Shut cancels all requests, and refuses new ones until Reopen. It does not wait for them to return, because whatever
+// Pause cancels all requests, and refuses new ones until Resume. It does not wait for them to return, because whatever
 // has stalled the member may be blocking them too.
-func (g *Gate) Shut() {
+func (g *Gate) Pause() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.isShut = true
+	g.paused = true
 	g.endCalls()
 }
 
-// Reopen undoes Shut.
-func (g *Gate) Reopen() {
+// Resume undoes Pause.
+func (g *Gate) Resume() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.isShut = false
+	g.paused = false
 	if !g.draining {
 		g.resetContexts()
 	}
@@ -142,7 +142,7 @@ func (g *Gate) enter(ctx context.Context) (streams, calls context.Context, err e
 	}
 
 	g.mu.Lock()
-	if g.isShut && !g.draining {
+	if g.paused && !g.draining {
 		g.mu.Unlock()
 		return nil, nil, refusal(ctx, stalledDelay)
 	}

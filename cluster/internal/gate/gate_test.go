@@ -94,7 +94,7 @@ func TestGateDrain(t *testing.T) {
 			t.Errorf("late request: got %v, want %v", err, admission.ErrNotAdmitted)
 		}
 
-		g.Cut(time.Second)
+		g.Stop(time.Second)
 		if err := <-long; !errors.Is(err, rpctypes.ErrGRPCStopped) {
 			t.Errorf("long request: got %v, want %v", err, rpctypes.ErrGRPCStopped)
 		}
@@ -103,14 +103,14 @@ func TestGateDrain(t *testing.T) {
 
 // While the disk hangs, all requests are refused, and those that are already waiting are
 // canceled. After that, requests are served as before.
-func TestGateShut(t *testing.T) {
+func TestGatePause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := New(time.Second)
 		g.Open(1, nil)
 		inside, watch := call(g, t.Context(), time.Hour), stream(g, t.Context())
 		synctest.Wait()
 
-		g.Shut()
+		g.Pause()
 		for name, ended := range map[string]<-chan error{"request": inside, "stream": watch} {
 			if err := <-ended; !errors.Is(err, rpctypes.ErrGRPCStopped) {
 				t.Errorf("%s inside: got %v, want %v", name, err, rpctypes.ErrGRPCStopped)
@@ -122,16 +122,16 @@ func TestGateShut(t *testing.T) {
 			}
 		}
 
-		g.Reopen()
+		g.Resume()
 		watch = stream(g, t.Context())
 		if err := <-call(g, t.Context(), time.Minute); err != nil {
-			t.Errorf("after reopen: %v", err)
+			t.Errorf("after Resume: %v", err)
 		}
 
-		g.Shut()
+		g.Pause()
 		<-watch
 		g.Drain(time.Second)
-		g.Reopen() // too late
+		g.Resume() // too late
 		if err := <-call(g, t.Context(), 0); !errors.Is(err, admission.ErrNotAdmitted) {
 			t.Errorf("draining: got %v, want %v", err, admission.ErrNotAdmitted)
 		}
@@ -150,12 +150,12 @@ func TestGateKeepsErrors(t *testing.T) {
 	}
 
 	g.Drain(0)
-	g.Cut(time.Second)
-	g.Cut(time.Second)
+	g.Stop(time.Second)
+	g.Stop(time.Second)
 }
 
 // A read that is running when etcd closes its database panics, in a different goroutine.
-func TestGateCutWaitsForReadsAtWork(t *testing.T) {
+func TestGateStopWaitsForReadsAtWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := New(time.Second)
 		g.Open(1, nil)
@@ -170,9 +170,9 @@ func TestGateCutWaitsForReadsAtWork(t *testing.T) {
 		}()
 		synctest.Wait()
 
-		g.Cut(time.Second)
+		g.Stop(time.Second)
 		if took := time.Since(began); took < <-ended {
-			t.Errorf("cut returned after %v, before the read", took)
+			t.Errorf("Stop returned after %v, before the read", took)
 		}
 
 		late := New(time.Second)
@@ -188,9 +188,9 @@ func TestGateCutWaitsForReadsAtWork(t *testing.T) {
 		synctest.Wait()
 
 		began = time.Now()
-		late.Cut(time.Second)
+		late.Stop(time.Second)
 		if took := time.Since(began); took != time.Second {
-			t.Errorf("cut waited %v for a call without end, want 1s", took)
+			t.Errorf("Stop waited %v for a call without end, want 1s", took)
 		}
 		<-done
 	})
@@ -244,9 +244,9 @@ func TestGateCountsOnlyRunningRequests(t *testing.T) {
 		for range 2 {
 			call(g, t.Context(), time.Hour)
 			synctest.Wait()
-			g.Shut()
+			g.Pause()
 			abandon()
-			g.Reopen()
+			g.Resume()
 		}
 
 		running := call(g, t.Context(), time.Second)

@@ -45,7 +45,7 @@ const (
 // after 100 attempts. The delay spreads those over the 5 s that a request has by default.
 const leaderlessDelay = 50 * time.Millisecond
 
-// stalledDelay delays a refusal while the gate is shut because the member is stalled. It is shorter than
+// stalledDelay delays a refusal while the gate is paused because the member is stalled. It is shorter than
 // leaderlessDelay because the other members are probably serving, and a client that balances over three members sends
 // every third request here.
 const stalledDelay = 10 * time.Millisecond

@@ -12,7 +12,7 @@
 //
 //	serving ──a probe is late──▶ stalled ──all probes are in time──▶ serving
 //
-// A stalled member fails /readyz, and steps aside: it shuts the gate, and passes on leadership. That helps only if others
+// A stalled member fails /readyz, and steps aside: it pauses the gate, and passes on leadership. That helps only if others
 // are better off. If all disks are slow, the members can still renew leases, and would lose every lock by stepping aside
 // together. So a stalled member polls its peers, and goes on serving while a majority of the voters is stalled.
 //
@@ -167,7 +167,7 @@ func (d *Detector) majorityIsStalled(ctx context.Context) bool {
 	return d.Node.MajorityIsStalled(ctx)
 }
 
-// setStall records the member's state, which is nil if it is not stalled, and shuts or reopens the gate.
+// setStall records the member's state, which is nil if it is not stalled, and pauses or resumes the gate.
 // It reports whether the member had already stepped aside.
 func (d *Detector) setStall(now *Stall) (wasAside bool) {
 	before := d.Current.Swap(now)
@@ -175,9 +175,9 @@ func (d *Detector) setStall(now *Stall) (wasAside bool) {
 	isAside := now != nil && now.Aside
 	switch {
 	case isAside && !wasAside:
-		d.Gate.Shut()
+		d.Gate.Pause()
 	case wasAside && !isAside:
-		d.Gate.Reopen()
+		d.Gate.Resume()
 	}
 
 	if now != nil && (before == nil || isAside != wasAside) {
