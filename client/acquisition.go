@@ -51,7 +51,7 @@ func (a *acquisition) prepare(ctx context.Context) error {
 	if errors.Is(err, context.DeadlineExceeded) && a.waitedForOthers(ctx, local) {
 		// The error should name the holder, which takes a read. If thousands of goroutines time out together, their
 		// reads would delay the lock's next handoffs, so they share one.
-		_, err, _ = local.lookups.Do("", func() (any, error) { return nil, a.waiter().FinalCheck(ctx, true) })
+		_, err, _ = local.lookups.Do("", func() (any, error) { return nil, a.waiter().FinalCheck(ctx, queue.BehindClaim) })
 	}
 	if err != nil {
 		return err
@@ -220,7 +220,7 @@ func (a *acquisition) explain(ctx context.Context, err error) error {
 		s.lifetime.RenewNow() // find out whether the whole lease is gone
 		return fmt.Errorf("%w: %w: it was broken, or the session's lease ended", ErrLost, err)
 	case errors.Is(ended, context.DeadlineExceeded) && a.waitedForOthers(ctx, a.localQueue):
-		return a.waiter().FinalCheck(ctx, true)
+		return a.waiter().FinalCheck(ctx, queue.BehindClaim)
 	case errors.Is(ended, context.DeadlineExceeded):
 		return fmt.Errorf("%v: %w: %w", req, s.conn.Unavailable(), ended)
 	case ended != nil:
