@@ -43,7 +43,7 @@ func (a *acquisition) waiter() queue.Waiter {
 	return queue.Waiter{Conn: a.session.conn, Entry: a.claim}
 }
 
-// prepare does what must happen before the claim is put. It waits for its turn among the session's goroutines that want
+// prepare gets the session ready for the claim. It waits for its turn among the session's goroutines that want
 // the same lock, reserves room in the session, makes sure that the session has a seal, and builds the claim's value.
 func (a *acquisition) prepare(ctx context.Context) error {
 	s := a.session
@@ -129,8 +129,8 @@ func (a *acquisition) recordPut() {
 	}
 
 	// The claim was not put, so its number is normally free again. The exception is a key that another tool has already
-	// created: its number stays taken, so that the next attempt chooses a different key. For a request that waits for a
-	// lock, a failed compare proves that case, because the write checks only that the key does not exist.
+	// created: its number stays taken, so that the next attempt chooses a different key. A blocking request for a lock
+	// has only one condition, that the key is absent, so a failed compare means that the key exists.
 	if keyExists := put.Err == nil && !a.request.try && a.request.mode != keys.Permit; !keyExists {
 		a.session.claimNumbers.free(a.claim.Prefix(), a.number)
 	}
@@ -141,13 +141,16 @@ func (a *acquisition) recordPut() {
 func (a *acquisition) release(when sessiontxn.Timing) (deletion *sessiontxn.Write) {
 	s, e := a.session, a.claim
 	if s.localQueues.hasWaiters(a.localQueue) {
-		when = sessiontxn.Linger // one commit deletes this claim and puts the next
+		// Let the deletion wait a moment for the next goroutine's put, so that one commit does both.
+		when = sessiontxn.Linger
 	}
 
 	if e.Token != 0 {
 		// A TryLock right after UnlockAsync must not find our own old claim, so it waits for this deletion.
 		done := s.client.core.PendingWrites.Add(e.Lock)
-		s.lifetime.Pin() // a retired session would otherwise close, and give up on the deletion
+
+		// A retired session closes as soon as nothing uses it, and would give up on the deletion. Pin counts as a use.
+		s.lifetime.Pin()
 		deletion = sessiontxn.NewDelete(e.Lock, e.Key, e.Token, func() {
 			s.claimNumbers.free(e.Prefix(), a.number)
 			done()
@@ -228,7 +231,7 @@ func (a *acquisition) explain(ctx context.Context, err error) error {
 	case unanswered, conn.Transient(err), errors.Is(err, conn.ErrOverloaded):
 		return fmt.Errorf("%v: %w", req, s.conn.Unavailable())
 	}
-	return s.conn.RefusalError(req.String(), err)
+	return s.conn.RefusalError(req.String(), err) // etcd's own error, with advice on what to do
 }
 
 // waitedForOthers reports whether a request that has timed out without a claim was held up by the claims of
