@@ -79,7 +79,7 @@ var ErrSilent = errors.New("no answer")
 
 const overloadText = "the members are overloaded, and refuse new work for now; try again later, or see docs/operations/scaling.md"
 
-// NoEffectError returns the error for a request that leaves its caller nothing to be uncertain about: a read, a write
+// NoEffectError returns the error for a failed request that is safe to retry: a read, a write
 // that was never sent, or a request that is harmless if it was applied, such as the grant or renewal of a lease. op
 // describes the request, as in "get balance of accounts/42". The result matches [fencing.ErrUnavailable] if no
 // answer came in time, the error of ctx if that has ended, and otherwise the error from etcd.

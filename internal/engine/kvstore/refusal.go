@@ -150,7 +150,8 @@ func (h *KV) overtakenBy(fence, head *mvccpb.KeyValue) (highest fencing.Token, e
 	return highest, nil
 }
 
-// reportRefusal tells the client's observer if err is a refusal by the fence.
+// reportRefusal tells the client's observer if err means that the token does not hold the lock. That includes a write
+// after Unlock, which is refused without being sent.
 func (s Handles) reportRefusal(ctx context.Context, err error) {
 	if isRefusal(err) {
 		h := s.refusedHandle(err)

@@ -38,6 +38,7 @@ func (s Handles) write(ctx context.Context, writes ...write) (resp response, err
 		resp, err = s.writeOwned(ctx, s.requestFor(writes...))
 	}
 
+	// Tell the observer and the holder's silence timer. A refusal is also stored in etcd, with a write of its own.
 	s.reportRefusal(ctx, err)
 	s.recordWrite(ctx, err)
 	return resp, err
@@ -50,7 +51,7 @@ func (s Handles) write(ctx context.Context, writes ...write) (resp response, err
 //	Else  Get fence, Get claim, Get the head of the queue
 //
 // This is the logical form. The check that no claim is ahead is dropped after the handle's first success, and a session
-// adds the compare and the put of its seal.
+// adds the compare and the put of its seal. If the write is alone, the session first tries it without this Else.
 func (s Handles) requestFor(writes ...write) request {
 	req := s.request(writes[0].op)
 	for i, h := range s {
@@ -100,7 +101,7 @@ func (s Handles) interpret(ctx context.Context, req request, resp response) (_ r
 // appear to hang. A refused token is stored beside the fence, where operators can see it.
 func (s Handles) recordWrite(ctx context.Context, err error) {
 	if err == nil {
-		fencing.Progress(ctx)
+		fencing.Progress(ctx) // for the locks that ctx names, which need not include ours
 		for _, h := range s {
 			fencing.ReportProgress(h.seq)
 		}

@@ -16,9 +16,9 @@ const (
 	maxBytes = 128 << 10 // larger writes go alone, so that others need not wait for them
 )
 
-// mergedWrite is one entry in a transaction: a single If, Then and Else. Usually it carries one Write. If a holder puts
-// several records at once, their Writes have the same compares and the same put of the fence, so they are merged into
-// one entry; see [Request.SharedPut]. A mergedWrite never changes once it has been sent.
+// mergedWrite is one nested transaction of a batch: a single If, Then and Else. Usually it carries one Write. If a holder
+// puts several records at once, their Writes check the same claim and have the same put of the fence, so they are
+// merged; see [Request.SharedPut]. A mergedWrite never changes once it has been sent.
 type mergedWrite []*Write
 
 // unfinished returns the writes in mw whose outcome is not known yet.
@@ -142,9 +142,9 @@ type batch struct {
 	full      bool
 }
 
-// lockState is what a batch does with one lock.
+// lockState tracks a batch's writes on one lock.
 type lockState struct {
-	last     int  // the index of the last entry of writes that touches the lock
+	last     int  // the index of the last mergedWrite that touches the lock
 	enqueued bool // one of the writes puts a claim on the lock
 	deferred bool // a write on the lock waits for the next transaction, and so must all later ones
 }
@@ -185,8 +185,8 @@ func (b *batch) take(w *Write) bool {
 	return true
 }
 
-// place returns the index in b.writes for a write: that of the entry into which it can be merged, or else that of a new
-// entry. It returns false if the write must wait.
+// place returns the index in b.writes for a write: that of the mergedWrite that it can join, or else that of a new
+// one. It returns false if the write must wait.
 func (b *batch) place(w *Write) (at int, ok bool) {
 	for _, lock := range w.Locks {
 		switch earlier, concerned := b.locks[lock]; {

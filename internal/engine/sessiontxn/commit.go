@@ -309,7 +309,7 @@ func (c *Committer) handleFailure(batch []mergedWrite, failure error) {
 		c.write(batch)
 	case errors.Is(failure, conn.ErrOverloaded):
 		c.failBatch(batch, errors.Join(failure, c.advanceSeal()))
-	case !conn.Decided(failure) && !first[0].timedOutOnce: // the cluster may have been unavailable
+	case !conn.Decided(failure) && !first[0].timedOutOnce: // no definite answer: the cluster may have been unavailable
 		for _, w := range slices.Concat(batch...) {
 			// sim:reached committer: a transaction is stuck
 			w.timedOutOnce = true

@@ -118,7 +118,7 @@ type Committer struct {
 	conn  *conn.Conn
 	space keys.Space
 	lease clientv3.LeaseID
-	ctx   context.Context // ends with the session
+	ctx   context.Context // ends when the session is lost, or has been closed
 	onEnd func(error)     // called once, with the reason why the session is over
 
 	sealLocation atomic.Pointer[string] // the lock or semaphore under which the seal is stored; nil before the first seal
@@ -139,7 +139,8 @@ type Committer struct {
 }
 
 // New returns the committer of a session. EnsureSeal must be called before the first write. The committer calls onEnd
-// when it finds that the session is over. ctx must end with the session, whoever ends it.
+// when it finds that the session is over. ctx must end as soon as the session is lost. When the session is closed, ctx
+// may last until the final releases have been sent.
 func New(ctx context.Context, cluster *conn.Conn, space keys.Space, lease clientv3.LeaseID, onEnd func(error)) *Committer {
 	c := &Committer{conn: cluster, space: space, lease: lease, ctx: ctx, onEnd: onEnd, sent: map[string][]mergedWrite{}}
 	c.interrupt = func() {}

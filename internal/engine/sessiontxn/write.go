@@ -20,9 +20,9 @@ type Request struct {
 	// etcd evaluates all compares of a transaction before it applies any write. So writes on one lock go in separate
 	// transactions, unless SharedPut or MayShareTxn says that they can share one.
 	//
-	// SharedPut is the put of the fence, which is the same for all writes under one claim. These
-	// writes must compare nothing but the claim. They are merged into one write that has the put only once,
-	// because etcd refuses a transaction that puts a key twice.
+	// SharedPut is the put of the fence, which is the same for all writes under one claim. These writes are merged
+	// into one that has the put only once, because etcd refuses a transaction that puts a key twice. Only the compares of
+	// the first are sent, so each must check that the claim holds the lock, and nothing else.
 	SharedPut *clientv3.Op
 	// MayShareTxn means that no earlier write of the session can change the result of this write's compares,
 	// so it can follow them in the same transaction. That is how a lock is released and reacquired in one
@@ -31,8 +31,8 @@ type Request struct {
 	// Enqueues means that the write puts a claim. Two claims on one lock never share a transaction, since
 	// they would have the same token.
 	Enqueues bool
-	// MayConflict means that the write's compares often fail. It is never sent in the flat form, in which a failed
-	// compare costs a second round trip.
+	// MayConflict means that the write's compares often fail. It is therefore always sent as a nested transaction.
+	// In the flat form of the package comment (committer.go), a failed compare would cost a second round trip.
 	MayConflict bool
 }
 
@@ -82,8 +82,8 @@ func (w *Write) expand() {
 // Done returns a channel that is closed when the outcome is known.
 func (w *Write) Done() <-chan struct{} { return w.done }
 
-// urgent reports whether the write has priority in this client when the cluster is overloaded. Every write has, except
-// those that begin new work: new claims, and the first seal.
+// urgent reports whether the write has priority in this client when the cluster is overloaded. All writes are
+// urgent except those that begin new work: new claims, and the first seal.
 func (w *Write) urgent() bool { return !w.Enqueues && w.sealLocation == "" }
 
 func (w *Write) finished() bool {
