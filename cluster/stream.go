@@ -169,7 +169,8 @@ func (s *txnStream) send(answer txnstream.Response) {
 // receive reads the stream's requests, and starts each with ctx. It returns when it cannot read another request.
 func (s *txnStream) receive(ctx context.Context) error {
 	// The shedder reads a request's class from the metadata, as it does for a unary call. On a stream the class comes
-	// with each message, so there is one context for each class.
+	// with each message, so there is one context for each class. Marking them as reusable saves the gate from deriving
+	// a new context for every request.
 	urgent := gate.ReusableContext(classified(ctx, keys.ClassUrgent))
 	sheddable := gate.ReusableContext(classified(ctx, keys.ClassNew))
 	var message wrapperspb.BytesValue

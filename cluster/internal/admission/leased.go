@@ -59,8 +59,8 @@ func (c *controller) reserveLeases(ctx context.Context, puts []*pb.PutRequest, r
 		counts[put.Lease]++
 	}
 
-	// If abandoned requests are in the way, wait until each has been applied or lost. They then need not count any
-	// longer, and the puts may fit.
+	// If abandoned requests use up the limit, wait until each has been applied or lost. Then release their
+	// reservations, and try again.
 	abandoned, err := c.tryReserve(puts, counts, root)
 	if len(abandoned) > 0 && c.flushProposals(ctx) == nil {
 		for _, release := range abandoned {
