@@ -47,7 +47,7 @@ type Class int
 
 // These are the classes.
 const (
-	Urgent    Class = iota // all but new leases and claims, such as a release, a break, or a holder's write
+	Urgent    Class = iota // anything but new work: for example, a release, a break, or a holder's write
 	Sheddable              // a new lease or a new claim, which members refuse while they are overloaded
 )
 

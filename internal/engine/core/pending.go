@@ -8,7 +8,7 @@ import (
 
 // PendingWrites tracks the client's writes that may still be applied although their callers have moved on:
 // releases, withdrawals, and writes that returned [fencing.ErrUncertain]. A read of a lock's records waits for
-// them first, and so does a check whether the lock is free. That way a released lock does not look taken, and a write
+// them first, and so does checking whether the lock is free. That way a released lock does not look taken, and a write
 // cannot land after the read that its caller makes to decide whether to retry it.
 type PendingWrites struct {
 	mu     sync.Mutex

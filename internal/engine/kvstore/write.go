@@ -38,7 +38,7 @@ func (s Handles) write(ctx context.Context, writes ...write) (resp response, err
 		resp, err = s.writeOwned(ctx, s.requestFor(writes...))
 	}
 
-	// Tell the observer and the holder's silence timer. A refusal is also stored in etcd, with a write of its own.
+	// A success resets the holder's silence timer. A refusal is reported to the observer, and stored by a separate write.
 	s.reportRefusal(ctx, err)
 	s.recordWrite(ctx, err)
 	return resp, err
@@ -51,7 +51,8 @@ func (s Handles) write(ctx context.Context, writes ...write) (resp response, err
 //	Else  Get fence, Get claim, Get the head of the queue
 //
 // This is the logical form. The check that no claim is ahead is dropped after the handle's first success, and a session
-// adds the compare and the put of its seal. If the write is alone, the session first tries it without this Else.
+// adds the compare and the put of its seal. If a Mergeable write is alone in its batch, the session first tries it
+// without this Else.
 func (s Handles) requestFor(writes ...write) request {
 	req := s.request(writes[0].op)
 	for i, h := range s {

@@ -32,7 +32,7 @@ type Request struct {
 	// they would have the same token.
 	Enqueues bool
 	// MayConflict means that the write's compares often fail. It is therefore always sent as a nested transaction.
-	// In the flat form of the package comment (committer.go), a failed compare would cost a second round trip.
+	// In the flat form (see the package comment in committer.go), a failed compare would cost a second round trip.
 	MayConflict bool
 }
 

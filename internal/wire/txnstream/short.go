@@ -26,7 +26,7 @@ type ShortTxn struct {
 }
 
 // Txn returns the transaction that s stands for. Clients and members both expand the short form with Txn or
-// [ShortTxn.Write], so they cannot disagree about what it means.
+// [ShortTxn.Body], so they cannot disagree about what it means.
 //
 //	If    ModRevision(seal) = SealRevision, and the condition that Body returns
 //	Then  Put seal = SealValue, and the operations that Body returns
