@@ -30,20 +30,6 @@ func wantRefused(t *testing.T, lines []invalidLine) {
 	}
 }
 
-// If the last value won, the first table would stay unprotected, or the first right in place, and nothing would say so.
-func TestSecondValueIsRefused(t *testing.T) {
-	t.Parallel()
-	wantRefused(t, []invalidLine{
-		{"sql postgresql --protect accounts --protect invoices --guard a", `--protect "invoices": the flag takes one value, and already has "accounts"`},
-		{"sql postgresql --prune a/ --prune b/", `already has "a/"`},
-		{"auth revoke app --prefix a/ --prefix b/", `already has "a/"`},
-		{"auth grant app --prefix= --prefix b/", `already has ""`},
-		{"store purge --prefix a/ --prefix b/ -y", `already has "a/"`},
-		{"break orders --token 1 --token 2", `already has "1"`},
-		{"locks --config a.yaml --config b.yaml", `already has "a.yaml"`},
-	})
-}
-
 func TestWrongUsage(t *testing.T) {
 	wantRefused(t, []invalidLine{
 		{"a", `no command "a"; see`},

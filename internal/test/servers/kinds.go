@@ -244,7 +244,11 @@ func member(binary string) kind {
 		keepUser: true,
 		prepare:  func(*Server) error { return nil },
 		args: func(s *Server) []string {
-			return []string{"server", "--data-dir", s.path("data"), "--listen-http", s.Addr(), "--listen-metrics", "off"}
+			args := []string{"server", "--data-dir", s.path("data"), "--listen-http", s.Addr()}
+			if !slices.Contains(s.at.Args, "--listen-metrics") {
+				args = append(args, "--listen-metrics", "off")
+			}
+			return args
 		},
 	}
 }

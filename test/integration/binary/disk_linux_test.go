@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"os/exec"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -60,7 +61,8 @@ func TestFrozenDiskAsRoot(t *testing.T) {
 	t.Parallel()
 	dir, freeze, thaw := mountFreezable(t)
 	c, api := program.NewCluster(t), clustertest.FreeAddress(t)
-	c.Args[0] = append(c.Args[0], "--data-dir", dir+"/data", "--listen-http", api)
+	c.Args[0][slices.Index(c.Args[0], c.Dirs[0])] = dir + "/data"
+	c.Args[0] = append(c.Args[0], "--listen-http", api)
 	members := []*program.Process{c.StartMember(t, 0), c.StartMember(t, 1), c.StartMember(t, 2)}
 	for _, m := range members {
 		m.AwaitLine(t, "ready ")

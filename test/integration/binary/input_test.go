@@ -46,6 +46,10 @@ func TestBadInput(t *testing.T) {
 		{[]string{"--listen-client", "192.0.2.1:2379"}, 1, []string{"192.0.2.1:2379"}},
 	} {
 		args := program.MemberArgs(filepath.Join(t.TempDir(), "data"), clustertest.FreeAddress(t), peer)
+		if test.args[0] == "--data-dir" { // the flag takes one value
+			i := slices.Index(args, "--data-dir")
+			args = slices.Delete(args, i, i+2)
+		}
 		r := run(t, append(args, test.args...)...)
 		r.want(t, test.code, append(test.want, "fencelock: ")...)
 		for _, inside := range []string{"goroutine ", "panic", ".go:"} {

@@ -91,8 +91,8 @@ func TestCertCreateRefusals(t *testing.T) {
 		"--peers a --client b":               "want a host and a port",
 		"--client x --tls-dir /proc/nowhere": "create directory",
 	} {
-		full := append([]string{"cert", "create", "--tls-dir", dir}, strings.Fields(args)...)
-		r := clitest.Caller{}.Run(full...)
+		full := append([]string{"cert", "create"}, strings.Fields(args)...)
+		r := clitest.Caller{}.With("FENCELOCK_TLS_DIR=" + dir).Run(full...)
 		if want != "" && (r.Code == app.ExitOK || !strings.Contains(r.Stderr, want)) {
 			t.Errorf("%s: code %d, %q; want %q", args, r.Code, r.Stderr, want)
 		}

@@ -120,15 +120,15 @@ schema, its table is called fencelock_fence.
 	flags := cmd.Flags()
 	flags.StringArrayVar(&roles, "grant", nil, "allow this PostgreSQL `ROLE` to use the fence; may be repeated")
 	flags.StringArrayVar(&bypassRoles, "grant-bypass", nil, "like --grant, and also allow this `ROLE` to bypass protection")
-	flags.Var(&app.SingleValue{To: &schema}, "schema",
+	flags.StringVar(&schema, "schema", "",
 		"the `NAME` of the fence's schema in PostgreSQL (default $"+schemaVariable+", or fencelock)")
-	flags.Var(&app.SingleValue{To: &protection.Table}, "protect", "add the triggers that protect `TABLE`")
-	flags.Var(&app.SingleValue{To: &protection.Guard}, "guard",
+	flags.StringVar(&protection.Table, "protect", "", "add the triggers that protect `TABLE`")
+	flags.StringVar(&protection.Guard, "guard", "",
 		"the `NAME` of the lock that guards the table; with --column, the name's prefix")
-	flags.Var(&app.SingleValue{To: &protection.Column}, "column", "the `COLUMN` that contains the rest of the lock's name")
+	flags.StringVar(&protection.Column, "column", "", "the `COLUMN` that contains the rest of the lock's name")
 	flags.StringSliceVar(&protection.Only, "only", nil, "protect only these `COLUMNS` against updates, separated by commas")
 	flags.BoolVar(&protection.FreeDeletes, "free-deletes", false, "let deletes skip the fence, and so REPLACE, or a delete and an insert")
-	flags.Var(&app.SingleValue{To: &prefix}, "prune", "print the statement that deletes the rows of unused locks under `PREFIX`")
+	flags.StringVar(&prefix, "prune", "", "print the statement that deletes the rows of unused locks under `PREFIX`")
 	flags.BoolVar(&allowEmpty, "allow-empty", false, "with --prune, accept a prefix under which nobody holds a lock")
 	return cmd
 }

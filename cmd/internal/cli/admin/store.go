@@ -192,7 +192,7 @@ is required.`,
 		},
 	}
 
-	cmd.Flags().Var(&app.SingleValue{To: &prefix}, "prefix",
+	cmd.Flags().StringVar(&prefix, "prefix", "",
 		"purge all names with this prefix; orders also matches orders2, but orders/ does not")
 	cmd.Flags().BoolVar(&o.Force, "force", false, "also purge locks that are in use, removing their holders and waiters")
 	cmd.Flags().StringVar(&o.Break.Reason, "reason", "the lock was purged", "with --force, the reason shown to holders and in the history")

@@ -63,32 +63,6 @@ func Shorten(text string) string {
 	return text
 }
 
-// SingleValue is the value of a flag that says what a command acts on. It refuses a second value, where pflag would
-// silently drop the first, and the command would succeed with half of its work undone.
-type SingleValue struct {
-	To    *string
-	given bool
-}
-
-func (v *SingleValue) Set(text string) error {
-	if v.given && text != *v.To { // to complete a command line, cobra sets each flag twice
-		return fmt.Errorf("the flag takes one value, and already has %q", Shorten(*v.To))
-	}
-
-	*v.To = text
-	v.given = true
-	return nil
-}
-
-func (v *SingleValue) String() string {
-	if !v.given {
-		return ""
-	}
-	return *v.To
-}
-
-func (v *SingleValue) Type() string { return "string" }
-
 // DurationValue is the value of a flag for a duration of zero or more.
 type DurationValue struct {
 	To    *time.Duration

@@ -84,7 +84,7 @@ has the token, the exit code is 3.`,
 		}),
 	}
 
-	cmd.Flags().Var(&app.SingleValue{To: &token}, "token", "the token of the holder or waiter to remove")
+	cmd.Flags().StringVar(&token, "token", "", "the token of the holder or waiter to remove")
 	cmd.Flags().StringVar(&o.reason, "reason", "", "reason shown to the holder and in the history (one line, at most 512 bytes)")
 	cmd.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	return cmd

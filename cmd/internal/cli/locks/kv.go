@@ -47,7 +47,7 @@ type kvOptions struct {
 }
 
 func (o *kvOptions) addSequencerFlag(cmd *cobra.Command) {
-	cmd.Flags().Var(&app.SingleValue{To: &o.sequencer}, "sequencer",
+	cmd.Flags().StringVar(&o.sequencer, "sequencer", "",
 		"the holder's sequencer, NAME#TOKEN (default: "+sequencerVariable+", or GUARD's line in "+sequencersVariable+")")
 }
 
