@@ -18,8 +18,7 @@ const (
 
 // CheckName returns nil if name is valid for a lock: 1 to 255 bytes of UTF-8 in segments
 // separated by "/", with no segment that is empty, ".", "..", "@", "@seal" or "@broken",
-// and no control character or "#". Nor may it contain " at 0x", "[object ", " GMT+" or " GMT-", which
-// Python and JavaScript print for objects. The error is [ErrInvalidName] with the reason.
+// and no control character or "#". The error is [ErrInvalidName] with the reason.
 func CheckName(name string) error {
 	if why := faultOfName(name); why != "" {
 		return fmt.Errorf("%w: lock %s: %s", ErrInvalidName, show(name), why)
@@ -64,13 +63,6 @@ func faultOfName(name string) string {
 		return `"#" is not allowed: it stands before the token in a sequencer`
 	case strings.ContainsFunc(name, unicode.IsControl):
 		return "control characters are not allowed"
-	}
-
-	// Each caller would get another lock for the same account, as from f"accounts/{account}" instead of account.id.
-	for _, text := range [...]string{" at 0x", "[object ", " GMT+", " GMT-"} {
-		if strings.Contains(name, text) {
-			return fmt.Sprintf("%q suggests that it was made from an object, so callers would not agree on it: use an ID", text)
-		}
 	}
 
 	for segment := range strings.SplitSeq(name, "/") {

@@ -9,14 +9,14 @@ import (
 )
 
 func TestCheckName(t *testing.T) {
-	for _, name := range []string{"a", "a/b", "accounts/42", "with space", "é", "🔒", "a@b", "...", strings.Repeat("a", 255), "%"} {
+	for _, name := range []string{"a", "a/b", "accounts/42", "with space", "é", "🔒", "a@b", "...", strings.Repeat("a", 255), "%",
+		"<Account object at 0x7f>", "a/[object Object]", "00:00 GMT+0100", "00:00 GMT-0500", "a/None/undefined/null"} {
 		if err := fencing.CheckName(name); err != nil {
 			t.Errorf("CheckName(%q) = %v, want nil", name, err)
 		}
 	}
 
 	for _, name := range []string{"", "/", "//", "/a", "a/", "a//b", ".", "..", "a/../b", "a/./b", "@", "a/@/b", "@/a",
-		"<Account object at 0x7f>", "a/[object Object]", "00:00 GMT+0100", "00:00 GMT-0500",
 		"a#b", "a\x00b", "a\n", "a\tb", "\x7f", "a\u0085", "a\xff", strings.Repeat("a", 256), strings.Repeat("x", 64<<10)} {
 		if err := fencing.CheckName(name); !errors.Is(err, fencing.ErrInvalidName) {
 			t.Errorf("CheckName(%.20q…) = %v, want ErrInvalidName", name, err)

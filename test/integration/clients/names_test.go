@@ -35,15 +35,42 @@ func singleNames() map[string][]string {
 	return map[string][]string{
 		validName: {
 			"names/ two  words+1 ", "names/%", "names/%2F%2e", "names/?a=b&c;d", `names/\"{}`, "names/.../.a/@a/a@/@Seal",
-			"names/é🔒\u00a0\u2028\ufeff\ufffd", "names/null/undefined/None/NaN", "names/[objects]/at 0x/GMT+1",
+			"names/é🔒\u00a0\u2028\ufeff\ufffd", "names/[objects]/at 0x/GMT+1", "names/Etc GMT+1", "names/[object storage]", "names/meet at 0x10",
+			"names/null-island/not-null/is_null/nullable", "names/undefined-behavior/x-NaN/NaNo", "names/None-such/allowNone/none",
+			"names/jane.Doe@abc.example/j.Doe@db-1.example/ann@cafe12", "names/Api@1a2b3c4/app@sha256:1b6d3586", "names/Optionals",
 			strings.Repeat("n", 255), strings.Repeat("é", 126) + "/nn", strings.Repeat("🔒", 63) + "nnn",
 		},
 		invalidName: {
 			"", "/", "/a", "a/", "a//b", ".", "..", "a/./b", "a/..", "@", "a/@/b", "a/@seal", "@broken/a", "a#1",
-			"a/<Account object at 0x7f3a>", "a/[object Object]", "a/00:00:00 GMT+0100 (CET)", "a/00:00:00 GMT-0500 (EST)",
 			"a\x00b", "a\n", "\ta", "a\x1f", "a\x7f", "a\u0085", "a\u009f", "a\xff", "\xed\xa0\x80",
 			strings.Repeat("n", 256), strings.Repeat("é", 128), strings.Repeat("🔒", 64),
 		},
+	}
+}
+
+// printedNames returns names with what a language prints for an object or a missing value, and the clients that refuse each.
+// All others must accept it, so that its records stay within reach.
+func printedNames() map[string][]string {
+	python, javaScript, java := []string{"Python"}, []string{"JavaScript"}, []string{"Java"}
+	return map[string][]string{
+		"names/None":                        python,
+		"names/account-None/x":              python,
+		"names/<Account object at 0x7f3a>":  python,
+		"names/<built-in function id>":      python,
+		"names/undefined":                   javaScript,
+		"names/account:undefined:x":         javaScript,
+		"names/NaN":                         javaScript,
+		"names/Invalid Date":                javaScript,
+		"names/[object Object]":             javaScript,
+		"names/00:00:00 GMT+0100 (CET)":     javaScript,
+		"names/00:00:00 GMT-0500 (EST)":     javaScript,
+		"names/null":                        {"JavaScript", "Java"},
+		"names/account_null/x":              {"JavaScript", "Java"},
+		"names/com.example.Account@1b6d358": java,
+		"names/Bank$Account@1b6d3586-daily": java,
+		"names/[B@1b6d3586":                 java,
+		"names/Optional.empty":              java,
+		"names/Optional[42]":                java,
 	}
 }
 
@@ -69,7 +96,7 @@ func nameLists() map[string][][]string {
 // nameCalls tries the calls of one client that take one name, or those that take a list, and returns a verdict for each call.
 type nameCalls func(list bool, names ...string) []string
 
-func TestAllClientsRefuseTheSameNames(t *testing.T) {
+func TestWhichNamesClientsRefuse(t *testing.T) {
 	t.Parallel()
 	member := require.Must(sharedRig(t).startCluster(clusterConfig{}))(t)
 	t.Cleanup(member.close)
@@ -100,6 +127,14 @@ func TestAllClientsRefuseTheSameNames(t *testing.T) {
 				for _, name := range names {
 					check(want, false, name)
 				}
+			}
+			for printed, refusers := range printedNames() {
+				want := validName
+				if slices.Contains(refusers, name) {
+					want = invalidName
+				}
+				check(want, false, printed)
+				check(want, true, "names/b", printed)
 			}
 			for want, lists := range nameLists() {
 				for _, names := range lists {
