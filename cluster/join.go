@@ -14,11 +14,13 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/cluster/internal/address"
 	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/envproxy"
+	"github.com/fencelock/fencelock/internal/secure/cleartext"
 	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
@@ -26,7 +28,7 @@ import (
 // Via is the configuration with which Join connects to the running cluster.
 type Via struct {
 	Endpoints          []string    // client addresses of members, host:port or URLs
-	TLS                *tls.Config // nil disables TLS
+	TLS                *tls.Config // nil disables TLS; a password is then sent only to loopback and to http:// URLs
 	Username, Password string      // credentials of a user with the root role, if the cluster has users
 }
 
@@ -298,12 +300,21 @@ func (v Via) promote(ctx context.Context, log *zap.Logger, id uint64) error {
 
 // dial connects to the cluster. The caller closes the etcd client.
 func (v Via) dial(ctx context.Context, log *zap.Logger) (*clientv3.Client, *admin.Client, error) {
+	var options []grpc.DialOption
+	if v.Password != "" {
+		if err := cleartext.Check(v.Endpoints, v.TLS != nil); err != nil {
+			return nil, nil, err
+		}
+		options = cleartext.KeepTLS(v.Endpoints, v.TLS)
+	}
+
 	etcd, err := clientv3.New(clientv3.Config{
 		Endpoints:   v.Endpoints,
 		TLS:         v.TLS,
 		Username:    v.Username,
 		Password:    v.Password,
 		DialTimeout: loginTimeout,
+		DialOptions: options,
 		Context:     ctx,
 		Logger:      log.Named("etcd").WithOptions(zap.IncreaseLevel(zap.ErrorLevel)), // the client warns about every retry
 	})

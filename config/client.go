@@ -10,6 +10,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/secure/cleartext"
 )
 
 // Config returns the configuration for client.New. It reads the TLS files only to report
@@ -53,7 +54,11 @@ func (c Client) check() error {
 	case (c.Cert == "") != (c.Key == ""):
 		return errors.New("--cert and --key must be given together")
 	}
-	return c.checkSchemes()
+
+	if err := c.checkSchemes(); err != nil || (c.Password == "" && c.JWTFile == "") {
+		return err
+	}
+	return cleartext.Check(c.Endpoints, c.hasTLS())
 }
 
 // checkSchemes returns an error if etcd's client would connect to an endpoint without TLS

@@ -29,6 +29,9 @@ type Config struct {
 	// OnWait, if set, is called when a membership change has to wait, once for each reason. The reason
 	// completes the phrase "waiting for".
 	OnWait func(reason string)
+
+	// Cleartext, if set, says why the connection is unfit for passwords. Calls that would send one return it instead.
+	Cleartext error
 }
 
 // Client administers one cluster. Its methods may be called from several goroutines.
@@ -36,11 +39,13 @@ type Client struct {
 	etcd    *clientv3.Client
 	timeout time.Duration
 	onWait  func(reason string)
+
+	cleartext error
 }
 
 // New returns a Client. It makes no request.
 func New(cfg Config) *Client {
-	c := &Client{etcd: cfg.Etcd, timeout: cmp.Or(cfg.Timeout, 10*time.Second), onWait: cfg.OnWait}
+	c := &Client{etcd: cfg.Etcd, timeout: cmp.Or(cfg.Timeout, 10*time.Second), onWait: cfg.OnWait, cleartext: cfg.Cleartext}
 	if c.onWait == nil {
 		c.onWait = func(string) {}
 	}

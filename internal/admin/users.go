@@ -77,6 +77,9 @@ func (c *Client) AddUser(ctx context.Context, name, password string) error {
 	if err := CheckName(name); err != nil {
 		return err
 	}
+	if password != "" && c.cleartext != nil {
+		return c.cleartext
+	}
 	return c.write(ctx, "add user "+name, func(ctx context.Context) (any, error) {
 		return c.etcd.UserAddWithOptions(ctx, name, password, &clientv3.UserAddOptions{NoPassword: password == ""})
 	})
@@ -84,6 +87,9 @@ func (c *Client) AddUser(ctx context.Context, name, password string) error {
 
 // SetPassword changes a user's password, which logs the user out everywhere.
 func (c *Client) SetPassword(ctx context.Context, user, password string) error {
+	if c.cleartext != nil {
+		return c.cleartext
+	}
 	return c.write(ctx, "change the password of user "+user, func(ctx context.Context) (any, error) {
 		return c.etcd.UserChangePassword(ctx, user, password)
 	})

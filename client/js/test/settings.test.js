@@ -1,5 +1,5 @@
 import assert from "node:assert/strict"
-import { cpSync, readFileSync, rmSync } from "node:fs"
+import { cpSync, readFileSync, rmSync, writeFileSync } from "node:fs"
 import { dirname, join } from "node:path"
 import { describe, it } from "node:test"
 import { inspect } from "node:util"
@@ -55,6 +55,27 @@ describe("settings", { concurrency: 4 }, () => {
       const refused = (error) => /^(Type|Range)Error/.test(error) && hidesPassword(error)
       assert.throws(() => new Client(options), refused, inspect(options))
     }
+  })
+
+  it("send a login to another host only with TLS or after http://", (t) => {
+    const jwtFile = join(temporaryDirectory(t), "jwt")
+    writeFileSync(jwtFile, "a.b.c")
+    const refused = (error) => /unencrypted.*http:/.test(error.message) && hidesPassword(error)
+
+    for (const create of [
+      (endpoints) => new Client({ endpoints, user: "ann", password: "hunter2" }),
+      (endpoints) => new Client({ endpoints: `ann:hunter2@127.0.0.1:1,${endpoints}` }),
+      (endpoints) => new Client({ endpoints, jwtFile }),
+      (endpoints) =>
+        withVariables({ CLIENT_USER: "a", CLIENT_PASSWORD: "b" }, () => new Client({ endpoints })),
+    ]) {
+      create("127.0.0.2:1,LOCALHOST:1,[::1]:1,0.0.0.0:1,http://a.example:1,https://b.example:1")
+      for (const far of ["a.example:1", "https://a:1,192.0.2.1:1", "127.0.0.1.example:1"]) {
+        assert.throws(() => create(far), refused, far)
+      }
+    }
+    new Client({ endpoints: "a.example:1" })
+    new Client({ endpoints: "a.example:1", jwtFile, tls: {} })
   })
 
   it("are refused if the environment has only a part of them", () => {

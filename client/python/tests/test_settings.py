@@ -156,3 +156,28 @@ def test_invalid_limits(limit):
 def test_invalid_sequencers(text):
     with pytest.raises(fencelock.FenceError):
         fencelock.Sequencer.parse(text, name="a")
+
+
+@pytest.mark.parametrize("login", ["arguments", "url", "variables", "jwt"])
+def test_login_to_another_host_needs_tls_or_http(login, monkeypatch, tmp_path):
+    def create(endpoints):
+        settings = {}
+        if login == "arguments":
+            settings = {"user": "ann", "password": "hunter2"}
+        elif login == "url":
+            endpoints = "ann:hunter2@127.0.0.1," + endpoints
+        elif login == "variables":
+            monkeypatch.setenv("FENCELOCK_CLIENT_USER", "ann")
+            monkeypatch.setenv("FENCELOCK_CLIENT_PASSWORD", "hunter2")
+        else:
+            (tmp_path / "jwt").write_text("a.b.c")
+            settings = {"jwt_file": tmp_path / "jwt"}
+        fencelock.Client(endpoints, **settings).close()
+
+    fencelock.Client("a.example").close()
+    create("127.0.0.2:1,LOCALHOST,[::1]:1,0.0.0.0:1,http://a.example:1")
+
+    for far in "a.example", "http://a:1,192.0.2.1:1", "127.0.0.1.example:1":
+        with pytest.raises(ValueError, match="unencrypted.*http://") as refused:
+            create(far)
+        assert "hunter2" not in str(refused.value)

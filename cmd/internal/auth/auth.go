@@ -12,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/secure/cleartext"
 	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
 
@@ -21,12 +22,21 @@ func NewClient(cfg client.Config) (*client.Client, error) {
 		return nil, errors.New("the API has no user of its own: each caller logs in as itself")
 	}
 
+	if cfg.TLSFiles == (client.TLSFiles{}) { // the files apply to every member anyway
+		cfg.DialOptions = append(cleartext.KeepTLS(cfg.Endpoints, cfg.TLS), cfg.DialOptions...)
+	}
+
 	c, err := client.New(cfg)
 	if err != nil {
 		return nil, err
 	}
 	core.Of(c).Conn.ServeCallersOnly()
 	return c, nil
+}
+
+// CheckEncrypted returns an error unless a client with these settings may send a password or a JWT.
+func CheckEncrypted(cfg client.Config) error {
+	return cleartext.Check(cfg.Endpoints, cfg.TLS != nil || cfg.TLSFiles != (client.TLSFiles{}))
 }
 
 // LoggedIn reports whether ctx carries the credentials of an etcd user.

@@ -61,7 +61,7 @@ func TestErrorsNameTheProxy(t *testing.T) {
 		{"locks", "https_proxy" + silent},
 		{"locks", "HTTPS_PROXY" + dead},
 		{"locks --endpoints https://" + farMember + ":2379", "HTTPS_PROXY" + refusing},
-		{"locks --user ann", "HTTPS_PROXY" + refusing},
+		{"locks --user ann --endpoints http://" + farMember + ":2379", "HTTPS_PROXY" + refusing},
 		{"lock --try x -- true", "HTTPS_PROXY" + silent},
 		{"once x --every 1h -- true", "HTTPS_PROXY" + silent},
 		{"status", "HTTPS_PROXY" + refusing},

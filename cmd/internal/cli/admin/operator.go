@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/fencelock/fencelock/cmd/internal/auth"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
@@ -36,9 +37,19 @@ func operate(a *app.App, run operation) app.Action {
 				return err
 			}
 
+			settings, err := cfg.Client.Config()
+			if err != nil {
+				return err
+			}
+
 			op := operator{App: a, name: app.CommandName(cmd), owner: c.Core.Claimant.Owner, client: c, cfg: cfg, space: space}
 			onWait := func(reason string) { op.report("waiting for " + reason) }
-			op.cluster = admin.New(admin.Config{Etcd: c.Etcd(), Timeout: cfg.Client.RequestTimeout, OnWait: onWait})
+			op.cluster = admin.New(admin.Config{
+				Etcd:      c.Etcd(),
+				Timeout:   cfg.Client.RequestTimeout,
+				OnWait:    onWait,
+				Cleartext: auth.CheckEncrypted(settings),
+			})
 
 			if err := run(cmd.Context(), op, args); err != nil {
 				return app.WithCommand(cmd, err)

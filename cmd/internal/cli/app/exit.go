@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/secure/cleartext"
 )
 
 // These are the exit codes of all commands. Package locks defines more for "lock".
@@ -94,7 +95,7 @@ func exitCodeOf(err error) int {
 		return ExitUncertain
 	case IsAny(err, fencing.ErrStale, fencing.ErrNotHeld, fencing.ErrNotIssued, fencing.ErrWrongGuard):
 		return ExitRefused
-	case errors.As(err, &usage), IsAny(err, fencing.ErrInvalidName, fencing.ErrMalformed, fencing.ErrMissing):
+	case errors.As(err, &usage), IsAny(err, fencing.ErrInvalidName, fencing.ErrMalformed, fencing.ErrMissing, cleartext.ErrRefused):
 		return ExitUsage
 	case IsAny(err, ErrNotFound, admin.ErrNotFound):
 		return ExitNotFound

@@ -15,6 +15,7 @@ import (
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
+	"google.golang.org/grpc"
 
 	"github.com/fencelock/fencelock/cmd/internal/console"
 	"github.com/fencelock/fencelock/cmd/internal/gateway"
@@ -41,6 +42,10 @@ func serveHTTP(ctx context.Context, address string, limit func(net.Listener) net
 		return nil, fmt.Errorf("HTTP API: %w", err)
 	}
 	listener = limit(listener)
+
+	if cfg.AsMember != nil { // callers' passwords and the member's secret must not leave this host through a proxy
+		cfg.Client.DialOptions = append(cfg.Client.DialOptions, grpc.WithNoProxy())
+	}
 
 	consoleConfig.Client = cfg.Client
 	ui, err := console.New(consoleConfig)

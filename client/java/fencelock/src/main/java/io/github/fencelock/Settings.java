@@ -21,12 +21,17 @@ import org.jspecify.annotations.Nullable;
 record Settings(
         List<URI> members,
         @Nullable Credentials credentials,
-        @Nullable Supplier<SSLContext> tls) {
+        @Nullable Supplier<SSLContext> tls,
+        @Nullable String namespace) {
     static final String TWO_LOGINS = "a JWT file is set together with a user or a password: remove one";
     private static final int DEFAULT_PORT = 2382;
     private static final Pattern ENDPOINT = Pattern.compile("(?:(?<scheme>https?)://)?"
             + "(?:(?<user>[^:@/]+):(?<password>(?:[^@/%]|%\\p{XDigit}{2})+)@)?"
             + "(?<host>[\\w.-]+|\\[[\\p{XDigit}:.]+])(?::(?<port>[1-9]\\d{0,4}))?/?");
+
+    // The hosts that are this machine without a lookup.
+    private static final Pattern LOCAL_HOST =
+            Pattern.compile("(?i)localhost|127(\\.(25[0-5]|2[0-4]\\d|1?\\d?\\d)){3}|0\\.0\\.0\\.0|\\[[0:]+:0*1?]");
 
     /** Completes a builder's settings from the environment. */
     static Settings resolve(
@@ -69,10 +74,26 @@ record Settings(
                 secure == members.size() || secure == 0 && !demandsTls,
                 "with TLS, all endpoints must begin with https://");
 
+        if (credentials != null && secure == 0) {
+            requireLocalOrExplicit(urls);
+        }
+
         if (tls == null && hasFiles && secure > 0) {
             tls = PemFiles.fromEnvironment(variables, user, credentials);
         }
-        return new Settings(members, credentials, tls);
+        return new Settings(members, credentials, tls, variables.get("FENCELOCK_CLIENT_NAMESPACE"));
+    }
+
+    /** Refuses to send a login to another host without TLS, unless the endpoint was given with http://. */
+    private static void requireLocalOrExplicit(List<Matcher> urls) {
+        for (int i = 0; i < urls.size(); i++) {
+            Matcher url = urls.get(i);
+            require(
+                    url.group("scheme") != null
+                            || LOCAL_HOST.matcher(url.group("host")).matches(),
+                    "endpoint " + (i + 1) + " would get the password or JWT unencrypted: set FENCELOCK_TLS_DIR or "
+                            + "write https://host:port, or write http://host:port if you trust the network");
+        }
     }
 
     private static List<String> defaultEndpoints(Map<String, String> variables) {

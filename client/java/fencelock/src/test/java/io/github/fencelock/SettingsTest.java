@@ -45,6 +45,10 @@ class SettingsTest extends ClientTestBase {
             HTTP=a,,b                                | endpoint 2 is invalid
             HTTP=https://ann:hunter2%@a              | percent-encoded
             HTTP=a,http://ann:hunter2@b              | first URL
+            HTTP=ann:hunter2@a                       | endpoint 1 would get the password or JWT unencrypted
+            HTTP=http://ann:hunter2@a,192.0.2.1      | endpoint 2 would get the password or JWT unencrypted
+            HTTP=ann:hunter2@127.0.0.1.example       | unencrypted
+            HTTP=a CLIENT_USER=a CLIENT_PASSWORD=b   | unencrypted
             HTTP=a:99999                             | invalid host or port
             HTTP=https://a,http://b                  | must begin with https://
             HTTP=http://a TLS_DIR=certs              | must begin with https://
@@ -72,6 +76,17 @@ class SettingsTest extends ClientTestBase {
                         .members())
                 .map(URI::toString)
                 .containsExactly("http://a:2382", "http://[::1]:1", "http://b");
+    }
+
+    @Test
+    void loginsWithoutTlsGoOnlyToThisHostOrAfterHttp(@TempDir Path directory) throws Exception {
+        Path jwt = Files.writeString(directory.resolve("jwt"), "a.b.c");
+        List<String> allowed = List.of("127.0.0.2", "LOCALHOST:1", "[::1]:1", "0.0.0.0", "http://a.example:1");
+        environment().endpoints(allowed).jwtFile(jwt).build().close();
+
+        assertThatIllegalArgumentException()
+                .isThrownBy(environment().endpoints("a.example").jwtFile(jwt)::build)
+                .withMessageContaining("unencrypted");
     }
 
     @Test
