@@ -44,6 +44,10 @@ type source struct {
 	file string   // path of the on-disk copy of known
 	log  *zap.Logger
 
+	// Only the two sources for Kubernetes have these; see kubernetes.go.
+	fallback  *source // set in the API server's source
+	apiServer *source // set in the fallback
+
 	known  atomic.Pointer[published] // never nil; replaced only by an answer with usable keys
 	wanted chan struct{}             // signaled by a login that is waiting for the next fetch
 
@@ -68,17 +72,26 @@ func newSource(issuer Issuer, log *zap.Logger) (*source, error) {
 		return nil, fmt.Errorf("issuer %s: %w", issuer.URL, err)
 	}
 
+	s := emptySource(issuer, log)
+	s.base = base
+	if issuer.URL == Kubernetes {
+		s.fallback = newFallback(s, log)
+	}
+	return s, nil
+}
+
+// emptySource returns a source that has neither keys nor a base URL.
+func emptySource(issuer Issuer, log *zap.Logger) *source {
 	first := newFetch()
 	s := &source{
 		Issuer: issuer,
-		base:   base,
 		log:    log.With(zap.String("issuer", issuer.URL)),
 		wanted: make(chan struct{}, 1),
 		latest: first,
 		next:   first,
 	}
 	s.known.Store(&published{})
-	return s, nil
+	return s
 }
 
 // load reads the stored keys. A failure is only logged, because the member can still fetch them from the issuer.
@@ -129,8 +142,13 @@ func (s *source) await(ctx context.Context, enough func(*published) bool) *Refus
 	return refusal
 }
 
-// run fetches the keys at once, then regularly, and whenever a login asks for it.
+// run fetches the keys at once, then regularly, and whenever a login asks for it. A source that is not in use
+// does only the last.
 func (s *source) run(ctx context.Context) {
+	if !s.inUse() && !s.awaitTurn(ctx, refreshInterval) {
+		return
+	}
+
 	var saved *published // the keys that this run last wrote to disk
 	var warned time.Time
 	for {
@@ -162,14 +180,24 @@ func (s *source) run(ctx context.Context) {
 			}
 		}
 
-		if !wait.Sleep(ctx, fetchPause) {
+		if !wait.Sleep(ctx, fetchPause) || !s.awaitTurn(ctx, interval-fetchPause) {
 			return
 		}
+	}
+}
+
+// awaitTurn waits until a login asks for a fetch, or the source is in use at the end of an interval. It returns false if ctx ends.
+func (s *source) awaitTurn(ctx context.Context, interval time.Duration) bool {
+	for {
 		select {
 		case <-s.wanted:
-		case <-time.After(interval - fetchPause):
+			return true
+		case <-time.After(interval):
+			if s.inUse() {
+				return true
+			}
 		case <-ctx.Done():
-			return
+			return false
 		}
 	}
 }
@@ -188,6 +216,10 @@ func (s *source) begin() *fetch {
 
 // download returns the issuer's name and its usable keys, of which there is at least one.
 func (s *source) download(ctx context.Context) (*published, error) {
+	if s.apiServer != nil {
+		return s.downloadFallback(ctx)
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	client, err := s.httpClient()

@@ -8,6 +8,8 @@
 // signed a JWT, its login asks that goroutine for a fetch, and waits briefly. Any number of such logins share one fetch a second.
 // The key set of go-oidc is not used, because it does not limit its fetches, and never drops a key while signatures are good.
 //
+// Kubernetes has two such sources of keys, because some API servers do not list them all (kubernetes.go).
+//
 // A JWT chooses only among the configured issuers and their published keys. Keys and URLs in its header are ignored. Errors
 // quote single claims, and never the JWT or its signature.
 package issuers
@@ -77,6 +79,9 @@ func New(list []Issuer, log *zap.Logger) (*Verifier, error) {
 func (v *Verifier) Load(dir string) {
 	for _, s := range v.sources {
 		s.load(dir)
+		if s.fallback != nil {
+			s.fallback.load(dir)
+		}
 	}
 }
 
@@ -85,6 +90,9 @@ func (v *Verifier) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	for _, s := range v.sources {
 		running.Go(func() { s.run(ctx) })
+		if s.fallback != nil {
+			running.Go(func() { s.fallback.run(ctx) })
+		}
 	}
 	running.Wait()
 }
@@ -175,9 +183,16 @@ func (v *Verifier) sourceOf(ctx context.Context, name string) (*source, *Refusal
 
 // checkSignature returns nil if one of the issuer's keys has signed the JWT.
 func (s *source) checkSignature(ctx context.Context, text, algorithm, keyID string) *Refusal {
+	await := s.await
+	if s.fallback != nil {
+		await = s.awaitWithFallback
+	}
+
 	var signed, found bool
-	refusal := s.await(ctx, func(p *published) bool {
-		signed, found = p.verify(text, algorithm, keyID)
+	refusal := await(ctx, func(p *published) bool {
+		var listed bool
+		signed, listed = p.verify(text, algorithm, keyID)
+		found = found || listed
 		return signed // a new key looks like a bad signature if it has no ID, or reuses an old key's ID
 	})
 

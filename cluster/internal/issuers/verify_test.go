@@ -38,8 +38,16 @@ func startIssuer(t *testing.T) (*issuer.Issuer, Issuer) {
 // startVerifier runs a verifier with its data in dir, until stop is called or the test ends.
 func startVerifier(t *testing.T, dir string, list ...Issuer) (v *Verifier, stop func()) {
 	t.Helper()
-	v, err := New(list, zap.NewNop())
-	require.NoError(t, err)
+	v = newVerifier(t, list...)
+	return v, runVerifier(t, v, dir)
+}
+
+func newVerifier(t *testing.T, list ...Issuer) *Verifier {
+	t.Helper()
+	return require.Must(New(list, zap.NewNop()))(t)
+}
+
+func runVerifier(t *testing.T, v *Verifier, dir string) (stop func()) {
 	v.Load(dir)
 
 	ctx, cancel := context.WithCancel(t.Context())
@@ -50,7 +58,7 @@ func startVerifier(t *testing.T, dir string, list ...Issuer) (v *Verifier, stop 
 		running.Wait()
 	}
 	t.Cleanup(stop)
-	return v, stop
+	return stop
 }
 
 // verdict returns the user of a JWT, or the reason for its refusal. Like a client, it retries temporary refusals.
@@ -383,7 +391,9 @@ func useAsAPIServer(t *testing.T, platform *issuer.Issuer) {
 
 // The issuer's name and the address of its keys may point outside the cluster, to hosts that a pod cannot reach.
 func TestKubernetes(t *testing.T) {
-	const name = "https://oidc.eks.invalid/id/1"
+	unreachable, _ := startIssuer(t)
+	unreachable.Override(issuer.Hang)
+	name := unreachable.URL
 	platform, _ := startIssuer(t)
 	useAsAPIServer(t, platform)
 	own := filepath.Join(t.TempDir(), "token")
@@ -414,7 +424,7 @@ func TestKubernetes(t *testing.T) {
 }
 
 func TestKubernetesRenamesItsIssuer(t *testing.T) {
-	const renamed = "https://new.invalid"
+	const renamed = "renamed" // not a URL, so an unknown key leads to no request
 	platform, _ := startIssuer(t)
 	stranger, _ := startIssuer(t)
 	useAsAPIServer(t, platform)
