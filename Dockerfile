@@ -2,7 +2,9 @@
 # /var/lib/fencelock only, so that the rest can be read-only.
 #
 #   docker build -t fencelock .
-#   docker run -p 127.0.0.1:2379:2379 -p 127.0.0.1:2382:2382 fencelock
+#   docker run -p 127.0.0.1:2379:2379 -p 127.0.0.1:2382:2382 fencelock server --insecure
+#
+# Without --insecure, a new cluster needs TLS and users.
 #
 # Both bases can be others: a mirror's, or one that holds more than the program.
 

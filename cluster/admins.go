@@ -48,7 +48,7 @@ func (m *Member) requireAuth(ctx context.Context) error {
 
 // adminCanLogIn reports whether root or one of Config.Admins has a way to log in at this member.
 func (m *Member) adminCanLogIn() bool {
-	if m.cfg.ClientTLS.ClientCertAuth || m.cfg.ClientTLS.ClientCertOptional || len(m.cfg.Issuers) > 0 {
+	if m.cfg.acceptsCertificatesOrJWTs() {
 		return true
 	}
 
@@ -57,6 +57,11 @@ func (m *Member) adminCanLogIn() bool {
 	defer tx.RUnlock()
 	hasPassword := func(name string) bool { return len(tx.UnsafeGetUser(name).GetPassword()) > 0 }
 	return hasPassword(admin.Root) || slices.ContainsFunc(m.cfg.Admins, hasPassword)
+}
+
+// acceptsCertificatesOrJWTs reports whether a user without a password can log in.
+func (c Config) acceptsCertificatesOrJWTs() bool {
+	return c.ClientTLS.ClientCertAuth || c.ClientTLS.ClientCertOptional || len(c.Issuers) > 0
 }
 
 // enableAuth is one attempt of requireAuth. It writes only what is missing, so an ordinary restart writes nothing.

@@ -49,6 +49,10 @@ type Config struct {
 	AdvertiseClient []string // where clients connect; default ListenClient
 	AdvertisePeer   []string // where peers connect; default InitialCluster[Name], else ListenPeer
 
+	// ListenHTTP lists the addresses at which the caller serves the HTTP API for this member, with ClientTLS.
+	// The member does not open them. It only needs to know whether other hosts can reach them: see Insecure.
+	ListenHTTP []string
+
 	// InitialCluster maps the name of each member, including this one, to its peer addresses.
 	// It must be the same on all members. If it is empty, this is the only member. It is used only
 	// on the first start; after that, the members are stored in the data directory.
@@ -95,6 +99,11 @@ type Config struct {
 	// added without a password. The member then refuses to turn authentication off, and to delete or demote these users.
 	// The start fails if it would turn authentication on although none of them could log in.
 	Admins []string
+
+	// Insecure lets the member found a new, empty cluster that is open to other hosts. Otherwise that fails with
+	// [ErrInsecure] unless every address beyond loopback has TLS and, if it is for clients, there are Admins who can log in.
+	// ListenMetrics does not count. Members that restart, join, replace another or start from a snapshot need neither.
+	Insecure bool
 
 	// PasswordCost is the cost of bcrypt, 4 to 31. A higher cost makes stolen passwords
 	// harder to guess, and logins more expensive. Default 10, as in etcd: about 60 ms.
@@ -284,6 +293,7 @@ func (c Config) parseAddresses() (address.Set, error) {
 		ListenPeer:      parse("listen peer", c.ListenPeer, c.PeerTLS),
 		AdvertiseClient: parse("advertise client", c.AdvertiseClient, c.ClientTLS),
 		AdvertisePeer:   parse("advertise peer", c.AdvertisePeer, c.PeerTLS),
+		ListenHTTP:      parse("listen HTTP", c.ListenHTTP, c.ClientTLS),
 		Peers:           map[string][]url.URL{},
 	}
 	for name, list := range c.InitialCluster {

@@ -18,6 +18,10 @@ var (
 	// or program. Nothing in it was changed.
 	ErrForeignDataDir = datadir.ErrForeign
 
+	// ErrInsecure means that a new, empty cluster was not founded, because it would have
+	// been open to other hosts. See [Config.Insecure].
+	ErrInsecure = bootstrap.ErrInsecure
+
 	// ErrReplace means that the member has lost its data, while its cluster still exists.
 	// It has to be replaced, and must not start a second history.
 	ErrReplace = bootstrap.ErrReplace

@@ -166,6 +166,7 @@ func TestNameCorrected(t *testing.T) {
 	wrong.Name, wrong.InitialCluster = "typo", nil
 	wrong.ListenClient = []string{"192.0.2.1:1"} // TEST-NET: no host has this address
 	wrong.AdvertiseClient = cfg.ListenClient
+	wrong.Insecure = true
 	mustFailStart(t, t.Context(), wrong)
 	startMember(t, cfg)
 }

@@ -185,6 +185,7 @@ func TestWarnsWithoutTLS(t *testing.T) {
 		cfg.AdvertiseClient = cfg.ListenClient
 		_, port, _ := net.SplitHostPort(cfg.ListenClient[0])
 		cfg.ListenClient = []string{net.JoinHostPort(listen, port)}
+		cfg.Insecure = true
 
 		closeMember(t, startMember(t, cfg))
 		loud := logs.Filter(func(e observer.LoggedEntry) bool { return strings.HasPrefix(e.Message, "NO TLS") })

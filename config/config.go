@@ -69,7 +69,8 @@ type Server struct {
 	Issuers            []string // entries in the syntax of --jwt-issuers
 	TLSDir             string   // supplies the files that are not set; see certs.FindMember
 
-	Admins []string // see cluster.Config
+	Admins   []string // see cluster.Config
+	Insecure bool     // see cluster.Config
 
 	certAuthOff bool // ClientTLS.ClientCertAuth was set to false, which overrides the default of TLSDir
 }

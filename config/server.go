@@ -26,6 +26,9 @@ func (s Server) member(ctx context.Context, here host) (cluster.Config, error) {
 	cfg.ListenClient, cfg.ListenPeer = s.ListenClient, s.ListenPeer
 	cfg.AdvertiseClient, cfg.AdvertisePeer = s.AdvertiseClient, s.AdvertisePeer
 	cfg.ListenMetrics, cfg.MetricsOptional = optionalAddress(s.ListenMetrics, defaultMetrics)
+	if address, optional := s.HTTP(); address != "" && !optional { // the default is on loopback
+		cfg.ListenHTTP = []string{address}
+	}
 
 	var err error
 	switch {
@@ -70,6 +73,7 @@ func (s Server) withoutAddresses() cluster.Config {
 		AuthTokens:   s.tokens(),
 		Issuers:      issuers,
 		Admins:       s.Admins,
+		Insecure:     s.Insecure,
 	}
 }
 

@@ -24,7 +24,8 @@ x-member: &member
     - server
     - --peers=m1:2380,m2:2380,m3:2380
     - --listen-peer=0.0.0.0:2380
-    # --tls-dir=/tls in place of these would make clients use TLS, too.
+    # --tls-dir=/tls and --auth-admins=root in place of the rest would give clients TLS and users.
+    - --insecure
     - --peer-cert=/tls/m1-peer.pem
     - --peer-key=/tls/m1-peer.key
     - --peer-cacert=/tls/peer-ca.pem

@@ -75,6 +75,7 @@ func Parse(setting string, addresses []string, secure bool) ([]url.URL, error) {
 type Set struct {
 	ListenClient, ListenPeer       []url.URL
 	AdvertiseClient, AdvertisePeer []url.URL
+	ListenHTTP                     []url.URL            // not opened by package cluster, and so not checked
 	Peers                          map[string][]url.URL // peer URLs of all members, keyed by name
 }
 

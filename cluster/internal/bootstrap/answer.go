@@ -39,6 +39,9 @@ type Answer struct {
 
 	Clock int64 `json:"clock,string"` // microseconds since 1970 when the answer was sent; must be about equal
 
+	// Exposure, if not empty, keeps the member from founding a cluster. It says what would be open to other hosts.
+	Exposure string `json:"exposure,omitempty"`
+
 	Decision *Decision `json:"decision,omitempty"`
 	Ran      bool      `json:"ran"` // etcd has run in this directory, and its data is gone
 }

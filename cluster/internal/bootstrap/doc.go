@@ -38,6 +38,10 @@
 // new learner at the member's address that has never run, this member may be that
 // learner: [ErrExpected].
 //
+// So a member with an empty directory knows that its cluster is new only at the end of round 1. That is where
+// a cluster that would be open to the network is refused: [ErrInsecure]. Each answer says whether its member
+// would be, so that no member records a decision, and all can start again with other settings.
+//
 // What cannot be resolved is refused: [ErrReplace], [ErrInterrupted], [ErrDisagree]. A
 // member that refuses continues to answer for a second, so that its peers see the reason,
 // too. If a peer does not answer, the member waits for it, because it cannot know what

@@ -30,6 +30,9 @@ func Next(self Answer, heard map[string]Heard, clusterID func(Decision) string) 
 	if self.Ran {
 		return refuse(lostData(self))
 	}
+	if self.Decision != nil && self.Exposure != "" { // its settings have changed since it decided
+		return refuse(Insecure(self.Exposure))
+	}
 	if self.Decision != nil && running(heard, clusterID(*self.Decision)) {
 		return Action{Step: Start}
 	}
@@ -89,10 +92,12 @@ func undecided(self Answer, heard map[string]Heard) Action {
 	for member, h := range sortedByMember(heard) {
 		switch {
 		case h.Answer == nil || h.Answer.Decision == nil:
-		case adoptable(self, *h.Answer.Decision):
-			return Action{Step: Decide, Decision: h.Answer.Decision}
-		default:
+		case !adoptable(self, *h.Answer.Decision):
 			stranger = member
+		case self.Exposure != "":
+			return refuse(Insecure(self.Exposure))
+		default:
+			return Action{Step: Decide, Decision: h.Answer.Decision}
 		}
 	}
 
@@ -103,6 +108,9 @@ func undecided(self Answer, heard map[string]Heard) Action {
 		return refuse(interrupted(self, stranger))
 	}
 
+	if err := exposure(self, heard); err != nil {
+		return refuse(err)
+	}
 	d := decisionOf(self, heard)
 	return Action{Step: Decide, Decision: &d}
 }

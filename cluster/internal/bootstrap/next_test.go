@@ -43,3 +43,30 @@ func TestNextOfAnExpectedMember(t *testing.T) {
 		}
 	}
 }
+
+// A member with an exposure founds no cluster, however far the others have come.
+func TestNextOfAnExposedMember(t *testing.T) {
+	member := func(name, exposure string, d *Decision) *Answer {
+		return &Answer{Member: name, Name: name, IncarnationID: name, Peers: []string{"a", "b"}, Exposure: exposure, Decision: d}
+	}
+	decision := &Decision{IncarnationIDs: map[string]string{"a": "a", "b": "b"}}
+
+	for _, test := range []struct {
+		name string
+		self *Answer
+		peer Heard
+		want error // nil if the member waits
+	}{
+		{"its peer is silent", member("a", "open", nil), Heard{Err: errors.New("no answer")}, nil},
+		{"its peer is new", member("a", "open", nil), Heard{Answer: member("b", "", nil)}, ErrInsecure},
+		{"only its peer is exposed", member("a", "", nil), Heard{Answer: member("b", "open", nil)}, ErrInsecure},
+		{"its peer has decided", member("a", "open", nil), Heard{Answer: member("b", "", decision)}, ErrInsecure},
+		{"both have decided", member("a", "open", decision), Heard{Answer: member("b", "", decision)}, ErrInsecure},
+		{"the cluster is older", member("a", "open", nil), Heard{Cluster: "old"}, ErrReplace},
+	} {
+		got := Next(*test.self, map[string]Heard{"b": test.peer}, func(Decision) string { return "new" })
+		if !errors.Is(got.Err, test.want) || (test.want == nil && got.Step != Wait) {
+			t.Errorf("%s: got %+v, want the error %v", test.name, got, test.want)
+		}
+	}
+}

@@ -25,7 +25,28 @@ var (
 
 	// ErrDisagree means that the members have different configurations or directories.
 	ErrDisagree = errors.New("the members do not agree")
+
+	// ErrInsecure means that the cluster is new, and a member has an [Answer.Exposure].
+	ErrInsecure = errors.New("a new cluster would be open to the network")
 )
+
+// Insecure returns the error for an [Answer.Exposure]. It names the variable too, which is how a container gets its settings.
+func Insecure(exposure string) error {
+	return fmt.Errorf("%w: %s; to start it anyway, pass --insecure or set FENCELOCK_SERVER_INSECURE=true", ErrInsecure, exposure)
+}
+
+// exposure returns an error if this member or a peer must not found a cluster. All peers must have an Answer.
+func exposure(self Answer, heard map[string]Heard) error {
+	if self.Exposure != "" {
+		return Insecure(self.Exposure)
+	}
+	for member, h := range sortedByMember(heard) {
+		if h.Answer.Exposure != "" {
+			return fmt.Errorf("at %s: %w", member, Insecure(h.Answer.Exposure))
+		}
+	}
+	return nil
+}
 
 // replaceAdvice returns the end of all ErrReplace errors. It identifies this member by a peer URL,
 // because the cluster may know it by another name.

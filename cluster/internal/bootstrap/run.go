@@ -110,7 +110,7 @@ func (r *run) until(ctx context.Context) error {
 		}
 
 		if !wait.Sleep(ctx, interval) {
-			return fmt.Errorf("first start: %s: %w", missing(r.last), ctx.Err())
+			return fmt.Errorf("first start: %s: %w", r.obstacles(), ctx.Err())
 		}
 	}
 }
@@ -130,8 +130,16 @@ func (r *run) decide(d Decision) error {
 func (r *run) warn() {
 	if now := time.Now(); now.After(r.warnAt) {
 		r.warnAt = now.Add(nextWarning)
-		r.Log.Warn("the first start needs all members; still waiting", zap.String("why", missing(r.last)))
+		r.Log.Warn("the first start needs all members; still waiting", zap.String("why", r.obstacles()))
 	}
+}
+
+// obstacles returns what the member is waiting for, and what will stop it then if the cluster turns out to be new.
+func (r *run) obstacles() string {
+	if r.Self.Exposure == "" {
+		return missing(r.last)
+	}
+	return missing(r.last) + "; also, " + Insecure(r.Self.Exposure).Error()
 }
 
 // silentMembers returns the members that have not answered, in order.

@@ -165,6 +165,15 @@ func (dir *Dir) Claim(cfg Config) error {
 	return dir.noteStart(cfg, have)
 }
 
+// Unclaim undoes Claim in a directory without data, so that the next start proposes a new token floor, and a snapshot
+// can be restored there. A directory that has recorded a decision stays claimed.
+func (dir *Dir) Unclaim() error {
+	if decision, err := dir.Decision(); err != nil || decision != nil {
+		return err
+	}
+	return os.Remove(dir.identityPath())
+}
+
 // HasPeers reports whether Claim has found the data of a cluster with more than one member.
 func (dir *Dir) HasPeers() bool { return dir.hasPeers }
 

@@ -46,7 +46,7 @@ func TestAddressLateAtBootAsRoot(t *testing.T) {
 		t.Run(flags, func(t *testing.T) {
 			inside := newNetwork(t)
 			binary := program.Path()
-			server := []string{binary, "server", "--data-dir", t.TempDir() + "/data", flags}
+			server := []string{binary, "server", "--data-dir", t.TempDir() + "/data", "--insecure", flags}
 			address := func(verb string) {
 				require.NoError(t, inside("ip", "address", verb, "192.0.2.1/32", "dev", "lo").Run())
 			}

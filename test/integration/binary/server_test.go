@@ -133,11 +133,29 @@ func TestServerStoppedBeforeReady(t *testing.T) {
 	}
 }
 
+// Any port beyond loopback keeps a new cluster without TLS from starting, including the HTTP API's, which opens last.
+func TestServerFoundsNoOpenCluster(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "data")
+	local := program.MemberArgs(dir, clustertest.FreeAddress(t), clustertest.FreeAddress(t))
+	_, port, _ := net.SplitHostPort(clustertest.FreeAddress(t))
+	open := append(slices.Clone(local), "--listen-http", "0.0.0.0:"+port)
+
+	for range 2 {
+		run(t, open...).want(t, 2, "0.0.0.0:"+port, "--tls-dir", "--insecure", "FENCELOCK_SERVER_INSECURE=true")
+	}
+	for _, args := range [][]string{append(slices.Clone(open), "--insecure"), open} { // the second start is a restart
+		server := program.Start(t, args...)
+		server.AwaitLine(t, "ready ")
+		server.Stop(t, syscall.SIGTERM)
+	}
+}
+
 // Listening beyond loopback without TLS causes one prominent warning.
 func TestServerWarnsWithoutTLS(t *testing.T) {
 	t.Parallel()
 	_, port, _ := net.SplitHostPort(clustertest.FreeAddress(t))
-	server := program.Start(t, "server", "--data-dir", filepath.Join(t.TempDir(), "data"), "--log-level", "warn",
+	server := program.Start(t, "server", "--data-dir", filepath.Join(t.TempDir(), "data"), "--log-level", "warn", "--insecure",
 		"--listen-client", "0.0.0.0:"+port, "--advertise-client", "127.0.0.1:"+port, "--listen-peer", clustertest.FreeAddress(t))
 	_, before := server.AwaitLine(t, "ready ")
 	if len(before) != 1 || !strings.Contains(before[0], "NO TLS") {

@@ -193,6 +193,7 @@ func TestWarnsOfUsersWithoutPeerTLS(t *testing.T) {
 	core, logs := observer.New(zap.WarnLevel)
 	c := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) {
 		cfg.ListenPeer = []string{strings.Replace(cfg.ListenPeer[0], "127.0.0.1", "0.0.0.0", 1)}
+		cfg.Insecure = true
 		cfg.Logger = zap.New(core)
 	}})
 	enableAuth(t, c.Client(t), "clerk", false)

@@ -77,7 +77,13 @@ func (h host) wantSingleMember(t *testing.T) {
 		cleanUp(t, "docker", "volume", "rm", name)
 	})
 
-	commands := strings.NewReplacer("--name fencelock", "--name "+name, "-v fencelock", "-v "+name, " fencelock\n", " "+h.image+"\n",
+	// The image alone founds no open cluster, and leaves the volume fit for the next attempt.
+	refusal := h.shell(t, []string{"env"}, "! docker run --rm -v "+name+":/var/lib/fencelock "+h.image+" 2>&1")
+	if want := "FENCELOCK_SERVER_INSECURE=true"; !strings.Contains(refusal, want) {
+		t.Errorf("without a flag: got %s, want a refusal that names %s", refusal, want)
+	}
+
+	commands := strings.NewReplacer("--name fencelock", "--name "+name, "-v fencelock", "-v "+name, "fencelock server", h.image+" server",
 		"127.0.0.1:2379", client, "127.0.0.1:2382", api).Replace(h.dockerRun)
 	if out := h.shell(t, []string{"env", "FENCELOCK_CLIENT_ENDPOINTS=" + client}, commands); !strings.Contains(out, "leader") {
 		t.Errorf("got the status %s, want a leader", out)

@@ -60,6 +60,7 @@ func (h *Hosts) newMember(i int, disk *Disk, binary, tlsDir string) *Member {
 
 	m.first = []string{"server", "--peers", strings.Join(peers, ","), "--name", m.Peer, "--listen-client", m.Endpoint,
 		"--data-dir", disk.Dir(), "--log-level", "error", "--listen-metrics", host.Address + ":2381", "--listen-http", m.HTTP}
+	m.first = append(m.first, "--insecure") // users are added later, if at all
 	if tlsDir != "" {
 		m.first = append(m.first, "--tls-dir", tlsDir)
 	}
