@@ -75,7 +75,8 @@
 //	the reaper reaps the leader ▷ the reaper is reaped ▷ the lock is released
 //
 // Other descendants are found in /proc, and identified again by their start time just before
-// a signal is sent to them, through a pidfd, or to their group.
+// a signal is sent to them, through a pidfd, or to their group. The IDs in another PID
+// namespace's /proc would name the wrong processes, so [Supported] refuses one.
 //
 // One gap remains: nothing reserves the ID of those groups, nor that of the command's
 // group if the reaper is killed. Other processes would be hit only if, between the check
@@ -118,10 +119,13 @@
 // With [Config.Progress], fencelock has to notice output without changing how the command
 // behaves. So the command keeps its own files wherever a write leaves a trace.
 //
-// A regular file is only observed. fencelock shares its offset with the command, and any
-// change of the offset counts. So does a change of the size, because copy_file_range moves
-// the offset only when it returns, after up to 2 GB. But the size of a file that is open for
-// appending is ignored: many jobs may share one log, and must not hide each other's hangs.
+// A regular file is only observed: a pipe in its place would give SIGPIPE to a daemon that
+// keeps the log open, and could tear the lines of a shared log. Any change of the file's size
+// or modification time counts, and so does one of the offset, which fencelock shares with the
+// command. The offset alone would not do, because on Linux a write to /dev/stderr opens the
+// file anew. Nor would the size, which stays the same if ">/dev/stderr" replaces a line with
+// one of equal length. Such writes look like those of any other process, so jobs that share a
+// log can hide each other's hangs. That does less harm than stopping a job that works.
 //
 // A terminal is only observed, too, so buffering, input, modes, sizes and job control are
 // not affected. The price is that whatever appears on that terminal counts, whoever has

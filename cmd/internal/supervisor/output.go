@@ -70,11 +70,7 @@ func sameFile(a, b *os.File) bool {
 // add observes what is written to a file, and returns the file that the command gets in its place.
 func (o *output) add(file *os.File) (*os.File, error) {
 	if info, err := file.Stat(); err == nil && info.Mode().IsRegular() {
-		flags, err := unix.FcntlInt(file.Fd(), unix.F_GETFL, 0)
-		if err != nil {
-			return nil, err
-		}
-		o.watch(&position{file: file, appending: flags&unix.O_APPEND != 0})
+		o.watch(&regularFile{file: file})
 		return file, nil
 	}
 
@@ -117,26 +113,27 @@ func (o *output) watch(t trace) {
 	}()
 }
 
-// position notices output to a regular file. After a truncation, it moves backward.
-type position struct {
-	file      *os.File
-	appending bool // the file is in append mode, so others may write to it and its size is ignored
-	offset    int64
-	size      int64
+// regularFile notices output to a regular file, whoever has written it. The package comment says why.
+type regularFile struct {
+	file     *os.File
+	offset   int64
+	size     int64
+	modified int64 // in nanoseconds since 1970
 }
 
-func (p *position) written() bool {
-	before := *p
-	if offset, err := p.file.Seek(0, io.SeekCurrent); err == nil {
-		p.offset = offset
+func (f *regularFile) written() bool {
+	before := *f
+	if offset, err := f.file.Seek(0, io.SeekCurrent); err == nil {
+		f.offset = offset
 	}
-	if info, err := p.file.Stat(); err == nil && !p.appending {
-		p.size = info.Size()
+	if info, err := f.file.Stat(); err == nil {
+		f.size = info.Size()
+		f.modified = info.ModTime().UnixNano()
 	}
-	return *p != before
+	return *f != before
 }
 
-func (*position) close() {}
+func (*regularFile) close() {}
 
 // excuseStart reports progress until started is called, so that starting the reaper and the launcher does not count
 // as silence. It stops after startTimeout, because exec can hang too, for example on a dead network disk.

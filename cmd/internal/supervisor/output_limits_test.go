@@ -119,10 +119,24 @@ func TestLimits(t *testing.T) {
 			script := "for i in $(seq 16); do printf %${i}s; : >" + log + "; sleep 0.25; done" // the size stays 0
 			startProcess(t, other.endpoint, redirected(limited(name, script), ">>"+log)...).awaitExit(0, "")
 		},
-		"so is growth, unless the file is open for appending": func(t *testing.T, name string) {
+		"so is growth": func(t *testing.T, name string) {
 			out := filepath.Join(t.TempDir(), "out")
 			script := chatter + " >>" + out // the offset stays 0, as during a long copy_file_range
 			startProcess(t, other.endpoint, redirected(limited(name, script), ">"+out)...).awaitExit(0, "")
+		},
+		"writes to a log by name are progress": func(t *testing.T, name string) {
+			log := filepath.Join(t.TempDir(), "log")
+			startProcess(t, other.endpoint, redirected(limited(name, chatter+" >>/dev/stderr"), ">>"+log+" 2>&1")...).awaitExit(0, "")
+			if got, want := require.File(t, log), strings.Repeat(".", 16); got != want {
+				t.Errorf("got the log %q, want %q", got, want)
+			}
+		},
+		"even if each replaces the last": func(t *testing.T, name string) {
+			script := "for i in $(seq 16); do echo step >/dev/stdout; sleep 0.25; done"
+			startProcess(t, other.endpoint, redirected(limited(name, script), ">>"+filepath.Join(t.TempDir(), "log"))...).awaitExit(0, "")
+		},
+		"writes to a pipe by name are progress": func(t *testing.T, name string) {
+			startProcess(t, other.endpoint, limited(name, chatter+" >/dev/stderr")...).awaitExit(0, "................")
 		},
 		"standard output is progress": func(t *testing.T, name string) {
 			startProcess(t, other.endpoint, redirected(limited(name, chatter), ">/dev/null")...).awaitExit(0, "")
@@ -130,9 +144,8 @@ func TestLimits(t *testing.T) {
 		"standard error is progress": func(t *testing.T, name string) {
 			startProcess(t, other.endpoint, limited(name, "exec >&2; "+chatter)...).awaitExit(0, "................")
 		},
-		"writes of other processes are not": func(t *testing.T, name string) {
+		"fenced writes of other processes are not": func(t *testing.T, name string) {
 			log := filepath.Join(t.TempDir(), "log")
-			startProcess(t, other.endpoint, "sh", "-c", "while sleep 0.25; do echo other; done >>"+log)
 			script := "while sleep 0.5; do fencelock kv put " + name + " key value; done >/dev/null"
 			startProcess(t, other.endpoint, redirected(limited(name, script), ">>"+log)...).awaitExit(123, gaveUp)
 		},
@@ -312,6 +325,9 @@ func TestSilenceOnATerminal(t *testing.T) {
 			term.awaitText("................end")
 			term.awaitText("gave it up")
 			term.awaitExit(123)
+		},
+		"so is output by name": func(t *testing.T, name string) {
+			startOnTerminal(t, other.endpoint, limited(name, chatter+" >/dev/stderr")...).awaitExit(0)
 		},
 		"stopped output is silence": func(t *testing.T, name string) {
 			term := startOnTerminal(t, other.endpoint, limited(name, "echo ready; while sleep 0.25; do printf .; done")...)

@@ -72,3 +72,19 @@ func TestEachWriteToAFileIsProgressOnce(t *testing.T) {
 		})
 	}
 }
+
+// "echo step >/dev/stderr" opens the log anew and truncates it, so it changes neither our offset nor the size.
+func TestWriteThroughAnotherDescriptorIsNoticed(t *testing.T) {
+	file := require.Must(os.OpenFile(filepath.Join(t.TempDir(), "log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600))(t)
+	defer file.Close()
+	log := regularFile{file: file}
+
+	for i := range 3 {
+		require.NoError(t, os.Chtimes(file.Name(), time.Time{}, time.Now().Add(-time.Minute))) // the clock of files is coarse
+		log.written()
+		require.NoError(t, os.WriteFile(fmt.Sprint("/dev/fd/", file.Fd()), []byte("step\n"), 0o600))
+		if first, second := log.written(), log.written(); !first || second {
+			t.Errorf("write %d: got %v and then %v, want it to be noticed once", i, first, second)
+		}
+	}
+}

@@ -23,6 +23,9 @@ func awaitChange(pid int) int {
 	}
 }
 
+// Supported returns nil, because commands can always be run under a lock on macOS.
+func Supported() error { return nil }
+
 // adoptOrphans does nothing. macOS has no subreapers, so a tree is only its group.
 func adoptOrphans() error { return nil }
 

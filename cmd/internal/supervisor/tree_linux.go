@@ -1,12 +1,30 @@
 package supervisor
 
 import (
+	"errors"
+	"fmt"
 	"os"
 	"slices"
 
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
+
+// Supported returns an error if commands cannot be run under a lock, because /proc does not list this PID namespace.
+func Supported() error {
+	const cure = `mount one of its own, as "unshare --mount-proc" does`
+	self, err := procfs.Self()
+	if err != nil {
+		return fmt.Errorf("/proc does not list this PID namespace, so a command's processes could not be stopped; %s: %w", cure, err)
+	}
+
+	// The IDs may be equal by chance. NSpid has one for each namespace from that of /proc down to ours, if the kernel reports it.
+	status, _ := self.NewStatus()
+	if self.PID != os.Getpid() || len(status.NSpids) > 1 {
+		return errors.New("/proc belongs to another PID namespace, so a command's processes could not be stopped; " + cure)
+	}
+	return nil
+}
 
 // adoptOrphans makes this process the parent of its descendants when they lose their own.
 func adoptOrphans() error { return unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) }
