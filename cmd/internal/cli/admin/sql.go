@@ -58,10 +58,11 @@ with "SELECT fencelock.bypass()". Only the role that installs the fence and the 
 you name with --grant-bypass may do that.
 
 With --prune, the output is a single statement that deletes the fence's rows for unused
-locks under a prefix. The prefix "" means all locks. To build the statement, fencelock asks
-the cluster for the oldest token that is still in use. Every lock under the prefix must
-belong to this cluster and namespace, or the database will refuse its holders. As a
-safeguard, the command fails if nobody holds a lock under the prefix.
+locks under a prefix. The prefix must end with a separator, as for "store purge", but ""
+means all locks. To build the statement, fencelock asks the cluster for the oldest token that is
+still in use. Every lock under the prefix must belong to this cluster and namespace, or the
+database will refuse its holders. As a safeguard, the command fails if nobody holds a lock
+under the prefix.
 
 If a fence was raised to a token that was never issued, lower it to the token of the lock's
 current holder, which "fencelock inspect" shows. If the fence is not in the "fencelock"
@@ -134,6 +135,10 @@ schema, its table is called fencelock_fence.
 }
 
 func printPrune(a *app.App, cmd *cobra.Command, dialect sqlfence.Dialect, fence *sqlfence.Fence, prefix string, allowEmpty bool) error {
+	if err := checkSeparator(cmd, "prune", prefix); err != nil {
+		return err
+	}
+
 	return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 		if !allowEmpty {
 			if err := checkInUse(cmd.Context(), c, prefix); err != nil {

@@ -118,11 +118,11 @@ func TestSQLInTheJarIsCurrent(t *testing.T) {
 func TestSQLPrunesUpToTheOldestLiveToken(t *testing.T) {
 	endpoints := clustertest.Start(t, 1).Endpoints()
 	c, locks := clitest.At(endpoints...), clitest.NewClient(t, endpoints)
-	older, newer := clitest.Lock(t, locks, "z"), clitest.Lock(t, locks, "a")
+	older, newer := clitest.Lock(t, locks, "z/1"), clitest.Lock(t, locks, "a")
 
 	c.Run("sql", "postgresql", "--prune", "").Prints(t, fmt.Sprintf("SELECT fencelock.prune('', %v);\n", older.Token()))
-	c.Run("sql", "postgresql", "--prune", "z", "--schema", "app").
-		Prints(t, fmt.Sprintf("SELECT \"app\".fencelock_prune('z', %v);\n", older.Token()))
+	c.Run("sql", "postgresql", "--prune", "z/", "--schema", "app").
+		Prints(t, fmt.Sprintf("SELECT \"app\".fencelock_prune('z/', %v);\n", older.Token()))
 	c.Run("sql", "postgresql", "--prune", "of-another-cluster/").Want(t, app.ExitFailure, "--allow-empty")
 	c.Run("sql", "postgresql", "--prune").Want(t, app.ExitUsage, "--prune")
 

@@ -173,6 +173,9 @@ is required.`,
 			case (len(args) == 1) == (prefix != ""):
 				return app.Usagef(cmd, "want either NAME or --prefix")
 			case prefix != "":
+				if err := checkSeparator(cmd, "prefix", prefix); err != nil {
+					return err
+				}
 				o.Name, o.Prefix = prefix, true
 				err = fencing.CheckPrefix(prefix)
 			case strings.HasSuffix(args[0], "/"):
@@ -192,8 +195,7 @@ is required.`,
 		},
 	}
 
-	cmd.Flags().StringVar(&prefix, "prefix", "",
-		"purge all names with this prefix; orders also matches orders2, but orders/ does not")
+	cmd.Flags().StringVar(&prefix, "prefix", "", "purge all names with this prefix, which must end with a slash or one of : - _ .")
 	cmd.Flags().BoolVar(&o.Force, "force", false, "also purge locks that are in use, removing their holders and waiters")
 	cmd.Flags().StringVar(&o.Break.Reason, "reason", "the lock was purged", "with --force, the reason shown to holders and in the history")
 	cmd.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
