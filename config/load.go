@@ -1,18 +1,18 @@
 package config
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
-	"os"
-	"regexp"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/spf13/pflag"
 	"github.com/spf13/viper"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/fencelock/fencelock/internal/yamlfile"
 )
 
 // FileVariable is the environment variable with the path of the configuration file.
@@ -105,32 +105,40 @@ func getenv(env []string, name string) string {
 	return ""
 }
 
-// maxFileSize keeps a wrong path, such as /dev/zero, from filling the memory.
+// maxFileSize is the size limit of a configuration file, in bytes.
 const maxFileSize = 1 << 20
 
-// secondDocument matches a YAML file with content before a "---". viper would ignore what follows.
-var secondDocument = regexp.MustCompile(`(?ms)^[^#%\s-].*^---`)
-
 func readFile(v *viper.Viper, path string) error {
-	f, err := os.Open(path)
+	text, err := yamlfile.Read(path, maxFileSize)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
 
-	text, err := io.ReadAll(io.LimitReader(f, maxFileSize+1))
-	switch {
-	case err != nil:
+	var document map[string]any
+	if err := yaml.Unmarshal(text, &document); err != nil {
 		return err
-	case len(text) > maxFileSize:
-		return fmt.Errorf("the file is larger than %d bytes", maxFileSize)
-	case secondDocument.Match(text):
-		return errors.New("the file has more than one YAML document")
 	}
+	if err := checkDistinct(document, "", map[string]bool{}); err != nil {
+		return err
+	}
+	return v.MergeConfigMap(document)
+}
 
-	v.SetConfigType("yaml")
-	if err := v.ReadConfig(bytes.NewReader(text)); err != nil {
-		return cmp.Or(errors.Unwrap(err), err) // without viper's "While parsing config"
+// checkDistinct returns an error if a key occurs in two spellings, of which viper would silently use one. Keys ignore
+// case, and "client.ttl" is the same as "ttl" in the section "client".
+func checkDistinct(section map[string]any, path string, seen map[string]bool) error {
+	for _, name := range slices.Sorted(maps.Keys(section)) {
+		key := path + strings.ToLower(name)
+		if seen[key] {
+			return fmt.Errorf("the key %s is given twice, in different spellings; keep one", key)
+		}
+		seen[key] = true
+
+		if inner, ok := section[name].(map[string]any); ok {
+			if err := checkDistinct(inner, key+".", seen); err != nil {
+				return err
+			}
+		}
 	}
 	return nil
 }

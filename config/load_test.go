@@ -363,6 +363,11 @@ func TestBadFiles(t *testing.T) {
 		"client:\n  ttl: a: b\n":          "line 2: mapping values are not allowed",
 		"client:\n  ttl: 3s\n  ttl: 4s\n": `line 3: mapping key "ttl" already defined`,
 		"---\nclient: {}\n---\nfoo: 1\n":  "more than one YAML document",
+
+		"---\n# a header\n---\nserver:\n  auth-admins: [a]\n": `remove the "---" before line 4`,
+		"client: {}\n...\nserver:\n  auth-admins: [a]\n":      "goes on after its first YAML document",
+		"Server:\n  name: a\nserver:\n  quota: 1GiB\n":        "the key server is given twice",
+		"client.ttl: 3s\nclient:\n  ttl: 4s\n":                "the key client.ttl is given twice",
 	} {
 		path := file(t, content)
 		mustFail(t, Sources{File: path}, path, want)
