@@ -8,7 +8,8 @@ package admin
 // cost a writer its locks, so we do it only to a range that must become read-only and has remained writable.
 // See etcd#21845.
 //
-// Second, permissions add up, over all ranges and roles. Those were granted on purpose, so we only report them.
+// Second, permissions add up, over all ranges and roles. Those were granted on purpose, so we leave them in place,
+// and report them as overrides. They can defeat a revocation in the same way.
 
 import (
 	"context"
@@ -44,7 +45,7 @@ func writable(permissions []Permission, ranges []keys.Range) []keys.Range {
 	})
 }
 
-// Override is a role that lets a user write some or all of the keys under a read-only prefix.
+// Override is a role that gives a user more access than it should have to some or all of the keys under a prefix.
 type Override struct {
 	User, Prefix, Role string
 
@@ -55,6 +56,15 @@ type Override struct {
 
 // Overrides returns the roles that let a user write under a prefix.
 func (c *Client) Overrides(ctx context.Context, name string, space keys.Space, prefix string) ([]Override, error) {
+	return c.overrides(ctx, name, space, prefix, false)
+}
+
+// RemainingAccess returns the roles that let a user read or write under a prefix.
+func (c *Client) RemainingAccess(ctx context.Context, name string, space keys.Space, prefix string) ([]Override, error) {
+	return c.overrides(ctx, name, space, prefix, true)
+}
+
+func (c *Client) overrides(ctx context.Context, name string, space keys.Space, prefix string, countReads bool) ([]Override, error) {
 	user, err := c.User(ctx, name)
 	if err != nil {
 		return nil, err
@@ -74,11 +84,15 @@ func (c *Client) Overrides(ctx context.Context, name string, space keys.Space, p
 		}
 
 		rights := rightsOf(permissions, space)
-		override.Prefixes = slices.DeleteFunc(rights.ReadWrite, func(other string) bool {
+		granted := rights.ReadWrite
+		if countReads {
+			granted = slices.Concat(granted, rights.ReadOnly)
+		}
+		override.Prefixes = slices.DeleteFunc(granted, func(other string) bool {
 			return !strings.HasPrefix(prefix, other) && !strings.HasPrefix(other, prefix)
 		})
 		override.Others = slices.DeleteFunc(rights.Others, func(p Permission) bool {
-			return p.Type == ReadOnly || !slices.ContainsFunc(space.Ranges(prefix), p.overlaps)
+			return (p.Type == ReadOnly && !countReads) || !slices.ContainsFunc(space.Ranges(prefix), p.overlaps)
 		})
 		if len(override.Prefixes)+len(override.Others) > 0 {
 			overrides = append(overrides, override)

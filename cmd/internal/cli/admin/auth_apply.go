@@ -3,10 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io"
-	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -15,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/yamlfile"
 )
 
 func newAuthApplyCommand(a *app.App) *cobra.Command {
@@ -24,7 +22,8 @@ that an earlier file listed but this one does not.
 
 Users that were never listed are left alone. Missing users are created without a password.
 If a user is listed twice, the entries add up. A listed user loses all other grants and
-etcd roles, including shared roles and those in other namespaces.
+etcd roles, including shared roles and those in other namespaces. The file is refused if an
+entry lets its user write all of one of that entry's read-only prefixes.
 
 ` + sharedSessions + `
 
@@ -48,8 +47,20 @@ func applyUsers(ctx context.Context, op operator, args []string) error {
 	var lines []string
 	changed := func(user, how string) { lines = append(lines, how+" user "+output.Visible(user)) }
 	overrides, err := op.cluster.Apply(ctx, op.space, wanted, caller, changed)
-	op.warnOfOverrides(overrides)
-	if err != nil {
+
+	// What the file itself grants comes from entries that add up. Any other right was not asked for.
+	var unwanted []string
+	for _, o := range overrides {
+		defeats, exceptions := explain([]admin.Override{o}, canModify)
+		if o.Role == admin.OwnRole(o.User) || (o.Role == admin.Root && wanted[o.User].Admin) {
+			op.warnOfRights(defeats)
+		} else {
+			unwanted = append(unwanted, defeats...)
+		}
+		op.warnOfRights(exceptions)
+	}
+
+	if err := cmp.Or(err, defeated("the file was applied", unwanted)); err != nil {
 		for _, line := range lines {
 			op.report(line)
 		}
@@ -57,6 +68,9 @@ func applyUsers(ctx context.Context, op operator, args []string) error {
 	}
 	return op.printText(cmp.Or(strings.Join(lines, "\n"), "nothing to change"))
 }
+
+// maxUserListSize is the size limit of the file that "auth apply" reads, in bytes. It leaves room for 100,000 users.
+const maxUserListSize = 16 << 20
 
 // userList is the format of the file that "auth apply" reads.
 type userList struct {
@@ -70,29 +84,47 @@ type listedUser struct {
 	ReadOnly []string `yaml:"read_only_prefixes"`
 }
 
+// check returns an error if the entry lets its user write all of one of its read-only prefixes.
+func (u listedUser) check() error {
+	for _, readOnly := range u.ReadOnly {
+		refuse := func(cause string) error {
+			return fmt.Errorf("user %s: %s would not be read-only, because permissions are cumulative and %s; remove one of the two",
+				output.Visible(u.Name), locksUnder(readOnly), cause)
+		}
+
+		if u.Admin {
+			return refuse("the user is an administrator")
+		}
+		for _, prefix := range u.Prefixes {
+			if strings.HasSuffix(prefix, "/") && strings.HasPrefix(readOnly, prefix) { // without the slash, Apply refuses it
+				return refuse("its prefixes include " + output.Visible(prefix))
+			}
+		}
+	}
+	return nil
+}
+
 // readGrants reads a userList. It does not convert the YAML to JSON first, which would turn the name 00123 into 83.
 func readGrants(path string) (map[string]admin.Grants, error) {
-	in, err := os.Open(path)
+	text, err := yamlfile.Read(path, maxUserListSize)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	defer in.Close()
 
-	documents := yaml.NewDecoder(in)
-	documents.SetStrict(true)
 	var file userList
-	if err := documents.Decode(&file); err != nil && !errors.Is(err, io.EOF) {
+	if err := yaml.UnmarshalStrict(text, &file); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	if file.Users == nil {
 		return nil, fmt.Errorf(`%s lists no users; to delete all that were applied, write "users: []"`, path)
 	}
-	if err := documents.Decode(new(any)); !errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("%s has more than one YAML document; list all users in the first", path)
-	}
 
 	wanted := map[string]admin.Grants{}
 	for _, user := range file.Users {
+		if err := user.check(); err != nil {
+			return nil, fmt.Errorf("%s: %w", path, err)
+		}
+
 		grants, listed := wanted[user.Name]
 		if !listed {
 			grants.Prefixes = map[string]admin.Access{}

@@ -92,6 +92,13 @@ func TestAuthApply(t *testing.T) {
 		`users: [{name: a, prefixes: [""]}]`: "a prefix is empty",
 		"users: [{name: a}, {name: root}]":   "root already has full access",
 		"users: [{name: a}, {admin: true}]":  "printable characters",
+
+		"---\n# a header\n---\nusers: [{name: a}]": "more than one YAML document",
+		"users: []\n...\nusers: [{name: a}]":       "goes on after its first YAML document",
+
+		"users: [{name: a, prefixes: [a/], read_only_prefixes: [a/]}]":   "locks under a/ would not be read-only",
+		"users: [{name: a, prefixes: [a/], read_only_prefixes: [a/b/]}]": "its prefixes include a/;",
+		"users: [{name: a, admin: true, read_only_prefixes: [a/]}]":      "the user is an administrator",
 	} {
 		root.Run("auth", "apply", usersFile(t, text)).Want(t, app.ExitUsage, want)
 	}

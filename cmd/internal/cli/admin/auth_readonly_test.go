@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/authpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
@@ -100,6 +101,16 @@ func wantWarnings(t *testing.T, r clitest.Result, causes ...string) {
 	}
 }
 
+// wantDefeats checks that a command has failed with exactly one line for each right that the user still has.
+func wantDefeats(t *testing.T, r clitest.Result, causes ...string) {
+	t.Helper()
+	r.Want(t, app.ExitFailure, causes...).Prints(t, "")
+	_, lines, _ := strings.Cut(r.Stderr, "but permissions are cumulative:\n")
+	if strings.Count(lines, "\n") != len(causes) {
+		t.Errorf("got %q, want one line for each of %q", r.Stderr, causes)
+	}
+}
+
 func TestReadOnlyNamesWhatStillWrites(t *testing.T) {
 	cluster := clustertest.Start(t, 1)
 	c, etcd := clitest.At(cluster.Endpoints()...), cluster.MemberClient(t, 0)
@@ -112,7 +123,6 @@ func TestReadOnlyNamesWhatStillWrites(t *testing.T) {
 	}{
 		{space.Ranges(""), []string{"grant on all locks in the role team"}},
 		{space.Ranges("orders/"), []string{"grant on locks under orders/ in the role team"}},
-		{space.Ranges("orders/eu/"), []string{"grant on locks under orders/eu/ in the role team"}},
 		{[]keys.Range{keys.PrefixRange("fence")}, []string{"fence* in the role team"}},
 		{[]keys.Range{{From: "a", To: "\x00"}}, []string{"in the role team"}},
 		{[]keys.Range{{From: record}}, []string{record + " in the role team"}},
@@ -124,7 +134,15 @@ func TestReadOnlyNamesWhatStillWrites(t *testing.T) {
 		require.Must(etcd.RoleAdd(t.Context(), role))(t)
 		require.Must(etcd.UserGrantRole(t.Context(), user, role))(t)
 		permit(t, etcd, role, clientv3.PermReadWrite, tt.ranges...)
-		wantWarnings(t, c.Run("auth", "grant", user, "--prefix", "orders/", "--read-only"), append(tt.want, notEnforced)...)
+
+		for _, command := range []string{"grant " + user + " --read-only", "revoke " + user} {
+			r := c.Run(strings.Fields("auth " + command + " --prefix orders/")...)
+			if tt.want == nil {
+				wantWarnings(t, r, notEnforced)
+			} else {
+				wantDefeats(t, r, tt.want...)
+			}
+		}
 	}
 
 	// To make a part of a read-only prefix writable is no mistake, but to cover all of it may be.
@@ -134,21 +152,61 @@ func TestReadOnlyNamesWhatStillWrites(t *testing.T) {
 
 	c.Run("auth", "grant", "ann", "--admin").Want(t, app.ExitOK, notEnforced)
 	permit(t, etcd, "ann.locks", clientv3.PermWrite, keys.Range{From: record})
-	wantWarnings(t, c.Run("auth", "grant", "ann", "--all", "--read-only"),
-		notEnforced, "administrator", "grant on locks under orders/eu/", record+" in the role ann.locks")
+	r := c.Run("auth", "grant", "ann", "--all", "--read-only").Want(t, app.ExitFailure, "warning", "grant on locks under orders/eu/")
+	wantDefeats(t, r, "administrator", record+" in the role ann.locks")
+}
+
+func TestRestrictionFailsWhileTheRightRemains(t *testing.T) {
+	t.Parallel()
+	cluster, root := startSecuredCluster(t)
+	auth := func(line string) clitest.Result {
+		return root.With("FENCELOCK_NEW_PASSWORD=bob").Run(strings.Fields("auth " + line)...)
+	}
+	auth("grant bob --all").Want(t, app.ExitOK)
+	bob := newUserClient(t, cluster.Endpoints(), "bob")
+
+	const byAll = " locks under orders/ because of the grant on all locks"
+	wantDefeats(t, auth("grant bob --prefix orders/ --read-only"), "bob can still modify"+byAll)
+	wantDefeats(t, auth("revoke bob --prefix orders/").Want(t, app.ExitFailure, "was revoked"), "bob still has access to"+byAll)
+	wantDefeats(t, auth("revoke bob --prefix orders/").Want(t, app.ExitFailure, "no such grant"), byAll)
+	require.NoError(t, clitest.PutRecord(t, bob, "orders/1", 1))
+
+	// To narrow a grant, one makes the new grant first, so that the user's locks there stay held.
+	auth("grant bob --prefix orders/eu/").Want(t, app.ExitOK)
+	wantWarnings(t, auth("grant bob --all --read-only"), "grant on locks under orders/eu/")
+	wantDefeats(t, auth("revoke bob --prefix orders/"), byAll) // bob still reads there
+	auth("revoke bob --all").Want(t, app.ExitOK).Prints(t, "user bob may use the locks, records and semaphores under orders/eu/\n")
+	require.NoError(t, clitest.PutRecord(t, bob, "orders/eu/1", 1))
+	loggedInAs(root, "bob").Run("kv", "get", "orders/1", "k", "--peek").Want(t, app.ExitFailure, "permission denied")
+
+	auth("grant bob --admin").Want(t, app.ExitOK)
+	wantDefeats(t, auth("revoke bob --prefix orders/eu/"), "it is an administrator")
+	auth("revoke bob --admin").Want(t, app.ExitOK)
+	auth("revoke bob --prefix orders/eu/").Want(t, app.ExitNotFound, "was not granted")
 }
 
 // The result is read back even if the caller gives up its own rights.
 func TestAuthApplyNamesWhatStillWrites(t *testing.T) {
-	_, root := startSecuredCluster(t)
+	cluster, root := startSecuredCluster(t)
 	root.With("FENCELOCK_NEW_PASSWORD=alice").Run("auth", "grant", "alice", "--admin").Want(t, app.ExitOK)
 
+	// Entries add up, as for a service account that belongs to two teams.
 	file := usersFile(t, `users:
-  - {name: alice, prefixes: [a/], read_only_prefixes: [a/b/, c/]}
-  - {name: bob, admin: true, read_only_prefixes: [c/]}`)
+  - {name: alice, prefixes: [a/, c/d/], read_only_prefixes: [c/]}
+  - {name: alice, read_only_prefixes: [a/b/]}
+  - {name: bob, admin: true}
+  - {name: bob, read_only_prefixes: [c/]}`)
 	wantWarnings(t, loggedInAs(root, "alice").Run("auth", "apply", file),
 		"alice can still modify locks under a/b/ because of the grant on locks under a/",
+		"alice can still modify locks under c/d/",
 		"bob can still modify locks under c/ because it is an administrator")
+
+	// Another tool gives a right to the role that marks the listed users.
+	operator := require.Must(client.New(client.Config{Endpoints: cluster.Endpoints(), Username: "root", Password: "secret"}))(t)
+	defer operator.Close()
+	permit(t, operator.Etcd(), "applied", clientv3.PermReadWrite, keys.PrefixRange("fence"))
+	file = usersFile(t, "users: [{name: alice, read_only_prefixes: [c/]}]")
+	wantDefeats(t, root.Run("auth", "apply", file), "fence* in the role applied")
 }
 
 // checkedAuth calls check after each change to a role's permissions.

@@ -535,20 +535,13 @@ func TestRightsEndWithTheirUser(t *testing.T) {
 	grant("orders/", "invoices/, logs/, orders/")
 }
 
-func TestChangeBelowAWiderRightWarns(t *testing.T) {
+func TestChangeBelowAWiderRightFails(t *testing.T) {
 	c := clitest.At(clustertest.Start(t, 1).Endpoints()...)
 	c.Run("auth", "grant", "alice", "--prefix", "orders/", "--no-password").Want(t, app.ExitOK, notEnforced)
 	wantWarnings(t, c.Run("auth", "grant", "alice", "--prefix", "logs/", "--read-only"), notEnforced) // and no other
 
-	r := c.Run("auth", "grant", "alice", "--prefix", "orders/prod/", "--read-only")
-	if want := "can still modify locks under orders/prod/"; r.Code != app.ExitOK || !strings.Contains(r.Stderr, want) {
-		t.Errorf("got code %d, %q; want success, and a warning that alice %s", r.Code, r.Stderr, want)
-	}
-
-	r = c.Run("auth", "revoke", "alice", "--prefix", "orders/prod/")
-	if want := "still has access to locks under orders/prod/"; r.Code != app.ExitOK || !strings.Contains(r.Stderr, want) {
-		t.Errorf("got code %d, %q; want success, and a warning that alice %s", r.Code, r.Stderr, want)
-	}
+	wantDefeats(t, c.Run("auth", "grant", "alice", "--prefix", "orders/prod/", "--read-only"), "can still modify locks under orders/prod/")
+	wantDefeats(t, c.Run("auth", "revoke", "alice", "--prefix", "orders/prod/"), "still has access to locks under orders/prod/")
 }
 
 // On-call staff see everything, including who gave them that right, and can change nothing.
