@@ -72,12 +72,14 @@ func (h *Hosts) newMember(i int, disk *Disk, binary, tlsDir string) *Member {
 func (m *Member) Links() []*netfault.Proxy { return []*netfault.Proxy{m.Link, m.HTTPLink} }
 
 // Replace makes all later lives use the command that "member replace" has printed. That command has to guess the
-// paths on the host, so the member's own follow it, and take precedence.
+// paths on the host, so the member's own take their place.
 func (m *Member) Replace(command string) {
 	m.current = strings.Fields(command)[1:]
-	kept := []string{"--data-dir", "--log-level", "--listen-metrics", "--listen-http", "--tls-dir"}
-	for i := 0; i < len(m.first); i++ {
-		if flag := m.first[i]; slices.Contains(kept, flag) {
+	for _, flag := range []string{"--data-dir", "--log-level", "--listen-metrics", "--listen-http", "--tls-dir"} {
+		if i := slices.Index(m.current, flag); i >= 0 {
+			m.current = slices.Delete(m.current, i, i+2)
+		}
+		if i := slices.Index(m.first, flag); i >= 0 {
 			m.current = append(m.current, flag, m.first[i+1])
 		}
 	}
