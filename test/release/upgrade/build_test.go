@@ -9,28 +9,23 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/fencelock/fencelock/internal/test/require"
-	"github.com/fencelock/fencelock/test/faults/chaos/history"
 )
 
 const root = "../../.."
 
-// beforeFirstRelease is the last commit before the first release was prepared. It stands in for the last release until
-// there is a tag. Its members do not report their version.
-const beforeFirstRelease = "ad86223562ab3ff34a6f486033c53ed870dc7dd0"
+// beforeFirstRelease stands in for the last release until there is a tag. CHANGELOG.md names it under "Upgrading".
+const beforeFirstRelease = "19a61f08e4a73134a977edff1bef6eaeb0300c6c"
 
 // build is one version of the programs.
 type build struct {
 	name      string // "old" or "new"
 	fencelock string // the path of the binary
 	chaos     string // the path of test/faults/chaos, whose client mode generates load with this version's Go client
-	version   string // what its members report; empty if they cannot
-
-	workloads []string // what its client mode runs
+	version   string // what its members report
 }
 
 // lastRelease returns the newest release before HEAD. A tag on HEAD itself is the release that is being tested.
@@ -48,40 +43,31 @@ func lastRelease(t *testing.T) string {
 	return beforeFirstRelease
 }
 
-// buildLastRelease compiles the last release, without touching the working tree.
-func buildLastRelease(t *testing.T) *build {
+// extractLastRelease writes files of the last release into a directory: those that match Git's pathspecs, or else all.
+func extractLastRelease(t *testing.T, dir string, pathspecs ...string) {
 	t.Helper()
 	release := lastRelease(t)
 	t.Logf("the last release is %s", release)
 
-	source := t.TempDir()
 	archive := filepath.Join(t.TempDir(), "source.tar")
-	run(t, root, "git", "archive", "--output", archive, release)
-	run(t, source, "tar", "-xf", archive)
+	run(t, root, "git", append([]string{"archive", "--output", archive, release, "--"}, pathspecs...)...)
+	run(t, dir, "tar", "-xf", archive)
+}
 
-	b := compile(t, "old", source)
-	if release == beforeFirstRelease {
-		b.version = ""
-
-		// Its AcquireAll joins all queues at once, so it deadlocks with today's, which takes the locks in order. The
-		// traffic calls it only if it has both this workload and the counter.
-		b.workloads = slices.DeleteFunc(b.workloads, func(w string) bool { return w == "set" })
-	}
-	return b
+// buildLastRelease compiles the last release, without touching the working tree.
+func buildLastRelease(t *testing.T) *build {
+	t.Helper()
+	source := t.TempDir()
+	extractLastRelease(t, source)
+	return compile(t, "old", source)
 }
 
 // compile builds the programs of a source tree.
 func compile(t *testing.T, name, source string) *build {
 	t.Helper()
-	chaos := "./test/faults/chaos"
-	if _, err := os.Stat(filepath.Join(source, chaos)); err != nil {
-		chaos = "./test/chaos" // its path at beforeFirstRelease
-	}
-
 	folder := t.TempDir()
-	run(t, source, "go", "build", "-trimpath", "-o", folder, "./cmd/fencelock", chaos)
+	run(t, source, "go", "build", "-trimpath", "-o", folder, "./cmd/fencelock", "./test/faults/chaos")
 	b := &build{name: name, fencelock: filepath.Join(folder, "fencelock"), chaos: filepath.Join(folder, "chaos")}
-	b.workloads = history.Workloads()
 
 	var printed struct{ Version string }
 	require.NoError(t, json.Unmarshal([]byte(run(t, folder, b.fencelock, "version", "--output", "json")), &printed))

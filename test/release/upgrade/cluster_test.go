@@ -53,18 +53,34 @@ func startCluster(t *testing.T, b *build) *cluster {
 		c.members = append(c.members, &member{peer: address(), client: address(), http: address(), metrics: address(), dir: dir})
 	}
 
-	for _, m := range c.members {
-		c.startMember(t, m, b)
-	}
-	for _, m := range c.members {
-		m.awaitReady(t)
-	}
+	c.start(t, b)
 
 	var err error
 	c.etcd, err = clientv3.New(clientv3.Config{Endpoints: c.endpoints(), Logger: zap.NewNop()})
 	require.NoError(t, err)
 	t.Cleanup(func() { c.etcd.Close() })
 	return c
+}
+
+// start starts all members with one version, and waits until they are ready.
+func (c *cluster) start(t *testing.T, b *build) {
+	t.Helper()
+	for _, m := range c.members {
+		c.startMember(t, m, b)
+	}
+	for _, m := range c.members {
+		m.awaitReady(t)
+	}
+}
+
+// stop stops all members with SIGTERM.
+func (c *cluster) stop(t *testing.T) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	for _, m := range c.members {
+		require.NoError(t, m.process.Finish(ctx))
+	}
 }
 
 func (c *cluster) endpoints() (endpoints []string) {

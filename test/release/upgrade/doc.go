@@ -1,8 +1,19 @@
-// Package upgrade tests a rolling upgrade from the last release to the working tree, and the rollback.
+// Package upgrade tests that the working tree keeps what users of the last release rely on:
 //
-// It builds both versions, and replaces three member processes one at a time while clients of both versions take locks.
-// The last release is the newest tag v* before HEAD, so the test needs a clone with the full history and its tags.
-// It runs on Linux, as part of "make test-release", and takes a few minutes once both versions are compiled:
+//   - A rolling upgrade and its rollback lose no lock and no write. The test replaces three member processes one at a time,
+//     while clients of both versions take locks (upgrade_test.go).
+//   - What the last release has stored opens whole, and former holders are still refused: its data directories, history and
+//     snapshots (store_test.go), and its fences in SQL, Redis, files and S3 (fences_test.go).
+//   - Its examples and the programs of its guides work with today's libraries and members (programs_test.go).
 //
-//	go test -tags release -v ./test/release/upgrade
+// The last release is the newest tag v* before HEAD, or commit 19a61f08 until there is one. The tests build it from Git,
+// so they need a clone with the full history and its tags. They run on Linux, as part of "make test-release":
+//
+//	go test -tags release -timeout 1h -v ./test/release/upgrade
+//
+// # When a change breaks a program
+//
+// If the break is intended, add its step to "Upgrading" in CHANGELOG.md. Then take that step in a file
+// testdata/steps/NAME.patch: words quoted from the step, and below them the output of "git diff" for the last release's
+// program. The patches are applied in the order of their names. Stored data gets no such patch, because it must always open.
 package upgrade

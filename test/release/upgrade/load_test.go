@@ -34,11 +34,11 @@ func startGoLoad(t *testing.T, c *cluster, previous, current *build) *goLoad {
 		TTL:       sessionTTL,
 		Seed:      1,
 		Targets:   []string{"kv", "file"},
+		Workloads: history.Workloads(),
 		Folder:    t.TempDir(),
 		Think:     10 * time.Millisecond,
 	}
 	newClient := func(name string, b *build) *world.Client {
-		cfg.Workloads = b.workloads
 		client := world.NewClient(name, []string{b.chaos, "client"}, folder, cfg)
 		t.Cleanup(func() { _ = client.Kill() })
 		return client

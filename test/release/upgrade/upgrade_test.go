@@ -3,7 +3,6 @@
 package upgrade
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"html"
@@ -116,7 +115,7 @@ func wantVersions(t *testing.T, c *cluster, current *build) {
 
 	showsVersions := func(text string) bool {
 		for _, version := range want {
-			if !strings.Contains(text, cmp.Or(version, "unknown")) {
+			if !strings.Contains(text, version) {
 				return false
 			}
 		}
