@@ -24,6 +24,7 @@ const TURNS = 4 // of the event loop before time moves on, for messages to and f
 
 const timers = new Set()
 let clock = 0 // milliseconds
+let round = 1 // how long a round of the event loop takes; timers fire only between two of them
 
 function startTimer(callback, delay) {
   const timer = { callback, due: clock + Math.max(Math.ceil(delay), 1) }
@@ -34,7 +35,7 @@ function startTimer(callback, delay) {
 function fireNextTimer() {
   assert(timers.size > 0, "got a wait that no timer can end, want the test to go on")
   const timer = [...timers].reduce((a, b) => (b.due < a.due ? b : a))
-  clock = timer.due
+  clock = Math.max(clock, Math.ceil(timer.due / round) * round)
   timers.delete(timer)
   timer.callback()
 }
@@ -93,6 +94,7 @@ class Simulation {
   foreign = new Set() // the hosts that belong to another cluster
   addresses = [A] // of every host name
   refusedJWT
+  handshakeTime = 0 // seconds for which each new connection waits for its member
   exchanges = [] // for each request: { line, query, headers, host, time, open, abandoned }
   warnings = []
 
@@ -129,6 +131,17 @@ class Simulation {
       return await step()
     } finally {
       this.#rules.shift()
+    }
+  }
+
+  /** Makes each round of the event loop take some seconds, until step has ended. */
+  async lagging(seconds, step) {
+    round = seconds * 1000
+    await pass(0)
+    try {
+      return await step()
+    } finally {
+      round = 1
     }
   }
 
@@ -177,13 +190,15 @@ class Simulation {
 
     const request = new EventEmitter()
     const deliver = () => {
+      socket.established = true
       exchange.open = false
       agent.freeSockets[host].push(socket)
       request.emit("response", response)
       response.emit("data", Buffer.from(JSON.stringify(body)))
       response.emit("end")
     }
-    const timer = setTimeout(deliver, (delay + wait) * 1000)
+    const handshake = socket.established ? 0 : this.handshakeTime
+    const timer = setTimeout(deliver, (handshake + delay + wait) * 1000)
     const destroy = () => {
       exchange.abandoned = true
       exchange.open = false

@@ -87,6 +87,7 @@ describe("a waiter", () => {
           await pass(9.9)
 
           await sim.during("", { ...fault, host }, () => assert.rejects(waiting, error))
+          await pass(25) // the attempts to open a new session stay open
         })
       }
     }

@@ -13,7 +13,7 @@ import ssl
 from . import _clock
 from ._engine import engine, logger
 from ._errors import FencelockError, TLSError, UnavailableError
-from ._hedging import HEDGE_DELAY, MAX_HEDGE_DELAY, Hedging
+from ._hedging import HEDGE_DELAY, MAX_HEDGE_DELAY, Hedging, wait_for_any
 from ._http import Request, Response
 from ._members import Member, Members
 from ._settings import Endpoint, Settings
@@ -27,6 +27,7 @@ MAX_RETRY_DELAY = 0.5
 MAX_DELAY = 5.0  # the longest that a duplicate of a renewal is held back
 ONCE_TIMEOUT = 10.0  # of a request that gets only one attempt
 LINGER = 5.0  # how long slower attempts stay open after the first answer
+OPENING_LINGER = 30.0  # the same for a session's opening that no member has answered
 
 # A request that has had no answer for its whole hedge delay, and at least this long,
 # goes on with new connections. It cannot wait for two silent attempts as a renewal
@@ -177,7 +178,12 @@ class Cluster:
             await _clock.sleep(PROBE_INTERVAL)
             if not member.polls:
                 return
-            await self._identify(member, max(PROBE_TIMEOUT, self.hedging.delay))
+
+            # A late probe stays open, because canceling it would close its connection.
+            timeout = max(PROBE_TIMEOUT, self.hedging.delay)
+            probe = engine().spawn(self._identify(member, timeout + LINGER))
+            if not await wait_for_any([probe], timeout) or probe.exception():
+                return
 
     async def send(self, request: Request) -> Response:
         """Return the first response that is not a server's failure.
@@ -217,11 +223,12 @@ class Cluster:
         tried: set[Member] = set()  # in this round
         rounds = 0
         warned = False
-        linger = False
+        linger = 0.0
         attempts: dict[asyncio.Future[Response], Member] = {}  # the oldest first
         failures: dict[str, BaseException] = {}  # the latest, by the member's name
         silence = request.wait + max(RECONNECT_DELAY, self.hedging.delay)
-        reconnect_due = _clock.now() + silence
+        began = _clock.now()
+        reconnect_due = began + silence
 
         try:
             for count in itertools.count():
@@ -257,7 +264,7 @@ class Cluster:
                 ]
                 if request.wait and len(attempts) < len(members):
                     events.append(self._silence(member))
-                await asyncio.wait(events, timeout=delay, return_when="FIRST_COMPLETED")
+                await wait_for_any(events, delay)
 
                 failure: BaseException | None = None
                 for attempt in [attempt for attempt in attempts if attempt.done()]:
@@ -269,7 +276,7 @@ class Cluster:
 
                         response = attempt.result()
                         self.hedging.observe(request, response)
-                        linger = _may_linger(request, response)
+                        linger = LINGER if _may_linger(request, response) else 0
                         return response
                     failures[str(sender)] = failure
 
@@ -280,10 +287,18 @@ class Cluster:
                 if failure and tried.issuperset(members):
                     await _clock.sleep(min(RETRY_DELAY * backoff, MAX_RETRY_DELAY))
             raise AssertionError("unreachable")
+        except asyncio.CancelledError:
+            silent = _clock.now() - max(began + request.wait, self._last_answer)
+            if len(attempts) >= 2 and silent >= MAX_HEDGE_DELAY:
+                self.hedging.back_off()
+                # Handshakes may take longer than a try has. If each try ended its own,
+                # the client would never connect. A session that nobody uses expires.
+                linger = OPENING_LINGER if request.path == "sessions" else 0
+            raise
         finally:
             for attempt in attempts:
                 if linger:  # canceling an attempt closes its connection
-                    attempt.get_loop().call_later(LINGER, attempt.cancel)
+                    attempt.get_loop().call_later(linger, attempt.cancel)
                 else:
                     attempt.cancel()
 
@@ -340,7 +355,7 @@ class Cluster:
                     failure = attempt.exception()
                     if failure is None:
                         response = attempt.result()
-                        self._congested = _clock.now() - response.sent > HEDGE_DELAY
+                        self._congested = _clock.now() - response.began > HEDGE_DELAY
                         self._note_answer(sender, hedged=count > 1)
                         answered = True
                         return response

@@ -4,6 +4,10 @@ This follows "Send less to slow members" in docs/guides/http.md. Renewals have t
 rule and are not measured here: they stay prompt while writes wait for slow disks.
 """
 
+import asyncio
+from collections.abc import Collection
+from typing import Any
+
 from . import _clock
 from ._http import Request, Response
 
@@ -11,6 +15,31 @@ from ._http import Request, Response
 HEDGE_DELAY = 0.4
 MAX_HEDGE_DELAY = 4.0  # a try has 5 s, and must still get past a hung member
 EARLY_INTERVAL = 10.0  # between early duplicates
+
+# A timer that is late by more than MAX_LAG shows that the process is short of processor
+# time. Less than that is normal under a container's limit, which works in such periods.
+MAX_LAG = 0.1
+LAG_FACTOR = 4  # an answer takes about as many rounds of the event loop to be noticed
+MAX_POSTPONEMENT = 2.5  # leaves a try the time to get past a hung member
+
+
+async def wait_for_any(events: Collection[asyncio.Future[Any]], delay: float) -> bool:
+    """Report whether an event ends within the delay, which grows if the process lags.
+
+    The answer may then be here already, and a duplicate would only add to the lag.
+    """
+    left = MAX_POSTPONEMENT
+    while True:
+        due = _clock.now() + delay
+        done, _ = await asyncio.wait(
+            events, timeout=delay, return_when="FIRST_COMPLETED"
+        )
+        lag = _clock.now() - due
+        if done or lag <= MAX_LAG or left <= 0:
+            return bool(done)
+
+        delay = min(LAG_FACTOR * lag, left)
+        left -= delay
 
 
 class Hedging:
@@ -43,5 +72,9 @@ class Hedging:
         # that it took. So neither shows that the members have recovered.
         partial = request.method == "GET" or request.wait
         least = self.delay if partial else HEDGE_DELAY
-        took = now - response.sent - request.wait
+        took = now - response.began - request.wait
         self.delay = min(max(2 * took, least), MAX_HEDGE_DELAY)
+
+    def back_off(self) -> None:
+        """Learn from a request whose duplicates have not helped."""
+        self.delay = min(2 * self.delay, MAX_HEDGE_DELAY)

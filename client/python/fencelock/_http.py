@@ -43,7 +43,8 @@ class Request:
 @dataclasses.dataclass
 class Response:
     endpoint: Endpoint
-    sent: float  # when the attempt began; a TTL counts from then
+    began: float  # when the attempt began to connect, if it had to
+    sent: float  # when the request was written; a TTL counts from then
     status: int
     headers: dict[str, str]  # with names in lower case
     body: bytes
@@ -139,8 +140,9 @@ class Pool:
             request.attempts -= 1  # the refused attempt had no effect
 
     async def _exchange(self, request: Request, login: str | None) -> Response:
-        sent = _clock.now()
+        began = _clock.now()
         connection = self._take_idle() or await self._connect_in_turn(request)
+        sent = _clock.now()  # a slow handshake must not use up a new session's TTL
         try:
             request.attempts += 1
             connection.writer.write(self._encode(request, login))
@@ -159,7 +161,7 @@ class Pool:
         else:
             connection.used = _clock.now()
             self._idle.append(connection)
-        return Response(self.endpoint, sent, status, headers, body)
+        return Response(self.endpoint, began, sent, status, headers, body)
 
     def _encode(self, request: Request, login: str | None) -> bytes:
         target = "/v1/" + urllib.parse.quote(request.path)

@@ -131,6 +131,8 @@ class Simulation:
         self.addresses = [A]  # of every host name
         self.refused_jwts = set()
         self.handshake_cost = 0.0  # seconds of processor time for each new connection
+        self.handshake_time = 0.0  # seconds for which each one waits for its member
+        self.dials = []  # when each one was begun
         self.connections = []
         self.exchanges = []
 
@@ -162,7 +164,10 @@ class Simulation:
         self._monkeypatch.setattr(module, name, choose)
 
     async def _connect(self, host, port, **options):
+        self.dials.append(self.now())
         self._clock.now += self.handshake_cost
+        if self.handshake_time:
+            await asyncio.sleep(self.handshake_time)
         connection = _Connection(self, host)
         self.connections.append(connection)
         return connection.reader, connection
@@ -195,6 +200,22 @@ class Simulation:
 
     def hang(self, prefix="", host=None):
         return self.fault(prefix, host=host, delay=math.inf)
+
+    @contextlib.contextmanager
+    def lag(self, seconds):
+        """Make each round of the event loop take some time, during a with statement."""
+        loop = asyncio.get_running_loop()
+
+        def work():
+            nonlocal handle
+            self._clock.now += seconds
+            handle = loop.call_soon(work)
+
+        handle = loop.call_soon(work)
+        try:
+            yield
+        finally:
+            handle.cancel()
 
     def drop_connections(self):
         """Silently drop all open connections, as a firewall does. New ones work."""
