@@ -343,7 +343,7 @@ func (r *purgeRun) delete(ctx context.Context, batch []attempt) (retries []attem
 		return r.delete(ctx, batch)
 	}
 	if errors.Is(err, rpctypes.ErrRequestTooLarge) && len(batch) > 1 {
-		for _, a := range batch { // members limit what a request reads, unless it has few ranges
+		for _, a := range batch { // members let root read a queue of any size only in a request with few ranges
 			retry, err := r.delete(ctx, []attempt{a})
 			if err != nil {
 				return nil, err

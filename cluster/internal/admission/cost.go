@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strconv"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -12,10 +13,13 @@ import (
 	"go.etcd.io/etcd/pkg/v3/traceutil"
 	"go.etcd.io/etcd/server/v3/etcdserver/txn"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// MaxRead is how many bytes of keys and values one request may make a member read. etcd has no
-// such limit: it builds each answer in memory, and a transaction may ask for the same value
+// MaxRead is how many bytes of keys and values one request may make a member read, even if it comes from root.
+// etcd has no such limit: it builds each answer in memory, and a transaction may ask for the same value
 // thousands of times.
 const MaxRead = 64 << 20
 
@@ -23,7 +27,7 @@ const (
 	// keyOverhead is the fixed cost in bytes of each key-value pair in a response.
 	keyOverhead = 128
 
-	// fewRanges is the number of ranges that root may read in one request, whatever their size.
+	// fewRanges is the most ranges that a request may have to qualify for the cheap checks in checkCost.
 	fewRanges = 8
 
 	// maxOverlap is how many times a request may read the same key. Another client may store a large value under that
@@ -63,7 +67,7 @@ func accessesOf(req any) (a accesses) {
 	return a
 }
 
-// checkCost refuses a request that would read more than MaxRead, or delete too many keys. It measures the data that
+// checkCost refuses a request that would read more than its limit, or delete too many keys. It measures the data that
 // this member has now, and adds the request's own puts, which the request may read back.
 //
 // Measuring means reading the values, so it first tries two cheaper ways to show that the request is small enough.
@@ -78,14 +82,24 @@ func (c *controller) checkCost(ctx context.Context, req any, a accesses, root bo
 			ranges = append(ranges, s)
 		}
 	}
-	// No value is larger than a request, so a few single keys fit without a look at the store. Root may also read a few
-	// ranges of any size.
+
+	// No value is larger than a request, so a few single keys fit without a look at the store.
 	worstCase := len(a.scans) * int(c.Server().Cfg.MaxRequestBytes) // assuming that every scan is a single key
-	if worstCase <= MaxRead && (len(ranges) == 0 || (root && len(ranges) <= fewRanges && !isPage(req))) {
-		return nil
+	if worstCase <= MaxRead && len(ranges) <= fewRanges {
+		if request, ok := req.(*pb.TxnRequest); ok && root {
+			exempt := func(s scan) bool { return exemptForRoot(request, s) }
+			ranges = slices.DeleteFunc(ranges, exempt)
+			if len(ranges) > 0 {
+				a.scans = slices.DeleteFunc(slices.Clone(a.scans), exempt)
+			}
+		}
+		if len(ranges) == 0 {
+			return nil
+		}
 	}
 
-	if c.visitsFewKeys(ctx, a) {
+	limit := readLimit(ctx)
+	if c.visitsFewKeys(ctx, a, limit) {
 		return nil
 	}
 
@@ -94,7 +108,7 @@ func (c *controller) checkCost(ctx context.Context, req any, a accesses, root bo
 		return rpctypes.ErrGRPCRequestTooLarge
 	}
 
-	left := MaxRead - repeats*a.putBytes
+	left := limit - repeats*a.putBytes
 	for _, s := range a.scans {
 		if s.values != 0 {
 			left -= c.bytesStored(ctx, s, left)
@@ -106,15 +120,33 @@ func (c *controller) checkCost(ctx context.Context, req any, a accesses, root bo
 	return nil
 }
 
-// visitsFewKeys reports whether a request fits in MaxRead even if all the values that it visits have the largest size.
+// exemptForRoot reports whether a scan in one of root's transactions is left unmeasured. That is true of the scans with
+// which locks are taken, passed on and purged: those of one queue or one seal, if they read no values or belong to a write.
+// In a cluster without users, every lock would otherwise pay for the check. Also, root must be able to purge a queue that
+// a user has filled.
+func exemptForRoot(request *pb.TxnRequest, s scan) bool {
+	return keys.IsQueueOrSeal(s.key, s.end) && (s.keysOnly || s.values == 0 || writes(request))
+}
+
+// readLimit returns how many bytes a request may read: MaxRead, unless the client has asked for less.
+func readLimit(ctx context.Context) int {
+	for _, text := range metadata.ValueFromIncomingContext(ctx, keys.ReadLimit) {
+		if limit, err := strconv.Atoi(text); err == nil && limit > 0 {
+			return min(limit, MaxRead)
+		}
+	}
+	return MaxRead
+}
+
+// visitsFewKeys reports whether a request fits in limit even if all the values that it visits have the largest size.
 // That is true of most locks and unlocks, and the check reads only the index.
-func (c *controller) visitsFewKeys(ctx context.Context, a accesses) bool {
+func (c *controller) visitsFewKeys(ctx context.Context, a accesses, limit int) bool {
 	if len(a.scans) > fewRanges {
 		return false
 	}
 
 	largest := keyOverhead + int(c.Server().Cfg.MaxRequestBytes)
-	left := (MaxRead - len(a.scans)*a.putBytes) / largest
+	left := (limit - len(a.scans)*a.putBytes) / largest
 	for _, s := range a.scans {
 		switch {
 		case left <= 0:
@@ -143,13 +175,6 @@ func (c *controller) deletesTooMany(ctx context.Context, deletes []scan) bool {
 		}
 	}
 	return false
-}
-
-// isPage reports whether a request reads one page of values. MaxRead applies to a page even for root,
-// who cannot know how large other users' values are, and can retry with a smaller page.
-func isPage(req any) bool {
-	r, ok := req.(*pb.RangeRequest)
-	return ok && !r.KeysOnly && valuesRead(r) > 0
 }
 
 // bytesStored returns the size of the values that a scan reads. It stops counting once the size exceeds limit.

@@ -4,16 +4,20 @@ package admission_test
 
 import (
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"testing"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 func TestReadsAreBounded(t *testing.T) {
@@ -39,6 +43,9 @@ func TestReadsAreBounded(t *testing.T) {
 		{"many small reads", then(times(100, clientv3.OpGet("ann/small"))...), nil},
 		{"many walks of one range", then(times(100, clientv3.OpDelete("ann/small/", all))...), rpctypes.ErrRequestTooLarge},
 		{"everything", clientv3.OpGet("ann/big/", all), rpctypes.ErrRequestTooLarge},
+		{"everything, in a transaction", then(clientv3.OpGet("ann/big/", all)), rpctypes.ErrRequestTooLarge},
+		{"everything, beside a put", then(clientv3.OpPut("ann/new", ""), clientv3.OpGet("ann/big/", all)), rpctypes.ErrRequestTooLarge},
+		{"all keys", clientv3.OpGet("ann/big/", all, clientv3.WithKeysOnly()), nil},
 		{"the oldest of everything", clientv3.OpGet("ann/big/", clientv3.WithFirstCreate()...), rpctypes.ErrRequestTooLarge},
 		{"a compare of everything", clientv3.OpTxn([]clientv3.Cmp{compareAll}, nil, nil), rpctypes.ErrRequestTooLarge},
 		{"a delete that returns everything", clientv3.OpDelete("ann/big/", all, clientv3.WithPrevKV()), rpctypes.ErrRequestTooLarge},
@@ -62,6 +69,8 @@ func TestReadsAreBounded(t *testing.T) {
 	} {
 		_, err := m.kv().Do(m.ann, c.op)
 		m.wantErr(c.name, err, c.want)
+		_, err = m.kv().Do(m.root, c.op)
+		m.wantErr(c.name+", as root", err, c.want)
 	}
 
 	elections := v3electionpb.NewElectionClient(m.conn)
@@ -77,8 +86,48 @@ func TestReadsAreBounded(t *testing.T) {
 	_, err = leaders.Recv()
 	m.wantErr("the leaders of everything", err, rpctypes.ErrRequestTooLarge)
 
-	_, err = m.kv().Get(m.root, "ann/big/", all)
-	m.wantErr("root reads everything once", err, nil)
-	_, err = m.kv().Do(m.root, then(times(100, one)...))
-	m.wantErr("root reads one value many times", err, rpctypes.ErrRequestTooLarge)
+	parts, err := pb.NewKVClient(m.conn).RangeStream(m.root, &pb.RangeRequest{Key: []byte("ann/big/"), RangeEnd: []byte("ann/big0")})
+	require.NoError(t, err)
+	_, err = parts.Recv()
+	m.wantErr("a stream of everything", err, rpctypes.ErrRequestTooLarge)
+
+	// A client can lower the limit, but not raise it.
+	for _, c := range []struct {
+		limit  string
+		values int64
+		want   error
+	}{
+		{"4194304", 3, nil},
+		{"4194304", 5, rpctypes.ErrRequestTooLarge},
+		{"1000000000", 70, rpctypes.ErrRequestTooLarge},
+		{"-1", 5, nil},
+		{"much", 70, rpctypes.ErrRequestTooLarge},
+	} {
+		ctx := metadata.AppendToOutgoingContext(m.root, keys.ReadLimit, c.limit)
+		_, err := m.kv().Get(ctx, "ann/big/", all, clientv3.WithLimit(c.values))
+		m.wantErr(fmt.Sprintf("%d values with the limit %q", c.values, c.limit), err, c.want)
+	}
+}
+
+// Without users, everybody is root. A queue that is too large to read can still be joined and purged.
+func TestOversizedQueue(t *testing.T) {
+	m := startMember(t)
+	const queue = "fencelock/lock/a/@/"
+	mib := strings.Repeat("x", 1<<20)
+	for i := range 65 {
+		_, err := m.kv().Put(m.root, fmt.Sprint(queue, i), mib)
+		require.NoError(t, err)
+	}
+
+	all := clientv3.WithPrefix()
+	_, err := m.kv().Get(m.root, queue, all)
+	m.wantErr("a read of the claims", err, rpctypes.ErrRequestTooLarge)
+	_, err = m.kv().Txn(m.root).Then(clientv3.OpGet(queue, all)).Commit()
+	m.wantErr("the same in a transaction", err, rpctypes.ErrRequestTooLarge)
+
+	_, err = m.kv().Txn(m.root).Then(clientv3.OpPut(queue+"new", ""), clientv3.OpGet(queue, clientv3.WithLastCreate()...)).Commit()
+	m.wantErr("a new claim", err, nil)
+	noNewClaim := clientv3.Compare(clientv3.CreateRevision(queue), "<", int64(math.MaxInt64)).WithPrefix()
+	_, err = m.kv().Txn(m.root).If(noNewClaim).Then(clientv3.OpDelete(queue, all), clientv3.OpDelete("fencelock/kv/a/@/", all)).Commit()
+	m.wantErr("a purge", err, nil)
 }

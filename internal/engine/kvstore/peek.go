@@ -3,17 +3,14 @@ package kvstore
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"iter"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/scan"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -85,25 +82,9 @@ func PeekLock(ctx context.Context, c *core.Core, lock, prefix string) iter.Seq2[
 	}
 }
 
-// maxPageBytes is the size above which a page is dropped, and read again with fewer records. That happens if large values
-// follow small ones. A member would send up to 64 MiB, which takes ten times as much memory to receive.
-const maxPageBytes = 4 << 20
-
 // peekPages yields the records among the keys that s reads.
 func peekPages(ctx context.Context, c *core.Core, op string, s scan.Scanner, yield func(kv.LockRecord, error) bool) {
-	// A page is not sent as a transaction, because members do not limit the size of root's transactions.
-	get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
-		if page.Limit() > scan.MinPage {
-			ctx = conn.WithMaxResponse(ctx, maxPageBytes)
-		}
-		resp, err := core.Call(ctx, c, op, func(ctx context.Context) (clientv3.OpResponse, error) { return c.Conn.Etcd.Do(ctx, page) })
-		return resp.Get(), err
-	}
-
-	for found, err := range s.Keys(ctx, get) {
-		if errors.Is(err, rpctypes.ErrCompacted) {
-			err = fmt.Errorf("%w; start over, and read faster, choose a longer prefix, or raise the members' --retention", err)
-		}
+	for found, err := range readPages(ctx, c, op, s) {
 		if err != nil {
 			yield(kv.LockRecord{}, err)
 			return

@@ -2,13 +2,17 @@ package kvstore
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"iter"
 	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/scan"
 )
 
@@ -36,15 +40,7 @@ func (h *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[kv.Record
 			return
 		}
 
-		get := func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
-			resp, err := sendRead(ctx, h.core, Handles{h}.request(op, page))
-			if err != nil {
-				return nil, err
-			}
-			return (*clientv3.GetResponse)(resp.Results[0].GetResponseRange()), nil
-		}
-
-		for found, err := range r.Keys(ctx, get) {
+		for found, err := range readPages(ctx, h.core, Handles{h}.request(op).Op, r) {
 			if err != nil {
 				yield(kv.Record{}, err)
 				return
@@ -54,4 +50,15 @@ func (h *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[kv.Record
 			}
 		}
 	}
+}
+
+// readPages yields the keys that s reads, and applies the request timeout to each page. op describes the scan in errors.
+func readPages(ctx context.Context, c *core.Core, op string, s scan.Scanner) iter.Seq2[*mvccpb.KeyValue, error] {
+	return s.Keys(ctx, func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
+		resp, err := core.Call(ctx, c, op, func(ctx context.Context) (clientv3.OpResponse, error) { return c.Conn.Etcd.Do(ctx, page) })
+		if errors.Is(err, rpctypes.ErrCompacted) {
+			err = fmt.Errorf("%w; start over, and read faster, choose a longer prefix, or raise the members' --retention", err)
+		}
+		return resp.Get(), err
+	})
 }

@@ -12,22 +12,24 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
-
-// MinPage is the number of keys in the smallest page. If that is refused as too large, the scan fails.
-const MinPage = 4
 
 const (
 	// The number of keys in a page.
+	minPage   = 4 // this many values fit into what a member reads for one request, whatever their size
 	firstPage = 16
 	maxPage   = 1024
 
-	pageBytes   = 1 << 20     // the target size of a page
+	pageBytes    = 1 << 20 // the target size of a page
+	maxPageBytes = 4 << 20 // the limit on the size of a page of more than minPage keys
+
 	largeWindow = 4 * maxPage // a number of keys; narrowing a smaller window would cost more in requests than it saves in counting
 	maxWindow   = 1536        // the maximum length of a window's prefix in bytes; longer than any key that fencelock writes
 )
 
-// Getter sends a Get, with whatever time limit and retries the caller wants.
+// Getter sends a Get, with whatever time limit and retries the caller wants. It must make a unary call on the etcd client
+// of a conn.Conn, or the page is limited only by what a member reads for any request.
 type Getter func(context.Context, clientv3.Op) (*clientv3.GetResponse, error)
 
 // Scanner reads all of etcd's keys with a prefix, page by page and at one revision, in linear time
@@ -40,8 +42,8 @@ type Getter func(context.Context, clientv3.Op) (*clientv3.GetResponse, error)
 // page's keys share. A key is thus counted a bounded number of times for each byte of its name.
 //
 // etcd cannot limit the size of a page in bytes either. Pages start small, and grow only while the values are
-// small. If large values follow anyway, a fencelock member refuses the page, and the scan asks for a smaller
-// one.
+// small. If large values follow anyway, the page fails with the limit of [outgoing.WithReadLimit], and the scan
+// asks for a smaller one.
 type Scanner struct {
 	Prefix   string // must not be empty, unless Within is set
 	From     string // the lowest key to read, which must begin with Prefix; empty means all keys
@@ -83,8 +85,8 @@ func (s *Scanner) Keys(ctx context.Context, get Getter) iter.Seq2[*mvccpb.KeyVal
 			}
 
 			page, err := s.page(ctx, get, from, end, limit)
-			if errors.Is(err, rpctypes.ErrRequestTooLarge) && limit > MinPage {
-				limit = max(MinPage, limit/4)
+			if errors.Is(err, rpctypes.ErrRequestTooLarge) && limit > minPage {
+				limit = max(minPage, limit/4)
 				continue
 			}
 			if err != nil {
@@ -110,7 +112,7 @@ func (s *Scanner) Keys(ctx context.Context, get Getter) iter.Seq2[*mvccpb.KeyVal
 			if shared := min(sharedBytes(first, last), maxWindow); page.Count > largeWindow && shared > len(window) {
 				window = last[:shared]
 			}
-			limit = max(MinPage, min(pageBytes/(size/len(page.Kvs)), 4*limit, maxPage))
+			limit = max(minPage, min(pageBytes/(size/len(page.Kvs)), 4*limit, maxPage))
 		}
 	}
 }
@@ -121,6 +123,9 @@ func (s *Scanner) page(ctx context.Context, get Getter, from, end string, limit 
 	opts := []clientv3.OpOption{clientv3.WithRange(end), clientv3.WithLimit(int64(limit)), clientv3.WithRev(s.Revision)}
 	if s.KeysOnly {
 		opts = append(opts, clientv3.WithKeysOnly())
+	}
+	if limit > minPage {
+		ctx = outgoing.WithReadLimit(ctx, maxPageBytes)
 	}
 
 	if s.Revision != 0 {

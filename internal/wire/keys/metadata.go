@@ -34,6 +34,10 @@ const (
 	ClassUrgent = "urgent"
 )
 
+// ReadLimit is the gRPC metadata key with which a client lowers the number of bytes that a member may read for a
+// range. Its value is in decimal. A member refuses a larger range as too large, and plain etcd ignores the key.
+const ReadLimit = "fencelock-read-limit"
+
 // NotAdmitted is the error text with which a member refuses a request that had no effect, and may succeed elsewhere
 // or later. For exactly this text, etcd's client retries even a write on another member (isSafeRetryMutableRPC).
 const NotAdmitted = "there is no connection available"

@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"bytes"
 	"slices"
 	"strings"
 
@@ -91,4 +92,18 @@ func rangesOf(dir, prefix string, keysOf func(parent string) []Range) []Range {
 		ranges = append(ranges, rest)
 	}
 	return ranges
+}
+
+// IsQueueOrSeal reports whether the keys from key up to end are those of one queue or one seal, in any namespace. It is
+// called for every lock, so it looks only at the shape of the range. It returns false if they could be records in some
+// namespace, as the claims of the lock "a/kv/b" could.
+func IsQueueOrSeal(key, end []byte) bool {
+	last := len(key) - 1
+	if last < 0 || len(end) != len(key) || !bytes.Equal(key[:last], end[:last]) || end[last] != key[last]+1 {
+		return false
+	}
+	if bytes.Contains(key, []byte("/kv/")) {
+		return false
+	}
+	return bytes.HasSuffix(key, []byte(separator)) || bytes.Contains(key, []byte("/@seal/"))
 }
