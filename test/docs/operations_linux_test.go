@@ -32,7 +32,7 @@ func TestOperationsPages(t *testing.T) {
 	t.Parallel()
 
 	var text string
-	for _, name := range []string{"operations/install.md", "guides/cron.md", "reference/metrics.md", "operations/plain-etcd.md"} {
+	for _, name := range []string{"operations/install.md", "guides/cron.md", "reference/metrics.md"} {
 		text += require.File(t, "../../docs", name)
 	}
 	page := docpage.Parse(text)

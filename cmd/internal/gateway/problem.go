@@ -149,7 +149,7 @@ func problemOf(err error) *problem {
 		return newProblem(http.StatusPreconditionFailed, "moved",
 			"the records have changed since this Fence-Revision, so the request was not applied. "+
 				"If it is a retry, an earlier attempt may have been applied: read before you write again")
-	case errors.Is(err, client.ErrTwoClusters):
+	case errors.Is(err, client.ErrTwoClusters), errors.Is(err, conn.ErrOldEtcd):
 		return unavailable(err.Error())
 	case errors.Is(err, client.ErrWrongPermits):
 		return newProblem(http.StatusConflict, "limit", err.Error())

@@ -50,6 +50,7 @@ type clusterCheck struct {
 	etcd          *clientv3.Client
 	latency       *latency // seeded with a survey's first answer, so that the next request knows how slow the cluster is
 	onTwoClusters func(error)
+	versions      versionCheck
 
 	ctx    context.Context // ends with Conn.Close
 	cancel context.CancelFunc
@@ -104,9 +105,14 @@ func ClusterID(ctx context.Context, etcd *clientv3.Client) (uint64, error) {
 }
 
 func clusterID(ctx context.Context, member *grpc.ClientConn) (uint64, error) {
-	ctx = metadata.AppendToOutgoingContext(ctx, keys.ClusterIDOnly, "true")
-	resp, err := pb.NewMaintenanceClient(member).Status(ctx, &pb.StatusRequest{})
+	resp, err := briefStatus(ctx, member)
 	return resp.GetHeader().GetClusterId(), err
+}
+
+// briefStatus requests a member's status. Our members report only the cluster's ID, and a plain etcd reports everything.
+func briefStatus(ctx context.Context, member *grpc.ClientConn, opts ...grpc.CallOption) (*pb.StatusResponse, error) {
+	ctx = metadata.AppendToOutgoingContext(ctx, keys.ClusterIDOnly, "true")
+	return pb.NewMaintenanceClient(member).Status(ctx, &pb.StatusRequest{}, opts...)
 }
 
 // anyCluster reports whether a request is exempt from the cluster check, because it is needed to identify the
@@ -168,7 +174,9 @@ func (c *clusterCheck) survey(ctx context.Context, endpoints int, ready chan str
 
 	began := time.Now()
 	ask := func(ctx context.Context, i int) (uint64, error) {
-		return ClusterID(context.WithValue(ctx, endpointKey{}, i), c.etcd)
+		resp, err := briefStatus(context.WithValue(ctx, endpointKey{}, i), c.etcd.ActiveConnection())
+		c.versions.note(i, resp.GetVersion(), err)
+		return resp.GetHeader().GetClusterId(), err
 	}
 
 	var grace *time.Timer

@@ -2,9 +2,9 @@
 
 // Package interop tests fencelock's client alongside etcd's own locks, as shipped:
 // concurrency.Mutex, the v3lock service, and etcdctl. It also tests the client on the
-// oldest supported etcd server, and as an etcd user with few permissions.
+// oldest supported etcd server, on one that is too old, and as an etcd user with few permissions.
 //
-// etcdctl and the old server take minutes to build, so only "make test-release" uses them.
+// etcd's tools and the old servers take minutes to build, so only "make test-release" uses them.
 package interop
 
 import (
