@@ -2,6 +2,7 @@ package snapshot
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
 	"os"
 	"time"
@@ -22,6 +23,11 @@ type Info struct {
 	Fences   int
 	Leases   int
 	Version  string // etcd's storage version; empty if unknown
+
+	// Term and Index identify the last entry of the Raft log that the snapshot includes. Of two snapshots of one cluster,
+	// the newer one has the higher term, or the same term and the higher index. Revisions can mislead, because the log of
+	// a deposed leader may end in writes that the cluster never accepted.
+	Term, Index uint64
 }
 
 // Verify reads a whole snapshot file: its checksum, all pages of the database, and all
@@ -79,4 +85,15 @@ func (i *Info) add(tx *bbolt.Tx, c *content) {
 	i.Fences = c.count(func(e entry) bool { return e.fence })
 	i.Leases = leases(tx)
 	i.Version = string(tx.Bucket(schema.Meta.Name()).Get(schema.MetaStorageVersionName))
+	i.Term = metaNumber(tx, schema.MetaTermKeyName)
+	i.Index = metaNumber(tx, schema.MetaConsistentIndexKeyName)
+}
+
+// metaNumber returns a number from etcd's bucket "meta", or 0 if it is missing.
+func metaNumber(tx *bbolt.Tx, name []byte) uint64 {
+	value := tx.Bucket(schema.Meta.Name()).Get(name)
+	if len(value) != 8 {
+		return 0
+	}
+	return binary.BigEndian.Uint64(value)
 }

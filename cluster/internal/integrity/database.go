@@ -29,6 +29,7 @@ const lockWait = 200 * time.Millisecond
 type database struct {
 	path      string
 	index     uint64 // index of the last applied entry
+	term      uint64 // term of that entry
 	revision  int64  // revision of the newest record
 	compacted int64  // the revision of the latest compaction, finished or not
 	disputed  bool   // the alarm CORRUPT is raised
@@ -130,6 +131,8 @@ func (db *database) add(bucket, key, value []byte) error {
 		switch string(key) {
 		case string(schema.MetaConsistentIndexKeyName):
 			db.index = binary.BigEndian.Uint64(value)
+		case string(schema.MetaTermKeyName):
+			db.term = binary.BigEndian.Uint64(value)
 		case string(schema.ScheduledCompactKeyName), string(schema.FinishedCompactKeyName):
 			db.compacted = max(db.compacted, mvcc.BytesToRev(value).Main)
 		case string(schema.MetaStorageVersionName):

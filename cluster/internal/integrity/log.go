@@ -38,6 +38,7 @@ type raftLog struct {
 	term      uint64
 	commit    uint64
 	snapshots []uint64
+	visit     func(*raftpb.Entry)
 }
 
 // owner returns the ID of the member that has written the log, or 0.
@@ -49,6 +50,11 @@ func (l *raftLog) owner() uint64 {
 
 // readLog reads all files of the log in dir. It accepts a torn tail in the last one, which etcd will cut off.
 func readLog(dir string) (*raftLog, error) {
+	return visitLog(dir, func(*raftpb.Entry) {})
+}
+
+// visitLog is like readLog, and calls visit for each entry in the order in which they were written.
+func visitLog(dir string, visit func(*raftpb.Entry)) (*raftLog, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
@@ -70,7 +76,7 @@ func readLog(dir string) (*raftLog, error) {
 		names = append(names, entry.Name())
 	}
 
-	log := &raftLog{}
+	log := &raftLog{visit: visit}
 	for i, name := range names {
 		if err := log.readFile(filepath.Join(dir, name), i == len(names)-1); err != nil {
 			return nil, fmt.Errorf("its log %s: %w", name, err)
@@ -157,6 +163,7 @@ func (l *raftLog) add(record *walpb.Record, n int, size int64) error {
 			return errWrongType
 		}
 		l.last = entry.GetIndex()
+		l.visit(entry)
 	case wal.StateType:
 		// If an entry is read as a state, the term is its type, which is nearly always 0.
 		state := &raftpb.HardState{}

@@ -2,13 +2,12 @@ package binary
 
 import (
 	"encoding/json"
-	"net/http"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -44,16 +43,13 @@ func TestRestoreAfterTheLossOfAMajority(t *testing.T) {
 	survivor := oldDirs[0]
 	old := strings.TrimSpace(run(t, "acquire", "a", "--ttl", "1h", "--reason", "test", "--endpoints", endpoints).want(t, 0).stdout)
 	run(t, "kv", "put", "a", "balance", "78", "--sequencer", old, "--endpoints", endpoints).want(t, 0)
-	run(t, "snapshot", "save", "-", "--endpoints", clients[0]).want(t, 0) // makes the survivor commit its database
+	run(t, "kv", "get", "a", "balance", "--peek", "--endpoints", clients[0]).want(t, 0) // the survivor has received the write
 	run(t, "snapshot", "save", file, "--from-dir", survivor).want(t, 1, "in use")
 	for _, server := range servers {
 		server.Stop(t, syscall.SIGKILL)
 	}
 
 	run(t, "snapshot", "save", file, "--from-dir", survivor).want(t, 0, "any write after revision", "no checksum", "ends every lock")
-	if streamed := run(t, "snapshot", "save", "-", "--from-dir", survivor).want(t, 0).stdout; streamed != require.File(t, file) {
-		t.Error("got another snapshot on standard output than in the file")
-	}
 
 	dirs := folders()
 	var first struct{ Others string }
@@ -84,7 +80,7 @@ func TestRestoreAfterTheLossOfAMajority(t *testing.T) {
 	}
 }
 
-// The last writes before a crash are only in the log. The command says how to recover them, and that works without a majority.
+// The last writes before a crash are only in the log. The command replays them, unless it is told not to.
 func TestSurvivorRecoversItsLog(t *testing.T) {
 	t.Parallel()
 	c := program.NewCluster(t)
@@ -112,32 +108,32 @@ func TestSurvivorRecoversItsLog(t *testing.T) {
 	const value = "an acknowledged value"
 	held := strings.TrimSpace(run(t, "acquire", "a", "--ttl", "1h", "--reason", "test", "--endpoints", c.Endpoints[0]).want(t, 0).stdout)
 	run(t, "kv", "put", "a", "record", value, "--sequencer", held, "--endpoints", c.Endpoints[0]).want(t, 0)
-	run(t, "release", held, "--endpoints", c.Endpoints[0]).want(t, 0) // its entry makes the log record that the put is committed
+	run(t, "kv", "get", "a", "record", "--peek", "--endpoints", c.Endpoints[0]).want(t, 0)
 	killAll(servers)
 	require.NoError(t, os.WriteFile(database, []byte(earlier), 0o600))
 
-	save := []string{"snapshot", "save", "-", "--from-dir", c.Dirs[0]}
-	before := run(t, save...).want(t, 0, "omits the end of this member's log", "run the member for 5 s", "not always")
-	if strings.Contains(before.stdout, value) {
-		t.Fatal("the first snapshot has the write, want it to be only in the log")
+	save := []string{"snapshot", "save", "--from-dir", c.Dirs[0]}
+	without := run(t, append(save, "-", "--no-replay")...).want(t, 0, "omits the end of this member's log")
+	if strings.Contains(without.stdout, value) {
+		t.Fatal("the snapshot without a replay has the write, want it to be only in the log")
 	}
 
-	health := clustertest.FreeAddress(t)
-	survivor := program.Start(t, append(c.Args[0], "--listen-metrics", health)...)
-	awaitListener(t, health)
-	require.Eventually(t, program.Timeout, 50*time.Millisecond, "the survivor waits for a majority", func() bool {
-		_, reason := program.Request(t, http.DefaultClient, http.MethodGet, "http://"+health+"/readyz")
-		return strings.Contains(reason, "waiting for a majority")
-	})
-	require.Eventually(t, program.Timeout, 50*time.Millisecond, "the survivor has applied its log", func() bool {
-		return strings.Contains(require.File(t, database), value)
-	})
-	if code, rest := survivor.Stop(t, syscall.SIGTERM); code != 0 {
-		t.Errorf("exit code %d, want 0; standard error %q", code, rest)
-	}
+	streamed, saved := filepath.Join(t.TempDir(), "streamed.db"), filepath.Join(t.TempDir(), "saved.db")
+	stream := run(t, append(save, "-")...).want(t, 0, "was replayed")
+	require.NoError(t, os.WriteFile(streamed, []byte(stream.stdout), 0o600))
+	notes := map[string]string{streamed: stream.stderr, saved: run(t, append(save, saved)...).want(t, 0, "was replayed").stderr}
 
-	if after := run(t, save...).want(t, 0); !strings.Contains(after.stdout, value) {
-		t.Errorf("the second snapshot lacks the write; standard error: %s", after.stderr)
+	for file, note := range notes {
+		if !strings.Contains(require.File(t, file), value) {
+			t.Errorf("%s lacks the write", file)
+		}
+		var info struct{ Revision, Term, Index string }
+		require.NoError(t, json.Unmarshal([]byte(run(t, "snapshot", "verify", file, "-o", "json").want(t, 0).stdout), &info))
+		for _, want := range []string{fmt.Sprintf("term %s, index %s\n", info.Term, info.Index), "after revision " + info.Revision + " "} {
+			if !strings.Contains(note, want) {
+				t.Errorf("%s: got the notes %q, want %q", file, note, want)
+			}
+		}
 	}
 }
 

@@ -91,11 +91,12 @@ func TestCompose(t *testing.T) {
 	require.Eventually(t, testTimeout, poll, "the holder has lost its lock", func() bool { return h.lock.Err() != nil })
 
 	shell("fencelock lock orders --endpoints " + c.endpoints()[0] + " -- fencelock kv put orders state survived")
+	mustRun(t, "docker", "kill", c.id(t, members[0])) // its last writes may be only in its log
 	for _, member := range members[1:] {
 		mustRun(t, "docker", "rm", "--force", c.id(t, member))
 		mustRun(t, "docker", "volume", "rm", c.project+"_"+member)
 	}
-	shell(page.Blocks(t, "Restore from the last survivor", 5)[4] + "mv survivor.db backup.db\n" + restore)
+	shell(page.Blocks(t, "Restore from the last survivor", 4)[3] + "mv survivor.db backup.db\n" + restore)
 	if got := shell("fencelock lock --try orders -- fencelock kv get orders state"); got != "survived" {
 		t.Errorf("got the record %q, want the survivor's", got)
 	}

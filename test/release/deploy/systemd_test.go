@@ -371,12 +371,11 @@ func (h *systemdHosts) restoreSurvivor(t *testing.T) {
 		h.shell(t, host, "systemctl start fencelock")
 	}
 
-	blocks := h.blocks(t, "Restore from the last survivor", 5) // the last is for Compose
-	h.shell(t, operator, "! {\n"+blocks[2]+"} 2>&1", "in use")
+	blocks := h.blocks(t, "Restore from the last survivor", 4) // the last is for Compose
+	h.shell(t, operator, "! {\n"+blocks[1]+"} 2>&1", "in use")
 	h.shell(t, operator, blocks[0])
-	h.shell(t, operator, blocks[1])
-	h.shell(t, operator, blocks[2]+"stat -c 'mode %a' survivor.db", "REVISION", "mode 600")
-	h.shell(t, operator, blocks[3])
+	h.shell(t, operator, blocks[1]+"stat -c 'mode %a' survivor.db", "TERM", "INDEX", "mode 600")
+	h.shell(t, operator, blocks[2])
 	h.restoreCopies(t)
 
 	h.shell(t, operator, "fencelock lock orders -- fencelock kv get orders state", "survived")

@@ -54,6 +54,51 @@ func TestSnapshotKeep(t *testing.T) {
 	c.Run("snapshot", "save", "--keep", "1", "-").Want(t, app.ExitUsage, "needs a directory")
 }
 
+// An empty cluster has taken the place of one whose data was lost, and its backups go to the same directory.
+func TestSnapshotKeepSparesOtherClusters(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	save := func(c *clustertest.Cluster, keep string) string {
+		t.Helper()
+		result := clitest.At(c.Endpoints()...).Run("snapshot", "save", "--keep", keep, dir, "-o", "json").Want(t, app.ExitOK)
+		return filepath.Base(clitest.Decode(t, result.Stdout).(map[string]any)["path"].(string))
+	}
+	want := func(names ...string) {
+		t.Helper()
+		if got, want := fileNames(t, dir), strings.Join(names, " "); got != want {
+			t.Fatalf("got %s, want %s", got, want)
+		}
+	}
+
+	lost := clustertest.Start(t, 1)
+	save(lost, "3")
+	good := save(lost, "3")
+	damaged := filepath.Join(dir, save(lost, "3"))
+	content := []byte(require.File(t, damaged))
+	content[len(content)-1] ^= 1
+	require.NoError(t, os.WriteFile(damaged, content, 0o600))
+
+	lost.Kill(0)
+	require.NoError(t, os.RemoveAll(lost.Config(0).DataDir))
+	lost.Restart()
+	empty := lost
+	save(empty, "3")
+	second := save(empty, "3")
+
+	// A change of members does not make it another cluster.
+	etcd := empty.Client(t)
+	added := require.Must(etcd.MemberAddAsLearner(t.Context(), []string{"http://" + clustertest.FreeAddress(t)}))(t)
+	third := save(empty, "3")
+	want(good, second, third)
+	require.Must(etcd.MemberRemove(t.Context(), added.Member.ID))(t)
+	fourth := save(empty, "1")
+	want(good, fourth)
+
+	other := clustertest.Start(t, 1)
+	save(other, "3")
+	want(good, fourth, save(other, "3"))
+}
+
 func TestSnapshotToStandardOutput(t *testing.T) {
 	t.Parallel()
 	endpoint := clustertest.Start(t, 1).Endpoint(0)

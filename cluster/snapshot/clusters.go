@@ -1,0 +1,94 @@
+package snapshot
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"runtime/debug"
+	"slices"
+
+	"go.etcd.io/bbolt"
+	"go.etcd.io/etcd/server/v3/storage/schema"
+)
+
+// LastOfOtherClusters returns those of the older files that are the last snapshot of a cluster other than that of
+// the snapshot current. Both lists are sorted from the oldest to the newest. A restored cluster is another cluster.
+//
+// A damaged file is no cluster's last snapshot. Files that cannot be read, as for lack of permission, count as the
+// snapshots of one more cluster.
+//
+// A snapshot does not have its cluster's ID. But it lists every member that the cluster has ever had, and the IDs of
+// the first members are derived from random numbers. So two snapshots are of one cluster if they share a member.
+func LastOfOtherClusters(ctx context.Context, current string, older []string) ([]string, error) {
+	seen, err := memberIDs(current)
+	if err != nil {
+		return nil, fmt.Errorf("read the members in a snapshot: %w", err)
+	}
+
+	var last []string
+	for _, path := range slices.Backward(older) {
+		ids, err := memberIDs(path)
+		if err == nil && !overlap(seen, ids) {
+			_, _, err = checkSum(ctx, path)
+		}
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+
+		if _, unreadable := errors.AsType[*fs.PathError](err); unreadable {
+			ids = map[string]bool{"unreadable": true}
+		} else if err != nil {
+			continue
+		}
+		if !overlap(seen, ids) {
+			last = append(last, path)
+			maps.Copy(seen, ids)
+		}
+	}
+	slices.Reverse(last)
+	return last, nil
+}
+
+// memberIDs returns the IDs of the present and the removed members in a snapshot, without verifying it.
+func memberIDs(path string) (map[string]bool, error) {
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a damaged page may point beyond the file
+
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	if err := errors.Join(checkHead(f), f.Close()); err != nil { // bbolt would try to initialize an empty file
+		return nil, err
+	}
+
+	ids := map[string]bool{}
+	err = view(path, func(tx *bbolt.Tx) error {
+		for _, name := range [][]byte{schema.Members.Name(), schema.MembersRemoved.Name()} {
+			bucket := tx.Bucket(name)
+			if bucket == nil {
+				continue
+			}
+			cursor := bucket.Cursor()
+			for id, _ := cursor.First(); id != nil; id, _ = cursor.Next() {
+				ids[string(id)] = true
+			}
+		}
+		if len(ids) == 0 {
+			return fmt.Errorf("%s: %w: it lists no members", path, ErrDamaged)
+		}
+		return nil
+	})
+	return ids, err
+}
+
+func overlap(a, b map[string]bool) bool {
+	for id := range a {
+		if b[id] {
+			return true
+		}
+	}
+	return false
+}
