@@ -19,7 +19,8 @@ var (
 	ErrInvalidTick = job.ErrInvalidTick
 
 	// ErrSkipped means that Once did not run a tick and does not know it to have succeeded elsewhere. Either a
-	// later tick has started, or a run that must not be retried has failed or was interrupted.
+	// later tick has started, or a run that must not be retried has failed, was interrupted, or may have been
+	// forgotten in a restore of the cluster.
 	ErrSkipped = errors.New("skipped")
 )
 
@@ -56,7 +57,8 @@ type Job struct {
 	// It can be at most an hour ahead of the local clock, because a recorded tick blocks all earlier ones.
 	Tick time.Time
 
-	// AtMostOnce prevents a tick from being retried if its run fails or is interrupted.
+	// AtMostOnce prevents a tick from being retried if its run fails or is interrupted. After a restore of the cluster from
+	// a snapshot that knows the job, it also skips the ticks up to the restore, because they may have run.
 	AtMostOnce bool
 
 	// MaxSilence and MaxDuration limit a run as those of [client.Options] do; by default there is no limit. A run
@@ -93,7 +95,7 @@ type Run struct {
 	Error   string // why the run did not succeed, if that was recorded
 
 	// Skipped reports that the caller did not run the job. The other fields then describe the run that caused
-	// the skip: one of the same tick, or of a later one.
+	// the skip: one of the same tick, or of a later one. After a restore, it may be the last one that is remembered.
 	Skipped bool
 }
 
@@ -171,7 +173,11 @@ func Once(ctx context.Context, c *client.Client, j Job, fn func(ctx context.Cont
 		return Run{}, fmt.Errorf("job %q: tick %s has expired after a wait of %v, and has not run here: %w",
 			j.Name, tick.Format(time.RFC3339), maxWait, err)
 	}
-	if run.Skipped && (run.Outcome != keys.Succeeded || !run.Tick.Equal(tick)) {
+	switch {
+	case run.Skipped && run.MayHaveForgotten(tick):
+		err = fmt.Errorf("job %q at %s: %w: it runs at most once, and may have run before the cluster was restored at %s", j.Name,
+			tick.Format(time.RFC3339), ErrSkipped, run.RestoredAt.Format(time.RFC3339))
+	case run.Skipped && (run.Outcome != keys.Succeeded || !run.Tick.Equal(tick)):
 		err = fmt.Errorf("job %q at %s: %w: %s has started the tick %s, whose outcome is %q", j.Name,
 			tick.Format(time.RFC3339), ErrSkipped, run.Owner, run.Tick.Format(time.RFC3339), run.Outcome)
 	}

@@ -28,6 +28,10 @@
 // The same snapshot and floor produce the same bytes on every host, so members can
 // compare what they start from.
 //
+// One more edit waits for the first start, when the members have agreed on the time of the
+// restore, which is the latest one on any host. That time goes into the last run of every job.
+// A job that runs at most once skips all ticks up to it, since the old cluster may have run them.
+//
 // # Guarantees and limits
 //
 //   - The default floor is the current time, in microseconds since 1970. It is above all

@@ -124,6 +124,7 @@ func restore(ctx context.Context, cfg RestoreConfig) (result Restored, err error
 		Snapshot:      result.SHA256,
 		Floor:         result.Floor,
 		Source:        fmt.Sprintf("%s at revision %d", cfg.Snapshot, result.Snapshot.Revision),
+		RestoredAt:    time.Now().Unix(),
 	}
 
 	// The order matters: a database without an origin could be mistaken for another one,

@@ -32,6 +32,10 @@ type Answer struct {
 	Floor    int64 `json:"floor,string"`
 	FloorNow bool  `json:"floorNow"`
 
+	// RestoredAt is when the snapshot was restored on this host, in Unix seconds. The latest time is used. If a member
+	// gives none, neither does the decision, because a release that does not know the field would hash it differently.
+	RestoredAt int64 `json:"restoredAt,omitempty"`
+
 	// These must be equal, too: a member whose election timeout is shorter than the
 	// others' heartbeat interval would challenge every leader.
 	Heartbeat time.Duration `json:"heartbeat"` // nanoseconds, like Election
@@ -52,13 +56,14 @@ type Decision struct {
 	Cluster        string            `json:"cluster"`
 	Snapshot       string            `json:"snapshot"`
 	Floor          int64             `json:"floor,string"`
+	RestoredAt     int64             `json:"restoredAt,omitempty"`
 }
 
 // Token returns the initial cluster token for etcd.
 func (d Decision) Token() string {
 	data, err := json.Marshal(d) // map keys are sorted
 	if err != nil {
-		panic("bootstrap: encode a decision: " + err.Error()) // cannot happen: only strings and a number
+		panic("bootstrap: encode a decision: " + err.Error()) // cannot happen: only strings and numbers
 	}
 	sum := sha256.Sum256(data)
 	return "fencelock-" + hex.EncodeToString(sum[:])
@@ -66,7 +71,7 @@ func (d Decision) Token() string {
 
 // Equal reports whether both decisions create the same cluster.
 func (d Decision) Equal(o Decision) bool {
-	return d.Cluster == o.Cluster && d.Snapshot == o.Snapshot && d.Floor == o.Floor &&
+	return d.Cluster == o.Cluster && d.Snapshot == o.Snapshot && d.Floor == o.Floor && d.RestoredAt == o.RestoredAt &&
 		maps.Equal(d.IncarnationIDs, o.IncarnationIDs)
 }
 

@@ -33,6 +33,7 @@ type Membership struct {
 	ClusterToken   string   // distinguishes clusters with the same addresses
 	InitialCluster string   // all members: "a=http://…,b=http://…"
 	PeerURLs       []string // this member's URLs, as listed in InitialCluster
+	RestoredAt     int64    // when the last member's snapshot was restored, in Unix seconds; 0 if none was
 }
 
 // Apply makes the staged database the data of a member. Afterwards dir/member is either
@@ -51,7 +52,7 @@ func Apply(dir string, m Membership) error {
 
 	err = os.RemoveAll(member + disk.Part) // left behind by a process that was killed
 	if err == nil {
-		err = build(dir, member+disk.Part, cluster, m.Name)
+		err = build(dir, member+disk.Part, cluster, m)
 	}
 	if err != nil {
 		return fmt.Errorf("apply %s: %w", OriginDB, errors.Join(err, os.RemoveAll(member+disk.Part)))
@@ -81,7 +82,7 @@ func (m Membership) cluster() (*membership.RaftCluster, error) {
 }
 
 // build writes to folder what etcd would have written on its first start.
-func build(dir, folder string, cluster *membership.RaftCluster, name string) error {
+func build(dir, folder string, cluster *membership.RaftCluster, m Membership) error {
 	snapDir, walDir := filepath.Join(folder, "snap"), filepath.Join(folder, "wal")
 	if err := os.MkdirAll(snapDir, 0o700); err != nil {
 		return err
@@ -90,11 +91,11 @@ func build(dir, folder string, cluster *membership.RaftCluster, name string) err
 		return err
 	}
 
-	last, err := writeLog(walDir, snapDir, cluster, name)
+	last, err := writeLog(walDir, snapDir, cluster, m.Name)
 	if err != nil {
 		return err
 	}
-	if err := putMembers(filepath.Join(snapDir, "db"), cluster, last); err != nil {
+	if err := putCluster(filepath.Join(snapDir, "db"), cluster, last, m.RestoredAt); err != nil {
 		return err
 	}
 	return disk.SyncTree(folder)
@@ -141,15 +142,21 @@ func copyFile(from, to string) (string, error) {
 	return hex.EncodeToString(h.Sum(nil)), errors.Join(err, target.Close())
 }
 
-// putMembers stores the cluster's members in the database, and records that the log has
+// putCluster stores the cluster's members and the time of its restore in the database, and records that the log has
 // been applied up to the entry last.
-func putMembers(path string, cluster *membership.RaftCluster, last uint64) error {
+func putCluster(path string, cluster *membership.RaftCluster, last uint64, restoredAt int64) error {
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: LockWait, NoFreelistSync: true})
 	if err != nil {
 		return fmt.Errorf("open database: %w", err)
 	}
 
 	err = db.Update(func(tx *bbolt.Tx) error {
+		if restoredAt != 0 {
+			if err := markRuns(tx, time.Unix(restoredAt, 0).UTC()); err != nil {
+				return err
+			}
+		}
+
 		members, err := tx.CreateBucketIfNotExists(schema.Members.Name())
 		if err != nil {
 			return err

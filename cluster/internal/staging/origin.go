@@ -31,6 +31,7 @@ type Origin struct {
 	Snapshot      string // SHA-256 of origin.db in hex; empty if there is no snapshot
 	Floor         int64  // all tokens are above it; 0 if there is none
 	Source        string // the file and the revision that were restored, for the log
+	RestoredAt    int64  // when the snapshot was restored, in Unix seconds; 0 if that is not known
 }
 
 // origin is the JSON form of an Origin.
@@ -39,6 +40,7 @@ type origin struct {
 	Snapshot      string `json:"snapshot"`
 	Floor         string `json:"floor"`
 	Source        string `json:"source,omitempty"`
+	RestoredAt    int64  `json:"restored_at,omitempty"`
 }
 
 // ReadOrigin returns the origin of a data directory, and false if it has none.
@@ -55,7 +57,7 @@ func ReadOrigin(dir string) (Origin, bool, error) {
 	var in origin
 	err = json.Unmarshal(text, &in)
 	floor, floorErr := strconv.ParseInt(in.Floor, 10, 64)
-	o := Origin{IncarnationID: in.IncarnationID, Snapshot: in.Snapshot, Floor: floor, Source: in.Source}
+	o := Origin{IncarnationID: in.IncarnationID, Snapshot: in.Snapshot, Floor: floor, Source: in.Source, RestoredAt: in.RestoredAt}
 	err = errors.Join(err, floorErr)
 	if err == nil {
 		err = o.check()
@@ -71,7 +73,7 @@ func WriteOrigin(dir string, o Origin) error {
 	if err := o.check(); err != nil {
 		return fmt.Errorf("write origin: %w", err)
 	}
-	out := origin{o.IncarnationID, o.Snapshot, strconv.FormatInt(o.Floor, 10), o.Source}
+	out := origin{o.IncarnationID, o.Snapshot, strconv.FormatInt(o.Floor, 10), o.Source, o.RestoredAt}
 	return disk.ReplaceJSON(filepath.Join(dir, OriginFile), out)
 }
 

@@ -20,6 +20,8 @@ type Run struct {
 	Error      string        `json:"error,omitempty" doc:"Why the run did not succeed."`
 	Schedule   string        `json:"schedule,omitempty" doc:"The job's cron expression or period, and its zone, for people to read."`
 	OverdueAt  time.Time     `json:"overdue_at,omitzero" required:"false" doc:"When the job is overdue, unless a run succeeds before then."`
+
+	stored keys.Run
 }
 
 // RunOf describes a run.
@@ -34,6 +36,7 @@ func RunOf(r keys.Run) Run {
 		Error:      r.Error,
 		Schedule:   r.Schedule,
 		OverdueAt:  r.OverdueAt,
+		stored:     r,
 	}
 	if !r.Ended.IsZero() {
 		run.DurationMS = new(max(r.Ended.Sub(r.Started), 0).Milliseconds()) // over HTTP, the two times may be from different clocks
@@ -77,6 +80,11 @@ func (r Run) Status() string {
 
 // WhySkipped explains, in one line that is safe to print, why r keeps a tick from running.
 func (r Run) WhySkipped(tick time.Time) string {
+	if r.stored.MayHaveForgotten(tick) {
+		return fmt.Sprintf("tick %s is skipped: it may have run before the cluster was restored from a snapshot at %s",
+			tick.UTC().Format(time.RFC3339), r.stored.RestoredAt.Format(time.RFC3339))
+	}
+
 	which := "it"
 	if r.Tick.After(tick) {
 		which = "the later tick " + r.Tick.Format(time.RFC3339)

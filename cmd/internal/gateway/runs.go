@@ -17,7 +17,7 @@ import (
 
 const startRunDescription = "Acquire the job's lock before this request, separately for each tick. " +
 	"Run the job only if the response is 200. A 409 of type skipped includes the run that caused the skip, " +
-	"which belongs to the same tick or a later one. " +
+	"which belongs to the same tick or a later one, or to an earlier one if a restore has undone the runs since. " +
 	"Pass the job's schedule too, so that the cluster knows when the job is overdue. The request is safe to retry."
 
 const finishRunDescription = "Only the first outcome is recorded. Later requests return that outcome, so the request is safe to retry. " +

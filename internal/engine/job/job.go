@@ -46,7 +46,7 @@ type Run struct {
 	keys.Run
 
 	// Skipped says that the caller must not run the job. The other fields then describe the run that caused
-	// the skip: one of the same tick, or of a later one.
+	// the skip: one of the same tick, or of a later one. After a restore, it may be the last one that is remembered.
 	Skipped bool
 }
 
@@ -135,6 +135,9 @@ func Start(ctx context.Context, records kv.KV, job Job, owner string) (run Run, 
 			LastSuccess:  previous.LastSuccess,
 			OverdueAt:    overdueAt,
 		}}
+		if !job.Tick.After(previous.RestoredAt) {
+			run.RestoredAt = previous.RestoredAt
+		}
 		if job.Schedule.text != "" {
 			run.NextTick = job.Schedule.next(job.Tick)
 		}
@@ -205,6 +208,9 @@ func (j Job) decide(record []byte) (last keys.Run, skip bool, err error) {
 		return keys.Run{}, false, fmt.Errorf("job %q: %w: %w; if that is a mistake, run %q", j.Name, ErrInvalidTick, err, cure)
 	}
 
+	if (last.AtMostOnce || j.AtMostOnce) && last.MayHaveForgotten(j.Tick) {
+		return last, true, nil
+	}
 	final := last.Outcome == keys.Succeeded || last.AtMostOnce || (j.AtMostOnce && !last.NeverRan)
 	return last, j.Tick.Before(last.Tick) || (j.Tick.Equal(last.Tick) && final), nil
 }

@@ -60,6 +60,17 @@ type Run struct {
 	FirstStarted time.Time `json:"first_started,omitzero"` // when the job's first run started
 	LastSuccess  time.Time `json:"last_success,omitzero"`  // when the last successful run ended; zero if none has succeeded
 	OverdueAt    time.Time `json:"overdue_at,omitzero"`    // when the job becomes overdue, unless a run succeeds first
+
+	// RestoredAt is when the cluster was restored from a snapshot, by the members' clocks. Runs up to then may be forgotten.
+	// It is carried over until a later tick has started.
+	RestoredAt time.Time `json:"restored_at,omitzero"`
+}
+
+// MayHaveForgotten reports whether a restore may have undone the record of a run of tick. That is impossible for an
+// earlier tick than r's, and for one that r shows to have succeeded.
+func (r Run) MayHaveForgotten(tick time.Time) bool {
+	open := tick.After(r.Tick) || (tick.Equal(r.Tick) && r.Outcome != Succeeded)
+	return open && !tick.After(r.RestoredAt)
 }
 
 // Encode returns the value of the record.
@@ -73,7 +84,10 @@ func ParseRun(value []byte) (Run, error) {
 	var r Run
 	outcomes := []Outcome{Running, Succeeded, Failed, Interrupted}
 	valid := json.Unmarshal(value, &r) == nil && r.Token.Valid() && slices.Contains(outcomes, r.Outcome)
-	for _, t := range []*time.Time{&r.Tick, &r.Started, &r.Ended, &r.NextTick, &r.NextBy, &r.FirstStarted, &r.LastSuccess, &r.OverdueAt} {
+	times := []*time.Time{
+		&r.Tick, &r.Started, &r.Ended, &r.NextTick, &r.NextBy, &r.FirstStarted, &r.LastSuccess, &r.OverdueAt, &r.RestoredAt,
+	}
+	for _, t := range times {
 		*t = t.UTC()
 		valid = valid && t.Year() >= 1 && t.Year() <= 9999
 	}
