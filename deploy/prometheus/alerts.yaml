@@ -12,6 +12,25 @@ groups:
           summary: "Prometheus cannot scrape member {{ $labels.instance }}"
           description: "Run 'fencelock status', and check the member's log. Another failure could cost the cluster its quorum (a majority of the members)."
           runbook: "docs/operations/runbook.md#a-member-is-down"
+      # A pod without an address, such as a Pending one, is not a target, so it has no "up" that could be 0.
+      # The other members still count it.
+      - alert: FencelockMemberMissing
+        expr: max by (job, cluster) (sum by (job, cluster, instance) (etcd_network_known_peers{job="fencelock"})) - count by (job, cluster) (up{job="fencelock"}) > 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus has no target for {{ $value }} of the cluster's members"
+          description: "Run 'fencelock status' to see which. In Kubernetes, look for a pod that is Pending or gone. If all members are running, add the missing ones to Prometheus."
+          runbook: "docs/operations/runbook.md#a-member-is-down"
+      # If no member is left to count the others, Prometheus remembers the cluster for a day. If no cluster is left, this goes on firing.
+      - alert: FencelockClusterMissing
+        expr: (count by (job, cluster) (max_over_time(up{job="fencelock"}[1d])) unless on (job, cluster) up{job="fencelock"}) or on (job) absent(up{job="fencelock"})
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus has no target for any of the cluster's members"
+          description: "In Kubernetes, check whether all pods are Pending or gone. If you have removed the cluster, silence this alert for a day."
+          runbook: "docs/operations/runbook.md#the-cluster-has-no-quorum"
       - alert: FencelockNoLeader
         expr: etcd_server_has_leader{job="fencelock"} == 0
         for: 30s

@@ -19,6 +19,75 @@ tests:
               summary: "Prometheus cannot scrape member a:2381"
               description: "Run 'fencelock status', and check the member's log. Another failure could cost the cluster its quorum (a majority of the members)."
               runbook: "docs/operations/runbook.md#a-member-is-down"
+  - name: FencelockMemberMissing
+    interval: 1m
+    input_series:
+      # The pod c is away for two minutes, and then Pending from minute 8 to minute 15.
+      - {series: 'up{job="fencelock",cluster="pending",instance="a"}', values: '1x20'}
+      - {series: 'etcd_network_known_peers{job="fencelock",cluster="pending",instance="a",Remote="a"}', values: '1x20'}
+      - {series: 'etcd_network_known_peers{job="fencelock",cluster="pending",instance="a",Remote="b"}', values: '1x20'}
+      - {series: 'etcd_network_known_peers{job="fencelock",cluster="pending",instance="a",Remote="c"}', values: '1x20'}
+      - {series: 'up{job="fencelock",cluster="pending",instance="b"}', values: '1x20'}
+      - {series: 'etcd_network_known_peers{job="fencelock",cluster="pending",instance="b",Remote="a"}', values: '1x20'}
+      - {series: 'etcd_network_known_peers{job="fencelock",cluster="pending",instance="b",Remote="b"}', values: '1x20'}
+      - {series: 'etcd_network_known_peers{job="fencelock",cluster="pending",instance="b",Remote="c"}', values: '1x20'}
+      - {series: 'up{job="fencelock",cluster="pending",instance="c"}', values: '1 1 stale _ 1x3 stale _x6 1x5'}
+      # That is for FencelockMemberDown.
+      - {series: 'up{job="fencelock",cluster="down",instance="a"}', values: '1x20'}
+      - {series: 'etcd_network_known_peers{job="fencelock",cluster="down",instance="a",Remote="a"}', values: '1x20'}
+      - {series: 'etcd_network_known_peers{job="fencelock",cluster="down",instance="a",Remote="b"}', values: '1x20'}
+      - {series: 'up{job="fencelock",cluster="down",instance="b"}', values: '0x20'}
+      # The member b was removed.
+      - {series: 'up{job="fencelock",cluster="shrunk",instance="a"}', values: '1x20'}
+      - {series: 'etcd_network_known_peers{job="fencelock",cluster="shrunk",instance="a",Remote="a"}', values: '1x20'}
+      - {series: 'etcd_network_known_peers{job="fencelock",cluster="shrunk",instance="a",Remote="b"}', values: '0x20'}
+      - {series: 'up{job="kube-etcd",cluster="other",instance="k"}', values: '1x20'}
+      - {series: 'etcd_network_known_peers{job="kube-etcd",cluster="other",instance="k",Remote="a"}', values: '1x20'}
+      - {series: 'etcd_network_known_peers{job="kube-etcd",cluster="other",instance="k",Remote="b"}', values: '1x20'}
+    alert_rule_test:
+      - {alertname: FencelockMemberMissing, eval_time: 3m30s, exp_alerts: []}
+      - {alertname: FencelockMemberMissing, eval_time: 7m, exp_alerts: []}
+      - alertname: FencelockMemberMissing
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: "warning", job: "fencelock", cluster: "pending"}
+            exp_annotations:
+              summary: "Prometheus has no target for 1 of the cluster's members"
+              description: "Run 'fencelock status' to see which. In Kubernetes, look for a pod that is Pending or gone. If all members are running, add the missing ones to Prometheus."
+              runbook: "docs/operations/runbook.md#a-member-is-down"
+      - {alertname: FencelockMemberMissing, eval_time: 16m, exp_alerts: []}
+  - name: FencelockClusterMissing
+    interval: 1m
+    input_series:
+      - {series: 'up{job="fencelock",cluster="first",instance="a"}', values: '1x4 stale'}
+      - {series: 'up{job="fencelock",cluster="second",instance="a"}', values: '1x19 stale'}
+      - {series: 'up{job="fencelock",cluster="second",instance="b"}', values: '1x4 stale'}
+      - {series: 'up{job="kube-etcd",cluster="other",instance="k"}', values: '1x4 stale'}
+    alert_rule_test:
+      - {alertname: FencelockClusterMissing, eval_time: 7m, exp_alerts: []}
+      - alertname: FencelockClusterMissing
+        eval_time: 15m
+        exp_alerts:
+          - &first
+            exp_labels: {severity: "critical", job: "fencelock", cluster: "first"}
+            exp_annotations: &missing
+              summary: "Prometheus has no target for any of the cluster's members"
+              description: "In Kubernetes, check whether all pods are Pending or gone. If you have removed the cluster, silence this alert for a day."
+              runbook: "docs/operations/runbook.md#the-cluster-has-no-quorum"
+      - alertname: FencelockClusterMissing
+        eval_time: 30m
+        exp_alerts:
+          - *first
+          - {exp_labels: {severity: "critical", job: "fencelock", cluster: "second"}, exp_annotations: *missing}
+  - name: FencelockClusterMissing, if no pod has ever had an address
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kube-etcd",cluster="other",instance="k"}', values: '1x10'}
+    alert_rule_test:
+      - alertname: FencelockClusterMissing
+        eval_time: 5m
+        exp_alerts:
+          - {exp_labels: {severity: "critical", job: "fencelock"}, exp_annotations: *missing}
   - name: FencelockNoLeader
     interval: 1m
     input_series:
