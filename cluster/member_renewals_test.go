@@ -26,7 +26,7 @@ func startProxied(t *testing.T) (c *clustertest.Cluster, links []*netfault.Proxy
 	return c, links
 }
 
-// Raft's existing connections keep working, but no new one can be made, as when the name server is down.
+// Raft's existing connections keep working, but no new one can be made, as when a firewall's table is full.
 func TestLeaderRenewsWithoutNewConnections(t *testing.T) {
 	t.Parallel()
 	c, links := startProxied(t)

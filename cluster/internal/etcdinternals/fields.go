@@ -3,7 +3,6 @@ package etcdinternals
 import (
 	"fmt"
 	"net"
-	"net/http"
 	"reflect"
 	"strings"
 	"sync"
@@ -32,11 +31,6 @@ func Results(server *etcdserver.EtcdServer) wait.Wait {
 // Raft returns the server's Raft node.
 func Raft(server *etcdserver.EtcdServer) raft.Node {
 	return *unexported[raft.Node](server, "r.Node")
-}
-
-// PeerTransport returns the server's transport for requests to its peers, which keeps its connections open.
-func PeerTransport(server *etcdserver.EtcdServer) http.RoundTripper {
-	return *unexported[http.RoundTripper](server, "peerRt")
 }
 
 // RaftLog returns the part of the Raft log that is in memory.

@@ -62,7 +62,6 @@ func testFields(t *testing.T) {
 		"Lessor":            func() bool { return held() != nil },
 		"Results":           func() bool { return !Results(server).IsRegistered(1) },
 		"Raft":              func() bool { return Raft(server).Status().Lead == server.Lead() },
-		"PeerTransport":     func() bool { return PeerTransport(server) != nil },
 		"SnapshotsInFlight": func() bool { return SnapshotsInFlight(server) == 0 },
 		"KeyCount":          func() bool { return KeyCount(held()) == 1 },
 		"DivertExpired":     func() bool { return DivertExpired(Lessor(server)) == Lessor(server).ExpiredLeasesC() },

@@ -14,7 +14,6 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
-	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 	"go.uber.org/zap"
 
@@ -266,8 +265,7 @@ func (c Comparer) compare(ctx context.Context, revision int64, everybody bool) c
 
 // ask returns the state of a peer's data, for the revisions that own covers.
 func (c Comparer) ask(ctx context.Context, peer *membership.Member, own mvcc.KeyValueHash) (state, error) {
-	server := c.Node.Server
-	transport, err := rafthttp.NewRoundTripper(server.Cfg.PeerTLSInfo, server.Cfg.PeerDialTimeout())
+	transport, err := c.Node.NewPeerTransport()
 	if err != nil {
 		return state{}, err
 	}

@@ -12,7 +12,6 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc/peer"
 
-	"github.com/fencelock/fencelock/cluster/internal/etcdinternals"
 	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/internal/wait"
 )
@@ -88,7 +87,7 @@ func (r *Renewals) askLeader(ctx context.Context, id lease.LeaseID) (int64, erro
 	for {
 		for _, url := range r.node.PeerURLs(server.Leader()) {
 			attempt, cancel := context.WithTimeout(ctx, server.Cfg.ReqTimeout()) // the connection may be dead
-			ttl, err := leasehttp.RenewHTTP(attempt, id, url+leasehttp.LeasePrefix, etcdinternals.PeerTransport(server))
+			ttl, err := leasehttp.RenewHTTP(attempt, id, url+leasehttp.LeasePrefix, r.node.PeerTransport())
 			cancel()
 			if err == nil || errors.Is(err, lease.ErrLeaseNotFound) {
 				return ttl, err

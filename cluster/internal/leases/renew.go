@@ -51,12 +51,7 @@ func (r *Renewals) renew(ctx context.Context, id lease.LeaseID, arrived time.Tim
 	server := r.node.Server
 	// As in etcd, the header is built before the renewal. If that succeeds, the lease was alive at the header's
 	// revision, which need not be true of a revision that is read afterwards.
-	header := &pb.ResponseHeader{
-		ClusterId: uint64(server.Cluster().ID()),
-		MemberId:  uint64(server.MemberID()),
-		Revision:  server.KV().Rev(),
-		RaftTerm:  server.Term(),
-	}
+	header := r.header()
 	if err := r.checkPermissions(ctx, id); err != nil {
 		return nil, err
 	}
@@ -83,6 +78,16 @@ func (r *Renewals) renew(ctx context.Context, id lease.LeaseID, arrived time.Tim
 		if ctx.Err() != nil || wait.Closed(server.StoppingNotify()) {
 			return nil, rpctypes.ErrGRPCNoLeader
 		}
+	}
+}
+
+func (r *Renewals) header() *pb.ResponseHeader {
+	server := r.node.Server
+	return &pb.ResponseHeader{
+		ClusterId: uint64(server.Cluster().ID()),
+		MemberId:  uint64(server.MemberID()),
+		Revision:  server.KV().Rev(),
+		RaftTerm:  server.Term(),
 	}
 }
 
@@ -147,6 +152,11 @@ func (r *Renewals) renewsAtOnce(id lease.LeaseID, arrived time.Time) bool {
 // checkPermissions applies etcd's rule that the caller must be allowed to write every key of the
 // lease. It uses the keys and rights that this member has applied so far.
 func (r *Renewals) checkPermissions(ctx context.Context, id lease.LeaseID) error {
+	return r.checkKeys(ctx, id, r.node.Server.AuthStore().IsPutPermitted)
+}
+
+// checkKeys requires a user, who must be an administrator or be permitted each key of the lease.
+func (r *Renewals) checkKeys(ctx context.Context, id lease.LeaseID, permitted func(*auth.AuthInfo, []byte) error) error {
 	store := r.node.Server.AuthStore()
 	if !store.IsAuthEnabled() {
 		return nil
@@ -166,7 +176,7 @@ func (r *Renewals) checkPermissions(ctx context.Context, id lease.LeaseID) error
 		return nil
 	}
 	for _, key := range Keys(r.node.Server, int64(id)) {
-		if store.IsPutPermitted(current, []byte(key)) != nil {
+		if permitted(current, []byte(key)) != nil {
 			return rpctypes.ErrGRPCPermissionDenied
 		}
 	}

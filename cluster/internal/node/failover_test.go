@@ -5,10 +5,15 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
+
+	"github.com/fencelock/fencelock/internal/lookup"
+	"github.com/fencelock/fencelock/internal/test/nameserver"
 )
 
 func TestProbe(t *testing.T) {
@@ -38,7 +43,7 @@ func TestProbe(t *testing.T) {
 		{"it is silent", []string{silent.URL}, 10 * time.Millisecond, timedOut},
 		{"its certificate is bad", []string{untrusted.URL}, time.Minute, failed},
 	} {
-		if got := probe(t.Context(), tt.urls, transport.TLSInfo{}, tt.heartbeat); got != tt.want {
+		if got := probe(t.Context(), lookup.NewCache(t.Context(), tt.heartbeat), tt.urls, transport.TLSInfo{}, tt.heartbeat); got != tt.want {
 			t.Errorf("%s: got the result %d, want %d", tt.name, got, tt.want)
 		}
 	}
@@ -57,9 +62,37 @@ func TestProbeWithoutANameServer(t *testing.T) {
 			return nil, net.ErrClosed
 		}}
 
-		got := probe(t.Context(), []string{"http://leader.test:2380"}, transport.TLSInfo{}, 500*time.Millisecond)
+		addresses := lookup.NewCache(t.Context(), time.Minute)
+		got := probe(t.Context(), addresses, []string{"http://leader.test:2380"}, transport.TLSInfo{}, 500*time.Millisecond)
 		if got != want {
 			t.Errorf("silent: %t: got the result %d, want %d", silent, got, want)
+		}
+	}
+}
+
+// A peer whose address is known is probed there, so its silence is noticed while the name server fails too.
+func TestProbeAtTheLastKnownAddress(t *testing.T) {
+	var silent atomic.Bool
+	peer := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if silent.Load() {
+			<-r.Context().Done()
+		}
+	}))
+	defer peer.Close()
+	urls := []string{strings.Replace(peer.URL, "127.0.0.1", "leader.test", 1)}
+
+	names := nameserver.Start(t)
+	names.Set("leader.test", "127.0.0.1")
+	addresses := lookup.NewCache(t.Context(), time.Millisecond)
+	if got := probe(t.Context(), addresses, urls, transport.TLSInfo{}, time.Minute); got != mayBeAlive {
+		t.Fatalf("got the result %d, want %d", got, mayBeAlive)
+	}
+
+	silent.Store(true)
+	for _, mode := range []nameserver.Mode{nameserver.Fail, nameserver.Hang} {
+		names.SetMode(mode)
+		if got := probe(t.Context(), addresses, urls, transport.TLSInfo{}, 50*time.Millisecond); got != timedOut {
+			t.Errorf("mode %d: got the result %d, want %d", mode, got, timedOut)
 		}
 	}
 }

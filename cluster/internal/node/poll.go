@@ -44,7 +44,7 @@ func (n *Node) SetStalled(stalled bool) { n.stalled.Store(stalled) }
 // LeadsIn reports whether the member is the leader of term, and a majority of the voters is still in that term. If so, no
 // leader of a later term had been elected when the call began. Package leases explains why.
 //
-// It polls the voters. But that needs new connections, which a failed name server or an expired certificate can prevent while
+// It polls the voters. But that needs new connections, which a firewall or an expired certificate can prevent while
 // Raft's own connections live on. So if the poll fails, it tries a linearizable read, which proves the same more slowly.
 func (n *Node) LeadsIn(term uint64) bool {
 	r := etcdinternals.Raft(n.Server)
@@ -159,7 +159,7 @@ func (n *Node) askAt(ctx context.Context, url string) (answer, error) {
 	if err != nil {
 		return answer{}, err
 	}
-	response, err := etcdinternals.PeerTransport(n.Server).RoundTrip(request)
+	response, err := n.peerTransport.RoundTrip(request)
 	if err != nil {
 		return answer{}, err
 	}

@@ -14,7 +14,7 @@ import (
 //
 // A leader is silent if it has answered the previous poll, and the current one takes much longer than the recent ones.
 // A distant or steadily busy leader is therefore not silent, and neither is one that cannot be polled at all, for
-// example because a name server fails or a certificate has expired.
+// example because a firewall is in the way or a certificate has expired.
 //
 // The wait for a connection counts too. Under a large fleet, renewals get stuck on all the open connections to a dead
 // leader before the next poll is due.
