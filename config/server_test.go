@@ -16,7 +16,8 @@ import (
 // All settings are passed on to clients and members.
 func TestClientConfig(t *testing.T) {
 	c := mustLoad(t, Sources{Env: []string{
-		"FENCELOCK_CLIENT_ENDPOINTS=a:1,b:2", "FENCELOCK_CLIENT_TTL=9s", "FENCELOCK_CLIENT_NAMESPACE=n/", "FENCELOCK_CLIENT_OWNER=me",
+		"FENCELOCK_CLIENT_ENDPOINTS=http://a:1,http://b:2", "FENCELOCK_CLIENT_TTL=9s",
+		"FENCELOCK_CLIENT_NAMESPACE=n/", "FENCELOCK_CLIENT_OWNER=me",
 		"FENCELOCK_CLIENT_USER=u", "FENCELOCK_CLIENT_PASSWORD=p", "FENCELOCK_CLIENT_REQUEST_TIMEOUT=3s",
 	}})
 	got, err := c.Client.Config()
@@ -24,8 +25,8 @@ func TestClientConfig(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	want := client.Config{Endpoints: []string{"a:1", "b:2"}, TTL: 9 * time.Second, Namespace: "n/", Owner: "me", Username: "u",
-		Password: "p", RequestTimeout: 3 * time.Second}
+	want := client.Config{Endpoints: []string{"http://a:1", "http://b:2"}, TTL: 9 * time.Second, Namespace: "n/", Owner: "me",
+		Username: "u", Password: "p", RequestTimeout: 3 * time.Second}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}

@@ -42,10 +42,11 @@ function parseJSON(body) {
 
 class Connections {
   #agents
+  #namespace
   #authorization
   #jwt
 
-  constructor({ authorization, jwt, tls, tlsFiles }) {
+  constructor({ namespace, authorization, jwt, tls, tlsFiles }) {
     const options = { keepAlive: true }
     this.#agents = {
       http: new http.Agent(options),
@@ -54,6 +55,7 @@ class Connections {
         : new https.Agent({ ...tls, ...options, secureContext: tls && newTLSContext(tls) }),
     }
 
+    this.#namespace = namespace && { "Fencelock-Namespace": encodeURIComponent(namespace) }
     this.#authorization = authorization
     this.#jwt = jwt
   }
@@ -65,7 +67,11 @@ class Connections {
   async send(member, request, timeout, signal) {
     for (;;) {
       const login = this.#jwt ? bearer(this.#jwt) : this.#authorization
-      const headers = { ...(login && { Authorization: login }), ...request.headers }
+      const headers = {
+        ...(login && { Authorization: login }),
+        ...this.#namespace,
+        ...request.headers,
+      }
       const response = await this.#exchange(member, { ...request, headers }, timeout, signal)
 
       if (response.ok && this.#jwt) accept(this.#jwt, login)

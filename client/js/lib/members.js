@@ -1,8 +1,8 @@
 // The members that the endpoints lead to: one for each address of each host.
 //
 // A member is a plain object, so that it can be sent to another thread. It has an endpoint, and an
-// address and a clusterId once those are known. Until a host name has been looked up, one member
-// without an address stands for it.
+// address, a clusterId and a namespaceProblem (null for none) once those are known. Until a host
+// name has been looked up, one member without an address stands for it.
 //
 // Lookups run in libuv's thread pool, behind the program's own work with files, crypto and zlib. So
 // requests wait only for the first lookup. During later ones, they use the last known addresses.

@@ -16,6 +16,7 @@ from ._errors import FencelockError, TLSError, UnavailableError
 from ._hedging import HEDGE_DELAY, MAX_HEDGE_DELAY, Hedging, wait_for_any
 from ._http import Request, Response
 from ._members import Member, Members
+from ._namespace import NamespaceError, mismatch
 from ._settings import Endpoint, Settings
 
 # All durations are in seconds. A hung member delays an ordinary request by HEDGE_DELAY,
@@ -54,6 +55,7 @@ class Cluster:
 
     def __init__(self, settings: Settings) -> None:
         self._endpoints = settings.endpoints
+        self._namespace = settings.namespace
         self._members = Members(settings)
         self._slots = asyncio.Semaphore(SLOTS)
         self._poll_slots = asyncio.Semaphore(SLOTS)
@@ -158,7 +160,11 @@ class Cluster:
         )
         async with asyncio.timeout(timeout):
             await self._members.resolve(member)
-            member.cluster_id = str((await member.send(request)).field("id"))
+            response = await member.send(request)
+
+        member.cluster_id = str(response.field("id"))
+        told = response.json().get("namespace")
+        member.namespace_problem = mismatch(self._namespace, told)
 
         if self._ids() == {member.cluster_id}:
             self._adopt(member.cluster_id)
@@ -189,7 +195,7 @@ class Cluster:
         """Return the first response that is not a server's failure.
 
         It keeps trying until it is canceled, and logs once if all members have failed.
-        It raises TLSError only if no member has ever answered.
+        It gives up for TLS or the namespace only if no member has ever answered.
         """
         if request.deadline is not None:
             return await self._send_renewal(request, request.deadline)
@@ -384,6 +390,10 @@ class Cluster:
                     await self._identify(member)
                 if member.cluster_id != self._id:
                     raise FencelockError("it belongs to another cluster")
+            if self._namespace and member.namespace_problem:
+                await self._identify(member)
+                if member.namespace_problem:
+                    raise NamespaceError(member.namespace_problem)
             response = await member.send(request)
             self._last_answer = _clock.now()
         finally:
@@ -416,7 +426,12 @@ class Cluster:
 
         refusals = [error for error in errors if _is_tls_refusal(error)]
         failed = {n for n, e in failures.items() if not isinstance(e, TimeoutError)}
-        if refusals and failed.issuperset(map(str, self._members)) and not self.reached:
+        if self.reached or not failed.issuperset(map(str, self._members)):
+            return
+
+        if any(isinstance(error, NamespaceError) for error in errors):
+            raise FencelockError(text)
+        if refusals:
             raise TLSError(
                 f"{text}: check the URLs' scheme, and the ssl_context,"
                 " FENCELOCK_TLS_DIR, or FENCELOCK_CLIENT_CACERT, _CERT and _KEY"

@@ -176,6 +176,9 @@ class Pool:
             headers["Content-Length"] = str(len(request.body))
         if login:
             headers["Authorization"] = login
+        if namespace := self._settings.namespace:
+            escaped = urllib.parse.quote(namespace, errors="replace")
+            headers["Fencelock-Namespace"] = escaped
 
         lines = [f"{request.method} {target} HTTP/1.1"]
         lines += [f"{name}: {value}" for name, value in headers.items()]

@@ -20,6 +20,7 @@ class Member(Pool):
     ) -> None:
         super().__init__(endpoint, address, settings)
         self.cluster_id: str | None = None
+        self.namespace_problem: str | None = "it has not told its namespace yet"
         self.polls = 0  # long polls in flight
         self.probing: asyncio.Task[None] | None = None
         self.surveying: asyncio.Task[None] | None = None

@@ -23,7 +23,8 @@ func TestRequestForAnotherNamespace(t *testing.T) {
 		if got := a.want(http.StatusOK, "GET /v1/cluster", "", header).text("namespace"); got != "a b/" {
 			t.Errorf("got the namespace %q, want %q", got, "a b/")
 		}
-		if got := a.want(http.StatusServiceUnavailable, "POST /v1/locks/x", "", header).text("type"); !strings.HasSuffix(got, "#namespace") {
+		refusal := a.want(http.StatusServiceUnavailable, "POST /v1/locks/x", "", header)
+		if got := refusal.text("type"); !strings.HasSuffix(got, "#namespace") {
 			t.Errorf("%s: got the problem %s, want #namespace", header, got)
 		}
 	}

@@ -28,6 +28,8 @@ type clusterConfig struct {
 	ClientCerts bool `json:"client_certs"` // implies TLS
 
 	issuer string // a value of --jwt-issuers with the prefix k8s/; it needs TLS
+
+	namespaces []string // one for each member; default: the members' own default
 }
 
 // cluster is a set of member processes. Its exported fields are the response to POST /clusters.
@@ -93,6 +95,13 @@ func (r *rig) startCluster(cfg clusterConfig) (*cluster, error) {
 	for i := range n {
 		group.Go(func() (err error) {
 			flags := []string{"--peers", strings.Join(peers, ","), "--name", peers[i], "--listen-client", c.Endpoints[i]}
+			if cfg.namespaces != nil {
+				file := filepath.Join(r.dir, "member-"+peers[i]+".yaml")
+				if err := os.WriteFile(file, fmt.Appendf(nil, "client: {namespace: %q}", cfg.namespaces[i]), 0o600); err != nil {
+					return err
+				}
+				flags = append(flags, "--config", file)
+			}
 			c.members[i], err = servers.RunMember(r.binary, append(flags, serverFlags...)...)
 			return err
 		})

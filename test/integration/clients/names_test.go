@@ -35,7 +35,8 @@ func singleNames() map[string][]string {
 	return map[string][]string{
 		validName: {
 			"names/ two  words+1 ", "names/%", "names/%2F%2e", "names/?a=b&c;d", `names/\"{}`, "names/.../.a/@a/a@/@Seal",
-			"names/é🔒\u00a0\u2028\ufeff\ufffd", "names/[objects]/at 0x/GMT+1", "names/Etc GMT+1", "names/[object storage]", "names/meet at 0x10",
+			"names/é🔒\u00a0\u2028\ufeff\ufffd", "names/[objects]/at 0x/GMT+1", "names/Etc GMT+1",
+			"names/[object storage]", "names/meet at 0x10",
 			"names/null-island/not-null/is_null/nullable", "names/undefined-behavior/x-NaN/NaNo", "names/None-such/allowNone/none",
 			"names/jane.Doe@abc.example/j.Doe@db-1.example/ann@cafe12", "names/Api@1a2b3c4/app@sha256:1b6d3586", "names/Optionals",
 			strings.Repeat("n", 255), strings.Repeat("é", 126) + "/nn", strings.Repeat("🔒", 63) + "nnn",
