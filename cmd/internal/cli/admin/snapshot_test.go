@@ -120,7 +120,7 @@ func TestSnapshotRestorePrintsTheOtherCommands(t *testing.T) {
 	for _, want := range []string{
 		"above " + floor,
 		"snapshot restore FILE --data-dir DIR --token-floor " + floor,
-		"Deleted users, revoked rights and old passwords are back", "even with --at-most-once",
+		"Deleted users, revoked rights and old passwords are back", "--at-most-once skip all ticks until now",
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("got %q, want it to contain %q", text, want)
