@@ -25,7 +25,7 @@ func TestCertificatesAlone(t *testing.T) {
 		t.Fatalf("%s: %v", made.stdout, err)
 	}
 
-	args := append(onHost(files.Server, dir), "--data-dir", t.TempDir())
+	args := onHost(strings.Replace(files.Server, "/var/lib/fencelock", t.TempDir(), 1), dir)
 	server := program.Start(t, append(args, "--listen-client", client, "--listen-http", "off")...)
 	server.AwaitLine(t, "ready ")
 

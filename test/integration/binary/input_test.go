@@ -43,7 +43,7 @@ func TestBadInput(t *testing.T) {
 		{[]string{"--data-dir", uncreatable + "/data"}, 1, []string{uncreatable}},
 		{[]string{"--data-dir", foreign}, 1, []string{foreign, "use another directory"}},
 		{[]string{"--listen-client", peer}, 1, []string{peer}},
-		{[]string{"--listen-client", "192.0.2.1:2379"}, 1, []string{"192.0.2.1:2379"}},
+		{[]string{"--listen-client", "192.0.2.1:2379", "--insecure"}, 1, []string{"192.0.2.1:2379"}},
 	} {
 		args := program.MemberArgs(filepath.Join(t.TempDir(), "data"), clustertest.FreeAddress(t), peer)
 		if test.args[0] == "--data-dir" { // the flag takes one value
