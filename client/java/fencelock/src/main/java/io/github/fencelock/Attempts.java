@@ -26,6 +26,12 @@ final class Attempts {
     private static final long PAUSE_MILLIS = 50; // before a member that has failed is asked again
     private static final int MAX_DOUBLINGS = 3;
 
+    // A thread that wakes later than this shows that the process is short of processor time. Less than that is normal
+    // under a container's limit, which works in such periods.
+    private static final long MAX_LAG_MILLIS = 100;
+    private static final int LAG_FACTOR = 4; // a response passes about as many threads
+    private static final long MAX_POSTPONEMENT_MILLIS = 2500; // leaves a try the time to get past a hung member
+
     /** Begins the next exchange with one member. */
     interface Sender {
         Exchange send(URI member) throws IOException, InterruptedException;
@@ -47,6 +53,7 @@ final class Attempts {
     private final Moment began = Moment.now(); // the times below count from here
     private final long[] ready; // when each member may be asked again
     private long due; // when the next attempt may begin
+    private long postponable; // how much later than planned that may yet be
 
     private String failure = "no time was left";
     private @Nullable IOException cause;
@@ -98,6 +105,7 @@ final class Attempts {
         int index = nextIndex();
         long now = began.age();
         due = now + delayMillis;
+        postponable = MAX_POSTPONEMENT_MILLIS;
         ready[index] = now + repeatMillis;
 
         if (cause == null) {
@@ -136,6 +144,20 @@ final class Attempts {
     /** Makes the next attempt due as soon as a member is ready for it. */
     void skipDelay() {
         due = 0;
+        postponable = 0;
+    }
+
+    /**
+     * Delays a duplicate if the process has noticed late that it is due. The response may then be here already, and a
+     * duplicate would only add to the lag.
+     */
+    void postponeIfLagging() {
+        long lag = -millisUntilDue();
+        if (lag > MAX_LAG_MILLIS && postponable > 0) {
+            long more = Math.min(LAG_FACTOR * lag, postponable);
+            postponable -= more;
+            due = began.age() + more;
+        }
     }
 
     /** Waits for a response. Returns null if an attempt fails, the next one is due, or maxMillis have passed. */
@@ -180,7 +202,7 @@ final class Attempts {
         replies.forEach(reply -> reply.cancel(true));
     }
 
-    /** After a response, gives the other attempts some time to finish. */
+    /** Gives the attempts that are still open some time to finish. */
     void cancelAfter(long millis) {
         if (open > 1) {
             threads.after(millis, this::cancel);

@@ -18,7 +18,8 @@ import org.jspecify.annotations.Nullable;
  * <p>An HttpClient never recovers if its selector thread dies, as after an OutOfMemoryError. Depending on the JDK, its
  * requests then fail or hang, which looks like an outage. So does a pool of connections that a firewall has dropped.
  * The client is therefore replaced if a request must be repeated after a second without any response. That time doubles
- * until there is a response, so that a real outage creates few clients.
+ * until the current client has a response, so that a real outage creates few clients, and slow handshakes get the time
+ * that they need.
  */
 final class Connections {
     private static final long SILENCE_MILLIS = 1000; // so that a try has a duplicate left for the new client
@@ -53,7 +54,7 @@ final class Connections {
         Moment sent = Moment.now();
         CompletableFuture<Response> reply = new CompletableFuture<>();
         BodyHandler<Boolean> handler = head -> BodySubscribers.mapping(BodySubscribers.ofByteArray(), body -> {
-            noteResponse();
+            noteResponse(client);
             return reply.complete(new Response(member, head.statusCode(), head.headers(), body, sent));
         });
 
@@ -106,9 +107,11 @@ final class Connections {
         }
     }
 
-    private synchronized void noteResponse() {
+    private synchronized void noteResponse(HttpClient client) {
         silentSince = null;
-        maxSilenceMillis = SILENCE_MILLIS;
+        if (client == http) { // otherwise the client was replaced too soon, and its successor must not be
+            maxSilenceMillis = SILENCE_MILLIS;
+        }
     }
 
     /** Reconnects if no request has been answered for too long. */

@@ -29,6 +29,11 @@ final class Hedging {
         return MIN_MILLIS;
     }
 
+    /** Learns from a request whose duplicates have not helped. */
+    synchronized void backOff() {
+        delayMillis = Math.min(2 * delayMillis, MAX_MILLIS);
+    }
+
     /** Learns from the first response to a request, which a member was allowed to hold back for waitMillis. */
     synchronized void observe(Request request, long waitMillis, Response response) {
         if (delayMillis == MIN_MILLIS) {

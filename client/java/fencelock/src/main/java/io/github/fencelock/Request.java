@@ -67,6 +67,10 @@ final class Request {
         return method.equals("POST") && path.startsWith("/v1/locks/");
     }
 
+    boolean opensSession() {
+        return path.equals("/v1/sessions");
+    }
+
     boolean isForRecord() {
         return path.startsWith("/v1/kv/") || path.equals("/v1/commit");
     }

@@ -2,9 +2,11 @@ package io.github.fencelock;
 
 import static org.assertj.core.api.Assertions.assertThat;
 
+import java.net.URI;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import org.junit.jupiter.api.Test;
 
 class AttemptsTest extends ClientTestBase {
@@ -76,5 +78,23 @@ class AttemptsTest extends ClientTestBase {
             Rig.http("POST", first.control() + "/deliver", Map.of());
             awaitClaims(name, 0, 0);
         }
+    }
+
+    @Test
+    void lagPostponesADuplicateButNotForEver() throws Exception {
+        Attempts.Sender silent = member -> new Exchange(new CompletableFuture<>(), response -> true);
+        Attempts attempts = new Attempts(List.of(URI.create(first.url())), 0, new Threads(), silent);
+
+        int age = 0;
+        for (int duplicate = 0; duplicate < 2; duplicate++) {
+            attempts.start(WAIT.toMillis(), Hedging.MIN_MILLIS, Hedging.MIN_MILLIS);
+            for (boolean due : List.of(false, true)) {
+                age += 100;
+                Fields.backdate(attempts, "began", age);
+                attempts.postponeIfLagging();
+                assertThat(attempts.isDue()).isEqualTo(due);
+            }
+        }
+        attempts.cancel();
     }
 }

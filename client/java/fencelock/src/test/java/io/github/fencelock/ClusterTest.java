@@ -8,6 +8,7 @@ import static org.assertj.core.api.Assertions.catchThrowable;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.Socket;
+import java.net.SocketTimeoutException;
 import java.net.URI;
 import java.util.List;
 import java.util.Map;
@@ -222,6 +223,23 @@ class ClusterTest extends ClientTestBase {
             assertThatNoException().isThrownBy(cluster::requireSingleCluster);
             Rig.await("both members have named their cluster", () -> ids.size() == 2);
             assertThat(ids.values()).containsExactly(id, id);
+        }
+    }
+
+    @Test
+    void anOpeningThatNobodyAnswersStaysOpenAndSlowsDuplicatesDown() throws Exception {
+        try (var server = new ServerSocket(0, 50, InetAddress.getByName("127.0.0.1"))) {
+            Cluster cluster = newCluster(new Proxy("http://127.0.0.1:" + server.getLocalPort(), ""));
+            Request opening = new Request("POST", "sessions");
+            assertThatThrownBy(() -> cluster.send(opening, Moment.countdown(Cluster.ANSWER_MILLIS)))
+                    .isInstanceOf(UnavailableException.class);
+            assertThat(Fields.<Long>get(cluster, "hedging.delayMillis")).isEqualTo(2 * Hedging.MIN_MILLIS);
+
+            try (Socket connection = server.accept()) {
+                connection.setSoTimeout(500);
+                assertThatThrownBy(connection.getInputStream()::readAllBytes)
+                        .isInstanceOf(SocketTimeoutException.class);
+            }
         }
     }
 }

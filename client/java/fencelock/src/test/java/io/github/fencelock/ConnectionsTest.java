@@ -6,7 +6,10 @@ import static org.assertj.core.api.Assertions.assertThat;
 import com.sun.net.httpserver.HttpExchange;
 import com.sun.net.httpserver.HttpServer;
 import java.io.IOException;
+import java.net.InetAddress;
 import java.net.InetSocketAddress;
+import java.net.ServerSocket;
+import java.net.Socket;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
@@ -92,5 +95,23 @@ class ConnectionsTest {
             connections.send(member, request, null, true).join();
             assertThat(Fields.<Moment>get(connections, "silentSince")).isNull();
         }
+    }
+
+    @Test
+    void aLateResponseToAReplacedClientGivesItsSuccessorMoreTime() throws Exception {
+        Connections connections = new Connections(new Threads(), null);
+        try (var member = new ServerSocket(0, 1, InetAddress.getByName("127.0.0.1"))) {
+            URI url = URI.create("http://127.0.0.1:" + member.getLocalPort());
+            var reply = connections.send(url, HttpRequest.newBuilder(url).build(), null, true);
+
+            try (Socket slow = member.accept()) {
+                slow.getInputStream().read();
+                assertThat(reconnectsAfter(connections, 1)).isTrue();
+                slow.getOutputStream().write("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n".getBytes(UTF_8));
+                reply.join();
+            }
+        }
+
+        assertThat(Fields.<Long>get(connections, "maxSilenceMillis")).isEqualTo(2000);
     }
 }
