@@ -124,6 +124,15 @@ class Connections {
     })
   }
 
+  /** Reports whether a request to the member would have to open a TLS connection. */
+  needsHandshake({ endpoint, address }) {
+    if (!endpoint.startsWith("https:")) return false
+
+    const port = Number(new URL(endpoint).port || 443)
+    const idle = Object.values(this.#agents.https.freeSockets ?? {}).flat()
+    return !idle.some((socket) => socket.remoteAddress === address && socket.remotePort === port)
+  }
+
   /** Closes the sockets that no request uses. */
   closeIdle() {
     for (const agent of Object.values(this.#agents)) {

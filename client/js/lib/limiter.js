@@ -8,7 +8,7 @@
 
 "use strict"
 
-const { Timer, monotonicNow } = require("./time.js")
+const { Timer, monotonicNow, sleep } = require("./time.js")
 
 const MIN_IN_FLIGHT = 8
 const MAX_IN_FLIGHT = 64
@@ -88,4 +88,19 @@ class RequestLimiter {
   }
 }
 
-module.exports = { RequestLimiter }
+let lastTurn = Promise.resolve()
+
+/**
+ * Resolves when the caller may begin a TLS handshake. A turn lasts until the event loop has done the
+ * work that is ready. That takes a millisecond in an idle process, and lets a busy one finish the
+ * handshakes that it has begun. All clients of the thread share the turns.
+ *
+ * @param {AbortSignal} signal
+ */
+function handshakeTurn(signal) {
+  const turn = lastTurn
+  lastTurn = turn.then(() => sleep(1, signal))
+  return turn
+}
+
+module.exports = { RequestLimiter, handshakeTurn }

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict"
 import { describe } from "node:test"
+import { handshakeTurn } from "../node_modules/fencelock/lib/limiter.js"
 import { Scope } from "../node_modules/fencelock/lib/time.js"
 import { Transport } from "../node_modules/fencelock/lib/transport.js"
 import { A, B, C, HANG, it, pass } from "./virtual.js"
@@ -27,6 +28,17 @@ describe("a process that lags", () => {
     const transport = await connect(A, B, C)
     await sim.lagging(0.3, () => sim.during("", { delay: 1 }, () => send(transport, 5)))
     assert.equal(sim.seen("DELETE").length, 1)
+  })
+
+  it("begins one handshake in each round, and skips those that were aborted", async (sim) => {
+    const aborted = new Scope()
+    aborted.abort()
+    const signals = [new Scope(), aborted, new Scope(), new Scope()].map(({ signal }) => signal)
+    const turns = () => signals.map((signal) => handshakeTurn(signal).then(() => sim.now()))
+
+    const times = await sim.lagging(1, () => Promise.all(turns()))
+    const rounds = times.map((time) => Math.round(time - times[0]))
+    assert.deepEqual(rounds, [0, 1, 1, 2])
   })
 
   it("gets past a hung member within a try", async (sim) => {

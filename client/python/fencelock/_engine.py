@@ -70,6 +70,11 @@ class Engine:
         self._loop = _Loop(_new_selector())
         self._loop.set_exception_handler(self._report)
 
+        # The turns to begin a TLS handshake. Long polls have their own, so that waiters
+        # never delay a holder.
+        self.turn = asyncio.Lock()
+        self.poll_turn = asyncio.Lock()
+
     def start(self) -> None:
         # Unlike Thread.start, this cannot be interrupted halfway by a signal.
         _thread.start_new_thread(self._run, ())

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from . import _clock
+from ._engine import engine
 from ._errors import DeniedError, FencelockError
 from ._settings import Endpoint, Settings
 
@@ -107,10 +108,6 @@ class Pool:
         self._idle: list[_Connection] = []
         self._max_idle = MAX_IDLE
 
-        # Long polls have separate turns, so that waiters never delay a holder.
-        self._turn = asyncio.Lock()
-        self._poll_turn = asyncio.Lock()
-
     def close(self) -> None:
         """Stop pooling connections. Requests in flight continue."""
         self._max_idle = 0
@@ -199,11 +196,12 @@ class Pool:
         member, and starts still more for the duplicates, until even its renewals are
         late. So a turn lasts until the event loop has done the work that is ready. That
         takes no time in an idle process, and lets a busy one finish what it has begun.
+        All clients of the process share the turns, as they share its processor.
         """
         if request.urgent or not self.endpoint.tls:
             return await self._connect()
 
-        turn = self._poll_turn if request.wait else self._turn
+        turn = engine().poll_turn if request.wait else engine().turn
         await turn.acquire()
         if connection := self._take_idle():
             turn.release()

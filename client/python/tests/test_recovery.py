@@ -6,7 +6,7 @@ import contextlib
 import fencelock
 import pytest
 import virtual
-from test_requests import send, take
+from test_requests import send, take, tls_client
 from virtual import A, B, C, Simulation
 
 
@@ -121,3 +121,12 @@ async def test_release_is_retried_as_long_as_its_session_lives(sim: Simulation) 
             await asyncio.sleep(60)
 
     assert sim.seen() == []
+
+
+@virtual.run
+async def test_clients_of_a_process_take_turns_to_connect(sim: Simulation) -> None:
+    requests = [send(tls_client(sim, handshake_cost=0.01)) for _ in range(50)]
+    await asyncio.wait(requests, return_when="FIRST_COMPLETED")
+    assert len(sim.dials) < 25
+
+    await asyncio.gather(*requests)

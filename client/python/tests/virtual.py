@@ -146,7 +146,7 @@ class Simulation:
         engine._loop.time = self.now
         self.runner = asyncio.Runner(loop_factory=lambda: engine._loop)
 
-        for module in "_claim", "_client", "_cluster", "_members", "_session":
+        for module in "_claim", "_client", "_cluster", "_http", "_members", "_session":
             self._replace(getattr(fencelock, module), "engine", lambda: engine)
         self._replace(_clock, "now", self.now)
         self._replace(asyncio, "open_connection", self._connect)
