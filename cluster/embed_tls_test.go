@@ -3,6 +3,8 @@ package cluster_test
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"io"
+	"net"
 	"strings"
 	"testing"
 	"time"
@@ -14,6 +16,8 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/skip"
 )
 
 // Three members use TLS on both sides. Clients with a certificate are served, others are
@@ -55,6 +59,34 @@ func TestTLS(t *testing.T) {
 	if r := <-watch; r.Err() != nil || len(r.Events) != 1 {
 		t.Errorf("watch after a member has closed: got %v, %v, want one event", r.Events, r.Err())
 	}
+}
+
+// A member spends no signature on a client that has given up, although its socket is wrapped several times.
+func TestAbandonedHandshakeIsNotAnswered(t *testing.T) {
+	t.Parallel()
+	skip.UnlessLinux(t, "relies on the order in which the kernel delivers data and the end of a connection")
+	files, dir := certificates(t)
+	c := clustertest.StartConfig(t, clustertest.Config{Members: 1, Edit: func(_ int, cfg *cluster.Config) { cfg.ClientTLS = files }})
+
+	sent, received := net.Pipe()
+	defer received.Close()
+	settings := clientTLS(t, dir, true)
+	settings.ServerName, settings.NextProtos = "127.0.0.1", []string{"h2"}
+	go func() { _ = tls.Client(sent, settings).HandshakeContext(t.Context()) }()
+	hello := make([]byte, 16<<10)
+	hello = hello[:require.Must(received.Read(hello))(t)]
+
+	// A fast member can read the hello before the end of the connection has followed it.
+	require.Eventually(t, require.Timeout, time.Millisecond, "a hello gets no more than an alert", func() bool {
+		conn := require.Must(net.Dial("tcp", c.Endpoint(0)))(t).(*net.TCPConn)
+		defer conn.Close()
+		require.Must(conn.Write(hello))(t)
+		require.NoError(t, conn.CloseWrite())
+
+		const internalError = "\x02\x02\x50" // the end of the alert's record
+		answer := string(require.Must(io.ReadAll(conn))(t))
+		return len(answer) == 7 && strings.HasSuffix(answer, internalError)
+	})
 }
 
 func newTLSEtcd(t *testing.T, c *clustertest.Cluster, cfg *tls.Config) *clientv3.Client {

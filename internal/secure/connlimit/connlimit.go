@@ -263,6 +263,9 @@ type address struct {
 	conn *conn
 }
 
+// NetConn returns the connection, for package tcp.
+func (a address) NetConn() net.Conn { return a.conn }
+
 // origin is what the connections of a group have in common.
 type origin struct {
 	listener *listener
