@@ -30,25 +30,49 @@ type fakeNetwork struct {
 	forgotten atomic.Int64 // the connections up to this number carry nothing
 	hung      atomic.Value // the address whose connections carry nothing, even new ones
 	latency   atomic.Int64 // nanoseconds that a member takes to answer anything but a probe
+
+	handshake    atomic.Int64 // nanoseconds until a new connection brings its first byte
+	stoppedUntil atomic.Int64 // Unix nanoseconds; until then, the members' answers are held back
+	beforeDial   func(context.Context) error
 }
 
 // fakeLink is the client's end of a connection in a fakeNetwork.
 type fakeLink struct {
 	net.Conn
-	dead func() bool
+	dead      func() bool
+	heldUntil func() time.Time
+	open      context.Context
+	close     context.CancelFunc
 }
 
 func (l fakeLink) Read(b []byte) (int, error) {
 	for {
 		n, err := l.Conn.Read(b)
+		if held := time.Until(l.heldUntil()); held > 0 && !wait.Sleep(l.open, held) {
+			return 0, net.ErrClosed
+		}
 		if err != nil || !l.dead() {
 			return n, err
 		}
 	}
 }
 
+func (l fakeLink) Close() error {
+	l.close()
+	return l.Conn.Close()
+}
+
+// newFakeNetwork returns a network whose client is connected to all members.
 func newFakeNetwork(t *testing.T, members int) *fakeNetwork {
 	n := new(fakeNetwork)
+	n.start(t, members)
+	time.Sleep(time.Millisecond)
+	require.NoError(t, n.renew(t))
+	return n
+}
+
+// start starts the members, and lets the client begin to dial them.
+func (n *fakeNetwork) start(t *testing.T, members int) {
 	listener := bufconn.Listen(1 << 16)
 	allowPings := grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second})
 	sendNoPings := grpc.StaticStreamWindowSize(64 << 10) // as members do
@@ -58,8 +82,18 @@ func newFakeNetwork(t *testing.T, members int) *fakeNetwork {
 
 	dial := func(ctx context.Context, address string) (net.Conn, error) {
 		number := n.dials.Add(1)
+		if n.beforeDial != nil {
+			if err := n.beforeDial(ctx); err != nil {
+				return nil, err
+			}
+		}
+
 		conn, err := listener.DialContext(ctx)
-		return fakeLink{conn, func() bool { return number <= n.forgotten.Load() || n.hung.Load() == address }}, err
+		link := fakeLink{Conn: conn, dead: func() bool { return number <= n.forgotten.Load() || n.hung.Load() == address }}
+		firstByte := time.Now().UnixNano() + n.handshake.Load()
+		link.heldUntil = func() time.Time { return time.Unix(0, max(firstByte, n.stoppedUntil.Load())) }
+		link.open, link.close = context.WithCancel(context.Background())
+		return link, err
 	}
 	endpoints := []string{"a:1", "b:1", "c:1", "d:1", "e:1"}[:members]
 	n.conn = &Conn{config: Config{Endpoints: endpoints}, gosched: func() {}}
@@ -69,9 +103,6 @@ func newFakeNetwork(t *testing.T, members int) *fakeNetwork {
 	t.Cleanup(func() { n.conn.Etcd.Close() })
 
 	n.conn.Etcd.ActiveConnection().Connect()
-	time.Sleep(time.Millisecond)
-	require.NoError(t, n.renew(t))
-	return n
 }
 
 func (n *fakeNetwork) serve(_ any, stream grpc.ServerStream) error {
@@ -81,6 +112,12 @@ func (n *fakeNetwork) serve(_ any, stream grpc.ServerStream) error {
 		wait.Sleep(stream.Context(), time.Duration(n.latency.Load()))
 	}
 	return stream.SendMsg(&pb.StatusResponse{}) // an empty message is valid for every method
+}
+
+// request sends one request without duplicates or a deadline to the n-th member, as a watch does.
+func (n *fakeNetwork) request(t *testing.T, member int64) error {
+	ctx := n.conn.attempt(t.Context(), member, 0)
+	return n.conn.Etcd.ActiveConnection().Invoke(ctx, "/test/Request", &pb.RangeRequest{}, &pb.RangeResponse{}, grpc.WaitForReady(true))
 }
 
 // renew sends a request as a session sends its renewals.
@@ -188,4 +225,87 @@ func TestHalfOpenCheckRunsAgain(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Members that were stopped find their clients still connected, and have to answer few new handshakes.
+func TestStoppedMembersKeepTheirConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newFakeNetwork(t, 3)
+		for range 2 {
+			time.Sleep(time.Minute)
+			before := n.dials.Load()
+			n.stoppedUntil.Store(time.Now().Add(time.Minute).UnixNano())
+
+			var member atomic.Int64
+			atOnce(3, func() {
+				if err := n.request(t, member.Add(1)); err != nil {
+					t.Errorf("got %v, want the late answer", err)
+				}
+			})
+			if got := n.dials.Load() - before; got > 13 {
+				t.Errorf("got %d dials in a minute, want at most 13", got)
+			}
+		}
+	})
+}
+
+// A client that renews nothing still gives up a silent connection after pingTimeout, if another one or a new one works.
+func TestLatePingEndsAConnectionThatIsAloneSilent(t *testing.T) {
+	hang := func(n *fakeNetwork) { n.hung.Store("a:1") }
+	forget := func(n *fakeNetwork) { n.forgotten.Store(n.dials.Load()) }
+	for _, c := range []struct {
+		name    string
+		members int
+		fault   func(*fakeNetwork)
+	}{{"its member hangs", 3, hang}, {"it is forgotten", 1, forget}, {"all are forgotten", 3, forget}} {
+		synctest.Test(t, func(t *testing.T) {
+			n := newFakeNetwork(t, c.members)
+			for range 2 {
+				n.hung.Store("")
+				time.Sleep(time.Minute)
+				c.fault(n)
+
+				began := time.Now()
+				if err := n.request(t, 0); !Transient(err) || time.Since(began) != pingTimeout {
+					t.Errorf("%s: got %v after %v, want a closed connection after %v", c.name, err, time.Since(began), pingTimeout)
+				}
+			}
+		})
+	}
+}
+
+// While nothing works, the checks go on, and replace the connection soon after new ones work again.
+func TestLatePingIsCheckedUntilANewConnectionWorks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newFakeNetwork(t, 1)
+		time.Sleep(time.Minute)
+		n.hung.Store("a:1")
+		time.AfterFunc(time.Minute, func() {
+			n.forgotten.Store(n.dials.Load())
+			n.hung.Store("")
+		})
+
+		began := time.Now()
+		err := n.request(t, 0)
+		if after := time.Since(began) - time.Minute; !Transient(err) || after < 0 || after > 7*time.Second {
+			t.Errorf("got %v, %v after the outage; want a closed connection within 7 s", err, after)
+		}
+	})
+}
+
+// A connection to a single member, as maintenance uses, has nothing to be compared with.
+func TestLatePingEndsADirectConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newFakeNetwork(t, 1)
+		direct := require.Must(n.conn.Etcd.Dial("a:1"))(t)
+		defer direct.Close()
+		require.Must(clusterID(t.Context(), direct))(t)
+		time.Sleep(time.Minute)
+		n.hung.Store("a:1")
+
+		began := time.Now()
+		if _, err := clusterID(t.Context(), direct); !Transient(err) || time.Since(began) != pingTimeout {
+			t.Errorf("got %v after %v, want a closed connection after %v", err, time.Since(began), pingTimeout)
+		}
+	})
 }

@@ -319,3 +319,20 @@ func TestOutageThresholdFollowsSlowAnswers(t *testing.T) {
 		}
 	}
 }
+
+// However slow the members are, a request without a deadline gets its answer, even if its first attempt has failed.
+func TestDuplicatesOutlastVerySlowMembers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var attempts atomic.Int64
+		conn, send, _ := fakeCluster(func(ctx context.Context) (int, error) {
+			if attempts.Add(1) == 1 {
+				return 0, status.Error(codes.Unavailable, "the connection broke")
+			}
+			return slow(time.Minute)(ctx)
+		})
+
+		if _, err := Hedge(within(t.Context(), t, time.Hour), conn, Policy{}, send); err != nil || attempts.Load() > 20 {
+			t.Errorf("got %v after %d attempts, want an answer after at most 20", err, attempts.Load())
+		}
+	})
+}

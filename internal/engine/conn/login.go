@@ -11,12 +11,16 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
-// refreshTimeout bounds a background login. If that login fails, it is retried after refreshPause.
+// refreshTimeout bounds a background login. If that login fails, it is retried after a pause that grows from refreshPause to
+// maxRefreshPause, for as long as the old token is in use. After that, the next request logs in.
 const (
-	refreshTimeout = 30 * time.Second
-	refreshPause   = time.Second
+	refreshTimeout  = 30 * time.Second
+	refreshPause    = time.Second
+	maxRefreshPause = 8 * time.Second
 )
 
 // logins caches the logins of an etcd client. By itself, that client logs in again for
@@ -136,6 +140,7 @@ type refreshKey struct{}
 
 // refreshLogins logs in again whenever the token is due, until ctx ends.
 func (c *Conn) refreshLogins(ctx context.Context) {
+	backoff := wait.Backoff{Min: refreshPause, Max: maxRefreshPause}
 	for {
 		select {
 		case <-c.logins.timer.C:
@@ -149,12 +154,20 @@ func (c *Conn) refreshLogins(ctx context.Context) {
 
 		switch {
 		case err == nil:
+			backoff.Reset()
 			// A stream keeps the token that it was opened with. etcd's client takes the new one when it opens the next stream.
 			c.streams.retireCurrent()
-		case Transient(err) || endedByContext(err):
-			c.logins.timer.Reset(refreshPause)
+		case (Transient(err) || endedByContext(err)) && c.logins.inUse():
+			c.logins.timer.Reset(backoff.Next())
 		}
 	}
+}
+
+// inUse reports whether there is a token that may still be used.
+func (l *logins) inUse() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.last != nil && time.Now().Before(l.until)
 }
 
 // refused forgets the login if a member no longer accepts it.

@@ -96,12 +96,28 @@ func TestRefreshIsRetriedUntilItSucceeds(t *testing.T) {
 		c, sent := dialWithLogins(t, map[int64]member{2: fails, 3: hangs, 4: fails})
 		wantToken(t, c, "at first", 1)
 
-		time.Sleep(refreshAfter + refreshTimeout + 3*refreshPause)
+		time.Sleep(refreshAfter + refreshTimeout + (1+2+4)*refreshPause*3/2)
 		synctest.Wait()
 		if got := sent.Load(); got != 5 {
 			t.Fatalf("got %d logins, want 5: the first, three that fail, and one more", got)
 		}
 		wantToken(t, c, "after the retries", 5)
+	})
+}
+
+func TestRefreshesSlowDownAndEndWithTheToken(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		faults := map[int64]member{}
+		for n := range int64(1000) {
+			faults[n+2] = refuses(status.Error(codes.Internal, "the connection broke"))
+		}
+		c, sent := dialWithLogins(t, faults)
+		wantToken(t, c, "at first", 1)
+
+		time.Sleep(time.Hour)
+		if got := sent.Load() - 1; got < 5 || got > 22 {
+			t.Errorf("got %d refreshes in an hour, want 5 to 22 in the 70 s for which the token was still in use", got)
+		}
 	})
 }
 

@@ -15,13 +15,17 @@ import (
 // locks would stay unavailable for that long after a long outage.
 var reconnect = grpc.ConnectParams{
 	Backoff:           backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 3, Jitter: 0.2, MaxDelay: 2 * time.Second},
-	MinConnectTimeout: 5 * time.Second,
+	MinConnectTimeout: maxUnanswered,
 }
+
+// maxUnanswered is how long an attempt to connect or a ping may go unanswered if nothing shows that a new connection would do
+// better; see connector.go and halfopen.go. It is the time that a member, like any gRPC server, allows for a handshake.
+const maxUnanswered = 2 * time.Minute
 
 // redialDelay is the average delay added to the reconnect backoff while the client does not need the member.
 const redialDelay = 10 * time.Second
 
-// redialer decides when to dial a member again after a dial has failed.
+// redialer decides when to dial a member again after a dial has failed or has been silent for too long.
 //
 // A client that is connected to a majority of the members can reach every quorum, so it postpones the dial. Otherwise a fleet
 // would spend more time dialing a dead member than renewing leases, and would flood it with handshakes when it came back.
@@ -47,7 +51,12 @@ func (r *redialer) redial(member balancer.SubConn) {
 	if r.postponed == nil {
 		r.postponed = map[balancer.SubConn]*time.Timer{}
 	}
-	r.postponed[member] = time.AfterFunc(wait.Jitter(redialDelay), member.Connect)
+	r.postponed[member] = time.AfterFunc(wait.Jitter(redialDelay), func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		delete(r.postponed, member)
+		member.Connect()
+	})
 }
 
 // setMajority records whether the client is connected to a majority of its endpoints.

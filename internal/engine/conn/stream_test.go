@@ -375,6 +375,7 @@ func TestStreamEndsWithItsLastAbandonedRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		open, cancel := context.WithCancel(t.Context())
 		s := &txnStream{stream: silentStream{}, cancel: cancel, waiting: map[uint64]streamWaiter{}}
+		s.hasUnread = func() bool { return false }
 		for _, timeout := range []time.Duration{time.Second, 2 * time.Second} {
 			ctx := within(t.Context(), t, timeout)
 			go func() { _, _ = s.roundTrip(ctx, Txn{}.request()) }()
@@ -406,6 +407,28 @@ func TestRefusedStreamIsTriedAgainAfterEachPause(t *testing.T) {
 			}
 			if got := opened.Load(); got != 3 {
 				t.Errorf("%v: got %d streams in %v, want 3", code, got, 3*pause)
+			}
+		})
+	}
+}
+
+// A process that is behind with its reads keeps its stream if the answer to an abandoned request turns up.
+func TestAbandonedRequestWaitsForUnreadData(t *testing.T) {
+	for _, answered := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			open, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			s := &txnStream{stream: silentStream{}, cancel: cancel, waiting: map[uint64]streamWaiter{}}
+			caughtUp := time.Now().Add(10 * time.Second)
+			s.hasUnread = func() bool { return time.Now().Before(caughtUp) }
+
+			_, _ = s.roundTrip(within(t.Context(), t, time.Second), Txn{}.request())
+			time.Sleep(time.Until(caughtUp))
+			if answered {
+				s.forget(1)
+			}
+			if closed := wait.For(open.Done(), time.Minute); closed == answered {
+				t.Errorf("answered %t: got a closed stream: %t", answered, closed)
 			}
 		})
 	}
