@@ -6,10 +6,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"golang.org/x/sync/singleflight"
 
 	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/lease"
 	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 )
@@ -25,7 +27,7 @@ func (c *Client) defaultSession(ctx context.Context) (*Session, error) {
 		if s := c.usableSession(); s != nil { // another attempt has just ended
 			return s, nil
 		}
-		s, err := c.NewSession(context.Background(), c.config.TTL)
+		s, err := core.WhileOpen(context.Background(), c.core, c.openDefaultSession)
 		if err == nil {
 			c.current.Store(s)
 		}
@@ -39,10 +41,29 @@ func (c *Client) defaultSession(ctx context.Context) (*Session, error) {
 		if ended := conn.CallerErr(ctx); ended != nil {
 			return nil, fmt.Errorf("open a session: %w: %w", c.core.Conn.Unavailable(), ended)
 		}
+		if c.openPatiently.Load() {
+			return nil, fmt.Errorf("open a session: %w", c.core.Conn.Unavailable())
+		}
 		// Only the request timeout has expired. The attempt has one too, so it ends soon, and with a more specific error.
 		result = <-opened
 	}
 	return result.Val.(*Session), result.Err
+}
+
+// openDefaultSession makes one attempt to open a session. If a member is connected, but the last attempt has timed out or this
+// process is starved, it may take two thirds of the TTL, which leaves time for a renewal. Otherwise, if answers take longer than
+// the request timeout, the members would grant one lease after another, and none would be used.
+func (c *Client) openDefaultSession(ctx context.Context) (*Session, error) {
+	timeout := c.config.RequestTimeout
+	if c.core.Conn.Connected() && (c.openTimedOut.Load() || c.core.Conn.Starved()) {
+		timeout = max(timeout, c.config.TTL/3*2)
+	}
+	c.openPatiently.Store(timeout > c.config.RequestTimeout)
+
+	began := time.Now()
+	s, err := c.openSession(ctx, c.config.TTL, timeout)
+	c.openTimedOut.Store(err != nil && time.Since(began) >= c.config.RequestTimeout)
+	return s, err
 }
 
 // usableSession returns the default session if it accepts new locks, and nil otherwise.

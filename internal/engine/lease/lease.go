@@ -167,6 +167,13 @@ func (l *Lease) Left() time.Duration {
 	return l.deadline - l.renewer.clock.Now()
 }
 
+// MayHaveExpired reports whether the earliest end of the lease has passed.
+func (l *Lease) MayHaveExpired() bool {
+	ttl := l.TTL()
+	margin := ttl - trustedUntil(0, ttl)
+	return l.Left() <= -margin
+}
+
 // RenewNow requests a renewal at once, to find out whether the lease still exists.
 func (l *Lease) RenewNow() {
 	r := l.renewer

@@ -84,6 +84,14 @@ func (r *Ref) Revoke(ctx context.Context) error {
 	return err
 }
 
+// Gone reports whether the cluster no longer has the lease or its keys. Unlike [Ref.State], it needs no permissions.
+func (r *Ref) Gone(ctx context.Context) (bool, error) {
+	state, err := conn.Hedge(ctx, r.conn, conn.Policy{}, func(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
+		return r.conn.Etcd.TimeToLive(ctx, r.ID)
+	})
+	return err == nil && state.GrantedTTL == 0, err // TTL is also negative before the keys are deleted
+}
+
 // State returns the time that the lease has left, and its keys.
 func (r *Ref) State(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {
 	return conn.Hedge(ctx, r.conn, conn.Policy{}, func(ctx context.Context) (*clientv3.LeaseTimeToLiveResponse, error) {

@@ -30,8 +30,10 @@ const (
 	// the members are slow.
 	stuckTime = 8 * time.Second
 
-	// retryDelay is the pause before a refused request is retried.
-	retryDelay = time.Second
+	// retryDelay is the pause before a refused request is retried. For a delete, which is retried for as long as the session
+	// lives, it grows to maxRetryDelay.
+	retryDelay    = time.Second
+	maxRetryDelay = 8 * time.Second
 
 	// maxRefusals is how many times the cluster may refuse to change the seal before the session ends.
 	maxRefusals = 4
@@ -277,23 +279,38 @@ func hasWaiter(batch []mergedWrite) bool {
 	return slices.ContainsFunc(slices.Concat(batch...), func(w *Write) bool { return w.awaited.Load() })
 }
 
-// Cloned reports whether another process has used the session for a write, as happens when a machine is cloned.
-func (c *Committer) Cloned(ctx context.Context) (bool, error) {
+// SealState is what has become of the seal of a session that has ended.
+type SealState int
+
+// These are the results of [Committer.ReadSeal].
+const (
+	SealOwn    SealState = iota // it was last written by this process, or the session has none
+	SealCloned                  // another process has used the session for a write, as happens when a machine is cloned
+	SealGone                    // it was deleted, usually with the lease, so no write that was sent can be applied any more
+)
+
+// ReadSeal waits until all submitted writes are decided, and then reads the seal.
+func (c *Committer) ReadSeal(ctx context.Context) (SealState, error) {
 	c.Flush() // from here on, the writer's fields do not change
 	if c.sealRevision == 0 {
-		return false, nil
+		return SealOwn, nil
 	}
 
 	seal := c.seal
 	resp, err := conn.Hedge(ctx, c.conn, conn.Policy{}, func(ctx context.Context) (*clientv3.GetResponse, error) {
 		return c.conn.Etcd.Get(ctx, seal)
 	})
-	if err != nil || c.sealDeleted(resp.Kvs) || resp.Kvs[0].ModRevision == c.sealRevision {
-		return false, err
+	switch {
+	case err != nil:
+		return SealOwn, err
+	case c.sealDeleted(resp.Kvs):
+		return SealGone, nil
 	}
 
-	_, mine := c.sent[txnIDIn(resp.Kvs[0])]
-	return !mine, nil
+	if _, mine := c.sent[txnIDIn(resp.Kvs[0])]; !mine && resp.Kvs[0].ModRevision != c.sealRevision {
+		return SealCloned, nil
+	}
+	return SealOwn, nil
 }
 
 // handleFailure deals with a transaction that was refused or not answered. If one of its writes may be the cause, it
@@ -483,7 +500,9 @@ func (c *Committer) retryLater(w *Write) {
 	// sim:reached committer: a refused delete is retried
 	retry := NewDelete(w.Locks[0], w.short.Claim, fencing.Token(w.short.Token), w.onDone)
 	w.onDone = nil
-	time.AfterFunc(retryDelay, func() { c.Submit(retry, SendNow) })
+	retry.backoff = w.backoff
+	retry.backoff.Min, retry.backoff.Max = retryDelay, maxRetryDelay
+	time.AfterFunc(retry.backoff.Next(), func() { c.Submit(retry, SendNow) })
 }
 
 // txnIDIn returns the ID of the transaction that put a seal. A member may have added the user to the seal's value.

@@ -162,16 +162,16 @@ func TestCopyIsNoticed(t *testing.T) {
 
 	over := make(chan error, 10)
 	other := s.Copy(func(why error) { over <- why })
-	if cloned, err := s.Cloned(t.Context()); cloned || err != nil {
-		t.Errorf("before the other writes: cloned = %t, %v", cloned, err)
+	if seal, err := s.ReadSeal(t.Context()); seal != sessiontxn.SealOwn || err != nil {
+		t.Errorf("before the other writes: got %v, %v; want SealOwn", seal, err)
 	}
 
 	first, second := put("first"), put("second")
 	if err := other.Do(t.Context(), first); err != nil || !first.Applied {
 		t.Fatalf("the first write of the copy: %v", err)
 	}
-	if cloned, err := s.Cloned(t.Context()); !cloned || err != nil {
-		t.Errorf("when the other has written: cloned = %t, %v", cloned, err)
+	if seal, err := s.ReadSeal(t.Context()); seal != sessiontxn.SealCloned || err != nil {
+		t.Errorf("when the other has written: got %v, %v; want SealCloned", seal, err)
 	}
 
 	s.Hand(second)
@@ -284,8 +284,8 @@ func TestLateDuplicateRecreatesADeletedSeal(t *testing.T) {
 	if !s.land(sent.Taken()...) {
 		t.Fatal("no duplicate has created the seal again")
 	}
-	if cloned, err := s.Cloned(t.Context()); cloned || err != nil {
-		t.Errorf("cloned = %t, %v; want false", cloned, err)
+	if seal, err := s.ReadSeal(t.Context()); seal != sessiontxn.SealGone || err != nil {
+		t.Errorf("got %v, %v; want SealGone", seal, err)
 	}
 
 	after := put("after")

@@ -7,6 +7,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/wait"
 	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
@@ -64,6 +65,8 @@ type Write struct {
 	timedOutOnce bool        // the write has gone unanswered for stuckTime
 	onDone       func()      // called when the outcome is known, before done is closed
 	awaited      atomic.Bool // a caller is waiting for the outcome
+
+	backoff wait.Backoff // paces the retries of a delete that is refused
 }
 
 // NewWrite returns a write that carries out a request.
