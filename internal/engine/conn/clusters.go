@@ -60,6 +60,8 @@ type clusterCheck struct {
 	ready chan struct{} // closed when requests may proceed; if nil, the next request waits for a survey
 	due   time.Time     // when the next survey is due
 	err   error         // never cleared once set
+
+	patience time.Duration // replaces surveyTimeout while first surveys time out, so that slow members are reached in the end
 }
 
 func newClusterCheck(etcd *clientv3.Client, l *latency, onTwoClusters func(error)) *clusterCheck {
@@ -159,17 +161,18 @@ func (c *clusterCheck) refresh(ctx context.Context) <-chan struct{} {
 	if caller, ok := outgoing.CallerOf(ctx); ok { // plain etcd requires a login
 		surveying = outgoing.WithCaller(c.ctx, outgoing.Caller{Token: caller.Token})
 	}
-	c.work.Go(func() { c.survey(surveying, endpoints, ready) })
+	timeout := max(c.patience, surveyTimeout)
+	c.work.Go(func() { c.survey(surveying, endpoints, timeout, ready) })
 	return c.ready
 }
 
 // survey compares the clusters of all endpoints. It closes ready when all have answered or
 // failed, or surveyGrace after the first answer.
-func (c *clusterCheck) survey(ctx context.Context, endpoints int, ready chan struct{}) {
+func (c *clusterCheck) survey(ctx context.Context, endpoints int, timeout time.Duration, ready chan struct{}) {
 	release := sync.OnceFunc(func() { close(ready) })
 	defer release()
 
-	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
 	began := time.Now()
@@ -208,8 +211,12 @@ func (c *clusterCheck) survey(ctx context.Context, endpoints int, ready chan str
 	}
 	if grace != nil {
 		grace.Stop()
+		c.patience = 0
 	} else if c.ready == ready { // no member has ever been reached
 		c.ready = nil
+		if ctx.Err() != nil {
+			c.patience = min(2*timeout, maxUnanswered)
+		}
 	}
 }
 

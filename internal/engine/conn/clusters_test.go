@@ -83,6 +83,25 @@ func TestUnansweredSurveyDoesNotCount(t *testing.T) {
 	})
 }
 
+// Requests do not wait for one survey after another if the members need longer than surveyTimeout.
+func TestFirstSurveyOutlastsSlowMembers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := dialFake(t, func(ctx context.Context, reply any) error {
+			reply.(*pb.StatusResponse).Header = &pb.ResponseHeader{ClusterId: 1}
+			return require.ErrOf(slow(3 * surveyTimeout)(ctx))
+		})
+
+		for _, want := range []time.Duration{surveyTimeout, 2 * surveyTimeout, 3 * surveyTimeout, 0} {
+			began := time.Now()
+			require.NoError(t, c.CheckClusterID(t.Context()))
+			if got := time.Since(began); got != want {
+				t.Errorf("got a wait of %v, want %v", got, want)
+			}
+			synctest.Wait()
+		}
+	})
+}
+
 func TestEveryNewClusterIsReported(t *testing.T) {
 	var got [][2]uint64
 	c := &Conn{config: Config{OnNewCluster: func(old, id uint64) { got = append(got, [2]uint64{old, id}) }}}
