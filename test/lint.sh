@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
-# Formats or checks the source, in all four languages or in those that are named:
+# Formats or checks the source, in all languages or in those that are named:
 #
-#	lint.sh fmt|check [go] [python] [javascript] [java]
+#	lint.sh fmt|check [go] [python] [javascript] [java] [shell]
+#
+# Ruff, ESLint, ShellCheck and tsc check every file that lint-exempt.txt does not list. Tests need no types.
 #
 # It downloads the pinned formatters and linters when it first needs them. A language that is not installed is skipped,
 # and named at the end. In CI (TEST_STRICT=true), that is an error.
@@ -26,6 +28,26 @@ step() {
 skip() {
 	skipped+=("$1")
 	return 1
+}
+
+# new_files PATTERN... prints the matching files that are not exempt, whether they are committed or not.
+new_files() {
+	git ls-files --cached --others --exclude-standard -- "$@" |
+		grep -vxFf <(cat test/lint-exempt.txt && git ls-files --deleted)
+}
+
+# without_tests drops the tests and their tools from a list of files.
+without_tests() {
+	grep -vE '(^|/)(tests?|testdata)/'
+}
+
+# step_on_files COMMAND... is a step that adds the files on its standard input to the command, unless there are none.
+step_on_files() {
+	local file files=()
+	while IFS= read -r file; do
+		files+=("$file")
+	done
+	((${#files[@]} == 0)) || step . "$@" "${files[@]}"
 }
 
 # pinned TOOL ARGUMENT... runs a tool of test/internal/tools in the current directory, which may be in any module.
@@ -70,6 +92,11 @@ fmt_python() {
 check_python() {
 	fmt_python --check --diff
 	step client/python tests/.venv/bin/mypy
+
+	local bin=client/python/tests/.venv/bin config=client/python/pyproject.toml
+	step_on_files $bin/ruff check --quiet --no-cache --config $config < <(new_files '*.py')
+	MYPYPATH=client/python step_on_files $bin/mypy --config-file $config --scripts-are-modules \
+		< <(new_files '*.py' ':!client/python/fencelock' | without_tests)
 }
 
 prepare_javascript() {
@@ -87,6 +114,25 @@ fmt_javascript() {
 
 check_javascript() {
 	step client/js test/node_modules/.bin/prettier --log-level warn --check .
+
+	local patterns=('*.js' '*.mjs' '*.cjs')
+	step_on_files client/js/test/node_modules/.bin/eslint --max-warnings 0 --config client/js/test/eslint.config.js \
+		< <(new_files "${patterns[@]}")
+	step_on_files check_js_types < <(new_files "${patterns[@]}" | without_tests)
+}
+
+# check_js_types FILE... runs tsc. That also checks the files that these import, so errors in exempt ones are dropped.
+check_js_types() {
+	local modules=client/js/test/node_modules output
+	output=$($modules/.bin/tsc --checkJs --allowJs --strict --noEmit --pretty false --skipLibCheck \
+		--module nodenext --target es2022 --typeRoots $modules/@types --types node "$@" 2>&1) && return
+
+	# An error begins with "FILE(LINE,COLUMN)", and goes on in indented lines.
+	awk -F '(' '
+		NR == FNR { exempt[$0]; next }
+		/^[^ ]/ { dropped = ($1 in exempt) }
+		!dropped { print; failed = 1 }
+		END { exit failed }' test/lint-exempt.txt - <<<"$output"
 }
 
 prepare_java() {
@@ -103,11 +149,26 @@ check_java() {
 	step client/java mvn --batch-mode --quiet spotless:check
 }
 
+prepare_shell() {
+	command -v shellcheck >/dev/null || skip "shell scripts, which need ShellCheck"
+}
+
+fmt_shell() {
+	: # they have no formatter
+}
+
+check_shell() {
+	local scripts
+	scripts=$(git grep --untracked -InE '^#!.*[/ ](ba)?sh( |$)' | sed -n 's/:1:#!.*//p')
+	# shellcheck disable=SC2086 # one word for each script without an extension
+	step_on_files shellcheck < <(new_files '*.sh' $scripts)
+}
+
 action=${1:-}
 shift
-for language in ${*:-go python javascript java}; do
+for language in ${*:-go python javascript java shell}; do
 	if ! declare -F "${action}_$language" >/dev/null; then
-		echo "usage: test/lint.sh fmt|check [go] [python] [javascript] [java]" >&2
+		echo "usage: test/lint.sh fmt|check [go] [python] [javascript] [java] [shell]" >&2
 		exit 2
 	fi
 	"prepare_$language" && "${action}_$language"

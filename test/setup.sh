@@ -75,6 +75,7 @@ if [[ $level == --all || $level == --release ]]; then
 		"/usr/sbin/nginx:nginx-light:events through a proxy that buffers"
 		"promtool:prometheus:the alert rules"
 		"gcc:gcc libc6-dev:the race detector"
+		"shellcheck:shellcheck:shell scripts, in make check"
 		"jq:jq:the commands of docs/guides/http.md"
 		"docker-compose:docker-compose:containers"
 		"busybox:busybox-static:containers"
