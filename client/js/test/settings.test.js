@@ -92,7 +92,7 @@ describe("settings", { concurrency: 4 }, () => {
         error instanceof TypeError && advice.test(error.message) && hidesPassword(error)
       withVariables(variables, () => {
         assert.throws(() => new Client(), refused)
-        assert.doesNotThrow(() => new Client({ endpoints: "ann:secret@a:1" }))
+        assert.doesNotThrow(() => new Client({ endpoints: "http://ann:secret@a:1" }))
       })
     }
 

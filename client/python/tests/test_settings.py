@@ -119,7 +119,7 @@ def test_incomplete_environments(monkeypatch, variables, advice):
     with pytest.raises(ValueError, match=advice) as refused:
         fencelock.Client()
     assert "hunter2" not in "".join(traceback.format_exception(refused.value))
-    fencelock.Client("ann:secret@a:1")
+    fencelock.Client("http://ann:secret@a:1")
 
 
 def test_default_endpoint(monkeypatch):
