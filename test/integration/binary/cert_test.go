@@ -25,8 +25,8 @@ func TestCertificatesAlone(t *testing.T) {
 		t.Fatalf("%s: %v", made.stdout, err)
 	}
 
-	args := onHost(strings.Replace(files.Server, "/var/lib/fencelock", t.TempDir(), 1), dir)
-	server := program.Start(t, append(args, "--listen-client", client, "--listen-http", "off")...)
+	args := onHost(strings.NewReplacer("/var/lib/fencelock", t.TempDir(), "0.0.0.0:2382", "off").Replace(files.Server), dir)
+	server := program.Start(t, append(args, "--listen-client", client)...)
 	server.AwaitLine(t, "ready ")
 
 	as := func(user string, args ...string) result {
