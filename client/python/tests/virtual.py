@@ -185,7 +185,8 @@ class Simulation:
 
     def client(self, *hosts, **settings):
         """Return a client that renews every 10 s, and relies on a renewal for 27 s."""
-        endpoints = [f"http://{host}:2382" for host in hosts or [A]]
+        scheme = "https" if "ssl_context" in settings else "http"
+        endpoints = [f"{scheme}://{host}:2382" for host in hosts or [A]]
         self._clients.append(fencelock.Client(endpoints, ttl=30, **settings))
         return self._clients[-1]
 
