@@ -2,6 +2,9 @@ module github.com/fencelock/fencelock
 
 go 1.26.0
 
+// A package that ESLint needs has Go source.
+ignore ./client/js/test/node_modules
+
 require (
 	github.com/anishathalye/porcupine v1.3.1
 	github.com/creack/pty v1.1.24
