@@ -18,6 +18,6 @@ func checkSeparator(cmd *cobra.Command, flag, prefix string) error {
 	if prefix == "" || strings.ContainsAny(prefix[len(prefix)-1:], separators) {
 		return nil
 	}
-	return app.Usagef(cmd, "--%s %[2]s would also match names such as %[2]s2; end it with a slash, as in %[2]s/, or with one of : - _ .",
-		flag, output.Visible(prefix))
+	return app.Usagef(cmd, "--%s %[2]s would also match names such as %[2]s2; end it with a slash, as in %[2]s/, "+
+		"or with a colon, hyphen, underscore or dot", flag, output.Visible(prefix))
 }

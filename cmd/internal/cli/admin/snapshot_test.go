@@ -126,6 +126,11 @@ func TestSnapshotRestorePrintsTheOtherCommands(t *testing.T) {
 			t.Errorf("got %q, want it to contain %q", text, want)
 		}
 	}
+	for line := range strings.SplitSeq(text, "\n") {
+		if line != "" && !strings.HasPrefix(line, "  fencelock ") && !strings.ContainsAny(line[len(line)-1:], ".:") {
+			t.Errorf("got the line %q, want whole sentences, which a terminal wraps at its own width", line)
+		}
+	}
 
 	c.Run("snapshot", "restore", "s.db", "--data-dir", "m3").Want(t, app.ExitFailure, "not empty", "origin.db", "--data-dir")
 	c.Run("snapshot", "restore", "s.db", "--data-dir", "m4", "--token-floor", "1").Want(t, app.ExitFailure, "must be above")

@@ -195,7 +195,8 @@ is required.`,
 		},
 	}
 
-	cmd.Flags().StringVar(&prefix, "prefix", "", "purge all names with this prefix, which must end with a slash or one of : - _ .")
+	cmd.Flags().StringVar(&prefix, "prefix", "",
+		"purge all names with this prefix, which must end with a slash, colon, hyphen, underscore or dot")
 	cmd.Flags().BoolVar(&o.Force, "force", false, "also purge locks that are in use, removing their holders and waiters")
 	cmd.Flags().StringVar(&o.Break.Reason, "reason", "the lock was purged", "with --force, the reason shown to holders and in the history")
 	cmd.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
