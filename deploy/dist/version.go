@@ -8,7 +8,7 @@ import (
 
 // declarations lists the places that declare the version. In each file, the first match of the pattern counts.
 var declarations = []struct{ files, pattern string }{
-	{"CHANGELOG.md", `(?m)^## ([^\s,]+)`},
+	{"CHANGELOG.md", `(?m)^## (\d[^\s,]*)`},
 	{"internal/version/version.go", `const release = "(.+)"`},
 	{"client/python/pyproject.toml", `(?m)^version = "(.+)"`},
 	{"client/js/package.json", `"version": "(.+)"`},
