@@ -1,7 +1,11 @@
 package snapshot_test
 
 import (
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cluster/internal/staging"
@@ -66,5 +70,21 @@ func TestOriginIsKept(t *testing.T) {
 	}
 	if got := listDir(t, dir); got != "[origin.json]" {
 		t.Errorf("got %s, want only origin.json", got)
+	}
+}
+
+// Without that time, the members would let a job that runs at most once repeat its ticks.
+func TestOriginOfAnOlderRestoreHasItsTime(t *testing.T) {
+	dir, restored := t.TempDir(), time.Now().Add(-time.Hour)
+	older := staging.Origin{IncarnationID: "00112233445566778899aabbccddeeff", Snapshot: strings.Repeat("ab", 32), Floor: floor}
+	if err := staging.WriteOrigin(dir, older); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Chtimes(filepath.Join(dir, staging.OriginFile), restored, restored); err != nil {
+		t.Fatal(err)
+	}
+
+	if got := originOf(t, dir).RestoredAt; got != restored.Unix() {
+		t.Errorf("got the time %d, want %d", got, restored.Unix())
 	}
 }

@@ -31,7 +31,7 @@ type Origin struct {
 	Snapshot      string // SHA-256 of origin.db in hex; empty if there is no snapshot
 	Floor         int64  // all tokens are above it; 0 if there is none
 	Source        string // the file and the revision that were restored, for the log
-	RestoredAt    int64  // when the snapshot was restored, in Unix seconds; 0 if that is not known
+	RestoredAt    int64  // when the snapshot was restored, in Unix seconds; 0 if there is none
 }
 
 // origin is the JSON form of an Origin.
@@ -64,6 +64,14 @@ func ReadOrigin(dir string) (Origin, bool, error) {
 	}
 	if err != nil {
 		return Origin{}, false, fmt.Errorf("%s is damaged: %w; %s", path, err, startOver)
+	}
+
+	if o.Snapshot != "" && o.RestoredAt == 0 { // an older release's restore records no time, but it wrote this file
+		info, err := os.Stat(path)
+		if err != nil {
+			return Origin{}, false, fmt.Errorf("read origin: %w", err)
+		}
+		o.RestoredAt = info.ModTime().Unix()
 	}
 	return o, true, nil
 }
