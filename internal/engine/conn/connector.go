@@ -20,9 +20,9 @@ import (
 // and begun again, and the fleet never recovers. But if an attempt's packets have vanished, only a new attempt can succeed.
 //
 // So attempts are hedged, as requests are. One that has been silent for dialSilence goes on, and a second one starts beside
-// it. If both stay silent, the one that has come less far is replaced. As soon as one of them hears from the member, the other
-// is dropped, unless it has heard something too. A slow member spends next to nothing on an attempt that has been dropped; see
-// package trust.
+// it. If both stay silent, the one that has made less progress is replaced. As soon as one of them hears from the member, the
+// other is dropped, unless it has heard something too. A slow member spends next to nothing on an attempt that has been dropped;
+// see package trust.
 
 const (
 	// dialSilence is how long an attempt may hear nothing before the member counts as unreachable, and is dialed again.
@@ -40,13 +40,13 @@ type connector struct {
 	cc     balancer.ClientConn
 	shared *balancerConn
 
-	mu        sync.Mutex
-	addresses []resolver.Address
-	links     []*link      // one or two, and only one if it is connected; none before the first update and after Close
-	created   int          // how many links there have been for these addresses
-	silence   *time.Timer  // calls hedgeIfSilent; nil until the first attempt
-	backoff   wait.Backoff // paces the hedged attempts
-	patience  time.Duration
+	mu         sync.Mutex
+	addresses  []resolver.Address
+	links      []*link       // one or two, and only one if it is connected; none before the first update and after Close
+	created    int           // how many links there have been for these addresses
+	silence    *time.Timer   // calls hedgeIfSilent; nil until the first attempt
+	backoff    wait.Backoff  // paces the hedged attempts
+	hedgeDelay time.Duration // how long all attempts may be silent before another one starts
 }
 
 // link is one of gRPC's connections. It makes one attempt at a time, and pauses after each failure.
@@ -63,9 +63,9 @@ type link struct {
 type progress int
 
 const (
-	dialing progress = iota
-	accepted
-	heard
+	dialing  progress = iota // there is no TCP connection yet
+	accepted                 // there is one, but nothing has arrived on it
+	heard                    // the member has begun to answer the handshake
 )
 
 // progress returns how far the current attempt has come, and when it last advanced.
@@ -141,11 +141,11 @@ func (c *connector) update(l *link, s balancer.SubConnState) {
 	switch l.state {
 	case connectivity.Connecting:
 		l.began = time.Now()
-		c.patience = dialSilence + c.backoff.Next()
+		c.hedgeDelay = dialSilence + c.backoff.Next()
 		if c.created < len(c.addresses) {
-			c.patience = nextAddressDelay
+			c.hedgeDelay = nextAddressDelay
 		}
-		c.checkAfter(c.patience)
+		c.checkAfter(c.hedgeDelay)
 
 	case connectivity.Ready:
 		c.keepOnly(l)
@@ -199,7 +199,7 @@ func (c *connector) hedgeIfSilent() {
 		if best == nil || p > furthest || (p == furthest && l.began.Before(best.began)) {
 			best, furthest = l, p
 		}
-		left = max(left, c.patience-time.Since(at))
+		left = max(left, c.hedgeDelay-time.Since(at))
 	}
 	if best == nil {
 		return
@@ -210,7 +210,7 @@ func (c *connector) hedgeIfSilent() {
 	}
 
 	switch address := c.addresses[0].Addr; {
-	case c.created < len(c.addresses):
+	case c.created < len(c.addresses): // the endpoint is not unreachable until all its addresses have been tried
 	case furthest == dialing:
 		c.fail(fmt.Errorf("transport: %sdial tcp %s: i/o timeout", dialPrefix, address))
 	default:
@@ -223,7 +223,7 @@ func (c *connector) hedgeIfSilent() {
 	}
 }
 
-// dropUnheard drops the other link, now that l has heard from the member, unless that one has too.
+// dropUnheard is called when l first hears from the member. It drops the other link, unless that has heard something too.
 func (c *connector) dropUnheard(l *link) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -234,7 +234,7 @@ func (c *connector) dropUnheard(l *link) {
 	}
 	if len(c.links) > 1 && slices.Contains(c.links, l) && !slices.ContainsFunc(c.links, alsoHeard) {
 		c.keepOnly(l)
-		c.checkAfter(c.patience)
+		c.checkAfter(c.hedgeDelay)
 	}
 }
 

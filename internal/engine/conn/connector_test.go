@@ -84,6 +84,27 @@ func TestSilentMemberIsDialedAgainSoon(t *testing.T) {
 	}
 }
 
+func TestDialsOfASilentMemberSlowDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var last, longest atomic.Int64 // nanoseconds
+		began := time.Now()
+		n := &fakeNetwork{beforeDial: func(ctx context.Context) error {
+			now := int64(time.Since(began))
+			longest.Store(max(longest.Load(), now-last.Swap(now)))
+			if time.Since(began) < 90*time.Second {
+				<-ctx.Done()
+			}
+			return ctx.Err()
+		}}
+		n.start(t, 1)
+
+		require.NoError(t, n.request(t, 0))
+		if got, want := time.Duration(longest.Load()), dialSilence+maxDialPause/2; got < want || got > maxDialGap {
+			t.Errorf("got at most %v between two dials, want %v to %v", got, want, maxDialGap)
+		}
+	})
+}
+
 // An attempt that has reached the member is kept, rather than an older one whose packets have vanished.
 func TestAttemptThatHasComeFurtherIsKept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
