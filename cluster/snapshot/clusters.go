@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"os"
 	"runtime/debug"
@@ -15,12 +14,12 @@ import (
 )
 
 // LastOfOtherClusters returns those of the older files that are the last snapshot of a cluster other than that of
-// the snapshot current. Both lists are sorted from the oldest to the newest. A restored cluster is another cluster.
+// the snapshot current. Both older and the result are sorted from oldest to newest. A restored cluster is another cluster.
 //
-// A damaged file is no cluster's last snapshot. Files that cannot be read, as for lack of permission, count as the
-// snapshots of one more cluster.
+// A damaged file never counts as a cluster's last snapshot. Files that cannot be read, for example for lack of permission,
+// count as the snapshots of one more cluster.
 //
-// A snapshot does not have its cluster's ID. But it lists every member that the cluster has ever had, and the IDs of
+// A snapshot does not contain its cluster's ID. But it lists every member that the cluster has ever had, and the IDs of
 // the first members are derived from random numbers. So two snapshots are of one cluster if they share a member.
 func LastOfOtherClusters(ctx context.Context, current string, older []string) ([]string, error) {
 	seen, err := memberIDs(current)
@@ -31,19 +30,19 @@ func LastOfOtherClusters(ctx context.Context, current string, older []string) ([
 	var last []string
 	for _, path := range slices.Backward(older) {
 		ids, err := memberIDs(path)
-		if err == nil && !overlap(seen, ids) {
-			_, _, err = checkSum(ctx, path)
+		if err != nil {
+			ids = map[string]bool{"unreadable": true}
 		}
+		if overlap(seen, ids) {
+			continue
+		}
+
+		// Only the checksum shows damage. An intact database can fail to open too, as when another program has locked it.
+		_, _, err = checkSum(ctx, path)
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
-
-		if _, unreadable := errors.AsType[*fs.PathError](err); unreadable {
-			ids = map[string]bool{"unreadable": true}
-		} else if err != nil {
-			continue
-		}
-		if !overlap(seen, ids) {
+		if !errors.Is(err, ErrDamaged) {
 			last = append(last, path)
 			maps.Copy(seen, ids)
 		}
