@@ -109,10 +109,10 @@ func TestReadsAreBounded(t *testing.T) {
 	}
 }
 
-// Without users, everybody is root. A queue that is too large to read can still be joined and purged.
+// Root can still join and purge a queue that is too large to read. Without users, everybody is root.
 func TestOversizedQueue(t *testing.T) {
-	m := startMember(t)
-	const queue = "fencelock/lock/a/@/"
+	m := startMember(t).withUsers()
+	const queue = "ann/lock/a/@/"
 	mib := strings.Repeat("x", 1<<20)
 	for i := range 65 {
 		_, err := m.kv().Put(m.root, fmt.Sprint(queue, i), mib)
@@ -125,9 +125,12 @@ func TestOversizedQueue(t *testing.T) {
 	_, err = m.kv().Txn(m.root).Then(clientv3.OpGet(queue, all)).Commit()
 	m.wantErr("the same in a transaction", err, rpctypes.ErrRequestTooLarge)
 
-	_, err = m.kv().Txn(m.root).Then(clientv3.OpPut(queue+"new", ""), clientv3.OpGet(queue, clientv3.WithLastCreate()...)).Commit()
-	m.wantErr("a new claim", err, nil)
+	enqueue := []clientv3.Op{clientv3.OpPut(queue+"new", ""), clientv3.OpGet(queue, clientv3.WithLastCreate()...)}
+	_, err = m.kv().Txn(m.ann).Then(enqueue...).Commit()
+	m.wantErr("a user's new claim", err, rpctypes.ErrRequestTooLarge)
+	_, err = m.kv().Txn(m.root).Then(enqueue...).Commit()
+	m.wantErr("root's new claim", err, nil)
 	noNewClaim := clientv3.Compare(clientv3.CreateRevision(queue), "<", int64(math.MaxInt64)).WithPrefix()
-	_, err = m.kv().Txn(m.root).If(noNewClaim).Then(clientv3.OpDelete(queue, all), clientv3.OpDelete("fencelock/kv/a/@/", all)).Commit()
+	_, err = m.kv().Txn(m.root).If(noNewClaim).Then(clientv3.OpDelete(queue, all), clientv3.OpDelete("ann/kv/a/@/", all)).Commit()
 	m.wantErr("a purge", err, nil)
 }
