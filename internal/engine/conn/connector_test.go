@@ -193,3 +193,48 @@ func TestNextAddressIsTriedSoon(t *testing.T) {
 		}
 	})
 }
+
+// stallingConn delivers its first byte at once, and the rest after a delay, like a TLS handshake with a slow last step.
+type stallingConn struct {
+	net.Conn
+	delay time.Duration
+	reads int
+}
+
+func (c *stallingConn) Read(b []byte) (int, error) {
+	c.reads++
+	switch c.reads {
+	case 1:
+		b = b[:1]
+	case 2:
+		time.Sleep(c.delay)
+	}
+	return c.Conn.Read(b)
+}
+
+// If the first answer to each new attempt ended the older one, no handshake would ever finish.
+func TestHandshakeThatStallsHalfwayIsKept(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const delay = 30 * time.Second
+		listener := bufconn.Listen(1 << 16)
+		server := grpc.NewServer()
+		go server.Serve(listener)
+		defer time.Sleep(delay) // for the attempts that were dropped
+		defer server.Stop()
+
+		dial := func(ctx context.Context, _ string) (net.Conn, error) {
+			conn, err := listener.DialContext(ctx)
+			return &stallingConn{Conn: conn, delay: delay}, err
+		}
+		options := append(new(Conn).dialOptions(), grpc.WithContextDialer(dial), grpc.WithTransportCredentials(insecure.NewCredentials()))
+		cc := require.Must(grpc.NewClient("passthrough:///member", options...))(t)
+		defer cc.Close()
+
+		cc.Connect()
+		time.Sleep(delay)
+		synctest.Wait()
+		if got := cc.GetState(); got != connectivity.Ready {
+			t.Errorf("got %v when the first handshake was due to end, want READY", got)
+		}
+	})
+}
