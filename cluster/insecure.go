@@ -13,7 +13,7 @@ import (
 // of any other cluster starts, and logs a warning. The metrics port is left out: it serves no locks or records.
 
 // exposure says what this member would leave open to other hosts if it founded a cluster, and how to close it.
-// It returns "" if that is nothing, or if Config.Insecure allows it.
+// It returns "" if nothing would be open, or if Config.Insecure allows it.
 func (m *Member) exposure() string {
 	if m.cfg.Insecure {
 		return ""

@@ -18,9 +18,9 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// MaxRead is how many bytes of keys and values one request may make a member read, even if it comes from root.
-// etcd has no such limit: it builds each answer in memory, and a transaction may ask for the same value
-// thousands of times.
+// MaxRead is how many bytes of keys and values one request may make a member read. It applies to root too, with the
+// exception described at exemptForRoot. etcd has no such limit: it builds each answer in memory, and a transaction may ask
+// for the same value thousands of times.
 const MaxRead = 64 << 20
 
 const (
