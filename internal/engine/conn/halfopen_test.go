@@ -129,6 +129,24 @@ func (n *fakeNetwork) renew(t *testing.T) error {
 	return err
 }
 
+// A supervised command is stopped before its session's deadline, so the renewal must be answered by then.
+func TestHalfOpenConnectionsAreReplacedBeforeTheGrace(t *testing.T) {
+	for _, grace := range []time.Duration{3 * time.Second, 5 * time.Second} { // the default, and the most at that TTL
+		synctest.Test(t, func(t *testing.T) {
+			n := newFakeNetwork(t, 3)
+			n.conn.SetGrace(grace)
+			time.Sleep(time.Millisecond)
+			n.forgotten.Store(n.dials.Load())
+
+			began := time.Now()
+			err := n.renew(t)
+			if took := time.Since(began); err != nil || took >= renewalTime-grace {
+				t.Errorf("grace of %v: got %v after %v, want an answer within %v", grace, err, took, renewalTime-grace)
+			}
+		})
+	}
+}
+
 // When gRPC gives up on a connection depends on how long it has been idle. The renewal must succeed in every case.
 func TestRenewalReplacesHalfOpenConnections(t *testing.T) {
 	for _, c := range []struct {
