@@ -8,6 +8,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/cluster/internal/staging"
 	"github.com/fencelock/fencelock/cluster/snapshot"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -96,6 +97,32 @@ func TestRefusedMembersStartWithTLS(t *testing.T) {
 		configs[i].PeerTLS = peerFiles(dir)
 	}
 	mustStartAll(t, configs...)
+}
+
+// A member that refuses because of a peer goes on answering for a moment. If that peer is corrected and restarted
+// meanwhile, it decides on a cluster with this member's directory, which must therefore stay the same incarnation.
+func TestRefusalForPeerKeepsIncarnation(t *testing.T) {
+	t.Parallel()
+	configs := clustertest.Configs(t, clustertest.Config{})
+	openClientPort(&configs[2])
+	incarnation := func() string {
+		origin, found, err := staging.ReadOrigin(configs[0].DataDir)
+		if err != nil || !found {
+			t.Fatalf("read the origin: found %v, error %v", found, err)
+		}
+		return origin.IncarnationID
+	}
+
+	for i, o := range startAll(t, configs...) {
+		wantError(t, configs[i].Name, o.err, cluster.ErrInsecure)
+	}
+	announced := incarnation()
+
+	alone := edited(configs[0], func(cfg *cluster.Config) { cfg.StartTimeout = 200 * time.Millisecond })
+	wantError(t, "without its peers", mustFailStart(t, t.Context(), alone), nil, "have not answered")
+	if got := incarnation(); got != announced {
+		t.Errorf("the incarnation is %s, but the peers were told %s", got, announced)
+	}
 }
 
 // Only the founding needs Insecure.
