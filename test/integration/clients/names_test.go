@@ -36,7 +36,7 @@ func singleNames() map[string][]string {
 		validName: {
 			"names/ two  words+1 ", "names/%", "names/%2F%2e", "names/?a=b&c;d", `names/\"{}`, "names/.../.a/@a/a@/@Seal",
 			"names/é🔒\u00a0\u2028\ufeff\ufffd", "names/[objects]/at 0x/GMT+1", "names/Etc GMT+1",
-			"names/[object storage]", "names/meet at 0x10",
+			"names/[object storage]", "names/meet at 0x10", "names/null.example/undefined.txt/None.txt",
 			"names/null-island/not-null/is_null/nullable", "names/undefined-behavior/x-NaN/NaNo", "names/None-such/allowNone/none",
 			"names/jane.Doe@abc.example/j.Doe@db-1.example/ann@cafe12", "names/Api@1a2b3c4/app@sha256:1b6d3586", "names/Optionals",
 			strings.Repeat("n", 255), strings.Repeat("é", 126) + "/nn", strings.Repeat("🔒", 63) + "nnn",
@@ -56,6 +56,7 @@ func printedNames() map[string][]string {
 	return map[string][]string{
 		"names/None":                        python,
 		"names/account-None/x":              python,
+		"names/account.None":                python,
 		"names/<Account object at 0x7f3a>":  python,
 		"names/<built-in function id>":      python,
 		"names/undefined":                   javaScript,
@@ -67,6 +68,7 @@ func printedNames() map[string][]string {
 		"names/00:00:00 GMT-0500 (EST)":     javaScript,
 		"names/null":                        {"JavaScript", "Java"},
 		"names/account_null/x":              {"JavaScript", "Java"},
+		"names/account.null":                {"JavaScript", "Java"},
 		"names/com.example.Account@1b6d358": java,
 		"names/Bank$Account@1b6d3586-daily": java,
 		"names/[B@1b6d3586":                 java,
