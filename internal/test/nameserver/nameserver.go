@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"golang.org/x/net/dns/dnsmessage"
@@ -39,6 +40,19 @@ type query struct {
 	from    net.Addr
 }
 
+// current is the Server that gets the process's queries, or nil for the system's name servers.
+var current atomic.Pointer[Server]
+
+// Every dial reads net.DefaultResolver, also in goroutines that outlive their test. So it can only be set before the first test.
+func init() {
+	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
+		if s := current.Load(); s != nil {
+			network, address = "udp", s.conn.LocalAddr().String()
+		}
+		return new(net.Dialer).DialContext(ctx, network, address)
+	}}
+}
+
 // Start makes a new Server the resolver of the whole process until the test ends. So the test must not be parallel.
 func Start(t *testing.T) *Server {
 	conn := require.Must(new(net.ListenConfig).ListenPacket(t.Context(), "udp", "127.0.0.1:0"))(t)
@@ -46,13 +60,10 @@ func Start(t *testing.T) *Server {
 	var serving sync.WaitGroup
 	serving.Go(s.serve)
 
-	previous := net.DefaultResolver
-	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "udp", conn.LocalAddr().String())
-	}}
+	current.Store(s)
 	t.Cleanup(func() {
 		s.SetMode(Fail) // ends the lookups that hang
-		net.DefaultResolver = previous
+		current.Store(nil)
 		_ = conn.Close()
 		serving.Wait()
 	})
