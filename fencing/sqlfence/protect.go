@@ -32,6 +32,11 @@ type Protection struct {
 	// FreeDeletes lets rows be deleted without their locks, like the flag --free-deletes that a refusal
 	// names. Where inserts need no lock, a delete followed by an insert, or REPLACE, then skips the fence.
 	FreeDeletes bool
+
+	// FreeInserts makes inserts without a lock as fast as they are in an unprotected table, like the flag
+	// --free-inserts. The lock's holder then does not learn of them, so its upsert can overwrite one. It
+	// has no effect where inserts need the lock.
+	FreeInserts bool
 }
 
 // Unfenced is the SQL state of a write that the triggers of [Fence.Protect] refuse.
@@ -86,8 +91,7 @@ func (f *Fence) ProtectSQL(p Protection) ([]string, error) {
 	}
 	switch f.config.Dialect {
 	case PostgreSQL:
-		call := f.localize("SELECT fencelock.protect('%s', '%s', '%s', %s, %t)")
-		return []string{fmt.Sprintf(call, PostgreSQL.quote(p.Table), p.Guard, p.Column, postgresArray(p.Only), p.FreeDeletes)}, nil
+		return f.postgresProtection(p), nil
 	case MySQL:
 		return mysqlProtection(p)
 	default:
@@ -95,25 +99,32 @@ func (f *Fence) ProtectSQL(p Protection) ([]string, error) {
 	}
 }
 
-// Unprotect removes the triggers.
+// Unprotect removes a table's protection. It does nothing if the table has none.
 func (f *Fence) Unprotect(ctx context.Context, db DB, table string) error {
-	if err := checkTable(table); err != nil {
+	statements, err := f.UnprotectSQL(table)
+	if err != nil {
 		return fmt.Errorf("unprotect: %w", err)
 	}
 
-	var statements []string
-	for _, write := range writes {
-		trigger := f.config.Dialect.quote(triggerName(table, write.event))
-		if f.config.Dialect == PostgreSQL {
-			trigger = "fencelock_" + strings.ToLower(write.event) + " ON " + PostgreSQL.quote(table)
-		}
-		statements = append(statements, "DROP TRIGGER IF EXISTS "+trigger)
-	}
-
 	if err := f.withSchemaLock(ctx, db, func(tx *sql.Tx) error { return execute(ctx, tx, statements...) }); err != nil {
-		return fmt.Errorf("unprotect %s: %w", table, err)
+		return fmt.Errorf("unprotect %s: %w", table, suggestInstall(err))
 	}
 	return nil
+}
+
+// UnprotectSQL returns the statements that [Fence.Unprotect] runs, for a migration tool.
+func (f *Fence) UnprotectSQL(table string) ([]string, error) {
+	if err := checkTable(table); err != nil {
+		return nil, err
+	}
+	switch f.config.Dialect {
+	case PostgreSQL:
+		return f.postgresUnprotection(table), nil
+	case MySQL:
+		return mysqlUnprotection(table), nil
+	default:
+		return sqliteUnprotection(table), nil
+	}
 }
 
 func (p Protection) validate() error {

@@ -132,3 +132,12 @@ func mysqlLock(p Protection, row string) string {
 	}
 	return "CONCAT(" + guard + ", CONVERT(" + row + "." + MySQL.quoteName(p.Column) + " USING utf8mb4))"
 }
+
+// mysqlUnprotection returns the statements that remove a table's protection.
+func mysqlUnprotection(table string) []string {
+	var statements []string
+	for _, write := range writes {
+		statements = append(statements, "DROP TRIGGER IF EXISTS "+MySQL.quote(triggerName(table, write.event)))
+	}
+	return statements
+}

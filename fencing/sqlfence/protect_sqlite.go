@@ -79,3 +79,12 @@ func sqliteLock(p Protection, row string) string {
 	}
 	return "'" + p.Guard + "' || CAST(" + row + "." + SQLite.quoteName(p.Column) + " AS TEXT)"
 }
+
+// sqliteUnprotection returns the statements that remove a table's protection.
+func sqliteUnprotection(table string) []string {
+	var statements []string
+	for _, write := range writes {
+		statements = append(statements, "DROP TRIGGER IF EXISTS "+SQLite.quote(triggerName(table, write.event)))
+	}
+	return statements
+}

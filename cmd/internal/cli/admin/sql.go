@@ -26,7 +26,7 @@ const schemaVariable = "FENCELOCK_SQL_SCHEMA"
 // NewSQLCommand returns "fencelock sql".
 func NewSQLCommand(a *app.App) *cobra.Command {
 	var protection sqlfence.Protection
-	var schema, prefix string
+	var schema, prefix, unprotected string
 	var roles, bypassRoles []string
 	var allowEmpty bool
 	cmd := &cobra.Command{
@@ -93,13 +93,17 @@ schema, its table is called fencelock_fence.
 			}
 
 			prune := cmd.Flags().Changed("prune")
-			protect := slices.ContainsFunc([]string{"protect", "guard", "column", "only", "free-deletes"}, cmd.Flags().Changed)
+			unprotect := cmd.Flags().Changed("unprotect")
+			protect := slices.ContainsFunc([]string{"protect", "guard", "column", "only", "free-deletes", "free-inserts"},
+				cmd.Flags().Changed)
 			statements, err := fence.InstallSQL(grants...)
 			switch {
 			case err != nil:
 				return app.Usagef(cmd, "%v", err)
-			case prune && (protect || len(grants) > 0):
-				return app.Usagef(cmd, "--prune installs nothing, so it cannot be used with --protect, --grant or --grant-bypass")
+			case prune && (protect || unprotect || len(grants) > 0):
+				return app.Usagef(cmd, "--prune installs nothing, so it cannot be used with --protect, --unprotect, --grant or --grant-bypass")
+			case protect && unprotect:
+				return app.Usagef(cmd, "--unprotect cannot be used with --protect or its options")
 			case prune:
 				return printPrune(a, cmd, dialect, fence, prefix, allowEmpty)
 			case protect:
@@ -108,6 +112,12 @@ schema, its table is called fencelock_fence.
 					return app.Usagef(cmd, "want --protect TABLE with --guard, --column or both: %v", err)
 				}
 				statements = append(statements, triggers...)
+			case unprotect:
+				removal, err := fence.UnprotectSQL(unprotected)
+				if err != nil {
+					return app.Usagef(cmd, "--unprotect: %v", err)
+				}
+				statements = append(statements, removal...)
 			}
 
 			cfg, err := a.LoadConfig(cmd)
@@ -129,6 +139,8 @@ schema, its table is called fencelock_fence.
 	flags.StringVar(&protection.Column, "column", "", "the `COLUMN` that contains the rest of the lock's name")
 	flags.StringSliceVar(&protection.Only, "only", nil, "protect only these `COLUMNS` against updates, separated by commas")
 	flags.BoolVar(&protection.FreeDeletes, "free-deletes", false, "let deletes skip the fence, and so REPLACE, or a delete and an insert")
+	flags.BoolVar(&protection.FreeInserts, "free-inserts", false, "make inserts faster, but let a holder's upsert overwrite one")
+	flags.StringVar(&unprotected, "unprotect", "", "remove the protection of `TABLE`")
 	flags.StringVar(&prefix, "prune", "", "print the statement that deletes the rows of unused locks under `PREFIX`")
 	flags.BoolVar(&allowEmpty, "allow-empty", false, "with --prune, accept a prefix under which nobody holds a lock")
 	return cmd
