@@ -4,6 +4,7 @@
 //     while clients of both versions take locks (upgrade_test.go).
 //   - What the last release has stored opens whole, and former holders are still refused: its data directories, history and
 //     snapshots (store_test.go), and its fences in SQL, Redis, files and S3 (fences_test.go).
+//   - Its programs can restart beside today's, although each installs its own version of the SQL fence (restarts_test.go).
 //   - Its examples and the programs of its guides work with today's libraries and members (programs_test.go).
 //
 // The last release is the newest tag v* before HEAD, or commit 19a61f08 until there is one. The tests build it from Git,

@@ -4,7 +4,7 @@
 //	fence KIND PLACE NAME read|write|delete TOKEN
 //
 // PLACE is a database's address or a file's path, and the data is guarded by the lock "accounts/NAME". A write takes the
-// data from standard input. The program prints the outcome: "ok", "missing", "stale below TOKEN", or the data, quoted.
+// data from standard input. The program prints the outcome: "ok", "missing", "stale", "stale below TOKEN", or the data, quoted.
 package main
 
 import (
@@ -32,6 +32,8 @@ func main() {
 	outcome, err := run(context.Background(), os.Args[1], os.Args[2], os.Args[3], os.Args[4], os.Args[5:])
 	if stale, ok := errors.AsType[*fencing.StaleError](err); ok {
 		outcome = "stale below " + stale.Highest.String()
+	} else if errors.Is(err, fencing.ErrStale) {
+		outcome = "stale"
 	} else if err != nil {
 		log.Fatal(err)
 	}
