@@ -143,7 +143,7 @@ func (f *Fence) translate(ctx context.Context, tx querier, seq fencing.Sequencer
 	return fmt.Errorf("pass the fence of %q: %w", seq.Lock, suggestInstall(err))
 }
 
-var errCrossed = fmt.Errorf("%w: another holder, or a transaction that bypassed the fence, may have written since an earlier "+
+var errCrossed = fmt.Errorf("%w: another holder, a bypass or an insert without the lock may have written since an earlier "+
 	"transaction of this holder; take the lock again and redo the work from a fresh read", fencing.ErrStale)
 
 var errLost = fmt.Errorf("%w: a committed transaction of this holder is gone, as after a failover or a restore; "+

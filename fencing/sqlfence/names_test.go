@@ -92,8 +92,8 @@ func TestTablesDoNotShareTriggers(t *testing.T) {
 				own[quoted] = true
 			}
 		}
-		if len(own) != 3 {
-			t.Fatalf("%q: got the triggers %v, want three with names of up to 63 bytes", table, own)
+		if len(own) != 5 {
+			t.Fatalf("%q: got the triggers %v, want five with names of up to 63 bytes", table, own)
 		}
 	}
 }

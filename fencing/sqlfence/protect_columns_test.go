@@ -5,7 +5,6 @@ package sqlfence_test
 import (
 	"errors"
 	"fmt"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -130,56 +129,6 @@ func TestInsertIsFreeUnderThePrimaryKey(t *testing.T) {
 			b.wantAdmitted(b.do(33, "INSERT INTO bookings VALUES (1, 42)"))
 			b.exec(b, "DROP TABLE bookings")
 		}
-	})
-}
-
-// A lock does not keep others from creating its row. These are the loss and the cures that docs/guides/sql.md
-// describes under "Inserts".
-func TestUpsertAfterAnUnlockedInsert(t *testing.T) {
-	const (
-		read     = "SELECT balance FROM accounts WHERE id = 42"
-		unlocked = "INSERT INTO accounts (id, balance) VALUES (42, 100)"
-		insert   = "INSERT INTO accounts (id, balance) VALUES (42, 10)"
-	)
-	eachBank(t, func(b *bank) {
-		upsert := insert + " ON CONFLICT (id) DO UPDATE SET balance = 10"
-		if b.dialect == sqlfence.MySQL {
-			upsert = insert + " ON DUPLICATE KEY UPDATE balance = 10"
-		}
-
-		// race lets the holder find no row, sends the unlocked insert, and then lets the holder write.
-		race := func(column, write string) (unlockedErr, holderErr error) {
-			b.exec(b, "DROP TABLE accounts",
-				"CREATE TABLE accounts (id INT PRIMARY KEY, balance INT, lock_id int GENERATED ALWAYS AS (id) STORED)")
-			p := balances()
-			p.Column = column
-			b.protect(p)
-
-			b.wantAdmitted(b.do(33, read))
-			unlockedErr = b.unfenced(unlocked)
-			return unlockedErr, b.do(33, write)
-		}
-		wantBalance := func(what, want string) {
-			b.Helper()
-			if got := b.value(b, "SELECT balance"); got != want {
-				b.Errorf("%s: got the balance %s, want %s", what, got, want)
-			}
-		}
-
-		b.wantAdmitted(errors.Join(race("id", upsert)))
-		wantBalance("an upsert", "10")
-
-		unlockedErr, holderErr := race("id", insert)
-		b.wantAdmitted(unlockedErr)
-		if !regexp.MustCompile(`(?i)duplicate|unique`).MatchString(fmt.Sprint(holderErr)) {
-			b.Errorf("a plain insert: got %v, want a duplicate key", holderErr)
-		}
-		wantBalance("a plain insert", "100")
-
-		unlockedErr, holderErr = race("lock_id", upsert)
-		wantRefusal(b, unlockedErr, "needs the lock accounts/")
-		b.wantAdmitted(holderErr)
-		wantBalance("a copy of the key", "10")
 	})
 }
 

@@ -7,59 +7,102 @@ import (
 
 // sqliteProtection returns the statements that protect a table. The savepoint makes them one
 // change, whether or not a transaction is open.
+//
+// Besides a trigger for each kind of write, the table gets one that tells holders about inserts, and the table of
+// fences gets one that notices if the others are gone.
 func sqliteProtection(p Protection) ([]string, error) {
 	if strings.Contains(p.Table, ".") {
 		return nil, unsupported("triggers of SQLite reach no other database file: name the table without a schema")
 	}
 
 	statements := []string{
-		"SELECT 1 FROM fencelock_fence, (" + p.selectColumns(SQLite) + ")", // SQLite does not check the names in a trigger
+		"SELECT 1 FROM fencelock_protected, (" + p.selectColumns(SQLite) + ")", // SQLite does not check the names in a trigger
 		"SAVEPOINT fencelock_protect",
+		fmt.Sprintf(sqliteRegister, p.Table, p.Column),
 	}
+	statements = append(statements, sqliteDropTriggers(p.Table)...)
+
 	lock := p.Guard // before version 3.47, the text of an error cannot depend on the row
 	if p.Column != "" {
 		lock += "<" + p.Column + ">"
 	}
 
 	for _, write := range writes {
-		trigger := SQLite.quote(triggerName(p.Table, write.event))
-		statements = append(statements, "DROP TRIGGER IF EXISTS "+trigger)
 		if write.event == "DELETE" && p.FreeDeletes {
 			continue
 		}
 
 		var unfenced []string
 		for _, row := range write.rows {
-			unfenced = append(unfenced, "NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = "+sqliteLock(p, row)+" AND entered)")
+			unfenced = append(unfenced, sqliteNotEntered(p, row))
 		}
+		trigger := SQLite.quote(triggerName(p.Table, write.event))
 		fill := strings.NewReplacer("@trigger", trigger, "@event", write.event, "@table", SQLite.quote(p.Table), "@name", p.Table,
 			"@lock", lock, "@hint", write.hint, "@needed", sqliteNeedsLock(p, write.event),
 			"@unfenced", strings.Join(unfenced, "\n        OR "))
 		statements = append(statements, fill.Replace(sqliteTrigger))
 	}
-	return append(statements, "RELEASE fencelock_protect"), nil
+
+	if p.Column != "" && !p.FreeInserts {
+		statements = append(statements, fmt.Sprintf(sqliteRetire, SQLite.quote(triggerName(p.Table, "retire")), SQLite.quote(p.Table),
+			sqliteNotEntered(p, "NEW"), sqliteLock(p, "NEW"), p.Table))
+	}
+	return append(statements, sqliteWatch(p), "RELEASE fencelock_protect"), nil
 }
+
+// sqliteRegister is a format string that takes a table and the column that has the name of its lock.
+const sqliteRegister = `INSERT INTO fencelock_protected
+SELECT '%[1]s', count(*) = 1 AND max(name) = '%[2]s' COLLATE NOCASE, 0 FROM pragma_table_info('%[1]s') WHERE pk
+ON CONFLICT (name) DO UPDATE SET by_key = excluded.by_key`
 
 // sqliteTrigger checks whether the fence is entered. SQLite has one writer at a time, and fencelock_leave
 // comes before the commit, so a writer that finds the fence entered must have entered it itself.
-//
-// REPLACE removes rows, whatever their lock, and runs their triggers only if
-// recursive_triggers is on.
 const sqliteTrigger = `CREATE TRIGGER @trigger AFTER @event ON @table
 BEGIN
-    SELECT RAISE(ABORT, 'fencelock: @event of @name is refused: a protected table needs PRAGMA recursive_triggers = on')
-    WHERE NOT (SELECT recursive_triggers FROM pragma_recursive_triggers);
+    INSERT INTO fencelock_probe VALUES (0);
     SELECT RAISE(ABORT, 'fencelock: @event of @name is refused: it needs the lock @lock, ` + inABlock + `@hint')
     WHERE (@needed)
     AND (@unfenced);
 END`
 
+// sqliteRetire is a format string that takes the trigger, the table, the condition that an insert has no lock, the lock's
+// name and the table's name. The new stem retires the token at the fence. The new counts spoil the receipts of passes
+// that were rolled back, whether or not the lock has a row.
+const sqliteRetire = `CREATE TRIGGER %s AFTER INSERT ON %s
+WHEN %s
+BEGIN
+    UPDATE fencelock_fence SET stem = 'retired', passes = passes + 1 WHERE guard = %s;
+    UPDATE fencelock_protected SET inserts = inserts + 1 WHERE name = '%s';
+END`
+
+// sqliteWatch returns the trigger that refuses to pass the fence of a table's lock if the table exists, but has none of
+// its triggers. It is on the table of fences, so it outlasts a migration that rebuilds the protected table.
+func sqliteWatch(p Protection) string {
+	guardsTable := "NEW.guard = '" + p.Guard + "'"
+	if p.Column != "" {
+		guardsTable = fmt.Sprintf("substr(NEW.guard, 1, length('%[1]s')) = '%[1]s'", p.Guard)
+	}
+
+	const format = `CREATE TRIGGER %s BEFORE INSERT ON fencelock_fence
+WHEN %s
+BEGIN
+    SELECT RAISE(ABORT, 'fencelock FL007: %[3]s has lost its triggers. Run fencelock sql sqlite --protect %[3]s again, or --unprotect it.')
+    WHERE (SELECT max(type = 'table') AND NOT max(type = 'trigger' AND name GLOB 'fencelock_*')
+        FROM sqlite_master WHERE tbl_name = '%[3]s' COLLATE NOCASE);
+END`
+	return fmt.Sprintf(format, SQLite.quote(triggerName(p.Table, "watch")), guardsTable, p.Table)
+}
+
+// sqliteNotEntered returns the condition that the writer has not entered the fence of a row's lock.
+func sqliteNotEntered(p Protection, row string) string {
+	return "NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = " + sqliteLock(p, row) + " AND entered)"
+}
+
 // sqliteNeedsLock returns the condition under which a write needs the lock.
 func sqliteNeedsLock(p Protection, event string) string {
 	switch {
 	case event == "INSERT" && p.Column != "":
-		const format = "NOT (SELECT count(*) = 1 AND max(name) = '%s' COLLATE NOCASE FROM pragma_table_info('%s') WHERE pk)"
-		return fmt.Sprintf(format, p.Column, p.Table)
+		return "NOT EXISTS (SELECT 1 FROM fencelock_protected WHERE name = '" + p.Table + "' AND by_key)"
 	case event == "UPDATE" && len(p.Only) > 0:
 		// The column's own collation may ignore case, and 1 equals 1.0.
 		const format = "OLD.%[1]s IS NOT NEW.%[1]s COLLATE BINARY OR typeof(OLD.%[1]s) <> typeof(NEW.%[1]s)"
@@ -82,9 +125,14 @@ func sqliteLock(p Protection, row string) string {
 
 // sqliteUnprotection returns the statements that remove a table's protection.
 func sqliteUnprotection(table string) []string {
+	return append(sqliteDropTriggers(table), "DELETE FROM fencelock_protected WHERE name = '"+table+"'")
+}
+
+// sqliteDropTriggers returns the statements that drop all the triggers that sqliteProtection can create.
+func sqliteDropTriggers(table string) []string {
 	var statements []string
-	for _, write := range writes {
-		statements = append(statements, "DROP TRIGGER IF EXISTS "+SQLite.quote(triggerName(table, write.event)))
+	for _, purpose := range []string{"watch", "retire", "insert", "update", "delete"} {
+		statements = append(statements, "DROP TRIGGER IF EXISTS "+SQLite.quote(triggerName(table, purpose)))
 	}
 	return statements
 }

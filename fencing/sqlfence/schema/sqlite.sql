@@ -25,6 +25,38 @@ CREATE TABLE IF NOT EXISTS fencelock_floor (
     token INTEGER NOT NULL CHECK (typeof(token) = 'integer' AND token > 0)
 ) WITHOUT ROWID;
 
+-- One row for each protected table. Its triggers cannot ask for its primary key, because PRAGMA trusted_schema = off, as in
+-- the sqlite3 shell, forbids pragmas there.
+CREATE TABLE IF NOT EXISTS fencelock_protected (
+    name TEXT NOT NULL PRIMARY KEY COLLATE NOCASE,
+    by_key INTEGER NOT NULL, -- the lock's name comes from the whole primary key, so inserts need no lock
+    inserts INTEGER NOT NULL -- how many rows have been inserted without their locks
+) WITHOUT ROWID;
+
+-- An insert into this table adds no row, and fails unless recursive_triggers is on. Protected tables need that setting,
+-- because REPLACE otherwise deletes rows without running their triggers.
+CREATE TABLE IF NOT EXISTS fencelock_probe (depth INTEGER NOT NULL PRIMARY KEY) WITHOUT ROWID;
+
+-- This drops each new row. It can drop the one that it has inserted itself only if triggers are recursive.
+CREATE TRIGGER IF NOT EXISTS fencelock_probe_recurse BEFORE INSERT ON fencelock_probe
+BEGIN
+    INSERT INTO fencelock_probe SELECT 1 WHERE NEW.depth = 0;
+    SELECT RAISE(IGNORE);
+END;
+
+CREATE TRIGGER IF NOT EXISTS fencelock_probe_refuse AFTER INSERT ON fencelock_probe
+BEGIN
+    SELECT RAISE(ABORT, 'fencelock: this write is refused: a protected table needs PRAGMA recursive_triggers = on');
+END;
+
+-- An insert without the lock retires the token at the lock's fence, because its holder may have seen that the row was missing.
+-- Every pass begins as an insert, so it runs this trigger even if the lock has a row.
+CREATE TRIGGER IF NOT EXISTS fencelock_refuse_retired BEFORE INSERT ON fencelock_fence
+BEGIN
+    SELECT RAISE(ABORT, 'fencelock FL006: a row of this lock was inserted without it. Take the lock again, and read afresh.')
+    FROM fencelock_fence WHERE guard = NEW.guard AND token = NEW.token AND stem = 'retired';
+END;
+
 -- SQLite has no procedures. An insert into one of these views stands for a call. Dropping a view drops its trigger.
 DROP VIEW IF EXISTS fencelock_pass;
 
@@ -61,9 +93,11 @@ BEGIN
         AND NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = NEW.lock_name);
 
     -- If the row is new, whoever has passed before has been pruned, which has changed the floor.
+    -- An insert without the lock has had no token to retire, so any one counts.
     INSERT INTO fencelock_fence
     SELECT NEW.lock_name, NEW.lock_token, 1, issuer || 'floor.' ||
-        (SELECT coalesce(max(token), 0) FROM fencelock_floor WHERE substr(NEW.lock_name, 1, length(prefix)) = prefix) || ':',
+        (SELECT coalesce(max(token), 0) FROM fencelock_floor WHERE substr(NEW.lock_name, 1, length(prefix)) = prefix) ||
+        (SELECT coalesce('.' || sum(inserts), '') FROM fencelock_protected) || ':',
         NEW.entering
     FROM fencelock_installation WHERE TRUE
     ON CONFLICT (guard) DO UPDATE SET token = excluded.token, passes = passes + 1,

@@ -1,0 +1,45 @@
+package sqlfence_test
+
+import (
+	"testing"
+
+	"github.com/fencelock/fencelock/fencing/sqlfence"
+)
+
+// The sqlite3 shell starts with trusted_schema off, which forbids pragma tables and other virtual tables in triggers.
+func TestProtectInSQLiteNeedsNoTrustedSchema(t *testing.T) {
+	db := connect(t, sqlfence.SQLite, sqliteFile(t.TempDir())+"&_pragma=trusted_schema(0)")
+	db.exec(t, "CREATE TABLE accounts (id INTEGER PRIMARY KEY, balance INT, note TEXT)", "CREATE TABLE other (a INT)")
+	b := &bank{t, db, db.fence(t, sqlfence.Config{})}
+	b.protect(balances())
+
+	b.wantAdmitted(b.unfenced("INSERT INTO accounts (id, balance) VALUES (42, 110), (43, 100)"))
+	b.wantAdmitted(b.unfenced("UPDATE accounts SET note = 'needs no lock'"))
+	b.wantAdmitted(b.do(33, debit))
+	b.wantRefused("without the lock", b.unfenced(debit))
+	b.wantAdmitted(b.unfenced("ALTER TABLE other RENAME TO unrelated"))
+}
+
+// A statement's OR clause also governs the statements in its triggers, and they can change what it reports.
+func TestProtectInSQLiteLeavesInsertsAsTheyAre(t *testing.T) {
+	db := open(t, sqlfence.SQLite)
+	db.exec(t, "CREATE TABLE accounts (id INTEGER PRIMARY KEY, balance INT)", "INSERT INTO accounts VALUES (41, 0)")
+	b := &bank{t, db, db.fence(t, sqlfence.Config{})}
+	b.protect(balances())
+
+	for i, verb := range []string{"INSERT", "INSERT OR IGNORE", "INSERT OR FAIL", "REPLACE"} {
+		result, err := b.Exec(verb + " INTO accounts (balance) VALUES (1)")
+		if err != nil {
+			t.Fatalf("%s: %v", verb, err)
+		}
+		id, _ := result.LastInsertId()
+		rows, _ := result.RowsAffected()
+		if want := int64(42 + i); id != want || rows != 1 {
+			t.Errorf("%s: got the ID %d and %d rows, want %d and 1", verb, id, rows, want)
+		}
+	}
+
+	b.SetMaxOpenConns(1)
+	b.exec(t, "PRAGMA recursive_triggers = off")
+	wantRefusal(t, b.unfenced("INSERT OR IGNORE INTO accounts (balance) VALUES (1)"), "recursive_triggers")
+}
