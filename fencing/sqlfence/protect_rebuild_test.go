@@ -53,6 +53,9 @@ func TestTableThatWasGivenUpStopsNobody(t *testing.T) {
 	for name, giveUp := range map[string]func(b *bank){
 		"dropped": func(b *bank) { b.exec(b, "DROP TABLE accounts") },
 		"renamed": func(b *bank) { b.exec(b, "ALTER TABLE accounts RENAME TO ledger") },
+		"renamed, with a view in its place": func(b *bank) {
+			b.exec(b, "ALTER TABLE accounts RENAME TO ledger", "CREATE VIEW accounts AS SELECT * FROM ledger")
+		},
 		"unprotected before a rebuild": func(b *bank) {
 			require.NoError(b, b.fence.Unprotect(b.Context(), b, "accounts"))
 			b.rebuild()
