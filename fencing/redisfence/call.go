@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -134,7 +135,8 @@ func (h *Handle) send(ctx context.Context, op operation, version string, verifie
 	fence := h.fence.fenceKey(h.seq.Lock)
 	keys := []string{fence, fence + "#", fence + "#" + w.name}
 	life := fmt.Sprint(retention.Milliseconds())
-	args := []string{h.seq.Token.String(), version, freshVersion(), may, op.name, number, life, seen, op.user}
+	assume := strconv.FormatBool(h.fence.config.AssumeNoEviction)
+	args := []string{h.seq.Token.String(), version, freshVersion(), may, op.name, number, life, seen, op.user, assume}
 
 	start := time.Now()
 	answer, err := h.fence.config.Eval(ctx, script, append(keys, op.keys...), append(args, op.args...))

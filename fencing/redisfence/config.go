@@ -28,6 +28,11 @@ type Config struct {
 	// refused. The client's Check method can be used here. Without Verify, every token is admitted,
 	// and one that was never issued locks out all later holders until you call [Fence.Repair].
 	Verify func(ctx context.Context, seq fencing.Sequencer) error
+
+	// AssumeNoEviction vouches that the maxmemory-policy is none of the allkeys-… policies, which evict
+	// fences. Without it, no fence is raised unless INFO shows the policy, so a user with an ACL needs
+	// +info. A policy that INFO does show is checked either way.
+	AssumeNoEviction bool
 }
 
 const defaultPrefix = "fencelock:"

@@ -23,7 +23,7 @@
 //
 // Only these answers prove that a write was not applied, and never will be:
 //
-//   - It was not sent, its script does not compile, or the maxmemory-policy is not supported.
+//   - It was not sent, its script does not compile, or the maxmemory-policy is unknown or not supported.
 //   - The script has checked for an earlier attempt, and reports that the fence is higher, has
 //     reverted or is damaged, or that the token must be verified first.
 //   - The command behind Set, Delete or CompareAndSet has failed, and Redis has recorded
@@ -43,6 +43,8 @@
 // Use maxmemory-policy noeviction. The volatile-… policies keep the fences, but can evict the records of recent
 // writes, so a duplicate may be mistaken for a new write if another write has come in between. The allkeys-… policies
 // evict fences, and are not supported: no fence is raised if INFO shows such a policy and a maxmemory limit.
+// Nor is one raised if INFO is forbidden, as by the ACL rule -@dangerous, or does not show the policy. Allow the user
+// +info, or set [Config.AssumeNoEviction].
 //
 // # Writes without an answer
 //

@@ -13,7 +13,8 @@ const retention = time.Minute
 //	KEYS  the fence, the key that keeps its version open, the writer's, the operation's own
 //	ARGV  token, the version that the handle knows or "", a fresh version, "ask" or
 //	      "raise", the operation, the write's number or "", retention, the position that
-//	      the holder has seen or "", the user's script or "", the operation's own
+//	      the holder has seen or "", the user's script or "", Config.AssumeNoEviction, the
+//	      operation's own
 //
 // The script takes its own keys and arguments out of those tables, and compiles the user's script as a
 // separate chunk. The user's script therefore finds the globals as EVAL sets them, and none of our variables.
@@ -53,7 +54,7 @@ local function take(list, n)
 end
 
 local fence, open, writer = take(KEYS, 3)
-local token, known, fresh, may, op, number, retention, seen, source = take(ARGV, 9)
+local token, known, fresh, may, op, number, retention, seen, source, assumeNoEviction = take(ARGV, 10)
 local writes = number ~= ''
 
 local user, mistake
@@ -137,8 +138,12 @@ if lost then return {'lost'} end
 if stands ~= token then
 	if may == 'ask' then return {'ask'} end
 	local info = redis.pcall('INFO', 'memory')
-	if type(info) == 'string' and string.find(info, 'maxmemory_policy:allkeys', 1, true)
-		and not string.find(info, 'maxmemory:0', 1, true) then
+	local policy = type(info) == 'string' and string.match(info, 'maxmemory_policy:(%a+)')
+	if not policy and assumeNoEviction ~= 'true' then
+		return {'invalid', 'INFO does not show whether Redis evicts fences (' .. (failed(info) or 'it has no maxmemory_policy') ..
+			'): allow this user +info, or set Config.AssumeNoEviction if you know that the policy is noeviction'}
+	end
+	if policy == 'allkeys' and not string.find(info, 'maxmemory:0', 1, true) then
 		return {'invalid', 'maxmemory-policy allkeys-* evicts fences, and is not supported: use noeviction'}
 	end
 	origin, count = fresh, 0

@@ -157,3 +157,37 @@ func TestPolicyDoesNotMatterWithoutALimit(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// The usual ACL for applications forbids INFO, which is the only way for a script to learn the policy.
+func TestUnknownPolicyIsRefused(t *testing.T) {
+	ctx := t.Context()
+	server := servers.StartRedis(t, "--maxmemory", "100mb")
+	admin := dial(t, server.DSN("0"))
+	require.NoError(t, admin.Do(ctx, "ACL", "SETUSER", "app", "on", ">app", "~*", "+@all", "-@dangerous").Err())
+	restricted := viaGoRedis(dial(t, "redis://app:app@"+server.Addr()))
+	renamed := viaGoRedis(dial(t, servers.StartRedis(t, "--rename-command", "INFO", "HIDDEN").DSN("0")))
+
+	wantRefusal := func(cfg redisfence.Config, token fencing.Token, cure string) {
+		t.Helper()
+		f := newFence(t, cfg)
+		err := holder(t, f, token).Set(ctx, "k", nil, 0)
+		if err == nil || errors.Is(err, fencing.ErrUncertain) || !strings.Contains(err.Error(), cure) {
+			t.Errorf("token %v: got %v, want a refusal that names %s", token, err, cure)
+		}
+		if got := require.Must(f.Highest(ctx, guard))(t); got == token {
+			t.Errorf("got a fence at %v, want it to stay below", got)
+		}
+	}
+
+	for _, eval := range []redisfence.Eval{restricted, renamed} {
+		wantRefusal(redisfence.Config{Eval: eval}, 33, "+info")
+		mustSet(t, holder(t, newFence(t, redisfence.Config{Eval: eval, AssumeNoEviction: true}), 33), "k", "vouched for")
+		wantRefusal(redisfence.Config{Eval: eval}, 34, "AssumeNoEviction")
+	}
+
+	require.NoError(t, admin.Do(ctx, "ACL", "SETUSER", "app", "+info").Err())
+	mustSet(t, holder(t, newFence(t, redisfence.Config{Eval: restricted}), 34), "k", "allowed")
+
+	require.NoError(t, admin.ConfigSet(ctx, "maxmemory-policy", "allkeys-lru").Err())
+	wantRefusal(redisfence.Config{Eval: restricted, AssumeNoEviction: true}, 35, "use noeviction")
+}

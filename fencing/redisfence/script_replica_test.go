@@ -60,7 +60,7 @@ func TestUserWithFewRights(t *testing.T) {
 	there := dial(t, replica.DSN("0"))
 	few := func(rdb *redis.Client) *redisfence.Fence {
 		err := rdb.Do(t.Context(), "ACL", "SETUSER", "few", "on", ">secret", "~fencelock:*",
-			"+eval", "+evalsha", "+get", "+set", "+del").Err()
+			"+eval", "+evalsha", "+get", "+set", "+del", "+info").Err()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -64,7 +64,7 @@ func (s *deployment) startRedisServers(ctx context.Context, n int) (all []redisS
 			"--tls-replication", "yes", "--masteruser", admin.Root, "--masterauth", admin.Root,
 			"--user", "default", "off",
 			"--user", admin.Root, "on", ">" + admin.Root, "+@all", "~*",
-			"--user", user, "on", ">" + user, "+@all", "-@dangerous",
+			"--user", user, "on", ">" + user, "+@all", "-@dangerous", "+info", // redisfence needs INFO
 		}
 		for _, prefix := range userPrefixes {
 			args = append(args, "~"+prefix+"*")
