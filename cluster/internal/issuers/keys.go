@@ -42,6 +42,24 @@ func (p *published) verify(text, algorithm, keyID string) (signed, found bool) {
 	return false, found
 }
 
+// keySet is an issuer's answer in the format of RFC 7517.
+type keySet struct {
+	Keys []webKey `json:"keys"` // nil if the list is missing or null
+}
+
+// usable returns the keys that can verify signatures. An empty result withdraws all of the issuer's keys, and ends the
+// logins of its workloads, so it takes a well-formed set. Beside a usable key, damaged ones are ignored.
+func (s keySet) usable() ([]webKey, error) {
+	usable := slices.DeleteFunc(slices.Clone(s.Keys), webKey.unusable)
+	switch {
+	case s.Keys == nil:
+		return nil, errors.New("no list of keys in it")
+	case len(usable) == 0 && slices.ContainsFunc(s.Keys, webKey.damaged):
+		return nil, errors.New("its keys are damaged, or not public")
+	}
+	return usable, nil
+}
+
 // webKey is a public key in the format of RFC 7517.
 type webKey struct {
 	ID        string `json:"kid,omitempty"`
@@ -86,6 +104,21 @@ func (k webKey) public() (any, error) {
 func (k webKey) unusable() bool {
 	_, err := k.public()
 	return err != nil
+}
+
+// damaged reports whether k lacks a part that a public key of its type must have. A key that is only too short, is meant
+// for encryption, or has an unknown type or curve is not damaged.
+func (k webKey) damaged() bool {
+	missing := func(part string) bool { return len(decode(part)) == 0 }
+	switch k.Type {
+	case "RSA":
+		return missing(k.N) || missing(k.E)
+	case "EC":
+		return k.Curve == "" || missing(k.X) || missing(k.Y)
+	case "OKP":
+		return k.Curve == "" || missing(k.X)
+	}
+	return k.Type == "" || k.Type == "oct" // a symmetric key has no public part
 }
 
 // decode returns nil if text is not base64. Some issuers pad it, although they should not.

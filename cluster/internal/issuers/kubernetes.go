@@ -58,6 +58,10 @@ func (s *source) awaitWithFallback(ctx context.Context, enough func(*published) 
 		return nil
 	}
 
+	if ctx.Err() != nil && !s.fallback.inUse() { // without the API server's answer, there is no reason to turn to the issuer
+		return s.await(ctx, enough)
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, maxWait) // for both waits together
 	defer cancel()
 	var satisfied bool

@@ -1,6 +1,7 @@
 package issuers
 
 import (
+	"context"
 	"encoding/json"
 	"net/http"
 	"path/filepath"
@@ -99,6 +100,64 @@ func TestKeysThatOnlyTheIssuerLists(t *testing.T) {
 		claims := m.public.Claims(subject, time.Hour)
 		claims["iss"] = renamed
 		wantAccepted(t, v, "a key of the former issuer", m.public.Sign(claims), false)
+	})
+}
+
+// Each of the two sources withdraws only its own keys.
+func TestOneSourceListsNoKeys(t *testing.T) {
+	m := startManaged(t)
+	noKeys := answer(`{"keys": []}`)
+	synctest.Test(t, func(t *testing.T) {
+		v, _ := m.start(t, t.TempDir(), true)
+		wantKeys := func(when string, ofAPIServer, ofIssuer bool) {
+			t.Helper()
+			advance(refreshInterval)
+			wantAccepted(t, v, when+": the API server's key", m.signedBy(m.apiServer), ofAPIServer)
+			wantAccepted(t, v, when+": the issuer's key", m.signedBy(m.public), ofIssuer)
+		}
+		wantKeys("at first", true, true)
+
+		overrideKeys(m.public, noKeys)
+		wantKeys("the issuer lists none", true, false)
+
+		m.public.Override(nil)
+		m.apiServer.Override(answer(`{"issuer": "` + m.public.URL + `", "keys": []}`)) // serves as both documents
+		wantKeys("the API server lists none", false, true)
+
+		v, _ = m.start(t, t.TempDir(), true)
+		wantKeys("a new member", false, true)
+
+		overrideKeys(m.public, noKeys)
+		wantKeys("both list none", false, false)
+	})
+}
+
+// A login that cannot wait still has the keys fetched, but only from the sources that are in use.
+func TestLoginThatCannotWait(t *testing.T) {
+	m := startManaged(t)
+	synctest.Test(t, func(t *testing.T) {
+		v, _ := m.start(t, t.TempDir(), true)
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		rotate := func(signer *issuer.Issuer) {
+			t.Helper()
+			advance(fetchPause)
+			signer.Rotate()
+			if _, refusal := v.Verify(ended, m.signedBy(signer)); refusal != nil && !refusal.Temporary {
+				t.Errorf("a new key: got %+v, want no final refusal", refusal)
+			}
+			advance(fetchPause)
+			if _, refusal := v.Verify(ended, m.signedBy(signer)); refusal != nil {
+				t.Errorf("after the fetch: got %+v, want no refusal", refusal)
+			}
+		}
+
+		rotate(m.apiServer)
+		if got := m.public.Requests(); got != 0 {
+			t.Errorf("got %d requests to the issuer for a key of the API server, want none", got)
+		}
+		wantAccepted(t, v, "the issuer's key", m.signedBy(m.public), true)
+		rotate(m.public)
 	})
 }
 

@@ -48,7 +48,7 @@ type source struct {
 	fallback  *source // set in the API server's source
 	apiServer *source // set in the fallback
 
-	known  atomic.Pointer[published] // never nil; replaced only by an answer with usable keys
+	known  atomic.Pointer[published] // never nil; replaced only by a well-formed key set, which may be empty
 	wanted chan struct{}             // signaled by a login that is waiting for the next fetch
 
 	mu           sync.Mutex
@@ -172,7 +172,11 @@ func (s *source) run(ctx context.Context) {
 					zap.Int("known", len(s.known.Load().Keys)), zap.Error(err))
 			}
 		case saved == nil || saved.Issuer != got.Issuer || !slices.Equal(saved.Keys, got.Keys):
-			s.log.Info("fetched the keys of an issuer", zap.String("name", got.Issuer), zap.Int("keys", len(got.Keys)))
+			if len(got.Keys) == 0 {
+				s.log.Warn("an issuer publishes no key for signatures, so its earlier keys are withdrawn", zap.String("name", got.Issuer))
+			} else {
+				s.log.Info("fetched the keys of an issuer", zap.String("name", got.Issuer), zap.Int("keys", len(got.Keys)))
+			}
 			if err := disk.ReplaceJSON(s.file, got); err != nil {
 				s.log.Warn("cannot store the keys of an issuer", zap.Error(err))
 			} else {
@@ -214,7 +218,7 @@ func (s *source) begin() *fetch {
 	return s.latest
 }
 
-// download returns the issuer's name and its usable keys, of which there is at least one.
+// download returns the issuer's name and its usable keys. There are none if the issuer has withdrawn them all.
 func (s *source) download(ctx context.Context) (*published, error) {
 	if s.apiServer != nil {
 		return s.downloadFallback(ctx)
@@ -243,16 +247,15 @@ func (s *source) download(ctx context.Context) (*published, error) {
 		return nil, fmt.Errorf("its keys are at %.200q; want an https URL", discovery.Keys)
 	}
 
-	var got published
-	if err := s.get(ctx, client, discovery.Keys, &got); err != nil {
+	var set keySet
+	if err := s.get(ctx, client, discovery.Keys, &set); err != nil {
 		return nil, err
 	}
-	got.Issuer = discovery.Issuer
-	got.Keys = slices.DeleteFunc(got.Keys, webKey.unusable)
-	if len(got.Keys) == 0 {
-		return nil, fmt.Errorf("get %s: no public key for signatures in it", discovery.Keys)
+	usable, err := set.usable()
+	if err != nil {
+		return nil, fmt.Errorf("get %s: %w", discovery.Keys, err)
 	}
-	return &got, nil
+	return &published{Issuer: discovery.Issuer, Keys: usable}, nil
 }
 
 // get decodes the JSON document at an address. Only the issuer's own host and port get the member's JWT.
@@ -281,7 +284,11 @@ func (s *source) get(ctx context.Context, client *http.Client, address string, d
 		return fmt.Errorf("get %s: %s", address, resp.Status)
 	}
 
-	if err := json.NewDecoder(io.LimitReader(resp.Body, maxDocument)).Decode(document); err != nil {
+	text, err := io.ReadAll(io.LimitReader(resp.Body, maxDocument))
+	if err == nil {
+		err = json.Unmarshal(text, document)
+	}
+	if err != nil {
 		return fmt.Errorf("get %s: %w", address, err)
 	}
 	return nil

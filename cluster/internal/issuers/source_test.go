@@ -68,6 +68,35 @@ func TestRestartInAnOutageFindsTheLatestKeys(t *testing.T) {
 	}
 }
 
+// An issuer withdraws its last key for signatures. Neither an outage nor a restart brings that back, but the issuer can.
+func TestIssuerWithdrawsAllKeys(t *testing.T) {
+	platform, settings := startIssuer(t)
+	for name, set := range map[string]string{
+		"empty":        `{"keys": []}`,
+		"encryption":   `{"keys": [{"kty": "OKP", "use": "enc", "crv": "X25519", "x": "AQAB"}]}`,
+		"unknown type": `{"keys": [{"kty": "AKP", "pub": "AQAB"}]}`,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			platform.Override(nil)
+			dir, old := t.TempDir(), platform.JWT(subject, time.Hour)
+			v, stop := startVerifier(t, dir, settings)
+			wantAccepted(t, v, name+": before", old, true)
+
+			overrideKeys(platform, answer(set))
+			advance(refreshInterval)
+			wantVerdict(t, v, name+": withdrawn", old, "does not publish its key")
+
+			stop()
+			platform.Override(http.NotFound)
+			v, _ = startVerifier(t, dir, settings)
+			wantAccepted(t, v, name+": after a restart in an outage", old, false)
+
+			platform.Override(nil)
+			wantAccepted(t, v, name+": published again", old, true)
+		})
+	}
+}
+
 // A key is withdrawn while the member is down, and the issuer comes back later than the member.
 func TestStoredKeysAreReplacedAfterAnOutage(t *testing.T) {
 	platform, settings := startIssuer(t)

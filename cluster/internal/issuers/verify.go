@@ -8,6 +8,8 @@
 // signed a JWT, its login asks that goroutine for a fetch, and waits briefly. Any number of such logins share one fetch a second.
 // The key set of go-oidc is not used, because it does not limit its fetches, and never drops a key while signatures are good.
 //
+// Each well-formed key set replaces the last one, even if it is empty. An outage or a garbled answer changes nothing (keys.go).
+//
 // Kubernetes has two such sources of keys, because some API servers do not list them all (kubernetes.go).
 //
 // A JWT chooses only among the configured issuers and their published keys. Keys and URLs in its header are ignored. Errors
@@ -104,6 +106,9 @@ func (v *Verifier) MayName(user, password string) bool {
 }
 
 // Verify returns the login that a JWT proves, or the reason for rejecting the JWT. The user need not exist.
+//
+// If ctx has already ended, Verify uses the known keys. If they are not enough, it asks for a fetch, and returns a temporary
+// refusal without waiting.
 func (v *Verifier) Verify(ctx context.Context, text string) (Login, *Refusal) {
 	if len(v.sources) == 0 {
 		return Login{}, Refuse("this member trusts no issuer; start the members with --jwt-issuers")

@@ -267,17 +267,35 @@ func TestKeysAreRotated(t *testing.T) {
 	}
 }
 
+func answer(body string) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, body) }
+}
+
+// overrideKeys lets a handler answer the requests for an issuer's keys.
+func overrideKeys(platform *issuer.Issuer, keys http.HandlerFunc) {
+	platform.Override(func(w http.ResponseWriter, r *http.Request) {
+		if strings.HasSuffix(r.URL.Path, "/jwks") {
+			keys(w, r)
+		} else {
+			platform.ServeHTTP(w, r)
+		}
+	})
+}
+
 func TestKeysOutlastAnOutageAndARestart(t *testing.T) {
 	t.Parallel()
-	answer := func(body string) http.HandlerFunc {
-		return func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, body) }
-	}
 	for name, keys := range map[string]http.HandlerFunc{
-		"hanging": issuer.Hang,
-		"failing": http.NotFound,
-		"empty":   answer(`{"keys": []}`),
-		"secret":  answer(`{"keys": [{"kty": "oct", "k": "AQAB"}]}`),
-		"garbled": answer(`<html>`),
+		"hanging":   issuer.Hang,
+		"failing":   http.NotFound,
+		"no body":   answer(``),
+		"no list":   answer(`{"error": "try again"}`),
+		"null":      answer(`{"keys": null}`),
+		"no type":   answer(`{"keys": [{}]}`),
+		"damaged":   answer(`{"keys": [{"kty": "RSA", "n": "?", "e": "AQAB"}]}`),
+		"secret":    answer(`{"keys": [{"kty": "oct", "k": "AQAB"}]}`),
+		"garbled":   answer(`<html>`),
+		"cut short": answer(`{"keys": []`),
+		"mixed up":  answer(`{"keys": []}{"kty": "EC"}]}`),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -287,13 +305,7 @@ func TestKeysOutlastAnOutageAndARestart(t *testing.T) {
 			v, stop := startVerifier(t, dir, settings)
 			wantVerdict(t, v, "before the outage", known, "k8s/billing/api")
 
-			platform.Override(func(w http.ResponseWriter, r *http.Request) {
-				if strings.HasSuffix(r.URL.Path, "/jwks") {
-					keys(w, r)
-				} else {
-					platform.ServeHTTP(w, r)
-				}
-			})
+			overrideKeys(platform, keys)
 			platform.Rotate()
 			if _, refusal := v.Verify(t.Context(), platform.JWT(subject, time.Hour)); refusal == nil || !refusal.Temporary {
 				t.Errorf("an unknown key: got %+v, want a temporary refusal", refusal)
