@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -48,14 +49,7 @@ func TestRedisScriptFences(t *testing.T) {
 	s.wantError("Wrong number of args", key, 35, "SET")
 	s.wantValue(fence, "35")
 
-	// A late copy of a write undoes the same holder's next one, but not a newer holder's.
-	s.wantReply("OK", key, 35, "SET", "first")
-	s.wantReply("OK", key, 35, "SET", "second")
-	s.wantReply("OK", key, 35, "SET", "first")
-	s.wantValue(key, "first")
-	s.wantReply("OK", key, 36, "SET", "third", "EX", 3600)
-	s.wantError("^STALE", key, 35, "SET", "first")
-	s.wantValue(key, "third")
+	s.wantReply("OK", key, 36, "SET", "newer", "EX", 3600)
 
 	// The fence outlasts the data.
 	s.wantReply("1", key, 36, "DEL")
@@ -69,7 +63,7 @@ func TestRedisScriptFences(t *testing.T) {
 	s.wantReply("OK", key, 35, "SET", 0)
 }
 
-// Every command that the script accepts leaves the same data when it is repeated, although it may answer differently.
+// Every command that the script accepts leaves the same data when it is redone, although it may answer differently.
 func TestRedisScriptRepeatsSafely(t *testing.T) {
 	t.Parallel()
 	s := newRedisScript(t, servers.StartRedis(t, "--appendonly", "no").DSN("0"))
@@ -134,24 +128,34 @@ func TestRedisScriptRefuses(t *testing.T) {
 		s.wantError("^ERR .*pass one key", "k", 34, command...)
 	}
 
-	for _, keys := range [][]string{
-		{"fence:{k}", "k", "other"},
-		{"k", "fence:{k}"},
-		{"fence:{other}", "k"},
-		{"app:fence:{k}", "app:k"}, // from a client with a prefix
-		{"k"},
-		{},
+	const fence, order = "fence:{k}", "fence:order:fence:{k}"
+	for refusal, all := range map[string][][]string{
+		"pass one key": {{fence, order, "k", "other"}},
+		"are not the fence": {
+			{"k", order, fence},
+			{order, fence, "k"},
+			{fence, "other", "k"},
+			{"fence:{other}", "fence:order:fence:{other}", "k"},
+			{"app:" + fence, "app:" + order, "app:k"}, // from a client with a prefix
+		},
+		"does not match the script": {{fence, "k"}, {"k"}, {}},
 	} {
-		err := s.rdb.Eval(ctx, s.text, keys, 34, "DEL").Err()
-		if !strings.Contains(fmt.Sprint(err), "pass one key") && !strings.Contains(fmt.Sprint(err), "is not the fence") {
-			t.Errorf("DEL with the keys %q: got %v, want a refusal", keys, err)
+		for _, keys := range all {
+			if err := s.rdb.Eval(ctx, s.text, keys, 34, 0, "DEL").Err(); !strings.Contains(fmt.Sprint(err), refusal) {
+				t.Errorf("DEL with the keys %q: got %v, want %q", keys, err, refusal)
+			}
+		}
+	}
+	for _, number := range []string{"", "-1", "last", "DEL"} {
+		if _, _, err := s.send("k", 34, number, "DEL"); !strings.Contains(fmt.Sprint(err), "does not match the script") {
+			t.Errorf("DEL with the number %q: got %v, want a refusal", number, err)
 		}
 	}
 
 	s.wantValue("k", "100")
 	s.wantValue("fence:{k}", "33")
-	if got := s.rdb.Keys(ctx, "*").Val(); len(got) != 2 {
-		t.Errorf("got the keys %q, want only k and its fence", got)
+	if got := s.rdb.Keys(ctx, "*").Val(); len(got) != 3 {
+		t.Errorf("got the keys %q, want only k and the two of its fence", got)
 	}
 }
 
@@ -183,6 +187,115 @@ func TestRedisScriptInAFullRedis(t *testing.T) {
 	s.wantError("^OOM", "k", 35, "DEL")
 }
 
+func TestRedisScriptRefusesEviction(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	server := servers.StartRedis(t, "--appendonly", "no", "--maxmemory-policy", "allkeys-lru")
+	admin := newRedisScript(t, server.DSN("0"))
+	admin.wantReply("OK", "k", 33, "SET", "there is no limit")
+	require.NoError(t, admin.rdb.ConfigSet(ctx, "maxmemory", "100mb").Err())
+	admin.wantError("^ERR .*use noeviction", "k", 34, "GET")
+
+	// This user has only the rights that the page lists.
+	require.NoError(t, admin.rdb.ConfigSet(ctx, "maxmemory-policy", "noeviction").Err())
+	require.NoError(t, admin.rdb.Do(ctx, "ACL", "SETUSER", "app", "on", ">app", "~k", "~fence:*",
+		"+eval", "+get", "+set", "+del", "+hmget", "+hset", "+hdel", "+hincrby").Err())
+	app := newRedisScript(t, "redis://app:app@"+server.Addr())
+	app.wantError(`^ERR .*\+info`, "k", 34, "SET", "unknown")
+	admin.wantValue("fence:{k}", "33")
+
+	vouching := app
+	vouching.text = strings.Replace(app.text, "assumeNoEviction = false", "assumeNoEviction = true", 1)
+	vouching.wantReply("OK", "k", 34, "SET", "vouched for")
+
+	require.NoError(t, admin.rdb.Do(ctx, "ACL", "SETUSER", "app", "+info").Err())
+	app.wantReply("OK", "k", 35, "SET", "allowed")
+	require.NoError(t, admin.rdb.ConfigSet(ctx, "maxmemory-policy", "allkeys-random").Err())
+	vouching.wantError("^ERR .*use noeviction", "k", 36, "GET")
+}
+
+// Whatever became of a write's call, no copy of either of its requests undoes the holder's next write.
+func TestRedisScriptOrdersAHoldersWrites(t *testing.T) {
+	t.Parallel()
+	s := newRedisScript(t, servers.StartRedis(t, "--appendonly", "no").DSN("0"))
+
+	for _, write := range [][]any{{"HSET", "balance", 110}, {"HDEL", "balance"}, {"DEL"}, {"EXPIRE", 0}, {"SET", 110}} {
+		for _, applied := range []bool{true, false} {
+			key := fmt.Sprint(write, applied)
+			s.wantReply("1", key, 33, "HSET", "balance", 100)
+			number := s.draw(key, 33, write...)
+			if applied {
+				_, first, err := s.send(key, 33, number, write...)
+				require.NoError(t, err)
+				if _, second, err := s.send(key, 33, number, write...); second != first || err != nil {
+					t.Errorf("%v, resent: got %v (error: %v), want %v again", write, second, err, first)
+				}
+			}
+
+			require.NoError(t, s.run(key, 33, "DEL").Err())
+			s.wantReply("1", key, 33, "HSET", "balance", 120)
+
+			s.draw(key, 33, write...)
+			next, _, err := s.send(key, 33, number, write...)
+			if late := strings.HasPrefix(fmt.Sprint(err), "LATE"); late != applied || (next > 0) == applied {
+				t.Errorf("%v, late: got the number %d and %v, want LATE if it was applied (%t), or else a number", write, next, err, applied)
+			}
+			if _, _, err := s.send(key, 33, number, write...); !strings.Contains(fmt.Sprint(err), "may have been applied") {
+				t.Errorf("%v, later still: got %v, want LATE", write, err)
+			}
+			s.wantReply("120", key, 33, "HGET", "balance")
+
+			// The next holder's numbers begin again, and the unused ones are gone.
+			s.wantReply("120", key, 34, "HGET", "balance")
+			if got := s.rdb.Exists(t.Context(), "fence:order:fence:{"+key+"}").Val(); got != 0 {
+				t.Errorf("%v: the last holder's numbers are still there", write)
+			}
+		}
+	}
+}
+
+// Each write of many callers with one token is applied, and leaves no number behind.
+func TestRedisScriptSharesAToken(t *testing.T) {
+	t.Parallel()
+	s := newRedisScript(t, servers.StartRedisCluster(t).DSN("0"))
+	const callers, each = 16, 20
+
+	var running sync.WaitGroup
+	for caller := range callers {
+		running.Go(func() {
+			for i := range each {
+				if added, err := s.run("k", 33, "HSET", fmt.Sprint(caller, "/", i), 1).Int(); added != 1 || err != nil {
+					t.Errorf("got %d (error: %v), want one new field", added, err)
+				}
+			}
+		})
+	}
+	running.Wait()
+
+	if got := s.rdb.HLen(t.Context(), "k").Val(); got != callers*each {
+		t.Errorf("got %d fields, want %d", got, callers*each)
+	}
+	if got := s.rdb.HKeys(t.Context(), "fence:order:fence:{k}").Val(); len(got) != 3 {
+		t.Errorf("got the fields %q, want no unused number", got)
+	}
+}
+
+func TestRedisScriptGivesUpOnAnOvertakenWrite(t *testing.T) {
+	t.Parallel()
+	s := newRedisScript(t, servers.StartRedis(t, "--appendonly", "no").DSN("0"))
+
+	var err error
+	number, attempts := s.draw("k", 33, "SET", "slow"), 0
+	for ; number != 0 && attempts < 2000; attempts++ {
+		s.wantReply("OK", "k", 33, "SET", "fast")
+		number, _, err = s.send("k", 33, number, "SET", "slow")
+	}
+	if attempts != 1000 || !strings.Contains(fmt.Sprint(err), "was not applied") {
+		t.Errorf("got %v after %d attempts, want a refusal after 1000", err, attempts)
+	}
+	s.wantValue("k", "fast")
+}
+
 // A deposit is applied, its reply is lost, and a newer holder reads the account before the client resends it.
 func TestRedisScriptCallsAnAppliedWriteStale(t *testing.T) {
 	t.Parallel()
@@ -190,11 +303,16 @@ func TestRedisScriptCallsAnAppliedWriteStale(t *testing.T) {
 	proxy := netfault.New(t, server.Addr())
 	older, newer := newRedisScript(t, "redis://"+proxy.Addr()), newRedisScript(t, server.DSN("0"))
 	const key = "account:42"
+	deposit := []any{"HSET", "balance", 10, "deposit:7f3a", 1}
 	older.wantReply("[]", key, 33, "HGETALL")
+	number := older.draw(key, 33, deposit...)
 
 	proxy.StallReplies()
 	deposited := make(chan error, 1)
-	go func() { deposited <- older.run(key, 33, "HSET", "balance", 10, "deposit:7f3a", 1).Err() }()
+	go func() {
+		_, _, err := older.send(key, 33, number, deposit...)
+		deposited <- err
+	}()
 	require.Eventually(t, program.Timeout, time.Millisecond, "the deposit is applied", func() bool {
 		return newer.rdb.Exists(t.Context(), key).Val() == 1
 	})
@@ -226,12 +344,38 @@ func newRedisScript(t *testing.T, url string) redisScript {
 	return redisScript{t, docpage.Read(t, "../../docs/guides/redis.md").Code(t, "The script", "lua"), rdb}
 }
 
-func (s redisScript) run(key string, token any, command ...any) *redis.Cmd {
+// send runs the script once. It returns the number to call it with next, or 0 and the command's reply.
+func (s redisScript) send(key string, token, number any, command ...any) (next int64, reply any, _ error) {
 	fence := "fence:{" + key + "}"
 	if strings.Contains(key, "}") {
 		fence = "fence:tagged:" + key
 	}
-	return s.rdb.Eval(s.t.Context(), s.text, []string{fence, key}, append([]any{token}, command...)...)
+
+	keys := []string{fence, "fence:order:" + fence, key}
+	answer, err := s.rdb.Eval(s.t.Context(), s.text, keys, append([]any{token, number}, command...)...).Slice()
+	if err != nil {
+		return 0, nil, err
+	}
+	return answer[0].(int64), answer[1], nil
+}
+
+// draw sends the first request of a write, and returns its number.
+func (s redisScript) draw(key string, token any, command ...any) int64 {
+	s.t.Helper()
+	number, reply, err := s.send(key, token, 0, command...)
+	if number == 0 {
+		s.t.Fatalf("%v on %q: got %v (error: %v), want a number", command, key, reply, err)
+	}
+	return number
+}
+
+// run does what the page's helpers do.
+func (s redisScript) run(key string, token any, command ...any) *redis.Cmd {
+	next, reply, err := s.send(key, token, 0, command...)
+	for next != 0 {
+		next, reply, err = s.send(key, token, next, command...)
+	}
+	return redis.NewCmdResult(reply, err)
 }
 
 func (s redisScript) wantReply(want, key string, token any, command ...any) {

@@ -1,10 +1,9 @@
-//go:build release
+//go:build system
 
 package main
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -21,22 +20,30 @@ import (
 	"github.com/fencelock/fencelock/internal/test/netfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/servers"
-	"github.com/fencelock/fencelock/test/internal/workers"
 )
 
-// TestRedisGuide runs the code of docs/guides/redis.md in every Redis client of that page, with the client's default settings.
-// The tests of the script in test/docs cover its edge cases.
-func TestRedisGuide(t *testing.T) {
+// TestRedisGuideInPython is the short form of TestRedisGuide, which needs more libraries.
+func TestRedisGuideInPython(t *testing.T) {
+	dir := t.TempDir()
+	page := docpage.Read(t, filepath.Join(root, "docs/guides/redis.md"))
+	runRedisGuide(t, dir, map[string][]string{"redis-py": buildPythonRedisWorker(t, dir, page)})
+}
+
+// runRedisGuide runs workers in dir, against one Redis and against a Redis Cluster. A worker takes these lines:
+//
+//	connect node|cluster PORT    connects to Redis, or to a Redis Cluster
+//	lock NAME                    answers with the token
+//	COMMAND KEY ARGUMENT...      calls fenced with the last lock
+func runRedisGuide(t *testing.T, dir string, commands map[string][]string) {
 	r := sharedRig(t)
 	cluster := require.Must(r.startCluster(clusterConfig{}))(t)
 	t.Cleanup(cluster.close)
 	operator := require.Must(client.New(client.Config{Endpoints: cluster.Endpoints, RequestTimeout: testTimeout}))(t)
 	defer operator.Close()
 
-	dir := t.TempDir()
 	variables := append(r.variables(), "FENCELOCK_HTTP="+cluster.HTTP[0], "FENCELOCK_CLIENT_ENDPOINTS="+cluster.Endpoints[0])
 	programs := map[string]*worker{}
-	for name, command := range buildRedisWorkers(t, dir) {
+	for name, command := range commands {
 		inDir := append([]string{"env", "-C", dir}, command...)
 		programs[name] = startWorker(t, language{name: name, command: inDir}, patient, nil, variables...)
 	}
@@ -46,10 +53,13 @@ func TestRedisGuide(t *testing.T) {
 		"cluster": servers.StartRedisCluster(t),
 	} {
 		s := newRedisScenario(t, kind, server, operator)
+		s.script = require.File(t, dir, "fenced.lua")
 		for name, w := range programs {
 			w.do(ok, "connect", kind, s.proxyPort)
-			w.do(ok, "lock", s.key(name))
+			token := w.do(ok, "lock", s.key(name))
 			s.useKeys(name, w)
+			s.useHash(name, w)
+			s.shareToken(name, w, token)
 			s.loseReplies(name, w)
 		}
 		s.runDemo(programs)
@@ -68,6 +78,7 @@ type redisScenario struct {
 	proxy     *netfault.Proxy
 	proxyPort string
 	operator  *client.Client
+	script    string
 }
 
 func newRedisScenario(t *testing.T, kind string, server *servers.Server, operator *client.Client) *redisScenario {
@@ -106,6 +117,66 @@ func (s *redisScenario) useKeys(name string, w *worker) {
 	s.wantValue(plain, "1")
 }
 
+// useHash checks that a client's helper passes on each type of reply.
+func (s *redisScenario) useHash(name string, w *worker) {
+	key := s.key(name, "hash")
+	for _, step := range []struct{ command, want string }{
+		{"GET", `None|null|redis: nil`},
+		{"HGETALL", `(\[\])?`},
+		{"HSET 7 8", `1`},
+		{"HGETALL", `\W*7\W+8\W*`},
+		{"HMGET 6 7", `\[?(None|null|<nil>)?\W+8\W*`},
+		{"DEL", `1`},
+		{"DEL", `0`},
+		{"SET 1 XX", `None|null|redis: nil`},
+	} {
+		words := strings.Fields(step.command)
+		w.send(slices.Insert(words, 1, key)...)
+		if _, got := w.expect(ok, failed); !regexp.MustCompile("^(" + step.want + ")$").MatchString(got) {
+			s.t.Errorf("%s, %s: got %q, want %s", key, step.command, got, step.want)
+		}
+	}
+}
+
+// holdWrite lets a worker draw the number for a SET, and holds up the request that has this number.
+func (s *redisScenario) holdWrite(w *worker, key, value string) {
+	s.t.Helper()
+	drawn := func() string { return s.rdb.HGet(s.t.Context(), "fence:order:fence:{"+key+"}", "drawn").Val() }
+	before := drawn()
+	s.proxy.StallReplies()
+	w.send("SET", key, value)
+	require.Eventually(s.t, testTimeout, time.Millisecond, "a number is drawn for "+key, func() bool { return drawn() != before })
+
+	sent := s.proxy.BytesUp()
+	s.proxy.StallRequests()
+	require.Eventually(s.t, testTimeout, time.Millisecond, "the write to "+key+" is sent", func() bool {
+		return s.proxy.BytesUp() > sent+int64(len(s.script))
+	})
+}
+
+// shareToken lets another process with the worker's token overtake its write, and then delivers late copies of every request.
+func (s *redisScenario) shareToken(name string, w *worker, token string) {
+	key := s.key(name, "shared")
+	keys := []string{"fence:{" + key + "}", "fence:order:fence:{" + key + "}", key}
+	set := func(number any, value string) *redis.Cmd {
+		return s.rdb.Eval(s.t.Context(), s.script, keys, token, number, "SET", value)
+	}
+
+	s.holdWrite(w, key, "110")
+	number := require.Must(set(0, "105").Slice())(s.t)[0]
+	require.NoError(s.t, set(number, "105").Err())
+	s.wantValue(key, "105")
+	s.proxy.Pass()
+	w.expect(ok)
+	s.wantValue(key, "110")
+
+	w.do(ok, "SET", key, "120")
+	for number := range 5 { // the request for a number, and the four that have been drawn
+		_ = set(number, "110").Err()
+		s.wantValue(key, "120")
+	}
+}
+
 // loseReplies lets Redis apply a deposit, and then ends the connection in place of the reply.
 func (s *redisScenario) loseReplies(name string, w *worker) {
 	for ending, end := range map[string]func(){"reset": s.proxy.Reset, "closed": s.proxy.Disconnect} {
@@ -114,8 +185,8 @@ func (s *redisScenario) loseReplies(name string, w *worker) {
 			require.NoError(s.t, s.rdb.Set(s.t.Context(), key, 100, 0).Err())
 			s.mustRead(w, key, "100")
 
+			s.holdWrite(w, key, "110")
 			s.proxy.StallReplies()
-			w.send("SET", key, "110")
 			require.Eventually(s.t, testTimeout, time.Millisecond, key+" is written", func() bool {
 				return s.rdb.Get(s.t.Context(), key).Val() == "110"
 			})
@@ -208,106 +279,12 @@ func (s *redisScenario) wantValue(key, want string) {
 	}
 }
 
-// buildRedisWorkers makes a worker of each client's block, and returns the commands that run them in dir. A worker takes these lines:
-//
-//	connect node|cluster PORT    connects to Redis, or to a Redis Cluster
-//	lock NAME                    answers with the token
-//	COMMAND KEY ARGUMENT...      calls fenced with the last lock
-func buildRedisWorkers(t *testing.T, dir string) map[string][]string {
+// buildPythonRedisWorker saves the page's script and its worker for Python in dir, and returns the command that runs the worker.
+func buildPythonRedisWorker(t *testing.T, dir string, page *docpage.Page) []string {
 	needPython(t)
-	needJavaScript(t)
-	needJava(t)
-
-	require.NoError(t, os.CopyFS(dir, os.DirFS("testdata/redis")))
-	runIn(t, dir, nil, "npm", "ci")
-	require.NoError(t, os.Symlink(filepath.Join(root, "client/js/node_modules/fencelock"), filepath.Join(dir, "node_modules/fencelock")))
-	runIn(t, dir, []string{workers.MavenOptions()}, "mvn", "--batch-mode", "--quiet", "dependency:copy-dependencies")
-
-	page := docpage.Read(t, filepath.Join(root, "docs/guides/redis.md"))
 	save(t, dir, "fenced.lua", page.Code(t, "The script", "lua"))
-	goSource := save(t, dir, "main.go", goRedisWorker+page.Code(t, "go-redis", "go"))
-	runIn(t, root, nil, "go", "build", "-ldflags=-s", "-o", filepath.Join(dir, "go-redis"), goSource)
-
-	node := func(title, library, connect string) []string {
-		source := fmt.Sprintf(connect, library) + page.Code(t, title, "js") + javaScriptRedisWorker
-		return []string{"node", save(t, dir, library+".mjs", source)}
-	}
-	java := func(title, call string) []string {
-		source := save(t, dir, title+".java", fmt.Sprintf(javaRedisWorker, page.Code(t, title, "java")+call))
-		classPath := "target/dependency/*:" + os.Getenv("CLASSPATH")
-		return slices.Concat([]string{"java"}, workers.JavaOptions(), []string{"-cp", classPath, source})
-	}
-	commands := map[string][]string{
-		"go-redis":   {"./go-redis"},
-		"redis-py":   {python, save(t, dir, "main.py", page.Code(t, "redis-py", "python")+pythonRedisWorker)},
-		"ioredis-5":  node("ioredis", "ioredis5", connectIORedis),
-		"ioredis-6":  node("ioredis", "ioredis", connectIORedis),
-		"node-redis": node("node-redis", "redis", connectNodeRedis),
-		"Jedis":      java("Jedis", callJedis),
-		"Spring":     java("Spring", callSpringRedis),
-	}
-
-	if unused := page.Unused(); len(unused) > 0 {
-		t.Errorf("no test runs these blocks: %q", unused)
-	}
-	return commands
+	return []string{python, save(t, dir, "main.py", page.Code(t, "redis-py", "python")+pythonRedisWorker)}
 }
-
-const goRedisWorker = `package main
-
-import (
-	"bufio"
-	"context"
-	"fmt"
-	"os"
-	"strings"
-
-	"github.com/fencelock/fencelock/client"
-	"github.com/fencelock/fencelock/fencing"
-	"github.com/redis/go-redis/v9"
-)
-
-var script = string(must(os.ReadFile("fenced.lua")))
-
-func main() {
-	ctx := context.Background()
-	locks := must(client.New(must(client.ConfigFromEnv())))
-
-	var rdb redis.Scripter
-	var lock *client.Lock
-	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-		switch words := strings.Fields(lines.Text()); words[0] {
-		case "connect":
-			if address := "127.0.0.1:" + words[2]; words[1] == "cluster" {
-				rdb = redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{address}})
-			} else {
-				rdb = redis.NewClient(&redis.Options{Addr: address})
-			}
-			fmt.Println("ok")
-		case "lock":
-			lock = must(locks.Acquire(ctx, words[1], client.Options{}))
-			fmt.Println("ok", lock.Token())
-		default:
-			var args []any
-			for _, word := range words[2:] {
-				args = append(args, word)
-			}
-			if reply, err := fenced(ctx, rdb, lock.Token(), words[0], words[1], args...).Result(); err != nil {
-				fmt.Println("failed", err)
-			} else {
-				fmt.Println("ok", reply)
-			}
-		}
-	}
-}
-
-func must[T any](value T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return value
-}
-`
 
 const pythonRedisWorker = `
 import sys
@@ -318,7 +295,7 @@ for line in sys.stdin:
     command, *args = line.split()
     try:
         if command == "connect":
-            redis = (RedisCluster if args[0] == "cluster" else Redis)(host="127.0.0.1", port=int(args[1]))
+            redis = (RedisCluster if args[0] == "cluster" else Redis)(host="127.0.0.1", port=int(args[1]), decode_responses=True)
             reply = ""
         elif command == "lock":
             lock = fencelock.acquire(args[0])
@@ -326,116 +303,8 @@ for line in sys.stdin:
         elif command == "deposit":
             reply = deposit(redis, int(args[0]))
         else:
-            reply = fenced(redis, lock, command, *args).decode()
+            reply = fenced(redis, lock, command, *args)
         print("ok", reply, flush=True)
     except Exception as error:
         print("failed", error, flush=True)
-`
-
-const connectIORedis = `import { Cluster, Redis } from %q
-const connect = (cluster, host, port) => (cluster ? new Cluster([{ host, port }]) : new Redis(port, host))
-`
-
-// Without a listener for errors, node-redis ends the process when a connection breaks.
-const connectNodeRedis = `import { createClient, createCluster } from %q
-const connect = (cluster, host, port) => {
-  const node = { socket: { host, port } }
-  return (cluster ? createCluster({ rootNodes: [node] }) : createClient(node)).on("error", console.error).connect()
-}
-`
-
-const javaScriptRedisWorker = `
-import { readFileSync } from "node:fs"
-import { createInterface } from "node:readline"
-import { acquire } from "fencelock"
-
-const script = readFileSync("fenced.lua", "utf8")
-let redis, lock
-for await (const line of createInterface({ input: process.stdin })) {
-  const [command, key, ...args] = line.split(" ")
-  try {
-    if (command === "connect") {
-      redis = await connect(key === "cluster", "127.0.0.1", Number(args[0]))
-      console.log("ok")
-    } else if (command === "lock") {
-      lock = await acquire(key)
-      console.log("ok", lock.token)
-    } else {
-      console.log("ok", String(await fenced(redis, lock, command, key, ...args.map(Number))))
-    }
-  } catch (error) {
-    console.log("failed", error.message)
-  }
-}
-`
-
-const javaRedisWorker = `import io.github.fencelock.*;
-import java.nio.file.*;
-import java.time.Duration;
-import java.util.*;
-import org.springframework.data.redis.connection.RedisClusterConfiguration;
-import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
-import org.springframework.data.redis.core.StringRedisTemplate;
-import org.springframework.data.redis.core.script.RedisScript;
-import redis.clients.jedis.HostAndPort;
-import redis.clients.jedis.JedisCluster;
-import redis.clients.jedis.JedisPooled;
-import redis.clients.jedis.UnifiedJedis;
-
-class RedisWorker {
-    static String script;
-
-    public static void main(String[] ignored) throws Exception {
-        script = Files.readString(Path.of("fenced.lua"));
-        var worker = new RedisWorker();
-        Fencelock locks = Fencelock.fromEnvironment().build();
-
-        TokenHolder lock = null;
-        for (var lines = new Scanner(System.in); lines.hasNextLine(); ) {
-            String[] words = lines.nextLine().split(" ");
-            try {
-                if (words[0].equals("connect")) {
-                    worker.connect(words[1].equals("cluster"), "127.0.0.1", Integer.parseInt(words[2]));
-                    System.out.println("ok");
-                } else if (words[0].equals("lock")) {
-                    lock = locks.unfenced().lock(words[1], Duration.ofMinutes(1));
-                    System.out.println("ok " + lock.token());
-                } else {
-                    System.out.println("ok " + worker.call(lock, words[0], words[1], Arrays.copyOfRange(words, 2, words.length)));
-                }
-            } catch (RuntimeException e) {
-                System.out.println("failed " + Objects.requireNonNullElse(e.getCause(), e));
-            }
-        }
-    }
-
-%s}
-`
-
-const callJedis = `
-UnifiedJedis redis;
-
-void connect(boolean cluster, String host, int port) {
-    redis = cluster ? new JedisCluster(new HostAndPort(host, port)) : new JedisPooled(host, port);
-}
-
-Object call(TokenHolder lock, String command, String key, String[] args) {
-    return fenced(redis, lock, command, key, args);
-}
-`
-
-const callSpringRedis = `
-StringRedisTemplate redis;
-
-void connect(boolean cluster, String host, int port) {
-    var connections = cluster
-            ? new LettuceConnectionFactory(new RedisClusterConfiguration().clusterNode(host, port))
-            : new LettuceConnectionFactory(host, port);
-    connections.start();
-    redis = new StringRedisTemplate(connections);
-}
-
-Object call(TokenHolder lock, String command, String key, String[] args) {
-    return fenced(redis, String.class, lock, command, key, args);
-}
 `

@@ -160,21 +160,53 @@ func TestStoredScriptFencesOpen(t *testing.T) {
 	defer rdb.Close()
 
 	for key, fence := range map[string]string{"balance:42": "fence:{balance:42}", "{user:7}:cart": "fence:tagged:{user:7}:cart"} {
-		call := func(script string, args ...any) (string, error) {
-			return rdb.Eval(t.Context(), script, []string{fence, key}, args...).Text()
+		type helper func(script, token string, command ...any) (any, error)
+		oldHelper := func(script, token string, command ...any) (any, error) {
+			return rdb.Eval(t.Context(), script, []string{fence, key}, append([]any{token}, command...)...).Result()
 		}
-		wantStale := func(what, script, token string) {
-			if _, err := call(script, token, "SET", "stale data"); err == nil || !strings.Contains(err.Error(), "STALE") {
-				t.Errorf("%s on %s: got %v, want STALE", what, key, err)
+		newHelper := func(script, token string, command ...any) (any, error) {
+			args := append([]any{token, 0}, command...)
+			for {
+				answer, err := rdb.Eval(t.Context(), script, []string{fence, "fence:order:" + fence, key}, args...).Slice()
+				if err != nil {
+					return nil, err
+				}
+				if answer[0] == int64(0) {
+					return answer[1], nil
+				}
+				args[1] = answer[0]
+			}
+		}
+		wantRefusal := func(what, want string, call helper, script, token string) {
+			for _, command := range [][]any{{"SET", "refused data"}, {"DEL"}, {"GET"}} {
+				if _, err := call(script, token, command...); err == nil || !strings.HasPrefix(err.Error(), want) {
+					t.Errorf("%s, %v on %s: got %v, want %s", what, command, key, err, want)
+				}
+			}
+		}
+		wantData := func(call helper, script, token, want string) {
+			if got, err := call(script, token, "GET"); err != nil || got != want {
+				t.Errorf("%s: got %q, %v; want %q", key, got, err, want)
 			}
 		}
 
-		require.Must(call(previous, writerToken, "SET", samples["binary"]))(t)
-		require.Must(call(previous, readerToken, "GET"))(t)
-		wantStale("the new script", current, staleToken)
-		if got, err := call(current, nextToken, "GET"); err != nil || got != samples["binary"] {
-			t.Errorf("%s: got %q, %v; want %q", key, got, err, samples["binary"])
-		}
-		wantStale("the old script", previous, readerToken)
+		require.Must(oldHelper(previous, writerToken, "SET", samples["binary"]))(t)
+		require.Must(oldHelper(previous, readerToken, "GET"))(t)
+		wantRefusal("the new script", "STALE", newHelper, current, staleToken)
+		wantRefusal("the old helper with the new script", "ERR", oldHelper, current, nextToken)
+		wantRefusal("the new helper with the old script", "ERR", newHelper, previous, nextToken)
+		wantData(newHelper, current, readerToken, samples["binary"])
+
+		// Both versions share a token, and then each takes over from the other.
+		require.Must(newHelper(current, readerToken, "SET", "new data"))(t)
+		wantData(oldHelper, previous, readerToken, "new data")
+		require.Must(newHelper(current, nextToken, "SET", "newer data"))(t)
+		wantRefusal("the old script", "STALE", oldHelper, previous, readerToken)
+
+		const lastToken = nextToken + "0"
+		wantData(oldHelper, previous, lastToken, "newer data")
+		wantRefusal("the new script after the old one", "STALE", newHelper, current, nextToken)
+		require.Must(newHelper(current, lastToken, "SET", "last data"))(t)
+		wantData(oldHelper, previous, lastToken, "last data")
 	}
 }
