@@ -135,7 +135,7 @@ func TestConnectCallerDoesNotKeepNewerHoldersOut(t *testing.T) {
 	for name, hangsUp := range map[string]bool{"paused": false, "gone": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			fence := memfence.New(memfence.Config{})
+			fence := memfence.New(memfence.Config{Verify: memfence.Unverified})
 			server := startServer(t, withConnect(fence, func(option connect.HandlerOption) http.Handler {
 				return connect.NewServerStreamHandler(method, export, option, connect.WithCompressMinBytes(1<<30))
 			}))

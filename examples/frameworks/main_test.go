@@ -73,7 +73,9 @@ func send(ctx context.Context, server *httptest.Server, method string) (string, 
 }
 
 // newNoWaitFence returns a fence that refuses a holder instead of making it wait.
-func newNoWaitFence() *memfence.Fence { return memfence.New(memfence.Config{MaxWait: -1}) }
+func newNoWaitFence() *memfence.Fence {
+	return memfence.New(memfence.Config{Verify: memfence.Unverified, MaxWait: -1})
+}
 
 // isFree reports whether a newer holder gets in.
 func isFree(t *testing.T, fence *memfence.Fence) bool {
@@ -231,7 +233,7 @@ func TestPausedCallerDoesNotKeepNewerHoldersOut(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			fence := memfence.New(memfence.Config{})
+			fence := memfence.New(memfence.Config{Verify: memfence.Unverified})
 			resp, err := open(holding(t, 33), startServer(t, recipe(fence)), http.MethodPost)
 			require.NoError(t, err)
 			defer resp.Body.Close()
@@ -299,8 +301,8 @@ func TestEventsThroughGzip(t *testing.T) {
 
 	for _, method := range []string{http.MethodGet, http.MethodPost} {
 		for side, h := range map[string]http.Handler{
-			"outside": gzip(fenced(memfence.New(memfence.Config{}), events)),
-			"inside":  fenced(memfence.New(memfence.Config{}), gzip(events)),
+			"outside": gzip(fenced(memfence.New(memfence.Config{Verify: memfence.Unverified}), events)),
+			"inside":  fenced(memfence.New(memfence.Config{Verify: memfence.Unverified}), gzip(events)),
 		} {
 			server := startServer(t, h)
 			resp, err := open(holding(t, 33), server, method)

@@ -59,7 +59,7 @@ func startLedger(t *testing.T, timeout, settle time.Duration, fault func(http.Re
 
 	target, err := url.Parse(l.service.URL)
 	require.NoError(t, err)
-	fence := memfence.New(memfence.Config{MaxWait: 20 * time.Millisecond, Settle: settle})
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified, MaxWait: 20 * time.Millisecond, Settle: settle})
 	l.front = httptest.NewServer(newProxy(target, "ledger", timeout, fence))
 	t.Cleanup(l.front.Close)
 	return l

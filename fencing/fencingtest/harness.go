@@ -80,7 +80,7 @@ const (
 // Harness describes a resource to the suite.
 type Harness struct {
 	// Open returns a resource without data or fences, and releases it at the end of the
-	// test. If verify is nil, the adapter's own Verify must be nil.
+	// test. If verify is nil, the adapter must verify nothing.
 	Open func(t testing.TB, verify Verify) Resource
 
 	// Reopen discards what r keeps in memory, and returns a resource with what was

@@ -27,7 +27,7 @@ func Example() {
 		}
 		return req.(*healthpb.HealthCheckRequest).GetService() // "accounts/42" is guarded by the lock of that name
 	}
-	fence := memfence.New(memfence.Config{}) // with a client, set Verify: client.Check
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified}) // with a client, pass its Check method instead
 	server := grpc.NewServer(
 		grpc.UnaryInterceptor(grpcfence.UnaryServer(guard, fence)),
 		grpc.StreamInterceptor(grpcfence.StreamServer(guard, fence)))

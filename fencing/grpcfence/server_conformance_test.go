@@ -76,6 +76,9 @@ func TestConformance(t *testing.T) {
 				Open: func(t testing.TB, verify fencingtest.Verify) fencingtest.Resource {
 					s := &store{unary: inMemory()}
 					s.stream = s.talk
+					if verify == nil {
+						verify = memfence.Unverified
+					}
 					return &remote{conn: s.serve(t, guardOf, memfence.New(memfence.Config{Verify: verify})), streams: streams}
 				},
 				Without: map[fencingtest.Capability]string{fencingtest.Restarts: "the fence dies with the process"},

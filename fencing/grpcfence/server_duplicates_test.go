@@ -34,7 +34,7 @@ func TestRetryPolicyRepeatsACall(t *testing.T) {
 		return "", status.Error(codes.Unavailable, "gone")
 	}}
 	s.stream = s.talk
-	conn := s.serve(t, guardOf, memfence.New(memfence.Config{}), grpc.WithDefaultServiceConfig(retries))
+	conn := s.serve(t, guardOf, memfence.New(memfence.Config{Verify: memfence.Unverified}), grpc.WithDefaultServiceConfig(retries))
 	ctx := fencing.NewContext(t.Context(), fencing.Sequencer{Lock: guard, Token: 33})
 
 	err := conn.Invoke(ctx, unaryMethod, message("write", guard, "k", "v"), message())
@@ -63,7 +63,7 @@ func TestRetryPolicyRepeatsACall(t *testing.T) {
 func TestRefusedRetryOfAStreamIsNoSuccess(t *testing.T) {
 	s := &store{unary: func(context.Context, []string) (string, error) { return "", status.Error(codes.Unavailable, "gone") }}
 	s.stream = s.talk
-	conn := s.serve(t, guardOf, memfence.New(memfence.Config{}), grpc.WithDefaultServiceConfig(retries))
+	conn := s.serve(t, guardOf, memfence.New(memfence.Config{Verify: memfence.Unverified}), grpc.WithDefaultServiceConfig(retries))
 	ctx := fencing.NewContext(t.Context(), fencing.Sequencer{Lock: guard, Token: 33})
 
 	for range 20 {
@@ -116,7 +116,7 @@ func TestCallsThatMayComeTwice(t *testing.T) {
 		{"/test.Declared/Read", "a", 2},
 	} {
 		runs := 0
-		intercept := grpcfence.UnaryServer(named(guard), memfence.New(memfence.Config{}))
+		intercept := grpcfence.UnaryServer(named(guard), memfence.New(memfence.Config{Verify: memfence.Unverified}))
 		md := metadata.Pairs(grpcfence.MetadataKey, guard+"#33")
 		if c.name != "" {
 			md.Set(grpcfence.RequestKey, c.name)

@@ -56,7 +56,7 @@ func wantCode(t *testing.T, err error, want codes.Code) {
 }
 
 func TestServerAnswers(t *testing.T) {
-	fence := memfence.New(memfence.Config{})
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified})
 	for _, c := range []struct {
 		tokens []string
 		code   codes.Code
@@ -115,7 +115,7 @@ func TestNilArguments(t *testing.T) {
 
 // A newer call waits for the older handler. That handler writes and then fails, so its error is not reported as a refusal.
 func TestNewerCallWaitsForOlderHandler(t *testing.T) {
-	fence := memfence.New(memfence.Config{})
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified})
 	inside, order := make(chan struct{}), make(chan string, 2)
 	older := make(chan error)
 	go func() {
@@ -165,7 +165,7 @@ func TestWhichFailuresCloseTheGuard(t *testing.T) {
 		"NotFound":          {fail(status.Error(codes.NotFound, "")), codes.OK},
 	} {
 		t.Run(name, func(t *testing.T) {
-			fence := memfence.New(memfence.Config{MaxWait: -1})
+			fence := memfence.New(memfence.Config{Verify: memfence.Unverified, MaxWait: -1})
 			func() {
 				defer func() { _ = recover() }()
 				_ = call(incoming(t.Context(), guard+"#33"), fence, c.handler)
@@ -227,7 +227,7 @@ func TestWhichCallsAreCanceled(t *testing.T) {
 		{method: unaryMethod, lock: guard},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			var fence grpcfence.Fence = memfence.New(memfence.Config{MaxWait: -1})
+			var fence grpcfence.Fence = memfence.New(memfence.Config{Verify: memfence.Unverified, MaxWait: -1})
 			if c.inHandler {
 				fence = grpcfence.InHandler{}
 			}
@@ -254,7 +254,7 @@ func TestWhichCallsAreCanceled(t *testing.T) {
 
 // A handler whose context ends assumes that its caller has left, and returns what it has so far.
 func TestCanceledReadIsNoSuccess(t *testing.T) {
-	fence := memfence.New(memfence.Config{MaxWait: -1})
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified, MaxWait: -1})
 	info := &grpc.UnaryServerInfo{FullMethod: "/grpc.health.v1.Health/Watch"}
 	_, err := grpcfence.UnaryServer(named(guard), fence)(incoming(t.Context(), guard+"#33"), nil, info,
 		func(ctx context.Context, _ any) (any, error) {
@@ -277,7 +277,7 @@ func TestRefusalOfAnotherService(t *testing.T) {
 }
 
 func TestWaitingCallGivesUp(t *testing.T) {
-	fence := memfence.New(memfence.Config{})
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified})
 	if _, _, err := fence.Enter(t.Context(), guard, fencing.Sequencer{Lock: guard, Token: 33}); err != nil {
 		t.Fatal(err)
 	}
@@ -311,7 +311,7 @@ func TestStatusOfABackendIsPassedOn(t *testing.T) {
 		func(err error) error { return err },
 		func(err error) error { return fmt.Errorf("look up: %w", err) },
 	} {
-		fence := memfence.New(memfence.Config{MaxWait: -1})
+		fence := memfence.New(memfence.Config{Verify: memfence.Unverified, MaxWait: -1})
 		got := status.Convert(call(incoming(t.Context(), guard+"#33"), fence, func(ctx context.Context) error {
 			return passOn(conn.Invoke(ctx, unaryMethod, message(), message()))
 		})).Proto()

@@ -87,7 +87,7 @@ func TestHandlersBehaveAsWithoutTheFence(t *testing.T) {
 		s.stream = s.talk
 
 		want := transcript(t, s.serveUnfenced(t))
-		for _, fence := range []grpcfence.Fence{grpcfence.InHandler{}, memfence.New(memfence.Config{})} {
+		for _, fence := range []grpcfence.Fence{grpcfence.InHandler{}, memfence.New(memfence.Config{Verify: memfence.Unverified})} {
 			if got := transcript(t, s.serve(t, named(guard), fence)); got != want {
 				t.Errorf("%v, %T:\ngot\n%swant\n%s", failure, fence, got, want)
 			}

@@ -40,7 +40,7 @@ func TestGuardsOfStreamAndMessage(t *testing.T) {
 				return c.stream
 			}
 			return c.message
-		}, memfence.New(memfence.Config{}))
+		}, memfence.New(memfence.Config{Verify: memfence.Unverified}))
 
 		wantCode(t, ask(holding(t, 33), conn, message("write", c.message, "k", "v"), message()), c.want)
 	}
@@ -56,7 +56,7 @@ func TestEmptyStreamThatOpenedUnguarded(t *testing.T) {
 				return grpcfence.Unguarded
 			}
 			return lock
-		}, memfence.New(memfence.Config{}))
+		}, memfence.New(memfence.Config{Verify: memfence.Unverified}))
 
 		stream, err := talkTo(t.Context(), conn)
 		if err != nil {
@@ -71,7 +71,7 @@ func TestEmptyStreamThatOpenedUnguarded(t *testing.T) {
 func TestCallerThatHangsUpDoesNotCloseTheGuard(t *testing.T) {
 	s := &store{unary: inMemory()}
 	s.stream = s.talk
-	conn := s.serve(t, guardOf, memfence.New(memfence.Config{Settle: time.Hour}))
+	conn := s.serve(t, guardOf, memfence.New(memfence.Config{Verify: memfence.Unverified, Settle: time.Hour}))
 
 	read := message("read", guard, "k", "")
 	if err := ask(holding(t, 33), conn, read, message()); err != nil {
@@ -89,7 +89,7 @@ func TestCallerThatStopsReading(t *testing.T) {
 		}
 		return nil
 	}}
-	conn := s.serve(t, guardOf, memfence.New(memfence.Config{}))
+	conn := s.serve(t, guardOf, memfence.New(memfence.Config{Verify: memfence.Unverified}))
 
 	older, err := talkTo(holding(t, 33), conn)
 	if err == nil {

@@ -23,7 +23,7 @@ func Example() {
 	balance := "100"
 	account := func(r *http.Request) string { return "accounts/" + r.PathValue("id") }
 	mux := http.NewServeMux()
-	mux.Handle("/accounts/{id}", httpfence.Handler(account, memfence.New(memfence.Config{}),
+	mux.Handle("/accounts/{id}", httpfence.Handler(account, memfence.New(memfence.Config{Verify: memfence.Unverified}),
 		http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.Method == http.MethodPut {
 				balance = r.FormValue("balance")

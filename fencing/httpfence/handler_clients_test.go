@@ -38,7 +38,7 @@ func put(ctx context.Context, url string, token fencing.Token, value string) err
 // later, after the client's next request.
 func TestClientThatLeavesWhileItWaits(t *testing.T) {
 	entered, release, gone := make(chan string, 3), make(chan struct{}), make(chan struct{})
-	fenced := httpfence.Handler(func(*http.Request) string { return "a" }, memfence.New(memfence.Config{}),
+	fenced := httpfence.Handler(func(*http.Request) string { return "a" }, memfence.New(memfence.Config{Verify: memfence.Unverified}),
 		http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			value, _ := io.ReadAll(r.Body)
 			entered <- string(value)
@@ -102,7 +102,7 @@ func TestClientThatStandsStill(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			entered := make(chan struct{}, 2)
-			h := httpfence.Handler(func(*http.Request) string { return "a" }, memfence.New(memfence.Config{}),
+			h := httpfence.Handler(func(*http.Request) string { return "a" }, memfence.New(memfence.Config{Verify: memfence.Unverified}),
 				http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 					defer r.Body.Close()
 					entered <- struct{}{}
@@ -155,7 +155,7 @@ func TestWhichRequestsAreCanceled(t *testing.T) {
 		{method: http.MethodPut, overtaken: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			var fence httpfence.Fence = memfence.New(memfence.Config{MaxWait: -1})
+			var fence httpfence.Fence = memfence.New(memfence.Config{Verify: memfence.Unverified, MaxWait: -1})
 			if c.inHandler {
 				fence = httpfence.InHandler{}
 			}
@@ -269,7 +269,7 @@ func TestBodyOfARequestThatWaited(t *testing.T) {
 
 // A write is answered with a redirect, and a newer holder arrives before the caller follows it.
 func TestRefusalAfterARedirect(t *testing.T) {
-	h := httpfence.Handler(func(*http.Request) string { return "a" }, memfence.New(memfence.Config{}),
+	h := httpfence.Handler(func(*http.Request) string { return "a" }, memfence.New(memfence.Config{Verify: memfence.Unverified}),
 		http.RedirectHandler("/result", http.StatusTemporaryRedirect))
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/result" {

@@ -73,6 +73,9 @@ func (s *service) Do(ctx context.Context, op fencingtest.Op) (string, error) {
 
 // inMemory is a service without a database.
 func inMemory(t testing.TB, verify fencingtest.Verify) fencingtest.Resource {
+	if verify == nil {
+		verify = memfence.Unverified
+	}
 	var data sync.Map
 	return startStore(t, memfence.New(memfence.Config{Verify: verify}), func(w http.ResponseWriter, r *http.Request) {
 		switch r.Method {

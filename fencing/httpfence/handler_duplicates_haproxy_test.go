@@ -85,7 +85,8 @@ func startProxy(t *testing.T, service string) (addr string) {
 func TestProxyRepeatsAWrite(t *testing.T) {
 	var value atomic.Value
 	late := make(chan struct{})
-	handler := httpfence.Handler(always, memfence.New(memfence.Config{}), http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified})
+	handler := httpfence.Handler(always, fence, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		value.Store(string(body))
 	}))

@@ -25,7 +25,7 @@ func serveDuplicate(h http.Handler, method, token, name string) *http.Response {
 
 func TestDuplicates(t *testing.T) {
 	for name, fence := range map[string]httpfence.Fence{
-		"fence in memory":      memfence.New(memfence.Config{}),
+		"fence in memory":      memfence.New(memfence.Config{Verify: memfence.Unverified}),
 		"fence in the handler": httpfence.InHandler{},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -83,7 +83,8 @@ func TestDuplicateOfARefusedRequest(t *testing.T) {
 func TestDuplicateWaitsForTheFirst(t *testing.T) {
 	inside, resume := make(chan struct{}), make(chan struct{})
 	var ended atomic.Bool
-	h := httpfence.Handler(always, memfence.New(memfence.Config{}), http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified})
+	h := httpfence.Handler(always, fence, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
 		close(inside)
 		<-resume
 		ended.Store(true)

@@ -39,7 +39,7 @@ func wantStatus(t *testing.T, resp *http.Response, want int) {
 }
 
 func TestHandlerAnswers(t *testing.T) {
-	fence := memfence.New(memfence.Config{})
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified})
 	h := httpfence.Handler(always, fence, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 
 	for _, c := range []struct {
@@ -174,7 +174,8 @@ func TestNilArguments(t *testing.T) {
 // its next request refused.
 func TestNewerRequestWaitsForOlderHandler(t *testing.T) {
 	inside, told, resume := make(chan struct{}), make(chan error), make(chan struct{})
-	h := httpfence.Handler(always, memfence.New(memfence.Config{}), http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified})
+	h := httpfence.Handler(always, fence, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if seq, _ := fencing.ForGuard(r.Context(), guard); seq.Token == 33 {
 			close(inside)
 			<-memfence.StopRequested(r.Context())
@@ -204,7 +205,7 @@ func TestNewerRequestWaitsForOlderHandler(t *testing.T) {
 }
 
 func TestWaitingRequestGivesUp(t *testing.T) {
-	fence := memfence.New(memfence.Config{})
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified})
 	_, leave, err := fence.Enter(t.Context(), guard, fencing.Sequencer{Lock: guard, Token: 33})
 	if err != nil {
 		t.Fatal(err)
@@ -235,7 +236,7 @@ func (m interrupted) Enter(ctx context.Context, guard string, seq fencing.Sequen
 
 // A handler that panics releases the fence after the settling time.
 func TestPanicLeavesTheFence(t *testing.T) {
-	fence := memfence.New(memfence.Config{Settle: time.Millisecond})
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified, Settle: time.Millisecond})
 	h := httpfence.Handler(always, fence, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if seq, _ := fencing.ForGuard(r.Context(), guard); seq.Token == 33 {
 			panic("handler")

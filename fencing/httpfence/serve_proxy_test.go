@@ -26,7 +26,7 @@ func (brokenCaller) Write([]byte) (int, error) { return 0, net.ErrClosed }
 
 // serveOlder serves a request under token 33 as a server does, and reports whether the guard is free afterwards.
 func serveOlder(t *testing.T, next http.Handler, w http.ResponseWriter, r *http.Request) (free bool) {
-	fence := memfence.New(memfence.Config{MaxWait: -1})
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified, MaxWait: -1})
 	r = r.WithContext(context.WithValue(t.Context(), http.ServerContextKey, &http.Server{}))
 	r.Header.Set(httpfence.Header, guard+"#33")
 
@@ -164,7 +164,7 @@ func TestErrorAfterOutputIsNoSuccess(t *testing.T) {
 func TestCanceledReadIsNoSuccess(t *testing.T) {
 	for _, rows := range []string{"", "row 1\n"} {
 		for _, http2 := range []bool{false, true} {
-			fence := memfence.New(memfence.Config{MaxWait: -1})
+			fence := memfence.New(memfence.Config{Verify: memfence.Unverified, MaxWait: -1})
 			h := httpfence.Handler(always, fence, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				if rows != "" {
 					io.WriteString(w, rows)
@@ -182,7 +182,8 @@ func TestCanceledReadIsNoSuccess(t *testing.T) {
 
 // A read that reaches a deadline set by other middleware can still respond, as it would without the fence.
 func TestReadMayAnswerAtItsDeadline(t *testing.T) {
-	h := httpfence.Handler(always, memfence.New(memfence.Config{}), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified})
+	h := httpfence.Handler(always, fence, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		<-memfence.StopRequested(r.Context())
 		io.WriteString(w, "no news")
 	}))
@@ -214,7 +215,7 @@ func TestWriteErrorAnswers502OnlyIfAFenceMayNeedIt(t *testing.T) {
 	})
 	inHandler := func(next http.Handler) http.Handler { return httpfence.Handler(always, httpfence.InHandler{}, next) }
 	inMemory := func(next http.Handler) http.Handler {
-		return httpfence.Handler(always, memfence.New(memfence.Config{}), next)
+		return httpfence.Handler(always, memfence.New(memfence.Config{Verify: memfence.Unverified}), next)
 	}
 
 	for name, c := range map[string]struct {
@@ -326,7 +327,7 @@ func TestRefusalFromBehindTheFence(t *testing.T) {
 
 // A handler answers each line of a request before the next one is sent.
 func TestFullDuplex(t *testing.T) {
-	server := httptest.NewServer(httpfence.Handler(always, memfence.New(memfence.Config{}),
+	server := httptest.NewServer(httpfence.Handler(always, memfence.New(memfence.Config{Verify: memfence.Unverified}),
 		http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if err := http.NewResponseController(w).EnableFullDuplex(); err != nil {
 				t.Error(err)

@@ -145,7 +145,8 @@ func TestHandlersBehaveAsWithoutTheFence(t *testing.T) {
 			for _, http2 := range []bool{false, true} {
 				for _, method := range []string{http.MethodPut, http.MethodGet, http.MethodHead} {
 					want := exchange(t, wrap(mux), http2, method)
-					for _, fence := range []httpfence.Fence{httpfence.InHandler{}, memfence.New(memfence.Config{})} {
+					inMemory := memfence.New(memfence.Config{Verify: memfence.Unverified})
+					for _, fence := range []httpfence.Fence{httpfence.InHandler{}, inMemory} {
 						if got := exchange(t, wrap(httpfence.Handler(always, fence, mux)), http2, method); got != want {
 							t.Errorf("%s, middleware %s, HTTP/2 %v, %s, %T:\ngot  %.400q\nwant %.400q",
 								name, around, http2, method, fence, got, want)

@@ -32,15 +32,19 @@
 // [Config].Settle. That time is an estimate, not a guarantee. A backend that takes longer can still
 // overwrite a newer holder's data, and so can work that gives up without reporting it.
 //
+// # Restarts
+//
+// The fence is lost when the process ends, so [Config].Verify is required. The first token
+// that each guard sees after a restart is admitted only if the lock service confirms that it
+// still holds the lock. The new process knows nothing of the old one's work. If a backend may
+// still be applying that work, let Verify wait for it, as examples/proxy does.
+//
 // # Limitations
 //
-// The fence is lost when the process ends. After a restart it admits any token, so an
-// overtaken holder can work until a newer one arrives. With [Config].Verify, the lock
-// service is asked first, which closes this gap as far as the service can tell. A
-// resource that outlives the process needs a fence that is stored with it. Two processes
-// behind one load balancer have two separate fences.
+// Two processes behind one load balancer have two separate fences. A resource that several
+// processes work on needs a fence that is stored with it.
 //
 // Entries, each a guard's name and a token, are never removed, because that would lower
-// the fence. With Verify, there are at most as many entries as locks. Without it, callers
-// can create any number of them.
+// the fence. There are at most as many entries as locks, but with [Unverified], callers can
+// create any number of them.
 package memfence

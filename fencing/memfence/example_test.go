@@ -11,7 +11,7 @@ import (
 
 // A cache that only this process fills, behind the lock "cache".
 func Example() {
-	fence := memfence.New(memfence.Config{}) // with a client, set Verify: client.Check
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified}) // with a client, pass its Check method instead
 	cache := map[string]string{}
 	put := func(ctx context.Context, seq fencing.Sequencer, value string) error {
 		_, leave, err := fence.Enter(ctx, "cache", seq)

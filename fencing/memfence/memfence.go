@@ -11,12 +11,12 @@ import (
 	"github.com/fencelock/fencelock/fencing/internal/work"
 )
 
-// Config configures a fence. The zero Config is ready to use.
+// Config configures a fence. Verify is required.
 type Config struct {
 	// Verify is called with each token that would raise the fence; if it returns an error, the token
-	// is refused and the fence stays as it is. The client's Check method can be used here. Without
-	// Verify, every token is accepted, and a huge made-up token locks out all holders until the
-	// process restarts.
+	// is refused and the fence stays as it is. Pass the client's Check method. The fence forgets its
+	// tokens when the process ends, so after a restart only Verify keeps an overtaken holder out.
+	// To go without, pass [Unverified].
 	Verify func(ctx context.Context, seq fencing.Sequencer) error
 
 	// MaxWait is how long a newer holder waits for older work to end, before it gets
@@ -29,6 +29,11 @@ type Config struct {
 	Settle time.Duration
 }
 
+// Unverified is the [Config].Verify that accepts every token. It is for tests, and for data that
+// ends with the process. After a restart, the fence admits an overtaken holder until a newer one
+// arrives. A huge made-up token locks out all holders until the next restart.
+func Unverified(context.Context, fencing.Sequencer) error { return nil }
+
 // Fence stores the highest token of each guard, and which work is being done under it. It
 // is safe for concurrent use.
 type Fence struct {
@@ -38,8 +43,14 @@ type Fence struct {
 	guards map[string]*guard // entries are never removed
 }
 
-// New returns a fence that has not admitted anything yet.
+// New returns a fence that has not admitted anything yet. It panics if cfg.Verify is nil, so that
+// a service without one fails when it starts.
 func New(cfg Config) *Fence {
+	if cfg.Verify == nil {
+		panic("memfence: no Config.Verify, so the fence would admit overtaken holders after a restart: " +
+			"set it to your client's Check method, or to memfence.Unverified if the data ends with the process")
+	}
+
 	cfg.MaxWait = cmp.Or(cfg.MaxWait, 10*time.Second)
 	cfg.Settle = cmp.Or(cfg.Settle, 30*time.Second)
 	return &Fence{config: cfg, guards: map[string]*guard{}}
@@ -121,10 +132,8 @@ func (f *Fence) raise(ctx context.Context, seq fencing.Sequencer) error {
 		return nil
 	}
 
-	if f.config.Verify != nil {
-		if err := f.config.Verify(ctx, seq); err != nil {
-			return fmt.Errorf("verify %s: %w", seq, err)
-		}
+	if err := f.config.Verify(ctx, seq); err != nil {
+		return fmt.Errorf("verify %s: %w", seq, err)
 	}
 
 	f.mu.Lock()

@@ -10,7 +10,7 @@ import (
 
 func TestFinishedWorkIsProgress(t *testing.T) {
 	const token = 7_000_001
-	fence := memfence.New(memfence.Config{Settle: -1})
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified, Settle: -1})
 	h := progresstest.Watch(t, seq(token))
 	ctx := h.Nest(t.Context())
 

@@ -44,6 +44,9 @@ func (s *store) Do(ctx context.Context, op fencingtest.Op) (string, error) {
 func TestConformance(t *testing.T) {
 	fencingtest.Run(t, fencingtest.Harness{
 		Open: func(_ testing.TB, verify fencingtest.Verify) fencingtest.Resource {
+			if verify == nil {
+				verify = memfence.Unverified
+			}
 			return &store{fence: memfence.New(memfence.Config{Verify: verify}), data: map[string]string{}}
 		},
 		Without: map[fencingtest.Capability]string{
@@ -79,7 +82,7 @@ func enter(ctx context.Context, f *memfence.Fence, token fencing.Token) *visit {
 
 func TestNewerWaitsForOlderWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := memfence.New(memfence.Config{})
+		f := memfence.New(memfence.Config{Verify: memfence.Unverified})
 		a, b := enter(t.Context(), f, 33), enter(t.Context(), f, 33)
 		if !a.in || !b.in {
 			t.Fatalf("equal tokens: %v, %v, want both at work", a.err, b.err)
@@ -106,7 +109,7 @@ func TestNewerWaitsForOlderWork(t *testing.T) {
 // token overtakes a newer one.
 func TestOlderIsRefusedWhileNewerWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := memfence.New(memfence.Config{})
+		f := memfence.New(memfence.Config{Verify: memfence.Unverified})
 		at := enter(t.Context(), f, 33)
 		middle, newest := enter(t.Context(), f, 34), enter(t.Context(), f, 35)
 		wantStale(t, enter(t.Context(), f, 33).err, 33, 35)
@@ -132,7 +135,7 @@ func isAskedToStop(v *visit) bool {
 
 func TestWorkIsToldButNotCanceled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := memfence.New(memfence.Config{})
+		f := memfence.New(memfence.Config{Verify: memfence.Unverified})
 		ctx, hangUp := context.WithTimeout(t.Context(), time.Hour)
 		at := enter(ctx, f, 33)
 		defer hangUp()
@@ -159,7 +162,7 @@ func TestWorkIsToldButNotCanceled(t *testing.T) {
 
 func TestWorkIsToldThatItsCallerHasLeft(t *testing.T) {
 	ctx, hangUp := context.WithCancel(t.Context())
-	held, leave, err := memfence.New(memfence.Config{}).Enter(ctx, guard, seq(33))
+	held, leave, err := memfence.New(memfence.Config{Verify: memfence.Unverified}).Enter(ctx, guard, seq(33))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -175,9 +178,9 @@ func TestWorkIsToldThatItsCallerHasLeft(t *testing.T) {
 func TestGuardSettlesAfterAnUnknownOutcome(t *testing.T) {
 	for settle, want := range map[time.Duration]time.Duration{0: 30 * time.Second, time.Minute: time.Minute, -1: 0} {
 		synctest.Test(t, func(t *testing.T) {
-			outer := memfence.New(memfence.Config{MaxWait: time.Hour, Settle: settle})
+			outer := memfence.New(memfence.Config{Verify: memfence.Unverified, MaxWait: time.Hour, Settle: settle})
 			first := enter(t.Context(), outer, 33)
-			second := enter(first.held, memfence.New(memfence.Config{Settle: -1}), 33)
+			second := enter(first.held, memfence.New(memfence.Config{Verify: memfence.Unverified, Settle: -1}), 33)
 
 			enter(t.Context(), outer, 34)
 			if !isAskedToStop(second) {
@@ -198,7 +201,7 @@ func TestGuardSettlesAfterAnUnknownOutcome(t *testing.T) {
 func TestWorkThatNeverEndsAdmitsNoSuccessor(t *testing.T) {
 	for maxWait, want := range map[time.Duration]time.Duration{0: 10 * time.Second, time.Minute: time.Minute} {
 		synctest.Test(t, func(t *testing.T) {
-			f := memfence.New(memfence.Config{MaxWait: maxWait})
+			f := memfence.New(memfence.Config{Verify: memfence.Unverified, MaxWait: maxWait})
 			defer enter(t.Context(), f, 33).leave()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 			defer cancel()
@@ -216,7 +219,7 @@ func TestWorkThatNeverEndsAdmitsNoSuccessor(t *testing.T) {
 // A waiter that gives up still counts as seen: its token may already be in use elsewhere.
 func TestGivingUpKeepsTheFence(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := memfence.New(memfence.Config{})
+		f := memfence.New(memfence.Config{Verify: memfence.Unverified})
 		at := enter(t.Context(), f, 33)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -277,7 +280,7 @@ func wantStale(t *testing.T, err error, token, highest fencing.Token) {
 // Every hand-over works like the first: the older work is asked to stop, and the newer holder waits until it has.
 func TestSuccessiveHandOvers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := memfence.New(memfence.Config{})
+		f := memfence.New(memfence.Config{Verify: memfence.Unverified})
 		older := enter(t.Context(), f, 33)
 
 		for token := fencing.Token(34); token < 38; token++ {
@@ -300,7 +303,7 @@ func TestSuccessiveHandOvers(t *testing.T) {
 // Each unknown outcome closes the guard for the whole settling time. A success in between does not open it.
 func TestEachUnknownOutcomeSettles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := memfence.New(memfence.Config{MaxWait: time.Hour, Settle: time.Minute})
+		f := memfence.New(memfence.Config{Verify: memfence.Unverified, MaxWait: time.Hour, Settle: time.Minute})
 		for token := fencing.Token(33); token < 36; token++ {
 			for range 2 {
 				v := enter(t.Context(), f, token)
@@ -323,7 +326,7 @@ func TestEachUnknownOutcomeSettles(t *testing.T) {
 // The end of the settling time opens the guard only if no other work is running.
 func TestSettlingEndsNoOtherWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := memfence.New(memfence.Config{MaxWait: time.Hour})
+		f := memfence.New(memfence.Config{Verify: memfence.Unverified, MaxWait: time.Hour})
 		uncertain, running := enter(t.Context(), f, 33), enter(t.Context(), f, 33)
 		memfence.MarkUncertain(uncertain.held)
 		uncertain.leave()

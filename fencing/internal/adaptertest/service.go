@@ -82,7 +82,8 @@ func (p serviceProbe) startService(handle ServiceHandler) ServiceCaller {
 
 // startSettling is like startService, but the fence stays closed for settle after an unknown outcome.
 func (p serviceProbe) startSettling(settle time.Duration, handle ServiceHandler) ServiceCaller {
-	return p.service.Start(p, memfence.New(memfence.Config{MaxWait: serviceWait, Settle: settle}), guard, handle)
+	fence := memfence.New(memfence.Config{Verify: memfence.Unverified, MaxWait: serviceWait, Settle: settle})
+	return p.service.Start(p, fence, guard, handle)
 }
 
 // holder returns the context of the holder of token, and a function that makes it hang up.

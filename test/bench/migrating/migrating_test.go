@@ -287,7 +287,7 @@ func TestTokenOfEtcdsLock(t *testing.T) {
 		{"header's revision", withHeaderRevision, [3]bool{true, false, true}},
 	} {
 		older, newer := twoWaiters(t, etcd, c.first, withEtcdAndFence)
-		f := memfence.New(memfence.Config{})
+		f := memfence.New(memfence.Config{Verify: memfence.Unverified})
 		if got := [3]bool{admits(f, older), admits(f, newer), admits(f, older)}; got != c.want {
 			t.Errorf("%s: the fence admits %v, %v and %v again: got %v, want %v", c.name, older, newer, older, got, c.want)
 		}
