@@ -15,13 +15,15 @@ import (
 )
 
 // prepareSide writes the side file that will raise the fence. The first side file copies the data
-// file's owner and mode, so that everyone who can use the file can use its fence.
+// file's owner and permissions, so that everyone who can use the file can use its fence.
 func (a *attempt) prepareSide(seq fencing.Sequencer) error {
-	old, err := a.dir.stat(a.sideName(), 0)
+	old, err := a.openModel(a.sideName())
 	if errors.Is(err, fs.ErrNotExist) {
-		old, err = a.info()
+		old, err = a.openModel(a.name)
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err == nil {
+		defer old.Close()
+	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 
@@ -31,11 +33,25 @@ func (a *attempt) prepareSide(seq fencing.Sequencer) error {
 
 // prepareData writes the file that will replace the old one.
 func (a *attempt) prepareData(data io.Reader) error {
-	old, err := a.info()
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	old, err := a.openModel(a.name)
+	if err == nil {
+		defer old.Close()
+	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return a.prepare(newData, old, data)
+}
+
+// openModel opens a file whose permissions a new one is to get. Either kind of access will do for that.
+func (a *attempt) openModel(name string) (*os.File, error) {
+	file, err := a.dir.open(name, os.O_RDONLY)
+	if errors.Is(err, fs.ErrPermission) {
+		file, err = a.dir.open(name, os.O_WRONLY)
+	}
+	if errors.Is(err, fs.ErrPermission) {
+		return nil, fmt.Errorf("%w (to share the file, let a group of all its users read and write it and its side file)", err)
+	}
+	return file, err
 }
 
 // prepareAppend copies the file and adds data at the end.
@@ -46,12 +62,7 @@ func (a *attempt) prepareAppend(data io.Reader) (err error) {
 	} else if err != nil {
 		return err
 	}
-
-	old, err := a.source.Stat()
-	if err != nil {
-		return err
-	}
-	return a.prepare(newData, old, io.MultiReader(a.source, data))
+	return a.prepare(newData, a.source, io.MultiReader(a.source, data))
 }
 
 // openContents opens the file for reading. It refuses a hard link, which could expose another file's contents.
@@ -175,8 +186,8 @@ func (a *attempt) finish(now fs.FileInfo) error {
 // info describes the file.
 func (a *attempt) info() (fs.FileInfo, error) { return a.dir.stat(a.name, 0) }
 
-// prepare fills, syncs and locks a new file. It gets the mode and owner of old, or Config.Mode if old is nil.
-func (a *attempt) prepare(name string, old fs.FileInfo, contents io.Reader) error {
+// prepare fills, syncs and locks a new file. It gets the permissions and owner of old, or Config.Mode if old is nil.
+func (a *attempt) prepare(name string, old *os.File, contents io.Reader) error {
 	a.step("create " + name)
 	next, err := a.dir.OpenFile(a.at(name), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
@@ -186,14 +197,14 @@ func (a *attempt) prepare(name string, old fs.FileInfo, contents io.Reader) erro
 		return err
 	}
 
-	var always fs.FileMode
+	var always rights // what the owner may do in any case
 	if name == newSide {
-		always = 0o600
+		always = mayReadWrite
 	}
 	if old == nil {
-		err = a.dir.share(next, a.config.Mode|always)
+		err = a.dir.share(next, a.config.Mode|fs.FileMode(always)<<6)
 	} else {
-		err = imitate(next, old, old.Mode().Perm()|always)
+		err = a.dir.imitate(next, old, always)
 	}
 	if err == nil && name == newSide {
 		err = a.dir.admitWriters(next)

@@ -33,8 +33,10 @@
 // prepared files such as "report.json.fence.ID.data", which the next operation that
 // raises the fence removes.
 //
-// The file is replaced, never changed in place, so appending copies it. Its permissions and
-// owner are kept. ACLs, extended attributes and the setuid, setgid and sticky bits are lost.
+// The file is replaced, never changed in place, so appending copies it. Its mode and owner are
+// kept, and on Linux its ACL, or its lack of one: a directory's default ACL applies only when the
+// file is created. Other extended attributes and the setuid, setgid and sticky bits are lost. So are
+// the ACLs of macOS and the BSDs, so restrict access to the directory there.
 //
 // # Changes that fail
 //
@@ -71,6 +73,9 @@
 // to whoever has written it last. If the group may not write the file, an operation that cannot
 // keep the owner fails. Reading raises the fence, and needs the same rights as writing.
 //
+// On Linux, an ACL can take the group's place. When the file passes to another owner or group, its
+// ACL names the former ones, so that they keep their rights.
+//
 // Anyone who can write to the directory could replace the side file, so the side file is readable
 // and writable by all such users, whatever the file's mode, unless the directory has the sticky bit.
 // It therefore does not matter which user comes first, or when the file is shared. If the directory
@@ -90,11 +95,14 @@
 // complete versions of the file, but may see one by a holder that is about to be
 // overtaken, and they can write at any time.
 //
-// flock works between the processes of one machine. The package has not been tested on
-// NFS, SMB or other network file systems: there, a lock can be lost while its holder is
-// alive, and other machines may see changes late. Keep the file on a local disk, or use
-// another fence. Copying the file does not copy its fence, and restoring a backup
-// restores an old fence, which admits older holders again unless Verify refuses them.
+// flock works between the processes of one machine. On a network file system, a lock can be
+// lost while its holder is alive, and other machines may see changes late. Every operation
+// therefore refuses NFS, SMB, CephFS, Lustre, sshfs and the others that it knows, except on
+// NetBSD and OpenBSD. It accepts overlayfs and unknown types, and cannot see what is behind a
+// folder that a virtual machine shares with its host.
+//
+// Copying the file does not copy its fence, and restoring a backup restores an old fence,
+// which admits older holders again unless Verify refuses them.
 //
 // Without Verify, an invented huge token is accepted, and locks out every later holder.
 // To repair that, stop all processes that use the file and remove the side file; the next

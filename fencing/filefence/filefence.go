@@ -45,14 +45,16 @@ type Config struct {
 //
 // In addition to the errors that each method describes, methods return
 // *fencing.StaleError if a newer holder has used the file, fencing.ErrMissing,
-// ErrMalformed, ErrWrongGuard or ErrFenceLost, the error that Verify returned, and wrapped errors of
-// the file system. After any error except fencing.ErrUncertain, the file is unchanged.
+// ErrMalformed, ErrWrongGuard or ErrFenceLost, the error that Verify returned, errors.ErrUnsupported
+// on a network file system, and wrapped errors of the file system. After any error except
+// fencing.ErrUncertain, the file is unchanged.
 type File struct {
 	config Config
 	busy   chan struct{} // holds one element while an operation of this File runs
 	step   func(string)  // called before each step that others can see; tests crash the process there
 
-	takeoverDelay time.Duration // the takeoverDelay constant, except in tests
+	takeoverDelay time.Duration         // the takeoverDelay constant, except in tests
+	network       func(*os.File) string // networkFileSystem, except in tests
 
 	// durable is the fence that this File knows to be on disk. It
 	// belongs to the operation that is running.
@@ -65,7 +67,13 @@ func New(cfg Config) (*File, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	return &File{config: cfg, busy: make(chan struct{}, 1), step: func(string) {}, takeoverDelay: takeoverDelay}, nil
+	return &File{
+		config:        cfg,
+		busy:          make(chan struct{}, 1),
+		step:          func(string) {},
+		takeoverDelay: takeoverDelay,
+		network:       networkFileSystem,
+	}, nil
 }
 
 func (c Config) withDefaults() Config {
@@ -186,6 +194,9 @@ func (f *File) try(ctx context.Context, seq fencing.Sequencer, prepare, change f
 		return notClaimed(err)
 	}
 	defer root.Close()
+	if err := f.checkLocal(root); err != nil {
+		return notClaimed(err)
+	}
 
 	a := &attempt{File: f, workspace: newWorkspace(directory{root}, name), holder: holder, recalled: recalled}
 	defer a.release()
@@ -209,6 +220,21 @@ func (f *File) try(ctx context.Context, seq fencing.Sequencer, prepare, change f
 		fencing.ReportProgress(seq)
 	}
 	return err
+}
+
+// checkLocal refuses a directory on a network file system. Each attempt checks, because one can be mounted at any time.
+func (f *File) checkLocal(root *os.Root) error {
+	dir, err := root.Open(".")
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+
+	if name := f.network(dir); name != "" {
+		return fmt.Errorf("%w: the file is on %s, where a fence cannot rely on its lock: "+
+			"keep the file on a local disk, or the data behind another fence, such as s3fence", errors.ErrUnsupported, name)
+	}
+	return nil
 }
 
 // notClaimed hides fs.ErrNotExist, so that a missing directory is not mistaken for a missing file whose fence was claimed.

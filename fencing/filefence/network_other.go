@@ -1,0 +1,7 @@
+//go:build !(darwin || dragonfly || freebsd || linux)
+
+package filefence
+
+import "os"
+
+func networkFileSystem(*os.File) string { return "" }
