@@ -137,8 +137,10 @@ func TestOnlyNamedRolesGetRights(t *testing.T) {
 			rights := db.value(t, `
 				SELECT string_agg(name, ', ') FROM (
 					SELECT relname::text FROM pg_class WHERE relkind = 'r' AND oid::regclass::text LIKE 'fencelock%'
-						AND has_table_privilege('anonymous', oid, 'SELECT, INSERT, UPDATE, DELETE, TRUNCATE, TRIGGER')
-					UNION SELECT proname FROM pg_proc WHERE pronamespace = '`+schema+`'::regnamespace AND proname NOT LIKE '%is_key'
+						AND (has_table_privilege('anonymous', oid, 'INSERT, UPDATE, DELETE, TRUNCATE, TRIGGER')
+							OR has_table_privilege('anonymous', oid, 'SELECT') AND relname NOT LIKE '%protected')
+					UNION SELECT proname FROM pg_proc WHERE pronamespace = '`+schema+`'::regnamespace
+						AND proname !~ 'is_(key|hidden|missing|missing_for_owner)$'
 						AND has_function_privilege('anonymous', oid, 'EXECUTE')
 					UNION SELECT nspname FROM pg_namespace WHERE nspname = 'fencelock'
 						AND has_schema_privilege('anonymous', oid, 'USAGE, CREATE')

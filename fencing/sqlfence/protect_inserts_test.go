@@ -137,6 +137,7 @@ func TestFreeInsertsRetireNobody(t *testing.T) {
 		b.wantAdmitted(b.do(33, b.saveTen(), "DELETE FROM accounts WHERE id = 42"))
 
 		b.protect(balances())
+		b.wantAdmitted(b.do(33, findAccount))
 		b.wantAdmitted(b.unfenced(openAccount))
 		b.wantRetired(b.do(33, b.saveTen()))
 	})

@@ -159,8 +159,8 @@ func TestFreeWritesCallNoFunctionForEachRow(t *testing.T) {
 		"INSERT INTO accounts SELECT generate_series(100, 199)", "DELETE FROM accounts")(tx))
 	var calls int
 	b.wantAdmitted(tx.QueryRow("SELECT sum(calls) FROM pg_stat_xact_user_functions").Scan(&calls))
-	if calls != 1 {
-		t.Errorf("got %d calls, want 1", calls)
+	if calls != 2 {
+		t.Errorf("got %d calls, want one for each of the insert's two triggers", calls)
 	}
 }
 

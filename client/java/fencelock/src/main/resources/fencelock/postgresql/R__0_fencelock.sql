@@ -72,6 +72,18 @@ CREATE TABLE IF NOT EXISTS fencelock.fence (
 END $create$;
 
 DO $create$ BEGIN
+-- The tables that have been protected. A table's name is kept beside its identity, to notice when a copy has taken its place.
+CREATE TABLE IF NOT EXISTS fencelock.protected (
+    target regclass PRIMARY KEY, -- a dump has the name, so this survives a restore
+    schema_name name NOT NULL,
+    table_name name NOT NULL,
+    prefix text COLLATE "C" NOT NULL,
+    lock_column name NOT NULL,   -- '' if the prefix is the whole name of the lock
+    free_inserts boolean NOT NULL
+);
+END $create$;
+
+DO $create$ BEGIN
 -- A lock that has no row refuses tokens below the floor of any prefix of its name.
 CREATE TABLE IF NOT EXISTS fencelock.floor (
     prefix text COLLATE "C" PRIMARY KEY,
@@ -124,6 +136,144 @@ DO $create$ BEGIN
 CREATE OR REPLACE FUNCTION fencelock.digest(secret uuid, input text) RETURNS text LANGUAGE sql STABLE
 RETURN left(encode(sha256(convert_to(concat_ws('/', secret, current_database(), input), 'UTF8')), 'hex'), 16);
 END $create$;
+
+DO $create$ BEGIN
+-- A row whose key names its lock can be inserted without that lock. The holder may have seen that the row is missing, and must not
+-- overwrite it then. An inserter cannot warn the holder cheaply or reliably, because it sees no pass that is uncommitted, rolled back
+-- or newer than its snapshot. So the holder does the work, and inserts neither wait nor write anything else:
+--
+--  1. Each pass looks for the lock's row, and lists the tables that lack it in the fence's column "missing" (inspect_tables).
+--  2. The holder's own inserts and deletes keep that list current (track_row).
+--  3. A row that appears in a listed table is therefore somebody else's. Both the next pass and a write to that row fail with FL006.
+--  4. A token's first list is part of its receipts, so it outlasts a rollback.
+--
+-- All this is done in triggers of its own, which keep working if a program of an earlier release installs its functions again.
+--
+-- is_missing reports whether a table has no row with this key. It returns NULL if the column is not the whole primary key, if the
+-- text is no value of its type, or if the current role cannot see all rows.
+CREATE OR REPLACE FUNCTION fencelock.is_missing(target regclass, lock_column name, key text) RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off SET enable_seqscan = off AS $$
+DECLARE
+    key_type oid;
+    operator_schema regnamespace;
+    missing boolean;
+BEGIN
+    -- A type from an extension has its operator beside its operator class. Any other operator could not use the index.
+    SELECT atttypid, (SELECT opcnamespace FROM pg_opclass WHERE oid = indclass[0]) INTO key_type, operator_schema
+    FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = indkey[0]
+    WHERE indrelid = target AND indisprimary AND indnkeyatts = 1 AND attname = lock_column;
+    IF NOT FOUND THEN
+        RETURN NULL;
+    END IF;
+    WHILE EXISTS (SELECT FROM pg_type WHERE oid = key_type AND typtype = 'd') LOOP -- a domain has checks, and may have no operator
+        SELECT typbasetype INTO key_type FROM pg_type WHERE oid = key_type;
+    END LOOP;
+
+    EXECUTE format('SELECT NOT EXISTS (SELECT FROM %1$s WHERE %2$I::%3$s OPERATOR(%4$s.=) %5$L::%3$s)',
+        target, lock_column, format_type(key_type, -1), operator_schema, key) INTO missing;
+    RETURN missing;
+EXCEPTION WHEN data_exception OR syntax_error_or_access_rule_violation THEN -- the second also if the table has just been dropped
+    RETURN NULL;
+END $$;
+END $create$;
+
+DO $create$ BEGIN
+-- is_missing_for_owner is is_missing for a holder that cannot see all rows, which proves itself with the secret. It looks only
+-- into tables of the fence's owner, because planning a query can run code that the table's owner has chosen.
+CREATE OR REPLACE FUNCTION fencelock.is_missing_for_owner(secret uuid, target regclass, key text) RETURNS boolean
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN (SELECT fencelock.is_missing(p.target, p.lock_column, key)
+        FROM fencelock.protected AS p JOIN pg_class ON oid = p.target, fencelock.installation AS i
+        WHERE p.target = $2 AND i.secret = $1 AND pg_get_userbyid(relowner) = current_user);
+END $$;
+END $create$;
+
+DO $create$ BEGIN
+-- is_hidden reports whether row-level security may hide a table's rows from both of those functions. It is IMMUTABLE as is_key is.
+CREATE OR REPLACE FUNCTION fencelock.is_hidden(target regclass) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM pg_class
+        WHERE oid = target AND relrowsecurity AND (pg_get_userbyid(relowner) <> current_user OR row_security_active(target)));
+END $$;
+END $create$;
+
+DO $create$ BEGIN
+-- inspect_tables runs in each pass, once the fence's row is locked. For each table that the lock guards, it checks that
+-- no unprotected copy has replaced the table, and looks for the lock's row.
+CREATE OR REPLACE FUNCTION fencelock.inspect_tables() RETURNS trigger
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    is_first CONSTANT boolean := NEW.token > OLD.token OR NEW.missing IS NULL; -- the first pass of this token
+    guarded record;
+    is_missing boolean;
+    setting text;
+BEGIN
+    NEW.missing := '{}';
+    IF NEW.token = 999999999999999 THEN -- next_token, after which the holder has yet to read anything
+        NEW.missing := NULL;
+        RETURN NEW;
+    END IF;
+
+    FOR guarded IN
+        SELECT p.*, substr(NEW.guard, length(prefix) + 1) AS key,
+            (SELECT count(*) = 2 FROM pg_trigger WHERE tgrelid = target AND tgname IN ('fencelock_update', 'fencelock_row_created'))
+                AS is_tracked,
+            (SELECT oid FROM pg_class WHERE relname = table_name AND relnamespace = to_regnamespace(quote_ident(schema_name))
+                AND relkind IN ('r', 'p')) AS named
+        FROM fencelock.protected AS p
+        WHERE starts_with(NEW.guard, prefix) AND (lock_column <> '' OR prefix = NEW.guard) ORDER BY target
+    LOOP
+        IF guarded.named <> guarded.target THEN
+            IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = guarded.named AND tgname = 'fencelock_update') THEN
+                RAISE SQLSTATE 'FL007' USING MESSAGE = format('fencelock FL007: the protected table %1$s has been replaced by one '
+                    'without its triggers. Run "fencelock sql postgresql --protect %1$s" again, with the flags that it had, or '
+                    '"fencelock sql postgresql --unprotect %1$s".', guarded.schema_name || '.' || guarded.table_name);
+            END IF;
+        END IF;
+        CONTINUE WHEN NOT guarded.is_tracked;
+
+        is_missing := fencelock.is_missing(guarded.target, guarded.lock_column, guarded.key);
+        IF is_missing IS NULL THEN
+            is_missing := fencelock.is_missing_for_owner((SELECT secret FROM fencelock.installation), guarded.target, guarded.key);
+        END IF;
+        setting := 'fencelock_call.row_' || guarded.target::oid; -- decides whether track_row runs; see track
+        IF is_missing THEN
+            NEW.missing := NEW.missing || guarded.target::oid;
+            PERFORM set_config(setting, 'missing', true);
+        ELSIF NOT is_missing AND NOT is_first AND guarded.target = ANY (OLD.missing) THEN
+            RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: the row of lock ', quote_literal(NEW.guard),
+                ' has been inserted into ', guarded.target, ' since an earlier transaction of this holder. ',
+                'Take the lock again, and read afresh.');
+        ELSIF NOT is_missing AND current_setting(setting, true) IS DISTINCT FROM 'missing' THEN
+            PERFORM set_config(setting, 'present', true);
+        END IF;
+    END LOOP;
+
+    IF is_first AND NEW.missing <> '{}' THEN
+        NEW.predecessor := concat_ws('.', NEW.predecessor, 'missing', array_to_string(NEW.missing, '.'));
+    END IF;
+    RETURN NEW;
+END $$;
+END $create$;
+
+-- This waits for every open transaction at the fence, so it is done only once. New holders queue behind it, as they do behind a bypass.
+DO $$
+DECLARE
+    own_timeout CONSTANT text := current_setting('lock_timeout');
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'fencelock.fence'::regclass AND tgname = 'inspect_tables') THEN
+        PERFORM set_config('lock_timeout', coalesce(nullif(own_timeout, '0'), '5s'), true);
+        -- The tables in which the holder of the token knows of no row for this lock. It is NULL until a pass has looked.
+        ALTER TABLE fencelock.fence ADD IF NOT EXISTS missing oid[] DEFAULT '{}';
+        PERFORM set_config('lock_timeout', own_timeout, true);
+        GRANT SELECT ON fencelock.protected TO PUBLIC; -- the last step would be too late, if each statement commits
+        CREATE TRIGGER inspect_tables BEFORE UPDATE ON fencelock.fence FOR EACH ROW
+        WHEN ((NEW.passes > OLD.passes OR OLD.predecessor = '') AND NEW.predecessor <> 'bypass')
+        EXECUTE FUNCTION fencelock.inspect_tables();
+    END IF;
+END $$;
 
 DO $create$ BEGIN
 -- advance raises the fence or refuses the token, and keeps other holders out until the transaction ends.
@@ -199,8 +349,8 @@ BEGIN
         RAISE SQLSTATE 'FL001' USING MESSAGE = concat('fencelock FL001: token ', lock_token, ' is stale: the fence is at ',
             (SELECT token FROM fencelock.fence WHERE guard = lock_name), ' for lock ', quote_literal(lock_name), '. ', cure);
     ELSIF earlier = 'bypass' THEN
-        RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: a bypass has changed the rows of lock ', quote_literal(lock_name),
-            ' since an earlier transaction of this holder. Take the lock again, and read afresh.');
+        RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: a bypass or an insert has changed the rows of lock ',
+            quote_literal(lock_name), ' since an earlier transaction of this holder. Take the lock again, and read afresh.');
     ELSIF earlier = '' THEN
         -- The row is new. The floor is read after the insert: if the row was pruned, the floor was raised by then.
         IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
@@ -214,8 +364,9 @@ BEGIN
         END IF;
         -- Whoever has passed before has been pruned, which has changed the floor. A bypass has had no row to mark, so any one counts.
         earlier := concat_ws('.', 'floor', lowest, (SELECT bypass FROM fencelock.installation));
+        -- Under SERIALIZABLE, an UPDATE would also read. The trigger inspect_tables completes the row.
         INSERT INTO fencelock.fence VALUES (lock_name, lock_token, pg_current_xact_id(), earlier)
-        ON CONFLICT (guard) DO UPDATE SET predecessor = excluded.predecessor; -- under SERIALIZABLE, an UPDATE would also read
+        ON CONFLICT (guard) DO UPDATE SET predecessor = excluded.predecessor, missing = NULL RETURNING predecessor INTO earlier;
     END IF;
 
     -- After a committed pass, the predecessor stays as it is, and every later pass has a higher number.
@@ -230,7 +381,7 @@ BEGIN
     -- Once the copies of the current stem are removed, any other receipt from this database shows that the predecessor has changed.
     IF strpos(replace(receipts, stem, ''), issuer) > 0 THEN
         RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: another holder of lock ', quote_literal(lock_name),
-            ', or a bypass, may have written since an earlier transaction of this one was rolled back. ',
+            ', a bypass or an insert may have written since an earlier transaction of this one was rolled back. ',
             'Take the lock again, and read afresh.');
     END IF;
 
@@ -280,7 +431,9 @@ DO $$
 DECLARE
     own regclass;
 BEGIN
-    FOREACH own IN ARRAY ARRAY['fencelock.installation', 'fencelock.fence', 'fencelock.floor', 'fencelock.holder'] LOOP
+    FOREACH own IN ARRAY
+        ARRAY['fencelock.installation', 'fencelock.fence', 'fencelock.floor', 'fencelock.holder', 'fencelock.protected']
+    LOOP
         IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = own AND tgname = 'refuse_strangers') THEN
             EXECUTE format('CREATE TRIGGER refuse_strangers BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %s '
                 'EXECUTE FUNCTION fencelock.refuse_strangers()', own);
@@ -448,9 +601,6 @@ BEGIN
 END $$;
 END $create$;
 
--- A trigger's condition runs with the rights of the writer, who need not be a holder. This one reads only the public catalog.
-GRANT EXECUTE ON FUNCTION fencelock.is_key TO PUBLIC;
-
 DO $create$ BEGIN
 -- guard_row is the trigger of a protected table. It runs after each row, when no other trigger can change that any more.
 -- Its arguments are the prefix of the lock's name, the column that has the rest or '', and the protected columns, if not all are.
@@ -548,6 +698,134 @@ BEGIN
             'fencelock_' || event, event, target, 'WHEN (' || condition || ')',
             (SELECT string_agg(quote_literal(argument), ', ') FROM unnest(arguments) AS argument));
     END LOOP;
+    PERFORM fencelock.track(target, NULL);
+END $$;
+END $create$;
+
+DO $create$ BEGIN
+-- track_row keeps a fence's list of missing rows current, and refuses to overwrite a row that has appeared; see is_missing.
+-- Its arguments are the first two of guard_row, and it observes the same rules.
+CREATE OR REPLACE FUNCTION fencelock.track_row() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER
+SET search_path = pg_catalog, pg_temp SET DateStyle = 'ISO' SET TimeZone = 'UTC' SET enable_seqscan = off AS $$
+DECLARE
+    own_xact CONSTANT bigint := pg_current_xact_id()::text;
+    tracked oid;
+    old_lock text;
+    new_lock text;
+BEGIN
+    SELECT tgrelid INTO tracked FROM pg_trigger
+    WHERE tgrelid = ANY (TG_RELID || ARRAY(SELECT relid::oid FROM pg_partition_ancestors(TG_RELID)))
+        AND tgname = 'fencelock_update' AND tgparentid = 0;
+    IF NOT FOUND OR NOT fencelock.is_key(TG_RELID, TG_ARGV[1]) THEN
+        RETURN NULL;
+    END IF;
+    EXECUTE format('SELECT CASE WHEN ($1).%1$I IS NOT NULL THEN concat($3, ($1).%1$I) END, '
+        'CASE WHEN ($2).%1$I IS NOT NULL THEN concat($3, ($2).%1$I) END', TG_ARGV[1])
+    INTO old_lock, new_lock USING OLD, NEW, TG_ARGV[0];
+
+    IF TG_OP <> 'INSERT' AND fencelock.passed(old_lock) IS NOT NULL THEN
+        IF EXISTS (SELECT FROM fencelock.fence WHERE guard = old_lock AND tracked = ANY (missing)) THEN
+            -- Another trigger can change the holder's own new row before this one has run for its insert. That row's writer is
+            -- still in progress. The sum extends its ID to 64 bits.
+            IF pg_xact_status((own_xact + (OLD.xmin::text::bigint - own_xact)::bit(32)::int)::text::xid8) <> 'in progress' THEN
+                RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: the row of lock ', quote_literal(old_lock),
+                    ' has been inserted into ', tracked::regclass, ' since this holder passed the fence. ',
+                    'Take the lock again, and read afresh.');
+            END IF;
+        ELSIF old_lock IS DISTINCT FROM new_lock THEN
+            UPDATE fencelock.fence SET missing = missing || tracked WHERE guard = old_lock;
+        END IF;
+    END IF;
+
+    IF TG_OP = 'DELETE' OR old_lock = new_lock THEN
+        RETURN NULL;
+    ELSIF fencelock.passed(new_lock) IS NOT NULL THEN
+        UPDATE fencelock.fence SET missing = array_remove(missing, tracked) WHERE guard = new_lock;
+    ELSIF TG_OP = 'INSERT' AND fencelock.is_hidden(tracked) THEN
+        -- No pass can look into this table. So the insert waits for the holder's transaction, and retires its token.
+        -- A lock that had no row at the fence gets none, but its first pass waits for this transaction.
+        INSERT INTO fencelock.fence VALUES (new_lock, 1, '0', 'bypass', 0)
+        ON CONFLICT (guard) DO UPDATE SET predecessor = 'bypass', xact = '0';
+        DELETE FROM fencelock.fence WHERE guard = new_lock AND passes = 0;
+    END IF;
+    RETURN NULL;
+END $$;
+END $create$;
+
+DO $create$ BEGIN
+-- record_protection makes the list of protected tables agree with the triggers of one table, which may be NULL, and returns that
+-- table's entry. It also forgets the tables that have been dropped or unprotected, and follows those that have been renamed.
+CREATE OR REPLACE FUNCTION fencelock.record_protection(changed regclass, inserts_are_free boolean DEFAULT NULL)
+RETURNS fencelock.protected LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    candidate regclass;
+    entry fencelock.protected;
+    result fencelock.protected;
+BEGIN
+    -- An entry stays as it is while another table has its name, unless that is the one that has changed.
+    FOR candidate IN
+        SELECT target FROM fencelock.protected WHERE NOT EXISTS (
+            SELECT FROM pg_class WHERE relname = table_name AND relnamespace = to_regnamespace(quote_ident(schema_name))
+                AND relkind IN ('r', 'p') AND oid <> target AND oid IS DISTINCT FROM changed)
+        UNION SELECT changed
+    LOOP
+        SELECT tgrelid, nspname, relname, convert_from(decode(arguments[1], 'hex'), getdatabaseencoding()),
+            convert_from(decode(arguments[2], 'hex'), getdatabaseencoding()),
+            coalesce(CASE candidate WHEN changed THEN inserts_are_free END,
+                (SELECT free_inserts FROM fencelock.protected WHERE target = candidate), false) INTO entry
+        FROM pg_trigger JOIN pg_class ON pg_class.oid = tgrelid JOIN pg_namespace ON pg_namespace.oid = relnamespace,
+            regexp_match(encode(tgargs, 'hex'), '^((?:(?!00)..)*)00((?:(?!00)..)*)00') AS arguments -- each ends with a zero byte
+        WHERE tgrelid = candidate AND tgname = 'fencelock_update' AND relpersistence <> 't';
+        IF NOT FOUND THEN
+            DELETE FROM fencelock.protected WHERE target = candidate;
+        ELSIF NOT EXISTS (SELECT FROM fencelock.protected AS p WHERE target = candidate AND p = entry) THEN
+            INSERT INTO fencelock.protected VALUES (entry.*) ON CONFLICT (target) DO UPDATE
+            SET schema_name = entry.schema_name, table_name = entry.table_name,
+                prefix = entry.prefix, lock_column = entry.lock_column, free_inserts = entry.free_inserts;
+        END IF;
+        IF candidate = changed THEN
+            result := entry;
+        END IF;
+    END LOOP;
+    RETURN result;
+END $$;
+END $create$;
+
+DO $create$ BEGIN
+-- track records a protected table, and gives it the two triggers that run track_row, unless its inserts are free. NULL leaves that
+-- choice as it was. It is no argument of protect, because earlier releases cannot install beside a second function of that name.
+--
+-- The triggers are skipped unless the transaction has passed the fence of a row that this table lacks, or deletes a row after a pass.
+CREATE OR REPLACE FUNCTION fencelock.track(target regclass, free_inserts boolean) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    entry CONSTANT fencelock.protected := fencelock.record_protection(target, free_inserts);
+    stored_arguments CONSTANT bytea := convert_to(entry.prefix, getdatabaseencoding()) || decode('00', 'hex')
+        || convert_to(entry.lock_column, getdatabaseencoding()) || decode('00', 'hex');
+    setting CONSTANT text := format('''fencelock_call.row_'' || %L::regclass::oid::text', target); -- a restore changes the OID
+    trigger_name text;
+    events text;
+    condition text;
+    is_current boolean;
+BEGIN
+    FOR trigger_name, events, condition IN VALUES
+        ('fencelock_row_created', 'INSERT OR UPDATE',
+            format('current_setting(%s, true) = ''missing'' OR fencelock.is_hidden(%L)', setting, target)),
+        -- The condition changes the setting, because the same statement may insert the row again before any trigger has run.
+        ('fencelock_row_deleted', 'DELETE',
+            format('CASE WHEN current_setting(%1$s, true) <> '''' THEN set_config(%1$s, ''missing'', true) <> '''' END', setting))
+    LOOP
+        SELECT tgenabled IN ('O', 'A') AND tgargs = stored_arguments INTO is_current
+        FROM pg_trigger WHERE tgrelid = target AND tgname = trigger_name;
+        IF entry IS NULL OR entry.free_inserts OR entry.lock_column = '' THEN
+            IF FOUND THEN
+                EXECUTE format('DROP TRIGGER %I ON %s', trigger_name, target);
+            END IF;
+        ELSIF is_current IS NOT TRUE THEN
+            EXECUTE format('CREATE OR REPLACE TRIGGER %I AFTER %s ON %s FOR EACH ROW WHEN (%s) '
+                'EXECUTE FUNCTION fencelock.track_row(%L, %L)', trigger_name, events, target, condition, entry.prefix, entry.lock_column);
+        END IF;
+    END LOOP;
 END $$;
 END $create$;
 
@@ -577,18 +855,35 @@ DECLARE
     schema_name CONSTANT name := 'fencelock';
     named CONSTANT regrole[] := '{}';
     named_for_bypass CONSTANT regrole[] := '{}';
-    tables CONSTANT regclass[] := ARRAY['fencelock.installation', 'fencelock.fence', 'fencelock.floor', 'fencelock.holder'];
+    tables CONSTANT regclass[] := ARRAY['fencelock.installation', 'fencelock.fence', 'fencelock.floor', 'fencelock.holder',
+        'fencelock.protected'];
     for_holders CONSTANT regproc[] := ARRAY['fencelock.advance', 'fencelock.advance_all', 'fencelock.check', 'fencelock.passed',
         'fencelock.digest', 'fencelock.evict', 'fencelock.terminate_as_login', 'fencelock.is_holder', 'fencelock.next_token',
-        'fencelock.advance_bounded', 'fencelock.protect', 'fencelock.guard_row', 'fencelock.missing_column'];
+        'fencelock.advance_bounded', 'fencelock.protect', 'fencelock.guard_row', 'fencelock.missing_column',
+        'fencelock.track', 'fencelock.track_row', 'fencelock.record_protection'];
     for_owner CONSTANT regproc[] := ARRAY['fencelock.prune', 'fencelock.bypass',
-        'fencelock.refuse_autocommit', 'fencelock.refuse_strangers'];
+        'fencelock.refuse_autocommit', 'fencelock.refuse_strangers', 'fencelock.inspect_tables'];
+    for_all CONSTANT regproc[] := ARRAY['fencelock.is_key', 'fencelock.is_hidden',
+        'fencelock.is_missing', 'fencelock.is_missing_for_owner'];
+    fence_owner CONSTANT regrole := (SELECT relowner FROM pg_class WHERE oid = 'fencelock.fence'::regclass);
+    added text;
     privilege record;
     holder regrole;
     bypasses boolean;
 BEGIN
     INSERT INTO fencelock.installation VALUES (1, 1) ON CONFLICT DO NOTHING;
     UPDATE fencelock.installation SET version = 1 WHERE version < 1;
+
+    -- What an upgrade adds belongs to the fence's owner, even if an administrator has run it.
+    FOR added IN
+        SELECT 'TABLE ' || oid::regclass FROM pg_class WHERE oid = ANY (tables) AND relowner <> fence_owner
+        UNION ALL
+        SELECT 'ROUTINE ' || oid::regprocedure FROM pg_proc
+        WHERE oid = ANY (for_holders || for_owner || for_all) AND proowner <> fence_owner
+    LOOP
+        EXECUTE format('ALTER %s OWNER TO %s', added, fence_owner);
+    END LOOP;
+    PERFORM fencelock.record_protection(NULL);
 
     -- A role is forgotten once it has been dropped, or has lost the right to call advance. The same goes for bypass.
     DELETE FROM fencelock.holder
@@ -608,6 +903,11 @@ BEGIN
         EXECUTE format('REVOKE ALL ON %s FROM %s CASCADE', privilege.object,
             CASE privilege.grantee WHEN 0 THEN 'PUBLIC' ELSE privilege.grantee::regrole::text END);
     END LOOP;
+
+    -- A trigger's condition runs with the rights of the writer, who need not be a holder. And inspect_tables must also work for
+    -- a role that an earlier release has named. None of these tells a stranger more than the public catalog does.
+    EXECUTE format('GRANT EXECUTE ON ROUTINE %s TO PUBLIC', array_to_string(for_all, ', '));
+    GRANT SELECT ON fencelock.protected TO PUBLIC;
 
     FOR holder, bypasses IN SELECT quote_ident(role_name), may_bypass FROM fencelock.holder LOOP
         IF NOT has_schema_privilege(holder, schema_name, 'USAGE') THEN

@@ -20,8 +20,8 @@
  * SELECT fencelock.protect('accounts', 'accounts/', 'id', '{balance}');
  * }</pre>
  *
- * <p>If that column is the whole primary key, an insert needs no lock, and a holder's upsert can overwrite it. So
- * create a missing row with a plain {@code INSERT}, which fails instead.
+ * <p>If that column is the whole primary key, an insert needs no lock. A holder for whom the row was missing is then
+ * refused, so that it cannot overwrite the insert.
  *
  * <p>On an empty database, Flyway runs all versioned migrations before it installs the fence from that location. So
  * one that changes protected rows must ask for the bypass like this:
