@@ -73,9 +73,9 @@ const rounds = 40
 // wins, Check returns fencing.ErrUnavailable. Pass every address at which the store is
 // written to: a step that is atomic in each server may not be atomic across all of them.
 //
-// The object at key belongs to Check, and is not removed. Check takes a few seconds. Passing it
-// does not prove that a store is safe. Run it when you choose a store, and whenever you upgrade the
-// store.
+// The object at key belongs to Check, and is not removed. Check takes a few seconds, or over a minute
+// for each endpoint if the store takes only one write a second to a key. Passing it does not prove
+// that a store is safe. Run it when you choose a store, and whenever you upgrade the store.
 func Check(ctx context.Context, key string, endpoints ...Store) error {
 	if len(endpoints) == 0 {
 		return errors.New("check a store: no endpoints")
@@ -90,6 +90,9 @@ func Check(ctx context.Context, key string, endpoints ...Store) error {
 		anyWon := false
 		for round := range rounds {
 			won, err := race(ctx, key, store, endpoints[next])
+			for failures := 1; err != nil && !errors.Is(err, ErrUnsafeStore) && pause(ctx, failures); failures++ {
+				won, err = race(ctx, key, store, endpoints[next])
+			}
 			if err != nil {
 				return fmt.Errorf("check endpoints %d and %d, round %d: %w", i+1, next+1, round+1, err)
 			}
@@ -103,6 +106,7 @@ func Check(ctx context.Context, key string, endpoints ...Store) error {
 }
 
 // race has two writers put with the same ETag at the same time, and reports whether one has won. A store may refuse both.
+// The loser may get any error, such as one for writing too often.
 func race(ctx context.Context, key string, stores ...Store) (won bool, err error) {
 	_, etag, err := stores[0].Get(ctx, key)
 	if err != nil {
@@ -118,9 +122,6 @@ func race(ctx context.Context, key string, stores ...Store) (won bool, err error
 	writers.Wait()
 
 	for i, err := range answers {
-		if err != nil && !errors.Is(err, ErrPrecondition) {
-			return false, err
-		}
 		if err != nil {
 			continue
 		}
@@ -134,9 +135,15 @@ func race(ctx context.Context, key string, stores ...Store) (won bool, err error
 				return false, fmt.Errorf("%w: it does not return what it wrote to %s last", ErrUnsafeStore, key)
 			}
 		}
-		won = true
+		return true, nil
 	}
-	return won, nil
+
+	for _, err := range answers {
+		if !errors.Is(err, ErrPrecondition) {
+			return false, err
+		}
+	}
+	return false, nil
 }
 
 // noise returns a unique random string, repeated the given number of times.

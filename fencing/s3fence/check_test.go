@@ -114,13 +114,15 @@ func TestStoreThatIgnoresConditions(t *testing.T) {
 // If ETags are changed in transit, the store does not recognize them. It loses nothing,
 // but accepts nothing either.
 func TestCheckFindsForeignETags(t *testing.T) {
-	foreign := &lax{condition: func(string, string) string { return "never seen" }}
-	if err := foreign.Bucket.Put(t.Context(), "probe", nil, ""); err != nil {
-		t.Fatal(err)
-	}
-	if err := s3fence.Check(t.Context(), "probe", foreign); err == nil {
-		t.Error("got no error")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		foreign := &lax{condition: func(string, string) string { return "never seen" }}
+		if err := foreign.Bucket.Put(t.Context(), "probe", nil, ""); err != nil {
+			t.Fatal(err)
+		}
+		if err := s3fence.Check(t.Context(), "probe", foreign); err == nil {
+			t.Error("got no error")
+		}
+	})
 }
 
 // behind is a replica that lags.
@@ -160,7 +162,7 @@ type flaky struct {
 }
 
 func (f *flaky) Put(ctx context.Context, key string, data []byte, etag string) error {
-	if etag != "" && f.lost < 4 {
+	if etag != "" && f.lost < 6 {
 		f.lost++
 		return errCut
 	}

@@ -15,8 +15,8 @@
 // The fence is stored in the object itself, as about eight hundred blank lines after the
 // data: a digest of the lock's name, the highest admitted token, a count of its puts, and
 // random numbers that identify the last eight puts. Programs that read JSON, YAML and TOML
-// do not notice. A file in which every byte counts, such as an archive or a database, needs
-// [Large].
+// in UTF-8 do not notice. If they read any other format straight from the bucket, such as an
+// archive or a database, use [Large].
 //
 //	read     GET; refuse a token below the fence
 //	write    GET; PUT the new data and a new mark, if the object still has that ETag
@@ -27,14 +27,21 @@
 // that was delayed by the network, or resent by a proxy, is refused whenever it arrives,
 // even if it has the same token and the data is what it once was.
 //
+// # YAML
+//
+// A block scalar at the end of a document, such as one that begins with "|+", can take blank lines
+// for part of its value. Such data is followed by a comment line, which ends the scalar, and which
+// Read removes. If the scalar's last line has no newline, anything that follows would add one to
+// its value. Write and Config.Adopt refuse that data.
+//
 // # Puts that fail
 //
 // After any failed put, the object is read again. 412 and 409 do not mean that nothing was written:
 // a client or proxy also gets them if it resends a put whose response was lost. If the put's number
 // is in the mark, the put was applied. If the mark has the previous put's number but not this
 // one's, the put was not applied and never will be. If the object is unchanged, the put is retried,
-// up to three times. If another writer came first, the operation starts over with backoff, and
-// returns [fencing.ErrUnavailable] after ten seconds.
+// up to five times in as many seconds. If another writer came first, the operation starts over with
+// backoff, and returns [fencing.ErrUnavailable] after ten seconds.
 //
 // So only two things prove that a write was not applied: its put was never sent, or a later
 // version's mark does not list it. No response to a put is proof, not even 403, because an SDK may
@@ -66,6 +73,9 @@
 // separate object, KEY.fence.probe. Some stores pass that test, yet check first and write
 // later; versitygw 1.7 is one. Only a race reveals that: call [Check] once for each
 // store, with all addresses at which it is written to.
+//
+// Some stores, such as Cloudflare R2, take only one write a second to a key. There, an operation that
+// soon follows another waits for up to two seconds, and an Object's first one for twice as long.
 //
 // # Limitations
 //

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"strings"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -91,14 +92,15 @@ func (l *Large) Write(ctx context.Context, seq fencing.Sequencer, data []byte) e
 }
 
 // upload writes data under a name that has never been used. If the object appears in a listing, the
-// upload has succeeded, even if the put returned an error.
+// upload has succeeded, even if the put returned an error. The listing is of the whole folder, because
+// Amazon's directory buckets list only prefixes that end in a slash.
 func (l *Large) upload(ctx context.Context, token fencing.Token, data []byte) (name string, err error) {
 	name = fmt.Sprintf("%s%v-%s", l.folder(), token, rand.Text())
 	for failures := 0; ; {
 		if err = l.bucket.Put(ctx, name, data, ""); err == nil {
 			return name, nil
 		}
-		if there, _ := l.bucket.List(ctx, name); len(there) > 0 {
+		if there, _ := l.bucket.List(ctx, l.folder()); slices.Contains(there, name) {
 			return name, nil
 		}
 		failures++

@@ -47,8 +47,8 @@ func (m mark) position() memory.Position {
 func (m mark) has(put uint64) bool { return slices.Contains(m.Puts[:], put) }
 
 // appendMark appends m to the data as one line per bit: an empty line for 0, and a line with one
-// space for 1. This does not change the meaning of JSON, YAML and TOML documents. Two spaces in a
-// row would: they would become text in a YAML document that ends with a block scalar.
+// space for 1. This does not change the meaning of JSON and TOML documents, or of YAML that has been
+// through closeScalar. Two spaces in a row would become text in more YAML documents.
 func appendMark(data []byte, m mark) []byte {
 	record, _ := binary.Append(nil, binary.BigEndian, m) // cannot fail: the size is fixed
 	record = binary.BigEndian.AppendUint32(record, crc32.ChecksumIEEE(record))

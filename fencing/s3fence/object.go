@@ -82,7 +82,8 @@ func (o *Object) Read(ctx context.Context, seq fencing.Sequencer) ([]byte, error
 }
 
 // Write replaces the object's data, or creates the object. It returns
-// fencing.ErrUncertain if it cannot tell whether it did.
+// fencing.ErrUncertain if it cannot tell whether it did. It refuses YAML whose
+// meaning the fence would change; see the package comment.
 func (o *Object) Write(ctx context.Context, seq fencing.Sequencer, data []byte) error {
 	_, err := o.run(ctx, operation{label: "write", seq: seq, writes: true, data: data})
 	return err

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	mathrand "math/rand/v2"
 	"time"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -93,10 +94,14 @@ func (o *Object) replace(ctx context.Context, op *operation) (version, error) {
 			return found, nil
 		}
 
+		data, next := op.over(found, put)
+		data, err := closeScalar(data)
+		if err != nil && (op.writes || !found.Token.Valid()) { // data that already has a fence must stay readable
+			return version{}, err
+		}
 		if err := o.tryConditions(ctx); err != nil { // only before the first put
 			return version{}, err
 		}
-		data, next := op.over(found, put)
 		lost := o.config.Store.Put(ctx, o.config.Key, appendMark(data, next), found.etag)
 		if lost == nil {
 			o.settled = true
@@ -123,6 +128,7 @@ func (o *Object) replace(ctx context.Context, op *operation) (version, error) {
 		case !pacer.Wait(ctx): // another put came first, so this one will never be applied
 			return version{}, overtaken(ctx)
 		default: // read again, since the object may have changed during the pause
+			failures = 0
 			if now, err = o.look(ctx); err != nil {
 				return version{}, err
 			}
@@ -165,7 +171,7 @@ func (o *Object) look(ctx context.Context) (version, error) {
 	if !ok {
 		return version{}, ErrUnmarked
 	}
-	return version{mark: m, data: data, etag: etag}, nil
+	return version{mark: m, data: cutClosing(data), etag: etag}, nil
 }
 
 // admit compares op's token with the fence of the version that op would replace.
@@ -212,13 +218,18 @@ func (op *operation) unknown(lost, then error) error {
 }
 
 // pause waits before a put is repeated, longer each time. It returns false after the
-// fourth failure, and when ctx ends.
+// sixth failure, and when ctx ends.
+//
+// The pauses add up to between three and five seconds, and the last is longer than a second, because some stores,
+// such as Cloudflare R2, take only one write a second to a key. The jitter keeps one writer from always coming first.
 func pause(ctx context.Context, failures int) bool {
-	if failures > 3 {
+	if failures > 5 {
 		return false
 	}
+
+	least := 50 * time.Millisecond << failures
 	select {
-	case <-time.After(50 * time.Millisecond << failures):
+	case <-time.After(least + mathrand.N(least/2)):
 		return true
 	case <-ctx.Done():
 		return false

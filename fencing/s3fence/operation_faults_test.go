@@ -129,8 +129,8 @@ func TestStoreThatDoesNotTakePuts(t *testing.T) {
 				err := o.Write(t.Context(), holder(1), []byte("b"))
 				wantError(t, "the write", err, fencing.ErrUncertain)
 				wantError(t, "the write", err, answer)
-				if took := time.Since(begin); w.puts != 4 || took != 700*time.Millisecond {
-					t.Errorf("%d puts in %v, want 4 in 700ms", w.puts, took)
+				if took := time.Since(begin); w.puts != 6 || took < 3*time.Second || took > 5*time.Second {
+					t.Errorf("%d puts in %v, want 6 in three to five seconds", w.puts, took)
 				}
 
 				_, err = o.Read(t.Context(), holder(2))

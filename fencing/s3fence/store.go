@@ -31,7 +31,7 @@ type Bucket interface {
 	// Delete removes an object. It is not an error if there is none.
 	Delete(ctx context.Context, key string) error
 
-	// List returns the keys of all objects that begin with prefix.
+	// List returns the keys of all objects that begin with prefix, in any order. The prefix ends in a slash.
 	List(ctx context.Context, prefix string) ([]string, error)
 }
 
