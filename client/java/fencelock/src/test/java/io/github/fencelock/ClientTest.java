@@ -157,6 +157,7 @@ class ClientTest extends ClientTestBase {
                 new SubmissionPublisher<>(),
                 (Publisher<?>) subscriber -> {},
                 Mono.fromCallable(() -> 1),
+                List.of(io.reactivex.rxjava3.core.Single.fromCallable(() -> 1)),
                 Flux.range(1, 2).map(String::valueOf));
 
         for (Object result : results) {

@@ -7,6 +7,8 @@ import io.github.fencelock.TokenHolder;
 import io.github.fencelock.UnavailableException;
 import io.github.fencelock.UsageException;
 import io.github.fencelock.internal.FencedDatabase;
+import io.github.fencelock.internal.LazyResults;
+import io.github.fencelock.internal.ThreadFence;
 import io.github.fencelock.jdbc.SqlFence;
 import java.util.function.BooleanSupplier;
 import java.util.function.Supplier;
@@ -39,7 +41,7 @@ import org.springframework.util.function.SingletonSupplier;
  *
  * <p>With {@code fencelock.sql.enabled=false}, this bean fences nothing, refuses nothing, and always draws the token 1.
  */
-public class TransactionFence implements LockInterceptor {
+public class TransactionFence implements LockInterceptor, ThreadFence {
     private final boolean enabled;
     private final OpenInView view;
     private final SingletonSupplier<FencingListener> listener;
@@ -69,11 +71,13 @@ public class TransactionFence implements LockInterceptor {
      * @param work begins and ends its transactions on this thread
      * @return the work's result
      * @throws E if the work throws it
+     * @throws IllegalStateException if the work returns something lazy, as in {@code Fencelock.withLock}
      */
     public <T extends @Nullable Object, E extends Exception> T run(
             TokenHolder holder, CheckedFunction<TokenHolder, T, E> work) throws E {
         try (Scope scope = enter(holder)) {
-            return work.apply(holder);
+            T result = work.apply(holder);
+            return enabled ? LazyResults.refuse(result, holder.name()) : result;
         }
     }
 

@@ -21,6 +21,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Future;
+import java.util.concurrent.SubmissionPublisher;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Supplier;
 import javax.sql.DataSource;
@@ -41,12 +42,14 @@ import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.boot.test.system.CapturedOutput;
 import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.core.io.ClassPathResource;
+import org.springframework.http.ResponseEntity;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.scheduling.concurrent.ThreadPoolTaskScheduler;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.support.DefaultTransactionStatus;
 import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.web.context.request.async.WebAsyncTask;
 
 class FencelockAutoConfigurationTest {
     private static final Database FENCED = Database.create("postgresql").protect();
@@ -344,6 +347,38 @@ class FencelockAutoConfigurationTest {
                         assertThat(tls.get()).as("the context after a reload").isNotSameAs(old);
                     }
                 });
+    }
+
+    // The refusal comes before the client exists, so the name is never looked up.
+    @Test
+    void aPasswordForAnotherHostNeedsTlsOrAnExplicitScheme() {
+        var withPassword = application.withPropertyValues("fencelock.username=ann", "fencelock.password=secret");
+
+        withPassword
+                .withPropertyValues("fencelock.endpoints=locks.invalid:2382")
+                .run(context -> assertThat(context)
+                        .getFailure()
+                        .rootCause()
+                        .isInstanceOf(IllegalArgumentException.class)
+                        .hasMessageContainingAll("unencrypted", "https://", "http://")
+                        .hasMessageNotContaining("secret"));
+        withPassword
+                .withPropertyValues("fencelock.endpoints=127.0.0.1:1")
+                .run(context -> assertThat(context).hasSingleBean(Fencelock.class));
+    }
+
+    @Test
+    void aLazyResultIsRefusedInsideAResponse() {
+        var response = ResponseEntity.ok(new SubmissionPublisher<>());
+        withJdbc(FENCED).run(context -> {
+            TransactionFence fence = context.getBean(TransactionFence.class);
+            for (Object lazy : List.of(response, new WebAsyncTask<>(() -> 1))) {
+                assertThatThrownBy(() -> fence.run(TokenHolder.of(Rig.lockName(), 1), holder -> lazy))
+                        .isInstanceOf(IllegalStateException.class)
+                        .hasMessageContaining("wait for it");
+            }
+            fence.run(TokenHolder.of(Rig.lockName(), 1), holder -> ResponseEntity.ok(List.of(90)));
+        });
     }
 
     @Test

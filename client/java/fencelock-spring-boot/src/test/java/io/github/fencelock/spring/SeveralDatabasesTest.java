@@ -5,13 +5,18 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import io.github.fencelock.Fencelock;
+import io.github.fencelock.Rig;
+import io.github.fencelock.StaleException;
 import io.github.fencelock.TokenHolder;
 import io.github.fencelock.UsageException;
 import io.github.fencelock.internal.FencedDatabase;
+import io.github.fencelock.jdbc.SqlFence;
 import io.github.fencelock.spring.bank.Bank;
 import io.github.fencelock.spring.bank.Teller;
 import jakarta.persistence.EntityManagerFactory;
+import java.util.List;
 import java.util.Map;
+import java.util.concurrent.atomic.AtomicInteger;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
@@ -105,6 +110,34 @@ class SeveralDatabasesTest {
         assertThat(ARCHIVE.balance(id)).isEqualTo(100);
         assertThat(PRIMARY.balance(id)).isEqualTo(90);
         assertThat(archive.getTransactionExecutionListeners()).isEmpty();
+    }
+
+    @Test
+    void eachTransactionPassesTheFenceOfItsTenant() {
+        List<Database> tenants = List.of(PRIMARY, Database.create("postgresql").protect());
+        var tenant = new AtomicInteger();
+        var router = new AbstractRoutingDataSource() {
+            @Override
+            protected Object determineCurrentLookupKey() {
+                return tenant.get();
+            }
+        };
+        router.setTargetDataSources(
+                Map.of(0, tenants.get(0).source(), 1, tenants.get(1).source()));
+        router.initialize();
+        var manager = new JdbcTransactionManager(router);
+        String name = Rig.lockName();
+
+        try (var scope = FencedBank.fenceOf(manager).enter(TokenHolder.of(name, 2))) {
+            for (int next : List.of(1, 0, 1)) {
+                tenant.set(next);
+                new TransactionTemplate(manager).executeWithoutResult(status -> {});
+
+                SqlFence fence = SqlFence.of(tenants.get(next).source());
+                assertThatThrownBy(() -> fence.runTransaction(TokenHolder.of(name, 1), db -> {}))
+                        .isInstanceOf(StaleException.class);
+            }
+        }
     }
 
     @Test

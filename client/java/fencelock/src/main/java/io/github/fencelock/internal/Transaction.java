@@ -40,7 +40,7 @@ final class Transaction implements AutoCloseable {
     /** Runs the work, and leaves the fences. If either fails, it rolls back. */
     <T extends @Nullable Object> T run(CheckedFunction<Connection, T, SQLException> work) throws SQLException {
         try {
-            T result = work.apply(connection);
+            T result = lend(work);
             pass.leave();
             return result;
         } catch (Throwable e) {
@@ -49,6 +49,19 @@ final class Transaction implements AutoCloseable {
             }
             throw e;
         }
+    }
+
+    private <T extends @Nullable Object> T lend(CheckedFunction<Connection, T, SQLException> work) throws SQLException {
+        var lent = new LentConnection(connection);
+        T result;
+        try {
+            result = LazyResults.refuse(work.apply(lent.connection()), "a fence");
+        } finally {
+            lent.takeBack();
+        }
+
+        lent.requireNoMisuse();
+        return result;
     }
 
     /** Rolls back, and reports whether the work had ended the transaction before. */

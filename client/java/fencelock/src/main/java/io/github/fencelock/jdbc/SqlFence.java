@@ -64,13 +64,20 @@ public class SqlFence {
      * <p>A holder's transactions take turns. One that is nested in another, or has waited ten seconds for another, is
      * refused.
      *
+     * <p>The connection and its statements work only until the work ends. The call then waits for any statement that
+     * another thread has begun, and refuses later ones. If the work calls {@code commit()}, {@code rollback()} or
+     * {@code setAutoCommit(true)}, the call fails and nothing is written. Savepoints work as usual. To reach a class of the
+     * driver, call {@code unwrap}, and do not keep its result beyond the work.
+     *
      * @param holder a lock, a hold, or the result of {@link #nextToken}
-     * @param work must not commit, roll back or close the connection, or run DDL in MariaDB or MySQL
+     * @param work must not close the connection, send {@code COMMIT} or {@code ROLLBACK} as SQL, or run DDL in MariaDB
+     *     or MySQL
      * @throws StaleException if a newer holder has passed the fence, or the lock has ended
      * @throws FenceLostException if the database has lost an earlier transaction of this holder
      * @throws UnavailableException if the fence has stayed busy for a minute
      * @throws UsageException if the fence is not installed, or is used wrongly
-     * @throws UncertainException if the answer to the commit was lost, or the work has ended the transaction
+     * @throws IllegalStateException if the work returns something lazy, as in {@code Fencelock.withLock}
+     * @throws UncertainException if the answer to the commit was lost, or a statement of the work has ended the transaction
      * @throws SQLException if the database fails, or has evicted this holder for one that has yet to commit
      */
     public <T extends @Nullable Object> T transaction(

@@ -7,6 +7,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.zaxxer.hikari.HikariDataSource;
+import io.github.fencelock.CheckedConsumer;
 import io.github.fencelock.CheckedFunction;
 import io.github.fencelock.FenceLostException;
 import io.github.fencelock.Fencelock;
@@ -20,7 +21,9 @@ import io.github.fencelock.UsageException;
 import io.github.fencelock.internal.Pass;
 import io.github.fencelock.jdbc.Database.Driver;
 import java.sql.Connection;
+import java.sql.ResultSet;
 import java.sql.SQLException;
+import java.sql.Statement;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
@@ -42,6 +45,7 @@ import org.junit.jupiter.api.parallel.Execution;
 import org.junit.jupiter.api.parallel.ExecutionMode;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
+import org.postgresql.PGConnection;
 
 @Execution(ExecutionMode.CONCURRENT)
 class SqlFenceTest {
@@ -255,7 +259,7 @@ class SqlFenceTest {
             var wrapped = new IllegalStateException(new SQLException("deadlock", "40001"));
 
             assertThatThrownBy(() -> fence.transaction(holder(1), connection -> {
-                        connection.rollback(); // as MariaDB and MySQL do
+                        execute(connection, "ROLLBACK"); // as MariaDB and MySQL do
                         throw wrapped;
                     }))
                     .isSameAs(wrapped);
@@ -315,23 +319,99 @@ class SqlFenceTest {
             assertThat(balance()).isEqualTo(100 + acknowledged.get());
         }
 
+        Connection driversOwn(Connection connection) throws SQLException {
+            return switch (driver) {
+                case POSTGRESQL, PGBOUNCER -> connection.unwrap(org.postgresql.jdbc.PgConnection.class);
+                case MARIADB -> connection.unwrap(org.mariadb.jdbc.Connection.class);
+                case MYSQL -> connection.unwrap(com.mysql.cj.jdbc.ConnectionImpl.class);
+            };
+        }
+
+        @Test
+        void writesNothingIfTheWorkCallsForTheEndOfTheTransaction() throws Exception {
+            List<CheckedConsumer<Connection, SQLException>> calls = List.of(
+                    Connection::commit,
+                    Connection::rollback,
+                    connection -> connection.setAutoCommit(true),
+                    connection -> assertThatThrownBy(connection::commit),
+                    connection -> connection.unwrap(Connection.class).commit(),
+                    connection -> connection.getMetaData().getConnection().commit(),
+                    connection -> connection
+                            .createStatement()
+                            .executeQuery("SELECT 1")
+                            .getStatement()
+                            .getConnection()
+                            .commit());
+
+            for (var call : calls) {
+                assertThatThrownBy(() -> fence.runTransaction(holder(1), connection -> {
+                            deposit(connection);
+                            call.accept(connection);
+                            deposit(connection);
+                        }))
+                        .isInstanceOf(UsageException.class)
+                        .hasMessageContaining("throw to roll back");
+            }
+
+            var own = new SQLException("insufficient funds");
+            assertThatThrownBy(() -> fence.runTransaction(holder(1), connection -> {
+                        connection.setAutoCommit(false);
+                        deposit(connection);
+                        connection.rollback();
+                        throw own;
+                    }))
+                    .isSameAs(own);
+            assertThat(balance()).isEqualTo(100);
+        }
+
+        @Test
+        void writesNothingIfTheResultIsLazy() throws Exception {
+            assertThatThrownBy(() -> fence.transaction(holder(1), connection -> Stream.of(deposit(connection))))
+                    .isInstanceOf(IllegalStateException.class);
+            assertThat(balance()).isEqualTo(100);
+        }
+
+        @Test
+        void lendsTheDriversInterfacesUntilTheWorkEnds() throws Exception {
+            try (Connection own = db.connect()) {
+                SqlFence unpooled = startingWith(new HikariDataSource() {
+                    @Override
+                    public Connection getConnection() {
+                        return own;
+                    }
+                });
+
+                ResultSet kept = unpooled.transaction(holder(1), connection -> {
+                    assertThat(connection instanceof PGConnection).isEqualTo(db.isPostgres());
+                    Statement statement = connection.createStatement();
+                    ResultSet rows = statement.executeQuery("SELECT 1");
+                    assertThat(rows.getStatement()).isEqualTo(statement);
+                    return rows;
+                });
+
+                assertThatThrownBy(kept::next).isInstanceOf(UsageException.class);
+                assertThat(kept.isClosed()).isTrue();
+                kept.close();
+            }
+        }
+
         @Test
         void isUncertainIfTheWorkEndsTheTransaction() {
             List<CheckedFunction<Connection, Long, SQLException>> works = List.of(
                     connection -> {
-                        connection.rollback();
+                        execute(connection, "ROLLBACK");
                         return 0L;
                     },
                     connection -> {
-                        connection.setAutoCommit(true);
+                        driversOwn(connection).setAutoCommit(true);
                         return 0L;
                     },
                     connection -> {
-                        connection.commit();
+                        execute(connection, "COMMIT");
                         throw new IllegalStateException();
                     },
                     connection -> {
-                        connection.commit();
+                        execute(connection, "COMMIT");
                         throw new StackOverflowError();
                     });
 
@@ -593,7 +673,7 @@ class SqlFenceTest {
             try (Fencelock client = Rig.client().build();
                     RenewedLock lock = client.unfenced().lock(Rig.lockName(), Rig.TIMEOUT)) {
                 assertThatThrownBy(() -> fence.runTransaction(lock, connection -> {
-                            connection.commit();
+                            execute(connection, "COMMIT");
                             lock.close();
                         }))
                         .isInstanceOf(UncertainException.class);
@@ -611,7 +691,7 @@ class SqlFenceTest {
 
                     assertThatThrownBy(() -> breaking.transaction(fence.nextToken(name), borrowed -> {
                                 deposit(borrowed);
-                                borrowed.commit();
+                                execute(borrowed, "COMMIT");
                                 throw new IllegalArgumentException();
                             }))
                             .isInstanceOf(UncertainException.class);
