@@ -20,6 +20,7 @@ import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.SmartInitializingSingleton;
 import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
+import org.springframework.boot.autoconfigure.AutoConfigureOrder;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBooleanProperty;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
@@ -29,6 +30,7 @@ import org.springframework.boot.ssl.SslBundles;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Conditional;
 import org.springframework.context.annotation.Configuration;
+import org.springframework.core.Ordered;
 import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.jdbc.datasource.TransactionAwareDataSourceProxy;
 import org.springframework.transaction.PlatformTransactionManager;
@@ -38,13 +40,15 @@ import org.springframework.transaction.annotation.TransactionManagementConfigure
  * Provides a {@link Fencelock} if the application has a cluster, and a {@link TransactionFence} if it has a
  * {@link DataSource}. Neither connects to anything before the first lock.
  *
- * <p>If you define the client yourself, pass the fence to {@link Fencelock.Builder#interceptor}.
+ * <p>If you define the client yourself, pass the fence to {@link Fencelock.Builder#interceptor}. Otherwise its bean is
+ * refused.
  */
 @AutoConfiguration(
         afterName = {
             "org.springframework.boot.autoconfigure.jdbc.DataSourceAutoConfiguration", // Boot 3
             "org.springframework.boot.jdbc.autoconfigure.DataSourceAutoConfiguration" // Boot 4
         })
+@AutoConfigureOrder(Ordered.LOWEST_PRECEDENCE) // any other library may provide the DataSource
 @EnableConfigurationProperties(FencelockProperties.class)
 public final class FencelockAutoConfiguration {
     FencelockAutoConfiguration() {}
@@ -109,6 +113,12 @@ public final class FencelockAutoConfiguration {
                     new OpenInView(beans),
                     () -> manager(beans, sql.transactionManager()),
                     () -> FencedDatabase.of(dataSource(beans, sql.dataSource()), sql.schema()));
+        }
+
+        @Bean
+        @ConditionalOnBooleanProperty(name = "fencelock.sql.enabled", matchIfMissing = true)
+        static OwnClientCheck fencelockOwnClientCheck() {
+            return new OwnClientCheck();
         }
 
         /** Attaches the fence before other threads use the manager, unless that would create a lazy manager. */
