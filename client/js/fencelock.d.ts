@@ -369,9 +369,9 @@ export type Guard = Lock | Sequencer
  * the library's handle, commits, and returns what work has returned. work runs at most once. It
  * must read and write through the handle, must not keep it, and must not commit.
  *
- * When work ends, the call waits for the statements that are under way, and refuses later ones. But
- * it cannot stop a savepoint of Sequelize, a query builder or query runner of TypeORM, or a nested
- * write that Prisma's own timeout has interrupted. These can write even though the call fails.
+ * When work ends, the call waits for the statements that are under way, and refuses later ones. It
+ * fails if work has rolled back through the handle. Prisma's option timeout counts from the start of
+ * work, and ends in a FenceError with the code P2028. That of transactionOptions does not apply.
  *
  * If work throws, the call rolls back, passes the fence again so that what work has read stays
  * true, and rejects with the same error. If an older holder has got in between, it rejects with

@@ -1,15 +1,27 @@
-// Handles that stop working when the caller's function ends. They are needed for pg, mysql2, Prisma,
-// Drizzle and TypeORM, whose own handles stay usable. The function gets a proxy, and the library's
-// object is left unchanged.
+// Handles that stop working when the caller's function ends.
 //
-// A function can end before its work does, as when one branch of a Promise.all fails. A statement
-// that it starts later fails as any other does, with a rejected promise or through its callback. An
-// operation of several statements cannot be stopped halfway, so the transaction waits for it.
+// A function can end before its work does, as when one branch of a Promise.all fails. What it has
+// left behind must not reach the connection after the check of the fence. There, it could undo the
+// transaction unnoticed, run in autocommit mode, or join the next holder's transaction. So the
+// function has its handle on a Loan, whose rules are the same for every library:
+//
+//   - A statement that starts after the end fails as any other does, with a rejected promise or
+//     through its callback.
+//   - An operation of several statements cannot be stopped halfway, so the transaction waits for it.
+//   - A nested transaction that is still running is rolled back. That also undoes what the function
+//     has done since the savepoint, so the whole transaction fails.
+//   - A rollback through the handle ends the loan, and the transaction fails. The connection stays
+//     ours until the function has ended.
+//
+// The functions below only connect a Loan to the place that a library's statements pass: a proxy
+// of the handle, or the library's own hook if its statements do not go through the handle.
 
 "use strict"
 
+const { randomUUID } = require("#node").crypto
 const { isPromise } = require("#node").util.types
 const { FenceError } = require("./errors.js")
+const { isClientTimeout } = require("./failures.js")
 
 // The methods that send a query of Prisma or Drizzle by awaiting it.
 const AWAITING = ["then", "catch", "finally"]
@@ -20,11 +32,17 @@ const WRITING = [
   ...["query", "sql", "save", "insert", "upsert", "update", "updateAll", "increment", "decrement"],
   ...["remove", "softRemove", "recover", "delete", "deleteAll", "softDelete", "restore", "clear"],
 ]
+// The methods of TypeORM's query runner that end its innermost transaction.
+const ENDING = ["commitTransaction", "rollbackTransaction"]
+// The methods of Kysely that return another handle of the same transaction.
+const DERIVING = ["withPlugin", "withoutPlugins", "withSchema", "withTables"]
 
 /** The time during which a function may use a handle. */
 class Loan {
   #ended = false
+  #failure // why the transaction must not commit, even if the function returns
   #underWay = new Set()
+  #nested = new Set() // for each nested transaction that is running, a function that fails it
 
   get ended() {
     return this.#ended
@@ -33,19 +51,40 @@ class Loan {
   /** Calls work(handle), ends the loan, and waits for the operations that are under way. */
   async run(work, handle, onFailure) {
     try {
-      return await work(handle)
+      const result = await work(handle)
+      if (this.#nested.size > 0) this.fail(nestedLeftOpen())
+      if (this.#failure) throw this.#failure
+      return result
     } catch (error) {
       onFailure(error)
       throw error
     } finally {
       this.#ended = true
+      for (const abort of this.#nested) abort(hasEnded())
       await Promise.allSettled(this.#underWay)
     }
   }
 
+  /** Throws if the loan has ended. */
+  check() {
+    if (this.#ended) throw hasEnded()
+  }
+
+  /** Ends the loan early, and makes the transaction fail. */
+  fail(reason) {
+    this.#ended = true
+    this.#failure ??= reason
+  }
+
+  /** Stands in for the rollback of a handle. */
+  async rollBack(reason) {
+    if (!this.#failure) this.check()
+    this.fail(reason || new FenceError("the function has rolled its transaction back"))
+  }
+
   /** Starts an operation, unless the loan has ended. */
   async start(operation) {
-    if (this.#ended) return tooLate()
+    this.check()
 
     const result = Promise.resolve(operation())
     this.#underWay.add(result)
@@ -55,6 +94,28 @@ class Loan {
       this.#underWay.delete(result)
     }
   }
+
+  /**
+   * Runs work(inner) in the nested transaction that begin(body) makes. The library ends that with a
+   * statement of its own, which needs the connection. So body fails as soon as the loan ends, even
+   * if work is waiting for something else.
+   */
+  async nest(begin, work) {
+    let abort
+    const aborted = new Promise((_, reject) => (abort = reject))
+    aborted.catch(() => {}) // body may never be called
+
+    const body = (inner) => (this.#ended ? tooLate() : Promise.race([work(inner), aborted]))
+    this.#nested.add(abort)
+    try {
+      return await this.start(() => begin(body))
+    } catch (error) {
+      if (isClientTimeout(error)) this.fail(error) // pg may have dropped the ROLLBACK TO
+      throw error
+    } finally {
+      this.#nested.delete(abort)
+    }
+  }
 }
 
 /** Calls work with a connection of pg or mysql2, which sends its statements in order. */
@@ -62,10 +123,11 @@ function lendConnection(connection, work, onFailure) {
   const loan = new Loan()
 
   const handle = forward(connection, (name, args) => {
-    if (name === "release") throw new FenceError("the transaction releases its connection itself")
+    if (name === "release") throw releasesItself()
     if (name === "prepare") {
       throw new FenceError("a prepared statement would outlive the transaction: use execute")
     }
+    if (name === "rollback") return loan.rollBack()
     if (!loan.ended) return connection[name](...args)
 
     const callback = args.at(-1)
@@ -74,6 +136,36 @@ function lendConnection(connection, work, onFailure) {
   })
 
   return loan.run(work, handle, onFailure)
+}
+
+/**
+ * Calls work with a transaction of postgres. Its queries are lazy objects that cannot be refused
+ * here. But postgres refuses them itself from COMMIT or ROLLBACK on, and notices if an earlier one
+ * has turned the commit into a rollback.
+ */
+function lendPostgres(tx, work, onFailure) {
+  const loan = new Loan()
+
+  function lend(object) {
+    return forward(object, (name, args) => {
+      if (name === "rollback") {
+        return object === tx ? loan.rollBack() : loan.start(() => object.rollback())
+      }
+      if (name !== "savepoint" && name !== "begin") return object[name](...args)
+
+      const work = args.at(-1)
+      if (typeof work !== "function") return loan.start(() => object[name](...args)) // a template
+      return loan.nest((body) => object[name](...args.slice(0, -1), body), sending(work))
+    })
+  }
+
+  // As in sql.begin, a function may return an array of queries, which have yet to be sent.
+  const sending = (work) => (inner) => {
+    const result = work(lend(inner))
+    return Array.isArray(result) ? Promise.all(result) : result
+  }
+
+  return loan.run(sending(work), tx, onFailure)
 }
 
 /**
@@ -100,8 +192,9 @@ function lendPrisma(tx, work, onFailure) {
   }
 
   function nest(tx, work, options) {
-    const body = typeof work === "function" ? (inner) => work(lend(inner)) : work
-    return loan.start(() => tx.$transaction(body, options))
+    const begin = (body) => tx.$transaction(body, options)
+    if (typeof work !== "function") return loan.start(() => begin(work)) // an array of queries
+    return loan.nest(begin, (inner) => work(lend(inner)))
   }
 
   return loan.run(work, lend(tx), onFailure)
@@ -132,9 +225,9 @@ function lendDrizzle(tx, work, onFailure) {
     return forward(object, call, read)
   }
 
-  // Drizzle ends each savepoint with a statement of its own, which needs the connection.
   function nest(tx, work) {
-    return loan.start(() => tx.transaction((inner) => work(lendTransaction(inner))))
+    const begin = (body) => tx.transaction(body)
+    return loan.nest(begin, (inner) => work(lendTransaction(inner)))
   }
 
   return loan.run(work, lendTransaction(tx), onFailure)
@@ -142,32 +235,153 @@ function lendDrizzle(tx, work, onFailure) {
 
 /**
  * Calls work with a manager of TypeORM, which refuses statements only once ROLLBACK has been
- * answered. A statement sent just before that would run in autocommit mode. Also, while a nested
- * transaction is open, TypeORM would end it instead of ours, and return ours to the pool still open.
+ * answered. A statement sent just before that would run in autocommit mode.
  */
 function lendTypeORM(tx, work, onFailure) {
   const loan = new Loan()
+  const { queryRunner } = tx
+  let depth = 0 // of the nested transactions that the function has begun by hand
 
-  const handle = forward(tx, (name, args) => {
-    if (name === "transaction") return nest(args.slice(0, -1), args.at(-1))
-    if (WRITING.includes(name)) return loan.start(() => tx[name](...args))
-    return tx[name].apply(handle, args) // a repository writes through the manager that made it
+  // Subscribers get TypeORM's own runner, so the transaction waits for them.
+  const broadcaster = forward(queryRunner.broadcaster, (name, args) => {
+    const call = () => queryRunner.broadcaster[name](...args)
+    return name === "broadcast" ? loan.start(call) : call()
   })
 
-  function nest(isolationLevel, work) {
-    return loan.start(() => tx.transaction(...isolationLevel, () => work(handle)))
+  // Query builders send their statements through the runner that they get from the handle.
+  function callRunner(name, args) {
+    const start = () => loan.start(() => queryRunner[name](...args))
+    if (name === "release") throw releasesItself()
+    if (name === "query" || name === "stream") return start()
+    if (name === "startTransaction") return start().then(() => void depth++)
+    if (name === "rollbackTransaction" && depth === 0) return loan.rollBack()
+    if (ENDING.includes(name)) return start().then(() => void depth--)
+    return queryRunner[name].apply(runner, args)
+  }
+  const runner = forward(queryRunner, callRunner, (name) => {
+    if (name === "manager") return handle
+    return name === "broadcaster" ? broadcaster : queryRunner[name]
+  })
+
+  function callManager(name, args) {
+    if (name === "transaction") {
+      const begin = (body) => tx.transaction(...args.slice(0, -1), body)
+      return loan.nest(begin, () => args.at(-1)(handle))
+    }
+    if (name === "getRepository" || name === "getTreeRepository") {
+      // The one that the manager keeps is shared with subscribers, and writes around the handle.
+      const { constructor: Repository, target } = tx[name](...args)
+      return new Repository(target, handle, runner)
+    }
+    if (WRITING.includes(name)) return loan.start(() => tx[name](...args))
+    return tx[name].apply(handle, args)
+  }
+  const handle = forward(tx, callManager, (name) => (name === "queryRunner" ? runner : tx[name]))
+
+  async function balanced() {
+    const result = await work(handle)
+    if (depth > 0) throw nestedLeftOpen()
+    return result
   }
 
-  return loan.run(work, handle, onFailure)
+  return loan.run(balanced, handle, onFailure)
 }
 
-// Returns a proxy whose methods go through call(name, args), with the proxy as "this". Its other
-// properties go through read(name).
+/**
+ * Returns a loan of a transaction of Knex. Every statement is announced before it is sent, also one
+ * of a nested transaction or of transacting(tx), and it fails if a listener throws.
+ */
+function loanOfKnex(tx) {
+  const loan = new Loan()
+
+  // Our own statements have the option fencelock.
+  const gate = ({ options: { fencelock } = {} }) => fencelock || loan.check()
+  tx.on("query", gate)
+  tx.on("query-error", (error, { sql }) => {
+    if (isClientTimeout(error) && sql.startsWith("ROLLBACK TO")) loan.fail(error)
+  })
+
+  const handle = forward(tx, (name, args) => {
+    if (name === "rollback") return loan.rollBack(...args)
+    // If the gate refused COMMIT, Knex would pool the connection with its transaction open.
+    if (name === "commit" && loan.ended) return tooLate()
+    return tx[name](...args)
+  })
+
+  return {
+    run: (work, onFailure) => loan.run(work, handle, onFailure),
+    /** Lets Knex's own COMMIT or ROLLBACK through. It must follow at once. */
+    finish: () => tx.off("query", gate),
+  }
+}
+
+/** Calls work with a transaction of Kysely, whose plugins see each query that is compiled. */
+function lendKysely(tx, work, onFailure) {
+  const loan = new Loan()
+  const gate = {
+    transformQuery({ node }) {
+      loan.check()
+      return node
+    },
+    transformResult: async ({ result }) => result,
+  }
+
+  function lend(tx) {
+    const object = tx.withPlugin(gate)
+    return forward(object, (name, args) => {
+      if (name === "executeQuery") return loan.start(() => object.executeQuery(...args))
+      const result = object[name](...args)
+      return DERIVING.includes(name) ? lend(result) : result
+    })
+  }
+
+  return loan.run(work, lend(tx), onFailure)
+}
+
+const SEQUELIZE_HOOK = `fencelock-${randomUUID()}` // a program may load two copies of this package
+const sequelizeGates = new WeakMap() // for each transaction that has been lent
+
+/**
+ * Returns a loan of a transaction of Sequelize. Its handle is only an option of other calls, and a
+ * savepoint keeps the connection for ever, so the loan is checked in a hook. The option fencelock
+ * is "fence" in our own statements, and "end" in the COMMIT and ROLLBACK of the transaction itself.
+ */
+function loanOfSequelize(db, tx) {
+  const loan = new Loan()
+  let finished = false
+
+  sequelizeGates.set(tx, ({ fencelock }) => {
+    if (fencelock === "fence" || (fencelock === "end" && finished)) return
+    loan.check()
+    if (fencelock === "end") loan.rollBack() // the check of the fence finds out if it was a commit
+  })
+
+  // The hook stays last, so that no other can delay a statement that it has admitted.
+  db.removeHook("beforeQuery", SEQUELIZE_HOOK)
+  db.addHook("beforeQuery", SEQUELIZE_HOOK, checkSequelizeQuery)
+
+  return {
+    run: (work, onFailure) => loan.run(work, tx, onFailure),
+    /** Lets Sequelize's own COMMIT or ROLLBACK through. */
+    finish: () => (finished = true),
+  }
+}
+
+// Sequelize 6 leaves parent out of its types. Nothing else links a savepoint to its transaction.
+function checkSequelizeQuery(options) {
+  let outermost = options.transaction
+  while (outermost?.parent) outermost = outermost.parent
+  sequelizeGates.get(outermost)?.(options)
+}
+
+// Returns a proxy whose methods go through call(name, args), with the proxy as "this". They keep
+// their own properties, as Kysely's fn.count. Other properties go through read(name).
 function forward(object, call, read = (name) => object[name]) {
   return new Proxy(object, {
     get(_, name, proxy) {
       const isMethod = typeof object[name] === "function" && name !== "constructor"
-      return isMethod ? (...args) => call.call(proxy, name, args) : read(name)
+      if (!isMethod) return read(name)
+      return new Proxy(object[name], { apply: (_, __, args) => call.call(proxy, name, args) })
     },
   })
 }
@@ -177,8 +391,32 @@ function mayBeBuilder(value) {
   return isObject && !Array.isArray(value) && !isPromise(value)
 }
 
-async function tooLate() {
-  throw new FenceError("the transaction has ended: await all its statements inside its function")
+function hasEnded() {
+  return new FenceError("the transaction has ended: await all its statements inside its function")
 }
 
-module.exports = { lendConnection, lendDrizzle, lendPrisma, lendTypeORM }
+async function tooLate() {
+  throw hasEnded()
+}
+
+function nestedLeftOpen() {
+  return new FenceError(
+    "the function has returned while a nested transaction was open, so nothing is committed: " +
+      "await or end that transaction inside the function",
+  )
+}
+
+function releasesItself() {
+  return new FenceError("the transaction releases its connection itself")
+}
+
+module.exports = {
+  lendConnection,
+  lendDrizzle,
+  lendKysely,
+  lendPostgres,
+  lendPrisma,
+  lendTypeORM,
+  loanOfKnex,
+  loanOfSequelize,
+}

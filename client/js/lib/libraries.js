@@ -8,20 +8,32 @@
 //   lend(tx, work)  calls the caller's function with the handle
 //
 // If lend waits for anything after the function has failed, it first reports the error to its third
-// argument. If ownsConnection is set, begin closes a connection that it could not roll back, at the
-// latest when the signal in its second argument is aborted.
+// argument. If closesConnection is set, begin closes a connection that it could not roll back. A
+// plain pool also does so when the signal in the second argument of begin is aborted.
 //
-// If begin also rejects with the errors of hooks that run after the commit, the adapter also has:
+// Some adapters also have:
 //
-//   hookMayHaveFailed()  reports whether the last error of begin may be such a hook's
+//   hookMayHaveFailed()  reports whether the last error of begin may be that of a hook that runs
+//                        after the commit
+//   functionEnded()      waits for the caller's function, if lend can fail before it ends
 
 "use strict"
 
 const { FenceError } = require("./errors.js")
 const { endedEarly } = require("./failures.js")
-const { lendConnection, lendDrizzle, lendPrisma, lendTypeORM } = require("./handles.js")
+const {
+  lendConnection,
+  lendDrizzle,
+  lendKysely,
+  lendPostgres,
+  lendPrisma,
+  lendTypeORM,
+  loanOfKnex,
+  loanOfSequelize,
+} = require("./handles.js")
 const { parseIsolationLevel } = require("./options.js")
-const { mysqlTransaction, pgTransaction } = require("./pools.js")
+const { mysqlTransaction, pgTransaction, typeormTransaction } = require("./pools.js")
+const { MAX_TIMER, Timer } = require("./time.js")
 
 /** Returns the adapter for a database. The options are those of the library's own transactions. */
 function libraryOf(db, options) {
@@ -41,11 +53,10 @@ function libraryOf(db, options) {
   )
 }
 
+const loans = new WeakMap() // for each transaction of Knex or Sequelize, from its beginning
+
 const isPgPool = (db) => typeof db?.totalCount === "number"
 const isMysqlPool = (db) => Boolean(db?.getConnection && db.execute)
-
-// For the libraries that refuse a handle after its transaction by themselves.
-const lendAsItIs = (tx, work) => work(tx)
 
 // The commit of a transaction that is already open would not be ours, and on a single connection,
 // other callers' statements would join the transaction.
@@ -59,7 +70,7 @@ function notAPool() {
 function pool(transact, db, options) {
   const isolationLevel = parseIsolationLevel(options)
   return {
-    ownsConnection: true,
+    closesConnection: true,
     begin: (body, signal) => transact(db, isolationLevel, body, signal),
     query: (tx, sql) => tx.query(sql),
     lend: lendConnection,
@@ -71,11 +82,7 @@ function postgres(db, options) {
   return {
     begin: (body) => db.begin(options ?? "", body),
     query: (tx, sql) => tx.unsafe(sql),
-    lend(tx, work) {
-      // As in sql.begin, the function may return an array of queries, which have yet to be sent.
-      const result = work(tx)
-      return Array.isArray(result) ? Promise.all(result) : result
-    },
+    lend: lendPostgres,
   }
 }
 
@@ -88,12 +95,55 @@ function checkPostgres(db) {
   }
 }
 
+// At its own timeout, Prisma would roll back, and then send the rest of a nested write outside the
+// transaction. So its timer is set beyond reach, and ours ends the loan instead.
 function prisma(db, options) {
   if (!db.$connect) throw notAPool()
+
+  const timeout = prismaTimeout(db, options)
+  let running
+  async function inTime(work, handle) {
+    let timer
+    const expired = new Promise((_, reject) => {
+      timer = new Timer(timeout, () => reject(new PrismaTimeoutError(timeout)))
+    })
+    try {
+      running = Promise.resolve(work(handle))
+      return await Promise.race([running, expired])
+    } finally {
+      timer.stop()
+    }
+  }
+
   return {
-    begin: (body) => db.$transaction(body, options),
+    begin: (body) => db.$transaction(body, { ...options, timeout: MAX_TIMER }),
     query: (tx, sql) => tx.$queryRawUnsafe(sql),
-    lend: lendPrisma,
+    lend: (tx, work, onFailure) => lendPrisma(tx, (handle) => inTime(work, handle), onFailure),
+    functionEnded: () => Promise.allSettled([running]),
+  }
+}
+
+const warned = new WeakSet() // of Prisma's clients
+
+// No public API tells the timeout in a client's transactionOptions, or whether it has one.
+function prismaTimeout(db, options) {
+  const timeout = options?.timeout ?? undefined
+  if (timeout === undefined && !warned.has(db)) {
+    warned.add(db)
+    process.emitWarning(
+      "fencelock cannot read the timeout in Prisma's transactionOptions, so this transaction has " +
+        "none: pass it to the call, as in l.transaction(db, work, { timeout: 120_000 })",
+    )
+  }
+  return timeout ?? MAX_TIMER
+}
+
+class PrismaTimeoutError extends FenceError {
+  code = "P2028" // as in Prisma's own error
+
+  constructor(timeout) {
+    const cure = "raise the option timeout, or do less in one transaction"
+    super(`the transaction has exceeded its timeout of ${timeout} ms, and is rolled back: ${cure}`)
   }
 }
 
@@ -108,33 +158,41 @@ function drizzle(db, options) {
   }
 }
 
-// A query builder does not go through the handle, and no public API ends its query runner before
-// the transaction. The guide warns of that.
 function typeorm(db, options) {
   if (db.queryRunner) throw notAPool()
 
-  const { subscribers } = db.dataSource ?? db.connection ?? db // of a manager or a data source
+  const dataSource = db.dataSource ?? db.connection ?? db // db may be its manager
   return {
-    begin: (body) => (options ? db.transaction(options, body) : db.transaction(body)),
+    begin: (body) => typeormTransaction(dataSource.createQueryRunner(), options, body),
     query: (tx, sql) => tx.query(sql),
     lend: lendTypeORM,
-    hookMayHaveFailed: () => subscribers.some((subscriber) => subscriber.afterTransactionCommit),
+    hookMayHaveFailed: () => dataSource.subscribers.some((each) => each.afterTransactionCommit),
   }
 }
 
 function knex(db, options) {
   if (db.isTransaction || options?.connection) throw notAPool()
 
+  async function transact(tx, body) {
+    const loan = loanOfKnex(tx)
+    loans.set(tx, loan)
+    try {
+      await body(tx)
+      loan.finish()
+      await tx.commit()
+    } catch (error) {
+      loan.finish()
+      await tx.rollback(error)
+    }
+  }
+
   return {
-    begin: (body) => db.transaction(body, { ...options }), // Knex writes to its options
-    query: (tx, sql) => tx.raw(sql),
-    async lend(tx, work) {
-      const result = await work(tx)
-      try {
-        if (tx.isCompleted()) await tx.executionPromise
-      } catch (cause) {
-        throw endedEarly(cause) // what the function has passed to tx.rollback
-      }
+    // Knex reports the outcome of commit and rollback to its caller. It writes to its options.
+    begin: (body) => db.transaction((tx) => void transact(tx, body), { ...options }),
+    query: (tx, sql) => tx.raw(sql).options({ fencelock: true }),
+    async lend(tx, work, onFailure) {
+      const result = await loans.get(tx).run(work, onFailure)
+      if (tx.isCompleted()) throw endedEarly()
       return result
     },
   }
@@ -149,7 +207,7 @@ function kysely(db, options) {
   return {
     begin: (body) => configured.execute(body),
     query: (tx, sql) => tx.executeQuery(compiledQuery(sql)),
-    lend: lendAsItIs,
+    lend: lendKysely,
   }
 }
 
@@ -159,23 +217,24 @@ function compiledQuery(sql) {
   return { sql, parameters: [], query, queryId: { queryId: "fencelock" } }
 }
 
-// The handle of a savepoint outlives the transaction, and no public API gives us access to it. The
-// guide warns of that.
 function sequelize(db, options) {
   if (options?.transaction) throw notAPool()
 
   let inHooks = false
   return {
+    closesConnection: true,
     begin: (body) =>
-      db.transaction({ ...options }, async (tx) => {
-        await body(tx)
+      db.transaction({ ...options, fencelock: "end" }, async (tx) => {
+        const loan = loanOfSequelize(db, tx)
+        loans.set(tx, loan)
+        await body(tx).finally(loan.finish)
         // The hooks run in order until one fails, and they also run after a refused commit.
         inHooks = true
         tx.afterCommit(() => (inHooks = false))
       }),
     // Without a type, the program's default options would decide the form of the result.
-    query: (tx, sql) => db.query(sql, { transaction: tx, type: "RAW" }),
-    lend: lendAsItIs,
+    query: (tx, sql) => db.query(sql, { transaction: tx, type: "RAW", fencelock: "fence" }),
+    lend: (tx, work, onFailure) => loans.get(tx).run(work, onFailure),
     hookMayHaveFailed: () => inHooks,
   }
 }

@@ -1,4 +1,5 @@
-// Transactions on the pools of pg and mysql2, which have no call of their own for that.
+// Transactions on the pools of pg and mysql2, which have no call of their own for that, and on a
+// query runner of TypeORM.
 //
 // A connection goes back to its pool only if its transaction is known to have ended. Otherwise it
 // is closed, or its next user would commit what is left. The signal ends the wait for the rollback.
@@ -55,6 +56,26 @@ async function mysqlTransaction(pool, isolationLevel, body, signal) {
   }
 }
 
+// TypeORM's own call ends only the innermost transaction. If that is a nested one, as after a
+// failed rollback to its savepoint, the connection would go back to the pool with ours still open.
+async function typeormTransaction(runner, isolationLevel, body) {
+  try {
+    await runner.startTransaction(isolationLevel)
+    await body(runner.manager)
+    await runner.commitTransaction()
+    if (runner.isTransactionActive) throw new Error("a nested transaction was left open")
+  } catch (error) {
+    try {
+      while (runner.isTransactionActive) await runner.rollbackTransaction()
+    } catch {
+      await runner.query("ROLLBACK").catch(ignore)
+    }
+    throw error
+  } finally {
+    await runner.release()
+  }
+}
+
 function succeeds(signal, promise) {
   const outcome = promise.then(
     () => true,
@@ -63,4 +84,4 @@ function succeeds(signal, promise) {
   return untilAborted(signal, outcome)
 }
 
-module.exports = { mysqlTransaction, pgTransaction }
+module.exports = { mysqlTransaction, pgTransaction, typeormTransaction }

@@ -206,6 +206,7 @@ class Scope extends AbortController {
 
 module.exports = {
   Deadline,
+  MAX_TIMER,
   Scope,
   Timer,
   WATCH_INTERVAL,

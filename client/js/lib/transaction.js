@@ -11,13 +11,13 @@
 //               in a transaction that does nothing else.
 //   committing  Only the database's refusal of the commit proves that nothing was written.
 //
-// So the outcome is uncertain in three cases: the commit has failed in any other way, the
-// transaction that passed the fence has ended while the function ran, or it may be left open.
+// So the outcome is uncertain in two cases: the commit has failed in any other way, or the
+// transaction that passed the fence has ended while the function ran.
 //
 // The connection belongs to the library, whose own call begins and ends the transaction
 // (libraries.js). We use its handle only inside that call. Afterwards, the connection may carry the
 // next holder's transaction, in which even a protected table would admit a late statement. So the
-// handle must be unusable by then. Most libraries ensure that, and handles.js does it for the rest.
+// caller's function has the handle on a loan, which ends before the fence is checked (handles.js).
 //
 // Stopping. A call is stopped if one of its locks is lost, or if that lock's function ends. If it
 // is passing, it rejects at once, and its transaction is rolled back whenever the wait for the pool
@@ -28,8 +28,9 @@
 // database cannot end, for the pool or on a silent connection, stops the call shortly after that.
 //
 // Abandoning. After a failure, we wait only briefly for statements under way, the check and the
-// rollback. Then we close the connection if it is ours. A library's may be left open: if pg's
-// query_timeout drops the ROLLBACK, the library pools the connection, and its next user commits.
+// rollback. Then we close the connection if it is ours. A library's stays out of its pool until the
+// database has answered a statement of ours, so the failure is certain. Any earlier, ROLLBACK would
+// wait in pg's queue, where query_timeout drops it, and the connection's next user would commit.
 //
 // Nesting. A call inside another call of the same holder waits for the outer one, either at the pool
 // or at the fence, which never evicts an equal token. It is stopped like any other call that is
@@ -132,6 +133,7 @@ class Call {
     } catch (error) {
       throw this.phase === "passing" ? error : await this.#recover(error)
     } finally {
+      if (this.library.functionEnded) await this.library.functionEnded()
       for (const claim of this.#claims) claim.transactions.delete(this)
       this.stop()
     }
@@ -175,10 +177,7 @@ class Call {
   // alone would not do: the holder's next transaction may run in another process. But the pass may
   // be waiting for our own broken connection, which only the next holder can evict, so it is brief.
   async #recover(error) {
-    const { phase, disconnected, unanswered } = this.#attempt
-    // The pass could get the same connection from the pool, and commit what is left on it.
-    if (unanswered && !this.library.ownsConnection) return mayBeLeftOpen(error)
-
+    const { phase, disconnected } = this.#attempt
     const uncertain = error instanceof UncertainError
     if (uncertain && phase === "committing") return error
 
@@ -206,8 +205,6 @@ class Attempt {
   guard
   /** Whether the database could not be asked about the fence after the function. */
   disconnected = false
-  /** Whether we or the driver have stopped waiting for the database after the function. */
-  unanswered = false
 
   #call
   #query
@@ -215,6 +212,7 @@ class Attempt {
   #receipts = new Map()
   #result
   #failure
+  #abandoned = false
   #waiting = new Scope() // aborted when the attempt has ended, or is abandoned
 
   constructor(call) {
@@ -235,7 +233,7 @@ class Attempt {
   async #unlessAbandoned(transaction) {
     try {
       await untilAborted(this.#waiting.signal, transaction)
-      if (this.unanswered) throw this.#failure
+      if (this.#abandoned) throw this.#failure
     } finally {
       this.#waiting.abort()
     }
@@ -244,14 +242,12 @@ class Attempt {
   // Abandons the attempt unless it ends soon after its first failure. A later failure replaces the
   // first as the reported error, because it may be more precise.
   async #boundCleanup(failure) {
-    if (this.phase === "passing") return // the call's own timeout covers this phase
-
     this.#failure = failure
     await sleep(CLEANUP_TIMEOUT, this.#waiting.signal)
     if (this.#waiting.signal.aborted) return
 
     this.disconnected = true
-    this.unanswered = true
+    this.#abandoned = true
     this.#waiting.abort()
   }
 
@@ -259,7 +255,8 @@ class Attempt {
     let inside
     const body = (tx) => {
       inside = this.#inside(tx, work)
-      inside.catch((error) => this.#boundCleanup(error))
+      // The call's own timeout covers the pass.
+      inside.catch((error) => this.phase === "passing" || this.#boundCleanup(error))
       return inside
     }
 
@@ -283,7 +280,7 @@ class Attempt {
   // Does everything between BEGIN and COMMIT.
   async #inside(tx, work) {
     const call = this.#call
-    this.#query = (sql) => call.library.query(tx, sql)
+    this.#query = (sql) => this.#send(tx, sql)
     this.#dialect = await dialectOf(call.db, this.#query)
     await this.#pass()
 
@@ -295,9 +292,7 @@ class Attempt {
     } catch (error) {
       this.#boundCleanup(error)
       // In MySQL, a deadlock ends the transaction too, but by rolling all of it back.
-      const failure = isConflict(error)
-        ? undefined
-        : await this.#leave().catch((failure) => failure)
+      const failure = isConflict(error) ? undefined : await failureOf(this.#leave())
       throw hasEnded(failure) ? endedEarly(error) : error
     }
 
@@ -307,6 +302,21 @@ class Attempt {
 
     call.check()
     this.phase = "committing"
+  }
+
+  // Sends a statement. If pg stops waiting for it, it fails only once the connection is idle.
+  async #send(tx, sql) {
+    const { library } = this.#call
+    try {
+      return await library.query(tx, sql)
+    } catch (error) {
+      if (!isClientTimeout(error) || library.closesConnection) throw error
+      if (!this.#failure) this.#boundCleanup(error)
+
+      let answer = error
+      while (isClientTimeout(answer)) answer = await failureOf(library.query(tx, sql))
+      throw hasEnded(answer) ? answer : error
+    }
   }
 
   async #pass() {
@@ -325,7 +335,6 @@ class Attempt {
       for (const statement of this.#dialect.leave(this.#call.guards)) await this.#query(statement)
     } catch (error) {
       this.disconnected = !hasEnded(error) && !isAborted(error)
-      this.unanswered ||= isClientTimeout(error)
       throw error
     }
   }
@@ -336,11 +345,13 @@ function busy({ name }, options) {
   return new ConflictError(`${message}: take the lock again, and retry`, options)
 }
 
-function mayBeLeftOpen(cause) {
-  const message =
-    "the transaction has failed, but its rollback is unconfirmed, so the next user of its " +
-    "connection may commit it: take the lock again, and read in a transaction before you retry"
-  return new UncertainError(`${message} (${cause?.message})`, { cause })
+// Returns the error of a promise or a query, or undefined if it succeeds.
+async function failureOf(promise) {
+  try {
+    await promise
+  } catch (error) {
+    return error
+  }
 }
 
 function mayBeCommitted(cause) {

@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict"
 import { describe, it } from "node:test"
-import { UncertainError } from "fencelock"
+import { inspect } from "node:util"
 import { database, startNAT } from "./databases.js"
-import { connectAll, load, stackOf } from "./stacks.js"
+import { connectAll, importLibraries, load, stackOf } from "./stacks.js"
 import { defer } from "./support.js"
 
 const declined = new RangeError("declined")
@@ -20,23 +20,16 @@ async function failInSilence({ stack, link, db }, shared) {
   const error = await failing.catch((error) => error)
   link.resume()
 
-  if (["pg", "mysql2"].includes(stack.library)) assert.equal(error, declined)
-  else assert(error instanceof UncertainError && error.cause === declined, error)
+  assert.equal(error, declined)
 
   // The same token waits for the abandoned transaction, which is rolled back late.
   await account.holder(1).transaction(db, () => {})
   assert.equal(await account.balance(), 100)
 }
 
-// Drizzle never returns a connection whose BEGIN has failed, and then its pool cannot be closed.
-function reclaimConnections(t, pool) {
-  const unreturned = new Set()
-  pool.on("acquire", (connection) => unreturned.add(connection))
-  pool.on("release", (error, connection) => unreturned.delete(connection))
-  defer(t, () => unreturned.forEach((connection) => connection.release(true)))
-}
+await importLibraries()
 
-describe("the cleanup after a failure", { timeout: 300_000 }, () => {
+describe("the cleanup after a failure", { concurrency: true, timeout: 300_000 }, () => {
   for (const dialect of ["postgresql", "mysql"]) {
     it(`is abandoned on a silent connection to ${dialect}`, async (t) => {
       const shared = await database(t, dialect)
@@ -59,26 +52,52 @@ describe("the cleanup after a failure", { timeout: 300_000 }, () => {
     })
   }
 
-  it("is uncertain, and sends no more, if query_timeout drops the rollback", async (t) => {
+  it("keeps a connection out of the pool while query_timeout could drop the rollback", async (t) => {
     const shared = await database(t, "postgresql")
     const account = await shared.account()
     const { db } = await load(t, stackOf("Drizzle"), shared.url)
-    reclaimConnections(t, db.$client)
 
     const blocker = await shared.pool(t).connect()
     defer(t, () => blocker.release(true))
     await blocker.query("SELECT pg_advisory_lock(1)")
 
-    const borrowed = []
-    db.$client.on("acquire", (connection) => borrowed.push(connection))
+    let borrowed
+    db.$client.once("acquire", (connection) => (borrowed = connection))
     const failing = account.holder(1).transaction(db, async (tx) => {
       await tx.execute(account.set(90))
-      borrowed[0].connectionParameters.query_timeout = 50 // only now, as the machine may be slow
+      borrowed.connectionParameters.query_timeout = 50 // only now, as the machine may be slow
       await tx.execute("SELECT pg_advisory_lock(1)")
     })
+    await assert.rejects(failing, ({ cause }) => cause.message === "Query read timeout")
 
-    await assert.rejects(failing, UncertainError)
-    assert.equal(borrowed.length, 1)
+    borrowed.connectionParameters.query_timeout = 0
+    await blocker.query("SELECT pg_advisory_unlock(1)")
+    await account.holder(1).transaction(db, () => {})
     assert.equal(await account.balance(), 100)
+  })
+
+  it("does not commit after query_timeout has dropped a rollback to a savepoint", async (t) => {
+    const shared = await database(t, "postgresql")
+
+    async function catchTimeout(stack) {
+      const { send, nest } = stack
+      const { db } = await load(t, stack, `${shared.url}?query_timeout=200`)
+      const account = await shared.account()
+      const blocker = await shared.pool(t).connect()
+      defer(t, () => blocker.release(true))
+      await blocker.query(`SELECT pg_advisory_lock(${account.id})`)
+
+      const call = account.holder(1).transaction(db, async (tx) => {
+        await nest(tx, async (inner) => {
+          await send(inner, account.set(90))
+          await send(inner, `SELECT 1 FROM pg_advisory_lock(${account.id})`)
+        }).catch(() => {})
+        await blocker.query("SELECT pg_advisory_unlock_all()")
+      })
+      await assert.rejects(call, (error) => /Query read timeout/.test(inspect(error)))
+      assert.equal(await account.balance(), 100, stack.title)
+    }
+
+    await Promise.all(["Prisma", "Drizzle", "TypeORM", "Knex"].map(stackOf).map(catchTimeout))
   })
 })

@@ -1,6 +1,8 @@
 // The shared scenarios with each library, and what is special about some of them.
 
 import assert from "node:assert/strict"
+import { AsyncLocalStorage } from "node:async_hooks"
+import { once } from "node:events"
 import { describe, it } from "node:test"
 import connectPgSimple from "connect-pg-simple"
 import { eq, gt, sql } from "drizzle-orm"
@@ -287,20 +289,6 @@ const tests = {
     assert.equal(await account.balance(), 100)
   },
 
-  async "Drizzle ends a savepoint before the connection is given back"(t, shared, account) {
-    const db = drizzle(shared.pool(t, 1))
-    let nested
-    await account.holder(1).transaction(db, (tx) => {
-      nested = tx.transaction((inner) => inner.execute(account.set(90))).catch((error) => error)
-    })
-
-    await account.holder(2).transaction(db, async (tx) => {
-      assert((await nested) instanceof FenceError)
-      await tx.execute(account.set(600))
-    })
-    assert.equal(await account.balance(), 600)
-  },
-
   async "postgres sends an array of queries"(t, shared, account) {
     const db = postgres(shared.url)
     defer(t, () => db.end())
@@ -371,25 +359,143 @@ const tests = {
     assert.equal(await account.balance(), 90)
   },
 
-  async "TypeORM ends a nested transaction before its own"(t, shared, account) {
-    const { db, withdraw } = await load(t, stackOf("TypeORM"), shared.url)
+  async "TypeORM runs builders, subscribers and nested transactions"(t, shared, account) {
+    const { db } = await load(t, stackOf("TypeORM"), shared.url)
+    const { id } = account
+    const note = ({ manager }) => manager.query(account.entry).then(() => {})
+    db.subscribers.push({ afterUpdate: note, beforeTransactionCommit: note })
 
-    async function leaveNested(tx) {
-      await withdraw(tx, account.id, 10)
-      const begun = deferred()
-      const nested = tx.transaction(async (inner) => {
-        begun.resolve()
-        for (let i = 0; i < 10; i++) await inner.query("SELECT 1") // more than it takes to commit
+    await account.holder(1).transaction(db, async (tx) => {
+      const accounts = tx.getRepository("accounts").extend({
+        withdraw() {
+          const balance = () => "balance - 10"
+          return this.createQueryBuilder().update().set({ balance }).where({ id }).execute()
+        },
       })
-      await Promise.race([begun.promise, nested])
+      await accounts.withdraw()
+      for (const end of ["commitTransaction", "rollbackTransaction"]) {
+        await tx.queryRunner.startTransaction()
+        await accounts.withdraw()
+        await tx.queryRunner[end]()
+      }
+      assert(await tx.queryRunner.hasTable("accounts"))
+    })
+
+    // Two updates are left, and there were two commits.
+    assert.deepEqual([await account.balance(), await account.entries()], [80, 4])
+  },
+
+  async "TypeORM waits for a builder's subscriber before the rollback"(t, shared, account) {
+    const stack = stackOf("TypeORM")
+    const { db } = await load(t, stack, shared.url)
+    async function beforeUpdate({ manager }) {
+      for (let i = 0; i < 20; i++) await manager.query(account.entry)
+    }
+    db.subscribers.push({ beforeUpdate })
+
+    const update = (builder) => builder.set({ balance: 90 }).where({ id: account.id }).execute()
+    const write = (tx) => update(tx.getRepository("accounts").createQueryBuilder().update())
+    await failDuring(write, { ...stack, db, account })
+  },
+
+  async "TypeORM pools no open transaction after a broken savepoint"(t, shared, account) {
+    const { db, withdraw } = await load(t, stackOf("TypeORM"), shared.url)
+    const breaking = account.holder(1).transaction(db, async (tx) => {
+      await withdraw(tx, account.id, 10)
+      await tx.transaction((inner) => inner.query("RELEASE SAVEPOINT typeorm_1"))
+    })
+    await assert.rejects(breaking, /typeorm_1/)
+
+    await db.query(account.note)
+    assert.deepEqual([await account.balance(), await account.notes()], [100, 1])
+  },
+
+  async "Knex, Kysely and postgres build all kinds of queries from the handle"(t, shared, account) {
+    const { id } = account
+    const kinds = {
+      Knex: async (tx, db) => [
+        await db("accounts").transacting(tx).where({ id }),
+        await tx.select(tx.ref("id")).from("accounts").where({ id }),
+        await tx.transaction((inner) => inner("accounts").where({ id })),
+        await tx.batchInsert("entries", [{ owner: id }]).returning("owner"),
+        await tx.schema.hasTable("accounts"),
+        [tx.isTransaction, tx.fn.now().toString()],
+      ],
+      Kysely: async (tx) => [
+        await tx.selectFrom("accounts").select(tx.fn.max("id").as("id")).execute(),
+        await tx.withSchema("public").selectFrom("accounts").selectAll().execute(),
+        await tx.executeQuery(tx.selectFrom("accounts").select("id").compile()),
+        (await tx.introspection.getTables()).length,
+        tx.isTransaction,
+      ],
+      postgres: async (tx) => [
+        await tx`SELECT ${tx("id")} FROM accounts WHERE ${tx`id = ${tx.typed(id, 23)}`}`.values(),
+        await tx.savepoint("named", (inner) => [inner`SELECT 1`, inner`SELECT 2`]),
+        await tx.savepoint`SELECT 3`,
+        await tx.begin((inner) => inner.rollback()),
+      ],
     }
 
-    const failing = (tx) => leaveNested(tx).then(() => Promise.reject(new RangeError("declined")))
-    await assert.rejects(account.holder(1).transaction(db, failing), RangeError)
-    assert.equal(await account.balance(), 100)
+    for (const [title, queries] of Object.entries(kinds)) {
+      const { db } = await load(t, stackOf(title), shared.url)
+      let want
+      await stackOf(title).own(db, async (tx) => void (want = await queries(tx, db)))
+      assert.deepEqual(await account.holder(1).transaction(db, (tx) => queries(tx, db)), want)
+    }
+  },
 
-    await account.holder(1).transaction(db, leaveNested)
-    assert.equal(await account.balance(), 90)
+  async "Sequelize finds its transaction through CLS, and runs its hooks"(t, shared, account) {
+    const storage = new AsyncLocalStorage()
+    Sequelize.useCLS({
+      run: (work) => storage.run(new Map(storage.getStore()), work),
+      bind: (work) => work,
+      get: (key) => storage.getStore()?.get(key),
+      set: (key, value) => storage.getStore().set(key, value),
+    })
+    const { db, withdraw } = await load(t, stackOf("Sequelize"), shared.url)
+    const Entry = db.define("entry", { owner: Sequelize.INTEGER }, { timestamps: false })
+
+    const ended = deferred()
+    let background
+    await account.holder(1).transaction(db, async (transaction) => {
+      await withdraw(undefined, account.id, 10)
+      await Entry.findOrCreate({ where: { owner: account.id } })
+      await db.transaction({ transaction }, () => withdraw(undefined, account.id, 10))
+      transaction.afterCommit(() => db.query(account.note))
+      background = ended.promise.then(() => db.query(account.entry))
+    })
+    ended.resolve()
+    await background
+
+    const stored = [await account.balance(), await account.entries(), await account.notes()]
+    assert.deepEqual(stored, [80, 2, 1])
+  },
+
+  async "Prisma's own timeout does not cut a nested write short"(t, shared, account) {
+    const edits = [["maxWait: 30_000", "maxWait: 30_000, timeout: 1"]]
+    const { db } = await load(t, { ...stackOf("Prisma"), edits }, shared.url)
+
+    const warning = once(process, "warning")
+    await account.holder(1).transaction(db, (tx) => tx.account.update(nestedWrite(account)))
+    assert.deepEqual([await account.balance(), await account.entries()], [90, 8])
+    assert.match((await warning)[0].message, /pass it to the call/)
+  },
+
+  async "Prisma rolls back at the timeout, and waits for the function"(t, shared, account) {
+    const { db } = await load(t, stackOf("Prisma"), shared.url)
+    let ended = false
+    async function outlast(tx) {
+      await tx.$queryRawUnsafe(account.set(90)).catch(() => {}) // a busy machine is too late
+      await shared.query(`SELECT FROM accounts WHERE id = ${account.id} FOR UPDATE`)
+      await account
+        .holder(1)
+        .transaction(shared.pool(t), () => shared.query("SELECT pg_sleep(0.1)"))
+      ended = true
+    }
+
+    const call = account.holder(1).transaction(db, outlast, { timeout: 100 })
+    await assert.rejects(call, { name: "FenceError", code: "P2028" })
+    assert.deepEqual([ended, await account.balance()], [true, 100])
   },
 
   async "pg's recipe survives the end of an idle connection"(t, shared) {
@@ -419,7 +525,7 @@ const tests = {
     const { db } = await load(t, stackOf("Knex"), shared.url)
     const cause = new RangeError("declined")
     const declining = account.holder(1).transaction(db, (tx) => tx.rollback(cause))
-    await assert.rejects(declining, { name: "UncertainError", cause })
+    await assert.rejects(declining, (error) => error === cause)
   },
 
   async "a commit needs no second connection from the pool"(t, shared, account) {

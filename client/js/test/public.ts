@@ -37,6 +37,7 @@ export async function withPg(db: pg.Pool, connection: pg.PoolClient, single: pg.
 export async function withPostgres(db: postgres.Sql, reserved: postgres.ReservedSql) {
   true satisfies HasHandle<postgres.Sql, postgres.TransactionSql>
   await lock.transaction(db, (tx) => tx.unsafe(""), "isolation level serializable")
+  await lock.transaction(db, (tx) => [tx.savepoint, tx.begin, tx.rollback])
   // @ts-expect-error: the options are a string
   await lock.transaction(db, () => {}, {})
   return [db.begin, db.reserve, db.identifier, reserved.release]
@@ -53,6 +54,8 @@ export async function withPrisma(db: PrismaClient, error: Prisma.PrismaClientKno
   true satisfies HasHandle<PrismaClient, Parameters<Parameters<typeof db.$transaction>[0]>[0]>
   const account = await lock.transaction(db, (tx) => tx.account.findFirstOrThrow(), { timeout: 1 })
   account.balance satisfies number
+  const options: Parameters<typeof db.$transaction>[1] = {}
+  void options.timeout
   await lock.transaction(db.$extends({}), (tx) => tx.account.count())
   // @ts-expect-error: no such model
   await lock.transaction(db, (tx) => tx.orders)
@@ -78,6 +81,9 @@ export async function withTypeORM(db: DataSource, error: QueryFailedError) {
   await lock.transaction(db, (tx) => [tx.queryRunner], "SERIALIZABLE")
   // @ts-expect-error: no such level
   await lock.transaction(db, () => {}, "STRICT")
+  const runner = db.createQueryRunner()
+  void [runner.startTransaction, runner.commitTransaction, runner.rollbackTransaction]
+  void [runner.isTransactionActive, runner.manager, runner.broadcaster.broadcast, runner.release]
   const hooks = db.subscribers.map((subscriber) => subscriber.afterTransactionCommit)
   return [db.getRepository, db.manager.dataSource, db.manager.connection, hooks, error.driverError]
 }
@@ -87,7 +93,7 @@ export async function withKnex(db: Knex, options: Knex.TransactionConfig) {
   await lock.transaction(db, (tx) => tx.raw(""), { isolationLevel: "serializable" })
   // @ts-expect-error: no such option
   await lock.transaction(db, () => {}, { timeout: 1 })
-  await lock.transaction(db, (tx) => [tx.isCompleted, tx.executionPromise])
+  await lock.transaction(db, (tx) => [tx.isCompleted, tx.commit, tx.rollback, tx.raw("").options])
   return [db.transactionProvider, db.isTransaction, options.connection]
 }
 
@@ -96,6 +102,7 @@ export async function withKysely(db: Kysely<{ accounts: { id: number } }>) {
   const query: RawNode = { kind: "RawNode", sqlFragments: [""], parameters: [] }
   const compiled: CompiledQuery = { sql: "", parameters: [], query, queryId: { queryId: "" } }
   await lock.transaction(db, (tx) => tx.executeQuery(compiled), { isolationLevel: "serializable" })
+  await lock.transaction(db, (tx) => [tx.withPlugin, tx.withoutPlugins, tx.withSchema])
   return [db.selectFrom, db.isTransaction, db.transaction().setIsolationLevel]
 }
 
@@ -106,5 +113,6 @@ export async function withSequelize(db: Sequelize, error: DatabaseError) {
   // @ts-expect-error: no such option
   await lock.transaction(db, () => {}, { timeout: 1 })
   await lock.transaction(db, (tx) => [tx.afterCommit, db.query("", { type: "RAW" })])
-  return [db.getQueryInterface, error.original]
+  db.addHook("beforeQuery", "", (options) => void options.transaction)
+  return [db.getQueryInterface, db.removeHook, error.original]
 }

@@ -1,4 +1,5 @@
 // What every library has to pass, on a protected table. Each scenario gets an account of 100.
+// outcomes.test.js has those in which a statement could outlive its call.
 
 import assert from "node:assert/strict"
 import { inspect } from "node:util"
@@ -92,43 +93,6 @@ const scenarios = {
       await send(outside(db), `DELETE FROM notes WHERE id = ${account.id}`, db)
     })
     assert.equal(await account.notes(), 0)
-  },
-
-  async "keeps a late statement out of the next transaction"({ db, account, send }) {
-    let late
-    await account.holder(1).transaction(db, (tx) => void (late = tx))
-
-    await account.holder(2).transaction(db, async (tx) => {
-      await send(tx, account.set(600), db)
-      await assert.rejects(async () => send(late, account.set(90), db))
-      await assert.rejects(async () => send(late, account.note, db))
-    })
-
-    assert.deepEqual([await account.balance(), await account.notes()], [600, 0])
-  },
-
-  async "leaves nothing of a Promise.all that has failed"({ db, withdraw, account, send, nest }) {
-    const directly = (tx, work) => work(tx)
-    for (const run of nest ? [directly, nest] : [directly]) {
-      const begun = deferred()
-      async function order(tx) {
-        for (let i = 0; i < 50; i++) {
-          await send(tx, account.entry, db)
-          begun.resolve()
-        }
-        await withdraw(tx)
-      }
-
-      let branch
-      const failing = account.holder(1).transaction(db, (tx) => {
-        branch = run(tx, order)
-        return Promise.all([branch, begun.promise.then(decline)])
-      })
-      await assert.rejects(failing, isDeclined)
-
-      await account.holder(1).transaction(db, () => Promise.allSettled([branch]))
-      assert.deepEqual([await account.balance(), await account.entries()], [100, 0])
-    }
   },
 
   async "refuses an open transaction"({ db, withdraw, account, own }) {

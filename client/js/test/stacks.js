@@ -11,7 +11,7 @@ import { defer, project } from "./support.js"
 //   send(tx, sql, db)  sends a statement through a handle, or through outside(db)
 //   outside(db)        what a program passes as the handle if it has no transaction
 //   own(db, work)      runs work with something that is inside a transaction, and its options
-//   nest(tx, work)     runs work in a nested transaction, if the guide allows that to be left behind
+//   nest(tx, work, db) runs work in a nested transaction, if the library has those
 //   serializable       the options for that isolation level
 const defaults = {
   send: (tx, sql) => tx.query(sql),
@@ -60,7 +60,7 @@ const libraries = {
     send: (transaction, sql, db) => db.query(sql, { transaction }),
     outside: () => undefined,
     own: (db, work) => db.transaction((transaction) => work(db, { transaction })),
-    nest: null,
+    nest: (transaction, work, db) => db.transaction({ transaction }, work),
     serializable: { isolationLevel: "SERIALIZABLE" },
     close: (db) => db.close(),
   },
