@@ -1,7 +1,8 @@
 // The records behind a lock, or behind the locks of one lockAll.
 //
 // A write changes records under one or more locks, in one transaction. put and delete are its
-// smallest case, and differ from commit only in the form of their request.
+// smallest case. They too are sent as a commit, because a proxy may repeat a PUT on its own, and
+// then reports the refusal of the second as if nothing had been written.
 //
 // 1. A write names the revision of each of its locks' fences, and moves them all. So at most one of
 //    its duplicates is applied, and none after a later write under any of them. Each request needs
@@ -46,18 +47,12 @@ class Records {
   async commit(given) {
     const changes = parseChanges(given)
     const names = [...changes.keys()].map((claim) => claim.name).join(", ")
-    await this.#write(`commit behind ${names}`, changes, () => this.#commitRequest(changes))
+    await this.#write(`commit behind ${names}`, changes)
   }
 
   #writeOne(claim, key, value) {
     const changes = parseChanges(new Map([[claim, new Map([[key, value]])]]))
-    const body = changes.get(claim).get(key)
-    return this.#write(`write of ${key}`, changes, () => this.#putRequest(claim, key, body))
-  }
-
-  #putRequest(claim, key, body) {
-    const headers = { "Fence-Revision": this.#revisions.get(claim) }
-    return claim.about("kv", { method: body ? "PUT" : "DELETE", query: { key }, headers, body })
+    return this.#write(`write of ${key}`, changes)
   }
 
   #commitRequest(changes) {
@@ -107,7 +102,7 @@ class Records {
     throw claim.signal.reason
   }
 
-  async #write(subject, changes, toRequest) {
+  async #write(subject, changes) {
     const claims = [...changes.keys()]
     await this.#enqueue(claims, async () => {
       for (const [claim, records] of changes) {
@@ -115,7 +110,7 @@ class Records {
         if (!this.#revisions.has(claim)) await this.#read(claim, key)
       }
 
-      const write = { subject, changes, request: toRequest() }
+      const write = { subject, changes, request: this.#commitRequest(changes) }
       if (!(await this.#apply(write, claims))) await this.#readBack(write)
     })
 

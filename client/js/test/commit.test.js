@@ -8,12 +8,11 @@ import {
   awaitFree,
   breakLock,
   control,
-  eventually,
-  members,
   newClient,
   startCluster,
   startProxy,
   unique,
+  writeAsService,
 } from "./support.js"
 
 const COMMIT = ["POST", "/v1/commit"]
@@ -92,6 +91,7 @@ describe("a commit", { concurrency: 4 }, () => {
       const [a, b] = locks.map(({ name }) => name)
       const many = new Map(numbered(51, (index) => [String(index), ""]))
       const large = { k: Buffer.alloc(2 ** 19 + 1) }
+      const before = (await faults.requests(...COMMIT)).length
 
       for (const [changes, message] of [
         [{ other: {} }, /TypeError: other is not the name of a lock in this set/],
@@ -111,7 +111,7 @@ describe("a commit", { concurrency: 4 }, () => {
       ]) {
         await assert.rejects(locks.commit(changes), message)
       }
-      assert.deepEqual(await faults.requests(...COMMIT), [])
+      assert.equal((await faults.requests(...COMMIT)).length, before)
 
       const client = newClient(t)
       const crowd = client.lockAll(numbered(26, unique), (all) => all.commit({}))
@@ -142,9 +142,7 @@ describe("a commit", { concurrency: 4 }, () => {
     withAccounts(t, async (locks) => {
       const [a, b] = locks
       await a.put("balance", "90") // only the second record differs from the commit
-      const theirs = { method: "PUT", headers: b.headers, body: "7" }
-      const url = `${members[0]}/v1/kv/${b.name}?key=balance`
-      await eventually("theirs is applied", async () => (await fetch(url, theirs)).ok)
+      await writeAsService(b, "balance", "7")
 
       await assert.rejects(move(locks), /UncertainError: .*another service/)
       assert.deepEqual(await balances(locks), [90, 7])

@@ -3,7 +3,15 @@
 import assert from "node:assert/strict"
 import { describe, it } from "node:test"
 import { UncertainError } from "fencelock"
-import { breakLock, eventually, members, newClient, startProxy, unique } from "./support.js"
+import {
+  breakLock,
+  eventually,
+  members,
+  newClient,
+  startProxy,
+  unique,
+  writeAsService,
+} from "./support.js"
 
 const tick = new Date("2026-01-31T02:00:00Z")
 
@@ -28,8 +36,8 @@ describe("an unknown outcome", { concurrency: 4 }, () => {
     it(`of a write outlasts the refusal ${name}`, async (t) => {
       const { faults, client } = await behindProxy(t)
       const lock = await client.acquire(unique())
-      await faults.inject("refuse", "PUT", "/v1/kv/", refusal)
-      await faults.inject("lose-answer", "PUT", "/v1/kv/", { count: 1 })
+      await faults.inject("refuse", "POST", "/v1/commit", refusal)
+      await faults.inject("lose-answer", "POST", "/v1/commit", { count: 1 })
 
       await assert.rejects(lock.put("k", "v"), UncertainError)
       await assert.rejects(lock.get("k"), "the write is still undecided")
@@ -40,8 +48,8 @@ describe("an unknown outcome", { concurrency: 4 }, () => {
       const lock = await client.acquire(unique())
       await lock.get("k")
       await faults.inject("refuse", "GET", "/v1/kv/", refusal)
-      await faults.inject("refuse", "PUT", "/v1/kv/", { status: 412, problem: "moved" })
-      await faults.inject("lose-answer", "PUT", "/v1/kv/", { count: 1 })
+      await faults.inject("refuse", "POST", "/v1/commit", { status: 412, problem: "moved" })
+      await faults.inject("lose-answer", "POST", "/v1/commit", { count: 1 })
 
       await assert.rejects(lock.put("k", "v"), UncertainError)
     })
@@ -60,9 +68,12 @@ describe("an unknown outcome", { concurrency: 4 }, () => {
     it(`after the fault ${fault} outlasts the client`, async (t) => {
       const { faults, client } = await behindProxy(t)
       const lock = await client.acquire(unique())
-      await faults.inject(fault, "PUT", "/v1/kv/")
+      await faults.inject(fault, "POST", "/v1/commit")
       const writing = assert.rejects(lock.put("k", "v"), UncertainError)
-      await eventually("it is sent", async () => (await faults.requests("PUT", "/v1/kv/")).length)
+      await eventually(
+        "it is sent",
+        async () => (await faults.requests("POST", "/v1/commit")).length,
+      )
 
       await client.close()
       await writing
@@ -72,13 +83,12 @@ describe("an unknown outcome", { concurrency: 4 }, () => {
   it("outlasts another service's write", async (t) => {
     const { faults, client } = await behindProxy(t)
     const lock = await client.acquire(unique())
-    await faults.inject("lose-answer", "PUT", "/v1/kv/")
+    await faults.inject("lose-answer", "POST", "/v1/commit")
     const writing = assert.rejects(lock.put("k", "ours"), UncertainError)
 
     const url = `${members[0]}/v1/kv/${lock.name}?key=k`
-    const theirs = { method: "PUT", headers: lock.headers, body: "theirs" }
     await eventually("ours is applied", async () => (await fetch(url, lock)).ok)
-    await eventually("theirs is applied", async () => (await fetch(url, theirs)).ok)
+    await writeAsService(lock, "k", "theirs")
 
     await faults.heal()
     await writing

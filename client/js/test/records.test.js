@@ -26,6 +26,10 @@ describe("records", { concurrency: 4 }, () => {
     const results = await Promise.all([...calls, lock.get("a"), lock.delete("a")])
     assert.deepEqual([results[2], results[4]], [Buffer.alloc(0), undefined])
 
+    const [key, largest] = ['\0"\\\ufffd🔒', Buffer.alloc(1 << 20, 0xff)]
+    await lock.put(key, largest)
+    assert.ok(largest.equals(await lock.get(key)))
+
     await assert.rejects(lock.put("a", undefined), TypeError)
     await assert.rejects(lock.put("a", "9".repeat(2 << 20)), { name: "FencelockError" })
   })
@@ -33,10 +37,9 @@ describe("records", { concurrency: 4 }, () => {
   for (const fault of ["lose-request", "lose-answer", "duplicate", "duplicate-later"]) {
     it(`are written once despite the fault ${fault}`, async (t) => {
       const { faults, lock } = await behindProxy(t)
-      await faults.inject(fault, "PUT", "/v1/kv/", { count: 1 })
-      await faults.inject(fault, "DELETE", "/v1/kv/", { count: 1 })
-
+      await faults.inject(fault, "POST", "/v1/commit", { count: 1 })
       await lock.put("balance", "110")
+      await faults.inject(fault, "POST", "/v1/commit", { count: 1 })
       await lock.delete("balance")
       await lock.put("balance", "120")
       await faults.deliver()
@@ -47,7 +50,7 @@ describe("records", { concurrency: 4 }, () => {
 
   it("report a write whose answer and lock were lost as uncertain", async (t) => {
     const { faults, lock } = await behindProxy(t)
-    await faults.inject("lose-answer", "PUT", "/v1/kv/")
+    await faults.inject("lose-answer", "POST", "/v1/commit")
     const writing = assert.rejects(lock.put("balance", "110"), UncertainError)
     await eventually("a retry finds the write applied", async () => {
       const applied = await fetch(`${members[1]}/v1/kv/${lock.name}?key=balance`, lock)
@@ -63,7 +66,7 @@ describe("records", { concurrency: 4 }, () => {
 
   it("report a write as uncertain if the read that would decide it fails", async (t) => {
     const { faults, lock } = await behindProxy(t)
-    await faults.inject("duplicate", "PUT", "/v1/kv/")
+    await faults.inject("duplicate", "POST", "/v1/commit")
     await faults.inject("refuse", "GET", "/v1/kv/", { status: 404 })
 
     await assert.rejects(lock.put("balance", "110"), UncertainError)
@@ -72,8 +75,8 @@ describe("records", { concurrency: 4 }, () => {
 
   it("are not read while an earlier write may still arrive", async (t) => {
     const { faults, lock } = await behindProxy(t)
-    await faults.inject("refuse", "PUT", "/v1/kv/", { status: 403 })
-    await faults.inject("lose-request", "PUT", "/v1/kv/", { count: 1 })
+    await faults.inject("refuse", "POST", "/v1/commit", { status: 403 })
+    await faults.inject("lose-request", "POST", "/v1/commit", { count: 1 })
 
     await assert.rejects(lock.put("balance", "90"), UncertainError)
     await assert.rejects(lock.get("balance"), UncertainError)

@@ -297,27 +297,27 @@ describe("a write", () => {
     it(`that was ${state} without an answer is retried until it is decided`, async (sim) => {
       const uncertain = { name: "UncertainError" }
       const lock = await sim.client().acquire("a")
-      await sim.during("PUT kv", fault, () => assert.rejects(lock.put("old", "v"), uncertain))
+      await sim.during("POST commit", fault, () => assert.rejects(lock.put("old", "v"), uncertain))
 
       for (const next of [fault, { status: 403 }, { status: 403 }]) {
-        await sim.during("PUT kv", next, () => assert.rejects(lock.get("old"), uncertain))
+        await sim.during("POST commit", next, () => assert.rejects(lock.get("old"), uncertain))
       }
 
       sim.exchanges = []
       await lock.put("new", "v")
       await lock.get("new")
-      const keys = sim.seen("PUT kv").map(({ query }) => query.key)
+      const keys = sim.seen("POST commit").map(({ body }) => body.locks[0].changes[0].key)
       assert.deepEqual(keys, ["old", "new"])
     })
   }
 
   it("that was refused is not applied later", async (sim) => {
     const lock = await sim.client().acquire("a")
-    const refused = sim.during("PUT kv", { status: 403 }, () => lock.put("k", "v"))
+    const refused = sim.during("POST commit", { status: 403 }, () => lock.put("k", "v"))
     await assert.rejects(refused, { name: "DeniedError" })
 
     await lock.get("k")
-    assert.equal(sim.seen("PUT kv").length, 1)
+    assert.equal(sim.seen("POST commit").length, 1)
   })
 })
 

@@ -102,6 +102,16 @@ export async function breakLock(name) {
   await control("POST", `${members[1]}/v1/${path}`)
 }
 
+/** Writes a record as a service does that was handed the lock's sequencer. */
+export function writeAsService(lock, key, body) {
+  const url = `${members[0]}/v1/kv/${lock.name}?key=${key}`
+  return eventually("the service has written", async () => {
+    const read = await fetch(url, lock)
+    const headers = { ...lock.headers, "Fence-Revision": read.headers.get("Fence-Revision") }
+    return (await fetch(url, { method: "PUT", headers, body })).ok
+  })
+}
+
 export async function eventually(what, condition, seconds = 60) {
   const end = Date.now() + seconds * 1000
   while (!(await condition())) {

@@ -168,12 +168,18 @@ class Simulation {
   }
 
   /** Stands in for http.request. */
-  request({ agent, host, method, path, headers }) {
+  request(options) {
+    const request = new EventEmitter()
+    return Object.assign(request, { end: (sent) => this.#send(request, options, sent) })
+  }
+
+  #send(request, { agent, host, method, path, headers }, sent) {
     const socket = this.#connect(agent, host)
     const [resource, search] = path.slice("/v1/".length).split("?")
     const line = `${method} ${resource}`
     const query = Object.fromEntries(new URLSearchParams(search))
     const exchange = { line, query, headers, host, time: this.now(), open: true }
+    if (sent?.length) exchange.body = JSON.parse(sent)
     this.exchanges.push(exchange)
 
     const matches = (rule) => line.startsWith(rule.prefix) && (rule.host ?? host) === host
@@ -188,7 +194,6 @@ class Simulation {
         ? { "content-type": "application/json", "fence-revision": String(this.revision) }
         : { "content-type": "application/problem+json" }
 
-    const request = new EventEmitter()
     const deliver = () => {
       socket.established = true
       exchange.open = false
@@ -199,12 +204,11 @@ class Simulation {
     }
     const handshake = socket.established ? 0 : this.handshakeTime
     const timer = setTimeout(deliver, (handshake + delay + wait) * 1000)
-    const destroy = () => {
+    request.destroy = () => {
       exchange.abandoned = true
       exchange.open = false
       clearTimeout(timer)
     }
-    return Object.assign(request, { end() {}, destroy })
   }
 
   // Takes the idle socket that was used last, as an agent does, or opens a new one.
@@ -219,7 +223,7 @@ class Simulation {
   }
 
   // Returns the status and the body of a healthy member's answer.
-  #apply({ line, query, headers, host }) {
+  #apply({ line, query, headers, host, body }) {
     const [operation, name] = line.split("/")
     if (headers.Authorization === `Bearer ${this.refusedJWT}`) return [401, { type: "#login" }]
 
@@ -240,8 +244,8 @@ class Simulation {
         return [200, { token: query.token }]
       case "POST runs":
         return [200, { outcome: "running" }]
-      case "PUT kv":
-        if (headers["Fence-Revision"] !== String(this.revision)) return [412, { type: "#moved" }]
+      case "POST commit":
+        if (body.locks[0].fence_revision !== String(this.revision)) return [412, { type: "#moved" }]
         this.revision++
     }
     return [204, {}]

@@ -230,12 +230,12 @@ class Lock(BaseLock):
         other error, it was not.
         """
         parsed = self._parse({key: encode(value)})
-        self._claim.engine.call(lambda: self._records.put(parsed))
+        self._claim.engine.call(lambda: self._records.commit(parsed))
 
     def delete(self, key: str) -> None:
         """Delete a record, if it exists. The errors are those of put."""
         parsed = self._parse({key: None})
-        self._claim.engine.call(lambda: self._records.put(parsed))
+        self._claim.engine.call(lambda: self._records.commit(parsed))
 
     def commit(self, changes: Mapping[str, bytes | str | None]) -> None:
         """Change several records behind the fence, exactly once: all of them, or none.
@@ -284,12 +284,12 @@ class AsyncLock(BaseLock):
         other error, it was not.
         """
         parsed = self._parse({key: encode(value)})
-        await self._claim.engine.call_async(lambda: self._records.put(parsed))
+        await self._claim.engine.call_async(lambda: self._records.commit(parsed))
 
     async def delete(self, key: str) -> None:
         """Delete a record, if it exists. The errors are those of put."""
         parsed = self._parse({key: None})
-        await self._claim.engine.call_async(lambda: self._records.put(parsed))
+        await self._claim.engine.call_async(lambda: self._records.commit(parsed))
 
     async def commit(self, changes: Mapping[str, bytes | str | None]) -> None:
         """Change several records, all of them or none: see ``Lock.commit``."""

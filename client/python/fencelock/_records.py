@@ -1,7 +1,8 @@
 """The records behind a lock, or behind the locks of one lock_all.
 
 A write changes records under one or more locks, in one transaction. put and delete are
-its smallest case, and differ from commit only in the form of their request.
+its smallest case. They too are sent as a commit, because a proxy may repeat a PUT on its
+own, and then reports the refusal of the second as if nothing had been written.
 
 1. A write names the revision of each of its locks' fences, and moves them all. So at
    most one of its attempts is applied, and none after a later write under any of them.
@@ -18,7 +19,7 @@ import base64
 import dataclasses
 import functools
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from ._claim import NOT_HELD, Claim
 from ._engine import Work
@@ -97,11 +98,9 @@ class _Write:
     request: Request
 
     def uncertain(self, reason: object) -> UncertainError:
-        key = self.request.query.get("key")
-        names = ", ".join(repr(claim.options.name) for claim in self.changes)
-        subject = f"the write of {key!r}" if key else f"the commit behind {names}"
         return UncertainError(
-            f"{subject} may have been applied: read before you repeat it ({reason})"
+            f"the {_describe(self.changes)} may have been applied: read before you"
+            f" repeat it ({reason})"
         )
 
 
@@ -118,23 +117,19 @@ class Records:
             await self._decide_pending([claim])
             return await self._read(claim, key)
 
-    async def put(self, changes: Changes) -> None:
-        """Write or delete a single record."""
-        await self._write(changes, self._put_request)
-
     async def commit(self, changes: Changes) -> None:
-        await self._write(changes, self._commit_request)
+        async with self._mutex:
+            await self._decide_pending(list(changes))
+            for claim, records in changes.items():
+                if claim not in self._revisions:
+                    await self._read(claim, next(iter(records), ANY_KEY))
 
-    def _put_request(self, changes: Changes) -> Request:
-        [(claim, records)] = changes.items()
-        [(key, value)] = records.items()
+            write = _Write(changes, self._commit_request(changes))
+            if not await self._apply(write):
+                await self._read_back(write)
 
-        method = "DELETE" if value is None else "PUT"
-        request = claim.holder_request("write behind", method, "kv")
-        request.query = {"key": key}
-        request.headers = {**request.headers, "Fence-Revision": self._revisions[claim]}
-        request.body = value or b""
-        return request
+        for claim in changes:
+            claim.progress()
 
     def _commit_request(self, changes: Changes) -> Request:
         locks = [
@@ -146,8 +141,7 @@ class Records:
             for claim, records in changes.items()
         ]
 
-        names = ", ".join(repr(claim.options.name) for claim in changes)
-        request = Request(f"commit behind {names}", "POST", "commit")
+        request = Request(_describe(changes), "POST", "commit")
         request.headers = {"Content-Type": "application/json"}
         request.body = json.dumps({"locks": locks}).encode()
         return request
@@ -162,22 +156,6 @@ class Records:
             raise response.error()
         self._revisions[claim] = revision
         return response.body if response.status == 200 else None
-
-    async def _write(
-        self, changes: Changes, to_request: Callable[[Changes], Request]
-    ) -> None:
-        async with self._mutex:
-            await self._decide_pending(list(changes))
-            for claim, records in changes.items():
-                if claim not in self._revisions:
-                    await self._read(claim, next(iter(records), ANY_KEY))
-
-            write = _Write(changes, to_request(changes))
-            if not await self._apply(write):
-                await self._read_back(write)
-
-        for claim in changes:
-            claim.progress()
 
     async def _apply(self, write: _Write) -> bool:
         """Return True if a new write was applied, and False if a revision has moved."""
@@ -253,6 +231,13 @@ class Records:
                 if len(write.changes) == 1 or claim.options.name == guard:
                     claim.note_refusal(response)
         return response
+
+
+def _describe(changes: Changes) -> str:
+    names = ", ".join(repr(claim.options.name) for claim in changes)
+    keys = [key for records in changes.values() for key in records]
+    what = f"write of {keys[0]!r}" if len(keys) == 1 else "commit"
+    return f"{what} behind {names}"
 
 
 def _change(key: str, value: bytes | None) -> dict[str, object]:

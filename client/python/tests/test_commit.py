@@ -85,7 +85,7 @@ def test_mistakes_are_refused_before_any_request(client, locks, proxy, name):
     a, b = (lock.name for lock in locks)
     many = {str(number): "" for number in range(51)}
     large = {"k": bytes((1 << 19) + 1)}
-    seen = len(proxy.requests("", "/v1/kv/"))
+    reads, commits = len(proxy.requests("", "/v1/kv/")), len(proxy.requests(*COMMIT))
 
     for changes, kind, message in [
         ({"other": {}}, ValueError, "'other' is not the name of a lock in this set"),
@@ -111,8 +111,8 @@ def test_mistakes_are_refused_before_any_request(client, locks, proxy, name):
         with pytest.raises(ValueError, match="at most 25"):
             crowd.commit({})
 
-    assert len(proxy.requests("", "/v1/kv/")) == seen
-    assert proxy.requests(*COMMIT) == []
+    assert len(proxy.requests("", "/v1/kv/")) == reads
+    assert len(proxy.requests(*COMMIT)) == commits
 
 
 @pytest.mark.parametrize(
@@ -128,9 +128,9 @@ def test_commit_is_applied_once(locks, proxy, fault):
 
 
 def test_other_writer_makes_the_outcome_unknown(locks):
-    url = f"{rig.members()[0]}/v1/kv/{locks[1].name}?key=balance"
     locks[0].put("balance", "90")  # only the second record differs from the commit
-    rig.call("PUT", url, 7, locks[1].headers)
+    name, sequencer = locks[1].name, str(locks[1].sequencer)
+    rig.command("kv", "put", name, "balance", "7", "--sequencer", sequencer)
 
     with pytest.raises(fencelock.UncertainError, match="another service"):
         move(locks)

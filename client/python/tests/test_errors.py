@@ -26,8 +26,8 @@ every_refusal = pytest.mark.parametrize(
 @every_refusal
 def test_lost_answer_then_refusal(new_client, proxy, name, status, problem):
     lock = new_client(proxy.url).acquire(name)
-    proxy.inject("refuse", "PUT", "/v1/kv/", status=status, problem=problem)
-    proxy.inject("lose-answer", "PUT", "/v1/kv/", count=1)
+    proxy.inject("refuse", "POST", "/v1/commit", status=status, problem=problem)
+    proxy.inject("lose-answer", "POST", "/v1/commit", count=1)
 
     with pytest.raises(UncertainError):
         lock.put("k", "v")
@@ -38,8 +38,8 @@ def test_duplicate_then_refused_read(new_client, proxy, name, status, problem):
     lock = new_client(proxy.url).acquire(name)
     lock.get("k")
     proxy.inject("refuse", "GET", "/v1/kv/", status=status, problem=problem)
-    proxy.inject("refuse", "PUT", "/v1/kv/", status=412, problem="moved")
-    proxy.inject("lose-answer", "PUT", "/v1/kv/", count=1)
+    proxy.inject("refuse", "POST", "/v1/commit", status=412, problem="moved")
+    proxy.inject("lose-answer", "POST", "/v1/commit", count=1)
 
     with pytest.raises(UncertainError):
         lock.put("k", "v")
@@ -49,9 +49,9 @@ def test_duplicate_then_refused_read(new_client, proxy, name, status, problem):
 def test_no_answer_then_close(new_client, proxy, name, threads, fault):
     client = new_client(proxy.url)
     lock = client.acquire(name)
-    proxy.inject(fault, "PUT", "/v1/kv/")
+    proxy.inject(fault, "POST", "/v1/commit")
     writing = threads.submit(lock.put, "k", "v")
-    rig.eventually(lambda: proxy.requests("PUT", "/v1/kv/"))
+    rig.eventually(lambda: proxy.requests("POST", "/v1/commit"))
 
     client.close()
     with pytest.raises(UncertainError):
@@ -60,13 +60,13 @@ def test_no_answer_then_close(new_client, proxy, name, threads, fault):
 
 def test_lost_answer_then_another_writer(new_client, proxy, name, threads):
     lock = new_client(proxy.url).acquire(name)
-    proxy.inject("lose-answer", "PUT", "/v1/kv/")
+    proxy.inject("lose-answer", "POST", "/v1/commit")
     writing = threads.submit(lock.put, "k", "1")
     rig.eventually(
-        lambda: any(r["status"] == 412 for r in proxy.requests("PUT", "/v1/kv/"))
+        lambda: any(r["status"] == 412 for r in proxy.requests("POST", "/v1/commit"))
     )
 
-    rig.call("PUT", f"{rig.members()[0]}/v1/kv/{name}?key=k", 2, lock.headers)
+    rig.command("kv", "put", name, "k", "2", "--sequencer", str(lock.sequencer))
     proxy.heal()
     with pytest.raises(UncertainError, match="another service"):
         writing.result(rig.TIMEOUT)

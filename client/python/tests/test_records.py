@@ -18,6 +18,10 @@ def test_values(client, name):
             lock.put("k", value)
             assert lock.get("k") == value
 
+        key = '\x00"\\\ufffd🔒'
+        lock.put(key, "v")
+        assert lock.get(key) == b"v"
+
         with pytest.raises(ValueError, match="1 MiB"):
             lock.put("k", largest + b"!")
         with pytest.raises(TypeError):
@@ -30,7 +34,7 @@ def test_values(client, name):
 
 def test_late_duplicate_is_not_applied(new_client, proxy, name):
     with new_client(proxy.url).lock(name) as lock:
-        proxy.inject("duplicate-later", "PUT", "/v1/kv/", count=1)
+        proxy.inject("duplicate-later", "POST", "/v1/commit", count=1)
         lock.put("k", "old")
         lock.put("k", "new")
 
@@ -39,11 +43,11 @@ def test_late_duplicate_is_not_applied(new_client, proxy, name):
 
 
 def test_applied_write_is_not_reported_as_lost(new_client, other, proxy, name, threads):
-    proxy.inject("late-answer", "PUT", "/v1/kv/")
+    proxy.inject("late-answer", "POST", "/v1/commit")
     with pytest.raises(fencelock.LostError), new_client(proxy.url).lock(name) as lock:
         writing = threads.submit(lock.put, "k", "v")
         rig.eventually(
-            lambda: any(r["status"] for r in proxy.requests("PUT", "/v1/kv/"))
+            lambda: any(r["status"] for r in proxy.requests("POST", "/v1/commit"))
         )
         rig.break_lock(name)
 
@@ -58,11 +62,11 @@ def test_cancelled_write_is_decided_before_the_next_read(new_client, proxy, name
         async with new_client(proxy.url).lock(name) as lock:
             await lock.put("k", "old")
 
-            proxy.inject("hang", "PUT", "/v1/kv/")
-            seen = len(proxy.requests("PUT", "/v1/kv/"))
+            proxy.inject("hang", "POST", "/v1/commit")
+            seen = len(proxy.requests("POST", "/v1/commit"))
             writing = asyncio.create_task(lock.put("k", "new"))
             await asyncio.to_thread(
-                rig.eventually, lambda: len(proxy.requests("PUT", "/v1/kv/")) > seen
+                rig.eventually, lambda: len(proxy.requests("POST", "/v1/commit")) > seen
             )
             writing.cancel()
             await asyncio.wait([writing])
@@ -89,26 +93,29 @@ def test_answer_of_a_proxy_is_no_record(new_client, proxy, name, status):
 @virtual.run
 async def test_write_stays_pending_until_it_is_decided(sim, applied):
     lock = await sim.client().acquire_async("a")
-    with sim.fault("PUT kv", delay=60, status=None if applied else 503):
+    with sim.fault("POST commit", delay=60, status=None if applied else 503):
         for call in lock.put("old", "v"), lock.get("old"):
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(call, 1)
 
     for _ in range(2):
-        with sim.fault("PUT kv", status=429), pytest.raises(fencelock.UncertainError):
+        with sim.fault("POST commit", status=429), pytest.raises(
+            fencelock.UncertainError
+        ):
             await lock.get("old")
 
     sim.exchanges.clear()
     await lock.put("new", "v")
     await lock.get("new")
-    assert [each.query["key"] for each in sim.seen("PUT kv")] == ["old", "new"]
+    written = [each.body["locks"][0]["changes"] for each in sim.seen("POST commit")]
+    assert [change["key"] for [change] in written] == ["old", "new"]
 
 
 @virtual.run
 async def test_refused_write_is_not_applied_later(sim):
     lock = await sim.client().acquire_async("a")
-    with sim.fault("PUT kv", status=403), pytest.raises(fencelock.DeniedError):
+    with sim.fault("POST commit", status=403), pytest.raises(fencelock.DeniedError):
         await lock.put("k", "v")
 
     await lock.get("k")
-    assert len(sim.seen("PUT kv")) == 1
+    assert len(sim.seen("POST commit")) == 1

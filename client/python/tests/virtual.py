@@ -67,6 +67,7 @@ class Exchange:
     line: str  # such as "POST locks/a"
     query: dict
     headers: dict
+    body: dict | None
     host: str
     time: float
     open: bool = True  # it is neither answered nor abandoned
@@ -95,13 +96,15 @@ class _Connection:
         if self.dropped:
             return
 
-        first, *lines = request.decode().partition("\r\n\r\n")[0].split("\r\n")
+        head, _, sent = request.decode().partition("\r\n\r\n")
+        first, *lines = head.split("\r\n")
         method, target, _ = first.split()
         path, _, query = target.removeprefix("/v1/").partition("?")
         self._exchange = Exchange(
             f"{method} {path}",
             dict(urllib.parse.parse_qsl(query)),
             dict(line.split(": ") for line in lines),
+            json.loads(sent or "null"),
             self._host,
             self._sim.now(),
         )
@@ -271,8 +274,8 @@ class Simulation:
                 return 409, {"type": "#not-held"}
             case "POST runs":
                 return 200, {"tick": exchange.query["tick"]}
-            case "PUT kv":
-                if exchange.headers["Fence-Revision"] != str(self.revision):
+            case "POST commit":
+                if exchange.body["locks"][0]["fence_revision"] != str(self.revision):
                     return 412, {"type": "#moved"}
                 self.revision += 1
 

@@ -10,7 +10,7 @@ import (
 	"net/http"
 	"reflect"
 	"strconv"
-	"strings"
+	"unicode/utf16"
 	"unicode/utf8"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -95,6 +95,9 @@ func (a *API) commit(ctx context.Context, in *commitInput) (*Fenced, error) {
 	if !json.Valid(in.RawBody) {
 		return nil, badBody("the body is not valid JSON")
 	}
+	if !isUnicode(in.RawBody) {
+		return nil, badBody("the body is not valid UTF-8, or escapes half of a surrogate pair")
+	}
 	var body commitBody
 	if err := strictDecoder(in.RawBody).Decode(&body); err != nil {
 		return nil, badBody("the body is not a commit: %.200s", err)
@@ -117,6 +120,33 @@ func (a *API) commit(ctx context.Context, in *commitInput) (*Fenced, error) {
 		return nil, err
 	}
 	return &Fenced{revision}, nil
+}
+
+// isUnicode reports whether valid JSON can be decoded without loss. The decoder replaces anything else with U+FFFD, so that
+// different keys would name the same record.
+func isUnicode(text []byte) bool {
+	var high rune // the first half of a surrogate pair, if that was the last character
+	for i := 0; i < len(text); i++ {
+		var escaped rune
+		if text[i] == '\\' {
+			i++
+			if text[i] == 'u' {
+				code, _ := strconv.ParseUint(string(text[i+1:i+5]), 16, 16) // valid JSON has four digits here
+				escaped = rune(code)
+				i += 4
+			}
+		}
+
+		switch {
+		case high != 0 && utf16.DecodeRune(high, escaped) == utf8.RuneError:
+			return false
+		case high == 0 && utf16.IsSurrogate(escaped):
+			high = escaped
+		default:
+			high = 0
+		}
+	}
+	return utf8.Valid(text)
 }
 
 func (in lockChanges) batch() (kvstore.Batch, error) {
@@ -147,8 +177,6 @@ func (in lockChanges) batch() (kvstore.Batch, error) {
 
 func (in recordChange) change() (kvstore.Change, error) {
 	switch {
-	case strings.ContainsRune(in.Key, utf8.RuneError): // the JSON decoder may have replaced something, so this would be another key
-		return kvstore.Change{}, errors.New("the key is not valid UTF-8, or contains U+FFFD, which a commit cannot carry")
 	case in.Delete == (in.Value != nil):
 		return kvstore.Change{}, errors.New(`it needs either a "value" or "delete": true`)
 	case in.Delete:

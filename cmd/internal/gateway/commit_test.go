@@ -3,6 +3,7 @@ package gateway_test
 import (
 	"encoding/base64"
 	"fmt"
+	"net/url"
 	"runtime"
 	"strings"
 	"testing"
@@ -118,6 +119,18 @@ func loginAsRoot(t *testing.T, anonymous *clientv3.Client) *clientv3.Client {
 	return root
 }
 
+// The libraries send each put as a commit, so it must carry any key that they can read.
+func TestCommitCarriesAnyText(t *testing.T) {
+	a := startAPIInMember(t, startMember(t))
+	held := a.take("a", "ttl=60")
+
+	revision := "0"
+	for inJSON, key := range map[string]string{"\ufffd": "\ufffd", `a\ufffd`: "a\ufffd", `\ud83d\udd12`: "🔒", `\\ud800`: `\ud800`} {
+		revision = a.commit(204, lockIn(held, revision, putIn(inJSON, "v"))).header.Get("Fence-Revision")
+		a.want(200, "GET /v1/kv/a?key="+url.QueryEscape(key), "", held)
+	}
+}
+
 func TestCommitRefusesBadInput(t *testing.T) {
 	a := startAPIInMember(t, startMember(t))
 	x := a.take("x", "ttl=60")
@@ -134,7 +147,9 @@ func TestCommitRefusesBadInput(t *testing.T) {
 	a.commit(400, lockIn(x, "0", good, `{"key":"both","value":"","delete":true}`))
 	a.commit(400, lockIn(x, "0", good, putIn("", "1")))
 	a.commit(400, lockIn(x, "0", good, putIn("\xff", "1")))
-	a.commit(400, lockIn(x, "0", good, putIn(`\ud800`, "1")))
+	for _, halves := range []string{`\ud800`, `\udc00`, `\ud800x`, `\ud800\ud800`, `\udc00\ud800`, `\ud800\n\udc00`} {
+		a.commit(400, lockIn(x, "0", good, putIn(halves, "1")))
+	}
 	a.commit(413, lockIn(x, "0", good, putIn("large", strings.Repeat("x", 1<<20))))
 	a.commit(400, lockIn(x, "0", good, `{"key":"plain","value":"90"}`))
 	a.commit(400, lockIn(x, "0", good, `{"key":"misspelled","value":"","delet":true}`))

@@ -3,10 +3,16 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"log"
 	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -64,6 +70,7 @@ var scenarios = []namedScenario{
 var httpScenarios = []namedScenario{
 	{"slow members get few duplicates", slowMembers},
 	{"the cluster dies during a wait", clusterDiesDuringWait},
+	{"an applied write is not refused after a proxy's retry", appliedWriteThenProxyRetry},
 	{"a lock takes two requests", twoRequests},
 	{"a duplicate arrives after the release", duplicateAfterRelease},
 	{"a long poll leaves a hung member early", pollLeavesHungMember},
@@ -142,6 +149,56 @@ func appliedWriteThenBreak(s *scenario) {
 
 	w.expect(ok, uncertain)
 	w.do(lost, "unlock")
+	s.wantBalance("110", 1)
+}
+
+// roundTripper is an [http.RoundTripper].
+type roundTripper func(*http.Request) (*http.Response, error)
+
+func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+
+// A proxy loses the answer to a write, and the lock is broken. Like nginx, the proxy then repeats any request but a POST, and
+// the client sees only the second answer.
+func appliedWriteThenProxyRetry(s *scenario) {
+	awaitBreak, broken := context.WithCancel(s.Context())
+	defer broken()
+
+	member := require.Must(url.Parse(s.proxies[0].server.URL))(s)
+	proxy := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(member) }, ErrorLog: log.New(io.Discard, "", 0)}
+	proxy.Transport = roundTripper(func(r *http.Request) (*http.Response, error) {
+		if r.Body == nil || awaitBreak.Err() != nil { // only a write has a body
+			return http.DefaultTransport.RoundTrip(r)
+		}
+		body, err := io.ReadAll(r.Body)
+		if err != nil {
+			return nil, err
+		}
+		send := func() (*http.Response, error) {
+			attempt := r.Clone(r.Context())
+			attempt.Body = io.NopCloser(bytes.NewReader(body))
+			return http.DefaultTransport.RoundTrip(attempt)
+		}
+
+		if first, err := send(); err == nil {
+			first.Body.Close()
+		}
+		<-awaitBreak.Done()
+		if r.Method == http.MethodPost {
+			return nil, io.ErrUnexpectedEOF
+		}
+		return send()
+	})
+	server := httptest.NewServer(proxy)
+	s.Cleanup(server.Close)
+
+	w := s.startAt(patient, server.Listener.Addr().String())
+	sequencer := w.do(ok, "lock", s.lock, "60")
+	w.send("put", "balance", "110")
+	s.awaitBalance("110")
+	s.breakLock(sequencer)
+	broken()
+
+	w.expect(ok, uncertain)
 	s.wantBalance("110", 1)
 }
 

@@ -241,7 +241,7 @@ func unsteadyJWTFile(s *scenario) {
 
 	// The JWT is never sent to the target of a redirect.
 	require.NoError(s, p.add(rule{
-		Fault: refuse, Method: http.MethodGet, Path: write.path, Count: 1, Status: http.StatusTemporaryRedirect,
+		Fault: refuse, Method: http.MethodGet, Path: "/v1/kv/", Count: 1, Status: http.StatusTemporaryRedirect,
 		header: http.Header{"Location": {elsewhere.server.URL + "/v1/cluster"}},
 	}))
 	w.send("get", "balance")

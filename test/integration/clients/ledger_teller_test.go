@@ -264,7 +264,7 @@ func (lt *ledgerTeller) suffer(fault string) {
 
 // resetProxies removes the injected faults. The next delivery still repeats every acquisition, write and release.
 func (lt *ledgerTeller) resetProxies() {
-	repeated := []rule{{Path: "/v1/locks/"}, {Path: commitPath}, {Method: write.method, Path: write.path}, {Path: txnPath, only: writes}}
+	repeated := []rule{{Path: "/v1/locks/"}, {Path: commitPath}, {Path: txnPath, only: writes}}
 	for _, p := range lt.proxies {
 		p.heal()
 		for _, r := range repeated {
@@ -287,7 +287,7 @@ func (lt *ledgerTeller) injectIntoWrite(f fault, account string, count int64) *a
 		r = rule{Fault: f, Path: txnPath, Status: http.StatusOK, header: refusal}
 		credits = func(body []byte) bool { return writes(body) && bytes.Contains(body, []byte(key)) }
 	case lt.ledger.method == "put":
-		r.Method, r.Path = write.method, write.path+account
+		credits = func(body []byte) bool { return bytes.Contains(body, []byte(account+"#")) }
 	}
 
 	var hit atomic.Bool

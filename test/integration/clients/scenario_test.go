@@ -110,7 +110,7 @@ type operation struct{ method, path string }
 
 var (
 	acquire = operation{http.MethodPost, "/v1/locks/"}
-	write   = operation{http.MethodPut, "/v1/kv/"}
+	write   = operation{http.MethodPost, "/v1/commit"}
 	release = operation{http.MethodDelete, "/v1/locks/"}
 	renew   = operation{http.MethodPut, "/v1/sessions/"}
 	verify  = operation{http.MethodGet, "/v1/verify/"}

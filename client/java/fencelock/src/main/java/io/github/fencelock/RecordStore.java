@@ -11,7 +11,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.locks.ReentrantLock;
-import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -20,7 +19,8 @@ import org.jspecify.annotations.Nullable;
  * <p>Each response about a lock's records carries the revision of its fence. A write names that revision for each of its
  * locks. A member applies it only if none of them has moved, and then moves them all. So a write is applied at most once,
  * and a late duplicate cannot overwrite a later write under any of its locks. A put or a delete is the smallest such
- * write, and differs from a commit only in its request.
+ * write. It too is sent as a commit, because a proxy may repeat a PUT on its own, and then reports the refusal of the
+ * second as if nothing had been written.
  *
  * <p>A write is <em>pending</em> for as long as an attempt may still be applied. A read does not stop that attempt, and
  * reading one lock before it and another after it would show half a commit. So every call first repeats the pending
@@ -61,31 +61,15 @@ final class RecordStore {
         }
     }
 
-    /** Applies a single change, that of the given key, with a PUT or a DELETE. */
-    void change(SessionLock lock, String key, Changes change) throws InterruptedException {
-        write(Map.of(lock, change), () -> {
-            byte[] value = change.values.get(key);
-            Request request = new Request(value == null ? "DELETE" : "PUT", "kv", lock).with("key", key);
-            request.headers.put("Fence-Revision", revisions.get(lock));
-            if (value != null) {
-                request.body = value;
-            }
-            return request;
-        });
-    }
+    private Request commitRequest(Map<SessionLock, Changes> changes) {
+        List<Object> locks = new ArrayList<>();
+        changes.forEach((lock, own) -> locks.add(
+                Map.of("sequencer", lock.sequencer(), "fence_revision", revisions.get(lock), "changes", encode(own))));
 
-    /** Applies the changes of all these locks in one transaction. The caller must not modify them afterwards. */
-    void commit(Map<SessionLock, Changes> changes) throws InterruptedException {
-        write(changes, () -> {
-            List<Object> locks = new ArrayList<>();
-            changes.forEach((lock, own) -> locks.add(Map.of(
-                    "sequencer", lock.sequencer(), "fence_revision", revisions.get(lock), "changes", encode(own))));
-
-            Request request = new Request("POST", "commit");
-            request.headers.put("Content-Type", "application/json");
-            request.body = JsonWriter.string(Map.of("locks", locks)).getBytes(UTF_8);
-            return request;
-        });
+        Request request = new Request("POST", "commit");
+        request.headers.put("Content-Type", "application/json");
+        request.body = JsonWriter.string(Map.of("locks", locks)).getBytes(UTF_8);
+        return request;
     }
 
     private static List<Object> encode(Changes changes) {
@@ -100,8 +84,8 @@ final class RecordStore {
         return encoded;
     }
 
-    /** Applies changes. It calls newRequest once the revisions of all their locks are known. */
-    private void write(Map<SessionLock, Changes> changes, Supplier<Request> newRequest) throws InterruptedException {
+    /** Applies the changes of all these locks in one transaction. The caller must not modify them afterwards. */
+    void commit(Map<SessionLock, Changes> changes) throws InterruptedException {
         checkLimits(changes);
         List<SessionLock> locks = List.copyOf(changes.keySet());
 
@@ -114,7 +98,7 @@ final class RecordStore {
                 }
             }
 
-            Write write = new Write(newRequest.get(), locks);
+            Write write = new Write(commitRequest(changes), locks);
             Response response = decide(write, locks);
             if (response.is("moved")) {
                 readBack(write, changes);
@@ -160,7 +144,7 @@ final class RecordStore {
         }
     }
 
-    /** Returns the lock that a member has reported as lost. Only the refusal of a commit has to name it. */
+    /** Returns the lock that a member has reported as lost. It has to name it only if there are several. */
     private static SessionLock refusedLock(Write write, Response response) {
         String guard = response.json().getString("guard");
         return write.locks.stream()

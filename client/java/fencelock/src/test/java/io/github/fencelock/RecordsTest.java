@@ -14,6 +14,7 @@ class RecordsTest extends ClientTestBase {
         byte[] largest = new byte[1 << 20];
         try (RenewedLock lock = client.unfenced().lock(name, WAIT)) {
             lock.records().put("large", largest);
+            lock.records().put("\0\"\\\ufffd🔒", new byte[] {-1});
             lock.records().put("empty", new byte[0]);
             lock.records().put("deleted", new byte[] {1});
             lock.records().delete("deleted");
@@ -22,6 +23,7 @@ class RecordsTest extends ClientTestBase {
 
         try (RenewedLock lock = client.unfenced().lock(name, WAIT)) {
             assertThat(lock.records().get("large").orElseThrow()).isEqualTo(largest);
+            assertThat(lock.records().get("\0\"\\\ufffd🔒").orElseThrow()).containsExactly(-1);
             assertThat(lock.records().get("empty").orElseThrow()).isEmpty();
             assertThat(lock.records().get("deleted")).isEmpty();
 
@@ -39,7 +41,7 @@ class RecordsTest extends ClientTestBase {
 
     /** Starts a write, and waits until a member has applied it. Its answers are lost. */
     private static Task<?> startUnansweredWrite(Proxy proxy, RenewedLock lock) throws Exception {
-        proxy.inject("lose-answer", "PUT", "/v1/kv/");
+        proxy.inject("lose-answer", "POST", "/v1/commit");
         Task<?> writer = startWrite(lock);
 
         Rig.await(
@@ -83,7 +85,7 @@ class RecordsTest extends ClientTestBase {
         try (Fencelock unlucky = proxy.client().build()) {
             RenewedLock lock = unlucky.unfenced().lock(name, WAIT);
             lock.records().get("key");
-            proxy.inject("duplicate", "PUT", "/v1/kv/");
+            proxy.inject("duplicate", "POST", "/v1/commit");
             proxy.inject("lose-request", "GET", "/v1/kv/");
             Task<?> writer = startWrite(lock);
 
@@ -102,7 +104,7 @@ class RecordsTest extends ClientTestBase {
         Proxy proxy = startProxy();
         try (Fencelock slow = proxy.client().build();
                 RenewedLock lock = slow.unfenced().lock(name, WAIT)) {
-            proxy.inject("hang", "PUT", "/v1/kv/");
+            proxy.inject("hang", "POST", "/v1/commit");
             Task<?> writer = startWrite(lock);
             Rig.await(
                     "the write hangs",
@@ -128,7 +130,7 @@ class RecordsTest extends ClientTestBase {
 
             assertThatNoException().isThrownBy(() -> lock.records().put("key", new byte[] {2}));
 
-            proxy.answer("PUT", 401, WRONG_PASSWORD); // The read fails if it repeats either write.
+            proxy.answer("POST", 401, WRONG_PASSWORD); // The read fails if it repeats either write.
             assertThat(onAnotherThread(() -> lock.records().get("key"))).contains(new byte[] {2});
         }
     }
