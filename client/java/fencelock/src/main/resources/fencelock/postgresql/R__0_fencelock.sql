@@ -727,7 +727,8 @@ BEGIN
         IF EXISTS (SELECT FROM fencelock.fence WHERE guard = old_lock AND tracked = ANY (missing)) THEN
             -- Another trigger can change the holder's own new row before this one has run for its insert. That row's writer is
             -- still in progress. The sum extends its ID to 64 bits.
-            IF pg_xact_status((own_xact + (OLD.xmin::text::bigint - own_xact)::bit(32)::int)::text::xid8) <> 'in progress' THEN
+            IF pg_xact_status((own_xact + (OLD.xmin::text::bigint - own_xact)::bit(32)::int)::text::xid8)
+                IS DISTINCT FROM 'in progress' THEN
                 RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: the row of lock ', quote_literal(old_lock),
                     ' has been inserted into ', tracked::regclass, ' since this holder passed the fence. ',
                     'Take the lock again, and read afresh.');
