@@ -3,7 +3,6 @@
 package sqlfence_test
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
