@@ -45,9 +45,10 @@ func installMissing(ctx context.Context, tx *sql.Tx, script string) error {
 	return execute(ctx, tx, mysqlInstallation(script, present)...)
 }
 
-// presentInMySQL returns the names of the database's triggers, and the comments of its procedures.
+// presentInMySQL returns the names of the database's triggers, and the names and comments of its procedures.
 func presentInMySQL(ctx context.Context, tx *sql.Tx) (map[string]bool, error) {
 	rows, err := tx.QueryContext(ctx, `SELECT trigger_name FROM information_schema.triggers WHERE trigger_schema = DATABASE()
+UNION ALL SELECT routine_name FROM information_schema.routines WHERE routine_schema = DATABASE()
 UNION ALL SELECT routine_comment FROM information_schema.routines WHERE routine_schema = DATABASE()`)
 	if err != nil {
 		return nil, err
@@ -84,6 +85,14 @@ const createsMissingTrigger = `/*!80000 $0 */
     EXECUTE IMMEDIATE 'SET STATEMENT lock_wait_timeout = 5 FOR $0';
 END IF */`
 
+// replacedProcedures lists procedures that were weaker in an earlier release with the same schema version, with the comments that
+// they had there. That release's Install would put them back at each start, unless it finds a procedure with such a comment.
+// So each comment is kept on an empty procedure.
+var replacedProcedures = []struct{ name, comment string }{
+	{"fencelock_admit", "fencelock 4beb0c058f84c282"},
+	{"fencelock_leave", "fencelock 549c45fcedaa1cb7"},
+}
+
 // mysqlInstallation adapts the statements of the schema to both servers, and leaves out what is present.
 // Each procedure gets a digest of its text as its comment, by which a later installation recognizes it.
 func mysqlInstallation(script string, present map[string]bool) []string {
@@ -109,6 +118,12 @@ func mysqlInstallation(script string, present map[string]bool) []string {
 			statements = append(statements, limitsWait, createsTrigger.ReplaceAllString(statement, createsMissingTrigger), restoresWait)
 		default:
 			statements = append(statements, statement)
+		}
+	}
+
+	for _, replaced := range replacedProcedures {
+		if name := replaced.name + "_replaced"; !present[name] {
+			statements = append(statements, "CREATE PROCEDURE IF NOT EXISTS "+name+"() COMMENT '"+replaced.comment+"' BEGIN END")
 		}
 	}
 	return statements

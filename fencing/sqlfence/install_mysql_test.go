@@ -21,7 +21,7 @@ import (
 const (
 	holderPrivileges    = "EXECUTE, SELECT, INSERT, UPDATE"
 	prunerPrivileges    = holderPrivileges + ", DELETE"
-	installerPrivileges = holderPrivileges + ", CREATE, CREATE ROUTINE, ALTER ROUTINE, TRIGGER, LOCK TABLES"
+	installerPrivileges = prunerPrivileges + ", CREATE, CREATE ROUTINE, ALTER ROUTINE, TRIGGER, LOCK TABLES"
 )
 
 // byServer chooses between what is right for MariaDB and for MySQL.

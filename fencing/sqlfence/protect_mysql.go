@@ -3,9 +3,42 @@ package sqlfence
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"strings"
 )
+
+// A protected table has up to seven triggers in MariaDB and MySQL:
+//
+//   - Three run after a change, and decide. Only they see the row as it is stored, and only rows that are really written.
+//   - Three run before it, because a stored function or a trigger that catches an error keeps what the failed statement
+//     has written. They refuse only what the first three would refuse; fencelock_foresee says when that is certain.
+//   - One tells the lock's holder of an insert that needed no lock.
+//
+// Earlier releases know only the first three, and replace them if their text differs. So the others have to work, or stand
+// back, whatever has happened to those.
+
+// mysqlTrigger is a trigger of a protected table.
+type mysqlTrigger struct {
+	suffix string // ends its name
+	timing string
+	event  string
+	body   string // "" if the protection has no such trigger
+}
+
+// mysqlTriggers returns the triggers of p, in the order in which they run.
+func mysqlTriggers(p Protection) []mysqlTrigger {
+	var triggers []mysqlTrigger
+	for _, write := range writes {
+		triggers = append(triggers,
+			mysqlTrigger{earlySuffix(write), "BEFORE", write.event, mysqlCheckBefore(p, write)},
+			mysqlTrigger{write.event, "AFTER", write.event, mysqlCheckAfter(p, write)})
+	}
+	return append(triggers, mysqlTrigger{"inserted", "AFTER", "INSERT", mysqlReportInsert(p)})
+}
+
+// earlySuffix has no underscore, with which the trigger's name could be that of another table's trigger.
+func earlySuffix(w write) string { return "pre" + w.event }
 
 // mysqlProtection returns the statements that protect a table. MariaDB can replace a trigger. MySQL has to
 // drop it first, and locks the table so that no write gets in between. Each server skips the other's comments.
@@ -19,42 +52,75 @@ func mysqlProtection(p Protection) ([]string, error) {
 	statements := []string{
 		"DO EXISTS (" + p.selectColumns(MySQL) + ")",
 		"CALL " + MySQL.quote(schema+"fencelock_need_innodb") + "('" + name + "')",
-		limitsWait,
-		"/*!80000 LOCK TABLES " + table + " WRITE */", // also locks the table of fences, if triggers use it
-		restoresWait,
+		mysqlNeedNoCascade(p),
+		"CALL " + MySQL.quote(schema+"fencelock_need_name") + "('" + name + "', '" + triggerName(name, "UPDATE") + "')",
 	}
+	if mysqlReportInsert(p) != "" { // that trigger runs as this user, so without the privilege every insert would fail
+		statements = append(statements, "DELETE FROM "+MySQL.quote(schema+"fencelock_fence")+" LIMIT 0")
+	}
+	statements = append(statements,
+		limitsWait,
+		"/*!80000 LOCK TABLES "+table+" WRITE */", // also locks the table of fences, if triggers use it
+		restoresWait)
 
-	for _, write := range writes {
-		trigger := MySQL.quote(triggerName(p.Table, write.event))
+	for _, t := range mysqlTriggers(p) {
+		trigger := MySQL.quote(triggerName(p.Table, t.suffix))
+		if t.body == "" {
+			statements = append(statements, "DROP TRIGGER IF EXISTS "+trigger)
+			continue
+		}
+		head := trigger + " " + t.timing + " " + t.event + " ON " + table + " FOR EACH ROW"
 		statements = append(statements,
 			// With the binary log on, a user may be allowed to drop a trigger but not to create one. Such a user fails here.
-			"/*!80000 CREATE TRIGGER IF NOT EXISTS "+trigger+" AFTER "+write.event+" ON "+table+
-				" FOR EACH ROW SIGNAL SQLSTATE '"+Unfenced+"' */",
+			"/*!80000 CREATE TRIGGER IF NOT EXISTS "+head+" SIGNAL SQLSTATE '"+Unfenced+"' */",
 			"/*!80000 DROP TRIGGER IF EXISTS "+trigger+" */",
-			"CREATE /*M! OR REPLACE */ TRIGGER "+trigger+" AFTER "+write.event+" ON "+table+" FOR EACH ROW\n"+mysqlTrigger(p, write))
+			"CREATE /*M! OR REPLACE */ TRIGGER "+head+"\n"+t.body)
 	}
-	return append(statements, "/*!80000 UNLOCK TABLES */"), nil
+	return append(statements, "/*!80000 UNLOCK TABLES */", mysqlRegister(p)), nil
 }
 
-// isProtectedInMySQL reports whether the table already has the triggers of p. Replacing them would wait for every transaction
-// that has used the table, even that of a stalled holder, and a program calls Protect whenever it starts. If it cannot tell,
-// it reports false.
-func isProtectedInMySQL(ctx context.Context, tx *sql.Tx, p Protection) bool {
-	const query = `SELECT action_statement FROM information_schema.triggers
-WHERE event_object_schema = COALESCE(NULLIF(?, ''), DATABASE()) AND event_object_table = ? AND trigger_name = ?`
+// mysqlNeedNoCascade returns the statement that fails if a foreign key can get around p.
+func mysqlNeedNoCascade(p Protection) string {
+	var protected []string
+	if len(p.Only) > 0 {
+		for _, column := range p.columns() {
+			protected = append(protected, MySQL.quoteName(column))
+		}
+	}
 	schema, name := splitTable(p.Table)
-	for _, write := range writes {
-		var body string
-		err := tx.QueryRowContext(ctx, query, strings.TrimSuffix(schema, "."), name, triggerName(name, write.event)).Scan(&body)
-		if err != nil || body != mysqlTrigger(p, write) {
+	return fmt.Sprintf("CALL %s('%s', '%s', %t)",
+		MySQL.quote(schema+"fencelock_need_no_cascade"), name, strings.Join(protected, " "), p.FreeDeletes)
+}
+
+// mysqlRegister returns the statement that tells the fence which locks guard the table.
+func mysqlRegister(p Protection) string {
+	schema, name := splitTable(p.Table)
+	return fmt.Sprintf("CALL %s('%s', '%s', '%s', %t)", MySQL.quote(schema+"fencelock_register"), name, p.Guard, p.Column, p.FreeInserts)
+}
+
+// isProtectedInMySQL reports whether the table already has the triggers of p, and if so, checks and registers it again.
+// Replacing the triggers would wait for every transaction that has used the table, even that of a stalled holder,
+// and a program calls Protect whenever it starts. If it cannot tell, or a check fails, it reports false.
+func isProtectedInMySQL(ctx context.Context, tx *sql.Tx, p Protection) bool {
+	// A trigger that runs before the change has to be the last one, or it cannot know what the others do to the row.
+	const query = `SELECT action_statement, action_timing = 'AFTER' OR action_order = last_order FROM (
+    SELECT trigger_name, action_statement, action_timing, action_order,
+        MAX(action_order) OVER (PARTITION BY action_timing, event_manipulation) AS last_order
+    FROM information_schema.triggers WHERE event_object_schema = COALESCE(NULLIF(?, ''), DATABASE()) AND event_object_table = ?
+) AS t WHERE trigger_name = ?`
+	schema, name := splitTable(p.Table)
+	for _, t := range mysqlTriggers(p) {
+		body, inOrder := "", true
+		err := tx.QueryRowContext(ctx, query, strings.TrimSuffix(schema, "."), name, triggerName(name, t.suffix)).Scan(&body, &inOrder)
+		if (err != nil && !errors.Is(err, sql.ErrNoRows)) || body != t.body || !inOrder {
 			return false
 		}
 	}
-	return true
+	return execute(ctx, tx, mysqlNeedNoCascade(p), mysqlRegister(p)) == nil
 }
 
-// mysqlTrigger returns the body of a trigger.
-func mysqlTrigger(p Protection, w write) string {
+// mysqlCheckAfter returns the body of a trigger that runs after a change.
+func mysqlCheckAfter(p Protection, w write) string {
 	if w.event == "DELETE" && p.FreeDeletes {
 		return "BEGIN END"
 	}
@@ -85,22 +151,145 @@ const mysqlDeclarations = `    DECLARE lock_name VARCHAR(256) CHARACTER SET utf8
 //     that another holder has passed since. The read never waits, because a row that another
 //     session has locked cannot be ours.
 //  3. Incrementing passes shows fencelock_evict which session has the lock, even after such a commit.
-const mysqlCheck = `    SET lock_name = LEFT(%s, 256);
+const mysqlCheck = mysqlIsEntered + "    IF NOT is_entered THEN\n" + mysqlRefuse + `    END IF;
+    UPDATE fencelock_fence SET passes = passes + 1 WHERE guard = CAST(lock_name AS BINARY);
+`
+
+// mysqlIsEntered is the first two steps of mysqlCheck.
+const mysqlIsEntered = `    SET lock_name = LEFT(%s, 256);
     SELECT COUNT(*) INTO is_entered FROM fencelock_fence WHERE guard = CAST(lock_name AS BINARY) AND writer = CONNECTION_ID() AND entered;
     IF is_entered THEN
         SELECT COUNT(*) INTO is_entered FROM fencelock_fence
         WHERE guard = CAST(lock_name AS BINARY) AND writer = CONNECTION_ID() AND entered FOR UPDATE SKIP LOCKED;
     END IF;
-    IF NOT is_entered THEN
-        SET message = CONCAT(LEFT(CONCAT('fencelock: %s is refused: ',
+`
+
+const mysqlRefuse = `        SET message = CONCAT(LEFT(CONCAT('fencelock: %s is refused: ',
             COALESCE(CONCAT('it needs the lock ', lock_name, ', ` + inABlock + `'), 'NULL has no lock')), %d), '%s');
         SIGNAL SQLSTATE '` + Unfenced + `' SET MESSAGE_TEXT = message;
-    END IF;
-    UPDATE fencelock_fence SET passes = passes + 1 WHERE guard = CAST(lock_name AS BINARY);
 `
 
 // inABlock is the end of a refusal's message in MySQL and SQLite, where passing the fence is not enough.
 const inABlock = "through transaction() or Fence.Do"
+
+// mysqlCheckBefore returns the body of a trigger that runs before a change, or "".
+func mysqlCheckBefore(p Protection, w write) string {
+	if w.event == "DELETE" && p.FreeDeletes {
+		return ""
+	}
+
+	_, name := splitTable(p.Table)
+	body := mysqlDeclarations + mysqlEarlyDeclarations
+	if w.event == "INSERT" {
+		body += fmt.Sprintf(mysqlSkipKey, name)
+	} else {
+		body += mysqlExemption(p, w.event)
+	}
+
+	for _, row := range w.rows {
+		sameLock := "" // selects the rows of this row's lock
+		if p.Column != "" {
+			sameLock = fmt.Sprintf(" WHERE t.%[1]s = %[2]s.%[1]s", MySQL.quoteName(p.Column), row)
+		}
+		findRow := "SELECT COUNT(*) INTO is_present FROM (SELECT 1 FROM " + MySQL.quoteName(name) + " AS t" + sameLock + " LIMIT 1) AS one"
+		dependsOnNew := (row == "NEW" && p.Column != "") || (w.event == "UPDATE" && len(p.Only) > 0)
+
+		body += fmt.Sprintf(mysqlIsEntered, mysqlLock(p, row))
+		body += fmt.Sprintf(mysqlForesee, name, triggerName(name, earlySuffix(w)), w.event, dependsOnNew)
+		if w.event == "INSERT" {
+			body += fmt.Sprintf(mysqlUnlessPresent, findRow)
+		}
+		body += "    IF verdict = 'refused' THEN\n" +
+			fmt.Sprintf(mysqlRefuse, w.event+" of "+name, mysqlMaxMessage-len(w.hint), w.hint) + "    END IF;\n"
+		if row == "OLD" && p.Column != "" {
+			body += fmt.Sprintf(mysqlCheckSnapshot, name, findRow)
+		}
+	}
+	return "guard_row: BEGIN\n" + body + "END"
+}
+
+// mysqlStandBack ends a trigger if a column, a table or a procedure that it names is gone.
+const mysqlStandBack = "    DECLARE EXIT HANDLER FOR 1054, 1146, 1305 BEGIN END;\n"
+
+const mysqlEarlyDeclarations = `    DECLARE verdict VARBINARY(16);
+    DECLARE is_free, is_present, is_unsure BOOLEAN;
+` + mysqlStandBack
+
+// mysqlSkipKey is a format string that takes a table. It ends a trigger if inserts need no lock.
+const mysqlSkipKey = `    SELECT COUNT(*) INTO is_free FROM fencelock_protection
+    WHERE table_name = CAST(CONVERT('%s' USING utf8mb4) AS BINARY) AND is_key;
+    IF is_free THEN
+        LEAVE guard_row;
+    END IF;
+`
+
+// mysqlForesee is a format string that takes the arguments of fencelock_foresee.
+const mysqlForesee = `    IF NOT is_entered THEN
+        CALL fencelock_foresee('%s', '%s', '%s', %t, verdict);
+    END IF;
+`
+
+// mysqlUnlessPresent is a format string that takes the query for a row of the lock.
+const mysqlUnlessPresent = `    IF verdict = 'unless present' THEN
+        %s;
+        SET verdict = IF(is_present, 'unknown', 'refused');
+    END IF;
+`
+
+// mysqlCheckSnapshot is a format string that takes a table and the query for a row of the lock. It keeps a holder from overwriting
+// a row that was inserted between its snapshot and the lock's first pass, as when a transaction passes several fences.
+// The pass cannot notice that without locking a gap of the table.
+const mysqlCheckSnapshot = `    SELECT COUNT(*) INTO is_unsure FROM fencelock_fence AS f
+    WHERE f.guard = CAST(lock_name AS BINARY) AND f.predecessor LIKE '%%.missing.%%';
+    IF is_entered AND is_unsure THEN
+        SELECT COUNT(*) INTO is_unsure FROM fencelock_protection
+        WHERE table_name = CAST(CONVERT('%s' USING utf8mb4) AS BINARY) AND is_key AND NOT free_inserts;
+    END IF;
+    IF is_entered AND is_unsure THEN
+        %s;
+        IF NOT is_present THEN
+            SIGNAL SQLSTATE 'FL006' SET MESSAGE_TEXT =
+                'fencelock FL006: a row of this lock was inserted without the lock. Take the lock again, and read afresh.';
+        END IF;
+    END IF;
+`
+
+// mysqlReportInsert returns the body of the trigger that tells the lock's holder of an insert, or "".
+func mysqlReportInsert(p Protection) string {
+	if p.Column == "" || p.FreeInserts {
+		return ""
+	}
+	_, name := splitTable(p.Table)
+	return fmt.Sprintf(mysqlReport, mysqlLock(p, "NEW"), name, triggerName(name, "INSERT"))
+}
+
+// mysqlReport is a format string that takes a lock's name, a table, and the name of the trigger that checks its inserts.
+//
+// It locks the lock's row, so that an insert and a holder's transaction wait for each other, and marks it for fencelock_admit.
+// If there is no row, it creates one and deletes it again, which keeps the lock. Only an insert can do that: any search
+// for a missing row would lock a gap, and with it other locks. Because passes stays as it is, nobody evicts the inserter.
+const mysqlReport = `guard_row: BEGIN
+    DECLARE lock_name VARBINARY(256);
+    DECLARE is_entered, is_protected BOOLEAN;
+` + mysqlStandBack + `    SET lock_name = LEFT(CAST(%s AS BINARY), 256);
+    IF lock_name IS NULL OR LENGTH(lock_name) > 255 THEN
+        LEAVE guard_row;
+    END IF;
+    INSERT INTO fencelock_fence (guard, token) VALUES (lock_name, 1) ON DUPLICATE KEY UPDATE guard = guard;
+    DELETE FROM fencelock_fence WHERE guard = lock_name AND token = 1 AND passes = 0;
+    IF ROW_COUNT() = 1 THEN
+        LEAVE guard_row;
+    END IF;
+    SELECT entered AND writer = CONNECTION_ID() INTO is_entered FROM fencelock_fence WHERE guard = lock_name FOR UPDATE;
+    IF is_entered THEN
+        LEAVE guard_row;
+    END IF;
+    SELECT COUNT(*) INTO is_protected FROM information_schema.triggers
+    WHERE event_object_schema = DATABASE() AND event_object_table = '%s' AND trigger_name = '%s';
+    UPDATE fencelock_fence
+    SET predecessor = CONCAT('inserted.', IF(predecessor LIKE 'inserted.%%', CAST(SUBSTRING(predecessor, 10) AS UNSIGNED), 0) + 1)
+    WHERE guard = lock_name AND is_protected;
+END`
 
 // mysqlExemption returns the statement that ends a trigger early if the write needs no lock, or "".
 func mysqlExemption(p Protection, event string) string {
@@ -135,9 +324,12 @@ func mysqlLock(p Protection, row string) string {
 
 // mysqlUnprotection returns the statements that remove a table's protection.
 func mysqlUnprotection(table string) []string {
-	var statements []string
-	for _, write := range writes {
-		statements = append(statements, "DROP TRIGGER IF EXISTS "+MySQL.quote(triggerName(table, write.event)))
+	schema, name := splitTable(table)
+	statements := []string{ // first, or a pass would find that the table has lost its triggers
+		fmt.Sprintf("DELETE FROM %s WHERE table_name = x'%x'", MySQL.quote(schema+"fencelock_protection"), name),
+	}
+	for _, t := range mysqlTriggers(Protection{Table: table}) {
+		statements = append(statements, "DROP TRIGGER IF EXISTS "+MySQL.quote(triggerName(table, t.suffix)))
 	}
 	return statements
 }

@@ -21,7 +21,7 @@ CREATE TABLE IF NOT EXISTS fencelock_fence (
     token BIGINT NOT NULL CHECK (token > 0),       -- the highest that was admitted
     writer BIGINT UNSIGNED NOT NULL DEFAULT 0,     -- the connection that passed last
     passes BIGINT UNSIGNED NOT NULL DEFAULT 0,     -- raised by every transaction in which the writer locks the row
-    predecessor VARBINARY(48) NOT NULL DEFAULT '', -- identifies the last pass with a lower token
+    predecessor VARBINARY(48) NOT NULL DEFAULT '', -- identifies the last pass with a lower token; see also fencelock_admit
     raised BOOLEAN NOT NULL DEFAULT FALSE,         -- the last pass raised the token
     entered BOOLEAN NOT NULL DEFAULT FALSE         -- the writer has entered a block, and not yet called fencelock_leave
 ) ENGINE = InnoDB$$
@@ -54,6 +54,16 @@ END IF */$$
 CREATE TABLE IF NOT EXISTS fencelock_floor (
     prefix VARBINARY(255) NOT NULL PRIMARY KEY,
     token BIGINT NOT NULL CHECK (token > 0)
+) ENGINE = InnoDB$$
+
+-- One row for each protected table.
+CREATE TABLE IF NOT EXISTS fencelock_protection (
+    table_name VARBINARY(64) NOT NULL PRIMARY KEY,
+    guard VARBINARY(255) NOT NULL,
+    lock_column VARBINARY(64) NOT NULL, -- has the rest of the lock's name, or is '' if guard is the whole name
+    is_key BOOLEAN NOT NULL,            -- that column is the primary key, so inserts need no lock
+    free_inserts BOOLEAN NOT NULL,      -- holders do not learn of those inserts
+    digest VARBINARY(64) NOT NULL       -- of the triggers, from fencelock_digest
 ) ENGINE = InnoDB$$
 
 /*!80000 DROP PROCEDURE IF EXISTS fencelock_need_transaction */$$
@@ -97,18 +107,75 @@ BEGIN
     END IF;
 END$$
 
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_inspect */$$
+
+-- fencelock_inspect fails if a table that the lock guards has lost its triggers. With counting, it also counts the tables in which
+-- the lock's row is missing from the caller's snapshot, and can be inserted without the lock. It runs as the user who installed it,
+-- because only those who may drop triggers can see them.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_inspect(lock_name VARBINARY(255), counting BOOLEAN, OUT missing INT) COMMENT 'fencelock 1dd8e9aa5df6d348' SQL SECURITY DEFINER
+BEGIN
+    DECLARE target, key_column VARCHAR(64) CHARACTER SET utf8mb4;
+    DECLARE key_text VARBINARY(255);
+    DECLARE admits_inserts, is_lost BOOLEAN;
+    DECLARE triggers, insert_triggers INT;
+    DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;
+    DECLARE guarded CURSOR FOR SELECT table_name, lock_column, is_key AND NOT free_inserts, SUBSTRING(lock_name, LENGTH(guard) + 1)
+        FROM fencelock_protection WHERE guard = IF(lock_column = '', lock_name, LEFT(lock_name, LENGTH(guard)));
+    DECLARE EXIT HANDLER FOR NOT FOUND BEGIN END;
+
+    SET missing = 0;
+    OPEN guarded;
+    LOOP
+        FETCH guarded INTO target, key_column, admits_inserts, key_text;
+        SELECT COUNT(*), SUM(RIGHT(trigger_name, 7) = '_insert') INTO triggers, insert_triggers FROM information_schema.triggers
+        WHERE event_object_schema = DATABASE() AND event_object_table = target AND LEFT(trigger_name, 10) = 'fencelock_';
+
+        IF triggers = 0 THEN
+            SELECT COUNT(*) INTO is_lost FROM information_schema.tables
+            WHERE table_schema = DATABASE() AND table_name = target AND table_type <> 'VIEW';
+            IF is_lost THEN -- unless it was unprotected after the snapshot
+                SELECT COUNT(*) INTO is_lost FROM fencelock_protection WHERE table_name = CAST(target AS BINARY) LOCK IN SHARE MODE;
+            END IF;
+            IF is_lost THEN
+                SET message = CONCAT('fencelock FL007: ', LEFT(target, 50),
+                    ' has lost its triggers. Run --protect again, or --unprotect.');
+                SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT = message;
+            END IF;
+        ELSEIF counting AND admits_inserts AND insert_triggers > 0 THEN
+            BEGIN
+                -- The table or the column has just gone, or the column's type has no such value.
+                DECLARE EXIT HANDLER FOR 1054, 1146, 1267, 1300, 1525, 3854, 3988 BEGIN END;
+                DECLARE CONTINUE HANDLER FOR SQLWARNING BEGIN END;
+                SET @fencelock_query = CONCAT('SELECT COUNT(*) INTO @fencelock_found FROM (SELECT `', REPLACE(key_column, '`', '``'),
+                    '` AS id FROM `', REPLACE(target, '`', '``'), '`) AS t WHERE id = _utf8mb4 x''', HEX(key_text),
+                    ''' AND CAST(CONVERT(id USING utf8mb4) AS BINARY) = x''', HEX(key_text), '''');
+                PREPARE fencelock_query FROM @fencelock_query;
+                EXECUTE fencelock_query;
+                DEALLOCATE PREPARE fencelock_query;
+                SET missing = missing + (@fencelock_found = 0);
+            END;
+        END IF;
+    END LOOP;
+END$$
+
 /*!80000 DROP PROCEDURE IF EXISTS fencelock_admit */$$
 
 -- fencelock_admit is the work of fencelock_pass and fencelock_advance.
+--
+-- It also refuses a holder that may have missed an insert without the lock. Such an insert sets the predecessor to "inserted.N",
+-- where N counts them. If the lock has no row, the insert leaves no trace here. So the first pass counts the lock's missing rows
+-- in protected tables, and makes that a part of its receipt. While rows are missing, the predecessor ends with ".missing.N",
+-- which is no part of the receipt, and each pass with this token counts again.
 CREATE /*M! OR REPLACE */ PROCEDURE fencelock_admit(lock_text TEXT CHARACTER SET utf8mb4, lock_token BIGINT,
     receipts BLOB, entering BOOLEAN, OUT receipt VARBINARY(128))
-COMMENT 'fencelock 4beb0c058f84c282' SQL SECURITY INVOKER
+COMMENT 'fencelock 7484872362109ca5' SQL SECURITY INVOKER
 BEGIN
     DECLARE evict_after INT DEFAULT 1; -- how many seconds an older holder may keep a newer one waiting
     DECLARE own_timeout BIGINT DEFAULT @@innodb_lock_wait_timeout;
     DECLARE lock_name BLOB DEFAULT CAST(lock_text AS BINARY);
     DECLARE highest, lowest, passed, passed_in_snapshot, lowest_in_snapshot BIGINT;
-    DECLARE earlier, issuer VARBINARY(48);
+    DECLARE earlier, latest, latest_in_snapshot, issuer VARBINARY(48);
+    DECLARE missing, missing_before INT;
     DECLARE stem VARBINARY(128);
     DECLARE committed BIGINT;
     DECLARE evicted BOOLEAN;
@@ -155,7 +222,7 @@ BEGIN
         SET innodb_lock_wait_timeout = evict_after;
         INSERT INTO fencelock_fence (guard, token) VALUES (lock_name, lock_token)
         ON DUPLICATE KEY UPDATE guard = guard; -- locks the row, and leaves it as it is
-        SELECT token, passes, predecessor INTO highest, passed, earlier FROM fencelock_fence WHERE guard = lock_name FOR UPDATE;
+        SELECT token, passes, predecessor INTO highest, passed, latest FROM fencelock_fence WHERE guard = lock_name FOR UPDATE;
         IF highest > lock_token THEN
             SET message = CONCAT('fencelock FL001: token ', lock_token, ' is stale: the fence is at ', highest,
                 '. If all fail, see docs/guides/sql.md.');
@@ -164,7 +231,7 @@ BEGIN
 
         -- A locking read sees the latest commit, and a plain one sees the transaction's snapshot. If they differ, the caller
         -- has started the snapshot too early, and would not see the previous holder's writes either.
-        SELECT MAX(passes) INTO passed_in_snapshot FROM fencelock_fence WHERE guard = lock_name;
+        SELECT MAX(passes), MAX(predecessor) INTO passed_in_snapshot, latest_in_snapshot FROM fencelock_fence WHERE guard = lock_name;
         IF passed = 0 THEN
             -- The row is new. The floor is read after the insert: if the row was pruned, the floor was raised by then.
             SELECT COALESCE(MAX(token), 0) INTO lowest FROM fencelock_floor
@@ -175,12 +242,22 @@ BEGIN
                     '. If all fail, see docs/guides/sql.md.');
                 SIGNAL SQLSTATE 'FL002' SET MESSAGE_TEXT = message;
             END IF;
-            SET earlier = CONCAT('floor.', lowest); -- whoever has passed before has been pruned, which has changed the floor
-        ELSEIF highest < lock_token THEN
-            SET earlier = CONCAT(highest, '.', passed);
         END IF;
-        IF NOT (passed <=> passed_in_snapshot AND lowest <=> lowest_in_snapshot) THEN
+        IF NOT (passed <=> passed_in_snapshot AND latest <=> latest_in_snapshot AND lowest <=> lowest_in_snapshot) THEN
             SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1020;
+        END IF;
+
+        SET missing_before = IF(highest = lock_token AND latest LIKE '%.missing.%', SUBSTRING_INDEX(latest, '.', -1), 0);
+        CALL fencelock_inspect(lock_name, passed = 0 OR missing_before > 0, missing);
+        IF passed = 0 THEN -- whoever has passed before has been pruned, which has changed the floor
+            SET earlier = CONCAT_WS('.', 'floor', lowest, NULLIF(missing, 0));
+        ELSEIF highest < lock_token THEN
+            SET earlier = CONCAT_WS('.', highest, passed, IF(latest LIKE 'inserted.%', SUBSTRING_INDEX(latest, '.', -1), NULL));
+        ELSEIF latest LIKE 'inserted.%' OR missing < missing_before THEN
+            SIGNAL SQLSTATE 'FL006' SET MESSAGE_TEXT =
+                'fencelock FL006: a row of this lock was inserted without the lock. Take the lock again, and read afresh.';
+        ELSE
+            SET earlier = SUBSTRING_INDEX(latest, '.missing.', 1);
         END IF;
 
         SELECT CONCAT('receipt:', LEFT(SHA2(CONCAT(MAX(nonce), DATABASE()), 256), 16), ':') INTO issuer
@@ -206,7 +283,8 @@ BEGIN
 
         UPDATE fencelock_fence
         SET entered = entering OR (entered AND writer = CONNECTION_ID() AND token = lock_token),
-            raised = passed = 0 OR token < lock_token, token = lock_token, passes = passes + 1, predecessor = earlier
+            raised = passed = 0 OR token < lock_token, token = lock_token, passes = passes + 1,
+            predecessor = CONCAT_WS('.missing.', earlier, NULLIF(missing, 0))
         WHERE guard = lock_name;
         SET innodb_lock_wait_timeout = own_timeout;
     END;
@@ -238,9 +316,10 @@ END$$
 /*!80000 DROP PROCEDURE IF EXISTS fencelock_leave */$$
 
 -- fencelock_leave comes before the commit. It fails if the pass that entered was rolled back, or somebody else has passed since.
-CREATE /*M! OR REPLACE */ PROCEDURE fencelock_leave(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) COMMENT 'fencelock 549c45fcedaa1cb7' SQL SECURITY INVOKER
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_leave(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) COMMENT 'fencelock 523c7670977fb5f7' SQL SECURITY INVOKER
 BEGIN
-    DECLARE was_entered BOOLEAN;
+    DECLARE was_entered, was_missing BOOLEAN;
+    DECLARE missing INT;
     UPDATE fencelock_fence SET entered = FALSE, passes = passes + 1
     WHERE guard = CAST(lock_name AS BINARY) AND token = lock_token AND writer = CONNECTION_ID() AND entered;
     SET was_entered = ROW_COUNT() = 1;
@@ -250,6 +329,14 @@ BEGIN
         START TRANSACTION READ ONLY;
         SIGNAL SQLSTATE 'FL003' SET MESSAGE_TEXT =
             'fencelock FL003: the transaction that passed the fence has ended. Roll back and restart the transaction.';
+    END IF;
+
+    -- The holder knows of the rows that it has created itself.
+    SELECT predecessor LIKE '%.missing.%' INTO was_missing FROM fencelock_fence WHERE guard = CAST(lock_name AS BINARY) FOR UPDATE;
+    IF was_missing THEN
+        CALL fencelock_inspect(CAST(lock_name AS BINARY), TRUE, missing);
+        UPDATE fencelock_fence SET predecessor = CONCAT_WS('.missing.', SUBSTRING_INDEX(predecessor, '.missing.', 1), NULLIF(missing, 0))
+        WHERE guard = CAST(lock_name AS BINARY);
     END IF;
 END$$
 
@@ -313,6 +400,154 @@ BEGIN
     END IF;
 END$$
 
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_need_no_cascade */$$
+
+-- fencelock_need_no_cascade fails if a foreign key can change a table's protected columns or delete its rows, because cascades run
+-- no triggers. The columns are in backticks, and '' means all of them.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_need_no_cascade(target VARCHAR(64) CHARACTER SET utf8mb4,
+    protected MEDIUMTEXT CHARACTER SET utf8mb4, free_deletes BOOLEAN)
+COMMENT 'fencelock a6aec46b9ce9a418' SQL SECURITY INVOKER
+BEGIN
+    DECLARE source MEDIUMTEXT CHARACTER SET utf8mb4;
+    DECLARE expanded MEDIUMTEXT CHARACTER SET utf8mb4 DEFAULT '';
+    DECLARE generated_column, culprit VARCHAR(66) CHARACTER SET utf8mb4;
+    DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;
+    DECLARE CONTINUE HANDLER FOR NOT FOUND BEGIN END;
+
+    -- A generated column changes with the columns that its expression names.
+    REPEAT
+        SET generated_column = NULL;
+        SELECT name, expression INTO generated_column, source FROM (
+            SELECT CONCAT('`', CONVERT(column_name USING utf8mb4), '`') AS name, generation_expression AS expression
+            FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name = target AND generation_expression <> ''
+        ) AS c WHERE LOCATE(name, protected) AND NOT LOCATE(name, expanded) LIMIT 1;
+        IF generated_column IS NOT NULL THEN
+            SET protected = CONCAT(protected, ' ', REPLACE(source, '"', '`')), expanded = CONCAT(expanded, ' ', generated_column);
+        END IF;
+    UNTIL generated_column IS NULL END REPEAT;
+
+    SELECT MIN(constraint_name) INTO culprit FROM information_schema.referential_constraints
+    WHERE constraint_schema = DATABASE() AND table_name = target AND delete_rule = 'CASCADE' AND NOT free_deletes;
+    IF culprit IS NOT NULL THEN
+        SET message = CONCAT('fencelock: foreign key ', LEFT(culprit, 42),
+            ' deletes past triggers: make it RESTRICT, or use --free-deletes');
+        SIGNAL SQLSTATE '0A000' SET MESSAGE_TEXT = message;
+    END IF;
+
+    SELECT MIN(r.constraint_name) INTO culprit
+    FROM information_schema.referential_constraints AS r JOIN information_schema.key_column_usage AS k USING (constraint_name)
+    WHERE r.constraint_schema = DATABASE() AND r.table_name = target AND k.table_schema = DATABASE() AND k.table_name = target
+        AND k.referenced_table_name IS NOT NULL AND (r.delete_rule = 'SET NULL' OR r.update_rule IN ('CASCADE', 'SET NULL'))
+        AND (protected = '' OR LOCATE(CONCAT('`', CONVERT(k.column_name USING utf8mb4), '`'), protected));
+    IF culprit IS NOT NULL THEN
+        SET message = CONCAT('fencelock: foreign key ', LEFT(culprit, 42), ' updates past triggers: make it RESTRICT, or narrow --only');
+        SIGNAL SQLSTATE '0A000' SET MESSAGE_TEXT = message;
+    END IF;
+END$$
+
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_need_name */$$
+
+-- fencelock_need_name fails if a trigger's name is taken by another table, because triggers keep their names when a table is renamed.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_need_name(target VARCHAR(64) CHARACTER SET utf8mb4, wanted VARCHAR(64) CHARACTER SET utf8mb4)
+COMMENT 'fencelock 7e8dc348e5ace4c5' SQL SECURITY INVOKER
+BEGIN
+    DECLARE other VARCHAR(64) CHARACTER SET utf8mb4;
+    DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;
+    SELECT MIN(event_object_table) INTO other FROM information_schema.triggers
+    WHERE trigger_schema = DATABASE() AND trigger_name = wanted AND event_object_table <> target;
+    IF other IS NOT NULL THEN
+        SET message = CONCAT('fencelock: the triggers have moved to ', LEFT(other, 44), ': drop that table, or run --unprotect first');
+        SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = message;
+    END IF;
+END$$
+
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_digest */$$
+
+-- fencelock_digest identifies the triggers that check a table's writes after the change.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_digest(target VARCHAR(64) CHARACTER SET utf8mb4, OUT result VARBINARY(64)) COMMENT 'fencelock 180da4a1287ba00b' SQL SECURITY INVOKER
+BEGIN
+    SELECT SHA2(COALESCE(GROUP_CONCAT(SHA2(action_statement, 256) ORDER BY event_manipulation), ''), 256) INTO result
+    FROM information_schema.triggers WHERE event_object_schema = DATABASE() AND event_object_table = target
+        AND LEFT(trigger_name, 10) = 'fencelock_' AND RIGHT(trigger_name, 7) IN ('_insert', '_update', '_delete');
+END$$
+
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_register */$$
+
+-- fencelock_register comes after the triggers that protect a table. It writes nothing if the table's row is up to date.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_register(target VARCHAR(64) CHARACTER SET utf8mb4, new_guard VARCHAR(255) CHARACTER SET utf8mb4,
+    new_column VARCHAR(64) CHARACTER SET utf8mb4, new_free_inserts BOOLEAN)
+COMMENT 'fencelock 0461c6abb446eb12' SQL SECURITY INVOKER
+BEGIN
+    DECLARE new_digest VARBINARY(64);
+    DECLARE new_is_key, is_current BOOLEAN;
+    CALL fencelock_digest(target, new_digest);
+    SELECT COUNT(*) = 1 AND CONVERT(MAX(column_name) USING utf8mb4) = new_column INTO new_is_key FROM information_schema.statistics
+    WHERE table_schema = DATABASE() AND table_name = target AND index_name = 'PRIMARY';
+
+    SELECT COUNT(*) INTO is_current FROM fencelock_protection
+    WHERE table_name = CAST(target AS BINARY) AND is_key = new_is_key AND free_inserts = new_free_inserts AND digest = new_digest;
+    IF NOT is_current THEN
+        INSERT INTO fencelock_protection VALUES (target, new_guard, new_column, new_is_key, new_free_inserts, new_digest)
+        ON DUPLICATE KEY UPDATE
+            guard = new_guard, lock_column = new_column, is_key = new_is_key, free_inserts = new_free_inserts, digest = new_digest;
+    END IF;
+    COMMIT;
+END$$
+
+/*!80000 DROP PROCEDURE IF EXISTS fencelock_foresee */$$
+
+-- fencelock_foresee serves a trigger that runs before a change and has found that the lock is missing. It tells whether the trigger
+-- after the change would refuse the write too. The verdict is "refused", "unknown", or for an insert "unless present": it is refused
+-- unless the table has a row of this lock, which an upsert or INSERT IGNORE may run into.
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_foresee(target VARCHAR(64) CHARACTER SET utf8mb4, asking VARCHAR(64) CHARACTER SET utf8mb4,
+    event_name VARBINARY(6), depends_on_new BOOLEAN, OUT verdict VARBINARY(16))
+COMMENT 'fencelock 3df1403ef4336246' SQL SECURITY INVOKER
+foresee: BEGIN
+    DECLARE actual VARBINARY(64);
+    DECLARE named, source, last_trigger VARCHAR(64) CHARACTER SET utf8mb4;
+    DECLARE is_chosen_late BOOLEAN DEFAULT FALSE;
+    DECLARE unique_keys, keys_with_column, is_primary INT;
+    DECLARE CONTINUE HANDLER FOR NOT FOUND BEGIN END;
+    SET verdict = 'unknown';
+
+    -- Somebody may have dropped or replaced the other triggers.
+    CALL fencelock_digest(target, actual);
+    SELECT lock_column INTO named FROM fencelock_protection WHERE table_name = CAST(target AS BINARY) AND digest = actual;
+    IF named IS NULL THEN
+        LEAVE foresee;
+    END IF;
+
+    -- A trigger that runs later may yet change the new row.
+    IF depends_on_new THEN
+        SELECT trigger_name INTO last_trigger FROM information_schema.triggers
+        WHERE event_object_schema = DATABASE() AND event_object_table = target AND action_timing = 'BEFORE'
+            AND CAST(event_manipulation AS BINARY) = event_name ORDER BY action_order DESC LIMIT 1;
+        IF NOT last_trigger <=> asking THEN
+            LEAVE foresee;
+        END IF;
+    END IF;
+    IF event_name <> 'INSERT' THEN
+        SET verdict = 'refused';
+        LEAVE foresee;
+    END IF;
+
+    -- A unique key can only lead to a row of the same lock if it has all of the lock's column, or of the column that it copies.
+    SELECT extra LIKE '%auto_increment%' OR extra LIKE '%DEFAULT_GENERATED%', LEFT(TRIM(BOTH '`' FROM generation_expression), 64)
+    INTO is_chosen_late, source FROM information_schema.columns
+    WHERE table_schema = DATABASE() AND table_name = target AND CONVERT(column_name USING utf8mb4) = named;
+    SELECT COUNT(DISTINCT index_name),
+        COUNT(DISTINCT IF(CONVERT(column_name USING utf8mb4) IN (named, source) AND sub_part IS NULL, index_name, NULL)),
+        SUM(index_name = 'PRIMARY') = 1 AND SUM(index_name = 'PRIMARY' AND CONVERT(column_name USING utf8mb4) = named) = 1
+    INTO unique_keys, keys_with_column, is_primary FROM information_schema.statistics
+    WHERE table_schema = DATABASE() AND table_name = target AND non_unique = 0;
+    SET verdict = CASE
+        WHEN is_chosen_late OR is_primary THEN 'unknown'
+        WHEN unique_keys = 0 THEN 'refused'
+        WHEN unique_keys = keys_with_column OR named = '' THEN 'unless present'
+        ELSE 'unknown'
+    END;
+END$$
+
 /*!80000 DROP PROCEDURE IF EXISTS fencelock_prune */$$
 
 -- fencelock_prune raises the floor of the locks whose names begin with a prefix. Then it deletes their rows that are
@@ -362,5 +597,9 @@ BEGIN
     UNTIL batch = 0 END REPEAT;
     SELECT deleted;
 END$$
+
+CREATE PROCEDURE IF NOT EXISTS fencelock_admit_replaced() COMMENT 'fencelock 4beb0c058f84c282' BEGIN END$$
+
+CREATE PROCEDURE IF NOT EXISTS fencelock_leave_replaced() COMMENT 'fencelock 549c45fcedaa1cb7' BEGIN END$$
 
 DELIMITER ;

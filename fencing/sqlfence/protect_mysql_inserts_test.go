@@ -1,0 +1,278 @@
+package sqlfence_test
+
+// These tests cover how inserts without a lock meet holders in MariaDB and MySQL, where InnoDB's snapshots and gap locks matter.
+
+import (
+	"database/sql"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+var innoDBLevels = []sql.IsolationLevel{sql.LevelReadUncommitted, sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable}
+
+// newMySQLBank returns accounts 42 and 43 in a table that is protected as in the guide. No wait at its fence times out.
+func newMySQLBank(t *testing.T) *bank {
+	t.Helper()
+	db := open(t, sqlfence.MySQL)
+	b := &bank{t, db, db.patientFence(t, sqlfence.Config{})}
+	db.exec(t, "CREATE TABLE accounts (id INT PRIMARY KEY AUTO_INCREMENT, balance INT, note INT)",
+		"INSERT INTO accounts (id, balance) VALUES (42, 100), (43, 100)")
+	b.protect(balances())
+	return b
+}
+
+// accountHolder is the holder of one account's lock. It makes the calls of schema/README.md itself, so it does not pass
+// again after a rollback.
+type accountHolder struct {
+	*bank
+	id       int
+	token    int
+	level    sql.IsolationLevel
+	receipts string
+}
+
+func (h *accountHolder) lock() string { return fmt.Sprintf("'accounts/%d', %d", h.id, h.token) }
+
+func (h *accountHolder) enter(tx *sql.Tx) error {
+	var receipt string
+	err := tx.QueryRow("CALL fencelock_pass(" + h.lock() + ", '" + h.receipts + "', TRUE)").Scan(&receipt)
+	h.receipts += " " + receipt
+	return err
+}
+
+// open begins a transaction, enters the fence, and runs statements.
+func (h *accountHolder) open(statements ...string) (*sql.Tx, error) {
+	tx := h.begin(h, h.level)
+	err := h.enter(tx)
+	if err == nil {
+		err = execAll(statements...)(tx)
+	}
+	if err != nil {
+		_ = tx.Rollback()
+	}
+	return tx, err
+}
+
+func (h *accountHolder) commit(tx *sql.Tx) error {
+	return errors.Join(execAll("CALL fencelock_leave("+h.lock()+")")(tx), tx.Commit())
+}
+
+func (h *accountHolder) run(statements ...string) error {
+	tx, err := h.open(statements...)
+	if err != nil {
+		return err
+	}
+	return h.commit(tx)
+}
+
+func (h *accountHolder) read() string { return fmt.Sprint("SELECT * FROM accounts WHERE id = ", h.id) }
+
+func (h *accountHolder) upsert() string {
+	return insertAccount(h.id, 10) + " ON DUPLICATE KEY UPDATE balance = 10"
+}
+
+func (h *accountHolder) wantBalance(want string) {
+	h.Helper()
+	if got := h.database.value(h, fmt.Sprint("SELECT balance FROM accounts WHERE id = ", h.id)); got != want {
+		h.Errorf("%v: account %d holds %q, want %q", h.level, h.id, got, want)
+	}
+}
+
+func insertAccount(id, balance int) string {
+	return fmt.Sprintf("INSERT INTO accounts (id, balance) VALUES (%d, %d)", id, balance)
+}
+
+// eachAccountHolder runs a test at every isolation level, for a lock that is new and for one that has been used before.
+func eachAccountHolder(t *testing.T, test func(h *accountHolder)) {
+	b := newMySQLBank(t)
+	id := 100
+	for _, level := range innoDBLevels {
+		for _, used := range []bool{false, true} {
+			id += 100
+			t.Run(fmt.Sprintf("%v, used %t", level, used), func(t *testing.T) {
+				b := &bank{t, b.database, b.fence}
+				if used {
+					require.NoError(t, (&accountHolder{bank: b, id: id, token: 32}).run())
+				}
+				test(&accountHolder{bank: b, id: id, token: 33, level: level})
+			})
+		}
+	}
+}
+
+func TestMySQLInsertAfterARead(t *testing.T) {
+	t.Parallel()
+	for name, end := range map[string]func(*accountHolder, *sql.Tx) error{
+		"committed":   (*accountHolder).commit,
+		"rolled back": func(_ *accountHolder, tx *sql.Tx) error { return tx.Rollback() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			eachAccountHolder(t, func(h *accountHolder) {
+				for range 2 { // without an insert, the holder can come again
+					tx, err := h.open(h.read())
+					require.NoError(h, errors.Join(err, end(h, tx)))
+				}
+				h.exec(h, insertAccount(h.id, 100))
+				wantCode(h, "the upsert", h.run(h.upsert()), "FL006")
+				h.wantBalance("100")
+
+				next := &accountHolder{bank: h.bank, id: h.id, token: 34, level: h.level}
+				h.wantAdmitted(errors.Join(next.run(next.read()), next.run(next.upsert())))
+			})
+		})
+	}
+}
+
+func TestMySQLInsertWaitsForTheHoldersTransaction(t *testing.T) {
+	eachAccountHolder(t, func(h *accountHolder) {
+		tx, err := h.open(h.read())
+		require.NoError(h, err)
+		inserted := make(chan error, 1)
+		go func() { inserted <- h.unfenced(insertAccount(h.id, 100)) }()
+		h.awaitWaiter(h)
+
+		if err = execAll(h.upsert())(tx); err == nil {
+			err = h.commit(tx)
+		}
+		_ = tx.Rollback()
+		if insertErr := <-inserted; (insertErr == nil) == (err == nil) {
+			h.Fatalf("got %v and %v, want one of the writes to fail", insertErr, err)
+		}
+		if err != nil {
+			wantCode(h, "the next transaction", h.run(h.upsert()), "FL006")
+			h.wantBalance("100")
+		}
+	})
+}
+
+func TestMySQLHolderWaitsForAnUncommittedInsert(t *testing.T) {
+	eachAccountHolder(t, func(h *accountHolder) {
+		inserter := h.begin(h, h.level)
+		require.NoError(h, execAll(insertAccount(h.id, 100))(inserter))
+		done := make(chan error, 1)
+		go func() {
+			done <- h.run(fmt.Sprint("SELECT balance INTO @read FROM accounts WHERE id = ", h.id),
+				insertAccount(h.id, 10)+" ON DUPLICATE KEY UPDATE balance = @read + 10")
+		}()
+		h.awaitWaiter(h)
+		require.NoError(h, errors.Join(inserter.Commit(), <-done))
+		h.wantBalance("110")
+	})
+}
+
+// A transaction that passes two fences has its snapshot before the second one.
+func TestMySQLInsertThatTheSnapshotHides(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	hide := func(h *accountHolder) (*sql.Tx, error) {
+		tx, err := (&accountHolder{bank: b, id: 42, token: 33, level: sql.LevelRepeatableRead}).open()
+		require.NoError(t, err)
+		b.exec(t, insertAccount(h.id, 100))
+		return tx, h.enter(tx)
+	}
+
+	for id, write := range map[int]string{50: insertAccount(50, 10) + " ON DUPLICATE KEY UPDATE balance = 10",
+		51: "REPLACE INTO accounts (id, balance) VALUES (51, 10)"} {
+		tx, err := hide(&accountHolder{bank: b, id: id, token: 33})
+		require.NoError(t, err)
+		wantCode(t, write, execAll(write)(tx), "FL006")
+		require.NoError(t, tx.Rollback())
+	}
+
+	later := &accountHolder{bank: b, id: 52, token: 33}
+	tx, err := hide(later)
+	require.NoError(t, errors.Join(err, later.commit(tx)))
+	wantCode(t, "an upsert in the next transaction", later.run(later.upsert()), "FL006")
+
+	used := &accountHolder{bank: b, id: 53, token: 33}
+	require.NoError(t, (&accountHolder{bank: b, id: 53, token: 32}).run())
+	_, err = hide(used)
+	wantCode(t, "a lock that has been used", err, "40001")
+}
+
+func TestMySQLInsertsThatHarmNobody(t *testing.T) {
+	t.Parallel()
+	eachAccountHolder(t, func(h *accountHolder) {
+		h.wantAdmitted(errors.Join(h.run(h.read()), h.run(h.upsert()), h.run(h.upsert())))
+
+		tx, err := h.open(h.read())
+		require.NoError(h, err)
+		if h.level != sql.LevelSerializable { // there, the holder's read has locked the row
+			h.exec(h, strings.Replace(insertAccount(h.id, 1), "INSERT", "INSERT IGNORE", 1),
+				insertAccount(h.id, 1)+" ON DUPLICATE KEY UPDATE note = 1")
+		}
+		h.wantAdmitted(errors.Join(h.commit(tx), h.run(h.upsert())))
+
+		own := &accountHolder{bank: h.bank, id: h.id + 1, token: 33, level: h.level}
+		h.exec(h, insertAccount(own.id, 0))
+		h.wantAdmitted(errors.Join(own.run(own.read()), own.run(own.upsert())))
+	})
+}
+
+// All transactions are open at once, so a gap lock would make one of them time out.
+func TestMySQLInsertsOfOtherRowsBlockNobody(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	for i, level := range innoDBLevels {
+		id := 100 * (i + 1)
+		holders := []*accountHolder{{bank: b, id: id + 1, token: 33}, {bank: b, id: id + 3, token: 33}}
+		inserters := []*sql.Tx{b.begin(t, level), b.begin(t, level)}
+		require.NoError(t, execAll(insertAccount(id, 1), insertAccount(id+4, 1))(inserters[0]))
+
+		var open []*sql.Tx
+		for _, h := range holders {
+			tx, err := h.open(h.read())
+			require.NoError(t, err)
+			open = append(open, tx)
+		}
+		require.NoError(t, execAll(insertAccount(id+2, 1), "INSERT INTO accounts (balance) VALUES (1), (2)")(inserters[1]))
+		for i, h := range holders {
+			require.NoError(t, errors.Join(execAll(h.upsert())(open[i]), h.commit(open[i]), h.run(h.upsert())))
+		}
+		require.NoError(t, errors.Join(inserters[0].Commit(), inserters[1].Commit()))
+	}
+
+	if got, want := b.database.value(t, "SELECT COUNT(*) FROM fencelock_fence"), fmt.Sprint(2*len(innoDBLevels)); got != want {
+		t.Errorf("got %s fences, want the %s of the holders", got, want)
+	}
+}
+
+// The first pass looks for the lock's row, whatever the lock's name is.
+func TestMySQLLocksThatNameNoRow(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	kinds := []string{"BIGINT", "DATE", "VARCHAR(9) CHARACTER SET latin1", "BINARY(4)", "ENUM('a')", byServer("UUID", "DECIMAL")}
+	for i, kind := range kinds {
+		table := fmt.Sprint("t", i)
+		b.exec(t, "CREATE TABLE "+table+" (id "+kind+" PRIMARY KEY)")
+		b.protect(sqlfence.Protection{Table: table, Guard: "things/", Column: "id"})
+	}
+	for _, lock := range []string{"things/nightly", "things/7/a", "things/вещи", "things/😀", "things/a'b\\", "things/1e999"} {
+		ctx := fencing.NewContext(t.Context(), fencing.Sequencer{Lock: lock, Token: 33})
+		b.wantAdmitted(b.fence.Do(ctx, b, lock, execAll()))
+		b.exec(t, "INSERT IGNORE INTO t0 VALUES (0), (7)")
+		b.wantAdmitted(b.fence.Do(ctx, b, lock, execAll()))
+		b.exec(t, "TRUNCATE t0")
+	}
+}
+
+func TestMySQLFreeInserts(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	free := balances()
+	free.FreeInserts = true
+	b.protect(free)
+
+	h := &accountHolder{bank: b, id: 44, token: 33}
+	tx, err := h.open(h.read())
+	require.NoError(t, err)
+	b.exec(t, insertAccount(44, 100))
+	b.wantAdmitted(errors.Join(h.commit(tx), h.run(h.upsert())))
+	h.wantBalance("10")
+}

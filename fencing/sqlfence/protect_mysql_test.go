@@ -1,0 +1,195 @@
+package sqlfence_test
+
+// These tests cover what can get around triggers in MariaDB and MySQL: handlers, cascades, and copies of a table.
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/sqlfence"
+)
+
+// swallow runs a write without the lock in a stored function that ignores errors.
+func (b *bank) swallow(write string) {
+	b.Helper()
+	b.exec(b, "CREATE FUNCTION swallow() RETURNS INT DETERMINISTIC BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; "+
+		write+"; RETURN 1; END", "DO swallow()", "DROP FUNCTION swallow")
+}
+
+func (b *bank) recreate(columns string) {
+	b.Helper()
+	b.exec(b, "DROP TABLE accounts", "CREATE TABLE accounts (balance INT, note INT, "+columns+")",
+		"INSERT INTO accounts (id, balance) VALUES (42, 100), (43, 100)")
+}
+
+func TestMySQLRefusedWriteDoesNotStay(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	for _, c := range []struct {
+		columns, column string
+		only            []string
+	}{
+		{"id INT PRIMARY KEY", "id", []string{"balance"}},
+		{"id INT NOT NULL UNIQUE", "id", nil},
+		{"id INT", "", nil},
+		{"id INT PRIMARY KEY, lock_id INT GENERATED ALWAYS AS (id) STORED", "lock_id", []string{"balance"}},
+	} {
+		b.recreate(c.columns)
+		p := sqlfence.Protection{Table: "accounts", Guard: "accounts/", Column: c.column, Only: c.only}
+		if c.column == "" {
+			p.Guard = guard
+		}
+		b.protect(p)
+
+		writes := []string{debit, "UPDATE accounts SET id = 44 WHERE id = 42", "DELETE FROM accounts",
+			"REPLACE INTO accounts (id, balance) VALUES (42, 0)", insertAccount(42, 0) + " ON DUPLICATE KEY UPDATE balance = 0"}
+		if c.columns != "id INT PRIMARY KEY" {
+			writes = append(writes, insertAccount(44, 1))
+		}
+		for _, write := range writes {
+			b.swallow(write)
+			if got, want := b.value(t, "SELECT GROUP_CONCAT(id, ':', balance ORDER BY id)"), "42:100,43:100"; got != want {
+				t.Fatalf("%s, %s: got the accounts %s, want %s", c.columns, write, got, want)
+			}
+		}
+		b.wantAdmitted(b.do(33, debit, "DELETE FROM accounts WHERE id = 42", insertAccount(42, 100),
+			"REPLACE INTO accounts (id, balance) VALUES (42, 0)", insertAccount(42, 0)+" ON DUPLICATE KEY UPDATE balance = 1"))
+	}
+
+	b.exec(t, "CREATE TABLE orders (id INT)", "CREATE TRIGGER charge AFTER INSERT ON orders FOR EACH ROW "+
+		"BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; DELETE FROM accounts; END", "INSERT INTO orders VALUES (1)")
+	if got := b.value(t, "SELECT COUNT(*)"); got != "2" {
+		t.Errorf("after a trigger has ignored the refusal: got %s accounts, want 2", got)
+	}
+}
+
+func TestMySQLEarlyCheckAdmitsCorrectWrites(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	p := balances()
+	p.Column = "lock_id"
+	b.recreate("id INT PRIMARY KEY, lock_id INT GENERATED ALWAYS AS (id) STORED")
+	b.protect(p)
+	b.wantAdmitted(b.unfenced("INSERT IGNORE INTO accounts (id) VALUES (42)", insertAccount(42, 0)+" ON DUPLICATE KEY UPDATE note = 1",
+		"UPDATE accounts SET note = id"))
+
+	b.exec(t, "ALTER TABLE accounts ADD UNIQUE (note)")
+	b.wantAdmitted(b.unfenced("INSERT IGNORE INTO accounts (id, note) VALUES (44, 42)"))
+
+	// The user's triggers choose the lock and undo a change. At first they run after ours, and then Protect moves ours to the end.
+	b.recreate("id INT")
+	b.protect(balances())
+	b.exec(t, "CREATE TRIGGER choose BEFORE INSERT ON accounts FOR EACH ROW SET NEW.id = 42",
+		"CREATE TRIGGER freeze BEFORE UPDATE ON accounts FOR EACH ROW SET NEW.balance = IF(NEW.balance < 0, OLD.balance, NEW.balance)")
+	for range 2 {
+		b.wantAdmitted(b.do(33, "INSERT INTO accounts (balance) VALUES (0)"))
+		b.wantAdmitted(b.unfenced("UPDATE accounts SET balance = -1"))
+		b.protect(balances())
+	}
+	b.swallow(debit)
+	if got, want := b.sum(), "200 of 4"; got != want {
+		t.Errorf("the accounts hold %s, want %s", got, want)
+	}
+}
+
+func TestMySQLRefusesCascades(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	b.exec(t, "CREATE TABLE users (id INT PRIMARY KEY)")
+	b.recreate("id INT PRIMARY KEY, owner INT, twice INT AS (2 * owner) VIRTUAL, more INT AS (twice + 1) VIRTUAL")
+
+	for _, c := range []struct {
+		action, only string
+		freeDeletes  bool
+		cure         string
+	}{
+		{"ON DELETE RESTRICT", "", false, ""},
+		{"ON DELETE CASCADE", "balance", false, "--free-deletes"},
+		{"ON DELETE CASCADE", "", true, ""},
+		{"ON DELETE SET NULL", "", true, "--only"},
+		{"ON DELETE SET NULL", "balance", false, ""},
+		{"ON UPDATE CASCADE", "balance", false, ""},
+		{"ON UPDATE CASCADE", "OWNER", false, "--only"},
+		{"ON UPDATE SET NULL", "more", false, "--only"},
+	} {
+		p := accounts()
+		p.Only, p.FreeDeletes = strings.Fields(c.only), c.freeDeletes
+		b.protect(p)
+		b.exec(t, "ALTER TABLE accounts ADD CONSTRAINT owned FOREIGN KEY (owner) REFERENCES users (id) "+c.action)
+
+		err := b.fence.Protect(t.Context(), b, p) // its triggers are in place already
+		if c.cure == "" {
+			b.wantAdmitted(err)
+		} else if text := fmt.Sprint(err); !errors.Is(err, errors.ErrUnsupported) ||
+			!strings.Contains(text, "foreign key owned") || !strings.Contains(text, c.cure) {
+			t.Errorf("%+v: got %v, want ErrUnsupported with the constraint and the cure", c, err)
+		}
+		b.exec(t, "ALTER TABLE accounts DROP FOREIGN KEY owned")
+	}
+
+	// A cascade from a protected table changes nothing in it.
+	b.exec(t, "CREATE TABLE notes (account INT, FOREIGN KEY (account) REFERENCES accounts (id) ON DELETE CASCADE)")
+	b.protect(accounts())
+}
+
+func TestMySQLNoticesACopyWithoutTriggers(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	holder := &bank{t, b.createUser(t, "holder", holderPrivileges), b.fence} // sees no triggers
+	replace := func() {
+		b.exec(t, "CREATE TABLE copy LIKE accounts", "INSERT INTO copy SELECT * FROM accounts",
+			"RENAME TABLE accounts TO retired, copy TO accounts")
+	}
+	b.wantAdmitted(holder.do(33, debit))
+
+	replace()
+	err := holder.do(33, debit)
+	wantCode(t, "after the copy", err, "FL007")
+	if text := fmt.Sprint(err); !strings.Contains(text, "accounts has") || !strings.Contains(text, "--protect again, or --unprotect") {
+		t.Errorf("got %v, want the table and the cures", err)
+	}
+	other := fencing.NewContext(t.Context(), fencing.Sequencer{Lock: "jobs/42", Token: 33})
+	b.wantAdmitted(b.fence.Do(other, holder, "jobs/42", execAll()))
+
+	if err := b.fence.Protect(t.Context(), b, balances()); !strings.Contains(fmt.Sprint(err), "moved to retired") {
+		t.Errorf("got %v, want an error that names the old table", err)
+	}
+	b.exec(t, "DROP TABLE retired")
+	b.protect(balances())
+	b.wantAdmitted(holder.do(33, debit))
+
+	replace()
+	b.wantAdmitted(errors.Join(b.fence.Unprotect(t.Context(), b, "accounts"), holder.do(33, debit)))
+	b.protect(balances())
+	b.exec(t, "DROP TABLE accounts")
+	b.wantAdmitted(holder.do(33))
+}
+
+// Earlier releases, and people who follow their guide, know only three of the triggers.
+func TestMySQLOtherTriggersStandBack(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	b.exec(t, "DROP TRIGGER fencelock_accounts_insert", "DROP TRIGGER fencelock_accounts_update", "DROP TRIGGER fencelock_accounts_delete")
+
+	b.wantAdmitted(b.do(33, debit))
+	b.wantAdmitted(b.unfenced(debit, "DELETE FROM accounts", insertAccount(42, 100)))
+	b.wantAdmitted(b.do(33, debit))
+
+	b.exec(t, "ALTER TABLE accounts RENAME COLUMN id TO number, DROP COLUMN balance")
+	b.wantAdmitted(b.unfenced("INSERT INTO accounts VALUES (44, 1)", "UPDATE accounts SET note = 2", "DELETE FROM accounts"))
+	b.wantAdmitted(b.do(34))
+}
+
+// The trigger that reports inserts runs as the user who created it.
+func TestMySQLProtectionNeedsDelete(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	installer := b.createInstaller(t, "installer", strings.Replace(installerPrivileges, ", DELETE", "", 1))
+	if err := b.fence.Protect(t.Context(), installer, accounts()); !strings.Contains(fmt.Sprint(err), "DELETE command denied") {
+		t.Errorf("got %v, want an error that names the privilege", err)
+	}
+	b.wantAdmitted(b.unfenced(insertAccount(44, 1)))
+}
