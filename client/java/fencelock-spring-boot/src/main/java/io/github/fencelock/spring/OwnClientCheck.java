@@ -71,14 +71,18 @@ final class OwnClientCheck
         }
     }
 
-    /** A client is its own {@code unfenced()}, and a wrapper passes that call on. */
+    /** A client is its own {@code unfenced()}, and a wrapper passes that call on. A test may verify a mock's calls. */
     private static boolean leadsToUnfencedClient(@Nullable Object bean) {
+        if (!(bean instanceof Fencelock locks)
+                || !UnfencedClients.exist()
+                || bean.getClass().getName().contains("$MockitoMock$")) {
+            return false;
+        }
+
         try {
-            return bean instanceof Fencelock locks
-                    && UnfencedClients.exist() // otherwise a mock would record the call for nothing
-                    && UnfencedClients.contains(locks.unfenced());
-        } catch (RuntimeException e) {
-            return false; // a stand-in that does not support the call, or a proxy outside its scope
+            return UnfencedClients.contains(locks.unfenced());
+        } catch (RuntimeException | Error e) {
+            return false; // a stand-in that does not implement the call, or a proxy outside its scope
         }
     }
 

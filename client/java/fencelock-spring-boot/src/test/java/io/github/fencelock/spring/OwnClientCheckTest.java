@@ -3,14 +3,16 @@ package io.github.fencelock.spring;
 import static io.github.fencelock.Rig.TIMEOUT;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
-import static org.mockito.AdditionalAnswers.delegatesTo;
 import static org.mockito.Mockito.CALLS_REAL_METHODS;
 import static org.mockito.Mockito.mock;
+import static org.mockito.Mockito.verifyNoInteractions;
 
 import io.github.fencelock.Fencelock;
 import io.github.fencelock.LockInterceptor;
 import io.github.fencelock.Rig;
 import io.github.fencelock.UsageException;
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.Proxy;
 import java.util.List;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
@@ -51,7 +53,12 @@ class OwnClientCheckTest {
     }
 
     private static Fencelock wrap(Fencelock client) {
-        return mock(Fencelock.class, delegatesTo(client));
+        return standIn((proxy, method, arguments) -> method.invoke(client, arguments));
+    }
+
+    private static Fencelock standIn(InvocationHandler handler) {
+        return (Fencelock)
+                Proxy.newProxyInstance(Fencelock.class.getClassLoader(), new Class<?>[] {Fencelock.class}, handler);
     }
 
     private static Fencelock unfenced() {
@@ -130,11 +137,11 @@ class OwnClientCheckTest {
                     application.withBean(Fencelock.class, () -> mock(Fencelock.class, CALLS_REAL_METHODS)),
                     application.withBean(
                             Fencelock.class,
-                            () -> mock(Fencelock.class, call -> {
-                                if (call.getMethod().getName().equals("unfenced")) {
-                                    throw new UnsupportedOperationException();
-                                }
-                                return null;
+                            () -> standIn((proxy, method, arguments) -> switch (method.getName()) {
+                                case "unfenced" -> throw new AssertionError("not implemented");
+                                case "hashCode" -> 0;
+                                case "equals" -> proxy == arguments[0];
+                                default -> null;
                             })),
                     application.withBean(String.class, () -> {
                         unfenced().close();
@@ -148,6 +155,9 @@ class OwnClientCheckTest {
             for (var runner : applications) {
                 runner.run(context -> assertThat(context).hasNotFailed());
             }
+
+            Fencelock untouched = mock();
+            application.withBean(Fencelock.class, () -> untouched).run(context -> verifyNoInteractions(untouched));
         }
     }
 }
