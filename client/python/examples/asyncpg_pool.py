@@ -1,8 +1,6 @@
 """A withdrawal with asyncpg. psycopg's AsyncConnection works the same way.
 
-A task that timed out or was canceled may have committed, so read before you retry. Wait
-inside the block for the tasks that you start there, as asyncio.TaskGroup does. The tasks
-of asyncio.gather keep running after a failure, and their writes may be committed.
+A task that timed out or was canceled may have committed, so read before you retry.
 """
 
 import fencelock

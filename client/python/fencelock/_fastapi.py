@@ -10,12 +10,14 @@ thread pool as the endpoint, where a lock is correct, and sets no context variab
 tells the two apart. The alternatives are to patch FastAPI, or to rely on a middleware
 that the mistaken program would not have installed.
 
-The walk stops at the first ordinary function. Of a library's frame, it reads only the
-flags and the public part of the module's name, because private names change without
-notice. If FastAPI moves this work to another package, the refusal goes away, and correct
-programs are unaffected.
+The walk stops at the first function that may end the block before it returns: one that
+has a ``with`` or a ``try``, or mentions a method such as ``release``. To go on there would
+refuse correct programs. Of a library's frame, it relies only on public names, because
+private ones change without notice. If FastAPI moves this work to another package, the
+refusal goes away, and correct programs are unaffected.
 """
 
+import dis
 import inspect
 from types import FrameType
 
@@ -24,6 +26,8 @@ from ._errors import FenceError
 _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 _TAKING = ("__enter__", "__aenter__", "acquire", "acquire_async")
 _STACKING = ("enter_context", "enter_async_context")  # of contextlib's exit stacks
+_ENDING = {"__exit__", "__aexit__", "release", "close", "aclose"}
+_HANDLER = dis.opmap["PUSH_EXC_INFO"]  # each try and each with statement has one
 
 
 def _module(frame: FrameType) -> str:
@@ -39,25 +43,47 @@ def _is_framework(frame: FrameType) -> bool:
     return module.startswith(("fastapi.dependencies.", "starlette.concurrency"))
 
 
-def _returns_with_the_lock(frame: FrameType) -> bool:
+def _awaits_request_code(frame: FrameType) -> bool:
+    """Report whether a frame awaits an ``async def`` dependency or endpoint."""
+    module = _module(frame)
+    if module == "fastapi.routing":
+        return frame.f_code.co_name == "run_endpoint_function"
+    return module.startswith("fastapi.dependencies.")
+
+
+def _may_end_the_block(frame: FrameType) -> bool:
     code = frame.f_code
-    return bool(code.co_flags & _GENERATOR) or code.co_name in _TAKING + _STACKING
+    return _HANDLER in code.co_code[::2] or not _ENDING.isdisjoint(code.co_names)
 
 
-def refuse_dependency(name: str) -> None:
-    """Raise an error if the caller, which begins a block, is in such a dependency."""
+def _outlasts_the_endpoint(is_transaction: bool) -> bool:
     frame = inspect.currentframe()
     while frame and frame.f_code.co_name not in _TAKING:
         frame = frame.f_back
 
-    yields = False
-    while frame and _returns_with_the_lock(frame):
-        yields = yields or bool(frame.f_code.co_flags & _GENERATOR)
+    yields = False  # whether a generator has the block, and no function above it yet
+    while frame:
+        if frame.f_code.co_flags & _GENERATOR:
+            yields = True
+        elif frame.f_code.co_name not in _TAKING + _STACKING:
+            if yields and _is_framework(frame):
+                return True
+            # Unlike a transaction, a lock may be meant to last for many requests.
+            if is_transaction and _awaits_request_code(frame):
+                return True
+            if _may_end_the_block(frame):
+                return False
+            yields = False
         frame = frame.f_back
 
-    if frame and yields and _is_framework(frame):
+    return False
+
+
+def refuse_dependency(name: str, *, is_transaction: bool = False) -> None:
+    """Raise an error if the caller, which begins a block, is in such a dependency."""
+    if _outlasts_the_endpoint(is_transaction):
         raise FenceError(
             f"{name!r} is taken in a dependency or a response that yields, which may"
             " end only after the status is sent, and can use up FastAPI's threads. Take"
-            " the lock and run the transaction in the endpoint"
+            " the lock and run the transaction in the endpoint, in a with statement"
         )

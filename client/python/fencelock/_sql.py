@@ -117,7 +117,9 @@ def is_busy(error: BaseException) -> bool:
 def is_refused_commit(error: BaseException) -> bool:
     """Report whether the error of a commit proves that nothing was written."""
     refusals = (*_POSTGRESQL_REFUSED_COMMITS, "SQLITE_CONSTRAINT", "SQLITE_BUSY")
-    return _state(error).startswith(refusals)
+    # psycopg sends no COMMIT while a nested transaction is open.
+    unsent = type(error).__name__ == "OutOfOrderTransactionNesting"
+    return unsent or _state(error).startswith(refusals)
 
 
 def fence_level(stale: StaleError) -> int:

@@ -28,6 +28,11 @@ idle or closed after that. The call uses the library's own way to begin and comm
 (_drivers), and sees none of the block's statements. A block that ends the transaction
 itself gets UncertainError if the library or the database can tell.
 
+Stragglers. The block's tasks and threads can outlive it, and still have its connection
+(_stragglers). So the call waits for them before it commits or rolls back, and what they
+write shares the block's outcome. If one outlasts STRAGGLER_WAIT, the call closes the
+connection for good, and fails.
+
 Cancellation. A library that is interrupted in BEGIN or COMMIT can leave its connection
 in a transaction. So the call's own steps run in a task that the caller's cancellation
 does not reach. A cancellation only stops the call, which rolls back unless it is already
@@ -50,6 +55,7 @@ import contextlib
 import enum
 import functools
 import inspect
+import time
 from collections.abc import Awaitable, Coroutine, Iterable, Iterator, Sequence
 from types import TracebackType
 from typing import Any, Generic, TypeVar, cast
@@ -58,7 +64,7 @@ from . import _clock, _drivers, _fastapi, _receipts, _sql
 from ._base_sequencer import BaseSequencer
 from ._claim import Claim
 from ._drivers import AsyncDriver, Driver
-from ._engine import engine
+from ._engine import engine, logger
 from ._errors import (
     ConflictError,
     FenceError,
@@ -68,6 +74,7 @@ from ._errors import (
     StaleError,
     UncertainError,
 )
+from ._stragglers import Stragglers
 
 T = TypeVar("T")
 
@@ -84,6 +91,11 @@ OWN_WAIT = 10
 
 # How long the database may take to answer a call that is canceled or out of time.
 CANCEL_TIMEOUT = 2
+
+# How long a call waits for its block's stragglers. A canceled one must still roll back
+# within CANCEL_TIMEOUT.
+STRAGGLER_WAIT = 1
+STRAGGLER_POLL = 0.005
 
 
 class _Phase(enum.Enum):
@@ -165,6 +177,7 @@ class _Call:
 
         self._receipts: list[_receipts.Receipt] = []  # of the open transaction
         self._stopped: str | None = None  # why it must not commit
+        self._stragglers: Stragglers | None = None  # from the start of the block
         # The calls in whose blocks this call may be nested.
         self._outer = [c for c in _calls_of(sequencers) if c.phase is _Phase.RUNNING]
         _calls.add(self)
@@ -176,6 +189,12 @@ class _Call:
         self.phase = _Phase.ENDED
         self._outer = []  # or overlapping calls would form an endless chain
         _calls.discard(self)
+        if self._stragglers:
+            self._stragglers.close()
+
+    def begin_block(self) -> None:
+        """Note the block's tasks and threads from now on. Call it in the caller's task."""
+        self._stragglers = Stragglers()
 
     async def enter(self) -> None:
         """Open the transaction for the block. After an error, none is open."""
@@ -185,6 +204,16 @@ class _Call:
 
     async def exit(self, error: BaseException | None) -> bool:
         """End the transaction, and report whether to swallow the block's error."""
+        try:
+            await self._await_stragglers(error)
+        except BaseException as failure:
+            await _result(self._driver.disable())
+            if error is not None and isinstance(failure, Exception):
+                logger.warning("%s", failure)
+                return await self._undo(error)
+            await self._undo(failure)
+            raise
+
         if error is not None:
             if await self._has_ended(error):
                 uncertain = UncertainError(_sql.ENDED)
@@ -216,6 +245,27 @@ class _Call:
             raise
 
         return False
+
+    async def _await_stragglers(self, error: BaseException | None) -> None:
+        """Wait until none of the block's work has the connection, or raise FenceError."""
+        if not self._stragglers:  # the block has not run
+            return
+
+        self._stragglers.end_block(error)
+        handles = self._driver.handles(failed=error is not None)
+        deadline = _clock.now() + STRAGGLER_WAIT
+        while names := self._stragglers.find(handles):
+            if _clock.now() >= deadline:
+                raise FenceError(
+                    "the transaction was rolled back and its connection closed, because"
+                    f" its block has left {names[0]}() running with that connection: wait"
+                    " for it inside the block, as asyncio.TaskGroup does, or start it"
+                    " after the block"
+                )
+            if isinstance(self._driver, AsyncDriver):
+                await asyncio.sleep(STRAGGLER_POLL)
+            else:
+                time.sleep(STRAGGLER_POLL)
 
     async def _has_ended(self, error: BaseException) -> bool:
         """Report whether a failed block had already ended the transaction itself."""
@@ -421,7 +471,7 @@ class Transaction(Generic[T]):
     def _begin(self) -> _Call:
         if self._call:
             raise FenceError("call transaction again for each with statement")
-        _fastapi.refuse_dependency(self._sequencers[0].name)
+        _fastapi.refuse_dependency(self._sequencers[0].name, is_transaction=True)
         self._call = _Call(self._driver, self._sequencers, self._claims)
         return self._call
 
@@ -438,6 +488,7 @@ class Transaction(Generic[T]):
                 engine().call(functools.partial(self._explain, error))
             raise
 
+        call.begin_block()
         return cast(T, self._driver.handle)
 
     def __exit__(
@@ -472,6 +523,7 @@ class Transaction(Generic[T]):
                 await engine().call_async(functools.partial(self._explain, error))
             raise
 
+        call.begin_block()
         return cast(T, driver.handle)
 
     async def __aexit__(

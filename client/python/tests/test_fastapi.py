@@ -51,10 +51,73 @@ def test_lock_in_a_dependency_that_yields(client, name):
         with client.semaphore(name, 3):
             yield
 
-    for dependency in plain, asynchronous, wrapped, by_hand, delegated, permit:
+    def take(stack):
+        return stack.enter_context(client.lock(name))
+
+    def through_a_helper():
+        with contextlib.ExitStack() as stack:
+            yield take(stack)
+
+    class UnitOfWork(contextlib.AsyncExitStack):
+        async def begin(self):
+            await self.enter_async_context(client.lock(name))
+
+        async def __aenter__(self):
+            await self.begin()
+
+    async def through_an_object():
+        async with UnitOfWork():
+            yield
+
+    direct = plain, asynchronous, wrapped, by_hand, delegated, permit
+    for dependency in *direct, through_a_helper, through_an_object:
         with pytest.raises(fencelock.FenceError, match="in the endpoint"):
             get(lambda lock=fastapi.Depends(dependency): None)
         assert rig.claims(name) == (0, 0)
+
+
+def test_transaction_on_the_exit_stack_of_a_dependency(name):
+    async def exit_stack():
+        async with contextlib.AsyncExitStack() as stack:
+            yield stack
+
+    request_stack = fastapi.Depends(exit_stack)
+
+    async def begin(stack=request_stack):
+        db = sqlite3.connect("")
+        stack.enter_context(fencelock.Sequencer(name, 1).transaction(db))
+
+    for endpoint in begin, lambda db=fastapi.Depends(begin): None:
+        with pytest.raises(fencelock.FenceError, match="in the endpoint"):
+            get(endpoint)
+
+
+def test_helpers_that_end_their_lock(client, name):
+    def take(stack):
+        stack.enter_context(client.lock(name))
+
+    def with_a_stack():
+        with contextlib.ExitStack() as stack:
+            take(stack)
+
+    def by_hand():
+        client.acquire(name).release()
+
+    def dependency():
+        with_a_stack()
+        by_hand()
+        yield
+
+    assert get(lambda a=fastapi.Depends(dependency): None).status_code == 200
+
+
+def test_lock_that_lasts_for_many_requests(client, name):
+    async def start():
+        locks.append(await client.acquire_async(name))
+
+    locks = []
+    assert get(start).status_code == 200
+    assert rig.claims(name) == (1, 0)
 
 
 def test_lock_in_a_streamed_response(client, name):

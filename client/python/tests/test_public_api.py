@@ -16,6 +16,7 @@ import fencelock
 PACKAGE = pathlib.Path(fencelock.__file__).parent
 ALLOWED = {
     "_thread",  # a documented module
+    "sys._current_frames",  # a documented function
     "asyncio._set_running_loop",  # which asyncio exports for event loops, such as _engine
 }
 # These would replace a part of a library, or watch the program's statements.

@@ -832,21 +832,6 @@ class TestCancellation:
 
         account.write(account.holder(1), 90)  # the same token evicts nobody
 
-    @pytest.mark.parametrize("kind", [stacks.Asyncpg])
-    def test_statement_that_outlives_a_failed_block(self, account, stack):
-        async def fail():
-            raise KeyError
-
-        async def work():
-            async with account.holder(1).transaction(stack.handle):
-                await asyncio.gather(stack.send("SELECT pg_sleep(0.2)"), fail())
-
-        with pytest.raises(KeyError):
-            stack.run(work())
-
-        assert stack.handle.is_closed()
-        account.write(account.holder(1), 90)
-
     @pytest.mark.parametrize(
         "kind",
         [
@@ -885,7 +870,6 @@ class TestCancellation:
 
     @pytest.mark.parametrize("kind", stacks.ASYNCHRONOUS)
     def test_task_group_leaves_nothing_behind(self, account, stack):
-        """The guide recommends TaskGroup, since asyncio.gather leaves tasks running."""
         written = asyncio.Event()
 
         async def write():

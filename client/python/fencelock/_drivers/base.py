@@ -2,6 +2,7 @@
 
 import abc
 import contextlib
+import socket
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -21,6 +22,10 @@ ABORTED = (
     "the transaction was rolled back, because its block has caught a database error or"
     " asked for a rollback: catch the error outside the block, or use a savepoint"
 )
+NESTED = (
+    "the transaction was rolled back, because its block has left a nested one open: end"
+    " that inside the block, as a with statement does"
+)
 
 _DIALECTS: dict[str, Dialect] = {
     "postgresql": "postgresql",
@@ -36,6 +41,25 @@ def parse_dialect(name: str) -> Dialect:
             f"there is no fence for {name}: use PostgreSQL, MariaDB, MySQL or SQLite"
         )
     return _DIALECTS[name]
+
+
+def disable(connection: Any, dialect: Dialect) -> None:
+    """Keep a driver's connection from writing again, even if a thread is using it.
+
+    libpq and SQLite can crash the process if a connection is closed during a statement.
+    """
+    with contextlib.suppress(Exception):  # it is broken already
+        if dialect == "sqlite":
+            connection.interrupt()
+            connection.execute("PRAGMA query_only = on")
+        elif hasattr(connection, "terminate"):  # asyncpg
+            connection.terminate()
+        elif hasattr(connection, "fileno"):
+            family, kind = socket.AF_INET, socket.SOCK_STREAM
+            with socket.fromfd(connection.fileno(), family, kind) as duplicate:
+                duplicate.shutdown(socket.SHUT_RDWR)
+        else:
+            connection.close()
 
 
 class Driver(abc.ABC):
@@ -77,6 +101,14 @@ class Driver(abc.ABC):
     def leave_session(self) -> None:
         """Hide further transactions from an ORM's session, and from its listeners."""
 
+    def handles(self, failed: bool) -> list[object]:
+        """Return the objects through which other work could write after the block."""
+        return [self.handle]
+
+    def disable(self) -> None:
+        """Make those objects fail from now on, without an error. rollback comes next."""
+        disable(self.handle, self.dialect)
+
     def commit(self) -> None:
         """Commit. Even after an error, the transaction is over."""
         self._open.close()
@@ -107,6 +139,12 @@ class AsyncDriver(abc.ABC):
 
     def leave_session(self) -> None:
         pass
+
+    def handles(self, failed: bool) -> list[object]:
+        return [self.handle]
+
+    async def disable(self) -> None:
+        disable(self.handle, self.dialect)
 
     @abc.abstractmethod
     async def commit(self) -> None: ...

@@ -6,10 +6,12 @@ from collections.abc import Iterator
 from typing import Any
 
 from .._errors import FenceError
-from .base import ABORTED, OPEN, Driver, parse_dialect
+from .base import ABORTED, NESTED, OPEN, Driver, disable, parse_dialect
 
 
 class Django(Driver):
+    _depth: int  # how many atomic() blocks are open, with ours as the innermost
+
     def __init__(self, connection: Any, model: type | None) -> None:
         from django.db import connections, router
 
@@ -44,7 +46,14 @@ class Django(Driver):
             if self._durable:
                 # As the first hook, this tells a failed hook from a failed commit.
                 transaction.on_commit(functools.partial(self._on_commit, True), alias)
-            yield
+
+            self._depth = len(self.handle.atomic_blocks)
+            try:
+                yield
+            finally:
+                # Otherwise, leaving our atomic() would end only the innermost one.
+                while len(self.handle.atomic_blocks) > self._depth:
+                    self.handle.atomic_blocks[-1].__exit__(FenceError, None, None)
 
     def flush(self) -> None:
         from django.db import transaction
@@ -52,3 +61,10 @@ class Django(Driver):
         # atomic() would roll back without an error, even after an eviction.
         if transaction.get_rollback(self.handle.alias):
             raise FenceError(ABORTED)
+        if len(self.handle.atomic_blocks) > self._depth:
+            raise FenceError(NESTED)
+
+    def disable(self) -> None:
+        disable(self.handle.connection, self.dialect)
+        with contextlib.suppress(Exception):
+            self.handle.close()  # Django opens another connection when it needs one

@@ -2,6 +2,7 @@
 
 import abc
 import contextlib
+import gc
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
@@ -175,3 +176,10 @@ class Asyncpg(_AsyncPostgreSQL):
 
         with contextlib.suppress(asyncpg.InterfaceError):
             self.handle.terminate()
+
+    def handles(self, failed: bool) -> list[object]:
+        import asyncpg
+
+        # A prepared statement refers to the connection behind a pool's proxy.
+        parts = [self.handle, *gc.get_referents(self.handle)]
+        return [part for part in parts if isinstance(part, asyncpg.Connection)]

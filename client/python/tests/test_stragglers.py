@@ -1,0 +1,323 @@
+"""Which tasks and threads a call waits for. test_outcomes.py has the main cases."""
+
+import asyncio
+import contextlib
+import contextvars
+import dataclasses
+import functools
+import logging
+import sqlite3
+import threading
+import types
+
+import asyncpg
+import pytest
+import rig
+import sqlalchemy.ext.asyncio
+import stacks
+
+from fencelock import FenceError, _reach
+
+
+@pytest.fixture(autouse=True)
+def long_wait(monkeypatch):
+    monkeypatch.setattr("fencelock._transaction.STRAGGLER_WAIT", rig.TIMEOUT)
+
+
+@pytest.fixture
+def no_wait(long_wait, monkeypatch):
+    monkeypatch.setattr("fencelock._transaction.STRAGGLER_WAIT", 0)
+
+
+async def decline():
+    raise KeyError
+
+
+async def pause():
+    """Outlast the block's own steps, as a request to another service would."""
+    await asyncio.sleep(0.02)
+
+
+@pytest.mark.parametrize("kind", stacks.ASYNCHRONOUS)
+def test_sibling_in_gather_shares_the_rollback(account, stack):
+    charged = []
+
+    async def charge():
+        await pause()
+        await stack.send(account.set("balance - 10"))
+        charged.append(True)
+
+    async def fee():  # the sibling's own task counts too
+        await pause()
+        tasks.append(asyncio.create_task(charge()))
+
+    async def main():
+        with pytest.raises(KeyError):
+            async with account.holder(1).transaction(stack.handle):
+                await asyncio.gather(decline(), fee())
+        assert charged
+
+        async with account.holder(2).transaction(stack.handle):
+            await asyncio.wait(tasks)
+
+    tasks = []
+    stack.run(main())
+    assert account.balance == 100
+
+
+@pytest.mark.parametrize("kind", [stacks.Asyncpg])
+def test_straggler_shares_the_commit(account, stack):
+    async def charge():
+        await pause()
+        await stack.send(account.set(90))
+
+    async def main():
+        async with account.holder(1).transaction(stack.handle):
+            task = asyncio.create_task(charge())
+        assert task.done()
+
+    stack.run(main())
+    assert account.balance == 90
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("kind", [stacks.Asyncpg])
+def test_closing_names_the_cure(account, stack, no_wait, caplog, fails):
+    async def audit(db):
+        await asyncio.Event().wait()
+
+    async def main():
+        async with account.holder(1).transaction(stack.handle) as db:
+            tasks.append(asyncio.create_task(audit(db)))
+            if fails:
+                raise KeyError
+
+    tasks = []
+    with pytest.raises(KeyError if fails else FenceError) as raised:
+        stack.run(main())
+
+    assert "left audit() running" in (caplog.text if fails else str(raised.value))
+    assert stack.handle.is_closed() and not tasks[0].done()
+
+
+@pytest.mark.parametrize("kind", [stacks.AsyncAlchemySession])
+def test_task_with_an_object_of_the_session(account, stack):
+    session = stack.handle
+    notified = asyncio.Event()
+
+    async def charge(row):
+        await pause()
+        row.balance = 0
+
+    async def notify(row):
+        await notified.wait()
+
+    async def main():
+        with pytest.raises(KeyError):
+            async with account.holder(1).transaction(session):
+                row = await session.get(stacks.Account, account.id)
+                charging = asyncio.create_task(charge(row))
+                await asyncio.gather(decline(), charging)
+
+        async with account.holder(2).transaction(session):
+            await charging
+            notifying = asyncio.create_task(notify(row))
+        notified.set()
+        await notifying
+
+    stack.run(main())
+    assert account.balance == 100
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_scoped_session(account, no_wait, shared):
+    maker = sqlalchemy.ext.asyncio.async_sessionmaker(stacks.async_engine(account.url))
+    scope = (lambda: "request") if shared else asyncio.current_task
+    scoped = sqlalchemy.ext.asyncio.async_scoped_session(maker, scope)
+
+    async def work():
+        await asyncio.Event().wait()
+        await scoped.commit()
+
+    async def main():
+        async with account.holder(1).transaction(scoped):
+            tasks.append(asyncio.create_task(work()))
+
+    tasks = []
+    with pytest.raises(FenceError) if shared else contextlib.nullcontext():
+        asyncio.run(main())
+
+
+def test_task_that_waits_for_the_same_pool(account, no_wait):
+    async def note(pool):
+        async with pool.acquire() as db:
+            await db.execute(account.note)
+
+    async def main():
+        async with asyncpg.create_pool(account.url, min_size=1, max_size=1) as pool:
+            async with pool.acquire() as db, account.holder(1).transaction(db):
+                task = asyncio.create_task(note(pool))
+                await db.execute(account.set(90))
+            await task
+
+    asyncio.run(main())
+    assert (account.balance, account.notes()) == (90, 1)
+
+
+@pytest.mark.parametrize("kind", [stacks.Asyncpg])
+def test_other_tasks_are_not_examined(account, stack, no_wait, monkeypatch):
+    created = []
+
+    def own_factory(loop, coroutine, **options):
+        created.append(coroutine.__name__)
+        return asyncio.Task(coroutine, loop=loop, **options)
+
+    async def next_user(db):
+        await asyncio.Event().wait()
+
+    async def server():
+        tasks.append(asyncio.create_task(next_user(stack.handle)))
+
+    async def main():
+        loop = asyncio.get_running_loop()
+        loop.set_task_factory(own_factory)
+        outside = contextvars.copy_context()
+
+        with monkeypatch.context() as patch:
+            patch.delattr("asyncio.all_tasks")
+            async with account.holder(1).transaction(stack.handle):
+                await outside.run(asyncio.create_task, server())
+        assert loop.get_task_factory() is own_factory
+
+    tasks = []
+    stack.run(main())
+    assert "next_user" in created
+
+
+@pytest.mark.parametrize("kind", [stacks.Psycopg, stacks.Plain])
+def test_sibling_in_a_pool_of_threads(account, stack, threads):
+    begun, charged = threading.Event(), threading.Event()
+
+    def step(fails):
+        if fails:
+            begun.wait(rig.TIMEOUT)
+            raise KeyError
+        begun.set()
+        stack.execute("SELECT pg_sleep(0.05)")
+        stack.execute(account.set(90))
+        charged.set()
+
+    with pytest.raises(KeyError), stack.transaction(account.holder(1)):
+        list(threads.map(step, [True, False]))
+    assert charged.is_set()
+
+    with stack.transaction(account.holder(2)):
+        assert account.balance == 100
+
+
+@pytest.mark.parametrize("kind", [stacks.Psycopg])
+def test_threads_that_take_turns_on_one_connection(account, stack, no_wait, threads):
+    turn = threading.Lock()
+    waiting = threading.Semaphore(0)
+
+    def withdraw():
+        waiting.release()
+        with turn, stack.transaction(account.holder(1)):
+            stack.execute(account.set("balance - 10"))
+
+    def request():
+        withdraw()
+
+    def serve():
+        peers.append(threads.submit(request))
+
+    def work():
+        with turn:
+            peers.append(threads.submit(withdraw))
+            waiting.acquire()
+            with stack.transaction(account.holder(1)):
+                threads.submit(serve).result()  # as a server would, at any time
+                waiting.acquire()
+
+    peers = []
+    work()
+    for peer in peers:
+        peer.result(rig.TIMEOUT)
+    assert account.balance == 80
+
+
+DB = sqlite3.connect(":memory:")
+CURRENT = contextvars.ContextVar("CURRENT", default=DB)
+SETTINGS = types.ModuleType("settings")
+SETTINGS.db = DB
+SETTINGS.address = "ann@example.com"
+
+
+@dataclasses.dataclass
+class Service:
+    db: object
+
+    def charge(self):
+        self.write()
+
+    def write(self):
+        self.db.execute("")
+
+    def notify(self):
+        logging.getLogger().info("charged")
+
+    @classmethod
+    def shared(cls):
+        return DB
+
+
+def with_global():
+    DB.execute("")
+
+
+def reaches(use, argument):
+    async def work(use, argument):
+        await asyncio.Event().wait()
+        use(argument)
+
+    async def main():
+        task = asyncio.create_task(work(use, argument))
+        before = _reach.from_task(task, [DB])
+        await asyncio.sleep(0)
+        assert _reach.from_task(task, [DB]) == before
+        return before
+
+    return asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    "use, argument",
+    [
+        (print, DB),
+        (print, DB.cursor()),
+        (print, {"db": [DB]}),
+        (functools.partial(DB.execute), None),
+        (lambda _: with_global(), None),
+        (lambda _: SETTINGS.db, None),
+        (lambda _: CURRENT.get(), None),
+        (lambda _: Service.shared(), None),
+        (lambda service: service.charge(), Service(DB)),
+        (lambda state: state.db, types.SimpleNamespace(db=DB)),
+    ],
+)
+def test_within_reach(use, argument):
+    assert reaches(use, argument)
+
+
+@pytest.mark.parametrize(
+    "use, argument",
+    [
+        (print, sqlite3.connect(":memory:").cursor()),
+        (lambda _: SETTINGS.address, None),
+        (lambda service: service.notify(), Service(DB)),
+        (lambda service: service.charge(), Service(None)),
+        (print, [[] for _ in range(10 * _reach.MAX_OBJECTS)]),
+    ],
+)
+def test_out_of_reach(use, argument):
+    assert not reaches(use, argument)
