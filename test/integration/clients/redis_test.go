@@ -150,7 +150,7 @@ func (s *redisScenario) holdWrite(w *worker, key, value string) {
 	sent := s.proxy.BytesUp()
 	s.proxy.StallRequests()
 	require.Eventually(s.t, testTimeout, time.Millisecond, "the write to "+key+" is sent", func() bool {
-		return s.proxy.BytesUp() > sent+int64(len(s.script))
+		return s.proxy.BytesUp() > sent+int64(3*len(key)) // its three keys; some clients send only the script's digest
 	})
 }
 
