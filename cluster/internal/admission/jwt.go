@@ -26,10 +26,21 @@ import (
 
 // exchangeJWT returns a token for the user identified by the request's JWT. The token expires no later than the JWT.
 func (c *controller) exchangeJWT(ctx context.Context, r *pb.AuthenticateRequest) (string, error) {
-	proven, refusal := c.Issuers.Verify(ctx, r.Password)
-	if refusal != nil {
+	atOnce := wantsAnswerAtOnce(ctx)
+	waitForKeys, stopWaiting := context.WithCancel(ctx)
+	defer stopWaiting()
+	if atOnce {
+		stopWaiting()
+	}
+
+	proven, refusal := c.Issuers.Verify(waitForKeys, r.Password)
+	switch {
+	case refusal != nil && refusal.Temporary && atOnce:
+		return "", errWouldWait
+	case refusal != nil:
 		return "", c.refuseJWT(ctx, refusal)
 	}
+
 	// An unknown user may just have been added.
 	if c.account(proven.User).passwordDigest == "" && c.Server().LinearizableReadNotify(ctx) != nil {
 		return "", ErrNotAdmitted

@@ -15,12 +15,14 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/time/rate"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"k8s.io/utils/lru"
 
 	"github.com/fencelock/fencelock/internal/wait"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 const (
@@ -36,6 +38,28 @@ const (
 	forwardedFor = "x-forwarded-for"
 )
 
+// errWouldWait answers a login with [keys.LoginAtOnce]. Its code keeps etcd's client from retrying.
+var errWouldWait = status.Error(codes.FailedPrecondition, keys.LoginWouldWait)
+
+func wantsAnswerAtOnce(ctx context.Context) bool {
+	return len(metadata.ValueFromIncomingContext(ctx, keys.LoginAtOnce)) > 0
+}
+
+// leaseToRenew returns the lease that a login names with [keys.LoginLease] if that is a live session, or else 0. Only users
+// can learn such an ID, so it sets the caller apart from strangers. It grants nothing: the password is still checked.
+func (c *controller) leaseToRenew(ctx context.Context) int64 {
+	named := metadata.ValueFromIncomingContext(ctx, keys.LoginLease)
+	if len(named) == 0 {
+		return 0
+	}
+
+	id, err := strconv.ParseInt(named[0], 10, 64)
+	if err != nil || id == c.RootLease || c.LeaseKeys(id) == 0 { // everybody knows the ID of the root lease
+		return 0
+	}
+	return id
+}
+
 // logins schedules password checks. It never refuses a login because of other callers' attempts: a
 // program must not lose its lock because another program on the same host has the wrong password.
 //
@@ -44,7 +68,7 @@ const (
 // which limits the rate of guessing. A wrong password occupies its slot until the next guess is allowed. A login that gave up and
 // retries with the same password gets priority, because an attacker would have moved on to another password.
 type logins struct {
-	slots   int // concurrent checks for unauthenticated callers; logged-in callers have a separate pool of the same size
+	slots   int // concurrent checks for unauthenticated callers; logged-in callers and holders each have a pool of the same size
 	turns   wait.KeyedSemaphore
 	guesses *rate.Limiter
 
@@ -60,6 +84,7 @@ type login struct {
 	user, password string
 	passwordDigest string // changes whenever the user's password does
 	renewal        bool   // the caller is logged in as this user
+	lease          int64  // see leaseToRenew
 }
 
 // digest identifies a user, its passwordDigest and the password of an attempt, so that this password need not be kept.
@@ -126,7 +151,8 @@ func (l *logins) try(ctx context.Context, attempt login, check func() error) err
 	return err
 }
 
-// awaitTurn waits for a slot. Logged-in callers have a separate pool, which unauthenticated callers cannot exhaust.
+// awaitTurn waits for a slot. Logged-in callers have a separate pool, which strangers cannot exhaust. So have holders
+// that name their lease. All pools share the limit on wrong passwords.
 //
 // An unauthenticated login first passes through three queues that each admit one login at a time: one per caller, one per user
 // and address, and one per address. A flood of guesses from a single source therefore delays other logins by only one turn.
@@ -135,6 +161,8 @@ func (l *logins) awaitTurn(ctx context.Context, attempt login, isRetry bool) (en
 	path := []string{"strangers", strconv.FormatBool(isRetry), attempt.from.network.String(), attempt.user, attempt.from.caller}
 	if attempt.renewal {
 		path = []string{"logged in", strconv.FormatBool(isRetry), attempt.user, attempt.from.caller}
+	} else if attempt.lease != 0 {
+		path = []string{"holders", strconv.FormatBool(isRetry), strconv.FormatInt(attempt.lease, 10)}
 	}
 
 	var limits []wait.Limit

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -12,6 +13,9 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/time/rate"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 const hashTime = 60 * time.Millisecond
@@ -107,7 +111,36 @@ func TestGuessesKeepNobodyOut(t *testing.T) {
 		p.returning.Clear()
 		holder.renewal = true
 		p.wantWithin(hashTime, "the holder, logged in at another member", holder)
+
+		p.verdicts.Clear()
+		p.returning.Clear()
+		holder.renewal, holder.lease = false, 7
+		p.wantWithin(hashTime, "the holder, with only its lease", holder)
 	})
+}
+
+// A lease is no way around the limit on wrong passwords.
+func TestGuessesWithALeaseAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPasswords(t)
+		defer p.flood(100, func(caller, try int) login {
+			return login{from: from("192.0.2.1", 1+caller), user: "ann", password: fmt.Sprint(caller, "/", try), lease: int64(caller % 4)}
+		})()
+		if got := p.checks.Load(); got > 25 {
+			t.Errorf("got %d checks in 5 s, want at most 25", got)
+		}
+	})
+}
+
+func TestOnlyALiveSessionSetsALoginApart(t *testing.T) {
+	keyCounts := map[int64]int{1: 1, 7: 2, 8: 0}
+	c := &controller{Config: Config{RootLease: 1, LeaseKeys: func(id int64) int { return keyCounts[id] }}}
+	for named, want := range map[string]int64{"7": 7, "1": 0, "8": 0, "9": 0, "": 0, "7x": 0, "9 7": 0} {
+		ctx := metadata.NewIncomingContext(t.Context(), metadata.MD{keys.LoginLease: strings.Fields(named)})
+		if got := c.leaseToRenew(ctx); got != want {
+			t.Errorf("%q: got the lease %d, want %d", named, got, want)
+		}
+	}
 }
 
 // The guessers have so many addresses that a round of turns takes longer than a login waits.

@@ -15,9 +15,12 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
 
@@ -160,6 +163,59 @@ func TestQueuesOfLogins(t *testing.T) {
 			})
 		})
 	}
+}
+
+// sendsBack is a member that can check no login at once, and never answers the others.
+type sendsBack struct {
+	clientv3.Auth
+	asked, waiting atomic.Int64
+}
+
+func (s *sendsBack) Authenticate(ctx context.Context, _, _ string) (*clientv3.AuthenticateResponse, error) {
+	if md, _ := metadata.FromOutgoingContext(ctx); md[keys.LoginAtOnce] != nil {
+		s.asked.Add(1)
+		return nil, status.Error(codes.FailedPrecondition, keys.LoginWouldWait)
+	}
+	s.waiting.Add(1)
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+// A forged JWT costs a member one quick check every few seconds, and only a few of them wait there.
+func TestCostOfForgedJWTs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		member := &sendsBack{}
+		l := newLogins(&clientv3.Client{Auth: member})
+		const requests = 4 * maxLoginsByUser
+		for i := range requests {
+			go func() { _, _ = l.token(t.Context(), fmt.Sprint("a:", i), "", fmt.Sprint("a.b.", i)) }()
+		}
+
+		time.Sleep(loginTimeout)
+		if got := member.waiting.Load(); got != maxLoginsByUser {
+			t.Errorf("got %d logins that wait at the member, want %d", got, maxLoginsByUser)
+		}
+		if got := member.asked.Load(); got > 3*requests {
+			t.Errorf("got %d quick checks for %d requests, want at most 3 for each", got, requests)
+		}
+	})
+}
+
+// A renewal does not wait for another request that has the same password, and is stuck among strangers.
+func TestRenewalSharesNoSlowLogin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLogins(&clientv3.Client{Auth: hangingGuesses{waiting: new(atomic.Int64)}})
+		for i := range maxLoginsByConnection {
+			go func() { _, _ = l.token(t.Context(), "a:1", "ann", fmt.Sprint("guess", i)) }()
+		}
+		synctest.Wait()
+		go func() { _, _ = l.token(t.Context(), "a:1", "ann", "secret") }()
+		synctest.Wait()
+
+		if _, err := l.token(withLeaseToRenew(t.Context(), 7), "a:1", "ann", "secret"); err != nil {
+			t.Errorf("got %v, want a login", err)
+		}
+	})
 }
 
 // outage is a cluster that answers logins only while it has a quorum.

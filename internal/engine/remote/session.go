@@ -38,6 +38,16 @@ type SessionRef struct {
 	Cluster uint64 // the cluster's ID at the time of OpenSession; other calls ignore it
 }
 
+// Lease returns the lease that the ID of an open session names, or 0 if it names none.
+func (s SessionRef) Lease() int64 {
+	hex, _, _ := strings.Cut(s.ID, ".")
+	id, err := strconv.ParseInt(hex, 16, 64)
+	if err != nil {
+		return 0
+	}
+	return id
+}
+
 // OpenSession opens a session for a user, and returns it with the TTL that was granted. The session's state is stored with the
 // locks whose names begin with prefix, so the user needs permission to take those locks. Only the caller renews the session.
 func OpenSession(ctx context.Context, c *core.Core, user, prefix string, ttl time.Duration) (SessionRef, time.Duration, error) {

@@ -42,6 +42,18 @@ const ReadLimit = "fencelock-read-limit"
 // or later. For exactly this text, etcd's client retries even a write on another member (isSafeRetryMutableRPC).
 const NotAdmitted = "there is no connection available"
 
+// LoginLease is the gRPC metadata key with which a login names the lease that its caller wants to renew, in decimal.
+// Strangers cannot guess a lease's ID, so a member does not queue that password behind theirs. Plain etcd ignores the key.
+const LoginLease = "fencelock-login-lease"
+
+// LoginAtOnce is the gRPC metadata key with which a login asks not to wait for an issuer's keys, or among the passwords
+// of strangers, whatever its value. A member that would have to answers with the error text LoginWouldWait instead.
+// Plain etcd ignores the key.
+const (
+	LoginAtOnce    = "fencelock-login-at-once"
+	LoginWouldWait = "the login cannot be checked at once"
+)
+
 // The error message for a failed login by JWT starts with one of these, followed by the reason.
 const (
 	JWTRefused    = "the JWT was refused: "           // every member would refuse the JWT
