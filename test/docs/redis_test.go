@@ -146,6 +146,9 @@ func TestRedisScriptRefuses(t *testing.T) {
 			}
 		}
 	}
+	for _, key := range []string{fence, order, "fence:tagged:{k}"} {
+		s.wantError("^ERR .*reserved for fences", key, 34, "DEL")
+	}
 	for _, number := range []string{"", "-1", "last", "DEL"} {
 		if _, _, err := s.send("k", 34, number, "DEL"); !strings.Contains(fmt.Sprint(err), "does not match the script") {
 			t.Errorf("DEL with the number %q: got %v, want a refusal", number, err)
