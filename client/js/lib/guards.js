@@ -104,7 +104,7 @@ async function explainRefusal(guard, cause) {
   const code = fenceCode(cause)
   if (["FL001", "FL002"].includes(code)) return explainStale(guard, cause)
   if (code === "FL006") {
-    const message = `another holder of ${guard.name} may have written since a rollback of this one`
+    const message = `somebody else may have written since this holder of ${guard.name} has read`
     return new StaleError(`${message}: take the lock again, and read afresh`, { cause })
   }
   if (code === "FL008") {

@@ -9,7 +9,8 @@
 //     through its callback.
 //   - An operation of several statements cannot be stopped halfway, so the transaction waits for it.
 //   - A nested transaction that is still running is rolled back. That also undoes what the function
-//     has done since the savepoint, so the whole transaction fails.
+//     has done since the savepoint, so the whole transaction fails. Only Sequelize commits it as
+//     far as it has got, because its findOrCreate leaves a savepoint open in correct programs.
 //   - A rollback through the handle ends the loan, and the transaction fails. The connection stays
 //     ours until the function has ended.
 //
@@ -278,13 +279,8 @@ function lendTypeORM(tx, work, onFailure) {
   }
   const handle = forward(tx, callManager, (name) => (name === "queryRunner" ? runner : tx[name]))
 
-  async function balanced() {
-    const result = await work(handle)
-    if (depth > 0) throw nestedLeftOpen()
-    return result
-  }
-
-  return loan.run(balanced, handle, onFailure)
+  const leftOpen = () => depth > 0
+  return loan.run(balanced(work, leftOpen), handle, onFailure)
 }
 
 /**
@@ -305,11 +301,25 @@ function loanOfKnex(tx) {
     if (name === "rollback") return loan.rollBack(...args)
     // If the gate refused COMMIT, Knex would pool the connection with its transaction open.
     if (name === "commit" && loan.ended) return tooLate()
+    if (name === "transaction" || name === "savepoint") return nest(...args)
     return tx[name](...args)
   })
 
+  const nested = new Set()
+  const leftOpen = () => [...nested].some((inner) => !inner.isCompleted())
+
+  // Without a function, Knex returns the handle of the nested transaction.
+  function nest(work, options) {
+    function record(inner) {
+      nested.add(inner)
+      return inner
+    }
+    if (typeof work !== "function") return tx.transaction(work, options).then(record)
+    return tx.transaction((inner) => work(record(inner)), options)
+  }
+
   return {
-    run: (work, onFailure) => loan.run(work, handle, onFailure),
+    run: (work, onFailure) => loan.run(balanced(work, leftOpen), handle, onFailure),
     /** Lets Knex's own COMMIT or ROLLBACK through. It must follow at once. */
     finish: () => tx.off("query", gate),
   }
@@ -372,6 +382,15 @@ function checkSequelizeQuery(options) {
   let outermost = options.transaction
   while (outermost?.parent) outermost = outermost.parent
   sequelizeGates.get(outermost)?.(options)
+}
+
+// Returns a function that calls work, and fails if that leaves a nested transaction open.
+function balanced(work, leftOpen) {
+  return async (handle) => {
+    const result = await work(handle)
+    if (leftOpen()) throw nestedLeftOpen()
+    return result
+  }
 }
 
 // Returns a proxy whose methods go through call(name, args), with the proxy as "this". They keep

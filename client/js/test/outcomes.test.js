@@ -25,6 +25,7 @@ const ignore = () => {}
 //
 //   single                    the edit that gives the recipe a pool of one connection
 //   build(tx, account)        builds a withdrawal, and returns a function that sends it
+//   insert(tx, account)       adds an entry in a way that does not go through send
 //   beginNested(tx, db)       begins a nested transaction by hand, and returns its handle and commit
 //   rollBack(tx)              the library's own rollback
 const libraries = {
@@ -60,6 +61,8 @@ const libraries = {
       const builder = tx.createQueryBuilder().update("accounts").set({ balance: 90 }).where({ id })
       return () => builder.execute()
     },
+    insert: (tx, { id }) =>
+      tx.createQueryBuilder().insert().into("entries", ["owner"]).values({ owner: id }).execute(),
     async beginNested({ queryRunner }) {
       await queryRunner.startTransaction()
       return { inner: queryRunner.manager, commit: () => queryRunner.commitTransaction() }
@@ -152,24 +155,26 @@ const situations = {
     return ways
   },
 
-  "statement-in-flight"({ withdraw, slow, note, start, nest, build, account, dialect }) {
-    const during = (run) => async (tx) => {
+  "statement-in-flight"({ withdraw, slow, note, insert, start, nest, account }) {
+    const during = (run, write) => async (tx) => {
       const sent = deferred()
       async function task(tx) {
-        const built = await build?.(tx, account(), dialect)
         const answer = slow(tx)
         sent.resolve()
         await answer
-        await Promise.allSettled([note(tx), built?.()])
-        await note(tx)
+        // One of these would follow the rollback, where only a protected table refuses it.
+        for (let i = 0; i < 10; i++) await write(tx, account())
         await withdraw(tx)
       }
       start(() => run(tx, task))
       await sent.promise.then(decline)
     }
 
-    const runs = [(tx, task) => task(tx), nest].filter(Boolean)
-    return runs.map((run) => ({ block: during(run), error: declined }))
+    const directly = (tx, task) => task(tx)
+    const blocks = [during(directly, note)]
+    if (insert) blocks.push(during(directly, insert))
+    if (nest) blocks.push(during(nest, note))
+    return blocks.map((block) => ({ block, error: declined }))
   },
 
   "sibling-after-failure": ({ withdraw, leave }) => [
@@ -222,7 +227,7 @@ const situations = {
     return blocks.map((block) => ({ block: (tx) => block(tx).then(decline), error: declined }))
   },
 
-  "nested-left-open"({ withdraw, nest, beginNested, send, start, db }) {
+  "nested-left-open"({ withdraw, nest, beginNested, send, start, db, library }) {
     const begin = beginNested ?? ((tx) => send(tx, "SAVEPOINT inner_one"))
     const ways = endings((tx) => withdraw(tx).then(() => begin(tx, db)), { mayFail: true })
 
@@ -238,7 +243,13 @@ const situations = {
       await begun.promise
       await withdraw(tx).finally(withdrawn.resolve)
     }
-    return nest ? [...ways, beforeWithdrawal] : ways
+    if (nest) ways.push(beforeWithdrawal)
+
+    // A commit would include this half of a nested transaction.
+    const halfDone = (tx) =>
+      withdraw(tx).then(() => begin(tx, db).then(({ inner }) => withdraw(inner)))
+    if (beginNested && library !== "Sequelize") ways.push(halfDone)
+    return ways
   },
 
   "rollback-by-block"({ withdraw, note, rollBack }) {
