@@ -445,25 +445,27 @@ const tests = {
   },
 
   async "Sequelize finds its transaction through CLS, and runs its hooks"(t, shared, account) {
+    // The namespace is global, so it stays empty for the tests that run beside this one.
     const storage = new AsyncLocalStorage()
     Sequelize.useCLS({
-      run: (work) => storage.run(new Map(storage.getStore()), work),
+      run: (work) => storage.run(storage.getStore() && new Map(storage.getStore()), work),
       bind: (work) => work,
       get: (key) => storage.getStore()?.get(key),
-      set: (key, value) => storage.getStore().set(key, value),
+      set: (key, value) => storage.getStore()?.set(key, value),
     })
     const { db, withdraw } = await load(t, stackOf("Sequelize"), shared.url)
     const Entry = db.define("entry", { owner: Sequelize.INTEGER }, { timestamps: false })
 
     const ended = deferred()
     let background
-    await account.holder(1).transaction(db, async (transaction) => {
+    async function work(transaction) {
       await withdraw(undefined, account.id, 10)
       await Entry.findOrCreate({ where: { owner: account.id } })
       await db.transaction({ transaction }, () => withdraw(undefined, account.id, 10))
       transaction.afterCommit(() => db.query(account.note))
       background = ended.promise.then(() => db.query(account.entry))
-    })
+    }
+    await storage.run(new Map(), () => account.holder(1).transaction(db, work))
     ended.resolve()
     await background
 
