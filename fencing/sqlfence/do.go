@@ -20,7 +20,8 @@ import (
 //
 // fn must read and write through tx only, and must neither commit nor roll back. In MySQL
 // it must not run statements that commit implicitly, such as CREATE TABLE. fn runs at
-// most once. A nested Do with the same guard would deadlock.
+// most once. A nested Do with the same guard would deadlock. Do waits for a statement that another
+// goroutine is running in tx, and later ones fail.
 //
 // Each commit counts as progress for every lock of ctx, even if fn only read. Individual statements
 // do not count, so call [fencing.Progress] in a transaction that takes longer than a lock's MaxSilence.
@@ -45,10 +46,12 @@ import (
 //     holder, can read or write.
 //   - The transaction ended while fn ran, so some of fn's writes may have been committed, even
 //     without the fence; only [Fence.Protect] refuses such writes. The error wraps fn's error. If
-//     fn returns a deadlock error, the outcome is not uncertain: call Do again.
+//     fn returns a deadlock error, the outcome is not uncertain: call Do again. Nor is it in SQLite,
+//     or if fn has called tx.Rollback and the next pass of the fence confirms that.
 //
 // If fn commits, Do may be unable to detect it, because ctx has ended, the connection is broken, or
-// PostgreSQL has aborted the next transaction. Do then fails with that error. In MySQL, Do succeeds
+// PostgreSQL has aborted the next transaction. Do then fails with that error. If fn calls tx.Commit
+// when the transaction has already been rolled back, Do takes that for tx.Rollback. In MySQL, Do succeeds
 // after a commit by fn if nobody has passed the fence since, because nothing was lost.
 func (f *Fence) Do(ctx context.Context, db DB, guard string, fn func(tx *sql.Tx) error) error {
 	return f.DoAll(ctx, db, []string{guard}, fn)
@@ -75,15 +78,31 @@ func (f *Fence) do(ctx context.Context, db pool, guards []string, fn func(driver
 	if err != nil {
 		return err
 	}
-	err = f.run(ctx, tx, seqs, fn)
+	var failure error // of fn itself
+	err = f.run(ctx, tx, seqs, func(tx driverTx) error {
+		failure = fn(tx)
+		return failure
+	})
 	if err == nil {
 		fencing.Progress(ctx)
+		return nil
 	}
-	if err == nil || errors.Is(err, fencing.ErrUncertain) {
+	if errors.Is(err, fencing.ErrUncertain) && !tx.sealed {
 		return err
 	}
 
-	if refusal := f.raise(ctx, db, seqs); errors.Is(refusal, errCrossed) || errors.Is(refusal, errLost) {
+	// Only a rollback lets the next pass get the same receipts. In SQLite, the hook has refused any commit.
+	receipts, refusal := f.raise(ctx, db, seqs)
+	if tx.sealed {
+		if !slices.Equal(receipts, tx.receipts) && tx.dialect != SQLite {
+			return err
+		}
+		err = errRolledBack
+		if failure != nil {
+			err = fmt.Errorf("%w: %w", errRolledBack, failure)
+		}
+	}
+	if errors.Is(refusal, errCrossed) || errors.Is(refusal, errLost) {
 		// The caller must not act on fn's error, which may be based on outdated reads.
 		return fmt.Errorf("%w (the transaction had failed with: %v)", refusal, err)
 	}
@@ -96,16 +115,16 @@ const raiseTimeout = 3 * time.Second
 
 // raise passes the fences in a transaction that does nothing else. It is called after a rollback, which undoes the pass although the
 // holder may still act on what it read. Receipts are not enough, because the holder's next transaction may run in another process.
-func (f *Fence) raise(ctx context.Context, db pool, seqs []fencing.Sequencer) error {
+func (f *Fence) raise(ctx context.Context, db pool, seqs []fencing.Sequencer) (receipts []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, raiseTimeout)
 	defer cancel()
 
 	tx, err := f.begin(ctx, db, seqs, false)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer tx.close()
-	return tx.commit()
+	return tx.receipts, tx.commit()
 }
 
 // run runs fn in tx, and ends tx.
@@ -135,6 +154,8 @@ func (f *Fence) run(ctx context.Context, tx *transaction, seqs []fencing.Sequenc
 
 var errEndedEarly = fmt.Errorf("%w: the transaction ended before the function behind the fence returned; "+
 	"the function must not commit, roll back or ignore errors", fencing.ErrUncertain)
+
+var errRolledBack = errors.New("the transaction was rolled back before the function behind the fence returned, so nothing was written")
 
 // sequencers returns the sequencer of each guard, in the order of the guards' names.
 func sequencers(ctx context.Context, guards []string) ([]fencing.Sequencer, error) {
@@ -217,6 +238,7 @@ func (f *Fence) tryBegin(ctx context.Context, db pool, seqs []fencing.Sequencer,
 	}
 
 	remembered.add(seqs, receipts)
+	tx.receipts = receipts
 	tx.onCommit = func() { remembered.addCommitted(seqs, receipts) }
 	if entering {
 		tx.entered = seqs
@@ -225,14 +247,16 @@ func (f *Fence) tryBegin(ctx context.Context, db pool, seqs []fencing.Sequencer,
 }
 
 // leave closes the protected tables again, and fails if the transaction that entered has ended.
-func (f *Fence) leave(ctx context.Context, tx querier, seqs []fencing.Sequencer) error {
+func (f *Fence) leave(ctx context.Context, tx *transaction, seqs []fencing.Sequencer) error {
 	for _, seq := range seqs {
 		err := f.callLeave(ctx, tx, seq)
 		if err == nil {
 			continue
 		}
 		// database/sql also ends the transaction when ctx ends.
-		if code, _ := parseRefusal(err); code == codeEnded || (errors.Is(err, sql.ErrTxDone) && ctx.Err() == nil) {
+		closedByFn := errors.Is(err, errEndedEarly) || (errors.Is(err, sql.ErrTxDone) && ctx.Err() == nil)
+		if code, _ := parseRefusal(err); code == codeEnded || closedByFn {
+			tx.sealed = closedByFn || tx.dialect == SQLite
 			err = errEndedEarly
 		}
 		return fmt.Errorf("leave the fence of %q: %w", seq.Lock, err)

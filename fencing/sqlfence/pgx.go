@@ -39,6 +39,8 @@ type PgxPool[Tx, Options, Tag any, Row interface{ Scan(dest ...any) error }] int
 //
 // Unlike database/sql, pgx does not roll back in the background. If ctx ends, the transaction stays open until
 // fn returns or the next holder evicts it, but it is not committed.
+//
+// A pgx.Tx is not safe for concurrent use, so fn must wait for any goroutine to which it hands tx.
 func DoPgx[Tx PgxTx[Tag, Row], Options, Tag any, Row interface{ Scan(dest ...any) error }](
 	ctx context.Context, f *Fence, db PgxPool[Tx, Options, Tag, Row], guard string, fn func(tx Tx) error,
 ) error {

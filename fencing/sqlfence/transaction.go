@@ -42,6 +42,8 @@ type transaction struct {
 	dialect Dialect
 	conn    *sql.Conn // nil in PostgreSQL
 
+	receipts  []string            // of the passes with which it began
+	sealed    bool                // it has ended while fn ran, and the library or SQLite's hook has refused all later writes
 	over      bool                // the server has said that it committed or rolled back
 	entered   []fencing.Sequencer // the fences that were entered, until Do has committed
 	onCommit  func()              // called once the server has confirmed the commit

@@ -42,8 +42,8 @@ func TestNothingLastsAfterTheEndOfTheTransaction(t *testing.T) {
 				return nil
 			})
 
-			// PostgreSQL keeps a failed transaction open, so it is certain that nothing was committed.
-			if want := c.dialect != sqlfence.PostgreSQL; err == nil || errors.Is(err, fencing.ErrUncertain) != want {
+			// PostgreSQL keeps a failed transaction open, and SQLite's hook refuses commits, so it is certain that nothing was written.
+			if want := c.dialect == sqlfence.MySQL; err == nil || errors.Is(err, fencing.ErrUncertain) != want {
 				t.Errorf("got %v, want an error; ErrUncertain: %v", err, want)
 			}
 			if got := db.count(t); got != "1" {
@@ -164,6 +164,31 @@ func TestFnCommits(t *testing.T) {
 			}
 		})
 	}
+}
+
+// fn rolls back, and the fence's next pass confirms that, unless another holder has come first.
+func TestFnRollsBack(t *testing.T) {
+	failure := errors.New("failure")
+	eachServer(t, func(t *testing.T, db *database) {
+		f := db.fence(t, sqlfence.Config{})
+		err := f.Do(asHolder(t, 33), db, guard, func(tx *sql.Tx) error {
+			require.NoError(t, errors.Join(insert(db, "a")(tx), tx.Rollback()))
+			return failure
+		})
+		if !errors.Is(err, failure) || errors.Is(err, fencing.ErrUncertain) || db.count(t) != "0" {
+			t.Errorf("got %v and %s records, want fn's error, not ErrUncertain, and none", err, db.count(t))
+		}
+		if err := f.Do(asHolder(t, 32), db, guard, execAll()); !errors.Is(err, fencing.ErrStale) {
+			t.Errorf("an older holder: got %v, want ErrStale", err)
+		}
+
+		err = f.Do(asHolder(t, 34), db, guard, func(tx *sql.Tx) error {
+			return errors.Join(tx.Rollback(), f.Do(asHolder(t, 35), db, guard, execAll()))
+		})
+		if !errors.Is(err, fencing.ErrUncertain) {
+			t.Errorf("after a newer holder: got %v, want ErrUncertain", err)
+		}
+	})
 }
 
 // On a caller's own connection, the late rollback of a canceled transaction could undo a write that Do acknowledges.
