@@ -142,14 +142,16 @@ func (f *Fence) run(ctx context.Context, tx *transaction, seqs []fencing.Sequenc
 		return err
 	}
 
-	err = f.leave(ctx, tx, seqs)
-	if end := ended(ctx); end != nil && !errors.Is(err, errEndedEarly) {
-		return fmt.Errorf("rolled back before the commit: %w", end)
-	}
-	if err != nil {
-		return err
-	}
-	return tx.commit()
+	return tx.exclusively(ctx, func() error {
+		err = f.leave(ctx, tx, seqs)
+		if end := ended(ctx); end != nil && !errors.Is(err, errEndedEarly) {
+			return fmt.Errorf("rolled back before the commit: %w", end)
+		}
+		if err != nil {
+			return err
+		}
+		return tx.commit()
+	})
 }
 
 var errEndedEarly = fmt.Errorf("%w: the transaction ended before the function behind the fence returned; "+

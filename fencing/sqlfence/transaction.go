@@ -174,6 +174,63 @@ func (t *transaction) hook(allow func() bool) error {
 	})
 }
 
+// exclusively runs the last steps of the transaction, so that no statement of another goroutine can come between them.
+// Such a statement could end the transaction, as in a deadlock, and MySQL would still acknowledge the commit.
+// PostgreSQL and SQLite need none of this, because they refuse that commit.
+//
+// A *sql.Tx cannot be held across two calls, so the steps run on the driver's connection. The rollback that
+// follows closes the *sql.Tx, and undoes any statement that has been waiting for the connection.
+func (t *transaction) exclusively(ctx context.Context, steps func() error) error {
+	if t.dialect != MySQL {
+		return steps()
+	}
+
+	var err error
+	shared := t.driverTx
+	closed := t.conn.Raw(func(conn any) error {
+		t.driverTx = rawTx{shared, conn}
+		defer func() { t.driverTx = shared }()
+		err = steps()
+		return nil // on driver.ErrBadConn, Raw would wait for the *sql.Tx to end
+	})
+	if closed != nil {
+		return steps() // reports why the transaction has ended
+	}
+
+	rollback := shared.Rollback()
+	t.over = rollback == nil
+	if errors.Is(rollback, sql.ErrTxDone) && ctx.Err() == nil {
+		t.sealed = true
+		return errEndedEarly
+	}
+	return err
+}
+
+// rawTx sends statements and the commit straight to a driver's connection, inside [sql.Conn.Raw].
+type rawTx struct {
+	driverTx // must not be used before Raw has returned
+	conn     any
+}
+
+func (t rawTx) exec(ctx context.Context, statement string, args ...any) error {
+	if err := ctx.Err(); err != nil {
+		return err // database/sql may have rolled back already
+	}
+	conn, ok := t.conn.(driver.ExecerContext)
+	if !ok {
+		return unsupported(fmt.Sprintf("the driver's %T lacks the method ExecContext", t.conn))
+	}
+
+	values := make([]driver.NamedValue, len(args))
+	for i, arg := range args {
+		values[i] = driver.NamedValue{Ordinal: i + 1, Value: arg}
+	}
+	_, err := conn.ExecContext(ctx, statement, values)
+	return err
+}
+
+func (t rawTx) Commit() error { return t.exec(context.Background(), "COMMIT") }
+
 func (t *transaction) commit() error {
 	t.mayCommit.Store(true)
 	if err := commit(t.driverTx); err != nil {
