@@ -3,13 +3,16 @@
 The search starts at the variables of a coroutine or a frame, and goes breadth first. It
 follows every item of a container, but only those attributes and globals whose names
 occur in code that it has met. So a task that runs ``self.notify()`` does not have
-``self.db``, unless ``notify``, or something that it calls, mentions ``db``.
+``self.db``, unless ``notify``, or something that it calls, mentions ``db``. The keys of a
+dictionary in an attribute, such as a request's state, count as attributes too. Names in
+other installed packages open neither globals nor the attributes of the program's own
+objects, because an HTTP client's ``connection`` is not the program's.
 
 It reads no code of the standard library, which leads to everything, or of a database
 library, whose pools know all their connections. An object of the latter, such as a
 cursor, counts if it refers to the connection directly.
 
-It misses a connection that is found by a computed name, is handed over later, or is
+It misses a connection that is found by a computed name or key, is handed over later, or is
 further away than MAX_OBJECTS. It changes nothing, and evaluates no ordinary property.
 """
 
@@ -66,6 +69,11 @@ def names(code: CodeType) -> frozenset[str]:
     return own.union(*map(names, inner))
 
 
+@functools.lru_cache(maxsize=1024)
+def _keys(code: CodeType) -> frozenset[str]:
+    return frozenset(each for each in code.co_consts if type(each) is str)
+
+
 def _attributes(value: object) -> dict[str, Any] | None:
     # A lazy proxy would load its object in its own __getattribute__.
     with contextlib.suppress(Exception):
@@ -74,35 +82,52 @@ def _attributes(value: object) -> dict[str, Any] | None:
 
 
 class _Search:
-    def __init__(self, targets: Iterable[object]) -> None:
+    def __init__(self, targets: Iterable[object], home: object) -> None:
+        self._home = _package(home)
         self._targets = {id(each): each for each in targets}
         self._seen: dict[int, object] = {}  # it keeps the objects, and so their IDs
         self._queue = collections.deque[object]()
-        self._mentioned = set(_IMPLICIT)
-        self._unmentioned = collections.defaultdict[str, list[object]](list)
+        self._keyed: set[int] = set()  # the IDs of attributes' values
+
+        # The second part of a key says whether the program's own code must mention it.
+        self._mentioned: set[tuple[str, bool]] = set()
+        self._unmentioned = collections.defaultdict[tuple[str, bool], list[object]](
+            list
+        )
+        self._mention(_IMPLICIT, own=True)
+
+    def _is_own(self, module: object) -> bool:
+        """Report whether a module is the program's, and not another installed package."""
+        attributes = _attributes(sys.modules.get(str(module))) or {}
+        installed = "-packages" in str(attributes.get("__file__"))
+        return not installed or _package(module) == self._home
 
     def add(self, values: Iterable[object]) -> None:
-        # What the garbage collector does not track refers to nothing of interest.
-        for value in itertools.islice(filter(gc.is_tracked, values), MAX_OBJECTS):
-            if id(value) not in self._seen:
+        for value in itertools.islice(values, MAX_OBJECTS):
+            # What the garbage collector does not track refers to nothing of interest.
+            if gc.is_tracked(value) and id(value) not in self._seen:
                 self._seen[id(value)] = value
                 self._queue.append(value)
 
-    def add_code(self, code: CodeType, module: Mapping[str, object]) -> None:
-        if is_standard(module.get("__name__")) or is_library(module.get("__name__")):
-            return
+    def add_code(self, code: CodeType, variables: Mapping[str, object]) -> None:
+        module = variables.get("__name__")
+        if not is_standard(module) and not is_library(module):
+            if own := self._is_own(module):
+                self.add(variables.get(name) for name in names(code))
+            self._mention(names(code) | _keys(code), own)
 
-        self.add(module.get(name) for name in names(code))
-        for name in names(code) - self._mentioned:
-            self._mentioned.add(name)
-            self.add(self._unmentioned.pop(name, ()))
+    def _mention(self, mentioned: Iterable[str], own: bool) -> None:
+        for key in itertools.product(mentioned, {False, own}):
+            self._mentioned.add(key)
+            self.add(self._unmentioned.pop(key, ()))
 
-    def _add_attributes(self, attributes: Mapping[str, object]) -> None:
-        for name, value in attributes.items():
-            if name in self._mentioned:
+    def _add_attributes(self, attributes: Mapping[Any, object], own: bool) -> None:
+        for name, value in itertools.islice(attributes.items(), MAX_OBJECTS):
+            self._keyed.add(id(value))
+            if type(name) is not str or (name, own) in self._mentioned:
                 self.add([value])
             else:
-                self._unmentioned[name].append(value)
+                self._unmentioned[name, own].append(value)
 
     def run(self) -> bool:
         for _ in range(MAX_OBJECTS):
@@ -122,7 +147,7 @@ class _Search:
             pass
         elif issubclass(kind, type):
             if not is_standard(value.__module__) and not is_library(value.__module__):
-                self._add_attributes(vars(value).copy())
+                self._add_attributes(vars(value).copy(), self._is_own(value.__module__))
                 self.add(value.__bases__)
         elif kind is FunctionType:
             self.add_code(value.__code__, value.__globals__)
@@ -135,24 +160,28 @@ class _Search:
         elif is_library(kind.__module__):
             parts = [*gc.get_referents(value), *(_attributes(value) or {}).values()]
             return any(id(part) in self._targets for part in parts)
+        elif kind is dict and id(value) in self._keyed:
+            self._add_attributes(value.copy(), own=False)
         elif issubclass(kind, _CONTAINERS) or (found := _attributes(value)) is None:
             self.add(gc.get_referents(value))
         else:
-            self._add_attributes(found)
+            self._add_attributes(found, self._is_own(kind.__module__))
             self.add([kind])
         return False
 
 
-def from_task(task: asyncio.Task[Any], targets: Iterable[object]) -> bool:
-    """Report whether a task that is not running has one of the targets."""
-    search = _Search(targets)
+def from_task(task: asyncio.Task[Any], targets: Iterable[object], home: object) -> bool:
+    """Report whether a task has one of the targets. home names the block's module."""
+    search = _Search(targets, home)
     search.add([task.get_coro()])
     return search.run()
 
 
-def from_frames(frames: Iterable[FrameType], targets: Iterable[object]) -> bool:
+def from_frames(
+    frames: Iterable[FrameType], targets: Iterable[object], home: object
+) -> bool:
     """Report whether the frames of a thread have one of the targets."""
-    search = _Search(targets)
+    search = _Search(targets, home)
     for frame in frames:
         search.add_code(frame.f_code, frame.f_globals)
         search.add(list(frame.f_locals.values()))

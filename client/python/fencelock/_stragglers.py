@@ -115,7 +115,9 @@ class Stragglers:
         # Whether a task, or the first frame of a thread, has the connection.
         self._verdicts: dict[object, bool] = {}
 
-        self._names = _names(_block_frames())
+        frames = list(_block_frames())
+        self._home = _module(frames[-1]) if frames else None
+        self._names = _names(frames)
         self._uses_threads = not self._names.isdisjoint(_STARTING)
         if self._uses_threads:
             self._verdicts = {stack[0]: False for stack in _threads()}
@@ -165,7 +167,7 @@ class Stragglers:
         for task in list(self._tasks):
             if task is not current and not task.done():
                 if task not in self._verdicts:
-                    self._verdicts[task] = _reach.from_task(task, handles)
+                    self._verdicts[task] = _reach.from_task(task, handles, self._home)
                 if self._verdicts[task]:
                     found.append(getattr(task.get_coro(), "__name__", task.get_name()))
 
@@ -173,7 +175,9 @@ class Stragglers:
             first = stack[0]
             if first.f_code.co_name in self._names:
                 if first not in self._verdicts:
-                    self._verdicts[first] = _reach.from_frames(stack, handles)
+                    self._verdicts[first] = _reach.from_frames(
+                        stack, handles, self._home
+                    )
                 if self._verdicts[first]:
                     found.append(first.f_code.co_name)
 

@@ -11,6 +11,8 @@ import threading
 import types
 
 import asyncpg
+import fastapi
+import httpx
 import pytest
 import rig
 import sqlalchemy.ext.asyncio
@@ -271,6 +273,10 @@ class Service:
         return DB
 
 
+def request():
+    return fastapi.Request({"type": "http", "state": {"db": DB}, "route": with_global})
+
+
 def with_global():
     DB.execute("")
 
@@ -282,9 +288,9 @@ def reaches(use, argument):
 
     async def main():
         task = asyncio.create_task(work(use, argument))
-        before = _reach.from_task(task, [DB])
+        before = _reach.from_task(task, [DB], __name__)
         await asyncio.sleep(0)
-        assert _reach.from_task(task, [DB]) == before
+        assert _reach.from_task(task, [DB], __name__) == before
         return before
 
     return asyncio.run(main())
@@ -303,6 +309,8 @@ def reaches(use, argument):
         (lambda _: Service.shared(), None),
         (lambda service: service.charge(), Service(DB)),
         (lambda state: state.db, types.SimpleNamespace(db=DB)),
+        (lambda request: request.state.db, request()),
+        (lambda service: service.db["main"], Service({"main": DB})),
     ],
 )
 def test_within_reach(use, argument):
@@ -316,6 +324,8 @@ def test_within_reach(use, argument):
         (lambda _: SETTINGS.address, None),
         (lambda service: service.notify(), Service(DB)),
         (lambda service: service.charge(), Service(None)),
+        (lambda request: request.state.user, request()),
+        (lambda _: httpx.post, types.SimpleNamespace(request=DB, close=DB, url=DB)),
         (print, [[] for _ in range(10 * _reach.MAX_OBJECTS)]),
     ],
 )
