@@ -149,8 +149,8 @@ def transaction(
     the database to which that model is written. The block gets db, or with Django the
     connection that was selected.
 
-    That object stays usable after the block, so a task that outlives the block can write
-    in a later transaction. Use asyncio.TaskGroup rather than asyncio.gather.
+    If the block leaves a task or a thread running with db, the call waits for it before
+    it commits or rolls back. After a second, it closes db and fails.
 
     A session's objects expire. An AsyncSession cannot load their attributes on access,
     so read them again inside the block. In any session, repeat a query that has loader
