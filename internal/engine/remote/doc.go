@@ -66,6 +66,18 @@
 // claim before it is sent. A renewal that finds the announcement rewrites the claim, so an abandoned move cannot undo a
 // later renewal. This costs each move a second commit, but lets ordinary renewals do without one.
 //
+// # The order of renewals
+//
+// That orders the transactions of calls that have begun. But a request over HTTP can be delayed before its call begins, and
+// it then looks like a new one. So callers number their renewals, and the claim stores the highest number:
+//
+//   - A higher number is stored with the move, or by a rewrite if the TTL stays. No earlier renewal can be applied after that.
+//   - The stored number is a retry. It renews the hold, but cannot change the TTL again.
+//   - A lower number is refused.
+//   - A relayed renewal without a number cannot shorten the TTL, and once a number is stored, it cannot change the TTL at all.
+//
+// A caller in this process needs no number, and leaves the stored one alone.
+//
 // # Goroutines
 //
 // The package starts none of its own. Every call runs within [core.Core.WhileOpen]. The leases of waiting holds are

@@ -59,15 +59,22 @@ func ParseID(text string) (id ID, err error) {
 // A full store or an overloaded cluster refuses to change the TTL. Renew then renews the hold with its current TTL, and
 // returns an error. Under overload, the error is ErrUnavailable, and the Hold is returned too, with its TTL.
 func Renew(ctx context.Context, c *core.Core, id ID, ttl time.Duration) (Hold, error) {
+	return RenewInOrder(ctx, c, id, RenewRequest{TTL: ttl})
+}
+
+// RenewInOrder is like [Renew], for a request that may arrive after a later one. After [ErrUnnumbered] or
+// [ErrSuperseded], the hold has the TTL that it had before.
+func RenewInOrder(ctx context.Context, c *core.Core, id ID, r RenewRequest) (Hold, error) {
+	ttl := r.TTL
 	if err := cmp.Or(id.check(), checkTTL(cmp.Or(ttl, lease.MinTTL))); err != nil {
 		return Hold{}, err
 	}
 
 	return core.WhileOpen(ctx, c, func(ctx context.Context) (Hold, error) {
-		granted, err := renewHold(ctx, c, id, ttl)
+		granted, err := renewHold(ctx, c, id, r)
 		refused := errors.Is(err, conn.ErrOverloaded)
-		if refused { // this also cancels an earlier change of the TTL that is still on its way
-			granted, err = renewHold(ctx, c, id, 0)
+		if refused { // this also cancels earlier changes of the TTL that are still on their way, but leaves the number for a retry
+			granted, err = renewHold(ctx, c, id, RenewRequest{Number: max(r.Number-1, 0)})
 		}
 
 		switch {

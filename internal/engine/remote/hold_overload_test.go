@@ -59,6 +59,26 @@ func TestRenewKeepsItsTTLUnderOverload(t *testing.T) {
 	wantTTL(t, c, held.ID, time.Minute)
 }
 
+// A renewal that was refused under overload shuts out the earlier numbers, and can be retried with its own.
+func TestNumberOutlastsOverload(t *testing.T) {
+	t.Parallel()
+	cluster := startMember(t)
+	overloaded := core.Of(newFaultyClient(t, new(grpcfault.Injector), cluster, shedLeases(func() bool { return true })))
+	c := core.Of(newClient(t, cluster, "holder"))
+	held := require.Must(remote.Acquire(bounded(t), c, remote.Request{Name: "orders", TTL: time.Minute}))(t)
+
+	second := remote.RenewRequest{TTL: time.Hour, Number: 2, Relayed: true}
+	_, err := remote.RenewInOrder(bounded(t), overloaded, held.ID, second)
+	wantError(t, "the second renewal", err, client.ErrUnavailable)
+
+	_, err = remote.RenewInOrder(bounded(t), c, held.ID, remote.RenewRequest{TTL: 5 * time.Second, Number: 1, Relayed: true})
+	wantError(t, "the first renewal, arriving late", err, remote.ErrSuperseded)
+
+	if got, err := remote.RenewInOrder(bounded(t), c, held.ID, second); err != nil || got.TTL != time.Hour {
+		t.Errorf("the retry: got %v, %v; want 1h", got.TTL, err)
+	}
+}
+
 // A hold that has been granted keeps the lock while it waits for its full TTL. If its caller gives up first, no claim is left.
 func TestAcquireWaitsForItsTTLUnderOverload(t *testing.T) {
 	t.Parallel()

@@ -61,6 +61,49 @@ func TestMoveLandsLate(t *testing.T) {
 	}
 }
 
+// A renewal is held up after it has checked its order. Meanwhile a later one is answered, and a third announces a move. The
+// first must not take that announcement for its own.
+func TestOvertakenRenewalDoesNotMove(t *testing.T) {
+	t.Parallel()
+	cluster := startMember(t)
+	other := core.Of(newClient(t, cluster, "other"))
+
+	for name, c := range map[string]struct {
+		early, later remote.RenewRequest
+		want         error
+	}{
+		"numbered": {
+			remote.RenewRequest{TTL: 30 * time.Second, Number: 1}, remote.RenewRequest{TTL: time.Minute, Number: 2}, remote.ErrSuperseded,
+		},
+		"unnumbered": {remote.RenewRequest{TTL: time.Hour, Relayed: true}, remote.RenewRequest{TTL: 2 * time.Hour}, remote.ErrUnnumbered},
+	} {
+		held := require.Must(remote.Acquire(bounded(t), other, remote.Request{Name: name, TTL: time.Minute}))(t)
+
+		var slow, abandoned grpcfault.Injector
+		third, giveUp := context.WithCancel(bounded(t))
+		abandoned.Set(grpcfault.All, attaches, func(grpcfault.Request) error {
+			giveUp()
+			return context.Canceled
+		})
+		thirdClient := core.Of(newFaultyClient(t, &abandoned, cluster))
+		slow.Set(1, grpcfault.Writes, grpcfault.Before(func(grpcfault.Request) {
+			if _, err := remote.RenewInOrder(bounded(t), other, held.ID, c.later); err != nil {
+				t.Errorf("%s: the later renewal: %v", name, err)
+			}
+			_, _ = remote.Renew(third, thirdClient, held.ID, 3*time.Hour)
+		}))
+
+		first := core.Of(newFaultyClient(t, &slow, cluster))
+		first.Conn.SetHedging(false)
+		_, err := remote.RenewInOrder(bounded(t), first, held.ID, c.early)
+		giveUp()
+		wantError(t, name, err, c.want)
+		if got := require.Must(remote.Renew(bounded(t), other, held.ID, 0))(t).TTL; got != c.later.TTL {
+			t.Errorf("%s: got a TTL of %v, want %v", name, got, c.later.TTL)
+		}
+	}
+}
+
 // Renewals with different TTLs at the same time all succeed, and none revokes the lease that
 // another has moved the claim to.
 func TestConcurrentRenewals(t *testing.T) {

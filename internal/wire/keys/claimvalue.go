@@ -52,7 +52,7 @@ func PurposeIn(labels map[string]string) Purpose {
 // can renew or release it. A claim without a kind shares its session with others.
 const KindHold = "hold"
 
-// ClaimValue is the value of a claim's key, stored as JSON. Except for Moving, Tentative and User,
+// ClaimValue is the value of a claim's key, stored as JSON. Except for Moving, Renewal, Tentative and User,
 // it is written once, with the claim, and never changed.
 type ClaimValue struct {
 	Claimant
@@ -68,6 +68,9 @@ type ClaimValue struct {
 
 	// Moving announces that a renewal is about to move a hold to another lease.
 	Moving bool `json:"moving,omitempty"`
+
+	// Renewal is the highest number that a renewal of a hold has carried, or 0.
+	Renewal int64 `json:"renewal,omitempty"`
 
 	// Request is the number of the request that put the claim, in a remote session. For a hold, it is 0.
 	Request int64 `json:"request,omitempty"`
