@@ -22,6 +22,7 @@ require (
 	github.com/redis/go-redis/v9 v9.17.2
 	github.com/redis/rueidis v1.0.69
 	github.com/rogpeppe/go-internal v1.16.0
+	github.com/santhosh-tekuri/jsonschema/v6 v6.0.3
 	github.com/sourcegraph/conc v0.3.1-0.20240121214520-5f936abd7ae8
 	github.com/spf13/cobra v1.10.2
 	github.com/spf13/pflag v1.0.10

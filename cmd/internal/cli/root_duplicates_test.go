@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"net/http"
 	"net/http/httptest"
 	"path"
 	"slices"
@@ -211,16 +212,22 @@ func (d duplicated) Run(args ...string) string {
 // http sends "METHOD /path" to the HTTP API, and returns the sequencer in the response.
 func (d duplicated) http(status int, request, sequencer, body string) string {
 	d.Helper()
+	return d.httpWithHeader(status, request, http.Header{"Fencing-Token": {sequencer}}, body).Get("Fencing-Token")
+}
+
+// httpWithHeader is like http, but takes and returns whole headers.
+func (d duplicated) httpWithHeader(status int, request string, header http.Header, body string) http.Header {
+	d.Helper()
 	method, target, _ := strings.Cut(request, " ")
 	r := httptest.NewRequestWithContext(d.ctx, method, "http://localhost"+target, strings.NewReader(body))
 	w := httptest.NewRecorder()
-	r.Header.Set("Fencing-Token", sequencer)
+	r.Header = header
 	d.api.ServeHTTP(w, r)
 
 	if w.Code != status {
 		d.Fatalf("%s: got %d, want %d: %s", request, w.Code, status, w.Body)
 	}
-	return w.Header().Get("Fencing-Token")
+	return w.Header()
 }
 
 // breakClaim breaks a claim. If a proxy's duplicate overtakes the request, Break finds its own record.
@@ -295,11 +302,14 @@ func duplicateHTTP(d duplicated) {
 	d.http(204, "DELETE /v1/locks/a?session=hold-three", "", "")
 	d.http(204, "DELETE /v1/locks/a", seq, "")
 	seq = d.http(200, "POST /v1/locks/a?session=hold-two&ttl=50&wait=30", "", "")
-	d.http(200, "PUT /v1/locks/a?ttl=90", seq, "")
-	d.http(204, "PUT /v1/kv/a?key=k", seq, "1")
+	d.http(200, "PUT /v1/locks/a?ttl=120", seq, "")
+	header := http.Header{"Fencing-Token": {seq}, "Renewal-Number": {"1"}}
+	d.httpWithHeader(200, "PUT /v1/locks/a?ttl=90", header, "")
+	header["Fence-Revision"] = d.httpWithHeader(404, "GET /v1/kv/a?key=k", header, "").Values("Fence-Revision")
+	header["Fence-Revision"] = d.httpWithHeader(204, "PUT /v1/kv/a?key=k", header, "1").Values("Fence-Revision")
 	d.Want("kv/a/@/k=1 lock/a:90s")
 
-	d.http(204, "DELETE /v1/kv/a?key=k", seq, "")
+	d.httpWithHeader(204, "DELETE /v1/kv/a?key=k", header, "")
 	d.http(204, "DELETE /v1/locks/a", seq, "")
 	d.Want("")
 }

@@ -43,7 +43,7 @@ func TestForeignRequests(t *testing.T) {
 
 	for _, lock := range []string{"a%20b", "a%2Fb", "%C3%A9/%F0%9F%94%92", "100%25", "a+b", "a%3Fb=c", "...", strings.Repeat("a", 255)} {
 		held := a.take(lock, "ttl=60")
-		a.want(204, "PUT /v1/kv/"+lock+"?key=%00%2F", "v", held)
+		a.write(204, "PUT /v1/kv/"+lock+"?key=%00%2F", "v", held)
 		a.want(204, "DELETE /v1/locks/"+lock, "", held)
 	}
 	a.want(400, "POST /v1/locks/a?labels==x", "")
@@ -76,7 +76,7 @@ func TestInspectAndBreak(t *testing.T) {
 		t.Errorf("break: %s", r.body)
 	}
 	a.want(409, "POST /v1/break/a/1?token="+token, "")
-	a.want(409, "PUT /v1/kv/a/1?key=k", "late", held)
+	a.write(409, "PUT /v1/kv/a/1?key=k", "late", held)
 }
 
 // The server does not wait for callers that announce a body and do not send it.
@@ -135,7 +135,7 @@ func TestEvents(t *testing.T) {
 	want(`"kind":"progress"`)
 	held := a.take("a", "ttl=60")
 	want(`"kind":"acquired","lock":"a"`)
-	a.want(200, "PUT /v1/locks/a?ttl=1", "", held)
+	a.want(200, "PUT /v1/locks/a?ttl=1", "", held, numbered(1))
 	want(`"kind":"expired","lock":"a"`)
 
 	held = a.take("a", "ttl=60")
@@ -162,13 +162,12 @@ func TestOpenAPI(t *testing.T) {
 		t.Errorf("GET /openapi.yaml: %d %.200s", served.Code, served.Body)
 	}
 
-	const path = "../../../docs/reference/openapi.yaml"
 	if os.Getenv("UPDATE_OPENAPI") != "" {
-		if err := os.WriteFile(path, now, 0o644); err != nil {
+		if err := os.WriteFile(openAPIFile, now, 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if written, err := os.ReadFile(path); err != nil || string(written) != string(now) {
+	if written, err := os.ReadFile(openAPIFile); err != nil || string(written) != string(now) {
 		t.Errorf("docs/reference/openapi.yaml is not what the API says (%v); "+
 			"run: UPDATE_OPENAPI=1 go test -run OpenAPI ./cmd/internal/gateway", err)
 	}

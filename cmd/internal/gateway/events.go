@@ -38,6 +38,10 @@ func describeEvents(doc *huma.OpenAPI) {
 	op := doc.Paths["/v1/events"].Get
 	op.Description = eventsDescription
 	event := doc.Components.Schemas.Schema(reflect.TypeFor[history.Event](), true, "")
+	doc.Components.Schemas.SchemaFromRef(event.Ref).Properties["revision"] = &huma.Schema{ // huma ignores the option "string"
+		Type:        huma.TypeString,
+		Description: "The store's revision, in decimal. Several events may share one.",
+	}
 	op.Responses["200"].Content = map[string]*huma.MediaType{"text/event-stream": {Schema: event}}
 }
 

@@ -159,7 +159,7 @@ func TestPagesOfRecords(t *testing.T) {
 	a := startAPIInMember(t, startMember(t))
 	held := a.take("a", "ttl=60")
 	for _, key := range strings.Fields("j k1 k2 k3 k4 k5 k6 l") {
-		a.want(204, "PUT /v1/kv/a?key="+key, strings.Repeat("x", 1<<20-1), held)
+		a.write(204, "PUT /v1/kv/a?key="+key, strings.Repeat("x", 1<<20-1), held)
 	}
 
 	a.want(413, "GET /v1/records/a", "", held)

@@ -37,7 +37,7 @@ func TestLockOverHTTP(t *testing.T) {
 	if r := a.want(200, "PUT /v1/locks/accounts/42?ttl=7200", "", held); r.text("ttl") != "7200" {
 		t.Errorf("renewal: %s", r.body)
 	}
-	a.want(204, "PUT /v1/kv/accounts/42?key=k", "v", held)
+	a.write(204, "PUT /v1/kv/accounts/42?key=k", "v", held)
 
 	a.want(204, "DELETE /v1/locks/accounts/42", "", held)
 	a.want(409, "DELETE /v1/locks/accounts/42", "", held)
@@ -125,7 +125,7 @@ func TestDuplicateOfAReleasedHold(t *testing.T) {
 	ann.want(204, "DELETE "+lock, "", next)
 
 	ann.take("ann/a", query)
-	ann.want(409, "PUT /v1/kv/ann/a?key=k", "v", first)
+	ann.write(409, "PUT /v1/kv/ann/a?key=k", "v", first)
 	ann.take("ann/a", "wait=30")
 }
 
@@ -177,7 +177,7 @@ func TestSharedLocksAndSemaphores(t *testing.T) {
 	c := newClient(t, client.Config{Endpoints: cluster.Endpoints()})
 	awaitClaims(t, c, "a", 3)
 	a.want(423, "POST /v1/locks/a?shared=true", "") // an exclusive claim waits
-	a.want(400, "PUT /v1/kv/a?key=k", "v", first)
+	a.write(400, "PUT /v1/kv/a?key=k", "v", first)
 	a.want(200, "PUT /v1/locks/a?ttl=120", "", first)
 
 	a.want(204, "DELETE /v1/locks/a", "", first)
@@ -249,7 +249,7 @@ func TestRequestsThatRace(t *testing.T) {
 		held := "Fencing-Token: " + first.header.Get("Fencing-Token")
 		var renewals []<-chan reply
 		for ttl := range 4 {
-			renewals = append(renewals, a.sendAsync(t.Context(), fmt.Sprintf("PUT /v1/locks/a?ttl=%d", 60+ttl), held))
+			renewals = append(renewals, a.sendAsync(t.Context(), fmt.Sprintf("PUT /v1/locks/a?ttl=%d", 60+ttl), held, numbered(1+ttl)))
 		}
 		if i%2 == 0 {
 			awaitReply(t, renewals[0])
@@ -257,7 +257,7 @@ func TestRequestsThatRace(t *testing.T) {
 
 		b.want(204, "DELETE /v1/locks/a", "", held)
 		for _, renewal := range renewals[i%2^1:] {
-			if r := awaitReply(t, renewal); r.status != 200 && r.status != 409 {
+			if r := awaitReply(t, renewal); r.status != 200 && r.status != 409 && r.status != 412 {
 				t.Errorf("a renewal beside the release: %d %s", r.status, r.body)
 			}
 		}

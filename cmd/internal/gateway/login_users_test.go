@@ -72,7 +72,7 @@ func TestCallersActAsThemselves(t *testing.T) {
 	held := ann.take("ann/a", "ttl=60")
 	ann.want(423, "POST /v1/locks/ann/a?session=hold-x", "")
 	ann.want(423, "POST /v1/locks/ann/a?session=hold-y&ttl=3&wait=5", "") // its claim is renewed while it waits
-	ann.want(204, "PUT /v1/kv/ann/a?key=k", "v", held)
+	ann.write(204, "PUT /v1/kv/ann/a?key=k", "v", held)
 	ann.want(200, "POST /v1/runs/ann/a?tick="+monday, "", held)
 	nobody.want(401, "PUT /v1/runs/ann/a?outcome=failed", "", held)
 	ann.want(200, "PUT /v1/runs/ann/a?outcome=succeeded", "", held)
@@ -173,7 +173,7 @@ func TestBreakNamesItsCaller(t *testing.T) {
 	ann.want(200, "POST /v1/break/ann/a?reason=hangs&token="+token, "")
 
 	for _, request := range []string{"GET /v1/verify/ann/a", "PUT /v1/locks/ann/a", "PUT /v1/kv/ann/a?key=k"} {
-		r := ann.want(409, request, "", held)
+		r := ann.want(409, request, "", held, "Fence-Revision: 0")
 		if got := r.text("detail"); !strings.Contains(got, "broken by user ann (127.0.0.1:") || !strings.Contains(got, `"hangs"`) {
 			t.Errorf("%s: got %q, want the user, its address and the reason", request, got)
 		}

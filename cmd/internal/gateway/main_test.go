@@ -1,6 +1,7 @@
 package gateway_test
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -29,7 +30,7 @@ func startMember(t testing.TB) *clustertest.Cluster {
 // api is the HTTP API in front of some members.
 type api struct {
 	t              testing.TB
-	handler        *gateway.API
+	handler        checkedAPI
 	url            string
 	user, password string
 }
@@ -62,7 +63,8 @@ func startAPI(t testing.TB, cfg gateway.Config) api {
 	}
 	handler.SetHedging(len(cfg.Client.Endpoints) > 1)
 
-	server := httptest.NewServer(handler)
+	checked := checkResponses(t, handler)
+	server := httptest.NewServer(checked)
 	t.Cleanup(func() {
 		server.CloseClientConnections()
 		if err := handler.Close(); err != nil {
@@ -70,7 +72,7 @@ func startAPI(t testing.TB, cfg gateway.Config) api {
 		}
 		server.Close()
 	})
-	return api{t: t, handler: handler, url: server.URL}
+	return api{t: t, handler: checked, url: server.URL}
 }
 
 // reply is a response with its whole body.
@@ -140,6 +142,20 @@ func (a api) want(status int, what, body string, headers ...string) reply {
 func (a api) take(lock, query string) string {
 	a.t.Helper()
 	return "Fencing-Token: " + a.want(200, "POST /v1/locks/"+lock+"?"+query, "").header.Get("Fencing-Token")
+}
+
+func revisionIn(r reply) string { return "Fence-Revision: " + r.header.Get("Fence-Revision") }
+
+// write is like want for a write of a record, which it reads first to get the revision. If the read is refused, it sends 0.
+func (a api) write(status int, what, body, held string) reply {
+	a.t.Helper()
+	return a.want(status, what, body, held, a.revisionFor(what, held))
+}
+
+func (a api) revisionFor(write, held string) string {
+	a.t.Helper()
+	_, record, _ := strings.Cut(write, " ")
+	return "Fence-Revision: " + cmp.Or(a.send("GET "+record, "", held).header.Get("Fence-Revision"), "0")
 }
 
 // sendAsync sends a request that waits, in a goroutine.

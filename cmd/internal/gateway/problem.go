@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"reflect"
 	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -22,6 +23,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/job"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -35,21 +37,44 @@ const retryAdvice = "Retry the request, here or on another member"
 
 // problem is the response to a request that failed (RFC 9457).
 type problem struct {
-	Type   string `json:"type"`
+	Type   string `json:"type" required:"false" doc:"A URL whose fragment names the problem. Absent if the request could not be decoded."`
 	Title  string `json:"title"`
 	Status int    `json:"status"`
-	Detail string `json:"detail,omitempty"`
+	Detail string `json:"detail,omitempty" doc:"What went wrong, and what to do. The wording may change."`
 
-	Owner   string        `json:"owner,omitempty"`   // the holder's owner name
-	Token   fencing.Token `json:"token,omitempty"`   // the token of the current or the superseded holder
-	Ahead   int           `json:"ahead,omitempty"`   // the number of claims ahead of the caller's
-	Guard   string        `json:"guard,omitempty"`   // the lock whose records were refused
-	Highest fencing.Token `json:"highest,omitempty"` // the highest token that the guard has seen
-	Run     *diagnose.Run `json:"run,omitempty"`     // the run that causes a tick to be skipped
+	Owner   string        `json:"owner,omitempty" doc:"The owner of the claim that holds the lock."`
+	Token   fencing.Token `json:"token,omitempty" doc:"The token of the current or the superseded holder."`
+	Ahead   int           `json:"ahead,omitempty" doc:"The number of claims ahead of the caller's."`
+	Guard   string        `json:"guard,omitempty" doc:"The lock whose records were refused."`
+	Highest fencing.Token `json:"highest,omitempty" doc:"The highest token that the guard has seen."`
+	Run     *diagnose.Run `json:"run,omitempty" doc:"The run that causes a tick to be skipped."`
 
-	Break *keys.BreakValue `json:"break,omitempty"` // who broke the caller's claim, and why
+	Break *keys.BreakValue `json:"break,omitempty" doc:"Who broke the caller's claim, and why."`
+
+	// Errors is set only in huma's own responses, which share this type's schema.
+	Errors []*huma.ErrorDetail `json:"errors,omitempty" doc:"The parameters that are not valid."`
 
 	header http.Header
+}
+
+// describeProblems replaces huma's schema for errors, which has none of our fields.
+func describeProblems(doc *huma.OpenAPI) {
+	schemas := doc.Components.Schemas
+	delete(schemas.Map(), "ErrorModel")
+	schema := schemas.Schema(reflect.TypeFor[problem](), true, "")
+
+	for _, item := range doc.Paths {
+		for _, op := range []*huma.Operation{item.Get, item.Post, item.Put, item.Delete} {
+			if op == nil {
+				continue
+			}
+			for _, response := range op.Responses {
+				if content := response.Content[contentType]; content != nil {
+					content.Schema = schema
+				}
+			}
+		}
+	}
 }
 
 func newProblem(status int, name, detail string) *problem {
@@ -149,6 +174,12 @@ func problemOf(err error) *problem {
 		return newProblem(http.StatusPreconditionFailed, "moved",
 			"the records have changed since this Fence-Revision, so the request was not applied. "+
 				"If it is a retry, an earlier attempt may have been applied: read before you write again")
+	case errors.Is(err, remote.ErrUnnumbered):
+		return newProblem(http.StatusPreconditionRequired, "missing",
+			err.Error()+", so that a late duplicate cannot undo a later renewal: send it in the header Renewal-Number")
+	case errors.Is(err, remote.ErrSuperseded):
+		return newProblem(http.StatusPreconditionFailed, "superseded",
+			err.Error()+". Unless this is a late duplicate, send a higher Renewal-Number")
 	case errors.Is(err, client.ErrTwoClusters), errors.Is(err, conn.ErrOldEtcd):
 		return unavailable(err.Error())
 	case errors.Is(err, client.ErrWrongPermits):

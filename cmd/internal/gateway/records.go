@@ -4,10 +4,18 @@ import (
 	"context"
 	"encoding/hex"
 	"net/http"
+	"slices"
 	"strconv"
+
+	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 )
+
+const writeDescription = "The request is applied only if nothing has been written under the lock since its Fence-Revision, " +
+	"so a delayed duplicate has no effect.\n\n" +
+	"Proxies repeat a PUT or a DELETE on their own, so a 409 or a 412 through a proxy may follow an attempt that was applied. " +
+	"A commit is a POST, which they do not repeat by default."
 
 const maxValue = 1 << 20 // bytes; etcd accepts up to 1.5 MiB in one request
 
@@ -25,10 +33,10 @@ type RecordPath struct {
 
 // Bound is the header with the fence revision that a write depends on.
 type Bound struct {
-	Revision string `header:"Fence-Revision" pattern:"^[0-9]{1,18}$" doc:"The value from the last response. Makes the write safe to retry."`
+	Revision string `header:"Fence-Revision" pattern:"^[0-9]{1,18}$" doc:"The last one that came with this lock or its records."`
 }
 
-// Fenced is the header that every response about records has.
+// Fenced is the header that every response about records has, even a 404.
 type Fenced struct {
 	Revision int64 `header:"Fence-Revision" doc:"The revision of the fence. Send it with the next write."`
 }
@@ -61,6 +69,28 @@ type listOutput struct {
 	}
 }
 
+// describeRecords adds what huma cannot infer.
+func describeRecords(doc *huma.OpenAPI) {
+	records := doc.Paths["/v1/kv/{lock...}"]
+	records.Put.RequestBody.Required = false // a value may be empty
+
+	for _, op := range []*huma.Operation{records.Put, records.Delete} {
+		op.Description = writeDescription
+
+		// With the tag "required", huma would refuse the request itself, without saying where to get the header.
+		i := slices.IndexFunc(op.Parameters, func(p *huma.Param) bool { return p.Name == "Fence-Revision" })
+		required := *op.Parameters[i]
+		required.Required = true
+		op.Parameters[i] = &required
+	}
+
+	found := records.Get.Responses["200"]
+	found.Content = map[string]*huma.MediaType{"application/octet-stream": {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
+	for _, op := range []*huma.Operation{records.Get, records.Delete} {
+		op.Responses["404"].Headers = map[string]*huma.Param{"Fence-Revision": found.Headers["Fence-Revision"]}
+	}
+}
+
 // records returns a handle for the records behind a lock.
 func (a *API) records(in Holder, lock string) (*kvstore.KV, error) {
 	seq, err := in.sequencer(lock)
@@ -71,11 +101,13 @@ func (a *API) records(in Holder, lock string) (*kvstore.KV, error) {
 }
 
 // revision returns the fence revision that a write depends on. huma has checked its form.
-func (in Bound) revision() int64 {
-	if revision, err := strconv.ParseInt(in.Revision, 10, 64); err == nil {
-		return revision
+func (in Bound) revision() (int64, error) {
+	if in.Revision == "" {
+		return 0, newProblem(http.StatusPreconditionRequired, "missing",
+			"a write needs a Fence-Revision header, so that a late duplicate cannot undo your next write: "+
+				"send the one from your last read or write under this lock, or else the one that came with the lock")
 	}
-	return kvstore.AnyRevision
+	return strconv.ParseInt(in.Revision, 10, 64)
 }
 
 func (a *API) get(ctx context.Context, in *RecordPath) (*recordOutput, error) {
@@ -138,7 +170,12 @@ func (a *API) put(ctx context.Context, in *putInput) (*Fenced, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := records.PutIf(ctx, in.revision(), in.Key, in.RawBody); err != nil {
+	revision, err := in.revision()
+	if err != nil {
+		return nil, err
+	}
+
+	if _, err := records.PutIf(ctx, revision, in.Key, in.RawBody); err != nil {
 		return nil, err
 	}
 	return &Fenced{records.FenceRevision()}, nil
@@ -154,8 +191,12 @@ func (a *API) delete(ctx context.Context, in *deleteInput) (*Fenced, error) {
 	if err != nil {
 		return nil, err
 	}
+	revision, err := in.revision()
+	if err != nil {
+		return nil, err
+	}
 
-	deleted, err := records.DeleteIf(ctx, in.revision(), in.Key)
+	deleted, err := records.DeleteIf(ctx, revision, in.Key)
 	if err != nil {
 		return nil, err
 	}

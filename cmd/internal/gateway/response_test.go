@@ -20,9 +20,10 @@ func TestNoAnswerMayBeCached(t *testing.T) {
 	handler, err := gateway.New(gateway.Config{Client: cfg, Console: pages})
 	require.NoError(t, err)
 	defer handler.Close()
-	server := httptest.NewServer(handler)
+	checked := checkResponses(t, handler)
+	server := httptest.NewServer(checked)
 	defer server.Close()
-	a := api{t: t, handler: handler, url: server.URL}
+	a := api{t: t, handler: checked, url: server.URL}
 
 	wantNoStore := func(what string, header http.Header) {
 		t.Helper()
@@ -41,7 +42,7 @@ func TestNoAnswerMayBeCached(t *testing.T) {
 		{409, "GET /v1/verify/a", []string{held + "/shared"}},
 		{428, "GET /v1/verify/a", nil},
 		{404, "GET /v1/kv/a?key=k", []string{held}},
-		{204, "PUT /v1/kv/a?key=k", []string{held}},
+		{204, "PUT /v1/kv/a?key=k", []string{held, "Fence-Revision: 0"}},
 		{200, "GET /v1/kv/a?key=k", []string{held}},
 		{200, "HEAD /v1/locks/a", nil},
 		{423, "POST /v1/locks/a", nil},

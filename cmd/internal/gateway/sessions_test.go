@@ -137,7 +137,7 @@ func TestSessionOnAnyMember(t *testing.T) {
 		t.Errorf("a retry got %s, want %s", again, held)
 	}
 
-	a.want(204, "PUT /v1/kv/a?key=k", "v", held)
+	a.write(204, "PUT /v1/kv/a?key=k", "v", held)
 	if r := a.want(400, "PUT /v1/locks/a?ttl=5", "", held); !strings.Contains(r.text("detail"), "renew the session") {
 		t.Errorf("a renewal of the lock: got %s, want the advice to renew the session", r.body)
 	}
@@ -377,7 +377,8 @@ func TestSessionInAFullStore(t *testing.T) {
 	kept := a.take("b", s.request(2))
 	broken := a.take("c", s.request(3))
 
-	for i := 0; a.send(fmt.Sprintf("PUT /v1/kv/a?key=%d", i), strings.Repeat("x", 512<<10), held).status == 204; i++ {
+	for i, last := 0, a.send("GET /v1/kv/a?key=k", "", held); i == 0 || last.status == 204; i++ {
+		last = a.send(fmt.Sprintf("PUT /v1/kv/a?key=%d", i), strings.Repeat("x", 512<<10), held, revisionIn(last))
 	}
 
 	a.want(507, "POST /v1/sessions", "")

@@ -63,6 +63,7 @@ func TestHTTPGuide(t *testing.T) {
 
 	run(block("Acquire a lock")+readBalance, `"sequencer":"accounts/42#`, `"status":409`, "balance 100.")
 	run(block("Retry safely")+readBalance, `"sequencer":"accounts/42#`, "balance 100.")
+	run(block("Change the TTL"), `"ttl":3600`, `"ttl":30}`, `"status":412`)
 	run(read("kv.md").Blocks(t, "Over HTTP", 1)[0]+`echo "$R" | grep -E ': [0-9]+$'`+readBalance, "balance 110.")
 
 	run(`curl -fsS "$F/locks"`, `"locks":[]`)

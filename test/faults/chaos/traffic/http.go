@@ -11,6 +11,7 @@ import (
 	mathrand "math/rand/v2"
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -53,6 +54,7 @@ type request struct {
 	method, path string
 	holder       remote.ID
 	revision     string
+	renewal      int64
 	body         string
 	wait         time.Duration // how long the server may hold the request open
 }
@@ -138,6 +140,9 @@ func (p *process) sendOnce(ctx context.Context, api int, r request) (response, e
 	if r.revision != "" {
 		req.Header.Set("Fence-Revision", r.revision)
 	}
+	if r.renewal != 0 {
+		req.Header.Set("Renewal-Number", strconv.FormatInt(r.renewal, 10))
+	}
 	if r.path == commitPath {
 		req.Header.Set("Content-Type", "application/json")
 	}
@@ -213,6 +218,7 @@ type httpHold struct {
 	// release ends the claim. It returns nil only if this call has deleted the claim.
 	release func(ctx context.Context) error
 
+	renewals   int64      // the number of the last renewal
 	revision   string     // the last Fence-Revision
 	unanswered *httpWrite // a write that has to be sent again before anything is read
 }
@@ -268,6 +274,7 @@ func (t *task) takeOverHTTP(ctx context.Context) (handle, error) {
 	}
 	if err = cmp.Or(err, resp.want(http.StatusOK)); err == nil {
 		h.id, err = remote.ParseID(resp.header.Get("Fencing-Token"))
+		h.revision = resp.header.Get("Fence-Revision")
 	}
 
 	// The request may have waited, so only a renewal says how long the hold lasts.
@@ -291,10 +298,12 @@ func (t *task) takeOverHTTP(ctx context.Context) (handle, error) {
 }
 
 // renew sometimes asks for one more second, which moves the hold to another lease. It does not
-// count on that second: an earlier renewal may still be on its way.
+// count on that second: the next renewal may take it back without an answer.
 func (h *httpHold) renew(ctx context.Context) error {
 	seconds := int(h.cfg.TTL/time.Second) + mathrand.IntN(2) // not h.rand, which belongs to the task's goroutine
-	resp, err := h.send(ctx, request{method: http.MethodPut, path: fmt.Sprintf("locks/%s?ttl=%d", h.lock, seconds)})
+	path := fmt.Sprintf("locks/%s?ttl=%d", h.lock, seconds)
+	h.renewals++
+	resp, err := h.send(ctx, request{method: http.MethodPut, path: path, renewal: h.renewals})
 	return cmp.Or(err, resp.stillHolds(http.StatusOK))
 }
 

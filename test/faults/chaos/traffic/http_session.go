@@ -219,6 +219,7 @@ func (t *task) holdInSession(n *numbered, granted response) (handle, error) {
 
 	n.holder = id
 	h := &httpHold{task: t, id: id, trust: t.newTrust(n.trust.ctx, time.Now()), session: n.trust}
+	h.revision = granted.header.Get("Fence-Revision")
 	verify := func(ctx context.Context) error {
 		resp, err := h.send(ctx, request{method: http.MethodGet, path: "verify/" + h.lock})
 		return cmp.Or(err, resp.stillHolds(http.StatusNoContent))

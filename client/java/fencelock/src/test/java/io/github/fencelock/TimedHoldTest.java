@@ -65,6 +65,25 @@ class TimedHoldTest extends ClientTestBase {
     }
 
     @Test
+    void aLateDuplicateDoesNotUndoTheNextChange() throws Exception {
+        Proxy proxy = startProxy();
+        try (Fencelock repeated = proxy.client().build()) {
+            TimedHold hold = repeated.unfenced().tryHold(name, HOUR).orElseThrow();
+            proxy.inject("duplicate-later", "PUT", "/v1/locks/");
+            hold.keepFor(WAIT);
+            hold.keepFor(HOUR.multipliedBy(2));
+            hold.keepFor(Duration.ofMinutes(30));
+            proxy.heal();
+            hold.keepFor(HOUR);
+
+            Rig.http("POST", proxy.control() + "/deliver", Map.of());
+
+            long ttl = inspect(name).getArray("holders").getObject(0).getLong("ttl_seconds");
+            assertThat(ttl).isEqualTo(3600);
+        }
+    }
+
+    @Test
     void eachChangeReplacesTheTimerAndTheReleaseStopsIt() throws Exception {
         Threads threads = Fields.get(client, "cluster.threads");
         TimedHold hold = client.unfenced().tryHold(name, HOUR).orElseThrow();
