@@ -115,6 +115,11 @@ func checkStoredFence(t *testing.T, p place, previous, current fenceProgram) {
 		current.want(t, p, "ok", "new data", name, "write", nextToken)
 		previous.want(t, p, "stale below "+nextToken, "stale data", name, "write", readerToken) // a program that still runs
 		current.want(t, p, `"new data"`, "", name, "read", nextToken)
+		if p.kind == "s3" { // what comes before the mark depends on the data
+			current.want(t, p, "ok", samples[name], name, "write", nextToken)
+			previous.want(t, p, "stale below "+nextToken, "stale data", name, "write", readerToken)
+			current.want(t, p, fmt.Sprintf("%q", samples[name]), "", name, "read", nextToken)
+		}
 	}
 }
 
