@@ -26,7 +26,8 @@ be interrupted, so it relies on the timeouts of its pool and its driver.
 The connection. It must be idle at the start, belongs to the call until the end, and is
 idle or closed after that. The call uses the library's own way to begin and commit
 (_drivers), and sees none of the block's statements. A block that ends the transaction
-itself gets UncertainError if the library or the database can tell.
+itself gets UncertainError if the library or the database can tell, unless that was
+certainly a rollback.
 
 Stragglers. The block's tasks and threads can outlive it, and still have its connection
 (_stragglers). So the call waits for them before it commits or rolls back, and what they
@@ -64,6 +65,7 @@ from . import _clock, _drivers, _fastapi, _receipts, _sql
 from ._base_sequencer import BaseSequencer
 from ._claim import Claim
 from ._drivers import AsyncDriver, Driver
+from ._drivers.base import ABORTED
 from ._engine import engine, logger
 from ._errors import (
     ConflictError,
@@ -214,11 +216,13 @@ class _Call:
             await self._undo(failure)
             raise
 
+        if await self._has_ended(error):
+            if not await self._was_rolled_back():
+                raise UncertainError(_sql.ENDED) from error
+            if error is None:
+                raise FenceError(ABORTED)
+            return False
         if error is not None:
-            if await self._has_ended(error):
-                uncertain = UncertainError(_sql.ENDED)
-                await self._undo(uncertain)
-                raise uncertain from error
             return await self._undo(error)
 
         try:
@@ -267,8 +271,20 @@ class _Call:
             else:
                 time.sleep(STRAGGLER_POLL)
 
-    async def _has_ended(self, error: BaseException) -> bool:
-        """Report whether a failed block had already ended the transaction itself."""
+    async def _was_rolled_back(self) -> bool:
+        """Undo a transaction that its block has ended. Report whether it stored nothing."""
+        # Only a library that has noticed the end has refused the block's later writes.
+        noticed = self._driver.has_ended()
+        first = self._receipts
+        await self._undo(UncertainError(_sql.ENDED))
+        # A pass gets the same receipt again only if the first one was not committed.
+        return bool(noticed) and self._receipts is not first and self._receipts == first
+
+    async def _has_ended(self, error: BaseException | None) -> bool:
+        """Report whether the block has already ended the transaction itself."""
+        if error is None:  # the database is asked before the commit
+            return bool(self._driver.has_ended())
+
         # An interruption does not wait, and a deadlock has rolled everything back.
         if not isinstance(error, Exception):
             return False

@@ -535,12 +535,8 @@ def test_situation(account, kind, name, fails, monkeypatch):
     situations, error = runner.run(main())
 
     assert not isinstance(error, AssertionError), error
-    # These libraries let a block commit too, and do not tell us which of the two it did.
-    unknown = name == "rollback-by-block" and kind not in (
-        Psycopg,
-        AsyncPsycopg,
-        Django,
-    )
+    # After rollback(), these drivers let the block write and commit, unseen by the call.
+    unknown = name == "rollback-by-block" and kind is DBAPI
     assert isinstance(error, fencelock.UncertainError) == unknown, error
     report = "failure" if error else "success"
     assert {"report": report, "balance": account.balance} in ALLOWED[name], error

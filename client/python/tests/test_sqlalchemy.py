@@ -151,6 +151,21 @@ def test_failure_after_a_commit_inside_the_block(account, stack):
     assert account.balance == 90
 
 
+@pytest.mark.parametrize("database, kind", SESSIONS + CONNECTIONS)
+def test_failure_after_a_rollback_inside_the_block(account, stack):
+    for token in 1, 1, 2:  # a new fence, the same holder, and the next one
+        with pytest.raises(KeyError), stack.transaction(account.holder(token)):
+            stack.execute(account.set(90))
+            finish(stack, stack.handle.rollback())
+            with pytest.raises(sqlalchemy.exc.InvalidRequestError):
+                stack.execute(account.note)
+            raise KeyError
+
+        with pytest.raises(UncertainError), stack.transaction(account.holder(token)):
+            finish(stack, stack.handle.commit())
+    assert account.balance == 100
+
+
 def want_no_commit_after_failure(account, session, transaction):
     """Fail in a transaction of holder 2, whose second pass the session must not see."""
     commits = []

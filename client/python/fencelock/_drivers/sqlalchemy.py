@@ -4,8 +4,8 @@ import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any, Self, TypeVar, cast
 
-from .._errors import FenceError, UncertainError
-from .._sql import AUTOCOMMIT, ENDED
+from .._errors import FenceError
+from .._sql import AUTOCOMMIT
 from .base import (
     ABORTED,
     OPEN,
@@ -62,8 +62,6 @@ class SQLAlchemyConnection(Driver):
         return result.scalar() if result.returns_rows else None
 
     def flush(self) -> None:
-        if self.has_ended():
-            raise UncertainError(ENDED)
         if not self._transaction.is_active:
             raise FenceError(ABORTED)
 
