@@ -45,14 +45,14 @@ func sqliteProtection(p Protection) ([]string, error) {
 
 	if p.Column != "" && !p.FreeInserts {
 		statements = append(statements, fmt.Sprintf(sqliteRetire, SQLite.quote(triggerName(p.Table, "retire")), SQLite.quote(p.Table),
-			sqliteNotEntered(p, "NEW"), sqliteLock(p, "NEW"), p.Table))
+			sqliteNotEntered(p, "NEW"), sqliteLock(p, "NEW")))
 	}
 	return append(statements, sqliteWatch(p), "RELEASE fencelock_protect"), nil
 }
 
 // sqliteRegister is a format string that takes a table and the column that has the name of its lock.
 const sqliteRegister = `INSERT INTO fencelock_protected
-SELECT '%[1]s', count(*) = 1 AND max(name) = '%[2]s' COLLATE NOCASE, 0 FROM pragma_table_info('%[1]s') WHERE pk
+SELECT '%[1]s', count(*) = 1 AND max(name) = '%[2]s' COLLATE NOCASE FROM pragma_table_info('%[1]s') WHERE pk
 ON CONFLICT (name) DO UPDATE SET by_key = excluded.by_key`
 
 // sqliteTrigger checks whether the fence is entered. SQLite has one writer at a time, and fencelock_leave
@@ -65,14 +65,15 @@ BEGIN
     AND (@unfenced);
 END`
 
-// sqliteRetire is a format string that takes the trigger, the table, the condition that an insert has no lock, the lock's
-// name and the table's name. The new stem retires the token at the fence. The new counts spoil the receipts of passes
+// sqliteRetire is a format string that takes the trigger, the table, the condition that an insert has no lock, and the
+// lock's name. The new stem retires the token at the fence. The new counts spoil the receipts of passes
 // that were rolled back, whether or not the lock has a row.
 const sqliteRetire = `CREATE TRIGGER %s AFTER INSERT ON %s
 WHEN %s
 BEGIN
-    UPDATE fencelock_fence SET stem = 'retired', passes = passes + 1 WHERE guard = %s;
-    UPDATE fencelock_protected SET inserts = inserts + 1 WHERE name = '%s';
+    UPDATE fencelock_fence SET stem = 'retired', passes = passes + 1 WHERE guard = %[4]s;
+    INSERT INTO fencelock_inserted SELECT substr(%[4]s, -2), 1 WHERE %[4]s IS NOT NULL
+    ON CONFLICT (ending) DO UPDATE SET inserts = inserts + 1;
 END`
 
 // sqliteWatch returns the trigger that refuses to pass the fence of a table's lock if the table exists, but has none of

@@ -1,9 +1,12 @@
 package sqlfence_test
 
 import (
+	"database/sql"
+	"errors"
 	"testing"
 
 	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // The sqlite3 shell starts with trusted_schema off, which forbids pragma tables and other virtual tables in triggers.
@@ -42,4 +45,32 @@ func TestProtectInSQLiteLeavesInsertsAsTheyAre(t *testing.T) {
 	b.SetMaxOpenConns(1)
 	b.exec(t, "PRAGMA recursive_triggers = off")
 	wantRefusal(t, b.unfenced("INSERT OR IGNORE INTO accounts (balance) VALUES (1)"), "recursive_triggers")
+}
+
+func TestInsertsOfOtherRowsSpoilNoReceiptInSQLite(t *testing.T) {
+	db := open(t, sqlfence.SQLite)
+	db.exec(t, keyedAccounts)
+	b := &bank{t, db, db.fence(t, sqlfence.Config{})}
+	b.protect(balances())
+
+	tx := b.begin(t, sql.LevelDefault)
+	require.NoError(t, errors.Join(b.fence.Advance(asHolder(t, 33), tx, guard), tx.Rollback()))
+	b.exec(t, "INSERT INTO accounts (id) VALUES (43), (52), (NULL)")
+	b.wantAdmitted(b.do(33, b.saveTen()))
+}
+
+// An earlier row has the same count, and the statement's OR clause must not keep that from rising.
+func TestEveryInsertIsCountedInSQLite(t *testing.T) {
+	for _, verb := range []string{"INSERT", "INSERT OR IGNORE", "REPLACE"} {
+		db := open(t, sqlfence.SQLite)
+		db.exec(t, keyedAccounts)
+		b := &bank{t, db, db.fence(t, sqlfence.Config{})}
+		b.protect(balances())
+		b.exec(t, "INSERT INTO accounts (id) VALUES (142)")
+
+		tx := b.begin(t, sql.LevelDefault)
+		require.NoError(t, errors.Join(b.fence.Advance(asHolder(t, 33), tx, guard), tx.Rollback()))
+		b.exec(t, verb+" INTO accounts (id, balance) VALUES (42, 100)")
+		b.wantRetired(b.do(33, b.saveTen()))
+	}
 }

@@ -29,8 +29,14 @@ CREATE TABLE IF NOT EXISTS fencelock_floor (
 -- the sqlite3 shell, forbids pragmas there.
 CREATE TABLE IF NOT EXISTS fencelock_protected (
     name TEXT NOT NULL PRIMARY KEY COLLATE NOCASE,
-    by_key INTEGER NOT NULL, -- the lock's name comes from the whole primary key, so inserts need no lock
-    inserts INTEGER NOT NULL -- how many rows have been inserted without their locks
+    by_key INTEGER NOT NULL -- the lock's name comes from the whole primary key, so inserts need no lock
+) WITHOUT ROWID;
+
+-- How many rows have been inserted without their locks. A count for each lock would grow with the protected tables,
+-- so locks whose names have the same last two characters share one.
+CREATE TABLE IF NOT EXISTS fencelock_inserted (
+    ending TEXT NOT NULL PRIMARY KEY,
+    inserts INTEGER NOT NULL
 ) WITHOUT ROWID;
 
 -- An insert into this table adds no row, and fails unless recursive_triggers is on. Protected tables need that setting,
@@ -93,11 +99,11 @@ BEGIN
         AND NOT EXISTS (SELECT 1 FROM fencelock_fence WHERE guard = NEW.lock_name);
 
     -- If the row is new, whoever has passed before has been pruned, which has changed the floor.
-    -- An insert without the lock has had no token to retire, so any one counts.
+    -- An insert without the lock has had no token to retire, so it has been counted.
     INSERT INTO fencelock_fence
     SELECT NEW.lock_name, NEW.lock_token, 1, issuer || 'floor.' ||
         (SELECT coalesce(max(token), 0) FROM fencelock_floor WHERE substr(NEW.lock_name, 1, length(prefix)) = prefix) ||
-        (SELECT coalesce('.' || sum(inserts), '') FROM fencelock_protected) || ':',
+        coalesce((SELECT '.' || inserts FROM fencelock_inserted WHERE ending = substr(NEW.lock_name, -2)), '') || ':',
         NEW.entering
     FROM fencelock_installation WHERE TRUE
     ON CONFLICT (guard) DO UPDATE SET token = excluded.token, passes = passes + 1,
