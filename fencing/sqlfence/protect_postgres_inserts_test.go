@@ -378,3 +378,72 @@ func TestRestoredDumpIsProtected(t *testing.T) {
 	restored.exec(t, "DROP TABLE accounts", keyedAccounts)
 	wantCode(t, "after a rebuild", restored.do(token+1), "FL007")
 }
+
+// The holder writes through a view, and neither it nor the fence's owner may look into the table.
+func TestHolderThatCannotReadTheKey(t *testing.T) {
+	b := newKeyedBank(t, keyedAccounts, "CREATE VIEW ledger AS TABLE accounts", "GRANT ALL ON ledger TO PUBLIC")
+	b.createRole(t, "keeper", "")
+	holder := &bank{t, b.createRole(t, "viewer", ""), b.fence}
+	require.NoError(t, b.fence.Install(t.Context(), b, sqlfence.Grant{Role: "viewer"}))
+	b.exec(t, "ALTER TABLE accounts OWNER TO keeper")
+	save := strings.Replace(b.saveTen(), "accounts", "ledger", 1)
+
+	token := b.startOver()
+	b.wantAdmitted(holder.do(token, "TABLE ledger"))
+	b.exec(t, openAccount)
+	for _, write := range []string{save, "DELETE FROM ledger"} {
+		wantCode(t, write, holder.do(token, write), "FL007")
+	}
+	b.wantAccount("100")
+	b.wantAdmitted(holder.do(token, "INSERT INTO ledger VALUES (43, 0)"))
+
+	// That is the cure. A second lock whose name is no key changes nothing.
+	b.exec(t, "GRANT SELECT (id) ON accounts TO viewer")
+	b.wantAdmitted(holder.do(token+1, b.call("advance", "'accounts/all', 33"), save))
+}
+
+// The fence learns from a setting that it has to watch a table.
+func TestInsertIsKeptAfterResetAll(t *testing.T) {
+	b := newKeyedBank(t, keyedAccounts)
+	token := b.startOver()
+	tx := b.begin(t, sql.LevelDefault)
+	require.NoError(t, execAll(b.call("advance", fmt.Sprintf("'%s', %d", guard, token)), "RESET ALL")(tx))
+	b.exec(t, openAccount)
+	wantCode(t, "the upsert", execAll(b.saveTen())(tx), "FL003")
+	require.NoError(t, tx.Rollback())
+
+	b.wantAdmitted(b.do(token+1, "RESET ALL", debit))
+
+	// A bypass marks the fence as a pass does, but makes no such setting.
+	b.wantAdmitted(b.do(b.startOver()))
+	b.wantAdmitted(b.unfenced("SELECT fencelock.bypass()", openAccount, debit))
+}
+
+// A program protects each of its tables whenever it starts.
+func TestProtectLeavesOtherEntriesAlone(t *testing.T) {
+	const scans = "SELECT pg_stat_get_xact_numscans('fencelock.protected'::regclass) + " +
+		"pg_stat_get_xact_numscans('fencelock.protected_pkey'::regclass)"
+	const others = 30
+	b := newKeyedBank(t, keyedAccounts)
+	for i := range others {
+		b.exec(t, fmt.Sprintf("CREATE TABLE t%[1]d (id INT); SELECT fencelock.protect('t%[1]d', 'other', '', NULL)", i))
+	}
+
+	tx := b.begin(t, sql.LevelDefault)
+	var before, after int
+	require.NoError(t, errors.Join(execAll("SET LOCAL track_counts = on")(tx), tx.QueryRow(scans).Scan(&before),
+		execAll("SELECT fencelock.track('accounts', false)")(tx), tx.QueryRow(scans).Scan(&after), tx.Rollback()))
+	if got := after - before; got == 0 || got >= others {
+		t.Errorf("recording one table beside %d others took %d lookups", others, got)
+	}
+}
+
+// The migration protects the copy at once, between two transactions of a holder.
+func TestInsertIntoACopyIsKept(t *testing.T) {
+	b := newKeyedBank(t, keyedAccounts)
+	b.wantInsertKept(b.startOver(), func() error {
+		b.exec(t, "CREATE TABLE next (LIKE accounts INCLUDING ALL)", "DROP TABLE accounts", "ALTER TABLE next RENAME TO accounts")
+		b.protect(balances())
+		return errors.Join(b.fence.Install(t.Context(), b), b.unfenced(openAccount))
+	})
+}

@@ -79,7 +79,8 @@ CREATE TABLE IF NOT EXISTS fencelock.protected (
     table_name name NOT NULL,
     prefix text COLLATE "C" NOT NULL,
     lock_column name NOT NULL,   -- '' if the prefix is the whole name of the lock
-    free_inserts boolean NOT NULL
+    free_inserts boolean NOT NULL,
+    replaced oid                 -- the table that had this name before, in which a holder may have found its row missing
 );
 END $create$;
 
@@ -149,8 +150,8 @@ DO $create$ BEGIN
 --
 -- All this is done in triggers of its own, which keep working if a program of an earlier release installs its functions again.
 --
--- is_missing reports whether a table has no row with this key. It returns NULL if the column is not the whole primary key, if the
--- text is no value of its type, or if the current role cannot see all rows.
+-- is_missing reports whether a table has no row with this key. It returns NULL if the column is not the whole primary key, or if the
+-- current role cannot see all rows. A text that is no value of the key's type counts as not missing, because no such row can appear.
 CREATE OR REPLACE FUNCTION fencelock.is_missing(target regclass, lock_column name, key text) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off SET enable_seqscan = off AS $$
 DECLARE
@@ -172,7 +173,9 @@ BEGIN
     EXECUTE format('SELECT NOT EXISTS (SELECT FROM %1$s WHERE %2$I::%3$s OPERATOR(%4$s.=) %5$L::%3$s)',
         target, lock_column, format_type(key_type, -1), operator_schema, key) INTO missing;
     RETURN missing;
-EXCEPTION WHEN data_exception OR syntax_error_or_access_rule_violation THEN -- the second also if the table has just been dropped
+EXCEPTION WHEN data_exception THEN
+    RETURN false;
+WHEN syntax_error_or_access_rule_violation THEN -- also if the table has just been dropped
     RETURN NULL;
 END $$;
 END $create$;
@@ -215,6 +218,7 @@ BEGIN
         NEW.missing := NULL;
         RETURN NEW;
     END IF;
+    PERFORM set_config('fencelock_call.inspected', 'on', true); -- shows guard_row that nobody has reset the settings below
 
     FOR guarded IN
         SELECT p.*, substr(NEW.guard, length(prefix) + 1) AS key,
@@ -242,7 +246,10 @@ BEGIN
         IF is_missing THEN
             NEW.missing := NEW.missing || guarded.target::oid;
             PERFORM set_config(setting, 'missing', true);
-        ELSIF NOT is_missing AND NOT is_first AND guarded.target = ANY (OLD.missing) THEN
+        ELSIF is_missing IS NULL AND fencelock.is_key(guarded.target, guarded.lock_column) AND NOT fencelock.is_hidden(guarded.target) THEN
+            -- The holder lacks the right to look. It may never use this table, so only its writes are refused, by track_row.
+            PERFORM set_config(setting, 'missing', true), set_config(setting || '_unread', 'on', true);
+        ELSIF NOT is_missing AND NOT is_first AND OLD.missing && ARRAY[guarded.target::oid, guarded.replaced] THEN
             RAISE SQLSTATE 'FL006' USING MESSAGE = concat('fencelock FL006: the row of lock ', quote_literal(NEW.guard),
                 ' has been inserted into ', guarded.target, ' since an earlier transaction of this holder. ',
                 'Take the lock again, and read afresh.');
@@ -644,7 +651,13 @@ BEGIN
     FOREACH lock_name IN ARRAY
         CASE TG_OP WHEN 'INSERT' THEN ARRAY[new_lock] WHEN 'DELETE' THEN ARRAY[old_lock] ELSE ARRAY[old_lock, new_lock] END
     LOOP
-        CONTINUE WHEN fencelock.passed(lock_name) IS NOT NULL;
+        IF fencelock.passed(lock_name) IS NOT NULL THEN
+            CONTINUE WHEN TG_OP = 'INSERT' OR current_setting('fencelock_call.inspected', true) = 'on';
+            CONTINUE WHEN NOT EXISTS (
+                SELECT FROM fencelock.fence AS f WHERE guard = lock_name AND f.missing <> '{}' AND predecessor <> 'bypass');
+            RAISE SQLSTATE 'FL003' USING MESSAGE = concat('fencelock FL003: RESET ALL has undone a part of the pass of lock ',
+                quote_literal(lock_name), '. Run it before the fence is passed.');
+        END IF;
         -- As in passed, the row's age tells this transaction from one with the same ID in a restored dump.
         IF NOT EXISTS (SELECT FROM fencelock.installation WHERE bypass = pg_current_xact_id() AND age(xmin) <= 0) THEN
             RAISE SQLSTATE 'FENCE' USING MESSAGE = format('fencelock: %s of %s is refused: %s%s', TG_OP, TG_TABLE_NAME,
@@ -724,7 +737,11 @@ BEGIN
     INTO old_lock, new_lock USING OLD, NEW, TG_ARGV[0];
 
     IF TG_OP <> 'INSERT' AND fencelock.passed(old_lock) IS NOT NULL THEN
-        IF EXISTS (SELECT FROM fencelock.fence WHERE guard = old_lock AND tracked = ANY (missing)) THEN
+        IF current_setting('fencelock_call.row_' || tracked || '_unread', true) = 'on' THEN
+            RAISE SQLSTATE 'FL007' USING MESSAGE = format('fencelock FL007: the role that has passed the fence may not read the key of '
+                '%1$s, so it could overwrite an insert. Grant it SELECT (%2$I) on that table and USAGE on the schema, or protect '
+                'the table with --free-inserts.', tracked::regclass, TG_ARGV[1]);
+        ELSIF EXISTS (SELECT FROM fencelock.fence WHERE guard = old_lock AND tracked = ANY (missing)) THEN
             -- Another trigger can change the holder's own new row before this one has run for its insert. That row's writer is
             -- still in progress. The sum extends its ID to 64 bits.
             IF pg_xact_status((own_xact + (OLD.xmin::text::bigint - own_xact)::bit(32)::int)::text::xid8)
@@ -754,18 +771,21 @@ END $$;
 END $create$;
 
 DO $create$ BEGIN
--- record_protection makes the list of protected tables agree with the triggers of one table, which may be NULL, and returns that
--- table's entry. It also forgets the tables that have been dropped or unprotected, and follows those that have been renamed.
+-- record_protection makes the list of protected tables agree with the triggers of one table, and returns that table's entry.
+-- With NULL, it does so for all. It forgets a table that has been dropped or unprotected, and follows one that has been renamed.
 CREATE OR REPLACE FUNCTION fencelock.record_protection(changed regclass, inserts_are_free boolean DEFAULT NULL)
 RETURNS fencelock.protected LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
+    former CONSTANT oid := (SELECT max(target::oid) FROM fencelock.protected JOIN pg_class ON oid = changed
+        WHERE target <> changed AND relname = table_name AND relnamespace = to_regnamespace(quote_ident(schema_name)));
     candidate regclass;
     entry fencelock.protected;
     result fencelock.protected;
 BEGIN
     -- An entry stays as it is while another table has its name, unless that is the one that has changed.
     FOR candidate IN
-        SELECT target FROM fencelock.protected WHERE NOT EXISTS (
+        SELECT target FROM fencelock.protected
+        WHERE (changed IS NULL OR table_name = (SELECT relname FROM pg_class WHERE oid = changed)) AND NOT EXISTS (
             SELECT FROM pg_class WHERE relname = table_name AND relnamespace = to_regnamespace(quote_ident(schema_name))
                 AND relkind IN ('r', 'p') AND oid <> target AND oid IS DISTINCT FROM changed)
         UNION SELECT changed
@@ -773,7 +793,9 @@ BEGIN
         SELECT tgrelid, nspname, relname, convert_from(decode(arguments[1], 'hex'), getdatabaseencoding()),
             convert_from(decode(arguments[2], 'hex'), getdatabaseencoding()),
             coalesce(CASE candidate WHEN changed THEN inserts_are_free END,
-                (SELECT free_inserts FROM fencelock.protected WHERE target = candidate), false) INTO entry
+                (SELECT free_inserts FROM fencelock.protected WHERE target = candidate), false),
+            coalesce(CASE candidate WHEN changed THEN former END, (SELECT replaced FROM fencelock.protected WHERE target = candidate))
+        INTO entry
         FROM pg_trigger JOIN pg_class ON pg_class.oid = tgrelid JOIN pg_namespace ON pg_namespace.oid = relnamespace,
             regexp_match(encode(tgargs, 'hex'), '^((?:(?!00)..)*)00((?:(?!00)..)*)00') AS arguments -- each ends with a zero byte
         WHERE tgrelid = candidate AND tgname = 'fencelock_update' AND relpersistence <> 't';
@@ -782,7 +804,7 @@ BEGIN
         ELSIF NOT EXISTS (SELECT FROM fencelock.protected AS p WHERE target = candidate AND p = entry) THEN
             INSERT INTO fencelock.protected VALUES (entry.*) ON CONFLICT (target) DO UPDATE
             SET schema_name = entry.schema_name, table_name = entry.table_name,
-                prefix = entry.prefix, lock_column = entry.lock_column, free_inserts = entry.free_inserts;
+                prefix = entry.prefix, lock_column = entry.lock_column, free_inserts = entry.free_inserts, replaced = entry.replaced;
         END IF;
         IF candidate = changed THEN
             result := entry;
