@@ -325,9 +325,10 @@ func mysqlLock(p Protection, row string) string {
 // mysqlUnprotection returns the statements that remove a table's protection.
 func mysqlUnprotection(table string) []string {
 	schema, name := splitTable(table)
-	statements := []string{ // first, or a pass would find that the table has lost its triggers
-		fmt.Sprintf("DELETE FROM %s WHERE table_name = x'%x'", MySQL.quote(schema+"fencelock_protection"), name),
-	}
+	// This comes first, or a pass would find that the table has lost its triggers.
+	const unregister = `DELETE FROM %s WHERE table_name = x'%x'
+OR (@@lower_case_table_names > 0 AND CONVERT(table_name USING utf8mb4) = CONVERT(x'%[2]x' USING utf8mb4))`
+	statements := []string{fmt.Sprintf(unregister, MySQL.quote(schema+"fencelock_protection"), name)}
 	for _, t := range mysqlTriggers(Protection{Table: table}) {
 		statements = append(statements, "DROP TRIGGER IF EXISTS "+MySQL.quote(triggerName(table, t.suffix)))
 	}

@@ -7,9 +7,12 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/sqlfence"
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/servers"
 )
 
 // swallow runs a write without the lock in a stored function that ignores errors.
@@ -166,6 +169,30 @@ func TestMySQLNoticesACopyWithoutTriggers(t *testing.T) {
 	b.protect(balances())
 	b.exec(t, "DROP TABLE accounts")
 	b.wantAdmitted(holder.do(33))
+}
+
+// In MariaDB, a connection remembers the tables whose triggers it has seen.
+func TestMySQLNoticesACopyOfAnOldTable(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	b.exec(t, "CREATE TABLE copy LIKE accounts")
+	b.SetMaxOpenConns(1)
+	require.Eventually(t, time.Minute, 100*time.Millisecond, "the connection to remember the table", func() bool {
+		b.wantAdmitted(b.do(33))
+		return servers.WantMySQL() || b.database.value(t, "SELECT COALESCE(@fencelock_inspected, '')") != ""
+	})
+	b.wantAdmitted(b.do(33, debit))
+
+	b.exec(t, "RENAME TABLE accounts TO retired, copy TO accounts")
+	wantCode(t, "after the copy", b.do(33), "FL007")
+}
+
+// Each database has its own fence, and a protected table accepts only that of its own.
+func TestMySQLProtectedTableIgnoresTheFencesOfOtherDatabases(t *testing.T) {
+	t.Parallel()
+	b, elsewhere := newMySQLBank(t), newMySQLBank(t)
+	write := strings.Replace(debit, "accounts", b.login(t).DBName+".accounts", 1)
+	b.wantRefused("behind another fence", b.fence.Do(asHolder(t, 33), elsewhere.asRoot(t), guard, execAll(write)))
 }
 
 // Earlier releases, and people who follow their guide, know only three of the triggers.

@@ -87,12 +87,16 @@ END;
 -- fencelock_inspect fails if a table that the lock guards has lost its triggers. With counting, it also counts the tables in which
 -- the lock's row is missing from the caller's snapshot, and can be inserted without the lock. It runs as the user who installed it,
 -- because only those who may drop triggers can see them.
+--
+-- Here and below, a table's name has the catalog's character set, or a query would read all of the catalog. The detour through JSON
+-- makes it take on the catalog's collation, as a literal would. That collation depends on lower_case_table_names.
 CREATE OR REPLACE PROCEDURE fencelock_inspect(lock_name VARBINARY(255), counting BOOLEAN, OUT missing INT) SQL SECURITY DEFINER
 BEGIN
-    DECLARE target, key_column VARCHAR(64) CHARACTER SET utf8mb4;
+    DECLARE target, key_column VARCHAR(64) CHARACTER SET utf8mb3;
+    DECLARE created DATETIME;
+    DECLARE stamp VARBINARY(512);
     DECLARE key_text VARBINARY(255);
-    DECLARE admits_inserts, is_lost BOOLEAN;
-    DECLARE triggers, insert_triggers INT;
+    DECLARE admits_inserts, has_triggers, checks_inserts, is_lost BOOLEAN;
     DECLARE message VARCHAR(128) CHARACTER SET utf8mb4;
     DECLARE guarded CURSOR FOR SELECT table_name, lock_column, is_key AND NOT free_inserts, SUBSTRING(lock_name, LENGTH(guard) + 1)
         FROM fencelock_protection WHERE guard = IF(lock_column = '', lock_name, LEFT(lock_name, LENGTH(guard)));
@@ -102,12 +106,28 @@ BEGIN
     OPEN guarded;
     LOOP
         FETCH guarded INTO target, key_column, admits_inserts, key_text;
-        SELECT COUNT(*), SUM(RIGHT(trigger_name, 7) = '_insert') INTO triggers, insert_triggers FROM information_schema.triggers
-        WHERE event_object_schema = DATABASE() AND event_object_table = target AND LEFT(trigger_name, 10) = 'fencelock_';
 
-        IF triggers = 0 THEN
+        -- MariaDB parses triggers to list them, which takes a millisecond. There, renaming a table also renews its time of creation.
+        -- So a connection remembers that time, once it is too old for a copy to get the same one.
+        IF VERSION() LIKE '%MariaDB%' THEN
+            SELECT MAX(create_time) INTO created FROM information_schema.tables
+            WHERE table_schema = DATABASE() AND table_name = JSON_UNQUOTE(JSON_QUOTE(target));
+        END IF;
+        SET stamp = CONCAT('`', DATABASE(), '`', target, '`', UNIX_TIMESTAMP(created), ';');
+        IF LOCATE(stamp, @fencelock_inspected) THEN
+            SET has_triggers = TRUE, checks_inserts = TRUE;
+        ELSE
+            SELECT COUNT(*) > 0, MAX(RIGHT(trigger_name, 7) = '_insert') INTO has_triggers, checks_inserts FROM information_schema.triggers
+            WHERE event_object_schema = DATABASE() AND event_object_table = JSON_UNQUOTE(JSON_QUOTE(target))
+                AND LEFT(trigger_name, 10) = 'fencelock_';
+            IF checks_inserts AND UNIX_TIMESTAMP(created) < UNIX_TIMESTAMP() - 1 THEN
+                SET @fencelock_inspected = CONCAT(stamp, LEFT(COALESCE(@fencelock_inspected, ''), 4096));
+            END IF;
+        END IF;
+
+        IF NOT has_triggers THEN
             SELECT COUNT(*) INTO is_lost FROM information_schema.tables
-            WHERE table_schema = DATABASE() AND table_name = target AND table_type <> 'VIEW';
+            WHERE table_schema = DATABASE() AND table_name = JSON_UNQUOTE(JSON_QUOTE(target)) AND table_type <> 'VIEW';
             IF is_lost THEN -- unless it was unprotected after the snapshot
                 SELECT COUNT(*) INTO is_lost FROM fencelock_protection WHERE table_name = CAST(target AS BINARY) LOCK IN SHARE MODE;
             END IF;
@@ -116,7 +136,7 @@ BEGIN
                     ' has lost its triggers. Run --protect again, or --unprotect.');
                 SIGNAL SQLSTATE 'FL007' SET MESSAGE_TEXT = message;
             END IF;
-        ELSEIF counting AND admits_inserts AND insert_triggers > 0 THEN
+        ELSEIF counting AND admits_inserts AND checks_inserts THEN
             BEGIN
                 -- The table or the column has just gone, or the column's type has no such value.
                 DECLARE EXIT HANDLER FOR 1054, 1146, 1267, 1300, 1525, 3854, 3988 BEGIN END;
@@ -421,10 +441,10 @@ BEGIN
 END;
 
 -- fencelock_digest identifies the triggers that check a table's writes after the change.
-CREATE OR REPLACE PROCEDURE fencelock_digest(target VARCHAR(64) CHARACTER SET utf8mb4, OUT result VARBINARY(64)) SQL SECURITY INVOKER
+CREATE OR REPLACE PROCEDURE fencelock_digest(target VARCHAR(64) CHARACTER SET utf8mb3, OUT result VARBINARY(64)) SQL SECURITY INVOKER
 BEGIN
     SELECT SHA2(COALESCE(GROUP_CONCAT(SHA2(action_statement, 256) ORDER BY event_manipulation), ''), 256) INTO result
-    FROM information_schema.triggers WHERE event_object_schema = DATABASE() AND event_object_table = target
+    FROM information_schema.triggers WHERE event_object_schema = DATABASE() AND event_object_table = JSON_UNQUOTE(JSON_QUOTE(target))
         AND LEFT(trigger_name, 10) = 'fencelock_' AND RIGHT(trigger_name, 7) IN ('_insert', '_update', '_delete');
 END;
 
@@ -452,7 +472,7 @@ END;
 -- fencelock_foresee serves a trigger that runs before a change and has found that the lock is missing. It tells whether the trigger
 -- after the change would refuse the write too. The verdict is "refused", "unknown", or for an insert "unless present": it is refused
 -- unless the table has a row of this lock, which an upsert or INSERT IGNORE may run into.
-CREATE OR REPLACE PROCEDURE fencelock_foresee(target VARCHAR(64) CHARACTER SET utf8mb4, asking VARCHAR(64) CHARACTER SET utf8mb4,
+CREATE OR REPLACE PROCEDURE fencelock_foresee(target VARCHAR(64) CHARACTER SET utf8mb3, asking VARCHAR(64) CHARACTER SET utf8mb4,
     event_name VARBINARY(6), depends_on_new BOOLEAN, OUT verdict VARBINARY(16))
 SQL SECURITY INVOKER
 foresee: BEGIN
@@ -473,7 +493,7 @@ foresee: BEGIN
     -- A trigger that runs later may yet change the new row.
     IF depends_on_new THEN
         SELECT trigger_name INTO last_trigger FROM information_schema.triggers
-        WHERE event_object_schema = DATABASE() AND event_object_table = target AND action_timing = 'BEFORE'
+        WHERE event_object_schema = DATABASE() AND event_object_table = JSON_UNQUOTE(JSON_QUOTE(target)) AND action_timing = 'BEFORE'
             AND CAST(event_manipulation AS BINARY) = event_name ORDER BY action_order DESC LIMIT 1;
         IF NOT last_trigger <=> asking THEN
             LEAVE foresee;
@@ -487,12 +507,12 @@ foresee: BEGIN
     -- A unique key can only lead to a row of the same lock if it has all of the lock's column, or of the column that it copies.
     SELECT extra LIKE '%auto_increment%' OR extra LIKE '%DEFAULT_GENERATED%', LEFT(TRIM(BOTH '`' FROM generation_expression), 64)
     INTO is_chosen_late, source FROM information_schema.columns
-    WHERE table_schema = DATABASE() AND table_name = target AND CONVERT(column_name USING utf8mb4) = named;
+    WHERE table_schema = DATABASE() AND table_name = JSON_UNQUOTE(JSON_QUOTE(target)) AND CONVERT(column_name USING utf8mb4) = named;
     SELECT COUNT(DISTINCT index_name),
         COUNT(DISTINCT IF(CONVERT(column_name USING utf8mb4) IN (named, source) AND sub_part IS NULL, index_name, NULL)),
         SUM(index_name = 'PRIMARY') = 1 AND SUM(index_name = 'PRIMARY' AND CONVERT(column_name USING utf8mb4) = named) = 1
     INTO unique_keys, keys_with_column, is_primary FROM information_schema.statistics
-    WHERE table_schema = DATABASE() AND table_name = target AND non_unique = 0;
+    WHERE table_schema = DATABASE() AND table_name = JSON_UNQUOTE(JSON_QUOTE(target)) AND non_unique = 0;
     SET verdict = CASE
         WHEN is_chosen_late OR is_primary THEN 'unknown'
         WHEN unique_keys = 0 THEN 'refused'
