@@ -4,8 +4,10 @@ import assert from "node:assert/strict"
 import { describe, it } from "node:test"
 import { inspect } from "node:util"
 import { database, startNAT } from "./databases.js"
-import { connectAll, importLibraries, load, stackOf } from "./stacks.js"
+import { connectAll, importLibraries, load, queryTimeoutSwitch, stackOf } from "./stacks.js"
 import { defer } from "./support.js"
+
+const LIMIT_STATEMENTS = queryTimeoutSwitch(100)
 
 const declined = new RangeError("declined")
 
@@ -61,16 +63,13 @@ describe("the cleanup after a failure", { concurrency: true, timeout: 300_000 },
     defer(t, () => blocker.release(true))
     await blocker.query("SELECT pg_advisory_lock(1)")
 
-    let borrowed
-    db.$client.once("acquire", (connection) => (borrowed = connection))
     const failing = account.holder(1).transaction(db, async (tx) => {
       await tx.execute(account.set(90))
-      borrowed.connectionParameters.query_timeout = 50 // only now, as the machine may be slow
+      await tx.execute(LIMIT_STATEMENTS)
       await tx.execute("SELECT pg_advisory_lock(1)")
     })
     await assert.rejects(failing, ({ cause }) => cause.message === "Query read timeout")
 
-    borrowed.connectionParameters.query_timeout = 0
     await blocker.query("SELECT pg_advisory_unlock(1)")
     await account.holder(1).transaction(db, () => {})
     assert.equal(await account.balance(), 100)
@@ -81,7 +80,7 @@ describe("the cleanup after a failure", { concurrency: true, timeout: 300_000 },
 
     async function catchTimeout(stack) {
       const { send, nest } = stack
-      const { db } = await load(t, stack, `${shared.url}?query_timeout=200`)
+      const { db } = await load(t, stack, shared.url)
       const account = await shared.account()
       const blocker = await shared.pool(t).connect()
       defer(t, () => blocker.release(true))
@@ -90,6 +89,7 @@ describe("the cleanup after a failure", { concurrency: true, timeout: 300_000 },
       const call = account.holder(1).transaction(db, async (tx) => {
         await nest(tx, async (inner) => {
           await send(inner, account.set(90))
+          await send(inner, LIMIT_STATEMENTS)
           await send(inner, `SELECT 1 FROM pg_advisory_lock(${account.id})`)
         }).catch(() => {})
         await blocker.query("SELECT pg_advisory_unlock_all()")

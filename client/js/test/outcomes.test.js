@@ -8,7 +8,7 @@ import { inspect } from "node:util"
 import { sql as kysely } from "kysely"
 import { UncertainError } from "fencelock"
 import { database } from "./databases.js"
-import { importLibraries, load, stacks } from "./stacks.js"
+import { importLibraries, load, queryTimeoutSwitch, stacks } from "./stacks.js"
 import { deferred, newClient, root } from "./support.js"
 
 const table = JSON.parse(
@@ -16,6 +16,7 @@ const table = JSON.parse(
 )
 
 const TIMEOUT = 150 // of a statement or a transaction, in the situations that set one
+const LIMIT_STATEMENTS = queryTimeoutSwitch(TIMEOUT)
 
 const declined = new RangeError("declined")
 const decline = () => Promise.reject(declined)
@@ -279,7 +280,7 @@ const situations = {
     ]
   },
 
-  "statement-timeout"({ withdraw, slow, nest, title, dialect }) {
+  "statement-timeout"({ withdraw, slow, send, nest, title, dialect }) {
     if (dialect === "mysql") {
       const text = `DO SLEEP(${(4 * TIMEOUT) / 1000})`
       const limited = {
@@ -291,12 +292,20 @@ const situations = {
       return [(tx) => withdraw(tx).then(() => limited(tx))]
     }
 
-    // pg counts milliseconds, and lets the statement run on. postgres counts seconds, and cancels it.
-    const [limit, duration] = /postgres$/.test(title) ? [1, 60_000] : [TIMEOUT, 4 * TIMEOUT]
-    const query = `query_timeout=${limit}`
-    const block = (tx) => withdraw(tx).then(() => slow(tx, duration))
-    const blocks = nest ? [block, (tx) => nest(tx, block)] : [block]
-    return blocks.map((block) => ({ block, query }))
+    // postgres counts seconds, and cancels the statement.
+    if (title.endsWith("postgres")) {
+      return [
+        { block: (tx) => withdraw(tx).then(() => slow(tx, 60_000)), query: "query_timeout=2" },
+      ]
+    }
+
+    // pg lets it run on, for long enough to drop the statements that wait behind it.
+    async function block(tx) {
+      await withdraw(tx)
+      await send(tx, LIMIT_STATEMENTS)
+      await slow(tx, 4 * TIMEOUT)
+    }
+    return nest ? [block, (tx) => nest(tx, block)] : [block]
   },
 
   // A call takes no signal. It is stopped when its lock ends.
@@ -387,22 +396,12 @@ class Rig {
 
     const finishTasks = () => (this.#resumed.resolve(), Promise.all(this.#tasks))
     if (idle) await finishTasks()
-    await asNextHolder(account.holder(BigInt(this.#lock.token) + 1n), db, finishTasks)
+    await account.holder(BigInt(this.#lock.token) + 1n).transaction(db, finishTasks)
 
     assert(!(failure?.error instanceof UncertainError), failure?.error)
     if (expected) await assert.rejects(call, expected)
     if (failure) assert.equal(await account.entries(), 0, "a failed call has left entries")
     return { report: failure ? "failure" : "success", balance: await account.balance() }
-  }
-}
-
-// On a busy machine, a short timeout for statements can also end those of the next holder.
-async function asNextHolder(holder, db, work, attempts = 20) {
-  try {
-    await holder.transaction(db, work)
-  } catch (error) {
-    if (attempts === 1 || !/Query read timeout|QUERY_TIMEOUT/.test(inspect(error))) throw error
-    await asNextHolder(holder, db, work, attempts - 1)
   }
 }
 

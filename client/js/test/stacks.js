@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict"
 import { join } from "node:path"
+import pg from "pg"
 import { startNAT } from "./databases.js"
 import { file } from "./guide.js"
 import { defer, project } from "./support.js"
@@ -163,4 +164,23 @@ export async function connectAll(t, dialect, url) {
     connected.push({ stack, link, db, withdraw })
   }
   return connected
+}
+
+/**
+ * Returns a statement that sets pg's query_timeout on its connection, until the next transaction
+ * begins. As a setting of the pool, a short timeout would also hit BEGIN on a busy machine, and
+ * Drizzle never returns such a connection. Call this once in a process.
+ */
+export function queryTimeoutSwitch(timeout) {
+  const statement = "SELECT 1 AS query_timeout"
+  const { query } = pg.Client.prototype
+
+  pg.Client.prototype.query = function (config, ...rest) {
+    const text = config.text ?? config
+    if (/^(begin|start transaction)/i.test(text)) this.connectionParameters.query_timeout = 0
+    const result = query.call(this, config, ...rest)
+    if (text === statement) this.connectionParameters.query_timeout = timeout
+    return result
+  }
+  return statement
 }
