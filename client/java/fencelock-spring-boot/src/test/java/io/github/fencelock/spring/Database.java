@@ -5,13 +5,18 @@ import java.io.IOException;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.concurrent.ThreadLocalRandom;
+import java.util.function.Supplier;
 import javax.sql.DataSource;
 import org.springframework.boot.json.JsonParserFactory;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 
 /** A new database in the rig. Its own connections bypass the application under test. */
-record Database(String dialect, String url) {
+record Database(String dialect, String url, Supplier<DataSource> sources) {
+    Database(String dialect, String url) {
+        this(dialect, url, () -> new DriverManagerDataSource(url));
+    }
+
     /** Creates a database in "postgresql" or "mysql" that has the table accounts, but no fence. */
     static Database create(String dialect) {
         var database = new Database(dialect, Rig.newDatabase(dialect));
@@ -46,7 +51,7 @@ record Database(String dialect, String url) {
     }
 
     DataSource source() {
-        return new DriverManagerDataSource(url);
+        return sources.get();
     }
 
     JdbcTemplate jdbc() {

@@ -35,6 +35,7 @@ import org.junit.jupiter.api.parallel.ExecutionMode;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.Arguments;
 import org.junit.jupiter.params.provider.MethodSource;
+import org.springframework.jdbc.datasource.SingleConnectionDataSource;
 
 /**
  * Runs the situations of fencing/sqlfence/testdata/outcomes.json, with threads as tasks.
@@ -63,11 +64,13 @@ class OutcomesTest {
         assertThat(situations).isNotEmpty();
 
         try (Library library = Library.open(name, database.url());
-                Connection gate = database.source().getConnection()) {
+                Connection gate = database.source().getConnection();
+                Connection observer = database.source().getConnection()) {
             gate.setAutoCommit(false);
+            var observed = new Database(dialect, database.url(), () -> new SingleConnectionDataSource(observer, true));
             Stream<Executable> trials = situations.stream()
                     .map(JsonObject.class::cast)
-                    .map(situation -> new Trial(library, database, gate, situation)::play);
+                    .map(situation -> new Trial(library, observed, gate, situation)::play);
             assertAll(name + " in " + dialect, trials);
         }
     }
@@ -129,7 +132,15 @@ class OutcomesTest {
                     });
                 case "statement-in-flight" ->
                     check(failing(db -> {
-                        startSlow(() -> execute(db, slow()) | execute(db, withdrawal(id)));
+                        CountDownLatch signal = late;
+                        startSlow(() -> {
+                            execute(db, slow());
+                            // A statement that races with Spring's rollback has no fixed outcome, as limits.md says.
+                            if (library instanceof Library.Spring) {
+                                signal.await();
+                            }
+                            return execute(db, withdrawal(id));
+                        });
                         gate.rollback();
                     }));
                 case "sibling-after-failure" -> check(failing(db -> startLate(() -> execute(db, withdrawal(id)))));
