@@ -49,6 +49,7 @@ import org.springframework.scheduling.concurrent.ThreadPoolTaskScheduler;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.support.DefaultTransactionStatus;
 import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.web.context.request.async.DeferredResult;
 import org.springframework.web.context.request.async.WebAsyncTask;
 
 class FencelockAutoConfigurationTest {
@@ -372,12 +373,16 @@ class FencelockAutoConfigurationTest {
         var response = ResponseEntity.ok(new SubmissionPublisher<>());
         withJdbc(FENCED).run(context -> {
             TransactionFence fence = context.getBean(TransactionFence.class);
-            for (Object lazy : List.of(response, new WebAsyncTask<>(() -> 1))) {
+            for (Object lazy : List.of(response, new WebAsyncTask<>(() -> 1), new DeferredResult<>())) {
                 assertThatThrownBy(() -> fence.run(TokenHolder.of(Rig.lockName(), 1), holder -> lazy))
                         .isInstanceOf(IllegalStateException.class)
                         .hasMessageContaining("wait for it");
             }
             fence.run(TokenHolder.of(Rig.lockName(), 1), holder -> ResponseEntity.ok(List.of(90)));
+
+            var finished = new DeferredResult<Integer>();
+            finished.setResult(90);
+            fence.run(TokenHolder.of(Rig.lockName(), 1), holder -> finished);
         });
     }
 

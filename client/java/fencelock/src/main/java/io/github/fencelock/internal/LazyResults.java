@@ -62,8 +62,10 @@ public final class LazyResults {
             "org.springframework.web.context.request.async.WebAsyncTask");
 
     /** The types that are lazy only until they have finished, each with the method that tells. */
-    private static final Map<String, String> FINISHING_TYPES =
-            Map.of("kotlinx.coroutines.Job", "isCompleted", "kotlin.Lazy", "isInitialized");
+    private static final Map<String, String> FINISHING_TYPES = Map.of(
+            "kotlinx.coroutines.Job", "isCompleted",
+            "kotlin.Lazy", "isInitialized",
+            "org.springframework.web.context.request.async.DeferredResult", "isSetOrExpired");
 
     private static final String STANDARD_TYPES = "(java|kotlin)\\..*|com\\.google\\.common\\.collect\\..*Immutable.*";
 
