@@ -107,6 +107,9 @@ final class LentConnection {
 
         private @Nullable Object call(Method method, Object @Nullable [] arguments) throws Throwable {
             String name = method.getName();
+            if (this == root && name.equals("close")) {
+                return null; // a pool may not roll back, and its next user would commit the work
+            }
             if (this == root && endsTransaction(name, arguments)) {
                 misuse = name;
                 if (name.equals("rollback")) {

@@ -66,12 +66,11 @@ public class SqlFence {
      *
      * <p>The connection and its statements work only until the work ends. The call then waits for any statement that
      * another thread has begun, and refuses later ones. If the work calls {@code commit()}, {@code rollback()} or
-     * {@code setAutoCommit(true)}, the call fails and nothing is written. Savepoints work as usual. To reach a class of the
-     * driver, call {@code unwrap}, and do not keep its result beyond the work.
+     * {@code setAutoCommit(true)}, the call fails and nothing is written. Savepoints work as usual, and {@code close()}
+     * does nothing. To reach a class of the driver, call {@code unwrap}, and do not keep its result beyond the work.
      *
      * @param holder a lock, a hold, or the result of {@link #nextToken}
-     * @param work must not close the connection, send {@code COMMIT} or {@code ROLLBACK} as SQL, or run DDL in MariaDB
-     *     or MySQL
+     * @param work must not send {@code COMMIT} or {@code ROLLBACK} as SQL, or run DDL in MariaDB or MySQL
      * @throws StaleException if a newer holder has passed the fence, or the lock has ended
      * @throws FenceLostException if the database has lost an earlier transaction of this holder
      * @throws UnavailableException if the fence has stayed busy for a minute

@@ -364,6 +364,28 @@ class SqlFenceTest {
             assertThat(balance()).isEqualTo(100);
         }
 
+        // Tomcat's pool would hand the open transaction to its next user, who could commit it after we report a
+        // failure.
+        @Test
+        void keepsTheConnectionIfTheWorkClosesIt() throws Exception {
+            fence.runTransaction(holder(1), connection -> {
+                try (connection) {
+                    deposit(connection);
+                }
+            });
+            assertThat(balance()).isEqualTo(101);
+
+            var own = new SQLException("insufficient funds");
+            assertThatThrownBy(() -> fence.runTransaction(holder(1), connection -> {
+                        try (connection) {
+                            deposit(connection);
+                        }
+                        throw own;
+                    }))
+                    .isSameAs(own);
+            assertThat(balance()).isEqualTo(101);
+        }
+
         @Test
         void writesNothingIfTheResultIsLazy() throws Exception {
             assertThatThrownBy(() -> fence.transaction(holder(1), connection -> Stream.of(deposit(connection))))
