@@ -172,22 +172,25 @@ func TestRetryGetsAheadOfNewGuesses(t *testing.T) {
 }
 
 // If the right password came back sooner than a wrong one, a stranger would not have to wait for the answers to its guesses.
+// Nor would a user that names its own lease, and guesses another user's password.
 func TestStrangerWaitsEvenWithTheRightPassword(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := newPasswords(t)
-		p.wantWithin(hashTime, "the holder", login{from: from("192.0.2.1", 1), user: "ann", password: "secret"})
+	for _, lease := range []int64{0, 7} {
+		synctest.Test(t, func(t *testing.T) {
+			p := newPasswords(t)
+			p.wantWithin(hashTime, "the holder", login{from: from("192.0.2.1", 1), user: "ann", password: "secret"})
 
-		stranger := from("192.0.2.2", 1)
-		defer p.flood(100, func(caller, try int) login {
-			return login{from: stranger, user: "ann", password: fmt.Sprint(caller, "/", try)}
-		})()
+			stranger := from("192.0.2.2", 1)
+			defer p.flood(100, func(caller, try int) login {
+				return login{from: stranger, user: "ann", password: fmt.Sprint(caller, "/", try), lease: lease}
+			})()
 
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		defer cancel()
-		if p.logIn(ctx, login{from: stranger, user: "ann", password: "secret"}) == nil {
-			t.Error("the right guess got ahead of 100 others")
-		}
-	})
+			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+			defer cancel()
+			if p.logIn(ctx, login{from: stranger, user: "ann", password: "secret", lease: lease}) == nil {
+				t.Errorf("with the lease %d, the right guess got ahead of 100 others", lease)
+			}
+		})
+	}
 }
 
 func TestOldPasswordDoesNotKeepTheNewOneOut(t *testing.T) {

@@ -97,6 +97,21 @@ func TestIssuerWithdrawsAllKeys(t *testing.T) {
 	}
 }
 
+// One damaged entry in the issuer's list must not keep a withdrawn key valid.
+func TestDamagedKeyBesideAUsableOne(t *testing.T) {
+	platform, settings := startIssuer(t)
+	synctest.Test(t, func(t *testing.T) {
+		old := platform.JWT(subject, time.Hour)
+		v, _ := startVerifier(t, t.TempDir(), settings)
+		wantAccepted(t, v, "before", old, true)
+
+		usable := `{"kty": "OKP", "crv": "Ed25519", "x": "` + strings.Repeat("A", 43) + `"}`
+		overrideKeys(platform, answer(`{"keys": [{"kty": "RSA"}, `+usable+`]}`))
+		advance(refreshInterval)
+		wantVerdict(t, v, "withdrawn", old, "does not publish its key")
+	})
+}
+
 // A key is withdrawn while the member is down, and the issuer comes back later than the member.
 func TestStoredKeysAreReplacedAfterAnOutage(t *testing.T) {
 	platform, settings := startIssuer(t)
