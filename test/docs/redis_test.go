@@ -237,6 +237,7 @@ func TestRedisScriptOrdersAHoldersWrites(t *testing.T) {
 
 			require.NoError(t, s.run(key, 33, "DEL").Err())
 			s.wantReply("1", key, 33, "HSET", "balance", 120)
+			s.wantReply("120", key, 33, "HGET", "balance") // a read leaves the order as it is
 
 			s.draw(key, 33, write...)
 			next, _, err := s.send(key, 33, number, write...)
