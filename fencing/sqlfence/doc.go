@@ -97,8 +97,8 @@
 // # Writes that forget the fence
 //
 // [Fence.Protect] adds triggers to a table that refuse updates and deletes which have not
-// passed the fence. They admit most inserts; Protect says which, and how an upsert can
-// overwrite them. In PostgreSQL, a migration gets past the triggers with
+// passed the fence. They admit most inserts, and then refuse a holder that could
+// overwrite one; schema/README.md explains how. In PostgreSQL, a migration gets past the triggers with
 // SELECT fencelock.bypass(); see [Grant].
 //
 // Triggers cannot refuse TRUNCATE, nor the following; restrict them by privileges:
@@ -107,8 +107,8 @@
 //     session_replication_role, and logical replication does so when it applies changes;
 //     tables that inherit from this one later; anyone who can write to the table of
 //     fences can pose as a holder.
-//   - MariaDB and MySQL: cascading foreign keys, which change rows of this table without
-//     running triggers.
+//   - MariaDB and MySQL: a cascading foreign key that is added after Protect, since it
+//     changes rows of this table without running triggers.
 //   - SQLite: anyone who can write the file can drop the triggers. Every connection that
 //     writes to the table needs PRAGMA recursive_triggers, and is refused without it.
 //

@@ -33,9 +33,9 @@ type Protection struct {
 	// names. Where inserts need no lock, a delete followed by an insert, or REPLACE, then skips the fence.
 	FreeDeletes bool
 
-	// FreeInserts makes inserts without a lock as fast as they are in an unprotected table, like the flag
-	// --free-inserts. The lock's holder then does not learn of them, so its upsert can overwrite one. It
-	// has no effect where inserts need the lock.
+	// FreeInserts saves the work by which a holder learns of an insert without its lock, like the flag
+	// --free-inserts. The holder's upsert can then overwrite such an insert. It has no effect where inserts
+	// need the lock.
 	FreeInserts bool
 }
 
@@ -47,9 +47,12 @@ const Unfenced = "FENCE"
 // lock needs both. Roll back the transaction of a refused statement. In PostgreSQL and MySQL,
 // the refusal has the SQL state [Unfenced].
 //
-// An insert needs no lock if p.Column is the table's whole primary key. A holder that has found
-// no row can then overwrite such an insert with an upsert, so create a missing row with a plain
-// INSERT, which fails instead. With any other p.Column, or none, inserts need the lock too.
+// An insert needs no lock if p.Column is the table's whole primary key. A holder that may have found
+// the row missing is then refused with [fencing.ErrStale], so that its upsert cannot overwrite the
+// insert. With any other p.Column, or none, inserts need the lock too.
+//
+// If a migration replaces the table with a copy that has no triggers, its locks cannot pass the
+// fence until you call Protect again, or [Fence.Unprotect].
 //
 // PostgreSQL identifies the transaction that has passed a fence by its ID, so it does not matter
 // how the fence was passed. MySQL and SQLite have no such ID, so the only ways to write are
@@ -57,7 +60,7 @@ const Unfenced = "FENCE"
 //
 // docs/guides/sql.md lists what triggers cannot refuse, and explains how to migrate a protected table. The
 // error is [errors.ErrUnsupported] for a table that other tables inherit from, for a virtual generated
-// column in PostgreSQL, and for a MySQL table that does not use InnoDB.
+// column in PostgreSQL, and for a MySQL table that does not use InnoDB or that a foreign key cascades into.
 //
 // Calling Protect again is cheap. If p has changed, it replaces the table's protection without
 // a gap, and waits for the transactions that are using the table. The fence must be installed;

@@ -48,8 +48,8 @@ protection. They refuse to update or delete a row unless the transaction has pas
 fence of the row's lock. With --only, an update needs the lock only if it changes one of
 those columns or --column.
 
-An insert needs no lock if --column is the table's primary key, and a holder's upsert can
-then overwrite it. So create a missing row with a plain INSERT. With any other --column, or
+An insert needs no lock if --column is the table's primary key. A holder that could
+overwrite it is then refused, unless you add --free-inserts. With any other --column, or
 none, inserts need the lock too. With --free-deletes, a delete needs no lock. A delete
 followed by an insert, or REPLACE, then skips the fence.
 
@@ -139,7 +139,7 @@ schema, its table is called fencelock_fence.
 	flags.StringVar(&protection.Column, "column", "", "the `COLUMN` that contains the rest of the lock's name")
 	flags.StringSliceVar(&protection.Only, "only", nil, "protect only these `COLUMNS` against updates, separated by commas")
 	flags.BoolVar(&protection.FreeDeletes, "free-deletes", false, "let deletes skip the fence, and so REPLACE, or a delete and an insert")
-	flags.BoolVar(&protection.FreeInserts, "free-inserts", false, "make inserts faster, but let a holder's upsert overwrite one")
+	flags.BoolVar(&protection.FreeInserts, "free-inserts", false, "skip the check that keeps an upsert from overwriting an insert")
 	flags.StringVar(&unprotected, "unprotect", "", "remove the protection of `TABLE`")
 	flags.StringVar(&prefix, "prune", "", "print the statement that deletes the rows of unused locks under `PREFIX`")
 	flags.BoolVar(&allowEmpty, "allow-empty", false, "with --prune, accept a prefix under which nobody holds a lock")
