@@ -32,7 +32,8 @@
 // A block scalar at the end of a document, such as one that begins with "|+", can take blank lines
 // for part of its value. Such data is followed by a comment line, which ends the scalar, and which
 // Read removes. If the scalar's last line has no newline, anything that follows would add one to
-// its value. Write and Config.Adopt refuse that data.
+// its value. Write and Config.Adopt refuse that data if the scalar has a "+". Otherwise they accept it,
+// because it may not be YAML at all, and a program that reads the bucket directly sees that newline.
 //
 // # Puts that fail
 //

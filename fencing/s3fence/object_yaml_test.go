@@ -38,7 +38,7 @@ func TestScalarThatKeepsBlankLines(t *testing.T) {
 }
 
 func TestScalarWithoutAFinalNewline(t *testing.T) {
-	const document = "text: |\n  a"
+	const document = "text: |+\n  a"
 	wantRefusal := func(what string, err error) {
 		t.Helper()
 		if err == nil || errors.Is(err, fencing.ErrUncertain) || !strings.Contains(err.Error(), "end the data with a newline") {

@@ -12,22 +12,26 @@ import (
 )
 
 // errOpenScalar is the error for data that nothing can follow without changing what it means.
-var errOpenScalar = errors.New("the data ends in a YAML block scalar without a final newline, so the fence's blank lines " +
-	"would change its value: end the data with a newline, or use NewLarge")
+var errOpenScalar = errors.New("the data ends in a YAML block scalar with \"+\" and without a final newline, so the fence's " +
+	"blank lines would change its value: end the data with a newline, or use NewLarge")
 
 // documentEnd ends a YAML document. It is needed where even a comment would be part of a scalar.
 const documentEnd = "... "
 
 // closeScalar returns the data, followed by a comment if the mark's blank lines would otherwise become
-// part of a YAML block scalar. If no comment can prevent that, it returns the data and errOpenScalar.
+// part of a YAML block scalar. If the scalar keeps blank lines and no comment can follow it, it returns
+// the data and errOpenScalar. Other scalars are never refused, because much text merely resembles them.
 func closeScalar(data []byte) ([]byte, error) {
 	scalar, found := finalScalar(data)
 	switch {
 	case len(cutClosing(data)) < len(data): // the data's own last line must not be taken for ours
 	case !found || !scalar.absorbsMark():
 		return data, nil
-	case !bytes.HasSuffix(data, []byte("\n")):
+	case bytes.HasSuffix(data, []byte("\n")):
+	case scalar.keeps:
 		return data, errOpenScalar
+	default:
+		return data, nil
 	}
 
 	closed := bytes.Clone(data)
@@ -59,12 +63,13 @@ type blockScalar struct {
 	parent int  // the indentation of the parent node, or -1 if the scalar is the whole document
 	indent int  // the indentation of the text, or -1 if that is not known yet
 	keeps  bool // "+": blank lines at the end are part of the value
-	strips bool // "-": not even the last newline is
-	inText bool // the last line has text, and no newline
+	marked bool // the header follows "---" on the same line
 }
 
+// absorbsMark reports whether the mark would become part of the value. Without indentation, its spaces would be text.
+// But without "---", such a scalar is more likely a quotation in Markdown, or a row of a table.
 func (s blockScalar) absorbsMark() bool {
-	return s.keeps || s.indent == 0 || (s.inText && !s.strips) // without indentation, the mark's spaces would be text
+	return s.keeps || (s.indent == 0 && s.marked)
 }
 
 // take reports whether line belongs to the scalar.
@@ -79,7 +84,6 @@ func (s *blockScalar) take(line string) bool {
 			return false
 		}
 	}
-	s.inText = text == line && s.indent >= 0 && len(text) > s.indent
 	return true
 }
 
@@ -104,12 +108,14 @@ func finalScalar(data []byte) (scalar blockScalar, found bool) {
 		if found && scalar.take(line) {
 			continue
 		}
-		if marker := documentMarker.FindString(line); marker != "" {
+		marker := documentMarker.FindString(line)
+		if marker != "" {
 			line = line[len(marker):]
 			atRoot = true
 		}
 
 		scalar, found = parseHeader(line, atRoot)
+		scalar.marked = marker != ""
 		if text := strings.TrimSpace(line); text != "" && text[0] != '#' {
 			atRoot = false
 		}
@@ -117,9 +123,19 @@ func finalScalar(data []byte) (scalar blockScalar, found bool) {
 	return scalar, found
 }
 
+// hasIndicator reports whether a word of line could be a scalar's indicator. It spares XML and CSV the slow scalarHeader.
+func hasIndicator(line string) bool {
+	for word := range strings.FieldsSeq(line) {
+		if len(word) <= len("|+1") && (word[0] == '|' || word[0] == '>') {
+			return true
+		}
+	}
+	return false
+}
+
 // parseHeader returns the block scalar that line begins. atRoot says that the line is the first of its document.
 func parseHeader(line string, atRoot bool) (blockScalar, bool) {
-	if !strings.ContainsAny(line, "|>") {
+	if !hasIndicator(line) {
 		return blockScalar{}, false
 	}
 	parts := scalarHeader.FindStringSubmatch(line)
@@ -128,7 +144,7 @@ func parseHeader(line string, atRoot bool) (blockScalar, bool) {
 	}
 
 	before, key, indicators := parts[1], parts[2], parts[3]
-	s := blockScalar{indent: -1, keeps: strings.Contains(indicators, "+"), strips: strings.Contains(indicators, "-")}
+	s := blockScalar{indent: -1, keeps: strings.Contains(indicators, "+")}
 	switch dashes := strings.TrimRight(before, " "); {
 	case key != "":
 		s.parent = len(before)
