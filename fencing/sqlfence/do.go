@@ -21,7 +21,7 @@ import (
 // fn must read and write through tx only, and must neither commit nor roll back. In MySQL
 // it must not run statements that commit implicitly, such as CREATE TABLE. fn runs at
 // most once. A nested Do with the same guard would deadlock. Do waits for a statement that another
-// goroutine is running in tx, and later ones fail.
+// goroutine is running in tx, and later writes fail.
 //
 // Each commit counts as progress for every lock of ctx, even if fn only read. Individual statements
 // do not count, so call [fencing.Progress] in a transaction that takes longer than a lock's MaxSilence.

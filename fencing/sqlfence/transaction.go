@@ -179,7 +179,7 @@ func (t *transaction) hook(allow func() bool) error {
 // PostgreSQL and SQLite need none of this, because they refuse that commit.
 //
 // A *sql.Tx cannot be held across two calls, so the steps run on the driver's connection. The rollback that
-// follows closes the *sql.Tx, and undoes any statement that has been waiting for the connection.
+// follows closes the *sql.Tx.
 func (t *transaction) exclusively(ctx context.Context, steps func() error) error {
 	if t.dialect != MySQL {
 		return steps()
@@ -188,7 +188,7 @@ func (t *transaction) exclusively(ctx context.Context, steps func() error) error
 	var err error
 	shared := t.driverTx
 	closed := t.conn.Raw(func(conn any) error {
-		t.driverTx = rawTx{shared, conn}
+		t.driverTx = rawTx{shared, conn.(driver.Conn)}
 		defer func() { t.driverTx = shared }()
 		err = steps()
 		return nil // on driver.ErrBadConn, Raw would wait for the *sql.Tx to end
@@ -209,27 +209,43 @@ func (t *transaction) exclusively(ctx context.Context, steps func() error) error
 // rawTx sends statements and the commit straight to a driver's connection, inside [sql.Conn.Raw].
 type rawTx struct {
 	driverTx // must not be used before Raw has returned
-	conn     any
+	conn     driver.Conn
 }
 
-func (t rawTx) exec(ctx context.Context, statement string, args ...any) error {
+// exec takes no arguments, because MySQL's calls have theirs in the text.
+func (t rawTx) exec(ctx context.Context, statement string, _ ...any) error {
 	if err := ctx.Err(); err != nil {
 		return err // database/sql may have rolled back already
 	}
-	conn, ok := t.conn.(driver.ExecerContext)
-	if !ok {
-		return unsupported(fmt.Sprintf("the driver's %T lacks the method ExecContext", t.conn))
+	if conn, ok := t.conn.(driver.ExecerContext); ok {
+		if _, err := conn.ExecContext(ctx, statement, nil); !errors.Is(err, driver.ErrSkip) {
+			return err
+		}
 	}
 
-	values := make([]driver.NamedValue, len(args))
-	for i, arg := range args {
-		values[i] = driver.NamedValue{Ordinal: i + 1, Value: arg}
+	// A wrapper can hide the driver's optional methods.
+	prepared, err := t.conn.Prepare(statement)
+	if err != nil {
+		return err
 	}
-	_, err := conn.ExecContext(ctx, statement, values)
+	defer prepared.Close()
+	if stmt, ok := prepared.(driver.StmtExecContext); ok {
+		_, err = stmt.ExecContext(ctx, nil)
+	} else {
+		_, err = prepared.Exec(nil) //nolint:staticcheck // the wrapper has no other method
+	}
 	return err
 }
 
-func (t rawTx) Commit() error { return t.exec(context.Background(), "COMMIT") }
+// Commit also begins a read-only transaction. A write that has been waiting for the connection would otherwise be
+// acknowledged, and then rolled back. The commit stands even if that step fails.
+func (t rawTx) Commit() error {
+	if err := t.exec(context.Background(), "COMMIT"); err != nil {
+		return err
+	}
+	_ = t.exec(context.Background(), "START TRANSACTION READ ONLY")
+	return nil
+}
 
 func (t *transaction) commit() error {
 	t.mayCommit.Store(true)
