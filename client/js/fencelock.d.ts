@@ -371,7 +371,7 @@ export type Guard = Lock | Sequencer
  *
  * When work ends, the call waits for the statements that are under way, and refuses later ones. It
  * fails if work has rolled back through the handle. Prisma's option timeout counts from the start of
- * work, and ends in a FenceError with the code P2028. That of transactionOptions does not apply.
+ * work, and ends in a FenceError with the code P2028.
  *
  * If work throws, the call rolls back, passes the fence again so that what work has read stays
  * true, and rejects with the same error. If an older holder has got in between, it rejects with

@@ -123,19 +123,12 @@ function prisma(db, options) {
   }
 }
 
-const warned = new WeakSet() // of Prisma's clients
-
-// No public API tells the timeout in a client's transactionOptions, or whether it has one.
+// No public API tells the timeout in a client's transactionOptions, so this is the one private name
+// that the package reads. If it goes away, calls without a timeout are refused.
 function prismaTimeout(db, options) {
-  const timeout = options?.timeout ?? undefined
-  if (timeout === undefined && !warned.has(db)) {
-    warned.add(db)
-    process.emitWarning(
-      "fencelock cannot read the timeout in Prisma's transactionOptions, so this transaction has " +
-        "none: pass it to the call, as in l.transaction(db, work, { timeout: 120_000 })",
-    )
-  }
-  return timeout ?? MAX_TIMER
+  const timeout = options?.timeout ?? db._engineConfig?.transactionOptions?.timeout
+  if (typeof timeout === "number") return timeout
+  throw new FenceError("pass Prisma's timeout, as in l.transaction(db, work, { timeout: 120_000 })")
 }
 
 class PrismaTimeoutError extends FenceError {

@@ -22,7 +22,9 @@ const CHAIN =
 
 // Returns what is wrong with a module.
 function objections(source, { isAdapter }) {
-  const code = withoutComments(source).replace("module.exports = ", "")
+  const code = withoutComments(source)
+    .replace("module.exports = ", "")
+    .replace("db._engineConfig?.transactionOptions?.timeout", "") // see prismaTimeout
   const found =
     code.match(
       /(\.|\[["'`])_\w+|\bprototype\b|PrototypeOf|(from |require\()"(?!node:|#node"|\.\/).*/g,

@@ -2,7 +2,6 @@
 
 import assert from "node:assert/strict"
 import { AsyncLocalStorage } from "node:async_hooks"
-import { once } from "node:events"
 import { describe, it } from "node:test"
 import connectPgSimple from "connect-pg-simple"
 import { eq, gt, sql } from "drizzle-orm"
@@ -473,14 +472,17 @@ const tests = {
     assert.deepEqual(stored, [80, 2, 1])
   },
 
-  async "Prisma's own timeout does not cut a nested write short"(t, shared, account) {
-    const edits = [["maxWait: 30_000", "maxWait: 30_000, timeout: 1"]]
+  async "Prisma's default timeout does not cut a nested write short"(t, shared, account) {
+    const edits = [["timeout: 120_000", "timeout: 1"]]
     const { db } = await load(t, { ...stackOf("Prisma"), edits }, shared.url)
 
-    const warning = once(process, "warning")
-    await account.holder(1).transaction(db, (tx) => tx.account.update(nestedWrite(account)))
-    assert.deepEqual([await account.balance(), await account.entries()], [90, 8])
-    assert.match((await warning)[0].message, /pass it to the call/)
+    for (const each of [db, db.$extends({})]) {
+      const call = account
+        .holder(1)
+        .transaction(each, (tx) => tx.account.update(nestedWrite(account)))
+      await assert.rejects(call, { name: "FenceError", code: "P2028" })
+    }
+    assert.deepEqual([await account.balance(), await account.entries()], [100, 0])
   },
 
   async "Prisma rolls back at the timeout, and waits for the function"(t, shared, account) {
