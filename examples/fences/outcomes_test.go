@@ -137,6 +137,7 @@ var situations = map[string]func(r *trial, s session) error{
 	},
 	"rollback-by-block": func(r *trial, s session) error {
 		r.must(errors.Join(s.withdraw(r.ctx), s.rollback(r.ctx)))
+		r.wantsUncertain = r.lib.dialect == sqlfence.MySQL
 		return nil
 	},
 	"transaction-timeout": func(r *trial, s session) error { // in Go, that is the call's context
@@ -204,6 +205,8 @@ type trial struct {
 	nextIsOpen   chan struct{} // closed once the next holder's transaction is open
 	between      func()        // runs after the call, while no transaction is open
 	wantsFailure bool          // the user has set a timeout, which the table forbids to ignore
+
+	wantsUncertain bool // the rollback looks like a commit after a deadlock
 }
 
 // check runs a block, and then the next holder's transaction.
@@ -224,8 +227,8 @@ func (b *bank) check(t *testing.T, lib library, block func(*trial, session) erro
 		own = block(r, s)
 		return own
 	})
-	if errors.Is(err, fencing.ErrUncertain) || (own != nil && !errors.Is(err, own)) || (r.wantsFailure && err == nil) {
-		t.Errorf("got %v, want a known outcome; the block returned %v", err, own)
+	if errors.Is(err, fencing.ErrUncertain) != r.wantsUncertain || (own != nil && !errors.Is(err, own)) || (r.wantsFailure && err == nil) {
+		t.Errorf("got %v, want uncertain = %t; the block returned %v", err, r.wantsUncertain, own)
 	}
 
 	r.between()

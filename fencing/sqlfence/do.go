@@ -47,11 +47,11 @@ import (
 //   - The transaction ended while fn ran, so some of fn's writes may have been committed, even
 //     without the fence; only [Fence.Protect] refuses such writes. The error wraps fn's error. If
 //     fn returns a deadlock error, the outcome is not uncertain: call Do again. Nor is it in SQLite,
-//     or if fn has called tx.Rollback and the next pass of the fence confirms that.
+//     or in PostgreSQL if fn has called tx.Rollback and the next pass of the fence confirms that.
 //
 // If fn commits, Do may be unable to detect it, because ctx has ended, the connection is broken, or
-// PostgreSQL has aborted the next transaction. Do then fails with that error. If fn calls tx.Commit
-// when the transaction has already been rolled back, Do takes that for tx.Rollback. In MySQL, Do succeeds
+// PostgreSQL has aborted the next transaction. Do then fails with that error. If fn sends
+// ROLLBACK as a statement and then calls tx.Commit, Do takes that for tx.Rollback. In MySQL, Do succeeds
 // after a commit by fn if nobody has passed the fence since, because nothing was lost.
 func (f *Fence) Do(ctx context.Context, db DB, guard string, fn func(tx *sql.Tx) error) error {
 	return f.DoAll(ctx, db, []string{guard}, fn)
@@ -92,9 +92,10 @@ func (f *Fence) do(ctx context.Context, db pool, guards []string, fn func(driver
 	}
 
 	// Only a rollback lets the next pass get the same receipts. In SQLite, the hook has refused any commit.
+	// In MySQL, that rollback may have been a deadlock's, after which fn has written more and committed.
 	receipts, refusal := f.raise(ctx, db, seqs)
 	if tx.sealed {
-		if !slices.Equal(receipts, tx.receipts) && tx.dialect != SQLite {
+		if tx.dialect == MySQL || (tx.dialect == PostgreSQL && !slices.Equal(receipts, tx.receipts)) {
 			return err
 		}
 		err = errRolledBack

@@ -166,7 +166,19 @@ func TestFnCommits(t *testing.T) {
 	}
 }
 
-// fn rolls back, and the fence's next pass confirms that, unless another holder has come first.
+// A deadlock rolls the transaction back, as this ROLLBACK does. What fn writes afterwards is stored.
+func TestFnCommitsAfterADeadlock(t *testing.T) {
+	db := open(t, sqlfence.MySQL)
+	err := db.fence(t, sqlfence.Config{}).Do(asHolder(t, 33), db, guard, func(tx *sql.Tx) error {
+		return errors.Join(execAll("ROLLBACK")(tx), insert(db, "a")(tx), tx.Commit())
+	})
+	if !errors.Is(err, fencing.ErrUncertain) || db.count(t) != "1" {
+		t.Errorf("got %v and %s records, want ErrUncertain and 1", err, db.count(t))
+	}
+}
+
+// fn rolls back, and the fence's next pass confirms that, unless another holder has come first. In MySQL, the pass cannot
+// rule out that fn has committed something after a deadlock.
 func TestFnRollsBack(t *testing.T) {
 	failure := errors.New("failure")
 	eachServer(t, func(t *testing.T, db *database) {
@@ -175,8 +187,8 @@ func TestFnRollsBack(t *testing.T) {
 			require.NoError(t, errors.Join(insert(db, "a")(tx), tx.Rollback()))
 			return failure
 		})
-		if !errors.Is(err, failure) || errors.Is(err, fencing.ErrUncertain) || db.count(t) != "0" {
-			t.Errorf("got %v and %s records, want fn's error, not ErrUncertain, and none", err, db.count(t))
+		if !errors.Is(err, failure) || errors.Is(err, fencing.ErrUncertain) != (db.dialect == sqlfence.MySQL) || db.count(t) != "0" {
+			t.Errorf("got %v and %s records, want fn's error, ErrUncertain only in MySQL, and none", err, db.count(t))
 		}
 		if err := f.Do(asHolder(t, 32), db, guard, execAll()); !errors.Is(err, fencing.ErrStale) {
 			t.Errorf("an older holder: got %v, want ErrStale", err)
