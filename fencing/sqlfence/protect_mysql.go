@@ -187,32 +187,28 @@ func mysqlCheckBefore(p Protection, w write) string {
 	}
 
 	for _, row := range w.rows {
-		sameLock := "" // selects the rows of this row's lock
-		if p.Column != "" {
-			sameLock = fmt.Sprintf(" WHERE t.%[1]s = %[2]s.%[1]s", MySQL.quoteName(p.Column), row)
-		}
-		findRow := "SELECT COUNT(*) INTO is_present FROM (SELECT 1 FROM " + MySQL.quoteName(name) + " AS t" + sameLock + " LIMIT 1) AS one"
 		dependsOnNew := (row == "NEW" && p.Column != "") || (w.event == "UPDATE" && len(p.Only) > 0)
 
 		body += fmt.Sprintf(mysqlIsEntered, mysqlLock(p, row))
 		body += fmt.Sprintf(mysqlForesee, name, triggerName(name, earlySuffix(w)), w.event, dependsOnNew)
 		if w.event == "INSERT" {
-			body += fmt.Sprintf(mysqlUnlessPresent, findRow)
+			body += mysqlUnlessPresent(p) + mysqlUnlessDuplicate
 		}
 		body += "    IF verdict = 'refused' THEN\n" +
 			fmt.Sprintf(mysqlRefuse, w.event+" of "+name, mysqlMaxMessage-len(w.hint), w.hint) + "    END IF;\n"
-		if row == "OLD" && p.Column != "" {
-			body += fmt.Sprintf(mysqlCheckSnapshot, name, findRow)
+		if w.event != "INSERT" && p.Column != "" && !p.FreeInserts {
+			body += mysqlCountOwnChange(p, w, row)
 		}
 	}
 	return "guard_row: BEGIN\n" + body + "END"
 }
 
 // mysqlStandBack ends a trigger if a column, a table or a procedure that it names is gone.
-const mysqlStandBack = "    DECLARE EXIT HANDLER FOR 1054, 1146, 1305 BEGIN END;\n"
+const mysqlStandBack = "    DECLARE EXIT HANDLER FOR 1054, 1109, 1146, 1305 BEGIN END;\n"
 
 const mysqlEarlyDeclarations = `    DECLARE verdict VARBINARY(16);
-    DECLARE is_free, is_present, is_unsure BOOLEAN;
+    DECLARE invoker LONGTEXT CHARACTER SET latin1;
+    DECLARE is_free, is_present, is_counted BOOLEAN;
 ` + mysqlStandBack
 
 // mysqlSkipKey is a format string that takes a table. It ends a trigger if inserts need no lock.
@@ -229,29 +225,55 @@ const mysqlForesee = `    IF NOT is_entered THEN
     END IF;
 `
 
-// mysqlUnlessPresent is a format string that takes the query for a row of the lock.
-const mysqlUnlessPresent = `    IF verdict = 'unless present' THEN
-        %s;
-        SET verdict = IF(is_present, 'unknown', 'refused');
+// mysqlUnlessPresent returns the statement that settles the verdict "unless present".
+func mysqlUnlessPresent(p Protection) string {
+	_, name := splitTable(p.Table)
+	rows := MySQL.quoteName(name) + " AS t"
+	if p.Column != "" {
+		rows += fmt.Sprintf(" WHERE t.%[1]s = NEW.%[1]s", MySQL.quoteName(p.Column))
+	}
+	return `    IF verdict = 'unless present' THEN
+        SELECT COUNT(*) INTO is_present FROM (SELECT 1 FROM ` + rows + ` LIMIT 1) AS one;
+        SET verdict = IF(is_present, 'unless duplicate', 'refused');
+    END IF;
+`
+}
+
+// mysqlUnlessDuplicate settles the verdict "unless duplicate". Only the text of a statement tells a trigger whether it survives
+// a duplicate key. During a SET, the process list shows the statement that has fired the trigger, but cuts off a long one.
+// MySQL converts the text from the trigger's character set. Bytes that don't fit fail in a strict mode, and in some sets end the text.
+// The session gets its own mode back when the trigger ends.
+const mysqlUnlessDuplicate = `    IF verdict = 'unless duplicate'
+        AND (VERSION() LIKE '%MariaDB%' OR @@character_set_client IN ('utf8mb4', 'latin1')) THEN
+        SET sql_mode = '';
+        SET invoker = (SELECT CAST(info AS BINARY) FROM information_schema.processlist WHERE id = CONNECTION_ID());
+        IF LENGTH(invoker) < 16000 AND invoker REGEXP '^(INSERT|REPLACE)' AND invoker NOT REGEXP 'IGNORE|DUPLICATE' THEN
+            SET verdict = 'refused';
+        END IF;
     END IF;
 `
 
-// mysqlCheckSnapshot is a format string that takes a table and the query for a row of the lock. It keeps a holder from overwriting
-// a row that was inserted between its snapshot and the lock's first pass, as when a transaction passes several fences.
-// The pass cannot notice that without locking a gap of the table.
-const mysqlCheckSnapshot = `    SELECT COUNT(*) INTO is_unsure FROM fencelock_fence AS f
-    WHERE f.guard = CAST(lock_name AS BINARY) AND f.predecessor LIKE '%%.missing.%%';
-    IF is_entered AND is_unsure THEN
-        SELECT COUNT(*) INTO is_unsure FROM fencelock_protection
-        WHERE table_name = CAST(CONVERT('%s' USING utf8mb4) AS BINARY) AND is_key AND NOT free_inserts;
-    END IF;
-    IF is_entered AND is_unsure THEN
-        %s;
-        IF NOT is_present THEN
-            SIGNAL SQLSTATE 'FL006' SET MESSAGE_TEXT =
-                'fencelock FL006: a row of this lock was inserted without the lock. Take the lock again, and read afresh.';
-        END IF;
-    END IF;
+// mysqlCountOwnChange returns the statements that count a row which a holder deletes, or moves to another lock.
+func mysqlCountOwnChange(p Protection, w write, row string) string {
+	_, name := splitTable(p.Table)
+	condition, change := "is_entered", 1
+	if w.event == "UPDATE" {
+		condition += fmt.Sprintf(" AND CAST(OLD.%[1]s AS BINARY) <> CAST(NEW.%[1]s AS BINARY)", MySQL.quoteName(p.Column))
+	}
+	if row == "NEW" {
+		change = -1
+	}
+	return "    IF " + condition + " THEN\n" + fmt.Sprintf(mysqlCountMissing, name, change) + "    END IF;\n"
+}
+
+// mysqlCountMissing is a format string that takes a table, and what to add to the number of a lock's missing rows.
+// It keeps that number in step with the holder's own writes, so that fencelock_leave notices a row that has another origin.
+// A trigger cannot look for such a row itself: with a binary log of statements, its reads ignore the snapshot.
+const mysqlCountMissing = `        SELECT COUNT(*) INTO is_counted FROM fencelock_protection
+        WHERE table_name = CAST(CONVERT('%s' USING utf8mb4) AS BINARY) AND is_key;
+        UPDATE fencelock_fence SET predecessor = CONCAT_WS('.missing.', SUBSTRING_INDEX(predecessor, '.missing.', 1),
+            NULLIF(CAST(SUBSTRING_INDEX(predecessor, '.', -1) AS SIGNED) + %d, 0))
+        WHERE guard = CAST(lock_name AS BINARY) AND predecessor LIKE '%%.missing.%%' AND is_counted;
 `
 
 // mysqlReportInsert returns the body of the trigger that tells the lock's holder of an insert, or "".
@@ -260,17 +282,18 @@ func mysqlReportInsert(p Protection) string {
 		return ""
 	}
 	_, name := splitTable(p.Table)
-	return fmt.Sprintf(mysqlReport, mysqlLock(p, "NEW"), name, triggerName(name, "INSERT"))
+	return fmt.Sprintf(mysqlReport, mysqlLock(p, "NEW"), fmt.Sprintf(mysqlCountMissing, name, -1), name, triggerName(name, "INSERT"))
 }
 
-// mysqlReport is a format string that takes a lock's name, a table, and the name of the trigger that checks its inserts.
+// mysqlReport is a format string that takes a lock's name, the statements for the holder's own insert, a table, and the name of
+// the trigger that checks its inserts.
 //
 // It locks the lock's row, so that an insert and a holder's transaction wait for each other, and marks it for fencelock_admit.
 // If there is no row, it creates one and deletes it again, which keeps the lock. Only an insert can do that: any search
 // for a missing row would lock a gap, and with it other locks. Because passes stays as it is, nobody evicts the inserter.
 const mysqlReport = `guard_row: BEGIN
     DECLARE lock_name VARBINARY(256);
-    DECLARE is_entered, is_protected BOOLEAN;
+    DECLARE is_entered, is_counted, is_protected BOOLEAN;
 ` + mysqlStandBack + `    SET lock_name = LEFT(CAST(%s AS BINARY), 256);
     IF lock_name IS NULL OR LENGTH(lock_name) > 255 THEN
         LEAVE guard_row;
@@ -282,7 +305,7 @@ const mysqlReport = `guard_row: BEGIN
     END IF;
     SELECT entered AND writer = CONNECTION_ID() INTO is_entered FROM fencelock_fence WHERE guard = lock_name FOR UPDATE;
     IF is_entered THEN
-        LEAVE guard_row;
+%s        LEAVE guard_row;
     END IF;
     SELECT COUNT(*) INTO is_protected FROM information_schema.triggers
     WHERE event_object_schema = DATABASE() AND event_object_table = '%s' AND trigger_name = '%s';

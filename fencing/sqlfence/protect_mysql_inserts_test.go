@@ -177,12 +177,14 @@ func TestMySQLInsertThatTheSnapshotHides(t *testing.T) {
 		return tx, h.enter(tx)
 	}
 
-	for id, write := range map[int]string{50: insertAccount(50, 10) + " ON DUPLICATE KEY UPDATE balance = 10",
-		51: "REPLACE INTO accounts (id, balance) VALUES (51, 10)"} {
-		tx, err := hide(&accountHolder{bank: b, id: id, token: 33})
-		require.NoError(t, err)
-		wantCode(t, write, execAll(write)(tx), "FL006")
-		require.NoError(t, tx.Rollback())
+	for i, write := range []string{"INSERT INTO accounts (id, balance) VALUES (%d, 10) ON DUPLICATE KEY UPDATE balance = 10",
+		"REPLACE INTO accounts (id, balance) VALUES (%d, 10)", "DELETE FROM accounts WHERE id = %d"} {
+		h := &accountHolder{bank: b, id: 60 + i, token: 33}
+		tx, err := hide(h)
+		require.NoError(t, errors.Join(err, execAll(fmt.Sprintf(write, h.id))(tx)))
+		wantCode(t, write, execAll("CALL fencelock_leave("+h.lock()+")")(tx), "FL006")
+		require.NoError(t, tx.Commit())
+		h.wantBalance("100")
 	}
 
 	later := &accountHolder{bank: b, id: 52, token: 33}
@@ -194,6 +196,26 @@ func TestMySQLInsertThatTheSnapshotHides(t *testing.T) {
 	require.NoError(t, (&accountHolder{bank: b, id: 53, token: 32}).run())
 	_, err = hide(used)
 	wantCode(t, "a lock that has been used", err, "40001")
+}
+
+// Each holder lacks a row in one table at least, so every pass and every leave counts the missing rows.
+func TestMySQLHolderKnowsItsOwnRows(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	b.exec(t, "CREATE TABLE profiles (id INT PRIMARY KEY)", "CREATE TABLE bookings (id INT)", "INSERT INTO bookings VALUES (42)")
+	for _, table := range []string{"profiles", "bookings"} {
+		b.protect(sqlfence.Protection{Table: table, Guard: "accounts/", Column: "id"})
+	}
+
+	from, to := &accountHolder{bank: b, id: 42, token: 33}, &accountHolder{bank: b, id: 44, token: 33}
+	for _, write := range []string{"DELETE FROM bookings", "INSERT INTO bookings VALUES (42)", debit,
+		"UPDATE accounts SET id = 44 WHERE id = 42", from.upsert(), "REPLACE INTO accounts (id) VALUES (42)",
+		"DELETE FROM accounts WHERE id <> 43", "INSERT INTO profiles VALUES (44)"} {
+		tx, err := from.open()
+		require.NoError(t, errors.Join(err, to.enter(tx), execAll(write)(tx)))
+		require.NoError(t, errors.Join(from.enter(tx), to.enter(tx))) // as a nested call does
+		require.NoError(t, errors.Join(execAll("CALL fencelock_leave("+to.lock()+")")(tx), from.commit(tx)))
+	}
 }
 
 func TestMySQLInsertsThatHarmNobody(t *testing.T) {

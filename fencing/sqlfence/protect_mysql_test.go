@@ -38,6 +38,7 @@ func TestMySQLRefusedWriteDoesNotStay(t *testing.T) {
 		{"id INT PRIMARY KEY", "id", []string{"balance"}},
 		{"id INT NOT NULL UNIQUE", "id", nil},
 		{"id INT", "", nil},
+		{"id INT PRIMARY KEY", "", nil},
 		{"id INT PRIMARY KEY, lock_id INT GENERATED ALWAYS AS (id) STORED", "lock_id", []string{"balance"}},
 	} {
 		b.recreate(c.columns)
@@ -49,7 +50,7 @@ func TestMySQLRefusedWriteDoesNotStay(t *testing.T) {
 
 		writes := []string{debit, "UPDATE accounts SET id = 44 WHERE id = 42", "DELETE FROM accounts",
 			"REPLACE INTO accounts (id, balance) VALUES (42, 0)", insertAccount(42, 0) + " ON DUPLICATE KEY UPDATE balance = 0"}
-		if c.columns != "id INT PRIMARY KEY" {
+		if c.columns != "id INT PRIMARY KEY" || c.column == "" {
 			writes = append(writes, insertAccount(44, 1))
 		}
 		for _, write := range writes {
@@ -67,6 +68,28 @@ func TestMySQLRefusedWriteDoesNotStay(t *testing.T) {
 	if got := b.value(t, "SELECT COUNT(*)"); got != "2" {
 		t.Errorf("after a trigger has ignored the refusal: got %s accounts, want 2", got)
 	}
+}
+
+// The table's key says nothing about the lock, so an upsert may run into any row.
+func TestMySQLRefusedInsertOfAChildDoesNotStay(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	b.exec(t, "CREATE TABLE bookings (id INT PRIMARY KEY AUTO_INCREMENT, account INT, note LONGBLOB)",
+		"INSERT INTO bookings VALUES (1, 42, '')")
+	b.protect(sqlfence.Protection{Table: "bookings", Guard: "accounts/", Column: "account", Only: []string{"id"}})
+
+	for _, write := range []string{"INSERT INTO bookings (account) VALUES (42)", "insert bookings SET id = 7, account = 44",
+		"REPLACE INTO bookings (account) SELECT id FROM accounts", "INSERT INTO bookings (note) VALUES ('😀')"} {
+		b.swallow(write)
+		if got := b.database.value(t, "SELECT COUNT(*) FROM bookings"); got != "1" {
+			t.Fatalf("%s: got %s bookings, want 1", write, got)
+		}
+	}
+	for _, note := range []string{"'a'", "'😀'", "_binary'\xff\x00\xc3'", "'" + strings.Repeat("a", 70_000) + "'"} {
+		b.wantAdmitted(b.unfenced("INSERT INTO bookings (id, note) VALUES (1, "+note+") on duplicate key update note = 'b'",
+			"insert ignore INTO bookings VALUES (1, 44, "+note+")"))
+	}
+	b.wantAdmitted(b.do(33, "INSERT INTO bookings (account) VALUES (42)"))
 }
 
 func TestMySQLEarlyCheckAdmitsCorrectWrites(t *testing.T) {

@@ -363,10 +363,10 @@ END
 ]]></sql>
     <sql splitStatements="false" stripComments="false"><![CDATA[
 -- fencelock_leave comes before the commit. It fails if the pass that entered was rolled back, or somebody else has passed since.
-CREATE /*M! OR REPLACE */ PROCEDURE fencelock_leave(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) COMMENT 'fencelock 523c7670977fb5f7' SQL SECURITY INVOKER
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_leave(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) COMMENT 'fencelock 3f146db42dc9111c' SQL SECURITY INVOKER
 BEGIN
-    DECLARE was_entered, was_missing BOOLEAN;
-    DECLARE missing INT;
+    DECLARE was_entered BOOLEAN;
+    DECLARE missing, expected INT;
     UPDATE fencelock_fence SET entered = FALSE, passes = passes + 1
     WHERE guard = CAST(lock_name AS BINARY) AND token = lock_token AND writer = CONNECTION_ID() AND entered;
     SET was_entered = ROW_COUNT() = 1;
@@ -378,10 +378,18 @@ BEGIN
             'fencelock FL003: the transaction that passed the fence has ended. Roll back and restart the transaction.';
     END IF;
 
-    -- The holder knows of the rows that it has created itself.
-    SELECT predecessor LIKE '%.missing.%' INTO was_missing FROM fencelock_fence WHERE guard = CAST(lock_name AS BINARY) FOR UPDATE;
-    IF was_missing THEN
+    -- The triggers have counted the holder's own changes. If fewer rows are missing, it has written over one that its snapshot hid:
+    -- a row that was inserted before the lock's first pass, as when a transaction passes several fences.
+    SELECT IF(predecessor LIKE '%.missing.%', SUBSTRING_INDEX(predecessor, '.', -1), 0) INTO expected FROM fencelock_fence
+    WHERE guard = CAST(lock_name AS BINARY) FOR UPDATE;
+    IF expected > 0 THEN
         CALL fencelock_inspect(CAST(lock_name AS BINARY), TRUE, missing);
+        IF missing < expected THEN
+            ROLLBACK;
+            START TRANSACTION READ ONLY;
+            SIGNAL SQLSTATE 'FL006' SET MESSAGE_TEXT =
+                'fencelock FL006: a row of this lock was inserted without the lock. Take the lock again, and read afresh.';
+        END IF;
         UPDATE fencelock_fence SET predecessor = CONCAT_WS('.missing.', SUBSTRING_INDEX(predecessor, '.missing.', 1), NULLIF(missing, 0))
         WHERE guard = CAST(lock_name AS BINARY);
     END IF;
@@ -558,11 +566,11 @@ END
 ]]></sql>
     <sql splitStatements="false" stripComments="false"><![CDATA[
 -- fencelock_foresee serves a trigger that runs before a change and has found that the lock is missing. It tells whether the trigger
--- after the change would refuse the write too. The verdict is "refused", "unknown", or for an insert "unless present": it is refused
--- unless the table has a row of this lock, which an upsert or INSERT IGNORE may run into.
+-- after the change would refuse the write too. The verdict is "refused", "unknown", or for an insert one of two more. An upsert
+-- or INSERT IGNORE may run into any row ("unless duplicate"), or only into a row of this lock ("unless present").
 CREATE /*M! OR REPLACE */ PROCEDURE fencelock_foresee(target VARCHAR(64) CHARACTER SET utf8mb3, asking VARCHAR(64) CHARACTER SET utf8mb4,
     event_name VARBINARY(6), depends_on_new BOOLEAN, OUT verdict VARBINARY(16))
-COMMENT 'fencelock 880ced8470fd35e7' SQL SECURITY INVOKER
+COMMENT 'fencelock b806d5b0c9cb3693' SQL SECURITY INVOKER
 foresee: BEGIN
     DECLARE actual VARBINARY(64);
     DECLARE named, source, last_trigger VARCHAR(64) CHARACTER SET utf8mb4;
@@ -605,7 +613,7 @@ foresee: BEGIN
         WHEN is_chosen_late OR is_primary THEN 'unknown'
         WHEN unique_keys = 0 THEN 'refused'
         WHEN unique_keys = keys_with_column OR named = '' THEN 'unless present'
-        ELSE 'unknown'
+        ELSE 'unless duplicate'
     END;
 END
 ]]></sql>
