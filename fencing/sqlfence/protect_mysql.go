@@ -189,12 +189,18 @@ func mysqlCheckBefore(p Protection, w write) string {
 	for _, row := range w.rows {
 		dependsOnNew := (row == "NEW" && p.Column != "") || (w.event == "UPDATE" && len(p.Only) > 0)
 
-		body += fmt.Sprintf(mysqlIsEntered, mysqlLock(p, row))
-		body += fmt.Sprintf(mysqlForesee, name, triggerName(name, earlySuffix(w)), w.event, dependsOnNew)
+		isEntered := fmt.Sprintf(mysqlIsEntered, mysqlLock(p, row))
+		foresee := fmt.Sprintf(mysqlForesee, name, triggerName(name, earlySuffix(w)), w.event, dependsOnNew)
 		if w.event == "INSERT" {
-			body += mysqlUnlessPresent(p) + mysqlUnlessDuplicate
+			// Reading the fence can lock a gap there, which a harmless upsert must not. So unless the connection may be in a block,
+			// that read comes last.
+			body += "    IF @fencelock_entering THEN\n" + isEntered + "    END IF;\n" +
+				foresee + mysqlUnlessPresent(p) + mysqlUnlessDuplicate +
+				"    IF verdict = 'refused' THEN\n" + isEntered + "    END IF;\n"
+		} else {
+			body += isEntered + foresee
 		}
-		body += "    IF verdict = 'refused' THEN\n" +
+		body += "    IF verdict = 'refused' AND NOT is_entered THEN\n" +
 			fmt.Sprintf(mysqlRefuse, w.event+" of "+name, mysqlMaxMessage-len(w.hint), w.hint) + "    END IF;\n"
 		if w.event != "INSERT" && p.Column != "" && !p.FreeInserts {
 			body += mysqlCountOwnChange(p, w, row)
@@ -220,7 +226,7 @@ const mysqlSkipKey = `    SELECT COUNT(*) INTO is_free FROM fencelock_protection
 `
 
 // mysqlForesee is a format string that takes the arguments of fencelock_foresee.
-const mysqlForesee = `    IF NOT is_entered THEN
+const mysqlForesee = `    IF is_entered IS NOT TRUE THEN
         CALL fencelock_foresee('%s', '%s', '%s', %t, verdict);
     END IF;
 `

@@ -3,6 +3,7 @@ package sqlfence_test
 // These tests cover what can get around triggers in MariaDB and MySQL: handlers, cascades, and copies of a table.
 
 import (
+	"database/sql"
 	"errors"
 	"fmt"
 	"strings"
@@ -90,6 +91,19 @@ func TestMySQLRefusedInsertOfAChildDoesNotStay(t *testing.T) {
 			"insert ignore INTO bookings VALUES (1, 44, "+note+")"))
 	}
 	b.wantAdmitted(b.do(33, "INSERT INTO bookings (account) VALUES (42)"))
+}
+
+// Under SERIALIZABLE, as with a binary log of statements, the reads of a trigger take locks.
+func TestMySQLHarmlessInsertLocksNoFence(t *testing.T) {
+	t.Parallel()
+	b := newMySQLBank(t)
+	b.exec(t, "CREATE TABLE bookings (id INT PRIMARY KEY, account INT)", "INSERT INTO bookings VALUES (1, 43)")
+	b.protect(sqlfence.Protection{Table: "bookings", Guard: "accounts/", Column: "account"})
+
+	tx := b.begin(t, sql.LevelSerializable)
+	require.NoError(t, execAll("INSERT IGNORE INTO bookings VALUES (1, 43)")(tx))
+	b.wantAdmitted(b.unfenced("SET innodb_lock_wait_timeout = 1", insertAccount(44, 1)))
+	require.NoError(t, tx.Commit())
 }
 
 func TestMySQLEarlyCheckAdmitsCorrectWrites(t *testing.T) {

@@ -280,6 +280,7 @@ BEGIN
             predecessor = CONCAT_WS('.missing.', earlier, NULLIF(missing, 0))
         WHERE guard = lock_name;
         SET innodb_lock_wait_timeout = own_timeout;
+        SET @fencelock_entering = entering; -- only a hint, which saves the triggers work
     END;
 END;
 
@@ -310,6 +311,7 @@ BEGIN
     UPDATE fencelock_fence SET entered = FALSE, passes = passes + 1
     WHERE guard = CAST(lock_name AS BINARY) AND token = lock_token AND writer = CONNECTION_ID() AND entered;
     SET was_entered = ROW_COUNT() = 1;
+    SET @fencelock_entering = FALSE;
     CALL fencelock_need_transaction();
     IF NOT was_entered THEN
         ROLLBACK;
@@ -524,6 +526,7 @@ foresee: BEGIN
     SET verdict = CASE
         WHEN is_chosen_late OR is_primary THEN 'unknown'
         WHEN unique_keys = 0 THEN 'refused'
+        WHEN @@log_bin AND @@binlog_format <> 'ROW' THEN 'unless duplicate' -- there, the search would lock other rows
         WHEN unique_keys = keys_with_column OR named = '' THEN 'unless present'
         ELSE 'unless duplicate'
     END;

@@ -188,7 +188,7 @@ END$$
 -- which is no part of the receipt, and each pass with this token counts again.
 CREATE /*M! OR REPLACE */ PROCEDURE fencelock_admit(lock_text TEXT CHARACTER SET utf8mb4, lock_token BIGINT,
     receipts BLOB, entering BOOLEAN, OUT receipt VARBINARY(128))
-COMMENT 'fencelock 7484872362109ca5' SQL SECURITY INVOKER
+COMMENT 'fencelock c02f0ac43222479a' SQL SECURITY INVOKER
 BEGIN
     DECLARE evict_after INT DEFAULT 1; -- how many seconds an older holder may keep a newer one waiting
     DECLARE own_timeout BIGINT DEFAULT @@innodb_lock_wait_timeout;
@@ -307,6 +307,7 @@ BEGIN
             predecessor = CONCAT_WS('.missing.', earlier, NULLIF(missing, 0))
         WHERE guard = lock_name;
         SET innodb_lock_wait_timeout = own_timeout;
+        SET @fencelock_entering = entering; -- only a hint, which saves the triggers work
     END;
 END$$
 
@@ -336,13 +337,14 @@ END$$
 /*!80000 DROP PROCEDURE IF EXISTS fencelock_leave */$$
 
 -- fencelock_leave comes before the commit. It fails if the pass that entered was rolled back, or somebody else has passed since.
-CREATE /*M! OR REPLACE */ PROCEDURE fencelock_leave(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) COMMENT 'fencelock 3f146db42dc9111c' SQL SECURITY INVOKER
+CREATE /*M! OR REPLACE */ PROCEDURE fencelock_leave(lock_name TEXT CHARACTER SET utf8mb4, lock_token BIGINT) COMMENT 'fencelock cf8a9bcaf62780af' SQL SECURITY INVOKER
 BEGIN
     DECLARE was_entered BOOLEAN;
     DECLARE missing, expected INT;
     UPDATE fencelock_fence SET entered = FALSE, passes = passes + 1
     WHERE guard = CAST(lock_name AS BINARY) AND token = lock_token AND writer = CONNECTION_ID() AND entered;
     SET was_entered = ROW_COUNT() = 1;
+    SET @fencelock_entering = FALSE;
     CALL fencelock_need_transaction();
     IF NOT was_entered THEN
         ROLLBACK;
@@ -529,7 +531,7 @@ END$$
 -- or INSERT IGNORE may run into any row ("unless duplicate"), or only into a row of this lock ("unless present").
 CREATE /*M! OR REPLACE */ PROCEDURE fencelock_foresee(target VARCHAR(64) CHARACTER SET utf8mb3, asking VARCHAR(64) CHARACTER SET utf8mb4,
     event_name VARBINARY(6), depends_on_new BOOLEAN, OUT verdict VARBINARY(16))
-COMMENT 'fencelock b806d5b0c9cb3693' SQL SECURITY INVOKER
+COMMENT 'fencelock db42ac5ab340a973' SQL SECURITY INVOKER
 foresee: BEGIN
     DECLARE actual VARBINARY(64);
     DECLARE named, source, last_trigger VARCHAR(64) CHARACTER SET utf8mb4;
@@ -571,6 +573,7 @@ foresee: BEGIN
     SET verdict = CASE
         WHEN is_chosen_late OR is_primary THEN 'unknown'
         WHEN unique_keys = 0 THEN 'refused'
+        WHEN @@log_bin AND @@binlog_format <> 'ROW' THEN 'unless duplicate' -- there, the search would lock other rows
         WHEN unique_keys = keys_with_column OR named = '' THEN 'unless present'
         ELSE 'unless duplicate'
     END;
