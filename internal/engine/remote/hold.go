@@ -76,6 +76,10 @@ func RenewInOrder(ctx context.Context, c *core.Core, id ID, r RenewRequest) (Hol
 		if refused { // this also cancels earlier changes of the TTL that are still on their way, but leaves the number for a retry
 			granted, err = renewHold(ctx, c, id, RenewRequest{Number: max(r.Number-1, 0)})
 		}
+		if refused && errors.Is(err, ErrSuperseded) { // perhaps only by a duplicate, which has made the change
+			refused = false
+			granted, err = renewHold(ctx, c, id, r)
+		}
 
 		switch {
 		case err != nil:

@@ -79,6 +79,26 @@ func TestNumberOutlastsOverload(t *testing.T) {
 	}
 }
 
+// One attempt is refused under overload, while its duplicate is applied by another member.
+func TestRenewalIsNotSupersededByItsDuplicate(t *testing.T) {
+	t.Parallel()
+	cluster := startMember(t)
+	c := core.Of(newClient(t, cluster, "holder"))
+	held := require.Must(remote.Acquire(bounded(t), c, remote.Request{Name: "orders", TTL: time.Minute}))(t)
+
+	renewal := remote.RenewRequest{TTL: time.Hour, Number: 2, Relayed: true}
+	overloaded := core.Of(newFaultyClient(t, new(grpcfault.Injector), cluster, shedLeases(func() bool {
+		if _, err := remote.RenewInOrder(bounded(t), c, held.ID, renewal); err != nil {
+			t.Errorf("the duplicate: %v", err)
+		}
+		return true
+	})))
+
+	if got, err := remote.RenewInOrder(bounded(t), overloaded, held.ID, renewal); err != nil || got.TTL != time.Hour {
+		t.Errorf("got %v, %v; want 1h", got.TTL, err)
+	}
+}
+
 // A hold that has been granted keeps the lock while it waits for its full TTL. If its caller gives up first, no claim is left.
 func TestAcquireWaitsForItsTTLUnderOverload(t *testing.T) {
 	t.Parallel()
