@@ -81,6 +81,7 @@ func checkQuery(query string) error {
 }
 
 // checkWriteHeaders refuses the standard headers that make a write conditional, or say that its body is not the whole value.
+// If-Modified-Since and If-Range apply only to reads (RFC 9110), and some clients add the first to every request to get past caches.
 func checkWriteHeaders(header http.Header) error {
 	const (
 		conditional = "to write only if no record has changed since your read, send the Fence-Revision of that read"
@@ -90,8 +91,6 @@ func checkWriteHeaders(header http.Header) error {
 		{"If-Match", conditional},
 		{"If-None-Match", conditional},
 		{"If-Unmodified-Since", conditional},
-		{"If-Modified-Since", conditional},
-		{"If-Range", conditional},
 		{"Content-Range", partial},
 		{"Range", partial},
 	} {

@@ -29,6 +29,7 @@ func TestWhatIsNotHonoredIsRefused(t *testing.T) {
 		}
 	}
 	a.want(204, "PUT /v1/kv/a?key=k", "v", held, revision, "Content-Encoding: UTF-8")
+	a.want(200, "PUT /v1/locks/a", "", held, "If-Modified-Since: 0", `If-Range: "1"`)
 
 	for _, request := range []string{
 		"POST /v1/locks/b?session=hold-100%", "POST /v1/locks/b?tt%l=60", "GET /v1/locks?prefix=%zz", "GET /v1/records/a?prefix=50%",
