@@ -32,6 +32,7 @@ func TestLateRenewalsChangeNoTTL(t *testing.T) {
 		"overtaken-by-plain":   {{0, numbered(2), 200, 30}, {20, numbered(1), 412, 30}},
 		"number-used-twice":    {{600, numbered(1), 200, 600}, {20, numbered(1), 412, 600}, {600, "", 200, 600}},
 		"java-without-numbers": {{600, oldJava, 200, 600}, {30, oldJava, 200, 30}},
+		"java-after-a-number":  {{30, oldJava, 200, 30}, {600, numbered(1), 200, 600}, {30, oldJava, 428, 600}},
 	} {
 		held := a.take(name, "ttl=30")
 		for i, r := range renewals {
