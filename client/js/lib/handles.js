@@ -9,8 +9,8 @@
 //     through its callback.
 //   - An operation of several statements cannot be stopped halfway, so the transaction waits for it.
 //   - A nested transaction that is still running is rolled back. That also undoes what the function
-//     has done since the savepoint, so the whole transaction fails. Only Sequelize commits it as
-//     far as it has got, because its findOrCreate leaves a savepoint open in correct programs.
+//     has done since the savepoint, so the whole transaction fails. So it does if pg's
+//     query_timeout may have dropped the rollback of a nested transaction.
 //   - A rollback through the handle ends the loan, and the transaction fails. The connection stays
 //     ours until the function has ended.
 //
@@ -37,6 +37,8 @@ const WRITING = [
 const ENDING = ["commitTransaction", "rollbackTransaction"]
 // The methods of Kysely that return another handle of the same transaction.
 const DERIVING = ["withPlugin", "withoutPlugins", "withSchema", "withTables"]
+// A statement whose answer shows that the connection has nothing else to do.
+const PROBE = "SELECT 1"
 
 /** The time during which a function may use a handle. */
 class Loan {
@@ -97,16 +99,37 @@ class Loan {
   }
 
   /**
+   * Precedes the rollback to a savepoint in the libraries that hide its failure. Behind a slow
+   * statement, pg's query_timeout would drop it. So probe() waits there in its place.
+   */
+  async prepareRollback(probe) {
+    try {
+      if (!this.#ended) await probe()
+    } catch (error) {
+      if (isClientTimeout(error)) this.fail(error)
+    }
+  }
+
+  /**
    * Runs work(inner) in the nested transaction that begin(body) makes. The library ends that with a
    * statement of its own, which needs the connection. So body fails as soon as the loan ends, even
-   * if work is waiting for something else.
+   * if work is waiting for something else. probe is for prepareRollback.
    */
-  async nest(begin, work) {
+  async nest(begin, work, probe) {
     let abort
     const aborted = new Promise((_, reject) => (abort = reject))
     aborted.catch(() => {}) // body may never be called
 
-    const body = (inner) => (this.#ended ? tooLate() : Promise.race([work(inner), aborted]))
+    const body = async (inner) => {
+      this.check()
+      try {
+        return await Promise.race([work(inner), aborted])
+      } catch (error) {
+        if (probe) await this.prepareRollback(probe)
+        throw error
+      }
+    }
+
     this.#nested.add(abort)
     try {
       return await this.start(() => begin(body))
@@ -195,7 +218,9 @@ function lendPrisma(tx, work, onFailure) {
   function nest(tx, work, options) {
     const begin = (body) => tx.$transaction(body, options)
     if (typeof work !== "function") return loan.start(() => begin(work)) // an array of queries
-    return loan.nest(begin, (inner) => work(lend(inner)))
+
+    const probe = () => tx.$queryRawUnsafe(PROBE)
+    return loan.nest(begin, (inner) => work(lend(inner)), probe)
   }
 
   return loan.run(work, lend(tx), onFailure)
@@ -267,7 +292,8 @@ function lendTypeORM(tx, work, onFailure) {
   function callManager(name, args) {
     if (name === "transaction") {
       const begin = (body) => tx.transaction(...args.slice(0, -1), body)
-      return loan.nest(begin, () => args.at(-1)(handle))
+      const probe = () => tx.query(PROBE)
+      return loan.nest(begin, () => args.at(-1)(handle), probe)
     }
     if (name === "getRepository" || name === "getTreeRepository") {
       // The one that the manager keeps is shared with subscribers, and writes around the handle.
@@ -360,10 +386,21 @@ function loanOfSequelize(db, tx) {
   const loan = new Loan()
   let finished = false
 
-  sequelizeGates.set(tx, ({ fencelock }) => {
+  // Those that have had a statement, and no rollback. Committing one sends nothing.
+  const savepoints = new Set()
+  const leftOpen = () => [...savepoints].some((each) => each.finished !== "commit")
+
+  sequelizeGates.set(tx, async ({ fencelock, completesTransaction }, nested) => {
     if (fencelock === "fence" || (fencelock === "end" && finished)) return
     loan.check()
-    if (fencelock === "end") loan.rollBack() // the check of the fence finds out if it was a commit
+    if (fencelock === "end") return loan.rollBack() // the check of the fence finds out a commit
+
+    for (const each of nested) if (!isOfFindOrCreate(each)) savepoints.add(each)
+    if (!completesTransaction) return
+
+    await loan.prepareRollback(() => db.query(PROBE, { transaction: tx, logging: false }))
+    loan.check()
+    for (const each of savepoints) if (each.finished === "rollback") savepoints.delete(each)
   })
 
   // The hook stays last, so that no other can delay a statement that it has admitted.
@@ -371,17 +408,24 @@ function loanOfSequelize(db, tx) {
   db.addHook("beforeQuery", SEQUELIZE_HOOK, checkSequelizeQuery)
 
   return {
-    run: (work, onFailure) => loan.run(work, tx, onFailure),
+    run: (work, onFailure) => loan.run(balanced(work, leftOpen), tx, onFailure),
     /** Lets Sequelize's own COMMIT or ROLLBACK through. */
     finish: () => (finished = true),
   }
 }
 
-// Sequelize 6 leaves parent out of its types. Nothing else links a savepoint to its transaction.
+// Sequelize 6 leaves a transaction's parent, options and finished out of its types, and
+// completesTransaction too. Nothing else tells what becomes of a savepoint.
 function checkSequelizeQuery(options) {
+  const nested = []
   let outermost = options.transaction
-  while (outermost?.parent) outermost = outermost.parent
-  sequelizeGates.get(outermost)?.(options)
+  for (; outermost?.parent; outermost = outermost.parent) nested.push(outermost)
+  return sequelizeGates.get(outermost)?.(options, nested)
+}
+
+// findOrCreate passes its own options on to a savepoint, which it never ends.
+function isOfFindOrCreate({ options: { where } }) {
+  return where !== undefined
 }
 
 // Returns a function that calls work, and fails if that leaves a nested transaction open.

@@ -228,7 +228,7 @@ const situations = {
     return blocks.map((block) => ({ block: (tx) => block(tx).then(decline), error: declined }))
   },
 
-  "nested-left-open"({ withdraw, nest, beginNested, send, start, db, library }) {
+  "nested-left-open"({ withdraw, nest, beginNested, rollBack, send, start, db }) {
     const begin = beginNested ?? ((tx) => send(tx, "SAVEPOINT inner_one"))
     const ways = endings((tx) => withdraw(tx).then(() => begin(tx, db)), { mayFail: true })
 
@@ -249,7 +249,16 @@ const situations = {
     // A commit would include this half of a nested transaction.
     const halfDone = (tx) =>
       withdraw(tx).then(() => begin(tx, db).then(({ inner }) => withdraw(inner)))
-    if (beginNested && library !== "Sequelize") ways.push(halfDone)
+    if (beginNested) ways.push(halfDone)
+
+    // So would a commit that overtakes this rollback.
+    async function rollingBack(tx) {
+      await withdraw(tx)
+      const { inner } = await begin(tx, db)
+      await withdraw(inner)
+      start(() => rollBack(inner))
+    }
+    if (beginNested) ways.push(rollingBack)
     return ways
   },
 
@@ -305,7 +314,15 @@ const situations = {
       await send(tx, LIMIT_STATEMENTS)
       await slow(tx, 4 * TIMEOUT)
     }
-    return nest ? [block, (tx) => nest(tx, block)] : [block]
+    if (!nest) return [block]
+
+    // The rollback to the savepoint is dropped, and the nested transaction's error does not say so.
+    async function declining(tx) {
+      await withdraw(tx)
+      await nest(tx, (inner) => block(inner).catch(decline)).catch(ignore)
+      while (await send(tx, "SELECT 1").then(ignore, ({ message }) => /timeout/.test(message)));
+    }
+    return [block, (tx) => nest(tx, block), declining]
   },
 
   // A call takes no signal. It is stopped when its lock ends.
