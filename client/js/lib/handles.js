@@ -23,6 +23,7 @@ const { randomUUID } = require("#node").crypto
 const { isPromise } = require("#node").util.types
 const { FenceError } = require("./errors.js")
 const { isClientTimeout } = require("./failures.js")
+const { isInSubscriber } = require("./pools.js")
 
 // The methods that send a query of Prisma or Drizzle by awaiting it.
 const AWAITING = ["then", "catch", "finally"]
@@ -268,20 +269,24 @@ function lendTypeORM(tx, work, onFailure) {
   const { queryRunner } = tx
   let depth = 0 // of the nested transactions that the function has begun by hand
 
+  // The commit and the rollback wait for their subscribers, which may still need the handle, as
+  // for a lazy relation of an entity.
+  const start = async (call) => (isInSubscriber(queryRunner) ? call() : loan.start(call))
+
   // Subscribers get TypeORM's own runner, so the transaction waits for them.
   const broadcaster = forward(queryRunner.broadcaster, (name, args) => {
     const call = () => queryRunner.broadcaster[name](...args)
-    return name === "broadcast" ? loan.start(call) : call()
+    return name === "broadcast" ? start(call) : call()
   })
 
   // Query builders send their statements through the runner that they get from the handle.
   function callRunner(name, args) {
-    const start = () => loan.start(() => queryRunner[name](...args))
+    const call = () => queryRunner[name](...args)
     if (name === "release") throw releasesItself()
-    if (name === "query" || name === "stream") return start()
-    if (name === "startTransaction") return start().then(() => void depth++)
+    if (name === "query" || name === "stream") return start(call)
+    if (name === "startTransaction") return start(call).then(() => void depth++)
     if (name === "rollbackTransaction" && depth === 0) return loan.rollBack()
-    if (ENDING.includes(name)) return start().then(() => void depth--)
+    if (ENDING.includes(name)) return start(call).then(() => void depth--)
     return queryRunner[name].apply(runner, args)
   }
   const runner = forward(queryRunner, callRunner, (name) => {
@@ -300,7 +305,7 @@ function lendTypeORM(tx, work, onFailure) {
       const { constructor: Repository, target } = tx[name](...args)
       return new Repository(target, handle, runner)
     }
-    if (WRITING.includes(name)) return loan.start(() => tx[name](...args))
+    if (WRITING.includes(name)) return start(() => tx[name](...args))
     return tx[name].apply(handle, args)
   }
   const handle = forward(tx, callManager, (name) => (name === "queryRunner" ? runner : tx[name]))

@@ -6,7 +6,10 @@
 
 "use strict"
 
+const { AsyncLocalStorage } = require("#node").async_hooks
 const { untilAborted } = require("./time.js")
+
+const ending = new AsyncLocalStorage() // the runner of TypeORM that commits or rolls back
 
 // An eviction makes the connection emit an error, which ends the process if nobody listens. The
 // next statement reports it as well.
@@ -62,11 +65,12 @@ async function typeormTransaction(runner, isolationLevel, body) {
   try {
     await runner.startTransaction(isolationLevel)
     await body(runner.manager)
-    await runner.commitTransaction()
+    await ending.run(runner, () => runner.commitTransaction())
     if (runner.isTransactionActive) throw new Error("a nested transaction was left open")
   } catch (error) {
     try {
-      while (runner.isTransactionActive) await runner.rollbackTransaction()
+      const rollBack = () => runner.rollbackTransaction()
+      while (runner.isTransactionActive) await ending.run(runner, rollBack)
     } catch {
       await runner.query("ROLLBACK").catch(ignore)
     }
@@ -74,6 +78,11 @@ async function typeormTransaction(runner, isolationLevel, body) {
   } finally {
     await runner.release()
   }
+}
+
+/** Reports whether the caller is a subscriber of a runner's final commit or rollback. */
+function isInSubscriber(runner) {
+  return ending.getStore() === runner
 }
 
 function succeeds(signal, promise) {
@@ -84,4 +93,4 @@ function succeeds(signal, promise) {
   return untilAborted(signal, outcome)
 }
 
-module.exports = { mysqlTransaction, pgTransaction, typeormTransaction }
+module.exports = { isInSubscriber, mysqlTransaction, pgTransaction, typeormTransaction }

@@ -384,6 +384,29 @@ const tests = {
     assert.deepEqual([await account.balance(), await account.entries()], [80, 4])
   },
 
+  async "TypeORM's subscribers may use the handle at the end"(t, shared, account) {
+    const { db } = await load(t, stackOf("TypeORM"), shared.url)
+    const balances = []
+    async function report({ queryRunner }) {
+      const read = await queryRunner.data.read?.() // as a lazy relation of an entity does
+      if (read) balances.push(read.balance)
+    }
+    db.subscribers.push({
+      beforeTransactionCommit: report,
+      afterTransactionCommit: report,
+      afterTransactionRollback: report,
+    })
+
+    async function work(tx) {
+      tx.queryRunner.data.read = () => tx.findOneBy("accounts", { id: account.id })
+      await tx.query(account.set("balance - 10"))
+    }
+    const failing = (tx) => work(tx).then(() => Promise.reject(new RangeError("declined")))
+    await account.holder(1).transaction(db, work)
+    await assert.rejects(account.holder(1).transaction(db, failing), RangeError)
+    assert.deepEqual(balances, [90, 90, 90])
+  },
+
   async "TypeORM waits for a builder's subscriber before the rollback"(t, shared, account) {
     const stack = stackOf("TypeORM")
     const { db } = await load(t, stack, shared.url)
