@@ -9,6 +9,9 @@ until the stragglers have ended, and closes the connection if that takes too lon
 Tasks. While a block is open, the event loop's task factory notes each task that is
 created in the block's context. It calls the program's own factory, which is put back
 afterwards. The alternative is a scan of all tasks, for which every commit would pay.
+That is done only if the factory has been replaced, or if one of the block's tasks has
+failed it. The others are then most likely parts of the same work, so they count unless
+they certainly lack the connection.
 
 Threads. Python records neither who has started a thread, nor who has given work to a
 pool. A thread counts as the block's if the block's code mentions both a way to start one
@@ -18,7 +21,9 @@ waits in a pool's queue is not seen.
 """
 
 import asyncio
+import collections
 import contextvars
+import functools
 import gc
 import inspect
 import sys
@@ -26,10 +31,11 @@ import time
 import traceback
 import weakref
 from collections.abc import Iterable, Iterator
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any
 
 from . import _reach
+from ._reach import Caution
 
 # Code that mentions none of these is taken to start no thread.
 _STARTING = {"Thread", "Timer", "submit", "to_thread", "run_in_executor"}
@@ -40,8 +46,6 @@ _HANDOVER = 0.001
 _WRAPPERS = ("__enter__", "__aenter__", "enter_context", "enter_async_context")
 _GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 
-_Tasks = weakref.WeakSet[asyncio.Task[Any]]
-
 # The keys of the blocks in which the current code runs, or in which its task was created.
 _blocks = contextvars.ContextVar[tuple[object, ...]]("fencelock.blocks", default=())
 
@@ -51,7 +55,7 @@ class _TaskFactory:
 
     def __init__(self, previous: Any) -> None:
         self.previous = previous
-        self.open: dict[object, _Tasks] = {}
+        self.open: dict[object, Stragglers] = {}
 
     def __call__(self, loop: Any, coroutine: Any, **options: Any) -> Any:
         if self.previous:
@@ -61,7 +65,7 @@ class _TaskFactory:
 
         for key in _blocks.get():
             if key in self.open:
-                self.open[key].add(task)
+                self.open[key].note(task, coroutine)
         return task
 
     def __getattr__(self, name: str) -> Any:
@@ -86,6 +90,15 @@ def _block_frames() -> Iterator[FrameType]:
 def _names(frames: Iterable[FrameType]) -> set[str]:
     own = (frame for frame in frames if not _reach.is_library(_module(frame)))
     return {name for frame in own for name in _reach.names(frame.f_code)}
+
+
+def _error_frames(error: BaseException | None) -> Iterator[FrameType]:
+    """Yield the frames through which an error has passed, and those that led to it."""
+    seen = set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        yield from (frame for frame, _ in traceback.walk_tb(error.__traceback__))
+        error = error.__cause__ or error.__context__
 
 
 def _threads() -> Iterator[list[FrameType]]:
@@ -122,7 +135,9 @@ class Stragglers:
         if self._uses_threads:
             self._verdicts = {stack[0]: False for stack in _threads()}
 
-        self._tasks = _Tasks()
+        self._caution = Caution.LOW
+        self._tasks = weakref.WeakSet[asyncio.Task[Any]]()
+        self._task_codes: set[CodeType | None] = set()  # also of those that have ended
         self._key = object()
         self._factory: _TaskFactory | None = None
         try:
@@ -130,11 +145,12 @@ class Stragglers:
         except RuntimeError:
             return
 
+        self._caller = asyncio.current_task()
         factory = self._loop.get_task_factory()
         if not isinstance(factory, _TaskFactory):
             factory = _TaskFactory(factory)
             self._loop.set_task_factory(factory)
-        factory.open[self._key] = self._tasks
+        factory.open[self._key] = self
         self._factory = factory
         _blocks.set((*_blocks.get(), self._key))
 
@@ -148,37 +164,58 @@ class Stragglers:
             if not factory.open and self._loop.get_task_factory() is factory:
                 self._loop.set_task_factory(previous)
 
+    def note(self, task: asyncio.Task[Any], coroutine: object) -> None:
+        self._tasks.add(task)
+        self._task_codes.add(getattr(coroutine, "cr_code", None))
+
     def end_block(self, error: BaseException | None) -> None:
         """Note that the block has ended. Its error shows more of the code that it ran."""
         if error is not None:
-            frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+            frames = list(_error_frames(error))
             self._names |= _names(frames)
-            self._uses_threads = not self._names.isdisjoint(_STARTING) or any(
-                str(_module(frame)).startswith("concurrent.") for frame in frames
+            in_pool = any(
+                str(_module(each)).startswith("concurrent.") for each in frames
             )
+            in_task = any(frame.f_code in self._task_codes for frame in frames)
+            self._uses_threads = in_pool or not self._names.isdisjoint(_STARTING)
+            has_siblings = in_pool or in_task or "gather" in self._names
+            self._caution = Caution.HIGH if has_siblings else Caution.MEDIUM
         if self._uses_threads and not self._factory:  # never block a loop
             time.sleep(_HANDOVER)
 
-    def find(self, handles: list[object]) -> list[str]:
-        """Return the names of the functions that still run, and have one of handles."""
-        found = []
+    def find(self, handles: list[object]) -> str | None:
+        """Return the name of a function that still runs, and has one of handles."""
+        search = functools.partial(_reach.Search, handles, self._home, self._caution)
 
-        current = asyncio.current_task(self._loop) if self._factory else None
-        for task in list(self._tasks):
-            if task is not current and not task.done():
-                if task not in self._verdicts:
-                    self._verdicts[task] = _reach.from_task(task, handles, self._home)
-                if self._verdicts[task]:
-                    found.append(getattr(task.get_coro(), "__name__", task.get_name()))
+        # Tasks that run the same code share a search, because there can be thousands.
+        searches = collections.defaultdict[object, _reach.Search](search)
+        for task in self._running_tasks():
+            coroutine = task.get_coro()
+            if task not in self._verdicts:
+                code = getattr(coroutine, "cr_code", None)
+                self._verdicts[task] = searches[code].from_task(task)
+            if self._verdicts[task]:
+                return getattr(coroutine, "__name__", task.get_name())
 
         for stack in _threads() if self._uses_threads else ():
             first = stack[0]
             if first.f_code.co_name in self._names:
                 if first not in self._verdicts:
-                    self._verdicts[first] = _reach.from_frames(
-                        stack, handles, self._home
-                    )
+                    self._verdicts[first] = search().from_frames(stack)
                 if self._verdicts[first]:
-                    found.append(first.f_code.co_name)
+                    return first.f_code.co_name
 
-        return found
+        return None
+
+    def _running_tasks(self) -> list[asyncio.Task[Any]]:
+        if not self._factory:
+            return []
+
+        is_replaced = self._loop.get_task_factory() is not self._factory
+        if is_replaced or self._caution is Caution.HIGH:
+            for task in asyncio.all_tasks(self._loop):
+                if self._key in _reach.context_of(task).get(_blocks, ()):
+                    self._tasks.add(task)
+
+        ours = self._caller, asyncio.current_task(self._loop)
+        return [task for task in self._tasks if task not in ours and not task.done()]

@@ -258,11 +258,11 @@ class _Call:
         self._stragglers.end_block(error)
         handles = self._driver.handles(failed=error is not None)
         deadline = _clock.now() + STRAGGLER_WAIT
-        while names := self._stragglers.find(handles):
+        while name := self._stragglers.find(handles):
             if _clock.now() >= deadline:
                 raise FenceError(
                     "the transaction was rolled back and its connection closed, because"
-                    f" its block has left {names[0]}() running with that connection: wait"
+                    f" its block has left {name}() running with that connection: wait"
                     " for it inside the block, as asyncio.TaskGroup does, or start it"
                     " after the block"
                 )

@@ -7,6 +7,7 @@ import dataclasses
 import functools
 import logging
 import sqlite3
+import sys
 import threading
 import types
 
@@ -65,6 +66,207 @@ def test_sibling_in_gather_shares_the_rollback(account, stack):
     tasks = []
     stack.run(main())
     assert account.balance == 100
+
+
+def by_key(db):
+    service, key = Service({"main": db}), "MAIN"
+    return lambda: service.db[key.lower()]
+
+
+def by_name(db):
+    service, name = Service(db), "DB"
+    return lambda: getattr(service, name.lower())
+
+
+def by_import(db):
+    def find():
+        import virtual
+
+        return virtual.current
+
+    sys.modules["virtual"].current = db
+    return find
+
+
+def by_context(db):
+    CURRENT.set(db)
+    return lambda: CURRENT.get()
+
+
+def far_away(db):
+    rows = [[db], *([] for _ in range(20 * _reach.MAX_OBJECTS))]
+    return lambda: rows[0][0]
+
+
+def in_a_future(db):
+    future = asyncio.Future()
+    future.set_result(db)
+    return future.result
+
+
+def in_another_package(db):
+    request = fastapi.Request({"type": "http", "state": {"dbs": {"MAIN": db}}})
+    return lambda: request.state.dbs["main".upper()]
+
+
+async def gathered(work):
+    await asyncio.gather(decline(), work)
+
+
+async def awaited_in_turn(work):
+    for task in [asyncio.create_task(decline()), asyncio.create_task(work)]:
+        await task
+
+
+async def translated(work):
+    try:
+        await awaited_in_turn(work)
+    except KeyError:
+        raise KeyError("declined") from None
+
+
+async def without_the_factory(work):
+    await gathered(asyncio.Task(work))
+
+
+async def forgotten(work):
+    asyncio.create_task(work)  # noqa: RUF006
+    raise KeyError
+
+
+async def with_another_factory(work):
+    asyncio.get_running_loop().set_task_factory(None)
+    await forgotten(work)
+
+
+@pytest.mark.parametrize(
+    "start, hide",
+    [
+        *((forgotten, hide) for hide in (by_key, by_name, by_import, by_context)),
+        *((gathered, hide) for hide in (by_context, in_a_future, in_another_package)),
+        (forgotten, far_away),
+        (awaited_in_turn, in_another_package),
+        (translated, in_another_package),
+        (without_the_factory, by_key),
+        (with_another_factory, by_key),
+    ],
+)
+@pytest.mark.parametrize("kind", [stacks.Asyncpg])
+def test_failed_block_with_a_hidden_connection(
+    account, stack, start, hide, monkeypatch
+):
+    monkeypatch.setattr("virtual.current", None, raising=False)
+    charged = asyncio.Event()
+
+    async def charge(find, sql):
+        await pause()
+        await find().execute(sql)
+        charged.set()
+
+    async def main():
+        with pytest.raises(KeyError):
+            async with account.holder(1).transaction(stack.handle) as db:
+                try:
+                    await start(charge(hide(db), account.set(90)))
+                finally:
+                    CURRENT.set(None)
+
+        async with account.holder(2).transaction(stack.handle):
+            await charged.wait()
+
+    stack.run(main())
+    assert account.balance == 100
+
+
+class Repository:
+    def __init__(self, db):
+        self.db = db
+
+    async def add(self, sql):
+        await self.db.execute(sql)
+
+
+@dataclasses.dataclass
+class Orders:
+    db: object
+    pool: object
+
+    async def audit(self, sql):
+        async with self.pool.acquire() as other:
+            await Repository(other).add(sql)
+
+    async def notify(self, url):
+        await pause()
+        await self.pool.release(await self.pool.acquire())
+        if url:
+            async with httpx.AsyncClient() as http:
+                await http.post(url)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_service_with_tasks_that_leave_its_connection_alone(account, no_wait, fails):
+    async def main():
+        async with asyncpg.create_pool(account.url, min_size=1, max_size=1) as pool:
+            async with pool.acquire() as db:
+                orders = Orders(db, pool)
+                CURRENT.set(db)
+                with contextlib.suppress(KeyError):
+                    async with account.holder(1).transaction(db):
+                        audit = asyncio.create_task(orders.audit(account.note))
+                        notice = asyncio.create_task(orders.notify(None))
+                        if fails:
+                            raise KeyError
+                assert await db.fetchval("SELECT 1")
+            await audit
+            await notice
+
+    asyncio.run(main())
+    assert account.notes() == 1
+
+
+@pytest.mark.parametrize("kind", [stacks.Asyncpg])
+def test_sibling_that_cannot_have_the_connection(account, stack, no_wait):
+    async def main():
+        with pytest.raises(KeyError):
+            async with account.holder(1).transaction(stack.handle):
+                await gathered(pause())
+
+    stack.run(main())
+    assert not stack.handle.is_closed()
+
+
+@pytest.mark.parametrize("kind", [stacks.Asyncpg])
+def test_many_tasks_share_a_search(account, stack, monkeypatch):
+    visits = []
+    visit = _reach.Search._visit
+    monkeypatch.setattr(
+        _reach.Search, "_visit", lambda *given: visits.append(1) or visit(*given)
+    )
+
+    async def notify():
+        await asyncio.Event().wait()
+        await httpx.AsyncClient().post(SETTINGS.address)
+
+    async def main():
+        async with account.holder(1).transaction(stack.handle):
+            tasks.extend(asyncio.create_task(notify()) for _ in range(200))
+
+    tasks = []
+    stack.run(main())
+    assert 200 < len(visits) < 5 * _reach.MAX_OBJECTS
+
+
+def test_shared_search_reads_each_context():
+    async def work():
+        return CURRENT.get()
+
+    async def main():
+        search = _reach.Search([DB], __name__, _reach.Caution.LOW)
+        for db in None, DB:
+            CURRENT.set(db)
+            assert search.from_task(asyncio.create_task(work())) == (db is DB)
+
+    asyncio.run(main())
 
 
 @pytest.mark.parametrize("kind", [stacks.Asyncpg])
@@ -288,9 +490,11 @@ def reaches(use, argument):
 
     async def main():
         task = asyncio.create_task(work(use, argument))
-        before = _reach.from_task(task, [DB], __name__)
+        before = _reach.Search([DB], __name__, _reach.Caution.LOW).from_task(task)
         await asyncio.sleep(0)
-        assert _reach.from_task(task, [DB], __name__) == before
+        assert (
+            _reach.Search([DB], __name__, _reach.Caution.LOW).from_task(task) == before
+        )
         return before
 
     return asyncio.run(main())
