@@ -59,6 +59,14 @@ class LazyResultsTest {
         public void close() {}
     }
 
+    /** A stage that declines the conversion, as its contract allows. */
+    static class OpaqueStage extends CompletableFuture<Object> {
+        @Override
+        public CompletableFuture<Object> toCompletableFuture() {
+            throw new UnsupportedOperationException();
+        }
+    }
+
     /** Stands for a collection of an ORM, which is loaded by its first use. */
     static class Unloaded extends AbstractList<Object> {
         int uses;
@@ -96,6 +104,7 @@ class LazyResultsTest {
         List<Object> values = List.of(
                 new CompletableFuture<>(),
                 new CompletableFuture<>().minimalCompletionStage(),
+                new OpaqueStage(),
                 new FutureTask<>(() -> 1),
                 IntStream.of(1),
                 new SubmissionPublisher<>(),
