@@ -181,6 +181,33 @@ func TestRowThatTheHolderRemovedIsMissing(t *testing.T) {
 	}
 }
 
+// The second lock's row exists, which must not end the watch for the first one's.
+func TestInsertIsKeptFromAHolderOfTwoLocks(t *testing.T) {
+	b := newKeyedBank(t, keyedAccounts)
+	token := b.startOver()
+	b.exec(t, "INSERT INTO accounts VALUES (43, 0)")
+
+	both := fencing.NewContext(asHolder(t, token), fencing.Sequencer{Lock: otherGuard, Token: token})
+	b.wantRetired(b.fence.DoAll(both, b, []string{guard, otherGuard}, func(tx *sql.Tx) error {
+		b.exec(t, openAccount)
+		return execAll(b.saveTen())(tx)
+	}))
+	b.wantAccount("100")
+}
+
+// One lock guards three tables. The first is not tracked, and the holder creates its own row in the last.
+func TestInsertIsKeptInEachTableOfALock(t *testing.T) {
+	b := newKeyedBank(t, "CREATE TABLE visits (id INT PRIMARY KEY)", keyedAccounts, "CREATE TABLE cards (id INT PRIMARY KEY)")
+	b.protect(sqlfence.Protection{Table: "visits", Guard: "accounts/", Column: "id", FreeInserts: true})
+	b.protect(sqlfence.Protection{Table: "cards", Guard: "accounts/", Column: "id"})
+
+	token := b.startOver()
+	b.wantAdmitted(b.do(token, findAccount, "INSERT INTO cards VALUES (42)"))
+	b.exec(t, openAccount)
+	b.wantRetired(b.do(token, b.saveTen()))
+	b.wantAccount("100")
+}
+
 func TestHoldersOwnRowsRefuseNothing(t *testing.T) {
 	b := newKeyedBank(t, keyedAccounts)
 	const replace = "WITH gone AS (DELETE FROM accounts RETURNING id) INSERT INTO accounts SELECT id, 100 FROM gone"
@@ -289,6 +316,28 @@ func TestKeysOfOtherTypes(t *testing.T) {
 		b.exec(t, "INSERT INTO "+table+" VALUES ($$"+key.text+"$$)")
 		wantCode(t, key.kind, b.unfenced(pass(key.text)), "FL006")
 	}
+}
+
+// A cast to "character" without a length would keep only the first letter, and find the other row.
+func TestKeyOfFixedLengthIsComparedWhole(t *testing.T) {
+	b := newKeyedBank(t, "CREATE TABLE accounts (id CHAR(2) PRIMARY KEY, balance INT)", "INSERT INTO accounts VALUES ('43', 0)")
+	pass := b.call("advance", "'"+guard+"', 33")
+
+	b.wantAdmitted(b.unfenced(pass))
+	b.exec(t, openAccount)
+	wantCode(t, "the second pass", b.unfenced(pass), "FL006")
+}
+
+// Row-level security does not bind a superuser, but the fence still does not look into another role's table.
+func TestSuperusersFenceAndAnotherRolesSecuredTable(t *testing.T) {
+	b := newKeyedBank(t, keyedAccounts)
+	b.createRole(t, "landlord", "")
+	b.exec(t, "ALTER TABLE accounts ENABLE ROW LEVEL SECURITY, OWNER TO landlord", "CREATE POLICY everybody ON accounts USING (true)")
+	holder := &bank{t, b.createRole(t, "lodger", ""), b.fence}
+	b.exec(t, "GRANT ALL ON accounts TO lodger")
+	require.NoError(t, b.fence.Install(t.Context(), b, sqlfence.Grant{Role: "lodger"}))
+
+	holder.wantInsertKept(b.startOver(), func() error { return b.unfenced(openAccount) })
 }
 
 // A policy often depends on a setting that the holder makes after it has passed the fence.
