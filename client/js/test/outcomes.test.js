@@ -80,6 +80,7 @@ const libraries = {
     rollBack: (tx) => tx.rollback(),
   },
   Kysely: {
+    send: (tx, text) => kysely.raw(text).execute(tx), // at once, without waiting for an import
     single: ["Pool({", "Pool({ max: 1,"],
     build(tx, { id }) {
       const builder = tx.updateTable("accounts").set({ balance: 90 }).where("id", "=", id)
@@ -182,9 +183,14 @@ const situations = {
     { block: (tx) => leave(() => withdraw(tx)).then(decline), error: declined },
   ],
 
-  "sibling-after-success": ({ withdraw, leave }) => [
-    { block: (tx) => withdraw(tx).then(() => leave(() => withdraw(tx))), report: "success" },
-  ],
+  "sibling-after-success"({ withdraw, leave, start, library }) {
+    const blocks = [(tx) => withdraw(tx).then(() => leave(() => withdraw(tx)))]
+
+    // The next statement is the check of the fence.
+    const committing = (tx) => void tx.once("query", () => start(() => tx.commit()))
+    if (library === "Knex") blocks.push((tx) => withdraw(tx).then(() => committing(tx)))
+    return blocks.map((block) => ({ block, report: "success" }))
+  },
 
   "sibling-in-no-transaction"({ note, leave, beginNested, db }) {
     const blocks = [(tx) => leave(() => note(tx))]
@@ -277,15 +283,15 @@ const situations = {
     if (library !== "Prisma") return "it has no timeout for a transaction"
 
     const pausing = (tx) => withdraw(tx).then(() => sleep(2 * TIMEOUT).then(() => withdraw(tx)))
-    // This write has some 600 statements.
-    const upsert = Array(200).fill({ where: { id: 0 }, create: {}, update: {} })
+    // This write has some 90 statements.
+    const upsert = Array(30).fill({ where: { id: 0 }, create: {}, update: {} })
     const nestedWrite = (tx) =>
       tx.account.update({ where: { id: account().id }, data: { balance: 80, entries: { upsert } } })
 
     const error = { code: "P2028" }
     return [
       { block: pausing, options: { timeout: TIMEOUT }, error },
-      { block: nestedWrite, options: { timeout: 30 }, error },
+      { block: nestedWrite, options: { timeout: 5 }, error },
     ]
   },
 
