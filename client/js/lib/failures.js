@@ -76,7 +76,7 @@ function endedEarly(cause) {
 
 /** Reports whether the error of a commit proves that nothing was committed. */
 function refusesCommit(error) {
-  return isConflict(error) || hasState(error, /^(40002|23...|P0...|TRANSACTION_ROLLED_BACK)$/)
+  return isConflict(error) || hasState(error, /^(40002|23...|25P02|P0...|TRANSACTION_ROLLED_BACK)$/)
 }
 
 module.exports = {

@@ -65,7 +65,7 @@ async function typeormTransaction(runner, isolationLevel, body) {
   try {
     await runner.startTransaction(isolationLevel)
     await body(runner.manager)
-    await ending.run(runner, () => runner.commitTransaction())
+    await ending.run(runner, () => commitTypeORM(runner))
     if (runner.isTransactionActive) throw new Error("a nested transaction was left open")
   } catch (error) {
     try {
@@ -78,6 +78,17 @@ async function typeormTransaction(runner, isolationLevel, body) {
   } finally {
     await runner.release()
   }
+}
+
+// Subscribers run after the check of the fence. If one has caught the error of a statement,
+// PostgreSQL would answer COMMIT with a silent rollback. So another statement goes first, and fails.
+function commitTypeORM(runner) {
+  const { subscribers } = runner.dataSource ?? runner.connection
+  if (!subscribers.some((each) => each.beforeTransactionCommit)) return runner.commitTransaction()
+
+  const query = (...args) => runner.query("SELECT 1").then(() => runner.query(...args))
+  const get = (_, name) => (name === "query" ? query : runner[name])
+  return new Proxy(runner, { get }).commitTransaction()
 }
 
 /** Reports whether the caller is a subscriber of a runner's final commit or rollback. */

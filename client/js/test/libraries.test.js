@@ -407,6 +407,16 @@ const tests = {
     assert.deepEqual(balances, [90, 90, 90])
   },
 
+  async "TypeORM's subscriber cannot hide a rollback at the commit"(t, shared, account) {
+    const { db, withdraw } = await load(t, stackOf("TypeORM"), shared.url)
+    const beforeTransactionCommit = ({ manager }) => manager.query("SELECT missing").catch(() => {})
+    db.subscribers.push({ beforeTransactionCommit })
+
+    const call = account.holder(1).transaction(db, (tx) => withdraw(tx, account.id, 10))
+    await assert.rejects(call, { code: "25P02" })
+    assert.equal(await account.balance(), 100)
+  },
+
   async "TypeORM waits for a builder's subscriber before the rollback"(t, shared, account) {
     const stack = stackOf("TypeORM")
     const { db } = await load(t, stack, shared.url)

@@ -84,6 +84,7 @@ export async function withTypeORM(db: DataSource, error: QueryFailedError) {
   const runner = db.createQueryRunner()
   void [runner.startTransaction, runner.commitTransaction, runner.rollbackTransaction]
   void [runner.isTransactionActive, runner.manager, runner.broadcaster.broadcast, runner.release]
+  void runner.dataSource.subscribers.map((subscriber) => subscriber.beforeTransactionCommit)
   const hooks = db.subscribers.map((subscriber) => subscriber.afterTransactionCommit)
   return [db.getRepository, db.manager.dataSource, db.manager.connection, hooks, error.driverError]
 }
