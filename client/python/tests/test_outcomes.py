@@ -7,6 +7,7 @@ suspends, and its tasks are threads.
 import asyncio
 import concurrent.futures
 import contextlib
+import functools
 import inspect
 import json
 import signal
@@ -40,6 +41,27 @@ SLOW = {
 
 class Declined(Exception):
     """The block's own error."""
+
+
+@pytest.fixture(scope="module", autouse=True)
+def shared_observer():
+    """Create and read all accounts on one connection, because connecting is slow."""
+    with contextlib.ExitStack() as opened, pytest.MonkeyPatch.context() as patch:
+
+        @functools.cache
+        def cursor_for(url):
+            db = stacks.connect(url, autocommit=True)
+            return opened.enter_context(contextlib.closing(db)).cursor()
+
+        def query(url, *statements):
+            cursor = cursor_for(url)
+            for statement in statements:
+                cursor.execute(statement)
+            rows = cursor.fetchall() if cursor.description else None
+            return rows[0][0] if rows else None
+
+        patch.setattr(stacks, "query", query)
+        yield
 
 
 async def done(value):

@@ -113,6 +113,12 @@ async def gathered(work):
     await asyncio.gather(decline(), work)
 
 
+async def beside_a_future(work):
+    declined = asyncio.Future()
+    declined.set_exception(KeyError())
+    await asyncio.gather(declined, work)
+
+
 async def awaited_in_turn(work):
     for task in [asyncio.create_task(decline()), asyncio.create_task(work)]:
         await task
@@ -145,6 +151,7 @@ async def with_another_factory(work):
         *((forgotten, hide) for hide in (by_key, by_name, by_import, by_context)),
         *((gathered, hide) for hide in (by_context, in_a_future, in_another_package)),
         (forgotten, far_away),
+        (beside_a_future, in_another_package),
         (awaited_in_turn, in_another_package),
         (translated, in_another_package),
         (without_the_factory, by_key),
@@ -160,8 +167,10 @@ def test_failed_block_with_a_hidden_connection(
 
     async def charge(find, sql):
         await pause()
-        await find().execute(sql)
-        charged.set()
+        try:
+            await find().execute(sql)
+        finally:
+            charged.set()
 
     async def main():
         with pytest.raises(KeyError):
@@ -170,9 +179,7 @@ def test_failed_block_with_a_hidden_connection(
                     await start(charge(hide(db), account.set(90)))
                 finally:
                     CURRENT.set(None)
-
-        async with account.holder(2).transaction(stack.handle):
-            await charged.wait()
+        assert charged.is_set()
 
     stack.run(main())
     assert account.balance == 100
