@@ -167,10 +167,8 @@ def test_failed_block_with_a_hidden_connection(
 
     async def charge(find, sql):
         await pause()
-        try:
-            await find().execute(sql)
-        finally:
-            charged.set()
+        await find().execute(sql)  # without a fenced transaction, this fails
+        charged.set()
 
     async def main():
         with pytest.raises(KeyError):
