@@ -101,7 +101,8 @@ schema, its table is called fencelock_fence.
 			case err != nil:
 				return app.Usagef(cmd, "%v", err)
 			case prune && (protect || unprotect || len(grants) > 0):
-				return app.Usagef(cmd, "--prune installs nothing, so it cannot be used with --protect, --unprotect, --grant or --grant-bypass")
+				return app.Usagef(cmd, "--prune installs nothing, so it cannot be used with "+
+					"--protect, --unprotect, --grant or --grant-bypass")
 			case protect && unprotect:
 				return app.Usagef(cmd, "--unprotect cannot be used with --protect or its options")
 			case prune:

@@ -57,6 +57,28 @@ func TestSQLPrintsSchemaAndTriggers(t *testing.T) {
 	c.Run("sql", "sqlite", "--protect", "a").Want(t, app.ExitUsage, "--guard")
 }
 
+func TestSQLFreesInsertsAndUnprotects(t *testing.T) {
+	c := clitest.At(clitest.DeadEndpoint)
+	db := require.Must(sql.Open("sqlite", ":memory:?_pragma=recursive_triggers(1)"))(t)
+	defer db.Close()
+	db.SetMaxOpenConns(1)
+
+	const pass = "INSERT INTO fencelock_advance VALUES ('accounts/42', 7);"
+	protect := c.Run("sql", "sqlite", "--protect", "accounts", "--guard", "accounts/", "--column", "id", "--free-inserts")
+	require.Must(db.Exec("CREATE TABLE accounts (id INT PRIMARY KEY);" + protect.Want(t, app.ExitOK).Stdout))(t)
+	require.Must(db.Exec(pass + "INSERT INTO accounts VALUES (42);" + pass))(t)
+	if _, err := db.Exec("DELETE FROM accounts"); err == nil {
+		t.Error("a delete without the fence was admitted")
+	}
+
+	unprotect := c.Run("sql", "sqlite", "--unprotect", "accounts").Want(t, app.ExitOK).Stdout
+	require.Must(db.Exec(unprotect + "DELETE FROM accounts;" + pass))(t)
+
+	c.Run("sql", "sqlite", "--unprotect", "a", "--protect", "a", "--guard", "a").Want(t, app.ExitUsage, "--unprotect")
+	c.Run("sql", "sqlite", "--unprotect", "a", "--prune", "a/").Want(t, app.ExitUsage, "--unprotect")
+	c.Run("sql", "sqlite", "--unprotect", "").Want(t, app.ExitUsage, "--unprotect")
+}
+
 func TestSQLGrantsBypassOnlyWhereAsked(t *testing.T) {
 	fence := require.Must(sqlfence.New(sqlfence.Config{Dialect: sqlfence.PostgreSQL}))(t)
 	grants := []sqlfence.Grant{{Role: "app"}, {Role: "worker"}, {Role: "migrator", Bypass: true}}
