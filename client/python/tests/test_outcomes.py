@@ -123,8 +123,6 @@ class DBAPI:
         self.execute(db, "RELEASE SAVEPOINT nested")
 
     def time_out(self, db):
-        if self.dialect != "postgresql":
-            pytest.skip("only PostgreSQL fails a sleeping statement at its timeout")
         return self.execute(db, "SET LOCAL statement_timeout = 10; SELECT pg_sleep(50)")
 
 
@@ -196,9 +194,6 @@ class Asyncpg(DBAPI):
 
     async def build(self, db, sql):
         return (await db.prepare(sql)).fetch
-
-    def rollback(self, db):
-        pytest.skip("only the object that has begun a transaction can roll it back")
 
     def nested(self, db):
         return db.transaction()
@@ -378,8 +373,6 @@ class Situations:
         raise Declined
 
     async def awaited_siblings(self):
-        if self.library.dialect == "mysql":
-            pytest.skip("threads must not use PyMySQL's connection at the same time")
         tasks = [self.runner.start(self.withdraw) for _ in range(2)]
         if any(await self.runner.join(*tasks)):
             raise Declined
@@ -451,8 +444,6 @@ class Situations:
             begun.set()
             await self.withdraw_late()
 
-        if isinstance(self.library, Django):
-            pytest.skip("in another thread, atomic() uses another connection")
         begun = self.runner.event()
         self.runner.start(
             lambda: self.runner.within(self.library.nested(self.db), inside)
@@ -470,9 +461,6 @@ class Situations:
     async def rollback_by_block(self):
         await self.withdraw()
         await done(self.library.rollback(self.db))
-
-    async def transaction_timeout(self):
-        pytest.skip("no Python library has a timeout for a transaction")
 
     async def statement_timeout(self):
         await self.withdraw()
@@ -510,12 +498,31 @@ async def next_connection(library, holder, runner, db, name):
     return db
 
 
-@pytest.mark.parametrize("database, kind", LIBRARIES)
+def can_express(database, kind, name):
+    match name:
+        case "transaction-timeout":  # no Python library has one
+            return False
+        case "statement-timeout":  # only PostgreSQL fails a sleeping statement at it
+            return database == "postgresql"
+        case "rollback-by-block":  # asyncpg lets only the transaction's object do that
+            return not issubclass(kind, Asyncpg)
+        case "awaited-siblings":  # threads must not use PyMySQL's connection at once
+            return database != "mysql"
+        case (
+            "nested-after-failure"
+        ):  # in another thread, atomic() has its own connection
+            return kind is not Django
+    return True
+
+
 @pytest.mark.parametrize(
-    "name, fails",
+    "database, kind, name, fails",
     [
-        *((name, False) for name in ALLOWED),
-        *((name, True) for name in sorted(EITHER_WAY)),
+        (database, kind, name, fails)
+        for name in ALLOWED
+        for fails in ([False, True] if name in EITHER_WAY else [False])
+        for database, kind in LIBRARIES
+        if can_express(database, kind, name)
     ],
 )
 def test_situation(account, kind, name, fails, monkeypatch):
