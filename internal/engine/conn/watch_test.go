@@ -18,14 +18,16 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// stoppingMember fails a stream right after its first answer.
+// stoppingMember fails a stream after its first answer, as soon as beforeFailure has returned.
 type stoppingMember struct {
 	grpc.ClientStream
-	answered bool
+	beforeFailure func()
+	answered      bool
 }
 
 func (s *stoppingMember) RecvMsg(m any) error {
 	if s.answered {
+		s.beforeFailure()
 		return rpctypes.ErrGRPCWatchCanceled
 	}
 	s.answered = true
@@ -33,12 +35,12 @@ func (s *stoppingMember) RecvMsg(m any) error {
 }
 
 // dialStopping starts a member, and returns a connection whose streams fail after one answer.
-func dialStopping(t *testing.T) *Conn {
+func dialStopping(t *testing.T, beforeFailure func()) *Conn {
 	t.Helper()
 	stopping := func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
 		open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 		stream, err := open(ctx, desc, cc, method, opts...)
-		return &stoppingMember{ClientStream: stream}, err
+		return &stoppingMember{ClientStream: stream, beforeFailure: beforeFailure}, err
 	}
 
 	c := &Conn{config: Config{Endpoints: clustertest.Start(t, 1).Endpoints()}}
@@ -53,7 +55,7 @@ func dialStopping(t *testing.T) *Conn {
 // A member that is stopping refuses a watch, and then ends the stream. Without strictStream, that
 // sometimes deadlocks etcd's client. The test provokes the refusal by watching an empty range.
 func TestWatchRefusedByAStoppingMember(t *testing.T) {
-	c := dialStopping(t)
+	c := dialStopping(t, func() {})
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 
@@ -69,14 +71,18 @@ func TestWatchRefusedByAStoppingMember(t *testing.T) {
 // A standby watch that was confirmed starts again soon after its stream fails. The pause of
 // 10 s is only for a member that does not confirm it.
 func TestStandbyWatchStartsAgainSoon(t *testing.T) {
-	c := dialStopping(t)
+	// If the stream failed at once, etcd's client could drop the confirmation that it has buffered.
+	reported, confirm := context.WithCancel(t.Context())
+	c := dialStopping(t, func() { <-reported.Done() })
 	defer c.Etcd.Close()
+	defer confirm()
 
 	late := make(chan struct{}, 1)
 	c.standbyWatch(t.Context(), Watched{}, "a", late)
 	for _, what := range []string{"the first watch", "its failure", "the second watch"} {
 		select {
 		case <-late:
+			confirm()
 		case <-time.After(8 * time.Second):
 			t.Fatalf("no report of %s within 8 s", what)
 		}
