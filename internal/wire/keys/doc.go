@@ -15,6 +15,7 @@
 //	fence/<name>                                    the highest token that has written
 //	fence/<name>/@/refused                          the token whose write was refused last
 //	fence/<name>/@/writer                           the latest writes by services with a sequencer
+//	fence/<name>/@/request/<id>                     the outcome of the update with this request ID
 //	kv/<name>/@/<key>                               the user's data behind the fence
 //	kv/<name>/@/@run                                the last run, if the lock is that of a scheduled job
 //

@@ -21,6 +21,7 @@ const (
 	NoteKey                   // a key beside the fence: [Space.Refused] or [Space.Writer]
 	RecordKey                 // a record behind a fence
 	BreakKey                  // the record of a break, on a lock or a semaphore: see [Space.BreakOf]
+	RequestKey                // the outcome of an update with a request ID: see [Space.Request]
 )
 
 // Key is a parsed key.
@@ -67,6 +68,8 @@ func typeOf(dir, rest string) (typ KeyType, name string) {
 		return FenceKey, name
 	case dir == "fence" && (below == "refused" || below == "writer"):
 		return NoteKey, name
+	case dir == "fence" && strings.HasPrefix(below, requestSegment) && below != requestSegment:
+		return RequestKey, name
 	case dir != "lock" && dir != "semaphore":
 		return UnknownKey, ""
 	}

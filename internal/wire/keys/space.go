@@ -17,6 +17,9 @@ const separator = "/@/"
 // BreakSegment separates the name from the token in the key of a break record.
 const BreakSegment = "/@broken/"
 
+// requestSegment follows the separator in the key of a request ID.
+const requestSegment = "request/"
+
 // Space builds and parses the keys of one namespace. Create it with [NewSpace]; the zero Space is
 // invalid.
 type Space struct{ prefix string }
@@ -131,8 +134,8 @@ func (s Space) Semaphores() string { return s.prefix + "semaphore/" }
 // of records.
 func (s Space) Fence(name string) string { return s.prefix + "fence/" + name }
 
-// FenceNotes returns the prefix of the keys beside a fence: [Space.Writer] and
-// [Space.Refused].
+// FenceNotes returns the prefix of the keys beside a fence: [Space.Writer], [Space.Refused] and
+// [Space.Requests].
 func (s Space) FenceNotes(name string) string { return s.Fence(name) + separator }
 
 // Writer returns the key that lists the latest writes by services that were handed the holder's
@@ -141,6 +144,13 @@ func (s Space) Writer(name string) string { return s.FenceNotes(name) + "writer"
 
 // Refused returns the key that holds the token whose write the fence most recently refused.
 func (s Space) Refused(name string) string { return s.FenceNotes(name) + "refused" }
+
+// Request returns the key that remembers a request ID of a lock. Its value is a [RequestValue]. Every key below
+// [Space.Records] is a valid record, so it lies beside the fence, where the lock's users have their rights too.
+func (s Space) Request(name, id string) string { return s.Requests(name) + id }
+
+// Requests returns the prefix of all request IDs of a lock.
+func (s Space) Requests(name string) string { return s.FenceNotes(name) + requestSegment }
 
 // Record returns the key of a record behind a guard's fence.
 func (s Space) Record(guard, key string) string { return s.Records(guard) + key }
