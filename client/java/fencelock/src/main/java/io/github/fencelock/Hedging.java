@@ -20,7 +20,7 @@ final class Hedging {
      * Returns the delay of a request's first duplicate. Now and then a write is duplicated early, or the client would
      * stay with a slow member after the others have recovered.
      */
-    synchronized long firstDelayMillis(Request request, long waitMillis) {
+    synchronized long firstDelayMillis(ApiRequest request, long waitMillis) {
         if (request.isRead() || waitMillis > 0 || lastEarly.age() < EARLY_INTERVAL_MILLIS) {
             return delayMillis;
         }
@@ -35,7 +35,7 @@ final class Hedging {
     }
 
     /** Learns from the first response to a request, which a member was allowed to hold back for waitMillis. */
-    synchronized void observe(Request request, long waitMillis, Response response) {
+    synchronized void observe(ApiRequest request, long waitMillis, Response response) {
         if (delayMillis == MIN_MILLIS) {
             lastEarly = Moment.now();
         }

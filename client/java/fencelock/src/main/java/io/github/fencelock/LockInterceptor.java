@@ -1,6 +1,9 @@
 package io.github.fencelock;
 
-/** Connects a client to a framework, as the Spring module does to fence transactions. It runs on the caller's thread. */
+/**
+ * Connects a client to a framework, as the Spring module does to fence transactions. It runs on the caller's thread. It
+ * takes no part in an update, whose function never gets the locks.
+ */
 public interface LockInterceptor {
     /** Called before any attempt to acquire a lock or a hold, and may refuse it by throwing an exception. */
     void beforeLock(String name);

@@ -7,14 +7,13 @@ import java.util.List;
 import java.util.Map;
 import java.util.NavigableSet;
 import java.util.Objects;
-import java.util.TreeSet;
 import java.util.function.LongSupplier;
 import org.jspecify.annotations.Nullable;
 
 /** One call of {@code withLocks}. It nests calls of {@code withLock}, so interceptors and stand-ins see each lock. */
 final class MultiAcquisition<T extends @Nullable Object, E extends Exception> {
     private static final int MAX_LOCKS = 100; // as in Go; each lock takes some of the thread's stack
-    private static final long WITHDRAW_MILLIS = 1000; // how long a call that has failed waits for its releases
+    static final long WITHDRAW_MILLIS = 1000; // how long a call that has failed waits for its releases
 
     private final Fencelock client;
     private final List<String> names; // in the caller's order
@@ -22,7 +21,7 @@ final class MultiAcquisition<T extends @Nullable Object, E extends Exception> {
     private final CheckedFunction<LockSet, T, E> work;
     private final LongSupplier waitLeft;
 
-    private final NavigableSet<String> pending = new TreeSet<>(Names.ORDER);
+    private final NavigableSet<String> pending;
     private final Map<String, RenewedLock> held = new HashMap<>();
     private final List<SessionLock> taken = new ArrayList<>(); // the same locks in order, unless they are stand-ins
     private boolean started; // the work has been called
@@ -34,16 +33,7 @@ final class MultiAcquisition<T extends @Nullable Object, E extends Exception> {
         this.options = options;
         this.work = Objects.requireNonNull(work, "work");
         this.waitLeft = Moment.countdown(options.waitMillis);
-
-        if (names.isEmpty() || names.size() > MAX_LOCKS) {
-            throw new IllegalArgumentException("pass the names of 1 to " + MAX_LOCKS + " locks, not " + names.size());
-        }
-        for (String name : names) {
-            Names.check(name);
-            if (!pending.add(name)) {
-                throw new IllegalArgumentException(name + " is named twice: pass each name only once");
-            }
-        }
+        this.pending = Names.sorted(this.names, MAX_LOCKS);
     }
 
     @SuppressWarnings("unchecked") // a CheckedFunction cannot declare both E and InterruptedException

@@ -57,7 +57,7 @@ final class Namespace {
         }
     }
 
-    void addTo(Request request) {
+    void addTo(ApiRequest request) {
         if (wanted != null) {
             request.headers.put("Fencelock-Namespace", URLEncoder.encode(wanted, UTF_8));
         }

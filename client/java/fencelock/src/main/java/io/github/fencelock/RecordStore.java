@@ -2,10 +2,10 @@ package io.github.fencelock;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import com.grack.nanojson.JsonWriter;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Base64;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -33,21 +33,21 @@ import org.jspecify.annotations.Nullable;
  * </ul>
  */
 final class RecordStore {
-    private static final long TIMEOUT_MILLIS = 30_000;
+    static final long TIMEOUT_MILLIS = 30_000;
     private static final String ANY_KEY = "-"; // is read only to learn a revision, and need not exist
 
     // The members' limits. A member may hang up on a request that is too large, which would look like a lost answer.
     private static final int MAX_KEY_BYTES = 1024;
     private static final int MAX_VALUE_BYTES = 1 << 20; // of all values in one write
     private static final int MAX_CHANGES = 100;
-    private static final int MAX_LOCKS = 25;
+    static final int MAX_LOCKS = 25;
 
     private final ReentrantLock turn = new ReentrantLock(); // each write needs the revisions from earlier responses
     private final Map<SessionLock, String> revisions = new HashMap<>(); // of the fences, as far as they are known
     private @Nullable Write pending;
 
     /** A request that changes records, and the locks whose revisions it names. */
-    private record Write(Request request, List<SessionLock> locks) {}
+    private record Write(ApiRequest request, List<SessionLock> locks) {}
 
     Optional<byte[]> get(SessionLock lock, String key) throws InterruptedException {
         checkKey(key);
@@ -61,18 +61,15 @@ final class RecordStore {
         }
     }
 
-    private Request commitRequest(Map<SessionLock, Changes> changes) {
+    private ApiRequest commitRequest(Map<SessionLock, Changes> changes) {
         List<Object> locks = new ArrayList<>();
         changes.forEach((lock, own) -> locks.add(
                 Map.of("sequencer", lock.sequencer(), "fence_revision", revisions.get(lock), "changes", encode(own))));
 
-        Request request = new Request("POST", "commit");
-        request.headers.put("Content-Type", "application/json");
-        request.body = JsonWriter.string(Map.of("locks", locks)).getBytes(UTF_8);
-        return request;
+        return new ApiRequest("POST", "commit").withJson(Map.of("locks", locks));
     }
 
-    private static List<Object> encode(Changes changes) {
+    static List<Object> encode(Changes changes) {
         List<Object> encoded = new ArrayList<>();
         changes.values.forEach((key, value) -> {
             if (value == null) {
@@ -86,7 +83,7 @@ final class RecordStore {
 
     /** Applies the changes of all these locks in one transaction. The caller must not modify them afterwards. */
     void commit(Map<SessionLock, Changes> changes) throws InterruptedException {
-        checkLimits(changes);
+        checkLimits(changes.values());
         List<SessionLock> locks = List.copyOf(changes.keySet());
 
         turn.lockInterruptibly();
@@ -103,7 +100,7 @@ final class RecordStore {
             if (response.is("moved")) {
                 readBack(write, changes);
             } else if (response.isLoss()) {
-                throw failure(write, refusedLock(write, response).exception(response.detail()));
+                throw failure(write, refusedLock(write.locks, response).exception(response.detail()));
             }
             locks.forEach(SessionLock::progress);
         } finally {
@@ -111,9 +108,10 @@ final class RecordStore {
         }
     }
 
-    /** Begins a call on some locks: it checks that they are held, and decides the pending write. */
+    /** Begins a call on some locks: it checks that they are held, and decides the pending write and updates. */
     private void decidePending(List<SessionLock> callers) throws InterruptedException {
         callers.forEach(SessionLock::check);
+        SessionLock.awaitUpdates(callers, TIMEOUT_MILLIS);
         if (pending != null) {
             decide(pending, callers);
         }
@@ -130,7 +128,7 @@ final class RecordStore {
         try {
             Response response = SessionLock.sendWhileHeld(callers, write.request, TIMEOUT_MILLIS);
             if (response.isLoss()) {
-                refusedLock(write, response).recordRefusal(write.request, response);
+                refusedLock(write.locks, response).recordRefusal(write.request, response);
             } else if (!response.is("moved")) {
                 accept(response, write.locks);
             }
@@ -145,10 +143,10 @@ final class RecordStore {
     }
 
     /** Returns the lock that a member has reported as lost. It has to name it only if there are several. */
-    private static SessionLock refusedLock(Write write, Response response) {
+    static SessionLock refusedLock(List<SessionLock> locks, Response response) {
         String guard = response.json().getString("guard");
-        return write.locks.stream()
-                .filter(lock -> write.locks.size() == 1 || lock.name().equals(guard))
+        return locks.stream()
+                .filter(lock -> locks.size() == 1 || lock.name().equals(guard))
                 .findFirst()
                 .orElseThrow(response::error);
     }
@@ -169,7 +167,7 @@ final class RecordStore {
     }
 
     private Optional<byte[]> read(SessionLock lock, String key) throws InterruptedException {
-        Response response = lock.send(new Request("GET", "kv", lock).with("key", key), TIMEOUT_MILLIS);
+        Response response = lock.send(new ApiRequest("GET", "kv", lock).with("key", key), TIMEOUT_MILLIS);
         accept(response, List.of(lock));
         return response.status() == 200 ? Optional.of(response.body()) : Optional.empty();
     }
@@ -190,8 +188,11 @@ final class RecordStore {
     }
 
     private static UncertainException uncertain(Write write, FencelockException cause) {
-        String names =
-                String.join(", ", write.locks.stream().map(SessionLock::name).toList());
+        return uncertain(write.locks.stream().map(SessionLock::name).toList(), cause);
+    }
+
+    static UncertainException uncertain(List<String> locks, FencelockException cause) {
+        String names = String.join(", ", locks);
         String message = "a write behind " + names + " may have been applied, so read before you repeat it: ";
         return new UncertainException(message + cause.getMessage(), cause);
     }
@@ -200,15 +201,19 @@ final class RecordStore {
         if (key.isEmpty() || key.getBytes(UTF_8).length > MAX_KEY_BYTES) {
             throw new IllegalArgumentException("a key must have 1 to 1,024 bytes");
         }
-        if (!UTF_8.newEncoder().canEncode(key)) { // it would be sent as "?", and so name another record
-            throw new IllegalArgumentException("a key must not contain half of a surrogate pair");
+        checkText("a key", key);
+    }
+
+    static void checkText(String what, String text) {
+        if (!UTF_8.newEncoder().canEncode(text)) { // it would be sent as "?", and so name another record
+            throw new IllegalArgumentException(what + " must not contain half of a surrogate pair");
         }
     }
 
-    private static void checkLimits(Map<SessionLock, Changes> changes) {
+    static void checkLimits(Collection<Changes> changes) {
         int count = 0;
         long bytes = 0;
-        for (Changes own : changes.values()) {
+        for (Changes own : changes) {
             for (byte[] value : own.values.values()) {
                 count++;
                 bytes += value == null ? 0 : value.length;

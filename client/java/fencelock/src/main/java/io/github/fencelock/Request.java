@@ -2,95 +2,39 @@ package io.github.fencelock;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import java.math.BigDecimal;
-import java.net.URI;
-import java.net.URLEncoder;
-import java.net.http.HttpRequest;
-import java.util.HashMap;
-import java.util.Map;
-import java.util.StringJoiner;
-import java.util.concurrent.atomic.AtomicInteger;
-import java.util.function.LongSupplier;
+import java.time.Duration;
+import java.util.Objects;
 
-/** A request to the HTTP API, and what has become of its attempts. */
-final class Request {
-    private final String method;
-    private final String path;
-    private final StringJoiner query = new StringJoiner("&");
-    final Map<String, String> headers = new HashMap<>();
-    byte[] body = {};
+/**
+ * Identifies a request that {@link Fencelock#updateOnce} must apply only once. Pass the same values with every retry.
+ *
+ * @param id any text of 1 to 128 bytes, such as a UUID; create it once, before the first attempt
+ * @param lock the lock that the ID belongs to, which must be one of the update's; each lock has IDs of its own
+ * @param input up to 64 KiB that say what is requested, such as the accounts and the amount; only a digest is stored
+ * @param remember how long the cluster keeps the ID, rounded up to whole seconds. <b>A repeat after that time runs
+ *     again</b>, so choose more than your last retry can take. Until then, each ID takes room in the store
+ */
+public record Request(String id, String lock, byte[] input, Duration remember) {
+    private static final int MAX_ID_BYTES = 128;
+    private static final int MAX_INPUT_BYTES = 64 << 10;
 
-    LongSupplier waitMillis = () -> 0; // how long a member may hold back its response to the next attempt
-    boolean mayLinger = true; // an attempt does no harm if it finishes after another one has been answered
-    boolean urgent; // it is a renewal, which nothing in the application may delay
-    boolean anonymous; // it needs no login
-    final AtomicInteger unanswered = new AtomicInteger(); // the attempts whose effect is unknown
-
-    /** The path is below /v1/, and not escaped. */
-    Request(String method, String path) {
-        this.method = method;
-        this.path = "/v1/" + escape(path).replace("%2F", "/");
-    }
-
-    /** Creates a request about a holder's lock, which carries its sequencer. */
-    Request(String method, String resource, TokenHolder holder) {
-        this(method, resource + "/" + holder.name());
-        headers.put("Fencing-Token", holder.sequencer());
-    }
-
-    Request with(String parameter, Object value) {
-        query.add(parameter + "=" + escape(value.toString()));
-        return this;
-    }
-
-    HttpRequest.Builder to(URI member, long waitMillis) {
-        StringJoiner parameters =
-                new StringJoiner("&", "?", "").setEmptyValue("").merge(query);
-        if (waitMillis > 0) {
-            parameters.add("wait=" + seconds(waitMillis));
+    /**
+     * Creates a request. The input is copied.
+     *
+     * @throws IllegalArgumentException if the ID is empty, the ID or the input is too long, or the time is not positive
+     */
+    public Request {
+        Objects.requireNonNull(lock, "lock");
+        if (id.isEmpty() || id.getBytes(UTF_8).length > MAX_ID_BYTES) {
+            throw new IllegalArgumentException("a request's ID must have 1 to 128 bytes");
         }
-
-        HttpRequest.Builder builder = HttpRequest.newBuilder(URI.create(member + path + parameters));
-        headers.forEach(builder::header);
-        return builder.method(method, HttpRequest.BodyPublishers.ofByteArray(body));
-    }
-
-    long nextWaitMillis() {
-        return Math.max(waitMillis.getAsLong(), 0);
-    }
-
-    boolean isRead() {
-        return method.equals("GET");
-    }
-
-    boolean isClaim() {
-        return method.equals("POST") && path.startsWith("/v1/locks/");
-    }
-
-    boolean opensSession() {
-        return path.equals("/v1/sessions");
-    }
-
-    boolean isForRecord() {
-        return path.startsWith("/v1/kv/") || path.equals("/v1/commit");
-    }
-
-    /** Returns a field that a member's 200 response to this request always has, unless it is a record. */
-    String expectedField() {
-        if (path.equals("/v1/cluster")) {
-            return "id";
+        RecordStore.checkText("a request's ID", id);
+        if (input.length > MAX_INPUT_BYTES) {
+            throw new IllegalArgumentException("a request's input may have at most 64 KiB: pass a digest of it");
         }
-        if (isRead() && path.startsWith("/v1/locks/")) {
-            return "holders";
+        if (remember.isNegative() || remember.isZero()) {
+            throw new IllegalArgumentException("the time to remember a request must be positive, not " + remember);
         }
-        return path.startsWith("/v1/sessions") ? "session" : "token";
-    }
-
-    static String seconds(long millis) {
-        return BigDecimal.valueOf(millis, 3).stripTrailingZeros().toPlainString();
-    }
-
-    private static String escape(String text) {
-        return URLEncoder.encode(text, UTF_8).replace("+", "%20");
+        input = input.clone();
     }
 }

@@ -20,12 +20,15 @@ record Response(URI member, int status, HttpHeaders headers, byte[] body, Moment
     }
 
     /** Reports whether a member sent this, as opposed to a proxy with its own error or maintenance page. */
-    boolean isFromMember(Request request) {
+    boolean isFromMember(ApiRequest request) {
         if (headers.firstValue("Fence-Revision").isPresent()) {
             return true;
         }
         return switch (status()) {
-            case 200 -> json().has(request.expectedField());
+            case 200 ->
+                request.isPeek()
+                        ? headers.allValues("Content-Type").contains("application/octet-stream")
+                        : json().has(request.expectedField());
             case 204 -> true;
             case 408, 499 -> false; // a proxy's timeout, after which the request may still be applied
             case 429 -> is("waiting");
@@ -62,6 +65,9 @@ record Response(URI member, int status, HttpHeaders headers, byte[] body, Moment
     FencelockException error() {
         if (is("locked")) {
             return new LockedException(detail());
+        }
+        if (is("id-reused")) {
+            return new IDReusedException(detail());
         }
         return is("login") || is("denied") ? new UsageException(detail()) : new FencelockException(detail());
     }

@@ -120,7 +120,7 @@ final class SessionLock extends BasicHolder implements RenewedLock {
         return loss;
     }
 
-    /** Releases a lock under which no work has run. After millisLeft, the release continues in the background. */
+    /** Releases a lock whose loss would not matter to the caller. After millisLeft, the release continues in the background. */
     void withdraw(LongSupplier millisLeft) {
         closed.set(true);
         if (isHeld() && end(new Ending(Cause.RELEASE, "it was released"))) { // a lost lock releases itself
@@ -141,7 +141,7 @@ final class SessionLock extends BasicHolder implements RenewedLock {
     /** Verifies a lock whose release got no answer. The release may have been applied, so only a break counts as a loss. */
     private @Nullable StaleException findBreak() {
         try {
-            Response response = sendFinal(new Request("GET", "verify", this));
+            Response response = sendFinal(new ApiRequest("GET", "verify", this));
             return response.json().has("break") ? exception(response.detail()) : null;
         } catch (UnavailableException e) {
             return null; // the work ended before the local deadline
@@ -149,12 +149,12 @@ final class SessionLock extends BasicHolder implements RenewedLock {
     }
 
     /** Sends a request about a lock that has ended. */
-    private Response sendFinal(Request request) {
+    private Response sendFinal(ApiRequest request) {
         return cluster.sendUninterruptibly(request, session.within(Moment.countdown(Cluster.ANSWER_MILLIS)));
     }
 
     /** Sends a holder's request, or throws StaleException if the lock has ended. */
-    Response send(Request request, long timeoutMillis) throws InterruptedException {
+    Response send(ApiRequest request, long timeoutMillis) throws InterruptedException {
         Response response = sendWhileHeld(List.of(this), request, timeoutMillis);
         if (response.isLoss()) {
             recordRefusal(request, response);
@@ -164,7 +164,7 @@ final class SessionLock extends BasicHolder implements RenewedLock {
     }
 
     /** Sends a request for locks of one client, or throws StaleException if one ends before a member has answered. */
-    static Response sendWhileHeld(List<SessionLock> locks, Request request, long timeoutMillis)
+    static Response sendWhileHeld(List<SessionLock> locks, ApiRequest request, long timeoutMillis)
             throws InterruptedException {
         locks.forEach(SessionLock::check);
 
@@ -178,8 +178,24 @@ final class SessionLock extends BasicHolder implements RenewedLock {
         }
     }
 
+    /** Waits until this client's updates of these locks are decided, or throws StaleException if a lock ends first. */
+    static void awaitUpdates(List<SessionLock> locks, long timeoutMillis) throws InterruptedException {
+        LongSupplier left = Moment.countdown(timeoutMillis);
+        try {
+            locks.get(0)
+                    .cluster
+                    .undecided
+                    .await(
+                            name -> locks.stream().anyMatch(lock -> lock.name().equals(name)),
+                            () -> locks.stream().allMatch(SessionLock::isHeld) ? left.getAsLong() : 0);
+        } catch (UnavailableException e) {
+            locks.forEach(SessionLock::check);
+            throw e;
+        }
+    }
+
     /** Ends the lock, because a member has answered a request by saying that it is no longer held. */
-    void recordRefusal(Request request, Response response) {
+    void recordRefusal(ApiRequest request, Response response) {
         if (request.isForRecord()) {
             cluster.report(observer -> observer.refused(response.is("stale")));
         }
@@ -197,7 +213,7 @@ final class SessionLock extends BasicHolder implements RenewedLock {
 
     void verify(long timeoutMillis) throws InterruptedException {
         try {
-            send(new Request("GET", "verify", this), timeoutMillis);
+            send(new ApiRequest("GET", "verify", this), timeoutMillis);
         } catch (FencelockException e) {
             // A loss has been recorded. Without an answer, the next renewal decides.
         }
@@ -210,7 +226,7 @@ final class SessionLock extends BasicHolder implements RenewedLock {
         }
 
         try {
-            Response response = cluster.sendOnce(new Request("GET", "verify", this));
+            Response response = cluster.sendOnce(new ApiRequest("GET", "verify", this));
             if (response.isLoss()) {
                 lose(response.detail());
             }
@@ -246,8 +262,8 @@ final class SessionLock extends BasicHolder implements RenewedLock {
             return;
         }
 
-        Request request =
-                new Request("POST", "break/" + name()).with("token", token()).with("reason", how.reason());
+        ApiRequest request =
+                new ApiRequest("POST", "break/" + name()).with("token", token()).with("reason", how.reason());
         try {
             sendFinal(request);
         } catch (UnavailableException e) {

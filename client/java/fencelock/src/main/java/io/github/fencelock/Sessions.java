@@ -13,6 +13,8 @@ import org.jspecify.annotations.Nullable;
 
 /** A client's sessions, which are opened as they are needed. */
 final class Sessions {
+    static final String CLOSED = "the client is closed: create a new one";
+
     private static final int MAX_PREFIX_BYTES = 247;
 
     private final Cluster cluster;
@@ -63,7 +65,7 @@ final class Sessions {
     }
 
     private void openSession(String name, LongSupplier millisLeft) throws InterruptedException {
-        Request request = new Request("POST", "sessions").with("ttl", ttlSeconds);
+        ApiRequest request = new ApiRequest("POST", "sessions").with("ttl", ttlSeconds);
         Response response = cluster.send(request.with("prefix", prefix(name)), millisLeft);
         if (response.is("denied")) {
             String detail = response.json().getString("detail");
@@ -96,7 +98,7 @@ final class Sessions {
 
     void checkOpen() {
         if (closed) {
-            throw new IllegalStateException("the client is closed: create a new one");
+            throw new IllegalStateException(CLOSED);
         }
     }
 

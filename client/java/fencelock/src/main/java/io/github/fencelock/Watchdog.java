@@ -49,6 +49,6 @@ final class Watchdog {
         Duration limit = Duration.ofMillis(millis);
         String hours = limit.toHours() > 0 ? limit.toHours() + "h" : "";
         String minutes = limit.toMinutes() > 0 ? limit.toMinutesPart() + "m" : "";
-        return hours + minutes + Request.seconds(millis % 60_000) + "s";
+        return hours + minutes + ApiRequest.seconds(millis % 60_000) + "s";
     }
 }

@@ -32,8 +32,8 @@ class ClusterTest extends ClientTestBase {
     }
 
     /** Returns a request that a member answers at once, without a quorum. */
-    private static Request newRequest() {
-        return new Request("GET", "cluster");
+    private static ApiRequest newRequest() {
+        return new ApiRequest("GET", "cluster");
     }
 
     private static Response send(Cluster cluster) throws InterruptedException {
@@ -148,7 +148,7 @@ class ClusterTest extends ClientTestBase {
 
     @Test
     void anAbandonedPollFreesItsSlotOnceAndClosesItsConnection() throws Exception {
-        Request poll = new Request("POST", "locks/a");
+        ApiRequest poll = new ApiRequest("POST", "locks/a");
         poll.waitMillis = () -> 3_600_000;
 
         try (var server = new ServerSocket(0, 1, InetAddress.getByName("127.0.0.1"))) {
@@ -183,7 +183,7 @@ class ClusterTest extends ClientTestBase {
                     Cluster cluster = newCluster(first, second);
                     Map<URI, Probe> probes = Fields.get(cluster, "probes");
                     Fields.backdate(probes.get(URI.create(first.url())), "answered", 3600);
-                    Request poll = new Request("GET", "locks/" + name);
+                    ApiRequest poll = new ApiRequest("GET", "locks/" + name);
                     poll.waitMillis = WAIT::toMillis;
 
                     cluster.send(poll, Moment.countdown(WAIT.toMillis()));
@@ -230,7 +230,7 @@ class ClusterTest extends ClientTestBase {
     void anOpeningThatNobodyAnswersStaysOpenAndSlowsDuplicatesDown() throws Exception {
         try (var server = new ServerSocket(0, 50, InetAddress.getByName("127.0.0.1"))) {
             Cluster cluster = newCluster(new Proxy("http://127.0.0.1:" + server.getLocalPort(), ""));
-            Request opening = new Request("POST", "sessions");
+            ApiRequest opening = new ApiRequest("POST", "sessions");
             assertThatThrownBy(() -> cluster.send(opening, Moment.countdown(Cluster.ANSWER_MILLIS)))
                     .isInstanceOf(UnavailableException.class);
             assertThat(Fields.<Long>get(cluster, "hedging.delayMillis")).isEqualTo(2 * Hedging.MIN_MILLIS);

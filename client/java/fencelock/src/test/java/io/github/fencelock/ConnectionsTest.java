@@ -66,7 +66,8 @@ class ConnectionsTest {
         dead.addAll(seen);
 
         // The time ends just before the second duplicate, so that a stall of the machine does not fail the test.
-        Response response = cluster.send(new Request("GET", "cluster"), Moment.countdown(2 * Hedging.MAX_MILLIS - 100));
+        Response response =
+                cluster.send(new ApiRequest("GET", "cluster"), Moment.countdown(2 * Hedging.MAX_MILLIS - 100));
         assertThat(response.status()).isEqualTo(200);
     }
 

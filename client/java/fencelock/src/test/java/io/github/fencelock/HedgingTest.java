@@ -11,11 +11,11 @@ class HedgingTest {
     private static final long HOUR = 3_600_000;
     private static final long PROMPT = -HOUR; // which no stall of the machine makes slow
 
-    private final Request write = new Request("POST", "locks/a");
-    private final Request read = new Request("GET", "locks/a");
+    private final ApiRequest write = new ApiRequest("POST", "locks/a");
+    private final ApiRequest read = new ApiRequest("GET", "locks/a");
     private final Hedging hedging = new Hedging();
 
-    private long delayAfter(Request request, long waitMillis, int status, long tookMillis) {
+    private long delayAfter(ApiRequest request, long waitMillis, int status, long tookMillis) {
         Moment sent = new Moment(System.nanoTime() - tookMillis * 1_000_000, System.currentTimeMillis() - tookMillis);
         HttpHeaders headers = HttpHeaders.of(Map.of(), (name, value) -> true);
         hedging.observe(request, waitMillis, new Response(URI.create("http://a"), status, headers, new byte[0], sent));

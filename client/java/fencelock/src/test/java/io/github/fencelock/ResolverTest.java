@@ -24,7 +24,7 @@ class ResolverTest {
     };
 
     private final Threads threads = new Threads();
-    private final Request request = new Request("GET", "cluster");
+    private final ApiRequest request = new ApiRequest("GET", "cluster");
     private volatile Resolver.NameService names = FAILING;
 
     @Test

@@ -119,7 +119,7 @@ public final class Rig {
 
     /** Breaks a holder's lock, with the reason "a drill". */
     public static void breakLock(TokenHolder holder) {
-        Request request = new Request("POST", "break/" + holder.name());
+        ApiRequest request = new ApiRequest("POST", "break/" + holder.name());
         request.with("token", holder.token()).with("reason", "a drill");
         http("POST", request.to(URI.create(endpoints().get(0)), 0).build().uri().toString(), Map.of());
     }

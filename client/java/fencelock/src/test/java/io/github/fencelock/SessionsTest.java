@@ -88,7 +88,7 @@ class SessionsTest extends ClientTestBase {
         Threads threads = new Threads();
         List<URI> members = List.of(URI.create(proxy.url()));
         Cluster cluster = new Cluster(members, new Transport(threads, null, null), threads, List.of());
-        Response opened = cluster.send(new Request("POST", "sessions").with("ttl", 60), Moment.countdown(60_000));
+        Response opened = cluster.send(new ApiRequest("POST", "sessions").with("ttl", 60), Moment.countdown(60_000));
 
         Moment earlier = new Moment(System.nanoTime(), System.currentTimeMillis() - 20_000);
         return new Session(cluster, new Response(opened.member(), 200, opened.headers(), opened.body(), earlier));
@@ -391,7 +391,7 @@ class SessionsTest extends ClientTestBase {
         Threads threads = new Threads();
         List<URI> members = Rig.endpoints().stream().map(URI::create).toList();
         Cluster cluster = new Cluster(members, new Transport(threads, null, null), threads, List.of());
-        Response opened = cluster.send(new Request("POST", "sessions").with("ttl", 2), Moment.countdown(60_000));
+        Response opened = cluster.send(new ApiRequest("POST", "sessions").with("ttl", 2), Moment.countdown(60_000));
         Session session = new Session(cluster, opened);
         RenewedLock lock = new SessionLock(new Claim(session, name, 1), 1, LockOptions.waitAtMost(WAIT));
 

@@ -79,7 +79,7 @@ class TransportTest {
 
         try {
             Rig.await("the error names the broken connection", () -> {
-                Request renewal = new Request("PUT", "sessions/1");
+                ApiRequest renewal = new ApiRequest("PUT", "sessions/1");
                 Throwable error = catchThrowable(() -> cluster.sendRenewal(renewal, Moment.countdown(500)));
                 return error.getCause() != null && !(error.getCause() instanceof HttpTimeoutException);
             });
@@ -89,7 +89,7 @@ class TransportTest {
     }
 
     private static Response attempt(Transport transport, String url) throws Exception {
-        return transport.send(URI.create(url), new Request("GET", "cluster")).finish();
+        return transport.send(URI.create(url), new ApiRequest("GET", "cluster")).finish();
     }
 
     private static List<Thread> selectorThreads() {

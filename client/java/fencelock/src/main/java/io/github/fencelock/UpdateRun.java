@@ -1,0 +1,322 @@
+package io.github.fencelock;
+
+import com.grack.nanojson.JsonArray;
+import com.grack.nanojson.JsonObject;
+import io.github.fencelock.internal.Names;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Base64;
+import java.util.HashMap;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.TreeMap;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.concurrent.locks.ReentrantLock;
+import java.util.function.LongSupplier;
+import org.jspecify.annotations.Nullable;
+
+/**
+ * One run of an update's function: what it has read at one snapshot, and what it will commit.
+ *
+ * <p>The first failure is final. Every later call throws it again, including the commit, so a function that catches an
+ * exception cannot commit what it has computed without the read.
+ */
+final class UpdateRun implements Txs {
+    private static final int MAX_RESULT_BYTES = 4 << 10;
+
+    private final Cluster cluster;
+    private final Sessions sessions;
+    private final List<String> names;
+    private final List<SessionLock> held; // in the order of the names, or empty in a run without the locks
+    private final @Nullable Request once;
+
+    private final ReentrantLock turn = new ReentrantLock(); // the first read chooses the snapshot for the others
+    private final Map<String, LockTx> txs = new LinkedHashMap<>();
+    private @Nullable String snapshot;
+
+    private final AtomicReference<@Nullable Exception> failure = new AtomicReference<>();
+    private final AtomicInteger calls = new AtomicInteger(); // the function's calls that have not returned
+    private volatile boolean ended; // the function has returned
+
+    /** Says that nothing was written, and that the function has to run again. */
+    private static final class Conflict extends FencelockException {
+        Conflict() {
+            super("someone else uses one of the update's locks, so its function will run again");
+        }
+    }
+
+    private interface Step<V extends @Nullable Object, X extends Exception> {
+        V run() throws X;
+    }
+
+    UpdateRun(Cluster cluster, Sessions sessions, List<String> names, List<SessionLock> held, @Nullable Request once) {
+        this.cluster = cluster;
+        this.sessions = sessions;
+        this.names = names;
+        this.held = held;
+        this.once = once;
+        names.forEach(name -> txs.put(name, new LockTx(name)));
+    }
+
+    @Nullable
+    Exception failure() {
+        return failure.get();
+    }
+
+    boolean mustStartOver() {
+        return failure() instanceof Conflict || held.isEmpty() && failure() instanceof UnavailableException;
+    }
+
+    /** Returns the result that is stored with the request's ID, or null if there is none. */
+    byte @Nullable [] storedResult() throws InterruptedException {
+        if (once == null) {
+            return null;
+        }
+        return step(() -> decode(read(Map.of("once", encode(once))).getString("result")));
+    }
+
+    @Override
+    public Tx of(String name) {
+        return call(() -> {
+            Tx tx = txs.get(name);
+            if (tx == null) {
+                throw new IllegalArgumentException(
+                        "the update has no lock named " + name + ": pass each name to the call too");
+            }
+            return tx;
+        });
+    }
+
+    /** Refuses the function's further calls. One that is still under way shows that its work is incomplete. */
+    void end() {
+        ended = true;
+        if (calls.get() > 0) {
+            failure.compareAndSet(
+                    null,
+                    new UsageException("the update's function has returned while another thread was using its Tx, "
+                            + "so nothing was written: wait for that thread in the function"));
+        }
+    }
+
+    /** Applies the changes. The result is null unless the update has a request. */
+    void commit(byte @Nullable [] result) throws InterruptedException {
+        throwFailure();
+        List<Changes> changes = txs.values().stream().map(tx -> tx.changes).toList();
+        if (once == null && changes.stream().allMatch(own -> own.values.isEmpty())) {
+            return;
+        }
+
+        RecordStore.checkLimits(changes);
+        if (result != null && result.length > MAX_RESULT_BYTES) {
+            throw new IllegalArgumentException("a result may have at most 4 KiB, not " + result.length + " bytes");
+        }
+
+        step(() -> {
+            if (snapshot == null) {
+                read(Map.of());
+            }
+
+            List<JsonObject> locks = locks();
+            for (int i = 0; i < locks.size(); i++) {
+                locks.get(i).put("changes", RecordStore.encode(changes.get(i)));
+            }
+            JsonObject body = new JsonObject(Map.of("locks", locks, "snapshot", snapshot));
+            if (once != null) {
+                JsonObject stored = encode(once);
+                stored.put("result", Base64.getEncoder().encodeToString(result));
+                body.put("once", stored);
+            }
+
+            ApiRequest request = new ApiRequest("POST", "update/commit").withJson(body);
+            Claim claim = sessions.newClaim(names.get(0), countdown());
+            check(request, new UpdateCommit(claim, request, names).send(), 204);
+            return null;
+        });
+    }
+
+    /** Runs a call of the function. */
+    private <V extends @Nullable Object, X extends Exception> V call(Step<V, X> step) throws X {
+        calls.incrementAndGet();
+        try {
+            if (ended) {
+                throw new UsageException("the update's function has returned: use its Tx only inside the function");
+            }
+            return step(step);
+        } finally {
+            calls.decrementAndGet();
+        }
+    }
+
+    /** Runs a step unless an earlier one has failed, and records its failure. */
+    private <V extends @Nullable Object, X extends Exception> V step(Step<V, X> step) throws X {
+        turn.lock();
+        try {
+            if (failure() != null) {
+                throw failure() instanceof RuntimeException e
+                        ? e
+                        : new FencelockException("an earlier read of the update was interrupted", failure());
+            }
+            return step.run();
+        } catch (Exception e) {
+            failure.compareAndSet(null, e);
+            throw e;
+        } finally {
+            turn.unlock();
+        }
+    }
+
+    private void throwFailure() throws InterruptedException {
+        if (failure() instanceof InterruptedException e) {
+            throw e;
+        }
+        if (failure() instanceof RuntimeException e) {
+            throw e;
+        }
+    }
+
+    private JsonObject read(Map<String, ?> query) throws InterruptedException {
+        JsonObject body = new JsonObject(query);
+        body.put("locks", locks());
+        if (snapshot != null) {
+            body.put("snapshot", snapshot);
+        }
+        ApiRequest request = new ApiRequest("POST", "update/read").withJson(body);
+
+        sessions.checkOpen();
+        LongSupplier left = countdown();
+        Response response;
+        try {
+            cluster.undecided.await(txs::containsKey, left);
+            response = cluster.send(request, left);
+        } catch (UnavailableException e) {
+            held.forEach(SessionLock::check); // a loss is no outage
+            throw e;
+        }
+        check(request, response, 200);
+
+        JsonObject answer = response.json();
+        if (snapshot == null) {
+            snapshot = answer.getString("snapshot");
+        }
+        return answer;
+    }
+
+    /** Starts the wait for an answer. Without the locks it is short, because taking them waits an outage out. */
+    private LongSupplier countdown() {
+        held.forEach(SessionLock::check);
+        LongSupplier left = Moment.countdown(held.isEmpty() ? Cluster.ANSWER_MILLIS : RecordStore.TIMEOUT_MILLIS);
+        return () -> held.stream().allMatch(SessionLock::isHeld) ? left.getAsLong() : 0;
+    }
+
+    /** Throws the error of any response but the expected one. */
+    private void check(ApiRequest request, Response response, int expected) {
+        if (response.status() == expected) {
+            return;
+        }
+        if (response.is("moved") || response.isLoss() && held.isEmpty()) {
+            throw new Conflict();
+        }
+        if (response.isLoss()) {
+            SessionLock lost = RecordStore.refusedLock(held, response);
+            lost.recordRefusal(request, response);
+            throw lost.exception(response.detail());
+        }
+        throw response.error();
+    }
+
+    private List<JsonObject> locks() {
+        List<JsonObject> locks = new ArrayList<>();
+        for (int i = 0; i < names.size(); i++) {
+            locks.add(new JsonObject(
+                    held.isEmpty()
+                            ? Map.of("lock", names.get(i))
+                            : Map.of("sequencer", held.get(i).sequencer())));
+        }
+        return locks;
+    }
+
+    private static JsonObject encode(Request once) {
+        Duration time = once.remember();
+        long seconds = time.toSeconds() + (time.toNanosPart() > 0 && time.toSeconds() < Long.MAX_VALUE ? 1 : 0);
+        String input = Base64.getEncoder().encodeToString(once.input());
+        return new JsonObject(Map.of("lock", once.lock(), "id", once.id(), "input", input, "remember", seconds));
+    }
+
+    private static byte @Nullable [] decode(@Nullable Object value) {
+        return value == null ? null : Base64.getDecoder().decode((String) value);
+    }
+
+    /** The records of one lock. In its maps, null stands for a record that does not exist. */
+    private final class LockTx implements Tx {
+        private final String name;
+        private final Map<String, byte @Nullable []> known = new HashMap<>(); // at the snapshot
+        private final Changes changes = new Changes();
+
+        LockTx(String name) {
+            this.name = name;
+        }
+
+        @Override
+        public Optional<byte[]> get(String key) throws InterruptedException {
+            return call(() -> {
+                RecordStore.checkKey(key);
+                Map<String, byte @Nullable []> source = changes.values.containsKey(key) ? changes.values : known;
+                if (!source.containsKey(key)) {
+                    // The member adds the same key of the other locks, which is what a transfer reads next.
+                    JsonObject values = read(Map.of("get", Map.of("lock", name, "key", key)))
+                            .getObject("values");
+                    values.forEach((lock, value) -> txs.get(lock).known.put(key, decode(value)));
+                }
+                return Optional.ofNullable(source.get(key)).map(byte[]::clone);
+            });
+        }
+
+        @Override
+        public List<LockRecord> list(String prefix) throws InterruptedException {
+            return call(() -> {
+                RecordStore.checkText("a prefix", prefix);
+                Map<String, byte @Nullable []> found = new TreeMap<>(Names.ORDER);
+                JsonObject query = new JsonObject(Map.of("lock", name, "prefix", prefix));
+                String next;
+                do {
+                    JsonObject page = read(Map.of("list", query));
+                    for (Object item : page.getArray("records", new JsonArray())) {
+                        JsonObject record = (JsonObject) item;
+                        found.put(record.getString("key"), decode(record.getString("value", "")));
+                    }
+                    next = page.getString("next");
+                    query.put("after", next);
+                } while (next != null);
+
+                changes.values.forEach((key, value) -> {
+                    if (key.startsWith(prefix)) {
+                        found.put(key, value == null ? null : value.clone());
+                    }
+                });
+                return found.entrySet().stream()
+                        .filter(entry -> entry.getValue() != null)
+                        .map(entry -> new LockRecord(name, entry.getKey(), entry.getValue()))
+                        .toList();
+            });
+        }
+
+        @Override
+        public void put(String key, byte[] value) {
+            call(() -> change(key, Objects.requireNonNull(value, "value").clone()));
+        }
+
+        @Override
+        public void delete(String key) {
+            call(() -> change(key, null));
+        }
+
+        private byte @Nullable [] change(String key, byte @Nullable [] value) {
+            RecordStore.checkKey(key);
+            return changes.values.put(key, value);
+        }
+    }
+}
