@@ -133,11 +133,15 @@ func TestLateRemoval(t *testing.T) {
 		{"fence/a/@/writer", "lock/a/@/1-0", false},
 		{"semaphore/a/@limit", "semaphore/a/@/1-0", false},
 		{"semaphore/a/@limit", "semaphore/a/@limit", false},
+		{"fence/a/@/request/1", "lock/a/@/1-0", true},
+		{"fence/a/@/request/1", "fence/a/@/request/1", false},
 	} {
 		namespace := fmt.Sprint(i, "/")
 		value := oldFence
 		if strings.HasSuffix(c.garbage, "/@limit") {
 			value = "2"
+		} else if strings.Contains(c.garbage, "/request/") {
+			value = remembered(time.Hour)
 		}
 		put(t, etcd, namespace+c.garbage, value)
 		commit, err := m.PrepareRemoval(t.Context(), namespace+c.garbage)

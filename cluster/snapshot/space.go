@@ -72,6 +72,12 @@ func segments(key string) func(yield func(int) bool) {
 // while its locks have no records, so a claim is also recognized by its key alone, unless
 // that key may be a record.
 func (s *spaces) lockOf(key string) (name string, ok bool) {
+	for k := range keys.ParseAny(key) {
+		if k.Type == keys.RequestKey { // those of the lock "a/lock/b" look like claims, but no claim ends like them
+			return "", false
+		}
+	}
+
 	candidates := slices.Clone(s.named)
 	for at := range segments(key) {
 		if s.found[key[:at]] {

@@ -15,17 +15,21 @@ var errKeepsValue = status.Error(codes.InvalidArgument, "a put of a claim or a s
 
 var errAuditKey = status.Error(codes.InvalidArgument, "the key "+keys.AuditKey+" is reserved for the audit trail")
 
+var errAgesKey = status.Error(codes.InvalidArgument, "the key "+keys.AgesKey+" is reserved for the members")
+
 // stampUser writes the authenticated user's name into every claim and seal that a request may put, in place of any name
 // that the client has sent; see [keys.Stamp]. The user is "" if the cluster has no users. Puts without a lease are left
 // alone.
 //
 // It refuses a put that keeps the old value of a claim or seal (IgnoreValue), because that put would be attributed to
-// whoever wrote the value. It also refuses any put of [keys.AuditKey].
+// whoever wrote the value. It also refuses any put of [keys.AuditKey] or [keys.AgesKey].
 func stampUser(req any, user string) (err error) {
 	eachValue(req, func(put *pb.PutRequest) {
 		switch {
 		case string(put.Key) == keys.AuditKey:
 			err = errAuditKey
+		case string(put.Key) == keys.AgesKey:
+			err = errAgesKey
 		case put.Lease == 0 && !put.IgnoreLease:
 		case !put.IgnoreValue:
 			put.Value = keys.Stamp(put.Key, put.Value, user)

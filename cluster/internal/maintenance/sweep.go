@@ -1,6 +1,6 @@
 // Package maintenance keeps a member's store and its Raft log small:
 //
-//   - [Sweep] removes unused fences.
+//   - [Sweep] removes unused fences and expired request IDs.
 //   - [Compactor] removes old revisions by size. etcd itself removes them by age.
 //   - [Defragment] gives free space back to the disk.
 //   - [TrimLog] and [PurgeLog] limit the log in bytes. etcd itself limits the number of its entries.
@@ -29,6 +29,7 @@ import (
 //	a fence                    if its lock has no claim and no record
 //	a note beside a fence      if its lock has no claim and no fence
 //	a semaphore's limit        if its semaphore has no claim
+//	a request ID               if its revision is as old as its value asks; see expiry.go
 //
 // The scan only finds candidates. Each removal is a transaction that checks these conditions, and
 // that the key has not changed, so it does no harm if it is late, or comes from a member
@@ -56,9 +57,13 @@ const (
 	youngGarbage = 1000
 
 	// sweepPause is the minimum time between two passes, and sweepRest is that time as a
-	// multiple of the duration of the last scan, so scanning takes at most 5 % of one core.
+	// multiple of the duration of the last scan, so scanning takes at most 5 % of one core. Work that
+	// grows with the rate of request IDs earns no rest, or the sweep could not keep up with them.
 	sweepPause = time.Second
 	sweepRest  = 20
+
+	// maxIdle is the longest time between two passes over a store that has request IDs, and does not change.
+	maxIdle = time.Hour
 
 	// A commit has at most sweepBatch removals. Its size is at most sweepBytes or half of the largest
 	// request, unless a single removal exceeds that. A removal has compares for each namespace
@@ -67,6 +72,9 @@ const (
 	sweepBatch = 200
 	sweepBytes = 256 << 10
 
+	// requestBatch replaces sweepBatch for request IDs. Their removals are simpler, and every update may leave one.
+	requestBatch = 1000
+
 	// commitTimeout limits one commit.
 	commitTimeout = 5 * time.Second
 )
@@ -74,77 +82,117 @@ const (
 // Sweep removes garbage whenever the member is the leader, until ctx ends. retention and
 // maxRequestBytes are the member's settings.
 func Sweep(ctx context.Context, n *node.Node, retention time.Duration, maxRequestBytes int) {
-	type sample struct {
-		at       time.Time
-		revision int64
-	}
-	var (
-		samples []sample // revisions sampled within the last garbageAge
-		old     int64    // the newest sampled revision older than garbageAge
-		clean   int64    // a revision at which there was no garbage
-	)
-	age := min(garbageAge, retention)
+	s := sweeper{node: n, ages: ageCounter{node: n}, age: min(garbageAge, retention), maxSize: min(sweepBytes, maxRequestBytes/2)}
+	step := func() error { return s.step(ctx) }
 
-	for pause := sweepPause; wait.Sleep(ctx, pause); {
-		pause = sweepPause
-		now := sample{time.Now(), n.Server.KV().Rev()}
-		samples = append(samples, now)
-		for now.at.Sub(samples[0].at) >= age {
-			old, samples = samples[0].revision, samples[1:]
-		}
-		if !n.IsLeader() || now.revision == clean {
-			continue
-		}
-
-		pass := sweepPass{node: n, maxSize: min(sweepBytes, maxRequestBytes/2), old: old}
-		run := func() error { return pass.run(ctx) }
-		err := n.Attach(func() error { return n.Catch(run) })
+	for wait.Sleep(ctx, sweepPause) {
+		err := n.Attach(func() error { return n.Catch(step) })
 		if errors.Is(err, node.ErrStopping) || ctx.Err() != nil {
 			return
 		}
 
-		pause = max(sweepPause, sweepRest*(time.Since(now.at)-pass.removing))
 		if err != nil {
 			if n.IsLeader() { // otherwise the next leader removes the garbage
-				n.Log.Warn("some unused fences were not removed this time", zap.Error(err))
+				n.Log.Warn("some unused fences or expired request IDs were not removed this time", zap.Error(err))
 			}
-			pause = max(pause, age)
-		} else if pass.young == 0 {
-			clean = now.revision
+			s.restUntil = time.Now().Add(max(s.age, time.Until(s.restUntil)))
 		}
 	}
 }
 
+// sweeper is what the sweep keeps from one pass to the next.
+type sweeper struct {
+	node    *node.Node
+	age     time.Duration // garbageAge, or the retention; also the time between two saves of the ages
+	maxSize int           // maximum size of a commit, in bytes
+
+	ages      ageCounter
+	requests  shortest  // from the last complete scan; has no groups if that found no request IDs
+	clean     int64     // a revision at which there was no garbage,
+	cleanFor  time.Time // and, if there were request IDs, when the first of them expires
+	restUntil time.Time
+}
+
+// step counts the time that has passed. On the leader, it then saves the count and makes a pass, if they are due.
+func (s *sweeper) step(ctx context.Context) error {
+	if err := s.ages.tick(ctx); err != nil {
+		return err
+	}
+	if !s.node.IsLeader() {
+		return nil
+	}
+
+	if len(s.requests.groups) > 0 && time.Since(s.ages.saved) >= s.age {
+		// A full store refuses the save, and removals must go on all the same. The count goes on in memory.
+		if revision, err := s.ages.save(ctx); err != nil {
+			s.node.Log.Debug("the ages of request IDs were not saved this time", zap.Error(err))
+		} else if revision == s.clean+1 {
+			s.clean = revision
+		}
+	}
+
+	began, revision := time.Now(), s.node.Server.KV().Rev()
+	expiring := len(s.requests.groups) > 0 && !began.Before(s.cleanFor)
+	if began.Before(s.restUntil) || (revision == s.clean && !expiring) {
+		return nil
+	}
+
+	pass := sweepPass{sweeper: s, found: shortest{through: revision, groups: map[int64]time.Duration{}}, soonest: maxIdle}
+	err := pass.run(ctx)
+	s.restUntil = time.Now().Add(sweepRest * (time.Since(began) - pass.working))
+	if err != nil {
+		return err
+	}
+
+	s.clean, s.cleanFor = 0, began.Add(pass.soonest)
+	if pass.young == 0 {
+		s.clean = revision
+	}
+	if len(s.requests.groups) == 0 && s.ages.stored != 0 {
+		return s.ages.discard(ctx)
+	}
+	return nil
+}
+
 // sweepPass is one pass over all keys.
 type sweepPass struct {
-	node    *node.Node
-	maxSize int   // maximum size of a commit, in bytes
-	old     int64 // keys that have not changed since this revision are older than garbageAge
+	*sweeper
 
-	young    int             // keys skipped because they are younger than garbageAge
-	batch    []*pb.RequestOp // removals that have not been committed yet
-	size     int             // size of batch, in bytes
-	failed   error           // the first commit error
-	removing time.Duration   // time spent committing and pausing after commits
+	found   shortest      // the request IDs seen so far
+	soonest time.Duration // none of those that stay expires before this time has passed
+
+	young   int             // keys skipped because they are younger than garbageAge
+	batch   []*pb.RequestOp // removals that have not been committed yet
+	size    int             // size of batch, in bytes
+	failed  error           // the first commit error
+	working time.Duration   // time spent on new and expired request IDs, on commits, and on the pauses after them
 }
 
 // run makes the pass, and returns the first error. It continues after a failed commit, so that one
 // key cannot prevent the removal of the keys after it.
 func (p *sweepPass) run(ctx context.Context) error {
+	seen := 0
 	all := keys.Range{From: "\x00"} // etcd's index treats an empty end as unbounded
 	err := p.node.EachKey(ctx, all, 0, func(key *mvccpb.KeyValue) error {
-		removal, err := Removal(ctx, p.node.Server.KV(), key.Key)
+		seen++
+		if seen%requestBatch == 0 && time.Since(p.ages.ticked) >= sweepPause { // the count goes on during a long pass
+			if err := p.ages.tick(ctx); err != nil {
+				return err
+			}
+		}
+
+		find, limit := p.unused, sweepBatch
+		if keys.MayBeRequest(key.Key) {
+			find, limit = p.expired, requestBatch
+		}
+		removal, err := find(ctx, key)
 		if err != nil || removal == nil {
 			return err
-		}
-		if key.ModRevision > p.old && p.young < youngGarbage {
-			p.young++
-			return nil
 		}
 
 		op := &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: removal}}
 		size := proto.Size(op)
-		if len(p.batch) == sweepBatch || p.size+size > p.maxSize {
+		if len(p.batch) >= limit || p.size+size > p.maxSize {
 			p.commit(ctx)
 		}
 		if p.failed != nil && !p.node.IsLeader() {
@@ -157,8 +205,59 @@ func (p *sweepPass) run(ctx context.Context) error {
 	})
 	if err == nil {
 		p.commit(ctx)
+		p.requests = p.found
 	}
 	return cmp.Or(p.failed, err)
+}
+
+// unused returns the removal of a fence, a note or a limit, or nil if the key stays.
+func (p *sweepPass) unused(ctx context.Context, key *mvccpb.KeyValue) (*pb.TxnRequest, error) {
+	removal, err := Removal(ctx, p.node.Server.KV(), key.Key, p.ages.of)
+	if removal != nil && p.ages.of(key.ModRevision) < p.age && p.young < youngGarbage {
+		p.young++
+		return nil, nil
+	}
+	return removal, err
+}
+
+// expired returns the removal of a request ID, or nil if the key stays. It reads an ID's value when it first sees it, and
+// again when it may have expired.
+func (p *sweepPass) expired(ctx context.Context, key *mvccpb.KeyValue) (removal *pb.TxnRequest, err error) {
+	age, remember := p.ages.of(key.ModRevision), p.requests.of(key.ModRevision)
+	if age >= remember {
+		defer func(began time.Time) {
+			if removal != nil || key.ModRevision > p.requests.through { // this happens only once for each ID
+				p.working += time.Since(began)
+			}
+		}(time.Now())
+
+		if remember, err = timeToRemember(ctx, p.node.Server.KV(), key.Key); err != nil || remember == 0 {
+			return nil, err
+		}
+	}
+
+	p.found.note(key.ModRevision, remember)
+	if age < remember {
+		p.soonest = min(p.soonest, remember-age)
+		return nil, nil
+	}
+	return Removal(ctx, p.node.Server.KV(), key.Key, p.ages.of)
+}
+
+// timeToRemember reads for how long a request ID must be remembered. It returns 0 if the key holds no such thing.
+func timeToRemember(ctx context.Context, store mvcc.KV, key []byte) (time.Duration, error) {
+	for k := range keys.ParseAny(string(key)) {
+		if k.Type != keys.RequestKey {
+			continue
+		}
+		found, err := store.Range(ctx, key, nil, mvcc.RangeOptions{})
+		if err != nil || len(found.KVs) == 0 {
+			return 0, err
+		}
+		request, _ := keys.ParseRequest(found.KVs[0].Value)
+		return request.Remember, nil
+	}
+	return 0, nil
 }
 
 func (p *sweepPass) commit(ctx context.Context) {
@@ -174,12 +273,13 @@ func (p *sweepPass) commit(ctx context.Context) {
 	p.failed = cmp.Or(p.failed, err)
 
 	wait.Sleep(ctx, time.Since(began))
-	p.removing += time.Since(began)
+	p.working += time.Since(began)
 }
 
 // Removal returns the transaction that removes a key, or nil if the key is not garbage.
 // A key may mean something in several namespaces, and must be unused in all of them.
-func Removal(ctx context.Context, store mvcc.KV, key []byte) (*pb.TxnRequest, error) {
+// ageOf returns a lower bound of a revision's age.
+func Removal(ctx context.Context, store mvcc.KV, key []byte, ageOf func(revision int64) time.Duration) (*pb.TxnRequest, error) {
 	var (
 		candidates []keys.Key
 		empty      []keys.Range
@@ -196,7 +296,9 @@ func Removal(ctx context.Context, store mvcc.KV, key []byte) (*pb.TxnRequest, er
 		case keys.LimitKey:
 			candidates = append(candidates, k)
 			empty = append(empty, keys.PrefixRange(space.Permits(name)))
-		case keys.RecordKey: // the key only looks like a note; a record always has a fence
+		case keys.RequestKey:
+			candidates = append(candidates, k)
+		case keys.RecordKey: // the key only looks like a note or a request ID; a record always has a fence
 			empty = append(empty, keys.KeyRange(space.Fence(name)))
 		}
 	}
@@ -228,6 +330,11 @@ func Removal(ctx context.Context, store mvcc.KV, key []byte) (*pb.TxnRequest, er
 	case keys.LimitKey:
 		// sim:reached sweep: a semaphore's limit is garbage
 		if _, err := keys.ParseLimit(stored.Value); err != nil {
+			return nil, nil
+		}
+	case keys.RequestKey:
+		request, err := keys.ParseRequest(stored.Value)
+		if err != nil || ageOf(stored.ModRevision) < request.Remember {
 			return nil, nil
 		}
 	}

@@ -19,7 +19,7 @@
 //	kv/<name>/@/<key>                               the user's data behind the fence
 //	kv/<name>/@/@run                                the last run, if the lock is that of a scheduled job
 //
-// One key is outside of all namespaces: see [AuditKey].
+// Two keys are outside of all namespaces: see [AuditKey] and [AgesKey].
 //
 // No name contains the segment "@", so it separates lock "a" from lock "a/b", and the
 // range of one queue never includes another. The same goes for "@seal" and "@broken".

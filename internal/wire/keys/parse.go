@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"bytes"
 	"iter"
 	"strings"
 
@@ -112,4 +113,11 @@ func ParseAny(key string) iter.Seq[Key] {
 			}
 		}
 	}
+}
+
+// MayBeRequest reports whether a key has the shape of a [RequestKey], much faster than [ParseAny]. Such a
+// key is no fence, note or limit in any namespace.
+func MayBeRequest(key []byte) bool {
+	_, below, _ := bytes.Cut(key, []byte(separator))
+	return bytes.HasPrefix(below, []byte(requestSegment))
 }
