@@ -23,14 +23,27 @@
  *   NOFENCE2    a commit does not compare the second fence
  *   NOPUT2      a commit does not put the second fence
  *   NODECIDE    the teller reads while the outcome of a commit is unknown
+ *
+ * With REMOTE=1, a caller updates the record over HTTP, with a request ID that another caller uses too. The request
+ * has one outcome, what a member answers is true, and nothing is applied after the caller's next read. Its rules are:
+ *   NOMARK      the request's number does not record that its commit was applied
+ *   NOSPEND     a commit is reported as refused before its number is used up
+ *   NOSESSION   a commit does not check that its session is open
+ *   NOWAIT      the caller reads while the outcome of its commit is unknown
+ *   NOTOGETHER  the request ID is stored by a commit of its own
+ *   NODECLINE   a decline is not stored
  */
 mtype = { NONE, NOCLAIM, NOFENCE, NOPUT, NOQUEUE, NOCONFLICT, NOABSENT, NOFREE, NOEMPTY, NOEVIDENCE, NOPURGE, NOCLOSE, NOLASTING }
 mtype = { NOCLAIM2, NOFENCE2, NOPUT2, NODECIDE }
+mtype = { NOMARK, NOSPEND, NOSESSION, NOWAIT, NOTOGETHER, NODECLINE }
 #ifndef OFF
 #define OFF NONE
 #endif
 #ifndef LOCKS
 #define LOCKS 1
+#endif
+#ifndef REMOTE
+#define REMOTE 0
 #endif
 #ifndef HOLDERS
 #define HOLDERS (3 - LOCKS)     /* of the first lock alone */
@@ -41,10 +54,10 @@ mtype = { NOCLAIM2, NOFENCE2, NOPUT2, NODECIDE }
 
 byte claim;                     /* the token of the claim that is first in the queue; 0: nobody waits */
 byte tokens;                    /* issued so far */
-byte revision;                  /* how often the fence was put */
-byte fence;                     /* its mod revision; 0: there is none */
-byte created;                   /* its create revision */
-bool record;                    /* the record exists */
+byte revision = REMOTE;         /* how often the fence was put */
+byte fence = REMOTE;            /* its mod revision; 0: there is none */
+byte created = REMOTE;          /* its create revision */
+bool record = REMOTE;           /* the record exists; with REMOTE it does from the start, which saves a holder */
 bool partial;                   /* a purge has deleted some of the records, and nobody may see the rest */
 bool noSpace;                   /* the store is full, so nobody can put a claim */
 bool named;                     /* the writer's key names the write that the service is waiting for */
@@ -103,7 +116,103 @@ active [HOLDERS] proctype Holder() {
 	}
 }
 
-#if LOCKS == 1
+#if REMOTE
+#define PAID 1
+#define DECLINED 2
+byte stored;                    /* the outcome under the request ID; 0: there is none */
+byte outcome;                   /* the outcome that took effect, or that a caller was told */
+bool open = true;               /* the caller's session */
+
+/* A numbered request of that session. Copies of it may arrive at any time, and any number of times. */
+typedef Numbered { bool sent, spent, marked, applied, over; byte token, readVersion, readFence, result }
+Numbered request[2];            /* the commit without the lock, and the one under it */
+
+inline decide(what) {
+	assert(outcome == 0 || outcome == what);
+	outcome = what
+}
+
+/* The commit of an update with the request ID. A decline changes no record, but puts the fence. */
+inline store(base, said) {
+	assert(outcome == 0);
+	decide(said);
+	stored = (OFF == NOTOGETHER -> stored : said);
+	if
+	:: said == PAID -> apply(base, true)
+	:: else -> revision++; created = (fence == 0 -> revision : created); fence = revision
+	fi
+}
+
+/* Token 0 stands for an empty queue. */
+inline arrive(r) {
+	if
+	:: (open || OFF == NOSESSION) && !r.spent && claim == r.token && fence == r.readFence ->
+		assert(!r.over);
+		r.spent = true; r.marked = (OFF != NOMARK); r.applied = true;
+		store(r.readVersion, r.result)
+	:: else
+	fi
+}
+
+active proctype Caller() {
+	byte t, n;
+	do
+	:: n < 2 ->
+		atomic {
+			if
+			:: claim == t && (t != 0 || fence != 0) ->
+				assert(!partial);
+				request[n].token = t; request[n].readVersion = version; request[n].readFence = fence;
+				if
+				:: stored != 0 -> decide(stored); break
+				:: stored == 0 -> request[n].result = PAID
+				:: stored == 0 -> request[n].result = DECLINED
+				fi
+			:: else -> goto next
+			fi
+		}
+		if
+		:: OFF == NODECLINE && request[n].result == DECLINED -> decide(DECLINED); break
+		:: else -> request[n].sent = true
+		fi;
+		if
+		:: atomic { arrive(request[n]) }        /* a member sends it, uses up the number, and reads the number's slot */
+		   atomic { request[n].spent = request[n].spent || (open && OFF != NOSPEND) }
+		   atomic {
+			assert(!open || request[n].marked == request[n].applied);
+			request[n].over = true;
+			if
+			:: open && request[n].marked -> break
+			:: else
+			fi
+		   }
+		:: OFF == NOWAIT -> request[n].over = true
+		fi;
+next:		n++;
+		if
+		:: atomic { n < 2 && claim == 0 && !noSpace -> tokens++; t = tokens; claim = t }
+		:: break
+		fi
+	:: else -> break
+	od
+}
+
+/* Another copy of the same request, in a process that commits through its own session. */
+active proctype Copy() {
+	byte readVersion, readFence, result;
+end:	atomic { claim == 0 && fence != 0 && stored == 0 -> readVersion = version; readFence = fence }
+	atomic {
+		if
+		:: result = PAID
+		:: result = DECLINED
+		fi;
+		if
+		:: claim == 0 && fence == readFence -> store(readVersion, result)
+		:: else
+		fi
+	}
+}
+#elif LOCKS == 1
 active proctype Service() {
 	byte t, readVersion, readFence;
 end:	do
@@ -223,7 +332,7 @@ end:	atomic {
 #endif
 
 /* An update without a claim, while nobody waits for the lock. */
-active proctype Updater() {
+active [1 - REMOTE] proctype Updater() {
 	byte readVersion, readFence;
 end:	atomic { claim == 0 && (OFF == NOABSENT || fence != 0) -> assert(!partial); readVersion = version; readFence = fence }
 	atomic {
@@ -274,6 +383,11 @@ end:	do
 		fi;
 		late.pending = false; late.token = 0; late.readVersion = 0; late.readFence = 0
 	   }
+#if REMOTE
+	:: atomic { open -> open = false }
+	:: atomic { request[0].sent -> arrive(request[0]) }
+	:: atomic { request[1].sent -> arrive(request[1]) }
+#endif
 #if LOCKS == 2
 	:: atomic { claim2 != 0 -> claim2 = 0 }
 	:: atomic { commit.sent -> deliver(false) }

@@ -7,7 +7,8 @@
 //	              whatever is lost, late, repeated or refused
 //	fence.pml     no acknowledged update is lost, whoever pauses, and wherever a holder
 //	              has handed its sequencer, even if the fence is removed or the lock purged;
-//	              with -DLOCKS=2, a commit under two locks is applied once, and seen whole
+//	              with -DLOCKS=2, a commit under two locks is applied once, and seen whole;
+//	              with -DREMOTE=1, an update over HTTP with a request ID has one outcome
 //
 // Each rule of the protocol can be disabled, and spin must then find an error.
 //
@@ -43,6 +44,9 @@ func TestModels(t *testing.T) {
 			"NOFREE", "NOEMPTY", "NOEVIDENCE", "NOPURGE", "NOCLOSE", "NOLASTING",
 		}},
 		{"fence.pml", []string{"-DLOCKS=2", "-DHOLDERS=0"}, []string{"NOCLAIM2", "NOFENCE2", "NOPUT2", "NODECIDE"}},
+		{"fence.pml", []string{"-DREMOTE=1", "-DHOLDERS=1"}, []string{
+			"NOMARK", "NOSPEND", "NOSESSION", "NOWAIT", "NOTOGETHER", "NODECLINE",
+		}},
 	} {
 		spin(t, model.file, "errors: 0", append(model.size, "-run", "-O0")...)
 		for _, rule := range model.rules {
