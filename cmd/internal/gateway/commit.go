@@ -1,23 +1,13 @@
 package gateway
 
 import (
-	"bytes"
 	"context"
 	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
-	"reflect"
 	"strconv"
-	"unicode/utf16"
-	"unicode/utf8"
-
-	"github.com/danielgtaylor/huma/v2"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/fencing"
-	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 )
 
@@ -33,12 +23,6 @@ const commitDescription = "All the changes are applied in one transaction, or no
 	"After a success, the Fence-Revision header is the new revision of all the locks.\n\n" +
 	"After a 5xx, a timeout or no response, retry the request unchanged until you get a 204, a 409 or a 412, " +
 	"or else release the locks. Until then, do not read under any of them: the commit could be applied between two of your reads."
-
-// commitInput has a raw body, which huma does not validate. It would build an error for every flaw, each with a copy
-// of the flawed value, so that a caller without a login could use up the member's memory.
-type commitInput struct {
-	RawBody []byte
-}
 
 // commitBody is the body of a commit. Its tags only describe the API.
 type commitBody struct {
@@ -58,49 +42,10 @@ type recordChange struct {
 	Delete bool    `json:"delete,omitempty" doc:"True, in place of a value, to delete the record if it exists."`
 }
 
-// shortList is a JSON array. Decoding stops at the first element that is too many for any commit.
-type shortList[T any] []T
-
-func (l *shortList[T]) UnmarshalJSON(text []byte) error {
-	decoder := strictDecoder(text)
-	if first, err := decoder.Token(); err != nil || (first != json.Delim('[') && first != nil) {
-		return errors.New("locks and changes must be arrays")
-	}
-
-	for decoder.More() && len(*l) <= kv.MaxChanges {
-		var element T
-		if err := decoder.Decode(&element); err != nil {
-			return err
-		}
-		*l = append(*l, element)
-	}
-	return nil
-}
-
-// strictDecoder refuses unknown fields, so that a misspelled one cannot leave out a change.
-func strictDecoder(text []byte) *json.Decoder {
-	decoder := json.NewDecoder(bytes.NewReader(text))
-	decoder.DisallowUnknownFields()
-	return decoder
-}
-
-func describeCommit(doc *huma.OpenAPI) {
-	schema := doc.Components.Schemas.Schema(reflect.TypeFor[commitBody](), true, "")
-	op := doc.Paths[commitPath].Post
-	op.Description = commitDescription
-	op.RequestBody.Content = map[string]*huma.MediaType{"application/json": {Schema: schema}}
-}
-
-func (a *API) commit(ctx context.Context, in *commitInput) (*Fenced, error) {
-	if !json.Valid(in.RawBody) {
-		return nil, badBody("the body is not valid JSON")
-	}
-	if !isUnicode(in.RawBody) {
-		return nil, badBody("the body is not valid UTF-8, or escapes half of a surrogate pair")
-	}
+func (a *API) commit(ctx context.Context, in *JSONInput) (*Fenced, error) {
 	var body commitBody
-	if err := strictDecoder(in.RawBody).Decode(&body); err != nil {
-		return nil, badBody("the body is not a commit: %.200s", err)
+	if err := in.decode(&body, "a commit"); err != nil {
+		return nil, err
 	}
 
 	var batches []kvstore.Batch
@@ -113,40 +58,10 @@ func (a *API) commit(ctx context.Context, in *commitInput) (*Fenced, error) {
 	}
 
 	revision, err := kvstore.Commit(ctx, a.core, batches)
-	if lock := kvstore.LockOf(err); lock != "" && errors.Is(err, rpctypes.ErrPermissionDenied) {
-		return nil, deniedError{err, lock}
-	}
 	if err != nil {
-		return nil, err
+		return nil, withDeniedLock(err)
 	}
 	return &Fenced{revision}, nil
-}
-
-// isUnicode reports whether valid JSON can be decoded without loss. The decoder replaces anything else with U+FFFD, so that
-// different keys would name the same record.
-func isUnicode(text []byte) bool {
-	var high rune // the first half of a surrogate pair, if that was the last character
-	for i := 0; i < len(text); i++ {
-		var escaped rune
-		if text[i] == '\\' {
-			i++
-			if text[i] == 'u' {
-				code, _ := strconv.ParseUint(string(text[i+1:i+5]), 16, 16) // valid JSON has four digits here
-				escaped = rune(code)
-				i += 4
-			}
-		}
-
-		switch {
-		case high != 0 && utf16.DecodeRune(high, escaped) == utf8.RuneError:
-			return false
-		case high == 0 && utf16.IsSurrogate(escaped):
-			high = escaped
-		default:
-			high = 0
-		}
-	}
-	return utf8.Valid(text)
 }
 
 func (in lockChanges) batch() (kvstore.Batch, error) {
@@ -164,15 +79,19 @@ func (in lockChanges) batch() (kvstore.Batch, error) {
 		return kvstore.Batch{}, badBody(`%q needs a "fence_revision": %s`, seq.Lock, advice)
 	}
 
-	batch := kvstore.Batch{Sequencer: seq, FenceRevision: int64(revision)}
-	for _, c := range in.Changes {
+	changes, err := parseChanges(seq.Lock, in.Changes)
+	return kvstore.Batch{Sequencer: seq, FenceRevision: int64(revision), Changes: changes}, err
+}
+
+func parseChanges(lock string, given []recordChange) (changes []kvstore.Change, _ error) {
+	for _, c := range given {
 		change, err := c.change()
 		if err != nil {
-			return kvstore.Batch{}, badBody("the change to %.100q of %q: %v", c.Key, seq.Lock, err)
+			return nil, badBody("the change to %.100q of %.255q: %v", c.Key, lock, err)
 		}
-		batch.Changes = append(batch.Changes, change)
+		changes = append(changes, change)
 	}
-	return batch, nil
+	return changes, nil
 }
 
 func (in recordChange) change() (kvstore.Change, error) {
@@ -188,8 +107,4 @@ func (in recordChange) change() (kvstore.Change, error) {
 		return kvstore.Change{}, errors.New("the value is not valid base64")
 	}
 	return kvstore.Change{Key: in.Key, Value: value}, nil
-}
-
-func badBody(format string, args ...any) error {
-	return newProblem(http.StatusBadRequest, "body", fmt.Sprintf(format, args...))
 }

@@ -7,6 +7,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
 )
 
 // scoped is the input of a request for a lock or a prefix. Its subject is empty if the request is for all locks.
@@ -14,6 +15,7 @@ type scoped interface{ subject() string }
 
 func (in LockPath) subject() string         { return in.Lock }
 func (in locksInput) subject() string       { return in.Prefix }
+func (in peekAllInput) subject() string     { return in.Prefix }
 func (in openSessionInput) subject() string { return in.Prefix }
 func (in historyInput) subject() string     { return cmp.Or(in.Name, in.Prefix) }
 func (in eventsInput) subject() string      { return cmp.Or(in.Name, in.Prefix) }
@@ -30,6 +32,14 @@ func (e deniedError) Unwrap() error { return e.error }
 func withSubject(err error, input any) error {
 	if in, ok := input.(scoped); ok && errors.Is(err, rpctypes.ErrPermissionDenied) {
 		return deniedError{err, in.subject()}
+	}
+	return err
+}
+
+// withDeniedLock is like [withSubject], for a request under several locks.
+func withDeniedLock(err error) error {
+	if lock := kvstore.LockOf(err); lock != "" && errors.Is(err, rpctypes.ErrPermissionDenied) {
+		return deniedError{err, lock}
 	}
 	return err
 }

@@ -174,6 +174,10 @@ func problemOf(err error) *problem {
 		return newProblem(http.StatusPreconditionFailed, "moved",
 			"the records have changed since this Fence-Revision, so the request was not applied. "+
 				"If it is a retry, an earlier attempt may have been applied: read before you write again")
+	case errors.Is(err, kv.ErrIDReused):
+		return newProblem(http.StatusUnprocessableEntity, "id-reused", err.Error())
+	case errors.Is(err, kvstore.ErrPlainEtcd):
+		return newProblem(http.StatusNotImplemented, "plain-etcd", err.Error())
 	case errors.Is(err, remote.ErrUnnumbered):
 		return newProblem(http.StatusPreconditionRequired, "missing",
 			err.Error()+", so that a late duplicate cannot undo a later renewal: send it in the header Renewal-Number")

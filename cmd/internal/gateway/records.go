@@ -3,12 +3,14 @@ package gateway
 import (
 	"context"
 	"encoding/hex"
+	"iter"
 	"net/http"
 	"slices"
 	"strconv"
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
 )
 
@@ -136,27 +138,39 @@ func (a *API) list(ctx context.Context, in *listInput) (*listOutput, error) {
 
 	after, _ := hex.DecodeString(in.After) // huma has checked it; a key need not be UTF-8
 	out := &listOutput{}
-	out.Body.Records = []record{}
-	size := 0
-	for r, err := range records.Scan(ctx, in.Prefix, string(after)) {
-		if err != nil {
-			return nil, err
-		}
-		if size >= maxListBytes && in.Limit == 0 { // a caller that does not expect pages must not mistake one for the full list
-			const detail = "these records take more than 4 MiB: read them in pages, with limit and after"
-			return nil, newProblem(http.StatusRequestEntityTooLarge, "too-large", detail)
-		}
-		if n := len(out.Body.Records); size >= maxListBytes || (n > 0 && n == in.Limit) {
-			out.Body.Next = hex.EncodeToString([]byte(out.Body.Records[n-1].Key))
-			break
-		}
-
-		out.Body.Records = append(out.Body.Records, record{r.Key, append([]byte{}, r.Value...)}) // encode an empty value as "", not as null
-		size += recordOverhead + len(r.Key) + len(r.Value)
+	out.Body.Records, out.Body.Next, err = pageOf(records.Scan(ctx, in.Prefix, string(after)), in.Limit)
+	if err != nil {
+		return nil, err
+	}
+	if out.Body.Next != "" && in.Limit == 0 { // a caller that does not expect pages must not mistake one for the full list
+		const detail = "these records take more than 4 MiB: read them in pages, with limit and after"
+		return nil, newProblem(http.StatusRequestEntityTooLarge, "too-large", detail)
 	}
 
 	out.Fenced = Fenced{records.FenceRevision()}
 	return out, nil
+}
+
+// pageOf returns the first records of a scan, and the cursor for the rest if there are more. The limit 0 allows any number.
+func pageOf(scan iter.Seq2[kv.Record, error], limit int) (page []record, next string, _ error) {
+	page = []record{}
+	size := 0
+	for r, err := range scan {
+		if err != nil {
+			return nil, "", err
+		}
+		if n := len(page); size >= maxListBytes || (n > 0 && n == limit) {
+			return page, hex.EncodeToString([]byte(page[n-1].Key)), nil
+		}
+
+		page = append(page, recordOf(r))
+		size += recordOverhead + len(r.Key) + len(r.Value)
+	}
+	return page, "", nil
+}
+
+func recordOf(r kv.Record) record {
+	return record{r.Key, append([]byte{}, r.Value...)} // encode an empty value as "", not as null
 }
 
 type putInput struct {

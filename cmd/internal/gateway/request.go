@@ -30,7 +30,7 @@ func checkRequest(w http.ResponseWriter, r *http.Request) *problem {
 		return newProblem(http.StatusBadRequest, "invalid-name", `the path has a segment that is empty, "." or ".."`)
 	case !strings.HasPrefix(p, "/v1/"):
 		return nil
-	case !strings.HasPrefix(p, "/v1/kv/") && p != commitPath && hasBody(w, r):
+	case !strings.HasPrefix(p, "/v1/kv/") && !takesJSON(p) && hasBody(w, r):
 		return newProblem(http.StatusBadRequest, "body", "this request takes no body: put its parameters in the query string")
 	}
 

@@ -81,6 +81,20 @@
 // under any of the locks until a repeated request has been answered, or one of the claims has ended. Otherwise it could
 // read one account before the commit is applied, and the other after. test/faults/protocol/fence.pml checks these rules.
 //
+// # Updates from another process
+//
+// The HTTP API serves updates whose functions run in its callers. A [RemoteUpdate] performs one step of such an update, a
+// read or the commit, with the transactions of an update in this process. Between the steps, the caller keeps a snapshot:
+// the revision of each fence at the first read. Every number in it is compared with the store before anything depends on it.
+// Package remote sends the commit as a numbered request of the caller's session, which makes its outcome final.
+//
+// # Request IDs
+//
+// An update with a request ID ([Txs.Once]) first reads one more key, which lies beside the fence of one of its locks. If
+// that exists, it has the outcome, and the function does not run. Otherwise the commit also puts that key, even if no record
+// changes. Like a record, the key is written only together with its fence, so the compares that keep two updates apart also
+// keep an ID from getting two outcomes. Its expiry needs no fence: an update that found it writes nothing.
+//
 // # Writes that fail
 //
 // Only these answers prove that a write was not applied, and never will be:

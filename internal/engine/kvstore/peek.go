@@ -67,7 +67,36 @@ func PeekAll(ctx context.Context, c *core.Core, prefixes ...string) iter.Seq2[kv
 		if len(prefixes) == 1 && prefixes[0] != "" {
 			op += fmt.Sprintf(" under %q", prefixes[0])
 		}
-		peekPages(ctx, c, op, s, yield)
+		peekPages(ctx, c, op, &s, yield)
+	}
+}
+
+// A Cursor is a place in a listing. The zero Cursor is its start.
+type Cursor struct {
+	Revision  int64  // at which the listing is read
+	Lock, Key string // the last record so far
+}
+
+// PeekFrom is like [PeekAll] for a caller that reads a listing in parts. It starts after the cursor, and moves the cursor
+// past each record that the loop accepts by continuing.
+func PeekFrom(ctx context.Context, c *core.Core, prefix string, cursor *Cursor) iter.Seq2[kv.LockRecord, error] {
+	return func(yield func(kv.LockRecord, error) bool) {
+		if err := fencing.CheckPrefix(prefix); err != nil {
+			yield(kv.LockRecord{}, err)
+			return
+		}
+
+		s := scan.Scanner{Within: c.Space.RecordRanges(prefix), Revision: cursor.Revision}
+		if cursor.Revision != 0 {
+			s.From = c.Space.Record(cursor.Lock, cursor.Key) + "\x00"
+		}
+		peekPages(ctx, c, fmt.Sprintf("peek at records under %q", prefix), &s, func(r kv.LockRecord, err error) bool {
+			if !yield(r, err) {
+				return false
+			}
+			*cursor = Cursor{Revision: s.Revision, Lock: r.Lock, Key: r.Key}
+			return true
+		})
 	}
 }
 
@@ -78,12 +107,12 @@ func PeekLock(ctx context.Context, c *core.Core, lock, prefix string) iter.Seq2[
 			yield(kv.LockRecord{}, err)
 			return
 		}
-		peekPages(ctx, c, fmt.Sprintf("peek at records of %q", lock), scan.Scanner{Prefix: c.Space.Record(lock, prefix)}, yield)
+		peekPages(ctx, c, fmt.Sprintf("peek at records of %q", lock), &scan.Scanner{Prefix: c.Space.Record(lock, prefix)}, yield)
 	}
 }
 
 // peekPages yields the records among the keys that s reads.
-func peekPages(ctx context.Context, c *core.Core, op string, s scan.Scanner, yield func(kv.LockRecord, error) bool) {
+func peekPages(ctx context.Context, c *core.Core, op string, s *scan.Scanner, yield func(kv.LockRecord, error) bool) {
 	for found, err := range readPages(ctx, c, op, s) {
 		if err != nil {
 			yield(kv.LockRecord{}, err)

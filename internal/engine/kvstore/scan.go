@@ -31,8 +31,14 @@ func (h *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[kv.Record
 			yield(kv.Record{}, err)
 			return
 		}
+		h.scanAt(ctx, Handles{h}.request(op).Op, admitted.Revision, prefix, after)(yield)
+	}
+}
 
-		r := scan.Scanner{Prefix: h.records.prefix + prefix, Revision: admitted.Revision}
+// scanAt is like [KV.Scan], at a revision that the fence has admitted.
+func (h *KV) scanAt(ctx context.Context, op string, revision int64, prefix, after string) iter.Seq2[kv.Record, error] {
+	return func(yield func(kv.Record, error) bool) {
+		r := scan.Scanner{Prefix: h.records.prefix + prefix, Revision: revision}
 		switch {
 		case after != "" && strings.HasPrefix(after, prefix):
 			r.From = h.records.prefix + after + "\x00"
@@ -40,7 +46,7 @@ func (h *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[kv.Record
 			return
 		}
 
-		for found, err := range readPages(ctx, h.core, Handles{h}.request(op).Op, r) {
+		for found, err := range readPages(ctx, h.core, op, &r) {
 			if err != nil {
 				yield(kv.Record{}, err)
 				return
@@ -53,7 +59,7 @@ func (h *KV) Scan(ctx context.Context, prefix, after string) iter.Seq2[kv.Record
 }
 
 // readPages yields the keys that s reads, and applies the request timeout to each page. op describes the scan in errors.
-func readPages(ctx context.Context, c *core.Core, op string, s scan.Scanner) iter.Seq2[*mvccpb.KeyValue, error] {
+func readPages(ctx context.Context, c *core.Core, op string, s *scan.Scanner) iter.Seq2[*mvccpb.KeyValue, error] {
 	return s.Keys(ctx, func(ctx context.Context, page clientv3.Op) (*clientv3.GetResponse, error) {
 		resp, err := core.Call(ctx, c, op, func(ctx context.Context) (clientv3.OpResponse, error) { return c.Conn.Etcd.Do(ctx, page) })
 		if errors.Is(err, rpctypes.ErrCompacted) {

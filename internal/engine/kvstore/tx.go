@@ -16,7 +16,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
-	"github.com/fencelock/fencelock/internal/wire/keys"
+	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
 var (
@@ -29,6 +29,7 @@ var (
 
 // Txs is the state of one run of an update. It implements [kv.Txs].
 type Txs struct {
+	core  *core.Core
 	locks []string
 	all   []*Tx // one Tx per lock, in the same order as locks
 
@@ -43,7 +44,7 @@ type Txs struct {
 	used     map[string]int64 // the mod revisions of the records that the function has seen, by their keys in etcd
 	absent   map[string]bool  // the keys at which the function found no record
 	listed   map[string]bool  // the prefixes that the function has listed
-	changes  int              // how many records are changed
+	changes  int              // how many records are changed; at the end, a request ID counts too
 	conflict bool
 
 	readFailed bool
@@ -59,12 +60,13 @@ type Tx struct {
 	fence   int64                       // the fence's revision at the update's first read; AnyRevision before that
 	fetched map[string]*mvccpb.KeyValue // what Get has read; nil for a record that is absent
 	changes map[string]Change
+	outcome []clientv3.Op // the put of a request ID, if the update has one that belongs to this lock; see once.go
 }
 
-func newTxs(space keys.Space, locks []string) *Txs {
-	txs := &Txs{locks: locks, used: map[string]int64{}, absent: map[string]bool{}, listed: map[string]bool{}}
+func newTxs(c *core.Core, locks []string) *Txs {
+	txs := &Txs{core: c, locks: locks, used: map[string]int64{}, absent: map[string]bool{}, listed: map[string]bool{}}
 	for _, lock := range locks {
-		r := records{prefix: space.Records(lock)}
+		r := records{prefix: c.Space.Records(lock)}
 		txs.all = append(txs.all, &Tx{
 			txs:     txs,
 			lock:    lock,
@@ -78,7 +80,9 @@ func newTxs(space keys.Space, locks []string) *Txs {
 }
 
 // Of implements [kv.Txs].
-func (txs *Txs) Of(lock string) kv.Tx {
+func (txs *Txs) Of(lock string) kv.Tx { return txs.of(lock) }
+
+func (txs *Txs) of(lock string) *Tx {
 	if i := slices.Index(txs.locks, lock); i >= 0 {
 		return txs.all[i]
 	}
@@ -303,5 +307,5 @@ func (tx *Tx) ops() (ops []clientv3.Op) {
 	for _, key := range slices.Sorted(maps.Keys(tx.changes)) {
 		ops = append(ops, tx.records.apply(tx.changes[key]))
 	}
-	return ops
+	return append(ops, tx.outcome...)
 }

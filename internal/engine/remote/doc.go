@@ -15,7 +15,7 @@
 //	<seal>               each release puts this or its slot, which shows that the claim was not broken
 //	<seal>/user          who has opened the session
 //	<seal>/<slot>        a deduplication slot (see rule 2): the highest request number used in it, and
-//	                     either the key of that request's claim or "released"
+//	                     the key of that request's claim, "released" or "applied"
 //
 // Claims reuse their keys, because etcd's index keeps deleted keys until a compaction, and every read of the queue
 // walks them. If an earlier request in the same slot is still in the queue, the key gets the suffix -<n>.
@@ -53,6 +53,9 @@
 //  6. While a session is open, its claims end only by its own release or by a break, which leaves a record. So a
 //     release that finds neither the claim nor such a record is a duplicate, and reports success too. A break in
 //     a full store leaves no record, so there a missing claim counts as broken.
+//  7. The commit of an update ([CommitUpdate]) uses a number too, and marks its slot as applied. Its other compares may
+//     hold again after they have failed, for example once a lock is free. So it is reported as refused only after its
+//     number has been used up without that mark.
 //
 // # Time
 //

@@ -1,0 +1,246 @@
+package kvstore
+
+// This file has the steps of an update whose function runs in another process.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/conn"
+	"github.com/fencelock/fencelock/internal/engine/core"
+)
+
+// RemoteUpdate is the state of such an update during one call. Its reads return [kv.ErrConflict] wherever an update in
+// this process would start over.
+type RemoteUpdate struct {
+	txs     *Txs
+	handles Handles // without claims, they serve only to name the lock in an error
+	held    bool
+	ifNew   []clientv3.Cmp // holds while the request ID has no outcome
+}
+
+// NewRemoteUpdate returns an update with the given changes, which continues from a snapshot unless that is empty. Either
+// all the batches have tokens or none has, and their fence revisions are ignored. The reads of the update use ctx.
+func NewRemoteUpdate(ctx context.Context, c *core.Core, batches []Batch, snapshot string) (*RemoteUpdate, error) {
+	if err := CheckCommit(batches); err != nil {
+		return nil, err
+	}
+
+	u := &RemoteUpdate{held: batches[0].Sequencer.Token != 0}
+	for _, batch := range batches {
+		h, err := u.handleFor(c, batch.Sequencer)
+		if err != nil {
+			return nil, err
+		}
+		u.handles = append(u.handles, h)
+	}
+
+	if u.held {
+		u.txs = newTxs(c, u.handles.locks())
+		u.txs.source = func(gets ...clientv3.Op) (response, error) { return u.handles.read(ctx, "read records", gets...) }
+	} else {
+		u.txs = newUnlockedTxs(ctx, c, u.handles.locks())
+	}
+	for i, batch := range batches {
+		for _, change := range batch.Changes {
+			u.txs.all[i].changes[change.Key] = change
+		}
+	}
+
+	if snapshot == "" {
+		return u, nil
+	}
+	return u, u.resume(snapshot)
+}
+
+func (u *RemoteUpdate) handleFor(c *core.Core, seq fencing.Sequencer) (*KV, error) {
+	switch {
+	case u.held != (seq.Token != 0):
+		return nil, fmt.Errorf("%w: an update has the sequencers of all its locks, or of none", fencing.ErrMalformed)
+	case u.held:
+		return NewDelegated(c, seq)
+	}
+
+	h := newKV(c, seq)
+	h.claim = h.queue() // any key will do for findDeniedLock
+	return h, nil
+}
+
+// Snapshot returns what the update's later calls need. It reads the fences if this call has read nothing yet.
+func (u *RemoteUpdate) Snapshot(ctx context.Context) (string, error) {
+	if u.txs.revision == 0 {
+		if _, err := u.txs.read(); err != nil {
+			return "", u.explain(ctx, err)
+		}
+	}
+
+	var revisions []string
+	for _, tx := range u.txs.all {
+		revisions = append(revisions, strconv.FormatInt(tx.fence, 10))
+	}
+	return strings.Join(revisions, "-"), nil
+}
+
+// resume is the inverse of [RemoteUpdate.Snapshot].
+func (u *RemoteUpdate) resume(snapshot string) error {
+	malformed := fmt.Errorf("%w: snapshot %.100q: send the one from this update's first read", fencing.ErrMalformed, snapshot)
+	revisions := strings.SplitN(snapshot, "-", len(u.txs.all))
+	if len(revisions) != len(u.txs.all) {
+		return malformed
+	}
+
+	for i, tx := range u.txs.all {
+		revision, err := strconv.ParseUint(revisions[i], 10, 63)
+		if err != nil || (revision == 0 && !u.held) { // see UpdateUnlocked about a missing fence
+			return malformed
+		}
+		tx.fence = int64(revision)
+	}
+	return nil
+}
+
+// Get is [Tx.Get] for one of the locks. It also returns the same record of the other locks, by their names, as long as the
+// values add up to [MaxCommitBytes].
+func (u *RemoteUpdate) Get(ctx context.Context, lock, key string) (map[string][]byte, error) {
+	value, err := u.txs.of(lock).Get(key)
+	if err != nil {
+		return nil, u.explain(ctx, err)
+	}
+
+	values, size := map[string][]byte{lock: value}, len(value)
+	for _, tx := range u.txs.all {
+		if more := len(tx.fetched[key].GetValue()); tx.lock != lock && size+more <= MaxCommitBytes {
+			values[tx.lock], _ = tx.known(key)
+			size += more
+		}
+	}
+	return values, nil
+}
+
+// Scan is [KV.Scan] for one of the locks.
+func (u *RemoteUpdate) Scan(ctx context.Context, lock, prefix, after string) iter.Seq2[kv.Record, error] {
+	return func(yield func(kv.Record, error) bool) {
+		tx := u.txs.of(lock)
+		_ = u.txs.fail(CheckKeyPrefix(prefix)) // the read reports this, and an unknown lock
+		admitted, err := u.txs.read()
+		if err != nil {
+			yield(kv.Record{}, u.explain(ctx, err))
+			return
+		}
+
+		h := u.handles[slices.Index(u.txs.all, tx)]
+		h.scanAt(ctx, fmt.Sprintf("list %q of %q", prefix, lock), admitted.Revision, prefix, after)(yield)
+	}
+}
+
+// Recall returns the stored outcome of a request. If there is none, its Repeat is false.
+func (u *RemoteUpdate) Recall(ctx context.Context, req kv.Request) (kv.Outcome, error) {
+	if err := CheckRequest(req, u.txs.locks); err != nil {
+		return kv.Outcome{}, err
+	}
+	outcome, err := u.txs.recall(ctx, req)
+	return outcome, u.explain(ctx, err)
+}
+
+// Remember adds the outcome of a request to the changes. The commit then conflicts if the request has an outcome already,
+// even if the caller has not asked for it.
+func (u *RemoteUpdate) Remember(ctx context.Context, req kv.Request, result []byte) error {
+	c := u.txs.core
+	if err := CheckRequest(req, u.txs.locks); err != nil {
+		return err
+	}
+	if err := requireMembers(ctx, c); err != nil {
+		return err
+	}
+	u.ifNew = []clientv3.Cmp{modRevisionIs(c.Space.Request(req.Lock, req.ID), 0)}
+	return u.txs.remember(req, result)
+}
+
+// Commit applies the update's changes. apply sends a transaction, and reports for certain whether it, or one from an
+// earlier attempt at the same commit, was applied. If the transaction is nil, apply must only find that out.
+//
+// After [kv.ErrConflict] or a fence's refusal, no attempt was applied, and none will be.
+func (u *RemoteUpdate) Commit(ctx context.Context, apply func(*conn.Txn) (applied bool, err error)) error {
+	if u.txs.all[0].fence == AnyRevision {
+		return fmt.Errorf("%w: the commit needs the snapshot from the update's first read", fencing.ErrMalformed)
+	}
+
+	txn, refusal := u.txn(ctx)
+	if refusal != nil && !isRefusal(refusal) {
+		return refusal
+	}
+	applied, err := apply(txn)
+	if applied || err != nil {
+		return u.explain(ctx, err)
+	}
+
+	if u.held && refusal == nil {
+		_, refusal = u.handles.fetch(ctx, "update")
+	}
+	if isRefusal(refusal) {
+		u.handles.recordWrite(ctx, refusal)
+		return refusal
+	}
+	return u.conflict()
+}
+
+// txn returns the transaction of the commit.
+func (u *RemoteUpdate) txn(ctx context.Context) (*conn.Txn, error) {
+	var req request
+	if u.held {
+		for _, h := range u.handles {
+			if err := h.prepare(ctx, "update"); err != nil {
+				return nil, err
+			}
+		}
+		req = u.handles.requestFor(u.txs.writes()...)
+	} else {
+		req = u.unlockedCommit()
+	}
+	return &conn.Txn{If: append(req.If, u.ifNew...), Then: req.Then}, nil
+}
+
+// unlockedCommit closes the fences at the latest of their revisions. The transaction compares those, so a snapshot that
+// the caller has made up cannot put any other value there.
+func (u *RemoteUpdate) unlockedCommit() request {
+	var latest int64
+	var unchanged []clientv3.Op
+	for _, tx := range u.txs.all {
+		latest = max(latest, tx.fence)
+
+		// There is no record with the empty key. Deleting it takes the right to write, as the lock itself would,
+		// so that a user's rights do not seem to depend on contention.
+		if len(tx.changes) == 0 && tx.outcome == nil {
+			unchanged = append(unchanged, tx.records.delete(""))
+		}
+	}
+
+	req := u.txs.unlockedCommit(latest)
+	req.Then = append(req.Then, unchanged...)
+	return req
+}
+
+// explain turns the error of a read or of the commit into the one that the caller gets.
+func (u *RemoteUpdate) explain(ctx context.Context, err error) error {
+	switch {
+	case errors.Is(err, errStartOver):
+		return u.conflict()
+	case errors.Is(err, rpctypes.ErrPermissionDenied) && !errors.Is(err, fencing.ErrUncertain) && LockOf(err) == "":
+		return u.handles.findDeniedLock(ctx, u.txs.writes(), err)
+	}
+	return err
+}
+
+func (u *RemoteUpdate) conflict() error {
+	return fmt.Errorf("update %s: %w", quote(u.txs.locks), kv.ErrConflict)
+}
