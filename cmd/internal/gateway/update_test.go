@@ -104,13 +104,15 @@ func TestUpdateTakesOneCommit(t *testing.T) {
 		t.Errorf("got %q, want 1 under x and null under y", read.Values)
 	}
 
-	revision := func() int64 { return require.Must(member.Client(t).Get(t.Context(), "any"))(t).Header.Revision }
-	before := revision()
 	body := updateOf(read.Snapshot, onceIn("x", "id", "", resultIn("")), named("x", putIn("k", "2")), named("y", putIn("k", "3")))
 	u.commitAs(204, 1, body)
+	etcd := member.Client(t)
+	applied := require.Must(etcd.Get(t.Context(), "fencelock/kv/x/@/k"))(t).Kvs[0].ModRevision
 	u.commitAs(204, 1, body)
-	if got := revision() - before; got != 1 {
-		t.Errorf("a commit and its duplicate made %d revisions, want 1", got)
+	for _, key := range []string{"kv/x/@/k", "kv/y/@/k", "fence/x", "fence/y", "fence/x/@/request/id"} {
+		if got := require.Must(etcd.Get(t.Context(), "fencelock/"+key))(t).Kvs[0].ModRevision; got != applied {
+			t.Errorf("%s was written at revision %d, want %d", key, got, applied)
+		}
 	}
 	u.wantRecord("x", "k", "2")
 	u.wantRecord("y", "k", "3")
