@@ -39,7 +39,10 @@ export class StaleError extends FencelockError {}
  */
 export class FenceLostError extends FencelockError {}
 
-/** The fence or the pool has been busy for a minute, and nothing has run. Take the lock again. */
+/**
+ * The fence or the pool has been busy for a minute, or an update has met conflicts under its locks
+ * for 10 seconds. Nothing was written. Try again.
+ */
 export class ConflictError extends FencelockError {}
 
 /** A write may or may not have been applied. Read before you write again. */
@@ -48,7 +51,10 @@ export class UncertainError extends FencelockError {}
 /** No member has answered in time, and nothing was changed. Try again. */
 export class UnavailableError extends FencelockError {}
 
-/** The caller has waited 10 seconds for a lock under which it was started. Pass the lock on. */
+/**
+ * The caller has waited 10 seconds for a lock under which it was started: pass the lock on. Or an
+ * update's function has started another update, or wants one of its own locks: use its tx.
+ */
 export class ReentrantError extends FencelockError {}
 
 /** A tick was left out: a later one has started, or it has failed and is not tried again. */
@@ -59,6 +65,9 @@ export class SkippedError extends FencelockError {}
  * or the fence is not installed, or is ahead of the cluster. The message says what to correct.
  */
 export class FenceError extends FencelockError {}
+
+/** A request's ID is remembered with another input, and nothing has run. Use a new ID. */
+export class IDReusedError extends FencelockError {}
 
 /** The login is wrong or missing, or its user lacks a grant for the lock. */
 export class DeniedError extends FencelockError {}
@@ -99,6 +108,36 @@ export interface WaitOptions extends ClaimOptions {
   maxSilence?: Duration
   /** Like maxSilence, but the time counts from the grant, whatever the progress. */
   maxDuration?: Duration
+}
+
+/** ttl, owner and labels apply to the locks, if the update takes them. */
+export interface UpdateOptions extends ClaimOptions {
+  /** How long to wait for the locks and the cluster, as in WaitOptions. It does not stop work. */
+  timeout?: Duration
+  /**
+   * Ends the update's waits and reads, and rejects with the signal's reason; or with
+   * UncertainError, if the commit may have been sent.
+   */
+  signal?: AbortSignal
+}
+
+/** What tells a request from its repeats. All four fields are required. */
+export interface UpdateRequest {
+  /** Any text of 1 to 128 bytes, such as a UUID. Whoever first sends the request chooses it. */
+  id: string
+  /** The lock that the ID belongs to: one of the update's, and the same in every repeat. */
+  lock: string
+  /** All that the request asks for, in up to 64 KiB. Only a digest is stored. */
+  input: string | Uint8Array
+  /** How long the ID is kept at least, rounded up to seconds. A repeat after that runs again. */
+  remember: Duration
+}
+
+export interface Outcome {
+  /** What work has returned, in this call or an earlier one. It is empty for undefined. */
+  result: Buffer
+  /** The result is that of an earlier call, and this one has changed nothing. */
+  repeat: boolean
 }
 
 export interface ExclusiveOptions extends WaitOptions {
@@ -175,6 +214,11 @@ export type OnceResult<T> = { ran: true; value: T } | { ran: false; value?: unde
 export class Client {
   /** Throws TypeError, RangeError or TLSError if an option is unknown or invalid. */
   constructor(options?: ClientOptions)
+  update: typeof update
+  updateAll: typeof updateAll
+  updateOnce: typeof updateOnce
+  peek: typeof peek
+  peekAll: typeof peekAll
   lock: typeof lock
   lockAll: typeof lockAll
   semaphore: typeof semaphore
@@ -186,14 +230,85 @@ export class Client {
 }
 
 /**
+ * Reads and changes the records behind a lock, and returns what work has returned. When work
+ * returns, its changes are applied in one commit: all or none. No other update or holder comes in
+ * between, and no update is lost.
+ *
+ * work must be safe to run more than once, so let it touch nothing but tx. It first runs without
+ * the lock. If somebody else wants the lock or has written meanwhile, or if nothing was ever written
+ * behind it, the call takes the lock and runs work again. A read may reject for that reason; the
+ * update then starts over, whatever work does with the error.
+ *
+ * If work throws, nothing is written, and the call rejects with the same error. Nothing is written
+ * either after a failed read or change, or if work has not awaited each of its reads, which is a
+ * FenceError. An update inside work is a ReentrantError, and so, after 10 seconds, is an update of a
+ * lock that the caller holds.
+ *
+ * After UncertainError, the changes may have been applied. This client's next read behind the lock
+ * waits for the decision, and so shows whether they were; another client may read before they are.
+ * updateOnce can simply be repeated. After any other error, nothing was written. The errors are
+ * those of lock and of Lock.commit, and like lock, the call waits out an outage until its timeout.
+ *
+ * This function and the next ten use a shared client for FENCELOCK_HTTP.
+ */
+export function update<T>(
+  name: string,
+  work: (tx: Tx) => T | PromiseLike<T>,
+  options?: UpdateOptions,
+): Promise<T>
+
+/**
+ * Like update, for the records of 1 to 25 locks. work sees them all at one moment, and its changes
+ * are applied together. If one of the locks is wanted, the call takes them all as lockAll does, so
+ * set a timeout.
+ */
+export function updateAll<T>(
+  names: readonly string[],
+  work: (txs: Txs) => T | PromiseLike<T>,
+  options?: UpdateOptions,
+): Promise<T>
+
+/**
+ * Like updateAll, but a request takes effect once, however often and wherever it is repeated. Its
+ * ID, a digest of its input, and work's result of up to 4 KiB are stored in the same commit as the
+ * changes. A repeat gets the stored result, and does not run work. The same ID with another input is
+ * an IDReusedError. After UncertainError, repeat the call to learn the outcome.
+ *
+ * Return a decline, such as "not enough money", and do not throw it. A result is stored even if no
+ * record changes. An error stores nothing, so another copy of that request may still be applied.
+ *
+ * The ID is forgotten some time after request.remember, and a repeat after that runs again. There is
+ * no default, because IDs take room in the store. A plain etcd cannot expire IDs, and refuses them.
+ */
+export function updateOnce(
+  names: readonly string[],
+  request: UpdateRequest,
+  work: (txs: Txs) => string | Uint8Array | void | PromiseLike<string | Uint8Array | void>,
+  options?: UpdateOptions,
+): Promise<Outcome>
+
+/**
+ * Reads a record without its lock, so a holder does not delay it, and a read-only user may call it.
+ * The result is for display: the record may change at any time, so a write must not depend on it.
+ * It rejects with UnavailableError if no member answers for 15 seconds.
+ */
+export function peek(name: string, key: string): Promise<Buffer | undefined>
+
+/**
+ * Like peek, and also only for display, for all records of the locks whose names begin with prefix.
+ * They are read page by page as the loop goes on, all at one revision, so they show no half of a
+ * commit. If the loop takes so long that the members no longer keep that revision, it rejects with
+ * a FencelockError whose status is 410: start again.
+ */
+export function peekAll(prefix: string): AsyncIterableIterator<LockRecord>
+
+/**
  * Waits for a lock, runs work under it, releases it, and returns what work has returned. If work
  * throws, so does lock. If the lock was lost meanwhile, it rejects with LostError, whose cause is
  * the error of work, if any; an error of this package is passed on as it is.
  *
  * work must await its transactions. One that still runs when work ends does not commit, and lock
  * rejects with FenceError; or with UncertainError, if the commit was already under way.
- *
- * This function and the next five use a shared client for FENCELOCK_HTTP.
  */
 export function lock<T>(
   name: string,
@@ -273,6 +388,32 @@ export function locked<This, Args extends unknown[], T>(
   work: (this: This, lock: BaseLock, ...args: Args) => T | PromiseLike<T>,
   options: LockOptions,
 ): (this: This, ...args: Args) => Promise<T>
+
+/**
+ * The records of one lock within an update, until its function returns. Reads see one moment of the
+ * store, and the changes made before them. Await each read; to overlap them, use Promise.all.
+ */
+export interface Tx {
+  /** Reads a record. */
+  get(key: string): Promise<Buffer | undefined>
+  /** Reads the records whose keys begin with prefix, in the order of the keys' UTF-8 bytes. */
+  list(prefix?: string): Promise<Array<{ key: string; value: Buffer }>>
+  /** Sets a record when the update commits. The limits of Lock.commit apply to the whole update. */
+  put(key: string, value: string | Uint8Array): void
+  /** Deletes a record, if it exists, when the update commits. */
+  delete(key: string): void
+}
+
+export interface Txs {
+  /** Returns the Tx of one of the update's locks. Any other name fails it with a TypeError. */
+  of(name: string): Tx
+}
+
+export interface LockRecord {
+  lock: string
+  key: string
+  value: Buffer
+}
 
 /** A lock in any mode, or a permit. Only an exclusive lock has a token. */
 export interface BaseLock {

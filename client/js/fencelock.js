@@ -1,9 +1,10 @@
 // Distributed locks with fencing tokens. fencelock.d.ts documents what is exported.
 //
 // Protocol. A client takes its locks in sessions of the HTTP API (docs/reference/openapi.yaml).
-// Each acquisition has a number in its session, and each write of a record names the revision that
-// it follows. So every request may arrive twice, and the transport is free to hedge and retry all
-// of them. The release of a claim is retried until a member confirms it, or the session ends.
+// Each acquisition and each commit of an update has a number in its session, and each other write
+// names the revision that it follows. So every request may arrive twice, and the transport is free
+// to hedge and retry all of them. The release of a claim is retried until a member confirms it, or
+// the session ends.
 //
 // Time. A session is trusted for its TTL, less a margin, from the moment its last successful
 // renewal was sent. Whether a lock is held is read from that deadline, never from a flag that a
@@ -20,13 +21,17 @@
 // one copy of its state. Jest runs it in a context with its own Date, Promise and other classes, so
 // values from elsewhere are recognized with util.types, and not with instanceof.
 //
-//   lib/client.js       the calls that take locks
+//   lib/client.js       the calls of a client
 //   lib/options.js      checks their arguments, and a client's settings
 //   lib/context.js      notices code that waits for its own lock or transaction
 //   lib/acquire.js      waits in a lock's queue
 //   lib/lock.js         a lock that is held
 //   lib/limits.js       its limits on silence and duration
 //   lib/records.js      the records behind it; changes.js checks what is to be written
+//   lib/update.js       updates, which take their locks only after a conflict
+//   lib/tx.js           one run of an update's function
+//   lib/commits.js      sends its commit, and decides one whose caller has left
+//   lib/peek.js         reads without a lock
 //   lib/runs.js         jobs that run once per tick
 //   lib/transaction.js  a transaction behind the fence in a database
 //   lib/libraries.js    how each driver and ORM runs one, with pools.js and handles.js
@@ -42,7 +47,20 @@
 
 "use strict"
 
-const { Client, acquire, lock, lockAll, locked, once, semaphore } = require("./lib/client.js")
+const {
+  Client,
+  acquire,
+  lock,
+  lockAll,
+  locked,
+  once,
+  peek,
+  peekAll,
+  semaphore,
+  update,
+  updateAll,
+  updateOnce,
+} = require("./lib/client.js")
 const { Sequencer } = require("./lib/sequencer.js")
 const { transaction } = require("./lib/transaction.js")
 
@@ -55,7 +73,12 @@ module.exports = {
   lockAll,
   locked,
   once,
+  peek,
+  peekAll,
   semaphore,
   transaction,
+  update,
+  updateAll,
+  updateOnce,
   ...require("./lib/errors.js"),
 }

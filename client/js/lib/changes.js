@@ -11,6 +11,7 @@ const MAX_KEY = 1024 // bytes
 const MAX_LOCKS = 25
 const MAX_CHANGES = 100
 const MAX_VALUES = 1 << 20 // bytes, in all its values together
+const MAX_RESULT = 4096 // bytes, of a request with an ID
 
 function checkKey(key) {
   if (typeof key !== "string" || key === "") throw new TypeError("a key must be a non-empty string")
@@ -18,6 +19,23 @@ function checkKey(key) {
   if (Buffer.byteLength(key) > MAX_KEY || /\p{Cs}/u.test(key)) {
     throw new TypeError(`a key must have at most ${MAX_KEY} bytes, and no lone surrogate`)
   }
+}
+
+function checkPrefix(prefix) {
+  if (typeof prefix !== "string" || /\p{Cs}/u.test(prefix)) {
+    throw new TypeError('a prefix must be a string without a lone surrogate, or "" for all records')
+  }
+}
+
+/** Returns a copy of what the function of updateOnce has returned, as a Buffer. */
+function parseResult(returned) {
+  if (returned === undefined) return Buffer.alloc(0)
+
+  const result = encode("the function's result", returned)
+  if (result.length > MAX_RESULT) {
+    throw new RangeError(`a result may have at most ${MAX_RESULT} bytes, not ${result.length}`)
+  }
+  return result
 }
 
 /** Returns a copy of a value as a Buffer. */
@@ -75,6 +93,12 @@ function parseChanges(given) {
     changes.set(claim, copy)
   }
 
+  checkSizes(changes)
+  return changes
+}
+
+/** Checks the limits of one write. changes has a Map for each lock, as from parseChanges. */
+function checkSizes(changes) {
   const values = [...changes.values()].flatMap((records) => [...records.values()])
   if (values.length > MAX_CHANGES) {
     throw new RangeError(`a commit may change at most ${MAX_CHANGES} records, not ${values.length}`)
@@ -83,7 +107,23 @@ function parseChanges(given) {
     // The member may hang up on such a request, which would look like a lost answer.
     throw new FencelockError("the values of one write must not add up to more than 1 MiB")
   }
-  return changes
 }
 
-module.exports = { changesByClaim, checkKey, encode, parseChanges }
+/** Returns the changes of one lock as the HTTP API takes them. */
+function formatChanges(records) {
+  return [...records].map(([key, value]) =>
+    value ? { key, value: value.toString("base64") } : { key, delete: true },
+  )
+}
+
+module.exports = {
+  MAX_LOCKS,
+  changesByClaim,
+  checkKey,
+  checkPrefix,
+  checkSizes,
+  encode,
+  formatChanges,
+  parseChanges,
+  parseResult,
+}

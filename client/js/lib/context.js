@@ -2,7 +2,8 @@
 //
 // The async context is only a hint: a library with callbacks, such as the pool of pg, runs them in
 // the context of whoever opened the connection. So no lock is ever handed out from here, and nothing
-// is refused before it has really waited.
+// is refused before it has really waited. The exception is the function of an update. A call from
+// there would not wait, but take effect on each run; and such a function has only records to work on.
 
 "use strict"
 
@@ -14,6 +15,7 @@ const REENTRY_WAIT = 10_000 // by then, most holders that only share the context
 
 const storage = new AsyncLocalStorage() // an array of { lock, target, endpoints }
 const transactions = new AsyncLocalStorage() // an array of { guards, running }
+const updates = new AsyncLocalStorage() // { names, endpoints, running }
 
 /** Calls work(...locks) in an async context that records the locks as held. */
 function runHolding(locks, targets, endpoints, work) {
@@ -28,6 +30,13 @@ function runHolding(locks, targets, endpoints, work) {
  * within a shared lock, which waits if a writer has queued up between the two.
  */
 function watchReentry({ name, limit, signal }, endpoints) {
+  const update = updates.getStore()
+  if (update?.running && !limit && update.names.includes(name)) {
+    if (update.endpoints.some((endpoint) => endpoints.includes(endpoint))) {
+      throw new ReentrantError(`this code was started inside an update of ${name}: use its tx`)
+    }
+  }
+
   const scope = new Scope([signal])
   const own = (storage.getStore() ?? []).filter(
     (entry) =>
@@ -47,6 +56,24 @@ function watchReentry({ name, limit, signal }, endpoints) {
   }
 
   return scope
+}
+
+/** Calls work in a context that is inside an update's function. */
+async function runUpdating(names, endpoints, work) {
+  const own = { names, endpoints, running: true }
+  try {
+    return await updates.run(own, work)
+  } finally {
+    own.running = false
+  }
+}
+
+function checkNotUpdating() {
+  if (!updates.getStore()?.running) return
+  throw new ReentrantError(
+    "updates cannot be nested, because the inner one would commit even if the outer one fails or " +
+      "runs again: use updateAll to change the records of several locks together",
+  )
 }
 
 /** Calls work in a context that is inside a call of transaction. */
@@ -78,4 +105,11 @@ function watchNesting(call) {
   }
 }
 
-module.exports = { runHolding, runInTransaction, watchNesting, watchReentry }
+module.exports = {
+  checkNotUpdating,
+  runHolding,
+  runInTransaction,
+  runUpdating,
+  watchNesting,
+  watchReentry,
+}

@@ -13,12 +13,16 @@ const DEDUP_SLOTS = 128
 class DedupSlots {
   // Members expect a slot to begin with its lowest number.
   #next = Array.from({ length: DEDUP_SLOTS }, (_, index) => index + 1)
-  #active = new Array(DEDUP_SLOTS).fill(0) // how many requests of each slot have not ended
+  #active = new Array(DEDUP_SLOTS).fill(false) // whether the last request of a slot is under way
 
-  /** Returns a new number in the first free slot, or else in the least busy one. */
+  get anyFree() {
+    return this.#active.includes(false)
+  }
+
+  /** Returns a new number in the first free slot. There must be one. */
   take() {
-    const index = this.#active.indexOf(Math.min(...this.#active))
-    this.#active[index]++
+    const index = this.#active.indexOf(false)
+    this.#active[index] = true
     const number = this.#next[index]
     this.#next[index] += DEDUP_SLOTS
     return number
@@ -26,7 +30,7 @@ class DedupSlots {
 
   /** Notes that a request has ended. Call it once for each number. */
   free(number) {
-    this.#active[(number - 1) % DEDUP_SLOTS]--
+    this.#active[(number - 1) % DEDUP_SLOTS] = false
   }
 }
 

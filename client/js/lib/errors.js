@@ -51,6 +51,10 @@ class FenceError extends FencelockError {
   name = "FenceError"
 }
 
+class IDReusedError extends FencelockError {
+  name = "IDReusedError"
+}
+
 class DeniedError extends FencelockError {
   name = "DeniedError"
 }
@@ -65,6 +69,7 @@ module.exports = {
   FenceError,
   FenceLostError,
   FencelockError,
+  IDReusedError,
   LockedError,
   LostError,
   OverdueError,

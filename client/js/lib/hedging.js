@@ -63,22 +63,22 @@ class Hedging {
    * Returns the delay of a request's first duplicate. Now and then a write is duplicated early.
    * Otherwise the client would stay with a slow member after the others have recovered.
    */
-  firstDelay({ method, wait }) {
+  firstDelay({ method, limiter = method, wait }) {
     const now = monotonicNow()
-    if (method === "GET" || wait || now < this.#earlyDue) return this.delay
+    if (limiter === "GET" || wait || now < this.#earlyDue) return this.delay
 
     this.#earlyDue = now + EARLY_INTERVAL
     return HEDGE_DELAY
   }
 
   /** Learns from the first answer to a request. */
-  observe({ method, wait = 0 }, response) {
+  observe({ method, limiter = method, wait = 0 }, response) {
     const now = monotonicNow()
     if (this.delay === HEDGE_DELAY) this.#earlyDue = now + EARLY_INTERVAL
 
     // A write may take longer than a read does, and a poll's wait hides the time that it took. So
     // neither shows that the members have recovered.
-    const partial = method === "GET" || wait > 0
+    const partial = limiter === "GET" || wait > 0
     const least = partial ? this.delay : HEDGE_DELAY
     const took = now - response.sent.monotonic - wait
     this.delay = Math.min(Math.max(2 * took, least), MAX_HEDGE_DELAY)

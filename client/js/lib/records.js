@@ -12,11 +12,12 @@
 //    be applied.
 // 3. Before any of the locks is read or written, a pending write is sent again. Otherwise it
 //    could be applied between two reads, which would see half of it. That retry needs only the
-//    caller's locks: the others may have ended meanwhile.
+//    caller's locks: the others may have ended meanwhile. The pending commits of the client's updates
+//    are waited for as well; see commits.js.
 
 "use strict"
 
-const { checkKey, encode, parseChanges } = require("./changes.js")
+const { checkKey, encode, formatChanges, parseChanges } = require("./changes.js")
 const { LostError, UncertainError } = require("./errors.js")
 const { Scope } = require("./time.js")
 const { refusal } = require("./transport.js")
@@ -28,6 +29,11 @@ class Records {
   #revisions = new Map() // by claim, those that are known
   #pending // the write that may still be applied: { subject, changes, request }
   #queue = Promise.resolve()
+  #commits // of the client's updates
+
+  constructor(commits) {
+    this.#commits = commits
+  }
 
   async get(claim, key) {
     checkKey(key)
@@ -59,9 +65,7 @@ class Records {
     const locks = [...changes].map(([claim, records]) => ({
       sequencer: claim.sequencer,
       fence_revision: this.#revisions.get(claim),
-      changes: [...records].map(([key, value]) =>
-        value ? { key, value: value.toString("base64") } : { key, delete: true },
-      ),
+      changes: formatChanges(records),
     }))
 
     const headers = { "Content-Type": "application/json" }
@@ -75,6 +79,7 @@ class Records {
       try {
         checkAll(claims)
         if (this.#pending) await this.#decidePending(claims)
+        if (this.#commits.anyPending) await this.#awaitUpdates(claims)
         return await operation()
       } catch (error) {
         const ended = error instanceof LostError && claims.find((c) => c.signal.reason === error)
@@ -167,6 +172,18 @@ class Records {
       throw new UncertainError(`${message} (${cause.message})`, { cause })
     }
     checkAll(claims)
+  }
+
+  async #awaitUpdates(claims) {
+    const signals = claims.map((claim) => claim.signal)
+    const scope = new Scope(signals, claims[0].session.ttl)
+    try {
+      const isRead = (name) => claims.some((claim) => claim.name === name)
+      await this.#commits.awaitDecisions(isRead, scope.signal)
+    } finally {
+      scope.abort()
+      checkAll(claims)
+    }
   }
 
   // Notes what a response says about a write's locks, and reports whether it decides the write.

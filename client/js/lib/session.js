@@ -31,14 +31,23 @@ class Sessions {
   }
 
   /** Returns a new Claim in a session with this TTL, which is opened if necessary. */
-  async claim(target, ttl, signal, onFailure) {
+  claim(target, ttl, signal, onFailure) {
+    return this.#use(target.name, ttl, signal, onFailure, (session) => session.claim(target))
+  }
+
+  /** Like claim, but returns only a request's number, for a commit under this lock. */
+  reserve(name, ttl, signal, onFailure) {
+    return this.#use(name, ttl, signal, onFailure, (session) => session.reserve())
+  }
+
+  async #use(name, ttl, signal, onFailure, take) {
     for (;;) {
       if (signal.aborted) {
         throw new UnavailableError(this.#failure?.message ?? "no session could be opened in time")
       }
 
       const session = [...this.#open].find((candidate) => candidate.accepts(ttl))
-      if (session) return session.claim(target)
+      if (session) return take(session)
 
       if (this.#opening.has(ttl)) {
         // Do not share the other caller's failure, which may be due to its lock name or its signal.
@@ -46,7 +55,7 @@ class Sessions {
         continue
       }
 
-      const opening = this.#openSession(target.name, ttl, signal, onFailure)
+      const opening = this.#openSession(name, ttl, signal, onFailure)
       const over = () => this.#opening.delete(ttl)
       this.#opening.set(ttl, opening.then(over, over))
       await opening
@@ -138,7 +147,7 @@ class Session {
   }
 
   accepts(ttl) {
-    const room = !this.#retired && this.#claims.size < MAX_CLAIMS
+    const room = !this.#retired && this.#claims.size < MAX_CLAIMS && this.dedupSlots.anyFree
     return ttl === this.#askedTTL && room && this.alive()
   }
 
@@ -147,6 +156,20 @@ class Session {
     this.#claims.add(claim)
     this.#idle = false
     return claim
+  }
+
+  /** Returns a number for a commit. Until it is freed, it counts as a claim that holds nothing. */
+  reserve() {
+    const number = this.dedupSlots.take()
+    const free = () => {
+      this.dedupSlots.free(number)
+      this.forget(reservation)
+    }
+
+    const reservation = { session: this, number, free }
+    this.#claims.add(reservation)
+    this.#idle = false
+    return reservation
   }
 
   forget(claim) {
@@ -250,4 +273,4 @@ class Session {
   }
 }
 
-module.exports = { Sessions }
+module.exports = { Session, Sessions }

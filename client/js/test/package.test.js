@@ -77,7 +77,7 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
     const balances = []
     let last // the program whose output a block of text shows
     // The commands under "Set up" download packages, and the rig takes their place.
-    const afterSetup = guide.slice(guide.indexOf("## Protect a row\n"))
+    const afterSetup = guide.slice(guide.indexOf("## Update records\n"))
     for (const [, language, code] of (read("README.md") + afterSetup).matchAll(BLOCK)) {
       if (["db.mjs", "app.mjs"].includes(fileName(code))) continue // the scenarios run these
       // TestLeaders in test/integration/clients runs these.

@@ -5,6 +5,7 @@ import type { IncomingMessage } from "node:http"
 import pg from "pg"
 import { type BaseLock, Client, type Lock, LockedError, LostError, Sequencer } from "fencelock"
 import { acquire, lock, locked, once, semaphore, transaction } from "fencelock"
+import { peek, peekAll, update, updateAll, updateOnce } from "fencelock"
 
 declare const request: IncomingMessage
 const pool = new pg.Pool()
@@ -68,6 +69,25 @@ const byID = locked(
 await rename(7, await byID(7, text))
 // @ts-expect-error: the wrapper has the parameters of its function
 await byID("7", text)
+
+const size: number = await update("a", async (tx) => {
+  tx.put("k", (await tx.get("old")) ?? "")
+  // @ts-expect-error: a read is awaited
+  tx.put("k", tx.get("old"))
+  return (await tx.list("k"))[0].value.length
+})
+await updateAll(["a", "b"], (txs) => txs.of("a").delete("k"), { timeout: "1s" })
+
+const payment = { id: "7", lock: "a", input: String(size), remember: "1h" } as const
+const { repeat } = await client.updateOnce(["a"], payment, async () => "paid")
+await updateOnce(["a"], payment, (txs) => txs.of("a").put("k", String(repeat)))
+// @ts-expect-error: a result is text or bytes
+await updateOnce(["a"], payment, async () => ({ paid: true }))
+// @ts-expect-error: there is no default time
+await updateOnce(["a"], { id: "7", lock: "a", input: "" }, () => {})
+
+for await (const record of peekAll("a/"))
+  (await peek(record.lock, record.key))?.equals(record.value)
 
 const lost = new LostError()
 if (!lost.completed && lost.cause instanceof LockedError) lost.cause.owner?.toUpperCase()
