@@ -17,7 +17,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from . import _fastapi
+from . import _fastapi, _nesting
 from ._claim import Claim, State
 from ._engine import Work, current_caller, logger
 from ._errors import FencelockError, LostError
@@ -144,6 +144,8 @@ class Acquisition:
             _fastapi.refuse_dependency(self._options.name)
 
         sessions = self._sessions()
+        if not self._options.limit:
+            _nesting.refuse_lock(sessions, self._options.name)
         claim = Claim(sessions, self._options)
         self._entry = _Entry(claim, sessions, *current_caller())
         return self._entry

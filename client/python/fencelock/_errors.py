@@ -43,11 +43,18 @@ class FenceLostError(FencelockError):
 
 
 class ConflictError(FencelockError):
-    """The fence has stayed busy, so the block has not run. Try again later."""
+    """The fence has stayed busy, so nothing was written. Try again later.
+
+    Inside an update's function, it means that the update starts over. Let it pass.
+    """
 
 
 class UncertainError(FencelockError):
     """A write may or may not have been applied. Read before you repeat it."""
+
+
+class IDReusedError(FencelockError):
+    """The request's ID is stored with another input. Give each request its own ID."""
 
 
 class UnavailableError(FencelockError):

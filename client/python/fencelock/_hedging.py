@@ -42,6 +42,14 @@ async def wait_for_any(events: Collection[asyncio.Future[Any]], delay: float) ->
         left -= delay
 
 
+def _shows_recovery(request: Request) -> bool:
+    """Report whether a prompt answer would show that the members have recovered.
+
+    A write may take longer than a read does, and a poll's wait hides the time it took.
+    """
+    return not (request.method == "GET" or request.reads or request.wait)
+
+
 class Hedging:
     """Adapts the delay of duplicates to the time that answers take."""
 
@@ -56,7 +64,7 @@ class Hedging:
         slow member after the others have recovered.
         """
         now = _clock.now()
-        if request.method == "GET" or request.wait or now < self._early_due:
+        if not _shows_recovery(request) or now < self._early_due:
             return self.delay
 
         self._early_due = now + EARLY_INTERVAL
@@ -68,10 +76,7 @@ class Hedging:
         if self.delay == HEDGE_DELAY:
             self._early_due = now + EARLY_INTERVAL
 
-        # A write may take longer than a read does, and a poll's wait hides the time
-        # that it took. So neither shows that the members have recovered.
-        partial = request.method == "GET" or request.wait
-        least = self.delay if partial else HEDGE_DELAY
+        least = HEDGE_DELAY if _shows_recovery(request) else self.delay
         took = now - response.began - request.wait
         self.delay = min(max(2 * took, least), MAX_HEDGE_DELAY)
 

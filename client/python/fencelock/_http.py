@@ -16,7 +16,9 @@ from ._settings import Endpoint, Settings
 MAX_IDLE = 64  # connections to one member: one for each slot of a Cluster
 # In seconds. Members close an idle connection after 120, proxies often after 60.
 IDLE_TIMEOUT = 30
-MAX_BODY = 8 << 20  # bytes; a record has up to 1 MiB
+MAX_BODY = (
+    64 << 20
+)  # bytes; a page has 4 MiB of records, which JSON can make much larger
 
 
 @dataclasses.dataclass
@@ -32,6 +34,7 @@ class Request:
 
     wait: float = 0  # seconds for which the member may hold the response back
     login: bool = True
+    reads: bool = False  # it changes nothing, although it is not a GET
     urgent: bool = False  # it does not queue behind other requests
     deadline: float | None = None  # of a renewal: see Cluster._send_renewal
     once: bool = False  # it is neither duplicated nor retried

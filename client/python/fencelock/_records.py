@@ -136,7 +136,9 @@ class Records:
             {
                 "sequencer": claim.sequencer,
                 "fence_revision": self._revisions[claim],
-                "changes": [_change(key, value) for key, value in records.items()],
+                "changes": [
+                    change_document(key, value) for key, value in records.items()
+                ],
             }
             for claim, records in changes.items()
         ]
@@ -175,7 +177,7 @@ class Records:
 
         # A refusal says nothing about other attempts. Also, the write that fills the
         # store is applied even though it is refused.
-        if write.request.attempts > 1 or not _is_refusal(response):
+        if write.request.attempts > 1 or not is_refusal(response):
             raise write.uncertain(response.detail)
         self._pending = None
         for claim in write.changes:
@@ -198,6 +200,7 @@ class Records:
         """Decide the pending write, if any, for an operation that needs these claims."""
         for claim in claims:
             claim.check()
+            await claim.wait_for_updates()
 
         if write := self._pending:
             try:
@@ -240,13 +243,13 @@ def _describe(changes: Changes) -> str:
     return f"{what} behind {names}"
 
 
-def _change(key: str, value: bytes | None) -> dict[str, object]:
+def change_document(key: str, value: bytes | None) -> dict[str, object]:
     if value is None:
         return {"key": key, "delete": True}
     return {"key": key, "value": base64.b64encode(value).decode()}
 
 
-def _is_refusal(response: Response) -> bool:
+def is_refusal(response: Response) -> bool:
     """Report whether an attempt was not applied. A proxy's 408 or 499 leaves that open."""
     if response.problem:
         return response.status // 100 == 4 and response.status not in (408, 499)

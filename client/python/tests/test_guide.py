@@ -30,6 +30,14 @@ pytestmark = pytest.mark.usefixtures("long_ttl")
 ONE_CONNECTION = {"pool_size": 1, "max_overflow": 0}
 
 
+def test_wallet(capsys):
+    program = source("Update records")
+    exec(program, {})
+    shown = re.findall(r"print\(.*  # (.*)", program)
+    printed = capsys.readouterr().out.splitlines()
+    assert printed == [line for each in shown for line in each.split(", then ")]
+
+
 def test_first_example(monkeypatch, capsys):
     url = rig.control("/databases/postgresql")["url"]
     monkeypatch.setenv("DATABASE_URL", url)
@@ -193,7 +201,7 @@ def test_nothing_is_left_out():
     assert examples == set(re.findall(r"examples/(\w+\.py)", GUIDE))
 
     # The commands under "Set up" download packages, and the rig takes their place.
-    blocks = BLOCK.findall(GUIDE, GUIDE.index("## Protect a row\n"))
+    blocks = BLOCK.findall(GUIDE, GUIDE.index("## Update records\n"))
     # test_first_example compares the output.
     blocks = [block for block in blocks if not block.startswith("refused:")]
     assert sorted(blocks) == sorted(map(source, named - examples))
