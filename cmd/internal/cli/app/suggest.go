@@ -30,6 +30,8 @@ var guesses = []struct {
 	{"alarm", "ls show status", `did you mean "fencelock alarm list"?`},
 	{"alarm", "disarm", `did you mean "fencelock alarm clear"?`},
 	{"kv", "ls", `did you mean "fencelock kv list"?`},
+	{"kv", "export dump", `did you mean "fencelock kv list --peek -o json"?`},
+	{"kv", "load restore", `did you mean "fencelock kv import"?`},
 	{"kv", "set", `did you mean "fencelock kv put"?`},
 	{"kv", "delete remove rm", `did you mean "fencelock kv del"?`},
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/cmd/internal/kvimport"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
@@ -23,7 +24,7 @@ func NewKVCommand(a *app.App) *cobra.Command {
 		Short: "Read and write records in the fenced key-value store",
 		Long: `Read and write records in the fenced key-value store, which is part of the cluster.
 
-GUARD is the name of the lock that guards the records. Each command requires the holder's
+GUARD is the name of the lock that guards the records. Most commands require the holder's
 sequencer (NAME#TOKEN). "fencelock lock GUARD -- COMMAND" passes it to COMMAND in
 ` + sequencerVariable + `, or in ` + sequencersVariable + ` if you name several locks. After the lock
 is released or lost, the store refuses its sequencer and these commands exit with 3.`,
@@ -33,7 +34,7 @@ is released or lost, the store refuses its sequencer and these commands exit wit
 		Args: app.NoSuchCommand,
 		RunE: app.CommandMissing,
 	}
-	cmd.AddCommand(newKVGetCommand(a), newKVListCommand(a), newKVPutCommand(a), newKVDelCommand(a), newKVCommitCommand(a))
+	cmd.AddCommand(newKVGetCommand(a), newKVListCommand(a), newKVPutCommand(a), newKVDelCommand(a), newKVCommitCommand(a), newKVImportCommand(a))
 	return cmd
 }
 
@@ -202,9 +203,8 @@ func (o *kvOptions) read(ctx context.Context, store kvAccess) (kv.Record, error)
 	return store.kv.Get(ctx, o.key)
 }
 
-// maxValueSize is the largest request that a member can be configured to accept
-// (cluster.Config).
-const maxValueSize = 10 << 20
+// maxValueSize is the largest value that a command accepts.
+const maxValueSize = kvimport.MaxValue
 
 func newKVPutCommand(a *app.App) *cobra.Command {
 	o := &kvOptions{App: a}

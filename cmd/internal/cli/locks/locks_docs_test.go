@@ -28,7 +28,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"semaphore":   {struct{ Limit any }{}},
 		"break":       {broken{}},
 		"check":       {checked{}},
-		"kv":          {record{}, written{}, removed{}},
+		"kv":          {record{}, written{}, removed{}, imported{}},
 		"lock":        {announced{}, announcedLock{}},
 		"inspect":     {diagnose.Fence{}, diagnose.Break{}, findings{}},
 	})
