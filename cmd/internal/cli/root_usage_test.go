@@ -59,7 +59,7 @@ func TestWrongUsage(t *testing.T) {
 func TestWrongUsageOfRecords(t *testing.T) {
 	t.Parallel()
 	wantRefused(t, []invalidLine{
-		{"kv", "kv: want one of commit, del, get, list, put"},
+		{"kv", "kv: want one of commit, del, get, import, list, put"},
 		{"kv pot g k v", `did you mean "put"?`},
 		{"kv put g k", "kv put: want GUARD, KEY and VALUE, got 2 arguments"},
 		{"kv put g k -5", "an argument that begins with - goes after --"},

@@ -246,13 +246,13 @@ func (d *decoder) recordOf(line int64, fields map[string]field) (record, error) 
 		}
 	}
 	if !fields["encoding"].isSet { // a default would store base64 as text, if a filter has dropped the field
-		return mistake("encoding", errors.New(`the record has no "encoding"; keep that field of the list, or add "encoding": "utf-8" for text`))
+		return mistake("encoding", errors.New(`the record has no "encoding"; keep that field, or add "encoding": "utf-8" for text`))
 	}
 
 	lock := d.lock
 	switch named := fields["lock"]; {
 	case !named.isSet && lock == "":
-		return mistake("lock", errors.New(`the record names no lock, as in the list of a single lock; pass the lock's name before the file`))
+		return mistake("lock", errors.New(`the record names no lock, as in the list of a single lock; pass its name before the file`))
 	case named.isSet && lock != "" && named.text != lock:
 		return mistake("lock", fmt.Errorf("the record belongs to the lock %.60q, not to %q; omit that argument", named.text, lock))
 	case named.isSet:

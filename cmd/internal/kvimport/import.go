@@ -214,7 +214,7 @@ func (p *Plan) update(ctx context.Context, b batch) (r Result, err error) {
 
 	apply := func(ctx context.Context, txOf func(lock string) kv.Tx) error {
 		r = Result{}
-		if err := kvstore.Prefetch(ctx, core.Of(p.Client).Space, b.names()); err != nil {
+		if err := kvstore.Prefetch(ctx, b.names()); err != nil {
 			return err
 		}
 		for _, e := range b {

@@ -45,15 +45,18 @@ func PeekMany(ctx context.Context, c *core.Core, names []RecordName) (records []
 
 	for _, name := range names {
 		stored := found[c.Space.Record(name.Lock, name.Key)]
-		records = append(records, kv.Record{Key: name.Key, Value: stored.GetValue(), Revision: stored.GetModRevision(), Found: stored != nil})
+		records = append(records, kv.Record{
+			Key: name.Key, Value: stored.GetValue(), Revision: stored.GetModRevision(), Found: stored != nil,
+		})
 	}
 	return records, claimed, nil
 }
 
 // Prefetch reads up to [kv.MaxChanges] records together, so that [Tx.Get] needs no request for them. ctx must be the context
 // of an update's function. The names must be sorted by lock and key, and their locks must be among the update's.
-func Prefetch(ctx context.Context, space keys.Space, names []RecordName) error {
+func Prefetch(ctx context.Context, names []RecordName) error {
 	txs := ctx.Value(updateKey{}).(*Txs)
+	space := txs.core.Space
 	found, err := readMany(space, names, txs.read)
 	if err != nil {
 		return err
@@ -71,7 +74,7 @@ func Prefetch(ctx context.Context, space keys.Space, names []RecordName) error {
 //
 // A range costs a member much less than its keys one by one, so it reads each lock's records from the first name to the last.
 // If other records in between take up the range's limit, it asks for that lock's names singly in a second request.
-func readMany(space keys.Space, names []RecordName, read func(gets ...clientv3.Op) (response, error)) (map[string]*mvccpb.KeyValue, error) {
+func readMany(space keys.Space, names []RecordName, read func(...clientv3.Op) (response, error)) (map[string]*mvccpb.KeyValue, error) {
 	found := map[string]*mvccpb.KeyValue{}
 	collect := func(gets []clientv3.Op) (response, error) {
 		resp, err := read(gets...)

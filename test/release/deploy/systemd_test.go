@@ -49,9 +49,9 @@ func TestSystemd(t *testing.T) {
 		}
 	}
 
-	// TestOperationsPages in test/docs, TestContainers and TestCompose run the exceptions.
+	// TestOperationsPages and TestBringBackOneAccount in test/docs, TestContainers and TestCompose run the exceptions.
 	for _, block := range h.page.Unused("Run without systemd", "Start one member", "Run in containers",
-		"Replace a member with Compose", "Restore with Compose") {
+		"Replace a member with Compose", "Restore with Compose", "Bring back one account") {
 		t.Errorf("no test runs this block:\n%s", block)
 	}
 }

@@ -34,7 +34,8 @@ is released or lost, the store refuses its sequencer and these commands exit wit
 		Args: app.NoSuchCommand,
 		RunE: app.CommandMissing,
 	}
-	cmd.AddCommand(newKVGetCommand(a), newKVListCommand(a), newKVPutCommand(a), newKVDelCommand(a), newKVCommitCommand(a), newKVImportCommand(a))
+	cmd.AddCommand(newKVGetCommand(a), newKVListCommand(a), newKVPutCommand(a), newKVDelCommand(a), newKVCommitCommand(a),
+		newKVImportCommand(a))
 	return cmd
 }
 

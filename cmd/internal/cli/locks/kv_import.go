@@ -39,7 +39,7 @@ func newKVImportCommand(a *app.App) *cobra.Command {
 	o := &importOptions{App: a, wait: 30 * time.Second}
 	cmd := &cobra.Command{
 		Use:   "import [GUARD] FILE",
-		Short: "Write the records that \"kv list -o json\" has printed",
+		Short: `Write the records that "kv list -o json" has printed`,
 		Long: `Write the records that "fencelock kv list -o json" has printed. If FILE is "-", they are
 read from standard input. The list of a single lock names no lock, so pass that as GUARD.
 

@@ -152,7 +152,8 @@ func TestKVImportChecksBeforeItWrites(t *testing.T) {
 	records = append(records, "z k new", "y k new", "z same 1")
 	input := listOf(records...)
 
-	r.run(ctx, input).Want(t, app.ExitFailure, `line 61: the record "k" of "z" is stored with another value, and so is 1 more`, "--overwrite")
+	r.run(ctx, input).Want(t, app.ExitFailure,
+		`line 61: the record "k" of "z" is stored with another value, and so is 1 more`, "--overwrite")
 	r.run(ctx, input[:len(input)-5], "--overwrite").Want(t, app.ExitUsage, "standard input, line 63: the input ends", nothingWritten)
 	r.want(old...)
 
