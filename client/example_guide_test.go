@@ -1,6 +1,7 @@
 package client_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -54,34 +55,41 @@ func closeAccounts(ctx context.Context, locks *client.Client, names []string, ar
 	})
 }
 
-func transfer(ctx context.Context, c *client.Client, from, to string, amount int) error {
+func transfer(ctx context.Context, c *client.Client, id, from, to string, amount int) (string, error) {
 	if amount <= 0 {
-		return errors.New("the amount must be positive")
+		return "", errors.New("the amount must be positive")
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 
-	return c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs kv.Txs) error {
-		if err := book(txs, from, -amount); err != nil {
-			return err
-		}
-		return book(txs, to, amount)
+	request := kv.Request{ID: id, Lock: from, Input: fmt.Appendf(nil, "%d to %s", amount, to), Remember: time.Hour}
+	outcome, err := c.UpdateOnce(ctx, []string{from, to}, request, func(_ context.Context, txs kv.Txs) ([]byte, error) {
+		return book(txs.Of(from), txs.Of(to), amount)
 	})
+	return string(outcome.Result), err
 }
 
-func book(txs kv.Txs, account string, amount int) error {
-	value, err := txs.Of(account).Get("balance")
-	if err != nil {
-		return err
+func book(from, to kv.Tx, amount int) (result []byte, err error) {
+	source, sourceErr := from.Get("balance")
+	target, targetErr := to.Get("balance")
+	if err := cmp.Or(sourceErr, targetErr); err != nil {
+		return nil, err
 	}
-	balance, err := strconv.Atoi(string(value))
-	if err != nil {
-		return fmt.Errorf("%s has no readable balance: %w", account, err)
+	if source == nil || target == nil {
+		return []byte("no such account"), nil
 	}
-	if balance+amount < 0 {
-		return errors.New("not enough money") // nothing is written, to either account
+
+	debited, sourceErr := strconv.Atoi(string(source))
+	credited, targetErr := strconv.Atoi(string(target))
+	if err := cmp.Or(sourceErr, targetErr); err != nil {
+		return nil, err
 	}
-	return txs.Of(account).Put("balance", []byte(strconv.Itoa(balance+amount)))
+	if debited < amount {
+		return []byte("not enough money"), nil
+	}
+	return []byte("paid"), errors.Join(
+		from.Put("balance", []byte(strconv.Itoa(debited-amount))),
+		to.Put("balance", []byte(strconv.Itoa(credited+amount))))
 }
 
 func report(ctx context.Context, c *client.Client, build func(context.Context, time.Time) error) error {
@@ -145,10 +153,7 @@ func ExampleClient() {
 	if err := chargeFee(ctx, c, func(int) int { return 1 }); err != nil {
 		log.Fatal(err)
 	}
-	if err := transfer(ctx, c, "accounts/42", "accounts/43", 5); err != nil {
-		log.Fatal(err)
-	}
-	fmt.Println(transfer(ctx, c, "accounts/43", "accounts/42", 6))
+	fmt.Println(transfer(ctx, c, "order-1", "accounts/42", "accounts/43", 5))
 	balance, err := c.Peek(ctx, "accounts/42", "balance")
 	if err != nil {
 		log.Fatal(err)
@@ -158,7 +163,7 @@ func ExampleClient() {
 	if err := closeAccounts(ctx, c, accounts, func(ctx context.Context) error { return ctx.Err() }); err != nil {
 		log.Fatal(err)
 	}
-	fmt.Println(transfer(ctx, c, "accounts/42", "accounts/43", 1))
+	fmt.Println(transfer(ctx, c, "order-2", "accounts/42", "accounts/43", 1))
 
 	if err := report(ctx, c, func(ctx context.Context, _ time.Time) error { return ctx.Err() }); err != nil {
 		log.Fatal(err)
@@ -177,7 +182,52 @@ func ExampleClient() {
 		log.Fatal(err)
 	}
 	// Output:
-	// not enough money
+	// paid <nil>
 	// 25
-	// accounts/42 has no readable balance: strconv.Atoi: parsing "": invalid syntax
+	// no such account <nil>
+}
+
+// Every attempt at a request gets the answer of the first, even if that was a decline and the money has arrived since.
+func ExampleClient_UpdateOnce_decline() {
+	endpoints, stop := startExampleMember()
+	defer stop()
+	ctx := context.Background()
+	c, err := client.New(client.Config{Endpoints: endpoints})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+
+	setBalance := func(account, balance string) {
+		err := c.Update(ctx, account, func(_ context.Context, tx kv.Tx) error { return tx.Put("balance", []byte(balance)) })
+		if err != nil {
+			log.Fatal(err)
+		}
+	}
+	setBalance("accounts/payer", "100")
+	setBalance("accounts/shop", "0")
+	fmt.Println(transfer(ctx, c, "order-1", "accounts/payer", "accounts/shop", 200))
+
+	setBalance("accounts/payer", "250")
+	fmt.Println(transfer(ctx, c, "order-1", "accounts/payer", "accounts/shop", 200)) // a delayed attempt
+	fmt.Println(transfer(ctx, c, "order-2", "accounts/payer", "accounts/shop", 200))
+	fmt.Println(transfer(ctx, c, "order-2", "accounts/payer", "accounts/shop", 200)) // a retry
+
+	_, err = transfer(ctx, c, "order-2", "accounts/payer", "accounts/shop", 10)
+	fmt.Println("another amount is refused:", errors.Is(err, kv.ErrIDReused))
+
+	for record, err := range c.PeekAll(ctx, "accounts/") {
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Printf("%s has %s\n", record.Lock, record.Value)
+	}
+	// Output:
+	// not enough money <nil>
+	// not enough money <nil>
+	// paid <nil>
+	// paid <nil>
+	// another amount is refused: true
+	// accounts/payer has 50
+	// accounts/shop has 200
 }

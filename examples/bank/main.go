@@ -1,6 +1,6 @@
 // Bank moves money between ten accounts, each behind a lock of its own. A transfer changes both
 // accounts in one commit, so the total stays at 1000 however many processes you start, pause or kill.
-// Each transfer has an ID, so it can be retried when its outcome is unknown; see requests.go.
+// Each transfer has an ID, so it can be retried when its outcome is unknown.
 //
 //	fencelock server &
 //	go run ./bank
@@ -8,6 +8,7 @@ package main
 
 import (
 	"context"
+	crand "crypto/rand"
 	"errors"
 	"fmt"
 	"log"
@@ -26,7 +27,15 @@ const openingBalance = 100
 
 var accounts = []string{"bank/0", "bank/1", "bank/2", "bank/3", "bank/4", "bank/5", "bank/6", "bank/7", "bank/8", "bank/9"}
 
-var errNoMoney = errors.New("not enough money in the account")
+// The results of a transfer. A decline is a result too, so that it is stored with the request's ID. An error stores
+// nothing, and a delayed attempt at the same request could then be paid after the next deposit.
+const (
+	paid     = "paid"
+	declined = "not enough money"
+)
+
+// remember is how long the store keeps an ID. A later retry would run again, so run gives up after half of this time.
+const remember = 10 * time.Minute
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -54,19 +63,19 @@ func run(ctx context.Context, cfg client.Config) error {
 		from, to := accounts[order[0]], accounts[order[1]]
 		amount := 1 + rand.IntN(50)
 
-		id := newRequestID()
-		err := transfer(ctx, c, id, from, to, amount)
-		for isTemporary(err) && ctx.Err() == nil {
+		id, began := crand.Text(), time.Now()
+		result, err := transfer(ctx, c, id, from, to, amount)
+		for isTemporary(err) && ctx.Err() == nil && time.Since(began) < remember/2 {
 			log.Print("retrying: ", err)
 			time.Sleep(time.Second)
-			err = transfer(ctx, c, id, from, to, amount)
+			result, err = transfer(ctx, c, id, from, to, amount)
 		}
 
 		switch {
 		case err == nil:
-			fmt.Printf("moved %d from %s to %s\n", amount, from, to)
-		case errors.Is(err, errNoMoney), ctx.Err() != nil:
-		case errors.Is(err, errTooOld):
+			fmt.Printf("%d from %s to %s: %s\n", amount, from, to, result)
+		case ctx.Err() != nil:
+		case isTemporary(err):
 			log.Print("the money may have moved: ", err)
 		default:
 			return err
@@ -88,20 +97,23 @@ func isTemporary(err error) bool {
 }
 
 // transfer changes both accounts, or neither, at most once for each ID. The order of the names cannot
-// cause a deadlock. The timeout matters because UpdateAll holds one account while it waits for the other.
-func transfer(ctx context.Context, c *client.Client, id, from, to string, amount int) error {
+// cause a deadlock. The timeout matters because UpdateOnce holds one account while it waits for the other.
+func transfer(ctx context.Context, c *client.Client, id, from, to string, amount int) (result string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 
-	return c.UpdateAll(ctx, []string{from, to}, func(ctx context.Context, txs kv.Txs) error {
-		if isNew, err := remember(txs.Of(from), id); err != nil || !isNew {
-			return err // nil if an earlier attempt has moved the money
+	request := kv.Request{ID: id, Lock: from, Input: fmt.Appendf(nil, "%d to %s", amount, to), Remember: remember}
+	outcome, err := c.UpdateOnce(ctx, []string{from, to}, request, func(_ context.Context, txs kv.Txs) ([]byte, error) {
+		available, err := balance(txs.Of(from))
+		if err != nil {
+			return nil, err
 		}
-		if err := add(txs.Of(from), -amount); err != nil {
-			return err
+		if available < amount {
+			return []byte(declined), nil
 		}
-		return add(txs.Of(to), amount)
+		return []byte(paid), errors.Join(add(txs.Of(from), -amount), add(txs.Of(to), amount))
 	})
+	return string(outcome.Result), err
 }
 
 // total reads all accounts as they are at one moment.
@@ -127,9 +139,6 @@ func add(tx kv.Tx, amount int) error {
 	n, err := balance(tx)
 	if err != nil {
 		return err
-	}
-	if n+amount < 0 {
-		return errNoMoney
 	}
 	return tx.Put("balance", []byte(strconv.Itoa(n+amount)))
 }

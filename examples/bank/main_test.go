@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -21,20 +20,6 @@ func startMember(t *testing.T) (c *client.Client, endpoints []string) {
 	require.NoError(t, err)
 	t.Cleanup(func() { c.Close() })
 	return c, endpoints
-}
-
-func TestTransferNeedsTheMoney(t *testing.T) {
-	c, _ := startMember(t)
-	require.NoError(t, transfer(t.Context(), c, newRequestID(), "bank/0", "bank/1", 60))
-	if err := transfer(t.Context(), c, newRequestID(), "bank/0", "bank/1", 60); !errors.Is(err, errNoMoney) {
-		t.Errorf("the second transfer: got %v, want %v", err, errNoMoney)
-	}
-
-	for account, want := range map[string]string{"bank/0": "40", "bank/1": "160"} {
-		if got, err := c.Peek(t.Context(), account, "balance"); err != nil || string(got.Value) != want {
-			t.Errorf("%s: got %s, %v, want %s", account, got.Value, err, want)
-		}
-	}
 }
 
 // The processes do nothing but transfers, so SIGKILL interrupts them in the middle of one.

@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
@@ -21,6 +20,13 @@ func wantBalance(t *testing.T, c *client.Client, account string, want int) {
 	}
 }
 
+func wantResult(t *testing.T, c *client.Client, id, from, to string, amount int, want string) {
+	t.Helper()
+	if got, err := transfer(t.Context(), c, id, from, to, amount); err != nil || got != want {
+		t.Errorf("the request %q: got %q, %v, want %q", id, got, err, want)
+	}
+}
+
 // A transfer is applied, but its caller gives up before the answer comes. Another process retries it.
 func TestRetryAfterAnUnknownOutcome(t *testing.T) {
 	other, endpoints := startMember(t)
@@ -29,7 +35,7 @@ func TestRetryAfterAnUnknownOutcome(t *testing.T) {
 	require.NoError(t, err)
 	defer c.Close()
 	defer faults.Clear()
-	require.NoError(t, transfer(t.Context(), c, newRequestID(), "bank/0", "bank/1", 10))
+	wantResult(t, c, "first", "bank/0", "bank/1", 10, paid)
 
 	ctx, giveUp := context.WithCancel(t.Context())
 	defer giveUp()
@@ -38,65 +44,36 @@ func TestRetryAfterAnUnknownOutcome(t *testing.T) {
 		return grpcfault.LoseAnswer(r)
 	})
 
-	id := newRequestID()
-	if err := transfer(ctx, c, id, "bank/0", "bank/1", 10); !errors.Is(err, client.ErrUncertain) {
+	if _, err := transfer(ctx, c, "second", "bank/0", "bank/1", 10); !errors.Is(err, client.ErrUncertain) {
 		t.Fatalf("got %v, want ErrUncertain", err)
 	}
 	faults.Clear()
 	wantBalance(t, other, "bank/0", 80)
 
-	require.NoError(t, transfer(t.Context(), other, id, "bank/0", "bank/1", 10))
+	wantResult(t, other, "second", "bank/0", "bank/1", 10, paid)
 	wantBalance(t, other, "bank/0", 80)
 }
 
-// An account has paid every five seconds for twenty minutes, and all those requests are retried.
-func TestRequestsStayBounded(t *testing.T) {
+// A delayed attempt at a declined request arrives after the account has received the money.
+func TestDeclinedTransferIsNotPaidLater(t *testing.T) {
 	c, _ := startMember(t)
-	now := time.Now().Unix()/10*10 - 5
-	var ids []string
-	for age := int64(1195); age >= 0; age -= 5 {
-		id := fmt.Sprintf("%d-x", now-age)
-		ids = append(ids, id)
-		require.NoError(t, transfer(t.Context(), c, id, "bank/0", "bank/1", 1))
-		require.NoError(t, transfer(t.Context(), c, id, "bank/1", "bank/0", 1))
-	}
+	wantResult(t, c, "order", "bank/0", "bank/1", 150, declined)
+	wantResult(t, c, "deposit", "bank/2", "bank/0", 100, paid)
 
-	records, err := c.PeekList(t.Context(), "bank/0", "requests/")
-	if err != nil || len(records) != 60 {
-		t.Fatalf("got %d records of requests and %v, want 60", len(records), err)
-	}
-	if got := string(records[0].Value); len(got) != len("123456789 1234567890-x 1234567895-x") {
-		t.Errorf("got the record %q, want a period and its two IDs", got)
-	}
+	wantResult(t, c, "order", "bank/0", "bank/1", 150, declined)
+	wantBalance(t, c, "bank/0", 200)
 
-	for i, id := range ids {
-		want := errTooOld
-		if inLastTenMinutes := i >= len(ids)/2; inLastTenMinutes {
-			want = nil
-		}
-		if err := transfer(t.Context(), c, id, "bank/0", "bank/1", 1); !errors.Is(err, want) {
-			t.Errorf("a retry of transfer %d: got %v, want %v", i, err, want)
-		}
-	}
-
-	for _, id := range []string{"", "x", fmt.Sprint(now, "-two words"), fmt.Sprint(now+3600, "-x")} {
-		if err := transfer(t.Context(), c, id, "bank/0", "bank/1", 1); err == nil || errors.Is(err, errTooOld) {
-			t.Errorf("the ID %q: got %v, want it to be invalid", id, err)
-		}
-	}
-	wantBalance(t, c, "bank/0", openingBalance)
+	wantResult(t, c, "new order", "bank/0", "bank/1", 150, paid)
+	wantBalance(t, c, "bank/0", 50)
+	wantBalance(t, c, "bank/1", 250)
 }
 
-// The requests of a burst are not served in the order of their IDs.
-func TestBurstFromOneAccount(t *testing.T) {
+func TestConcurrentAttemptsPayOnce(t *testing.T) {
 	c, _ := startMember(t)
-	var payments sync.WaitGroup
-	for range 150 {
-		payments.Go(func() {
-			if err := transfer(t.Context(), c, newRequestID(), "bank/0", "bank/1", 0); err != nil {
-				t.Error(err)
-			}
-		})
+	var attempts sync.WaitGroup
+	for i := range 150 {
+		attempts.Go(func() { wantResult(t, c, fmt.Sprint("order-", i%50), "bank/0", "bank/1", 1, paid) })
 	}
-	payments.Wait()
+	attempts.Wait()
+	wantBalance(t, c, "bank/0", openingBalance-50)
 }

@@ -14,5 +14,4 @@ func TestStorePage(t *testing.T) {
 	term := openTerminal(t, "FENCELOCK_CLIENT_ENDPOINTS="+clustertest.Start(t, 1).Endpoint(0))
 
 	term.paste(page.Blocks(t, "From the command line", 1)[0], page.Output(t, "From the command line"))
-	term.paste(page.Blocks(t, "In a shell", 1)[0]+page.Blocks(t, "List the records", 1)[0], page.Output(t, "List the records"))
 }

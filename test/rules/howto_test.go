@@ -18,15 +18,15 @@ func TestHowTosShowTestedCode(t *testing.T) {
 	commands := append(kubernetes, "Keep a balance: `Update`", "Protect a row") // test/docs has TestGoPage and TestGoSQLPage
 	commands = append(commands, "Set up", "Run it")                             // these download packages, so the tests use their own
 
-	// See TestStorePage in test/docs, and TestHTTPGuide in test/integration/clients.
-	commands = append(commands, "From the command line", "In a shell", "List the records", "Over HTTP")
+	// See TestStorePage and TestCurlTransfer in test/docs, and TestHTTPGuide in test/integration/clients.
+	commands = append(commands, "From the command line", "With curl", "Over HTTP")
 
 	// The tests in examples/fences run these.
 	commands = append(commands, "Elect a leader: `recipe.Lead`", "Install the fence with goose")
 
 	for path, sources := range map[string]map[string][]string{
 		"docs/guides/kv.md": {
-			"go":     {"client/example_guide_test.go", "examples/bank/*.go"},
+			"go":     {"client/example_guide_test.go"},
 			"python": {"client/python/tests/test_transfer.py"},
 			"js":     {"client/js/test/transfer.test.js"},
 			"java":   {"client/java/fencelock/src/test/java/io/github/fencelock/StoreGuideTest.java"},
@@ -83,7 +83,6 @@ func TestHowTosShowTestedCode(t *testing.T) {
 			}
 			if path == "docs/guides/kv.md" {
 				page.Output(t, "From the command line")                // TestStorePage compares it
-				page.Output(t, "List the records")                     // and this
 				page.Code(t, "Over HTTP", "json")                      // TestCommitOfTheGuide in cmd/internal/gateway sends it
 				page.Code(t, "The transaction behind a write", "text") // an illustration
 			}

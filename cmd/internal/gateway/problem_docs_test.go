@@ -157,6 +157,7 @@ func TestErrorsPageHasTheRightCodes(t *testing.T) {
 		"recipe.ErrInvalidTick":        recipe.ErrInvalidTick,
 		"ErrTwoClusters":               client.ErrTwoClusters,
 		"kv.ErrConflict":               kv.ErrConflict,
+		"kv.ErrIDReused":               kv.ErrIDReused,
 		"rpctypes.ErrPermissionDenied": rpctypes.ErrPermissionDenied,
 		"ErrFull":                      client.ErrFull,
 	} {

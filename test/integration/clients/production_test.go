@@ -86,7 +86,7 @@ func TestGuidesInProduction(t *testing.T) {
 	t.Run("command line", func(t *testing.T) {
 		host := site.newHost(t, overGRPC)
 		host.run("! fencelock lock accounts/42 -- true", "permission denied")
-		host.run(site.page(t, "guides/kv.md").Blocks(t, "From the command line", 1)[0], " 110\n")
+		host.run(site.page(t, "guides/kv.md").Blocks(t, "From the command line", 1)[0], " 130\n")
 
 		// The table is first protected without the prefix, which protecting it again must mend.
 		page := site.page(t, "guides/sql.md")
