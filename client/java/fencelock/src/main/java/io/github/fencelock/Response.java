@@ -69,6 +69,8 @@ record Response(URI member, int status, HttpHeaders headers, byte[] body, Moment
         if (is("id-reused")) {
             return new IDReusedException(detail());
         }
-        return is("login") || is("denied") ? new UsageException(detail()) : new FencelockException(detail());
+        return is("login") || is("denied") || is("plain-etcd")
+                ? new UsageException(detail())
+                : new FencelockException(detail());
     }
 }

@@ -58,7 +58,7 @@ final class UpdateCommit {
     /** Reports whether no attempt can be applied after this response. */
     private boolean decides(Response response) {
         if (response.is("gone")) {
-            session.end(Ending.SESSION_GONE);
+            session.retire(); // a renewal tells its holders whether it has really ended
             return true;
         }
         return response.status() == 204 || response.is("moved") || response.isLoss();

@@ -1,5 +1,6 @@
 package io.github.fencelock;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import io.github.fencelock.jdbc.SqlFence;
@@ -23,6 +24,7 @@ class GuideTest {
         String page = Files.readString(Path.of("../../../docs/guides/java.md"));
         assertThat(page).contains("```sh\n" + Files.readString(Path.of(FILES, "protect.sh")) + "```");
         assertThat(page).contains("```java\n" + Files.readString(Path.of(FILES, "Bank.java")) + "```");
+        assertThat(page).contains("```java\n" + Files.readString(Path.of(FILES, "Deposit.java")) + "```");
         assertThat(page).contains("```xml\n" + Files.readString(Path.of(FILES, "pom.xml")) + "```");
     }
 
@@ -35,6 +37,18 @@ class GuideTest {
         assertThat(dependencies)
                 .hasSize(2)
                 .allSatisfy(dependency -> assertThat(own).containsIgnoringWhitespaces(dependency.group(1)));
+    }
+
+    @Test
+    void depositAddsToTheBalance() throws Exception {
+        try (Fencelock locks = Rig.client().build()) {
+            locks.runWithLock("wallets/42", Rig.TIMEOUT, lock -> lock.records().put("balance", "10".getBytes(UTF_8)));
+        }
+
+        String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
+        String output =
+                Rig.runInGuide("jdbc:", java, "-cp", System.getProperty("java.class.path"), FILES + "Deposit.java");
+        assertThat(output).contains("the balance is 20");
     }
 
     @Test
