@@ -71,7 +71,7 @@ class Commits {
         throw error
       }
       this.#leave(names, request, reservation)
-      throw uncertain(names, signal.reason instanceof Object ? signal.reason : error)
+      throw uncertain(names, signal.reason?.message ? signal.reason : error)
     }
 
     // The write that fills the store is applied, although it is refused.

@@ -244,6 +244,8 @@ class Simulation {
         return [200, { token: query.token }]
       case "POST runs":
         return [200, { outcome: "running" }]
+      case "POST update":
+        return name === "read" ? [200, { snapshot: String(this.revision) }] : [204, {}]
       case "POST commit":
         if (body.locks[0].fence_revision !== String(this.revision)) return [412, { type: "#moved" }]
         this.revision++
