@@ -57,7 +57,7 @@ The input may also be several lists, or single records, as jq prints them. Keep 
 file in $TMPDIR.`,
 		Example: `  fencelock kv list accounts/ --peek -o json >accounts.json
   fencelock kv import accounts.json
-  fencelock kv list accounts/42 --peek -o json | fencelock kv import accounts/43 -`,
+  fencelock kv list acct --peek -o json | fencelock kv import copy -`,
 		Args: app.Args(1, 2, `FILE or "-", with an optional GUARD before it`),
 		RunE: app.Interruptible(o.run),
 	}
@@ -93,7 +93,7 @@ func (o *importOptions) run(cmd *cobra.Command, args []string) error {
 
 		list, err := o.read(ctx)
 		if err != nil {
-			return app.WithCommand(cmd, fmt.Errorf("%w\n%s", err, nothingWritten))
+			return app.WithCommand(cmd, fmt.Errorf("%s: %w", nothingWritten, err))
 		}
 		defer list.Close()
 
@@ -101,7 +101,7 @@ func (o *importOptions) run(cmd *cobra.Command, args []string) error {
 		plan, err := kvimport.Importer{Client: c.Client, Held: held, Overwrite: o.overwrite, Wait: o.wait}.Compare(ctx, list, show)
 		end()
 		if err != nil {
-			return app.WithCommand(cmd, fmt.Errorf("%w\n%s", o.explain(ctx, err), nothingWritten))
+			return app.WithCommand(cmd, fmt.Errorf("%s: %w", nothingWritten, o.explain(ctx, c, err)))
 		}
 
 		show, end = o.Progress("importing " + output.Count(list.Len(), "record"))
@@ -109,7 +109,7 @@ func (o *importOptions) run(cmd *cobra.Command, args []string) error {
 		result, err := plan.Write(ctx, show)
 		end()
 		if err != nil {
-			err = o.explain(ctx, err)
+			err = o.explain(ctx, c, err)
 			return app.WithCommand(cmd, fmt.Errorf("%w\n%s", err, describePartial(result, list.Len())))
 		}
 		return o.Print(cfg.Output, imported{result})
@@ -168,8 +168,8 @@ func (o *importOptions) read(ctx context.Context) (*kvimport.List, error) {
 	return list, err
 }
 
-// explain adds the cure to an error of the import.
-func (o *importOptions) explain(ctx context.Context, err error) error {
+// explain adds the cure to an error of the import. It replaces the messages that would list all the locks of a batch.
+func (o *importOptions) explain(ctx context.Context, c *app.Client, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -189,6 +189,14 @@ func (o *importOptions) explain(ctx context.Context, err error) error {
 		return fmt.Errorf("%s, line %d: the record is larger than the members accept in one request", o.inputName(), failed.Line)
 	case errors.Is(err, client.ErrLocked):
 		return fmt.Errorf("%w\nstop the holder, or raise --wait", failed.Err)
+	case errors.Is(err, rpctypes.ErrNoSpace) && errors.Is(err, fencing.ErrUncertain): // etcd applies the write that fills it
+		return &app.ExitError{Code: app.ExitUncertain, Err: c.Core.Conn.RefusalError("write a batch", rpctypes.ErrNoSpace)}
+	case errors.Is(err, rpctypes.ErrNoSpace):
+		return c.Core.Conn.RefusalError("write a batch", rpctypes.ErrNoSpace)
+	case errors.Is(err, fencing.ErrUncertain):
+		return fmt.Errorf("write a batch: %w: no answer from the cluster", fencing.ErrUncertain)
+	case errors.Is(err, fencing.ErrUnavailable):
+		return c.Core.Conn.Unavailable()
 	}
 	return failed.Err
 }

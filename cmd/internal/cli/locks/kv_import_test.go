@@ -181,7 +181,7 @@ func TestKVImportRespectsHolders(t *testing.T) {
 	interrupt()
 	(<-done).Want(t, app.ExitFailure, "interrupted", "2 of 3 records", "run the command again")
 
-	r.run(ctx, input, "--wait", "1s").Want(t, app.ExitFailure, `"b"`, "tester", "--wait")
+	r.run(ctx, input, "--wait", "2s").Want(t, app.ExitFailure, `"b"`, "tester", "--wait")
 
 	// The holder writes after the comparison.
 	done = startWaiting(ctx)
@@ -204,9 +204,7 @@ func TestKVImportRefusedByTheCluster(t *testing.T) {
 	input := listOf("accounts/1 k 1", "accounts/2 k 2", "orders/1 k 3")
 
 	r.cluster.SetFull(t, true)
-	if got := r.run(ctx, input); got.Code == app.ExitOK || !strings.Contains(got.Stderr, "full") {
-		t.Errorf("got %+v, want a failure about the full store", got)
-	}
+	r.run(ctx, input).Want(t, app.ExitFailure, "the cluster's store is full", "0 of 3 records")
 	r.cluster.SetFull(t, false)
 	r.want()
 
