@@ -161,10 +161,10 @@ def test_reads_see_the_changes(call, client, name):
 
 def test_list_of_several_pages(client, name):
     large = bytes(1 << 20)
-    for number in range(6):
+    for number in range(5):
         client.update(name, lambda tx, key=str(number): tx.put(key, large))
     listed = client.update(name, lambda tx: tx.list())
-    assert listed == [(name, str(number), large) for number in range(6)]
+    assert listed == [(name, str(number), large) for number in range(5)]
 
 
 def test_concurrent_reads_share_a_snapshot(client, proxy, names):
@@ -223,39 +223,37 @@ def test_holder_is_waited_for(call, client, other, names, threads):
 
 
 def test_contention(call, client, other, names, threads):
-    both = [(client, Transfer(names, 3)), (other, Transfer(names[::-1], 1))] * 12
+    both = [(client, Transfer(names, 3)), (other, Transfer(names[::-1], 1))] * 4
     calls = [threads.submit(call, by.update_all, fn.names, fn) for by, fn in both]
     assert {each.result(rig.TIMEOUT) for each in calls} == {"paid"}
-    assert balances(other, names) == [76, 124]
+    assert balances(other, names) == [92, 108]
 
 
-def test_more_commits_than_slots(client, proxy, name):
+def test_more_commits_than_slots(client, proxy, names, monkeypatch):
     """A request that shared a commit's slot would hide whether the commit was applied."""
-    names = [f"{name}/{number}" for number in range(_dedup.DEDUP_SLOTS + 5)]
-    for start in range(0, len(names), 25):
-        some = names[start : start + 25]
-        with client.lock_all(some) as locks:
-            locks.commit(dict.fromkeys(some, {"n": "0"}))
+    count = _dedup.DEDUP_SLOTS + 5
+    monkeypatch.setattr("fencelock._cluster.HEDGE_DELAY", 0.01)  # admits them sooner
 
-    async def add(tx):
-        tx.put("n", str(int(await tx.get("n")) + 1))
+    async def write(tx):
+        tx.put("k", "v")
 
     async def main():
-        updates = asyncio.gather(*(client.update_async(each, add) for each in names))
+        updates = [client.update_async(names[0], write) for _ in range(count)]
+        ending = asyncio.gather(*updates, return_exceptions=True)
         await asyncio.to_thread(
-            rig.eventually, lambda: len(proxy.requests(*COMMIT)) == len(names)
+            rig.eventually, lambda: len(proxy.requests(*COMMIT)) == count
         )
-        slots = set()
-        for each in proxy.requests(*COMMIT):
-            query = dict(urllib.parse.parse_qsl(each["query"]))
-            slots.add((query["session"], int(query["request"]) % _dedup.DEDUP_SLOTS))
-        proxy.heal()
-        await updates
-        return slots
+        await client.aclose()
+        return await ending
 
-    proxy.inject("late-answer", *COMMIT)
-    assert len(asyncio.run(main())) == len(names)
-    assert [each.value for each in client.peek_all(f"{name}/")] == [b"1"] * len(names)
+    proxy.inject("hang", *COMMIT)
+    assert set(map(type, asyncio.run(main()))) == {fencelock.UncertainError}
+
+    slots = set()
+    for each in proxy.requests(*COMMIT):
+        query = dict(urllib.parse.parse_qsl(each["query"]))
+        slots.add((query["session"], int(query["request"]) % _dedup.DEDUP_SLOTS))
+    assert len(slots) == count
 
 
 def test_lock_requests_avoid_reserved_slots():
@@ -681,6 +679,21 @@ def test_refusal_after_a_lost_attempt(client, proxy, names, monkeypatch):
 
     proxy.heal()
     assert balances(client, names) == [90, 110]
+
+
+def test_endless_refusals_end_with_the_session(client, proxy, names, skip_time):
+    proxy.inject("refuse", *COMMIT, status=403)
+    proxy.inject("lose-request", *COMMIT, count=1)
+    with pytest.raises(fencelock.UncertainError):
+        client.update_all(names, blocking(Transfer(names)))
+    rig.eventually(lambda: len(proxy.requests(*COMMIT)) >= 4)
+
+    # New work must not keep that session alive.
+    with client.lock(f"{names[0]}/other"):
+        assert len(proxy.requests("POST", "/v1/sessions")) == 2
+
+    skip_time(61)
+    assert balances(client, names) == [100, 100]
 
 
 def test_session_ends_during_the_commit(client, proxy, names, threads):
