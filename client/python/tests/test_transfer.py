@@ -1,54 +1,41 @@
-"""The transfers that docs/guides/kv.md shows."""
+"""The code that docs/guides/kv.md shows."""
 
-import re
-import secrets
-import time
+import uuid
 
 import pytest
 import rig
 
+import fencelock
 
-def transfer(client, source, target, amount):
+
+def open_account(client, account, balance):
+    def create(tx):
+        if tx.get("balance") is None:
+            tx.put("balance", str(balance))
+
+    client.update(account, create, timeout=30)
+
+
+def transfer(client, request_id, source, target, amount):
     if not isinstance(amount, int) or amount <= 0:
         raise ValueError("the amount must be a positive integer")
 
-    with client.lock_all([source, target], timeout=30) as locks:
-        debited = read_balance(locks[0]) - amount
-        credited = read_balance(locks[1]) + amount
-        if debited < 0:
-            raise ValueError("not enough money")
-        locks.commit(
-            {source: {"balance": str(debited)}, target: {"balance": str(credited)}}
-        )
+    def move(txs):
+        debited = txs.of(source).get("balance")
+        credited = txs.of(target).get("balance")
+        if debited is None or credited is None:
+            return "no such account"
+        if int(debited) < amount:
+            return "not enough money"
+        txs.of(source).put("balance", str(int(debited) - amount))
+        txs.of(target).put("balance", str(int(credited) + amount))
+        return "paid"
 
-
-def read_balance(account):
-    value = account.get("balance")
-    if value is None:
-        raise LookupError(f"{account.name} has no balance")
-    return int(value)
-
-
-def new_request_id():
-    return f"{int(time.time())}-{secrets.token_hex(12)}"
-
-
-def remember(account, request_id):
-    """Return the change that stores a request, or None if it is stored already."""
-    match = re.fullmatch(r"(\d{10})-\w{1,64}", request_id, re.ASCII)
-    if not match or int(match[1]) > time.time() + 60:
-        raise ValueError("the request's ID is malformed, or from the future")
-
-    period = int(match[1]) // 10
-    key = f"requests/{period % 60}"
-    kept, *ids = (account.get(key) or b"0").decode().split(" ")
-    if int(kept) > period:
-        raise LookupError("the request is too old to tell whether it was applied")
-    if int(kept) < period:
-        ids = []
-    if request_id in ids:
-        return None
-    return {key: " ".join([str(period), *ids, request_id])}
+    request = fencelock.Request(
+        id=request_id, lock=source, input=f"{amount} to {target}", remember=3600
+    )
+    outcome = client.update_once([source, target], request, move, timeout=30)
+    return outcome.result.decode()
 
 
 @pytest.fixture
@@ -56,59 +43,59 @@ def accounts(client, name):
     """Two accounts with a balance of 100."""
     accounts = [f"accounts/{name}/a", f"accounts/{name}/b"]
     for account in accounts:
-        with client.lock(account) as lock:
-            lock.put("balance", "100")
+        open_account(client, account, 100)
     return accounts
 
 
 def balances(client, accounts):
-    with client.lock_all(accounts) as locks:
-        return [lock.get("balance") for lock in locks]
+    return [client.peek(account, "balance") for account in accounts]
+
+
+def test_account_is_opened_once(client, accounts):
+    open_account(client, accounts[0], 500)
+    assert balances(client, accounts) == [b"100", b"100"]
 
 
 def test_transfers_in_both_directions(client, other, accounts, threads):
     a, b = accounts
-    calls = [(client, a, b, 10), (other, b, a, 3)] * 3
+    requests = [(str(uuid.uuid4()), *each) for each in [(a, b, 10), (b, a, 3)] * 3]
+    calls = [(by, *request) for request in requests for by in (client, other)]
     for call in [threads.submit(transfer, *call) for call in calls]:
-        call.result(rig.TIMEOUT)
-
-    with pytest.raises(ValueError, match="not enough money"):
-        transfer(client, a, b, 80)
+        assert call.result(rig.TIMEOUT) == "paid"
     assert balances(client, accounts) == [b"79", b"121"]
 
 
-@pytest.mark.parametrize("balance", [None, b"", b"ten"])
-def test_unreadable_balance_is_not_zero(client, accounts, balance):
-    with client.lock(accounts[1]) as lock:
-        lock.commit({"balance": balance})
+def test_declined_transfer_is_never_paid(client, accounts):
+    a, b = accounts
+    assert transfer(client, "first", a, b, 150) == "not enough money"
+    assert transfer(client, "deposit", b, a, 100) == "paid"
+    assert transfer(client, "first", a, b, 150) == "not enough money"
+    assert balances(client, accounts) == [b"200", b"0"]
 
-    with pytest.raises((LookupError, ValueError)):
-        transfer(client, *accounts, 10)
+
+def test_id_with_another_amount(client, accounts):
+    transfer(client, "id", *accounts, 10)
+    with pytest.raises(fencelock.IDReusedError):
+        transfer(client, "id", *accounts, 20)
+    assert balances(client, accounts) == [b"90", b"110"]
+
+
+def test_missing_account(client, accounts):
+    a, b = accounts
+    assert transfer(client, "id", a, f"{b}/missing", 10) == "no such account"
+    assert balances(client, accounts) == [b"100", b"100"]
+
+
+@pytest.mark.parametrize("balance", [b"", b"ten"])
+def test_unreadable_balance_is_not_zero(client, accounts, balance):
+    client.update(accounts[1], lambda tx: tx.put("balance", balance))
+
+    with pytest.raises(ValueError):
+        transfer(client, "id", *accounts, 10)
     assert balances(client, accounts) == [b"100", balance]
 
 
 @pytest.mark.parametrize("amount", [10.0, "10", 0, -10])
 def test_bad_amount(client, accounts, amount):
     with pytest.raises(ValueError, match="positive integer"):
-        transfer(client, *accounts, amount)
-
-
-def test_requests_are_remembered_for_ten_minutes(client, name):
-    start = int(time.time()) // 10 * 10 - 600
-    first, second, later = f"{start}-a", f"{start + 9}-b", f"{start + 590}-c"
-
-    with client.lock(name) as account:
-        for request_id in first, second, later:
-            account.commit(remember(account, request_id))
-        for request_id in first, second, later:
-            assert remember(account, request_id) is None
-
-        account.commit(remember(account, f"{start + 600}-d"))
-        assert account.get(f"requests/{start // 10 % 60}").count(b"-") == 1
-        with pytest.raises(LookupError, match="too old"):
-            remember(account, first)
-
-        assert remember(account, new_request_id())
-        for bad in "x", f"{start}-two words", f"{start + 3600}-x":
-            with pytest.raises(ValueError):
-                remember(account, bad)
+        transfer(client, "id", *accounts, amount)

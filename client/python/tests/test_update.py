@@ -60,6 +60,7 @@ def client(new_client, proxy, monkeypatch):
     monkeypatch.setattr("fencelock._hedging.MAX_HEDGE_DELAY", rig.TIMEOUT)
     monkeypatch.setattr("fencelock._cluster.MAX_HEDGE_DELAY", rig.TIMEOUT)
     monkeypatch.setattr("fencelock._peek.TIMEOUT", rig.TIMEOUT)
+    monkeypatch.setattr("fencelock._pending.REFUSAL_TIMEOUT", rig.TIMEOUT)
     yield new_client(proxy.url, ttl=60)
     proxy.heal()
 
