@@ -60,7 +60,8 @@ func TestBringBackOneAccount(t *testing.T) {
 
 	_, clientPort, _ := strings.Cut(clustertest.FreeAddress(t), ":")
 	_, peerPort, _ := strings.Cut(clustertest.FreeAddress(t), ":")
-	text := strings.NewReplacer(":12379", ":"+clientPort, ":12380", ":"+peerPort).Replace(require.File(t, "../../docs/operations/backup.md"))
+	ports := strings.NewReplacer(":12379", ":"+clientPort, ":12380", ":"+peerPort)
+	text := ports.Replace(require.File(t, "../../docs/operations/backup.md"))
 	blocks := docpage.Parse(text).Blocks(t, "Bring back one account", 4)
 
 	const ownMachine = "unset FENCELOCK_SERVER_NAME FENCELOCK_SERVER_ADVERTISE_PEER\n"
@@ -75,7 +76,9 @@ func TestBringBackOneAccount(t *testing.T) {
 	if outcome := withdraw(); !outcome.Repeat || string(outcome.Result) != "paid" {
 		t.Errorf("got %+v for a request from after the snapshot, want a repeat with its result", outcome)
 	}
-	want := map[string]string{"accounts/42 balance": "100", "accounts/42 name": "Ann", "accounts/42 note": "new", "accounts/43 balance": "6"}
+	want := map[string]string{
+		"accounts/42 balance": "100", "accounts/42 name": "Ann", "accounts/42 note": "new", "accounts/43 balance": "6",
+	}
 	wantRecords(want)
 
 	s.shell("a", blocks[3])
