@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -21,7 +22,7 @@ import (
 // lock nor close a fence. Instead, one transaction deletes all of a lock's keys at once:
 //
 //	If    the lock has no claim, and its fence has not changed since the purge began
-//	Then  Delete the records, the fence and its notes
+//	Then  Delete the records, the fence, its notes and the request IDs
 //
 // No reader sees a partial set of records. An Update without a claim that has already read them
 // finds the fence gone, and starts over. Every write of a record also puts the fence, so a late
@@ -39,9 +40,9 @@ import (
 // Unless the store is full, the same transaction puts a break record for each claim that was read
 // just before.
 //
-// A lock with more than purgeKeys records is too large for one transaction, which would block all
-// other writes. Its transaction has the same conditions, but only closes the lock. The records are
-// then deleted in batches, each on condition that the lock is still closed:
+// A lock with more than purgeKeys records and request IDs is too large for one transaction, which would block all
+// other writes. Its transaction has the same conditions, but only closes the lock. The records, and after them
+// the IDs, are then deleted in batches, each on condition that the lock is still closed:
 //
 //   - The purge puts a claim of its own into the empty queue, so no token passes the fence, and no reader sees
 //     a partial set of records. The claim has no lease, and is deleted together with the fence in the last
@@ -50,13 +51,13 @@ import (
 //     deletes the fence instead, without which an Update reads nothing unless it holds the lock.
 //     The alarm is not cleared while there are records without a fence; see checkPurges.
 //
-// The closing transaction also requires that one of the records still exists, so that a late duplicate
-// does not close the lock again.
+// The closing transaction also requires that one of the records or IDs still exists, so that a late duplicate
+// does not close the lock again. If that ID has just expired, the purge measures the lock again.
 
 const (
-	// A batch is committed once it has purgeBatch locks (etcd allows 128 operations per transaction),
+	// A batch is committed once it has purgeBatch locks (etcd allows 128 operations per transaction, and measure needs three for each),
 	// or once it covers purgeKeys keys, because other writes have to wait for it.
-	purgeBatch = 50
+	purgeBatch = 40
 	purgeKeys  = 5_000
 
 	// purgeClaim is the key suffix of the claim that closes a large lock.
@@ -86,7 +87,7 @@ type Purged struct {
 	InUse         []string // the locks and semaphores that were skipped, sorted
 }
 
-// Purge deletes the records, fences and limits of locks and semaphores, even if the store is full.
+// Purge deletes the records, request IDs, fences and limits of locks and semaphores, even if the store is full.
 // If it fails, it still returns what it is known to have deleted, and it is safe to run again.
 func (c *Client) Purge(ctx context.Context, p Purge) (Purged, error) {
 	announcement, _ := json.Marshal(keys.Purge{Namespace: p.Space.String(), Name: p.Name, Prefix: p.Prefix, Force: p.Force}) // cannot fail
@@ -169,7 +170,7 @@ func (r *purgeRun) add(ctx context.Context, key string) error {
 	parsed := r.Space.Parse(key)
 	t := target{singleKey, key}
 	switch parsed.Type {
-	case keys.RecordKey, keys.FenceKey, keys.NoteKey, keys.ClaimKey:
+	case keys.RecordKey, keys.FenceKey, keys.NoteKey, keys.RequestKey, keys.ClaimKey:
 		t = target{wholeLock, parsed.Name}
 	case keys.PermitKey, keys.LimitKey:
 		t = target{wholeSemaphore, parsed.Name}
@@ -198,7 +199,7 @@ func (r *purgeRun) commit(ctx context.Context) error {
 	}
 	r.batch, r.keys = nil, 0
 
-	for n := 0; len(pending) > 0 && (n == 0 || (r.Force && n < forceAttempts)); n++ {
+	for n := 0; len(pending) > 0 && n < forceAttempts; n++ {
 		measured, err := r.measure(ctx, pending)
 		if err != nil {
 			return err
@@ -220,17 +221,21 @@ type attempt struct {
 	target
 	revision int64            // the target must not have been written after this revision
 	holder   *mvccpb.KeyValue // if not nil, the only condition is that this claim exists
-	witness  *mvccpb.KeyValue // one of the records of a large lock; nil for all other targets
+	witness  *mvccpb.KeyValue // a record or request ID of a large lock; nil for all other targets
 }
 
 // measure marks the large locks among the attempts. It finishes deleting any lock that an earlier
 // purge closed, and returns the remaining attempts.
 func (r *purgeRun) measure(ctx context.Context, batch []attempt) (rest []attempt, _ error) {
+	first := func(prefix string) clientv3.Op {
+		return clientv3.OpGet(prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithLimit(1))
+	}
+
 	var gets []clientv3.Op
 	for _, a := range batch {
 		if a.kind == wholeLock {
-			first := clientv3.OpGet(r.Space.Records(a.name), clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithLimit(1))
-			gets = append(gets, first, clientv3.OpGet(r.ownClaim(a.name), clientv3.WithKeysOnly()))
+			claim := clientv3.OpGet(r.ownClaim(a.name), clientv3.WithKeysOnly())
+			gets = append(gets, first(r.Space.Records(a.name)), first(r.Space.Requests(a.name)), claim)
 		}
 	}
 	if len(gets) == 0 {
@@ -247,16 +252,16 @@ func (r *purgeRun) measure(ctx context.Context, batch []attempt) (rest []attempt
 	results := resp.Txn().Responses
 	for _, a := range batch {
 		if a.kind == wholeLock {
-			records, claims := results[0].GetResponseRange(), results[1].GetResponseRange().Kvs
-			results = results[2:]
+			records, requests, claims := results[0].GetResponseRange(), results[1].GetResponseRange(), results[2].GetResponseRange().Kvs
+			results = results[3:]
 			if len(claims) > 0 {
 				if err := r.deleteClosed(ctx, a.target, claims[0].CreateRevision); err != nil {
 					return nil, err
 				}
 				continue
 			}
-			if records.Count > purgeKeys {
-				a.witness = records.Kvs[0]
+			if records.Count+requests.Count > purgeKeys {
+				a.witness = slices.Concat(records.Kvs, requests.Kvs)[0]
 			}
 		}
 		rest = append(rest, a)
@@ -269,7 +274,7 @@ func (r *purgeRun) ownClaim(lock string) string { return r.Space.Queue(lock) + p
 // errOpened means that someone broke the purge's claim, or took a lock that was closed without a claim.
 var errOpened = errors.New("the lock was opened during its purge")
 
-// deleteClosed deletes the records of a closed lock in batches, and then its other keys. token is
+// deleteClosed deletes the records and request IDs of a closed lock in batches, and then its other keys. token is
 // the token of the purge's claim, or 0 if the store was too full to put one.
 func (r *purgeRun) deleteClosed(ctx context.Context, lock target, token int64) error {
 	fence, claim := r.Space.Fence(lock.name), r.ownClaim(lock.name)
@@ -279,11 +284,10 @@ func (r *purgeRun) deleteClosed(ctx context.Context, lock target, token int64) e
 		closed = []clientv3.Cmp{noClaims, clientv3.Compare(clientv3.CreateRevision(fence), "=", 0)}
 	}
 
-	left := keys.PrefixRange(r.Space.Records(lock.name))
-	deleteUpTo := func(end string, others ...clientv3.Op) error {
+	records := r.Space.Records(lock.name)
+	commit := func(ops ...clientv3.Op) error {
 		deleting, cancel := context.WithTimeout(ctx, r.client.timeout)
 		defer cancel()
-		ops := append([]clientv3.Op{clientv3.OpDelete(left.From, clientv3.WithRange(end))}, others...)
 		resp, err := r.client.etcd.Txn(deleting).If(closed...).Then(ops...).Commit()
 		if err != nil {
 			return r.client.explain("delete keys", err, mayWrite)
@@ -292,25 +296,40 @@ func (r *purgeRun) deleteClosed(ctx context.Context, lock target, token int64) e
 			return errOpened
 		}
 
-		left.From = end
-		r.done.Records += resp.Responses[0].GetResponseDeleteRange().Deleted
-		for _, op := range resp.Responses {
-			r.done.Keys += op.GetResponseDeleteRange().GetDeleted()
+		for i, op := range resp.Responses {
+			deleted := op.GetResponseDeleteRange().GetDeleted()
+			r.done.Keys += deleted
+			if strings.HasPrefix(string(ops[i].KeyBytes()), records) {
+				r.done.Records += deleted
+			}
 		}
 		return nil
 	}
 
-	seen := 0
-	err := r.client.eachKey(ctx, left, true, func(record *mvccpb.KeyValue) error {
-		seen++
-		if seen%purgeKeys != 0 {
-			return nil
+	deleteBelow := func(prefix string) error {
+		left, seen := keys.PrefixRange(prefix), 0
+		err := r.client.eachKey(ctx, left, true, func(kv *mvccpb.KeyValue) error {
+			seen++
+			if seen%purgeKeys != 0 {
+				return nil
+			}
+			from := left.From
+			left.From = string(kv.Key) + "\x00"
+			return commit(clientv3.OpDelete(from, clientv3.WithRange(left.From)))
+		})
+		if err != nil {
+			return err
 		}
-		return deleteUpTo(string(record.Key) + "\x00")
-	})
+		return commit(clientv3.OpDelete(left.From, clientv3.WithRange(left.To)))
+	}
+
+	err := deleteBelow(records)
+	if err == nil {
+		err = deleteBelow(r.Space.FenceNotes(lock.name))
+	}
 	if err == nil {
 		open := clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpDelete(claim)}, nil) // nested, so that it is not counted
-		err = deleteUpTo(left.To, clientv3.OpDelete(fence), clientv3.OpDelete(r.Space.FenceNotes(lock.name), clientv3.WithPrefix()), open)
+		err = commit(clientv3.OpDelete(fence), open)
 	}
 
 	if errors.Is(err, errOpened) {
@@ -320,7 +339,7 @@ func (r *purgeRun) deleteClosed(ctx context.Context, lock target, token int64) e
 	return err
 }
 
-// delete executes the attempts, and returns retries for the locks and semaphores that were in use.
+// delete executes the attempts, and returns those that are to be made again.
 func (r *purgeRun) delete(ctx context.Context, batch []attempt) (retries []attempt, err error) {
 	if len(batch) == 0 {
 		return nil, nil
@@ -373,6 +392,11 @@ func (r *purgeRun) delete(ctx context.Context, batch []attempt) (retries []attem
 			} else if a.kind == wholeLock {
 				r.done.Records += result.Responses[0].GetResponseDeleteRange().Deleted
 			}
+		case a.witness != nil && result.Responses[1].GetResponseRange().Count == 0:
+			a.witness = nil
+			retries = append(retries, a)
+		case a.kind != singleKey && !r.Force:
+			r.inUse[a.target] = true
 		case a.kind != singleKey:
 			retry := attempt{target: a.target, revision: resp.Header.Revision}
 			if oldest := result.Responses[0].GetResponseRange().Kvs; len(oldest) > 0 {
@@ -445,7 +469,8 @@ func (r *purgeRun) grantBreakLease(ctx context.Context) (clientv3.LeaseID, error
 }
 
 // deletion returns the transaction for one attempt. For a lock, the transaction deletes the records first, or
-// closes the lock if it is large. If its conditions fail for a lock or a semaphore, it reads the oldest claim.
+// closes the lock if it is large. If its conditions fail for a lock or a semaphore, it reads the oldest claim
+// and the witness.
 func (r *purgeRun) deletion(a attempt, breakRecords []clientv3.Op) clientv3.Op {
 	space, name := r.Space, a.name
 	unchanged := func(key string) clientv3.Cmp { return clientv3.Compare(clientv3.ModRevision(key), "<", a.revision+1) }
@@ -462,15 +487,16 @@ func (r *purgeRun) deletion(a attempt, breakRecords []clientv3.Op) clientv3.Op {
 		default:
 			conditions = []clientv3.Cmp{clientv3.Compare(clientv3.CreateRevision(string(a.holder.Key)), "=", a.holder.CreateRevision)}
 		}
+		reads := []clientv3.Op{clientv3.OpGet(queue, append(clientv3.WithFirstCreate(), clientv3.WithKeysOnly())...)}
 		if w := a.witness; w != nil {
 			conditions = append(conditions, clientv3.Compare(clientv3.CreateRevision(string(w.Key)), "=", w.CreateRevision))
+			reads = append(reads, clientv3.OpGet(string(w.Key), clientv3.WithCountOnly()))
 		}
 
 		if len(breakRecords) > 0 { // etcd evaluates their compares before it deletes anything
 			deletes = append(deletes, clientv3.OpTxn(nil, breakRecords, nil))
 		}
-		oldest := clientv3.OpGet(queue, append(clientv3.WithFirstCreate(), clientv3.WithKeysOnly())...)
-		return clientv3.OpTxn(conditions, deletes, []clientv3.Op{oldest})
+		return clientv3.OpTxn(conditions, deletes, reads)
 	}
 
 	switch {

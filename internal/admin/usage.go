@@ -25,6 +25,7 @@ type Usage struct {
 	Outside bool
 
 	Keys, Records int64
+	RequestIDs    int64
 	Bytes         int64 // the total size of the keys and values
 }
 
@@ -47,7 +48,7 @@ func (c *Client) Usage(ctx context.Context, space keys.Space, prefix string) ([]
 	groups := map[Usage]Usage{} // keyed by Name and Outside
 	for _, r := range ranges {
 		err := c.eachKey(ctx, r, false, func(kv *mvccpb.KeyValue) error {
-			if string(kv.Key) == keys.AuditKey { // written by the members, and cannot be purged
+			if key := string(kv.Key); key == keys.AuditKey || key == keys.AgesKey { // written by the members, and cannot be purged
 				return nil
 			}
 
@@ -56,8 +57,11 @@ func (c *Client) Usage(ctx context.Context, space keys.Space, prefix string) ([]
 			group := cmp.Or(groups[id], id)
 			group.Keys++
 			group.Bytes += int64(len(kv.Key) + len(kv.Value))
-			if parsed.Type == keys.RecordKey {
+			switch parsed.Type {
+			case keys.RecordKey:
 				group.Records++
+			case keys.RequestKey:
+				group.RequestIDs++
 			}
 			groups[id] = group
 			return nil

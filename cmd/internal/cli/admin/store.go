@@ -25,8 +25,9 @@ func NewStoreCommand(a *app.App) *cobra.Command {
 		Use:   "store",
 		Short: "Find and delete what is using space in the store",
 		Long: `Find out what is using space in the store, and delete what you no longer need. The store is
-the cluster's database, which contains the locks, their fences, and the records written
-with "fencelock kv". Both subcommands work even when the store is full.`,
+the cluster's database, which contains the locks, their fences, the records written
+with "fencelock kv", and the request IDs of updates. Both subcommands work even when the
+store is full.`,
 		Example: `  fencelock store usage
   fencelock store purge --prefix orders/2025/
   fencelock alarm clear`,
@@ -45,7 +46,7 @@ func newStoreUsageCommand(a *app.App) *cobra.Command {
 		Long: `Show how much space is used by the locks and semaphores whose names begin with PREFIX.
 Names are grouped by the part up to the next slash, and the largest group is listed first.
 For example, with the prefix orders/, the locks orders/2025/1 and orders/2025/2 are counted
-together as orders/2025/.
+together as orders/2025/. The column IDS counts the request IDs that updates have stored.
 
 Without PREFIX, the command covers the whole store, including other namespaces. If
 authentication is enabled, only administrators can do this.
@@ -92,15 +93,16 @@ type storeGroup struct {
 type storeSize struct {
 	Keys    int64 `json:"keys"`
 	Records int64 `json:"records"`
+	IDs     int64 `json:"request_ids"`
 	Bytes   int64 `json:"bytes"`
 }
 
 func storeUsageOf(groups []admin.Usage, top int) storeUsage {
 	u := storeUsage{Groups: []storeGroup{}, Omitted: max(0, len(groups)-top)}
 	for i, g := range groups {
-		u.Total = storeSize{u.Total.Keys + g.Keys, u.Total.Records + g.Records, u.Total.Bytes + g.Bytes}
+		u.Total = storeSize{u.Total.Keys + g.Keys, u.Total.Records + g.Records, u.Total.IDs + g.RequestIDs, u.Total.Bytes + g.Bytes}
 		if i < top {
-			u.Groups = append(u.Groups, storeGroup{g.Name, g.Outside, storeSize{g.Keys, g.Records, g.Bytes}})
+			u.Groups = append(u.Groups, storeGroup{g.Name, g.Outside, storeSize{g.Keys, g.Records, g.RequestIDs, g.Bytes}})
 		}
 	}
 	return u
@@ -109,10 +111,11 @@ func storeUsageOf(groups []admin.Usage, top int) storeUsage {
 func (u storeUsage) Table(w io.Writer) {
 	line := func(name string, s storeSize) {
 		share := fmt.Sprintf("%.0f%%", 100*float64(s.Bytes)/float64(max(u.Total.Bytes, 1)))
-		output.Row(w, name, output.Bytes(s.Bytes), share, strconv.FormatInt(s.Records, 10), strconv.FormatInt(s.Keys, 10))
+		output.Row(w, name, output.Bytes(s.Bytes), share,
+			strconv.FormatInt(s.Records, 10), strconv.FormatInt(s.IDs, 10), strconv.FormatInt(s.Keys, 10))
 	}
 
-	output.Row(w, "NAME", "SIZE", "SHARE", "RECORDS", "KEYS")
+	output.Row(w, "NAME", "SIZE", "SHARE", "RECORDS", "IDS", "KEYS")
 	rest := u.Total
 	outside := false
 	for _, g := range u.Groups {
@@ -122,7 +125,7 @@ func (u storeUsage) Table(w io.Writer) {
 			outside = true
 		}
 		line(name, g.storeSize)
-		rest = storeSize{rest.Keys - g.Keys, rest.Records - g.Records, rest.Bytes - g.Bytes}
+		rest = storeSize{rest.Keys - g.Keys, rest.Records - g.Records, rest.IDs - g.IDs, rest.Bytes - g.Bytes}
 	}
 
 	if u.Omitted > 0 {
@@ -146,9 +149,10 @@ func newStorePurgeCommand(a *app.App) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "purge {NAME | --prefix PREFIX}",
 		Short: "Delete a lock's records, even if the store is full",
-		Long: `Delete a lock's records and fence. If there is a semaphore with the same name, its limit is
-deleted too. With --prefix, the command purges every lock and semaphore whose name begins
-with PREFIX. A purge cannot be undone.
+		Long: `Delete a lock's records, request IDs and fence. If there is a semaphore with the same name,
+its limit is deleted too. With --prefix, the command purges every lock and semaphore whose
+name begins with PREFIX. A purge cannot be undone, and a request that is repeated after it
+runs again.
 
 You do not need to hold the lock, and the command works even when the store is full. In
 that case, run "fencelock alarm clear" afterward to allow writes again.
@@ -158,9 +162,10 @@ and exits with 1. With --force, the lock is purged anyway, and its holders and w
 removed as if by "fencelock break". Even --force skips a lock that keeps changing hands.
 Fences outside fencelock are not affected.
 
-A lock with more than 5,000 records is purged in batches and cannot be acquired until the
-last batch is done. If such a purge is interrupted, run the command again. Until you do,
-the lock cannot be acquired and a NOSPACE alarm cannot be cleared.
+A lock with more than 5,000 records and request IDs is purged in batches and cannot be
+acquired until the last batch is done. If such a purge is interrupted, run the command
+again. Until you do, the lock cannot be acquired, and records that are left keep a
+NOSPACE alarm from being cleared.
 
 On a terminal, the command asks for confirmation unless you pass -y. Without a terminal, -y
 is required.`,

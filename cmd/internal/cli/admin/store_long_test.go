@@ -28,8 +28,11 @@ func TestStoreUsageAndPurge(t *testing.T) {
 	t.Parallel()
 	members := clustertest.Start(t, 1)
 	c, etcd := clitest.At(members.Endpoints()...), members.Client(t)
-	kept := []string{"fencelock/kv/a/@/k", "fencelock/lock/a/@/1-0", "fencelock/semaphore/a/@limit", "other/kv/a/1/@/k"}
+	kept := []string{
+		"fencelock/fence/a/@/request/1", "fencelock/kv/a/@/k", "fencelock/lock/a/@/1-0", "fencelock/semaphore/a/@limit", "other/kv/a/1/@/k",
+	}
 	all := append([]string{"fencelock/kv/a/b/stray", "fencelock/semaphore/a/s/@limit", "fencelock/lock/a/b/1/@seal/1/0"}, kept...)
+	all = append(all, "fencelock/fence/a/c/@/request/\xff/@seal/1/@/")
 	for i := range 300 {
 		all = append(all, fmt.Sprintf("fencelock/kv/a/b/%03d/@/k", i))
 	}
@@ -38,22 +41,22 @@ func TestStoreUsageAndPurge(t *testing.T) {
 		require.NoError(t, err)
 	}
 
-	c.Run("store", "usage").Want(t, app.ExitOK).Prints(t, `NAME         SIZE        SHARE   RECORDS   KEYS
-a/           303.0 KiB   99%     300       303
-a            3.0 KiB     1%      1         3
-other/ (*)   1.0 KiB     0%      0         1
-(total)      307.0 KiB   100%    301       307
+	c.Run("store", "usage").Want(t, app.ExitOK).Prints(t, `NAME         SIZE        SHARE   RECORDS   IDS   KEYS
+a/           304.0 KiB   98%     300       1     304
+a            4.0 KiB     1%      1         1     4
+other/ (*)   1.0 KiB     0%      0         0     1
+(total)      309.0 KiB   100%    301       2     309
 (*) keys outside the namespace; if they are locks, run this again with their --namespace
 `)
-	c.Run("store", "usage", "a/", "--top", "1").Want(t, app.ExitOK).Prints(t, `NAME       SIZE        SHARE   RECORDS   KEYS
-a/b/       302.0 KiB   100%    300       302
-(1 more)   1.0 KiB     0%      0         1
-(total)    303.0 KiB   100%    300       303
+	c.Run("store", "usage", "a/", "--top", "1").Want(t, app.ExitOK).Prints(t, `NAME       SIZE        SHARE   RECORDS   IDS   KEYS
+a/b/       302.0 KiB   99%     300       0     302
+(2 more)   2.0 KiB     1%      0         1     2
+(total)    304.0 KiB   100%    300       1     304
 `)
 
 	c.Run("store", "purge", "a/", "-y").Want(t, app.ExitUsage, "--prefix a/")
 	c.Run("store", "purge", "--prefix", "", "-y").Want(t, app.ExitUsage, "either NAME or --prefix")
-	c.Run("store", "purge", "--prefix", "a/", "--force", "-y").Want(t, app.ExitOK).Prints(t, "deleted: 300 records, 303 keys in all\n")
+	c.Run("store", "purge", "--prefix", "a/", "--force", "-y").Want(t, app.ExitOK).Prints(t, "deleted: 300 records, 304 keys in all\n")
 
 	resp, err := etcd.Get(clitest.Context(t), "", clientv3.WithPrefix())
 	require.NoError(t, err)
@@ -124,6 +127,42 @@ func TestPurgeOfALargeLock(t *testing.T) {
 		sent.replay(t)
 		if got := count(prefix); got != 1 {
 			t.Errorf("full %v: got %d records after duplicates of the purge, want the new one", full, got)
+		}
+	}
+}
+
+// A lock that has only request IDs is purged in batches too, even if the first one expires meanwhile.
+func TestPurgeOfManyRequestIDs(t *testing.T) {
+	t.Parallel()
+	const ids, prefix = 11_000, "fencelock/fence/a/b/@/request/\xff"
+	space, _ := keys.NewSpace("")
+	for _, full := range []bool{false, true} {
+		members := clustertest.Start(t, 1)
+		ctx, etcd, purger := clitest.Context(t), members.Client(t), members.Client(t)
+		putKeys(t, etcd, prefix, ids)
+		if full {
+			members.SetFull(t, true)
+		}
+
+		left := int64(ids)
+		count := func() {
+			now := require.Must(etcd.Get(ctx, "fencelock/", clientv3.WithPrefix(), clientv3.WithCountOnly()))(t).Count
+			if left-now > 5_000 {
+				t.Errorf("full %v: got %d keys deleted at once, want batches", full, left-now)
+			}
+			left = now
+		}
+		purger.KV = beforeTxn{purger.KV, func() {
+			count()
+			require.Must(etcd.Delete(ctx, prefix+"0"))(t)
+			count()
+		}}
+
+		done, err := admin.New(admin.Config{Etcd: purger}).Purge(ctx, admin.Purge{Space: space, Name: "a/", Prefix: true})
+		require.NoError(t, err)
+		count()
+		if done.Keys != ids-1 || done.Records != 0 || len(done.InUse) != 0 || left != 0 {
+			t.Errorf("full %v: got %+v with %d keys left, want all IDs deleted", full, done, left)
 		}
 	}
 }
