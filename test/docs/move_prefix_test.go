@@ -202,6 +202,14 @@ func TestMovePrefix(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, file.Write(ctx, oldLock.Sequencer(), []byte("old")))
 
+	// A declined request leaves an ID, and no record.
+	decline := func(c *client.Client) kv.Outcome {
+		req := kv.Request{ID: "/@seal/1/@/", Lock: "orders/lock/18", Remember: time.Hour}
+		fn := func(context.Context, kv.Txs) ([]byte, error) { return []byte("declined"), nil }
+		return require.Must(c.UpdateOnce(ctx, []string{req.Lock}, req, fn))(t)
+	}
+	decline(r.client("billing", r.old))
+
 	busy := session(5 * time.Second)
 	acknowledged, err := writeToken(ctx, busy, "orders/17")
 	require.NoError(t, err)
@@ -262,6 +270,9 @@ func TestMovePrefix(t *testing.T) {
 	}
 	if uploads, err := billing.InspectSemaphore(ctx, "orders/uploads"); err != nil || uploads.Permits != 2 {
 		t.Errorf("got the semaphore %+v, %v; want the limit 2", uploads, err)
+	}
+	if got := decline(billing); !got.Repeat || string(got.Result) != "declined" {
+		t.Errorf("a request of the old cluster: got %+v, want a repeat of its decline", got)
 	}
 	if usage := r.shell("fencelock store usage --endpoints $NEW"); strings.Contains(usage, "reports/") {
 		t.Errorf("the new cluster still has reports/:\n%s", usage)
