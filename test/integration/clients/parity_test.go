@@ -77,6 +77,9 @@ const calls = {
   semaphore: (options) => fencelock.semaphore("a", 1, work, options),
   acquire: (options) => fencelock.acquire("a", options),
   once: (options) => fencelock.once("a", work, { tick: new Date(0), ...options }),
+  update: (options) => fencelock.update("a", work, options),
+  updateAll: (options) => fencelock.updateAll(["a"], work, options),
+  updateOnce: (options) => fencelock.updateOnce(["a"], {}, work, options),
 }
 for (const [name, call] of Object.entries(calls)) {
   const refusal = await Promise.resolve({ unknown: true }).then(call).catch((error) => error)
@@ -92,9 +95,11 @@ var differences = []struct {
 }{
 	{"A with statement needs objects. A callback needs only types.",
 		[]string{"Acquisition", "Lock", "LockSet", "LostEvent", "MultiAcquisition", "Run", "Transaction"}, nil},
+	{"JavaScript has plain objects for these.", []string{"Outcome", "Record", "Request", "Tx", "Txs"}, nil},
 	{"Python's lock is also a decorator, which keeps the signature.", []string{"current_lock"}, []string{"locked", "Client.locked"}},
 	{"Each has its own way to signal.", []string{"Lock.lost"}, []string{"Lock.signal", "Lock.held"}},
 	{"Python cancels the task.", nil, []string{"lock(signal)", "lock_all(signal)", "semaphore(signal)", "acquire(signal)", "once(signal)"}},
+	{"And so for an update.", nil, []string{"update(signal)", "update_all(signal)", "update_once(signal)"}},
 	{"Only Django and SQLAlchemy choose a database by the model.", []string{"transaction(model)", "Lock.transaction(model)"}, nil},
 	{"Each has its own settings for TLS.", []string{"Client(ssl_context)"}, []string{"Client(tls)"}},
 	{"Python has the module logging.", nil, []string{"Client(logger)"}},
