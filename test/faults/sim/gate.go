@@ -38,6 +38,7 @@ func general() (all []trial) {
 	all = append(all, trials(51, 1, "-for=40s", "-dense=taken", "-faults=compaction", "-workload=hangs,hangs", "-ttl=3s")...)
 	all = append(all, trials(52, 1, "-for=40s", "-dense=taken", "-faults=^pause$|lost answers|break", "-workload=hangs", "-ttl=3s")...)
 	all = append(all, trials(53, 1, "-for=30s", "-dense=taken", "-faults=^pause$|cut off", "-workload=accounts,accounts", "-ttl=2s")...)
+	all = append(all, trials(54, 2, "-for=30s", "-dense=free", "-faults=duplicates|lost answers", "-workload=accounts", "-ttl=3s")...)
 	return append(onDefaultCluster(all), trials(101, 8, "-for=40s")...)
 }
 

@@ -87,6 +87,8 @@ func commonChecks() []check {
 		{"first come, first served", "exclusive grants of a lock come in token order, which is queue order", checkGrantOrder, nil},
 		{"nobody is refused without a reason", "a refused client was overtaken by a higher token, had lost or released its claim, " +
 			"was paused, or was a fault's victim; only victims lose a claim before its deadline", checkRefusalReasons, anyRefused},
+		{"a request has one outcome", "while its ID is remembered, every attempt gets the same result, " +
+			"and only the transfer of that result is applied", checkRequests, anyRequest},
 		{"members agree", "at the end every member has the same keys, compared by hash at one revision", checkAgreement, nil},
 		{"nothing is left over", "at the end no claims or leases remain, clients have no extra goroutines " +
 			"and at most 2 extra files, and members have at most 15 extra files and 40 extra goroutines", checkLeftovers, nil},
@@ -208,6 +210,7 @@ type lock struct {
 	lost, data             []*op
 	breaks, probes, audits []*op
 	ticks, runs            []*op // the calls of Once, and the calls of the job's function
+	requests               []*op // the attempts whose IDs belong to the lock
 	failures               []*op // the failures of a partition's function
 
 	granted  map[hold]*op // the Acquire of a hold
@@ -310,6 +313,8 @@ func (l *lock) add(o *op) {
 		l.probes = append(l.probes, o)
 	case o.Kind == history.Audit:
 		l.audits = append(l.audits, o)
+	case o.Kind == history.Request:
+		l.requests = append(l.requests, o)
 	case o.Kind == history.Once:
 		l.ticks = append(l.ticks, o)
 	case o.Kind == history.Run:

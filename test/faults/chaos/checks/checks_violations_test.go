@@ -52,7 +52,7 @@ func lastList(t *testing.T, in *Input, lock string) *history.Op {
 }
 
 func wrongRuns() []wrongRun {
-	return slices.Concat(wrongData(), wrongFences(), wrongGrants(), wrongHolds(), wrongEnds())
+	return slices.Concat(wrongData(), wrongFences(), wrongGrants(), wrongHolds(), wrongEnds(), wrongRequests())
 }
 
 func wrongData() []wrongRun {

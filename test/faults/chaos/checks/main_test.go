@@ -161,6 +161,9 @@ func correctRun() Input {
 	b.turns(2)
 	faults = append(faults, cut)
 
+	for range 2 {
+		b.add(history.Event{Client: "c1.1", Kind: history.Request, Lock: "kv/accounts/0", Key: "r", Seen: "declined", Outcome: history.OK})
+	}
 	for _, client := range []string{"c1.1", "c2.1", "c3.2"} {
 		b.add(history.Event{Client: client, Kind: history.Leaks})
 	}

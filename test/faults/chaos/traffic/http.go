@@ -143,7 +143,7 @@ func (p *process) sendOnce(ctx context.Context, api int, r request) (response, e
 	if r.renewal != 0 {
 		req.Header.Set("Renewal-Number", strconv.FormatInt(r.renewal, 10))
 	}
-	if r.path == commitPath {
+	if r.path == commitPath || strings.HasPrefix(r.path, updatePaths) {
 		req.Header.Set("Content-Type", "application/json")
 	}
 

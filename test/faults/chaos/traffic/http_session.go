@@ -109,6 +109,7 @@ func (s *httpSession) close() {
 // numbered is a request in a session, which may have a claim.
 type numbered struct {
 	*httpSession
+	number int
 	path   string
 	holder remote.ID // set once granted, so that the release can report whether the lock was held
 	closes bool      // close the session instead of canceling, if no other request remains
@@ -126,7 +127,7 @@ func (s *httpSession) newRequest(t *task, mode string) *numbered {
 	case history.Permit:
 		path += fmt.Sprint("&limit=", history.Permits)
 	}
-	return &numbered{httpSession: s, path: path, closes: t.percent(closers)}
+	return &numbered{httpSession: s, number: s.number, path: path, closes: t.percent(closers)}
 }
 
 // acquire sends the request, which waits for some seconds, or is a try. It ends with the session.

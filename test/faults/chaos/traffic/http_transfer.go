@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"sync"
 
 	"github.com/fencelock/fencelock/test/faults/chaos/history"
 )
@@ -27,19 +26,9 @@ func (t *task) wantsHTTPTransfers() bool {
 	return len(t.cfg.APIs) > 0 && t.percent(httpTransfers)
 }
 
-// holdAccountsOverHTTP takes two accounts through the HTTP API, in the same order as AcquireAll, and makes a few
-// transfers between them. Each lock is a hold of its own, as it is for the API.
+// holdAccountsOverHTTP takes two accounts through the HTTP API, and makes a few transfers between them.
 func (t *task) holdAccountsOverHTTP(ctx context.Context, names []string) {
-	var parts []*part
-	for _, name := range slices.Sorted(slices.Values(names)) {
-		account := t.withLock(name)
-		h := account.acquire(ctx, account.chooseHTTP(false))
-		if h == nil {
-			break
-		}
-		parts = append(parts, h.parts[0])
-	}
-
+	parts := t.acquireOverHTTP(ctx, names)
 	failed := len(parts) < len(names)
 	for n := t.rand.IntN(maxRounds); n >= 0 && !failed && ctx.Err() == nil; n-- {
 		t.rand.Shuffle(len(parts), func(i, j int) { parts[i], parts[j] = parts[j], parts[i] })
@@ -47,14 +36,7 @@ func (t *task) holdAccountsOverHTTP(ctx context.Context, names []string) {
 		failed = slices.ContainsFunc(parts, func(p *part) bool { return p.over || p.released })
 	}
 
-	var releasing sync.WaitGroup // one after the other, two timeouts would exceed exitTimeout
-	for _, p := range parts {
-		if !p.released {
-			releasing.Go(p.release)
-		}
-	}
-	releasing.Wait()
-
+	releaseAll(parts)
 	if failed {
 		sleep(ctx, t.upTo(failureBackoff))
 	}
