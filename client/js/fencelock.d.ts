@@ -78,7 +78,7 @@ export class TLSError extends FencelockError {}
 /** A number with a unit, such as "500ms", "30s", "1.5m" or "24h". A bare number is refused. */
 export type Duration = `${number}${"ms" | "s" | "m" | "h"}`
 
-/** Options of every call that takes a lock. When they are given to a client, they become its defaults. */
+/** Options that every call takes. When they are given to a client, they become its defaults. */
 export interface ClaimOptions {
   /**
    * How soon others get the lock if this process dies: whole seconds, from "1s" to "60s". The
@@ -110,8 +110,8 @@ export interface WaitOptions extends ClaimOptions {
   maxDuration?: Duration
 }
 
-/** If an update takes its locks, they have the client's ttl, owner and labels. */
-export interface UpdateOptions {
+/** ttl, owner and labels apply to the locks, if the update takes them. */
+export interface UpdateOptions extends ClaimOptions {
   /** How long to wait for the locks and the cluster, as in WaitOptions. It does not stop work. */
   timeout?: Duration
   /**

@@ -100,6 +100,11 @@ var differences = []struct {
 	{"Each has its own way to signal.", []string{"Lock.lost"}, []string{"Lock.signal", "Lock.held"}},
 	{"Python cancels the task.", nil, []string{"lock(signal)", "lock_all(signal)", "semaphore(signal)", "acquire(signal)", "once(signal)"}},
 	{"And so for an update.", nil, []string{"update(signal)", "update_all(signal)", "update_once(signal)"}},
+	{"In JavaScript, one object of options serves both locks and updates.", nil, []string{
+		"update(ttl)", "update_all(ttl)", "update_once(ttl)",
+		"update(owner)", "update_all(owner)", "update_once(owner)",
+		"update(labels)", "update_all(labels)", "update_once(labels)",
+	}},
 	{"Only Django and SQLAlchemy choose a database by the model.", []string{"transaction(model)", "Lock.transaction(model)"}, nil},
 	{"Each has its own settings for TLS.", []string{"Client(ssl_context)"}, []string{"Client(tls)"}},
 	{"Python has the module logging.", nil, []string{"Client(logger)"}},
