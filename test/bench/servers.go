@@ -15,7 +15,9 @@ type deployment struct {
 	endpoints []string // where clients connect
 	servers   []server // servers that faults may hit; none if they are the user's own
 	undo      []func() // cleanup functions, in order of registration
-	driver    *driver  // runs the clients, if they are in another language
+
+	driver  *driver            // runs the clients of the current turn, if they are in another process
+	drivers map[string]*driver // all that have been started, by language and library
 
 	security security // must be set before the servers start
 	tlsDir   string   // holds the certificates, if security is set

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -16,6 +17,9 @@ type service struct {
 	// These are set for a client in another language, which runs in a [driver]. Then dial only prepares the servers.
 	language *language
 	library  string
+	work     work // what the driver's callers do; empty: lock and unlock
+
+	sharedServers string // services that have the same text here take their turns on the same servers; empty: it has its own
 
 	security    security
 	leaderOnly  bool // its clients are given only the leader's address
@@ -25,6 +29,9 @@ type service struct {
 	// defaultSession makes fencelock's clients use Client.Lock instead of NewSession, unless sessions share a client.
 	defaultSession bool
 }
+
+// serversName identifies the servers of a service among those that are running.
+func (s service) serversName() string { return cmp.Or(s.sharedServers, s.name) }
 
 // target tells a client where and how to connect.
 type target struct {

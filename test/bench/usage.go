@@ -161,7 +161,7 @@ func (s *deployment) metric(ctx context.Context, name string) (sum float64) {
 	return sum
 }
 
-// metric returns the sum of a member's metric over all labels.
+// metric returns the sum of a member's metric over all labels. To select by the first label, end the name with {label="value".
 func metric(ctx context.Context, url, name string) (sum float64) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
@@ -173,7 +173,7 @@ func metric(ctx context.Context, url, name string) (sum float64) {
 
 	found := false
 	for line := range strings.Lines(string(must(io.ReadAll(response.Body)))) {
-		if strings.HasPrefix(line, name+" ") || strings.HasPrefix(line, name+"{") {
+		if strings.HasPrefix(line, name+" ") || strings.HasPrefix(line, name+"{") || strings.HasPrefix(line, name+",") {
 			fields := strings.Fields(line)
 			sum += must(strconv.ParseFloat(fields[len(fields)-1], 64))
 			found = true
