@@ -12,6 +12,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -142,4 +143,29 @@ func TestLimitsOfUpdateOnce(t *testing.T) {
 			t.Errorf("ID %q of %q, with %d bytes, for %v: got no error", req.ID, req.Lock, len(req.Input), req.Remember)
 		}
 	}
+}
+
+func TestPeekAllWaitsForAnUncertainUpdate(t *testing.T) {
+	t.Parallel()
+	f := newHedging(t, 5*time.Second)
+	require.NoError(t, f.Update(t.Context(), "orders", increment))
+
+	ctx, cancel := context.WithCancel(t.Context())
+	f.faults.Set(grpcfault.All, writesRecord("orders"), func(r grpcfault.Request) error {
+		cancel()
+		return grpcfault.Hang(r)
+	})
+	if err := f.Update(ctx, "orders", increment); !errors.Is(err, client.ErrUncertain) {
+		t.Fatalf("got %v, want ErrUncertain", err)
+	}
+
+	for _, err := range f.PeekAll(t.Context(), "other") {
+		t.Errorf("another prefix: got a record, or %v", err)
+	}
+	for r, err := range f.PeekAll(within(t, 100*time.Millisecond), "ord") {
+		if !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %q, %v, want no answer while the update may still be applied", r.Value, err)
+		}
+	}
+	f.faults.Clear()
 }

@@ -2,7 +2,9 @@ package core
 
 import (
 	"context"
+	"maps"
 	"slices"
+	"strings"
 	"sync"
 )
 
@@ -36,6 +38,13 @@ func (p *PendingWrites) Add(locks ...string) (done func()) {
 			}
 		}
 	}
+}
+
+// Locks returns the locks under a prefix that have pending writes.
+func (p *PendingWrites) Locks(prefix string) []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(p.byLock)), func(lock string) bool { return !strings.HasPrefix(lock, prefix) })
 }
 
 // Wait waits for the writes that are currently pending on the given locks, or returns ctx's error.

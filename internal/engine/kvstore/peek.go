@@ -55,17 +55,26 @@ func peek(ctx context.Context, c *core.Core, lock string, get clientv3.Op) ([]*m
 func PeekAll(ctx context.Context, c *core.Core, prefixes ...string) iter.Seq2[kv.LockRecord, error] {
 	return func(yield func(kv.LockRecord, error) bool) {
 		var s scan.Scanner
+		var pending []string
 		for _, prefix := range prefixes {
 			if err := fencing.CheckPrefix(prefix); err != nil {
 				yield(kv.LockRecord{}, err)
 				return
 			}
 			s.Within = append(s.Within, c.Space.RecordRanges(prefix)...)
+			pending = append(pending, c.PendingWrites.Locks(prefix)...)
 		}
 
 		op := "peek at records"
 		if len(prefixes) == 1 && prefixes[0] != "" {
 			op += fmt.Sprintf(" under %q", prefixes[0])
+		}
+
+		limited, cancel := c.Conn.WithTimeout(ctx)
+		defer cancel()
+		if err := awaitPending(limited, c, op, pending); err != nil {
+			yield(kv.LockRecord{}, err)
+			return
 		}
 		peekPages(ctx, c, op, &s, yield)
 	}
