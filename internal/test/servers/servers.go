@@ -140,6 +140,9 @@ func RunMember(binary string, args ...string) (*Server, error) {
 	return run(member(binary), Place{Args: args})
 }
 
+// RunMemberAt is like RunMember in a given place. The member's data directory is "data" in the place's folder.
+func RunMemberAt(at Place, binary string) (*Server, error) { return run(member(binary), at) }
+
 // shared holds the servers of this process. It must be a package variable, because the
 // servers outlive each test and exist only if a test needs them.
 var shared struct {

@@ -1,11 +1,10 @@
-//go:build release
+//go:build system
 
 package main
 
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
@@ -16,12 +15,12 @@ import (
 	"strings"
 	"sync/atomic"
 	"syscall"
+	"testing"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
 	"github.com/fencelock/fencelock/internal/test/require"
-	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // ledgerTeller drives a program in testdata/ledger, which has the arguments of a worker, and these commands:
@@ -79,16 +78,13 @@ const longPause = "a pause beyond the TTL"
 const commitPath = "/v1/commit"
 
 // startTeller starts a program behind its own proxies, as the user ann.
-func (l *ledger) startTeller(lang language, cfg *tls.Config) *ledgerTeller {
+func (l *ledger) startTeller(lang language) *ledgerTeller {
 	l.t.Helper()
 	lt := &ledgerTeller{language: lang, ledger: l}
 
 	var endpoints []string
-	for i, target := range l.cluster.HTTP {
-		if lang.grpc {
-			target = "https://" + l.cluster.Endpoints[i]
-		}
-		p := require.Must(startTLSProxy(target, lang.grpc, cfg))(l.t)
+	for _, target := range l.targets(lang) {
+		p := require.Must(startTLSProxy(target, lang.grpc, l.tls))(l.t)
 		l.t.Cleanup(p.close)
 		lt.proxies = append(lt.proxies, p)
 		endpoints = append(endpoints, p.server.URL)
@@ -99,13 +95,33 @@ func (l *ledger) startTeller(lang language, cfg *tls.Config) *ledgerTeller {
 	return lt
 }
 
+// targets returns the URLs at which the members serve a language.
+func (l *ledger) targets(lang language) (urls []string) {
+	if !lang.grpc {
+		return l.cluster.HTTP
+	}
+	for _, endpoint := range l.cluster.Endpoints {
+		urls = append(urls, "https://"+endpoint)
+	}
+	return urls
+}
+
+// runTest runs work as a subtest, so that it can fail in a goroutine of its own.
+func (lt *ledgerTeller) runTest(parent *testing.T, work func()) {
+	parent.Run(lt.name, func(t *testing.T) {
+		lt.t = t
+		defer func() { lt.t = parent }()
+		work()
+	})
+}
+
 // work transfers money until ctx ends. The teller is paused once, and goes through the faults of the network again and again.
 func (lt *ledgerTeller) work(ctx context.Context) {
 	paused, faults := false, 0
 	for ctx.Err() == nil {
 		lt.resetProxies()
-		order := rand.Perm(len(ledgerAccounts))
-		a, b := ledgerAccounts[order[0]], ledgerAccounts[order[1]]
+		order := rand.Perm(len(busyAccounts))
+		a, b := busyAccounts[order[0]], busyAccounts[order[1]]
 
 		if !paused && lt.ledger.pauses.TryAcquire(1) {
 			paused = lt.transferWithPause(a, b)
@@ -264,10 +280,10 @@ func (lt *ledgerTeller) suffer(fault string) {
 
 // resetProxies removes the injected faults. The next delivery still repeats every acquisition, write and release.
 func (lt *ledgerTeller) resetProxies() {
-	repeated := []rule{{Path: "/v1/locks/"}, {Path: commitPath}, {Path: txnPath, only: writes}}
+	rules := []rule{{Path: "/v1/locks/"}, {Path: commitPath}, {Path: updatePath}, {Path: txnPath, only: writes}}
 	for _, p := range lt.proxies {
 		p.heal()
-		for _, r := range repeated {
+		for _, r := range rules {
 			r.Fault = duplicateLater
 			require.NoError(lt.t, p.add(r))
 		}
@@ -277,27 +293,34 @@ func (lt *ledgerTeller) resetProxies() {
 // injectIntoWrite applies a fault to the next count attempts to credit an account, whichever members they are sent to.
 // The result becomes true with the first.
 func (lt *ledgerTeller) injectIntoWrite(f fault, account string, count int64) *atomic.Bool {
-	// A refusal has to look final. Otherwise the clients would keep trying until their timeouts.
-	r := rule{Fault: f, Path: commitPath, Status: http.StatusForbidden, Problem: "denied"}
 	credits := func([]byte) bool { return true }
 	switch {
 	case lt.grpc:
-		key := require.Must(keys.NewSpace(""))(lt.t).Record(account, "balance")
-		refusal := http.Header{"Content-Type": {"application/grpc"}, "Grpc-Status": {strconv.Itoa(int(codes.FailedPrecondition))}}
-		r = rule{Fault: f, Path: txnPath, Status: http.StatusOK, header: refusal}
+		key := ledgerSpace.Record(account, "balance")
 		credits = func(body []byte) bool { return writes(body) && bytes.Contains(body, []byte(key)) }
 	case lt.ledger.method == "put":
 		credits = func(body []byte) bool { return bytes.Contains(body, []byte(account+"#")) }
 	}
+	return lt.inject(f, commitPath, count, credits)
+}
 
+// inject is like injectIntoWrite, for the requests whose bodies match. Over gRPC, the path is always that of a transaction.
+func (lt *ledgerTeller) inject(f fault, path string, count int64, matches func(body []byte) bool) *atomic.Bool {
 	var hit atomic.Bool
 	var attempts atomic.Int64
-	r.only = func(body []byte) bool {
-		if !credits(body) {
+	only := func(body []byte) bool {
+		if !matches(body) {
 			return false
 		}
 		hit.Store(true)
 		return count == always || attempts.Add(1) <= count
+	}
+
+	// A refusal has to look final. Otherwise the clients would keep trying until their timeouts.
+	r := rule{Fault: f, Path: path, Status: http.StatusForbidden, Problem: "denied", only: only}
+	if lt.grpc {
+		refusal := http.Header{"Content-Type": {"application/grpc"}, "Grpc-Status": {strconv.Itoa(int(codes.FailedPrecondition))}}
+		r = rule{Fault: f, Path: txnPath, Status: http.StatusOK, header: refusal, only: only}
 	}
 
 	for _, p := range lt.proxies {

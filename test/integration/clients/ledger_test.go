@@ -1,4 +1,4 @@
-//go:build release
+//go:build system
 
 package main
 
@@ -6,9 +6,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/json"
 	"fmt"
-	"maps"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -22,81 +20,71 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/semaphore"
 
-	"github.com/fencelock/fencelock/internal/test/objection"
+	"github.com/fencelock/fencelock/internal/test/port"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/servers"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 	"github.com/fencelock/fencelock/test/internal/workers"
 )
 
-// Four languages and a shell script transfer money in the store of a secured cluster, through proxies that repeat and delay
-// their requests. Meanwhile, each of them is paused until its locks have expired, and the leader is killed. Every listing of
-// the accounts must add up. If the same tellers use two plain puts instead of a commit, the first fault is enough to fail that check.
-func TestLedger(t *testing.T) {
+// Money is transferred in the store of a secured cluster, through proxies that repeat and delay the requests. Tellers hold the locks
+// and commit. Payers make updates, mostly with request IDs, which several of them send at once, and again later. Each ID must have
+// exactly one outcome, every listing of the accounts must add up, and a restored snapshot must keep the outcomes.
+func TestLedgerInBrief(t *testing.T) {
 	t.Parallel()
-	l := openLedger(t)
+	l := openLedger(t, 0, "JavaScript", "Python")
+	l.playScenes(t, scenes)
 
-	exact := t.Run("commit", func(t *testing.T) {
-		l.run(t, "commit", func() {
-			l.awaitRecovery(t, longPause)
-			for _, f := range writeFaults {
-				l.awaitRecovery(t, f.name)
-			}
-
-			leader := l.cluster.members[l.leader(t)]
-			leader.Kill(t)
-			l.recoverFrom(t, "the death of the leader")
-			leader.Start(t)
-			l.recoverFrom(t, "the restart of the old leader")
-		})
-
-		l.checkTotals(t)
-		l.checkBalances(t)
-		l.checkOutcomes(t)
-		l.checkReads(t)
-	})
-	if !exact {
-		return
-	}
-
-	t.Run("two puts", func(t *testing.T) {
-		l.run(t, "put", func() { l.awaitRecovery(t, longPause) })
-		if len(objection.Collect(t, l.checkTotals)) == 0 {
-			t.Error("got no objection to the totals")
-		}
-
-		// The source is debited first, so a transfer that is cut short can only lose money. Each paused teller has lost its amount.
-		want := ledgerTotal
-		for _, p := range l.payments {
-			if p.paused {
-				want -= p.amount
-			}
-		}
-		if got := l.listings[len(l.listings)-1].total(); got > want {
-			t.Errorf("got a total of %d in the end, want at most %d", got, want)
+	// Each payer begins with another fault, so that together they soon meet them all.
+	l.run(t, "commit", func() {
+		l.awaitRecovery(t, writeFaults[0].name, l.tellers)
+		l.saveSnapshot(t)
+		for i, p := range l.payers {
+			l.awaitRecovery(t, writeFaults[i%len(writeFaults)].name, []*ledgerTeller{p.ledgerTeller})
 		}
 	})
+	l.check(t)
+	l.restoreAndCheck(t)
 }
 
-var ledgerAccounts = []string{"accounts/a", "accounts/b", "accounts/c", "accounts/d", "accounts/e"}
+var ledgerAccounts = []string{
+	"accounts/a", "accounts/b", "accounts/c", "accounts/d", "accounts/e", "accounts/f", "accounts/g", "accounts/h",
+}
 
-const openingBalance = 100_000_000
+// busyAccounts are those that the tellers work on. They are seldom free, so the payers need the others to get by without locks.
+var busyAccounts = ledgerAccounts[:5]
+
+var ledgerSpace, _ = keys.NewSpace("")
+
+const recordsPrefix = keys.DefaultNamespace + "kv/"
+
+const openingBalance = 100*unit + unit/2
+
+const plainHTTP = "plain HTTP"
 
 var ledgerTotal = openingBalance * len(ledgerAccounts)
 
-// ledger has a secured cluster with some accounts, and the tellers that share them.
+// ledger has a secured cluster with some accounts, and the tellers and payers that share them.
 type ledger struct {
 	t       *testing.T
 	binary  string
 	cluster *cluster
+	tls     *tls.Config
 	etcd    *clientv3.Client // reaches the members directly, as root
 	tellers []*ledgerTeller
-	pauses  *semaphore.Weighted // leaves some tellers running, to overtake the paused ones
-	method  string              // the tellers' command in the current run
+	payers  []*payer
+	pauses  *semaphore.Weighted                    // leaves some tellers running, to overtake the paused ones
+	method  string                                 // the tellers' command in the current run
+	list    func(context.Context) (listing, error) // makes the listings during a run
 
-	// mu guards the history of the current run, while that lasts.
+	snapshot string // a file
+	saved    int    // the time at which it was begun
+
+	// mu guards the history during a run.
 	mu       sync.Mutex
 	payments []*payment
-	listings []listing
+	book
+	clock int // orders the beginnings and ends of the payers' calls
 }
 
 // payment is one transfer of a teller.
@@ -111,25 +99,29 @@ type payment struct {
 	faultsBefore   int // how many faults the teller had suffered when it began
 }
 
-// listing is the output of "fencelock kv list".
-type listing []struct{ Lock, Key, Value string }
+// listing has the records of all accounts at one moment, as "fencelock kv list" prints them.
+type listing []record
 
-func openLedger(t *testing.T) *ledger {
+type record struct {
+	Lock, Key, Value string
+	version          int64 // how often it was put; the command does not say
+}
+
+// openLedger starts all payers, and the tellers of the given languages. Up to pauses of those are paused at the same time.
+func openLedger(t *testing.T, pauses int64, tellers ...string) *ledger {
 	t.Helper()
 	r := sharedRig(t)
 	c := require.Must(r.startCluster(clusterConfig{Members: 3, Users: true, TLS: true}))(t)
 	t.Cleanup(c.close)
-	l := &ledger{t: t, binary: r.binary, cluster: c, pauses: semaphore.NewWeighted(3)}
+	l := &ledger{t: t, binary: r.binary, cluster: c, pauses: semaphore.NewWeighted(pauses), method: "commit"}
 
 	// The proxies serve the members' own certificate.
-	files := filepath.Join(filepath.Dir(c.CA), "127.0.0.1")
+	files := c.memberFiles()
 	cfg := &tls.Config{RootCAs: x509.NewCertPool()}
 	cfg.RootCAs.AppendCertsFromPEM([]byte(require.File(t, c.CA)))
 	cfg.Certificates = []tls.Certificate{require.Must(tls.LoadX509KeyPair(files+".pem", files+".key"))(t)}
-
-	root := clientv3.Config{Endpoints: c.Endpoints, TLS: cfg, Username: "root", Password: password, Logger: zap.NewNop()}
-	l.etcd = require.Must(clientv3.New(root))(t)
-	t.Cleanup(func() { _ = l.etcd.Close() })
+	l.tls, l.list = cfg, l.listDirectly
+	l.connect(t)
 
 	require.Must(l.fencelock(t.Context(), "root", "auth", "grant", "ann", "--prefix", "accounts/"))(t)
 	open := slices.Concat([]string{"lock", "--ttl", "60s"}, ledgerAccounts, []string{"--", l.binary, "kv", "commit"})
@@ -138,22 +130,96 @@ func openLedger(t *testing.T) *ledger {
 	}
 	require.Must(l.fencelock(t.Context(), "ann", open...))(t)
 
-	const dir = "testdata/ledger/"
-	goTeller := filepath.Join(t.TempDir(), "teller")
-	runIn(t, dir, nil, "go", "build", "-ldflags=-s", "-o", goTeller, "teller.go")
-	javaTeller := slices.Concat([]string{"java"}, workers.JavaOptions(), []string{dir + "Teller.java"})
+	java := slices.Concat([]string{"java"}, workers.JavaOptions())
+	for _, lang := range []language{
+		{name: "Java", command: append(slices.Clip(java), "testdata/payers/Payer.java"), prepare: needJava},
+		{name: "JavaScript", command: []string{"node", "testdata/payers/payer.mjs"}, prepare: needJavaScript},
+		{name: "Python", command: []string{python, "testdata/payers/payer.py"}, prepare: needPython},
+		{name: plainHTTP, command: []string{python, "testdata/payers/plain_http.py"}, prepare: needPython},
+		{name: "asyncio", command: []string{python, "testdata/payers/payer.py", "--asyncio"}, prepare: needPython},
+		goProgram(t, "testdata/payers/payer.go"),
+	} {
+		l.payers = append(l.payers, &payer{ledgerTeller: l.startTeller(lang)})
+	}
 
 	for _, lang := range []language{
-		{name: "Java", command: javaTeller, prepare: needJava},
-		{name: "JavaScript", command: []string{"node", dir + "teller.mjs"}, prepare: needJavaScript},
-		{name: "Python", command: []string{python, dir + "teller.py"}, prepare: needPython},
-		{name: "Go", command: []string{goTeller}, grpc: true},
-		{name: "shell", command: []string{"sh", dir + "teller.sh"}, grpc: true},
+		{name: "Java", command: append(slices.Clip(java), "testdata/ledger/Teller.java"), prepare: needJava},
+		{name: "JavaScript", command: []string{"node", "testdata/ledger/teller.mjs"}, prepare: needJavaScript},
+		{name: "Python", command: []string{python, "testdata/ledger/teller.py"}, prepare: needPython},
+		goProgram(t, "testdata/ledger/teller.go"),
+		{name: "shell", command: []string{"sh", "testdata/ledger/teller.sh"}, grpc: true},
 	} {
-		l.tellers = append(l.tellers, l.startTeller(lang, cfg))
+		if slices.Contains(tellers, lang.name) {
+			lang.name += " teller"
+			l.tellers = append(l.tellers, l.startTeller(lang))
+		}
 	}
 	return l
 }
+
+// goProgram says how to build and start a program that consists of one file.
+func goProgram(t *testing.T, file string) language {
+	program := filepath.Join(t.TempDir(), "program")
+	build := func(t *testing.T) { runIn(t, ".", nil, "go", "build", "-ldflags=-s", "-o", program, file) }
+	return language{name: "Go", command: []string{program}, grpc: true, prepare: build}
+}
+
+// memberFiles returns the path of the members' certificate and key, without the extension.
+func (c *cluster) memberFiles() string { return filepath.Join(filepath.Dir(c.CA), "127.0.0.1") }
+
+// connect sets l.etcd.
+func (l *ledger) connect(t *testing.T) {
+	root := clientv3.Config{Endpoints: l.cluster.Endpoints, TLS: l.tls, Username: "root", Password: password, Logger: zap.NewNop()}
+	etcd := require.Must(clientv3.New(root))(t)
+	t.Cleanup(func() { _ = etcd.Close() })
+	l.etcd = etcd
+}
+
+// everybody returns the tellers and the payers.
+func (l *ledger) everybody() []*ledgerTeller {
+	all := slices.Clone(l.tellers)
+	for _, p := range l.payers {
+		all = append(all, p.ledgerTeller)
+	}
+	return all
+}
+
+// get reads the keys with a prefix from the members.
+func (l *ledger) get(t *testing.T, prefix string) (resp *clientv3.GetResponse) {
+	t.Helper()
+	require.Eventually(t, testTimeout, 10*time.Millisecond, "the members answer", func() bool {
+		var err error
+		resp, err = l.etcd.Get(t.Context(), prefix, clientv3.WithPrefix())
+		return err == nil
+	})
+	return resp
+}
+
+// read returns a listing with the records' versions.
+func (l *ledger) read(t *testing.T) listing {
+	t.Helper()
+	return listingOf(l.get(t, recordsPrefix))
+}
+
+// listDirectly is like read, but makes only one attempt.
+func (l *ledger) listDirectly(ctx context.Context) (listing, error) {
+	resp, err := l.etcd.Get(ctx, recordsPrefix, clientv3.WithPrefix())
+	if err != nil {
+		return nil, err
+	}
+	return listingOf(resp), nil
+}
+
+func listingOf(resp *clientv3.GetResponse) (records listing) {
+	for _, kv := range resp.Kvs {
+		lock, key, _ := strings.Cut(strings.TrimPrefix(string(kv.Key), recordsPrefix), "/@/")
+		records = append(records, record{Lock: lock, Key: key, Value: string(kv.Value), version: kv.Version})
+	}
+	return records
+}
+
+// claims returns how many callers hold or want the lock of an account.
+func (l *ledger) claims(account string) int64 { return l.get(l.t, ledgerSpace.Queue(account)).Count }
 
 // login returns the variables with which a client logs in.
 func (l *ledger) login(user string) []string {
@@ -175,11 +241,10 @@ func (l *ledger) fencelock(ctx context.Context, user string, args ...string) ([]
 	return out, nil
 }
 
-// run starts a new history. The tellers work and the accounts are listed until script returns. The last listing is
-// made after all tellers have stopped.
+// run lets the tellers and payers work, and lists the accounts, until script returns. The last listing is made after all have stopped.
 func (l *ledger) run(t *testing.T, method string, script func()) {
-	l.method, l.payments, l.listings = method, nil, nil
-	for _, lt := range l.tellers {
+	l.method = method
+	for _, lt := range l.everybody() {
 		lt.suffered, lt.survived = nil, 0
 	}
 
@@ -193,12 +258,10 @@ func (l *ledger) run(t *testing.T, method string, script func()) {
 	defer tellers.Wait()
 	defer stopWorking()
 	for _, lt := range l.tellers {
-		tellers.Go(func() {
-			t.Run(lt.name, func(t *testing.T) {
-				lt.t = t
-				lt.work(working)
-			})
-		})
+		tellers.Go(func() { lt.runTest(t, func() { lt.work(working) }) })
+	}
+	for i, p := range l.payers {
+		tellers.Go(func() { p.runTest(t, func() { p.work(working, i) }) })
 	}
 
 	script()
@@ -209,22 +272,13 @@ func (l *ledger) run(t *testing.T, method string, script func()) {
 
 func (l *ledger) keepListing(ctx context.Context, t *testing.T) {
 	for ctx.Err() == nil {
-		time.Sleep(50 * time.Millisecond) // each login costs a member much processor time
+		time.Sleep(50 * time.Millisecond) // leaves the processors to the transfers
 
-		out, err := l.fencelock(ctx, "ann", "kv", "list", "accounts/", "--peek", "-o", "json")
-		if err != nil {
-			if ctx.Err() == nil {
-				t.Log(err)
-			}
-			continue
+		if records, err := l.list(ctx); err == nil {
+			l.update(func() { l.listings = append(l.listings, records) })
+		} else if ctx.Err() == nil {
+			t.Log(err)
 		}
-
-		var records listing
-		if err := json.Unmarshal(out, &records); err != nil {
-			t.Errorf("got %v from this listing:\n%s", err, out)
-			return
-		}
-		l.update(func() { l.listings = append(l.listings, records) })
 	}
 }
 
@@ -256,23 +310,14 @@ func (l *ledger) awaitListing(t *testing.T) {
 	l.await(t, "the accounts are listed", func() bool { return len(l.listings) >= before+2 })
 }
 
-// awaitRecovery waits until every teller has suffered a fault and has succeeded in a later transfer, and then for a listing.
-func (l *ledger) awaitRecovery(t *testing.T, fault string) {
+// awaitRecovery waits until each of those has suffered a fault and has succeeded in a later transfer, and then for a listing.
+func (l *ledger) awaitRecovery(t *testing.T, fault string, those []*ledgerTeller) {
 	t.Helper()
-	for _, lt := range l.tellers {
+	for _, lt := range those {
 		l.await(t, lt.name+" succeeds after "+fault, func() bool { return slices.Contains(lt.suffered[:lt.survived], fault) })
 	}
 	l.awaitListing(t)
-	t.Log("all tellers have succeeded after", fault)
-}
-
-// recoverFrom is like awaitRecovery, for a fault that has just happened to the cluster.
-func (l *ledger) recoverFrom(t *testing.T, fault string) {
-	t.Helper()
-	for _, lt := range l.tellers {
-		lt.suffer(fault)
-	}
-	l.awaitRecovery(t, fault)
+	t.Log(len(those), "have succeeded after", fault)
 }
 
 // changedAfter reports whether a transfer that began after p has changed an account. The caller must hold l.mu.
@@ -280,19 +325,6 @@ func (l *ledger) changedAfter(p *payment, account string) bool {
 	return slices.ContainsFunc(l.payments[p.amount:], func(later *payment) bool {
 		return later.outcome == ok && (later.source == account || later.target == account)
 	})
-}
-
-// leader returns the index of the member that leads the cluster.
-func (l *ledger) leader(t *testing.T) (index int) {
-	t.Helper()
-	require.Eventually(t, testTimeout, 10*time.Millisecond, "a member is the leader", func() bool {
-		index = slices.IndexFunc(l.cluster.Endpoints, func(endpoint string) bool {
-			status, err := l.etcd.Status(t.Context(), endpoint)
-			return err == nil && status.Leader == status.Header.MemberId
-		})
-		return index >= 0
-	})
-	return index
 }
 
 // balances returns the balance of each account. One that is unreadable is left out, which fails every check.
@@ -313,6 +345,99 @@ func (records listing) total() (sum int) {
 	return sum
 }
 
+// check checks the history, once nobody works. It ends the test if anything is wrong.
+func (l *ledger) check(t *testing.T) {
+	l.sendAgain(t, l.orders)
+	l.listings = append(l.listings, l.read(t))
+	l.book.check(t)
+	l.checkTotals(t)
+	l.checkOutcomes(t)
+	l.checkReads(t)
+
+	counts := map[string]int{}
+	for _, o := range l.orders {
+		for _, c := range o.calls {
+			verdict, _, _ := strings.Cut(c.result, "-")
+			kind := strings.TrimSpace(fmt.Sprint(c.outcome, " ", verdict))
+			if c.outcome == ok && c.underLocks {
+				kind += " under locks"
+			}
+			counts[kind]++
+		}
+	}
+	t.Logf("%d orders, whose calls had these outcomes: %v", len(l.orders), counts)
+	if t.Failed() {
+		t.FailNow()
+	}
+}
+
+// sendAgain delivers what the proxies have kept, and has the payers share the orders that have request IDs, until each is answered.
+func (l *ledger) sendAgain(t *testing.T, orders []*order) {
+	var payers sync.WaitGroup
+	for first, p := range l.payers {
+		payers.Go(func() {
+			p.runTest(t, func() {
+				p.deliver()
+				for i := first; i < len(orders); i += len(l.payers) {
+					if orders[i].once {
+						p.resetProxies()
+						p.settle(orders[i])
+					}
+				}
+			})
+		})
+	}
+	payers.Wait()
+}
+
+// saveSnapshot takes the snapshot for restoreAndCheck.
+func (l *ledger) saveSnapshot(t *testing.T) {
+	l.snapshot = filepath.Join(t.TempDir(), "backup.db")
+	l.update(func() { l.saved = l.tick() })
+	require.Must(l.fencelock(t.Context(), "root", "snapshot", "save", l.snapshot))(t)
+}
+
+// restoreAndCheck replaces the cluster with one member that is restored from the snapshot. The same clients send it every request again.
+func (l *ledger) restoreAndCheck(t *testing.T) {
+	l.cluster.close()
+	dir := t.TempDir()
+	require.Must(l.fencelock(t.Context(), "root", "snapshot", "restore", l.snapshot, "--data-dir", filepath.Join(dir, "data")))(t)
+
+	address := func() string { return fmt.Sprint("127.0.0.1:", require.Must(port.Free())(t)) }
+	endpoint, peer, files := address(), address(), l.cluster.memberFiles()
+	args := []string{"--peers", peer, "--name", peer, "--listen-client", endpoint}
+	args = append(args, "--client-cert", files+".pem", "--client-key", files+".key")
+	member := require.Must(servers.RunMemberAt(servers.Place{Folder: dir, Args: args}, l.binary))(t)
+	l.cluster = &cluster{
+		HTTP: []string{"https://" + member.Addr()}, Endpoints: []string{endpoint}, CA: l.cluster.CA, members: []*servers.Server{member},
+	}
+	t.Cleanup(l.cluster.close)
+	l.connect(t)
+
+	restored := l.tick()
+	l.listings = []listing{l.read(t)}
+	for _, lt := range l.everybody() {
+		for _, p := range lt.proxies {
+			require.NoError(t, p.setTarget(l.targets(lt.language)[0]))
+		}
+	}
+	l.sendAgain(t, l.orders)
+	l.listings = append(l.listings, l.read(t))
+	l.restoredFrom(l.saved, restored).check(t)
+	l.checkTotals(t)
+
+	outcomes := map[outcome]int{}
+	for _, o := range l.orders {
+		if o.once {
+			outcomes[o.calls[len(o.calls)-1].outcome]++
+		}
+	}
+	t.Log("after the restore, the requests had these outcomes:", outcomes)
+	if t.Failed() {
+		t.FailNow()
+	}
+}
+
 // checkTotals checks that no listing shows more or less money than there was at first.
 func (l *ledger) checkTotals(t testing.TB) {
 	for i, records := range l.listings {
@@ -323,43 +448,17 @@ func (l *ledger) checkTotals(t testing.TB) {
 	}
 }
 
-// checkBalances checks that in each listing, the balances follow from the transfers that it shows. A late duplicate that
-// overwrites both balances would leave the total intact.
-func (l *ledger) checkBalances(t *testing.T) {
-	for i, records := range l.listings {
-		want := map[string]int{}
-		for _, account := range ledgerAccounts {
-			want[account] = openingBalance
-		}
-		for _, r := range records {
-			if text, isTransfer := strings.CutPrefix(r.Key, "sent/"); isTransfer {
-				amount := require.Must(strconv.Atoi(text))(t)
-				want[r.Lock] -= amount
-				want[r.Value] += amount
-			}
-		}
-
-		if got := records.balances(); !maps.Equal(got, want) {
-			t.Errorf("listing %d of %d: got the balances %v, want %v", i+1, len(l.listings), got, want)
-			return
-		}
-	}
-}
-
 // checkOutcomes checks how often each transfer was applied, which is the version that etcd keeps for its record.
 func (l *ledger) checkOutcomes(t *testing.T) {
-	space := require.Must(keys.NewSpace(""))(t)
 	applied := map[string]int64{}
-	for _, account := range ledgerAccounts {
-		for _, record := range require.Must(l.etcd.Get(t.Context(), space.Record(account, "sent/"), clientv3.WithPrefix()))(t).Kvs {
-			applied[string(record.Key)] = record.Version
-		}
+	for _, r := range l.read(t) {
+		applied[ledgerSpace.Record(r.Lock, r.Key)] = r.version
 	}
 
 	outcomes := map[outcome]int{}
 	for _, p := range l.payments {
 		var want int64
-		got := applied[space.Record(p.source, fmt.Sprint("sent/", p.amount))]
+		got := applied[ledgerSpace.Record(p.source, fmt.Sprint("sent/", p.amount))]
 		if p.outcome == ok || ((p.outcome == undecided || p.outcome == uncertain) && got > 0) {
 			want = 1
 		}
