@@ -159,10 +159,10 @@ func TestPeekAllWaitsForAnUncertainUpdate(t *testing.T) {
 		t.Fatalf("got %v, want ErrUncertain", err)
 	}
 
-	for _, err := range f.PeekAll(t.Context(), "other") {
+	for _, err := range f.client.PeekAll(t.Context(), "other") {
 		t.Errorf("another prefix: got a record, or %v", err)
 	}
-	for r, err := range f.PeekAll(within(t, 100*time.Millisecond), "ord") {
+	for r, err := range f.client.PeekAll(within(t, 100*time.Millisecond), "ord") {
 		if !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("got %q, %v, want no answer while the update may still be applied", r.Value, err)
 		}
