@@ -38,8 +38,9 @@ final class UpdateCommit {
         boolean answered = false;
         try {
             Response response = cluster.send(request, session.within(Moment.countdown(RecordStore.TIMEOUT_MILLIS)));
-            answered = decides(response);
-            if (response.is("gone") || !answered && request.unanswered.get() > 0) {
+            // The commit that fills the store is refused although it is applied, but it cannot be applied later.
+            answered = decides(response) || response.is("full") && request.unanswered.get() == 1;
+            if (response.is("gone") || response.is("full") || !answered && request.unanswered.get() > 0) {
                 throw RecordStore.uncertain(names, response.error());
             }
             return response;

@@ -135,6 +135,26 @@ class UpdateCommitTest extends UpdateTestBase {
     }
 
     @Test
+    void aFullStoreIsUncertainButDelaysNoRead() throws Exception {
+        try (RenewedLock keepsTheSessionOpen = proxied.unfenced().lock(name + "/other", WAIT)) {
+            Rig.await("a stall of the machine has added no attempt", () -> {
+                proxy.heal();
+                balances(proxied);
+                int before = proxy.count("POST", COMMIT);
+                refuseCommits(507, "full");
+                assertThatThrownBy(() -> proxied.updateAll(names, WAIT, txs -> transfer(txs, 0)))
+                        .isInstanceOf(UncertainException.class);
+                return proxy.count("POST", COMMIT) == before + 1;
+            });
+
+            int sent = proxy.count("POST", COMMIT);
+            assertThat(balances(proxied)).containsExactly(100, 100);
+            assertThat(proxy.count("POST", COMMIT)).isEqualTo(sent);
+            keepsTheSessionOpen.check();
+        }
+    }
+
+    @Test
     void anEndedSessionIsUncertainAndIsReplaced() throws Exception {
         refuseCommits(410, "gone");
         assertThatThrownBy(() -> transferOnce(proxied, "id", 10)).isInstanceOf(UncertainException.class);
