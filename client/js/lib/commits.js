@@ -74,15 +74,16 @@ class Commits {
       throw uncertain(names, signal.reason?.message ? signal.reason : error)
     }
 
-    // The write that fills the store is applied, although it is refused.
-    if (!decides(response) && (response.ambiguous || response.type === "full")) {
+    if (!decides(response) && response.ambiguous) {
       this.#leave(names, request, reservation)
       throw uncertain(names, refusal("commit", response))
     }
 
     reservation.free()
-    if (response.type !== "gone") return response
-    reservation.session.retire() // if it has ended, its renewal tells the holders why
+    // If the session has really ended, its renewal tells the holders why.
+    if (response.type === "gone") reservation.session.retire()
+    // The commit that fills the store is refused although it is applied, but cannot be applied later.
+    else if (response.type !== "full") return response
     throw uncertain(names, refusal("commit", response))
   }
 

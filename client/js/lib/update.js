@@ -223,7 +223,10 @@ class Update {
   #checkResponse(response) {
     if (response.ok) return
     if (response.status === 412) {
-      throw new StartOver("the update starts over: let its function pass this error on")
+      throw new StartOver(
+        "the update starts over: let its function pass this error on, and await helpers that " +
+          "run side by side with one Promise.all",
+      )
     }
     if (response.type === "id-reused") {
       throw Object.assign(new IDReusedError(response.detail), { status: response.status })

@@ -53,6 +53,17 @@ describe("an update", () => {
     assert.equal(sim.seen("DELETE sessions").length, 1, "the commit no longer keeps it open")
   })
 
+  it("may have been applied when the store is full, but delays no read", async (sim) => {
+    const client = sim.client()
+    await client.lock("keeps the session open", () =>
+      sim.during("POST update/commit", { status: 507, problem: "full" }, async () => {
+        await assert.rejects(client.update("a", put), UncertainError)
+        await client.update("a", (tx) => tx.list())
+      }),
+    )
+    assert.deepEqual([sim.now(), sim.seen("POST update/commit").length], [0, 1])
+  })
+
   it("shares no deduplication slot with releases that are under way", async (sim) => {
     const client = sim.client()
     await sim.during("DELETE locks", HANG, async () => {
