@@ -49,6 +49,8 @@ SURVEY_INTERVAL = 10.0
 SLOTS = 32
 POLL_SLOT_TIME = 0.2
 
+LASTING = "full", "plain-etcd"  # the problems with a 5xx that a retry does not cure
+
 
 class Cluster:
     """Sends requests to the members, and only to those of one cluster."""
@@ -399,7 +401,7 @@ class Cluster:
         finally:
             member.polls -= bool(request.wait)
 
-        if response.status >= 500 and response.problem != "full":
+        if response.status >= 500 and response.problem not in LASTING:
             raise response.error()
         return response
 

@@ -12,7 +12,7 @@ from . import _clock
 from ._claim import NOT_HELD
 from ._cluster import MAX_RETRY_DELAY, RETRY_DELAY
 from ._engine import engine
-from ._errors import FencelockError, LostError, UncertainError
+from ._errors import FencelockError, UncertainError
 from ._http import Request, Response
 from ._pending import PendingCommit
 from ._records import is_refusal
@@ -57,13 +57,12 @@ class Commit:
                     raise
                 return None
 
-            decided = self._decides(response)
-            if response.problem != "gone":
-                # A refusal says nothing about other attempts. Also, the commit that fills
-                # the store is applied even though it is refused.
-                decided = decided or request.attempts == 1 and is_refusal(response)
-                if decided:
-                    return response
+            # A refusal says nothing about other attempts. The commit that fills the store
+            # is refused although it is applied, but it cannot be applied later.
+            refused = is_refusal(response) or response.problem == "full"
+            decided = self._decides(response) or request.attempts == 1 and refused
+            if decided and response.problem not in ("gone", "full"):
+                return response
             raise self._uncertain(response.detail)
         finally:
             session.committing -= 1
@@ -86,7 +85,8 @@ class Commit:
     def _decides(self, response: Response) -> bool:
         """Report whether this answer shows that no attempt can be applied any more."""
         if response.problem == "gone":
-            self._session.lose(LostError("the session has ended"))
+            # If the session has really ended, its renewal tells the holders.
+            self._session.retired = True
         final = "moved", "gone", *NOT_HELD
         return response.status == 204 or response.problem in final
 
@@ -101,6 +101,7 @@ class Commit:
             # If the refusals go on, only the end of the session decides the commit.
             self._session.retired = True
             pending.refusal = response.detail
+            await self._session.close_if_idle()
             await _clock.sleep(MAX_RETRY_DELAY)
 
     def _uncertain(self, reason: object) -> UncertainError:

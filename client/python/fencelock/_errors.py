@@ -10,7 +10,7 @@ class LockedError(FencelockError):
 
 
 class ReentrantError(FencelockError):
-    """The caller would wait for a lock that it holds itself."""
+    """The caller would wait for a lock that it holds itself, or has nested updates."""
 
 
 class LostError(FencelockError):

@@ -9,7 +9,7 @@ import contextvars
 import dataclasses
 from collections.abc import Sequence
 
-from ._errors import FenceError, ReentrantError
+from ._errors import ReentrantError
 from ._session import Sessions
 
 
@@ -37,13 +37,11 @@ def refuse_lock(sessions: Sessions, name: str) -> None:
         )
 
 
-def refuse_update(sessions: Sessions, names: Sequence[str]) -> None:
-    """Raise ReentrantError or FenceError if the caller is inside any update."""
+def refuse_update() -> None:
+    """Raise ReentrantError if the caller is inside any update."""
     call = current_call.get()
     if call and not call.returned:
-        for name in names:
-            refuse_lock(sessions, name)
-        raise FenceError(
+        raise ReentrantError(
             "updates cannot be nested: the inner one would commit on its own, even if the"
             " outer one fails or runs again. Use update_all to change the records of"
             " several locks together"

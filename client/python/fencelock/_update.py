@@ -71,7 +71,7 @@ class Update:
 
         self.once = None if request is None else self._once_document(request)
         self.sessions = sessions()
-        _nesting.refuse_update(self.sessions, self.names)
+        _nesting.refuse_update()
 
         self.engine = engine()
         self.purpose = f"update of {', '.join(map(repr, self.names))}"
@@ -251,6 +251,7 @@ class Attempt(Generic[T]):
             finally:
                 self._call.returned = True
 
+            await asyncio.sleep(0)  # a task that was never awaited now uses its tx
             if self._finish():
                 await call(self._commit)
             return True
@@ -281,10 +282,12 @@ class Attempt(Generic[T]):
 
     def _check(self) -> None:
         if self._call.returned:
-            raise FenceError(
-                f"the {self._update.purpose} has ended: its tx can be used only until"
-                " the function returns"
+            error = FenceError(
+                f"the function of the {self._update.purpose} has ended: await all work"
+                " with its tx inside the function"
             )
+            self._fail(error)
+            raise error
         if self._failure:
             raise self._failure
 

@@ -474,18 +474,32 @@ def test_unfinished_work_is_no_success(client, proxy, names):
     assert proxy.requests(*COMMIT) == []
 
 
+def test_forgotten_tasks_are_no_success(client, names):
+    async def empty(tx):
+        tx.put("balance", "0")
+
+    async def fn(txs):
+        asyncio.gather(*(empty(txs.of(name)) for name in names))  # await is missing
+        return "paid"
+
+    request = new_request(names)
+    with pytest.raises(fencelock.FenceError, match="await"):
+        asyncio.run(client.update_once_async(names, request, fn))
+    assert not client.update_once(names, request, lambda _: None).repeat
+
+
 def test_nesting(client, other, names):
     a, b = names
 
     def write(tx):
         tx.put("k", "v")
 
-    for inner, kind in [
-        (lambda _: other.update(b, write), fencelock.FenceError),
-        (lambda _: client.update(a, write), fencelock.ReentrantError),
-        (lambda _: client.acquire(a), fencelock.ReentrantError),
+    for inner in [
+        lambda _: other.update(b, write),
+        lambda _: client.update(a, write),
+        lambda _: client.acquire(a),
     ]:
-        with pytest.raises(kind):
+        with pytest.raises(fencelock.ReentrantError):
             client.update(a, inner)
     with client.lock(a), pytest.raises(fencelock.ReentrantError):
         client.update(a, write)
@@ -512,7 +526,7 @@ def test_nesting_in_tasks(client, names):
         returned = asyncio.Event()
 
         async def fn(_):
-            with pytest.raises(fencelock.FenceError, match="nested"):
+            with pytest.raises(fencelock.ReentrantError, match="nested"):
                 await asyncio.create_task(client.update_async(b, write))
             return [asyncio.create_task(later(returned))]
 
@@ -668,6 +682,7 @@ def test_waiting_caller_delays_no_read(client, proxy, names, threads):
 
 
 def test_refusal_after_a_lost_attempt(client, proxy, names, monkeypatch):
+    held = client.acquire(f"{names[0]}/other")  # so the session cannot be ended
     proxy.inject("refuse", *COMMIT, status=403)
     proxy.inject("lose-request", *COMMIT, count=1)
     with pytest.raises(fencelock.UncertainError):
@@ -680,21 +695,44 @@ def test_refusal_after_a_lost_attempt(client, proxy, names, monkeypatch):
 
     proxy.heal()
     assert balances(client, names) == [90, 110]
+    held.release()
 
 
-def test_endless_refusals_end_with_the_session(client, proxy, names, skip_time):
+def test_endless_refusals_end_the_session(client, proxy, names, monkeypatch):
+    monkeypatch.setattr("fencelock._peek.TIMEOUT", 30)  # less than the TTL
     proxy.inject("refuse", *COMMIT, status=403)
     proxy.inject("lose-request", *COMMIT, count=1)
     with pytest.raises(fencelock.UncertainError):
         client.update_all(names, blocking(Transfer(names)))
-    rig.eventually(lambda: len(proxy.requests(*COMMIT)) >= 4)
 
-    # New work must not keep that session alive.
-    with client.lock(f"{names[0]}/other"):
+    assert balances(client, names) == [100, 100]
+    assert proxy.deliver() == [410]
+
+
+def test_full_store_delays_no_read(client, proxy, names):
+    proxy.inject("refuse", *COMMIT, status=507, problem="full")
+    with client.lock(f"{names[0]}/other"):  # so the session cannot be ended
+        with pytest.raises(fencelock.UncertainError):
+            client.update_all(names, blocking(Transfer(names)))
+        proxy.heal()
+        assert balances(client, names) == [100, 100]
+
+
+def test_forgotten_commit_ends_no_lock(client, proxy, names):
+    proxy.inject("refuse", *COMMIT, status=410, problem="gone", count=1)
+    with client.lock(f"{names[0]}/other") as lock:
+        with pytest.raises(fencelock.UncertainError):
+            client.update_all(names, blocking(Transfer(names)))
+        lock.put("k", "v")
+
+        assert client.update_all(names, blocking(Transfer(names))) == "paid"
         assert len(proxy.requests("POST", "/v1/sessions")) == 2
 
-    skip_time(61)
-    assert balances(client, names) == [100, 100]
+
+def test_plain_etcd_refuses_an_id(client, proxy, names):
+    proxy.inject("refuse", *READ, status=501, problem="plain-etcd", count=1)
+    with pytest.raises(fencelock.FencelockError):
+        client.update_once(names, new_request(names), blocking(Transfer(names)))
 
 
 def test_session_ends_during_the_commit(client, proxy, names, threads):
