@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -59,6 +60,20 @@ func TestUpdateOnceKeepsItsOutcome(t *testing.T) {
 
 	if listed := require.Must(c.PeekList(t.Context(), "a", ""))(t); len(listed) != 1 {
 		t.Errorf("got the records %v, want only the balance", listed)
+	}
+}
+
+func TestRepeatPassesAHolder(t *testing.T) {
+	t.Parallel()
+	cluster := startMember(t)
+	c := newClient(t, cluster, "a")
+	wantOutcome(t, c, requestOf("id", "1"), pay, "paid", false)
+	locktest.MustLock(t, newClient(t, cluster, "stuck"), "b")
+
+	ctx, cancel := context.WithTimeout(t.Context(), require.Timeout)
+	defer cancel()
+	if got, err := c.UpdateOnce(ctx, []string{"a", "b"}, requestOf("id", "1"), pay); err != nil || !got.Repeat {
+		t.Errorf("got %+v, %v, want a repeat", got, err)
 	}
 }
 
@@ -129,6 +144,9 @@ func TestLimitsOfUpdateOnce(t *testing.T) {
 	for _, id := range []string{"l", "u"} { // locked, and then unlocked
 		req := kv.Request{ID: strings.Repeat(id, kv.MaxRequestID), Lock: names[0], Input: make([]byte, kv.MaxInput), Remember: keys.MaxRemember}
 		require.Must(c.UpdateOnce(t.Context(), names, req, largest))(t)
+		if !require.Must(c.UpdateOnce(t.Context(), names, req, largest))(t).Repeat {
+			t.Errorf("%s: the second call was no repeat", id)
+		}
 	}
 
 	for _, req := range []kv.Request{

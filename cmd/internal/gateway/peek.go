@@ -75,8 +75,8 @@ func (a *API) peek(ctx context.Context, in *peekInput) (*peekOutput, error) {
 
 func (a *API) peekAll(ctx context.Context, in *peekAllInput) (*peekAllOutput, error) {
 	cursor, ok := parseCursor(in.After)
-	if !ok {
-		return nil, newProblem(http.StatusBadRequest, "invalid-query", `"after" is not the "next" of a page`)
+	if !ok || (in.After != "" && !strings.HasPrefix(cursor.Lock, in.Prefix)) {
+		return nil, newProblem(http.StatusBadRequest, "invalid-query", `"after" is not the "next" of a page with this prefix`)
 	}
 
 	out := &peekAllOutput{}

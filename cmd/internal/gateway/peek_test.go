@@ -57,6 +57,8 @@ func TestPeekAllShowsOneRevision(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 
+	a.want(400, "GET /v1/peek?prefix=b&after="+first, "")
+
 	etcd := member.Client(t)
 	require.Must(etcd.Compact(t.Context(), require.Must(etcd.Get(t.Context(), "any"))(t).Header.Revision, clientv3.WithCompactPhysical()))(t)
 	a.want(410, "GET /v1/peek?prefix=a/&after="+first, "")

@@ -23,13 +23,16 @@ const (
 	commitUpdatePath = "/v1/update/commit"
 )
 
+// noSnapshot is the snapshot of a repeat. No request can continue from it.
+const noSnapshot = "repeat"
+
 const readUpdateDescription = "An update reads and changes the records of up to 25 locks, and needs the locks only if somebody else " +
 	"wants them. This request changes nothing. Name the same locks in the same order in every request of the update, and send the " +
 	"snapshot of the first response with all the others.\n\n" +
 	"A 412 means that one of the locks is held or wanted, has been written since the snapshot, or has never been written. " +
 	"Acquire the locks, and start over with their sequencers in place of their names.\n\n" +
-	"With once, the response has a result if the request ID has been stored. The update is then a repeat, and is done. " +
-	"If the ID was stored with another input, the status is 422."
+	"With once, the response has a result if the request ID has been stored. The update is then a repeat, and is done, " +
+	"even if somebody holds its locks, and no record is read. If the ID was stored with another input, the status is 422."
 
 const commitUpdateDescription = "All the changes are applied in one transaction, or none is. The limits and the rights are those of " +
 	"POST /v1/commit. With once, the same transaction stores the request ID, a digest of its input and its result, even if no record " +
@@ -149,7 +152,9 @@ func (in readUpdateBody) read(ctx context.Context, u *kvstore.RemoteUpdate) (out
 		if err != nil {
 			return out, err
 		}
-		out.Result = outcome.Result
+		if outcome.Repeat { // somebody may hold the locks, so nothing else is read
+			return updateRead{Snapshot: noSnapshot, Result: outcome.Result}, nil
+		}
 	}
 
 	if in.Get != nil {

@@ -4,10 +4,13 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
+	"net/url"
 	"strings"
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/embed"
+	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -146,6 +149,31 @@ func TestRefusedUpdateStaysRefused(t *testing.T) {
 	u.wantRecord("x", "k", "2")
 }
 
+func TestCommitNeedsItsOwnNumber(t *testing.T) {
+	u := startAPIInMember(t, startMember(t)).updater("")
+	u.store("k", "1", "x")
+	put := func(value string) string {
+		return updateOf(u.snapshotOf(named("x")), "", named("x", putIn("k", value)))
+	}
+	lock := func(method string, number int) string {
+		return fmt.Sprintf("%s /v1/locks/other?session=%s&request=%d", method, u.session, number)
+	}
+
+	first := put("2")
+	u.commitAs(204, 1, first)
+	u.commitAs(400, 1, put("2"))
+	u.commitAs(400, 1, strings.Replace(first, inBase64("2"), inBase64("3"), 1))
+	u.want(400, lock("DELETE", 1), "")
+	u.want(409, lock("POST", 1), "")
+	u.commitAs(204, 1, first)
+
+	u.want(200, lock("POST", 2), "")
+	u.commitAs(400, 2, put("3"))
+	u.want(204, lock("DELETE", 3), "")
+	u.commitAs(412, 3, put("3"))
+	u.wantRecord("x", "k", "2")
+}
+
 func TestUpdateUnderItsLocks(t *testing.T) {
 	member := startMember(t)
 	u := startAPIInMember(t, member).updater("")
@@ -200,6 +228,40 @@ func TestRequestIDHasOneOutcome(t *testing.T) {
 	if listed := u.readUpdate(200, "", `,"list":{"lock":"y"}`, locks...).Records; len(listed) != 1 {
 		t.Errorf("got the records %v, want only k", listed)
 	}
+}
+
+func TestRepeatNeedsNeitherLockNorRoom(t *testing.T) {
+	member := startMember(t)
+	u := startAPIInMember(t, member).updater("")
+	u.store("k", "1", "x")
+	u.commitAs(204, 1, updateOf(u.snapshotOf(named("x")), onceIn("x", "id", "", resultIn("paid")), named("x")))
+	u.take("x", "ttl=60")
+	u.readUpdate(412, "", onceIn("x", "new", "", ""), named("x"))
+	member.SetFull(t, true)
+
+	fresh := startGateway(t, member.Endpoints()...)
+	got := fresh.readUpdate(200, "", onceIn("x", "id", "", "")+`,"get":{"lock":"x","key":"k"}`, named("x"))
+	if got.Result == nil || string(*got.Result) != "paid" || got.Snapshot == "" || got.Values != nil {
+		t.Errorf("got %+v, want the result, and no record of a lock that is held", got)
+	}
+	fresh.readUpdate(422, "", onceIn("x", "id", "other", ""), named("x"))
+}
+
+func TestPlainEtcdRefusesRequestIDs(t *testing.T) {
+	cfg := embed.NewConfig()
+	cfg.Dir, cfg.UnsafeNoFsync, cfg.EnableGRPCGateway = t.TempDir(), true, false
+	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
+	cfg.ListenClientUrls, cfg.ListenPeerUrls = []url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}, nil
+	etcd := require.Must(embed.StartEtcd(cfg))(t)
+	t.Cleanup(etcd.Close)
+	<-etcd.Server.ReadyNotify()
+
+	u := startGateway(t, etcd.Clients[0].Addr().String()).updater("")
+	u.store("k", "1", "x")
+	snapshot := u.snapshotOf(named("x"))
+	u.readUpdate(501, "", onceIn("x", "id", "", ""), named("x"))
+	u.commitAs(501, 1, updateOf(snapshot, onceIn("x", "id", "", resultIn("")), named("x", putIn("k", "2"))))
+	u.commitAs(204, 2, updateOf(snapshot, "", named("x", putIn("k", "3"))))
 }
 
 func TestSnapshotCannotChooseTheFence(t *testing.T) {

@@ -93,7 +93,8 @@
 // An update with a request ID ([Txs.Once]) first reads one more key, which lies beside the fence of one of its locks. If
 // that exists, it has the outcome, and the function does not run. Otherwise the commit also puts that key, even if no record
 // changes. Like a record, the key is written only together with its fence, so the compares that keep two updates apart also
-// keep an ID from getting two outcomes. Its expiry needs no fence: an update that found it writes nothing.
+// keep an ID from getting two outcomes. An update that finds the key writes nothing, so a repeat needs no lock,
+// and the key's expiry needs no fence.
 //
 // # Writes that fail
 //

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -32,7 +33,9 @@ func CheckRequest(req kv.Request, locks []string) error {
 		return fmt.Errorf("request %q: %w: its lock %.255q is not among the update's", req.ID, fencing.ErrInvalidName, req.Lock)
 	case len(req.Input) > kv.MaxInput:
 		return fmt.Errorf("request %q: %w: an input has at most 64 KiB, not %d bytes: pass a hash of it", req.ID, ErrTooLarge, len(req.Input))
-	case req.Remember <= 0 || req.Remember > keys.MaxRemember:
+	case req.Remember > keys.MaxRemember:
+		return fmt.Errorf("request %q: %w: it can be remembered for at most 292 years", req.ID, fencing.ErrMalformed)
+	case req.Remember <= 0:
 		return fmt.Errorf("request %q: %w: say how long to remember it, which must be longer than anybody retries it",
 			req.ID, fencing.ErrMalformed)
 	}
@@ -56,24 +59,38 @@ func (txs *Txs) Once(ctx context.Context, req kv.Request, fn func() ([]byte, err
 
 // recall reads the stored outcome of a request. If there is none, the update depends on that.
 func (txs *Txs) recall(ctx context.Context, req kv.Request) (kv.Outcome, error) {
-	if err := requireMembers(ctx, txs.core); err != nil {
-		return kv.Outcome{}, err
-	}
-
 	key := txs.core.Space.Request(req.Lock, req.ID)
 	resp, err := txs.read(clientv3.OpGet(key))
-	if err != nil {
+	switch {
+	case errors.Is(err, errStartOver):
+		return txs.recallAfterConflict(ctx, req)
+	case err != nil:
 		return kv.Outcome{}, err
+	case resp.first(0) != nil:
+		return parseOutcome(req, resp.first(0))
 	}
 
-	found := resp.first(0)
-	if found == nil {
-		txs.mu.Lock()
-		defer txs.mu.Unlock()
-		txs.absent[key] = true
-		return kv.Outcome{}, nil
+	txs.mu.Lock()
+	txs.absent[key] = true
+	txs.mu.Unlock()
+	return kv.Outcome{}, requireMembers(ctx, txs.core)
+}
+
+// recallAfterConflict lets a repeat pass whoever has the locks. An outcome never changes, so an update that finds one
+// need not start over.
+func (txs *Txs) recallAfterConflict(ctx context.Context, req kv.Request) (kv.Outcome, error) {
+	found, err := peek(ctx, txs.core, req.Lock, clientv3.OpGet(txs.core.Space.Request(req.Lock, req.ID)))
+	if err != nil || len(found) == 0 { // the next run reads it again
+		return kv.Outcome{}, errStartOver
 	}
 
+	txs.mu.Lock()
+	defer txs.mu.Unlock()
+	txs.conflict = false
+	return parseOutcome(req, found[0])
+}
+
+func parseOutcome(req kv.Request, found *mvccpb.KeyValue) (kv.Outcome, error) {
 	stored, err := keys.ParseRequest(found.Value)
 	if err == nil && stored.Digest != sha256.Sum256(req.Input) {
 		err = kv.ErrIDReused
@@ -90,7 +107,7 @@ func (txs *Txs) remember(req kv.Request, result []byte) error {
 		return fmt.Errorf("request %q: %w: a result has at most 4 KiB, not %d bytes: keep the rest in a record", req.ID, ErrTooLarge, len(result))
 	}
 	value := keys.RequestValue{
-		Remember: (req.Remember + time.Second - 1).Truncate(time.Second),
+		Remember: (req.Remember - 1).Truncate(time.Second) + time.Second,
 		Digest:   sha256.Sum256(req.Input),
 		Result:   result,
 	}

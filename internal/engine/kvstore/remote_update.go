@@ -4,6 +4,8 @@ package kvstore
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"iter"
@@ -143,7 +145,7 @@ func (u *RemoteUpdate) Scan(ctx context.Context, lock, prefix, after string) ite
 	}
 }
 
-// Recall returns the stored outcome of a request. If there is none, its Repeat is false.
+// Recall returns the stored outcome of a request. If there is none, its Repeat is false. Otherwise the update is over.
 func (u *RemoteUpdate) Recall(ctx context.Context, req kv.Request) (kv.Outcome, error) {
 	if err := CheckRequest(req, u.txs.locks); err != nil {
 		return kv.Outcome{}, err
@@ -164,6 +166,18 @@ func (u *RemoteUpdate) Remember(ctx context.Context, req kv.Request, result []by
 	}
 	u.ifNew = []clientv3.Cmp{modRevisionIs(c.Space.Request(req.Lock, req.ID), 0)}
 	return u.txs.remember(req, result)
+}
+
+// Digest tells the update's commit from another. It is the same in every attempt.
+func (u *RemoteUpdate) Digest() string {
+	hash := sha256.New()
+	for _, tx := range u.txs.all {
+		_, _ = fmt.Fprintf(hash, "%q %d\n", tx.lock, tx.fence) // a hash never fails
+		for _, op := range tx.ops() {
+			_, _ = fmt.Fprintf(hash, "%q %t %d\n%s", op.KeyBytes(), op.IsDelete(), len(op.ValueBytes()), op.ValueBytes())
+		}
+	}
+	return hex.EncodeToString(hash.Sum(nil)[:8])
 }
 
 // Commit applies the update's changes. apply sends a transaction, and reports for certain whether it, or one from an

@@ -15,7 +15,7 @@
 //	<seal>               each release puts this or its slot, which shows that the claim was not broken
 //	<seal>/user          who has opened the session
 //	<seal>/<slot>        a deduplication slot (see rule 2): the highest request number used in it, and
-//	                     the key of that request's claim, "released" or "applied"
+//	                     the key of that request's claim, "released", or "applied" and a digest of the commit
 //
 // Claims reuse their keys, because etcd's index keeps deleted keys until a compaction, and every read of the queue
 // walks them. If an earlier request in the same slot is still in the queue, the key gets the suffix -<n>.

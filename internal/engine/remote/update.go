@@ -18,8 +18,8 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/queue"
 )
 
-// appliedMark takes the place of a claim's key in the slot of a commit that was applied.
-const appliedMark = "applied"
+// appliedMark and the commit's digest take the place of a claim's key in the slot of a commit that was applied.
+const appliedMark = "applied "
 
 const opCommit = "commit the update"
 
@@ -35,19 +35,20 @@ func CommitUpdate(ctx context.Context, c *core.Core, named SessionRef, number in
 	}
 
 	r := &request{Request: Request{Number: number}, core: c, session: session}
+	mark := appliedMark + u.Digest()
 	return u.Commit(ctx, func(txn *conn.Txn) (bool, error) {
-		return core.WhileOpen(ctx, c, func(ctx context.Context) (bool, error) { return r.applyOnce(ctx, txn) })
+		return core.WhileOpen(ctx, c, func(ctx context.Context) (bool, error) { return r.applyOnce(ctx, txn, mark) })
 	})
 }
 
-// applyOnce sends a transaction, unless it is nil, and reports whether the request's number was used to apply one. Either
-// answer is final, because the number is then used up.
-func (r *request) applyOnce(ctx context.Context, txn *conn.Txn) (applied bool, _ error) {
+// applyOnce sends a transaction, unless it is nil, and reports whether the request's number was used to apply one with this
+// mark. Either answer is final, because the number is then used up.
+func (r *request) applyOnce(ctx context.Context, txn *conn.Txn, mark string) (applied bool, _ error) {
 	hasSlot := r.Number > dedupSlots // a guess, which is right if the caller counts from 1
 	for {
 		write := r.useNumber("", hasSlot)
 		if txn != nil {
-			write = r.useNumber(appliedMark, hasSlot, txn.Then...)
+			write = r.useNumber(mark, hasSlot, txn.Then...)
 			write.If = append(write.If, txn.If...)
 		}
 
@@ -69,9 +70,12 @@ func (r *request) applyOnce(ctx context.Context, txn *conn.Txn) (applied bool, _
 			return false, fmt.Errorf("%w: its session has ended, or belongs to another user", ErrForgotten)
 		case err != nil && failure == nil:
 			return false, fmt.Errorf("%s: %w: %v", opCommit, fencing.ErrUncertain, err)
+		case slot == r.slotValue(mark), slot == r.slotValue(""):
+			// sim:reached remote: a duplicate has committed the update; if slot == r.slotValue(mark)
+			return slot == r.slotValue(mark), nil
 		case strings.HasPrefix(slot, r.paddedNumber()):
-			// sim:reached remote: a duplicate has committed the update; if slot == r.slotValue(appliedMark)
-			return slot == r.slotValue(appliedMark), nil
+			return false, fmt.Errorf("%s: %w: the number %d belongs to another request of this session: use a new one for each commit",
+				opCommit, fencing.ErrMalformed, r.Number)
 		case slot > r.paddedNumber():
 			return false, fmt.Errorf("%w: a number that is higher than %d by a multiple of %d has been used", ErrForgotten, r.Number, dedupSlots)
 		case failure != nil:

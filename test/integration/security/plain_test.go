@@ -1,14 +1,18 @@
 package security
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"net/url"
 	"testing"
+	"time"
 
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 )
 
@@ -56,4 +60,22 @@ func TestSessionsOfAUserStaySmallOnAPlainEtcd(t *testing.T) {
 
 	members := startWithLogins(t, 1, 0).Endpoints()
 	wantSessions("member, password", client.Config{Endpoints: members, Username: "clerk", Password: "clerk"}, 1)
+}
+
+// Nothing would ever remove them.
+func TestPlainEtcdRefusesRequestIDs(t *testing.T) {
+	t.Parallel()
+	c := locktest.NewClient(t, client.Config{Endpoints: startPlainEtcd(t), RequestTimeout: testTimeout})
+	req := kv.Request{ID: "id", Lock: "a", Remember: time.Hour}
+
+	for _, lock := range []string{"without a fence", "with a fence"} {
+		_, err := c.UpdateOnce(t.Context(), []string{"a"}, req, func(context.Context, kv.Txs) ([]byte, error) {
+			t.Errorf("%s: the function ran", lock)
+			return nil, nil
+		})
+		if !errors.Is(err, errors.ErrUnsupported) {
+			t.Errorf("%s: got %v, want ErrUnsupported", lock, err)
+		}
+		must(t, "update without an ID", c.Update(t.Context(), "a", func(_ context.Context, tx kv.Tx) error { return tx.Put("k", nil) }))
+	}
 }
