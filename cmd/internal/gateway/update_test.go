@@ -201,6 +201,43 @@ func TestUpdateUnderItsLocks(t *testing.T) {
 	u.commitAs(507, 5, next)
 }
 
+func TestCommitDependsOnAllThatWasRead(t *testing.T) {
+	u := startAPIInMember(t, startMember(t)).updater("")
+	u.store("k", "1", "x", "y")
+	body := updateOf(u.snapshotOf(named("x"), named("y")), "", named("x", putIn("k", "2")), named("y"))
+	u.store("k", "2", "y")
+	u.commitAs(412, 1, body)
+
+	x, y := u.take("x", "ttl=60"), u.take("y", "ttl=60")
+	body = updateOf(u.snapshotOf(named(x), named(y)), "", named(x, putIn("k", "2")), named(y))
+	u.write(204, "PUT /v1/kv/y?key=k", "3", y)
+	u.commitAs(412, 2, body)
+
+	once := onceIn("x", "id", "", resultIn(""))
+	u.commitAs(204, 3, updateOf(u.snapshotOf(named(x)), once, named(x)))
+	u.commitAs(412, 4, updateOf(u.snapshotOf(named(x)), once, named(x, putIn("k", "2"))))
+	u.wantRecord("x", "k", "1")
+}
+
+func TestCommitKeepsItsOutcomeWithoutTheRights(t *testing.T) {
+	member := startMember(t)
+	ann := startAPIInMember(t, member)
+	ann.store("k", "1", "ann/a")
+	enableUsers(t, member)
+	ann.user, ann.password = "ann", "secret"
+	u := ann.updater("ann/")
+	body := updateOf(u.snapshotOf(named("ann/a")), "", named("ann/a", putIn("k", "2")))
+	u.commitAs(204, 1, body)
+
+	root := require.Must(clientv3.New(clientv3.Config{Endpoints: member.Endpoints(), Username: "root", Password: "secret"}))(t)
+	defer root.Close()
+	for _, r := range require.Must(keys.NewSpace(""))(t).RecordRanges("ann/") {
+		require.Must(root.RoleRevokePermission(t.Context(), "ann", r.From, r.To))(t)
+	}
+	u.commitAs(204, 1, body)
+	u.commitAs(403, 2, body)
+}
+
 func TestRequestIDHasOneOutcome(t *testing.T) {
 	u := startGateway(t, startMember(t).Endpoints()...).updater("")
 	u.store("k", "1", "x", "y")
