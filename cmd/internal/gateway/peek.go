@@ -104,15 +104,17 @@ func (a *API) peekAll(ctx context.Context, in *peekAllInput) (*peekAllOutput, er
 
 // formatCursor separates the fields with "#", which no lock's name contains.
 func formatCursor(c kvstore.Cursor) string {
-	return base64.RawURLEncoding.EncodeToString(fmt.Appendf(nil, "%d#%s#%s", c.Revision, c.Lock, c.Key))
+	return base64.RawURLEncoding.EncodeToString(fmt.Appendf(nil, "%d#%d#%s#%s", c.Revision, c.Window, c.Lock, c.Key))
 }
 
 func parseCursor(text string) (_ kvstore.Cursor, ok bool) {
 	decoded, err := base64.RawURLEncoding.DecodeString(text)
-	fields := strings.SplitN(string(decoded), "#", 3)
-	if err != nil || len(fields) != 3 {
+	fields := strings.SplitN(string(decoded), "#", 4)
+	if err != nil || len(fields) != 4 {
 		return kvstore.Cursor{}, text == ""
 	}
-	revision, err := strconv.ParseInt(fields[0], 10, 64)
-	return kvstore.Cursor{Revision: revision, Lock: fields[1], Key: fields[2]}, err == nil && revision > 0
+	revision, badRevision := strconv.ParseInt(fields[0], 10, 64)
+	window, badWindow := strconv.Atoi(fields[1])
+	cursor := kvstore.Cursor{Revision: revision, Window: window, Lock: fields[2], Key: fields[3]}
+	return cursor, badRevision == nil && badWindow == nil && revision > 0
 }

@@ -83,6 +83,7 @@ func PeekAll(ctx context.Context, c *core.Core, prefixes ...string) iter.Seq2[kv
 // A Cursor is a place in a listing. The zero Cursor is its start.
 type Cursor struct {
 	Revision  int64  // at which the listing is read
+	Window    int    // see [scan.Scanner]
 	Lock, Key string // the last record so far
 }
 
@@ -95,7 +96,7 @@ func PeekFrom(ctx context.Context, c *core.Core, prefix string, cursor *Cursor) 
 			return
 		}
 
-		s := scan.Scanner{Within: c.Space.RecordRanges(prefix), Revision: cursor.Revision}
+		s := scan.Scanner{Within: c.Space.RecordRanges(prefix), Revision: cursor.Revision, Window: cursor.Window}
 		if cursor.Revision != 0 {
 			s.From = c.Space.Record(cursor.Lock, cursor.Key) + "\x00"
 		}
@@ -103,7 +104,7 @@ func PeekFrom(ctx context.Context, c *core.Core, prefix string, cursor *Cursor) 
 			if !yield(r, err) {
 				return false
 			}
-			*cursor = Cursor{Revision: s.Revision, Lock: r.Lock, Key: r.Key}
+			*cursor = Cursor{Revision: s.Revision, Window: s.Window, Lock: r.Lock, Key: r.Key}
 			return true
 		})
 	}

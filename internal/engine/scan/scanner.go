@@ -2,6 +2,7 @@
 package scan
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -50,6 +51,10 @@ type Scanner struct {
 	Revision int64  // 0 means the current revision, which Keys stores here before it yields a key
 	KeysOnly bool   // leave out values and leases
 
+	// Window is the length of the window's prefix, which Keys stores here before it yields a key. A scan that continues
+	// from that key can start with it. If it is 0, the scan starts with all of From, which costs a request for each byte too many.
+	Window int
+
 	// Within, if not nil, lists the only ranges under the prefix to read, in order. etcd refuses a request
 	// unless the user may read its whole range.
 	Within []keys.Range
@@ -60,7 +65,7 @@ func (s *Scanner) Keys(ctx context.Context, get Getter) iter.Seq2[*mvccpb.KeyVal
 	return func(yield func(*mvccpb.KeyValue, error) bool) {
 		from, window := s.Prefix, s.Prefix
 		if s.From != "" && strings.HasPrefix(s.From, s.Prefix) {
-			from, window = s.From, s.From[:min(len(s.From), max(maxWindow, len(s.Prefix)))]
+			from, window = s.From, s.From[:min(len(s.From), max(cmp.Or(s.Window, maxWindow), len(s.Prefix)))]
 		}
 		parts := s.Within
 		if parts == nil {
@@ -94,6 +99,12 @@ func (s *Scanner) Keys(ctx context.Context, get Getter) iter.Seq2[*mvccpb.KeyVal
 				return
 			}
 
+			if page.More && page.Count > largeWindow {
+				first, last := string(page.Kvs[0].Key), string(page.Kvs[len(page.Kvs)-1].Key)
+				window = last[:max(len(window), min(sharedBytes(first, last), maxWindow))]
+			}
+			s.Window = max(len(window), 1)
+
 			size := 0
 			for _, found := range page.Kvs {
 				size += len(found.Key) + len(found.Value)
@@ -106,12 +117,8 @@ func (s *Scanner) Keys(ctx context.Context, get Getter) iter.Seq2[*mvccpb.KeyVal
 				continue
 			}
 
-			// Continue after this page, with a window and a page size that suit what it contained.
-			first, last := string(page.Kvs[0].Key), string(page.Kvs[len(page.Kvs)-1].Key)
-			from = last + "\x00"
-			if shared := min(sharedBytes(first, last), maxWindow); page.Count > largeWindow && shared > len(window) {
-				window = last[:shared]
-			}
+			// Continue after this page, with a page size that suits what it contained.
+			from = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
 			limit = max(minPage, min(pageBytes/(size/len(page.Kvs)), 4*limit, maxPage))
 		}
 	}

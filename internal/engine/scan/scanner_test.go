@@ -22,6 +22,7 @@ func TestMain(m *testing.M) { clustertest.Main(m) }
 // meter counts what requests cost a member.
 type meter struct {
 	etcd        *clientv3.Client
+	requests    int
 	counted     int // keys
 	largestPage int // bytes
 }
@@ -36,6 +37,7 @@ func (m *meter) get(ctx context.Context, op clientv3.Op) (*clientv3.GetResponse,
 	for _, found := range resp.Get().Kvs {
 		size += len(found.Value)
 	}
+	m.requests++
 	m.counted += int(resp.Get().Count)
 	m.largestPage = max(m.largestPage, size)
 	return resp.Get(), nil
@@ -107,6 +109,22 @@ func TestScan(t *testing.T) {
 			if parts.counted > 60*n {
 				t.Errorf("in parts, each key was counted %d times, want at most 60", parts.counted/n)
 			}
+
+			carried := &meter{etcd: etcd}
+			got = nil
+			for s := (scan.Scanner{Prefix: prefix}); len(got) < n; s.From = got[len(got)-1] + "\x00" {
+				for found, err := range s.Keys(t.Context(), carried.get) {
+					require.NoError(t, err)
+					if got = append(got, string(found.Key)); len(got)%100 == 0 {
+						break
+					}
+				}
+			}
+			if !slices.Equal(got, want) || carried.requests > 5*n/100 || carried.counted > 100*n {
+				t.Errorf("in parts that pass on the window: got %d keys, counted %d times each, in %d requests; want %d, and at most 100 and %d",
+					len(got), carried.counted/n, carried.requests, n, 5*n/100)
+			}
+			t.Logf("requests: %d in parts, and %d with the window", parts.requests, carried.requests)
 		})
 	}
 
