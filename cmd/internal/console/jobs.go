@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
@@ -13,11 +12,8 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// These constants and requestTimeout limit the cost of one refresh of the jobs.
-const (
-	maxJobs     = 5000
-	maxJobReads = 16 // the maximum number of concurrent reads
-)
+// maxJobs and requestTimeout limit the cost of one refresh of the jobs.
+const maxJobs = 5000
 
 // jobState says whether a job needs attention. The most urgent state is the lowest.
 type jobState int
@@ -109,16 +105,15 @@ func (c *Console) readJobs(ctx context.Context, prefixes []string, previous jobL
 	slices.Sort(names)
 	names = slices.Compact(names)
 
-	list.jobs = make([]listedJob, min(len(names), maxJobs))
-	var readers sync.WaitGroup
-	for first := range maxJobReads {
-		readers.Go(func() {
-			for i := first; i < len(list.jobs); i += maxJobReads {
-				list.jobs[i] = c.readJob(ctx, names[i])
-			}
-		})
+	wanted := names[:min(len(names), maxJobs)]
+	for j, err := range inspect.Jobs(ctx, c.core, wanted) {
+		if err == nil {
+			list.jobs = append(list.jobs, listedJobOf(j))
+		}
 	}
-	readers.Wait()
+	for _, name := range wanted[len(list.jobs):] { // those that remain after an error
+		list.jobs = append(list.jobs, listedJob{name: name, state: jobUnread})
+	}
 
 	list.jobs = slices.DeleteFunc(list.jobs, func(j listedJob) bool { return j.state == jobForgotten })
 	slices.SortFunc(list.jobs, func(a, b listedJob) int {
@@ -134,18 +129,14 @@ func (c *Console) readJobs(ctx context.Context, prefixes []string, previous jobL
 	return list
 }
 
-// readJob reads a job's record together with its lock, since only the holder shows whether a run is still in progress.
-func (c *Console) readJob(ctx context.Context, name string) listedJob {
-	info, err := inspect.Lock(ctx, c.core, name)
+func listedJobOf(j inspect.Job) listedJob {
 	switch {
-	case info.LastRun != nil: // use the run even if the lock's fence is invalid
-		return listedJob{name: name, state: stateOf(diagnose.RunOf(*info.LastRun)), run: *info.LastRun}
-	case info.InvalidRun:
-		return listedJob{name: name, state: jobInvalid}
-	case err != nil && info.Name == "":
-		return listedJob{name: name, state: jobUnread}
+	case j.LastRun != nil:
+		return listedJob{name: j.Name, state: stateOf(diagnose.RunOf(*j.LastRun)), run: *j.LastRun}
+	case j.InvalidRun:
+		return listedJob{name: j.Name, state: jobInvalid}
 	}
-	return listedJob{name: name, state: jobForgotten}
+	return listedJob{name: j.Name, state: jobForgotten}
 }
 
 func stateOf(run diagnose.Run) jobState {

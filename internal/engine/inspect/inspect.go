@@ -176,37 +176,6 @@ func LocksAfter(ctx context.Context, c *core.Core, prefix, after string) iter.Se
 	}
 }
 
-// JobNames returns the names that begin with prefix and have a record of a job's last run. It scans all record keys under prefix.
-func JobNames(ctx context.Context, c *core.Core, prefix string) ([]string, error) {
-	names, _, err := ScanJobNames(ctx, c, []string{prefix}, "")
-	return names, err
-}
-
-// ScanJobNames is like [JobNames], but starts at the key from. The prefixes must be sorted, and
-// must not overlap. It returns the key at which to continue, or "" at the end. If it fails, the results say how far it got.
-func ScanJobNames(ctx context.Context, c *core.Core, prefixes []string, from string) (names []string, next string, _ error) {
-	r := scan.Scanner{From: from, KeysOnly: true}
-	for _, prefix := range prefixes {
-		if err := fencing.CheckPrefix(prefix); err != nil {
-			return nil, from, err
-		}
-		r.Within = append(r.Within, c.Space.RecordRanges(prefix)...)
-	}
-
-	next = from
-	for found, err := range r.Keys(ctx, pages(c)) {
-		if err != nil {
-			return names, next, fmt.Errorf("list jobs: %w", err)
-		}
-
-		if name, ok := c.Space.JobOf(string(found.Key)); ok {
-			names = append(names, name)
-		}
-		next = string(found.Key) + "\x00"
-	}
-	return names, "", nil
-}
-
 // OldestToken returns the lowest token that a lock in this namespace has or can still get: that of the oldest
 // holder or waiter, or the next token if there is none. No fence will see a lower token again, except from
 // holders that have lost their locks. OldestToken reads all locks.

@@ -66,18 +66,17 @@ func readJobs(ctx context.Context, c *app.Client, prefixes []string) (jobList, e
 	slices.SortFunc(names, diagnose.CompareNames)
 
 	list := jobList{}
-	for _, name := range names {
-		info, err := inspect.Lock(ctx, c.Core, name) // only the holder shows whether a run is still in progress
+	for j, err := range inspect.Jobs(ctx, c.Core, names) {
 		switch {
-		case info.LastRun != nil: // use the run even if the lock's fence is invalid
-			run := diagnose.RunOf(*info.LastRun)
-			list = append(list, listedJob{Name: name, LastRun: &run, LastSuccess: info.LastRun.LastSuccess, Overdue: run.Overdue()})
-		case err != nil && info.Name == "":
+		case err != nil:
 			return nil, err
+		case j.LastRun != nil:
+			run := diagnose.RunOf(*j.LastRun)
+			list = append(list, listedJob{Name: j.Name, LastRun: &run, LastSuccess: j.LastRun.LastSuccess, Overdue: run.Overdue()})
 		default: // the record is invalid, or has just been deleted: find out what a runner would be told
-			_, err := job.Peek(ctx, c, job.Job{Name: name, Tick: time.Now().Truncate(time.Second)})
+			_, err := job.Peek(ctx, c, job.Job{Name: j.Name, Tick: time.Now().Truncate(time.Second)})
 			if errors.Is(err, job.ErrInvalidTick) {
-				list = append(list, listedJob{Name: name, WhyInvalid: err.Error()})
+				list = append(list, listedJob{Name: j.Name, WhyInvalid: err.Error()})
 			} else if err != nil {
 				return nil, err
 			}
