@@ -9,6 +9,7 @@ import (
 	"html/template"
 	"net/http"
 	"strings"
+	"sync"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -26,13 +27,16 @@ const (
 	maxCompressors = 16 // each takes about 1 MB; further responses are not compressed
 )
 
-var templates = template.Must(template.New("").Funcs(template.FuncMap{
-	"owner":     owner,
-	"duration":  longDuration,
-	"thousands": thousands,
-	"count":     count,
-	"visible":   diagnose.Visible,
-}).ParseFS(files, "*.html"))
+// templates parses the pages when the first one is needed, and not at the start of every command.
+var templates = sync.OnceValue(func() *template.Template {
+	return template.Must(template.New("").Funcs(template.FuncMap{
+		"owner":     owner,
+		"duration":  longDuration,
+		"thousands": thousands,
+		"count":     count,
+		"visible":   diagnose.Visible,
+	}).ParseFS(files, "*.html"))
+})
 
 // pageFunc fills in the template, title and page of a frame from a snapshot.
 type pageFunc func(v *viewer, s *snapshot, f *frame) error
@@ -125,7 +129,7 @@ func (c *Console) render(v *viewer, page pageFunc, name string) (html []byte, ne
 	}
 
 	var buf bytes.Buffer
-	err = templates.ExecuteTemplate(&buf, name, f)
+	err = templates().ExecuteTemplate(&buf, name, f)
 
 	pause := time.Until(s.expires)
 	if !s.outage { // in an outage, a page is slow because it waits for members, and a pause would hide their return
@@ -194,5 +198,5 @@ func writeError(w http.ResponseWriter, err error) {
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.WriteHeader(status)
 	page := frame{Template: "error", ErrorStatus: status, Title: http.StatusText(status), At: time.Now(), Page: text}
-	_ = templates.ExecuteTemplate(w, "page", page)
+	_ = templates().ExecuteTemplate(w, "page", page)
 }
