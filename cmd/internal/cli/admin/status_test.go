@@ -111,7 +111,9 @@ func TestStatusHasOneLineForEachMember(t *testing.T) {
 
 			var rows strings.Builder
 			state.Table(&rows)
-			screen := output.Screen{Width: 80}.LayOut(rows.String())
+			var out strings.Builder
+			require.NoError(t, output.Screen{Width: 80}.LayOut(&out, rows.String()))
+			screen := out.String()
 			lines := strings.Split(screen, "\n")
 			for i, m := range state.Members {
 				got, want := strings.Fields(lines[i+1]), []string{m.Name, m.Role, m.state()}

@@ -10,10 +10,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"unicode"
-	"unicode/utf8"
-
-	"sigs.k8s.io/yaml"
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
@@ -43,61 +39,47 @@ func (a *App) Confirm(ctx context.Context, yes bool, question string) error {
 func (a *App) CanAsk() bool { return output.IsTerminal(a.Stdin) && output.IsTerminal(a.Stderr) }
 
 // Print writes a result in the format selected by the "output" setting.
-func (a *App) Print(format string, v output.Tabular) error { return a.PrintPart(format, v, true, true) }
-
-// PrintPart is like Print for one part of a list that is too long to collect. Together, the parts form one JSON array,
-// one YAML sequence, or one table whose columns are aligned within each part. A part may be empty only if it is both the
-// first and the last.
-func (a *App) PrintPart(format string, part output.Tabular, first, last bool) error {
-	var text []byte
-	var err error
-	switch format {
-	case "json":
-		text, err = json.MarshalIndent(part, "", "  ")
-		if !first {
-			text = bytes.TrimPrefix(text, []byte("[\n"))
-		}
-		if !last {
-			text = append(bytes.TrimSuffix(text, []byte("\n]")), ',')
-		}
-		text = append(text, '\n')
-	case "yaml":
-		text, err = marshalYAML(part)
-	default:
-		var rows strings.Builder
-		part.Table(&rows)
-		text = []byte(a.Screen(a.Stdout).LayOut(rows.String()))
-		if !first {
-			_, text, _ = bytes.Cut(text, []byte("\n")) // the header
-		}
-	}
-
-	if err == nil {
-		_, err = a.Stdout.Write(text)
-	}
-	if err != nil {
+func (a *App) Print(format string, v output.Tabular) error {
+	if err := a.render(a.Stdout, format, v); err != nil {
 		return fmt.Errorf("write the result: %w", err)
 	}
 	return nil
 }
 
-// marshalYAML is like yaml.Marshal, which parses the JSON of v as YAML. It first escapes the characters that JSON allows
-// in a string, but that a YAML parser refuses or takes for a line break.
-func marshalYAML(v any) ([]byte, error) {
-	text, err := json.Marshal(v)
-	if err != nil {
-		return nil, err
+// PrintPart is like Print for one part of a list that is too long to collect. Together, the parts form one JSON array,
+// one YAML sequence, or one table whose columns are aligned within each part. A part may be empty only if it is both the
+// first and the last.
+func (a *App) PrintPart(format string, part output.Tabular, first, last bool) error {
+	var whole bytes.Buffer
+	if err := a.render(&whole, format, part); err != nil {
+		return fmt.Errorf("write the result: %w", err)
 	}
 
-	escaped := make([]byte, 0, len(text))
-	for _, r := range string(text) {
-		if unicode.IsControl(r) || r == 0xfffe || r == 0xffff {
-			escaped = fmt.Appendf(escaped, `\u%04x`, r)
-		} else {
-			escaped = utf8.AppendRune(escaped, r)
-		}
+	text := whole.Bytes()
+	if !first && format != "yaml" {
+		_, text, _ = bytes.Cut(text, []byte("\n")) // the header, or the opening bracket
 	}
-	return yaml.JSONToYAML(escaped)
+	if !last && format == "json" {
+		text = append(bytes.TrimSuffix(text, []byte("\n]\n")), ",\n"...)
+	}
+	if _, err := a.Stdout.Write(text); err != nil {
+		return fmt.Errorf("write the result: %w", err)
+	}
+	return nil
+}
+
+// render writes a result to w as it should appear on standard output.
+func (a *App) render(w io.Writer, format string, v output.Tabular) error {
+	switch format {
+	case "json":
+		return output.WriteJSON(w, v)
+	case "yaml":
+		return output.WriteYAML(w, v)
+	}
+
+	var rows strings.Builder
+	v.Table(&rows)
+	return a.Screen(a.Stdout).LayOut(w, rows.String())
 }
 
 // NoteEmpty says on standard error why a result is empty: text names what was looked for, and NoteEmpty adds the
@@ -120,11 +102,11 @@ func (a *App) PrintStream(format string, v any, line string) error {
 		}
 		return a.Write(string(text) + "\n")
 	case "yaml":
-		text, err := marshalYAML(v)
-		if err != nil {
+		var text strings.Builder
+		if err := output.WriteYAML(&text, v); err != nil {
 			return fmt.Errorf("encode the result: %w", err)
 		}
-		return a.Write("---\n" + string(text))
+		return a.Write("---\n" + text.String())
 	}
 	return a.Write(line + "\n")
 }

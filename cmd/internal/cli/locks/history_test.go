@@ -215,7 +215,9 @@ billing   1798261091234567   ci-runner-7:4242   ci     <2026-12-25 12:00:00
 	} {
 		var rows strings.Builder
 		result.Table(&rows)
-		if got := (output.Screen{Width: 80}).LayOut(rows.String()); got != want {
+		var screen strings.Builder
+		require.NoError(t, output.Screen{Width: 80}.LayOut(&screen, rows.String()))
+		if got := screen.String(); got != want {
 			t.Errorf("got\n%s\nwant\n%s", got, want)
 		}
 	}

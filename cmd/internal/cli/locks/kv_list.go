@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
@@ -20,10 +21,6 @@ const (
 	// A list is printed in parts. A part is full once it has this many records, or its values have this many bytes.
 	partRecords = 1000
 	partBytes   = 1 << 20
-
-	// incompleteLine ends the output of a list that has failed midway. It is neither JSON nor YAML, so that
-	// a parser cannot take the records before it for the whole list.
-	incompleteLine = "(the list is incomplete)\n"
 )
 
 func newKVListCommand(a *app.App) *cobra.Command {
@@ -137,7 +134,7 @@ func (o *kvOptions) printRecords(cfg config.Config, found iter.Seq2[kv.LockRecor
 	for r, err := range found {
 		if err != nil {
 			if !first {
-				_ = o.Write(incompleteLine) // err says more than a failure to write would
+				_ = o.Write(output.IncompleteLine) // err says more than a failure to write would
 			}
 			return err
 		}

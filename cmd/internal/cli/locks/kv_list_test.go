@@ -15,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/internal/test/locktest"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
@@ -115,8 +116,8 @@ func TestKVListInParts(t *testing.T) {
 		}}
 		code := clitest.Run(clitest.Context(t), app.Process{Args: args, Env: c.Env, Stdout: stdout, Stderr: &stderr})
 		clitest.Result{Code: code, Stderr: stderr.String()}.Want(t, app.ExitFailure, "compacted", "start over")
-		if !strings.HasSuffix(stdout.String(), "\n"+incompleteLine) {
-			t.Errorf("%s: got %d bytes that do not end with %q", format, stdout.Len(), incompleteLine)
+		if !strings.HasSuffix(stdout.String(), "\n"+output.IncompleteLine) {
+			t.Errorf("%s: got %d bytes that do not end with %q", format, stdout.Len(), output.IncompleteLine)
 		}
 
 		if format == "table" {

@@ -11,6 +11,8 @@
 //
 // Text wraps between words. A word that is wider than the screen is left to the terminal, which wraps it in such a
 // way that it is copied in one piece. Commands count as one word, see [Wrap].
+//
+// For programs, [WriteJSON] and [WriteYAML] format results of any length with little memory.
 package output
 
 import (

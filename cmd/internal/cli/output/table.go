@@ -1,6 +1,7 @@
 package output
 
 import (
+	"bufio"
 	"fmt"
 	"io"
 	"slices"
@@ -42,8 +43,8 @@ const (
 
 // LayOut aligns columns that are separated by tabs. On a terminal it makes tables and text fit, and prints headers
 // in bold. Lines without a tab separate tables.
-func (s Screen) LayOut(text string) string {
-	var out strings.Builder
+func (s Screen) LayOut(w io.Writer, text string) error {
+	out := bufio.NewWriterSize(w, bufferBytes)
 	var rows [][]string
 	for line := range strings.Lines(text) {
 		line = strings.TrimSuffix(line, "\n")
@@ -52,19 +53,19 @@ func (s Screen) LayOut(text string) string {
 			continue
 		}
 
-		s.writeTable(&out, rows)
+		s.writeTable(out, rows)
 		rows = nil
-		out.WriteString(Wrap(line, s.Width, hangingIndent(line)) + "\n")
+		fmt.Fprintln(out, Wrap(line, s.Width, hangingIndent(line)))
 	}
 
-	s.writeTable(&out, rows)
-	return out.String()
+	s.writeTable(out, rows)
+	return out.Flush()
 }
 
 // hangingIndent returns the indent for a line's continuations: the line's own indent, including any leading "! ".
 func hangingIndent(line string) int { return len(line) - len(strings.TrimLeft(line, " !")) }
 
-func (s Screen) writeTable(out *strings.Builder, rows [][]string) {
+func (s Screen) writeTable(out io.Writer, rows [][]string) {
 	if len(rows) == 0 {
 		return
 	}
@@ -72,7 +73,7 @@ func (s Screen) writeTable(out *strings.Builder, rows [][]string) {
 		widths := columnWidths(rows, 0)
 		for _, cells := range rows {
 			indent := totalWidth(widths[:len(cells)-1], wideGap) + wideGap
-			out.WriteString(Wrap(align(cells, widths, wideGap), s.Width, indent) + "\n")
+			fmt.Fprintln(out, Wrap(align(cells, widths, wideGap), s.Width, indent))
 		}
 		return
 	}
@@ -90,13 +91,13 @@ func (s Screen) writeTable(out *strings.Builder, rows [][]string) {
 	t.titles = rows[0]
 	t.fit(rows)
 
-	out.WriteString(s.Paint(Bold, align(t.titles[:len(t.widths)], t.widths, t.gap)) + "\n")
+	fmt.Fprintln(out, s.Paint(Bold, align(t.titles[:len(t.widths)], t.widths, t.gap)))
 	for _, cells := range rows[1:] {
 		t.writeRow(out, cells)
 	}
 	if omitted := t.omitted(rows[1:]); len(omitted) > 0 {
 		note := "(no room for " + strings.Join(omitted, ", ") + `; add "| cat" to see all)`
-		out.WriteString(s.Paint(Dim, Wrap(note, s.Width, 1)) + "\n")
+		fmt.Fprintln(out, s.Paint(Dim, Wrap(note, s.Width, 1)))
 	}
 }
 
@@ -134,7 +135,7 @@ func (t *table) fit(rows [][]string) {
 	}
 }
 
-func (t *table) writeRow(out *strings.Builder, cells []string) {
+func (t *table) writeRow(out io.Writer, cells []string) {
 	const indent = "  "
 	inline := make([]string, len(t.widths))
 	var below []string
@@ -144,7 +145,7 @@ func (t *table) writeRow(out *strings.Builder, cells []string) {
 		case hasColumn && (t.maxCell == 0 || runewidth.StringWidth(cell) <= t.maxCell):
 			inline[i] = cell
 		case i == 0:
-			out.WriteString(cell + "\n")
+			fmt.Fprintln(out, cell)
 		case isBlank(cell), !hasColumn && t.optional[i]: // left out
 		case t.titles[i] == "":
 			below = append(below, cell)
@@ -157,19 +158,19 @@ func (t *table) writeRow(out *strings.Builder, cells []string) {
 	}
 
 	if line := align(inline, t.widths, t.gap); line != "" {
-		out.WriteString(line + "\n")
+		fmt.Fprintln(out, line)
 	}
 
 	line := ""
 	for _, field := range below {
 		if line != "" && runewidth.StringWidth(line+indent+field) > t.screen.Width {
-			out.WriteString(Wrap(line, t.screen.Width, 2*len(indent)) + "\n")
+			fmt.Fprintln(out, Wrap(line, t.screen.Width, 2*len(indent)))
 			line = ""
 		}
 		line += indent + field
 	}
 	if line != "" {
-		out.WriteString(Wrap(line, t.screen.Width, 2*len(indent)) + "\n")
+		fmt.Fprintln(out, Wrap(line, t.screen.Width, 2*len(indent)))
 	}
 }
 

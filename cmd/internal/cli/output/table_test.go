@@ -3,6 +3,8 @@ package output
 import (
 	"strings"
 	"testing"
+
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 func TestLayOut(t *testing.T) {
@@ -39,7 +41,9 @@ func TestLayOut(t *testing.T) {
 		"nothing":        {Screen{}, "", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := test.on.LayOut(test.text); got != test.want {
+			var out strings.Builder
+			require.NoError(t, test.on.LayOut(&out, test.text))
+			if got := out.String(); got != test.want {
 				t.Errorf("got\n%s\nwant\n%s", got, test.want)
 			}
 		})
