@@ -9,6 +9,7 @@ import (
 	"log"
 	"os"
 	"runtime"
+	"runtime/debug"
 
 	"google.golang.org/grpc/grpclog"
 
@@ -28,7 +29,8 @@ func main() {
 		Stdout: os.Stdout,
 		Stderr: os.Stderr,
 
-		RedirectLogs: redirectLogs,
+		RedirectLogs:   redirectLogs,
+		SetMemoryLimit: debug.SetMemoryLimit,
 	}))
 }
 

@@ -36,7 +36,7 @@ func ReadHistory(ctx context.Context, c *client.Client, q history.Query) (histor
 	}
 
 	rows := foldPermissions(h.Events, space)
-	h.Events = nil
+	h.Events = h.Events[:0]
 	for _, r := range rows {
 		h.Events = append(h.Events, r.Event)
 	}
@@ -127,7 +127,7 @@ func foldPermissions(events []history.Event, space keys.Space) []historyRow {
 
 	unfolded := map[action]pending{}
 	folded := map[int]bool{} // the indexes of the events that a later row stands for
-	var rows []historyRow
+	rows := make([]historyRow, 0, len(events))
 	for i, e := range events {
 		rows = append(rows, historyRow{Event: e, first: i, last: i})
 		change := wire.PermissionOf(&e)

@@ -2,7 +2,6 @@ package diagnose
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -38,15 +37,26 @@ const (
 
 // Sessions returns the sessions of the holders and of the first 50 waiters, by lease.
 func Sessions(ctx context.Context, c *core.Core, holders, waiters []keys.Claim) map[int64]LeaseStatus {
+	var leases []int64
+	for _, claims := range [][]keys.Claim{holders, waiters[:min(len(waiters), maxWaiterSessions)]} {
+		for _, claim := range claims {
+			leases = append(leases, claim.Lease)
+		}
+	}
+	return Leases(ctx, c, leases)
+}
+
+// Leases returns the sessions that have the given leases. It asks for each lease once, beginning with the first.
+func Leases(ctx context.Context, c *core.Core, all []int64) map[int64]LeaseStatus {
 	ctx, cancel := context.WithTimeout(ctx, sessionsTimeout)
 	defer cancel()
 
 	sessions := map[int64]LeaseStatus{}
 	var leases []int64
-	for _, claim := range slices.Concat(holders, waiters[:min(len(waiters), maxWaiterSessions)]) {
-		if _, seen := sessions[claim.Lease]; !seen {
-			sessions[claim.Lease] = LeaseStatus{}
-			leases = append(leases, claim.Lease)
+	for _, lease := range all {
+		if _, seen := sessions[lease]; !seen {
+			sessions[lease] = LeaseStatus{}
+			leases = append(leases, lease)
 		}
 	}
 

@@ -26,6 +26,9 @@ type Process struct {
 	// Commands that run a server call it once, before they use those libraries.
 	RedirectLogs func(io.Writer)
 
+	// SetMemoryLimit, if set, is [runtime/debug.SetMemoryLimit]. Tests leave it nil, because their commands share a process.
+	SetMemoryLimit func(bytes int64) int64
+
 	// NoHedging keeps a command's clients from sending duplicates of slow requests. Only tests set it.
 	NoHedging bool
 }
@@ -54,6 +57,17 @@ func (a *App) QueueStderr() io.Writer {
 		a.RedirectLogs(a.Stderr)
 	}
 	return direct
+}
+
+// listMemory is the soft limit for a command that collects a list. The program's code takes another 30 MB.
+const listMemory = 140 << 20
+
+// SaveMemory is for commands that collect a list, to sort or align it. The garbage collector would let the heap grow to
+// twice the list's size. Now it runs more often once the list is long, and a list that needs more memory still gets it.
+func (a *App) SaveMemory() {
+	if a.SetMemoryLimit != nil && a.Getenv("GOMEMLIMIT") == "" {
+		a.SetMemoryLimit(listMemory)
+	}
 }
 
 // Getenv returns an environment variable, or "" if it is not set.

@@ -75,6 +75,7 @@ each event is printed as one object per line.`,
 				return app.Usagef(cmd, "%v", err)
 			}
 
+			a.SaveMemory()
 			return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 				result, err := readHistory(cmd, c, cfg, q)
 				if errors.Is(err, history.ErrInvalidQuery) {
@@ -203,9 +204,11 @@ func (r *historyResult) applyLimit() {
 
 // stream prints gaps, holders and events one by one, and the other warnings to standard error.
 func (r historyResult) stream(a *app.App, format string) error {
-	for _, e := range slices.Concat(r.Gaps, r.Holders, r.Events) {
-		if err := a.PrintStream(format, e, ""); err != nil {
-			return err
+	for _, events := range [][]history.Event{r.Gaps, r.Holders, r.Events} {
+		for _, e := range events {
+			if err := a.PrintStream(format, e, ""); err != nil {
+				return err
+			}
 		}
 	}
 	a.Note(r.omissions()...)

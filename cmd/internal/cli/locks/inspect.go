@@ -57,6 +57,7 @@ client's metric fencelock_client_waiters counts them.`,
 				return app.WithCommand(cmd, err)
 			}
 
+			a.SaveMemory()
 			return withClientFor(a, cmd, args[0], func(c *app.Client, cfg config.Config) error {
 				user, err := c.User(cfg)
 				if err != nil {

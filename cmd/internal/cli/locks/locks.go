@@ -79,6 +79,7 @@ func runList[Item any, List interface {
 	output.Tabular
 }](a *app.App, emptyText string, read func(context.Context, *app.Client, []string) (List, error)) app.Action {
 	return app.Interruptible(func(cmd *cobra.Command, args []string) error {
+		a.SaveMemory()
 		return a.WithClient(cmd, func(c *app.Client, cfg config.Config) error {
 			prefix := strings.Join(args, "")
 			return withOwnPrefixes(cmd, c, cfg, prefix, func(prefixes []string) error {
@@ -105,37 +106,31 @@ func runList[Item any, List interface {
 }
 
 func readLocks(ctx context.Context, c *app.Client, prefixes []string) (lockList, error) {
-	var locks, semaphores []inspect.Queue
+	list := lockList{}
+	var semaphores lockList
 	for _, prefix := range prefixes {
 		for info, err := range inspect.Locks(ctx, c.Core, prefix) {
 			if err != nil {
 				return nil, explainDenial(err, prefix)
 			}
-			locks = append(locks, info)
+			list = append(list, listedLock{Lock: diagnose.LockOf(info, nil)})
 		}
+
 		found, err := inspect.Semaphores(ctx, c.Core, prefix)
 		if err != nil {
 			return nil, explainDenial(err, prefix)
 		}
-		semaphores = append(semaphores, found...)
+		for _, info := range found {
+			semaphores = append(semaphores, listedLock{Lock: diagnose.LockOf(info, nil), IsSemaphore: true})
+		}
 	}
 
-	var holders []keys.Claim
-	for _, info := range slices.Concat(locks, semaphores) {
-		holders = append(holders, info.Holders...)
-	}
-	sessions := diagnose.Sessions(ctx, c.Core, holders, nil)
-
-	list := lockList{}
 	graph := diagnose.NewGraph()
-	for _, info := range locks {
-		l := diagnose.LockOf(info, sessions)
-		graph.Add(l)
-		list = append(list, listedLock{Lock: l})
+	for _, l := range list {
+		graph.Add(l.Lock)
 	}
-	for _, info := range semaphores {
-		list = append(list, listedLock{Lock: diagnose.LockOf(info, sessions), IsSemaphore: true})
-	}
+	list = append(list, semaphores...)
+	list.addSessions(ctx, c)
 
 	search, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
@@ -145,6 +140,25 @@ func readLocks(ctx context.Context, c *app.Client, prefixes []string) (lockList,
 
 	slices.SortStableFunc(list, func(a, b listedLock) int { return diagnose.CompareNames(a.Name, b.Name) })
 	return list, nil
+}
+
+// addSessions asks for the state of each holder's session, and notes it in all claims of that session.
+func (list lockList) addSessions(ctx context.Context, c *app.Client) {
+	var leases []int64
+	for _, l := range list {
+		for _, h := range l.Holders {
+			leases = append(leases, int64(h.Lease))
+		}
+	}
+
+	sessions := diagnose.Leases(ctx, c.Core, leases)
+	for _, l := range list {
+		for _, claims := range [][]diagnose.Claim{l.Holders, l.Waiters} {
+			for i := range claims {
+				claims[i].LeaseStatus = sessions[int64(claims[i].Lease)]
+			}
+		}
+	}
 }
 
 func (list lockList) Table(w io.Writer) {

@@ -37,6 +37,7 @@ is refused for as long as anyone holds or waits for a permit.`,
 				return app.WithCommand(cmd, err)
 			}
 
+			a.SaveMemory()
 			return withClientFor(a, cmd, args[0], func(c *app.Client, cfg config.Config) error {
 				state, err := readSemaphore(cmd.Context(), c, args[0])
 				if err != nil {
