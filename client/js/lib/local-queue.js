@@ -4,6 +4,9 @@
 // caller whose timeout ends before that still makes a last attempt, which tells a busy lock from an
 // outage. Thousands may time out together, and their attempts would overload the process. So those
 // take turns too, and a refusal also counts for all callers whose timeouts had ended before it.
+//
+// The first reads of updates take turns as well, and are skipped once a caller waits for the lock.
+// They would only be refused, and a burst of them would delay the holder.
 
 "use strict"
 
@@ -11,7 +14,7 @@ const { LockedError, UnavailableError } = require("./errors.js")
 const { Scope, monotonicNow } = require("./time.js")
 const { ANSWER_TIMEOUT } = require("./transport.js")
 
-const MAX_QUEUED = 8 // waiters in the cluster for each lock, and as many last attempts
+const MAX_QUEUED = 8 // waiters in the cluster for each lock, and as many last attempts and first reads
 
 /** The local queues of a client. Each exists while it has callers. */
 class LocalQueues {
@@ -25,13 +28,33 @@ class LocalQueues {
     // Readers that waited here would lose their places to writers that come later.
     if (shared) return acquire(timeout * 1000, ANSWER_TIMEOUT)
 
-    const key = JSON.stringify([name, Boolean(limit)])
+    return this.#use(name, limit, (queue) => queue.run(timeout * 1000, signals, acquire))
+  }
+
+  /**
+   * Returns the result of read(), or undefined if a caller waits for one of the locks. If the signal
+   * is aborted first, it calls read out of turn, which must then reject.
+   */
+  readUnlessWanted(names, signal, read) {
+    return this.#use(names[0], undefined, async ({ firstReads }) => {
+      const admitted = await firstReads.acquire(Infinity, [signal]).catch(() => false)
+      try {
+        const wanted = names.some((name) => this.#queues.get(keyOf(name))?.waiting > 0)
+        return admitted && wanted ? undefined : await read()
+      } finally {
+        if (admitted) firstReads.release()
+      }
+    })
+  }
+
+  async #use(name, limit, step) {
+    const key = keyOf(name, limit)
     const queue = this.#queues.get(key) ?? new LocalQueue(name)
     this.#queues.set(key, queue)
 
     queue.callers++
     try {
-      return await queue.run(timeout * 1000, signals, acquire)
+      return await step(queue)
     } finally {
       queue.callers--
       if (queue.callers === 0) this.#queues.delete(key)
@@ -39,8 +62,14 @@ class LocalQueues {
   }
 }
 
+function keyOf(name, limit) {
+  return JSON.stringify([name, Boolean(limit)])
+}
+
 class LocalQueue {
   callers = 0
+  waiting = 0 // how many of them have a place
+  firstReads = new Semaphore(MAX_QUEUED)
   #name
   #places = new Semaphore(MAX_QUEUED)
   #lastAttempts = new Semaphore(MAX_QUEUED)
@@ -56,9 +85,11 @@ class LocalQueue {
     const end = monotonicNow() + timeout
     if (!(await this.#places.acquire(timeout, signals))) return this.#attemptLast(signals, acquire)
 
+    this.waiting++
     try {
       return await acquire(Math.max(end - monotonicNow(), 0), ANSWER_TIMEOUT)
     } finally {
+      this.waiting--
       this.#places.release()
     }
   }

@@ -29,12 +29,20 @@ const MAX_BACKOFF = 100
  * @property {InstanceType<typeof import("./transport.js").Transport>} transport
  * @property {InstanceType<typeof import("./session.js").Sessions>} sessions
  * @property {InstanceType<typeof import("./commits.js").Commits>} commits
+ * @property {InstanceType<typeof import("./local-queue.js").LocalQueues>} queues
  * @property {(message: string) => void} warn
  * @property {AbortSignal} closed
  */
 
 /** What a read throws into the function after a conflict. The caller never gets it. */
-class StartOver extends FencelockError {}
+class StartOver extends FencelockError {
+  constructor() {
+    super(
+      "the update starts over: let its function pass this error on, and await helpers that run " +
+        "side by side with one Promise.all",
+    )
+  }
+}
 
 /** One call of update, updateAll or updateOnce. */
 class Update {
@@ -123,9 +131,9 @@ class Update {
     }
   }
 
-  /** @param {object} fields */
+  /** @param {{ snapshot?: string }} fields */
   async #read(fields) {
-    const { transport, commits } = this.#client
+    const { transport, commits, queues } = this.#client
     const request = {
       method: "POST",
       path: "update/read",
@@ -137,8 +145,11 @@ class Update {
 
     const response = await this.#prepare(async (signal, onFailure) => {
       await commits.awaitDecisions((name) => this.#names.includes(name), signal)
-      return transport.request(request, signal, onFailure)
+      const send = () => transport.request(request, signal, onFailure)
+      const first = this.#claims.length === 0 && !fields.snapshot
+      return first ? queues.readUnlessWanted(this.#names, signal, send) : send()
     })
+    if (!response) throw new StartOver()
     this.#checkResponse(response)
     return response.json
   }
@@ -222,12 +233,7 @@ class Update {
   /** @param {Response} response */
   #checkResponse(response) {
     if (response.ok) return
-    if (response.status === 412) {
-      throw new StartOver(
-        "the update starts over: let its function pass this error on, and await helpers that " +
-          "run side by side with one Promise.all",
-      )
-    }
+    if (response.status === 412) throw new StartOver()
     if (response.type === "id-reused") {
       throw Object.assign(new IDReusedError(response.detail), { status: response.status })
     }

@@ -2,7 +2,13 @@
 
 import assert from "node:assert/strict"
 import { describe } from "node:test"
-import { ConflictError, ReentrantError, UnavailableError, UncertainError } from "fencelock"
+import {
+  ConflictError,
+  LockedError,
+  ReentrantError,
+  UnavailableError,
+  UncertainError,
+} from "fencelock"
 import { HANG, it, pass } from "./virtual.js"
 
 const put = (tx) => tx.put("k", "v")
@@ -39,6 +45,16 @@ describe("an update", () => {
       const updating = () => assert.rejects(client.update("a", put), ReentrantError)
       await sim.during("POST update/read", { status: 412, problem: "moved" }, updating)
     })
+  })
+
+  it("sends few reads in vain in a crowd, whose callers learn that the lock is held", async (sim) => {
+    const client = sim.client()
+    sim.busy.add("a")
+    const updating = () => assert.rejects(client.update("a", put, { timeout: "2s" }), LockedError)
+    await sim.during("POST update/read", { delay: 0.1, status: 412, problem: "moved" }, () =>
+      Promise.all(Array.from({ length: 200 }, updating)),
+    )
+    assert(sim.seen("POST update/read").length <= 16)
   })
 
   it("does not wait for ever for its commit, nor does the next read", async (sim) => {

@@ -162,6 +162,14 @@ class Update:
         if self.engine.is_running():
             self.engine.soon(release)
 
+    async def send_unless_wanted(self, request: Request) -> Response | None:
+        """Send the first read without the locks, unless this client waits for one."""
+        queues = [self.sessions.local_queue(each) for each in self._options]
+        async with queues[0].first_reads:
+            if any(queue.waiting for queue in queues):
+                return None
+            return await self.sessions.send(request)
+
     async def wait_out_outage(self, work: Work[T]) -> T:
         """Run work that changes no record, for as long as lock would await an answer."""
         cluster = self.sessions.cluster
@@ -429,14 +437,19 @@ class Attempt(Generic[T]):
         sessions = self._update.sessions
         request = self._request("read", {"locks": self._locks(), **wanted})
 
-        async def send() -> Response:
+        async def send() -> Response | None:
             if self._snapshot is None:
                 if self._delay:
                     await _clock.sleep(self._delay)
                 await sessions.pending.wait(self._update.names.__contains__)
+                if not self._claims:
+                    return await self._update.send_unless_wanted(request)
             return await sessions.send(request)
 
         response = await self._bounded(send)
+        if response is None:
+            raise self._start_over()
+
         answer = response.json()
         if response.status != 200 or "snapshot" not in answer:
             raise self._refusal(response)
@@ -496,15 +509,17 @@ class Attempt(Generic[T]):
             work = functools.partial(claim.lifetime.run, work)
         return work()
 
+    def _start_over(self) -> ConflictError:
+        self._conflict = True
+        return ConflictError(
+            f"the {self._update.purpose} starts over: let this error leave its function"
+        )
+
     def _refusal(self, response: Response) -> Exception:
         """Return the error for an answer after which nothing was written."""
         problem = response.problem
         if problem == "moved":
-            self._conflict = True
-            return ConflictError(
-                f"the {self._update.purpose} starts over: let this error leave its"
-                " function"
-            )
+            return self._start_over()
         if problem == "id-reused":
             return IDReusedError(response.detail)
 

@@ -230,6 +230,25 @@ def test_contention(call, client, other, names, threads):
     assert balances(other, names) == [92, 108]
 
 
+def test_crowd_sends_few_reads_in_vain(client, other, proxy, names):
+    async def main():
+        held = other.acquire(names[0])
+        crowd = [
+            asyncio.create_task(client.update_all_async(names, Transfer(names)))
+            for _ in range(200)
+        ]
+        await asyncio.to_thread(rig.await_claims, names[0], 1, 8)
+        await client.peek_async(names[1], "balance")  # it is sent after their reads
+
+        for task in crowd:
+            task.cancel()
+        await asyncio.wait(crowd)
+        held.release()
+
+    asyncio.run(main())
+    assert len(proxy.requests(*READ)) < 100
+
+
 def test_more_commits_than_slots(client, proxy, names, monkeypatch):
     """A request that shared a commit's slot would hide whether the commit was applied."""
     count = _dedup.DEDUP_SLOTS + 5

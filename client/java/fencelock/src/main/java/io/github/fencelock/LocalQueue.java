@@ -11,9 +11,13 @@ import java.util.function.LongSupplier;
  * <p>Each waiter in the cluster costs a connection, so only a few are admitted. A caller whose wait ends before that still
  * makes a last attempt, which tells a busy lock from an outage. Thousands may time out together, and their attempts would
  * overload the process. So those take turns too, and a refusal also counts for all callers whose waits had ended before it.
+ *
+ * <p>The first reads of updates take turns as well, and are skipped once a caller waits for the lock. They would only be
+ * refused, and a burst of them would delay the holder.
  */
 final class LocalQueue {
     static final int MAX_QUEUED = 4; // waiters in the cluster, and as many last attempts
+    private static final int MAX_FIRST_READS = 8;
 
     /** Asks the cluster for the lock, and waits there for as long as the caller has time left. */
     interface Attempt {
@@ -22,6 +26,7 @@ final class LocalQueue {
 
     int callers; // guarded by the map that has this queue
 
+    final Semaphore firstReads = new Semaphore(MAX_FIRST_READS, true);
     private final Semaphore places = new Semaphore(MAX_QUEUED, true);
     private final Semaphore lastAttempts = new Semaphore(MAX_QUEUED, true);
 
@@ -29,6 +34,10 @@ final class LocalQueue {
     private long lastNumber; // callers that time out without a place are numbered
     private long refusedThrough; // those up to this number reuse the last refusal
     private String refusal = "";
+
+    boolean hasWaiters() {
+        return places.availablePermits() < MAX_QUEUED;
+    }
 
     /** Runs an attempt once it is the caller's turn. The countdowns are those of {@link Claim#acquire}. */
     SessionLock acquire(LongSupplier waitLeft, LongSupplier answerLeft, Attempt attempt) throws InterruptedException {

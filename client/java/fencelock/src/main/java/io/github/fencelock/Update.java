@@ -66,7 +66,7 @@ final class Update<T extends @Nullable Object, E extends Exception> {
         names.forEach(client::refuseReentry);
         client.prepare();
 
-        UpdateRun unlocked = new UpdateRun(client.cluster, client.sessions, names, List.of(), once);
+        UpdateRun unlocked = new UpdateRun(client, names, List.of(), once);
         Result<T> result = attempt(unlocked);
         if (result != null) {
             return result;
@@ -93,7 +93,7 @@ final class Update<T extends @Nullable Object, E extends Exception> {
 
             LongSupplier rerunLeft = Moment.countdown(RERUN_MILLIS);
             do {
-                Result<T> result = attempt(new UpdateRun(client.cluster, client.sessions, names, locks, once));
+                Result<T> result = attempt(new UpdateRun(client, names, locks, once));
                 if (result != null) {
                     return result;
                 }

@@ -28,8 +28,7 @@ import org.jspecify.annotations.Nullable;
 final class UpdateRun implements Txs {
     private static final int MAX_RESULT_BYTES = 4 << 10;
 
-    private final Cluster cluster;
-    private final Sessions sessions;
+    private final Client client;
     private final List<String> names;
     private final List<SessionLock> held; // in the order of the names, or empty in a run without the locks
     private final @Nullable Request once;
@@ -53,9 +52,8 @@ final class UpdateRun implements Txs {
         V run() throws X;
     }
 
-    UpdateRun(Cluster cluster, Sessions sessions, List<String> names, List<SessionLock> held, @Nullable Request once) {
-        this.cluster = cluster;
-        this.sessions = sessions;
+    UpdateRun(Client client, List<String> names, List<SessionLock> held, @Nullable Request once) {
+        this.client = client;
         this.names = names;
         this.held = held;
         this.once = once;
@@ -132,7 +130,7 @@ final class UpdateRun implements Txs {
             }
 
             ApiRequest request = new ApiRequest("POST", "update/commit").withJson(body);
-            Claim claim = sessions.newClaim(names.get(0), countdown());
+            Claim claim = client.sessions.newClaim(names.get(0), countdown());
             check(request, new UpdateCommit(claim, request, names).send(), 204);
             return null;
         });
@@ -186,15 +184,20 @@ final class UpdateRun implements Txs {
         }
         ApiRequest request = new ApiRequest("POST", "update/read").withJson(body);
 
-        sessions.checkOpen();
+        client.sessions.checkOpen();
         LongSupplier left = countdown();
         Response response;
         try {
-            cluster.undecided.await(txs::containsKey, left);
-            response = cluster.send(request, left);
+            client.cluster.undecided.await(txs::containsKey, left);
+            response = held.isEmpty() && snapshot == null
+                    ? client.sendUnlessWanted(names, request, left)
+                    : client.cluster.send(request, left);
         } catch (UnavailableException e) {
             held.forEach(SessionLock::check); // a loss is no outage
             throw e;
+        }
+        if (response == null) {
+            throw new Conflict();
         }
         check(request, response, 200);
 

@@ -175,6 +175,21 @@ class UpdateCommitTest extends UpdateTestBase {
     }
 
     @Test
+    void noReadIsSentInVainWhileThisClientWaitsForTheLock() throws Exception {
+        Task<?> teller;
+        try (RenewedLock held = client.unfenced().lock(first, WAIT)) {
+            teller = startTask(() -> transferOnce(proxied, "id", 10));
+            awaitClaims(held.name(), 1, 1);
+
+            int before = proxy.count("POST", READ);
+            assertThatThrownBy(() -> proxied.updateAll(names, Duration.ZERO, txs -> transfer(txs, 1)))
+                    .isInstanceOf(LockedException.class);
+            assertThat(proxy.count("POST", READ)).isEqualTo(before);
+        }
+        teller.result().get();
+    }
+
+    @Test
     void anOutageIsWaitedOutOnlyWithinTheWait() throws Exception {
         proxy.inject("lose-request", "POST", READ);
         Task<?> teller = startTask(() -> transferOnce(proxied, "id", 10));
