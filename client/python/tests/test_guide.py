@@ -30,11 +30,12 @@ pytestmark = pytest.mark.usefixtures("long_ttl")
 ONE_CONNECTION = {"pool_size": 1, "max_overflow": 0}
 
 
-def test_wallet(capsys):
+def test_wallet(start_cluster, monkeypatch):
+    # The other languages' guides write wallets to the members that all tests share.
+    monkeypatch.setenv("FENCELOCK_HTTP", start_cluster()["http"][0])
     program = source("Update records")
-    exec(program, {})
     shown = re.findall(r"print\(.*  # (.*)", program)
-    printed = capsys.readouterr().out.splitlines()
+    printed = rig.run_python(program)[0].splitlines()
     assert printed == [line for each in shown for line in each.split(", then ")]
 
 
