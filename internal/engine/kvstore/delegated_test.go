@@ -28,6 +28,24 @@ func TestDelegatedSequencerOfTheHolderWorks(t *testing.T) {
 	}
 }
 
+// The HTTP API has a new handle for each read.
+func TestFirstDelegatedReadIsOneRequest(t *testing.T) {
+	t.Parallel()
+	s := newStore(t, 1)
+	holder, waiter := s.lock(), s.hold()
+	mustPut(t, holder.owned, "k", "1")
+	faults := &grpcfault.Injector{}
+	service := s.connect(faults)
+
+	requests := faults.Set(grpcfault.All, grpcfault.Any, grpcfault.Pass)
+	if got := mustGet(t, holder.delegatedTo(service), "k"); string(got.Value) != "1" || len(requests.Taken()) != 1 {
+		t.Errorf("got %q in %d requests, want 1 in one", got.Value, len(requests.Taken()))
+	}
+	if got, err := waiter.delegatedTo(service).Get(s.ctx(), "k"); !errors.Is(err, fencing.ErrNotHeld) || got.Value != nil {
+		t.Errorf("a waiter got %q and %v, want nothing and ErrNotHeld", got.Value, err)
+	}
+}
+
 // Claims of other etcd clients contain no data. They are exclusive.
 func TestDelegatedSequencerOfAForeignClaimWorks(t *testing.T) {
 	t.Parallel()

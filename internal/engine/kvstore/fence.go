@@ -55,6 +55,18 @@ func (s Handles) read(ctx context.Context, op string, reads ...clientv3.Op) (res
 // fetch performs the reads in a transaction that requires all claims to hold. It also reads each lock's fence key, and
 // appends those to the results.
 func (s Handles) fetch(ctx context.Context, op string, reads ...clientv3.Op) (resp response, err error) {
+	// The HTTP API and the command line have a new handle for each read, so the lookup of its claim does the reads too.
+	if h := s[0]; len(s) == 1 && h.delegate != nil && h.delegate.isNew() && len(reads) <= maxReadsInLookup {
+		if err := s.checkHeld(ctx, op); err != nil {
+			return response{}, err
+		}
+		resp, err := h.delegate.lookupAndRead(ctx, op, append(slices.Clip(reads), clientv3.OpGet(h.fenceKey()))...)
+		if err != nil {
+			return response{}, handleError{h, err}
+		}
+		return resp, nil
+	}
+
 	req := s.request(op, slices.Clip(reads)...)
 	for _, h := range s {
 		if err := h.prepare(ctx, op); err != nil {
