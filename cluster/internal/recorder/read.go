@@ -3,7 +3,6 @@ package recorder
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"io/fs"
 	"math"
@@ -104,7 +103,7 @@ func scan(text []byte, s selection) part {
 		if wanted {
 			p.decoded += len(text)
 			e = new(history.Event)
-			if json.Unmarshal(text, e) != nil {
+			if e.UnmarshalJSON(text) != nil {
 				p.torn = true
 				break
 			}
