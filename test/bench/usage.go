@@ -161,8 +161,13 @@ func (s *deployment) metric(ctx context.Context, name string) (sum float64) {
 	return sum
 }
 
-// metric returns the sum of a member's metric over all labels. To select by the first label, end the name with {label="value".
-func metric(ctx context.Context, url, name string) (sum float64) {
+// metric returns the sum of a member's metric over all labels.
+func metric(ctx context.Context, url, name string) float64 { return scrape(ctx, url).sum(name) }
+
+// metricsPage holds the metrics of a member, in Prometheus's text format.
+type metricsPage string
+
+func scrape(ctx context.Context, url string) metricsPage {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 
@@ -170,9 +175,13 @@ func metric(ctx context.Context, url, name string) (sum float64) {
 	request.Header.Set("Accept-Encoding", "identity")
 	response := must(http.DefaultClient.Do(request))
 	defer response.Body.Close()
+	return metricsPage(must(io.ReadAll(response.Body)))
+}
 
+// sum returns the sum of a metric over all labels. To select by the first label, end the name with {label="value".
+func (p metricsPage) sum(name string) (sum float64) {
 	found := false
-	for line := range strings.Lines(string(must(io.ReadAll(response.Body)))) {
+	for line := range strings.Lines(string(p)) {
 		if strings.HasPrefix(line, name+" ") || strings.HasPrefix(line, name+"{") || strings.HasPrefix(line, name+",") {
 			fields := strings.Fields(line)
 			sum += must(strconv.ParseFloat(fields[len(fields)-1], 64))
@@ -180,7 +189,7 @@ func metric(ctx context.Context, url, name string) (sum float64) {
 		}
 	}
 	if !found {
-		check(fmt.Errorf("%s has no metric %s", url, name))
+		check(fmt.Errorf("a member has no metric %s", name))
 	}
 	return sum
 }
