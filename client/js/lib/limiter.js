@@ -39,6 +39,10 @@ class RequestLimiter {
     this.#admit()
   }
 
+  get hasQueue() {
+    return this.#queued.size > 0
+  }
+
   isQueued(start) {
     return this.#queued.has(start)
   }

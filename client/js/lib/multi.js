@@ -20,9 +20,8 @@ async function acquireAll(targets, acquire) {
     for (const target of targets) {
       const timeout = Math.max(target.timeout - elapsed, 0)
       const scope = new Scope([target.signal, ...claims.map((claim) => claim.signal)])
-      const claim = await acquire({ ...target, timeout, signal: scope.signal }).finally(() =>
-        scope.abort(),
-      )
+      const options = { ...target, timeout, signal: scope.signal, holdsOthers: claims.length > 0 }
+      const claim = await acquire(options).finally(() => scope.abort())
       claim.suspendLimits()
       claims.push(claim)
       elapsed = (monotonicNow() - began) / 1000

@@ -33,7 +33,7 @@ async function threeProxies(t) {
   const polls = async (except) => {
     const others = proxies.filter((faults) => faults !== except)
     const requests = await Promise.all(others.map((faults) => faults.requests("POST", "/v1/locks")))
-    return requests.flat().filter(({ query }) => !query.includes("wait=0")).length
+    return requests.flat().filter(({ query }) => query.includes("wait=10")).length
   }
 
   return { client, hang, polls }

@@ -37,6 +37,54 @@ describe("a waiter", () => {
     })
   }
 
+  const waits = (sim) => sim.seen("POST locks").map(({ query }) => Number(query.wait))
+
+  it("keeps the place that its first request has taken", async (sim) => {
+    sim.busy.add("a")
+    await assert.rejects(sim.client().acquire("a", { timeout: "15s" }), LockedError)
+    assert.deepEqual(waits(sim).map(Math.round), [1, 10, 4])
+    assert.equal(new Set(sim.seen("POST locks").map(({ query }) => query.request)).size, 1)
+  })
+
+  for (const [state, fault] of Object.entries({
+    "behind a holder": { status: 423 },
+    "over its quota": { status: 429, problem: "waiting" },
+  })) {
+    it(`gets LockedError at a short timeout ${state}`, async (sim) => {
+      const attempt = () => sim.client().acquire("a", { timeout: "400ms" })
+      await sim.during("POST locks", fault, () => assert.rejects(attempt, LockedError))
+      assert(sim.now() >= 0.4 && sim.now() <= 0.7, `got an end after ${sim.now()} s`)
+    })
+  }
+
+  it("gets LockedError if opening its session has taken most of its time", async (sim) => {
+    sim.busy.add("a")
+    const attempt = () => sim.client().acquire("a", { timeout: "6s" })
+    await sim.during("POST sessions", { delay: 5.5 }, () => assert.rejects(attempt, LockedError))
+  })
+
+  it("leaves a hung member after its first request", async (sim) => {
+    const client = sim.client(A, B)
+    await client.acquire("a")
+    const [{ host }] = sim.seen("POST locks")
+
+    await sim.during("POST locks", { ...HANG, host }, async () => {
+      await client.acquire("b")
+      const began = sim.now()
+      await client.acquire("c")
+      assert(began <= 1.5 && sim.now() === began, `got the locks at ${began} and ${sim.now()} s`)
+    })
+  })
+
+  it("gets past a hung member in time, even if the others have been slow", async (sim) => {
+    const client = sim.client(A, B)
+    await sim.during("DELETE", { delay: 2.2 }, () => client.lock("a", () => {}))
+    await sim.during("POST locks", { delay: 0.5 }, async () => {
+      const { host } = sim.seen("DELETE locks")[0]
+      await sim.during("", { ...HANG, host }, () => client.acquire("b", { timeout: "2s" }))
+    })
+  })
+
   it("opens a session after others have failed to", async (sim) => {
     const client = sim.client()
     const refused = sim.during("POST sessions", { status: 401 }, () => client.acquire("a"))
@@ -76,7 +124,7 @@ describe("a waiter", () => {
     hangs: HANG,
     fails: { status: 503, delay: 0.3 },
   })) {
-    for (const timeout of ["11s", "18s", "60s"]) {
+    for (const timeout of ["12s", "19s", "60s"]) {
       for (const [host, error] of [
         [undefined, UnavailableError],
         [A, LockedError],
@@ -84,7 +132,7 @@ describe("a waiter", () => {
         it(`gets ${error.name} after ${timeout} if ${host ?? "every member"} ${outage}`, async (sim) => {
           sim.busy.add("a")
           const waiting = sim.client(A, B).acquire("a", { timeout })
-          await pass(9.9)
+          await pass(10.9) // just before the second poll ends
 
           await sim.during("", { ...fault, host }, () => assert.rejects(waiting, error))
           await pass(25) // the attempts to open a new session stay open
@@ -96,8 +144,8 @@ describe("a waiter", () => {
   it("keeps the lock beyond the timeout and the signal of its wait", async (sim) => {
     sim.busy.add("a")
     const waiting = sim.client().acquire("a", { timeout: "20s", signal: abortAfter(15) })
-    await sim.during("POST locks", { status: 503 }, () => pass(1))
-    await pass(1)
+    await sim.during("POST locks", { status: 503 }, () => pass(0.5))
+    await pass(1.5)
     sim.busy.clear()
 
     const lock = await waiting
@@ -197,6 +245,39 @@ describe("a crowd of waiters", () => {
     assert.deepEqual(await outcomes(client, 1, { shared: true, timeout: "3s" }), ["held"])
     assert(sim.now() - began < 1, "got a reader behind this client's writers")
     await first
+  })
+
+  it("opens few connections for a burst of locks, again and again", async (sim) => {
+    const client = sim.client()
+    for (let round = 0; round < 2; round++) {
+      const take = (_, i) => client.lock(`n${i}`, () => {})
+      const burst = () => Promise.all(Array.from({ length: 90 }, take))
+      const taken = sim.during("POST locks", { delay: 0.1 }, burst)
+      await pass(0.05)
+      assert.equal(sim.open("POST locks").length, 2 * MAX_QUEUED)
+      await taken
+      await pass(6) // the client forgets the slots that it has gained
+    }
+  })
+
+  it("is not overtaken while it waits for a connection", async (sim) => {
+    const client = sim.client()
+    await sim.during("POST locks", { delay: 0.1 }, async () => {
+      const burst = Array.from({ length: 90 }, (_, i) => client.lock(`n${i}`, () => {}))
+      await pass(0.15)
+      await Promise.all([...burst, client.lock("late", () => {})])
+    })
+    assert.equal(sim.seen("POST locks").at(-1).line, "POST locks/late")
+  })
+
+  it("delays no free lock", async (sim) => {
+    const client = sim.client()
+    sim.busy.add("a")
+    const crowd = outcomes(client, 30, { timeout: "5s" })
+    await pass(0.01)
+    await client.lock("b", () => {})
+    assert.equal(sim.now(), 0)
+    await crowd
   })
 
   it("has a claim in the cluster for each reader", async (sim) => {
