@@ -135,8 +135,8 @@ func TestWaitersOfOneUser(t *testing.T) {
 		return ann.want(423, "POST /v1/locks/ann/a", "").text("ahead") == "3"
 	})
 
-	if r := ann.want(429, "POST /v1/locks/ann/a?wait=60", ""); r.header.Get("Retry-After") == "" {
-		t.Errorf("429 does not say when to try again: %s", r.body)
+	if r := ann.want(429, "POST /v1/locks/ann/a?wait=60", ""); r.header.Get("Retry-After") == "" || r.text("owner") != "ann" {
+		t.Errorf("429 does not say when to try again, or who holds the lock: %s", r.body)
 	}
 	ann.want(200, "POST /v1/locks/ann/free?wait=60", "")
 	root.want(423, "POST /v1/locks/ann/a?wait=1", "")
