@@ -104,7 +104,9 @@ func TestAdminsCannotBeRemoved(t *testing.T) {
 	require.NoError(t, err)
 
 	apply := func(wanted map[string]admin.Grants) error {
-		_, err := operator.Apply(ctx, space, wanted, "", func(_, _ string) {})
+		plan, err := operator.Plan(ctx, space, wanted, "")
+		require.NoError(t, err)
+		_, err = operator.Apply(ctx, plan, func(_, _ int64) {})
 		return err
 	}
 	lastRecord := func() string {

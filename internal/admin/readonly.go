@@ -70,20 +70,29 @@ func (c *Client) overrides(ctx context.Context, name string, space keys.Space, p
 		return nil, err
 	}
 
+	roles := map[string][]Permission{}
+	for _, role := range user.Roles {
+		if role == Root {
+			continue
+		}
+		if roles[role], err = c.permissions(ctx, role); err != nil && !errors.Is(err, ErrNotFound) {
+			return nil, err
+		}
+	}
+	return overridesOf(user, roles, space, prefix, countReads), nil
+}
+
+// overridesOf returns those of a user's roles that let it write under a prefix, or also read if countReads is set.
+func overridesOf(user User, roles map[string][]Permission, space keys.Space, prefix string, countReads bool) []Override {
 	var overrides []Override
 	for _, role := range user.Roles {
-		override := Override{User: name, Prefix: prefix, Role: role}
+		override := Override{User: user.Name, Prefix: prefix, Role: role}
 		if role == Root {
 			overrides = append(overrides, override)
 			continue
 		}
 
-		permissions, err := c.permissions(ctx, role)
-		if err != nil && !errors.Is(err, ErrNotFound) {
-			return nil, err
-		}
-
-		rights := rightsOf(permissions, space)
+		rights := rightsOf(roles[role], space)
 		granted := rights.ReadWrite
 		if countReads {
 			granted = slices.Concat(granted, rights.ReadOnly)
@@ -98,7 +107,7 @@ func (c *Client) overrides(ctx context.Context, name string, space keys.Space, p
 			overrides = append(overrides, override)
 		}
 	}
-	return overrides, nil
+	return overrides
 }
 
 // overlaps reports whether the permission covers any key in r.

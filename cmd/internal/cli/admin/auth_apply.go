@@ -16,7 +16,9 @@ import (
 )
 
 func newAuthApplyCommand(a *app.App) *cobra.Command {
-	cmd := authCommand(a, "apply FILE", "Make users and their permissions match a file", warnIfAuthIsOff(applyUsers))
+	var dryRun bool
+	apply := func(ctx context.Context, op operator, args []string) error { return op.applyUsers(ctx, args[0], dryRun) }
+	cmd := authCommand(a, "apply FILE", "Make users and their permissions match a file", warnIfAuthIsOff(apply))
 	cmd.Long = `Give the users in a YAML file exactly the permissions that it lists, and delete the users
 that an earlier file listed but this one does not.
 
@@ -25,17 +27,25 @@ If a user is listed twice, the entries add up. A listed user loses all other gra
 etcd roles, including shared roles and those in other namespaces. The file is refused if an
 entry lets its user write all of one of that entry's read-only prefixes.
 
+With --dry-run, the command changes nothing. It lists the users that it would delete,
+update and add, with each right that they would lose (-) or gain (+). If the command is
+interrupted, repeat it.
+
 ` + sharedSessions + `
 
   users:
     - {name: k8s/billing/api, prefixes: [billing/], read_only_prefixes: [orders/]}
     - {name: alice, admin: true}`
-	cmd.Example = "  fencelock auth apply users.yaml"
+	cmd.Example = `  fencelock auth apply users.yaml --dry-run
+  fencelock auth apply users.yaml`
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show what would change, and change nothing")
 	return cmd
 }
 
-func applyUsers(ctx context.Context, op operator, args []string) error {
-	wanted, err := readGrants(args[0])
+const nothingToChange = "nothing to change"
+
+func (op operator) applyUsers(ctx context.Context, path string, dryRun bool) error {
+	wanted, err := readGrants(path)
 	if err != nil {
 		return &app.UsageError{Err: err}
 	}
@@ -44,13 +54,43 @@ func applyUsers(ctx context.Context, op operator, args []string) error {
 		return err
 	}
 
-	var lines []string
-	changed := func(user, how string) { lines = append(lines, how+" user "+output.Visible(user)) }
-	overrides, err := op.cluster.Apply(ctx, op.space, wanted, caller, changed)
+	plan, err := op.cluster.Plan(ctx, op.space, wanted, caller)
+	if err != nil {
+		return err
+	}
+	if dryRun {
+		if err := op.print(authPlanOf(plan.Changes)); err != nil {
+			return err
+		}
+		return op.checkOverrides(plan, wanted, "the file can be applied")
+	}
 
-	// What the file itself grants comes from entries that add up. Any other right was not asked for.
+	show, end := op.Progress("changing " + output.Count(len(plan.Changes), "user"))
+	begun, err := op.cluster.Apply(ctx, plan, show)
+	end()
+
+	var lines []string
+	for _, change := range begun {
+		_, done := actionOf(change)
+		lines = append(lines, done+" user "+output.Visible(change.User))
+	}
+	if err == nil {
+		err = op.checkOverrides(plan, wanted, "the file was applied")
+	}
+	if err != nil {
+		for _, line := range lines {
+			op.report(line)
+		}
+		return err
+	}
+	return op.printText(cmp.Or(strings.Join(lines, "\n"), nothingToChange))
+}
+
+// checkOverrides reports what lets users write under their read-only prefixes. What the file itself grants comes from
+// entries that add up, and causes a warning. Any other right was not asked for, and is an error.
+func (op operator) checkOverrides(plan admin.Plan, wanted map[string]admin.Grants, outcome string) error {
 	var unwanted []string
-	for _, o := range overrides {
+	for _, o := range plan.Overrides {
 		defeats, exceptions := explain([]admin.Override{o}, canModify)
 		if o.Role == admin.OwnRole(o.User) || (o.Role == admin.Root && wanted[o.User].Admin) {
 			op.warnOfRights(defeats)
@@ -59,14 +99,7 @@ func applyUsers(ctx context.Context, op operator, args []string) error {
 		}
 		op.warnOfRights(exceptions)
 	}
-
-	if err := cmp.Or(err, defeated("the file was applied", unwanted)); err != nil {
-		for _, line := range lines {
-			op.report(line)
-		}
-		return err
-	}
-	return op.printText(cmp.Or(strings.Join(lines, "\n"), "nothing to change"))
+	return defeated(outcome, unwanted)
 }
 
 // maxUserListSize is the size limit of the file that "auth apply" reads, in bytes. It leaves room for 100,000 users.

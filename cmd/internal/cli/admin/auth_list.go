@@ -89,26 +89,42 @@ func (r keyRight) keys() string {
 	return output.Visible(r.Key) + " to " + output.Visible(r.RangeEnd)
 }
 
+// shownRight is a right as a table shows it.
+type shownRight struct{ access, keys string }
+
+// rights returns all rights of a user, who may be nil. That of an administrator comes first.
+func (u *authUser) rights() []shownRight {
+	if u == nil {
+		return nil
+	}
+
+	var rights []shownRight
+	if u.Admin {
+		rights = append(rights, shownRight{"everything", "all"})
+	}
+	for _, prefix := range u.Prefixes {
+		rights = append(rights, shownRight{string(admin.ReadWrite), locksUnder(prefix)})
+	}
+	for _, prefix := range u.ReadOnly {
+		rights = append(rights, shownRight{string(admin.ReadOnly), locksUnder(prefix)})
+	}
+	for _, right := range u.Others {
+		rights = append(rights, shownRight{right.Type, right.keys()})
+	}
+	return rights
+}
+
 func (s authState) Table(w io.Writer) {
 	output.Row(w, "USER", "RIGHT", "KEYS")
 	for _, u := range s.Users {
-		name := output.Visible(u.Name)
+		rights := u.rights()
 		if u.Admin {
-			output.Row(w, name, "everything", "all")
-			continue
+			rights = rights[:1] // it covers the others
+		} else if len(rights) == 0 {
+			rights = []shownRight{{"nothing", "-"}}
 		}
-
-		for _, prefix := range u.Prefixes {
-			output.Row(w, name, string(admin.ReadWrite), locksUnder(prefix))
-		}
-		for _, prefix := range u.ReadOnly {
-			output.Row(w, name, string(admin.ReadOnly), locksUnder(prefix))
-		}
-		for _, right := range u.Others {
-			output.Row(w, name, right.Type, right.keys())
-		}
-		if len(u.Prefixes)+len(u.ReadOnly)+len(u.Others) == 0 {
-			output.Row(w, name, "nothing", "-")
+		for _, right := range rights {
+			output.Row(w, output.Visible(u.Name), right.access, right.keys)
 		}
 	}
 

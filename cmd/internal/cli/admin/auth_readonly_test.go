@@ -185,7 +185,7 @@ func TestRestrictionFailsWhileTheRightRemains(t *testing.T) {
 	auth("revoke bob --prefix orders/eu/").Want(t, app.ExitNotFound, "was not granted")
 }
 
-// The result is read back even if the caller gives up its own rights.
+// The result is reported even if the caller gives up its own rights.
 func TestAuthApplyNamesWhatStillWrites(t *testing.T) {
 	cluster, root := startSecuredCluster(t)
 	root.With("FENCELOCK_NEW_PASSWORD=alice").Run("auth", "grant", "alice", "--admin").Want(t, app.ExitOK)
@@ -260,5 +260,6 @@ func TestWritableKeysStayWritable(t *testing.T) {
 		"ann": {Prefixes: map[string]admin.Access{"orders/": admin.ReadOnly, "orders/1/": admin.ReadWrite}},
 		"ben": {Prefixes: map[string]admin.Access{"orders/ben/": admin.ReadWrite}},
 	}
-	require.Must(operator.Apply(ctx, space, wanted, "", func(string, string) {}))(t)
+	plan := require.Must(operator.Plan(ctx, space, wanted, ""))(t)
+	require.Must(operator.Apply(ctx, plan, func(_, _ int64) {}))(t)
 }

@@ -19,6 +19,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"snapshot restore":               {restored{}},
 		"cert create":                    {certFiles{}, certFile{}},
 		"sql":                            {script{}},
+		"auth apply --dry-run":           {authPlan{}, authChange{}},
 		"auth list":                      {authState{}, authUser{}, keyRight{}},
 	})
 }
