@@ -3,10 +3,16 @@ package admin
 import (
 	"context"
 	"errors"
+	"time"
+
+	"github.com/fencelock/fencelock/internal/wait"
 )
 
 // Apply carries out a plan, and calls progress after each step. It returns the changes that it has at least begun, in that
 // order, also with an error. A new plan takes up the work of one that was interrupted.
+//
+// If the plan is paced, Apply pauses after each step for as long as the step took. That leaves the members at least half
+// of their time for other clients, however fast they are.
 //
 // Apply returns [ErrConfiguredAdmin] only after it has dealt with all other users, so that this error does not leave any of
 // them with their old rights.
@@ -17,8 +23,15 @@ func (c *Client) Apply(ctx context.Context, plan Plan, progress func(done, total
 	}
 
 	var refusals error
+	var pause time.Duration
 	for i, step := range plan.steps {
+		if plan.Paced && !wait.Sleep(ctx, pause) {
+			return begun, ctx.Err()
+		}
+
+		began := time.Now()
 		err := step.run(ctx)
+		pause = time.Since(began)
 		if errors.Is(err, ErrConfiguredAdmin) {
 			refusals = errors.Join(refusals, err)
 		} else if err != nil {

@@ -25,6 +25,13 @@ import (
 // appliedRole has no permissions. It marks the users that [Client.Apply] manages.
 const appliedRole = "applied"
 
+// A plan is paced if a rebuild takes a few milliseconds, as it does with pacedUsers users. For most of a plan, a new user
+// has no rights, and costs about a quarter as much as the others.
+const (
+	pacedUsers      = 100
+	newUsersPerUser = 4
+)
+
 // Grants is what a [Plan] gives one user.
 type Grants struct {
 	Admin    bool
@@ -53,6 +60,7 @@ type Change struct {
 type Plan struct {
 	Changes   []Change
 	Overrides []Override // what will still let users write under their read-only prefixes
+	Paced     bool       // the cluster has so many users that each step holds up other clients
 
 	steps []step
 }
@@ -120,6 +128,7 @@ func (c *Client) Plan(ctx context.Context, space keys.Space, wanted map[string]G
 		}
 	}
 	p.plan.steps = slices.Concat(p.additions, p.assignments, p.removals)
+	p.plan.Paced = len(users)+p.added/newUsersPerUser >= pacedUsers
 	return p.plan, nil
 }
 
@@ -173,6 +182,7 @@ type planner struct {
 
 	plan                             Plan
 	additions, assignments, removals []step // the three phases
+	added                            int    // the number of new users
 }
 
 // grant plans the steps that leave a user with exactly the wanted grants.
@@ -192,6 +202,7 @@ func (p *planner) grant(name string, wanted Grants) {
 
 	p.ensureRole(appliedRole)
 	if !exists {
+		p.added++
 		add(&p.additions, func(ctx context.Context) error { return c.AddUser(ctx, name, "") })
 	}
 	for _, role := range roles {

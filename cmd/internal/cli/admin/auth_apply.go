@@ -17,7 +17,9 @@ import (
 
 func newAuthApplyCommand(a *app.App) *cobra.Command {
 	var dryRun bool
-	apply := func(ctx context.Context, op operator, args []string) error { return op.applyUsers(ctx, args[0], dryRun) }
+	apply := func(ctx context.Context, op operator, args []string) error {
+		return op.applyUsers(ctx, args[0], dryRun)
+	}
 	cmd := authCommand(a, "apply FILE", "Make users and their permissions match a file", warnIfAuthIsOff(apply))
 	cmd.Long = `Give the users in a YAML file exactly the permissions that it lists, and delete the users
 that an earlier file listed but this one does not.

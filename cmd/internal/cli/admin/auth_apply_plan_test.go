@@ -125,6 +125,27 @@ func TestAuthApplyWritesOnlyTheDifference(t *testing.T) {
 	}
 }
 
+func TestOnlyPlansForManyUsersArePaced(t *testing.T) {
+	t.Parallel()
+	etcd := clitest.NewClient(t, clustertest.Start(t, 1).Endpoints()).Etcd()
+	operator, space := admin.New(admin.Config{Etcd: etcd}), require.Must(keys.NewSpace(""))(t)
+	wantPaced := func(added int, want bool) {
+		t.Helper()
+		wanted := map[string]admin.Grants{}
+		for i := range added {
+			wanted[fmt.Sprint("new", i)] = admin.Grants{}
+		}
+		if got := require.Must(operator.Plan(t.Context(), space, wanted, ""))(t).Paced; got != want {
+			t.Errorf("%d new users: got paced %t, want %t", added, got, want)
+		}
+	}
+
+	wantPaced(399, false)
+	wantPaced(400, true)
+	require.NoError(t, operator.AddUser(t.Context(), "ann", ""))
+	wantPaced(396, true)
+}
+
 func TestInterruptedApplyLeavesNoOrphans(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, 1)
