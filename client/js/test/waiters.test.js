@@ -59,8 +59,9 @@ describe("a waiter", () => {
 
   it("gets LockedError if opening its session has taken most of its time", async (sim) => {
     sim.busy.add("a")
-    const attempt = () => sim.client().acquire("a", { timeout: "6s" })
-    await sim.during("POST sessions", { delay: 5.5 }, () => assert.rejects(attempt, LockedError))
+    const refused = assert.rejects(sim.client().acquire("a", { timeout: "6s" }), LockedError)
+    await sim.during("POST sessions", { status: 503 }, () => pass(5.2))
+    await sim.during("POST locks", { delay: 0.09 }, () => refused)
   })
 
   it("leaves a hung member after its first request", async (sim) => {
