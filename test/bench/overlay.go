@@ -16,7 +16,7 @@ import (
 // repository is the root of the source tree. The command runs in its own directory.
 const repository = "../.."
 
-// safeguard names a row of the table in docs/design/safeguards.md.
+// safeguard names a row of the table in README.md.
 type safeguard string
 
 const (

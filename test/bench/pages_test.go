@@ -17,8 +17,12 @@ var quotedCommand = regexp.MustCompile("(?m)(?:^|`)((?:go run|go test|make) .*?)
 
 // TestQuotedCommands checks the flags of the measurements that the pages quote. Running them would take hours.
 func TestQuotedCommands(t *testing.T) {
-	for _, page := range []string{"design/reliability.md", "design/performance.md", "design/safeguards.md"} {
-		matches := quotedCommand.FindAllStringSubmatch(require.File(t, repository, "docs", page), -1)
+	pages := []string{
+		"docs/design/reliability.md", "docs/design/performance.md", "docs/design/safeguards.md",
+		"test/bench/README.md", "test/faults/README.md",
+	}
+	for _, page := range pages {
+		matches := quotedCommand.FindAllStringSubmatch(require.File(t, repository, page), -1)
 		if len(matches) == 0 {
 			t.Errorf("%s: got no commands, want some", page)
 		}

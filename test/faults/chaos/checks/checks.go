@@ -4,7 +4,7 @@
 //
 // Each check excuses only the cost that a fault stated before the run. A check that
 // examined nothing fails, unless the run had nothing for it to examine.
-// docs/design/reliability.md lists the excuses, and the tests plant a violation just outside each.
+// README.md lists the excuses, and the tests plant a violation just outside each.
 package checks
 
 import (
