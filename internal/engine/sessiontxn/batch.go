@@ -108,6 +108,9 @@ func (mw mergedWrite) joins(next *Write) bool {
 
 // next returns the writes for the next transaction: as many queued writes as fit, except those
 // that must wait for an earlier write on the same lock.
+//
+// Each new claim on a lock needs a transaction of its own. So of the writes that must wait, the new claims go last, or
+// a release would wait for as many commits as there are callers who want its lock.
 func (c *Committer) next() []mergedWrite {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -118,19 +121,25 @@ func (c *Committer) next() []mergedWrite {
 	}
 
 	b := batch{locks: map[string]lockState{}}
-	var rest []*Write
+	var deferred, claims, rest []*Write
 	for i, w := range c.waiting {
 		if b.full {
-			rest = append(rest, c.waiting[i:]...)
+			rest = c.waiting[i:]
 			break
 		}
+
 		w.expand()
-		if !b.take(w) {
-			rest = append(rest, w)
+		switch {
+		case b.take(w):
+		case w.Enqueues:
+			claims = append(claims, w)
+		default:
+			// sim:reached committer: a write overtakes new claims; if len(claims) > 0
+			deferred = append(deferred, w)
 		}
 	}
 
-	c.waiting = rest
+	c.waiting = slices.Concat(deferred, claims, rest)
 	return b.writes
 }
 
