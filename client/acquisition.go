@@ -40,7 +40,7 @@ func (s *Session) newAcquisition(req request, usesDefaultSession bool) *acquisit
 }
 
 func (a *acquisition) waiter() queue.Waiter {
-	return queue.Waiter{Conn: a.session.conn, Entry: a.claim}
+	return queue.Waiter{Conn: a.session.conn, Entry: a.claim, Lines: &a.session.client.core.Lines}
 }
 
 // prepare gets the session ready for the claim. It waits for its turn among the session's goroutines that want
@@ -105,7 +105,11 @@ func (a *acquisition) putClaim(ctx context.Context, put *sessiontxn.Write) (pos 
 
 	pos, known := put.Position(a.claim)
 	if !known {
-		pos, err = queue.Locate(ctx, a.session.conn, a.claim, nil, 0)
+		var since int64
+		if put.Responses != nil { // the member has just answered, but has only counted the claims
+			since = put.Revision
+		}
+		pos, err = queue.Locate(ctx, a.session.conn, a.claim, nil, since)
 	}
 	return pos, true, err
 }

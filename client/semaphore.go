@@ -23,7 +23,7 @@ func (p *Permit) Name() string { return p.acquisition.claim.Lock }
 
 // Semaphore returns the named semaphore, which has 1 to 10,000 permits. It sends no request. All users of a
 // semaphore must pass the same number; a different one is accepted only while there are no holders or waiters.
-// Each waiter reads up to one claim per permit.
+// A caller that has to wait reads up to one key per permit.
 func (l locker) Semaphore(name string, permits int) *Semaphore {
 	return &Semaphore{locker: l, name: name, permits: permits}
 }

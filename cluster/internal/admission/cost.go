@@ -109,9 +109,18 @@ func (c *controller) checkCost(ctx context.Context, req any, a accesses, root bo
 	}
 
 	left := limit - repeats*a.putBytes
+	var measured scan // the last range; a reader's request visits its queue several times in a row
+	var measuredBytes int
 	for _, s := range a.scans {
-		if s.values != 0 {
+		switch {
+		case s.values == 0:
+		case s.single():
 			left -= c.bytesStored(ctx, s, left)
+		default:
+			if !s.equal(measured) {
+				measured, measuredBytes = s, c.bytesStored(ctx, s, left)
+			}
+			left -= measuredBytes
 		}
 		if left < 0 {
 			return rpctypes.ErrGRPCRequestTooLarge
@@ -322,6 +331,11 @@ const noEnd = "\x00"
 
 // keyAfter returns the next key in etcd's order. It does not modify key.
 func keyAfter(key []byte) []byte { return append(slices.Clip(key), 0) }
+
+func (s scan) equal(other scan) bool {
+	return bytes.Equal(s.key, other.key) && bytes.Equal(s.end, other.end) &&
+		s.revision == other.revision && s.values == other.values && s.keysOnly == other.keysOnly
+}
 
 func (s scan) single() bool    { return len(s.end) == 0 }
 func (s scan) unbounded() bool { return string(s.end) == noEnd }

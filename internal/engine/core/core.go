@@ -41,6 +41,7 @@ type Core struct {
 	Config
 	Clock         lease.Clock
 	PendingWrites PendingWrites
+	Lines         queue.Lines
 
 	// HoldRenewer renews the leases of holds while they wait in a queue. A hold is a lock that belongs to no process;
 	// see package remote. Holds have a renewer of their own so that they cannot delay the renewals of sessions.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strconv"
 
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/internal/engine/conn"
@@ -28,30 +27,34 @@ func (q *Queue) AgreeOnPermits(ctx context.Context, c *conn.Conn) error {
 		return nil
 	}
 
+	// A transaction that may write costs a commit, even if it does not. So the first one only reads.
+	const op = "agree on the limit"
 	key := q.Space.Limit(q.Lock)
-	txn := conn.Txn{Else: []clientv3.Op{clientv3.OpGet(key)}}
-	if q.Permits > 0 {
-		txn.Then = []clientv3.Op{clientv3.OpPut(key, strconv.Itoa(q.Permits))}
+	read := []clientv3.Op{clientv3.OpGet(key)}
+	resp, err := c.Read(ctx, op, conn.Txn{Then: read})
+	if err != nil {
+		return err
+	}
+	found := First(resp, 0)
+	if found == nil && q.Permits == 0 {
+		return nil
 	}
 
-	// Start by assuming that no limit is stored. Comparing the revision keeps a late duplicate from undoing a later change.
-	var found *mvccpb.KeyValue
-	for {
+	wanted := strconv.Itoa(q.Permits)
+	for inUse := false; !inUse && q.Permits > 0 && string(found.GetValue()) != wanted; {
+		// Comparing the revision keeps a late duplicate from undoing a later change.
 		expected := found.GetModRevision()
-		txn.If = []clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(key), "=", expected)}
+		ifs := []clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(key), "=", expected)}
 		if found != nil {
-			txn.If = append(txn.If, clientv3.Compare(clientv3.CreateRevision(q.Prefix()), "=", 0).WithPrefix())
+			ifs = append(ifs, clientv3.Compare(clientv3.CreateRevision(q.Prefix()), "=", 0).WithPrefix())
 		}
-		resp, err := c.Read(ctx, "agree on the limit", txn)
+		resp, err := c.Read(ctx, op, conn.Txn{If: ifs, Then: []clientv3.Op{clientv3.OpPut(key, wanted)}, Else: read})
 		if err != nil || resp.Succeeded {
 			return err
 		}
 
 		found = First(resp, 0)
-		inUse := found.GetModRevision() == expected
-		if inUse || q.Permits == 0 || string(found.GetValue()) == strconv.Itoa(q.Permits) {
-			break
-		}
+		inUse = found.GetModRevision() == expected
 	}
 
 	stored, err := keys.ParseLimit(found.GetValue())

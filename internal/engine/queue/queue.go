@@ -7,6 +7,32 @@
 //
 // [keys.Rule] decides which claims hold the lock. Queues can be long, so only as many claims are read as that rule
 // needs.
+//
+// # Many holders
+//
+// A claim that joins a crowd of holders learns that it holds without fetching their claims:
+//
+//   - If a semaphore has no more claims than permits, all of them hold. So its claims are counted first.
+//   - If a lock has only shared claims, all of them hold. The value of a shared claim begins with [keys.SharedPrefix],
+//     so the member can check that with two compares.
+//
+// Neither check ever makes a claim wait. If one fails, the claims are read, and the rule decides. That is also what
+// happens beside a shared claim whose fields are in another order.
+//
+// # Many waiters for a semaphore
+//
+// Any holder's release may free a permit. If all waiters watched for that, each release would make up to one waiter for
+// each permit read the queue. But permits are granted in order, so a waiter cannot hold while an earlier one waits. The
+// waiters of one client therefore stand in a line, in the order of their tokens; see [Lines]. The rules are:
+//
+//  1. The first in line watches the queue, as if it were alone.
+//  2. The others watch only their own claims, so that they notice a break at once.
+//  3. When the first leaves, for whatever reason, the next one reads the queue and takes its place.
+//  4. A waiter that is granted a permit, and sees that there are more, wakes two waiters behind it. If many permits
+//     become free together, the number of grants thus doubles with each round trip, and few reads are in vain.
+//
+// A line only decides when a waiter reads. Each waiter has its own claim in the queue, and is granted by its own read,
+// with its own caller's rights. So lines change nothing about the order, and other clients need not know of them.
 package queue
 
 import (
@@ -85,21 +111,14 @@ func (q Queue) PositionOp(token fencing.Token, opts ...clientv3.OpOption) client
 	return q.read(1, clientv3.SortDescend, opts...)
 }
 
-// positionNeedsValues reports whether PositionOp must read the claims in full, and not only their keys. There are two
-// such cases:
+// positionNeedsValues reports whether PositionOp must read the claims in full, and not only their keys. A shared claim
+// has to know which of the claims ahead are exclusive, and only their values show that.
 //
-//   - A shared claim has to know which of the claims ahead are exclusive, and only their values show that.
-//   - Every waiter has to know whether the claim ahead has a lease, which a keys-only read omits. Normally, the next
-//     [Locate] reads that one claim in full. It does not on a semaphore with more than maxWatchedPredecessors permits.
-func (q Queue) positionNeedsValues() bool {
-	return q.Mode == keys.Shared || q.Permits > maxWatchedPredecessors
-}
+// Every waiter also has to know whether the claim ahead has a lease, which a keys-only read omits. The next [Locate]
+// reads that one claim in full.
+func (q Queue) positionNeedsValues() bool { return q.Mode == keys.Shared }
 
-// Head reads the oldest claims, as many as are needed to decide whether a new claim would hold the lock at once.
-func (q Queue) Head(opts ...clientv3.OpOption) clientv3.Op {
-	return q.read(0, clientv3.SortAscend, opts...)
-}
-
+// read reads as many claims from one end of the queue as decide whether a claim holds, and some extra ones.
 func (q Queue) read(extra int, order clientv3.SortOrder, opts ...clientv3.OpOption) clientv3.Op {
 	limit := 1 + extra
 	switch q.Mode {
@@ -113,7 +132,7 @@ func (q Queue) read(extra int, order clientv3.SortOrder, opts ...clientv3.OpOpti
 }
 
 // Predecessor returns the claim that a claim has to wait for, or nil if it holds the lock. ahead contains the
-// earlier claims, as read by Tail or Head.
+// earlier claims, as read by Tail or ReadHead.
 func (q Queue) Predecessor(ahead []*mvccpb.KeyValue) *keys.Claim {
 	var claims []keys.Claim
 	for _, kv := range ahead {

@@ -46,14 +46,9 @@ func (claim storedClaim) checkIsHold() error {
 	return nil
 }
 
-// findClaim reads a claim of any kind. If read also returns the claims ahead, findClaim reports whether the
-// claim holds under the queue's rule. If token is not 0, the claim must have that token.
-func findClaim(ctx context.Context, c *core.Core, q queue.Queue, read clientv3.Op, token fencing.Token) (storedClaim, bool, error) {
-	resp, err := c.Conn.Read(ctx, "read its claim", conn.Txn{Then: []clientv3.Op{read}})
-	if err != nil {
-		return storedClaim{}, false, err
-	}
-
+// claimIn returns the claim, of any kind, that a read has found. If the read also returned the claims ahead, claimIn
+// reports whether the claim holds under the queue's rule. If token is not 0, the claim must have that token.
+func claimIn(ctx context.Context, c *core.Core, q queue.Queue, resp *clientv3.TxnResponse, token fencing.Token) (storedClaim, bool, error) {
 	found := queue.Found(resp.Responses[0])
 	if len(found) == 0 || (token != 0 && found[0].CreateRevision != int64(token)) {
 		if token != 0 {
@@ -69,9 +64,14 @@ func findClaim(ctx context.Context, c *core.Core, q queue.Queue, read clientv3.O
 	return claim, q.Predecessor(found[1:]) == nil, nil
 }
 
-// findHolder is like findClaim, but refuses a claim that does not hold in the mode of q.
+// findHolder reads the claim with a token, and refuses it if it does not hold in the mode of q.
 func findHolder(ctx context.Context, c *core.Core, q queue.Queue, token fencing.Token) (storedClaim, error) {
-	claim, holds, err := findClaim(ctx, c, q, q.Tail(token), token)
+	resp, err := q.ReadTail(ctx, c.Conn, token)
+	if err != nil {
+		return storedClaim{}, err
+	}
+
+	claim, holds, err := claimIn(ctx, c, q, resp, token)
 	switch {
 	case err != nil:
 		return storedClaim{}, err
@@ -100,7 +100,12 @@ func rewriteClaim(ctx context.Context, c *core.Core, op string, claim storedClai
 
 // findAndDelete deletes the claim that read finds. If token is not 0, the claim must have it.
 func findAndDelete(ctx context.Context, c *core.Core, q queue.Queue, read clientv3.Op, token fencing.Token) error {
-	claim, _, err := findClaim(ctx, c, q, read, token)
+	resp, err := c.Conn.Read(ctx, "read its claim", conn.Txn{Then: []clientv3.Op{read}})
+	if err != nil {
+		return err
+	}
+
+	claim, _, err := claimIn(ctx, c, q, resp, token)
 	if err != nil {
 		return err
 	}

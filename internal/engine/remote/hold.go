@@ -134,7 +134,7 @@ func Release(ctx context.Context, c *core.Core, id ID) error {
 	return c.WhileOpen(ctx, func(ctx context.Context) error {
 		ctx, cancel := c.Conn.WithTimeout(context.WithoutCancel(ctx))
 		defer cancel()
-		return findAndDelete(ctx, c, q, q.Tail(id.Token), id.Token)
+		return findAndDelete(ctx, c, q, q.Find(id.Token), id.Token)
 	})
 }
 

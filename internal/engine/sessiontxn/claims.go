@@ -27,7 +27,7 @@ func NewEnqueue(c Claim) *Write {
 	}
 
 	ifs, put := e.Enqueue(e.Key, c.Value, c.Lease)
-	w.If, w.Then = ifs, []clientv3.Op{put, e.PositionOp(0)}
+	w.If, w.Then = ifs, []clientv3.Op{put, e.AfterEnqueue()}
 	return w
 }
 
@@ -39,12 +39,12 @@ func NewEnqueueIfFree(c Claim, freeAt int64) *Write {
 	if e.Mode == keys.Exclusive { // if the queue is still empty, the key is absent too
 		ifs = []clientv3.Cmp{clientv3.Compare(clientv3.ModRevision(e.Prefix()), "<", freeAt+1).WithPrefix()}
 	}
-	then := []clientv3.Op{put, e.PositionOp(0)}
+	then := []clientv3.Op{put, e.AfterEnqueue()}
 	return NewWrite(Request{Locks: []string{e.Lock}, If: ifs, Then: then, Enqueues: true, MayConflict: true})
 }
 
-// Position returns the position of the claim that an applied write has put. If the response was lost, known
-// is false, and the caller has to read the queue.
+// Position returns the position of the claim that an applied write has put. If the response was lost, or does
+// not show the position, known is false, and the caller has to read the queue.
 func (r Result) Position(e queue.Entry) (pos queue.Position, known bool) {
 	switch {
 	case r.uncontended:
@@ -52,7 +52,7 @@ func (r Result) Position(e queue.Entry) (pos queue.Position, known bool) {
 	case r.Responses == nil:
 		return queue.Position{}, false
 	}
-	return e.Position(r.Responses[1], r.Revision), true
+	return e.PositionAfterEnqueue(r.Responses[1], r.Revision)
 }
 
 // NewDelete returns a write that deletes a claim if the claim is unchanged. It is applied at most once even

@@ -83,9 +83,20 @@ type ClaimValue struct {
 	User string `json:"user,omitempty"`
 }
 
+// SharedPrefix is how [ClaimValue.Encode] begins the value of a shared claim, and of no other. etcd can compare
+// values only as bytes, so this lets it check that a queue has nothing but shared claims.
+const SharedPrefix = `{"mode":"shared"`
+
 // Encode returns the JSON that is stored under the claim's key.
 func (v ClaimValue) Encode() string {
-	text, _ := json.Marshal(v) // cannot fail: all fields can be encoded
+	var fields any = v
+	if v.Mode == Shared {
+		fields = struct {
+			Mode Mode `json:"mode"` // hides the embedded one
+			ClaimValue
+		}{v.Mode, v}
+	}
+	text, _ := json.Marshal(fields) // cannot fail: all fields can be encoded
 	return string(text)
 }
 
@@ -163,8 +174,12 @@ func decodePlainClaim(text string) (v ClaimValue, ok bool) {
 		return n
 	}
 
-	owner, hasOwner := field(`{"owner":"`)
-	mode, _ := field(`,"mode":"`)
+	mode := string(Shared)
+	owner, hasOwner := field(SharedPrefix + `,"owner":"`)
+	if !hasOwner {
+		owner, hasOwner = field(`{"owner":"`)
+		mode, _ = field(`,"mode":"`)
+	}
 	since, _ := field(`,"since":"`)
 	seal, _ := field(`,"seal":"`)
 	request := number(`,"request":`)

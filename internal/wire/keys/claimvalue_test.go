@@ -17,7 +17,9 @@ func FuzzPlainClaim(f *testing.F) {
 	}
 	remote := ordinary
 	remote.Request = 129
-	for _, text := range []string{ordinary.Encode(), remote.Encode()} {
+	reader := ordinary
+	reader.Mode = Shared
+	for _, text := range []string{ordinary.Encode(), remote.Encode(), reader.Encode()} {
 		if _, ok := decodePlainClaim(text); !ok {
 			f.Errorf("%s: got no result from the shortcut, want one", text)
 		}
