@@ -157,7 +157,7 @@ func parse(args []string, output io.Writer) (options, error) {
 	targets := flags.String("targets", strings.Join(history.Targets(), ","),
 		"where the data is stored; control has no fence, and s3 takes minutes to build")
 	workloads := flags.String("workloads", strings.Join(history.AllWorkloads(), ","),
-		"workloads that the clients run; accounts and partitions only on kv")
+		"workloads that the clients run; accounts, partitions, crowd and readers only on kv")
 	idle := flags.String("idle", strings.Join(world.Languages(), ","), "languages of the idle holders; may be empty")
 	flags.BoolVar(&opts.secure, "secure", true,
 		"use TLS on every port, and users who log in with certificates; -secure=false runs an open cluster")

@@ -39,6 +39,10 @@ func general() (all []trial) {
 	all = append(all, trials(52, 1, "-for=40s", "-dense=taken", "-faults=^pause$|lost answers|break", "-workload=hangs", "-ttl=3s")...)
 	all = append(all, trials(53, 1, "-for=30s", "-dense=taken", "-faults=^pause$|cut off", "-workload=accounts,accounts", "-ttl=2s")...)
 	all = append(all, trials(54, 2, "-for=30s", "-dense=free", "-faults=duplicates|lost answers", "-workload=accounts", "-ttl=3s")...)
+
+	crowds := []string{"-for=6s", "-dense=taken", "-workload=crowd,readers", "-ttl=3s"}
+	all = append(all, trials(61, 1, append(crowds, "-knobs=none", "-faults=revocation|lost answers")...)...)
+	all = append(all, trials(62, 1, append(crowds, "-knobs=all", "-faults=revocation|break|cut off|duplicates")...)...)
 	return append(onDefaultCluster(all), trials(101, 8, "-for=40s")...)
 }
 

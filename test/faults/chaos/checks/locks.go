@@ -23,11 +23,16 @@ func checkOverlaps(r *run, result *Result) {
 		for _, s := range l.spans(last) {
 			result.Counted++
 			earlier = slices.DeleteFunc(earlier, func(e span) bool { return e.to <= s.from })
+			others := 0 // the holders that stand in its way, unless there are enough permits
 			for _, e := range earlier {
-				if shared(e.grant) && shared(s.grant) {
+				late := e.to.Sub(s.from)
+				bothRead := shared(e.grant) && s.grant.Mode == history.Shared
+				if bothRead || late <= noticeDelay || r.excusedOverlap(e, late) || r.grantArrivedLate(s, e) {
 					continue
 				}
-				if late := e.to.Sub(s.from); late > noticeDelay && !r.excusedOverlap(e, late) && !r.grantArrivedLate(s, e) {
+
+				others++
+				if others >= history.Permits(l.name) {
 					result.violate(s.from, l.name, "%s was granted token %d, but %s, granted token %d, held on for %s",
 						s.grant.Name(), s.grant.Token, e.grant.Name(), e.grant.Token, seconds(late))
 				}

@@ -125,7 +125,7 @@ func (s *httpSession) newRequest(t *task, mode string) *numbered {
 	case history.Shared:
 		path += "&shared=true"
 	case history.Permit:
-		path += fmt.Sprint("&limit=", history.Permits)
+		path += fmt.Sprint("&limit=", history.Permits(t.lock))
 	}
 	return &numbered{httpSession: s, number: s.number, path: path, closes: t.percent(closers)}
 }

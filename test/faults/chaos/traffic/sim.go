@@ -99,7 +99,9 @@ func (h *hold) stay(ctx context.Context) {
 	p := h.parts[0]
 	if h.mode == history.Permit {
 		stay := time.Second
-		if h.percent(longPermit) {
+		if h.crowded() {
+			stay = crowdStay
+		} else if h.percent(longPermit) {
 			stay = 10 * time.Second
 		}
 		sleep(ctx, h.upTo(stay))
@@ -123,7 +125,7 @@ func (h *hold) stay(ctx context.Context) {
 
 func (t *task) permit(wait time.Duration, opts client.Options) acquisition {
 	return acquisition{names: []string{t.lock}, mode: history.Permit, wait: wait, take: func(ctx context.Context) (handle, error) {
-		return t.client.Semaphore(t.lock, history.Permits).Acquire(ctx, opts)
+		return t.client.Semaphore(t.lock, history.Permits(t.lock)).Acquire(ctx, opts)
 	}}
 }
 

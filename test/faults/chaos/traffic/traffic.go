@@ -7,6 +7,7 @@
 //	read ── think ── write        a pause while thinking makes the write late
 //
 // The tasks of the workloads accounts and partitions have several locks each, see accounts.go and managed.go.
+// The workloads crowd and readers have many tasks for one lock, see crowd.go.
 // Some transfers between accounts use the HTTP API, see http_transfer.go.
 //
 // # Targets

@@ -33,7 +33,7 @@ func parseRegister(text string) (register, error) {
 // round reads, thinks and writes once. Shared holders only read.
 func (p *part) round(ctx context.Context) {
 	switch history.Workload(p.lock) {
-	case "counter":
+	case "counter", history.Readers:
 		p.count(ctx)
 	case "list":
 		p.append(ctx)

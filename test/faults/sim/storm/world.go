@@ -146,8 +146,13 @@ func newWorld(network *bubble.Network, opts options) *world {
 	}
 
 	w.ttl = cmp.Or(w.ttl, pick[time.Duration](2, 3, 5, 15)*time.Second)
+	crowded := func(workload string) bool { return workload == history.Crowd || workload == history.Readers }
+	usual := append(slices.DeleteFunc(traffic.SimWorkloads(), crowded), "counter", "counter")
 	for range 2 + rand.IntN(3) {
-		w.workloads = append(w.workloads, pick(append(traffic.SimWorkloads(), "counter", "counter")...))
+		w.workloads = append(w.workloads, pick(usual...))
+	}
+	if oneIn(12) { // a crowd takes several times as long to simulate
+		w.workloads = append(w.workloads, pick(history.Crowd, history.Readers))
 	}
 	if oneIn(4) { // the two workloads whose locks are also acquired together
 		w.workloads[0], w.workloads[1] = "counter", "set"
