@@ -34,6 +34,10 @@ type Query struct {
 	// are never split, so the result may have a few more.
 	Limit int
 
+	// Brief leaves out the Holders of a result that the Limit truncates, which is much faster while many locks are
+	// held. MoreHolders then reports whether there are any.
+	Brief bool
+
 	// Cursor continues an earlier call. For Read, pass the Next field of a result for the same query to get
 	// the events that precede that result. For Follow, pass the Cursor of an event.
 	Cursor string
@@ -173,7 +177,7 @@ func (q Query) request(space keys.Space) (wire.Request, error) {
 	if err != nil {
 		return wire.Request{}, err
 	}
-	req := wire.Request{Subject: subject, Since: q.Since.UTC(), Until: q.Until.UTC()}
+	req := wire.Request{Subject: subject, Since: q.Since.UTC(), Until: q.Until.UTC(), Brief: q.Brief}
 
 	for _, kind := range q.Kinds {
 		if !slices.Contains(selectableKinds(), kind) {

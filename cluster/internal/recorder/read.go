@@ -221,6 +221,10 @@ func read(ctx context.Context, dir string, req history.Request, s selection, liv
 		page.Events = slices.Concat(p.events, page.Events)
 		page.Spans = slices.Insert(page.Spans, 0, p.span)
 		oldest = p
+		if page.Cut && req.Brief {
+			page.MoreHolders = page.MoreHolders || (len(s.kinds) == 0 && len(p.holders) > 0)
+			return page, nil
+		}
 		if page.Cut || !seg.Time.After(req.Since) {
 			break
 		}

@@ -428,6 +428,24 @@ func TestHungMemberIsLeftOut(t *testing.T) {
 	}
 }
 
+func TestBriefResultHasHoldersOnlyIfItIsWhole(t *testing.T) {
+	c := newClient(t, client.Config{}, startCluster(t, 1, nil).Endpoint(0))
+	mustHold(t, c, "a", "ann")
+	awaitHistory(t, c, history.Query{}, "acquired a ann")
+	since := moment()
+	mustHold(t, c, "b", "bob")
+	mustHold(t, c, "c", "cy")
+
+	awaitHistory(t, c, history.Query{Since: since, Limit: 1}, "held a ann", "held b bob", "acquired c cy")
+	if h := awaitHistory(t, c, history.Query{Since: since, Limit: 1, Brief: true}, "acquired c cy"); !h.MoreHolders || h.Next == "" {
+		t.Errorf("got MoreHolders %v and the cursor %q, want both set", h.MoreHolders, h.Next)
+	}
+	if h := awaitHistory(t, c, history.Query{Since: since, Limit: 2, Brief: true},
+		"held a ann", "acquired b bob", "acquired c cy"); h.MoreHolders {
+		t.Error("got MoreHolders, want a complete list")
+	}
+}
+
 // wantFiltered reads only the grants of a query, in small pages, and compares them with all of its events.
 func wantFiltered(t *testing.T, c *client.Client, q history.Query, all []history.Event) {
 	t.Helper()

@@ -100,6 +100,7 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 
 	q.Cursor = v.FormValue("cursor")
 	q.Limit = maxRows
+	q.Brief = true
 	counted := diagnose.UnusualKinds()
 	switch show.Value {
 	case "breaks":

@@ -31,6 +31,9 @@ type Request struct {
 	// finding them would mean decoding all other events too.
 	Kinds []Kind `json:"kinds,omitempty"`
 
+	// Brief leaves out the page's Holders if the Limit cuts it. MoreHolders then says whether there are any.
+	Brief bool `json:"brief,omitempty"`
+
 	// Through, if set, is the revision at which the period ends. In that case, Until only gives the time of that revision.
 	Through int64 `json:"through,omitempty,string"`
 

@@ -26,6 +26,7 @@ func readHistory(cmd *cobra.Command, c *app.Client, cfg config.Config, q history
 		read = diagnose.ReadHistory
 	}
 
+	q.Brief = true // once the events have reached the limit, there is no room for holders
 	subject := cmp.Or(q.Name, q.Prefix)
 	err = withOwnPrefixes(cmd, c, cfg, subject, func(prefixes []string) (err error) {
 		if prefixes[0] != subject {
@@ -40,6 +41,11 @@ func readHistory(cmd *cobra.Command, c *app.Client, cfg config.Config, q history
 		}
 		return explainDenial(err, subject)
 	})
+
+	if result.MoreHolders && (result.truncated || result.Next != "") {
+		result.MoreHolders = false
+		result.holdersCut = true
+	}
 	return result, err
 }
 

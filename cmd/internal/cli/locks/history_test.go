@@ -124,6 +124,11 @@ func TestHistoryPrintsAsManyRowsAsTheLimit(t *testing.T) {
 		}
 	}
 
+	short := caller.Run("history", "--limit", "1").Stdout
+	if !strings.Contains(short, "so not all holders are shown") || strings.Contains(short, "longer prefix") {
+		t.Errorf("--limit 1: got\n%swant a warning that the limit has left out holders", short)
+	}
+
 	// Whoever follows the warning's advice misses no event.
 	whole := caller.Run("history", "-o", "json").Stdout
 	for limit := 1; limit < all; limit++ {
