@@ -39,4 +39,8 @@ up 1
 up 2
 up 3
 sleep 8
+for member in 1 2 3; do
+	# If the ports are in use, the script must not go on to change another cluster.
+	kill -0 "${pid[member]}" || { echo "Member $member did not start. See $PWD/$member.log." >&2; exit 1; }
+done
 lead 1
