@@ -22,8 +22,8 @@ type scene struct {
 	name    string // calls the size N
 	sizes   [2]int
 	prepare func(*site) // may be nil
-	probes  []probe
-	bulky   bool // it leaves so much behind that the next scene needs new members
+	probes  []probe     // they run in order, and one may need the file or the users that an earlier one has made
+	bulky   bool        // it leaves so much behind that the next scene needs new members
 }
 
 // probe measures one feature through one interface.
@@ -152,7 +152,7 @@ func (v *survey) visit(ctx context.Context, s scene, n int, report func(probe, c
 	for _, p := range s.probes {
 		switch err := try(func() { report(p, p.measure(at)) }); {
 		case v.checkout != "" && errors.Is(err, errMissing):
-			printRow(s.rowName(p), "not in this checkout")
+			printRow(s.rowName(p), "skipped for this checkout")
 		case err != nil:
 			v.printFailure(ctx, err, s.rowName(p))
 		}

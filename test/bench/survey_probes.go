@@ -200,7 +200,7 @@ func (s *site) runCommand(user, words string) (used time.Duration, peak int) {
 	}
 
 	err := <-exited
-	if err != nil && strings.Contains(complaint.String(), "unknown command") {
+	if err != nil && strings.Contains(complaint.String(), "no command") {
 		err = errMissing
 	}
 	check(err, strings.TrimSpace(complaint.String()))
