@@ -103,7 +103,7 @@ func scan(text []byte, s selection) part {
 		if wanted {
 			p.decoded += len(text)
 			e = new(history.Event)
-			if e.UnmarshalJSON(text) != nil {
+			if history.DecodeEvent(text, e) != nil {
 				p.torn = true
 				break
 			}

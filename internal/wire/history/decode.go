@@ -10,17 +10,16 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-// UnmarshalJSON decodes an event as encoding/json would. It accepts any text, so a reader of lines can call it directly.
+// DecodeEvent decodes a line of JSON as encoding/json would. To answer a query, a member decodes tens of thousands of
+// events, so the usual ones need no reflection.
 //
-// To answer a query, a member decodes tens of thousands of events, and the client those of all members. So the usual
-// events are decoded without reflection.
-func (e *Event) UnmarshalJSON(text []byte) error {
+// It is not Event's UnmarshalJSON, because a type that embeds Event would inherit that method, and lose its own fields.
+func DecodeEvent(text []byte, e *Event) error {
 	if plain, ok := decodePlainEvent(string(text)); ok {
 		*e = plain
 		return nil
 	}
-	type withoutMethods Event
-	return json.Unmarshal(text, (*withoutMethods)(e))
+	return json.Unmarshal(text, e)
 }
 
 // decodePlainEvent decodes an event of a claim or a run as members write it: with its fields in order, and in ASCII without

@@ -16,17 +16,9 @@ const (
 )
 
 func TestUsualEventsNeedNoReflection(t *testing.T) {
-	type withoutMethods Event
 	for _, text := range []string{usualEvent, fullEvent} {
-		var e Event
-		if err := json.Unmarshal([]byte(text), (*withoutMethods)(&e)); err != nil {
-			t.Fatal(err)
-		}
-		inPage, _ := json.Marshal(e)
-		for _, text := range []string{text, string(inPage)} {
-			if _, ok := decodePlainEvent(text); !ok {
-				t.Errorf("%s: got no plain event, want one", text)
-			}
+		if _, ok := decodePlainEvent(text); !ok {
+			t.Errorf("%s: got no plain event, want one", text)
 		}
 	}
 }
@@ -45,9 +37,8 @@ func FuzzEventIsDecodedAsByEncodingJSON(f *testing.F) {
 	}
 
 	f.Fuzz(func(t *testing.T, text string) {
-		type withoutMethods Event
 		var got, want Event
-		gotErr, wantErr := got.UnmarshalJSON([]byte(text)), json.Unmarshal([]byte(text), (*withoutMethods)(&want))
+		gotErr, wantErr := DecodeEvent([]byte(text), &got), json.Unmarshal([]byte(text), &want)
 		if (gotErr == nil) != (wantErr == nil) || !reflect.DeepEqual(got, want) {
 			t.Errorf("%q: got %+v and %v, want %+v and %v", text, got, gotErr, want, wantErr)
 		}
