@@ -110,7 +110,8 @@ func (mw mergedWrite) joins(next *Write) bool {
 // that must wait for an earlier write on the same lock.
 //
 // Each new claim on a lock needs a transaction of its own. So of the writes that must wait, the new claims go last, or
-// a release would wait for as many commits as there are callers who want its lock.
+// a release would wait for as many commits as there are callers who want its lock. The oldest of them keeps its place,
+// so that a holder that keeps writing cannot hold them up forever.
 func (c *Committer) next() []mergedWrite {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -122,6 +123,7 @@ func (c *Committer) next() []mergedWrite {
 
 	b := batch{locks: map[string]lockState{}}
 	var deferred, claims, rest []*Write
+	hasClaim := false // whether deferred has a new claim
 	for i, w := range c.waiting {
 		if b.full {
 			rest = c.waiting[i:]
@@ -131,11 +133,12 @@ func (c *Committer) next() []mergedWrite {
 		w.expand()
 		switch {
 		case b.take(w):
-		case w.Enqueues:
+		case w.Enqueues && hasClaim:
 			claims = append(claims, w)
 		default:
 			// sim:reached committer: a write overtakes new claims; if len(claims) > 0
 			deferred = append(deferred, w)
+			hasClaim = hasClaim || w.Enqueues
 		}
 	}
 

@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/cluster/clustertest"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
@@ -319,4 +320,74 @@ func sized(n int, common bool) *sessiontxn.Write {
 		w.Then = append(w.Then, clientv3.OpPut(fmt.Sprintf("%s/%d", w.Then[0].KeyBytes(), i), "x"))
 	}
 	return w
+}
+
+// putClaim returns a write that stands for a new claim on a lock.
+func putClaim(lock, key string) *sessiontxn.Write {
+	then := []clientv3.Op{clientv3.OpPut(key, "x")}
+	return sessiontxn.NewWrite(sessiontxn.Request{Locks: []string{lock}, Then: then, Enqueues: true, MayShareTxn: true})
+}
+
+// Each new claim on a lock takes a commit of its own, but a release does not wait for all of those. It does wait for
+// the writes under its lock, and the claims keep their order.
+func TestReleaseOvertakesNewClaims(t *testing.T) {
+	t.Parallel()
+	s := newSession(t, clustertest.Start(t, 1))
+	token := require.Must(s.etcd.Put(bounded(t), "held", "x"))(t).Header.Revision
+
+	var claims []*sessiontxn.Write
+	for i := range 10 {
+		claims = append(claims, putClaim("a", fmt.Sprint("claim/", i)))
+	}
+	first, second, release := put("a"), put("a"), sessiontxn.NewDelete("a", "held", fencing.Token(token), func() {})
+	s.together(grpcfault.Pass, func() {
+		for _, w := range append(claims, first, second, release) {
+			s.Hand(w)
+		}
+	})
+	s.Flush()
+
+	wantInOrder(t, "the claims", claims...)
+	wantInOrder(t, "two writes, their release and the sixth claim", first, second, release, claims[5])
+}
+
+// A holder that keeps writing does not keep its session's next claim out of the queue.
+func TestWritesDoNotStarveANewClaim(t *testing.T) {
+	t.Parallel()
+	s := newSession(t, clustertest.Start(t, 1))
+	claims := []*sessiontxn.Write{putClaim("a", "claim/1"), putClaim("a", "claim/2")}
+
+	var last *sessiontxn.Write
+	s.together(func(r grpcfault.Request) error {
+		if r.N <= 20 {
+			last = put("a")
+			s.Hand(last)
+		}
+		return r.Send()
+	}, func() {
+		for _, w := range append([]*sessiontxn.Write{put("a"), put("a"), put("a"), put("a")}, claims...) {
+			s.Hand(w)
+		}
+	})
+	s.Flush()
+
+	if claims[1].Revision >= last.Revision-4 {
+		t.Errorf("the claims were put at revisions %d and %d, want them well before the last write, at %d",
+			claims[0].Revision, claims[1].Revision, last.Revision)
+	}
+}
+
+// wantInOrder checks that writes were applied, and none in an earlier transaction than the one before it.
+func wantInOrder(t *testing.T, what string, writes ...*sessiontxn.Write) {
+	t.Helper()
+	var revisions []int64
+	for _, w := range writes {
+		if !w.Applied {
+			t.Fatalf("%s: one was not applied: %v", what, w.Err)
+		}
+		revisions = append(revisions, w.Revision)
+	}
+	if !slices.IsSorted(revisions) {
+		t.Errorf("%s: got the revisions %v, want them in order", what, revisions)
+	}
 }

@@ -64,7 +64,7 @@
 // first, because the connection limits how many sessions write at once; see [conn.Conn.AcquireWrite]. Writes that
 // arrive in the meantime join the next transaction, in order. etcd evaluates the compares of all writes before it
 // applies the first, so a write is deferred to a later transaction if an earlier write on its lock could change the
-// result of its compares. Among deferred writes, releases and the writes of holders go ahead of new claims.
+// result of its compares. Among deferred writes, releases and the writes of holders go ahead of all new claims but the oldest.
 package sessiontxn
 
 import (
