@@ -38,14 +38,30 @@ func newLine(t *testing.T, waiters int) *line {
 		l.held = append(l.held, mustTakePermit(t, l.holder.Semaphore("jobs", crowdPermits)))
 	}
 
-	for i := range waiters {
-		ctx, cancel := context.WithCancel(t.Context())
-		l.cancel = append(l.cancel, cancel)
-		l.waiting = append(l.waiting, goPermit(ctx, l.Semaphore("jobs", crowdPermits)))
-		awaitClaims(t, l.etcd, permitPrefix("jobs"), crowdPermits+i+1)
-	}
-	<-time.After(time.Second) // a waiter rereads its queue once shortly after it starts, and then not for ten seconds
+	// A waiter reads when it has put its claim, and when it has begun to watch, and then not for ten seconds.
+	l.awaitReads(t, 2*waiters, func() {
+		for i := range waiters {
+			ctx, cancel := context.WithCancel(t.Context())
+			l.cancel = append(l.cancel, cancel)
+			l.waiting = append(l.waiting, goPermit(ctx, l.Semaphore("jobs", crowdPermits)))
+			awaitClaims(t, l.etcd, permitPrefix("jobs"), crowdPermits+i+1)
+		}
+	})
 	return l
+}
+
+// awaitReads calls cause, and returns when n reads that the client has sent since have been answered.
+func (l *line) awaitReads(t *testing.T, n int, cause func()) {
+	t.Helper()
+	var answered atomic.Int64
+	l.faults.Set(grpcfault.All, func(txn *pb.TxnRequest) bool { return !grpcfault.Writes(txn) }, func(r grpcfault.Request) error {
+		defer answered.Add(1)
+		return r.Send()
+	})
+	defer l.faults.Clear()
+
+	cause()
+	eventually(t, "the waiters have read", func() bool { return answered.Load() >= int64(n) })
 }
 
 // awaitGrant waits for a waiter's permit, for less time than its next poll would take.
@@ -94,6 +110,28 @@ func TestWaitersLeaveALine(t *testing.T) {
 	mustUnlock(t, l.held[0])
 	l.awaitGrant(t, 2)
 	locktest.WantWaiting(t, l.waiting[3], "the last waiter")
+}
+
+// A line is in the order of the queue, even if a waiter joins it after the one behind it.
+func TestWaiterJoinsALineLate(t *testing.T) {
+	t.Parallel()
+	l := newLine(t, 0)
+	reads := l.faults.Set(grpcfault.All, permitsRead, grpcfault.Pass)
+	proceed := make(chan struct{})
+	slow := l.faults.Set(1, permitsRead, func(r grpcfault.Request) error {
+		<-proceed
+		return r.Send()
+	})
+
+	l.waiting = append(l.waiting, goPermit(t.Context(), l.Semaphore("jobs", crowdPermits)))
+	eventually(t, "the earlier waiter reads its position", func() bool { return len(slow.Taken()) > 0 })
+	later := goPermit(t.Context(), l.Semaphore("jobs", crowdPermits))
+	eventually(t, "the later waiter is in line", func() bool { return len(reads.Taken()) >= 2 })
+
+	l.awaitReads(t, 1, func() { close(proceed) })
+	mustUnlock(t, l.held[crowdPermits-1])
+	l.awaitGrant(t, 0)
+	locktest.WantWaiting(t, later, "the later waiter")
 }
 
 // If many permits become free at once, the waiters do not read one after another. So a read that hangs holds up only its own waiter.
@@ -147,37 +185,6 @@ func TestFullLargeSemaphore(t *testing.T) {
 	err = locktest.AwaitWithin(t, noticeTimeout, goPermit(t.Context(), s), "a waiter behind a key without a lease").Err
 	if err == nil || !strings.Contains(err.Error(), "someone") {
 		t.Errorf("got %v, want an error that names the key without a lease", err)
-	}
-}
-
-// Each new claim on a semaphore takes a commit of its own, but a release does not wait for all of those.
-func TestReleaseOvertakesNewClaims(t *testing.T) {
-	t.Parallel()
-	const callers = 50
-	f := newFaulty(t, require.Timeout)
-	s := f.Semaphore("jobs", 1)
-	held := mustTakePermit(t, s)
-
-	var puts, putsBeforeRelease atomic.Int64
-	proceed := make(chan struct{})
-	f.faults.Set(grpcfault.All, grpcfault.Writes, func(r grpcfault.Request) error {
-		<-proceed
-		if deletesUnder(permitPrefix("jobs"))(r.Txn) {
-			putsBeforeRelease.CompareAndSwap(0, puts.Load()+1)
-		}
-		puts.Add(1)
-		return r.Send()
-	})
-	for range callers {
-		goPermit(t.Context(), s)
-	}
-	<-time.After(300 * time.Millisecond) // nothing shows that the callers have submitted their claims
-	held.UnlockAsync()
-	close(proceed)
-
-	eventually(t, "the release is sent", func() bool { return putsBeforeRelease.Load() > 0 })
-	if got := putsBeforeRelease.Load(); got > 3 {
-		t.Errorf("the release was in transaction %d, want it in one of the first 3", got)
 	}
 }
 

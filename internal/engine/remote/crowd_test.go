@@ -14,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
@@ -117,4 +118,41 @@ func TestReaderBesideLargeClaims(t *testing.T) {
 	large := keys.ClaimValue{Claimant: keys.Claimant{Owner: strings.Repeat("x", 1<<20)}}
 	addHolders(t, core.Of(c), "orders", keys.Shared, 23, large)
 	require.Must(c.AcquireShared(t.Context(), "orders", client.Options{}))(t)
+
+	try := remote.Request{Name: "orders", Mode: keys.Shared, TTL: time.Minute}
+	held := require.Must(remote.Acquire(t.Context(), core.Of(c), try))(t)
+	require.NoError(t, remote.Check(t.Context(), core.Of(c), held.ID))
+}
+
+// The brief reads admit nobody who has to wait: neither one caller too many for a large semaphore, nor a reader behind a writer.
+func TestCrowdAdmitsNoWaiter(t *testing.T) {
+	t.Parallel()
+	const permits = 20
+	ctx, engine := t.Context(), core.Of(newClient(t, startMember(t), "a"))
+	session, _, err := remote.OpenSession(ctx, engine, "", "", time.Minute)
+	require.NoError(t, err)
+
+	semaphore := engine.Queue("jobs", keys.Permit)
+	semaphore.Permits = permits
+	require.NoError(t, semaphore.AgreeOnPermits(ctx, engine.Conn))
+	addHolders(t, engine, "jobs", keys.Permit, permits, keys.ClaimValue{})
+	addHolders(t, engine, "orders", keys.Exclusive, 1, keys.ClaimValue{})
+
+	for i, req := range []remote.Request{{Name: "jobs", Mode: keys.Permit, Permits: permits}, {Name: "orders", Mode: keys.Shared}} {
+		req.Wait = time.Millisecond
+		hold := req
+		hold.TTL = time.Minute
+		_, err := remote.Acquire(ctx, engine, hold)
+		wantError(t, "a hold of "+req.Name, err, fencing.ErrLocked)
+
+		req.Session, req.Number = session, int64(i+1)
+		_, err = remote.Acquire(ctx, engine, req)
+		wantError(t, "a session's request for "+req.Name, err, fencing.ErrLocked)
+
+		// The session's claim keeps its place in the queue.
+		q := engine.Queue(req.Name, req.Mode)
+		waiter := require.Must(engine.Conn.Etcd.Get(ctx, q.Prefix(), clientv3.WithLastCreate()...))(t).Kvs[0]
+		id := remote.ID{Sequencer: fencing.Sequencer{Lock: req.Name, Token: fencing.Token(waiter.CreateRevision)}, Mode: req.Mode}
+		wantError(t, "the check of a waiter for "+req.Name, remote.Check(ctx, engine, id), fencing.ErrNotHeld)
+	}
 }
