@@ -29,8 +29,8 @@ func main() {
 		Stdout: os.Stdout,
 		Stderr: os.Stderr,
 
-		RedirectLogs:   redirectLogs,
-		SetMemoryLimit: debug.SetMemoryLimit,
+		RedirectLogs: redirectLogs,
+		SetGCPercent: debug.SetGCPercent,
 	}))
 }
 

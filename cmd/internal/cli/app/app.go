@@ -26,8 +26,8 @@ type Process struct {
 	// Commands that run a server call it once, before they use those libraries.
 	RedirectLogs func(io.Writer)
 
-	// SetMemoryLimit, if set, is [runtime/debug.SetMemoryLimit]. Tests leave it nil, because their commands share a process.
-	SetMemoryLimit func(bytes int64) int64
+	// SetGCPercent, if set, is [runtime/debug.SetGCPercent]. Tests leave it nil, because their commands share a process.
+	SetGCPercent func(percent int) int
 
 	// NoHedging keeps a command's clients from sending duplicates of slow requests. Only tests set it.
 	NoHedging bool
@@ -59,14 +59,11 @@ func (a *App) QueueStderr() io.Writer {
 	return direct
 }
 
-// listMemory is the soft limit for a command that collects a list. The program's code takes another 30 MB.
-const listMemory = 140 << 20
-
-// SaveMemory is for commands that collect a list, to sort or align it. The garbage collector would let the heap grow to
-// twice the list's size. Now it runs more often once the list is long, and a list that needs more memory still gets it.
+// SaveMemory is for commands that collect a list, to sort or align it. It lets the heap outgrow the list by 25% instead
+// of 100%. A soft memory limit would cost short lists less, but keep the garbage collector busy once a list exceeds it.
 func (a *App) SaveMemory() {
-	if a.SetMemoryLimit != nil && a.Getenv("GOMEMLIMIT") == "" {
-		a.SetMemoryLimit(listMemory)
+	if a.SetGCPercent != nil && a.Getenv("GOGC") == "" {
+		a.SetGCPercent(25)
 	}
 }
 
