@@ -129,6 +129,16 @@ func TestJobs(t *testing.T) {
 		want(t, slices.Concat(kinds, large), slices.Concat(outcomes, slices.Repeat([]string{"invalid"}, 5)), 1+10)
 	})
 
+	t.Run("etcd allows fewer operations", func(t *testing.T) {
+		before = func(n int64) error {
+			if n == 1 {
+				return rpctypes.ErrGRPCTooManyOps
+			}
+			return nil
+		}
+		want(t, kinds, outcomes, 1+5)
+	})
+
 	t.Run("a later batch is refused", func(t *testing.T) {
 		before = func(n int64) error {
 			if n > 1 {

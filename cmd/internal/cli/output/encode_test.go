@@ -83,6 +83,19 @@ func TestPiecesChangeNothing(t *testing.T) {
 	}
 }
 
+// These characters stand unescaped in JSON, but a YAML parser refuses them or takes them for a line break.
+func TestYAMLKeepsUnusualCharacters(t *testing.T) {
+	want := entry{Text: "a\x7f\u0085\ufffe\uffffb"}
+	var out strings.Builder
+	require.NoError(t, WriteYAML(&out, want))
+
+	var got entry
+	require.NoError(t, yaml.Unmarshal([]byte(out.String()), &got))
+	if got.Text != want.Text {
+		t.Errorf("got %q, want %q", got.Text, want.Text)
+	}
+}
+
 // allocationMeter measures the most bytes that were allocated between two writes, which bounds what a writer keeps.
 type allocationMeter struct{ last, most uint64 }
 
