@@ -40,7 +40,9 @@ func (a *ages) advance(elapsed time.Duration) {
 // add takes in marks that are true now, in any order. Ages are never summed: of two bounds, the higher one stays.
 func (a *ages) add(marks ...keys.AgeMark) {
 	all := slices.Concat(a.marks, marks)
-	slices.SortFunc(all, func(x, y keys.AgeMark) int { return cmp.Or(cmp.Compare(y.Revision, x.Revision), cmp.Compare(y.Age, x.Age)) })
+	slices.SortFunc(all, func(x, y keys.AgeMark) int {
+		return cmp.Or(cmp.Compare(y.Revision, x.Revision), cmp.Compare(y.Age, x.Age))
+	})
 
 	var kept []keys.AgeMark // the youngest first
 	for _, m := range all {

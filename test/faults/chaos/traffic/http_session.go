@@ -19,7 +19,7 @@ import (
 // there for as long as the session is used, and the checks find it.
 
 const (
-	// firstTry is the percentage of waiters that begin with a try, as in JavaScript. The others wait at once, as in Python.
+	// firstTry is the percentage of waiters that begin with a try, as a program may. The others wait at once, as our clients do.
 	firstTry = 50
 
 	// closers is the percentage of cases in which a session's last claim ends by closing the session, as when a program exits.
