@@ -226,9 +226,12 @@ func holdLocks(s *site) {
 
 	root := s.members.dialRoot()
 	s.scratch.cleanup(func() { root.Close() })
-	lease := must(root.Grant(s.ctx, 3600)).ID
+	var lease clientv3.LeaseID
 	var puts []clientv3.Op
 	for i := range s.n {
+		if i%500 == 0 { // the size of a client's largest sessions
+			lease = must(root.Grant(s.ctx, 3600)).ID
+		}
 		puts = append(puts, clientv3.OpPut(space.Claim(s.name(i), int64(lease), 1), string(claim), clientv3.WithLease(lease)))
 	}
 	for batch := range slices.Chunk(puts, 50) {
