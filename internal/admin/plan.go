@@ -16,6 +16,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 
 	"github.com/fencelock/fencelock/fencing"
@@ -104,6 +105,10 @@ func (c *Client) Plan(ctx context.Context, space keys.Space, wanted map[string]G
 	for _, name := range names {
 		needed = append(append(needed, OwnRole(name)), p.users[name].Roles...)
 	}
+	sharers := p.sharers(wanted)
+	for _, user := range sharers {
+		needed = append(needed, user.Roles...)
+	}
 	if p.roles, err = c.roles(ctx, needed); err != nil {
 		return Plan{}, err
 	}
@@ -127,6 +132,7 @@ func (c *Client) Plan(ctx context.Context, space keys.Space, wanted map[string]G
 			p.delete(p.users[name])
 		}
 	}
+	p.noteSharers(sharers, wanted)
 	p.plan.steps = slices.Concat(p.additions, p.assignments, p.removals)
 	p.plan.Paced = len(users)+p.added/newUsersPerUser >= pacedUsers
 	return p.plan, nil
@@ -279,6 +285,30 @@ func (p *planner) delete(user User) {
 		return err
 	}})
 	p.plan.Changes = append(p.plan.Changes, Change{User: user.Name, Before: p.rights(user.Roles, p.roles)})
+}
+
+// sharers returns the users that no plan manages, but that somebody has given the own role of a wanted user.
+func (p *planner) sharers(wanted map[string]Grants) []User {
+	own := map[string]bool{}
+	for name := range wanted {
+		own[OwnRole(name)] = true
+	}
+	return slices.DeleteFunc(slices.Clone(p.untouched), func(user User) bool {
+		return !slices.ContainsFunc(user.Roles, func(role string) bool { return own[role] })
+	})
+}
+
+// noteSharers adds a change for each of the sharers whose rights change with the roles that it shares. That takes no step.
+func (p *planner) noteSharers(sharers []User, wanted map[string]Grants) {
+	result := maps.Clone(p.roles)
+	for name, grants := range wanted {
+		result[OwnRole(name)] = grants.permissions(p.space)
+	}
+	for _, user := range sharers {
+		if before, after := p.rights(user.Roles, p.roles), p.rights(user.Roles, result); !reflect.DeepEqual(before, after) {
+			p.plan.Changes = append(p.plan.Changes, Change{user.Name, before, after})
+		}
+	}
 }
 
 // rights returns what a user may do with these roles.

@@ -43,6 +43,7 @@ func TestAuthApplyDryRun(t *testing.T) {
 	root.Run("auth", "grant", "manual", "--prefix", "m/", "--no-password").Want(t, app.ExitOK)
 	root.Run("auth", "grant", "unlisted", "--prefix", "u/", "--no-password").Want(t, app.ExitOK)
 	require.Must(etcd.UserGrantRole(t.Context(), "alice", "unlisted.locks"))(t)
+	require.Must(etcd.UserGrantRole(t.Context(), "unlisted", "clerk.locks"))(t)
 
 	second := usersFile(t, `users:
   - {name: alice}
@@ -53,17 +54,19 @@ func TestAuthApplyDryRun(t *testing.T) {
 	before := authRevision(t, etcd)
 	const warning = "bob can still modify locks under c/d/"
 	root.Run("auth", "apply", second, "--dry-run").Want(t, app.ExitOK, warning).Prints(t,
-		`ACTION   USER     RIGHT         KEYS
-delete   zed      -readwrite    locks under z/
-update   clerk    -readwrite    locks under b/
-update   clerk    +read         locks under b/
-update   manual   -             -
-update   alice    -everything   all
-update   alice    -readwrite    locks under u/
-add      bob      +readwrite    locks under c/d/
-add      bob      +read         locks under c/
+		`ACTION   USER       RIGHT         KEYS
+delete   zed        -readwrite    locks under z/
+update   clerk      -readwrite    locks under b/
+update   clerk      +read         locks under b/
+update   manual     -             -
+update   alice      -everything   all
+update   alice      -readwrite    locks under u/
+update   unlisted   -readwrite    locks under b/
+update   unlisted   +read         locks under b/
+add      bob        +readwrite    locks under c/d/
+add      bob        +read         locks under c/
 
-Nothing was changed. The file would delete 1 user, update 3 and add 1.
+Nothing was changed. The file would delete 1 user, update 4 and add 1.
 `)
 	var plan authPlan
 	require.NoError(t, json.Unmarshal([]byte(root.Run("auth", "apply", second, "--dry-run", "-o", "json").Stdout), &plan))
@@ -76,8 +79,8 @@ Nothing was changed. The file would delete 1 user, update 3 and add 1.
 		Prints(t, "added user bob\nupdated user manual\nupdated user clerk\ndeleted user zed\nupdated user alice\n")
 	var state authState
 	require.NoError(t, json.Unmarshal([]byte(root.Run("auth", "list", "-o", "json").Stdout), &state))
-	if len(plan.Changes) != 5 {
-		t.Fatalf("got the changes %+v, want 5", plan.Changes)
+	if len(plan.Changes) != 6 {
+		t.Fatalf("got the changes %+v, want 6", plan.Changes)
 	}
 	for _, change := range plan.Changes {
 		var got *authUser
