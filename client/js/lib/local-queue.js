@@ -15,10 +15,12 @@ const { Scope, monotonicNow } = require("./time.js")
 const { ANSWER_TIMEOUT } = require("./transport.js")
 
 const MAX_QUEUED = 8 // waiters in the cluster for each lock, and as many last attempts and first reads
+const CONTENDED_FOR = 60_000 // after a refusal
 
 /** The local queues of a client. Each exists while it has callers. */
 class LocalQueues {
   #queues = new Map()
+  #refusals = new Map() // by key, when the lock was last refused; the oldest comes first
 
   /**
    * Returns the result of acquire(timeout, answerTimeout) once it is the caller's turn. Both times
@@ -45,6 +47,24 @@ class LocalQueues {
         if (admitted) firstReads.release()
       }
     })
+  }
+
+  /** Notes that somebody else holds the lock. */
+  noteRefusal({ name, limit }) {
+    const now = monotonicNow()
+    for (const [key, time] of this.#refusals) {
+      if (now - time < CONTENDED_FOR) break
+      this.#refusals.delete(key)
+    }
+
+    const key = keyOf(name, limit)
+    this.#refusals.delete(key)
+    this.#refusals.set(key, now)
+  }
+
+  /** Reports whether the lock has been refused lately. */
+  isContended({ name, limit }) {
+    return monotonicNow() - (this.#refusals.get(keyOf(name, limit)) ?? -Infinity) < CONTENDED_FOR
   }
 
   async #use(name, limit, step) {

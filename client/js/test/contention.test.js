@@ -17,6 +17,7 @@ it("a contended lock costs two commits", async (t) => {
     const name = unique()
     const holder = await holders.acquire(name)
     const began = performance.now()
+    await assert.rejects(waiters.acquire(name, { timeout: "0s" }), { name: "LockedError" })
     const waiting = waiters.lock(name, () => {})
     await eventually("it waits", async () => {
       const state = await control("GET", `${member}/v1/locks/${name}`)
@@ -29,8 +30,8 @@ it("a contended lock costs two commits", async (t) => {
 
     // A request that finds its claim commits too, but makes no revision.
     const requests = await proxy.requests("POST", `/v1/locks/${name}`)
-    const revisions = Number(next.token - holder.token) - 2 // less the holder's release and return
-    commits = revisions + requests.length - 1
+    const revisions = Number(next.token - holder.token) - 4 // less the try, and the holder's writes
+    commits = revisions + requests.length - 2
     return true
   })
   assert.equal(commits, 2)

@@ -83,10 +83,10 @@ describe("a burst", () => {
 
       await sim.during("POST locks/n", fault, async () => {
         const refused = assert.rejects(takeAll(client, 90), { name: "UnavailableError" })
-        assert.equal(await waiter, 11) // with its third poll
+        assert.equal(await waiter, 10) // with its second poll
         await lock.put("k", "v")
         await lock.release()
-        assert.equal(sim.now(), 11)
+        assert.equal(sim.now(), 10)
         assert.deepEqual(sim.times("PUT sessions"), [10])
         await refused
       })

@@ -13,6 +13,13 @@ function abortAfter(seconds) {
   return controller.signal
 }
 
+/** Lets a client learn that a lock is contended, and leaves the lock free. */
+async function refuse(sim, client, name) {
+  sim.busy.add(name)
+  await assert.rejects(client.acquire(name, { timeout: "0s" }), LockedError)
+  sim.busy.delete(name)
+}
+
 describe("a waiter", () => {
   for (const [end, fault] of Object.entries({
     "a busy lock": {},
@@ -42,8 +49,27 @@ describe("a waiter", () => {
   it("keeps the place that its first request has taken", async (sim) => {
     sim.busy.add("a")
     await assert.rejects(sim.client().acquire("a", { timeout: "15s" }), LockedError)
-    assert.deepEqual(waits(sim).map(Math.round), [1, 10, 4])
+    assert.deepEqual(waits(sim).map(Math.round), [0, 10, 5])
     assert.equal(new Set(sim.seen("POST locks").map(({ query }) => query.request)).size, 1)
+  })
+
+  it("waits with its first request only for a lock that was refused lately", async (sim) => {
+    const client = sim.client()
+    await refuse(sim, client, "a")
+    await pass(30)
+    await refuse(sim, client, "b")
+    for (const name of ["a", "b", "c"]) await client.lock(name, () => {})
+    await pass(31)
+    for (const name of ["a", "b"]) await client.lock(name, () => {})
+    assert.deepEqual(waits(sim), [0, 0, 1, 1, 0.01, 0.01, 1])
+  })
+
+  it("takes a free lock past a hung member as soon as a try does", async (sim) => {
+    const client = sim.client(A, B)
+    await client.acquire("a")
+    const [{ host }] = sim.seen("POST locks")
+    await sim.during("POST locks", { ...HANG, host }, () => client.acquire("b"))
+    assert(sim.now() <= 0.5, `got the lock at ${sim.now()} s`)
   })
 
   for (const [state, fault] of Object.entries({
@@ -58,8 +84,11 @@ describe("a waiter", () => {
   }
 
   it("gets LockedError if opening its session has taken most of its time", async (sim) => {
+    const client = sim.client()
+    await refuse(sim, client, "a")
+    await pass(30) // the idle session is closed
     sim.busy.add("a")
-    const refused = assert.rejects(sim.client().acquire("a", { timeout: "6s" }), LockedError)
+    const refused = assert.rejects(client.acquire("a", { timeout: "6s" }), LockedError)
     await sim.during("POST sessions", { status: 503 }, () => pass(5.2))
     await sim.during("POST locks", { delay: 0.09 }, () => refused)
   })
@@ -67,6 +96,7 @@ describe("a waiter", () => {
   it("leaves a hung member after its first request", async (sim) => {
     const client = sim.client(A, B)
     await client.acquire("a")
+    await refuse(sim, client, "b")
     const [{ host }] = sim.seen("POST locks")
 
     await sim.during("POST locks", { ...HANG, host }, async () => {
@@ -79,6 +109,7 @@ describe("a waiter", () => {
 
   it("gets past a hung member in time, even if the others have been slow", async (sim) => {
     const client = sim.client(A, B)
+    await refuse(sim, client, "b")
     await sim.during("DELETE", { delay: 2.2 }, () => client.lock("a", () => {}))
     await sim.during("POST locks", { delay: 0.5 }, async () => {
       const { host } = sim.seen("DELETE locks")[0]
@@ -125,7 +156,7 @@ describe("a waiter", () => {
     hangs: HANG,
     fails: { status: 503, delay: 0.3 },
   })) {
-    for (const timeout of ["12s", "19s", "60s"]) {
+    for (const timeout of ["11s", "18s", "60s"]) {
       for (const [host, error] of [
         [undefined, UnavailableError],
         [A, LockedError],
@@ -133,7 +164,7 @@ describe("a waiter", () => {
         it(`gets ${error.name} after ${timeout} if ${host ?? "every member"} ${outage}`, async (sim) => {
           sim.busy.add("a")
           const waiting = sim.client(A, B).acquire("a", { timeout })
-          await pass(10.9) // just before the second poll ends
+          await pass(9.9)
 
           await sim.during("", { ...fault, host }, () => assert.rejects(waiting, error))
           await pass(25) // the attempts to open a new session stay open
@@ -145,8 +176,8 @@ describe("a waiter", () => {
   it("keeps the lock beyond the timeout and the signal of its wait", async (sim) => {
     sim.busy.add("a")
     const waiting = sim.client().acquire("a", { timeout: "20s", signal: abortAfter(15) })
-    await sim.during("POST locks", { status: 503 }, () => pass(0.5))
-    await pass(1.5)
+    await sim.during("POST locks", { status: 503 }, () => pass(1))
+    await pass(1)
     sim.busy.clear()
 
     const lock = await waiting
@@ -250,6 +281,7 @@ describe("a crowd of waiters", () => {
 
   it("opens few connections for a burst of locks, again and again", async (sim) => {
     const client = sim.client()
+    for (let i = 0; i < 90; i++) await refuse(sim, client, `n${i}`)
     for (let round = 0; round < 2; round++) {
       const take = (_, i) => client.lock(`n${i}`, () => {})
       const burst = () => Promise.all(Array.from({ length: 90 }, take))
@@ -263,6 +295,7 @@ describe("a crowd of waiters", () => {
 
   it("is not overtaken while it waits for a connection", async (sim) => {
     const client = sim.client()
+    await refuse(sim, client, "late")
     await sim.during("POST locks", { delay: 0.1 }, async () => {
       const burst = Array.from({ length: 90 }, (_, i) => client.lock(`n${i}`, () => {}))
       await pass(0.15)
