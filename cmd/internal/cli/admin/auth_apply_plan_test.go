@@ -194,3 +194,20 @@ func TestInterruptedApplyLeavesNoOrphans(t *testing.T) {
 		t.Errorf("after a repetition: got %+v, want the prefix a/", got)
 	}
 }
+
+func TestApplyNeverSuspendsARightThatStays(t *testing.T) {
+	t.Parallel()
+	etcd := clitest.NewClient(t, clustertest.Start(t, 1).Endpoints()).Etcd()
+	operator, space := admin.New(admin.Config{Etcd: etcd}), require.Must(keys.NewSpace(""))(t)
+	apply := func(prefixes map[string]admin.Access, progress func(done, total int64)) {
+		plan := require.Must(operator.Plan(t.Context(), space, map[string]admin.Grants{"ann": {Prefixes: prefixes}}, ""))(t)
+		require.Must(operator.Apply(t.Context(), plan, progress))(t)
+	}
+
+	apply(map[string]admin.Access{"a/": admin.ReadWrite}, func(_, _ int64) {})
+	apply(map[string]admin.Access{"a/": admin.ReadOnly, "a/b/": admin.ReadWrite}, func(done, _ int64) {
+		if got := require.Must(operator.Rights(t.Context(), "ann", space))(t); len(got.ReadWrite) == 0 {
+			t.Fatalf("after %d steps: got %+v, want a/ or a/b/ to be writable", done, got)
+		}
+	})
+}
