@@ -243,7 +243,8 @@ func updateError(err error) error {
 		return newProblem(http.StatusPreconditionFailed, "moved", "a lock is wanted by somebody else, has been written since the "+
 			"snapshot, or has never been written. Nothing was changed: acquire the locks, and start over with their sequencers")
 	case errors.Is(err, remote.ErrForgotten):
-		return newProblem(http.StatusGone, "gone", err.Error()+". It may have been applied, but cannot be any more: read before you repeat it")
+		return newProblem(http.StatusGone, "gone",
+			err.Error()+". It may have been applied, but cannot be any more: read before you repeat it")
 	}
 	return withDeniedLock(err)
 }

@@ -32,7 +32,8 @@ func CheckRequest(req kv.Request, locks []string) error {
 	case !slices.Contains(locks, req.Lock):
 		return fmt.Errorf("request %q: %w: its lock %.255q is not among the update's", req.ID, fencing.ErrInvalidName, req.Lock)
 	case len(req.Input) > kv.MaxInput:
-		return fmt.Errorf("request %q: %w: an input has at most 64 KiB, not %d bytes: pass a hash of it", req.ID, ErrTooLarge, len(req.Input))
+		return fmt.Errorf("request %q: %w: an input has at most 64 KiB, not %d bytes: pass a hash of it",
+			req.ID, ErrTooLarge, len(req.Input))
 	case req.Remember > keys.MaxRemember:
 		return fmt.Errorf("request %q: %w: it can be remembered for at most 292 years", req.ID, fencing.ErrMalformed)
 	case req.Remember <= 0:
@@ -104,7 +105,8 @@ func parseOutcome(req kv.Request, found *mvccpb.KeyValue) (kv.Outcome, error) {
 // remember adds the outcome of a request to the update's changes.
 func (txs *Txs) remember(req kv.Request, result []byte) error {
 	if len(result) > kv.MaxResult {
-		return fmt.Errorf("request %q: %w: a result has at most 4 KiB, not %d bytes: keep the rest in a record", req.ID, ErrTooLarge, len(result))
+		return fmt.Errorf("request %q: %w: a result has at most 4 KiB, not %d bytes: keep the rest in a record",
+			req.ID, ErrTooLarge, len(result))
 	}
 	value := keys.RequestValue{
 		Remember: (req.Remember - 1).Truncate(time.Second) + time.Second,

@@ -77,7 +77,8 @@ func (r *request) applyOnce(ctx context.Context, txn *conn.Txn, mark string) (ap
 			return false, fmt.Errorf("%s: %w: the number %d belongs to another request of this session: use a new one for each commit",
 				opCommit, fencing.ErrMalformed, r.Number)
 		case slot > r.paddedNumber():
-			return false, fmt.Errorf("%w: a number that is higher than %d by a multiple of %d has been used", ErrForgotten, r.Number, dedupSlots)
+			return false, fmt.Errorf("%w: a number that is higher than %d by a multiple of %d has been used",
+				ErrForgotten, r.Number, dedupSlots)
 		case failure != nil:
 			return false, failure
 		case hasSlot == (slot != ""): // the number was free, so the transaction's own compares have failed

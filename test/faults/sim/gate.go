@@ -43,7 +43,8 @@ func general() (all []trial) {
 	crowds := []string{"-for=6s", "-dense=taken", "-workload=crowd,readers", "-ttl=3s"}
 	all = append(all, trials(61, 1, append(crowds, "-knobs=none", "-faults=revocation|lost answers")...)...)
 	all = append(all, trials(62, 1, append(crowds, "-knobs=all", "-faults=revocation|break|cut off|duplicates")...)...)
-	all = append(all, trials(63, 2, "-for=8s", "-dense=taken", "-workload=crowd", "-ttl=5s", "-knobs=none", "-faults=held writes|^pause$")...)
+	backlog := []string{"-for=8s", "-dense=taken", "-workload=crowd", "-ttl=5s", "-knobs=none", "-faults=held writes|^pause$"}
+	all = append(all, trials(63, 2, backlog...)...)
 	return append(onDefaultCluster(all), trials(101, 8, "-for=40s")...)
 }
 

@@ -38,7 +38,8 @@ func checkRequests(r *run, result *Result) {
 				continue
 			}
 			if acknowledged(o) && o.Seen != told.Seen {
-				result.violate(o.Return, l.name, "%s got the result %q for request %s, and %s got %q", o.Name(), o.Seen, o.Key, told.Name(), told.Seen)
+				result.violate(o.Return, l.name, "%s got the result %q for request %s, and %s got %q",
+					o.Name(), o.Seen, o.Key, told.Name(), told.Seen)
 			}
 			if i := slices.IndexFunc(o.Items, func(w string) bool { return applied[w] && w != told.Seen }); i >= 0 {
 				result.violate(o.Return, l.name, "%s was applied for request %s, whose result is %q", o.Items[i], o.Key, told.Seen)
