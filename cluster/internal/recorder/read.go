@@ -9,6 +9,8 @@ import (
 	"os"
 	"slices"
 
+	"github.com/segmentio/encoding/json" // a query decodes whole segments, and this takes a third of the time of encoding/json
+
 	"github.com/fencelock/fencelock/internal/wire/history"
 )
 
@@ -103,7 +105,7 @@ func scan(text []byte, s selection) part {
 		if wanted {
 			p.decoded += len(text)
 			e = new(history.Event)
-			if history.DecodeEvent(text, e) != nil {
+			if json.Unmarshal(text, e) != nil {
 				p.torn = true
 				break
 			}
