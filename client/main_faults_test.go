@@ -125,8 +125,11 @@ func claimPut(lock string) grpcfault.Match     { return putsUnder(queuePrefix(lo
 func claimDelete(lock string) grpcfault.Match  { return deletesUnder(queuePrefix(lock)) }
 func writesRecord(lock string) grpcfault.Match { return putsUnder("fencelock/kv/" + lock + "/@/") }
 
-// queueRead matches the transactions with which a waiter reads its queue.
-func queueRead(txn *pb.TxnRequest) bool { return len(txn.Compare) > 0 && !grpcfault.Writes(txn) }
+// queueRead matches the transactions with which a waiter reads its queue. A new shared claim compares the others' values,
+// but does not know yet whether it has to wait.
+func queueRead(txn *pb.TxnRequest) bool {
+	return len(txn.Compare) > 0 && txn.Compare[0].Target != pb.Compare_VALUE && !grpcfault.Writes(txn)
+}
 
 // claimCheck matches the transactions with which a client reads its claims once it has held them for a quarter of a second.
 func claimCheck(txn *pb.TxnRequest) bool {
