@@ -44,7 +44,7 @@ func TestModels(t *testing.T) {
 			"NOFREE", "NOEMPTY", "NOEVIDENCE", "NOPURGE", "NOCLOSE", "NOLASTING",
 		}},
 		{"fence.pml", []string{"-DLOCKS=2", "-DHOLDERS=0"}, []string{"NOCLAIM2", "NOFENCE2", "NOPUT2", "NODECIDE"}},
-		{"fence.pml", []string{"-DREMOTE=1", "-DHOLDERS=1"}, []string{
+		{"fence.pml", []string{"-DREMOTE=1", "-DHOLDERS=1", "-DROUNDS=1"}, []string{
 			"NOMARK", "NOSPEND", "NOSESSION", "NOWAIT", "NOTOGETHER", "NODECLINE",
 		}},
 	} {
