@@ -45,7 +45,7 @@ type export struct {
 // Each exported identifier is a promise to users, so adding one shows in a review.
 func TestAPI(t *testing.T) {
 	var api []export
-	pkgs := slices.Concat(loadPackages(t, ".", publicPackages(t)...), loadPackages(t, "client/oteltrace", "."))
+	pkgs := loadPackages(t, publicPackages(t)...)
 	for _, pkg := range pkgs {
 		api = append(api, exportsOf(pkg)...)
 	}
@@ -367,13 +367,13 @@ func methodsByReceiver(name *types.TypeName) map[string][]*types.Func {
 }
 
 // loadPackages compiles packages of the module in dir, and reads their types.
-func loadPackages(t *testing.T, dir string, names ...string) (pkgs []*types.Package) {
+func loadPackages(t *testing.T, names ...string) (pkgs []*types.Package) {
 	t.Helper()
 	list := exec.CommandContext(t.Context(), "go", "list", "-export", "-f", "{{.ImportPath}} {{.Export}}")
 	for _, name := range names {
 		list.Args = append(list.Args, "./"+name)
 	}
-	list.Dir, list.Stderr = filepath.Join(root, dir), os.Stderr
+	list.Dir, list.Stderr = root, os.Stderr
 	out, err := list.Output()
 	require.NoError(t, err)
 

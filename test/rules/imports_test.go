@@ -40,6 +40,8 @@ var importRules = []struct {
 		"./fencing/grpcfence", "go.etcd.io/etcd/client/v3"},
 	{"the client does not link the etcd server", "./client/... ./fencing/...", "must not link", "go.etcd.io/etcd/server/...",
 		"./client/metrics", "go.etcd.io/etcd/server/v3/embed"},
+	{"only oteltrace brings OpenTelemetry into a client", "./client/... ./fencing/... -./client/oteltrace",
+		"must not link", "go.opentelemetry.io/...", "./client", "go.opentelemetry.io/otel"},
 	{"internal/secure/certs is the standard library only", "./internal/secure/certs", "may link", "std",
 		"./internal/secure/certs", "./cluster/internal/disk"},
 	{"client knows neither cluster nor config", "./client/...", "must not link", "./cluster/... ./config/... ./cmd/...",
@@ -114,7 +116,7 @@ func TestImports(t *testing.T) {
 
 // Each package that is not internal is a promise to users, so adding one is a decision.
 func TestPublicPackages(t *testing.T) {
-	want := strings.Fields(`client client/history client/hold client/metrics client/recipe
+	want := strings.Fields(`client client/history client/hold client/metrics client/oteltrace client/recipe
 		cluster cluster/clustertest cluster/snapshot config
 		fencing fencing/fencingtest fencing/filefence fencing/grpcfence fencing/httpfence fencing/kv
 		fencing/memfence fencing/redisfence fencing/s3fence fencing/s3fence/s3test fencing/sqlfence`)
