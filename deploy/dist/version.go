@@ -11,6 +11,7 @@ var declarations = []struct{ files, pattern string }{
 	{"CHANGELOG.md", `(?m)^## (\d[^\s,]*)`},
 	{"internal/version/version.go", `const release = "(.+)"`},
 	{"client/python/pyproject.toml", `(?m)^version = "(.+)"`},
+	{"package.json", `"version": "(.+)"`},
 	{"client/js/package.json", `"version": "(.+)"`},
 	{"client/java/pom.xml", `<version>(.+)</version>`},
 	{"client/java/*/pom.xml", `<version>(.+)</version>`},

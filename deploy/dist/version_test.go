@@ -38,6 +38,7 @@ func TestDifferentVersionIsRefused(t *testing.T) {
 		{"CHANGELOG.md", "## "},
 		{"internal/version/version.go", `release = "`},
 		{"client/python/pyproject.toml", `version = "`},
+		{"package.json", `"version": "`},
 		{"client/js/package.json", `"version": "`},
 		{"client/java/pom.xml", "<version>"},
 		{"client/java/fencelock-shedlock/pom.xml", "<version>"},

@@ -94,13 +94,6 @@
       <scope>test</scope>
     </dependency>
     <dependency>
-      <groupId>io.github.fencelock</groupId>
-      <artifactId>fencelock</artifactId>
-      <version>${project.version}</version>
-      <type>test-jar</type>
-      <scope>test</scope>
-    </dependency>
-    <dependency>
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter</artifactId>
       <scope>test</scope>
@@ -177,6 +170,24 @@
   </build>
 
   <profiles>
+    <profile>
+      <!-- Users install with -Dmaven.test.skip, which builds no test jar. -->
+      <id>tests</id>
+      <activation>
+        <property>
+          <name>!maven.test.skip</name>
+        </property>
+      </activation>
+      <dependencies>
+        <dependency>
+          <groupId>io.github.fencelock</groupId>
+          <artifactId>fencelock</artifactId>
+          <version>${project.version}</version>
+          <type>test-jar</type>
+          <scope>test</scope>
+        </dependency>
+      </dependencies>
+    </profile>
     <profile>
       <id>boot4</id>
       <properties>
