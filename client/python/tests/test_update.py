@@ -190,7 +190,7 @@ def test_write_before_the_commit(call, client, other, names, threads):
 
 
 @pytest.mark.parametrize("reaction", ["swallow", "replace"])
-def test_conflict_between_reads(call, client, other, names, threads, reaction):
+def test_conflict_between_reads(call, client, proxy, other, names, threads, reaction):
     seen = []
 
     async def fn(tx):
@@ -198,7 +198,11 @@ def test_conflict_between_reads(call, client, other, names, threads, reaction):
         if not seen:
             update = other.update, names[0], lambda tx: tx.put("limit", "5")
             threads.submit(*update).result(rig.TIMEOUT)
+            seen.append(await value(tx.get("limit")))
+            # Members refuse a later read only if they have compacted the snapshot's revision.
+            proxy.inject("refuse", *READ, status=412, problem="moved", count=1)
         try:
+            await value(tx.get("unread"))
             seen.append(await value(tx.get("limit")))
         except fencelock.ConflictError:
             seen.append("conflict")
@@ -207,7 +211,7 @@ def test_conflict_between_reads(call, client, other, names, threads, reaction):
         return balance
 
     assert call(client.update, names[0], fn) == b"100"
-    assert seen == ["conflict", b"5"]
+    assert seen == [None, "conflict", b"5"]
 
 
 def test_holder_is_waited_for(call, client, other, names, threads):

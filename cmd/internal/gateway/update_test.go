@@ -121,7 +121,45 @@ func TestUpdateTakesOneCommit(t *testing.T) {
 	u.wantRecord("y", "k", "3")
 
 	u.commitAs(412, 2, body)
-	u.readUpdate(412, read.Snapshot, "", named("x"), named("y"))
+}
+
+func TestLaterReadsSeeTheStateOfTheFirst(t *testing.T) {
+	member := startMember(t)
+	u := startAPIInMember(t, member).updater("")
+	const get, list = `,"get":{"lock":"x","key":"k"}`, `,"list":{"lock":"x"}`
+	wantState := func(snapshot, lock, value string, records int) {
+		t.Helper()
+		got := u.readUpdate(200, snapshot, get+list, named(lock))
+		if string(got.Values["x"]) != value || len(got.Records) != records || got.Snapshot != snapshot {
+			t.Errorf("got %+v, want the value %s among %d records, and the snapshot %s", got, value, records, snapshot)
+		}
+	}
+
+	u.store("k", "1", "x")
+	free := u.snapshotOf(named("x"))
+	x := u.take("x", "ttl=60")
+	wantState(free, "x", "1", 1)
+	u.write(204, "PUT /v1/kv/x?key=k", "2", x)
+	held := u.snapshotOf(named(x))
+	u.write(204, "PUT /v1/kv/x?key=k", "3", x)
+	u.write(204, "PUT /v1/kv/x?key=new", "", x)
+	wantState(free, "x", "1", 1)
+	wantState(held, x, "2", 1)
+	u.commitAs(412, 1, updateOf(held, "", named(x, putIn("k", "lost"))))
+
+	u.want(204, "DELETE /v1/locks/x", "", x)
+	u.readUpdate(409, held, get, named(x))
+	wantState(free, "x", "1", 1)
+	u.commitAs(412, 2, updateOf(free, "", named("x", putIn("k", "lost"))))
+
+	later, _, _ := strings.Cut(held, "-")
+	_, fence, _ := strings.Cut(free, "-")
+	u.readUpdate(412, later+"-"+fence, get, named("x"))
+	u.readUpdate(412, "9000000000000000000-"+fence, get, named("x"))
+
+	etcd := member.Client(t)
+	require.Must(etcd.Compact(t.Context(), require.Must(etcd.Get(t.Context(), "any"))(t).Header.Revision))(t)
+	u.readUpdate(412, free, get, named("x"))
 }
 
 // A lock that is taken and released without a write leaves the commit's compares as they were.
@@ -306,17 +344,18 @@ func TestSnapshotCannotChooseTheFence(t *testing.T) {
 	u := startAPIInMember(t, member).updater("")
 	u.store("k", "1", "x", "y")
 	snapshot := u.snapshotOf(named("x"), named("y"))
-	x, y, _ := strings.Cut(snapshot, "-")
+	revisions := strings.Split(snapshot, "-")
+	x, y := revisions[0]+"-"+revisions[1], revisions[2]
 	changes := []string{named("x", putIn("k", "2")), named("y")}
 
 	const huge = "9000000000000000000"
 	u.commitAs(412, 1, updateOf(x+"-"+huge, "", changes...))
-	u.commitAs(412, 2, updateOf(huge+"-"+y, "", changes...))
+	u.commitAs(412, 2, updateOf(revisions[0]+"-"+huge+"-"+y, "", changes...))
 	for _, malformed := range []string{"", x, x + "-0", x + "--1", huge + "-" + snapshot, x + "-" + huge + "0"} {
 		u.commitAs(400, 3, updateOf(malformed, "", changes...))
 	}
 
-	u.commitAs(204, 3, updateOf(snapshot, "", changes...))
+	u.commitAs(204, 3, updateOf(huge+"-"+revisions[1]+"-"+y, "", changes...))
 	stored := require.Must(member.Client(t).Get(t.Context(), "fencelock/fence/x"))(t).Kvs[0]
 	if fence := require.Must(keys.ParseFence(string(stored.Value)))(t); !fence.IsClosed() || fence.Token().String() != y {
 		t.Errorf("got the fence %s, want it closed at %s", fence, y)
@@ -382,7 +421,9 @@ func TestUpdateReadsLargeRecordsInParts(t *testing.T) {
 		t.Errorf("got the pages %v and %v, want 4 records and then 1", first.Records, last.Records)
 	}
 	a.store("e", "", "x")
-	a.readUpdate(412, first.Snapshot, rest, named("x"))
+	if got := a.want(200, "POST /v1/update/read", updateOf(first.Snapshot, rest, named("x")), asJSON).body; len(got) < len(large) {
+		t.Errorf("got %s, want the record as it was at the first page", got)
+	}
 }
 
 func TestRightsOfUpdateAndPeek(t *testing.T) {

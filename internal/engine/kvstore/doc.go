@@ -85,7 +85,8 @@
 //
 // The HTTP API serves updates whose functions run in its callers. A [RemoteUpdate] performs one step of such an update, a
 // read or the commit, with the transactions of an update in this process. Between the steps, the caller keeps a snapshot:
-// the revision of each fence at the first read. Every number in it is compared with the store before anything depends on it.
+// the revisions of the first read and of each fence then. The fences' are compared with the store before anything depends on
+// them. Later reads return the state at the first, so the caller's function never has to be interrupted by a conflict.
 // Package remote sends the commit as a numbered request of the caller's session, which makes its outcome final.
 //
 // # Request IDs

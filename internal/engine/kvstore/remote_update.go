@@ -3,6 +3,7 @@ package kvstore
 // This file has the steps of an update whose function runs in another process.
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -22,12 +23,13 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/core"
 )
 
-// RemoteUpdate is the state of such an update during one call. Its reads return [kv.ErrConflict] wherever an update in
-// this process would start over.
+// RemoteUpdate is the state of such an update during one call. Its first read returns [kv.ErrConflict] wherever an update in
+// this process would start over. Later reads return the records as they were then, and leave a conflict to the commit.
 type RemoteUpdate struct {
 	txs     *Txs
 	handles Handles // without claims, they serve only to name the lock in an error
 	held    bool
+	first   int64          // the revision of the first read, if that was in an earlier call
 	ifNew   []clientv3.Cmp // holds while the request ID has no outcome
 }
 
@@ -62,6 +64,7 @@ func NewRemoteUpdate(ctx context.Context, c *core.Core, batches []Batch, snapsho
 	if snapshot == "" {
 		return u, nil
 	}
+	u.keepFirstState(ctx)
 	return u, u.resume(snapshot)
 }
 
@@ -86,7 +89,7 @@ func (u *RemoteUpdate) Snapshot(ctx context.Context) (string, error) {
 		}
 	}
 
-	var revisions []string
+	revisions := []string{strconv.FormatInt(cmp.Or(u.first, u.txs.revision), 10)}
 	for _, tx := range u.txs.all {
 		revisions = append(revisions, strconv.FormatInt(tx.fence, 10))
 	}
@@ -96,19 +99,43 @@ func (u *RemoteUpdate) Snapshot(ctx context.Context) (string, error) {
 // resume is the inverse of [RemoteUpdate.Snapshot].
 func (u *RemoteUpdate) resume(snapshot string) error {
 	malformed := fmt.Errorf("%w: snapshot %.100q: send the one from this update's first read", fencing.ErrMalformed, snapshot)
-	revisions := strings.SplitN(snapshot, "-", len(u.txs.all))
-	if len(revisions) != len(u.txs.all) {
+	revisions := strings.SplitN(snapshot, "-", 1+len(u.txs.all))
+	first, err := strconv.ParseUint(revisions[0], 10, 63)
+	if err != nil || first == 0 || len(revisions) != 1+len(u.txs.all) {
 		return malformed
 	}
 
+	u.first = int64(first)
 	for i, tx := range u.txs.all {
-		revision, err := strconv.ParseUint(revisions[i], 10, 63)
+		revision, err := strconv.ParseUint(revisions[1+i], 10, 63)
 		if err != nil || (revision == 0 && !u.held) { // see UpdateUnlocked about a missing fence
 			return malformed
 		}
 		tx.fence = int64(revision)
 	}
 	return nil
+}
+
+// keepFirstState makes the update repeat a read at the revision of its first, if somebody else has written since, or
+// wants a lock. The caller's function can then run to its end on a consistent state.
+func (u *RemoteUpdate) keepFirstState(ctx context.Context) {
+	now := u.txs.source
+	u.txs.source = func(gets ...clientv3.Op) (response, error) {
+		resp, err := now(gets...)
+		if err != nil || (resp.Succeeded && u.txs.sameFences(response{Results: resp.Results[len(gets):]})) {
+			return resp, err
+		}
+
+		for _, h := range u.handles {
+			gets = append(slices.Clip(gets), clientv3.OpGet(h.fenceKey()))
+		}
+		resp, err = sendRead(ctx, u.txs.core, u.handles.request("read records", atRevision(gets, u.first)...))
+		if errors.Is(err, rpctypes.ErrFutureRev) { // the snapshot is made up, or from before a restore
+			return response{}, nil
+		}
+		resp.Revision = u.first
+		return resp, err
+	}
 }
 
 // Get is [Tx.Get] for one of the locks. It also returns the same record of the other locks, by their names, as long as the

@@ -159,7 +159,10 @@ class UpdateTest extends UpdateTestBase {
                 add(tx, 1);
                 if (runs.incrementAndGet() == 1) {
                     deposit(10);
+                    // Members refuse a later read only if they have compacted the snapshot's revision.
+                    proxy.answer("POST", 412, "{\"type\": \"#moved\"}");
                     assertThatThrownBy(() -> tx.get("other")).isInstanceOf(FencelockException.class);
+                    proxy.heal();
                     if (!swallow) {
                         throw new IOException("wrapped");
                     }
