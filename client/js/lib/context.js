@@ -68,6 +68,11 @@ async function runUpdating(names, endpoints, work) {
   }
 }
 
+/** Calls work for the update itself, which may take the locks that its function must not. */
+function outsideUpdate(work) {
+  return updates.run(undefined, work)
+}
+
 function checkNotUpdating() {
   if (!updates.getStore()?.running) return
   throw new ReentrantError(
@@ -107,6 +112,7 @@ function watchNesting(call) {
 
 module.exports = {
   checkNotUpdating,
+  outsideUpdate,
   runHolding,
   runInTransaction,
   runUpdating,

@@ -3,14 +3,19 @@
 // The members do the hard part; see /v1/update in docs/reference/openapi.yaml. Here, a run reads,
 // calls the function, and commits. The first run names the locks without taking them. If somebody
 // else wants one of them or has written, or if no member answers, the update takes the locks, and
-// runs again in the same way with their sequencers.
+// goes on with their sequencers.
+//
+// A conflict must not reject a read: the function may be awaiting another promise just then, and an
+// unhandled rejection ends the process. So the first read waits for the locks, since the function
+// has seen nothing yet. Later reads get the state of the first, and a refused commit starts a new run.
 
 "use strict"
 
 const { reportOutage } = require("./acquire.js")
 const { formatChanges, parseResult } = require("./changes.js")
-const { runUpdating } = require("./context.js")
+const { outsideUpdate, runUpdating } = require("./context.js")
 const { ConflictError, FencelockError, IDReusedError, UnavailableError } = require("./errors.js")
+const { release } = require("./lock.js")
 const { Scope, monotonicNow, sleep } = require("./time.js")
 const { ANSWER_TIMEOUT, refusal } = require("./transport.js")
 const { Run } = require("./tx.js")
@@ -34,13 +39,10 @@ const MAX_BACKOFF = 100
  * @property {AbortSignal} closed
  */
 
-/** What a read throws into the function after a conflict. The caller never gets it. */
+/** Ends a run after a conflict. A read throws it only if the snapshot is too old to be read. */
 class StartOver extends FencelockError {
   constructor() {
-    super(
-      "the update starts over: let its function pass this error on, and await helpers that run " +
-        "side by side with one Promise.all",
-    )
+    super("the update starts over: let its function pass this error on")
   }
 }
 
@@ -53,16 +55,24 @@ class Update {
   #work
   #subject
   #deadline
-  /** @type {Claim[]} Empty in the first run. */
+  /** @type {Claim[]} Empty until the update has taken the locks. */
   #claims = []
+  #acquire
+  /** @type {Promise<void> | undefined} */
+  #locking
+  /** @type {InstanceType<typeof Scope> | undefined} Ends the wait for the locks. */
+  #waiting
+  #ended = false
 
   /**
    * @param {Client} client
    * @param {Target[]} targets In the order in which locks are taken.
    * @param {Once | undefined} once
    * @param {(txs: import("../fencelock.js").Txs) => unknown} work
+   * @param {(timeout: number, signal: AbortSignal) => Promise<Claim[]>} acquire Takes the locks.
    */
-  constructor(client, targets, once, work) {
+  constructor(client, targets, once, work, acquire) {
+    this.#acquire = acquire
     this.#client = client
     this.#target = targets[0]
     this.#names = targets.map(({ name }) => name)
@@ -73,23 +83,37 @@ class Update {
   }
 
   /** How many seconds of the timeout are left. */
-  get timeout() {
+  get #timeout() {
     return Math.max(this.#deadline - monotonicNow(), 0) / 1000
   }
 
-  /** Runs without the locks. Resolves to undefined if they must be taken. */
-  async runUnlocked() {
+  /** @returns {Promise<Outcome>} */
+  async perform() {
     await this.#client.transport.requireOneCluster()
-    return this.#run()
+    try {
+      return (await this.#run()) ?? (await this.#runLocked())
+    } finally {
+      // The members have checked the claims with each read and the commit. A later loss is harmless.
+      this.#ended = true
+      this.#waiting?.abort()
+      await this.#locking?.catch(() => {})
+      await Promise.all(this.#claims.map(release))
+    }
   }
 
-  /**
-   * Runs under the locks. Only somebody who was handed a sequencer can cause a conflict.
-   *
-   * @param {Claim[]} claims
-   */
-  async runLocked(claims) {
-    this.#claims = claims
+  /** Takes the locks, once. */
+  #lock() {
+    const take = async () => {
+      this.#waiting = new Scope([this.#target.signal])
+      const { signal } = this.#waiting
+      this.#claims = await outsideUpdate(() => this.#acquire(this.#timeout, signal))
+    }
+    return (this.#locking ??= take())
+  }
+
+  /** Under the locks, only somebody who was handed a sequencer can cause a conflict. */
+  async #runLocked() {
+    await this.#lock()
     const end = monotonicNow() + RETRY_TIMEOUT
     do {
       const outcome = await this.#run()
@@ -125,14 +149,34 @@ class Update {
       const { failure } = run
       if (failure instanceof StartOver) return undefined
 
-      const unlocked = this.#claims.length === 0
-      if (failure instanceof UnavailableError && unlocked && this.timeout > 0) return undefined
+      // If the locks were not to be had, #runLocked reports why.
+      const failedToLock = failure && this.#locking && this.#claims.length === 0
+      if (failedToLock || this.#needsLocks(failure)) return undefined
       throw error
     }
   }
 
+  /** @param {unknown} failure */
+  #needsLocks(failure) {
+    if (this.#locking || this.#ended) return false
+    return (
+      failure instanceof StartOver || (failure instanceof UnavailableError && this.#timeout > 0)
+    )
+  }
+
   /** @param {{ snapshot?: string }} fields */
   async #read(fields) {
+    try {
+      return await this.#sendRead(fields)
+    } catch (error) {
+      if (fields.snapshot || !this.#needsLocks(error)) throw error
+    }
+    await this.#lock()
+    return this.#sendRead(fields)
+  }
+
+  /** @param {{ snapshot?: string }} fields */
+  async #sendRead(fields) {
     const { transport, commits, queues } = this.#client
     const request = {
       method: "POST",
@@ -198,7 +242,7 @@ class Update {
   async #prepare(step) {
     const { closed, warn } = this.#client
     const { ttl, signal } = this.#target
-    const seconds = this.#claims.length > 0 ? ttl : Math.min(ttl, this.timeout)
+    const seconds = this.#claims.length > 0 ? ttl : Math.min(ttl, this.#timeout)
     const signals = [signal, closed, ...this.#claims.map((claim) => claim.signal)]
 
     const scope = new Scope(signals, Math.max(seconds * 1000, ANSWER_TIMEOUT))

@@ -147,7 +147,7 @@ describe("an update", { concurrency: 4 }, () => {
         holders.push((await inspect(names[0])).holders.length)
         const found = await balance(tx)
         if (holders.length === 1) await outside(() => other.updateAll(names, move(names)))
-        if (step === "read") await tx.get("other").catch(() => assert.fail("this is dropped"))
+        if (step === "read") await tx.get("other")
         tx.put("balance", String(found + 1))
         return found
       })
@@ -155,6 +155,45 @@ describe("an update", { concurrency: 4 }, () => {
       assert.deepEqual([seen, holders, await balances()], [90, [0, 1], [91, 110]])
     })
   }
+
+  it("rejects no read for a conflict, so helpers may be awaited in turn", async (t) => {
+    const { names, client, other } = await openAccounts(t)
+    const seen = []
+    const inTurn = async (tx) => {
+      const helpers = ["a", "b"].map(async (key) => String(await tx.get(key)))
+      seen.push(`${await helpers[0]} ${await helpers[1]}`)
+      tx.put("a", "mine")
+    }
+
+    await client.update(unique(), inTurn) // a new lock has to be taken
+    await client.update(names[0], async (tx) => {
+      await balance(tx)
+      const write = (tx) => ["a", "b"].forEach((key) => tx.put(key, "theirs"))
+      if (seen.length === 1) await outside(() => other.update(names[0], write))
+      await inTurn(tx)
+    })
+    assert.deepEqual(seen, ["undefined undefined", "undefined undefined", "theirs theirs"])
+  })
+
+  it("leaves the queue if its function fails while a read waits for the lock", async (t) => {
+    const { names, client, other } = await openAccounts(t)
+    const held = await other.acquire(names[0])
+    const updating = client.update(names[0], async (tx) => {
+      void tx.get("balance")
+      await awaitWaiters(names[0], 1)
+      throw new Error("enough")
+    })
+
+    await assert.rejects(updating, /enough/)
+    await awaitWaiters(names[0], 0)
+    const wrapping = (tx) => tx.get("balance").catch(() => assert.fail("this is dropped"))
+    const timeout = { timeout: "0s" }
+    await assert.rejects(
+      retryUntilAnswered(() => client.update(names[0], wrapping, timeout)),
+      LockedError,
+    )
+    await held.release()
+  })
 
   it("runs again under the lock if a service writes with its token", async (t) => {
     const client = newClient(t)
@@ -284,7 +323,7 @@ describe("an update", { concurrency: 4 }, () => {
     await faults.heal()
 
     await updating
-    assert.deepEqual(seen, ["7,7"])
+    assert.deepEqual(seen, ["100,100"])
   })
 
   it("ends its tx, and lets what its function has started update afterwards", async (t) => {
