@@ -128,6 +128,18 @@ func newPeriodic(period time.Duration, zone *time.Location) (Schedule, error) {
 }
 
 func parseCron(expression string, zone *time.Location) (Schedule, error) {
+	fields := strings.Fields(expression)
+	expression = strings.Join(fields, " ")
+
+	// The library ignores empty items, so it would read "0 9, 17 * * *" as six fields, with seconds first.
+	if strings.Contains(expression, ", ") || strings.Contains(expression, " ,") {
+		return Schedule{}, errors.New(`a space next to a comma ends the field: write a list without spaces, as in "0 9,17 * * *"`)
+	}
+	// It also ignores the end of a range that begins with a wildcard.
+	if strings.Contains(expression, "*-") || strings.Contains(expression, "?-") {
+		return Schedule{}, errors.New("a range cannot begin with a wildcard: write a range such as 0-5, or a step such as */5")
+	}
+
 	// With DowOrDom, a day matches if either its day of the month or its weekday does, as in cron and Kubernetes.
 	const syntax = cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor | cron.DowOrDom
 	parsed, err := cron.MustNewParser(syntax).WithMaxSearchYears(maxGapYears).Parse(expression)
@@ -145,7 +157,6 @@ func parseCron(expression string, zone *time.Location) (Schedule, error) {
 		return Schedule{}, errors.New(`it names no times of day: write it like "*/5 * * * *", or give a period instead`)
 	}
 
-	fields := strings.Fields(expression)
 	if strings.Contains(fields[0], "TZ=") {
 		if zone != nil || spec.Location == time.Local {
 			return Schedule{}, errors.New("name one zone, such as Europe/Berlin, either in the expression or beside it")

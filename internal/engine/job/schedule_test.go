@@ -9,6 +9,7 @@ import (
 	"time"
 	_ "time/tzdata"
 
+	"github.com/fencelock/fencelock/internal/input"
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
@@ -22,7 +23,7 @@ func schedule(text, zone string) (s Schedule, err error) {
 		}
 	}
 
-	if period, err := ParseDuration(text); err == nil {
+	if period, err := input.Duration(text); err == nil {
 		return NewSchedule(period, "", location)
 	}
 	return NewSchedule(0, text, location)
@@ -98,7 +99,12 @@ func TestScheduleRefusesWhatCouldLoseARun(t *testing.T) {
 		{text: "0 3 */1 */2 mon"},
 		{text: "0 3 1-31/2 * mon"},
 		{text: "0 0 30 2 *", want: "never fires"},
-		{text: ", * * * *", want: "never fires"},
+		{text: ", * * * *", want: "next to a comma"},
+		{text: "0 9, 17 * * *", want: "next to a comma"},
+		{text: "0 9 * * mon,\tfri", want: "next to a comma"},
+		{text: "*-5 * * * *", want: "begin with a wildcard"},
+		{text: " @daily\r\n"},
+		{text: " ", want: "five fields"},
 		{text: "@every 5m", want: "give a period"},
 		{text: "@reboot", want: "such as @daily"},
 		{text: "0 */24 * * *", want: "shorter than its range"},
