@@ -146,7 +146,7 @@ func checkGrants(user string, grants Grants) error {
 		if prefix == "" { // an empty prefix would match all locks, and may come from an unset variable
 			return fmt.Errorf("user %s: %w: a prefix is empty", user, fencing.ErrInvalidName)
 		}
-		if err := checkPrefix(prefix); err != nil {
+		if err := checkNewPrefix(prefix); err != nil {
 			return fmt.Errorf("user %s: %w", user, err)
 		}
 	}

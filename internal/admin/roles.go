@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -146,6 +147,19 @@ func (c *Client) revokeRange(ctx context.Context, role string, r keys.Range) err
 	}
 	return err
 }
+
+// checkNewPrefix is checkPrefix for a grant. It also refuses what looks like a list, as YAML reads [a/ b/] as one item.
+// Such a prefix can still be revoked.
+func checkNewPrefix(prefix string) error {
+	if afterSlash.MatchString(prefix) {
+		return fmt.Errorf("%w: prefix %q looks like several: write a list in a file as [a/, b/], or grant one prefix at a time",
+			fencing.ErrInvalidName, prefix)
+	}
+	return checkPrefix(prefix)
+}
+
+// afterSlash matches a separator of lists at the beginning of a segment.
+var afterSlash = regexp.MustCompile(`/[\s\pZ,;]`)
 
 func checkPrefix(prefix string) error {
 	if err := fencing.CheckPrefix(prefix); err != nil {

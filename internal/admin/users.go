@@ -119,7 +119,7 @@ func OwnRole(user string) string { return user + ".locks" }
 // user's [OwnRole]. If the user does not exist, Grant calls password and adds the user, as [Client.AddUser] does.
 func (c *Client) Grant(ctx context.Context, user string, space keys.Space, prefix string, access Access,
 	password func() (string, error)) error {
-	if err := errors.Join(checkPrefix(prefix), CheckName(user)); err != nil {
+	if err := errors.Join(checkNewPrefix(prefix), CheckName(user)); err != nil {
 		return err
 	}
 	if user == Root {
