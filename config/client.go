@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"strings"
 
-	"go.etcd.io/etcd/client/pkg/v3/transport"
-
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/secure/cleartext"
@@ -92,5 +90,5 @@ func (c Client) TLS() (*tls.Config, error) {
 	if err != nil || !c.hasTLS() {
 		return nil, err
 	}
-	return transport.TLSInfo{CertFile: c.Cert, KeyFile: c.Key, TrustedCAFile: c.CACert}.ClientConfig()
+	return conn.TLSFiles{CACert: c.CACert, Cert: c.Cert, Key: c.Key}.Config()
 }

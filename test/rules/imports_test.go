@@ -42,7 +42,7 @@ var importRules = []struct {
 		"./client/metrics", "go.etcd.io/etcd/server/v3/embed"},
 	{"only oteltrace brings OpenTelemetry into a client", "./client/... ./fencing/... -./client/oteltrace",
 		"must not link", "go.opentelemetry.io/...", "./client", "go.opentelemetry.io/otel"},
-	{"internal/secure/certs is the standard library only", "./internal/secure/certs", "may link", "std",
+	{"internal/secure/certs adds only the decoding of text", "./internal/secure/certs", "may import", "std ./internal/input",
 		"./internal/secure/certs", "./cluster/internal/disk"},
 	{"client knows neither cluster nor config", "./client/...", "must not link", "./cluster/... ./config/... ./cmd/...",
 		"./client", "./cluster"},

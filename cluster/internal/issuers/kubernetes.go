@@ -3,11 +3,12 @@ package issuers
 import (
 	"context"
 	"fmt"
-	"os"
 	"strings"
 
 	"github.com/golang-jwt/jwt/v5"
 	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/internal/input"
 )
 
 // Kubernetes publishes its keys in two places: at the API server, and at the URL that is the issuer's name.
@@ -90,7 +91,7 @@ func (s *source) awaitWithFallback(ctx context.Context, enough func(*published) 
 
 // lacksOwnKey reports whether the pod's own token is a JWT that none of the API server's keys has signed.
 func (s *source) lacksOwnKey() bool {
-	file, err := os.ReadFile(s.JWTFile)
+	file, err := input.ReadFile(s.JWTFile)
 	if err != nil {
 		return false
 	}

@@ -24,6 +24,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/fencelock/fencelock/cluster/internal/disk"
+	"github.com/fencelock/fencelock/internal/input"
 	"github.com/fencelock/fencelock/internal/secure/certs"
 	"github.com/fencelock/fencelock/internal/wait"
 )
@@ -265,7 +266,7 @@ func (s *source) get(ctx context.Context, client *http.Client, address string, d
 		return err
 	}
 	if s.JWTFile != "" && strings.EqualFold(hostPort(req.URL), hostPort(s.base)) {
-		own, err := os.ReadFile(s.JWTFile)
+		own, err := input.ReadFile(s.JWTFile)
 		if err != nil {
 			return err
 		}
@@ -284,7 +285,7 @@ func (s *source) get(ctx context.Context, client *http.Client, address string, d
 		return fmt.Errorf("get %s: %s", address, resp.Status)
 	}
 
-	text, err := io.ReadAll(io.LimitReader(resp.Body, maxDocument))
+	text, err := io.ReadAll(io.LimitReader(input.Text(resp.Body), maxDocument))
 	if err == nil {
 		err = json.Unmarshal(text, document)
 	}

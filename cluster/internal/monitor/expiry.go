@@ -7,12 +7,13 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"os"
 	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
+
+	"github.com/fencelock/fencelock/internal/input"
 )
 
 const (
@@ -94,7 +95,7 @@ func (f CertFile) certificates() (list [][]byte, err error) {
 		return f.InUse().Certificate, nil
 	}
 
-	text, err := os.ReadFile(f.Path)
+	text, err := input.ReadFile(f.Path)
 	if err != nil {
 		return nil, err
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/input"
 )
 
 func takesJSON(path string) bool {
@@ -30,13 +31,14 @@ type JSONInput struct {
 
 // decode decodes the body. what names the kind of request in errors.
 func (in JSONInput) decode(body any, what string) error {
-	if !json.Valid(in.RawBody) {
+	text := input.Decode(in.RawBody)
+	if !json.Valid(text) {
 		return badBody("the body is not valid JSON")
 	}
-	if !isUnicode(in.RawBody) {
+	if !isUnicode(text) {
 		return badBody("the body is not valid UTF-8, or escapes half of a surrogate pair")
 	}
-	if err := strictDecoder(in.RawBody).Decode(body); err != nil {
+	if err := strictDecoder(text).Decode(body); err != nil {
 		return badBody("the body is not %s: %.200s", what, err)
 	}
 	return nil

@@ -12,6 +12,7 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/internal/engine/job"
+	"github.com/fencelock/fencelock/internal/input"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -49,7 +50,7 @@ func (s Schedule) parse() (_ job.Schedule, err error) {
 	if _, err := strconv.Atoi(every); err == nil {
 		every += "s"
 	}
-	period, err := job.ParseDuration(every)
+	period, err := input.Duration(every)
 	if err != nil || period == 0 {
 		return job.Schedule{}, fmt.Errorf("%w: the period is %.40q: want 1s to 7 days, as in 30, 5m or 7d", job.ErrInvalidTick, s.Every)
 	}

@@ -13,11 +13,9 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/transform"
-
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/input"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -91,7 +89,7 @@ type decoder struct {
 }
 
 func newDecoder(in io.Reader, lock string) *decoder {
-	s := &source{text: transform.NewReader(in, unicode.BOMOverride(transform.Nop)), room: maxText}
+	s := &source{text: input.Text(in), room: maxText}
 	return &decoder{source: s, json: json.NewDecoder(s), lock: lock}
 }
 

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/fencelock/fencelock/internal/input"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -54,7 +55,7 @@ func (f *jwtFile) content() ([]byte, error) {
 		return f.piped, nil
 	}
 
-	content, err := os.ReadFile(f.path)
+	content, err := input.ReadFile(f.path)
 	if info, statErr := os.Stat(f.path); err == nil && statErr == nil && !info.Mode().IsRegular() {
 		f.piped = content
 	}

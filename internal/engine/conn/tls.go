@@ -18,11 +18,12 @@ type TLSFiles struct{ CACert, Cert, Key string }
 
 // Check reads the files. If one cannot be used, the error names it and says why.
 func (f TLSFiles) Check() error {
-	_, err := f.config()
+	_, err := f.Config()
 	return err
 }
 
-func (f TLSFiles) config() (*tls.Config, error) {
+// Config returns a configuration with the current contents of the files.
+func (f TLSFiles) Config() (*tls.Config, error) {
 	cfg := &tls.Config{MinVersion: tls.VersionTLS12}
 	if (f.Cert == "") != (f.Key == "") {
 		return nil, errors.New("TLS files: certificate and key go together")
@@ -65,7 +66,7 @@ func (f TLSFiles) credentials() (credentials.TransportCredentials, error) {
 
 // ClientHandshake fails while the files do not match each other; gRPC tries again.
 func (c fileCredentials) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	now, err := c.files.config()
+	now, err := c.files.Config()
 	if err != nil {
 		return nil, nil, err
 	}

@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+
+	"github.com/fencelock/fencelock/internal/input"
 )
 
 func writeKey(path string, key *ecdsa.PrivateKey) error {
@@ -38,7 +40,7 @@ func writeFile(path string, mode os.FileMode, kind string, der []byte) error {
 }
 
 func readBlock(path string) ([]byte, error) {
-	text, err := os.ReadFile(path)
+	text, err := input.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}

@@ -9,6 +9,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+
+	"github.com/fencelock/fencelock/internal/input"
 )
 
 // maxPEM is the maximum size of a certificate, key or CA file, in bytes. The bundle of
@@ -33,7 +35,7 @@ func ReadPEM(kind, path string) ([]byte, error) {
 	}
 	defer f.Close()
 
-	text, err := io.ReadAll(io.LimitReader(f, maxPEM+1))
+	text, err := io.ReadAll(io.LimitReader(input.Text(f), maxPEM+1))
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("read %s: %w", kind, err)
