@@ -27,6 +27,8 @@ func ParseAddress(address string) (*url.URL, error) {
 		return nil, fmt.Errorf("%q: want http or https, or no scheme", address)
 	case strings.Contains(u.Host, "::") && !strings.HasPrefix(u.Host, "["):
 		return nil, fmt.Errorf("%q: want an IPv6 address in brackets, as in [fd00::1]:2379", address)
+	case strings.Contains(u.Hostname(), ":") && !strings.HasPrefix(u.Host, "["):
+		return nil, fmt.Errorf("%q: want a comma between two addresses, or an IPv6 address in brackets", address)
 	case u.Hostname() == "" || err != nil || port == 0:
 		return nil, fmt.Errorf("%q: want a host and a port, as in 10.0.0.1:2379", address)
 	case u.User != nil || u.RawQuery != "" || u.Fragment != "" || strings.Trim(u.Path, "/") != "":

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/internal/input"
 )
 
 // parseIssuer parses one item of --jwt-issuers: a URL or "kubernetes", and then options, separated by spaces.
@@ -29,6 +30,12 @@ func parseIssuer(text string) (cluster.Issuer, error) {
 		if !ok || value == "" || *field != "" {
 			const want = "prefix=, audience=, cacert=, jwt-file= or alias-of="
 			return cluster.Issuer{}, fmt.Errorf("option %q: want %s, once each and with a value", word, want)
+		}
+		if field == &issuer.CAFile || field == &issuer.JWTFile {
+			var err error
+			if value, err = input.Path(value); err != nil {
+				return cluster.Issuer{}, fmt.Errorf("option %q: %w", word, err)
+			}
 		}
 		*field = value
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"github.com/spf13/viper"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/fencelock/fencelock/internal/input"
 	"github.com/fencelock/fencelock/internal/yamlfile"
 )
 
@@ -23,6 +25,7 @@ type Sources struct {
 	Flags *pflag.FlagSet // parsed flags, see AddFlags; may be nil
 	Env   []string       // in the format of os.Environ
 	File  string         // path of a YAML file, which must exist; default: the value of FileVariable, if any
+	Stdin io.Reader      // the file's content if File is "-"
 }
 
 // Load reads all settings. Its error lists every unknown key and every invalid value, with its source.
@@ -33,8 +36,16 @@ func Load(from Sources) (Config, error) {
 
 	path := cmp.Or(from.File, getenv(from.Env, FileVariable))
 	if path != "" {
-		if err := readFile(v, path); err != nil {
-			return Config{}, fmt.Errorf("read configuration %s: %w", path, err)
+		named := path
+		var err error
+		if path != input.Stdin || from.Stdin == nil {
+			path, err = input.Path(named)
+		}
+		if err == nil {
+			err = readFile(v, path, from.Stdin)
+		}
+		if err != nil {
+			return Config{}, fmt.Errorf("read configuration %s: %w", named, err)
 		}
 	}
 	errs := unknownKeys(v, path, all)
@@ -108,20 +119,37 @@ func getenv(env []string, name string) string {
 // maxFileSize is the size limit of a configuration file, in bytes.
 const maxFileSize = 1 << 20
 
-func readFile(v *viper.Viper, path string) error {
-	text, err := yamlfile.Read(path, maxFileSize)
+func readFile(v *viper.Viper, path string, stdin io.Reader) error {
+	text, err := yamlfile.Read(path, stdin, maxFileSize)
 	if err != nil {
 		return err
 	}
 
+	var root yaml.Node
+	if err := yaml.Unmarshal(text, &root); err != nil {
+		return err
+	}
+	keepAsWritten(&root)
+
 	var document map[string]any
-	if err := yaml.Unmarshal(text, &document); err != nil {
+	if err := root.Decode(&document); err != nil {
 		return err
 	}
 	if err := checkDistinct(document, "", map[string]bool{}); err != nil {
 		return err
 	}
 	return v.MergeConfigMap(document)
+}
+
+// keepAsWritten makes every number, boolean and date in a document a string, to be parsed like a flag. YAML would turn
+// 0123 into 83, and 1.10 into 1.1.
+func keepAsWritten(node *yaml.Node) {
+	if node.Kind == yaml.ScalarNode && slices.Contains([]string{"!!int", "!!float", "!!bool", "!!timestamp"}, node.ShortTag()) {
+		node.Tag = "!!str"
+	}
+	for _, child := range node.Content {
+		keepAsWritten(child)
+	}
 }
 
 // checkDistinct returns an error if a key occurs in two spellings, of which viper would silently use one. Keys ignore

@@ -168,6 +168,9 @@ func TestBadValues(t *testing.T) {
 		{"client.namespace", "a//b", "a segment between"},
 		{"client.endpoints", "localhost", "want a host and a port"},
 		{"client.endpoints", "a:1,,b:2", "want a host and a port"},
+		{"client.endpoints", "a:1b:2", "want a comma"},
+		{"client.endpoints", "a:1;b:2", "want a comma"},
+		{"server.http-hosts", "a;b", "want a comma"},
 		{"client.endpoints", "a:99999", "want"},
 		{"client.endpoints", "ftp://a:1", "want http or https"},
 		{"client.endpoints", "http://a:1/x", "nothing more"},
@@ -333,7 +336,7 @@ func TestPasswordsAreSecret(t *testing.T) {
 			t.Errorf("%s is not secret, or has a flag", s.key)
 		}
 	}
-	_, err := Load(Sources{File: file(t, "client: {password: 4711.25}")})
+	_, err := Load(Sources{File: file(t, "client: {password: [4711.25]}")})
 	if err == nil || strings.Contains(err.Error(), "4711.25") {
 		t.Errorf("got %v, want an error without the password", err)
 	}
@@ -344,9 +347,7 @@ func TestBadFiles(t *testing.T) {
 	for content, want := range map[string]string{
 		"client:\n  ttl: 15\n":                     "want a number with a unit",
 		"client:\n  request-timeout: 5000000\n":    "want a number with a unit",
-		"client:\n  owner: 0123\n":                 "put it in quotes",
-		"client:\n  owner: false\n":                "put it in quotes",
-		"client:\n  owner: 2026-01-02\n":           "put it in quotes",
+		"client:\n  owner: [a]\n":                  "put it in quotes",
 		"client:\n  endpoints: [a:1, 2]\n":         "want a host and a port",
 		"server:\n  quota: 1.5\n":                  "want a number of bytes",
 		"server:\n  client-cert-auth: \"maybe\"\n": "want true or false",

@@ -14,6 +14,7 @@ import (
 	"github.com/go-viper/mapstructure/v2"
 	"github.com/spf13/viper"
 
+	"github.com/fencelock/fencelock/internal/input"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -37,6 +38,9 @@ type (
 	byteSize   int64         // 4096 or 2GiB
 	tokenFloor int64         // greater than zero
 	interval   time.Duration // at least a minute; "off" is stored as a negative duration
+	hostList   []string      // see input.Hosts
+	filePath   string        // see input.Path
+	tokenPath  string        // see input.PathOrStdin
 )
 
 // decode sets the field from viper's value for key, and checks it.
@@ -68,8 +72,10 @@ func parse(_, to reflect.Type, from any) (any, error) {
 			items[i] = strings.TrimSpace(items[i])
 		}
 		return items, nil
+	case reflect.TypeFor[hostList]():
+		return input.Hosts(text), nil
 	case reflect.TypeFor[time.Duration]():
-		return parseDuration(text)
+		return input.Duration(text)
 	case reflect.TypeFor[interval]():
 		return parseInterval(text)
 	case reflect.TypeFor[byteSize]():
@@ -78,8 +84,14 @@ func parse(_, to reflect.Type, from any) (any, error) {
 		return parseFloor(text)
 	}
 
-	if _, ok := from.(string); !ok { // YAML has already turned 0123 into 83
+	if _, ok := from.(string); !ok { // a YAML list or map
 		return nil, errors.New("want text; put it in quotes")
+	}
+	switch to {
+	case reflect.TypeFor[filePath]():
+		return input.Path(text)
+	case reflect.TypeFor[tokenPath]():
+		return input.PathOrStdin(text)
 	}
 	return text, nil
 }
@@ -97,14 +109,6 @@ func textOf(from any) string {
 		return strings.Join(items, ",")
 	}
 	return fmt.Sprint(from)
-}
-
-func parseDuration(text string) (time.Duration, error) {
-	d, err := time.ParseDuration(text)
-	if err != nil {
-		return 0, errors.New("want a number with a unit, such as 15s, 1m30s or 200ms")
-	}
-	return d, nil
 }
 
 // durationText returns "5m" in place of "5m0s", and "1h" in place of "1h0m0s".
@@ -129,7 +133,7 @@ func parseInterval(text string) (time.Duration, error) {
 	if text == off {
 		return -1, nil
 	}
-	d, err := parseDuration(text)
+	d, err := input.Duration(text)
 	if err == nil && d < time.Minute {
 		return 0, fmt.Errorf("want at least %v, or %s", time.Minute, off)
 	}
@@ -144,7 +148,7 @@ func parseSize(text string) (int64, error) {
 		}
 	}
 
-	n, err := strconv.ParseInt(number, 10, 64)
+	n, err := input.Integer(number)
 	if err != nil || n <= 0 || n > math.MaxInt64/unit {
 		return 0, errors.New("want a number of bytes greater than zero, or one with KiB, MiB or GiB")
 	}
@@ -152,7 +156,7 @@ func parseSize(text string) (int64, error) {
 }
 
 func parseFloor(text string) (int64, error) {
-	n, err := strconv.ParseInt(text, 10, 64)
+	n, err := input.Integer(text)
 	if err != nil || n < 1 {
 		return 0, errors.New("want a number greater than zero")
 	}
@@ -160,6 +164,12 @@ func parseFloor(text string) (int64, error) {
 }
 
 func text(field *string) value { return value{field: field, kind: "string"} }
+
+func optionalPath(field *string) value { return value{field: (*filePath)(field), kind: "string"} }
+
+func requiredPath(field *string) value {
+	return value{(*filePath)(field), "string", func() error { return checkNotEmpty(*field) }}
+}
 
 func boolean(field *bool) value { return value{field: field, kind: kindBool} }
 
@@ -176,6 +186,13 @@ func list(field *[]string, check func(item string) error) value {
 		}
 		return nil
 	}}
+}
+
+// listOfHosts is a list of addresses or host names.
+func listOfHosts(field *[]string, check func(item string) error) value {
+	val := list(field, check)
+	val.field = (*hostList)(field)
+	return val
 }
 
 func oneOf(field *string, choices ...string) value {
@@ -237,7 +254,10 @@ func checkNamespace(namespace string) error {
 }
 
 func checkHostName(name string) error {
-	if name == "" || strings.ContainsAny(name, ":/ ") {
+	if strings.Contains(name, ";") {
+		return fmt.Errorf("%q: want a comma between two names", name)
+	}
+	if name == "" || strings.ContainsAny(name, ":/") {
 		return fmt.Errorf("%q: want only a host name, without a port", name)
 	}
 	return nil

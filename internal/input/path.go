@@ -9,8 +9,13 @@ import (
 	"strings"
 )
 
-// Stdin is the value or file name that stands for standard input.
-const Stdin = "-"
+const (
+	// Stdin is the value or file name that stands for standard input.
+	Stdin = "-"
+
+	// StdinDevice is the path of standard input, for code that takes only a path.
+	StdinDevice = "/dev/stdin"
+)
 
 // needsShell matches a path that begins with a variable, or with another user's home directory.
 var needsShell = regexp.MustCompile(`^(\$[{A-Za-z_]|%\w+%|~[^/\\]+/)`)
@@ -43,4 +48,12 @@ func Path(text string) (string, error) {
 		return "", fmt.Errorf("find the home directory: %w; write the full path", err)
 	}
 	return filepath.Join(home, rest), nil
+}
+
+// PathOrStdin is like [Path], but returns [StdinDevice] for [Stdin].
+func PathOrStdin(text string) (string, error) {
+	if text == Stdin {
+		return StdinDevice, nil
+	}
+	return Path(text)
 }

@@ -10,19 +10,25 @@ import (
 	"os"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/fencelock/fencelock/internal/input"
 )
 
-// Read returns the text of a file. It fails if the file has more than maxSize bytes, if it is not YAML, or if anything
-// but comments and empty documents follows its first document. The limit keeps a wrong path, such as /dev/zero, from
-// filling the memory.
-func Read(path string, maxSize int) ([]byte, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
+// Read returns the text of a file, or of stdin if path is a dash. It fails if the text has more than maxSize bytes, if it is
+// not YAML, or if anything but comments and empty documents follows its first document. The limit keeps a wrong path, such
+// as /dev/zero, from filling the memory.
+func Read(path string, stdin io.Reader, maxSize int) ([]byte, error) {
+	source := stdin
+	if path != input.Stdin {
+		f, err := os.Open(path)
+		if err != nil {
+			return nil, err
+		}
+		defer f.Close()
+		source = f
 	}
-	defer f.Close()
 
-	text, err := io.ReadAll(io.LimitReader(f, int64(maxSize)+1))
+	text, err := io.ReadAll(io.LimitReader(input.Text(source), int64(maxSize)+1))
 	if err != nil {
 		return nil, err
 	}

@@ -141,7 +141,7 @@ func (u listedUser) check() error {
 
 // readGrants reads a userList. It does not convert the YAML to JSON first, which would turn the name 00123 into 83.
 func readGrants(path string) (map[string]admin.Grants, error) {
-	text, err := yamlfile.Read(path, maxUserListSize)
+	text, err := yamlfile.Read(path, strings.NewReader(""), maxUserListSize)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
