@@ -15,9 +15,9 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/admin"
-	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 func NewStoreCommand(a *app.App) *cobra.Command {
@@ -189,7 +189,7 @@ is required.`,
 				o.Name = args[0]
 				err = fencing.CheckName(o.Name)
 			}
-			if err := cmp.Or(err, keys.CheckBreakReason(o.Break.Reason)); err != nil {
+			if err := cmp.Or(err, diagnose.CheckReason(o.Break.Reason)); err != nil {
 				return app.WithCommand(cmd, err)
 			}
 

@@ -70,7 +70,7 @@ release it or --ttl runs out.`,
 			if err := checkHold(cmd, ttl, false); err != nil {
 				return err
 			}
-			if reason == "" {
+			if diagnose.Trim(reason) == "" {
 				return app.Usagef(cmd, "--reason is missing: use it to tell others why you are taking the lock")
 			}
 

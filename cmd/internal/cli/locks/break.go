@@ -74,7 +74,7 @@ has the token, the exit code is 3.`,
 			if o.token, err = fencing.ParseToken(token); err != nil {
 				return app.WithCommand(cmd, fmt.Errorf("--token: %w", err))
 			}
-			if err := keys.CheckBreakReason(o.reason); err != nil {
+			if err := diagnose.CheckReason(o.reason); err != nil && o.reason != "" {
 				return app.WithCommand(cmd, fmt.Errorf("--reason: %w", err))
 			}
 

@@ -94,6 +94,9 @@ func inspectLock(ctx context.Context, c *app.Client, user, name string) (inspect
 	if len(i.Holders) > 0 {
 		return i, nil
 	}
+	if diagnose.Trim(name) != name {
+		i.Findings = append(i.Findings, "This name "+diagnose.PaddedName+".")
+	}
 
 	for below, err := range inspect.Locks(ctx, c.Core, name+"/") {
 		if app.IsAny(err, rpctypes.ErrPermissionDenied, fencing.ErrInvalidName) || i.HeldBelow == maxBelow {
@@ -156,7 +159,7 @@ func (i inspection) belowRows(w io.Writer) {
 }
 
 func (i inspection) lockRows(w io.Writer) {
-	output.Row(w, "lock "+output.Visible(i.Name)+": "+i.state())
+	output.Row(w, "lock "+diagnose.VisibleName(i.Name)+": "+i.state())
 	output.Row(w, "fence: the fenced key-value store "+i.Fence.Describe())
 	breakRow(w, i.LastBreak)
 	if i.LastRun != nil {
