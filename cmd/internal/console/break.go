@@ -3,7 +3,10 @@ package console
 import (
 	"context"
 	"errors"
+	"maps"
 	"net/http"
+	"slices"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -11,43 +14,89 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/auth"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
-	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
 )
 
 var errMayNotBreak = errors.New("the viewer may not break this lock")
 
+var errBreaksDisabled = errors.New("this console allows no breaks without a login")
+
+const breaksDisabled = "Log in to break a lock, or start the member with --console-break."
+
 func (c *Console) mayBreak(r *http.Request) bool { return c.config.Break || auth.LoggedIn(r.Context()) }
 
-// breakClaim deletes a claim and redirects to the lock's page.
+// breakClaim deletes a claim and redirects to the lock's page. If that fails, it redirects to the form, which says why.
 func (c *Console) breakClaim(w http.ResponseWriter, r *http.Request) {
-	if !c.mayBreak(r) {
-		if err := inspect.CheckRead(r.Context(), c.core, ""); auth.NeedsLogin(err) { // a browser may send its login only when asked
-			writeError(w, err)
-			return
-		}
-		http.Error(w, "Log in to break a lock, or start the member with --console-break.", http.StatusForbidden)
-		return
-	}
-
-	token, err := fencing.ParseToken(r.PostFormValue("token"))
+	form, err := parseBreakForm(r)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
 
-	l := lock{Lock: diagnose.Lock{Name: r.PostFormValue("name"), Semaphore: r.PostFormValue("kind") == kindSemaphore}}
-	req := breaks.Request{Name: l.Name, Semaphore: l.Semaphore, Token: token, Reason: r.PostFormValue("reason"), By: r.RemoteAddr}
-	switch err := breaks.Break(r.Context(), c.core, req); {
-	case err == nil, errors.Is(err, client.ErrNotHeld): // the claim has already ended, and the page shows how
-		http.Redirect(w, r, l.Link(), http.StatusSeeOther)
-	case errors.Is(err, fencing.ErrMalformed), errors.Is(err, fencing.ErrInvalidName):
-		http.Error(w, err.Error(), http.StatusBadRequest)
-	case errors.Is(err, rpctypes.ErrPermissionDenied):
-		writeError(w, errMayNotBreak)
-	default:
-		writeError(w, err)
+	if err := c.submitBreak(r, form); err != nil {
+		form.redirectFailed(w, r, err)
+		return
+	}
+	http.Redirect(w, r, form.Lock.Link(), http.StatusSeeOther)
+}
+
+func (c *Console) submitBreak(r *http.Request, form breakForm) error {
+	ctx := r.Context()
+	if !c.mayBreak(r) {
+		if err := inspect.CheckRead(ctx, c.core, ""); auth.NeedsLogin(err) { // a browser may send its login only when asked
+			return err
+		}
+		return errBreaksDisabled
+	}
+	if err := diagnose.CheckReason(form.Reason); err != nil {
+		return err
+	}
+
+	l := form.Lock
+	req := breaks.Request{Name: l.Name, Semaphore: l.Semaphore, Token: form.Token, Reason: form.Reason, By: r.RemoteAddr}
+	err := breaks.Break(ctx, c.core, req)
+	if err == nil || errors.Is(err, client.ErrNotHeld) || errors.Is(err, client.ErrUncertain) {
+		c.expireCaches(ctx, l.Name)
+	}
+	return err
+}
+
+// expireCaches makes the next page that could list a lock, or its job, read them again.
+func (c *Console) expireCaches(ctx context.Context, name string) {
+	c.mu.Lock()
+	caches := slices.Collect(maps.Values(c.caches))
+	c.mu.Unlock()
+
+	for _, shared := range caches {
+		if covers(shared.prefixes, name) {
+			shared.expire(ctx)
+		}
+	}
+}
+
+// expire marks the snapshot and the jobs as expired. It waits for reads that are in progress, because they may predate the break.
+func (c *cache) expire(ctx context.Context) {
+	if s := c.latest.Load(); s != nil && s.outage { // it is shown only as the last known state
+		return
+	}
+
+	select {
+	case c.busy <- struct{}{}:
+		if s := c.latest.Load(); s != nil {
+			expired := *s
+			expired.expires = time.Time{}
+			c.latest.Store(&expired)
+		}
+		<-c.busy
+	case <-ctx.Done():
+	}
+
+	select {
+	case c.jobsBusy <- struct{}{}:
+		c.jobs.expires = time.Time{}
+		<-c.jobsBusy
+	case <-ctx.Done():
 	}
 }
 

@@ -86,6 +86,7 @@ func New(cfg Config) (*Console, error) {
 	c.mux.Handle("GET "+Path+"/history", c.handle(c.historyPage))
 	c.mux.Handle("GET "+Path+"/cluster", c.handle(newClusterPage))
 	c.mux.HandleFunc("POST "+Path+"/break", c.breakClaim)
+	c.mux.HandleFunc("GET "+failedBreakPath, serveFailedBreak)
 	for _, name := range []string{"style.css", "script.js"} {
 		c.mux.HandleFunc("GET "+Path+"/"+name, func(w http.ResponseWriter, r *http.Request) { http.ServeFileFS(w, r, files, name) })
 	}

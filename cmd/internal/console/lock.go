@@ -18,10 +18,13 @@ type lock struct {
 	Why string // why the lock is stuck, or ""
 
 	snapshot *snapshot // the snapshot that the lock belongs to
+	explicit bool      // links say that they mean the lock, because a semaphore has the same name
+	fenced   bool      // the lock has a fence, and so may have records; set only for its own page
 }
 
-// The kinds of locks. A plain lock has none.
+// The kinds of locks. A plain lock has none, except in an address that must not lead to a semaphore.
 const (
+	kindLock      = "lock"
 	kindSemaphore = "semaphore"
 	kindElection  = "election"
 	kindPartition = "partition"
@@ -66,10 +69,32 @@ func (l lock) RenewalOverdue() bool { return l.Holder().RenewalLag() > 0 }
 // Link returns the address of the lock's own page.
 func (l lock) Link() string {
 	query := url.Values{"name": {l.Name}}
-	if l.Semaphore {
-		query.Set("kind", kindSemaphore)
+	if kind := l.KindParameter(); kind != "" {
+		query.Set("kind", kind)
 	}
 	return Path + "/lock?" + query.Encode()
+}
+
+// KindParameter returns the kind that the address of the lock's page names, or "" if the name is enough.
+func (l lock) KindParameter() string {
+	switch {
+	case l.Semaphore:
+		return kindSemaphore
+	case l.explicit:
+		return kindLock
+	}
+	return ""
+}
+
+// InUse reports whether anyone holds the lock or waits for it.
+func (l lock) InUse() bool { return len(l.Holders)+len(l.Waiters) > 0 }
+
+// VisibleName returns the name, quoted if it could be mistaken for another.
+func (l lock) VisibleName() string { return diagnose.VisibleName(l.Name) }
+
+// covers reports whether a name begins with one of the prefixes.
+func covers(prefixes []string, name string) bool {
+	return slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 }
 
 // Dir returns the lock's name up to and including the last slash.

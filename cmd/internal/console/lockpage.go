@@ -31,6 +31,10 @@ var errNoLock = errors.New("no lock has this name")
 // lockPage is the data for the page about one lock.
 type lockPage struct {
 	lock
+	namesake lock // the semaphore with the lock's name, or the other way around
+
+	Unread  string    // set if only this page has failed to read the lock; says how old its state is
+	Related []related // what else the viewer may have meant by the name
 
 	Claims  []claimRow
 	ShowAll bool // the viewer has asked for more claims
@@ -51,8 +55,12 @@ type lockPage struct {
 
 	MayBreak bool            // the console accepts breaks from this viewer
 	ReadOnly bool            // the viewer's roles do not allow breaking this lock
-	Victim   *diagnose.Claim // the holder to break, while the page asks for confirmation
+	Form     *breakForm      // set while the page asks to confirm a break, even if the holder has gone since
+	Victim   *diagnose.Claim // the holder that Form names, if it is still there
 }
+
+// related is a sentence about something with a similar name, and a link to it.
+type related struct{ Text, Link, LinkText string }
 
 // claimRow is a holder or a waiter.
 type claimRow struct {
@@ -69,28 +77,36 @@ func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 	}
 
 	// A lock that the viewer may not read is missing from the snapshot, so it would appear to be free.
-	if !slices.ContainsFunc(v.prefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {
+	if !covers(v.prefixes, name) {
 		return rpctypes.ErrPermissionDenied
 	}
 
-	p := &lockPage{
-		lock:     s.find(name, v.FormValue("kind") == kindSemaphore),
-		Fence:    "Unknown",
-		ShowAll:  v.FormValue("all") != "",
-		MayBreak: c.mayBreak(v.Request),
-	}
-
+	// The history is read first, so that it shows no event that the queue does not reflect.
 	q := history.Query{Name: name, Since: s.at.Add(-lockHistory), Limit: maxRows}
 	breaks := &v.search
+	if !s.silent() {
+		c.readHistory(v.Context(), &v.period, q, requestTimeout)
+		breaks = c.readWholePeriod(v, q, []history.Kind{history.Broken}, requestTimeout)
+	}
+	plain, semaphore, err := c.readName(v.Context(), s, name)
+	if err != nil {
+		return err
+	}
+
+	p := &lockPage{Fence: "Unknown", ShowAll: v.FormValue("all") != "", MayBreak: c.mayBreak(v.Request)}
+	p.choose(v, plain, semaphore)
+	p.listSimilar(s)
+	if p.Outage() && !s.outage {
+		p.Unread = "The cluster did not respond. " + p.snapshot.describeAge()
+	}
+
 	if !s.silent() {
 		if err := c.readStore(v.Context(), p); auth.Refused(err) {
 			return err
 		} else if err != nil {
 			p.Fence = "Unknown: " + err.Error()
 		}
-		p.ReadOnly = len(p.Holders) > 0 && !s.outage && c.readOnly(v.Context(), name, p.Semaphore)
-		c.readHistory(v.Context(), &v.period, q, requestTimeout)
-		breaks = c.readWholePeriod(v, q, []history.Kind{history.Broken}, requestTimeout)
+		p.ReadOnly = len(p.Holders) > 0 && !p.Outage() && c.readOnly(v.Context(), name, p.Semaphore)
 	}
 
 	if !p.Semaphore {
@@ -99,11 +115,10 @@ func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 
 	p.listEvents(&v.period, breaks)
 	p.listClaims()
-	p.HeldFor = v.period.heldSoFar(p.Holder().Token, s.at)
+	p.HeldFor = v.period.heldSoFar(p.Holder().Token, p.snapshot.at)
 
-	chosen := func(h diagnose.Claim) bool { return h.Token.String() == v.FormValue("break") }
-	if i := slices.IndexFunc(p.Holders, chosen); i >= 0 && !s.outage && !p.ReadOnly {
-		p.Victim = &p.Holders[i]
+	if token, err := fencing.ParseToken(v.FormValue("break")); err == nil && !p.ReadOnly {
+		p.confirmBreak(token)
 	}
 
 	f.Template = "lock"
@@ -113,6 +128,61 @@ func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 		f.Title = "Stuck: " + name
 	}
 	return nil
+}
+
+// choose decides whether the page is about the lock or the semaphore, and mentions the other one if it exists.
+// An address that gives only a name means the lock, unless only the semaphore is in use.
+func (p *lockPage) choose(v *viewer, plain, semaphore lock) {
+	kind := v.FormValue("kind")
+	onlyName := kind == "" && v.FormValue("record") == "" && v.FormValue("break") == ""
+	semaphoreExists := semaphore.InUse() || semaphore.Limit > 0
+	plain.explicit = semaphoreExists
+
+	p.lock, p.namesake = plain, semaphore
+	if kind == kindSemaphore || onlyName && semaphore.InUse() && !plain.InUse() {
+		p.lock, p.namesake = semaphore, plain
+	}
+
+	if other := p.namesake; other.InUse() || other.Limit > 0 || other.fenced {
+		p.Related = append(p.Related, related{Text: p.namesakeText(), Link: other.Link(), LinkText: "Open it"})
+	}
+}
+
+// listSimilar mentions what the viewer may have meant by the name of a free lock.
+func (p *lockPage) listSimilar(s *snapshot) {
+	if p.InUse() {
+		return
+	}
+
+	if trimmed := diagnose.Trim(p.Name); trimmed != p.Name && fencing.CheckName(trimmed) == nil {
+		meant := lock{Lock: diagnose.Lock{Name: trimmed, Semaphore: p.Semaphore}}
+		text := "This name " + diagnose.PaddedName + "."
+		p.Related = append(p.Related, related{Text: text, Link: meant.Link(), LinkText: "Open " + trimmed})
+	}
+
+	prefix := p.Name + "/"
+	below := 0
+	for i := range s.locks {
+		if strings.HasPrefix(s.locks[i].Name, prefix) {
+			below++
+		}
+	}
+	if below > 0 && !p.Outage() {
+		text := "It is a prefix of " + count(below, "name that is", "names that are") + " in use."
+		p.Related = append(p.Related, related{Text: text, Link: link("in", prefix), LinkText: "List " + prefix})
+	}
+}
+
+// confirmBreak adds the form that breaks a holder. It stays on the page whatever happens to the holder or the cluster,
+// because the viewer may have typed into it.
+func (p *lockPage) confirmBreak(token fencing.Token) {
+	p.Form = &breakForm{Lock: p.lock, Token: token, Owner: unnamed}
+	if i := slices.IndexFunc(p.Holders, func(h diagnose.Claim) bool { return h.Token == token }); i >= 0 {
+		p.Victim = &p.Holders[i]
+		p.Form.Owner = owner(*p.Victim)
+	} else if !p.Outage() {
+		p.Form.Failure = failedEnded
+	}
 }
 
 // HistoryLink returns the address of the lock's whole history.

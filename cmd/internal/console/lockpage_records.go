@@ -2,13 +2,18 @@ package console
 
 import (
 	"cmp"
+	"fmt"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/fencelock/fencelock/cmd/internal/auth"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // shownKeyBytes is how much of a key is shown until the viewer asks for its value.
@@ -18,9 +23,13 @@ const shownKeyBytes = 100
 type recordTable struct {
 	Caption string
 	Rows    []recordRow
-	Notice  string // why the records, or the value that the viewer has asked for, are missing
-	Command string // the shell command that lists all records
+	Notice  string        // why the records, or the value that the viewer has asked for, are missing
+	Command string        // the shell command that lists all records
+	Lookup  *recordLookup // nil if the viewer may not read records
 }
+
+// recordLookup is the data for the form that asks for a record by its key.
+type recordLookup struct{ Name, Key string }
 
 // recordRow is a record. Its key and value are quoted if they are not printable.
 type recordRow struct {
@@ -37,12 +46,18 @@ type recordRow struct {
 
 // recordTable reads the records of a lock for its page. It returns nil if there is nothing to say.
 func (c *Console) recordTable(v *viewer, l lock) *recordTable {
+	typed := v.FormValue("record")
+	lookup := &recordLookup{Name: l.Name}
+	if utf8.ValidString(typed) && !strings.ContainsFunc(typed, func(r rune) bool { return r != '\t' && !unicode.IsGraphic(r) }) {
+		lookup.Key = typed // any other key is shown only in quotes
+	}
 	if l.Outage() {
-		return &recordTable{Notice: "Records cannot be read during the outage."}
+		return &recordTable{Notice: "Records cannot be read during the outage.", Lookup: lookup}
 	}
 
-	asked := v.FormValue("record")
-	if fencing.CheckKey(asked) != nil {
+	asked := typed
+	invalid := fencing.CheckKey(typed)
+	if invalid != nil {
 		asked = ""
 	}
 	list, err := c.recordsFor(v, l.Name, asked)
@@ -50,23 +65,32 @@ func (c *Console) recordTable(v *viewer, l lock) *recordTable {
 	case auth.Refused(err):
 		return &recordTable{Notice: "Your roles do not allow you to read this lock’s records."}
 	case err != nil:
-		return &recordTable{Notice: "The records could not be read: " + err.Error()}
+		return &recordTable{Notice: "The records could not be read: " + err.Error(), Lookup: lookup}
+	}
+	if len(v.revealed.records) > 0 {
+		asked = v.revealed.records[0].key
 	}
 
 	// The record that the viewer has asked for stays on the page, even if new keys push it out of the list.
 	records := slices.DeleteFunc(slices.Clone(list.records), func(r record) bool { return r.key == asked && asked != "" })
 	records = append(records, v.revealed.records...)
 	slices.SortFunc(records, func(a, b record) int { return cmp.Compare(a.key, b.key) })
-	if len(records) == 0 && asked == "" {
+	if len(records) == 0 && typed == "" {
 		return nil
 	}
 
-	table := &recordTable{Command: peekCommand("list", l.Name)}
+	table := &recordTable{Command: peekCommand("list", l.Name), Lookup: lookup}
 	if list.total > len(list.records) {
 		table.Caption = "The first " + thousands(len(list.records)) + " of " + thousands(list.total) + ", sorted by key"
 	}
-	if asked != "" && len(v.revealed.records) == 0 {
-		table.Notice = "The record that you asked for does not exist."
+	switch {
+	case typed == "" || len(v.revealed.records) > 0:
+	case invalid != nil:
+		table.Notice = fmt.Sprintf("A key has at most %s bytes.", thousands(fencing.MaxKey))
+	case diagnose.Trim(typed) == keys.RunKey:
+		table.Notice = "This key is reserved for a job’s last run, which is not shown as a record."
+	default:
+		table.Notice = "The record " + strconv.Quote(typed) + " does not exist."
 	}
 	for _, r := range records {
 		if asked != "" && r.key == asked {

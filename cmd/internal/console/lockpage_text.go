@@ -17,6 +17,8 @@ func (p *lockPage) Headline() string {
 	switch {
 	case len(p.Holders) == 0 && len(p.Waiters) > 0:
 		state = "blocked"
+	case len(p.Holders) == 0 && p.namesake.InUse():
+		state = "free as a " + p.noun()
 	case len(p.Holders) == 0:
 		state = "free"
 	case p.Reason() != "":
@@ -41,6 +43,25 @@ func (p *lockPage) FreeSummary() string {
 		return "It has no valid limit, so no permits can be acquired."
 	}
 	return "Nobody holds it or is waiting for it."
+}
+
+func (l lock) noun() string {
+	if l.Semaphore {
+		return kindSemaphore
+	}
+	return kindLock
+}
+
+// namesakeText describes the semaphore that has the lock's name, or the other way around.
+func (p *lockPage) namesakeText() string {
+	verb, state := "is", "free"
+	if p.Outage() {
+		verb = "was"
+	}
+	if p.namesake.InUse() {
+		state = "in use"
+	}
+	return "The " + p.namesake.noun() + " with the same name " + verb + " " + state + "."
 }
 
 // HeldSummary describes a lock that has holders. It continues a sentence whose subject is HeldBy.
@@ -170,9 +191,7 @@ func (p *lockPage) BreakAdvice() string {
 
 // breakText is the wording of the form that confirms a break.
 type breakText struct {
-	Object     string // what is taken from the holder
 	Successor  string // who has the lock afterward
-	Button     string
 	Fenced     string // where the holder will be refused
 	Unfenced   string // where the holder can still write
 	Precaution string // what to do before the break
@@ -181,9 +200,7 @@ type breakText struct {
 // BreakText explains the consequences of breaking p.Victim, which must not be nil.
 func (p *lockPage) BreakText() breakText {
 	text := breakText{
-		Object:    p.Name,
 		Successor: "No other process is waiting for it.",
-		Button:    "Break the lock",
 		Fenced: "In the fenced key-value store, immediately. " +
 			"A database, file or service with a fence will refuse this holder only after a newer holder has used that fence.",
 		Unfenced:   "In any resource without a fence.",
@@ -192,8 +209,6 @@ func (p *lockPage) BreakText() breakText {
 
 	switch {
 	case p.Semaphore:
-		text.Object = "a permit of " + p.Name
-		text.Button = "Take the permit"
 		text.Fenced = "Nowhere. Fences cannot check permits, which have no fencing tokens."
 		text.Unfenced = "In every resource that it uses."
 	case p.Victim.Mode == string(keys.Shared):
@@ -201,6 +216,8 @@ func (p *lockPage) BreakText() breakText {
 	}
 
 	switch {
+	case p.Outage():
+		text.Successor = "A break will fail until the cluster responds again."
 	case len(p.Holders) > 1 && !p.Semaphore:
 		text.Successor = "The other holders keep it."
 	case len(p.Waiters) > 0:

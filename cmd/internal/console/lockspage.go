@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/fencelock/fencelock/cmd/internal/auth"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/fencing"
 )
 
@@ -29,9 +30,11 @@ type locksPage struct {
 	Kinds               []filter
 
 	// The locks that pass the search and the filters.
-	Sections []section
-	Matches  int
-	Unlisted *lock // if nothing matches, the lock whose name is the search text
+	Sections  []section
+	Matches   int
+	Elsewhere int   // the number of locks that pass the search, but not the filters
+	Unlisted  *lock // the lock whose name is the search text, if nothing with that name is listed
+	Forbidden bool  // the viewer may not read Unlisted
 
 	// A summary of all locks, whether they are shown or not.
 	Total, Contended int
@@ -83,6 +86,7 @@ func (c *Console) locksPage(v *viewer, s *snapshot, f *frame) error {
 	f.Template = "locks"
 	p := newLocksPage(s, v.URL.Query())
 	p.Partial = !slices.Contains(v.prefixes, "")
+	p.Forbidden = p.Unlisted != nil && !covers(v.prefixes, p.Unlisted.Name)
 	if !s.outage && !auth.Refused(jobsErr) { // a role may allow locks, but not their records
 		p.OverdueJobs = jobs.alert(jobOverdue)
 		p.JobsNote = jobs.frontPageNote()
@@ -112,7 +116,7 @@ func newLocksPage(s *snapshot, query url.Values) *locksPage {
 		Unchecked: s.unchecked,
 	}
 
-	search := strings.ToLower(p.Query)
+	search := strings.ToLower(p.Search())
 	var all, chosen []*lock
 	kinds := map[string]int{}
 	for i := range s.locks {
@@ -131,14 +135,19 @@ func newLocksPage(s *snapshot, query url.Values) *locksPage {
 			p.FirstStuck = l
 		}
 
-		if strings.HasPrefix(l.Name, p.Prefix) && (p.Kind == "" || p.Kind == l.Kind()) && l.matches(search) {
+		switch {
+		case !l.matches(search):
+		case p.names(l), strings.HasPrefix(l.Name, p.Prefix) && (p.Kind == "" || p.Kind == l.Kind()):
 			chosen = append(chosen, l)
+		case search != "":
+			p.Elsewhere++
 		}
 	}
 
 	p.Matches = len(chosen)
-	if p.Matches == 0 && fencing.CheckName(p.Query) == nil {
-		p.Unlisted = new(s.find(p.Query, false))
+	listed := slices.ContainsFunc(chosen, func(l *lock) bool { return l.Name == p.Search() })
+	if !listed && fencing.CheckName(p.Search()) == nil {
+		p.Unlisted = new(s.find(p.Search(), false))
 	}
 
 	for _, kind := range []struct{ id, name string }{
@@ -157,6 +166,15 @@ func newLocksPage(s *snapshot, query url.Values) *locksPage {
 	p.addSections(chosen)
 	return p
 }
+
+// Search returns the search text without the spaces around it.
+func (p *locksPage) Search() string { return diagnose.Trim(p.Query) }
+
+// names reports whether the search text is a lock's whole name. Such a lock is listed first, whatever the filters.
+func (p *locksPage) names(l *lock) bool { return l.Name == p.Search() || l.Name == p.Query }
+
+// UnfilteredLink returns the address of the same search among all locks.
+func (p *locksPage) UnfilteredLink() string { return link("q", p.Query) }
 
 // link returns the address of the list with one parameter.
 func link(key, value string) string { return Path + "?" + url.Values{key: {value}}.Encode() }
@@ -245,9 +263,12 @@ func (p *locksPage) addSection(s section, locks []*lock) {
 	}
 
 	s.Count = len(locks)
-	fold := len(locks) > maxRows && p.Query == ""
+	fold := len(locks) > maxRows && p.Search() == ""
 	if !fold { // folding requires the locks to stay sorted by name
 		slices.SortStableFunc(locks, longerWaitFirst)
+
+		named := slices.DeleteFunc(slices.Clone(locks), func(l *lock) bool { return !p.names(l) })
+		locks = append(named, slices.DeleteFunc(locks, p.names)...)
 	}
 
 	for prefix, below := range byPrefix(locks, p.Prefix) {

@@ -1,12 +1,14 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -84,7 +86,8 @@ func (c *cache) getRecords(ctx context.Context, name string) (recordList, error)
 }
 
 // refreshRecords returns the previous result of a query if it has not expired, and otherwise repeats the query. If key is
-// empty, it lists the lock's first records and drops their values. Otherwise it lists only that record, with its value.
+// empty, it lists the lock's first records and drops their values. Otherwise it lists only that record, with its value,
+// or else the record that the key names without the spaces around it.
 // Like "fencelock kv list", it leaves out the record of a job's last run.
 func (c *Console) refreshRecords(ctx context.Context, name, key string, previous recordList) (recordList, error) {
 	start := time.Now()
@@ -94,7 +97,10 @@ func (c *Console) refreshRecords(ctx context.Context, name, key string, previous
 
 	// List the keys first, so that a value is read only if it has changed.
 	prefix, run := c.space.Records(name), c.space.Record(name, keys.RunKey)
-	query := []clientv3.Op{clientv3.OpGet(prefix+key, clientv3.WithKeysOnly())}
+	query := []clientv3.Op{
+		clientv3.OpGet(prefix+key, clientv3.WithKeysOnly()),
+		clientv3.OpGet(prefix+cmp.Or(diagnose.Trim(key), key), clientv3.WithKeysOnly()),
+	}
 	if key == "" {
 		query = []clientv3.Op{
 			clientv3.OpGet(prefix, clientv3.WithKeysOnly(), clientv3.WithPrefix(), clientv3.WithLimit(shownRecords+1)),
@@ -106,6 +112,9 @@ func (c *Console) refreshRecords(ctx context.Context, name, key string, previous
 		return recordList{}, err
 	}
 	listed := resp.Responses[0].GetResponseRange()
+	if key != "" && listed.Count == 0 {
+		listed = resp.Responses[1].GetResponseRange()
+	}
 	list := recordList{total: int(listed.Count)}
 	if key == "" {
 		list.total -= int(resp.Responses[1].GetResponseRange().Count)

@@ -68,8 +68,8 @@ func TestRecords(t *testing.T) {
 
 	awaitPage(t, c, "/lock?name=digits", "The first 10 of 12,")
 	awaitPage(t, c, "/lock?name=digits&record=1", "<code>&#34;&#34;</code>")
-	for _, key := range []string{"no-such-key", keys.RunKey} {
-		wantNoText(t, awaitPage(t, c, "/lock?name=a&record="+key, "does not exist"), "secret", key)
+	for key, want := range map[string]string{"no-such-key": "does not exist", keys.RunKey: "reserved for a job’s last run"} {
+		wantNoText(t, awaitPage(t, c, "/lock?name=a&record="+key, want), "secret")
 	}
 	for _, query := range []string{"name=job", "name=a&kind=semaphore"} {
 		require.Eventually(t, require.Timeout, 50*time.Millisecond, query+" shows no records", func() bool {

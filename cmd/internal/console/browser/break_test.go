@@ -1,0 +1,124 @@
+package browser
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp"
+
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/internal/test/grpcfault"
+	"github.com/fencelock/fencelock/internal/test/require"
+)
+
+// submitBreak submits the form that is open, and waits for the page that follows.
+func (b *browser) submitBreak(reason string) {
+	b.Helper()
+	b.fill("reason", reason)
+	do(b, chromedp.Evaluate[bool](`window.submitted = true`))
+	b.click(".ask button")
+	b.awaitTrue(`!window.submitted && document.readyState == "complete"`)
+}
+
+// wantFormAgain checks what the page says about a break, and that it has kept the reason.
+func (b *browser) wantFormAgain(headline, cause, reason string) {
+	b.Helper()
+	b.wantText("h1", headline)
+	b.wantText(".reason", cause)
+	b.wantValue("reason", reason)
+}
+
+func (f *fixture) wantHolder(name, want string) {
+	f.Helper()
+	info := require.Must(f.newClient("observer").Inspect(f.Context(), name))(f)
+	if len(info.Holders) != 1 || info.Holders[0].Owner != want {
+		f.Fatalf("got the holders %+v, want %s", info.Holders, want)
+	}
+}
+
+// A break that fails says whether the lock was broken, and keeps its reason. Reloading that page breaks nothing.
+func TestFailedBreak(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, 1)
+	for _, owner := range []string{"first:1", "second:2"} {
+		f.claim(f.space.Queue("deploy"), owner, 0, nil, "")
+	}
+	var faults grpcfault.Injector
+	address := f.startConsoleWith(client.Config{DialOptions: faults.DialOptions(), RequestTimeout: time.Second})
+
+	b := newBrowser(t)
+	b.open(address + "/lock?name=deploy")
+	b.click(".claims a")
+	for _, c := range []struct{ reason, cause string }{
+		{" ", "The reason is blank"},
+		{strings.Repeat("é", 300), "at most 512"},
+		{"INC-7\thangs <b>&\"", "tab"},
+	} {
+		b.submitBreak(c.reason)
+		b.wantFormAgain("deploy was not broken.", c.cause, c.reason)
+		b.wantText(".ask h2", "Take deploy from first:1?")
+	}
+	b.wantFitEverywhere("break-refused")
+
+	// The write gets no answer. A later attempt that certainly fails does not settle that.
+	const reason, unknown = "INC-7 hangs", "It is not known whether deploy was broken."
+	faults.Set(grpcfault.All, grpcfault.Writes, grpcfault.Hang)
+	b.submitBreak(reason)
+	b.wantFormAgain(unknown, "did not confirm", reason)
+	b.wantFitEverywhere("break-unknown")
+	faults.Clear()
+	do(b, chromedp.Reload())
+	b.wantFormAgain(unknown, "did not confirm", reason)
+	f.wantHolder("deploy", "first:1")
+	b.submitBreak(" ")
+	b.wantFormAgain(unknown, "The reason is blank", " ")
+
+	again := do(b, chromedp.Evaluate[string](`location.href`))
+	b.submitBreak(reason)
+	b.wantText(".reason b", "second:2")
+
+	b.open(again)
+	b.submitBreak(reason)
+	b.wantFormAgain("deploy had already been broken.", "changed nothing", reason)
+	f.wantHolder("deploy", "second:2")
+
+	// A form that is open keeps its text when the holder goes away.
+	b.open(address + "/lock?name=deploy")
+	b.click(".claims a")
+	b.fill("reason", reason)
+	require.Must(f.etcd.Revoke(t.Context(), f.leases["second:2"]))(t)
+	b.awaitText(".ask h2", "does not hold deploy")
+	b.wantValue("reason", reason)
+	b.wantFitEverywhere("break-too-late")
+}
+
+// Without a quorum, the form stays open with its text, and comes back after it has been submitted.
+func TestBreakWithoutAQuorum(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, 3)
+	f.claim(f.space.Queue("orders/1"), "first:1", 0, nil, "")
+	f.enableUsers()
+	address := f.startConsoleWith(client.Config{RequestTimeout: time.Second})
+	as := func(login string) string { return strings.Replace(address, "//", fmt.Sprintf("//%s@", login), 1) }
+
+	const reason = "INC-7 hangs"
+	b := newBrowser(t)
+	b.open(as("mara:word") + "/lock?name=orders/1")
+	b.click(".claims a")
+	b.fill("reason", reason)
+
+	f.cluster.Kill(1)
+	f.cluster.Kill(2)
+	b.awaitText("h1", "was held")
+	b.wantValue("reason", reason)
+	b.wantFitEverywhere("break-in-outage")
+
+	b.submitBreak(reason)
+	b.wantFormAgain("orders/1 was not broken.", "quorum", reason)
+
+	f.cluster.Kill(0)
+	do(b, chromedp.Reload())
+	b.wantFormAgain("orders/1 was not broken.", "quorum", reason)
+}
