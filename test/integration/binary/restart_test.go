@@ -22,7 +22,7 @@ func TestHoldsEndInSpiteOfRestarts(t *testing.T) {
 	t.Parallel()
 	const (
 		ttl        = 11 * time.Second
-		perRestart = 3 * time.Second // see "An election extends locks" in docs/reference/limits.md
+		perRestart = 3 * time.Second // see "Running a cluster" in docs/reference/limits.md
 		noticed    = time.Second     // etcd looks for expired leases twice a second
 	)
 

@@ -45,7 +45,7 @@ var leaderFaults = []struct {
 	{name: "a silent write", run: silentDatabase(atWrite), quick: true},
 	{name: "a silent commit", run: silentDatabase(atCommit)},
 	{name: "a silent connect without a standby", run: silentDatabaseAlone(atConnect)},
-	// For Python, see "A leader's call never returns" in docs/reference/limits.md.
+	// For Python, see "Locks and sessions" in docs/reference/limits.md.
 	{name: "a silent write without a standby", run: silentDatabaseAlone(atWrite), except: []string{"Python"}},
 	{name: "an error of the work", run: failingWork},
 	{name: "an outage at the start", run: outageAtStart},
