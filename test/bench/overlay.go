@@ -39,7 +39,7 @@ var switches = []struct {
 }{
 	{writeLimit, "internal/engine/conn/conn.go", "[Sheddable] = semaphore.NewWeighted(", "maxWrites", "int64(1 << 30)"},
 	{urgentSlots, "internal/engine/conn/conn.go", "[Urgent] = ", "semaphore.NewWeighted(maxWrites)", "c.writes[Sheddable]"},
-	{budget, "internal/engine/conn/overload.go", "|| ", "c.budget.take()", "true"},
+	{budget, "internal/engine/conn/overload.go", "|| ", "c.budget.Allow()", "true"},
 	{refusalBackoff, "internal/engine/conn/duplicates.go", "backoff.Max = ", "OverloadBackoff", "0"},
 	{refusalBackoff, "internal/engine/sessiontxn/committer.go", ", ", "conn.OverloadBackoff", "0"},
 	{refusalBackoff, "internal/engine/sessiontxn/committer.go", "= ", "conn.OverloadBackoff/2", "0"},

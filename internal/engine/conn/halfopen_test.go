@@ -96,7 +96,7 @@ func (n *fakeNetwork) start(t *testing.T, members int) {
 		return link, err
 	}
 	endpoints := []string{"a:1", "b:1", "c:1", "d:1", "e:1"}[:members]
-	n.conn = &Conn{config: Config{Endpoints: endpoints}, gosched: func() {}}
+	n.conn = &Conn{config: Config{Endpoints: endpoints}, gosched: func() {}, budget: newHedgeBudget()}
 	settings := require.Must(n.conn.etcdConfig())(t)
 	settings.DialOptions = append(settings.DialOptions, grpc.WithContextDialer(dial))
 	n.conn.Etcd = require.Must(clientv3.New(settings))(t)

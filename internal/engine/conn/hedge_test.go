@@ -22,7 +22,7 @@ type member = func(context.Context) (int, error)
 
 // fakeCluster returns a connection, a function that sends a request to one of the given members, and a count of the requests.
 func fakeCluster(ways ...member) (c *Conn, send member, asked *atomic.Int64) {
-	c = &Conn{config: Config{Endpoints: make([]string, len(ways))}, gosched: func() {}}
+	c = &Conn{config: Config{Endpoints: make([]string, len(ways))}, gosched: func() {}, budget: newHedgeBudget()}
 	asked = &atomic.Int64{}
 	send = func(ctx context.Context) (int, error) {
 		asked.Add(1)

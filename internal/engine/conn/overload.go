@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/time/rate"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -163,27 +163,11 @@ func (c *Conn) congestionDelay(ctx context.Context, p Policy) time.Duration {
 	return maxSlowDelay
 }
 
-// hedgeBudget is a token bucket. The zero hedgeBudget is full.
-type hedgeBudget struct {
-	mu    sync.Mutex
-	empty time.Time // the bucket has one token for each hedgeInterval since then, up to hedgeBurst
-}
-
-func (b *hedgeBudget) take() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-
-	now := time.Now()
-	saved := min(now.Sub(b.empty), hedgeBurst*hedgeInterval)
-	if saved < hedgeInterval {
-		return false
-	}
-	b.empty = now.Add(hedgeInterval - saved)
-	return true
-}
+// newHedgeBudget returns a full token bucket. Each duplicate takes one token.
+func newHedgeBudget() *rate.Limiter { return rate.NewLimiter(rate.Every(hedgeInterval), hedgeBurst) }
 
 // mayHedge reports whether a slow request may be duplicated now. The duplicate does not count against the
 // budget if another request has found a better member since generation.
 func (c *Conn) mayHedge(p Policy, generation int64) bool {
-	return generation != c.Generation() || p.Renewal || c.budget.take()
+	return generation != c.Generation() || p.Renewal || c.budget.Allow()
 }

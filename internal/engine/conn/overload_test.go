@@ -306,7 +306,7 @@ func TestCongested(t *testing.T) {
 // Refusals cost nothing, and a spent budget fills up again, but only to its limit.
 func TestHedgeBudgetRefills(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var budget hedgeBudget
+		budget := newHedgeBudget()
 		for i, step := range []struct {
 			after time.Duration
 			want  int
@@ -319,7 +319,7 @@ func TestHedgeBudgetRefills(t *testing.T) {
 		} {
 			time.Sleep(step.after)
 			got := 0
-			for got <= hedgeBurst && budget.take() {
+			for got <= hedgeBurst && budget.Allow() {
 				got++
 			}
 
