@@ -48,14 +48,17 @@ func (c *Committer) mark(i int) string { return c.seal + "/" + strconv.Itoa(i) }
 // write sends a batch, and returns when all of its writes are decided.
 func (c *Committer) write(batch []mergedWrite) {
 	batch = unfinished(batch)
-	switch {
-	case len(batch) == 0:
+	if len(batch) == 0 {
 		return
+	}
+	first := batch[0][0]
+
+	switch {
 	case c.ctx.Err() != nil:
 		c.failBatch(batch, ErrSessionEnded)
 		return
-	case batch[0][0].sealLocation != "":
-		c.putFirstSeal(batch[0][0])
+	case first.sealLocation != "":
+		c.putFirstSeal(first)
 		c.write(batch[1:])
 		return
 	case c.sealRevision == 0: // the previous seal was deleted, by the committer in a full store or by someone else
@@ -66,33 +69,77 @@ func (c *Committer) write(batch []mergedWrite) {
 	}
 
 	resp, err := c.send(batch)
-	switch {
-	case err != nil && c.endIfLeaseGone(err):
-		c.settleLastBatch(batch)
-	case err != nil:
-		c.handleFailure(batch, err)
-	case resp.Succeeded && len(resp.Responses) == 0: // the member has answered a ShortTxn with only a revision
+	switch c.classify(batch, resp, err) {
+	case appliedShort:
 		c.setSealRevision(resp.Header.Revision)
-		batch[0][0].uncontended = true
+		first.uncontended = true
 		batch[0].complete(c.sealRevision, true, nil)
-	case resp.Succeeded && isFlat(batch):
+	case appliedFlat:
 		c.setSealRevision(resp.Header.Revision)
 		batch[0].complete(c.sealRevision, true, resp.Responses[1:])
-	case resp.Succeeded:
+	case appliedNested:
 		c.setSealRevision(resp.Header.Revision)
 		for i, mw := range batch {
 			t := resp.Responses[i+1].GetResponseTxn()
 			mw.complete(c.sealRevision, t.Succeeded, t.Responses)
 		}
-	case isFlat(batch) && c.sealUnchanged(rangeOf(resp)):
+
+	case flatCompareFailed:
 		// sim:reached committer: a flat write is sent again in the nested form
-		batch[0][0].notFlat = true
+		first.notFlat = true
 		c.write(batch)
-	case c.sealChanged(resp) == nil:
+	case sealMoved:
+		if c.sealChanged(resp) != nil {
+			c.settleLastBatch(batch)
+			return
+		}
 		c.write(batch) // skips the writes that turned out to be applied
-	default:
+
+	case leaseGone:
+		c.onEnd(lease.ErrGone)
 		c.settleLastBatch(batch)
+	case sessionOver:
+		c.settleLastBatch(batch)
+	case sendFailed:
+		c.handleFailure(batch, err)
 	}
+}
+
+// verdict is what the answer to a transaction says about its batch.
+type verdict int
+
+const (
+	appliedShort  verdict = iota // the member has answered a ShortTxn with only a revision
+	appliedFlat                  // the lone write was applied, and its responses follow that of the seal
+	appliedNested                // the seal was put, and each nested transaction has its own outcome
+
+	flatCompareFailed // the seal is unchanged, so a late duplicate could still apply the lone write
+	sealMoved         // the seal has changed or is gone, usually because an earlier attempt was applied
+
+	leaseGone   // etcd no longer knows the session's lease
+	sessionOver // the session ended while the transaction was under way
+	sendFailed  // the transaction was refused, or was not answered in time
+)
+
+// classify interprets what send has returned for a batch. It sends nothing and changes nothing.
+func (c *Committer) classify(batch []mergedWrite, resp *clientv3.TxnResponse, err error) verdict {
+	switch {
+	case errors.Is(err, rpctypes.ErrLeaseNotFound):
+		return leaseGone
+	case err != nil && c.ctx.Err() != nil:
+		return sessionOver
+	case err != nil:
+		return sendFailed
+	case resp.Succeeded && len(resp.Responses) == 0:
+		return appliedShort
+	case resp.Succeeded && isFlat(batch):
+		return appliedFlat
+	case resp.Succeeded:
+		return appliedNested
+	case isFlat(batch) && c.sealUnchanged(rangeOf(resp)):
+		return flatCompareFailed
+	}
+	return sealMoved
 }
 
 // unfinished returns the writes of a batch that are still undecided. The others may have been applied by an
