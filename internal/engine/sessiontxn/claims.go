@@ -18,6 +18,17 @@ type Claim struct {
 
 // NewEnqueue returns a write that puts the claim and reads what is ahead of it; see [Result.Position].
 // It is not applied if the key exists, or if a semaphore has a different number of permits.
+//
+// For an exclusive lock, the client usually sends only the keys and values, and the member builds this transaction from
+// them in [txnstream.ShortTxn.Txn]:
+//
+//	If    ModRevision(seal) = m, and CreateRevision(claim) = 0
+//	Then  Put seal = a new transaction ID
+//	      Put claim, attached to the session's lease
+//	      Get the keys of the queue's last two claims, by create revision
+//	Else  Get seal and seal/*
+//
+// The revision of that transaction is the claim's token. If the Get finds only the new claim, it holds the lock.
 func NewEnqueue(c Claim) *Write {
 	e := c.Entry
 	w := NewWrite(Request{Locks: []string{e.Lock}, Enqueues: true, MayShareTxn: true})
