@@ -8,6 +8,8 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/dustin/go-humanize"
+
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 )
 
@@ -17,12 +19,7 @@ const unnamed = "an unnamed client"
 func owner(c diagnose.Claim) string { return cmp.Or(c.Owner, unnamed) }
 
 // thousands formats a number with commas, as in 1,284.
-func thousands(n int) string {
-	if n < 1000 {
-		return strconv.Itoa(n)
-	}
-	return fmt.Sprintf("%s,%03d", thousands(n/1000), n%1000)
-}
+func thousands(n int) string { return humanize.Comma(int64(n)) }
 
 // quantity is a number with its unit. Tables align the two separately.
 type quantity struct{ Number, Unit string }
