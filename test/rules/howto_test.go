@@ -16,7 +16,7 @@ func TestHowTosShowTestedCode(t *testing.T) {
 		"If a key has leaked", // except for cert-manager's commands, as the page says
 	}
 	commands := append(kubernetes, "Keep a balance: `Update`", "Protect a row") // test/docs has TestGoPage and TestGoSQLPage
-	commands = append(commands, "Set up", "Run it")                             // these download packages, so the tests use their own
+	commands = append(commands, "Set up", "Run it")                             // see test/integration/install, and the GuideTest classes
 
 	// See TestStorePage and TestCurlTransfer in test/docs, and TestHTTPGuide in test/integration/clients.
 	commands = append(commands, "From the command line", "With curl", "Over HTTP")
@@ -61,6 +61,7 @@ func TestHowTosShowTestedCode(t *testing.T) {
 		"docs/guides/fencing.md":                   {"go": {"examples/report/main.go", "examples/fences/*.go"}},
 		"docs/operations/kubernetes.md":            {"yaml": {"test/release/deploy/testdata/*.yaml"}},
 		"docs/operations/kubernetes-operations.md": nil,
+		"docs/guides/libraries.md":                 nil,
 		"docs/reference/errors.md":                 nil,
 	} {
 		t.Run(path, func(t *testing.T) {

@@ -1,4 +1,4 @@
-// The code in the two pages of the guide.
+// The code in the pages of the guide.
 
 import assert from "node:assert/strict"
 import { readFileSync } from "node:fs"
@@ -7,8 +7,9 @@ export const BLOCK = /^ *```(.*)\n([^]*?)^ *```/gm
 
 const read = (path) => readFileSync(new URL(`../../../${path}`, import.meta.url), "utf8")
 
-export const guide =
-  read("docs/guides/javascript.md") + read("docs/guides/javascript-frameworks.md")
+const pages = ["libraries", "javascript", "javascript-frameworks"]
+
+export const guide = pages.map((page) => read(`docs/guides/${page}.md`)).join("")
 
 /** Returns the name of the file that a block is to be saved as, if its first line has one. */
 export const fileName = (code) => /^\/\/ (\S+\.mjs)\n/.exec(code)?.[1]

@@ -76,8 +76,8 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
     assert.doesNotMatch(guide.replace(BLOCK, ""), /\n\n {4}/, "an indented block is not run")
     const balances = []
     let last // the program whose output a block of text shows
-    // The commands under "Set up" download packages, and the rig takes their place.
-    const afterSetup = guide.slice(guide.indexOf("## Update records\n"))
+    // test/integration/install runs the commands under "Set up".
+    const afterSetup = guide.replace(/## Set up\n.*?\n(?=## )/gs, "")
     for (const [, language, code] of (read("README.md") + afterSetup).matchAll(BLOCK)) {
       if (["db.mjs", "app.mjs"].includes(fileName(code))) continue // the scenarios run these
       // TestLeaders in test/integration/clients runs these.

@@ -26,8 +26,8 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-PAGES = ["docs/guides/python.md", "docs/guides/python-frameworks.md"]
-GUIDE = "".join((rig.PACKAGE / "../.." / page).read_text() for page in PAGES)
+PAGES = ["libraries.md", "python.md", "python-frameworks.md"]
+GUIDE = "".join((rig.PACKAGE / "../../docs/guides" / p).read_text() for p in PAGES)
 EXAMPLES = rig.PACKAGE / "examples"
 # A fenced block in any language, or the first line of an indented one.
 BLOCK = re.compile(r"^ *```\w*\n(.*?)^ *```|(?<=\n\n) {4}", re.MULTILINE | re.DOTALL)

@@ -201,8 +201,8 @@ def test_nothing_is_left_out():
     assert examples <= named
     assert examples == set(re.findall(r"examples/(\w+\.py)", GUIDE))
 
-    # The commands under "Set up" download packages, and the rig takes their place.
-    blocks = BLOCK.findall(GUIDE, GUIDE.index("## Update records\n"))
+    # test/integration/install runs the commands under "Set up".
+    blocks = BLOCK.findall(re.sub(r"(?s)## Set up\n.*?\n(?=## )", "", GUIDE))
     # test_first_example compares the output.
     blocks = [block for block in blocks if not block.startswith("refused:")]
     assert sorted(blocks) == sorted(map(source, named - examples))

@@ -28,6 +28,7 @@ func TestGuidesInProduction(t *testing.T) {
 	hold := site.page(t, "operations/install.md").Blocks(t, "Hold a lock", 1)[0]
 	overGRPC, _, _ := strings.Cut(hold, "fencelock lock")
 	overGRPC += "export FENCELOCK_CLIENT_USER=billing\n"
+	protect := site.page(t, "guides/libraries.md").Blocks(t, "Protect a row", 1)[0]
 
 	t.Run("Go", func(t *testing.T) {
 		host, page := site.newHost(t, overGRPC), site.page(t, "guides/go-sql.md")
@@ -40,7 +41,7 @@ func TestGuidesInProduction(t *testing.T) {
 	t.Run("Python", func(t *testing.T) {
 		needPython(t)
 		host, page := site.newHost(t, overHTTP), site.page(t, "guides/python.md")
-		host.run(page.Blocks(t, "Protect a row", 1)[0])
+		host.run(protect)
 		host.run(python+" "+host.save("withdraw.py", page.Code(t, "Write under the lock", "python")), "90")
 		host.run(python+" "+host.save("stale.py", page.Code(t, "See a stale write", "python")), "refused:")
 		host.lead(page, "python", buildPythonLeader)
@@ -48,7 +49,7 @@ func TestGuidesInProduction(t *testing.T) {
 
 	t.Run("JavaScript", func(t *testing.T) {
 		host, page := site.newHost(t, overHTTP), site.page(t, "guides/javascript.md")
-		host.run(page.Blocks(t, "Protect a row", 1)[0])
+		host.run(protect)
 		host.lead(page, "js", buildJavaScriptLeader) // also installs the packages
 		host.run("node "+host.save("withdraw.mjs", page.Code(t, "Write under the lock", "js")), "withdrew 10")
 		host.run("node "+host.save("stale.mjs", page.Code(t, "See a stale write", "js")), "refused:")
@@ -58,14 +59,14 @@ func TestGuidesInProduction(t *testing.T) {
 	t.Run("Java", func(t *testing.T) {
 		needJava(t)
 		host, page := site.newHost(t, overHTTP), site.page(t, "guides/java.md")
-		host.run(page.Blocks(t, "Protect a row", 1)[0])
+		host.run(protect)
 		host.run("java "+host.save("Bank.java", page.Code(t, "See a stale write", "java")), "refused:")
 		host.lead(page, "java", buildJavaLeader)
 	})
 
 	t.Run("Spring", func(t *testing.T) {
 		host, page := site.newHost(t, "export CERTS=fencelock-certs\n"), site.page(t, "guides/spring.md")
-		host.run(site.page(t, "guides/java.md").Blocks(t, "Protect a row", 1)[0])
+		host.run(protect)
 		host.save("application.properties", page.Code(t, "Set up", "properties")+page.Code(t, "Connect to a cluster", "properties"))
 
 		web := require.Must(port.Free())(t)

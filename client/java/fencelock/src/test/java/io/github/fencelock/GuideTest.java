@@ -22,7 +22,8 @@ class GuideTest {
     @Test
     void pageShowsWholeFiles() throws Exception {
         String page = Files.readString(Path.of("../../../docs/guides/java.md"));
-        assertThat(page).contains("```sh\n" + Files.readString(Path.of(FILES, "protect.sh")) + "```");
+        String shared = Files.readString(Path.of("../../../docs/guides/libraries.md"));
+        assertThat(shared).contains("```sh\n" + Files.readString(Path.of(FILES, "protect.sh")) + "```");
         assertThat(page).contains("```java\n" + Files.readString(Path.of(FILES, "Bank.java")) + "```");
         assertThat(page).contains("```java\n" + Files.readString(Path.of(FILES, "Deposit.java")) + "```");
         assertThat(page).contains("```xml\n" + Files.readString(Path.of(FILES, "pom.xml")) + "```");
