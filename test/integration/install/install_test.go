@@ -125,7 +125,7 @@ func renderChart(t *testing.T, u *user) {
 	}
 	page := docpage.Read(t, filepath.Join(u.dir, "origin/docs/operations/kubernetes.md"))
 
-	u.run(t, `git clone --depth 1 "$REPO" chart`)
+	u.run(t, `git clone "$REPO" chart`)
 	require.NoError(t, os.WriteFile(filepath.Join(u.dir, "chart/values.yaml"), []byte(page.Code(t, "Install", "yaml")), 0o600))
 	install := regexp.MustCompile(`(?m)^helm install (.*)`).FindStringSubmatch(page.Code(t, "Install", "sh"))
 	if install == nil {
