@@ -40,6 +40,7 @@ func CheckPrefix(prefix string) error {
 }
 
 // CheckKey returns nil if key is valid for a record. Any string of 1 to 1024 bytes is valid.
+// The fenced key-value store also refuses to put the key "@run", which is reserved for scheduled jobs.
 func CheckKey(key string) error {
 	switch {
 	case key == "":

@@ -197,3 +197,24 @@ func TestRefusalOfALargeCommitIsShort(t *testing.T) {
 		}
 	}
 }
+
+func TestKeyOfARunIsRefused(t *testing.T) {
+	member := startMember(t)
+	a := startAPIInMember(t, member)
+	require.Must(member.Client(t).Put(t.Context(), "fencelock/kv/x/@/@run", "old"))(t)
+	held := a.take("x", "ttl=60")
+
+	for _, refusal := range []reply{
+		a.want(400, "PUT /v1/kv/x?key=@run", "new", held, "Fence-Revision: 0"),
+		a.commit(400, lockIn(held, "0", putIn("k", "new"), putIn("@run", "new"))),
+		a.updater("").commitAs(400, 1, updateOf("1", "", named("x", putIn("@run", "new")))),
+	} {
+		if !strings.HasSuffix(refusal.text("type"), "#invalid-name") || !strings.Contains(refusal.text("detail"), "choose another key") {
+			t.Errorf("got %s, want an invalid name and its cure", refusal.body)
+		}
+	}
+
+	a.wantRecord("x", "@run", "old")
+	a.commit(204, lockIn(held, "0", `{"key":"@run","delete":true}`))
+	a.want(404, "GET /v1/kv/x?key=@run", "", held)
+}

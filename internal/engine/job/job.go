@@ -13,6 +13,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -39,6 +40,10 @@ type Job struct {
 	Schedule   Schedule // recorded with the run; may be zero
 	Tick       time.Time
 	AtMostOnce bool
+
+	// CannotRun says that the caller only records a failed start, with [ErrNeverRan]. The tick then stays open even if the
+	// caller dies between [Start] and [Finish]. The attempt is skipped if another one has run the tick, whose outcome says more.
+	CannotRun bool
 }
 
 // Run describes a run of a [Job].
@@ -135,6 +140,10 @@ func Start(ctx context.Context, records kv.KV, job Job, owner string) (run Run, 
 			LastSuccess:  previous.LastSuccess,
 			OverdueAt:    overdueAt,
 		}}
+		if job.CannotRun {
+			run.NeverRan = true
+			run.AtMostOnce = false
+		}
 		if !job.Tick.After(previous.RestoredAt) {
 			run.RestoredAt = previous.RestoredAt
 		}
@@ -145,7 +154,7 @@ func Start(ctx context.Context, records kv.KV, job Job, owner string) (run Run, 
 			run.Zone = keys.Abridge(job.Schedule.zone.String())
 			_, run.Offset = run.NextTick.In(job.Schedule.zone).Zone()
 		}
-		return tx.Put(keys.RunKey, run.Encode())
+		return kvstore.PutRun(tx, run.Run)
 	})
 	if err != nil {
 		return Run{}, err
@@ -189,7 +198,7 @@ func Finish(ctx context.Context, records kv.KV, result error) (run Run, _ error)
 			took := max(run.Ended.Sub(run.Started), 0)
 			run.OverdueAt = run.NextBy.Add(2 * took) // the next run may have to wait for this one, or be slower
 		}
-		return tx.Put(keys.RunKey, run.Encode())
+		return kvstore.PutRun(tx, run.Run)
 	})
 	if err != nil {
 		return Run{}, err
@@ -211,7 +220,7 @@ func (j Job) decide(record []byte) (last keys.Run, skip bool, err error) {
 	if (last.AtMostOnce || j.AtMostOnce) && last.MayHaveForgotten(j.Tick) {
 		return last, true, nil
 	}
-	final := last.Outcome == keys.Succeeded || last.AtMostOnce || (j.AtMostOnce && !last.NeverRan)
+	final := last.Outcome == keys.Succeeded || last.AtMostOnce || ((j.AtMostOnce || j.CannotRun) && !last.NeverRan)
 	return last, j.Tick.Before(last.Tick) || (j.Tick.Equal(last.Tick) && final), nil
 }
 

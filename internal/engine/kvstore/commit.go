@@ -35,6 +35,14 @@ type Change struct {
 	Delete bool
 }
 
+// check returns nil if a program may make the change.
+func (c Change) check() error {
+	if c.Delete {
+		return fencing.CheckKey(c.Key)
+	}
+	return CheckNewKey(c.Key)
+}
+
 // Commit applies all the batches in one transaction, or none of them, for a caller that has only their sequencers.
 // It returns the revision of the write, which is then also the revision of every lock's fence.
 //
@@ -77,7 +85,7 @@ func CheckCommit(batches []Batch) error {
 
 		seen := map[string]bool{}
 		for _, change := range batch.Changes {
-			if err := fencing.CheckKey(change.Key); err != nil {
+			if err := change.check(); err != nil {
 				return fmt.Errorf("a record of %q: %w", lock, err)
 			}
 			if seen[change.Key] {

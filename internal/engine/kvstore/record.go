@@ -1,6 +1,7 @@
 package kvstore
 
 import (
+	"fmt"
 	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -60,4 +61,13 @@ func CheckKeyPrefix(prefix string) error {
 		return nil
 	}
 	return fencing.CheckKey(prefix)
+}
+
+// CheckNewKey returns nil if a program may put a record under key. The key of a job's last run is refused, because no
+// listing or export would show the record. It can still be read and deleted.
+func CheckNewKey(key string) error {
+	if key == keys.RunKey {
+		return fmt.Errorf("%w: the key %q is where a scheduled job keeps its last run; choose another key", fencing.ErrInvalidName, key)
+	}
+	return fencing.CheckKey(key)
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 var (
@@ -281,13 +282,23 @@ func (tx *Tx) Put(key string, value []byte) error {
 // Delete implements [kv.Tx].
 func (tx *Tx) Delete(key string) error { return tx.change(Change{Key: key, Delete: true}) }
 
+// PutRun puts the record of a job's last run, which [Tx.Put] refuses. tx must come from this package.
+func PutRun(tx kv.Tx, run keys.Run) error {
+	return tx.(*Tx).add(Change{Key: keys.RunKey, Value: run.Encode()})
+}
+
 func (tx *Tx) change(c Change) error {
+	if err := tx.txs.fail(c.check()); err != nil {
+		return err
+	}
+	return tx.add(c)
+}
+
+// add adds a change whose key has been checked.
+func (tx *Tx) add(c Change) error {
 	txs := tx.txs
 	txs.mu.Lock()
 	defer txs.mu.Unlock()
-	if txs.err == nil {
-		txs.err = fencing.CheckKey(c.Key)
-	}
 	if txs.err != nil {
 		return txs.err
 	}

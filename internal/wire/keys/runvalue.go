@@ -11,7 +11,7 @@ import (
 )
 
 // RunKey is the key of the record, behind a job's lock, that holds the job's last [Run]. It is
-// omitted when records are listed. Deleting it makes the job forget which ticks have run.
+// omitted when records are listed, and programs cannot put it. Deleting it makes the job forget which ticks have run.
 const RunKey = "@run"
 
 // JobOf returns the name of the job whose last run is stored under key. For other keys, ok is false.

@@ -15,6 +15,7 @@ import (
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/kvstore"
 )
 
 // NewKVCommand returns "fencelock kv".
@@ -223,7 +224,7 @@ pending write could still be applied after that read.`,
 		Args:    app.Args(3, 3, "GUARD, KEY and VALUE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			o.guard, o.key = args[0], args[1]
-			if err := fencing.CheckKey(o.key); err != nil {
+			if err := kvstore.CheckNewKey(o.key); err != nil {
 				return app.WithCommand(cmd, err)
 			}
 			return o.open(cmd, func(store kvAccess) error { return o.put(cmd, store, args[2]) })
