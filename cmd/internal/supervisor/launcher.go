@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"strconv"
+	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -30,10 +31,27 @@ func (l *launcher) proceed() error {
 	}
 
 	errno := syscall.Errno(number)
+	kind := ErrNotExecutable
 	if errors.Is(errno, unix.ENOENT) {
-		return fmt.Errorf("%w: run %q: %w", ErrNotFound, l.path, errno)
+		kind = ErrNotFound
 	}
-	return fmt.Errorf("%w: run %q: %w", ErrNotExecutable, l.path, errno)
+	if line, _, _ := strings.Cut(beginningOf(l.path), "\n"); strings.HasPrefix(line, "#!") {
+		return fmt.Errorf("%w: run %q: %w; check the interpreter in its first line, %q", kind, l.path, errno, line)
+	}
+	return fmt.Errorf("%w: run %q: %w", kind, l.path, errno)
+}
+
+// beginningOf returns the bytes by which the kernel recognizes a file's format, or "" if they cannot be read.
+func beginningOf(path string) string {
+	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0) // a named pipe must not block
+	if err != nil {
+		return ""
+	}
+	defer file.Close()
+
+	buffer := make([]byte, 256)
+	n, _ := file.ReadAt(buffer, 0)
+	return string(buffer[:n])
 }
 
 // Launcher is the main function of the hidden command that becomes the user's command. Its
@@ -62,10 +80,10 @@ func Launcher(args []string) error {
 }
 
 // execute replaces this process with the command. Like execvp, it runs files of an
-// unknown format as shell scripts.
+// unknown format as shell scripts, except for a binary that is damaged or built for another machine.
 func execute(path string, args []string) error {
 	err := syscall.Exec(path, args, os.Environ())
-	if errors.Is(err, unix.ENOEXEC) {
+	if errors.Is(err, unix.ENOEXEC) && !strings.HasPrefix(beginningOf(path), "\x7fELF") {
 		return syscall.Exec("/bin/sh", append([]string{"/bin/sh", path}, args[1:]...), os.Environ())
 	}
 	return err

@@ -34,8 +34,7 @@ type lockOptions struct {
 	conflictCode int
 }
 
-// lockPlan says what to lock and what to run. Everything that can be checked without the
-// cluster has been checked, so no lock is taken for a command that does not exist.
+// lockPlan says what to lock and what to run. Everything that can be checked without the cluster has been checked.
 type lockPlan struct {
 	config config.Config
 	names  []string
@@ -56,6 +55,10 @@ type lockPlan struct {
 	conflictCode int           // the exit code if somebody else holds the lock
 	limits       keys.Timeouts
 	command      *supervisor.Command
+
+	// unrunnable is why the command cannot be run, as an error with an exit code. "lock" then takes no lock, and "once"
+	// takes it only to record the failed start.
+	unrunnable error
 
 	job            *job.Job // the tick that once runs; nil for lock
 	quiet          bool     // say nothing about waiting for a holder, or about a tick that has succeeded elsewhere
@@ -110,9 +113,15 @@ func (o *lockOptions) plan(a *app.App, cmd *cobra.Command, names, command []stri
 	maps.Copy(p.labels, p.outer.Labels())
 
 	if len(command) > 0 {
-		if p.command, err = resolve(a, command); err != nil {
+		if _, err := standardFiles(a); err != nil {
 			return nil, err
 		}
+		found, err := supervisor.Resolve(command, a.Getenv("PATH"))
+		if err != nil {
+			found = supervisor.Command{Path: command[0], Args: command}
+			p.unrunnable = commandError(err)
+		}
+		p.command = &found
 	}
 	p.owner = cmp.Or(cfg.Client.Owner, defaultOwner(p.command))
 	return p, nil
@@ -227,18 +236,6 @@ func parseLabels(texts []string) (map[string]string, error) {
 		return nil, fmt.Errorf("--label: %d bytes of labels; want at most %d", bytes, maxLabels)
 	}
 	return labels, nil
-}
-
-// resolve locates a command's executable.
-func resolve(a *app.App, command []string) (*supervisor.Command, error) {
-	if _, err := standardFiles(a); err != nil {
-		return nil, err
-	}
-	found, err := supervisor.Resolve(command, a.Getenv("PATH"))
-	if err != nil {
-		return nil, commandError(err)
-	}
-	return &found, nil
 }
 
 // limitFlags returns the flags that have set the limits.
