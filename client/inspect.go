@@ -121,7 +121,7 @@ func (c *Client) Holders(ctx context.Context, name string) ([]Claim, error) {
 
 	holders, err := core.WhileOpen(ctx, c.core, func(ctx context.Context) ([]Claim, error) { return c.readHolders(ctx, name) })
 	if err != nil {
-		return nil, fmt.Errorf("holders of %q: %w", name, err)
+		return nil, fmt.Errorf("holders of %q: %w", name, conn.ExplainDenial(err, name))
 	}
 	return holders, nil
 }
@@ -164,7 +164,7 @@ func (c *Client) WatchHolders(ctx context.Context, name string) iter.Seq2[[]Clai
 				continue
 			}
 			if err = cmp.Or(ctx.Err(), err); err != nil {
-				yield(nil, fmt.Errorf("watch the holders of %q: %w", name, c.core.OrClosed(err)))
+				yield(nil, fmt.Errorf("watch the holders of %q: %w", name, conn.ExplainDenial(c.core.OrClosed(err), name)))
 				return
 			}
 

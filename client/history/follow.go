@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history/internal/archive"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	wire "github.com/fencelock/fencelock/internal/wire/history"
 )
@@ -35,7 +37,7 @@ const positionFormat = "%x.%d.%d"
 func Follow(ctx context.Context, c *client.Client, q Query) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		if err := follow(ctx, core.Of(c), q, yield); err != nil {
-			yield(Event{}, err)
+			yield(Event{}, conn.ExplainDenial(err, cmp.Or(q.Name, q.Prefix)))
 		}
 	}
 }

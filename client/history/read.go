@@ -10,6 +10,7 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history/internal/archive"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	wire "github.com/fencelock/fencelock/internal/wire/history"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -111,7 +112,7 @@ func Read(ctx context.Context, c *client.Client, q Query) (Result, error) {
 			h.prepend(older, len(req.Kinds) > 0 && !slices.ContainsFunc(req.Kinds, dropped))
 		}
 		if err != nil {
-			return Result{}, err
+			return Result{}, conn.ExplainDenial(err, cmp.Or(q.Name, q.Prefix))
 		}
 
 		h.Unanswered, h.Failures = members.Unanswered(), members.Failures()

@@ -15,6 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/remote"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -53,7 +54,7 @@ func Acquire(ctx context.Context, c *client.Client, req Request) (Hold, error) {
 		Wait:     req.Wait,
 		Claimant: keys.Claimant{Owner: req.Owner, Reason: req.Reason, Labels: req.Labels},
 	})
-	return Hold{held.Sequencer, held.TTL}, err
+	return Hold{held.Sequencer, held.TTL}, conn.ExplainDenial(err, req.Name)
 }
 
 // Renew extends a hold to ttl from now, or to its current TTL from now if ttl is 0. The token stays the same.
@@ -65,11 +66,11 @@ func Acquire(ctx context.Context, c *client.Client, req Request) (Hold, error) {
 // and returns an error. Under overload, the error is [client.ErrUnavailable], and the Hold and its TTL are returned as well.
 func Renew(ctx context.Context, c *client.Client, seq fencing.Sequencer, ttl time.Duration) (Hold, error) {
 	held, err := remote.Renew(ctx, core.Of(c), remote.ID{Sequencer: seq}, ttl)
-	return Hold{held.Sequencer, held.TTL}, err
+	return Hold{held.Sequencer, held.TTL}, conn.ExplainDenial(err, seq.Lock)
 }
 
 // Release ends a hold. It keeps trying until the request timeout, even if ctx ends, since nobody else would
 // release it. If the hold has ended, it returns [client.ErrNotHeld].
 func Release(ctx context.Context, c *client.Client, seq fencing.Sequencer) error {
-	return remote.Release(ctx, core.Of(c), remote.ID{Sequencer: seq})
+	return conn.ExplainDenial(remote.Release(ctx, core.Of(c), remote.ID{Sequencer: seq}), seq.Lock)
 }

@@ -2,10 +2,7 @@ package diagnose
 
 import (
 	"context"
-	"fmt"
 	"slices"
-	"strconv"
-	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -42,34 +39,8 @@ func GrantedPrefixes(ctx context.Context, c *core.Core, name string) ([]string, 
 			}
 		}
 	}
-	return outermost(prefixes), nil
+	return keys.Outermost(prefixes), nil
 }
 
-// outermost drops prefixes that lie within another one: several roles may allow the same locks.
-func outermost(prefixes []string) []string {
-	var list []string
-	for _, p := range slices.Sorted(slices.Values(prefixes)) {
-		if len(list) == 0 || !strings.HasPrefix(p, list[len(list)-1]) {
-			list = append(list, p)
-		}
-	}
-	return list
-}
-
-// NeededAccess describes the narrowest grant that covers the given names or name prefixes.
-func NeededAccess(names ...string) string {
-	var prefixes []string
-	for _, name := range names {
-		slash := strings.LastIndexByte(name, '/')
-		if slash < 0 {
-			return fmt.Sprintf("access to all locks, because %q has no prefix that ends with a slash", name)
-		}
-		prefixes = append(prefixes, name[:slash+1])
-	}
-
-	var phrases []string
-	for _, prefix := range outermost(prefixes) {
-		phrases = append(phrases, "the prefix "+strconv.Quote(prefix))
-	}
-	return "access to " + strings.Join(phrases, " and ")
-}
+// NeededAccess is [keys.NeededAccess].
+func NeededAccess(names ...string) string { return keys.NeededAccess(names...) }

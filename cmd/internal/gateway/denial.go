@@ -3,11 +3,12 @@ package gateway
 import (
 	"cmp"
 	"errors"
+	"fmt"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // scoped is the input of a request for a lock or a prefix. Its subject is empty if the request is for all locks.
@@ -44,15 +45,21 @@ func withDeniedLock(err error) error {
 	return err
 }
 
-// denialOf returns the detail of the problem "denied". It names no command, because the users may be managed by "auth apply".
-func denialOf(err error) string {
+// denialOf returns the detail of the problem "denied". user is empty if it is not known. The detail names no command,
+// because the users may be managed by "auth apply".
+func denialOf(err error, user string) string {
 	const advice = "ask an administrator for access. A read-only user may not take, break or write"
+	refusal := "the user's roles do not allow this request"
+	if user != "" {
+		refusal = fmt.Sprintf("the roles of the user %q do not allow this request", user)
+	}
+
 	denied, ok := errors.AsType[deniedError](err)
 	switch {
 	case !ok:
-		return "the user's roles do not allow this request: " + advice
+		return refusal + ": " + advice
 	case denied.subject == "":
-		return "the user's roles do not allow this request for all locks: pass a prefix that the user was granted, or " + advice
+		return refusal + " for all locks: pass a prefix that the user was granted, or " + advice
 	}
-	return "this request needs " + diagnose.NeededAccess(denied.subject) + ": " + advice
+	return refusal + ", which needs " + keys.NeededAccess(denied.subject) + ": " + advice
 }

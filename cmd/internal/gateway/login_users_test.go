@@ -253,3 +253,32 @@ func TestHistoryNamesTheCaller(t *testing.T) {
 		t.Errorf("got %v, want %s", got.Events, want)
 	}
 }
+
+func TestDenialNamesTheUserAndThePrefix(t *testing.T) {
+	cluster := startMember(t)
+	ann := startAPIInMember(t, cluster)
+	held := ann.take("bob/a", "ttl=60")
+	enableUsers(t, cluster)
+	ann.user, ann.password = "ann", "secret"
+
+	refusals := map[string]reply{
+		"a commit":         ann.commit(403, lockIn(held, "0", putIn("k", "v"))),
+		"an update's read": ann.want(403, "POST /v1/update/read", updateOf("", "", named("bob/a")), asJSON),
+		"an update":        ann.updater("ann/").commitAs(403, 1, updateOf("1", "", named("bob/a", putIn("k", "v")))),
+	}
+	for _, request := range []string{
+		"POST /v1/sessions?prefix=bob/", "POST /v1/locks/bob/a", "PUT /v1/locks/bob/a", "DELETE /v1/locks/bob/a", "GET /v1/locks/bob/a",
+		"GET /v1/locks?prefix=bob/", "GET /v1/kv/bob/a?key=k", "GET /v1/peek/bob/a?key=k", "GET /v1/peek?prefix=bob/",
+		"GET /v1/history?name=bob/a", "GET /v1/events?prefix=bob/", "POST /v1/runs/bob/a?tick=" + monday,
+	} {
+		refusals[request] = ann.want(403, request, "", held)
+	}
+
+	for request, refusal := range refusals {
+		detail := refusal.text("detail")
+		if !strings.HasSuffix(refusal.text("type"), "#denied") || !strings.Contains(detail, `user "ann"`) ||
+			!strings.Contains(detail, `prefix "bob/"`) {
+			t.Errorf("%s: got %s, want a denial with the user and the prefix", request, refusal.body)
+		}
+	}
+}

@@ -108,6 +108,9 @@ func (p *problem) respond(w http.ResponseWriter, r *http.Request) {
 // is dropped, and the next request logs in again.
 func (a *API) problemFor(ctx context.Context, err error) *problem {
 	p := problemOf(err)
+	if p.Type == typePrefix+"denied" && errors.Is(err, rpctypes.ErrPermissionDenied) {
+		p.Detail = denialOf(err, callerOf(ctx).user)
+	}
 	if who := callerOf(ctx); auth.NeedsLogin(err) && who.password {
 		a.logins.forget(who.token)
 		if !errors.Is(err, fencing.ErrUncertain) {
@@ -197,7 +200,7 @@ func problemOf(err error) *problem {
 		return newProblem(http.StatusPreconditionRequired, "missing",
 			"this request needs a Fencing-Token header: acquire the lock, and send the header from that response")
 	case errors.Is(err, rpctypes.ErrPermissionDenied):
-		return newProblem(http.StatusForbidden, "denied", denialOf(err))
+		return newProblem(http.StatusForbidden, "denied", denialOf(err, ""))
 	case errors.Is(err, kvstore.ErrTooLarge):
 		return newProblem(http.StatusRequestEntityTooLarge, "too-large", err.Error())
 	case errors.Is(err, rpctypes.ErrRequestTooLarge):

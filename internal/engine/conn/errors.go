@@ -183,12 +183,8 @@ func (c *Conn) advise(op string, err error) error {
 		return fmt.Errorf("%s: this cluster has users, or expects them (%w): give a user name and password, in a shell with --user, "+
 			`a JWT, or a client certificate; while authentication is off, only a certificate works, until "fencelock auth enable"`, op, err)
 	case errors.Is(err, rpctypes.ErrPermissionDenied):
-		user := "this user" // a certificate may be that of a gateway, whose callers log in as themselves
-		if name := c.User(); name != "" {
-			user = fmt.Sprintf("the user %q", name)
-		}
 		return fmt.Errorf("%s: %w: %s is read-only or has no rights here; ask an administrator for access, "+
-			"unless these locks have moved to another cluster", op, err, user)
+			"unless these locks have moved to another cluster", op, err, c.describeUser())
 	}
 	return fmt.Errorf("%s: %w", op, err)
 }

@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/queue"
 	"github.com/fencelock/fencelock/internal/engine/scan"
@@ -46,7 +47,7 @@ func Lock(ctx context.Context, c *core.Core, name string) (Queue, error) {
 
 	q, others, revision, err := readQueue(ctx, c, c.Space.Queue(name), c.Space.Fence(name), c.Space.Record(name, keys.RunKey))
 	if err != nil {
-		return Queue{}, fmt.Errorf("inspect %q: %w", name, err)
+		return Queue{}, fmt.Errorf("inspect %q: %w", name, conn.ExplainDenial(err, name))
 	}
 
 	info := Queue{Queue: q, Revision: revision}
@@ -166,7 +167,7 @@ func LocksAfter(ctx context.Context, c *core.Core, prefix, after string) iter.Se
 				if prefix != "" {
 					op += fmt.Sprintf(" that begin with %q", prefix)
 				}
-				yield(Queue{}, fmt.Errorf("%s: %w", op, err))
+				yield(Queue{}, fmt.Errorf("%s: %w", op, conn.ExplainDenial(err, prefix)))
 				return
 			}
 			if !yield(Queue{Queue: q, Revision: r.Revision}, nil) {
@@ -184,7 +185,7 @@ func OldestToken(ctx context.Context, c *core.Core) (fencing.Token, error) {
 	r := scan.Scanner{Prefix: c.Space.Locks("")}
 	for q, err := range keys.Queues(c.Space, r.Keys(ctx, pages(c))) {
 		if err != nil {
-			return 0, fmt.Errorf("find the oldest token: %w", err)
+			return 0, fmt.Errorf("find the oldest token: %w", conn.ExplainDenial(err, ""))
 		}
 		oldest = min(oldest, q.Holders[0].Token)
 	}

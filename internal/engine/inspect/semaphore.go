@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/scan"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -19,7 +20,7 @@ func Semaphore(ctx context.Context, c *core.Core, name string) (Queue, error) {
 
 	q, others, revision, err := readQueue(ctx, c, c.Space.Permits(name), c.Space.Limit(name))
 	if err != nil {
-		return Queue{}, fmt.Errorf("inspect semaphore %q: %w", name, err)
+		return Queue{}, fmt.Errorf("inspect semaphore %q: %w", name, conn.ExplainDenial(err, name))
 	}
 
 	limit, _ := keys.ParseLimit(others[0].GetValue()) // a semaphore may have a limit but no queue
@@ -39,7 +40,7 @@ func Semaphores(ctx context.Context, c *core.Core, prefix string) ([]Queue, erro
 	r := scan.Scanner{Prefix: c.Space.Semaphores() + prefix, Within: c.Space.SemaphoreRanges(prefix)}
 	for q, err := range keys.Queues(c.Space, r.Keys(ctx, pages(c))) {
 		if err != nil {
-			return nil, fmt.Errorf("list semaphores: %w", err)
+			return nil, fmt.Errorf("list semaphores: %w", conn.ExplainDenial(err, prefix))
 		}
 		list = append(list, Queue{Queue: q, Revision: r.Revision})
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/scan"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -76,7 +77,7 @@ func PeekAll(ctx context.Context, c *core.Core, prefixes ...string) iter.Seq2[kv
 			yield(kv.LockRecord{}, err)
 			return
 		}
-		peekPages(ctx, c, op, &s, yield)
+		peekPages(ctx, c, op, prefixes, &s, yield)
 	}
 }
 
@@ -100,7 +101,7 @@ func PeekFrom(ctx context.Context, c *core.Core, prefix string, cursor *Cursor) 
 		if cursor.Revision != 0 {
 			s.From = c.Space.Record(cursor.Lock, cursor.Key) + "\x00"
 		}
-		peekPages(ctx, c, fmt.Sprintf("peek at records under %q", prefix), &s, func(r kv.LockRecord, err error) bool {
+		peekPages(ctx, c, fmt.Sprintf("peek at records under %q", prefix), []string{prefix}, &s, func(r kv.LockRecord, err error) bool {
 			if !yield(r, err) {
 				return false
 			}
@@ -117,15 +118,16 @@ func PeekLock(ctx context.Context, c *core.Core, lock, prefix string) iter.Seq2[
 			yield(kv.LockRecord{}, err)
 			return
 		}
-		peekPages(ctx, c, fmt.Sprintf("peek at records of %q", lock), &scan.Scanner{Prefix: c.Space.Record(lock, prefix)}, yield)
+		s := scan.Scanner{Prefix: c.Space.Record(lock, prefix)}
+		peekPages(ctx, c, fmt.Sprintf("peek at records of %q", lock), []string{lock}, &s, yield)
 	}
 }
 
-// peekPages yields the records among the keys that s reads.
-func peekPages(ctx context.Context, c *core.Core, op string, s *scan.Scanner, yield func(kv.LockRecord, error) bool) {
+// peekPages yields the records among the keys that s reads. They belong to the given lock names or prefixes.
+func peekPages(ctx context.Context, c *core.Core, op string, names []string, s *scan.Scanner, yield func(kv.LockRecord, error) bool) {
 	for found, err := range readPages(ctx, c, op, s) {
 		if err != nil {
-			yield(kv.LockRecord{}, err)
+			yield(kv.LockRecord{}, conn.ExplainDenial(err, names...))
 			return
 		}
 

@@ -12,6 +12,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/internal/engine/conn"
 )
 
 // withOwnPrefixes calls read for a prefix. If the prefix is empty and the user may not read all locks, it calls read again with
@@ -55,10 +56,10 @@ func isDenied(err error) bool { return errors.Is(err, rpctypes.ErrPermissionDeni
 
 // explainDenial extends a permission error with the prefixes that the names require. It returns other errors unchanged.
 func explainDenial(err error, names ...string) error {
-	if !isDenied(err) || len(names) == 0 || names[0] == "" {
+	if len(names) > 0 && names[0] == "" { // the name is unknown, or withOwnPrefixes has better advice
 		return err
 	}
-	return fmt.Errorf("%w\nthis needs %s", err, diagnose.NeededAccess(names...))
+	return conn.ExplainDenial(err, names...)
 }
 
 // listPrefixes joins prefixes for use in a sentence.

@@ -1,4 +1,4 @@
-package diagnose
+package keys
 
 import (
 	"slices"
@@ -7,7 +7,7 @@ import (
 
 // Roles that allow the same locks do not show them twice.
 func TestOutermost(t *testing.T) {
-	got := outermost([]string{"orders/eu/", "bills/", "orders/", "orders/", "orders2/"})
+	got := Outermost([]string{"orders/eu/", "bills/", "orders/", "orders/", "orders2/"})
 	if want := []string{"bills/", "orders/", "orders2/"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
