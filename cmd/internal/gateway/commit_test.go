@@ -207,7 +207,7 @@ func TestKeyOfARunIsRefused(t *testing.T) {
 	for _, refusal := range []reply{
 		a.want(400, "PUT /v1/kv/x?key=@run", "new", held, "Fence-Revision: 0"),
 		a.commit(400, lockIn(held, "0", putIn("k", "new"), putIn("@run", "new"))),
-		a.updater("").commitAs(400, 1, updateOf("1", "", named("x", putIn("@run", "new")))),
+		a.updater("").commitAs(400, 1, updateOf("1-1", "", named("x", putIn("@run", "new")))),
 	} {
 		if !strings.HasSuffix(refusal.text("type"), "#invalid-name") || !strings.Contains(refusal.text("detail"), "choose another key") {
 			t.Errorf("got %s, want an invalid name and its cure", refusal.body)

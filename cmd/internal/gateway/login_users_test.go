@@ -264,7 +264,7 @@ func TestDenialNamesTheUserAndThePrefix(t *testing.T) {
 	refusals := map[string]reply{
 		"a commit":         ann.commit(403, lockIn(held, "0", putIn("k", "v"))),
 		"an update's read": ann.want(403, "POST /v1/update/read", updateOf("", "", named("bob/a")), asJSON),
-		"an update":        ann.updater("ann/").commitAs(403, 1, updateOf("1", "", named("bob/a", putIn("k", "v")))),
+		"an update":        ann.updater("ann/").commitAs(403, 1, updateOf("1-1", "", named("bob/a", putIn("k", "v")))),
 	}
 	for _, request := range []string{
 		"POST /v1/sessions?prefix=bob/", "POST /v1/locks/bob/a", "PUT /v1/locks/bob/a", "DELETE /v1/locks/bob/a", "GET /v1/locks/bob/a",

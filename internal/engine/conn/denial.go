@@ -45,7 +45,7 @@ func (c *Conn) describeUser() string {
 func (c *Conn) certificateUser() string {
 	cfg := c.config.TLS
 	if c.config.TLSFiles != (TLSFiles{}) {
-		cfg, _ = c.config.TLSFiles.config() // nil while the files are being replaced
+		cfg, _ = c.config.TLSFiles.Config() // nil while the files are being replaced
 	}
 	if cfg == nil || cfg.GetClientCertificate != nil || len(cfg.Certificates) != 1 {
 		return ""
