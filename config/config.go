@@ -129,15 +129,19 @@ func (c Config) ConnectionEnv() []string {
 		}
 	}
 
-	if found, err := c.Client.withTLSDir(); err == nil && found.TLSDir != "" { // Python and JavaScript know only the files
+	found, err := c.Client.withTLSDir()
+	if err != nil {
+		return env
+	}
+	if found.TLSDir != "" { // Python and JavaScript know only the files
 		env = append(env,
 			c.setting("tls-dir").Variable+"="+absolute(found.TLSDir),
 			c.setting("client.cacert").Variable+"="+absolute(found.CACert),
 			c.setting("client.cert").Variable+"="+absolute(found.Cert),
 			c.setting("client.key").Variable+"="+absolute(found.Key))
-		if found.User != c.Client.User {
-			env = append(env, c.setting("client.user").Variable+"=")
-		}
+	}
+	if found.User != c.Client.User {
+		env = append(env, c.setting("client.user").Variable+"=")
 	}
 	return env
 }

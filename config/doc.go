@@ -13,6 +13,6 @@
 //
 // An empty environment variable counts as not set. An unknown key in a file is an error,
 // because it is probably a typo. An unknown variable is ignored, because others use the
-// prefix too: Kubernetes sets FENCELOCK_PORT for a service named fencelock. The commands
-// server, gateway and config validate warn of unknown ones that begin with FENCELOCK_SERVER_.
+// prefix too: Kubernetes sets FENCELOCK_PORT for a service named fencelock. The command line
+// warns of those that no part of fencelock reads or sets.
 package config

@@ -8,7 +8,7 @@ import (
 	"github.com/fencelock/fencelock/internal/secure/certs"
 )
 
-// withTLSDir fills in c's unset files from TLSDir.
+// withTLSDir fills in c's unset files from TLSDir, and clears a user that only names the certificate's.
 func (c Client) withTLSDir() (Client, error) {
 	given := certs.Login{Files: certs.Files{CA: c.CACert, Cert: c.Cert, Key: c.Key}, User: c.User, Password: c.Password, JWTFile: c.JWTFile}
 	login, err := given.WithDir(c.TLSDir)
@@ -18,6 +18,9 @@ func (c Client) withTLSDir() (Client, error) {
 	if c.TLSDir != "" && c.Cert == "" && login.User != "" && login.Password == "" && c.JWTFile == "" {
 		return c, fmt.Errorf("user %q: no password, and no certificate (%[1]s.pem and %[1]s.key) in %s; "+
 			`create one with "fencelock cert create --client %[1]s", or set %[3]sCLIENT_PASSWORD`, c.User, c.TLSDir, prefix)
+	}
+	if login, err = login.WithoutOwnName(); err != nil {
+		return c, err
 	}
 
 	c.CACert, c.Cert, c.Key, c.User = login.CA, login.Cert, login.Key, login.User

@@ -75,8 +75,10 @@ export class DeniedError extends FencelockError {}
 /** TLS is set up wrongly: a file, the CA, the client certificate, or the scheme of an endpoint. */
 export class TLSError extends FencelockError {}
 
-/** A number with a unit, such as "500ms", "30s", "1.5m" or "24h". A bare number is refused. */
-export type Duration = `${number}${"ms" | "s" | "m" | "h"}`
+/** A number with a unit, such as "500ms", "30s", "1h30m" or "2d". A bare number is refused. */
+export type Duration =
+  | `${number}${"ms" | "s" | "m" | "h" | "d"}`
+  | `${number}${"s" | "m" | "h" | "d"}${string}${"s" | "m" | "h"}`
 
 /** Options that every call takes. When they are given to a client, they become its defaults. */
 export interface ClaimOptions {
@@ -183,7 +185,10 @@ export interface ClientOptions extends ClaimOptions {
    * commas between them. The default is FENCELOCK_HTTP, or else 127.0.0.1:2382.
    */
   endpoints?: string | readonly string[]
-  /** The default login is FENCELOCK_CLIENT_USER with FENCELOCK_CLIENT_PASSWORD. */
+  /**
+   * The default login is FENCELOCK_CLIENT_USER with FENCELOCK_CLIENT_PASSWORD. A user without a
+   * password must be that of the client's certificate.
+   */
   user?: string
   password?: string
   /**

@@ -108,12 +108,16 @@ var connectionAdvice = []struct {
 	advice error
 }{
 	{[]string{"no such host"}, errors.New("no such host; check --endpoints")},
-	{[]string{"unknown authority"}, errors.New("its certificate is not trusted; pass the CA that signed it with --cacert")},
+	{[]string{"unknown authority"}, errors.New("its certificate is not trusted; pass the CA that signed it with --cacert, " +
+		"and check that this is the client port (2379 by default), because the peer port has another CA")},
 	{[]string{"certificate is valid for", "is not valid for any names", "doesn't contain any IP SANs"},
 		errors.New("its certificate is for another name; use the name in the certificate, or create one for this name")},
 	{[]string{"does not look like a TLS handshake"},
-		errors.New("it does not use TLS; write http://, and leave out --tls-dir, --cacert, --cert and --key")},
-	{[]string{"frame too large", "bogus greeting", "content-type"}, errors.New("it answers, but is not a member; is it another service?")},
+		errors.New("it does not use TLS; write http://, and leave out --tls-dir, --cacert, --cert and --key, " +
+			"unless this is not the client port (2379 by default)")},
+	{[]string{"frame too large", "bogus greeting", "content-type", "does not speak gRPC"},
+		errors.New("it answers, but is not a member's client port (2379 by default); " +
+			"is it the port for peers (2380), metrics (2381) or HTTP (2382), or another service?")},
 	{[]string{"remote error: tls:"}, errClosedByTLS},
 	{[]string{"EOF", "connection reset", "broken pipe", "use of closed network connection"}, errClosed},
 }

@@ -5,8 +5,8 @@
 
 "use strict"
 
-const { readFileSync } = require("#node").fs
 const { resolve } = require("#node").path
+const { readASCII } = require("./text.js")
 const { monotonicNow, sleep } = require("./time.js")
 
 const JWT = /^[\w-]+\.[\w-]+\.[\w-]*$/
@@ -55,7 +55,7 @@ async function hasReplaced(file, refused, signal) {
 function read(file) {
   let content
   try {
-    content = readFileSync(file.path, "latin1").trim()
+    content = readASCII(file.path).trim()
   } catch (error) {
     return error.code ?? "it cannot be read"
   }

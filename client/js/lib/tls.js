@@ -3,11 +3,12 @@
 "use strict"
 
 const { X509Certificate } = require("#node").crypto
-const { existsSync, readFileSync, readdirSync } = require("#node").fs
+const { existsSync, readdirSync } = require("#node").fs
 const { https } = require("#node")
 const { resolve } = require("#node").path
 const { createSecureContext } = require("#node").tls
 const { TLSError } = require("./errors.js")
+const { readASCII } = require("./text.js")
 
 const VARIABLES = {
   ca: "FENCELOCK_CLIENT_CACERT",
@@ -25,8 +26,8 @@ function hasTLSVariables() {
 
 /**
  * Returns the paths of the files that the command line would use, if any, by option. loginUser is
- * the user who logs in with a password, if there is one. A login by JWT takes only the CA from the
- * directory.
+ * the user whose name is sent to the members, if there is one. A login by JWT takes only the CA
+ * from the directory.
  */
 function findTLSFiles(loginUser, jwt) {
   if (!hasTLSVariables()) return undefined
@@ -84,7 +85,7 @@ function listCertificates(directory) {
       const name = file.slice(0, -".pem".length)
       if (!file.endsWith(".pem") || !existsSync(resolve(directory, `${name}.key`))) continue
 
-      const { subject, ca } = new X509Certificate(readFileSync(resolve(directory, file)))
+      const { subject, ca } = new X509Certificate(readASCII(resolve(directory, file)))
       const attributes = subject.split("\n")
       if (attributes.includes(MEMBER_NAME)) members.push(name)
       else if (!attributes.includes(PEER_NAME) && !ca) clients.push(name)
@@ -100,7 +101,7 @@ function readTLSFiles(paths) {
   const tls = {}
   for (const [option, path] of Object.entries(paths)) {
     try {
-      tls[option] = readFileSync(path)
+      tls[option] = readASCII(path)
     } catch (error) {
       const variable = VARIABLES[option]
       if (!process.env[variable]) throw new TLSError(`FENCELOCK_TLS_DIR: ${error.message}`)
@@ -150,7 +151,7 @@ class RenewingAgent extends https.Agent {
     const tls = readTLSFiles(this.#paths)
     const files = Object.entries(tls)
     if (files.some(([, content]) => content.length === 0)) return
-    if (files.every(([option, content]) => content.equals(this.#tls[option]))) return
+    if (files.every(([option, content]) => content === this.#tls[option])) return
 
     this.#context = newTLSContext(tls)
     this.#tls = tls

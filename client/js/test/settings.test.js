@@ -99,6 +99,31 @@ describe("settings", { concurrency: 4 }, () => {
     assert.doesNotThrow(() => withVariables({ HTTP: "", CLIENT_ENDPOINTS: "" }, () => new Client()))
   })
 
+  it("warn once of a misspelled variable", (t) => {
+    const warnings = []
+    const logger = { warn: (message) => warnings.push(message) }
+    withVariables({ CLIENT_NAMESPCE: "a" }, () => [1, 2].map(() => newClient(t, { logger })))
+    assert.equal(warnings.length, 1)
+    assert.match(warnings[0], /FENCELOCK_CLIENT_NAMESPCE/)
+  })
+
+  it("read durations as the command line does", async (t) => {
+    const client = newClient(t)
+    const refusal = (ttl) => client.acquire("a", { ttl }).catch((error) => error.message)
+    assert.match(await refusal("2d"), /not 172800s/)
+    assert.match(await refusal("1.5d1h30m500ms"), /not 135000.5s/)
+  })
+
+  it("accept a user without a password only if the certificate is that user's", async (t) => {
+    const { http: endpoints, ...files } = await startCluster(t, { client_certs: true })
+    const [ca, cert, key] = [files.ca, files.cert, files.key].map((file) => readFileSync(file))
+    const as = (user) => newClient(t, { endpoints, user, tls: { ca, cert, key } })
+
+    await as("ann").acquire("a")
+    await assert.rejects(as("root").acquire("b"), /DeniedError: .*"ann", not to "root"/)
+    assert.throws(() => new Client({ endpoints, user: "ann", tls: { ca } }), TypeError)
+  })
+
   it("take a login from the environment, unless the code or the URL has one", async (t) => {
     const [url] = (await startCluster(t, { users: true })).http
     const ann = (password, options) =>
@@ -141,7 +166,9 @@ describe("settings", { concurrency: 4 }, () => {
       ...["-1s", NaN, "5", null].map((timeout) => client.lock("a", work, { timeout })),
       ...[0, 1.5, undefined].map((limit) => client.semaphore("a", limit, work)),
       ...[new Date(1), new Date(NaN), 1000].map((tick) => client.once("a", work, { tick })),
-      ...[undefined, null, "0s", "1.5s", "1d"].map((every) => client.once("a", work, { every })),
+      ...[undefined, null, "0s", "1.5s", "1w", "1h30", "1d 2h"].map((every) =>
+        client.once("a", work, { every }),
+      ),
       client.acquire("a", { shared: true, limit: 2 }),
       client.lock("a", work, { timeOut: 1 }),
       client.lock("a", work, { labels: { a: "b,c=d" } }),

@@ -14,7 +14,7 @@ from . import _clock
 from ._engine import engine, logger
 from ._errors import FencelockError, TLSError, UnavailableError
 from ._hedging import HEDGE_DELAY, MAX_HEDGE_DELAY, Hedging, wait_for_any
-from ._http import Request, Response
+from ._http import PORT_HINT, Request, Response
 from ._members import Member, Members
 from ._namespace import NamespaceError, mismatch
 from ._settings import Endpoint, Settings
@@ -422,6 +422,9 @@ class Cluster:
             )
 
         errors = list(failures.values())
+        if not self.reached and any(map(_may_be_another_port, errors)):
+            text += f": {PORT_HINT}"
+
         request.failure = UnavailableError(text)
         request.failure.__cause__ = errors[0]
         self.failure = request.failure
@@ -447,6 +450,12 @@ def _may_linger(request: Request, response: Response) -> bool:
     attempt that is still connecting could apply what the caller was told has failed.
     """
     return not request.wait and (response.status < 300 or response.status == 423)
+
+
+def _may_be_another_port(error: BaseException) -> bool:
+    """Report whether something has accepted the connection, but has not answered."""
+    accepted = not isinstance(error, ConnectionRefusedError)
+    return accepted and isinstance(error, (ConnectionError, ssl.SSLError))
 
 
 def _is_tls_refusal(error: BaseException) -> bool:

@@ -19,6 +19,10 @@ IDLE_TIMEOUT = 30
 MAX_BODY = (
     64 << 20
 )  # bytes; a page has 4 MiB of records, which JSON can make much larger
+PORT_HINT = (
+    "is that fencelock's HTTP API? Its port is 2382 by default, while 2379 is for gRPC"
+    " and 2380 for peers"
+)
 
 
 @dataclasses.dataclass
@@ -77,7 +81,7 @@ class Response:
 
     @property
     def detail(self) -> str:
-        unknown = f"{self.status} from {self.endpoint}: is that fencelock's HTTP API?"
+        unknown = f"{self.status} from {self.endpoint}: {PORT_HINT}"
         return str(self.json().get("detail") or unknown)
 
     def error(self) -> FencelockError:

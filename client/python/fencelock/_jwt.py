@@ -5,6 +5,7 @@ import pathlib
 import re
 
 from . import _clock
+from ._text import as_ascii
 
 _JWT = re.compile(rb"[\w-]+\.[\w-]+\.[\w-]*")
 REPLACEMENT_TIME = 1  # seconds for which a file that is being replaced may lack a JWT
@@ -60,7 +61,7 @@ class JWTFile:
         The text omits the path, in case the user has passed the JWT itself as the path.
         """
         try:
-            content = self._path.read_bytes().strip()
+            content = as_ascii(self._path.read_bytes()).strip()
         except OSError as error:
             return error.strerror or "it cannot be read"
         if not _JWT.fullmatch(content):

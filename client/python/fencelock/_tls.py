@@ -1,12 +1,16 @@
 """Certificates and keys, and the files that they come from."""
 
+import contextlib
 import os
 import pathlib
 import re
 import ssl
+import tempfile
+from collections.abc import Iterator
 
 from ._engine import logger
 from ._errors import TLSError
+from ._text import as_ascii
 
 _FILE_VARIABLES = [f"FENCELOCK_CLIENT_{file}" for file in ("CACERT", "CERT", "KEY")]
 TLS_VARIABLES = ["FENCELOCK_TLS_DIR", *_FILE_VARIABLES]
@@ -51,18 +55,38 @@ class TLSFiles:
         contents = [pathlib.Path(path).read_bytes() for path in self._paths if path]
         if contents != self._contents:
             ca, certificate, key = self._paths
-            context = ssl.create_default_context(cafile=ca)
-            if certificate:
-                context.load_cert_chain(certificate, key)
+            with _for_openssl(ca) as ca:
+                context = ssl.create_default_context(cafile=ca)
+            with _for_openssl(certificate) as certificate, _for_openssl(key) as key:
+                if certificate:
+                    context.load_cert_chain(certificate, key)
             self._context = context
             self._contents = contents
+
+
+@contextlib.contextmanager
+def _for_openssl(path: str | None) -> Iterator[str | None]:
+    """Yield the path of a PEM file or, if it is in UTF-16, of a copy in ASCII.
+
+    The module ssl loads a key only from a file, and OpenSSL knows no UTF-16. The copy
+    lies in a directory that no other user can open.
+    """
+    content = pathlib.Path(path).read_bytes() if path else b""
+    if b"\0" not in content:
+        yield path
+        return
+
+    with tempfile.TemporaryDirectory() as directory:
+        copy = pathlib.Path(directory, "copy.pem")
+        copy.write_bytes(as_ascii(content))
+        yield str(copy)
 
 
 def _find_files(login_user: str | None, has_jwt: bool) -> list[str | None]:
     """Return the paths of the CA, the certificate and the key. Each may be None.
 
-    login_user is the user who logs in with a password, if there is one. A login by JWT
-    takes only the CA from the directory.
+    login_user is the user whose name is sent to the members, if there is one. A login by
+    JWT takes only the CA from the directory.
     """
     ca, certificate, key = map(os.environ.get, _FILE_VARIABLES)
     directory = os.environ.get("FENCELOCK_TLS_DIR")
@@ -123,7 +147,7 @@ def _list_certificates(directory: pathlib.Path) -> tuple[list[str], list[str]]:
         if path.suffix != ".pem" or not path.with_suffix(".key").is_file():
             continue
 
-        first = _PEM.search(path.read_text("latin-1"))
+        first = _PEM.search(as_ascii(path.read_bytes()).decode("latin-1"))
         if not first:
             raise ValueError(f"{path} has no certificate")
 

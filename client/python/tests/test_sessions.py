@@ -419,12 +419,12 @@ def test_tls_directory(new_client, start_cluster, monkeypatch, tmp_path):
         (directory / file).unlink()
         return directory
 
-    def identity(**variables):
+    def identity(user=None, **variables):
         with monkeypatch.context() as patch:
             variables = {"HTTP": address, "TLS_DIR": everything, **variables}
             for name, value in variables.items():
                 patch.setenv(f"FENCELOCK_{name}", str(value))
-            client = new_client()
+            client = new_client(user=user)
 
         take(client, "orders/1")
         try:
@@ -435,6 +435,9 @@ def test_tls_directory(new_client, start_cluster, monkeypatch, tmp_path):
 
     assert identity() == "root"
     assert identity(CLIENT_USER="ann") == "ann"
+    assert identity(user="ann") == "ann"
+    with pytest.raises(fencelock.DeniedError, match='"root", not to "anne"'):
+        identity(user="anne")
     assert identity(TLS_DIR=without("root.key")) == "ann"
     assert identity(CLIENT_CERT=secure["cert"], CLIENT_KEY=secure["key"]) == "ann"
     assert identity(TLS_DIR=without("ann.key"), HTTP=f"ann:secret@{address}") == "ann"

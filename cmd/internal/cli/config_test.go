@@ -165,7 +165,10 @@ func TestMisspelledVariablesAreReported(t *testing.T) {
 	c := clitest.Caller{}.With(
 		"FENCELOCK_SERVER_QOUTA=secret",
 		"FENCELOCK_SERVER_CLIENT_PORT=2379",
+		"FENCELOCK_TLSDIR=secret",
 		"FENCELOCK_SERVER_EMPTY=",
+		"FENCELOCK_HTTP=a:2382",
+		"FENCELOCK_PORT=tcp://10.0.0.1:2379",
 		"FENCELOCK_SERVER_CLIENT_KEY=k", // valid, but ends each command, because the certificate is missing
 
 		// Kubernetes sets these for the Services fencelock-server and fencelock-server-peers.
@@ -178,11 +181,11 @@ func TestMisspelledVariablesAreReported(t *testing.T) {
 		"FENCELOCK_SERVER_PEERS_PORT_2380_UDP_ADDR=10.0.0.2",
 	)
 
-	for _, command := range []string{"server", "gateway", "config validate"} {
+	for _, command := range []string{"server", "gateway", "config validate", "version"} {
 		got := c.Run(strings.Fields(command)...).Stderr
 		named := strings.Contains(got, "FENCELOCK_SERVER_QOUTA") && strings.Contains(got, "FENCELOCK_SERVER_CLIENT_PORT")
-		if !named || strings.Count(got, "unknown variable") != 2 || strings.Contains(got, "secret") {
-			t.Errorf("%s: got %q, want warnings about the first two variables only, without their values", command, got)
+		if !named || strings.Count(got, "unknown variable") != 3 || strings.Contains(got, "secret") {
+			t.Errorf("%s: got %q, want warnings about the first three variables only, without their values", command, got)
 		}
 	}
 }

@@ -2,6 +2,7 @@ package certs
 
 import (
 	"cmp"
+	"crypto/x509"
 	"fmt"
 	"net"
 	"os"
@@ -82,6 +83,32 @@ func (l Login) WithDir(dir string) (Login, error) {
 		l.User = ""
 	}
 	return l, nil
+}
+
+// WithoutOwnName clears a User without a password if it is the user of l's certificate, and returns an error if it is another.
+func (l Login) WithoutOwnName() (Login, error) {
+	if l.User == "" || l.Password != "" || l.JWTFile != "" || l.Cert == "" || l.Key == "" {
+		return l, nil
+	}
+
+	pair, err := LoadKeyPair(l.Cert, l.Key)
+	if err != nil {
+		return l, err
+	}
+	if err := CheckUser(pair.Leaf, l.User); err != nil {
+		return l, fmt.Errorf("%s: %w", l.Cert, err)
+	}
+	l.User = ""
+	return l, nil
+}
+
+// CheckUser returns an error unless cert logs in as user, who has given no password.
+func CheckUser(cert *x509.Certificate, user string) error {
+	if owner := cert.Subject.CommonName; owner != user {
+		return fmt.Errorf("the certificate belongs to the user %q, not to %.100q: correct the user or the certificate, or give a password",
+			owner, user)
+	}
+	return nil
 }
 
 // FindClient returns a client's files in a directory that [Create] made, and the name of its certificate. It prefers the

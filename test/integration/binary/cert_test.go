@@ -64,10 +64,12 @@ func TestCertificatesAlone(t *testing.T) {
 
 	t.Chdir(dir) // relative paths must work for a command that changes its directory
 	locked := run(t, "lock", "--endpoints", client, "--cacert", "ca.pem", "--cert", "billing.pem", "--key", "billing.key",
-		"orders/1", "--", "sh", "-c", `cd / && "$0" kv put orders/1 a 1 && echo $FENCELOCK_SEQUENCER`, program.Path()).want(t, 0)
+		"--user", "billing", "orders/1", "--",
+		"sh", "-c", `cd / && "$0" kv put orders/1 a 1 && echo $FENCELOCK_SEQUENCER`, program.Path()).want(t, 0)
 	if !strings.HasPrefix(locked.stdout, "orders/1#") {
 		t.Errorf("the command printed %q, want a sequencer of orders/1", locked.stdout)
 	}
+	as("root", "locks", "--cert", "billing.pem", "--key", "billing.key").want(t, 2, `belongs to the user "billing", not to "root"`)
 	run(t, "lock", "--endpoints", client, "--tls-dir", ".", "--user", "billing", "orders/1", "--", "sh", "-c",
 		`cd / && "$0" kv put orders/1 a 2 && test "$FENCELOCK_CLIENT_CERT" -ef "$1"`, program.Path(), dir+"/billing.pem").want(t, 0)
 

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -63,6 +64,8 @@ type worker struct {
 	in      io.WriteCloser
 	answers chan string // has room for one, and is closed at the end of its output
 	command string      // the last command sent, for error messages
+
+	stop func() (log string) // kills the process, and returns its standard error
 }
 
 func startWorker(t *testing.T, l language, cfg settings, endpoints []string, variables ...string) *worker {
@@ -94,13 +97,16 @@ func startWorker(t *testing.T, l language, cfg settings, endpoints []string, var
 		}
 	}()
 
-	t.Cleanup(func() {
+	w.stop = sync.OnceValue(func() string {
 		_ = cmd.Process.Kill()
 		for range w.answers {
 		}
 		_ = cmd.Wait()
-		if t.Failed() && log.Len() > 0 {
-			t.Logf("standard error of the %s worker:\n%s", l.name, &log)
+		return log.String()
+	})
+	t.Cleanup(func() {
+		if text := w.stop(); t.Failed() && text != "" {
+			t.Logf("standard error of the %s worker:\n%s", l.name, text)
 		}
 	})
 	return w

@@ -77,8 +77,20 @@ func (a *App) Getenv(name string) string {
 	return ""
 }
 
-// LoadConfig reads the settings for cmd. Its errors are usage errors.
+// LoadConfig reads the settings for cmd, and warns of misspelled variables. Its errors are usage errors.
 func (a *App) LoadConfig(cmd *cobra.Command) (config.Config, error) {
+	first := a.Cluster == nil
+	cfg, err := a.LoadConfigQuietly(cmd)
+	if err == nil && first {
+		for _, warning := range a.VariableWarnings(cfg) {
+			a.Note("warning: " + warning)
+		}
+	}
+	return cfg, err
+}
+
+// LoadConfigQuietly is LoadConfig for a server, which writes [App.VariableWarnings] to its log.
+func (a *App) LoadConfigQuietly(cmd *cobra.Command) (config.Config, error) {
 	if a.ConfigFile == "" && cmd.Flags().Changed("config") {
 		return config.Config{}, Usagef(cmd, "--config: the file name is empty")
 	}

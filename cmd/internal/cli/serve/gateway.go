@@ -38,7 +38,7 @@ TLS, pass --client-cert and --client-key.
 			defer stop()
 			cmd.SetContext(ctx)
 
-			cfg, err := a.LoadConfig(cmd)
+			cfg, err := a.LoadConfigQuietly(cmd)
 			if err != nil {
 				return err
 			}

@@ -3,6 +3,7 @@ package io.github.fencelock;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import java.io.IOException;
+import java.net.ConnectException;
 import java.net.URI;
 import java.net.http.HttpTimeoutException;
 import java.util.ArrayList;
@@ -215,10 +216,18 @@ final class Attempts {
                 ? "check the CA, the client's certificate and the scheme of the endpoints, "
                         + "and renew an expired certificate with \"fencelock cert create --renew\""
                 : "check the endpoints and \"fencelock status\"";
+        if (mayBeAnotherPort(cause)) {
+            cure += "; the HTTP API's port is 2382 by default, while 2379 is for gRPC and 2380 for peers";
+        }
         String lookup = lookupFailure
                 .map(text -> "; " + text + ", so check the name server too")
                 .orElse("");
         return new UnavailableException("no member responded (" + failure + "): " + cure + lookup, cause);
+    }
+
+    /** Reports whether something has accepted the connection, but has not answered as a member does. */
+    private static boolean mayBeAnotherPort(@Nullable IOException failure) {
+        return failure != null && !(failure instanceof ConnectException || failure instanceof HttpTimeoutException);
     }
 
     private static boolean isTls(@Nullable Throwable failure) {

@@ -18,9 +18,19 @@ interface Credentials {
     }
 
     static Credentials password(String user, String password) {
-        if (user.isEmpty() || user.contains(":") || password.isEmpty()) {
-            throw new IllegalArgumentException("a login needs a user name without a colon, and a password");
+        Settings.require(!password.isEmpty(), "a login needs a password");
+        return basic(user, password);
+    }
+
+    /** The name of the user whose certificate the client is meant to have. The member checks that the two agree. */
+    record CertificateUser(String name, String authorization) implements Credentials {
+        CertificateUser(String name) {
+            this(name, basic(name, "").authorization());
         }
+    }
+
+    private static Credentials basic(String user, String password) {
+        Settings.require(!user.isEmpty() && !user.contains(":"), "a login needs a user name without a colon");
         String header = "Basic " + Base64.getEncoder().encodeToString((user + ":" + password).getBytes(UTF_8));
         return () -> header;
     }

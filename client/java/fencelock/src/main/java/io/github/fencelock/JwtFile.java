@@ -1,7 +1,5 @@
 package io.github.fencelock;
 
-import static java.nio.charset.StandardCharsets.ISO_8859_1;
-
 import java.io.FileInputStream;
 import java.io.IOException;
 import java.io.InputStream;
@@ -71,7 +69,7 @@ final class JwtFile implements Credentials {
 
     private boolean read() {
         try (InputStream in = new FileInputStream(path.toFile())) { // unlike a channel, it ignores interrupts
-            String content = new String(in.readAllBytes(), ISO_8859_1).strip();
+            String content = Text.ascii(in.readAllBytes()).strip();
             if (!JWT.matcher(content).matches()) {
                 return false;
             }

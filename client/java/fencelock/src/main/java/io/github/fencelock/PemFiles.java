@@ -1,7 +1,5 @@
 package io.github.fencelock;
 
-import static java.nio.charset.StandardCharsets.ISO_8859_1;
-
 import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.nio.file.Files;
@@ -213,6 +211,6 @@ final class PemFiles implements Supplier<SSLContext> {
     }
 
     private static String read(@Nullable Path file) throws IOException {
-        return file == null ? "" : Files.readString(file, ISO_8859_1);
+        return file == null ? "" : Text.ascii(Files.readAllBytes(file));
     }
 }

@@ -41,6 +41,7 @@ record Settings(
             Map<String, String> environment) {
         Map<String, String> variables = new HashMap<>(environment);
         variables.values().removeIf(String::isEmpty);
+        Variables.warnOfUnknown(variables);
         List<Matcher> urls = parse(endpoints != null ? endpoints : defaultEndpoints(variables));
 
         String user = variables.get("FENCELOCK_CLIENT_USER");
@@ -60,6 +61,14 @@ record Settings(
             require(user != null, "FENCELOCK_CLIENT_PASSWORD is set: set FENCELOCK_CLIENT_USER, too");
             credentials = Credentials.password(user, password);
         }
+        if (credentials instanceof Credentials.CertificateUser named) {
+            user = named.name();
+        } else if (credentials == null
+                && user != null
+                && tls == null
+                && variables.containsKey("FENCELOCK_CLIENT_CERT")) {
+            credentials = new Credentials.CertificateUser(user);
+        }
         require(
                 credentials != null || user == null || demandsTls,
                 "FENCELOCK_CLIENT_USER is set: set FENCELOCK_CLIENT_PASSWORD, or FENCELOCK_TLS_DIR for a certificate");
@@ -75,6 +84,9 @@ record Settings(
                 "with TLS, all endpoints must begin with https://");
 
         if (credentials != null && secure == 0) {
+            require(
+                    !(credentials instanceof Credentials.CertificateUser),
+                    "a login needs a password, or TLS with the user's certificate");
             requireLocalOrExplicit(urls);
         }
 

@@ -70,8 +70,8 @@ public final class FencelockAutoConfiguration {
             builder.owner(properties.owner());
         }
 
-        if ((properties.username() == null) != (properties.password() == null)) {
-            throw new IllegalArgumentException("set both fencelock.username and fencelock.password, or neither");
+        if (properties.username() == null && properties.password() != null) {
+            throw new IllegalArgumentException("fencelock.password is set: set fencelock.username, too");
         }
         if (properties.username() != null) {
             builder.login(properties.username(), properties.password());

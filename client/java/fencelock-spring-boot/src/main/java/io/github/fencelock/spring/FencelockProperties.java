@@ -14,7 +14,7 @@ import org.springframework.boot.convert.DurationUnit;
  * @param endpoints URLs of all members. Defaults to FENCELOCK_HTTP. Without any, the application has no client.
  * @param ttl How long locks outlast a process that dies or pauses: 2 to 60 seconds.
  * @param owner Name under which others see this application's locks. Defaults to the host name and the process ID.
- * @param username User who logs in with the password. Defaults to FENCELOCK_CLIENT_USER.
+ * @param username User who logs in with the password, or else with the certificate. Defaults to FENCELOCK_CLIENT_USER.
  * @param password Password of that user. Defaults to FENCELOCK_CLIENT_PASSWORD.
  * @param jwtFile Path of a file with a JWT, to log in without a password. Defaults to FENCELOCK_CLIENT_JWT_FILE.
  */

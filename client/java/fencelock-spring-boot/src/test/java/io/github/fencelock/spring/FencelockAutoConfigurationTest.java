@@ -330,6 +330,29 @@ class FencelockAutoConfigurationTest {
     }
 
     @Test
+    void aUsernameWithoutAPasswordMustBeThatOfTheBundle() {
+        var cluster = Rig.control("/clusters", Map.of("client_certs", true));
+        var certified = application.withPropertyValues(
+                "fencelock.endpoints=" + cluster.getArray("http").getString(0),
+                "fencelock.ssl.bundle=locks",
+                "spring.ssl.bundle.pem.locks.truststore.certificate=file:" + cluster.getString("ca"),
+                "spring.ssl.bundle.pem.locks.keystore.certificate=file:" + cluster.getString("cert"),
+                "spring.ssl.bundle.pem.locks.keystore.private-key=file:" + cluster.getString("key"));
+        try {
+            certified
+                    .withPropertyValues("fencelock.username=ann")
+                    .run(context -> context.getBean(Fencelock.class).withLock("a", TIMEOUT, TokenHolder::token));
+            certified
+                    .withPropertyValues("fencelock.username=root")
+                    .run(context -> assertThatThrownBy(context.getBean(Fencelock.class)::ping)
+                            .isInstanceOf(UsageException.class)
+                            .hasMessageContainingAll("ann", "root"));
+        } finally {
+            Rig.http("DELETE", cluster.getString("control"), Map.of());
+        }
+    }
+
+    @Test
     void theClientFollowsEachReloadOfItsSslBundle() {
         var bundles = new DefaultSslBundleRegistry("cluster", SslBundle.of(null));
         application

@@ -1,0 +1,102 @@
+//go:build system
+
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/windows"
+)
+
+// All workers of a language start at once, because a client keeps trying a wrong port for some seconds.
+func TestConnectionSettings(t *testing.T) {
+	t.Parallel()
+	rig := sharedRig(t)
+	secure := require.Must(rig.startCluster(clusterConfig{Users: true, ClientCerts: true}))(t)
+	t.Cleanup(secure.close)
+	plain := require.Must(rig.startCluster(clusterConfig{}))(t)
+	t.Cleanup(plain.close)
+
+	// Windows has saved each file in another way.
+	saved := t.TempDir()
+	save := func(name, text, encoding string) string {
+		path := filepath.Join(saved, name)
+		require.NoError(t, os.WriteFile(path, []byte(windows.Encodings(text)[encoding]), 0o600))
+		return path
+	}
+	save("ca.pem", require.File(t, secure.CA), "UTF-8 with BOM")
+	save("ann.pem", require.File(t, secure.Cert), "UTF-16LE")
+	save("ann.key", require.File(t, secure.Key), "UTF-16BE")
+	jwt := save("token", "a.b.c\n", "UTF-16LE")
+
+	named := func(more ...string) []string {
+		return append(more, "FENCELOCK_CLIENT_CACERT="+secure.CA, "FENCELOCK_CLIENT_CERT="+secure.Cert, "FENCELOCK_CLIENT_KEY="+secure.Key)
+	}
+	misspelled := []string{"FENCELOCK_CLIENT_PASWORD=hunter2", "FENCELOCK_TLSDIR=hunter2"}
+	others := []string{
+		"FENCELOCK_EMPTY=", "FENCELOCK_TICK=1", "FENCELOCK_SQL_DATASOURCE=a", "FENCELOCK_SERVER_QUOTA=1",
+		"FENCELOCK_PORT=tcp://127.0.0.1:2379", "FENCELOCK_CLIENT_SERVICE_HOST=127.0.0.1",
+	}
+
+	wrongPorts := map[string]*worker{}
+	for _, l := range languages {
+		switch {
+		case l.grpc:
+			wrongPorts[l.name+" with TLS"] = startWorker(t, l, impatient, secure.HTTP, named()...)
+			wrongPorts[l.name] = startWorker(t, l, impatient, plain.HTTP)
+		case l.name != "asyncio":
+			wrongPorts[l.name+" with TLS"] = startWorker(t, l, impatient, secure.Endpoints, named()...)
+			wrongPorts[l.name] = startWorker(t, l, impatient, plain.Endpoints, "FENCELOCK_CLIENT_JWT_FILE="+jwt)
+		}
+	}
+	for _, w := range wrongPorts {
+		w.send("lock", "a", "3")
+	}
+
+	for _, l := range languages {
+		if l.name == "asyncio" {
+			continue
+		}
+		endpoints := secure.HTTP
+		if l.grpc {
+			endpoints = secure.Endpoints
+		}
+
+		t.Run(l.name+"/own name, among other variables", func(t *testing.T) {
+			w := startWorker(t, l, patient, endpoints, slices.Concat(named("FENCELOCK_CLIENT_USER=ann"), misspelled, others)...)
+			w.do(ok, "lock", "orders/"+l.name, "50")
+
+			log := w.stop()
+			both := strings.Contains(log, "FENCELOCK_CLIENT_PASWORD") && strings.Contains(log, "FENCELOCK_TLSDIR")
+			if !both || strings.Count(log, "unknown variable") != len(misspelled) || strings.Contains(log, "hunter2") {
+				t.Errorf("got %q, want one warning for each of %q, without the values", log, misspelled)
+			}
+		})
+
+		if l.grpc { // the tests of package client have the rest
+			continue
+		}
+
+		t.Run(l.name+"/another name", func(t *testing.T) {
+			w := startWorker(t, l, patient, endpoints, named("FENCELOCK_CLIENT_USER=root")...)
+			if text := w.do(failed, "lock", "orders/root", "50"); !strings.Contains(text, `belongs to the user "ann", not to "root"`) {
+				t.Errorf("got %q, want both users", text)
+			}
+		})
+
+		t.Run(l.name+"/saved by Windows", func(t *testing.T) {
+			startWorker(t, l, patient, endpoints, "FENCELOCK_TLS_DIR="+saved).do(ok, "lock", "orders/windows/"+l.name, "50")
+		})
+	}
+
+	for name, w := range wrongPorts {
+		if _, text := w.expect(failed, unavailable); !strings.Contains(text, "2379") || !strings.Contains(text, "2382") {
+			t.Errorf("%s at the wrong port: got %q, want the usual ports", name, text)
+		}
+	}
+}
