@@ -241,9 +241,8 @@ export class Client {
  *
  * work must be safe to run more than once, so let it touch nothing but tx. It first runs without
  * the lock. If somebody else wants the lock or has written meanwhile, or if nothing was ever written
- * behind it, the call takes the lock and runs work again. A read may reject for that reason; the
- * update then starts over, whatever work does with the error. If work runs async helpers side by
- * side, await them with one Promise.all: otherwise the second rejection ends the process.
+ * behind it, the call takes the lock. The first read waits for that; after a later conflict, work
+ * runs to its end on the records as they were, and then runs again.
  *
  * If work throws, nothing is written, and the call rejects with the same error. Nothing is written
  * either after a failed read or change, or if work has not awaited each of its reads, which is a
