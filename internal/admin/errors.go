@@ -115,7 +115,7 @@ var connectionAdvice = []struct {
 	{[]string{"does not look like a TLS handshake"},
 		errors.New("it does not use TLS; write http://, and leave out --tls-dir, --cacert, --cert and --key, " +
 			"unless this is not the client port (2379 by default)")},
-	{[]string{"frame too large", "bogus greeting", "content-type", "does not speak gRPC"},
+	{[]string{"frame too large", "bogus greeting", "content-type"},
 		errors.New("it answers, but is not a member's client port (2379 by default); " +
 			"is it the port for peers (2380), metrics (2381) or HTTP (2382), or another service?")},
 	{[]string{"remote error: tls:"}, errClosedByTLS},
