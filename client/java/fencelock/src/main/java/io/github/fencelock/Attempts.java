@@ -210,13 +210,13 @@ final class Attempts {
         }
     }
 
-    /** Returns the error for a request that got no response. */
-    UnavailableException unavailable(Optional<String> lookupFailure) {
+    /** Returns the error for a request that got no response. reached says whether a member has ever answered the client. */
+    UnavailableException unavailable(Optional<String> lookupFailure, boolean reached) {
         String cure = isTls(cause)
                 ? "check the CA, the client's certificate and the scheme of the endpoints, "
                         + "and renew an expired certificate with \"fencelock cert create --renew\""
                 : "check the endpoints and \"fencelock status\"";
-        if (mayBeAnotherPort(cause)) {
+        if (!reached && mayBeAnotherPort(cause)) {
             cure += "; the HTTP API's port is 2382 by default, while 2379 is for gRPC and 2380 for peers";
         }
         String lookup = lookupFailure

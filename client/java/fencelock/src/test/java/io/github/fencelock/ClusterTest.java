@@ -59,6 +59,17 @@ class ClusterTest extends ClientTestBase {
     }
 
     @Test
+    void anOutageIsNotBlamedOnThePort() throws Exception {
+        Cluster cluster = newCluster(first);
+        send(cluster);
+
+        first.inject("refuse", "GET", "/v1/");
+        assertThatThrownBy(() -> cluster.sendOnce(newRequest()))
+                .hasMessageContaining("503")
+                .hasMessageNotContaining("gRPC");
+    }
+
+    @Test
     void aPromptRenewalEndsTheCongestionOfASlowOne() throws Exception {
         Cluster cluster = newCluster(first);
         Fields.set(cluster, "congested", true);
