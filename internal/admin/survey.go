@@ -176,8 +176,10 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	}
 	probing.Wait()
 
-	// The quorum may have been lost during the survey, which takes long if a member does not answer.
-	if quorumErr == nil && slices.ContainsFunc(status.Members, func(m State) bool { return m.LeaderID == 0 }) {
+	// The quorum may have been lost or regained during the survey, which takes long if a member does not answer.
+	lost := quorumErr == nil && slices.ContainsFunc(status.Members, func(m State) bool { return m.LeaderID == 0 })
+	regained := quorumErr != nil && !refused(quorumErr) && slices.ContainsFunc(status.Members, func(m State) bool { return m.Leader })
+	if lost || regained {
 		again, cancel := context.WithTimeout(ctx, c.timeout)
 		defer cancel()
 		_, quorumErr = c.Members(again)
