@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/client/history"
+	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 )
 
 // Each prefix reports the same gap.
@@ -20,7 +21,7 @@ func TestMergeHistoriesWithGap(t *testing.T) {
 	}
 
 	merge := func(limit int) historyResult {
-		r := mergeHistories(parts)
+		r := historyResult{Result: diagnose.MergeHistories(parts)}
 		r.query.Limit = limit
 		r.applyLimit()
 		return r
