@@ -2,6 +2,7 @@ package browser
 
 import (
 	"context"
+	"flag"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -19,7 +20,11 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
-func TestMain(m *testing.M) { clustertest.Main(m) }
+func TestMain(m *testing.M) {
+	// The tests mostly wait for timeouts, so by default more of them run at once than there are cores.
+	_ = flag.Set("test.parallel", "4")
+	clustertest.Main(m)
+}
 
 type fixture struct {
 	*testing.T

@@ -20,6 +20,7 @@ import (
 // A page that was opened before the leader failed shows what happens afterwards, and the
 // cluster's page says who is down, and what to do.
 func TestLeaderFails(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 3)
 	b := newBrowser(t)
 	b.open(f.startConsole(false) + "/console")
@@ -47,6 +48,7 @@ func TestLeaderFails(t *testing.T) {
 
 // A member that was added, but has yet to be started, is not blamed on the network.
 func TestMemberNotStarted(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 1)
 	peer := "http://" + clustertest.FreeAddress(t)
 	require.NoError(t, require.ErrOf(f.etcd.MemberAddAsLearner(t.Context(), []string{peer})))
@@ -63,6 +65,7 @@ func TestMemberNotStarted(t *testing.T) {
 // A browser allows six connections per server, so background tabs release theirs. A page
 // whose server is gone stops reporting that all is well.
 func TestTabsAndLostConnections(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 1)
 	b := newBrowser(t)
 	server := f.startGateway(false)
@@ -90,6 +93,7 @@ func TestTabsAndLostConnections(t *testing.T) {
 // A break asks for confirmation, and then the next waiter gets the lock. Without a login or
 // --console-break, there is no button and requests are refused.
 func TestBreak(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 1)
 	queue := f.space.Queue("deploy/checkout")
 	f.claim(queue, "first:1", 0, nil, "")
@@ -137,6 +141,7 @@ func TestBreak(t *testing.T) {
 
 // Any holder can be broken, even without waiters. The page says which fences will then refuse the holder.
 func TestBreakAnyHolder(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 1)
 	for _, owner := range []string{"ann:1", "ben:2"} {
 		c := f.newClient(owner)
@@ -165,6 +170,7 @@ func TestBreakAnyHolder(t *testing.T) {
 
 // A cluster with users requires a login. Users see the locks that their roles allow, and may break them.
 func TestLogin(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 1)
 	address := f.startConsole(false)
 	f.claim(f.space.Queue("orders/eu/1"), "payments:1", 0, nil, "")
@@ -205,6 +211,7 @@ func TestLogin(t *testing.T) {
 
 // Holders and waiters are shown with their users, whatever they call themselves.
 func TestUserBesideOwner(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 1)
 	address := strings.Replace(f.startConsole(false), "//", "//root:secret@", 1)
 	f.enableUsers()
@@ -233,6 +240,7 @@ func TestUserBesideOwner(t *testing.T) {
 
 // Names are untrusted: foreign clients can put anything in a queue.
 func TestHostileName(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 1)
 	const name = `<script>alert(1)</script>/..%2f&a="'`
 	f.claim(f.space.Queue(name), `<img src=x onerror=alert(2)>`, 0, map[string]string{"</td>": "<b>"}, "")
@@ -250,6 +258,7 @@ func TestHostileName(t *testing.T) {
 
 // A hundred thousand locks collapse into a short page, in which a search finds any one of them.
 func TestManyLocks(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 1)
 	const all, batch, perLease = 100_000, 100, 10_000
 	var lease clientv3.LeaseID

@@ -41,6 +41,7 @@ func (f *fixture) putDailyJob(name, owner, zone string, hoursAgo int, failure st
 }
 
 func TestJobs(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 1)
 	f.putDailyJob("cron/backup", "backup-0:3", "UTC", 3, "")
 	f.putDailyJob("cron/digest", "mailer-1:640", "America/New_York", 0, "exit status 1")

@@ -14,6 +14,7 @@ import (
 
 // Without a quorum, users who were already logged in can still open the pages. Nobody else can log in.
 func TestUsersWithoutAQuorum(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 3)
 	f.claim(f.space.Queue("orders/1"), "payments:1", 0, nil, "")
 	f.claim(f.space.Queue("billing/payouts"), "payouts:1", 0, nil, "")

@@ -18,6 +18,7 @@ func (f *fixture) putRecord(name, key, value string) {
 
 // A value is in the page only between Show and Hide. It stays there, even selected, while the page changes around it.
 func TestRecords(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 1)
 	const name, value = "accounts/42", `{"amount":11000,"currency":"EUR"}`
 	writer := require.Must(f.newClient("ledger-1:88").Lock(t.Context(), name))(t)
@@ -62,6 +63,7 @@ func TestRecords(t *testing.T) {
 
 // Whatever a record contains, its link leads to its value, and the page keeps its shape.
 func TestHostileRecords(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 1)
 	const name = `it's  <b>"here"`
 	records := []struct{ key, value, want string }{ // sorted by key
