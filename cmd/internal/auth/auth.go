@@ -76,5 +76,14 @@ func NeedsLogin(err error) bool {
 		errors.Is(err, rpctypes.ErrAuthOldRevision)
 }
 
+// Login is the login of a request that has a password or a JWT. The gateway stores it in the request's context under [LoginKey].
+type Login interface {
+	// Repeat logs in again, and puts the new token into the request's context.
+	Repeat() error
+}
+
+// LoginKey is the context key of a request's [Login].
+type LoginKey struct{}
+
 // Refused reports whether err means that a login is invalid, or lacks a permission.
 func Refused(err error) bool { return NeedsLogin(err) || errors.Is(err, rpctypes.ErrPermissionDenied) }

@@ -14,13 +14,24 @@ const (
 	// takes a small share of the member's time however many locks there are.
 	ageFactor = 20
 	minAge    = time.Second
-	maxAge    = 20 * time.Second // script.js considers a page lost after 40 s
+	maxAge    = 20 * time.Second
 
 	idleTimeout = time.Minute // a cache is dropped this long after its last use
 )
 
 // cacheAge returns how long to reuse something, given how long it took to read.
 func cacheAge(took time.Duration) time.Duration { return min(max(ageFactor*took, minAge), maxAge) }
+
+// costMeter estimates the cost of work that is repeated, from how long it takes. Work that is slow only once has
+// waited for an election or a hung member. It must not delay the next attempt, which will show what has happened.
+type costMeter struct{ previous time.Duration }
+
+// measure records a duration, and returns the shorter of the last two.
+func (m *costMeter) measure(took time.Duration) time.Duration {
+	cost := min(m.previous, took)
+	m.previous = took
+	return cost
+}
 
 // cache holds the latest snapshot, jobs and lists of records for all viewers who may read the same prefixes.
 type cache struct {
@@ -30,9 +41,11 @@ type cache struct {
 
 	busy   chan struct{} // a context-aware mutex, held while taking a snapshot
 	latest atomic.Pointer[snapshot]
+	cost   costMeter // of reading the locks; guarded by busy
 
-	jobsBusy chan struct{} // like busy; guards jobs
+	jobsBusy chan struct{} // like busy; guards jobs and jobsCost
 	jobs     jobList
+	jobsCost costMeter
 
 	recordsBusy chan struct{}         // like busy; guards records
 	records     map[string]recordList // keyed by the lock's name; never holds a value
@@ -68,8 +81,8 @@ func (c *Console) cacheFor(prefixes []string) *cache {
 	return created
 }
 
-// get returns the latest snapshot, after refreshing it with the credentials in ctx if it has expired.
-// During an outage, the snapshot keeps the locks as they were last read.
+// get returns the latest snapshot, after refreshing it with the credentials in ctx if it is due.
+// During an outage, the snapshot keeps the locks as they were last read. If the credentials are refused, nothing is cached.
 func (c *cache) get(ctx context.Context, stream bool) (*snapshot, error) {
 	// During an outage, a refresh blocks until its request times out. So a page that is being loaded gets the
 	// old snapshot and leaves the refresh to its stream, unless a quick probe shows that the outage is over.
@@ -91,34 +104,46 @@ func (c *cache) get(ctx context.Context, stream bool) (*snapshot, error) {
 	if latest != nil {
 		s = *latest
 	}
-	if time.Now().Before(s.expires) {
+	if time.Now().Before(s.due()) {
 		return latest, nil
 	}
 
-	s.at = time.Now()
 	wasOutage := s.outage
+	if !time.Now().Before(s.expires) {
+		if err := c.updateLocks(ctx, &s); err != nil {
+			return nil, err
+		}
+	}
+	if s.outage != wasOutage || time.Since(s.surveyed) >= surveyInterval {
+		if err := c.console.updateMembers(ctx, &s); err != nil {
+			return nil, err
+		}
+	}
+	if ctx.Err() != nil { // the viewer has left, so failures say nothing about the cluster
+		return nil, ctx.Err()
+	}
+
+	c.latest.Store(&s)
+	return &s, nil
+}
+
+// updateLocks reads the locks into s, or marks s as an outage. The only error is a refusal.
+func (c *cache) updateLocks(ctx context.Context, s *snapshot) error {
+	s.at = time.Now()
 	age := minAge
 	switch locks, err := c.console.list(ctx, c.prefixes); {
 	case err == nil:
 		s.outage = false
 		s.read = s.at
 		s.setLocks(ctx, describe(ctx, c.console.core, locks))
-		age = cacheAge(time.Since(s.at))
+		age = cacheAge(c.cost.measure(time.Since(s.at)))
 	case auth.Refused(err):
-		return nil, err
+		return err
 	default:
 		s.at = time.Now() // the failed attempt may have taken seconds
 		s.beginOutage(ctx)
 	}
 
-	if s.outage != wasOutage || s.at.Sub(s.surveyed) >= surveyInterval {
-		s.updateMembers(ctx, c.console.admin)
-	}
-	if ctx.Err() != nil { // the viewer has left, so failures say nothing about the cluster
-		return nil, ctx.Err()
-	}
-
 	s.expires = time.Now().Add(age)
-	c.latest.Store(&s)
-	return &s, nil
+	return nil
 }

@@ -8,6 +8,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/fencelock/fencelock/cmd/internal/auth"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/internal/admin"
 )
@@ -65,8 +66,11 @@ func tolerance(members []member) string {
 		return v.Tolerance()
 	}
 
-	const unknown = "Because you logged in with a certificate, this console cannot ask the other members for their state or version. " +
+	unknown := "Because you logged in with a certificate, this console cannot ask the other members for their state or version. " +
 		"A member that accepts connections may still be hung. Run fencelock status to check them."
+	if slices.ContainsFunc(members, func(m member) bool { return auth.Refused(m.Err) }) {
+		unknown = "Some members refuse to report their state to your login. Run fencelock status to check them."
+	}
 	if v.Available <= v.All/2+1 { // no member can be spared, even if all that accept connections are healthy
 		return "Assume that losing one more member would stop the cluster. " + unknown
 	}

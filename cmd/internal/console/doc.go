@@ -5,9 +5,12 @@
 //
 // The current state comes from a snapshot: the client's lists of locks and semaphores, the holders'
 // sessions, and the operator's survey of the members. A request that finds the last snapshot
-// expired takes a new one, so a console that nobody looks at sends no requests. Viewers who may
+// expired takes a new one, so a console that nobody looks at sends no requests. The locks are read
+// less often if that is expensive, but the members are surveyed every few seconds regardless. Viewers who may
 // read the same prefixes share snapshots through a cache, but each viewer's own permissions are
 // checked before every rendering. The cache is dropped a minute after the last viewer has left.
+//
+// A lock's page also reads its own queue for each rendering, so it is never older than the history that it shows.
 //
 // The jobs are cached beside the snapshot, and are read only for the pages that show them. The store
 // has no index of jobs, so each refresh scans a limited number of record keys for new jobs, and
@@ -20,7 +23,7 @@
 //
 // The history of locks comes from diagnose.ReadHistory, with the viewer's own credentials. The members
 // have to read files to answer, so only pages that show the history request it, and an open page spends
-// at most about 5% of its time on these requests.
+// at most about 5% of its time on these requests. It reads the history again as soon as a member fails or returns.
 //
 // # Outages
 //
@@ -28,14 +31,21 @@
 // if there is one, as the last known state. The sessions are left out, so that no lock is called
 // stuck and no expiry is predicted. Jobs and records are not shown.
 //
+// A viewer's token can expire during an outage, and cannot be replaced without a quorum. The members then ignore that
+// viewer, which must not be mistaken for their silence: a request without a login tells the two apart.
+//
 // # Pages
 //
 // The server renders all pages. A request for the same address as text/event-stream receives the
 // page's body again whenever it has changed, and the script applies the differences. Without the
 // script, the pages work but do not update. A slow viewer skips snapshots, so nothing is queued.
+// If the viewer is refused, the stream logs in again, and looks up the viewer's prefixes again. If that does not help, it
+// replaces the page with the reason. A stream also sends an event every second, so that the script can mark the page as
+// old if the console hangs, or if it has been waiting for the cluster.
 //
 // Each page has a template, which holds the markup, and a Go type, which reads the data and chooses
 // the sentences: lock.html and lockPage, for example. page.html and frame surround them all.
 //
-// Breaking a lock requires a login or Config.Break.
+// Breaking a lock requires a login or Config.Break. A break expires the cache. A failed break redirects to a page that
+// needs neither the cluster nor a login, and shows the form again from its address.
 package console

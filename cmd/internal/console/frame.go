@@ -33,7 +33,8 @@ type frame struct {
 	Unasked int // members that accepted a connection but could not be queried
 	Silent  int // members that could not be reached
 
-	ErrorStatus int // the HTTP status code of an error page
+	WrongPassword bool // the error is that a login has been refused
+	ErrorStatus   int  // the HTTP status code of an error page
 }
 
 func newFrame(r *http.Request, s *snapshot) frame {

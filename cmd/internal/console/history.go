@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// An open page reuses its history for ageFactor times the duration of the read, within these bounds.
+	// An open page reuses its history for ageFactor times the cost of the read, within these bounds.
 	minHistoryAge = 2 * time.Second
 	maxHistoryAge = 2 * time.Minute
 
@@ -34,11 +34,13 @@ type cachedHistory struct {
 	err     error // set if the last read failed; Result then comes from an earlier read, or is zero
 	at      time.Time
 	expires time.Time
+	cost    costMeter
 	ownOnly bool // the viewer's credentials are valid only at the member in this process
 }
 
-// readHistory reads the history into h with the viewer's rights, unless h is recent enough.
-func (c *Console) readHistory(ctx context.Context, h *cachedHistory, q history.Query, timeout time.Duration) {
+// readHistory reads the history into h with the viewer's rights, unless h is recent enough. If there are several
+// prefixes, they replace the query's own, and share its limit.
+func (c *Console) readHistory(ctx context.Context, h *cachedHistory, q history.Query, timeout time.Duration, prefixes ...string) {
 	start := time.Now()
 	if start.Before(h.expires) {
 		return
@@ -49,7 +51,12 @@ func (c *Console) readHistory(ctx context.Context, h *cachedHistory, q history.Q
 	select {
 	case c.readingHistory <- struct{}{}:
 		var result history.Result
-		result, h.err = diagnose.ReadHistory(ctx, c.client, q)
+		if len(prefixes) > 1 {
+			q.Limit = (q.Limit + len(prefixes) - 1) / len(prefixes)
+			result, h.err = diagnose.ReadPrefixes(ctx, c.client, q, prefixes)
+		} else {
+			result, h.err = diagnose.ReadHistory(ctx, c.client, q)
+		}
 		<-c.readingHistory
 		if h.err == nil {
 			h.Result = result
@@ -60,7 +67,10 @@ func (c *Console) readHistory(ctx context.Context, h *cachedHistory, q history.Q
 		h.err = ctx.Err()
 	}
 
-	h.expires = time.Now().Add(min(max(ageFactor*time.Since(start), minHistoryAge), maxHistoryAge))
+	if auth.Refused(h.err) {
+		*h = cachedHistory{err: h.err}
+	}
+	h.expires = time.Now().Add(min(max(ageFactor*h.cost.measure(time.Since(start)), minHistoryAge), maxHistoryAge))
 }
 
 // known reports whether the history has been read.
@@ -68,7 +78,8 @@ func (h *cachedHistory) known() bool { return !h.at.IsZero() }
 
 // readWholePeriod returns a history that includes all events of the given kinds in the query's period. v.period must
 // already hold the result of the query. The members are queried again only if that result is one page of several.
-func (c *Console) readWholePeriod(v *viewer, q history.Query, kinds []history.Kind, timeout time.Duration) *cachedHistory {
+func (c *Console) readWholePeriod(v *viewer, q history.Query, kinds []history.Kind, timeout time.Duration,
+	prefixes ...string) *cachedHistory {
 	if v.period.Next == "" && q.Cursor == "" {
 		return &v.period
 	}
@@ -76,7 +87,7 @@ func (c *Console) readWholePeriod(v *viewer, q history.Query, kinds []history.Ki
 	q.Kinds = kinds
 	q.Cursor = ""
 	q.Limit = maxCounted
-	c.readHistory(v.Context(), &v.search, q, timeout)
+	c.readHistory(v.Context(), &v.search, q, timeout, prefixes...)
 	return &v.search
 }
 
@@ -98,6 +109,9 @@ func (h *cachedHistory) fault(now time.Time) string {
 	}
 
 	var faults []string
+	if now.Sub(h.at) > maxAge {
+		faults = append(faults, "The history takes long to read, so it is shown as of "+clock(h.at, now)+".")
+	}
 	for _, failure := range h.Failures {
 		faults = append(faults, capitalize(failure)+".")
 	}

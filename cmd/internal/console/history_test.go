@@ -202,7 +202,7 @@ func TestHeadlineCountsTheWholePeriod(t *testing.T) {
 	}
 	awaitPage(t, s, "/history", "This page goes back only to")
 	awaitPage(t, s, "/history?show=breaks", "it hangs")
-	awaitPage(t, s, "/history?show=breaks&of=busy/", "<h1>No breaks in the last 24 hours.")
+	awaitPage(t, s, "/history?show=breaks&of=busy/", "<h1>No breaks under busy/ in the last 24 hours.")
 
 	page = awaitPage(t, s, "/lock?name=billing", "The latest events, back to")
 	if !strings.Contains(page, "it hangs") {

@@ -14,11 +14,14 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 )
 
-// historyTimeout limits each of the page's two reads. Both reads plus maxAge must fit in the 40 s that script.js waits for an update.
+// historyTimeout limits each of the page's two reads.
 const historyTimeout = 8 * time.Second
 
 // maxCountAge is the age up to which a count is described as covering "the last 24 hours", rather than "the 24 hours before" a time.
 const maxCountAge = 5 * time.Second
+
+// maxNamedPrefixes is the maximum number of prefixes that a headline lists.
+const maxNamedPrefixes = 5
 
 // historyPage is the data for the page that shows the history of a lock or a prefix.
 type historyPage struct {
@@ -29,12 +32,18 @@ type historyPage struct {
 	Periods, Shows []option
 	Prefixes       []filter // the prefixes that the viewer may read, if there are several
 
+	Below *filter // the prefix that the viewer may have meant by a name that has no events
+
 	Read    bool       // the history has been read
 	Held    *eventList // the holders at the moment that the viewer has picked
 	Events  eventList
 	Earlier string // the address of the page with earlier events
 
 	kinds []history.Kind // the kinds of events that the viewer has picked; nil for all
+
+	// Either one name is searched, or some prefixes.
+	name     string
+	searched []string
 }
 
 // NotesOtherFences reports whether the viewer may be looking for writes that other fences have refused.
@@ -59,7 +68,7 @@ func historyLink(of string) string { return Path + "/history?" + url.Values{"of"
 
 func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 	p := &historyPage{
-		Of:   cmp.Or(strings.TrimSpace(v.FormValue("of")), v.prefixes[0]),
+		Of:   strings.TrimSpace(v.FormValue("of")),
 		At:   v.FormValue("at"),
 		Zone: s.at.Format("MST"),
 		Periods: []option{
@@ -80,7 +89,8 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 			p.Prefixes = append(p.Prefixes, filter{Name: prefix, Link: historyLink(prefix)})
 		}
 	}
-	if p.Of == "" { // administrative actions do not belong to any lock
+	p.chooseSubject(v.prefixes)
+	if slices.Equal(p.searched, []string{""}) { // administrative actions do not belong to any lock
 		p.Shows = append(p.Shows, option{Value: "admin", Name: "Administrative actions"})
 	}
 
@@ -95,7 +105,7 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 	if p.At != "" {
 		moment := q
 		moment.Since = q.Until
-		c.readHistory(v.Context(), &v.moment, moment, historyTimeout)
+		c.readHistory(v.Context(), &v.moment, moment, historyTimeout, p.searched...)
 	}
 
 	q.Cursor = v.FormValue("cursor")
@@ -113,7 +123,7 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 		p.kinds = counted
 	}
 
-	c.readHistory(v.Context(), &v.period, q, historyTimeout)
+	c.readHistory(v.Context(), &v.period, q, historyTimeout, p.searched...)
 	if auth.NeedsLogin(v.period.err) {
 		return v.period.err
 	}
@@ -126,16 +136,17 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 	all := func(history.Event) bool { return true }
 	p.Events = v.period.list(all, 2*maxRows, s.at) // the events of a revision may exceed the query's limit
 	p.Events.ShowLocks = q.Name == ""
+	if p.name != "" && len(v.period.Events)+len(v.period.Holders) == 0 {
+		p.Below = &filter{Name: p.name + "/", Link: changeQuery(v, "of", p.name+"/")}
+	}
 
 	if v.period.Next != "" {
-		earlier := v.URL.Query()
-		earlier.Set("cursor", v.period.Next)
-		p.Earlier = Path + "/history?" + earlier.Encode()
+		p.Earlier = changeQuery(v, "cursor", v.period.Next)
 	}
 
 	switch {
 	case p.At == "":
-		whole := c.readWholePeriod(v, q, counted, historyTimeout)
+		whole := c.readWholePeriod(v, q, counted, historyTimeout, p.searched...)
 		p.describePeriod(whole, counted, period, s.at)
 		if p.Events.Fault == "" && len(whole.Failures) > 0 {
 			p.Events.Fault = whole.fault(s.at)
@@ -148,11 +159,55 @@ func (c *Console) historyPage(v *viewer, s *snapshot, f *frame) error {
 	return nil
 }
 
-// query converts the form's fields into a query.
+// changeQuery returns the address of the viewer's page with one field changed.
+func changeQuery(v *viewer, field, value string) string {
+	query := v.URL.Query()
+	query.Set(field, value)
+	return Path + "/history?" + query.Encode()
+}
+
+// chooseSubject decides what to search. If the viewer may not read what the form asks for, but some prefixes below it, the
+// page searches those.
+func (p *historyPage) chooseSubject(readable []string) {
+	prefix := p.Of
+	if prefix != "" && !strings.HasSuffix(prefix, "/") {
+		prefix += "/"
+	}
+
+	own := slices.DeleteFunc(slices.Clone(readable), func(r string) bool { return !strings.HasPrefix(r, prefix) })
+	mayRead := slices.ContainsFunc(readable, func(r string) bool { return strings.HasPrefix(p.Of, r) })
+	switch {
+	case !mayRead && len(own) > 0:
+		p.searched = own
+	case p.Of == prefix:
+		p.searched = []string{prefix}
+	default:
+		p.name = p.Of
+	}
+}
+
+// subject names what was searched, as in " under orders/". It is empty for all locks.
+func (p *historyPage) subject() string {
+	switch last := len(p.searched) - 1; {
+	case p.name != "":
+		return " for the lock " + p.name
+	case last < 0 || p.searched[0] == "":
+		return ""
+	case last == 0:
+		return " under " + p.searched[0]
+	case last < maxNamedPrefixes:
+		return " under " + strings.Join(p.searched[:last], ", ") + " and " + p.searched[last]
+	case p.Of != "":
+		return " under your " + thousands(len(p.searched)) + " prefixes in " + strings.TrimSuffix(p.Of, "/") + "/"
+	}
+	return " under your " + thousands(len(p.searched)) + " prefixes"
+}
+
+// query converts the form's fields into a query. If several prefixes are searched, it names only the first.
 func (p *historyPage) query(period option) (history.Query, error) {
-	q := history.Query{Name: p.Of}
-	if p.Of == "" || strings.HasSuffix(p.Of, "/") {
-		q = history.Query{Prefix: p.Of}
+	q := history.Query{Name: p.name}
+	if p.name == "" {
+		q.Prefix = p.searched[0]
 	}
 	if err := fencing.CheckPrefix(p.Of); err != nil {
 		return q, err
@@ -197,25 +252,18 @@ func (p *historyPage) describeMoment(moment *cachedHistory, q history.Query, now
 			p.Subline = "The history has a gap. These were the holders when the gap began."
 		}
 	case moment.MoreHolders:
-		p.Headline = at + "there were more than " + thousands(n) + " holders."
+		p.Headline = at + "there were more than " + thousands(n) + " holders" + p.subject() + "."
 	case n == 0 && q.Name == "":
-		p.Headline = at + "nothing was locked" + below(q.Prefix) + "."
+		p.Headline = at + "nothing was locked" + p.subject() + "."
 	case n == 0:
 		p.Headline = at + q.Name + " was free."
 	case n == 1:
 		p.Headline = at + p.Held.Rows[0].Owner + " held " + moment.Holders[0].Lock + "."
 	case q.Name == "":
-		p.Headline = at + "there were " + thousands(n) + " holders" + below(q.Prefix) + "."
+		p.Headline = at + "there were " + thousands(n) + " holders" + p.subject() + "."
 	default:
 		p.Headline = at + q.Name + " had " + thousands(n) + " holders."
 	}
-}
-
-func below(prefix string) string {
-	if prefix == "" {
-		return ""
-	}
-	return " under " + prefix
 }
 
 // describePeriod counts the events of the given kinds. The headline names the period only if the count covers the whole period.
@@ -272,7 +320,7 @@ func (p *historyPage) describePeriod(read *cachedHistory, kinds []history.Kind, 
 		covered += ", but the history has " + count(len(gaps), "gap", "gaps")
 	}
 
-	p.Headline = summarize(events, kinds) + " " + covered + "."
+	p.Headline = summarize(events, kinds) + p.subject() + " " + covered + "."
 }
 
 // summarize counts the events of the given kinds, as in "1 break, 2 expiries" or "No breaks".

@@ -81,7 +81,7 @@ func (c *cache) getJobs(ctx context.Context) (jobList, error) {
 		return jobList{}, ctx.Err()
 	}
 
-	age := cacheAge(time.Since(start))
+	age := cacheAge(c.jobsCost.measure(time.Since(start)))
 	if !list.searched { // an overdue job may be among the remaining keys
 		age = minAge
 	}

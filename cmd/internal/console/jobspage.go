@@ -72,6 +72,9 @@ func (c *Console) jobsPage(v *viewer, s *snapshot, f *frame) error {
 	}
 	if !slices.Contains(v.prefixes, "") {
 		p.Notes = append(p.Notes, "This page covers only the jobs that your roles allow you to see.")
+		if list.complete && len(list.jobs) == 0 {
+			p.Headline = "None of the jobs that you can access has run yet."
+		}
 	}
 
 	f.Template = "jobs"

@@ -13,47 +13,87 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/encoding/prototext"
 
 	"github.com/fencelock/fencelock/cmd/internal/auth"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/wire/outgoing"
 )
 
 const (
-	surveyInterval = 5 * time.Second
+	surveyInterval = 2 * time.Second
 	surveyTimeout  = 2 * time.Second
 
 	certificateWarning = 30 * 24 * time.Hour // how early to warn of a certificate's expiry; the same as in the alerting rule
 )
 
+// errTokenIgnored means that a member answers requests without a login, but not those with the viewer's token.
+var errTokenIgnored = fmt.Errorf("the members do not answer the viewer: %w", rpctypes.ErrInvalidAuthToken)
+
 // member is the state of a member.
 type member struct {
 	admin.State
-	Up      bool      // the member answered or, if it could not be queried, accepted a connection
+	Up      bool      // the member answered, if only with a refusal, or accepted a connection if it could not be queried
 	Expires time.Time // when the member's client-facing certificate expires; zero if it has none
 }
 
-// updateMembers surveys the members. If none answers during an outage, the previously known members are shown as unreachable.
-func (s *snapshot) updateMembers(ctx context.Context, cluster *admin.Client) {
-	found := survey(ctx, cluster)
-	if len(found) == 0 && s.outage {
-		for _, m := range s.members {
-			found = append(found, member{State: admin.State{Member: m.Member, Cluster: m.Cluster}})
+// updateMembers surveys the members. It fails if they do not accept the viewer's login, because their state is then unknown.
+func (c *Console) updateMembers(ctx context.Context, s *snapshot) error {
+	found, err := survey(ctx, c.admin, s.members)
+
+	// A member without a leader refuses no token, because the others may know better. It only says that it is unavailable.
+	caller, _ := outgoing.CallerOf(ctx)
+	if err == nil && caller.Token != "" && !anyUp(found) && slices.ContainsFunc(c.probe(ctx), admin.State.Answered) {
+		found, err = survey(ctx, c.admin, s.members) // the member may have just come back
+		if err == nil && !anyUp(found) && (len(found) > 0 || s.outage) {
+			err = errTokenIgnored
 		}
 	}
-
-	if len(found) > 0 {
-		s.members = found
-		s.surveyed = s.at
+	if err != nil {
+		return err
 	}
+
+	s.members = found
+	s.surveyed = time.Now()
+	return nil
 }
 
-// survey returns the state of all members, or nil if no endpoint answers. It needs no quorum.
-func survey(ctx context.Context, cluster *admin.Client) []member {
+func anyUp(members []member) bool {
+	return slices.ContainsFunc(members, func(m member) bool { return m.Up })
+}
+
+// probe asks the console's endpoints, without a login, whether they are running and have a leader.
+func (c *Console) probe(ctx context.Context) []admin.State {
+	ctx, cancel := context.WithTimeout(outgoing.WithCaller(ctx, outgoing.Caller{}), surveyTimeout)
+	defer cancel()
+	return c.admin.Probe(clientv3.WithRequireLeader(ctx))
+}
+
+// listMembers returns the members according to any endpoint or, if none answers, those that were known before.
+// The only error is a refusal of the login.
+func listMembers(ctx context.Context, cluster *admin.Client, known []member) (admin.List, error) {
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+
 	list, err := cluster.LocalMembers(ctx)
-	if err != nil {
-		return nil
+	if err == nil || auth.NeedsLogin(err) {
+		return list, err
+	}
+	for _, m := range known {
+		list.Cluster = m.Cluster
+		list.Members = append(list.Members, m.Member)
+	}
+	return list, nil
+}
+
+// survey returns the state of all members, or nil if it cannot find out who they are. It needs no quorum.
+func survey(ctx context.Context, cluster *admin.Client, known []member) ([]member, error) {
+	list, err := listMembers(ctx, cluster, known)
+	if len(list.Members) == 0 {
+		return nil, err
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
@@ -88,11 +128,11 @@ func survey(ctx context.Context, cluster *admin.Client) []member {
 		found[i].State = state
 		found[i].Cluster = list.Cluster // known even if this member did not answer
 		found[i].Clients = list.Members[i].Clients
-		found[i].Up = state.Reachable || (localOnly && found[i].Up)
+		found[i].Up = state.Reachable || auth.Refused(state.Err) || (localOnly && found[i].Up)
 	}
 
 	slices.SortStableFunc(found, func(a, b member) int { return diagnose.CompareNames(a.Name, b.Name) })
-	return found
+	return found, nil
 }
 
 // clusterName identifies a cluster by its ID, which tells two clusters apart, and by its members, which people recognize.
@@ -187,7 +227,7 @@ func voters(members []member) (all, up int) {
 	return all, up
 }
 
-// unasked reports whether the member accepted a connection but was not queried. Such a member may be hung.
+// unasked reports whether the member is there but has not reported its state, which it does only to some logins. Such a member may be hung.
 func (m member) unasked() bool { return m.Up && !m.Reachable }
 
 // leaderless reports whether the member says that it has no leader.

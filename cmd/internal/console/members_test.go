@@ -26,7 +26,7 @@ func TestSurveyWithACertificate(t *testing.T) {
 	ctx := hooks.Of(c.Members[follower]).OnBehalf(t.Context(), &x509.Certificate{})
 
 	roles := map[string]int{}
-	members := survey(ctx, s.admin)
+	members := require.Must(survey(ctx, s.admin, nil))(t)
 	for i, m := range members {
 		roles[m.Role()]++
 		if m.Reachable != (i == follower) {
@@ -72,7 +72,7 @@ func TestMembersWithHiddenAddresses(t *testing.T) {
 
 	var found []problem
 	require.Eventually(t, time.Minute, 10*time.Millisecond, "two members have answered", func() bool {
-		found = problems(&snapshot{members: survey(t.Context(), s.admin)})
+		found = problems(&snapshot{members: require.Must(survey(t.Context(), s.admin, nil))(t)})
 		return len(found) == 1
 	})
 	if text := fmt.Sprint(found); !strings.Contains(text, "m2 cannot be reached from here") || strings.Contains(text, "replace") {

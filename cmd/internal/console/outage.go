@@ -45,8 +45,20 @@ func (s *snapshot) beginOutage(ctx context.Context) {
 }
 
 // silent reports whether no member answers, so that further requests would only delay the page.
-func (s *snapshot) silent() bool {
-	return s.outage && !slices.ContainsFunc(s.members, func(m member) bool { return m.Up })
+func (s *snapshot) silent() bool { return s.outage && !anyUp(s.members) }
+
+// health sums up the state of a cluster. It changes when an incident begins or ends.
+type health struct {
+	outage bool
+	roles  string // of all members
+}
+
+func (s *snapshot) health() health {
+	h := health{outage: s.outage}
+	for _, m := range s.members {
+		h.roles += m.Role() + ","
+	}
+	return h
 }
 
 // describeAge says how old the last known state is, or returns "" if the locks have never been read.

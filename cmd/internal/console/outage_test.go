@@ -24,7 +24,8 @@ func TestStreamDoesNotPauseInAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &Console{caches: map[string]*cache{}}
 		v := &viewer{Request: httptest.NewRequest("GET", Path, nil), prefixes: []string{""}, stream: true}
-		c.cacheFor(v.prefixes).latest.Store(&snapshot{outage: true, at: time.Now(), expires: time.Now().Add(minAge)})
+		now := time.Now()
+		c.cacheFor(v.prefixes).latest.Store(&snapshot{outage: true, at: now, surveyed: now, expires: now.Add(minAge)})
 		slowPage := func(*viewer, *snapshot, *frame) error {
 			time.Sleep(requestTimeout)
 			return nil

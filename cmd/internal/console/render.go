@@ -5,23 +5,18 @@ import (
 	"compress/gzip"
 	"context"
 	"errors"
-	"fmt"
 	"html/template"
 	"net/http"
 	"strings"
 	"sync"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/auth"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
-	"github.com/fencelock/fencelock/internal/wait"
 )
 
 const (
-	// A stream pauses for at least renderFactor times the duration of its last rendering, except in an outage.
+	// A stream pauses for at least renderFactor times the cost of a rendering, except in an outage.
 	renderFactor = 5
 
 	maxCompressors = 16 // each takes about 1 MB; further responses are not compressed
@@ -52,21 +47,15 @@ func (c *Console) handle(page pageFunc) http.HandlerFunc {
 		w, done := c.compress(w, r)
 		defer done()
 
-		prefixes, err := c.readablePrefixes(r)
-		if err != nil {
-			writeError(w, err)
-			return
-		}
-
-		v := &viewer{Request: r, prefixes: prefixes, stream: r.Header.Get("Accept") == "text/event-stream"}
+		v := &viewer{Request: r, stream: isStream(r)}
 		if v.stream {
 			c.stream(w, v, page)
 			return
 		}
 
-		html, _, err := c.render(v, page, "page")
+		html, _, err := c.renderOrReadmit(v, page, "page")
 		if err != nil {
-			writeError(w, err)
+			writeErrorFrame(w, c.errorFrame(ctx, err))
 			return
 		}
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
@@ -74,41 +63,30 @@ func (c *Console) handle(page pageFunc) http.HandlerFunc {
 	}
 }
 
-// stream sends the body of a page whenever it has changed, until the viewer leaves or is refused.
-func (c *Console) stream(w http.ResponseWriter, v *viewer, page pageFunc) {
-	var last []byte
-	for {
-		html, next, err := c.render(v, page, "body")
-		if err != nil {
-			if last == nil {
-				writeError(w, err)
-			}
-			return
-		}
-
-		if !bytes.Equal(html, last) && writeEvent(w, html) != nil {
-			return
-		}
-		last = html
-
-		if !wait.Sleep(v.Context(), time.Until(next)) {
-			return
-		}
+// renderOrReadmit is like render, but after a refusal it tries once more, with the viewer's present rights.
+func (c *Console) renderOrReadmit(v *viewer, page pageFunc, name string) (html []byte, next time.Time, err error) {
+	html, next, err = c.render(v, page, name)
+	if !auth.Refused(err) {
+		return html, next, err
 	}
-}
 
-func writeEvent(w http.ResponseWriter, html []byte) error {
-	w.Header().Set("Content-Type", "text/event-stream")
-	html = bytes.ReplaceAll(html, []byte("\r"), []byte("&#13;")) // browsers treat a carriage return as the end of a line
-	if _, err := fmt.Fprintf(w, "data: %s\n\n", bytes.ReplaceAll(html, []byte("\n"), []byte("\ndata: "))); err != nil {
-		return err
+	if err := v.readmit(err); err != nil {
+		return nil, next, err
 	}
-	return http.NewResponseController(w).Flush()
+	return c.render(v, page, name)
 }
 
 // render executes the template "page" or "body" with the current snapshot. It also returns when
 // the page should be rendered again.
 func (c *Console) render(v *viewer, page pageFunc, name string) (html []byte, next time.Time, err error) {
+	if len(v.prefixes) == 0 {
+		prefixes, err := c.readablePrefixes(v.Request)
+		if err != nil {
+			return nil, next, err
+		}
+		v.prefixes = prefixes
+	}
+
 	s, err := c.cacheFor(v.prefixes).get(v.Context(), v.stream)
 	if err != nil {
 		return nil, next, err
@@ -123,6 +101,7 @@ func (c *Console) render(v *viewer, page pageFunc, name string) (html []byte, ne
 	}
 
 	start := time.Now()
+	v.noteHealth(s.health())
 	f := newFrame(v.Request, s)
 	if err := page(v, s, &f); err != nil {
 		return nil, next, err
@@ -131,9 +110,9 @@ func (c *Console) render(v *viewer, page pageFunc, name string) (html []byte, ne
 	var buf bytes.Buffer
 	err = templates().ExecuteTemplate(&buf, name, f)
 
-	pause := time.Until(s.expires)
+	pause := time.Until(s.due())
 	if !s.outage { // in an outage, a page is slow because it waits for members, and a pause would hide their return
-		pause = max(pause, min(renderFactor*time.Since(start), maxAge))
+		pause = max(pause, min(renderFactor*v.cost.measure(time.Since(start)), maxAge))
 	}
 	return buf.Bytes(), time.Now().Add(pause), err
 }
@@ -173,30 +152,3 @@ func (w gzipResponse) Write(p []byte) (int, error) {
 
 // Unwrap lets http.ResponseController flush.
 func (w gzipResponse) Unwrap() http.ResponseWriter { return w.ResponseWriter }
-
-// writeError responds with a page that explains an error.
-func writeError(w http.ResponseWriter, err error) {
-	status := http.StatusServiceUnavailable
-	text := "The cluster did not respond. It may have lost its quorum or be unreachable from here."
-	switch {
-	case errors.Is(err, errMayNotBreak):
-		status, text = http.StatusForbidden, "Your roles do not allow you to break this lock."
-	case errors.Is(err, client.ErrUncertain):
-		text = "The break may or may not have taken effect. Go back and check who holds the lock now."
-	case errors.Is(err, rpctypes.ErrPermissionDenied):
-		status, text = http.StatusForbidden, "Your roles do not give you access to this page. Ask an administrator for access."
-	case auth.NeedsLogin(err):
-		status, text = http.StatusUnauthorized, "This cluster requires you to log in."
-		w.Header().Set("WWW-Authenticate", `Basic realm="fencelock"`)
-	case errors.Is(err, rpctypes.ErrNoSpace):
-		status = http.StatusInsufficientStorage
-		text = "While the store is full, you can remove a holder but not a waiter. See the Cluster page to free space."
-	case errors.Is(err, errNoLock):
-		status, text = http.StatusNotFound, "Choose a lock from the list."
-	}
-
-	w.Header().Set("Content-Type", "text/html; charset=utf-8")
-	w.WriteHeader(status)
-	page := frame{Template: "error", ErrorStatus: status, Title: http.StatusText(status), At: time.Now(), Page: text}
-	_ = templates().ExecuteTemplate(w, "page", page)
-}

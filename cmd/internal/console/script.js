@@ -2,7 +2,8 @@
 "use strict"
 
 // These durations are in milliseconds.
-const updateTimeout = 40_000 // after this long without an update, the connection counts as lost
+const silenceTimeout = 5_000 // after this long without a sign of life, the page is marked as out of date
+const streamTimeout = 35_000 // after this much longer, the stream is replaced
 const hiddenPollInterval = 20_000
 const reconnectDelay = 3_000
 const searchDelay = 150
@@ -23,14 +24,21 @@ function connect() {
   stream = new EventSource(location.href)
   stream.onmessage = onUpdate
   stream.onerror = onConnectionLost
-  schedule(onConnectionLost, updateTimeout)
+  stream.addEventListener("alive", expectLife)
+  stream.addEventListener("stalled", onStall)
+  expectLife()
+}
+
+// expectLife waits for the next event. The server sends one every second, even while it waits for the cluster.
+function expectLife() {
+  schedule(onSilence, silenceTimeout)
 }
 
 function onUpdate({ data }) {
   const next = new DOMParser().parseFromString(data, "text/html").body
   document.title = next.querySelector("header").dataset.title
   sync(document.body, next)
-  schedule(onConnectionLost, updateTimeout)
+  expectLife()
 
   // A browser allows six connections to a server across all tabs, so hidden tabs poll instead.
   if (document.hidden) {
@@ -39,18 +47,31 @@ function onUpdate({ data }) {
   }
 }
 
-// onConnectionLost marks the page as out of date until the next update arrives.
-function onConnectionLost() {
-  const live = document.querySelector(".live")
-  const time = live.querySelector("time") // missing on error pages, and if already marked
-  if (time) {
-    const asOf = time.textContent
-    live.textContent = `Not live: the connection was lost. Showing the state as of ${asOf}.`
-    live.classList.add("lost")
-    document.querySelector("main").classList.add("old")
-  }
+function onStall() {
+  markAsOld("the console is waiting for the cluster")
+  expectLife()
+}
 
+function onSilence() {
+  markAsOld("the console is not responding")
+  schedule(connect, streamTimeout)
+}
+
+function onConnectionLost() {
+  stream.close()
+  markAsOld("the connection was lost")
   schedule(connect, reconnectDelay)
+}
+
+// markAsOld marks the page as out of date until the next update arrives.
+function markAsOld(cause) {
+  const live = document.querySelector(".live")
+  const time = live.querySelector("time")
+  if (!time) return // an error page shows no state
+
+  live.replaceChildren(`Not live: ${cause}. Showing the state as of `, time, ".")
+  live.classList.add("lost")
+  document.querySelector("main").classList.add("old")
 }
 
 // sync makes the element old equal to next. It leaves unchanged nodes alone, which preserves the

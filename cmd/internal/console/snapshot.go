@@ -20,7 +20,7 @@ const (
 // snapshot is everything that the pages show, at one moment. Once it is in a cache, it never changes.
 type snapshot struct {
 	at      time.Time
-	expires time.Time
+	expires time.Time // when to read the locks again
 	outage  bool      // the locks could not be read
 	read    time.Time // when the locks were last read; zero if never
 
@@ -29,7 +29,15 @@ type snapshot struct {
 	unchecked int    // the number of locks that may be stuck, but were not examined in full
 
 	members  []member  // sorted by name
-	surveyed time.Time // when the members were last queried
+	surveyed time.Time // when the last survey of the members ended
+}
+
+// due returns when to take the next snapshot. The members are surveyed often, however long it takes to read the locks.
+func (s *snapshot) due() time.Time {
+	if survey := s.surveyed.Add(surveyInterval); survey.Before(s.expires) {
+		return survey
+	}
+	return s.expires
 }
 
 // list reads all locks and semaphores below the prefixes.

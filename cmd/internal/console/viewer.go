@@ -20,8 +20,10 @@ const denialTimeout = time.Second
 // viewer is a request for a page. If it is a stream, it lasts for many renderings.
 type viewer struct {
 	*http.Request
-	prefixes []string // the prefixes whose locks the viewer may read; never empty
+	prefixes []string // the prefixes whose locks the viewer may read; empty only until a rendering has looked them up
 	stream   bool
+	cost     costMeter // of rendering
+	health   health    // of the cluster, at the last rendering
 
 	// Unlike snapshots, the history is not shared. It is read with each viewer's own credentials.
 	period cachedHistory // the events that the page lists
@@ -29,6 +31,37 @@ type viewer struct {
 	moment cachedHistory // the holders at the time that the viewer has picked, if any
 
 	revealed recordList // the record whose value the viewer has asked for, if any; not shared either
+}
+
+// noteHealth expires the viewer's history if a member has failed or returned, since other events may now be known.
+func (v *viewer) noteHealth(now health) {
+	if now == v.health {
+		return
+	}
+
+	v.health = now
+	for _, h := range []*cachedHistory{&v.period, &v.search, &v.moment} {
+		h.expires = time.Time{}
+		h.cost = costMeter{}
+	}
+}
+
+// readmit starts over after a refusal, because the viewer's token may have expired, or its roles may have changed.
+// It drops everything that was read with the earlier rights.
+func (v *viewer) readmit(refusal error) error {
+	*v = viewer{Request: v.Request, stream: v.stream}
+	if !auth.NeedsLogin(refusal) {
+		return nil
+	}
+
+	login, ok := v.Context().Value(auth.LoginKey{}).(auth.Login)
+	if !ok {
+		return refusal
+	}
+	if err := login.Repeat(); err != nil {
+		return loginError{err}
+	}
+	return nil
 }
 
 // readablePrefixes returns the prefixes of the names that the viewer may read. If there are none,

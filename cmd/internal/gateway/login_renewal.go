@@ -8,6 +8,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/fencelock/fencelock/cmd/internal/auth"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/wait"
 )
@@ -23,8 +24,6 @@ type loggedIn struct {
 	user, password  string                          // the credentials as the caller sent them
 	current         atomic.Pointer[context.Context] // the latest context returned by withCaller
 }
-
-type loggedInKey struct{}
 
 // keepLoggedIn is like withCaller, but logs the caller in again halfway through each token's lifetime, until stop is called.
 func (l *logins) keepLoggedIn(ctx context.Context, who caller, user, password string) (_ context.Context, stop func()) {
@@ -43,7 +42,7 @@ func (l *logins) keepLoggedIn(ctx context.Context, who caller, user, password st
 
 // Value implements [context.Context].
 func (c *loggedIn) Value(key any) any {
-	if key == (loggedInKey{}) {
+	if key == (auth.LoginKey{}) {
 		return c
 	}
 	return (*c.current.Load()).Value(key)
@@ -78,15 +77,20 @@ func (c *loggedIn) renew() (err error) {
 	return nil
 }
 
+// Repeat implements [auth.Login].
+func (c *loggedIn) Repeat() error {
+	c.logins.expire(c.user, c.password)
+	return c.renew()
+}
+
 // loginEnded tries the request's password or JWT again. It returns the error if the login is now refused, and otherwise nil.
 func loginEnded(ctx context.Context) error {
-	c, ok := ctx.Value(loggedInKey{}).(*loggedIn)
+	c, ok := ctx.Value(auth.LoginKey{}).(*loggedIn)
 	if !ok {
 		return nil
 	}
 
-	c.logins.expire(c.user, c.password)
-	if err := c.renew(); errors.Is(err, rpctypes.ErrAuthFailed) {
+	if err := c.Repeat(); errors.Is(err, rpctypes.ErrAuthFailed) {
 		return err
 	}
 	return nil

@@ -102,6 +102,7 @@ func (f *fixture) playIncident(b *browser, url string) {
 }
 
 func TestPages(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 3)
 	url := f.startConsole(true)
 	b := newBrowser(t)
@@ -133,6 +134,7 @@ func TestPages(t *testing.T) {
 
 // Long names, owners and reasons wrap. Nothing is cut off.
 func TestLongTexts(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 1)
 	name := "tenants/" + strings.Repeat("0f8fad5b", 8) + "/invoices/2026/december/close-the-books"
 	owner := "ledger-reconciliation-worker-7c9f6d5b4-x2kqp.eu-central-1.compute.internal:412100"
@@ -162,6 +164,7 @@ func TestLongTexts(t *testing.T) {
 // Without a quorum, the pages show the last known state and label it as such. A console that is first opened
 // during the outage does not report any lock as free.
 func TestNoQuorum(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 3)
 	f.addServices()
 	b := newBrowser(t)
@@ -223,6 +226,7 @@ func TestNoQuorum(t *testing.T) {
 
 // A console that is opened only afterward still shows who held a lock, who broke it, and why.
 func TestHistory(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 1)
 	ctx := t.Context()
 	held, err := f.newClient("ann:1").Lock(ctx, "billing/payouts")
@@ -248,7 +252,7 @@ func TestHistory(t *testing.T) {
 	b.awaitText("#events", "other fences")
 
 	b.click("#events .head a")
-	b.awaitText("h1", "1 break, 1 refused write in the last 24 hours.")
+	b.awaitText("h1", "1 break, 1 refused write for the lock billing/payouts in the last 24 hours.")
 
 	const fill = `(form => {
 		form.show.value = "breaks"
@@ -269,6 +273,7 @@ func TestHistory(t *testing.T) {
 
 // A member that joined after a break knows only an upper bound for the time of the break.
 func TestTimesThatAreUpperBounds(t *testing.T) {
+	t.Parallel()
 	f := newFixture(t, 1)
 	held, err := f.newClient("ann:1").Lock(t.Context(), "billing")
 	require.NoError(t, err)
