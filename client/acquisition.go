@@ -16,7 +16,7 @@ type acquisition struct {
 	request    request
 	localQueue *localQueue // the local queue in which it is first, or nil
 	waited     bool        // it has had to wait for another claim, in the local queue or in etcd
-	reserved   int         // how much it has added to Session.claims; see reserve
+	reserved   int         // the number of claims for which it has reserved room in the session
 
 	usesDefaultSession bool // if so, it moves to the next default session when this one is retired
 
@@ -27,6 +27,7 @@ type acquisition struct {
 }
 
 func (s *Session) newAcquisition(req request, usesDefaultSession bool) *acquisition {
+	s.occupancy.enter() // until release has deleted the claim
 	q := queue.Queue{Space: s.client.core.Space, Lock: req.name, Mode: req.mode, Permits: req.permits}
 	return &acquisition{session: s, request: req, usesDefaultSession: usesDefaultSession, claim: queue.Entry{Queue: q}}
 }
@@ -51,9 +52,10 @@ func (a *acquisition) prepare(ctx context.Context) error {
 	a.localQueue = local
 	a.waited = local.everClaimed()
 
-	if err := a.reserve(); err != nil {
-		return err
+	if !s.occupancy.reserve(a.request.claimsToReserve, a.usesDefaultSession) {
+		return errRetired
 	}
+	a.reserved = a.request.claimsToReserve
 
 	// The session's first request creates the seal, which commits a Raft entry. The seal is the key that the session's
 	// transactions compare and rewrite, so that a duplicate is not applied (see package sessiontxn). It is stored next
@@ -134,28 +136,26 @@ func (a *acquisition) recordPut() {
 
 // release submits the deletion of the claim, and then makes way for the next goroutine in the local queue. It
 // returns nil if there is no claim.
-func (a *acquisition) release(when sessiontxn.Timing) (deletion *sessiontxn.Write) {
+func (a *acquisition) release(when sessiontxn.Timing) *sessiontxn.Write {
 	s, e := a.session, a.claim
+	defer s.localQueues.leave(a.localQueue)
+	if e.Token == 0 {
+		s.occupancy.leave(a.reserved)
+		return nil
+	}
+
 	if s.localQueues.hasWaiters(a.localQueue) {
 		// Let the deletion wait a moment for the next goroutine's put, so that one commit does both.
 		when = sessiontxn.Linger
 	}
 
-	if e.Token != 0 {
-		// A TryLock right after UnlockAsync must not find our own old claim, so it waits for this deletion.
-		done := s.client.core.PendingWrites.Add(e.Lock)
-
-		// A retired session closes as soon as nothing uses it, and would give up on the deletion. Pin counts as a use.
-		s.lifetime.Pin()
-		deletion = sessiontxn.NewDelete(e.Lock, e.Key, e.Token, func() {
-			s.claimNumbers.free(e.Prefix(), a.number)
-			done()
-			s.lifetime.Unpin()
-		})
-		s.lifetime.Committer.Submit(deletion, when)
-	}
-
-	a.unreserve()
-	s.localQueues.leave(a.localQueue)
+	// A TryLock right after UnlockAsync must not find our own old claim, so it waits for this deletion.
+	done := s.client.core.PendingWrites.Add(e.Lock)
+	deletion := sessiontxn.NewDelete(e.Lock, e.Key, e.Token, func() {
+		s.claimNumbers.free(e.Prefix(), a.number)
+		done()
+		s.occupancy.leave(a.reserved)
+	})
+	s.lifetime.Committer.Submit(deletion, when)
 	return deletion
 }

@@ -69,7 +69,7 @@ func (c *Client) openDefaultSession(ctx context.Context) (*Session, error) {
 // usableSession returns the default session if it accepts new locks, and nil otherwise.
 func (c *Client) usableSession() *Session {
 	s := c.current.Load()
-	if s == nil || s.Err() != nil || s.retireIfFull() {
+	if s == nil || s.Err() != nil || !s.occupancy.reserve(0, true) { // retires a session that is full
 		return nil
 	}
 	return s
