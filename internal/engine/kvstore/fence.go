@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 )
 
 // Handles lists the handles that take part in one transaction, one for each lock. Either all of them are owned and
@@ -46,7 +48,7 @@ func (h *KV) ifHolder(wantFenceRevision int64) []clientv3.Cmp {
 }
 
 // read is like fetch, but also reports a refusal.
-func (s Handles) read(ctx context.Context, op string, reads ...clientv3.Op) (response, error) {
+func (s Handles) read(ctx context.Context, op string, reads ...clientv3.Op) (sessiontxn.Result, error) {
 	resp, err := s.fetch(ctx, op, reads...)
 	s.reportRefusal(ctx, err)
 	return resp, err
@@ -54,15 +56,15 @@ func (s Handles) read(ctx context.Context, op string, reads ...clientv3.Op) (res
 
 // fetch performs the reads in a transaction that requires all claims to hold. It also reads each lock's fence key, and
 // appends those to the results.
-func (s Handles) fetch(ctx context.Context, op string, reads ...clientv3.Op) (resp response, err error) {
+func (s Handles) fetch(ctx context.Context, op string, reads ...clientv3.Op) (resp sessiontxn.Result, err error) {
 	// The HTTP API and the command line have a new handle for each read, so the lookup of its claim does the reads too.
 	if h := s[0]; len(s) == 1 && h.delegate != nil && h.delegate.isNew() && len(reads) <= maxReadsInLookup {
 		if err := s.checkHeld(ctx, op); err != nil {
-			return response{}, err
+			return sessiontxn.Result{}, err
 		}
 		resp, err := h.delegate.lookupAndRead(ctx, op, append(slices.Clip(reads), clientv3.OpGet(h.fenceKey()))...)
 		if err != nil {
-			return response{}, handleError{h, err}
+			return sessiontxn.Result{}, handleError{h, err}
 		}
 		return resp, nil
 	}
@@ -70,7 +72,7 @@ func (s Handles) fetch(ctx context.Context, op string, reads ...clientv3.Op) (re
 	req := s.request(op, slices.Clip(reads)...)
 	for _, h := range s {
 		if err := h.prepare(ctx, op); err != nil {
-			return response{}, err
+			return sessiontxn.Result{}, err
 		}
 		req.If = append(req.If, h.ifHolder(AnyRevision)...)
 		req.Else = append(req.Else, h.refusalReads()...)
@@ -83,13 +85,13 @@ func (s Handles) fetch(ctx context.Context, op string, reads ...clientv3.Op) (re
 	resp, err = sendRead(ctx, s[0].core, req)
 	switch {
 	case err != nil:
-		return response{}, errors.Join(s.held(), err)
-	case !resp.Succeeded:
-		return response{}, s.refusal(ctx, req.Op, resp)
+		return sessiontxn.Result{}, errors.Join(s.held(), err)
+	case !resp.Applied:
+		return sessiontxn.Result{}, s.refusal(ctx, req.Op, resp)
 	}
 
 	for i, h := range s {
-		h.noteHeld(resp.Revision, resp.first(len(reads)+i).GetModRevision())
+		h.noteHeld(resp.Revision, resp.First(len(reads)+i).GetModRevision())
 	}
 	return resp, nil
 }

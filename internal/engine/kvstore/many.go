@@ -9,6 +9,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -25,14 +26,14 @@ func PeekMany(ctx context.Context, c *core.Core, names []RecordName) (records []
 		queues = append(queues, clientv3.OpGet(c.Space.Queue(group[0].Lock), clientv3.WithPrefix(), clientv3.WithCountOnly()))
 	}
 
-	found, err := readMany(c.Space, names, func(gets ...clientv3.Op) (response, error) {
+	found, err := readMany(c.Space, names, func(gets ...clientv3.Op) (sessiontxn.Result, error) {
 		resp, err := sendRead(ctx, c, request{Op: "peek at records", Locks: locks, Then: slices.Concat(gets, queues)})
 		if err != nil {
-			return response{}, err
+			return sessiontxn.Result{}, err
 		}
 
 		claimed = nil
-		for i, queue := range resp.Results[len(gets):] {
+		for i, queue := range resp.Responses[len(gets):] {
 			if queue.GetResponseRange().GetCount() > 0 {
 				claimed = append(claimed, locks[i])
 			}
@@ -74,15 +75,17 @@ func Prefetch(ctx context.Context, names []RecordName) error {
 //
 // A range costs a member much less than its keys one by one, so it reads each lock's records from the first name to the last.
 // If other records in between take up the range's limit, it asks for that lock's names singly in a second request.
-func readMany(space keys.Space, names []RecordName, read func(...clientv3.Op) (response, error)) (map[string]*mvccpb.KeyValue, error) {
+func readMany(space keys.Space, names []RecordName,
+	read func(...clientv3.Op) (sessiontxn.Result, error),
+) (map[string]*mvccpb.KeyValue, error) {
 	found := map[string]*mvccpb.KeyValue{}
-	collect := func(gets []clientv3.Op) (response, error) {
+	collect := func(gets []clientv3.Op) (sessiontxn.Result, error) {
 		resp, err := read(gets...)
 		if err != nil {
-			return response{}, err
+			return sessiontxn.Result{}, err
 		}
 		for i := range gets {
-			for _, stored := range resp.found(i) {
+			for _, stored := range resp.Found(i) {
 				found[string(stored.Key)] = stored
 			}
 		}
@@ -107,7 +110,7 @@ func readMany(space keys.Space, names []RecordName, read func(...clientv3.Op) (r
 
 	var singles []clientv3.Op
 	for i, group := range groups {
-		if resp.Results[i].GetResponseRange().GetMore() {
+		if resp.Responses[i].GetResponseRange().GetMore() {
 			for _, name := range group {
 				delete(found, space.Record(name.Lock, name.Key))
 				singles = append(singles, clientv3.OpGet(space.Record(name.Lock, name.Key)))

@@ -67,8 +67,8 @@ func (txs *Txs) recall(ctx context.Context, req kv.Request) (kv.Outcome, error) 
 		return txs.recallAfterConflict(ctx, req)
 	case err != nil:
 		return kv.Outcome{}, err
-	case resp.first(0) != nil:
-		return parseOutcome(req, resp.first(0))
+	case resp.First(0) != nil:
+		return parseOutcome(req, resp.First(0))
 	}
 
 	txs.mu.Lock()

@@ -47,7 +47,7 @@ func peek(ctx context.Context, c *core.Core, lock string, get clientv3.Op) ([]*m
 	if err != nil {
 		return nil, err
 	}
-	return resp.found(0), nil
+	return resp.Found(0), nil
 }
 
 // PeekAll is like [Peek], for all records of the locks whose names begin with one of the prefixes. There must be at

@@ -8,6 +8,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 )
 
 // The goroutines of a holder share its fence, so the fence's revision says little about the records that any one of
@@ -22,7 +23,7 @@ import (
 
 // pin returns the revision of the update's first read, and reports whether anything was written between that
 // read and the current one, which found the given fences at the given revision.
-func (txs *Txs) pin(revision int64, fences response) (first int64, moved bool) {
+func (txs *Txs) pin(revision int64, fences sessiontxn.Result) (first int64, moved bool) {
 	txs.mu.Lock()
 	defer txs.mu.Unlock()
 	if txs.err == errEnded {

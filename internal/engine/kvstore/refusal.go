@@ -10,6 +10,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -40,15 +41,15 @@ func (h *KV) refusalReads() []clientv3.Op {
 }
 
 // stateOf returns the part of an Else branch's results that is the state of the i-th lock.
-func (s Handles) stateOf(i int, states response) response {
-	each := len(states.Results) / len(s)
-	states.Results = states.Results[i*each:]
+func (s Handles) stateOf(i int, states sessiontxn.Result) sessiontxn.Result {
+	each := len(states.Responses) / len(s)
+	states.Responses = states.Responses[i*each:]
 	return states
 }
 
 // refusal returns why the compares of a fenced request did not hold, given the state of each lock. If every claim still
 // holds, a condition on the fence's revision or on a record must have failed, which is a conflict.
-func (s Handles) refusal(ctx context.Context, op string, states response) error {
+func (s Handles) refusal(ctx context.Context, op string, states sessiontxn.Result) error {
 	for i, h := range s {
 		if err := h.checkState(ctx, s.stateOf(i, states)); err != nil {
 			return fmt.Errorf("%s: %w", op, s.blame(h, err))
@@ -92,11 +93,11 @@ func (s Handles) refusedHandle(refusal error) *KV {
 
 // checkState returns nil if the handle's claim holds the lock. A StaleError calls that lock the guard, because it
 // guards the records.
-func (h *KV) checkState(ctx context.Context, state response) error {
+func (h *KV) checkState(ctx context.Context, state sessiontxn.Result) error {
 	token := h.seq.Token
-	head := state.first(stateHead)
-	highest, err := h.overtakenBy(state.first(stateFence), head)
-	switch exists := state.first(stateClaim).GetCreateRevision() == int64(token); {
+	head := state.First(stateHead)
+	highest, err := h.overtakenBy(state.First(stateFence), head)
+	switch exists := state.First(stateClaim).GetCreateRevision() == int64(token); {
 	case err != nil:
 		return err
 	case highest >= token:
@@ -126,7 +127,7 @@ func (h *KV) findBreak(ctx context.Context) error {
 	if err != nil {
 		return nil // the operation is refused either way
 	}
-	return keys.Broken(h.seq.Lock, h.seq.Token, resp.first(0).GetValue())
+	return keys.Broken(h.seq.Lock, h.seq.Token, resp.First(0).GetValue())
 }
 
 // overtakenBy returns a token that has overtaken the handle's: either the fence's, or that of the first claim

@@ -21,6 +21,7 @@ import (
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 )
 
 // RemoteUpdate is the state of such an update during one call. Its first read returns [kv.ErrConflict] wherever an update in
@@ -51,7 +52,9 @@ func NewRemoteUpdate(ctx context.Context, c *core.Core, batches []Batch, snapsho
 
 	if u.held {
 		u.txs = newTxs(c, u.handles.locks())
-		u.txs.source = func(gets ...clientv3.Op) (response, error) { return u.handles.read(ctx, "read records", gets...) }
+		u.txs.source = func(gets ...clientv3.Op) (sessiontxn.Result, error) {
+			return u.handles.read(ctx, "read records", gets...)
+		}
 	} else {
 		u.txs = newUnlockedTxs(ctx, c, u.handles.locks())
 	}
@@ -120,9 +123,9 @@ func (u *RemoteUpdate) resume(snapshot string) error {
 // wants a lock. The caller's function can then run to its end on a consistent state.
 func (u *RemoteUpdate) keepFirstState(ctx context.Context) {
 	now := u.txs.source
-	u.txs.source = func(gets ...clientv3.Op) (response, error) {
+	u.txs.source = func(gets ...clientv3.Op) (sessiontxn.Result, error) {
 		resp, err := now(gets...)
-		if err != nil || (resp.Succeeded && u.txs.sameFences(response{Results: resp.Results[len(gets):]})) {
+		if err != nil || (resp.Applied && u.txs.sameFences(sessiontxn.Result{Responses: resp.Responses[len(gets):]})) {
 			return resp, err
 		}
 
@@ -131,7 +134,7 @@ func (u *RemoteUpdate) keepFirstState(ctx context.Context) {
 		}
 		resp, err = sendRead(ctx, u.txs.core, u.handles.request("read records", atRevision(gets, u.first)...))
 		if errors.Is(err, rpctypes.ErrFutureRev) { // the snapshot is made up, or from before a restore
-			return response{}, nil
+			return sessiontxn.Result{}, nil
 		}
 		resp.Revision = u.first
 		return resp, err

@@ -17,6 +17,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/core"
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -35,7 +36,7 @@ type Txs struct {
 	all   []*Tx // one Tx per lock, in the same order as locks
 
 	// source performs reads, and then reads each fence. A response that has not succeeded means a conflict.
-	source func(gets ...clientv3.Op) (response, error)
+	source func(gets ...clientv3.Op) (sessiontxn.Result, error)
 
 	// byRecord means that a write behind a fence conflicts only if it changes something that the function has seen; see readset.go.
 	byRecord bool
@@ -142,14 +143,14 @@ func (txs *Txs) isBlind() bool {
 }
 
 // read reads records as of the update's first read. If that is no longer possible, it records a conflict.
-func (txs *Txs) read(gets ...clientv3.Op) (response, error) {
+func (txs *Txs) read(gets ...clientv3.Op) (sessiontxn.Result, error) {
 	if err := txs.failure(); err != nil {
-		return response{}, err
+		return sessiontxn.Result{}, err
 	}
 
 	resp, err := txs.source(gets...)
 	if err == nil && txs.byRecord {
-		if first, moved := txs.pin(resp.Revision, response{Results: resp.Results[len(gets):]}); moved {
+		if first, moved := txs.pin(resp.Revision, sessiontxn.Result{Responses: resp.Responses[len(gets):]}); moved {
 			resp, err = txs.source(atRevision(gets, first)...)
 		}
 	}
@@ -158,32 +159,32 @@ func (txs *Txs) read(gets ...clientv3.Op) (response, error) {
 	defer txs.mu.Unlock()
 	switch {
 	case txs.err == errEnded: // the function has returned without waiting for this read
-		return response{}, errEnded
+		return sessiontxn.Result{}, errEnded
 	case isRefusal(err):
 		txs.err = err
 		txs.refused = true
-		return response{}, err
+		return sessiontxn.Result{}, err
 	case errors.Is(err, rpctypes.ErrCompacted):
 		txs.conflict = true
 	case err != nil:
 		txs.readFailed = true
 		txs.err = cmp.Or(txs.err, err)
-		return response{}, err
-	case !resp.Succeeded || (!txs.byRecord && !txs.sameFences(response{Results: resp.Results[len(gets):]})):
+		return sessiontxn.Result{}, err
+	case !resp.Applied || (!txs.byRecord && !txs.sameFences(sessiontxn.Result{Responses: resp.Responses[len(gets):]})):
 		txs.conflict = true
 	}
 
 	if txs.conflict {
-		return response{}, errStartOver
+		return sessiontxn.Result{}, errStartOver
 	}
 	txs.revision = cmp.Or(txs.revision, resp.Revision)
 	return resp, nil
 }
 
 // sameFences reports whether a read found the same fences as the first read. The caller holds txs.mu.
-func (txs *Txs) sameFences(fences response) bool {
+func (txs *Txs) sameFences(fences sessiontxn.Result) bool {
 	for i, tx := range txs.all {
-		switch fence := fences.first(i).GetModRevision(); {
+		switch fence := fences.First(i).GetModRevision(); {
 		case tx.fence == AnyRevision:
 			tx.fence = fence
 		case tx.fence != fence:
@@ -215,7 +216,7 @@ func (tx *Tx) Get(key string) ([]byte, error) {
 
 	txs.mu.Lock()
 	for i, each := range txs.all {
-		each.fetched[key] = resp.first(i)
+		each.fetched[key] = resp.First(i)
 	}
 	txs.mu.Unlock()
 
@@ -257,11 +258,11 @@ func (tx *Tx) List(prefix string) ([]kv.Record, error) {
 	tx.txs.mu.Lock()
 	defer tx.txs.mu.Unlock()
 	tx.txs.listed[tx.records.prefix+prefix] = true
-	for _, record := range resp.found(0) {
+	for _, record := range resp.Found(0) {
 		tx.txs.used[string(record.Key)] = record.ModRevision
 	}
 
-	list := slices.DeleteFunc(tx.records.all(resp.found(0)), func(r kv.Record) bool {
+	list := slices.DeleteFunc(tx.records.all(resp.Found(0)), func(r kv.Record) bool {
 		_, changed := tx.changes[r.Key]
 		return changed
 	})

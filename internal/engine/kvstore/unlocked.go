@@ -11,6 +11,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/session"
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -36,13 +37,13 @@ func UpdateUnlocked(ctx, caller context.Context, s *session.Lifetime, locks []st
 	}
 
 	resp, err := commit(caller, s, txs.unlockedCommit(txs.revision))
-	if err == nil && resp.Succeeded {
+	if err == nil && resp.Applied {
 		fencing.Progress(caller)
 	}
-	// sim:reached update: it commits without a lock; if resp.Succeeded
-	// sim:reached update: a commit without a lock conflicts; if err == nil && !resp.Succeeded
-	// sim:reached update: UpdateAll commits without locks; if resp.Succeeded && len(locks) > 1
-	return err == nil && !resp.Succeeded, err
+	// sim:reached update: it commits without a lock; if resp.Applied
+	// sim:reached update: a commit without a lock conflicts; if err == nil && !resp.Applied
+	// sim:reached update: UpdateAll commits without locks; if resp.Applied && len(locks) > 1
+	return err == nil && !resp.Applied, err
 }
 
 // newUnlockedTxs returns the state of an update whose reads conflict if one of the locks has a claim, or has no fence.
@@ -54,10 +55,10 @@ func newUnlockedTxs(ctx context.Context, c *core.Core, locks []string) *Txs {
 	}
 
 	txs := newTxs(c, locks)
-	txs.source = func(gets ...clientv3.Op) (response, error) {
+	txs.source = func(gets ...clientv3.Op) (sessiontxn.Result, error) {
 		resp, err := sendRead(ctx, c, request{Op: op, Locks: locks, If: txs.free(c.Space), Then: slices.Concat(gets, fences)})
 		for i := range locks {
-			resp.Succeeded = resp.Succeeded && resp.first(len(gets)+i) != nil
+			resp.Applied = resp.Applied && resp.First(len(gets)+i) != nil
 		}
 		return resp, err
 	}

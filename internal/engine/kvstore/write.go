@@ -8,6 +8,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -21,15 +22,16 @@ type write struct {
 
 // write applies writes[i] under the lock of s[i], all in one transaction. The response has the results of the
 // operations in the same order, so a caller with a single write finds its results from index 0 on.
-func (s Handles) write(ctx context.Context, writes ...write) (resp response, err error) {
+func (s Handles) write(ctx context.Context, writes ...write) (resp sessiontxn.Result, err error) {
 	first := s[0]
 	if first.shared {
-		return response{}, fmt.Errorf("%s behind %q: %w: a shared holder has no token, and can only read: take the lock exclusively",
+		return sessiontxn.Result{}, fmt.Errorf(
+			"%s behind %q: %w: a shared holder has no token, and can only read: take the lock exclusively",
 			writes[0].op, first.seq.Lock, fencing.ErrMissing)
 	}
 	if err := s.checkHeld(ctx, writes[0].op); err != nil {
 		s.reportRefusal(ctx, err)
-		return response{}, err
+		return sessiontxn.Result{}, err
 	}
 
 	if first.delegate != nil {
@@ -69,20 +71,20 @@ func (s Handles) requestFor(writes ...write) request {
 }
 
 // writeOwned commits a request through the session of the handles' locks, within the request timeout.
-func (s Handles) writeOwned(ctx context.Context, req request) (response, error) {
+func (s Handles) writeOwned(ctx context.Context, req request) (sessiontxn.Result, error) {
 	limited, cancel := s[0].core.Conn.WithTimeout(ctx)
 	defer cancel()
 
 	resp, err := commit(limited, s[0].lockState.Session, req)
 	if err != nil {
-		return response{}, err
+		return sessiontxn.Result{}, err
 	}
 	return s.interpret(ctx, req, resp)
 }
 
 // interpret returns the response to a fenced write if it was applied, and otherwise the reason why it was not.
-func (s Handles) interpret(ctx context.Context, req request, resp response) (_ response, err error) {
-	if resp.Succeeded {
+func (s Handles) interpret(ctx context.Context, req request, resp sessiontxn.Result) (_ sessiontxn.Result, err error) {
+	if resp.Applied {
 		for _, h := range s {
 			h.noteHeld(resp.Revision, resp.Revision)
 		}
@@ -90,12 +92,12 @@ func (s Handles) interpret(ctx context.Context, req request, resp response) (_ r
 	}
 
 	// The session knows that the compares failed, but the response that would show why was lost. Read the state again.
-	if resp.Results == nil {
+	if resp.Responses == nil {
 		if resp, err = sendRead(ctx, s[0].core, request{Op: req.Op, Locks: req.Locks, Then: req.Else}); err != nil {
-			return response{}, err
+			return sessiontxn.Result{}, err
 		}
 	}
-	return response{}, s.refusal(ctx, req.Op, resp)
+	return sessiontxn.Result{}, s.refusal(ctx, req.Op, resp)
 }
 
 // recordWrite records the result of a write. A success counts as progress, so a holder that keeps writing does not

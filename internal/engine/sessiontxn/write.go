@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/internal/engine/conn"
@@ -37,7 +38,7 @@ type Request struct {
 	MayConflict bool
 }
 
-// Result is the outcome of a [Write].
+// Result is the outcome of a [Request].
 type Result struct {
 	Applied   bool             // whether the compares held
 	Revision  int64            // the store's revision when the write was decided
@@ -47,6 +48,17 @@ type Result struct {
 	// uncontended means that the member answered with only a revision. The write was applied, and if it put a claim,
 	// no other claim was ahead of that one.
 	uncontended bool
+}
+
+// Found returns the keys that the i-th operation has read.
+func (r Result) Found(i int) []*mvccpb.KeyValue { return r.Responses[i].GetResponseRange().GetKvs() }
+
+// First returns the first key that the i-th operation has read, or nil.
+func (r Result) First(i int) *mvccpb.KeyValue {
+	if found := r.Found(i); len(found) > 0 {
+		return found[0]
+	}
+	return nil
 }
 
 // Write is one transaction of a session, on its way through the committer. The caller must not change the
