@@ -140,8 +140,8 @@ func (h *KV) prepare(ctx context.Context, op string) error {
 }
 
 // request returns a request without any condition.
-func (s Handles) request(op string, ops ...clientv3.Op) request {
-	return request{Op: fmt.Sprintf("%s of %s", op, s), Locks: s.locks(), Then: ops}
+func (s Handles) request(op string, ops ...clientv3.Op) sessiontxn.Request {
+	return sessiontxn.Request{Op: fmt.Sprintf("%s of %s", op, s), Locks: s.locks(), Then: ops}
 }
 
 func (h *KV) fenceKey() string { return h.core.Space.Fence(h.seq.Lock) }

@@ -27,7 +27,7 @@ func PeekMany(ctx context.Context, c *core.Core, names []RecordName) (records []
 	}
 
 	found, err := readMany(c.Space, names, func(gets ...clientv3.Op) (sessiontxn.Result, error) {
-		resp, err := sendRead(ctx, c, request{Op: "peek at records", Locks: locks, Then: slices.Concat(gets, queues)})
+		resp, err := sendRead(ctx, c, sessiontxn.Request{Op: "peek at records", Locks: locks, Then: slices.Concat(gets, queues)})
 		if err != nil {
 			return sessiontxn.Result{}, err
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/conn"
 	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/engine/scan"
+	"github.com/fencelock/fencelock/internal/engine/sessiontxn"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -42,7 +43,7 @@ func PeekList(ctx context.Context, c *core.Core, lock, prefix string) ([]kv.Reco
 }
 
 func peek(ctx context.Context, c *core.Core, lock string, get clientv3.Op) ([]*mvccpb.KeyValue, error) {
-	req := request{Op: fmt.Sprintf("peek at records of %q", lock), Locks: []string{lock}, Then: []clientv3.Op{get}}
+	req := sessiontxn.Request{Op: fmt.Sprintf("peek at records of %q", lock), Locks: []string{lock}, Then: []clientv3.Op{get}}
 	resp, err := sendRead(ctx, c, req)
 	if err != nil {
 		return nil, err

@@ -123,7 +123,7 @@ func (h *KV) checkState(ctx context.Context, state sessiontxn.Result) error {
 // nil. It sends a separate request, so that only refused operations pay for the lookup.
 func (h *KV) findBreak(ctx context.Context) error {
 	read := clientv3.OpGet(h.core.Space.Break(h.seq.Lock, false, h.seq.Token))
-	resp, err := sendRead(ctx, h.core, request{Op: "read who broke it", Then: []clientv3.Op{read}})
+	resp, err := sendRead(ctx, h.core, sessiontxn.Request{Op: "read who broke it", Then: []clientv3.Op{read}})
 	if err != nil {
 		return nil // the operation is refused either way
 	}

@@ -240,7 +240,7 @@ func (u *RemoteUpdate) Commit(ctx context.Context, apply func(*conn.Txn) (applie
 
 // txn returns the transaction of the commit.
 func (u *RemoteUpdate) txn(ctx context.Context) (*conn.Txn, error) {
-	var req request
+	var req sessiontxn.Request
 	if u.held {
 		for _, h := range u.handles {
 			if err := h.prepare(ctx, "update"); err != nil {
@@ -256,7 +256,7 @@ func (u *RemoteUpdate) txn(ctx context.Context) (*conn.Txn, error) {
 
 // unlockedCommit closes the fences at the latest of their revisions. The transaction compares those, so a snapshot that
 // the caller has made up cannot put any other value there.
-func (u *RemoteUpdate) unlockedCommit() request {
+func (u *RemoteUpdate) unlockedCommit() sessiontxn.Request {
 	var latest int64
 	var unchanged []clientv3.Op
 	for _, tx := range u.txs.all {

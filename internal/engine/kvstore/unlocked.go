@@ -56,7 +56,7 @@ func newUnlockedTxs(ctx context.Context, c *core.Core, locks []string) *Txs {
 
 	txs := newTxs(c, locks)
 	txs.source = func(gets ...clientv3.Op) (sessiontxn.Result, error) {
-		resp, err := sendRead(ctx, c, request{Op: op, Locks: locks, If: txs.free(c.Space), Then: slices.Concat(gets, fences)})
+		resp, err := sendRead(ctx, c, sessiontxn.Request{Op: op, Locks: locks, If: txs.free(c.Space), Then: slices.Concat(gets, fences)})
 		for i := range locks {
 			resp.Applied = resp.Applied && resp.First(len(gets)+i) != nil
 		}
@@ -67,9 +67,9 @@ func newUnlockedTxs(ctx context.Context, c *core.Core, locks []string) *Txs {
 
 // unlockedCommit returns the commit of an update without claims. It closes the fences at a revision, which must lie
 // between their last changes and now.
-func (txs *Txs) unlockedCommit(revision int64) request {
+func (txs *Txs) unlockedCommit(revision int64) sessiontxn.Request {
 	space := txs.core.Space
-	req := request{Op: "update " + quote(txs.locks), Locks: txs.locks, If: txs.free(space)}
+	req := sessiontxn.Request{Op: "update " + quote(txs.locks), Locks: txs.locks, If: txs.free(space), MayConflict: true}
 	closed := string(keys.Closed(fencing.Token(revision)))
 	for _, tx := range txs.all {
 		fence := space.Fence(tx.lock)

@@ -55,7 +55,7 @@ func (s Handles) write(ctx context.Context, writes ...write) (resp sessiontxn.Re
 // This is the logical form. The check that no claim is ahead is dropped after the handle's first success, and a session
 // adds the compare and the put of its seal. If a Mergeable write is alone in its batch, the session first tries it
 // without this Else.
-func (s Handles) requestFor(writes ...write) request {
+func (s Handles) requestFor(writes ...write) sessiontxn.Request {
 	req := s.request(writes[0].op)
 	for i, h := range s {
 		w := writes[i]
@@ -67,11 +67,12 @@ func (s Handles) requestFor(writes ...write) request {
 	}
 
 	req.Mergeable = len(s) == 1 && writes[0].wantFenceRevision == AnyRevision && len(writes[0].ifRecords) == 0
+	req.MayConflict = !req.Mergeable
 	return req
 }
 
 // writeOwned commits a request through the session of the handles' locks, within the request timeout.
-func (s Handles) writeOwned(ctx context.Context, req request) (sessiontxn.Result, error) {
+func (s Handles) writeOwned(ctx context.Context, req sessiontxn.Request) (sessiontxn.Result, error) {
 	limited, cancel := s[0].core.Conn.WithTimeout(ctx)
 	defer cancel()
 
@@ -83,7 +84,7 @@ func (s Handles) writeOwned(ctx context.Context, req request) (sessiontxn.Result
 }
 
 // interpret returns the response to a fenced write if it was applied, and otherwise the reason why it was not.
-func (s Handles) interpret(ctx context.Context, req request, resp sessiontxn.Result) (_ sessiontxn.Result, err error) {
+func (s Handles) interpret(ctx context.Context, req sessiontxn.Request, resp sessiontxn.Result) (_ sessiontxn.Result, err error) {
 	if resp.Applied {
 		for _, h := range s {
 			h.noteHeld(resp.Revision, resp.Revision)
@@ -93,7 +94,7 @@ func (s Handles) interpret(ctx context.Context, req request, resp sessiontxn.Res
 
 	// The session knows that the compares failed, but the response that would show why was lost. Read the state again.
 	if resp.Responses == nil {
-		if resp, err = sendRead(ctx, s[0].core, request{Op: req.Op, Locks: req.Locks, Then: req.Else}); err != nil {
+		if resp, err = sendRead(ctx, s[0].core, sessiontxn.Request{Op: req.Op, Locks: req.Locks, Then: req.Else}); err != nil {
 			return sessiontxn.Result{}, err
 		}
 	}

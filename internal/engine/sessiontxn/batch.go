@@ -18,7 +18,7 @@ const (
 
 // mergedWrite is one nested transaction of a batch: a single If, Then and Else. Usually it carries one Write. If a holder
 // puts several records at once, their Writes check the same claim and have the same put of the fence, so they are
-// merged; see [Request.SharedPut]. A mergedWrite never changes once it has been sent.
+// merged; see [Request.Mergeable]. A mergedWrite never changes once it has been sent.
 type mergedWrite []*Write
 
 // unfinished returns the writes in mw whose outcome is not known yet.
@@ -34,7 +34,7 @@ func isFlat(batch []mergedWrite) bool {
 // complete gives each write in mw its outcome and its share of found, the responses to mw's operations.
 // found is nil if the response was lost, or had only a revision.
 func (mw mergedWrite) complete(revision int64, applied bool, found []*pb.ResponseOp) {
-	if found != nil && applied && mw[0].SharedPut != nil {
+	if found != nil && applied && mw[0].sharedPut != nil {
 		found = found[1:]
 	}
 
@@ -61,8 +61,8 @@ func (mw mergedWrite) complete(revision int64, applied bool, found []*pb.Respons
 
 // thenOps returns the operations of all writes in mw.
 func (mw mergedWrite) thenOps() (ops []clientv3.Op) {
-	if mw[0].SharedPut != nil {
-		ops = append(ops, *mw[0].SharedPut)
+	if mw[0].sharedPut != nil {
+		ops = append(ops, *mw[0].sharedPut)
 	}
 	for _, w := range mw {
 		ops = append(ops, w.Then...)
@@ -88,11 +88,11 @@ func depth(ops []clientv3.Op) int {
 
 // joins reports whether a write can be merged into mw: it must be under the same claim and write different keys.
 func (mw mergedWrite) joins(next *Write) bool {
-	with := mw[0].SharedPut
-	if with == nil || next.SharedPut == nil {
+	with := mw[0].sharedPut
+	if with == nil || next.sharedPut == nil {
 		return false
 	}
-	if !bytes.Equal(with.KeyBytes(), next.SharedPut.KeyBytes()) || !bytes.Equal(with.ValueBytes(), next.SharedPut.ValueBytes()) {
+	if !bytes.Equal(with.KeyBytes(), next.sharedPut.KeyBytes()) || !bytes.Equal(with.ValueBytes(), next.sharedPut.ValueBytes()) {
 		return false
 	}
 

@@ -24,8 +24,8 @@ import (
 // putBehind returns a write of a key behind a lock's fence. Writes behind the same lock
 // are batched.
 func putBehind(lock, key string) *sessiontxn.Write {
-	fence := clientv3.OpPut("fence/"+lock, "7")
-	return sessiontxn.NewWrite(sessiontxn.Request{Locks: []string{lock}, SharedPut: &fence, Then: []clientv3.Op{clientv3.OpPut(key, "x")}})
+	then := []clientv3.Op{clientv3.OpPut(key, "x"), clientv3.OpPut("fence/"+lock, "7")}
+	return sessiontxn.NewWrite(sessiontxn.Request{Locks: []string{lock}, Then: then, Mergeable: true})
 }
 
 // together makes the writes that hand submits share one transaction, by holding up an earlier write

@@ -109,7 +109,7 @@ func (h *hunt) write(ctx context.Context, s *session, random *rand.Rand, name st
 		lock := fmt.Sprintf("lock%d", random.IntN(3))
 		w := putBehind(lock, fmt.Sprintf("hunt/%s/%d", name, n))
 		if random.IntN(4) == 0 {
-			w.SharedPut = nil
+			w = sessiontxn.NewWrite(sessiontxn.Request{Locks: w.Locks, Then: w.Then}) // without the fence
 			w.If = []clientv3.Cmp{clientv3.Compare(clientv3.Version("nothing"), "=", random.Int64N(2))}
 		}
 

@@ -12,20 +12,22 @@ import (
 	"github.com/fencelock/fencelock/internal/wire/txnstream"
 )
 
-// Request says what a [Write] does.
+// Request is an etcd transaction on the keys of some locks. It says what a [Write] does. Package kvstore also uses it for
+// what it sends without a session, where the flags have no effect.
 type Request struct {
+	Op    string         // describes a request of the store in errors, as in `get "balance" of accounts/42#7`
 	Locks []string       // the locks that the write concerns
 	If    []clientv3.Cmp // if any compare fails, nothing is written
 	Then  []clientv3.Op
 	Else  []clientv3.Op // reads that show why a compare failed
 
 	// etcd evaluates all compares of a transaction before it applies any write. So writes on one lock go in separate
-	// transactions, unless SharedPut or MayShareTxn says that they can share one.
+	// transactions, unless Mergeable or MayShareTxn says that they can share one.
 	//
-	// SharedPut is the put of the fence, which is the same for all writes under one claim. These writes are merged
-	// into one that has the put only once, because etcd refuses a transaction that puts a key twice. Only the compares of
-	// the first are sent, so each must check that the claim holds the lock, and nothing else.
-	SharedPut *clientv3.Op
+	// Mergeable means that the write checks only that its claim holds the lock, and that the last operation of Then is
+	// the put of the fence. Such writes under one claim are merged into one that has the put only once, because etcd
+	// refuses a transaction that puts a key twice. Only the compares of the first are sent.
+	Mergeable bool
 	// MayShareTxn means that no earlier write of the session can change the result of this write's compares,
 	// so it can follow them in the same transaction. That is how a lock is released and reacquired in one
 	// commit.
@@ -71,6 +73,8 @@ type Write struct {
 	// in a write that puts one exclusive claim, or deletes a claim. Its fields for the seal are filled in when it is sent.
 	short *txnstream.ShortTxn
 
+	sharedPut *clientv3.Op // the put of the fence, which NewWrite takes out of a Mergeable request's Then
+
 	done         chan struct{}
 	sealLocation string      // the first seal's location; set only by EnsureSeal, whose write does nothing else
 	notFlat      bool        // the write's compares have failed in the flat form
@@ -82,7 +86,14 @@ type Write struct {
 }
 
 // NewWrite returns a write that carries out a request.
-func NewWrite(r Request) *Write { return &Write{Request: r, done: make(chan struct{})} }
+func NewWrite(r Request) *Write {
+	w := &Write{Request: r, done: make(chan struct{})}
+	if r.Mergeable {
+		last := len(r.Then) - 1
+		w.Then, w.sharedPut = r.Then[:last:last], &r.Then[last]
+	}
+	return w
+}
 
 // isDelete reports whether the write comes from NewDelete.
 func (w *Write) isDelete() bool { return w.short != nil && w.short.Token != 0 }
