@@ -81,6 +81,11 @@ type Event struct {
 	// Reason is why a hold was taken (for Acquired and Held), why the claim was broken, or why a run did not succeed.
 	Reason string `json:"reason,omitempty"`
 
+	// Labels are those of the claim, for Acquired and Held. At most 1 KiB of JSON is kept, the shortest labels first.
+	// The first value that does not fit is cut and ends with "…", and MoreLabels counts the labels that are left out.
+	Labels     map[string]string `json:"labels,omitempty"`
+	MoreLabels int               `json:"more_labels,omitempty"`
+
 	// User is the authenticated user who took the claim (for Acquired and Held), or who released or broke it. It
 	// is empty if the cluster had no users or another tool wrote the claim.
 	User string `json:"user,omitempty"`
@@ -129,6 +134,8 @@ func eventOf(e wire.Event) Event {
 		Acquired:     e.Acquired,
 		AcquiredLate: e.AcquiredLate,
 		Reason:       e.Reason,
+		Labels:       e.Labels,
+		MoreLabels:   e.MoreLabels,
 		Tick:         e.Tick,
 		Outcome:      e.Outcome,
 		Waiting:      e.Waiting,

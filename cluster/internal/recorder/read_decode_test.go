@@ -15,7 +15,7 @@ import (
 func TestEventsAreDecodedAsByEncodingJSON(t *testing.T) {
 	const event = `{"time":"2026-12-25T14:05:07.150Z","revision":"97","kind":"ran","late":true,"namespace":"n/","lock":"orders/17",` +
 		`"mode":"shared","token":"1799167813495576","owner":"o","acquired":"2026-12-25T14:05:00Z","acquired_late":true,"reason":"r",` +
-		`"user":"u","tick":"2026-12-25T16:00:00+02:00","outcome":"failed"}` + "\n"
+		`"labels":{"a":"orders/17","":""},"more_labels":2,"user":"u","tick":"2026-12-25T16:00:00+02:00","outcome":"failed"}` + "\n"
 
 	texts := []string{`{"time":"2026-12-25T14:05:07Z","kind":"admin","action":"purge","unknown":[1,{}]}`}
 	for _, name := range []string{"orders/17", "", "ü", `\u003c\"\\`, `\ud83d\ude00`, `\ufffd`} {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -464,7 +465,7 @@ func wantFiltered(t *testing.T, c *client.Client, q history.Query, all []history
 	}
 
 	want := slices.DeleteFunc(slices.Clone(all), func(e history.Event) bool { return e.Kind != history.Acquired })
-	if !slices.Equal(got, want) {
+	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got the grants %v, want %v", got, want)
 	}
 }

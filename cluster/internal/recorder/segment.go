@@ -18,6 +18,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -117,6 +118,12 @@ func appendLine(b []byte, e history.Event) []byte {
 	b = appendTimeField(b, `,"acquired":"`, e.Acquired)
 	b = appendFlag(b, `,"acquired_late":true`, e.AcquiredLate)
 	b = appendField(b, `,"reason":`, e.Reason)
+	if len(e.Labels) > 0 {
+		b = appendJSON(append(b, `,"labels":`...), e.Labels)
+	}
+	if e.MoreLabels != 0 {
+		b = strconv.AppendInt(append(b, `,"more_labels":`...), int64(e.MoreLabels), 10)
+	}
 	b = appendField(b, `,"user":`, e.User)
 	b = appendTimeField(b, `,"tick":"`, e.Tick)
 	b = appendField(b, `,"outcome":`, string(e.Outcome))
@@ -183,21 +190,66 @@ const maxText = 1024
 
 // abridge is like keys.Abridge, but measures the JSON encoding, in which one byte may expand to six.
 func abridge(text string) string {
-	size := 0
-	for i, r := range text {
-		switch {
-		case r == '"', r == '\\':
-			size += 2
-		case r < ' ', r == '\u2028', r == '\u2029', r == utf8.RuneError:
-			size += len(`\u0000`)
-		default:
-			size += utf8.RuneLen(r)
-		}
-		if size > maxText {
-			return text[:i] + "…"
-		}
+	if kept, _ := fit(text, maxText); kept != text {
+		return kept + "…"
 	}
 	return text
+}
+
+// fit returns as much of text as takes at most room bytes in a JSON string, and how many that may take.
+func fit(text string, room int) (kept string, size int) {
+	for i, r := range text {
+		n := utf8.RuneLen(r)
+		switch {
+		case r == '"', r == '\\':
+			n = 2
+		case r < ' ', r == '\u2028', r == '\u2029', r == utf8.RuneError:
+			n = len(`\u0000`)
+		}
+		if size+n > room {
+			return text[:i], size
+		}
+		size += n
+	}
+	return text, size
+}
+
+// maxLabels is the maximum encoded size of a claim's labels in bytes.
+const maxLabels = 1024
+
+// abridgeLabels returns the labels that fit into maxLabels, and the number of the others. The shortest come first, so that
+// one long label cannot displace the rest. The list of outer sessions is dropped, since it serves only the search for deadlocks.
+func abridgeLabels(all map[string]string) (kept map[string]string, omitted int) {
+	if len(all) == 0 {
+		return nil, 0
+	}
+	names := slices.DeleteFunc(slices.Collect(maps.Keys(all)), func(name string) bool { return name == keys.OuterSessionsLabel })
+	slices.SortFunc(names, func(a, b string) int {
+		return cmp.Or(cmp.Compare(len(a)+len(all[a]), len(b)+len(all[b])), cmp.Compare(a, b))
+	})
+
+	kept = map[string]string{}
+	room := maxLabels - len(`{`)
+	for _, name := range names {
+		room -= len(`"":"",`)
+		fitting, nameSize := fit(name, room)
+		room -= nameSize
+		if fitting != name || room < 0 {
+			break
+		}
+
+		value, size := fit(all[name], room)
+		if value != all[name] {
+			if room >= len("…") {
+				value, _ = fit(value, room-len("…"))
+				kept[name] = value + "…"
+			}
+			break
+		}
+		kept[name] = value
+		room -= size
+	}
+	return kept, len(names) - len(kept)
 }
 
 // omitIfLong returns p, or the zero value if p is too long for a line. Abridged keys would name a different range.

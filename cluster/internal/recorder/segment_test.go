@@ -28,7 +28,7 @@ func TestLinesAreJSON(t *testing.T) {
 		var got history.Event
 		require.NoError(t, json.Unmarshal(written, &got))
 		l, ok := parseLine(written)
-		if got != want || !ok || !l.late || l.point() != (history.Point{Revision: want.Revision, Time: at}) {
+		if !reflect.DeepEqual(got, want) || !ok || !l.late || l.point() != (history.Point{Revision: want.Revision, Time: at}) {
 			t.Errorf("%s: got %+v and %+v, want %+v", written, got, l, want)
 		}
 
@@ -51,7 +51,9 @@ func TestLinesAreThoseOfEncodingJSON(t *testing.T) {
 			switch value.Kind() {
 			case reflect.String:
 				value.SetString(field.Name + text)
-			case reflect.Int64:
+			case reflect.Map:
+				e.Labels = map[string]string{text: text}
+			case reflect.Int, reflect.Int64:
 				value.SetInt(7)
 			case reflect.Bool:
 				value.SetBool(true)

@@ -21,6 +21,9 @@ type tracker struct {
 	lost    recent         // claims that have ended without a release
 	refused recent         // tokens whose refusal is recorded
 
+	// moreLabels holds the number of labels that the claims in queues have lost, by key. Most claims have no entry.
+	moreLabels map[string]int
+
 	// running holds the unfinished runs, keyed by record key. Each value is the event to emit if the lock ends before the run does.
 	running map[string]history.Event
 }
@@ -83,13 +86,15 @@ func (h holders) sorted() []history.Event {
 // newTracker returns a tracker for the keys of one revision. known has the holders at that or an earlier
 // revision, with the times of their grants. A known holder whose key still exists still holds its lock.
 func newTracker(state []change, known holders) *tracker {
-	t := &tracker{limits: map[string]int{}, held: holders{}, running: map[string]history.Event{}}
+	t := &tracker{limits: map[string]int{}, held: holders{}, moreLabels: map[string]int{}, running: map[string]history.Event{}}
 	slices.SortStableFunc(state, func(a, b change) int { return cmp.Compare(a.token, b.token) })
 	for _, c := range state {
 		if c.Type == keys.LimitKey || c.Type == keys.RecordKey {
 			continue
 		}
-		if e, ok := known[idOf(c.event(history.Held, c.claim()))]; ok {
+		claim, moreLabels := c.claim()
+		if e, ok := known[idOf(c.event(history.Held, claim))]; ok {
+			e.Labels, e.MoreLabels = claim.Labels, moreLabels // the files may be from a version that kept none
 			t.held.apply(e)
 		}
 	}
@@ -128,7 +133,12 @@ func (t *tracker) applyRevision(events []history.Event, changes []change, now ti
 	for _, c := range changes {
 		switch isClaim := c.Type == keys.ClaimKey || c.Type == keys.PermitKey; {
 		case isClaim && !c.deleted:
-			t.queues.Put(c.claim())
+			claim, moreLabels := c.claim()
+			t.queues.Put(claim)
+			delete(t.moreLabels, c.key)
+			if moreLabels > 0 {
+				t.moreLabels[c.key] = moreLabels
+			}
 		case isClaim:
 			if evidence == nil {
 				evidence = evidenceIn(changes)
@@ -153,6 +163,7 @@ func (t *tracker) applyRevision(events []history.Event, changes []change, now ti
 			for _, claim := range t.queues.Grant(queue, keys.Rule{Semaphore: c.Type != keys.ClaimKey, Permits: t.limits[queue]}) {
 				e := c.event(history.Acquired, claim)
 				e.User, e.Reason = claim.User, claim.Reason
+				e.Labels, e.MoreLabels = claim.Labels, t.moreLabels[claim.Key]
 				if _, already := t.held[idOf(e)]; !already {
 					emit(e)
 				}
@@ -244,6 +255,7 @@ func (t *tracker) interrupt(c change, end history.Event) (_ history.Event, ok bo
 // remove removes a claim that was deleted, and returns the event for its end. The end of a waiter
 // is an event only if the waiter was broken.
 func (t *tracker) remove(c change, from *evidence) (_ history.Event, ok bool) {
+	delete(t.moreLabels, c.key)
 	claim, ok := t.queues.Remove(c.key)
 	if !ok {
 		return history.Event{}, false
@@ -306,21 +318,22 @@ func (c change) queue() string {
 	return c.Space.Permits(c.Name)
 }
 
-// claim returns the claim that was put, with no more of its value than the history needs.
-func (c change) claim() keys.Claim {
+// claim returns the claim that was put, with no more of its value than the history needs, and the number of labels that it lacks.
+func (c change) claim() (_ keys.Claim, moreLabels int) {
 	whole := keys.DecodeClaim(c.value)
 	value := keys.ClaimValue{
 		Claimant: keys.Claimant{Owner: abridge(whole.Owner), Reason: abridge(whole.Reason)},
 		Mode:     whole.Mode,
 		Seal:     whole.Seal,
 	}
+	value.Labels, moreLabels = abridgeLabels(whole.Labels)
 	if c.lease != 0 { // see keys.Stamp
 		value.User = abridge(whole.User)
 	}
 	if c.Type == keys.PermitKey {
 		value.Mode = keys.Permit
 	}
-	return keys.Claim{ClaimValue: value, Lock: c.queue(), Key: c.key, Token: c.token, Lease: c.lease}
+	return keys.Claim{ClaimValue: value, Lock: c.queue(), Key: c.key, Token: c.token, Lease: c.lease}, moreLabels
 }
 
 // event returns an event of the given kind for a claim on the change's lock. It leaves the time unset.

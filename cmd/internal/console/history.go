@@ -180,6 +180,7 @@ type eventRow struct {
 	Detail             string
 	By                 string // who broke the claim
 	Reason             string // the reason given for a break or a hold
+	Labels             string
 }
 
 // list returns the newest events that keep accepts, up to limit, and the gaps among them.
@@ -236,6 +237,7 @@ func rowOf(e history.Event, now time.Time) eventRow {
 		Kind:   e.Kind,
 		Lock:   lock{Lock: diagnose.Lock{Name: e.Lock, Semaphore: isPermit(e)}},
 		Reason: e.Reason,
+		Labels: diagnose.LabelsOf(e),
 	}
 
 	var details []string

@@ -173,6 +173,17 @@ func TestHistoryPageRefusesNonsense(t *testing.T) {
 	awaitPage(t, s, "/history?cursor=x", "This URL is not valid")
 }
 
+func TestHistoryShowsLabels(t *testing.T) {
+	t.Parallel()
+	s := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	held := require.Must(s.client.Acquire(t.Context(), "acct", client.Options{Labels: map[string]string{"ticket": "<INC-42>"}}))(t)
+	require.NoError(t, held.Unlock(t.Context()))
+
+	for _, page := range []string{"/history?of=acct", "/lock?name=acct"} {
+		awaitPage(t, s, page, "labels: ticket=&lt;INC-42&gt;")
+	}
+}
+
 // breakLock takes a lock and breaks it.
 func breakLock(t *testing.T, c *client.Client, name string) {
 	t.Helper()

@@ -62,3 +62,11 @@ func TestHistoryTurnedOff(t *testing.T) {
 	a.want(501, "GET /v1/history", "")
 	a.want(501, "GET /v1/events", "")
 }
+
+func TestHistoryHasLabels(t *testing.T) {
+	a := startAPIInMember(t, startMember(t))
+	a.take("acct", "ttl=60&labels=ticket=INC-42")
+	require.Eventually(t, time.Minute, 20*time.Millisecond, "the label is in the history", func() bool {
+		return strings.Contains(a.want(200, "GET /v1/history?name=acct", "").body, `"labels":{"ticket":"INC-42"}`)
+	})
+}

@@ -41,7 +41,7 @@ Members keep the history for 30 days by default, and breaks and administrative a
 a year, space permitting. You can read it even without a quorum (a majority of the
 members), although a login with a password requires one. The kinds of events are:
 
-  acquired   the owner acquired the lock
+  acquired   the owner acquired the lock; the line shows up to 1 KiB of its labels
   held       the owner already held it at the start of the period, or after a gap
   released   the owner, or someone who had its sequencer, released the lock
   expired    its TTL ran out, or someone revoked its lease
@@ -347,7 +347,11 @@ func (r historyResult) writeHolders(w io.Writer) {
 			acquired = "<" + acquired
 		}
 		owner, user := output.VisibleOr(h.Owner, "?"), output.VisibleOr(h.User, "-")
-		row(nil, output.Visible(h.Lock), h.Token.String(), owner, user, string(h.Mode), acquired)
+		rest := []string{acquired}
+		if note := eventNote(h); note != "" {
+			rest = append(rest, note)
+		}
+		row(nil, output.Visible(h.Lock), h.Token.String(), owner, user, string(h.Mode), rest...)
 	}
 }
 
@@ -496,10 +500,16 @@ func eventNote(e history.Event) string {
 			note += fmt.Sprintf(": %q", e.Reason)
 		}
 		return note
-	case e.Reason != "":
-		return fmt.Sprintf("reason: %q", e.Reason)
 	}
-	return ""
+
+	var parts []string
+	if e.Reason != "" {
+		parts = append(parts, fmt.Sprintf("reason: %q", e.Reason))
+	}
+	if labels := diagnose.LabelsOf(e); labels != "" {
+		parts = append(parts, labels)
+	}
+	return strings.Join(parts, ", ")
 }
 
 // breakNote says who broke a claim, and why.

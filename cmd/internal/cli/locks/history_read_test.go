@@ -1,7 +1,7 @@
 package locks
 
 import (
-	"slices"
+	"reflect"
 	"testing"
 	"time"
 
@@ -27,7 +27,7 @@ func TestMergeHistoriesWithGap(t *testing.T) {
 		return r
 	}
 
-	if all := merge(4); all.truncated || len(all.Events) != 4 || !slices.Equal(all.Gaps, gaps) {
+	if all := merge(4); all.truncated || len(all.Events) != 4 || !reflect.DeepEqual(all.Gaps, gaps) {
 		t.Errorf("got %+v, want all events and one gap", all)
 	}
 	if last := merge(1); !last.truncated || len(last.Events) != 1 || last.Since.Unix() != 6 || len(last.Gaps) != 0 {

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
@@ -308,4 +309,18 @@ func TestHistoryRefusesAnEmptyPeriod(t *testing.T) {
 	if _, err := flags.query("", now); err == nil || !strings.Contains(err.Error(), "the same instant") {
 		t.Errorf("got %v, want a refusal that names the same instant", err)
 	}
+}
+
+func TestHistoryShowsLabels(t *testing.T) {
+	t.Parallel()
+	members := clustertest.Start(t, 1)
+	caller := clitest.At(members.Endpoints()...)
+	labels := map[string]string{"ticket": "INC-42", "why": "disk full\x1b", strings.Repeat("x", 2000): ""}
+	require.Must(clitest.NewClient(t, members.Endpoints()).Acquire(clitest.Context(t), "acct", client.Options{Labels: labels}))(t)
+
+	line := regexp.QuoteMeta(`labels: ticket=INC-42 why="disk full\x1b" (1 not kept)`)
+	awaitHistory(t, caller, line, "acct")
+	awaitHistory(t, caller, line, "acct", "--at", "0s")
+	awaitHistory(t, caller, `"labels":\{"ticket":"INC-42",.*"more_labels":1`, "acct", "-o", "json")
+	awaitHistory(t, caller, `labels:\n +ticket: INC-42`, "acct", "-o", "yaml")
 }

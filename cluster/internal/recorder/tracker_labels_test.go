@@ -1,0 +1,75 @@
+package recorder
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/history"
+	"github.com/fencelock/fencelock/internal/wire/keys"
+)
+
+func labeled(labels map[string]string) string {
+	return keys.ClaimValue{Claimant: keys.Claimant{Owner: "ann", Labels: labels}, Mode: keys.Exclusive}.Encode()
+}
+
+func TestLabelsStayWithinTheirLimit(t *testing.T) {
+	many := map[string]string{}
+	for i := range 5000 {
+		many[fmt.Sprint("label-number-", i)] = ""
+	}
+	sets := []map[string]string{many}
+	for _, letter := range []string{"x", "ü", `"`, "\x01", "<"} {
+		for _, n := range []int{160, 165, 166, 495, 500, 990, 993, 995, 996, 997, 998, 999, 1000, 20_000} {
+			text := strings.Repeat(letter, n)
+			sets = append(sets, map[string]string{"a": text}, map[string]string{text: "a"}, map[string]string{"a": text, "b": text})
+		}
+	}
+
+	for i, labels := range sets {
+		labels["ticket"] = "INC-42"
+		events := newTracker(nil, nil).apply([]change{
+			put(2, "lock/a/@/1", ""), put(3, "lock/a/@/2", labeled(labels)), del(4, "lock/a/@/1"),
+		}, time.Now(), neverLate)
+
+		e := events[len(events)-1]
+		if size := len(appendJSON(nil, e.Labels)); size > maxLabels || e.Labels["ticket"] != "INC-42" {
+			t.Errorf("set %d: got %d bytes and the ticket %q, want at most %d and the short label", i, size, e.Labels["ticket"], maxLabels)
+		}
+		if got := len(e.Labels) + e.MoreLabels; got != len(labels) {
+			t.Errorf("set %d: got %d labels that are kept or counted, want %d", i, got, len(labels))
+		}
+		if len(appendJSON(nil, labels)) <= maxLabels && !maps.Equal(e.Labels, labels) {
+			t.Errorf("set %d: got %q, want all labels, since they fit", i, e.Labels)
+		}
+		for name, value := range e.Labels {
+			if value != labels[name] && !strings.HasSuffix(value, "…") {
+				t.Errorf("set %d: got %q, want the whole value or a mark", i, value)
+			}
+		}
+	}
+}
+
+// The files have no labels, and the lock is still held.
+func TestHolderFromOlderFilesGetsItsLabels(t *testing.T) {
+	dir := t.TempDir()
+	const text = `{"time":"2026-12-25T14:05:00.000Z","revision":"1","kind":"checkpoint"}
+{"time":"2026-12-25T14:05:07.150Z","revision":"2","kind":"acquired","lock":"a","mode":"exclusive","token":"2","owner":"ann"}
+`
+	require.NoError(t, os.WriteFile(dir+"/20261225T140500.000Z-1.jsonl", []byte(text), 0o600))
+	_, known, err := recoverEnd(dir)
+	require.NoError(t, err)
+
+	claim := labeled(map[string]string{"lock": "b", keys.OuterSessionsLabel: "1f"})
+	header := appendLine(nil, newTracker([]change{put(2, "lock/a/@/1", claim)}, known).holders()[0])
+	header = appendCheckpoint(header, history.Point{Revision: 2, Time: time.Now()})
+
+	got := scan(header, selectAll()).holders.sorted()
+	if len(got) != 1 || got[0].Acquired.Second() != 7 || !maps.Equal(got[0].Labels, map[string]string{"lock": "b"}) {
+		t.Errorf("got %+v, want the time from the files, and the label from the claim", got)
+	}
+}
