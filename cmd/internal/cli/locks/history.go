@@ -222,6 +222,9 @@ func (r historyResult) Table(w io.Writer) {
 	} else {
 		r.writeEvents(w)
 	}
+	if r.query.Name != "" && len(r.Holders)+len(r.Events) == 0 {
+		output.Row(w, fmt.Sprintf("To see the locks under that name, add a slash: %s/", r.subject()))
+	}
 
 	var warnings []string
 	for _, gap := range r.Gaps {
@@ -368,9 +371,6 @@ func (r historyResult) writeEvents(w io.Writer) {
 	}
 	if len(events) == 0 {
 		output.Row(w, r.noEvents(what))
-		if r.query.Name != "" && len(r.query.Kinds) == 0 {
-			output.Row(w, fmt.Sprintf("To see the locks under that name, add a slash: %s/", r.subject()))
-		}
 		return
 	}
 
