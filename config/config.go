@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/fencelock/fencelock/cluster"
+	"github.com/fencelock/fencelock/internal/input"
 )
 
 // Config has all settings, with the defaults filled in.
@@ -109,8 +110,10 @@ func (c Config) setting(key string) Setting {
 // cluster, in addition to those that it inherits. Paths are absolute. The password is never
 // included, and the user only if the child inherits the password. c must come from [Load].
 func (c Config) ConnectionEnv() []string {
-	files := []string{"client.cacert", "client.cert", "client.key", "client.jwt-file"}
-	keys := append([]string{"client.endpoints", "client.namespace"}, files...)
+	files := map[string]string{
+		"client.cacert": c.Client.CACert, "client.cert": c.Client.Cert, "client.key": c.Client.Key, "client.jwt-file": c.Client.JWTFile,
+	}
+	keys := []string{"client.endpoints", "client.namespace", "client.cacert", "client.cert", "client.key", "client.jwt-file"}
 	if c.setting("client.password").Source == fromEnvironment {
 		keys = append(keys, "client.user")
 	}
@@ -118,12 +121,13 @@ func (c Config) ConnectionEnv() []string {
 	var env []string
 	for _, key := range keys {
 		s := c.setting(key)
+		path, isFile := files[key]
 		switch {
-		case s.Source == fromFlag && slices.Contains(files, key):
-			env = append(env, s.Variable+"="+absolute(s.Value))
+		case isFile && (s.Source == fromFlag || (s.Source == fromEnvironment && path != s.Value)): // the child may not expand ~
+			env = append(env, s.Variable+"="+absolute(path))
 		case s.Source == fromFlag:
 			env = append(env, s.Variable+"="+s.Value)
-		case s.Source == fromFile && isRegular(s.From): // a pipe can be read only once
+		case s.Source == fromFile && s.From != input.Stdin && isRegular(s.From): // a pipe can be read only once
 			// As variables, the file's settings would override the child's own --config.
 			env = append(env, FileVariable+"="+absolute(s.From))
 		}
