@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -25,7 +26,12 @@ Flags take precedence over environment variables, which take precedence over the
 with the FENCELOCK_CLIENT_TTL variable, or in the file:
 
   client:
-    ttl: 15s`,
+    ttl: 15s
+
+A value means the same in all three. A duration has units, as in 200ms, 1m30s or 2d, and a
+day is 24 hours. A leading zero does not make a number octal. A path may begin with ~/ for
+the home directory, but variables in it are not expanded. --config and --jwt-file take "-"
+for standard input. Text files may be UTF-8, or UTF-16 with a byte order mark.`,
 		Args: app.NoSuchCommand,
 		RunE: app.CommandMissing,
 	}
@@ -80,7 +86,8 @@ func newConfigValidateCommand(a *app.App) *cobra.Command {
 		Short: "Check a configuration file",
 		Long: `Check FILE, or the configuration file named by --config or ` + config.FileVariable + `.
 The command reports unknown keys, invalid values, conflicting settings, and TLS files
-that cannot be read. If it finds a problem, the exit code is 1.`,
+that cannot be read. If it finds a problem, the exit code is 1. A FILE of "-" is
+standard input.`,
 		Example: `  fencelock config validate /etc/fencelock.yaml`,
 		Args:    app.Args(0, 1, "an optional FILE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
@@ -112,13 +119,14 @@ func validate(ctx context.Context, a *app.App, file, format string) error {
 // checkConfig checks the file on its own first, because values that the environment
 // overrides have to be valid, too.
 func checkConfig(a *app.App, file string) error {
+	var piped bytes.Buffer // standard input, for the second pass
 	if file != "" {
-		if _, err := config.Load(config.Sources{File: file}); err != nil {
+		if _, err := config.Load(config.Sources{File: file, Stdin: io.TeeReader(a.Stdin, &piped)}); err != nil {
 			return err
 		}
 	}
 
-	cfg, err := config.Load(config.Sources{File: file, Env: a.Env})
+	cfg, err := config.Load(config.Sources{File: file, Stdin: &piped, Env: a.Env})
 	if err != nil {
 		return err
 	}

@@ -44,7 +44,7 @@ update is lost without the fence and none is lost with it, and 1 otherwise.`,
 		RunE: app.Interruptible(func(cmd *cobra.Command, _ []string) error { return runDemo(a, cmd, html) }),
 	}
 
-	cmd.Flags().StringVar(&html, "html", "", "save a diagram of the runs as a self-contained HTML page in `FILE`")
+	cmd.Flags().Var(&app.PathValue{To: &html}, "html", "save a diagram of the runs as a self-contained HTML page in `FILE`")
 	cmd.AddCommand(newDemoWorkerCommand(a))
 	return cmd
 }

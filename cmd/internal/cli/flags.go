@@ -16,9 +16,6 @@ func refuseSecondValues(cmd *cobra.Command) {
 		if takesList(f) {
 			return
 		}
-		if f.DefValue == "0s" { // the help omits this default only for pflag's own type, which the wrapper hides
-			f.DefValue = ""
-		}
 		f.Value = &singleValue{Value: f.Value}
 	}
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -22,7 +23,7 @@ func newAuthApplyCommand(a *app.App) *cobra.Command {
 	}
 	cmd := authCommand(a, "apply FILE", "Make users and their permissions match a file", warnIfAuthIsOff(apply))
 	cmd.Long = `Give the users in a YAML file exactly the permissions that it lists, and delete the users
-that an earlier file listed but this one does not.
+that an earlier file listed but this one does not. If FILE is "-", it is standard input.
 
 Users that were never listed are left alone. Missing users are created without a password.
 If a user is listed twice, the entries add up. A listed user loses all other grants and
@@ -46,8 +47,15 @@ interrupted, repeat it.
 
 const nothingToChange = "nothing to change"
 
-func (op operator) applyUsers(ctx context.Context, path string, dryRun bool) error {
-	wanted, err := readGrants(path)
+func (op operator) applyUsers(ctx context.Context, file string, dryRun bool) error {
+	path, stdin, err := op.FileArg(file)
+	if err != nil {
+		return err
+	}
+	wanted, err := app.RunCancelable(ctx, func() (map[string]admin.Grants, error) { return readGrants(path, stdin) })
+	if err != nil && ctx.Err() != nil {
+		return err
+	}
 	if err != nil {
 		return &app.UsageError{Err: err}
 	}
@@ -140,8 +148,8 @@ func (u listedUser) check() error {
 }
 
 // readGrants reads a userList. It does not convert the YAML to JSON first, which would turn the name 00123 into 83.
-func readGrants(path string) (map[string]admin.Grants, error) {
-	text, err := yamlfile.Read(path, strings.NewReader(""), maxUserListSize)
+func readGrants(path string, stdin io.Reader) (map[string]admin.Grants, error) {
+	text, err := yamlfile.Read(path, stdin, maxUserListSize)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}

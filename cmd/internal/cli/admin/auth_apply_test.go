@@ -122,7 +122,7 @@ func TestAuthApply(t *testing.T) {
 }
 
 func TestAuthApplyTakesNamesAsWritten(t *testing.T) {
-	wanted, err := readGrants(usersFile(t, "---\nusers: [{name: 00123}, {name: 1.10}, {name: no}]"))
+	wanted, err := readGrants(usersFile(t, "---\nusers: [{name: 00123}, {name: 1.10}, {name: no}]"), nil)
 	require.NoError(t, err)
 	if got, want := slices.Sorted(maps.Keys(wanted)), []string{"00123", "1.10", "no"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
+	"github.com/fencelock/fencelock/internal/input"
 )
 
 const (
@@ -60,7 +61,7 @@ func readPassword(ctx context.Context, a *app.App, user string) (string, error) 
 			", or write it to standard input; for a user who logs in with a certificate, pass --no-password")}
 	case len(text) > maxPassword:
 		return "", &app.UsageError{Err: fmt.Errorf("the new password has %d bytes; want at most %d", len(text), maxPassword)}
-	case !utf8.ValidString(text):
+	case !utf8.ValidString(text), strings.Contains(text, "\x00"): // UTF-16 without a byte order mark has zero bytes
 		return "", &app.UsageError{Err: errors.New("the new password is not UTF-8 text")}
 	}
 	return text, nil
@@ -71,8 +72,13 @@ func askPassword(ctx context.Context, a *app.App, user string) (string, error) {
 		return promptPassword(ctx, a, file, user)
 	}
 
+	stdin, err := a.TakeStdin("the new password")
+	if err != nil {
+		return "", err
+	}
+
 	// Read a little more than is allowed, to detect passwords that are too long.
-	line, err := bufio.NewReader(io.LimitReader(a.Stdin, maxPassword+3)).ReadString('\n')
+	line, err := bufio.NewReader(io.LimitReader(input.Text(stdin), maxPassword+3)).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
 		return "", err
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/fencelock/fencelock/config"
+	"github.com/fencelock/fencelock/internal/input"
 	"github.com/fencelock/fencelock/internal/logqueue"
 )
 
@@ -39,6 +40,8 @@ type App struct {
 	ConfigFile string          // the value of --config
 	Cluster    *config.Client  // the cluster to probe if a command gets no answer; set by LoadConfig
 	Logs       *logqueue.Queue // buffers writes to Stderr; nil unless QueueStderr was called
+
+	stdinFor string // see TakeStdin
 
 	// BeforeExit, if a command sets it, is called after the last message has been printed. It may end the process.
 	BeforeExit func()
@@ -95,14 +98,26 @@ func (a *App) LoadConfigQuietly(cmd *cobra.Command) (config.Config, error) {
 		return config.Config{}, Usagef(cmd, "--config: the file name is empty")
 	}
 
-	cfg, err := RunCancelable(cmd.Context(), func() (config.Config, error) {
-		return config.Load(config.Sources{Flags: cmd.Flags(), Env: a.Env, File: a.ConfigFile})
-	})
+	from := config.Sources{Flags: cmd.Flags(), Env: a.Env, File: a.ConfigFile}
+	if a.ConfigFile == input.Stdin {
+		var err error
+		if from.Stdin, err = a.TakeStdin("--config"); err != nil {
+			return config.Config{}, err
+		}
+	}
+
+	cfg, err := RunCancelable(cmd.Context(), func() (config.Config, error) { return config.Load(from) })
 	switch {
 	case err != nil && cmd.Context().Err() != nil:
 		return config.Config{}, fmt.Errorf("read the configuration: %w", err)
 	case err != nil:
 		return config.Config{}, &UsageError{Err: err}
+	}
+
+	if cfg.Client.JWTFile == input.StdinDevice {
+		if _, err := a.TakeStdin("--jwt-file"); err != nil {
+			return config.Config{}, err
+		}
 	}
 
 	a.Cluster = &cfg.Client

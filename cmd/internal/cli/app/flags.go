@@ -10,6 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/fencelock/fencelock/internal/input"
 )
 
 // RareFlagsAnnotation is the key of a command annotation. Its value is a space-separated list of the flags that
@@ -42,17 +44,13 @@ func ExplainFlag(cmd *cobra.Command, err error) error {
 	return Usagef(cmd, "%w", err)
 }
 
-// invalidValue returns why a value was refused. For the types that pflag parses itself, it
+// invalidValue returns why a value was refused. For booleans, which pflag parses itself, it
 // replaces strconv's errors, which contain the names of functions.
 func invalidValue(invalid *pflag.InvalidValueError) error {
-	var number *strconv.NumError
-	switch {
-	case !errors.As(invalid, &number):
-		return invalid.Unwrap()
-	case invalid.GetFlag().Value.Type() == "bool":
+	if _, ok := errors.AsType[*strconv.NumError](invalid); ok {
 		return errors.New("want true or false")
 	}
-	return errors.New("want a whole number")
+	return invalid.Unwrap()
 }
 
 // Shorten truncates a long value for an error message.
@@ -70,10 +68,10 @@ type DurationValue struct {
 }
 
 func (v *DurationValue) Set(text string) error {
-	d, err := time.ParseDuration(text)
+	d, err := input.Duration(text)
 	switch {
 	case err != nil:
-		return errors.New("want a number with a unit, such as 30s, 5m or 200ms")
+		return err
 	case d < 0:
 		return errors.New("must not be negative")
 	}
@@ -99,11 +97,11 @@ type IntValue struct {
 }
 
 func (v *IntValue) Set(text string) error {
-	n, err := strconv.Atoi(text)
-	if err != nil || n < v.Min || n > v.Max {
+	n, err := input.Integer(text)
+	if err != nil || n < int64(v.Min) || n > int64(v.Max) {
 		return fmt.Errorf("want a number, %d to %d", v.Min, v.Max)
 	}
-	*v.To = n
+	*v.To = int(n)
 	return nil
 }
 
@@ -115,3 +113,14 @@ func (v *IntValue) String() string {
 }
 
 func (v *IntValue) Type() string { return "number" }
+
+// PathValue is the value of a flag for a file or directory; see [input.Path].
+type PathValue struct{ To *string }
+
+func (v *PathValue) Set(text string) (err error) {
+	*v.To, err = input.Path(text)
+	return err
+}
+
+func (v *PathValue) String() string { return *v.To }
+func (v *PathValue) Type() string   { return "string" }

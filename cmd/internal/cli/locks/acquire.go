@@ -98,9 +98,9 @@ release it or --ttl runs out.`,
 		}),
 	}
 
-	cmd.Flags().DurationVar(&ttl, "ttl", 0, "how long to hold the lock unless it is renewed, up to 168h")
+	cmd.Flags().Var(&app.DurationValue{To: &ttl}, "ttl", "how long to hold the lock unless it is renewed, up to 7d")
 	cmd.Flags().StringVar(&reason, "reason", "", "why you need the lock; shown to anyone who inspects it")
-	cmd.Flags().DurationVar(&wait, "wait", 0, "how long to wait for the lock")
+	cmd.Flags().Var(&app.DurationValue{To: &wait}, "wait", "how long to wait for the lock")
 	return cmd
 }
 
@@ -168,7 +168,8 @@ case the lock is renewed with its previous TTL, and the exit code is 1.`,
 		}),
 	}
 
-	cmd.Flags().DurationVar(&ttl, "ttl", 0, "how long to hold the lock from now on, up to 168h (default: its current TTL)")
+	cmd.Flags().Var(&app.DurationValue{To: &ttl}, "ttl",
+		"how long to hold the lock from now on, up to 7d (default: its current TTL)")
 	return cmd
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/engine/kvstore"
+	"github.com/fencelock/fencelock/internal/input"
 )
 
 // NewKVCommand returns "fencelock kv".
@@ -237,18 +238,9 @@ pending write could still be applied after that read.`,
 }
 
 func (o *kvOptions) put(cmd *cobra.Command, store kvAccess, text string) error {
-	value := []byte(text)
-	if text == "-" {
-		var err error
-		if value, err = readValue(cmd.Context(), o.Stdin); err != nil {
-			return app.WithCommand(cmd, err)
-		}
-	}
-	if o.base64 {
-		var err error
-		if value, err = decodeBase64(value); err != nil {
-			return app.Usagef(cmd, "%w", err)
-		}
+	value, err := valueOf(cmd.Context(), o.App, o.key, text, o.base64)
+	if err != nil {
+		return app.WithCommand(cmd, err)
 	}
 
 	revision, err := store.kv.Put(cmd.Context(), o.key, value)
@@ -256,6 +248,29 @@ func (o *kvOptions) put(cmd *cobra.Command, store kvAccess, text string) error {
 		return err
 	}
 	return o.Print(store.config.Output, written{keyOf(o.key), revision})
+}
+
+// valueOf returns the value that a VALUE argument gives a key: the argument itself, or standard input for a dash.
+func valueOf(ctx context.Context, a *app.App, key, arg string, isBase64 bool) ([]byte, error) {
+	value := []byte(arg)
+	if arg == input.Stdin {
+		stdin, err := a.TakeStdin(fmt.Sprintf("the value of %.60q", key))
+		if err != nil {
+			return nil, err
+		}
+		if value, err = readValue(ctx, stdin); err != nil {
+			return nil, err
+		}
+	}
+	if !isBase64 {
+		return value, nil
+	}
+
+	value, err := decodeBase64(input.Decode(value))
+	if err != nil {
+		return nil, &app.UsageError{Err: fmt.Errorf("%.60q: %w", key, err)}
+	}
+	return value, nil
 }
 
 // readValue reads standard input until it ends or ctx ends.

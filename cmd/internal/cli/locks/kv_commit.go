@@ -31,7 +31,8 @@ func newKVCommitCommand(a *app.App) *cobra.Command {
 		Short: "Change several records, all or none",
 		Long: `Change several records in one transaction, under one lock or several. Each CHANGE is
 "put GUARD KEY VALUE" or "del GUARD KEY". Flags go before the first change, so a VALUE may
-begin with "-". Deleting a key that does not exist is not an error.
+begin with "-". One VALUE may be "-" itself, and is then read from standard input. Deleting
+a key that does not exist is not an error.
 
 Nothing is written unless all the locks are still held, including those without a change.
 A commit spans at most 25 locks and 100 changes, and its values may add up to 1 MiB.
@@ -104,11 +105,11 @@ func (o *commitOptions) addChanges(cmd *cobra.Command, batches []kvstore.Batch, 
 	}
 
 	for len(args) > 0 {
-		var guard string
+		var guard, value string
 		var change kvstore.Change
 		switch {
 		case args[0] == "put" && len(args) >= 4:
-			guard, change = args[1], kvstore.Change{Key: args[2], Value: []byte(args[3])}
+			guard, change, value = args[1], kvstore.Change{Key: args[2]}, args[3]
 			args = args[4:]
 		case args[0] == "del" && len(args) >= 3:
 			guard, change = args[1], kvstore.Change{Key: args[2], Delete: true}
@@ -119,10 +120,10 @@ func (o *commitOptions) addChanges(cmd *cobra.Command, batches []kvstore.Batch, 
 			return app.Usagef(cmd, `expected "put GUARD KEY VALUE" or "del GUARD KEY" at %.60q`, strings.Join(args, " "))
 		}
 
-		if o.base64 {
+		if !change.Delete {
 			var err error
-			if change.Value, err = decodeBase64(change.Value); err != nil {
-				return app.Usagef(cmd, "%q of %q: %w", change.Key, guard, err)
+			if change.Value, err = valueOf(cmd.Context(), o.App, change.Key, value, o.base64); err != nil {
+				return app.WithCommand(cmd, fmt.Errorf("records of %q: %w", guard, err))
 			}
 		}
 

@@ -147,11 +147,15 @@ func (o *importOptions) inputName() string {
 // read reads and checks the whole input, until ctx ends.
 func (o *importOptions) read(ctx context.Context) (*kvimport.List, error) {
 	list, err := app.RunCancelable(ctx, func() (*kvimport.List, error) {
-		if o.path == "-" {
-			return kvimport.Read(o.Stdin, o.guard)
+		path, stdin, err := o.FileArg(o.path)
+		if err != nil {
+			return nil, err
+		}
+		if stdin != nil {
+			return kvimport.Read(stdin, o.guard)
 		}
 
-		file, err := os.Open(o.path)
+		file, err := os.Open(path)
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil, &app.UsageError{Err: err, Hint: `the last argument is the file, or "-" for standard input`}
 		}
