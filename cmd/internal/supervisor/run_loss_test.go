@@ -4,6 +4,7 @@ package supervisor_test
 
 import (
 	"os/exec"
+	"slices"
 	"syscall"
 	"testing"
 	"time"
@@ -115,33 +116,40 @@ func TestSessionOutlivesTheCommand(t *testing.T) {
 	p.awaitExit(123, "lock lost")
 }
 
-// fencelock is stopped for longer than its TTL, while the command continues to run.
+// fencelock is stopped for longer than its TTL, while the command continues to run. One process has a single lock, and
+// one has several. They are stopped together, so that the test waits for one TTL.
 func TestPausedPastTheTTL(t *testing.T) {
 	_, other := startMember(t)
-	args := shell(family())
-	cmd := exec.Command(args[0], args[1:]...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // otherwise it wakes when the test's group is orphaned
-	p := startCommand(t, other.endpoint, cmd)
-	pids := p.family()
+	pids := map[*process][]int{}
+	for _, names := range [][]string{{"x"}, {"z", "y"}} {
+		args := slices.Concat([]string{"lock", "--ttl", ttl.String()}, names, []string{"--", "sh", "-c", family()})
+		cmd := exec.Command("fencelock", args...)
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // otherwise it wakes when the test's group is orphaned
+		p := startCommand(t, other.endpoint, cmd)
+		pids[p] = p.family()
+		p.signal(syscall.SIGSTOP)
+	}
 
-	p.signal(syscall.SIGSTOP)
-	next, err := other.Acquire(other.context(), "x", client.Options{})
+	next, err := other.AcquireAll(other.context(), []string{"x", "y", "z"}, client.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if gone(pids[0]) {
-		t.Error("the command has ended before fencelock woke: who did that?")
-	}
 
-	woken := time.Now()
-	p.signal(syscall.SIGCONT)
-	p.awaitExit(123, "lock lost")
-	if took := time.Since(woken); took > soon {
-		t.Errorf("the command ended %v after fencelock woke", took)
+	for p, family := range pids {
+		if gone(family[0]) {
+			t.Error("the command has ended before fencelock woke: who did that?")
+		}
+
+		woken := time.Now()
+		p.signal(syscall.SIGCONT)
+		p.awaitExit(123, "lock lost")
+		if took := time.Since(woken); took > soon {
+			t.Errorf("the command ended %v after fencelock woke", took)
+		}
+		wantGone(t, family)
 	}
-	wantGone(t, pids)
 	if err := next.Err(); err != nil {
-		t.Errorf("the next holder's lock: %v", err)
+		t.Errorf("the next holder's locks: %v", err)
 	}
 }
 
