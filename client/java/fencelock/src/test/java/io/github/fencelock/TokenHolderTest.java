@@ -3,9 +3,12 @@ package io.github.fencelock;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import java.math.BigInteger;
+import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Random;
 import org.junit.jupiter.api.Test;
 
 class TokenHolderTest {
@@ -28,5 +31,33 @@ class TokenHolderTest {
                 assertThatThrownBy(() -> TokenHolder.parse(text, other)).isInstanceOf(UsageException.class);
             }
         });
+    }
+
+    @Test
+    void tokensKeepEveryDigitAndOtherNumbersAreRefused() {
+        long seed = 1;
+        Random random = new Random(seed);
+
+        for (int i = 0; i < 500; i++) {
+            List<BigInteger> edges =
+                    List.of(BigInteger.TWO.pow(53), BigInteger.TWO.pow(63), BigInteger.TEN.pow(random.nextInt(20)));
+            BigInteger near = edges.get(random.nextInt(3)).add(BigInteger.valueOf(random.nextInt(5) - 2));
+            BigInteger token = random.nextBoolean() ? near : new BigInteger(64, random);
+            String text = "a#" + token;
+
+            List<String> wrong = new ArrayList<>(List.of("a#0" + token, "a#+" + token, text + ".0", text + "٣"));
+            if (token.signum() > 0 && token.bitLength() < Long.SIZE) {
+                assertThat(TokenHolder.parse(text, "a").token())
+                        .as("seed %d", seed)
+                        .isEqualTo(token.longValueExact());
+            } else {
+                wrong.add(text);
+            }
+
+            for (String each : wrong) {
+                assertThatThrownBy(() -> TokenHolder.parse(each, "a"), "%s, seed %d", each, seed)
+                        .isInstanceOf(UsageException.class);
+            }
+        }
     }
 }
