@@ -37,7 +37,8 @@ const margin = 1_000_000_000
 // If the clock is behind the snapshot or certainly wrong, the floor is above the snapshot
 // by more revisions than a cluster makes in a day, plus the time since 2026. So a second
 // restore of the same snapshot still starts above the first one, as long as the clock
-// advances.
+// advances. Once the clock has passed the snapshot, though, the floor is the time again, which
+// may be lower.
 func DefaultFloor(revision int64, now time.Time) (floor int64, behind bool) {
 	if clock, err := ClockFloor(now); err == nil && clock > revision {
 		return clock, false
