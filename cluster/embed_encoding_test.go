@@ -37,7 +37,9 @@ func TestPEMSavedByWindows(t *testing.T) {
 	})
 	put(t, newTLSEtcd(t, c, clientTLS(t, dir, true)), "k", "v")
 
-	copies := func() []string { return require.Must(filepath.Glob(filepath.Join(c.Config(0).DataDir, "*", "*.pem")))(t) }
+	copies := func() []string {
+		return require.Must(filepath.Glob(filepath.Join(c.Config(0).DataDir, "*", "*.pem")))(t)
+	}
 	if got := copies(); len(got) != 6 {
 		t.Errorf("got the copies %q, want one for each of the six marked files", got)
 	}

@@ -6,12 +6,39 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/windows"
 )
+
+// pflag's own types know no days, and read 010 as 8.
+func TestEveryFlagUsesOurParsers(t *testing.T) {
+	t.Parallel()
+	var check func(cmd *cobra.Command)
+	check = func(cmd *cobra.Command) {
+		cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
+			text := "010"
+			switch kind := f.Value.Type(); {
+			case kind == "duration":
+				text = "10d"
+			case kind != "number" && !strings.Contains(kind, "int"):
+				return
+			}
+			if err := f.Value.Set(text); err != nil || f.Value.String() == "8" {
+				t.Errorf("%s --%s %s: got %s, %v", cmd.CommandPath(), f.Name, text, f.Value, err)
+			}
+		})
+		for _, child := range cmd.Commands() {
+			check(child)
+		}
+	}
+	check(newRootCommand(new(app.App)))
+}
 
 func TestTypedAndPipedInput(t *testing.T) {
 	home := t.TempDir()

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"sort"
-	"strconv"
 	"strings"
 	"time"
 
@@ -71,16 +70,6 @@ func NewSchedule(period time.Duration, expression string, zone *time.Location) (
 		return Schedule{}, fmt.Errorf("%w: %w", ErrInvalidTick, err)
 	}
 	return s, nil
-}
-
-// ParseDuration is like [time.ParseDuration], but also accepts whole days of 24 hours, as in "7d".
-func ParseDuration(text string) (time.Duration, error) {
-	if number, ok := strings.CutSuffix(text, "d"); ok {
-		if days, err := strconv.ParseUint(number, 10, 16); err == nil {
-			return time.Duration(days) * day, nil
-		}
-	}
-	return time.ParseDuration(text)
 }
 
 // LoadZone returns the zone with an IANA name. It refuses "Local", which means something else on each host.

@@ -15,7 +15,8 @@ func TestSpaceInAFieldIsRefusedOrHarmless(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	field := func() string {
 		low := 1 + r.IntN(2)
-		return []string{"*", "*/2", fmt.Sprint(low), fmt.Sprintf("%d,5", low), fmt.Sprintf("%d-5", low), fmt.Sprintf("%d-6/2,3", low)}[r.IntN(6)]
+		forms := []string{"*", "*/2", fmt.Sprint(low), fmt.Sprintf("%d,5", low), fmt.Sprintf("%d-5", low), fmt.Sprintf("%d-6/2,3", low)}
+		return forms[r.IntN(len(forms))]
 	}
 
 	for range 300 {

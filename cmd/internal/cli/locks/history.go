@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,7 +18,7 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/config"
-	"github.com/fencelock/fencelock/internal/engine/job"
+	"github.com/fencelock/fencelock/internal/input"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
@@ -105,7 +106,8 @@ each event is printed as one object per line.`,
 	cmd.Flags().StringVar(&flags.until, "until", "", "show only what happened up to this `TIME`")
 	cmd.Flags().StringVar(&flags.at, "at", "", "show who held the lock at this `TIME`")
 	cmd.Flags().StringSliceVar(&flags.events, "event", nil, "show only these `KINDS` of events, such as broken,expired")
-	cmd.Flags().IntVar(&flags.limit, "limit", 100, "show the newest `N` events")
+	flags.limit = 100
+	cmd.Flags().Var(&app.IntValue{To: &flags.limit, Min: 1, Max: math.MaxInt32}, "limit", "show the newest `N` events")
 	return cmd
 }
 
@@ -129,8 +131,6 @@ func (f historyFlags) query(subject string, now time.Time) (q history.Query, err
 	switch err := cmp.Or(errs[:]...); {
 	case err != nil:
 		return q, err
-	case f.limit < 1:
-		return q, fmt.Errorf("--limit %d: want at least 1", f.limit)
 	case f.at != "" && (f.since != "" || f.until != "" || len(f.events) > 0):
 		return q, errors.New("--at cannot be used with --since, --until or --event")
 	case f.at != "":
@@ -153,7 +153,7 @@ func parseTime(flag, text string, now time.Time) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil
 	}
-	if ago, err := job.ParseDuration(text); err == nil && ago >= 0 {
+	if ago, err := input.Duration(text); err == nil && ago >= 0 {
 		return now.Add(-ago), nil
 	}
 	for _, full := range []string{text, now.Format(time.DateOnly) + " " + text} {
