@@ -110,9 +110,9 @@ func (c *Console) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // ServeLoginError responds with a page that says why a viewer could not log in.
-func (c *Console) ServeLoginError(w http.ResponseWriter, err error) {
+func (c *Console) ServeLoginError(w http.ResponseWriter, r *http.Request, err error) {
 	setHeaders(w.Header())
-	writeError(w, err)
+	c.serveLoginError(w, r, err)
 }
 
 func setHeaders(h http.Header) {

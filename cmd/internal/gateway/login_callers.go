@@ -117,7 +117,7 @@ func (a *API) refuseLogin(w http.ResponseWriter, r *http.Request, err error) {
 	}
 
 	if a.console != nil && isPage(r) {
-		a.console.ServeLoginError(w, err)
+		a.console.ServeLoginError(w, r, err)
 		return
 	}
 	problemOf(err).write(w)
