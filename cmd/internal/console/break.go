@@ -3,10 +3,7 @@ package console
 import (
 	"context"
 	"errors"
-	"maps"
 	"net/http"
-	"slices"
-	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -17,8 +14,6 @@ import (
 	"github.com/fencelock/fencelock/internal/engine/breaks"
 	"github.com/fencelock/fencelock/internal/engine/inspect"
 )
-
-var errMayNotBreak = errors.New("the viewer may not break this lock")
 
 var errBreaksDisabled = errors.New("this console allows no breaks without a login")
 
@@ -60,44 +55,6 @@ func (c *Console) submitBreak(r *http.Request, form breakForm) error {
 		c.expireCaches(ctx, l.Name)
 	}
 	return err
-}
-
-// expireCaches makes the next page that could list a lock, or its job, read them again.
-func (c *Console) expireCaches(ctx context.Context, name string) {
-	c.mu.Lock()
-	caches := slices.Collect(maps.Values(c.caches))
-	c.mu.Unlock()
-
-	for _, shared := range caches {
-		if covers(shared.prefixes, name) {
-			shared.expire(ctx)
-		}
-	}
-}
-
-// expire marks the snapshot and the jobs as expired. It waits for reads that are in progress, because they may predate the break.
-func (c *cache) expire(ctx context.Context) {
-	if s := c.latest.Load(); s != nil && s.outage { // it is shown only as the last known state
-		return
-	}
-
-	select {
-	case c.busy <- struct{}{}:
-		if s := c.latest.Load(); s != nil {
-			expired := *s
-			expired.expires = time.Time{}
-			c.latest.Store(&expired)
-		}
-		<-c.busy
-	case <-ctx.Done():
-	}
-
-	select {
-	case c.jobsBusy <- struct{}{}:
-		c.jobs.expires = time.Time{}
-		<-c.jobsBusy
-	case <-ctx.Done():
-	}
 }
 
 // readOnly reports whether the cluster denies the viewer write access to a lock or semaphore.

@@ -3,6 +3,8 @@ package console
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -146,4 +148,42 @@ func (c *cache) updateLocks(ctx context.Context, s *snapshot) error {
 
 	s.expires = time.Now().Add(age)
 	return nil
+}
+
+// expireCaches makes the next page that could list a lock, or its job, read them again.
+func (c *Console) expireCaches(ctx context.Context, name string) {
+	c.mu.Lock()
+	caches := slices.Collect(maps.Values(c.caches))
+	c.mu.Unlock()
+
+	for _, shared := range caches {
+		if covers(shared.prefixes, name) {
+			shared.expire(ctx)
+		}
+	}
+}
+
+// expire marks the snapshot and the jobs as expired. It waits for reads that are in progress, because they may predate the break.
+func (c *cache) expire(ctx context.Context) {
+	if s := c.latest.Load(); s != nil && s.outage { // it is shown only as the last known state
+		return
+	}
+
+	select {
+	case c.busy <- struct{}{}:
+		if s := c.latest.Load(); s != nil {
+			expired := *s
+			expired.expires = time.Time{}
+			c.latest.Store(&expired)
+		}
+		<-c.busy
+	case <-ctx.Done():
+	}
+
+	select {
+	case c.jobsBusy <- struct{}{}:
+		c.jobs.expires = time.Time{}
+		<-c.jobsBusy
+	case <-ctx.Done():
+	}
 }

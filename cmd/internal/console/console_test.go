@@ -26,10 +26,8 @@ func TestLoginAdvice(t *testing.T) {
 
 func TestUnknownOutcomeIsNoRefusal(t *testing.T) {
 	for _, refusal := range []error{rpctypes.ErrPermissionDenied, rpctypes.ErrInvalidAuthToken, rpctypes.ErrNoSpace} {
-		page := httptest.NewRecorder()
-		writeError(page, errors.Join(refusal, client.ErrUncertain))
-		if want := "may or may not have taken effect"; !strings.Contains(page.Body.String(), want) {
-			t.Errorf("an unknown outcome with %q: got a page without %q", refusal, want)
+		if got := failureOf(errors.Join(refusal, client.ErrUncertain)); got != failedUncertain {
+			t.Errorf("an unknown outcome with %q: got %q, want %q", refusal, got, failedUncertain)
 		}
 	}
 }

@@ -10,7 +10,6 @@ import (
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/auth"
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/admin"
@@ -26,6 +25,13 @@ func (e loginError) Unwrap() error { return e.error }
 
 // serveLoginError responds to a viewer whose login has failed.
 func (c *Console) serveLoginError(w http.ResponseWriter, r *http.Request, err error) {
+	if r.Method == http.MethodPost {
+		if form, invalid := parseBreakForm(r); invalid == nil {
+			form.redirectFailed(w, r, err)
+			return
+		}
+	}
+
 	f := c.errorFrame(r.Context(), loginError{err})
 	if isStream(r) {
 		newEventStream(w).sendError(f)
@@ -61,10 +67,6 @@ func explain(err error) frame {
 	status := http.StatusServiceUnavailable
 	page := errorPage{"This page cannot be shown.", sentence(err)}
 	switch {
-	case errors.Is(err, errMayNotBreak):
-		status, page = http.StatusForbidden, errorPage{Headline: "Your roles do not allow you to break this lock."}
-	case errors.Is(err, client.ErrUncertain):
-		page = errorPage{"The break may or may not have taken effect.", "Go back and check who holds the lock now."}
 	case errors.Is(err, rpctypes.ErrPermissionDenied):
 		status = http.StatusForbidden
 		page = errorPage{"Your roles do not give you access to this page.", "Ask an administrator for access."}
@@ -76,9 +78,6 @@ func explain(err error) frame {
 	case auth.NeedsLogin(err):
 		status = http.StatusUnauthorized
 		page = errorPage{"This cluster requires you to log in.", "Reload this page to do so."}
-	case errors.Is(err, rpctypes.ErrNoSpace):
-		status = http.StatusInsufficientStorage
-		page = errorPage{"While the store is full, you can remove a holder but not a waiter.", "See the Cluster page to free space."}
 	case errors.Is(err, errNoLock):
 		status, page = http.StatusNotFound, errorPage{Headline: "Choose a lock from the list."}
 	case errors.Is(err, fencing.ErrUnavailable), errors.Is(err, context.DeadlineExceeded):

@@ -11,6 +11,7 @@ const searchDelay = 150
 let stream
 let streamTimer
 let searchTimer
+const typed = new Map() // what the viewer has typed, by the name of the field
 
 // schedule sets what happens to the stream next, replacing any action that is still pending.
 function schedule(action, delay) {
@@ -37,13 +38,23 @@ function expectLife() {
 function onUpdate({ data }) {
   const next = new DOMParser().parseFromString(data, "text/html").body
   document.title = next.querySelector("header").dataset.title
+  const focused = document.activeElement
   sync(document.body, next)
+  restoreFields(focused)
   expectLife()
 
   // A browser allows six connections to a server across all tabs, so hidden tabs poll instead.
   if (document.hidden) {
     stream.close()
     schedule(connect, hiddenPollInterval)
+  }
+}
+
+// restoreFields puts back the text and the focus of fields that an update has replaced, moved, or hidden behind an error page.
+function restoreFields(focused) {
+  for (const field of document.querySelectorAll("input:not([type=hidden])")) {
+    if (typed.has(field.name) && field.value !== typed.get(field.name)) field.value = typed.get(field.name)
+    if (field.name === focused?.name) field.focus({ preventScroll: true })
   }
 }
 
@@ -129,8 +140,9 @@ function syncChildren(old, next) {
   }
 }
 
-// onInput runs a search as soon as the viewer stops typing.
+// onInput remembers the text, and runs a search as soon as the viewer stops typing.
 function onInput({ target }) {
+  typed.set(target.name, target.value)
   if (target.type !== "search") return
 
   clearTimeout(searchTimer)

@@ -2,11 +2,16 @@ package browser
 
 import (
 	"fmt"
+	"io"
+	"net/http"
+	"net/url"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/chromedp/chromedp"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
@@ -76,6 +81,12 @@ func TestFailedBreak(t *testing.T) {
 	b.wantFormAgain(unknown, "The reason is blank", " ")
 
 	again := do(b, chromedp.Evaluate[string](`location.href`))
+	b.open(strings.Replace(again, address, f.startConsole(false)+"/console", 1))
+	b.submitBreak(reason)
+	b.awaitText(".reason", "--console-break")
+	b.wantValue("reason", reason)
+
+	b.open(again)
 	b.submitBreak(reason)
 	b.wantText(".reason b", "second:2")
 
@@ -107,10 +118,38 @@ func TestBreakWithoutAQuorum(t *testing.T) {
 	b := newBrowser(t)
 	b.open(as("mara:word") + "/lock?name=orders/1")
 	b.click(".claims a")
-	b.fill("reason", reason)
+	b.typeInto("input[name=reason]", reason)
+
+	// The text also outlasts an error page.
+	root := require.Must(clientv3.New(clientv3.Config{Endpoints: f.cluster.Endpoints(), Username: "root", Password: "secret"}))(t)
+	require.Must(root.UserRevokeRole(t.Context(), "mara", "orders"))(t)
+	b.awaitText("h1", "Your roles")
+	require.Must(root.UserGrantRole(t.Context(), "mara", "orders"))(t)
+	require.NoError(t, root.Close())
+	do(b, chromedp.Evaluate[bool](`connect() ?? true`))
+	b.awaitText("h1", "is held")
+	b.wantValue("reason", reason)
 
 	f.cluster.Kill(1)
 	f.cluster.Kill(2)
+
+	// A user who has not logged in yet gets no further than the gateway.
+	var login sync.WaitGroup
+	defer login.Wait()
+	login.Go(func() {
+		defer http.DefaultClient.CloseIdleConnections()
+		resp, err := http.PostForm(as("root:secret")+"/break", url.Values{"name": {"orders/1"}, "token": {"1"}, "reason": {reason}})
+		if err != nil {
+			t.Error(err)
+			return
+		}
+		defer resp.Body.Close()
+		page, _ := io.ReadAll(resp.Body)
+		if resp.Request.Method != http.MethodGet || !strings.Contains(string(page), `value="`+reason) {
+			t.Errorf("got this page from a %s, want a redirect to the form: %s", resp.Request.Method, page)
+		}
+	})
+
 	b.awaitText("h1", "was held")
 	b.wantValue("reason", reason)
 	b.wantFitEverywhere("break-in-outage")
@@ -118,6 +157,7 @@ func TestBreakWithoutAQuorum(t *testing.T) {
 	b.submitBreak(reason)
 	b.wantFormAgain("orders/1 was not broken.", "quorum", reason)
 
+	login.Wait()
 	f.cluster.Kill(0)
 	do(b, chromedp.Reload())
 	b.wantFormAgain("orders/1 was not broken.", "quorum", reason)

@@ -106,20 +106,20 @@ func TestBreakWhileReadsAreSlow(t *testing.T) {
 		f.claim(f.space.Queue("deploy"), owner, 0, nil, "")
 	}
 
-	var slow atomic.Bool // delays the next listing, which is then reused for 20 s
+	var listings atomic.Int32 // the first two are slow, so the second is reused for 10 s
 	delay := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, send grpc.UnaryInvoker,
 		opts ...grpc.CallOption,
 	) error {
-		if strings.HasSuffix(method, "LeaseTimeToLive") && slow.Swap(false) {
-			time.Sleep(time.Second)
+		if strings.HasSuffix(method, "LeaseTimeToLive") && listings.Add(1) <= 2 {
+			time.Sleep(500 * time.Millisecond)
 		}
 		return send(ctx, method, req, reply, cc, opts...)
 	}
 	b := newBrowser(t)
 	address := f.startConsoleWith(client.Config{DialOptions: grpcfault.Intercept(delay)})
 
-	slow.Store(true)
 	b.open(address + "/lock?name=deploy")
+	require.Eventually(t, time.Minute, 50*time.Millisecond, "the locks are listed again", func() bool { return listings.Load() >= 2 })
 	operator := f.newClient("operator")
 	holder := require.Must(operator.Inspect(t.Context(), "deploy"))(t).Holders[0]
 	require.NoError(t, operator.Break(t.Context(), client.Claim{Lock: "deploy", Token: holder.Token}, "from a shell"))
