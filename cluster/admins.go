@@ -12,9 +12,11 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/fencelock/fencelock/internal/admin"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 func (c Config) checkAdmins() error {
@@ -110,7 +112,12 @@ func (m *Member) keepAuth(ctx context.Context, req any, _ *grpc.UnaryServerInfo,
 	if m.cfg.removesAdmin(req) {
 		return nil, admin.ErrConfiguredAdmin
 	}
-	return next(ctx, req)
+
+	resp, err := next(ctx, req)
+	if _, lists := req.(*pb.AuthUserListRequest); lists && err == nil && len(m.cfg.Admins) > 0 { // lets a plan foresee the refusal
+		_ = grpc.SetHeader(ctx, metadata.MD{keys.ConfiguredAdmins: m.cfg.Admins}) // fails only if the caller has left
+	}
+	return resp, err
 }
 
 // removesAdmin reports whether a request is a step in deleting or demoting one of c.Admins.

@@ -150,3 +150,28 @@ func TestAdminsCannotBeRemoved(t *testing.T) {
 		t.Errorf("read bob: got %v, want %v", err, admin.ErrNotFound)
 	}
 }
+
+func TestPlanForeseesThatAdminsStay(t *testing.T) {
+	t.Parallel()
+	cfg := configWithRootPassword(t)
+	cfg.Admins = []string{"alice", "zoë"}
+	m := startMember(t, cfg)
+	ctx := hooks.Of(m).AsMember(t.Context())
+	operator, space := admin.New(admin.Config{Etcd: newEtcd(t, m), Timeout: time.Minute}), require.Must(keys.NewSpace(""))(t)
+	all := map[string]admin.Grants{"alice": {Admin: true}, "bob": {Admin: true}, "zoë": {Admin: true}}
+	require.Must(operator.Apply(ctx, require.Must(operator.Plan(ctx, space, all, ""))(t), func(_, _ int64) {}))(t)
+
+	wanted := map[string]admin.Grants{"alice": {Prefixes: map[string]admin.Access{"a/": admin.ReadWrite}}}
+	plan := require.Must(operator.Plan(ctx, space, wanted, ""))(t)
+	if c := plan.Changes; len(c) != 2 || !c[0].After.Root || len(c[0].After.ReadWrite) != 1 || c[1].User != "bob" || c[1].After != nil {
+		t.Errorf("got the changes %+v, want a prefix for the administrator alice, and the deletion of bob", c)
+	}
+	if got := fmt.Sprint(plan.Refusals); !strings.Contains(got, "demote user alice") || !strings.Contains(got, "delete user zoë") {
+		t.Errorf("got the refusals %s, want those of alice and zoë", got)
+	}
+
+	done, err := operator.Apply(ctx, plan, func(_, _ int64) {})
+	if len(done) != 2 || !errors.Is(err, admin.ErrConfiguredAdmin) || err.Error() != fmt.Sprint(plan.Refusals) {
+		t.Errorf("got %+v and %v, want the changes and the refusals of the plan", done, err)
+	}
+}

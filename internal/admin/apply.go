@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/fencelock/fencelock/internal/wait"
@@ -22,7 +23,7 @@ func (c *Client) Apply(ctx context.Context, plan Plan, progress func(done, total
 		pending[change.User] = change
 	}
 
-	var refusals error
+	refusals := plan.Refusals // members can add to them, since they need not all have the same settings
 	var pause time.Duration
 	for i, step := range plan.steps {
 		if plan.Paced && !wait.Sleep(ctx, pause) {
@@ -41,6 +42,12 @@ func (c *Client) Apply(ctx context.Context, plan Plan, progress func(done, total
 			delete(pending, step.user)
 		}
 		progress(int64(i+1), int64(len(plan.steps)))
+	}
+
+	for _, change := range plan.Changes { // a user who only shares a role has no step
+		if _, ok := pending[change.User]; ok && !slices.ContainsFunc(plan.steps, func(s step) bool { return s.user == change.User }) {
+			begun = append(begun, change)
+		}
 	}
 	return begun, refusals
 }

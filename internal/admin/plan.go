@@ -19,6 +19,11 @@ import (
 	"reflect"
 	"slices"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -63,6 +68,9 @@ type Plan struct {
 	Overrides []Override // what will still let users write under their read-only prefixes
 	Paced     bool       // the cluster has so many users that each step holds up other clients
 
+	// Refusals matches [ErrConfiguredAdmin] if the plan leaves out a deletion or a demotion that the members would refuse.
+	Refusals error
+
 	steps []step
 }
 
@@ -88,16 +96,30 @@ func (c *Client) Plan(ctx context.Context, space keys.Space, wanted map[string]G
 	if err != nil {
 		return Plan{}, err
 	}
+	configured, err := c.configuredAdmins(ctx)
+	if err != nil {
+		return Plan{}, err
+	}
+
+	wanted = maps.Clone(wanted)
 	p := planner{client: c, space: space, users: map[string]User{}}
 	for _, user := range users {
 		p.users[user.Name] = user
-		if _, stays := wanted[user.Name]; stays {
-			continue
-		}
-		if slices.Contains(user.Roles, appliedRole) {
-			names = append(names, user.Name)
-		} else {
+		grants, stays := wanted[user.Name]
+		kept := slices.Contains(configured, user.Name)
+		switch {
+		case stays && kept && !grants.Admin && slices.Contains(user.Roles, Root):
+			p.refuse("demote user " + user.Name)
+			grants.Admin = true
+			wanted[user.Name] = grants
+		case stays:
+		case !slices.Contains(user.Roles, appliedRole):
 			p.untouched = append(p.untouched, user)
+		case kept:
+			p.refuse("delete user " + user.Name)
+			p.untouched = append(p.untouched, user)
+		default:
+			names = append(names, user.Name)
 		}
 	}
 
@@ -153,6 +175,16 @@ func checkGrants(user string, grants Grants) error {
 	return CheckName(user)
 }
 
+// configuredAdmins returns the users in the --auth-admins of the member that answers. Plain etcd has none.
+func (c *Client) configuredAdmins(ctx context.Context) ([]string, error) {
+	return read(ctx, c, "list users", func(ctx context.Context) ([]string, error) {
+		var header metadata.MD
+		auth := clientv3.RetryAuthClient(c.etcd)
+		_, err := auth.UserList(ctx, &pb.AuthUserListRequest{}, grpc.Header(&header), grpc.WaitForReady(true))
+		return header.Get(keys.ConfiguredAdmins), clientv3.ContextError(ctx, err)
+	})
+}
+
 // roles returns the permissions of each of the named roles that exists.
 func (c *Client) roles(ctx context.Context, names []string) (map[string][]Permission, error) {
 	list, err := read(ctx, c, "list roles", c.etcd.RoleList)
@@ -189,6 +221,11 @@ type planner struct {
 	plan                             Plan
 	additions, assignments, removals []step // the three phases
 	added                            int    // the number of new users
+}
+
+// refuse notes an operation that the members would refuse.
+func (p *planner) refuse(op string) {
+	p.plan.Refusals = errors.Join(p.plan.Refusals, p.client.explain(op, ErrConfiguredAdmin, mayWrite))
 }
 
 // grant plans the steps that leave a user with exactly the wanted grants.

@@ -13,6 +13,10 @@ const MemberVersion = "fencelock-version"
 // form "--heartbeat 100ms --election 1s".
 const MemberTiming = "fencelock-timing"
 
+// ConfiguredAdmins is the key of the gRPC header in which a member names the users in its --auth-admins, in a successful
+// response to UserList. It refuses to delete or demote them.
+const ConfiguredAdmins = "fencelock-admins-bin"
+
 // NothingCommitted is the start of the error that a leader reports in its Status response while it cannot commit.
 const NothingCommitted = "writes are waiting, but none has been committed"
 

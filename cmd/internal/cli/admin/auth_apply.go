@@ -72,6 +72,9 @@ func (op operator) applyUsers(ctx context.Context, file string, dryRun bool) err
 		if err := op.print(authPlanOf(plan.Changes)); err != nil {
 			return err
 		}
+		if plan.Refusals != nil {
+			return plan.Refusals
+		}
 		return op.checkOverrides(plan, wanted, "the file can be applied")
 	}
 

@@ -14,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
@@ -76,7 +77,7 @@ Nothing was changed. The file would delete 1 user, update 4 and add 1.
 
 	// The plan comes true.
 	root.Run("auth", "apply", second).Want(t, app.ExitOK, warning).
-		Prints(t, "added user bob\nupdated user manual\nupdated user clerk\ndeleted user zed\nupdated user alice\n")
+		Prints(t, "added user bob\nupdated user manual\nupdated user clerk\ndeleted user zed\nupdated user alice\nupdated user unlisted\n")
 	var state authState
 	require.NoError(t, json.Unmarshal([]byte(root.Run("auth", "list", "-o", "json").Stdout), &state))
 	if len(plan.Changes) != 6 {
@@ -92,6 +93,21 @@ Nothing was changed. The file would delete 1 user, update 4 and add 1.
 		}
 	}
 	root.Run("auth", "apply", second, "--dry-run").Want(t, app.ExitOK, warning).Prints(t, "nothing to change\n")
+}
+
+func TestDryRunFailsAsTheRealRunDoes(t *testing.T) {
+	t.Parallel()
+	members, root := startSecuredCluster(t)
+	root.Run("auth", "apply", usersFile(t, "users: [{name: alice, admin: true}]")).Want(t, app.ExitOK)
+	members.Stop(0)
+	cfg := members.Config(0)
+	cfg.Admins = []string{"alice"}
+	member := require.Must(cluster.Start(t.Context(), cfg))(t)
+	defer member.Close()
+
+	empty := usersFile(t, "users: []")
+	root.Run("auth", "apply", empty, "--dry-run").Want(t, app.ExitFailure, "delete user alice", "--auth-admins")
+	root.Run("auth", "apply", empty).Want(t, app.ExitFailure, "delete user alice", "--auth-admins")
 }
 
 func TestAuthApplyWritesOnlyTheDifference(t *testing.T) {
