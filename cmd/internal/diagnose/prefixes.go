@@ -41,6 +41,3 @@ func GrantedPrefixes(ctx context.Context, c *core.Core, name string) ([]string, 
 	}
 	return keys.Outermost(prefixes), nil
 }
-
-// NeededAccess is [keys.NeededAccess].
-func NeededAccess(names ...string) string { return keys.NeededAccess(names...) }

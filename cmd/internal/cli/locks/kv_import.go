@@ -17,7 +17,6 @@ import (
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/output"
-	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/cmd/internal/kvimport"
 	"github.com/fencelock/fencelock/config"
 	"github.com/fencelock/fencelock/fencing"
@@ -187,8 +186,8 @@ func (o *importOptions) explain(ctx context.Context, c *app.Client, err error) e
 
 	switch {
 	case isDenied(err):
-		return fmt.Errorf("%s, line %d: %w\nthis needs %s, to read and write",
-			o.inputName(), failed.Line, rpctypes.ErrPermissionDenied, diagnose.NeededAccess(failed.Lock))
+		refusal := c.Core.Conn.RefusalError(fmt.Sprintf("%s, line %d", o.inputName(), failed.Line), rpctypes.ErrPermissionDenied)
+		return fmt.Errorf("%w, to read and write", explainDenial(refusal, failed.Lock))
 	case errors.Is(err, rpctypes.ErrRequestTooLarge):
 		return fmt.Errorf("%s, line %d: the record is larger than the members accept in one request", o.inputName(), failed.Line)
 	case errors.Is(err, client.ErrLocked):
