@@ -89,10 +89,9 @@ func TestFailedStartHoldsUpNoOtherHost(t *testing.T) {
 	due := job.Job{Name: "job", Tick: require.Must(time.Parse(time.RFC3339, monday))(t), AtMostOnce: true, CannotRun: true}
 	require.Must(job.Start(ctx, broken.KV(), due, "broken"))(t)
 
-	before := clitest.Inspect(t, c.client, "job").Revision
 	healthy := c.start(monday, "true", "--at-most-once", "--try")
 	require.Eventually(t, clitest.Timeout, 10*time.Millisecond, "the other host tries the lock", func() bool {
-		return clitest.Inspect(t, c.client, "job").Revision > before
+		return strings.Contains(healthy.Stderr.String(), "trying again")
 	})
 	require.NoError(t, broken.Unlock(ctx))
 	healthy.Wait(app.ExitOK)
