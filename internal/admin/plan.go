@@ -96,9 +96,15 @@ func (c *Client) Plan(ctx context.Context, space keys.Space, wanted map[string]G
 	if err != nil {
 		return Plan{}, err
 	}
-	configured, err := c.configuredAdmins(ctx)
-	if err != nil {
-		return Plan{}, err
+	losesRoot := func(user User) bool {
+		grants, stays := wanted[user.Name]
+		return slices.Contains(user.Roles, Root) && !grants.Admin && (stays || slices.Contains(user.Roles, appliedRole))
+	}
+	var configured []string
+	if slices.ContainsFunc(users, losesRoot) {
+		if configured, err = c.configuredAdmins(ctx); err != nil {
+			return Plan{}, err
+		}
 	}
 
 	wanted = maps.Clone(wanted)
@@ -108,7 +114,7 @@ func (c *Client) Plan(ctx context.Context, space keys.Space, wanted map[string]G
 		grants, stays := wanted[user.Name]
 		kept := slices.Contains(configured, user.Name)
 		switch {
-		case stays && kept && !grants.Admin && slices.Contains(user.Roles, Root):
+		case stays && kept && losesRoot(user):
 			p.refuse("demote user " + user.Name)
 			grants.Admin = true
 			wanted[user.Name] = grants
