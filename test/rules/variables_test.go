@@ -67,11 +67,11 @@ func patternsIn(t *testing.T, file string) (patterns []string) {
 	return patterns
 }
 
-// variablesInSource returns the names that the product, its deployment files and its manual mention.
+// variablesInSource returns the names that the product, its deployment files, its manual, its examples and its test programs mention.
 func variablesInSource(t *testing.T) (names []string) {
 	variable := regexp.MustCompile(`\bFENCELOCK_[A-Z0-9_]*[A-Z0-9]\b`)
 	ignored := regexp.MustCompile(`^(\..*|tests?|testdata|target|build|node_modules|__pycache__|images|.*_test\.go)$`)
-	for _, top := range []string{"client", "cluster", "cmd", "deploy", "docs", "fencing", "internal", "Dockerfile"} {
+	for _, top := range []string{"client", "cluster", "cmd", "deploy", "docs", "examples", "fencing", "internal", "test/faults", "Dockerfile"} {
 		require.NoError(t, filepath.WalkDir(filepath.Join(root, top), func(path string, entry fs.DirEntry, err error) error {
 			switch {
 			case err != nil:

@@ -20,7 +20,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-const childEnv = "FENCELOCK_EXAMPLE_CHILD"
+const childEnv = "FENCELOCK_TEST_EXAMPLE_CHILD"
 
 // Main is for TestMain. In a process that Start has started, it calls run instead of the tests.
 func Main(m *testing.M, run func(context.Context, client.Config) error) {

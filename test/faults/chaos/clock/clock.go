@@ -38,7 +38,7 @@ func (c Clocks) Env(process string) []string {
 		return nil
 	}
 	_ = c.Set(process, 0) // without the file, the process fails and says so
-	return []string{"FENCELOCK_CHAOS_CLOCK=" + c.path(process)}
+	return []string{"FENCELOCK_TEST_CHAOS_CLOCK=" + c.path(process)}
 }
 
 // Set sets a clock ahead by the given time from now on, or back if it is negative.

@@ -14,7 +14,7 @@ import (
 
 // The test runs itself again, built with the overlay.
 func TestClockJumpsAndTimeGoesOn(t *testing.T) {
-	const variable = "FENCELOCK_CHAOS_CLOCKS"
+	const variable = "FENCELOCK_TEST_CHAOS_CLOCKS"
 	clocks := Clocks(os.Getenv(variable))
 	if clocks == "" {
 		clocks = Clocks(t.TempDir())

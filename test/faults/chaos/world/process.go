@@ -275,7 +275,7 @@ func (c *Client) Start() error {
 
 	cmd := exec.Command(c.command[0], c.command[1:]...)
 	cmd.Stdin = bytes.NewReader(input)
-	cmd.Env = append(os.Environ(), "FENCELOCK_CHAOS_CLIENT="+cfg.Client) // shown in lists of processes
+	cmd.Env = append(os.Environ(), "FENCELOCK_TEST_CHAOS_CLIENT="+cfg.Client) // shown in lists of processes
 	cmd.Env = append(cmd.Env, c.env...)
 	if err := c.startCommand(c.Host, cmd); err != nil {
 		return err
