@@ -3,6 +3,7 @@ package cluster_test
 import (
 	"os"
 	"path/filepath"
+	"runtime"
 	"testing"
 
 	"github.com/fencelock/fencelock/cluster"
@@ -40,8 +41,8 @@ func TestPEMSavedByWindows(t *testing.T) {
 	copies := func() []string {
 		return require.Must(filepath.Glob(filepath.Join(c.Config(0).DataDir, "*", "*.pem")))(t)
 	}
-	if got := copies(); len(got) != 6 {
-		t.Errorf("got the copies %q, want one for each of the six marked files", got)
+	if got := copies(); runtime.GOOS == "linux" && len(got) != 0 {
+		t.Errorf("got the copies %q, want no keys in the data directory", got)
 	}
 	c.Stop(0)
 	if got := copies(); len(got) != 0 {

@@ -13,27 +13,29 @@ import (
 
 // Copies are the copies in plain UTF-8 of a member's PEM files that have a byte order mark. etcd takes only the paths of
 // certificates and keys, and finds no PEM behind a mark. Other files are never copied, so most members have no copies.
+// On Linux they are in memory, because keys must not end up in backups of the data directory.
 type Copies struct {
 	dir   string
-	paths map[string]string // maps the path of an original to that of its copy
+	files map[string]*copiedFile // by the path of the original
 }
 
-// NewCopies copies those of the files that need it into dir, which it empties first. It ignores empty paths.
-// Even after an error, the caller calls Remove.
+// NewCopies copies those of the files that need it, and ignores empty paths. Systems other than Linux keep the copies in dir,
+// which it removes first. Even after an error, the caller calls Remove.
 func NewCopies(dir string, paths ...string) (*Copies, error) {
-	c := &Copies{dir: dir, paths: map[string]string{}}
+	c := &Copies{dir: dir, files: map[string]*copiedFile{}}
 	if err := c.Remove(); err != nil {
 		return nil, err
 	}
 
 	for i, path := range paths {
-		if path == "" || !isMarked(path) {
+		if path == "" || c.files[path] != nil || !isMarked(path) {
 			continue
 		}
-		if err := os.MkdirAll(dir, 0o700); err != nil {
-			return c, err
+		copied, err := newCopiedFile(filepath.Join(dir, strconv.Itoa(i)+".pem"))
+		if err != nil {
+			return c, fmt.Errorf("copy %s without its byte order mark: %w", path, err)
 		}
-		c.paths[path] = filepath.Join(dir, strconv.Itoa(i)+".pem")
+		c.files[path] = copied
 		if err := c.update(path); err != nil {
 			return c, err
 		}
@@ -49,8 +51,8 @@ func isMarked(path string) bool {
 
 // Of returns the path at which etcd can read a file.
 func (c *Copies) Of(path string) string {
-	if copied, ok := c.paths[path]; ok {
-		return copied
+	if copied, ok := c.files[path]; ok {
+		return copied.path
 	}
 	return path
 }
@@ -58,7 +60,7 @@ func (c *Copies) Of(path string) string {
 // update brings the copy of a file up to date. It fails if the file needs a copy but had none at the start, because etcd
 // keeps the path that it was given.
 func (c *Copies) update(path string) error {
-	copied, ok := c.paths[path]
+	copied, ok := c.files[path]
 	if !ok && isMarked(path) {
 		return fmt.Errorf("%s now has a byte order mark; restart the member, or save the file as UTF-8 without one", path)
 	}
@@ -70,19 +72,19 @@ func (c *Copies) update(path string) error {
 	if err != nil {
 		return err
 	}
-	if old, err := os.ReadFile(copied); err == nil && bytes.Equal(old, text) {
+	if old, err := os.ReadFile(copied.path); err == nil && bytes.Equal(old, text) {
 		return nil
 	}
-	if err := os.WriteFile(copied+".new", text, 0o600); err != nil {
-		return err
-	}
-	return os.Rename(copied+".new", copied)
+	return copied.replace(text)
 }
 
 // Remove deletes the copies. c may be nil.
 func (c *Copies) Remove() error {
 	if c == nil {
 		return nil
+	}
+	for _, copied := range c.files {
+		copied.close()
 	}
 	return os.RemoveAll(c.dir)
 }
