@@ -8,7 +8,7 @@ const { https } = require("#node")
 const { resolve } = require("#node").path
 const { createSecureContext } = require("#node").tls
 const { TLSError } = require("./errors.js")
-const { readASCII } = require("./text.js")
+const { pathIn, readASCII } = require("./text.js")
 
 const VARIABLES = {
   ca: "FENCELOCK_CLIENT_CACERT",
@@ -34,10 +34,10 @@ function findTLSFiles(loginUser, jwt) {
 
   const paths = {}
   for (const [option, variable] of Object.entries(VARIABLES)) {
-    if (process.env[variable]) paths[option] = resolve(process.env[variable])
+    if (process.env[variable]) paths[option] = resolve(pathIn(variable))
   }
 
-  const directory = process.env.FENCELOCK_TLS_DIR
+  const directory = pathIn("FENCELOCK_TLS_DIR")
   if (!directory) return paths
 
   paths.ca ??= resolve(directory, "ca.pem")

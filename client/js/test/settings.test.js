@@ -36,6 +36,8 @@ describe("settings", { concurrency: 4 }, () => {
       { endpoints: "" },
       { endpoints: [] },
       { endpoints: "a:1,,b:1" },
+      { endpoints: "http://a:1/ http://b:1/" },
+      { endpoints: "http://a:1/;http://b:1/" },
       { endpoints: "ftp://ann:hunter2@a:1" },
       { endpoints: "http://ann:hunter2@a:port" },
       { endpoints: "http://ann:12/hunter2@a:1" },

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from ._engine import logger
 from ._errors import TLSError
-from ._text import as_ascii
+from ._text import as_ascii, path_in
 
 _FILE_VARIABLES = [f"FENCELOCK_CLIENT_{file}" for file in ("CACERT", "CERT", "KEY")]
 TLS_VARIABLES = ["FENCELOCK_TLS_DIR", *_FILE_VARIABLES]
@@ -88,8 +88,8 @@ def _find_files(login_user: str | None, has_jwt: bool) -> list[str | None]:
     login_user is the user whose name is sent to the members, if there is one. A login by
     JWT takes only the CA from the directory.
     """
-    ca, certificate, key = map(os.environ.get, _FILE_VARIABLES)
-    directory = os.environ.get("FENCELOCK_TLS_DIR")
+    ca, certificate, key = map(path_in, _FILE_VARIABLES)
+    directory = path_in("FENCELOCK_TLS_DIR")
     if not directory:
         return [ca, certificate, key]
 

@@ -89,8 +89,10 @@ func TestConnectionSettings(t *testing.T) {
 			}
 		})
 
-		t.Run(l.name+"/saved by Windows", func(t *testing.T) {
-			startWorker(t, l, patient, endpoints, "FENCELOCK_TLS_DIR="+saved).do(ok, "lock", "orders/windows/"+l.name, "50")
+		t.Run(l.name+"/saved by Windows, in the home directory", func(t *testing.T) {
+			variables := []string{"HOME=" + filepath.Dir(saved), "FENCELOCK_TLS_DIR=~/" + filepath.Base(saved)}
+			variables = append(variables, "FENCELOCK_CLIENT_CACERT=~/"+filepath.Base(saved)+"/ca.pem")
+			startWorker(t, l, patient, endpoints, variables...).do(ok, "lock", "orders/windows/"+l.name, "50")
 		})
 	}
 

@@ -79,7 +79,7 @@ final class PemFiles implements Supplier<SSLContext> {
     }
 
     private static @Nullable Path path(@Nullable String text) {
-        return text == null ? null : Path.of(text);
+        return text == null ? null : Text.path(text);
     }
 
     /** Chooses the certificate of the user, the only client, or root. If there is no client, it chooses a member's, as Go does. */

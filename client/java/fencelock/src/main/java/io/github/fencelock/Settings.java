@@ -6,7 +6,6 @@ import java.io.IOException;
 import java.net.InetAddress;
 import java.net.URI;
 import java.net.URLDecoder;
-import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -53,7 +52,7 @@ record Settings(
             password = decode(urls.get(0).group("password"));
         } else if (credentials == null && jwtFile != null) {
             require(user == null && password == null, TWO_LOGINS);
-            credentials = new JwtFile(Path.of(jwtFile));
+            credentials = new JwtFile(Text.path(jwtFile));
         }
 
         boolean demandsTls = tls != null || variables.containsKey("FENCELOCK_TLS_DIR");
@@ -132,7 +131,7 @@ record Settings(
             require(
                     url.matches(),
                     "endpoint " + urls.size() + " is invalid: want one http[s]://[user:password@]host:port, "
-                            + "without a path, and with the password percent-encoded");
+                            + "without a path, with the password percent-encoded, and commas between endpoints");
             require(
                     url.group("user") == null
                             || url.group("user").equals(urls.get(0).group("user")),
