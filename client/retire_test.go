@@ -2,9 +2,12 @@ package client_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
+	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 	"github.com/fencelock/fencelock/internal/test/locktest"
@@ -49,5 +52,26 @@ func TestRetiredSessionWaitsForAnUpdateWithoutALock(t *testing.T) {
 		}
 		return write(ctx, tx)
 	}))
+	locktest.Await(t, s.Done(), "the end of the session")
+}
+
+// The commit of an update releases its lock, and so closes a retired session. That must not hide that the lock was broken.
+func TestUpdateOfABrokenLockInARetiredSession(t *testing.T) {
+	t.Parallel()
+	c := newClient(t, startMember(t), "holder")
+	s := newSession(t, c, time.Minute)
+
+	err := s.Update(bounded(t), "orders", func(_ context.Context, tx kv.Tx) error {
+		info, err := c.Inspect(bounded(t), "orders")
+		require.NoError(t, err)
+		for _, holder := range info.Holders { // there is none while fn runs without the lock
+			s.Retire()
+			mustBreak(t, c, "orders", holder.Token)
+		}
+		return tx.Put("k", []byte("v"))
+	})
+	if _, broken := errors.AsType[*fencing.BrokenError](err); !broken || !errors.Is(err, client.ErrLost) {
+		t.Errorf("got %v, want ErrLost and a BrokenError", err)
+	}
 	locktest.Await(t, s.Done(), "the end of the session")
 }
