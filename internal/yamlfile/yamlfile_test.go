@@ -32,8 +32,8 @@ func TestRead(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "file.yaml")
 		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 
-		got, err := Read(path, 100)
-		if want == "" && (err != nil || string(got) != text) {
+		got, err := Read(path, nil, 100)
+		if want == "" && (err != nil || string(got) != strings.TrimPrefix(text, "\ufeff")) {
 			t.Errorf("%q: got %q, %v, want the text", text, got, err)
 		}
 		if want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
