@@ -60,7 +60,8 @@ func (q Queue) ReadTail(ctx context.Context, c *conn.Conn, token fencing.Token) 
 
 // Find returns an operation that reads the claim with the given token. The count in its response is that of all claims.
 func (q Queue) Find(token fencing.Token) clientv3.Op {
-	return clientv3.OpGet(q.Prefix(), clientv3.WithPrefix(), clientv3.WithMinCreateRev(int64(token)), clientv3.WithMaxCreateRev(int64(token)))
+	revision := int64(token)
+	return clientv3.OpGet(q.Prefix(), clientv3.WithPrefix(), clientv3.WithMinCreateRev(revision), clientv3.WithMaxCreateRev(revision))
 }
 
 // readBriefly returns the response to brief if it can show that all claims hold, and that so would a number of new
