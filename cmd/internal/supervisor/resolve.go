@@ -23,7 +23,8 @@ const defaultPath = "/bin:/usr/bin"
 func Resolve(args []string, path string) (Command, error) {
 	name := args[0]
 	if strings.ContainsRune(name, '/') {
-		return Command{Path: name, Args: args}, executable(name)
+		err := executable(name)
+		return Command{Path: name, Args: args, LacksInterpreter: err == nil && lacksInterpreter(name)}, err
 	}
 
 	if path == "" {
@@ -34,13 +35,22 @@ func Resolve(args []string, path string) (Command, error) {
 		file := filepath.Join(folder, name)
 		fault := executable(file)
 		if fault == nil && name != "" {
-			return Command{Path: file, Args: args}, nil
+			return Command{Path: file, Args: args, LacksInterpreter: lacksInterpreter(file)}, nil
 		}
 		if name != "" && !errors.Is(fault, ErrNotFound) {
 			err = fault
 		}
 	}
 	return Command{}, err
+}
+
+// lacksInterpreter reports whether a file is a script whose first line names something that cannot be run.
+// As for the kernel, a carriage return is part of that name.
+func lacksInterpreter(file string) bool {
+	line, _, _ := strings.Cut(beginningOf(file), "\n")
+	rest, isScript := strings.CutPrefix(line, "#!")
+	words := strings.FieldsFunc(rest, func(r rune) bool { return r == ' ' || r == '\t' })
+	return isScript && len(words) > 0 && executable(words[0]) != nil
 }
 
 // executable returns why a file cannot be run, or nil.

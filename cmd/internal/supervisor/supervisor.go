@@ -29,6 +29,9 @@ var (
 type Command struct {
 	Path string   // the path of the executable
 	Args []string // the command's name, as given, and its arguments
+
+	// LacksInterpreter means that Resolve found a script whose interpreter could not be run. It may yet be installed.
+	LacksInterpreter bool
 }
 
 // Holding is a lock that is held, such as a *client.Lock.

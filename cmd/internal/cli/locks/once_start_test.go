@@ -97,3 +97,36 @@ func TestFailedStartHoldsUpNoOtherHost(t *testing.T) {
 	healthy.Wait(app.ExitOK)
 	c.wantOutcome(keys.Succeeded)
 }
+
+// A host with --try waits only for claims that carry the label.
+func TestClaimWarnsOfAMissingInterpreter(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	holder := require.Must(c.client.Acquire(clitest.Context(t), "job", client.Options{}))(t)
+
+	var hosts []*clitest.Process
+	for i, test := range []struct{ text, want string }{
+		{"#!/no/such/python -u\n", "true"},
+		{"#!/bin/sh\r\n", "true"},
+		{"#! /bin/sh\t-e\n", ""},
+		{"true\n", ""},
+	} {
+		script := filepath.Join(t.TempDir(), "script")
+		require.NoError(t, os.WriteFile(script, []byte(test.text), 0o700))
+		hosts = append(hosts, c.start(monday, script))
+
+		var waiters []keys.Claim
+		require.Eventually(t, clitest.Timeout, 10*time.Millisecond, "the host waits for the lock", func() bool {
+			waiters = clitest.Inspect(t, c.client, "job").Waiters
+			return len(waiters) > i
+		})
+		if got := waiters[i].Labels[cannotRunLabel]; got != test.want {
+			t.Errorf("%q: got the label %q, want %q", test.text, got, test.want)
+		}
+	}
+
+	require.NoError(t, holder.Unlock(clitest.Context(t)))
+	for i, code := range []int{exitNoSuchCommand, exitNoSuchCommand, app.ExitOK, app.ExitOK} {
+		hosts[i].Wait(code)
+	}
+}
