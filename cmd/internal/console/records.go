@@ -40,6 +40,7 @@ type recordList struct {
 	records []record // sorted by key
 	total   int      // the number of records that match the query
 	expires time.Time
+	cost    costMeter // of repeating the query
 }
 
 // recordsFor returns the first records of a lock, without their values. If the viewer has asked for the value of a
@@ -115,7 +116,7 @@ func (c *Console) refreshRecords(ctx context.Context, name, key string, previous
 	if key != "" && listed.Count == 0 {
 		listed = resp.Responses[1].GetResponseRange()
 	}
-	list := recordList{total: int(listed.Count)}
+	list := recordList{total: int(listed.Count), cost: previous.cost}
 	if key == "" {
 		list.total -= int(resp.Responses[1].GetResponseRange().Count)
 	}
@@ -148,7 +149,8 @@ func (c *Console) refreshRecords(ctx context.Context, name, key string, previous
 		list.records = append(list.records, r)
 	}
 
-	cost := time.Duration(bytesRead/valueBytesPerSecond+list.total/countedKeysPerSecond) * time.Second
-	list.expires = time.Now().Add(max(cacheAge(time.Since(start)), min(cost, maxAge)))
+	load := time.Duration(bytesRead/valueBytesPerSecond+list.total/countedKeysPerSecond) * time.Second
+	age := max(cacheAge(list.cost.measure(time.Since(start))), min(load, maxAge))
+	list.expires = time.Now().Add(age)
 	return list, nil
 }

@@ -215,3 +215,29 @@ func TestCostOfRecords(t *testing.T) {
 		t.Errorf("got the records of %d locks in the cache, want at most %d", got, maxRecordLists)
 	}
 }
+
+// A read that has waited for an election says nothing about the cost of the next one.
+func TestOneSlowReadOfRecordsIsNotReusedForLong(t *testing.T) {
+	t.Parallel()
+	var slow atomic.Bool
+	delay := func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker,
+		opts ...grpc.CallOption,
+	) error {
+		if strings.HasSuffix(method, "Txn") && slow.Swap(false) {
+			time.Sleep(200 * time.Millisecond)
+		}
+		return invoke(ctx, method, req, reply, cc, opts...)
+	}
+	c := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints(), DialOptions: grpcfault.Intercept(delay)})
+	c.core.Conn.SetHedging(false)
+
+	var list recordList
+	for i, wantLong := range []bool{false, true} {
+		slow.Store(true)
+		list.expires = time.Time{}
+		list = require.Must(c.refreshRecords(t.Context(), "a", "", list))(t)
+		if got := time.Until(list.expires); (got > minAge) != wantLong {
+			t.Errorf("slow read %d is reused for %v; want longer than %v: %v", i+1, got, minAge, wantLong)
+		}
+	}
+}
