@@ -16,7 +16,7 @@ import (
 const unnamed = "an unnamed client"
 
 // owner returns the name of a claim's owner.
-func owner(c diagnose.Claim) string { return cmp.Or(c.Owner, unnamed) }
+func owner(c diagnose.Claim) string { return diagnose.Visible(cmp.Or(c.Owner, unnamed)) }
 
 // thousands formats a number with commas, as in 1,284.
 func thousands(n int) string { return humanize.Comma(int64(n)) }

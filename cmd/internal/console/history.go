@@ -232,7 +232,7 @@ func gapRow(gap history.Event, now time.Time) eventRow {
 func rowOf(e history.Event, now time.Time) eventRow {
 	row := eventRow{
 		Time:   eventTime(e, now),
-		Owner:  cmp.Or(e.Owner, unnamed),
+		Owner:  diagnose.Visible(cmp.Or(e.Owner, unnamed)),
 		Token:  e.Token.String(),
 		Kind:   e.Kind,
 		Lock:   lock{Lock: diagnose.Lock{Name: e.Lock, Semaphore: isPermit(e)}},
@@ -277,7 +277,7 @@ func rowOf(e history.Event, now time.Time) eventRow {
 	case history.Ran:
 		details = append(details, "tick "+e.Tick.Format(time.RFC3339), string(e.Outcome))
 	case history.Refused:
-		row.Owner = cmp.Or(e.Owner, "unknown")
+		row.Owner = diagnose.Visible(cmp.Or(e.Owner, "unknown"))
 		details = append(details, "a write to the fenced key-value store with a stale token")
 	}
 

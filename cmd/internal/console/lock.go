@@ -186,7 +186,7 @@ func (l lock) Note() string {
 
 	var labels []string
 	for key, value := range l.Holder().Labels {
-		labels = append(labels, key+" "+value)
+		labels = append(labels, diagnose.Visible(key+" "+value))
 	}
 	slices.Sort(labels)
 	return strings.Join(labels, ", ")
