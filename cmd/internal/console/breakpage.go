@@ -1,10 +1,16 @@
 package console
 
 import (
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/url"
 	"strings"
+	"unicode/utf8"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
@@ -12,11 +18,18 @@ import (
 	"github.com/fencelock/fencelock/cmd/internal/auth"
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // failedBreakPath is the page that follows a break that did not succeed. It must work when nothing else does, so it shows
 // only what its address says. Like the style sheet, it has an extension, and so the gateway serves it without a login.
 const failedBreakPath = Path + "/break.html"
+
+// keyCookie holds the browser's key for signing that address. It grants no access.
+const keyCookie = "fencelock-break"
+
+// signatureParameter ends the address, and signs all that comes before it.
+const signatureParameter = "&signature="
 
 // These limits keep that address within the gateway's limit on headers. A valid reason is much shorter.
 const (
@@ -105,7 +118,7 @@ func (f breakForm) redirectFailed(w http.ResponseWriter, r *http.Request, err er
 	if f.Uncertain || failure == failedUncertain {
 		query.Set("uncertain", "1")
 	}
-	address := failedBreakPath + "?" + query.Encode()
+	address := failedBreakPath + "?" + signed(query.Encode(), browserKey(w, r))
 
 	// A refusal keeps its status, because a 401 makes the browser ask for a login and repeat the request.
 	// The browser follows the Refresh header only if it displays the response.
@@ -121,11 +134,38 @@ func (f breakForm) redirectFailed(w http.ResponseWriter, r *http.Request, err er
 	}
 }
 
+// browserKey returns the key in the browser's cookie, after creating one if there is none.
+func browserKey(w http.ResponseWriter, r *http.Request) string {
+	key := rand.Text()
+	if cookie, err := r.Cookie(keyCookie); err == nil {
+		key = cookie.Value
+	}
+	http.SetCookie(w, &http.Cookie{Name: keyCookie, Value: key, Path: Path, HttpOnly: true, SameSite: http.SameSiteLaxMode})
+	return key
+}
+
+// signed returns a query with its signature.
+func signed(query, key string) string {
+	mac := hmac.New(sha256.New, []byte(key))
+	mac.Write([]byte(query))
+	return query + signatureParameter + hex.EncodeToString(mac.Sum(nil))
+}
+
+// isSigned reports whether a console has sent this browser to the request's address.
+func isSigned(r *http.Request) bool {
+	cookie, err := r.Cookie(keyCookie)
+	query, _, _ := strings.Cut(r.URL.RawQuery, signatureParameter)
+	return err == nil && hmac.Equal([]byte(r.URL.RawQuery), []byte(signed(query, cookie.Value)))
+}
+
 // serveFailedBreak serves the page at failedBreakPath.
 func serveFailedBreak(w http.ResponseWriter, r *http.Request) {
 	form, err := parseBreakForm(r)
-	if err != nil {
-		writeError(w, errNoLock)
+	if err != nil || !isSigned(r) {
+		writeErrorFrame(w, newErrorFrame(http.StatusNotFound, errorPage{
+			"The outcome of this break is not known here.",
+			"Only the browser that submitted it can show it, and that needs a cookie. Open the lock to see who holds it now.",
+		}))
 		return
 	}
 
@@ -172,6 +212,9 @@ func (f breakForm) Headline() string {
 func (f breakForm) Cause() string {
 	switch f.Failure {
 	case failedReason:
+		if len(f.Reason) > maxKeptReasonBytes-utf8.UTFMax {
+			return fmt.Sprintf("The reason is too long, and may have been cut here; at most %d bytes are allowed.", keys.MaxBreakReason)
+		}
 		if err := diagnose.CheckReason(f.Reason); err != nil {
 			return capitalize(strings.TrimPrefix(err.Error(), fencing.ErrMalformed.Error()+": ")) + "."
 		}

@@ -47,5 +47,6 @@
 // the sentences: lock.html and lockPage, for example. page.html and frame surround them all.
 //
 // Breaking a lock requires a login or Config.Break. A break expires the cache. A failed break redirects to a page that
-// needs neither the cluster nor a login, and shows the form again from its address.
+// needs neither the cluster nor a login, and shows the form again from its address. The address is signed with a key in
+// the browser's cookie, so that a link cannot invent an outcome or an owner, and any console can check it.
 package console

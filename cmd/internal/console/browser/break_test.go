@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/cookiejar"
 	"net/url"
 	"strings"
 	"sync"
@@ -134,11 +135,12 @@ func TestBreakWithoutAQuorum(t *testing.T) {
 	f.cluster.Kill(2)
 
 	// A user who has not logged in yet gets no further than the gateway.
+	other := &http.Client{Jar: require.Must(cookiejar.New(nil))(t)}
 	var login sync.WaitGroup
 	defer login.Wait()
 	login.Go(func() {
-		defer http.DefaultClient.CloseIdleConnections()
-		resp, err := http.PostForm(as("root:secret")+"/break", url.Values{"name": {"orders/1"}, "token": {"1"}, "reason": {reason}})
+		defer other.CloseIdleConnections()
+		resp, err := other.PostForm(as("root:secret")+"/break", url.Values{"name": {"orders/1"}, "token": {"1"}, "reason": {reason}})
 		if err != nil {
 			t.Error(err)
 			return
