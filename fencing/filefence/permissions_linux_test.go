@@ -141,6 +141,19 @@ func TestFenceIsClosedToAGroupThatMayOnlyRead(t *testing.T) {
 	}
 }
 
+// The fence needs a wider mask than the file, to admit the directory's writers.
+func TestWiderMaskGivesOthersNoRights(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "report")
+	self := os.Geteuid()
+	writer, reader := self+1, self+2
+	require.NoError(t, os.WriteFile(path, nil, 0o600))
+	setACL(t, path, accessACL, fmt.Sprintf("u::6 u:%d:6 g::6 m::4 o::0", reader))
+	setACL(t, filepath.Dir(path), accessACL, fmt.Sprintf("u::7 u:%d:7 g::5 m::7 o::0", writer))
+
+	mustWrite(t, newFile(t, filefence.Config{Path: path}), 1, "x")
+	wantACL(t, path+".fence", fmt.Sprintf("u::6 u:%d:6 u:%d:6 u:%d:4 g::4 m::6 o::0", self, writer, reader))
+}
+
 func TestFileThatCannotBeReadIsReplaced(t *testing.T) {
 	f := newFile(t, filefence.Config{Path: filepath.Join(t.TempDir(), "report"), Mode: 0o200})
 	mustWrite(t, f, 1, "x")

@@ -1,15 +1,18 @@
 package maintenance
 
 import (
+	"net/url"
 	"path/filepath"
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/lease"
 	"go.etcd.io/etcd/server/v3/storage/backend"
 	"go.etcd.io/etcd/server/v3/storage/mvcc"
 	"go.uber.org/zap"
 
+	"github.com/fencelock/fencelock/cluster/internal/node"
 	"github.com/fencelock/fencelock/internal/test/require"
 	"github.com/fencelock/fencelock/internal/test/seeded"
 	"github.com/fencelock/fencelock/internal/wire/keys"
@@ -59,6 +62,28 @@ func TestShortestIsALowerBound(t *testing.T) {
 			if got, seen := s.of(revision), revision <= s.through; got > remember || (got > 0) != seen {
 				t.Fatalf("revision %d, pass through %d: got %v, want at most %v, and 0 only if unseen", revision, s.through, got, remember)
 			}
+		}
+	}
+}
+
+// If the jump were counted, request IDs would be removed while their callers still retry.
+func TestJumpOfTheClockIsNotCounted(t *testing.T) {
+	cfg := embed.NewConfig()
+	cfg.Dir, cfg.UnsafeNoFsync, cfg.EnableGRPCGateway = t.TempDir(), true, false
+	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
+	cfg.ListenClientUrls, cfg.ListenPeerUrls = []url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}, nil
+	etcd := require.Must(embed.StartEtcd(cfg))(t)
+	defer etcd.Close()
+	<-etcd.Server.ReadyNotify()
+
+	c := ageCounter{node: &node.Node{Server: etcd.Server}}
+	revision := etcd.Server.KV().Rev()
+	require.NoError(t, c.tick(t.Context()))
+	for _, gap := range []time.Duration{time.Second, time.Hour} {
+		c.ticked = time.Now().Add(-gap)
+		require.NoError(t, c.tick(t.Context()))
+		if got := c.of(revision); got < time.Second || got > maxStep {
+			t.Errorf("after a gap of %v: got the age %v, want only the first gap", gap, got)
 		}
 	}
 }

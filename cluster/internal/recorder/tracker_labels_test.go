@@ -64,12 +64,12 @@ func TestHolderFromOlderFilesGetsItsLabels(t *testing.T) {
 	_, known, err := recoverEnd(dir)
 	require.NoError(t, err)
 
-	claim := labeled(map[string]string{"lock": "b", keys.OuterSessionsLabel: "1f"})
+	claim := labeled(map[string]string{"lock": "b", keys.OuterSessionsLabel: "1f", strings.Repeat("x", maxLabels): ""})
 	header := appendLine(nil, newTracker([]change{put(2, "lock/a/@/1", claim)}, known).holders()[0])
 	header = appendCheckpoint(header, history.Point{Revision: 2, Time: time.Now()})
 
 	got := scan(header, selectAll()).holders.sorted()
-	if len(got) != 1 || got[0].Acquired.Second() != 7 || !maps.Equal(got[0].Labels, map[string]string{"lock": "b"}) {
-		t.Errorf("got %+v, want the time from the files, and the label from the claim", got)
+	if len(got) != 1 || got[0].Acquired.Second() != 7 || !maps.Equal(got[0].Labels, map[string]string{"lock": "b"}) || got[0].MoreLabels != 1 {
+		t.Errorf("got %+v, want the time from the files, and from the claim one label and the count of the other", got)
 	}
 }

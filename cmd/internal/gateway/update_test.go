@@ -137,6 +137,8 @@ func TestLaterReadsSeeTheStateOfTheFirst(t *testing.T) {
 
 	u.store("k", "1", "x")
 	free := u.snapshotOf(named("x"))
+	u.store("k", "1", "other")
+	wantState(free, "x", "1", 1)
 	x := u.take("x", "ttl=60")
 	wantState(free, "x", "1", 1)
 	u.write(204, "PUT /v1/kv/x?key=k", "2", x)
