@@ -1,7 +1,7 @@
 // One run of an update's function: what it has read, and what it wants to change.
 //
 // The first read returns a snapshot, which every later read and the commit name. So the others wait
-// for the first, and then run side by side. A member refuses them if the snapshot is out of date.
+// for the first, and then run side by side. They see the records as they were at the first.
 //
 // A run fails at its first failed read or change, whatever the function does with the error. It also
 // fails if the function has not awaited a read, because its changes then rest on a Promise, or some
