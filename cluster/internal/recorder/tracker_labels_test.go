@@ -69,7 +69,8 @@ func TestHolderFromOlderFilesGetsItsLabels(t *testing.T) {
 	header = appendCheckpoint(header, history.Point{Revision: 2, Time: time.Now()})
 
 	got := scan(header, selectAll()).holders.sorted()
-	if len(got) != 1 || got[0].Acquired.Second() != 7 || !maps.Equal(got[0].Labels, map[string]string{"lock": "b"}) || got[0].MoreLabels != 1 {
+	want := map[string]string{"lock": "b"}
+	if len(got) != 1 || got[0].Acquired.Second() != 7 || !maps.Equal(got[0].Labels, want) || got[0].MoreLabels != 1 {
 		t.Errorf("got %+v, want the time from the files, and from the claim one label and the count of the other", got)
 	}
 }

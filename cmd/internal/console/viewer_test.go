@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
+	"github.com/fencelock/fencelock/client/history"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/admin"
 	"github.com/fencelock/fencelock/internal/test/require"
@@ -111,6 +112,16 @@ func TestSnapshotNeedsAllItsPrefixes(t *testing.T) {
 		_, _, err := c.render(open, page, "body")
 		return errors.Is(err, rpctypes.ErrPermissionDenied)
 	})
+
+	// The page goes on with the first prefix, and without the history that it has read of both.
+	open.Request = httptest.NewRequestWithContext(asAnn, "GET", Path+"/history", nil)
+	open.SetBasicAuth("ann", "secret")
+	open.health = require.Must(c.cacheFor(both[:1]).get(asAnn, true))(t).health()
+	open.period = cachedHistory{at: time.Now(), expires: shared.expires}
+	open.period.Events = []history.Event{{Time: time.Now(), Kind: history.Acquired, Lock: "team/a", Token: 1, Owner: "a teammate"}}
+	body, _, err := c.renderOrReadmit(open, c.historyPage, "body")
+	require.NoError(t, err)
+	wantNoText(t, string(body), "a teammate")
 }
 
 // A user with read-only access is offered no way to break a lock.

@@ -438,3 +438,16 @@ func TestInspectShowsTheLastRun(t *testing.T) {
 		t.Errorf("standard error %q, want one line without control characters", got)
 	}
 }
+
+// Another host has run the tick, so there is nothing to record.
+func TestSkippedStartDoesNotWarnOfItsRecord(t *testing.T) {
+	t.Parallel()
+	c := newCron(t)
+	c.start(monday, "true").Wait(app.ExitOK)
+
+	late := c.start(monday, "no-such-command")
+	late.Wait(exitNoSuchCommand, "is not in PATH")
+	if got := late.Stderr.String(); strings.Contains(got, "may not have been recorded") {
+		t.Errorf("got %q, want only the missing command", got)
+	}
+}
