@@ -17,6 +17,9 @@ const (
 
 	// stallTimeout is how long a rendering may wait for the cluster before the page is marked as old. It allows for one hung member.
 	stallTimeout = 5 * time.Second
+
+	// outageStallTimeout replaces it in an outage, when every rendering waits for requests to time out, and the page says why.
+	outageStallTimeout = 15 * time.Second
 )
 
 // isStream reports whether a request asks for the updates of a page.
@@ -37,9 +40,7 @@ func (c *Console) stream(w http.ResponseWriter, v *viewer, page pageFunc) {
 	})
 
 	for {
-		if !v.health.outage { // in an outage, every rendering waits, and the page already says why
-			events.expectBody()
-		}
+		events.expectBody(v.health.outage)
 		html, next, err := c.renderOrReadmit(v, page, "body")
 		switch {
 		case ctx.Err() != nil: // the viewer has left, so failures say nothing about the cluster
@@ -70,10 +71,15 @@ func newEventStream(w http.ResponseWriter) *eventStream {
 }
 
 // expectBody notes that a rendering has begun.
-func (s *eventStream) expectBody() {
+func (s *eventStream) expectBody(outage bool) {
+	timeout := stallTimeout
+	if outage {
+		timeout = outageStallTimeout
+	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.due = time.Now().Add(stallTimeout)
+	s.due = time.Now().Add(timeout)
 }
 
 // sendAlive sends an event without data, whose name says whether the expected body is overdue.
