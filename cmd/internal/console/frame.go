@@ -114,9 +114,9 @@ func (f frame) Tabs() []tab {
 func (f frame) memberStatus() string {
 	switch {
 	case f.Unasked == 0:
-		return fmt.Sprintf("%d of %d up", f.Up, f.All)
+		return fmt.Sprintf("%d of %d responding", f.Up, f.All)
 	case f.Silent == 0:
-		return fmt.Sprintf("%d up, %d unknown", f.Up, f.Unasked)
+		return fmt.Sprintf("%d responding, %d unknown", f.Up, f.Unasked)
 	}
-	return fmt.Sprintf("%d up, %d unknown, %d unreachable", f.Up, f.Unasked, f.Silent)
+	return fmt.Sprintf("%d responding, %d unknown, %d unreachable", f.Up, f.Unasked, f.Silent)
 }

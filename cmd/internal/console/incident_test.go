@@ -45,7 +45,7 @@ func TestMembersAreSurveyedWhileLocksAreCached(t *testing.T) {
 		if pause := time.Until(next); pause > maxAge {
 			t.Fatalf("got a pause of %v, want the next survey", pause)
 		}
-		return strings.Contains(string(html), "1 of 1 up") && strings.Contains(string(html), "No breaks")
+		return strings.Contains(string(html), "1 of 1 responding") && strings.Contains(string(html), "No breaks")
 	})
 }
 

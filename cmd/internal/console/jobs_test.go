@@ -88,6 +88,7 @@ func TestJobsNeedTheViewersOwnRights(t *testing.T) {
 		{"ann", "/jobs", http.StatusOK, "team/invoices", "payroll"},
 		{"ann", "", http.StatusOK, "team/invoices", "payroll"},
 		{"eve", "", http.StatusOK, "None of the locks", "invoices"},
+		{"eve", "", http.StatusOK, "Jobs have not been checked", "invoices"},
 		{"eve", "/jobs", http.StatusForbidden, "Your roles", "invoices"},
 	} {
 		login, err := etcd.Authenticate(ctx, test.user, "secret")

@@ -140,13 +140,36 @@ func (p *jobsPage) addSections(list jobList, now time.Time) {
 // alert names the first of the jobs in a state, and counts the others. It returns nil if there are none.
 func (l jobList) alert(state jobState) *jobAlert {
 	jobs := l.in(state)
-	switch len(jobs) {
-	case 0:
+	if len(jobs) == 0 {
 		return nil
-	case 1:
-		return &jobAlert{Subject: "The job " + jobs[0].name, Predicate: jobWords[state].one}
 	}
-	return &jobAlert{Subject: jobs[0].name + " and " + count(len(jobs)-1, "other job", "other jobs"), Predicate: jobWords[state].many}
+
+	alert := &jobAlert{Subject: "The job " + jobs[0].name, Predicate: jobWords[state].one}
+	if len(jobs) > 1 {
+		alert.Subject = jobs[0].name + " and " + count(len(jobs)-1, "other job", "other jobs")
+		alert.Predicate = jobWords[state].many
+	}
+	if state != jobOverdue {
+		return alert
+	}
+
+	// A job that keeps failing becomes overdue, and the failure is still the cause.
+	failed := 0
+	for _, j := range jobs {
+		if diagnose.RunOf(j.run).Failed() {
+			failed++
+		}
+	}
+	switch {
+	case failed == 0:
+	case len(jobs) == 1:
+		alert.Predicate = "has failed and is overdue"
+	case failed == len(jobs):
+		alert.Predicate = "have failed and are overdue"
+	default:
+		alert.Predicate += ", and " + count(failed, "of them has", "of them have") + " failed"
+	}
+	return alert
 }
 
 // frontPageNote returns what the list of locks says about the jobs below its headline, if anything.

@@ -50,7 +50,7 @@ func TestOverdueJobIsShown(t *testing.T) {
 			t.Errorf("the page does not say %q: %s", want, page)
 		}
 	}
-	awaitPage(t, c, "", `<h1><a href="/console/jobs">The job cron/invoices</a> <span class="warn">is overdue.`)
+	awaitPage(t, c, "", `<h1><a href="/console/jobs">The job cron/invoices</a> <span class="warn">has failed and is overdue.`)
 
 	etcd := cluster.Client(t)
 	_, err = etcd.Put(ctx, c.space.Queue("stuck")+"1", "") // a holder that never expires
@@ -89,6 +89,22 @@ func TestMoreJobsThanRows(t *testing.T) {
 		p := newJobsPage(list, query, time.Now())
 		if got := len(p.Sections[0].Rows); got != want || p.Status == "" {
 			t.Errorf("search %q: got %d rows and the status %q, want %d rows and a status", query, got, p.Status, want)
+		}
+	}
+}
+
+func TestOverdueJobsKeepTheirFailures(t *testing.T) {
+	idle := listedJob{name: "a", state: jobOverdue, run: keys.Run{Outcome: keys.Succeeded}}
+	failing := listedJob{name: "a", state: jobOverdue, run: keys.Run{Outcome: keys.Failed}}
+	for want, jobs := range map[string][]listedJob{
+		"is overdue":                            {idle},
+		"has failed and is overdue":             {failing},
+		"are overdue":                           {idle, idle},
+		"are overdue, and 1 of them has failed": {idle, failing},
+		"have failed and are overdue":           {failing, failing},
+	} {
+		if got := (jobList{jobs: jobs}).alert(jobOverdue).Predicate; got != want {
+			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }

@@ -36,6 +36,9 @@ type lockPage struct {
 	Unread  string    // set if only this page has failed to read the lock; says how old its state is
 	Related []related // what else the viewer may have meant by the name
 
+	Waits   []diagnose.Link // the chain of other locks that a holder is waiting for, if it keeps anyone waiting
+	Partial bool            // the viewer may read only some of the locks, so a chain may be missing or go on
+
 	Claims  []claimRow
 	ShowAll bool // the viewer has asked for more claims
 	Hidden  int  // the number of claims that are not shown
@@ -57,6 +60,8 @@ type lockPage struct {
 	ReadOnly bool            // the viewer's roles do not allow breaking this lock
 	Form     *breakForm      // set while the page asks to confirm a break, even if the holder has gone since
 	Victim   *diagnose.Claim // the holder that Form names, if it is still there
+
+	VictimWaits []diagnose.Link // the chain of other locks that Victim is waiting for
 }
 
 // related is a sentence about something with a similar name, and a link to it.
@@ -121,6 +126,14 @@ func (c *Console) lockPage(v *viewer, s *snapshot, f *frame) error {
 		p.confirmBreak(token)
 	}
 
+	p.Partial = !slices.Contains(v.prefixes, "")
+	if p.Contended() {
+		p.Waits = p.waitsOf(v.Context(), s, p.Holders...)
+	}
+	if p.Victim != nil {
+		p.VictimWaits = p.waitsOf(v.Context(), s, *p.Victim)
+	}
+
 	f.Template = "lock"
 	f.Title = name
 	f.Page = p
@@ -171,6 +184,23 @@ func (p *lockPage) listSimilar(s *snapshot) {
 		text := "It is a prefix of " + count(below, "name that is", "names that are") + " in use."
 		p.Related = append(p.Related, related{Text: text, Link: link("in", prefix), LinkText: "List " + prefix})
 	}
+}
+
+// waitsOf follows the holders' waits through the viewer's snapshot, which has only locks that the viewer may read.
+// It returns nil for a stuck lock, whose cause is already known.
+func (p *lockPage) waitsOf(ctx context.Context, s *snapshot, holders ...diagnose.Claim) []diagnose.Link {
+	if p.Outage() || p.Why != "" {
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, deadlockTimeout)
+	defer cancel()
+	return s.graph.Links(ctx, holders)
+}
+
+// LinkTo returns the address of the page of a lock in a chain.
+func (p *lockPage) LinkTo(wait diagnose.Link) string {
+	return lock{Lock: diagnose.Lock{Name: wait.Lock}, explicit: true}.Link()
 }
 
 // confirmBreak adds the form that breaks a holder. It stays on the page whatever happens to the holder or the cluster,

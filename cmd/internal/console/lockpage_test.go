@@ -2,14 +2,19 @@ package console
 
 import (
 	"errors"
+	"fmt"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/cluster/clustertest"
 	"github.com/fencelock/fencelock/internal/engine/job"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 func TestLastRun(t *testing.T) {
@@ -61,6 +66,7 @@ func TestHungHolder(t *testing.T) {
 	awaitPage(t, s, "", `<h1>The longest wait is 2 h, for <a href="/console/lock?name=b">`)
 	awaitPage(t, s, "/lock?name=b", "cid has been waiting for 2 h.")
 	page := awaitPage(t, s, "/lock?name=b", "a hung process can keep renewing")
+	wantNoText(t, page, "do not wait", "your roles") // the page also offers to wait
 	if strings.Contains(page, "expires") || strings.Contains(page, "Fences in databases") || strings.Contains(page, "other fences") {
 		t.Errorf("got %s, want nothing about an expiry, and no caveat about fences before a break", page)
 	}
@@ -69,6 +75,63 @@ func TestHungHolder(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, s.client.Break(t.Context(), client.Claim{Lock: "b", Token: info.Holders[0].Token}, "hung"))
 	awaitPage(t, s, "/lock?name=b", "A previous holder may still be running.</span> Fences in databases")
+}
+
+// putClaimOf adds a claim in a session of its own. With a reason, it is a manual hold.
+func putClaimOf(t *testing.T, s *Console, name string, claimant keys.Claimant) (lease int64, token string) {
+	t.Helper()
+	etcd, queue := s.client.Etcd(), s.space.Queue(name)
+	id := require.Must(etcd.Grant(t.Context(), 600))(t).ID
+	value := keys.ClaimValue{Claimant: claimant, Mode: keys.Exclusive, Since: time.Now()}
+	if claimant.Reason != "" {
+		value.Kind = keys.KindHold
+	}
+	resp := require.Must(etcd.Put(t.Context(), keys.ClaimIn(queue, int64(id), len(queue)), value.Encode(), clientv3.WithLease(id)))(t)
+	return int64(id), fmt.Sprint(resp.Header.Revision)
+}
+
+// A command inside orders/1 waits for another lock. A viewer of orders/ alone must not learn of that lock.
+func TestHolderWaitsForAnotherLock(t *testing.T) {
+	t.Parallel()
+	s := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	putClaimOf(t, s, "billing/ledger", keys.Claimant{Owner: "dana"})
+	outer, token := putClaimOf(t, s, "orders/1", keys.Claimant{Owner: "ann"})
+	putClaimOf(t, s, "orders/1", keys.Claimant{Owner: "ben"})
+	inside := map[string]string{keys.OuterSessionsLabel: keys.OuterSessions{outer}.String()}
+	putClaimOf(t, s, "billing/ledger", keys.Claimant{Owner: "ann", Labels: inside})
+
+	const path, wait = "/lock?name=orders/1", "ann, nested inside the lock orders/1, is waiting for billing/ledger, which dana holds"
+	wantNoText(t, awaitPage(t, s, path, wait), "hung")
+	awaitPage(t, s, path, "on billing/ledger first")
+	awaitPage(t, s, path, `<a href="/console/lock?kind=lock&amp;name=billing%2Fledger">`)
+	_, form, _ := strings.Cut(awaitPage(t, s, path+"&break="+token, "This holder is itself waiting"), `id="break"`)
+	if !strings.Contains(form, wait) {
+		t.Errorf("got the form %s, want %q in it", form, wait)
+	}
+
+	v := &viewer{Request: httptest.NewRequestWithContext(t.Context(), "GET", Path+path+"&break="+token, nil)}
+	v.prefixes = []string{"orders/"}
+	page, _, err := s.render(v, s.lockPage, "body")
+	require.NoError(t, err)
+	wantNoText(t, string(page), "billing", "dana")
+	if want := "waiting for a lock that your roles do not allow you to see"; !strings.Contains(string(page), want) {
+		t.Errorf("got %s, want %q in it", page, want)
+	}
+}
+
+func TestBreakFormSaysWhoIsNotified(t *testing.T) {
+	t.Parallel()
+	s := newConsole(t, client.Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
+	s.config.Break = true
+	process := require.Must(s.client.Lock(t.Context(), "process"))(t)
+	_, hold := putClaimOf(t, s, "hold", keys.Claimant{Owner: "dana", Reason: "repair"})
+
+	wantNoText(t, awaitPage(t, s, "/lock?name=process&break="+process.Token().String(), "sent to the holder"), "Nobody is notified")
+	page := awaitPage(t, s, "/lock?name=hold&break="+hold, "Nobody is notified")
+	wantNoText(t, page, "sent to the holder")
+	if want := "Reason (recorded in the history)"; !strings.Contains(page, want) {
+		t.Errorf("got %s, want %q in it", page, want)
+	}
 }
 
 // The first holder hangs, and the second has a limit that it does not reach.

@@ -1,6 +1,8 @@
 package console
 
 import (
+	"slices"
+
 	"github.com/fencelock/fencelock/cmd/internal/diagnose"
 	"github.com/fencelock/fencelock/internal/wire/keys"
 )
@@ -128,7 +130,8 @@ func (p *lockPage) expiryNote() string {
 	return ""
 }
 
-// Session says why the lock is stuck. If the lock is merely contended, or its holder is stale, it describes the holder's session.
+// Session says why the lock is stuck. If the lock is merely contended, or its holder is stale, it describes the holder's session,
+// unless a wait for another lock explains the delay.
 func (p *lockPage) Session() string {
 	h := p.Holder()
 	switch {
@@ -136,10 +139,15 @@ func (p *lockPage) Session() string {
 		return p.Why
 	case p.Outage() || len(p.Holders) == 0 || h.Manual():
 		return ""
-	case p.Contended() || h.Stale():
+	case h.Stale(), p.Contended() && (len(p.Waits) == 0 || h.Unchecked()):
 		return h.DescribeSession()
 	}
 	return ""
+}
+
+// MayHideWaits reports whether a holder could be held up by a lock that the viewer may not read.
+func (p *lockPage) MayHideWaits() bool {
+	return p.Partial && p.OffersChoices() && p.Why == "" && len(p.Waits) == 0 && !p.Holder().Manual()
 }
 
 // OffersChoices reports whether the page advises the viewer to wait, check on the holder, or break the lock.
@@ -170,6 +178,8 @@ func (p *lockPage) WaitAdvice() string {
 // CheckAdvice completes the sentence that begins with "Check".
 func (p *lockPage) CheckAdvice() string {
 	switch {
+	case len(p.Waits) > 0:
+		return "on " + diagnose.Visible(p.Waits[0].Lock) + " first, because a holder is waiting for it"
 	case !p.SinglesOutHolder():
 		return "on the holders listed below"
 	case p.Note() != "":
@@ -230,6 +240,11 @@ func (p *lockPage) BreakText() breakText {
 	return text
 }
 
+// NotifiesHolder reports whether the claim is known to belong to a process, which is sent the reason for a break.
+func (f breakForm) NotifiesHolder() bool {
+	return slices.ContainsFunc(f.Lock.Holders, func(h diagnose.Claim) bool { return h.Token == f.Token && !h.Manual() })
+}
+
 // HolderLimits explains the holder's MaxSilence and MaxDuration, or returns "" if it has set neither.
 func (p *lockPage) HolderLimits() string {
 	h := p.Holder()
@@ -247,9 +262,10 @@ func (p *lockPage) HolderLimits() string {
 // OtherFences returns the caveat about the fences that the console cannot see.
 func (p *lockPage) OtherFences() string { return diagnose.OtherFences }
 
-// ShowsNote reports whether the holder's labels are listed among the facts. If there are waiters, CheckAdvice shows them instead.
+// ShowsNote reports whether the holder's labels are listed among the facts. If there are waiters, CheckAdvice shows them instead,
+// unless it points to another lock.
 func (p *lockPage) ShowsNote() bool {
-	return len(p.Waiters) == 0 && p.Purpose() == "" && p.Note() != ""
+	return (len(p.Waiters) == 0 || len(p.Waits) > 0) && p.Purpose() == "" && p.Note() != ""
 }
 
 // InspectCommand returns the shell command that shows this lock or semaphore.

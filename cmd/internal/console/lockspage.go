@@ -46,6 +46,7 @@ type locksPage struct {
 
 	OverdueJobs *jobAlert
 	JobsNote    string // anything else about the jobs that needs attention
+	JobsHidden  bool   // the viewer may not read the jobs
 }
 
 // filter is a prefix or a kind of lock that the viewer can choose.
@@ -87,7 +88,8 @@ func (c *Console) locksPage(v *viewer, s *snapshot, f *frame) error {
 	p := newLocksPage(s, v.URL.Query())
 	p.Partial = !slices.Contains(v.prefixes, "")
 	p.Forbidden = p.Unlisted != nil && !covers(v.prefixes, p.Unlisted.Name)
-	if !s.outage && !auth.Refused(jobsErr) { // a role may allow locks, but not their records
+	p.JobsHidden = auth.Refused(jobsErr) // a role may allow locks, but not their records
+	if !s.outage && !p.JobsHidden {
 		p.OverdueJobs = jobs.alert(jobOverdue)
 		p.JobsNote = jobs.frontPageNote()
 	}

@@ -55,7 +55,7 @@ func TestSurveyWithACertificate(t *testing.T) {
 	var body strings.Builder
 	f = newFrame(httptest.NewRequest("GET", Path, nil), &snapshot{members: members})
 	require.NoError(t, templates().ExecuteTemplate(&body, "body", f))
-	if want := "1 up, 1 unknown, 1 unreachable"; !strings.Contains(body.String(), want) {
+	if want := "1 responding, 1 unknown, 1 unreachable"; !strings.Contains(body.String(), want) {
 		t.Errorf("with one member down: got %s, want %q", &body, want)
 	}
 }

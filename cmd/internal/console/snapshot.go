@@ -28,6 +28,8 @@ type snapshot struct {
 	stuck     int    // the number of stuck locks
 	unchecked int    // the number of locks that may be stuck, but were not examined in full
 
+	graph *diagnose.Graph // who waits for whom among the locks; nil if they have never been read
+
 	members  []member  // sorted by name
 	surveyed time.Time // when the last survey of the members ended
 }
@@ -105,6 +107,7 @@ func (s *snapshot) setLocks(ctx context.Context, all []diagnose.Lock) {
 	ctx, cancel := context.WithTimeout(ctx, deadlockTimeout)
 	defer cancel()
 
+	s.graph = graph
 	s.locks = make([]lock, len(all))
 	s.stuck = 0
 	s.unchecked = 0

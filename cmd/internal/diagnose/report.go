@@ -232,8 +232,8 @@ func (r *Report) checkFence() {
 
 // addChain adds findings about the other locks that the holders wait for.
 func (r *Report) addChain(chain []waitgraph.Wait) {
-	for _, w := range chain[:min(len(chain), maxReportedWaits)] {
-		r.addf("%s, which %s holds with token %v.", describeWait(w), ClaimOf(w.Holder).Who(), w.Holder.Token)
+	for _, link := range linksOf(chain) {
+		r.addf("%s", link.Text)
 	}
 
 	cycle := waitgraph.CycleIn(chain)

@@ -55,6 +55,6 @@ func (c Claim) DescribeSession() string {
 		return fmt.Sprintf("%s has not renewed its session for about %.0f s. Its process may be paused, dead or disconnected. "+
 			"Unless renewed, its claim expires in %d s.", c.Who(), c.RenewalLag().Seconds(), c.Left)
 	}
-	return fmt.Sprintf("%s appears to be renewing its session, so do not wait for it to expire: a hung process can keep renewing. "+
+	return fmt.Sprintf("%s appears to be renewing its session, so its claim does not expire. Even a hung process can keep renewing. "+
 		"A crash can take about %d s to show here.", c.Who(), c.TTL/3+2) // see [keys.ClaimValue.RenewalLag]
 }

@@ -2,6 +2,7 @@ package diagnose
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/fencelock/fencelock/internal/wire/keys"
 	"github.com/fencelock/fencelock/internal/wire/waitgraph"
@@ -20,6 +21,26 @@ func (g *Graph) Add(l Lock) { g.waits.Add(l.Name, stored(l.Holders), stored(l.Wa
 
 func (g *Graph) chain(ctx context.Context, holders []Claim) []waitgraph.Wait {
 	return g.waits.Chain(ctx, stored(holders))
+}
+
+// Link is one wait in a chain.
+type Link struct {
+	Lock string // the lock that is waited for
+	Text string // a sentence that says who waits for it and who holds it; safe to print
+}
+
+// Links returns the start of the longest chain of waits for other locks that begins with one of the holders.
+func (g *Graph) Links(ctx context.Context, holders []Claim) []Link {
+	return linksOf(g.chain(ctx, holders))
+}
+
+func linksOf(chain []waitgraph.Wait) []Link {
+	var links []Link
+	for _, w := range chain[:min(len(chain), maxReportedWaits)] {
+		text := fmt.Sprintf("%s, which %s holds with token %v.", describeWait(w), ClaimOf(w.Holder).Who(), w.Holder.Token)
+		links = append(links, Link{Lock: w.Waiter.Lock, Text: text})
+	}
+	return links
 }
 
 // describeWait says who waits for which lock, as a clause.

@@ -89,8 +89,8 @@ func (h host) wantSingleMember(t *testing.T) {
 		t.Errorf("got the status %s, want a leader", out)
 	}
 
-	awaitConsole(t, "http://"+api, "1 of 1 up")
-	awaitConsole(t, "http://"+strings.Replace(api, "127.0.0.1", "localhost", 1), "1 of 1 up")
+	awaitConsole(t, "http://"+api, "1 of 1 responding")
+	awaitConsole(t, "http://"+strings.Replace(api, "127.0.0.1", "localhost", 1), "1 of 1 responding")
 	mustRun(t, "env", "PYTHONPATH="+filepath.Join(top, "client/python"), "python3", "-B", "-c",
 		"import fencelock, sys\nwith fencelock.Client([sys.argv[1]]) as client, client.lock('first'): pass", "http://"+api)
 
@@ -106,7 +106,7 @@ func (h host) wantVisible(t *testing.T, c *containers) {
 		t.Errorf("got\n%s\nwant all members reachable", out)
 	}
 
-	awaitConsole(t, h.startConsole(t, all), "3 of 3 up")
+	awaitConsole(t, h.startConsole(t, all), "3 of 3 responding")
 	page := awaitConsole(t, h.startConsole(t, c.endpoints()[0]), "cannot be reached from here")
 	if strings.Contains(page, "member replace") {
 		t.Errorf("with one endpoint, the console advises to replace healthy members:\n%s", page)
@@ -114,7 +114,7 @@ func (h host) wantVisible(t *testing.T, c *containers) {
 
 	for i, port := range c.httpPorts {
 		url := fmt.Sprintf("http://127.0.0.1:%d", port)
-		awaitConsole(t, url, "3 of 3 up")
+		awaitConsole(t, url, "3 of 3 responding")
 		if status, body := get(t, url+"/v1/cluster", members[i]+":2382"); status != http.StatusOK {
 			t.Errorf("got %d %s for the name %s, which other containers use; want 200", status, body, members[i])
 		}

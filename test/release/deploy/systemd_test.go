@@ -78,7 +78,7 @@ func (h *systemdHosts) install(t *testing.T) {
 	const asBilling = "cd fencelock-certs; " + curl + "--cacert ca.pem --cert billing.pem --key billing.key "
 	for _, check := range []struct{ host, command, want string }{
 		{operator, curl + "--user oncall:secret " + console, "/console/lock?name=billing%2Fhello"},
-		{operator, curl + "--user oncall:secret " + console + "/console/cluster", "3 of 3 up"},
+		{operator, curl + "--user oncall:secret " + console + "/console/cluster", "3 of 3 responding"},
 		{operator, curl + "--user oncall:wrong " + console, "status 401"},
 		{operator, curl + console, "status 401"},
 		{operator, "! fencelock lock billing/other --user oncall -- true 2>&1", "permission denied"},

@@ -113,7 +113,7 @@ func TestOutageOutlastsTheLogin(t *testing.T) {
 	members.open(c.console + "/cluster")
 	history.open(c.console + "/history")
 	for _, b := range []*browser{members, history} {
-		b.awaitText("nav", "3 of 3 up")
+		b.awaitText("nav", "3 of 3 responding")
 		b.recordTexts()
 	}
 
@@ -129,7 +129,7 @@ func TestOutageOutlastsTheLogin(t *testing.T) {
 	members.awaitText("h1", "The cluster has a quorum.")
 	history.awaitText("h1", "2 breaks under billing/, orders/ and search/")
 	for _, b := range []*browser{members, history} {
-		b.wantNeverShown("No member is responding", "0 of 3 up", "connection was lost", "is wrong")
+		b.wantNeverShown("No member is responding", "0 of 3 responding", "connection was lost", "is wrong")
 	}
 }
 
@@ -148,7 +148,7 @@ func TestHungLeaderAndHungConsole(t *testing.T) {
 	b := newBrowser(t)
 	b.emulate(1280, "light")
 	b.open("http://" + toConsole.Addr() + "/console/history")
-	b.awaitText("nav", "3 of 3 up")
+	b.awaitText("nav", "3 of 3 responding")
 	b.awaitUpdate()
 
 	// To everyone else, this is what a process looks like after SIGSTOP.
@@ -156,7 +156,7 @@ func TestHungLeaderAndHungConsole(t *testing.T) {
 	proxies[leader].Stall()
 	c.Cut(leader)
 	hung := time.Now()
-	b.awaitText("nav .warn", "2 of 3 up")
+	b.awaitText("nav .warn", "2 of 3 responding")
 	if took := time.Since(hung); took > 18*time.Second { // a snapshot may be reused for 20 s
 		t.Errorf("got the warning after %v, want a few seconds", took)
 	}

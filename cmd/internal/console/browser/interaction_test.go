@@ -30,7 +30,7 @@ func TestLeaderFails(t *testing.T) {
 	f.cluster.Kill(leader)
 	require.NoError(t, require.ErrOf(f.newClient("after:1").Lock(t.Context(), "jobs/nightly")))
 	b.awaitTrue(`document.querySelector("tbody .who").innerText == "after:1"`)
-	b.awaitTrue(`document.querySelector("nav .warn").textContent == "2 of 3 up"`)
+	b.awaitTrue(`document.querySelector("nav .warn").textContent == "2 of 3 responding"`)
 
 	b.click(`nav a[href$=cluster]`)
 	b.awaitTrue(fmt.Sprintf(`document.querySelector("h1").textContent.startsWith("m%d is down.")`, leader))
@@ -43,7 +43,7 @@ func TestLeaderFails(t *testing.T) {
 
 	f.cluster.Kill((leader + 2) % 3)
 	b.awaitText("h1", "No member is responding")
-	b.awaitText("nav", "0 of 3 up")
+	b.awaitText("nav", "0 of 3 responding")
 }
 
 // A member that was added, but has yet to be started, is not blamed on the network.

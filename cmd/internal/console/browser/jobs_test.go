@@ -50,7 +50,7 @@ func TestJobs(t *testing.T) {
 
 	// The front page leads to the jobs, where those that need attention come first, and are marked by more than color.
 	b.open(f.startConsole(false) + "/console")
-	b.awaitText("h1", "The job cron/invoices is overdue.")
+	b.awaitText("h1", "The job cron/invoices has failed and is overdue.")
 	b.wantFitEverywhere("overdue")
 	b.click("h1 a")
 	b.awaitText("nav [aria-current=page]", "Jobs")
