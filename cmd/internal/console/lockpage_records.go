@@ -26,6 +26,10 @@ type recordTable struct {
 	Notice  string        // why the records, or the value that the viewer has asked for, are missing
 	Command string        // the shell command that lists all records
 	Lookup  *recordLookup // nil if the viewer may not read records
+
+	KeysLink string      // lists more keys; empty if there are none, or the page has them
+	MoreKeys []recordRow // without sizes
+	KeysCut  bool        // still more keys follow
 }
 
 // recordLookup is the data for the form that asks for a record by its key.
@@ -82,6 +86,11 @@ func (c *Console) recordTable(v *viewer, l lock) *recordTable {
 	table := &recordTable{Command: peekCommand("list", l.Name), Lookup: lookup}
 	if list.total > len(list.records) {
 		table.Caption = "The first " + thousands(len(list.records)) + " of " + thousands(list.total) + ", sorted by key"
+		if v.FormValue("keys") == "" {
+			table.KeysLink = l.Link() + "&keys=1"
+		} else if err := c.listMoreKeys(v.Context(), table, l, records); err != nil {
+			table.Notice = "The other keys could not be read: " + err.Error()
+		}
 	}
 	switch {
 	case typed == "" || len(v.revealed.records) > 0:

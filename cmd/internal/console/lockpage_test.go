@@ -83,10 +83,12 @@ func putClaimOf(t *testing.T, s *Console, name string, claimant keys.Claimant) (
 	etcd, queue := s.client.Etcd(), s.space.Queue(name)
 	id := require.Must(etcd.Grant(t.Context(), 600))(t).ID
 	value := keys.ClaimValue{Claimant: claimant, Mode: keys.Exclusive, Since: time.Now()}
+	key := keys.ClaimIn(queue, int64(id), len(queue))
 	if claimant.Reason != "" {
 		value.Kind = keys.KindHold
+		key = queue + "hold" // a hold's key does not name its lease
 	}
-	resp := require.Must(etcd.Put(t.Context(), keys.ClaimIn(queue, int64(id), len(queue)), value.Encode(), clientv3.WithLease(id)))(t)
+	resp := require.Must(etcd.Put(t.Context(), key, value.Encode(), clientv3.WithLease(id)))(t)
 	return int64(id), fmt.Sprint(resp.Header.Revision)
 }
 

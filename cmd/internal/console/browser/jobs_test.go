@@ -67,7 +67,7 @@ func TestJobs(t *testing.T) {
 		f.putDailyJob(fmt.Sprintf("tenants/%d/export", i), fmt.Sprintf("worker-%d:88", i%7), "Asia/Tokyo", hoursAgo, "")
 	}
 	b.awaitTrue(`document.querySelectorAll("td.name").length == 300`)
-	b.awaitText("h1", "cron/invoices and 2 other jobs are overdue.")
+	b.awaitText("h1", "cron/invoices and 2 other jobs are overdue, and 1 of them has failed.")
 	b.wantFitEverywhere("many-jobs")
 
 	// A job can be found with the keyboard.
