@@ -16,7 +16,7 @@ const { sep } = require("#node").path
 function pathIn(variable) {
   const path = process.env[variable]
   const inHome = path === "~" || path?.startsWith("~/") || path?.startsWith(`~${sep}`)
-  return inHome ? homedir() + path.slice(1) : path
+  return path && inHome ? homedir() + path.slice(1) : path
 }
 
 /**
