@@ -298,5 +298,5 @@ func TestFailingServiceDoesNotEndTheRun(t *testing.T) {
 		rateLine("UnlockAsync, one caller", "etcd Mutex"),
 		`2 of the measurements failed`,
 	}
-	wantOutput(t, 1, strings.Join(lines, "(?s:.*)"), small("one caller", "-services", "Redis|etcd")...)
+	wantOutput(t, 1, strings.Join(lines, "(?s:.*)"), small("^lock and .*one caller", "-services", "Redis|etcd")...)
 }
