@@ -70,8 +70,9 @@ func startCluster(t *testing.T, binary string) *cluster {
 	var starting errgroup.Group
 	for i, m := range c.members {
 		starting.Go(func() (err error) {
-			m.process, err = servers.RunMember(binary, "--peers", strings.Join(peers, ","), "--name", peers[i],
-				"--listen-client", m.endpoint, "--data-dir", m.dataDir, "--retention", "1h", "--token-floor", "1")
+			args := []string{"--peers", strings.Join(peers, ","), "--name", peers[i],
+				"--listen-client", m.endpoint, "--retention", "1h", "--token-floor", "1"}
+			m.process, err = servers.RunMemberAt(servers.Place{Folder: filepath.Dir(m.dataDir), Args: args}, binary)
 			if err == nil {
 				t.Cleanup(m.process.Remove)
 			}
