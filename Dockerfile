@@ -8,7 +8,7 @@
 #
 # Both bases can be others: a mirror's, or one that holds more than the program.
 
-ARG BUILD_IMAGE=golang:1.26
+ARG BUILD_IMAGE=golang:1.27
 ARG BASE_IMAGE=scratch
 
 FROM ${BUILD_IMAGE} AS build

@@ -33,7 +33,7 @@ func (p Program) Build() (path string, err error) {
 		return "", err
 	}
 	defer os.RemoveAll(folder)
-	mod := "module tool\ngo 1.26.0\nrequire " + strings.Replace(p.Module, "@", " ", 1) + "\n"
+	mod := "module tool\ngo 1.27.0\nrequire " + strings.Replace(p.Module, "@", " ", 1) + "\n"
 	if err := os.WriteFile(filepath.Join(folder, "go.mod"), []byte(mod), 0o600); err != nil {
 		return "", err
 	}

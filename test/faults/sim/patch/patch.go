@@ -25,7 +25,7 @@ import (
 )
 
 // GoVersion is the release of Go that can be patched, with all its minor revisions.
-const GoVersion = "go1.26"
+const GoVersion = "go1.27"
 
 // ErrUnsupported means that the installed Go cannot be patched.
 var ErrUnsupported = errors.New("the simulator needs " + GoVersion + " on Linux")
@@ -109,7 +109,7 @@ func edits() []edit {
 		stableHash("map.go"),
 		stableHash("table.go"),
 		stableHash("runtime.go"),
-		stableHash("runtime_fast64.go"),
+		{"internal/runtime/maps/runtime_fast64.go", `hash = memHash64\w+\(.*`, "hash = simHash(typ, abi.NoEscape(unsafe.Pointer(&key)), m.seed)"},
 		{"internal/runtime/maps/table.go", `const maxTableCapacity = 1024`, "const maxTableCapacity = 8192"},
 	}
 }

@@ -1,7 +1,7 @@
 // A module of its own, so that actionlint is built with the dependencies that its authors have tested.
 module github.com/fencelock/fencelock/test/internal/tools/actionlint
 
-go 1.26.0
+go 1.27.0
 
 tool github.com/rhysd/actionlint/cmd/actionlint
 
