@@ -60,7 +60,7 @@ golangci-lint() { pinned golangci-lint "$@"; }
 actionlint() { pinned actionlint "$@"; }
 
 prepare_go() {
-	command -v go >/dev/null || skip "Go, which needs Go 1.26 or newer"
+	command -v go >/dev/null || skip "Go, which needs Go 1.27 or newer"
 }
 
 fmt_go() {
@@ -78,10 +78,10 @@ check_go() {
 }
 
 prepare_python() {
-	if /usr/bin/python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
+	if python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null; then
 		step client/python tests/install.sh
 	else
-		skip "Python, which needs /usr/bin/python3, 3.11 or newer, with venv"
+		skip "Python, which needs Python 3.15 or newer as python3, with venv"
 	fi
 }
 
@@ -100,11 +100,10 @@ check_python() {
 }
 
 prepare_javascript() {
-	local is_new='const [major, minor] = process.versions.node.split("."); major > 20 || (major == 20 && minor >= 19)'
-	if command -v npm >/dev/null && [[ $(node --print "$is_new" 2>/dev/null) == true ]]; then
+	if command -v npm >/dev/null && [[ $(node --print 'parseInt(process.versions.node) >= 26' 2>/dev/null) == true ]]; then
 		step client/js test/install.sh
 	else
-		skip "JavaScript, which needs Node.js 20.19 or newer, and npm"
+		skip "JavaScript, which needs Node.js 26 or newer, and npm"
 	fi
 }
 
@@ -125,7 +124,7 @@ check_javascript() {
 check_js_types() {
 	local modules=client/js/test/node_modules output
 	output=$($modules/.bin/tsc --checkJs --allowJs --strict --noEmit --pretty false --skipLibCheck \
-		--module nodenext --target es2022 --typeRoots $modules/@types --types node "$@" 2>&1) && return
+		--module nodenext --target esnext --typeRoots $modules/@types --types node "$@" 2>&1) && return
 
 	# An error begins with "FILE(LINE,COLUMN)", and goes on in indented lines.
 	awk -F '(' '
@@ -136,8 +135,8 @@ check_js_types() {
 }
 
 prepare_java() {
-	if ! command -v mvn >/dev/null || ! javac --release 17 -version &>/dev/null; then
-		skip "Java, which needs JDK 17 or newer, and Maven"
+	if ! command -v mvn >/dev/null || ! javac --release 25 -version &>/dev/null; then
+		skip "Java, which needs JDK 25 or newer, and Maven"
 	fi
 }
 

@@ -5,6 +5,7 @@
 #
 # Without a flag it prepares "make test" and "make test-long", which need only databases.
 # --all is for "make test-all", and --release for everything.
+# It installs no language, because Debian's Python, Node.js, JDK and Maven are too old.
 # Root on a Debian machine gets what is missing installed, unless that would upgrade or remove
 # a package. Anyone else is told what will be done without. In CI (TEST_STRICT=true) upgrades are
 # allowed, and doing without is an error.
@@ -49,9 +50,6 @@ if [[ $level == --release ]]; then
 		"x86_64-w64-mingw32-ld:binutils-mingw-w64-x86-64:the binary for Windows"
 	)
 	programs+=(
-		"python-3.13.16:python=3.13.16 pip:the Python client on a newer Python"
-		"nodejs-26.10.0:nodejs=26.10.0:the JavaScript client on a newer Node.js"
-		"openjdk-25:openjdk=25:the Java client on a newer JDK, with virtual threads"
 		"postgresql-18.6:postgresql=18.6:fences in the newest PostgreSQL"
 		"kubernetes-1.34.3:kubernetes-server=1.34.3 kubernetes-node=1.34.3 kubernetes-client=1.34.3:Kubernetes"
 		"coredns-1.8.4:coredns=1.8.4:Kubernetes"
@@ -85,11 +83,6 @@ if [[ $level == --all || $level == --release ]]; then
 		"/usr/sbin/mkfs.ext4:e2fsprogs:power cuts"
 		"/usr/sbin/losetup:mount:power cuts"
 		"chromium:chromium fonts-liberation:the console in a browser"
-		"/usr/lib/python3.*/ensurepip:python3-venv:the Python client"
-		"node:nodejs:the JavaScript client"
-		"npm:npm:the JavaScript client"
-		"javac:default-jdk-headless:the Java client"
-		"mvn:maven:the Java client"
 	)
 	programs+=(
 		"mysql-8.4.2:mysql-server=8.4.2 mysql-client=8.4.2:fences in MySQL"
@@ -183,7 +176,7 @@ for program in ${missing_programs[@]+"${missing_programs[@]}"}; do
 done
 for script in ${libraries[@]+"${libraries[@]}"}; do
 	if ! "$(dirname "$0")/../$script"; then
-		echo "setup: $script failed, and so will the tests of that client. They need Python 3.11 and Node.js 20.19, or newer." >&2
+		echo "setup: $script failed, and so will the tests of that client. They need Python 3.15 and Node.js 26." >&2
 		lacking=1
 	fi
 done

@@ -16,7 +16,7 @@ go get github.com/go-sql-driver/mysql github.com/jackc/pgx/v5 github.com/redis/g
 
 (
 	cd client/python/tests
-	/usr/bin/python3 -m venv .venv
+	python3 -m venv .venv
 	.venv/bin/pip install --quiet --disable-pip-version-check --only-binary :all: --no-compile \
 		--requirement requirements.in
 	.venv/bin/pip freeze --all --exclude pip >requirements.txt

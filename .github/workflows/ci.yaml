@@ -13,7 +13,7 @@ permissions:
 
 jobs:
   check:
-    runs-on: ubuntu-24.04 # has Python, Node.js, a JDK and Maven
+    runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
@@ -21,8 +21,9 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false # its key would be that of the job "test"
+      - uses: ./.github/actions/languages
       - uses: actions/cache@v4
         with:
           path: |
@@ -35,14 +36,10 @@ jobs:
       - run: TEST_STRICT=true make check
 
   test:
-    strategy:
-      fail-fast: false
-      matrix:
-        go: ["1.26", "1.27"]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     container:
-      image: golang:${{ matrix.go }}-bookworm
+      image: golang:1.27-bookworm
       options: --init
     steps:
       - uses: actions/checkout@v4
@@ -53,13 +50,12 @@ jobs:
           path: |
             /go/pkg/mod
             /home/tester/.cache/go-build
-          key: test-go${{ matrix.go }}-${{ hashFiles('go.sum') }}
-          restore-keys: test-go${{ matrix.go }}-
+          key: test-go-${{ hashFiles('go.sum') }}
+          restore-keys: test-go-
       - run: TEST_STRICT=true test/setup.sh
       - run: useradd --create-home tester && chown -R tester /home/tester /go .
       - run: setpriv --reuid tester --regid tester --clear-groups env HOME=/home/tester TEST_STRICT=true make test
 
-  # These stay on one release of Go, because the simulator patches its standard library.
   test-all:
     strategy:
       fail-fast: false
@@ -69,22 +65,14 @@ jobs:
     timeout-minutes: 60
     # .ci/run expects to be root on Debian. Its tests start a Docker engine, and create network namespaces and loop devices.
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # The libraries in the tests of the JavaScript client need a newer Node.js than Debian's.
-      - uses: actions/setup-node@v4
-        with:
-          node-version: 20
-      # test/setup.sh installs MySQL with it.
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
+      - uses: ./.github/actions/languages
       - uses: actions/cache@v4
         with:
           path: |
@@ -116,14 +104,13 @@ jobs:
     needs: [check, test, test-all]
     runs-on: ubuntu-24.04
     timeout-minutes: 45
-    container: golang:1.26-bookworm
+    container: golang:1.27-bookworm
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - name: Install the tools that build the packages
-        run: apt-get update && apt-get install --yes --no-install-recommends python3-venv npm default-jdk-headless maven
+      - uses: ./.github/actions/languages
       - run: make dist
       - name: Check that the tag is the version of the files
         run: test -f "dist/fencelock-${GITHUB_REF_NAME#v}-linux-amd64"

@@ -18,7 +18,7 @@ jobs:
           - fuzz FUZZTIME=2m
           - sim MINUTES=30
           - dist vulncheck
-    runs-on: ubuntu-24.04 # has Python, Node.js, a JDK and Maven, which "make dist" needs
+    runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
@@ -26,8 +26,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v5
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           check-latest: true # or the standard library would have advisories that are already mended
+      - if: startsWith(matrix.targets, 'dist')
+        uses: ./.github/actions/languages
       - run: make ${{ matrix.targets }}
       - name: Keep the input on which a fuzz test has failed
         if: failure() && startsWith(matrix.targets, 'fuzz')
@@ -41,18 +43,12 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/setup-node@v4
-        with:
-          node-version: 20
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
+      - uses: ./.github/actions/languages
       - run: .ci/run test-unpinned
