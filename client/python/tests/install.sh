@@ -1,19 +1,16 @@
 #!/bin/sh
 # Installs the packages that the tests use, exactly as requirements.txt pins them, into .venv beside this script.
 # It does nothing if they are there.
-#
-#   install.sh [PYTHON DIRECTORY]    installs them for another Python, into another directory
 set -eu
 
 here=$(cd "$(dirname "$0")" && pwd)
-python=${1:-/usr/bin/python3}
-venv=${2:-$here/.venv}
+venv=$here/.venv
 
-want=$("$python" -VV && echo "$venv" && cat "$here/requirements.txt")
+want=$(python3 -VV && echo "$venv" && cat "$here/requirements.txt")
 [ "$want" = "$(cat "$venv/installed" 2>/dev/null)" ] && exit
 
 echo "Installing the packages for the tests of the Python client into $venv" >&2
-"$python" -m venv --clear "$venv"
+python3 -m venv --clear "$venv"
 # Wheels need no compiler, and run no code when they are installed. Python compiles the few modules that the tests import.
 "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --only-binary :all: --no-deps --no-compile \
 	--requirement "$here/requirements.txt"

@@ -18,11 +18,6 @@ var python = tree.Python()
 func TestPython(t *testing.T) {
 	t.Parallel()
 	needPython(t)
-	runPytest(t, python)
-}
-
-func runPytest(t *testing.T, python string) {
-	t.Helper()
 	runIn(t, pythonDir, sharedRig(t).variables(), python, "-m", "pytest", "-p", "no:cacheprovider")
 }
 
@@ -35,7 +30,7 @@ var wheel struct {
 // needPython installs the Python client from a wheel. From then on, every child process imports the installed copy.
 func needPython(t *testing.T) {
 	t.Helper()
-	need(t, "/usr/bin/python3")
+	need(t, "python3")
 	dir := filepath.Join(sharedRig(t).dir, "python")
 	wheel.once.Do(func() { wheel.err = tree.InstallPython(dir) })
 	require.NoError(t, wheel.err)
