@@ -37,7 +37,10 @@ const WRITING = [
 // The methods of TypeORM's query runner that end its innermost transaction.
 const ENDING = ["commitTransaction", "rollbackTransaction"]
 // The methods of Kysely that return another handle of the same transaction.
-const DERIVING = ["withPlugin", "withoutPlugins", "withSchema", "withTables"]
+const DERIVING = [
+  ...["withPlugin", "withoutPlugins", "withSchema"],
+  ...["withTables", "$extendTables", "$omitTables", "$pickTables"],
+]
 // A statement whose answer shows that the connection has nothing else to do.
 const PROBE = "SELECT 1"
 
@@ -117,8 +120,7 @@ class Loan {
    * if work is waiting for something else. probe is for prepareRollback.
    */
   async nest(begin, work, probe) {
-    let abort
-    const aborted = new Promise((_, reject) => (abort = reject))
+    const { promise: aborted, reject: abort } = Promise.withResolvers()
     aborted.catch(() => {}) // body may never be called
 
     const body = async (inner) => {

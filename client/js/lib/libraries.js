@@ -103,10 +103,8 @@ function prisma(db, options) {
   const timeout = prismaTimeout(db, options)
   let running
   async function inTime(work, handle) {
-    let timer
-    const expired = new Promise((_, reject) => {
-      timer = new Timer(timeout, () => reject(new PrismaTimeoutError(timeout)))
-    })
+    const { promise: expired, reject } = Promise.withResolvers()
+    const timer = new Timer(timeout, () => reject(new PrismaTimeoutError(timeout)))
     try {
       running = Promise.resolve(work(handle))
       return await Promise.race([running, expired])

@@ -4,7 +4,7 @@
 "use strict"
 
 // A bundler with conditions of its own takes this file, and may leave it without a real require.
-const load = process.getBuiltinModule ?? require
+const load = process.getBuiltinModule
 
 const path = load("node:path")
 const worker_threads = load("node:worker_threads")

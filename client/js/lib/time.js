@@ -115,8 +115,8 @@ function sleep(duration, signal) {
 
 /** Waits for a promise, but no longer than a time. Resolves to undefined if it takes longer. */
 async function atMost(duration, promise, TimerClass = Timer) {
-  let timer
-  const timeout = new Promise((resolve) => (timer = new TimerClass(duration, resolve)))
+  const { promise: timeout, resolve } = Promise.withResolvers()
+  const timer = new TimerClass(duration, resolve)
   try {
     return await Promise.race([promise, timeout])
   } finally {

@@ -18,7 +18,7 @@ import { FenceError, FencelockError, StaleError, UncertainError } from "fenceloc
 import { database } from "./databases.js"
 import { runScenarios } from "./scenarios.js"
 import { connectAll, importLibraries, load, stackOf, stacks } from "./stacks.js"
-import { breakLock, defer, deferred, newClient, serve } from "./support.js"
+import { breakLock, defer, newClient, serve } from "./support.js"
 
 await importLibraries()
 
@@ -223,8 +223,8 @@ const tests = {
 
   async "Drizzle's next transaction may fail on the same connection"(t, shared, account) {
     const db = drizzle(shared.pool(t, 1))
-    const failed = deferred()
-    const unlocked = deferred()
+    const failed = Promise.withResolvers()
+    const unlocked = Promise.withResolvers()
 
     let next
     await newClient(t).lock(account.name, async (lock) => {
@@ -296,7 +296,7 @@ const tests = {
   },
 
   async "postgres keeps its pool if a connection closes under the lock"(t, shared, account) {
-    const closed = deferred()
+    const closed = Promise.withResolvers()
     const db = postgres(shared.url, { max: 1, idle_timeout: 0.1, onclose: closed.resolve })
     defer(t, () => db.end())
 
@@ -488,7 +488,7 @@ const tests = {
     const { db, withdraw } = await load(t, stackOf("Sequelize"), shared.url)
     const Entry = db.define("entry", { owner: Sequelize.INTEGER }, { timestamps: false })
 
-    const ended = deferred()
+    const ended = Promise.withResolvers()
     let background
     async function work(transaction) {
       await withdraw(undefined, account.id, 10)

@@ -9,7 +9,6 @@ import {
   awaitWaiters,
   breakLock,
   cli,
-  deferred,
   eventually,
   inspect,
   newClient,
@@ -172,7 +171,7 @@ describe("locks", { concurrency: 4 }, () => {
   it("refuse a caller that would wait for itself", async (t) => {
     const name = unique()
     const client = newClient(t)
-    const ended = deferred()
+    const ended = Promise.withResolvers()
 
     let later
     await client.lock(name, async () => {

@@ -9,7 +9,7 @@ import { sql as kysely } from "kysely"
 import { UncertainError } from "fencelock"
 import { database } from "./databases.js"
 import { importLibraries, load, queryTimeoutSwitch, stacks } from "./stacks.js"
-import { deferred, newClient, root } from "./support.js"
+import { newClient, root } from "./support.js"
 
 const table = JSON.parse(
   readFileSync(new URL("../../fencing/sqlfence/testdata/outcomes.json", root), "utf8"),
@@ -153,13 +153,20 @@ const situations = {
         return leaving(second(() => tx.executeQuery(query)))(tx)
       })
       ways.push((tx) => leaving(second(fail))(tx.withoutPlugins()))
+      for (const derive of ["withTables", "$extendTables", "$omitTables", "$pickTables"]) {
+        ways.push((tx) => {
+          const query = compiled(tx)
+          const derived = tx[derive]()
+          return leaving(second(() => derived.executeQuery(query)))(tx)
+        })
+      }
     }
     return ways
   },
 
   "statement-in-flight"({ withdraw, slow, note, insert, start, nest, account }) {
     const during = (run, write) => async (tx) => {
-      const sent = deferred()
+      const sent = Promise.withResolvers()
       async function task(tx) {
         const answer = slow(tx)
         sent.resolve()
@@ -221,7 +228,7 @@ const situations = {
     if (!nest) return "it has no nested transactions, and its savepoints use the same handle"
 
     async function managed(tx) {
-      const begun = deferred()
+      const begun = Promise.withResolvers()
       start(() => nest(tx, (inner) => (begun.resolve(), resumed().then(() => withdraw(inner)))))
       await begun.promise
     }
@@ -240,7 +247,7 @@ const situations = {
 
     // A rollback to this savepoint would undo the withdrawal.
     async function beforeWithdrawal(tx) {
-      const [begun, withdrawn] = [deferred(), deferred()]
+      const [begun, withdrawn] = [Promise.withResolvers(), Promise.withResolvers()]
       async function failLate(inner) {
         begun.resolve()
         await withdrawn.promise
@@ -411,7 +418,7 @@ class Rig {
     this.#account = account
     this.#lock = await this.#client.acquire(account.name)
     this.#tasks = []
-    this.#resumed = deferred()
+    this.#resumed = Promise.withResolvers()
 
     const call = this.#lock.transaction(db, block, options)
     const failure = await call.then(ignore, (error) => ({ error }))

@@ -38,7 +38,7 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
   })
 
   it("has types that accept real programs, and refuse wrong ones", async () => {
-    const options = "--strict --noEmit --target es2022 --module nodenext --types node".split(" ")
+    const options = "--strict --noEmit --target esnext --module nodenext --types node".split(" ")
     await run(tool("tsc"), [...options, "usage.ts"], { cwd: tests })
     // Some of the libraries' declarations refer to packages that are not installed.
     await run(tool("tsc"), [...options, "--skipLibCheck", "public.ts"], { cwd: tests })
@@ -48,7 +48,7 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
     const cwd = project(t, {
       "app.ts": 'import { lock } from "fencelock"\nlock("a", (l) => l.token)',
     })
-    for (const module of ["node16", "preserve"]) {
+    for (const module of ["nodenext", "preserve"]) {
       const options = `--strict --noEmit --skipLibCheck --module ${module} --types node`.split(" ")
       await run(tool("tsc"), [...options, "app.ts"], { cwd })
     }

@@ -104,6 +104,7 @@ export async function withKysely(db: Kysely<{ accounts: { id: number } }>) {
   const compiled: CompiledQuery = { sql: "", parameters: [], query, queryId: { queryId: "" } }
   await lock.transaction(db, (tx) => tx.executeQuery(compiled), { isolationLevel: "serializable" })
   await lock.transaction(db, (tx) => [tx.withPlugin, tx.withoutPlugins, tx.withSchema])
+  await lock.transaction(db, (tx) => [tx.$extendTables, tx.$omitTables, tx.$pickTables])
   return [db.selectFrom, db.isTransaction, db.transaction().setIsolationLevel]
 }
 

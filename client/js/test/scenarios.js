@@ -5,7 +5,7 @@ import assert from "node:assert/strict"
 import { inspect } from "node:util"
 import { FenceError, StaleError, UncertainError } from "fencelock"
 import { load } from "./stacks.js"
-import { breakLock, deferred, newClient, serve } from "./support.js"
+import { breakLock, newClient, serve } from "./support.js"
 
 const declined = new RangeError("declined")
 const decline = () => Promise.reject(declined)
@@ -61,8 +61,8 @@ const scenarios = {
   },
 
   async "evicts a stalled holder, whose process lives on"({ db, withdraw, account, client }) {
-    const stalled = deferred()
-    const overtaken = deferred()
+    const stalled = Promise.withResolvers()
+    const overtaken = Promise.withResolvers()
     const older = client.lock(account.name, (lock) =>
       lock.transaction(db, async (tx) => {
         await withdraw(tx)
@@ -122,7 +122,7 @@ const postgresqlScenarios = {
   async "starts over after a conflict at the fence"(scenario) {
     const { db, withdraw, account, serializable, database } = scenario
     const holder = account.holder(1)
-    const passed = deferred()
+    const passed = Promise.withResolvers()
     const first = holder.transaction(db, async (tx) => {
       await withdraw(tx)
       passed.resolve()

@@ -141,12 +141,6 @@ export function awaitAbort(signal) {
   return eventually("the signal is aborted", () => signal.aborted)
 }
 
-export function deferred() {
-  let resolve
-  const promise = new Promise((settle) => (resolve = settle))
-  return { promise, resolve }
-}
-
 /** Starts an Express app, and returns its URL. */
 export async function serve(t, app) {
   const server = app.listen(0, "127.0.0.1")

@@ -3,17 +3,19 @@
 import assert from "node:assert/strict"
 import { createRequire } from "node:module"
 import { it } from "node:test"
+import { context } from "@opentelemetry/api"
+import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks"
 import { PgInstrumentation } from "@opentelemetry/instrumentation-pg"
-import * as tracing from "@opentelemetry/sdk-trace-node"
+import * as tracing from "@opentelemetry/sdk-trace"
 
 it(
   "passes the scenarios under OpenTelemetry's instrumentation",
   { timeout: 300_000 },
   async (t) => {
     const exporter = new tracing.InMemorySpanExporter()
-    const spanProcessors = [new tracing.SimpleSpanProcessor(exporter)]
-    const provider = new tracing.NodeTracerProvider({ spanProcessors })
-    provider.register()
+    const spanProcessors = [new tracing.SimpleSpanProcessor({ exporter })]
+    const provider = new tracing.TracerProvider({ spanProcessors })
+    context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable())
     new PgInstrumentation().setTracerProvider(provider)
     createRequire(import.meta.url)("pg") // the instrumentation sees require, but not import
 
@@ -33,7 +35,7 @@ it(
     const statements = exporter
       .getFinishedSpans()
       .filter((span) => span.parentSpanContext?.spanId === parent)
-      .map(({ attributes }) => attributes["db.query.text"] ?? attributes["db.statement"])
+      .map(({ attributes }) => attributes["db.query.text"])
     assert.match(statements.join("\n"), /BEGIN[^]*advance.*\nUPDATE accounts.*\n.*check.*\nCOMMIT/)
   },
 )

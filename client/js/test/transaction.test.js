@@ -6,7 +6,7 @@ import { describe, it } from "node:test"
 import { FenceError, FenceLostError, Sequencer, StaleError } from "fencelock"
 import { UncertainError, transaction } from "fencelock"
 import { database } from "./databases.js"
-import { breakLock, deferred, newClient, startProgram } from "./support.js"
+import { breakLock, newClient, startProgram } from "./support.js"
 
 const TICK = new Date("2026-01-31T02:00:00Z")
 
@@ -32,8 +32,8 @@ const asSecond = (holder) => [new Sequencer(`a/${holder.name}`, 1n), holder]
 
 // Starts a transaction that writes, and then waits until it is resumed.
 async function startStalled(holder, pool, account) {
-  const stalled = deferred()
-  const resumed = deferred()
+  const stalled = Promise.withResolvers()
+  const resumed = Promise.withResolvers()
   const call = holder.transaction(pool, async (tx) => {
     await tx.query(account.set(90))
     stalled.resolve()
@@ -127,7 +127,7 @@ const everywhere = {
   },
 
   async "refuses the other branch of a Promise.all that has failed"({ pool, account }) {
-    const failed = deferred()
+    const failed = Promise.withResolvers()
     let late
     const failing = account.holder(1).transaction(pool, (tx) => {
       late = failed.promise.then(() => tx.query(account.note))

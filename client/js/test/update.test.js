@@ -9,7 +9,6 @@ import {
   awaitWaiters,
   breakLock,
   control,
-  deferred,
   eventually,
   inspect,
   newClient,
@@ -328,7 +327,7 @@ describe("an update", { concurrency: 4 }, () => {
 
   it("ends its tx, and lets what its function has started update afterwards", async (t) => {
     const { names, client, balances } = await openAccounts(t)
-    const returned = deferred()
+    const returned = Promise.withResolvers()
     let next
 
     const kept = await client.update(names[0], (tx) => {

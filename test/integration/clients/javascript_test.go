@@ -25,11 +25,6 @@ func needJavaScript(t *testing.T) {
 // The tests of the JavaScript client also check its types.
 func TestJavaScript(t *testing.T) {
 	t.Parallel()
-	testJavaScript(t, "node")
-}
-
-func testJavaScript(t *testing.T, node string) {
-	t.Helper()
 	needJavaScript(t)
 
 	files, err := filepath.Glob(javaScriptTests + "/*.test.js")
@@ -39,5 +34,5 @@ func testJavaScript(t *testing.T, node string) {
 		args = append(args, filepath.Base(file))
 	}
 
-	runIn(t, javaScriptTests, sharedRig(t).variables(), node, args...)
+	runIn(t, javaScriptTests, sharedRig(t).variables(), "node", args...)
 }
