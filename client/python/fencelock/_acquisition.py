@@ -5,6 +5,7 @@ import contextlib
 import contextvars
 import dataclasses
 import datetime
+import dis
 import enum
 import functools
 import inspect
@@ -12,10 +13,10 @@ import pathlib
 import string
 import threading
 import uuid
-import weakref
+from annotationlib import Format
 from collections.abc import Callable, Coroutine, Iterator
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from types import FrameType, TracebackType
+from typing import TYPE_CHECKING, Any, cast
 
 from . import _fastapi, _nesting
 from ._claim import Claim, State
@@ -24,8 +25,6 @@ from ._errors import FencelockError, LostError
 from ._locks import AsyncLock, BaseLock, Lock
 from ._session import Sessions
 from ._settings import Options
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 @dataclasses.dataclass(eq=False)
@@ -42,7 +41,7 @@ class _Entry:
     def is_live(self) -> bool:
         return not self.left and self.claim.lifetime.error is None
 
-    def competes_with(self, other: "_Entry") -> bool:
+    def competes_with(self, other: _Entry) -> bool:
         mine, theirs = self.claim.options, other.claim.options
         return (
             self.sessions is other.sessions
@@ -94,21 +93,25 @@ def _deadlock_check(
     return None, lambda: False
 
 
+_WITH_LOOKUP = dis.opmap["LOAD_SPECIAL"]  # only with and async with compile to this
+
+
 class NotedExit:
     """An ``__exit__`` that notes whether a with statement has looked it up.
 
-    A with statement looks the method up on the object before it enters, and keeps the
-    result. In contrast, hasattr drops the result, and ExitStack looks at the class.
+    A with statement looks the method up before it enters. So do hasattr and ExitStack,
+    and only the caller's current instruction tells them apart.
     """
 
     def __init__(self, method: Any) -> None:
         self._method = method
 
     def __get__(self, acquisition: Any, owner: type) -> Any:
-        method = self._method.__get__(acquisition, owner)
         if acquisition and not acquisition._unused.locked():
-            acquisition._exit = weakref.ref(method)
-        return method
+            caller = cast(FrameType, inspect.currentframe()).f_back
+            if caller and caller.f_code.co_code[caller.f_lasti] == _WITH_LOOKUP:
+                acquisition._in_statement = True
+        return self._method.__get__(acquisition, owner)
 
 
 class Acquisition:
@@ -124,8 +127,7 @@ class Acquisition:
     """
 
     def __init__(self, sessions: Callable[[], Sessions], options: Options) -> None:
-        self._in_statement = False
-        self._exit: Callable[[], object] = lambda: None
+        self._in_statement = False  # see NotedExit
 
         self._entry: _Entry | None = None
         self._lock: BaseLock | None = None
@@ -139,7 +141,6 @@ class Acquisition:
                 f"call lock({self._options.name!r}) again for each with statement"
             )
 
-        self._in_statement = self._exit() is not None
         if blocking or not self._options.limit:  # a permit has no fence to outlive
             _fastapi.refuse_dependency(self._options.name)
 
@@ -252,7 +253,7 @@ class Acquisition:
 
         return lock
 
-    def __call__(self, function: F) -> F:
+    def __call__[F: Callable[..., Any]](self, function: F) -> F:
         """Decorate a function or a coroutine function: each call takes the lock.
 
         Fields in the name, as in ``"accounts/{account}"``, are filled in from the
@@ -267,7 +268,8 @@ class Acquisition:
             )
 
         template = self._options.name
-        signature = inspect.signature(function)
+        # The annotations may name what is not defined yet, such as the method's class.
+        signature = inspect.signature(function, annotation_format=Format.STRING)
         for _, field, _, _ in string.Formatter().parse(template):
             root = (field or "").partition(".")[0].partition("[")[0]
             if field is not None and root not in signature.parameters:
@@ -286,20 +288,14 @@ class Acquisition:
         @functools.wraps(function)
         def locked(*args: Any, **kwargs: Any) -> Any:
             with acquisition(*args, **kwargs) as lock:
-                previous = _current.set(lock)
-                try:
+                with _current.set(lock):
                     return require_finished(function(*args, **kwargs))
-                finally:
-                    _current.reset(previous)
 
         @functools.wraps(function)
         async def locked_async(*args: Any, **kwargs: Any) -> Any:
             async with acquisition(*args, **kwargs) as lock:
-                previous = _current.set(lock)
-                try:
+                with _current.set(lock):
                     return require_finished(await function(*args, **kwargs))
-                finally:
-                    _current.reset(previous)
 
         return cast(
             F, locked_async if inspect.iscoroutinefunction(function) else locked

@@ -432,6 +432,14 @@ class TestDecorator:
         elsewhere = datetime.timezone(datetime.timedelta(hours=2))
         assert locked(noon) == locked(noon.astimezone(elsewhere))
 
+    def test_annotation_that_is_not_defined_yet(self, client, name):
+        class Account:
+            @client.lock(name + "/{number}")
+            def merge(self, number: int, other: Account) -> Account:
+                return fencelock.current_lock().name
+
+        assert Account().merge(1, Account()) == name + "/1"
+
     def test_unknown_field(self, client):
         with pytest.raises(ValueError, match="acount"):
             client.lock("accounts/{acount}")(lambda account: None)

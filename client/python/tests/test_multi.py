@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import gc
+import sys
 
 import pytest
 import rig
@@ -208,10 +209,33 @@ def test_unfinished_transaction_outranks_a_loss(client, account, open_stack, nam
 
 
 def test_exit_that_a_signal_has_skipped(client, names):
-    acquisition = client.lock_all(names)
-    leave = acquisition.__exit__  # as a with statement does
-    acquisition.__enter__()
+    def interrupt(frame, event, argument):
+        if frame.f_code.co_qualname == "MultiAcquisition.__exit__":
+            raise KeyboardInterrupt
 
-    del acquisition, leave
+    try:
+        with pytest.raises(KeyboardInterrupt), client.lock_all(names):
+            sys.settrace(interrupt)
+    finally:
+        sys.settrace(None)
+
     gc.collect()
     assert_free(names)
+
+
+def test_garbage_collector_releases_nothing(client, name):
+    def pair(i):
+        return client.lock_all([f"{name}/{i}/a", f"{name}/{i}/b"])
+
+    async def enter():
+        await pair(0).__aenter__()
+        await contextlib.AsyncExitStack().enter_async_context(pair(1))
+
+    asyncio.run(enter())
+    pair(2).__enter__()
+    contextlib.ExitStack().enter_context(pair(3))
+
+    gc.collect()
+    with client.lock(name):  # a release would have been sent before this
+        claims = [rig.claims(f"{name}/{i}/{end}") for i in range(4) for end in "ab"]
+    assert claims == [(1, 0)] * 8
