@@ -31,7 +31,14 @@ import itertools
 import sys
 import threading
 from collections.abc import Iterable, Mapping
-from types import CodeType, FrameType, FunctionType, ModuleType, SimpleNamespace
+from types import (
+    CodeType,
+    FrameType,
+    FunctionType,
+    LazyImportType,
+    ModuleType,
+    SimpleNamespace,
+)
 from typing import Any
 
 # This keeps a search within about ten milliseconds. After a failure, it gets ten times more.
@@ -47,7 +54,10 @@ _OPAQUE = (
     *(contextvars.Context, threading.local, FrameType),
 )
 # What these refer to is not among their attributes, even if they have some.
-_CONTAINERS = (dict, list, tuple, set, functools.partial, classmethod, staticmethod)
+_CONTAINERS = (
+    *(dict, frozendict, list, tuple, set),
+    *(functools.partial, classmethod, staticmethod),
+)
 # Code calls these methods without naming them.
 _IMPLICIT = {
     *("__call__", "__getattr__", "__getitem__", "__await__", "__iter__", "__aiter__"),
@@ -117,14 +127,18 @@ def _names_on_self(code: CodeType) -> frozenset[str]:
     return frozenset(on_self.difference(others, _keys(code), *inner))
 
 
-def context_of(task: asyncio.Task[Any]) -> contextvars.Context:
-    """Return a task's context, for which Python 3.11 has no method."""
-    parts = gc.get_referents(task)
-    if sys.version_info >= (3, 12):
-        parts = [task.get_context()]
-    # Those of its callbacks come later.
-    found = (part for part in parts if type(part) is contextvars.Context)
-    return next(found, contextvars.Context())
+def _imported(lazy: object) -> list[object]:
+    """Return what a lazy import would yield, from the modules that are loaded already.
+
+    To resolve it could run a module. Only its repr tells which name it stands for.
+    """
+    path = repr(lazy).split("'")[1]
+    parent, _, name = path.rpartition(".")
+    return [
+        sys.modules.get(_package(path)),  # import a.b
+        sys.modules.get(path),  # import a.b as c
+        (_attributes(sys.modules.get(parent)) or {}).get(name),  # from a import b
+    ]
 
 
 def _attributes(value: object) -> dict[str, Any] | None:
@@ -162,7 +176,7 @@ class Search:
 
     def from_task(self, task: asyncio.Task[Any]) -> bool:
         """Report whether a task has one of the targets."""
-        self._context = context_of(task)
+        self._context = task.get_context()
         self._add([task.get_coro(), *map(self._context.get, self._variables)])
         return self._run()
 
@@ -278,6 +292,8 @@ class Search:
             self._variables.append(value)
             with contextlib.suppress(LookupError):
                 self._add([self._context.copy().run(value.get)])
+        elif kind is LazyImportType:
+            self._add(_imported(value))
         elif kind is ModuleType and is_standard(vars(value).get("__name__")):
             pass
         elif is_library(kind.__module__):

@@ -24,7 +24,6 @@ import asyncio
 import collections
 import contextvars
 import functools
-import gc
 import inspect
 import sys
 import time
@@ -103,14 +102,7 @@ def _error_frames(error: BaseException | None) -> Iterator[FrameType]:
 
 def _threads() -> Iterator[list[FrameType]]:
     """Yield the stack of each other thread, from the function that it was given."""
-    collecting = gc.isenabled()
-    gc.disable()  # Python 3.11 can deadlock if it collects garbage during the next call
-    try:
-        tops = sys._current_frames()
-    finally:
-        if collecting:
-            gc.enable()
-
+    tops = sys._current_frames()
     others = [top for top in tops.values() if top.f_globals is not globals()]
     tops.clear()  # it refers to this very frame
     for top in others:
@@ -214,7 +206,7 @@ class Stragglers:
         is_replaced = self._loop.get_task_factory() is not self._factory
         if is_replaced or self._caution is Caution.HIGH:
             for task in asyncio.all_tasks(self._loop):
-                if self._key in _reach.context_of(task).get(_blocks, ()):
+                if self._key in task.get_context().get(_blocks, ()):
                     self._tasks.add(task)
 
         ours = self._caller, asyncio.current_task(self._loop)

@@ -484,6 +484,10 @@ def request():
     return fastapi.Request({"type": "http", "state": {"db": DB}, "route": with_global})
 
 
+class Registry(frozendict):
+    pass
+
+
 def with_global():
     DB.execute("")
 
@@ -511,6 +515,7 @@ def reaches(use, argument):
         (print, DB),
         (print, DB.cursor()),
         (print, {"db": [DB]}),
+        (print, Registry(db=DB)),
         (functools.partial(DB.execute), None),
         (lambda _: with_global(), None),
         (lambda _: SETTINGS.db, None),
@@ -540,3 +545,28 @@ def test_within_reach(use, argument):
 )
 def test_out_of_reach(use, argument):
     assert not reaches(use, argument)
+
+
+@pytest.mark.parametrize(
+    "statement, expression",
+    [
+        ("from shop.storage import main as handle", "handle"),
+        ("from .storage import main as handle", "handle"),
+        ("from shop import storage as module", "module.main"),
+        ("import shop.storage as module", "module.main"),
+        ("import shop.storage", "shop.storage.main"),
+    ],
+)
+def test_lazy_import(monkeypatch, statement, expression):
+    variables = {"__name__": "shop.views", "__package__": "shop"}
+    exec(f"lazy {statement}\ndef use(_): return {expression}", variables)
+    assert not reaches(variables["use"], None)  # to import shop would fail
+
+    shop, storage = types.ModuleType("shop"), types.ModuleType("shop.storage")
+    shop.storage = storage
+    for module in shop, storage:
+        monkeypatch.setitem(sys.modules, module.__name__, module)
+
+    for db in None, DB:
+        storage.main = db
+        assert reaches(variables["use"], None) == (db is DB)
