@@ -18,14 +18,13 @@ import selectors
 import sys
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from . import _clock
 from ._errors import FencelockError
 
-T = TypeVar("T")
-Work = Callable[[], Coroutine[Any, Any, T]]
-Caller = tuple[int, asyncio.Task[Any] | None]
+type Work[T] = Callable[[], Coroutine[Any, Any, T]]
+type Caller = tuple[int, asyncio.Task[Any] | None]
 
 logger = logging.getLogger("fencelock")
 
@@ -98,7 +97,7 @@ class Engine:
         """Call back on the engine's thread, in order. Safe anywhere, even __del__."""
         self._loop.call_soon_threadsafe(callback, context=contextvars.Context())
 
-    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn[T](self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task. Only for the engine's thread."""
         task = self._loop.create_task(coroutine)
         self._tasks.add(task)
@@ -111,7 +110,7 @@ class Engine:
         if error and not isinstance(error, (FencelockError, OSError)):
             logger.error("unexpected error", exc_info=error)
 
-    def call(self, work: Work[T]) -> T:
+    def call[T](self, work: Work[T]) -> T:
         """Run work, and block until it ends. An interruption cancels it."""
         # An interruption can leave the mutex of an Event or a Future locked, and the
         # engine would wait for it. Releasing a plain lock never waits.
@@ -130,7 +129,7 @@ class Engine:
 
         return handoff.result()
 
-    async def call_async(self, work: Work[T]) -> T:
+    async def call_async[T](self, work: Work[T]) -> T:
         """Run work, and wait on the caller's event loop. A cancellation cancels it."""
         loop = asyncio.get_running_loop()
         done = asyncio.Event()
@@ -150,7 +149,7 @@ class Engine:
         return handoff.result()
 
 
-class _Handoff(Generic[T]):
+class _Handoff[T]:
     """Work that another thread waits for."""
 
     def __init__(self, engine: Engine, work: Work[T], wake: Callable[[], None]) -> None:
@@ -233,7 +232,7 @@ class Lifetime:
     async def wait(self) -> None:
         await self._ended.wait()
 
-    async def run(self, work: Work[T]) -> T:
+    async def run[T](self, work: Work[T]) -> T:
         """Run work. If the lifetime ends first, cancel it and raise the reason.
 
         The work runs in the caller's task, because a separate task would cost far more.

@@ -5,7 +5,6 @@ import contextlib
 import functools
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TypeVar
 
 from . import _claim, _transaction
 from ._claim import Claim
@@ -14,8 +13,6 @@ from ._errors import FenceError, FencelockError, LostError, UncertainError
 from ._records import Changes, Records, encode, parse_changes, parse_key
 from ._sequencer import Sequencer
 from ._transaction import Transaction
-
-T = TypeVar("T")
 
 
 class _LostEvent:
@@ -112,7 +109,7 @@ class BaseLock:
         """
         self._claim.progress()
 
-    def transaction(self, db: T, *, model: type | None = None) -> Transaction[T]:
+    def transaction[T](self, db: T, *, model: type | None = None) -> Transaction[T]:
         """Return a transaction behind the fence: see ``fencelock.transaction``."""
         return transaction(db, self, model=model)
 
@@ -135,7 +132,7 @@ class BaseLock:
             raise mistake
 
 
-def transaction(
+def transaction[T](
     db: T, *locks: BaseLock | Sequencer, model: type | None = None
 ) -> Transaction[T]:
     """Return a transaction behind the fences of these locks or sequencers.

@@ -59,7 +59,7 @@ import inspect
 import time
 from collections.abc import Awaitable, Coroutine, Iterable, Iterator, Sequence
 from types import TracebackType
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from . import _clock, _drivers, _fastapi, _receipts, _sql
 from ._base_sequencer import BaseSequencer
@@ -77,8 +77,6 @@ from ._errors import (
     UncertainError,
 )
 from ._stragglers import Stragglers
-
-T = TypeVar("T")
 
 # All durations are in seconds.
 
@@ -109,10 +107,10 @@ class _Phase(enum.Enum):
 
 
 # The running calls of this process. Only atomic operations are used, so it has no mutex.
-_calls: set["_Call"] = set()
+_calls: set[_Call] = set()
 
 
-def _calls_of(sequencers: Iterable[object]) -> list["_Call"]:
+def _calls_of(sequencers: Iterable[object]) -> list[_Call]:
     wanted = set(map(str, sequencers))
     return [call for call in _calls.copy() if not wanted.isdisjoint(call.holders)]
 
@@ -134,7 +132,7 @@ def stop_all(claim: Claim) -> FencelockError | None:
     return FenceError(f"{mistake}, and will not commit: wait for it") if calls else None
 
 
-async def _result(value: T | Awaitable[T]) -> T:
+async def _result[T](value: T | Awaitable[T]) -> T:
     """Return the result of a driver's method, whether or not that is a coroutine."""
     return cast(T, await value if inspect.isawaitable(value) else value)
 
@@ -428,7 +426,7 @@ class _Call:
         return swallowed
 
 
-def _run(steps: Coroutine[Any, Any, T]) -> T:
+def _run[T](steps: Coroutine[Any, Any, T]) -> T:
     """Run the steps of a synchronous driver."""
     try:
         steps.send(None)
@@ -437,7 +435,7 @@ def _run(steps: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("a synchronous driver has suspended its call")
 
 
-async def _run_async(
+async def _run_async[T](
     call: _Call,
     driver: AsyncDriver,
     steps: Coroutine[Any, Any, T],
@@ -465,7 +463,7 @@ async def _run_async(
     raise error
 
 
-class Transaction(Generic[T]):
+class Transaction[T]:
     """A fenced transaction, for one ``with`` or ``async with``.
 
     ``fencelock.transaction`` describes it.

@@ -89,7 +89,7 @@ def to_bytes(what: str, value: object, limit: int) -> bytes:
 
 
 class _BaseTx:
-    def __init__(self, attempt: "Attempt[Any]", name: str) -> None:
+    def __init__(self, attempt: Attempt[Any], name: str) -> None:
         self._attempt = attempt
         self._name = attempt.parse_name(name)
 
@@ -150,7 +150,7 @@ class AsyncTx(_BaseTx):
 class Txs:
     """A Tx for each lock of an update. All see the same snapshot, and commit together."""
 
-    def __init__(self, attempt: "Attempt[Any]") -> None:
+    def __init__(self, attempt: Attempt[Any]) -> None:
         self._attempt = attempt
 
     def of(self, name: str) -> Tx:
@@ -161,7 +161,7 @@ class Txs:
 class AsyncTxs:
     """Like Txs, for a coroutine function."""
 
-    def __init__(self, attempt: "Attempt[Any]") -> None:
+    def __init__(self, attempt: Attempt[Any]) -> None:
         self._attempt = attempt
 
     def of(self, name: str) -> AsyncTx:

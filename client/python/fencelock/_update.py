@@ -20,7 +20,7 @@ import inspect
 import json
 import math
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from . import _claim, _clock, _nesting, _tx
 from ._claim import NOT_HELD, Claim
@@ -43,9 +43,6 @@ from ._records import (
 from ._session import Sessions
 from ._settings import Options
 from ._tx import AsyncTxs, Outcome, Record, Txs, to_bytes
-
-T = TypeVar("T")
-V = TypeVar("V")
 
 # How many seconds an update keeps starting over while it holds its locks.
 CONFLICT_TIMEOUT = 10
@@ -93,7 +90,7 @@ class Update:
             "remember": math.ceil(request.remember),
         }
 
-    def run(self, fn: Callable[[Txs], T]) -> "Attempt[T]":
+    def run[T](self, fn: Callable[[Txs], T]) -> Attempt[T]:
         """Return the attempt that has succeeded."""
         attempt: Attempt[T] = Attempt(self)
         if attempt.run(fn):
@@ -108,7 +105,7 @@ class Update:
             finally:
                 self._release(locks)
 
-    async def run_async(self, fn: Callable[[AsyncTxs], Awaitable[T]]) -> "Attempt[T]":
+    async def run_async[T](self, fn: Callable[[AsyncTxs], Awaitable[T]]) -> Attempt[T]:
         attempt: Attempt[T] = Attempt(self)
         if await attempt.run_async(fn):
             return attempt
@@ -133,7 +130,7 @@ class Update:
         ]
         return MultiAcquisition(lambda: self.sessions, options)
 
-    def _attempts(self, locks: Sequence[BaseLock]) -> Iterator["Attempt[Any]"]:
+    def _attempts(self, locks: Sequence[BaseLock]) -> Iterator[Attempt[Any]]:
         """Yield the attempts under the locks. Only writers with our tokens conflict."""
         claims = [lock._claim for lock in locks]
         deadline = _clock.now() + CONFLICT_TIMEOUT
@@ -170,7 +167,7 @@ class Update:
                 return None
             return await self.sessions.send(request)
 
-    async def wait_out_outage(self, work: Work[T]) -> T:
+    async def wait_out_outage[T](self, work: Work[T]) -> T:
         """Run work that changes no record, for as long as lock would await an answer."""
         cluster = self.sessions.cluster
         left = self._time_left()
@@ -191,7 +188,7 @@ class Update:
                 ) from cluster.failure
 
 
-class Attempt(Generic[T]):
+class Attempt[T]:
     """One run of an update's function, with its reads and its commit.
 
     claims is empty if it runs without the locks. delay is the backoff before its first
@@ -229,12 +226,11 @@ class Attempt(Generic[T]):
             if self.outcome:
                 return True
 
-            previous = _nesting.current_call.set(self._call)
             try:
-                self.result = fn(Txs(self))
+                with _nesting.current_call.set(self._call):
+                    self.result = fn(Txs(self))
             finally:
                 self._call.returned = True
-                _nesting.current_call.reset(previous)
 
             if self._finish():
                 call(self._commit)
@@ -332,7 +328,7 @@ class Attempt(Generic[T]):
             self._fail(error)
             raise
 
-    def get(self, name: str, key: str) -> "_Read[bytes | None]":
+    def get(self, name: str, key: str) -> _Read[bytes | None]:
         self._check()
         try:
             record = name, parse_key(key)
@@ -349,7 +345,7 @@ class Attempt(Generic[T]):
         work = None if known else functools.partial(self._read_record, *record)
         return self._begin(_Read(work, lambda: self._fetched[record]))
 
-    def scan(self, name: str, prefix: str) -> "_Read[list[Record]]":
+    def scan(self, name: str, prefix: str) -> _Read[list[Record]]:
         self._check()
         try:
             prefix = to_bytes("a prefix", _require_text(prefix), MAX_KEY).decode()
@@ -371,11 +367,11 @@ class Attempt(Generic[T]):
         work = functools.partial(self._read_pages, name, prefix, found)
         return self._begin(_Read(work, merge))
 
-    def _begin(self, read: "_Read[V]") -> "_Read[V]":
+    def _begin[V](self, read: _Read[V]) -> _Read[V]:
         self._unfinished.add(read)
         return read
 
-    def wait(self, read: "_Read[V]") -> V:
+    def wait[V](self, read: _Read[V]) -> V:
         try:
             if read.work:
                 self._update.engine.call(read.work)
@@ -384,7 +380,7 @@ class Attempt(Generic[T]):
             raise
         return self._end(read)
 
-    async def wait_async(self, read: "_Read[V]") -> V:
+    async def wait_async[V](self, read: _Read[V]) -> V:
         self._check()
         try:
             if read.work:
@@ -394,7 +390,7 @@ class Attempt(Generic[T]):
             raise
         return self._end(read)
 
-    def _end(self, read: "_Read[V]") -> V:
+    def _end[V](self, read: _Read[V]) -> V:
         self._check()
         self._unfinished.discard(read)
         return read.result()
@@ -499,7 +495,7 @@ class Attempt(Generic[T]):
         request.reads = step == "read"
         return request
 
-    def _bounded(self, work: Work[V]) -> Coroutine[Any, Any, V]:
+    def _bounded[V](self, work: Work[V]) -> Coroutine[Any, Any, V]:
         """Run work while the locks are held, or without them until the timeout."""
         if not self._claims:
             return self._update.wait_out_outage(work)
@@ -533,7 +529,7 @@ class Attempt(Generic[T]):
 
 
 @dataclasses.dataclass(eq=False)
-class _Read(Generic[T]):
+class _Read[T]:
     """A get or a list that the function has begun."""
 
     work: Work[None] | None  # what the engine must fetch first, if anything
@@ -546,7 +542,7 @@ def _require_text(prefix: object) -> str:
     return prefix
 
 
-def _require_awaitable(result: Awaitable[T]) -> Awaitable[T]:
+def _require_awaitable[T](result: Awaitable[T]) -> Awaitable[T]:
     if not inspect.isawaitable(result):
         raise TypeError(
             "the update has written nothing, because its function is not a coroutine"

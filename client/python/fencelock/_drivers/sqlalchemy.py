@@ -2,7 +2,7 @@
 
 import contextlib
 from collections.abc import Callable, Iterator
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, cast
 
 from .._errors import FenceError
 from .._sql import AUTOCOMMIT
@@ -16,8 +16,6 @@ from .base import (
     disable,
     parse_dialect,
 )
-
-T = TypeVar("T")
 
 _DISABLED = "fencelock.disabled"  # a key of Session.info
 
@@ -203,7 +201,7 @@ class AsyncSQLAlchemy(AsyncDriver):
     def of_session(cls, session: Any, model: type | None) -> Self:
         return cls(session, SQLAlchemySession(_unscoped(session).sync_session, model))
 
-    async def _run(self, method: Callable[..., T], *arguments: object) -> T:
+    async def _run[T](self, method: Callable[..., T], *arguments: object) -> T:
         return cast(T, await self._unscoped.run_sync(lambda _: method(*arguments)))
 
     async def begin(self, on_commit: OnCommit) -> None:
