@@ -4,11 +4,10 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/base64"
-	"encoding/json"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -49,18 +48,12 @@ type record struct {
 	value []byte
 }
 
-// lineCounter is a writer that counts line breaks.
-type lineCounter int64
-
-func (n *lineCounter) Write(p []byte) (int, error) {
-	*n += lineCounter(bytes.Count(p, []byte("\n")))
-	return len(p), nil
-}
+func lineBreaks(text []byte) int64 { return int64(bytes.Count(text, []byte("\n"))) }
 
 // source is the text that a decoder reads.
 type source struct {
 	text  io.Reader
-	lines lineCounter
+	lines int64 // how many line breaks have been read
 	room  int   // how many more bytes the current record may take
 	err   error // why the text could not be read
 }
@@ -75,30 +68,29 @@ func (s *source) Read(p []byte) (int, error) {
 		s.err = err
 	}
 	s.room -= n
-	_, _ = s.lines.Write(p[:n])
+	s.lines += lineBreaks(p[:n])
 	return n, err
 }
 
 // decoder reads records from JSON. It accepts any sequence of lists and single records, as jq and cat produce them.
-//
-// It goes token by token, to know the line of a mistake, and because unmarshaling an object would accept a field twice.
+// It goes token by token, to know the line of a mistake.
 type decoder struct {
 	source *source
-	json   *json.Decoder
+	json   *jsontext.Decoder
 	lock   string // for the records that name none
 }
 
 func newDecoder(in io.Reader, lock string) *decoder {
 	s := &source{text: input.Text(in), room: maxText}
-	return &decoder{source: s, json: json.NewDecoder(s), lock: lock}
+	lenient := jsontext.NewDecoder(s, jsontext.AllowDuplicateNames(true), jsontext.AllowInvalidUTF8(true)) // record explains both
+	return &decoder{source: s, json: lenient, lock: lock}
 }
 
 // line returns the number of the line that the decoder has reached.
-func (d *decoder) line() int64 {
-	var ahead lineCounter
-	_, _ = io.Copy(&ahead, d.json.Buffered()) // neither side can fail
-	return int64(d.source.lines-ahead) + 1
-}
+func (d *decoder) line() int64 { return d.lineOf(d.json.UnreadBuffer()) }
+
+// lineOf returns the number of the line on which ahead begins. That is the end of what the source has returned.
+func (d *decoder) lineOf(ahead []byte) int64 { return d.source.lines - lineBreaks(ahead) + 1 }
 
 func (d *decoder) errorf(format string, args ...any) error {
 	return &InputError{d.line(), fmt.Errorf(format, args...)}
@@ -112,17 +104,23 @@ func (d *decoder) explain(err error) error {
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		return d.errorf("the input ends in the middle of the list; export or copy it again")
 	case errors.Is(err, errTooLarge):
-		return d.errorf("%w", err)
+		return d.errorf("%w", errTooLarge)
 	}
 
-	ahead, _ := io.ReadAll(d.json.Buffered())
+	ahead := d.json.UnreadBuffer()
+	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok {
+		ahead, err = ahead[syntax.ByteOffset-d.json.InputOffset():], syntax.Err
+	}
+
 	switch {
 	case bytes.HasPrefix(ahead, []byte("(the list is incomplete)")):
-		return d.errorf(`"fencelock kv list" has failed here, so the list is incomplete; export it again`)
+		err = errors.New(`"fencelock kv list" has failed here, so the list is incomplete; export it again`)
 	case bytes.Contains(ahead, []byte{0}):
-		return d.errorf("the input has zero bytes, as in a binary file or in UTF-16 without a byte order mark; %s, in UTF-8", wantList)
+		err = fmt.Errorf("the input has zero bytes, as in a binary file or in UTF-16 without a byte order mark; %s, in UTF-8", wantList)
+	default:
+		err = fmt.Errorf("not valid JSON: %w; %s", err, wantList)
 	}
-	return d.errorf("not valid JSON: %w; %s", err, wantList)
+	return &InputError{d.lineOf(ahead), err}
 }
 
 // each calls f with each record, and stops at the first error.
@@ -130,7 +128,7 @@ func (d *decoder) each(f func(record) error) error {
 	inList := false
 	for first := true; ; first = false {
 		d.source.room = maxText
-		token, err := d.json.Token()
+		token, err := d.json.ReadToken()
 		atEnd := errors.Is(err, io.EOF) && !inList
 		switch {
 		case atEnd && first: // most likely, the command before us in a pipe has failed
@@ -139,11 +137,11 @@ func (d *decoder) each(f func(record) error) error {
 			return nil
 		case err != nil:
 			return d.explain(err)
-		case token == json.Delim('[') && !inList:
+		case token.Kind() == jsontext.KindBeginArray && !inList:
 			inList = true
-		case token == json.Delim(']'):
+		case token.Kind() == jsontext.KindEndArray:
 			inList = false
-		case token == json.Delim('{'):
+		case token.Kind() == jsontext.KindBeginObject:
 			r, err := d.record()
 			if err != nil {
 				return err
@@ -152,7 +150,7 @@ func (d *decoder) each(f func(record) error) error {
 				return err
 			}
 		default:
-			return d.errorf("%.40q is not a record; %s", fmt.Sprint(token), wantList)
+			return d.errorf("%.40q is not a record; %s", token.String(), wantList)
 		}
 	}
 }
@@ -172,15 +170,15 @@ func (d *decoder) record() (record, error) {
 	line := d.line()
 	fields := make(map[string]field, len(fieldNames))
 	for {
-		token, err := d.json.Token()
+		token, err := d.json.ReadToken()
 		if err != nil {
 			return record{}, d.explain(err)
 		}
-		name, ok := token.(string)
-		if !ok { // the closing brace
+		if token.Kind() == jsontext.KindEndObject {
 			return d.recordOf(line, fields)
 		}
 
+		name := token.String()
 		if !slices.Contains(fieldNames, name) {
 			return record{}, d.errorf("unknown field %.40q; a record has %s", name, strings.Join(fieldNames, ", "))
 		}
@@ -188,12 +186,12 @@ func (d *decoder) record() (record, error) {
 			return record{}, d.errorf("the record has the field %q twice", name)
 		}
 
-		var raw json.RawMessage
-		if err := d.json.Decode(&raw); err != nil {
+		raw, err := d.json.ReadValue()
+		if err != nil {
 			return record{}, d.explain(err)
 		}
-		f := field{line: d.line() - int64(bytes.Count(raw, []byte("\n")))}
-		if name != "revision" && string(raw) != "null" { // an imported record gets a new revision
+		f := field{line: d.line() - lineBreaks(raw)}
+		if name != "revision" && raw.Kind() != jsontext.KindNull { // an imported record gets a new revision
 			if f.text, err = unquote(raw); err != nil {
 				return record{}, &InputError{f.line, fmt.Errorf("%q %w", name, err)}
 			}
@@ -203,33 +201,20 @@ func (d *decoder) record() (record, error) {
 	}
 }
 
-// escape matches an escape in a JSON string, or a pair of them that form one character. Its group matches half of a pair.
-var escape = regexp.MustCompile(`(?i)\\(?:ud[89ab]..\\ud[c-f]..|(ud[89a-f]..)|.)`)
-
-// unquote returns the string in a valid JSON value. It refuses what package json would silently replace with U+FFFD.
-func unquote(raw []byte) (text string, err error) {
+// unquote returns the string in a JSON value whose syntax is valid.
+func unquote(raw jsontext.Value) (string, error) {
 	switch {
-	case raw[0] != '"':
+	case raw.Kind() != jsontext.KindString:
 		return "", errors.New("must be a string, in quotes")
 	case !utf8.Valid(raw):
 		return "", errors.New("is not valid UTF-8; save the file as UTF-8")
-	case bytes.IndexByte(raw, '\\') < 0:
-		return string(raw[1 : len(raw)-1]), nil
 	}
 
-	if err := json.Unmarshal(raw, &text); err != nil || !strings.ContainsRune(text, utf8.RuneError) {
-		return text, err
+	text, err := jsontext.AppendUnquote(nil, raw)
+	if err != nil {
+		return "", errors.New(`has half of a character, as a lone escape from \ud800 to \udfff; write binary data in base64`)
 	}
-	for {
-		at := escape.FindSubmatchIndex(raw)
-		if at == nil {
-			return text, nil
-		}
-		if at[2] >= 0 {
-			return "", fmt.Errorf("has %s, which is half of a character; write binary data in base64", raw[at[0]:at[1]])
-		}
-		raw = raw[at[1]:]
-	}
+	return string(text), nil
 }
 
 // recordOf checks and decodes the fields of the record that begins on a line.

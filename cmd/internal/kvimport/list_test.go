@@ -86,7 +86,7 @@ func TestMistakesNameTheirLine(t *testing.T) {
 		{"KEY   REVISION   VALUE\n", "", "line 1: not valid JSON"},
 		{"[\x00\n\x00", "", "line 1: the input has zero bytes"},
 		{edited(`"name",`, `"name"`), "", "line 13: not valid JSON"},
-		{edited("}\n]", "},\n]"), "", "line 17: not valid JSON"},
+		{edited("}\n]", "},\n]"), "", "line 16: not valid JSON: invalid character ','"},
 		{exported + "\n5", "", `line 19: "5" is not a record`},
 		{edited(`"key": "name"`, `"kee": "name"`), "", `line 12: unknown field "kee"`},
 		{edited(`"revision": "8"`, `"value": ""`), "", `line 15: the record has the field "value" twice`},
@@ -97,7 +97,7 @@ func TestMistakesNameTheirLine(t *testing.T) {
 		{edited("/w==", "?"), "", "line 4: the key is not valid base64"},
 		{edited("ë", "\xeb"), "", `line 13: "value" is not valid UTF-8`},
 		{"\ufeff" + edited("ë", "\xeb"), "", `line 13: "value" is not valid UTF-8`},
-		{edited("ë", `\\ud800\udceb`), "", `line 13: "value" has \udceb, which is half`},
+		{edited("ë", `\\ud800\udceb`), "", `line 13: "value" has half of a character`},
 		{edited(`"encoding": "utf-8",`, ""), "", `line 10: the record has no "encoding"`},
 		{edited("utf-8", "hex"), "", `line 14: "encoding" is "hex"`},
 		{edited(`"name"`, `""`), "", "line 12: invalid name: key is empty"},
@@ -123,6 +123,20 @@ func TestMistakesNameTheirLine(t *testing.T) {
 	broken := errors.New("the disk has failed")
 	if _, err := Read(io.MultiReader(strings.NewReader(exported), iotest.ErrReader(broken)), ""); !errors.Is(err, broken) {
 		t.Errorf("got %v, want %v", err, broken)
+	}
+}
+
+// JSON allows a control character nowhere. The decoder must find its line however little it has read ahead.
+func TestStrayByteIsFoundOnItsLine(t *testing.T) {
+	for at := range exported {
+		text := exported[:at] + "\x01" + exported[at:]
+		want := fmt.Sprintf("line %d: not valid JSON", 1+strings.Count(exported[:at], "\n"))
+
+		for _, in := range []io.Reader{strings.NewReader(text), iotest.OneByteReader(strings.NewReader(text))} {
+			if _, err := Read(in, ""); err == nil || !strings.HasPrefix(err.Error(), want) {
+				t.Errorf("at byte %d: got %v, want %q", at, err, want)
+			}
+		}
 	}
 }
 
