@@ -39,7 +39,7 @@ func TestWrongUsage(t *testing.T) {
 		{"locks --prefix", `locks: unknown flag: --prefix; see "fencelock locks --help"`},
 		{"--status", `unknown flag: --status; did you mean "fencelock status"?`},
 		{"member remvoe", `did you mean "remove"?`},
-		{"store purge --yes=maybe", `store purge: --yes "maybe": want true or false; see "fencelock store purge --help"`},
+		{"store purge --yes=maybe", `store purge: --yes "maybe": must be true or false; see "fencelock store purge --help"`},
 		{"cert create --client a --days soon", `--days "soon": want a number, 1 to 3650; see`},
 		{"cert create --client a/b", `client "a/b": want letters`},
 		{"cert create --client a --tls-dir ", "its name is empty"},

@@ -23,7 +23,7 @@ func ExplainFlag(cmd *cobra.Command, err error) error {
 	var unknown *pflag.NotExistError
 	var invalid *pflag.InvalidValueError
 	if errors.As(err, &invalid) {
-		return Usagef(cmd, "--%s %q: %w", invalid.GetFlag().Name, Shorten(invalid.GetValue()), invalidValue(invalid))
+		return Usagef(cmd, "--%s %q: %w", invalid.GetFlag().Name, Shorten(invalid.GetValue()), invalid.Unwrap())
 	}
 	if !errors.As(err, &unknown) {
 		return Usagef(cmd, "%w", err)
@@ -42,15 +42,6 @@ func ExplainFlag(cmd *cobra.Command, err error) error {
 		return Usagef(cmd, "%w; did you mean %q?", err, cmd.CommandPath()+" "+unknown.GetSpecifiedName())
 	}
 	return Usagef(cmd, "%w", err)
-}
-
-// invalidValue returns why a value was refused. For booleans, which pflag parses itself, it
-// replaces strconv's errors, which contain the names of functions.
-func invalidValue(invalid *pflag.InvalidValueError) error {
-	if _, ok := errors.AsType[*strconv.NumError](invalid); ok {
-		return errors.New("want true or false")
-	}
-	return invalid.Unwrap()
 }
 
 // Shorten truncates a long value for an error message.
