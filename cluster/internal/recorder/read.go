@@ -9,7 +9,7 @@ import (
 	"os"
 	"slices"
 
-	"github.com/segmentio/encoding/json" // a query decodes whole segments, and this takes a third of the time of encoding/json
+	"github.com/segmentio/encoding/json" // a query decodes whole segments, and this is faster than encoding/json and its v2
 
 	"github.com/fencelock/fencelock/internal/wire/history"
 )
