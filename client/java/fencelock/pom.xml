@@ -14,7 +14,7 @@
 
   <properties>
     <module.name>io.github.fencelock</module.name>
-    <flyway.version>11.7.2</flyway.version>
+    <flyway.version>13.15.0</flyway.version>
   </properties>
 
   <dependencyManagement>
@@ -44,7 +44,7 @@
     <dependency>
       <groupId>io.projectreactor</groupId>
       <artifactId>reactor-core</artifactId>
-      <version>3.7.19</version>
+      <version>3.9.1</version>
       <scope>test</scope>
     </dependency>
     <dependency>
@@ -68,13 +68,13 @@
     <dependency>
       <groupId>io.smallrye.reactive</groupId>
       <artifactId>mutiny</artifactId>
-      <version>2.9.5</version>
+      <version>3.3.2</version>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>org.jetbrains.kotlinx</groupId>
       <artifactId>kotlinx-coroutines-core-jvm</artifactId>
-      <version>1.10.2</version>
+      <version>1.11.0</version>
       <scope>test</scope>
     </dependency>
     <dependency>
@@ -86,19 +86,19 @@
     <dependency>
       <groupId>org.postgresql</groupId>
       <artifactId>postgresql</artifactId>
-      <version>42.7.14</version>
+      <version>42.7.15</version>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>org.mariadb.jdbc</groupId>
       <artifactId>mariadb-java-client</artifactId>
-      <version>3.5.11</version>
+      <version>4.0.0</version>
       <scope>test</scope>
     </dependency>
     <dependency>
       <groupId>com.mysql</groupId>
       <artifactId>mysql-connector-j</artifactId>
-      <version>9.7.0</version>
+      <version>26.10.0</version>
       <scope>test</scope>
     </dependency>
     <dependency>
@@ -113,6 +113,7 @@
       <version>${flyway.version}</version>
       <scope>test</scope>
     </dependency>
+    <!-- Liquibase 5 does not have an open-source license. -->
     <dependency>
       <groupId>org.liquibase</groupId>
       <artifactId>liquibase-core</artifactId>
@@ -143,15 +144,6 @@
   </build>
 
   <profiles>
-    <profile>
-      <id>without-virtual-threads</id>
-      <activation>
-        <jdk>(,21)</jdk>
-      </activation>
-      <properties>
-        <excludedGroups>virtual-threads</excludedGroups>
-      </properties>
-    </profile>
     <profile>
       <!-- This module does not use Spring, so its tests need not run again. -->
       <id>boot4</id>

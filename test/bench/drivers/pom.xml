@@ -8,13 +8,17 @@
   <version>0</version>
   <description>The libraries that Driver.java measures beside fencelock's client</description>
 
+  <properties>
+    <maven.compiler.release>25</maven.compiler.release>
+  </properties>
+
   <dependencyManagement>
     <dependencies>
-      <!-- jetcd's version of Netty. Maven would mix it with the older ones of gRPC and ZooKeeper. -->
+      <!-- One version of Netty. Maven would mix those of jetcd, gRPC and ZooKeeper. -->
       <dependency>
         <groupId>io.netty</groupId>
         <artifactId>netty-bom</artifactId>
-        <version>4.2.15.Final</version>
+        <version>4.2.22.Final</version>
         <type>pom</type>
         <scope>import</scope>
       </dependency>
@@ -26,7 +30,7 @@
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-nop</artifactId>
-      <version>2.0.17</version>
+      <version>2.0.20</version>
     </dependency>
     <dependency>
       <groupId>io.etcd</groupId>

@@ -4,7 +4,6 @@ package main
 
 import (
 	"path/filepath"
-	"slices"
 	"sync"
 	"testing"
 
@@ -14,24 +13,14 @@ import (
 
 const javaDir = "../../../client/java"
 
-// javaTarget guards Maven's output directories, which are in the checkout.
-var javaTarget sync.Mutex
-
-// TestJava runs the tests of all modules, and also checks the Javadoc.
+// TestJava runs the tests of all modules with Spring Boot 3.5, and checks the Javadoc. It then tests the same classes with Boot 4, as a
+// user would run them.
 func TestJava(t *testing.T) {
 	t.Parallel()
-	testJava(t, nil, "verify")
-}
-
-// testJava runs Maven up to the given phase with Spring Boot 3.5. It then tests the same classes with Boot 4, as a user would run them.
-func testJava(t *testing.T, variables []string, phase string) {
-	t.Helper()
 	needJava(t)
-	javaTarget.Lock()
-	defer javaTarget.Unlock()
 
-	variables = slices.Concat([]string{workers.MavenOptions()}, variables, sharedRig(t).variables())
-	runIn(t, javaDir, variables, "mvn", "--batch-mode", "--no-transfer-progress", "clean", phase)
+	variables := append([]string{workers.MavenOptions()}, sharedRig(t).variables()...)
+	runIn(t, javaDir, variables, "mvn", "--batch-mode", "--no-transfer-progress", "clean", "verify")
 	runIn(t, javaDir, variables, "mvn", "--batch-mode", "--no-transfer-progress", "-Pboot4", "test")
 }
 

@@ -3,6 +3,9 @@
   <groupId>com.example</groupId>
   <artifactId>bank</artifactId>
   <version>1</version>
+  <properties>
+    <maven.compiler.release>25</maven.compiler.release>
+  </properties>
   <dependencies>
     <dependency>
       <groupId>io.github.fencelock</groupId>
@@ -12,7 +15,7 @@
     <dependency>
       <groupId>org.postgresql</groupId>
       <artifactId>postgresql</artifactId>
-      <version>42.7.14</version>
+      <version>42.7.15</version>
     </dependency>
   </dependencies>
 </project>

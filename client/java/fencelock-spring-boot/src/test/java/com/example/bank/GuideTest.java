@@ -47,7 +47,7 @@ class GuideTest {
         String parent = Files.readString(Path.of("../pom.xml"));
         assertThat(Files.readString(Path.of("src/test/resources/guide/pom.xml")))
                 .containsIgnoringWhitespaces("fencelock-spring-boot</artifactId><version>" + first(parent, "version"))
-                .containsIgnoringWhitespaces("parent</artifactId><version>" + first(parent, "spring-boot.version"));
+                .containsIgnoringWhitespaces("parent</artifactId><version>" + first(parent, "spring-boot4.version"));
     }
 
     /** Returns the text of the first element with this name. */

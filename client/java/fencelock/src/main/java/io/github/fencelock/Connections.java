@@ -42,10 +42,9 @@ final class Connections {
      * Sends a request. If the returned future is canceled or fails, the connection is closed. A null context stands for
      * the JVM's default.
      *
-     * <p>The future of sendAsync completes in the common pool, which the application may saturate, or in a new thread
-     * if there are at most two cores. So the response is taken from the body handler instead. A failure has no such
-     * shortcut, and looks like silence while that pool is full. An urgent request must not depend on the pool at all, so
-     * it uses a thread.
+     * <p>The future of sendAsync completes in the common pool, which the application may saturate. So the response is
+     * taken from the body handler instead. A failure has no such shortcut, and looks like silence while that pool is
+     * full. An urgent request must not depend on the pool at all, so it uses a thread.
      */
     CompletableFuture<Response> send(URI member, HttpRequest request, @Nullable SSLContext tls, boolean urgent) {
         HttpClient client = open(tls);
@@ -124,11 +123,8 @@ final class Connections {
 
     /** Makes further requests use new connections. The old ones and their thread end after the requests in flight. */
     synchronized void reconnect() {
-        if (http instanceof AutoCloseable closeable) { // before Java 21, that is left to the garbage collector
-            threads.pool.submit(() -> {
-                closeable.close();
-                return null;
-            });
+        if (http != null) {
+            http.shutdown();
         }
         http = null;
         silentSince = null;

@@ -8,7 +8,6 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadFactory;
-import java.util.concurrent.atomic.AtomicInteger;
 
 /** A client's threads. They end when they are idle, so the pools are never shut down and never reject a task. */
 final class Threads {
@@ -41,12 +40,10 @@ final class Threads {
     }
 
     private static ThreadFactory daemons(String role) {
-        AtomicInteger count = new AtomicInteger();
-        return task -> {
-            String name = "fencelock-" + role + "-" + count.incrementAndGet();
-            Thread thread = new Thread(null, task, name, 0, false); // inherits no thread-locals
-            thread.setDaemon(true);
-            return thread;
-        };
+        return Thread.ofPlatform()
+                .name("fencelock-" + role + "-", 1)
+                .daemon()
+                .inheritInheritableThreadLocals(false)
+                .factory();
     }
 }

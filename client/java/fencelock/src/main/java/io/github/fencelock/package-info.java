@@ -15,10 +15,10 @@
  *
  * <h2>Threads</h2>
  *
- * <p>A lock belongs to no thread. Requests block the caller's thread, and never inside a monitor, so a virtual thread is
- * not pinned. No other thread waits for their attempts. Renewals and unfinished releases run on the client's own daemon
- * threads, which the application can neither fill nor interrupt, and which end when they are idle. The client never
- * interrupts the work, and has no shutdown hook, which would release locks while their work still runs.
+ * <p>A lock belongs to no thread. Requests block the caller's thread, which may be virtual. No other thread waits for
+ * their attempts. Renewals and unfinished releases run on the client's own daemon threads, which the application can
+ * neither fill nor interrupt, and which end when they are idle. The client never interrupts the work, and has no
+ * shutdown hook, which would release locks while their work still runs.
  *
  * <h2>The ways out</h2>
  *

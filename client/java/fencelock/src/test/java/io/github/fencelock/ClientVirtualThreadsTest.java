@@ -9,12 +9,10 @@ import java.util.List;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
-import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.parallel.Isolated;
 
-/** Needs Java 21, but is compiled for 17. It counts the threads of the whole JVM, so it runs alone. */
-@Tag("virtual-threads")
+/** Counts the threads of the whole JVM, so it runs alone. */
 @Isolated
 class ClientVirtualThreadsTest extends ClientTestBase {
     private static final int THREADS = 1000;
@@ -22,8 +20,7 @@ class ClientVirtualThreadsTest extends ClientTestBase {
     /** More waiters block than there are carriers. If they were pinned, the holders could never run again. */
     @Test
     void waitersAreNotPinned() throws Exception {
-        ExecutorService virtual = (ExecutorService)
-                Executors.class.getMethod("newVirtualThreadPerTaskExecutor").invoke(null);
+        ExecutorService virtual = Executors.newVirtualThreadPerTaskExecutor();
         int locks = Math.min(2 * Runtime.getRuntime().availableProcessors() + 10, 50);
         int before = ManagementFactory.getThreadMXBean().getThreadCount();
 

@@ -61,8 +61,9 @@ public final class Rig {
     public static String jdbcUrl(String url) {
         URI uri = URI.create(url);
         String driver = uri.getScheme().replace("mysql", "mariadb");
-        return "jdbc:%s://%s:%s%s?user=%s"
-                .formatted(driver, uri.getHost(), uri.getPort(), uri.getPath(), uri.getUserInfo());
+        String options = driver.equals("mariadb") ? "&sslMode=disable" : ""; // the rig's server has no TLS
+        return "jdbc:%s://%s:%s%s?user=%s%s"
+                .formatted(driver, uri.getHost(), uri.getPort(), uri.getPath(), uri.getUserInfo(), options);
     }
 
     /** Posts to a path of the control API. */

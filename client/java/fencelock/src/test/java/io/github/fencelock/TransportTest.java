@@ -29,7 +29,6 @@ class TransportTest {
     private final Transport transport = new Transport(new Threads(), null, null);
     private final String member = Rig.endpoints().get(0);
 
-    /** With up to two cores, the JDK would start a thread to complete each asynchronous request. */
     @Test
     void locksStartFewThreads() throws Exception {
         ThreadMXBean threads = ManagementFactory.getThreadMXBean();

@@ -287,7 +287,7 @@ class ExistingLocksTest extends FencedJobs {
     void withLock(String name, Runnable work) {
         RLock lock = redisson.getLock(name);
         lock.lock();
-        try (var scope = fence.enter(fence.nextToken(name))) {
+        try (var _ = fence.enter(fence.nextToken(name))) {
             work.run(); // calls your @Transactional methods
         } finally {
             // This works after an interrupt too. If it fails, the lock expires, and the work's outcome stands.
@@ -372,7 +372,7 @@ class ExistingLocksTest extends FencedJobs {
         redisson.getKeys().delete(name);
         long second = elsewhere(() -> {
             long token = lock.lockAndGetToken();
-            try (var scope = fence.enter(TokenHolder.of(name, token))) {
+            try (var _ = fence.enter(TokenHolder.of(name, token))) {
                 bank.teller.add(id, 500, NO_PAUSE);
             } finally {
                 lock.unlock();

@@ -53,20 +53,20 @@ final class ClientMetrics implements ClientObserver, MeterBinder {
 
     @Override
     public void acquired(Duration waited, @Nullable Exception failure) {
-        acquisitions.get(failure == null ? "acquired" : outcomeOf(failure)).increment();
+        acquisitions.get(outcomeOf(failure)).increment();
         if (failure == null) {
             wait.record(waited);
         }
     }
 
-    private static String outcomeOf(Exception failure) {
-        if (failure instanceof LockedException) {
-            return "locked";
-        }
-        if (failure instanceof InterruptedException) {
-            return "canceled";
-        }
-        return failure instanceof UnavailableException ? "unavailable" : "failed";
+    private static String outcomeOf(@Nullable Exception failure) {
+        return switch (failure) {
+            case null -> "acquired";
+            case LockedException _ -> "locked";
+            case InterruptedException _ -> "canceled";
+            case UnavailableException _ -> "unavailable";
+            default -> "failed";
+        };
     }
 
     @Override

@@ -75,7 +75,7 @@ public class TransactionFence implements LockInterceptor, ThreadFence {
      */
     public <T extends @Nullable Object, E extends Exception> T run(
             TokenHolder holder, CheckedFunction<TokenHolder, T, E> work) throws E {
-        try (Scope scope = enter(holder)) {
+        try (var _ = enter(holder)) {
             T result = work.apply(holder);
             return enabled ? LazyResults.refuse(result, holder.name()) : result;
         }

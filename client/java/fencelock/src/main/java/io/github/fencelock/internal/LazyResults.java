@@ -152,36 +152,23 @@ public final class LazyResults {
     }
 
     private static Collection<?> parts(Object value, Shape shape) throws IllegalAccessException {
-        if (value instanceof Object[] array) {
-            return Arrays.asList(array);
-        }
-        if (value instanceof CompletableFuture<?> finished) {
-            return Collections.singleton(finished.toCompletableFuture().getNow(null));
-        }
-
-        if (shape.standard) {
-            if (value instanceof Collection<?> collection) {
-                return collection;
+        return switch (value) {
+            case Object[] array -> Arrays.asList(array);
+            case CompletableFuture<?> finished ->
+                Collections.singleton(finished.toCompletableFuture().getNow(null));
+            case Collection<?> collection when shape.standard -> collection;
+            case Map<?, ?> map when shape.standard -> map.values();
+            case Map.Entry<?, ?> entry when shape.standard -> Arrays.asList(entry.getKey(), entry.getValue());
+            case Optional<?> optional -> Collections.singleton(optional.orElse(null));
+            case AtomicReference<?> reference when shape.standard -> Collections.singleton(reference.get());
+            default -> {
+                List<@Nullable Object> parts = new ArrayList<>();
+                for (Field field : shape.fields) {
+                    parts.add(field.get(value));
+                }
+                yield parts;
             }
-            if (value instanceof Map<?, ?> map) {
-                return map.values();
-            }
-            if (value instanceof Map.Entry<?, ?> entry) {
-                return Arrays.asList(entry.getKey(), entry.getValue());
-            }
-            if (value instanceof Optional<?> optional) {
-                return Collections.singleton(optional.orElse(null));
-            }
-            if (value instanceof AtomicReference<?> reference) {
-                return Collections.singleton(reference.get());
-            }
-        }
-
-        List<@Nullable Object> parts = new ArrayList<>();
-        for (Field field : shape.fields) {
-            parts.add(field.get(value));
-        }
-        return parts;
+        };
     }
 
     private static List<Field> carryingFields(Class<?> type) {
@@ -203,21 +190,18 @@ public final class LazyResults {
 
     /** Reports whether a declared type allows a lazy value. A field that is declared as a future is its owner's state. */
     private static boolean mayBeLazy(Type type) {
-        if (type instanceof Class<?> plain) {
-            return plain == Object.class || isLazy(plain) || plain.isArray() && mayBeLazy(plain.getComponentType());
-        }
-        if (type instanceof ParameterizedType generic) {
-            return mayBeLazy(generic.getRawType())
-                    || !isFuture((Class<?>) generic.getRawType())
-                            && Arrays.stream(generic.getActualTypeArguments()).anyMatch(LazyResults::mayBeLazy);
-        }
-        if (type instanceof WildcardType wildcard) {
-            return mayBeLazy(wildcard.getUpperBounds()[0]);
-        }
-        if (type instanceof GenericArrayType array) {
-            return mayBeLazy(array.getGenericComponentType());
-        }
-        return true; // a type variable, as in ResponseEntity<T>
+        return switch (type) {
+            case Class<?> plain ->
+                plain == Object.class || isLazy(plain) || plain.isArray() && mayBeLazy(plain.getComponentType());
+            case ParameterizedType generic ->
+                mayBeLazy(generic.getRawType())
+                        || !isFuture((Class<?>) generic.getRawType())
+                                && Arrays.stream(generic.getActualTypeArguments())
+                                        .anyMatch(LazyResults::mayBeLazy);
+            case WildcardType wildcard -> mayBeLazy(wildcard.getUpperBounds()[0]);
+            case GenericArrayType array -> mayBeLazy(array.getGenericComponentType());
+            default -> true; // a type variable, as in ResponseEntity<T>
+        };
     }
 
     /** Reports whether other classes can read a field, directly or through an accessor. */

@@ -43,7 +43,11 @@ final class Database implements AutoCloseable {
     Database(Driver driver) {
         URI url =
                 URI.create(Rig.control("/databases/" + driver.dialect, Map.of()).getString(driver.field));
-        String options = driver == Driver.PGBOUNCER ? "&prepareThreshold=0" : "";
+        String options = switch (driver) {
+            case PGBOUNCER -> "&prepareThreshold=0";
+            case MARIADB -> "&sslMode=disable"; // the rig's server has no TLS
+            case POSTGRESQL, MYSQL -> "";
+        };
         pool.setJdbcUrl("jdbc:%s://%s:%d%s?user=%s%s"
                 .formatted(driver.scheme, url.getHost(), url.getPort(), url.getPath(), url.getUserInfo(), options));
         pool.setMinimumIdle(0);
