@@ -86,7 +86,7 @@ func readTexts(t *testing.T) map[string]string {
 		switch {
 		case err != nil:
 			return err
-		case entry.IsDir() && file != "." && (entry.Name()[0] == '.' || entry.Name() == "node_modules"):
+		case entry.IsDir() && file != "." && (entry.Name()[0] == '.' || entry.Name() == "node_modules" || entry.Name() == "target"):
 			return fs.SkipDir
 		case !entry.Type().IsRegular(), file == "docs/reference/cli.md": // that page is generated from the help texts
 		case strings.HasPrefix(file, "deploy/dist/") && path.Ext(file) == ".go": // it only runs other programs, to build a release
