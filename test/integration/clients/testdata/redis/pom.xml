@@ -1,15 +1,19 @@
-<!-- The Java libraries with which TestRedisGuide runs the guide. Spring Boot pins their versions. -->
+<!-- The Java libraries with which TestRedisGuide runs the guide. Spring Boot pins the versions that are not named. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <parent>
     <groupId>org.springframework.boot</groupId>
     <artifactId>spring-boot-starter-parent</artifactId>
-    <version>3.5.16</version>
+    <version>4.2.1</version>
     <relativePath/>
   </parent>
   <groupId>io.github.fencelock</groupId>
   <artifactId>redis-tests</artifactId>
   <version>1</version>
+  <properties>
+    <java.version>25</java.version>
+    <lettuce.version>7.9.0.RELEASE</lettuce.version>
+  </properties>
   <dependencies>
     <dependency>
       <groupId>redis.clients</groupId>
