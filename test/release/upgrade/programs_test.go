@@ -45,6 +45,12 @@ func TestProgramsOfTheLastRelease(t *testing.T) {
 	extractLastRelease(t, tree, programs...)
 	takeSteps(t, tree)
 
+	// This test runs no program. It compares the versions in the old guide with today's pins, which move on.
+	const pinsTest = "void pomNamesTheTestedVersions"
+	guideTest := filepath.Join(tree, "client/java/fencelock/src/test/java/io/github/fencelock/GuideTest.java")
+	without := strings.Replace(require.File(t, guideTest), "@Test\n    "+pinsTest, pinsTest, 1)
+	require.NoError(t, os.WriteFile(guideTest, []byte(without), 0o644))
+
 	const rig = "./test/integration/clients"
 	for _, suite := range []struct {
 		name, module, tests string
