@@ -27,7 +27,8 @@ go get github.com/go-sql-driver/mysql github.com/jackc/pgx/v5 github.com/redis/g
 	cd client/js/test
 	rm package-lock.json
 	sed -i -E 's/^(    "[^"]+": )"[0-9][^"]*"/\1"*"/' package.json
-	sed -nE 's/^    "([^"]+)": "\*".*/\1/p' package.json |
+	sed -i 's/"prisma": "\*"/"prisma": "7"/' package.json # version 8 is the command of another ORM
+	sed -nE 's/^    "([^"]+)": "[*7]".*/\1/p' package.json |
 		xargs npm install --package-lock-only --save-dev --loglevel=error # pins each package again
 )
 

@@ -162,8 +162,8 @@ import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactor
 import org.springframework.data.redis.core.StringRedisTemplate;
 import org.springframework.data.redis.core.script.RedisScript;
 import redis.clients.jedis.HostAndPort;
-import redis.clients.jedis.JedisCluster;
-import redis.clients.jedis.JedisPooled;
+import redis.clients.jedis.RedisClient;
+import redis.clients.jedis.RedisClusterClient;
 import redis.clients.jedis.UnifiedJedis;
 
 class RedisWorker {
@@ -200,7 +200,7 @@ const callJedis = `
 UnifiedJedis redis;
 
 void connect(boolean cluster, String host, int port) {
-    redis = cluster ? new JedisCluster(new HostAndPort(host, port)) : new JedisPooled(host, port);
+    redis = cluster ? RedisClusterClient.create(new HostAndPort(host, port)) : RedisClient.create(host, port);
 }
 
 Object call(TokenHolder lock, String command, String key, String[] args) {

@@ -97,7 +97,7 @@ func installJavaScript(t *testing.T, u *user) string {
 
 	require.NoError(t, exec.CommandContext(t.Context(), filepath.Join(u.checkout, "client/js/test/install.sh")).Run())
 	u.run(t, `cd bank-js; cp "$PROGRAMS/main.mts" .; tools=$CHECKOUT/client/js/test/node_modules
-"$tools/.bin/tsc" --strict --skipLibCheck --module nodenext --target es2022 --typeRoots "$tools/@types" --types node main.mts`)
+"$tools/.bin/tsc" --strict --skipLibCheck --module nodenext --target esnext --typeRoots "$tools/@types" --types node main.mts`)
 	return `cd bank-js; node main.mjs`
 }
 
