@@ -91,7 +91,7 @@ func TestCheckNamesTheRunThatWentWrong(t *testing.T) {
 		"crossing, fenced: the late write of worker A was refused by a fence at 9": func(r *Report) { r.Cases[3].Highest = 9 },
 		"late-writer, unfenced: nothing":                                           func(r *Report) { r.Cases[0].UpdateLost = false },
 		"crossing, unfenced: token 2 of worker B":                                  func(r *Report) { r.Cases[2].Tokens.B = 2 },
-		"3 runs finished":                                                          func(r *Report) { r.Cases = r.Cases[:3] },
+		"3 runs finished": func(r *Report) { r.Cases = r.Cases[:3] },
 	} {
 		report := Report{Members: 3}
 		for _, s := range scenarios() {
