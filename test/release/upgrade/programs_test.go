@@ -44,12 +44,7 @@ func TestProgramsOfTheLastRelease(t *testing.T) {
 	copyWorkingTree(t, tree, slices.Concat(programs, otherTests))
 	extractLastRelease(t, tree, programs...)
 	takeSteps(t, tree)
-
-	// This test runs no program. It compares the versions in the old guide with today's pins, which move on.
-	const pinsTest = "void pomNamesTheTestedVersions"
-	guideTest := filepath.Join(tree, "client/java/fencelock/src/test/java/io/github/fencelock/GuideTest.java")
-	without := strings.Replace(require.File(t, guideTest), "@Test\n    "+pinsTest, pinsTest, 1)
-	require.NoError(t, os.WriteFile(guideTest, []byte(without), 0o644))
+	fitTestsToToday(t, tree)
 
 	const rig = "./test/integration/clients"
 	for _, suite := range []struct {
@@ -108,5 +103,28 @@ func takeSteps(t *testing.T, tree string) {
 			t.Fatalf(`%s begins with %q, want a quotation from "Upgrading" in CHANGELOG.md`, patch, step)
 		}
 		run(t, tree, "git", "apply", filepath.Join(here, patch))
+	}
+}
+
+// fitTestsToToday makes the last release's tests fit today's pins and helpers. It changes nothing that users copy.
+func fitTestsToToday(t *testing.T, tree string) {
+	t.Helper()
+	const javaPins, jsPins = "void pomNamesTheTestedVersions", `("has a recipe for each library that is tested, at its version"`
+	const jsServe = "export async function serve("
+
+	for _, edit := range []struct{ file, from, to string }{
+		// These two run no program. They compare the versions in the old guides with today's pins, which move on.
+		{"client/java/fencelock/src/test/java/io/github/fencelock/GuideTest.java", "@Test\n    " + javaPins, javaPins},
+		{"client/js/test/package.test.js", "it" + jsPins, "void " + jsPins},
+
+		// Today's tests no longer have this helper.
+		{"client/js/test/support.js", jsServe, "export const deferred = () => Promise.withResolvers()\n" + jsServe},
+	} {
+		file := filepath.Join(tree, edit.file)
+		text := require.File(t, file)
+		if strings.Count(text, edit.from) != 1 {
+			t.Fatalf("%s: want %q exactly once", edit.file, edit.from)
+		}
+		require.NoError(t, os.WriteFile(file, []byte(strings.Replace(text, edit.from, edit.to, 1)), 0o644))
 	}
 }
