@@ -109,7 +109,8 @@ func edits() []edit {
 		stableHash("map.go"),
 		stableHash("table.go"),
 		stableHash("runtime.go"),
-		{"internal/runtime/maps/runtime_fast64.go", `hash = memHash64\w+\(.*`, "hash = simHash(typ, abi.NoEscape(unsafe.Pointer(&key)), m.seed)"},
+		{"internal/runtime/maps/runtime_fast64.go", `hash = memHash64\w+\(.*`, // it inlines the hash function
+			"hash = simHash(typ, abi.NoEscape(unsafe.Pointer(&key)), m.seed)"},
 		{"internal/runtime/maps/table.go", `const maxTableCapacity = 1024`, "const maxTableCapacity = 8192"},
 	}
 }
