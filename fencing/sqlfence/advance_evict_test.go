@@ -160,15 +160,27 @@ func TestMySQLStallOutsideTheFencedTransaction(t *testing.T) {
 func TestSnapshotOlderThanTheFence(t *testing.T) {
 	eachServer(t, func(t *testing.T, db *database) {
 		f := db.fence(t, sqlfence.Config{})
-		for i, want := range []error{sqlfence.ErrRestart, sqlfence.ErrRestart, nil} { // without a row, with one, undisturbed
+		for i, c := range []struct {
+			name          string
+			before, after bool // whether the older holder commits before and after the snapshot begins
+			want          error
+		}{
+			{"the fence has no row", false, true, sqlfence.ErrRestart},
+			{"the older holder's first transaction", false, true, sqlfence.ErrRestart},
+			{"the older holder's second transaction", true, true, sqlfence.ErrRestart},
+			{"undisturbed", false, false, nil},
+		} {
 			token := fencing.Token(33 + 2*i)
-			tx := db.begin(t, sql.LevelRepeatableRead)
-			require.NoError(t, execAll("SELECT * FROM records")(tx))
-			if want != nil {
+			if c.before {
 				require.NoError(t, f.Do(asHolder(t, token), db, guard, execAll()))
 			}
-			if err := f.Advance(asHolder(t, token+1), tx, guard); !errors.Is(err, want) {
-				t.Errorf("round %d: got %v, want %v", i, err, want)
+			tx := db.begin(t, sql.LevelRepeatableRead)
+			require.NoError(t, execAll("SELECT * FROM records")(tx))
+			if c.after {
+				require.NoError(t, f.Do(asHolder(t, token), db, guard, execAll()))
+			}
+			if err := f.Advance(asHolder(t, token+1), tx, guard); !errors.Is(err, c.want) {
+				t.Errorf("%s: got %v, want %v", c.name, err, c.want)
 			}
 		}
 	})
