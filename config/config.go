@@ -71,7 +71,7 @@ type Server struct {
 	TLSDir             string   // supplies the files that are not set; see certs.FindMember
 
 	Admins   []string // see cluster.Config
-	Insecure bool     // see cluster.Config
+	Insecure bool     // see cluster.Config; it also lets a gateway be open to other hosts
 
 	certAuthOff bool // ClientTLS.ClientCertAuth was set to false, which overrides the default of TLSDir
 }

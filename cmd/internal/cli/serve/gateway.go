@@ -28,6 +28,9 @@ console, by default at 127.0.0.1:2382.
 The gateway has no credentials of its own. Each caller logs in separately. To serve over
 TLS, pass --client-cert and --client-key.
 
+Beyond loopback, the gateway needs TLS and a cluster with users, or else --insecure. To find
+out about the users, it waits for the cluster before it listens.
+
 ` + hangupHelp,
 		Example: `  fencelock gateway --endpoints a.example:2379,b.example:2379 --listen-http 127.0.0.1:8080`,
 		Args:    app.Args(0, 0, "no arguments"),
@@ -69,13 +72,23 @@ TLS, pass --client-cert and --client-key.
 			}
 
 			settings.Logger = errorLogger(logger)
+			if !cfg.Server.Insecure {
+				err := refuseOpenGateway(ctx, address, files.Enabled(), settings, logger)
+				if ctx.Err() != nil {
+					return nil // stopped by a signal before it was ready
+				}
+				if err != nil {
+					return err
+				}
+			}
+
 			api := gateway.Config{Client: settings, Hosts: cfg.Server.HTTPHosts}
 			return runGateway(ctx, a, address, api, console.Config{Break: cfg.Server.Break}, reloader.HTTPConfig())
 		}),
 	}
 
 	config.AddFlags(cmd.Flags(), "server.listen-http", "server.http-hosts", "server.console-break", "server.client-cert",
-		"server.client-key", "server.client-cacert", "server.client-cert-auth")
+		"server.client-key", "server.client-cacert", "server.client-cert-auth", "server.insecure")
 	return cmd
 }
 
