@@ -75,8 +75,14 @@ test -f "$2/installed/fencelock/py.typed"`
 		return fmt.Errorf("install the Python client: %w\n%s", err, out)
 	}
 
-	// Without PYTHONSAFEPATH, the sources in the working directory would come first.
-	return errors.Join(os.Setenv("PYTHONPATH", filepath.Join(dir, "installed")), os.Setenv("PYTHONSAFEPATH", "1"))
+	return errors.Join(
+		os.Setenv("PYTHONPATH", filepath.Join(dir, "installed")),
+		os.Setenv("PYTHONSAFEPATH", "1"), // or the sources in the working directory would come first
+
+		// The tests start hundreds of interpreters. Without a cache, each would spend seconds compiling its libraries.
+		os.Setenv("PYTHONPYCACHEPREFIX", filepath.Join(dir, "bytecode")),
+		os.Unsetenv("PYTHONDONTWRITEBYTECODE"),
+	)
 }
 
 // JavaScriptWorker returns the command of JavaScript's worker. It works after InstallJavaScript.
