@@ -1,6 +1,6 @@
 // How long a request waits for an answer before it is duplicated.
 //
-// This follows "Send less to slow members" in docs/guides/http.md. Renewals have their own rule and
+// This follows "Send less to slow members" in client/retries.md. Renewals have their own rule and
 // are not measured here: they stay prompt while writes wait for slow disks.
 
 "use strict"

@@ -313,7 +313,7 @@ class Cluster:
     async def _send_renewal(self, request: Request, deadline: float) -> Response:
         """Send a renewal, and return the first response.
 
-        It follows the rules under "Renew a session" in docs/guides/http.md, so that a
+        It follows the rules under "Renew a session" in client/retries.md, so that a
         fleet does not overload slow members. At the deadline, it raises
         UnavailableError.
         """

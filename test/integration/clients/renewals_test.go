@@ -13,7 +13,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// TestRenewals checks the rules under "Renew a session" in docs/guides/http.md. Its scenarios only wait, so all of them run at once.
+// TestRenewals checks the rules under "Renew a session" in client/retries.md. Its scenarios only wait, so all of them run at once.
 func TestRenewals(t *testing.T) {
 	t.Parallel()
 	var group sync.WaitGroup

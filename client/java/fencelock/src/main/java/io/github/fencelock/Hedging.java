@@ -2,7 +2,7 @@ package io.github.fencelock;
 
 /**
  * Adapts the delay of duplicates to the time that responses take, by the rules under "Send less to slow members" in
- * docs/guides/http.md. Renewals are not measured here, because they stay prompt while writes wait for slow disks.
+ * client/retries.md. Renewals are not measured here, because they stay prompt while writes wait for slow disks.
  */
 final class Hedging {
     static final long MIN_MILLIS = 400;
