@@ -269,7 +269,7 @@ class Acquisition:
 
         template = self._options.name
         # The annotations may name what is not defined yet, such as the method's class.
-        signature = inspect.signature(function, annotation_format=Format.STRING)
+        signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
         for _, field, _, _ in string.Formatter().parse(template):
             root = (field or "").partition(".")[0].partition("[")[0]
             if field is not None and root not in signature.parameters:

@@ -9,6 +9,7 @@ import os
 import time
 import types
 import uuid
+from typing import Annotated
 
 import pytest
 import rig
@@ -439,6 +440,13 @@ class TestDecorator:
                 return fencelock.current_lock().name
 
         assert Account().merge(1, Account()) == name + "/1"
+
+    def test_annotation_that_computes(self, client, name):
+        @client.lock(name + "/{number}")
+        def pay(number: Annotated[int, f"at most {10**6:,}", dict(**{"gt": 0})]):
+            return fencelock.current_lock().name
+
+        assert pay(1) == name + "/1"
 
     def test_unknown_field(self, client):
         with pytest.raises(ValueError, match="acount"):
