@@ -13,10 +13,10 @@ It reads no code of the standard library, which leads to everything, or of a dat
 library, whose pools know all their connections. An object of the latter, such as a
 cursor, counts if it refers to the connection directly.
 
-So it can miss a connection that is found by a computed name or key, or is further away
-than MAX_OBJECTS. After a failure, that would commit a part of the failed block, so doubt
-counts against the code (Caution). The search changes nothing, and evaluates no ordinary
-property.
+So it can miss a connection that is found by a computed name or key, through a module that
+is not loaded yet, or is further away than MAX_OBJECTS. After a failure, that would commit
+a part of the failed block, so doubt counts against the code (Caution). The search changes
+nothing, and evaluates no ordinary property.
 """
 
 import asyncio
@@ -27,6 +27,7 @@ import dis
 import enum
 import functools
 import gc
+import importlib.util
 import itertools
 import sys
 import threading
@@ -90,6 +91,10 @@ def is_standard(module: object) -> bool:
     return _package(module) in sys.stdlib_module_names
 
 
+def _is_installed(path: object) -> bool:
+    return "-packages" in str(path)
+
+
 def is_library(module: object) -> bool:
     """Report whether the module of this name is ours, or a database library's."""
     return _package(module) in _LIBRARIES
@@ -127,18 +132,23 @@ def _names_on_self(code: CodeType) -> frozenset[str]:
     return frozenset(on_self.difference(others, _keys(code), *inner))
 
 
-def _imported(lazy: object) -> list[object]:
-    """Return what a lazy import would yield, from the modules that are loaded already.
-
-    To resolve it could run a module. Only its repr tells which name it stands for.
-    """
-    path = repr(lazy).split("'")[1]
-    parent, _, name = path.rpartition(".")
-    return [
-        sys.modules.get(_package(path)),  # import a.b
-        sys.modules.get(path),  # import a.b as c
-        (_attributes(sys.modules.get(parent)) or {}).get(name),  # from a import b
-    ]
+@functools.lru_cache(maxsize=1024)
+def _imports(code: CodeType) -> frozenset[str]:
+    """Return what the statements in code import, as in ``a.b`` or ``..a.b``."""
+    paths = set[str]()
+    if dis.opmap["IMPORT_NAME"] in code.co_code[::2]:  # to disassemble is slow
+        steps = [
+            each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"
+        ]
+        for level, members, step in zip(steps, steps[1:], steps[2:]):
+            if step.opname == "IMPORT_NAME":
+                module = "." * level.argval + step.argval
+                prefix = module + "." if step.argval else module
+                paths.update(
+                    [prefix + each for each in members.argval or ()] or [module]
+                )
+    inner = [_imports(each) for each in code.co_consts if isinstance(each, CodeType)]
+    return frozenset(paths.union(*inner))
 
 
 def _attributes(value: object) -> dict[str, Any] | None:
@@ -167,7 +177,7 @@ class Search:
         self._queue = collections.deque[object]()
         self._keyed: set[int] = set()  # the IDs of attributes' values
         self._computes = False  # whether the program may use any of its attributes
-        self._is_cut = False  # whether a container had too many items
+        self._is_cut = False  # whether it had to leave out some items, or a module
 
         # A key is a name, and whose code has mentioned it, or must.
         self._mentioned: set[tuple[str, str]] = set()
@@ -192,7 +202,7 @@ class Search:
         if is_standard(module):
             return False
         attributes = _attributes(sys.modules.get(str(module))) or {}
-        installed = "-packages" in str(attributes.get("__file__"))
+        installed = _is_installed(attributes.get("__file__"))
         return not installed or _package(module) == self._home
 
     def _add(self, values: Iterable[object]) -> None:
@@ -222,12 +232,39 @@ class Search:
                     mentioned if self._caution is Caution.HIGH else names(code),
                 )
             )
-            self._add(map(sys.modules.get, names(code)))  # it may import them
+            package = str(variables.get("__package__") or "")
+            for path in _imports(code):
+                with contextlib.suppress(ImportError):  # the statement would fail too
+                    self._add_import(importlib.util.resolve_name(path, package))
         self._mention(mentioned, [_ANYBODY])
         if own:
             on_self = _names_on_self(code)
             self._mention(mentioned - on_self, [_PROGRAM])
             self._mention(on_self, [code.co_qualname.rpartition(".")[0], _A_METHOD])
+
+    def _add_import(self, path: str) -> None:
+        """Queue what an import would yield, without running a module.
+
+        One of the program's modules that is not loaded yet could lead anywhere.
+        """
+        package = _package(path)
+        parent, _, name = path.rpartition(".")
+        siblings = _attributes(sys.modules.get(parent)) or {}
+        self._add(
+            [
+                sys.modules.get(package),  # import a.b
+                sys.modules.get(path),  # import a.b as c
+                siblings.get(name),  # from a import b
+            ]
+        )
+        if path in sys.modules or name in siblings:
+            return
+
+        if package in sys.modules:
+            self._is_cut |= self._is_own(package)
+        elif not is_standard(package) and (spec := importlib.util.find_spec(package)):
+            places = spec.submodule_search_locations or [str(spec.origin)]
+            self._is_cut |= not any(map(_is_installed, places))
 
     def _open_the_program(self) -> None:
         self._computes = True
@@ -293,7 +330,7 @@ class Search:
             with contextlib.suppress(LookupError):
                 self._add([self._context.copy().run(value.get)])
         elif kind is LazyImportType:
-            self._add(_imported(value))
+            self._add_import(repr(value).split("'")[1])  # only its repr has the name
         elif kind is ModuleType and is_standard(vars(value).get("__name__")):
             pass
         elif is_library(kind.__module__):

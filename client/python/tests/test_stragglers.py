@@ -20,6 +20,7 @@ import sqlalchemy.ext.asyncio
 import stacks
 
 from fencelock import FenceError, _reach
+from fencelock._reach import Caution
 
 
 @pytest.fixture(autouse=True)
@@ -266,7 +267,7 @@ def test_shared_search_reads_each_context():
         return CURRENT.get()
 
     async def main():
-        search = _reach.Search([DB], __name__, _reach.Caution.LOW)
+        search = _reach.Search([DB], __name__, Caution.LOW)
         for db in None, DB:
             CURRENT.set(db)
             assert search.from_task(asyncio.create_task(work())) == (db is DB)
@@ -492,18 +493,16 @@ def with_global():
     DB.execute("")
 
 
-def reaches(use, argument):
+def reaches(use, argument, caution=Caution.LOW):
     async def work(use, argument):
         await asyncio.Event().wait()
         use(argument)
 
     async def main():
         task = asyncio.create_task(work(use, argument))
-        before = _reach.Search([DB], __name__, _reach.Caution.LOW).from_task(task)
+        before = _reach.Search([DB], __name__, caution).from_task(task)
         await asyncio.sleep(0)
-        assert (
-            _reach.Search([DB], __name__, _reach.Caution.LOW).from_task(task) == before
-        )
+        assert _reach.Search([DB], __name__, caution).from_task(task) == before
         return before
 
     return asyncio.run(main())
@@ -547,26 +546,58 @@ def test_out_of_reach(use, argument):
     assert not reaches(use, argument)
 
 
+def importer(style, statement, expression="None"):
+    """Return a function of the module shop.views, whose import has not run yet."""
+    source = {
+        "lazy": f"lazy {statement}\ndef use(_): return {expression}",
+        "local": f"def use(_):\n {statement}\n return {expression}",
+        "inner": f"def use(_):\n def inner():\n  {statement}\n  return {expression}",
+    }
+    variables = {"__name__": "shop.views", "__package__": "shop"}
+    exec(source[style], variables)
+    return variables["use"]
+
+
+@pytest.mark.parametrize("style", ["lazy", "local", "inner"])
 @pytest.mark.parametrize(
     "statement, expression",
     [
         ("from shop.storage import main as handle", "handle"),
         ("from .storage import main as handle", "handle"),
         ("from shop import storage as module", "module.main"),
+        ("from . import storage as module", "module.main"),
         ("import shop.storage as module", "module.main"),
         ("import shop.storage", "shop.storage.main"),
     ],
 )
-def test_lazy_import(monkeypatch, statement, expression):
-    variables = {"__name__": "shop.views", "__package__": "shop"}
-    exec(f"lazy {statement}\ndef use(_): return {expression}", variables)
-    assert not reaches(variables["use"], None)  # to import shop would fail
+def test_import(monkeypatch, tmp_path, style, statement, expression):
+    use = importer(style, statement, expression)
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop/__init__.py").write_text("raise AssertionError('imported')")
+    monkeypatch.syspath_prepend(tmp_path)
 
+    def wants_caution():
+        return not reaches(use, None) and reaches(use, None, Caution.MEDIUM)
+
+    assert wants_caution()
     shop, storage = types.ModuleType("shop"), types.ModuleType("shop.storage")
-    shop.storage = storage
-    for module in shop, storage:
-        monkeypatch.setitem(sys.modules, module.__name__, module)
+    monkeypatch.setitem(sys.modules, "shop", shop)
+    assert wants_caution()
 
+    shop.storage = storage
+    monkeypatch.setitem(sys.modules, "shop.storage", storage)
     for db in None, DB:
         storage.main = db
-        assert reaches(variables["use"], None) == (db is DB)
+        for caution in Caution.LOW, Caution.MEDIUM:
+            assert reaches(use, None, caution) == (db is DB)
+
+
+@pytest.mark.parametrize("style", ["lazy", "local"])
+@pytest.mark.parametrize("module", ["turtle", "mailer", "pytest.more", "not_installed"])
+def test_import_of_another_package(monkeypatch, tmp_path, style, module):
+    (tmp_path / "site-packages").mkdir()
+    (tmp_path / "site-packages/mailer.py").touch()
+    monkeypatch.syspath_prepend(tmp_path / "site-packages")
+
+    use = importer(style, f"from {module} import send", "send")
+    assert not reaches(use, None, Caution.MEDIUM)
