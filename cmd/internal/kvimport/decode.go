@@ -112,15 +112,25 @@ func (d *decoder) explain(err error) error {
 		ahead, err = ahead[syntax.ByteOffset-d.json.InputOffset():], syntax.Err
 	}
 
+	line := d.lineOf(ahead) // before more is read
 	switch {
-	case bytes.HasPrefix(ahead, []byte("(the list is incomplete)")):
+	case d.continuesWith(ahead, "(the list is incomplete)"):
 		err = errors.New(`"fencelock kv list" has failed here, so the list is incomplete; export it again`)
 	case bytes.Contains(ahead, []byte{0}):
 		err = fmt.Errorf("the input has zero bytes, as in a binary file or in UTF-16 without a byte order mark; %s, in UTF-8", wantList)
 	default:
 		err = fmt.Errorf("not valid JSON: %w; %s", err, wantList)
 	}
-	return &InputError{d.lineOf(ahead), err}
+	return &InputError{line, err}
+}
+
+// continuesWith reports whether text comes next in the input. The decoder's buffer, ahead, may end in the middle of it.
+func (d *decoder) continuesWith(ahead []byte, text string) bool {
+	if !bytes.HasPrefix(ahead, []byte(text[:1])) { // do not wait for more input in vain
+		return false
+	}
+	next, _ := io.ReadAll(io.LimitReader(io.MultiReader(bytes.NewReader(ahead), d.source), int64(len(text))))
+	return string(next) == text
 }
 
 // each calls f with each record, and stops at the first error.

@@ -126,6 +126,18 @@ func TestMistakesNameTheirLine(t *testing.T) {
 	}
 }
 
+func TestIncompleteListIsRecognizedAcrossReads(t *testing.T) {
+	for mark, want := range map[string]string{
+		"(the list is incomplete)\n": `line 10: "fencelock kv list" has failed`,
+		"(the list\nis fine)\n":      "line 10: not valid JSON",
+	} {
+		_, err := Read(iotest.OneByteReader(strings.NewReader(edited("},\n", "},\n"+mark))), "")
+		if err == nil || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("%q: got %v, want %q", mark, err, want)
+		}
+	}
+}
+
 // JSON allows a control character nowhere. The decoder must find its line however little it has read ahead.
 func TestStrayByteIsFoundOnItsLine(t *testing.T) {
 	for at := range exported {
