@@ -140,7 +140,7 @@ def _imports(code: CodeType) -> frozenset[str]:
         steps = [
             each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"
         ]
-        for level, members, step in zip(steps, steps[1:], steps[2:]):
+        for level, members, step in zip(steps, steps[1:], steps[2:], strict=False):
             if step.opname == "IMPORT_NAME":
                 module = "." * level.argval + step.argval
                 prefix = module + "." if step.argval else module
