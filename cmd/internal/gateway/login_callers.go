@@ -78,6 +78,11 @@ func (a *API) authenticate(next http.Handler) http.Handler {
 			}
 		}
 
+		if a.requireLogin && !isPublic(r) {
+			a.refuseWithoutLogin(w, r)
+			return
+		}
+
 		ctx := r.Context()
 		if who.user == "" && a.onBehalf != nil && r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
 			owner := r.TLS.VerifiedChains[0][0]
@@ -121,6 +126,21 @@ func (a *API) refuseLogin(w http.ResponseWriter, r *http.Request, err error) {
 		return
 	}
 	problemOf(err).write(w)
+}
+
+// refuseWithoutLogin responds to a request that has no credentials, or whose credentials a cluster without users has ignored.
+func (a *API) refuseWithoutLogin(w http.ResponseWriter, r *http.Request) {
+	user, password, ignored := credentialsOf(r)
+	if ignored {
+		a.logins.expire(user, password) // so that the password works as soon as authentication is on
+	}
+
+	if ignored || a.logins.authDisabled(r.Context()) {
+		newProblem(http.StatusForbidden, "denied", "this gateway serves only callers who log in, but authentication is off: "+
+			`add users and run "fencelock auth enable", or start the gateway with --insecure`).respond(w, r)
+		return
+	}
+	a.refuseLogin(w, r, rpctypes.ErrUserEmpty)
 }
 
 // withCaller returns a context whose requests to etcd are made as the caller.

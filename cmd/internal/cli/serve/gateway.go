@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"net"
 
 	"github.com/spf13/cobra"
 
@@ -28,8 +29,8 @@ console, by default at 127.0.0.1:2382.
 The gateway has no credentials of its own. Each caller logs in separately. To serve over
 TLS, pass --client-cert and --client-key.
 
-Beyond loopback, the gateway needs TLS and a cluster with users, or else --insecure. To find
-out about the users, it waits for the cluster before it listens.
+Beyond loopback, the gateway needs TLS, and serves only callers who log in, or whose
+certificates it accepts with --client-cert-auth. --insecure lifts both rules.
 
 ` + hangupHelp,
 		Example: `  fencelock gateway --endpoints a.example:2379,b.example:2379 --listen-http 127.0.0.1:8080`,
@@ -72,17 +73,15 @@ out about the users, it waits for the cluster before it listens.
 			}
 
 			settings.Logger = errorLogger(logger)
-			if !cfg.Server.Insecure {
-				err := refuseOpenGateway(ctx, address, files.Enabled(), settings, logger)
-				if ctx.Err() != nil {
-					return nil // stopped by a signal before it was ready
-				}
-				if err != nil {
-					return err
-				}
-			}
-
 			api := gateway.Config{Client: settings, Hosts: cfg.Server.HTTPHosts}
+			if !cfg.Server.Insecure && isBeyondLoopback(address) {
+				if !files.Enabled() { // the message names the variable too, which is how a container gets its settings
+					return app.Usagef(cmd, "the gateway would be open to the network at %s without TLS: pass --client-cert and "+
+						"--client-key (--tls-dir is only for its connection to the cluster); "+
+						"to start it anyway, pass --insecure or set FENCELOCK_SERVER_INSECURE=true", address)
+				}
+				api.RequireLogin = !files.ClientCertAuth
+			}
 			return runGateway(ctx, a, address, api, console.Config{Break: cfg.Server.Break}, reloader.HTTPConfig())
 		}),
 	}
@@ -90,6 +89,12 @@ out about the users, it waits for the cluster before it listens.
 	config.AddFlags(cmd.Flags(), "server.listen-http", "server.http-hosts", "server.console-break", "server.client-cert",
 		"server.client-key", "server.client-cacert", "server.client-cert-auth", "server.insecure")
 	return cmd
+}
+
+// isBeyondLoopback reports whether other hosts may be able to reach a listener at address.
+func isBeyondLoopback(address string) bool {
+	resolved, err := net.ResolveTCPAddr("tcp", address)
+	return err != nil || !resolved.IP.IsLoopback()
 }
 
 func runGateway(ctx context.Context, a *app.App, address string, cfg gateway.Config, consoleConfig console.Config,
