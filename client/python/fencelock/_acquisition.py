@@ -15,7 +15,7 @@ import threading
 import uuid
 from annotationlib import Format
 from collections.abc import Callable, Coroutine, Iterator
-from types import FrameType, TracebackType
+from types import FrameType, FunctionType, TracebackType
 from typing import TYPE_CHECKING, Any, cast
 
 from . import _fastapi, _nesting
@@ -268,8 +268,7 @@ class Acquisition:
             )
 
         template = self._options.name
-        # The annotations may name what is not defined yet, such as the method's class.
-        signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
+        signature = _signature(function)
         for _, field, _, _ in string.Formatter().parse(template):
             root = (field or "").partition(".")[0].partition("[")[0]
             if field is not None and root not in signature.parameters:
@@ -320,6 +319,27 @@ def _note_cut_short(error: BaseException | None) -> None:
     elif isinstance(error, BaseExceptionGroup):  # as from a TaskGroup
         for each in error.exceptions:
             _note_cut_short(each)
+
+
+def _signature(function: Callable[..., Any]) -> inspect.Signature:
+    """Return the parameters of a callable. A plain function's annotations are not read.
+
+    They may name what is not defined yet, or a lazy import that would be circular now.
+    """
+
+    def is_special(each: object) -> bool:
+        return type(each) is not FunctionType or hasattr(each, "__signature__")
+
+    inner = inspect.unwrap(function, stop=is_special)
+    if not is_special(inner):
+        function = FunctionType(
+            inner.__code__,
+            {},
+            argdefs=inner.__defaults__,
+            closure=inner.__closure__,
+            kwdefaults=inner.__kwdefaults__,
+        )
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 class _NameFormatter(string.Formatter):

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import contextvars
 import datetime
+import functools
 import gc
 import os
 import time
@@ -447,6 +448,27 @@ class TestDecorator:
             return fencelock.current_lock().name
 
         assert pay(1) == name + "/1"
+
+    def test_annotations_are_not_evaluated(self, client, name):
+        evaluated = []
+
+        def pay(number: evaluated.append(1) = 1, *, currency="EUR"):
+            return fencelock.current_lock().name
+
+        wrapper = functools.wraps(pay)(lambda *args, **kwargs: pay(*args, **kwargs))
+        for function in pay, wrapper:
+            locked = client.lock(name + "/{number}/{currency}")(function)
+            assert locked() == name + "/1/EUR"
+        assert not evaluated
+
+    def test_bound_method_with_a_wrapper(self, client, name):
+        class Account:
+            def pay(self, number):
+                return fencelock.current_lock().name
+
+            wrapped = functools.wraps(pay)(lambda *args: Account.pay(*args))
+
+        assert client.lock(name + "/{number}")(Account().wrapped)(7) == name + "/7"
 
     def test_unknown_field(self, client):
         with pytest.raises(ValueError, match="acount"):
