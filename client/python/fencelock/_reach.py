@@ -15,8 +15,8 @@ cursor, counts if it refers to the connection directly.
 
 So it can miss a connection that is found by a computed name or key, through a module that
 is not loaded yet, or is further away than MAX_OBJECTS. After a failure, that would commit
-a part of the failed block, so doubt counts against the code (Caution). The search changes
-nothing, and evaluates no ordinary property.
+a part of the failed block, so in doubt it says yes (Caution). The search changes nothing,
+and evaluates no ordinary property.
 """
 
 import asyncio
@@ -66,9 +66,11 @@ _IMPLICIT = {
 }
 # With these, code finds what it does not name.
 _COMPUTING = {
-    *("getattr", "vars", "globals", "eval", "__dict__", "import_module"),
+    *("getattr", "vars", "globals", "eval", "__dict__"),
     *("attrgetter", "methodcaller"),
 }
+# With these, code loads a module that it does not name.
+_IMPORTING = {"import_module", "__import__"}
 
 # Whose code has mentioned a name. For ``self.name``, it is _A_METHOD and its class's name.
 _ANYBODY, _PROGRAM, _A_METHOD = "<anybody>", "<program>", "<a method>"
@@ -89,10 +91,6 @@ def _package(module: object) -> str:
 def is_standard(module: object) -> bool:
     """Report whether the module of this name is in the standard library."""
     return _package(module) in sys.stdlib_module_names
-
-
-def _is_installed(path: object) -> bool:
-    return "-packages" in str(path)
 
 
 def is_library(module: object) -> bool:
@@ -159,7 +157,7 @@ def _attributes(value: object) -> dict[str, Any] | None:
 
 
 class Search:
-    """A search for targets, from a block in the module home.
+    """A search for targets, from a block in the package home.
 
     Until it says yes, it can go on from further tasks, and skips what it has seen.
     """
@@ -177,7 +175,7 @@ class Search:
         self._queue = collections.deque[object]()
         self._keyed: set[int] = set()  # the IDs of attributes' values
         self._computes = False  # whether the program may use any of its attributes
-        self._is_cut = False  # whether it had to leave out some items, or a module
+        self._is_incomplete = False  # whether it has left out items, or a module
 
         # A key is a name, and whose code has mentioned it, or must.
         self._mentioned: set[tuple[str, str]] = set()
@@ -202,14 +200,14 @@ class Search:
         if is_standard(module):
             return False
         attributes = _attributes(sys.modules.get(str(module))) or {}
-        installed = _is_installed(attributes.get("__file__"))
-        return not installed or _package(module) == self._home
+        installed = "-packages" in str(attributes.get("__file__"))
+        return not installed or _package(module) in (self._home, "__main__")
 
     def _add(self, values: Iterable[object]) -> None:
         # What the garbage collector does not track refers to nothing of interest.
         for count, value in enumerate(filter(gc.is_tracked, values)):
             if count == self._limit:
-                self._is_cut = True
+                self._is_incomplete = True
                 break
             if id(value) not in self._seen:
                 self._seen[id(value)] = value
@@ -222,6 +220,7 @@ class Search:
 
         mentioned = names(code) | _keys(code)
         own = self._is_own(module)
+        self._is_incomplete |= own and not mentioned.isdisjoint(_IMPORTING)
         if own and self._caution is Caution.MEDIUM and mentioned & _COMPUTING:
             self._open_the_program()
 
@@ -235,36 +234,31 @@ class Search:
             package = str(variables.get("__package__") or "")
             for path in _imports(code):
                 with contextlib.suppress(ImportError):  # the statement would fail too
-                    self._add_import(importlib.util.resolve_name(path, package))
+                    loaded = self._add_import(
+                        importlib.util.resolve_name(path, package)
+                    )
+                    self._is_incomplete |= own and not loaded
         self._mention(mentioned, [_ANYBODY])
         if own:
             on_self = _names_on_self(code)
             self._mention(mentioned - on_self, [_PROGRAM])
             self._mention(on_self, [code.co_qualname.rpartition(".")[0], _A_METHOD])
 
-    def _add_import(self, path: str) -> None:
-        """Queue what an import would yield, without running a module.
+    def _add_import(self, path: str) -> bool:
+        """Queue what an import would yield. Report false if that needs a module to run.
 
-        One of the program's modules that is not loaded yet could lead anywhere.
+        The module could lead anywhere, and even to look for it would run import hooks.
         """
-        package = _package(path)
         parent, _, name = path.rpartition(".")
         siblings = _attributes(sys.modules.get(parent)) or {}
         self._add(
             [
-                sys.modules.get(package),  # import a.b
+                sys.modules.get(_package(path)),  # import a.b
                 sys.modules.get(path),  # import a.b as c
                 siblings.get(name),  # from a import b
             ]
         )
-        if path in sys.modules or name in siblings:
-            return
-
-        if package in sys.modules:
-            self._is_cut |= self._is_own(package)
-        elif not is_standard(package) and (spec := importlib.util.find_spec(package)):
-            places = spec.submodule_search_locations or [str(spec.origin)]
-            self._is_cut |= not any(map(_is_installed, places))
+        return path in sys.modules or name in siblings or is_standard(path)
 
     def _open_the_program(self) -> None:
         self._computes = True
@@ -282,7 +276,7 @@ class Search:
             self._add(attributes.values())
             return
 
-        self._is_cut |= len(attributes) > self._limit
+        self._is_incomplete |= len(attributes) > self._limit
         for name, value in itertools.islice(attributes.items(), self._limit):
             if self._caution is Caution.LOW or _ANYBODY in by:
                 self._keyed.add(id(value))
@@ -299,7 +293,7 @@ class Search:
                 break
             if self._visit(self._queue.popleft()):
                 return True
-        if self._caution is not Caution.LOW and (self._queue or self._is_cut):
+        if self._caution is not Caution.LOW and (self._queue or self._is_incomplete):
             return True
         return any(id(value) in self._targets for value in self._queue)
 
@@ -330,7 +324,8 @@ class Search:
             with contextlib.suppress(LookupError):
                 self._add([self._context.copy().run(value.get)])
         elif kind is LazyImportType:
-            self._add_import(repr(value).split("'")[1])  # only its repr has the name
+            path = repr(value).split("'")[1]  # only its repr has the name
+            self._is_incomplete |= not self._add_import(path)
         elif kind is ModuleType and is_standard(vars(value).get("__name__")):
             pass
         elif is_library(kind.__module__):

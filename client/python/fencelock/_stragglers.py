@@ -121,7 +121,9 @@ class Stragglers:
         self._verdicts: dict[object, bool] = {}
 
         frames = list(_block_frames())
-        self._home = _module(frames[-1]) if frames else None
+        # With python -m, the module's name is __main__, and does not tell its package.
+        variables = frames[-1].f_globals if frames else {}
+        self._home = variables.get("__package__") or variables.get("__name__")
         self._names = _names(frames)
         self._uses_threads = not self._names.isdisjoint(_STARTING)
         if self._uses_threads:

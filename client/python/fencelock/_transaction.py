@@ -260,9 +260,9 @@ class _Call:
             if _clock.now() >= deadline:
                 raise FenceError(
                     "the transaction was rolled back and its connection closed, because"
-                    f" its block has left {name}() running with that connection: wait"
-                    " for it inside the block, as asyncio.TaskGroup does, or start it"
-                    " after the block"
+                    f" its block has left {name}() running, which may use that"
+                    " connection: wait for it inside the block, as asyncio.TaskGroup"
+                    " does, or start it after the block"
                 )
             if isinstance(self._driver, AsyncDriver):
                 await asyncio.sleep(STRAGGLER_POLL)

@@ -6,7 +6,9 @@ import contextvars
 import dataclasses
 import functools
 import logging
+import os
 import sqlite3
+import subprocess
 import sys
 import threading
 import types
@@ -570,11 +572,8 @@ def importer(style, statement, expression="None"):
         ("import shop.storage", "shop.storage.main"),
     ],
 )
-def test_import(monkeypatch, tmp_path, style, statement, expression):
+def test_import(monkeypatch, style, statement, expression):
     use = importer(style, statement, expression)
-    (tmp_path / "shop").mkdir()
-    (tmp_path / "shop/__init__.py").write_text("raise AssertionError('imported')")
-    monkeypatch.syspath_prepend(tmp_path)
 
     def wants_caution():
         return not reaches(use, None) and reaches(use, None, Caution.MEDIUM)
@@ -593,11 +592,45 @@ def test_import(monkeypatch, tmp_path, style, statement, expression):
 
 
 @pytest.mark.parametrize("style", ["lazy", "local"])
-@pytest.mark.parametrize("module", ["turtle", "mailer", "pytest.more", "not_installed"])
-def test_import_of_another_package(monkeypatch, tmp_path, style, module):
-    (tmp_path / "site-packages").mkdir()
-    (tmp_path / "site-packages/mailer.py").touch()
-    monkeypatch.syspath_prepend(tmp_path / "site-packages")
+def test_import_runs_no_hook(monkeypatch, style):
+    asked = []
+    hook = types.SimpleNamespace(find_spec=lambda name, *_: asked.append(name))
+    monkeypatch.setattr(sys, "meta_path", [hook, *sys.meta_path])
 
-    use = importer(style, f"from {module} import send", "send")
-    assert not reaches(use, None, Caution.MEDIUM)
+    for module, doubted in ("turtle", False), ("mailer", True):
+        use = importer(style, f"from {module} import send", "send")
+        assert reaches(use, None, Caution.MEDIUM) == doubted
+    assert not {"turtle", "mailer"} & set(asked)
+
+
+@pytest.mark.parametrize("call", ["__import__(_)", "importlib.import_module(_)"])
+def test_computed_import(call):
+    use = importer("local", "import importlib", call)
+    assert not reaches(use, "shop")
+    assert reaches(use, "shop", Caution.MEDIUM)
+
+
+def test_installed_program_that_runs_as_main(tmp_path):
+    package = tmp_path / "site-packages/shop"
+    package.mkdir(parents=True)
+    (package / "storage.py").write_text("db = []\ndef save(): db.append(1)")
+    (package / "__main__.py").write_text("""
+import asyncio
+from fencelock._stragglers import Stragglers
+from . import storage
+
+async def later():
+    storage.save()
+
+async def main():
+    stragglers = Stragglers()
+    asyncio.create_task(later())
+    print(stragglers.find([storage.db]))
+
+asyncio.run(main())
+""")
+
+    path = os.pathsep.join([str(package.parent), *sys.path])
+    env = os.environ | {"PYTHONPATH": path}
+    output = subprocess.check_output([sys.executable, "-m", "shop"], env=env, text=True)
+    assert output == "later\n"
