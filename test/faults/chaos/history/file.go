@@ -2,6 +2,7 @@ package history
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -132,7 +133,7 @@ func (f *Follower) add(line []byte, seen func(Op)) error {
 	if e.Phase == Call {
 		e.Outcome = Unknown
 		f.open[name] = len(f.ops)
-		f.ops = append(f.ops, Op{Event: e, Call: e.At, Return: Never, Before: e.Revision})
+		f.ops = append(f.ops, Op{Event: e, Call: cmp.Or(e.Snapshot, e.At), Return: Never, Before: e.Revision})
 		return nil
 	}
 

@@ -15,6 +15,7 @@ import (
 
 	"github.com/fencelock/fencelock/fencing"
 	"github.com/fencelock/fencelock/fencing/kv"
+	"github.com/fencelock/fencelock/test/faults/chaos/history"
 )
 
 const updatePaths = "update/"
@@ -51,11 +52,15 @@ func (t *task) runOverHTTP(ctx context.Context, p payment, held []*part, fn once
 		u.locks = append(u.locks, lock)
 	}
 
+	u.began = history.Now()
 	once := map[string]any{"lock": req.Lock, "id": req.ID, "input": req.Input, "remember": int(req.Remember / time.Second)}
 	if stored, err := u.read("once", once); err != nil || stored.Result != nil {
 		return kv.Outcome{Result: stored.Result, Repeat: true}, err
 	}
 
+	if t.percent(slowStarter) { // so that others write between the snapshot and the function's reads
+		sleep(ctx, t.upTo(t.cfg.Think))
+	}
 	result, err := fn(ctx, u)
 	if err != nil {
 		return kv.Outcome{}, err
@@ -80,6 +85,7 @@ type httpUpdate struct {
 	names    []string
 	locks    []updateLock
 	snapshot string
+	began    history.Time // just before the read that returned the snapshot
 }
 
 type updateLock struct {
