@@ -26,6 +26,7 @@ type Input struct {
 	Start, End history.Facts    // before the first client started; after the last one exited
 	TTL        time.Duration    // the longest TTL of the clients' sessions
 	Election   time.Duration    // the members' longest election timeout
+	Drift      float64          // the fraction by which the members' fastest clock runs fast
 
 	// Idle adds the check of idle.go. A simulation has no idle holders.
 	Idle    []history.IdleHold

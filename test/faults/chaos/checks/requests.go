@@ -2,6 +2,7 @@ package checks
 
 import (
 	"slices"
+	"time"
 
 	"github.com/fencelock/fencelock/test/faults/chaos/history"
 )
@@ -12,6 +13,7 @@ func anyRequest(r *run) bool { return r.any(func(l *lock) bool { return len(l.re
 // and no transfer but the result's may have been applied.
 func checkRequests(r *run, result *Result) {
 	applied := r.appliedWrites()
+	kept := time.Duration(float64(history.Remembered) / (1 + r.Drift)) // the members count it on their own clocks
 	for _, l := range r.locks {
 		first := map[string]*op{}   // the first attempt with each ID
 		outcome := map[string]*op{} // the first that was answered
@@ -21,7 +23,7 @@ func checkRequests(r *run, result *Result) {
 				first[o.Key] = o
 			}
 			began := first[o.Key].Call
-			if o.Return > began.Add(history.Remembered) || r.rolledBack(l.target, began, o.Return) {
+			if o.Return > began.Add(kept) || r.rolledBack(l.target, began, o.Return) {
 				continue
 			}
 

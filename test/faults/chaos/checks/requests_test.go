@@ -19,6 +19,11 @@ func requestExcuses() []excuse {
 			s.attempt(second, "declined")
 			s.attempt(s.from(second.Add(history.Remembered)), "x", "x")
 		}},
+		{"another result after the ID has expired on a fast clock", checkRequests, func(s *script) {
+			s.Drift = 0.25
+			s.attempt(second, "declined")
+			s.attempt(s.from(second.Add(history.Remembered*4/5)), "x", "x")
+		}},
 		{"another result after a restore", checkRequests, func(s *script) {
 			s.attempt(2*second, "declined")
 			s.rollback(second, 5*second)

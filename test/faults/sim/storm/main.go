@@ -110,6 +110,7 @@ func (w *world) finish() int {
 		End:      w.end,
 		TTL:      w.longestTTL(),
 		Election: w.longestElection(),
+		Drift:    w.fastestClock(),
 		Store:    &w.store,
 	}
 	run := record.Run{

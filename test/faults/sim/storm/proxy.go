@@ -102,8 +102,8 @@ func (p *proxy) relay(ctx context.Context, r request) error {
 }
 
 // disturb interferes with a single request in a way that may cost only a brief delay. This does not count
-// as a fault, so it excuses nothing.
-func disturb(ctx context.Context, r request) error {
+// as a fault, so it excuses nothing but that delay.
+func (c *clientHost) disturb(ctx context.Context, r request) error {
 	ways := []string{"slow request", "slow answer", "duplicate", "late duplicate", "reset", "no answer"}
 	if grpcfault.Streamed(ctx) {
 		ways = append(ways, "broken stream", "not admitted")
@@ -125,8 +125,11 @@ func disturb(ctx context.Context, r request) error {
 		r.duplicate(ctx)
 		return errReset
 	case "no answer":
+		lost := history.LostAnswer{Client: c.life(), Sent: history.Now()}
 		r.duplicate(ctx)
 		<-ctx.Done()
+		lost.Abandoned = history.Now()
+		theWorld.store.LostAnswers = append(theWorld.store.LostAnswers, lost)
 		return status.FromContextError(ctx.Err()).Err()
 	case "broken stream":
 		pick(r.duplicate, r.duplicateLater)(ctx)
@@ -210,7 +213,7 @@ func intercept(ctx context.Context, method string, req, reply any, conn *grpc.Cl
 	w.aimAt(c)
 	var err error
 	if w.noisy() && max(c.heldUntil, c.holdsBackUntil) < sent {
-		err = disturb(ctx, r)
+		err = c.disturb(ctx, r)
 	} else {
 		err = c.relay(ctx, r)
 	}
@@ -317,7 +320,7 @@ func (p httpProxy) RoundTrip(req *http.Request) (resp *http.Response, err error)
 	theWorld.aimAt(p.client)
 	pass := p.client.relay
 	if (req.URL.Path == "/v1/commit" || req.URL.Query().Has("request")) && theWorld.noisy() {
-		pass = disturb
+		pass = p.client.disturb
 	}
 
 	err = pass(req.Context(), request{send: func(ctx context.Context, wanted bool) error {

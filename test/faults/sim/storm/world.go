@@ -185,6 +185,14 @@ func (w *world) newHost(kind string, number int) host {
 	return h
 }
 
+// fastestClock returns the highest drift of a member's clock.
+func (w *world) fastestClock() (drift float64) {
+	for _, m := range w.members {
+		drift = max(drift, m.clock.Drift)
+	}
+	return drift
+}
+
 func (w *world) describe() string {
 	var kinds []string
 	for _, k := range w.kinds {
