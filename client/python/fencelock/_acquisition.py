@@ -15,7 +15,7 @@ import threading
 import uuid
 from annotationlib import Format
 from collections.abc import Callable, Coroutine, Iterator
-from types import FrameType, FunctionType, TracebackType
+from types import FrameType, FunctionType, MethodType, TracebackType
 from typing import TYPE_CHECKING, Any, cast
 
 from . import _fastapi, _nesting
@@ -268,7 +268,9 @@ class Acquisition:
             )
 
         template = self._options.name
-        signature = _signature(function)
+        signature = inspect.signature(
+            _unannotated(function), annotation_format=Format.FORWARDREF
+        )
         for _, field, _, _ in string.Formatter().parse(template):
             root = (field or "").partition(".")[0].partition("[")[0]
             if field is not None and root not in signature.parameters:
@@ -321,25 +323,34 @@ def _note_cut_short(error: BaseException | None) -> None:
             _note_cut_short(each)
 
 
-def _signature(function: Callable[..., Any]) -> inspect.Signature:
-    """Return the parameters of a callable. A plain function's annotations are not read.
+def _unannotated(function: Any) -> Any:
+    """Return a callable with the same parameters, whose annotations need not be read.
 
     They may name what is not defined yet, or a lazy import that would be circular now.
+    ``inspect.signature`` evaluates them in every format. The cases are in its order.
     """
-
-    def is_special(each: object) -> bool:
-        return type(each) is not FunctionType or hasattr(each, "__signature__")
-
-    inner = inspect.unwrap(function, stop=is_special)
-    if not is_special(inner):
-        function = FunctionType(
-            inner.__code__,
-            {},
-            argdefs=inner.__defaults__,
-            closure=inner.__closure__,
-            kwdefaults=inner.__kwdefaults__,
-        )
-    return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    function = inspect.unwrap(
+        function,
+        stop=lambda each: hasattr(each, "__signature__") or inspect.ismethod(each),
+    )
+    match function:
+        case MethodType():
+            return MethodType(_unannotated(function.__func__), function.__self__)
+        case object(__signature__=_) | object(__partialmethod__=_):
+            return function
+        case functools.partial(func=inner, args=args, keywords=keywords):
+            return functools.partial(_unannotated(inner), *args, **keywords)
+        case FunctionType():
+            return FunctionType(
+                function.__code__,
+                {},
+                argdefs=function.__defaults__,
+                closure=function.__closure__,
+                kwdefaults=function.__kwdefaults__,
+            )
+        case object(__call__=MethodType() as call):
+            return _unannotated(call)
+    return function
 
 
 class _NameFormatter(string.Formatter):

@@ -6,6 +6,7 @@ import contextvars
 import datetime
 import functools
 import gc
+import inspect
 import os
 import time
 import types
@@ -455,11 +456,40 @@ class TestDecorator:
         def pay(number: evaluated.append(1) = 1, *, currency="EUR"):
             return fencelock.current_lock().name
 
-        wrapper = functools.wraps(pay)(lambda *args, **kwargs: pay(*args, **kwargs))
-        for function in pay, wrapper:
+        class Account:
+            def __call__(self, number: evaluated.append(2) = 1, currency="EUR"):
+                return pay()
+
+        for function in [
+            pay,
+            functools.wraps(pay)(lambda *args, **kwargs: pay(*args, **kwargs)),
+            staticmethod(pay),
+            functools.cache(pay),
+            functools.partial(pay, number=1),
+            Account().__call__,
+            Account(),
+        ]:
             locked = client.lock(name + "/{number}/{currency}")(function)
             assert locked() == name + "/1/EUR"
         assert not evaluated
+
+    def test_partial_method(self, client, name):
+        class Account:
+            def move(self, sign, number):
+                return sign, fencelock.current_lock().name
+
+            pay = functools.partialmethod(move, -1)
+
+        Account.pay = client.lock(name + "/{number}")(Account.pay)
+        assert Account().pay(7) == (-1, name + "/7")
+
+    def test_signature_that_a_wrapper_declares(self, client, name):
+        @functools.wraps(lambda other: None)
+        def pay(*args):
+            return fencelock.current_lock().name
+
+        pay.__signature__ = inspect.signature(lambda number: None)
+        assert client.lock(name + "/{number}")(pay)(7) == name + "/7"
 
     def test_bound_method_with_a_wrapper(self, client, name):
         class Account:
