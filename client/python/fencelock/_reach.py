@@ -29,6 +29,7 @@ import functools
 import gc
 import importlib.util
 import itertools
+import os
 import sys
 import threading
 from collections.abc import Iterable, Mapping
@@ -45,6 +46,7 @@ from typing import Any
 # This keeps a search within about ten milliseconds. After a failure, it gets ten times more.
 MAX_OBJECTS = 2000
 
+_STANDARD_FOLDER = os.path.dirname(dis.__file__)
 _LIBRARIES = {
     *("asyncpg", "django", "fencelock", "psycopg", "psycopg2", "psycopg_pool"),
     *("pymysql", "sqlalchemy", "sqlite3"),
@@ -88,9 +90,26 @@ def _package(module: object) -> str:
     return str(module).partition(".")[0]
 
 
+def _file(module: object) -> str:
+    return str((_attributes(sys.modules.get(str(module))) or {}).get("__file__"))
+
+
 def is_standard(module: object) -> bool:
-    """Report whether the module of this name is in the standard library."""
-    return _package(module) in sys.stdlib_module_names
+    """Report whether the module of this name is, or would be, the standard library's.
+
+    The name alone does not tell: a program's own ``sched.py`` hides the standard one.
+    """
+    package = _package(module)
+    if package not in sys.stdlib_module_names:
+        return False
+    if package in sys.modules:
+        file = _file(package)
+        return file.startswith(_STANDARD_FOLDER) or not file.endswith(".py")
+    return not any(
+        os.path.isfile(os.path.join(folder, file))
+        for folder in itertools.takewhile(_STANDARD_FOLDER.__ne__, sys.path)
+        for file in (f"{package}.py", f"{package}/__init__.py")
+    )
 
 
 def is_library(module: object) -> bool:
@@ -199,8 +218,7 @@ class Search:
         """Report whether a module is the program's, and not another installed package."""
         if is_standard(module):
             return False
-        attributes = _attributes(sys.modules.get(str(module))) or {}
-        installed = "-packages" in str(attributes.get("__file__"))
+        installed = "-packages" in _file(module)
         return not installed or _package(module) in (self._home, "__main__")
 
     def _add(self, values: Iterable[object]) -> None:

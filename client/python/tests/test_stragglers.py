@@ -5,6 +5,7 @@ import contextlib
 import contextvars
 import dataclasses
 import functools
+import importlib
 import logging
 import os
 import sqlite3
@@ -601,6 +602,26 @@ def test_import_runs_no_hook(monkeypatch, style):
         use = importer(style, f"from {module} import send", "send")
         assert reaches(use, None, Caution.MEDIUM) == doubted
     assert not {"turtle", "mailer"} & set(asked)
+
+
+@pytest.mark.parametrize("file", ["sched.py", "sched/__init__.py"])
+@pytest.mark.parametrize("style", ["lazy", "local"])
+def test_own_module_with_a_standard_name(monkeypatch, tmp_path, style, file):
+    (tmp_path / file).parent.mkdir(exist_ok=True)
+    (tmp_path / file).write_text("db = None\ndef save(): db.execute('')")
+    monkeypatch.setitem(sys.modules, "sched", None)  # restores it afterwards
+    del sys.modules["sched"]
+    use = importer(style, "import sched", "sched.save()")
+
+    monkeypatch.setattr(sys, "path", [*sys.path, str(tmp_path)])
+    assert not reaches(use, None, Caution.MEDIUM)
+    monkeypatch.syspath_prepend(tmp_path)
+    assert reaches(use, None, Caution.MEDIUM)
+
+    own = importlib.import_module("sched")
+    for own.db in None, DB:
+        for caution in Caution.LOW, Caution.MEDIUM:
+            assert reaches(use, None, caution) == (own.db is DB)
 
 
 @pytest.mark.parametrize("call", ["__import__(_)", "importlib.import_module(_)"])
