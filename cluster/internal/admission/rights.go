@@ -16,10 +16,12 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/apply"
 	etcdtxn "go.etcd.io/etcd/server/v3/etcdserver/txn"
 	"go.etcd.io/etcd/server/v3/lease"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
 	"github.com/fencelock/fencelock/cluster/internal/leases"
 	"github.com/fencelock/fencelock/internal/secure/connlimit"
+	"github.com/fencelock/fencelock/internal/wire/keys"
 )
 
 // identity describes the caller that made a request.
@@ -114,6 +116,9 @@ func (c *controller) checkAccess(ctx context.Context, method string, req any) (i
 	if !store.IsAuthEnabled() {
 		if c.NeedsProof && store.AuthInfoFromTLS(ctx) == nil {
 			return identity{}, auth.ErrUserEmpty
+		}
+		if metadata.ValueFromIncomingContext(ctx, keys.LoginRequired) != nil {
+			return identity{}, auth.ErrInvalidAuthToken
 		}
 		return identity{root: true}, nil
 	}

@@ -22,6 +22,7 @@ type caller struct {
 	password    bool   // whether the caller sent a password; token is empty if the cluster had no users at the time
 	onBehalf    string // the login of a caller with a certificate; see [Config.OnBehalf]
 	address     string
+	required    bool // whether the caller is served only because it has logged in
 }
 
 type callerKey struct{}
@@ -67,6 +68,7 @@ func (a *API) authenticate(next http.Handler) http.Handler {
 				who.user = conn.TokenUser(token)
 			}
 			if token != "" {
+				who.required = a.requireLogin // the token may be from before authentication was turned off
 				ctx, stop := a.logins.keepLoggedIn(r.Context(), who, user, password)
 				defer stop()
 				if isPage(r) && conn.IsLoginByJWT(token) { // without a quorum, an open page would outlast the JWT
@@ -145,6 +147,6 @@ func (a *API) refuseWithoutLogin(w http.ResponseWriter, r *http.Request) {
 
 // withCaller returns a context whose requests to etcd are made as the caller.
 func withCaller(ctx context.Context, who caller) context.Context {
-	ctx = outgoing.WithCaller(ctx, outgoing.Caller{Token: who.token, OnBehalf: who.onBehalf})
+	ctx = outgoing.WithCaller(ctx, outgoing.Caller{Token: who.token, OnBehalf: who.onBehalf, LoginRequired: who.required})
 	return context.WithValue(ctx, callerKey{}, who)
 }

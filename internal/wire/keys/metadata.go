@@ -28,6 +28,10 @@ const OnBehalf = "fencelock-behalf-bin"
 // certificate as the user, whatever its value. etcd's own gateway sends it for the same reason.
 const IgnoreCertificate = "grpcgateway-accept"
 
+// LoginRequired is the gRPC metadata key that makes a member refuse a request while authentication is off, whatever its
+// value. Without it, a token from the time when authentication was on would have all rights. Plain etcd ignores the key.
+const LoginRequired = "fencelock-login-required"
+
 // RequestClass is the gRPC metadata key with which a client declares the class of a request. An overloaded
 // member refuses ClassNew, and admits ClassUrgent. The class has no other effect, and plain etcd ignores it.
 const RequestClass = "fencelock-class"

@@ -26,6 +26,8 @@ import (
 type Caller struct {
 	Token    string // etcd's token for a password or a JWT
 	OnBehalf string // the value of [keys.OnBehalf], which only the member in this process may see
+
+	LoginRequired bool // see [keys.LoginRequired]
 }
 
 type callerKey struct{}
@@ -61,6 +63,9 @@ func (c Caller) metadata() metadata.MD {
 	}
 	if c.OnBehalf != "" {
 		md.Set(keys.OnBehalf, c.OnBehalf)
+	}
+	if c.LoginRequired {
+		md.Set(keys.LoginRequired, "true")
 	}
 	return md
 }

@@ -135,8 +135,16 @@ func TestGatewayBeyondLoopbackServesNoStrangers(t *testing.T) {
 	wantGet("root:secret@"+address+"/v1/locks", 200, "")
 	wantGet(address+"/v1/locks", 401, "this cluster has users")
 	wantGet(address+"/console", 401, "<html")
+	page, open := start("0.0.0.0"), start("0.0.0.0", "--insecure")
+	wantGet("root:secret@"+page+"/console", 200, "<html")
+	wantGet("root:secret@"+open+"/v1/locks", 200, "")
 
 	require.Must(etcd.AuthDisable(t.Context()))(t)
 	wantGet(address+"/v1/locks", 403, "authentication is off")
 	wantGet("root:guess@"+address+"/v1/locks", 403, "authentication is off")
+	wantGet("root:secret@"+address+"/v1/locks", 503, "the cached login is no longer valid")
+	wantGet("root:secret@"+address+"/v1/locks", 403, "authentication is off")
+	wantGet("root:secret@"+page+"/console", 401, "<html")
+	wantGet("root:secret@"+page+"/console", 403, "authentication is off")
+	wantGet("root:secret@"+open+"/v1/locks", 200, "")
 }
