@@ -94,6 +94,10 @@ func edits() []edit {
 		{"runtime/time.go", `tw\.timer\.rand < other\.timer\.rand`, "simRank(tw) < simRank(other)"},
 		prepend("runtime/proc.go", "runqput", "next = next && simRunNext(gp)"),
 
+		// A timer that is reset to a past time would fire at once only if it had left the heap, which depends on the heap's layout,
+		// and so on those addresses too.
+		{"runtime/time.go", `t\.state&timerHeaped == 0 && when <= bubble\.now`, "false"},
+
 		// Real time makes no choice: nothing is preempted, and no mutex starves.
 		prepend("runtime/proc.go", "retake", "if simNoPreemption { return 0 }"),
 		{"runtime/proc.go", `pp\.schedtick%61 == 0`, "!simNoPreemption && $0"},
