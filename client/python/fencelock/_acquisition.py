@@ -324,10 +324,11 @@ def _note_cut_short(error: BaseException | None) -> None:
 
 
 def _unannotated(function: Any) -> Any:
-    """Return a callable with the same parameters, whose annotations need not be read.
+    """Return a callable with the same parameters, but without a function's annotations.
 
     They may name what is not defined yet, or a lazy import that would be circular now.
     ``inspect.signature`` evaluates them in every format. The cases are in its order.
+    Classes and callable objects keep theirs.
     """
     function = inspect.unwrap(
         function,
@@ -348,8 +349,6 @@ def _unannotated(function: Any) -> Any:
                 closure=function.__closure__,
                 kwdefaults=function.__kwdefaults__,
             )
-        case object(__call__=MethodType() as call):
-            return _unannotated(call)
     return function
 
 

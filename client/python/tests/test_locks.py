@@ -457,7 +457,7 @@ class TestDecorator:
             return fencelock.current_lock().name
 
         class Account:
-            def __call__(self, number: evaluated.append(2) = 1, currency="EUR"):
+            def method(self, number: evaluated.append(2) = 1, currency="EUR"):
                 return pay()
 
         for function in [
@@ -466,8 +466,7 @@ class TestDecorator:
             staticmethod(pay),
             functools.cache(pay),
             functools.partial(pay, number=1),
-            Account().__call__,
-            Account(),
+            Account().method,
         ]:
             locked = client.lock(name + "/{number}/{currency}")(function)
             assert locked() == name + "/1/EUR"
@@ -482,6 +481,19 @@ class TestDecorator:
 
         Account.pay = client.lock(name + "/{number}")(Account.pay)
         assert Account().pay(7) == (-1, name + "/7")
+
+    def test_object_that_stands_for_a_function(self, client, name):
+        class Traced:
+            def __getattr__(self, attribute):
+                return getattr(pay, attribute)
+
+            def __call__(self, *args):
+                return pay(*args)
+
+        def pay(number):
+            return fencelock.current_lock().name
+
+        assert client.lock(name + "/{number}")(Traced())(7) == name + "/7"
 
     def test_signature_that_a_wrapper_declares(self, client, name):
         @functools.wraps(lambda other: None)
