@@ -33,6 +33,7 @@ import os
 import sys
 import threading
 from collections.abc import Iterable, Mapping
+from importlib.machinery import PathFinder
 from types import (
     CodeType,
     FrameType,
@@ -90,10 +91,6 @@ def _package(module: object) -> str:
     return str(module).partition(".")[0]
 
 
-def _file(module: object) -> str:
-    return str((_attributes(sys.modules.get(str(module))) or {}).get("__file__"))
-
-
 def is_standard(module: object) -> bool:
     """Report whether the module of this name is, or would be, the standard library's.
 
@@ -103,13 +100,11 @@ def is_standard(module: object) -> bool:
     if package not in sys.stdlib_module_names:
         return False
     if package in sys.modules:
-        file = _file(package)
-        return file.startswith(_STANDARD_FOLDER) or not file.endswith(".py")
-    return not any(
-        os.path.isfile(os.path.join(folder, file))
-        for folder in itertools.takewhile(_STANDARD_FOLDER.__ne__, sys.path)
-        for file in (f"{package}.py", f"{package}/__init__.py")
-    )
+        spec = (_attributes(sys.modules[package]) or {}).get("__spec__")
+    else:
+        spec = PathFinder.find_spec(package)  # it asks nothing in sys.meta_path
+    origin = str(getattr(spec, "origin", None))
+    return origin.startswith(_STANDARD_FOLDER) or not origin.endswith((".py", ".pyc"))
 
 
 def is_library(module: object) -> bool:
@@ -218,7 +213,8 @@ class Search:
         """Report whether a module is the program's, and not another installed package."""
         if is_standard(module):
             return False
-        installed = "-packages" in _file(module)
+        attributes = _attributes(sys.modules.get(str(module))) or {}
+        installed = "-packages" in str(attributes.get("__file__"))
         return not installed or _package(module) in (self._home, "__main__")
 
     def _add(self, values: Iterable[object]) -> None:

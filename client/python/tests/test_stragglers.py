@@ -8,6 +8,8 @@ import functools
 import importlib
 import logging
 import os
+import py_compile
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -604,18 +606,25 @@ def test_import_runs_no_hook(monkeypatch, style):
     assert not {"turtle", "mailer"} & set(asked)
 
 
-@pytest.mark.parametrize("file", ["sched.py", "sched/__init__.py"])
+@pytest.mark.parametrize("form", ["source", "zip", "compiled"])
 @pytest.mark.parametrize("style", ["lazy", "local"])
-def test_own_module_with_a_standard_name(monkeypatch, tmp_path, style, file):
-    (tmp_path / file).parent.mkdir(exist_ok=True)
-    (tmp_path / file).write_text("db = None\ndef save(): db.execute('')")
+def test_own_module_with_a_standard_name(monkeypatch, tmp_path, style, form):
+    folder = tmp_path / "program"
+    folder.mkdir()
+    source = folder / "sched.py"
+    source.write_text("db = None\ndef save(): db.execute('')")
+    if form == "zip":
+        folder = shutil.make_archive(folder, "zip", folder)
+    elif form == "compiled":
+        py_compile.compile(source, source.with_suffix(".pyc"))
+        source.unlink()
     monkeypatch.setitem(sys.modules, "sched", None)  # restores it afterwards
     del sys.modules["sched"]
     use = importer(style, "import sched", "sched.save()")
 
-    monkeypatch.setattr(sys, "path", [*sys.path, str(tmp_path)])
+    monkeypatch.setattr(sys, "path", [tmp_path, *sys.path, str(folder)])
     assert not reaches(use, None, Caution.MEDIUM)
-    monkeypatch.syspath_prepend(tmp_path)
+    sys.path.insert(0, str(folder))
     assert reaches(use, None, Caution.MEDIUM)
 
     own = importlib.import_module("sched")
