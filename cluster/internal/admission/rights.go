@@ -114,11 +114,9 @@ func trustConnection(ctx context.Context, who identity) {
 func (c *controller) checkAccess(ctx context.Context, method string, req any) (identity, error) {
 	store := c.Server().AuthStore()
 	if !store.IsAuthEnabled() {
-		if c.NeedsProof && store.AuthInfoFromTLS(ctx) == nil {
+		required := metadata.ValueFromIncomingContext(ctx, keys.LoginRequired) != nil
+		if required || (c.NeedsProof && store.AuthInfoFromTLS(ctx) == nil) {
 			return identity{}, auth.ErrUserEmpty
-		}
-		if metadata.ValueFromIncomingContext(ctx, keys.LoginRequired) != nil {
-			return identity{}, auth.ErrInvalidAuthToken
 		}
 		return identity{root: true}, nil
 	}

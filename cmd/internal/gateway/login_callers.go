@@ -138,11 +138,16 @@ func (a *API) refuseWithoutLogin(w http.ResponseWriter, r *http.Request) {
 	}
 
 	if ignored || a.logins.authDisabled(r.Context()) {
-		newProblem(http.StatusForbidden, "denied", "this gateway serves only callers who log in, but authentication is off: "+
-			`add users and run "fencelock auth enable", or start the gateway with --insecure`).respond(w, r)
+		loginImpossible().respond(w, r)
 		return
 	}
 	a.refuseLogin(w, r, rpctypes.ErrUserEmpty)
+}
+
+// loginImpossible is the answer of a gateway that requires a login while authentication is off.
+func loginImpossible() *problem {
+	return newProblem(http.StatusForbidden, "denied", "this gateway serves only callers who log in, but authentication is off: "+
+		`add users and run "fencelock auth enable", or start the gateway with --insecure`)
 }
 
 // withCaller returns a context whose requests to etcd are made as the caller.

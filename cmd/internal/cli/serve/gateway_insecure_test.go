@@ -142,8 +142,7 @@ func TestGatewayBeyondLoopbackServesNoStrangers(t *testing.T) {
 	require.Must(etcd.AuthDisable(t.Context()))(t)
 	wantGet(address+"/v1/locks", 403, "authentication is off")
 	wantGet("root:guess@"+address+"/v1/locks", 403, "authentication is off")
-	wantGet("root:secret@"+address+"/v1/locks", 503, "the cached login is no longer valid")
-	wantGet("root:secret@"+address+"/v1/locks", 403, "authentication is off")
+	wantGet("root:secret@"+address+"/v1/locks", 403, "serves only callers who log in") // this login is cached
 	wantGet("root:secret@"+page+"/console", 401, "<html")
 	wantGet("root:secret@"+page+"/console", 403, "authentication is off")
 	wantGet("root:secret@"+open+"/v1/locks", 200, "")
