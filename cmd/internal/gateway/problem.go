@@ -131,6 +131,7 @@ func (a *API) problemFor(ctx context.Context, err error) *problem {
 
 	if errors.Is(err, rpctypes.ErrUserEmpty) && !errors.Is(err, fencing.ErrUncertain) && a.logins.authDisabled(ctx) {
 		if callerOf(ctx).required {
+			a.logins.forget("") // so that the password works as soon as authentication is on
 			return loginImpossible()
 		}
 		p.Detail = `authentication is off, so only a client certificate is accepted until an administrator runs "fencelock auth enable"`

@@ -146,4 +146,7 @@ func TestGatewayBeyondLoopbackServesNoStrangers(t *testing.T) {
 	wantGet("root:secret@"+page+"/console", 401, "<html")
 	wantGet("root:secret@"+page+"/console", 403, "authentication is off")
 	wantGet("root:secret@"+open+"/v1/locks", 200, "")
+
+	require.Must(etcd.AuthEnable(t.Context()))(t)
+	wantGet("root:secret@"+address+"/v1/locks", 200, "")
 }
