@@ -59,24 +59,28 @@ type request struct {
 	sealed bool // the request is a transaction from a session's committer
 	revoke bool
 
+	repeated bool // set once the proxy has made a duplicate, or has planned one
+
 	// send sends the request. If wanted is false, it discards the answer.
 	send func(ctx context.Context, wanted bool) error
 }
 
 // duplicate sends the request, and drops the answer.
-func (r request) duplicate(ctx context.Context) {
+func (r *request) duplicate(ctx context.Context) {
+	r.repeated = true
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
 	_ = r.send(ctx, false)
 }
 
 // duplicateLater sends the request after its caller has moved on.
-func (r request) duplicateLater(ctx context.Context) {
+func (r *request) duplicateLater(ctx context.Context) {
+	r.repeated = true
 	time.AfterFunc(upTo(2*time.Millisecond, time.Second, maxLateness), func() { r.duplicate(ctx) })
 }
 
 // relay passes a request on, under the faults that are active.
-func (p *proxy) relay(ctx context.Context, r request) error {
+func (p *proxy) relay(ctx context.Context, r *request) error {
 	held := p.heldUntil.Sub(history.Now())
 	switch {
 	case held > 0 && r.revoke && p.refusesRevoke:
@@ -103,7 +107,7 @@ func (p *proxy) relay(ctx context.Context, r request) error {
 
 // disturb interferes with a single request in a way that may cost only a brief delay. This does not count
 // as a fault, so it excuses nothing but that delay.
-func (c *clientHost) disturb(ctx context.Context, r request) error {
+func (c *clientHost) disturb(ctx context.Context, r *request) error {
 	ways := []string{"slow request", "slow answer", "duplicate", "late duplicate", "reset", "no answer"}
 	if grpcfault.Streamed(ctx) {
 		ways = append(ways, "broken stream", "not admitted")
@@ -213,11 +217,15 @@ func intercept(ctx context.Context, method string, req, reply any, conn *grpc.Cl
 	w.aimAt(c)
 	var err error
 	if w.noisy() && max(c.heldUntil, c.holdsBackUntil) < sent {
-		err = c.disturb(ctx, r)
+		err = c.disturb(ctx, &r)
 	} else {
-		err = c.relay(ctx, r)
+		err = c.relay(ctx, &r)
 	}
 
+	// After "not admitted", the client believes that nothing has been sent, and trusts the refusal of its next try. See relay.
+	if r.repeated && r.write && !r.sealed && errors.Is(err, errNotAdmitted) {
+		err = errReset
+	}
 	if errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
 		c.holdsBackUntil = history.Now().Add(overloadMemory)
 	}
@@ -323,7 +331,7 @@ func (p httpProxy) RoundTrip(req *http.Request) (resp *http.Response, err error)
 		pass = p.client.disturb
 	}
 
-	err = pass(req.Context(), request{send: func(ctx context.Context, wanted bool) error {
+	err = pass(req.Context(), &request{send: func(ctx context.Context, wanted bool) error {
 		clone := req.Clone(ctx)
 		if req.GetBody != nil {
 			clone.Body, _ = req.GetBody() // cannot fail, because the body is a string
