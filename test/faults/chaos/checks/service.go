@@ -102,7 +102,8 @@ func checkStuckLocks(r *run, result *Result) {
 	slices.SortFunc(all, byReturn)
 
 	for _, l := range r.timed {
-		own := slices.SortedFunc(slices.Values(l.grants), byReturn)
+		// A call that takes several locks returns only after its last one, so its steps count as grants too.
+		own := slices.SortedFunc(slices.Values(slices.Concat(l.grants, filter(l.waits, acknowledged))), byReturn)
 		var reported history.Time // end of the last reported violation
 		for _, o := range l.acquires {
 			result.Counted++
