@@ -13,6 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/client"
 	"github.com/fencelock/fencelock/fencing"
+	"github.com/fencelock/fencelock/internal/engine/core"
 	"github.com/fencelock/fencelock/internal/test/grpcfault"
 )
 
@@ -99,6 +100,49 @@ func TestRefusedBarrierSaysSo(t *testing.T) {
 	mustPut(t, handle, "k", "acknowledged")
 	if grpcfault.Land(t, rights.root, held.Taken()[0]) {
 		t.Error("the lost write was applied after a later one")
+	}
+}
+
+// A proxy sends a write twice, the user loses a right in between, and the handle gets only the denial.
+func TestDeniedDuplicate(t *testing.T) {
+	t.Parallel()
+	for name, tc := range map[string]struct {
+		applied bool // whether the first copy arrives
+		left    clientv3.PermissionType
+		want    error
+	}{
+		"applied":                   {true, clientv3.PermissionType(clientv3.PermRead), nil},
+		"not applied":               {false, clientv3.PermissionType(clientv3.PermRead), rpctypes.ErrPermissionDenied},
+		"applied, but not readable": {true, clientv3.PermissionType(clientv3.PermWrite), fencing.ErrUncertain},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newStore(t, 1)
+			faults := &grpcfault.Injector{}
+			a := s.hold()
+			rights := enableAuth(t, s)
+			c := connect(t, faults, s.login("u"))
+			core.Of(c).Conn.SetHedging(false) // the client's own duplicate would make the write uncertain
+			handle := a.delegatedTo(c)
+			mustPut(t, handle, "k", "old")
+
+			faults.Set(1, grpcfault.Writes, func(r grpcfault.Request) error {
+				if tc.applied {
+					_ = r.Send() // the value below shows whether it worked
+				}
+				rights.set(s, tc.left)
+				return r.Send()
+			})
+			_, err := handle.Put(t.Context(), "k", []byte("new"))
+			if !errors.Is(err, tc.want) || errors.Is(err, fencing.ErrUncertain) != errors.Is(tc.want, fencing.ErrUncertain) {
+				t.Errorf("got %v, want %v", err, tc.want)
+			}
+
+			rights.set(s, clientv3.PermissionType(clientv3.PermReadWrite))
+			if got := string(mustGet(t, handle, "k").Value); (got == "new") != tc.applied {
+				t.Errorf("k is %q, want it to be new: %v", got, tc.applied)
+			}
+		})
 	}
 }
 
