@@ -59,7 +59,7 @@ type request struct {
 	sealed bool // the request is a transaction from a session's committer
 	revoke bool
 
-	repeated bool // set once the proxy has made a duplicate, or has planned one
+	pending bool // whether a duplicate may be applied after the request has been answered
 
 	// send sends the request. If wanted is false, it discards the answer.
 	send func(ctx context.Context, wanted bool) error
@@ -67,15 +67,16 @@ type request struct {
 
 // duplicate sends the request, and drops the answer.
 func (r *request) duplicate(ctx context.Context) {
-	r.repeated = true
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
-	_ = r.send(ctx, false)
+	if r.send(ctx, false) != nil {
+		r.pending = true
+	}
 }
 
 // duplicateLater sends the request after its caller has moved on.
 func (r *request) duplicateLater(ctx context.Context) {
-	r.repeated = true
+	r.pending = true
 	time.AfterFunc(upTo(2*time.Millisecond, time.Second, maxLateness), func() { r.duplicate(ctx) })
 }
 
@@ -223,7 +224,7 @@ func intercept(ctx context.Context, method string, req, reply any, conn *grpc.Cl
 	}
 
 	// After "not admitted", the client believes that nothing has been sent, and trusts the refusal of its next try. See relay.
-	if r.repeated && r.write && !r.sealed && errors.Is(err, errNotAdmitted) {
+	if r.pending && r.write && !r.sealed && errors.Is(err, errNotAdmitted) {
 		err = errReset
 	}
 	if errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
