@@ -133,14 +133,18 @@ func TestDeniedDuplicate(t *testing.T) {
 				rights.set(s, tc.left)
 				return r.Send()
 			})
-			_, err := handle.Put(t.Context(), "k", []byte("new"))
+			revision, err := handle.Put(t.Context(), "k", []byte("new"))
 			if !errors.Is(err, tc.want) || errors.Is(err, fencing.ErrUncertain) != errors.Is(tc.want, fencing.ErrUncertain) {
 				t.Errorf("got %v, want %v", err, tc.want)
 			}
 
-			rights.set(s, clientv3.PermissionType(clientv3.PermReadWrite))
-			if got := string(mustGet(t, handle, "k").Value); (got == "new") != tc.applied {
-				t.Errorf("k is %q, want it to be new: %v", got, tc.applied)
+			rights.set(s, clientv3.PermissionType(clientv3.PermRead)) // a reader cannot put a barrier, and must need none
+			got := mustGet(t, handle, "k")
+			if (string(got.Value) == "new") != tc.applied {
+				t.Errorf("k is %q, want it to be new: %v", got.Value, tc.applied)
+			}
+			if err == nil && revision != got.Revision {
+				t.Errorf("got revision %d, want %d", revision, got.Revision)
 			}
 		})
 	}
