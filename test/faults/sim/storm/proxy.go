@@ -58,6 +58,7 @@ type request struct {
 	write  bool
 	sealed bool // the request is a transaction from a session's committer
 	revoke bool
+	grant  bool // the request is for a new lease
 
 	pending bool // whether a duplicate may be applied after the request has been answered
 
@@ -130,7 +131,7 @@ func (c *clientHost) disturb(ctx context.Context, r *request) error {
 		r.duplicate(ctx)
 		return errReset
 	case "no answer":
-		lost := history.LostAnswer{Client: c.life(), Sent: history.Now()}
+		lost := history.LostAnswer{Client: c.life(), Sent: history.Now(), Grant: r.grant}
 		r.duplicate(ctx)
 		<-ctx.Done()
 		lost.Abandoned = history.Now()
@@ -241,6 +242,8 @@ func intercept(ctx context.Context, method string, req, reply any, conn *grpc.Cl
 
 func classify(req any) request {
 	switch req := req.(type) {
+	case *pb.LeaseGrantRequest:
+		return request{grant: true}
 	case *pb.LeaseRevokeRequest:
 		return request{write: true, revoke: true}
 	case *pb.TxnRequest:
