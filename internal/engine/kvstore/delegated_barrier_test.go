@@ -107,13 +107,15 @@ func TestRefusedBarrierSaysSo(t *testing.T) {
 func TestDeniedDuplicate(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
-		applied bool // whether the first copy arrives
-		left    clientv3.PermissionType
-		want    error
+		applied   bool // whether the first copy arrives
+		forgotten bool // whether many writes and a compaction follow it
+		left      clientv3.PermissionType
+		want      error
 	}{
-		"applied":                   {true, clientv3.PermissionType(clientv3.PermRead), nil},
-		"not applied":               {false, clientv3.PermissionType(clientv3.PermRead), rpctypes.ErrPermissionDenied},
-		"applied, but not readable": {true, clientv3.PermissionType(clientv3.PermWrite), fencing.ErrUncertain},
+		"applied":                   {true, false, clientv3.PermissionType(clientv3.PermRead), nil},
+		"not applied":               {false, false, clientv3.PermissionType(clientv3.PermRead), rpctypes.ErrPermissionDenied},
+		"applied, but not readable": {true, false, clientv3.PermissionType(clientv3.PermWrite), fencing.ErrUncertain},
+		"applied, but forgotten":    {true, true, clientv3.PermissionType(clientv3.PermRead), fencing.ErrUncertain},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -123,17 +125,28 @@ func TestDeniedDuplicate(t *testing.T) {
 			rights := enableAuth(t, s)
 			c := connect(t, faults, s.login("u"))
 			core.Of(c).Conn.SetHedging(false) // the client's own duplicate would make the write uncertain
-			handle := a.delegatedTo(c)
+			handle, other := a.delegatedTo(c), a.delegatedTo(connect(t, nil, s.login("root")))
 			mustPut(t, handle, "k", "old")
 
 			faults.Set(1, grpcfault.Writes, func(r grpcfault.Request) error {
 				if tc.applied {
 					_ = r.Send() // the value below shows whether it worked
 				}
+				if tc.forgotten {
+					for range 40 {
+						mustPut(t, other, "other", "x")
+					}
+					if _, err := rights.root.Compact(s.ctx(), mustGet(t, other, "other").Revision); err != nil {
+						t.Error(err)
+					}
+				}
 				rights.set(s, tc.left)
 				return r.Send()
 			})
 			revision, err := handle.Put(t.Context(), "k", []byte("new"))
+			if err != nil && !errors.Is(err, rpctypes.ErrPermissionDenied) {
+				t.Errorf("got %v, want it to include the denial", err)
+			}
 			if !errors.Is(err, tc.want) || errors.Is(err, fencing.ErrUncertain) != errors.Is(tc.want, fencing.ErrUncertain) {
 				t.Errorf("got %v, want %v", err, tc.want)
 			}

@@ -106,7 +106,8 @@
 //   - The handle is owned, and the session's seal shows that the write was not applied, and no longer can be.
 //   - Only one request was sent, and etcd refused it with an error that is raised before any change,
 //     such as a missing permission or a request that is too large. Permissions can change between a proxy's
-//     duplicates, so after a denial the writer's key must also show that none came first.
+//     duplicates, so after a denial the writer's key must also show that none came first. One that a proxy
+//     delays until the right is back can still be applied, since a denied user cannot put a barrier.
 //
 // Everything else is [fencing.ErrUncertain]: a timeout, an error from a proxy, the refusal of one duplicate
 // among several, and a full store, because etcd applies the write that fills it.
