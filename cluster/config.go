@@ -304,6 +304,10 @@ func (c Config) parseAddresses() (address.Set, error) {
 
 // checkFiles reads and verifies all TLS files.
 func (c Config) checkFiles(addrs address.Set) error {
+	if err := c.etcdFiles().Check(); err != nil {
+		return err
+	}
+
 	client, peer := c.ClientTLS.files(), c.PeerTLS.files()
 	if err := client.Load(); err != nil {
 		return fmt.Errorf("client TLS: %w", err)

@@ -43,7 +43,7 @@ func (s Server) member(ctx context.Context, here host) (cluster.Config, error) {
 		return cluster.Config{}, err
 	}
 
-	if cfg, err = s.withTLSDir(cfg); err != nil {
+	if cfg, err = s.withTLSDir(cfg, peerHost(cfg)); err != nil {
 		return cfg, err
 	}
 	// Workloads have no certificates, but root and other users still log in with theirs.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/internal/secure/certs"
+	"github.com/fencelock/fencelock/internal/secure/trust"
 )
 
 // withTLSDir fills in c's unset files from TLSDir, and clears a user that only names the certificate's.
@@ -27,13 +28,13 @@ func (c Client) withTLSDir() (Client, error) {
 	return c, nil
 }
 
-// withTLSDir fills in cfg's TLS files from TLSDir. cfg's addresses must already be set. A port
+// withTLSDir fills in cfg's TLS files from TLSDir, for the member at host. A port
 // that has a certificate of its own keeps all its settings.
-func (s Server) withTLSDir(cfg cluster.Config) (cluster.Config, error) {
+func (s Server) withTLSDir(cfg cluster.Config, host string) (cluster.Config, error) {
 	if s.TLSDir == "" {
 		return cfg, nil
 	}
-	files, err := certs.FindMember(s.TLSDir, peerHost(cfg))
+	files, err := certs.FindMember(s.TLSDir, host)
 	if err != nil {
 		return cfg, fmt.Errorf("--tls-dir: %w", err)
 	}
@@ -44,6 +45,23 @@ func (s Server) withTLSDir(cfg cluster.Config) (cluster.Config, error) {
 	s.AuthTokens.KeyFile = cmp.Or(s.AuthTokens.KeyFile, files.JWTKey)
 	cfg.AuthTokens = s.tokens()
 	return cfg, nil
+}
+
+// etcdFiles returns the files that etcd would read in any of the members that TLSDir has a certificate for.
+func (s Server) etcdFiles() trust.EtcdFiles {
+	files := trust.EtcdFiles{
+		Ports:  []trust.Files{trust.Files(s.ClientTLS), trust.Files(s.PeerTLS)},
+		Tokens: trust.AuthTokens(s.AuthTokens),
+	}
+
+	hosts, _ := certs.MemberHosts(s.TLSDir) // there are none without a directory, or in that of a client
+	for _, host := range hosts {
+		if cfg, err := s.withTLSDir(cluster.Config{}, host); err == nil {
+			files.Ports = append(files.Ports, trust.Files(cfg.ClientTLS), trust.Files(cfg.PeerTLS))
+			files.Tokens = trust.AuthTokens(cfg.AuthTokens)
+		}
+	}
+	return files
 }
 
 // usesTLS reports whether both the client port and the peer port use TLS.

@@ -31,7 +31,8 @@ with the FENCELOCK_CLIENT_TTL variable, or in the file:
 A value means the same in all three. A duration has units, as in 200ms, 1m30s or 2d, and a
 day is 24 hours. A leading zero does not make a number octal. A path may begin with ~/ for
 the home directory, but variables in it are not expanded. --config and --jwt-file take "-"
-for standard input. Text files may be UTF-8, or UTF-16 with a byte order mark.`,
+for standard input. Text files may be UTF-8, or UTF-16 with a byte order mark. A member's
+certificates and keys must have no such mark.`,
 		Args: app.NoSuchCommand,
 		RunE: app.CommandMissing,
 	}
@@ -85,9 +86,9 @@ func newConfigValidateCommand(a *app.App) *cobra.Command {
 		Use:   "validate [FILE]",
 		Short: "Check a configuration file",
 		Long: `Check FILE, or the configuration file named by --config or ` + config.FileVariable + `.
-The command reports unknown keys, invalid values, conflicting settings, and TLS files
-that cannot be read. If it finds a problem, the exit code is 1. A FILE of "-" is
-standard input.`,
+The command reports unknown keys, invalid values, conflicting settings, a client's TLS
+files that cannot be read, and a member's that are in the wrong encoding. If it finds a
+problem, the exit code is 1. A FILE of "-" is standard input.`,
 		Example: `  fencelock config validate /etc/fencelock.yaml`,
 		Args:    app.Args(0, 1, "an optional FILE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
