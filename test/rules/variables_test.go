@@ -13,7 +13,7 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// No part of fencelock may warn of a variable that another part reads or sets.
+// The binary must not warn of a variable that any part of fencelock reads or sets.
 func TestKnownVariables(t *testing.T) {
 	var settings []string
 	for _, s := range require.Must(config.Load(config.Sources{}))(t).Settings {
@@ -21,50 +21,12 @@ func TestKnownVariables(t *testing.T) {
 	}
 	used := slices.Concat(settings, variablesInSource(t), springVariables(t))
 
-	t.Run("each one in use is known", func(t *testing.T) {
-		for _, name := range used {
-			ofServer := strings.HasPrefix(name, envvars.ServerPrefix) && slices.Contains(settings, name)
-			if !ofServer && len(envvars.Unknown([]string{name + "=1"})) > 0 {
-				t.Errorf("%s is in use: add it to internal/envvars and its copies", name)
-			}
-		}
-	})
-
-	t.Run("the clients have the same patterns", func(t *testing.T) {
-		want := patternsIn(t, "internal/envvars/envvars.go")
-		for _, file := range []string{
-			"client/python/fencelock/_variables.py",
-			"client/js/lib/variables.js",
-			"client/java/fencelock/src/main/java/io/github/fencelock/Variables.java",
-		} {
-			if got := patternsIn(t, file); !slices.Equal(got, want) {
-				t.Errorf("%s: got %q, want %q", file, got, want)
-			}
-		}
-	})
-}
-
-// patternsIn returns the two regular expressions of a file. Each is a run of strings, of which the first begins with ^.
-func patternsIn(t *testing.T, file string) (patterns []string) {
-	literal := regexp.MustCompile("[\"`]([^\"`]+)[\"`]")
-	open := false
-	for line := range strings.Lines(require.File(t, filepath.Join(root, file))) {
-		found := literal.FindStringSubmatch(line)
-		switch {
-		case found == nil || strings.HasPrefix(strings.TrimSpace(line), "//"):
-		case strings.HasPrefix(found[1], "^"):
-			patterns = append(patterns, found[1])
-			open = true
-		case open:
-			patterns[len(patterns)-1] += found[1]
-			open = !strings.HasPrefix(found[1], ")")
+	for _, name := range used {
+		ofServer := strings.HasPrefix(name, "FENCELOCK_SERVER_") && slices.Contains(settings, name)
+		if !ofServer && len(envvars.Unknown([]string{name + "=1"})) > 0 {
+			t.Errorf("%s is in use: add it to internal/envvars", name)
 		}
 	}
-
-	if len(patterns) != 2 {
-		t.Fatalf("%s: got the patterns %q, want two", file, patterns)
-	}
-	return patterns
 }
 
 // variablesInSource returns the names that the product, its deployment files, its manual, its examples and its test programs mention.

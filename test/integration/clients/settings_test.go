@@ -5,7 +5,6 @@ package main
 import (
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -37,11 +36,6 @@ func TestConnectionSettings(t *testing.T) {
 	named := func(more ...string) []string {
 		return append(more, "FENCELOCK_CLIENT_CACERT="+secure.CA, "FENCELOCK_CLIENT_CERT="+secure.Cert, "FENCELOCK_CLIENT_KEY="+secure.Key)
 	}
-	misspelled := []string{"FENCELOCK_CLIENT_PASWORD=hunter2", "FENCELOCK_TLSDIR=hunter2"}
-	others := []string{
-		"FENCELOCK_EMPTY=", "FENCELOCK_TICK=1", "FENCELOCK_SQL_DATASOURCE=a", "FENCELOCK_SERVER_QUOTA=1",
-		"FENCELOCK_PORT=tcp://127.0.0.1:2379", "FENCELOCK_CLIENT_SERVICE_HOST=127.0.0.1",
-	}
 
 	wrongPorts := map[string]*worker{}
 	for _, l := range languages {
@@ -67,15 +61,8 @@ func TestConnectionSettings(t *testing.T) {
 			endpoints = secure.Endpoints
 		}
 
-		t.Run(l.name+"/own name, among other variables", func(t *testing.T) {
-			w := startWorker(t, l, patient, endpoints, slices.Concat(named("FENCELOCK_CLIENT_USER=ann"), misspelled, others)...)
-			w.do(ok, "lock", "orders/"+l.name, "50")
-
-			log := w.stop()
-			both := strings.Contains(log, "FENCELOCK_CLIENT_PASWORD") && strings.Contains(log, "FENCELOCK_TLSDIR")
-			if !both || strings.Count(log, "unknown variable") != len(misspelled) || strings.Contains(log, "hunter2") {
-				t.Errorf("got %q, want one warning for each of %q, without the values", log, misspelled)
-			}
+		t.Run(l.name+"/own name", func(t *testing.T) {
+			startWorker(t, l, patient, endpoints, named("FENCELOCK_CLIENT_USER=ann")...).do(ok, "lock", "orders/"+l.name, "50")
 		})
 
 		if l.grpc { // the tests of package client have the rest
