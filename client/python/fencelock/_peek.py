@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from ._errors import UnavailableError
 from ._http import Request, Response
+from ._records import Record
 from ._session import Sessions
-from ._tx import Record
 
 TIMEOUT = 10.0  # seconds for one record or one page
 

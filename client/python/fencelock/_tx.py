@@ -2,26 +2,31 @@
 
 import dataclasses
 import math
+import re
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any
 
-from ._names import check_name
-
-if TYPE_CHECKING:
-    from ._update import Attempt
+from ._buffer import Buffer
+from ._names import check_made_from_values, check_name
+from ._records import Record, to_bytes
 
 # The limits of a request, in bytes.
 MAX_ID = 128
 MAX_INPUT = 64 << 10
 MAX_RESULT = 4 << 10
 
-
-class Record(NamedTuple):
-    """A record, and the name of the lock that it is behind."""
-
-    lock: str
-    key: str
-    value: bytes
+# The whole of what Python prints for an object without a text of its own. An input may be
+# XML or prose, so this is narrower than the rule for names.
+_DEFAULT_TEXT = re.compile(
+    rb"""<(
+        (\S+\ object|memory|(cy)?function\ \S+|(coroutine|(async_)?generator)\ object\ \S+)
+            \ at\ 0x[0-9a-fA-F]+
+        | (bound|built-in)\ method\ \S+\ of\ .+
+        | built-in\ function\ \w+
+        | class\ '\S+'
+    )>""",
+    re.VERBOSE,
+)
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -34,6 +39,9 @@ class Request:
 
     input has up to 64 KiB, and should contain all that the request asks for, such as the
     accounts and the amount. Only its digest is stored.
+
+    An id that is made from None or an object raises ValueError, as a lock's name does. So
+    does an input that is only an object's default text.
 
     remember is how many seconds the ID is kept at least. **A repeat after that time runs
     again.** There is no default, because each ID takes up space in the store until then.
@@ -55,8 +63,14 @@ class Request:
             raise ValueError(
                 f"a request's id must have 1 to {MAX_ID} bytes, not {size}"
             )
+        check_made_from_values(self.id, f"the request's id {self.id!r}")
 
-        to_bytes("a request's input", self.input, MAX_INPUT)
+        encoded = to_bytes("a request's input", self.input, MAX_INPUT)
+        if _DEFAULT_TEXT.fullmatch(encoded):
+            raise ValueError(
+                f"the request's input {self.input!r:.80} is the default text of an object,"
+                " and says nothing of what is asked for: pass its values, as in JSON"
+            )
 
         if type(self.remember) is bool or not isinstance(self.remember, (int, float)):
             raise TypeError("remember must be a number of seconds")
@@ -77,21 +91,10 @@ class Outcome:
     """True if the result was already stored, so that this call has changed nothing."""
 
 
-def to_bytes(what: str, value: object, limit: int) -> bytes:
-    """Return bytes, or text in UTF-8, or raise TypeError or ValueError."""
-    if isinstance(value, str):
-        value = value.encode()
-    if not isinstance(value, bytes):
-        raise TypeError(f"{what} must be bytes or a string, not {type(value).__name__}")
-    if len(value) > limit:
-        raise ValueError(f"{what} must have at most {limit} bytes, not {len(value)}")
-    return value
-
-
 class _BaseTx:
-    def __init__(self, attempt: Attempt[Any], name: str) -> None:
-        self._attempt = attempt
-        self._name = attempt.parse_name(name)
+    def __init__(self, buffer: Buffer, name: str) -> None:
+        self._buffer = buffer
+        self._name = buffer.parse_name(name)
 
     def __repr__(self) -> str:
         return f"<fencelock.{type(self).__name__} {self._name}>"
@@ -108,11 +111,11 @@ class _BaseTx:
         change up to 100 records, whose values add up to at most 1 MiB. Anything else
         raises TypeError or ValueError.
         """
-        self._attempt.change(self._name, key, value, delete=False)
+        self._buffer.change(self._name, key, value, delete=False)
 
     def delete(self, key: str) -> None:
         """Delete a record, if it exists, once the update's function has returned."""
-        self._attempt.change(self._name, key, b"", delete=True)
+        self._buffer.change(self._name, key, b"", delete=True)
 
 
 class Tx(_BaseTx):
@@ -124,11 +127,11 @@ class Tx(_BaseTx):
 
     def get(self, key: str) -> bytes | None:
         """Read a record. Return None if there is none."""
-        return self._attempt.wait(self._attempt.get(self._name, key))
+        return self._buffer.wait(self._buffer.get(self._name, key))
 
     def list(self, prefix: str = "") -> list[Record]:
         """Read the records whose keys begin with prefix, sorted by key."""
-        return self._attempt.wait(self._attempt.scan(self._name, prefix))
+        return self._buffer.wait(self._buffer.scan(self._name, prefix))
 
 
 class AsyncTx(_BaseTx):
@@ -140,30 +143,30 @@ class AsyncTx(_BaseTx):
 
     def get(self, key: str) -> Coroutine[Any, Any, bytes | None]:
         """Read a record. The result is None if there is none."""
-        return self._attempt.wait_async(self._attempt.get(self._name, key))
+        return self._buffer.wait_async(self._buffer.get(self._name, key))
 
     def list(self, prefix: str = "") -> Coroutine[Any, Any, list[Record]]:
         """Read the records whose keys begin with prefix, sorted by key."""
-        return self._attempt.wait_async(self._attempt.scan(self._name, prefix))
+        return self._buffer.wait_async(self._buffer.scan(self._name, prefix))
 
 
 class Txs:
     """A Tx for each lock of an update. All see the same snapshot, and commit together."""
 
-    def __init__(self, attempt: Attempt[Any]) -> None:
-        self._attempt = attempt
+    def __init__(self, buffer: Buffer) -> None:
+        self._buffer = buffer
 
     def of(self, name: str) -> Tx:
         """Return the Tx of a lock. Any other name fails the update with ValueError."""
-        return Tx(self._attempt, name)
+        return Tx(self._buffer, name)
 
 
 class AsyncTxs:
     """Like Txs, for a coroutine function."""
 
-    def __init__(self, attempt: Attempt[Any]) -> None:
-        self._attempt = attempt
+    def __init__(self, buffer: Buffer) -> None:
+        self._buffer = buffer
 
     def of(self, name: str) -> AsyncTx:
         """Return the AsyncTx of a lock: see ``Txs.of``."""
-        return AsyncTx(self._attempt, name)
+        return AsyncTx(self._buffer, name)

@@ -219,12 +219,135 @@ def test_holder_is_waited_for(call, client, other, names, threads):
         with pytest.raises(fencelock.LockedError):
             call(client.update_all, names, Transfer(names), timeout=0)
 
-        waiting = threads.submit(call, client.update_all, names, Transfer(names))
+        transfer = Transfer(names)
+        waiting = threads.submit(call, client.update_all, names, transfer)
         rig.await_claims(names[1], 1, 1)
         lock.put("balance", "200")
 
     assert waiting.result(rig.TIMEOUT) == "paid"
+    assert transfer.runs == 1
     assert balances(other, names) == [90, 210]
+
+
+@pytest.mark.parametrize("first", ["nothing", "get", "list"])
+@pytest.mark.parametrize("how", ["new lock", "one new lock", "request"])
+def test_function_runs_once(call, client, names, name, how, first):
+    """It takes its records from an iterator, of which a second run would find nothing."""
+    new = f"{name}/new"
+    locks = [new] if how == "new lock" else [names[1], new, names[0]]
+
+    async def load(txs):
+        runs.append(None)
+        tx = txs.of(new)
+        for key in keys:
+            if first != "nothing":
+                assert not await value(getattr(tx, first)(key))
+            tx.put(key, "v")
+
+    for batch in "ab", "cd", "ef":  # only the first takes the locks
+        runs, keys = [], iter(batch)
+        if how == "request":
+            call(client.update_once, locks, new_request(locks), load)
+        else:
+            call(client.update_all, locks, load)
+        assert len(runs) == 1
+
+    assert [each.key for each in client.peek_all(new)] == list("abcdef")
+    assert {rig.claims(each) for each in locks} == {(0, 0)}
+
+
+def test_concurrent_first_reads_take_the_locks_once(client, proxy, name, threads):
+    runs = []
+
+    def in_threads(tx):
+        runs.append(list(threads.map(tx.get, "abc")))
+        tx.put("k", "v")
+
+    async def in_tasks(tx):
+        runs.append(await asyncio.gather(*map(tx.get, "abc")))
+        tx.put("k", "v")
+
+    client.update(f"{name}/threads", in_threads)
+    asyncio.run(client.update_async(f"{name}/tasks", in_tasks))
+    assert runs == [[None] * 3] * 2
+    assert len(proxy.requests(*ACQUIRE)) == 2
+    assert [each.value for each in client.peek_all(name)] == [b"v"] * 2
+
+
+@pytest.mark.parametrize("reads", [False, True])
+def test_cancellation_while_the_locks_are_taken(client, other, names, reads):
+    async def fn(txs):
+        if reads:
+            await asyncio.gather(*(txs.of(each).get("balance") for each in names))
+        txs.of(names[0]).put("balance", "0")
+
+    async def main():
+        task = asyncio.create_task(client.update_all_async(names, fn))
+        await asyncio.to_thread(rig.await_claims, names[1], 1, 1)
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+
+    with other.lock(names[1]):
+        asyncio.run(main())
+        rig.await_claims(names[0], 0, 0)
+        rig.await_claims(names[1], 1, 0)
+    assert balances(other, names) == [100, 100]
+
+
+def test_canceled_read_leaves_the_wait_to_the_others(client, other, names):
+    seen = []
+
+    async def fn(tx):
+        first, second = (asyncio.create_task(tx.get(key)) for key in ("k", "balance"))
+        await asyncio.to_thread(rig.await_claims, names[0], 1, 1)
+        first.cancel()
+        await asyncio.to_thread(held.release)
+        seen.append(await second)
+
+    held = other.acquire(names[0])
+    with pytest.raises(fencelock.FenceError, match="before one of its reads"):
+        asyncio.run(client.update_async(names[0], fn))
+    assert seen == [b"100"]
+    rig.await_claims(names[0], 0, 0)
+
+
+def test_closed_update_releases_its_locks(client, name):
+    async def fn(tx):
+        await tx.get("k")
+        has_read.set()
+        await asyncio.Event().wait()
+
+    async def main():
+        update = client.update_async(name, fn)
+        while not has_read.is_set():  # as a task would, but it can be closed
+            awaited = update.send(None)
+            if not has_read.is_set():
+                await asyncio.wait([awaited])
+        update.close()
+
+    has_read = asyncio.Event()
+    asyncio.run(main())
+    rig.await_claims(name, 0, 0)
+
+
+def test_failure_to_take_the_locks_is_not_wrapped(client, other, names):
+    runs = []
+
+    async def fn(tx):
+        runs.append(None)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(tx.get("balance"))
+
+    async def nested():
+        async with client.lock(names[0]):
+            await client.update_async(names[0], fn, timeout=rig.TIMEOUT)
+
+    with other.lock(names[0]), pytest.raises(fencelock.LockedError):
+        asyncio.run(client.update_async(names[0], fn, timeout=0))
+    with pytest.raises(fencelock.ReentrantError):
+        asyncio.run(nested())
+    assert len(runs) == 2
 
 
 def test_contention(call, client, other, names, threads):
@@ -433,6 +556,37 @@ def test_invalid_arguments(client, proxy, names):
         with pytest.raises(kind, match="result"):
             client.update_once(names, new_request(names), lambda _, r=result: r)
     assert proxy.requests(*COMMIT) == []
+
+
+def test_request_from_a_missing_value_or_an_object(names):
+    class Order:
+        async def body(self):
+            pass
+
+    coroutine = Order().body()
+    coroutine.close()
+    objects = Order(), Order, Order.body, Order().body, coroutine, id, {}.get
+    objects += (_ for _ in ()), memoryview(b""), map(id, ()), lambda: None
+
+    for text in "None", "orders/None", "order-None", "None:1", str(object()), f"a/{id}":
+        with pytest.raises(ValueError, match="id .* seems to be made from"):
+            new_request(names, id=text)
+    for text in map(str, objects):
+        for given in text, text.encode():
+            with pytest.raises(ValueError, match="input .* default text"):
+                new_request(names, input=given)
+
+    for text in "None-such", "allowNone", "null", "undefined":
+        assert new_request(names, id=text).id == text
+    for text in [
+        "None",
+        "{'note': None}",
+        "<fault>object at 0x1f</fault>",
+        "<class 'a'>b</class>",
+        f"the log says {object()}",
+        b"\xff<",
+    ]:
+        assert new_request(names, input=text).input == text
 
 
 def test_largest_update(client, name):

@@ -1,0 +1,90 @@
+"""The locks of an update, which it takes only once it needs them.
+
+That is usually in the middle of its function's first read. The read may run in another
+thread or task than the update, and may be canceled while others wait behind it. So the
+engine takes the locks, in a task that lasts as long as the update. It does so on behalf
+of the update's caller, whose blocks decide whether the update would wait for itself.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+
+from . import _claim
+from ._acquisition import Acquisition, _enclosing, _Entry
+from ._claim import Claim
+from ._engine import Engine, Lifetime, current_caller
+from ._errors import FenceError
+from ._multi import MultiAcquisition
+from ._session import Sessions
+from ._settings import Options
+
+
+class UpdateLocks:
+    """Create it in the caller's thread or task, and always call abandon in the end.
+
+    options returns those of each lock, with what is left of the timeout. blocking says
+    whether the caller's thread stands still during a wait.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        sessions: Sessions,
+        options: Callable[[], Sequence[Options]],
+        blocking: bool,
+    ) -> None:
+        self._engine = engine
+        self._sessions = sessions
+        self._options = options
+        self._blocking = blocking
+        self._caller = current_caller()
+        self._enclosing = _enclosing.get()
+
+        self._lifetime = Lifetime()
+        self._taking: asyncio.Task[None] | None = None
+        self._steps: list[Acquisition] = []
+        self.claims: Sequence[Claim] = ()  # in the order of options, once all are held
+
+    async def take(self) -> Sequence[Claim]:
+        """Take the locks as lock_all does. Later calls get the outcome of the first."""
+        if self._taking is None:
+            self._taking = self._engine.spawn(self._lifetime.run(self._take))
+        await asyncio.wait([self._taking])  # which a cancellation leaves running
+        self._taking.result()
+        return self.claims
+
+    async def _take(self) -> None:
+        _enclosing.set(self._enclosing)  # only in this task
+        sessions, options = self._sessions, self._options()
+        claims: dict[str, Claim] = {}
+
+        with MultiAcquisition(lambda: sessions, options)._entering() as steps:
+            for step in steps:
+                claim = claims[step._options.name] = Claim(sessions, step._options)
+                step._entry = _Entry(claim, sessions, *self._caller)
+                self._steps.append(step)
+                await step._register(step._entry, self._blocking)()
+
+        self.claims = [claims[each.name] for each in options]
+
+    async def release(self) -> None:
+        """Release the claims, and wait a while until that has taken effect.
+
+        It reports no loss, which must not replace the update's outcome.
+        """
+        releases = [claim.release() for claim in self.claims]
+        await asyncio.wait(releases, timeout=_claim.RELEASE_TIMEOUT)
+
+    def abandon(self) -> None:
+        """End the wait for the locks, and release them in the background."""
+        if self._engine.is_running():
+            self._engine.soon(self._end)
+
+    def _end(self) -> None:
+        self._lifetime.end(
+            FenceError(
+                "the update has ended: await all work with its tx inside its function"
+            )
+        )
+        for step in self._steps:
+            step._abandon()
