@@ -1,11 +1,11 @@
 """Certificates and keys, and the files that they come from."""
 
+import codecs
 import contextlib
 import os
 import pathlib
 import re
 import ssl
-import tempfile
 from collections.abc import Iterator
 
 from ._engine import logger
@@ -55,31 +55,36 @@ class TLSFiles:
         contents = [pathlib.Path(path).read_bytes() for path in self._paths if path]
         if contents != self._contents:
             ca, certificate, key = self._paths
-            with _for_openssl(ca) as ca:
+            with _explaining("certificates", ca):
                 context = ssl.create_default_context(cafile=ca)
-            with _for_openssl(certificate) as certificate, _for_openssl(key) as key:
-                if certificate:
+            # Unlike the other clients, Python demands extensions that many CAs lack.
+            context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+
+            if certificate:
+                with _explaining("a certificate and its own key", certificate, key):
                     context.load_cert_chain(certificate, key)
             self._context = context
             self._contents = contents
 
 
 @contextlib.contextmanager
-def _for_openssl(path: str | None) -> Iterator[str | None]:
-    """Yield the path of a PEM file or, if it is in UTF-16, of a copy in ASCII.
+def _explaining(wanted: str, *paths: str | None) -> Iterator[None]:
+    """Name the file and the cause if ssl refuses one, since its errors do neither."""
+    try:
+        yield
+    except ssl.SSLError as error:
+        files = [pathlib.Path(path) for path in paths if path]
+        for file in files:
+            if file.read_bytes().startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+                raise OSError(
+                    f"{file} is in UTF-16, which the module ssl cannot read: save it as"
+                    " UTF-8 without a byte order mark"
+                ) from error
 
-    The module ssl loads a key only from a file, and OpenSSL knows no UTF-16. The copy
-    lies in a directory that no other user can open.
-    """
-    content = pathlib.Path(path).read_bytes() if path else b""
-    if b"\0" not in content:
-        yield path
-        return
-
-    with tempfile.TemporaryDirectory() as directory:
-        copy = pathlib.Path(directory, "copy.pem")
-        copy.write_bytes(as_ascii(content))
-        yield str(copy)
+        raise OSError(
+            f"the module ssl refuses {' with '.join(map(str, files))} ({error}): want"
+            f" {wanted} in PEM, saved as UTF-8 without a byte order mark"
+        ) from error
 
 
 def _find_files(login_user: str | None, has_jwt: bool) -> list[str | None]:

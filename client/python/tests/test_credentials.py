@@ -2,6 +2,7 @@
 
 import asyncio
 import ssl
+import types
 
 import pytest
 import virtual
@@ -62,7 +63,7 @@ def test_tls_files_are_loaded_after_every_change(monkeypatch, tmp_path):
     def load(cafile):
         if ca.read_text() == "broken":
             raise ssl.SSLError("no certificate")
-        return [ca.read_text()]
+        return types.SimpleNamespace(ca=ca.read_text(), verify_flags=0)
 
     monkeypatch.setattr(ssl, "create_default_context", load)
     monkeypatch.setenv("FENCELOCK_CLIENT_CACERT", str(ca))
@@ -71,5 +72,5 @@ def test_tls_files_are_loaded_after_every_change(monkeypatch, tmp_path):
 
     for content, want in ("b", "b"), ("broken", "b"), ("c", "c"), ("a", "a"):
         ca.write_text(content)
-        assert files.context() == [want]
+        assert files.context().ca == want
         assert files.context() is files.context()

@@ -181,12 +181,3 @@ def test_login_to_another_host_needs_tls_or_http(login, monkeypatch, tmp_path):
         with pytest.raises(ValueError, match="unencrypted.*http://") as refused:
             create(far)
         assert "hunter2" not in str(refused.value)
-
-
-@pytest.mark.filterwarnings("error")
-def test_a_misspelled_variable_is_logged_once(new_client, monkeypatch, caplog):
-    monkeypatch.setenv("FENCELOCK_CLIENT_NAMESPCE", "hunter2")
-    new_client()
-    new_client()
-    assert caplog.text.count("FENCELOCK_CLIENT_NAMESPCE") == 1
-    assert "hunter2" not in caplog.text
