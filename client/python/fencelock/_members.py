@@ -20,10 +20,18 @@ class Member(Pool):
     ) -> None:
         super().__init__(endpoint, address, settings)
         self.cluster_id: str | None = None
+        self.api = 0  # the level of its HTTP API, as of its last identification
         self.namespace_problem: str | None = "it has not told its namespace yet"
         self.polls = 0  # long polls in flight
         self.probing: asyncio.Task[None] | None = None
         self.surveying: asyncio.Task[None] | None = None
+
+    def too_old(self, answer: str) -> str:
+        """Return the text for a request that the member has not understood."""
+        return (
+            f"the member at {self.endpoint.authority} is too old for this request"
+            f" ({answer}): upgrade the members before their clients"
+        )
 
     def __str__(self) -> str:
         if self.address in (None, self.endpoint.host):

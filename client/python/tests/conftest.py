@@ -24,6 +24,7 @@ def long_timeouts(monkeypatch):
     monkeypatch.setattr("fencelock._claim.ANSWER_TIMEOUT", rig.TIMEOUT)
     monkeypatch.setattr("fencelock._claim.BREAK_TIMEOUT", rig.TIMEOUT)
     monkeypatch.setattr("fencelock._claim.RELEASE_TIMEOUT", rig.TIMEOUT)
+    monkeypatch.setattr("fencelock._cluster.EXPLAIN_TIMEOUT", rig.TIMEOUT)
     monkeypatch.setattr("fencelock._multi.VERIFY_TIMEOUT", rig.TIMEOUT)
     monkeypatch.setattr("fencelock._transaction.CANCEL_TIMEOUT", rig.TIMEOUT)
 
