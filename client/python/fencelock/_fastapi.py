@@ -83,7 +83,12 @@ def refuse_dependency(name: str, *, is_transaction: bool = False) -> None:
     """Raise an error if the caller, which begins a block, is in such a dependency."""
     if _outlasts_the_endpoint(is_transaction):
         raise FenceError(
-            f"{name!r} is taken in a dependency or a response that yields, which may"
-            " end only after the status is sent, and can use up FastAPI's threads. Take"
-            " the lock and run the transaction in the endpoint, in a with statement"
+            f"{name!r} is taken in a dependency, a response or another generator. That"
+            " may end only after the status is sent, and can use up FastAPI's threads."
+            " Put the with statements in the endpoint. If the block ends before the"
+            " yield, you can instead move it into a function that returns:\n\n"
+            "    async def step():\n"
+            "        async with fencelock.lock(name) as lock:\n"
+            "            return ...\n\n"
+            "    yield await step()  # without asyncio: yield step()"
         )

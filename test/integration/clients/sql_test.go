@@ -23,7 +23,7 @@ import sys
 sys.path.append("tests")
 import fencelock, stacks
 dialect, url, name, sequencer = sys.argv[1:]
-with fencelock.Sequencer.parse(sequencer, name=name).transaction(stacks.connect(url)):
+with fencelock.Sequencer.parse(sequencer, name=name).transaction(lambda: stacks.connect(url)):
     pass
 `
 	raiseInJavaScript = `

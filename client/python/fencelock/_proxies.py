@@ -1,0 +1,283 @@
+"""The stand-ins for a library's objects, whose methods go through a loan (_loan).
+
+A proxy forwards everything, and must pass for its target where libraries check types:
+
+* ``isinstance`` accepts it, because it forwards ``__class__``.
+* asyncpg and ``sqlalchemy.inspect`` look at ``type`` instead, so the proxies of their
+  connections are also subclasses.
+* psycopg2 quotes names in C, which takes only a real connection or cursor. So its cursors
+  are no proxies, but real ones of a subclass.
+
+Private attributes are forwarded as they are. Only the library itself uses those, when the
+program has passed it a proxy.
+"""
+
+import functools
+import inspect
+from collections.abc import Callable
+from contextlib import AsyncContextDecorator, ContextDecorator
+from types import AsyncGeneratorType, GeneratorType
+from typing import TYPE_CHECKING, Any
+
+from ._drivers import CONNECTION_CLASSES, is_instance, is_subclass
+
+if TYPE_CHECKING:
+    from ._loan import Loan
+
+_PSYCOPG2_CURSOR = "psycopg2.extensions.cursor"
+
+# These can hold something in the database, so the loan closes them at its end.
+_CLOSED_CURSORS = (
+    "psycopg.AsyncServerCursor",
+    "psycopg.ServerCursor",
+    _PSYCOPG2_CURSOR,
+    "pymysql.cursors.Cursor",
+    "sqlalchemy.ext.asyncio.AsyncMappingResult",
+    "sqlalchemy.ext.asyncio.AsyncResult",
+    "sqlalchemy.ext.asyncio.AsyncScalarResult",
+    "sqlite3.Blob",
+    "sqlite3.Cursor",
+)
+_CURSORS = (
+    *_CLOSED_CURSORS,
+    "django.db.backends.utils.CursorWrapper",
+    "psycopg.AsyncCursor",  # closing it would reset its rowcount
+    "psycopg.Cursor",
+)
+
+# Through these, too, a block can send statements later.
+_OTHER_SENDERS = (
+    "asyncpg.cursor.BaseCursor",
+    "asyncpg.cursor.CursorFactory",
+    "asyncpg.pool.PoolConnectionProxy",
+    "asyncpg.prepared_stmt.PreparedStatement",
+    "asyncpg.transaction.Transaction",
+    "psycopg.AsyncCopy",
+    "psycopg.AsyncPipeline",
+    "psycopg.Copy",
+    "psycopg.Pipeline",
+    "psycopg2.extensions.lobject",
+    "sqlalchemy.PoolProxiedConnection",
+    "sqlalchemy.Transaction",
+    "sqlalchemy.engine.AdaptedConnection",
+    "sqlalchemy.ext.asyncio.base.StartableContext",
+    "sqlalchemy.orm.Query",
+    "sqlalchemy.orm.SessionTransaction",
+)
+
+# What a method returns if it does its work later.
+_LAZY = GeneratorType, AsyncGeneratorType, ContextDecorator, AsyncContextDecorator
+
+_CHECKED_BY_TYPE = (
+    "asyncpg.Connection",
+    "asyncpg.pool.PoolConnectionProxy",
+    "sqlalchemy.Connection",
+)
+
+# Python looks special methods up in the class, so a proxy's class has its target's.
+_SPECIAL = "__iter__ __next__ __aiter__ __anext__ __call__ __contains__".split()
+_SPECIAL += "__len__ __getitem__ __setitem__".split()
+
+_PSYCOPG2_METHODS = "execute executemany callproc copy_from copy_to copy_expert".split()
+_PSYCOPG2_METHODS += "fetchone fetchmany fetchall scroll __next__".split()
+
+
+@functools.lru_cache(maxsize=256)
+def _can_send(kind: type) -> bool:
+    paths = *CONNECTION_CLASSES, *_CURSORS, *_OTHER_SENDERS
+    return issubclass(kind, _LAZY) or is_subclass(kind, *paths)
+
+
+def is_proxy(value: object) -> bool:
+    return issubclass(type(value), _Proxy)
+
+
+def is_needed(value: Any) -> bool:
+    """Report whether value can send statements without going through a loan."""
+    # Unlike type, __class__ sees through a tracing proxy.
+    return _can_send(value.__class__) and not issubclass(type(value), _Lent)
+
+
+def new(loan: Loan, target: Any) -> object:
+    proxy: _Proxy = object.__new__(_proxy_class(target.__class__))
+    object.__setattr__(proxy, "_lent_from", loan)
+    object.__setattr__(proxy, "_lent_target", target)
+    return proxy
+
+
+def _target_of(lent: Any) -> Any:
+    return lent._lent_target if is_proxy(lent) else lent
+
+
+def close_if_generator(lent: object) -> object:
+    target = _target_of(lent)
+    if isinstance(target, AsyncGeneratorType):
+        return target.aclose()
+    return target.close() if isinstance(target, GeneratorType) else None
+
+
+def close_if_cursor(lent: object) -> object:
+    target = _target_of(lent)
+    return target.close() if is_instance(target, *_CLOSED_CURSORS) else None
+
+
+class _Lent:
+    """An object whose methods go through a loan."""
+
+    _lent_from: Loan
+
+
+class _Proxy(_Lent):
+    _lent_target: Any
+
+    def __getattribute__(self, name: str) -> Any:
+        if name in _OWN:
+            return object.__getattribute__(self, name)
+
+        value = getattr(self._lent_target, name)
+        if name.startswith("_"):
+            return value
+        if not inspect.ismethod(value) and not inspect.isbuiltin(value):
+            return self._lent_from.lend(value)
+
+        if name in ("close", "aclose"):
+            return functools.partial(_close, self._lent_from, name, value)
+        if name == "cursor":
+            return functools.partial(_open_cursor, self._lent_from, value)
+        return functools.partial(self._lent_from.call, value)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        self._lent_from.call(self._lent_target.__setattr__, name, value)
+
+    def __repr__(self) -> str:
+        return repr(self._lent_target)
+
+    def __str__(self) -> str:
+        return str(self._lent_target)
+
+    def __del__(self) -> None:
+        """Do nothing, where asyncpg's would close the connection."""
+
+
+async def _nothing() -> None:
+    pass
+
+
+def _close(
+    loan: Loan, name: str, close: Callable[..., Any], /, *args: Any, **kwargs: Any
+) -> Any:
+    """Close an object, unless the loan's end has done that."""
+    if not loan.ended:
+        return loan.call(close, *args, **kwargs)
+    is_awaited = name == "aclose" or inspect.iscoroutinefunction(close)
+    return _nothing() if is_awaited else None
+
+
+def _enter(proxy: _Proxy) -> Any:
+    loan, target = proxy._lent_from, proxy._lent_target
+
+    def enter() -> object:
+        value = target.__enter__()
+        if not is_instance(target, *_CURSORS):
+            loan.note_entered(target.__exit__)
+        return value
+
+    return loan.call(enter)
+
+
+def _enter_async(proxy: _Proxy) -> Any:
+    loan, target = proxy._lent_from, proxy._lent_target
+
+    async def enter() -> object:
+        value = await target.__aenter__()
+        if not is_instance(target, *_CURSORS):
+            loan.note_entered(target.__aexit__)
+        return value
+
+    return loan.wait_for(enter())
+
+
+def _leave(proxy: _Proxy, exit: Callable[..., Any], *error: object) -> Any:
+    """End a with statement. If the loan's end has undone its work, that is an error."""
+    loan = proxy._lent_from
+    if loan.ended and (error[0] or is_instance(proxy, *_CURSORS)):
+        return None
+
+    def leave() -> object:
+        loan.note_left(exit)
+        return exit(*error)
+
+    return loan.call(leave)
+
+
+def _exit(proxy: _Proxy, *error: object) -> Any:
+    return _leave(proxy, proxy._lent_target.__exit__, *error)
+
+
+def _exit_async(proxy: _Proxy, *error: object) -> Any:
+    return _leave(proxy, proxy._lent_target.__aexit__, *error) or _nothing()
+
+
+def _await(proxy: _Proxy) -> Any:
+    return proxy._lent_from.wait_for(proxy._lent_target).__await__()
+
+
+def _forwarding(name: str) -> Callable[..., Any]:
+    def forward(proxy: _Proxy, /, *args: Any, **kwargs: Any) -> Any:
+        method = getattr(proxy._lent_target, name)
+        return proxy._lent_from.call(method, *args, **kwargs)
+
+    return forward
+
+
+_METHODS: dict[str, Callable[..., Any]] = {
+    **{name: _forwarding(name) for name in _SPECIAL},
+    "__enter__": _enter,
+    "__exit__": _exit,
+    "__aenter__": _enter_async,
+    "__aexit__": _exit_async,
+    "__await__": _await,
+}
+_OWN = {"_lent_from", "_lent_target", *_METHODS}
+
+
+@functools.lru_cache(maxsize=256)
+def _proxy_class(kind: type) -> type[_Proxy]:
+    bases = (_Proxy, kind) if is_subclass(kind, *_CHECKED_BY_TYPE) else (_Proxy,)
+    methods = {name: _METHODS[name] for name in _METHODS.keys() & dir(kind)}
+    return type(kind.__name__, bases, methods)
+
+
+def _open_cursor(
+    loan: Loan, cursor: Callable[..., Any], /, *args: Any, **kwargs: Any
+) -> Any:
+    """Return a new cursor. If it is psycopg2's, return one like it of a subclass."""
+    proxy = loan.call(cursor, *args, **kwargs)
+    if not is_proxy(proxy) or not is_subclass(
+        type(proxy._lent_target), _PSYCOPG2_CURSOR
+    ):
+        return proxy
+
+    model = proxy._lent_target
+    kind = _psycopg2_class(model.__class__)
+    real = model.connection.cursor(model.name, kind, model.withhold, model.scrollable)
+    real._lent_from = loan
+    return loan.adopt(real)
+
+
+@functools.lru_cache(maxsize=256)
+def _psycopg2_class(kind: Any) -> type:
+    def guard(method: Callable[..., Any]) -> Callable[..., Any]:
+        def guarded(cursor: _Lent, /, *args: Any, **kwargs: Any) -> Any:
+            return cursor._lent_from.call(method, cursor, *args, **kwargs)
+
+        return guarded
+
+    def connection(cursor: _Lent) -> Any:
+        return cursor._lent_from.lend(kind.connection.__get__(cursor))
+
+    members: dict[str, object] = {
+        name: guard(getattr(kind, name)) for name in _PSYCOPG2_METHODS
+    }
+    members["connection"] = property(connection)
+    return type(kind.__name__, (kind, _Lent), members)
