@@ -6,7 +6,7 @@
 "use strict"
 
 const { resolve } = require("#node").path
-const { readASCII } = require("./text.js")
+const { readText } = require("./text.js")
 const { monotonicNow, sleep } = require("./time.js")
 
 const JWT = /^[\w-]+\.[\w-]+\.[\w-]*$/
@@ -20,7 +20,7 @@ function openJWTFile(path) {
   const problem = read(file)
   if (!problem) return { ...file, accepted: file.header, nextTrial: 0 }
   throw new TypeError(
-    `jwtFile or FENCELOCK_CLIENT_JWT_FILE must name a file with a JWT (${problem})`,
+    `jwtFile or FENCELOCK_CLIENT_JWT_FILE must name a file with a JWT, in UTF-8 (${problem})`,
   )
 }
 
@@ -55,7 +55,7 @@ async function hasReplaced(file, refused, signal) {
 function read(file) {
   let content
   try {
-    content = readASCII(file.path).trim()
+    content = readText(file.path).trim()
   } catch (error) {
     return error.code ?? "it cannot be read"
   }

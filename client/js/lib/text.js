@@ -1,10 +1,11 @@
-// Text files, however they were named and saved.
+// The text files that the settings name.
 
 "use strict"
 
 const { readFileSync } = require("#node").fs
 const { homedir } = require("#node").os
 const { sep } = require("#node").path
+const { TextDecoder } = require("#node").util
 
 /**
  * Returns the path in a variable, in which a leading ~ is the home directory. No shell expands it
@@ -20,14 +21,13 @@ function pathIn(variable) {
 }
 
 /**
- * Reads ASCII text, such as PEM or a JWT, that may be in UTF-16 or have a BOM. Those add only zeros
- * and the bytes of the mark, and such text has neither.
+ * Reads a file in UTF-8, with or without a byte order mark, and throws if it is in another encoding.
  *
  * @param {string} path
  * @returns {string}
  */
-function readASCII(path) {
-  return readFileSync(path, "latin1").replace(/[\0\xef\xbb\xbf\xfe\xff]/g, "")
+function readText(path) {
+  return new TextDecoder("utf-8", { fatal: true }).decode(readFileSync(path))
 }
 
-module.exports = { pathIn, readASCII }
+module.exports = { pathIn, readText }

@@ -8,7 +8,7 @@ const { https } = require("#node")
 const { resolve } = require("#node").path
 const { createSecureContext } = require("#node").tls
 const { TLSError } = require("./errors.js")
-const { pathIn, readASCII } = require("./text.js")
+const { pathIn, readText } = require("./text.js")
 
 const VARIABLES = {
   ca: "FENCELOCK_CLIENT_CACERT",
@@ -85,13 +85,14 @@ function listCertificates(directory) {
       const name = file.slice(0, -".pem".length)
       if (!file.endsWith(".pem") || !existsSync(resolve(directory, `${name}.key`))) continue
 
-      const { subject, ca } = new X509Certificate(readASCII(resolve(directory, file)))
+      const { subject, ca } = new X509Certificate(readText(resolve(directory, file)))
       const attributes = subject.split("\n")
       if (attributes.includes(MEMBER_NAME)) members.push(name)
       else if (!attributes.includes(PEER_NAME) && !ca) clients.push(name)
     }
   } catch (cause) {
-    throw new TLSError(`read the certificates in FENCELOCK_TLS_DIR: ${cause.message}`, { cause })
+    const message = `read the certificates in FENCELOCK_TLS_DIR, as PEM in UTF-8: ${cause.message}`
+    throw new TLSError(message, { cause })
   }
 
   return { members, clients }
@@ -101,11 +102,13 @@ function readTLSFiles(paths) {
   const tls = {}
   for (const [option, path] of Object.entries(paths)) {
     try {
-      tls[option] = readASCII(path)
+      tls[option] = readText(path)
     } catch (error) {
       const variable = VARIABLES[option]
-      if (!process.env[variable]) throw new TLSError(`FENCELOCK_TLS_DIR: ${error.message}`)
-      throw new TLSError(`${variable} must name a file that can be read (${error.code})`)
+      const wanted = process.env[variable]
+        ? `${variable} must name a file`
+        : `FENCELOCK_TLS_DIR: ${path} must be a file`
+      throw new TLSError(`${wanted} that can be read, in UTF-8 (${error.code})`)
     }
   }
   return tls

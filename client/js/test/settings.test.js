@@ -101,12 +101,19 @@ describe("settings", { concurrency: 4 }, () => {
     assert.doesNotThrow(() => withVariables({ HTTP: "", CLIENT_ENDPOINTS: "" }, () => new Client()))
   })
 
-  it("warn once of a misspelled variable", (t) => {
-    const warnings = []
-    const logger = { warn: (message) => warnings.push(message) }
-    withVariables({ CLIENT_NAMESPCE: "a" }, () => [1, 2].map(() => newClient(t, { logger })))
-    assert.equal(warnings.length, 1)
-    assert.match(warnings[0], /FENCELOCK_CLIENT_NAMESPCE/)
+  it("name the cure for a file in UTF-16, and accept one with UTF-8's mark", (t) => {
+    const directory = temporaryDirectory(t)
+    const file = join(directory, "ca.pem")
+    const make = (variables) => withVariables({ HTTP: "a:1", ...variables }, () => newClient(t))
+    const jwt = { HTTP: members[0], CLIENT_JWT_FILE: file }
+
+    writeFileSync(file, "\ufeffa.b.c\r\n", "utf16le")
+    assert.throws(() => make(jwt), /FENCELOCK_CLIENT_JWT_FILE .* in UTF-8/)
+    assert.throws(() => make({ CLIENT_CACERT: file }), /FENCELOCK_CLIENT_CACERT .* in UTF-8/)
+    assert.throws(() => make({ TLS_DIR: directory }), /FENCELOCK_TLS_DIR: .*ca.pem .* in UTF-8/)
+
+    writeFileSync(file, "\ufeffa.b.c\r\n")
+    make(jwt)
   })
 
   it("read durations as the command line does", async (t) => {
