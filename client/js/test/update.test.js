@@ -85,6 +85,56 @@ describe("an update", { concurrency: 4 }, () => {
     assert.deepEqual(await faults.requests("POST", "/v1/locks"), [])
   })
 
+  it("runs its function once if nobody interferes, even under a new lock", async (t) => {
+    const client = newClient(t)
+    const blind = () => false
+    const reading = (tx, key) => tx.get(key)
+    const plain = (name, work) => client.updateAll([name], work)
+    const withID = (name, work) => client.updateOnce([name], request(name), work)
+
+    for (const exists of [blind, reading]) {
+      for (const call of [plain, withID]) {
+        const name = unique()
+        const keys = ["ann", "bob"].values() // a second run would find it exhausted
+        let runs = 0
+        await call(name, async (txs) => {
+          runs++
+          const tx = txs.of(name)
+          for (const key of keys) if (!(await exists(tx, key))) tx.put(key, "10")
+        })
+
+        const stored = await client.update(name, (tx) => tx.list())
+        assert.deepEqual([runs, stored.map(({ key }) => key)], [1, ["ann", "bob"]])
+      }
+    }
+  })
+
+  it("commits nothing if its function returns an iterator", async (t) => {
+    const { names, client, balances } = await openAccounts(t)
+    const [name] = names
+    function* steps(tx) {
+      yield tx.delete("balance")
+    }
+    async function* asyncSteps(tx) {
+      yield* steps(tx)
+    }
+
+    for (const lazy of [(tx) => ["balance"].values().map(tx.delete), steps, asyncSteps]) {
+      const work = async (txs) => {
+        txs.of(name).put("balance", "0")
+        return lazy(txs.of(name))
+      }
+      await assert.rejects(client.updateAll([name], work), /TypeError: .*an iterator/)
+      await assert.rejects(client.updateOnce([name], request(name), work), /an iterator/)
+      await assert.rejects(client.update(name, lazy), TypeError)
+    }
+    assert.deepEqual(await balances(), [100, 100])
+
+    for (const result of [null, "text", new Set([1]), { records: [], next: () => {} }]) {
+      assert.equal(await client.update(name, () => result), result)
+    }
+  })
+
   it("sees its own changes as they were at the read, and copies values", async (t) => {
     const client = newClient(t)
     const name = unique()
@@ -380,6 +430,10 @@ describe("an update", { concurrency: 4 }, () => {
       [() => once({ id: "" }), /TypeError: id/],
       [() => once({ id: "é".repeat(65) }), /TypeError: id/],
       [() => once({ id: "\ud800" }), /TypeError: id/],
+      [() => once({ id: `pay:${undefined}` }), /TypeError: the ID .* missing value/],
+      [() => once({ id: `pay-${{}}` }), /TypeError: the ID .* an object/],
+      [() => once({ input: `${{ amount: 1 }}` }), /TypeError: the input .* default text/],
+      [() => once({ input: Buffer.from(`${[{}, new Map()]}`) }), /TypeError: the input/],
       [() => once({ lock: "b" }), /TypeError: the request's lock/],
       [() => once({ input: undefined }), /TypeError: .*input/],
       [() => once({ input: Buffer.alloc(2 ** 16 + 1) }), /RangeError: input/],
