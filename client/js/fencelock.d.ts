@@ -125,11 +125,17 @@ export interface UpdateOptions extends ClaimOptions {
 
 /** What tells a request from its repeats. All four fields are required. */
 export interface UpdateRequest {
-  /** Any text of 1 to 128 bytes, such as a UUID. Whoever first sends the request chooses it. */
+  /**
+   * Text of 1 to 128 bytes, such as a UUID. Whoever first sends the request chooses it. As in a
+   * lock's name, the text of a missing value or an object, such as "undefined", is a TypeError.
+   */
   id: string
   /** The lock that the ID belongs to: one of the update's, and the same in every repeat. */
   lock: string
-  /** All that the request asks for, in up to 64 KiB. Only a digest is stored. */
+  /**
+   * All that the request asks for, in up to 64 KiB. Only a digest is stored. An input that is only
+   * an object's default text, such as "[object Object]", is a TypeError.
+   */
   input: string | Uint8Array
   /** How long the ID is kept at least, rounded up to seconds. A repeat after that runs again. */
   remember: Duration
@@ -232,6 +238,8 @@ export class Client {
   locked: typeof locked
   /** Ends all waits, and releases all locks, whose signals are aborted. Exiting does that, too. */
   close(): Promise<void>
+  /** Calls close, at the end of a block with `await using`. */
+  [Symbol.asyncDispose](): Promise<void>
 }
 
 /**
@@ -246,8 +254,8 @@ export class Client {
  *
  * If work throws, nothing is written, and the call rejects with the same error. Nothing is written
  * either after a failed read or change, or if work has not awaited each of its reads, which is a
- * FenceError. An update inside work is a ReentrantError, and so, after 10 seconds, is an update of a
- * lock that the caller holds.
+ * FenceError, or has returned an iterator, which is a TypeError. An update inside work is a
+ * ReentrantError, and so, after 10 seconds, is an update of a lock that the caller holds.
  *
  * After UncertainError, the changes may have been applied. This client's next read behind the lock
  * waits for the decision, and so shows whether they were; another client may read before they are.
@@ -313,7 +321,9 @@ export function peekAll(prefix: string): AsyncIterableIterator<LockRecord>
  * the error of work, if any; an error of this package is passed on as it is.
  *
  * work must await its transactions. One that still runs when work ends does not commit, and lock
- * rejects with FenceError; or with UncertainError, if the commit was already under way.
+ * rejects with FenceError; or with UncertainError, if the commit was already under way. If work
+ * returns while a put, delete or commit is under way, the release waits for it. Only that write's
+ * own promise reports its failure.
  */
 export function lock<T>(
   name: string,
@@ -358,7 +368,7 @@ export function semaphore<T>(
   options?: WaitOptions,
 ): Promise<T>
 
-/** Waits for a lock, for work that does not fit into a function. The caller must release it. */
+/** Waits for a lock, and returns it. Release it, or declare it with `await using`. */
 export function acquire(
   name: string,
   options?: ExclusiveOptions & { limit?: undefined },
@@ -438,10 +448,18 @@ export interface BaseLock {
 
 export interface Releasable {
   /**
-   * Releases the lock, and rejects with LostError if the lock was already lost. A transaction that
-   * is still running is treated as at the end of the function lock. May be called twice.
+   * Releases the lock, and rejects with LostError if the lock was already lost. A transaction or a
+   * write that is under way is treated as at the end of the function lock. May be called twice.
    */
   release(): Promise<void>
+  /**
+   * Calls release at the end of a block with `await using`. After an earlier call of release, it
+   * only waits for that. If the block throws and the lock was lost, JavaScript throws a
+   * SuppressedError, with the LostError in `error`, and the block's in `suppressed`.
+   *
+   * A plain `using` also releases the lock, but then throws a TypeError.
+   */
+  [Symbol.asyncDispose](): Promise<void>
 }
 
 /** An exclusive lock. */
@@ -493,6 +511,8 @@ export interface LockSet extends Array<Lock> {
    * next read or write behind any of the locks first settles that, so reads never see half of it.
    */
   commit(changes: Readonly<Record<string, Changes>> | ReadonlyMap<string, Changes>): Promise<void>
+  /** Disposes of each lock as Releasable does, without waiting for the function of lockAll to end. */
+  [Symbol.asyncDispose](): Promise<void>
 }
 
 /** The name and token of an exclusive lock that is held elsewhere. */

@@ -2,7 +2,11 @@
 
 import { Client } from "fencelock"
 
-const locks = new Client({ endpoints: process.env.FENCELOCK_HTTP, ttl: "30s", logger: console })
+await using locks = new Client({
+  endpoints: process.env.FENCELOCK_HTTP,
+  ttl: "30s",
+  logger: console,
+})
 
 // locked passes the lock to the function, before the arguments of the call.
 const rename = locks.locked(
@@ -11,10 +15,7 @@ const rename = locks.locked(
 )
 await rename(7, "Ann")
 
-const held = await locks.acquire("deploy", { timeout: "60s" })
-try {
+{
+  await using held = await locks.acquire("deploy", { timeout: "60s" })
   await held.put("version", "2")
-} finally {
-  await held.release()
 }
-await locks.close()

@@ -26,7 +26,6 @@ async function confirm(claim, completed) {
 /** A shared lock, or a permit of a semaphore. Neither excludes others, so neither has a token. */
 class BaseLock {
   #claim
-  #released
 
   constructor(claim) {
     this.#claim = claim
@@ -46,15 +45,30 @@ class BaseLock {
     this.#claim.progress()
   }
 
-  release() {
-    this.#released ??= this.#release()
-    return this.#released
+  // Each caller gets its own promise, so that a disposal does not mark a rejection as handled.
+  async release() {
+    await (this.#claim.ownRelease ??= this.#release())
+  }
+
+  // The failure of an earlier release has gone to its caller, who may have dealt with it.
+  async [Symbol.asyncDispose]() {
+    await (this.#claim.ownRelease?.catch(() => {}) ?? this.release())
+  }
+
+  // Without this method, a plain using would throw too, but leave the lock held.
+  [Symbol.dispose]() {
+    this.release().catch(() => {})
+    throw new TypeError(
+      `the block of lock ${this.name} has run, but "using" cannot wait for the release, or report ` +
+        'a loss: write "await using"',
+    )
   }
 
   async #release() {
     try {
       const unfinished = stopTransactions(this.#claim)
       if (unfinished) throw unfinished
+      if (this.#claim.writing) await this.#claim.writing
       await confirm(this.#claim, false)
     } finally {
       await release(this.#claim)
@@ -67,12 +81,23 @@ class Lock extends BaseLock {
   #claim
   #records
 
-  /** Adds commit to an array of locks that share their Records. */
+  /** Adds commit and disposal to an array of locks that share their Records. */
   static toSet(locks) {
     const records = locks[0].#records
-    const all = locks.map((lock) => lock.#claim) // the caller may change the array
+    const own = [...locks] // the caller may change the array
+    const all = own.map((lock) => lock.#claim)
     const commit = async (changes) => keepAlive(records.commit(changesByClaim(all, changes)))
-    return Object.defineProperty(locks, "commit", { value: commit })
+
+    const dispose = async () => {
+      const disposals = own.map((lock) => lock[Symbol.asyncDispose]())
+      await Promise.allSettled(disposals) // one failure must not cut the wait for the others short
+      await Promise.all(disposals)
+    }
+
+    return Object.defineProperties(locks, {
+      commit: { value: commit },
+      [Symbol.asyncDispose]: { value: dispose },
+    })
   }
 
   constructor(claim, records) {

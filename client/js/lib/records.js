@@ -14,6 +14,8 @@
 //    could be applied between two reads, which would see half of it. That retry needs only the
 //    caller's locks: the others may have ended meanwhile. The pending commits of the client's updates
 //    are waited for as well; see commits.js.
+// 4. The release of a lock waits for the writes that were begun before it, awaited or not. Each
+//    reports its own failure, which Node.js raises as an unhandled rejection if nobody looks.
 
 "use strict"
 
@@ -109,7 +111,7 @@ class Records {
 
   async #write(subject, changes) {
     const claims = [...changes.keys()]
-    await this.#enqueue(claims, async () => {
+    const written = this.#enqueue(claims, async () => {
       for (const [claim, records] of changes) {
         const [key = ANY_KEY] = records.keys()
         if (!this.#revisions.has(claim)) await this.#read(claim, key)
@@ -119,6 +121,12 @@ class Records {
       if (!(await this.#apply(write, claims))) await this.#readBack(write)
     })
 
+    const writing = this.#queue.then(() => {
+      for (const claim of claims) if (claim.writing === writing) claim.writing = undefined
+    })
+    for (const claim of claims) claim.writing = writing
+
+    await written
     for (const claim of claims) claim.progress()
   }
 

@@ -42,9 +42,18 @@ const text: string = await transaction(pool, [held, holder], () => "done")
 await holder.transaction(pool, (tx) => tx.query(""), { isolationLevel: "serializable" })
 await held.release()
 
+{
+  await using own = new Client()
+  await using exclusive = await own.acquire("a")
+  await using permit = await own.acquire(exclusive.token, { limit: 3 })
+  // @ts-expect-error: a release has to be awaited
+  using hasty = permit
+}
+
 await client.lockAll(["a", "b"], (locks) => transaction(pool, locks, () => {}), { timeout: "1s" })
 await client.lockAll(["a", "b"], async (locks) => {
-  const [a, b] = locks
+  await using set = locks
+  const [a, b] = set
   await locks.commit({ [a.name]: { balance: "90", old: null }, [b.name]: new Map([["k", "v"]]) })
   await a.commit({ balance: new Uint8Array() })
   // @ts-expect-error: only null deletes
