@@ -59,10 +59,13 @@ describe("a peek", { concurrency: 4 }, () => {
   it("does not take another server's answer for a record, or for none", async (t) => {
     const faults = await startProxy(t)
     const client = newClient(t, { endpoints: faults.url })
-    for (const status of [200, 404]) {
+    for (const [status, want] of [
+      [200, /not from fencelock/],
+      [404, /such as a proxy/],
+    ]) {
       await faults.inject("refuse", "GET", "/v1/peek", { status, body: "{}" })
-      await assert.rejects(client.peek("a", "k"), /not from fencelock/)
-      await assert.rejects(collect(client.peekAll("a")), /not from fencelock/)
+      await assert.rejects(client.peek("a", "k"), want)
+      await assert.rejects(collect(client.peekAll("a")), want)
     }
 
     await faults.inject("refuse", "GET", "/v1/peek", { status: 410, problem: "compacted" })

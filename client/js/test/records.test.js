@@ -70,7 +70,7 @@ describe("records", { concurrency: 4 }, () => {
     await faults.inject("refuse", "GET", "/v1/kv/", { status: 404 })
 
     await assert.rejects(lock.put("balance", "110"), UncertainError)
-    await assert.rejects(lock.get("balance"), /not from fencelock/) // not a missing record
+    await assert.rejects(lock.get("balance"), /such as a proxy/) // not a missing record
   })
 
   it("are not read while an earlier write may still arrive", async (t) => {
