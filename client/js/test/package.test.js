@@ -113,7 +113,7 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
     await query("INSERT INTO accounts VALUES (7, 0); CREATE TABLE requests (name text PRIMARY KEY)")
     for (const name of readdirSync(new URL("examples", root))) {
       assert(guide.includes(`examples/${name}`), `the guide does not link to ${name}`)
-      if (name === "member.mjs") continue // see below
+      if (name === "member.mjs") continue // fixture.test.js runs it
       await startProgram(t, read(`examples/${name}`), { env }).exits()
     }
     assert.equal(await query("SELECT balance FROM accounts ORDER BY id"), "10\n480")
@@ -131,14 +131,5 @@ describe("the package", { concurrency: 2, timeout: 300_000 }, () => {
       await pool.end()`
     await startProgram(t, file("transfer.mjs") + transferring, { env }).exits()
     assert.equal(await query("SELECT balance FROM accounts ORDER BY id"), "7\n473")
-
-    // Without the rig's variables, the test can only pass with the member that the example starts.
-    const test = `
-      import "./member.mjs"
-      import { test } from "node:test"
-      import { lock } from "fencelock"
-      test("a lock", () => lock("a", () => {}, { timeout: "1m" }))`
-    const cwd = project(t, { "member.mjs": read("examples/member.mjs"), "lock.test.mjs": test })
-    assert.match(await run(process.execPath, ["--test"], { cwd, env: { PATH } }), /pass 1/)
   })
 })
