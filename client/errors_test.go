@@ -245,7 +245,7 @@ func TestUpdateDoesNotRepeatAnUncertainFunction(t *testing.T) {
 		s := newSession(t, c, time.Minute)
 		err := s.Update(bounded(t), "orders", func(ctx context.Context, tx kv.Tx) error {
 			if claimed {
-				if _, err := tx.Get("k"); err != nil { // the lock has no fence, so Update starts over with a claim
+				if _, err := tx.Get("k"); err != nil { // the lock has no fence, so the read takes it
 					return err
 				}
 			}

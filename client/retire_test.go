@@ -62,12 +62,11 @@ func TestUpdateOfABrokenLockInARetiredSession(t *testing.T) {
 	s := newSession(t, c, time.Minute)
 
 	err := s.Update(bounded(t), "orders", func(_ context.Context, tx kv.Tx) error {
+		require.NoError(t, errOf(tx.Get("k"))) // there is no fence, so this takes the lock
 		info, err := c.Inspect(bounded(t), "orders")
 		require.NoError(t, err)
-		for _, holder := range info.Holders { // there is none while fn runs without the lock
-			s.Retire()
-			mustBreak(t, c, "orders", holder.Token)
-		}
+		s.Retire()
+		mustBreak(t, c, "orders", info.Holders[0].Token)
 		return tx.Put("k", []byte("v"))
 	})
 	if _, broken := errors.AsType[*fencing.BrokenError](err); !broken || !errors.Is(err, client.ErrLost) {
