@@ -172,11 +172,52 @@ func TestCommitRefusesBadInput(t *testing.T) {
 	a.commit(204, lockIn(x, "0", changes...))
 }
 
+// A script that leaves out a "},{" repeats fields. To take the last of them would drop a change.
+func TestRepeatedFieldIsRefused(t *testing.T) {
+	a := startAPIInMember(t, startMember(t))
+	x := a.take("x", "ttl=60")
+	const commitUpdate = "POST /v1/update/commit?session=s&request=1"
+	commitOf := func(changes ...string) string { return `{"locks":[` + lockIn(x, "0", changes...) + `]}` }
+
+	for _, c := range []struct{ request, body, field string }{
+		{"POST /v1/commit", commitOf(`{"key":"a","value":"","key":"b","value":""}`), "key"},
+		{"POST /v1/commit", commitOf(`{"key":"a","KEY":"b","value":""}`), "KEY"},
+		{"POST /v1/commit", commitOf(`{"key":"a","k\u0065y":"b","value":""}`), "key"},
+		{"POST /v1/commit", `{"locks":[],` + commitOf(putIn("b", ""))[1:], "locks"},
+		{"POST /v1/update/read", `{"locks":[{"lock":"x"}],"get":{"lock":"x","key":"a"},"get":{"key":"b"}}`, "get"},
+		{commitUpdate, `{"locks":[{"lock":"x","changes":[],"Changes":[]}],"snapshot":"1-1"}`, "Changes"},
+		{commitUpdate, `{"locks":[{"lock":"x"}],"snapshot":"1-1","once":{"id":"a","ID":"b"}}`, "ID"},
+	} {
+		detail := a.want(400, c.request, c.body, asJSON).text("detail")
+		if !strings.Contains(detail, "duplicate") || !strings.Contains(detail, `"`+c.field+`"`) {
+			t.Errorf("%s: got %q, want it to name the duplicate %s", c.body, detail, c.field)
+		}
+	}
+	a.want(404, "GET /v1/kv/x?key=b", "", x)
+	a.want(204, "POST /v1/commit", commitOf(`{"Key":"b","Value":""}`), asJSON)
+}
+
+// The command base64 prints nothing for an empty input, and several lines for a long one.
+func TestInputAsBase64PrintsIt(t *testing.T) {
+	a := startAPIInMember(t, startMember(t))
+	x := a.take("x", "ttl=60")
+	for _, input := range []string{"", `YWJj\nZGVm\n`} {
+		once := fmt.Sprintf(`"once":{"lock":"x","id":"1","remember":60,"input":"%s"}`, input)
+		a.want(200, "POST /v1/update/read", `{"locks":[{"sequencer":"`+sequencerIn(x)+`"}],`+once+`}`, asJSON)
+	}
+}
+
 // Anybody can send a body, even without a login.
 func TestCommitOfManyFlawsCostsLittle(t *testing.T) {
 	a := startAPIInMember(t, startMember(t))
 	flaws := strings.Repeat("{},", 600_000) + "{}"
-	for _, locks := range []string{flaws, lockIn("x#1", "0", flaws)} {
+	var fields strings.Builder // the decoder remembers the names even in a change that it skips
+	for i := range 150_000 {
+		fmt.Fprintf(&fields, `"%d":0,`, i)
+	}
+	skipped := strings.Repeat("{},", 200) + "{" + fields.String() + `"":0}`
+
+	for _, locks := range []string{flaws, lockIn("x#1", "0", flaws), skipped} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		a.commit(400, locks)
