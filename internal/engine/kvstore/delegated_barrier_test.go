@@ -151,7 +151,14 @@ func TestDeniedDuplicate(t *testing.T) {
 				t.Errorf("got %v, want %v", err, tc.want)
 			}
 
-			rights.set(s, clientv3.PermissionType(clientv3.PermRead)) // a reader cannot put a barrier, and must need none
+			// A reader cannot put a barrier, so it may read only if the outcome is known.
+			rights.set(s, clientv3.PermissionType(clientv3.PermRead))
+			if errors.Is(tc.want, fencing.ErrUncertain) {
+				if _, err := handle.Get(t.Context(), "k"); !errors.Is(err, fencing.ErrUnavailable) {
+					t.Errorf("a read that cannot settle the write: got %v, want ErrUnavailable", err)
+				}
+				rights.set(s, clientv3.PermissionType(clientv3.PermReadWrite))
+			}
 			got := mustGet(t, handle, "k")
 			if (string(got.Value) == "new") != tc.applied {
 				t.Errorf("k is %q, want it to be new: %v", got.Value, tc.applied)
