@@ -1,9 +1,12 @@
 package io.github.fencelock;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import java.io.FileInputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.nio.file.Path;
+import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
 /**
@@ -12,7 +15,7 @@ import java.util.regex.Pattern;
  * new one works.
  */
 final class JwtFile implements Credentials {
-    private static final Pattern JWT = Pattern.compile("[\\w-]+\\.[\\w-]+\\.[\\w-]*");
+    private static final Pattern JWT = Pattern.compile("\\uFEFF?\\s*([\\w-]+\\.[\\w-]+\\.[\\w-]*)\\s*");
     private static final long REPLACEMENT_MILLIS = 1000; // how long the file may lack a JWT during a rotation
     private static final long TRIAL_NANOS = 10_000_000_000L; // between attempts with a JWT that has not worked yet
 
@@ -24,7 +27,8 @@ final class JwtFile implements Credentials {
     JwtFile(Path path) {
         this.path = path;
         Settings.require( // without the path, which may be a JWT by mistake
-                read(), "the JWT file, or FENCELOCK_CLIENT_JWT_FILE, must name a readable file that has only a JWT");
+                read(),
+                "the JWT file, or FENCELOCK_CLIENT_JWT_FILE, must name a readable file that has only a JWT, in UTF-8");
     }
 
     @Override
@@ -69,11 +73,11 @@ final class JwtFile implements Credentials {
 
     private boolean read() {
         try (InputStream in = new FileInputStream(path.toFile())) { // unlike a channel, it ignores interrupts
-            String content = Text.ascii(in.readAllBytes()).strip();
-            if (!JWT.matcher(content).matches()) {
+            Matcher content = JWT.matcher(new String(in.readAllBytes(), UTF_8));
+            if (!content.matches()) {
                 return false;
             }
-            header = "Bearer " + content;
+            header = "Bearer " + content.group(1);
             return true;
         } catch (IOException e) {
             return false;

@@ -1,5 +1,7 @@
 package io.github.fencelock;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.nio.file.Files;
@@ -169,7 +171,9 @@ final class PemFiles implements Supplier<SSLContext> {
 
     private PrivateKey privateKey(String pem, PublicKey expected) throws GeneralSecurityException {
         List<byte[]> blocks = blocks(pem, "PRIVATE KEY");
-        Settings.require(!blocks.isEmpty(), key + " has no unencrypted PKCS #8 key: convert it with \"openssl pkey\"");
+        Settings.require(
+                !blocks.isEmpty(),
+                key + " has no unencrypted PKCS #8 key: save it as UTF-8, or convert it with \"openssl pkey\"");
         String algorithm = expected.getAlgorithm();
         PrivateKey found = KeyFactory.getInstance(algorithm).generatePrivate(new PKCS8EncodedKeySpec(blocks.get(0)));
 
@@ -191,7 +195,7 @@ final class PemFiles implements Supplier<SSLContext> {
         for (byte[] block : blocks(pem, "CERTIFICATE")) {
             found.add((X509Certificate) factory.generateCertificate(new ByteArrayInputStream(block)));
         }
-        Settings.require(!found.isEmpty(), file + " has no certificate in PEM format");
+        Settings.require(!found.isEmpty(), file + " has no certificate in PEM format: check it, and save it as UTF-8");
         return found.toArray(X509Certificate[]::new);
     }
 
@@ -211,6 +215,6 @@ final class PemFiles implements Supplier<SSLContext> {
     }
 
     private static String read(@Nullable Path file) throws IOException {
-        return file == null ? "" : Text.ascii(Files.readAllBytes(file));
+        return file == null ? "" : new String(Files.readAllBytes(file), UTF_8);
     }
 }

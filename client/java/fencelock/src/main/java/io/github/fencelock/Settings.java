@@ -40,7 +40,6 @@ record Settings(
             Map<String, String> environment) {
         Map<String, String> variables = new HashMap<>(environment);
         variables.values().removeIf(String::isEmpty);
-        Variables.warnOfUnknown(variables);
         List<Matcher> urls = parse(endpoints != null ? endpoints : defaultEndpoints(variables));
 
         String user = variables.get("FENCELOCK_CLIENT_USER");

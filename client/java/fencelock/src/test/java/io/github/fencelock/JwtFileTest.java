@@ -1,6 +1,8 @@
 package io.github.fencelock;
 
+import static java.nio.charset.StandardCharsets.UTF_16;
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.io.IOException;
 import java.nio.file.Files;
@@ -39,6 +41,15 @@ class JwtFileTest {
             jwt.accept(next);
             assertThat(jwt.authorization()).as("the login after the trial").isEqualTo(next);
         }
+    }
+
+    @Test
+    void aFileIsInUtf8WithOrWithoutAMark() throws Exception {
+        Files.writeString(file, "\uFEFFa.b.c\r\n");
+        assertThat(new JwtFile(file).authorization()).isEqualTo("Bearer a.b.c");
+
+        Files.writeString(file, "a.b.c", UTF_16);
+        assertThatThrownBy(() -> new JwtFile(file)).hasMessageContaining("UTF-8");
     }
 
     @Test
