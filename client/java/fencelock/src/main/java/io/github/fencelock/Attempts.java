@@ -187,7 +187,10 @@ final class Attempts {
     }
 
     private void recordFailure(int index, IOException error) {
-        if (isTls(error) || !isTls(cause)) { // a timeout or a reset says less than a TLS alert
+        // A timeout or a reset says less than a TLS alert, or than another member that does not know the request.
+        boolean unknownElsewhere = cause instanceof ApiLevel.UnknownPath unknown
+                && !unknown.response.member().equals(members.get(index));
+        if (isTls(error) || !isTls(cause) && !unknownElsewhere) {
             failure = members.get(index) + ": " + error;
             cause = error;
         }
