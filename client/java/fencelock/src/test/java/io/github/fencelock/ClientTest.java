@@ -163,7 +163,7 @@ class ClientTest extends ClientTestBase {
         for (Object result : results) {
             assertThatIllegalStateException()
                     .isThrownBy(() -> client.withLock(name, WAIT, lock -> result))
-                    .withMessageContaining("wait for it");
+                    .withMessageContainingAll("wait for it", "stays committed");
         }
 
         client.withLock(name, WAIT, lock -> CompletableFuture.completedStage(1));

@@ -195,10 +195,8 @@ class UpdateCommitTest extends UpdateTestBase {
         Task<?> teller = startTask(() -> transferOnce(proxied, "id", 10));
         assertThatThrownBy(() -> proxied.update(name, Duration.ZERO, tx -> add(tx, 1)))
                 .isInstanceOf(UnavailableException.class);
-        assertThat(proxy.requests())
-                .noneMatch(request -> request.getString("path").equals("/v1/locks/" + name));
+        assertThat(proxy.count("POST", "/v1/locks/")).isZero();
 
-        awaitClaims(first, 1, 0);
         proxy.heal();
         teller.result().get();
         assertThat(balances(client)).containsExactly(90, 110);

@@ -90,7 +90,7 @@ class UpdateTest extends UpdateTestBase {
                 .map(record -> record.key() + "=" + text(record.value()))
                 .containsExactly(odd + "=new", "k2=new", "k\uffff=old", "k\ud83d\udd12=new");
         List<LockRecord> stored = client.update(name, WAIT, tx -> tx.list("k"));
-        assertThat(stored).usingRecursiveComparison().isEqualTo(listed);
+        assertThat(stored).isEqualTo(listed);
     }
 
     @Test
@@ -160,7 +160,7 @@ class UpdateTest extends UpdateTestBase {
                 if (runs.incrementAndGet() == 1) {
                     deposit(10);
                     // Members refuse a later read only if they have compacted the snapshot's revision.
-                    proxy.answer("POST", 412, "{\"type\": \"#moved\"}");
+                    proxy.answer("POST", 412, "{\"type\": \"#moved\", \"detail\": \"compacted\"}");
                     assertThatThrownBy(() -> tx.get("other")).isInstanceOf(FencelockException.class);
                     proxy.heal();
                     if (!swallow) {
@@ -205,7 +205,7 @@ class UpdateTest extends UpdateTestBase {
     @Test
     void aLostLockWritesNothing() throws Exception {
         assertThatThrownBy(() -> client.updateAll(names, WAIT, txs -> {
-                    add(txs.of(first), 1); // in the run without the locks, this fails
+                    add(txs.of(first), 1); // this takes the locks, which are new
                     Object token =
                             inspect(first).getArray("holders").getObject(0).get("token");
                     Rig.breakLock(TokenHolder.of(first, Long.parseLong(token.toString())));
@@ -292,10 +292,8 @@ class UpdateTest extends UpdateTestBase {
                         IntStream.range(0, 100).forEach(n -> txs.of(first).put("k" + n, new byte[(1 << 20) / 100]));
                         return result;
                     }))
-                    .usingRecursiveComparison()
                     .isEqualTo(new Outcome(result, repeat));
             assertThat(client.updateOnce(names, smallest, WAIT, txs -> null))
-                    .usingRecursiveComparison()
                     .isEqualTo(new Outcome(new byte[0], repeat));
         }
 
@@ -369,11 +367,14 @@ class UpdateTest extends UpdateTestBase {
         Tx escaped = client.update(first, WAIT, tx -> tx);
         assertThatThrownBy(() -> escaped.delete("balance")).isInstanceOf(UsageException.class);
 
-        assertThatIllegalStateException()
-                .isThrownBy(() -> client.update(first, WAIT, tx -> {
-                    add(tx, 1);
-                    return new CompletableFuture<>();
-                }));
+        for (Object lazy : List.of(new CompletableFuture<>(), names.stream(), names.iterator(), names.spliterator())) {
+            assertThatIllegalStateException()
+                    .isThrownBy(() -> client.update(first, WAIT, tx -> {
+                        add(tx, 1);
+                        return lazy;
+                    }))
+                    .withMessageContaining("has not committed");
+        }
 
         proxy.inject("hang", "POST", READ);
         assertThatThrownBy(() -> proxied.update(first, WAIT, tx -> {

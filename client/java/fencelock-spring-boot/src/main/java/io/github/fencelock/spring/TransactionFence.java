@@ -71,13 +71,14 @@ public class TransactionFence implements LockInterceptor, ThreadFence {
      * @param work begins and ends its transactions on this thread
      * @return the work's result
      * @throws E if the work throws it
-     * @throws IllegalStateException if the work returns something lazy, as in {@code Fencelock.withLock}
+     * @throws IllegalStateException if the work returns something lazy, as in {@code Fencelock.withLock}. Its
+     *     transactions have committed by then
      */
     public <T extends @Nullable Object, E extends Exception> T run(
             TokenHolder holder, CheckedFunction<TokenHolder, T, E> work) throws E {
         try (var _ = enter(holder)) {
             T result = work.apply(holder);
-            return enabled ? LazyResults.refuse(result, holder.name()) : result;
+            return enabled ? LazyResults.refuse(result, holder.name(), LazyResults.Stage.AFTER_WORK) : result;
         }
     }
 

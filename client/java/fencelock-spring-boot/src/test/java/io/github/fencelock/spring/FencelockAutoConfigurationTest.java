@@ -399,7 +399,7 @@ class FencelockAutoConfigurationTest {
             for (Object lazy : List.of(response, new WebAsyncTask<>(() -> 1), new DeferredResult<>())) {
                 assertThatThrownBy(() -> fence.run(TokenHolder.of(Rig.lockName(), 1), holder -> lazy))
                         .isInstanceOf(IllegalStateException.class)
-                        .hasMessageContaining("wait for it");
+                        .hasMessageContainingAll("wait for it", "stays committed");
             }
             fence.run(TokenHolder.of(Rig.lockName(), 1), holder -> ResponseEntity.ok(List.of(90)));
 

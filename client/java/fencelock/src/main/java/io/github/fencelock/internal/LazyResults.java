@@ -1,27 +1,17 @@
 package io.github.fencelock.internal;
 
-import java.lang.reflect.Field;
-import java.lang.reflect.GenericArrayType;
-import java.lang.reflect.Modifier;
-import java.lang.reflect.ParameterizedType;
-import java.lang.reflect.Type;
-import java.lang.reflect.WildcardType;
-import java.util.ArrayDeque;
-import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collection;
 import java.util.Collections;
 import java.util.HashSet;
-import java.util.IdentityHashMap;
+import java.util.Iterator;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
-import java.util.Queue;
 import java.util.Set;
-import java.util.concurrent.CompletableFuture;
+import java.util.Spliterator;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.Future;
-import java.util.concurrent.atomic.AtomicReference;
 import org.jspecify.annotations.Nullable;
 
 /**
@@ -29,14 +19,26 @@ import org.jspecify.annotations.Nullable;
  *
  * <p>Other libraries' types are recognized by name, because this library depends on none of them.
  *
- * <p>The search also looks into what a result carries: the contents of the JDK's, Kotlin's and Guava's containers, the
- * components of a record, and those fields of other objects that callers can read and whose type allows a lazy value.
- * It calls no getter and iterates over no other collection, since that could make an ORM load data. What an object keeps
- * to itself is not part of the result, and neither is the state of an open resource.
+ * <p>The check looks at the result, and one level into the containers that it knows by their exact class. It reads no
+ * fields. It opens no subclass and no view of another collection, since that could run the user's code, or make an ORM
+ * load data.
  */
 public final class LazyResults {
-    /** Bounds the cost of a large result. The search is breadth-first, so it omits the deepest values. */
-    private static final int MAX_VALUES = 10_000;
+    /** When a result is checked, which decides what a refusal means for the work. */
+    public enum Stage {
+        /** The work has made its own commits, if any. */
+        AFTER_WORK("The work has run, and whatever it has committed stays committed"),
+        /** The caller rolls the work's transaction back. */
+        BEFORE_COMMIT("Its transaction has not committed"),
+        /** The caller drops an update's changes. An iterator counts as lazy too, since it may have yet to make them. */
+        BEFORE_UPDATE("The update has not committed");
+
+        private final String outcome;
+
+        Stage(String outcome) {
+            this.outcome = outcome;
+        }
+    }
 
     private static final Set<String> LAZY_TYPES = Set.of(
             "java.util.stream.BaseStream",
@@ -67,160 +69,136 @@ public final class LazyResults {
             "kotlin.Lazy", "isInitialized",
             "org.springframework.web.context.request.async.DeferredResult", "isSetOrExpired");
 
-    private static final String STANDARD_TYPES = "(java|kotlin)\\..*|com\\.google\\.common\\.collect\\..*Immutable.*";
+    private static final String RESPONSE_ENTITY = "org.springframework.http.ResponseEntity";
+
+    /** The collections that hold their own elements. A TreeSet is not among them, because its subsets have its class. */
+    private static final Set<Class<?>> PLAIN_COLLECTIONS = Set.copyOf(List.of(
+            java.util.ArrayDeque.class,
+            java.util.ArrayList.class,
+            java.util.EnumMap.class,
+            java.util.HashMap.class,
+            java.util.HashSet.class,
+            java.util.Hashtable.class,
+            java.util.IdentityHashMap.class,
+            java.util.LinkedHashMap.class,
+            java.util.LinkedHashSet.class,
+            java.util.LinkedList.class,
+            java.util.PriorityQueue.class,
+            java.util.Stack.class,
+            java.util.TreeMap.class,
+            java.util.Vector.class,
+            java.util.concurrent.ArrayBlockingQueue.class,
+            java.util.concurrent.ConcurrentHashMap.class,
+            java.util.concurrent.ConcurrentLinkedDeque.class,
+            java.util.concurrent.ConcurrentLinkedQueue.class,
+            java.util.concurrent.ConcurrentSkipListMap.class,
+            java.util.concurrent.CopyOnWriteArrayList.class,
+            java.util.concurrent.CopyOnWriteArraySet.class,
+            java.util.concurrent.LinkedBlockingDeque.class,
+            java.util.concurrent.LinkedBlockingQueue.class,
+            Arrays.asList().getClass(),
+            Collections.singleton(1).getClass(),
+            Collections.singletonList(1).getClass(),
+            Collections.singletonMap(1, 1).getClass(),
+            List.of().getClass(), // each of these factories has one class for the smallest sizes, and one for the rest
+            List.of(1).getClass(),
+            Map.of().getClass(),
+            Map.of(1, 1).getClass(),
+            Set.of().getClass(),
+            Set.of(1).getClass()));
 
     private static final ClassValue<Shape> SHAPES = new ClassValue<>() {
         @Override
         protected Shape computeValue(Class<?> type) {
+            Set<Class<?>> supertypes = supertypes(type);
             return new Shape(
-                    isLazy(type),
-                    supertypes(type).stream()
+                    supertypes.stream().map(Class::getName).anyMatch(LAZY_TYPES::contains),
+                    supertypes.stream()
                             .filter(supertype -> FINISHING_TYPES.containsKey(supertype.getName()))
                             .findAny()
-                            .orElse(null),
-                    type.getName().matches(STANDARD_TYPES),
-                    carryingFields(type));
+                            .orElse(null));
         }
     };
 
-    /** What the search needs to know about a class. If it is standard, iterating over it loads nothing. */
-    private record Shape(boolean lazy, @Nullable Class<?> finishing, boolean standard, List<Field> fields) {}
+    /** Whether a class is one of the lazy types, and which of the finishing types it is, if any. */
+    private record Shape(boolean lazy, @Nullable Class<?> finishing) {}
 
     private LazyResults() {}
 
     /**
-     * Returns the result of some work, unless it is lazy or carries something lazy.
+     * Returns the result of some work, unless it is lazy or directly contains something lazy.
      *
      * @param scope what the work has run under, such as a lock's name
      * @throws IllegalStateException if it is refused
      */
-    public static <T extends @Nullable Object> T refuse(T result, String scope) {
-        Object lazy = result == null ? null : find(result);
+    public static <T extends @Nullable Object> T refuse(T result, String scope, Stage stage) {
+        Object lazy = isLazy(result, stage)
+                ? result
+                : Arrays.stream(contents(result))
+                        .filter(value -> isLazy(value, stage))
+                        .findFirst()
+                        .orElse(null);
         if (lazy == null) {
             return result;
         }
 
-        String carrier = lazy == result ? "" : " in a " + result.getClass().getName();
+        String carrier = lazy == result ? "" : " in a " + result.getClass().getTypeName();
         throw new IllegalStateException("the work under " + scope + " returned a "
                 + lazy.getClass().getName() + carrier + ", which would run without the lock and the fence: wait for it"
-                + " in the work, or create it after the call");
+                + " in the work, or create it after the call. " + stage.outcome);
     }
 
-    private static @Nullable Object find(Object result) {
-        Set<Object> seen = Collections.newSetFromMap(new IdentityHashMap<>());
-        Queue<Object> pending = new ArrayDeque<>(List.of(result));
-        int budget = MAX_VALUES;
-
-        while (!pending.isEmpty()) {
-            Object value = pending.remove();
-            Shape shape = SHAPES.get(value.getClass());
-            try {
-                if (shape.lazy || isUnfinished(value, shape)) {
-                    return value;
-                }
-
-                for (Object part : parts(value, shape)) {
-                    if (--budget < 0) {
-                        break;
-                    }
-                    if (part != null && seen.add(part)) {
-                        pending.add(part);
-                    }
-                }
-            } catch (ReflectiveOperationException | RuntimeException e) {
-                // A future has failed, or a collection is being changed or is a view of one that is not loaded.
-            }
-        }
-        return null;
-    }
-
-    private static boolean isUnfinished(Object value, Shape shape) throws ReflectiveOperationException {
-        if (value instanceof CompletionStage<?> stage) {
-            try {
-                return !stage.toCompletableFuture().isDone();
-            } catch (UnsupportedOperationException e) {
-                return true; // it will not tell
-            }
-        }
-        if (value instanceof Future<?> future) {
-            return !future.isDone();
-        }
-        Class<?> type = shape.finishing;
-        return type != null
-                && !(Boolean)
-                        type.getMethod(FINISHING_TYPES.get(type.getName())).invoke(value);
-    }
-
-    private static Collection<?> parts(Object value, Shape shape) throws IllegalAccessException {
+    private static boolean isLazy(@Nullable Object value, Stage stage) {
         return switch (value) {
-            case Object[] array -> Arrays.asList(array);
-            case CompletableFuture<?> finished ->
-                Collections.singleton(finished.toCompletableFuture().getNow(null));
-            case Collection<?> collection when shape.standard -> collection;
-            case Map<?, ?> map when shape.standard -> map.values();
-            case Map.Entry<?, ?> entry when shape.standard -> Arrays.asList(entry.getKey(), entry.getValue());
-            case Optional<?> optional -> Collections.singleton(optional.orElse(null));
-            case AtomicReference<?> reference when shape.standard -> Collections.singleton(reference.get());
+            case null -> false;
+            case Iterator<?> _, Spliterator<?> _ when stage == Stage.BEFORE_UPDATE -> true;
+            case CompletionStage<?> pending -> !isDone(pending);
+            case Future<?> future -> !future.isDone();
             default -> {
-                List<@Nullable Object> parts = new ArrayList<>();
-                for (Field field : shape.fields) {
-                    parts.add(field.get(value));
-                }
-                yield parts;
+                Shape shape = SHAPES.get(value.getClass());
+                Class<?> type = shape.finishing;
+                yield shape.lazy || type != null && !(Boolean) call(value, type, FINISHING_TYPES.get(type.getName()));
             }
         };
     }
 
-    private static List<Field> carryingFields(Class<?> type) {
-        if (AutoCloseable.class.isAssignableFrom(type)) {
-            return List.of();
-        }
-
+    private static boolean isDone(CompletionStage<?> stage) {
         try {
-            return supertypes(type).stream()
-                    .flatMap(supertype -> Arrays.stream(supertype.getDeclaredFields()))
-                    .filter(field -> !Modifier.isStatic(field.getModifiers()) && !field.isSynthetic())
-                    .filter(field -> type.isRecord() || mayBeLazy(field.getGenericType()) && isExposed(field))
-                    .filter(Field::trySetAccessible)
-                    .toList();
-        } catch (LinkageError | TypeNotPresentException e) {
-            return List.of(); // the class mentions an optional library that is missing
+            return stage.toCompletableFuture().isDone();
+        } catch (UnsupportedOperationException e) {
+            return false; // it will not tell
         }
     }
 
-    /** Reports whether a declared type allows a lazy value. A field that is declared as a future is its owner's state. */
-    private static boolean mayBeLazy(Type type) {
-        return switch (type) {
-            case Class<?> plain ->
-                plain == Object.class || isLazy(plain) || plain.isArray() && mayBeLazy(plain.getComponentType());
-            case ParameterizedType generic ->
-                mayBeLazy(generic.getRawType())
-                        || !isFuture((Class<?>) generic.getRawType())
-                                && Arrays.stream(generic.getActualTypeArguments())
-                                        .anyMatch(LazyResults::mayBeLazy);
-            case WildcardType wildcard -> mayBeLazy(wildcard.getUpperBounds()[0]);
-            case GenericArrayType array -> mayBeLazy(array.getGenericComponentType());
-            default -> true; // a type variable, as in ResponseEntity<T>
+    private static @Nullable Object[] contents(@Nullable Object result) {
+        return switch (result) {
+            case null -> new Object[0];
+            case Object[] array -> array;
+            case Optional<?> optional -> new Object[] {optional.orElse(null)};
+            case Collection<?> collection when PLAIN_COLLECTIONS.contains(result.getClass()) -> copy(collection);
+            case Map<?, ?> map when PLAIN_COLLECTIONS.contains(result.getClass()) -> copy(map.values());
+            default ->
+                result.getClass().getName().equals(RESPONSE_ENTITY)
+                        ? new Object[] {call(result, result.getClass(), "getBody")}
+                        : new Object[0];
         };
     }
 
-    /** Reports whether other classes can read a field, directly or through an accessor. */
-    private static boolean isExposed(Field field) {
-        String name = field.getName();
-        return !Modifier.isPrivate(field.getModifiers())
-                || Arrays.stream(field.getDeclaringClass().getDeclaredMethods())
-                        .filter(method -> !Modifier.isPrivate(method.getModifiers()) && method.getParameterCount() == 0)
-                        .anyMatch(method -> method.getName().equals(name)
-                                || method.getName().equalsIgnoreCase("get" + name)
-                                || method.getName().equals("get"));
+    private static @Nullable Object[] copy(Collection<?> collection) {
+        try {
+            return collection.toArray();
+        } catch (RuntimeException e) {
+            return new Object[0]; // another thread is changing it, which is no reason to fail the work
+        }
     }
 
-    private static boolean isLazy(Class<?> type) {
-        return supertypes(type).stream().map(Class::getName).anyMatch(LAZY_TYPES::contains);
-    }
-
-    private static boolean isFuture(Class<?> type) {
-        return Future.class.isAssignableFrom(type) || CompletionStage.class.isAssignableFrom(type);
+    /** Calls a public method of another library's type. */
+    private static @Nullable Object call(Object value, Class<?> type, String method) {
+        try {
+            return type.getMethod(method).invoke(value);
+        } catch (ReflectiveOperationException e) {
+            throw new LinkageError("call " + type.getName() + "." + method, e);
+        }
     }
 
     /** Returns a type with all that it extends or implements. */

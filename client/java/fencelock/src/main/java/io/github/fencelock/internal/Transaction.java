@@ -55,7 +55,7 @@ final class Transaction implements AutoCloseable {
         var lent = new LentConnection(connection);
         T result;
         try {
-            result = LazyResults.refuse(work.apply(lent.connection()), "a fence");
+            result = LazyResults.refuse(work.apply(lent.connection()), "a fence", LazyResults.Stage.BEFORE_COMMIT);
         } finally {
             lent.takeBack();
         }

@@ -75,7 +75,7 @@ public class SqlFence {
      * @throws FenceLostException if the database has lost an earlier transaction of this holder
      * @throws UnavailableException if the fence has stayed busy for a minute
      * @throws UsageException if the fence is not installed, or is used wrongly
-     * @throws IllegalStateException if the work returns something lazy, as in {@code Fencelock.withLock}
+     * @throws IllegalStateException if the work returns something lazy, as in {@code Fencelock.withLock}; it is rolled back
      * @throws UncertainException if the answer to the commit was lost, or a statement of the work has ended the transaction
      * @throws SQLException if the database fails, or has evicted this holder for one that has yet to commit
      */

@@ -3,6 +3,7 @@ package io.github.fencelock.internal;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatIllegalStateException;
 
+import io.github.fencelock.internal.LazyResults.Stage;
 import io.reactivex.rxjava3.core.Completable;
 import io.reactivex.rxjava3.core.Flowable;
 import io.reactivex.rxjava3.core.Maybe;
@@ -15,49 +16,26 @@ import java.util.AbstractList;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collections;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.SubmissionPublisher;
-import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Supplier;
 import java.util.stream.IntStream;
+import java.util.stream.Stream;
 import kotlin.LazyKt;
-import kotlin.Pair;
 import kotlin.coroutines.intrinsics.IntrinsicsKt;
 import kotlin.sequences.SequencesKt;
 import kotlinx.coroutines.CompletableDeferredKt;
 import kotlinx.coroutines.flow.FlowKt;
 import org.junit.jupiter.api.Test;
-import reactor.core.publisher.Flux;
 import reactor.core.publisher.Mono;
-import reactor.util.function.Tuples;
 
 class LazyResultsTest {
     record Receipt(String id, Object balance) {}
-
-    static class Reply {
-        private final List<Mono<Integer>> balances = List.of(Mono.just(1));
-
-        public List<Mono<Integer>> getBalances() {
-            return balances;
-        }
-    }
-
-    /** An object with asynchronous state of its own. */
-    static class Cart {
-        final CompletableFuture<Object> abandoned = new CompletableFuture<>();
-        private final Flux<Integer> changes = Flux.never();
-    }
-
-    static class Channel implements AutoCloseable {
-        final Flux<Integer> messages = Flux.never();
-
-        @Override
-        public void close() {}
-    }
 
     /** A stage that declines the conversion, as its contract allows. */
     static class OpaqueStage extends CompletableFuture<Object> {
@@ -88,15 +66,12 @@ class LazyResultsTest {
                 value,
                 Optional.of(value),
                 Arrays.asList(null, 1, value),
-                Map.of("balance", List.of(value)),
-                Map.entry("balance", value),
-                new Object[] {value},
-                new AtomicReference<>(value),
-                CompletableFuture.completedFuture(value),
-                CompletableFuture.completedStage(value),
-                new Receipt("1", value),
-                new Pair<>(1, value),
-                Tuples.of(1, value));
+                List.of(value),
+                Stream.of(1, 2, value).toList(),
+                new ArrayList<>(List.of(value)),
+                Map.of("balance", value),
+                new HashMap<>(Map.of("balance", value)),
+                new Object[] {value});
     }
 
     @Test
@@ -129,14 +104,13 @@ class LazyResultsTest {
                 SequencesKt.generateSequence(() -> 1),
                 CompletableDeferredKt.CompletableDeferred(null),
                 LazyKt.lazy(() -> 1),
-                IntrinsicsKt.getCOROUTINE_SUSPENDED(),
-                new Reply());
+                IntrinsicsKt.getCOROUTINE_SUSPENDED());
 
         for (Object value : values) {
             for (Object result : carriersOf(value)) {
                 assertThatIllegalStateException()
                         .as("%s in %s", value.getClass(), result.getClass())
-                        .isThrownBy(() -> LazyResults.refuse(result, "a"))
+                        .isThrownBy(() -> LazyResults.refuse(result, "a", Stage.AFTER_WORK))
                         .withMessageContaining("wait for it");
             }
         }
@@ -144,8 +118,6 @@ class LazyResultsTest {
 
     @Test
     void acceptsFinishedValuesAndWhatCarriesThem() {
-        List<Object> cycle = new ArrayList<>();
-        cycle.add(new Receipt("1", cycle));
         var unloaded = new Unloaded();
 
         List<Object> values = List.of(
@@ -158,16 +130,24 @@ class LazyResultsTest {
                 CompletableFuture.failedFuture(new IllegalStateException()),
                 CompletableDeferredKt.CompletableDeferred((Object) 1),
                 LazyKt.lazyOf(1),
-                new Cart(),
-                new Channel(),
-                cycle,
+                List.of(1).iterator(),
+                new Receipt("1", new CompletableFuture<>()),
+                List.of(List.of(new CompletableFuture<>())),
                 Collections.nCopies(Integer.MAX_VALUE, 1),
-                Collections.unmodifiableList(new Unloaded()),
+                Collections.unmodifiableList(unloaded),
+                unloaded.reversed(),
+                new ArrayList<>() {
+                    @Override
+                    public Object[] toArray() {
+                        return unloaded.toArray();
+                    }
+                },
                 unloaded);
 
         for (Object value : values) {
             for (Object result : carriersOf(value)) {
-                assertThat(LazyResults.refuse(result, "a") == result).isTrue();
+                assertThat(LazyResults.refuse(result, "a", Stage.AFTER_WORK) == result)
+                        .isTrue();
             }
         }
         assertThat(unloaded.uses).isZero();

@@ -389,7 +389,8 @@ class SqlFenceTest {
         @Test
         void writesNothingIfTheResultIsLazy() throws Exception {
             assertThatThrownBy(() -> fence.transaction(holder(1), connection -> Stream.of(deposit(connection))))
-                    .isInstanceOf(IllegalStateException.class);
+                    .isInstanceOf(IllegalStateException.class)
+                    .hasMessageContaining("has not committed");
             assertThat(balance()).isEqualTo(100);
         }
 
