@@ -17,57 +17,61 @@ import (
 
 const root = "../../.."
 
-// beforeFirstRelease stands in for the last release until there is a tag. CHANGELOG.md names it under "Upgrading".
-const beforeFirstRelease = "19a61f08e4a73134a977edff1bef6eaeb0300c6c"
+// These commits count as released, although they have no tags. CHANGELOG.md names them under "Upgrading".
+const (
+	firstRelease  = "19a61f08" // has no updates over HTTP, no request IDs, and no labels in its history
+	secondRelease = "19cb634f"
+)
 
-// build is one version of the programs.
+// build is one version of the binary.
 type build struct {
 	name      string // "old" or "new"
+	source    string // the path of its tree
 	fencelock string // the path of the binary
-	chaos     string // the path of test/faults/chaos, whose client mode generates load with this version's Go client
 	version   string // what its members report
 }
 
-// lastRelease returns the newest release before HEAD. A tag on HEAD itself is the release that is being tested.
-func lastRelease(t *testing.T) string {
+// releases returns the releases before HEAD, oldest first. A tag on HEAD itself is the release that is being tested.
+func releases(t *testing.T) []string {
 	t.Helper()
 	if run(t, root, "git", "rev-parse", "--is-shallow-repository") == "true" {
-		t.Fatal(`this is a shallow clone, so the last release cannot be built; run "git fetch --unshallow --tags" first`)
+		t.Fatal(`this is a shallow clone, so the releases cannot be built; run "git fetch --unshallow --tags" first`)
 	}
 
 	tags := run(t, root, "git", "-c", "versionsort.suffix=-", "tag", "--list", "v[0-9]*",
-		"--merged=HEAD", "--no-contains=HEAD", "--sort=-version:refname")
-	if newest, _, _ := strings.Cut(tags, "\n"); newest != "" {
-		return newest
-	}
-	return beforeFirstRelease
+		"--merged=HEAD", "--no-contains=HEAD", "--sort=version:refname")
+	return append([]string{firstRelease, secondRelease}, strings.Fields(tags)...)
 }
 
-// extractLastRelease writes files of the last release into a directory: those that match Git's pathspecs, or else all.
-func extractLastRelease(t *testing.T, dir string, pathspecs ...string) {
+func lastRelease(t *testing.T) string {
 	t.Helper()
-	release := lastRelease(t)
-	t.Logf("the last release is %s", release)
+	all := releases(t)
+	t.Logf("the last release is %s", all[len(all)-1])
+	return all[len(all)-1]
+}
 
+// extract writes files of a release into a directory: those that match Git's pathspecs, or else all.
+func extract(t *testing.T, release, dir string, pathspecs ...string) {
+	t.Helper()
 	archive := filepath.Join(t.TempDir(), "source.tar")
 	run(t, root, "git", append([]string{"archive", "--output", archive, release, "--"}, pathspecs...)...)
 	run(t, dir, "tar", "-xf", archive)
 }
 
-// buildLastRelease compiles the last release, without touching the working tree.
-func buildLastRelease(t *testing.T) *build {
+// buildRelease compiles a release, without touching the working tree.
+func buildRelease(t *testing.T, release string) *build {
 	t.Helper()
 	source := t.TempDir()
-	extractLastRelease(t, source)
+	extract(t, release, source)
 	return compile(t, "old", source)
 }
 
-// compile builds the programs of a source tree.
+// compile builds the binary of a source tree.
 func compile(t *testing.T, name, source string) *build {
 	t.Helper()
 	folder := t.TempDir()
-	run(t, source, "go", "build", "-trimpath", "-o", folder, "./cmd/fencelock", "./test/faults/chaos")
-	b := &build{name: name, fencelock: filepath.Join(folder, "fencelock"), chaos: filepath.Join(folder, "chaos")}
+	b := &build{name: name, source: source, fencelock: filepath.Join(folder, "fencelock")}
+	run(t, source, "go", "build", "-trimpath", "-o", b.fencelock, "./cmd/fencelock")
 
 	var printed struct{ Version string }
 	require.NoError(t, json.Unmarshal([]byte(run(t, folder, b.fencelock, "version", "--output", "json")), &printed))

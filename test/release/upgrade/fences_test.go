@@ -44,10 +44,7 @@ type place struct {
 }
 
 func TestStoredFencesOpen(t *testing.T) {
-	source := t.TempDir()
-	extractLastRelease(t, source)
-	previous, current := buildFenceProgram(t, "old", source), buildFenceProgram(t, "new", root)
-
+	current := buildFenceProgram(t, "new", root)
 	places := map[string]func(t *testing.T) place{
 		"PostgreSQL": func(t *testing.T) place { return place{"pgx", servers.StartPostgres(t, "-F").DSN("postgres"), "BYTEA"} },
 		"MariaDB": func(t *testing.T) place {
@@ -65,12 +62,21 @@ func TestStoredFencesOpen(t *testing.T) {
 			return place{kind: "s3-large", address: filepath.Join(t.TempDir(), "bucket")}
 		},
 	}
-	for name, newPlace := range places {
-		t.Run(name, func(t *testing.T) { checkStoredFence(t, newPlace(t), previous, current) })
+
+	last := lastRelease(t)
+	for _, release := range releases(t) {
+		source := t.TempDir()
+		extract(t, release, source)
+		previous := buildFenceProgram(t, "old", source)
+		for name, newPlace := range places {
+			t.Run(release+"/"+name, func(t *testing.T) { checkStoredFence(t, newPlace(t), previous, current, release == last) })
+		}
 	}
 }
 
-func checkStoredFence(t *testing.T, p place, previous, current fenceProgram) {
+// checkStoredFence checks that current opens what previous has stored. If previous stillRuns, as the last release does
+// during an upgrade, it must also respect what current stores.
+func checkStoredFence(t *testing.T, p place, previous, current fenceProgram, stillRuns bool) {
 	var db *sql.DB
 	if p.blob != "" {
 		db = require.Must(sql.Open(p.kind, p.address))(t)
@@ -112,13 +118,17 @@ func checkStoredFence(t *testing.T, p place, previous, current fenceProgram) {
 
 	for name := range samples {
 		current.want(t, p, stored[name], "", name, "read", readerToken)
-		current.want(t, p, "ok", "new data", name, "write", nextToken)
-		previous.want(t, p, "stale below "+nextToken, "stale data", name, "write", readerToken) // a program that still runs
-		current.want(t, p, `"new data"`, "", name, "read", nextToken)
+
+		replacements := []string{"new data"}
 		if p.kind == "s3" { // what comes before the mark depends on the data
-			current.want(t, p, "ok", samples[name], name, "write", nextToken)
-			previous.want(t, p, "stale below "+nextToken, "stale data", name, "write", readerToken)
-			current.want(t, p, fmt.Sprintf("%q", samples[name]), "", name, "read", nextToken)
+			replacements = append(replacements, samples[name])
+		}
+		for _, data := range replacements {
+			current.want(t, p, "ok", data, name, "write", nextToken)
+			if stillRuns {
+				previous.want(t, p, "stale below "+nextToken, "stale data", name, "write", readerToken)
+			}
+			current.want(t, p, fmt.Sprintf("%q", data), "", name, "read", nextToken)
 		}
 	}
 }
@@ -156,62 +166,74 @@ func (f fenceProgram) want(t *testing.T, p place, want, input string, args ...st
 // The script of docs/guides/redis.md is a fence too, which users copy into their programs.
 func TestStoredScriptFencesOpen(t *testing.T) {
 	const guide = "docs/guides/redis.md"
-	source := t.TempDir()
-	extractLastRelease(t, source, guide)
 	scriptOf := func(tree string) string { return docpage.Read(t, filepath.Join(tree, guide)).Code(t, "", "lua") }
-	previous, current := scriptOf(source), scriptOf(root)
 
-	rdb := redis.NewClient(&redis.Options{Addr: servers.StartRedis(t).Addr()})
-	defer rdb.Close()
+	last := lastRelease(t)
+	for _, release := range releases(t) {
+		t.Run(release, func(t *testing.T) {
+			source := t.TempDir()
+			extract(t, release, source, guide)
+			rdb := redis.NewClient(&redis.Options{Addr: servers.StartRedis(t).Addr()})
+			defer rdb.Close()
 
-	for key, fence := range map[string]string{"balance:42": "fence:{balance:42}", "{user:7}:cart": "fence:tagged:{user:7}:cart"} {
-		type helper func(script, token string, command ...any) (any, error)
-		oldHelper := func(script, token string, command ...any) (any, error) {
-			return rdb.Eval(t.Context(), script, []string{fence, key}, append([]any{token}, command...)...).Result()
-		}
-		newHelper := func(script, token string, command ...any) (any, error) {
-			args := append([]any{token, 0}, command...)
-			for {
-				answer, err := rdb.Eval(t.Context(), script, []string{fence, "fence:order:" + fence, key}, args...).Slice()
-				if err != nil {
-					return nil, err
+			for key, fence := range map[string]string{"balance:42": "fence:{balance:42}", "{user:7}:cart": "fence:tagged:{user:7}:cart"} {
+				previous := scriptFence{rdb: rdb, script: scriptOf(source), key: key, fence: fence, unnumbered: release == firstRelease}
+				current := scriptFence{rdb: rdb, script: scriptOf(root), key: key, fence: fence}
+
+				require.Must(previous.call(t, writerToken, "SET", samples["binary"]))(t)
+				require.Must(previous.call(t, readerToken, "GET"))(t)
+				current.wantStale(t, staleToken)
+				current.wantData(t, readerToken, samples["binary"])
+
+				require.Must(current.call(t, nextToken, "SET", "new data"))(t)
+				if release == last { // a program that still runs
+					previous.wantStale(t, readerToken)
+					previous.wantData(t, nextToken, "new data")
 				}
-				if answer[0] == int64(0) {
-					return answer[1], nil
-				}
-				args[1] = answer[0]
+				current.wantData(t, nextToken, "new data")
 			}
-		}
-		wantRefusal := func(what, want string, call helper, script, token string) {
-			for _, command := range [][]any{{"SET", "refused data"}, {"DEL"}, {"GET"}} {
-				if _, err := call(script, token, command...); err == nil || !strings.HasPrefix(err.Error(), want) {
-					t.Errorf("%s, %v on %s: got %v, want %s", what, command, key, err, want)
-				}
-			}
-		}
-		wantData := func(call helper, script, token, want string) {
-			if got, err := call(script, token, "GET"); err != nil || got != want {
-				t.Errorf("%s: got %q, %v; want %q", key, got, err, want)
-			}
-		}
+		})
+	}
+}
 
-		require.Must(oldHelper(previous, writerToken, "SET", samples["binary"]))(t)
-		require.Must(oldHelper(previous, readerToken, "GET"))(t)
-		wantRefusal("the new script", "STALE", newHelper, current, staleToken)
-		wantRefusal("the old helper with the new script", "ERR", oldHelper, current, nextToken)
-		wantRefusal("the new helper with the old script", "ERR", newHelper, previous, nextToken)
-		wantData(newHelper, current, readerToken, samples["binary"])
+// scriptFence is one version of the script, for one key.
+type scriptFence struct {
+	rdb                *redis.Client
+	script, key, fence string
+	unnumbered         bool // the script does not order a holder's writes
+}
 
-		// Both versions share a token, and then each takes over from the other.
-		require.Must(newHelper(current, readerToken, "SET", "new data"))(t)
-		wantData(oldHelper, previous, readerToken, "new data")
-		require.Must(newHelper(current, nextToken, "SET", "newer data"))(t)
-		wantRefusal("the old script", "STALE", oldHelper, previous, readerToken)
+// call does what the guide's helpers do.
+func (f scriptFence) call(t *testing.T, token string, command ...any) (any, error) {
+	if f.unnumbered {
+		return f.rdb.Eval(t.Context(), f.script, []string{f.fence, f.key}, append([]any{token}, command...)...).Result()
+	}
 
-		const lastToken = nextToken + "0"
-		wantData(oldHelper, previous, lastToken, "newer data")
-		wantRefusal("the new script after the old one", "STALE", newHelper, current, nextToken)
-		require.Must(newHelper(current, lastToken, "SET", "last data"))(t)
-		wantData(oldHelper, previous, lastToken, "last data")
+	args := append([]any{token, 0}, command...)
+	for {
+		answer, err := f.rdb.Eval(t.Context(), f.script, []string{f.fence, "fence:order:" + f.fence, f.key}, args...).Slice()
+		if err != nil {
+			return nil, err
+		}
+		if answer[0] == int64(0) {
+			return answer[1], nil
+		}
+		args[1] = answer[0]
+	}
+}
+
+func (f scriptFence) wantStale(t *testing.T, token string) {
+	t.Helper()
+	for _, command := range [][]any{{"SET", "refused data"}, {"DEL"}, {"GET"}} {
+		if _, err := f.call(t, token, command...); err == nil || !strings.HasPrefix(err.Error(), "STALE") {
+			t.Errorf("%v on %s: got %v, want STALE", command, f.key, err)
+		}
+	}
+}
+
+func (f scriptFence) wantData(t *testing.T, token, want string) {
+	t.Helper()
+	if got, err := f.call(t, token, "GET"); err != nil || got != want {
+		t.Errorf("%s: got %q, %v; want %q", f.key, got, err, want)
 	}
 }

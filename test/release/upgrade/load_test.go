@@ -4,6 +4,7 @@ package upgrade
 
 import (
 	"context"
+	"path/filepath"
 	"slices"
 	"testing"
 	"time"
@@ -38,8 +39,12 @@ func startGoLoad(t *testing.T, c *cluster, previous, current *build) *goLoad {
 		Folder:    t.TempDir(),
 		Think:     10 * time.Millisecond,
 	}
+	chaos := map[*build]string{previous: filepath.Join(t.TempDir(), "chaos"), current: filepath.Join(t.TempDir(), "chaos")}
+	for b, path := range chaos {
+		run(t, b.source, "go", "build", "-trimpath", "-o", path, "./test/faults/chaos")
+	}
 	newClient := func(name string, b *build) *world.Client {
-		client := world.NewClient(name, []string{b.chaos, "client"}, folder, cfg)
+		client := world.NewClient(name, []string{chaos[b], "client"}, folder, cfg)
 		t.Cleanup(func() { _ = client.Kill() })
 		return client
 	}

@@ -16,7 +16,7 @@ import (
 // Each member checks a user against the keys of a lease by itself, when it applies a put. Old and new members must
 // decide alike, or their data would differ.
 func TestVersionsAgreeOnPermissions(t *testing.T) {
-	c := startCluster(t, buildLastRelease(t))
+	c := startCluster(t, buildRelease(t, lastRelease(t)))
 	c.restart(t, c.members[0], compile(t, "new", root))
 
 	ctx := t.Context()

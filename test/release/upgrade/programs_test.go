@@ -42,7 +42,7 @@ var otherTests = []string{
 func TestProgramsOfTheLastRelease(t *testing.T) {
 	tree := t.TempDir()
 	copyWorkingTree(t, tree, slices.Concat(programs, otherTests))
-	extractLastRelease(t, tree, programs...)
+	extract(t, lastRelease(t), tree, programs...)
 	takeSteps(t, tree)
 	fitTestsToToday(t, tree)
 
@@ -53,14 +53,15 @@ func TestProgramsOfTheLastRelease(t *testing.T) {
 	}{
 		{"Go examples", "examples", "", []string{"-mod=mod", "./..."}}, // today's go.mod may require newer libraries
 		{"Go packages", ".", "Example", []string{"./client/...", "./fencing/..."}},
-		{"pages", ".", "Test(Readme|Tutorial|.*Page)$", []string{"./test/docs"}},
+		{"pages", ".", "Test(Readme|Tutorial|.*Page|CurlTransfer|BringBackOneAccount)$", []string{"./test/docs"}},
 		{"Python", ".", "TestPython$", []string{rig}},
 		{"JavaScript", ".", "TestJavaScript$", []string{rig}},
 		{"Java", ".", "TestJava$", []string{rig}},
-		{"all languages", ".", "Test(HTTPGuide|RedisGuide|GuidesInProduction|Leaders)$", []string{rig}},
+		{"all languages", ".", "Test(HTTPGuide|RedisGuide|RedisGuideInPython|GuidesInProduction|Leaders)$", []string{rig}},
 	} {
 		t.Run(suite.name, func(t *testing.T) {
-			args := []string{"test", "-trimpath", "-tags=long,system,nomsgpack", "-vet=off", "-count=1", "-timeout=20m", "-run=" + suite.tests}
+			const tags = "-tags=long,system,release,nomsgpack"
+			args := []string{"test", "-trimpath", tags, "-vet=off", "-count=1", "-timeout=20m", "-run=" + suite.tests}
 			cmd := exec.CommandContext(t.Context(), "go", append(args, suite.packages...)...)
 			cmd.Dir = filepath.Join(tree, suite.module)
 			cmd.Env = append(cmd.Environ(), "TEST_STRICT=true") // a skipped test would look like a passed one
@@ -106,19 +107,15 @@ func takeSteps(t *testing.T, tree string) {
 	}
 }
 
-// fitTestsToToday makes the last release's tests fit today's pins and helpers. It changes nothing that users copy.
+// fitTestsToToday makes the last release's tests fit today's pins. It changes nothing that users copy.
 func fitTestsToToday(t *testing.T, tree string) {
 	t.Helper()
 	const javaPins, jsPins = "void pomNamesTheTestedVersions", `("has a recipe for each library that is tested, at its version"`
-	const jsServe = "export async function serve("
 
 	for _, edit := range []struct{ file, from, to string }{
 		// These two run no program. They compare the versions in the old guides with today's pins, which move on.
 		{"client/java/fencelock/src/test/java/io/github/fencelock/GuideTest.java", "@Test\n    " + javaPins, javaPins},
 		{"client/js/test/package.test.js", "it" + jsPins, "void " + jsPins},
-
-		// Today's tests no longer have this helper.
-		{"client/js/test/support.js", jsServe, "export const deferred = () => Promise.withResolvers()\n" + jsServe},
 	} {
 		file := filepath.Join(tree, edit.file)
 		text := require.File(t, file)

@@ -18,10 +18,20 @@ import (
 	"github.com/fencelock/fencelock/internal/test/require"
 )
 
-// The new version opens the data directories of the old one, with their history, and restores its snapshots.
+// The new version opens the data directories of every release, with their history, and restores its snapshots.
 func TestStoredClusterOpens(t *testing.T) {
-	previous, current := buildLastRelease(t), compile(t, "new", root)
+	current := compile(t, "new", root)
+	for _, release := range releases(t) {
+		t.Run(release, func(t *testing.T) { checkStoredCluster(t, release, current) })
+	}
+}
+
+func checkStoredCluster(t *testing.T, release string, current *build) {
+	previous := buildRelease(t, release)
 	c := startCluster(t, previous)
+	if release != firstRelease {
+		storeRequestID(t, c, previous)
+	}
 	s := fillStore(t, c, previous)
 
 	histories := map[*member][]event{}
@@ -40,16 +50,27 @@ func TestStoredClusterOpens(t *testing.T) {
 	c.stop(t)
 	current.run(t, c, "snapshot", "save", salvaged, "--from-dir", c.members[0].dir)
 	c.start(t, current)
+	check := func(t *testing.T) {
+		s.check(t, c, current)
+		if release != firstRelease {
+			checkRequestID(t, c, current)
+		}
+	}
 
 	t.Run("data directories", func(t *testing.T) {
 		for m, want := range histories {
-			if got := readHistory(t, c, m, current); len(got) < len(want) || !slices.EqualFunc(got[:len(want)], want, event.includes) {
+			got := readHistory(t, c, m, current)
+			if len(got) < len(want) || !slices.EqualFunc(got[:len(want)], want, event.includes) {
 				t.Errorf("member %s: got the history\n%v\nwant it to begin with\n%v", m.peer, got, want)
+			}
+			labeled := event{"lock": "deploy", "labels": map[string]any{"ticket": "Zoë-42"}}
+			if release != firstRelease && !slices.ContainsFunc(got, func(e event) bool { return e.includes(labeled) }) {
+				t.Errorf("member %s: got the history\n%v\nwant it to have %v", m.peer, got, labeled)
 			}
 		}
 
 		current.run(t, c, "check", s.hold)
-		s.check(t, c, current)
+		check(t)
 	})
 	c.stop(t)
 
@@ -64,7 +85,7 @@ func TestStoredClusterOpens(t *testing.T) {
 
 			c.start(t, current)
 			defer c.stop(t)
-			s.check(t, c, current)
+			check(t)
 		})
 	}
 }
@@ -99,6 +120,7 @@ func fillStore(t *testing.T, c *cluster, b *build) stored {
 	}
 
 	s.hold = b.run(t, c, "acquire", "maintenance", "--ttl", "1h", "--reason", "outlasts the upgrade")
+	b.run(t, c, "lock", "deploy", "--label", "ticket=Zoë-42", "--", "true")
 	b.run(t, c, "once", jobName, "--tick", jobTick, "--", "true")
 	return s
 }

@@ -16,7 +16,7 @@ import (
 )
 
 func TestUpgradeAndRollback(t *testing.T) {
-	previous, current := buildLastRelease(t), compile(t, "new", root)
+	previous, current := buildRelease(t, lastRelease(t)), compile(t, "new", root)
 	if previous.version == current.version {
 		t.Fatalf("both builds have the version %q, want different ones", current.version)
 	}
