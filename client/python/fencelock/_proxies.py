@@ -16,7 +16,7 @@ import functools
 import inspect
 from collections.abc import Callable
 from contextlib import AsyncContextDecorator, ContextDecorator
-from types import AsyncGeneratorType, GeneratorType
+from types import AsyncGeneratorType, BuiltinMethodType, GeneratorType, MethodType
 from typing import TYPE_CHECKING, Any
 
 from ._drivers import CONNECTION_CLASSES, is_instance, is_subclass
@@ -121,6 +121,10 @@ def close_if_cursor(lent: object) -> object:
     return target.close() if is_instance(target, *_CLOSED_CURSORS) else None
 
 
+# Reads an attribute of the proxy itself, and is quicker than a dot.
+_own = object.__getattribute__
+
+
 class _Lent:
     """An object whose methods go through a loan."""
 
@@ -132,19 +136,20 @@ class _Proxy(_Lent):
 
     def __getattribute__(self, name: str) -> Any:
         if name in _OWN:
-            return object.__getattribute__(self, name)
+            return _own(self, name)
 
-        value = getattr(self._lent_target, name)
+        value = getattr(_own(self, "_lent_target"), name)
         if name.startswith("_"):
             return value
-        if not inspect.ismethod(value) and not inspect.isbuiltin(value):
-            return self._lent_from.lend(value)
 
+        loan = _own(self, "_lent_from")
+        if not isinstance(value, (BuiltinMethodType, MethodType)):
+            return loan.lend(value)
         if name in ("close", "aclose"):
-            return functools.partial(_close, self._lent_from, name, value)
+            return functools.partial(_close, loan, name, value)
         if name == "cursor":
-            return functools.partial(_open_cursor, self._lent_from, value)
-        return functools.partial(self._lent_from.call, value)
+            return functools.partial(_open_cursor, loan, value)
+        return functools.partial(loan.call, value)
 
     def __setattr__(self, name: str, value: object) -> None:
         self._lent_from.call(self._lent_target.__setattr__, name, value)
@@ -224,8 +229,8 @@ def _await(proxy: _Proxy) -> Any:
 
 def _forwarding(name: str) -> Callable[..., Any]:
     def forward(proxy: _Proxy, /, *args: Any, **kwargs: Any) -> Any:
-        method = getattr(proxy._lent_target, name)
-        return proxy._lent_from.call(method, *args, **kwargs)
+        method = getattr(_own(proxy, "_lent_target"), name)
+        return _own(proxy, "_lent_from").call(method, *args, **kwargs)
 
     return forward
 
