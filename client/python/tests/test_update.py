@@ -302,6 +302,8 @@ def test_canceled_read_leaves_the_wait_to_the_others(client, other, names):
         first, second = (asyncio.create_task(tx.get(key)) for key in ("k", "balance"))
         await asyncio.to_thread(rig.await_claims, names[0], 1, 1)
         first.cancel()
+        await asyncio.wait([first])
+        await client.peek_async(names[0], "k")  # the engine has seen that by now
         await asyncio.to_thread(held.release)
         seen.append(await second)
 
