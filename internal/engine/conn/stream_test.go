@@ -108,8 +108,8 @@ func (s futureStream) SendMsg(m any) error {
 	return s.ClientStream.SendMsg(m)
 }
 
-// A member refuses only the request whose form it does not know. The client sends it as a call, and keeps the stream.
-func TestUnknownFormFallsBackToACall(t *testing.T) {
+// A member refuses only the request whose form it does not know.
+func TestUnknownFormIsRefused(t *testing.T) {
 	t.Parallel()
 	c := newConn(t, Config{Endpoints: clustertest.Start(t, 1).Endpoints()})
 	s := awaitStream(t, c)
@@ -118,17 +118,8 @@ func TestUnknownFormFallsBackToACall(t *testing.T) {
 	s.stream = futureStream{original}
 	s.mu.Unlock()
 
-	if _, err := s.roundTrip(t.Context(), putOf("key", "").request()); !errors.Is(err, ErrUseUnary) {
-		t.Fatalf("got %v, want %v", err, ErrUseUnary)
-	}
-
-	before := s.carried()
-	_, err := c.Write(t.Context(), "put", putOf("key", "value"))
-	require.NoError(t, err)
-	read, err := c.Etcd.Get(t.Context(), "key")
-	require.NoError(t, err)
-	if len(read.Kvs) != 1 || s.carried() != before+1 {
-		t.Errorf("got %v after %d requests on the stream, want the key after one", read.Kvs, s.carried()-before)
+	if _, err := s.roundTrip(t.Context(), putOf("key", "").request()); !errors.Is(err, txnstream.ErrUnknownForm) {
+		t.Fatalf("got %v, want %v", err, txnstream.ErrUnknownForm)
 	}
 
 	s.mu.Lock()
