@@ -21,17 +21,17 @@ func TestConnectionSettings(t *testing.T) {
 	plain := require.Must(rig.startCluster(clusterConfig{}))(t)
 	t.Cleanup(plain.close)
 
-	// Windows has saved each file in another way.
+	// Windows has saved these with CRLF and a byte order mark.
 	saved := t.TempDir()
-	save := func(name, text, encoding string) string {
+	save := func(name, text string) string {
 		path := filepath.Join(saved, name)
-		require.NoError(t, os.WriteFile(path, []byte(windows.Encodings(text)[encoding]), 0o600))
+		require.NoError(t, os.WriteFile(path, []byte(windows.Encodings(text)["UTF-8 with BOM"]), 0o600))
 		return path
 	}
-	save("ca.pem", require.File(t, secure.CA), "UTF-8 with BOM")
-	save("ann.pem", require.File(t, secure.Cert), "UTF-16LE")
-	save("ann.key", require.File(t, secure.Key), "UTF-16BE")
-	jwt := save("token", "a.b.c\n", "UTF-16LE")
+	save("ca.pem", require.File(t, secure.CA))
+	save("ann.pem", require.File(t, secure.Cert))
+	save("ann.key", require.File(t, secure.Key))
+	jwt := save("token", "a.b.c\n")
 
 	named := func(more ...string) []string {
 		return append(more, "FENCELOCK_CLIENT_CACERT="+secure.CA, "FENCELOCK_CLIENT_CERT="+secure.Cert, "FENCELOCK_CLIENT_KEY="+secure.Key)

@@ -6,18 +6,63 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"encoding/pem"
+	"fmt"
 	"io"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
+	"testing"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 
 	"github.com/fencelock/fencelock/internal/secure/certs"
+	"github.com/fencelock/fencelock/internal/test/port"
 	"github.com/fencelock/fencelock/internal/test/require"
+	"github.com/fencelock/fencelock/internal/test/servers"
 )
+
+// The CA of a plain "openssl req -x509" names no key usage, which a strict verifier demands.
+func TestCAFromOpenSSL(t *testing.T) {
+	t.Parallel()
+	need(t, "openssl")
+	dir := t.TempDir()
+	openssl := exec.CommandContext(t.Context(), "sh", "-ec", `
+		for ca in ca other; do openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=CA -keyout $ca.key -out $ca.pem; done
+		openssl req -newkey rsa:2048 -nodes -subj /CN=member -keyout member.key -out member.csr
+		echo subjectAltName=IP:127.0.0.1 >names
+		openssl x509 -req -in member.csr -CA ca.pem -CAkey ca.key -set_serial 2 -extfile names -out member.pem`)
+	openssl.Dir = dir
+	if out, err := openssl.CombinedOutput(); err != nil {
+		t.Fatalf("openssl: %v\n%s", err, out)
+	}
+
+	address := func() string { return fmt.Sprint("127.0.0.1:", require.Must(port.Free())(t)) }
+	grpc := address()
+	member := require.Must(servers.RunMember(sharedRig(t).binary, "--listen-client", grpc, "--listen-peer", address(),
+		"--client-cert", filepath.Join(dir, "member.pem"), "--client-key", filepath.Join(dir, "member.key")))(t)
+	t.Cleanup(member.Remove)
+
+	var distrusting []*worker // they keep trying for some seconds, so all run at once
+	for _, l := range languages {
+		endpoints := []string{"https://" + member.Addr()}
+		if l.grpc {
+			endpoints = []string{grpc}
+		}
+		t.Run(l.name, func(t *testing.T) {
+			startWorker(t, l, patient, endpoints, "FENCELOCK_CLIENT_CACERT="+filepath.Join(dir, "ca.pem")).do(ok, "lock", l.name, "50")
+		})
+
+		w := startWorker(t, l, impatient, endpoints, "FENCELOCK_CLIENT_CACERT="+filepath.Join(dir, "other.pem"))
+		w.send("lock", "other/"+l.name, "1")
+		distrusting = append(distrusting, w)
+	}
+	for _, w := range distrusting {
+		w.expect(failed, unavailable)
+	}
+}
 
 // A client picks up renewed certificate files. The worker starts with files from another CA, which stand in for expired ones.
 func renewedCertificate(s *scenario) {
