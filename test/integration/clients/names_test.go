@@ -38,6 +38,7 @@ func singleNames() map[string][]string {
 			"names/é🔒\u00a0\u2028\ufeff\ufffd", "names/[objects]/at 0x/GMT+1", "names/Etc GMT+1",
 			"names/[object storage]", "names/meet at 0x10", "names/null.example/undefined.txt/None.txt",
 			"names/null-island/not-null/is_null/nullable", "names/undefined-behavior/x-NaN/NaNo", "names/None-such/allowNone/none",
+			"names/christopher.null/dev-null/account_null", "names/is-undefined/a.undefined/a_undefined/x-Invalid Date",
 			"names/jane.Doe@abc.example/j.Doe@db-1.example/ann@cafe12", "names/Api@1a2b3c4/app@sha256:1b6d3586", "names/Optionals",
 			strings.Repeat("n", 255), strings.Repeat("é", 126) + "/nn", strings.Repeat("🔒", 63) + "nnn",
 		},
@@ -67,13 +68,33 @@ func printedNames() map[string][]string {
 		"names/00:00:00 GMT+0100 (CET)":     javaScript,
 		"names/00:00:00 GMT-0500 (EST)":     javaScript,
 		"names/null":                        {"JavaScript", "Java"},
-		"names/account_null/x":              {"JavaScript", "Java"},
-		"names/account.null":                {"JavaScript", "Java"},
+		"names/account:null/x":              {"JavaScript", "Java"},
+		"null:names":                        {"JavaScript", "Java"},
 		"names/com.example.Account@1b6d358": java,
 		"names/Bank$Account@1b6d3586-daily": java,
 		"names/[B@1b6d3586":                 java,
 		"names/Optional.empty":              java,
 		"names/Optional[42]":                java,
+	}
+}
+
+// printedInputs returns inputs of requests, and the clients that refuse each, because it is only an object's default text.
+func printedInputs() map[string][]string {
+	return map[string][]string{
+		"<Account object at 0x7f3a>":      {"Python"},
+		"[object Object]":                 {"JavaScript"},
+		"[object Object],[object Object]": {"JavaScript"},
+		"com.example.Account@1b6d3586":    {"Java"},
+		"[B@1b6d3586":                     {"Java"},
+
+		"":                 nil,
+		"null":             nil,
+		"None":             nil,
+		"undefined":        nil,
+		"[object storage]": nil,
+		"Tue Jan 05 2027 10:00:00 GMT+0100 (CET)":                             nil,
+		"[object Object] is shown in place of [object Array]":                 nil,
+		`{"log": "<Account object at 0x7f3a>, com.example.Account@1b6d3586"}`: nil,
 	}
 }
 
@@ -107,17 +128,16 @@ func TestWhichNamesClientsRefuse(t *testing.T) {
 	defer c.Close()
 	require.Must(c.Lock(t.Context(), heldName))(t)
 
-	const dir = "testdata/names/"
-	node := []string{"node", dir + "names.mjs"}
-	java := slices.Concat([]string{"java"}, workers.JavaOptions(), []string{dir + "Names.java"})
-	for name, start := range map[string]func(*testing.T) nameCalls{
+	clients := map[string]func(*testing.T) nameCalls{
 		"Go":           func(t *testing.T) nameCalls { return goNameCalls(t, c) },
 		"command line": func(t *testing.T) nameCalls { return commandNameCalls(t, member) },
 		"HTTP":         func(t *testing.T) nameCalls { return httpNameCalls(t, member) },
-		"Python":       workerNameCalls(member, language{name: "Python", command: []string{python, dir + "names.py"}, prepare: needPython}),
-		"JavaScript":   workerNameCalls(member, language{name: "JavaScript", command: node, prepare: needJavaScript}),
-		"Java":         workerNameCalls(member, language{name: "Java", command: java, prepare: needJava}),
-	} {
+	}
+	for _, l := range nameWorkers() {
+		clients[l.name] = workerNameCalls(member, l)
+	}
+
+	for name, start := range clients {
 		t.Run(name, func(t *testing.T) {
 			calls := start(t)
 			check := func(want string, list bool, names ...string) {
@@ -143,6 +163,37 @@ func TestWhichNamesClientsRefuse(t *testing.T) {
 				for _, names := range lists {
 					check(want, true, names...)
 				}
+			}
+		})
+	}
+}
+
+func TestWhichRequestsClientsRefuse(t *testing.T) {
+	t.Parallel()
+	member := require.Must(sharedRig(t).startCluster(clusterConfig{}))(t)
+	t.Cleanup(member.close)
+
+	for _, l := range nameWorkers() {
+		t.Run(l.name, func(t *testing.T) {
+			w := startWorker(t, l, patient, member.HTTP)
+			check := func(id, input string, refusers []string) {
+				want := validName
+				if slices.Contains(refusers, l.name) {
+					want = invalidName
+				}
+				if got := w.do(ok, "request", encodeName(id), encodeName(input)); got != want {
+					t.Errorf("the ID %q with the input %q: got %s, want %s", id, input, got, want)
+				}
+			}
+
+			for printed, refusers := range printedNames() {
+				check(strings.TrimPrefix(printed, "names/"), "10", refusers)
+			}
+			for _, id := range []string{"dev-null", "is-undefined", "x_NaN", "None-such", "a//b#1"} {
+				check(id, "10", nil)
+			}
+			for input, refusers := range printedInputs() {
+				check("id", input, refusers)
 			}
 		})
 	}
@@ -213,7 +264,18 @@ func httpNameCalls(t *testing.T, member *cluster) nameCalls {
 	}
 }
 
-// workerNameCalls uses a worker from testdata/names. Its commands are "one NAME" and "all NAME...", and it answers with the verdicts.
+// nameWorkers returns the workers in testdata/names. Their commands are "one NAME", "all NAME..." and "request ID INPUT", and they
+// answer with the verdicts.
+func nameWorkers() []language {
+	const dir = "testdata/names/"
+	java := slices.Concat([]string{"java"}, workers.JavaOptions(), []string{dir + "Names.java"})
+	return []language{
+		{name: "Python", command: []string{python, dir + "names.py"}, prepare: needPython},
+		{name: "JavaScript", command: []string{"node", dir + "names.mjs"}, prepare: needJavaScript},
+		{name: "Java", command: java, prepare: needJava},
+	}
+}
+
 func workerNameCalls(member *cluster, l language) func(*testing.T) nameCalls {
 	return func(t *testing.T) nameCalls {
 		w := startWorker(t, l, patient, member.HTTP)

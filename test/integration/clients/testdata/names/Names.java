@@ -1,12 +1,16 @@
 import io.github.fencelock.CheckedConsumer;
 import io.github.fencelock.Fencelock;
+import io.github.fencelock.Request;
 import io.github.fencelock.TimedHold;
 import io.github.fencelock.TokenHolder;
 import java.nio.ByteBuffer;
+import java.nio.charset.StandardCharsets;
 import java.time.Duration;
 import java.util.HexFormat;
 import java.util.List;
+import java.util.Map;
 import java.util.Scanner;
+import java.util.UUID;
 
 /** Java's worker for names_test.go. */
 public class Names {
@@ -26,13 +30,19 @@ public class Names {
                 names -> client.unfenced().tryHold(names.get(0), WAIT).ifPresent(TimedHold::release),
                 names -> TokenHolder.parse(TokenHolder.of(names.get(0), 1).sequencer(), names.get(0)));
         List<Call> all = List.of(names -> client.runWithLocks(names, WAIT, locks -> {}));
+        List<Call> request = List.of(words -> {
+            String lock = "requests/" + UUID.randomUUID();
+            byte[] input = words.get(1).getBytes(StandardCharsets.UTF_8);
+            client.updateOnce(List.of(lock), new Request(words.get(0), lock, input, WAIT), WAIT, txs -> new byte[0]);
+        });
+        Map<String, List<Call>> calls = Map.of("one", one, "all", all, "request", request);
 
         for (var input = new Scanner(System.in); input.hasNextLine(); ) {
             List<String> words = List.of(input.nextLine().split(" "));
             List<String> names = words.stream().skip(1).map(Names::decode).toList();
 
             var answer = new StringBuilder("ok");
-            for (Call call : words.get(0).equals("one") ? one : all) {
+            for (Call call : calls.get(words.get(0))) {
                 answer.append(" ").append(outcome(call, names));
             }
             System.out.println(answer);

@@ -21,6 +21,12 @@ const calls = {
     ([name]) => Sequencer.parse(String(new Sequencer(name, 1n)), { name }),
   ],
   all: [(names) => client.lockAll(names, work)],
+  request: [
+    ([id, input]) => {
+      const lock = `requests/${crypto.randomUUID()}`
+      return client.updateOnce([lock], { id, lock, input, remember: "1m" }, work)
+    },
+  ],
 }
 
 async function outcome(call, names) {

@@ -3,6 +3,7 @@
 import asyncio
 import datetime
 import sys
+import uuid
 
 import fencelock
 
@@ -28,6 +29,12 @@ async def job(lock, tick):
     pass
 
 
+def send_request(words):
+    lock = f"requests/{uuid.uuid4()}"
+    request = fencelock.Request(id=words[0], lock=lock, input=words[1], remember=60)
+    client.update_once([lock], request, lambda txs: "done")
+
+
 ONE = [
     lambda name: enter(client.lock(name)),
     lambda name: enter(client.semaphore(name, 2)),
@@ -45,6 +52,7 @@ ALL = [
     lambda names: enter(client.lock_all(names)),
     lambda names: asyncio.run(enter_async(client.lock_all(names))),
 ]
+CALLS = {"one": ONE, "all": ALL, "request": [send_request]}
 
 
 def outcome(call, argument):
@@ -60,5 +68,5 @@ def outcome(call, argument):
 for line in sys.stdin:
     command, *words = line.split()
     names = [bytes.fromhex(w[1:]).decode("utf-16-be", "surrogatepass") for w in words]
-    calls, argument = (ONE, names[0]) if command == "one" else (ALL, names)
-    print("ok", *(outcome(call, argument) for call in calls), flush=True)
+    argument = names[0] if command == "one" else names
+    print("ok", *(outcome(call, argument) for call in CALLS[command]), flush=True)
