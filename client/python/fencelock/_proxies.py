@@ -40,7 +40,6 @@ _CLOSED_CURSORS = (
 )
 _CURSORS = (
     *_CLOSED_CURSORS,
-    "django.db.backends.utils.CursorWrapper",
     "psycopg.AsyncCursor",  # closing it would reset its rowcount
     "psycopg.Cursor",
 )
