@@ -105,6 +105,7 @@ var differences = []struct {
 		"update(owner)", "update_all(owner)", "update_once(owner)",
 		"update(labels)", "update_all(labels)", "update_once(labels)",
 	}},
+	{"Every driver for JavaScript has a pool.", []string{"SingleConnectionPool"}, nil},
 	{"Only Django and SQLAlchemy choose a database by the model.", []string{"transaction(model)", "Lock.transaction(model)"}, nil},
 	{"Each has its own settings for TLS.", []string{"Client(ssl_context)"}, []string{"Client(tls)"}},
 	{"Python has the module logging.", nil, []string{"Client(logger)"}},
