@@ -123,6 +123,8 @@ class UpdateCommitTest extends UpdateTestBase {
     @Test
     void aRefusalAfterALostAttemptIsUncertainUntilTheSessionHasEnded() throws Exception {
         Task<?> teller = startLostTransfer();
+        // The session ends at the members well after it has ended in the client.
+        Rig.http("POST", proxy.control() + "/rules", Map.of("fault", "refuse", "method", "DELETE", "count", 6));
         refuseCommits(403, "denied");
         assertThatThrownBy(teller.result()::get).hasCauseInstanceOf(UncertainException.class);
 
