@@ -1,8 +1,8 @@
-// Package envvars finds misspelled environment variables.
+// Package envvars finds misspelled environment variables, of which only the binary warns.
 //
 // One environment often serves several of our programs, so a name is known if any part of fencelock reads or sets it.
-// A false warning would make cron mail every correct run. The Python, JavaScript and Java clients have copies of the
-// two patterns, and TestKnownVariables in test/rules compares them with these, and these with the source.
+// A false warning would make cron mail every correct run. TestKnownVariables in test/rules compares the
+// patterns with the source.
 package envvars
 
 import (
@@ -10,9 +10,6 @@ import (
 	"slices"
 	"strings"
 )
-
-// ServerPrefix begins the names of a member's settings. Only package config has their list.
-const ServerPrefix = "FENCELOCK_SERVER_"
 
 // known matches a whole name.
 var known = regexp.MustCompile(`^FENCELOCK_(` +
@@ -36,7 +33,7 @@ var service = regexp.MustCompile(`^[^=]+_(` +
 	`)`)
 
 // Unknown returns the sorted names in env that begin with FENCELOCK_, have a value, and are not known. They
-// include all that begin with [ServerPrefix]. env has the format of os.Environ.
+// include a member's settings, whose list only package config has. env has the format of os.Environ.
 func Unknown(env []string) []string {
 	var names []string
 	for _, entry := range env {
