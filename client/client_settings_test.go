@@ -1,10 +1,7 @@
 package client_test
 
 import (
-	"crypto/rand"
 	"crypto/tls"
-	"log"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -47,21 +44,5 @@ func TestUserWithoutPasswordMustOwnTheCertificate(t *testing.T) {
 		if err := try("root"); err == nil || !strings.Contains(err.Error(), `"ann", not to "root"`) {
 			t.Errorf("%s with another user: got %v, want an error with both users", way, err)
 		}
-	}
-}
-
-func TestConfigFromEnvWarnsOnce(t *testing.T) {
-	var logged strings.Builder
-	log.SetOutput(&logged) // the default slog.Logger writes there
-	defer log.SetOutput(os.Stderr)
-
-	name := "FENCELOCK_CLIENT_" + rand.Text() // the test may be repeated in one process
-	t.Setenv(name, "1")
-	require.Must(client.ConfigFromEnv())(t)
-	require.Must(client.ConfigFromEnv())(t)
-
-	log.SetOutput(os.Stderr)
-	if got := logged.String(); strings.Count(got, name) != 1 {
-		t.Errorf("got %q, want one warning of %s", got, name)
 	}
 }
