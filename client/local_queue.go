@@ -116,6 +116,13 @@ func (all *localQueues) forget(q *localQueue) {
 	}
 }
 
+// isWanted reports whether a goroutine is in the lock's local queue.
+func (all *localQueues) isWanted(lock string) bool {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return all.byLock[lock] != nil
+}
+
 // hasWaiters reports whether goroutines wait behind the caller, who is at the head of q. q may be nil.
 func (all *localQueues) hasWaiters(q *localQueue) bool {
 	all.mu.Lock()

@@ -3,9 +3,9 @@ package client_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -68,7 +68,13 @@ func TestUpdateRunsOnce(t *testing.T) {
 			check("right after another", old)
 			check("beside a new lock", old, fresh)
 			mustLock(t, c, old).UnlockAsync()
-			check("right after a release", old)
+			check("right after UnlockAsync", old)
+			mustUnlock(t, mustLock(t, c, old))
+			check("right after Unlock", old)
+			require.NoError(t, c.Do(ctx, old, func(context.Context, *client.Lock) error { return nil }))
+			check("right after Do", old)
+			mustLock(t, c, fresh+"er").UnlockAsync()
+			check("right after the release of a new lock", old, fresh+"er")
 			require.Must(etcd.Delete(ctx, "fencelock/fence/"+old))(t)
 			check("after the fence's removal", old)
 		}
@@ -79,101 +85,80 @@ func updateHeld(fn func(context.Context, kv.Txs) error) func(context.Context, cl
 	return func(ctx context.Context, held client.LockSet) error { return held.Update(ctx, fn) }
 }
 
-// The first read waits for a holder, and sees what it has written.
-func TestFirstReadWaitsForTheHolder(t *testing.T) {
+// The function borrows the only permit of a pool, which the lock's holder needs before it can release the lock. So the update
+// must wait outside the function, whether or not the lock has a fence.
+func TestUpdateWaitsWithoutItsPermit(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
-	etcd := cluster.Client(t)
-	c := newClientWith(t, client.Config{Endpoints: cluster.Endpoints(), RequestTimeout: time.Minute})
-	holder := mustLock(t, newClient(t, cluster, "b"), "orders")
-	require.NoError(t, holder.KV().Update(t.Context(), increment))
+	etcd, other := cluster.Client(t), newClient(t, cluster, "b")
+	observer := &attemptCounter{}
+	c := newClientWith(t, client.Config{Endpoints: cluster.Endpoints(), Observer: observer})
+	require.NoError(t, other.Update(bounded(t), "written", increment))
 
-	runs, done := 0, make(chan error, 1)
-	go func() {
-		done <- c.Update(bounded(t), "orders", func(ctx context.Context, tx kv.Tx) error {
-			runs++
-			return increment(ctx, tx)
-		})
-	}()
-	awaitQueue(t, etcd, "orders", 2)
-	require.NoError(t, holder.KV().Update(t.Context(), increment))
-	mustUnlock(t, holder)
+	for name, want := range map[string]int{"new": 1, "written": 2} {
+		observer.attempts.Store(0)
+		holder := mustLock(t, other, name)
+		pool, runs, done := make(chan struct{}, 1), 0, make(chan error, 1)
+		go func() {
+			done <- c.Update(bounded(t), name, func(ctx context.Context, tx kv.Tx) error {
+				runs++
+				pool <- struct{}{}
+				defer func() { <-pool }()
+				return increment(ctx, tx)
+			})
+		}()
 
-	require.NoError(t, locktest.Await(t, done, "the update"))
-	if got := readCount(t, etcd, "orders"); got != 3 || runs != 1 {
-		t.Errorf("counted %d after %d runs, want 3 after one", got, runs)
-	}
-}
-
-// The function has a mutex during its first read, and the lock's holder needs that mutex before it can release the lock.
-func TestFirstReadDoesNotDeadlock(t *testing.T) {
-	t.Parallel()
-	cluster := startMember(t)
-	etcd := cluster.Client(t)
-	c := newClientWith(t, client.Config{Endpoints: cluster.Endpoints(), RequestTimeout: time.Second})
-	holder := mustLock(t, newClient(t, cluster, "b"), "orders")
-
-	var mu sync.Mutex
-	done := make(chan error, 1)
-	go func() {
-		done <- c.Update(bounded(t), "orders", func(ctx context.Context, tx kv.Tx) error {
-			mu.Lock()
-			defer mu.Unlock()
-			go func() {
-				mu.Lock()
-				defer mu.Unlock()
-				holder.UnlockAsync()
-			}()
-			return increment(ctx, tx)
-		})
-	}()
-
-	require.NoError(t, locktest.Await(t, done, "the update"))
-	if got := readCount(t, etcd, "orders"); got != 1 {
-		t.Errorf("counted %d, want 1", got)
-	}
-}
-
-// The update says why its first read did not get the lock, whatever the function makes of that read's error.
-func TestFirstReadThatGetsNoLock(t *testing.T) {
-	t.Parallel()
-	cluster := startMember(t)
-	etcd := cluster.Client(t)
-	c := newClientWith(t, client.Config{Endpoints: cluster.Endpoints(), RequestTimeout: time.Minute})
-	holder := mustLock(t, newClient(t, cluster, "b"), "orders")
-
-	done := make(chan error, 1)
-	go func() {
-		done <- c.Update(bounded(t), "orders", func(_ context.Context, tx kv.Tx) error { return fmt.Errorf("%v", errOf(tx.Get("n"))) })
-	}()
-	awaitQueue(t, etcd, "orders", 2)
-	for _, claim := range queueOf(t, etcd, "orders") {
-		if claim.CreateRevision != int64(holder.Token()) {
-			require.Must(etcd.Delete(t.Context(), string(claim.Key)))(t)
+		awaitQueue(t, etcd, name, 2)
+		if len(pool) > 0 {
+			t.Errorf("%s: the update waits with the permit", name)
+		}
+		mustUnlock(t, holder)
+		require.NoError(t, locktest.Await(t, done, "the update"))
+		if got, attempts := readCount(t, etcd, name), observer.attempts.Load(); got != want || runs != 2 || attempts != 1 {
+			t.Errorf("%s: counted %d after %d runs and %d attempts to lock, want %d after 2 and 1", name, got, runs, attempts, want)
 		}
 	}
-	mustUnlock(t, holder)
-	wantError(t, "Update", locktest.Await(t, done, "the update"), client.ErrLost)
 }
 
-// A read that the function has left behind stops waiting, and leaves no claim.
-func TestAbandonedFirstRead(t *testing.T) {
+// attemptCounter counts the attempts to take a lock, and calls before at the start of each.
+type attemptCounter struct {
+	client.Observers
+	attempts atomic.Int32
+	before   func(attempt int32)
+}
+
+func (o *attemptCounter) Acquiring(context.Context, string) {
+	if attempt := o.attempts.Add(1); o.before != nil {
+		o.before(attempt)
+	}
+}
+
+// Somebody takes the second of two new locks just after the first read. That read keeps neither, and fails without waiting.
+func TestFirstReadOnlyTries(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
-	etcd := cluster.Client(t)
-	c := newClientWith(t, client.Config{Endpoints: cluster.Endpoints(), RequestTimeout: time.Hour})
-	mustLock(t, newClient(t, cluster, "b"), "orders")
+	etcd, other := cluster.Client(t), newClient(t, cluster, "b")
 
-	read := make(chan error, 1)
-	require.NoError(t, c.Update(bounded(t), "orders", func(_ context.Context, tx kv.Tx) error {
-		go func() { read <- errOf(tx.Get("n")) }()
-		awaitQueue(t, etcd, "orders", 2)
-		return nil
+	var holder *client.Lock
+	c := newClientWith(t, client.Config{Endpoints: cluster.Endpoints(), Observer: &attemptCounter{before: func(attempt int32) {
+		if attempt == 1 {
+			holder = mustLock(t, other, "b")
+		}
+	}}})
+
+	runs := 0
+	require.NoError(t, c.UpdateAll(bounded(t), []string{"a", "b"}, func(ctx context.Context, txs kv.Txs) error {
+		runs++
+		err := increment(ctx, txs.Of("a"))
+		if runs == 1 {
+			awaitQueue(t, etcd, "a", 0)
+			mustUnlock(t, holder)
+		}
+		return err
 	}))
-	if err := locktest.Await(t, read, "the read"); err == nil {
-		t.Error("the read has passed the holder")
+	if got := readCount(t, etcd, "a"); got != 1 || runs != 2 {
+		t.Errorf("counted %d after %d runs, want 1 after 2", got, runs)
 	}
-	awaitQueue(t, etcd, "orders", 1)
 }
 
 // Once the first read has taken the locks, the function's context ends with any of them, and a panic releases them.

@@ -45,7 +45,7 @@
 //   - A [Tx] commits only if nothing was written since it first read. An owned handle's Tx compares
 //     the records that it has read instead, unless there are too many; see readset.go.
 //   - [UpdateUnlocked] does the same without a claim, and checks that the queue is empty instead. If its first read
-//     finds that it needs claims, it takes them, and goes on as a holder's Tx.
+//     misses a fence, it tries the locks, and with them goes on as a holder's Tx.
 //   - A delegated handle makes each of its writes depend on it.
 //
 // An update of several locks is the same transaction with the compares of all their [Handles]. Each of its reads
