@@ -3,6 +3,7 @@ package config
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/fencelock/fencelock/cluster"
 	"github.com/fencelock/fencelock/internal/secure/certs"
@@ -47,21 +48,50 @@ func (s Server) withTLSDir(cfg cluster.Config, host string) (cluster.Config, err
 	return cfg, nil
 }
 
-// etcdFiles returns the files that etcd would read in any of the members that TLSDir has a certificate for.
-func (s Server) etcdFiles() trust.EtcdFiles {
+// etcdFiles returns the files that etcd would read in any of the members that TLSDir has a certificate for. The error
+// says why those in TLSDir are left out.
+func (s Server) etcdFiles() (trust.EtcdFiles, error) {
 	files := trust.EtcdFiles{
 		Ports:  []trust.Files{trust.Files(s.ClientTLS), trust.Files(s.PeerTLS)},
 		Tokens: trust.AuthTokens(s.AuthTokens),
 	}
 
-	hosts, _ := certs.MemberHosts(s.TLSDir) // there are none without a directory, or in that of a client
+	if s.TLSDir == "" {
+		return files, nil
+	}
+
+	hosts, err := certs.MemberHosts(s.TLSDir) // there are none in a client's directory
 	for _, host := range hosts {
 		if cfg, err := s.withTLSDir(cluster.Config{}, host); err == nil {
 			files.Ports = append(files.Ports, trust.Files(cfg.ClientTLS), trust.Files(cfg.PeerTLS))
 			files.Tokens = trust.AuthTokens(cfg.AuthTokens)
 		}
 	}
-	return files
+	return files, err
+}
+
+// Unchecked returns an error for each of a member's TLS files that [Config.Check] skips because it cannot be read. That
+// does not make the settings invalid, since they may be meant for another host or user.
+func (c Config) Unchecked() (errs []error) {
+	files, err := c.Server.etcdFiles()
+	if err != nil {
+		errs = append(errs, fmt.Errorf("find a member's files in %s: %w", c.Server.TLSDir, err))
+	}
+
+	paths := []string{files.Tokens.KeyFile, files.Tokens.PublicKeyFile}
+	for _, port := range files.Ports {
+		paths = append(paths, port.CertFile, port.KeyFile, port.CAFile)
+	}
+	slices.Sort(paths)
+	for _, path := range slices.Compact(paths) {
+		if path == "" || certs.CheckUndecoded(path, "") != nil { // it has been read
+			continue
+		}
+		if _, err := certs.ReadPEM("a member's file", path); err != nil {
+			errs = append(errs, err)
+		}
+	}
+	return errs
 }
 
 // usesTLS reports whether both the client port and the peer port use TLS.

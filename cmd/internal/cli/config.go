@@ -3,7 +3,6 @@ package cli
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -76,7 +75,7 @@ func (list settings) Table(w io.Writer) {
 
 // validity is the result of checking a configuration file.
 type validity struct {
-	File   string   `json:"file"` // empty if there is no file and only the environment was checked
+	File   string   `json:"file"` // empty if there is no file
 	Valid  bool     `json:"valid"`
 	Errors []string `json:"errors"` // human-readable messages
 }
@@ -85,22 +84,27 @@ func newConfigValidateCommand(a *app.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "validate [FILE]",
 		Short: "Check a configuration file",
-		Long: `Check FILE, or the configuration file named by --config or ` + config.FileVariable + `.
+		Long: `Check FILE, or the configuration file named by --config or ` + config.FileVariable + `,
+together with the variables and the global flags, such as --tls-dir. If it finds a problem,
+the exit code is 1. A FILE of "-" is standard input.
+
 The command reports unknown keys, invalid values, conflicting settings, a client's TLS
-files that cannot be read, and a member's that are in the wrong encoding. If it finds a
-problem, the exit code is 1. A FILE of "-" is standard input.`,
-		Example: `  fencelock config validate /etc/fencelock.yaml`,
-		Args:    app.Args(0, 1, "an optional FILE"),
+files that cannot be read, and a member's that are in the wrong encoding. It warns of each
+file of a member that it cannot read, and so has not checked.`,
+		Example: `  fencelock config validate /etc/fencelock.yaml
+  fencelock config validate --tls-dir /etc/fencelock/tls`,
+		Args: app.Args(0, 1, "an optional FILE"),
 		RunE: app.Interruptible(func(cmd *cobra.Command, args []string) error {
 			file := cmp.Or(strings.Join(args, ""), a.ConfigFile, a.Getenv(config.FileVariable))
-			return validate(cmd.Context(), a, file, outputFormat(a, cmd))
+			return validate(cmd, a, file)
 		}),
 	}
 }
 
 // validate prints what is wrong with the configuration: to standard error in table format, or else as part of the result.
-func validate(ctx context.Context, a *app.App, file, format string) error {
-	invalid, err := app.RunCancelable(ctx, func() (error, error) { return checkConfig(a, file), nil })
+func validate(cmd *cobra.Command, a *app.App, file string) error {
+	format := outputFormat(a, cmd)
+	invalid, err := app.RunCancelable(cmd.Context(), func() (error, error) { return checkConfig(cmd, a, file), nil })
 	if err != nil {
 		return fmt.Errorf("read the configuration: %w", err)
 	}
@@ -117,9 +121,9 @@ func validate(ctx context.Context, a *app.App, file, format string) error {
 	return &app.ExitError{Code: app.ExitFailure}
 }
 
-// checkConfig checks the file on its own first, because values that the environment
-// overrides have to be valid, too.
-func checkConfig(a *app.App, file string) error {
+// checkConfig checks the file on its own first, because values that variables or flags
+// override have to be valid, too.
+func checkConfig(cmd *cobra.Command, a *app.App, file string) error {
 	var piped bytes.Buffer // standard input, for the second pass
 	if file != "" {
 		if _, err := config.Load(config.Sources{File: file, Stdin: io.TeeReader(a.Stdin, &piped)}); err != nil {
@@ -127,12 +131,15 @@ func checkConfig(a *app.App, file string) error {
 		}
 	}
 
-	cfg, err := config.Load(config.Sources{File: file, Stdin: &piped, Env: a.Env})
+	cfg, err := config.Load(config.Sources{File: file, Stdin: &piped, Env: a.Env, Flags: cmd.Flags()})
 	if err != nil {
 		return err
 	}
 	for _, warning := range a.VariableWarnings(cfg) {
 		a.Note("warning: " + warning)
+	}
+	for _, err := range cfg.Unchecked() {
+		a.Note("warning: not checked: " + err.Error())
 	}
 	return cfg.Check()
 }
@@ -149,7 +156,7 @@ func outputFormat(a *app.App, cmd *cobra.Command) string {
 // Table describes a valid configuration.
 func (v validity) Table(w io.Writer) {
 	if v.File == "" {
-		output.Row(w, "no configuration file; the settings in the environment are valid")
+		output.Row(w, "no configuration file; the variables and flags are valid")
 	} else {
 		output.Row(w, output.Visible(v.File)+" is valid")
 	}

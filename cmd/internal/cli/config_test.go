@@ -13,6 +13,7 @@ import (
 
 	"github.com/fencelock/fencelock/cmd/internal/cli/app"
 	"github.com/fencelock/fencelock/cmd/internal/cli/clitest"
+	"github.com/fencelock/fencelock/internal/test/require"
 )
 
 // writeConfig writes a configuration file and returns its path.
@@ -65,7 +66,7 @@ func TestConfigValidate(t *testing.T) {
 	good, bad := writeConfig(t, "client:\n  ttl: 7s\n"), writeConfig(t, "client:\n  ttl: 1ms\n\n  colour: red\n")
 	c := clitest.Caller{}
 	c.Run("config", "validate", good).Want(t, app.ExitOK).Prints(t, good+" is valid\n")
-	c.Run("config", "validate").Want(t, app.ExitOK).Prints(t, "no configuration file; the settings in the environment are valid\n")
+	c.Run("config", "validate").Want(t, app.ExitOK).Prints(t, "no configuration file; the variables and flags are valid\n")
 
 	for _, r := range []clitest.Result{
 		c.Run("config", "validate", bad), c.Run("config", "validate", "--config", bad),
@@ -92,6 +93,25 @@ func TestConfigValidate(t *testing.T) {
 
 	c.Run("config", "validate", "a", "b").Want(t, app.ExitUsage, "an optional FILE")
 	c.Run("config").Want(t, app.ExitUsage, "want one of show, validate")
+}
+
+func TestConfigValidateOfAMembersFiles(t *testing.T) {
+	c, dir := clitest.Caller{}, t.TempDir()
+	c.Run("cert", "create", "--peers", "127.0.0.1:2380", "--tls-dir", dir).Want(t, app.ExitOK)
+	if r := c.Run("config", "validate", "--tls-dir", dir); r.Code != app.ExitOK || r.Stderr != "" {
+		t.Errorf("exit code %d, standard error %q; want 0 and nothing", r.Code, r.Stderr)
+	}
+
+	ca := filepath.Join(dir, "peer-ca.pem")
+	require.NoError(t, os.WriteFile(ca, []byte("\ufeff"+require.File(t, ca)), 0o600))
+	c.Run("config", "validate", "--tls-dir", dir).Want(t, app.ExitFailure, ca+": a byte order mark")
+
+	require.NoError(t, os.Remove(ca))
+	c.Run("config", "validate", "--tls-dir", dir).Want(t, app.ExitOK, "warning: not checked: ", ca)
+
+	none := filepath.Join(dir, "none")
+	c.Run("config", "validate", "--tls-dir", none, "--cacert", filepath.Join(dir, "ca.pem"), "--jwt-file", none).
+		Want(t, app.ExitOK, "warning: not checked: find a member's files in "+none)
 }
 
 // A configuration can be read from a pipe, as with <(…). If nothing is written to the
