@@ -449,7 +449,8 @@ export interface BaseLock {
 export interface Releasable {
   /**
    * Releases the lock, and rejects with LostError if the lock was already lost. A transaction or a
-   * write that is under way is treated as at the end of the function lock. May be called twice.
+   * write that is under way is treated as at the end of the function lock. A read that is under way
+   * gets five seconds to end. May be called twice.
    */
   release(): Promise<void>
   /**

@@ -28,6 +28,11 @@ for (const socket of sockets) socket.close()
 for (const name of Object.keys(process.env)) {
   if (name.startsWith("FENCELOCK_")) delete process.env[name]
 }
+// dotenv would fill in the variables that are missing, but it leaves empty ones alone.
+for (const name of ["CONFIG", "TLS_DIR"]) process.env[`FENCELOCK_${name}`] = ""
+for (const name of ["CACERT", "CERT", "KEY", "USER", "PASSWORD", "JWT_FILE", "NAMESPACE"]) {
+  process.env[`FENCELOCK_CLIENT_${name}`] = ""
+}
 process.env.FENCELOCK_HTTP = http
 process.env.FENCELOCK_CLIENT_ENDPOINTS = client // for the command line
 
@@ -47,6 +52,7 @@ process.on("exit", () => {
   member.kill("SIGKILL")
   rmSync(directory, { recursive: true, maxRetries: 3 })
 })
+process.on("SIGTERM", () => process.exit(143)) // by default, a signal skips the event "exit"
 
 const printed = (pattern) => pattern.test(readFileSync(log, "utf8"))
 const fail = (what) => {

@@ -5,8 +5,10 @@
 const { randomUUID } = require("#node").crypto
 const { changesByClaim } = require("./changes.js")
 const { claims } = require("./guards.js")
-const { keepAlive } = require("./time.js")
+const { atMost, keepAlive } = require("./time.js")
 const { stopTransactions, transaction } = require("./transaction.js")
+
+const READ_WAIT = 5000 // how long a release waits for the reads that are under way
 
 /** Releases a claim. It never rejects: a claim that is not released ends with its session. */
 async function release(claim) {
@@ -21,6 +23,21 @@ async function confirm(claim, completed) {
   claim.stopLimits()
   const loss = claim.alive() ? await keepAlive(claim.confirmRelease()) : claim.signal.reason
   if (loss) throw completed ? claim.lostAfterWork(loss) : loss
+}
+
+/**
+ * Makes a using declaration of the promise of a lock throw, and release the lock once it is granted.
+ * The disposer is a getter, because a method would let the block run without the lock.
+ */
+function refuseUsing(promise) {
+  const get = () => {
+    promise.then((lock) => lock.release()).catch(() => {})
+    throw new TypeError('acquire returns a promise: write "await using lock = await acquire(...)"')
+  }
+  return Object.defineProperties(promise, {
+    [Symbol.asyncDispose]: { get },
+    [Symbol.dispose]: { get },
+  })
 }
 
 /** A shared lock, or a permit of a semaphore. Neither excludes others, so neither has a token. */
@@ -68,6 +85,7 @@ class BaseLock {
     try {
       const unfinished = stopTransactions(this.#claim)
       if (unfinished) throw unfinished
+      if (this.#claim.reading) await atMost(READ_WAIT, this.#claim.reading)
       if (this.#claim.writing) await this.#claim.writing
       await confirm(this.#claim, false)
     } finally {
@@ -115,7 +133,11 @@ class Lock extends BaseLock {
   }
 
   get(key) {
-    return keepAlive(this.#records.get(this.#claim, key))
+    const value = keepAlive(this.#records.get(this.#claim, key))
+    // A read that is returned from a block has no handler during the release. If it fails then, that
+    // must not end the process. Unlike a write, a read that nobody looks at loses nothing.
+    value.catch(() => {})
+    return value
   }
 
   put(key, value) {
@@ -135,4 +157,4 @@ class Lock extends BaseLock {
   }
 }
 
-module.exports = { BaseLock, Lock, confirm, release }
+module.exports = { BaseLock, Lock, confirm, refuseUsing, release }

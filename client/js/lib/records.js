@@ -16,6 +16,8 @@
 //    are waited for as well; see commits.js.
 // 4. The release of a lock waits for the writes that were begun before it, awaited or not. Each
 //    reports its own failure, which Node.js raises as an unhandled rejection if nobody looks.
+// 5. A holder's own release also waits for reads, but briefly, since the holder may have given up on
+//    them. A return statement awaits its promise only after the release at the end of its block.
 
 "use strict"
 
@@ -39,7 +41,13 @@ class Records {
 
   async get(claim, key) {
     checkKey(key)
-    return this.#enqueue([claim], () => this.#read(claim, key))
+    const value = this.#enqueue([claim], () => this.#read(claim, key))
+
+    const reading = this.#queue.then(() => {
+      if (claim.reading === reading) claim.reading = undefined
+    })
+    claim.reading = reading
+    return value
   }
 
   async put(claim, key, value) {

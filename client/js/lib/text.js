@@ -21,13 +21,19 @@ function pathIn(variable) {
 }
 
 /**
- * Reads a file in UTF-8, with or without a byte order mark, and throws if it is in another encoding.
+ * Reads a file in UTF-8, with or without a byte order mark. It throws at a NUL byte, which any ASCII
+ * text has in UTF-16. Other invalid bytes are replaced, since they may be in a comment.
  *
  * @param {string} path
  * @returns {string}
  */
 function readText(path) {
-  return new TextDecoder("utf-8", { fatal: true }).decode(readFileSync(path))
+  const bytes = readFileSync(path)
+  if (bytes.includes(0)) {
+    const code = "ERR_ENCODING_INVALID_ENCODED_DATA"
+    throw Object.assign(new TypeError(`${path} has NUL bytes, as UTF-16 does`), { code })
+  }
+  return new TextDecoder().decode(bytes)
 }
 
 module.exports = { pathIn, readText }

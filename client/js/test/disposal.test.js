@@ -1,8 +1,8 @@
-// The end of a holder's work: await using, and writes that are still under way.
+// The end of a holder's work: await using, and reads and writes that are still under way.
 
 import assert from "node:assert/strict"
 import { describe, it } from "node:test"
-import { Client, LostError } from "fencelock"
+import { Client, LostError, acquire } from "fencelock"
 import {
   awaitFree,
   breakLock,
@@ -114,6 +114,52 @@ describe("await using", { concurrency: 4 }, () => {
       using lock = await newClient(t).acquire(name)
       await lock.put("key", "1")
     }, /TypeError: .* has run, .* "await using"/)
+    await awaitFree(name)
+  })
+
+  it("refuses the promise of acquire before the block runs, and releases the lock", async (t) => {
+    const client = newClient(t)
+    for (const take of [acquire, (name) => client.acquire(name)]) {
+      const name = unique()
+      const promise = take(name)
+      await assert.rejects(async () => {
+        await using lock = promise
+        assert.fail(`the block has run with ${lock}`)
+      }, /TypeError: .* = await acquire/)
+      assert.equal((await promise).held, false)
+      await awaitFree(name)
+    }
+  })
+})
+
+describe("a read that is returned from the block", { concurrency: 4 }, () => {
+  async function read(client, name) {
+    await using lock = await client.acquire(name)
+    return lock.get("key")
+  }
+
+  it("ends before the release", async (t) => {
+    const client = newClient(t)
+    const name = unique()
+    await client.update(name, (tx) => tx.put("key", "1"))
+    assert.equal(String(await read(client, name)), "1")
+    assert.equal(await holders(name), 0)
+  })
+
+  it("reports its failure to the caller", async (t) => {
+    const faults = await startProxy(t)
+    await faults.inject("refuse", "GET", "/v1/kv", { status: 403, problem: "denied" })
+    const client = newClient(t, { endpoints: faults.url })
+    await assert.rejects(read(client, unique()), { name: "DeniedError" })
+  })
+
+  it("does not keep the lock for long if it hangs", { timeout: 45_000 }, async (t) => {
+    const faults = await startProxy(t)
+    await faults.inject("hang", "GET", "/v1/kv")
+    const name = unique()
+    await assert.rejects(read(newClient(t, { endpoints: faults.url }), name), {
+      name: "StaleError",
+    })
     await awaitFree(name)
   })
 })

@@ -31,6 +31,9 @@ const otherSettings = {
   FENCELOCK_CLIENT_JWT_FILE: "missing.jwt",
   FENCELOCK_CLIENT_NAMESPACE: "a#b",
   FENCELOCK_SERVER_QUOTA: "much",
+  FENCELOCK_CLIENT_CERT: "missing.pem",
+  FENCELOCK_CLIENT_KEY: "missing.key",
+  FENCELOCK_CLIENT_PASSWORD: "secret",
 }
 
 // Runs Node.js in a project, and checks that it neither uses the shell's cluster nor leaves files.
@@ -62,11 +65,25 @@ describe("the fixture", { concurrency: 2, timeout: 300_000 }, () => {
       import { reset } from "./app.mjs"
       test("reset", () => reset(), 120_000)`,
   }
+  const dotenv = {
+    ".env": Object.entries({
+      ...otherSettings,
+      FENCELOCK_HTTP: "not an endpoint",
+      FENCELOCK_SERVER_QUOTA: "1GiB",
+    })
+      .map(([name, value]) => `${name}=${value}\n`)
+      .join(""),
+    "a.test.cjs": `require("./member.mjs")
+      process.loadEnvFile()
+      require("node:child_process").execFileSync("fencelock", ["locks"])
+      ${commonJS}`,
+  }
   const jestArgs = [script("jest/bin/jest.js"), "--globalSetup=./member.mjs"]
 
   for (const [tool, files, args, variables] of [
     ["node:test", { "a.test.mjs": esm }, ["--test"]],
     ["node:test in CommonJS", { "a.test.cjs": commonJS }, ["--test"], otherSettings],
+    ["an application that loads .env", dotenv, ["--test"]],
     ["Jest", { "a.test.js": jest }, jestArgs],
     ["Vitest", vitest, [script("vitest/vitest.mjs"), "run", "--no-cache"]],
   ]) {
@@ -76,6 +93,14 @@ describe("the fixture", { concurrency: 2, timeout: 300_000 }, () => {
       assert.match(output, /pass 1|1 passed/)
     })
   }
+
+  it("cleans up after SIGTERM", async (t) => {
+    const source = `import "./member.mjs"
+      setInterval(() => {}, 1000)
+      process.kill(process.pid, "SIGTERM")`
+    const { code, output } = await run(t, { "a.test.mjs": source }, ["a.test.mjs"])
+    assert.equal(code, 143, output)
+  })
 
   it("refuses to come after the application", async (t) => {
     const files = { "a.test.mjs": `import "./app.mjs"\n${esm}` }

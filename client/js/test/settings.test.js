@@ -2,6 +2,7 @@ import assert from "node:assert/strict"
 import { cpSync, readFileSync, rmSync, writeFileSync } from "node:fs"
 import { dirname, join } from "node:path"
 import { describe, it } from "node:test"
+import { rootCertificates } from "node:tls"
 import { inspect } from "node:util"
 import { Client, DeniedError, TLSError } from "fencelock"
 import {
@@ -114,6 +115,18 @@ describe("settings", { concurrency: 4 }, () => {
 
     writeFileSync(file, "\ufeffa.b.c\r\n")
     make(jwt)
+  })
+
+  it("accept a comment in Latin-1, but no certificate that was appended in UTF-16", (t) => {
+    const file = join(temporaryDirectory(t), "ca.pem")
+    const make = () => withVariables({ HTTP: "a:1", CLIENT_CACERT: file }, () => newClient(t))
+
+    writeFileSync(file, `# Müller\n${rootCertificates[0]}\n`, "latin1")
+    make()
+
+    writeFileSync(file, `${rootCertificates[0]}\n`)
+    writeFileSync(file, rootCertificates[1], { encoding: "utf16le", flag: "a" })
+    assert.throws(make, /FENCELOCK_CLIENT_CACERT .* in UTF-8/)
   })
 
   it("read durations as the command line does", async (t) => {

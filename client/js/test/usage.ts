@@ -48,6 +48,8 @@ await held.release()
   await using permit = await own.acquire(exclusive.token, { limit: 3 })
   // @ts-expect-error: a release has to be awaited
   using hasty = permit
+  // @ts-expect-error: so does acquire
+  await using promised = own.acquire("a")
 }
 
 await client.lockAll(["a", "b"], (locks) => transaction(pool, locks, () => {}), { timeout: "1s" })
