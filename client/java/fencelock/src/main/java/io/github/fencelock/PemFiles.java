@@ -200,6 +200,9 @@ final class PemFiles implements Supplier<SSLContext> {
     }
 
     private static List<byte[]> blocks(String pem, String label) {
+        if (pem.contains("\0")) {
+            return List.of(); // a part of the file is in UTF-16, and its blocks would be skipped silently
+        }
         return Pattern.compile("-----BEGIN " + label + "-----([^-]*)-----END")
                 .matcher(pem)
                 .results()
