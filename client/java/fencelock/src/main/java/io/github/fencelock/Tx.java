@@ -8,8 +8,9 @@ import java.util.Optional;
  * snapshot, plus its own changes. The changes are applied after the update's function has returned.
  *
  * <p>A key has 1 to 1,024 bytes of UTF-8. If any method throws, nothing is committed, even if the function catches the
- * exception. A read also throws when the update has to start over, so just let its exceptions pass. Only
- * the interrupt of a read on another thread, as in a cancelled subtask, leaves the update intact.
+ * exception. A read also throws when the update has to start over, so just let its exceptions pass. Only the interrupt of
+ * a read on another thread, as in a cancelled subtask, leaves the update intact. If that thread has called {@code put} or
+ * {@code delete} in this run, though, the update fails with {@link FencelockException}.
  *
  * <p>It is safe for concurrent use until the function returns, and throws {@link UsageException} from then on.
  */

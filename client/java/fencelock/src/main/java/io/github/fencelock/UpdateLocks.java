@@ -8,9 +8,8 @@ import org.jspecify.annotations.Nullable;
 /**
  * The locks of one update, which it takes only when it needs them, and what is left of its wait.
  *
- * <p>Any thread of the update's function may be the one that takes them, but only one thread does so at a time. If it is
- * interrupted, the next one goes on where it has stopped. The caller's thread releases them, possibly while a thread that
- * the function has left behind is still waiting for one.
+ * <p>Any thread of the update's function may try them, but only one does so at a time. The caller's thread waits for them
+ * between two runs. It also releases them, possibly while a thread that the function has left behind is still trying.
  *
  * <p>The wait is used up by the waits for locks and for answers, but not by the function's own time. Each answer may take
  * five seconds more than is left, so an outage ends the call that long after its wait, whichever request it hits.
@@ -23,7 +22,6 @@ final class UpdateLocks {
     private final LockOptions options;
 
     private volatile long waitMillis; // what is left of the wait
-    private volatile boolean needed; // a run without the locks has been refused
     private volatile boolean released;
 
     /** Something that waits for the cluster until its countdown ends. */
@@ -38,19 +36,38 @@ final class UpdateLocks {
         this.waitMillis = options.waitMillis;
     }
 
-    boolean areNeeded() {
-        return needed;
+    /** Waits for the locks, unless they are held. No interceptor runs, so the function is treated alike with and without them. */
+    void take() throws InterruptedException {
+        for (String name : names.subList(held.size(), names.size())) {
+            LockOptions next = options.after(held, waitMillis);
+            held.add(await(_ -> client.lock(name, next, (_, _) -> {})));
+        }
     }
 
-    /** Takes those that are not held yet. No interceptor runs, so the function is treated alike with and without them. */
-    void take() throws InterruptedException {
-        needed = true;
-        while (held.size() < names.size()) {
-            LockOptions next = options.after(held, waitMillis);
-            held.add(await(_ -> client.lock(names.get(held.size()), next, (_, _) -> {})));
-            if (released) {
-                release(MultiAcquisition.WITHDRAW_MILLIS);
-                throw new UsageException(UpdateRun.ENDED);
+    /** Takes all the locks without waiting for anybody, or else keeps none. */
+    boolean tryTake() throws InterruptedException {
+        boolean taken = false;
+        long releaseMillis = MultiAcquisition.WITHDRAW_MILLIS;
+        try {
+            for (String name : names) {
+                SessionLock lock = await(_ -> client.lockIfFree(name, options.after(held, 0)));
+                if (lock == null) {
+                    return false;
+                }
+                held.add(lock);
+            }
+            taken = !released;
+            return taken;
+        } catch (UnavailableException e) {
+            releaseMillis = 0;
+            if (waitMillis == 0) {
+                throw e;
+            }
+            return false; // the rest of the wait may outlast the outage
+        } finally {
+            if (!taken) {
+                withdraw(releaseMillis);
+                held.clear();
             }
         }
     }
@@ -79,6 +96,10 @@ final class UpdateLocks {
     /** Releases the locks, whose loss no longer matters. After this many milliseconds, that goes on in the background. */
     void release(long millis) {
         released = true;
+        withdraw(millis);
+    }
+
+    private void withdraw(long millis) {
         LongSupplier left = Moment.countdown(millis);
         held.forEach(lock -> lock.withdraw(left));
     }

@@ -5,13 +5,16 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.Iterator;
 import java.util.List;
 import java.util.concurrent.Callable;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
+import org.junit.jupiter.params.provider.ValueSource;
 
 /** Tests how often an update's function runs, and what its subtasks may do. */
 class UpdateRunsTest extends UpdateTestBase {
@@ -73,15 +76,61 @@ class UpdateRunsTest extends UpdateTestBase {
     }
 
     @Test
-    void theFirstReadWaitsForAHolder() throws Exception {
-        openAccounts();
+    void aHolderCanBorrowFromThePoolThatAWaitingUpdateUses() throws Exception {
+        Semaphore pool = new Semaphore(1);
         Task<Integer> teller;
         try (RenewedLock holder = client.unfenced().lock(first, WAIT)) {
-            teller = startTask(() -> proxied.update(first, WAIT, tx -> add(tx, runs.incrementAndGet())));
+            teller = startTask(() -> proxied.update(first, WAIT, tx -> {
+                pool.acquire();
+                try {
+                    return add(tx, 1);
+                } finally {
+                    pool.release();
+                }
+            }));
             awaitClaims(first, 1, 1);
+            assertThat(pool.availablePermits()).isOne();
             holder.records().put("balance", bytes(500));
         }
         assertThat(teller.result().get()).isEqualTo(501);
+    }
+
+    /** Answers the next read as a member does under a lock that is busy, or else new. */
+    private void refuseRead(boolean busy) throws InterruptedException {
+        proxied.ping();
+        proxy.answer(412, "{\"type\": \"#moved\", \"detail\": \"refused\", \"busy\": " + busy + "}", 1);
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void aRefusedReadKeepsNoLockAndTriesNoneThatIsKnownToBeBusy(boolean known) throws Exception {
+        RenewedLock holder = client.unfenced().lock(second, WAIT);
+        refuseRead(known);
+        proxied.updateAll(names, WAIT, txs -> {
+            if (runs.incrementAndGet() == 1) {
+                assertThatThrownBy(() -> txs.of(first).get("balance")).hasMessageContaining("will run again");
+                assertThat(proxy.count("POST", "/v1/locks/") == 0).isEqualTo(known);
+                awaitClaims(first, 0, 0);
+                holder.close();
+            }
+            return add(txs.of(first), 1);
+        });
+        assertThat(runs).hasValue(2);
+        assertThat(balances(client)).containsExactly(1, 0);
+    }
+
+    @Test
+    void aLockThatTheClientWaitsForIsNotTried() throws Exception {
+        try (RenewedLock holder = client.unfenced().lock(name + "/b", WAIT)) {
+            startTask(() -> proxied.withLock(holder.name(), WAIT, lock -> null));
+            awaitClaims(holder.name(), 1, 1);
+            assertThatThrownBy(() -> proxied.updateAll(List.of(first, holder.name()), Duration.ZERO, txs -> {
+                        catchThrowable(() -> txs.of(first).get("balance"));
+                        assertThat(proxy.count("POST", "/v1/locks/" + first)).isZero();
+                        return null;
+                    }))
+                    .isInstanceOf(LockedException.class);
+        }
     }
 
     @Test
@@ -124,30 +173,63 @@ class UpdateRunsTest extends UpdateTestBase {
         assertThat(balances(client)).containsExactly(101, 100);
     }
 
-    @Test
-    void theNextReadTakesTheLocksThatACancelledOneHasLeft() throws Exception {
-        RenewedLock holder = client.unfenced().lock(name + "/b", WAIT);
-        proxied.updateAll(List.of(first, holder.name()), WAIT, txs -> {
-            cancelRead(txs.of(first), () -> claims(holder.name()).equals(List.of(1, 1)));
-            holder.close();
-            return add(txs.of(first), runs.incrementAndGet());
-        });
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void aReadThatIsCancelledAfterAChangeFailsTheUpdate(boolean deletes) throws Exception {
+        openAccounts();
+        proxy.inject("hang", "POST", READ);
+        assertThatThrownBy(() -> proxied.updateAll(names, WAIT, txs -> {
+                    Task<?> half = startTask(() -> {
+                        if (deletes) {
+                            txs.of(second).delete("balance");
+                        } else {
+                            txs.of(second).put("balance", bytes(110));
+                        }
+                        return add(txs.of(first), -10);
+                    });
+                    Rig.await("the read is under way", () -> proxy.count("POST", READ) > 0);
+                    half.thread().interrupt();
+                    half.thread().join();
+                    proxy.heal();
+                    return null;
+                }))
+                .isExactlyInstanceOf(FencelockException.class)
+                .hasMessageContaining("after its put or delete");
+        assertThat(balances(client)).containsExactly(100, 100);
+    }
 
-        assertThat(balances(client)).containsExactly(1, 0);
-        awaitClaims(first, 0, 0);
-        awaitClaims(holder.name(), 0, 0);
+    @Test
+    void theCallerCanBeInterruptedDuringAnotherThreadsRead() throws Exception {
+        openAccounts();
+        proxy.inject("hang", "POST", READ);
+        assertThatThrownBy(() -> proxied.updateAll(names, WAIT, txs -> {
+                    Task<?> reader = startTask(() -> txs.of(first).get("other"));
+                    Rig.await("the read is under way", () -> proxy.count("POST", READ) > 0);
+                    Thread.currentThread().interrupt();
+                    txs.of(second).put("balance", bytes(0));
+                    try {
+                        return txs.of(first).get("balance");
+                    } finally {
+                        assertThat(reader.result().isDone()).isFalse();
+                    }
+                }))
+                .isInstanceOf(InterruptedException.class);
     }
 
     @Test
     void aReadThatIsLeftBehindKeepsNoLock() throws Exception {
-        try (RenewedLock holder = client.unfenced().lock(first, WAIT)) {
-            assertThatThrownBy(() -> proxied.update(first, WAIT, tx -> {
-                        startTask(() -> tx.get("balance"));
-                        awaitClaims(first, 1, 1);
-                        return null;
-                    }))
-                    .isInstanceOf(UsageException.class);
-        }
+        proxy.inject("hang", "POST", READ);
+        List<Task<?>> readers = new ArrayList<>();
+        assertThatThrownBy(() -> proxied.update(first, WAIT, tx -> {
+                    readers.add(startTask(() -> tx.get("balance")));
+                    Rig.await("the read is under way", () -> proxy.count("POST", READ) > 0);
+                    return null;
+                }))
+                .isInstanceOf(UsageException.class);
+
+        proxy.heal();
+        readers.getFirst().thread().join();
+        assertThat(proxy.count("POST", "/v1/locks/")).isPositive();
         awaitClaims(first, 0, 0);
     }
 
