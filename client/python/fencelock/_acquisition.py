@@ -25,7 +25,6 @@ from ._errors import FencelockError, LostError
 from ._locks import AsyncLock, BaseLock, Lock
 from ._session import Sessions
 from ._settings import Options
-from ._unstarted import is_lazy
 
 
 @dataclasses.dataclass(eq=False)
@@ -383,11 +382,10 @@ def require_finished(result: object) -> object:
             "the function has returned a coroutine, which would run without the lock:"
             " decorate the 'async def' itself, or use once_async"
         )
-    if is_lazy(result):
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
         raise TypeError(
-            "the function has run, but has returned a generator or another iterator,"
-            " which would run without the lock: return a list, or use a with statement"
-            " in the generator"
+            "the function has returned a generator, which would run without the lock:"
+            " return a list, or use a with statement in the generator"
         )
     if isinstance(result, _UNENTERED):
         raise TypeError(

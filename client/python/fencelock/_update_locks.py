@@ -1,19 +1,25 @@
 """The locks of an update, which it takes only once it needs them.
 
-That is usually in the middle of its function's first read. The read may run in another
-thread or task than the update, and may be canceled while others wait behind it. So the
-engine takes the locks, in a task that lasts as long as the update. It does so on behalf
-of the update's caller, whose blocks decide whether the update would wait for itself.
+The function's first read may try them, but never waits for them: the function may hold
+something that their holder needs, such as a connection from a pool. The update waits only
+between two runs.
+
+That read may run in another thread or task than the update, and may be canceled while
+others wait behind it. So the engine takes the locks, in a task that lasts as long as the
+update. It does so on behalf of the update's caller, whose blocks decide whether the update
+would wait for itself.
 """
 
 import asyncio
+import contextlib
+import dataclasses
 from collections.abc import Callable, Sequence
 
 from . import _claim
 from ._acquisition import Acquisition, _enclosing, _Entry
 from ._claim import Claim
 from ._engine import Engine, Lifetime, current_caller
-from ._errors import FenceError
+from ._errors import FenceError, FencelockError
 from ._multi import MultiAcquisition
 from ._session import Sessions
 from ._settings import Options
@@ -41,21 +47,34 @@ class UpdateLocks:
         self._enclosing = _enclosing.get()
 
         self._lifetime = Lifetime()
-        self._taking: asyncio.Task[None] | None = None
+        self._trying: asyncio.Task[None] | None = None
         self._steps: list[Acquisition] = []
         self.claims: Sequence[Claim] = ()  # in the order of options, once all are held
 
-    async def take(self) -> Sequence[Claim]:
-        """Take the locks as lock_all does. Later calls get the outcome of the first."""
-        if self._taking is None:
-            self._taking = self._engine.spawn(self._lifetime.run(self._take))
-        await asyncio.wait([self._taking])  # which a cancellation leaves running
-        self._taking.result()
+    async def try_take(self) -> Sequence[Claim]:
+        """Take all the locks without waiting, or none. Only the first call tries."""
+        if self._trying is None:
+            self._trying = self._engine.spawn(self._lifetime.run(self._try))
+        await asyncio.wait([self._trying])  # which a cancellation leaves running
+        self._trying.result()
         return self.claims
 
-    async def _take(self) -> None:
+    async def take(self) -> Sequence[Claim]:
+        """Take the locks as lock_all does, unless they are held already."""
+        if self._trying:
+            await self.try_take()
+        if not self.claims:
+            await self._lifetime.run(lambda: self._take(self._options()))
+        return self.claims
+
+    async def _try(self) -> None:
+        options = [dataclasses.replace(each, timeout=0) for each in self._options()]
+        with contextlib.suppress(FencelockError):  # take meets a lasting error again
+            await self._take(options)
+
+    async def _take(self, options: Sequence[Options]) -> None:
         _enclosing.set(self._enclosing)  # only in this task
-        sessions, options = self._sessions, self._options()
+        sessions = self._sessions
         claims: dict[str, Claim] = {}
 
         with MultiAcquisition(lambda: sessions, options)._entering() as steps:

@@ -219,13 +219,11 @@ def test_holder_is_waited_for(call, client, other, names, threads):
         with pytest.raises(fencelock.LockedError):
             call(client.update_all, names, Transfer(names), timeout=0)
 
-        transfer = Transfer(names)
-        waiting = threads.submit(call, client.update_all, names, transfer)
+        waiting = threads.submit(call, client.update_all, names, Transfer(names))
         rig.await_claims(names[1], 1, 1)
         lock.put("balance", "200")
 
     assert waiting.result(rig.TIMEOUT) == "paid"
-    assert transfer.runs == 1
     assert balances(other, names) == [90, 210]
 
 
@@ -295,23 +293,23 @@ def test_cancellation_while_the_locks_are_taken(client, other, names, reads):
     assert balances(other, names) == [100, 100]
 
 
-def test_canceled_read_leaves_the_wait_to_the_others(client, other, names):
-    seen = []
+def test_function_waits_for_no_holder(client, other, proxy, names, threads):
+    """It may have borrowed something that the holder needs."""
 
-    async def fn(tx):
-        first, second = (asyncio.create_task(tx.get(key)) for key in ("k", "balance"))
-        await asyncio.to_thread(rig.await_claims, names[0], 1, 1)
-        first.cancel()
-        await asyncio.wait([first])
-        await client.peek_async(names[0], "k")  # the engine has seen that by now
-        await asyncio.to_thread(held.release)
-        seen.append(await second)
+    def fn(tx):
+        with borrowed:
+            tx.put("balance", tx.get("balance") + b"0")
 
-    held = other.acquire(names[0])
-    with pytest.raises(fencelock.FenceError, match="before one of its reads"):
-        asyncio.run(client.update_async(names[0], fn))
-    assert seen == [b"100"]
-    rig.await_claims(names[0], 0, 0)
+    borrowed = threading.Lock()
+    with other.lock(names[0]):
+        updating = threads.submit(client.update, names[0], fn)
+        rig.await_claims(names[0], 1, 1)
+        assert not borrowed.locked()
+        # A try would have been in vain, and costs the cluster two commits.
+        assert all("wait=" in each["query"] for each in proxy.requests(*ACQUIRE))
+
+    updating.result(rig.TIMEOUT)
+    assert balances(other, names) == [1000, 100]
 
 
 def test_closed_update_releases_its_locks(client, name):
