@@ -35,6 +35,11 @@ for variable in list(os.environ):
     if variable.startswith("FENCELOCK_"):
         del os.environ[variable]
 
+# An empty variable counts as unset, and keeps load_dotenv from bringing it back.
+for variable in "CACERT CERT KEY USER PASSWORD JWT_FILE NAMESPACE".split():
+    os.environ[f"FENCELOCK_CLIENT_{variable}"] = ""
+os.environ["FENCELOCK_CONFIG"] = os.environ["FENCELOCK_TLS_DIR"] = ""
+
 
 def start_member(cleanup):
     # Find three free ports.
