@@ -87,6 +87,7 @@ class SingleConnectionPool[T]:
         elif _drivers.is_connection(connection):
             driver = _drivers.find(connection, None)
             if isinstance(driver, DBAPI):
+                connection.commit()  # or a rollback would undo the settings of connect
                 return driver
 
         raise TypeError(

@@ -1,6 +1,7 @@
 """The stand-ins for a library's objects, whose methods go through a loan (_loan).
 
-A proxy forwards everything, and must pass for its target where libraries check types:
+A proxy forwards everything but a commit, and must pass for its target
+where libraries check types:
 
 * ``isinstance`` accepts it, because it forwards ``__class__``.
 * asyncpg and ``sqlalchemy.inspect`` look at ``type`` instead, so the proxies of their
@@ -8,8 +9,9 @@ A proxy forwards everything, and must pass for its target where libraries check 
 * psycopg2 quotes names in C, which takes only a real connection or cursor. So its cursors
   are no proxies, but real ones of a subclass.
 
-Private attributes are forwarded as they are. Only the library itself uses those, when the
-program has passed it a proxy.
+Only the library itself uses private attributes, when the program has passed it a proxy.
+Their values are lent too, but private methods go around the loan: they are steps of a call
+that it has admitted already.
 """
 
 import functools
@@ -17,9 +19,16 @@ import inspect
 from collections.abc import Callable
 from contextlib import AsyncContextDecorator, ContextDecorator
 from types import AsyncGeneratorType, BuiltinMethodType, GeneratorType, MethodType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
-from ._drivers import CONNECTION_CLASSES, is_instance, is_subclass
+from ._drivers import (
+    CONNECTION_CLASSES,
+    imported,
+    is_connection,
+    is_instance,
+    is_subclass,
+)
+from ._errors import FenceError
 
 if TYPE_CHECKING:
     from ._loan import Loan
@@ -67,6 +76,12 @@ _OTHER_SENDERS = (
 # What a method returns if it does its work later.
 _LAZY = GeneratorType, AsyncGeneratorType, ContextDecorator, AsyncContextDecorator
 
+# SQLAlchemy's methods that return a result.
+_EXECUTING = "execute", "exec_driver_sql", "scalars"
+
+# The end of a with statement commits these.
+_COMMITTING_IN_WITH = "psycopg2.extensions.connection", "sqlite3.Connection"
+
 _CHECKED_BY_TYPE = (
     "asyncpg.Connection",
     "asyncpg.pool.PoolConnectionProxy",
@@ -85,6 +100,11 @@ _PSYCOPG2_METHODS += "fetchone fetchmany fetchall scroll __next__".split()
 def _can_send(kind: type) -> bool:
     paths = *CONNECTION_CLASSES, *_CURSORS, *_OTHER_SENDERS
     return issubclass(kind, _LAZY) or is_subclass(kind, *paths)
+
+
+@functools.lru_cache(maxsize=256)
+def _may_stream(kind: type) -> bool:
+    return is_subclass(kind, "sqlalchemy.Connection", "sqlalchemy.orm.Session")
 
 
 def is_proxy(value: object) -> bool:
@@ -137,13 +157,17 @@ class _Proxy(_Lent):
         if name in _OWN:
             return _own(self, name)
 
-        value = getattr(_own(self, "_lent_target"), name)
-        if name.startswith("_"):
-            return value
-
-        loan = _own(self, "_lent_from")
+        loan, target = _own(self, "_lent_from"), _own(self, "_lent_target")
+        value = getattr(target, name)
         if not isinstance(value, (BuiltinMethodType, MethodType)):
             return loan.lend(value)
+
+        if name.startswith("_"):
+            return value
+        if name in ("commit", "executescript") and _would_commit(target, name):
+            return functools.partial(loan.call, _refuse_commit)
+        if name in _EXECUTING and _may_stream(target.__class__):
+            return functools.partial(loan.call, _execute, loan, target, value)
         if name in ("close", "aclose"):
             return functools.partial(_close, loan, name, value)
         if name == "cursor":
@@ -175,6 +199,36 @@ def _close(
         return loan.call(close, *args, **kwargs)
     is_awaited = name == "aclose" or inspect.iscoroutinefunction(close)
     return _nothing() if is_awaited else None
+
+
+def _would_commit(target: Any, method: str) -> bool:
+    if method == "commit":  # the object of a savepoint has that method too
+        return is_connection(target)
+    connection = getattr(target, "connection", target)  # of sqlite3
+    return connection.autocommit is not True
+
+
+def _refuse_commit(*args: object, **kwargs: object) -> NoReturn:
+    raise FenceError(
+        "only the end of its block commits a fenced transaction: inside, do not use"
+        " commit(), 'with db:' or sqlite3's executescript()"
+    )
+
+
+def _execute(
+    loan: Loan, owner: object, execute: Callable[..., Any], /, *args: Any, **kwargs: Any
+) -> Any:
+    """Return SQLAlchemy's result. It outlasts the block, unless it is a stream."""
+    result = execute(*args, **kwargs)
+
+    options: dict[str, object] = {}
+    for source in owner, *args[:1]:  # the connection's, and then the statement's
+        options |= getattr(source, "get_execution_options", dict)()
+    options |= kwargs.get("execution_options") or {}
+
+    if options.get("stream_results") or options.get("yield_per"):
+        loan.note_stream(result)
+    return result
 
 
 def _enter(proxy: _Proxy) -> Any:
@@ -249,6 +303,8 @@ _OWN = {"_lent_from", "_lent_target", *_METHODS}
 def _proxy_class(kind: type) -> type[_Proxy]:
     bases = (_Proxy, kind) if is_subclass(kind, *_CHECKED_BY_TYPE) else (_Proxy,)
     methods = {name: _METHODS[name] for name in _METHODS.keys() & dir(kind)}
+    if is_subclass(kind, *_COMMITTING_IN_WITH):
+        methods["__enter__"] = _refuse_commit
     return type(kind.__name__, bases, methods)
 
 
@@ -264,7 +320,9 @@ def _open_cursor(
 
     model = proxy._lent_target
     kind = _psycopg2_class(model.__class__)
-    real = model.connection.cursor(model.name, kind, model.withhold, model.scrollable)
+    # A connection's own method, as of RealDictConnection, may take other arguments.
+    plain = imported("psycopg2.extensions.connection").cursor
+    real = plain(model.connection, model.name, kind, model.withhold, model.scrollable)
     real._lent_from = loan
     return loan.adopt(real)
 

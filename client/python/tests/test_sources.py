@@ -22,17 +22,20 @@ from fencelock import ConflictError, FenceError, SingleConnectionPool
 def test_connection_is_refused_with_the_new_call(account):
     engine = stacks.engine(account.url)
     sessions = sqlalchemy.ext.asyncio.async_sessionmaker()
-    with psycopg.connect(account.url) as connection:
+    with psycopg.connect(account.url) as connection, contextlib.closing(
+        sqlite3.connect("")
+    ) as lite:
         for refused in (
             None,
             connection,
             connection.cursor(),
-            sqlite3.connect(""),
+            lite,
             engine,
             sqlalchemy.orm.Session(engine),
             sessions(),
             sqlalchemy.ext.asyncio.async_scoped_session(sessions, asyncio.current_task),
             SingleConnectionPool(list),
+            SingleConnectionPool(list).connection(),
         ):
             with pytest.raises(FenceError, match=r"transaction\(pool.connection\) as"):
                 account.holder(1).transaction(refused)
@@ -166,6 +169,34 @@ class TestSingleConnectionPool:
             db.cursor().execute(account.note)
         assert account.notes() == 1
 
+    @pytest.mark.parametrize("database", ["sqlite"])
+    def test_failed_rollback_costs_the_connection(self, account):
+        class Stuck(sqlite3.Connection):
+            def rollback(self):
+                raise sqlite3.OperationalError("disk I/O error")
+
+        path = account.url.removeprefix("sqlite:///")
+        with SingleConnectionPool(lambda: sqlite3.connect(path, factory=Stuck)) as pool:
+            with pytest.raises(KeyError), pool.connection() as db:
+                db.execute(account.note)
+                raise KeyError
+            with pool.connection():
+                pass
+        assert account.notes() == 0
+
+    def test_settings_of_connect_outlast_a_rollback(self, account):
+        def connect():
+            db = psycopg.connect(account.url)
+            db.execute("SET TIME ZONE 'Asia/Tokyo'")
+            return db
+
+        with SingleConnectionPool(connect) as pool:
+            with pytest.raises(KeyError):
+                with account.holder(1).transaction(pool.connection):
+                    raise KeyError
+            with pool.connection() as db:
+                assert db.execute("SHOW TIME ZONE").fetchone() == ("Asia/Tokyo",)
+
     def test_threads_take_turns(self, account, pool, opened, threads):
         def withdraw(_):
             together.wait(rig.TIMEOUT)
@@ -198,7 +229,8 @@ class TestSingleConnectionPool:
 
     def test_only_for_a_function_that_connects(self, account):
         with pytest.raises(TypeError, match="opens a new connection"):
-            SingleConnectionPool(sqlite3.connect(""))
+            with contextlib.closing(sqlite3.connect("")) as lite:
+                SingleConnectionPool(lite)
 
         for connect in lambda: asyncpg.connect(account.url), sqlalchemy.orm.Session:
             with pytest.raises(TypeError, match="library's own pool"):
