@@ -8,6 +8,7 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Iterator;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
@@ -95,22 +96,26 @@ class UpdateRunsTest extends UpdateTestBase {
         assertThat(teller.result().get()).isEqualTo(501);
     }
 
-    /** Answers the next read as a member does under a lock that is busy, or else new. */
-    private void refuseRead(boolean busy) throws InterruptedException {
-        proxied.ping();
-        proxy.answer(412, "{\"type\": \"#moved\", \"detail\": \"refused\", \"busy\": " + busy + "}", 1);
+    /** Answers reads as a member does under a lock that is busy, or else new. */
+    private void refuseReads(boolean busy) {
+        String body = "{\"type\": \"#moved\", \"detail\": \"refused\", \"busy\": " + busy + "}";
+        Rig.http(
+                "POST",
+                proxy.control() + "/rules",
+                Map.of("fault", "refuse", "path", READ, "status", 412, "body", body));
     }
 
     @ParameterizedTest
     @ValueSource(booleans = {true, false})
     void aRefusedReadKeepsNoLockAndTriesNoneThatIsKnownToBeBusy(boolean known) throws Exception {
         RenewedLock holder = client.unfenced().lock(second, WAIT);
-        refuseRead(known);
+        refuseReads(known);
         proxied.updateAll(names, WAIT, txs -> {
             if (runs.incrementAndGet() == 1) {
                 assertThatThrownBy(() -> txs.of(first).get("balance")).hasMessageContaining("will run again");
                 assertThat(proxy.count("POST", "/v1/locks/") == 0).isEqualTo(known);
                 awaitClaims(first, 0, 0);
+                proxy.heal();
                 holder.close();
             }
             return add(txs.of(first), 1);
