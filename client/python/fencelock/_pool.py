@@ -54,9 +54,17 @@ class SingleConnectionPool[T]:
             try:
                 yield connection
                 connection.commit()
-            except BaseException:
+            except BaseException as error:
+                # A signal can leave a driver halfway through a step. SQLite's has no such
+                # state, and its database may exist only in this connection.
+                is_sound = (
+                    isinstance(error, Exception) or slot.driver.dialect == "sqlite"
+                )
                 with contextlib.suppress(Exception):  # the block's error matters more
-                    slot.roll_back()
+                    if is_sound:
+                        slot.roll_back()
+                    else:
+                        slot.close()
                 raise
 
     def close(self) -> None:

@@ -222,7 +222,8 @@ def _execute(
     result = execute(*args, **kwargs)
 
     options: dict[str, object] = {}
-    for source in owner, *args[:1]:  # the connection's, and then the statement's
+    statement = args[0] if args else kwargs.get("statement")
+    for source in getattr(owner, "bind", None), owner, statement:  # the last one counts
         options |= getattr(source, "get_execution_options", dict)()
     options |= kwargs.get("execution_options") or {}
 

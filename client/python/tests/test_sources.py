@@ -151,6 +151,15 @@ class TestSingleConnectionPool:
             db.cursor().execute(account.set("balance - 10"))
         assert (len(opened), account.balance) == (2, 80)
 
+    @stacks.every_database
+    def test_connects_again_after_a_signal(self, account, database, pool, opened):
+        with pytest.raises(KeyboardInterrupt), pool.connection() as db:
+            db.cursor().execute(account.note)
+            raise KeyboardInterrupt
+        with pool.connection():
+            assert len(opened) == (1 if database == "sqlite" else 2)
+        assert account.notes() == 0
+
     def test_connects_again_after_an_eviction(self, account, pool):
         with pytest.raises(psycopg2.Error):
             with account.holder(1).transaction(pool.connection) as db:
