@@ -183,9 +183,6 @@ class _Proxy(_Lent):
     def __str__(self) -> str:
         return str(self._lent_target)
 
-    def __del__(self) -> None:
-        """Do nothing, where asyncpg's would close the connection."""
-
 
 async def _nothing() -> None:
     pass
@@ -302,11 +299,14 @@ _OWN = {"_lent_from", "_lent_target", *_METHODS}
 
 @functools.lru_cache(maxsize=256)
 def _proxy_class(kind: type) -> type[_Proxy]:
-    bases = (_Proxy, kind) if is_subclass(kind, *_CHECKED_BY_TYPE) else (_Proxy,)
     methods = {name: _METHODS[name] for name in _METHODS.keys() & dir(kind)}
     if is_subclass(kind, *_COMMITTING_IN_WITH):
         methods["__enter__"] = _refuse_commit
-    return type(kind.__name__, bases, methods)
+    if not is_subclass(kind, *_CHECKED_BY_TYPE):
+        return type(kind.__name__, (_Proxy,), methods)
+
+    methods["__del__"] = lambda proxy: None  # asyncpg's would close the connection
+    return type(kind.__name__, (_Proxy, kind), methods)
 
 
 def _open_cursor(
