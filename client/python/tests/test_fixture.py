@@ -60,5 +60,5 @@ def test_fixture_that_comes_too_late(project, client, name, monkeypatch):
     monkeypatch.setenv("PYTEST_PLUGINS", "wallet")
 
     with pytest.raises(AssertionError, match="load it with -p pytest_member"):
-        run_pytest(project)
+        run_pytest(project, "-o", "pythonpath=.")
     assert client.peek(name, "balance") is None
