@@ -19,7 +19,7 @@ import (
 func TestUpdateRunsOnce(t *testing.T) {
 	t.Parallel()
 	cluster := startMember(t)
-	c, etcd, ctx := newClient(t, cluster, "a"), cluster.Client(t), bounded(t)
+	c, etcd := newClient(t, cluster, "a"), cluster.Client(t)
 
 	reads := map[string]func(kv.Tx) error{
 		"blind": func(kv.Tx) error { return nil },
@@ -39,12 +39,13 @@ func TestUpdateRunsOnce(t *testing.T) {
 	type function = func(context.Context, kv.Txs) error
 	ids := 0
 	calls := map[string]func([]string, function) error{
-		"all":  func(names []string, fn function) error { return c.UpdateAll(ctx, names, fn) },
-		"held": func(names []string, fn function) error { return c.DoAll(ctx, names, updateHeld(fn)) },
+		"all":  func(names []string, fn function) error { return c.UpdateAll(bounded(t), names, fn) },
+		"held": func(names []string, fn function) error { return c.DoAll(bounded(t), names, updateHeld(fn)) },
 		"once": func(names []string, fn function) error {
 			ids++
 			req := kv.Request{ID: strconv.Itoa(ids), Lock: names[0], Remember: time.Hour}
-			return errOf(c.UpdateOnce(ctx, names, req, func(ctx context.Context, txs kv.Txs) ([]byte, error) { return nil, fn(ctx, txs) }))
+			once := func(ctx context.Context, txs kv.Txs) ([]byte, error) { return nil, fn(ctx, txs) }
+			return errOf(c.UpdateOnce(bounded(t), names, req, once))
 		},
 	}
 
@@ -71,11 +72,11 @@ func TestUpdateRunsOnce(t *testing.T) {
 			check("right after UnlockAsync", old)
 			mustUnlock(t, mustLock(t, c, old))
 			check("right after Unlock", old)
-			require.NoError(t, c.Do(ctx, old, func(context.Context, *client.Lock) error { return nil }))
+			require.NoError(t, c.Do(bounded(t), old, func(context.Context, *client.Lock) error { return nil }))
 			check("right after Do", old)
 			mustLock(t, c, fresh+"er").UnlockAsync()
 			check("right after the release of a new lock", old, fresh+"er")
-			require.Must(etcd.Delete(ctx, "fencelock/fence/"+old))(t)
+			require.Must(etcd.Delete(bounded(t), "fencelock/fence/"+old))(t)
 			check("after the fence's removal", old)
 		}
 	}
