@@ -46,14 +46,18 @@ class SingleConnectionPool[T]:
 
         Use it in a ``with`` statement of your own for work that needs no lock.
         """
+        with self._lend() as connection:
+            yield connection
+            connection.commit()
+
+    @contextlib.contextmanager
+    def _lend(self) -> Iterator[Any]:
         with self._turn() as slot:
             if slot.driver is None or slot.driver.is_closed():
                 slot.driver = self._open()
 
-            connection = slot.driver.handle
             try:
-                yield connection
-                connection.commit()
+                yield slot.driver.handle
             except BaseException as error:
                 # A signal can leave a driver halfway through a step. SQLite's has no such
                 # state, and its database may exist only in this connection.
@@ -103,6 +107,13 @@ class SingleConnectionPool[T]:
             " the synchronous connections of sqlite3, psycopg, psycopg2 and PyMySQL: use"
             " your library's own pool"
         )
+
+
+def without_commit(source: Any) -> Any:
+    """Spare a caller that commits by itself the pool's commit, which PyMySQL would send."""
+    if getattr(source, "__func__", None) is SingleConnectionPool.connection:
+        return source.__self__._lend
+    return source
 
 
 class _Slot:
